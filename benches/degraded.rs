@@ -42,13 +42,13 @@ const ROUND: Duration = Duration::from_secs(2);
 const PUT: &str = "put --size 16MiB --concurrency 8 --objects 40 --duration 1h --keep";
 
 fn main() {
-    let servers = [0, LOST].map(without);
+    let servers = [0, LOST].map(start_degraded);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let compare = |what: &str, aim: u32, speed: &dyn Fn(&Server) -> f64| {
+    let compare = |what: &str, target: u32, speed: &dyn Fn(&Server) -> f64| {
         let turns: [[f64; 2]; TURNS] = std::array::from_fn(|_| servers.each_ref().map(|(server, _)| speed(server)));
-        let [well, degraded] = [0, 1].map(|which| spread(turns.map(|turn| turn[which]), 0));
-        let share = spread(turns.map(|[well, degraded]| degraded / well * 100.0), 0);
-        println!("{what}: {well} MiB/s healthy, {degraded} degraded: {share} % (target {aim} %)");
+        let [healthy, degraded] = [0, 1].map(|which| spread(turns.map(|turn| turn[which]), 0));
+        let share = spread(turns.map(|[healthy, degraded]| degraded / healthy * 100.0), 0);
+        println!("{what}: {healthy} MiB/s healthy, {degraded} degraded: {share} % (target {target} %)");
     };
     println!("16 MiB, {CLIENTS} clients, six directories, {LOST} of them lost, {TURNS} turns");
     // Warm the page cache equally for both servers.
@@ -61,7 +61,7 @@ fn main() {
 }
 
 /// Writes objects, then restarts the server without `lost` drives.
-fn without(lost: usize) -> (Server, TempDir) {
+fn start_degraded(lost: usize) -> (Server, TempDir) {
     let (home, launch) = on_six_drives(CAIRN, &std::env::temp_dir());
     let server = launch.start();
     server.bench(&format!("{PUT} --bucket kept"));
@@ -86,12 +86,12 @@ async fn reads(server: &Server) -> f64 {
         .expect("a listing");
     let paths: Vec<String> = xml::texts(&listed, "Key").map(|key| format!("/kept/{key}")).collect();
     // The first round opens the connections and is not counted.
-    read_on(&mut clients, &paths).await;
-    read_on(&mut clients, &paths).await
+    read_round(&mut clients, &paths).await;
+    read_round(&mut clients, &paths).await
 }
 
 /// Reads for one round, with each client starting at a different object. Returns MiB/s.
-async fn read_on(clients: &mut [S3Client], paths: &[String]) -> f64 {
+async fn read_round(clients: &mut [S3Client], paths: &[String]) -> f64 {
     let start = Instant::now();
     let readers = clients.iter_mut().enumerate().map(|(number, client)| async move {
         let (mut bytes, mut next) = (0, number * paths.len() / CLIENTS);

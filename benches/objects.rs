@@ -10,13 +10,13 @@ use cairn_core::Clock;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
 use cairn_gateway::GatewayConfig;
-use cairn_journal::Shell;
-use cairn_journal::files::real::RealFiles;
-use cairn_lsm::SledOverlays;
+use cairn_journal::WriterMode;
+use cairn_journal::files::real::RealFs;
+use cairn_lsm::SledMemtableFactory;
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::drives::dev_layout;
-use cairn_node::environment::Parts;
-use cairn_node::runtime::Assembly;
+use cairn_node::environment::Environment;
+use cairn_node::runtime::NodeRuntime;
 use cairn_node::runtime::root_key::RootKeySources;
 use cairn_repair::RepairConfig;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
@@ -25,20 +25,20 @@ use http_body_util::{BodyExt, Full};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-async fn start(dir: &Path) -> Assembly {
-    let files = Arc::new(RealFiles);
+async fn start(dir: &Path) -> NodeRuntime {
+    let files = Arc::new(RealFs);
     let plan = dev_layout::plan(&*files, dir, None).expect("an empty directory");
-    let parts = Parts {
+    let parts = Environment {
         files,
-        overlays: Arc::new(SledOverlays::discard_and_open(dir.join("overlay")).expect("sled opens")),
+        memtables: Arc::new(SledMemtableFactory::discard_and_open(dir.join("overlay")).expect("sled opens")),
         index_cache_mib: None,
         clock: SystemClock::start(),
         entropy: SystemEntropy::shared(),
-        shell: Shell::Thread,
-        log_retention: cairn_node::config::log_retention::History::default(),
+        shell: WriterMode::Thread,
+        log_retention: cairn_node::config::log_retention::LogRetention::default(),
     };
-    let cluster = ClusterFile::draw(&SystemEntropy);
-    Assembly::start(
+    let cluster = ClusterFile::generate(&SystemEntropy);
+    NodeRuntime::start_dev(
         parts,
         dir,
         &plan,
@@ -51,18 +51,18 @@ async fn start(dir: &Path) -> Assembly {
     .expect("the server starts")
 }
 
-async fn send(assembly: &Assembly, clock: &dyn Clock, method: &str, path: &str, body: Bytes) -> usize {
+async fn send(assembly: &NodeRuntime, clock: &dyn Clock, method: &str, path: &str, body: Bytes) -> usize {
     let host = "127.0.0.1:9000";
-    let asked = Request { method, host, path, query: "", body: body.is_empty().then_some(&[]) };
+    let to_sign = Request { method, host, path, query: "", body: body.is_empty().then_some(&[]) };
     let mut request = http::Request::builder().method(method).uri(path).header("content-length", body.len());
     let key = assembly.credentials();
-    for (name, value) in signature::sign(asked, &key.access_key, &key.secret_key, clock.wall()) {
+    for (name, value) in signature::sign(to_sign, &key.access_key, &key.secret_key, clock.wall()) {
         request = request.header(name, value);
     }
     let request = request.body(Full::new(body)).expect("a well-formed request");
-    let answer = assembly.gateway().handle(request).await;
-    assert!(answer.status().is_success(), "{method} {path}: {}", answer.status());
-    answer.into_body().collect().await.expect("a complete response").to_bytes().len()
+    let response = assembly.gateway().handle(request).await;
+    assert!(response.status().is_success(), "{method} {path}: {}", response.status());
+    response.into_body().collect().await.expect("a complete response").to_bytes().len()
 }
 
 fn objects(criterion: &mut Criterion) {

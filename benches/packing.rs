@@ -19,7 +19,7 @@ const CAIRN: &str = env!("CARGO_BIN_EXE_cairn");
 const STRIPE_BYTES: u64 = STRIPE_EXTENTS_MAX as u64 * KIB;
 
 /// Time allowed for packing after the last write.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 fn main() {
     let long = std::env::var_os("CAIRN_LONG").is_some_and(|value| value == "1");
@@ -29,9 +29,9 @@ fn main() {
     let load = format!("put --size 1KiB --concurrency 1 --objects {objects} --duration 24h --bucket tiny --keep");
     let report = server.bench(&load);
     println!("{objects} objects of 1 KiB by one client, {:.0}/s", number(&report["objects_per_second"]));
-    println!("packing finished {:.1} s after the last write", at_rest(&server).as_secs_f64());
+    println!("packing finished {:.1} s after the last write", wait_until_packed(&server).as_secs_f64());
 
-    let audit = asked(&server, &["audit", "--json"]);
+    let audit = cli_json(&server, &["audit", "--json"]);
     let packed = number(&audit["extents"]) - number(&audit["extents_in_metadata"]);
     let stripes = number(&audit["stripes"]);
     println!("{stripes} stripes with {:.1} objects each; a full one has {STRIPE_EXTENTS_MAX}", packed / stripes);
@@ -40,17 +40,17 @@ fn main() {
         chunks(&audit) / packed,
         audit["extents_in_metadata"]
     );
-    let status = asked(&server, &["status", "--json"]);
+    let status = cli_json(&server, &["status", "--json"]);
     let on_drives = |what: &str| sum(&status["drives"], |drive| &drive["engine"][what]);
     let (taken, live) = (on_drives("live_bytes") + on_drives("dead_bytes"), packed * KIB as f64);
     println!("{:.3} bytes on disk per live byte; 1.5 are data and parity", taken / live);
 }
 
 /// Waits until less than a stripe remains inline. Returns the elapsed time.
-fn at_rest(server: &Server) -> Duration {
+fn wait_until_packed(server: &Server) -> Duration {
     let began = Instant::now();
-    while number(&asked(server, &["status", "--json"])["stored"]["bytes_in_metadata"]) >= STRIPE_BYTES as f64 {
-        assert!(began.elapsed() < PATIENCE, "packing did not finish");
+    while number(&cli_json(server, &["status", "--json"])["stored"]["bytes_in_metadata"]) >= STRIPE_BYTES as f64 {
+        assert!(began.elapsed() < TIMEOUT, "packing did not finish");
         std::thread::sleep(Duration::from_millis(100));
     }
     began.elapsed()
@@ -69,7 +69,7 @@ fn number(value: &Value) -> f64 {
 }
 
 /// Runs a command and parses its JSON output, ignoring the exit code.
-fn asked(server: &Server, args: &[&str]) -> Value {
-    let (text, _) = server.ask(args);
+fn cli_json(server: &Server, args: &[&str]) -> Value {
+    let (text, _) = server.cli(args);
     serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}"))
 }

@@ -15,13 +15,13 @@ use std::path::Path;
 
 use bytes::Bytes;
 use cairn_core::stripe::LARGE_BLOCK_BYTES;
-use cairn_core::{ChunkHead, ChunkName, Geometry, SessionId, StripeId, WallTime, WriteId};
+use cairn_core::{ChunkHeader, ChunkName, Geometry, SessionId, StripeId, WallTime, WriteId};
 use cairn_erasure::CodingPool;
 use cairn_erasure::codec::encode;
-use cairn_erasure::testing::bytes_of;
+use cairn_erasure::testing::seeded_bytes;
 use cairn_harness::measure::{cpu_seconds, on_six_drives, spread};
-use cairn_journal::Files as _;
-use cairn_journal::files::real::RealFiles;
+use cairn_journal::FileSystem as _;
+use cairn_journal::files::real::RealFs;
 use cairn_md5::Md5;
 use cairn_objects::checksum::lane_scheduler::LaneScheduler;
 use futures::future::join_all;
@@ -45,7 +45,7 @@ const CHUNK_BYTES: usize = OBJECT_BYTES / 4;
 const TURNS: usize = 7;
 
 /// The target ratio of server CPU time to the sum of the parts.
-const AIM: f64 = 1.3;
+const TARGET_RATIO: f64 = 1.3;
 
 /// CPU accounting for the whole process, and for the calling thread.
 const PROCESS: &str = "/proc/self/stat";
@@ -58,15 +58,15 @@ fn main() {
     let memory = Path::new("/dev/shm");
     let parent = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
     let geometry = Geometry::new(4, 2).expect("a geometry");
-    let objects: Vec<Bytes> = (0..CLIENTS).map(|number| bytes_of(number as u64, OBJECT_BYTES)).collect();
+    let objects: Vec<Bytes> = (0..CLIENTS).map(|number| seeded_bytes(number as u64, OBJECT_BYTES)).collect();
     let data: Vec<Chunks> = objects.iter().map(cut).collect();
     let coded: Vec<Chunks> =
         data.iter().map(|data| data.iter().cloned().chain(encode(geometry, CHUNK_BYTES, data)).collect()).collect();
     let each = || (0..OBJECTS).map(|number| number % CLIENTS);
     let turn = |_| {
-        let whole = served(&parent);
+        let whole = server_cpu_seconds(&parent);
         let home = tempfile::tempdir_in(&parent).expect("a directory to work in");
-        use_memory(&parent);
+        prefault_memory(&parent);
         let parts = [
             ("writing", part(PROCESS, || write(home.path(), &coded))),
             ("MD5, 8 streams at once", part(PROCESS, || md5(&objects))),
@@ -85,18 +85,18 @@ fn main() {
     }
     println!("the parts together: {} s a GiB", spread(turns.map(|(_, sum, _)| sum), 2));
     println!("PUT of 16 MiB, {CLIENTS} clients: {} s a GiB", spread(turns.map(|(whole, ..)| whole), 2));
-    println!("{} times the parts (target {AIM})", spread(turns.map(|(whole, sum, _)| whole / sum), 2));
+    println!("{} times the parts (target {TARGET_RATIO})", spread(turns.map(|(whole, sum, _)| whole / sum), 2));
 }
 
 /// Touches and frees more memory than the measurement needs. In a virtual machine, the first touch of a page costs more
 /// than the work being measured.
-fn use_memory(dir: &Path) {
+fn prefault_memory(dir: &Path) {
     let (mut file, piece) = (tempfile::tempfile_in(dir).expect("a file"), vec![1; OBJECT_BYTES]);
     (0..3 * OBJECTS).for_each(|_| file.write_all(&piece).expect("enough free space"));
 }
 
 /// Server CPU seconds per GiB.
-fn served(parent: &Path) -> f64 {
+fn server_cpu_seconds(parent: &Path) -> f64 {
     let (_home, launch) = on_six_drives(CAIRN, parent);
     let server = launch.start();
     let put = |objects| {
@@ -104,7 +104,7 @@ fn served(parent: &Path) -> f64 {
     };
     // Warm up caches and pools.
     put(CLIENTS);
-    use_memory(parent);
+    prefault_memory(parent);
     let before = server.cpu_seconds();
     put(OBJECTS);
     server.cpu_seconds() - before
@@ -124,11 +124,11 @@ fn cut(object: &Bytes) -> Chunks {
 /// Multi-buffer MD5 of concurrent streams, as in the gateway.
 fn md5(objects: &[Bytes]) {
     let runtime = tokio::runtime::Builder::new_multi_thread().build().expect("threads");
-    let together = LaneScheduler::new(CodingPool::per_core());
+    let scheduler = LaneScheduler::new(CodingPool::per_core());
     let needed = CancellationToken::new();
     needed.cancel();
     let streams = objects.iter().map(|object| {
-        let (member, object, needed) = (together.join(), object.clone(), needed.clone());
+        let (member, object, needed) = (scheduler.register(), object.clone(), needed.clone());
         runtime.spawn(async move {
             for _ in 0..OBJECTS / CLIENTS {
                 black_box(member.update(Md5::default(), object.clone(), needed.clone()).await.finish());
@@ -143,7 +143,7 @@ fn checksums(geometry: Geometry, chunks: &[Vec<Bytes>]) {
     let write = WriteId { session: SessionId(1), counter: 1 };
     for (position, body) in (0u8..).zip(chunks) {
         let name = ChunkName { stripe: StripeId(write), position, write };
-        black_box(ChunkHead::seal(name, geometry, LARGE_BLOCK_BYTES, WallTime(0), body));
+        black_box(ChunkHeader::compute(name, geometry, LARGE_BLOCK_BYTES, WallTime(0), body));
     }
 }
 
@@ -173,11 +173,11 @@ fn receive(objects: &[Bytes]) {
 /// Appends chunks to one file per drive and syncs each, as the journals do.
 fn write(dir: &Path, coded: &[Chunks]) {
     for (drive, _) in coded[0].iter().enumerate() {
-        let file = RealFiles.create(&dir.join(drive.to_string())).expect("a file");
+        let file = RealFs.create(&dir.join(drive.to_string())).expect("a file");
         file.allocate((OBJECTS * CHUNK_BYTES) as u64).expect("enough free space");
         for number in 0..OBJECTS {
             let chunk = &coded[number % CLIENTS][drive];
-            file.write_all_vectored_at_device(chunk, (number * CHUNK_BYTES) as u64).expect("write succeeds");
+            file.write_all_vectored_at_direct(chunk, (number * CHUNK_BYTES) as u64).expect("write succeeds");
             file.sync_data().expect("sync succeeds");
         }
     }

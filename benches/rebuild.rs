@@ -55,11 +55,11 @@ fn main() {
     clients(&server, "before");
     lose(&server, &disks[3]);
     let rebuilding = replace(&server, &disks[3], &fresh[1]);
-    beside(&server, rebuilding, || clients(&server, "while another disk is rebuilt"));
+    under_load(&server, rebuilding, || clients(&server, "while another disk is rebuilt"));
     clients(&server, "afterwards");
     lose(&server, &disks[4]);
     let rebuilding = replace(&server, &disks[4], &fresh[2]);
-    beside(&server, rebuilding, || reads(&server, "while a third disk is rebuilt"));
+    under_load(&server, rebuilding, || reads(&server, "while a third disk is rebuilt"));
 }
 
 /// The drive paths: on `CAIRN_BENCH_DISKS`, or else below `home`.
@@ -74,7 +74,7 @@ fn disks(home: &Path) -> Vec<PathBuf> {
 }
 
 /// Runs clients during a rebuild. The reported CPU time includes both.
-fn beside(server: &Server, rebuilding: Rebuild, clients: impl FnOnce()) {
+fn under_load(server: &Server, rebuilding: Rebuild, clients: impl FnOnce()) {
     std::thread::scope(|scope| {
         let rebuilt = scope.spawn(|| rebuilding.wait(server));
         clients();
@@ -164,7 +164,7 @@ fn name(disk: &Path) -> &str {
 /// Removes a disk and waits until the server detects that.
 fn lose(server: &Server, disk: &Path) {
     fs::remove_dir_all(disk).expect("the disk is removed");
-    while !server.ask(&["status"]).0.contains(&format!("{}: does not accept writes", name(disk))) {
+    while !server.cli(&["status"]).0.contains(&format!("{}: does not accept writes", name(disk))) {
         std::thread::sleep(Duration::from_millis(100));
     }
 }
@@ -174,8 +174,8 @@ fn replace(server: &Server, disk: &Path, fresh: &Path) -> Rebuild {
     let bytes = rebuilt_bytes(&status(server));
     fs::create_dir(fresh).expect("a fresh disk");
     let (began, cpu) = (Instant::now(), server.cpu_seconds());
-    let (said, code) = server.ask(&["drive", "replace", name(disk), fresh.to_str().expect("a path")]);
-    assert_eq!(code, 0, "{said}");
+    let (output, code) = server.cli(&["drive", "replace", name(disk), fresh.to_str().expect("a path")]);
+    assert_eq!(code, 0, "{output}");
     Rebuild { began, bytes, cpu }
 }
 
@@ -190,7 +190,7 @@ impl Rebuild {
 }
 
 fn status(server: &Server) -> Value {
-    serde_json::from_str(&server.ask(&["status", "--json"]).0).expect("a status")
+    serde_json::from_str(&server.cli(&["status", "--json"]).0).expect("a status")
 }
 
 fn rebuilt_bytes(status: &Value) -> u64 {

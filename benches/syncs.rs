@@ -24,12 +24,15 @@ fn main() {
     let copies = metric(&metrics, "cairn_log_copies");
     println!("PUT of 4 KiB, the log on {copies} of six directories");
     // With one client, an object costs one sync per log copy.
-    for (clients, aim) in [(1, copies), (64, 0.35), (256, 0.1)] {
+    for (clients, target) in [(1, copies), (64, 0.35), (256, 0.1)] {
         let before = metric(&metrics, "cairn_disk_syncs_total");
         let report = server.bench(&format!("put --size 4KiB --concurrency {clients} --duration {ROUND} --keep"));
         let syncs = metric(&metrics, "cairn_disk_syncs_total") - before;
         let figure = |name: &str| report[name].as_f64().expect("a number");
         let (objects, rate) = (figure("objects"), figure("objects_per_second"));
-        println!("{clients:>4} clients: {:.3} syncs per object (target {aim}), {rate:.0} objects/s", syncs / objects);
+        println!(
+            "{clients:>4} clients: {:.3} syncs per object (target {target}), {rate:.0} objects/s",
+            syncs / objects
+        );
     }
 }

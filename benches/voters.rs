@@ -21,11 +21,11 @@ use cairn_cluster::{ConnectionKey, Listener, ListenerOptions, Pool, ServiceId, S
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
 use cairn_core::{BucketId, ClusterId, DriveId, ExtentId, NodeId};
-use cairn_journal::files::real::RealFiles;
-use cairn_lsm::{MemoryOverlays, RowsOptions};
-use cairn_metadata::{Client, MetadataNode, NodeConfig, Standing, StartError};
-use cairn_node::peers::raft_transport::{RaftCalls, RaftPeers};
-use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, Shell, VoterId};
+use cairn_journal::files::real::RealFs;
+use cairn_lsm::{BTreeMemtableFactory, LsmOptions};
+use cairn_metadata::{Client, MetadataNode, NodeConfig, StartError, StartMode};
+use cairn_node::peers::raft_transport::{RaftClient, RaftServer};
+use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, WriterMode};
 use cairn_state_machine::operation::{NewDrive, NewExtent, NewPlace};
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::{Operation, Outcome};
@@ -47,7 +47,7 @@ fn main() {
 
 struct Voter {
     node: MetadataNode,
-    calls: Arc<RaftCalls>,
+    calls: Arc<RaftServer>,
     _listener: Listener,
 }
 
@@ -56,7 +56,7 @@ async fn measure(dir: &Path) {
     let bucket = node::bucket(&clients[0], "bench").await;
     for (what, clients) in [("all on the leader", &clients[..1]), ("on all three nodes", &clients[..])] {
         for count in [1, 8, 64, 512] {
-            crowd(&voters, clients, bucket, count, what).await;
+            run_clients(&voters, clients, bucket, count, what).await;
         }
     }
     for client in clients {
@@ -73,7 +73,7 @@ async fn form(dir: &Path) -> (Vec<Voter>, Vec<Client>) {
     let (mut pools, mut ends) = (Vec::new(), Vec::new());
     let key = ConnectionKey::derive(&[7; 32], ClusterId(1));
     for number in 1..=VOTERS {
-        let calls = Arc::new(RaftCalls::default());
+        let calls = Arc::new(RaftServer::default());
         let options = ListenerOptions {
             node: NodeId(number),
             keys: key.clone().into(),
@@ -100,14 +100,14 @@ async fn form(dir: &Path) -> (Vec<Voter>, Vec<Client>) {
                 client.admit(NodeId(number)).await.expect("a member")
             }
         };
-        let node = start(&dir.join(format!("n{number}")), number, member, RaftPeers::new(pool)).await;
+        let node = start(&dir.join(format!("n{number}")), number, member, RaftClient::new(pool)).await;
         calls.serve(node.clone());
-        if let Err(StartError::NotFormed) = node.ready().await {
-            node.form(node::form(NodeId(number), member)).await.expect("it forms");
+        if let Err(StartError::NotInitialized) = node.ready().await {
+            node.bootstrap(node::form(NodeId(number), member)).await.expect("it forms");
             node.ready().await.expect("it is ready");
         }
         if let Some(client) = clients.first() {
-            client.seat(member).await.expect("it votes");
+            client.promote(member).await.expect("it votes");
         }
         clients.push(node.client(SessionKind::Gateway).await.expect("a session"));
         voters.push(Voter { node, calls, _listener: listener });
@@ -115,9 +115,9 @@ async fn form(dir: &Path) -> (Vec<Voter>, Vec<Client>) {
     (voters, clients)
 }
 
-async fn start(dir: &Path, number: u64, member: u64, peers: Arc<RaftPeers>) -> MetadataNode {
+async fn start(dir: &Path, number: u64, member: u64, peers: Arc<RaftClient>) -> MetadataNode {
     let clock = SystemClock::start();
-    let (entropy, files) = (SystemEntropy::shared(), RealFiles::shared());
+    let (entropy, files) = (SystemEntropy::shared(), RealFs::shared());
     let dirs: Vec<_> = (0..COPIES).map(|n| dir.join(format!("d{n}"))).collect();
     for dir in &dirs {
         std::fs::create_dir_all(dir.join("runs")).expect("a directory");
@@ -127,15 +127,15 @@ async fn start(dir: &Path, number: u64, member: u64, peers: Arc<RaftPeers>) -> M
     let identity = LogIdentity { cluster: ClusterId(1), node: NodeId(number), voter: VoterId(member) };
     let mut options = Options::new(clock.clone());
     options.copies_wanted = COPIES as u8;
-    let opened = OpLog::open(drives, identity, options, entropy.clone(), Shell::Thread).await;
+    let opened = OpLog::open(drives, identity, options, entropy.clone(), WriterMode::Thread).await;
     let (log, recovered) = opened.expect("the log opens");
-    let overlays = Arc::new(MemoryOverlays);
-    let rows = RowsOptions { files, overlays, entropy: entropy.clone(), cache_bytes: 16 << 20 };
+    let overlays = Arc::new(BTreeMemtableFactory);
+    let rows = LsmOptions { files, memtable_factory: overlays, entropy: entropy.clone(), cache_bytes: 16 << 20 };
     let runs = dirs.iter().map(|dir| dir.join("runs")).collect();
     let mut config = NodeConfig::new(NodeId(number), member, runs, COPIES);
-    config.cut.overlay_bytes = node::OVERLAY_BYTES;
+    config.flush.memtable_bytes = node::MEMTABLE_BYTES;
     config.peers = peers;
-    config.standing = if number == 1 { Standing::Founder } else { Standing::Newcomer };
+    config.start_mode = if number == 1 { StartMode::Bootstrap } else { StartMode::Join };
     MetadataNode::start(config, log, recovered, rows, clock, entropy).await.expect("the node starts")
 }
 
@@ -143,12 +143,12 @@ async fn put(client: &Client, bucket: BucketId, key: &str) {
     // Hold the ticket until the response arrives. A write whose ticket was dropped cannot be committed.
     let ticket = client.begin_write();
     let id = ExtentId { write: ticket.id(), ordinal: 0 };
-    let extent = NewExtent { id, length: 64, place: NewPlace::Here(vec![7; 64].into()) };
+    let extent = NewExtent { id, length: 64, place: NewPlace::Inline(vec![7; 64].into()) };
     let outcomes = client.propose(vec![node::put(bucket, key, extent, client.session())]).await.expect("a response");
     assert!(matches!(outcomes[..], [Outcome::Put { .. }]), "{outcomes:?}");
 }
 
-async fn crowd(voters: &[Voter], clients: &[Client], bucket: BucketId, count: u64, what: &str) {
+async fn run_clients(voters: &[Voter], clients: &[Client], bucket: BucketId, count: u64, what: &str) {
     let stop = Arc::new(AtomicBool::new(false));
     let before: Vec<_> = voters.iter().map(|voter| voter.node.status()).collect();
     let began = Instant::now();

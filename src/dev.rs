@@ -10,10 +10,10 @@ use std::sync::Arc;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
 use cairn_gateway::GatewayConfig;
-use cairn_journal::Files;
-use cairn_journal::Shell;
-use cairn_journal::files::real::RealFiles;
-use cairn_lsm::MemoryOverlays;
+use cairn_journal::FileSystem;
+use cairn_journal::WriterMode;
+use cairn_journal::files::real::RealFs;
+use cairn_lsm::BTreeMemtableFactory;
 use cairn_repair::RepairConfig;
 use cairn_state_machine::rows::lifecycle::Day;
 
@@ -23,19 +23,19 @@ use cairn_node::config::key_files;
 use cairn_node::config::master_keys;
 use cairn_node::config::tls::TlsConfig;
 use cairn_node::drives::dev_layout;
-use cairn_node::environment::Parts;
+use cairn_node::environment::Environment;
 use cairn_node::fault_injection::lost_writes;
 use cairn_node::format;
-use cairn_node::runtime::Assembly;
-use cairn_node::runtime::restart::Ended;
+use cairn_node::runtime::NodeRuntime;
+use cairn_node::runtime::restart::StopReason;
 use cairn_node::runtime::root_key::RootKeySources;
-use cairn_node::runtime::standalone::{self, Ending, Place};
+use cairn_node::runtime::standalone::{self, Endpoints, ShutdownSignal};
 
 /// The minimum free space per drive: enough for a journal segment, a log segment and the runs.
 const SPACE_PER_DRIVE_MIN: u64 = 128 << 20;
 
 /// Below this much free space per drive, warn that writes will soon be refused.
-const SPACE_PER_DRIVE_SMALL: u64 = 1 << 30;
+const SPACE_PER_DRIVE_WARNING: u64 = 1 << 30;
 
 /// The filesystem is not suitable.
 #[derive(Debug, thiserror::Error)]
@@ -52,81 +52,81 @@ pub enum DevError {
 pub async fn run(args: DevArgs) -> anyhow::Result<()> {
     key_files::require_state_outside_drives(&args.dir, &[])?;
     // A directory created with `--processes` keeps that mode.
-    match args.processes.or_else(|| processes::formed_with(&args.dir)) {
+    match args.processes.or_else(|| processes::existing_node_count(&args.dir)) {
         Some(processes) => processes::run(args, processes).await,
-        None => one_process(args).await,
+        None => run_single_process(args).await,
     }
 }
 
-async fn one_process(args: DevArgs) -> anyhow::Result<()> {
-    if let Some(moment) = args.crash_at {
-        moment.is_the_end();
+async fn run_single_process(args: DevArgs) -> anyhow::Result<()> {
+    if let Some(failpoint) = args.crash_at {
+        failpoint.arm();
     }
-    let mut ending = Ending::listen()?;
-    let files: Arc<dyn Files> = Arc::new(RealFiles);
-    let demanded = Credentials::from_environment()?;
+    let mut signals = ShutdownSignal::install()?;
+    let files: Arc<dyn FileSystem> = Arc::new(RealFs);
+    let env_root_key = Credentials::from_environment()?;
     // Validate the directories and bind the address before anything is created.
     let plan = dev_layout::plan(&*files, &args.dir, args.drives)?;
-    let mut place = Place::take(args.listen, args.metrics, &args.dir).await?;
-    place.make_directory()?;
+    let mut endpoints = Endpoints::bind(args.listen, args.metrics, &args.dir).await?;
+    endpoints.create_state_dir()?;
     let warnings = check_space(&*files, &args.dir, &plan)?;
 
-    let parts = Parts {
+    let env = Environment {
         files,
-        overlays: Arc::new(MemoryOverlays),
+        memtables: Arc::new(BTreeMemtableFactory),
         index_cache_mib: None,
         clock: SystemClock::start(),
         entropy: SystemEntropy::shared(),
-        shell: Shell::Thread,
+        shell: WriterMode::Thread,
         log_retention: args.log_retention,
     };
     let tls = args.tls.config()?.as_ref().map(TlsConfig::open).transpose()?;
-    let master_keys = master_keys::settle(&args.dir, &*parts.entropy)?;
+    let master_keys = master_keys::create_if_missing(&args.dir, &*env.entropy)?;
     let gateway = GatewayConfig {
         signature_v2: !args.no_signature_v2,
         tls,
-        lifecycle_day: args.lifecycle_day.map(Day::of_seconds).unwrap_or_default(),
+        lifecycle_day: args.lifecycle_day.map(Day::from_seconds).unwrap_or_default(),
         master_keys: master_keys::read(Some(&master_keys), &[])?,
         ..GatewayConfig::default()
     };
     let repair = repair_config(gateway.lifecycle_day);
     let identities = plan.present.iter().map(|(_, identity)| *identity);
-    let cluster = key_files::load_or_create_cluster_file(&args.dir, identities, &*parts.entropy)?;
-    let root_key = RootKeySources { demanded, saved: Credentials::saved_in(&args.dir) };
+    let cluster = key_files::load_or_create_cluster_file(&args.dir, identities, &*env.entropy)?;
+    let root_key = RootKeySources { from_env: env_root_key, saved: Credentials::saved_in(&args.dir) };
     let slow = standalone::print_if_slow();
-    let assembly = Assembly::start(parts, &args.dir, &plan, &cluster, root_key, repair, gateway).await?;
+    let runtime = NodeRuntime::start_dev(env, &args.dir, &plan, &cluster, root_key, repair, gateway).await?;
     drop(slow);
     if let Some(label) = &args.lose_writes_on {
-        lost_writes::make(assembly.client(), assembly.drives(), label)?;
+        lost_writes::inject(runtime.client(), runtime.drives(), label)?;
     }
     let drives = format!("directories below {}", args.dir.display());
-    match standalone::serve(assembly, &mut place, &mut ending, &drives, &warnings).await? {
-        Ended::Asked => Ok(()),
+    match standalone::serve(runtime, &mut endpoints, &mut signals, &drives, &warnings).await? {
+        StopReason::Signal => Ok(()),
         // No in-process restart: it would replace failed drives with new directories, which the user should decide.
-        Ended::Failed(failed) => Err(failed.cause.into()),
+        StopReason::Failed(failed) => Err(failed.cause.into()),
     }
 }
 
 /// Shortens the delays, so that re-encoding and lifecycle rules can be observed within seconds.
 fn repair_config(lifecycle_day: Day) -> RepairConfig {
-    let seconds = RepairConfig::for_dev();
+    let short = RepairConfig::for_dev();
     RepairConfig {
-        reshape_exposed_after: seconds.reshape_exposed_after,
-        reshape_rest_after: seconds.reshape_rest_after,
-        recode_interval: seconds.recode_interval,
-        recode_writes_end: seconds.recode_writes_end,
-        lifecycle_interval: seconds.lifecycle_interval,
+        critical_reshape_delay: short.critical_reshape_delay,
+        reshape_delay: short.reshape_delay,
+        recode_interval: short.recode_interval,
+        write_duration_max: short.write_duration_max,
+        lifecycle_interval: short.lifecycle_interval,
         lifecycle_day,
         ..RepairConfig::default()
     }
 }
 
-fn check_space(files: &dyn Files, dir: &Path, plan: &dev_layout::Plan) -> Result<Vec<String>, DevError> {
-    let drives = plan.of;
+fn check_space(files: &dyn FileSystem, dir: &Path, plan: &dev_layout::Plan) -> Result<Vec<String>, DevError> {
+    let drives = plan.total;
     let space = files.space(dir).map_err(|source| DevError::Directory { path: dir.to_owned(), source })?;
     let needed = |each: u64| each * u64::from(drives);
     // Existing drives start however full they are.
-    if !plan.formed && space.available_bytes < needed(SPACE_PER_DRIVE_MIN) {
+    if !plan.bootstrapped && space.available_bytes < needed(SPACE_PER_DRIVE_MIN) {
         return Err(DevError::NoSpace {
             path: dir.to_owned(),
             available: format::bytes(space.available_bytes),
@@ -134,7 +134,7 @@ fn check_space(files: &dyn Files, dir: &Path, plan: &dev_layout::Plan) -> Result
             needed: format::bytes(needed(SPACE_PER_DRIVE_MIN)),
         });
     }
-    if space.available_bytes < needed(SPACE_PER_DRIVE_SMALL) {
+    if space.available_bytes < needed(SPACE_PER_DRIVE_WARNING) {
         return Ok(vec![format!("only {} left on {}", format::bytes(space.available_bytes), dir.display())]);
     }
     Ok(Vec::new())

@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use cairn_core::{Clock, ClusterId};
 use cairn_iam::{Identity, Principal, user_id};
-use cairn_metadata::authorship;
+use cairn_metadata::principal;
 use http::{HeaderMap, Method, Uri, header, request};
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::{S3Result, s3_error};
@@ -75,10 +75,10 @@ impl Authenticator {
     /// Returns the principal of a verified key, or the anonymous principal, and records it as the author of the current request.
     pub async fn authenticate(&self, key: Option<&VerifiedKey>) -> S3Result<Principal> {
         let Some(VerifiedKey { access_key }) = key else {
-            authorship::sign("");
+            principal::set("");
             return Ok(Principal::ANONYMOUS);
         };
-        authorship::sign(access_key);
+        principal::set(access_key);
         let row = self.keys.row(access_key).await?.ok_or_else(|| s3_error!(InvalidAccessKeyId))?;
         let id = if row.root { self.owner.clone() } else { user_id(self.cluster, access_key) };
         Ok(Principal {

@@ -77,17 +77,19 @@ impl Authorizer {
     ) -> Result<Authorization, GatewayError> {
         let AccessRequest { method, path, uri, headers, peer, .. } = request;
         let received = self.clock.wall();
-        if requirements::for_operation(operation).is_some_and(|demand| demand.need == RequiredGrant::Signature) {
+        if requirements::for_operation(operation)
+            .is_some_and(|requirement| requirement.grant == RequiredGrant::Signature)
+        {
             principal.identity.id().ok_or_else(|| s3_error!(AccessDenied))?;
             return Ok(Authorization::Account(principal));
         }
         let path = (path.get_bucket_name().ok_or_else(|| s3_error!(AccessDenied))?, path.get_object_key());
-        let facts = RequestContext::new(operation, uri, headers, &principal.identity, peer, received);
+        let request_context = RequestContext::new(operation, uri, headers, &principal.identity, peer, received);
         // These writes read nothing that their guard does not cover, so a local view saves a round trip to the leader.
         let local = principal.identity.is_root() && matches!(operation, "PutObject" | "DeleteObject");
         let decide = |view| {
             principal.check_key(&view)?;
-            Decision::make(self.cluster, view, path, &facts)
+            Decision::make(self.cluster, view, path, &request_context)
         };
         let decision = match local.then(|| decide(self.client.read_stale()).ok()).flatten() {
             Some(decision) => decision,

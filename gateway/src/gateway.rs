@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_core::units::{EXTENT_BYTES_MAX, MIB};
 use cairn_core::{Clock, ClusterId, Drives, Entropy, NodeId};
-use cairn_erasure::{CodingPool, Faults};
+use cairn_erasure::{CodingPool, FaultReporter};
 use cairn_iam::SecretCipher;
 use cairn_metadata::Client;
 use cairn_objects::budget::MemoryBudget;
@@ -106,7 +106,7 @@ pub struct GatewayDeps {
     /// Runs erasure coding.
     pub pool: CodingPool,
     /// Receives reports of chunks that could not be read.
-    pub faults: Arc<dyn Faults>,
+    pub faults: Arc<dyn FaultReporter>,
     /// Serves the admin API.
     pub admin: Arc<dyn AdminApi>,
     pub clock: Arc<dyn Clock>,
@@ -138,8 +138,8 @@ pub struct Gateway {
 
 impl Gateway {
     /// Must be called within a Tokio runtime, because it starts the packer.
-    pub fn new(config: GatewayConfig, surroundings: GatewayDeps) -> Result<Self, ConfigError> {
-        let GatewayDeps { cluster, node, secret, client, drives, pool, faults, admin, clock, entropy } = surroundings;
+    pub fn new(config: GatewayConfig, deps: GatewayDeps) -> Result<Self, ConfigError> {
+        let GatewayDeps { cluster, node, secret, client, drives, pool, faults, admin, clock, entropy } = deps;
         let invalid_region = || ConfigError::Region(config.region.clone().unwrap_or_default());
         let s3_config = s3s_config::build(config.region.as_deref()).ok_or_else(invalid_region)?;
         let budget = || MemoryBudget::new(config.memory_bytes_max, config.memory_timeout);
@@ -164,7 +164,7 @@ impl Gateway {
             lifecycle_day: config.lifecycle_day,
         };
         let keys = Arc::new(AccessKeyCache::new(client.clone(), SecretCipher::new(&secret), Arc::clone(&clock)));
-        let (front, s3_config) = (Dispatcher(Arc::new(context)), Arc::new(s3_config));
+        let (dispatcher, s3_config) = (Dispatcher(Arc::new(context)), Arc::new(s3_config));
         let authenticator = Arc::new(Authenticator {
             keys: Arc::clone(&keys),
             cluster,
@@ -177,7 +177,7 @@ impl Gateway {
         let authorizer = Authorizer { cluster, client: client.clone(), clock: Arc::clone(&clock) };
         let admission = Admission { authenticator: Arc::clone(&authenticator), authorizer };
         let builder = || {
-            let mut builder = S3ServiceBuilder::new(front.clone());
+            let mut builder = S3ServiceBuilder::new(dispatcher.clone());
             builder.set_config(Arc::new(StaticConfigProvider::new(Arc::clone(&s3_config))));
             builder.set_host(hosts.clone());
             builder.set_auth(access_keys::SecretProvider(Arc::clone(&keys)));
@@ -186,7 +186,7 @@ impl Gateway {
         };
         let verified = builder().build();
         let mut signed = builder();
-        let diagnostics = Diagnostics { api: Arc::clone(&admin), sealer: SecretCipher::new(&secret) };
+        let diagnostics = Diagnostics { api: Arc::clone(&admin), cipher: SecretCipher::new(&secret) };
         let admin = AdminRoute::new(admin, Arc::clone(&keys), hosts.clone());
         signed.set_route(Routes { admin, verified: verified.clone() });
         let s3 = signed.build();
@@ -195,14 +195,14 @@ impl Gateway {
             s3,
             verified,
             diagnostics,
-            fast_path: FastPath { admission, context: front.0 },
+            fast_path: FastPath { admission, context: dispatcher.0 },
             authenticator,
             ids: RequestIds::new(node, &*entropy),
             client,
-            leaving: Shutdown::new(config.drain_delay, Arc::clone(&clock)),
+            shutdown: Shutdown::new(config.drain_delay, Arc::clone(&clock)),
             clock,
             hosts,
-            traffic: RequestMetrics::default(),
+            request_metrics: RequestMetrics::default(),
             budgets,
         };
         let service = Arc::new(service);
@@ -217,7 +217,7 @@ impl Gateway {
     }
 
     pub fn metrics(&self) -> &RequestMetrics {
-        &self.service.traffic
+        &self.service.request_metrics
     }
 
     /// Whether the gateway can serve requests, and the reason if it cannot.
@@ -232,12 +232,12 @@ impl Gateway {
 
     /// Starts reporting "not ready" and closing each connection after its response. Requests are still served.
     pub fn begin_shutdown(&self) {
-        self.service.leaving.begin();
+        self.service.shutdown.begin();
     }
 
     /// Stops waiting for load balancers to notice the shutdown.
     pub fn skip_drain_delay(&self) {
-        self.service.leaving.skip_delay();
+        self.service.shutdown.skip_delay();
     }
 
     pub fn tls(&self) -> Option<&Tls> {
@@ -252,11 +252,11 @@ impl Gateway {
         shutdown: impl Future<Output = ()> + Send + 'static,
     ) -> BoxFuture<'static, usize> {
         let service = Arc::clone(&self.service);
-        let left = async move {
+        let drained = async move {
             shutdown.await;
-            service.leaving.drained().await;
+            service.shutdown.drained().await;
         };
-        let guarded = (Arc::clone(&self.service) as Arc<dyn Handler>, self.tls.clone());
-        server::serve(listener, guarded, Box::pin(left), self.limits)
+        let handler_and_tls = (Arc::clone(&self.service) as Arc<dyn Handler>, self.tls.clone());
+        server::serve(listener, handler_and_tls, Box::pin(drained), self.limits)
     }
 }

@@ -19,7 +19,7 @@ use cairn_core::{BucketId, ExtentId};
 use cairn_metadata::{Client, MetadataNode};
 use cairn_oplog::LogRecord;
 use cairn_state_machine::Outcome;
-use cairn_state_machine::batch::FUNCTION_VERSION;
+use cairn_state_machine::batch::STATE_MACHINE_VERSION;
 use cairn_state_machine::operation::{NewExtent, NewPlace};
 use cairn_state_machine::rows::session::SessionKind;
 use node::COPIES;
@@ -27,28 +27,28 @@ use node::COPIES;
 /// A single 4 KiB object is committed inline. Under load, objects are packed into stripes and commits carry only
 /// references.
 const OBJECT_BYTES: [usize; 2] = [4096, 64];
-const ROUND: Duration = Duration::from_secs(3);
+const ROUND_DURATION: Duration = Duration::from_secs(3);
 
 fn main() {
     let parent = std::env::var_os("CAIRN_BENCH_DIR").map_or_else(std::env::temp_dir, Into::into);
     let dir = tempfile::Builder::new().prefix("cairn-commit").tempdir_in(parent).expect("create a temporary directory");
-    println!("{}: state machine {FUNCTION_VERSION}, {COPIES} directories", dir.path().display());
-    bare(dir.path());
+    println!("{}: state machine {STATE_MACHINE_VERSION}, {COPIES} directories", dir.path().display());
+    measure_device(dir.path());
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads");
     runtime.block_on(measure(dir.path()));
 }
 
 /// Measures an 8 KiB write plus fdatasync, the lower bound for a commit.
-fn bare(dir: &Path) {
+fn measure_device(dir: &Path) {
     let file = File::create(dir.join("bare")).expect("a file");
     file.set_len(64 << 20).expect("preallocate the file");
     file.sync_all().expect("a sync");
     let mut times = Vec::new();
     for n in 0..400 {
-        let begin = Instant::now();
+        let started = Instant::now();
         file.write_all_at(&[7; 8192], n * 8192).expect("a write");
         file.sync_data().expect("a sync");
-        times.push(begin.elapsed());
+        times.push(started.elapsed());
     }
     report("raw write and fdatasync of 8 KiB", &mut times);
 }
@@ -62,26 +62,26 @@ async fn measure(dir: &Path) {
 
 async fn measure_objects(dir: &Path, bytes: usize) {
     println!("objects of {bytes} bytes in the commit");
-    let (node, log) = node::start(dir, node::OVERLAY_BYTES, node::COPIES).await;
+    let (node, log) = node::start(dir, node::MEMTABLE_BYTES, node::COPIES).await;
     let client = node.client(SessionKind::Gateway).await.expect("a session");
     let bucket = node::bucket(&client, "bench").await;
 
     // Alternate the two measurements so that both see the same noise. The dummy record would break a restart, but there
     // is none.
-    let (mut log_alone, mut commits) = (Vec::new(), Vec::new());
+    let (mut log_only, mut commits) = (Vec::new(), Vec::new());
     for n in 0..500 {
-        let begin = Instant::now();
+        let started = Instant::now();
         let record = LogRecord::Committed { payload: vec![7; bytes + 300].into() };
         log.append(vec![record]).expect("the log is running").await.expect("a group");
-        log_alone.push(begin.elapsed());
-        let begin = Instant::now();
+        log_only.push(started.elapsed());
+        let started = Instant::now();
         put(&client, bucket, &format!("lone/{n}"), bytes).await;
-        commits.push(begin.elapsed());
+        commits.push(started.elapsed());
     }
-    report("log append of the same size", &mut log_alone);
+    report("log append of the same size", &mut log_only);
     report("a single PUT", &mut commits);
     for clients in [1, 8, 64, 512] {
-        crowd(&node, &client, bucket, clients, bytes).await;
+        measure_concurrent(&node, &client, bucket, clients, bytes).await;
     }
     reads(&client, 64).await;
     client.close().await;
@@ -93,17 +93,17 @@ async fn put(client: &Client, bucket: BucketId, key: &str, bytes: usize) {
     let extent = NewExtent {
         id: ExtentId { write: ticket.id(), ordinal: 0 },
         length: bytes as u32,
-        place: NewPlace::Here(vec![7; bytes].into()),
+        place: NewPlace::Inline(vec![7; bytes].into()),
     };
     let put = node::put(bucket, key, extent, client.session());
     let outcomes = client.propose(vec![put]).await.expect("a response");
     assert!(matches!(outcomes[..], [Outcome::Put { .. }]), "{outcomes:?}");
 }
 
-async fn crowd(node: &MetadataNode, client: &Client, bucket: BucketId, clients: u64, bytes: usize) {
+async fn measure_concurrent(node: &MetadataNode, client: &Client, bucket: BucketId, clients: u64, bytes: usize) {
     let stop = Arc::new(AtomicBool::new(false));
     let before = node.status();
-    let begin = Instant::now();
+    let started = Instant::now();
     let tasks: Vec<_> = (0..clients)
         .map(|n| {
             let (client, stop) = (client.clone(), stop.clone());
@@ -111,22 +111,22 @@ async fn crowd(node: &MetadataNode, client: &Client, bucket: BucketId, clients: 
                 let mut times = Vec::new();
                 let mut count = 0;
                 while !stop.load(Ordering::Relaxed) {
-                    let begin = Instant::now();
+                    let started = Instant::now();
                     put(&client, bucket, &format!("concurrent/{clients}/{n}/{count}"), bytes).await;
-                    times.push(begin.elapsed());
+                    times.push(started.elapsed());
                     count += 1;
                 }
                 times
             })
         })
         .collect();
-    tokio::time::sleep(ROUND).await;
+    tokio::time::sleep(ROUND_DURATION).await;
     stop.store(true, Ordering::Relaxed);
     let mut times = Vec::new();
     for task in tasks {
         times.extend(task.await.expect("a client"));
     }
-    let seconds = begin.elapsed().as_secs_f64();
+    let seconds = started.elapsed().as_secs_f64();
     let after = node.status();
     let entries = after.last_index.0 - before.last_index.0;
     let groups = after.log.groups - before.log.groups;
@@ -160,19 +160,19 @@ async fn reads(client: &Client, readers: u64) {
             })
         })
         .collect();
-    tokio::time::sleep(ROUND).await;
+    tokio::time::sleep(ROUND_DURATION).await;
     stop.store(true, Ordering::Relaxed);
     for task in tasks {
         task.await.expect("a reader");
     }
     println!(
         "{readers:>4} readers: {:>8.0} linearizable views/s",
-        count.load(Ordering::Relaxed) as f64 / ROUND.as_secs_f64()
+        count.load(Ordering::Relaxed) as f64 / ROUND_DURATION.as_secs_f64()
     );
 }
 
 fn report(what: &str, times: &mut [Duration]) {
     times.sort_unstable();
-    let at = |share: f64| times[((times.len() - 1) as f64 * share) as usize];
+    let at = |quantile: f64| times[((times.len() - 1) as f64 * quantile) as usize];
     println!("{what}: p50 {:?}, p95 {:?}, p99 {:?}, max {:?}", at(0.5), at(0.95), at(0.99), at(1.0));
 }

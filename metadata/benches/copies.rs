@@ -21,10 +21,10 @@ use cairn_state_machine::operation::{NewExtent, NewPlace};
 use cairn_state_machine::rows::session::SessionKind;
 
 const CLIENTS: usize = 64;
-const TURNS: usize = 8;
-const TURN: Duration = Duration::from_secs(2);
+const ROUNDS: usize = 8;
+const ROUND_DURATION: Duration = Duration::from_secs(2);
 
-const ON: [usize; 2] = [1, node::COPIES];
+const COPY_COUNTS: [usize; 2] = [1, node::COPIES];
 
 fn main() {
     let parent = std::env::var_os("CAIRN_BENCH_DIR").map_or_else(std::env::temp_dir, Into::into);
@@ -33,30 +33,30 @@ fn main() {
     runtime.block_on(async {
         for bytes in [4096, 64] {
             let mut voters = Vec::new();
-            for copies in ON {
+            for copies in COPY_COUNTS {
                 let at = dir.path().join(format!("{bytes}-{copies}"));
-                let (voter, _log) = node::start(&at, node::OVERLAY_BYTES, copies).await;
+                let (voter, _log) = node::start(&at, node::MEMTABLE_BYTES, copies).await;
                 let client = voter.client(SessionKind::Gateway).await.expect("a session");
                 let bucket = node::bucket(&client, "bench").await;
                 voters.push((voter, client, bucket));
             }
-            let mut rates = ON.map(|_| Vec::new());
-            for turn in 0..TURNS {
-                for which in 0..ON.len() {
-                    let which = (which + turn) % ON.len();
+            let mut rates = COPY_COUNTS.map(|_| Vec::new());
+            for round in 0..ROUNDS {
+                for which in 0..COPY_COUNTS.len() {
+                    let which = (which + round) % COPY_COUNTS.len();
                     let (_, client, bucket) = &voters[which];
-                    rates[which].push(commits(client, *bucket, bytes, turn).await);
+                    rates[which].push(commits(client, *bucket, bytes, round).await);
                 }
             }
-            for (copies, rates) in ON.iter().zip(&mut rates) {
+            for (copies, rates) in COPY_COUNTS.iter().zip(&mut rates) {
                 rates.sort_by(f64::total_cmp);
                 println!(
                     "{bytes} bytes, {copies} copies: median {:.0}/s, best {:.0}/s",
-                    rates[TURNS / 2],
-                    rates[TURNS - 1]
+                    rates[ROUNDS / 2],
+                    rates[ROUNDS - 1]
                 );
             }
-            println!("{bytes} bytes: {:.2} of one copy", rates[1][TURNS / 2] / rates[0][TURNS / 2]);
+            println!("{bytes} bytes: {:.2} of one copy", rates[1][ROUNDS / 2] / rates[0][ROUNDS / 2]);
             for (voter, client, _) in voters {
                 client.close().await;
                 voter.close().await.expect("close the node");
@@ -66,8 +66,8 @@ fn main() {
 }
 
 /// Returns commits per second.
-async fn commits(client: &Client, bucket: BucketId, bytes: usize, turn: usize) -> f64 {
-    let (stop, begin) = (Arc::new(AtomicBool::new(false)), Instant::now());
+async fn commits(client: &Client, bucket: BucketId, bytes: usize, round: usize) -> f64 {
+    let (stop, started) = (Arc::new(AtomicBool::new(false)), Instant::now());
     let clients: Vec<_> = (0..CLIENTS)
         .map(|n| {
             let (client, stop) = (client.clone(), stop.clone());
@@ -78,9 +78,9 @@ async fn commits(client: &Client, bucket: BucketId, bytes: usize, turn: usize) -
                     let extent = NewExtent {
                         id: ExtentId { write: ticket.id(), ordinal: 0 },
                         length: bytes as u32,
-                        place: NewPlace::Here(vec![7; bytes].into()),
+                        place: NewPlace::Inline(vec![7; bytes].into()),
                     };
-                    let put = node::put(bucket, &format!("{bytes}/{turn}/{n}/{count}"), extent, client.session());
+                    let put = node::put(bucket, &format!("{bytes}/{round}/{n}/{count}"), extent, client.session());
                     let outcomes = client.propose(vec![put]).await.expect("a response");
                     assert!(matches!(outcomes[..], [Outcome::Put { .. }]), "{outcomes:?}");
                     count += 1;
@@ -89,11 +89,11 @@ async fn commits(client: &Client, bucket: BucketId, bytes: usize, turn: usize) -
             })
         })
         .collect();
-    tokio::time::sleep(TURN).await;
+    tokio::time::sleep(ROUND_DURATION).await;
     stop.store(true, Ordering::Relaxed);
     let mut count = 0;
     for client in clients {
         count += client.await.expect("a client");
     }
-    count as f64 / begin.elapsed().as_secs_f64()
+    count as f64 / started.elapsed().as_secs_f64()
 }

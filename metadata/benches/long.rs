@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use cairn_core::{BucketId, DriveId, ExtentId, Geometry, ObjectKey, StripeId, StripeShape};
 use cairn_metadata::{Client, View};
-use cairn_state_machine::operation::{ChosenPart, Conditions, NewContent, NewExtent, NewPlace, VersionChoice};
+use cairn_state_machine::operation::{CompletedPart, Conditions, NewContent, NewExtent, NewPlace, VersionChoice};
 use cairn_state_machine::rows::manifest::{ManifestId, ManifestRow, RetirementRow};
 use cairn_state_machine::rows::object::{ContentHeaders, Etag};
 use cairn_state_machine::rows::profile::ProfileId;
@@ -40,7 +40,7 @@ fn main() {
     println!("{} extents in {parts} parts, in {}", u32::from(parts) * EXTENTS, dir.path().display());
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads");
     runtime.block_on(async {
-        let (node, _) = node::start(dir.path(), node::OVERLAY_BYTES, node::COPIES).await;
+        let (node, _) = node::start(dir.path(), node::MEMTABLE_BYTES, node::COPIES).await;
         let client = node.client(SessionKind::Gateway).await.expect("a session");
         measure(&client, node::bucket(&client, "bench").await, parts).await;
         client.close().await;
@@ -49,46 +49,46 @@ fn main() {
 }
 
 async fn measure(client: &Client, bucket: BucketId, parts: u16) {
-    let long = Long { client, bucket, key: ObjectKey::new("long").expect("a key") };
-    let began = Instant::now();
-    let (upload, chosen) = long.upload(parts).await;
-    println!("written in {:.1?}", began.elapsed());
-    beside(client, bucket, "baseline", tokio::time::sleep(Duration::from_secs(5))).await;
-    beside(client, bucket, "during completion and retirement of the parts", async {
-        let began = Instant::now();
-        long.complete(upload, &chosen).await;
-        let completed = began.elapsed();
+    let object = LargeObject { client, bucket, key: ObjectKey::new("long").expect("a key") };
+    let started = Instant::now();
+    let (upload, chosen) = object.upload(parts).await;
+    println!("written in {:.1?}", started.elapsed());
+    measure_during(client, bucket, "baseline", tokio::time::sleep(Duration::from_secs(5))).await;
+    measure_during(client, bucket, "during completion and retirement of the parts", async {
+        let started = Instant::now();
+        object.complete(upload, &chosen).await;
+        let completed = started.elapsed();
         let steps = retire(client).await;
-        println!("completed in {completed:.1?}, parts retired in {steps} steps, {:.1?} in total", began.elapsed());
+        println!("completed in {completed:.1?}, parts retired in {steps} steps, {:.1?} in total", started.elapsed());
     })
     .await;
-    beside(client, bucket, "during deletion and retirement", async {
-        let began = Instant::now();
-        long.delete().await;
+    measure_during(client, bucket, "during deletion and retirement", async {
+        let started = Instant::now();
+        object.delete().await;
         let steps = retire(client).await;
-        println!("deleted and retired in {steps} steps, {:.1?}", began.elapsed());
+        println!("deleted and retired in {steps} steps, {:.1?}", started.elapsed());
     })
     .await;
-    beside(client, bucket, "baseline again", tokio::time::sleep(Duration::from_secs(5))).await;
+    measure_during(client, bucket, "baseline again", tokio::time::sleep(Duration::from_secs(5))).await;
 }
 
 /// Measures small commits while `work` runs.
-async fn beside(client: &Client, bucket: BucketId, what: &str, work: impl Future<Output = ()>) {
+async fn measure_during(client: &Client, bucket: BucketId, what: &str, work: impl Future<Output = ()>) {
     let stop = Arc::new(AtomicBool::new(false));
-    let began = Instant::now();
+    let started = Instant::now();
     let tasks: Vec<_> = (0..CLIENTS)
         .map(|n| {
             let (client, stop) = (client.clone(), stop.clone());
             tokio::spawn(async move {
                 let mut times = Vec::new();
                 while !stop.load(Ordering::Relaxed) {
-                    let began = Instant::now();
+                    let started = Instant::now();
                     let ticket = client.begin_write();
                     let id = ExtentId { write: ticket.id(), ordinal: 0 };
-                    let extent = NewExtent { id, length: 64, place: NewPlace::Here(vec![7; 64].into()) };
+                    let extent = NewExtent { id, length: 64, place: NewPlace::Inline(vec![7; 64].into()) };
                     let key = format!("small/{n}/{}", times.len());
                     one(&client, node::put(bucket, &key, extent, client.session())).await;
-                    times.push(began.elapsed());
+                    times.push(started.elapsed());
                 }
                 times
             })
@@ -102,24 +102,24 @@ async fn beside(client: &Client, bucket: BucketId, what: &str, work: impl Future
     }
     times.sort_unstable();
     let at = |share: f64| times[((times.len() - 1) as f64 * share) as usize];
-    let rate = times.len() as f64 / began.elapsed().as_secs_f64();
+    let rate = times.len() as f64 / started.elapsed().as_secs_f64();
     println!("{what}: {rate:.0} commits/s, p50 {:.1?}, p99 {:.1?}, max {:.1?}", at(0.5), at(0.99), at(1.0));
 }
 
 async fn one(client: &Client, operation: Operation) -> Outcome {
     let outcome = client.propose(vec![operation]).await.expect("a response").remove(0);
-    assert!(!matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
+    assert!(!matches!(outcome, Outcome::Rejected(_)), "{outcome:?}");
     outcome
 }
 
-struct Long<'a> {
+struct LargeObject<'a> {
     client: &'a Client,
     bucket: BucketId,
     key: ObjectKey,
 }
 
-impl Long<'_> {
-    async fn upload(&self, parts: u16) -> (UploadId, Vec<ChosenPart>) {
+impl LargeObject<'_> {
+    async fn upload(&self, parts: u16) -> (UploadId, Vec<CompletedPart>) {
         let create = Operation::CreateUpload {
             bucket: self.bucket,
             key: self.key.clone(),
@@ -140,7 +140,7 @@ impl Long<'_> {
         let view = self.client.read().await.expect("a view");
         let chosen = (1..=parts).map(|number| {
             let row = cairn_state_machine::rows::upload::PartRow::get(&view, &(upload, number)).expect("read rows");
-            ChosenPart { number, version: row.expect("the part exists").version }
+            CompletedPart { number, version: row.expect("the part exists").version }
         });
         (upload, chosen.collect())
     }
@@ -151,13 +151,13 @@ impl Long<'_> {
         let ticket = self.client.begin_write();
         let manifest = ManifestId(ticket.id());
         let geometry = Geometry::standard_for(6);
-        let shape = StripeShape::holding(u64::from(EXTENT_BYTES), geometry, 65_536).expect("a valid stripe size");
+        let shape = StripeShape::for_data(u64::from(EXTENT_BYTES), geometry, 65_536).expect("a valid stripe size");
         let tickets: Vec<_> = (0..EXTENTS).map(|_| self.client.begin_write()).collect();
         let stripes: Vec<_> = tickets.iter().map(|ticket| StripeId(ticket.id())).collect();
         let mut operations: Vec<Operation> = Vec::new();
         for (&id, ticket) in stripes.iter().zip(&tickets) {
-            let positions = (0..6).map(|n| PlacedChunk { drive: DriveId(n), write: ticket.another() }).collect();
-            operations.push(Operation::MakeStripe { id, shape, positions });
+            let positions = (0..6).map(|n| PlacedChunk { drive: DriveId(n), write: ticket.next_id() }).collect();
+            operations.push(Operation::CreateStripe { id, shape, positions });
         }
         let extent = |&stripe: &StripeId| NewExtent {
             id: ExtentId { write: stripe.0, ordinal: 0 },
@@ -166,7 +166,7 @@ impl Long<'_> {
         };
         let (extents, profile) = (stripes.iter().map(extent).collect(), ProfileId::STANDARD);
         operations.push(Operation::AddManifestPage { manifest, page: 0, extents, profile });
-        operations.extend(stripes.iter().map(|&id| Operation::SettleStripe { id }));
+        operations.extend(stripes.iter().map(|&id| Operation::FinalizeStripe { id }));
         operations.push(Operation::PutPart {
             bucket: self.bucket,
             key: self.key.clone(),
@@ -179,10 +179,10 @@ impl Long<'_> {
             session,
         });
         let outcomes = self.client.propose(operations).await.expect("a response");
-        assert!(!outcomes.iter().any(|outcome| matches!(outcome, Outcome::Refused(_))), "{outcomes:?}");
+        assert!(!outcomes.iter().any(|outcome| matches!(outcome, Outcome::Rejected(_))), "{outcomes:?}");
     }
 
-    async fn complete(&self, upload: UploadId, chosen: &[ChosenPart]) {
+    async fn complete(&self, upload: UploadId, chosen: &[CompletedPart]) {
         let ticket = self.client.begin_write();
         let (bucket, key, manifest) = (self.bucket, self.key.clone(), ManifestId(ticket.id()));
         for (page, parts) in (0..).zip(chosen.chunks(PAGE_PARTS)) {

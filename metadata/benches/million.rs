@@ -30,7 +30,7 @@ const FEW: u64 = 10_000;
 const PREFIXES: u64 = 1000;
 
 /// Compaction is considered finished when the number of runs is stable for this long.
-const REST: Duration = Duration::from_secs(5);
+const QUIET_PERIOD: Duration = Duration::from_secs(5);
 
 fn main() {
     let objects = std::env::var("CAIRN_BENCH_OBJECTS").ok().and_then(|n| n.parse().ok()).unwrap_or(1_000_000);
@@ -43,17 +43,17 @@ fn main() {
 }
 
 async fn measure(dir: &Path, objects: u64) {
-    let (node, _) = node::start(dir, node::OVERLAY_BYTES, node::COPIES).await;
+    let (node, _) = node::start(dir, node::MEMTABLE_BYTES, node::COPIES).await;
     let client = node.client(SessionKind::Gateway).await.expect("a session");
     let (few, many) = (node::bucket(&client, "few").await, node::bucket(&client, "many").await);
     fill(&client, few, FEW).await;
-    let (before, began) = (node.status(), Instant::now());
+    let (before, started) = (node.status(), Instant::now());
     fill(&client, many, objects).await;
-    let took = began.elapsed();
+    let elapsed = started.elapsed();
     let after = node.status();
     println!(
-        "filled in {took:.1?}: {:.0} objects/s, {STRIPE_EXTENTS_MAX} a stripe",
-        objects as f64 / took.as_secs_f64()
+        "filled in {elapsed:.1?}: {:.0} objects/s, {STRIPE_EXTENTS_MAX} a stripe",
+        objects as f64 / elapsed.as_secs_f64()
     );
     let entries = after.last_index.0 - before.last_index.0;
     println!("{entries} entries, {} runs of {} MiB", after.rows.runs, after.rows.run_bytes >> 20);
@@ -66,24 +66,24 @@ async fn measure(dir: &Path, objects: u64) {
     println!("bytes of runs for each object: {:.0}", after.rows.run_bytes as f64 / objects as f64);
     print!("during compaction: ");
     pages(&client.read().await.expect("a view"), few, many);
-    rest(&node).await;
+    wait_for_compaction(&node).await;
     print!("after compaction: ");
     pages(&client.read().await.expect("a view"), few, many);
     audit(&client.read().await.expect("a view"));
     client.close().await;
     node.close().await.expect("close the node");
-    change_some(dir, many, objects).await;
+    overwrite_some(dir, many, objects).await;
     for _ in 0..3 {
-        let began = Instant::now();
-        let (node, _) = node::start(dir, node::OVERLAY_BYTES, node::COPIES).await;
-        println!("restart: {:.2?}, replayed {} entries", began.elapsed(), again(&node));
+        let started = Instant::now();
+        let (node, _) = node::start(dir, node::MEMTABLE_BYTES, node::COPIES).await;
+        println!("restart: {:.2?}, replayed {} entries", started.elapsed(), entries_since_checkpoint(&node));
         node.close().await.expect("close the node");
     }
 }
 
-async fn rest(node: &MetadataNode) {
+async fn wait_for_compaction(node: &MetadataNode) {
     let (mut known, mut since) = (node.status().rows.runs, Instant::now());
-    while since.elapsed() < REST {
+    while since.elapsed() < QUIET_PERIOD {
         tokio::time::sleep(Duration::from_millis(50)).await;
         let now = node.status().rows.runs;
         if now != known {
@@ -92,7 +92,7 @@ async fn rest(node: &MetadataNode) {
     }
 }
 
-fn again(node: &MetadataNode) -> u64 {
+fn entries_since_checkpoint(node: &MetadataNode) -> u64 {
     let status = node.status();
     status.applied_index.0 - status.run_index.0
 }
@@ -101,29 +101,29 @@ fn again(node: &MetadataNode) -> u64 {
 async fn fill(client: &Client, bucket: BucketId, objects: u64) {
     let per = STRIPE_EXTENTS_MAX as u64;
     for first in (0..objects).step_by(STRIPE_EXTENTS_MAX) {
-        flush(client, bucket, first..(first + per).min(objects), objects).await;
+        put_stripe(client, bucket, first..(first + per).min(objects), objects).await;
     }
 }
 
-async fn flush(client: &Client, bucket: BucketId, numbers: std::ops::Range<u64>, of: u64) {
+async fn put_stripe(client: &Client, bucket: BucketId, numbers: std::ops::Range<u64>, total: u64) {
     let ticket = client.begin_write();
     let (session, stripe) = (ticket.id().session, StripeId(ticket.id()));
     let geometry = Geometry::standard_for(6);
     let shape =
-        StripeShape::holding(4096 * (numbers.end - numbers.start), geometry, 4096).expect("a valid stripe size");
-    let positions = (0..6).map(|n| PlacedChunk { drive: DriveId(n), write: ticket.another() }).collect();
-    let mut operations = vec![Operation::MakeStripe { id: stripe, shape, positions }];
+        StripeShape::for_data(4096 * (numbers.end - numbers.start), geometry, 4096).expect("a valid stripe size");
+    let positions = (0..6).map(|n| PlacedChunk { drive: DriveId(n), write: ticket.next_id() }).collect();
+    let mut operations = vec![Operation::CreateStripe { id: stripe, shape, positions }];
     for (ordinal, number) in (0..).zip(numbers) {
         // Multiplying by an odd number modulo a power of two is a permutation that scatters adjacent numbers.
-        let spread = number.wrapping_mul(0x9E37_79B1) & (of.next_power_of_two() - 1);
+        let spread = number.wrapping_mul(0x9E37_79B1) & (total.next_power_of_two() - 1);
         let key = format!("{:03}/{spread:012}.jpg", spread % PREFIXES);
         let place = NewPlace::Stripe { stripe, offset: u64::from(ordinal) * 4096 };
         let extent = NewExtent { id: ExtentId { write: stripe.0, ordinal }, length: 4096, place };
         operations.push(node::put(bucket, &key, extent, session));
     }
-    operations.push(Operation::SettleStripe { id: stripe });
+    operations.push(Operation::FinalizeStripe { id: stripe });
     let outcomes = client.propose(operations).await.expect("a response");
-    assert!(!outcomes.iter().any(|outcome| matches!(outcome, Outcome::Refused(_))), "{outcomes:?}");
+    assert!(!outcomes.iter().any(|outcome| matches!(outcome, Outcome::Rejected(_))), "{outcomes:?}");
 }
 
 /// Prints the number and size of the rows of each table.
@@ -169,10 +169,10 @@ fn pages(view: &View, few: BucketId, many: BucketId) {
     let page = |bucket, start: &str| {
         let start_after = Some(ListStart::Key(start.to_owned()));
         let request = ListRequest { bucket, prefix: "", delimiter: None, start_after, limit: 1000 };
-        let began = Instant::now();
+        let started = Instant::now();
         let page = list(view, &request).expect("read rows");
         assert!(page.entries.len() > 900, "{}", page.entries.len());
-        began.elapsed()
+        started.elapsed()
     };
     let (mut of_few, mut of_many) = (Vec::new(), Vec::new());
     for n in 0..200 {
@@ -180,61 +180,61 @@ fn pages(view: &View, few: BucketId, many: BucketId) {
         of_few.push(page(few, &start));
         of_many.push(page(many, &start));
     }
-    let (a, b) = (middle(&mut of_few), middle(&mut of_many));
+    let (a, b) = (median(&mut of_few), median(&mut of_many));
     println!("a page of 1,000: of {FEW} keys {a:?}, of all {b:?}, {:.2} times", b.as_secs_f64() / a.as_secs_f64());
     let counted = Counted(view, Cell::new(0));
     let request = ListRequest { bucket: many, prefix: "", delimiter: Some("/"), start_after: None, limit: 1000 };
-    let began = Instant::now();
-    let shown = list(view, &request).expect("read rows").entries.len();
-    let took = began.elapsed();
+    let started = Instant::now();
+    let listed = list(view, &request).expect("read rows").entries.len();
+    let elapsed = started.elapsed();
     list(&counted, &request).expect("read rows");
-    println!("by delimiter: {shown} prefixes from {} rows in {took:?}", counted.1.get());
+    println!("by delimiter: {listed} prefixes from {} rows in {elapsed:?}", counted.1.get());
 }
 
 fn audit(view: &View) {
-    let (mut audit, mut longest, began) = (Audit::default(), Duration::ZERO, Instant::now());
+    let (mut audit, mut longest, started) = (Audit::default(), Duration::ZERO, Instant::now());
     loop {
         let step = Instant::now();
-        let over = audit.step(view, 4096).expect("read rows");
+        let done = audit.step(view, 4096).expect("read rows");
         longest = longest.max(step.elapsed());
-        if over {
+        if done {
             break;
         }
     }
-    let balance = audit.finish();
-    assert_eq!(balance.imbalances, []);
-    println!("an audit: {} rows in {:?}, the longest step {longest:?}", balance.rows, began.elapsed());
+    let report = audit.finish();
+    assert_eq!(report.mismatches, []);
+    println!("an audit: {} rows in {:?}, the longest step {longest:?}", report.rows, started.elapsed());
 }
 
 /// Overwrites 1% of the objects, spread over all keys, and waits until they are flushed.
-async fn change_some(dir: &Path, bucket: BucketId, objects: u64) {
+async fn overwrite_some(dir: &Path, bucket: BucketId, objects: u64) {
     let changed = objects / 100;
     // A small memtable limit forces these few rows to be flushed.
     let (node, _) = node::start(dir, changed * 100, node::COPIES).await;
     let client = node.client(SessionKind::Gateway).await.expect("a session");
-    let (before, began) = (node.status(), Instant::now());
+    let (before, started) = (node.status(), Instant::now());
     for first in (0..changed).step_by(STRIPE_EXTENTS_MAX) {
-        flush(&client, bucket, first..(first + STRIPE_EXTENTS_MAX as u64).min(changed), objects).await;
+        put_stripe(&client, bucket, first..(first + STRIPE_EXTENTS_MAX as u64).min(changed), objects).await;
     }
-    let written = began.elapsed();
+    let written = started.elapsed();
     while node.status().run_index <= before.last_index {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let after = node.status();
-    println!("1 % overwritten in {written:.1?}, flushed after {:.1?}", began.elapsed());
+    println!("1 % overwritten in {written:.1?}, flushed after {:.1?}", started.elapsed());
     println!(
         "1 % overwritten: runs {} of {} MiB before, {} of {} MiB after, {} entries behind the newest",
         before.rows.runs,
         before.rows.run_bytes >> 20,
         after.rows.runs,
         after.rows.run_bytes >> 20,
-        again(&node)
+        entries_since_checkpoint(&node)
     );
     client.close().await;
     node.close().await.expect("close the node");
 }
 
-fn middle(times: &mut [Duration]) -> Duration {
+fn median(times: &mut [Duration]) -> Duration {
     times.sort_unstable();
     times[times.len() / 2]
 }

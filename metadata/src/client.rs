@@ -1,8 +1,12 @@
 //! The interface through which other crates use metadata: a session, proposals and linearizable views. It hides where a
 //! key is stored, so that one Raft group can later become several.
 
+pub(crate) mod membership;
+pub(crate) mod propose;
 mod reads;
 mod renewal;
+pub(crate) mod session;
+pub(crate) mod view;
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -13,12 +17,12 @@ use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use crate::error::{Covered, ProposeError, ReadError};
+use crate::client::propose::is_session_ended;
+use crate::client::session::{Session, WriteTicket};
+use crate::client::view::{RowsAt, View};
+use crate::error::{NoWriteQuorum, ProposeError, ReadError};
 use crate::node::Inner as Node;
-use crate::propose::is_ended;
-use crate::session::{Session, WriteTicket};
-use crate::view::{RowsAt, View};
-use reads::Reads;
+use reads::ReadQueue;
 
 /// A metadata session, renewed in the background while any clone exists. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -32,23 +36,23 @@ struct Inner {
     current: Mutex<Arc<Session>>,
     /// Serializes session registration.
     registering: tokio::sync::Mutex<()>,
-    reads: Reads,
+    reads: ReadQueue,
     /// Cancelled when the client is closed or its last clone is dropped.
-    ending: CancellationToken,
+    shutdown: CancellationToken,
     ended: Mutex<Option<oneshot::Receiver<()>>>,
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        self.ending.cancel();
+        self.shutdown.cancel();
     }
 }
 
 impl Client {
-    pub(crate) async fn begin(node: Arc<Node>, kind: SessionKind) -> Result<Self, ProposeError> {
+    pub(crate) async fn open(node: Arc<Node>, kind: SessionKind) -> Result<Self, ProposeError> {
         // In read-only mode the session is not registered: it commits nothing, and no garbage collection runs.
-        let unwritten = node.covered.is_some();
-        let session = match unwritten {
+        let read_only = node.read_only.is_some();
+        let session = match read_only {
             true => Session::new(SessionId(node.entropy.next_u64()), kind, node.applied.index()),
             false => register(&node, kind).await?,
         };
@@ -58,15 +62,15 @@ impl Client {
                 node: node.clone(),
                 current: Mutex::new(session),
                 registering: tokio::sync::Mutex::default(),
-                reads: Reads::default(),
-                ending: CancellationToken::new(),
+                reads: ReadQueue::default(),
+                shutdown: CancellationToken::new(),
                 ended: Mutex::new(Some(ended)),
             }),
         };
-        if unwritten {
+        if read_only {
             return Ok(client);
         }
-        let renewal = renewal::renew(Arc::downgrade(&client.inner), node.clone(), client.inner.ending.clone());
+        let renewal = renewal::renew(Arc::downgrade(&client.inner), node.clone(), client.inner.shutdown.clone());
         node.tasks.spawn(async move {
             renewal.await;
             // The receiver may be gone.
@@ -82,7 +86,7 @@ impl Client {
     }
 
     /// Like [`Self::propose`], but borrows the operations so that the caller can retry them.
-    pub fn propose_kept<'a>(
+    pub fn propose_slice<'a>(
         &'a self,
         operations: &'a [Operation],
     ) -> BoxFuture<'a, Result<Vec<Outcome>, ProposeError>> {
@@ -101,8 +105,8 @@ impl Client {
     }
 
     /// The quorum-confirmed time. Use it for time-based deletion, so that a wrong clock cannot destroy data.
-    pub fn sure_time(&self) -> WallTime {
-        self.inner.node.applied.times().sure
+    pub fn confirmed_time(&self) -> WallTime {
+        self.inner.node.applied.times().confirmed
     }
 
     /// The last index applied on this node. Rows read at this index are still current here.
@@ -111,19 +115,19 @@ impl Client {
     }
 
     /// Returns the reason if this node is read-only, which lasts until it restarts.
-    pub fn covered(&self) -> Option<&Covered> {
-        self.inner.node.covered.as_deref()
+    pub fn read_only(&self) -> Option<&NoWriteQuorum> {
+        self.inner.node.read_only.as_deref()
     }
 
     /// Sets whether drives are low on space. If so, this node flushes garbage rows within seconds instead of minutes,
     /// so that they can be collected.
-    pub fn be_short_of_room(&self, short: bool) {
-        self.inner.node.applied.be_short_of_room(short);
+    pub fn set_reclaim_urgent(&self, urgent: bool) {
+        self.inner.node.applied.set_reclaim_urgent(urgent);
     }
 
     /// Whether any drive of the cluster is low on space or full, so that garbage collection is urgent.
-    pub fn is_short_of_room(&self) -> bool {
-        self.inner.node.applied.is_short_of_room() || self.is_full()
+    pub fn is_reclaim_urgent(&self) -> bool {
+        self.inner.node.applied.is_reclaim_urgent() || self.is_full()
     }
 
     /// Whether a node's metadata drives were recently full. The state machine makes the final decision; this lets a
@@ -155,7 +159,7 @@ impl Client {
     /// and views become invalid.
     pub fn close(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            self.inner.ending.cancel();
+            self.inner.shutdown.cancel();
             let ended = self.inner.ended.lock().unwrap_or_else(PoisonError::into_inner).take();
             if let Some(ended) = ended {
                 // An error also means that the task has ended.
@@ -175,18 +179,18 @@ impl Inner {
             return Ok(Vec::new());
         }
         let session = self.current();
-        let answer = self.node.proposer.in_session(&session, operations).await?;
-        if answer.outcomes.iter().all(is_ended) && self.has_ended(&session, answer.index).await {
+        let response = self.node.proposer.in_session(&session, operations).await?;
+        if response.outcomes.iter().all(is_session_ended) && self.has_ended(&session, response.index).await {
             self.replace(&session).await?;
             return Err(ProposeError::SessionEnded(session.id()));
         }
-        Ok(answer.outcomes)
+        Ok(response.outcomes)
     }
 
     /// Checks the rows to confirm that a session has ended, after one of its requests was rejected for that reason at
     /// `index`.
-    async fn has_ended(&self, session: &Session, answered: LogIndex) -> bool {
-        if !self.node.has_applied(answered).await {
+    async fn has_ended(&self, session: &Session, index: LogIndex) -> bool {
+        if !self.node.has_applied(index).await {
             return false;
         }
         match SessionRow::get(&RowsAt(self.node.rows.view()), &session.id()) {
@@ -200,7 +204,7 @@ impl Inner {
 
     /// Replaces an ended session, unless another task already has.
     async fn replace(&self, ended: &Arc<Session>) -> Result<(), ProposeError> {
-        let _turn = self.registering.lock().await;
+        let _guard = self.registering.lock().await;
         if self.current().id() != ended.id() {
             return Ok(());
         }
@@ -214,15 +218,15 @@ impl Inner {
 /// Registers a session. If the response is lost, an unused session may remain until it expires.
 async fn register(node: &Node, kind: SessionKind) -> Result<Arc<Session>, ProposeError> {
     let id = SessionId(node.entropy.next_u64());
-    node.own_session(id);
+    node.add_own_session(id);
     let operation = Operation::RegisterSession { id, kind, node: node.config.node };
-    let answer = node.proposer.without_session(&[operation]).await?;
-    match answer.outcomes.as_slice() {
+    let response = node.proposer.without_session(&[operation]).await?;
+    match response.outcomes.as_slice() {
         // The session's views must not be older than its registration, which the leader may have applied before this
         // node.
-        [Outcome::Done] if node.has_applied(answer.index).await => Ok(Session::new(id, kind, answer.index)),
+        [Outcome::Done] if node.has_applied(response.index).await => Ok(Session::new(id, kind, response.index)),
         [Outcome::Done] => Err(ProposeError::Unavailable("this node is not keeping up with the log".into())),
-        [Outcome::Refused(refusal)] => Err(ProposeError::Refused(refusal.clone())),
+        [Outcome::Rejected(rejection)] => Err(ProposeError::Rejected(rejection.clone())),
         other => panic!("unexpected outcome of RegisterSession: {other:?}"),
     }
 }

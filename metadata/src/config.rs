@@ -7,9 +7,9 @@ use std::time::Duration;
 use cairn_core::NodeId;
 use cairn_core::units::{GIB, MIB};
 use cairn_journal::files::reserve::Reserves;
-use cairn_state_machine::FUNCTION_VERSION;
+use cairn_state_machine::STATE_MACHINE_VERSION;
 
-use crate::applied::Pressure;
+use crate::apply::state::FlushPressure;
 use crate::peers::{NoPeers, Peers};
 
 /// Configuration of a metadata node.
@@ -20,12 +20,12 @@ pub struct NodeConfig {
     /// Its Raft member id.
     pub voter: u64,
     /// Whether it has used that member id before.
-    pub standing: Standing,
+    pub start_mode: StartMode,
     /// The transport to other nodes.
     pub peers: Arc<dyn Peers>,
     /// Whether to serve reads from a log that has no write quorum. Safe only for a standalone server, which then elects
     /// itself without persisting its vote.
-    pub serve_covered: bool,
+    pub allow_read_only: bool,
     /// An existing directory for runs on each of the node's drives. Directories beyond `run_copies` replace those that
     /// fail.
     pub run_directories: Vec<PathBuf>,
@@ -37,22 +37,22 @@ pub struct NodeConfig {
     /// log replication for the network.
     pub piece_bytes: usize,
     /// When to flush the memtable.
-    pub cut: CutPolicy,
+    pub flush: FlushPolicy,
     /// How much of the log to retain before the latest checkpoint.
-    pub history: HistoryPolicy,
+    pub retention: RetentionPolicy,
     /// Interval between scrubs of all runs.
-    pub scrub_every: Duration,
+    pub scrub_interval: Duration,
     /// Session timeouts.
     pub sessions: SessionPolicy,
     /// Raft timeouts.
     pub timers: RaftTimers,
     /// Timeout for proposals and reads.
-    pub deadline: Duration,
+    pub request_timeout: Duration,
     /// Where blocking work runs.
-    pub work: Work,
+    pub blocking: BlockingMode,
     /// The newest state machine version that this node supports. The cluster uses the minimum over all members, so
     /// lowering this holds back an upgrade or simulates an older release.
-    pub function: u8,
+    pub version_max: u8,
 }
 
 impl NodeConfig {
@@ -61,45 +61,45 @@ impl NodeConfig {
         Self {
             node,
             voter,
-            standing: Standing::Founder,
+            start_mode: StartMode::Bootstrap,
             peers: Arc::new(NoPeers),
-            serve_covered: false,
+            allow_read_only: false,
             run_directories,
             run_copies,
             reserves: None,
             piece_bytes: MIB as usize,
-            cut: CutPolicy::default(),
-            history: HistoryPolicy::default(),
-            scrub_every: Duration::from_secs(24 * 3600),
+            flush: FlushPolicy::default(),
+            retention: RetentionPolicy::default(),
+            scrub_interval: Duration::from_secs(24 * 3600),
             sessions: SessionPolicy::default(),
             timers: RaftTimers::default(),
-            deadline: Duration::from_secs(10),
-            work: Work::Threads,
-            function: FUNCTION_VERSION,
+            request_timeout: Duration::from_secs(10),
+            blocking: BlockingMode::Threads,
+            version_max: STATE_MACHINE_VERSION,
         }
     }
 
-    pub(crate) fn run_places(&self) -> RunPlaces {
-        RunPlaces { directories: self.run_directories.clone(), copies: self.run_copies }
+    pub(crate) fn run_locations(&self) -> RunLocations {
+        RunLocations { directories: self.run_directories.clone(), copies: self.run_copies }
     }
 
-    pub(crate) fn check(&self) {
+    pub(crate) fn validate(&self) {
         assert!(self.run_copies > 0, "run_copies must be at least 1");
         assert!(self.run_copies <= self.run_directories.len(), "each copy of a run needs its own directory");
         assert!(self.piece_bytes > 0, "piece_bytes must be at least 1");
-        assert!((1..=FUNCTION_VERSION).contains(&self.function), "unsupported state machine version");
+        assert!((1..=STATE_MACHINE_VERSION).contains(&self.version_max), "unsupported state machine version");
         let sessions = self.sessions;
         assert!(
-            sessions.renew_at_most <= sessions.renew_at_least,
+            sessions.renew_interval_min <= sessions.renew_interval_max,
             "the minimum renewal interval must not exceed the maximum"
         );
-        assert!(sessions.renew_at_least < sessions.term, "sessions must be renewed before they expire");
+        assert!(sessions.renew_interval_max < sessions.timeout, "sessions must be renewed before they expire");
     }
 }
 
 /// Where runs are stored. This can change while the node is running.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RunPlaces {
+pub struct RunLocations {
     /// An existing directory on each of the node's drives.
     pub directories: Vec<PathBuf>,
     /// Number of copies of each run.
@@ -109,25 +109,25 @@ pub struct RunPlaces {
 /// How a node interprets an empty log at startup. A member that has lost its log has also lost its votes and
 /// acknowledgements, and could contradict them if it continued under the same id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum StartMode {
     /// The first voter. An empty log means that the cluster has yet to be bootstrapped.
-    Founder,
+    Bootstrap,
     /// A newly admitted member. It waits for the leader to replicate the log.
-    Newcomer,
+    Join,
     /// A member that has run before. Startup fails if the log is empty.
-    Member,
+    Restart,
 }
 
 /// Where blocking work, such as flushes and compactions, runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Work {
+pub enum BlockingMode {
     /// On tokio's blocking pool. For real disks.
     Threads,
     /// In the calling task. For deterministic simulations, where nothing blocks.
     Inline,
 }
 
-impl Work {
+impl BlockingMode {
     pub(crate) async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> T {
         match self {
             Self::Inline => work(),
@@ -146,43 +146,43 @@ impl Work {
 
 /// When to flush the memtable to a run.
 #[derive(Debug, Clone, Copy)]
-pub struct CutPolicy {
+pub struct FlushPolicy {
     /// Flush when the memtable reaches this size.
-    pub overlay_bytes: u64,
+    pub memtable_bytes: u64,
     /// Flush when a restart would have to replay this many bytes of the log.
     pub log_bytes: u64,
     /// Flush when a garbage row has been waiting this long.
     pub garbage_age: Duration,
 }
 
-impl Default for CutPolicy {
+impl Default for FlushPolicy {
     fn default() -> Self {
-        Self { overlay_bytes: 64 * MIB, log_bytes: 512 * MIB, garbage_age: Duration::from_secs(600) }
+        Self { memtable_bytes: 64 * MIB, log_bytes: 512 * MIB, garbage_age: Duration::from_secs(600) }
     }
 }
 
-impl CutPolicy {
+impl FlushPolicy {
     /// Whether a flush is due, ignoring the age of garbage.
-    pub(crate) fn is_due(&self, pressure: &Pressure) -> bool {
-        pressure.is_urgent() || pressure.overlay_bytes >= self.overlay_bytes || pressure.log_bytes >= self.log_bytes
+    pub(crate) fn is_due(&self, pressure: &FlushPressure) -> bool {
+        pressure.is_urgent() || pressure.memtable_bytes >= self.memtable_bytes || pressure.log_bytes >= self.log_bytes
     }
 }
 
 /// How much of the log before the latest checkpoint is retained for auditing. The excess is purged at the next flush.
 #[derive(Debug, Clone, Copy)]
-pub struct HistoryPolicy {
+pub struct RetentionPolicy {
     /// Maximum age, measured in quorum-confirmed time.
     pub age: Duration,
     /// Maximum bytes of entries, typically about 5% of a drive.
     pub bytes: u64,
 }
 
-impl HistoryPolicy {
+impl RetentionPolicy {
     /// Retains only what a restart needs.
     pub(crate) const NONE: Self = Self { age: Duration::ZERO, bytes: 0 };
 }
 
-impl Default for HistoryPolicy {
+impl Default for RetentionPolicy {
     fn default() -> Self {
         Self { age: Duration::from_secs(7 * 24 * 3600), bytes: GIB }
     }
@@ -192,19 +192,19 @@ impl Default for HistoryPolicy {
 #[derive(Debug, Clone, Copy)]
 pub struct SessionPolicy {
     /// A session expires after this long without a renewal, measured on the leader's monotonic clock.
-    pub term: Duration,
+    pub timeout: Duration,
     /// Maximum interval between renewals.
-    pub renew_at_least: Duration,
+    pub renew_interval_max: Duration,
     /// Minimum interval between renewals, used when a watermark has advanced.
-    pub renew_at_most: Duration,
+    pub renew_interval_min: Duration,
 }
 
 impl Default for SessionPolicy {
     fn default() -> Self {
         Self {
-            term: Duration::from_secs(60),
-            renew_at_least: Duration::from_secs(10),
-            renew_at_most: Duration::from_secs(3),
+            timeout: Duration::from_secs(60),
+            renew_interval_max: Duration::from_secs(10),
+            renew_interval_min: Duration::from_secs(3),
         }
     }
 }

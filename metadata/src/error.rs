@@ -1,7 +1,7 @@
 //! Error types, organized by what the caller should do next.
 
 use cairn_core::{DriveId, SessionId};
-use cairn_state_machine::Refusal;
+use cairn_state_machine::Rejection;
 
 use crate::raft::FormatError;
 
@@ -24,10 +24,10 @@ pub enum ProposeError {
     },
     /// Not applied: some member does not support this operation. Retry once all members are upgraded; `cairn raft
     /// status` shows which are not. S3: 503.
-    #[error("not all members support state machine version {needs} yet; finish the upgrade")]
-    NotYet {
+    #[error("not all members support state machine version {required} yet; finish the upgrade")]
+    UnsupportedVersion {
         /// The required state machine version.
-        needs: u8,
+        required: u8,
     },
     /// Not applied: the session has ended and the client has started a new one. Data written under the old session can
     /// no longer be committed, so restart the whole write.
@@ -38,10 +38,10 @@ pub enum ProposeError {
     Closed,
     /// Not applied: the log is read-only until the node restarts with more drives. S3: 503.
     #[error("{0}")]
-    ReadOnly(Covered),
+    ReadOnly(NoWriteQuorum),
     /// The state machine rejected an internal operation: bootstrap or session registration.
     #[error("rejected: {0}")]
-    Refused(#[source] Refusal),
+    Rejected(#[source] Rejection),
 }
 
 /// The log is complete, but too few of its drives are present to acknowledge a write. The node is read-only.
@@ -51,7 +51,7 @@ pub enum ProposeError {
      restore the missing ones and restart. Missing drives: {}",
     list(missing)
 )]
-pub struct Covered {
+pub struct NoWriteQuorum {
     /// Number of drives that a write must reach.
     pub copies: usize,
     /// The missing drives.
@@ -71,10 +71,10 @@ pub enum ReadError {
 
 /// Why a membership change did not complete.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ChangeError {
+pub enum MembershipError {
     /// Not possible now: another change is in progress, or the member is unknown or has not caught up.
     #[error("membership change rejected: {0}")]
-    Refused(String),
+    Rejected(String),
     /// The outcome is unknown. Changes are idempotent, so retry.
     #[error("the outcome of the membership change is unknown: {0}")]
     Unavailable(String),
@@ -106,11 +106,11 @@ pub enum StartError {
     Raft(String),
     /// The log is empty. Bootstrap the cluster, or find the drives that hold its log.
     #[error("the cluster is not initialized")]
-    NotFormed,
+    NotInitialized,
     /// The node has run under this member id but its log is gone. Its votes are lost, so it must never vote under that
     /// id again and has to be admitted under a new one.
     #[error("the log of member {member} is lost; the node must rejoin under a new member id")]
-    Forgotten {
+    LogLost {
         /// The member id.
         member: u64,
     },

@@ -4,32 +4,32 @@ use std::sync::{Arc, OnceLock};
 
 use tokio_util::sync::CancellationToken;
 
+use crate::checkpoint::corruption_marker::CorruptionMarker;
 use crate::error::NodeFailure;
-use crate::suspicion::Suspicion;
 
 /// Whether and why the node has failed. Clones share state.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Failure {
+pub(crate) struct FailureSignal {
     cause: Arc<OnceLock<NodeFailure>>,
-    happened: CancellationToken,
+    wait: CancellationToken,
     /// Written if the LSM store is the cause.
-    suspicion: Option<Suspicion>,
+    marker: Option<CorruptionMarker>,
 }
 
-impl Failure {
-    pub(crate) fn noting(suspicion: Suspicion) -> Self {
-        Self { suspicion: Some(suspicion), ..Self::default() }
+impl FailureSignal {
+    pub(crate) fn with_marker(marker: CorruptionMarker) -> Self {
+        Self { marker: Some(marker), ..Self::default() }
     }
 
     /// Stops the node. Later causes are assumed to follow from the first and are only logged.
     pub(crate) fn fail(&self, cause: NodeFailure) {
         tracing::error!(%cause, "metadata node failed and is stopping");
         // Write the marker before waking the waiters, which terminate the process.
-        if let (NodeFailure::Rows { .. }, Some(suspicion), None) = (&cause, &self.suspicion, self.cause.get()) {
-            suspicion.leave();
+        if let (NodeFailure::Rows { .. }, Some(marker), None) = (&cause, &self.marker, self.cause.get()) {
+            marker.create();
         }
         if self.cause.set(cause).is_ok() {
-            self.happened.cancel();
+            self.wait.cancel();
         }
     }
 
@@ -37,13 +37,13 @@ impl Failure {
         self.cause.get().cloned()
     }
 
-    pub(crate) fn has_happened(&self) -> bool {
+    pub(crate) fn has_failed(&self) -> bool {
         self.cause.get().is_some()
     }
 
     /// Waits until the node fails.
-    pub(crate) async fn happened(&self) -> NodeFailure {
-        self.happened.cancelled().await;
+    pub(crate) async fn wait(&self) -> NodeFailure {
+        self.wait.cancelled().await;
         self.cause().expect("the cause is set before the token is cancelled")
     }
 }

@@ -3,59 +3,64 @@
 //!
 //! The submodules hold the leader's own duties: timestamps, member probes and session expiry.
 
+pub(crate) mod clock;
+pub(crate) mod probe;
+pub(crate) mod session_expiry;
+pub(crate) mod session_reaper;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::follow::Receiver;
+use cairn_core::watch::Receiver;
 use cairn_core::{Entropy, LogIndex, NodeId};
 use minicbor::{Decode, Encode};
 
 use crate::peers::{PeerCall, PeerError, Peers};
-use crate::raft::{ChangeRefused, Leadership, MemberChange, Raft, ReadIndexError};
+use crate::raft::{ChangeFailure, Leadership, MemberChange, Raft, ReadIndexError};
 use crate::wire::Message;
 
 /// Initial delay before retrying when there is no leader or it has changed. Doubles on each attempt.
-const PAUSE_MIN: Duration = Duration::from_millis(5);
+const BACKOFF_MIN: Duration = Duration::from_millis(5);
 
-const PAUSE_MAX: Duration = Duration::from_millis(400);
+const BACKOFF_MAX: Duration = Duration::from_millis(400);
 
 /// Sends requests to the current leader. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct LeaderWay {
+pub(crate) struct LeaderClient {
     pub(crate) raft: Raft,
     pub(crate) peers: Arc<dyn Peers>,
     pub(crate) entropy: Arc<dyn Entropy>,
-    pub(crate) deadline: Duration,
+    pub(crate) timeout: Duration,
 }
 
 /// The current leader, as far as this node knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Lead {
-    Here,
+pub(crate) enum LeaderLocation {
+    Local,
     /// Another node.
-    There {
+    Remote {
         member: u64,
         node: NodeId,
     },
     /// No leader is known.
-    Nobody,
+    Unknown,
 }
 
 /// Requests an index that covers every write acknowledged before the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct IndexQuestion {
+pub(crate) struct ReadIndexRequest {
     /// The target member.
     #[n(0)]
     pub(crate) to: u64,
 }
 
-impl Message for IndexQuestion {
+impl Message for ReadIndexRequest {
     const WHAT: &'static str = "read index request";
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum IndexAnswer {
+pub(crate) enum ReadIndexResponse {
     #[n(0)]
     Index(#[n(0)] LogIndex),
     #[n(1)]
@@ -65,12 +70,12 @@ pub(crate) enum IndexAnswer {
     Unavailable(#[n(0)] String),
 }
 
-impl Message for IndexAnswer {
+impl Message for ReadIndexResponse {
     const WHAT: &'static str = "index";
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct ChangeRequest {
+pub(crate) struct MembershipRequest {
     /// The target member.
     #[n(0)]
     pub(crate) to: u64,
@@ -78,28 +83,28 @@ pub(crate) struct ChangeRequest {
     pub(crate) change: MemberChange,
 }
 
-impl Message for ChangeRequest {
+impl Message for MembershipRequest {
     const WHAT: &'static str = "membership change request";
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct ChangeAnswer {
+pub(crate) struct MembershipResponse {
     /// `None` on success.
     #[n(0)]
-    pub(crate) refused: Option<ChangeRefused>,
+    pub(crate) error: Option<ChangeFailure>,
 }
 
-impl Message for ChangeAnswer {
+impl Message for MembershipResponse {
     const WHAT: &'static str = "membership change response";
 }
 
-impl LeaderWay {
-    pub(crate) fn lead(&self) -> Lead {
+impl LeaderClient {
+    pub(crate) fn locate(&self) -> LeaderLocation {
         let known = *self.raft.leadership().borrow();
         match (known.leader, known.node) {
-            (Some(leader), _) if leader == self.raft.id() => Lead::Here,
-            (Some(member), Some(node)) => Lead::There { member, node },
-            _ => Lead::Nobody,
+            (Some(leader), _) if leader == self.raft.id() => LeaderLocation::Local,
+            (Some(member), Some(node)) => LeaderLocation::Remote { member, node },
+            _ => LeaderLocation::Unknown,
         }
     }
 
@@ -112,11 +117,11 @@ impl LeaderWay {
         body: Bytes,
     ) -> Result<Bytes, PeerError> {
         let mut leadership = self.raft.leadership();
-        let reply = self.peers.call(node, call, body, self.deadline);
+        let reply = self.peers.call(node, call, body, self.timeout);
         tokio::select! {
             biased;
-            reply = tokio::time::timeout(self.deadline, reply) => {
-                reply.unwrap_or_else(|_| Err(PeerError::Unreachable(format!("timed out after {:?}", self.deadline))))
+            reply = tokio::time::timeout(self.timeout, reply) => {
+                reply.unwrap_or_else(|_| Err(PeerError::Unreachable(format!("timed out after {:?}", self.timeout))))
             }
             _ = leadership.wait_for(|known| known.leader != Some(member)) => {
                 Err(PeerError::Unreachable(format!("member {member} is no longer the leader")))
@@ -126,16 +131,16 @@ impl LeaderWay {
 
     /// Makes one attempt to get a read index from the leader.
     pub(crate) async fn read_index(&self) -> Result<LogIndex, ReadIndexError> {
-        match self.lead() {
-            Lead::Here => self.raft.read_index().await,
-            Lead::Nobody => Err(ReadIndexError::NotLeader),
-            Lead::There { member, node } => {
-                let body = IndexQuestion { to: member }.to_body();
+        match self.locate() {
+            LeaderLocation::Local => self.raft.read_index().await,
+            LeaderLocation::Unknown => Err(ReadIndexError::NotLeader),
+            LeaderLocation::Remote { member, node } => {
+                let body = ReadIndexRequest { to: member }.to_body();
                 let reply = self.call(member, node, PeerCall::ReadIndex, body).await;
-                match reply.map(|body| IndexAnswer::from_body(&body)) {
-                    Ok(Ok(IndexAnswer::Index(index))) => Ok(index),
-                    Ok(Ok(IndexAnswer::NotLeader)) => Err(ReadIndexError::NotLeader),
-                    Ok(Ok(IndexAnswer::Unavailable(reason))) => Err(ReadIndexError::Unavailable(reason)),
+                match reply.map(|body| ReadIndexResponse::from_body(&body)) {
+                    Ok(Ok(ReadIndexResponse::Index(index))) => Ok(index),
+                    Ok(Ok(ReadIndexResponse::NotLeader)) => Err(ReadIndexError::NotLeader),
+                    Ok(Ok(ReadIndexResponse::Unavailable(reason))) => Err(ReadIndexError::Unavailable(reason)),
                     Ok(Err(error)) => Err(ReadIndexError::Unavailable(error.to_string())),
                     Err(error) => Err(ReadIndexError::Unavailable(error.to_string())),
                 }
@@ -144,72 +149,72 @@ impl LeaderWay {
     }
 
     /// Retries until a leader responds; the caller must apply a timeout. Returns `None` if Raft has stopped.
-    pub(crate) async fn until_read_index(&self) -> Option<LogIndex> {
-        let mut pause = Pause::new(self);
+    pub(crate) async fn read_index_with_retry(&self) -> Option<LogIndex> {
+        let mut backoff = LeaderBackoff::new(self);
         loop {
             match self.read_index().await {
                 Ok(index) => return Some(index),
                 Err(ReadIndexError::Stopped) => return None,
                 Err(error) => tracing::debug!(%error, "read index request failed; retrying"),
             }
-            pause.wait().await?;
+            backoff.wait().await?;
         }
     }
 
     /// Makes one attempt to have the leader change the membership.
-    pub(crate) async fn change_members(&self, change: MemberChange) -> Result<Result<(), ChangeRefused>, PeerError> {
-        match self.lead() {
-            Lead::Here => Ok(self.raft.change_members(change, self.deadline / 2).await),
-            Lead::Nobody => Ok(Err(ChangeRefused::NotLeader)),
-            Lead::There { member, node } => {
-                let body = ChangeRequest { to: member, change }.to_body();
+    pub(crate) async fn change_members(&self, change: MemberChange) -> Result<Result<(), ChangeFailure>, PeerError> {
+        match self.locate() {
+            LeaderLocation::Local => Ok(self.raft.change_members(change, self.timeout / 2).await),
+            LeaderLocation::Unknown => Ok(Err(ChangeFailure::NotLeader)),
+            LeaderLocation::Remote { member, node } => {
+                let body = MembershipRequest { to: member, change }.to_body();
                 let reply = self.call(member, node, PeerCall::Members, body).await?;
-                let answer = ChangeAnswer::from_body(&reply);
-                let answer = answer.map_err(|error| PeerError::Unreachable(error.to_string()))?;
-                Ok(answer.refused.map_or(Ok(()), Err))
+                let response = MembershipResponse::from_body(&reply);
+                let response = response.map_err(|error| PeerError::Unreachable(error.to_string()))?;
+                Ok(response.error.map_or(Ok(()), Err))
             }
         }
     }
 
     /// Handles another node's read index request.
-    pub(crate) async fn answer_read_index(&self, body: &Bytes) -> Result<Bytes, PeerError> {
-        let question = IndexQuestion::from_body(body).map_err(|error| PeerError::Refused(error.to_string()))?;
-        self.raft.check_meant(question.to)?;
-        let answer = match tokio::time::timeout(self.deadline, self.raft.read_index()).await {
-            Ok(Ok(index)) => IndexAnswer::Index(index),
-            Ok(Err(ReadIndexError::NotLeader)) => IndexAnswer::NotLeader,
-            Ok(Err(error)) => IndexAnswer::Unavailable(error.to_string()),
-            Err(_) => IndexAnswer::Unavailable(format!("no quorum within {:?}", self.deadline)),
+    pub(crate) async fn handle_read_index(&self, body: &Bytes) -> Result<Bytes, PeerError> {
+        let request = ReadIndexRequest::from_body(body).map_err(|error| PeerError::Rejected(error.to_string()))?;
+        self.raft.check_target(request.to)?;
+        let response = match tokio::time::timeout(self.timeout, self.raft.read_index()).await {
+            Ok(Ok(index)) => ReadIndexResponse::Index(index),
+            Ok(Err(ReadIndexError::NotLeader)) => ReadIndexResponse::NotLeader,
+            Ok(Err(error)) => ReadIndexResponse::Unavailable(error.to_string()),
+            Err(_) => ReadIndexResponse::Unavailable(format!("no quorum within {:?}", self.timeout)),
         };
-        Ok(answer.to_body())
+        Ok(response.to_body())
     }
 
     /// Handles another node's membership change request.
-    pub(crate) async fn answer_change(&self, body: &Bytes) -> Result<Bytes, PeerError> {
-        let request = ChangeRequest::from_body(body).map_err(|error| PeerError::Refused(error.to_string()))?;
-        self.raft.check_meant(request.to)?;
-        let change = self.raft.change_members(request.change, self.deadline / 2);
-        let refused = match tokio::time::timeout(self.deadline, change).await {
+    pub(crate) async fn handle_membership_change(&self, body: &Bytes) -> Result<Bytes, PeerError> {
+        let request = MembershipRequest::from_body(body).map_err(|error| PeerError::Rejected(error.to_string()))?;
+        self.raft.check_target(request.to)?;
+        let change = self.raft.change_members(request.change, self.timeout / 2);
+        let refused = match tokio::time::timeout(self.timeout, change).await {
             Ok(result) => result.err(),
-            Err(_) => return Err(PeerError::Unreachable(format!("no quorum within {:?}", self.deadline))),
+            Err(_) => return Err(PeerError::Unreachable(format!("no quorum within {:?}", self.timeout))),
         };
-        Ok(ChangeAnswer { refused }.to_body())
+        Ok(MembershipResponse { error: refused }.to_body())
     }
 }
 
 /// Exponential backoff between attempts, cut short by a leadership change.
 #[derive(Debug)]
-pub(crate) struct Pause {
+pub(crate) struct LeaderBackoff {
     leadership: Receiver<Leadership>,
     entropy: Arc<dyn Entropy>,
     next: Duration,
 }
 
-impl Pause {
-    pub(crate) fn new(way: &LeaderWay) -> Self {
-        let mut leadership = way.raft.leadership();
+impl LeaderBackoff {
+    pub(crate) fn new(client: &LeaderClient) -> Self {
+        let mut leadership = client.raft.leadership();
         leadership.mark_seen();
-        Self { leadership, entropy: way.entropy.clone(), next: PAUSE_MIN }
+        Self { leadership, entropy: client.entropy.clone(), next: BACKOFF_MIN }
     }
 
     /// Waits for the backoff and then until a leader is known. Returns `None` if Raft has stopped.
@@ -217,7 +222,7 @@ impl Pause {
         // Add jitter so that requests that failed together do not retry together.
         let half = u64::try_from(self.next.as_millis()).unwrap_or(u64::MAX) / 2;
         let wait = Duration::from_millis(half + self.entropy.next_u64() % (half + 1));
-        self.next = (self.next * 2).min(PAUSE_MAX);
+        self.next = (self.next * 2).min(BACKOFF_MAX);
         match tokio::time::timeout(wait, self.leadership.changed()).await {
             Ok(Ok(())) | Err(_) => {}
             Ok(Err(_)) => return None,
@@ -233,27 +238,27 @@ mod tests {
 
     #[test]
     fn messages_round_trip() {
-        let question = IndexQuestion { to: 7 };
-        assert_eq!(IndexQuestion::from_body(&question.to_body()).unwrap(), question);
-        for answer in [
-            IndexAnswer::Index(LogIndex(1 << 40)),
-            IndexAnswer::NotLeader,
-            IndexAnswer::Unavailable("no quorum".into()),
+        let question = ReadIndexRequest { to: 7 };
+        assert_eq!(ReadIndexRequest::from_body(&question.to_body()).unwrap(), question);
+        for response in [
+            ReadIndexResponse::Index(LogIndex(1 << 40)),
+            ReadIndexResponse::NotLeader,
+            ReadIndexResponse::Unavailable("no quorum".into()),
         ] {
-            assert_eq!(IndexAnswer::from_body(&answer.to_body()).unwrap(), answer);
+            assert_eq!(ReadIndexResponse::from_body(&response.to_body()).unwrap(), response);
         }
         for change in [
-            MemberChange::Learn { member: 9, node: NodeId(4) },
-            MemberChange::Seat { member: 9 },
-            MemberChange::Leave { member: 9 },
-            MemberChange::Unseat { member: 9 },
+            MemberChange::AddLearner { member: 9, node: NodeId(4) },
+            MemberChange::Promote { member: 9 },
+            MemberChange::Remove { member: 9 },
+            MemberChange::Demote { member: 9 },
         ] {
-            let request = ChangeRequest { to: 7, change };
-            assert_eq!(ChangeRequest::from_body(&request.to_body()).unwrap(), request);
+            let request = MembershipRequest { to: 7, change };
+            assert_eq!(MembershipRequest::from_body(&request.to_body()).unwrap(), request);
         }
-        for refused in [None, Some(ChangeRefused::NotLeader), Some(ChangeRefused::Refused("no".into()))] {
-            let answer = ChangeAnswer { refused };
-            assert_eq!(ChangeAnswer::from_body(&answer.to_body()).unwrap(), answer);
+        for error in [None, Some(ChangeFailure::NotLeader), Some(ChangeFailure::Rejected("no".into()))] {
+            let response = MembershipResponse { error };
+            assert_eq!(MembershipResponse::from_body(&response.to_body()).unwrap(), response);
         }
     }
 }

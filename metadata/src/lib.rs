@@ -37,54 +37,37 @@
 //!
 //! This crate does not manage connections (the caller supplies [`Peers`]) and does not decide when to replace a member.
 
-mod applied;
-mod applier;
-pub mod authorship;
-mod calendar;
+mod apply;
+mod checkpoint;
 mod client;
 mod config;
 mod error;
-mod expiry;
 mod failure;
-mod familiar;
-mod foresight;
-mod history;
-mod housekeeping;
-mod judge;
-mod landmarks;
 mod leader;
-mod members;
 mod node;
 mod peers;
-mod propose;
+pub mod principal;
 pub mod query;
 mod raft;
-mod reading;
-mod receiving;
-mod refusals;
-mod runs;
-mod scrubbing;
-mod session;
-mod space;
+mod read_log;
 mod status;
-mod suspicion;
 mod tasks;
-mod view;
 mod wire;
-mod witnesses;
 
 #[cfg(test)]
 mod tests;
 
+pub use apply::rejections::RejectedOperations;
 pub use client::Client;
-pub use config::{CutPolicy, HistoryPolicy, NodeConfig, RaftTimers, RunPlaces, SessionPolicy, Standing, Work};
-pub use error::{ChangeError, Covered, NodeFailure, ProposeError, ReadError, StartError};
+pub use client::session::WriteTicket;
+pub use client::view::View;
+pub use config::{
+    BlockingMode, FlushPolicy, NodeConfig, RaftTimers, RetentionPolicy, RunLocations, SessionPolicy, StartMode,
+};
+pub use error::{MembershipError, NoWriteQuorum, NodeFailure, ProposeError, ReadError, StartError};
 pub use node::MetadataNode;
 pub use peers::{NoPeers, PeerCall, PeerError, Peers};
 pub use raft::{FormatError, MemberStatus};
-pub use reading::{LogContent, LogEntry, LogPage, LogReadError};
-pub use refusals::Refused;
-pub use session::WriteTicket;
-pub use status::{MaintenanceFailures, MetadataStatus, Part};
-pub use view::View;
+pub use read_log::{LogContent, LogEntry, LogPage, LogReadError};
+pub use status::{MaintenanceFailures, MetadataStatus, RaftRole};
 pub use wire::BODY_BYTES_MAX;

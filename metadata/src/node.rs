@@ -5,35 +5,38 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::follow::{self, follow};
+use cairn_core::watch::{self, channel};
 use cairn_core::{Clock, Entropy, LogIndex, SessionId, WallTime};
-use cairn_lsm::{Rows, RowsOptions, RunSet};
+use cairn_lsm::{LsmOptions, LsmStore, RunSet};
 use cairn_oplog::{OpLog, Recovered};
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::session::SessionKind;
-use cairn_state_machine::{Operation, Outcome, Refusal, Row};
+use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 use futures::future::BoxFuture;
 
-use crate::applied::Applied;
-use crate::applier::{Applier, entries_of, too_new};
-use crate::calendar::Calendar;
+use crate::apply::state::Applied;
+use crate::apply::{Applier, active_version, unsupported_version};
+use crate::checkpoint::corruption_marker::CorruptionMarker;
+use crate::checkpoint::scrub::Scrubber;
+use crate::checkpoint::{Checkpointer, Compactor, MaintenanceReport, RunStore};
 use crate::client::Client;
-use crate::config::{NodeConfig, RunPlaces, Standing};
-use crate::error::{ChangeError, Covered, NodeFailure, ProposeError, StartError};
-use crate::failure::Failure;
-use crate::housekeeping::{keep_house, sweep_until_done};
-use crate::leader::LeaderWay;
+use crate::client::propose::{Batcher, Proposer, run_batcher};
+use crate::client::view::RowsAt;
+use crate::config::{NodeConfig, RunLocations, StartMode};
+use crate::error::{MembershipError, NoWriteQuorum, NodeFailure, ProposeError, StartError};
+use crate::failure::FailureSignal;
+use crate::leader::LeaderClient;
+use crate::leader::clock::LeaderClock;
+use crate::leader::probe::{self, probe_members};
+use crate::leader::session_reaper::{reap_expired_sessions, sweep_until_done};
 use crate::peers::{PeerCall, PeerError};
-use crate::propose::{Gatherer, Proposer, gather};
-use crate::raft::{AppliedState, Installer, Kept, Mark, NewestMark, OpenError, Parts, Raft, RaftStartError};
-use crate::receiving::{Receiver, answer_offer, answer_piece};
-use crate::runs::{Compactor, Keeper, KeeperReport, RunStore};
-use crate::scrubbing::Scrubber;
+use crate::raft::snapshot_transfer::{SnapshotReceiver, handle_offer, handle_piece_request};
+use crate::raft::{
+    AppliedState, CheckpointRecord, LatestCheckpoint, OpenError, Raft, RaftArgs, RaftStartError, SnapshotInstaller,
+    StoredRecord,
+};
 use crate::status::MetadataStatus;
-use crate::suspicion::Suspicion;
 use crate::tasks::Tasks;
-use crate::view::RowsAt;
-use crate::witnesses::{self, ask_members};
 
 /// A running voter or learner. Cheap to clone; close it only once.
 #[derive(Debug, Clone)]
@@ -46,33 +49,33 @@ pub struct MetadataNode {
 pub(crate) struct Inner {
     pub(crate) config: Arc<NodeConfig>,
     pub(crate) raft: Raft,
-    pub(crate) leader: LeaderWay,
-    pub(crate) rows: Rows,
+    pub(crate) leader: LeaderClient,
+    pub(crate) rows: LsmStore,
     pub(crate) applied: Arc<Applied>,
     pub(crate) proposer: Proposer,
-    pub(crate) receiver: Receiver,
-    pub(crate) failure: Failure,
+    pub(crate) snapshot_receiver: SnapshotReceiver,
+    pub(crate) failure: FailureSignal,
     pub(crate) tasks: Tasks,
     pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) calendar: Arc<Mutex<Calendar>>,
+    pub(crate) leader_clock: Arc<Mutex<LeaderClock>>,
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) log: OpLog,
-    newest: NewestMark,
-    keeper: Arc<KeeperReport>,
-    pub(crate) run_places: follow::Sender<RunPlaces>,
+    latest_checkpoint: LatestCheckpoint,
+    maintenance_report: Arc<MaintenanceReport>,
+    pub(crate) run_locations: watch::Sender<RunLocations>,
     /// Every session that this process has started, including ended ones. Grows by 8 bytes per session.
     own_sessions: Mutex<BTreeSet<SessionId>>,
     /// Members whose state hash differs from ours. Updated only while this node is the leader.
-    pub(crate) astray: Mutex<BTreeSet<u64>>,
-    swept: follow::Receiver<bool>,
+    pub(crate) diverged: Mutex<BTreeSet<u64>>,
+    swept: watch::Receiver<bool>,
     /// Set if the node is read-only.
-    pub(crate) covered: Option<Arc<Covered>>,
+    pub(crate) read_only: Option<Arc<NoWriteQuorum>>,
 }
 
 impl Inner {
     /// Records that a session belongs to this process, so that the startup sweep skips it. Call this before registering
     /// it.
-    pub(crate) fn own_session(&self, id: SessionId) {
+    pub(crate) fn add_own_session(&self, id: SessionId) {
         self.own_sessions.lock().unwrap_or_else(PoisonError::into_inner).insert(id);
     }
 
@@ -82,8 +85,8 @@ impl Inner {
         tokio::select! {
             biased;
             applied = applied.wait_for(|applied| *applied >= index) => applied.is_ok(),
-            _ = self.failure.happened() => false,
-            () = tokio::time::sleep(self.config.deadline) => false,
+            _ = self.failure.wait() => false,
+            () = tokio::time::sleep(self.config.request_timeout) => false,
         }
     }
 
@@ -100,130 +103,132 @@ impl MetadataNode {
         config: NodeConfig,
         log: OpLog,
         recovered: Recovered,
-        rows: RowsOptions,
+        rows: LsmOptions,
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
-        Box::pin(Self::begin(config, log, recovered, rows, clock, entropy))
+        Box::pin(Self::start_inner(config, log, recovered, rows, clock, entropy))
     }
 
-    async fn begin(
+    async fn start_inner(
         config: NodeConfig,
         log: OpLog,
         recovered: Recovered,
-        rows: RowsOptions,
+        rows: LsmOptions,
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
     ) -> Result<Self, StartError> {
-        config.check();
-        let covered = recovered.report.read_only.then(|| {
+        config.validate();
+        let read_only = recovered.report.read_only.then(|| {
             let copies = recovered.report.epoch.quorum.copies_len();
-            Arc::new(Covered { copies, missing: recovered.report.missing.clone() })
+            Arc::new(NoWriteQuorum { copies, missing: recovered.report.missing.clone() })
         });
-        if covered.is_some() && !config.serve_covered {
+        if read_only.is_some() && !config.allow_read_only {
             return Err(StartError::ReadOnly { missing: recovered.report.missing });
         }
-        let empty = recovered.vote.is_none() && recovered.last_index.is_none() && recovered.mark.is_none();
-        if config.standing == Standing::Member && empty {
-            return Err(StartError::Forgotten { member: config.voter });
+        let empty = recovered.vote.is_none() && recovered.last_index.is_none() && recovered.checkpoint.is_none();
+        if config.start_mode == StartMode::Restart && empty {
+            return Err(StartError::LogLost { member: config.voter });
         }
         let config = Arc::new(config);
-        let mark = recovered.mark.as_ref().map(|payload| Mark::from_bytes(payload)).transpose()?;
-        let suspicion = Suspicion::new(rows.files.clone(), config.run_directories.clone());
-        let rows = open_rows(rows, mark.as_ref(), &config)?;
-        if suspicion.is_there() {
+        let checkpoint =
+            recovered.checkpoint.as_ref().map(|payload| CheckpointRecord::from_bytes(payload)).transpose()?;
+        let marker = CorruptionMarker::new(rows.files.clone(), config.run_directories.clone());
+        let rows = open_rows(rows, checkpoint.as_ref(), &config)?;
+        if marker.exists() {
             // The previous process hit unreadable rows. Find the damage now, not while applying an entry.
             let all = rows.clone();
-            let read = config.work.run(move || all.read_whole()).await;
+            let read = config.blocking.run(move || all.verify_readable()).await;
             read.map_err(|error| StartError::Rows(error.into()))?;
-            suspicion.lift();
+            marker.clear();
         }
-        let state = mark.as_ref().map_or_else(AppliedState::default, |mark| mark.applied.clone());
-        let entries = entries_of(&RowsAt(rows.view()), &config).map_err(|error| StartError::Rows(error.into()))?;
-        if entries > config.function {
+        let state = checkpoint.as_ref().map_or_else(AppliedState::default, |checkpoint| checkpoint.applied.clone());
+        let version = active_version(&RowsAt(rows.view()), &config).map_err(|error| StartError::Rows(error.into()))?;
+        if version > config.version_max {
             let index = state.last.map_or(LogIndex(0), |last| LogIndex(last.index));
-            return Err(StartError::Stopped(too_new(index, entries, config.function)));
+            return Err(StartError::Stopped(unsupported_version(index, version, config.version_max)));
         }
-        let applied = Arc::new(Applied::new(state, config.cut, entries));
-        let (failure, tasks, newest) = (Failure::noting(suspicion), Tasks::new(), NewestMark::new(mark));
-        let turn = Arc::new(tokio::sync::Mutex::new(()));
-        let compacting = Arc::new(tokio::sync::Mutex::new(()));
-        let (run_places, places) = follow(config.run_places());
-        let installer = Installer {
-            places: run_places.subscribe(),
+        let applied = Arc::new(Applied::new(state, config.flush, version));
+        let (failure, tasks, latest_checkpoint) =
+            (FailureSignal::with_marker(marker), Tasks::new(), LatestCheckpoint::new(checkpoint));
+        let checkpoint_lock = Arc::new(tokio::sync::Mutex::new(()));
+        let compaction_lock = Arc::new(tokio::sync::Mutex::new(()));
+        let (run_locations, locations) = channel(config.run_locations());
+        let installer = SnapshotInstaller {
+            locations: run_locations.subscribe(),
             config: config.clone(),
             rows: rows.clone(),
             applied: applied.clone(),
             log: log.clone(),
-            newest: newest.clone(),
-            compacting: compacting.clone(),
-            turn: turn.clone(),
+            latest_checkpoint: latest_checkpoint.clone(),
+            compaction_lock: compaction_lock.clone(),
+            checkpoint_lock: checkpoint_lock.clone(),
         };
-        let parts = Parts {
+        let parts = RaftArgs {
             config: &config,
             log: log.clone(),
             recovered: &recovered,
             applier: Applier::new(rows.clone(), applied.clone(), config.clone()),
-            newest: newest.clone(),
+            latest_checkpoint: latest_checkpoint.clone(),
             installer,
             failure: failure.clone(),
             entropy: &*entropy,
             tasks: &tasks,
-            forgetful: covered.is_some(),
+            read_only: read_only.is_some(),
         };
         let raft = Raft::start(parts).await.map_err(|error| start_error(error, &failure))?;
-        let leader = LeaderWay {
+        let leader = LeaderClient {
             raft: raft.clone(),
             peers: config.peers.clone(),
             entropy: entropy.clone(),
-            deadline: config.deadline,
+            timeout: config.request_timeout,
         };
-        let (proposer, queue) = Proposer::new(leader.clone(), covered.clone());
+        let (proposer, queue) = Proposer::new(leader.clone(), read_only.clone());
         let stopping = tasks.stopping();
-        let calendar = Arc::new(Mutex::new(Calendar::default()));
-        let gatherer = Gatherer {
-            way: leader.clone(),
+        let leader_clock = Arc::new(Mutex::new(LeaderClock::default()));
+        let batcher = Batcher {
+            leader: leader.clone(),
             config: config.clone(),
             applied: applied.clone(),
             clock: clock.clone(),
-            calendar: calendar.clone(),
+            leader_clock: leader_clock.clone(),
             tasks: tasks.clone(),
         };
-        tasks.spawn(gather(queue, gatherer));
+        tasks.spawn(run_batcher(queue, batcher));
         let store = Arc::new(RunStore {
-            places: run_places.subscribe(),
+            locations: run_locations.subscribe(),
             config: config.clone(),
             rows: rows.clone(),
             applied: applied.clone(),
             log: log.clone(),
-            newest: newest.clone(),
+            latest_checkpoint: latest_checkpoint.clone(),
             failure: failure.clone(),
             report: Arc::default(),
             stopping,
             directories: Mutex::default(),
-            turn,
+            checkpoint_lock,
             flushed: tokio::sync::Notify::new(),
         });
         let report = store.report.clone();
-        let compactor = Compactor::new(store.clone(), places, compacting);
-        let keeper = Keeper { store, raft: raft.clone(), proposer: proposer.clone(), frozen: None };
+        let compactor = Compactor::new(store.clone(), locations, compaction_lock);
+        let checkpointer = Checkpointer { store, raft: raft.clone(), proposer: proposer.clone(), frozen: None };
         let scrubber = Scrubber {
             config: config.clone(),
             rows: rows.clone(),
             raft: raft.clone(),
             failure: failure.clone(),
             report: report.clone(),
-            places: run_places.subscribe(),
+            locations: run_locations.subscribe(),
             stopping: tasks.stopping(),
         };
         // A read-only node does no maintenance and leaves old sessions alone.
-        let (swept_sender, swept) = follow(covered.is_some());
-        if covered.is_none() {
-            tasks.spawn(keeper.run());
+        let (swept_sender, swept) = channel(read_only.is_some());
+        if read_only.is_none() {
+            tasks.spawn(checkpointer.run());
             tasks.spawn(compactor.run());
             tasks.spawn(scrubber.run());
         }
-        let monitored = config.reserves.clone().map(|reserves| (reserves, run_places.subscribe()));
+        let monitored = config.reserves.clone().map(|reserves| (reserves, run_locations.subscribe()));
         let inner = Arc::new(Inner {
             config,
             raft,
@@ -231,27 +236,27 @@ impl MetadataNode {
             rows,
             applied,
             proposer,
-            receiver: Receiver::default(),
+            snapshot_receiver: SnapshotReceiver::default(),
             failure,
             tasks: tasks.clone(),
             clock,
-            calendar,
+            leader_clock,
             entropy,
             log,
-            newest,
-            keeper: report,
-            run_places,
+            latest_checkpoint,
+            maintenance_report: report,
+            run_locations,
             own_sessions: Mutex::default(),
-            astray: Mutex::default(),
+            diverged: Mutex::default(),
             swept,
-            covered,
+            read_only,
         });
-        if inner.covered.is_none() {
+        if inner.read_only.is_none() {
             tasks.spawn(sweep_until_done(inner.clone(), swept_sender));
-            tasks.spawn(keep_house(inner.clone()));
-            tasks.spawn(ask_members(inner.clone()));
-            if let Some((reserves, places)) = monitored {
-                tasks.spawn(crate::space::monitor(inner.clone(), reserves, places));
+            tasks.spawn(reap_expired_sessions(inner.clone()));
+            tasks.spawn(probe_members(inner.clone()));
+            if let Some((reserves, locations)) = monitored {
+                tasks.spawn(crate::checkpoint::space::monitor(inner.clone(), reserves, locations));
             }
         }
         Ok(Self { inner })
@@ -259,25 +264,25 @@ impl MetadataNode {
 
     /// Bootstraps a cluster with this node as its only voter by writing the initial membership and the first operation.
     /// Idempotent for the same cluster, so an interrupted bootstrap can be repeated.
-    pub fn form(&self, form: Operation) -> BoxFuture<'_, Result<(), ProposeError>> {
+    pub fn bootstrap(&self, form: Operation) -> BoxFuture<'_, Result<(), ProposeError>> {
         Box::pin(async move {
-            let Operation::Form { cluster, voter, .. } = &form else {
+            let Operation::Bootstrap { cluster, voter, .. } = &form else {
                 panic!("bootstrap requires a Form operation, got {form:?}");
             };
             let (cluster, voter) = (*cluster, *voter);
             assert_eq!(voter, self.inner.config.voter, "the first voter must be this member");
             self.inner.raft.initialize().await.map_err(ProposeError::Unavailable)?;
-            let answer = self.inner.proposer.without_session(&[form]).await?;
-            match answer.outcomes.as_slice() {
+            let response = self.inner.proposer.without_session(&[form]).await?;
+            match response.outcomes.as_slice() {
                 [Outcome::Done] => Ok(()),
-                [Outcome::Refused(Refusal::AlreadyFormed)] => {
+                [Outcome::Rejected(Rejection::AlreadyBootstrapped)] => {
                     let row = ClusterRow::get(&RowsAt(self.inner.rows.view()), &());
                     match row.map_err(|error| ProposeError::Unavailable(error.to_string()))? {
                         Some(row) if row.id == cluster => Ok(()),
-                        _ => Err(ProposeError::Refused(Refusal::AlreadyFormed)),
+                        _ => Err(ProposeError::Rejected(Rejection::AlreadyBootstrapped)),
                     }
                 }
-                [Outcome::Refused(refusal)] => Err(ProposeError::Refused(refusal.clone())),
+                [Outcome::Rejected(rejection)] => Err(ProposeError::Rejected(rejection.clone())),
                 other => panic!("unexpected outcome of Form: {other:?}"),
             }
         })
@@ -290,21 +295,21 @@ impl MetadataNode {
         Box::pin(async move {
             let inner = &self.inner;
             let ready = async {
-                let waits = inner.config.standing == Standing::Newcomer;
-                if !waits && !inner.raft.is_initialized().await.map_err(StartError::Raft)? {
-                    return Err(StartError::NotFormed);
+                let joining = inner.config.start_mode == StartMode::Join;
+                if !joining && !inner.raft.is_initialized().await.map_err(StartError::Raft)? {
+                    return Err(StartError::NotInitialized);
                 }
-                let index = inner.leader.until_read_index().await.ok_or_else(ended)?;
-                inner.applied.watch().wait_for(|applied| *applied >= index).await.map_err(|_| ended())?;
-                inner.swept.clone().wait_for(|swept| *swept).await.map_err(|_| ended())?;
+                let index = inner.leader.read_index_with_retry().await.ok_or_else(raft_stopped)?;
+                inner.applied.watch().wait_for(|applied| *applied >= index).await.map_err(|_| raft_stopped())?;
+                inner.swept.clone().wait_for(|swept| *swept).await.map_err(|_| raft_stopped())?;
                 // The bootstrap may have been interrupted between the initial membership and the first operation.
                 let formed = ClusterRow::get(&RowsAt(inner.rows.view()), &());
                 let formed = formed.map_err(|error| StartError::Rows(error.into()))?;
-                formed.map(|_| ()).ok_or(StartError::NotFormed)
+                formed.map(|_| ()).ok_or(StartError::NotInitialized)
             };
             tokio::select! {
                 biased;
-                failure = inner.failure.happened() => Err(failure.into()),
+                failure = inner.failure.wait() => Err(failure.into()),
                 // Prefer the node's failure, which is the root cause.
                 ready = ready => ready.map_err(|error| inner.failure.cause().map_or(error, StartError::Stopped)),
             }
@@ -313,21 +318,21 @@ impl MetadataNode {
 
     /// Starts a session, which is renewed in the background while the client exists.
     pub fn client(&self, kind: SessionKind) -> BoxFuture<'_, Result<Client, ProposeError>> {
-        Box::pin(async move { Client::begin(self.inner.clone(), kind).await })
+        Box::pin(async move { Client::open(self.inner.clone(), kind).await })
     }
 
     /// Returns the reason if this node is read-only, which lasts until it restarts with more drives.
-    pub fn covered(&self) -> Option<&Covered> {
-        self.inner.covered.as_deref()
+    pub fn read_only(&self) -> Option<&NoWriteQuorum> {
+        self.inner.read_only.as_deref()
     }
 
     /// Changes where runs are stored. Existing runs are copied in the background.
-    pub fn set_run_places(&self, places: RunPlaces) {
+    pub fn set_run_locations(&self, locations: RunLocations) {
         assert!(
-            places.copies > 0 && places.copies <= places.directories.len(),
+            locations.copies > 0 && locations.copies <= locations.directories.len(),
             "each copy of a run needs its own directory"
         );
-        self.inner.run_places.change(|now| std::mem::replace(now, places.clone()) != places);
+        self.inner.run_locations.send_if_modified(|now| std::mem::replace(now, locations.clone()) != locations);
     }
 
     /// The rows that this node has applied, however old they are. Needs neither a session nor a quorum, and does not hold back
@@ -342,29 +347,31 @@ impl MetadataNode {
         let leadership = *inner.raft.leadership().borrow();
         let state = inner.applied.state();
         let index = |index: Option<u64>| LogIndex(index.unwrap_or(0));
-        let astray = match leadership.leader == Some(inner.config.voter) {
-            true => inner.astray.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+        let diverged = match leadership.leader == Some(inner.config.voter) {
+            true => inner.diverged.lock().unwrap_or_else(PoisonError::into_inner).clone(),
             false => BTreeSet::new(),
         };
-        let maintenance = inner.keeper.failures().clone();
+        let maintenance = inner.maintenance_report.failures().clone();
         MetadataStatus {
             voter: inner.config.voter,
             leader: leadership.leader,
             term: leadership.term,
             last_index: index(inner.raft.last_index()),
             applied_index: index(state.last.map(|last| last.index)),
-            run_index: index(inner.newest.get().and_then(|mark| mark.applied.last).map(|last| last.index)),
+            run_index: index(
+                inner.latest_checkpoint.get().and_then(|checkpoint| checkpoint.applied.last).map(|last| last.index),
+            ),
             purged_index: index(inner.raft.purged_index()),
             rows: inner.rows.stats(),
             log: inner.log.stats(),
             members: inner.raft.members(),
-            heard: inner.raft.heard(),
-            leader_heard: inner.raft.leader_heard(),
-            function: inner.applied.function(),
-            unsure: Duration::from_millis(state.time.0.saturating_sub(state.sure_time().0)),
+            member_contact_ages: inner.raft.member_contact_ages(),
+            leader_contact_age: inner.raft.leader_contact_age(),
+            state_machine_version: inner.applied.version(),
+            confirmed_time_lag: Duration::from_millis(state.time.0.saturating_sub(state.confirmed_time().0)),
             effects_hash: state.effects_hash,
-            astray,
-            run_error: inner.keeper.last_error(),
+            diverged,
+            run_error: inner.maintenance_report.last_error(),
             maintenance,
             failure: inner.failure.cause(),
         }
@@ -373,77 +380,77 @@ impl MetadataNode {
     /// Handles an RPC from another node. Requests and responses are limited to
     /// [`BODY_BYTES_MAX`](crate::BODY_BYTES_MAX). Malformed or misaddressed requests are rejected. A call can take as
     /// long as the request timeout, so handle calls concurrently.
-    pub fn answer(&self, call: PeerCall, body: Bytes) -> BoxFuture<'_, Result<Bytes, PeerError>> {
+    pub fn handle_rpc(&self, call: PeerCall, body: Bytes) -> BoxFuture<'_, Result<Bytes, PeerError>> {
         Box::pin(async move {
             let inner = &self.inner;
             if let Some(cause) = inner.failure.cause() {
-                return Err(PeerError::Refused(cause.to_string()));
+                return Err(PeerError::Rejected(cause.to_string()));
             }
             match call {
-                PeerCall::Append | PeerCall::Heartbeat => inner.raft.answer_append(&body).await,
-                PeerCall::Vote => inner.raft.answer_vote(&body, false).await,
-                PeerCall::PreVote => inner.raft.answer_vote(&body, true).await,
-                PeerCall::Transfer => inner.raft.answer_transfer(&body).await,
-                PeerCall::Propose => inner.proposer.answer(&body).await,
-                PeerCall::ReadIndex => inner.leader.answer_read_index(&body).await,
-                PeerCall::Members => inner.leader.answer_change(&body).await,
-                PeerCall::Install => answer_offer(inner, &body).await,
-                PeerCall::Run => answer_piece(inner, &body).await,
-                PeerCall::About => witnesses::answer(inner, &body),
+                PeerCall::Append | PeerCall::Heartbeat => inner.raft.handle_append(&body).await,
+                PeerCall::Vote => inner.raft.handle_vote(&body, false).await,
+                PeerCall::PreVote => inner.raft.handle_vote(&body, true).await,
+                PeerCall::Transfer => inner.raft.handle_transfer(&body).await,
+                PeerCall::Propose => inner.proposer.handle_forwarded(&body).await,
+                PeerCall::ReadIndex => inner.leader.handle_read_index(&body).await,
+                PeerCall::Members => inner.leader.handle_membership_change(&body).await,
+                PeerCall::Install => handle_offer(inner, &body).await,
+                PeerCall::Run => handle_piece_request(inner, &body).await,
+                PeerCall::Probe => probe::handle_probe(inner, &body),
             }
         })
     }
 
     /// Starts a leadership transfer if this node is the leader. The target starts an election; check the status for the
     /// result.
-    pub fn transfer_lead(&self, to: u64) -> BoxFuture<'_, Result<(), ChangeError>> {
-        Box::pin(async move { self.inner.raft.transfer(to).await.map_err(ChangeError::Unavailable) })
+    pub fn start_leadership_transfer(&self, to: u64) -> BoxFuture<'_, Result<(), MembershipError>> {
+        Box::pin(async move { self.inner.raft.transfer(to).await.map_err(MembershipError::Unavailable) })
     }
 
     /// Transfers leadership and waits until the target is the leader. Fails if this node is not the leader or the
     /// target is not a voter.
-    pub async fn hand_lead(&self, to: u64, patience: Duration) -> Result<(), ChangeError> {
+    pub async fn transfer_leadership(&self, to: u64, timeout: Duration) -> Result<(), MembershipError> {
         let raft = &self.inner.raft;
-        if !raft.leads() {
-            return Err(ChangeError::Refused("this member is not the leader".into()));
+        if !raft.is_leader() {
+            return Err(MembershipError::Rejected("this member is not the leader".into()));
         }
-        if !raft.members().iter().any(|status| status.member == to && status.votes) {
-            return Err(ChangeError::Refused(format!("member {to} is not a voter")));
+        if !raft.members().iter().any(|status| status.member == to && status.is_voter) {
+            return Err(MembershipError::Rejected(format!("member {to} is not a voter")));
         }
         if to == raft.id() {
             return Ok(());
         }
-        self.transfer_lead(to).await?;
+        self.start_leadership_transfer(to).await?;
         let mut leadership = raft.leadership();
-        match tokio::time::timeout(patience, leadership.wait_for(|known| known.leader == Some(to))).await {
+        match tokio::time::timeout(timeout, leadership.wait_for(|known| known.leader == Some(to))).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(ChangeError::Unavailable("the metadata node has stopped".into())),
+            Ok(Err(_)) => Err(MembershipError::Unavailable("the metadata node has stopped".into())),
             Err(_) => {
-                Err(ChangeError::Unavailable(format!("member {to} did not become the leader within {patience:?}")))
+                Err(MembershipError::Unavailable(format!("member {to} did not become the leader within {timeout:?}")))
             }
         }
     }
 
     /// Accepts this machine's clock as correct, at an operator's request, so that object locks expire by it. Allowed
     /// only on a sole voter; with several voters a majority of their clocks confirms the time.
-    pub fn believe_clock(&self) -> Result<WallTime, ChangeError> {
+    pub fn confirm_clock(&self) -> Result<WallTime, MembershipError> {
         let inner = &self.inner;
-        if !inner.raft.leads() {
-            return Err(ChangeError::Refused("this member is not the leader".into()));
+        if !inner.raft.is_leader() {
+            return Err(MembershipError::Rejected("this member is not the leader".into()));
         }
-        if inner.raft.members().iter().filter(|member| member.votes).count() > 1 {
-            return Err(ChangeError::Refused(
+        if inner.raft.members().iter().filter(|member| member.is_voter).count() > 1 {
+            return Err(MembershipError::Rejected(
                 "the cluster has several voters, so a majority of their clocks confirms the time".into(),
             ));
         }
         let wall = inner.clock.wall();
-        inner.calendar.lock().unwrap_or_else(PoisonError::into_inner).agree(wall, inner.clock.elapsed());
+        inner.leader_clock.lock().unwrap_or_else(PoisonError::into_inner).confirm(wall, inner.clock.elapsed());
         Ok(wall)
     }
 
     /// Waits until the node fails. The process should then exit and be restarted.
     pub fn failed(&self) -> BoxFuture<'_, NodeFailure> {
-        Box::pin(async move { self.inner.failure.happened().await })
+        Box::pin(async move { self.inner.failure.wait().await })
     }
 
     /// Stops accepting proposals, waits for those in flight, and closes the log cleanly. Close the clients first;
@@ -461,26 +468,30 @@ impl MetadataNode {
     }
 }
 
-fn ended() -> StartError {
+fn raft_stopped() -> StartError {
     StartError::Raft("stopped unexpectedly".into())
 }
 
-fn open_rows(options: RowsOptions, mark: Option<&Mark>, config: &NodeConfig) -> Result<Rows, StartError> {
-    let set = match mark {
-        Some(mark) => RunSet::decode(&mark.run_set).map_err(|error| StartError::Rows(error.into()))?,
+fn open_rows(
+    options: LsmOptions,
+    checkpoint: Option<&CheckpointRecord>,
+    config: &NodeConfig,
+) -> Result<LsmStore, StartError> {
+    let set = match checkpoint {
+        Some(checkpoint) => RunSet::decode(&checkpoint.run_set).map_err(|error| StartError::Rows(error.into()))?,
         None => RunSet::empty(),
     };
-    if let Some(mark) = mark {
+    if let Some(checkpoint) = checkpoint {
         assert_eq!(
-            mark.applied.last.map(|last| last.index),
+            checkpoint.applied.last.map(|last| last.index),
             Some(set.index().0),
             "checkpoint and run set must be at the same index"
         );
     }
-    Rows::open(options, &set, &config.run_directories).map_err(|error| StartError::Rows(error.into()))
+    LsmStore::open(options, &set, &config.run_directories).map_err(|error| StartError::Rows(error.into()))
 }
 
-fn start_error(error: RaftStartError, failure: &Failure) -> StartError {
+fn start_error(error: RaftStartError, failure: &FailureSignal) -> StartError {
     if let Some(cause) = failure.cause() {
         return StartError::Stopped(cause);
     }

@@ -38,7 +38,7 @@ pub enum PeerCall {
     /// Fetches a piece of a run.
     Run,
     /// Probes a member for its supported version, clock and state hash.
-    About,
+    Probe,
 }
 
 impl PeerCall {
@@ -54,7 +54,7 @@ impl PeerCall {
         Self::ReadIndex,
         Self::Members,
         Self::Run,
-        Self::About,
+        Self::Probe,
     ];
 
     /// The method's name on the wire.
@@ -70,7 +70,7 @@ impl PeerCall {
             Self::ReadIndex => "read-index",
             Self::Members => "members",
             Self::Run => "run",
-            Self::About => "about",
+            Self::Probe => "about",
         }
     }
 
@@ -89,7 +89,7 @@ pub enum PeerError {
     /// The node rejected the request because it has another member id, has stopped, or cannot decode it. Nothing
     /// happened.
     #[error("rejected: {0}")]
-    Refused(String),
+    Rejected(String),
 }
 
 /// The transport to other nodes.
@@ -101,7 +101,7 @@ pub trait Peers: Debug + Send + Sync + 'static {
         to: NodeId,
         call: PeerCall,
         body: Bytes,
-        deadline: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>>;
 }
 

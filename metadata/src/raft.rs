@@ -8,9 +8,8 @@
 //! incoming RPCs -> handlers -> openraft -> Network -> outgoing RPCs          (both encoded by `message`)
 //! ```
 
-mod alone;
-mod answer;
 mod format;
+mod handlers;
 mod install;
 mod log_store;
 mod members;
@@ -19,9 +18,11 @@ mod message;
 mod network;
 mod runtime;
 mod snapshot;
+pub(crate) mod snapshot_transfer;
+mod sole_member;
 mod state_machine;
 mod type_config;
-mod unwritten;
+mod volatile;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -29,7 +30,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::follow::{Receiver, follow};
+use cairn_core::watch::{Receiver, channel};
 use cairn_core::{Entropy, LogIndex, NodeId};
 use cairn_oplog::{OpLog, Recovered};
 use cairn_state_machine::Outcome;
@@ -39,38 +40,38 @@ use openraft::raft::ClientWriteResult;
 use openraft::{Config, ReadPolicy, SnapshotPolicy};
 use tokio::time::Instant;
 
-pub(crate) use alone::Alone;
 pub use format::FormatError;
 pub(crate) use format::{
-    AppliedState, CHECKPOINTS_MAX, Checkpoint, ENTRY_HEAD_BYTES, Kept, KeptEntry, KeptMembership, MEMBERS_MAX, Mark,
-    Position, begin_entry, kept_entry,
+    AppliedState, CheckpointRecord, ENTRY_HEADER_BYTES, MEMBERS_MAX, MembershipRecord, PURGE_POINTS_MAX, Position,
+    PurgePoint, StoredEntry, StoredRecord, begin_entry, decode_entry,
 };
-pub(crate) use install::{Installer, Offer, OfferReply};
+pub(crate) use install::{SnapshotInstaller, SnapshotOffer, SnapshotOfferResponse};
 pub(crate) use log_store::OpenError;
-pub(crate) use members::ChangeRefused;
+pub(crate) use members::ChangeFailure;
 pub use members::{MemberChange, MemberStatus};
-pub(crate) use snapshot::NewestMark;
+pub(crate) use snapshot::LatestCheckpoint;
+pub(crate) use sole_member::SoleMember;
 
-use crate::applier::Applier;
+use crate::apply::Applier;
 use crate::config::NodeConfig;
 use crate::error::NodeFailure;
-use crate::failure::Failure;
+use crate::failure::FailureSignal;
 use crate::tasks::Tasks;
-use log_store::{LogStore, Watched};
+use log_store::{LogStore, WriteHooks};
 use network::Network;
 use runtime::Runtime;
 use state_machine::StateMachine;
 use type_config::{EncodedBatch, Reply, TypeConfig, Voter};
 
 /// Timeout of one snapshot offer. The final offer includes opening the runs and logging the checkpoint.
-const INSTALL_CALL_MS: u64 = 20_000;
+const INSTALL_TIMEOUT_MS: u64 = 20_000;
 
 /// How long to wait for Raft to pick up the latest checkpoint before triggering it again.
-const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(5);
+const SNAPSHOT_TRIGGER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Called once with the result of a write, in the applying task. If Raft stops, it is dropped without being called and
 /// the outcome is unknown.
-pub(crate) type WriteDone = Box<dyn FnOnce(Result<(LogIndex, Vec<Vec<Outcome>>), WriteError>) + Send>;
+pub(crate) type WriteCallback = Box<dyn FnOnce(Result<(LogIndex, Vec<Vec<Outcome>>), WriteError>) + Send>;
 
 /// Why a write has no outcome.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -83,7 +84,7 @@ pub(crate) enum WriteError {
     Busy,
     /// Not accepted: some member does not support this state machine version.
     #[error("not all members support state machine version {0}")]
-    NotYet(u8),
+    UnsupportedVersion(u8),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -114,18 +115,18 @@ pub(crate) struct Leadership {
 }
 
 /// The arguments of [`Raft::start`].
-pub(crate) struct Parts<'a> {
+pub(crate) struct RaftArgs<'a> {
     pub(crate) config: &'a NodeConfig,
     pub(crate) log: OpLog,
     pub(crate) recovered: &'a Recovered,
     pub(crate) applier: Applier,
-    pub(crate) newest: NewestMark,
-    pub(crate) installer: Installer,
-    pub(crate) failure: Failure,
+    pub(crate) latest_checkpoint: LatestCheckpoint,
+    pub(crate) installer: SnapshotInstaller,
+    pub(crate) failure: FailureSignal,
     pub(crate) entropy: &'a dyn Entropy,
     pub(crate) tasks: &'a Tasks,
     /// Whether the log is read-only, so that this voter's vote and entries are kept only in memory.
-    pub(crate) forgetful: bool,
+    pub(crate) read_only: bool,
 }
 
 /// This member's handle to the Raft group. Cheap to clone.
@@ -135,9 +136,9 @@ pub(crate) struct Raft {
     id: u64,
     raft: openraft::Raft<TypeConfig, StateMachine>,
     leadership: Receiver<Leadership>,
-    alone: Alone,
+    sole_member: SoleMember,
     /// When a message from the leader was last accepted.
-    leader_heard: Arc<Mutex<Option<Instant>>>,
+    last_leader_contact: Arc<Mutex<Option<Instant>>>,
 }
 
 impl std::fmt::Debug for Raft {
@@ -158,12 +159,27 @@ pub(crate) enum RaftStartError {
 impl Raft {
     /// Starts Raft from the recovered log. Entries known to be committed are applied before this returns, and the rest
     /// once there is a leader.
-    pub(crate) async fn start(parts: Parts<'_>) -> Result<Self, RaftStartError> {
-        let Parts { config, log, recovered, applier, newest, installer, failure, entropy, tasks, forgetful } = parts;
-        let (alone, foresight) = (Alone::default(), applier.foresight().clone());
-        let watched = Watched { alone: alone.clone(), foresight: foresight.clone(), reserves: config.reserves.clone() };
-        let store = LogStore::open(log, recovered, failure.clone(), tasks.clone(), forgetful, watched).await?;
-        let state_machine = StateMachine::new(applier, newest, installer, failure.clone());
+    pub(crate) async fn start(args: RaftArgs<'_>) -> Result<Self, RaftStartError> {
+        let RaftArgs {
+            config,
+            log,
+            recovered,
+            applier,
+            latest_checkpoint,
+            installer,
+            failure,
+            entropy,
+            tasks,
+            read_only,
+        } = args;
+        let (sole_member, speculator) = (SoleMember::default(), applier.speculator().clone());
+        let hooks = WriteHooks {
+            sole_member: sole_member.clone(),
+            speculator: speculator.clone(),
+            reserves: config.reserves.clone(),
+        };
+        let store = LogStore::open(log, recovered, failure.clone(), tasks.clone(), read_only, hooks).await?;
+        let state_machine = StateMachine::new(applier, latest_checkpoint, installer, failure.clone());
         let raft_config = raft_config(config).map_err(|error| RaftStartError::Raft(error.to_string()))?;
         // Every task that openraft spawns derives its randomness from this seed.
         let seed = entropy.next_u64();
@@ -171,22 +187,22 @@ impl Raft {
         let start = openraft::Raft::new(config.voter, Arc::new(raft_config), network, store, state_machine);
         let start = Runtime::seeded(seed, start);
         let raft = Box::pin(start).await.map_err(|error| RaftStartError::Raft(error.to_string()))?;
-        let leadership = follow_leadership(&raft, failure, tasks);
+        let leadership = watch_leadership(&raft, failure, tasks);
         let started = Self {
             voter: Voter { node: config.node },
             id: config.voter,
             raft,
             leadership,
-            alone,
-            leader_heard: Arc::default(),
+            sole_member,
+            last_leader_contact: Arc::default(),
         };
-        started.elect_alone().await.map_err(RaftStartError::Raft)?;
-        tasks.spawn(foresight.run(started.alone.clone(), tasks.stopping()));
+        started.elect_if_sole_voter().await.map_err(RaftStartError::Raft)?;
+        tasks.spawn(speculator.run(started.sole_member.clone(), tasks.stopping()));
         Ok(started)
     }
 
     /// A sole voter starts an election immediately instead of waiting for the election timeout.
-    async fn elect_alone(&self) -> Result<(), String> {
+    async fn elect_if_sole_voter(&self) -> Result<(), String> {
         let voters = |state: &openraft::RaftState<TypeConfig>| -> Vec<u64> {
             state.membership_state.effective().voter_ids().collect()
         };
@@ -208,11 +224,11 @@ impl Raft {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
             Err(error) => return Err(error.to_string()),
         }
-        self.elect_alone().await
+        self.elect_if_sole_voter().await
     }
 
     /// Proposes an entry and calls `done` with the result.
-    pub(crate) async fn write(&self, entry: Bytes, done: WriteDone) {
+    pub(crate) async fn write(&self, entry: Bytes, done: WriteCallback) {
         let reply = Reply(Box::new(move |result: ClientWriteResult<TypeConfig>| {
             done(match result {
                 Ok(response) => Ok((LogIndex(response.log_id.index), response.data.0)),
@@ -245,23 +261,23 @@ impl Raft {
     }
 
     /// Whether this is proven to be the only member, so that local reads are linearizable.
-    pub(crate) fn decides_alone(&self) -> bool {
-        self.alone.is_proven()
+    pub(crate) fn is_sole_member(&self) -> bool {
+        self.sole_member.is_proven()
     }
 
     /// Runs `catch_up`, which must obtain a read index and wait until it is applied. If this turns out to be the only
     /// member, [`Self::is_sole_member`] is true from then on.
-    pub(crate) async fn have_reached<T>(&self, ask: impl Future<Output = Option<T>>) -> Option<T> {
-        let begun = self.alone.now();
-        let reached = ask.await?;
+    pub(crate) async fn read_barrier<T>(&self, catch_up: impl Future<Output = Option<T>>) -> Option<T> {
+        let generation = self.sole_member.generation();
+        let reached = catch_up.await?;
         let id = self.id;
-        if self.leads() && self.leadership.borrow().members == 1 {
+        if self.is_leader() && self.leadership.borrow().members == 1 {
             let only = self.raft.with_raft_state(move |state| {
                 let members = state.membership_state.effective();
                 members.voter_ids().eq([id]) && members.nodes().count() == 1
             });
             if only.await.unwrap_or(false) {
-                self.alone.prove(begun);
+                self.sole_member.prove(generation);
             }
         }
         Some(reached)
@@ -277,7 +293,7 @@ impl Raft {
     }
 
     /// Whether this member believes that it is the leader.
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.leadership.borrow().leader == Some(self.id)
     }
 
@@ -289,7 +305,7 @@ impl Raft {
         loop {
             trigger.snapshot().await.map_err(|error| error.to_string())?;
             // Raft ignores the trigger while it is building an older snapshot.
-            if let Ok(made) = tokio::time::timeout(SNAPSHOT_PATIENCE, snapshot.wait_until_ge(&enough)).await {
+            if let Ok(made) = tokio::time::timeout(SNAPSHOT_TRIGGER_TIMEOUT, snapshot.wait_until_ge(&enough)).await {
                 made.map_err(|error| error.to_string())?;
                 break;
             }
@@ -327,7 +343,7 @@ fn raft_config(config: &NodeConfig) -> Result<Config, openraft::ConfigError> {
         // A voter that lost its log must never be caught up under its old id.
         allow_log_reversion: Some(false),
         // This applies to each offer. A member that is still fetching runs responds immediately with its progress.
-        install_snapshot_timeout: INSTALL_CALL_MS,
+        install_snapshot_timeout: INSTALL_TIMEOUT_MS,
         // A restarted leader must be elected again: only a new leader's first committed entry establishes what was
         // committed before.
         enable_leader_restore: Some(false),
@@ -337,12 +353,12 @@ fn raft_config(config: &NodeConfig) -> Result<Config, openraft::ConfigError> {
 }
 
 /// Publishes leadership changes, and fails the node if Raft stops unexpectedly.
-fn follow_leadership(
+fn watch_leadership(
     raft: &openraft::Raft<TypeConfig, StateMachine>,
-    failure: Failure,
+    failure: FailureSignal,
     tasks: &Tasks,
 ) -> Receiver<Leadership> {
-    let (sender, receiver) = follow(Leadership::default());
+    let (sender, receiver) = channel(Leadership::default());
     let mut metrics = raft.server_metrics();
     let stopping = tasks.stopping();
     tasks.spawn(async move {
@@ -356,7 +372,7 @@ fn follow_leadership(
                 let members = metrics.membership_config.nodes().count();
                 Leadership { leader, node: member.map(|voter| voter.node), term, voters, members }
             };
-            sender.change(|known| {
+            sender.send_if_modified(|known| {
                 let changed = *known != now;
                 *known = now;
                 changed

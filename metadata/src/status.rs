@@ -26,23 +26,23 @@ pub struct MetadataStatus {
     /// The last purged index.
     pub purged_index: LogIndex,
     /// Statistics of the LSM store.
-    pub rows: cairn_lsm::RowsStats,
+    pub rows: cairn_lsm::LsmStats,
     /// The members, as far as this node knows.
     pub members: Vec<MemberStatus>,
     /// The time since each other member last responded. Empty unless this node is the leader.
-    pub heard: BTreeMap<u64, Duration>,
+    pub member_contact_ages: BTreeMap<u64, Duration>,
     /// The time since the last message from the leader. `None` on the leader, or if none has arrived since startup.
-    pub leader_heard: Option<Duration>,
+    pub leader_contact_age: Option<Duration>,
     /// Statistics of the operation log and its drives.
     pub log: cairn_oplog::Stats,
     /// The state machine version in effect.
-    pub function: u8,
+    pub state_machine_version: u8,
     /// How far the quorum-confirmed time, by which object locks expire, lags behind the date.
-    pub unsure: Duration,
+    pub confirmed_time_lag: Duration,
     /// The state hash. Members at the same applied index must have the same value.
     pub effects_hash: [u8; 32],
     /// Members whose state hash differs from this node's. Empty unless this node is the leader.
-    pub astray: BTreeSet<u64>,
+    pub diverged: BTreeSet<u64>,
     /// The unresolved error of the last flush or scrub, if any.
     pub run_error: Option<String>,
     /// Failed flushes and compactions.
@@ -64,25 +64,25 @@ pub struct MaintenanceFailures {
 
 /// A member's role in the Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Part {
+pub enum RaftRole {
     /// It believes that it is the leader.
-    Leads,
+    Leader,
     /// A voter that is not the leader.
-    Votes,
+    Voter,
     /// It receives the log but does not vote.
-    Follows,
+    Learner,
     /// It is not in the membership that it knows: it has not received one yet, or has been removed.
-    Outside,
+    NonMember,
 }
 
 impl MetadataStatus {
     /// This member's role.
-    pub fn part(&self) -> Part {
+    pub fn role(&self) -> RaftRole {
         match self.members.iter().find(|member| member.member == self.voter) {
-            None => Part::Outside,
-            Some(_) if self.leader == Some(self.voter) => Part::Leads,
-            Some(own) if own.votes => Part::Votes,
-            Some(_) => Part::Follows,
+            None => RaftRole::NonMember,
+            Some(_) if self.leader == Some(self.voter) => RaftRole::Leader,
+            Some(own) if own.is_voter => RaftRole::Voter,
+            Some(_) => RaftRole::Learner,
         }
     }
 

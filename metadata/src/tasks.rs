@@ -31,7 +31,7 @@ impl Tasks {
     }
 
     /// Every read checks this, and cloning the token would take its lock twice.
-    pub(crate) fn are_stopping(&self) -> bool {
+    pub(crate) fn is_stopping(&self) -> bool {
         self.stopping.is_cancelled()
     }
 

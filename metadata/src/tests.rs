@@ -1,24 +1,24 @@
 //! Deterministic simulation tests of the whole metadata node: the real log and LSM store on a simulated disk, network
 //! and clock.
 
-mod changes;
 mod chaos;
+mod checkpoints;
 mod clocks;
 mod cluster;
 mod compaction;
+mod corruption;
 mod crashes;
+mod differential;
 mod elections;
-mod foresight;
-mod history;
 mod lagging;
 mod lifecycle;
+mod linearizability;
 mod log;
-mod losses;
-mod rot;
-mod rows_agree;
-mod runs;
+mod membership;
+mod node_failures;
 mod sessions;
 mod shedding;
+mod speculation;
 mod upgrade;
 mod voters;
 mod world;

@@ -58,20 +58,20 @@ pub(crate) trait Message: Encode<()> + for<'b> Decode<'b, ()> {
 
     /// Encodes a message with a payload.
     fn to_body_with(&self, payload: &[Bytes]) -> Bytes {
-        let head = minicbor::to_vec(self).expect("writing to a Vec cannot fail");
+        let header = minicbor::to_vec(self).expect("writing to a Vec cannot fail");
         let length: usize = payload.iter().map(Bytes::len).sum();
-        let mut body = BytesMut::with_capacity(FRAME_BYTES + head.len() + length);
+        let mut body = BytesMut::with_capacity(FRAME_BYTES + header.len() + length);
         body.put_u8(VERSION);
-        body.put_u32(u32::try_from(head.len()).expect("header sizes are bounded"));
-        body.put_slice(&head);
+        body.put_u32(u32::try_from(header.len()).expect("header sizes are bounded"));
+        body.put_slice(&header);
         payload.iter().for_each(|piece| body.put_slice(piece));
         body.freeze()
     }
 
     /// Decodes a message that has no payload.
     fn from_body(body: &Bytes) -> Result<Self, WireError> {
-        let (head, payload) = Self::from_body_with(body)?;
-        if payload.is_empty() { Ok(head) } else { Err(Self::malformed("trailing bytes")) }
+        let (header, payload) = Self::from_body_with(body)?;
+        if payload.is_empty() { Ok(header) } else { Err(Self::malformed("trailing bytes")) }
     }
 
     /// Decodes a message and returns its payload, which the caller must validate.
@@ -88,10 +88,10 @@ pub(crate) trait Message: Encode<()> + for<'b> Decode<'b, ()> {
         let length = body.get(1..FRAME_BYTES).and_then(|bytes| bytes.try_into().ok()).map(u32::from_be_bytes);
         let length = length.ok_or_else(|| Self::malformed("truncated"))? as usize;
         let end = FRAME_BYTES + length;
-        let head = body.get(FRAME_BYTES..end).ok_or_else(|| Self::malformed("truncated"))?;
-        let mut decoder = minicbor::Decoder::new(head);
+        let header = body.get(FRAME_BYTES..end).ok_or_else(|| Self::malformed("truncated"))?;
+        let mut decoder = minicbor::Decoder::new(header);
         let message: Self = decoder.decode().map_err(Self::malformed)?;
-        if decoder.position() != head.len() {
+        if decoder.position() != header.len() {
             return Err(Self::malformed("trailing bytes in the header"));
         }
         Ok((message, body.slice(end..)))
@@ -99,7 +99,7 @@ pub(crate) trait Message: Encode<()> + for<'b> Decode<'b, ()> {
 }
 
 /// Splits a payload into pieces of the given lengths, which must cover it exactly.
-pub(crate) fn cut<M: Message>(
+pub(crate) fn split_payload<M: Message>(
     payload: &Bytes,
     lengths: impl IntoIterator<Item = u32>,
 ) -> Result<Vec<Bytes>, WireError> {
@@ -142,13 +142,14 @@ mod tests {
         let pieces = [Bytes::from_static(b"abc"), Bytes::new(), Bytes::from_static(b"de")];
         let sample = Sample { number: 7, lengths: pieces.iter().map(length).collect() };
         let body = sample.to_body_with(&pieces);
-        let (head, payload) = Sample::from_body_with(&body).unwrap();
-        assert_eq!(cut::<Sample>(&payload, head.lengths.clone()).unwrap(), pieces);
-        assert_eq!(head, sample);
+        let (header, payload) = Sample::from_body_with(&body).unwrap();
+        assert_eq!(split_payload::<Sample>(&payload, header.lengths.clone()).unwrap(), pieces);
+        assert_eq!(header, sample);
         assert!(Sample::from_body(&body).is_err(), "unexpected payload");
         for end in 0..body.len() {
             let short = body.slice(..end);
-            let read = Sample::from_body_with(&short).and_then(|(head, rest)| cut::<Sample>(&rest, head.lengths));
+            let read = Sample::from_body_with(&short)
+                .and_then(|(header, rest)| split_payload::<Sample>(&rest, header.lengths));
             assert!(read.is_err(), "{end} bytes");
         }
         let mut newer = body.to_vec();
@@ -158,6 +159,6 @@ mod tests {
         endless[1..5].copy_from_slice(&u32::MAX.to_be_bytes());
         assert!(Sample::from_body_with(&endless.into()).is_err());
         assert!(Sample::from_body_with(&vec![1; BODY_BYTES_MAX + 1].into()).is_err());
-        assert!(cut::<Sample>(&payload, [3, 1]).is_err());
+        assert!(split_payload::<Sample>(&payload, [3, 1]).is_err());
     }
 }

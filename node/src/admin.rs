@@ -27,22 +27,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_cluster::Service;
-use cairn_cluster::service::{Declined, Failure, Reply, Request};
+use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_core::{Clock, ClusterId, Drives, Entropy};
 use cairn_gateway::AdminApi;
 use cairn_iam::SecretCipher;
 use cairn_metadata::{Client, MetadataNode};
-use cairn_repair::{FaultQueue, Meter, Pace};
+use cairn_repair::{FaultQueue, RateLimiter, StatusTracker};
 use futures::future::BoxFuture;
 
 pub use self::error::AdminError;
 use self::status::StatusService;
 use self::unreadable::UnreadableScanner;
-use crate::drives::local::OwnDrives;
-use crate::drives::replacement::Newcomers;
+use crate::drives::local::LocalDrives;
+use crate::drives::replacement::DriveAdder;
 use crate::peers::certificates::Certificates;
-use crate::peers::rpc::{ON_SITE, STATUS, UNREADABLE};
-use crate::peers::view::Outlook;
+use crate::peers::rpc::{DRIVE_OPERATION, STATUS, UNREADABLE};
+use crate::peers::view::ClusterView;
 
 /// The components from which the handlers' dependencies are built.
 #[derive(Debug)]
@@ -56,15 +56,15 @@ pub struct AdminParts {
     /// All drives, local and remote.
     pub drives: Arc<Drives>,
     /// The local drives.
-    pub own: Arc<OwnDrives>,
+    pub own: Arc<LocalDrives>,
     /// Encrypts and decrypts secret keys.
     pub sealer: SecretCipher,
     /// Adds drives; `None` if this node has no storage role.
-    pub newcomers: Option<Arc<Newcomers>>,
+    pub newcomers: Option<Arc<DriveAdder>>,
     /// The findings and progress of the repair daemon.
-    pub meter: Meter,
+    pub meter: StatusTracker,
     /// The repair rate limiter.
-    pub pace: Arc<Pace>,
+    pub pace: Arc<RateLimiter>,
     /// The chunk faults that readers have reported.
     pub faults: Arc<FaultQueue>,
     /// The clock.
@@ -72,7 +72,7 @@ pub struct AdminParts {
     /// The source of new keys.
     pub entropy: Arc<dyn Entropy>,
     /// The other nodes; `None` on a standalone server.
-    pub outlook: Option<Outlook>,
+    pub outlook: Option<ClusterView>,
     /// The local TLS certificates.
     pub certificates: Certificates,
 }
@@ -115,12 +115,14 @@ impl AdminApi for Admin {
 }
 
 impl Service for Admin {
-    fn answer(&self, request: Request) -> BoxFuture<'_, Result<Reply, Failure>> {
+    fn handle(&self, request: Request) -> BoxFuture<'_, Result<Reply, ServiceError>> {
         Box::pin(async move {
             match request.method {
                 STATUS => rpc::reply(&self.status.local().await),
                 UNREADABLE => rpc::reply(&self.unreadable.scan(rpc::decode(&request.head)?).await),
-                ON_SITE => rpc::reply(&Ok(drive::run_locally(&self.status.own, &rpc::decode(&request.head)?).await)),
+                DRIVE_OPERATION => {
+                    rpc::reply(&Ok(drive::run_locally(&self.status.own, &rpc::decode(&request.head)?).await))
+                }
                 _ => Err(Declined::NoMethod.into()),
             }
         })

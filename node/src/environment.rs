@@ -5,33 +5,33 @@ use std::sync::Arc;
 
 use cairn_core::{Clock, Entropy};
 use cairn_erasure::CodingPool;
-use cairn_journal::{Files, Shell};
-use cairn_lsm::Overlays;
+use cairn_journal::{FileSystem, WriterMode};
+use cairn_lsm::MemtableFactory;
 
-use crate::config::log_retention::History;
+use crate::config::log_retention::LogRetention;
 
 /// The real interfaces in production, and simulated ones in a simulation.
 #[derive(Debug, Clone)]
-pub struct Parts {
-    pub files: Arc<dyn Files>,
+pub struct Environment {
+    pub files: Arc<dyn FileSystem>,
     /// Creates memtables.
-    pub overlays: Arc<dyn Overlays>,
+    pub memtables: Arc<dyn MemtableFactory>,
     /// If set, each drive keeps its chunk index in sled, with a cache of this size. Otherwise the index is in memory.
     pub index_cache_mib: Option<NonZeroU16>,
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
     /// Whether blocking work runs on threads or, in a simulation, on tasks.
-    pub shell: Shell,
+    pub shell: WriterMode,
     /// Retention limits for the operation log.
-    pub log_retention: History,
+    pub log_retention: LogRetention,
 }
 
-impl Parts {
+impl Environment {
     /// The pool that runs erasure coding.
-    pub(crate) fn pool(&self) -> CodingPool {
+    pub(crate) fn coding_pool(&self) -> CodingPool {
         match self.shell {
-            Shell::Thread => CodingPool::per_core(),
-            Shell::Task => CodingPool::inline(),
+            WriterMode::Thread => CodingPool::per_core(),
+            WriterMode::Task => CodingPool::inline(),
         }
     }
 }

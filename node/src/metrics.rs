@@ -14,8 +14,8 @@ mod lsm;
 mod members;
 mod peers;
 mod process;
-mod safety;
-mod table;
+mod register;
+mod status;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +31,7 @@ use crate::admin::status::StatusService;
 
 /// Timeout for the cluster status. Prometheus gives up after ten seconds by default, and the other metrics matter most
 /// when the status is slow.
-const STATUS_PATIENCE: Duration = Duration::from_secs(5);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Collects the metrics of this process.
 #[derive(Debug, Clone)]
@@ -52,10 +52,10 @@ impl Metrics {
         let cairn = registry.sub_registry_with_prefix("cairn");
         self.gateway.metrics().register(cairn);
         let ready = self.gateway.ready().await.is_ok();
-        table::number(cairn, "ready", "Whether this node is ready to serve requests", u64::from(ready));
+        register::gauge(cairn, "ready", "Whether this node is ready to serve requests", u64::from(ready));
         let status = if ready { self.status().await } else { Err("the node is not ready".to_owned()) };
         // Without a status, omit the cluster-wide metrics: zeros would be mistaken for measurements.
-        table::number(
+        register::gauge(
             cairn,
             "status_known",
             "Whether the cluster status was available for this scrape",
@@ -63,20 +63,20 @@ impl Metrics {
         );
         match status {
             Ok(status) => {
-                safety::register(cairn, &status);
+                status::register(cairn, &status);
                 let help = "Access keys that cannot be decrypted with the cluster secret";
-                table::number(cairn, "access_keys_undecryptable", help, status.undecryptable_access_keys);
+                register::gauge(cairn, "access_keys_undecryptable", help, status.undecryptable_access_keys);
             }
             Err(error) => tracing::debug!(error, "omitting the cluster status from the metrics"),
         }
         engines::register(cairn, &self.source.engines());
         capacity::register_reserves(cairn, &self.source.own.opened());
-        table::total(cairn, "disk_syncs", "Syncs of files and directories", real::syncs());
+        register::counter(cairn, "disk_syncs", "Syncs of files and directories", real::syncs());
         lsm::register(cairn, &self.source.node.status());
         members::register(cairn, &raft::status(&self.source.node).members);
-        certificates::register(cairn, self.source.certificates.ends(), self.source.clock.wall());
+        certificates::register(cairn, self.source.certificates.expiry(), self.source.clock.wall());
         if let Some(outlook) = &self.source.outlook {
-            peers::register(cairn, outlook.answered.counts());
+            peers::register(cairn, outlook.listener_meter.counts());
         }
         let mut text = String::new();
         encode(&mut text, &registry).expect("writing to a string cannot fail");
@@ -84,10 +84,10 @@ impl Metrics {
     }
 
     async fn status(&self) -> Result<ClusterStatus, String> {
-        let answered = tokio::time::timeout(STATUS_PATIENCE, self.source.cluster()).await;
-        answered
+        let response = tokio::time::timeout(STATUS_TIMEOUT, self.source.cluster()).await;
+        response
             .map(|status| status.map_err(|error| error.to_string()))
-            .unwrap_or_else(|_| Err(format!("no status within {} s", STATUS_PATIENCE.as_secs())))
+            .unwrap_or_else(|_| Err(format!("no status within {} s", STATUS_TIMEOUT.as_secs())))
     }
 
     /// The result of a load balancer's readiness probe.

@@ -28,24 +28,24 @@ use cairn_cluster::membership::gossip::{GossipMembership, GossipOptions, GossipS
 use cairn_cluster::membership::heartbeats::{HeartbeatMembership, HeartbeatOptions, Heartbeats};
 use cairn_cluster::membership::{DriveSummary, Members};
 use cairn_cluster::{
-    ChunkService, Detection, Listener, ListenerMeter, ListenerOptions, Membership, Network, Pool, Profile, ServiceId,
-    Services, Standing,
+    ChunkService, DetectorConfig, Listener, ListenerMetrics, ListenerOptions, Liveness, Membership, Network, NodeInfo,
+    Pool, ServiceId, Services,
 };
-use cairn_core::{Clock, ClusterId, Drives, Entropy, NodeId, follow};
-use cairn_repair::{NodeStanding, Standings};
+use cairn_core::{Clock, ClusterId, Drives, Entropy, NodeId, watch};
+use cairn_repair::{LivenessMap, NodeLiveness};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::peers::leave::Leaving;
-use crate::peers::node_info::Introducing;
-use crate::peers::raft_transport::{RaftCalls, RaftPeers};
-use crate::peers::registration::Enlisting;
-use crate::peers::rpc::{Control, DeferredService};
-use crate::peers::secret_manager::Doorkeeper;
+use crate::peers::leave::Departures;
+use crate::peers::node_info::NodeInfoService;
+use crate::peers::raft_transport::{RaftClient, RaftServer};
+use crate::peers::registration::RegistrationService;
+use crate::peers::rpc::{ControlService, DeferredService};
+use crate::peers::secret_manager::PeerSecretManager;
 
 /// How nodes discover each other and detect failures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Hearing {
+pub enum MembershipProtocol {
     Gossip,
     /// All-to-all heartbeats in a deterministic order, for simulations.
     Heartbeats,
@@ -53,12 +53,12 @@ pub enum Hearing {
 
 /// The running membership protocol.
 #[derive(Debug)]
-enum Hearer {
+enum RunningProtocol {
     Gossip(GossipMembership),
     Heartbeats(HeartbeatMembership),
 }
 
-impl Hearer {
+impl RunningProtocol {
     fn membership(&self) -> &dyn Membership {
         match self {
             Self::Gossip(membership) => membership,
@@ -69,8 +69,8 @@ impl Hearer {
 
 /// The options of `PeerNetwork::start`.
 #[derive(Debug)]
-pub struct TiesOptions {
-    pub hearing: Hearing,
+pub struct PeerOptions {
+    pub protocol: MembershipProtocol,
     pub cluster: ClusterId,
     pub node: NodeId,
     /// The number of times that this node has started.
@@ -80,168 +80,170 @@ pub struct TiesOptions {
     /// Peer addresses of some other nodes.
     pub seeds: Vec<SocketAddr>,
     /// The timeouts of the failure detector.
-    pub detection: Detection,
+    pub detection: DetectorConfig,
     /// What this node announces. The address is set from the listener.
-    pub profile: Profile,
+    pub info: NodeInfo,
     /// The local drives, which are served to other nodes.
-    pub own_drives: Arc<Drives>,
+    pub local_drives: Arc<Drives>,
 }
 
 /// The listener, the connection pool and the membership protocol of a node.
 #[derive(Debug)]
-pub struct Ties {
+pub struct PeerNetwork {
     /// Connections to other nodes.
     pub pool: Arc<Pool>,
     /// Sends Raft messages.
-    pub peers: Arc<RaftPeers>,
+    pub raft_client: Arc<RaftClient>,
     /// Receives Raft messages.
-    pub raft: Arc<RaftCalls>,
+    pub raft_server: Arc<RaftServer>,
     /// Serves registration requests.
-    pub enlisting: Arc<Enlisting>,
+    pub registration: Arc<RegistrationService>,
     /// Serves the requests that the admin API forwards between nodes.
     pub admin: Arc<DeferredService>,
     /// Serves the requests of repair.
     pub repair: Arc<DeferredService>,
     /// Serves node info requests.
-    pub introducing: Arc<Introducing>,
+    pub node_info: Arc<NodeInfoService>,
     /// The configured seeds, without this node's own address.
     pub seeds: Vec<SocketAddr>,
     /// Cancelled at shutdown.
     pub stop: CancellationToken,
     pub tasks: TaskTracker,
     listener: Listener,
-    hearer: Hearer,
+    running: RunningProtocol,
     /// The members, with those that announced their shutdown marked as suspect.
-    members: follow::Receiver<Arc<Members>>,
+    members: watch::Receiver<Arc<Members>>,
     generation: u64,
-    profile: Profile,
+    info: NodeInfo,
 }
 
-impl Ties {
+impl PeerNetwork {
     /// Starts the listener and the membership protocol.
     pub async fn start(
-        options: TiesOptions,
-        doorkeeper: Arc<Doorkeeper>,
+        options: PeerOptions,
+        secrets: Arc<PeerSecretManager>,
         network: Arc<dyn Network>,
         (clock, entropy): (Arc<dyn Clock>, Arc<dyn Entropy>),
     ) -> anyhow::Result<Self> {
-        let keys = doorkeeper.keys();
+        let keys = secrets.keys();
         let pool = Pool::new(options.node, keys.clone(), network.clone(), entropy.clone());
-        let (raft, enlisting) = (Arc::new(RaftCalls::default()), Enlisting::new());
+        let (raft_server, registration) = (Arc::new(RaftServer::default()), RegistrationService::new());
         let (admin, repair) = (Arc::<DeferredService>::default(), Arc::<DeferredService>::default());
-        let (introducing, leaving) = (Introducing::new(clock.clone(), network.privacy()), Arc::new(Leaving::default()));
-        let control = Control {
-            enlisting: enlisting.clone(),
+        let (node_info, departures) =
+            (NodeInfoService::new(clock.clone(), network.transport_security()), Arc::new(Departures::default()));
+        let control = ControlService {
+            registration: registration.clone(),
             admin: admin.clone(),
             repair: repair.clone(),
-            introducing: introducing.clone(),
-            leaving: leaving.clone(),
-            doorkeeper,
+            node_info: node_info.clone(),
+            departures: departures.clone(),
+            secrets,
         };
         let services = Services::default()
-            .with(ServiceId::CHUNKS, ChunkService::new(options.own_drives, &*entropy))
-            .with(ServiceId::RAFT, raft.clone())
+            .with(ServiceId::CHUNKS, ChunkService::new(options.local_drives, &*entropy))
+            .with(ServiceId::RAFT, raft_server.clone())
             .with(ServiceId::CONTROL, Arc::new(control));
-        let listening = |services| ListenerOptions { node: options.node, keys, address: options.listen, services };
+        let listener_options =
+            |services| ListenerOptions { node: options.node, keys, address: options.listen, services };
         let listen = async |services| {
-            let listener = Listener::start(listening(services), &*network, entropy).await;
+            let listener = Listener::start(listener_options(services), &*network, entropy).await;
             listener.with_context(|| format!("cannot listen for other nodes on {}", options.listen))
         };
-        let (listener, hearer, profile) = match options.hearing {
-            Hearing::Gossip => {
+        let (listener, running, info) = match options.protocol {
+            MembershipProtocol::Gossip => {
                 let (gossip, inbox) = GossipService::new();
                 let listener = listen(services.with(ServiceId::MEMBERSHIP, gossip)).await?;
-                let profile = Profile { address: listener.address(), ..options.profile };
+                let info = NodeInfo { address: listener.address(), ..options.info };
                 let gossip = GossipOptions {
                     cluster: options.cluster,
                     generation: options.generation,
                     address: listener.address(),
                     seeds: options.seeds.clone(),
                     detection: options.detection,
-                    profile: profile.clone(),
+                    info: info.clone(),
                 };
                 let membership = GossipMembership::start(gossip, pool.clone(), inbox, clock).await?;
-                (listener, Hearer::Gossip(membership), profile)
+                (listener, RunningProtocol::Gossip(membership), info)
             }
-            Hearing::Heartbeats => {
-                let profile = Profile { address: options.listen, ..options.profile };
-                let beating = HeartbeatOptions {
+            MembershipProtocol::Heartbeats => {
+                let info = NodeInfo { address: options.listen, ..options.info };
+                let heartbeat_options = HeartbeatOptions {
                     node: options.node,
                     generation: options.generation,
                     seeds: options.seeds.clone(),
                     detection: options.detection,
-                    profile: profile.clone(),
+                    info: info.clone(),
                 };
-                let heartbeats = Heartbeats::new(beating, clock)?;
+                let heartbeats = Heartbeats::new(heartbeat_options, clock)?;
                 let listener = listen(services.with(ServiceId::MEMBERSHIP, heartbeats.service())).await?;
-                (listener, Hearer::Heartbeats(heartbeats.start(pool.clone())), profile)
+                (listener, RunningProtocol::Heartbeats(heartbeats.start(pool.clone())), info)
             }
         };
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
-        let (seen, members) = follow::follow(hearer.membership().members());
-        tasks.spawn(leaving.keep(hearer.membership().watch(), seen, stop.clone()));
-        introducing.serve(options.node, listener.address(), members.clone());
-        tasks.spawn(remote_drives::keep_addresses(pool.clone(), members.clone(), stop.clone()));
-        let peers = RaftPeers::new(pool.clone());
+        let (sender, members) = watch::channel(running.membership().members());
+        tasks.spawn(departures.merge(running.membership().watch(), sender, stop.clone()));
+        node_info.serve(options.node, listener.address(), members.clone());
+        tasks.spawn(remote_drives::track_addresses(pool.clone(), members.clone(), stop.clone()));
+        let raft_client = RaftClient::new(pool.clone());
         let seeds = options.seeds.into_iter().filter(|seed| *seed != listener.address()).collect();
         let generation = options.generation;
         Ok(Self {
             pool,
-            peers,
-            raft,
-            enlisting,
+            raft_client,
+            raft_server,
+            registration,
             admin,
             repair,
-            introducing,
+            node_info,
             seeds,
             stop,
             tasks,
             listener,
-            hearer,
+            running,
             members,
             generation,
-            profile,
+            info,
         })
     }
 
     /// The counters of inbound requests.
-    pub fn meter(&self) -> ListenerMeter {
-        self.listener.meter()
+    pub fn meter(&self) -> ListenerMetrics {
+        self.listener.metrics()
     }
 
     /// Watches the members and their liveness.
-    pub fn members(&self) -> follow::Receiver<Arc<Members>> {
+    pub fn members(&self) -> watch::Receiver<Arc<Members>> {
         self.members.clone()
     }
 
     /// Notifies all peers that this node is shutting down, so that they stop waiting for it.
-    pub async fn say_farewell(&self) {
+    pub async fn announce_shutdown(&self) {
         let members = self.members.borrow().clone();
-        leave::say_farewell(&self.pool, self.generation, &members).await;
+        leave::announce_shutdown(&self.pool, self.generation, &members).await;
     }
 
     /// Watches the liveness of all nodes, in the form that repair uses.
-    pub fn standings(&self) -> follow::Receiver<Standings> {
+    pub fn liveness(&self) -> watch::Receiver<LivenessMap> {
         let mut members = self.members();
-        let (told, standings) = follow::follow(standings_of(&members.borrow_and_update(), self.pool.node()));
-        let (me, stop) = (self.pool.node(), self.stop.clone());
+        let (sender, liveness) = watch::channel(liveness_of(&members.borrow_and_update(), self.pool.node()));
+        let (local, stop) = (self.pool.node(), self.stop.clone());
         self.tasks.spawn(async move {
             while let Some(Ok(())) = stop.run_until_cancelled(members.changed()).await {
-                told.replace(standings_of(&members.borrow_and_update(), me));
+                sender.replace(liveness_of(&members.borrow_and_update(), local));
             }
         });
-        standings
+        liveness
     }
 
     /// What this node announces.
-    pub fn profile(&self) -> Profile {
-        self.profile.clone()
+    pub fn info(&self) -> NodeInfo {
+        self.info.clone()
     }
 
     /// The addresses to try for a request to any node: live members first, then seeds.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         let members = self.members.borrow().clone();
-        let alive = members.with(Standing::Alive).filter_map(|member| Some(member.profile.as_ref()?.address));
+        let alive = members.with_liveness(Liveness::Alive).filter_map(|member| Some(member.info.as_ref()?.address));
         let mut addresses: Vec<SocketAddr> = alive.collect();
         for seed in &self.seeds {
             if !addresses.contains(seed) {
@@ -253,8 +255,8 @@ impl Ties {
 
     /// Announces this node's Raft member id.
     pub fn announce_member(&mut self, member: u64) -> anyhow::Result<()> {
-        self.profile.member = Some(member);
-        Ok(self.hearer.membership().announce(self.profile.clone())?)
+        self.info.member = Some(member);
+        Ok(self.running.membership().announce(self.info.clone())?)
     }
 
     /// Stops the background tasks and the listener. Call it after everything that uses the network has stopped.
@@ -262,7 +264,7 @@ impl Ties {
         self.stop.cancel();
         self.tasks.close();
         self.tasks.wait().await;
-        if let Hearer::Gossip(membership) = self.hearer {
+        if let RunningProtocol::Gossip(membership) = self.running {
             membership.stop().await;
         }
         self.listener.stop().await;
@@ -270,18 +272,18 @@ impl Ties {
 }
 
 /// The liveness of all nodes, including the local one.
-fn standings_of(members: &Members, me: NodeId) -> Standings {
-    let standing = |standing| match standing {
-        Standing::Alive => NodeStanding::Alive,
-        Standing::Suspect => NodeStanding::Suspect,
-        Standing::Dead => NodeStanding::Dead,
+fn liveness_of(members: &Members, local: NodeId) -> LivenessMap {
+    let convert = |convert| match convert {
+        Liveness::Alive => NodeLiveness::Alive,
+        Liveness::Suspect => NodeLiveness::Suspect,
+        Liveness::Dead => NodeLiveness::Dead,
     };
-    let others = members.0.values().map(|member| (member.node, standing(member.standing)));
-    others.chain([(me, NodeStanding::Alive)]).collect()
+    let others = members.0.values().map(|member| (member.node, convert(member.liveness)));
+    others.chain([(local, NodeLiveness::Alive)]).collect()
 }
 
 /// The drive summaries that a node announces in gossip.
-pub fn summaries(drives: &Drives) -> Vec<DriveSummary> {
+pub fn drive_summaries(drives: &Drives) -> Vec<DriveSummary> {
     let summary = |drive| {
         let health = drives.get(drive).ok()?.health();
         Some(DriveSummary { drive, writable: health.writable.is_ok(), available_bytes: health.available_bytes })
@@ -289,4 +291,4 @@ pub fn summaries(drives: &Drives) -> Vec<DriveSummary> {
     drives.ids().into_iter().filter_map(summary).collect()
 }
 
-pub const GOSSIP_EVERY: Duration = Duration::from_millis(500);
+pub const GOSSIP_INTERVAL: Duration = Duration::from_millis(500);

@@ -29,17 +29,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_admin_api::api::status::undecryptable_keys_advice;
-use cairn_cluster::Standing;
+use cairn_cluster::Liveness;
 use cairn_core::{Drives, Geometry, NodeId};
 use cairn_gateway::{Gateway, GatewayConfig, GatewayDeps};
 use cairn_iam::SecretCipher;
 use cairn_metadata::{Client, MemberStatus, MetadataNode, NodeFailure};
-use cairn_oplog::Orders;
-use cairn_repair::daemon::RepairParts;
-use cairn_repair::damage::Damage;
-use cairn_repair::{Elsewhere, FaultQueue, Meter, Pace, RepairConfig, RepairDaemon, Reporting, ReportingParts};
+use cairn_oplog::RecoveryDirectives;
+use cairn_repair::daemon::RepairDeps;
+use cairn_repair::scan::damage::Damage;
+use cairn_repair::{
+    DamageReporter, FaultQueue, RateLimiter, RepairConfig, RepairDaemon, RepairPeers, ReportingDeps, StatusTracker,
+};
 use cairn_state_machine::rows::session::SessionKind;
-use cairn_storage_node::{DriveDir, Enlistment};
+use cairn_storage_node::{DriveDir, MemberRecord};
 use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -49,59 +51,59 @@ use crate::admin::{Admin, AdminParts};
 use crate::config::cluster_file::ClusterFile;
 use crate::config::credentials::Credentials;
 use crate::drives::dev_layout::Plan;
-use crate::drives::local::OwnDrives;
-use crate::drives::locked::Rooms;
+use crate::drives::local::LocalDrives;
+use crate::drives::locked::LockedDrives;
 use crate::drives::log_drives::LogDrives;
-use crate::drives::replacement::Newcomers;
-use crate::drives::topology::{self, Absent, Beginning};
-use crate::environment::Parts;
+use crate::drives::replacement::DriveAdder;
+use crate::drives::topology::{self, MissingDrivePolicy, StartPolicy};
+use crate::environment::Environment;
 use crate::metrics::Metrics;
-use crate::peers::Ties;
+use crate::peers::PeerNetwork;
 use crate::peers::certificates::Certificates;
-use crate::peers::registration::Question;
-use crate::peers::repair::{OtherNodes, RepairService};
-use crate::peers::view::Outlook;
-use crate::runtime::metadata_store::{Core, Seat};
+use crate::peers::registration::RegistrationRequest;
+use crate::peers::repair::{RepairClient, RepairService};
+use crate::peers::view::ClusterView;
+use crate::runtime::metadata_store::{MetadataStore, RaftMemberConfig};
 use crate::runtime::root_key::RootKeySources;
-use crate::runtime::shutdown::LeftBehind;
+use crate::runtime::shutdown::ShutdownTimeouts;
 
 /// How long a cluster node tries to close its sessions at shutdown.
-const FAREWELL_PATIENCE: Duration = Duration::from_secs(2);
+const SESSION_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a leader that is shutting down waits for the leadership transfer.
-const HAND_OVER_PATIENCE: Duration = Duration::from_secs(3);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The running components of one process.
 #[derive(Debug)]
-pub struct Assembly {
-    core: Core,
-    own: Arc<OwnDrives>,
-    keeping: Option<Keeping>,
-    ties: Option<Ties>,
-    reporting: Option<Reporting>,
+pub struct NodeRuntime {
+    store: MetadataStore,
+    local_drives: Arc<LocalDrives>,
+    log_drive_task: Option<LogDriveTask>,
+    peers: Option<PeerNetwork>,
+    reporting: Option<DamageReporter>,
     repair: Option<RepairDaemon>,
     client: Client,
     gateway: Gateway,
     admin: Arc<Admin>,
-    meter: Meter,
+    meter: StatusTracker,
     credentials: Credentials,
     notices: Vec<String>,
-    standard: Geometry,
+    standard_geometry: Geometry,
     /// The request that checks this node's membership. `None` on a standalone server.
-    question: Option<Question>,
+    registration: Option<RegistrationRequest>,
 }
 
 /// The task that reconciles the drives of the operation log.
 #[derive(Debug)]
-struct Keeping {
+struct LogDriveTask {
     stop: CancellationToken,
     task: JoinHandle<()>,
 }
 
-impl Keeping {
-    fn start(log_drives: Arc<LogDrives>, own: Arc<OwnDrives>) -> Self {
+impl LogDriveTask {
+    fn start(log_drives: Arc<LogDrives>, local_drives: Arc<LocalDrives>) -> Self {
         let stop = CancellationToken::new();
-        Self { task: tokio::spawn(log_drives.keep(own, stop.clone())), stop }
+        Self { task: tokio::spawn(log_drives.run(local_drives, stop.clone())), stop }
     }
 
     async fn stop(self) {
@@ -113,34 +115,34 @@ impl Keeping {
 }
 
 /// What repair and the gateway are built on, available once the metadata is ready.
-struct Ground {
-    core: Core,
-    own: Arc<OwnDrives>,
+struct Foundation {
+    store: MetadataStore,
+    local_drives: Arc<LocalDrives>,
     log_drives: Arc<LogDrives>,
     /// All drives, local and remote.
     drives: Arc<Drives>,
-    ties: Option<Ties>,
-    intake: Intake,
+    peers: Option<PeerNetwork>,
+    drive_addition: DriveAddition,
     /// `None` on a standalone server.
-    outlook: Option<Outlook>,
+    cluster_view: Option<ClusterView>,
     client: Client,
     credentials: Credentials,
     notices: Vec<String>,
 }
 
 /// Whether and how drives can be added while the process runs.
-enum Intake {
+enum DriveAddition {
     /// The node has no storage role.
-    Closed,
-    Alone,
+    Disabled,
+    Standalone,
     /// A cluster node, which stores its member record on each new drive.
-    OfNode(Enlistment),
+    Member(MemberRecord),
 }
 
-impl Assembly {
+impl NodeRuntime {
     /// Starts the single process of `cairn dev` according to `plan`. Missing drives are declared lost.
-    pub fn start<'a>(
-        parts: Parts,
+    pub fn start_dev<'a>(
+        env: Environment,
         dir: &'a Path,
         plan: &'a Plan,
         cluster: &'a ClusterFile,
@@ -148,11 +150,11 @@ impl Assembly {
         repair: RepairConfig,
         gateway: GatewayConfig,
     ) -> BoxFuture<'a, anyhow::Result<Self>> {
-        Box::pin(Self::start_alone(parts, dir, plan, cluster, root_key, repair, gateway))
+        Box::pin(Self::open_and_start(env, dir, plan, cluster, root_key, repair, gateway))
     }
 
-    async fn start_alone(
-        parts: Parts,
+    async fn open_and_start(
+        env: Environment,
         dir: &Path,
         plan: &Plan,
         cluster: &ClusterFile,
@@ -160,155 +162,186 @@ impl Assembly {
         repair: RepairConfig,
         gateway: GatewayConfig,
     ) -> anyhow::Result<Self> {
-        let rooms = Rooms::open(&parts, dir, plan, cluster)?;
-        let beginning = Beginning { formed: plan.formed, absent: Absent::WrittenOff, orders: Orders::default() };
-        Self::alone(parts, rooms, beginning, root_key, repair, gateway).await
+        let locked = LockedDrives::open_dev(&env, dir, plan, cluster)?;
+        let policy = StartPolicy {
+            bootstrapped: plan.bootstrapped,
+            missing_drives: MissingDrivePolicy::DeclareLost,
+            orders: RecoveryDirectives::default(),
+        };
+        Self::start_standalone(env, locked, policy, root_key, repair, gateway).await
     }
 
     /// Starts a standalone server on locked directories.
-    pub async fn alone(
-        parts: Parts,
-        rooms: Rooms,
-        beginning: Beginning,
+    pub async fn start_standalone(
+        env: Environment,
+        locked: LockedDrives,
+        policy: StartPolicy,
         root_key: RootKeySources,
         repair: RepairConfig,
         gateway: GatewayConfig,
     ) -> anyhow::Result<Self> {
-        let seat = Seat::alone(&rooms, beginning.formed);
-        let core = Core::start(&parts, &rooms, seat, beginning.orders.clone()).await?;
+        let member = RaftMemberConfig::standalone(&locked, policy.bootstrapped);
+        let store = MetadataStore::start(&env, &locked, member, policy.orders.clone()).await?;
         // No other node could set a root key. A new cluster does not inherit the key of an earlier one.
-        let saved = root_key.saved.filter(|_| beginning.formed).unwrap_or_else(|| Credentials::draw(&*parts.entropy));
-        let root_key = RootKeySources { demanded: root_key.demanded, saved: Some(saved) };
-        let credentials = root_key::settle(&parts, &core, &rooms, root_key, String::new()).await?;
-        let client = core.node.client(SessionKind::Gateway).await?;
-        if beginning.orders.accept_loss && core.node.covered().is_none() {
-            cairn_repair::quarantine::suspect_rollback(&client).await?;
+        let saved =
+            root_key.saved.filter(|_| policy.bootstrapped).unwrap_or_else(|| Credentials::generate(&*env.entropy));
+        let root_key = RootKeySources { from_env: root_key.from_env, saved: Some(saved) };
+        let credentials = root_key::resolve(&env, &store, &locked, root_key, String::new()).await?;
+        let client = store.node.client(SessionKind::Gateway).await?;
+        if policy.orders.accept_loss && store.node.read_only().is_none() {
+            cairn_repair::scan::quarantine::suspect_rollback(&client).await?;
         }
-        let changes = topology::settle(&client, &rooms, &beginning).await?;
-        topology::record_location(&client, &rooms, None).await;
-        rooms.mark_formed()?;
-        let log_drives = log_drives(&rooms, &core, &client, None);
+        let changes = topology::reconcile_standalone(&client, &locked, &policy).await?;
+        topology::record_location(&client, &locked, None).await;
+        locked.mark_formed()?;
+        let log_drives = log_drives(&locked, &store, &client, None);
         let mut notices = changes.notices;
-        match core.node.covered() {
-            Some(covered) => notices.push(format!("serving reads only: {covered}")),
-            None => notices.extend(log_drives.settle().await.err().map(|error| error.to_string())),
+        match store.node.read_only() {
+            Some(read_only) => notices.push(format!("serving reads only: {read_only}")),
+            None => notices.extend(log_drives.reconcile().await.err().map(|error| error.to_string())),
         }
-        let most = if beginning.orders.accept_loss {
-            usize::from(rooms.of())
+        let tolerated = if policy.orders.accept_loss {
+            usize::from(locked.total())
         } else {
-            Geometry::standard_for(usize::from(rooms.of())).m()
+            Geometry::standard_for(usize::from(locked.total())).m()
         };
-        let own = Arc::new(OwnDrives::open(&parts, &rooms, &changes.absent, most)?);
-        let drives = own.stores();
-        let intake = Intake::Alone;
-        let ground =
-            Ground { core, own, log_drives, drives, ties: None, intake, outlook: None, client, credentials, notices };
-        Self::roles(&parts, &rooms, ground, Some(repair), gateway).await
+        let local_drives = Arc::new(LocalDrives::open(&env, &locked, &changes.absent, tolerated)?);
+        let drives = local_drives.stores();
+        let drive_addition = DriveAddition::Standalone;
+        let foundation = Foundation {
+            store,
+            local_drives,
+            log_drives,
+            drives,
+            peers: None,
+            drive_addition,
+            cluster_view: None,
+            client,
+            credentials,
+            notices,
+        };
+        Self::start_services(&env, &locked, foundation, Some(repair), gateway).await
     }
 
     /// Starts repair, if it is configured, the admin API and the gateway.
-    async fn roles(
-        parts: &Parts,
-        rooms: &Rooms,
-        ground: Ground,
+    async fn start_services(
+        env: &Environment,
+        locked: &LockedDrives,
+        foundation: Foundation,
         repair: Option<RepairConfig>,
         gateway: GatewayConfig,
     ) -> anyhow::Result<Self> {
-        let Ground { core, own, log_drives, drives, ties, intake, outlook, client, credentials, mut notices } = ground;
-        notices.extend(own.notices().iter().cloned());
-        let (faults, damage, meter) = (Arc::new(FaultQueue::default()), Arc::new(Damage::default()), Meter::default());
-        let pace = Pace::new(parts.clock.clone());
-        own.start_scrubs(parts, &damage);
-        let standings = ties.as_ref().map(Ties::standings);
+        let Foundation {
+            store,
+            local_drives,
+            log_drives,
+            drives,
+            peers,
+            drive_addition,
+            cluster_view,
+            client,
+            credentials,
+            mut notices,
+        } = foundation;
+        notices.extend(local_drives.notices().iter().cloned());
+        let (faults, damage, meter) =
+            (Arc::new(FaultQueue::default()), Arc::new(Damage::default()), StatusTracker::default());
+        let pace = RateLimiter::new(env.clock.clone());
+        local_drives.start_scrubs(env, &damage);
+        let liveness = peers.as_ref().map(PeerNetwork::liveness);
         // Repair cannot run while the metadata is read-only.
-        let writable = core.node.covered().is_none();
-        let elsewhere = outlook.as_ref().map(|outlook| OtherNodes::new(outlook) as Arc<dyn Elsewhere>);
-        let reporting = ReportingParts {
+        let writable = store.node.read_only().is_none();
+        let repair_client =
+            cluster_view.as_ref().map(|cluster_view| RepairClient::new(cluster_view) as Arc<dyn RepairPeers>);
+        let reporting = ReportingDeps {
             client: client.clone(),
             drives: drives.clone(),
             faults: faults.clone(),
             damage: damage.clone(),
-            clock: parts.clock.clone(),
-            elsewhere: elsewhere.clone(),
+            clock: env.clock.clone(),
+            peers: repair_client.clone(),
         };
-        let rest = repair.as_ref().map_or_else(|| RepairConfig::default().retry_delay, |config| config.retry_delay);
-        let reporting = writable.then(|| Reporting::start(reporting, rest));
+        let retry_delay =
+            repair.as_ref().map_or_else(|| RepairConfig::default().retry_delay, |config| config.retry_delay);
+        let reporting = writable.then(|| DamageReporter::start(reporting, retry_delay));
         let daemon = match repair.filter(|_| writable) {
             Some(config) => {
-                let repairing = RepairParts {
-                    client: core.node.client(SessionKind::Repair).await?,
+                let repair_parts = RepairDeps {
+                    client: store.node.client(SessionKind::Repair).await?,
                     drives: drives.clone(),
-                    pool: parts.pool(),
+                    pool: env.coding_pool(),
                     faults: faults.clone(),
                     damage: damage.clone(),
-                    meter: meter.clone(),
-                    pace: pace.clone(),
-                    clock: parts.clock.clone(),
-                    standings,
-                    elsewhere,
+                    status: meter.clone(),
+                    limiter: pace.clone(),
+                    clock: env.clock.clone(),
+                    liveness,
+                    peers: repair_client,
                 };
-                Some(RepairDaemon::start(repairing, config))
+                Some(RepairDaemon::start(repair_parts, config))
             }
             None => None,
         };
-        let newcomers = match intake {
-            Intake::Closed => None,
-            Intake::Alone => Some(None),
-            Intake::OfNode(enlistment) => Some(Some(enlistment)),
+        let drive_adder = match drive_addition {
+            DriveAddition::Disabled => None,
+            DriveAddition::Standalone => Some(None),
+            DriveAddition::Member(member_record) => Some(Some(member_record)),
         };
-        let newcomers = newcomers.map(|enlistment| {
-            let (client, known, damage) = (client.clone(), (own.clone(), drives.clone()), damage.clone());
-            Arc::new(Newcomers::new(parts, rooms, client, known, enlistment, damage, log_drives.clone()))
+        let drive_adder = drive_adder.map(|member_record| {
+            let (client, drive_sets, damage) = (client.clone(), (local_drives.clone(), drives.clone()), damage.clone());
+            Arc::new(DriveAdder::new(env, locked, client, drive_sets, member_record, damage, log_drives.clone()))
         });
-        let certificates =
-            Certificates { s3: gateway.tls.clone(), nodes: outlook.as_ref().map(|outlook| outlook.pool.clone()) };
-        let sealer = SecretCipher::new(rooms.secret().expose());
+        let certificates = Certificates {
+            s3: gateway.tls.clone(),
+            nodes: cluster_view.as_ref().map(|cluster_view| cluster_view.pool.clone()),
+        };
+        let sealer = SecretCipher::new(locked.secret().expose());
         notices.extend(undecryptable_keys_advice(sealer.count_undecryptable(&client.read_stale())?));
         let repair_service = RepairService { meter: meter.clone(), pace: pace.clone(), damage: damage.clone() };
         let admin = Arc::new(Admin::new(AdminParts {
-            cluster: rooms.cluster(),
-            entropy: parts.entropy.clone(),
+            cluster: locked.cluster(),
+            entropy: env.entropy.clone(),
             certificates: certificates.clone(),
-            newcomers,
+            newcomers: drive_adder,
             client: client.clone(),
-            node: core.node.clone(),
+            node: store.node.clone(),
             drives: drives.clone(),
-            own: own.clone(),
+            own: local_drives.clone(),
             meter: meter.clone(),
             pace: pace.clone(),
             faults: faults.clone(),
-            clock: parts.clock.clone(),
+            clock: env.clock.clone(),
             sealer,
-            outlook,
+            outlook: cluster_view,
         }));
-        if let Some(ties) = &ties {
-            ties.admin.set(admin.clone());
-            ties.repair.set(Arc::new(repair_service));
-            ties.introducing.show(certificates, drives.clone(), own.clone());
-            ties.introducing.be_ready(true);
+        if let Some(peers) = &peers {
+            peers.admin.set(admin.clone());
+            peers.repair.set(Arc::new(repair_service));
+            peers.node_info.set_local_state(certificates, drives.clone(), local_drives.clone());
+            peers.node_info.set_ready(true);
         }
-        let surroundings = GatewayDeps {
-            cluster: rooms.cluster(),
-            node: rooms.node(),
-            secret: *rooms.secret().expose(),
+        let dependencies = GatewayDeps {
+            cluster: locked.cluster(),
+            node: locked.node(),
+            secret: *locked.secret().expose(),
             client: client.clone(),
             drives,
-            pool: parts.pool(),
+            pool: env.coding_pool(),
             faults,
             admin: admin.clone(),
-            clock: parts.clock.clone(),
-            entropy: parts.entropy.clone(),
+            clock: env.clock.clone(),
+            entropy: env.entropy.clone(),
         };
         let connections_max = file_limit::connections_max(gateway.connections_max);
-        let gateway = Gateway::new(GatewayConfig { connections_max, ..gateway }, surroundings)?;
-        pace.give_way_to(gateway.metrics().foreground().clone());
-        let standard = topology::standard(&client).await?;
-        let keeping = writable.then(|| Keeping::start(log_drives, own.clone()));
+        let gateway = Gateway::new(GatewayConfig { connections_max, ..gateway }, dependencies)?;
+        pace.set_latency_source(gateway.metrics().foreground().clone());
+        let standard_geometry = topology::standard_geometry(&client).await?;
+        let log_drive_task = writable.then(|| LogDriveTask::start(log_drives, local_drives.clone()));
         Ok(Self {
-            core,
-            own,
-            keeping,
-            ties,
+            store,
+            local_drives,
+            log_drive_task,
+            peers,
             reporting,
             repair: daemon,
             client,
@@ -317,16 +350,16 @@ impl Assembly {
             meter,
             credentials,
             notices,
-            standard,
-            question: None,
+            standard_geometry,
+            registration: None,
         })
     }
 
     /// Serves S3 on `listener` in the background.
-    pub fn serve(&self, listener: TcpListener) -> Serving {
+    pub fn serve(&self, listener: TcpListener) -> ServerHandle {
         let (gateway, stop) = (self.gateway.clone(), CancellationToken::new());
         let task = tokio::spawn(gateway.serve(listener, stop.clone().cancelled_owned()));
-        Serving { gateway, stop, task }
+        ServerHandle { gateway, stop, task }
     }
 
     pub fn gateway(&self) -> &Gateway {
@@ -339,7 +372,7 @@ impl Assembly {
     }
 
     /// The redundancy status and the progress of repair.
-    pub fn meter(&self) -> &Meter {
+    pub fn meter(&self) -> &StatusTracker {
         &self.meter
     }
 
@@ -350,7 +383,7 @@ impl Assembly {
 
     /// The local Raft member.
     pub fn metadata(&self) -> &MetadataNode {
-        &self.core.node
+        &self.store.node
     }
 
     /// All drives, local and remote.
@@ -359,12 +392,12 @@ impl Assembly {
     }
 
     /// The other nodes as gossip reports them; none for a standalone server.
-    pub fn members(&self) -> Option<cairn_core::follow::Receiver<Arc<cairn_cluster::Members>>> {
-        self.ties.as_ref().map(Ties::members)
+    pub fn members(&self) -> Option<cairn_core::watch::Receiver<Arc<cairn_cluster::Members>>> {
+        self.peers.as_ref().map(PeerNetwork::members)
     }
 
     pub fn node(&self) -> NodeId {
-        self.core.identity.node
+        self.store.identity.node
     }
 
     pub fn credentials(&self) -> &Credentials {
@@ -377,22 +410,22 @@ impl Assembly {
     }
 
     /// The geometry of the STANDARD profile.
-    pub fn standard(&self) -> Geometry {
-        self.standard
+    pub fn standard_geometry(&self) -> Geometry {
+        self.standard_geometry
     }
 
     pub fn drive_count(&self) -> usize {
-        self.own.count()
+        self.local_drives.count()
     }
 
     /// The directories of drives added since startup, which are not in the configuration yet.
-    pub fn taken_in(&self) -> Vec<PathBuf> {
-        self.own.taken_in().iter().map(|drive| drive.dir().path().to_owned()).collect()
+    pub fn added_drives(&self) -> Vec<PathBuf> {
+        self.local_drives.added().iter().map(|drive| drive.dir().path().to_owned()).collect()
     }
 
     /// Waits for a failure that requires a restart.
     pub async fn failed(&self) -> NodeFailure {
-        self.core.node.failed().await
+        self.store.node.failed().await
     }
 
     /// Stops serving S3 and returns the number of connections that had to be closed forcibly.
@@ -402,37 +435,37 @@ impl Assembly {
     /// listen queue.
     pub async fn begin_shutdown(
         &self,
-        serving: Option<Serving>,
-        ends: bool,
-        hurried: impl Future<Output = ()>,
+        serving: Option<ServerHandle>,
+        exiting: bool,
+        interrupt: impl Future<Output = ()>,
     ) -> usize {
-        if ends {
+        if exiting {
             self.gateway.begin_shutdown();
-            self.hand_over().await;
+            self.transfer_leadership().await;
         } else {
             self.gateway.skip_drain_delay();
         }
         match serving {
-            Some(serving) => serving.stop(hurried).await,
+            Some(serving) => serving.stop(interrupt).await,
             None => 0,
         }
     }
 
     /// Transfers leadership to another voter if this node is the leader, to avoid an election timeout. If the transfer
     /// fails, the other voters hold an election.
-    async fn hand_over(&self) {
-        let Some(ties) = &self.ties else { return };
-        ties.introducing.be_ready(false);
-        let status = self.core.node.status();
+    async fn transfer_leadership(&self) {
+        let Some(peers) = &self.peers else { return };
+        peers.node_info.set_ready(false);
+        let status = self.store.node.status();
         if status.leader != Some(status.voter) {
             return;
         }
-        let members = ties.members().borrow().clone();
-        let fit = |member: &&MemberStatus| {
-            member.votes && member.member != status.voter && members.standing(member.node) == Standing::Alive
+        let members = peers.members().borrow().clone();
+        let is_candidate = |member: &&MemberStatus| {
+            member.is_voter && member.member != status.voter && members.liveness(member.node) == Liveness::Alive
         };
-        let Some(next) = status.members.iter().filter(fit).max_by_key(|member| member.matched) else { return };
-        if let Err(error) = self.core.node.hand_lead(next.member, HAND_OVER_PATIENCE).await {
+        let Some(next) = status.members.iter().filter(is_candidate).max_by_key(|member| member.matched) else { return };
+        if let Err(error) = self.store.node.transfer_leadership(next.member, TRANSFER_TIMEOUT).await {
             tracing::info!(%error, to = next.member, "leadership transfer failed; the other voters will hold an election");
         }
     }
@@ -440,78 +473,78 @@ impl Assembly {
     /// Stops the components in reverse order, letting each finish its work. A component that exceeds its timeout is
     /// abandoned.
     pub async fn stop(self) -> anyhow::Result<()> {
-        let Self { core, own, keeping, ties, reporting, repair, client, gateway, admin, .. } = self;
-        let mut left = LeftBehind::nothing();
-        if let Some(ties) = &ties {
-            ties.say_farewell().await;
+        let Self { store, local_drives, log_drive_task, peers, reporting, repair, client, gateway, admin, .. } = self;
+        let mut shutdown = ShutdownTimeouts::none();
+        if let Some(peers) = &peers {
+            peers.announce_shutdown().await;
         }
         drop((gateway, admin));
-        if let Some(keeping) = keeping {
-            left.unless("the log drive reconciler", keeping.stop()).await;
+        if let Some(log_drive_task) = log_drive_task {
+            shutdown.wait_for("the log drive reconciler", log_drive_task.stop()).await;
         }
-        let ending = async {
+        let close_sessions = async {
             if let Some(reporting) = reporting {
-                left.unless("the damage reporter", reporting.stop()).await;
+                shutdown.wait_for("the damage reporter", reporting.stop()).await;
             }
             if let Some(repair) = repair {
-                left.unless("the repair daemon", repair.stop()).await;
+                shutdown.wait_for("the repair daemon", repair.stop()).await;
             }
-            left.unless("the gateway's session", client.close()).await;
+            shutdown.wait_for("the gateway's session", client.close()).await;
         };
-        if ties.is_none() {
-            ending.await;
-        } else if tokio::time::timeout(FAREWELL_PATIENCE, ending).await.is_err() {
+        if peers.is_none() {
+            close_sessions.await;
+        } else if tokio::time::timeout(SESSION_CLOSE_TIMEOUT, close_sessions).await.is_err() {
             // Closing a session needs a quorum, which is lost when all nodes stop at once.
             tracing::info!("could not close this node's sessions; they will expire");
         }
-        let stopped = left.unless("the metadata", core.stop()).await;
+        let stopped = shutdown.wait_for("the metadata", store.stop()).await;
         // The peer network stops last, because the components above use it.
-        if let Some(ties) = ties {
-            left.unless("the peer network", ties.stop()).await;
+        if let Some(peers) = peers {
+            shutdown.wait_for("the peer network", peers.stop()).await;
         }
         // Close the drives even after an error. The first error is reported, because it probably caused the later ones.
-        let own = left.unless("the drives", own.close()).await;
-        left.verdict(stopped.unwrap_or(Ok(())).and(own.unwrap_or(Ok(()))))
+        let local_drives = shutdown.wait_for("the drives", local_drives.close()).await;
+        shutdown.into_result(stopped.unwrap_or(Ok(())).and(local_drives.unwrap_or(Ok(()))))
     }
 }
 
 /// Creates the reconciler for the local drives that can hold this member's log.
-fn log_drives(rooms: &Rooms, core: &Core, client: &Client, parity_least: Option<u8>) -> Arc<LogDrives> {
+fn log_drives(locked: &LockedDrives, store: &MetadataStore, client: &Client, min_parity: Option<u8>) -> Arc<LogDrives> {
     let log_drives = LogDrives::new(
-        core.log.clone(),
-        core.node.clone(),
-        core.reserves.clone(),
-        rooms.node(),
+        store.log.clone(),
+        store.node.clone(),
+        store.reserves.clone(),
+        locked.node(),
         client.clone(),
-        parity_least,
+        min_parity,
     );
-    let takes_part = |dir: &&Arc<DriveDir>| !core.foreign.contains(&dir.identity().drive);
-    rooms.dirs().iter().filter(takes_part).for_each(|dir| log_drives.add(dir));
+    let holds_own_log = |dir: &&Arc<DriveDir>| !store.foreign.contains(&dir.identity().drive);
+    locked.dirs().iter().filter(holds_own_log).for_each(|dir| log_drives.add(dir));
     Arc::new(log_drives)
 }
 
 /// A gateway that serves in the background.
 #[derive(Debug)]
-pub struct Serving {
+pub struct ServerHandle {
     gateway: Gateway,
     stop: CancellationToken,
     task: JoinHandle<usize>,
 }
 
-impl Serving {
+impl ServerHandle {
     /// Stops accepting connections after the shutdown delay or `interrupt`, and waits a bounded time for running
     /// requests. Returns the number of connections closed forcibly.
-    async fn stop(self, hurried: impl Future<Output = ()>) -> usize {
+    async fn stop(self, interrupt: impl Future<Output = ()>) -> usize {
         let Self { gateway, stop, mut task } = self;
         stop.cancel();
-        let ended = tokio::select! {
-            ended = &mut task => ended,
-            () = hurried => {
+        let result = tokio::select! {
+            result = &mut task => result,
+            () = interrupt => {
                 gateway.skip_drain_delay();
                 task.await
             }
         };
-        ended.unwrap_or_else(|error| {
+        result.unwrap_or_else(|error| {
             tracing::error!(%error, "the gateway task failed");
             0
         })

@@ -15,20 +15,20 @@ use std::path::{Path, PathBuf};
 
 use cairn_core::ClusterId;
 use cairn_gateway::tls::TlsError;
-use cairn_journal::files::Files;
-use cairn_storage_node::{DirError, DriveDir, Identity, Inspect};
+use cairn_journal::files::FileSystem;
+use cairn_storage_node::{DirError, DirState, DriveDir, Identity};
 use serde::Serialize;
 
 use crate::config::cluster_file::{ClusterFile, ClusterFileError};
 use crate::config::credentials::{Credentials, CredentialsError};
 use crate::config::join_token::InvalidToken;
 use crate::config::key_files::{self, InsideDrive};
-use crate::config::log_retention::History;
-use crate::config::node::{NodeConfig, Patience, Role};
+use crate::config::log_retention::LogRetention;
+use crate::config::node::{NodeConfig, Role, Timeouts};
 use crate::config::node_tls::NodeTlsConfig;
-use crate::config::state_dir::{CLUSTER, NODE};
+use crate::config::state_dir::{CLUSTER_FILE, NODE_FILE};
 use crate::config::tls::TlsConfig;
-use crate::drives::discovery::{self, StartError};
+use crate::drives::discovery::{self, DiscoveryError};
 
 /// Why a node could not be set up.
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +42,7 @@ pub enum SetupError {
     )]
     Exists(PathBuf),
     #[error(transparent)]
-    Start(#[from] StartError),
+    Start(#[from] DiscoveryError),
     #[error(transparent)]
     Dir(#[from] DirError),
     #[error("{path} belongs to an existing cluster: `cairn init` creates a new cluster and needs empty drives", path = .0.display())]
@@ -117,7 +117,7 @@ pub fn config(options: &SetupOptions, drives: Vec<PathBuf>, seeds: Vec<SocketAdd
     Ok(NodeConfig {
         tls,
         node_tls,
-        cluster: PathBuf::from(CLUSTER),
+        cluster: PathBuf::from(CLUSTER_FILE),
         drives,
         listen: options.listen,
         seeds,
@@ -131,8 +131,8 @@ pub fn config(options: &SetupOptions, drives: Vec<PathBuf>, seeds: Vec<SocketAdd
         master_keys: None,
         // Commands on this machine find the node's endpoint and the root key in the same directory.
         state: Some(PathBuf::from(".")),
-        log_retention: History::default(),
-        timeouts: Patience::default(),
+        log_retention: LogRetention::default(),
+        timeouts: Timeouts::default(),
     })
 }
 
@@ -144,7 +144,7 @@ impl NodeDir {
     /// Fails if the directory already holds a node. Creates nothing.
     pub fn new(dir: &Path) -> Result<Self, SetupError> {
         let dir = absolute(dir)?;
-        let node = dir.join(NODE);
+        let node = dir.join(NODE_FILE);
         if node.exists() { Err(SetupError::Exists(node)) } else { Ok(Self(dir)) }
     }
 
@@ -154,21 +154,21 @@ impl NodeDir {
 
     /// The cluster file left by an interrupted command, if any.
     pub fn cluster(&self) -> Result<Option<ClusterFile>, SetupError> {
-        Ok(ClusterFile::read_if_present(&self.0.join(CLUSTER))?)
+        Ok(ClusterFile::read_if_present(&self.0.join(CLUSTER_FILE))?)
     }
 
     /// Creates the directory and the cluster file.
     pub fn write_cluster(&self, cluster: &ClusterFile) -> Result<PathBuf, SetupError> {
         let created = key_files::create_directory(&self.0, 0o750);
         created.map_err(|source| SetupError::File { path: self.0.clone(), source })?;
-        let path = self.0.join(CLUSTER);
+        let path = self.0.join(CLUSTER_FILE);
         match self.cluster()? {
             None => cluster.write(&path)?,
             Some(known) if known == *cluster => {}
             // The command was interrupted, and the peer secret was rotated before it was repeated.
             Some(known) if (known.cluster, &known.secret) == (cluster.cluster, &cluster.secret) => {
-                let newest = cluster.passes.newest().clone();
-                ClusterFile::update(&path, |file| file.passes.renew(newest, file.cluster))?;
+                let newest = cluster.peer_secrets.newest().clone();
+                ClusterFile::update(&path, |file| file.peer_secrets.replace_all(newest, file.cluster))?;
             }
             Some(_) => return Err(SetupError::OtherCluster(path)),
         }
@@ -187,9 +187,9 @@ impl NodeDir {
 
     /// Writes `node.toml`, which completes the setup.
     pub fn write_node(&self, config: &NodeConfig) -> Result<PathBuf, SetupError> {
-        let path = self.0.join(NODE);
+        let path = self.0.join(NODE_FILE);
         let failed = |source| SetupError::File { path: path.clone(), source };
-        let text = config.to_text().map_err(|error| failed(std::io::Error::other(error)))?;
+        let text = config.to_toml().map_err(|error| failed(std::io::Error::other(error)))?;
         let temporary = path.with_extension("new");
         std::fs::write(&temporary, text).and_then(|()| std::fs::rename(&temporary, &path)).map_err(failed)?;
         Ok(path)
@@ -207,27 +207,27 @@ pub fn absolute_paths(paths: &[PathBuf]) -> Result<Vec<PathBuf>, SetupError> {
 /// Inspects directories without changing them, and returns those that already hold a drive. These must all belong to
 /// `cluster` and to one node.
 pub fn inspect_drives(
-    files: &dyn Files,
+    files: &dyn FileSystem,
     paths: &[PathBuf],
     cluster: Option<ClusterId>,
 ) -> Result<Vec<(PathBuf, Identity)>, SetupError> {
-    discovery::named_once(paths)?;
+    discovery::require_distinct(paths)?;
     let mut present = Vec::new();
     for path in paths {
         let path = path.clone();
         match DriveDir::inspect(files, &path)? {
-            Inspect::Missing | Inspect::Empty => cairn_storage_node::require_capacity(files, &path)?,
-            Inspect::Drive { identity, .. } => match cluster {
+            DirState::Missing | DirState::Empty => cairn_storage_node::require_capacity(files, &path)?,
+            DirState::Drive { identity, .. } => match cluster {
                 Some(cluster) if cluster == identity.cluster => present.push((path, identity)),
                 Some(expected) => return Err(DirError::OtherCluster { path, found: identity.cluster, expected }.into()),
                 None => return Err(SetupError::Formed(path)),
             },
-            Inspect::Foreign(names) => return Err(DirError::Foreign { path, names }.into()),
-            Inspect::Corrupt(what) => return Err(DirError::Corrupt { file: path, what }.into()),
-            Inspect::Newer(found) => return Err(DirError::Newer { path, found }.into()),
+            DirState::Foreign(names) => return Err(DirError::Foreign { path, names }.into()),
+            DirState::Corrupt(what) => return Err(DirError::Corrupt { file: path, what }.into()),
+            DirState::Newer(found) => return Err(DirError::Newer { path, found }.into()),
         }
     }
-    discovery::belong_together(&present)?;
+    discovery::require_one_node(&present)?;
     Ok(present)
 }
 
@@ -237,20 +237,20 @@ mod tests {
 
     use super::*;
     use crate::config::cluster_secret::ClusterSecret;
-    use crate::config::peer_secrets::Passes;
+    use crate::config::peer_secrets::PeerSecrets;
 
     #[test]
     fn repeated_setup_adopts_newest_secret_of_same_cluster() {
         let dir = tempfile::tempdir().unwrap();
         let node_dir = NodeDir::new(dir.path()).unwrap();
-        let mut cluster = ClusterFile::draw(&*SeededEntropy::new(3));
+        let mut cluster = ClusterFile::generate(&*SeededEntropy::new(3));
         node_dir.write_cluster(&cluster).unwrap();
-        cluster.passes = Passes::first(&ClusterSecret::from_bytes([9; 32]));
+        cluster.peer_secrets = PeerSecrets::initial(&ClusterSecret::from_bytes([9; 32]));
         for _ in 0..2 {
             let path = node_dir.write_cluster(&cluster).unwrap();
-            assert_eq!(ClusterFile::read(&path).unwrap().passes.newest(), cluster.passes.newest());
+            assert_eq!(ClusterFile::read(&path).unwrap().peer_secrets.newest(), cluster.peer_secrets.newest());
         }
-        let other = node_dir.write_cluster(&ClusterFile::draw(&*SeededEntropy::new(4)));
+        let other = node_dir.write_cluster(&ClusterFile::generate(&*SeededEntropy::new(4)));
         assert!(matches!(other, Err(SetupError::OtherCluster(_))));
     }
 }

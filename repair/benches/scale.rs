@@ -16,13 +16,13 @@ use std::time::Instant;
 use bytes::Bytes;
 use cairn_core::chunk_store::{ChunkStat, DriveHealth, RangeDigest, RangeDigester};
 use cairn_core::{
-    ChunkError, ChunkHead, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId, Drives, Geometry, LogIndex, NodeId,
-    Ring, RingDrive, SessionId, StripeId, StripeShape, WallTime, WriteId,
+    ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId, Drives, Geometry, LogIndex,
+    NodeId, Ring, RingDrive, SessionId, StripeId, StripeShape, WallTime, WriteId,
 };
 use cairn_repair::RepairConfig;
-use cairn_repair::census::{self, Census, Scope};
-use cairn_repair::jobs::JobKind;
-use cairn_repair::sightings::Sightings;
+use cairn_repair::scan::drive_timers::DriveStateTimers;
+use cairn_repair::scan::{self, ScanInput, ScanResult};
+use cairn_repair::status::jobs::JobKind;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
 use cairn_state_machine::rows::topology::{DriveRow, DriveState, NodeRow};
@@ -60,14 +60,14 @@ fn placed(ring: &Ring, counter: u64) -> Vec<DriveId> {
 }
 
 /// An encoded stripe row and its chunk locations.
-struct Made {
+struct GeneratedStripe {
     id: StripeId,
     key: Bytes,
     value: Bytes,
     positions: Vec<PlacedChunk>,
 }
 
-impl Made {
+impl GeneratedStripe {
     fn new(ring: &Ring, counter: u64) -> Self {
         let write = WriteId { session: SessionId(1), counter };
         let positions = placed(ring, counter).into_iter().map(|drive| PlacedChunk { drive, write }).collect();
@@ -79,13 +79,13 @@ impl Made {
 }
 
 /// Generates stripes on another thread, a few pages ahead of the reader.
-fn make(stripes: u64) -> Receiver<Vec<Made>> {
+fn generate(stripes: u64) -> Receiver<Vec<GeneratedStripe>> {
     let (sender, receiver) = sync_channel(4);
     std::thread::spawn(move || {
         let ring = ring(0..DRIVES);
         for first in (0..stripes).step_by(PAGE as usize) {
             let page = first..stripes.min(first + PAGE);
-            if sender.send(page.map(|counter| Made::new(&ring, counter)).collect()).is_err() {
+            if sender.send(page.map(|counter| GeneratedStripe::new(&ring, counter)).collect()).is_err() {
                 return;
             }
         }
@@ -94,13 +94,13 @@ fn make(stripes: u64) -> Receiver<Vec<Made>> {
 }
 
 /// For each drive, the digest of its chunks in the stripes read since its last digest request.
-type Held = Arc<Mutex<Vec<RangeDigester>>>;
+type Digests = Arc<Mutex<Vec<RangeDigester>>>;
 
 /// A row source whose stripes can be read once, in order.
 struct Synthetic {
     others: MapRows,
-    pages: Mutex<Receiver<Vec<Made>>>,
-    held: Held,
+    pages: Mutex<Receiver<Vec<GeneratedStripe>>>,
+    digests: Digests,
 }
 
 impl RowSource for Synthetic {
@@ -119,13 +119,13 @@ impl RowSource for Synthetic {
         }
         // The channel is closed after the last page.
         let page = self.pages.lock().unwrap().recv().unwrap_or_default();
-        let mut held = self.held.lock().unwrap();
-        for (number, made) in (1..).zip(&page) {
-            for (position, placed) in (0u8..).zip(&made.positions) {
-                let name = ChunkName { stripe: made.id, position, write: placed.write };
-                held[placed.drive.0 as usize].add(&name);
+        let mut digests = self.digests.lock().unwrap();
+        for (number, stripe) in (1..).zip(&page) {
+            for (position, placed) in (0u8..).zip(&stripe.positions) {
+                let name = ChunkName { stripe: stripe.id, position, write: placed.write };
+                digests[placed.drive.0 as usize].add(&name);
             }
-            let enough = visit(&made.key, &made.value).is_break();
+            let enough = visit(&stripe.key, &stripe.value).is_break();
             assert_eq!(enough, number == PAGE, "PAGE must match the scan's page size");
         }
         Ok(())
@@ -134,39 +134,39 @@ impl RowSource for Synthetic {
 
 /// A drive that holds exactly the expected chunks.
 #[derive(Debug)]
-struct Faithful(DriveId, Held);
+struct ConsistentDrive(DriveId, Digests);
 
-impl Faithful {
-    fn refuse<T: Send + 'static>(&self) -> BoxFuture<'_, Result<T, ChunkError>> {
+impl ConsistentDrive {
+    fn unsupported<T: Send + 'static>(&self) -> BoxFuture<'_, Result<T, ChunkError>> {
         async { Err(ChunkError::Unavailable(self.0, Arc::from("only digests are supported"))) }.boxed()
     }
 }
 
-impl ChunkStore for Faithful {
+impl ChunkStore for ConsistentDrive {
     fn drive(&self) -> DriveId {
         self.0
     }
     fn put(&self, _: ChunkRecord) -> BoxFuture<'_, Result<(), ChunkError>> {
-        self.refuse()
+        self.unsupported()
     }
     fn get(&self, _: ChunkName, _: Range<u32>) -> BoxFuture<'_, Result<ChunkSlice, ChunkError>> {
-        self.refuse()
+        self.unsupported()
     }
-    fn head(&self, _: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHead>, ChunkError>> {
-        self.refuse()
+    fn header(&self, _: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHeader>, ChunkError>> {
+        self.unsupported()
     }
-    fn read_back(&self, _: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHead>, ChunkError>> {
-        self.refuse()
+    fn read_back(&self, _: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHeader>, ChunkError>> {
+        self.unsupported()
     }
     fn delete(&self, _: ChunkName) -> BoxFuture<'_, Result<bool, ChunkError>> {
-        self.refuse()
+        self.unsupported()
     }
     fn list(&self, _: Option<ChunkName>, _: usize) -> BoxFuture<'_, Result<Vec<ChunkStat>, ChunkError>> {
-        self.refuse()
+        self.unsupported()
     }
     fn digest(&self, _: Option<ChunkName>, _: Option<ChunkName>) -> BoxFuture<'_, Result<RangeDigest, ChunkError>> {
-        let held = std::mem::take(&mut self.1.lock().unwrap()[self.0.0 as usize]);
-        std::future::ready(Ok(held.finish())).boxed()
+        let digests = std::mem::take(&mut self.1.lock().unwrap()[self.0.0 as usize]);
+        std::future::ready(Ok(digests.finish())).boxed()
     }
     fn health(&self) -> DriveHealth {
         DriveHealth {
@@ -199,7 +199,7 @@ fn topology(drives: &[(u64, DriveState)]) -> MapRows {
 }
 
 /// Runs a scan. If `changed`, one drive is lost, one drained and one added, and rebalancing is on.
-async fn take(stripes: u64, changed: bool) -> Census {
+async fn run_scan(stripes: u64, changed: bool) -> ScanResult {
     let state = |number| match number {
         LOST if changed => DriveState::Lost,
         DRAINED if changed => DriveState::Draining,
@@ -207,16 +207,16 @@ async fn take(stripes: u64, changed: bool) -> Census {
     };
     let known: Vec<(u64, DriveState)> =
         (0..DRIVES + u64::from(changed)).map(|number| (number, state(number))).collect();
-    let held: Held = Arc::new(Mutex::new((0..=NEW).map(|_| RangeDigester::default()).collect()));
-    let stores = known.iter().map(|(number, _)| Faithful(DriveId(*number), held.clone()));
+    let digests: Digests = Arc::new(Mutex::new((0..=NEW).map(|_| RangeDigester::default()).collect()));
+    let stores = known.iter().map(|(number, _)| ConsistentDrive(DriveId(*number), digests.clone()));
     let drives = Drives::new(stores.map(|store| Arc::new(store) as Arc<dyn ChunkStore>));
     let active = known.iter().filter(|(_, state)| *state == DriveState::Active).map(|(number, _)| *number);
     let ring = changed.then(|| ring(active));
-    let rows = Synthetic { others: topology(&known), pages: Mutex::new(make(stripes)), held: held.clone() };
-    let (damaged, sightings, config) = (BTreeSet::new(), Sightings::default(), RepairConfig::default());
+    let rows = Synthetic { others: topology(&known), pages: Mutex::new(generate(stripes)), digests: digests.clone() };
+    let (damaged, timers, config) = (BTreeSet::new(), DriveStateTimers::default(), RepairConfig::default());
     let (now, ring) = (WallTime(1), ring.as_ref());
-    let scope = Scope { drives: &drives, damaged: &damaged, now, sightings: &sightings, ring, config: &config };
-    census::take(&rows, scope).await.unwrap()
+    let scope = ScanInput { drives: &drives, damaged: &damaged, now, timers: &timers, ring, config: &config };
+    scan::run(&rows, scope).await.unwrap()
 }
 
 /// Peak resident memory since the last reset, in MiB.
@@ -256,11 +256,11 @@ fn main() {
         }
     });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-    let well = phase("scan, all drives healthy", stripes, || runtime.block_on(take(stripes, false)));
-    assert_eq!((well.redundancy.stripes, well.redundancy.stripes_exposed), (stripes, 0));
-    assert!(well.is_balanced() && well.plan.rebuilds.is_empty());
+    let healthy = phase("scan, all drives healthy", stripes, || runtime.block_on(run_scan(stripes, false)));
+    assert_eq!((healthy.redundancy.stripes, healthy.redundancy.stripes_degraded), (stripes, 0));
+    assert!(healthy.is_balanced() && healthy.plan.rebuilds.is_empty());
     let name = "scan, one drive lost, one drained, one new";
-    let changed = phase(name, stripes, || runtime.block_on(take(stripes, true)));
+    let changed = phase(name, stripes, || runtime.block_on(run_scan(stripes, true)));
     assert_eq!((changed.redundancy.stripes, changed.redundancy.stripes_lost), (stripes, 0));
     let chunks = |job| changed.backlog.of(job).chunks;
     let (rebuild, drain, rebalance) = (chunks(JobKind::Rebuild), chunks(JobKind::Drain), chunks(JobKind::Rebalance));

@@ -9,42 +9,42 @@ use cairn_state_machine::rows::lifecycle::Day;
 #[derive(Debug, Clone)]
 pub struct RepairConfig {
     /// Minimum interval between scheduled scans.
-    pub census_interval_min: Duration,
+    pub scan_interval_min: Duration,
     /// The interval is at least this many times the duration of the last scan, which bounds the share of time spent
     /// scanning.
-    pub census_rest_factor: u32,
+    pub scan_backoff_factor: u32,
     /// Interval between garbage collection rounds.
-    pub collect_interval: Duration,
+    pub gc_interval: Duration,
     /// Interval between checks for enough inline extents to fill a stripe.
-    pub rewrite_interval: Duration,
+    pub pack_interval: Duration,
     /// Maximum number of concurrent stripe rebuilds or re-encoding batches.
-    pub stripes_at_once: usize,
+    pub concurrency_max: usize,
     /// Their total memory budget. The default fits eight large 4+2 stripes.
     pub memory_bytes: u64,
     /// Delay after a pass with failures, and between checks of a lease that another daemon holds.
     pub retry_delay: Duration,
     /// Timeout for a request to a drive, after which it counts as unreachable.
-    pub drive_patience: Duration,
+    pub drive_timeout: Duration,
     /// Interval between checks of node liveness.
     pub supervise_interval: Duration,
     /// How long after this daemon starts a node that has never been seen counts as dead. For other nodes the failure
     /// detector decides. Also how long a drive of a live node may be unreadable.
-    pub unheard_grace: Duration,
+    pub unseen_node_grace: Duration,
     /// How long there must have been too few drives before stripes with no remaining redundancy are re-encoded to a
     /// narrower geometry.
-    pub reshape_exposed_after: Duration,
+    pub critical_reshape_delay: Duration,
     /// The same delay for other stripes. Also how long the drives must be stable before data returns to the profile's
     /// geometry.
-    pub reshape_rest_after: Duration,
+    pub reshape_delay: Duration,
     /// Interval between scans for stripes to compact. While a drive is low on space, `gc_interval` applies.
     pub compact_interval: Duration,
     /// After each batch, compaction pauses for this many times the batch's duration.
-    pub compact_rest_factor: u32,
+    pub compact_backoff_factor: u32,
     /// Interval between checks for buckets whose profile has changed.
     pub recode_interval: Duration,
     /// Upper bound on the duration of a single write. One that started before a profile change uses the old profile, so
     /// the bucket is scanned again after this time.
-    pub recode_writes_end: Duration,
+    pub write_duration_max: Duration,
     /// Interval between checks for a new day or changed lifecycle rules.
     pub lifecycle_interval: Duration,
     /// The length of a day in lifecycle rules.
@@ -54,22 +54,22 @@ pub struct RepairConfig {
 impl Default for RepairConfig {
     fn default() -> Self {
         Self {
-            census_interval_min: Duration::from_secs(20),
-            census_rest_factor: 100,
-            collect_interval: Duration::from_secs(10),
-            rewrite_interval: Duration::from_millis(250),
-            stripes_at_once: 32,
+            scan_interval_min: Duration::from_secs(20),
+            scan_backoff_factor: 100,
+            gc_interval: Duration::from_secs(10),
+            pack_interval: Duration::from_millis(250),
+            concurrency_max: 32,
             memory_bytes: 160 * MIB,
             retry_delay: Duration::from_secs(5),
-            drive_patience: Duration::from_secs(10),
+            drive_timeout: Duration::from_secs(10),
             supervise_interval: Duration::from_secs(1),
-            unheard_grace: Duration::from_secs(15 * 60),
-            reshape_exposed_after: Duration::from_secs(3600),
-            reshape_rest_after: Duration::from_secs(24 * 3600),
+            unseen_node_grace: Duration::from_secs(15 * 60),
+            critical_reshape_delay: Duration::from_secs(3600),
+            reshape_delay: Duration::from_secs(24 * 3600),
             compact_interval: Duration::from_secs(3600),
-            compact_rest_factor: 3,
+            compact_backoff_factor: 3,
             recode_interval: Duration::from_secs(10),
-            recode_writes_end: Duration::from_secs(10 * 60),
+            write_duration_max: Duration::from_secs(10 * 60),
             lifecycle_interval: Duration::from_secs(60),
             lifecycle_day: Day::default(),
         }
@@ -80,16 +80,16 @@ impl RepairConfig {
     /// Settings for a development cluster on one machine, with delays of seconds instead of hours.
     pub fn for_dev() -> Self {
         Self {
-            census_interval_min: Duration::from_secs(5),
-            census_rest_factor: 10,
+            scan_interval_min: Duration::from_secs(5),
+            scan_backoff_factor: 10,
             retry_delay: Duration::from_secs(1),
-            drive_patience: Duration::from_secs(3),
-            unheard_grace: Duration::from_secs(10),
-            reshape_exposed_after: Duration::from_secs(10),
-            reshape_rest_after: Duration::from_secs(10),
+            drive_timeout: Duration::from_secs(3),
+            unseen_node_grace: Duration::from_secs(10),
+            critical_reshape_delay: Duration::from_secs(10),
+            reshape_delay: Duration::from_secs(10),
             compact_interval: Duration::from_secs(60),
             recode_interval: Duration::from_secs(1),
-            recode_writes_end: Duration::from_secs(2),
+            write_duration_max: Duration::from_secs(2),
             lifecycle_interval: Duration::from_secs(1),
             ..Self::default()
         }

@@ -3,9 +3,9 @@
 use cairn_core::{ChunkError, DriveId, StripeId};
 use cairn_metadata::{ProposeError, ReadError};
 use cairn_placement::PlaceError;
-use cairn_state_machine::{Refusal, RowError};
+use cairn_state_machine::{Rejection, RowError};
 
-use crate::pace::Halted;
+use crate::throttle::Halted;
 
 /// Why a pass or one of its steps failed.
 #[derive(Debug, thiserror::Error)]
@@ -21,7 +21,7 @@ pub enum RepairError {
     Propose(#[from] ProposeError),
     /// The state machine rejected a change because the rows changed after it was planned.
     #[error("rejected: {0}")]
-    Refused(Refusal),
+    Rejected(Rejection),
     /// A drive request failed. Its positions are retried in the next pass.
     #[error("a drive failed")]
     Drive(#[from] ChunkError),
@@ -35,14 +35,14 @@ pub enum RepairError {
     },
     /// A stripe's table of contents omits some of its live extents. The stripe is left in place, because its data may
     /// still be needed, and an operator must investigate.
-    #[error("{stripe} has {counted} live extents, but its table of contents lists only {named} of them")]
-    Unnamed {
+    #[error("{stripe} has {counted} live extents, but its table of contents lists only {listed} of them")]
+    IncompleteToc {
         /// The stripe.
         stripe: StripeId,
         /// Number of live extents according to the rows.
         counted: usize,
         /// Number of those in the table of contents.
-        named: usize,
+        listed: usize,
     },
     /// Repair is paused or the daemon is stopping. The work is planned again.
     #[error("repair is paused or stopping")]

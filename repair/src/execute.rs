@@ -1,11 +1,10 @@
 //! Executes the steps of a plan. Each step is complete only when the drives have verified the data and the log has
 //! committed the change.
 
-pub mod abandon;
-pub mod collect;
-pub mod condemn;
+pub mod compact;
+pub mod failpoints;
 pub mod move_position;
-pub mod remove;
+pub mod pack;
+pub mod profile_change;
+pub mod remove_drive;
 pub mod reshape;
-pub mod retire;
-pub mod rewrite;

@@ -41,12 +41,12 @@ pub fn leader(rows: &impl RowSource) -> Result<Option<Leader>, RowError> {
 
 /// Whether this client's session holds the lease, according to possibly stale rows. That is enough to start work,
 /// because the state machine validates every change.
-pub(crate) fn holds(client: &Client) -> Result<bool, RowError> {
+pub(crate) fn is_held(client: &Client) -> Result<bool, RowError> {
     Ok(leader(&client.read_stale())?.is_some_and(|leader| leader.session == client.session()))
 }
 
 /// Takes the lease if it is free.
-pub(crate) async fn take(client: &Client) -> Result<Leadership, RepairError> {
+pub(crate) async fn acquire(client: &Client) -> Result<Leadership, RepairError> {
     let session = client.session();
     let view = client.read().await?;
     let known = leader(&view)?;
@@ -82,9 +82,9 @@ mod tests {
             node: NodeId(4),
             registered: LogIndex(2),
             renewed: LogIndex(2),
-            commits_from: 0,
-            reads_from: LogIndex(2),
-            answered_below: 0,
+            write_watermark: 0,
+            read_watermark: LogIndex(2),
+            completed_below: 0,
         };
         rows.apply([(SessionRow::key(&session), Some(row.encode()))]);
         assert_eq!(leader(&rows).unwrap(), Some(Leader { session, node: NodeId(4), since: LogIndex(3) }));

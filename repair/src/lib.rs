@@ -22,42 +22,27 @@
 //! The daemon only proposes changes, including that a drive is lost; the log decides. Every change is a compare-and-set
 //! that the state machine validates, so two active daemons could at worst duplicate work.
 
-pub mod audit;
-pub mod census;
-pub mod compact;
 pub mod config;
 pub mod daemon;
-pub mod damage;
-pub mod drain;
 pub mod error;
 pub mod execute;
-pub mod exposure;
-pub mod faults;
-pub mod jobs;
+pub mod gc;
 pub mod lease;
 mod lifecycle;
-pub mod memory;
-pub mod meter;
-pub mod moments;
-pub mod pace;
 pub mod plan;
-pub mod quarantine;
-pub mod rebalance;
-pub mod recode;
-pub mod reporting;
-pub mod reshape;
-pub mod room;
-pub mod sightings;
+pub mod scan;
+pub mod status;
 pub mod supervise;
+pub mod throttle;
 
 pub use config::RepairConfig;
 pub use daemon::RepairDaemon;
 pub use error::RepairError;
-pub use exposure::{Away, Standing};
-pub use faults::FaultQueue;
 pub use lease::{Leader, Leadership};
-pub use meter::{Meter, Redundancy};
-pub use pace::Pace;
-pub use pace::elsewhere::Elsewhere;
-pub use reporting::{Reporting, ReportingParts};
-pub use supervise::{NodeStanding, Standings};
+pub use scan::faults::FaultQueue;
+pub use scan::reporting::{DamageReporter, ReportingDeps};
+pub use status::health::{Health, Unavailable};
+pub use status::{Redundancy, StatusTracker};
+pub use supervise::{LivenessMap, NodeLiveness};
+pub use throttle::RateLimiter;
+pub use throttle::peers::RepairPeers;

@@ -23,7 +23,9 @@ use cairn_state_machine::operation::{Conditions, EtagCondition, VersionChoice};
 use cairn_state_machine::row::Table;
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow};
-use cairn_state_machine::rows::lifecycle::{Day, LifecycleRule, Looks, Seen, newest_goes, older_goes, upload_goes};
+use cairn_state_machine::rows::lifecycle::{
+    Day, FilterInput, LifecycleRule, LifecycleVersion, current_expiration, noncurrent_expiration, upload_expiration,
+};
 use cairn_state_machine::rows::object::ObjectRow;
 use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
 use tokio_util::sync::CancellationToken;
@@ -35,11 +37,11 @@ use crate::lease;
 const PAGE: usize = 250;
 
 /// The pause after a page, as a multiple of its duration, to give clients priority.
-const REST_FACTOR: u32 = 1;
+const BACKOFF_FACTOR: u32 = 1;
 
 /// The lifecycle task.
 #[derive(Debug)]
-pub(crate) struct Lifecycles {
+pub(crate) struct LifecycleWorker {
     pub(crate) client: Client,
     pub(crate) clock: Arc<dyn Clock>,
     /// The length of a day in the rules.
@@ -51,65 +53,65 @@ pub(crate) struct Lifecycles {
 
 /// The day and rules for which a bucket was last processed.
 #[derive(Debug, PartialEq, Eq)]
-struct Walked {
+struct LastRun {
     day: u64,
     rules: Vec<LifecycleRule>,
 }
 
-impl Lifecycles {
+impl LifecycleWorker {
     /// Runs until the daemon stops.
     pub(crate) async fn run(self) {
-        let mut walked = BTreeMap::new();
-        while self.rest(self.interval).await {
-            if let Err(error) = self.pass(&mut walked).await {
+        let mut last_runs = BTreeMap::new();
+        while self.sleep(self.interval).await {
+            if let Err(error) = self.pass(&mut last_runs).await {
                 tracing::warn!(error = &error as &dyn std::error::Error, "cannot apply lifecycle rules; retrying");
             }
         }
     }
 
-    async fn rest(&self, long: Duration) -> bool {
+    async fn sleep(&self, duration: Duration) -> bool {
         tokio::select! {
             biased;
             () = self.stop.cancelled() => false,
-            () = tokio::time::sleep(long) => true,
+            () = tokio::time::sleep(duration) => true,
         }
     }
 
-    async fn pass(&self, walked: &mut BTreeMap<BucketId, Walked>) -> Result<(), RepairError> {
-        if !lease::holds(&self.client)? {
+    async fn pass(&self, last_runs: &mut BTreeMap<BucketId, LastRun>) -> Result<(), RepairError> {
+        if !lease::is_held(&self.client)? {
             // Start from scratch if this daemon becomes the leader again.
-            walked.clear();
+            last_runs.clear();
             return Ok(());
         }
-        let now = self.client.sure_time();
-        let rules = configured(&self.client.read_stale())?;
-        walked.retain(|bucket, _| rules.contains_key(bucket));
+        let now = self.client.confirmed_time();
+        let rules = rules_by_bucket(&self.client.read_stale())?;
+        last_runs.retain(|bucket, _| rules.contains_key(bucket));
         for (bucket, rules) in rules {
-            let wanted = Walked { day: self.day.number(now), rules };
-            if walked.get(&bucket) == Some(&wanted) {
+            let wanted = LastRun { day: self.day.number(now), rules };
+            if last_runs.get(&bucket) == Some(&wanted) {
                 continue;
             }
-            if !self.bucket(bucket, Due { rules: &wanted.rules, day: self.day, now }).await? {
+            if !self.process_bucket(bucket, ExpiryPolicy { rules: &wanted.rules, day: self.day, now }).await? {
                 return Ok(());
             }
-            walked.insert(bucket, wanted);
+            last_runs.insert(bucket, wanted);
         }
         Ok(())
     }
 
     /// Processes one bucket. Returns whether it reached the end.
-    async fn bucket(&self, bucket: BucketId, due: Due<'_>) -> Result<bool, RepairError> {
-        let (mut walk, mut gone) = (Walk::new(bucket), 0);
-        while !walk.ended {
+    async fn process_bucket(&self, bucket: BucketId, policy: ExpiryPolicy<'_>) -> Result<bool, RepairError> {
+        let (mut cursor, mut gone) = (BucketCursor::new(bucket), 0);
+        while !cursor.ended {
             let began = self.clock.elapsed();
             let view = self.client.read().await?;
-            let operations = walk.page(&view, due)?;
+            let operations = cursor.page(&view, policy)?;
             drop(view);
             if !operations.is_empty() {
                 let outcomes = self.client.propose(operations).await?;
-                gone += outcomes.iter().filter(|outcome| !matches!(outcome, Outcome::Refused(_))).count();
+                gone += outcomes.iter().filter(|outcome| !matches!(outcome, Outcome::Rejected(_))).count();
             }
-            if !self.rest(self.clock.elapsed().since(began) * REST_FACTOR).await || !lease::holds(&self.client)? {
+            if !self.sleep(self.clock.elapsed().since(began) * BACKOFF_FACTOR).await || !lease::is_held(&self.client)? {
                 return Ok(false);
             }
         }
@@ -121,7 +123,7 @@ impl Lifecycles {
 }
 
 /// The lifecycle rules of every bucket that has any.
-fn configured(rows: &impl RowSource) -> Result<BTreeMap<BucketId, Vec<LifecycleRule>>, RowError> {
+fn rules_by_bucket(rows: &impl RowSource) -> Result<BTreeMap<BucketId, Vec<LifecycleRule>>, RowError> {
     let mut found = BTreeMap::new();
     BucketConfigRow::scan(rows, &[Table::BucketConfig as u8], |(bucket, _), row| {
         if let BucketConfig::Lifecycle(rules) = row.config {
@@ -134,13 +136,13 @@ fn configured(rows: &impl RowSource) -> Result<BTreeMap<BucketId, Vec<LifecycleR
 
 /// The inputs that determine what has expired.
 #[derive(Debug, Clone, Copy)]
-struct Due<'r> {
+struct ExpiryPolicy<'r> {
     rules: &'r [LifecycleRule],
     day: Day,
     now: WallTime,
 }
 
-impl Due<'_> {
+impl ExpiryPolicy<'_> {
     /// The longest prefix common to all enabled rules.
     fn prefix(&self) -> &str {
         let mut prefixes = self.rules.iter().filter(|rule| rule.enabled).map(|rule| rule.filter.prefix());
@@ -155,7 +157,7 @@ impl Due<'_> {
 
 /// The previous version visited. The next version of the same key became noncurrent when this one was created.
 #[derive(Debug, Clone)]
-struct Before {
+struct PreviousVersion {
     key: ObjectKey,
     modified: WallTime,
     /// Number of noncurrent versions of the key visited so far.
@@ -164,57 +166,58 @@ struct Before {
 
 /// A cursor over a bucket: first all versions, then all uploads.
 #[derive(Debug)]
-struct Walk {
+struct BucketCursor {
     bucket: BucketId,
     versions: Option<VersionStart>,
-    before: Option<Before>,
+    previous: Option<PreviousVersion>,
     uploads: Option<UploadsStart>,
     versions_ended: bool,
     ended: bool,
 }
 
-impl Walk {
+impl BucketCursor {
     fn new(bucket: BucketId) -> Self {
-        Self { bucket, versions: None, before: None, uploads: None, versions_ended: false, ended: false }
+        Self { bucket, versions: None, previous: None, uploads: None, versions_ended: false, ended: false }
     }
 
     /// Returns the operations for the expired entries of the next page.
-    fn page(&mut self, rows: &impl RowSource, due: Due<'_>) -> Result<Vec<Operation>, RowError> {
-        let Some(bucket) = BucketRow::get(rows, &self.bucket)?.filter(|_| due.rules.iter().any(|rule| rule.enabled))
+    fn page(&mut self, rows: &impl RowSource, policy: ExpiryPolicy<'_>) -> Result<Vec<Operation>, RowError> {
+        let Some(bucket) = BucketRow::get(rows, &self.bucket)?.filter(|_| policy.rules.iter().any(|rule| rule.enabled))
         else {
             self.ended = true;
             return Ok(Vec::new());
         };
         if self.versions_ended {
-            self.uploads_page(rows, due)
+            self.uploads_page(rows, policy)
         } else {
-            self.versions_page(rows, due, bucket.versioning)
+            self.versions_page(rows, policy, bucket.versioning)
         }
     }
 
     fn versions_page(
         &mut self,
         rows: &impl RowSource,
-        due: Due<'_>,
+        policy: ExpiryPolicy<'_>,
         versioning: Versioning,
     ) -> Result<Vec<Operation>, RowError> {
         let (bucket, start_after) = (self.bucket, self.versions.take());
-        let request = VersionRequest { bucket, prefix: due.prefix(), delimiter: None, start_after, limit: PAGE };
+        let request = VersionRequest { bucket, prefix: policy.prefix(), delimiter: None, start_after, limit: PAGE };
         let page = query::list_versions(rows, &request)?;
         let mut operations = Vec::new();
         for entry in page.entries {
             let VersionEntry::Version { key, row, latest } = entry else { continue };
-            let goes = if latest {
-                self.newest(rows, due, versioning, &key, &row)?
+            let expiry = if latest {
+                self.expire_current(rows, policy, versioning, &key, &row)?
             } else {
-                self.older(due, &key, &row).then_some((VersionChoice::Exactly(row.version), Conditions::default()))
+                self.is_noncurrent_expired(policy, &key, &row)
+                    .then_some((VersionChoice::Exactly(row.version), Conditions::default()))
             };
-            let older = match &self.before {
-                Some(before) if !latest && before.key == key => before.older + 1,
+            let older = match &self.previous {
+                Some(previous) if !latest && previous.key == key => previous.older + 1,
                 _ => 0,
             };
-            self.before = Some(Before { key: key.clone(), modified: row.modified, older });
-            if let Some((version, conditions)) = goes {
+            self.previous = Some(PreviousVersion { key: key.clone(), modified: row.modified, older });
+            if let Some((version, conditions)) = expiry {
                 operations.push(Operation::DeleteObject { bucket, key, version, conditions, bypass: None });
             }
         }
@@ -224,21 +227,22 @@ impl Walk {
     }
 
     /// If the current version of a key has expired, returns how to delete it.
-    fn newest(
+    fn expire_current(
         &self,
         rows: &impl RowSource,
-        due: Due<'_>,
+        policy: ExpiryPolicy<'_>,
         versioning: Versioning,
         key: &ObjectKey,
         row: &ObjectRow,
     ) -> Result<Option<(VersionChoice, Conditions)>, RowError> {
-        if newest_goes(due.rules, due.day, key.as_str(), seen(row, row.modified)).is_none_or(|(time, _)| time > due.now)
+        if current_expiration(policy.rules, policy.day, key.as_str(), version_info(row, row.modified))
+            .is_none_or(|(time, _)| time > policy.now)
         {
             return Ok(None);
         }
         let exactly = (VersionChoice::Exactly(row.version), Conditions::default());
         Ok(match row.object() {
-            None => is_alone(rows, self.bucket, key, row.version)?.then_some(exactly),
+            None => is_only_version(rows, self.bucket, key, row.version)?.then_some(exactly),
             Some(_) if versioning == Versioning::Off => Some(exactly),
             // In a versioned bucket this adds a delete marker, provided that the version is still current.
             Some((attributes, _)) => {
@@ -253,22 +257,28 @@ impl Walk {
         })
     }
 
-    fn older(&self, due: Due<'_>, key: &ObjectKey, row: &ObjectRow) -> bool {
+    fn is_noncurrent_expired(&self, policy: ExpiryPolicy<'_>, key: &ObjectKey, row: &ObjectRow) -> bool {
         // The successor was just visited, unless it has been deleted since. In that case the next walk decides.
-        let Some(before) = self.before.as_ref().filter(|before| before.key == *key) else { return false };
-        let goes = older_goes(due.rules, due.day, key.as_str(), seen(row, before.modified), before.older);
-        goes.is_some_and(|time| time <= due.now)
+        let Some(previous) = self.previous.as_ref().filter(|previous| previous.key == *key) else { return false };
+        let expiry = noncurrent_expiration(
+            policy.rules,
+            policy.day,
+            key.as_str(),
+            version_info(row, previous.modified),
+            previous.older,
+        );
+        expiry.is_some_and(|time| time <= policy.now)
     }
 
-    fn uploads_page(&mut self, rows: &impl RowSource, due: Due<'_>) -> Result<Vec<Operation>, RowError> {
+    fn uploads_page(&mut self, rows: &impl RowSource, policy: ExpiryPolicy<'_>) -> Result<Vec<Operation>, RowError> {
         let (bucket, start_after) = (self.bucket, self.uploads.take());
-        let request = UploadsRequest { bucket, prefix: due.prefix(), delimiter: None, start_after, limit: PAGE };
+        let request = UploadsRequest { bucket, prefix: policy.prefix(), delimiter: None, start_after, limit: PAGE };
         let page = query::list_uploads(rows, &request)?;
         let mut operations = Vec::new();
         for entry in page.entries {
             let UploadsEntry::Upload { key, upload, row } = entry else { continue };
-            let goes = upload_goes(due.rules, due.day, key.as_str(), row.initiated);
-            if goes.is_some_and(|(time, _)| time <= due.now) {
+            let expiry = upload_expiration(policy.rules, policy.day, key.as_str(), row.initiated);
+            if expiry.is_some_and(|(time, _)| time <= policy.now) {
                 operations.push(Operation::AbortUpload { bucket, key, upload });
             }
         }
@@ -278,12 +288,17 @@ impl Walk {
     }
 }
 
-fn seen(row: &ObjectRow, since: WallTime) -> Seen<'_> {
-    Seen { object: row.object().map(|(attributes, _)| Looks::from(attributes)), since }
+fn version_info(row: &ObjectRow, since: WallTime) -> LifecycleVersion<'_> {
+    LifecycleVersion { object: row.object().map(|(attributes, _)| FilterInput::from(attributes)), since }
 }
 
 /// Whether the current `version` is the key's only version.
-fn is_alone(rows: &impl RowSource, bucket: BucketId, key: &ObjectKey, version: VersionId) -> Result<bool, RowError> {
+fn is_only_version(
+    rows: &impl RowSource,
+    bucket: BucketId,
+    key: &ObjectKey,
+    version: VersionId,
+) -> Result<bool, RowError> {
     let start_after = Some(VersionStart::Version { key: key.as_str().to_owned(), version });
     let request = VersionRequest { bucket, prefix: key.as_str(), delimiter: None, start_after, limit: 1 };
     let next = query::list_versions(rows, &request)?.entries.into_iter().next();
@@ -313,8 +328,8 @@ mod tests {
             (vec![rule(true, Some("a")), rule(true, None)], ""),
             (vec![], ""),
         ] {
-            let due = Due { rules: &rules, day: Day::default(), now: WallTime(0) };
-            assert_eq!(due.prefix(), prefix);
+            let policy = ExpiryPolicy { rules: &rules, day: Day::default(), now: WallTime(0) };
+            assert_eq!(policy.prefix(), prefix);
         }
     }
 }

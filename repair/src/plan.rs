@@ -1,5 +1,8 @@
 //! Repair work described as data. A plan is built from one view, validated before it runs, and safe to run twice.
 
+pub mod drain;
+pub mod geometry;
+pub mod rebalance;
 pub mod relocation;
 
 use std::collections::HashSet;
@@ -37,12 +40,12 @@ impl Rebuild {
 
     /// The memory needed to execute it.
     pub fn memory_bytes(&self) -> u64 {
-        one_decoded(&self.row)
+        decode_memory_bytes(&self.row)
     }
 }
 
 /// The memory needed to decode one chunk from k others.
-fn one_decoded(row: &StripeRow) -> u64 {
+fn decode_memory_bytes(row: &StripeRow) -> u64 {
     (row.shape.geometry.k() as u64 + 1) * u64::from(row.shape.chunk_bytes)
 }
 
@@ -79,7 +82,7 @@ impl Reshape {
     }
 
     /// Whether it has less redundancy than its geometry provides.
-    pub fn is_exposed(&self) -> bool {
+    pub fn is_degraded(&self) -> bool {
         usize::from(self.margin) < self.row.shape.geometry.m()
     }
 
@@ -134,7 +137,7 @@ impl Plan {
         }
         self.rebuilds.push(Rebuild { stripe, row: row.clone(), missing: missing.to_vec() });
         if self.rebuilds.len() == 2 * PLAN_REBUILDS_MAX {
-            self.truncated |= keep_foremost(&mut self.rebuilds, PLAN_REBUILDS_MAX, Rebuild::rank);
+            self.truncated |= keep_lowest(&mut self.rebuilds, PLAN_REBUILDS_MAX, Rebuild::rank);
         }
     }
 
@@ -142,7 +145,7 @@ impl Plan {
     pub fn reshape(&mut self, reshape: Reshape) {
         self.reshapes.push(reshape);
         if self.reshapes.len() == 2 * PLAN_RESHAPES_MAX {
-            self.truncated |= keep_foremost(&mut self.reshapes, PLAN_RESHAPES_MAX, Reshape::rank);
+            self.truncated |= keep_lowest(&mut self.reshapes, PLAN_RESHAPES_MAX, Reshape::rank);
         }
     }
 
@@ -156,13 +159,13 @@ impl Plan {
     }
 
     /// Records that a delayed re-encoding is due after `after`.
-    pub fn reshape_in(&mut self, after: Duration) {
+    pub fn schedule_reshape(&mut self, after: Duration) {
         self.reshape_due = Some(self.reshape_due.map_or(after, |due| due.min(after)));
     }
 
     /// Truncates the re-encodings to fit into `free_bytes`, and returns those removed.
-    pub fn keep_within(&mut self, room: u64) -> Vec<Reshape> {
-        let mut left = room;
+    pub fn truncate_reshapes(&mut self, free_bytes: u64) -> Vec<Reshape> {
+        let mut left = free_bytes;
         let fits = self.reshapes.iter().take_while(|reshape| {
             let rest = left.checked_sub(reshape.peak_bytes());
             left = rest.unwrap_or(left);
@@ -182,9 +185,9 @@ impl Plan {
     }
 
     /// Sorts by least redundancy and then age, and truncates to the limits.
-    pub fn order(&mut self) {
-        self.truncated |= keep_foremost(&mut self.rebuilds, PLAN_REBUILDS_MAX, Rebuild::rank);
-        self.truncated |= keep_foremost(&mut self.reshapes, PLAN_RESHAPES_MAX, Reshape::rank);
+    pub fn sort(&mut self) {
+        self.truncated |= keep_lowest(&mut self.rebuilds, PLAN_REBUILDS_MAX, Rebuild::rank);
+        self.truncated |= keep_lowest(&mut self.reshapes, PLAN_RESHAPES_MAX, Reshape::rank);
         self.rebuilds.sort_unstable_by_key(Rebuild::rank);
         self.reshapes.sort_unstable_by_key(Reshape::rank);
     }
@@ -196,11 +199,11 @@ impl Plan {
 }
 
 /// Keeps the `capacity` items of lowest rank, in any order. Returns whether any were dropped.
-fn keep_foremost<T, K: Ord>(list: &mut Vec<T>, most: usize, rank: impl Fn(&T) -> K) -> bool {
-    let more = list.len() > most;
+fn keep_lowest<T, K: Ord>(list: &mut Vec<T>, capacity: usize, rank: impl Fn(&T) -> K) -> bool {
+    let more = list.len() > capacity;
     if more {
-        list.select_nth_unstable_by_key(most, rank);
-        list.truncate(most);
+        list.select_nth_unstable_by_key(capacity, rank);
+        list.truncate(capacity);
     }
     more
 }
@@ -214,8 +217,8 @@ pub fn batches(reshapes: Vec<Reshape>) -> Vec<Vec<Reshape>> {
         let own = (reshape.extents as usize, reshape.bytes, reshape.row.shape.data_bytes());
         let shares = |other: &Reshape| {
             let alone = |reshape: &Reshape| reshape.row.shape.block_bytes == LARGE_BLOCK_BYTES;
-            let asked = |reshape: &Reshape| (reshape.to, reshape.row.profile);
-            !alone(other) && !alone(&reshape) && asked(other) == asked(&reshape)
+            let target = |reshape: &Reshape| (reshape.to, reshape.row.profile);
+            !alone(other) && !alone(&reshape) && target(other) == target(&reshape)
         };
         let fits = extents + own.0 <= STRIPE_EXTENTS_MAX
             && bytes + own.1 <= BATCH_BYTES_MAX
@@ -236,7 +239,7 @@ pub fn batches(reshapes: Vec<Reshape>) -> Vec<Vec<Reshape>> {
 
 /// Why a plan failed validation. This indicates a bug in the planner.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum UnsoundPlan {
+pub enum PlanError {
     /// A position is out of range or listed twice.
     #[error("{0} has invalid positions: {1:?}")]
     NoSuchPositions(StripeId, Vec<u8>),
@@ -245,54 +248,54 @@ pub enum UnsoundPlan {
     Lost(StripeId, Vec<u8>),
     /// A stripe is planned twice.
     #[error("{0} is planned twice")]
-    Twice(StripeId),
+    Duplicate(StripeId),
     /// A re-encoding would keep the geometry or reduce the redundancy.
     #[error("re-encoding {0} as {1} would not improve it")]
-    NoBetter(StripeId, Geometry),
+    NoImprovement(StripeId, Geometry),
     /// A planned stripe references a chunk listed as an orphan.
     #[error("{0} is condemned although its stripe references it")]
-    CondemnsLiving(ChunkName),
+    CondemnsLiveChunk(ChunkName),
 }
 
 /// Validates a plan independently of the planner.
-pub fn check(plan: &Plan) -> Result<(), UnsoundPlan> {
+pub fn check(plan: &Plan) -> Result<(), PlanError> {
     let mut seen = HashSet::new();
-    let mut living = HashSet::new();
+    let mut live = HashSet::new();
     for Rebuild { stripe, row, missing } in &plan.rebuilds {
         let distinct: HashSet<u8> = missing.iter().copied().collect();
         if distinct.len() != missing.len() || distinct.iter().any(|&at| usize::from(at) >= row.positions.len()) {
-            return Err(UnsoundPlan::NoSuchPositions(*stripe, missing.clone()));
+            return Err(PlanError::NoSuchPositions(*stripe, missing.clone()));
         }
         if missing.len() > row.shape.geometry.m() {
-            return Err(UnsoundPlan::Lost(*stripe, missing.clone()));
+            return Err(PlanError::Lost(*stripe, missing.clone()));
         }
         if !seen.insert(*stripe) {
-            return Err(UnsoundPlan::Twice(*stripe));
+            return Err(PlanError::Duplicate(*stripe));
         }
-        living.extend((0u8..).zip(&row.positions).filter_map(|(at, _)| row.chunk(*stripe, at)));
+        live.extend((0u8..).zip(&row.positions).filter_map(|(at, _)| row.chunk(*stripe, at)));
     }
     for Reshape { stripe, row, to, .. } in &plan.reshapes {
         if to.m() < row.shape.geometry.m() || *to == row.shape.geometry {
-            return Err(UnsoundPlan::NoBetter(*stripe, *to));
+            return Err(PlanError::NoImprovement(*stripe, *to));
         }
         if !seen.insert(*stripe) {
-            return Err(UnsoundPlan::Twice(*stripe));
+            return Err(PlanError::Duplicate(*stripe));
         }
-        living.extend((0u8..).zip(&row.positions).filter_map(|(at, _)| row.chunk(*stripe, at)));
+        live.extend((0u8..).zip(&row.positions).filter_map(|(at, _)| row.chunk(*stripe, at)));
     }
     for Relocation { stripe, row, positions, .. } in &plan.relocations {
         let positions: Vec<u8> = positions.iter().map(|leaving| leaving.position).collect();
         let distinct: HashSet<u8> = positions.iter().copied().collect();
         if distinct.len() != positions.len() || distinct.iter().any(|&at| usize::from(at) >= row.positions.len()) {
-            return Err(UnsoundPlan::NoSuchPositions(*stripe, positions));
+            return Err(PlanError::NoSuchPositions(*stripe, positions));
         }
         if !seen.insert(*stripe) {
-            return Err(UnsoundPlan::Twice(*stripe));
+            return Err(PlanError::Duplicate(*stripe));
         }
-        living.extend((0u8..).zip(&row.positions).filter_map(|(at, _)| row.chunk(*stripe, at)));
+        live.extend((0u8..).zip(&row.positions).filter_map(|(at, _)| row.chunk(*stripe, at)));
     }
-    match plan.orphans.iter().find(|orphan| living.contains(&orphan.chunk)) {
-        Some(orphan) => Err(UnsoundPlan::CondemnsLiving(orphan.chunk)),
+    match plan.orphans.iter().find(|orphan| live.contains(&orphan.chunk)) {
+        Some(orphan) => Err(PlanError::CondemnsLiveChunk(orphan.chunk)),
         None => Ok(()),
     }
 }
@@ -302,9 +305,9 @@ mod tests {
     use cairn_core::{Geometry, SessionId, StripeShape, WriteId};
     use cairn_state_machine::rows::stripe::PlacedChunk;
 
-    use super::relocation::Leaving;
+    use super::relocation::PositionMove;
     use super::*;
-    use crate::jobs::JobKind;
+    use crate::status::jobs::JobKind;
 
     fn stripe(counter: u64) -> (StripeId, StripeRow) {
         let write = WriteId { session: SessionId(1), counter };
@@ -316,14 +319,14 @@ mod tests {
     #[test]
     fn least_redundant_stripe_comes_first() {
         let mut plan = Plan::default();
-        let (whole, row) = stripe(1);
-        plan.rebuild(whole, &row, &[3]);
-        let (exposed, row) = stripe(2);
-        plan.rebuild(exposed, &row, &[0, 1]);
-        let (sound, row) = stripe(3);
-        plan.rebuild(sound, &row, &[]);
-        plan.order();
-        assert_eq!(plan.rebuilds.iter().map(|rebuild| rebuild.stripe).collect::<Vec<_>>(), [exposed, whole]);
+        let (degraded, row) = stripe(1);
+        plan.rebuild(degraded, &row, &[3]);
+        let (critical, row) = stripe(2);
+        plan.rebuild(critical, &row, &[0, 1]);
+        let (intact, row) = stripe(3);
+        plan.rebuild(intact, &row, &[]);
+        plan.sort();
+        assert_eq!(plan.rebuilds.iter().map(|rebuild| rebuild.stripe).collect::<Vec<_>>(), [critical, degraded]);
         assert_eq!(plan.positions(), 3);
         assert_eq!(check(&plan), Ok(()));
     }
@@ -335,18 +338,18 @@ mod tests {
         plan.rebuild(id, &row, &[1]);
         let mut twice = plan.clone();
         twice.rebuilds.push(plan.rebuilds[0].clone());
-        assert_eq!(check(&twice), Err(UnsoundPlan::Twice(id)));
-        for unsound in [vec![4], vec![1, 1]] {
+        assert_eq!(check(&twice), Err(PlanError::Duplicate(id)));
+        for invalid in [vec![4], vec![1, 1]] {
             let mut outside = plan.clone();
-            outside.rebuilds[0].missing.clone_from(&unsound);
-            assert_eq!(check(&outside), Err(UnsoundPlan::NoSuchPositions(id, unsound)));
+            outside.rebuilds[0].missing.clone_from(&invalid);
+            assert_eq!(check(&outside), Err(PlanError::NoSuchPositions(id, invalid)));
         }
         let mut lost = plan.clone();
         lost.rebuilds[0].missing = vec![0, 1, 2];
-        assert_eq!(check(&lost), Err(UnsoundPlan::Lost(id, vec![0, 1, 2])));
-        let living = row.chunk(id, 3).unwrap();
-        plan.condemn(Orphan { chunk: living, drive: DriveId(3) });
-        assert_eq!(check(&plan), Err(UnsoundPlan::CondemnsLiving(living)));
+        assert_eq!(check(&lost), Err(PlanError::Lost(id, vec![0, 1, 2])));
+        let live = row.chunk(id, 3).unwrap();
+        plan.condemn(Orphan { chunk: live, drive: DriveId(3) });
+        assert_eq!(check(&plan), Err(PlanError::CondemnsLiveChunk(live)));
     }
 
     fn reshape(counter: u64, margin: u8, extents: u32, bytes: u64) -> Reshape {
@@ -362,12 +365,12 @@ mod tests {
         for to in ["2+2", "4+1"] {
             let to: Geometry = to.parse().unwrap();
             plan.reshapes[0].to = to;
-            assert_eq!(check(&plan), Err(UnsoundPlan::NoBetter(plan.reshapes[0].stripe, to)));
+            assert_eq!(check(&plan), Err(PlanError::NoImprovement(plan.reshapes[0].stripe, to)));
         }
         plan.reshapes[0].to = Geometry::new(1, 2).unwrap();
         let (id, row) = stripe(1);
         plan.rebuild(id, &row, &[0]);
-        assert_eq!(check(&plan), Err(UnsoundPlan::Twice(id)), "rebuilt and re-encoded at once");
+        assert_eq!(check(&plan), Err(PlanError::Duplicate(id)), "rebuilt and re-encoded at once");
     }
 
     #[test]
@@ -376,15 +379,15 @@ mod tests {
         for (counter, margin) in [(1, 2), (2, 0), (3, 1), (4, 0)] {
             plan.reshape(reshape(counter, margin, 1, 400));
         }
-        plan.order();
+        plan.sort();
         let order = |plan: &Plan| plan.reshapes.iter().map(|reshape| reshape.stripe.0.counter).collect::<Vec<_>>();
         assert_eq!(order(&plan), [2, 4, 3, 1]);
         assert_eq!(plan.reshapes[0].peak_bytes(), 600);
-        assert_eq!(plan.clone().keep_within(2400), []);
-        let left = plan.keep_within(1799);
-        assert_eq!(left.iter().map(Reshape::is_exposed).collect::<Vec<_>>(), [true, false]);
+        assert_eq!(plan.clone().truncate_reshapes(2400), []);
+        let left = plan.truncate_reshapes(1799);
+        assert_eq!(left.iter().map(Reshape::is_degraded).collect::<Vec<_>>(), [true, false]);
         assert_eq!(order(&plan), [2, 4]);
-        assert_eq!(plan.keep_within(0).len(), 2);
+        assert_eq!(plan.truncate_reshapes(0).len(), 2);
     }
 
     #[test]
@@ -394,9 +397,9 @@ mod tests {
         assert_eq!(shape(batches((0..20).map(small).collect())), [8, 8, 4], "eight MiB");
         let tiny = |counter| reshape(counter, 0, 400, 4096);
         assert_eq!(shape(batches((0..5).map(tiny).collect())), [2, 2, 1], "a thousand extents");
-        let mut hollow: Vec<Reshape> = (0..5).map(|counter| reshape(counter, 0, 1, 10)).collect();
-        hollow.iter_mut().for_each(|reshape| reshape.row.shape.chunk_bytes = 3 << 20);
-        assert_eq!(shape(batches(hollow)), [2, 2, 1], "dead data is read too");
+        let mut sparse: Vec<Reshape> = (0..5).map(|counter| reshape(counter, 0, 1, 10)).collect();
+        sparse.iter_mut().for_each(|reshape| reshape.row.shape.chunk_bytes = 3 << 20);
+        assert_eq!(shape(batches(sparse)), [2, 2, 1], "dead data is read too");
         let mut mixed: Vec<Reshape> = (0..4).map(small).collect();
         mixed[1].row.shape.block_bytes = LARGE_BLOCK_BYTES;
         assert_eq!(shape(batches(mixed)), [1, 1, 2]);
@@ -408,18 +411,18 @@ mod tests {
     fn stripe_cannot_be_both_relocated_and_rebuilt() {
         let (id, row) = stripe(1);
         let mut plan = Plan::default();
-        let leaving = |position| Leaving { position, to: None };
+        let leaving = |position| PositionMove { position, to: None };
         let (positions, job) = (vec![leaving(0), leaving(3)], JobKind::Drain);
         plan.relocate(Relocation { stripe: id, row: row.clone(), positions, job });
         assert_eq!(check(&plan), Ok(()));
         let mut outside = plan.clone();
         outside.relocations[0].positions = vec![leaving(4)];
-        assert_eq!(check(&outside), Err(UnsoundPlan::NoSuchPositions(id, vec![4])));
+        assert_eq!(check(&outside), Err(PlanError::NoSuchPositions(id, vec![4])));
         plan.rebuild(id, &row, &[1]);
-        assert_eq!(check(&plan), Err(UnsoundPlan::Twice(id)));
+        assert_eq!(check(&plan), Err(PlanError::Duplicate(id)));
         plan.rebuilds.clear();
         plan.condemn(Orphan { chunk: row.chunk(id, 0).unwrap(), drive: DriveId(0) });
-        assert!(matches!(check(&plan), Err(UnsoundPlan::CondemnsLiving(_))), "the chunk is still referenced");
+        assert!(matches!(check(&plan), Err(PlanError::CondemnsLiveChunk(_))), "the chunk is still referenced");
     }
 
     #[test]
@@ -432,18 +435,18 @@ mod tests {
             plan.reshape(Reshape { margin: u8::from(counter % 1000 != 999), ..reshape(counter, 0, 1, 1) });
             assert!(plan.rebuilds.len() < 2 * PLAN_REBUILDS_MAX && plan.reshapes.len() < 2 * PLAN_RESHAPES_MAX);
         }
-        plan.order();
+        plan.sort();
         assert!(plan.truncated);
         assert_eq!((plan.rebuilds.len(), plan.reshapes.len()), (PLAN_REBUILDS_MAX, PLAN_RESHAPES_MAX));
-        let exposed = (many / 1000) as usize;
-        let expected = (1..=exposed as u64).map(|nth| nth * 1000 - 1).chain(0..5);
+        let critical = (many / 1000) as usize;
+        let expected = (1..=critical as u64).map(|nth| nth * 1000 - 1).chain(0..5);
         let rebuilt = plan.rebuilds.iter().map(|rebuild| rebuild.stripe.0.counter);
-        assert!(rebuilt.take(exposed + 5).eq(expected.clone()));
-        assert!(plan.reshapes.iter().map(|reshape| reshape.stripe.0.counter).take(exposed + 5).eq(expected));
+        assert!(rebuilt.take(critical + 5).eq(expected.clone()));
+        assert!(plan.reshapes.iter().map(|reshape| reshape.stripe.0.counter).take(critical + 5).eq(expected));
         let mut short = Plan::default();
         let (id, row) = stripe(1);
         short.rebuild(id, &row, &[0]);
-        short.order();
+        short.sort();
         assert!(!short.truncated);
     }
 }

@@ -22,7 +22,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::{Clock, DriveId, Drives, Elapsed, Geometry, NodeId, follow};
+use cairn_core::{Clock, DriveId, Drives, Geometry, MonotonicTime, NodeId, watch};
 use cairn_metadata::Client;
 use cairn_state_machine::row::Table;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState, NodeRow};
@@ -30,17 +30,17 @@ use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use self::failing::Failing;
-use crate::census::{drive_states, scan_table, standard};
+use self::failing::FailingDrives;
 use crate::config::RepairConfig;
 use crate::error::RepairError;
 use crate::lease;
-use crate::meter::Meter;
-use crate::pace::elsewhere::Elsewhere;
+use crate::scan::{drive_states, scan_table, standard_geometry};
+use crate::status::StatusTracker;
+use crate::throttle::peers::RepairPeers;
 
 /// The liveness of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum NodeStanding {
+pub enum NodeLiveness {
     /// It is responding.
     Alive,
     /// It has not responded recently. Reads and writes avoid it, but no data is moved.
@@ -50,11 +50,11 @@ pub enum NodeStanding {
 }
 
 /// The liveness of every node that has been seen. The local node may be absent.
-pub type Standings = BTreeMap<NodeId, NodeStanding>;
+pub type LivenessMap = BTreeMap<NodeId, NodeLiveness>;
 
 /// A proposed change of a drive's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Change {
+pub struct DriveStateChange {
     /// The drive.
     pub drive: DriveId,
     /// Its current state.
@@ -65,42 +65,42 @@ pub struct Change {
 
 /// Why the drives of dead nodes are not declared lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Held {
+pub enum HoldReason {
     /// More failure domains are down at once than a stripe tolerates.
-    TooManySilent {
+    TooManyFailures {
         /// The affected nodes.
         nodes: Vec<NodeId>,
         /// Number of affected failure domains.
         domains: usize,
         /// Number tolerated.
-        most: usize,
+        tolerated: usize,
     },
     /// Too few drives would remain to store any stripe.
     TooFewLeft {
         /// Number that would remain.
         left: usize,
         /// Number required.
-        least: usize,
+        required: usize,
     },
 }
 
-impl fmt::Display for Held {
+impl fmt::Display for HoldReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::TooManySilent { nodes, domains, most } => {
+            Self::TooManyFailures { nodes, domains, tolerated } => {
                 let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
                 write!(
                     f,
                     "{domains} nodes or zones are unreachable or have unreadable drives, but data tolerates \
-                     the loss of only {most}. No drive is declared lost until some of them return or an \
+                     the loss of only {tolerated}. No drive is declared lost until some of them return or an \
                      operator intervenes. Nodes: {}",
                     nodes.join(", ")
                 )
             }
-            Self::TooFewLeft { left, least } => {
+            Self::TooFewLeft { left, required } => {
                 write!(
                     f,
-                    "no drive is declared lost: only {left} would remain, and at least {least} are required; \
+                    "no drive is declared lost: only {left} would remain, and at least {required} are required; \
                  restore the nodes or add drives"
                 )
             }
@@ -110,18 +110,18 @@ impl fmt::Display for Held {
 
 /// The changes to propose, and why others are withheld.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Verdict {
+pub struct Decision {
     /// The drive state changes.
-    pub changes: Vec<Change>,
+    pub changes: Vec<DriveStateChange>,
     /// Why drives are not declared lost, if that applies.
-    pub held: Option<Held>,
+    pub hold_reason: Option<HoldReason>,
 }
 
 /// The inputs of [`decide`].
 #[derive(Debug)]
-pub struct Picture<'a> {
+pub struct ClusterState<'a> {
     /// The liveness of every node that has a drive.
-    pub standings: &'a Standings,
+    pub liveness: &'a LivenessMap,
     /// The zone of each node.
     pub zones: &'a BTreeMap<NodeId, String>,
     /// The rows of all drives.
@@ -131,168 +131,174 @@ pub struct Picture<'a> {
     /// Those that have been unreadable for longer than the grace period.
     pub failed: &'a BTreeSet<DriveId>,
     /// Lost drives that are readable again.
-    pub answering: &'a BTreeSet<DriveId>,
+    pub recovered: &'a BTreeSet<DriveId>,
     /// The geometry of the STANDARD profile, whose m is the number of losses tolerated.
     pub standard: Geometry,
 }
 
 /// Decides which drive states to change.
-pub fn judge(picture: &Picture<'_>) -> Verdict {
-    let standing = |node: NodeId| picture.standings.get(&node).copied().unwrap_or(NodeStanding::Suspect);
+pub fn decide(cluster: &ClusterState<'_>) -> Decision {
+    let liveness_of = |node: NodeId| cluster.liveness.get(&node).copied().unwrap_or(NodeLiveness::Suspect);
     let counted = |row: &DriveRow| matches!(row.state, DriveState::Active | DriveState::Draining);
-    let mut verdict = Verdict::default();
-    for (&drive, row) in picture.drives {
-        let back = row.state == DriveState::Lost && standing(row.node) == NodeStanding::Alive;
-        if back && picture.answering.contains(&drive) {
-            verdict.changes.push(Change { drive, from: row.state, to: DriveState::Active });
+    let mut decision = Decision::default();
+    for (&drive, row) in cluster.drives {
+        let back = row.state == DriveState::Lost && liveness_of(row.node) == NodeLiveness::Alive;
+        if back && cluster.recovered.contains(&drive) {
+            decision.changes.push(DriveStateChange { drive, from: row.state, to: DriveState::Active });
         }
     }
-    let dead: Vec<Change> = (picture.drives.iter())
+    let dead: Vec<DriveStateChange> = (cluster.drives.iter())
         .filter(|(drive, row)| {
-            let failed = standing(row.node) == NodeStanding::Alive && picture.failed.contains(drive);
-            counted(row) && (standing(row.node) == NodeStanding::Dead || failed)
+            let failed = liveness_of(row.node) == NodeLiveness::Alive && cluster.failed.contains(drive);
+            counted(row) && (liveness_of(row.node) == NodeLiveness::Dead || failed)
         })
-        .map(|(&drive, row)| Change { drive, from: row.state, to: DriveState::Lost })
+        .map(|(&drive, row)| DriveStateChange { drive, from: row.state, to: DriveState::Lost })
         .collect();
     if dead.is_empty() {
-        return verdict;
+        return decision;
     }
     // Suspect nodes count too: they may have failed at the same moment.
-    let silent: BTreeSet<NodeId> = (picture.drives.iter())
+    let down: BTreeSet<NodeId> = (cluster.drives.iter())
         .filter(|(drive, row)| {
-            counted(row) && (standing(row.node) != NodeStanding::Alive || picture.failing.contains(drive))
+            counted(row) && (liveness_of(row.node) != NodeLiveness::Alive || cluster.failing.contains(drive))
         })
         .map(|(_, row)| row.node)
         .collect();
-    let domains = domains(&silent, picture);
-    let most = picture.standard.m();
+    let domains = domains(&down, cluster);
+    let tolerated = cluster.standard.m();
     let active = |row: &DriveRow| row.state == DriveState::Active;
     let lost: BTreeSet<DriveId> = dead.iter().map(|change| change.drive).collect();
-    let left = picture.drives.iter().filter(|(drive, row)| active(row) && !lost.contains(drive)).count();
-    let least = most + 1;
-    if domains > most {
-        verdict.held = Some(Held::TooManySilent { nodes: silent.into_iter().collect(), domains, most });
-    } else if left < least {
-        verdict.held = Some(Held::TooFewLeft { left, least });
+    let left = cluster.drives.iter().filter(|(drive, row)| active(row) && !lost.contains(drive)).count();
+    let required = tolerated + 1;
+    if domains > tolerated {
+        decision.hold_reason =
+            Some(HoldReason::TooManyFailures { nodes: down.into_iter().collect(), domains, tolerated });
+    } else if left < required {
+        decision.hold_reason = Some(HoldReason::TooFewLeft { left, required });
     } else {
-        verdict.changes.extend(dead);
+        decision.changes.extend(dead);
     }
-    verdict
+    decision
 }
 
 /// The number of failure domains that these nodes span: zones if there are several, and otherwise nodes.
-fn domains(silent: &BTreeSet<NodeId>, picture: &Picture<'_>) -> usize {
-    let zone = |node: &NodeId| picture.zones.get(node).map_or("", String::as_str);
-    let zones: BTreeSet<&str> = picture.drives.values().map(|row| zone(&row.node)).collect();
+fn domains(down: &BTreeSet<NodeId>, cluster: &ClusterState<'_>) -> usize {
+    let zone = |node: &NodeId| cluster.zones.get(node).map_or("", String::as_str);
+    let zones: BTreeSet<&str> = cluster.drives.values().map(|row| zone(&row.node)).collect();
     if zones.len() <= 1 {
-        return silent.len();
+        return down.len();
     }
     // Each node without a zone counts as its own domain.
-    let named: BTreeSet<&str> = silent.iter().map(zone).filter(|zone| !zone.is_empty()).collect();
-    named.len() + silent.iter().filter(|node| zone(node).is_empty()).count()
+    let named: BTreeSet<&str> = down.iter().map(zone).filter(|zone| !zone.is_empty()).collect();
+    named.len() + down.iter().filter(|node| zone(node).is_empty()).count()
 }
 
 /// The liveness of every node that has a drive. A node that has never been seen is suspect until this daemon has run
 /// for the grace period, and dead afterwards.
-fn complete(
-    heard: &Standings,
+fn fill_liveness(
+    observed: &LivenessMap,
     drives: &BTreeMap<DriveId, DriveRow>,
     own: NodeId,
     watched: Duration,
     grace: Duration,
-) -> Standings {
-    let unheard = if watched < grace { NodeStanding::Suspect } else { NodeStanding::Dead };
-    let of = |node: NodeId| match heard.get(&node) {
-        _ if node == own => NodeStanding::Alive,
-        Some(&standing) => standing,
-        None => unheard,
+) -> LivenessMap {
+    let unseen = if watched < grace { NodeLiveness::Suspect } else { NodeLiveness::Dead };
+    let of = |node: NodeId| match observed.get(&node) {
+        _ if node == own => NodeLiveness::Alive,
+        Some(&state) => state,
+        None => unseen,
     };
     drives.values().map(|row| (row.node, of(row.node))).collect()
 }
 
 /// The task that gathers the inputs for [`decide`] and proposes its changes.
 #[derive(Debug)]
-pub(crate) struct Supervision {
+pub(crate) struct Supervisor {
     pub(crate) client: Client,
     pub(crate) drives: Arc<Drives>,
-    pub(crate) heard: follow::Receiver<Standings>,
-    pub(crate) elsewhere: Option<Arc<dyn Elsewhere>>,
+    pub(crate) observed: watch::Receiver<LivenessMap>,
+    pub(crate) peers: Option<Arc<dyn RepairPeers>>,
     pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) meter: Meter,
+    pub(crate) status: StatusTracker,
     pub(crate) config: RepairConfig,
     /// Triggers a repair pass when a drive's state has changed or a node has returned.
     pub(crate) wake: Arc<Notify>,
     pub(crate) stop: CancellationToken,
 }
 
-impl Supervision {
+impl Supervisor {
     /// Runs until the daemon stops.
     pub(crate) async fn run(mut self) {
         let began = self.clock.elapsed();
-        let (mut alive, mut failing) = (BTreeSet::new(), Failing::default());
-        let mut look = tokio::time::interval(self.config.supervise_interval);
-        look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let (mut alive, mut failing) = (BTreeSet::new(), FailingDrives::default());
+        let mut ticker = tokio::time::interval(self.config.supervise_interval);
+        ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 biased;
                 () = self.stop.cancelled() => return,
-                changed = self.heard.changed() => if changed.is_err() {
+                changed = self.observed.changed() => if changed.is_err() {
                     tracing::info!("the failure detector has stopped; stopping drive supervision");
                     return;
                 },
-                _ = look.tick() => {}
+                _ = ticker.tick() => {}
             }
-            let heard = self.heard.borrow_and_update().clone();
-            let now = heard.iter().filter(|(_, standing)| **standing == NodeStanding::Alive).map(|(&node, _)| node);
+            let observed = self.observed.borrow_and_update().clone();
+            let now = observed.iter().filter(|(_, state)| **state == NodeLiveness::Alive).map(|(&node, _)| node);
             let before = std::mem::replace(&mut alive, now.collect());
             if alive.difference(&before).next().is_some() {
                 // The drives of a returning node can be scanned again.
                 self.wake.notify_one();
             }
-            if let Err(error) = self.look(&heard, &mut failing, began).await {
+            if let Err(error) = self.check(&observed, &mut failing, began).await {
                 tracing::warn!(
                     error = &error as &dyn std::error::Error,
                     "cannot check node and drive health; retrying"
                 );
-                self.meter.failed(&error);
-                look.reset_after(self.config.retry_delay);
+                self.status.record_failure(&error);
+                ticker.reset_after(self.config.retry_delay);
             }
         }
     }
 
-    async fn look(&self, heard: &Standings, failing: &mut Failing, began: Elapsed) -> Result<(), RepairError> {
+    async fn check(
+        &self,
+        observed: &LivenessMap,
+        failing: &mut FailingDrives,
+        began: MonotonicTime,
+    ) -> Result<(), RepairError> {
         // Use the local rows first, and do a linearizable read only if there is something to change.
         let view = self.client.read_stale();
-        let Some(own) = self.leads(&view)? else {
-            *failing = Failing::default();
-            self.meter.update(|progress| progress.held = None);
+        let Some(own) = self.local_leader(&view)? else {
+            *failing = FailingDrives::default();
+            self.status.update(|progress| progress.hold_reason = None);
             return Ok(());
         };
         let rows = drive_states(&view)?;
-        let standings = self.complete(&rows, heard, own, began);
-        let times = (self.config.drive_patience, self.config.unheard_grace);
-        let ways = (own, self.elsewhere.as_deref());
-        failing.look(&self.drives, &rows, &standings, ways, times, self.clock.elapsed()).await;
-        let (_, verdict) = self.judge_rows(&view, heard, failing, began)?;
+        let liveness = self.fill_liveness(&rows, observed, own, began);
+        let times = (self.config.drive_timeout, self.config.unseen_node_grace);
+        let routes = (own, self.peers.as_deref());
+        failing.probe(&self.drives, &rows, &liveness, routes, times, self.clock.elapsed()).await;
+        let (_, decision) = self.decide_from_rows(&view, observed, failing, began)?;
         drop(view);
-        self.meter.update(|progress| progress.held = verdict.held.as_ref().map(Held::to_string));
-        if verdict.changes.is_empty() {
+        self.status.update(|progress| progress.hold_reason = decision.hold_reason.as_ref().map(HoldReason::to_string));
+        if decision.changes.is_empty() {
             return Ok(());
         }
         let view = self.client.read().await?;
-        let (leads, verdict) = self.judge_rows(&view, heard, failing, began)?;
+        let (is_leader, decision) = self.decide_from_rows(&view, observed, failing, began)?;
         drop(view);
-        if !leads || verdict.changes.is_empty() {
+        if !is_leader || decision.changes.is_empty() {
             return Ok(());
         }
-        let propose = |change: &Change| {
-            let Change { drive, from, to } = *change;
+        let propose = |change: &DriveStateChange| {
+            let DriveStateChange { drive, from, to } = *change;
             Operation::SetDriveState { drive, from, to }
         };
-        let outcomes = self.client.propose(verdict.changes.iter().map(propose).collect()).await?;
-        for (change, outcome) in verdict.changes.iter().zip(&outcomes) {
+        let outcomes = self.client.propose(decision.changes.iter().map(propose).collect()).await?;
+        for (change, outcome) in decision.changes.iter().zip(&outcomes) {
             // Restart the drive's timer, whatever the outcome.
-            failing.forget(change.drive);
+            failing.reset(change.drive);
             match outcome {
                 Outcome::Done => {
                     tracing::warn!(drive = %change.drive, from = ?change.from, to = ?change.to, "drive state changed")
@@ -308,46 +314,46 @@ impl Supervision {
     }
 
     /// Returns whether this daemon is still the leader according to `rows`, and the resulting decision.
-    fn judge_rows(
+    fn decide_from_rows(
         &self,
         rows: &(impl RowSource + Sync),
-        heard: &Standings,
-        failing: &Failing,
-        began: Elapsed,
-    ) -> Result<(bool, Verdict), RepairError> {
-        let Some(own) = self.leads(rows)? else { return Ok((false, Verdict::default())) };
+        observed: &LivenessMap,
+        failing: &FailingDrives,
+        began: MonotonicTime,
+    ) -> Result<(bool, Decision), RepairError> {
+        let Some(own) = self.local_leader(rows)? else { return Ok((false, Decision::default())) };
         let drives = drive_states(rows)?;
-        let standings = self.complete(&drives, heard, own, began);
-        let standard = standard(rows)?;
+        let liveness = self.fill_liveness(&drives, observed, own, began);
+        let standard = standard_geometry(rows)?;
         let zones = zones(rows)?;
-        let (all, failed) = (failing.all(), failing.longer_than(self.config.unheard_grace, self.clock.elapsed()));
-        let picture = Picture {
-            standings: &standings,
+        let (all, failed) = (failing.all(), failing.longer_than(self.config.unseen_node_grace, self.clock.elapsed()));
+        let cluster = ClusterState {
+            liveness: &liveness,
             zones: &zones,
             drives: &drives,
             failing: &all,
             failed: &failed,
-            answering: failing.back(),
+            recovered: failing.recovered(),
             standard,
         };
-        Ok((true, judge(&picture)))
+        Ok((true, decide(&cluster)))
     }
 
     /// This node's id, if its daemon is the leader according to `rows`.
-    fn leads(&self, rows: &impl RowSource) -> Result<Option<NodeId>, RowError> {
+    fn local_leader(&self, rows: &impl RowSource) -> Result<Option<NodeId>, RowError> {
         let leader = lease::leader(rows)?.filter(|leader| leader.session == self.client.session());
         Ok(leader.map(|leader| leader.node))
     }
 
-    fn complete(
+    fn fill_liveness(
         &self,
         drives: &BTreeMap<DriveId, DriveRow>,
-        heard: &Standings,
+        observed: &LivenessMap,
         own: NodeId,
-        began: Elapsed,
-    ) -> Standings {
+        began: MonotonicTime,
+    ) -> LivenessMap {
         let watched = self.clock.elapsed().since(began);
-        complete(heard, drives, own, watched, self.config.unheard_grace)
+        fill_liveness(observed, drives, own, watched, self.config.unseen_node_grace)
     }
 }
 

@@ -62,7 +62,7 @@ pub async fn run(args: ConnectionArgs) -> anyhow::Result<ExitCode> {
         Ok((mut report, status)) => {
             if args.endpoint.is_none() {
                 let dir = args.directory();
-                report.add((permissions::examine(&dir), Vec::from_iter(shared_device_advice(&dir, &status)?)));
+                report.add((permissions::check(&dir), Vec::from_iter(shared_device_advice(&dir, &status)?)));
             }
             report
         }

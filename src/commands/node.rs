@@ -12,7 +12,7 @@ use cairn_admin_api::client::{Client, ClientError};
 use cairn_admin_api::{Empty, endpoints};
 use cairn_node::format::bytes;
 use cairn_node::runtime::node_process::{self, NodeOptions};
-use cairn_state_machine::FUNCTION_VERSION;
+use cairn_state_machine::STATE_MACHINE_VERSION;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -46,8 +46,8 @@ pub struct NodeArgs {
     #[arg(long, hide = true, value_name = "SECONDS", default_value_t = 0)]
     clock_ahead: u64,
     /// For upgrade tests: support only state machine versions up to this one
-    #[arg(long, hide = true, value_name = "VERSION", default_value_t = FUNCTION_VERSION,
-        value_parser = clap::value_parser!(u8).range(1..=i64::from(FUNCTION_VERSION)))]
+    #[arg(long, hide = true, value_name = "VERSION", default_value_t = STATE_MACHINE_VERSION,
+        value_parser = clap::value_parser!(u8).range(1..=i64::from(STATE_MACHINE_VERSION)))]
     state_machine_version: u8,
     /// Exit when standard input closes, so that the node does not outlive its parent process
     #[arg(long, hide = true)]
@@ -147,8 +147,8 @@ pub async fn serve(args: NodeArgs) -> anyhow::Result<()> {
         master_keys,
         form,
         clock_ahead,
-        function: state_machine_version,
-        until_input_ends: exit_on_stdin_close,
+        state_machine_version,
+        exit_on_stdin_close,
     })
     .await
 }
@@ -161,7 +161,7 @@ pub async fn serve_config(config: PathBuf) -> anyhow::Result<()> {
         master_keys: None,
         form: false,
         clock_ahead: 0,
-        state_machine_version: FUNCTION_VERSION,
+        state_machine_version: STATE_MACHINE_VERSION,
         exit_on_stdin_close: false,
     })
     .await

@@ -9,7 +9,7 @@ use cairn_node::config::server::{ConfigError, ServerConfig, ServerOverrides};
 use cairn_node::runtime::server_process::{self, ServerOptions};
 
 use cairn_core::DriveId;
-use cairn_node::config::log_retention::History;
+use cairn_node::config::log_retention::LogRetention;
 use cairn_node::config::tls::TlsArgs;
 use clap::Args;
 
@@ -55,7 +55,7 @@ pub struct ServerArgs {
     #[command(flatten)]
     tls: TlsArgs,
     #[command(flatten)]
-    log_retention: History,
+    log_retention: LogRetention,
 }
 
 /// Runs the server until it is shut down.
@@ -66,7 +66,7 @@ pub async fn run(args: ServerArgs) -> anyhow::Result<()> {
 }
 
 fn config(args: &ServerArgs) -> Result<ServerConfig, ConfigError> {
-    ServerConfig::settle(&ServerOverrides {
+    ServerConfig::resolve(&ServerOverrides {
         config: args.config.clone(),
         drives: args.drives.clone(),
         listen: args.listen,
@@ -84,7 +84,7 @@ mod tests {
     use std::path::Path;
     use std::time::Duration;
 
-    use cairn_node::config::server::{LISTEN_USUAL, STATE_USUAL};
+    use cairn_node::config::server::{DEFAULT_LISTEN, DEFAULT_STATE_DIR};
     use clap::Parser;
 
     use super::*;
@@ -111,16 +111,16 @@ mod tests {
         assert_eq!((from_file.listen.port(), from_file.signature_v2), (80, false));
         assert_eq!(from_file.drain_delay, Duration::from_secs(3));
         assert_eq!(from_file.master_keys, Some(home.path().join("keys")));
-        assert_eq!(from_file.state, Path::new(STATE_USUAL));
+        assert_eq!(from_file.state, Path::new(DEFAULT_STATE_DIR));
         assert_eq!(from_file.metrics.map(|metrics| metrics.port()), Some(81));
         let mixed =
             resolve(&["/c", "--config", file, "--listen", "127.0.0.1:9", "--state", "s", "--log-retention-mib", "64"])
                 .unwrap();
         assert_eq!((mixed.drives, mixed.listen.port()), (vec![PathBuf::from("/c")], 9));
         assert_eq!(mixed.state, Path::new("s"));
-        assert_eq!(from_file.log_retention, History { days: Some(30), mib: None });
-        assert_eq!(mixed.log_retention, History { days: Some(30), mib: Some(64) });
-        assert_eq!(resolve(&["/c"]).unwrap().listen, LISTEN_USUAL);
+        assert_eq!(from_file.log_retention, LogRetention { days: Some(30), mib: None });
+        assert_eq!(mixed.log_retention, LogRetention { days: Some(30), mib: Some(64) });
+        assert_eq!(resolve(&["/c"]).unwrap().listen, DEFAULT_LISTEN);
         assert_eq!(resolve(&["/c"]).unwrap().metrics, None, "metrics are off by default");
     }
 

@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::config::join_token::JoinToken;
 use cairn_node::config::node_tls::NodeTlsArgs;
-use cairn_node::config::server::STATE_USUAL;
+use cairn_node::config::server::DEFAULT_STATE_DIR;
 use cairn_node::config::tls::TlsArgs;
 use cairn_node::setup::{self, NodeSetup, SetupOptions};
 use clap::Args;
@@ -28,7 +28,7 @@ pub struct InitArgs {
     #[arg(long, value_name = "DIR", num_args = 1.., conflicts_with = "drives")]
     from_server: Vec<PathBuf>,
     /// With --from-server: the server's state directory, which holds its cluster.json
-    #[arg(long, value_name = "DIR", env = "CAIRN_STATE", default_value = STATE_USUAL)]
+    #[arg(long, value_name = "DIR", env = "CAIRN_STATE", default_value = DEFAULT_STATE_DIR)]
     state: PathBuf,
     /// Recreate this node's files from its existing drives, after every node has lost its files. Objects are kept. Access keys are
     /// lost unless a backup of cluster.json is in --dir. If any node still has its files, use `cairn join` instead

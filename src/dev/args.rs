@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use cairn_node::config::log_retention::History;
+use cairn_node::config::log_retention::LogRetention;
 use cairn_node::config::tls::TlsArgs;
 use clap::Args;
 
@@ -36,10 +36,10 @@ pub struct DevArgs {
     #[command(flatten)]
     pub tls: TlsArgs,
     #[command(flatten)]
-    pub log_retention: History,
+    pub log_retention: LogRetention,
     /// Fault injection: crash when repair reaches this failpoint
     #[arg(long, hide = true, value_name = "FAILPOINT", conflicts_with = "processes")]
-    pub crash_at: Option<cairn_repair::moments::Moment>,
+    pub crash_at: Option<cairn_repair::execute::failpoints::Failpoint>,
     /// Fault injection: this drive acknowledges writes without storing them
     #[arg(long, hide = true, value_name = "LABEL", conflicts_with = "processes")]
     pub lose_writes_on: Option<String>,

@@ -28,7 +28,7 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::dev::DevArgs;
-use crate::dev::processes::layout::{Layout, NodePlace};
+use crate::dev::processes::layout::{Layout, NodeSpec};
 use crate::output;
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::client::{Client, Target, Trust};
@@ -36,22 +36,22 @@ use cairn_admin_api::{Empty, endpoints};
 use cairn_node::config::credentials::Credentials;
 use cairn_node::config::state_dir::{RunningNode, nodes_path, read_nodes, write_nodes};
 
-pub use layout::{LayoutError, formed_with};
+pub use layout::{LayoutError, existing_node_count};
 
 /// Timeout for all nodes to become ready. It allows for an election and log replication on a busy machine.
-const START_PATIENCE: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How long to wait afterwards for the target number of voters.
-const VOTERS_PATIENCE: Duration = Duration::from_secs(60);
+const VOTERS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a node may take to exit before it is killed.
-const STOP_PATIENCE: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How often to check whether a process has exited.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A child process that runs a node.
-struct Running {
+struct NodeProcess {
     number: u16,
     child: Child,
     /// The node exits when this pipe closes, even if this process is killed.
@@ -63,8 +63,8 @@ struct Running {
 pub async fn run(args: DevArgs, processes: u16) -> anyhow::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let layout = Layout::settle(&args.dir, processes, args.listen, (!args.no_signature_v2, args.log_retention))?;
-    let mut ended = tokio::select! {
+    let layout = Layout::prepare(&args.dir, processes, args.listen, (!args.no_signature_v2, args.log_retention))?;
+    let mut exits = tokio::select! {
         biased;
         _ = interrupt.recv() => return Ok(()),
         _ = terminate.recv() => return Ok(()),
@@ -75,10 +75,10 @@ pub async fn run(args: DevArgs, processes: u16) -> anyhow::Result<()> {
             biased;
             _ = interrupt.recv() => break,
             _ = terminate.recv() => break,
-            Some((number, status)) = ended.next() => {
-                let place = layout.node(number);
-                let how = status.map_or_else(|error| error.to_string(), |status| status.to_string());
-                output::println(format_args!("node-{number} has exited ({how}); start it again with:\n  {}", place.command()));
+            Some((number, status)) = exits.next() => {
+                let spec = layout.node(number);
+                let exit_status = status.map_or_else(|error| error.to_string(), |status| status.to_string());
+                output::println(format_args!("node-{number} has exited ({exit_status}); start it again with:\n  {}", spec.command()));
             }
         }
     }
@@ -87,48 +87,48 @@ pub async fn run(args: DevArgs, processes: u16) -> anyhow::Result<()> {
 }
 
 /// Yields each child when it exits.
-type Ended = FuturesUnordered<BoxFuture<'static, (u16, io::Result<ExitStatus>)>>;
+type Exits = FuturesUnordered<BoxFuture<'static, (u16, io::Result<ExitStatus>)>>;
 
-async fn start(dir: &Path, layout: &Layout) -> anyhow::Result<Ended> {
+async fn start(dir: &Path, layout: &Layout) -> anyhow::Result<Exits> {
     write_nodes(dir, &[]).with_context(|| nodes_path(dir).display().to_string())?;
     let mut running = Vec::new();
-    for place in layout.nodes() {
-        running.push(spawn(place, layout)?);
+    for spec in layout.nodes() {
+        running.push(spawn(spec, layout)?);
     }
     // Wait for all nodes concurrently: none is ready before there is a quorum.
-    let serving = running.iter_mut().map(serves);
+    let serving = running.iter_mut().map(wait_until_ready);
     let all = futures::future::try_join_all(serving);
-    tokio::time::timeout(START_PATIENCE, all)
+    tokio::time::timeout(START_TIMEOUT, all)
         .await
         .context("timed out waiting for the nodes to start; see their messages above")??;
     let status = wait_for_voters(dir).await?;
-    output::println(greeting(dir, layout, &read_nodes(dir)?, &status));
-    let ended = Ended::new();
+    output::println(banner(dir, layout, &read_nodes(dir)?, &status));
+    let exits = Exits::new();
     for node in running {
-        ended.push(Box::pin(follow(node)));
+        exits.push(Box::pin(forward_output(node)));
     }
-    Ok(ended)
+    Ok(exits)
 }
 
-fn spawn(place: &NodePlace, layout: &Layout) -> anyhow::Result<Running> {
+fn spawn(spec: &NodeSpec, layout: &Layout) -> anyhow::Result<NodeProcess> {
     let program = std::env::current_exe().context("cannot determine the path of this program")?;
     let mut command = Command::new(program);
-    command.arg("node").arg("--config").arg(&place.config).arg("--exit-on-stdin-close");
-    if layout.forms(place) {
+    command.arg("node").arg("--config").arg(&spec.config).arg("--exit-on-stdin-close");
+    if layout.bootstraps(spec) {
         command.arg("--form");
         command.env("CAIRN_ROOT_ACCESS_KEY", &layout.credentials().access_key);
         command.env("CAIRN_ROOT_SECRET_KEY", &layout.credentials().secret_key);
     }
     // Use a separate process group, so that Ctrl-C reaches only this process, which then stops the nodes.
     command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-    let mut child = command.spawn().with_context(|| format!("cannot start node-{}", place.number))?;
+    let mut child = command.spawn().with_context(|| format!("cannot start node-{}", spec.number))?;
     let input = child.stdin.take().context("the node's standard input is not a pipe")?;
     let lines = BufReader::new(child.stdout.take().context("the node's standard output is not a pipe")?).lines();
-    Ok(Running { number: place.number, child, _input: input, lines })
+    Ok(NodeProcess { number: spec.number, child, _input: input, lines })
 }
 
 /// Waits for the line that a node prints when it is ready.
-async fn serves(node: &mut Running) -> anyhow::Result<()> {
+async fn wait_until_ready(node: &mut NodeProcess) -> anyhow::Result<()> {
     match node.lines.next_line().await {
         Ok(Some(_)) => Ok(()),
         Ok(None) | Err(_) => {
@@ -139,7 +139,7 @@ async fn serves(node: &mut Running) -> anyhow::Result<()> {
 }
 
 /// Forwards a node's output until it exits, so that it never blocks on a full pipe.
-async fn follow(mut node: Running) -> (u16, io::Result<ExitStatus>) {
+async fn forward_output(mut node: NodeProcess) -> (u16, io::Result<ExitStatus>) {
     while let Ok(Some(line)) = node.lines.next_line().await {
         output::println(format_args!("node-{}: {line}", node.number));
     }
@@ -158,20 +158,20 @@ async fn wait_for_voters(dir: &Path) -> anyhow::Result<ClusterStatus> {
         trust: Trust::System,
     };
     let client = Client::new(nodes.iter().map(target).collect(), clock);
-    let until = tokio::time::Instant::now() + VOTERS_PATIENCE;
+    let deadline = tokio::time::Instant::now() + VOTERS_TIMEOUT;
     loop {
         let status = client.call(endpoints::GET_STATUS, &Empty {}).await?;
         // The target depends on how many nodes gossip has discovered.
-        let heard = status.nodes.iter().filter(|node| node.is_alive() && node.member.is_some()).count();
-        let seated = heard >= nodes.len() && status.metadata.voters >= status.metadata.voters_target;
-        if seated || tokio::time::Instant::now() >= until {
+        let discovered = status.nodes.iter().filter(|node| node.is_alive() && node.member.is_some()).count();
+        let complete = discovered >= nodes.len() && status.metadata.voters >= status.metadata.voters_target;
+        if complete || tokio::time::Instant::now() >= deadline {
             return Ok(status);
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
 
-fn greeting(dir: &Path, layout: &Layout, nodes: &[RunningNode], status: &ClusterStatus) -> String {
+fn banner(dir: &Path, layout: &Layout, nodes: &[RunningNode], status: &ClusterStatus) -> String {
     let mut lines = vec![format!(
         "Cairn {}: {} node processes serve S3 (erasure coding {}, {} voters)",
         env!("CARGO_PKG_VERSION"),
@@ -180,11 +180,11 @@ fn greeting(dir: &Path, layout: &Layout, nodes: &[RunningNode], status: &Cluster
         status.metadata.voters
     )];
     lines.push(format!("{:<9}{:<18}{:>9}   {:<24}START IT AGAIN WITH", "NODE", "ID", "PID", "S3"));
-    for place in layout.nodes() {
-        let endpoint = format!("http://{}", place.s3);
+    for spec in layout.nodes() {
+        let endpoint = format!("http://{}", spec.s3);
         let Some(node) = nodes.iter().find(|node| node.s3 == endpoint) else { continue };
-        let name = format!("node-{}", place.number);
-        lines.push(format!("{name:<9}{:<18}{:>9}   {:<24}{}", node.id, node.pid, node.s3, place.command()));
+        let name = format!("node-{}", spec.number);
+        lines.push(format!("{name:<9}{:<18}{:>9}   {:<24}{}", node.id, node.pid, node.s3, spec.command()));
     }
     lines.push(String::new());
     lines.push(format!("eval \"$(cairn env --dir {})\"", dir.display()));
@@ -199,17 +199,17 @@ fn greeting(dir: &Path, layout: &Layout, nodes: &[RunningNode], status: &Cluster
 async fn stop(dir: &Path, layout: &Layout) -> anyhow::Result<()> {
     let mut pids: Vec<Pid> = Vec::new();
     for node in read_nodes(dir)? {
-        pids.extend(own_process(node.pid, layout));
+        pids.extend(node_pid(node.pid, layout));
     }
     signal_all(&pids, Signal::TERM);
-    let until = tokio::time::Instant::now() + STOP_PATIENCE;
-    while pids.iter().any(|pid| !has_ended(pid.as_raw_nonzero().get().unsigned_abs())) {
-        if tokio::time::Instant::now() >= until {
+    let deadline = tokio::time::Instant::now() + STOP_TIMEOUT;
+    while pids.iter().any(|pid| !has_exited(pid.as_raw_nonzero().get().unsigned_abs())) {
+        if tokio::time::Instant::now() >= deadline {
             output::notice("killing the nodes that did not stop in time");
             signal_all(&pids, Signal::KILL);
             break;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(EXIT_POLL_INTERVAL).await;
     }
     // The file lists running processes, and none is left.
     std::fs::remove_file(nodes_path(dir)).with_context(|| nodes_path(dir).display().to_string())
@@ -225,25 +225,22 @@ fn signal_all(pids: &[Pid], signal: Signal) {
 }
 
 /// Whether a process has exited and released its resources, including its sockets. A zombie counts as exited.
-pub fn has_ended(pid: u32) -> bool {
+pub fn has_exited(pid: u32) -> bool {
     // The state follows the program name, which is in parentheses and may contain any bytes.
     let state = std::fs::read(format!("/proc/{pid}/stat")).ok().and_then(|stat| {
-        let behind = stat.iter().rposition(|&byte| byte == b')')?;
-        stat.get(behind + 2).copied()
+        let name_end = stat.iter().rposition(|&byte| byte == b')')?;
+        stat.get(name_end + 2).copied()
     });
     state.is_none_or(|state| matches!(state, b'Z' | b'X'))
 }
 
 /// Returns the pid only if it belongs to a node of this directory, because pids are reused. A zombie has no command
 /// line and is skipped.
-fn own_process(pid: u32, layout: &Layout) -> Option<Pid> {
+fn node_pid(pid: u32, layout: &Layout) -> Option<Pid> {
     let line = std::fs::read(PathBuf::from(format!("/proc/{pid}/cmdline"))).ok()?;
     let ours = line.split(|&byte| byte == 0).any(|argument| {
         let argument: &std::ffi::OsStr = std::os::unix::ffi::OsStrExt::from_bytes(argument);
-        layout
-            .nodes()
-            .iter()
-            .any(|place| std::path::absolute(Path::new(argument)).is_ok_and(|path| path == place.config))
+        layout.nodes().iter().any(|spec| std::path::absolute(Path::new(argument)).is_ok_and(|path| path == spec.config))
     });
     if !ours {
         return None;

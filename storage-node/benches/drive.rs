@@ -12,7 +12,7 @@ use std::time::Duration;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
 use cairn_core::{ChunkStore as _, Clock as _, ClusterId, DriveId, NodeId};
-use cairn_journal::files::real::RealFiles;
+use cairn_journal::files::real::RealFs;
 use cairn_storage_node::conformance::{name, record, record_with};
 use cairn_storage_node::{Drive, DriveDir, DriveOptions, Formation, Identity};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
@@ -31,7 +31,7 @@ fn drive() -> (tempfile::TempDir, Arc<Drive>) {
         created: clock.wall(),
         slot: None,
     };
-    let drive_dir = DriveDir::format(RealFiles::shared(), &dir.path().join("drive"), identity);
+    let drive_dir = DriveDir::format(RealFs::shared(), &dir.path().join("drive"), identity);
     let drive_dir = Arc::new(drive_dir.expect("an empty directory"));
     let drive = Drive::open(drive_dir, &DriveOptions::default(), clock, SystemEntropy::shared());
     (dir, drive.expect("a fresh drive"))
@@ -44,12 +44,16 @@ fn puts(c: &mut Criterion) {
     let next = AtomicU64::new(0);
     let mut group = c.benchmark_group("put");
     group.sample_size(20);
-    for (crowd, length) in [(1u64, 1024), (64, 1024), (1, 4 << 20)] {
-        group.throughput(if crowd > 1 { Throughput::Elements(crowd) } else { Throughput::Bytes(length as u64) });
-        group.bench_function(format!("{length}B x {crowd}"), |b| {
+    for (concurrency, length) in [(1u64, 1024), (64, 1024), (1, 4 << 20)] {
+        group.throughput(if concurrency > 1 {
+            Throughput::Elements(concurrency)
+        } else {
+            Throughput::Bytes(length as u64)
+        });
+        group.bench_function(format!("{length}B x {concurrency}"), |b| {
             b.to_async(&runtime).iter_batched(
                 || {
-                    (0..crowd)
+                    (0..concurrency)
                         .map(|_| record(name(next.fetch_add(1, Ordering::Relaxed), 0), length))
                         .collect::<Vec<_>>()
                 },
@@ -97,7 +101,7 @@ fn gets(c: &mut Criterion) {
                 let start = ((turn * 40_960) as u32 % LENGTH).min(LENGTH - length);
                 let chunk = name(turn % CHUNKS, position);
                 let slice = runtime.block_on(drive.get(chunk, start..start + length)).expect("there");
-                slice.verified(&chunk).expect("sound")
+                slice.verify(&chunk).expect("sound")
             });
         });
     }
@@ -110,27 +114,27 @@ fn gets(c: &mut Criterion) {
 }
 
 /// CPU time used by this thread, which is reproducible even on a shared machine.
-fn cpu() -> Duration {
+fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/thread-self/schedstat").expect("/proc/thread-self/schedstat is readable");
     Duration::from_nanos(stat.split(' ').next().and_then(|nanos| nanos.parse().ok()).expect("nanoseconds"))
 }
 
 /// The lowest CPU time per call over several batches.
-fn least(mut call: impl FnMut()) -> Duration {
+fn min_cpu_time(mut call: impl FnMut()) -> Duration {
     const BATCHES: u32 = 15;
     let mut calls = 1;
     loop {
-        let began = cpu();
+        let began = cpu_time();
         (0..calls).for_each(|_| call());
-        if cpu() - began > Duration::from_millis(20) {
+        if cpu_time() - began > Duration::from_millis(20) {
             break;
         }
         calls *= 2;
     }
     let batch = |_| {
-        let began = cpu();
+        let began = cpu_time();
         (0..calls).for_each(|_| call());
-        (cpu() - began) / calls
+        (cpu_time() - began) / calls
     };
     (0..BATCHES).map(batch).min().expect("there are some batches")
 }
@@ -158,20 +162,20 @@ fn per_core(_: &mut Criterion) {
         turn += 1;
         (turn % CHUNKS, ((turn * 40_960) as u32 % LENGTH).min(LENGTH - length))
     };
-    for (what, length, position, aim) in [
+    for (what, length, position, target) in [
         ("4 KiB, blocks of 4 KiB", 4096u32, 0, "150,000/s"),
         ("64 KiB, blocks of 64 KiB", 65_536, 1, "none"),
         ("1 MiB, blocks of 4 KiB", LENGTH, 0, "none"),
         ("1 MiB, blocks of 64 KiB", LENGTH, 1, "3 GB/s"),
     ] {
-        let ours = least(|| {
+        let ours = min_cpu_time(|| {
             let (counter, start) = next(length);
             let chunk = name(counter, position);
             let slice = runtime.block_on(drive.get(chunk, start..start + length)).expect("there");
-            black_box(slice.verified(&chunk).expect("sound"));
+            black_box(slice.verify(&chunk).expect("sound"));
         });
         let mut buffer = vec![0; length as usize];
-        let floor = least(|| {
+        let floor = min_cpu_time(|| {
             let (counter, start) = next(length);
             bare.read_exact_at(&mut buffer, counter * u64::from(LENGTH) + u64::from(start)).expect("there");
             for block in buffer.chunks(blocks[usize::from(position)] as usize) {
@@ -180,7 +184,7 @@ fn per_core(_: &mut Criterion) {
         });
         println!(
             "get {what}, cached and verified: {:.2} us of a core, {:.0}/s, {:.2} GB/s; bare read and hash {:.2} us, {:.2} \
-             times as long (aim: {aim})",
+             times as long (aim: {target})",
             ours.as_secs_f64() * 1e6,
             1.0 / ours.as_secs_f64(),
             f64::from(length) / ours.as_secs_f64() / 1e9,

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use cairn_core::{ChunkName, SessionId, StripeId, WriteId};
-use cairn_journal::Place;
+use cairn_journal::RecordLocation;
 use cairn_storage_node::index::{ChunkIndex, MemoryIndex, SledIndex};
 
 const CHUNKS: u64 = 1_000_000;
@@ -20,8 +20,8 @@ fn name(counter: u64) -> ChunkName {
     ChunkName { stripe: StripeId(write), position: (counter % 6) as u8, write }
 }
 
-fn place(counter: u64) -> Place {
-    Place { segment: (counter / 1000) as u32, offset: counter % 1000 * 262_144, length: 262_000 }
+fn place(counter: u64) -> RecordLocation {
+    RecordLocation { segment: (counter / 1000) as u32, offset: counter % 1000 * 262_144, length: 262_000 }
 }
 
 fn resident_bytes() -> i64 {

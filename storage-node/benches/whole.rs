@@ -14,7 +14,7 @@ use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
 use cairn_core::units::MIB;
 use cairn_core::{ChunkStore as _, Clock as _, ClusterId, DriveId, NodeId};
-use cairn_journal::files::real::RealFiles;
+use cairn_journal::files::real::RealFs;
 use cairn_storage_node::conformance::{name, record};
 use cairn_storage_node::{Drive, DriveDir, DriveOptions, Formation, Identity};
 use futures::future::join_all;
@@ -23,7 +23,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::runtime::Runtime;
 
 /// The argument that makes the child process only open the drive.
-const OPENS: &str = "opens-alone";
+const OPEN_ONLY_ARG: &str = "opens-alone";
 
 fn home() -> tempfile::TempDir {
     let base = std::env::var_os("CAIRN_BENCH_DIR").map_or_else(|| env!("CARGO_TARGET_TMPDIR").into(), PathBuf::from);
@@ -39,11 +39,11 @@ fn format(path: &Path) {
         created: SystemClock::start().wall(),
         slot: None,
     };
-    drop(DriveDir::format(RealFiles::shared(), path, identity).expect("an empty directory"));
+    drop(DriveDir::format(RealFs::shared(), path, identity).expect("an empty directory"));
 }
 
 fn open(path: &Path, options: &DriveOptions) -> Arc<Drive> {
-    let dir = Arc::new(DriveDir::open(RealFiles::shared(), path).expect("a drive"));
+    let dir = Arc::new(DriveDir::open(RealFs::shared(), path).expect("a drive"));
     Drive::open(dir, options, SystemClock::start(), SystemEntropy::shared()).expect("the drive opens")
 }
 
@@ -85,11 +85,11 @@ fn rebuild(runtime: &Runtime) {
     });
     // Use a new process, so that memory retained by the allocator during the writes is not counted.
     let this = std::env::current_exe().expect("this program");
-    let ended = Command::new(this).arg(OPENS).arg(&path).arg(chunks.to_string()).status().expect("it starts");
+    let ended = Command::new(this).arg(OPEN_ONLY_ARG).arg(&path).arg(chunks.to_string()).status().expect("it starts");
     assert!(ended.success(), "{ended}");
 }
 
-fn opens(runtime: &Runtime, path: &Path, chunks: u64) {
+fn measure_open(runtime: &Runtime, path: &Path, chunks: u64) {
     // Disable the head cache, so that only the index is measured.
     let options = DriveOptions { head_cache_bytes: 0, ..DriveOptions::default() };
     let start = Instant::now();
@@ -113,30 +113,30 @@ fn space(runtime: &Runtime) {
     let mut random = StdRng::seed_from_u64(1);
     runtime.block_on(async {
         let drive = open(&path, &options);
-        let mut there: Vec<u64> = Vec::new();
+        let mut stored: Vec<u64> = Vec::new();
         let mut next = 0;
         for round in 1..=2 {
-            while (there.len() as u64) < CHUNKS {
+            while (stored.len() as u64) < CHUNKS {
                 drive.put(record(name(next, 0), MIB as usize)).await.expect("stored");
-                there.push(next);
+                stored.push(next);
                 next += 1;
             }
             for _ in 0..CHUNKS / 2 {
-                let gone = there.swap_remove(random.random_range(0..there.len()));
+                let gone = stored.swap_remove(random.random_range(0..stored.len()));
                 assert!(drive.delete(name(gone, 0)).await.expect("deleted"));
             }
             drive.sync().await.expect("synced");
-            let (accounts, given) = (drive.stats().accounts, disk_bytes(&path.join("chunks")));
-            let ratio = |bytes: u64| bytes as f64 / (there.len() as u64 * MIB) as f64;
+            let (accounts, allocated) = (drive.stats().space, disk_bytes(&path.join("chunks")));
+            let ratio = |bytes: u64| bytes as f64 / (stored.len() as u64 * MIB) as f64;
             println!(
                 "1 GiB of chunks, a random half deleted, round {round}: {} MiB on disk, {:.3} times the live \
                  data (target: under 1.1); {:.3} without preallocated space",
-                given / MIB,
-                ratio(given),
-                ratio(given - accounts.free_bytes),
+                allocated / MIB,
+                ratio(allocated),
+                ratio(allocated - accounts.free_bytes),
             );
             assert!(
-                given.abs_diff(accounts.allocated_bytes()) <= MIB,
+                allocated.abs_diff(accounts.allocated_bytes()) <= MIB,
                 "space accounting matches the file system: {accounts:?}"
             );
         }
@@ -147,9 +147,9 @@ fn main() {
     let runtime = Runtime::new().expect("a runtime");
     let args: Vec<String> = std::env::args().collect();
     if let [_, opens_alone, path, chunks] = &args[..]
-        && opens_alone == OPENS
+        && opens_alone == OPEN_ONLY_ARG
     {
-        return opens(&runtime, Path::new(path), chunks.parse().expect("a number of chunks"));
+        return measure_open(&runtime, Path::new(path), chunks.parse().expect("a number of chunks"));
     }
     let wanted = |which: &str| {
         !std::env::args().any(|arg| arg == "rebuild" || arg == "space") || std::env::args().any(|arg| arg == which)

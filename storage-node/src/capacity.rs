@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use cairn_core::units::MIB;
-use cairn_journal::Files;
+use cairn_journal::FileSystem;
 
 use crate::drive_dir::DirError;
 
@@ -17,7 +17,7 @@ pub const FREE_BYTES_MIN: u64 = 128 * MIB;
 
 /// Refuses a directory that is to become a drive if its filesystem is too small or too full. Changes nothing. An existing drive
 /// is never checked, because it must start however full it is.
-pub fn require_capacity(files: &dyn Files, path: &Path) -> Result<(), DirError> {
+pub fn require_capacity(files: &dyn FileSystem, path: &Path) -> Result<(), DirError> {
     // The directory may not exist yet.
     let mut spaces =
         path.ancestors().map(|dir| files.space(if dir.as_os_str().is_empty() { Path::new(".") } else { dir }));

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_core::chunk_store::{ChunkStat, RangeDigester};
 use cairn_core::{
-    ChunkError, ChunkHead, ChunkName, ChunkRecord, ChunkStore, Geometry, SessionId, StripeId, WallTime, WriteId,
+    ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkStore, Geometry, SessionId, StripeId, WallTime, WriteId,
 };
 use futures::FutureExt as _;
 use futures::future::join_all;
@@ -20,17 +20,17 @@ where
     Make: Fn() -> Made,
     Made: Future<Output = Arc<dyn ChunkStore>>,
 {
-    reads_give_what_was_put(&*make().await).await;
-    missing_chunks_are_said_to_be_missing(&*make().await).await;
-    only_what_is_doomed_goes_with_a_chunk(&*make().await).await;
-    a_range_behind_the_end_is_refused(&*make().await).await;
-    putting_again_changes_nothing(&*make().await).await;
-    equal_puts_at_once_store_one_chunk(&*make().await).await;
-    attempts_live_side_by_side(&*make().await).await;
-    a_listing_is_ordered_and_paged(&*make().await).await;
-    the_books_balance(&*make().await).await;
-    a_crowd_is_served(&*make().await).await;
-    a_caller_that_leaves_breaks_nothing(&*make().await).await;
+    get_returns_stored_data(&*make().await).await;
+    missing_chunk_is_not_found(&*make().await).await;
+    batched_delete_removes_only_candidates(&*make().await).await;
+    range_past_end_is_rejected(&*make().await).await;
+    put_is_idempotent(&*make().await).await;
+    concurrent_identical_puts_store_one_chunk(&*make().await).await;
+    writes_of_same_position_coexist(&*make().await).await;
+    listing_is_ordered_and_paged(&*make().await).await;
+    accounting_matches_listing(&*make().await).await;
+    concurrent_operations_succeed(&*make().await).await;
+    cancelled_put_can_be_retried(&*make().await).await;
 }
 
 /// The name of the first write of chunk `position` in stripe `counter`.
@@ -59,36 +59,36 @@ pub fn record_with(name: ChunkName, length: usize, block_bytes: u32) -> ChunkRec
     let body = bytes(&name, length);
     // Split the body within a block, as the stripe writer may.
     let body = vec![body.slice(..length / 3), body.slice(length / 3..)];
-    ChunkRecord { head: Arc::new(ChunkHead::seal(name, geometry, block_bytes, WallTime(77), &body)), body }
+    ChunkRecord { header: Arc::new(ChunkHeader::compute(name, geometry, block_bytes, WallTime(77), &body)), body }
 }
 
 async fn put(store: &dyn ChunkStore, record: &ChunkRecord) {
-    let name = record.head.name();
+    let name = record.header.name();
     store.put(record.clone()).await.unwrap_or_else(|error| panic!("{name} was not stored: {error}"));
 }
 
 /// Asserts that a chunk reads back intact, both with `get` and from the device.
 pub async fn assert_holds(store: &dyn ChunkStore, record: &ChunkRecord) {
-    let (name, length) = (*record.head.name(), record.head.length());
+    let (name, length) = (*record.header.name(), record.header.length());
     let slice = store.get(name, 0..length).await.unwrap_or_else(|error| panic!("{name} cannot be read: {error}"));
-    assert_eq!(slice.head(), &record.head, "{name}: the head");
-    let read = slice.verified(&name).unwrap_or_else(|bad| panic!("{bad}"));
+    assert_eq!(slice.header(), &record.header, "{name}: the head");
+    let read = slice.verify(&name).unwrap_or_else(|bad| panic!("{bad}"));
     assert_eq!(read, record.body.concat(), "{name}: the bytes");
     let head = store.read_back(name).await.unwrap_or_else(|error| panic!("{name} cannot be read back: {error}"));
-    assert_eq!(head, record.head, "{name}: the head as the device has it");
+    assert_eq!(head, record.header, "{name}: the head as the device has it");
 }
 
 /// Covers lengths and ranges around block boundaries, for both block sizes.
-pub async fn reads_give_what_was_put(store: &dyn ChunkStore) {
+pub async fn get_returns_stored_data(store: &dyn ChunkStore) {
     let lengths = [0, 1, 64, 4095, 4096, 4097, 8192, 20_000, 65_536, 1_000_001, 3 << 20];
     for (counter, length) in lengths.into_iter().enumerate() {
         for (position, block) in [(0, 4096), (1, 65_536)] {
             let record = record_with(name(counter as u64, position), length, block);
             put(store, &record).await;
             assert_holds(store, &record).await;
-            let name = *record.head.name();
-            let head = store.head(name).await.unwrap_or_else(|error| panic!("{name} has no head: {error}"));
-            assert_eq!(head, record.head);
+            let name = *record.header.name();
+            let head = store.header(name).await.unwrap_or_else(|error| panic!("{name} has no head: {error}"));
+            assert_eq!(head, record.header);
             let (whole, end) = (bytes(&name, length), length as u32);
             for start in [0, 1, end / 3, end / 2, end.saturating_sub(1), end] {
                 for wanted in [0, 1, 100, 4096, 5000, 70_000] {
@@ -96,7 +96,7 @@ pub async fn reads_give_what_was_put(store: &dyn ChunkStore) {
                     let range = start..end.min(start + wanted);
                     let slice = store.get(name, range.clone()).await;
                     let slice = slice.unwrap_or_else(|error| panic!("{name} {range:?}: {error}"));
-                    let read = slice.verified(&name).unwrap_or_else(|bad| panic!("{range:?}: {bad}"));
+                    let read = slice.verify(&name).unwrap_or_else(|bad| panic!("{range:?}: {bad}"));
                     assert_eq!(read, whole.slice(range.start as usize..range.end as usize), "{name} {range:?}");
                 }
             }
@@ -104,8 +104,8 @@ pub async fn reads_give_what_was_put(store: &dyn ChunkStore) {
     }
 }
 
-fn assert_not_found<T: std::fmt::Debug>(answer: Result<T, ChunkError>, name: ChunkName, store: &dyn ChunkStore) {
-    match answer {
+fn assert_not_found<T: std::fmt::Debug>(result: Result<T, ChunkError>, name: ChunkName, store: &dyn ChunkStore) {
+    match result {
         Err(ChunkError::NotFound(chunk, drive)) => {
             assert_eq!(chunk, name);
             assert_eq!(drive, store.drive());
@@ -115,21 +115,22 @@ fn assert_not_found<T: std::fmt::Debug>(answer: Result<T, ChunkError>, name: Chu
 }
 
 /// Two callers batch-delete the same chunks from opposite ends. The data spans more than one small segment.
-pub async fn only_what_is_doomed_goes_with_a_chunk(store: &dyn ChunkStore) {
+pub async fn batched_delete_removes_only_candidates(store: &dyn ChunkStore) {
     let records: Vec<_> = (0..90).map(|counter| record(name(counter, 0), 100_000)).collect();
     for record in &records {
         put(store, record).await;
     }
-    let delete_all = async |mut doomed: Vec<ChunkName>| {
-        while let Some(next) = doomed.pop() {
-            let others = store.delete_around(next, doomed.clone()).await.unwrap_or_else(|error| panic!("{error}"));
-            assert!(others.iter().all(|other| doomed.contains(other)), "{others:?} were not all candidates");
-            doomed.retain(|name| !others.contains(name));
+    let delete_all = async |mut candidates: Vec<ChunkName>| {
+        while let Some(next) = candidates.pop() {
+            let others =
+                store.delete_with_neighbors(next, candidates.clone()).await.unwrap_or_else(|error| panic!("{error}"));
+            assert!(others.iter().all(|other| candidates.contains(other)), "{others:?} were not all candidates");
+            candidates.retain(|name| !others.contains(name));
         }
     };
     // Some of these never existed.
-    let doomed = (0..95u64).filter(|counter| !counter.is_multiple_of(10)).map(|counter| name(counter, 0));
-    join_all([delete_all(doomed.clone().collect()), delete_all(doomed.rev().collect())]).await;
+    let candidates = (0..95u64).filter(|counter| !counter.is_multiple_of(10)).map(|counter| name(counter, 0));
+    join_all([delete_all(candidates.clone().collect()), delete_all(candidates.rev().collect())]).await;
     assert_eq!(listed(store, None, 100).await.len(), 9);
     for spared in records.iter().step_by(10) {
         assert_holds(store, spared).await;
@@ -137,26 +138,26 @@ pub async fn only_what_is_doomed_goes_with_a_chunk(store: &dyn ChunkStore) {
 }
 
 /// A chunk is not found before its put or after its delete, and its name can be reused.
-pub async fn missing_chunks_are_said_to_be_missing(store: &dyn ChunkStore) {
-    let here = record(name(1, 0), 10_000);
+pub async fn missing_chunk_is_not_found(store: &dyn ChunkStore) {
+    let stored = record(name(1, 0), 10_000);
     for round in 0..2 {
         let chunk = name(1, 0);
         assert_not_found(store.get(chunk, 0..1).await, chunk, store);
-        assert_not_found(store.head(chunk).await, chunk, store);
+        assert_not_found(store.header(chunk).await, chunk, store);
         assert_not_found(store.read_back(chunk).await, chunk, store);
         assert!(!store.delete(chunk).await.unwrap_or_else(|e| panic!("{e}")), "round {round}: nothing to delete");
-        put(store, &here).await;
+        put(store, &stored).await;
         assert_not_found(store.get(name(1, 1), 0..1).await, name(1, 1), store);
-        assert_holds(store, &here).await;
+        assert_holds(store, &stored).await;
         assert!(store.delete(chunk).await.unwrap_or_else(|e| panic!("{e}")), "round {round}: it was there");
     }
     assert_eq!(listed(store, None, 10).await, []);
 }
 
 /// The caller knows the chunk's length from the stripe's row, so a range past the end is reported as damage.
-pub async fn a_range_behind_the_end_is_refused(store: &dyn ChunkStore) {
-    let here = record(name(1, 0), 5000);
-    put(store, &here).await;
+pub async fn range_past_end_is_rejected(store: &dyn ChunkStore) {
+    let stored = record(name(1, 0), 5000);
+    put(store, &stored).await;
     for range in [0..5001, 4999..5001, 5001..5001, 6000..7000, 0..u32::MAX] {
         match store.get(name(1, 0), range.clone()).await {
             Err(ChunkError::Damaged { chunk, drive, .. }) => {
@@ -166,34 +167,34 @@ pub async fn a_range_behind_the_end_is_refused(store: &dyn ChunkStore) {
             other => panic!("{range:?} of a chunk of 5000 bytes: {other:?}"),
         }
     }
-    assert_holds(store, &here).await;
+    assert_holds(store, &stored).await;
 }
 
 /// A retry after a lost response.
-pub async fn putting_again_changes_nothing(store: &dyn ChunkStore) {
-    let here = record(name(1, 0), 5000);
-    put(store, &here).await;
+pub async fn put_is_idempotent(store: &dyn ChunkStore) {
+    let stored = record(name(1, 0), 5000);
+    put(store, &stored).await;
     let before = (listed(store, None, 10).await, store.health());
-    put(store, &here).await;
+    put(store, &stored).await;
     assert_eq!(listed(store, None, 10).await, before.0);
     let health = store.health();
     assert_eq!((health.chunks, health.live_bytes), (1, before.1.live_bytes));
-    assert_holds(store, &here).await;
+    assert_holds(store, &stored).await;
 }
 
 /// Retries that race with the first attempt.
-pub async fn equal_puts_at_once_store_one_chunk(store: &dyn ChunkStore) {
-    let here = record(name(1, 0), 5000);
-    for answer in join_all((0..8).map(|_| store.put(here.clone()))).await {
-        answer.unwrap_or_else(|error| panic!("one of eight identical puts failed: {error}"));
+pub async fn concurrent_identical_puts_store_one_chunk(store: &dyn ChunkStore) {
+    let stored = record(name(1, 0), 5000);
+    for result in join_all((0..8).map(|_| store.put(stored.clone()))).await {
+        result.unwrap_or_else(|error| panic!("one of eight identical puts failed: {error}"));
     }
     assert_eq!(listed(store, None, 10).await.len(), 1);
     assert_eq!(store.health().chunks, 1);
-    assert_holds(store, &here).await;
+    assert_holds(store, &stored).await;
 }
 
 /// Invariant 5: two writes of one stripe position are separate chunks, and a delete affects only one.
-pub async fn attempts_live_side_by_side(store: &dyn ChunkStore) {
+pub async fn writes_of_same_position_coexist(store: &dyn ChunkStore) {
     let first = record(name(1, 3), 6000);
     let again = ChunkName { write: WriteId { session: SessionId(9), counter: 5 }, ..name(1, 3) };
     let second = record(again, 7000);
@@ -224,7 +225,7 @@ async fn listed_in_pages(store: &dyn ChunkStore, limit: usize) -> Vec<ChunkStat>
 }
 
 /// Chunks are listed in name order, without gaps or duplicates between pages.
-pub async fn a_listing_is_ordered_and_paged(store: &dyn ChunkStore) {
+pub async fn listing_is_ordered_and_paged(store: &dyn ChunkStore) {
     let mut names: Vec<ChunkName> = (0..40).map(|i| name((i * 17) % 40, (i % 6) as u8)).collect();
     for name in &names {
         put(store, &record(*name, 100)).await;
@@ -249,7 +250,7 @@ pub async fn a_listing_is_ordered_and_paged(store: &dyn ChunkStore) {
 }
 
 /// The health report and the listing agree after puts and deletes.
-pub async fn the_books_balance(store: &dyn ChunkStore) {
+pub async fn accounting_matches_listing(store: &dyn ChunkStore) {
     let check = async |chunks: u64, bytes_min: u64| {
         let (health, stats) = (store.health(), listed_in_pages(store, 100).await);
         assert_eq!(health.writable, Ok(()));
@@ -278,25 +279,25 @@ pub async fn the_books_balance(store: &dyn ChunkStore) {
 }
 
 /// Runs many operations of different sizes concurrently.
-pub async fn a_crowd_is_served(store: &dyn ChunkStore) {
+pub async fn concurrent_operations_succeed(store: &dyn ChunkStore) {
     let records: Vec<ChunkRecord> = (0..200).map(|i| record(name(i, (i % 6) as u8), (i * i) as usize)).collect();
     join_all(records.iter().map(|record| put(store, record))).await;
     join_all(records.iter().map(|record| assert_holds(store, record))).await;
     let (gone, kept) = records.split_at(100);
-    let deletes = join_all(gone.iter().map(|record| store.delete(*record.head.name()))).await;
-    assert!(deletes.iter().all(|answer| matches!(answer, Ok(true))), "{deletes:?}");
+    let deletes = join_all(gone.iter().map(|record| store.delete(*record.header.name()))).await;
+    assert!(deletes.iter().all(|result| matches!(result, Ok(true))), "{deletes:?}");
     join_all(kept.iter().map(|record| assert_holds(store, record))).await;
     assert_eq!(listed_in_pages(store, 30).await.len(), 100);
 }
 
 /// A cancelled put may or may not take effect. In both cases a retry stores the chunk exactly once.
-pub async fn a_caller_that_leaves_breaks_nothing(store: &dyn ChunkStore) {
+pub async fn cancelled_put_can_be_retried(store: &dyn ChunkStore) {
     let records: Vec<ChunkRecord> = (0..20).map(|i| record(name(i, 0), 3000)).collect();
     for record in &records {
-        let mut left = store.put(record.clone());
+        let mut cancelled = store.put(record.clone());
         // Poll once to start the put, then drop it.
-        drop((&mut left).now_or_never());
-        drop(left);
+        drop((&mut cancelled).now_or_never());
+        drop(cancelled);
         put(store, record).await;
     }
     for record in &records {

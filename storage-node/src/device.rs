@@ -11,9 +11,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use cairn_core::DriveId;
-use cairn_journal::files::real::RealFiles;
+use cairn_journal::files::real::RealFs;
 
-use crate::{DriveDir, Inspect};
+use crate::{DirState, DriveDir};
 
 /// The deepest stack of block devices that is followed, such as encryption on a logical volume on a disk.
 const LAYERS_MAX: usize = 8;
@@ -56,8 +56,8 @@ pub struct Disk {
 /// Why the filesystem at this path may not be the drive's. An I/O error is no such reason: it comes from the failing disk itself.
 fn absence_reason(drive: DriveId, directory: &Path) -> Option<String> {
     match fs::metadata(DriveDir::identity_path(directory)) {
-        Ok(_) => match DriveDir::inspect(&RealFiles, directory) {
-            Ok(Inspect::Drive { identity, .. }) if identity.drive != drive => {
+        Ok(_) => match DriveDir::inspect(&RealFs, directory) {
+            Ok(DirState::Drive { identity, .. }) if identity.drive != drive => {
                 Some(format!("it now holds another drive, {}", identity.drive))
             }
             _ => None,

@@ -11,7 +11,7 @@
 
 mod delete;
 mod read;
-mod streams;
+mod read_ahead;
 mod write;
 
 use std::fmt;
@@ -21,23 +21,23 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use cairn_core::chunk_store::{ChunkStat, DriveHealth};
 use cairn_core::latency::{Histogram, Latencies};
-use cairn_core::{ChunkError, ChunkHead, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, Clock, DriveId, Entropy};
-use cairn_journal::{JournalError, JournalHandle, Options, OwnerKind, Place, Reader, Shell};
+use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, Clock, DriveId, Entropy};
+use cairn_journal::{JournalError, JournalHandle, Options, OwnerKind, Reader, RecordLocation, WriterMode};
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::task::JoinError;
 
-use crate::condition::Condition;
+use crate::admission::AdmissionQueue;
 use crate::drive_dir::DriveDir;
+use crate::faults::FaultTracker;
 use crate::head_cache::HeadCache;
 use crate::index::{ChunkIndex, IndexError};
-use crate::line::Line;
 use crate::name_locks::NameLocks;
 use crate::options::{DriveOptions, IndexKind};
-use crate::reconcile::{self, Agreed, OpenError, OpenReport};
+use crate::reconcile::{self, OpenError, OpenReport, Reconciled};
 use crate::scrub::ScrubProgress;
-use crate::stats::{DriveStats, Load, Tempo};
-use streams::Streams;
+use crate::stats::{DriveStats, LatencyHistograms, Load};
+use read_ahead::SequentialDetector;
 
 /// The owner tag of the journal in `chunks/`.
 pub const CHUNK_JOURNAL_OWNER: OwnerKind = OwnerKind(*b"chunks\0\0");
@@ -48,12 +48,12 @@ const OPEN_SEGMENTS_MAX: usize = 64;
 
 /// An open drive. Its directory stays locked until it is dropped.
 pub struct Drive {
-    core: Arc<Core>,
+    inner: Arc<DriveInner>,
     report: OpenReport,
 }
 
 /// State shared with the drive's tasks and blocking threads.
-struct Core {
+struct DriveInner {
     id: DriveId,
     dir: Arc<DriveDir>,
     journal: JournalHandle,
@@ -61,30 +61,30 @@ struct Core {
     headroom_bytes: u64,
     index: Box<dyn ChunkIndex>,
     heads: HeadCache,
-    streams: Streams,
+    streams: SequentialDetector,
     names: NameLocks,
-    condition: Condition,
-    ledger: Mutex<Ledger>,
+    faults: FaultTracker,
+    totals: Mutex<Totals>,
     /// Incremented by each delete, after the index entry is removed and before anything else. A reader that sees a
     /// change checks the index again, so that it neither reports a punched record as damaged nor caches the head of a
     /// deleted chunk.
     deletes: AtomicU64,
-    shell: Shell,
-    reads: Line,
+    shell: WriterMode,
+    reads: AdmissionQueue,
     reads_max: usize,
     /// Limits the journal blocks that are queued or being written.
-    room: Line,
-    room_blocks: u32,
+    write_queue: AdmissionQueue,
+    write_queue_blocks: u32,
     clock: Arc<dyn Clock>,
-    tempo: Tempo,
+    histograms: LatencyHistograms,
     scrub: Arc<Mutex<ScrubProgress>>,
     /// The rate in bytes per second of the most recently requested manual scrub.
-    scrub_calls: watch::Sender<Option<u64>>,
+    scrub_requests: watch::Sender<Option<u64>>,
 }
 
 /// Totals over the index, updated with it.
 #[derive(Debug, Clone, Copy)]
-struct Ledger {
+struct Totals {
     chunks: u64,
     live_bytes: u64,
 }
@@ -104,7 +104,7 @@ impl Drive {
         let timer = clock.clone();
         let journal_options = Options {
             segment_bytes: options.segment_bytes(space.total_bytes),
-            segment_bytes_first: options.segment_bytes_first(),
+            initial_segment_bytes: options.segment_bytes_first(),
             reserve_bytes: options.reserve_bytes(space.total_bytes),
             open_files_max: OPEN_SEGMENTS_MAX,
             ..Options::new(CHUNK_JOURNAL_OWNER, clock, entropy)
@@ -112,33 +112,33 @@ impl Drive {
         let headroom_bytes = journal_options.reserve_bytes;
         // An on-disk index needs free space even for deletes, so use memory if the disk is nearly full.
         let index = if space.available_bytes < headroom_bytes / 2 { IndexKind::Memory } else { options.index };
-        let Agreed { journal, index, chunks, live_bytes, report } = reconcile::open(&dir, index, &journal_options)?;
+        let Reconciled { journal, index, chunks, live_bytes, report } = reconcile::open(&dir, index, &journal_options)?;
         let journal = JournalHandle::start(journal, options.shell, &format!("drive-{id}"), options.queue_bytes)
             .map_err(failed)?;
-        let room_blocks = blocks(options.queue_bytes).max(1);
-        let core = Core {
+        let write_queue_blocks = blocks(options.queue_bytes).max(1);
+        let inner = DriveInner {
             id,
             dir,
             journal,
             headroom_bytes,
             index,
             heads: HeadCache::new(options.head_cache_bytes),
-            streams: Streams::default(),
+            streams: SequentialDetector::default(),
             names: NameLocks::default(),
-            condition: Condition::new(id, options.faults_max),
-            ledger: Mutex::new(Ledger { chunks, live_bytes }),
+            faults: FaultTracker::new(id, options.faults_max),
+            totals: Mutex::new(Totals { chunks, live_bytes }),
             deletes: AtomicU64::new(0),
             shell: options.shell,
-            reads: Line::new(options.reads_max.max(1), options.waiting_max),
+            reads: AdmissionQueue::new(options.reads_max.max(1), options.waiting_max),
             reads_max: options.reads_max.max(1),
-            room: Line::new(room_blocks as usize, options.waiting_max),
-            room_blocks,
+            write_queue: AdmissionQueue::new(write_queue_blocks as usize, options.waiting_max),
+            write_queue_blocks,
             clock: timer,
-            tempo: Tempo::default(),
+            histograms: LatencyHistograms::default(),
             scrub: Arc::default(),
-            scrub_calls: watch::Sender::default(),
+            scrub_requests: watch::Sender::default(),
         };
-        Ok(Arc::new(Self { core: Arc::new(core), report }))
+        Ok(Arc::new(Self { inner: Arc::new(inner), report }))
     }
 
     /// The result of recovery when the drive was opened.
@@ -147,30 +147,30 @@ impl Drive {
     }
 
     pub fn dir(&self) -> &Arc<DriveDir> {
-        &self.core.dir
+        &self.inner.dir
     }
 
     /// Chunks found damaged since the drive was opened, whether repaired or not. After a restart, those of the latest scrub pass.
     pub fn damaged_chunks(&self) -> u64 {
-        let scrub = *self.core.scrub.lock().unwrap_or_else(PoisonError::into_inner);
-        self.core.condition.damaged().max(scrub.damaged)
+        let scrub = *self.inner.scrub.lock().unwrap_or_else(PoisonError::into_inner);
+        self.inner.faults.damaged().max(scrub.damaged)
     }
 
     pub fn stats(&self) -> DriveStats {
-        let core = &*self.core;
-        let scrub = *core.scrub.lock().unwrap_or_else(PoisonError::into_inner);
-        let queued_blocks = (core.room_blocks as usize).saturating_sub(core.room.free());
+        let inner = &*self.inner;
+        let scrub = *inner.scrub.lock().unwrap_or_else(PoisonError::into_inner);
+        let queued_blocks = (inner.write_queue_blocks as usize).saturating_sub(inner.write_queue.available());
         DriveStats {
-            chunks: core.ledger().chunks,
-            accounts: core.journal.usage().into(),
-            errors: core.condition.errors(),
+            chunks: inner.totals().chunks,
+            space: inner.journal.usage().into(),
+            errors: inner.faults.errors(),
             load: Load {
                 queued_bytes: queued_blocks as u64 * cairn_journal::BLOCK_BYTES,
-                puts_waiting: core.room.waiting(),
-                reads_under_way: core.reads_max.saturating_sub(core.reads.free()),
-                reads_waiting: core.reads.waiting(),
+                puts_waiting: inner.write_queue.waiting(),
+                reads_in_flight: inner.reads_max.saturating_sub(inner.reads.available()),
+                reads_waiting: inner.reads.waiting(),
             },
-            latencies: core.tempo.latencies(),
+            latencies: inner.histograms.latencies(),
             scrub: (scrub.pass > 0).then_some(scrub),
         }
     }
@@ -178,45 +178,45 @@ impl Drive {
     /// Starts a new scrub pass immediately at the given rate, abandoning any pass in progress. Later passes follow the
     /// schedule. Has no effect if no scrubber is running.
     pub fn scrub_now(&self, bytes_per_second: u64) {
-        self.core.scrub_calls.send_replace(Some(bytes_per_second.max(1)));
+        self.inner.scrub_requests.send_replace(Some(bytes_per_second.max(1)));
     }
 
-    pub(crate) fn scrub_calls(&self) -> watch::Receiver<Option<u64>> {
-        self.core.scrub_calls.subscribe()
+    pub(crate) fn scrub_requests(&self) -> watch::Receiver<Option<u64>> {
+        self.inner.scrub_requests.subscribe()
     }
 
     /// The slot in which the scrubber publishes its progress.
     pub(crate) fn scrub_progress(&self) -> Arc<Mutex<ScrubProgress>> {
-        self.core.scrub.clone()
+        self.inner.scrub.clone()
     }
 
     pub(crate) async fn load_scrub_position(&self) -> Result<ScrubProgress, ChunkError> {
-        let loaded = self.core.on_a_reading_thread(|core| Ok(ScrubProgress::load(&core.dir))).await?;
-        loaded.map_err(|error| self.core.unavailable(error.to_string()))
+        let loaded = self.inner.run_blocking(|inner| Ok(ScrubProgress::load(&inner.dir))).await?;
+        loaded.map_err(|error| self.inner.unavailable(error.to_string()))
     }
 
     pub(crate) async fn store_scrub_position(&self, position: ScrubProgress) -> Result<(), ChunkError> {
-        let stored = self.core.on_a_reading_thread(move |core| Ok(position.store(&core.dir))).await?;
-        stored.map_err(|error| self.core.unavailable(error.to_string()))
+        let stored = self.inner.run_blocking(move |inner| Ok(position.store(&inner.dir))).await?;
+        stored.map_err(|error| self.inner.unavailable(error.to_string()))
     }
 
     /// Makes completed deletes durable. Puts are already durable when they are acknowledged.
     pub async fn sync(&self) -> Result<(), ChunkError> {
-        self.core.journal.sync().await.map_err(|error| self.core.write_error(&error))
+        self.inner.journal.sync().await.map_err(|error| self.inner.write_error(&error))
     }
 
     /// Checks that the drive's files still exist, and makes the drive read-only if not. Reads and syncs of deleted
     /// files succeed, so nothing else would detect this. Returns whether further checks are useful.
-    pub async fn look_after(&self) -> bool {
-        let Err(error) = self.core.journal.check().await else { return true };
+    pub async fn check_files(&self) -> bool {
+        let Err(error) = self.inner.journal.check().await else { return true };
         match &*error {
             JournalError::Closed => {
                 // If the journal closed because its writer failed, this makes the drive read-only.
-                drop(self.core.write_error(&error));
+                drop(self.inner.write_error(&error));
                 false
             }
             JournalError::Io { source, .. } if source.kind() == std::io::ErrorKind::NotFound => {
-                self.core.condition.write_failed(&*error);
+                self.inner.faults.record_write_failure(&*error);
                 false
             }
             // Reads and writes will detect any other problem.
@@ -227,35 +227,35 @@ impl Drive {
     /// Finishes queued writes and closes the journal, so that the next open needs no scan. Reads continue to work;
     /// writes return `Unavailable`.
     pub async fn close(&self) -> Result<(), ChunkError> {
-        self.core.journal.close().await.map_err(|error| self.core.write_error(&error))
+        self.inner.journal.close().await.map_err(|error| self.inner.write_error(&error))
     }
 }
 
-impl Core {
+impl DriveInner {
     fn reader(&self) -> &Reader {
         self.journal.reader()
     }
 
-    fn lookup(&self, name: &ChunkName) -> Result<Option<Place>, ChunkError> {
+    fn lookup(&self, name: &ChunkName) -> Result<Option<RecordLocation>, ChunkError> {
         self.index.get(name).map_err(|error| self.index_error(&error))
     }
 
     /// An index failure makes the drive read-only. The index is rebuilt at the next open.
     fn index_error(&self, error: &IndexError) -> ChunkError {
-        self.condition.write_failed(error);
+        self.faults.record_write_failure(error);
         self.unavailable(error.to_string())
     }
 
-    fn unavailable(&self, why: String) -> ChunkError {
-        ChunkError::Unavailable(self.id, Arc::from(why))
+    fn unavailable(&self, reason: String) -> ChunkError {
+        ChunkError::Unavailable(self.id, Arc::from(reason))
     }
 
     fn damaged(&self, chunk: ChunkName, what: String) -> ChunkError {
-        ChunkError::Damaged { chunk, drive: self.id, what }
+        ChunkError::Damaged { chunk, drive: self.id, reason: what }
     }
 
     /// Returns the result of a task that is never cancelled, and propagates its panic.
-    fn finished<T>(&self, joined: Result<T, JoinError>) -> Result<T, ChunkError> {
+    fn join_result<T>(&self, joined: Result<T, JoinError>) -> Result<T, ChunkError> {
         joined.map_err(|error| match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
             Err(_) => self.unavailable("the process is stopping".to_owned()),
@@ -268,16 +268,16 @@ impl Core {
         histogram: &Histogram,
         call: impl Future<Output = Result<T, ChunkError>>,
     ) -> Result<T, ChunkError> {
-        let began = self.clock.elapsed();
-        let answer = call.await;
-        if answer.is_ok() {
-            histogram.record(self.clock.elapsed().since(began));
+        let started = self.clock.elapsed();
+        let result = call.await;
+        if result.is_ok() {
+            histogram.record(self.clock.elapsed().since(started));
         }
-        answer
+        result
     }
 
-    fn ledger(&self) -> std::sync::MutexGuard<'_, Ledger> {
-        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+    fn totals(&self) -> std::sync::MutexGuard<'_, Totals> {
+        self.totals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -288,83 +288,86 @@ fn blocks(bytes: u64) -> u32 {
 
 impl ChunkStore for Drive {
     fn drive(&self) -> DriveId {
-        self.core.id
+        self.inner.id
     }
 
     fn put(&self, chunk: ChunkRecord) -> BoxFuture<'_, Result<(), ChunkError>> {
-        Box::pin(self.core.timed(&self.core.tempo.put, self.core.put(chunk)))
+        Box::pin(self.inner.timed(&self.inner.histograms.put, self.inner.put(chunk)))
     }
 
     fn get(&self, name: ChunkName, range: Range<u32>) -> BoxFuture<'_, Result<ChunkSlice, ChunkError>> {
-        Box::pin(self.core.timed(&self.core.tempo.get, self.core.get(name, range)))
+        Box::pin(self.inner.timed(&self.inner.histograms.get, self.inner.get(name, range)))
     }
 
-    fn get_once(&self, name: ChunkName, range: Range<u32>) -> BoxFuture<'_, Result<ChunkSlice, ChunkError>> {
-        Box::pin(self.core.timed(&self.core.tempo.get, self.core.get_once(name, range)))
+    fn get_uncached(&self, name: ChunkName, range: Range<u32>) -> BoxFuture<'_, Result<ChunkSlice, ChunkError>> {
+        Box::pin(self.inner.timed(&self.inner.histograms.get, self.inner.get_once(name, range)))
     }
 
-    fn head(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHead>, ChunkError>> {
-        Box::pin(self.core.timed(&self.core.tempo.head, self.core.head(name)))
+    fn header(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHeader>, ChunkError>> {
+        Box::pin(self.inner.timed(&self.inner.histograms.head, self.inner.head(name)))
     }
 
-    fn read_back(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHead>, ChunkError>> {
-        Box::pin(self.core.timed(&self.core.tempo.read_back, self.core.read_back(name)))
+    fn read_back(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHeader>, ChunkError>> {
+        Box::pin(self.inner.timed(&self.inner.histograms.read_back, self.inner.read_back(name)))
     }
 
     fn delete(&self, name: ChunkName) -> BoxFuture<'_, Result<bool, ChunkError>> {
-        Box::pin(self.core.timed(&self.core.tempo.delete, self.core.delete(name)))
+        Box::pin(self.inner.timed(&self.inner.histograms.delete, self.inner.delete(name)))
     }
 
-    fn delete_around(
+    fn delete_with_neighbors(
         &self,
         name: ChunkName,
-        doomed: Vec<ChunkName>,
+        candidates: Vec<ChunkName>,
     ) -> BoxFuture<'_, Result<Vec<ChunkName>, ChunkError>> {
-        Box::pin(self.core.timed(&self.core.tempo.delete, self.core.delete_around(name, doomed)))
+        Box::pin(self.inner.timed(&self.inner.histograms.delete, self.inner.delete_around(name, candidates)))
     }
 
     fn list(&self, after: Option<ChunkName>, limit: usize) -> BoxFuture<'_, Result<Vec<ChunkStat>, ChunkError>> {
-        Box::pin(self.core.timed(&self.core.tempo.list, self.core.list(after, limit)))
+        Box::pin(self.inner.timed(&self.inner.histograms.list, self.inner.list(after, limit)))
     }
 
     fn latencies(&self) -> Latencies {
-        self.core.tempo.latencies()
+        self.inner.histograms.latencies()
     }
 
     fn writable(&self) -> Result<(), Arc<str>> {
-        self.core.takes_writes()
+        self.inner.write_status()
     }
 
     fn health(&self) -> DriveHealth {
-        let core = &*self.core;
+        let inner = &*self.inner;
         // Not the drive's own directory: after an unmount that may still exist, on the parent filesystem.
-        let space = core.dir.files().space(&core.dir.chunks()).unwrap_or_else(|error| {
+        let space = inner.dir.files().space(&inner.dir.chunks()).unwrap_or_else(|error| {
             // Do not count more errors for a drive that has already failed.
-            if core.condition.writable().is_ok() {
-                core.condition.fault(None, &error);
+            if inner.faults.writable().is_ok() {
+                inner.faults.record_fault(None, &error);
             }
             cairn_journal::files::Space { available_bytes: 0, total_bytes: 0 }
         });
-        let (ledger, usage) = (*core.ledger(), core.journal.usage());
+        let (totals, usage) = (*inner.totals(), inner.journal.usage());
         DriveHealth {
-            writable: core.takes_writes(),
-            chunks: ledger.chunks,
-            live_bytes: ledger.live_bytes,
+            writable: inner.write_status(),
+            chunks: totals.chunks,
+            live_bytes: totals.live_bytes,
             allocated_bytes: usage.allocated_bytes(),
             available_bytes: space
                 .available_bytes
                 .saturating_add(usage.unused_bytes)
-                .saturating_sub(core.headroom_bytes)
+                .saturating_sub(inner.headroom_bytes)
                 .min(space.total_bytes),
             total_bytes: space.total_bytes,
-            errors: core.condition.errors(),
+            errors: inner.faults.errors(),
         }
     }
 }
 
 impl fmt::Debug for Drive {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Drive").field("id", &self.core.id).field("path", &self.core.dir.path()).finish_non_exhaustive()
+        f.debug_struct("Drive")
+            .field("id", &self.inner.id)
+            .field("path", &self.inner.dir.path())
+            .finish_non_exhaustive()
     }
 }
 

@@ -16,13 +16,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use cairn_core::{ClusterId, DriveId, NodeId};
-use cairn_journal::files::fitness::Fitness;
+use cairn_journal::files::capabilities::FsCapabilities;
 use cairn_journal::files::reserve::{RESERVE_FILE, Reserve};
-use cairn_journal::files::{File, Files};
+use cairn_journal::files::{File, FileSystem};
 
 use crate::capacity::{DRIVE_BYTES_MIN, FREE_BYTES_MIN};
-use crate::enlistment::Enlistment;
 use crate::identity::{DRIVE_FORMAT_VERSION, DRIVE_JSON_BYTES_MAX, Formation, Identity, InvalidIdentity};
+use crate::member_record::MemberRecord;
 
 const IDENTITY: &str = "drive.json";
 const MEMBER: &str = "member.json";
@@ -47,7 +47,7 @@ const KNOWN: &[&str] = &[
     INDEX,
     SCRUB,
     "scrub.position.new",
-    Fitness::PROBE,
+    FsCapabilities::PROBE_FILE,
     RESERVE_FILE,
     "lost+found",
 ];
@@ -57,7 +57,7 @@ const NAMES_REPORTED_MAX: usize = 16;
 
 /// The classification of a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Inspect {
+pub enum DirState {
     /// The directory does not exist and may be created.
     Missing,
     /// The directory contains no data and may be formatted.
@@ -138,7 +138,7 @@ fn list(names: &[String]) -> String {
 /// A drive's directory, locked by this process until it is dropped.
 #[derive(Debug)]
 pub struct DriveDir {
-    files: Arc<dyn Files>,
+    files: Arc<dyn FileSystem>,
     reserve: Arc<Reserve>,
     path: PathBuf,
     identity: Mutex<Identity>,
@@ -154,10 +154,10 @@ impl DriveDir {
     }
 
     /// Classifies a directory without locking or modifying it.
-    pub fn inspect(files: &dyn Files, path: &Path) -> Result<Inspect, DirError> {
+    pub fn inspect(files: &dyn FileSystem, path: &Path) -> Result<DirState, DirError> {
         let entries = match files.list(path) {
             Ok(entries) => entries,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Inspect::Missing),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(DirState::Missing),
             Err(error) => return Err(io("list the directory", path, error)),
         };
         let unknown: Vec<String> =
@@ -165,11 +165,11 @@ impl DriveDir {
         if entries.iter().any(|entry| entry.name == IDENTITY) {
             let file = path.join(IDENTITY);
             return Ok(match read_small(files, &file, DRIVE_JSON_BYTES_MAX)? {
-                None => Inspect::Corrupt(format!("{IDENTITY} is longer than {DRIVE_JSON_BYTES_MAX} bytes")),
+                None => DirState::Corrupt(format!("{IDENTITY} is longer than {DRIVE_JSON_BYTES_MAX} bytes")),
                 Some(bytes) => match Identity::decode(&bytes) {
-                    Ok(identity) => Inspect::Drive { identity, unknown },
-                    Err(InvalidIdentity::Corrupt(what)) => Inspect::Corrupt(format!("{IDENTITY}: {what}")),
-                    Err(InvalidIdentity::Newer { found }) => Inspect::Newer(found),
+                    Ok(identity) => DirState::Drive { identity, unknown },
+                    Err(InvalidIdentity::Corrupt(what)) => DirState::Corrupt(format!("{IDENTITY}: {what}")),
+                    Err(InvalidIdentity::Newer { found }) => DirState::Newer(found),
                     Err(InvalidIdentity::Older { found }) => {
                         return Err(DirError::Older { path: path.to_owned(), found });
                     }
@@ -177,31 +177,31 @@ impl DriveDir {
             });
         }
         if !unknown.is_empty() {
-            return Ok(Inspect::Foreign(unknown));
+            return Ok(DirState::Foreign(unknown));
         }
         // An interrupted format leaves only empty directories. Any data in them belongs to a drive that lost its
         // identity file, and may be the only copy.
-        for truth in [CHUNKS, LOG, RUNS] {
-            if entries.iter().any(|entry| entry.name == truth) {
-                let inside = path.join(truth);
+        for data_dir in [CHUNKS, LOG, RUNS] {
+            if entries.iter().any(|entry| entry.name == data_dir) {
+                let inside = path.join(data_dir);
                 if !files.list(&inside).map_err(|e| io("list the directory", &inside, e))?.is_empty() {
-                    return Ok(Inspect::Corrupt(format!("{truth}/ holds data and {IDENTITY} is missing")));
+                    return Ok(DirState::Corrupt(format!("{data_dir}/ holds data and {IDENTITY} is missing")));
                 }
             }
         }
-        Ok(Inspect::Empty)
+        Ok(DirState::Empty)
     }
 
     /// Formats a missing or empty directory. Any other directory is left unchanged.
-    pub fn format(files: Arc<dyn Files>, path: &Path, identity: Identity) -> Result<Self, DirError> {
+    pub fn format(files: Arc<dyn FileSystem>, path: &Path, identity: Identity) -> Result<Self, DirError> {
         // Check before the first write, so that a rejected directory does not even get a lock file. Check again under
         // the lock, since another process may have been formatting it.
-        formattable(Self::inspect(&*files, path)?, path)?;
-        make_way(&*files, path)?;
+        ensure_formattable(Self::inspect(&*files, path)?, path)?;
+        create_dir_durably(&*files, path)?;
         let lock = lock(&*files, path)?;
-        formattable(Self::inspect(&*files, path)?, path)?;
-        make_rooms(&*files, path)?;
-        write_whole(&*files, path, IDENTITY, identity.encode())?;
+        ensure_formattable(Self::inspect(&*files, path)?, path)?;
+        create_subdirs(&*files, path)?;
+        write_atomically(&*files, path, IDENTITY, identity.encode())?;
         let reserve = load_reserve(&files, path)?;
         Ok(Self {
             files,
@@ -214,12 +214,12 @@ impl DriveDir {
     }
 
     /// Opens a drive and takes its lock.
-    pub fn open(files: Arc<dyn Files>, path: &Path) -> Result<Self, DirError> {
+    pub fn open(files: Arc<dyn FileSystem>, path: &Path) -> Result<Self, DirError> {
         // As in `format`, write nothing until the directory is known to be a drive.
-        drive_in(Self::inspect(&*files, path)?, path)?;
+        expect_drive(Self::inspect(&*files, path)?, path)?;
         let lock = lock(&*files, path)?;
-        let (identity, unknown) = drive_in(Self::inspect(&*files, path)?, path)?;
-        make_rooms(&*files, path)?;
+        let (identity, unknown) = expect_drive(Self::inspect(&*files, path)?, path)?;
+        create_subdirs(&*files, path)?;
         if !unknown.is_empty() {
             tracing::warn!(drive = %identity.drive, path = %path.display(), names = list(&unknown),
                 "ignoring unknown files in the drive directory");
@@ -249,45 +249,45 @@ impl DriveDir {
             return Ok(());
         }
         let formed = Identity { state: Formation::Formed, ..*identity };
-        write_whole(&*self.files, &self.path, IDENTITY, formed.encode())?;
+        write_atomically(&*self.files, &self.path, IDENTITY, formed.encode())?;
         *identity = formed;
         Ok(())
     }
 
     /// Durably assigns the drive to another node, with that node's member record. The previous node's operation log
     /// remains on the drive and is not used.
-    pub fn move_to(&self, node: NodeId, enlistment: Enlistment) -> Result<(), DirError> {
+    pub fn move_to(&self, node: NodeId, member_record: MemberRecord) -> Result<(), DirError> {
         // Write this first, so that the new node can never adopt the old node's member id.
-        self.enlist(enlistment)?;
+        self.set_member_record(member_record)?;
         let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
         let moved = Identity { node, ..*identity };
-        write_whole(&*self.files, &self.path, IDENTITY, moved.encode())?;
+        write_atomically(&*self.files, &self.path, IDENTITY, moved.encode())?;
         *identity = moved;
         Ok(())
     }
 
     /// Reads the member record, or returns the default if the drive has none.
-    pub fn enlistment(&self) -> Result<Enlistment, DirError> {
+    pub fn member_record(&self) -> Result<MemberRecord, DirError> {
         let file = self.path.join(MEMBER);
         let corrupt = |what: String| DirError::Corrupt { file: file.clone(), what };
         match read_small(&*self.reserve, &file, DRIVE_JSON_BYTES_MAX) {
-            Ok(Some(text)) => Enlistment::decode(&text).map_err(|error| corrupt(error.to_string())),
+            Ok(Some(text)) => MemberRecord::decode(&text).map_err(|error| corrupt(error.to_string())),
             Ok(None) => Err(corrupt("too long".to_owned())),
-            Err(DirError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(Enlistment::default()),
+            Err(DirError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(MemberRecord::default()),
             Err(error) => Err(error),
         }
     }
 
     /// Durably replaces the member record.
-    pub fn enlist(&self, enlistment: Enlistment) -> Result<(), DirError> {
-        write_whole(&*self.reserve, &self.path, MEMBER, enlistment.encode())
+    pub fn set_member_record(&self, member_record: MemberRecord) -> Result<(), DirError> {
+        write_atomically(&*self.reserve, &self.path, MEMBER, member_record.encode())
     }
 
     /// Deletes the operation log and the runs on this drive. This is safe only if the node has left the Raft group or
     /// is rejoining with a new id, so that its earlier votes and acknowledgements no longer count.
-    pub fn forget_log(&self) -> Result<(), DirError> {
-        for room in [LOG, RUNS] {
-            let dir = self.path.join(room);
+    pub fn delete_log(&self) -> Result<(), DirError> {
+        for subdir in [LOG, RUNS] {
+            let dir = self.path.join(subdir);
             let failed = |error| io("empty the directory", &dir, error);
             for entry in self.reserve.list(&dir).map_err(failed)? {
                 self.reserve.remove(&dir.join(&entry.name)).map_err(failed)?;
@@ -301,7 +301,7 @@ impl DriveDir {
         *self.identity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn files(&self) -> &Arc<dyn Files> {
+    pub fn files(&self) -> &Arc<dyn FileSystem> {
         &self.files
     }
 
@@ -346,7 +346,7 @@ impl DriveDir {
 
     /// Atomically replaces the scrub position.
     pub(crate) fn write_scrub_position(&self, bytes: Vec<u8>) -> io::Result<()> {
-        match write_whole(&*self.reserve, &self.path, SCRUB, bytes) {
+        match write_atomically(&*self.reserve, &self.path, SCRUB, bytes) {
             Err(DirError::Io { source, .. }) => Err(source),
             Err(error) => Err(io::Error::other(error)),
             Ok(()) => Ok(()),
@@ -363,36 +363,36 @@ fn io(doing: &'static str, path: &Path, source: io::Error) -> DirError {
     DirError::Io { doing, path: path.to_owned(), source }
 }
 
-fn load_reserve(files: &Arc<dyn Files>, path: &Path) -> Result<Arc<Reserve>, DirError> {
+fn load_reserve(files: &Arc<dyn FileSystem>, path: &Path) -> Result<Arc<Reserve>, DirError> {
     Reserve::load(files.clone(), path).map_err(|error| io("read the file", &path.join(RESERVE_FILE), error))
 }
 
-fn formattable(found: Inspect, path: &Path) -> Result<(), DirError> {
+fn ensure_formattable(found: DirState, path: &Path) -> Result<(), DirError> {
     let path = path.to_owned();
     match found {
-        Inspect::Missing | Inspect::Empty => Ok(()),
-        Inspect::Drive { identity, .. } => {
+        DirState::Missing | DirState::Empty => Ok(()),
+        DirState::Drive { identity, .. } => {
             Err(DirError::AlreadyADrive { path, drive: identity.drive, cluster: identity.cluster })
         }
-        Inspect::Foreign(names) => Err(DirError::Foreign { path, names }),
-        Inspect::Corrupt(what) => Err(DirError::Corrupt { file: path, what }),
-        Inspect::Newer(found) => Err(DirError::Newer { path, found }),
+        DirState::Foreign(names) => Err(DirError::Foreign { path, names }),
+        DirState::Corrupt(what) => Err(DirError::Corrupt { file: path, what }),
+        DirState::Newer(found) => Err(DirError::Newer { path, found }),
     }
 }
 
-fn drive_in(found: Inspect, path: &Path) -> Result<(Identity, Vec<String>), DirError> {
+fn expect_drive(found: DirState, path: &Path) -> Result<(Identity, Vec<String>), DirError> {
     let path = path.to_owned();
     match found {
-        Inspect::Drive { identity, unknown } => Ok((identity, unknown)),
-        Inspect::Missing => Err(DirError::Missing(path)),
-        Inspect::Empty => Err(DirError::NotADrive(path)),
-        Inspect::Foreign(names) => Err(DirError::Foreign { path, names }),
-        Inspect::Corrupt(what) => Err(DirError::Corrupt { file: path, what }),
-        Inspect::Newer(found) => Err(DirError::Newer { path, found }),
+        DirState::Drive { identity, unknown } => Ok((identity, unknown)),
+        DirState::Missing => Err(DirError::Missing(path)),
+        DirState::Empty => Err(DirError::NotADrive(path)),
+        DirState::Foreign(names) => Err(DirError::Foreign { path, names }),
+        DirState::Corrupt(what) => Err(DirError::Corrupt { file: path, what }),
+        DirState::Newer(found) => Err(DirError::Newer { path, found }),
     }
 }
 
-fn lock(files: &dyn Files, path: &Path) -> Result<Arc<dyn File>, DirError> {
+fn lock(files: &dyn FileSystem, path: &Path) -> Result<Arc<dyn File>, DirError> {
     let name = path.join(LOCK);
     let file = match files.create(&name) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => files.open(&name),
@@ -407,28 +407,28 @@ fn lock(files: &dyn Files, path: &Path) -> Result<Arc<dyn File>, DirError> {
 }
 
 /// Creates a directory and its missing ancestors, and syncs each parent to make the new entries durable.
-fn make_way(files: &dyn Files, path: &Path) -> Result<(), DirError> {
-    let mut above = Vec::new();
+fn create_dir_durably(files: &dyn FileSystem, path: &Path) -> Result<(), DirError> {
+    let mut parents = Vec::new();
     for dir in path.ancestors().skip(1).filter(|dir| !dir.as_os_str().is_empty()) {
-        above.push(dir);
+        parents.push(dir);
         if !matches!(files.list(dir), Err(error) if error.kind() == io::ErrorKind::NotFound) {
             break;
         }
     }
     files.create_dir_all(path).map_err(|e| io("create the directory", path, e))?;
-    above.into_iter().try_for_each(|dir| files.sync_dir(dir).map_err(|e| io("sync the directory", dir, e)))
+    parents.into_iter().try_for_each(|dir| files.sync_dir(dir).map_err(|e| io("sync the directory", dir, e)))
 }
 
-fn make_rooms(files: &dyn Files, path: &Path) -> Result<(), DirError> {
-    for room in [CHUNKS, LOG, RUNS, INDEX] {
-        let room = path.join(room);
-        files.create_dir_all(&room).map_err(|e| io("create the directory", &room, e))?;
+fn create_subdirs(files: &dyn FileSystem, path: &Path) -> Result<(), DirError> {
+    for subdir in [CHUNKS, LOG, RUNS, INDEX] {
+        let subdir = path.join(subdir);
+        files.create_dir_all(&subdir).map_err(|e| io("create the directory", &subdir, e))?;
     }
     files.sync_dir(path).map_err(|e| io("sync the directory", path, e))
 }
 
 /// Returns `None` if the file is longer than `bytes_max`.
-fn read_small(files: &dyn Files, path: &Path, bytes_max: u64) -> Result<Option<Vec<u8>>, DirError> {
+fn read_small(files: &dyn FileSystem, path: &Path, bytes_max: u64) -> Result<Option<Vec<u8>>, DirError> {
     let read = || -> io::Result<Option<Vec<u8>>> {
         let file = files.open(path)?;
         let length = file.len()?;
@@ -443,17 +443,17 @@ fn read_small(files: &dyn Files, path: &Path, bytes_max: u64) -> Result<Option<V
 }
 
 /// Replaces a file atomically: write a temporary file, sync it, rename it, and sync the directory.
-fn write_whole(files: &dyn Files, dir: &Path, name: &str, content: Vec<u8>) -> Result<(), DirError> {
-    let (beside, path) = (dir.join(format!("{name}.new")), dir.join(name));
+fn write_atomically(files: &dyn FileSystem, dir: &Path, name: &str, content: Vec<u8>) -> Result<(), DirError> {
+    let (temporary, path) = (dir.join(format!("{name}.new")), dir.join(name));
     let write = || -> io::Result<()> {
-        match files.remove(&beside) {
+        match files.remove(&temporary) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        let file = files.create(&beside)?;
+        let file = files.create(&temporary)?;
         file.write_all_vectored_at(&[Bytes::from(content)], 0)?;
         file.sync_data()?;
-        files.rename(&beside, &path)?;
+        files.rename(&temporary, &path)?;
         files.sync_dir(dir)
     };
     write().map_err(|error| io("write the file", &path, error))

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cairn_core::chunk_store::{ChunkStat, DriveHealth};
-use cairn_core::{ChunkError, ChunkHead, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId};
+use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId};
 use futures::future::BoxFuture;
 
 use crate::reconcile::OpenError;
@@ -20,20 +20,20 @@ pub struct FailedDrive {
     drive: DriveId,
     path: PathBuf,
     error: OpenError,
-    why: Arc<str>,
+    reason: Arc<str>,
 }
 
 impl FailedDrive {
     /// Logs the error.
     pub fn new(drive: DriveId, path: &Path, error: OpenError) -> Self {
-        let mut why = error.to_string();
+        let mut reason = error.to_string();
         let mut source = std::error::Error::source(&error);
         while let Some(cause) = source {
-            why = format!("{why}: {cause}");
+            reason = format!("{reason}: {cause}");
             source = cause.source();
         }
-        tracing::error!(%drive, path = %path.display(), why, "cannot open drive; continuing without it");
-        Self { drive, path: path.to_owned(), error, why: Arc::from(why) }
+        tracing::error!(%drive, path = %path.display(), reason, "cannot open drive; continuing without it");
+        Self { drive, path: path.to_owned(), error, reason: Arc::from(reason) }
     }
 
     pub fn path(&self) -> &Path {
@@ -45,12 +45,12 @@ impl FailedDrive {
     }
 
     /// The error and its causes as text.
-    pub fn why(&self) -> &Arc<str> {
-        &self.why
+    pub fn reason(&self) -> &Arc<str> {
+        &self.reason
     }
 
-    fn answer<T: Send + 'static>(&self) -> BoxFuture<'_, Result<T, ChunkError>> {
-        let error = ChunkError::Unavailable(self.drive, self.why.clone());
+    fn fail<T: Send + 'static>(&self) -> BoxFuture<'_, Result<T, ChunkError>> {
+        let error = ChunkError::Unavailable(self.drive, self.reason.clone());
         Box::pin(std::future::ready(Err(error)))
     }
 }
@@ -61,33 +61,33 @@ impl ChunkStore for FailedDrive {
     }
 
     fn put(&self, _: ChunkRecord) -> BoxFuture<'_, Result<(), ChunkError>> {
-        self.answer()
+        self.fail()
     }
 
     fn get(&self, _: ChunkName, _: Range<u32>) -> BoxFuture<'_, Result<ChunkSlice, ChunkError>> {
-        self.answer()
+        self.fail()
     }
 
-    fn head(&self, _: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHead>, ChunkError>> {
-        self.answer()
+    fn header(&self, _: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHeader>, ChunkError>> {
+        self.fail()
     }
 
-    fn read_back(&self, _: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHead>, ChunkError>> {
-        self.answer()
+    fn read_back(&self, _: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHeader>, ChunkError>> {
+        self.fail()
     }
 
     fn delete(&self, _: ChunkName) -> BoxFuture<'_, Result<bool, ChunkError>> {
-        self.answer()
+        self.fail()
     }
 
     fn list(&self, _: Option<ChunkName>, _: usize) -> BoxFuture<'_, Result<Vec<ChunkStat>, ChunkError>> {
-        self.answer()
+        self.fail()
     }
 
     /// The drive's contents are unknown, so all sizes are zero.
     fn health(&self) -> DriveHealth {
         DriveHealth {
-            writable: Err(self.why.clone()),
+            writable: Err(self.reason.clone()),
             chunks: 0,
             live_bytes: 0,
             allocated_bytes: 0,

@@ -6,8 +6,8 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use cairn_core::{ChunkHead, ChunkName};
-use cairn_journal::Place;
+use cairn_core::{ChunkHeader, ChunkName};
+use cairn_journal::RecordLocation;
 
 /// Sharding reduces lock contention between readers.
 const SHARDS: usize = 16;
@@ -17,12 +17,12 @@ const ENTRY_BYTES: usize = 256;
 
 /// A chunk's location and head.
 #[derive(Debug, Clone)]
-pub(crate) struct Known {
-    pub(crate) place: Place,
-    pub(crate) head: Arc<ChunkHead>,
+pub(crate) struct CachedHead {
+    pub(crate) place: RecordLocation,
+    pub(crate) head: Arc<ChunkHeader>,
 }
 
-impl Known {
+impl CachedHead {
     fn bytes(&self) -> usize {
         ENTRY_BYTES + self.head.hashes().len()
     }
@@ -35,8 +35,8 @@ pub(crate) struct HeadCache {
 
 #[derive(Debug, Default)]
 struct Shard {
-    young: HashMap<ChunkName, Known>,
-    old: HashMap<ChunkName, Known>,
+    young: HashMap<ChunkName, CachedHead>,
+    old: HashMap<ChunkName, CachedHead>,
     young_bytes: usize,
     /// Half of the shard's capacity, since there are two generations.
     young_bytes_max: usize,
@@ -49,18 +49,18 @@ impl HeadCache {
         Self { shards }
     }
 
-    pub(crate) fn get(&self, name: &ChunkName) -> Option<Known> {
+    pub(crate) fn get(&self, name: &ChunkName) -> Option<CachedHead> {
         self.shard(name).get(name)
     }
 
-    pub(crate) fn insert(&self, name: ChunkName, known: Known) {
-        self.shard(&name).insert(name, known);
+    pub(crate) fn insert(&self, name: ChunkName, cached: CachedHead) {
+        self.shard(&name).insert(name, cached);
     }
 
     pub(crate) fn remove(&self, name: &ChunkName) {
         let mut shard = self.shard(name);
-        if let Some(known) = shard.young.remove(name) {
-            shard.young_bytes -= known.bytes();
+        if let Some(cached) = shard.young.remove(name) {
+            shard.young_bytes -= cached.bytes();
         }
         shard.old.remove(name);
     }
@@ -73,17 +73,17 @@ impl HeadCache {
 }
 
 impl Shard {
-    fn get(&mut self, name: &ChunkName) -> Option<Known> {
-        if let Some(known) = self.young.get(name) {
-            return Some(known.clone());
+    fn get(&mut self, name: &ChunkName) -> Option<CachedHead> {
+        if let Some(cached) = self.young.get(name) {
+            return Some(cached.clone());
         }
-        let known = self.old.remove(name)?;
-        self.insert(*name, known.clone());
-        Some(known)
+        let cached = self.old.remove(name)?;
+        self.insert(*name, cached.clone());
+        Some(cached)
     }
 
-    fn insert(&mut self, name: ChunkName, known: Known) {
-        let bytes = known.bytes();
+    fn insert(&mut self, name: ChunkName, cached: CachedHead) {
+        let bytes = cached.bytes();
         if bytes > self.young_bytes_max {
             return;
         }
@@ -92,7 +92,7 @@ impl Shard {
             self.young_bytes = 0;
         }
         self.old.remove(&name);
-        if let Some(replaced) = self.young.insert(name, known) {
+        if let Some(replaced) = self.young.insert(name, cached) {
             self.young_bytes -= replaced.bytes();
         }
         self.young_bytes += bytes;
@@ -107,30 +107,30 @@ mod tests {
 
     use super::*;
 
-    fn entry(counter: u64, body_bytes: usize) -> (ChunkName, Known) {
+    fn entry(counter: u64, body_bytes: usize) -> (ChunkName, CachedHead) {
         let write = WriteId { session: SessionId(1), counter };
         let name = ChunkName { stripe: StripeId(write), position: 0, write };
         let geometry = Geometry::new(1, 0).unwrap();
-        let head = ChunkHead::seal(name, geometry, 4096, WallTime(1), &[Bytes::from(vec![0; body_bytes])]);
-        let place = Place { segment: 1, offset: counter * 4096, length: 4096 };
-        (name, Known { place, head: Arc::new(head) })
+        let head = ChunkHeader::compute(name, geometry, 4096, WallTime(1), &[Bytes::from(vec![0; body_bytes])]);
+        let place = RecordLocation { segment: 1, offset: counter * 4096, length: 4096 };
+        (name, CachedHead { place, head: Arc::new(head) })
     }
 
     #[test]
     fn hot_entry_survives_and_size_is_bounded() {
         let cache = HeadCache::new(64 * 1024);
-        let (hot, known) = entry(0, 100);
-        cache.insert(hot, known);
+        let (hot, cached) = entry(0, 100);
+        cache.insert(hot, cached);
         for counter in 1..10_000 {
-            let (name, known) = entry(counter, 9_000);
-            cache.insert(name, known);
+            let (name, cached) = entry(counter, 9_000);
+            cache.insert(name, cached);
             assert_eq!(cache.get(&hot).unwrap().place.offset, 0, "the hot entry stays cached");
         }
         let bytes: usize = cache
             .shards
             .iter()
             .map(|shard| shard.lock().unwrap())
-            .map(|shard| shard.young.values().chain(shard.old.values()).map(Known::bytes).sum::<usize>())
+            .map(|shard| shard.young.values().chain(shard.old.values()).map(CachedHead::bytes).sum::<usize>())
             .sum();
         assert!(bytes <= 64 * 1024, "{bytes}");
         assert!(cache.get(&entry(9_999, 0).0).is_some());

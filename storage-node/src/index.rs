@@ -10,7 +10,7 @@ mod sled;
 use core::fmt::Debug;
 
 use cairn_core::ChunkName;
-use cairn_journal::Place;
+use cairn_journal::RecordLocation;
 
 pub(crate) use self::generation::{next_generation, open_generation};
 pub use self::memory::MemoryIndex;
@@ -25,16 +25,16 @@ pub struct IndexError {
 
 /// Maps chunk names to locations. Calls take microseconds and may be made from async tasks.
 pub trait ChunkIndex: Send + Sync + Debug {
-    fn get(&self, name: &ChunkName) -> Result<Option<Place>, IndexError>;
+    fn get(&self, name: &ChunkName) -> Result<Option<RecordLocation>, IndexError>;
 
     /// Returns the previous location, if any.
-    fn insert(&self, name: &ChunkName, place: Place) -> Result<Option<Place>, IndexError>;
+    fn insert(&self, name: &ChunkName, place: RecordLocation) -> Result<Option<RecordLocation>, IndexError>;
 
     /// Returns the removed location, if any.
-    fn remove(&self, name: &ChunkName) -> Result<Option<Place>, IndexError>;
+    fn remove(&self, name: &ChunkName) -> Result<Option<RecordLocation>, IndexError>;
 
     /// Returns up to `limit` entries after `after`, in name order.
-    fn page(&self, after: Option<&ChunkName>, limit: usize) -> Result<Vec<(ChunkName, Place)>, IndexError>;
+    fn page(&self, after: Option<&ChunkName>, limit: usize) -> Result<Vec<(ChunkName, RecordLocation)>, IndexError>;
 
     /// Counts the actual entries. Reconciliation relies on this, so it must not be a separately stored counter.
     fn count(&self) -> Result<u64, IndexError>;

@@ -27,18 +27,18 @@
 //! This crate has no networking (a remote drive implements the same trait) and does not know what chunks are used for.
 //! The scrubber only reports damage; repairing it is the job of the repair crate.
 
+mod admission;
 pub mod capacity;
-mod condition;
 pub mod conformance;
 pub mod device;
 pub mod drive;
 pub mod drive_dir;
-pub mod enlistment;
 pub mod failed_drive;
+mod faults;
 mod head_cache;
 pub mod identity;
 pub mod index;
-mod line;
+pub mod member_record;
 mod name_locks;
 pub mod options;
 pub mod reconcile;
@@ -48,11 +48,11 @@ mod verify;
 
 pub use capacity::require_capacity;
 pub use drive::Drive;
-pub use drive_dir::{DirError, DriveDir, Inspect};
-pub use enlistment::{Enlistment, Membership};
+pub use drive_dir::{DirError, DirState, DriveDir};
 pub use failed_drive::FailedDrive;
 pub use identity::{Formation, Identity, Slot};
+pub use member_record::{MemberRecord, RaftMember};
 pub use options::{DriveOptions, IndexKind};
 pub use reconcile::{OpenError, OpenReport};
 pub use scrub::{DamageSink, Scrub, ScrubConfig, ScrubProgress};
-pub use stats::{Accounts, DriveStats, Load};
+pub use stats::{DriveStats, Load, SpaceUsage};

@@ -34,7 +34,7 @@ impl NameLocks {
 
     /// Waiters are served in FIFO order.
     pub(crate) async fn lock(&self, name: ChunkName) -> NameGuard {
-        let turn = {
+        let handoff = {
             let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             match held.entry(name) {
                 Entry::Vacant(free) => {
@@ -42,15 +42,15 @@ impl NameLocks {
                     None
                 }
                 Entry::Occupied(mut taken) => {
-                    let (send, turn) = oneshot::channel();
+                    let (send, handoff) = oneshot::channel();
                     taken.get_mut().push_back(send);
-                    Some(turn)
+                    Some(handoff)
                 }
             }
         };
-        match turn {
+        match handoff {
             None => NameGuard { locks: self.clone(), name },
-            Some(turn) => turn.await.expect("every waiter receives the guard before the entry is removed"),
+            Some(handoff) => handoff.await.expect("every waiter receives the guard before the entry is removed"),
         }
     }
 }

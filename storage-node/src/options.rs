@@ -2,7 +2,7 @@
 
 use cairn_core::chunk::CHUNK_BYTES_MAX;
 use cairn_core::units::{GIB, MIB};
-use cairn_journal::{JournalHandle, Options, Shell};
+use cairn_journal::{JournalHandle, Options, WriterMode};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IndexKind {
@@ -19,7 +19,7 @@ pub enum IndexKind {
 #[derive(Debug, Clone)]
 pub struct DriveOptions {
     /// Whether I/O runs on dedicated threads or, for simulation, on the current task.
-    pub shell: Shell,
+    pub shell: WriterMode,
     pub index: IndexKind,
     /// The segment size. `None` derives it from the drive's size, with smaller segments while the drive is nearly
     /// empty.
@@ -43,7 +43,7 @@ pub struct DriveOptions {
 impl Default for DriveOptions {
     fn default() -> Self {
         Self {
-            shell: Shell::Thread,
+            shell: WriterMode::Thread,
             index: IndexKind::Memory,
             segment_bytes: None,
             reserve_bytes: None,

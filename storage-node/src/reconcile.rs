@@ -11,35 +11,36 @@
 use std::sync::Arc;
 
 use cairn_core::{ChunkName, DriveId};
-use cairn_journal::files::Files;
-use cairn_journal::files::fitness::Fitness;
+use cairn_journal::files::FileSystem;
+use cairn_journal::files::capabilities::FsCapabilities;
 use cairn_journal::{
-    BodyReader, Damage, DamageKind, Journal, JournalError, Options, Owner, Place, RecordHead, RecordInfo, Recovery,
+    BodyReader, Damage, DamageKind, Journal, JournalError, Options, RecordHeader, RecordInfo, RecordLocation,
+    RecoveryHandler, RecoveryReport,
 };
 
 use crate::drive_dir::DriveDir;
 use crate::index::{ChunkIndex, IndexError, MemoryIndex, SledIndex, next_generation, open_generation};
 use crate::options::IndexKind;
-use crate::verify::{self, Unsound};
+use crate::verify::{self, VerifyError};
 
 /// The most damaged chunks listed in the report. Further ones are only counted.
-const DAMAGED_NAMED_MAX: usize = 1024;
+const DAMAGED_LISTED_MAX: usize = 1024;
 
 /// The result of recovering a drive.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OpenReport {
     /// The journal's recovery statistics.
-    pub recovery: Recovery,
+    pub recovery: RecoveryReport,
     /// Chunks that were durable but are now corrupt and must be repaired. At most 1,024 are listed.
     pub damaged: Vec<ChunkName>,
     /// The number of records that are not chunks. They are left in place.
     pub foreign_records: u64,
     /// The number of duplicate records that were removed. A lost hole punch or a retried put can leave them.
-    pub twins: u64,
+    pub duplicates: u64,
     /// Why the index was rebuilt, if it was.
     pub index_rebuilt: Option<String>,
     /// The file system's capabilities, or `None` if the probe failed, for example on a full disk.
-    pub fitness: Option<Fitness>,
+    pub fitness: Option<FsCapabilities>,
 }
 
 /// Why a drive could not be opened. Nothing was modified except by journal recovery.
@@ -57,13 +58,13 @@ pub enum OpenError {
     #[error(
         "drive {drive} holds chunks of format version {found}, but this release supports up to {}; run a \
          newer release",
-        cairn_core::chunk::CHUNK_HEAD_VERSION
+        cairn_core::chunk::CHUNK_HEADER_VERSION
     )]
     Newer { drive: DriveId, found: u8 },
 }
 
 /// A recovered journal with a matching index.
-pub(crate) struct Agreed {
+pub(crate) struct Reconciled {
     pub journal: Journal,
     pub index: Box<dyn ChunkIndex>,
     pub chunks: u64,
@@ -72,22 +73,22 @@ pub(crate) struct Agreed {
 }
 
 /// Opens the journal and reconciles the index. Blocks.
-pub(crate) fn open(dir: &DriveDir, kind: IndexKind, options: &Options) -> Result<Agreed, OpenError> {
+pub(crate) fn open(dir: &DriveDir, kind: IndexKind, options: &Options) -> Result<Reconciled, OpenError> {
     let drive = dir.identity().drive;
-    let fitness = examine(dir);
+    let fitness = probe_file_system(dir);
     let mut rebuilt = None;
     let mut candidate = Candidate::first(dir, kind, &mut rebuilt);
     loop {
-        match attempt(drive, dir.files(), dir, options, candidate)? {
-            Ok(mut agreed) => {
-                agreed.report.index_rebuilt = rebuilt;
-                agreed.report.fitness = fitness;
-                return Ok(agreed);
+        match try_reconcile(drive, dir.files(), dir, options, candidate)? {
+            Ok(mut reconciled) => {
+                reconciled.report.index_rebuilt = rebuilt;
+                reconciled.report.fitness = fitness;
+                return Ok(reconciled);
             }
             Err(failed) => {
-                tracing::warn!(%drive, reason = failed.why, "rebuilding the chunk index");
-                candidate = Candidate::next(dir, kind, failed.number, &failed.why);
-                rebuilt = Some(failed.why);
+                tracing::warn!(%drive, reason = failed.reason, "rebuilding the chunk index");
+                candidate = Candidate::next(dir, kind, failed.number, &failed.reason);
+                rebuilt = Some(failed.reason);
             }
         }
     }
@@ -95,11 +96,11 @@ pub(crate) fn open(dir: &DriveDir, kind: IndexKind, options: &Options) -> Result
 
 /// Probes the file system at each open, because the directory may have been moved. A failed probe is not fatal; the
 /// journal reports any real problem.
-fn examine(dir: &DriveDir) -> Option<Fitness> {
+fn probe_file_system(dir: &DriveDir) -> Option<FsCapabilities> {
     let drive = dir.identity().drive;
-    match Fitness::examine(&**dir.files(), dir.path()) {
+    match FsCapabilities::probe(&**dir.files(), dir.path()) {
         Ok(fitness) => {
-            for lacks in fitness.lacks() {
+            for lacks in fitness.warnings() {
                 tracing::warn!(%drive, path = %dir.path().display(), lacks, "the file system lacks a recommended capability");
             }
             Some(fitness)
@@ -150,9 +151,9 @@ impl Candidate {
     }
 
     /// Returns an empty sled index, or an in-memory index if an empty one has already failed.
-    fn next(dir: &DriveDir, kind: IndexKind, failed: Option<u64>, why: &str) -> Self {
+    fn next(dir: &DriveDir, kind: IndexKind, failed: Option<u64>, reason: &str) -> Self {
         let (IndexKind::Sled { cache_bytes }, Some(number)) = (kind, failed) else { return Self::in_memory() };
-        match next_generation(&dir.index(), number, cache_bytes, why.to_owned()) {
+        match next_generation(&dir.index(), number, cache_bytes, reason.to_owned()) {
             Ok(generation) => Self::in_sled(generation.index, generation.number, true),
             Err(error) => {
                 tracing::error!(drive = %dir.identity().drive, error = &error as &dyn std::error::Error,
@@ -164,76 +165,76 @@ impl Candidate {
 }
 
 /// Why reconciliation failed, and the generation to replace if an empty database is worth trying.
-struct Disagreed {
-    why: String,
+struct Mismatch {
+    reason: String,
     number: Option<u64>,
 }
 
-fn attempt(
+fn try_reconcile(
     drive: DriveId,
-    files: &Arc<dyn Files>,
+    files: &Arc<dyn FileSystem>,
     dir: &DriveDir,
     options: &Options,
     candidate: Candidate,
-) -> Result<Result<Agreed, Disagreed>, OpenError> {
+) -> Result<Result<Reconciled, Mismatch>, OpenError> {
     let failed = |source| OpenError::Journal { drive, source: Box::new(source) };
-    let mut told = Told::new(drive, candidate);
+    let mut reconciler = Reconciler::new(drive, candidate);
     let (mut journal, recovery) =
-        Journal::open(files.clone(), &dir.chunks(), options.clone(), &mut told).map_err(failed)?;
-    if let Some(found) = told.newer {
+        Journal::open(files.clone(), &dir.chunks(), options.clone(), &mut reconciler).map_err(failed)?;
+    if let Some(found) = reconciler.newer {
         return Err(OpenError::Newer { drive, found });
     }
-    if let Err(why) = told.agreement() {
+    if let Err(reason) = reconciler.check_counts() {
         // If an empty database failed, fall back to memory.
-        let number = (!told.candidate.empty).then_some(told.candidate.number);
-        return Ok(Err(Disagreed { why, number }));
+        let number = (!reconciler.candidate.empty).then_some(reconciler.candidate.number);
+        return Ok(Err(Mismatch { reason, number }));
     }
-    for (name, place) in &told.twins {
+    for (name, place) in &reconciler.duplicates {
         journal.punch(*place, &verify::record_name(name)).map_err(failed)?;
     }
     let report = OpenReport {
         recovery,
-        damaged: told.damaged,
-        foreign_records: told.foreign_records,
-        twins: told.twins.len() as u64,
+        damaged: reconciler.damaged,
+        foreign_records: reconciler.foreign_records,
+        duplicates: reconciler.duplicates.len() as u64,
         index_rebuilt: None,
         fitness: None,
     };
-    let (chunks, live_bytes) = (told.chunks, told.live_bytes);
-    Ok(Ok(Agreed { journal, index: told.candidate.index, chunks, live_bytes, report }))
+    let (chunks, live_bytes) = (reconciler.chunks, reconciler.live_bytes);
+    Ok(Ok(Reconciled { journal, index: reconciler.candidate.index, chunks, live_bytes, report }))
 }
 
 /// Receives the journal's records and applies them to the index.
-struct Told {
+struct Reconciler {
     drive: DriveId,
     candidate: Candidate,
     chunks: u64,
     live_bytes: u64,
-    twins: Vec<(ChunkName, Place)>,
+    duplicates: Vec<(ChunkName, RecordLocation)>,
     damaged: Vec<ChunkName>,
     foreign_records: u64,
     newer: Option<u8>,
-    disagreement: Option<String>,
+    mismatch: Option<String>,
 }
 
-impl Told {
+impl Reconciler {
     fn new(drive: DriveId, candidate: Candidate) -> Self {
         Self {
             drive,
             candidate,
             chunks: 0,
             live_bytes: 0,
-            twins: Vec::new(),
+            duplicates: Vec::new(),
             damaged: Vec::new(),
             foreign_records: 0,
             newer: None,
-            disagreement: None,
+            mismatch: None,
         }
     }
 
-    fn agreement(&self) -> Result<(), String> {
-        match &self.disagreement {
-            Some(why) => Err(why.clone()),
+    fn check_counts(&self) -> Result<(), String> {
+        match &self.mismatch {
+            Some(reason) => Err(reason.clone()),
             None => {
                 let count = self.candidate.index.count().map_err(|error| error.to_string())?;
                 let chunks = self.chunks;
@@ -245,7 +246,7 @@ impl Told {
         }
     }
 
-    fn enter(&mut self, name: ChunkName, place: Place) -> Result<(), IndexError> {
+    fn index_record(&mut self, name: ChunkName, place: RecordLocation) -> Result<(), IndexError> {
         let index = &*self.candidate.index;
         // A lookup is several times cheaper than an insert, and most existing entries are correct.
         if !self.candidate.empty && index.get(&name)? == Some(place) {
@@ -262,31 +263,31 @@ impl Told {
                 assert_ne!(earlier, place, "the journal reports each record once");
                 self.live_bytes += place.stored_bytes();
                 self.live_bytes -= earlier.stored_bytes();
-                self.twins.push((name, earlier));
+                self.duplicates.push((name, earlier));
             }
             // Either a stale entry or a duplicate record. Only an empty index can distinguish them.
-            Some(earlier) => self.disagreement = Some(format!("it has {name} at {earlier}, the journal at {place}")),
+            Some(earlier) => self.mismatch = Some(format!("it has {name} at {earlier}, the journal at {place}")),
         }
         Ok(())
     }
 }
 
-impl Owner for Told {
-    fn verify(&mut self, record: &RecordHead, body: &BodyReader<'_>) -> bool {
-        let judged = verify::chunk_head(record).and_then(|head| verify::body(&head, |range| body.read(range)));
-        match judged {
+impl RecoveryHandler for Reconciler {
+    fn verify(&mut self, record: &RecordHeader, body: &BodyReader<'_>) -> bool {
+        let verdict = verify::chunk_head(record).and_then(|head| verify::body(&head, |range| body.read(range)));
+        match verdict {
             Ok(()) => true,
-            Err(Unsound::Newer { found }) => {
+            Err(VerifyError::Newer { found }) => {
                 // Keep a record that cannot be verified; opening the drive fails instead.
                 self.newer = Some(found);
                 true
             }
-            Err(Unsound::Damaged(what)) => {
-                tracing::warn!(drive = %self.drive, record = ?record.info.place, what,
+            Err(VerifyError::Damaged(what)) => {
+                tracing::warn!(drive = %self.drive, record = ?record.info.location, what,
                     "discarding an incomplete chunk at the end of the journal");
                 false
             }
-            Err(Unsound::Read(_)) => false,
+            Err(VerifyError::Read(_)) => false,
         }
     }
 
@@ -295,11 +296,11 @@ impl Owner for Told {
             self.foreign_records += 1;
             return;
         };
-        if self.disagreement.is_some() {
+        if self.mismatch.is_some() {
             return;
         }
-        if let Err(error) = self.enter(name, record.place) {
-            self.disagreement = Some(error.to_string());
+        if let Err(error) = self.index_record(name, record.location) {
+            self.mismatch = Some(error.to_string());
         }
     }
 
@@ -309,7 +310,7 @@ impl Owner for Told {
             tracing::debug!(drive = %self.drive, ?damage, "torn");
             return;
         }
-        if self.damaged.len() < DAMAGED_NAMED_MAX {
+        if self.damaged.len() < DAMAGED_LISTED_MAX {
             tracing::warn!(drive = %self.drive, ?damage, "corruption in the chunk journal");
             self.damaged.extend(damage.name.as_ref().and_then(verify::chunk_name));
         }

@@ -41,7 +41,7 @@ pub struct ScrubConfig {
     /// The maximum rate, which protects foreground I/O even if the pass then exceeds its period.
     pub bytes_per_second_max: u64,
     /// How often the position is saved during a pass.
-    pub note_every: Duration,
+    pub save_interval: Duration,
 }
 
 impl Default for ScrubConfig {
@@ -50,7 +50,7 @@ impl Default for ScrubConfig {
             period: Duration::from_secs(14 * 24 * 3600),
             bytes_per_second_min: MIB,
             bytes_per_second_max: 64 * MIB,
-            note_every: Duration::from_secs(300),
+            save_interval: Duration::from_secs(300),
         }
     }
 }
@@ -59,48 +59,48 @@ impl ScrubConfig {
     /// The rate that completes a pass in half of the period, clamped to the configured range.
     pub fn bytes_per_second(&self, live_bytes: u64) -> u64 {
         let half = (self.period.as_secs() / 2).max(1);
-        let least = self.bytes_per_second_min.max(1);
-        (live_bytes / half).clamp(least, self.bytes_per_second_max.max(least))
+        let minimum = self.bytes_per_second_min.max(1);
+        (live_bytes / half).clamp(minimum, self.bytes_per_second_max.max(minimum))
     }
 
     /// The time until the next pass. An unfinished pass resumes immediately. The delay never exceeds one period, even
     /// if the wall clock was set back.
-    pub(crate) fn rest(&self, position: &Position, now: WallTime) -> Duration {
-        let (Some(began), None) = (position.began, position.after) else { return Duration::ZERO };
+    pub(crate) fn time_until_next_pass(&self, position: &Position, now: WallTime) -> Duration {
+        let (Some(started), None) = (position.started, position.after) else { return Duration::ZERO };
         if !position.finished {
             return Duration::ZERO;
         }
         let period_ms = u64::try_from(self.period.as_millis()).unwrap_or(u64::MAX);
-        let passed_ms = now.0.saturating_sub(began.0);
+        let passed_ms = now.0.saturating_sub(started.0);
         Duration::from_millis(period_ms.saturating_sub(passed_ms))
     }
 }
 
 /// Limits the read rate. Time spent reading counts toward the delay.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub(crate) struct RateLimiter {
     /// The time at which the bytes read so far would be due at the configured rate.
     due: Duration,
 }
 
-impl Pace {
-    pub(crate) fn from(now: Duration) -> Self {
+impl RateLimiter {
+    pub(crate) fn new(now: Duration) -> Self {
         Self { due: now }
     }
 
     /// Accounts for `bytes` and returns how long to wait.
-    pub(crate) fn after(&mut self, bytes: u64, bytes_per_second: u64, now: Duration) -> Duration {
+    pub(crate) fn delay_after(&mut self, bytes: u64, bytes_per_second: u64, now: Duration) -> Duration {
         assert!(bytes_per_second > 0, "the rate must be positive");
         // Do not make up for a long delay by exceeding the rate.
-        self.due = self.due.max(now.saturating_sub(BEHIND_MAX)) + took(bytes, bytes_per_second);
+        self.due = self.due.max(now.saturating_sub(BURST_MAX)) + time_at_rate(bytes, bytes_per_second);
         self.due.saturating_sub(now)
     }
 }
 
 /// The longest delay that may be made up for.
-const BEHIND_MAX: Duration = Duration::from_secs(1);
+const BURST_MAX: Duration = Duration::from_secs(1);
 
-fn took(bytes: u64, bytes_per_second: u64) -> Duration {
+fn time_at_rate(bytes: u64, bytes_per_second: u64) -> Duration {
     let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(bytes_per_second);
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
@@ -110,7 +110,7 @@ fn took(bytes: u64, bytes_per_second: u64) -> Duration {
 pub struct ScrubProgress {
     /// The current or last pass, counted from 1. It is 0 before the first pass.
     pub pass: u64,
-    pub began: Option<WallTime>,
+    pub started: Option<WallTime>,
     pub finished: bool,
     /// The last chunk checked. `None` at the start and at the end of a pass.
     pub after: Option<ChunkName>,

@@ -8,7 +8,7 @@ use crate::scrub::ScrubProgress;
 /// The space usage of the chunk journal. `live_bytes + dead_bytes + free_bytes` equals the space allocated in the file
 /// system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Accounts {
+pub struct SpaceUsage {
     /// Stored chunks, including their heads and padding.
     pub live_bytes: u64,
     /// Segment headers and footers, damaged records, and deleted data that could not be reclaimed.
@@ -19,20 +19,20 @@ pub struct Accounts {
     pub punched_bytes: u64,
 }
 
-impl From<Usage> for Accounts {
+impl From<Usage> for SpaceUsage {
     fn from(usage: Usage) -> Self {
-        let accounts = Self {
+        let space = Self {
             live_bytes: usage.live_bytes,
             dead_bytes: usage.damaged_bytes + usage.overhead_bytes,
             free_bytes: usage.unused_bytes,
             punched_bytes: usage.punched_bytes,
         };
-        assert_eq!(accounts.allocated_bytes(), usage.allocated_bytes(), "all allocated bytes are accounted for");
-        accounts
+        assert_eq!(space.allocated_bytes(), usage.allocated_bytes(), "all allocated bytes are accounted for");
+        space
     }
 }
 
-impl Accounts {
+impl SpaceUsage {
     pub fn allocated_bytes(&self) -> u64 {
         self.live_bytes + self.dead_bytes + self.free_bytes
     }
@@ -46,7 +46,7 @@ pub struct Load {
     /// Puts waiting for space in the write queue.
     pub puts_waiting: usize,
     /// Reads in progress on the device.
-    pub reads_under_way: usize,
+    pub reads_in_flight: usize,
     /// Reads waiting for admission.
     pub reads_waiting: usize,
 }
@@ -55,7 +55,7 @@ pub struct Load {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DriveStats {
     pub chunks: u64,
-    pub accounts: Accounts,
+    pub space: SpaceUsage,
     /// Failed reads and writes since the drive was opened.
     pub errors: u64,
     pub load: Load,
@@ -66,7 +66,7 @@ pub struct DriveStats {
 
 /// Latency histograms by operation.
 #[derive(Debug, Default)]
-pub(crate) struct Tempo {
+pub(crate) struct LatencyHistograms {
     pub(crate) put: Histogram,
     pub(crate) get: Histogram,
     pub(crate) head: Histogram,
@@ -75,7 +75,7 @@ pub(crate) struct Tempo {
     pub(crate) list: Histogram,
 }
 
-impl Tempo {
+impl LatencyHistograms {
     pub(crate) fn latencies(&self) -> Latencies {
         Latencies {
             put: self.put.quantiles(),

@@ -8,16 +8,16 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_core::chunk::InvalidHead;
-use cairn_core::{ChunkHead, ChunkName};
-use cairn_journal::{RecordHead, RecordName};
+use cairn_core::chunk::InvalidHeader;
+use cairn_core::{ChunkHeader, ChunkName};
+use cairn_journal::{RecordHeader, RecordName};
 
 /// The most body bytes held in memory during verification.
 const STEP_BYTES: u32 = 1024 * 1024;
 
 /// Why a record failed verification.
 #[derive(Debug)]
-pub(crate) enum Unsound {
+pub(crate) enum VerifyError {
     /// Written by a newer release, so it cannot be verified.
     Newer {
         found: u8,
@@ -39,32 +39,38 @@ pub(crate) fn chunk_name(name: &RecordName) -> Option<ChunkName> {
 
 /// Decodes a chunk head and checks it against the record's name and length. The journal has already verified its
 /// checksum.
-pub(crate) fn chunk_head(record: &RecordHead) -> Result<Arc<ChunkHead>, Unsound> {
-    let head = match ChunkHead::decode(&record.head) {
+pub(crate) fn chunk_head(record: &RecordHeader) -> Result<Arc<ChunkHeader>, VerifyError> {
+    let head = match ChunkHeader::decode(&record.header) {
         Ok(head) => head,
-        Err(InvalidHead::Newer { found }) => return Err(Unsound::Newer { found }),
-        Err(error @ InvalidHead::Malformed(_)) => return Err(Unsound::Damaged(error.to_string())),
+        Err(InvalidHeader::Newer { found }) => return Err(VerifyError::Newer { found }),
+        Err(error @ InvalidHeader::Malformed(_)) => return Err(VerifyError::Damaged(error.to_string())),
     };
     if chunk_name(&record.info.name) != Some(*head.name()) {
-        return Err(Unsound::Damaged(format!("the head belongs to {}", head.name())));
+        return Err(VerifyError::Damaged(format!("the head belongs to {}", head.name())));
     }
     if record.info.body_bytes() != u64::from(head.length()) {
         let found = record.info.body_bytes();
-        return Err(Unsound::Damaged(format!("the body has {found} bytes, but the head specifies {}", head.length())));
+        return Err(VerifyError::Damaged(format!(
+            "the body has {found} bytes, but the head specifies {}",
+            head.length()
+        )));
     }
     Ok(Arc::new(head))
 }
 
 /// Reads a chunk's body in pieces and verifies every block.
-pub(crate) fn body(head: &ChunkHead, mut read: impl FnMut(Range<u64>) -> io::Result<Bytes>) -> Result<(), Unsound> {
+pub(crate) fn body(
+    head: &ChunkHeader,
+    mut read: impl FnMut(Range<u64>) -> io::Result<Bytes>,
+) -> Result<(), VerifyError> {
     // Both are powers of two, so pieces end at block boundaries.
     let step = STEP_BYTES.max(head.block_bytes());
     let mut offset = 0;
     while offset < head.length() {
         let end = head.length().min(offset.saturating_add(step));
-        let piece = read(u64::from(offset)..u64::from(end)).map_err(Unsound::Read)?;
+        let piece = read(u64::from(offset)..u64::from(end)).map_err(VerifyError::Read)?;
         assert_eq!(piece.len(), (end - offset) as usize, "the read returns the requested length");
-        head.verify(offset, &piece).map_err(|bad| Unsound::Damaged(format!("block {}", bad.block)))?;
+        head.verify(offset, &piece).map_err(|bad| VerifyError::Damaged(format!("block {}", bad.block)))?;
         offset = end;
     }
     Ok(())

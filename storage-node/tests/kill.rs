@@ -15,7 +15,7 @@ use std::time::Duration;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
 use cairn_core::{ChunkName, ChunkStore as _, Clock as _, ClusterId, DriveId, NodeId};
-use cairn_journal::files::real::RealFiles;
+use cairn_journal::files::real::RealFs;
 use cairn_storage_node::conformance::{assert_holds, name, record};
 use cairn_storage_node::{Drive, DriveDir, DriveOptions, Formation, Identity};
 use rand::rngs::StdRng;
@@ -30,7 +30,7 @@ fn options() -> DriveOptions {
 }
 
 fn open(path: &Path) -> Arc<Drive> {
-    let dir = DriveDir::open(RealFiles::shared(), path).unwrap();
+    let dir = DriveDir::open(RealFs::shared(), path).unwrap();
     Drive::open(Arc::new(dir), &options(), SystemClock::start(), SystemEntropy::shared()).unwrap()
 }
 
@@ -56,7 +56,7 @@ fn writer() {
     runtime.block_on(async {
         let drive = open(&path);
         // Each line is one write, so a kill never truncates it.
-        let say = |line: String| std::io::stdout().write_all(line.as_bytes()).unwrap();
+        let print_line = |line: String| std::io::stdout().write_all(line.as_bytes()).unwrap();
         let tasks: Vec<_> = (0..8u64)
             .map(|task| {
                 let drive = drive.clone();
@@ -65,15 +65,15 @@ fn writer() {
                     let mut mine = Vec::new();
                     for turn in 0.. {
                         let counter = seed << 32 | turn << 3 | task;
-                        say(format!("try {counter:x}\n"));
+                        print_line(format!("try {counter:x}\n"));
                         drive.put(record(chunk(counter), length(counter))).await.unwrap();
-                        say(format!("put {counter:x}\n"));
+                        print_line(format!("put {counter:x}\n"));
                         mine.push(counter);
                         if random.random_bool(0.4) {
                             let gone = mine.swap_remove(random.random_range(0..mine.len()));
-                            say(format!("trydel {gone:x}\n"));
+                            print_line(format!("trydel {gone:x}\n"));
                             assert!(drive.delete(chunk(gone)).await.unwrap());
-                            say(format!("del {gone:x}\n"));
+                            print_line(format!("del {gone:x}\n"));
                         }
                     }
                 })
@@ -86,18 +86,18 @@ fn writer() {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum Expectation {
     Stored,
     Deleted,
     Unknown,
 }
 
 /// The longest wait for output. The child only opens a small drive or waits for one sync.
-const PATIENCE: Duration = Duration::from_secs(60);
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs a child until it has printed `until` acknowledgements and kills it. Updates `known` and returns the total
 /// number of acknowledgements.
-fn live(path: &Path, seed: u64, until: usize, known: &mut BTreeMap<u64, Fate>) -> usize {
+fn run_and_kill(path: &Path, seed: u64, until: usize, known: &mut BTreeMap<u64, Expectation>) -> usize {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "writer", "--nocapture", "--test-threads", "1"])
         .env(DIRECTORY, path)
@@ -106,24 +106,24 @@ fn live(path: &Path, seed: u64, until: usize, known: &mut BTreeMap<u64, Fate>) -
         .spawn()
         .unwrap();
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let (say, said) = std::sync::mpsc::channel();
-    let reader = std::thread::spawn(move || lines.map_while(Result::ok).for_each(|line| say.send(line).unwrap()));
+    let (sender, output) = std::sync::mpsc::channel();
+    let reader = std::thread::spawn(move || lines.map_while(Result::ok).for_each(|line| sender.send(line).unwrap()));
     let mut acknowledged = 0;
-    let mut hear = |line: &str| {
+    let mut record_line = |line: &str| {
         let Some((what, counter)) = line.split_once(' ') else { return 0 };
         let Ok(counter) = u64::from_str_radix(counter, 16) else { return 0 };
-        let fate = match what {
-            "put" => Fate::Stored,
-            "del" => Fate::Deleted,
-            "try" | "trydel" => Fate::Unknown,
+        let expected_state = match what {
+            "put" => Expectation::Stored,
+            "del" => Expectation::Deleted,
+            "try" | "trydel" => Expectation::Unknown,
             _ => return 0,
         };
-        known.insert(counter, fate);
-        usize::from(fate != Fate::Unknown)
+        known.insert(counter, expected_state);
+        usize::from(expected_state != Expectation::Unknown)
     };
     while acknowledged < until {
-        match said.recv_timeout(PATIENCE) {
-            Ok(line) => acknowledged += hear(&line),
+        match output.recv_timeout(OUTPUT_TIMEOUT) {
+            Ok(line) => acknowledged += record_line(&line),
             Err(error) => {
                 child.kill().unwrap();
                 panic!("no output from the child after {acknowledged} acknowledgements: {error}");
@@ -132,7 +132,7 @@ fn live(path: &Path, seed: u64, until: usize, known: &mut BTreeMap<u64, Fate>) -
     }
     child.kill().unwrap();
     child.wait().unwrap();
-    acknowledged += said.iter().map(|line| hear(&line)).sum::<usize>();
+    acknowledged += output.iter().map(|line| record_line(&line)).sum::<usize>();
     reader.join().unwrap();
     acknowledged
 }
@@ -154,35 +154,39 @@ fn acknowledged_operations_survive_sigkill() {
         created: SystemClock::start().wall(),
         slot: None,
     };
-    drop(DriveDir::format(RealFiles::shared(), &path, identity).unwrap());
+    drop(DriveDir::format(RealFs::shared(), &path, identity).unwrap());
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).build().unwrap();
     let mut known = BTreeMap::new();
     let mut acknowledged = 0;
     for round in 0..rounds {
         let until = random.random_range(0..300);
-        acknowledged += live(&path, round, until, &mut known);
+        acknowledged += run_and_kill(&path, round, until, &mut known);
         runtime.block_on(async {
             let drive = open(&path);
             assert_eq!(drive.report().damaged, [], "round {round}");
             let listed = drive.list(None, usize::MAX).await.unwrap();
-            let there: BTreeMap<ChunkName, ()> = listed.into_iter().map(|stat| (stat.name, ())).collect();
-            for (&counter, fate) in &mut known {
-                match (*fate, there.contains_key(&chunk(counter))) {
-                    (Fate::Stored, false) => panic!("round {round}: {counter:x} was acknowledged and is lost"),
-                    (Fate::Deleted, true) => panic!("round {round}: {counter:x} was deleted but reappeared"),
+            let present: BTreeMap<ChunkName, ()> = listed.into_iter().map(|stat| (stat.name, ())).collect();
+            for (&counter, expected_state) in &mut known {
+                match (*expected_state, present.contains_key(&chunk(counter))) {
+                    (Expectation::Stored, false) => panic!("round {round}: {counter:x} was acknowledged and is lost"),
+                    (Expectation::Deleted, true) => panic!("round {round}: {counter:x} was deleted but reappeared"),
                     (_, true) => {
                         assert_holds(&*drive, &record(chunk(counter), length(counter))).await;
-                        *fate = Fate::Stored;
+                        *expected_state = Expectation::Stored;
                     }
-                    (_, false) => *fate = Fate::Deleted,
+                    (_, false) => *expected_state = Expectation::Deleted,
                 }
             }
-            assert!(there.len() <= known.len(), "round {round}: unexpected chunks exist");
+            assert!(present.len() <= known.len(), "round {round}: unexpected chunks exist");
             // Delete most chunks to keep verification fast. Only every other round closes the drive cleanly.
-            let stored: Vec<u64> = known.iter().filter(|(_, fate)| **fate == Fate::Stored).map(|(&c, _)| c).collect();
+            let stored: Vec<u64> = known
+                .iter()
+                .filter(|(_, expected_state)| **expected_state == Expectation::Stored)
+                .map(|(&c, _)| c)
+                .collect();
             for &counter in stored.iter().rev().skip(40) {
                 assert!(drive.delete(chunk(counter)).await.unwrap());
-                known.insert(counter, Fate::Deleted);
+                known.insert(counter, Expectation::Deleted);
             }
             if round % 2 == 0 {
                 drive.close().await.unwrap();

@@ -11,16 +11,16 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rustix::process::Signal;
 
-use crate::workload::{BUCKET, Memory};
+use crate::workload::{BUCKET, Model};
 use crate::{CAIRN, long};
 
 const NODES: usize = 6;
 
 /// The longest allowed write stall after a node failure: failure detection plus an election.
-const STANDSTILL: Duration = Duration::from_secs(10);
+const STALL_MAX: Duration = Duration::from_secs(10);
 
 /// Time allowed to restore full redundancy.
-const HEALING: Duration = Duration::from_secs(120);
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Picks the leader and one other node. Returns them and the remaining nodes.
 fn pair(cluster: &Cluster, generator: &mut StdRng) -> (Vec<Node>, Vec<Node>) {
@@ -32,11 +32,11 @@ fn pair(cluster: &Cluster, generator: &mut StdRng) -> (Vec<Node>, Vec<Node>) {
 }
 
 /// Retries a write through each gateway until it succeeds. Returns the total time.
-async fn writes_go_on(through: &[S3]) -> Duration {
+async fn wait_for_writes(gateways: &[S3]) -> Duration {
     let began = Instant::now();
-    for (number, s3) in through.iter().enumerate() {
-        while !s3.put(BUCKET, &format!("again/{number}"), Bytes::from_static(b"on")).await.happened() {
-            assert!(began.elapsed() < STANDSTILL * 6, "writes through surviving node {number} keep failing");
+    for (number, s3) in gateways.iter().enumerate() {
+        while !s3.put(BUCKET, &format!("again/{number}"), Bytes::from_static(b"on")).await.is_success() {
+            assert!(began.elapsed() < STALL_MAX * 6, "writes through surviving node {number} keep failing");
         }
     }
     began.elapsed()
@@ -49,32 +49,32 @@ async fn cluster_survives_two_killed_nodes_under_load() {
     let mut generator = Seed::take("two nodes").generator();
     let mut cluster = Cluster::start(CAIRN, &home.path().join("data"), NODES);
     cluster.s3(&cluster.nodes()[0]).make_bucket(BUCKET).await.ok();
-    let mut memory = Memory::default();
+    let mut model = Model::default();
     for _ in 0..rounds {
         let (killed, left) = pair(&cluster, &mut generator);
-        let through: Vec<S3> = left.iter().map(|node| cluster.s3(node)).collect();
+        let gateways: Vec<S3> = left.iter().map(|node| cluster.s3(node)).collect();
         let delay = Duration::from_millis(generator.random_range(200..1500));
-        let (clients, writes) = (through.clone(), memory.write_through(&through, &mut generator, 8, 150));
+        let (clients, writes) = (gateways.clone(), model.write_through(&gateways, &mut generator, 8, 150));
         let killing = async {
             tokio::time::sleep(delay).await;
             for node in &killed {
                 cluster.kill(node);
             }
-            writes_go_on(&clients).await
+            wait_for_writes(&clients).await
         };
-        let (acknowledged, standstill) = tokio::join!(writes, killing);
-        println!("killed {killed:?}: writes stalled for {standstill:?}, {acknowledged} were acknowledged");
-        assert!(standstill < STANDSTILL, "writes stalled for {standstill:?}");
-        memory.verify(through.choose(&mut generator).unwrap()).await;
-        let took = cluster.wait_until("fully redundant", HEALING, |status| status["fully_redundant"] == true);
+        let (acknowledged, stall) = tokio::join!(writes, killing);
+        println!("killed {killed:?}: writes stalled for {stall:?}, {acknowledged} were acknowledged");
+        assert!(stall < STALL_MAX, "writes stalled for {stall:?}");
+        model.verify(gateways.choose(&mut generator).unwrap()).await;
+        let took = cluster.wait_until("fully redundant", REPAIR_TIMEOUT, |status| status["fully_redundant"] == true);
         println!("fully redundant without them after {took:?}: {}", cluster.status()["data"]);
-        for s3 in &through {
-            memory.verify(s3).await;
+        for s3 in &gateways {
+            model.verify(s3).await;
         }
         for node in &killed {
             cluster.restart(node);
         }
-        let took = cluster.wait_until("the original geometry is restored", HEALING, |status| {
+        let took = cluster.wait_until("the original geometry is restored", REPAIR_TIMEOUT, |status| {
             status["fully_redundant"] == true
                 && status["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(|node| node["liveness"] == "alive"))
                 && status["drives"]
@@ -84,10 +84,10 @@ async fn cluster_survives_two_killed_nodes_under_load() {
         });
         println!("fully restored after {took:?}");
         for node in cluster.nodes() {
-            memory.verify(&cluster.s3(&node)).await;
+            model.verify(&cluster.s3(&node)).await;
         }
     }
-    assert!(memory.acknowledged() > 0);
+    assert!(model.acknowledged() > 0);
     assert!(cluster.stop().success());
 }
 
@@ -98,19 +98,19 @@ async fn paused_minority_is_tolerated_and_lost_quorum_fails_fast() {
     let cluster = Cluster::start(CAIRN, &home.path().join("data"), NODES);
     cluster.s3(&cluster.nodes()[0]).make_bucket(BUCKET).await.ok();
     let (paused, left) = pair(&cluster, &mut generator);
-    let through: Vec<S3> = left.iter().map(|node| cluster.s3(node)).collect();
+    let gateways: Vec<S3> = left.iter().map(|node| cluster.s3(node)).collect();
     paused.iter().for_each(|node| cluster.signal(node, Signal::STOP));
-    let standstill = writes_go_on(&through).await;
-    println!("paused {paused:?}: writes stalled for {standstill:?}");
-    assert!(standstill < STANDSTILL, "writes stalled for {standstill:?}");
+    let stall = wait_for_writes(&gateways).await;
+    println!("paused {paused:?}: writes stalled for {stall:?}");
+    assert!(stall < STALL_MAX, "writes stalled for {stall:?}");
     // Pausing two more loses the quorum. A write must fail within the proposal deadline instead of hanging.
     left[..2].iter().for_each(|node| cluster.signal(node, Signal::STOP));
-    let asked = Instant::now();
-    let answer = through[2].put(BUCKET, "minority", Bytes::from_static(b"no")).await;
-    assert_eq!(answer.status(), Some(503), "{answer:?}");
-    assert!(asked.elapsed() < Duration::from_secs(15), "the response took {:?}", asked.elapsed());
+    let sent_at = Instant::now();
+    let response = gateways[2].put(BUCKET, "minority", Bytes::from_static(b"no")).await;
+    assert_eq!(response.status(), Some(503), "{response:?}");
+    assert!(sent_at.elapsed() < Duration::from_secs(15), "the response took {:?}", sent_at.elapsed());
     paused.iter().chain(&left[..2]).for_each(|node| cluster.signal(node, Signal::CONT));
-    writes_go_on(&cluster.nodes().iter().map(|node| cluster.s3(node)).collect::<Vec<_>>()).await;
+    wait_for_writes(&cluster.nodes().iter().map(|node| cluster.s3(node)).collect::<Vec<_>>()).await;
     assert!(cluster.stop().success());
 }
 
@@ -120,9 +120,9 @@ async fn cluster_recovers_from_power_loss_with_one_wiped_node() {
     let mut generator = Seed::take("all nodes").generator();
     let mut cluster = Cluster::start(CAIRN, &home.path().join("data"), 4);
     cluster.s3(&cluster.nodes()[0]).make_bucket(BUCKET).await.ok();
-    let mut memory = Memory::default();
-    let through: Vec<S3> = cluster.nodes().iter().map(|node| cluster.s3(node)).collect();
-    memory.write_through(&through, &mut generator, 4, 60).await;
+    let mut model = Model::default();
+    let gateways: Vec<S3> = cluster.nodes().iter().map(|node| cluster.s3(node)).collect();
+    model.write_through(&gateways, &mut generator, 4, 60).await;
     let nodes = cluster.nodes();
     nodes.iter().for_each(|node| cluster.kill(node));
     // The last node restarts with an empty disk. It must get a new id and must not vote under the old one.
@@ -137,9 +137,9 @@ async fn cluster_recovers_from_power_loss_with_one_wiped_node() {
     );
     assert!(launches.iter().all(|node| node.id != gone.id));
     for node in &launches {
-        memory.verify(&cluster.s3(node)).await;
+        model.verify(&cluster.s3(node)).await;
     }
-    assert!(memory.acknowledged() > 0);
+    assert!(model.acknowledged() > 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -148,34 +148,34 @@ async fn voter_without_its_log_rejoins_with_a_new_member_id() {
     let mut generator = Seed::take("a lost log").generator();
     let mut cluster = Cluster::start(CAIRN, &home.path().join("data"), 3);
     cluster.s3(&cluster.nodes()[0]).make_bucket(BUCKET).await.ok();
-    let mut memory = Memory::default();
-    let through: Vec<S3> = cluster.nodes().iter().map(|node| cluster.s3(node)).collect();
-    memory.write_through(&through, &mut generator, 4, 40).await;
+    let mut model = Model::default();
+    let gateways: Vec<S3> = cluster.nodes().iter().map(|node| cluster.s3(node)).collect();
+    model.write_through(&gateways, &mut generator, 4, 40).await;
     let members = |status: &serde_json::Value| -> BTreeMap<String, u64> {
         let nodes = status["nodes"].as_array().cloned().unwrap_or_default();
         let member = |node: serde_json::Value| Some((node["id"].as_str()?.to_owned(), node["member"].as_u64()?));
         nodes.into_iter().filter_map(member).collect()
     };
-    cluster.wait_until("three voters", HEALING, |status| status["metadata"]["voters"] == 3);
+    cluster.wait_until("three voters", REPAIR_TIMEOUT, |status| status["metadata"]["voters"] == 3);
     let before = members(&cluster.status());
     let victim = cluster.leader();
     cluster.kill(&victim);
     let drive = home.path().join("data").join(format!("node-{0}/drive-{0}", victim.number));
-    for room in ["log", "runs"] {
-        for entry in std::fs::read_dir(drive.join(room)).unwrap() {
+    for subdir in ["log", "runs"] {
+        for entry in std::fs::read_dir(drive.join(subdir)).unwrap() {
             std::fs::remove_file(entry.unwrap().path()).unwrap();
         }
     }
     let back = cluster.restart(&victim);
     assert_eq!(back.id, victim.id, "the node id must not change while its drive exists");
-    cluster.wait_until("three voters, one with a new member id", HEALING, |status| {
+    cluster.wait_until("three voters, one with a new member id", REPAIR_TIMEOUT, |status| {
         let now = members(status);
         let kept = now.iter().filter(|(node, member)| before.get(*node) == Some(member)).count();
         status["metadata"]["voters"] == 3 && now.len() == 3 && kept == 2 && now[&victim.id] > before[&victim.id]
     });
     for node in cluster.nodes() {
-        memory.verify(&cluster.s3(&node)).await;
+        model.verify(&cluster.s3(&node)).await;
     }
-    assert!(memory.acknowledged() > 0);
+    assert!(model.acknowledged() > 0);
     assert!(cluster.stop().success());
 }

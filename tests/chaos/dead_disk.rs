@@ -6,10 +6,10 @@ use std::time::Duration;
 use cairn_harness::{Cluster, S3, Seed};
 use serde_json::Value;
 
-use crate::workload::{BUCKET, Memory};
+use crate::workload::{BUCKET, Model};
 use crate::{CAIRN, destroy};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Finds a drive by the end of its path.
 fn drive<'a>(status: &'a Value, label: &str) -> &'a Value {
@@ -31,13 +31,13 @@ async fn failed_disk_is_rebuilt_automatically() {
     cluster.s3(&nodes[0]).make_bucket(BUCKET).await.ok();
     let second = cluster.dir(node).join("second");
     fs::create_dir(&second).unwrap();
-    let (said, code) = cluster.ask_node(node, &["drive", "add", second.to_str().unwrap()]);
-    assert_eq!(code, 0, "{said}");
+    let (cli_output, code) = cluster.cli_on(node, &["drive", "add", second.to_str().unwrap()]);
+    assert_eq!(code, 0, "{cli_output}");
     cluster.configure(node, |config| config.drives.push(second.clone()));
-    let mut memory = Memory::default();
-    let through: Vec<S3> = nodes.iter().map(|node| cluster.s3(node)).collect();
-    memory.write_through(&through, &mut generator, 6, 120).await;
-    cluster.wait_until("chunks on the disk", PATIENCE, |status| {
+    let mut model = Model::default();
+    let gateways: Vec<S3> = nodes.iter().map(|node| cluster.s3(node)).collect();
+    model.write_through(&gateways, &mut generator, 6, 120).await;
+    cluster.wait_until("chunks on the disk", TIMEOUT, |status| {
         status["fully_redundant"] == true && drive(status, "second")["chunks"].as_u64() > Some(0)
     });
 
@@ -45,34 +45,34 @@ async fn failed_disk_is_rebuilt_automatically() {
     let away = home.path().join("pulled");
     fs::rename(&second, &away).unwrap();
     let node = cluster.restart(node);
-    let took = cluster.wait_until("rebuilt", PATIENCE, |status| {
+    let took = cluster.wait_until("rebuilt", TIMEOUT, |status| {
         let dead = drive(status, "second");
         status["fully_redundant"] == true && dead["state"] != "active" && dead["chunks"].as_u64().unwrap_or(0) == 0
     });
     println!("the disk was lost and rebuilt after {took:?}");
-    memory.verify(&cluster.s3(&nodes[0])).await;
+    model.verify(&cluster.s3(&nodes[0])).await;
 
     // The disk is reconnected and must be used again.
     cluster.kill(&node);
     fs::rename(&away, &second).unwrap();
     cluster.restart(&node);
-    cluster.wait_until("the disk is active again", PATIENCE, |status| {
+    cluster.wait_until("the disk is active again", TIMEOUT, |status| {
         status["fully_redundant"] == true && drive(status, "second")["state"] == "active"
     });
-    memory.verify(&cluster.s3(&nodes[0])).await;
+    model.verify(&cluster.s3(&nodes[0])).await;
 
     // Now the disk fails at run time, for both reads and writes.
     for chunks in fs::read_dir(second.join("chunks")).unwrap() {
         fs::File::options().write(true).open(chunks.unwrap().path()).unwrap().set_len(0).unwrap();
     }
     destroy(&second);
-    let took = cluster.wait_until("rebuilt without a restart", PATIENCE, |status| {
+    let took = cluster.wait_until("rebuilt without a restart", TIMEOUT, |status| {
         let dead = drive(status, "second");
         status["fully_redundant"] == true && dead["state"] != "active" && dead["chunks"].as_u64().unwrap_or(0) == 0
     });
     println!("the disk failed at run time and was rebuilt after {took:?}");
-    memory.verify(&cluster.s3(&nodes[0])).await;
-    let (audit, code) = cluster.ask(&["audit", "--physical"]);
+    model.verify(&cluster.s3(&nodes[0])).await;
+    let (audit, code) = cluster.cli(&["audit", "--physical"]);
     assert_eq!(code, 0, "{audit}");
     assert!(cluster.stop().success());
 }

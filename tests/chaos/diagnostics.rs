@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use cairn_harness::s3::unsigned;
 use cairn_harness::server::{Launch, Server};
-use cairn_harness::{S3, Site, page};
+use cairn_harness::{S3, Testbed, page};
 use cairn_node::config::credentials::Credentials;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -34,28 +34,28 @@ fn wait_for(mut run: impl FnMut() -> String, text: &str) -> String {
 }
 
 /// Three voters, of which `one` is the leader. No drive is declared lost during a test.
-fn three_nodes(home: &tempfile::TempDir) -> Site {
-    let mut site = Site::new(CAIRN, home.path()).with_grace(600);
-    site.form(&["one", "two", "three"], "/srv/disk-1", &[]);
-    wait_for(|| site.run("one", "cairn raft status --json").0.split_whitespace().collect(), r#""leader":1,"#);
+fn three_nodes(home: &tempfile::TempDir) -> Testbed {
+    let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);
+    testbed.form(&["one", "two", "three"], "/srv/disk-1", &[]);
+    wait_for(|| testbed.run("one", "cairn raft status --json").0.split_whitespace().collect(), r#""leader":1,"#);
     // The latest entries are applied everywhere once each node has served a linearizable read.
     for machine in ["one", "two", "three"] {
-        wait_for(|| site.run(machine, "cairn status").0, "3 of 3 alive, 3 vote");
+        wait_for(|| testbed.run(machine, "cairn status").0, "3 of 3 alive, 3 vote");
     }
-    site
+    testbed
 }
 
 /// Every diagnostic command on `machine` reports the lost quorum, as text and as JSON.
-fn assert_no_quorum(site: &mut Site, machine: &str, down: [&str; 2]) {
+fn assert_no_quorum(testbed: &mut Testbed, machine: &str, down: [&str; 2]) {
     for command in ["status", "doctor", "node ls", "raft status", "drive ls"] {
         let began = Instant::now();
-        let (text, code) = site.run(machine, &format!("cairn {command}"));
+        let (text, code) = testbed.run(machine, &format!("cairn {command}"));
         println!("{machine}$ cairn {command}: {:?}\n{text}", began.elapsed());
         assert_eq!(code, 3, "{command}: {text}");
         for expected in ["1 of 3 voters is reachable, 2 are required", down[0], down[1], "may be stale", "Start "] {
             assert!(text.contains(expected), "{command}: {expected:?} is missing in: {text}");
         }
-        let (text, code) = site.run(machine, &format!("cairn {command} --json"));
+        let (text, code) = testbed.run(machine, &format!("cairn {command} --json"));
         let quorum = &serde_json::from_str::<Value>(&text).unwrap()["quorum"];
         let found = (code, &quorum["reachable"], &quorum["required"], &quorum["down"]);
         assert_eq!(found, (3, &json!(1), &json!(2), &json!(down)), "{command}: {text}");
@@ -69,13 +69,13 @@ async fn assert_only_root_is_answered(endpoint: &str, root: &Credentials, user: 
     let refusals = ["status", "nodes", "raft"].map(async |path| {
         let path = format!("/.cairn/v1/{path}");
         let url = format!("{endpoint}{path}");
-        let answers = tokio::join!(
+        let responses = tokio::join!(
             user.request("GET", &path, "", &[], Bytes::new()),
             forged.request("GET", &path, "", &[], Bytes::new()),
             unsigned("GET", &url, Bytes::new()),
         );
-        for answer in <[_; 3]>::from(answers) {
-            assert_eq!(answer.status(), Some(403), "{path}: {answer:?}");
+        for response in <[_; 3]>::from(responses) {
+            assert_eq!(response.status(), Some(403), "{path}: {response:?}");
         }
     });
     futures::future::join_all(refusals).await;
@@ -84,10 +84,10 @@ async fn assert_only_root_is_answered(endpoint: &str, root: &Credentials, user: 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_surviving_leader_reports_the_lost_quorum_before_and_after_its_restart() {
     let home = tempfile::tempdir().unwrap();
-    let mut site = three_nodes(&home);
-    let site = &mut site;
-    let endpoint = site.address("http://10.0.0.1:9000");
-    let root = Credentials::read(&site.path("one", "/etc/cairn")).unwrap().unwrap();
+    let mut testbed = three_nodes(&home);
+    let testbed = &mut testbed;
+    let endpoint = testbed.address("http://10.0.0.1:9000");
+    let root = Credentials::read(&testbed.path("one", "/etc/cairn")).unwrap().unwrap();
     let s3 = S3::new(&endpoint, root.clone());
     let user: Value =
         serde_json::from_slice(&s3.request("POST", "/.cairn/v1/users", "", &[], Bytes::new()).await.ok()).unwrap();
@@ -96,74 +96,74 @@ async fn a_surviving_leader_reports_the_lost_quorum_before_and_after_its_restart
     s3.make_bucket("films").await.ok();
 
     // Gossip still calls the node alive, as it does for one in a restart loop.
-    site.kill("three");
-    let (text, _) = site.run("one", "cairn status");
+    testbed.kill("three");
+    let (text, _) = testbed.run("one", "cairn status");
     assert!(text.contains("2 of 3 alive, 3 voters (target 3), writes survive the loss of 0 more"), "{text}");
-    page::run(site, page::part(TROUBLESHOOTING, "A node is down"));
+    page::run(testbed, page::section(TROUBLESHOOTING, "A node is down"));
 
-    site.kill("two");
+    testbed.kill("two");
     let down = ["10.0.0.2:7000", "10.0.0.3:7000"];
-    assert_no_quorum(site, "one", down);
-    page::run(site, page::part(TROUBLESHOOTING, "No quorum"));
+    assert_no_quorum(testbed, "one", down);
+    page::run(testbed, page::section(TROUBLESHOOTING, "No quorum"));
     assert_only_root_is_answered(&endpoint, &root, &user).await;
 
-    site.kill("one");
-    site.launch("one", Stdio::inherit());
-    wait_for(|| site.run("one", "cairn status").0, "NO QUORUM");
-    assert_no_quorum(site, "one", down);
+    testbed.kill("one");
+    testbed.launch("one", Stdio::inherit());
+    wait_for(|| testbed.run("one", "cairn status").0, "NO QUORUM");
+    assert_no_quorum(testbed, "one", down);
     assert_only_root_is_answered(&endpoint, &root, &user).await;
     for (method, path) in [("GET", "/films"), ("GET", "/.cairn/v1/users"), ("POST", "/.cairn/v1/raft")] {
-        let answer = s3.request(method, path, "", &[], Bytes::new()).await;
-        assert_eq!(answer.status(), Some(503), "{method} {path}: {answer:?}");
+        let response = s3.request(method, path, "", &[], Bytes::new()).await;
+        assert_eq!(response.status(), Some(503), "{method} {path}: {response:?}");
     }
-    site.refused("one", "cairn bucket ls", &["no quorum", "cairn status"]);
+    testbed.assert_fails("one", "cairn bucket ls", &["no quorum", "cairn status"]);
 
     // A node that returns with an empty disk has no vote.
-    fs::remove_dir_all(site.path("two", "/srv/disk-1")).unwrap();
+    fs::remove_dir_all(testbed.path("two", "/srv/disk-1")).unwrap();
     let log = home.path().join("two/log");
-    site.launch("two", fs::File::create(&log).unwrap().into());
+    testbed.launch("two", fs::File::create(&log).unwrap().into());
     wait_for(|| fs::read_to_string(&log).unwrap(), "waiting does not help");
-    let text = wait_for(|| site.run("two", "cairn status").0, "10.0.0.2:7000 now runs a new node with empty drives");
+    let text = wait_for(|| testbed.run("two", "cairn status").0, "10.0.0.2:7000 now runs a new node with empty drives");
     assert!(text.contains("waiting does not help") && text.contains("1 of 3 voters"), "{text}");
 }
 
 #[test]
 fn a_surviving_follower_reports_paused_voters_also_to_commands_on_their_machines() {
     let home = tempfile::tempdir().unwrap();
-    let mut site = three_nodes(&home);
-    let site = &mut site;
+    let mut testbed = three_nodes(&home);
+    let testbed = &mut testbed;
     for machine in ["one", "three"] {
-        site.signal(machine, Signal::STOP);
+        testbed.signal(machine, Signal::STOP);
     }
-    let (text, code) = site.run("two", "cairn status");
+    let (text, code) = testbed.run("two", "cairn status");
     assert!(code == 3 && text.starts_with("NO QUORUM"), "{text}");
-    assert_no_quorum(site, "one", ["10.0.0.1:7000", "10.0.0.3:7000"]);
-    site.refused("one", "cairn bucket ls", &["no quorum", "cairn status"]);
+    assert_no_quorum(testbed, "one", ["10.0.0.1:7000", "10.0.0.3:7000"]);
+    testbed.assert_fails("one", "cairn bucket ls", &["no quorum", "cairn status"]);
 
-    site.signal("three", Signal::CONT);
-    let text = wait_for(|| site.run("one", "cairn status").0, "2 of 3 alive");
+    testbed.signal("three", Signal::CONT);
+    let text = wait_for(|| testbed.run("one", "cairn status").0, "2 of 3 alive");
     assert!(!text.contains("unknown or none"), "{text}");
-    wait_for(|| site.run("one", "cairn raft add 10.0.0.3:7000").0, "is the leader in term");
+    wait_for(|| testbed.run("one", "cairn raft add 10.0.0.3:7000").0, "is the leader in term");
 }
 
 #[test]
 fn a_voter_with_a_missing_drive_counts_as_down() {
     let home = tempfile::tempdir().unwrap();
-    let mut site = Site::new(CAIRN, home.path()).with_grace(600);
-    site.form(&["one", "two", "three"], "/srv/disk-1 /srv/disk-2", &[]);
+    let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);
+    testbed.form(&["one", "two", "three"], "/srv/disk-1 /srv/disk-2", &[]);
     for machine in ["one", "two", "three"] {
-        wait_for(|| site.run(machine, "cairn status").0, "3 of 3 alive, 3 vote");
+        wait_for(|| testbed.run(machine, "cairn status").0, "3 of 3 alive, 3 vote");
     }
-    site.kill("three");
-    site.kill("two");
-    fs::rename(site.path("two", "/srv/disk-2"), home.path().join("detached")).unwrap();
+    testbed.kill("three");
+    testbed.kill("two");
+    fs::rename(testbed.path("two", "/srv/disk-2"), home.path().join("detached")).unwrap();
     let log = home.path().join("two/log");
-    site.launch("two", fs::File::create(&log).unwrap().into());
+    testbed.launch("two", fs::File::create(&log).unwrap().into());
     wait_for(|| fs::read_to_string(&log).unwrap(), "missing or unmounted");
     let text =
-        wait_for(|| site.run("one", "cairn status").0, "10.0.0.2:7000 is down: it responds, but has no usable log");
+        wait_for(|| testbed.run("one", "cairn status").0, "10.0.0.2:7000 is down: it responds, but has no usable log");
     assert!(text.contains("missing or unmounted"), "{text}");
-    assert_no_quorum(&mut site, "one", ["10.0.0.2:7000", "10.0.0.3:7000"]);
+    assert_no_quorum(&mut testbed, "one", ["10.0.0.2:7000", "10.0.0.3:7000"]);
 }
 
 /// Six drives whose directories all have the same name.
@@ -174,7 +174,7 @@ fn six_mounts(home: &tempfile::TempDir) -> (Server, Vec<PathBuf>) {
 }
 
 fn drive_at(server: &Server, path: &std::path::Path) -> Value {
-    let drives: Vec<Value> = serde_json::from_str(&server.ask(&["drive", "ls", "--json"]).0).unwrap();
+    let drives: Vec<Value> = serde_json::from_str(&server.cli(&["drive", "ls", "--json"]).0).unwrap();
     let found = drives.iter().find(|drive| drive["label"] == path.to_str().unwrap());
     found.unwrap_or_else(|| panic!("no drive at {}: {drives:#?}", path.display())).clone()
 }
@@ -185,10 +185,10 @@ fn drives_are_shown_and_accepted_by_their_current_path() {
     let (server, mut drives) = six_mounts(&home);
     let id = drive_at(&server, &drives[2])["id"].as_str().unwrap().to_owned();
     for name in [drives[2].to_str().unwrap(), "m3/c", &id] {
-        let (text, code) = server.ask(&["drive", "identify", name]);
+        let (text, code) = server.cli(&["drive", "identify", name]);
         assert!(code == 0 && text.contains(&id), "{name}: {text}");
     }
-    assert_eq!(server.ask(&["drive", "identify", "c"]).1, 1, "six drives have that name");
+    assert_eq!(server.cli(&["drive", "identify", "c"]).1, 1, "six drives have that name");
 
     server.stop();
     fs::rename(home.path().join("m3"), home.path().join("m9")).unwrap();
@@ -204,18 +204,18 @@ fn an_unmounted_disk_has_no_free_space_and_a_remedy() {
     // What remains after a lazy unmount: an empty directory on another filesystem.
     fs::rename(&drives[2], home.path().join("detached")).unwrap();
     fs::create_dir(&drives[2]).unwrap();
-    let report = wait_for(|| server.ask(&["doctor"]).0, "does not accept writes");
+    let report = wait_for(|| server.cli(&["doctor"]).0, "does not accept writes");
     let replace = format!("cairn drive replace {}", drives[2].display());
     assert!(report.contains("mounted") && report.contains(&replace), "{report}");
     assert_eq!(drive_at(&server, &drives[2])["available_bytes"], Value::Null);
-    let (text, _) = server.ask(&["drive", "identify", "m3/c"]);
+    let (text, _) = server.cli(&["drive", "identify", "m3/c"]);
     assert!(text.contains("may be unmounted") && !text.contains("Filesystem"), "{text}");
 
     let old = drive_at(&server, &drives[2])["id"].as_str().unwrap().to_owned();
-    wait_for(|| server.ask(&["drive", "replace", "m3/c", drives[2].to_str().unwrap()]).0, "and replaces");
-    let (text, code) = server.ask(&["drive", "identify", "m3/c"]);
+    wait_for(|| server.cli(&["drive", "replace", "m3/c", drives[2].to_str().unwrap()]).0, "and replaces");
+    let (text, code) = server.cli(&["drive", "identify", "m3/c"]);
     assert!(code == 0 && !text.contains(&old), "{text}");
-    let (text, _) = server.ask(&["drive", "identify", &old]);
+    let (text, _) = server.cli(&["drive", "identify", &old]);
     assert!(!text.contains("Filesystem"), "{text}");
 }
 
@@ -223,10 +223,10 @@ fn an_unmounted_disk_has_no_free_space_and_a_remedy() {
 async fn status_does_not_call_a_store_with_objects_empty() {
     let home = tempfile::tempdir().unwrap();
     let (server, _) = six_mounts(&home);
-    wait_for(|| server.ask(&["status"]).0, "nothing is stored yet");
+    wait_for(|| server.cli(&["status"]).0, "nothing is stored yet");
     server.s3().make_bucket("films").await.ok();
     server.s3().put("films", "title", Bytes::from(vec![7; 1 << 20])).await.ok();
-    let (text, _) = server.ask(&["status"]);
+    let (text, _) = server.cli(&["status"]);
     assert!(!text.contains("nothing is stored yet"), "{text}");
 }
 
@@ -240,7 +240,7 @@ fn the_documented_curl_command_works() {
     let page = include_str!("../../docs/operations/admin-api.md");
     let command = page.split_once("```sh\n").unwrap().1.split_once("```").unwrap().0;
     let mut shell = Command::new("sh");
-    shell.arg("-c").arg(server.ask(&["env"]).0 + command).env("no_proxy", "*");
+    shell.arg("-c").arg(server.cli(&["env"]).0 + command).env("no_proxy", "*");
     let text = String::from_utf8(shell.output().unwrap().stdout).unwrap();
     assert!(text.contains("\"fully_redundant\""), "{text}");
 }
@@ -251,7 +251,7 @@ fn env_prints_what_a_shell_needs_for_an_s3_client() {
     let secret = "a+secret/key=";
     let launch = Launch::dev(CAIRN, &home.path().join("data"));
     let server = launch.env("CAIRN_ROOT_ACCESS_KEY", "operator").env("CAIRN_ROOT_SECRET_KEY", secret).start();
-    let script = server.ask(&["env"]).0 + r#"printf %s "$AWS_ACCESS_KEY_ID $AWS_SECRET_ACCESS_KEY $AWS_ENDPOINT_URL""#;
+    let script = server.cli(&["env"]).0 + r#"printf %s "$AWS_ACCESS_KEY_ID $AWS_SECRET_ACCESS_KEY $AWS_ENDPOINT_URL""#;
     let output = Command::new("sh").arg("-c").arg(script).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&output.stdout), format!("operator {secret} {}", server.endpoint()));
 }

@@ -11,13 +11,13 @@ use rustix::process::Signal;
 use tokio::time::timeout;
 
 use crate::CAIRN;
-use crate::workload::{BUCKET, Memory};
+use crate::workload::{BUCKET, Model};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs concurrent writes, all of which must be acknowledged.
-async fn write_all(memory: &mut Memory, through: &[S3], generator: &mut StdRng, writes: usize) {
-    let acknowledged = memory.write_through(through, generator, 4, writes).await;
+async fn write_all(model: &mut Model, gateways: &[S3], generator: &mut StdRng, writes: usize) {
+    let acknowledged = model.write_through(gateways, generator, 4, writes).await;
     assert_eq!(acknowledged, 4 * writes, "no request may fail during a drain");
 }
 
@@ -29,12 +29,12 @@ async fn write_large(s3: &S3, generator: &mut StdRng) {
 }
 
 /// Limits the repair rate, so that the job overlaps with client load.
-fn hold_back(server: &Server, bytes_per_second: &str) {
-    assert_eq!(server.ask(&["repair", "throttle", "--bytes-per-second", bytes_per_second]).1, 0);
+fn throttle(server: &Server, bytes_per_second: &str) {
+    assert_eq!(server.cli(&["repair", "throttle", "--bytes-per-second", bytes_per_second]).1, 0);
 }
 
 fn status(server: &Server) -> serde_json::Value {
-    serde_json::from_str(&server.ask(&["status", "--json"]).0).unwrap()
+    serde_json::from_str(&server.cli(&["status", "--json"]).0).unwrap()
 }
 
 fn drives(server: &Server) -> Vec<(String, String)> {
@@ -58,49 +58,53 @@ async fn drive_is_drained_under_load_and_removed() {
     let disks: Vec<PathBuf> = (1..=7).map(|number| home.path().join(format!("disk-{number}"))).collect();
     let server = Launch::server(CAIRN, &state, &disks).args(&["--form"]).start();
     server.s3().make_bucket(BUCKET).await.ok();
-    let mut memory = Memory::default();
-    write_all(&mut memory, &[server.s3()], &mut generator, 60).await;
+    let mut model = Model::default();
+    write_all(&mut model, &[server.s3()], &mut generator, 60).await;
     write_large(&server.s3(), &mut generator).await;
-    assert_eq!(server.ask(&["drive", "drain", "disk-3"]).1, 1, "a drain requires confirmation");
+    assert_eq!(server.cli(&["drive", "drain", "disk-3"]).1, 1, "a drain requires confirmation");
     assert_eq!(drives(&server).iter().filter(|(_, state)| state == "active").count(), 7);
 
     // Crash during the drain. The request and the rate limit are both in the log, and most of the work remains.
-    hold_back(&server, "256KiB");
-    assert_eq!(server.ask(&["drive", "drain", "disk-3", "--yes"]).1, 0);
-    write_all(&mut memory, &[server.s3()], &mut generator, 5).await;
+    throttle(&server, "256KiB");
+    assert_eq!(server.cli(&["drive", "drain", "disk-3", "--yes"]).1, 0);
+    write_all(&mut model, &[server.s3()], &mut generator, 5).await;
     server.kill();
     let server = Launch::server(CAIRN, &state, &disks).start();
     let s3 = server.s3();
     assert!(drives(&server).contains(&("disk-3".to_owned(), "draining".to_owned())), "{:?}", drives(&server));
-    hold_back(&server, "1MiB");
-    let drained = timeout(PATIENCE, server.ask_beside(&["drive", "drain", "disk-3", "--yes", "--wait"]));
-    let said = memory
-        .busy_while(std::slice::from_ref(&s3), &mut generator, drained)
-        .await
-        .expect("the drain finishes in time");
-    assert!(said.0.contains(&format!("drained {}", home.path().join("disk-3").display())) && said.1 == 0, "{said:?}");
+    throttle(&server, "1MiB");
+    let drained = timeout(TIMEOUT, server.cli_async(&["drive", "drain", "disk-3", "--yes", "--wait"]));
+    let cli_output =
+        model.with_load(std::slice::from_ref(&s3), &mut generator, drained).await.expect("the drain finishes in time");
+    assert!(
+        cli_output.0.contains(&format!("drained {}", home.path().join("disk-3").display())) && cli_output.1 == 0,
+        "{cli_output:?}"
+    );
     assert!(drives(&server).iter().all(|(label, _)| label != "disk-3"), "{:?}", drives(&server));
     let found = status(&server);
     let used: Vec<&str> = found["drives"].as_array().unwrap().iter().filter_map(|drive| drive["id"].as_str()).collect();
-    let roster = found["metadata"]["log_drives"].as_array().unwrap();
-    assert!(roster.iter().all(|drive| used.contains(&drive.as_str().unwrap())), "the log must no longer use the drive");
-    server.wait_until_closed(&disks[2], PATIENCE);
-    memory.verify(&s3).await;
-    assert_eq!(server.ask(&["drive", "drain", "disk-4", "--yes"]).1, 1, "the stripe width requires six drives");
-    server.wait_until_redundant(PATIENCE);
-    let (audit, code) = server.ask(&["audit", "--physical"]);
+    let log_drives = found["metadata"]["log_drives"].as_array().unwrap();
+    assert!(
+        log_drives.iter().all(|drive| used.contains(&drive.as_str().unwrap())),
+        "the log must no longer use the drive"
+    );
+    server.wait_until_closed(&disks[2], TIMEOUT);
+    model.verify(&s3).await;
+    assert_eq!(server.cli(&["drive", "drain", "disk-4", "--yes"]).1, 1, "the stripe width requires six drives");
+    server.wait_until_redundant(TIMEOUT);
+    let (audit, code) = server.cli(&["audit", "--physical"]);
     assert_eq!(code, 0, "{audit}");
     server.stop();
 
     // The server must start with or without the drained disk.
     let server = Launch::server(CAIRN, &state, &disks).start();
-    memory.verify(&server.s3()).await;
+    model.verify(&server.s3()).await;
     server.stop();
     fs::remove_dir_all(&disks[2]).unwrap();
     let left: Vec<PathBuf> = disks.iter().filter(|disk| disk.exists()).cloned().collect();
     let server = Launch::server(CAIRN, &state, &left).start();
-    memory.verify(&server.s3()).await;
-    server.wait_until_redundant(PATIENCE);
+    model.verify(&server.s3()).await;
+    server.wait_until_redundant(TIMEOUT);
     server.stop();
 }
 
@@ -112,28 +116,28 @@ async fn added_drive_is_rebalanced_under_load() {
     let disks: Vec<PathBuf> = (1..=6).map(|number| home.path().join(format!("disk-{number}"))).collect();
     let server = Launch::server(CAIRN, &state, &disks).args(&["--form"]).start();
     server.s3().make_bucket(BUCKET).await.ok();
-    let mut memory = Memory::default();
-    write_all(&mut memory, &[server.s3()], &mut generator, 100).await;
+    let mut model = Model::default();
+    write_all(&mut model, &[server.s3()], &mut generator, 100).await;
     write_large(&server.s3(), &mut generator).await;
     let fresh = home.path().join("disk-7");
     fs::create_dir(&fresh).unwrap();
-    assert_eq!(server.ask(&["drive", "add", fresh.to_str().unwrap()]).1, 0);
-    let plan: serde_json::Value = serde_json::from_str(&server.ask(&["rebalance", "plan", "--json"]).0).unwrap();
+    assert_eq!(server.cli(&["drive", "add", fresh.to_str().unwrap()]).1, 0);
+    let plan: serde_json::Value = serde_json::from_str(&server.cli(&["rebalance", "plan", "--json"]).0).unwrap();
     let (moving, all) = (plan["chunks_moving"].as_u64().unwrap(), plan["chunks"].as_u64().unwrap());
     assert!(moving > 0 && moving < all / 4, "about a seventh moves: {plan}");
     let s3 = server.s3();
-    hold_back(&server, "1MiB");
-    let rebalanced = timeout(PATIENCE, server.ask_beside(&["rebalance", "apply", "--yes", "--wait"]));
-    let said = memory.busy_while(std::slice::from_ref(&s3), &mut generator, rebalanced).await;
-    assert_eq!(said.unwrap_or_else(|_| panic!("{:#}", status(&server)["repair"])).1, 0);
+    throttle(&server, "1MiB");
+    let rebalanced = timeout(TIMEOUT, server.cli_async(&["rebalance", "apply", "--yes", "--wait"]));
+    let cli_output = model.with_load(std::slice::from_ref(&s3), &mut generator, rebalanced).await;
+    assert_eq!(cli_output.unwrap_or_else(|_| panic!("{:#}", status(&server)["repair"])).1, 0);
     assert_eq!(status(&server)["repair"]["rebalancing"], false);
-    memory.verify(&s3).await;
+    model.verify(&s3).await;
     let found = status(&server);
     let drives = found["drives"].as_array().unwrap();
     let new = drives.iter().find(|drive| drive["label"].as_str().is_some_and(|path| path.ends_with("disk-7"))).unwrap();
     // Clients have overwritten some objects, so the exact count is unknown.
     assert!(new["chunks"].as_u64().unwrap() > 0, "{new}");
-    let (audit, code) = server.ask(&["audit", "--physical"]);
+    let (audit, code) = server.cli(&["audit", "--physical"]);
     assert_eq!(code, 0, "{audit}");
     server.stop();
 }
@@ -145,35 +149,35 @@ async fn paused_repair_leader_does_not_corrupt_a_drain() {
     let cluster = Cluster::start(CAIRN, &home.path().join("data"), 5);
     let nodes = cluster.nodes();
     cluster.s3(&nodes[0]).make_bucket(BUCKET).await.ok();
-    let through: Vec<S3> = nodes.iter().map(|node| cluster.s3(node)).collect();
-    let mut memory = Memory::default();
-    write_all(&mut memory, &through, &mut generator, 60).await;
+    let gateways: Vec<S3> = nodes.iter().map(|node| cluster.s3(node)).collect();
+    let mut model = Model::default();
+    write_all(&mut model, &gateways, &mut generator, 60).await;
     // Throttle the drain so that the pause interrupts it.
-    assert_eq!(cluster.ask(&["repair", "throttle", "--bytes-per-second", "1MiB"]).1, 0);
+    assert_eq!(cluster.cli(&["repair", "throttle", "--bytes-per-second", "1MiB"]).1, 0);
     let repairs = |status: &serde_json::Value| status["repair"]["node"].as_str().map(str::to_owned);
-    let sleeper = repairs(&cluster.status()).expect("a repair leader exists");
-    let drained = nodes.iter().find(|node| node.id != sleeper).unwrap();
-    assert_eq!(cluster.ask(&["node", "drain", &drained.id, "--yes"]).1, 0);
-    cluster.wait_until("draining", PATIENCE, |status| {
+    let repair_leader = repairs(&cluster.status()).expect("a repair leader exists");
+    let drained = nodes.iter().find(|node| node.id != repair_leader).unwrap();
+    assert_eq!(cluster.cli(&["node", "drain", &drained.id, "--yes"]).1, 0);
+    cluster.wait_until("draining", TIMEOUT, |status| {
         let jobs = status["repair"]["jobs"].as_array().cloned().unwrap_or_default();
         jobs.iter().any(|job| job["kind"] == "drain" && job["chunks_done"].as_u64() > Some(0))
     });
-    let asleep = nodes.iter().find(|node| node.id == sleeper).unwrap();
-    cluster.signal(asleep, Signal::STOP);
-    cluster.wait_until("another node leads repair", PATIENCE, |status| {
-        repairs(status).is_some_and(|node| node != sleeper) && status["repair"]["jobs"].as_array().is_some()
+    let paused = nodes.iter().find(|node| node.id == repair_leader).unwrap();
+    cluster.signal(paused, Signal::STOP);
+    cluster.wait_until("another node leads repair", TIMEOUT, |status| {
+        repairs(status).is_some_and(|node| node != repair_leader) && status["repair"]["jobs"].as_array().is_some()
     });
     // The old repair leader resumes its stale work while the new one continues at full speed.
-    cluster.signal(asleep, Signal::CONT);
-    assert_eq!(cluster.ask(&["repair", "throttle", "--bytes-per-second", "none"]).1, 0);
-    cluster.wait_until("drained and fully redundant", PATIENCE, |status| {
+    cluster.signal(paused, Signal::CONT);
+    assert_eq!(cluster.cli(&["repair", "throttle", "--bytes-per-second", "none"]).1, 0);
+    cluster.wait_until("drained and fully redundant", TIMEOUT, |status| {
         let drives = status["drives"].as_array().cloned().unwrap_or_default();
         status["fully_redundant"] == true && drives.len() == 4 && drives.iter().all(|drive| drive["state"] == "active")
     });
-    for s3 in &through {
-        memory.verify(s3).await;
+    for s3 in &gateways {
+        model.verify(s3).await;
     }
-    let (audit, code) = cluster.ask(&["audit", "--physical"]);
+    let (audit, code) = cluster.cli(&["audit", "--physical"]);
     assert_eq!(code, 0, "{audit}");
     assert!(cluster.stop().success());
 }
@@ -186,23 +190,23 @@ async fn node_is_drained_under_load() {
     let cluster = Cluster::start(CAIRN, &home.path().join("data"), 5);
     let nodes = cluster.nodes();
     cluster.s3(&nodes[0]).make_bucket(BUCKET).await.ok();
-    let through: Vec<S3> = nodes.iter().map(|node| cluster.s3(node)).collect();
-    let mut memory = Memory::default();
-    write_all(&mut memory, &through, &mut generator, 40).await;
-    write_large(&through[0], &mut generator).await;
+    let gateways: Vec<S3> = nodes.iter().map(|node| cluster.s3(node)).collect();
+    let mut model = Model::default();
+    write_all(&mut model, &gateways, &mut generator, 40).await;
+    write_large(&gateways[0], &mut generator).await;
     let drained = nodes.iter().find(|node| **node != cluster.leader()).unwrap();
     let args = ["node", "drain", &drained.id, "--yes", "--wait"];
-    assert_eq!(cluster.ask(&["repair", "throttle", "--bytes-per-second", "1MiB"]).1, 0);
-    let said = memory.busy_while(&through, &mut generator, timeout(PATIENCE, cluster.ask_beside(&args))).await;
-    let said = said.unwrap_or_else(|_| panic!("{:#}", cluster.status()["repair"]));
-    assert_eq!(said.1, 0, "{said:?}");
-    cluster.wait_until("four drives and full redundancy", PATIENCE, |status| {
+    assert_eq!(cluster.cli(&["repair", "throttle", "--bytes-per-second", "1MiB"]).1, 0);
+    let cli_output = model.with_load(&gateways, &mut generator, timeout(TIMEOUT, cluster.cli_async(&args))).await;
+    let cli_output = cli_output.unwrap_or_else(|_| panic!("{:#}", cluster.status()["repair"]));
+    assert_eq!(cli_output.1, 0, "{cli_output:?}");
+    cluster.wait_until("four drives and full redundancy", TIMEOUT, |status| {
         status["fully_redundant"] == true && status["drives"].as_array().is_some_and(|drives| drives.len() == 4)
     });
-    for s3 in &through {
-        memory.verify(s3).await;
+    for s3 in &gateways {
+        model.verify(s3).await;
     }
-    let (audit, code) = cluster.ask(&["audit", "--physical"]);
+    let (audit, code) = cluster.cli(&["audit", "--physical"]);
     assert_eq!(code, 0, "{audit}");
     assert!(cluster.stop().success());
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use cairn_harness::disks::{Filler, in_mount_namespace, leave_free, mount};
 use cairn_harness::server::Launch;
-use cairn_harness::{Answer, S3, Server, Site};
+use cairn_harness::{Response, S3, Server, Testbed};
 use cairn_node::config::credentials::Credentials;
 use futures::future::join_all;
 use futures::{StreamExt, stream};
@@ -30,35 +30,37 @@ const EMPTY: usize = 0;
 
 /// One server or a cluster.
 enum Deployment {
-    Alone(Option<Server>),
-    Cluster(Site),
+    Standalone(Option<Server>),
+    Cluster(Testbed),
 }
 
 impl Deployment {
     fn s3(&self) -> S3 {
         match self {
-            Self::Alone(server) => server.as_ref().unwrap().s3(),
-            Self::Cluster(site) => {
-                let key = Credentials::read(&site.path("one", "/etc/cairn")).unwrap().unwrap();
-                S3::new(&site.address("http://10.0.0.1:9000"), key)
+            Self::Standalone(server) => server.as_ref().unwrap().s3(),
+            Self::Cluster(testbed) => {
+                let key = Credentials::read(&testbed.path("one", "/etc/cairn")).unwrap().unwrap();
+                S3::new(&testbed.address("http://10.0.0.1:9000"), key)
             }
         }
     }
 
-    fn ask(&mut self, command: &str) -> (String, i32) {
+    fn cli(&mut self, command: &str) -> (String, i32) {
         match self {
-            Self::Alone(server) => server.as_ref().unwrap().ask(&command.split(' ').collect::<Vec<_>>()),
-            Self::Cluster(site) => site.run("one", &format!("cairn {command}")),
+            Self::Standalone(server) => server.as_ref().unwrap().cli(&command.split(' ').collect::<Vec<_>>()),
+            Self::Cluster(testbed) => testbed.run("one", &format!("cairn {command}")),
         }
     }
 
     /// Kills every process and starts it again.
     fn kill_and_restart(&mut self) {
         match self {
-            Self::Alone(server) => *server = Some(Launch { args: Vec::new(), ..server.take().unwrap().kill() }.start()),
-            Self::Cluster(site) => MACHINES.iter().rev().for_each(|machine| {
-                site.kill(machine);
-                site.start(machine);
+            Self::Standalone(server) => {
+                *server = Some(Launch { args: Vec::new(), ..server.take().unwrap().kill() }.start())
+            }
+            Self::Cluster(testbed) => MACHINES.iter().rev().for_each(|machine| {
+                testbed.kill(machine);
+                testbed.start(machine);
             }),
         }
     }
@@ -66,7 +68,7 @@ impl Deployment {
     async fn wait_for(&mut self, what: &str, holds: impl Fn(&serde_json::Value) -> bool) -> serde_json::Value {
         let began = Instant::now();
         loop {
-            let text = self.ask("status --json").0;
+            let text = self.cli("status --json").0;
             match serde_json::from_str(&text) {
                 Ok(status) if holds(&status) => {
                     eprintln!("{what}: after {:?}", began.elapsed());
@@ -90,10 +92,10 @@ fn body(size: usize, number: usize) -> Bytes {
     bytes.into()
 }
 
-fn assert_refused(what: &str, answer: &Answer) {
-    let Answer::Said(status, text) = answer else { panic!("{what}: {answer:?}") };
+fn assert_refused(what: &str, response: &Response) {
+    let Response::Received(status, text) = response else { panic!("{what}: {response:?}") };
     let text = String::from_utf8_lossy(text);
-    assert!(*status == 507 && text.contains("InsufficientCapacity") && text.contains("full"), "{what}: {answer:?}");
+    assert!(*status == 507 && text.contains("InsufficientCapacity") && text.contains("full"), "{what}: {response:?}");
 }
 
 /// Writes objects of one size until every client is refused. Returns those that were acknowledged.
@@ -105,7 +107,7 @@ async fn fill(s3: &S3, size: usize) -> Vec<(usize, usize)> {
         for number in (first..1_000_000).step_by(clients) {
             let path = format!("/{BUCKET}/{}", key(size, number));
             match s3.request("PUT", &path, "", &[("content-disposition", &padding)], body(size, number)).await {
-                answer if answer.happened() => written.push((size, number)),
+                response if response.is_success() => written.push((size, number)),
                 refused => {
                     assert_refused("an object", &refused);
                     return written;
@@ -139,24 +141,24 @@ async fn assert_all_additions_are_refused(s3: &S3, existing: &str) {
     ];
     let began = Instant::now();
     for (method, path, query, body) in objects.into_iter().chain(others) {
-        let mut answer = s3.request(method, path, query, &[], body.clone()).await;
-        while (answer.happened() || answer.status() == Some(409)) && began.elapsed() < TIMEOUT {
+        let mut response = s3.request(method, path, query, &[], body.clone()).await;
+        while (response.is_success() || response.status() == Some(409)) && began.elapsed() < TIMEOUT {
             tokio::time::sleep(Duration::from_millis(250)).await;
-            answer = s3.request(method, path, query, &[], body.clone()).await;
+            response = s3.request(method, path, query, &[], body.clone()).await;
         }
-        assert_refused(&format!("{method} {path}?{query}"), &answer);
+        assert_refused(&format!("{method} {path}?{query}"), &response);
     }
     s3.delete(BUCKET, "new").await.ok();
 }
 
 fn assert_reported_as_full(deployment: &mut Deployment) {
-    let (status, code) = deployment.ask("status");
+    let (status, code) = deployment.cli("status");
     let first = status.lines().next().unwrap();
     assert!(
         code != 0 && first.starts_with("FULL: ") && first.contains("disk-") && first.contains("% used"),
         "{status}"
     );
-    let (doctor, code) = deployment.ask("doctor");
+    let (doctor, code) = deployment.cli("doctor");
     assert!(code != 0 && doctor.contains("is full (") && doctor.contains("delete objects"), "{doctor}");
 }
 
@@ -205,7 +207,7 @@ async fn fill_and_recover(deployment: &mut Deployment, disks: &[PathBuf], order:
         put_when_admitted(&s3, size, number).await;
     }
     read_back(&s3, &[&kept[..], &again].concat()).await;
-    let (audit, code) = deployment.ask("audit --physical");
+    let (audit, code) = deployment.cli("audit --physical");
     assert_eq!(code, 0, "{audit}");
 }
 
@@ -213,11 +215,12 @@ async fn fill_and_recover(deployment: &mut Deployment, disks: &[PathBuf], order:
 async fn put_when_admitted(s3: &S3, size: usize, number: usize) {
     let began = Instant::now();
     loop {
-        let answer = s3.request("PUT", &format!("/{BUCKET}/{}", key(size, number)), "", &[], body(size, number)).await;
-        if answer.happened() {
+        let response =
+            s3.request("PUT", &format!("/{BUCKET}/{}", key(size, number)), "", &[], body(size, number)).await;
+        if response.is_success() {
             return;
         }
-        assert_refused("an object", &answer);
+        assert_refused("an object", &response);
         assert!(began.elapsed() < TIMEOUT, "writes are still refused");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -245,7 +248,7 @@ fn server_survives_full_disks() {
             (1..).zip(&disks).map(|(number, disk)| disk.join(format!("disk-{number}"))).collect();
         // The state directory is on a disk that fills up, too.
         let server = Launch::server(CAIRN, &disks[0].join("state"), &drives).args(&["--form"]).start();
-        fill_and_recover(&mut Deployment::Alone(Some(server)), &disks, order).await;
+        fill_and_recover(&mut Deployment::Standalone(Some(server)), &disks, order).await;
         disks
     });
 }
@@ -253,12 +256,12 @@ fn server_survives_full_disks() {
 #[test]
 fn cluster_survives_full_disks() {
     in_orders("full::cluster_survives_full_disks", [EMPTY, SMALL, LARGE], async |home, order| {
-        let mut site = Site::new(CAIRN, home).with_grace(600);
-        let of = |machine| ["/srv/a", "/srv/b"].map(|disk| site.path(machine, disk));
+        let mut testbed = Testbed::new(CAIRN, home).with_grace(600);
+        let of = |machine| ["/srv/a", "/srv/b"].map(|disk| testbed.path(machine, disk));
         let disks = MACHINES.map(of).concat();
         disks.iter().for_each(|disk| mount(disk, DISK_BYTES));
-        site.form(&MACHINES, "/srv/a/disk-1 /srv/b/disk-2", &[]);
-        let mut cluster = Deployment::Cluster(site);
+        testbed.form(&MACHINES, "/srv/a/disk-1 /srv/b/disk-2", &[]);
+        let mut cluster = Deployment::Cluster(testbed);
         fill_and_recover(&mut cluster, &disks, order).await;
 
         // Every node stores all rows, so one full node stops writes through the others.
@@ -275,21 +278,21 @@ fn cluster_survives_full_disks() {
 #[test]
 fn small_drive_is_refused_with_the_minimum() {
     in_mount_namespace("full::small_drive_is_refused_with_the_minimum", |home| {
-        let mut site = Site::new(CAIRN, home);
-        let small = site.path("one", "/srv/small");
+        let mut testbed = Testbed::new(CAIRN, home);
+        let small = testbed.path("one", "/srv/small");
         mount(&small, 128 << 20);
         let words = ["/srv/small/d is too small", "minimum is 200 MiB"];
-        site.refused(
+        testbed.assert_fails(
             "one",
             "cairn server --form --listen 10.0.0.1:9000 --state /var/lib/cairn /srv/a /srv/small/d",
             &words,
         );
-        site.refused("one", "cairn init /srv/a /srv/small/d --listen 10.0.0.1:7000", &words);
-        assert!(!site.path("one", "/srv/a").exists() && !small.join("d").exists(), "nothing was formatted");
-        let token = site.form(&["one"], "/srv/a /srv/b", &[]);
+        testbed.assert_fails("one", "cairn init /srv/a /srv/small/d --listen 10.0.0.1:7000", &words);
+        assert!(!testbed.path("one", "/srv/a").exists() && !small.join("d").exists(), "nothing was formatted");
+        let token = testbed.form(&["one"], "/srv/a /srv/b", &[]);
         std::fs::create_dir(small.join("d")).unwrap();
-        site.refused("one", "cairn drive add /srv/small/d", &words);
-        mount(&site.path("two", "/srv/small"), 128 << 20);
-        site.refused("two", &format!("cairn join /srv/small/d --listen 10.0.0.2:7000 --token {token}"), &words);
+        testbed.assert_fails("one", "cairn drive add /srv/small/d", &words);
+        mount(&testbed.path("two", "/srv/small"), 128 << 20);
+        testbed.assert_fails("two", &format!("cairn join /srv/small/d --listen 10.0.0.2:7000 --token {token}"), &words);
     });
 }

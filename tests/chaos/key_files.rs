@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use cairn_harness::server::{Launch, Server};
-use cairn_harness::{Cluster, S3, Site};
+use cairn_harness::{Cluster, S3, Testbed};
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::config::credentials::Credentials;
 use memchr::memmem;
@@ -47,8 +47,8 @@ fn assert_no_secret_on(drive: &Path, secrets: &[String], key: &Credentials) {
     assert!(saw_metadata, "the scan did not see the log of {}", drive.display());
 }
 
-fn credentials_of(answer: &[u8]) -> Credentials {
-    serde_json::from_slice(answer).unwrap()
+fn credentials_of(response: &[u8]) -> Credentials {
+    serde_json::from_slice(response).unwrap()
 }
 
 /// Creates a user who owns the object `films/title`.
@@ -62,16 +62,16 @@ async fn user_with_an_object(endpoint: &str, root: &Credentials) -> Credentials 
 
 /// The status with which this key is answered when it reads `films/title`.
 async fn read_status(endpoint: &str, key: &Credentials) -> u16 {
-    let answer = S3::new(endpoint, key.clone()).get("films", "title").await;
-    let status = answer.status().unwrap();
+    let response = S3::new(endpoint, key.clone()).get("films", "title").await;
+    let status = response.status().unwrap();
     if status == 200 {
-        assert_eq!(answer.ok(), "content");
+        assert_eq!(response.ok(), "content");
     }
     status
 }
 
 fn undecryptable_keys(server: &Server) -> serde_json::Value {
-    let status: serde_json::Value = serde_json::from_str(&server.ask(&["status", "--json"]).0).unwrap();
+    let status: serde_json::Value = serde_json::from_str(&server.cli(&["status", "--json"]).0).unwrap();
     status["undecryptable_access_keys"].clone()
 }
 
@@ -103,34 +103,34 @@ async fn drive_of_a_standalone_server_contains_no_secret() {
 #[test]
 fn stolen_drive_of_a_node_contains_no_secret_and_cannot_join() {
     let home = tempfile::tempdir().unwrap();
-    let site = &mut Site::new(CAIRN, home.path());
-    site.form(&["one", "two"], "/srv/disk-1", &[]);
-    let root = Credentials::read(&site.path("one", "/etc/cairn")).unwrap().unwrap();
-    let cluster = ClusterFile::read(&site.path("one", "/etc/cairn/cluster.json")).unwrap().cluster;
+    let testbed = &mut Testbed::new(CAIRN, home.path());
+    testbed.form(&["one", "two"], "/srv/disk-1", &[]);
+    let root = Credentials::read(&testbed.path("one", "/etc/cairn")).unwrap().unwrap();
+    let cluster = ClusterFile::read(&testbed.path("one", "/etc/cairn/cluster.json")).unwrap().cluster;
 
     // The thief tries everything that looks like a secret in the drive's small files, and the recovery command.
-    let stolen = site.path("thief", "/srv/disk-1");
+    let stolen = testbed.path("thief", "/srv/disk-1");
     fs::create_dir_all(stolen.parent().unwrap()).unwrap();
-    site.signal("one", Signal::STOP);
-    site.must("one", "cp -r /srv/disk-1 ../thief/srv");
-    site.signal("one", Signal::CONT);
+    testbed.signal("one", Signal::STOP);
+    testbed.run_ok("one", "cp -r /srv/disk-1 ../thief/srv");
+    testbed.signal("one", Signal::CONT);
     let small = fs::read_dir(&stolen).unwrap().filter_map(|entry| fs::read(entry.unwrap().path()).ok());
     let join = "cairn join /srv/fresh --listen 10.0.0.9:7000 --dir joined --seeds 10.0.0.1:7000 --cluster";
     for secret in small.flat_map(|text| secrets_in(&text)) {
         let text = format!(r#"{{"format": 1, "cluster": "{cluster}", "secret": "{secret}"}}"#);
-        site.must("thief", &format!("umask 077; echo '{text}' > guess.json"));
-        site.refused("thief", &format!("{join} guess.json"), &["another secret"]);
+        testbed.run_ok("thief", &format!("umask 077; echo '{text}' > guess.json"));
+        testbed.assert_fails("thief", &format!("{join} guess.json"), &["another secret"]);
     }
-    site.must("thief", "cairn init --recover /srv/disk-1 --listen 10.0.0.9:7000");
-    site.refused("thief", &format!("{join} /etc/cairn/cluster.json"), &["another secret"]);
+    testbed.run_ok("thief", "cairn init --recover /srv/disk-1 --listen 10.0.0.9:7000");
+    testbed.assert_fails("thief", &format!("{join} /etc/cairn/cluster.json"), &["another secret"]);
 
     // A rotation does not write the new secret to a drive either.
-    site.must("one", "cairn secret rotate");
-    let secrets = secrets_in(&fs::read(site.path("one", "/etc/cairn/cluster.json")).unwrap());
+    testbed.run_ok("one", "cairn secret rotate");
+    let secrets = secrets_in(&fs::read(testbed.path("one", "/etc/cairn/cluster.json")).unwrap());
     assert_eq!(secrets.len(), 3, "the cluster secret, the peer secret and a retired handshake key");
     for machine in ["one", "two"] {
-        site.kill(machine);
-        assert_no_secret_on(&site.path(machine, "/srv/disk-1"), &secrets, &root);
+        testbed.kill(machine);
+        assert_no_secret_on(&testbed.path(machine, "/srv/disk-1"), &secrets, &root);
     }
 }
 
@@ -155,7 +155,7 @@ async fn missing_or_wrong_key_file_destroys_nothing() {
     }
     assert_eq!(undecryptable_keys(&server), 2);
     for command in ["status", "doctor"] {
-        assert!(server.ask(&[command]).0.contains("2 access keys cannot be decrypted"), "{command}");
+        assert!(server.cli(&[command]).0.contains("2 access keys cannot be decrypted"), "{command}");
     }
     server.stop();
     fs::remove_dir_all(&state).unwrap();
@@ -171,8 +171,8 @@ async fn missing_or_wrong_key_file_destroys_nothing() {
     // The file belongs to another cluster.
     let cluster = ClusterFile::read(&file).unwrap().cluster.to_string();
     fs::write(&file, right.replace(&cluster, &"7".repeat(32))).unwrap();
-    let (status, said) = launch.start_refused();
-    assert!(!status.success() && said.contains("cluster.json") && said.contains(&cluster), "{said}");
+    let (status, cli_output) = launch.start_expecting_failure();
+    assert!(!status.success() && cli_output.contains("cluster.json") && cli_output.contains(&cluster), "{cli_output}");
 
     fs::write(&file, &right).unwrap();
     let server = launch.start();
@@ -211,33 +211,33 @@ async fn undecryptable_keys_can_be_reissued_or_removed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_survives_the_loss_of_one_and_of_all_key_files() {
     let home = tempfile::tempdir().unwrap();
-    let site = &mut Site::new(CAIRN, home.path()).with_grace(600);
-    let token = site.form(&["one", "two", "three"], "/srv/disk-1", &[]);
-    let endpoints = [1, 2, 3].map(|number| site.address(&format!("http://10.0.0.{number}:9000")));
-    let root = Credentials::read(&site.path("one", "/etc/cairn")).unwrap().unwrap();
+    let testbed = &mut Testbed::new(CAIRN, home.path()).with_grace(600);
+    let token = testbed.form(&["one", "two", "three"], "/srv/disk-1", &[]);
+    let endpoints = [1, 2, 3].map(|number| testbed.address(&format!("http://10.0.0.{number}:9000")));
+    let root = Credentials::read(&testbed.path("one", "/etc/cairn")).unwrap().unwrap();
     let user = user_with_an_object(&endpoints[0], &root).await;
 
-    site.stop("three");
-    fs::remove_file(site.path("three", "/etc/cairn/cluster.json")).unwrap();
-    let said = site.start_refused("three");
-    assert!(said.contains("cairn secret renew") && said.contains("cairn init --recover"), "{said}");
-    site.must("three", &format!("cairn secret renew --token {token}"));
-    site.start("three");
+    testbed.stop("three");
+    fs::remove_file(testbed.path("three", "/etc/cairn/cluster.json")).unwrap();
+    let cli_output = testbed.start_expecting_failure("three");
+    assert!(cli_output.contains("cairn secret renew") && cli_output.contains("cairn init --recover"), "{cli_output}");
+    testbed.run_ok("three", &format!("cairn secret renew --token {token}"));
+    testbed.start("three");
     assert_eq!(read_status(&endpoints[2], &user).await, 200);
 
     for machine in ["one", "two", "three"] {
-        site.kill(machine);
-        fs::remove_dir_all(site.path(machine, "/etc")).unwrap();
+        testbed.kill(machine);
+        fs::remove_dir_all(testbed.path(machine, "/etc")).unwrap();
     }
-    site.must("one", "CAIRN_ROOT_ACCESS_KEY=new CAIRN_ROOT_SECRET_KEY=new-secret cairn init --recover /srv/disk-1 --listen 10.0.0.1:7000");
-    site.start_without_waiting("one");
-    let token = site.must("one", "cairn node token").trim().to_owned();
+    testbed.run_ok("one", "CAIRN_ROOT_ACCESS_KEY=new CAIRN_ROOT_SECRET_KEY=new-secret cairn init --recover /srv/disk-1 --listen 10.0.0.1:7000");
+    testbed.start_without_waiting("one");
+    let token = testbed.run_ok("one", "cairn node token").trim().to_owned();
     for (machine, number) in [("two", 2), ("three", 3)] {
         let join = format!("cairn join /srv/disk-1 --listen 10.0.0.{number}:7000 --token {token}");
-        site.must_eventually(machine, &join);
-        site.start(machine);
+        testbed.run_until_ok(machine, &join);
+        testbed.start(machine);
     }
-    let new = Credentials::read(&site.path("three", "/etc/cairn")).unwrap().unwrap();
+    let new = Credentials::read(&testbed.path("three", "/etc/cairn")).unwrap().unwrap();
     assert_eq!(new.access_key, "new");
     for (key, status) in [(&new, 200), (&root, 403), (&user, 403)] {
         assert_eq!(read_status(&endpoints[2], key).await, status);
@@ -257,43 +257,43 @@ async fn dev_processes_start_with_nothing_but_their_drives() {
     for file in ["cluster.json", "credentials.json", "master.keys", "node-1/node.toml", "node-2/node.toml"] {
         fs::remove_file(dir.join(file)).unwrap();
     }
-    let cluster = Cluster::of(launch, 2);
+    let cluster = Cluster::from_launch(launch, 2);
     assert_eq!(read_status(&cluster.nodes()[1].s3, &Credentials::read(&dir).unwrap().unwrap()).await, 200);
 }
 
 #[test]
 fn key_files_inside_a_drive_are_refused() {
     let home = tempfile::tempdir().unwrap();
-    let site = &mut Site::new(CAIRN, home.path());
+    let testbed = &mut Testbed::new(CAIRN, home.path());
     let words = ["inside the drive", "/srv/disk-1"];
-    site.must("one", "mkdir /srv/disk-1; ln -s /srv/disk-1 /srv/link");
+    testbed.run_ok("one", "mkdir /srv/disk-1; ln -s /srv/disk-1 /srv/link");
     for dir in ["/srv/disk-1", "/srv/disk-1/keys/cairn", "/srv/link/keys", "/srv/absent/../disk-1/keys"] {
-        site.refused("one", &format!("cairn init /srv/disk-1 --listen 10.0.0.1:7000 --dir {dir}"), &words);
-        site.refused(
+        testbed.assert_fails("one", &format!("cairn init /srv/disk-1 --listen 10.0.0.1:7000 --dir {dir}"), &words);
+        testbed.assert_fails(
             "one",
             &format!("timeout 60 cairn server --form /srv/disk-1 --listen 127.0.0.1:0 --state {dir}"),
             &words,
         );
     }
-    assert_eq!(site.must("one", "ls -A /srv/disk-1"), "", "a refused command writes nothing");
+    assert_eq!(testbed.run_ok("one", "ls -A /srv/disk-1"), "", "a refused command writes nothing");
 
-    site.must("one", "cairn init /srv/disk-1 --listen 10.0.0.1:7000");
-    site.refused(
+    testbed.run_ok("one", "cairn init /srv/disk-1 --listen 10.0.0.1:7000");
+    testbed.assert_fails(
         "one",
         "cairn join /srv/disk-2 --listen 10.0.0.1:7001 --dir /srv/disk-1/keys --token $(cairn node token)",
         &words,
     );
-    site.refused("one", "timeout 60 cairn dev --listen 127.0.0.1:0 --dir /srv/disk-1/dev", &words);
-    site.must("one", "mv /etc/cairn/cluster.json /srv/disk-1/; ln -s /srv/disk-1/cluster.json /etc/cairn/");
-    site.refused("one", "timeout 60 cairn node --config /etc/cairn/node.toml", &words);
+    testbed.assert_fails("one", "timeout 60 cairn dev --listen 127.0.0.1:0 --dir /srv/disk-1/dev", &words);
+    testbed.run_ok("one", "mv /etc/cairn/cluster.json /srv/disk-1/; ln -s /srv/disk-1/cluster.json /etc/cairn/");
+    testbed.assert_fails("one", "timeout 60 cairn node --config /etc/cairn/node.toml", &words);
 }
 
 #[test]
 fn drive_of_the_previous_format_is_refused_untouched() {
     let home = tempfile::tempdir().unwrap();
-    let site = &mut Site::new(CAIRN, home.path());
+    let testbed = &mut Testbed::new(CAIRN, home.path());
     for drive in ["/srv/dev/drive-1", "/srv/many/node-1/drive-1", "/srv/many/node-2/drive-2"] {
-        site.must("one", &format!("mkdir -p {drive}; echo '{{\"format\": 1}}' > {drive}/drive.json"));
+        testbed.run_ok("one", &format!("mkdir -p {drive}; echo '{{\"format\": 1}}' > {drive}/drive.json"));
     }
     let before = files_below(home.path());
     for command in [
@@ -302,7 +302,7 @@ fn drive_of_the_previous_format_is_refused_untouched() {
         "server /srv/dev/drive-1 --state /var/lib/cairn",
         "init --recover /srv/dev/drive-1 --listen 10.0.0.1:7000",
     ] {
-        site.refused("one", &format!("cairn {command}"), &["drive-1", "drive format 1", "no longer"]);
+        testbed.assert_fails("one", &format!("cairn {command}"), &["drive-1", "drive format 1", "no longer"]);
     }
     assert_eq!(files_below(home.path()), before);
 }

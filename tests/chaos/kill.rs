@@ -6,7 +6,7 @@ use cairn_harness::Seed;
 use cairn_harness::server::Launch;
 use rand::RngExt;
 
-use crate::workload::{BUCKET, Memory};
+use crate::workload::{BUCKET, Model};
 use crate::{CAIRN, long};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -15,7 +15,7 @@ async fn every_acknowledged_object_survives_kill_9() {
     let home = tempfile::tempdir().unwrap();
     let mut generator = Seed::take("kill -9").generator();
     let mut launch = Launch::dev(CAIRN, &home.path().join("data"));
-    let mut memory = Memory::default();
+    let mut model = Model::default();
     let mut acknowledged = 0;
     for round in 0..rounds {
         let server = launch.start();
@@ -23,17 +23,17 @@ async fn every_acknowledged_object_survives_kill_9() {
         if round == 0 {
             s3.make_bucket(BUCKET).await.ok();
         }
-        memory.verify(&s3).await;
-        let patience = Duration::from_millis(generator.random_range(50..700));
+        model.verify(&s3).await;
+        let time_limit = Duration::from_millis(generator.random_range(50..700));
         let killer = tokio::spawn(async move {
-            tokio::time::sleep(patience).await;
+            tokio::time::sleep(time_limit).await;
             server.kill()
         });
-        acknowledged += memory.write(&s3, &mut generator, 8, 10_000).await;
+        acknowledged += model.write(&s3, &mut generator, 8, 10_000).await;
         launch = killer.await.unwrap();
     }
     let server = launch.start();
-    memory.verify(&server.s3()).await;
+    model.verify(&server.s3()).await;
     server.wait_until_redundant(Duration::from_secs(60));
-    assert!(memory.acknowledged() > 0 && acknowledged > rounds, "too few writes for a meaningful check");
+    assert!(model.acknowledged() > 0 && acknowledged > rounds, "too few writes for a meaningful check");
 }

@@ -12,21 +12,21 @@ use cairn_harness::{Cluster, Seed, seed};
 use rand::RngExt;
 
 use crate::CAIRN;
-use crate::workload::{BUCKET, Memory};
+use crate::workload::{BUCKET, Model};
 
 /// Time allowed for `--follow` to print a new entry on a loaded machine.
-const PRINTED_WITHIN: Duration = Duration::from_secs(20);
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(20);
 
 type Change = serde_json::Value;
 
 fn changes(server: &Server, args: &[&str]) -> Vec<Change> {
-    let (text, code) = server.ask(&[&["log", "tail", "--json"], args].concat());
+    let (text, code) = server.cli(&[&["log", "tail", "--json"], args].concat());
     assert_eq!(code, 0, "{text}");
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
 fn audit(server: &Server, args: &[&str]) -> (serde_json::Value, i32) {
-    let (text, code) = server.ask(&[&["audit", "--json"], args].concat());
+    let (text, code) = server.cli(&[&["audit", "--json"], args].concat());
     (serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}")), code)
 }
 
@@ -46,7 +46,7 @@ async fn log_tail_attributes_changes_and_follows() {
     s3.delete(BUCKET, "small").await.ok();
 
     let found = changes(&server, &["--from", "0", "--bucket", BUCKET]);
-    let said: Vec<(&str, &str, &str)> = found
+    let operations: Vec<(&str, &str, &str)> = found
         .iter()
         .map(|change| {
             assert_eq!(change["access_key"].as_str(), Some(&*key), "{change:#}");
@@ -63,7 +63,7 @@ async fn log_tail_attributes_changes_and_follows() {
         ("PutObject", "small", "refused"),
         ("DeleteObject", "small", "done"),
     ];
-    assert_eq!(said, expected);
+    assert_eq!(operations, expected);
     let all = changes(&server, &["--from", "0"]);
     let indexes: Vec<u64> = all.iter().map(|change| change["index"].as_u64().unwrap()).collect();
     assert!(indexes.is_sorted() && indexes[0] == 0, "{indexes:?}");
@@ -77,7 +77,7 @@ async fn log_tail_attributes_changes_and_follows() {
     let (sender, receiver) = mpsc::channel::<String>();
     std::thread::spawn(move || lines.map_while(Result::ok).try_for_each(|line| sender.send(line)));
     let next = |what: &str| {
-        let line = receiver.recv_timeout(PRINTED_WITHIN).unwrap_or_else(|error| panic!("{what}: {error}"));
+        let line = receiver.recv_timeout(FOLLOW_TIMEOUT).unwrap_or_else(|error| panic!("{what}: {error}"));
         serde_json::from_str::<Change>(&line).unwrap()
     };
     assert_eq!(next("the bucket")["operation"], "CreateBucket");
@@ -92,12 +92,13 @@ async fn log_tail_attributes_changes_and_follows() {
     let server = server.kill().start();
     let again = changes(&server, &["--from", "0", "--bucket", BUCKET]);
     // A session's role is known only while the session is alive.
-    let lasting = |mut change: Change| {
+    let without_role = |mut change: Change| {
         change["role"].take();
         change
     };
-    let again: Vec<Change> = again.into_iter().filter(|change| change["object"] != "not for it").map(lasting).collect();
-    assert_eq!(again, found.into_iter().map(lasting).collect::<Vec<_>>());
+    let again: Vec<Change> =
+        again.into_iter().filter(|change| change["object"] != "not for it").map(without_role).collect();
+    assert_eq!(again, found.into_iter().map(without_role).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -106,23 +107,23 @@ async fn audit_passes_after_crashes_and_reports_missing_chunks() {
     let dir = home.path().join("data");
     let mut generator = Seed::take("audits").generator();
     let mut launch = Launch::dev(CAIRN, &dir);
-    let mut memory = Memory::default();
+    let mut model = Model::default();
     for round in 0..4 {
         let server = launch.start();
         let s3 = server.s3();
         if round == 0 {
             s3.make_bucket(BUCKET).await.ok();
         }
-        let patience = Duration::from_millis(generator.random_range(200..900));
+        let time_limit = Duration::from_millis(generator.random_range(200..900));
         let killer = tokio::spawn(async move {
-            tokio::time::sleep(patience).await;
+            tokio::time::sleep(time_limit).await;
             server.kill()
         });
-        memory.write(&s3, &mut generator, 8, 10_000).await;
+        model.write(&s3, &mut generator, 8, 10_000).await;
         launch = killer.await.unwrap();
     }
     let server = launch.start();
-    memory.verify(&server.s3()).await;
+    model.verify(&server.s3()).await;
     server.wait_until_redundant(Duration::from_secs(60));
     // An audit reads one log index, so concurrent writes must not affect it.
     let s3 = server.s3();
@@ -133,7 +134,7 @@ async fn audit_passes_after_crashes_and_reports_missing_chunks() {
             (server, found)
         }
     });
-    memory.write(&s3, &mut generator, 4, 30).await;
+    model.write(&s3, &mut generator, 4, 30).await;
     let (server, (report, code)) = audited.await.unwrap();
     assert_eq!((report["consistent"].as_bool(), code), (Some(true), 0), "{report:#}");
     assert_eq!(report["drives"].as_array().map(Vec::len), Some(6));
@@ -141,7 +142,7 @@ async fn audit_passes_after_crashes_and_reports_missing_chunks() {
     assert_eq!((report["consistent"].as_bool(), code), (Some(true), 0), "{report:#}");
     let bucket = &report["buckets"][0];
     assert_eq!(bucket["name"], BUCKET);
-    assert_eq!(bucket["objects"].as_u64(), Some(memory.acknowledged() as u64), "exactly what was acknowledged");
+    assert_eq!(bucket["objects"].as_u64(), Some(model.acknowledged() as u64), "exactly what was acknowledged");
 
     // Three of six drives lose their chunks. The object cannot be rebuilt, so the audit must report it.
     s3.put(BUCKET, "large", seed::bytes(&mut generator, 8 << 20)).await.ok();
@@ -169,16 +170,16 @@ async fn leadership_transfer_keeps_the_cluster_consistent() {
     let home = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(CAIRN, &home.path().join("data"), 3);
     let mut generator = Seed::take("a cluster's audit").generator();
-    let mut memory = Memory::default();
+    let mut model = Model::default();
     cluster.s3(&cluster.nodes()[0]).make_bucket(BUCKET).await.ok();
-    let everyone = |status: &serde_json::Value| {
+    let all_vote = |status: &serde_json::Value| {
         status["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(|node| node["is_voter"] == true))
     };
-    cluster.wait_until("all vote", Duration::from_secs(120), everyone);
-    let through: Vec<_> = cluster.nodes().iter().map(|node| cluster.s3(node)).collect();
-    memory.write_through(&through, &mut generator, 6, 20).await;
+    cluster.wait_until("all vote", Duration::from_secs(120), all_vote);
+    let gateways: Vec<_> = cluster.nodes().iter().map(|node| cluster.s3(node)).collect();
+    model.write_through(&gateways, &mut generator, 6, 20).await;
     let members = |text: &str| -> serde_json::Value { serde_json::from_str(text).unwrap() };
-    let (text, code) = cluster.ask(&["raft", "status", "--json"]);
+    let (text, code) = cluster.cli(&["raft", "status", "--json"]);
     assert_eq!(code, 0, "{text}");
     let status = members(&text);
     assert_eq!(status["leader"], status["member"], "the request must reach the leader: {status:#}");
@@ -186,21 +187,21 @@ async fn leadership_transfer_keeps_the_cluster_consistent() {
         status["members"].as_array().unwrap().iter().map(|m| m["member"].as_u64().unwrap()).collect();
     assert_eq!(voters.len(), 3);
     let to = voters.into_iter().find(|voter| Some(*voter) != status["leader"].as_u64()).unwrap();
-    let (text, code) = cluster.ask(&["raft", "transfer", &to.to_string(), "--json"]);
+    let (text, code) = cluster.cli(&["raft", "transfer", &to.to_string(), "--json"]);
     assert_eq!(code, 0, "{text}");
     assert_eq!(members(&text)["leader"].as_u64(), Some(to));
-    let (_, code) = cluster.ask(&["raft", "transfer", "424242"]);
+    let (_, code) = cluster.cli(&["raft", "transfer", "424242"]);
     assert_eq!(code, 1, "no member has this id");
     // Removal fails because no replacement exists. Adding an existing voter is a no-op.
     for (command, expected) in [("remove", 1), ("add", 0)] {
-        let (text, code) = cluster.ask(&["raft", command, &to.to_string()]);
+        let (text, code) = cluster.cli(&["raft", command, &to.to_string()]);
         assert_eq!(code, expected, "{command}: {text}");
     }
-    memory.write_through(&through, &mut generator, 6, 10).await;
-    let (text, code) = cluster.ask(&["audit", "--physical", "--json"]);
+    model.write_through(&gateways, &mut generator, 6, 10).await;
+    let (text, code) = cluster.cli(&["audit", "--physical", "--json"]);
     assert_eq!(code, 0, "{text}");
     // Any node reports the access key of every request, whichever gateway received it.
-    let (text, code) = cluster.ask(&["log", "tail", "--from", "0", "--json", "--bucket", BUCKET]);
+    let (text, code) = cluster.cli(&["log", "tail", "--from", "0", "--json", "--bucket", BUCKET]);
     assert_eq!(code, 0, "{text}");
     let lines: Vec<Change> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert!(lines.len() > 20 && lines.iter().all(|change| change["access_key"].is_string()), "{text}");

@@ -8,11 +8,11 @@ use cairn_harness::Seed;
 use cairn_harness::server::Launch;
 use rand::seq::{IndexedRandom, SliceRandom};
 
-use crate::workload::{BUCKET, Memory};
+use crate::workload::{BUCKET, Model};
 use crate::{CAIRN, long};
 
 /// Time allowed to restore full redundancy.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn drive(dir: &Path, number: usize) -> std::path::PathBuf {
     dir.join(format!("drive-{number}"))
@@ -29,27 +29,27 @@ async fn any_two_of_six_drives_can_be_lost() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("data");
     let mut launch = Launch::dev(CAIRN, &dir);
-    let mut memory = Memory::default();
+    let mut model = Model::default();
     for (round, (a, b)) in pairs.into_iter().enumerate() {
         let server = launch.start();
         if round == 0 {
             server.s3().make_bucket(BUCKET).await.ok();
         }
-        memory.write(&server.s3(), &mut generator, 4, 40).await;
+        model.write(&server.s3(), &mut generator, 4, 40).await;
         // Alternate between a graceful stop and SIGKILL.
         launch = if round % 2 == 0 { server.stop().0 } else { server.kill() };
         fs::remove_dir_all(drive(&dir, a)).unwrap();
         fs::remove_dir_all(drive(&dir, b)).unwrap();
         let server = launch.start();
-        memory.verify(&server.s3()).await;
-        let took = server.wait_until_redundant(PATIENCE);
+        model.verify(&server.s3()).await;
+        let took = server.wait_until_redundant(TIMEOUT);
         eprintln!("drives {a} and {b}: fully redundant after {took:?}");
-        memory.verify(&server.s3()).await;
+        model.verify(&server.s3()).await;
         launch = server.stop().0;
     }
     // The rebuilt data survives another restart.
     let server = launch.start();
-    memory.verify(&server.s3()).await;
+    model.verify(&server.s3()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -59,25 +59,25 @@ async fn three_missing_drives_fail_startup_without_changes() {
     let dir = home.path().join("data");
     let launch = Launch::dev(CAIRN, &dir);
     let server = launch.start();
-    let mut memory = Memory::default();
+    let mut model = Model::default();
     server.s3().make_bucket(BUCKET).await.ok();
-    memory.write(&server.s3(), &mut generator, 4, 20).await;
+    model.write(&server.s3(), &mut generator, 4, 20).await;
     server.stop();
     let mut numbers = [1, 2, 3, 4, 5, 6].sample(&mut generator, 3).copied().collect::<Vec<usize>>();
     numbers.sort_unstable();
     for &number in &numbers {
         fs::rename(drive(&dir, number), home.path().join(number.to_string())).unwrap();
     }
-    let (status, said) = launch.start_refused();
+    let (status, cli_output) = launch.start_expecting_failure();
     assert!(!status.success());
     for &number in &numbers {
-        assert!(said.contains(&format!("drive-{number}")), "{said}");
+        assert!(cli_output.contains(&format!("drive-{number}")), "{cli_output}");
         assert!(!drive(&dir, number).exists(), "a failed start must not create directories");
         fs::rename(home.path().join(number.to_string()), drive(&dir, number)).unwrap();
     }
     let server = launch.start();
-    memory.verify(&server.s3()).await;
-    server.wait_until_redundant(PATIENCE);
+    model.verify(&server.s3()).await;
+    server.wait_until_redundant(TIMEOUT);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -86,21 +86,21 @@ async fn data_survives_successive_loss_of_all_original_drives() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("data");
     let mut launch = Launch::dev(CAIRN, &dir);
-    let mut memory = Memory::default();
+    let mut model = Model::default();
     let server = launch.start();
     server.s3().make_bucket(BUCKET).await.ok();
-    memory.write(&server.s3(), &mut generator, 4, 40).await;
+    model.write(&server.s3(), &mut generator, 4, 40).await;
     launch = server.stop().0;
     // Lose every drive once, two at a time.
     for pair in [(1, 2), (3, 4), (5, 6)] {
         fs::remove_dir_all(drive(&dir, pair.0)).unwrap();
         fs::remove_dir_all(drive(&dir, pair.1)).unwrap();
         let server = launch.start();
-        server.wait_until_redundant(PATIENCE);
-        memory.verify(&server.s3()).await;
+        server.wait_until_redundant(TIMEOUT);
+        model.verify(&server.s3()).await;
         launch = server.stop().0;
     }
-    assert!(memory.acknowledged() > 0);
+    assert!(model.acknowledged() > 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -109,10 +109,10 @@ async fn unopenable_chunk_store_affects_only_its_drive() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("data");
     let mut launch = Launch::dev(CAIRN, &dir);
-    let mut memory = Memory::default();
+    let mut model = Model::default();
     let server = launch.start();
     server.s3().make_bucket(BUCKET).await.ok();
-    memory.write(&server.s3(), &mut generator, 4, 40).await;
+    model.write(&server.s3(), &mut generator, 4, 40).await;
     launch = server.stop().0;
     // Put a log segment among the chunks. The journal rejects it because it has another owner.
     let chunks = drive(&dir, 2).join("chunks");
@@ -123,18 +123,18 @@ async fn unopenable_chunk_store_affects_only_its_drive() {
     fs::copy(log.path(), chunks.join(log.file_name())).unwrap();
 
     let server = launch.start();
-    memory.verify(&server.s3()).await;
-    memory.write(&server.s3(), &mut generator, 4, 10).await;
-    let (said, _) = server.ask(&["status"]);
-    assert!(said.contains("drive-2") && said.contains("cannot open"), "{said}");
+    model.verify(&server.s3()).await;
+    model.write(&server.s3(), &mut generator, 4, 10).await;
+    let (cli_output, _) = server.cli(&["status"]);
+    assert!(cli_output.contains("drive-2") && cli_output.contains("cannot open"), "{cli_output}");
     launch = server.stop().0;
 
     // After a manual fix, the drive works again.
     fs::remove_dir_all(&chunks).unwrap();
     fs::rename(&aside, &chunks).unwrap();
     let server = launch.start();
-    memory.verify(&server.s3()).await;
-    server.wait_until_redundant(PATIENCE);
+    model.verify(&server.s3()).await;
+    server.wait_until_redundant(TIMEOUT);
 }
 
 /// Covers both reads at startup: the drive's identity file and its lock file.
@@ -144,10 +144,10 @@ async fn unreadable_drive_is_skipped_but_not_declared_lost() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("data");
     let mut launch = Launch::dev(CAIRN, &dir);
-    let mut memory = Memory::default();
+    let mut model = Model::default();
     let server = launch.start();
     server.s3().make_bucket(BUCKET).await.ok();
-    memory.write(&server.s3(), &mut generator, 4, 40).await;
+    model.write(&server.s3(), &mut generator, 4, 40).await;
     launch = server.stop().0;
     // A test cannot make a real disk fail, so replace the file with a directory to cause a read error.
     let aside = |file: &str| {
@@ -159,9 +159,9 @@ async fn unreadable_drive_is_skipped_but_not_declared_lost() {
     for file in ["drive-2/lock", "drive-3/drive.json"] {
         let path = aside(file);
         let server = launch.start();
-        memory.verify(&server.s3()).await;
-        memory.write(&server.s3(), &mut generator, 4, 10).await;
-        let (json, _) = server.ask(&["status", "--json"]);
+        model.verify(&server.s3()).await;
+        model.write(&server.s3(), &mut generator, 4, 10).await;
+        let (json, _) = server.cli(&["status", "--json"]);
         let status: serde_json::Value = serde_json::from_str(&json).unwrap();
         let label = file.split_once('/').unwrap().0;
         let drives = status["drives"].as_array().unwrap();
@@ -173,8 +173,8 @@ async fn unreadable_drive_is_skipped_but_not_declared_lost() {
         fs::remove_dir(&path).unwrap();
         fs::rename(home.path().join("aside"), &path).unwrap();
         let server = launch.start();
-        memory.verify(&server.s3()).await;
-        server.wait_until_redundant(PATIENCE);
+        model.verify(&server.s3()).await;
+        server.wait_until_redundant(TIMEOUT);
         launch = server.stop().0;
     }
 }

@@ -2,37 +2,37 @@
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-mod balancer;
 mod cluster;
-mod cut_off;
+mod data_loss;
 mod dead_disk;
 mod diagnostics;
 mod draining;
-mod encryption;
-mod exposure;
 mod full;
-mod history;
 mod key_files;
 mod kill;
-mod leaving;
-mod life;
+mod large_rebuild;
+mod lifecycle;
+mod linearizability;
+mod load_balancer;
 mod log;
 mod lost_drives;
-mod lying;
-mod meter;
-mod one_machine;
+mod lost_writes;
+mod membership;
+mod node_tls;
 mod packing;
 mod pages;
 mod profiles;
 mod quota;
+mod redundancy_status;
+mod repair_crashes;
 mod rollback;
-mod rolling;
+mod rolling_restart;
 mod scrubbing;
 mod secret;
-mod starting;
-mod thousands;
-mod versions;
+mod standalone;
+mod startup;
 mod voters;
+mod wire_versions;
 mod workload;
 
 const CAIRN: &str = env!("CARGO_BIN_EXE_cairn");

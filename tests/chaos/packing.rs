@@ -34,7 +34,7 @@ const READERS: usize = 8;
 /// Packing starts at this many inline bytes.
 const STRIPE_BYTES: u64 = 8 << 20;
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 #[derive(Debug)]
 struct Written {
@@ -54,7 +54,7 @@ async fn write(s3: &S3, generator: &mut StdRng, round: usize, most: usize) -> Ve
                 let length = own.random_range(OBJECT_BYTES);
                 let body = seed::bytes(&mut own, length);
                 let hash = blake3::hash(&body);
-                acknowledged = s3.put(BUCKET, &key, body).await.happened();
+                acknowledged = s3.put(BUCKET, &key, body).await.is_success();
                 written.push(Written { key, hash, acknowledged });
             }
             written
@@ -67,9 +67,9 @@ async fn write(s3: &S3, generator: &mut StdRng, round: usize, most: usize) -> Ve
 async fn verify(s3: &S3, written: &[Written]) {
     let readers = written.chunks(written.len().div_ceil(READERS).max(1)).map(|some| async move {
         for Written { key, hash, acknowledged } in some {
-            let answer = s3.get(BUCKET, key).await;
-            match answer.status() {
-                Some(200) => assert!(blake3::hash(&answer.ok()) == *hash, "{key} has the wrong content"),
+            let response = s3.get(BUCKET, key).await;
+            match response.status() {
+                Some(200) => assert!(blake3::hash(&response.ok()) == *hash, "{key} has the wrong content"),
                 Some(404) => assert!(!acknowledged, "{key} was acknowledged and is gone"),
                 status => panic!("{key}: {status:?}"),
             }
@@ -90,7 +90,7 @@ fn last_written(dir: &Path) -> Option<SystemTime> {
 async fn packing_begins(dir: &Path) {
     let (began, before) = (Instant::now(), last_written(dir));
     while last_written(dir) == before {
-        assert!(began.elapsed() < PATIENCE, "nothing is packed");
+        assert!(began.elapsed() < TIMEOUT, "nothing is packed");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
@@ -105,21 +105,21 @@ async fn kill(server: Server, packing: bool, after: Duration) -> Launch {
 }
 
 /// The audit report once less than a stripe remains inline, when no chunk write is in flight.
-fn audit_at_rest(ask: impl Fn(&[&str]) -> (String, i32)) -> Value {
+fn audit_when_idle(cli: impl Fn(&[&str]) -> (String, i32)) -> Value {
     let began = Instant::now();
     loop {
-        let (text, code) = ask(&["audit", "--physical", "--json"]);
+        let (text, code) = cli(&["audit", "--physical", "--json"]);
         let report: Value = serde_json::from_str(&text).unwrap_or_default();
         if code == 0 && report["bytes_in_metadata"].as_u64().is_some_and(|bytes| bytes < STRIPE_BYTES) {
             return report;
         }
-        assert!(began.elapsed() < PATIENCE, "the audit fails or packing does not finish: {text}");
+        assert!(began.elapsed() < TIMEOUT, "the audit fails or packing does not finish: {text}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
 /// Counts unreferenced chunks. The test deletes nothing, so they come from interrupted packing.
-fn strays(report: &Value) -> u64 {
+fn unreferenced_chunks(report: &Value) -> u64 {
     let of = |drive: &Value, what: &str| drive["inventory"][what].as_u64().unwrap();
     report["drives"].as_array().unwrap().iter().map(|drive| of(drive, "garbage") + of(drive, "unreferenced")).sum()
 }
@@ -131,34 +131,34 @@ async fn small_objects_survive_kill_9_during_packing() {
     let mut generator = Seed::take("kill -9 of packing").generator();
     let mut server = Launch::dev(CAIRN, &home.path().join("data")).start();
     server.s3().make_bucket(BUCKET).await.ok();
-    let (mut everything, mut found) = (Vec::new(), audit_at_rest(|args| server.ask(args)));
-    let (mut round, mut here, mut packing) = (0, 0, 0);
+    let (mut everything, mut found) = (Vec::new(), audit_when_idle(|args| server.cli(args)));
+    let (mut round, mut inline, mut packing) = (0, 0, 0);
     // A kill can land before the first chunk write or after the commit. Add rounds until one interrupts packing.
     while round < rounds || (packing == 0 && round < 6 * rounds) {
-        let meant = round % 2 == 1;
-        let after = Duration::from_millis(generator.random_range(0..if meant { 25 } else { 400 }));
+        let during_packing = round % 2 == 1;
+        let after = Duration::from_millis(generator.random_range(0..if during_packing { 25 } else { 400 }));
         let s3 = server.s3();
-        let killer = tokio::spawn(kill(server, meant, after));
+        let killer = tokio::spawn(kill(server, during_packing, after));
         let written = write(&s3, &mut generator, round, usize::MAX).await;
         server = killer.await.unwrap().start();
         verify(&server.s3(), &written).await;
-        let before = strays(&found);
-        found = audit_at_rest(|args| server.ask(args));
-        here += usize::from(found["bytes_in_metadata"].as_u64() > Some(0));
-        packing += usize::from(strays(&found) > before);
+        let before = unreferenced_chunks(&found);
+        found = audit_when_idle(|args| server.cli(args));
+        inline += usize::from(found["bytes_in_metadata"].as_u64() > Some(0));
+        packing += usize::from(unreferenced_chunks(&found) > before);
         everything.extend(written);
         round += 1;
     }
-    eprintln!("{round} kills: {here} left inline objects, {packing} interrupted packing");
-    assert!(here > 0 && packing > 0, "both cases must occur in {round} rounds: {here} and {packing}");
+    eprintln!("{round} kills: {inline} left inline objects, {packing} interrupted packing");
+    assert!(inline > 0 && packing > 0, "both cases must occur in {round} rounds: {inline} and {packing}");
     assert!(found["stripes"].as_u64() > Some(0), "some packing must have completed: {found}");
     verify(&server.s3(), &everything).await;
-    server.wait_until_redundant(PATIENCE);
+    server.wait_until_redundant(TIMEOUT);
 }
 
 /// The oldest index in a node's log.
-fn log_begins(cluster: &Cluster, node: &Node) -> Option<u64> {
-    let (lines, _) = cluster.ask_node(node, &["log", "tail", "--from", "0", "--json"]);
+fn first_log_index(cluster: &Cluster, node: &Node) -> Option<u64> {
+    let (lines, _) = cluster.cli_on(node, &["log", "tail", "--from", "0", "--json"]);
     lines.lines().find_map(|line| serde_json::from_str::<Value>(line).ok()?["index"].as_u64())
 }
 
@@ -166,8 +166,9 @@ fn log_begins(cluster: &Cluster, node: &Node) -> Option<u64> {
 async fn packing_survives_leader_change_and_snapshot_catch_up() {
     let home = tempfile::tempdir().unwrap();
     let mut generator = Seed::take("packing in a cluster").generator();
-    let mut cluster = Cluster::of(Launch::dev(CAIRN, &home.path().join("data")).args(&["--log-retention-mib", "0"]), 3);
-    cluster.wait_until("three voters", PATIENCE, |status| status["metadata"]["voters"] == 3);
+    let mut cluster =
+        Cluster::from_launch(Launch::dev(CAIRN, &home.path().join("data")).args(&["--log-retention-mib", "0"]), 3);
+    cluster.wait_until("three voters", TIMEOUT, |status| status["metadata"]["voters"] == 3);
     let leader = cluster.leader();
     let others: Vec<Node> = cluster.nodes().into_iter().filter(|node| *node != leader).collect();
     let (s3, dir) = (cluster.s3(&others[0]), cluster.dir(&others[0]));
@@ -177,7 +178,7 @@ async fn packing_survives_leader_change_and_snapshot_catch_up() {
     let mut write_until = async |done: &dyn Fn() -> bool| {
         let began = Instant::now();
         while !done() {
-            assert!(began.elapsed() < 2 * PATIENCE, "the condition was not reached");
+            assert!(began.elapsed() < 2 * TIMEOUT, "the condition was not reached");
             written.extend(write(&s3, &mut generator, rounds.next().unwrap(), 50).await);
         }
     };
@@ -191,17 +192,17 @@ async fn packing_survives_leader_change_and_snapshot_catch_up() {
     // Write until the logs are truncated past the old leader's position, so that it needs a snapshot.
     let applied = |status: &Value| status["metadata"]["applied_index"].as_u64();
     let left_at = Cell::new(None);
-    cluster.wait_until("another leader", PATIENCE, |status| {
+    cluster.wait_until("another leader", TIMEOUT, |status| {
         left_at.set(applied(status));
         status["metadata"]["leader"].as_str().is_some_and(|now| now != leader.id)
     });
     let beyond = left_at.get().unwrap() + 100;
-    write_until(&|| others.iter().all(|node| log_begins(&cluster, node) > Some(beyond))).await;
-    cluster.wait_until("packed without the old leader", PATIENCE, |status| {
+    write_until(&|| others.iter().all(|node| first_log_index(&cluster, node) > Some(beyond))).await;
+    cluster.wait_until("packed without the old leader", TIMEOUT, |status| {
         status["stored"]["bytes_in_metadata"].as_u64().is_some_and(|bytes| bytes < STRIPE_BYTES)
     });
     cluster.restart(&leader);
-    let found = audit_at_rest(|args| cluster.ask(args));
+    let found = audit_when_idle(|args| cluster.cli(args));
     assert!(found["stripes"].as_u64() > Some(0), "{found}");
     for node in cluster.nodes() {
         verify(&cluster.s3(&node), &written).await;

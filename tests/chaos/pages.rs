@@ -5,15 +5,15 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use cairn_harness::server::{Launch, Server};
-use cairn_harness::{Site, page};
+use cairn_harness::{Testbed, page};
 
 use crate::{CAIRN, destroy};
 
 /// Starts a standalone server and stores objects of one size.
-async fn machine(site: &Site, disks: usize, state: &str, objects: usize, bytes: usize) -> Server {
-    fs::create_dir_all(site.path("one", "/srv")).unwrap();
-    let disks: Vec<PathBuf> = (1..=disks).map(|number| site.path("one", &format!("/srv/disk-{number}"))).collect();
-    let server = Launch::server(CAIRN, &site.path("one", state), &disks).args(&["--form"]).start();
+async fn machine(testbed: &Testbed, disks: usize, state: &str, objects: usize, bytes: usize) -> Server {
+    fs::create_dir_all(testbed.path("one", "/srv")).unwrap();
+    let disks: Vec<PathBuf> = (1..=disks).map(|number| testbed.path("one", &format!("/srv/disk-{number}"))).collect();
+    let server = Launch::server(CAIRN, &testbed.path("one", state), &disks).args(&["--form"]).start();
     let s3 = server.s3();
     s3.make_bucket("films").await.ok();
     for number in 0..objects {
@@ -25,22 +25,22 @@ async fn machine(site: &Site, disks: usize, state: &str, objects: usize, bytes: 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disk_replacement_page_matches_real_output() {
     let home = tempfile::tempdir().unwrap();
-    let mut site = Site::new(CAIRN, home.path());
-    let server = machine(&site, 6, "/var/lib/cairn", 20, 1000).await;
-    destroy(site.path("one", "/srv/disk-3"));
-    page::run(&mut site, page::part(include_str!("../../docs/operations/one-machine.md"), "A disk fails"));
+    let mut testbed = Testbed::new(CAIRN, home.path());
+    let server = machine(&testbed, 6, "/var/lib/cairn", 20, 1000).await;
+    destroy(testbed.path("one", "/srv/disk-3"));
+    page::run(&mut testbed, page::section(include_str!("../../docs/operations/one-machine.md"), "A disk fails"));
     server.stop();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn drain_and_rebalance_page_matches_real_output() {
     let home = tempfile::tempdir().unwrap();
-    let mut site = Site::new(CAIRN, home.path());
+    let mut testbed = Testbed::new(CAIRN, home.path());
     // The testbed's commands look for the server in this directory.
-    let server = machine(&site, 7, "/etc/cairn", 12, 3_000_000).await;
+    let server = machine(&testbed, 7, "/etc/cairn", 12, 3_000_000).await;
     let page = include_str!("../../docs/operations/repair.md");
     for part in ["Take a drive out", "Give a new drive its share", "How fast it may go"] {
-        page::run(&mut site, page::part(page, part));
+        page::run(&mut testbed, page::section(page, part));
     }
     server.stop();
 }

@@ -11,13 +11,13 @@ use md5::{Digest, Md5};
 use serde_json::Value;
 
 use crate::CAIRN;
-use crate::workload::{BUCKET, Memory};
+use crate::workload::{BUCKET, Model};
 
 /// Time allowed to re-encode a few hundred objects under load.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 async fn json(server: &Server, args: &[&str]) -> Value {
-    let (text, code) = server.ask_beside(&[args, &["--json"]].concat()).await;
+    let (text, code) = server.cli_async(&[args, &["--json"]].concat()).await;
     assert_eq!(code, 0, "{args:?}: {text}");
     serde_json::from_str(&text).unwrap()
 }
@@ -31,24 +31,24 @@ async fn geometries(server: &Server, key: &str) -> BTreeSet<String> {
 
 /// Applies a profile and waits until the bucket is re-encoded.
 async fn apply(server: &Server, class: &str) -> Duration {
-    let (text, code) = server.ask_beside(&["profile", "apply", BUCKET, class]).await;
+    let (text, code) = server.cli_async(&["profile", "apply", BUCKET, class]).await;
     assert_eq!((text.as_str(), code), ("", 1), "the command requires confirmation");
     let plan = json(server, &["profile", "apply", BUCKET, class, "--yes"]).await;
     assert!(plan["refused"].is_null() && plan["survives"] == 2, "{plan:#}");
-    until_recoded(server, class).await
+    wait_until_reencoded(server, class).await
 }
 
 /// Whether the whole bucket has been re-encoded to this class.
-async fn is_recoded(server: &Server, class: &str) -> bool {
+async fn is_reencoded(server: &Server, class: &str) -> bool {
     let found = json(server, &["profile", "ls"]).await;
     let of = found["buckets"].as_array().unwrap().iter().find(|of| of["bucket"] == BUCKET);
     of.is_some_and(|of| of["reencoded"] == true && of["class"] == class)
 }
 
-async fn until_recoded(server: &Server, class: &str) -> Duration {
+async fn wait_until_reencoded(server: &Server, class: &str) -> Duration {
     let began = Instant::now();
-    while !is_recoded(server, class).await {
-        assert!(began.elapsed() < PATIENCE, "the bucket was not re-encoded to {class}");
+    while !is_reencoded(server, class).await {
+        assert!(began.elapsed() < TIMEOUT, "the bucket was not re-encoded to {class}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     began.elapsed()
@@ -61,17 +61,17 @@ async fn bucket_is_reencoded_under_load_and_back() {
     let server = Launch::dev(CAIRN, &home.path().join("data")).start();
     let s3 = server.s3();
     s3.make_bucket(BUCKET).await.ok();
-    let mut memory = Memory::default();
-    memory.write(&s3, &mut generator, 6, 60).await;
+    let mut model = Model::default();
+    model.write(&s3, &mut generator, 6, 60).await;
     server.wait_until_redundant(Duration::from_secs(60));
     json(&server, &["profile", "add", "NARROW", "2+2"]).await;
-    assert_ne!(server.ask(&["profile", "apply", BUCKET, "NOWHERE", "--yes"]).1, 0);
+    assert_ne!(server.cli(&["profile", "apply", BUCKET, "NOWHERE", "--yes"]).1, 0);
 
     for (class, geometry) in [("NARROW", "2+2"), ("STANDARD", "4+2")] {
-        let took = memory.busy_while(std::slice::from_ref(&s3), &mut generator, apply(&server, class)).await;
-        memory.verify(&s3).await;
+        let took = model.with_load(std::slice::from_ref(&s3), &mut generator, apply(&server, class)).await;
+        model.verify(&s3).await;
         let mut coded = 0;
-        for key in memory.keys() {
+        for key in model.keys() {
             let found = geometries(&server, &key).await;
             assert!(found.iter().all(|found| found == geometry), "{key} has {found:?} after {class}");
             coded += found.len();
@@ -101,23 +101,23 @@ async fn reencoding_waits_for_earlier_multipart_uploads() {
     // The job must report what blocks it.
     let began = Instant::now();
     loop {
-        let status: Value = serde_json::from_str(&server.ask_beside(&["status", "--json"]).await.0).unwrap();
+        let status: Value = serde_json::from_str(&server.cli_async(&["status", "--json"]).await.0).unwrap();
         let jobs = status["repair"]["jobs"].as_array().unwrap();
         let waits =
             |job: &Value| job["blocked_by"].as_str().is_some_and(|why| why.contains("uploads that began before"));
         if jobs.iter().any(|job| job["kind"] == "profile" && waits(job)) {
             break;
         }
-        assert!(began.elapsed() < PATIENCE, "{jobs:#?}");
+        assert!(began.elapsed() < TIMEOUT, "{jobs:#?}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    assert!(!is_recoded(&server, "NARROW").await, "the open upload still has the old profile");
+    assert!(!is_reencoded(&server, "NARROW").await, "the open upload still has the old profile");
 
     let etag = hex::encode(Md5::digest(&part));
     let listed = format!("<Part><PartNumber>1</PartNumber><ETag>\"{etag}\"</ETag></Part>");
     let document = format!("<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>");
     s3.request("POST", &path, &format!("uploadId={upload}"), &[], document.into()).await.ok();
-    until_recoded(&server, "NARROW").await;
+    wait_until_reencoded(&server, "NARROW").await;
     assert_eq!(geometries(&server, "late").await, ["2+2".to_owned()].into());
     assert_eq!(s3.get(BUCKET, "late").await.ok(), part);
 }
@@ -139,7 +139,7 @@ async fn new_objects_use_the_bucket_profile() {
         }
     }
     // Lowering the fault tolerance requires confirmation.
-    assert_ne!(server.ask(&["profile", "set-default", "5+1"]).1, 0);
+    assert_ne!(server.cli(&["profile", "set-default", "5+1"]).1, 0);
     let found = json(&server, &["profile", "ls"]).await;
     assert_eq!(found["profiles"][0]["geometry"], "4+2", "{found:#}");
     json(&server, &["profile", "set-default", "3+2", "--yes"]).await;

@@ -18,33 +18,34 @@ const FIT: usize = 40;
 async fn quota_is_exact_with_concurrent_writers() {
     let home = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(CAIRN, &home.path().join("data"), 3);
-    let through: Vec<S3> = cluster.nodes().iter().map(|node| cluster.s3(node)).collect();
-    through[0].make_bucket(BUCKET).await.ok();
+    let gateways: Vec<S3> = cluster.nodes().iter().map(|node| cluster.s3(node)).collect();
+    gateways[0].make_bucket(BUCKET).await.ok();
     // The remainder is too small for another object.
-    let (said, code) = cluster.ask(&["bucket", "quota", BUCKET, "--bytes", &(FIT * OBJECT_BYTES + 999).to_string()]);
-    assert!(code == 0 && said.contains("118.2 KiB"), "{said}");
+    let (cli_output, code) =
+        cluster.cli(&["bucket", "quota", BUCKET, "--bytes", &(FIT * OBJECT_BYTES + 999).to_string()]);
+    assert!(code == 0 && cli_output.contains("118.2 KiB"), "{cli_output}");
     let body = Bytes::from(vec![7; OBJECT_BYTES]);
     let keys: Vec<String> = (0..FIT * 2).map(|number| format!("k{number}")).collect();
-    let puts = keys.iter().enumerate().map(|(number, key)| through[number % 3].put(BUCKET, key, body.clone()));
-    let answers = join_all(puts).await;
-    let refused: Vec<_> = answers.iter().filter(|answer| !answer.happened()).collect();
+    let puts = keys.iter().enumerate().map(|(number, key)| gateways[number % 3].put(BUCKET, key, body.clone()));
+    let responses = join_all(puts).await;
+    let refused: Vec<_> = responses.iter().filter(|response| !response.is_success()).collect();
     assert_eq!(refused.len(), FIT, "exactly the objects over the quota must be rejected");
-    for answer in refused {
-        let text = format!("{answer:?}");
-        assert!(answer.status() == Some(403) && text.contains("<Code>QuotaExceeded</Code>"), "{text}");
+    for response in refused {
+        let text = format!("{response:?}");
+        assert!(response.status() == Some(403) && text.contains("<Code>QuotaExceeded</Code>"), "{text}");
     }
     // A delete is accepted and frees quota immediately.
-    let there = keys.iter().zip(&answers).find(|(_, answer)| answer.happened()).unwrap().0;
-    assert_eq!(through[1].put(BUCKET, "late", body.clone()).await.status(), Some(403));
-    through[2].delete(BUCKET, there).await.ok();
-    through[1].put(BUCKET, "late", body.clone()).await.ok();
+    let there = keys.iter().zip(&responses).find(|(_, response)| response.is_success()).unwrap().0;
+    assert_eq!(gateways[1].put(BUCKET, "late", body.clone()).await.status(), Some(403));
+    gateways[2].delete(BUCKET, there).await.ok();
+    gateways[1].put(BUCKET, "late", body.clone()).await.ok();
     let usage: serde_json::Value =
-        serde_json::from_str(&cluster.ask(&["bucket", "usage", BUCKET, "--json"]).0).unwrap();
+        serde_json::from_str(&cluster.cli(&["bucket", "usage", BUCKET, "--json"]).0).unwrap();
     assert_eq!((usage["objects"].as_u64(), usage["bytes"].as_u64()), (Some(40), Some(120_000)), "{usage}");
     assert_eq!(usage["quota_bytes"].as_u64(), Some(120_999));
-    let (_, code) = cluster.ask(&["bucket", "quota", BUCKET, "--none"]);
+    let (_, code) = cluster.cli(&["bucket", "quota", BUCKET, "--none"]);
     assert_eq!(code, 0);
-    through[0].put(BUCKET, "more", body).await.ok();
+    gateways[0].put(BUCKET, "more", body).await.ok();
     assert!(cluster.stop().success());
 }
 
@@ -57,7 +58,7 @@ async fn bucket_limit_is_set_by_the_administrator_and_exempts_root() {
     let field = |name: &str| made[name].as_str().unwrap().to_owned();
     let key = field("access_key");
     let user = S3::new(server.endpoint(), Credentials { access_key: key.clone(), secret_key: field("secret_key") });
-    let limit = |args: &[&str]| server.ask(&[&["bucket", "limit"], args].concat());
+    let limit = |args: &[&str]| server.cli(&[&["bucket", "limit"], args].concat());
     assert!(limit(&[]).0.contains("10000 buckets (the default)"));
     assert_eq!(limit(&["--max", "1"]).1, 0);
     user.make_bucket("first").await.ok();

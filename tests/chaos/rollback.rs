@@ -45,7 +45,7 @@ impl Machine {
     }
 
     /// Pairs each metadata directory with its location in the named backup.
-    fn places(&self, backup: &str) -> Vec<(PathBuf, PathBuf)> {
+    fn backup_paths(&self, backup: &str) -> Vec<(PathBuf, PathBuf)> {
         let saved = |number: usize, name: &str| self.home.path().join(format!("{backup}-{number}-{name}"));
         let of =
             |(number, drive): (usize, &PathBuf)| ["log", "runs"].map(|name| (drive.join(name), saved(number, name)));
@@ -53,7 +53,7 @@ impl Machine {
     }
 
     fn back_up(&self, backup: &str) {
-        self.places(backup).iter().for_each(|(live, saved)| copy(live, saved));
+        self.backup_paths(backup).iter().for_each(|(live, saved)| copy(live, saved));
     }
 
     /// Takes a crash-consistent backup, as a filesystem snapshot would. The server's sessions are alive in it.
@@ -64,7 +64,7 @@ impl Machine {
     }
 
     fn restore(&self, backup: &str) {
-        for (live, saved) in self.places(backup) {
+        for (live, saved) in self.backup_paths(backup) {
             fs::remove_dir_all(&live).unwrap();
             fs::rename(saved, live).unwrap();
         }
@@ -84,7 +84,7 @@ async fn put(server: &Server, key: &str) {
 }
 
 fn json(server: &Server, args: &[&str]) -> Value {
-    let (text, _) = server.ask(&[args, &["--json"]].concat());
+    let (text, _) = server.cli(&[args, &["--json"]].concat());
     serde_json::Deserializer::from_str(&text).into_iter().next().unwrap().unwrap_or_else(|_| panic!("{text}"))
 }
 
@@ -102,10 +102,10 @@ async fn status_when(server: &Server, holds: impl Fn(&Value) -> bool) -> Value {
 
 /// Waits until a whole repair pass has been executed, and checks that it quarantined these objects and condemned nothing.
 async fn assert_quarantined(server: &Server, objects: u64) -> Value {
-    let census = |status: &Value| status["data"]["as_of_index"].as_u64();
-    let first = census(&status_when(server, |status| census(status).is_some()).await);
-    assert_eq!(server.ask(&["repair", "run"]).1, 0);
-    let status = status_when(server, |status| census(status) > first).await;
+    let scanned_index = |status: &Value| status["data"]["as_of_index"].as_u64();
+    let first = scanned_index(&status_when(server, |status| scanned_index(status).is_some()).await);
+    assert_eq!(server.cli(&["repair", "run"]).1, 0);
+    let status = status_when(server, |status| scanned_index(status) > first).await;
     assert_eq!(status["repair"]["orphans_marked"], 0, "{status}");
     assert_eq!(status["quarantine"]["chunks"], objects * DRIVES, "{status}");
     status["quarantine"].clone()
@@ -169,13 +169,13 @@ async fn quarantine_is_reported_everywhere_and_purged_only_on_confirmation() {
     let quarantine = assert_quarantined(&server, 2).await;
     assert!(reasons(&quarantine).contains("unknown-session"), "{quarantine}");
     for command in [&["status"][..], &["doctor"], &["audit", "--physical"], &["repair", "quarantine", "ls"]] {
-        let (text, _) = server.ask(command);
+        let (text, _) = server.cli(command);
         assert!(text.lines().any(|line| line.contains("6 chunks") && line.contains("quarantined")), "{text}");
     }
     let metrics = unsigned("GET", &server.metrics(), Bytes::new()).await.ok();
     assert!(String::from_utf8_lossy(&metrics).contains("cairn_quarantine_chunks 6\n"));
 
-    let purge = |args: &[&str]| server.ask(&[&["repair", "quarantine", "purge"], args].concat()).1;
+    let purge = |args: &[&str]| server.cli(&[&["repair", "quarantine", "purge"], args].concat()).1;
     assert_ne!(purge(&[]), 0, "there is no terminal to confirm on");
     assert_ne!(purge(&["--yes", "--token", "0000000000000001-1"]), 0, "the token is not that of the listing");
     assert_quarantined(&server, 2).await;

@@ -12,16 +12,16 @@ use serde_json::Value;
 use crate::CAIRN;
 use crate::workload::BUCKET;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Too large to be stored inline.
 const OBJECT_BYTES: usize = 2 << 20;
 
 /// Runs a command with `--json` and parses the output.
-fn asked(cluster: &Cluster, args: &[&str]) -> Value {
-    let (said, code) = cluster.ask(&[args, &["--json"]].concat());
-    assert_eq!(code, 0, "{args:?}: {said}");
-    serde_json::from_str(&said).unwrap()
+fn cli_json(cluster: &Cluster, args: &[&str]) -> Value {
+    let (cli_output, code) = cluster.cli(&[args, &["--json"]].concat());
+    assert_eq!(code, 0, "{args:?}: {cli_output}");
+    serde_json::from_str(&cli_output).unwrap()
 }
 
 fn files(directory: &Path) -> Vec<PathBuf> {
@@ -30,7 +30,7 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// Flips one bit in the first occurrence of `bytes`. Returns the file.
-fn rot(directory: &Path, bytes: &[u8]) -> PathBuf {
+fn corrupt(directory: &Path, bytes: &[u8]) -> PathBuf {
     for path in files(directory) {
         if let Some(at) = memmem::find(&fs::read(&path).unwrap(), bytes) {
             let file: File = OpenOptions::new().write(true).open(&path).unwrap();
@@ -43,7 +43,8 @@ fn rot(directory: &Path, bytes: &[u8]) -> PathBuf {
 
 /// The scrub pass number of each drive.
 fn passes(scrubs: &Value) -> Vec<(String, u64)> {
-    let of = |said: &Value| (said["drive"].as_str().unwrap().to_owned(), said["scrub"]["pass"].as_u64().unwrap_or(0));
+    let of =
+        |entry: &Value| (entry["drive"].as_str().unwrap().to_owned(), entry["scrub"]["pass"].as_u64().unwrap_or(0));
     scrubs["drives"].as_array().unwrap().iter().map(of).collect()
 }
 
@@ -51,19 +52,20 @@ fn passes(scrubs: &Value) -> Vec<(String, u64)> {
 fn wait_for_passes(cluster: &Cluster, before: &[(String, u64)]) -> u64 {
     let began = Instant::now();
     loop {
-        let scrubs = asked(cluster, &["scrub", "status"]);
-        let said = scrubs["drives"].as_array().unwrap();
-        let meant = said.iter().filter_map(|said| Some((said, before.iter().find(|(id, _)| said["drive"] == **id)?)));
-        let ended: Vec<&Value> = meant
-            .filter(|(said, (_, pass))| {
-                said["scrub"]["finished"] == true && said["scrub"]["pass"].as_u64() > Some(*pass)
+        let scrubs = cli_json(cluster, &["scrub", "status"]);
+        let entry = scrubs["drives"].as_array().unwrap();
+        let selected =
+            entry.iter().filter_map(|entry| Some((entry, before.iter().find(|(id, _)| entry["drive"] == **id)?)));
+        let ended: Vec<&Value> = selected
+            .filter(|(entry, (_, pass))| {
+                entry["scrub"]["finished"] == true && entry["scrub"]["pass"].as_u64() > Some(*pass)
             })
-            .map(|(said, _)| &said["scrub"]["damaged"])
+            .map(|(entry, _)| &entry["scrub"]["damaged"])
             .collect();
         if ended.len() == before.len() {
             return ended.into_iter().map(|damaged| damaged.as_u64().unwrap()).sum();
         }
-        assert!(began.elapsed() < PATIENCE, "no new pass has ended: {scrubs:#}");
+        assert!(began.elapsed() < TIMEOUT, "no new pass has ended: {scrubs:#}");
         std::thread::sleep(Duration::from_millis(100));
     }
 }
@@ -78,51 +80,55 @@ async fn scrub_finds_corruption_and_repair_rebuilds_it() {
     s3.make_bucket(BUCKET).await.ok();
     let body = seed::bytes(&mut generator, OBJECT_BYTES);
     s3.put(BUCKET, "object", body.clone()).await.ok();
-    cluster.wait_until("fully redundant", PATIENCE, |status| status["fully_redundant"] == true);
+    cluster.wait_until("fully redundant", TIMEOUT, |status| status["fully_redundant"] == true);
 
     // `identify` works for local and remote drives, and maps the file to its drive.
-    let rotten = rot(&home.path().join("data"), &body[..64]);
-    let before = passes(&asked(&cluster, &["scrub", "status"]));
-    assert_eq!(Some(before.len()), asked(&cluster, &["drive", "ls"]).as_array().map(Vec::len), "{before:?}");
+    let corrupted = corrupt(&home.path().join("data"), &body[..64]);
+    let before = passes(&cli_json(&cluster, &["scrub", "status"]));
+    assert_eq!(Some(before.len()), cli_json(&cluster, &["drive", "ls"]).as_array().map(Vec::len), "{before:?}");
     let directory = |drive: &str| {
-        let told = asked(&cluster, &["drive", "identify", drive]);
-        assert_eq!((told["drive"].as_str(), &told["disk"]["problem"]), (Some(drive), &Value::Null), "{told}");
-        PathBuf::from(told["disk"]["directory"].as_str().unwrap())
+        let reported = cli_json(&cluster, &["drive", "identify", drive]);
+        assert_eq!(
+            (reported["drive"].as_str(), &reported["disk"]["problem"]),
+            (Some(drive), &Value::Null),
+            "{reported}"
+        );
+        PathBuf::from(reported["disk"]["directory"].as_str().unwrap())
     };
-    let on: Vec<_> = before.iter().filter(|(drive, _)| rotten.starts_with(directory(drive))).cloned().collect();
-    let [(drive, _)] = &on[..] else { panic!("{} is on {on:?}", rotten.display()) };
-    let (told, code) = cluster.ask(&["drive", "identify", drive]);
-    assert!(code == 0 && told.contains("Directory") && told.contains("Disk"), "{told}");
-    assert_eq!(cluster.ask(&["drive", "identify", "no-such-drive"]).1, 1);
+    let on: Vec<_> = before.iter().filter(|(drive, _)| corrupted.starts_with(directory(drive))).cloned().collect();
+    let [(drive, _)] = &on[..] else { panic!("{} is on {on:?}", corrupted.display()) };
+    let (reported, code) = cluster.cli(&["drive", "identify", drive]);
+    assert!(code == 0 && reported.contains("Directory") && reported.contains("Disk"), "{reported}");
+    assert_eq!(cluster.cli(&["drive", "identify", "no-such-drive"]).1, 1);
 
     // Scrubbing one drive does not affect the others.
-    let begun = asked(&cluster, &["scrub", "start", drive, "--bytes-per-second", "1GiB"]);
+    let begun = cli_json(&cluster, &["scrub", "start", drive, "--bytes-per-second", "1GiB"]);
     assert_eq!(begun["drives"].as_array().map(Vec::len), Some(1), "{begun}");
     assert_eq!(wait_for_passes(&cluster, &on), 1, "exactly one chunk is corrupt");
     let others = |passes: &[(String, u64)]| passes.iter().filter(|(id, _)| id != drive).cloned().collect::<Vec<_>>();
-    assert_eq!(others(&passes(&asked(&cluster, &["scrub", "status"]))), others(&before));
+    assert_eq!(others(&passes(&cli_json(&cluster, &["scrub", "status"]))), others(&before));
     let rebuilt = |status: &Value| status["repair"]["chunks_rebuilt"].as_u64();
-    cluster.wait_until("rebuilt", PATIENCE, |status| rebuilt(status) == Some(1) && status["fully_redundant"] == true);
+    cluster.wait_until("rebuilt", TIMEOUT, |status| rebuilt(status) == Some(1) && status["fully_redundant"] == true);
 
     // The repair does not clear the warning, and every node reports it.
-    let name = asked(&cluster, &["drive", "identify", drive])["label"].as_str().unwrap().to_owned();
+    let name = cli_json(&cluster, &["drive", "identify", drive])["label"].as_str().unwrap().to_owned();
     for node in &nodes {
         for command in ["status", "doctor"] {
-            let (text, _) = cluster.ask_node(node, &[command]);
+            let (text, _) = cluster.cli_on(node, &[command]);
             assert!(text.contains(&format!("{name} returned 1 damaged chunk")) && text.contains("replac"), "{text}");
         }
     }
 
     // Scrub all drives. The corrupt chunk may not be garbage-collected yet, but must not be rebuilt again.
-    let before = passes(&asked(&cluster, &["scrub", "status"]));
-    let (said, code) = cluster.ask(&["scrub", "start"]);
-    assert!(code == 0 && said.starts_with(&format!("{} drives", before.len())), "{said}");
+    let before = passes(&cli_json(&cluster, &["scrub", "status"]));
+    let (cli_output, code) = cluster.cli(&["scrub", "start"]);
+    assert!(code == 0 && cli_output.starts_with(&format!("{} drives", before.len())), "{cli_output}");
     assert!(wait_for_passes(&cluster, &before) <= 1);
-    let (table, code) = cluster.ask(&["scrub", "status"]);
+    let (table, code) = cluster.cli(&["scrub", "status"]);
     assert!(code == 0 && table.contains("DAMAGED") && table.lines().count() == before.len() + 1, "{table}");
-    assert_eq!(cluster.ask(&["scrub", "start", "no-such-drive"]).1, 1);
+    assert_eq!(cluster.cli(&["scrub", "start", "no-such-drive"]).1, 1);
     assert!(s3.get(BUCKET, "object").await.ok() == body);
-    let (audit, code) = cluster.ask(&["audit", "--physical"]);
+    let (audit, code) = cluster.cli(&["audit", "--physical"]);
     assert_eq!(code, 0, "{audit}");
     assert_eq!(rebuilt(&cluster.status()), Some(1));
 }

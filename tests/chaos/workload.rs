@@ -24,11 +24,11 @@ struct Expected {
 
 /// The expected contents of the bucket.
 #[derive(Debug, Default)]
-pub struct Memory {
+pub struct Model {
     keys: BTreeMap<String, Expected>,
 }
 
-impl Memory {
+impl Model {
     pub fn acknowledged(&self) -> usize {
         self.keys.values().filter(|expected| expected.acknowledged.is_some()).count()
     }
@@ -47,16 +47,16 @@ impl Memory {
     /// Like [`Self::write`], with the writers spread over several gateways.
     pub async fn write_through(
         &mut self,
-        through: &[S3],
+        gateways: &[S3],
         generator: &mut StdRng,
         writers: usize,
         writes: usize,
     ) -> usize {
         let jobs = (0..writers).map(|writer| {
-            let s3 = &through[writer % through.len()];
+            let s3 = &gateways[writer % gateways.len()];
             let mut own = StdRng::seed_from_u64(generator.random());
             async move {
-                let mut told = Vec::new();
+                let mut outcomes = Vec::new();
                 for _ in 0..writes {
                     let key = format!("w{writer}/{}", own.random_range(0..40));
                     let delete = own.random_ratio(1, 10);
@@ -68,24 +68,24 @@ impl Memory {
                         };
                         seed::bytes(&mut own, length)
                     });
-                    let answer = match &body {
+                    let response = match &body {
                         Some(body) => s3.put(BUCKET, &key, body.clone()).await,
                         None => s3.delete(BUCKET, &key).await,
                     };
-                    let happened = answer.happened();
-                    let unknown = answer.status().is_none();
-                    told.push((key, body, happened));
+                    let succeeded = response.is_success();
+                    let unknown = response.status().is_none();
+                    outcomes.push((key, body, succeeded));
                     if unknown {
                         break;
                     }
                 }
-                told
+                outcomes
             }
         });
         let mut acknowledged = 0;
-        for (key, body, happened) in join_all(jobs).await.into_iter().flatten() {
+        for (key, body, succeeded) in join_all(jobs).await.into_iter().flatten() {
             let expected = self.keys.entry(key).or_default();
-            if happened {
+            if succeeded {
                 acknowledged += 1;
                 // Earlier writes with unknown outcomes may still take effect, so keep them.
                 expected.acknowledged = body;
@@ -98,27 +98,22 @@ impl Memory {
 
     /// Writes and verifies until `task` completes, and returns its result. No request may fail. `task` must not block,
     /// or no load would run: use `cli_async`, not `cli`.
-    pub async fn busy_while<T>(
-        &mut self,
-        through: &[S3],
-        generator: &mut StdRng,
-        something: impl Future<Output = T>,
-    ) -> T {
+    pub async fn with_load<T>(&mut self, gateways: &[S3], generator: &mut StdRng, task: impl Future<Output = T>) -> T {
         let (over, mut rounds) = (Cell::new(false), 0);
-        let something = async {
-            let done = something.await;
+        let task = async {
+            let done = task.await;
             over.set(true);
             done
         };
         let clients = async {
             while !over.get() {
-                let acknowledged = self.write_through(through, generator, BUSY_WRITERS, BUSY_WRITES).await;
+                let acknowledged = self.write_through(gateways, generator, BUSY_WRITERS, BUSY_WRITES).await;
                 assert_eq!(acknowledged, BUSY_WRITERS * BUSY_WRITES, "no request may fail");
-                self.verify(&through[rounds % through.len()]).await;
+                self.verify(&gateways[rounds % gateways.len()]).await;
                 rounds += 1;
             }
         };
-        let (done, ()) = tokio::join!(something, clients);
+        let (done, ()) = tokio::join!(task, clients);
         assert!(rounds > 0, "the task finished before any load ran");
         eprintln!("clients wrote and read everything {rounds} times meanwhile");
         done
@@ -127,11 +122,11 @@ impl Memory {
     /// Reads back every key. The value found resolves any unknown outcomes.
     pub async fn verify(&mut self, s3: &S3) {
         for (key, expected) in &mut self.keys {
-            let answer = s3.get(BUCKET, key).await;
-            let found = match answer.status() {
-                Some(200) => Some(answer.ok()),
+            let response = s3.get(BUCKET, key).await;
+            let found = match response.status() {
+                Some(200) => Some(response.ok()),
                 Some(404) => None,
-                _ => panic!("{key}: {answer:?}"),
+                _ => panic!("{key}: {response:?}"),
             };
             let fits = found == expected.acknowledged || expected.maybe.contains(&found);
             assert!(

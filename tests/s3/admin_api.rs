@@ -7,7 +7,7 @@ use cairn_admin_api::client::{Client, ClientError, Target, Trust};
 use cairn_admin_api::endpoints::{CREATE_USER, DELETE_USER, GET_OPENAPI, LIST_USERS, SET_QUOTA};
 use cairn_admin_api::{ApiError, Empty, ErrorCode, openapi};
 use cairn_core::clock::SystemClock;
-use cairn_harness::s3::{Answer, S3};
+use cairn_harness::s3::{Response, S3};
 use cairn_harness::server::Server;
 use cairn_node::config::credentials::Credentials;
 
@@ -22,7 +22,7 @@ fn client(server: &Server) -> Client {
 
 async fn send(s3: &S3, method: &str, path: &str, body: &'static str) -> (u16, String) {
     match s3.request(method, path, "", &[], Bytes::from(body)).await {
-        Answer::Said(status, body) => (status.as_u16(), String::from_utf8(body.to_vec()).unwrap()),
+        Response::Received(status, body) => (status.as_u16(), String::from_utf8(body.to_vec()).unwrap()),
         other => panic!("{other:?}"),
     }
 }

@@ -10,7 +10,7 @@ fn script(name: &str) {
     let server = fresh(&home).start();
     let key = server.credentials();
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/s3").join(name);
-    let said = run(clients
+    let printed = run(clients
         .python()
         .arg(path)
         .arg(server.endpoint())
@@ -20,7 +20,7 @@ fn script(name: &str) {
         .env("AWS_CONFIG_FILE", "/dev/null")
         .env("PYTHONDONTWRITEBYTECODE", "1"));
     // A script that ended early without an error would otherwise pass.
-    assert!(said.trim_end().ends_with("all checks passed"), "{said}");
+    assert!(printed.trim_end().ends_with("all checks passed"), "{printed}");
 }
 
 #[test]

@@ -3,10 +3,10 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod admin_api;
+mod aws_cli;
+mod bench;
 mod boto3;
-mod command_line;
 mod encryption;
-mod load;
 mod memory;
 mod metrics;
 mod model;

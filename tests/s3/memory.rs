@@ -14,7 +14,7 @@ use crate::fresh;
 const UPLOADS: usize = 64;
 
 /// The `Content-Length` of each upload.
-const PROMISED_BYTES: u64 = 1 << 30;
+const DECLARED_BYTES: u64 = 1 << 30;
 
 /// A memory figure from `/proc/PID/status`.
 fn bytes(pid: u32, figure: &str) -> u64 {
@@ -43,10 +43,10 @@ async fn abandoned_large_uploads_use_less_than_one_gib() {
     let host = server.endpoint().trim_start_matches("http://").to_owned();
     let uploads = (0..UPLOADS).map(|number| {
         let (host, path) = (&host, format!("/stones/{number}"));
-        let asked = Request { method: "PUT", host, path: &path, query: "", body: None };
+        let to_sign = Request { method: "PUT", host, path: &path, query: "", body: None };
         let key = server.credentials();
-        let signed = signature::sign(asked, &key.access_key, &key.secret_key, SystemClock::start().wall());
-        let mut head = format!("PUT {path} HTTP/1.1\r\ncontent-length: {PROMISED_BYTES}\r\n");
+        let signed = signature::sign(to_sign, &key.access_key, &key.secret_key, SystemClock::start().wall());
+        let mut head = format!("PUT {path} HTTP/1.1\r\ncontent-length: {DECLARED_BYTES}\r\n");
         signed.iter().for_each(|(name, value)| head.push_str(&format!("{name}: {value}\r\n")));
         head.push_str("\r\n");
         async move {

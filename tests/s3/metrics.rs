@@ -15,9 +15,9 @@ fn get(address: &str, method: &str, path: &str) -> (u16, String, String) {
     let host = address.trim_start_matches("http://").split('/').next().unwrap();
     let mut stream = TcpStream::connect(host).unwrap();
     write!(stream, "{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
     let status = head.split(' ').nth(1).unwrap().parse().unwrap();
     let of_type = head.lines().find_map(|line| line.strip_prefix("content-type: ")).unwrap_or_default();
     (status, of_type.to_owned(), body.to_owned())
@@ -25,7 +25,7 @@ fn get(address: &str, method: &str, path: &str) -> (u16, String, String) {
 
 /// The value of one series.
 fn value(text: &str, line: &str) -> f64 {
-    let found = text.lines().find_map(|told| told.strip_prefix(line)?.strip_prefix(' '));
+    let found = text.lines().find_map(|exported| exported.strip_prefix(line)?.strip_prefix(' '));
     found.unwrap_or_else(|| panic!("no {line} in\n{text}")).parse().unwrap()
 }
 
@@ -76,8 +76,8 @@ async fn metrics_report_requests_and_redundancy() {
     assert_eq!(value(&text, "cairn_metadata_survives_drives"), 2.0);
     assert!(value(&text, "cairn_disk_syncs_total") >= 9.0, "each of three objects is synced on three drives");
     assert!(value(&text, "process_resident_memory_bytes") > 1e6);
-    let sound = |line: &&str| line.starts_with("cairn_drive_healthy{") && line.ends_with(" 1");
-    assert_eq!(text.lines().filter(sound).count(), 6);
+    let healthy = |line: &&str| line.starts_with("cairn_drive_healthy{") && line.ends_with(" 1");
+    assert_eq!(text.lines().filter(healthy).count(), 6);
     assert_eq!(text.lines().filter(|line| line.starts_with("cairn_engine_chunks{")).count(), 6);
     let key = server.credentials();
     assert!(!text.contains(&key.access_key) && !text.contains(&key.secret_key));
@@ -89,7 +89,7 @@ async fn bucket_listing_reports_usage() {
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).start();
     let s3 = server.s3();
-    let (nothing, code) = server.ask(&["bucket", "ls"]);
+    let (nothing, code) = server.cli(&["bucket", "ls"]);
     assert_eq!((nothing.as_str(), code), ("there are no buckets\n", 0));
     for bucket in ["stones", "shells"] {
         s3.request("PUT", &format!("/{bucket}"), "", &[], Bytes::new()).await.ok();
@@ -100,28 +100,28 @@ async fn bucket_listing_reports_usage() {
         s3.request("PUT", "/shells/a", "", &[], Bytes::from(body)).await.ok();
     }
     s3.request("DELETE", "/shells/a", "", &[], Bytes::new()).await.ok();
-    let (listed, code) = server.ask(&["bucket", "ls", "--json"]);
+    let (listed, code) = server.cli(&["bucket", "ls", "--json"]);
     assert_eq!(code, 0);
     let listed: serde_json::Value = serde_json::from_str(&listed).unwrap();
     let names: Vec<_> = listed.as_array().unwrap().iter().map(|bucket| bucket["name"].as_str().unwrap()).collect();
     assert_eq!(names, ["shells", "stones"]);
-    let (usage, code) = server.ask(&["bucket", "usage", "shells", "--json"]);
+    let (usage, code) = server.cli(&["bucket", "usage", "shells", "--json"]);
     let usage: serde_json::Value = serde_json::from_str(&usage).unwrap();
     assert_eq!(code, 0);
     assert_eq!((&usage["objects"], &usage["versions"], &usage["bytes"]), (&0.into(), &3.into(), &8.into()), "{usage}");
     assert_eq!(usage["versioning"], "enabled");
-    let (table, _) = server.ask(&["bucket", "ls"]);
+    let (table, _) = server.cli(&["bucket", "ls"]);
     assert!(table.lines().nth(1).is_some_and(|line| line.contains("shells") && line.contains("8 B")), "{table}");
-    assert_eq!(server.ask(&["bucket", "usage", "none"]).1, 1, "a missing bucket is an error");
+    assert_eq!(server.cli(&["bucket", "usage", "none"]).1, 1, "a missing bucket is an error");
 }
 
 /// Checks the exported metrics against the documentation and the dashboard.
 fn every_name_is_documented(text: &str) {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operations");
     let page = fs::read_to_string(docs.join("metrics.md")).unwrap();
-    let told: BTreeSet<&str> =
+    let exported: BTreeSet<&str> =
         text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
-    let missing: Vec<_> = told.iter().filter(|name| !page.contains(&format!("`{name}`"))).collect();
+    let missing: Vec<_> = exported.iter().filter(|name| !page.contains(&format!("`{name}`"))).collect();
     assert!(missing.is_empty(), "docs/operations/metrics.md does not describe: {missing:?}");
     let board = fs::read_to_string(docs.join("dashboard.json")).unwrap();
     let board: serde_json::Value = serde_json::from_str(&board).unwrap();
@@ -158,8 +158,8 @@ async fn health_is_served_on_s3_and_metrics_ports() {
     let metrics = server.metrics();
     for address in [server.endpoint(), &metrics] {
         assert_eq!(get(address, "GET", "/health/live").0, 200);
-        let (status, _, said) = get(address, "GET", "/health/ready");
-        assert_eq!((status, said.as_str()), (200, "ready\n"), "{address}");
+        let (status, _, printed) = get(address, "GET", "/health/ready");
+        assert_eq!((status, printed.as_str()), (200, "ready\n"), "{address}");
     }
     assert_eq!(get(&metrics, "GET", "/").0, 404);
     assert_eq!(get(&metrics, "POST", "/metrics").0, 405);

@@ -86,8 +86,8 @@ fn script(client: &str, command: impl FnOnce() -> Command) {
     }
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).start();
-    let said = run(with_key(command(), &server).arg(server.endpoint()));
-    assert!(said.trim_end().ends_with("all checks passed"), "{said}");
+    let printed = run(with_key(command(), &server).arg(server.endpoint()));
+    assert!(printed.trim_end().ends_with("all checks passed"), "{printed}");
 }
 
 #[test]

@@ -14,7 +14,7 @@ use cairn_harness::{Seed, seed};
 use md5::{Digest, Md5};
 
 use crate::fresh;
-use crate::sdk::{client, refusal};
+use crate::sdk::{client, status_and_code};
 
 const MIB: usize = 1 << 20;
 
@@ -75,11 +75,11 @@ async fn basic_operations() {
 
         let missing = s3.get_object().bucket("daily").key("nothing").send().await.unwrap_err();
         assert!(missing.as_service_error().unwrap().is_no_such_key());
-        assert_eq!(refusal(missing), (404, "NoSuchKey".into()));
+        assert_eq!(status_and_code(missing), (404, "NoSuchKey".into()));
         let missing = s3.head_object().bucket("daily").key("nothing").send().await.unwrap_err();
         assert!(missing.as_service_error().unwrap().is_not_found());
         let full = s3.delete_bucket().bucket("daily").send().await.unwrap_err();
-        assert_eq!(refusal(full), (409, "BucketNotEmpty".into()));
+        assert_eq!(status_and_code(full), (409, "BucketNotEmpty".into()));
 
         keys.push("k".into());
         let objects = keys.iter().map(|key| ObjectIdentifier::builder().key(key).build().unwrap()).collect();
@@ -101,7 +101,7 @@ async fn exactly_one_concurrent_create_succeeds() {
                 tokio::spawn(async move {
                     let body = Bytes::from(format!("writer {writer}"));
                     let put = s3.put_object().bucket("daily").key(key).if_none_match("*").body(body.clone().into());
-                    put.send().await.map(|_| body).map_err(refusal)
+                    put.send().await.map(|_| body).map_err(status_and_code)
                 })
             });
             // Spawn all writers before awaiting any.
@@ -126,19 +126,22 @@ async fn conditional_requests() {
     with_bucket(|s3| async move {
         let put = |body: &'static [u8]| s3.put_object().bucket("daily").key("k").body(Bytes::from_static(body).into());
         let first = put(b"1").send().await.unwrap().e_tag.unwrap();
-        assert_eq!(refusal(put(b"2").if_none_match("*").send().await.unwrap_err()).0, 412);
+        assert_eq!(status_and_code(put(b"2").if_none_match("*").send().await.unwrap_err()).0, 412);
         let second = put(b"2").if_match(&first).send().await.unwrap().e_tag.unwrap();
-        assert_eq!(refusal(put(b"3").if_match(&first).send().await.unwrap_err()), (412, "PreconditionFailed".into()));
+        assert_eq!(
+            status_and_code(put(b"3").if_match(&first).send().await.unwrap_err()),
+            (412, "PreconditionFailed".into())
+        );
         let absent = s3.put_object().bucket("daily").key("absent").if_match(&first).send().await.unwrap_err();
-        assert_eq!(refusal(absent), (404, "NoSuchKey".into()));
+        assert_eq!(status_and_code(absent), (404, "NoSuchKey".into()));
         let get = || s3.get_object().bucket("daily").key("k");
         assert_eq!(read(get().if_match(&second).send().await.unwrap().body).await, "2");
-        assert_eq!(refusal(get().if_match(&first).send().await.unwrap_err()).0, 412);
-        assert_eq!(refusal(get().if_none_match(&second).send().await.unwrap_err()).0, 304);
+        assert_eq!(status_and_code(get().if_match(&first).send().await.unwrap_err()).0, 412);
+        assert_eq!(status_and_code(get().if_none_match(&second).send().await.unwrap_err()).0, 304);
         let delete = s3.delete_object().bucket("daily").key("k").if_match(&first).send().await.unwrap_err();
-        assert_eq!(refusal(delete), (412, "PreconditionFailed".into()));
+        assert_eq!(status_and_code(delete), (412, "PreconditionFailed".into()));
         s3.delete_object().bucket("daily").key("k").if_match(&second).send().await.unwrap();
-        assert_eq!(refusal(get().send().await.unwrap_err()).0, 404);
+        assert_eq!(status_and_code(get().send().await.unwrap_err()).0, 404);
     })
     .await;
 }
@@ -148,8 +151,8 @@ async fn presigned_urls() {
     with_bucket(|s3| async move {
         let hour = || PresigningConfig::expires_in(Duration::from_secs(3600)).unwrap();
         let put = s3.put_object().bucket("daily").key("dir/ü +%").presigned(hour()).await.unwrap();
-        let answer = cairn_harness::s3::unsigned("PUT", put.uri(), Bytes::from_static(b"by url")).await;
-        answer.ok();
+        let response = cairn_harness::s3::unsigned("PUT", put.uri(), Bytes::from_static(b"by url")).await;
+        response.ok();
         let get = s3.get_object().bucket("daily").key("dir/ü +%").presigned(hour()).await.unwrap();
         assert_eq!(cairn_harness::s3::unsigned("GET", get.uri(), Bytes::new()).await.ok(), "by url");
         for (method, url) in [("GET", get.uri().replace("dir", "die")), ("DELETE", get.uri().to_owned())] {
@@ -192,7 +195,7 @@ async fn checksums() {
             assert_eq!(read(get.body).await, body);
         }
         let wrong = s3.put_object().bucket("daily").key("k").checksum_crc32("AAAAAA==").body(body.into());
-        assert_eq!(refusal(wrong.send().await.unwrap_err()), (400, "BadDigest".into()));
+        assert_eq!(status_and_code(wrong.send().await.unwrap_err()), (400, "BadDigest".into()));
     })
     .await;
 }
@@ -244,7 +247,7 @@ async fn multipart_upload_round_trips() {
             s3.complete_multipart_upload().bucket("daily").key("parts").upload_id(id).multipart_upload(parts).send()
         };
         let disorder = complete(parts.clone()).await.unwrap_err();
-        assert_eq!(refusal(disorder), (400, "InvalidPartOrder".into()));
+        assert_eq!(status_and_code(disorder), (400, "InvalidPartOrder".into()));
         parts.sort_by_key(|part| part.part_number());
         let done = complete(parts).await.unwrap();
         assert_eq!(done.e_tag(), Some(format!("\"{}-3\"", hex::encode(tags.finalize())).as_str()));
@@ -255,7 +258,7 @@ async fn multipart_upload_round_trips() {
         assert_eq!(part.parts_count(), Some(3));
         assert!(read(part.body).await == bodies[1], "a part keeps the number under which it was sent");
         let gone = s3.list_parts().bucket("daily").key("parts").upload_id(id).send().await.unwrap_err();
-        assert_eq!(refusal(gone), (404, "NoSuchUpload".into()));
+        assert_eq!(status_and_code(gone), (404, "NoSuchUpload".into()));
 
         let upload = s3.create_multipart_upload().bucket("daily").key("aborted").send().await.unwrap();
         let id = upload.upload_id().unwrap();
@@ -264,7 +267,7 @@ async fn multipart_upload_round_trips() {
         part.send().await.unwrap();
         s3.abort_multipart_upload().bucket("daily").key("aborted").upload_id(id).send().await.unwrap();
         assert!(s3.list_multipart_uploads().bucket("daily").send().await.unwrap().uploads().is_empty());
-        assert_eq!(refusal(s3.get_object().bucket("daily").key("aborted").send().await.unwrap_err()).0, 404);
+        assert_eq!(status_and_code(s3.get_object().bucket("daily").key("aborted").send().await.unwrap_err()).0, 404);
     })
     .await;
 }
@@ -282,7 +285,7 @@ async fn copies_and_versions() {
         let marker = s3.delete_object().bucket("daily").key("k").send().await.unwrap();
         assert_eq!(marker.delete_marker(), Some(true));
         assert_eq!(
-            refusal(s3.get_object().bucket("daily").key("k").send().await.unwrap_err()),
+            status_and_code(s3.get_object().bucket("daily").key("k").send().await.unwrap_err()),
             (404, "NoSuchKey".into())
         );
         let source = format!("daily/k?versionId={}", versions[0]);

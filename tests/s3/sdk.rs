@@ -22,16 +22,16 @@ pub fn client(server: &Server) -> Client {
 }
 
 /// The status and code of an S3 error. The code is empty for HEAD. Panics if there was no response or no request id.
-pub fn refusal<E>(error: SdkError<E>) -> (u16, String)
+pub fn status_and_code<E>(error: SdkError<E>) -> (u16, String)
 where
     E: ProvideErrorMetadata + std::error::Error + 'static,
 {
     match error {
-        SdkError::ServiceError(said) => {
-            let status = said.raw().status().as_u16();
-            let request_id = said.raw().headers().get("x-amz-request-id");
-            assert!(request_id.is_some(), "the response has no request id: {:?}", said.err());
-            (status, said.err().code().unwrap_or_default().to_owned())
+        SdkError::ServiceError(service_error) => {
+            let status = service_error.raw().status().as_u16();
+            let request_id = service_error.raw().headers().get("x-amz-request-id");
+            assert!(request_id.is_some(), "the response has no request id: {:?}", service_error.err());
+            (status, service_error.err().code().unwrap_or_default().to_owned())
         }
         other => panic!("no response: {other:?}"),
     }

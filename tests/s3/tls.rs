@@ -12,7 +12,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use crate::CAIRN;
 
 /// The certificate is reloaded every ten seconds.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Creates a CA and a server certificate signed by it.
 fn certify(home: &Path, authority: &str) {
@@ -30,7 +30,7 @@ fn certify(home: &Path, authority: &str) {
 }
 
 /// Runs a command with `--endpoint`, as from another machine. Returns stderr and whether it succeeded.
-fn ask(server: &Server, endpoint: &str, authority: Option<&Path>) -> (String, bool) {
+fn list_buckets(server: &Server, endpoint: &str, authority: Option<&Path>) -> (String, bool) {
     let key = server.credentials();
     let mut command = Command::new(CAIRN);
     command.args(["bucket", "ls", "--endpoint", endpoint]);
@@ -51,17 +51,17 @@ fn certificate_is_verified_and_reloaded() {
     let launch = Launch::dev(CAIRN, &at("data")).args(&["--tls-cert", &certificate, "--tls-key", &key]);
     let server = launch.start();
     assert!(server.endpoint().starts_with("https://127.0.0.1:"), "{}", server.endpoint());
-    let (said, code) = server.ask(&["bucket", "ls"]);
+    let (printed, code) = server.cli(&["bucket", "ls"]);
     assert_eq!(
-        (said.trim(), code),
+        (printed.trim(), code),
         ("there are no buckets", 0),
         "the state directory identifies the server's certificate"
     );
-    assert!(ask(&server, server.endpoint(), Some(&at("first.pem"))).1);
-    let (said, well) = ask(&server, server.endpoint(), None);
-    assert!(!well && said.contains("certificate"), "the system does not trust this CA: {said}");
-    let (said, well) = ask(&server, &server.endpoint().replace("https", "http"), None);
-    assert!(!well, "plain HTTP must fail: {said}");
+    assert!(list_buckets(&server, server.endpoint(), Some(&at("first.pem"))).1);
+    let (printed, succeeded) = list_buckets(&server, server.endpoint(), None);
+    assert!(!succeeded && printed.contains("certificate"), "the system does not trust this CA: {printed}");
+    let (printed, succeeded) = list_buckets(&server, &server.endpoint().replace("https", "http"), None);
+    assert!(!succeeded, "plain HTTP must fail: {printed}");
 
     // `cairn bench` verifies certificates too, unless `--insecure` is given.
     let bench = |more: &[&str]| {
@@ -85,22 +85,25 @@ fn certificate_is_verified_and_reloaded() {
         (String::from_utf8_lossy(&output.stderr).into_owned(), output.status.success())
     };
     for more in [&["--ca", at("first.pem").to_str().unwrap()][..], &["--insecure"]] {
-        let (said, well) = bench(more);
-        assert!(well, "{more:?}: {said}");
+        let (printed, succeeded) = bench(more);
+        assert!(succeeded, "{more:?}: {printed}");
     }
-    let (said, well) = bench(&[]);
-    assert!(!well && said.contains("certificate"), "{said}");
+    let (printed, succeeded) = bench(&[]);
+    assert!(!succeeded && printed.contains("certificate"), "{printed}");
 
     certify(home.path(), "second.pem");
     let began = Instant::now();
-    while !ask(&server, server.endpoint(), Some(&at("second.pem"))).1 {
-        assert!(began.elapsed() < PATIENCE, "the certificate was not renewed");
+    while !list_buckets(&server, server.endpoint(), Some(&at("second.pem"))).1 {
+        assert!(began.elapsed() < TIMEOUT, "the certificate was not renewed");
         std::thread::sleep(Duration::from_millis(250));
     }
-    assert!(!ask(&server, server.endpoint(), Some(&at("first.pem"))).1, "the old certificate must no longer be served");
+    assert!(
+        !list_buckets(&server, server.endpoint(), Some(&at("first.pem"))).1,
+        "the old certificate must no longer be served"
+    );
     server.stop();
 
     fs::write(at("tls.crt"), "").unwrap();
-    let (status, said) = launch.start_refused();
-    assert!(!status.success() && said.contains("tls.crt") && said.trim_end().lines().count() == 1, "{said}");
+    let (status, printed) = launch.start_expecting_failure();
+    assert!(!status.success() && printed.contains("tls.crt") && printed.trim_end().lines().count() == 1, "{printed}");
 }

@@ -43,8 +43,8 @@ impl Client {
         }
         let document = format!("<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>");
         let (status, body) = self.send("POST", path, &query, document.into()).await;
-        let said = String::from_utf8_lossy(&body).contains("<CompleteMultipartUploadResult");
-        assert!(status != 200 || said, "a successful completion must return a result document: {body:?}");
+        let has_result = String::from_utf8_lossy(&body).contains("<CompleteMultipartUploadResult");
+        assert!(status != 200 || has_result, "a successful completion must return a result document: {body:?}");
         (status, true)
     }
 
@@ -54,11 +54,11 @@ impl Client {
     }
 
     pub async fn exchange(&self, method: &str, path: &str, query: &str, body: Bytes) -> (u16, http::HeaderMap, Bytes) {
-        self.exchange_if(method, path, query, None, body).await
+        self.exchange_conditional(method, path, query, None, body).await
     }
 
     /// Sends a request with an optional conditional header, given as name and value.
-    pub async fn exchange_if(
+    pub async fn exchange_conditional(
         &self,
         method: &str,
         path: &str,
@@ -80,8 +80,8 @@ impl Client {
             request = request.header(name, value);
         }
         request = request.header("content-length", body.len());
-        let answer = self.gateway.handle(request.body(Full::new(body)).unwrap()).await;
-        let (head, body) = answer.into_parts();
+        let response = self.gateway.handle(request.body(Full::new(body)).unwrap()).await;
+        let (head, body) = response.into_parts();
         match body.collect().await {
             Ok(body) => (head.status.as_u16(), head.headers, body.to_bytes()),
             // A truncated body counts as a failed request.

@@ -9,15 +9,15 @@
 //! - [`scenarios`]: scripted failures; [`drive_replacement`]: failure and replacement of log drives
 //! - [`faults`]: random faults; [`workload`]: client requests; [`invariants`]: continuous checks
 
-pub mod accidents;
 mod clock;
 mod disks;
+pub mod drive_replacement;
 mod faults;
+mod invariants;
 mod machine;
 mod power;
-pub mod replacing;
+pub mod scenarios;
 mod trace;
-mod watch;
 mod workload;
 
 use std::cell::{Cell, RefCell};
@@ -30,7 +30,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_cluster::network::simulated::{Faults, SimulatedNetwork};
 use cairn_journal::files::faulty::{FaultPlan, Snapshot};
-use cairn_repair::census::drive_states;
+use cairn_repair::scan::drive_states;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use cairn_state_machine::{Operation, Outcome};
 use futures::future::{Either, join_all, select};
@@ -41,37 +41,37 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::panics;
 use clock::MachineClock;
-use faults::{Kind, Mix};
-use machine::{Machine, Running, Site, ip};
+use faults::{FaultKind, FaultMix};
+use invariants::InvariantChecker;
+use machine::{Environment, Machine, RunningNode, ip};
 use trace::Trace;
-use watch::Watch;
 use workload::{BUCKET, Workload};
 
 const CLIENTS: u64 = 4;
 
 /// Time allowed to form a cluster with the target number of voters, on a slow but reliable network.
-const FORMING: Duration = Duration::from_secs(120);
+const FORM_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Time allowed after the last fault until all nodes serve.
-const SERVING: Duration = Duration::from_secs(60);
+const SERVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time allowed after that until full redundancy is restored.
-const HEALING: Duration = Duration::from_secs(180);
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(180);
 
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long clients continue after the last fault.
-const AFTERWARDS: Duration = Duration::from_secs(5);
+const COOLDOWN: Duration = Duration::from_secs(5);
 
 /// Disks lost per run. Losing more is safe only if redundancy is restored in between.
 const LOST_DISKS_MAX: usize = 1;
 
 /// Runs the simulation for a seed and returns its trace.
 pub fn simulate(seed: u64) -> Vec<String> {
-    tell_if_asked();
+    init_logging();
     let machines = if seed.is_multiple_of(4) { 6 } else { 5 };
     let formed = (!seed.is_multiple_of(10)).then(|| formed(machines));
-    run(seed, machines, formed, async |world| world.go_through_faults().await).0
+    run(seed, machines, formed, async |world| world.run_random_faults().await).0
 }
 
 /// Disk snapshots of a freshly formed, cleanly stopped cluster. Computed once and shared by all seeds.
@@ -85,10 +85,10 @@ fn formed(machines: usize) -> Vec<Snapshot> {
 }
 
 /// Prints the nodes' logs if `RUST_LOG` is set.
-fn tell_if_asked() {
-    static TOLD: OnceLock<()> = OnceLock::new();
+fn init_logging() {
+    static INITIALIZED: OnceLock<()> = OnceLock::new();
     if std::env::var_os("RUST_LOG").is_some() {
-        TOLD.get_or_init(|| {
+        INITIALIZED.get_or_init(|| {
             use tracing_subscriber::prelude::*;
             let filter = std::env::var("RUST_LOG").unwrap_or_default();
             let filter: tracing_subscriber::filter::Targets = filter.parse().unwrap();
@@ -103,76 +103,76 @@ fn run(
     seed: u64,
     machines: usize,
     disks: Option<Vec<Snapshot>>,
-    story: impl AsyncFnOnce(&World),
+    scenario: impl AsyncFnOnce(&World),
 ) -> (Vec<String>, Vec<Snapshot>) {
-    run_on(seed, (machines, false), disks, story)
+    run_on(seed, (machines, false), disks, scenario)
 }
 
 /// Like [`run`], optionally with production timeouts.
 fn run_on(
     seed: u64,
-    (machines, in_earnest): (usize, bool),
+    (machines, production_timeouts): (usize, bool),
     disks: Option<Vec<Snapshot>>,
-    story: impl AsyncFnOnce(&World),
+    scenario: impl AsyncFnOnce(&World),
 ) -> (Vec<String>, Vec<Snapshot>) {
-    panics::watch();
+    panics::start_recording();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let ended = runtime.block_on(async {
-        let world = World::new(seed, machines, in_earnest, disks);
-        let lives = join_all(world.machines.iter().map(|machine| machine.live()));
-        let story = Box::pin(async {
-            story(&world).await;
+        let world = World::new(seed, machines, production_timeouts, disks);
+        let run_loops = join_all(world.machines.iter().map(|machine| machine.run()));
+        let scenario = Box::pin(async {
+            scenario(&world).await;
             assert!(panics::first().is_empty(), "a task has panicked: {}", panics::first());
         });
-        match select(story, Box::pin(lives)).await {
+        match select(scenario, Box::pin(run_loops)).await {
             Either::Left(_) => {}
             Either::Right(_) => panic!("a machine's run loop returned"),
         }
         let disks = world.machines.iter().map(|machine| machine.disk().snapshot()).collect();
-        (world.site.trace.take(), disks)
+        (world.env.trace.take(), disks)
     });
     drop(runtime);
     ended
 }
 
 struct World {
-    site: Rc<Site>,
+    env: Rc<Environment>,
     machines: Vec<Rc<Machine>>,
-    chance: RefCell<StdRng>,
+    rng: RefCell<StdRng>,
     workload: Workload,
-    watch: RefCell<Watch>,
+    checker: RefCell<InvariantChecker>,
     /// When the clients stop.
     until: Cell<Option<Instant>>,
     lost_disks: Cell<usize>,
     /// Machines that have had disk errors since their last start.
-    mistrusted: RefCell<BTreeSet<usize>>,
+    had_disk_errors: RefCell<BTreeSet<usize>>,
 }
 
 impl World {
-    fn new(seed: u64, machines: usize, in_earnest: bool, disks: Option<Vec<Snapshot>>) -> Self {
-        let mut chance = StdRng::seed_from_u64(seed);
-        let network = SimulatedNetwork::new(chance.random());
-        let site = Rc::new(Site { seed, machines, in_earnest, network, trace: Trace::begin() });
+    fn new(seed: u64, machines: usize, production_timeouts: bool, disks: Option<Vec<Snapshot>>) -> Self {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let network = SimulatedNetwork::new(rng.random());
+        let env = Rc::new(Environment { seed, machines, production_timeouts, network, trace: Trace::begin() });
         let mut disks: Vec<Option<Snapshot>> = match disks {
             Some(disks) => disks.into_iter().map(Some).collect(),
             None => vec![None; machines],
         };
         let machine = |number: usize| {
-            let clock = MachineClock::new(chance.random_range(-60_000..60_000), chance.random_range(-200..200));
-            Rc::new(Machine::new(number, site.clone(), clock, disks[number].take()))
+            let clock = MachineClock::new(rng.random_range(-60_000..60_000), rng.random_range(-200..200));
+            Rc::new(Machine::new(number, env.clone(), clock, disks[number].take()))
         };
         let machines = (0..machines).map(machine).collect();
-        let (workload, watch) = (Workload::default(), RefCell::default());
-        let (until, lost_disks, mistrusted) = (Cell::new(None), Cell::new(0), RefCell::default());
-        Self { site, machines, chance: RefCell::new(chance), workload, watch, until, lost_disks, mistrusted }
+        let (workload, checker) = (Workload::default(), RefCell::default());
+        let (until, lost_disks, had_disk_errors) = (Cell::new(None), Cell::new(0), RefCell::default());
+        Self { env, machines, rng: RefCell::new(rng), workload, checker, until, lost_disks, had_disk_errors }
     }
 
     fn note(&self, line: &str) {
-        self.site.trace.note(line);
+        self.env.trace.note(line);
     }
 
     fn draw<T>(&self, draw: impl FnOnce(&mut StdRng) -> T) -> T {
-        draw(&mut self.chance.borrow_mut())
+        draw(&mut self.rng.borrow_mut())
     }
 
     /// Awaits `done`, and panics on timeout.
@@ -187,7 +187,7 @@ impl World {
         self.form().await;
         self.machines.iter().for_each(|machine| machine.stop());
         while self.machines.iter().any(|machine| machine.running().is_some()) {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         // The last node to stop has no peers to notify, and waits for its timeouts.
         sleep(Duration::from_secs(30)).await;
@@ -196,23 +196,23 @@ impl World {
     /// Starts all machines, waits until they form a cluster, and creates the bucket.
     async fn form(&self) {
         self.machines.iter().for_each(|machine| machine.start());
-        self.within(FORMING, "a cluster forms", async {
+        self.within(FORM_TIMEOUT, "a cluster forms", async {
             let geometry = if self.machines.len() == 6 { "4+2" } else { "2+2" };
             loop {
-                let running = join_all(self.machines.iter().map(|machine| machine.runs())).await;
+                let running = join_all(self.machines.iter().map(|machine| machine.wait_until_running())).await;
                 let status = self.status(&running[0]).await;
                 if status.is_some_and(|status| status["metadata"]["voters"] == 5 && status["standard"] == geometry) {
                     break;
                 }
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
             loop {
-                let running = self.machines[0].runs().await;
+                let running = self.machines[0].wait_until_running().await;
                 let (status, _) = running.s3.send("PUT", &format!("/{BUCKET}"), "", Bytes::new()).await;
                 if status == 200 || status == 409 {
                     break;
                 }
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
         })
         .await;
@@ -220,182 +220,182 @@ impl World {
     }
 
     /// The node's status report, or `None` if the request fails.
-    async fn status(&self, running: &Running) -> Option<serde_json::Value> {
+    async fn status(&self, running: &RunningNode) -> Option<serde_json::Value> {
         let (status, body) = running.s3.send("GET", "/.cairn/v1/status", "", Bytes::new()).await;
         if status == 200 { Some(serde_json::from_slice(&body).unwrap()) } else { None }
     }
 
-    async fn go_through_faults(&self) {
-        let mix = self.draw(Mix::draw);
+    async fn run_random_faults(&self) {
+        let mix = self.draw(FaultMix::draw);
         self.note(&format!("{mix:?}"));
-        if self.site.seed.is_multiple_of(10) {
-            let late = Duration::from_millis(self.draw(|chance| chance.random_range(0..40)));
-            self.site.network.set_faults(Faults { delay: Duration::ZERO..=late, ..Faults::default() });
+        if self.env.seed.is_multiple_of(10) {
+            let late = Duration::from_millis(self.draw(|rng| rng.random_range(0..40)));
+            self.env.network.set_faults(Faults { delay: Duration::ZERO..=late, ..Faults::default() });
             self.form().await;
         }
         let faults = async {
             for _ in 0..mix.faults {
-                let (pause, kind) = self.draw(|chance| mix.next(chance));
+                let (pause, kind) = self.draw(|rng| mix.next(rng));
                 sleep(pause).await;
                 self.fault(kind).await;
                 assert!(panics::first().is_empty(), "a task has panicked: {}", panics::first());
             }
             self.stop_faults().await;
         };
-        self.at_work(faults).await;
+        self.run_with_workload(faults).await;
     }
 
     /// Runs a scenario under client load with continuous invariant checks, then verifies the final state.
-    async fn at_work(&self, told: impl Future<Output = ()>) {
+    async fn run_with_workload(&self, scenario_steps: impl Future<Output = ()>) {
         self.machines.iter().for_each(|machine| machine.start());
-        let customers = (0..CLIENTS).map(|number| {
-            let chance = StdRng::seed_from_u64(self.draw(|chance| chance.random()));
-            self.workload.customer(number, &self.machines, chance, &self.until, &self.site.trace)
+        let clients = (0..CLIENTS).map(|number| {
+            let rng = StdRng::seed_from_u64(self.draw(|rng| rng.random()));
+            self.workload.run_client(number, &self.machines, rng, &self.until, &self.env.trace)
         });
-        let customers = join_all(customers);
-        let story = async {
-            self.within(SERVING, "all serve at first", self.all_serve()).await;
-            told.await;
+        let clients = join_all(clients);
+        let scenario = async {
+            self.within(SERVE_TIMEOUT, "all serve at first", self.wait_until_serving()).await;
+            scenario_steps.await;
             let began = Instant::now();
-            self.within(SERVING, "all serve after the faults", self.all_serve()).await;
+            self.within(SERVE_TIMEOUT, "all serve after the faults", self.wait_until_serving()).await;
             self.note(&format!("all serve after {:?}", began.elapsed()));
-            self.until.set(Some(Instant::now() + AFTERWARDS));
+            self.until.set(Some(Instant::now() + COOLDOWN));
         };
-        let watching = Box::pin(self.keep_watch());
-        match select(Box::pin(async { futures::join!(story, customers) }), watching).await {
+        let watching = Box::pin(self.check_continuously());
+        match select(Box::pin(async { futures::join!(scenario, clients) }), watching).await {
             Either::Left(_) => {}
             Either::Right(_) => panic!("the invariant checker returned"),
         }
-        self.check_the_end().await;
+        self.check_final_state().await;
     }
 
-    async fn keep_watch(&self) {
+    async fn check_continuously(&self) {
         let mut turn = 0;
         loop {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             turn += 1;
-            self.look(turn);
+            self.check_invariants(turn);
         }
     }
 
-    fn look(&self, turn: usize) {
-        let mut watch = self.watch.borrow_mut();
+    fn check_invariants(&self, turn: usize) {
+        let mut checker = self.checker.borrow_mut();
         for machine in &self.machines {
             if let Some(running) = machine.running() {
-                watch.hear(machine.number, &running);
+                checker.check_node(machine.number, &running);
             }
         }
         if let Some(running) = self.machines[turn % self.machines.len()].running() {
-            watch.look(&running.log.read_stale());
+            checker.check_rows(&running.log.read_stale());
         }
     }
 
     /// Waits until every node serves a linearizable read.
-    async fn all_serve(&self) {
+    async fn wait_until_serving(&self) {
         let serves = async |machine: &Machine| {
             loop {
-                let running = machine.runs().await;
+                let running = machine.wait_until_running().await;
                 if running.log.read().await.is_ok() {
                     return;
                 }
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         join_all(self.machines.iter().map(|machine| serves(machine))).await;
     }
 
-    fn some_machine(&self) -> &Rc<Machine> {
-        let number = self.draw(|chance| chance.random_range(0..self.machines.len()));
+    fn random_machine(&self) -> &Rc<Machine> {
+        let number = self.draw(|rng| rng.random_range(0..self.machines.len()));
         &self.machines[number]
     }
 
-    async fn fault(&self, kind: Kind) {
-        let network = &self.site.network;
+    async fn fault(&self, kind: FaultKind) {
+        let network = &self.env.network;
         match kind {
-            Kind::Weather => {
-                let weather = self.draw(faults::weather);
-                self.note(&format!("network faults: {weather:?}"));
-                network.set_faults(weather);
+            FaultKind::Network => {
+                let network_faults = self.draw(faults::network_faults);
+                self.note(&format!("network faults: {network_faults:?}"));
+                network.set_faults(network_faults);
             }
-            Kind::Partition => self.partition(),
-            Kind::PowerCut => {
-                let off = self.machines.iter().filter(|machine| !machine.is_wanted()).count();
-                let machine = self.some_machine();
-                if !machine.is_wanted() {
+            FaultKind::Partition => self.partition(),
+            FaultKind::PowerCut => {
+                let off = self.machines.iter().filter(|machine| !machine.is_switched_on()).count();
+                let machine = self.random_machine();
+                if !machine.is_switched_on() {
                     self.note(&format!("machine {} gets its power back", machine.number));
                     machine.start();
                 } else if off < 2 {
-                    let later = self.draw(|chance| chance.random_range(0..60));
+                    let later = self.draw(|rng| rng.random_range(0..60));
                     self.note(&format!("machine {} will lose power after {later} writes", machine.number));
-                    if later == 0 { machine.cut() } else { machine.cut_after(later) }
+                    if later == 0 { machine.cut_power() } else { machine.cut_power_after(later) }
                 }
             }
-            Kind::Blackout => {
+            FaultKind::Blackout => {
                 self.note("a blackout");
-                self.machines.iter().for_each(|machine| machine.cut());
-                sleep(Duration::from_millis(self.draw(|chance| chance.random_range(1..3_000)))).await;
+                self.machines.iter().for_each(|machine| machine.cut_power());
+                sleep(Duration::from_millis(self.draw(|rng| rng.random_range(1..3_000)))).await;
                 for machine in &self.machines {
-                    sleep(Duration::from_millis(self.draw(|chance| chance.random_range(0..800)))).await;
+                    sleep(Duration::from_millis(self.draw(|rng| rng.random_range(0..800)))).await;
                     machine.start();
                 }
             }
-            Kind::Restart => {
-                let machine = self.some_machine();
+            FaultKind::Restart => {
+                let machine = self.random_machine();
                 self.note(&format!("machine {} is restarted", machine.number));
                 machine.stop();
-                sleep(Duration::from_millis(self.draw(|chance| chance.random_range(0..4_000)))).await;
+                sleep(Duration::from_millis(self.draw(|rng| rng.random_range(0..4_000)))).await;
                 machine.start();
             }
-            Kind::DiskErrors => {
-                let machine = self.some_machine();
+            FaultKind::DiskErrors => {
+                let machine = self.random_machine();
                 let plan = self.draw(faults::disk_errors);
                 self.note(&format!("the disk of machine {}: {plan:?}", machine.number));
-                self.mistrusted.borrow_mut().insert(machine.number);
+                self.had_disk_errors.borrow_mut().insert(machine.number);
                 machine.plan(plan);
             }
-            Kind::FullDisk => {
-                let machine = self.some_machine();
-                let left: u64 = self.draw(|chance| chance.random_range(0..20 << 20));
+            FaultKind::FullDisk => {
+                let machine = self.random_machine();
+                let left: u64 = self.draw(|rng| rng.random_range(0..20 << 20));
                 // In half of the cases another program also takes whatever is freed. A full disk needs no restart afterwards.
                 let filled = left.is_multiple_of(2);
                 self.note(&format!("the disk of machine {} has {left} bytes left, filled: {filled}", machine.number));
                 machine.plan(FaultPlan { capacity_bytes: machine.used_bytes() + left, filled, ..FaultPlan::default() });
             }
-            Kind::ClockJump => {
-                let by = *self.draw(|chance| {
-                    [-86_400_000, -3_600_000, -5_000, 5_000, 3_600_000, 86_400_000_i64].choose(chance).unwrap()
+            FaultKind::ClockJump => {
+                let by = *self.draw(|rng| {
+                    [-86_400_000, -3_600_000, -5_000, 5_000, 3_600_000, 86_400_000_i64].choose(rng).unwrap()
                 });
-                let machine = self.some_machine();
+                let machine = self.random_machine();
                 self.note(&format!("the wall clock of machine {} jumps by {by} ms", machine.number));
                 machine.clock.jump(by);
             }
-            Kind::LostDisk => self.lose_a_disk().await,
-            Kind::Draining => self.drain().await,
+            FaultKind::LostDisk => self.lose_a_disk().await,
+            FaultKind::Draining => self.drain().await,
         }
     }
 
     /// Heals the network, then may add a one-way or a two-way partition.
     fn partition(&self) {
-        let (network, count) = (&self.site.network, self.machines.len());
+        let (network, count) = (&self.env.network, self.machines.len());
         network.heal();
-        match self.draw(|chance| chance.random_range(0..4)) {
+        match self.draw(|rng| rng.random_range(0..4)) {
             0 => self.note("the network is healed"),
             1 => {
-                let (from, to) = self.draw(|chance| (chance.random_range(0..count), chance.random_range(1..count)));
+                let (from, to) = self.draw(|rng| (rng.random_range(0..count), rng.random_range(1..count)));
                 let to = (from + to) % count;
                 self.note(&format!("messages from machine {from} to machine {to} are dropped"));
                 network.block(ip(from), ip(to));
             }
             _ => {
-                let apart: Vec<usize> = self.draw(|chance| {
-                    let some = chance.random_range(1..=count / 2);
+                let apart: Vec<usize> = self.draw(|rng| {
+                    let some = rng.random_range(1..=count / 2);
                     let all: Vec<usize> = (0..count).collect();
-                    all.sample(chance, some).copied().collect()
+                    all.sample(rng, some).copied().collect()
                 });
                 self.note(&format!("machines {apart:?} are partitioned from the rest"));
                 for &one in &apart {
                     for other in (0..count).filter(|other| !apart.contains(other)) {
-                        network.part(ip(one), ip(other));
+                        network.partition(ip(one), ip(other));
                     }
                 }
             }
@@ -408,21 +408,21 @@ impl World {
             return;
         }
         self.lost_disks.set(self.lost_disks.get() + 1);
-        let machine = self.some_machine();
+        let machine = self.random_machine();
         self.note(&format!("machine {} loses its disk", machine.number));
-        machine.cut();
+        machine.cut_power();
         // Let the node exit before the disk is replaced.
         sleep(Duration::from_millis(1)).await;
         machine.replace_disk();
-        sleep(Duration::from_millis(self.draw(|chance| chance.random_range(0..9_000)))).await;
+        sleep(Duration::from_millis(self.draw(|rng| rng.random_range(0..9_000)))).await;
         machine.start();
     }
 
     /// Toggles a random drive between active and draining.
     async fn drain(&self) {
-        let Some(running) = self.some_machine().running() else { return };
+        let Some(running) = self.random_machine().running() else { return };
         let drives: Vec<_> = drive_states(&running.log.read_stale()).unwrap().into_iter().collect();
-        let Some((drive, row)) = self.draw(|chance| drives.choose(chance).cloned()) else { return };
+        let Some((drive, row)) = self.draw(|rng| drives.choose(rng).cloned()) else { return };
         let to = match row.state {
             DriveState::Active => DriveState::Draining,
             DriveState::Draining => DriveState::Active,
@@ -435,27 +435,27 @@ impl World {
 
     async fn stop_faults(&self) {
         self.note("the faults stop");
-        self.site.network.set_faults(Faults::default());
-        self.site.network.heal();
+        self.env.network.set_faults(Faults::default());
+        self.env.network.heal();
         for machine in &self.machines {
             let disk = machine.disk();
             disk.stop_faults();
             disk.set_plan(FaultPlan::default());
         }
         // A drive that returned errors stays failed until an operator restarts its node.
-        let mistrusted = self.mistrusted.take();
-        mistrusted.iter().for_each(|&number| self.machines[number].cut());
-        sleep(LOOK).await;
+        let had_disk_errors = self.had_disk_errors.take();
+        had_disk_errors.iter().for_each(|&number| self.machines[number].cut_power());
+        sleep(POLL_INTERVAL).await;
         self.machines.iter().for_each(|machine| machine.start());
     }
 
     /// Checks linearizability, redundancy and replica convergence.
-    async fn check_the_end(&self) {
+    async fn check_final_state(&self) {
         let answered = self.workload.answered();
         self.note(&format!("{answered} of {} requests got a response", self.workload.history.len()));
-        self.within(SERVING, "all drives are active again", self.fill()).await;
+        self.within(SERVE_TIMEOUT, "all drives are active again", self.reactivate_drives()).await;
         for machine in &self.machines {
-            let running = machine.runs().await;
+            let running = machine.wait_until_running().await;
             let all = self.workload.read_all(CLIENTS, &running).await;
             assert!(all, "reads through machine {} fail after the faults have stopped", machine.number);
         }
@@ -464,23 +464,26 @@ impl World {
         }
         let began = Instant::now();
         let last = RefCell::new(String::new());
-        let now = self.machines[0].runs().await.metadata.status().applied_index.0;
-        let whole = timeout(HEALING, self.all_whole(now, &last)).await;
-        assert!(whole.is_ok(), "not fully redundant within {HEALING:?}: {}", last.borrow());
+        let now = self.machines[0].wait_until_running().await.metadata.status().applied_index.0;
+        let redundant = timeout(REPAIR_TIMEOUT, self.wait_until_redundant(now, &last)).await;
+        assert!(redundant.is_ok(), "not fully redundant within {REPAIR_TIMEOUT:?}: {}", last.borrow());
         self.note(&format!("fully redundant after {:?}", began.elapsed()));
-        self.within(SERVING, "all have the same rows", self.same_rows()).await;
-        (0..self.machines.len()).for_each(|turn| self.look(turn));
-        assert!(self.workload.read_all(CLIENTS, &self.machines[0].runs().await).await, "reads fail in the end");
+        self.within(SERVE_TIMEOUT, "all have the same rows", self.wait_until_converged()).await;
+        (0..self.machines.len()).for_each(|turn| self.check_invariants(turn));
+        assert!(
+            self.workload.read_all(CLIENTS, &self.machines[0].wait_until_running().await).await,
+            "reads fail in the end"
+        );
         if let Err(violation) = self.workload.history.check() {
             panic!("invariant 3 (per key the history is linearizable): {violation}");
         }
     }
 
     /// Makes all draining drives active again.
-    async fn fill(&self) {
+    async fn reactivate_drives(&self) {
         let draining = |(_, row): &(_, DriveRow)| row.state == DriveState::Draining;
         loop {
-            let running = self.machines[0].runs().await;
+            let running = self.machines[0].wait_until_running().await;
             let Ok(view) = running.log.read().await else { continue };
             let drives: Vec<_> = drive_states(&view).unwrap().into_iter().filter(draining).collect();
             drop(view);
@@ -496,44 +499,44 @@ impl World {
             if outcomes.is_ok_and(|outcomes| outcomes.iter().all(|outcome| *outcome == Outcome::Done)) {
                 return;
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Waits until every node reports full redundancy as of `index` or later.
-    async fn all_whole(&self, index: u64, last: &RefCell<String>) {
+    async fn wait_until_redundant(&self, index: u64, last: &RefCell<String>) {
         loop {
-            let mut whole = true;
+            let mut redundant = true;
             for machine in &self.machines {
-                let status = self.status(&machine.runs().await).await;
-                let sound = status.as_ref().is_some_and(|status| {
+                let status = self.status(&machine.wait_until_running().await).await;
+                let healthy = status.as_ref().is_some_and(|status| {
                     let metadata = &status["metadata"];
                     let counted = status["data"]["as_of_index"].as_u64().is_some_and(|counted| counted >= index);
                     counted && status["fully_redundant"] == true && metadata["voters"] == metadata["voters_target"]
                 });
-                if !sound {
+                if !healthy {
                     let status = status.unwrap_or_default();
                     last.replace(format!(
                         "machine {}: {} {} {} {}",
                         machine.number, status["reasons"], status["data"], status["metadata"], status["repair"]
                     ));
-                    whole = false;
+                    redundant = false;
                     break;
                 }
             }
-            if whole {
+            if redundant {
                 return;
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Waits until all nodes have the same applied index.
-    async fn same_rows(&self) {
+    async fn wait_until_converged(&self) {
         loop {
             let mut applied = Vec::new();
             for machine in &self.machines {
-                applied.push(machine.runs().await.metadata.status().applied_index);
+                applied.push(machine.wait_until_running().await.metadata.status().applied_index);
             }
             if applied.iter().all(|index| *index == applied[0]) {
                 return;

@@ -16,38 +16,38 @@ mod world;
 
 use rand::RngExt;
 
-use seeds::{Seeds, on_own_stack};
+use seeds::{Seeds, with_large_stack};
 use world::World;
 
 /// Server starts per simulation. Each ends in a crash or a clean stop.
-const LIVES: u32 = 6;
+const BOOTS: u32 = 6;
 
 /// Simulates a standalone server and returns the trace.
 fn simulate(seed: u64) -> Vec<String> {
     let mut world = World::new(seed);
-    for life in 0..LIVES {
-        world.note(format!("boot {life}"));
-        let crash_after = world.chance.random_range(20..4000u64);
-        let ends_well = world.chance.random_ratio(1, 4);
-        if !ends_well {
+    for boot in 0..BOOTS {
+        world.note(format!("boot {boot}"));
+        let crash_after = world.rng.random_range(20..4000u64);
+        let stops_cleanly = world.rng.random_ratio(1, 4);
+        if !stops_cleanly {
             world.files.power_off_after(crash_after);
         }
-        world.live(true);
-        if !ends_well {
+        world.boot(true);
+        if !stops_cleanly {
             world.files.crash();
         }
         world.files.stop_faults();
-        if world.chance.random_ratio(1, 3) {
+        if world.rng.random_ratio(1, 3) {
             world.lose_drives();
         }
     }
     world.note("final boot".to_owned());
-    world.live(false);
+    world.boot(false);
     world.trace
 }
 
 /// Runs a seed twice and checks that the traces are identical.
-fn must_repeat(seed: u64, simulate: impl Fn(u64) -> Vec<String>) {
+fn assert_deterministic(seed: u64, simulate: impl Fn(u64) -> Vec<String>) {
     let (first, second) = (simulate(seed), simulate(seed));
     for (line, (a, b)) in first.iter().zip(&second).enumerate() {
         assert_eq!(a, b, "seed {seed}, line {line}");
@@ -57,12 +57,12 @@ fn must_repeat(seed: u64, simulate: impl Fn(u64) -> Vec<String>) {
 
 #[test]
 fn standalone_server_keeps_acknowledged_writes() {
-    Seeds { test: "standalone_server_keeps", few: 12, many: 500 }.run(simulate);
+    Seeds { test: "standalone_server_keeps", default_count: 12, long_count: 500 }.run(simulate);
 }
 
 #[test]
 fn standalone_simulation_is_deterministic() {
-    [7, 8].into_iter().for_each(|seed| must_repeat(seed, simulate));
+    [7, 8].into_iter().for_each(|seed| assert_deterministic(seed, simulate));
 }
 
 #[test]
@@ -73,36 +73,36 @@ fn full_disk_accepts_writes_after_deletes() {
         orders.extend([[0, small, large], [large, 0, small], [small, large, 0], [small, 0, large], [0, large, small]]);
     }
     for order in orders {
-        on_own_stack(move || World::new(3).fills_up_and_recovers(order));
+        with_large_stack(move || World::new(3).fills_up_and_recovers(order));
     }
 }
 
 #[test]
 fn leader_clock_jump_does_not_delay_repair() {
-    on_own_stack(cluster::accidents::a_leader_ten_years_ahead);
+    with_large_stack(cluster::scenarios::leader_clock_jump);
 }
 
 #[test]
 fn sessions_survive_quorum_outage() {
-    on_own_stack(cluster::accidents::two_minutes_without_a_quorum);
+    with_large_stack(cluster::scenarios::quorum_outage);
 }
 
 #[test]
 fn outage_of_fifty_minutes_moves_no_data() {
-    on_own_stack(cluster::accidents::two_of_six_are_off_for_fifty_minutes);
+    with_large_stack(cluster::scenarios::two_machine_outage);
 }
 
 #[test]
 fn log_drives_fail_and_are_replaced() {
-    Seeds { test: "log_drives_fail", few: 12, many: 500 }.run(cluster::replacing::simulate);
+    Seeds { test: "log_drives_fail", default_count: 12, long_count: 500 }.run(cluster::drive_replacement::simulate);
 }
 
 #[test]
 fn cluster_keeps_acknowledged_writes() {
-    Seeds { test: "cluster_keeps", few: 200, many: 5_000 }.run(cluster::simulate);
+    Seeds { test: "cluster_keeps", default_count: 200, long_count: 5_000 }.run(cluster::simulate);
 }
 
 #[test]
 fn cluster_simulation_is_deterministic() {
-    [3, 4].into_iter().for_each(|seed| must_repeat(seed, cluster::simulate));
+    [3, 4].into_iter().for_each(|seed| assert_deterministic(seed, cluster::simulate));
 }

@@ -17,7 +17,7 @@ pub struct Model {
 
 impl Model {
     /// Records a write, or a delete if `body` is `None`.
-    pub fn wrote(&mut self, key: &str, body: Option<Bytes>, acknowledged: bool) {
+    pub fn record_write(&mut self, key: &str, body: Option<Bytes>, acknowledged: bool) {
         let expected = self.keys.entry(key.to_owned()).or_default();
         if acknowledged {
             *expected = Expected { acknowledged: body, maybe: Vec::new() };
@@ -31,7 +31,7 @@ impl Model {
     }
 
     /// Checks that a read returned a possible value, which becomes the only possible one.
-    pub fn read(&mut self, key: &str, found: Option<Bytes>) {
+    pub fn check_read(&mut self, key: &str, found: Option<Bytes>) {
         let expected = self.keys.entry(key.to_owned()).or_default();
         let fits = found == expected.acknowledged || expected.maybe.contains(&found);
         assert!(

@@ -9,7 +9,7 @@ thread_local! {
 }
 
 /// Clears this thread's record and starts recording.
-pub fn watch() {
+pub fn start_recording() {
     static HOOKED: Once = Once::new();
     HOOKED.call_once(|| {
         let before = std::panic::take_hook();

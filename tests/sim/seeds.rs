@@ -13,9 +13,9 @@ pub struct Seeds {
     /// The test name, for the replay command.
     pub test: &'static str,
     /// The number of seeds by default.
-    pub few: u64,
+    pub default_count: u64,
     /// The number of seeds with `CAIRN_LONG=1`.
-    pub many: u64,
+    pub long_count: u64,
 }
 
 impl Seeds {
@@ -26,11 +26,11 @@ impl Seeds {
             std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
         };
         if let Some(seed) = number("CAIRN_SEED") {
-            on_own_stack(|| drop(simulate(seed)));
+            with_large_stack(|| drop(simulate(seed)));
             return;
         }
         let long = std::env::var_os("CAIRN_LONG").is_some_and(|value| value == "1");
-        let count = number("CAIRN_SEEDS").unwrap_or(if long { self.many } else { self.few });
+        let count = number("CAIRN_SEEDS").unwrap_or(if long { self.long_count } else { self.default_count });
         let first =
             number("CAIRN_FIRST").unwrap_or_else(|| if long { cairn_harness::Seed::take(self.test).0 } else { 1 });
         let (next, failed) = (AtomicU64::new(0), Mutex::new(Vec::new()));
@@ -52,15 +52,15 @@ impl Seeds {
             running.into_iter().for_each(|worker| worker.join().unwrap());
         });
         let failed = failed.into_inner().unwrap();
-        let tell = |(seed, what): &(u64, String)| {
+        let describe = |(seed, what): &(u64, String)| {
             format!("{what}\nCAIRN_SEED={seed} cargo verify -p cairn --test sim {} replays it", self.test)
         };
-        assert!(failed.is_empty(), "{}", failed.iter().map(tell).collect::<Vec<_>>().join("\n\n"));
+        assert!(failed.is_empty(), "{}", failed.iter().map(describe).collect::<Vec<_>>().join("\n\n"));
     }
 }
 
 /// Runs a simulation on a thread with a large stack.
-pub fn on_own_stack(run: impl FnOnce() + Send) {
+pub fn with_large_stack(run: impl FnOnce() + Send) {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, run).unwrap();
         if thread.join().is_err() {

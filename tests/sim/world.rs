@@ -8,17 +8,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::entropy::SeededEntropy;
-use cairn_core::{Clock, Elapsed, Entropy, WallTime};
+use cairn_core::{Clock, Entropy, MonotonicTime, WallTime};
 use cairn_gateway::GatewayConfig;
 use cairn_harness::seed;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFiles};
-use cairn_journal::{Files, Shell};
-use cairn_lsm::MemoryOverlays;
+use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_journal::{FileSystem, WriterMode};
+use cairn_lsm::BTreeMemtableFactory;
 use cairn_node::config::cluster_file::ClusterFile;
-use cairn_node::config::log_retention::History;
+use cairn_node::config::log_retention::LogRetention;
 use cairn_node::drives::dev_layout;
-use cairn_node::environment::Parts;
-use cairn_node::runtime::Assembly;
+use cairn_node::environment::Environment;
+use cairn_node::runtime::NodeRuntime;
 use cairn_node::runtime::root_key::RootKeySources;
 use cairn_repair::RepairConfig;
 use cairn_state_machine::Row as _;
@@ -44,7 +44,7 @@ const UPLOADS_ONE_IN: u32 = 50;
 const PART_BYTES: usize = 5 << 20;
 
 /// Simulated time allowed to restore full redundancy.
-const HEALING: Duration = Duration::from_secs(120);
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A clock that follows tokio's, which a simulation pauses.
 #[derive(Debug)]
@@ -58,35 +58,35 @@ impl Clock for SimulatedClock {
         WallTime(self.wall.0 + self.start.elapsed().as_millis() as u64)
     }
 
-    fn elapsed(&self) -> Elapsed {
-        Elapsed(self.start.elapsed())
+    fn elapsed(&self) -> MonotonicTime {
+        MonotonicTime(self.start.elapsed())
     }
 }
 
 /// State that persists across server restarts.
 pub struct World {
-    pub chance: StdRng,
-    pub files: FaultyFiles,
+    pub rng: StdRng,
+    pub files: FaultyFs,
     pub trace: Vec<String>,
     entropy: Arc<dyn Entropy>,
     model: Model,
     wall: WallTime,
     has_bucket: bool,
     /// Whether the last check found full redundancy and no drive has been lost since.
-    whole: bool,
+    redundant: bool,
 }
 
 impl World {
     pub fn new(seed: u64) -> Self {
         Self {
-            chance: StdRng::seed_from_u64(seed),
-            files: FaultyFiles::new(seed, FaultPlan::default()),
+            rng: StdRng::seed_from_u64(seed),
+            files: FaultyFs::new(seed, FaultPlan::default()),
             trace: Vec::new(),
             entropy: SeededEntropy::new(seed),
             model: Model::default(),
             wall: WallTime(1_700_000_000_000),
             has_bucket: false,
-            whole: false,
+            redundant: false,
         }
     }
 
@@ -103,12 +103,12 @@ impl World {
 
     /// Starts the server, verifies its contents and runs the workload. Without faults, also waits for repair and
     /// verifies again.
-    pub fn live(&mut self, faults: bool) {
+    pub fn boot(&mut self, faults: bool) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         runtime.block_on(async {
             let clock = Arc::new(SimulatedClock { start: tokio::time::Instant::now(), wall: self.wall });
             match self.start(clock.clone()).await {
-                Ok(assembly) => self.work(assembly, faults).await,
+                Ok(assembly) => self.run_workload(assembly, faults).await,
                 // Power was cut during startup. The next start must recover from that.
                 Err(error) if faults => self.note(format!("start failed: {error:#}")),
                 Err(error) => panic!("the server does not start on a healthy disk: {error:#}"),
@@ -118,20 +118,20 @@ impl World {
         // Dropping the runtime cancels every task, like SIGKILL.
     }
 
-    async fn start(&self, clock: Arc<dyn Clock>) -> anyhow::Result<Assembly> {
+    async fn start(&self, clock: Arc<dyn Clock>) -> anyhow::Result<NodeRuntime> {
         let plan = dev_layout::plan(&self.files, Self::dir(), Some(6))?;
-        let parts = Parts {
+        let parts = Environment {
             files: self.files.shared(),
-            overlays: Arc::new(MemoryOverlays),
+            memtables: Arc::new(BTreeMemtableFactory),
             index_cache_mib: None,
             clock,
             entropy: self.entropy.clone(),
-            shell: Shell::Task,
-            log_retention: History::default(),
+            shell: WriterMode::Task,
+            log_retention: LogRetention::default(),
         };
         // The cluster file is on the system disk, which the simulation does not fail.
-        let (cluster, root_key) = (ClusterFile::draw(&*SeededEntropy::new(1)), RootKeySources::default());
-        Assembly::start(
+        let (cluster, root_key) = (ClusterFile::generate(&*SeededEntropy::new(1)), RootKeySources::default());
+        NodeRuntime::start_dev(
             parts,
             Self::dir(),
             &plan,
@@ -143,7 +143,7 @@ impl World {
         .await
     }
 
-    async fn work(&mut self, assembly: Assembly, faults: bool) {
+    async fn run_workload(&mut self, assembly: NodeRuntime, faults: bool) {
         let client = Client { gateway: assembly.gateway().clone(), credentials: assembly.credentials().clone() };
         if !self.has_bucket {
             let (status, _) = client.send("PUT", &format!("/{BUCKET}"), "", Bytes::new()).await;
@@ -159,16 +159,16 @@ impl World {
             return;
         }
         self.write(&client).await;
-        self.whole = self.heals(&assembly).await;
+        self.redundant = self.wait_for_repair(&assembly).await;
         if faults {
             drop(client);
-            if self.chance.random_ratio(1, 2) {
+            if self.rng.random_ratio(1, 2) {
                 let stopped = assembly.stop().await;
                 self.note(format!("stopped: {}", stopped.is_ok()));
             }
             return;
         }
-        assert!(self.whole, "not repaired within {HEALING:?} on a healthy disk: {:?}", assembly.meter());
+        assert!(self.redundant, "not repaired within {REPAIR_TIMEOUT:?} on a healthy disk: {:?}", assembly.meter());
         assert!(self.check(&client).await, "reads fail after repair");
         self.audit(&assembly).await;
         drop(client);
@@ -180,8 +180,8 @@ impl World {
         for key in self.model.keys() {
             let (status, body) = client.send("GET", &format!("/{BUCKET}/{key}"), "", Bytes::new()).await;
             match status {
-                200 => self.model.read(&key, Some(body)),
-                404 => self.model.read(&key, None),
+                200 => self.model.check_read(&key, Some(body)),
+                404 => self.model.check_read(&key, None),
                 other => {
                     self.note(format!("reads end with {other}"));
                     return false;
@@ -200,9 +200,9 @@ impl World {
 
     async fn write(&mut self, client: &Client) {
         let jobs = (0..CLIENTS).map(|number| {
-            let mut own = StdRng::seed_from_u64(self.chance.random());
+            let mut own = StdRng::seed_from_u64(self.rng.random());
             async move {
-                let mut told = Vec::new();
+                let mut outcomes = Vec::new();
                 for _ in 0..REQUESTS {
                     let key = format!("c{number}-{}", own.random_range(0..8));
                     if own.random_ratio(1, UPLOADS_ONE_IN) {
@@ -211,7 +211,7 @@ impl World {
                         let ends = if own.random_ratio(1, 4) { Ending::Abort } else { Ending::Complete };
                         let (status, decided) = client.upload(&format!("/{BUCKET}/{key}"), &parts, ends).await;
                         let wrote = decided.then(|| Some(Bytes::from(parts.concat())));
-                        told.push((key, wrote, status, status == 200));
+                        outcomes.push((key, wrote, status, status == 200));
                         if status >= 500 {
                             break;
                         }
@@ -225,31 +225,31 @@ impl World {
                     let path = format!("/{BUCKET}/{key}");
                     let (status, _) = client.send(method, &path, "", body.clone().unwrap_or_default()).await;
                     let acknowledged = status == 200 || status == 204;
-                    told.push((key, Some(body), status, acknowledged));
+                    outcomes.push((key, Some(body), status, acknowledged));
                     if status >= 500 {
                         break;
                     }
                 }
-                told
+                outcomes
             }
         });
-        let told = futures::future::join_all(jobs).await;
-        for (key, wrote, status, acknowledged) in told.into_iter().flatten() {
+        let outcomes = futures::future::join_all(jobs).await;
+        for (key, wrote, status, acknowledged) in outcomes.into_iter().flatten() {
             let length = wrote.as_ref().map(|body| body.as_ref().map(Bytes::len));
             self.trace.push(format!("{key} {length:?} -> {status}"));
             // An upload whose completion was never requested cannot have changed the key.
             if let Some(body) = wrote {
-                self.model.wrote(&key, body, acknowledged);
+                self.model.record_write(&key, body, acknowledged);
             }
         }
     }
 
     /// Liveness: returns whether redundancy is restored in time. This is guaranteed only after faults have stopped.
-    async fn heals(&mut self, assembly: &Assembly) -> bool {
+    async fn wait_for_repair(&mut self, assembly: &NodeRuntime) -> bool {
         let began = tokio::time::Instant::now();
-        while began.elapsed() < HEALING {
+        while began.elapsed() < REPAIR_TIMEOUT {
             let found = assembly.meter().redundancy();
-            if found.as_of_index.is_some() && found.stripes_exposed == 0 && found.drives_unlisted == 0 {
+            if found.as_of_index.is_some() && found.stripes_degraded == 0 && found.drives_unlisted == 0 {
                 self.note(format!("{} stripes are fully redundant", found.stripes));
                 return true;
             }
@@ -260,7 +260,7 @@ impl World {
     }
 
     /// Checks every invariant that depends only on the rows.
-    async fn audit(&mut self, assembly: &Assembly) {
+    async fn audit(&mut self, assembly: &NodeRuntime) {
         let view = assembly.client().read().await.unwrap();
         let quarantine = QuarantineRow::get(&view, &()).unwrap().unwrap_or_default();
         assert_eq!(quarantine.rollback_before.0, 0, "a crash or a partition was mistaken for a rollback");
@@ -271,10 +271,10 @@ impl World {
     /// Wipes two drives, provided earlier losses have been repaired. Losing more than m drives is expected to lose
     /// data.
     pub fn lose_drives(&mut self) {
-        if !std::mem::take(&mut self.whole) {
+        if !std::mem::take(&mut self.redundant) {
             return;
         }
-        let lost: Vec<u16> = [1, 2, 3, 4, 5, 6].sample(&mut self.chance, 2).copied().collect();
+        let lost: Vec<u16> = [1, 2, 3, 4, 5, 6].sample(&mut self.rng, 2).copied().collect();
         for &number in &lost {
             self.remove(&dev_layout::path(Self::dir(), number));
         }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 const LINES_MAX: usize = 700;
 
 /// The crates that each crate may depend on. Dev-dependencies are not restricted.
-const ARROWS: [(&str, &[&str]); 19] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 19] = [
     ("cairn-core", &[]),
     ("cairn-loadgen", &["cairn-core"]),
     ("cairn-journal", &["cairn-core"]),
@@ -100,13 +100,13 @@ fn files(ending: &str) -> Vec<PathBuf> {
     found
 }
 
-fn shown(path: &Path) -> String {
+fn relative(path: &Path) -> String {
     path.strip_prefix(root()).unwrap().display().to_string()
 }
 
 #[test]
 fn crate_dependencies_follow_the_layering() {
-    let allowed: BTreeMap<_, _> = ARROWS.into_iter().collect();
+    let allowed: BTreeMap<_, _> = ALLOWED_DEPENDENCIES.into_iter().collect();
     let mut seen = 0;
     for manifest in files("Cargo.toml") {
         let text = fs::read_to_string(&manifest).unwrap();
@@ -123,7 +123,7 @@ fn crate_dependencies_follow_the_layering() {
         }
         seen += 1;
     }
-    assert_eq!(seen, ARROWS.len());
+    assert_eq!(seen, ALLOWED_DEPENDENCIES.len());
 }
 
 #[test]
@@ -132,11 +132,11 @@ fn files_have_a_header_and_a_bounded_length() {
     for path in files(".rs") {
         let text = fs::read_to_string(&path).unwrap();
         if !text.starts_with("//!") {
-            wrong.push(format!("{} does not begin with //!", shown(&path)));
+            wrong.push(format!("{} does not begin with //!", relative(&path)));
         }
         let lines = text.lines().count();
         if lines > LINES_MAX {
-            wrong.push(format!("{} has {lines} lines", shown(&path)));
+            wrong.push(format!("{} has {lines} lines", relative(&path)));
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
@@ -151,7 +151,7 @@ fn documentation_links_resolve() {
             let file = target.split('#').next().unwrap();
             let outside = file.is_empty() || file.contains("://");
             if !outside && !path.parent().unwrap().join(file).exists() {
-                broken.push(format!("{}: {target}", shown(&path)));
+                broken.push(format!("{}: {target}", relative(&path)));
             }
         }
     }
@@ -164,16 +164,16 @@ fn documented_files_and_tests_exist() {
     let mut gone = Vec::new();
     for path in files(".md") {
         let text = fs::read_to_string(&path).unwrap();
-        let says_tests = path.ends_with("docs/invariants.md");
+        let names_tests = path.ends_with("docs/invariants.md");
         // Every second piece is enclosed in backticks.
         for name in text.split('`').skip(1).step_by(2) {
             let found = if name.contains('/') && name.ends_with(".rs") {
                 [root(), path.parent().unwrap()].iter().any(|dir| dir.join(name).exists())
             } else {
-                !says_tests || name.matches('_').count() < 2 || code.contains(&format!("fn {name}("))
+                !names_tests || name.matches('_').count() < 2 || code.contains(&format!("fn {name}("))
             };
             if !found {
-                gone.push(format!("{}: {name}", shown(&path)));
+                gone.push(format!("{}: {name}", relative(&path)));
             }
         }
     }
@@ -201,24 +201,62 @@ fn gateway_resolves_bucket_names_only_during_authorization() {
         ["gateway/src", "gateway/iam", "gateway/objects"].iter().any(|dir| path.starts_with(root().join(dir)))
             && (text.contains("bucket_by_name") || text.contains("BucketNameRow"))
     };
-    assert_eq!(files(".rs").iter().filter(resolves).map(|path| shown(path)).collect::<Vec<_>>(), allowed);
+    assert_eq!(files(".rs").iter().filter(resolves).map(|path| relative(path)).collect::<Vec<_>>(), allowed);
 }
 
 #[test]
 fn every_crate_has_a_readme() {
     for manifest in files("Cargo.toml") {
         let readme = manifest.with_file_name("README.md");
-        assert!(readme.exists(), "{} is missing", shown(&readme));
+        assert!(readme.exists(), "{} is missing", relative(&readme));
     }
 }
 
 #[test]
-fn adrs_are_numbered_without_gaps() {
-    let mut numbers: Vec<u32> = files(".md")
-        .iter()
-        .filter(|path| path.parent().unwrap().ends_with("docs/adr"))
-        .map(|path| path.file_name().unwrap().to_str().unwrap()[..4].parse().unwrap())
-        .collect();
-    numbers.sort_unstable();
+fn adr_index_is_complete_and_has_no_gaps() {
+    let index = fs::read_to_string(root().join("docs/adr/README.md")).unwrap();
+    let numbers: Vec<u32> = index.lines().filter_map(|row| row.strip_prefix("| ")?.get(..4)?.parse().ok()).collect();
     assert_eq!(numbers, (1..=numbers.len() as u32).collect::<Vec<_>>());
+    for path in files(".md").iter().filter(|path| path.parent().unwrap().ends_with("docs/adr")) {
+        let name = path.file_name().unwrap().to_str().unwrap();
+        assert!(name == "README.md" || index.contains(&format!("]({name}")), "{name} is not in the index");
+    }
+}
+
+/// The first segment of every `crate::` path in a file, including those inside `crate::{...}`.
+fn crate_imports(text: &str) -> Vec<String> {
+    let code: String = text.lines().map(|line| line.split("//").next().unwrap()).collect();
+    let first_segment = |path: &str| path.trim_start().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
+    let mut imports = Vec::new();
+    for path in code.split("crate::").skip(1) {
+        match path.strip_prefix('{') {
+            Some(group) => imports.extend(group.split(';').next().unwrap().split(',').map(first_segment)),
+            None => imports.push(first_segment(path)),
+        }
+    }
+    imports
+}
+
+#[test]
+fn first_level_modules_have_no_import_cycle() {
+    for dir in ["src", "node/src", "gateway/src"] {
+        let mut imports: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for path in files(".rs") {
+            let Ok(relative) = path.strip_prefix(root().join(dir)) else { continue };
+            let module = relative.iter().next().unwrap().to_str().unwrap().trim_end_matches(".rs");
+            let text = fs::read_to_string(&path).unwrap();
+            // `super` would be a second way to name the crate root.
+            let outside_tests = text.split("#[cfg(test)]").next().unwrap();
+            let to_root = "super::".repeat(relative.iter().count());
+            assert!(!outside_tests.contains(&to_root), "{} must use `crate::`", relative(&path));
+            let others = crate_imports(&text).into_iter().filter(|import| import != module);
+            imports.entry(module.to_owned()).or_default().extend(others);
+        }
+        assert!(imports.values().any(|modules| !modules.is_empty()), "no imports were found in {dir}");
+        // Remove modules that import none of the remaining ones. Whatever is left is in a cycle or depends on one.
+        while let Some((leaf, _)) = imports.iter().find(|(_, used)| !used.iter().any(|name| imports.contains_key(name))) {
+            imports.remove(&leaf.clone());
+        }
+        assert!(imports.is_empty(), "import cycle in {dir} among {:?}", imports.keys());
+    }
 }

@@ -3,7 +3,7 @@
 use std::sync::PoisonError;
 use std::time::Duration;
 
-use cairn_core::clock::Elapsed;
+use cairn_core::clock::MonotonicTime;
 use cairn_core::units::MIB;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
@@ -36,7 +36,7 @@ impl Progress {
     }
 
     /// Reports the current rates periodically. Never returns.
-    pub(crate) async fn report_rates(self, shared: &Shared, start: Elapsed) {
+    pub(crate) async fn report_rates(self, shared: &Shared, start: MonotonicTime) {
         let bar = self.bar(0, "{wide_msg}");
         let interval = if bar.is_hidden() { LOG_INTERVAL } else { TERMINAL_INTERVAL };
         let mut tick = tokio::time::interval_at(tokio::time::Instant::now() + interval, interval);

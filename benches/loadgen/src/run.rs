@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cairn_core::clock::Elapsed;
+use cairn_core::clock::MonotonicTime;
 use cairn_core::{Clock, Entropy};
 use rustls::ClientConfig;
 use tokio::task::JoinSet;
@@ -84,7 +84,7 @@ pub async fn run(
         }
     };
     let start = clock.elapsed();
-    let until = Elapsed(start.0 + shared.plan.duration);
+    let until = MonotonicTime(start.0 + shared.plan.duration);
     let mut running: JoinSet<()> = workers.into_iter().map(|worker| worker.run(until)).collect();
     let finished = async {
         while let Some(ended) = running.join_next().await {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use cairn_core::Clock;
-use cairn_core::clock::Elapsed;
+use cairn_core::clock::MonotonicTime;
 use http::Method;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -116,7 +116,7 @@ impl Worker {
     }
 
     /// Runs until the deadline, or until no work is left.
-    pub async fn run(mut self, until: Elapsed) {
+    pub async fn run(mut self, until: MonotonicTime) {
         let shared = Arc::clone(&self.shared);
         let mut failures = 0;
         while shared.clock.elapsed() < until && !shared.stop.is_cancelled() {

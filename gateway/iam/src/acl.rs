@@ -27,7 +27,7 @@ pub enum CannedAcl {
 pub fn canned_grants(canned: CannedAcl, owner: &str, bucket_owner: &str) -> Vec<Grant> {
     let user = |id: &str| Grantee::User(id.to_owned());
     let all = |id| Grant { grantee: user(id), permission: Permission::FullControl };
-    let more: &[(Grantee, Permission)] = match canned {
+    let extra: &[(Grantee, Permission)] = match canned {
         CannedAcl::Private => &[],
         CannedAcl::PublicRead => &[(Grantee::Everyone, Permission::Read)],
         CannedAcl::PublicReadWrite => &[(Grantee::Everyone, Permission::Read), (Grantee::Everyone, Permission::Write)],
@@ -39,8 +39,8 @@ pub fn canned_grants(canned: CannedAcl, owner: &str, bucket_owner: &str) -> Vec<
         CannedAcl::BucketOwnerRead => &[(user(bucket_owner), Permission::Read)],
         CannedAcl::BucketOwnerFullControl => &[(user(bucket_owner), Permission::FullControl)],
     };
-    let more = more.iter().map(|(grantee, permission)| Grant { grantee: grantee.clone(), permission: *permission });
-    [all(owner)].into_iter().chain(more).collect()
+    let extra = extra.iter().map(|(grantee, permission)| Grant { grantee: grantee.clone(), permission: *permission });
+    [all(owner)].into_iter().chain(extra).collect()
 }
 
 /// Returns the stored form of an ACL: `None` for the default, which only gives the bucket owner full control.
@@ -59,12 +59,12 @@ pub fn is_public(grants: &[Grant]) -> bool {
 /// Whether `acl` grants `wanted` to `identity`. With `ignores_public`, public grants have no effect.
 pub fn permits(acl: &Acl, identity: &Identity, wanted: Permission, ignores_public: bool) -> bool {
     acl.grants.iter().any(|grant| {
-        let meant = match &grant.grantee {
+        let applies = match &grant.grantee {
             Grantee::User(id) => identity.id() == Some(id.as_str()),
             Grantee::Everyone => !ignores_public,
             Grantee::Authenticated => !ignores_public && identity.id().is_some(),
             Grantee::LogDelivery => false,
         };
-        meant && (grant.permission == wanted || grant.permission == Permission::FullControl)
+        applies && (grant.permission == wanted || grant.permission == Permission::FullControl)
     })
 }

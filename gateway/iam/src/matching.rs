@@ -88,12 +88,12 @@ mod tests {
 
     use super::*;
 
-    fn by_definition(pattern: &[char], text: &[char]) -> bool {
+    fn reference_match(pattern: &[char], text: &[char]) -> bool {
         match pattern {
             [] => text.is_empty(),
-            ['*', rest @ ..] => (0..=text.len()).any(|skipped| by_definition(rest, &text[skipped..])),
+            ['*', rest @ ..] => (0..=text.len()).any(|skipped| reference_match(rest, &text[skipped..])),
             [first, rest @ ..] => {
-                text.first().is_some_and(|char| *first == '?' || first == char) && by_definition(rest, &text[1..])
+                text.first().is_some_and(|char| *first == '?' || first == char) && reference_match(rest, &text[1..])
             }
         }
     }
@@ -103,7 +103,7 @@ mod tests {
         #[test]
         fn wildcard_match_agrees_with_reference(pattern in "[a€ä*?*?]{0,6}", text in "[aa€ä*]{0,7}") {
             let chars = |text: &str| text.chars().collect::<Vec<_>>();
-            prop_assert_eq!(wildcard_match(&pattern, &text, &mut StepBudget::new(drop)), by_definition(&chars(&pattern), &chars(&text)));
+            prop_assert_eq!(wildcard_match(&pattern, &text, &mut StepBudget::new(drop)), reference_match(&chars(&pattern), &chars(&text)));
         }
     }
 }

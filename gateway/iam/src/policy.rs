@@ -19,7 +19,7 @@ use crate::principal::{Identity, is_user_id};
 /// The maximum size of a policy document, as in S3.
 pub const POLICY_BYTES_MAX: usize = 20 * 1024;
 
-const ARN: &str = "arn:aws:s3:::";
+const ARN_PREFIX: &str = "arn:aws:s3:::";
 
 /// The result of evaluating a policy for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,7 +52,7 @@ struct Patterns {
 }
 
 impl Patterns {
-    fn fit(&self, text: &str, steps: &mut StepBudget) -> bool {
+    fn matches(&self, text: &str, steps: &mut StepBudget) -> bool {
         self.patterns.iter().any(|pattern| wildcard_match(pattern, text, steps)) != self.inverted
     }
 }
@@ -61,7 +61,7 @@ impl Patterns {
 struct Statement {
     allows: bool,
     principals: Vec<Principal>,
-    everyone_but: bool,
+    not_principal: bool,
     actions: Patterns,
     resources: Patterns,
     conditions: Vec<Condition>,
@@ -83,22 +83,22 @@ fn malformed(message: &str) -> PolicyError {
     PolicyError(message.to_owned())
 }
 
-fn texts(value: &Value, what: &str) -> Result<Vec<String>, PolicyError> {
+fn parse_strings(value: &Value, field: &str) -> Result<Vec<String>, PolicyError> {
     let text = |value: &Value| match value {
         // Variable substitution is not implemented. Matching the text literally would change the policy's meaning.
         Value::String(text) if text.contains("${") => Err(malformed("Policy variables are not implemented.")),
         Value::String(text) => Ok(text.clone()),
-        _ => Err(malformed(&format!("{what} must be a string or a list of strings."))),
+        _ => Err(malformed(&format!("{field} must be a string or a list of strings."))),
     };
     match value {
         Value::Array(values) if !values.is_empty() => values.iter().map(text).collect(),
-        Value::Array(_) => Err(malformed(&format!("{what} is empty."))),
+        Value::Array(_) => Err(malformed(&format!("{field} is empty."))),
         value => Ok(vec![text(value)?]),
     }
 }
 
-/// Removes the member `name` or `Not{name}`, exactly one of which must exist. The flag is true for the negated form.
-fn either(members: &mut Map<String, Value>, name: &str) -> Result<(Value, bool), PolicyError> {
+/// Removes the member `name` or `Unchanged{name}`, exactly one of which must exist. The flag is true for the negated form.
+fn take_either(members: &mut Map<String, Value>, name: &str) -> Result<(Value, bool), PolicyError> {
     match (members.remove(name), members.remove(&format!("Not{name}"))) {
         (Some(value), None) => Ok((value, false)),
         (None, Some(value)) => Ok((value, true)),
@@ -114,7 +114,7 @@ fn principals(value: &Value) -> Result<Vec<Principal>, PolicyError> {
     };
     let mut principals = Vec::new();
     for (kind, value) in named {
-        for text in texts(value, "Principal")? {
+        for text in parse_strings(value, "Principal")? {
             principals.push(match (kind.as_str(), text.as_str()) {
                 ("AWS", "*") => Principal::Everyone,
                 ("Service", name) if name.ends_with(".amazonaws.com") => Principal::Service,
@@ -145,22 +145,22 @@ impl Statement {
             Some(Value::String(effect)) if effect == "Deny" => false,
             _ => return Err(malformed("Effect must be Allow or Deny.")),
         };
-        let (principal, everyone_but) = either(&mut members, "Principal")?;
-        if everyone_but && allows {
+        let (principal, not_principal) = take_either(&mut members, "Principal")?;
+        if not_principal && allows {
             return Err(malformed("Allow with NotPrincipal is not supported."));
         }
         let principals = principals(&principal)?;
-        let (action, inverted) = either(&mut members, "Action")?;
+        let (action, inverted) = take_either(&mut members, "Action")?;
         let mut actions = Patterns { patterns: Vec::new(), inverted };
-        for action in texts(&action, "Action")? {
+        for action in parse_strings(&action, "Action")? {
             let lower = action.to_ascii_lowercase();
             let name = if lower == "*" { Some("*") } else { lower.strip_prefix("s3:") };
             actions.patterns.push(name.ok_or_else(|| malformed("Policy has invalid action"))?.to_owned());
         }
-        let (resource, inverted) = either(&mut members, "Resource")?;
+        let (resource, inverted) = take_either(&mut members, "Resource")?;
         let mut resources = Patterns { patterns: Vec::new(), inverted };
-        for resource in texts(&resource, "Resource")? {
-            let pattern = if resource == "*" { Some("*") } else { resource.strip_prefix(ARN) };
+        for resource in parse_strings(&resource, "Resource")? {
+            let pattern = if resource == "*" { Some("*") } else { resource.strip_prefix(ARN_PREFIX) };
             let pattern = pattern.ok_or_else(|| malformed("Policy has invalid resource"))?;
             if !wildcard_match(pattern.split('/').next().unwrap_or_default(), bucket, &mut StepBudget::new(meter)) {
                 return Err(malformed("Policy has invalid resource"));
@@ -170,33 +170,33 @@ impl Statement {
         let conditions = members.remove("Condition").map_or(Ok(Vec::new()), |value| condition::parse(&value))?;
         match members.keys().next() {
             Some(name) => Err(malformed(&format!("Unknown field {name}"))),
-            None => Ok(Self { allows, principals, everyone_but, actions, resources, conditions }),
+            None => Ok(Self { allows, principals, not_principal, actions, resources, conditions }),
         }
     }
 
-    fn is_about(&self, identity: &Identity) -> bool {
-        let is = |principal: &Principal| match (principal, identity) {
+    fn matches_principal(&self, identity: &Identity) -> bool {
+        let matches = |principal: &Principal| match (principal, identity) {
             (Principal::Everyone, _) => true,
             (Principal::User(named), Identity::User { id, .. }) => named.eq_ignore_ascii_case(id),
             (Principal::Key(named), Identity::User { access_key, .. }) => named == access_key,
             (Principal::Service, _) | (_, Identity::Anonymous) => false,
         };
-        self.principals.iter().any(is) != self.everyone_but
+        self.principals.iter().any(matches) != self.not_principal
     }
 
     /// `action` is in lower case.
-    fn speaks(
+    fn applies(
         &self,
         identity: &Identity,
         action: &str,
         resource: &str,
-        facts: &dyn ConditionContext,
+        context: &dyn ConditionContext,
         steps: &mut StepBudget,
     ) -> bool {
-        self.is_about(identity)
-            && self.actions.fit(action, steps)
-            && self.resources.fit(resource, steps)
-            && self.conditions.iter().all(|condition| condition.holds(facts, steps).unwrap_or(!self.allows))
+        self.matches_principal(identity)
+            && self.actions.matches(action, steps)
+            && self.resources.matches(resource, steps)
+            && self.conditions.iter().all(|condition| condition.evaluate(context, steps).unwrap_or(!self.allows))
     }
 }
 
@@ -233,16 +233,16 @@ impl Policy {
     }
 
     /// Evaluates the policy. `action` has no `s3:` prefix, and `resource` is `bucket` or `bucket/key`.
-    pub fn effect(&self, identity: &Identity, action: &str, resource: &str, facts: &dyn ConditionContext) -> Effect {
+    pub fn effect(&self, identity: &Identity, action: &str, resource: &str, context: &dyn ConditionContext) -> Effect {
         let (action, mut steps, mut effect) =
             (action.to_ascii_lowercase(), StepBudget::new(self.meter), Effect::NoMatch);
         for statement in &self.statements {
-            let speaks = statement.speaks(identity, &action, resource, facts, &mut steps);
+            let applies = statement.applies(identity, &action, resource, context, &mut steps);
             if steps.is_exhausted() {
                 tracing::debug!(resource, "denied: evaluating the bucket policy exceeded its step budget");
                 return Effect::Deny;
             }
-            match (speaks, statement.allows) {
+            match (applies, statement.allows) {
                 (true, false) => return Effect::Deny,
                 (true, true) => effect = Effect::Allow,
                 (false, _) => {}
@@ -254,19 +254,23 @@ impl Policy {
     /// Whether some statement allows `action` to `identity`, ignoring resources and conditions.
     pub fn may_allow(&self, identity: &Identity, action: &str) -> bool {
         let (action, mut steps) = (action.to_ascii_lowercase(), StepBudget::new(self.meter));
-        let mut allowing = self.statements.iter().filter(|one| one.allows && one.is_about(identity));
-        allowing.any(|one| one.actions.fit(&action, &mut steps)) && !steps.is_exhausted()
+        let mut allowing =
+            self.statements.iter().filter(|statement| statement.allows && statement.matches_principal(identity));
+        allowing.any(|statement| statement.actions.matches(&action, &mut steps)) && !steps.is_exhausted()
     }
 
     /// Whether some statement allows access to everyone without restricting the source address.
     pub fn is_public(&self) -> bool {
-        let open = |one: &Statement| one.conditions.iter().all(|condition| !condition.restricts_source_ip());
-        self.statements.iter().any(|one| one.allows && one.principals.contains(&Principal::Everyone) && open(one))
+        let open =
+            |statement: &Statement| statement.conditions.iter().all(|condition| !condition.restricts_source_ip());
+        self.statements
+            .iter()
+            .any(|statement| statement.allows && statement.principals.contains(&Principal::Everyone) && open(statement))
     }
 
     /// Whether evaluation needs the tags of the existing object.
     pub fn reads_object_tags(&self) -> bool {
-        let mut conditions = self.statements.iter().flat_map(|one| &one.conditions);
+        let mut conditions = self.statements.iter().flat_map(|statement| &statement.conditions);
         conditions.any(|condition| condition_keys::is_existing_object_tag(condition.key()))
     }
 }

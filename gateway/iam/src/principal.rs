@@ -52,8 +52,8 @@ impl Identity {
 
 /// Derives the user id of a non-root access key.
 pub fn user_id(cluster: ClusterId, access_key: &str) -> String {
-    let named = format!("{cluster}/{access_key}");
-    hex::encode(blake3::derive_key(USER_ID_CONTEXT, named.as_bytes()))
+    let input = format!("{cluster}/{access_key}");
+    hex::encode(blake3::derive_key(USER_ID_CONTEXT, input.as_bytes()))
 }
 
 /// Whether `text` has the form of a user id, as opposed to an access key id.
@@ -64,7 +64,7 @@ pub fn is_user_id(text: &str) -> bool {
 /// The `DisplayName` that S3 responses show for a user.
 pub fn display_name(id: &str, cluster_owner: &str) -> String {
     match id.get(..8) {
-        Some(begin) if id != cluster_owner => format!("user-{begin}"),
+        Some(prefix) if id != cluster_owner => format!("user-{prefix}"),
         _ => "cairn".to_owned(),
     }
 }

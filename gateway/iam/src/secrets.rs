@@ -60,25 +60,25 @@ pub enum DecryptError {
 }
 
 /// Encrypts `plaintext` and authenticates `associated_data`. `key` must not be used for any other purpose.
-pub fn encrypt(key: &[u8; 32], of: &[u8], text: &[u8], entropy: &dyn Entropy) -> Vec<u8> {
+pub fn encrypt(key: &[u8; 32], associated_data: &[u8], plaintext: &[u8], entropy: &dyn Entropy) -> Vec<u8> {
     let mut nonce = [0; NONCE_BYTES];
     entropy.fill(&mut nonce);
-    let sealed = cipher(key)
-        .encrypt(XNonce::from_slice(&nonce), Payload { msg: text, aad: of })
+    let encrypted = cipher(key)
+        .encrypt(XNonce::from_slice(&nonce), Payload { msg: plaintext, aad: associated_data })
         .expect("encryption fails only for inputs above 256 GiB");
-    [&[VERSION][..], &nonce, &sealed].concat()
+    [&[VERSION][..], &nonce, &encrypted].concat()
 }
 
 /// The inverse of [`encrypt`]. The plaintext is zeroized on drop.
-pub fn decrypt(key: &[u8; 32], of: &[u8], sealed: &[u8]) -> Result<Zeroizing<Vec<u8>>, DecryptError> {
-    let (&version, rest) = sealed.split_first().ok_or(DecryptError::Invalid)?;
+pub fn decrypt(key: &[u8; 32], associated_data: &[u8], encrypted: &[u8]) -> Result<Zeroizing<Vec<u8>>, DecryptError> {
+    let (&version, rest) = encrypted.split_first().ok_or(DecryptError::Invalid)?;
     if version > VERSION {
         return Err(DecryptError::Newer(version));
     }
-    let (nonce, text) =
+    let (nonce, ciphertext) =
         rest.split_at_checked(NONCE_BYTES).filter(|_| version == VERSION).ok_or(DecryptError::Invalid)?;
-    let opened = cipher(key).decrypt(XNonce::from_slice(nonce), Payload { msg: text, aad: of });
-    opened.map(Zeroizing::new).map_err(|_| DecryptError::Invalid)
+    let plaintext = cipher(key).decrypt(XNonce::from_slice(nonce), Payload { msg: ciphertext, aad: associated_data });
+    plaintext.map(Zeroizing::new).map_err(|_| DecryptError::Invalid)
 }
 
 fn cipher(key: &[u8; 32]) -> XChaCha20Poly1305 {
@@ -105,13 +105,13 @@ impl SecretCipher {
     }
 
     /// The inverse of [`Self::encrypt`]. The plaintext is zeroized on drop.
-    pub fn decrypt(&self, id: &str, sealed: &[u8]) -> Result<Zeroizing<String>, DecryptSecretError> {
-        let unfit = || DecryptSecretError::Invalid { id: id.chars().take(128).collect() };
-        let secret = decrypt(&self.key, id.as_bytes(), sealed).map_err(|unopened| match unopened {
+    pub fn decrypt(&self, id: &str, encrypted: &[u8]) -> Result<Zeroizing<String>, DecryptSecretError> {
+        let invalid = || DecryptSecretError::Invalid { id: id.chars().take(128).collect() };
+        let secret = decrypt(&self.key, id.as_bytes(), encrypted).map_err(|error| match error {
             DecryptError::Newer(found) => DecryptSecretError::Newer { found },
-            DecryptError::Invalid => unfit(),
+            DecryptError::Invalid => invalid(),
         })?;
-        let utf8 = core::str::from_utf8(&secret).map_err(|_| unfit())?;
+        let utf8 = core::str::from_utf8(&secret).map_err(|_| invalid())?;
         Ok(Zeroizing::new(utf8.to_owned()))
     }
 
@@ -119,7 +119,7 @@ impl SecretCipher {
     pub fn count_undecryptable(&self, rows: &impl RowSource) -> Result<u64, RowError> {
         let mut count = 0;
         AccessKeyRow::scan(rows, &[Table::AccessKey as u8], |id, row| {
-            count += u64::from(self.decrypt(&id, &row.sealed_secret).is_err());
+            count += u64::from(self.decrypt(&id, &row.encrypted_secret).is_err());
             ControlFlow::Continue(())
         })?;
         Ok(count)
@@ -140,30 +140,34 @@ mod tests {
 
     #[test]
     fn secret_decrypts_only_with_same_id_and_cluster() {
-        let (sealer, entropy) = (SecretCipher::new(&[7; 32]), SeededEntropy::new(1));
-        let sealed = sealer.encrypt("AKID", "hunter2!", &*entropy).unwrap();
-        assert_eq!(sealer.decrypt("AKID", &sealed).unwrap().as_str(), "hunter2!");
-        assert!(matches!(sealer.decrypt("OTHER", &sealed), Err(DecryptSecretError::Invalid { .. })));
-        assert!(SecretCipher::new(&[8; 32]).decrypt("AKID", &sealed).is_err());
-        assert_ne!(sealer.encrypt("AKID", "hunter2!", &*entropy).unwrap(), sealed, "each encryption uses a new nonce");
-        assert!(!format!("{sealer:?}").contains('7'));
+        let (cipher, entropy) = (SecretCipher::new(&[7; 32]), SeededEntropy::new(1));
+        let encrypted = cipher.encrypt("AKID", "hunter2!", &*entropy).unwrap();
+        assert_eq!(cipher.decrypt("AKID", &encrypted).unwrap().as_str(), "hunter2!");
+        assert!(matches!(cipher.decrypt("OTHER", &encrypted), Err(DecryptSecretError::Invalid { .. })));
+        assert!(SecretCipher::new(&[8; 32]).decrypt("AKID", &encrypted).is_err());
+        assert_ne!(
+            cipher.encrypt("AKID", "hunter2!", &*entropy).unwrap(),
+            encrypted,
+            "each encryption uses a new nonce"
+        );
+        assert!(!format!("{cipher:?}").contains('7'));
     }
 
     #[test]
     fn corrupt_truncated_and_newer_ciphertexts_are_rejected() {
-        let sealer = SecretCipher::new(&[7; 32]);
-        let sealed = sealer.encrypt("AKID", "hunter2!", &*SeededEntropy::new(1)).unwrap();
-        for length in 0..sealed.len() {
-            assert!(sealer.decrypt("AKID", &sealed[..length]).is_err(), "{length} bytes");
+        let cipher = SecretCipher::new(&[7; 32]);
+        let encrypted = cipher.encrypt("AKID", "hunter2!", &*SeededEntropy::new(1)).unwrap();
+        for length in 0..encrypted.len() {
+            assert!(cipher.decrypt("AKID", &encrypted[..length]).is_err(), "{length} bytes");
         }
-        for at in 0..sealed.len() {
-            let mut flipped = sealed.clone();
+        for at in 0..encrypted.len() {
+            let mut flipped = encrypted.clone();
             flipped[at] ^= 4;
-            assert!(sealer.decrypt("AKID", &flipped).is_err(), "byte {at}");
+            assert!(cipher.decrypt("AKID", &flipped).is_err(), "byte {at}");
         }
-        let mut newer = sealed;
+        let mut newer = encrypted;
         newer[0] = 2;
-        assert_eq!(sealer.decrypt("AKID", &newer), Err(DecryptSecretError::Newer { found: 2 }));
-        assert_eq!(sealer.encrypt("AKID", &"x".repeat(257), &*SeededEntropy::new(1)), Err(SecretTooLong));
+        assert_eq!(cipher.decrypt("AKID", &newer), Err(DecryptSecretError::Newer { found: 2 }));
+        assert_eq!(cipher.encrypt("AKID", &"x".repeat(257), &*SeededEntropy::new(1)), Err(SecretTooLong));
     }
 }

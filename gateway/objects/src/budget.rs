@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_core::units::MIB;
-use cairn_metadata::authorship;
+use cairn_metadata::principal;
 use tokio::sync::oneshot;
 
 use self::state::{Claim, State};
@@ -28,7 +28,7 @@ use crate::transfer;
 #[derive(Debug, Clone)]
 pub struct MemoryBudget {
     state: Arc<Mutex<State>>,
-    patience: Duration,
+    timeout: Duration,
 }
 
 /// Reserved bytes, which are released on drop.
@@ -65,14 +65,14 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 /// A claim on behalf of the request that this task is handling.
 fn claim(bytes: u64) -> Claim {
     let transfer = transfer::current();
-    let client = Client { key: authorship::author(), source: transfer.as_ref().and_then(|transfer| transfer.source()) };
+    let client = Client { key: principal::current(), source: transfer.as_ref().and_then(|transfer| transfer.source()) };
     Claim { client, bytes, transfer: transfer.as_ref().map(Arc::downgrade).unwrap_or_default() }
 }
 
 impl MemoryBudget {
     /// Creates a budget of `total` bytes, at least [`BUDGET_BYTES_MIN`]. Reservations wait for at most `timeout`.
-    pub fn new(total: u64, patience: Duration) -> Self {
-        Self { state: Arc::new(Mutex::new(State::new(total.max(BUDGET_BYTES_MIN)))), patience }
+    pub fn new(total: u64, timeout: Duration) -> Self {
+        Self { state: Arc::new(Mutex::new(State::new(total.max(BUDGET_BYTES_MIN)))), timeout }
     }
 
     /// Reserves bytes, waiting if necessary. More than the share of the request's key is cut down to that share, or it could never
@@ -88,7 +88,7 @@ impl MemoryBudget {
             let (grant, granted) = oneshot::channel();
             (self.reservation(state.enqueue(claim, grant)), granted)
         };
-        match tokio::time::timeout(self.patience, granted).await {
+        match tokio::time::timeout(self.timeout, granted).await {
             Ok(Ok(())) => Ok(reservation),
             Ok(Err(_)) | Err(_) => Err(OutOfMemory),
         }
@@ -104,7 +104,7 @@ impl MemoryBudget {
 
     /// Reserves bytes for optional work such as read-ahead, but only if half of the budget stays free. It never waits,
     /// so the caller may already hold a reservation.
-    pub fn spare(&self, bytes: u64) -> Option<Reservation> {
+    pub fn try_reserve_optional(&self, bytes: u64) -> Option<Reservation> {
         let claim = claim(bytes);
         let mut state = lock(&self.state);
         let available = state.is_available(&claim) && state.usage.free - bytes >= state.usage.total / 2;
@@ -117,7 +117,7 @@ impl MemoryBudget {
 
     /// Cancels requests whose memory other clients are waiting for, and returns their number. Called once per `interval`.
     pub fn reclaim(&self, interval: Duration) -> u64 {
-        let victims = lock(&self.state).victims(interval, self.patience / 4);
+        let victims = lock(&self.state).victims(interval, self.timeout / 4);
         victims.iter().for_each(|victim| victim.cancel());
         victims.len() as u64
     }
@@ -135,11 +135,11 @@ impl MemoryBudget {
 
     /// Suggests a buffer size: the free memory divided by `shares`, rounded down to a multiple of `min` and clamped to
     /// `min..=max`.
-    pub fn share(&self, shares: u64, least: u64, most: u64) -> u64 {
-        let (key, usage) = (authorship::author(), &lock(&self.state).usage);
+    pub fn suggested_size(&self, shares: u64, min: u64, max: u64) -> u64 {
+        let (key, usage) = (principal::current(), &lock(&self.state).usage);
         let free = if usage::is_anonymous(&key) { usage.free.min(usage.allowance(&key)) } else { usage.free };
-        let share = free / shares;
-        (share - share % least).clamp(least, most)
+        let size = free / shares;
+        (size - size % min).clamp(min, max)
     }
 }
 
@@ -154,8 +154,8 @@ mod tests {
         key: &'static str,
         bytes: u64,
     ) -> impl Future<Output = Result<Reservation, OutOfMemory>> {
-        authorship::of_request(async move {
-            authorship::sign(key);
+        principal::request_scope(async move {
+            principal::set(key);
             budget.reserve(bytes).await
         })
     }
@@ -198,19 +198,19 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn one_key_cannot_exhaust_budget() {
         let budget = MemoryBudget::new(64 * MIB, Duration::from_secs(1));
-        let asked = |key: &'static str, bytes| {
+        let reserve = |key: &'static str, bytes| {
             let budget = budget.clone();
-            authorship::of_request(async move {
-                authorship::sign(key);
+            principal::request_scope(async move {
+                principal::set(key);
                 budget.reserve(bytes).await
             })
         };
-        let greedy = asked("greedy", 1 << 40).await.unwrap();
-        assert_eq!(asked("greedy", MIB).await.unwrap_err(), OutOfMemory, "its share is used up");
-        let modest = asked("modest", 16 * MIB).await.unwrap();
+        let greedy = reserve("greedy", 1 << 40).await.unwrap();
+        assert_eq!(reserve("greedy", MIB).await.unwrap_err(), OutOfMemory, "its share is used up");
+        let modest = reserve("modest", 16 * MIB).await.unwrap();
         assert_eq!(budget.free(), 0);
         drop((greedy, modest));
-        drop(asked("greedy", 48 * MIB).await.unwrap());
+        drop(reserve("greedy", 48 * MIB).await.unwrap());
         assert_eq!(budget.free(), 64 * MIB);
     }
 
@@ -237,23 +237,23 @@ mod tests {
     #[test]
     fn optional_reservations_leave_half_free() {
         let budget = MemoryBudget::new(64 * MIB, Duration::ZERO);
-        let spared = budget.spare(20 * MIB).unwrap();
-        assert!(budget.spare(13 * MIB).is_none());
+        let optional = budget.try_reserve_optional(20 * MIB).unwrap();
+        assert!(budget.try_reserve_optional(13 * MIB).is_none());
         assert_eq!(budget.free(), 44 * MIB, "a rejected reservation holds nothing");
-        let rest = budget.spare(12 * MIB).unwrap();
-        assert!(budget.spare(1).is_none());
-        drop((spared, rest));
-        assert!(budget.spare(1 << 40).is_none());
+        let rest = budget.try_reserve_optional(12 * MIB).unwrap();
+        assert!(budget.try_reserve_optional(1).is_none());
+        drop((optional, rest));
+        assert!(budget.try_reserve_optional(1 << 40).is_none());
         assert_eq!(budget.free(), 64 * MIB);
     }
 
     #[tokio::test]
     async fn suggested_size_shrinks_as_budget_fills() {
         let budget = MemoryBudget::new(256 * MIB, Duration::ZERO);
-        assert_eq!(budget.share(8, MIB, 16 * MIB), 16 * MIB);
+        assert_eq!(budget.suggested_size(8, MIB, 16 * MIB), 16 * MIB);
         let _held = (reserve_as(&budget, "a", 100 * MIB).await, reserve_as(&budget, "b", 100 * MIB).await);
-        assert_eq!(budget.share(8, MIB, 16 * MIB), 7 * MIB);
+        assert_eq!(budget.suggested_size(8, MIB, 16 * MIB), 7 * MIB);
         let _more = reserve_as(&budget, "c", 55 * MIB).await;
-        assert_eq!(budget.share(8, MIB, 16 * MIB), MIB);
+        assert_eq!(budget.suggested_size(8, MIB, 16 * MIB), MIB);
     }
 }

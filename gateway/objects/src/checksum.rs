@@ -94,7 +94,7 @@ impl ChecksumHasher {
 pub struct BodyHasher {
     md5: Md5,
     kind: ChecksumKind,
-    running: ChecksumHasher,
+    hasher: ChecksumHasher,
 }
 
 /// The computed digests of a body.
@@ -110,18 +110,18 @@ impl BodyHasher {
     /// Uses the algorithm that the client requested, or [`DEFAULT_KIND`].
     pub fn new(expected_digests: &ExpectedDigests) -> Self {
         let kind = expected_digests.kind();
-        Self { md5: Md5::default(), kind, running: ChecksumHasher::new(kind) }
+        Self { md5: Md5::default(), kind, hasher: ChecksumHasher::new(kind) }
     }
 
     /// Hashes the next bytes.
     pub fn update(&mut self, bytes: &[u8]) {
         self.md5.update(bytes);
-        self.running.update(bytes);
+        self.hasher.update(bytes);
     }
 
     /// Returns the digests.
     pub fn finish(self) -> Digests {
-        Digests { md5: self.md5.finish(), checksum: (self.kind, self.running.finish()) }
+        Digests { md5: self.md5.finish(), checksum: (self.kind, self.hasher.finish()) }
     }
 }
 
@@ -184,9 +184,9 @@ impl ExpectedDigests {
     /// Computes the checksum of a fully buffered body.
     pub fn checksum(&self, body: &[u8]) -> (ChecksumKind, Vec<u8>) {
         let kind = self.kind();
-        let mut running = ChecksumHasher::new(kind);
-        running.update(body);
-        (kind, running.finish())
+        let mut hasher = ChecksumHasher::new(kind);
+        hasher.update(body);
+        (kind, hasher.finish())
     }
 
     /// Whether the client declared no digest and no algorithm.

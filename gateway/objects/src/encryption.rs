@@ -33,8 +33,8 @@ pub struct WrappedDataKey {
 
 impl WrappedDataKey {
     /// Splits an optional key into its fields. All three are empty for an unencrypted object.
-    pub fn parts(sealed: Option<Self>) -> (Option<DataKey>, Option<Encryption>, EncryptionStatus) {
-        match sealed {
+    pub fn split(wrapped: Option<Self>) -> (Option<DataKey>, Option<Encryption>, EncryptionStatus) {
+        match wrapped {
             None => (None, None, EncryptionStatus::default()),
             Some(Self { data, encryption, status }) => (Some(data), Some(encryption), status),
         }
@@ -44,70 +44,75 @@ impl WrappedDataKey {
 /// Generates, wraps and unwraps data keys.
 #[derive(Debug)]
 pub struct KeyManager {
-    masters: MasterKeys,
+    master_keys: MasterKeys,
     entropy: Arc<dyn Entropy>,
 }
 
 impl KeyManager {
     /// Creates a manager for this node's master keys.
-    pub fn new(masters: MasterKeys, entropy: Arc<dyn Entropy>) -> Self {
-        Self { masters, entropy }
+    pub fn new(master_keys: MasterKeys, entropy: Arc<dyn Entropy>) -> Self {
+        Self { master_keys, entropy }
     }
 
     /// Generates a data key and wraps it according to `mode`.
     pub fn generate(&self, mode: &EncryptionMode) -> Result<WrappedDataKey, EncryptionError> {
-        self.wrap(mode, DataKey::draw(&*self.entropy))
+        self.wrap(mode, DataKey::generate(&*self.entropy))
     }
 
     /// Wraps an existing data key. Two objects can share extents by wrapping the same data key in different ways.
     pub fn wrap(&self, mode: &EncryptionMode, data: DataKey) -> Result<WrappedDataKey, EncryptionError> {
         let (holder, master) = match mode {
             EncryptionMode::Customer(key) => {
-                let sealed = key.wrapping.wrap(&data, &*self.entropy).into();
-                let encryption = Encryption { holder: KeyHolder::Customer, master: None, sealed };
+                let wrapped = key.wrapping.wrap(&data, &*self.entropy).into();
+                let encryption = Encryption { holder: KeyHolder::Customer, master: None, wrapped_key: wrapped };
                 let status = EncryptionStatus::new(Some(&encryption), Some(key));
                 return Ok(WrappedDataKey { data, encryption, status });
             }
-            EncryptionMode::Server => (KeyHolder::Server, self.first()?),
-            EncryptionMode::Named(None) => (KeyHolder::Named, self.first()?),
+            EncryptionMode::Server => (KeyHolder::Server, self.default_master_key()?),
+            EncryptionMode::Named(None) => (KeyHolder::Named, self.default_master_key()?),
             EncryptionMode::Named(Some(id)) => {
-                self.first()?;
+                self.default_master_key()?;
                 let name = master_key_name(id);
                 (
                     KeyHolder::Named,
-                    self.masters.named(name).ok_or_else(|| EncryptionError::UnknownMasterKey(name.to_owned()))?,
+                    self.master_keys.named(name).ok_or_else(|| EncryptionError::UnknownMasterKey(name.to_owned()))?,
                 )
             }
         };
-        let sealed = master.wrapping.wrap(&data, &*self.entropy).into();
-        let encryption = Encryption { holder, master: Some(master.name.clone()), sealed };
+        let wrapped = master.wrapping.wrap(&data, &*self.entropy).into();
+        let encryption = Encryption { holder, master: Some(master.name.clone()), wrapped_key: wrapped };
         let status = EncryptionStatus::new(Some(&encryption), None);
         Ok(WrappedDataKey { data, encryption, status })
     }
 
     /// The default master key. Without master keys, only SSE-C is available.
-    pub fn first(&self) -> Result<&MasterKey, EncryptionError> {
-        self.masters.first().ok_or(EncryptionError::NoMasterKeys)
+    pub fn default_master_key(&self) -> Result<&MasterKey, EncryptionError> {
+        self.master_keys.first().ok_or(EncryptionError::NoMasterKeys)
     }
 
     /// Unwraps the data key of an object, given the request's customer key. Returns `None` for an unencrypted object.
     pub fn unwrap_key(
         &self,
         encryption: Option<&Encryption>,
-        sent: Option<&CustomerKey>,
+        customer_key: Option<&CustomerKey>,
     ) -> Result<Option<DataKey>, ObjectError> {
         let Some(encryption) = encryption else {
-            return if sent.is_none() { Ok(None) } else { Err(EncryptionError::CustomerKeyNotApplicable.into()) };
+            return if customer_key.is_none() {
+                Ok(None)
+            } else {
+                Err(EncryptionError::CustomerKeyNotApplicable.into())
+            };
         };
-        let data = match (&encryption.master, sent) {
+        let data = match (&encryption.master, customer_key) {
             (None, None) => return Err(EncryptionError::CustomerKeyRequired.into()),
             (None, Some(key)) => {
-                key.wrapping.unwrap_key(&encryption.sealed).ok_or(EncryptionError::WrongCustomerKey)?
+                key.wrapping.unwrap_key(&encryption.wrapped_key).ok_or(EncryptionError::WrongCustomerKey)?
             }
             (Some(_), Some(_)) => return Err(EncryptionError::CustomerKeyNotApplicable.into()),
             (Some(name), None) => {
-                let opened = self.masters.named(name).and_then(|master| master.wrapping.unwrap_key(&encryption.sealed));
-                opened.ok_or_else(|| ObjectError::NoMasterKey { name: name.clone() })?
+                let unwrapped =
+                    self.master_keys.named(name).and_then(|master| master.wrapping.unwrap_key(&encryption.wrapped_key));
+                unwrapped.ok_or_else(|| ObjectError::NoMasterKey { name: name.clone() })?
             }
         };
         Ok(Some(data))
@@ -115,10 +120,14 @@ impl KeyManager {
 
     /// Checks that a request may read an object's metadata. SSE-C requires the right customer key. Server-managed
     /// encryption does not need the master key for this.
-    pub fn check_access(&self, encryption: Option<&Encryption>, sent: Option<&CustomerKey>) -> Result<(), ObjectError> {
-        match (encryption, sent) {
+    pub fn check_access(
+        &self,
+        encryption: Option<&Encryption>,
+        customer_key: Option<&CustomerKey>,
+    ) -> Result<(), ObjectError> {
+        match (encryption, customer_key) {
             (Some(Encryption { master: Some(_), .. }), None) => Ok(()),
-            _ => self.unwrap_key(encryption, sent).map(|_| ()),
+            _ => self.unwrap_key(encryption, customer_key).map(|_| ()),
         }
     }
 }
@@ -182,10 +191,10 @@ pub struct EncryptionStatus {
 
 impl EncryptionStatus {
     /// Builds the headers for a request with this customer key, if any.
-    pub fn new(encryption: Option<&Encryption>, sent: Option<&CustomerKey>) -> Self {
+    pub fn new(encryption: Option<&Encryption>, customer_key: Option<&CustomerKey>) -> Self {
         let Some(encryption) = encryption else { return Self::default() };
         match encryption.holder {
-            KeyHolder::Customer => Self { customer: sent.map(|key| key.md5.clone()), ..Self::default() },
+            KeyHolder::Customer => Self { customer: customer_key.map(|key| key.md5.clone()), ..Self::default() },
             KeyHolder::Server => Self { method: Some(AES256), ..Self::default() },
             KeyHolder::Named => Self { method: Some(KMS), key: encryption.master.clone(), ..Self::default() },
         }

@@ -6,7 +6,7 @@ use cairn_core::WallTime;
 use cairn_erasure::{ReadStripeError, WriteStripeError};
 use cairn_metadata::{ProposeError, ReadError};
 use cairn_placement::PlaceError;
-use cairn_state_machine::{Refusal, RowError};
+use cairn_state_machine::{Rejection, RowError};
 
 use crate::budget::OutOfMemory;
 use crate::checksum::ChecksumError;
@@ -43,7 +43,7 @@ pub enum ObjectError {
     ConditionalConflict,
     /// The request conflicts with the state of the bucket, for example with an object lock or a quota.
     #[error("{0}")]
-    Rejected(Refusal),
+    Rejected(Rejection),
     /// The body is incomplete or too long.
     #[error(transparent)]
     Upload(#[from] UploadError),
@@ -88,7 +88,7 @@ pub enum ObjectError {
     Rows(#[from] RowError),
     /// The state machine rejected the operation. Unless the caller expects this rejection and retries, it is a bug.
     #[error("the state machine rejected the operation: {0}")]
-    Refused(Refusal),
+    UnexpectedRejection(Rejection),
 }
 
 /// Why the body of an upload could not be received.
@@ -117,32 +117,32 @@ impl ObjectError {
                 | Self::Unreadable(_)
                 | Self::NoMasterKey { .. }
                 | Self::Rows(_)
-                | Self::Refused(_)
+                | Self::UnexpectedRejection(_)
                 | Self::Unknown(_)
         )
     }
 }
 
-impl From<Refusal> for ObjectError {
-    fn from(refusal: Refusal) -> Self {
-        match refusal {
-            Refusal::NoSuchBucket => Self::NoSuchBucket,
-            Refusal::NoSuchKey => Self::NoSuchKey,
-            Refusal::NoSuchVersion => Self::NoSuchVersion,
-            Refusal::PreconditionFailed => Self::PreconditionFailed,
-            Refusal::InsufficientCapacity => Self::Full,
-            Refusal::Marker
-            | Refusal::Locked
-            | Refusal::NoLock
-            | Refusal::VersioningRequired
-            | Refusal::QuotaExceeded { .. }
-            | Refusal::TooManyBuckets { .. }
-            | Refusal::NoSuchUpload
-            | Refusal::BucketNotEmpty
-            | Refusal::BucketExists { .. } => Self::Rejected(refusal),
+impl From<Rejection> for ObjectError {
+    fn from(rejection: Rejection) -> Self {
+        match rejection {
+            Rejection::NoSuchBucket => Self::NoSuchBucket,
+            Rejection::NoSuchKey => Self::NoSuchKey,
+            Rejection::NoSuchVersion => Self::NoSuchVersion,
+            Rejection::PreconditionFailed => Self::PreconditionFailed,
+            Rejection::InsufficientCapacity => Self::Full,
+            Rejection::IsDeleteMarker
+            | Rejection::Locked
+            | Rejection::ObjectLockNotEnabled
+            | Rejection::VersioningRequired
+            | Rejection::QuotaExceeded { .. }
+            | Rejection::TooManyBuckets { .. }
+            | Rejection::NoSuchUpload
+            | Rejection::BucketNotEmpty
+            | Rejection::BucketExists { .. } => Self::Rejected(rejection),
             // The write lost its session or its drives. A retry gets new ones.
-            Refusal::SessionEnded | Refusal::StaleWrite | Refusal::PlaceAnew { .. } => Self::Busy,
-            other => Self::Refused(other),
+            Rejection::SessionEnded | Rejection::StaleWrite | Rejection::DriveNotActive { .. } => Self::Busy,
+            other => Self::UnexpectedRejection(other),
         }
     }
 }
@@ -158,10 +158,10 @@ impl From<ProposeError> for ObjectError {
         match error {
             ProposeError::Unavailable(reason) => Self::Unknown(reason),
             ProposeError::Overloaded | ProposeError::SessionEnded(_) => Self::Busy,
-            ProposeError::Closed | ProposeError::NotYet { .. } => Self::Unavailable(error.to_string()),
-            ProposeError::ReadOnly(covered) => Self::ReadOnly(covered.to_string()),
-            ProposeError::Refused(refusal) => refusal.into(),
-            ProposeError::TooLarge { .. } => Self::Refused(Refusal::TooLarge),
+            ProposeError::Closed | ProposeError::UnsupportedVersion { .. } => Self::Unavailable(error.to_string()),
+            ProposeError::ReadOnly(read_only) => Self::ReadOnly(read_only.to_string()),
+            ProposeError::Rejected(rejection) => rejection.into(),
+            ProposeError::TooLarge { .. } => Self::UnexpectedRejection(Rejection::TooLarge),
         }
     }
 }
@@ -175,7 +175,7 @@ impl From<PlaceError> for ObjectError {
             PlaceError::Unreadable(error) => Self::Unreadable(error),
             PlaceError::Rows(error) => Self::Rows(error),
             PlaceError::Propose(error) => error.into(),
-            PlaceError::Refused(refusal) => refusal.into(),
+            PlaceError::Rejected(rejection) => rejection.into(),
         }
     }
 }

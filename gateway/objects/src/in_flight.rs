@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use cairn_core::BucketId;
-use cairn_state_machine::Refusal;
+use cairn_state_machine::Rejection;
 use cairn_state_machine::outcome::QuotaUnit;
 
 /// The declared sizes of this node's large uploads in progress, for each bucket with a quota.
@@ -17,7 +17,7 @@ pub struct InFlight(Mutex<BTreeMap<BucketId, u64>>);
 /// Counts one upload until it is dropped.
 #[derive(Debug)]
 pub struct Claim<'a> {
-    all: &'a InFlight,
+    in_flight: &'a InFlight,
     bucket: BucketId,
     bytes: u64,
 }
@@ -29,20 +29,20 @@ impl InFlight {
 
     /// Counts an upload, unless the uploads in progress alone would exceed the quota. Stored bytes are not added, because an
     /// upload may replace them.
-    pub fn claim(&self, bucket: BucketId, bytes: u64, quota: u64) -> Result<Claim<'_>, Refusal> {
+    pub fn claim(&self, bucket: BucketId, bytes: u64, quota: u64) -> Result<Claim<'_>, Rejection> {
         let mut buckets = self.lock();
         let total = buckets.get(&bucket).unwrap_or(&0).saturating_add(bytes);
         if total > quota {
-            return Err(Refusal::QuotaExceeded { most: quota, unit: QuotaUnit::Bytes });
+            return Err(Rejection::QuotaExceeded { limit: quota, unit: QuotaUnit::Bytes });
         }
         buckets.insert(bucket, total);
-        Ok(Claim { all: self, bucket, bytes })
+        Ok(Claim { in_flight: self, bucket, bytes })
     }
 }
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
-        let mut buckets = self.all.lock();
+        let mut buckets = self.in_flight.lock();
         match buckets.get(&self.bucket).unwrap_or(&0) - self.bytes {
             0 => buckets.remove(&self.bucket),
             left => buckets.insert(self.bucket, left),

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use cairn_core::SessionId;
 use cairn_core::units::{MIB, VERSION_RANGES_MAX};
-use cairn_placement::{Packing, PendingExtent, PlaceError, Placed, Stripes};
+use cairn_placement::{Packing, PendingExtent, PlaceError, StripePlacer, UncommittedStripe};
 use cairn_state_machine::Outcome;
 use cairn_state_machine::operation::{NewContent, NewExtent, Operation};
 use cairn_state_machine::rows::profile::ProfileId;
@@ -28,7 +28,7 @@ use crate::checksum::stream_hasher::StreamHasher;
 use crate::destination::{Destination, NewEntry};
 use crate::error::ObjectError;
 use crate::manifest::PendingManifest;
-use crate::outcome::last_or_first_refusal;
+use crate::outcome::last_or_first_rejection;
 use crate::store::ObjectStore;
 use crate::upload::UploadBody;
 
@@ -39,7 +39,7 @@ pub const EXTENT_BYTES_MIN: u64 = MIB;
 const BUDGET_SHARES: u64 = 8;
 
 /// Extents of one stream in memory: one being received, and one being encoded and written.
-const EXTENTS_UNDER_WAY_MAX: usize = 2;
+const EXTENTS_IN_FLIGHT_MAX: usize = 2;
 
 /// Extents per manifest page. Far below the limit, to bound the data that is written but not committed.
 const PAGE_EXTENTS: usize = 32;
@@ -47,14 +47,14 @@ const PAGE_EXTENTS: usize = 32;
 /// A body that is durable but not yet committed.
 #[derive(Debug)]
 pub struct StreamedObject {
-    stripes: Vec<Placed>,
+    stripes: Vec<UncommittedStripe>,
     manifest: Option<PendingManifest>,
     /// The manifest's last page, which is committed together with the object.
     last_page: Option<Operation>,
     session: SessionId,
     /// Keeps the stream registered until the commit. On busy drives the commit takes half of the total time, and
     /// without this the scheduler would undercount concurrent uploads and hash them one at a time.
-    _member: Arc<ScheduledStream>,
+    _hash_stream: Arc<ScheduledStream>,
     /// The size in bytes.
     pub size: u64,
 }
@@ -66,23 +66,23 @@ pub async fn stream(
     to: &Destination,
 ) -> Result<(StreamedObject, Digests), ObjectError> {
     let (stripes, budget) = (&store.stripes, &store.write_budget);
-    let member = Arc::new(store.hashing.join());
-    let mut hasher = StreamHasher::new(upload.expected_digests(), Arc::clone(&member));
-    let mut flushes: VecDeque<JoinHandle<Result<Placed, ObjectError>>> = VecDeque::new();
-    let mut done = Assembly { stripes, profile: to.profile, pending: Vec::new(), manifest: None };
+    let hash_stream = Arc::new(store.hashing.register());
+    let mut hasher = StreamHasher::new(upload.expected_digests(), Arc::clone(&hash_stream));
+    let mut flushes: VecDeque<JoinHandle<Result<UncommittedStripe, ObjectError>>> = VecDeque::new();
+    let mut durable = DurableExtents { stripes, profile: to.profile, pending: Vec::new(), manifest: None };
     let mut offset = 0;
     while upload.left() > 0 {
-        if flushes.len() == EXTENTS_UNDER_WAY_MAX
+        if flushes.len() == EXTENTS_IN_FLIGHT_MAX
             && let Some(flush) = flushes.pop_front()
         {
-            done.add(joined(flush).await?).await?;
+            durable.add(join_task(flush).await?).await?;
         }
         upload.wait_for_data().await?;
-        let length = budget.share(BUDGET_SHARES, EXTENT_BYTES_MIN, store.extent_bytes_max).min(upload.left());
+        let length = budget.suggested_size(BUDGET_SHARES, EXTENT_BYTES_MIN, store.extent_bytes_max).min(upload.left());
         // Data chunks are slices of the extent, so it needs memory for its bytes and the parity. Encryption needs a
         // second copy.
         let encrypted = if to.cipher.is_some() { length } else { 0 };
-        let memory = Arc::new(budget.reserve(stripes.footprint(to.profile, length)? + encrypted).await?);
+        let memory = Arc::new(budget.reserve(stripes.memory_footprint(to.profile, length)? + encrypted).await?);
         let data = upload.take_observed(length, |piece| hasher.observe(piece)).await?;
         if data.is_empty() {
             // A body of unknown length ended exactly at an extent boundary.
@@ -106,26 +106,26 @@ pub async fn stream(
         offset += taken;
     }
     for flush in flushes {
-        done.add(joined(flush).await?).await?;
+        durable.add(join_task(flush).await?).await?;
     }
     let digests = hasher.finish().await;
-    Ok((done.finish(offset, member), digests))
+    Ok((durable.finish(offset, hash_stream), digests))
 }
 
-async fn joined<T>(task: JoinHandle<Result<T, ObjectError>>) -> Result<T, ObjectError> {
+async fn join_task<T>(task: JoinHandle<Result<T, ObjectError>>) -> Result<T, ObjectError> {
     task.await.unwrap_or_else(|error| Err(ObjectError::Unavailable(format!("an extent write task failed: {error}"))))
 }
 
 /// The extents that are durable so far.
-struct Assembly<'a> {
-    stripes: &'a Stripes,
+struct DurableExtents<'a> {
+    stripes: &'a StripePlacer,
     profile: ProfileId,
-    pending: Vec<Placed>,
+    pending: Vec<UncommittedStripe>,
     manifest: Option<PendingManifest>,
 }
 
-impl Assembly<'_> {
-    async fn add(&mut self, placed: Placed) -> Result<(), ObjectError> {
+impl DurableExtents<'_> {
+    async fn add(&mut self, placed: UncommittedStripe) -> Result<(), ObjectError> {
         // A full page is committed only when another extent follows, so that the last page is committed with the
         // object.
         if self.pending.len() == PAGE_EXTENTS {
@@ -140,28 +140,35 @@ impl Assembly<'_> {
         let page = manifest.next_extents(extents(&self.pending), self.profile);
         let mut pending = std::mem::take(&mut self.pending);
         let outcomes = self.stripes.commit(&mut pending, vec![page]).await?;
-        outcomes.into_iter().try_for_each(accepted)
+        outcomes.into_iter().try_for_each(check_outcome)
     }
 
-    fn finish(mut self, size: u64, member: Arc<ScheduledStream>) -> StreamedObject {
+    fn finish(mut self, size: u64, hash_stream: Arc<ScheduledStream>) -> StreamedObject {
         if self.manifest.is_none() && self.pending.len() > VERSION_RANGES_MAX {
             self.manifest = Some(PendingManifest::begin(&self.stripes.client));
         }
         let session = self.pending.last().map_or(self.stripes.client.session(), |placed| placed.write().session);
         let last_page = self.manifest.as_mut().map(|pages| pages.next_extents(extents(&self.pending), self.profile));
-        StreamedObject { stripes: self.pending, manifest: self.manifest, last_page, session, _member: member, size }
+        StreamedObject {
+            stripes: self.pending,
+            manifest: self.manifest,
+            last_page,
+            session,
+            _hash_stream: hash_stream,
+            size,
+        }
     }
 }
 
-fn accepted(outcome: Outcome) -> Result<(), ObjectError> {
+fn check_outcome(outcome: Outcome) -> Result<(), ObjectError> {
     match outcome {
-        Outcome::Refused(refusal) => Err(refusal.into()),
+        Outcome::Rejected(rejection) => Err(rejection.into()),
         _ => Ok(()),
     }
 }
 
-fn extents(placed: &[Placed]) -> Vec<NewExtent> {
-    placed.iter().flat_map(Placed::extents).collect()
+fn extents(placed: &[UncommittedStripe]) -> Vec<NewExtent> {
+    placed.iter().flat_map(UncommittedStripe::extents).collect()
 }
 
 impl StreamedObject {
@@ -169,9 +176,9 @@ impl StreamedObject {
     /// repeated.
     pub async fn commit(
         &mut self,
-        stripes: &Stripes,
+        stripes: &StripePlacer,
         to: Destination,
-        purpose: NewEntry,
+        entry: NewEntry,
     ) -> Result<Outcome, ObjectError> {
         let mut operations: Vec<_> = self.last_page.iter().cloned().collect();
         let content = match &self.manifest {
@@ -182,13 +189,13 @@ impl StreamedObject {
             }
         };
         let guard = to.guard.clone();
-        operations.push(purpose.operation(to, content, self.session));
+        operations.push(entry.operation(to, content, self.session));
         let outcomes = match stripes.commit_if(Some(&guard), &mut self.stripes, operations).await {
-            Err(PlaceError::Refused(refusal)) => return Ok(Outcome::Refused(refusal)),
+            Err(PlaceError::Rejected(rejection)) => return Ok(Outcome::Rejected(rejection)),
             outcomes => outcomes?,
         };
-        let outcome = last_or_first_refusal(outcomes);
-        if let Some(manifest) = self.manifest.take_if(|_| !matches!(outcome, Outcome::Refused(_))) {
+        let outcome = last_or_first_rejection(outcomes);
+        if let Some(manifest) = self.manifest.take_if(|_| !matches!(outcome, Outcome::Rejected(_))) {
             manifest.keep();
         }
         Ok(outcome)

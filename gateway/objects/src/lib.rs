@@ -34,7 +34,7 @@ pub use encryption::keys::{MasterKeys, MasterKeysError};
 pub use error::{BoxError, ObjectError, UploadError};
 pub use lookup::{ObjectVersion, format_version_id};
 pub use manifest::{PendingManifest, UploadRef};
-pub use outcome::last_or_first_refusal;
+pub use outcome::last_or_first_rejection;
 pub use read::{ObjectBody, ObjectReader, ObjectStream, ReadAborted, ReadSource};
 pub use store::{ObjectStore, StoreConfig};
 pub use upload::{ByteStream, FinishedUpload, TrailerSource, UploadBody};

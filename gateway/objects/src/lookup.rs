@@ -50,7 +50,7 @@ pub fn find(
     version: VersionChoice,
 ) -> Result<ObjectVersion, ObjectError> {
     let named = version != VersionChoice::Newest;
-    let keeps_versions = bucket_row.versioning != Versioning::Off;
+    let is_versioned = bucket_row.versioning != Versioning::Off;
     let row = query::version(view, bucket, &key, version)?;
     let row = row.ok_or(if named { ObjectError::NoSuchVersion } else { ObjectError::NoSuchKey })?;
     let ObjectRow { version, null, modified, kind, .. } = row;
@@ -59,7 +59,7 @@ pub fn find(
         return Err(ObjectError::DeleteMarker { version_id: version_id(), named: named.then_some(modified) });
     };
     // A bucket that was never versioned reports no version ids.
-    let version_id = (keeps_versions || named).then(version_id);
+    let version_id = (is_versioned || named).then(version_id);
     Ok(ObjectVersion { view: view.clone(), bucket, key, version, version_id, modified, attributes, content })
 }
 

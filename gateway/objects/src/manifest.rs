@@ -2,7 +2,7 @@
 
 use cairn_core::{BucketId, ObjectKey, SessionId, VersionId};
 use cairn_metadata::{Client, WriteTicket};
-use cairn_state_machine::operation::{ByteRange, ChosenPart, NewContent, NewExtent, Operation};
+use cairn_state_machine::operation::{ByteRange, CompletedPart, NewContent, NewExtent, Operation};
 use cairn_state_machine::rows::manifest::ManifestId;
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::upload::UploadId;
@@ -42,8 +42,8 @@ impl PendingManifest {
     }
 
     /// Returns the operation that appends a page of uploaded parts.
-    pub fn next_parts(&mut self, of: &UploadRef, parts: Vec<ChosenPart>) -> Operation {
-        let UploadRef { bucket, key, upload } = of.clone();
+    pub fn next_parts(&mut self, upload_ref: &UploadRef, parts: Vec<CompletedPart>) -> Operation {
+        let UploadRef { bucket, key, upload } = upload_ref.clone();
         Operation::AddPartsPage { manifest: self.id(), page: self.next(), bucket, key, upload, parts }
     }
 
@@ -81,8 +81,8 @@ impl Drop for PendingManifest {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let (client, manifest, session) = (self.client.clone(), self.id(), self.session());
         runtime.spawn(async move {
-            let given_up = client.propose(vec![Operation::AbandonManifest { manifest, session }]).await;
-            if let Err(error) = given_up {
+            let abandoned = client.propose(vec![Operation::AbandonManifest { manifest, session }]).await;
+            if let Err(error) = abandoned {
                 tracing::debug!(%error, ?manifest, "cannot abandon a manifest; it will be removed when its session ends");
             }
         });

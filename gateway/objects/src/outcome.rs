@@ -4,8 +4,8 @@ use cairn_state_machine::Outcome;
 
 /// The outcome of a sequence of dependent operations: the first rejection, which caused any later ones, or else the
 /// last outcome.
-pub fn last_or_first_refusal(outcomes: Vec<Outcome>) -> Outcome {
-    let refused = |outcome: &Outcome| matches!(outcome, Outcome::Refused(_));
-    let outcome = outcomes.into_iter().reduce(|before, next| if refused(&before) { before } else { next });
+pub fn last_or_first_rejection(outcomes: Vec<Outcome>) -> Outcome {
+    let is_rejected = |outcome: &Outcome| matches!(outcome, Outcome::Rejected(_));
+    let outcome = outcomes.into_iter().reduce(|before, next| if is_rejected(&before) { before } else { next });
     outcome.expect("each operation has one outcome")
 }

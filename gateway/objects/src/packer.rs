@@ -24,13 +24,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use cairn_core::ExtentId;
 use cairn_core::units::{KIB, MIB, STRIPE_EXTENTS_MAX};
-use cairn_metadata::authorship;
-use cairn_placement::{Packing, PendingExtent, Stripes};
+use cairn_metadata::principal;
+use cairn_placement::{Packing, PendingExtent, StripePlacer};
 use cairn_state_machine::operation::{NewContent, NewExtent, NewPlace};
-use cairn_state_machine::rows::here::HereLedgerRow;
+use cairn_state_machine::rows::inline::InlineLedgerRow;
 use cairn_state_machine::rows::object::ChecksumKind;
 use cairn_state_machine::rows::profile::ProfileId;
-use cairn_state_machine::{Outcome, Refusal, Row};
+use cairn_state_machine::{Outcome, Rejection, Row};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
@@ -54,14 +54,14 @@ const FLUSHES_MAX: usize = 2;
 const QUEUE_MAX: usize = 2 * STRIPE_EXTENTS_MAX;
 
 /// A batch of at most this many bytes is stored inline.
-const HERE_FLUSH_BYTES_MAX: usize = 64 * KIB as usize;
+const INLINE_FLUSH_BYTES_MAX: usize = 64 * KIB as usize;
 
 /// Above this total of inline bytes, every batch is written to a stripe, so that sustained writes cannot bloat the
 /// metadata.
-const HERE_BYTES_MAX: u64 = 64 * MIB;
+const INLINE_BYTES_MAX: u64 = 64 * MIB;
 
 /// How often the packer yields to grow a batch. Each yield lets every runnable task run once.
-const TURNS_MAX: usize = 8;
+const YIELDS_MAX: usize = 8;
 
 /// The maximum data in a batch, which limits the encoding delay to about ten milliseconds.
 const FLUSH_BYTES_MAX: usize = 8 * MIB as usize;
@@ -75,12 +75,12 @@ const OPERATION_WEIGHT: usize = 320;
 /// A small object or part that is waiting to be packed.
 pub struct SmallObject {
     pub to: Destination,
-    pub purpose: EntryBuilder,
+    pub entry: EntryBuilder,
     /// Between 1 and [`PACKED_BYTES_MAX`] bytes.
     pub data: Bytes,
     pub checksum: (ChecksumKind, Vec<u8>),
     /// The digests that the client declared.
-    pub promised: FinishedUpload,
+    pub expected: FinishedUpload,
     /// The reservation for the data and its parity.
     pub memory: Arc<Reservation>,
 }
@@ -93,21 +93,21 @@ impl core::fmt::Debug for SmallObject {
 
 /// An object whose digests have been verified.
 #[derive(Debug)]
-struct SoundObject {
+struct VerifiedObject {
     to: Destination,
-    purpose: NewEntry,
+    entry: NewEntry,
     data: Bytes,
     memory: Arc<Reservation>,
 }
 
 #[derive(Debug)]
-struct Arrival {
+struct QueuedWrite {
     object: SmallObject,
     author: Option<Arc<str>>,
     reply: oneshot::Sender<Result<Stored, ObjectError>>,
 }
 
-impl Arrival {
+impl QueuedWrite {
     fn weight(&self) -> usize {
         OPERATION_WEIGHT + self.object.to.weight + self.object.to.guard.weight() + 2 * self.object.to.key.as_str().len()
     }
@@ -116,51 +116,51 @@ impl Arrival {
 /// A handle to the packer task, which exits when the last clone is dropped.
 #[derive(Debug, Clone)]
 pub struct Packer {
-    queue: mpsc::Sender<Arrival>,
+    queue: mpsc::Sender<QueuedWrite>,
     shared: Arc<Shared>,
 }
 
 #[derive(Debug)]
 struct Shared {
-    under_way: Arc<Semaphore>,
-    expected: Mutex<AdaptiveLinger>,
-    stripes: Arc<Stripes>,
+    flush_permits: Arc<Semaphore>,
+    linger: Mutex<AdaptiveLinger>,
+    stripes: Arc<StripePlacer>,
 }
 
 impl Shared {
-    fn expected(&self) -> MutexGuard<'_, AdaptiveLinger> {
-        self.expected.lock().unwrap_or_else(PoisonError::into_inner)
+    fn linger(&self) -> MutexGuard<'_, AdaptiveLinger> {
+        self.linger.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether another flush is in flight. The caller must hold a flush permit.
-    fn is_crowded(&self) -> bool {
-        self.under_way.available_permits() < FLUSHES_MAX - 1
+    fn has_other_flush(&self) -> bool {
+        self.flush_permits.available_permits() < FLUSHES_MAX - 1
     }
 }
 
 /// Counts a writer as waiting until it is dropped.
-struct Waiting<'a>(&'a Shared);
+struct WaitingWriter<'a>(&'a Shared);
 
-impl<'a> Waiting<'a> {
+impl<'a> WaitingWriter<'a> {
     fn begin(shared: &'a Shared) -> Self {
-        shared.expected().writer_arrived();
+        shared.linger().writer_arrived();
         Self(shared)
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaitingWriter<'_> {
     fn drop(&mut self) {
-        self.0.expected().writer_left();
+        self.0.linger().writer_left();
     }
 }
 
 impl Packer {
     /// Spawns the packer task.
-    pub fn start(stripes: Arc<Stripes>) -> Self {
-        let (queue, arrivals) = mpsc::channel(QUEUE_MAX);
-        let under_way = Arc::new(Semaphore::new(FLUSHES_MAX));
-        let shared = Arc::new(Shared { under_way, expected: Mutex::default(), stripes });
-        tokio::spawn(pack(arrivals, Arc::clone(&shared)));
+    pub fn start(stripes: Arc<StripePlacer>) -> Self {
+        let (queue, receiver) = mpsc::channel(QUEUE_MAX);
+        let flush_permits = Arc::new(Semaphore::new(FLUSHES_MAX));
+        let shared = Arc::new(Shared { flush_permits, linger: Mutex::default(), stripes });
+        tokio::spawn(pack(receiver, Arc::clone(&shared)));
         Self { queue, shared }
     }
 
@@ -168,145 +168,145 @@ impl Packer {
     /// future does not cancel the write.
     pub async fn put(&self, object: SmallObject) -> Result<Stored, ObjectError> {
         assert!((1..=PACKED_BYTES_MAX).contains(&(object.data.len() as u64)), "only small objects are packed");
-        let author = authorship::author();
-        let _waiting = Waiting::begin(&self.shared);
-        if let Some(slot) = self.slot_alone() {
+        let author = principal::current();
+        let _waiting = WaitingWriter::begin(&self.shared);
+        if let Some(permit) = self.try_direct_flush_permit() {
             let stripes = Arc::clone(&self.shared.stripes);
             let flushing = RunToCompletion::new(async move {
                 let flushed = flush(&stripes, vec![(object, author)]).await;
-                drop(slot);
+                drop(permit);
                 flushed
             });
             return flushing.await.into_iter().next().expect("each object has a result");
         }
-        let (reply, answer) = oneshot::channel();
-        if self.queue.send(Arrival { object, author, reply }).await.is_err() {
+        let (reply, result) = oneshot::channel();
+        if self.queue.send(QueuedWrite { object, author, reply }).await.is_err() {
             return Err(ObjectError::Unavailable("the packer has stopped".into()));
         }
-        answer.await.map_err(|_| ObjectError::Unknown("the flush task failed".into()))?
+        result.await.map_err(|_| ObjectError::Unknown("the flush task failed".into()))?
     }
 
     /// Returns a permit for a direct flush if no flush is in flight and no batch is expected.
-    fn slot_alone(&self) -> Option<OwnedSemaphorePermit> {
-        if self.shared.expected().expects_more(Instant::now()) {
+    fn try_direct_flush_permit(&self) -> Option<OwnedSemaphorePermit> {
+        if self.shared.linger().expects_more(Instant::now()) {
             return None;
         }
-        Arc::clone(&self.shared.under_way).try_acquire_owned().ok().filter(|_| !self.shared.is_crowded())
+        Arc::clone(&self.shared.flush_permits).try_acquire_owned().ok().filter(|_| !self.shared.has_other_flush())
     }
 }
 
-async fn pack(mut arrivals: mpsc::Receiver<Arrival>, shared: Arc<Shared>) {
+async fn pack(mut receiver: mpsc::Receiver<QueuedWrite>, shared: Arc<Shared>) {
     let mut left_over = None;
     loop {
         let first = match left_over.take() {
-            Some(arrival) => arrival,
-            None => match arrivals.recv().await {
-                Some(arrival) => arrival,
+            Some(write) => write,
+            None => match receiver.recv().await {
+                Some(write) => write,
                 None => return,
             },
         };
-        let slot = Arc::clone(&shared.under_way).acquire_owned().await.expect("the semaphore is never closed");
-        let mut flush = Gathered::default();
-        flush.add(first);
-        left_over = flush.gather(&mut arrivals, &shared).await.break_value();
+        let permit = Arc::clone(&shared.flush_permits).acquire_owned().await.expect("the semaphore is never closed");
+        let mut batch = Batch::default();
+        batch.add(first);
+        left_over = batch.fill(&mut receiver, &shared).await.break_value();
         let shared = Arc::clone(&shared);
         tokio::spawn(async move {
-            flush.carry_out(&shared).await;
-            drop(slot);
+            batch.flush(&shared).await;
+            drop(permit);
         });
     }
 }
 
 /// The objects of one flush.
 #[derive(Debug, Default)]
-struct Gathered {
-    arrivals: Vec<Arrival>,
+struct Batch {
+    writes: Vec<QueuedWrite>,
     bytes: usize,
     weight: usize,
 }
 
-impl Gathered {
-    fn has_room_for(&self, arrival: &Arrival) -> bool {
+impl Batch {
+    fn fits(&self, write: &QueuedWrite) -> bool {
         // A stripe has one profile, so a batch does too.
-        self.arrivals.first().is_none_or(|first| first.object.to.profile == arrival.object.to.profile)
-            && self.arrivals.len() < STRIPE_EXTENTS_MAX
-            && self.bytes + arrival.object.data.len() <= FLUSH_BYTES_MAX
-            && self.weight + arrival.weight() <= FLUSH_WEIGHT_MAX
+        self.writes.first().is_none_or(|first| first.object.to.profile == write.object.to.profile)
+            && self.writes.len() < STRIPE_EXTENTS_MAX
+            && self.bytes + write.object.data.len() <= FLUSH_BYTES_MAX
+            && self.weight + write.weight() <= FLUSH_WEIGHT_MAX
     }
 
-    fn add(&mut self, arrival: Arrival) {
-        self.bytes += arrival.object.data.len();
-        self.weight += arrival.weight();
-        self.arrivals.push(arrival);
+    fn add(&mut self, write: QueuedWrite) {
+        self.bytes += write.object.data.len();
+        self.weight += write.weight();
+        self.writes.push(write);
     }
 
     /// Adds an object, or returns it if the batch is full.
-    fn offer(&mut self, arrival: Arrival) -> ControlFlow<Arrival> {
-        if !self.has_room_for(&arrival) {
-            return ControlFlow::Break(arrival);
+    fn offer(&mut self, write: QueuedWrite) -> ControlFlow<QueuedWrite> {
+        if !self.fits(&write) {
+            return ControlFlow::Break(write);
         }
-        self.add(arrival);
+        self.add(write);
         ControlFlow::Continue(())
     }
 
     /// Fills the batch by lingering, draining the queue and yielding. Returns the first object that does not fit.
-    async fn gather(&mut self, arrivals: &mut mpsc::Receiver<Arrival>, shared: &Shared) -> ControlFlow<Arrival> {
-        self.gather_expected(arrivals, shared).await?;
-        let turns = if shared.is_crowded() { TURNS_MAX } else { 0 };
-        for _ in 0..turns {
-            let before = self.arrivals.len();
+    async fn fill(&mut self, receiver: &mut mpsc::Receiver<QueuedWrite>, shared: &Shared) -> ControlFlow<QueuedWrite> {
+        self.linger(receiver, shared).await?;
+        let yields = if shared.has_other_flush() { YIELDS_MAX } else { 0 };
+        for _ in 0..yields {
+            let before = self.writes.len();
             tokio::task::yield_now().await;
-            self.gather_waiting(arrivals)?;
-            if self.arrivals.len() == before && before > 1 {
+            self.drain_queue(receiver)?;
+            if self.writes.len() == before && before > 1 {
                 break;
             }
         }
         ControlFlow::Continue(())
     }
 
-    fn gather_waiting(&mut self, arrivals: &mut mpsc::Receiver<Arrival>) -> ControlFlow<Arrival> {
-        std::iter::from_fn(|| arrivals.try_recv().ok()).try_for_each(|arrival| self.offer(arrival))
+    fn drain_queue(&mut self, receiver: &mut mpsc::Receiver<QueuedWrite>) -> ControlFlow<QueuedWrite> {
+        std::iter::from_fn(|| receiver.try_recv().ok()).try_for_each(|write| self.offer(write))
     }
 
-    async fn gather_expected(
+    async fn linger(
         &mut self,
-        arrivals: &mut mpsc::Receiver<Arrival>,
+        receiver: &mut mpsc::Receiver<QueuedWrite>,
         shared: &Shared,
-    ) -> ControlFlow<Arrival> {
-        let crowd = shared.expected().take(Instant::now());
-        self.gather_waiting(arrivals)?;
-        let Some(crowd) = crowd.filter(|crowd| !crowd.is_complete(self.arrivals.len(), self.bytes)) else {
+    ) -> ControlFlow<QueuedWrite> {
+        let expected = shared.linger().take(Instant::now());
+        self.drain_queue(receiver)?;
+        let Some(expected) = expected.filter(|expected| !expected.is_complete(self.writes.len(), self.bytes)) else {
             return ControlFlow::Continue(());
         };
-        while !crowd.is_complete(self.arrivals.len(), self.bytes)
-            && let Ok(Some(arrival)) = timeout_at(crowd.until, arrivals.recv()).await
+        while !expected.is_complete(self.writes.len(), self.bytes)
+            && let Ok(Some(write)) = timeout_at(expected.until, receiver.recv()).await
         {
-            self.offer(arrival)?;
+            self.offer(write)?;
         }
-        shared.expected().record_wait(crowd.is_complete(self.arrivals.len(), self.bytes));
-        self.gather_waiting(arrivals)
+        shared.linger().record_wait(expected.is_complete(self.writes.len(), self.bytes));
+        self.drain_queue(receiver)
     }
 
-    async fn carry_out(self, shared: &Shared) {
-        let began = Instant::now();
-        let mut replies = Vec::with_capacity(self.arrivals.len());
-        let mut objects = Vec::with_capacity(self.arrivals.len());
-        for Arrival { object, author, reply } in self.arrivals {
+    async fn flush(self, shared: &Shared) {
+        let started = Instant::now();
+        let mut replies = Vec::with_capacity(self.writes.len());
+        let mut objects = Vec::with_capacity(self.writes.len());
+        for QueuedWrite { object, author, reply } in self.writes {
             replies.push(reply);
             objects.push((object, author));
         }
-        let answers = flush(&shared.stripes, objects).await;
-        shared.expected().record_flush(began, Instant::now());
-        for (reply, answer) in replies.into_iter().zip(answers) {
+        let results = flush(&shared.stripes, objects).await;
+        shared.linger().record_flush(started, Instant::now());
+        for (reply, result) in replies.into_iter().zip(results) {
             // The caller may have been cancelled. The object is stored regardless.
-            let _ = reply.send(answer);
+            let _ = reply.send(result);
         }
     }
 }
 
 /// Copies a flush's error for each of its objects. The details are logged once, by [`flush`].
-fn repeated(fault: &ObjectError) -> ObjectError {
-    match fault {
+fn clone_error(error: &ObjectError) -> ObjectError {
+    match error {
         ObjectError::Busy => ObjectError::Busy,
         ObjectError::Full => ObjectError::Full,
         ObjectError::TooFewDrives(_) => ObjectError::TooFewDrives(None),
@@ -316,51 +316,54 @@ fn repeated(fault: &ObjectError) -> ObjectError {
 }
 
 /// Stores a batch, attributing each object to its access key, and returns one result per object.
-async fn flush(stripes: &Stripes, objects: Vec<(SmallObject, Option<Arc<str>>)>) -> Vec<Result<Stored, ObjectError>> {
+async fn flush(
+    stripes: &StripePlacer,
+    objects: Vec<(SmallObject, Option<Arc<str>>)>,
+) -> Vec<Result<Stored, ObjectError>> {
     let bodies: Vec<Bytes> = objects.iter().map(|(object, _)| object.data.clone()).collect();
     // Multi-buffer hashing takes as long as the longest body, or as one lane's share of the total.
     let longest = bodies.iter().map(Bytes::len).max().unwrap_or(0);
     let bytes = longest.max(bodies.iter().map(Bytes::len).sum::<usize>() / cairn_md5::lanes());
     let md5s = stripes.pool.run(bytes, move || cairn_md5::digest_all(&bodies)).await;
-    let mut verdicts = Vec::with_capacity(objects.len());
-    let (mut sound, mut authors) = (Vec::with_capacity(objects.len()), Vec::with_capacity(objects.len()));
+    let mut verifications = Vec::with_capacity(objects.len());
+    let (mut verified, mut authors) = (Vec::with_capacity(objects.len()), Vec::with_capacity(objects.len()));
     for ((object, author), md5) in objects.into_iter().zip(md5s) {
-        let SmallObject { to, purpose, data, checksum, promised, memory } = object;
-        let verdict = promised.verify(&Digests { md5, checksum }).map(|(etag, checksum)| {
-            let purpose = purpose(data.len() as u64, etag, checksum.clone());
-            sound.push(SoundObject { to, purpose, data, memory });
+        let SmallObject { to, entry, data, checksum, expected, memory } = object;
+        let verification = expected.verify(&Digests { md5, checksum }).map(|(etag, checksum)| {
+            let entry = entry(data.len() as u64, etag, checksum.clone());
+            verified.push(VerifiedObject { to, entry, data, memory });
             authors.push(author);
             (etag, checksum)
         });
-        verdicts.push(verdict);
+        verifications.push(verification);
     }
-    let count = sound.len();
+    let count = verified.len();
     let stored = match count {
         0 => Ok(Vec::new()),
-        _ => authorship::of_each(authors, store(stripes, sound)).await,
+        _ => principal::batch_scope(authors, store(stripes, verified)).await,
     };
     let mut outcomes = stored
-        .inspect_err(|fault| {
-            if !matches!(fault, ObjectError::Full) {
-                tracing::warn!(%fault, count, "a flush of small objects failed");
+        .inspect_err(|error| {
+            if !matches!(error, ObjectError::Full) {
+                tracing::warn!(%error, count, "a flush of small objects failed");
             }
         })
         .map(Vec::into_iter);
-    let answers = verdicts.into_iter().map(|verdict| {
-        let (etag, checksum) = verdict?;
+    let results = verifications.into_iter().map(|verification| {
+        let (etag, checksum) = verification?;
         let outcome = match &mut outcomes {
             Ok(outcomes) => outcomes.next().expect("each object has an outcome"),
-            Err(fault) => return Err(repeated(fault)),
+            Err(error) => return Err(clone_error(error)),
         };
         Ok(Stored { outcome, etag, checksum })
     });
-    answers.collect()
+    results.collect()
 }
 
-async fn store(stripes: &Stripes, objects: Vec<SoundObject>) -> Result<Vec<Outcome>, ObjectError> {
+async fn store(stripes: &StripePlacer, objects: Vec<VerifiedObject>) -> Result<Vec<Outcome>, ObjectError> {
     let bytes: usize = objects.iter().map(|object| object.data.len()).sum();
-    if bytes <= HERE_FLUSH_BYTES_MAX && standing_here(stripes)? + bytes as u64 <= HERE_BYTES_MAX {
-        store_here(stripes, objects).await
+    if bytes <= INLINE_FLUSH_BYTES_MAX && inline_bytes(stripes)? + bytes as u64 <= INLINE_BYTES_MAX {
+        store_inline(stripes, objects).await
     } else {
         // Boxed to keep the future small on the inline path.
         Box::pin(store_in_stripe(stripes, objects)).await
@@ -368,19 +371,19 @@ async fn store(stripes: &Stripes, objects: Vec<SoundObject>) -> Result<Vec<Outco
 }
 
 /// The total of inline bytes in the local view. It may be stale, so the limit can be exceeded briefly.
-fn standing_here(stripes: &Stripes) -> Result<u64, ObjectError> {
-    let ledger = HereLedgerRow::get(&stripes.client.read_stale(), &())?;
+fn inline_bytes(stripes: &StripePlacer) -> Result<u64, ObjectError> {
+    let ledger = InlineLedgerRow::get(&stripes.client.read_stale(), &())?;
     Ok(ledger.map_or(0, |ledger| ledger.bytes))
 }
 
 /// Stores the data in the log entry itself, which makes it durable with the commit.
-async fn store_here(stripes: &Stripes, objects: Vec<SoundObject>) -> Result<Vec<Outcome>, ObjectError> {
+async fn store_inline(stripes: &StripePlacer, objects: Vec<VerifiedObject>) -> Result<Vec<Outcome>, ObjectError> {
     let ticket = stripes.client.begin_write();
     let session = ticket.id().session;
     let mut operations = Vec::with_capacity(objects.len());
     let mut held = Vec::with_capacity(objects.len());
     for (object, ordinal) in objects.into_iter().zip(0u16..) {
-        let SoundObject { mut to, purpose, data, memory } = object;
+        let VerifiedObject { mut to, entry, data, memory } = object;
         let length = u32::try_from(data.len()).expect("an inline batch is small");
         let id = ExtentId { write: ticket.id(), ordinal };
         let written = match to.cipher.take() {
@@ -391,8 +394,8 @@ async fn store_here(stripes: &Stripes, objects: Vec<SoundObject>) -> Result<Vec<
                 written
             }
         };
-        let extent = NewExtent { id, length, place: NewPlace::Here(written.into()) };
-        operations.push(purpose.operation(to, NewContent::Extents(vec![extent]), session));
+        let extent = NewExtent { id, length, place: NewPlace::Inline(written.into()) };
+        operations.push(entry.operation(to, NewContent::Extents(vec![extent]), session));
         held.push(memory);
     }
     // The log copies the operations and has its own memory limits.
@@ -401,28 +404,28 @@ async fn store_here(stripes: &Stripes, objects: Vec<SoundObject>) -> Result<Vec<
     Ok(outcomes)
 }
 
-async fn store_in_stripe(stripes: &Stripes, objects: Vec<SoundObject>) -> Result<Vec<Outcome>, ObjectError> {
+async fn store_in_stripe(stripes: &StripePlacer, objects: Vec<VerifiedObject>) -> Result<Vec<Outcome>, ObjectError> {
     let mut pending = Vec::with_capacity(objects.len());
     let mut held = Vec::with_capacity(objects.len());
-    let mut asked = Vec::with_capacity(objects.len());
+    let mut entries = Vec::with_capacity(objects.len());
     let profile = objects.first().map_or(ProfileId::STANDARD, |object| object.to.profile);
     for object in objects {
-        let SoundObject { mut to, purpose, data, memory } = object;
+        let VerifiedObject { mut to, entry, data, memory } = object;
         let (bucket, key, part, cipher) = (to.bucket, to.key.clone(), to.part, to.cipher.take());
         pending.push(PendingExtent { id: None, bucket, key, part, offset: 0, data, cipher });
-        asked.push((to, purpose));
+        entries.push((to, entry));
         held.push(memory);
     }
     let placed = stripes.place(profile, Packing::Packed, &pending).await?;
     drop((pending, held));
     let session = placed.write().session;
-    let operations = asked
+    let operations = entries
         .into_iter()
         .zip(placed.extents())
-        .map(|((to, purpose), extent)| purpose.operation(to, NewContent::Extents(vec![extent]), session));
+        .map(|((to, entry), extent)| entry.operation(to, NewContent::Extents(vec![extent]), session));
     let operations = operations.collect();
     let mut placed = [placed];
     let outcomes = stripes.commit(&mut placed, operations).await?;
-    debug_assert!(!outcomes.contains(&Outcome::Refused(Refusal::Depends)), "the stripe was created");
+    debug_assert!(!outcomes.contains(&Outcome::Rejected(Rejection::DependencyRejected)), "the stripe was created");
     Ok(outcomes)
 }

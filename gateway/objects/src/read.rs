@@ -22,8 +22,8 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use cairn_core::units::KIB;
 use cairn_core::{Buffers, DataKey, ExtentId, StripeId};
-use cairn_erasure::{Ahead, ChunkPlace, CodingPool, ReadStripeError, StripePlaces, StripeReader};
-use cairn_metadata::authorship::carried;
+use cairn_erasure::{ChunkLocation, CodingPool, ReadAhead, ReadStripeError, StripePlacement, StripeReader};
+use cairn_metadata::principal::propagate;
 use cairn_metadata::query::{self, LocatedPlace, LocatedRange};
 use cairn_metadata::{Client, View};
 use cairn_state_machine::rows::extent::ExtentRow;
@@ -39,7 +39,7 @@ use crate::budget::{MemoryBudget, Reservation};
 use crate::error::ObjectError;
 
 /// Reads up to this size are buffered, without a task or a queue.
-const WHOLE_BYTES_MAX: u64 = 64 * KIB;
+const BUFFERED_BYTES_MAX: u64 = 64 * KIB;
 
 /// The largest step of a long read. It stays in the core's caches while it is read, verified and sent. With 4 MiB, each
 /// stage reloaded it from memory and took 50% longer.
@@ -55,10 +55,10 @@ const STEPS_HELD: u64 = 3;
 const BUDGET_SHARES: u64 = 16;
 
 /// The number of locations per lookup.
-const PLACES_MAX: usize = 16;
+const LOCATIONS_MAX: usize = 16;
 
 /// The time limit for one download.
-const READ_TIME_MAX: Duration = Duration::from_secs(60 * 60);
+const READ_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 /// How often a long read moves to a fresh view.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
@@ -89,12 +89,12 @@ pub struct ObjectReader {
 }
 
 /// Bytes together with their reservation, which is released once they have been sent.
-struct HeldBytes {
+struct ReservedBytes {
     bytes: Bytes,
     _memory: Reservation,
 }
 
-impl AsRef<[u8]> for HeldBytes {
+impl AsRef<[u8]> for ReservedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -114,162 +114,175 @@ pub enum ReadAborted {
 impl ObjectReader {
     /// Reads a range that lies within the version. The first step is read before this returns, so that an unreadable
     /// object yields an error response instead of an aborted connection.
-    pub async fn read(&self, of: ReadSource, range: Range<u64>) -> Result<ObjectBody, ObjectError> {
+    pub async fn read(&self, source: ReadSource, range: Range<u64>) -> Result<ObjectBody, ObjectError> {
         let length = range.end - range.start;
         if length == 0 {
             return Ok(ObjectBody::Whole(Bytes::new()));
         }
         // Decryption briefly needs a second copy.
-        let twice = u64::from(of.cipher.is_some());
-        if length <= WHOLE_BYTES_MAX {
-            let _memory = self.budget.reserve(length * (1 + twice)).await?;
-            let bytes = self.whole(&of, range).await?;
-            return Ok(ObjectBody::Whole(Bytes::from_owner(HeldBytes { bytes, _memory })));
+        let extra_copies = u64::from(source.cipher.is_some());
+        if length <= BUFFERED_BYTES_MAX {
+            let _memory = self.budget.reserve(length * (1 + extra_copies)).await?;
+            let bytes = self.read_buffered(&source, range).await?;
+            return Ok(ObjectBody::Whole(Bytes::from_owner(ReservedBytes { bytes, _memory })));
         }
-        let step = self.budget.share(BUDGET_SHARES, STEP_BYTES_MIN, STEP_BYTES_MAX).min(length);
-        let memory = self.budget.reserve(step * (STEPS_HELD.min(length.div_ceil(step)) + twice)).await?;
-        let (at, end, places) = (range.start, range.end, VecDeque::new());
-        let mut reading = Reading { reader: self.clone(), of, at, end, step, places, ahead: None };
+        let step = self.budget.suggested_size(BUDGET_SHARES, STEP_BYTES_MIN, STEP_BYTES_MAX).min(length);
+        let memory = self.budget.reserve(step * (STEPS_HELD.min(length.div_ceil(step)) + extra_copies)).await?;
+        let (at, end, locations) = (range.start, range.end, VecDeque::new());
+        let mut reading = StreamingRead { reader: self.clone(), source, at, end, step, locations, ahead: None };
         let first = reading.next().await?;
         let (sender, steps) = mpsc::channel(1);
         // The stream holds the reservation until the client has consumed it or disconnected.
         let stream = ObjectStream { left: length, ready: first.into(), steps: Some(steps), _memory: Some(memory) };
         if reading.at < reading.end {
             // The task's further reservations are charged to the same access key.
-            tokio::spawn(carried(reading.run(sender)));
+            tokio::spawn(propagate(reading.run(sender)));
         }
         Ok(ObjectBody::Streaming(stream))
     }
 
     /// Reads a short range into one buffer.
-    async fn whole(&self, of: &ReadSource, range: Range<u64>) -> Result<Bytes, ObjectError> {
+    async fn read_buffered(&self, source: &ReadSource, range: Range<u64>) -> Result<Bytes, ObjectError> {
         let length = (range.end - range.start) as usize;
         let mut at = range.start;
-        let mut gathered = BytesMut::new();
+        let mut buffer = BytesMut::new();
         while at < range.end {
-            for place in locate(&of.view, &of.content, at..range.end)? {
-                let end = at + u64::from(place.length);
-                let parts = self.part(of, &place, at..end).await?;
-                if let [whole] = &parts[..]
-                    && whole.len() == length
+            for location in locate(&source.view, &source.content, at..range.end)? {
+                let end = at + u64::from(location.length);
+                let parts = self.read_part(source, &location, at..end).await?;
+                if let [only] = &parts[..]
+                    && only.len() == length
                 {
-                    return Ok(whole.clone());
+                    return Ok(only.clone());
                 }
-                parts.iter().for_each(|part| gathered.extend_from_slice(part));
+                parts.iter().for_each(|read_part| buffer.extend_from_slice(read_part));
                 at = end;
             }
         }
-        if gathered.len() != length {
-            return Err(contradiction("the extents do not add up to the requested length").into());
+        if buffer.len() != length {
+            return Err(inconsistency("the extents do not add up to the requested length").into());
         }
-        Ok(gathered.freeze())
+        Ok(buffer.freeze())
     }
 
     /// Reads a range within one location, and retries if its chunks have moved.
-    async fn part(&self, of: &ReadSource, place: &LocatedRange, range: Range<u64>) -> Result<Vec<Bytes>, ObjectError> {
-        match self.part_of(of.cipher.as_ref(), place, &range).await {
-            Err(error) if error.may_have_moved() => Box::pin(self.part_moved(of, range, error)).await,
+    async fn read_part(
+        &self,
+        source: &ReadSource,
+        location: &LocatedRange,
+        range: Range<u64>,
+    ) -> Result<Vec<Bytes>, ObjectError> {
+        match self.try_read_part(source.cipher.as_ref(), location, &range).await {
+            Err(error) if error.may_have_moved() => Box::pin(self.reread_moved(source, range, error)).await,
             read => Ok(read?),
         }
     }
 
-    async fn part_of(
+    async fn try_read_part(
         &self,
         cipher: Option<&DataKey>,
-        place: &LocatedRange,
+        location: &LocatedRange,
         range: &Range<u64>,
     ) -> Result<Vec<Bytes>, ReadStripeError> {
-        assert!(range.start >= place.object_offset, "the range lies within the location");
-        let within = range.start - place.object_offset;
+        assert!(range.start >= location.object_offset, "the range lies within the location");
+        let within = range.start - location.object_offset;
         let length = range.end - range.start;
-        assert!(within + length <= u64::from(place.length), "the range lies within the location");
-        let parts = match &place.place {
-            LocatedPlace::Here(bytes) => vec![bytes.slice(within as usize..(within + length) as usize)],
+        assert!(within + length <= u64::from(location.length), "the range lies within the location");
+        let parts = match &location.place {
+            LocatedPlace::Inline(bytes) => vec![bytes.slice(within as usize..(within + length) as usize)],
             LocatedPlace::Stripe { id, row, offset } => {
                 self.stripes.read(&stripe_places(*id, row), offset + within..offset + within + length).await?
             }
         };
-        Ok(self.plain(cipher, place, within, parts).await)
+        Ok(self.decrypt_if_encrypted(cipher, location, within, parts).await)
     }
 
     /// Decrypts bytes that start at offset `within` of a location, if the object is encrypted.
-    async fn plain(
+    async fn decrypt_if_encrypted(
         &self,
         cipher: Option<&DataKey>,
-        place: &LocatedRange,
+        location: &LocatedRange,
         within: u64,
         parts: Vec<Bytes>,
     ) -> Vec<Bytes> {
         match cipher {
             None => parts,
             Some(cipher) => {
-                let begin = u64::from(place.extent_offset) + within;
-                vec![self.decrypted(cipher.clone(), place.extent, begin, parts).await]
+                let begin = u64::from(location.extent_offset) + within;
+                vec![self.decrypt(cipher.clone(), location.extent, begin, parts).await]
             }
         }
     }
 
     /// Decrypts bytes that start at offset `begin` of an extent.
-    async fn decrypted(&self, cipher: DataKey, extent: ExtentId, begin: u64, parts: Vec<Bytes>) -> Bytes {
+    async fn decrypt(&self, cipher: DataKey, extent: ExtentId, begin: u64, parts: Vec<Bytes>) -> Bytes {
         let length: usize = parts.iter().map(Bytes::len).sum();
         let decrypt = move || {
-            let mut plain = Buffers::shared().take(length);
+            let mut plaintext = Buffers::shared().take(length);
             let mut at = 0;
-            for part in parts {
-                cipher.apply(extent, begin + at as u64, &part, &mut plain.room()[at..at + part.len()]);
-                at += part.len();
+            for read_part in parts {
+                cipher.apply(
+                    extent,
+                    begin + at as u64,
+                    &read_part,
+                    &mut plaintext.as_full_slice()[at..at + read_part.len()],
+                );
+                at += read_part.len();
             }
-            plain.into_bytes()
+            plaintext.into_bytes()
         };
         self.pool.run(length, decrypt).await
     }
 
     /// Sequentially reads the next bytes of a location: at least one, and at most `step`.
-    async fn step_of(
+    async fn read_step(
         &self,
         cipher: Option<&DataKey>,
-        place: &LocatedRange,
+        location: &LocatedRange,
         left: Range<u64>,
         step: u64,
-        held: &mut Option<HeldAhead>,
+        held: &mut Option<ReservedReadAhead>,
     ) -> Result<Vec<Bytes>, ReadStripeError> {
-        let LocatedPlace::Stripe { id, row, offset } = &place.place else {
-            return self.part_of(cipher, place, &(left.start..left.end.min(left.start + step))).await;
+        let LocatedPlace::Stripe { id, row, offset } = &location.place else {
+            return self.try_read_part(cipher, location, &(left.start..left.end.min(left.start + step))).await;
         };
         let stripe = stripe_places(*id, row);
-        let within = left.start - place.object_offset;
+        let within = left.start - location.object_offset;
         let first = offset + within;
         let range = first..first + (left.end - left.start);
         if held.is_none()
-            && let Some(bytes) = self.stripes.ahead_bytes(&stripe, range.clone())
+            && let Some(bytes) = self.stripes.read_ahead_bytes(&stripe, range.clone())
         {
-            *held = self.budget.spare(bytes).map(|memory| HeldAhead { ahead: Ahead::default(), _memory: memory });
+            *held = self
+                .budget
+                .try_reserve_optional(bytes)
+                .map(|memory| ReservedReadAhead { ahead: ReadAhead::default(), _memory: memory });
         }
-        let parts = self.stripes.read_on(&stripe, range, step, held.as_mut().map(|held| &mut held.ahead)).await?;
-        Ok(self.plain(cipher, place, within, parts).await)
+        let parts = self.stripes.read_next(&stripe, range, step, held.as_mut().map(|held| &mut held.ahead)).await?;
+        Ok(self.decrypt_if_encrypted(cipher, location, within, parts).await)
     }
 
     /// Rereads a range from its locations in a fresh view. This returns the same version, because extents can move but
     /// never change.
-    async fn part_moved(
+    async fn reread_moved(
         &self,
-        of: &ReadSource,
+        source: &ReadSource,
         range: Range<u64>,
         error: ReadStripeError,
     ) -> Result<Vec<Bytes>, ObjectError> {
         tracing::debug!(%error, "a read failed; looking up its location again");
-        let now = self.client.read().await?;
-        if now.index() == of.view.index() {
+        let fresh = self.client.read().await?;
+        if fresh.index() == source.view.index() {
             return Err(error.into());
         }
         let mut parts = Vec::new();
         let mut at = range.start;
         while at < range.end {
             // If the object has been deleted, the fresh view has no locations, and the old ones have already failed.
-            let Ok(places) = locate(&now, &of.content, at..range.end) else { return Err(error.into()) };
-            for place in places {
-                let end = at + u64::from(place.length);
-                parts.extend(self.part_of(of.cipher.as_ref(), &place, &(at..end)).await?);
+            let Ok(locations) = locate(&fresh, &source.content, at..range.end) else { return Err(error.into()) };
+            for location in locations {
+                let end = at + u64::from(location.length);
+                parts.extend(self.try_read_part(source.cipher.as_ref(), &location, &(at..end)).await?);
                 at = end;
             }
         }
@@ -277,9 +290,9 @@ impl ObjectReader {
     }
 }
 
-fn stripe_places(id: StripeId, row: &StripeRow) -> StripePlaces {
-    let positions = row.positions.iter().map(|placed| ChunkPlace { drive: placed.drive, write: placed.write });
-    StripePlaces { id, shape: row.shape, positions: positions.collect() }
+fn stripe_places(id: StripeId, row: &StripeRow) -> StripePlacement {
+    let positions = row.positions.iter().map(|placed| ChunkLocation { drive: placed.drive, write: placed.write });
+    StripePlacement { id, shape: row.shape, positions: positions.collect() }
 }
 
 /// Returns one or more contiguous locations, beginning at the start of the range.
@@ -288,18 +301,18 @@ pub(crate) fn locate<S: RowSource + ?Sized>(
     content: &Content,
     range: Range<u64>,
 ) -> Result<Vec<LocatedRange>, RowError> {
-    let places = query::locate(rows, content, range.clone(), PLACES_MAX)?;
+    let locations = query::locate(rows, content, range.clone(), LOCATIONS_MAX)?;
     let mut at = range.start;
-    for place in &places {
-        if place.object_offset != at || place.length == 0 {
-            return Err(contradiction("the extents of an object are not contiguous"));
+    for location in &locations {
+        if location.object_offset != at || location.length == 0 {
+            return Err(inconsistency("the extents of an object are not contiguous"));
         }
-        at += u64::from(place.length);
+        at += u64::from(location.length);
     }
-    if places.is_empty() || at > range.end {
-        return Err(contradiction("the extents do not cover the object"));
+    if locations.is_empty() || at > range.end {
+        return Err(inconsistency("the extents do not cover the object"));
     }
-    Ok(places)
+    Ok(locations)
 }
 
 /// Whether all of the content is still there. A referenced manifest keeps its pages, parts and extents; the bytes of an extent never
@@ -315,41 +328,41 @@ fn is_referenced(view: &View, content: &Content) -> Result<bool, RowError> {
     }
 }
 
-fn contradiction(what: &str) -> RowError {
-    RowError::Damaged { key: String::new(), what: what.to_owned() }
+fn inconsistency(what: &str) -> RowError {
+    RowError::Corrupt { key: String::new(), what: what.to_owned() }
 }
 
 /// Data that a degraded read fetched early, with its reservation.
-struct HeldAhead {
-    ahead: Ahead,
+struct ReservedReadAhead {
+    ahead: ReadAhead,
     _memory: Reservation,
 }
 
 /// The state of a long read.
-struct Reading {
+struct StreamingRead {
     reader: ObjectReader,
-    of: ReadSource,
+    source: ReadSource,
     at: u64,
     end: u64,
     step: u64,
-    places: VecDeque<LocatedRange>,
+    locations: VecDeque<LocatedRange>,
     /// Read-ahead data for the first location.
-    ahead: Option<HeldAhead>,
+    ahead: Option<ReservedReadAhead>,
 }
 
-impl Reading {
+impl StreamingRead {
     /// Reads the next step, which never crosses the end of a location.
     async fn next(&mut self) -> Result<Vec<Bytes>, ObjectError> {
-        if self.places.is_empty() {
-            self.places = locate(&self.of.view, &self.of.content, self.at..self.end)?.into();
+        if self.locations.is_empty() {
+            self.locations = locate(&self.source.view, &self.source.content, self.at..self.end)?.into();
         }
-        let place = self.places.front().expect("a range has at least one location");
-        let left = self.at..place.object_offset + u64::from(place.length);
-        let cipher = self.of.cipher.as_ref();
-        let parts = match self.reader.step_of(cipher, place, left.clone(), self.step, &mut self.ahead).await {
+        let location = self.locations.front().expect("a range has at least one location");
+        let left = self.at..location.object_offset + u64::from(location.length);
+        let cipher = self.source.cipher.as_ref();
+        let parts = match self.reader.read_step(cipher, location, left.clone(), self.step, &mut self.ahead).await {
             Err(error) if error.may_have_moved() => {
                 let step = left.start..left.end.min(left.start + self.step);
-                Box::pin(self.reader.part_moved(&self.of, step, error)).await?
+                Box::pin(self.reader.reread_moved(&self.source, step, error)).await?
             }
             read => read?,
         };
@@ -358,7 +371,7 @@ impl Reading {
         self.at += read;
         assert!(self.at <= left.end, "a step stays within its location");
         if self.at == left.end {
-            self.places.pop_front();
+            self.locations.pop_front();
             self.ahead = None;
         }
         Ok(parts)
@@ -368,15 +381,15 @@ impl Reading {
     fn renew_view(&mut self) -> bool {
         // A local view is enough: it is never older than the current one, and it protects its chunks like any other.
         let fresh = self.reader.client.read_stale();
-        let referenced = is_referenced(&fresh, &self.of.content).unwrap_or_else(|error| {
+        let referenced = is_referenced(&fresh, &self.source.content).unwrap_or_else(|error| {
             tracing::warn!(%error, "a read cannot move to a fresh view");
             false
         });
-        if referenced && fresh.index() > self.of.view.index() {
+        if referenced && fresh.index() > self.source.view.index() {
             // Chunks may have moved, and the fresh view does not protect their old locations.
-            self.places.clear();
+            self.locations.clear();
             self.ahead = None;
-            self.of.view = fresh;
+            self.source.view = fresh;
         }
         referenced
     }
@@ -391,8 +404,8 @@ impl Reading {
         renewals.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut missed = 0;
         loop {
-            let step = self.next().await.map_err(|fault| {
-                tracing::warn!(%fault, at = self.at, "aborted a download because object data is unreadable");
+            let step = self.next().await.map_err(|error| {
+                tracing::warn!(%error, at = self.at, "aborted a download because object data is unreadable");
                 ReadAborted::Unreadable
             });
             if step.is_err() || self.at == self.end {
@@ -404,7 +417,7 @@ impl Reading {
                     _ = renewals.tick() => {}
                     permit = steps.reserve() => break permit.ok()?,
                 }
-                missed += u32::from(!self.renew_view() && self.reader.client.is_short_of_room());
+                missed += u32::from(!self.renew_view() && self.reader.client.is_reclaim_urgent());
                 if missed > MISSED_RENEWALS_MAX {
                     tracing::info!("aborted the download of a deleted object because the drives are low on free space");
                     return None;
@@ -429,7 +442,7 @@ impl Reading {
             () = steps.closed() => {}
             () = reading => {}
             // The queue is full, so no error can be sent. The stream reports a closed queue as `TooSlow`.
-            () = tokio::time::sleep(READ_TIME_MAX) => tracing::debug!("aborted a download that exceeded the time limit"),
+            () = tokio::time::sleep(READ_TIMEOUT) => tracing::debug!("aborted a download that exceeded the time limit"),
         }
     }
 }
@@ -480,10 +493,10 @@ impl Stream for ObjectStream {
             match steps.poll_recv(cx) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Some(Ok(parts))) => self.ready = parts.into(),
-                Poll::Ready(broken) => {
+                Poll::Ready(ended) => {
                     // A premature end must be an error, so that it cannot be mistaken for a shorter object.
                     self.steps = None;
-                    let error = broken.and_then(Result::err).unwrap_or(ReadAborted::TooSlow);
+                    let error = ended.and_then(Result::err).unwrap_or(ReadAborted::TooSlow);
                     return Poll::Ready(Some(Err(error)));
                 }
             }

@@ -25,15 +25,15 @@ pub fn matches_profile<S: RowSource + ?Sized>(
     range: Range<u64>,
     profile: ProfileId,
 ) -> Result<bool, RowError> {
-    let asked = ProfileRow::get(rows, &profile)?;
-    let asked = asked.ok_or_else(|| RowError::missing::<ProfileRow>(&ProfileRow::key(&profile)))?.geometry;
+    let required = ProfileRow::get(rows, &profile)?;
+    let required = required.ok_or_else(|| RowError::missing::<ProfileRow>(&ProfileRow::key(&profile)))?.geometry;
     let fits = |place: &LocatedRange| {
-        let survives = match &place.place {
+        let has_enough_parity = match &place.place {
             // Inline extents are later packed according to their profile.
-            LocatedPlace::Here(_) => true,
-            LocatedPlace::Stripe { row, .. } => row.shape.geometry.m() >= asked.m(),
+            LocatedPlace::Inline(_) => true,
+            LocatedPlace::Stripe { row, .. } => row.shape.geometry.m() >= required.m(),
         };
-        survives && place.profile == profile
+        has_enough_parity && place.profile == profile
     };
     let mut at = range.start;
     while at < range.end {
@@ -66,10 +66,10 @@ pub async fn source_body(
 
 /// Converts an error from storing a [`source_body`]. A body error is a failed read on the server, not the client's
 /// mistake, and can be retried.
-pub fn source_error(fault: ObjectError) -> ObjectError {
-    match fault {
-        ObjectError::Upload(broken) => ObjectError::Unavailable(format!("cannot read the copy source: {broken}")),
-        fault => fault,
+pub fn source_error(error: ObjectError) -> ObjectError {
+    match error {
+        ObjectError::Upload(cause) => ObjectError::Unavailable(format!("cannot read the copy source: {cause}")),
+        error => error,
     }
 }
 
@@ -95,7 +95,7 @@ mod tests {
         let place = match geometry {
             None => {
                 let bytes = vec![7u8; 10];
-                ExtentPlace::Here { hash: *blake3::hash(&bytes).as_bytes(), bytes: bytes.into() }
+                ExtentPlace::Inline { hash: *blake3::hash(&bytes).as_bytes(), bytes: bytes.into() }
             }
             Some(geometry) => {
                 let geometry: Geometry = geometry.parse().unwrap();

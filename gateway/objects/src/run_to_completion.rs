@@ -52,21 +52,21 @@ mod tests {
 
     #[tokio::test]
     async fn caller_receives_result() {
-        let (go, gone) = oneshot::channel::<u64>();
-        let mut work = RunToCompletion::new(async { gone.await.unwrap() + 1 });
+        let (sender, receiver) = oneshot::channel::<u64>();
+        let mut work = RunToCompletion::new(async { receiver.await.unwrap() + 1 });
         assert_eq!((&mut work).now_or_never(), None);
-        go.send(6).unwrap();
+        sender.send(6).unwrap();
         assert_eq!(work.await, 7);
     }
 
     #[tokio::test]
     async fn work_completes_after_caller_is_dropped() {
-        let (go, gone) = oneshot::channel::<u64>();
+        let (sender, receiver) = oneshot::channel::<u64>();
         let (done, result) = oneshot::channel();
-        let mut work = RunToCompletion::new(async { done.send(gone.await.unwrap() + 1).unwrap() });
+        let mut work = RunToCompletion::new(async { done.send(receiver.await.unwrap() + 1).unwrap() });
         assert_eq!((&mut work).now_or_never(), None);
         drop(work);
-        go.send(6).unwrap();
+        sender.send(6).unwrap();
         assert_eq!(result.await, Ok(7));
     }
 }

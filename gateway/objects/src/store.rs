@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use cairn_core::units::EXTENT_BYTES_MAX;
 use cairn_core::{Clock, Drives, Entropy};
-use cairn_erasure::{CodingPool, Faults, StripeReader};
+use cairn_erasure::{CodingPool, FaultReporter, StripeReader};
 use cairn_metadata::Client;
-use cairn_placement::Stripes;
+use cairn_placement::StripePlacer;
 use cairn_state_machine::Outcome;
 use cairn_state_machine::operation::NewContent;
 use cairn_state_machine::rows::object::{Checksum, ChecksumKind, Etag};
@@ -44,7 +44,7 @@ pub struct StoreConfig {
 /// Reads and writes object data. The caller authorizes each request.
 #[derive(Debug)]
 pub struct ObjectStore {
-    pub(crate) stripes: Arc<Stripes>,
+    pub(crate) stripes: Arc<StripePlacer>,
     pub(crate) packer: Packer,
     pub(crate) write_budget: MemoryBudget,
     pub(crate) hashing: LaneScheduler,
@@ -62,12 +62,12 @@ impl ObjectStore {
         client: Client,
         drives: Arc<Drives>,
         pool: CodingPool,
-        faults: Arc<dyn Faults>,
+        faults: Arc<dyn FaultReporter>,
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
     ) -> Self {
         let reader = StripeReader::new(Arc::clone(&drives), pool.clone(), faults);
-        let stripes = Arc::new(Stripes::new(client.clone(), drives, pool.clone(), reader.clone(), clock));
+        let stripes = Arc::new(StripePlacer::new(client.clone(), drives, pool.clone(), reader.clone(), clock));
         Self {
             packer: Packer::start(Arc::clone(&stripes)),
             stripes,

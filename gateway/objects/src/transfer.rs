@@ -72,7 +72,7 @@ pub fn charge(steps: usize) {
 }
 
 /// Lets other work go first if the source of the current request is throttled. Called before a policy is evaluated.
-pub async fn pace() {
+pub async fn wait_if_throttled() {
     if let Ok(Some(throttle)) = CURRENT.try_with(|transfer| transfer.throttle.clone()) {
         throttle.pass().await;
     }
@@ -80,13 +80,13 @@ pub async fn pace() {
 
 /// Like [`wait_if_throttled`], between the evaluations of one request. The request holds memory and a metadata view, so
 /// the wait counts as a wait for the client: it can time out or be evicted. Returns false if that has happened.
-pub async fn pace_between_evaluations() -> bool {
+pub async fn throttle_between_evaluations() -> bool {
     let Some(transfer) = current().filter(|transfer| transfer.steps.load(Relaxed) >= STEPS_PER_PASS) else {
         return true;
     };
     transfer.steps.store(0, Relaxed);
     transfer.set_waiting(true);
-    pace().await;
+    wait_if_throttled().await;
     transfer.set_waiting(false);
     !transfer.is_cancelled()
 }
@@ -251,7 +251,7 @@ mod tests {
         let transfer = Arc::new(Transfer::default());
         let evaluate = async || {
             charge(STEPS_PER_PASS as usize);
-            pace_between_evaluations().await
+            throttle_between_evaluations().await
         };
         assert!(scope(Arc::clone(&transfer), evaluate()).await);
         transfer.cancel();

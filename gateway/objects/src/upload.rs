@@ -29,7 +29,7 @@ pub struct UploadBody {
     ahead: Bytes,
     /// The remaining bytes. An upper bound if the length is unknown.
     left: u64,
-    length_at_end: bool,
+    is_length_unknown: bool,
     expected_digests: ExpectedDigests,
     trailers: Option<TrailerSource>,
 }
@@ -55,7 +55,7 @@ impl UploadBody {
         if length > PUT_BYTES_MAX {
             return Err(UploadError::TooLarge.into());
         }
-        Ok(Self { length_at_end: false, ..Self::with_unknown_length(stream, length, expected_digests) })
+        Ok(Self { is_length_unknown: false, ..Self::with_unknown_length(stream, length, expected_digests) })
     }
 
     /// A body that ends with its stream, and has at most `bytes_max` bytes.
@@ -66,7 +66,7 @@ impl UploadBody {
             rest: Bytes::new(),
             ahead: Bytes::new(),
             left,
-            length_at_end: true,
+            is_length_unknown: true,
             expected_digests,
             trailers: None,
         }
@@ -114,7 +114,7 @@ impl UploadBody {
                 Some(Ok(part)) if part.is_empty() && received() >= enough => break,
                 Some(Ok(part)) => self.ahead = part,
                 Some(Err(error)) => return Err(UploadError::Stream(error).into()),
-                None if self.length_at_end => break,
+                None if self.is_length_unknown => break,
                 None => return Err(UploadError::Incomplete.into()),
             }
         }
@@ -132,7 +132,7 @@ impl UploadBody {
     }
 
     /// Like [`Self::take`], and passes each piece to `observe` while it is still in the CPU cache.
-    pub async fn take_observed(&mut self, wanted: u64, mut show: impl FnMut(&[u8])) -> Result<Bytes, ObjectError> {
+    pub async fn take_observed(&mut self, wanted: u64, mut observe: impl FnMut(&[u8])) -> Result<Bytes, ObjectError> {
         assert!(wanted > 0 && wanted <= self.left, "reads stay within the declared length");
         let length = usize::try_from(wanted).expect("an extent fits in memory");
         let Some(first) = self.next().await? else {
@@ -141,17 +141,17 @@ impl UploadBody {
         };
         self.left -= wanted;
         if first.len() >= length {
-            show(&first[..length]);
+            observe(&first[..length]);
             self.rest = first;
             return Ok(self.rest.split_to(length));
         }
         // Copy the pieces, because slices of the connection's buffers would pin far more memory than they contain.
-        let mut gathered = Buffers::shared().take(length);
+        let mut buffer = Buffers::shared().take(length);
         let (mut left, mut part) = (length, first);
         loop {
             let piece = part.split_to(part.len().min(left));
-            show(&piece);
-            gathered.push(&piece);
+            observe(&piece);
+            buffer.push(&piece);
             left -= piece.len();
             self.rest = part;
             if left == 0 {
@@ -163,7 +163,7 @@ impl UploadBody {
             };
             part = next;
         }
-        Ok(gathered.into_bytes())
+        Ok(buffer.into_bytes())
     }
 
     /// Returns the next non-empty piece, or `None` at the end of a body of unknown length.
@@ -176,7 +176,7 @@ impl UploadBody {
                 Some(Ok(part)) if part.is_empty() => {}
                 Some(Ok(part)) => return Ok(Some(part)),
                 Some(Err(error)) => return Err(UploadError::Stream(error).into()),
-                None if self.length_at_end => return Ok(None),
+                None if self.is_length_unknown => return Ok(None),
                 None => return Err(UploadError::Incomplete.into()),
             }
         }
@@ -225,7 +225,7 @@ mod tests {
         UploadBody::new(Box::pin(stream::iter(parts)), declared, ExpectedDigests::default())
     }
 
-    async fn whole(parts: &[&'static str], declared: u64, step: u64) -> Result<(String, Etag), ObjectError> {
+    async fn read_all(parts: &[&'static str], declared: u64, step: u64) -> Result<(String, Etag), ObjectError> {
         let mut upload = upload(parts, declared)?;
         let mut hasher = BodyHasher::new(upload.expected_digests());
         let mut text = String::new();
@@ -243,29 +243,31 @@ mod tests {
     async fn framing_does_not_affect_content() {
         for parts in [&["123456789"][..], &["1", "2345", "", "6789"], &["12345678", "9", ""]] {
             for step in 1..=9 {
-                let (text, etag) = whole(parts, 9, step).await.unwrap();
+                let (text, etag) = read_all(parts, 9, step).await.unwrap();
                 assert_eq!(text, "123456789");
                 assert_eq!(etag.to_string(), "25f9e794323b453885f5181f1b624d0b");
             }
         }
-        assert_eq!(whole(&[], 0, 1).await.unwrap().1.to_string(), "d41d8cd98f00b204e9800998ecf8427e");
+        assert_eq!(read_all(&[], 0, 1).await.unwrap().1.to_string(), "d41d8cd98f00b204e9800998ecf8427e");
     }
 
     #[tokio::test]
     async fn body_of_unknown_length_ends_with_stream() {
-        for (parts, most) in [(&["123456789"][..], 9), (&["1", "2345", "", "6789"], 20), (&["12345678", "9", ""], 10)] {
+        for (parts, bytes_max) in
+            [(&["123456789"][..], 9), (&["1", "2345", "", "6789"], 20), (&["12345678", "9", ""], 10)]
+        {
             for step in 1..=21 {
                 let parts: Vec<_> =
                     parts.iter().map(|part| Ok::<_, BoxError>(Bytes::from_static(part.as_bytes()))).collect();
                 let stream = Box::pin(stream::iter(parts));
 
-                let mut upload = UploadBody::with_unknown_length(stream, most, ExpectedDigests::default());
+                let mut upload = UploadBody::with_unknown_length(stream, bytes_max, ExpectedDigests::default());
                 let mut text = Vec::new();
                 while upload.left() > 0 {
                     upload.wait_for_data().await.unwrap();
                     text.extend_from_slice(&upload.take(upload.left().min(step)).await.unwrap());
                 }
-                assert_eq!(text, b"123456789", "{most} in steps of {step}");
+                assert_eq!(text, b"123456789", "{bytes_max} in steps of {step}");
                 let digests = BodyHasher::new(upload.expected_digests()).finish();
                 upload.finish(&digests).await.unwrap();
             }
@@ -274,10 +276,10 @@ mod tests {
 
     #[tokio::test]
     async fn length_mismatch_is_rejected() {
-        let incomplete = whole(&["1234"], 5, 5).await.unwrap_err();
+        let incomplete = read_all(&["1234"], 5, 5).await.unwrap_err();
         assert!(matches!(incomplete, ObjectError::Upload(UploadError::Incomplete)), "{incomplete}");
         for parts in [&["123456"][..], &["12345", "6"]] {
-            let overlong = whole(parts, 5, 5).await.unwrap_err();
+            let overlong = read_all(parts, 5, 5).await.unwrap_err();
             assert!(matches!(overlong, ObjectError::Upload(UploadError::Overlong)), "{overlong}");
         }
     }

@@ -11,11 +11,11 @@
 
 use std::sync::Arc;
 
-use cairn_metadata::authorship::carried;
+use cairn_metadata::principal::propagate;
 use cairn_state_machine::operation::NewContent;
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::object::{Checksum, Etag};
-use cairn_state_machine::{Outcome, Refusal, Row};
+use cairn_state_machine::{Outcome, Rejection, Row};
 
 use crate::checksum::BodyHasher;
 use crate::destination::{Destination, EntryBuilder, NewEntry, Reauthorize};
@@ -41,7 +41,7 @@ impl Stored {
     /// Turns a rejection into an error.
     pub fn accepted(self) -> Result<Self, ObjectError> {
         match self.outcome {
-            Outcome::Refused(refusal) => Err(refusal.into()),
+            Outcome::Rejected(rejection) => Err(rejection.into()),
             _ => Ok(self),
         }
     }
@@ -52,15 +52,15 @@ impl Stored {
 const FORM_SLACK_BYTES: u64 = 64 * 1024;
 
 /// The outcome after which a request is authorized again and its commit is repeated.
-const STALE: Outcome = Outcome::Refused(Refusal::AuthorizationChanged);
+const STALE: Outcome = Outcome::Rejected(Rejection::AuthorizationChanged);
 
 /// Stores a body. `entry` builds the object or part from its length, ETag and checksum.
 pub async fn store(
     store: &ObjectStore,
-    authorized: &mut dyn Reauthorize,
+    authorization: &mut dyn Reauthorize,
     upload: UploadBody,
     to: Destination,
-    purpose: EntryBuilder,
+    entry: EntryBuilder,
 ) -> Result<Stored, ObjectError> {
     if store.stripes.client.is_full() {
         return Err(ObjectError::Full);
@@ -71,14 +71,14 @@ pub async fn store(
         Some(key) => (key.encrypt_etag(etag), checksum.map(|checksum| key.encrypt_checksum(checksum))),
     };
     let encrypt_result = encrypt.clone();
-    let purpose: EntryBuilder = Arc::new(move |size, etag, checksum| {
+    let entry: EntryBuilder = Arc::new(move |size, etag, checksum| {
         let (etag, checksum) = encrypt(etag, checksum);
-        purpose(size, etag, checksum)
+        entry(size, etag, checksum)
     });
     let Stored { outcome, etag, checksum } = match upload.left() {
-        0 => empty(store, authorized, upload, to, purpose).await?,
-        1..=PACKED_BYTES_MAX => small(store, authorized, upload, to, purpose).await?,
-        _ => Box::pin(streamed(store, authorized, upload, to, purpose)).await?,
+        0 => store_empty(store, authorization, upload, to, entry).await?,
+        1..=PACKED_BYTES_MAX => store_small(store, authorization, upload, to, entry).await?,
+        _ => Box::pin(store_streamed(store, authorization, upload, to, entry)).await?,
     };
     let (etag, checksum) = encrypt_result(etag, checksum);
     Stored { outcome, etag, checksum }.accepted()
@@ -87,87 +87,87 @@ pub async fn store(
 /// Commits an object or part that needs no new stripe.
 pub async fn commit(
     store: &ObjectStore,
-    authorized: &mut dyn Reauthorize,
+    authorization: &mut dyn Reauthorize,
     mut to: Destination,
-    purpose: NewEntry,
+    entry: NewEntry,
     content: NewContent,
 ) -> Result<Outcome, ObjectError> {
     let client = &store.stripes.client;
     loop {
-        let operation = purpose.clone().operation(to.clone(), content.clone(), client.session());
+        let operation = entry.clone().operation(to.clone(), content.clone(), client.session());
         match client.propose(vec![operation]).await?.pop().expect("each operation has one outcome") {
-            STALE => authorized.reauthorize(&mut to).await?,
+            STALE => authorization.reauthorize(&mut to).await?,
             outcome => return Ok(outcome),
         }
     }
 }
 
-async fn empty(
+async fn store_empty(
     store: &ObjectStore,
-    authorized: &mut dyn Reauthorize,
+    authorization: &mut dyn Reauthorize,
     upload: UploadBody,
     to: Destination,
-    purpose: EntryBuilder,
+    entry: EntryBuilder,
 ) -> Result<Stored, ObjectError> {
     let digests = BodyHasher::new(upload.expected_digests()).finish();
     let (etag, checksum) = upload.finish(&digests).await?;
-    let (purpose, content) = (purpose(0, etag, checksum.clone()), NewContent::Extents(Vec::new()));
-    let outcome = commit(store, authorized, to, purpose, content).await?;
+    let (entry, content) = (entry(0, etag, checksum.clone()), NewContent::Extents(Vec::new()));
+    let outcome = commit(store, authorization, to, entry, content).await?;
     Ok(Stored { outcome, etag, checksum })
 }
 
-async fn small(
+async fn store_small(
     store: &ObjectStore,
-    authorized: &mut dyn Reauthorize,
+    authorization: &mut dyn Reauthorize,
     mut upload: UploadBody,
     mut to: Destination,
-    purpose: EntryBuilder,
+    entry: EntryBuilder,
 ) -> Result<Stored, ObjectError> {
     upload.wait_for_data().await?;
     let size = upload.left();
     // Packing copies the data into the chunks of a shared stripe, and encryption needs another copy.
     let copies = if to.cipher.is_some() { 2 } else { 1 };
     let memory =
-        Arc::new(store.write_budget.reserve(copies * size + store.stripes.footprint(to.profile, size)?).await?);
+        Arc::new(store.write_budget.reserve(copies * size + store.stripes.memory_footprint(to.profile, size)?).await?);
     let data = upload.take(size).await?;
     if data.is_empty() {
-        return empty(store, authorized, upload, to, purpose).await;
+        return store_empty(store, authorization, upload, to, entry).await;
     }
     let (expected_digests, body) = (upload.expected_digests().clone(), data.clone());
     let checksum = store.hashing.pool().run(data.len(), move || expected_digests.checksum(&body)).await;
-    let promised = upload.end().await?;
+    let expected = upload.end().await?;
     // The bytes and their reservation are kept until the commit, in case it has to be repeated.
     loop {
-        let (data, checksum, promised, memory) =
-            (data.clone(), checksum.clone(), promised.clone(), Arc::clone(&memory));
-        let object = SmallObject { to: to.clone(), purpose: Arc::clone(&purpose), data, checksum, promised, memory };
+        let (data, checksum, expected, memory) =
+            (data.clone(), checksum.clone(), expected.clone(), Arc::clone(&memory));
+        let object = SmallObject { to: to.clone(), entry: Arc::clone(&entry), data, checksum, expected, memory };
         match store.packer.put(object).await? {
-            Stored { outcome: STALE, .. } => authorized.reauthorize(&mut to).await?,
+            Stored { outcome: STALE, .. } => authorization.reauthorize(&mut to).await?,
             stored => return Ok(stored),
         }
     }
 }
 
-async fn streamed(
+async fn store_streamed(
     store: &ObjectStore,
-    authorized: &mut dyn Reauthorize,
+    authorization: &mut dyn Reauthorize,
     mut upload: UploadBody,
     mut to: Destination,
-    purpose: EntryBuilder,
+    entry: EntryBuilder,
 ) -> Result<Stored, ObjectError> {
     let quota = BucketRow::get(&store.stripes.client.read_stale(), &to.bucket)?.and_then(|row| row.quota?.bytes);
     let declared = upload.left().saturating_sub(FORM_SLACK_BYTES);
     let claim = quota.map(|quota| store.in_flight.claim(to.bucket, declared, quota));
     let _claim = claim.transpose().map_err(ObjectError::from)?;
-    let (mut streamed, digests) = large::stream(store, &mut upload, &to).await?;
+    let (mut object, digests) = large::stream(store, &mut upload, &to).await?;
     let (etag, checksum) = upload.finish(&digests).await?;
-    let purpose = purpose(streamed.size, etag, checksum.clone());
-    let (stripes, mut authorized) = (Arc::clone(&store.stripes), authorized.to_boxed());
+    let entry = entry(object.size, etag, checksum.clone());
+    let (stripes, mut authorization) = (Arc::clone(&store.stripes), authorization.to_boxed());
     // The body is complete, so commit in a separate task that a client disconnect cannot cancel.
-    let committed = tokio::spawn(carried(async move {
+    let committed = tokio::spawn(propagate(async move {
         loop {
-            match streamed.commit(&stripes, to.clone(), purpose.clone()).await? {
-                STALE => authorized.reauthorize(&mut to).await?,
+            match object.commit(&stripes, to.clone(), entry.clone()).await? {
+                STALE => authorization.reauthorize(&mut to).await?,
                 outcome => return Ok::<_, ObjectError>(outcome),
             }
         }

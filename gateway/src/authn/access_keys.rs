@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_core::{Clock, Elapsed, LogIndex};
+use cairn_core::{Clock, LogIndex, MonotonicTime};
 use cairn_iam::SecretCipher;
 use cairn_metadata::{Client, View};
 use cairn_state_machine::Row;
@@ -22,7 +22,7 @@ use crate::authn::sigv4::fast_verify::SigV4Signature;
 use crate::authn::sigv4::signing_key::SigningKey;
 
 /// Capacity of the cache. It is cleared when full.
-const KNOWN_MAX: usize = 1024;
+const CACHED_KEYS_MAX: usize = 1024;
 
 /// The longest time for which a removed key can still work on some node. It exceeds the duration of an election, so
 /// that elections cause no additional failures here.
@@ -31,50 +31,50 @@ pub const KEY_CACHE_TTL: Duration = Duration::from_secs(10);
 /// Looks up access keys.
 pub struct AccessKeyCache {
     client: Client,
-    sealer: SecretCipher,
+    cipher: SecretCipher,
     clock: Arc<dyn Clock>,
-    known: Mutex<BTreeMap<String, Known>>,
+    cached: Mutex<BTreeMap<String, CachedKey>>,
     /// Start of the last successful linearizable read. The local rows are at least this recent.
-    asked: Mutex<Option<Elapsed>>,
+    last_sync: Mutex<Option<MonotonicTime>>,
 }
 
-struct Known {
+struct CachedKey {
     row: Arc<AccessKeyRow>,
     /// The applied index at which the row was read.
     read_at: LogIndex,
     /// Decrypted on first use.
     secret: Option<SecretKey>,
     /// The signing key of the last valid signature.
-    signing: Option<Signing>,
+    signing: Option<CachedSigningKey>,
 }
 
-struct Signing {
+struct CachedSigningKey {
     day: String,
     region: String,
     key: SigningKey,
 }
 
 impl AccessKeyCache {
-    pub fn new(client: Client, sealer: SecretCipher, clock: Arc<dyn Clock>) -> Self {
-        Self { client, sealer, clock, known: Mutex::default(), asked: Mutex::default() }
+    pub fn new(client: Client, cipher: SecretCipher, clock: Arc<dyn Clock>) -> Self {
+        Self { client, cipher, clock, cached: Mutex::default(), last_sync: Mutex::default() }
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<String, Known>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cached(&self) -> MutexGuard<'_, BTreeMap<String, CachedKey>> {
+        self.cached.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether the local rows are recent enough for authentication.
-    fn are_believed(&self) -> bool {
-        let asked = *self.asked.lock().unwrap_or_else(PoisonError::into_inner);
-        asked.is_some_and(|asked| self.clock.elapsed().since(asked) < KEY_CACHE_TTL)
+    fn is_fresh(&self) -> bool {
+        let last_sync = *self.last_sync.lock().unwrap_or_else(PoisonError::into_inner);
+        last_sync.is_some_and(|last_sync| self.clock.elapsed().since(last_sync) < KEY_CACHE_TTL)
     }
 
     /// Performs a linearizable read and records its time.
-    async fn ask(&self) -> S3Result<View> {
+    async fn read_linearizable(&self) -> S3Result<View> {
         let now = self.clock.elapsed();
         let view = self.client.read().await.map_err(|error| s3_error!(ServiceUnavailable, "{error}"))?;
-        let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
-        *asked = (*asked).max(Some(now));
+        let mut last_sync = self.last_sync.lock().unwrap_or_else(PoisonError::into_inner);
+        *last_sync = (*last_sync).max(Some(now));
         Ok(view)
     }
 
@@ -84,78 +84,80 @@ impl AccessKeyCache {
         if id.is_empty() || id.len() > ACCESS_KEY_ID_BYTES_MAX {
             return Ok(None);
         }
-        let (believed, now) = (self.are_believed(), self.client.applied_index());
-        if let Some(known) = self.known().get(id).filter(|known| believed && known.read_at == now) {
-            return Ok(Some(Arc::clone(&known.row)));
+        let (fresh, now) = (self.is_fresh(), self.client.applied_index());
+        if let Some(cached) = self.cached().get(id).filter(|cached| fresh && cached.read_at == now) {
+            return Ok(Some(Arc::clone(&cached.row)));
         }
         let id = id.to_owned();
-        if believed {
-            let here = self.client.read_stale();
-            if let Some(row) = AccessKeyRow::get(&here, &id).map_err(unreadable)? {
-                return Ok(Some(self.remember(id, here.index(), row)));
+        if fresh {
+            let local = self.client.read_stale();
+            if let Some(row) = AccessKeyRow::get(&local, &id).map_err(read_error)? {
+                return Ok(Some(self.insert(id, local.index(), row)));
             }
         }
-        let view = self.ask().await?;
-        let row = AccessKeyRow::get(&view, &id).map_err(unreadable)?;
-        Ok(row.map(|row| self.remember(id, view.index(), row)))
+        let view = self.read_linearizable().await?;
+        let row = AccessKeyRow::get(&view, &id).map_err(read_error)?;
+        Ok(row.map(|row| self.insert(id, view.index(), row)))
     }
 
     /// Whether the signature was made with the access key that it names.
-    pub async fn verify_signature(&self, usual: &SigV4Signature<'_>) -> S3Result<bool> {
-        let SigV4Signature { access_key: id, day, region, .. } = *usual;
+    pub async fn verify_signature(&self, signature: &SigV4Signature<'_>) -> S3Result<bool> {
+        let SigV4Signature { access_key: id, day, region, .. } = *signature;
         let Some(row) = self.row(id).await? else { return Ok(false) };
-        let is_it = |known: &Known| Arc::ptr_eq(&known.row, &row);
-        let kept = |known: &Known| {
-            let signing = known.signing.as_ref().filter(|signing| signing.day == day && signing.region == region);
+        let is_current = |cached: &CachedKey| Arc::ptr_eq(&cached.row, &row);
+        let cached_key = |cached: &CachedKey| {
+            let signing = cached.signing.as_ref().filter(|signing| signing.day == day && signing.region == region);
             signing.map(|signing| signing.key.clone())
         };
-        let kept = self.known().get(id).filter(|known| is_it(known)).and_then(kept);
-        if let Some(key) = kept {
-            return Ok(usual.verify(&key));
+        let cached_key = self.cached().get(id).filter(|cached| is_current(cached)).and_then(cached_key);
+        if let Some(key) = cached_key {
+            return Ok(signature.verify(&key));
         }
-        let key = SigningKey::derive(self.open(id, &row)?.expose(), day, region);
-        let right = usual.verify(&key);
-        if right && let Some(known) = self.known().get_mut(id).filter(|known| is_it(known)) {
-            known.signing = Some(Signing { day: day.to_owned(), region: region.to_owned(), key });
+        let key = SigningKey::derive(self.decrypt_secret(id, &row)?.expose(), day, region);
+        let valid = signature.verify(&key);
+        if valid && let Some(cached) = self.cached().get_mut(id).filter(|cached| is_current(cached)) {
+            cached.signing = Some(CachedSigningKey { day: day.to_owned(), region: region.to_owned(), key });
         }
-        Ok(right)
+        Ok(valid)
     }
 
-    fn remember(&self, id: String, read_at: LogIndex, row: AccessKeyRow) -> Arc<AccessKeyRow> {
-        let mut known = self.known();
-        if let Some(known) = known.get_mut(&id)
-            && *known.row == row
+    fn insert(&self, id: String, read_at: LogIndex, row: AccessKeyRow) -> Arc<AccessKeyRow> {
+        let mut cached = self.cached();
+        if let Some(cached) = cached.get_mut(&id)
+            && *cached.row == row
         {
-            known.read_at = known.read_at.max(read_at);
-            return Arc::clone(&known.row);
+            cached.read_at = cached.read_at.max(read_at);
+            return Arc::clone(&cached.row);
         }
-        if known.len() >= KNOWN_MAX {
-            known.clear();
+        if cached.len() >= CACHED_KEYS_MAX {
+            cached.clear();
         }
         let row = Arc::new(row);
-        known.insert(id, Known { row: Arc::clone(&row), read_at, secret: None, signing: None });
+        cached.insert(id, CachedKey { row: Arc::clone(&row), read_at, secret: None, signing: None });
         row
     }
 
-    fn open(&self, id: &str, row: &Arc<AccessKeyRow>) -> S3Result<SecretKey> {
-        let is_it = |known: &Known| Arc::ptr_eq(&known.row, row);
-        if let Some(secret) = self.known().get(id).filter(|known| is_it(known)).and_then(|known| known.secret.clone()) {
+    fn decrypt_secret(&self, id: &str, row: &Arc<AccessKeyRow>) -> S3Result<SecretKey> {
+        let is_current = |cached: &CachedKey| Arc::ptr_eq(&cached.row, row);
+        if let Some(secret) =
+            self.cached().get(id).filter(|cached| is_current(cached)).and_then(|cached| cached.secret.clone())
+        {
             return Ok(secret);
         }
-        let secret = self.sealer.decrypt(id, &row.sealed_secret).map_err(|error| {
+        let secret = self.cipher.decrypt(id, &row.encrypted_secret).map_err(|error| {
             // Any client can trigger this. The start, `cairn status` and a metric report such keys.
             tracing::debug!(%error, "an access key cannot be decrypted");
             s3_error!(InvalidAccessKeyId, "The server cannot decrypt this access key. Ask its operator to reissue it.")
         })?;
         let secret = SecretKey::from(secret.as_str());
-        if let Some(known) = self.known().get_mut(id).filter(|known| is_it(known)) {
-            known.secret = Some(secret.clone());
+        if let Some(cached) = self.cached().get_mut(id).filter(|cached| is_current(cached)) {
+            cached.secret = Some(secret.clone());
         }
         Ok(secret)
     }
 }
 
-fn unreadable(error: cairn_state_machine::RowError) -> s3s::S3Error {
+fn read_error(error: cairn_state_machine::RowError) -> s3s::S3Error {
     tracing::error!(%error, "cannot read access keys");
     s3_error!(InternalError)
 }
@@ -174,6 +176,6 @@ pub struct SecretProvider(pub Arc<AccessKeyCache>);
 impl S3Auth for SecretProvider {
     async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
         let row = self.0.row(access_key).await?.ok_or_else(|| s3_error!(InvalidAccessKeyId))?;
-        self.0.open(access_key, &row)
+        self.0.decrypt_secret(access_key, &row)
     }
 }

@@ -45,7 +45,7 @@ fn invalid(message: &str) -> S3Error {
     error
 }
 
-fn refused(message: &str) -> S3Error {
+fn policy_violation(message: &str) -> S3Error {
     s3_error!(AccessDenied, "Invalid according to Policy: {}", names::xml_text(message.to_owned()))
 }
 
@@ -55,7 +55,7 @@ pub fn parse(encoded: &str) -> S3Result<PostPolicy> {
     let document: Value = serde_json::from_slice(&document).map_err(|_| invalid("Invalid JSON."))?;
     let Value::Object(mut members) = document else { return Err(invalid("The policy must be a JSON object.")) };
     let expires = members.remove("expiration").ok_or_else(|| invalid("Policy missing expiration."))?;
-    let expires = expires.as_str().and_then(moment).ok_or_else(|| invalid("Invalid 'expiration' value."))?;
+    let expires = expires.as_str().and_then(parse_timestamp).ok_or_else(|| invalid("Invalid 'expiration' value."))?;
     let list = members.remove("conditions").ok_or_else(|| invalid("Policy missing conditions."))?;
     let Value::Array(list) = list else { return Err(invalid("Invalid 'conditions' value: must be a List.")) };
     if let Some(name) = members.keys().next() {
@@ -67,7 +67,7 @@ pub fn parse(encoded: &str) -> S3Result<PostPolicy> {
 }
 
 /// Parses a UTC timestamp in the only format that S3 accepts.
-fn moment(text: &str) -> Option<WallTime> {
+fn parse_timestamp(text: &str) -> Option<WallTime> {
     let utc = text.ends_with('Z') && text.as_bytes().get(10) == Some(&b'T');
     let time = utc.then(|| OffsetDateTime::parse(text, &Rfc3339).ok()).flatten()?;
     Some(WallTime(u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok()?))
@@ -88,7 +88,7 @@ impl PostPolicy {
                         "Invalid Simple-Condition: Simple-Conditions must have exactly one property specified.",
                     ));
                 };
-                self.demand(field, value, false);
+                self.add_condition(field, value, false);
                 Ok(())
             }
             Value::Array(triple) => {
@@ -97,18 +97,18 @@ impl PostPolicy {
                 };
                 let operator = operator.to_ascii_lowercase();
                 match (operator.as_str(), first, second) {
-                    ("content-length-range", least, most) => {
-                        let range = length(least).zip(length(most)).filter(|(least, most)| least <= most);
-                        let (least, most) = range.ok_or_else(|| invalid("Invalid content-length-range."))?;
+                    ("content-length-range", min, max) => {
+                        let range = length(min).zip(length(max)).filter(|(min, max)| min <= max);
+                        let (min, max) = range.ok_or_else(|| invalid("Invalid content-length-range."))?;
                         // Every condition must hold, so several ranges are intersected.
-                        self.length = least.max(*self.length.start())..=most.min(*self.length.end());
+                        self.length = min.max(*self.length.start())..=max.min(*self.length.end());
                         Ok(())
                     }
                     ("eq" | "starts-with", Value::String(field), Value::String(value)) => {
                         let field = field
                             .strip_prefix('$')
                             .ok_or_else(|| invalid("Invalid Condition: a field name must begin with a dollar sign."))?;
-                        self.demand(field, value, operator == "starts-with");
+                        self.add_condition(field, value, operator == "starts-with");
                         Ok(())
                     }
                     _ => Err(invalid("Invalid Condition: unknown operator or invalid operands.")),
@@ -118,7 +118,7 @@ impl PostPolicy {
         }
     }
 
-    fn demand(&mut self, field: &str, value: &str, prefix: bool) {
+    fn add_condition(&mut self, field: &str, value: &str, prefix: bool) {
         let (field, value) = (field.to_ascii_lowercase(), value.to_owned());
         self.conditions.push(Condition { field, value, prefix });
     }
@@ -126,7 +126,7 @@ impl PostPolicy {
     /// Checks the expiration and all conditions against a form sent to `bucket`.
     pub fn evaluate(&self, form: &Form, bucket: &str, now: WallTime) -> S3Result<()> {
         if now > self.expires {
-            return Err(refused("Policy expired."));
+            return Err(policy_violation("Policy expired."));
         }
         for Condition { field, value, prefix } in &self.conditions {
             // The bucket comes from the URL, regardless of any `bucket` field.
@@ -138,13 +138,15 @@ impl PostPolicy {
             });
             if !holds {
                 let operator = if *prefix { "starts-with" } else { "eq" };
-                return Err(refused(&format!("Policy Condition failed: [\"{operator}\", \"${field}\", \"{value}\"]")));
+                return Err(policy_violation(&format!(
+                    "Policy Condition failed: [\"{operator}\", \"${field}\", \"{value}\"]"
+                )));
             }
         }
         let named = |name: &str| self.conditions.iter().any(|condition| condition.field == name);
         let fields = form.fields.iter().map(|(name, _)| name.as_str()).chain(["bucket"]);
         match fields.filter(|name| !needs_no_condition(name)).find(|name| !named(name)) {
-            Some(extra) => Err(refused(&format!("Extra input fields: {extra}"))),
+            Some(extra) => Err(policy_violation(&format!("Extra input fields: {extra}"))),
             None => Ok(()),
         }
     }
@@ -218,34 +220,34 @@ mod tests {
 
     #[test]
     fn every_condition_must_hold_and_every_field_needs_one() {
-        let sound = &[("key", "user/a"), ("acl", "private"), ("policy", "x"), ("x-ignore-me", "y")][..];
+        let valid = &[("key", "user/a"), ("acl", "private"), ("policy", "x"), ("x-ignore-me", "y")][..];
         let conditions = "[{\"bucket\": \"b\"}, [\"starts-with\", \"$Key\", \"user/\"], {\"aCL\": \"private\"}]";
-        let judged = |conditions: &str, fields: &[(&str, &str)], bucket: &str, now: u64| {
+        let check = |conditions: &str, fields: &[(&str, &str)], bucket: &str, now: u64| {
             code(policy(conditions).unwrap().evaluate(&form(fields), bucket, WallTime(NOW.0 + now)))
         };
-        assert_eq!(judged(conditions, sound, "b", 0), None);
+        assert_eq!(check(conditions, valid, "b", 0), None);
         let denied = Some("AccessDenied".to_owned());
-        assert_eq!(judged(conditions, sound, "b", 1), denied, "expired");
-        assert_eq!(judged(conditions, sound, "c", 0), denied, "another bucket");
+        assert_eq!(check(conditions, valid, "b", 1), denied, "expired");
+        assert_eq!(check(conditions, valid, "c", 0), denied, "another bucket");
         assert_eq!(
-            judged(conditions, &[("key", "User/a"), ("acl", "private")], "b", 0),
+            check(conditions, &[("key", "User/a"), ("acl", "private")], "b", 0),
             denied,
             "values are case-sensitive"
         );
-        assert_eq!(judged(conditions, &[("key", "user/a")], "b", 0), denied, "a field is missing");
-        let more = [sound, &[("x-amz-meta-a", "1")]].concat();
-        assert_eq!(judged(conditions, &more, "b", 0), denied, "extra field");
-        let checksum = [sound, &[("x-amz-checksum-crc32", "AAAAAA==")]].concat();
-        assert_eq!(judged(conditions, &checksum, "b", 0), None, "a checksum needs no condition");
-        let algorithm = [sound, &[("x-amz-checksum-type", "FULL_OBJECT")]].concat();
-        assert_eq!(judged(conditions, &algorithm, "b", 0), denied);
+        assert_eq!(check(conditions, &[("key", "user/a")], "b", 0), denied, "a field is missing");
+        let more = [valid, &[("x-amz-meta-a", "1")]].concat();
+        assert_eq!(check(conditions, &more, "b", 0), denied, "extra field");
+        let checksum = [valid, &[("x-amz-checksum-crc32", "AAAAAA==")]].concat();
+        assert_eq!(check(conditions, &checksum, "b", 0), None, "a checksum needs no condition");
+        let algorithm = [valid, &[("x-amz-checksum-type", "FULL_OBJECT")]].concat();
+        assert_eq!(check(conditions, &algorithm, "b", 0), denied);
         let anywhere = "[[\"starts-with\", \"$key\", \"\"]]";
-        assert_eq!(judged(anywhere, &[("key", "k")], "b", 0), denied, "no bucket is named");
+        assert_eq!(check(anywhere, &[("key", "k")], "b", 0), denied, "no bucket is named");
         let open = "[{\"bucket\": \"b\"}, [\"starts-with\", \"$key\", \"\"], [\"starts-with\", \"$acl\", \"\"]]";
-        assert_eq!(judged(open, &[("key", "k")], "b", 0), None, "a field with an empty prefix is optional");
-        assert_eq!(judged(&open.replace("starts-with", "eq"), &[("key", "k")], "b", 0), denied);
-        let lying = [sound, &[("bucket", "b")]].concat();
-        assert_eq!(judged(conditions, &lying, "c", 0), denied, "the bucket comes from the URL");
+        assert_eq!(check(open, &[("key", "k")], "b", 0), None, "a field with an empty prefix is optional");
+        assert_eq!(check(&open.replace("starts-with", "eq"), &[("key", "k")], "b", 0), denied);
+        let spoofed = [valid, &[("bucket", "b")]].concat();
+        assert_eq!(check(conditions, &spoofed, "c", 0), denied, "the bucket comes from the URL");
     }
 
     #[test]

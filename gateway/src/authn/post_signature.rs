@@ -9,7 +9,7 @@ use sha1::Sha1;
 use crate::authn::sigv4::signing_key::SigningKey;
 use crate::protocol::form::Form;
 
-const ALGORITHM_4: &str = "AWS4-HMAC-SHA256";
+const SIGV4_ALGORITHM: &str = "AWS4-HMAC-SHA256";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PostSignature<'f> {
@@ -34,18 +34,18 @@ fn missing(field: &str) -> S3Error {
 
 /// Extracts the signature of a form. Returns `None` if the form has no signature or policy field.
 pub fn from_form(form: &Form) -> S3Result<Option<PostSignature<'_>>> {
-    let demanded = |name: &'static str| form.field(name).ok_or_else(|| missing(name));
-    let speaks = |names: &[&str]| names.iter().any(|name| form.field(name).is_some());
-    let version_2 = speaks(&["awsaccesskeyid", "signature"]);
-    let version_4 = speaks(&["x-amz-algorithm", "x-amz-credential", "x-amz-date", "x-amz-signature"]);
+    let required = |name: &'static str| form.field(name).ok_or_else(|| missing(name));
+    let has_any = |names: &[&str]| names.iter().any(|name| form.field(name).is_some());
+    let version_2 = has_any(&["awsaccesskeyid", "signature"]);
+    let version_4 = has_any(&["x-amz-algorithm", "x-amz-credential", "x-amz-date", "x-amz-signature"]);
     let key = match (version_2, version_4) {
         (false, false) if form.field("policy").is_none() => return Ok(None),
         (true, true) => return Err(s3_error!(InvalidArgument, "Only one auth mechanism allowed.")),
         (false, true) => {
-            if demanded("x-amz-algorithm")? != ALGORITHM_4 {
-                return Err(s3_error!(InvalidArgument, "x-amz-algorithm only supports {ALGORITHM_4}"));
+            if required("x-amz-algorithm")? != SIGV4_ALGORITHM {
+                return Err(s3_error!(InvalidArgument, "x-amz-algorithm only supports {SIGV4_ALGORITHM}"));
             }
-            let (credential, stamp) = (demanded("x-amz-credential")?, demanded("x-amz-date")?);
+            let (credential, stamp) = (required("x-amz-credential")?, required("x-amz-date")?);
             let scope: Vec<_> = credential.rsplitn(5, '/').collect();
             match scope[..] {
                 ["aws4_request", "s3", region, date, access_key] if is_day_of(date, stamp) => {
@@ -54,10 +54,10 @@ pub fn from_form(form: &Form) -> S3Result<Option<PostSignature<'_>>> {
                 _ => return Err(s3_error!(InvalidArgument, "x-amz-credential is malformed.")),
             }
         }
-        _ => Key::Version2 { access_key: demanded("awsaccesskeyid")? },
+        _ => Key::Version2 { access_key: required("awsaccesskeyid")? },
     };
-    let signature = demanded(if version_4 { "x-amz-signature" } else { "signature" })?;
-    Ok(Some(PostSignature { policy: demanded("policy")?, key, signature }))
+    let signature = required(if version_4 { "x-amz-signature" } else { "signature" })?;
+    Ok(Some(PostSignature { policy: required("policy")?, key, signature }))
 }
 
 fn is_day_of(date: &str, stamp: &str) -> bool {
@@ -77,23 +77,23 @@ impl PostSignature<'_> {
     }
 
     /// Verifies the signature in constant time, and the region if one is configured.
-    pub fn verify(&self, secret: &str, here: Option<&str>) -> S3Result<()> {
-        let wrong = || s3_error!(SignatureDoesNotMatch);
+    pub fn verify(&self, secret: &str, expected_region: Option<&str>) -> S3Result<()> {
+        let mismatch = || s3_error!(SignatureDoesNotMatch);
         match self.key {
             Key::Version2 { .. } => {
-                let signature = BASE64.decode(self.signature).map_err(|_| wrong())?;
+                let signature = BASE64.decode(self.signature).map_err(|_| mismatch())?;
                 let key = secret.as_bytes();
                 let mut mac = Hmac::<Sha1>::new_from_slice(key).expect("HMAC accepts keys of any length");
                 mac.update(self.policy.as_bytes());
-                mac.verify_slice(&signature).map_err(|_| wrong())
+                mac.verify_slice(&signature).map_err(|_| mismatch())
             }
             Key::Version4 { date, region, .. } => {
-                if here.is_some_and(|here| here != region) {
+                if expected_region.is_some_and(|expected_region| expected_region != region) {
                     return Err(s3_error!(InvalidArgument, "The region of x-amz-credential is wrong."));
                 }
-                let signature = hex::decode(self.signature).map_err(|_| wrong())?;
-                let right = SigningKey::derive(secret, date, region).verify(self.policy.as_bytes(), &signature);
-                if right { Ok(()) } else { Err(wrong()) }
+                let signature = hex::decode(self.signature).map_err(|_| mismatch())?;
+                let valid = SigningKey::derive(secret, date, region).verify(self.policy.as_bytes(), &signature);
+                if valid { Ok(()) } else { Err(mismatch()) }
             }
         }
     }
@@ -120,7 +120,7 @@ mod tests {
 
     const V4: [(&str, &str); 5] = [
         ("policy", "e30="),
-        ("x-amz-algorithm", ALGORITHM_4),
+        ("x-amz-algorithm", SIGV4_ALGORITHM),
         ("x-amz-credential", "a/key/20260101/here/s3/aws4_request"),
         ("x-amz-date", "20260101T000000Z"),
         ("x-amz-signature", "c55cf3a9d9f4a7bc0d10a4ac4e9cdf75d2b4e1b42b0ec8cc0ba4b9e6b1b0b0b0"),
@@ -133,13 +133,13 @@ mod tests {
             all.iter().copied().filter(|(other, _)| *other != name).collect()
         };
         for (left_out, _) in V4 {
-            let refused = code(from_form(&form(&without(&V4, left_out))));
-            assert_eq!(refused.as_deref(), Some("InvalidArgument"), "without {left_out}");
+            let error_code = code(from_form(&form(&without(&V4, left_out))));
+            assert_eq!(error_code.as_deref(), Some("InvalidArgument"), "without {left_out}");
         }
         let v2 = [("policy", "e30="), ("awsaccesskeyid", "k"), ("signature", "s")];
         for (left_out, _) in v2 {
-            let refused = code(from_form(&form(&without(&v2, left_out))));
-            assert_eq!(refused.as_deref(), Some("InvalidArgument"), "without {left_out}");
+            let error_code = code(from_form(&form(&without(&v2, left_out))));
+            assert_eq!(error_code.as_deref(), Some("InvalidArgument"), "without {left_out}");
         }
         assert_eq!(code(from_form(&form(&[&V4[..], &v2[1..]].concat()))).as_deref(), Some("InvalidArgument"));
         for (name, value) in [
@@ -162,9 +162,9 @@ mod tests {
         let key = steps
             .into_iter()
             .fold(hmac(b"AWS4secret", "20260101"), |mac, step| hmac(&mac.finalize().into_bytes(), step));
-        let right = hex::encode(hmac(&key.finalize().into_bytes(), "e30=").finalize().into_bytes());
+        let valid = hex::encode(hmac(&key.finalize().into_bytes(), "e30=").finalize().into_bytes());
         assert_eq!(code(signed.verify("secret", None)).as_deref(), Some("SignatureDoesNotMatch"));
-        signed.signature = &right;
+        signed.signature = &valid;
         signed.verify("secret", None).unwrap();
         signed.verify("secret", Some("here")).unwrap();
         assert_eq!(code(signed.verify("secret", Some("there"))).as_deref(), Some("InvalidArgument"));

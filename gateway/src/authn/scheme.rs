@@ -26,7 +26,7 @@ const HEADER_BYTES_MAX: usize = 16 * 1024;
 
 /// `pairs` is the parsed query of `head`.
 pub fn detect(head: &request::Parts, pairs: &[Pair<'_>]) -> S3Result<AuthScheme> {
-    judge_method(&head.method)?;
+    validate_method(&head.method)?;
     let bytes: usize = head.headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
     if bytes > HEADER_BYTES_MAX {
         return Err(s3_error!(RequestHeaderSectionTooLarge));
@@ -36,8 +36,8 @@ pub fn detect(head: &request::Parts, pairs: &[Pair<'_>]) -> S3Result<AuthScheme>
     let in_query_4 = has("X-Amz-Algorithm") || has("X-Amz-Signature");
     let mut lines = head.headers.get_all(header::AUTHORIZATION).iter();
     let by_header = lines.next();
-    let ways = usize::from(in_query_2) + usize::from(in_query_4) + usize::from(by_header.is_some()) + lines.count();
-    if ways > 1 {
+    let schemes = usize::from(in_query_2) + usize::from(in_query_4) + usize::from(by_header.is_some()) + lines.count();
+    if schemes > 1 {
         return Err(s3_error!(
             InvalidArgument,
             "Only one auth mechanism allowed; only the X-Amz-Algorithm query parameter, Signature query string parameter or \
@@ -46,7 +46,7 @@ pub fn detect(head: &request::Parts, pairs: &[Pair<'_>]) -> S3Result<AuthScheme>
     }
     if head.method == Method::POST && is_form(&head.headers) {
         // s3s would buffer the whole form in memory, regardless of its signature.
-        return match ways {
+        return match schemes {
             0 => Ok(AuthScheme::Form),
             _ => Err(s3_error!(
                 InvalidRequest,
@@ -67,7 +67,7 @@ pub fn detect(head: &request::Parts, pairs: &[Pair<'_>]) -> S3Result<AuthScheme>
     }
 }
 
-fn judge_method(method: &Method) -> S3Result<()> {
+fn validate_method(method: &Method) -> S3Result<()> {
     match *method {
         Method::GET | Method::HEAD | Method::PUT | Method::POST | Method::DELETE => Ok(()),
         // CORS preflight requests are handled earlier.
@@ -91,7 +91,7 @@ mod tests {
 
     use super::*;
 
-    fn judged(method: Method, target: &str, headers: &[(&str, &str)]) -> Result<AuthScheme, String> {
+    fn detect_scheme(method: Method, target: &str, headers: &[(&str, &str)]) -> Result<AuthScheme, String> {
         let mut request = Request::builder().method(method).uri(target);
         for (name, value) in headers {
             request = request.header(*name, *value);
@@ -119,7 +119,7 @@ mod tests {
             ("/b/k", &[("authorization", "AWS")], Err("InvalidArgument")),
             ("/b/k", &[("authorization", "")], Err("InvalidArgument")),
         ] {
-            let judged = judged(Method::GET, target, headers);
+            let judged = detect_scheme(Method::GET, target, headers);
             assert_eq!(judged, expected.map_err(str::to_owned), "{target} {headers:?}");
         }
     }
@@ -133,9 +133,9 @@ mod tests {
             ("application/x-www-form-urlencoded", Ok(AuthScheme::SigV4OrAnonymous), Ok(AuthScheme::SigV4OrAnonymous)),
         ] {
             let kind = ("content-type", kind);
-            assert_eq!(judged(Method::POST, "/b", &[kind]), plain.map_err(str::to_owned));
-            assert_eq!(judged(Method::POST, "/b", &[kind, v4]), signed.map_err(str::to_owned));
-            assert_eq!(judged(Method::PUT, "/b", &[kind]), Ok(AuthScheme::SigV4OrAnonymous));
+            assert_eq!(detect_scheme(Method::POST, "/b", &[kind]), plain.map_err(str::to_owned));
+            assert_eq!(detect_scheme(Method::POST, "/b", &[kind, v4]), signed.map_err(str::to_owned));
+            assert_eq!(detect_scheme(Method::PUT, "/b", &[kind]), Ok(AuthScheme::SigV4OrAnonymous));
         }
     }
 
@@ -145,10 +145,10 @@ mod tests {
             [("PATCH", "MethodNotAllowed"), ("MADEUP", "MethodNotAllowed"), ("OPTIONS", "MethodNotAllowed")]
         {
             let method = Method::from_bytes(method.as_bytes()).unwrap();
-            assert_eq!(judged(method, "/b/k", &[]), Err(code.to_owned()));
+            assert_eq!(detect_scheme(method, "/b/k", &[]), Err(code.to_owned()));
         }
         let long = "x".repeat(HEADER_BYTES_MAX);
-        assert_eq!(judged(Method::PUT, "/b/k", &[("x", &long)]), Err("RequestHeaderSectionTooLarge".to_owned()));
-        assert_eq!(judged(Method::PUT, "/b/k", &[("x", &long[1..])]), Ok(AuthScheme::SigV4OrAnonymous));
+        assert_eq!(detect_scheme(Method::PUT, "/b/k", &[("x", &long)]), Err("RequestHeaderSectionTooLarge".to_owned()));
+        assert_eq!(detect_scheme(Method::PUT, "/b/k", &[("x", &long[1..])]), Ok(AuthScheme::SigV4OrAnonymous));
     }
 }

@@ -65,7 +65,7 @@ const SIGNED: &[&str] = &[
 ];
 
 /// Unsigned parameters that are allowed, because they only filter a listing or, like `x-id`, have no effect.
-const HARMLESS: &[&str] = &[
+const UNSIGNED_ALLOWED: &[&str] = &[
     "bucket-region",
     "continuation-token",
     "delimiter",
@@ -118,7 +118,7 @@ impl SigV2Signature {
     pub fn from_request(head: &request::Parts, bucket: Option<&str>, now: WallTime) -> S3Result<Self> {
         let pairs = query_string::pairs(head.uri.query().unwrap_or_default())?;
         let presigned = pairs.iter().any(|pair| pair.name == SIGNATURE);
-        judge_headers(&head.headers)?;
+        validate_headers(&head.headers)?;
         let mut kept: BTreeMap<&str, &Pair<'_>> = BTreeMap::new();
         let (mut hoisted, mut hoisted_names) = (Vec::new(), BTreeSet::new());
         for pair in &pairs {
@@ -135,18 +135,18 @@ impl SigV2Signature {
                 return Err(s3_error!(InvalidArgument, "The parameter {name} was sent more than once."));
             }
         }
-        let mut taken = |name| kept.remove(name).map(|pair| pair.value.as_ref());
+        let mut take = |name| kept.remove(name).map(|pair| pair.value.as_ref());
         let (access_key, signature, date) = if presigned {
             let incomplete =
                 || denied("Query-string authentication requires the Signature, Expires and AWSAccessKeyId parameters");
-            let expires = taken(EXPIRES).ok_or_else(incomplete)?;
-            judge_expiry(expires, now)?;
-            (taken(ACCESS_KEY).ok_or_else(incomplete)?, taken(SIGNATURE).ok_or_else(incomplete)?, expires)
+            let expires = take(EXPIRES).ok_or_else(incomplete)?;
+            validate_expiry(expires, now)?;
+            (take(ACCESS_KEY).ok_or_else(incomplete)?, take(SIGNATURE).ok_or_else(incomplete)?, expires)
         } else {
             let (access_key, signature) = credentials(&head.headers)?;
-            (access_key, signature, judge_date(&head.headers, now)?)
+            (access_key, signature, validate_date(&head.headers, now)?)
         };
-        if let Some(name) = kept.keys().find(|name| !SIGNED.contains(name) && !HARMLESS.contains(name)) {
+        if let Some(name) = kept.keys().find(|name| !SIGNED.contains(name) && !UNSIGNED_ALLOWED.contains(name)) {
             return Err(denied(&format!(
                 "Signature Version 2 does not cover the parameter {name}. Use Signature Version 4."
             )));
@@ -221,7 +221,7 @@ fn unsignable(name: &HeaderName) -> S3Error {
 }
 
 /// Rejects duplicates of signed headers, and headers for signed or chunked payloads, which only SigV4 supports.
-fn judge_headers(headers: &HeaderMap) -> S3Result<()> {
+fn validate_headers(headers: &HeaderMap) -> S3Result<()> {
     for name in ["authorization", "content-md5", "content-type", "date", "x-amz-date"] {
         if headers.get_all(name).iter().nth(1).is_some() {
             return Err(s3_error!(InvalidRequest, "The header {name} was sent more than once."));
@@ -258,7 +258,7 @@ fn credentials(headers: &HeaderMap) -> S3Result<(&str, &str)> {
     })
 }
 
-fn judge_expiry(expires: &str, now: WallTime) -> S3Result<()> {
+fn validate_expiry(expires: &str, now: WallTime) -> S3Result<()> {
     let malformed = || denied(&format!("Invalid date (should be seconds since epoch): {expires}"));
     let expires: u64 = expires.parse().map_err(|_| malformed())?;
     if now.as_millis() / 1000 > expires { Err(denied("Request has expired")) } else { Ok(()) }
@@ -266,11 +266,11 @@ fn judge_expiry(expires: &str, now: WallTime) -> S3Result<()> {
 
 /// Validates the request's date and returns the `Date` line of the string to sign. It is empty if `x-amz-date` is
 /// present.
-fn judge_date(headers: &HeaderMap, now: WallTime) -> S3Result<&str> {
+fn validate_date(headers: &HeaderMap, now: WallTime) -> S3Result<&str> {
     let text = |name| headers.get(name).and_then(|value| HeaderValue::to_str(value).ok());
     let amz = text(HeaderName::from_static("x-amz-date"));
     let date = text(header::DATE);
-    let sent = amz.or(date).and_then(moment);
+    let sent = amz.or(date).and_then(parse_date);
     let sent = sent.ok_or_else(|| denied("AWS authentication requires a valid Date or x-amz-date header"))?;
     let skew = now.as_millis().abs_diff(sent.as_millis());
     if u128::from(skew) > SKEW_MAX.as_millis() {
@@ -280,7 +280,7 @@ fn judge_date(headers: &HeaderMap, now: WallTime) -> S3Result<&str> {
 }
 
 /// Parses an HTTP date, optionally with a numeric zone, or a SigV4 timestamp.
-fn moment(text: &str) -> Option<WallTime> {
+fn parse_date(text: &str) -> Option<WallTime> {
     let compact = time::macros::format_description!("[year][month][day]T[hour][minute][second]Z");
     if let Ok(time) = time::PrimitiveDateTime::parse(text, compact) {
         let millis = time.assume_utc().unix_timestamp().checked_mul(1000)?;
@@ -289,9 +289,9 @@ fn moment(text: &str) -> Option<WallTime> {
     let named = text.strip_suffix("+0000").map(|rest| format!("{rest}GMT"));
     let text = named.as_deref().unwrap_or(text);
     // Ignore the weekday: a wrong one does not change the date.
-    let usual = time::macros::format_description!("[day] [month repr:short] [year] [hour]:[minute]:[second] GMT");
-    let usual = text.split_once(", ").and_then(|(_, date)| time::PrimitiveDateTime::parse(date, usual).ok());
-    if let Some(time) = usual {
+    let imf_date = time::macros::format_description!("[day] [month repr:short] [year] [hour]:[minute]:[second] GMT");
+    let imf_date = text.split_once(", ").and_then(|(_, date)| time::PrimitiveDateTime::parse(date, imf_date).ok());
+    if let Some(time) = imf_date {
         let millis = time.assume_utc().unix_timestamp().checked_mul(1000)?;
         return Some(WallTime(u64::try_from(millis).ok()?));
     }

@@ -30,8 +30,8 @@ pub const SKEW_SECONDS_MAX: u32 = 15 * 60;
 /// Replaces the payload hash if the signature does not cover the body.
 const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
 
-const DAY: &[FormatItem<'_>] = format_description!("[year][month][day]");
-const MOMENT: &[FormatItem<'_>] = format_description!("[year][month][day]T[hour][minute][second]Z");
+const DATE_FORMAT: &[FormatItem<'_>] = format_description!("[year][month][day]");
+const TIMESTAMP_FORMAT: &[FormatItem<'_>] = format_description!("[year][month][day]T[hour][minute][second]Z");
 
 pub const DATE_HEADER: &str = "x-amz-date";
 
@@ -51,17 +51,17 @@ const PAYLOADS: &[&str] = &[
 
 /// Validates the SigV4 fields of a request, if it has any. `server_region` is suggested to clients that send an invalid
 /// region.
-pub fn validate(head: &request::Parts, pairs: &[Pair<'_>], here: &str) -> S3Result<()> {
+pub fn validate(head: &request::Parts, pairs: &[Pair<'_>], server_region: &str) -> S3Result<()> {
     if let Some(sent) = head.headers.get(header::AUTHORIZATION) {
-        return by_header(sent.to_str().unwrap_or_default(), &head.headers, here);
+        return validate_header(sent.to_str().unwrap_or_default(), &head.headers, server_region);
     }
     if pairs.iter().any(|pair| matches!(&*pair.name, "X-Amz-Algorithm" | "X-Amz-Signature" | "X-Amz-Credential")) {
-        return by_query(pairs, here);
+        return validate_query(pairs, server_region);
     }
     Ok(())
 }
 
-fn by_header(sent: &str, headers: &HeaderMap, here: &str) -> S3Result<()> {
+fn validate_header(sent: &str, headers: &HeaderMap, server_region: &str) -> S3Result<()> {
     let malformed =
         |what: String| s3_error!(AuthorizationHeaderMalformed, "The authorization header is malformed; {what}");
     let Some((algorithm, components)) = sent.split_once(' ') else {
@@ -82,7 +82,7 @@ fn by_header(sent: &str, headers: &HeaderMap, here: &str) -> S3Result<()> {
     let mut missing = vec!["Credential", "SignedHeaders", "Signature"];
     for component in components {
         let Some((name, value)) = component.split_once('=').filter(|(_, value)| !value.is_empty()) else {
-            return Err(malformed(format!("the authorization component \"{}\" is malformed.", shown(component))));
+            return Err(malformed(format!("the authorization component \"{}\" is malformed.", xml_safe(component))));
         };
         missing.retain(|other| *other != name);
         if name == "Credential" {
@@ -93,14 +93,14 @@ fn by_header(sent: &str, headers: &HeaderMap, here: &str) -> S3Result<()> {
         (None, Some(credential)) => credential,
         (what, _) => return Err(malformed(format!("missing {}.", what.unwrap_or(&"Credential")))),
     };
-    scope(credential, here, &malformed)?;
-    if !is_dated(headers) {
+    validate_scope(credential, server_region, &malformed)?;
+    if !has_valid_date(headers) {
         return Err(s3_error!(AccessDenied, "AWS authentication requires a valid Date or x-amz-date header"));
     }
-    judge_payload(headers)
+    validate_payload_hash(headers)
 }
 
-fn by_query(pairs: &[Pair<'_>], here: &str) -> S3Result<()> {
+fn validate_query(pairs: &[Pair<'_>], server_region: &str) -> S3Result<()> {
     let malformed = |what: String| s3_error!(AuthorizationQueryParametersError, "{what}");
     let value = |name: &str| pairs.iter().find(|pair| pair.name == name).map(|pair| pair.value.as_ref());
     if PARAMETERS.iter().any(|name| value(name).is_none_or(str::is_empty)) {
@@ -114,15 +114,15 @@ fn by_query(pairs: &[Pair<'_>], here: &str) -> S3Result<()> {
     if value("X-Amz-Algorithm") != ALGORITHM {
         return Err(malformed(format!("X-Amz-Algorithm only supports \"{ALGORITHM}\"")));
     }
-    let of_credential = |what: String| malformed(format!("Error parsing the X-Amz-Credential parameter; {what}"));
-    let day = scope(value("X-Amz-Credential"), here, &of_credential)?;
+    let credential_error = |what: String| malformed(format!("Error parsing the X-Amz-Credential parameter; {what}"));
+    let day = validate_scope(value("X-Amz-Credential"), server_region, &credential_error)?;
     let sent = value("X-Amz-Date");
-    let Ok(moment) = PrimitiveDateTime::parse(sent, MOMENT) else {
+    let Ok(timestamp) = PrimitiveDateTime::parse(sent, TIMESTAMP_FORMAT) else {
         let format = "X-Amz-Date must be in the ISO8601 Long Format \"yyyyMMdd'T'HHmmss'Z'\"";
         return Err(malformed(format.to_owned()));
     };
-    if moment.date() != day {
-        let (day, sent) = (sent_day(value("X-Amz-Credential")), &sent[..8]);
+    if timestamp.date() != day {
+        let (day, sent) = (credential_date(value("X-Amz-Credential")), &sent[..8]);
         return Err(malformed(format!(
             "Invalid credential date \"{day}\". This date is not the same as X-Amz-Date: \"{sent}\"."
         )));
@@ -138,13 +138,13 @@ fn by_query(pairs: &[Pair<'_>], here: &str) -> S3Result<()> {
     }
 }
 
-fn sent_day(credential: &str) -> String {
-    shown(credential.rsplit('/').nth(3).unwrap_or_default())
+fn credential_date(credential: &str) -> String {
+    xml_safe(credential.rsplit('/').nth(3).unwrap_or_default())
 }
 
 /// Validates a credential and returns its date. The format is `key/day/region/service/aws4_request`, and the key may
 /// contain slashes.
-fn scope(credential: &str, here: &str, malformed: &impl Fn(String) -> S3Error) -> S3Result<Date> {
+fn validate_scope(credential: &str, server_region: &str, malformed: &impl Fn(String) -> S3Error) -> S3Result<Date> {
     let mut parts = credential.rsplitn(5, '/');
     let mut next = || parts.next().filter(|part| !part.is_empty());
     let (Some(terminal), Some(service), Some(region), Some(day), Some(_)) = (next(), next(), next(), next(), next())
@@ -153,34 +153,34 @@ fn scope(credential: &str, here: &str, malformed: &impl Fn(String) -> S3Error) -
         return Err(malformed(expected.to_owned()));
     };
     if terminal != TERMINAL {
-        let terminal = shown(terminal);
+        let terminal = xml_safe(terminal);
         return Err(malformed(format!("incorrect terminal \"{terminal}\". This endpoint uses \"{TERMINAL}\".")));
     }
     if service != SERVICE {
-        let service = shown(service);
+        let service = xml_safe(service);
         return Err(malformed(format!("incorrect service \"{service}\". This endpoint belongs to \"s3\".")));
     }
     // Clients that guess a region retry with the one named in the error.
     if Region::new(region.into()).is_err() {
-        return Err(malformed(format!("the region '{}' is wrong; expecting '{here}'", shown(region))));
+        return Err(malformed(format!("the region '{}' is wrong; expecting '{server_region}'", xml_safe(region))));
     }
-    Date::parse(day, DAY).map_err(|_| {
-        let day = shown(day);
+    Date::parse(day, DATE_FORMAT).map_err(|_| {
+        let day = xml_safe(day);
         malformed(format!(
             "incorrect date format \"{day}\". This date in the credential must be in the format \"yyyyMMdd\"."
         ))
     })
 }
 
-fn shown(text: &str) -> String {
+fn xml_safe(text: &str) -> String {
     names::xml_text(text.to_owned())
 }
 
 /// Whether the request has a valid `x-amz-date` or `Date` header.
-fn is_dated(headers: &HeaderMap) -> bool {
+fn has_valid_date(headers: &HeaderMap) -> bool {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     match text(DATE_HEADER) {
-        Some(date) => PrimitiveDateTime::parse(date, MOMENT).is_ok(),
+        Some(date) => PrimitiveDateTime::parse(date, TIMESTAMP_FORMAT).is_ok(),
         None => text("date").is_some_and(|date| httpdate::parse_http_date(date).is_ok()),
     }
 }
@@ -192,13 +192,13 @@ pub fn fill_date_header(headers: &mut HeaderMap) {
         return;
     }
     let sent = headers.get(header::DATE).and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
-    let stamp = sent.and_then(|date| OffsetDateTime::from(date).format(MOMENT).ok());
+    let stamp = sent.and_then(|date| OffsetDateTime::from(date).format(TIMESTAMP_FORMAT).ok());
     if let Some(stamp) = stamp.and_then(|stamp| HeaderValue::try_from(stamp).ok()) {
         headers.insert(DATE_HEADER, stamp);
     }
 }
 
-fn judge_payload(headers: &HeaderMap) -> S3Result<()> {
+fn validate_payload_hash(headers: &HeaderMap) -> S3Result<()> {
     let Some(sent) = headers.get("x-amz-content-sha256").map(|value| value.to_str().unwrap_or_default()) else {
         return Ok(());
     };
@@ -223,30 +223,32 @@ mod tests {
 
     const SCOPE: &str = "K/20260101/eu-west-1/s3/aws4_request";
 
-    fn judged(request: http::request::Builder) -> Result<(), (String, String)> {
+    fn check(request: http::request::Builder) -> Result<(), (String, String)> {
         let (head, ()) = request.body(()).unwrap().into_parts();
-        let said = |error: S3Error| (error.code().as_str().to_owned(), error.message().unwrap_or_default().to_owned());
+        let detail =
+            |error: S3Error| (error.code().as_str().to_owned(), error.message().unwrap_or_default().to_owned());
         let pairs = query_string::pairs(head.uri.query().unwrap_or_default()).unwrap();
-        validate(&head, &pairs, "here").map_err(said)
+        validate(&head, &pairs, "here").map_err(detail)
     }
 
     fn signed(authorization: &str) -> http::request::Builder {
         Request::builder().header("authorization", authorization).header("x-amz-date", "20260101T000000Z")
     }
 
-    fn of(credential: &str) -> String {
+    fn auth_header(credential: &str) -> String {
         format!("{ALGORITHM} Credential={credential}, SignedHeaders=host,Signature=abc")
     }
 
     #[test]
     fn well_formed_requests_pass() {
         for credential in [SCOPE, "K/E/Y/20260101/eu-west-1/s3/aws4_request"] {
-            assert_eq!(judged(signed(&of(credential))), Ok(()));
+            assert_eq!(check(signed(&auth_header(credential))), Ok(()));
         }
-        assert_eq!(judged(Request::builder().uri("/b/k?versionId=1")), Ok(()), "not signed at all");
-        let dated =
-            Request::builder().header("authorization", of(SCOPE)).header("date", "Sun, 06 Nov 1994 08:49:37 GMT");
-        assert_eq!(judged(dated), Ok(()));
+        assert_eq!(check(Request::builder().uri("/b/k?versionId=1")), Ok(()), "not signed at all");
+        let dated = Request::builder()
+            .header("authorization", auth_header(SCOPE))
+            .header("date", "Sun, 06 Nov 1994 08:49:37 GMT");
+        assert_eq!(check(dated), Ok(()));
     }
 
     #[test]
@@ -267,7 +269,7 @@ mod tests {
 
     #[test]
     fn malformed_header_gets_specific_error() {
-        for (sent, code, said) in [
+        for (sent, code, detail) in [
             ("AWS4-HMAC-SHA256".to_owned(), "InvalidArgument", "one and only one"),
             ("AWS4-X Credential=x".into(), "InvalidArgument", "Unsupported"),
             (
@@ -285,33 +287,33 @@ mod tests {
                 "AuthorizationHeaderMalformed",
                 "component \"SignedHeaders\"",
             ),
-            (of("K/20260101/s3/aws4_request"), "AuthorizationHeaderMalformed", "mal-formed"),
-            (of("K/20260101/eu-west-1/s3/aws5_request"), "AuthorizationHeaderMalformed", "aws5_request"),
-            (of("K/20260101/eu-west-1/ec2/aws4_request"), "AuthorizationHeaderMalformed", "ec2"),
-            (of("K/20260101/US/s3/aws4_request"), "AuthorizationHeaderMalformed", "expecting 'here'"),
-            (of("K/2026-1-1/eu-west-1/s3/aws4_request"), "AuthorizationHeaderMalformed", "yyyyMMdd"),
+            (auth_header("K/20260101/s3/aws4_request"), "AuthorizationHeaderMalformed", "mal-formed"),
+            (auth_header("K/20260101/eu-west-1/s3/aws5_request"), "AuthorizationHeaderMalformed", "aws5_request"),
+            (auth_header("K/20260101/eu-west-1/ec2/aws4_request"), "AuthorizationHeaderMalformed", "ec2"),
+            (auth_header("K/20260101/US/s3/aws4_request"), "AuthorizationHeaderMalformed", "expecting 'here'"),
+            (auth_header("K/2026-1-1/eu-west-1/s3/aws4_request"), "AuthorizationHeaderMalformed", "yyyyMMdd"),
         ] {
-            let (found, message) = judged(signed(&sent)).unwrap_err();
-            assert!(found == code && message.contains(said), "{sent}: {found} {message}");
+            let (found, message) = check(signed(&sent)).unwrap_err();
+            assert!(found == code && message.contains(detail), "{sent}: {found} {message}");
         }
-        let undated = Request::builder().header("authorization", of(SCOPE));
-        assert_eq!(judged(undated).unwrap_err().0, "AccessDenied");
-        let payload = signed(&of(SCOPE)).header("x-amz-content-sha256", "abc");
-        assert_eq!(judged(payload).unwrap_err().0, "InvalidArgument");
+        let undated = Request::builder().header("authorization", auth_header(SCOPE));
+        assert_eq!(check(undated).unwrap_err().0, "AccessDenied");
+        let payload = signed(&auth_header(SCOPE)).header("x-amz-content-sha256", "abc");
+        assert_eq!(check(payload).unwrap_err().0, "InvalidArgument");
     }
 
     #[test]
     fn malformed_presigned_url_gets_specific_error() {
-        let address = |change: &str, with: &str| {
-            let sound = format!(
+        let presigned = |change: &str, with: &str| {
+            let valid = format!(
                 "X-Amz-Algorithm={ALGORITHM}&X-Amz-Credential={}&X-Amz-Date=20260101T000000Z&X-Amz-Expires=60\
                  &X-Amz-SignedHeaders=host&X-Amz-Signature=abc",
                 SCOPE.replace('/', "%2F")
             );
-            judged(Request::builder().uri(format!("/b/k?{}", sound.replace(change, with))))
+            check(Request::builder().uri(format!("/b/k?{}", valid.replace(change, with))))
         };
-        assert_eq!(address("", ""), Ok(()));
-        for (change, with, said) in [
+        assert_eq!(presigned("", ""), Ok(()));
+        for (change, with, detail) in [
             ("&X-Amz-Signature=abc", "", "requires the X-Amz-Algorithm"),
             ("Expires=60", "Expires=", "requires the X-Amz-Algorithm"),
             (ALGORITHM, "AWS4-ECDSA-P256-SHA256", "only supports"),
@@ -322,8 +324,11 @@ mod tests {
             ("Expires=60", "Expires=-60", "non-negative"),
             ("Expires=60", "Expires=604801", "less than a week"),
         ] {
-            let (code, message) = address(change, with).unwrap_err();
-            assert!(code == "AuthorizationQueryParametersError" && message.contains(said), "{with}: {code} {message}");
+            let (code, message) = presigned(change, with).unwrap_err();
+            assert!(
+                code == "AuthorizationQueryParametersError" && message.contains(detail),
+                "{with}: {code} {message}"
+            );
         }
     }
 }

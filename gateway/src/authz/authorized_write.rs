@@ -8,7 +8,7 @@ use cairn_metadata::Client;
 use cairn_objects::ObjectError;
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::config::{BucketConfig, ConfigKind};
-use cairn_state_machine::{Operation, Outcome, Refusal, Row};
+use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 use http::{HeaderMap, Uri};
 
 use crate::authz::decision::Decision;
@@ -99,7 +99,7 @@ impl AuthorizedWrite {
             let operation = decision.guard()?.protect(build(&decision)?);
             drop(decision);
             match self.client.propose(vec![operation]).await?.pop().expect("each operation has one outcome") {
-                Outcome::Refused(Refusal::AuthorizationChanged) => {}
+                Outcome::Rejected(Rejection::AuthorizationChanged) => {}
                 outcome => return Ok(outcome),
             }
         }
@@ -111,7 +111,7 @@ impl AuthorizedWrite {
         build: impl Fn(&Decision) -> Result<Operation, GatewayError> + Send,
     ) -> Result<Outcome, GatewayError> {
         match self.propose(build).await? {
-            Outcome::Refused(refusal) => Err(refusal.into()),
+            Outcome::Rejected(rejection) => Err(rejection.into()),
             outcome => Ok(outcome),
         }
     }

@@ -76,8 +76,8 @@ impl BucketAccess {
     }
 
     /// The attributes of a version. `None` for a delete marker, and if the key or version id is malformed.
-    pub(super) fn object(&self, wanted: ObjectRef<'_>) -> Result<Option<Attributes>, GatewayError> {
-        let (Ok(key), Ok(choice)) = (names::key(wanted.key.to_owned()), names::version(wanted.version)) else {
+    pub(super) fn object(&self, object_ref: ObjectRef<'_>) -> Result<Option<Attributes>, GatewayError> {
+        let (Ok(key), Ok(choice)) = (names::key(object_ref.key.to_owned()), names::version(object_ref.version)) else {
             return Ok(None);
         };
         let row = query::version(&self.view, self.id, &key, choice)?;
@@ -85,18 +85,19 @@ impl BucketAccess {
     }
 
     /// Who initiated an upload. `None` if there is no such upload.
-    fn initiator(&self, wanted: Option<ObjectRef<'_>>) -> Result<Option<String>, GatewayError> {
-        let parse =
-            |wanted: ObjectRef<'_>| Some((names::key(wanted.key.to_owned()).ok()?, wanted.upload?.parse().ok()?));
-        let Some((key, upload)) = wanted.and_then(parse) else { return Ok(None) };
+    fn initiator(&self, object_ref: Option<ObjectRef<'_>>) -> Result<Option<String>, GatewayError> {
+        let parse = |object_ref: ObjectRef<'_>| {
+            Some((names::key(object_ref.key.to_owned()).ok()?, object_ref.upload?.parse().ok()?))
+        };
+        let Some((key, upload)) = object_ref.and_then(parse) else { return Ok(None) };
         Ok(query::upload(&self.view, self.id, &key, UploadId(upload))?.map(|row| row.initiator))
     }
 
     /// Which attributes of the existing object are read to evaluate a requirement.
-    pub(super) fn object_inputs(&self, demand: &Requirement) -> ObjectInputs {
-        if demand.object && self.policy.as_ref().is_some_and(Policy::reads_object_tags) {
+    pub(super) fn object_inputs(&self, requirement: &Requirement) -> ObjectInputs {
+        if requirement.object && self.policy.as_ref().is_some_and(Policy::reads_object_tags) {
             ObjectInputs::AclAndTags
-        } else if matches!(demand.need, RequiredGrant::Object(_)) {
+        } else if matches!(requirement.grant, RequiredGrant::Object(_)) {
             ObjectInputs::Acl
         } else {
             ObjectInputs::None
@@ -107,57 +108,57 @@ impl BucketAccess {
     /// absence.
     pub(super) fn allows(
         &self,
-        demand: &Requirement,
-        wanted: Option<ObjectRef<'_>>,
-        facts: &RequestContext<'_>,
+        requirement: &Requirement,
+        object_ref: Option<ObjectRef<'_>>,
+        request_context: &RequestContext<'_>,
     ) -> Result<bool, GatewayError> {
-        let identity = facts.identity;
-        let about = wanted.filter(|_| demand.object);
-        let object = match about.filter(|_| self.object_inputs(demand) != ObjectInputs::None) {
-            Some(wanted) => self.object(wanted)?,
+        let identity = request_context.identity;
+        let subject = object_ref.filter(|_| requirement.object);
+        let object = match subject.filter(|_| self.object_inputs(requirement) != ObjectInputs::None) {
+            Some(object_ref) => self.object(object_ref)?,
             None => None,
         };
-        let (attributes, version) = (object.as_ref(), about.and_then(|wanted| wanted.version));
+        let (attributes, version) = (object.as_ref(), subject.and_then(|object_ref| object_ref.version));
         let action = match version {
-            Some(_) => demand.version_action,
-            None => demand.action,
+            Some(_) => requirement.version_action,
+            None => requirement.action,
         };
-        let mine = identity.id() == Some(self.owner.as_str());
-        let effect = self.effect(identity, action, about, &facts.for_object(version, attributes));
-        if effect == Effect::Deny && !(mine && requirements::is_always_allowed_to_owner(action)) {
+        let is_owner = identity.id() == Some(self.owner.as_str());
+        let effect = self.effect(identity, action, subject, &request_context.for_object(version, attributes));
+        if effect == Effect::Deny && !(is_owner && requirements::is_always_allowed_to_owner(action)) {
             return Ok(false);
         }
-        if let (RequiredGrant::Object(_), Some(_), None) = (demand.need, about, attributes) {
+        if let (RequiredGrant::Object(_), Some(_), None) = (requirement.grant, subject, attributes) {
             // Only callers who may list the object may learn that it is absent. Policies can restrict listings by
             // prefix, and the longest prefix that matches an object is its key.
-            let facts = about.map(|wanted| facts.for_listing(wanted.key));
-            let facts = facts.expect("an object that was looked up has a key");
-            return self.allows(&requirements::LIST, None, &facts);
+            let request_context = subject.map(|object_ref| request_context.for_listing(object_ref.key));
+            let request_context = request_context.expect("an object that was looked up has a key");
+            return self.allows(&requirements::LIST, None, &request_context);
         }
         let restricted = self.block.restrict && self.policy.as_ref().is_some_and(Policy::is_public);
-        if effect == Effect::Allow && (mine || !restricted) {
+        if effect == Effect::Allow && (is_owner || !restricted) {
             return Ok(true);
         }
-        let granted = match demand.need {
+        let granted = match requirement.grant {
             RequiredGrant::Signature => identity.id().is_some(),
-            RequiredGrant::Owner => mine,
+            RequiredGrant::Owner => is_owner,
             // A WRITE grant can add a delete marker, but it cannot destroy a version.
-            RequiredGrant::Bucket(_) if action == requirements::DELETE.version_action => mine,
-            RequiredGrant::UploadWriter | RequiredGrant::Initiator if mine => true,
+            RequiredGrant::Bucket(_) if action == requirements::DELETE.version_action => is_owner,
+            RequiredGrant::UploadWriter | RequiredGrant::Initiator if is_owner => true,
             RequiredGrant::UploadWriter | RequiredGrant::Initiator => {
-                let initiator = self.initiator(about)?;
+                let initiator = self.initiator(subject)?;
                 // A writer may learn that an upload does not exist.
                 let own = initiator.as_deref().is_none_or(|initiator| initiator == identity.id().unwrap_or(ANONYMOUS));
                 let signed_initiator = own && initiator.is_some() && identity.id().is_some();
-                (demand.need == RequiredGrant::Initiator && signed_initiator)
+                (requirement.grant == RequiredGrant::Initiator && signed_initiator)
                     || (own && self.grants(self.acl.as_ref(), identity, Permission::Write))
             }
-            RequiredGrant::Bucket(permission) => mine || self.grants(self.acl.as_ref(), identity, permission),
+            RequiredGrant::Bucket(permission) => is_owner || self.grants(self.acl.as_ref(), identity, permission),
             RequiredGrant::Object(permission) => {
                 let acl = attributes.and_then(|attributes| attributes.acl.as_ref());
                 let owner = acl.and_then(|acl| acl.owner.as_deref()).filter(|_| self.acls_enabled());
                 match owner {
-                    None if mine => true,
+                    None if is_owner => true,
                     Some(owner) if identity.id() == Some(owner) => true,
                     _ => self.grants(acl, identity, permission),
                 }
@@ -191,15 +192,15 @@ impl BucketAccess {
         &self,
         identity: &Identity,
         action: &str,
-        about: Option<ObjectRef<'_>>,
-        facts: &RequestContext<'_>,
+        subject: Option<ObjectRef<'_>>,
+        request_context: &RequestContext<'_>,
     ) -> Effect {
         let Some(policy) = &self.policy else { return Effect::NoMatch };
-        let resource = match about {
-            Some(wanted) => format!("{}/{}", self.name, wanted.key),
+        let resource = match subject {
+            Some(object_ref) => format!("{}/{}", self.name, object_ref.key),
             None => self.name.clone(),
         };
-        policy.effect(identity, action, &resource, facts)
+        policy.effect(identity, action, &resource, request_context)
     }
 
     /// Whether the policy might allow an action on some object. Used when the keys are in the request body.

@@ -43,7 +43,7 @@ impl Target {
         Ok(lookup::find(view, (self.bucket, &self.row), self.key()?, self.version()?)?)
     }
 
-    fn wanted(&self) -> Option<ObjectRef<'_>> {
+    fn object_ref(&self) -> Option<ObjectRef<'_>> {
         let (version, upload) = (self.version.as_deref(), self.upload.as_deref());
         self.key.as_deref().map(|key| ObjectRef { key, version, upload })
     }
@@ -102,20 +102,20 @@ impl Decision {
         cluster: ClusterId,
         view: View,
         (bucket, key): (&str, Option<&str>),
-        facts: &RequestContext<'_>,
+        request_context: &RequestContext<'_>,
     ) -> Result<Self, GatewayError> {
-        let pairs = query_string::pairs(facts.uri.query().unwrap_or_default())?;
+        let pairs = query_string::pairs(request_context.uri.query().unwrap_or_default())?;
         let parameter = |name| pairs.iter().find(|pair| pair.name == name).map(|pair| pair.value.to_string());
         let (version, upload) = (parameter("versionId"), parameter("uploadId"));
         let target = Target { key: key.map(str::to_owned), version, upload, ..Target::resolve(&view, bucket)? };
-        let identity = facts.identity.clone();
+        let identity = request_context.identity.clone();
         let mut decision = Self { cluster, identity, view, target, source: None, inputs: ObjectInputs::None };
-        decision.check_owner(&decision.target, text(facts.headers, "x-amz-expected-bucket-owner"))?;
-        let demand = requirements::for_operation(facts.operation).ok_or_else(denied)?;
-        let mut facts = facts.clone();
+        decision.check_owner(&decision.target, text(request_context.headers, "x-amz-expected-bucket-owner"))?;
+        let requirement = requirements::for_operation(request_context.operation).ok_or_else(denied)?;
+        let mut request_context = request_context.clone();
         // The destination is checked even if the source is missing, so that an unauthorized client always gets 403.
-        let source = decision.authorize_source(&mut facts);
-        decision.inputs = decision.authorize_target(&demand, &facts)?;
+        let source = decision.authorize_source(&mut request_context);
+        decision.inputs = decision.authorize_target(&requirement, &request_context)?;
         decision.source = source?;
         Ok(decision)
     }
@@ -124,37 +124,41 @@ impl Decision {
         require(expected.is_none_or(|expected| expected == owner_of(&target.row, &self.cluster_owner())))
     }
 
-    fn authorize_target(&self, demand: &Requirement, facts: &RequestContext<'_>) -> Result<ObjectInputs, GatewayError> {
+    fn authorize_target(
+        &self,
+        requirement: &Requirement,
+        request_context: &RequestContext<'_>,
+    ) -> Result<ObjectInputs, GatewayError> {
         if self.identity.is_root() {
             // PutObjectAcl keeps the owner that it finds in the object's ACL.
-            return Ok(if matches!(demand.need, RequiredGrant::Object(_)) {
+            return Ok(if matches!(requirement.grant, RequiredGrant::Object(_)) {
                 ObjectInputs::Acl
             } else {
                 ObjectInputs::None
             });
         }
         let bucket_access = self.bucket_access()?;
-        if facts.operation == "DeleteObjects" {
+        if request_context.operation == "DeleteObjects" {
             // The keys are in the body and are authorized one by one. The body is read only if some key could be deleted.
-            let actions = [demand.action, demand.version_action];
+            let actions = [requirement.action, requirement.version_action];
             let possible = actions.iter().any(|action| bucket_access.may_allow(&self.identity, action));
-            require(possible || bucket_access.allows(demand, None, facts)?)?;
+            require(possible || bucket_access.allows(requirement, None, request_context)?)?;
             return Ok(ObjectInputs::None);
         }
         let mut inputs = ObjectInputs::None;
-        for demand in [*demand].iter().chain(&requirements::implied(demand, facts)) {
-            require(bucket_access.allows(demand, self.target.wanted(), facts)?)?;
-            inputs = inputs.max(bucket_access.object_inputs(demand));
+        for requirement in [*requirement].iter().chain(&requirements::implied(requirement, request_context)) {
+            require(bucket_access.allows(requirement, self.target.object_ref(), request_context)?)?;
+            inputs = inputs.max(bucket_access.object_inputs(requirement));
         }
         Ok(inputs)
     }
 
     /// Authorizes reading the source of a copy. If the copy takes over the source's tags, they become the request's tags.
-    fn authorize_source(&self, facts: &mut RequestContext<'_>) -> Result<Option<Target>, GatewayError> {
-        if !matches!(facts.operation, "CopyObject" | "UploadPartCopy") {
+    fn authorize_source(&self, request_context: &mut RequestContext<'_>) -> Result<Option<Target>, GatewayError> {
+        if !matches!(request_context.operation, "CopyObject" | "UploadPartCopy") {
             return Ok(None);
         }
-        let source = match CopySource::parse(text(facts.headers, "x-amz-copy-source").unwrap_or_default()) {
+        let source = match CopySource::parse(text(request_context.headers, "x-amz-copy-source").unwrap_or_default()) {
             Ok(CopySource::Bucket { bucket, key, version_id }) => Target {
                 key: Some(key.into()),
                 version: version_id.map(Into::into),
@@ -165,17 +169,22 @@ impl Decision {
                 return Err(s3_error!(InvalidArgument, "Copy Source must mention the source bucket and key.").into());
             }
         };
-        self.check_owner(&source, text(facts.headers, "x-amz-source-expected-bucket-owner"))?;
+        self.check_owner(&source, text(request_context.headers, "x-amz-source-expected-bucket-owner"))?;
         if self.identity.is_root() {
             return Ok(Some(source));
         }
         let bucket_access = self.bucket_access_of(&source)?;
-        require(bucket_access.allows(&requirements::GET, source.wanted(), facts)?)?;
-        if facts.operation == "CopyObject" && text(facts.headers, "x-amz-tagging-directive") != Some("REPLACE") {
-            let object = source.wanted().map(|wanted| bucket_access.object(wanted)).transpose()?.flatten();
+        require(bucket_access.allows(&requirements::GET, source.object_ref(), request_context)?)?;
+        if request_context.operation == "CopyObject"
+            && text(request_context.headers, "x-amz-tagging-directive") != Some("REPLACE")
+        {
+            let object = source.object_ref().map(|object_ref| bucket_access.object(object_ref)).transpose()?.flatten();
             let tags = object.and_then(|attributes| attributes.tags).unwrap_or_default();
-            require(tags.is_empty() || bucket_access.allows(&requirements::GET_OBJECT_TAGS, source.wanted(), facts)?)?;
-            facts.copied_tags = Some(tags);
+            require(
+                tags.is_empty()
+                    || bucket_access.allows(&requirements::GET_OBJECT_TAGS, source.object_ref(), request_context)?,
+            )?;
+            request_context.copied_tags = Some(tags);
         }
         Ok(Some(source))
     }
@@ -184,29 +193,29 @@ impl Decision {
     pub fn authorize_key(
         &self,
         bucket_access: &BucketAccess,
-        demands: &[Requirement],
-        wanted: ObjectRef<'_>,
-        facts: &RequestContext<'_>,
+        required: &[Requirement],
+        object_ref: ObjectRef<'_>,
+        request_context: &RequestContext<'_>,
     ) -> Result<Option<Guard>, GatewayError> {
         let mut inputs = ObjectInputs::None;
-        for demand in demands.iter().filter(|_| !self.identity.is_root()) {
-            if !bucket_access.allows(demand, Some(wanted), facts)? {
+        for requirement in required.iter().filter(|_| !self.identity.is_root()) {
+            if !bucket_access.allows(requirement, Some(object_ref), request_context)? {
                 return Ok(None);
             }
-            inputs = inputs.max(bucket_access.object_inputs(demand));
+            inputs = inputs.max(bucket_access.object_inputs(requirement));
         }
-        self.guard_of(Some(wanted), inputs).map(Some)
+        self.guard_of(Some(object_ref), inputs).map(Some)
     }
 
     /// The precondition for the writes that this decision allows.
     pub fn guard(&self) -> Result<Guard, GatewayError> {
-        self.guard_of(self.target.wanted(), self.inputs)
+        self.guard_of(self.target.object_ref(), self.inputs)
     }
 
-    fn guard_of(&self, wanted: Option<ObjectRef<'_>>, inputs: ObjectInputs) -> Result<Guard, GatewayError> {
-        let object = match wanted.filter(|_| inputs != ObjectInputs::None) {
-            Some(wanted) => {
-                let (key, version) = (names::key(wanted.key.to_owned())?, names::version(wanted.version)?);
+    fn guard_of(&self, object_ref: Option<ObjectRef<'_>>, inputs: ObjectInputs) -> Result<Guard, GatewayError> {
+        let object = match object_ref.filter(|_| inputs != ObjectInputs::None) {
+            Some(object_ref) => {
+                let (key, version) = (names::key(object_ref.key.to_owned())?, names::version(object_ref.version)?);
                 let row = query::version(&self.view, self.bucket(), &key, version)?;
                 Some(Box::new(ObjectGuard::new(key, version, inputs == ObjectInputs::AclAndTags, row.as_ref())))
             }

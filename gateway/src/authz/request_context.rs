@@ -22,7 +22,7 @@ pub struct RequestContext<'r> {
     /// The tags of the existing object.
     pub tags: Option<Vec<(String, String)>>,
     /// Overrides `s3:prefix` for an implied listing check.
-    pub listed: Option<String>,
+    pub list_prefix: Option<String>,
     /// The version id that is being authorized. For a copy's source and for DeleteObjects it is not in the query.
     pub version: Option<String>,
     /// The tags that a copy takes over from its source, in place of `x-amz-tagging`.
@@ -47,7 +47,7 @@ impl<'r> RequestContext<'r> {
             peer,
             now,
             tags: None,
-            listed: None,
+            list_prefix: None,
             version: None,
             copied_tags: None,
         }
@@ -61,17 +61,17 @@ impl<'r> RequestContext<'r> {
 
     /// The context of a listing with `key` as its prefix. The caller may learn whatever such a listing would show.
     pub fn for_listing(&self, key: &str) -> Self {
-        Self { listed: Some(key.to_owned()), ..self.clone() }
+        Self { list_prefix: Some(key.to_owned()), ..self.clone() }
     }
 
     fn header(&self, name: &str) -> ConditionValue {
         let text = |value: &http::HeaderValue| value.to_str().unwrap_or_default().to_owned();
-        some(self.headers.get_all(name).iter().map(text).collect())
+        from_values(self.headers.get_all(name).iter().map(text).collect())
     }
 
     fn parameter(&self, name: &str) -> ConditionValue {
         let pairs = query_string::pairs(self.uri.query().unwrap_or_default()).unwrap_or_default();
-        some(pairs.into_iter().filter(|pair| pair.name == name).map(|pair| pair.value.into_owned()).collect())
+        from_values(pairs.into_iter().filter(|pair| pair.name == name).map(|pair| pair.value.into_owned()).collect())
     }
 
     fn requested_tags(&self, values: impl FnOnce(tags::Tags) -> Vec<String>) -> ConditionValue {
@@ -79,21 +79,21 @@ impl<'r> RequestContext<'r> {
             return ConditionValue::Unknown;
         }
         if let Some(copied) = &self.copied_tags {
-            return some(values(copied.clone()));
+            return from_values(values(copied.clone()));
         }
         let Some(sent) = self.headers.get("x-amz-tagging") else { return ConditionValue::Absent };
         match sent.to_str().ok().and_then(|text| tags::from_header(text).ok()) {
-            Some(tags) => some(values(tags)),
+            Some(tags) => from_values(values(tags)),
             None => ConditionValue::Unknown,
         }
     }
 }
 
-fn one(value: Option<String>) -> ConditionValue {
-    some(value.into_iter().collect())
+fn single_value(value: Option<String>) -> ConditionValue {
+    from_values(value.into_iter().collect())
 }
 
-fn some(values: Vec<String>) -> ConditionValue {
+fn from_values(values: Vec<String>) -> ConditionValue {
     if values.is_empty() { ConditionValue::Absent } else { ConditionValue::Values(values) }
 }
 
@@ -102,26 +102,26 @@ impl ConditionContext for RequestContext<'_> {
         let Some((space, name)) = key.split_once(':') else { return ConditionValue::Unknown };
         let lower = name.to_ascii_lowercase();
         match (space.to_ascii_lowercase().as_str(), lower.as_str()) {
-            ("aws", "sourceip") => one(self.peer.map(|peer| peer.address.to_canonical().to_string())),
+            ("aws", "sourceip") => single_value(self.peer.map(|peer| peer.address.to_canonical().to_string())),
             // A proxy that terminates TLS is not trusted, so its requests count as unencrypted.
-            ("aws", "securetransport") => one(Some(self.peer.is_some_and(|peer| peer.secure).to_string())),
+            ("aws", "securetransport") => single_value(Some(self.peer.is_some_and(|peer| peer.secure).to_string())),
             ("aws", "referer") => self.header("referer"),
             ("aws", "useragent") => self.header("user-agent"),
-            ("aws", "currenttime" | "epochtime") => one(Some((self.now.as_millis() / 1000).to_string())),
-            ("aws", "userid") => one(self.identity.id().map(str::to_owned)),
+            ("aws", "currenttime" | "epochtime") => single_value(Some((self.now.as_millis() / 1000).to_string())),
+            ("aws", "userid") => single_value(self.identity.id().map(str::to_owned)),
             ("aws", known) if SERVICE_KEYS.contains(&known) => ConditionValue::Absent,
-            ("s3", "versionid") => one(self.version.clone()),
+            ("s3", "versionid") => single_value(self.version.clone()),
             ("s3", "requestobjecttagkeys") => {
                 self.requested_tags(|tags| tags.into_iter().map(|(name, _)| name).collect())
             }
-            ("s3", "prefix") if self.listed.is_some() => one(self.listed.clone()),
+            ("s3", "prefix") if self.list_prefix.is_some() => single_value(self.list_prefix.clone()),
             ("s3", known) if QUERY_KEYS.contains(&known) => self.parameter(known),
             ("s3", known) if HEADER_KEYS.contains(&known) => self.header(known),
             // Tag keys are case-sensitive.
             ("s3", known) if known.starts_with("existingobjecttag/") => {
                 let tag = &name["existingobjecttag/".len()..];
                 let tags = self.tags.iter().flatten();
-                one(tags.filter(|(name, _)| name == tag).map(|(_, value)| value.clone()).next())
+                single_value(tags.filter(|(name, _)| name == tag).map(|(_, value)| value.clone()).next())
             }
             ("s3", known) if known.starts_with("requestobjecttag/") => {
                 let tag = &name["requestobjecttag/".len()..];

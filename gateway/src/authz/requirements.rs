@@ -33,21 +33,21 @@ pub struct Requirement {
     pub action: &'static str,
     /// The action if the request names a version.
     pub version_action: &'static str,
-    pub need: RequiredGrant,
+    pub grant: RequiredGrant,
     /// Whether the policy resource is an object and not the bucket.
     pub object: bool,
 }
 
-const fn bucket(action: &'static str, need: RequiredGrant) -> Requirement {
-    Requirement { action, version_action: action, need, object: false }
+const fn bucket(action: &'static str, grant: RequiredGrant) -> Requirement {
+    Requirement { action, version_action: action, grant, object: false }
 }
 
-const fn object(action: &'static str, need: RequiredGrant) -> Requirement {
-    Requirement { action, version_action: action, need, object: true }
+const fn object(action: &'static str, grant: RequiredGrant) -> Requirement {
+    Requirement { action, version_action: action, grant, object: true }
 }
 
-const fn versioned(action: &'static str, version_action: &'static str, need: RequiredGrant) -> Requirement {
-    Requirement { action, version_action, need, object: true }
+const fn versioned(action: &'static str, version_action: &'static str, grant: RequiredGrant) -> Requirement {
+    Requirement { action, version_action, grant, object: true }
 }
 
 pub const PUT: Requirement = object("PutObject", Bucket(Write));
@@ -132,7 +132,7 @@ pub fn for_operation(operation: &str) -> Option<Requirement> {
         "GetObjectLockConfiguration" => bucket("GetBucketObjectLockConfiguration", Owner),
         "PutObjectLockConfiguration" => bucket("PutBucketObjectLockConfiguration", Owner),
         "PutObject" | "CopyObject" | "CreateMultipartUpload" => PUT,
-        "UploadPart" | "UploadPartCopy" | "CompleteMultipartUpload" => Requirement { need: UploadWriter, ..PUT },
+        "UploadPart" | "UploadPartCopy" | "CompleteMultipartUpload" => Requirement { grant: UploadWriter, ..PUT },
         "AbortMultipartUpload" => object("AbortMultipartUpload", Initiator),
         "ListParts" => object("ListMultipartUploadParts", Initiator),
         "DeleteObject" | "DeleteObjects" => DELETE,
@@ -156,23 +156,24 @@ pub fn for_operation(operation: &str) -> Option<Requirement> {
 const IF_MATCH: &[&str] = &["if-match", "x-amz-if-match-last-modified-time", "x-amz-if-match-size"];
 
 /// The additional requirements that follow from a request's headers.
-pub fn implied(demand: &Requirement, facts: &RequestContext<'_>) -> Vec<Requirement> {
-    let headers = facts.headers;
-    let writes = demand.action == PUT.action;
-    let tags = facts.copied_tags.as_ref().map_or(headers.contains_key("x-amz-tagging"), |tags| !tags.is_empty());
+pub fn implied(requirement: &Requirement, request_context: &RequestContext<'_>) -> Vec<Requirement> {
+    let headers = request_context.headers;
+    let writes = requirement.action == PUT.action;
+    let tags =
+        request_context.copied_tags.as_ref().map_or(headers.contains_key("x-amz-tagging"), |tags| !tags.is_empty());
     let conditional = IF_MATCH.iter().any(|name| headers.contains_key(*name));
     let bypass = text(headers, "x-amz-bypass-governance-retention");
     let implied = [
         // The right to write includes setting the new object's ACL and tags, unless a policy denies that.
-        (writes && grants::is_in_headers(headers), Requirement { need: demand.need, ..PUT_OBJECT_ACL }),
-        (writes && tags, Requirement { need: demand.need, ..PUT_OBJECT_TAGS }),
+        (writes && grants::is_in_headers(headers), Requirement { grant: requirement.grant, ..PUT_OBJECT_ACL }),
+        (writes && tags, Requirement { grant: requirement.grant, ..PUT_OBJECT_TAGS }),
         (writes && headers.contains_key("x-amz-object-lock-mode"), PUT_RETENTION),
         (writes && headers.contains_key("x-amz-object-lock-legal-hold"), PUT_LEGAL_HOLD),
         // The result of a condition reveals something about the existing object.
-        (conditional && (writes || *demand == DELETE), GET),
+        (conditional && (writes || *requirement == DELETE), GET),
         (bypass.is_some_and(|value| value.eq_ignore_ascii_case("true")), BYPASS_GOVERNANCE),
     ];
-    implied.into_iter().filter_map(|(applies, demand)| applies.then_some(demand)).collect()
+    implied.into_iter().filter_map(|(applies, requirement)| applies.then_some(requirement)).collect()
 }
 
 /// Whether an operation with a request body changes an object that must already exist.

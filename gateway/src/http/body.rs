@@ -70,11 +70,11 @@ impl BodyError {
     pub fn classify(error: &(dyn Error + 'static)) -> Self {
         let mut at = Some(error);
         while let Some(error) = at {
-            if let Some(fault) = error.downcast_ref::<Self>() {
-                return fault.clone();
+            if let Some(body_error) = error.downcast_ref::<Self>() {
+                return body_error.clone();
             }
-            if let Some(fault) = error.downcast_ref::<AwsChunkedStreamError>().and_then(Self::of_chunks) {
-                return fault;
+            if let Some(body_error) = error.downcast_ref::<AwsChunkedStreamError>().and_then(Self::from_chunked_error) {
+                return body_error;
             }
             match error.downcast_ref::<UploadStreamError>() {
                 Some(UploadStreamError::Sha256Mismatch) => return Self::Sha256,
@@ -91,7 +91,7 @@ impl BodyError {
         Self::Incomplete
     }
 
-    fn of_chunks(error: &AwsChunkedStreamError) -> Option<Self> {
+    fn from_chunked_error(error: &AwsChunkedStreamError) -> Option<Self> {
         match error {
             AwsChunkedStreamError::Underlying(_) => None,
             AwsChunkedStreamError::SignatureMismatch => Some(Self::ChunkSignature),
@@ -111,7 +111,7 @@ impl BodyError {
 pub struct BodyMonitor {
     /// What an XML body must match. Set once the request is authorised, before anything is read.
     expected: Mutex<Option<Expected>>,
-    fault: OnceLock<BodyError>,
+    body_error: OnceLock<BodyError>,
     /// Whether all of it was read, or there was nothing to read.
     ended: AtomicBool,
     /// Set if the body is parsed as a whole.
@@ -175,19 +175,19 @@ impl BodyMonitor {
 
     /// The first error of the body, if any.
     pub fn error(&self) -> Option<&BodyError> {
-        self.fault.get()
+        self.body_error.get()
     }
 }
 
 /// Incremental digests of a short body.
-struct Running {
+struct DigestCheck {
     expected: Expected,
     hasher: BodyHasher,
     sha256: Sha256,
 }
 
-impl Running {
-    fn verdict(self) -> Result<(), BodyError> {
+impl DigestCheck {
+    fn verify(self) -> Result<(), BodyError> {
         if self.expected.sha256.is_some_and(|sha256| sha256[..] != self.sha256.finalize()[..]) {
             return Err(BodyError::Sha256);
         }
@@ -199,11 +199,11 @@ impl Running {
 /// A body that reports its progress and errors to a [`BodyMonitor`].
 pub struct MonitoredBody<B> {
     inner: B,
-    watch: Arc<BodyMonitor>,
+    monitor: Arc<BodyMonitor>,
     declared: Option<u64>,
     received: u64,
     begun: bool,
-    running: Option<Box<Running>>,
+    digest_check: Option<Box<DigestCheck>>,
     transfer: Arc<Transfer>,
 }
 
@@ -215,56 +215,56 @@ impl<B> core::fmt::Debug for MonitoredBody<B> {
 
 impl<B: Body<Data = Bytes>> MonitoredBody<B> {
     /// Progress is reported to `transfer`, and the body fails when that is cancelled.
-    pub fn new(inner: B, watch: Arc<BodyMonitor>, transfer: Arc<Transfer>) -> Self {
+    pub fn new(inner: B, monitor: Arc<BodyMonitor>, transfer: Arc<Transfer>) -> Self {
         let declared = inner.size_hint().exact();
-        Self { inner, watch, declared, received: 0, begun: false, running: None, transfer }
+        Self { inner, monitor, declared, received: 0, begun: false, digest_check: None, transfer }
     }
 
     fn begin(&mut self) -> Result<(), BodyError> {
         self.begun = true;
-        let expected = self.watch.expected.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let expected = self.monitor.expected.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some(expected) = expected else { return Ok(()) };
         if self.declared.is_some_and(|declared| declared > expected.length_max) {
             return Err(BodyError::TooLarge);
         }
         let hasher = BodyHasher::new(&expected.expected_digests);
-        self.running = Some(Box::new(Running { expected, hasher, sha256: Sha256::new() }));
+        self.digest_check = Some(Box::new(DigestCheck { expected, hasher, sha256: Sha256::new() }));
         // An empty body yields no frame that would trigger verification.
-        if self.declared == Some(0) { self.judge() } else { Ok(()) }
+        if self.declared == Some(0) { self.verify_digests() } else { Ok(()) }
     }
 
-    fn judge(&mut self) -> Result<(), BodyError> {
-        self.running.take().map_or(Ok(()), |running| running.verdict())
+    fn verify_digests(&mut self) -> Result<(), BodyError> {
+        self.digest_check.take().map_or(Ok(()), |digest_check| digest_check.verify())
     }
 
-    fn take_in(&mut self, data: &Bytes) -> Result<(), BodyError> {
+    fn on_data(&mut self, data: &Bytes) -> Result<(), BodyError> {
         self.transfer.advance(data.len());
         self.received += data.len() as u64;
-        self.watch.received.store(self.received, Ordering::Relaxed);
+        self.monitor.received.store(self.received, Ordering::Relaxed);
         if self.declared.is_some_and(|declared| self.received > declared) {
             return Err(BodyError::Overlong);
         }
         if self.declared == Some(self.received) {
-            self.watch.end();
+            self.monitor.end();
         }
-        let Some(running) = &mut self.running else { return Ok(()) };
-        if self.received > running.expected.length_max {
+        let Some(digest_check) = &mut self.digest_check else { return Ok(()) };
+        if self.received > digest_check.expected.length_max {
             return Err(BodyError::TooLarge);
         }
-        running.hasher.update(data);
-        running.sha256.update(data);
+        digest_check.hasher.update(data);
+        digest_check.sha256.update(data);
         // Verify with the last bytes, because a reader that knows the length never polls for the end of the stream.
-        if self.declared == Some(self.received) { self.judge() } else { Ok(()) }
+        if self.declared == Some(self.received) { self.verify_digests() } else { Ok(()) }
     }
 
-    fn record(&self, fault: BodyError) -> BodyError {
+    fn record(&self, body_error: BodyError) -> BodyError {
         // Keep the first error. Later ones are consequences of it.
-        let _ = self.watch.fault.set(fault.clone());
-        fault
+        let _ = self.monitor.body_error.set(body_error.clone());
+        body_error
     }
 
-    fn fail(&self, fault: BodyError) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        Poll::Ready(Some(Err(self.record(fault))))
+    fn fail(&self, body_error: BodyError) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        Poll::Ready(Some(Err(self.record(body_error))))
     }
 
     fn detached(&self, data: Bytes) -> Bytes {
@@ -284,17 +284,17 @@ where
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = &mut *self;
         if !this.begun
-            && let Err(fault) = this.begin()
+            && let Err(body_error) = this.begin()
         {
-            return this.fail(fault);
+            return this.fail(body_error);
         }
         this.transfer.set_waiting(false);
         match Pin::new(&mut this.inner).poll_frame(cx) {
             Poll::Pending if this.transfer.wait_for_body(cx.waker()) => Poll::Pending,
             Poll::Pending => this.fail(BodyError::TooSlow),
-            Poll::Ready(Some(Ok(frame))) => match frame.data_ref().map_or(Ok(()), |data| this.take_in(data)) {
+            Poll::Ready(Some(Ok(frame))) => match frame.data_ref().map_or(Ok(()), |data| this.on_data(data)) {
                 Ok(()) => Poll::Ready(Some(Ok(frame.map_data(|data| this.detached(data))))),
-                Err(fault) => this.fail(fault),
+                Err(body_error) => this.fail(body_error),
             },
             Poll::Ready(Some(Err(error))) => {
                 tracing::debug!(%error, received = this.received, "request body was interrupted");
@@ -304,17 +304,17 @@ where
                 if this.declared.is_some_and(|declared| this.received < declared) {
                     return this.fail(BodyError::Incomplete);
                 }
-                this.watch.end();
-                match this.judge() {
+                this.monitor.end();
+                match this.verify_digests() {
                     Ok(()) => Poll::Ready(None),
-                    Err(fault) => this.fail(fault),
+                    Err(body_error) => this.fail(body_error),
                 }
             }
         }
     }
 
     fn is_end_stream(&self) -> bool {
-        self.begun && self.running.is_none() && self.inner.is_end_stream()
+        self.begun && self.digest_check.is_none() && self.inner.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::units::KIB;
-use cairn_metadata::authorship;
+use cairn_metadata::principal;
 use cairn_objects::budget::{MemoryBudget, Reservation};
 use http::{Method, Request, header, request};
 use s3s::{Body, HttpResponse};
@@ -35,9 +35,9 @@ impl<M> AsRef<[u8]> for Held<M> {
 }
 
 /// A copy of a request that may have a large result and can be executed again: a GET of a bucket or with a query.
-pub fn repeatable(head: &request::Parts, watch: &BodyMonitor) -> Option<Box<request::Parts>> {
+pub fn repeatable(head: &request::Parts, monitor: &BodyMonitor) -> Option<Box<request::Parts>> {
     let may_list = || head.uri.query().is_some() || !head.uri.path().trim_matches('/').contains('/');
-    (head.method == Method::GET && watch.has_ended() && may_list()).then(|| Box::new(head.clone()))
+    (head.method == Method::GET && monitor.has_ended() && may_list()).then(|| Box::new(head.clone()))
 }
 
 /// The request to execute again.
@@ -50,7 +50,7 @@ pub fn repeat(head: &request::Parts) -> Request<Body> {
 pub fn account(
     mut response: HttpResponse,
     method: &Method,
-    watch: &Arc<BodyMonitor>,
+    monitor: &Arc<BodyMonitor>,
     budget: &MemoryBudget,
     reserved: Option<(u64, Reservation)>,
 ) -> Result<HttpResponse, u64> {
@@ -60,7 +60,7 @@ pub fn account(
         return Ok(response);
     };
     // A request that was not authenticated counts as anonymous.
-    authorship::sign("");
+    principal::set("");
     let reserved = reserved.and_then(|(bytes, memory)| (bytes >= length).then_some(memory));
     let held = match reserved.or_else(|| budget.try_reserve(length)) {
         Some(_memory) => Bytes::from_owner(Held { bytes, _memory }),
@@ -70,7 +70,7 @@ pub fn account(
             Bytes::new()
         }
         None if method == Method::GET => return Err(length),
-        None => Bytes::from_owner(Held { bytes, _memory: Arc::clone(watch) }),
+        None => Bytes::from_owner(Held { bytes, _memory: Arc::clone(monitor) }),
     };
     *response.body_mut() = Body::from(held);
     Ok(response)
@@ -86,16 +86,16 @@ mod tests {
 
     #[test]
     fn a_full_budget_drops_only_the_large_result_of_a_get() {
-        let (budget, watch) = (MemoryBudget::new(32 * MIB, Duration::ZERO), Arc::default());
+        let (budget, monitor) = (MemoryBudget::new(32 * MIB, Duration::ZERO), Arc::default());
         let respond = |method, length: u64| {
-            account(HttpResponse::new(Body::from(vec![0; length as usize])), &method, &watch, &budget, None)
+            account(HttpResponse::new(Body::from(vec![0; length as usize])), &method, &monitor, &budget, None)
         };
         let unsent = respond(Method::GET, 24 * MIB).unwrap();
         assert_eq!(respond(Method::GET, MIB).unwrap_err(), MIB);
         respond(Method::GET, UNRESERVED_BYTES_MAX).unwrap();
         let written = respond(Method::POST, MIB).unwrap();
         assert_eq!(written.body().bytes().unwrap().len() as u64, MIB);
-        assert_eq!(Arc::strong_count(&watch), 2, "the result of a write keeps the memory of its request");
+        assert_eq!(Arc::strong_count(&monitor), 2, "the result of a write keeps the memory of its request");
         drop(unsent);
         assert_eq!(budget.reserved(), 0);
     }

@@ -8,7 +8,7 @@ mod limits;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::latency::Foreground;
+use cairn_core::latency::ClientLatency;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -22,10 +22,11 @@ pub use self::limits::{LimitMetrics, Phase, Resource};
 const SMALL_WRITE_BYTES_MAX: u64 = 1 << 20;
 
 /// Histogram buckets for the time to first byte, in seconds.
-const SECONDS: [f64; 14] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+const LATENCY_BUCKETS: [f64; 14] =
+    [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
 /// Operation label for requests that were rejected before their operation was known.
-const NOT_UNDERSTOOD: &str = "none";
+const UNKNOWN_OPERATION: &str = "none";
 
 /// Operation label for health checks.
 pub const HEALTH: &str = "Health";
@@ -55,10 +56,10 @@ struct Outcome {
 pub struct RequestMetrics {
     requests: Family<Outcome, Counter>,
     seconds: Family<Operation, Histogram, fn() -> Histogram>,
-    under_way: Gauge,
+    in_flight: Gauge,
     received_bytes: Counter,
     sent_bytes: Counter,
-    foreground: Arc<Foreground>,
+    foreground: Arc<ClientLatency>,
     pub limits: LimitMetrics,
 }
 
@@ -66,8 +67,8 @@ impl Default for RequestMetrics {
     fn default() -> Self {
         Self {
             requests: Family::default(),
-            seconds: Family::new_with_constructor(|| Histogram::new(SECONDS)),
-            under_way: Gauge::default(),
+            seconds: Family::new_with_constructor(|| Histogram::new(LATENCY_BUCKETS)),
+            in_flight: Gauge::default(),
             received_bytes: Counter::default(),
             sent_bytes: Counter::default(),
             foreground: Arc::default(),
@@ -83,7 +84,7 @@ pub struct CompletedRequest {
     pub operation: Option<&'static str>,
     pub status: u16,
     /// Time until the response began.
-    pub took: Duration,
+    pub latency: Duration,
     /// The bytes of the request's body that were read.
     pub received_bytes: u64,
     /// The declared length of the response body.
@@ -102,28 +103,28 @@ impl Drop for InFlightGuard {
 
 impl RequestMetrics {
     pub fn begin(&self) -> InFlightGuard {
-        self.under_way.inc();
-        InFlightGuard(self.under_way.clone())
+        self.in_flight.inc();
+        InFlightGuard(self.in_flight.clone())
     }
 
-    pub fn record(&self, answered: CompletedRequest) {
-        let operation = answered.operation.unwrap_or(NOT_UNDERSTOOD);
-        self.requests.get_or_create(&Outcome { operation, status: answered.status }).inc();
-        self.seconds.get_or_create(&Operation { operation }).observe(answered.took.as_secs_f64());
-        self.received_bytes.inc_by(answered.received_bytes);
-        self.sent_bytes.inc_by(answered.sent_bytes);
-        match answered.operation {
-            _ if !(200..300).contains(&answered.status) => {}
-            Some("GetObject" | "HeadObject") => self.foreground.reads.record(answered.took),
-            Some("PutObject") if answered.received_bytes <= SMALL_WRITE_BYTES_MAX => {
-                self.foreground.writes.record(answered.took);
+    pub fn record(&self, completed: CompletedRequest) {
+        let operation = completed.operation.unwrap_or(UNKNOWN_OPERATION);
+        self.requests.get_or_create(&Outcome { operation, status: completed.status }).inc();
+        self.seconds.get_or_create(&Operation { operation }).observe(completed.latency.as_secs_f64());
+        self.received_bytes.inc_by(completed.received_bytes);
+        self.sent_bytes.inc_by(completed.sent_bytes);
+        match completed.operation {
+            _ if !(200..300).contains(&completed.status) => {}
+            Some("GetObject" | "HeadObject") => self.foreground.reads.record(completed.latency),
+            Some("PutObject") if completed.received_bytes <= SMALL_WRITE_BYTES_MAX => {
+                self.foreground.writes.record(completed.latency);
             }
             _ => {}
         }
     }
 
     /// Client latencies, by which background work is throttled.
-    pub fn foreground(&self) -> &Arc<Foreground> {
+    pub fn foreground(&self) -> &Arc<ClientLatency> {
         &self.foreground
     }
 
@@ -132,7 +133,7 @@ impl RequestMetrics {
              operation was known";
         registry.register("requests", requests, self.requests.clone());
         registry.register("request_seconds", "Seconds until the response began, by operation", self.seconds.clone());
-        registry.register("requests_in_flight", "Requests whose response has not begun", self.under_way.clone());
+        registry.register("requests_in_flight", "Requests whose response has not begun", self.in_flight.clone());
         let received = "Bytes read from request bodies";
         registry.register("received_bytes", received, self.received_bytes.clone());
         let sent = "Declared bytes of response bodies";
@@ -145,9 +146,9 @@ impl RequestMetrics {
 mod tests {
     use super::*;
 
-    fn told(traffic: &RequestMetrics) -> String {
+    fn encoded(request_metrics: &RequestMetrics) -> String {
         let mut registry = Registry::with_prefix("cairn");
-        traffic.register(&mut registry);
+        request_metrics.register(&mut registry);
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
         text
@@ -155,25 +156,25 @@ mod tests {
 
     #[test]
     fn requests_are_counted_by_operation_and_status() {
-        let traffic = RequestMetrics::default();
-        let answered = CompletedRequest {
+        let request_metrics = RequestMetrics::default();
+        let completed = CompletedRequest {
             operation: Some("PutObject"),
             status: 200,
-            took: Duration::from_millis(3),
+            latency: Duration::from_millis(3),
             received_bytes: 5,
             sent_bytes: 0,
         };
-        traffic.record(answered);
-        traffic.record(answered);
-        traffic.record(CompletedRequest { operation: None, status: 403, sent_bytes: 7, ..answered });
-        traffic.record(CompletedRequest { received_bytes: 2 << 20, ..answered });
-        traffic.record(CompletedRequest { status: 503, received_bytes: 0, ..answered });
+        request_metrics.record(completed);
+        request_metrics.record(completed);
+        request_metrics.record(CompletedRequest { operation: None, status: 403, sent_bytes: 7, ..completed });
+        request_metrics.record(CompletedRequest { received_bytes: 2 << 20, ..completed });
+        request_metrics.record(CompletedRequest { status: 503, received_bytes: 0, ..completed });
         assert_eq!(
-            traffic.foreground().writes.take().quantiles().count,
+            request_metrics.foreground().writes.take().quantiles().count,
             2,
             "large writes are excluded from client latency"
         );
-        let text = told(&traffic);
+        let text = encoded(&request_metrics);
         for line in [
             "cairn_requests_total{operation=\"PutObject\",status=\"200\"} 3",
             "cairn_requests_total{operation=\"none\",status=\"403\"} 1",
@@ -188,10 +189,10 @@ mod tests {
 
     #[test]
     fn request_is_in_flight_until_guard_is_dropped() {
-        let traffic = RequestMetrics::default();
-        let (one, other) = (traffic.begin(), traffic.clone().begin());
-        assert!(told(&traffic).contains("cairn_requests_in_flight 2"));
+        let request_metrics = RequestMetrics::default();
+        let (one, other) = (request_metrics.begin(), request_metrics.clone().begin());
+        assert!(encoded(&request_metrics).contains("cairn_requests_in_flight 2"));
         drop((one, other));
-        assert!(told(&traffic).contains("cairn_requests_in_flight 0"));
+        assert!(encoded(&request_metrics).contains("cairn_requests_in_flight 0"));
     }
 }

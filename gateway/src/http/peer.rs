@@ -13,6 +13,6 @@ pub struct Peer {
 }
 
 /// The URL scheme that the client used.
-pub fn scheme(of_request: &Extensions) -> &'static str {
-    if of_request.get::<Peer>().is_some_and(|peer| peer.secure) { "https" } else { "http" }
+pub fn scheme(extensions: &Extensions) -> &'static str {
+    if extensions.get::<Peer>().is_some_and(|peer| peer.secure) { "https" } else { "http" }
 }

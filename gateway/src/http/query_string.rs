@@ -9,7 +9,7 @@ use s3s::{S3Result, s3_error};
 use crate::http::url_encoding;
 
 /// Initial capacity. A presigned URL has six parameters, and few requests have many more.
-const PAIRS_USUAL: usize = 8;
+const PAIRS_CAPACITY: usize = 8;
 
 /// One parameter.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,11 +24,11 @@ pub struct Pair<'a> {
 impl<'a> Pair<'a> {
     /// The undecoded name and value.
     pub fn raw_parts(&self) -> (&'a str, &'a str) {
-        cut(self.raw)
+        split_pair(self.raw)
     }
 }
 
-fn cut(raw: &str) -> (&str, &str) {
+fn split_pair(raw: &str) -> (&str, &str) {
     memchr::memchr(b'=', raw.as_bytes()).map_or((raw, ""), |at| (&raw[..at], &raw[at + 1..]))
 }
 
@@ -37,9 +37,9 @@ pub fn pairs(query: &str) -> S3Result<Vec<Pair<'_>>> {
     if query.is_empty() {
         return Ok(Vec::new());
     }
-    let mut pairs = Vec::with_capacity(PAIRS_USUAL);
+    let mut pairs = Vec::with_capacity(PAIRS_CAPACITY);
     for raw in query.split('&').filter(|raw| !raw.is_empty()) {
-        let (name, value) = cut(raw);
+        let (name, value) = split_pair(raw);
         pairs.push(Pair { raw, name: decode(name)?, value: decode(value)? });
     }
     Ok(pairs)

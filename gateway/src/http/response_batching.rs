@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Batch if at least this many other requests arrived between two requests of a connection.
-const CROWD_MIN: u64 = 8;
+const CONCURRENCY_MIN: u64 = 8;
 
 /// Counts the requests on all connections of one listener.
 #[derive(Debug, Default)]
@@ -39,9 +39,9 @@ impl BatchedConnection {
     /// Counts a new request. Returns the future to await before its response is sent.
     pub fn yield_point(&self) -> impl Future<Output = ()> + use<> {
         let before = self.requests.fetch_add(1, Ordering::Relaxed);
-        let mut gives_way = before >= self.seen.swap(before + 1, Ordering::Relaxed) + CROWD_MIN;
+        let mut should_yield = before >= self.seen.swap(before + 1, Ordering::Relaxed) + CONCURRENCY_MIN;
         poll_fn(move |cx| {
-            if !std::mem::take(&mut gives_way) {
+            if !std::mem::take(&mut should_yield) {
                 return Poll::Ready(());
             }
             // Move to the end of the current run queue. `yield_now` would also wait for tasks that become runnable
@@ -61,28 +61,28 @@ mod tests {
     use super::*;
 
     /// The order of work (`w`) and send (`s`) steps when all connections receive a request at once.
-    async fn order(seats: &[BatchedConnection]) -> String {
+    async fn order(connections: &[BatchedConnection]) -> String {
         let order = Arc::new(Mutex::new(String::new()));
-        let answer = |seat: &BatchedConnection| {
-            let (turn, order) = (seat.yield_point(), Arc::clone(&order));
+        let respond = |connection: &BatchedConnection| {
+            let (yield_point, order) = (connection.yield_point(), Arc::clone(&order));
             tokio::spawn(async move {
                 order.lock().unwrap().push('w');
-                turn.await;
+                yield_point.await;
                 order.lock().unwrap().push('s');
             })
         };
-        try_join_all(seats.iter().map(answer)).await.unwrap();
+        try_join_all(connections.iter().map(respond)).await.unwrap();
         order.lock().unwrap().clone()
     }
 
     #[tokio::test]
     async fn responses_are_batched_only_under_high_concurrency() {
-        let turns = ResponseBatcher::default();
-        let seats: Vec<BatchedConnection> = (0..12).map(|_| turns.register()).collect();
-        order(&seats).await;
-        assert_eq!(order(&seats).await, "w".repeat(12) + &"s".repeat(12));
+        let batcher = ResponseBatcher::default();
+        let connections: Vec<BatchedConnection> = (0..12).map(|_| batcher.register()).collect();
+        order(&connections).await;
+        assert_eq!(order(&connections).await, "w".repeat(12) + &"s".repeat(12));
         // Idle connections do not count.
-        order(&seats[..3]).await;
-        assert_eq!(order(&seats[..3]).await, "ws".repeat(3));
+        order(&connections[..3]).await;
+        assert_eq!(order(&connections[..3]).await, "ws".repeat(3));
     }
 }

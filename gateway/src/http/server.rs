@@ -55,10 +55,10 @@ const STREAMS_MAX: u32 = 128;
 
 /// How long open connections may send one more request after the listener has closed. A busy client then gets
 /// `Connection: close` with a response, and its next request does not race with the closing of an idle connection.
-const LAST_REQUESTS: Duration = Duration::from_millis(100);
+const LAST_REQUEST_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// How long to wait after `accept` has failed.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The length of the kernel's accept queue. With the default of 128, a burst of connections makes other clients retransmit.
 const BACKLOG: i32 = 4096;
@@ -95,7 +95,7 @@ struct Server {
     tls: Option<Arc<Tls>>,
     limits: Limits,
     builder: auto::Builder<StreamExecutor>,
-    turns: ResponseBatcher,
+    batcher: ResponseBatcher,
     throttle: Arc<Throttle>,
     connections: Slots<Connection>,
     streams: Slots<StreamOccupant>,
@@ -115,7 +115,7 @@ pub fn serve(
         tls,
         limits,
         builder: builder(),
-        turns: ResponseBatcher::default(),
+        batcher: ResponseBatcher::default(),
         throttle: Arc::default(),
         connections,
         streams,
@@ -123,7 +123,7 @@ pub fn serve(
     Box::pin(async move {
         let renewal = async {
             match server.tls.clone() {
-                Some(tls) => tls.keep().await,
+                Some(tls) => tls.reload_periodically().await,
                 None => std::future::pending().await,
             }
         };
@@ -131,7 +131,7 @@ pub fn serve(
             biased;
             never = server.watchdog() => match never {},
             () = renewal => unreachable!("the certificate reload loop never ends"),
-            cut = accept_all(listener, &server, shutdown) => cut,
+            aborted = accept_all(listener, &server, shutdown) => aborted,
         }
     })
 }
@@ -153,7 +153,7 @@ impl Server {
     }
 
     /// Counts the outcome of an admission.
-    fn counted<T>(&self, slot: Option<Slot<T>>, resource: Resource) -> Option<Slot<T>> {
+    fn record_admission<T>(&self, slot: Option<Slot<T>>, resource: Resource) -> Option<Slot<T>> {
         let metrics = &self.service.metrics().limits;
         match &slot {
             None => _ = metrics.rejections(resource).inc(),
@@ -168,7 +168,7 @@ impl Server {
         let (task, registration) = AbortHandle::new_pair();
         let connection = Connection::new(peer.address.into(), task, &self.throttle);
         let slot = self.connections.admit(peer.address.into(), connection.clone());
-        let Some(slot) = self.counted(slot, Resource::Connection) else { return };
+        let Some(slot) = self.record_admission(slot, Resource::Connection) else { return };
         let serving = Box::pin(Arc::clone(self).serve_connection(stream, peer, connection, watcher));
         running.spawn(async move {
             if Abortable::new(serving, registration).await.is_err() {
@@ -185,26 +185,28 @@ impl Server {
         connection: Connection,
         watcher: Watcher,
     ) {
-        let (server, seat) = (Arc::clone(&self), self.turns.register());
+        let (server, batching) = (Arc::clone(&self), self.batcher.register());
         let unread_body = UnreadBody::default();
         let stream = LingeringStream::new(stream, unread_body.clone());
-        let answer = service_fn(move |request: Request<Incoming>| {
+        let hyper_service = service_fn(move |request: Request<Incoming>| {
             // HTTP/2 resets only the stream of a rejected request.
             let has_body = request.version() != Version::HTTP_2 && !request.body().is_end_stream();
             let unread_body = unread_body.clone();
-            let (server, connection, turn) = (Arc::clone(&server), connection.clone(), seat.yield_point());
+            let (server, connection, yield_point) = (Arc::clone(&server), connection.clone(), batching.yield_point());
             async move {
                 let response = server.respond(request, peer, &connection).await;
                 unread_body.set(has_body && !response.status().is_success());
-                turn.await;
+                yield_point.await;
                 Ok::<_, Infallible>(response)
             }
         });
         let ended = match &self.tls {
-            None => watcher.watch(self.builder.serve_connection(TokioIo::new(stream), answer).into_owned()).await,
+            None => {
+                watcher.watch(self.builder.serve_connection(TokioIo::new(stream), hyper_service).into_owned()).await
+            }
             Some(tls) => match tls.accept(stream).await {
                 Ok(stream) => {
-                    watcher.watch(self.builder.serve_connection(TokioIo::new(stream), answer).into_owned()).await
+                    watcher.watch(self.builder.serve_connection(TokioIo::new(stream), hyper_service).into_owned()).await
                 }
                 Err(error) => Err(error.into()),
             },
@@ -225,15 +227,15 @@ impl Server {
         // The connection's own slot covers one request at a time.
         let mut slot = None;
         if concurrent && request.version() == Version::HTTP_2 {
-            slot = self.counted(
+            slot = self.record_admission(
                 self.streams.admit(peer.address.into(), StreamOccupant(Arc::clone(&transfer))),
                 Resource::Stream,
             );
             if slot.is_none() {
                 // No body, because sending one would wait for the client and need the slot that was just denied.
-                let mut refusal = Response::new(Metered::new(s3s::Body::empty(), transfer, None));
-                *refusal.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
-                return refusal;
+                let mut unavailable = Response::new(Metered::new(s3s::Body::empty(), transfer, None));
+                *unavailable.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+                return unavailable;
             }
         }
         request.extensions_mut().insert(peer);
@@ -265,22 +267,22 @@ async fn accept_all(listener: TcpListener, server: &Arc<Server>, mut shutdown: B
         }
     }
     drop(listener);
-    let last = tokio::time::timeout(LAST_REQUESTS, all_ended(&mut running)).await;
+    let last = tokio::time::timeout(LAST_REQUEST_TIMEOUT, join_all(&mut running)).await;
     last.unwrap_or_default();
     let finished = async {
         graceful.shutdown().await;
-        all_ended(&mut running).await;
+        join_all(&mut running).await;
     };
     if tokio::time::timeout(server.limits.shutdown_grace, finished).await.is_ok() {
         return 0;
     }
-    let cut = running.len();
-    tracing::warn!(cut, "aborted connections whose requests did not finish within the shutdown grace period");
+    let aborted = running.len();
+    tracing::warn!(aborted, "aborted connections whose requests did not finish within the shutdown grace period");
     running.shutdown().await;
-    cut
+    aborted
 }
 
-async fn all_ended(running: &mut JoinSet<()>) {
+async fn join_all(running: &mut JoinSet<()>) {
     while running.join_next().await.is_some() {}
 }
 
@@ -317,7 +319,7 @@ async fn accept(listener: &TcpListener, secure: bool) -> (TcpStream, Peer) {
                 // Out of file descriptors, or the client reset the connection. Neither is fatal, and the pause prevents
                 // a busy loop.
                 tracing::warn!(%error, "cannot accept a connection");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
             }
         }
     }

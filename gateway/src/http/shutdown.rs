@@ -11,32 +11,32 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use cairn_core::{Clock, Elapsed};
+use cairn_core::{Clock, MonotonicTime};
 use tokio_util::sync::CancellationToken;
 
 /// If the last readiness probe is older than this, assume that there is no load balancer.
-const ASKED_EVERY_MAX: Duration = Duration::from_secs(30);
+const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// The shutdown state of a gateway.
 #[derive(Debug)]
 pub struct Shutdown {
-    patience: Duration,
+    drain_delay: Duration,
     clock: Arc<dyn Clock>,
-    asked: Mutex<Option<Elapsed>>,
+    last_probe: Mutex<Option<MonotonicTime>>,
     begun: CancellationToken,
-    hurried: CancellationToken,
+    delay_skipped: CancellationToken,
 }
 
 impl Shutdown {
     /// `drain_delay` is the time that load balancers get to notice a shutdown.
-    pub fn new(patience: Duration, clock: Arc<dyn Clock>) -> Self {
-        let (begun, hurried) = (CancellationToken::new(), CancellationToken::new());
-        Self { patience, clock, asked: Mutex::default(), begun, hurried }
+    pub fn new(drain_delay: Duration, clock: Arc<dyn Clock>) -> Self {
+        let (begun, delay_skipped) = (CancellationToken::new(), CancellationToken::new());
+        Self { drain_delay, clock, last_probe: Mutex::default(), begun, delay_skipped }
     }
 
     /// Records a readiness probe.
     pub fn record_probe(&self) {
-        *self.asked.lock().unwrap_or_else(PoisonError::into_inner) = Some(self.clock.elapsed());
+        *self.last_probe.lock().unwrap_or_else(PoisonError::into_inner) = Some(self.clock.elapsed());
     }
 
     /// Makes readiness probes fail from now on.
@@ -50,15 +50,15 @@ impl Shutdown {
 
     /// Ends the drain delay early.
     pub fn skip_delay(&self) {
-        self.hurried.cancel();
+        self.delay_skipped.cancel();
     }
 
     /// Begins the shutdown, and waits for the drain delay if readiness was probed recently.
     pub async fn drained(&self) {
         self.begin();
-        let asked = *self.asked.lock().unwrap_or_else(PoisonError::into_inner);
-        if asked.is_some_and(|asked| self.clock.elapsed().since(asked) < ASKED_EVERY_MAX) {
-            let waited = tokio::time::timeout(self.patience, self.hurried.cancelled()).await;
+        let last_probe = *self.last_probe.lock().unwrap_or_else(PoisonError::into_inner);
+        if last_probe.is_some_and(|last_probe| self.clock.elapsed().since(last_probe) < PROBE_INTERVAL_MAX) {
+            let waited = tokio::time::timeout(self.drain_delay, self.delay_skipped.cancelled()).await;
             waited.unwrap_or_default();
         }
     }
@@ -72,28 +72,28 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(10);
+    const DRAIN_DELAY: Duration = Duration::from_secs(10);
 
-    async fn waited(leaving: &Shutdown) -> Duration {
+    async fn waited(shutdown: &Shutdown) -> Duration {
         let began = Instant::now();
-        leaving.drained().await;
-        assert!(leaving.is_draining());
+        shutdown.drained().await;
+        assert!(shutdown.is_draining());
         began.elapsed()
     }
 
     #[tokio::test(start_paused = true)]
     async fn drain_delay_applies_only_after_recent_probe() {
         let clock = ManualClock::at(WallTime(0));
-        let leaving = Shutdown::new(PATIENCE, clock.clone());
-        assert!(!leaving.is_draining());
-        assert_eq!(waited(&leaving).await, Duration::ZERO, "never probed");
-        leaving.record_probe();
-        clock.advance(ASKED_EVERY_MAX / 2);
-        assert!(waited(&leaving).await >= PATIENCE);
-        clock.advance(ASKED_EVERY_MAX / 2);
-        assert_eq!(waited(&leaving).await, Duration::ZERO, "the last probe is too old");
-        leaving.record_probe();
-        leaving.skip_delay();
-        assert_eq!(waited(&leaving).await, Duration::ZERO, "the delay was skipped");
+        let shutdown = Shutdown::new(DRAIN_DELAY, clock.clone());
+        assert!(!shutdown.is_draining());
+        assert_eq!(waited(&shutdown).await, Duration::ZERO, "never probed");
+        shutdown.record_probe();
+        clock.advance(PROBE_INTERVAL_MAX / 2);
+        assert!(waited(&shutdown).await >= DRAIN_DELAY);
+        clock.advance(PROBE_INTERVAL_MAX / 2);
+        assert_eq!(waited(&shutdown).await, Duration::ZERO, "the last probe is too old");
+        shutdown.record_probe();
+        shutdown.skip_delay();
+        assert_eq!(waited(&shutdown).await, Duration::ZERO, "the delay was skipped");
     }
 }

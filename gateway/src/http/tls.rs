@@ -24,12 +24,12 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use zeroize::Zeroizing;
 
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Size limit for a certificate chain or key file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The paths of a certificate and its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub enum TlsError {
     Malformed { path: PathBuf, what: String },
     /// The key file is accessible to all users.
     #[error("{path} is readable by all users: run `chmod o-rwx {path}`", path = .0.display())]
-    Open(PathBuf),
+    KeyWorldReadable(PathBuf),
 }
 
 /// A loaded certificate. The PEM text of the key is not kept.
@@ -123,35 +123,35 @@ impl Tls {
 
     /// Performs the server side of the handshake.
     pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(&self, stream: S) -> io::Result<TlsStream<S>> {
-        match tokio::time::timeout(HANDSHAKE_MAX, self.acceptor.accept(stream)).await {
-            Ok(greeted) => greeted,
+        match tokio::time::timeout(HANDSHAKE_TIMEOUT, self.acceptor.accept(stream)).await {
+            Ok(result) => result,
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timed out")),
         }
     }
 
     /// Reloads the files. Returns whether the certificate changed.
-    pub fn renew(&self) -> Result<bool, TlsError> {
+    pub fn reload(&self) -> Result<bool, TlsError> {
         let found = self.files.read(&self.provider)?;
         let mut current = self.current.0.write().unwrap_or_else(PoisonError::into_inner);
-        let news = found.hash != current.hash;
-        if news {
+        let changed = found.hash != current.hash;
+        if changed {
             *current = found;
         }
-        Ok(news)
+        Ok(changed)
     }
 
     /// Reloads the files periodically. Never returns.
-    pub async fn keep(self: Arc<Self>) {
-        keep(&self.files.certificate, || self.renew()).await;
+    pub async fn reload_periodically(self: Arc<Self>) {
+        reload_periodically(&self.files.certificate, || self.reload()).await;
     }
 }
 
 /// Calls `reload` periodically and logs the outcome. Never returns.
-pub async fn keep(certificate: &Path, renew: impl Fn() -> Result<bool, TlsError>) {
+pub async fn reload_periodically(certificate: &Path, reload: impl Fn() -> Result<bool, TlsError>) {
     let mut last = None;
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
-        let said = match renew() {
+        tokio::time::sleep(RELOAD_INTERVAL).await;
+        let failure = match reload() {
             Ok(true) => {
                 tracing::info!(certificate = %certificate.display(), "loaded a new TLS certificate");
                 None
@@ -160,14 +160,14 @@ pub async fn keep(certificate: &Path, renew: impl Fn() -> Result<bool, TlsError>
             Err(error) => Some(error.to_string()),
         };
         // Log each distinct error only once.
-        if let Some(error) = said.as_ref().filter(|_| said != last) {
+        if let Some(error) = failure.as_ref().filter(|_| failure != last) {
             tracing::warn!(error, "cannot reload the TLS certificate; the previous one stays in use");
         }
-        last = said;
+        last = failure;
     }
 }
 
-fn bounded(path: &Path) -> Result<Zeroizing<Vec<u8>>, TlsError> {
+fn read_bounded(path: &Path) -> Result<Zeroizing<Vec<u8>>, TlsError> {
     let failed = |source| TlsError::File { path: path.to_owned(), source };
     if fs::metadata(path).map_err(failed)?.len() > FILE_BYTES_MAX {
         return Err(TlsError::Malformed { path: path.to_owned(), what: "file is too large".to_owned() });
@@ -179,10 +179,10 @@ impl TlsFiles {
     /// Loads both files and checks that the key matches the certificate.
     pub fn read(&self, provider: &CryptoProvider) -> Result<Certificate, TlsError> {
         let malformed = |path: &Path, what: String| TlsError::Malformed { path: path.to_owned(), what };
-        let (chain, key) = (bounded(&self.certificate)?, bounded(&self.key)?);
+        let (chain, key) = (read_bounded(&self.certificate)?, read_bounded(&self.key)?);
         let mode = fs::metadata(&self.key).map_err(|source| TlsError::File { path: self.key.clone(), source })?;
         if mode.permissions().mode() & 0o007 != 0 {
-            return Err(TlsError::Open(self.key.clone()));
+            return Err(TlsError::KeyWorldReadable(self.key.clone()));
         }
         let certificates = parse(&self.certificate, &chain)?;
         let valid_until = validity::valid_until(&certificates[0]);
@@ -199,7 +199,7 @@ impl TlsFiles {
 }
 
 /// Loads the certificates in a file as trusted roots.
-pub fn authorities(path: &Path) -> Result<RootCertStore, TlsError> {
+pub fn load_roots(path: &Path) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(path)? {
         let added = roots.add(certificate);
@@ -210,7 +210,7 @@ pub fn authorities(path: &Path) -> Result<RootCertStore, TlsError> {
 
 /// Loads the certificates in a file. Fails if there are none.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    parse(path, &bounded(path)?)
+    parse(path, &read_bounded(path)?)
 }
 
 fn parse(path: &Path, text: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
@@ -226,13 +226,13 @@ mod tests {
 
     use super::*;
 
-    fn write(files: &TlsFiles, made: &Generated<rcgen::KeyPair>) {
-        fs::write(&files.certificate, made.cert.pem()).unwrap();
-        fs::write(&files.key, made.signing_key.serialize_pem()).unwrap();
+    fn write(files: &TlsFiles, generated: &Generated<rcgen::KeyPair>) {
+        fs::write(&files.certificate, generated.cert.pem()).unwrap();
+        fs::write(&files.key, generated.signing_key.serialize_pem()).unwrap();
         fs::set_permissions(&files.key, fs::Permissions::from_mode(0o600)).unwrap();
     }
 
-    fn draw() -> Generated<rcgen::KeyPair> {
+    fn generate() -> Generated<rcgen::KeyPair> {
         generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap()
     }
 
@@ -241,23 +241,23 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let files = TlsFiles { certificate: home.path().join("tls.crt"), key: home.path().join("tls.key") };
         assert!(matches!(Tls::open(files.clone()), Err(TlsError::File { .. })));
-        let (first, second) = (draw(), draw());
+        let (first, second) = (generate(), generate());
         write(&files, &first);
         let tls = Tls::open(files.clone()).unwrap();
         let in_use = || tls.current.0.read().unwrap().certified.cert[0].clone();
         assert_eq!(in_use(), *first.cert.der());
-        assert!(!tls.renew().unwrap());
+        assert!(!tls.reload().unwrap());
         // A partial renewal: new certificate, old key.
         fs::write(&files.certificate, second.cert.pem()).unwrap();
-        assert!(matches!(tls.renew(), Err(TlsError::Malformed { .. })));
+        assert!(matches!(tls.reload(), Err(TlsError::Malformed { .. })));
         assert_eq!(in_use(), *first.cert.der());
         write(&files, &second);
-        assert!(tls.renew().unwrap());
+        assert!(tls.reload().unwrap());
         assert_eq!(in_use(), *second.cert.der());
         fs::set_permissions(&files.key, fs::Permissions::from_mode(0o644)).unwrap();
-        assert!(matches!(tls.renew(), Err(TlsError::Open(_))));
+        assert!(matches!(tls.reload(), Err(TlsError::KeyWorldReadable(_))));
         fs::write(&files.certificate, "").unwrap();
-        assert!(tls.renew().is_err());
+        assert!(tls.reload().is_err());
         assert!(!format!("{tls:?}").contains("PRIVATE"));
     }
 }

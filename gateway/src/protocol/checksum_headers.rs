@@ -25,7 +25,7 @@ pub fn from_headers(headers: &HeaderMap) -> S3Result<ExpectedDigests> {
         let digest = decode(value.as_bytes(), length)
             .ok_or_else(|| s3_error!(InvalidRequest, "Value for {name} header is invalid."))?;
         if checksum.replace(ExpectedChecksum::Header(kind, digest)).is_some() {
-            return Err(several());
+            return Err(multiple_checksums());
         }
     }
     for name in trailer_names(headers)? {
@@ -34,11 +34,11 @@ pub fn from_headers(headers: &HeaderMap) -> S3Result<ExpectedDigests> {
             .and_then(parse_kind)
             .ok_or_else(|| s3_error!(NotImplemented, "The trailer {name} is not implemented."))?;
         if checksum.replace(ExpectedChecksum::Trailer(kind)).is_some() {
-            return Err(several());
+            return Err(multiple_checksums());
         }
     }
     let mut expected_digests = ExpectedDigests { md5, checksum };
-    take_announced(&mut expected_digests, headers)?;
+    apply_algorithm_headers(&mut expected_digests, headers)?;
     Ok(expected_digests)
 }
 
@@ -50,7 +50,7 @@ pub fn md5_only(headers: &HeaderMap) -> S3Result<ExpectedDigests> {
 
 /// Applies the two algorithm headers. `x-amz-sdk-checksum-algorithm` requires a matching checksum, whereas
 /// `x-amz-checksum-algorithm` has it computed if it is absent.
-fn take_announced(expected_digests: &mut ExpectedDigests, headers: &HeaderMap) -> S3Result<()> {
+fn apply_algorithm_headers(expected_digests: &mut ExpectedDigests, headers: &HeaderMap) -> S3Result<()> {
     for header in ["x-amz-sdk-checksum-algorithm", "x-amz-checksum-algorithm"] {
         let Some(announced) = headers.get(header).filter(|value| !value.is_empty()) else { continue };
         let kind = announced.to_str().ok().and_then(parse_kind).map(|(kind, _)| kind);
@@ -83,7 +83,7 @@ pub fn unsupported_algorithm() -> S3Error {
     )
 }
 
-fn several() -> S3Error {
+fn multiple_checksums() -> S3Error {
     s3_error!(InvalidRequest, "Expecting a single x-amz-checksum- header. Multiple checksum Types are not allowed.")
 }
 

@@ -12,7 +12,7 @@ use cairn_objects::encryption::EncryptionError;
 use cairn_objects::{ObjectError, UploadError};
 
 use cairn_state_machine::rows::object::Etag;
-use cairn_state_machine::{Outcome, Refusal, RowError};
+use cairn_state_machine::{Outcome, Rejection, RowError};
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use s3s::{S3Error, S3ErrorCode, s3_error};
 
@@ -62,7 +62,7 @@ macro_rules! from_object_errors {
     )*};
 }
 
-from_object_errors!(ChecksumError, EncryptionError, OutOfMemory, ProposeError, ReadError, Refusal, RowError);
+from_object_errors!(ChecksumError, EncryptionError, OutOfMemory, ProposeError, ReadError, Rejection, RowError);
 
 impl From<S3Error> for GatewayError {
     fn from(error: S3Error) -> Self {
@@ -89,8 +89,10 @@ impl From<PolicyError> for GatewayError {
 
 /// The error for an outcome that its operation cannot have, which is a bug.
 pub fn unexpected(operation: &str, outcome: &Outcome) -> GatewayError {
-    ObjectError::Refused(Refusal::Malformed { reason: format!("unexpected outcome of {operation}: {outcome:?}") })
-        .into()
+    ObjectError::UnexpectedRejection(Rejection::Malformed {
+        reason: format!("unexpected outcome of {operation}: {outcome:?}"),
+    })
+    .into()
 }
 
 /// Formats a time for `Last-Modified` and similar headers.
@@ -141,7 +143,7 @@ fn object_error(error: ObjectError) -> S3Error {
             ConditionalRequestConflict,
             "The object was replaced while this conditional request was in progress. Please try again."
         ),
-        ObjectError::Rejected(refusal) => rejection(&refusal),
+        ObjectError::Rejected(rejection) => rejection_error(&rejection),
         ObjectError::Upload(UploadError::Incomplete) => BodyError::Incomplete.into(),
         ObjectError::Upload(UploadError::Overlong) => BodyError::Overlong.into(),
         ObjectError::Upload(UploadError::TooLarge) => BodyError::TooLarge.into(),
@@ -156,7 +158,7 @@ fn object_error(error: ObjectError) -> S3Error {
         ObjectError::Full => insufficient_capacity(),
         ObjectError::ReadOnly(why) => s3_error!(ServiceUnavailable, "{why}"),
         // A retry would not help, so this is not a 503.
-        ObjectError::Unreadable(lost) if lost.is_final() => {
+        ObjectError::Unreadable(lost) if lost.is_data_loss() => {
             s3_error!(InternalError, "The object is lost: too few of its chunks remain to reconstruct it.")
         }
         ObjectError::Unreadable(_) => {
@@ -165,24 +167,24 @@ fn object_error(error: ObjectError) -> S3Error {
             error
         }
         ObjectError::NoMasterKey { name } => no_such_master_key(&name),
-        ObjectError::Rows(_) | ObjectError::Refused(_) => s3_error!(InternalError),
+        ObjectError::Rows(_) | ObjectError::UnexpectedRejection(_) => s3_error!(InternalError),
     }
 }
 
-fn rejection(refusal: &Refusal) -> S3Error {
-    match refusal {
-        Refusal::Marker => s3_error!(MethodNotAllowed),
-        Refusal::Locked => s3_error!(AccessDenied, "Access Denied because object protected by object lock."),
-        Refusal::NoLock => missing_lock_configuration(),
-        Refusal::VersioningRequired => s3_error!(
+fn rejection_error(rejection: &Rejection) -> S3Error {
+    match rejection {
+        Rejection::IsDeleteMarker => s3_error!(MethodNotAllowed),
+        Rejection::Locked => s3_error!(AccessDenied, "Access Denied because object protected by object lock."),
+        Rejection::ObjectLockNotEnabled => missing_lock_configuration(),
+        Rejection::VersioningRequired => s3_error!(
             InvalidBucketState,
             "Versioning must be 'Enabled' on the bucket to apply a Object Lock configuration"
         ),
-        Refusal::QuotaExceeded { .. } => quota_exceeded(refusal),
-        Refusal::TooManyBuckets { .. } => S3Error::with_message(S3ErrorCode::TooManyBuckets, refusal.to_string()),
-        Refusal::NoSuchUpload => s3_error!(NoSuchUpload),
-        Refusal::BucketNotEmpty => s3_error!(BucketNotEmpty),
-        Refusal::BucketExists { .. } => s3_error!(BucketAlreadyOwnedByYou),
+        Rejection::QuotaExceeded { .. } => quota_exceeded(rejection),
+        Rejection::TooManyBuckets { .. } => S3Error::with_message(S3ErrorCode::TooManyBuckets, rejection.to_string()),
+        Rejection::NoSuchUpload => s3_error!(NoSuchUpload),
+        Rejection::BucketNotEmpty => s3_error!(BucketNotEmpty),
+        Rejection::BucketExists { .. } => s3_error!(BucketAlreadyOwnedByYou),
         _ => s3_error!(InternalError),
     }
 }
@@ -226,8 +228,8 @@ fn encryption_error(error: EncryptionError) -> S3Error {
 }
 
 impl From<BodyError> for S3Error {
-    fn from(fault: BodyError) -> Self {
-        match &fault {
+    fn from(failure: BodyError) -> Self {
+        match &failure {
             BodyError::Incomplete | BodyError::Overlong => s3_error!(IncompleteBody),
             BodyError::TooSlow => s3_error!(RequestTimeout),
             BodyError::OutOfMemory => s3_error!(SlowDown),
@@ -279,8 +281,8 @@ fn insufficient_capacity() -> S3Error {
 }
 
 /// AWS has no bucket quotas. This code is the one that other S3 servers use, and 403 keeps clients from retrying.
-fn quota_exceeded(refused: &Refusal) -> S3Error {
-    let mut error = S3Error::with_message(S3ErrorCode::Custom("QuotaExceeded".into()), refused.to_string());
+fn quota_exceeded(rejection: &Rejection) -> S3Error {
+    let mut error = S3Error::with_message(S3ErrorCode::Custom("QuotaExceeded".into()), rejection.to_string());
     error.set_status_code(StatusCode::FORBIDDEN);
     error
 }
@@ -316,8 +318,8 @@ mod tests {
     #[test]
     fn errors_map_to_s3_codes_and_statuses() {
         let etag = Etag { md5: [0; 16], parts: None };
-        let quota = Refusal::QuotaExceeded { most: 5, unit: cairn_state_machine::outcome::QuotaUnit::Bytes };
-        for (fault, code, status) in [
+        let quota = Rejection::QuotaExceeded { limit: 5, unit: cairn_state_machine::outcome::QuotaUnit::Bytes };
+        for (failure, code, status) in [
             (GatewayError::Object(ObjectError::NoSuchBucket), "NoSuchBucket", 404),
             (GatewayError::Object(ObjectError::NoSuchKey), "NoSuchKey", 404),
             (
@@ -334,22 +336,22 @@ mod tests {
             (GatewayError::NotModified { etag, modified: WallTime(0) }, "NotModified", 304),
             (GatewayError::InvalidRange { size: 5 }, "InvalidRange", 416),
             (GatewayError::Object(ObjectError::Busy), "SlowDown", 503),
-            (GatewayError::from(Refusal::InsufficientCapacity), "InsufficientCapacity", 507),
+            (GatewayError::from(Rejection::InsufficientCapacity), "InsufficientCapacity", 507),
             (ObjectError::from(cairn_placement::PlaceError::Full).into(), "InsufficientCapacity", 507),
             (GatewayError::Object(ObjectError::TooFewDrives(None)), "ServiceUnavailable", 503),
             (GatewayError::Object(ObjectError::NoMasterKey { name: "gone".into() }), "KMS.NotFoundException", 400),
             (GatewayError::Object(ObjectError::Unknown(String::new())), "ServiceUnavailable", 503),
             (GatewayError::Body(BodyError::Incomplete), "IncompleteBody", 400),
             (GatewayError::Body(BodyError::TooLarge), "EntityTooLarge", 400),
-            (GatewayError::from(Refusal::BucketNotEmpty), "BucketNotEmpty", 409),
-            (GatewayError::from(Refusal::Locked), "AccessDenied", 403),
+            (GatewayError::from(Rejection::BucketNotEmpty), "BucketNotEmpty", 409),
+            (GatewayError::from(Rejection::Locked), "AccessDenied", 403),
             (GatewayError::from(quota), "QuotaExceeded", 403),
-            (GatewayError::from(Refusal::TooManyBuckets { limit: 1 }), "TooManyBuckets", 400),
-            (GatewayError::from(Refusal::NoLock), "InvalidRequest", 400),
-            (GatewayError::from(Refusal::VersioningRequired), "InvalidBucketState", 409),
-            (GatewayError::from(Refusal::LeaseHeld), "InternalError", 500),
+            (GatewayError::from(Rejection::TooManyBuckets { limit: 1 }), "TooManyBuckets", 400),
+            (GatewayError::from(Rejection::ObjectLockNotEnabled), "InvalidRequest", 400),
+            (GatewayError::from(Rejection::VersioningRequired), "InvalidBucketState", 409),
+            (GatewayError::from(Rejection::LeaseHeld), "InternalError", 500),
         ] {
-            let error = S3Error::from(fault);
+            let error = S3Error::from(failure);
             assert_eq!((error.code().as_str(), error.status_code().unwrap().as_u16()), (code, status));
         }
     }

@@ -27,9 +27,9 @@ pub struct RequestSummary {
     /// The conditional header, if the request has exactly one.
     condition: Option<&'static str>,
     /// `Access-Control-Request-Method` of a CORS preflight.
-    wanted: Option<HeaderValue>,
+    preflight_method: Option<HeaderValue>,
     /// Whether this is a copy, in which case a "not found" error may concern the source.
-    copies: bool,
+    is_copy: bool,
 }
 
 /// Conditional headers and their spelling in AWS errors.
@@ -45,7 +45,7 @@ const CONDITIONS: &[(&str, &str)] = &[
 ];
 
 /// AWS's messages for codes where s3s has a different one or none.
-const WORDS: &[(&str, &str)] = &[
+const AWS_MESSAGES: &[(&str, &str)] = &[
     ("BucketAlreadyOwnedByYou", "Your previous request to create the named bucket succeeded and you already own it."),
     ("BucketNotEmpty", "The bucket you tried to delete is not empty"),
     ("EntityTooLarge", "Your proposed upload exceeds the maximum allowed size"),
@@ -86,7 +86,7 @@ const WORDS: &[(&str, &str)] = &[
 ];
 
 /// Codes whose documents include `BucketName`.
-const OF_BUCKETS: &[&str] = &[
+const BUCKET_ERROR_CODES: &[&str] = &[
     "BucketAlreadyExists",
     "BucketAlreadyOwnedByYou",
     "BucketNotEmpty",
@@ -113,8 +113,8 @@ impl RequestSummary {
             host: headers.get(header::HOST).cloned(),
             range: headers.get(header::RANGE).cloned(),
             condition: only_condition(headers),
-            wanted: headers.get(header::ACCESS_CONTROL_REQUEST_METHOD).cloned(),
-            copies: headers.contains_key("x-amz-copy-source"),
+            preflight_method: headers.get(header::ACCESS_CONTROL_REQUEST_METHOD).cloned(),
+            is_copy: headers.contains_key("x-amz-copy-source"),
         }
     }
 
@@ -126,11 +126,11 @@ impl RequestSummary {
         let (bucket, key) = match host.and_then(|host| hosts.bucket(host)) {
             Some(bucket) => (Some(bucket), path),
             None => match path.split_once('/') {
-                Some((bucket, key)) => (decoded(bucket), key),
-                None => (decoded(path), ""),
+                Some((bucket, key)) => (decode_path(bucket), key),
+                None => (decode_path(path), ""),
             },
         };
-        (bucket.filter(|bucket| !bucket.is_empty()), decoded(key).filter(|key| !key.is_empty()))
+        (bucket.filter(|bucket| !bucket.is_empty()), decode_path(key).filter(|key| !key.is_empty()))
     }
 
     fn parameter(&self, name: &str) -> Option<String> {
@@ -140,7 +140,7 @@ impl RequestSummary {
 }
 
 /// Decodes part of a path, where `+` is not a space.
-fn decoded(text: &str) -> Option<String> {
+fn decode_path(text: &str) -> Option<String> {
     url_encoding::decode(&text.replace('+', "%2B")).map(Cow::into_owned)
 }
 
@@ -162,40 +162,41 @@ pub struct ResponseContext<'a> {
 }
 
 /// Returns the completed error document, or `None` if `text` is not an error document.
-pub(super) fn complete(text: &Bytes, answered: &HeaderMap, asked: ResponseContext<'_>) -> Option<Bytes> {
-    let begun = text.strip_suffix(b"</Error>")?;
-    let code = std::str::from_utf8(between(begun, b"<Code>", b"</Code>")?.1).ok()?;
-    let mut written = Vec::with_capacity(begun.len() + asked.request.uri.path().len() + 320);
-    match (between(begun, b"<Message>", b"</Message>"), words(code)) {
-        (Some((at, said)), Some(words)) if is_default(code, said) => {
-            written.extend_from_slice(&begun[..at]);
+pub(super) fn complete(text: &Bytes, response_headers: &HeaderMap, context: ResponseContext<'_>) -> Option<Bytes> {
+    let unclosed = text.strip_suffix(b"</Error>")?;
+    let code = std::str::from_utf8(between(unclosed, b"<Code>", b"</Code>")?.1).ok()?;
+    let mut written = Vec::with_capacity(unclosed.len() + context.request.uri.path().len() + 320);
+    match (between(unclosed, b"<Message>", b"</Message>"), aws_message(code)) {
+        (Some((at, message)), Some(words)) if is_default(code, message) => {
+            written.extend_from_slice(&unclosed[..at]);
             escape(words, &mut written);
-            written.extend_from_slice(&begun[at + said.len()..]);
+            written.extend_from_slice(&unclosed[at + message.len()..]);
         }
-        (Some((at, said)), _) => {
-            written.extend_from_slice(&begun[..at]);
-            written.extend_from_slice(with_plain_quotes(said).as_bytes());
-            written.extend_from_slice(&begun[at + said.len()..]);
+        (Some((at, message)), _) => {
+            written.extend_from_slice(&unclosed[..at]);
+            written.extend_from_slice(with_plain_quotes(message).as_bytes());
+            written.extend_from_slice(&unclosed[at + message.len()..]);
         }
         (None, Some(words)) => {
-            written.extend_from_slice(begun);
+            written.extend_from_slice(unclosed);
             element("Message", words, &mut written);
         }
-        (None, None) => written.extend_from_slice(begun),
+        (None, None) => written.extend_from_slice(unclosed),
     }
     // Clients retry with the named region, which helps only if the region was the problem.
-    if code == "AuthorizationHeaderMalformed" && memchr::memmem::find(begun, b"; the region ").is_some() {
-        element("Region", asked.region, &mut written);
+    if code == "AuthorizationHeaderMalformed" && memchr::memmem::find(unclosed, b"; the region ").is_some() {
+        element("Region", context.region, &mut written);
     }
     if code == "InvalidArgument"
-        && let Some(name) = between(begun, b"<Message>", b"</Message>").and_then(|(_, said)| header_blamed(said))
+        && let Some(name) =
+            between(unclosed, b"<Message>", b"</Message>").and_then(|(_, message)| offending_header(message))
     {
         element("ArgumentName", name, &mut written);
     }
-    details(code, answered, asked, &mut written);
-    element("Resource", asked.request.uri.path(), &mut written);
-    element("RequestId", &asked.id.to_string(), &mut written);
-    element("HostId", &asked.id.extended(), &mut written);
+    details(code, response_headers, context, &mut written);
+    element("Resource", context.request.uri.path(), &mut written);
+    element("RequestId", &context.id.to_string(), &mut written);
+    element("HostId", &context.id.extended(), &mut written);
     written.extend_from_slice(b"</Error>");
     Some(Bytes::from(written))
 }
@@ -205,17 +206,17 @@ pub(super) fn complete(text: &Bytes, answered: &HeaderMap, asked: ResponseContex
 pub fn message(error: &S3Error) -> Option<&str> {
     let code = error.code();
     let default = code.default_message();
-    error.message().filter(|said| Some(*said) != default).or_else(|| words(code.as_str())).or(default)
+    error.message().filter(|message| Some(*message) != default).or_else(|| aws_message(code.as_str())).or(default)
 }
 
 /// The `x-amz-*` header with which a message begins. Some clients retry without that header.
-fn header_blamed(said: &[u8]) -> Option<&str> {
-    let name = std::str::from_utf8(said).ok()?.split(' ').next()?;
+fn offending_header(message: &[u8]) -> Option<&str> {
+    let name = std::str::from_utf8(message).ok()?.split(' ').next()?;
     name.starts_with("x-amz-").then_some(name)
 }
 
-fn words(code: &str) -> Option<&'static str> {
-    WORDS.iter().find(|(named, _)| *named == code).map(|(_, words)| *words)
+fn aws_message(code: &str) -> Option<&'static str> {
+    AWS_MESSAGES.iter().find(|(named, _)| *named == code).map(|(_, aws_message)| *aws_message)
 }
 
 /// Unescapes quotes. s3s escapes them and AWS does not, and some clients search for quoted text.
@@ -224,57 +225,58 @@ fn with_plain_quotes(text: &[u8]) -> String {
 }
 
 /// Whether `message` is the default message of s3s for this code.
-fn is_default(code: &str, said: &[u8]) -> bool {
+fn is_default(code: &str, message: &[u8]) -> bool {
     let Ok(code) = code.parse::<S3ErrorCode>();
     let mut default = Vec::new();
     code.default_message().is_some_and(|text| {
         escape(text, &mut default);
-        with_plain_quotes(said).as_bytes() == default
+        with_plain_quotes(message).as_bytes() == default
     })
 }
 
 /// The offset and content of the text between two markers.
-fn between<'t>(text: &'t [u8], before: &[u8], behind: &[u8]) -> Option<(usize, &'t [u8])> {
+fn between<'t>(text: &'t [u8], before: &[u8], after: &[u8]) -> Option<(usize, &'t [u8])> {
     let at = memchr::memmem::find(text, before)? + before.len();
-    let length = memchr::memmem::find(&text[at..], behind)?;
+    let length = memchr::memmem::find(&text[at..], after)?;
     Some((at, &text[at..at + length]))
 }
 
-fn details(code: &str, answered: &HeaderMap, asked: ResponseContext<'_>, out: &mut Vec<u8>) {
-    let request = asked.request;
-    let mut say = |name: &str, value: Option<String>| {
+fn details(code: &str, response_headers: &HeaderMap, context: ResponseContext<'_>, out: &mut Vec<u8>) {
+    let request = context.request;
+    let mut add = |name: &str, value: Option<String>| {
         if let Some(value) = value {
             element(name, &crate::protocol::names::xml_text(value), out);
         }
     };
     match code {
-        "PreconditionFailed" => say("Condition", request.condition.map(str::to_owned)),
+        "PreconditionFailed" => add("Condition", request.condition.map(str::to_owned)),
         "InvalidRange" => {
-            let size =
-                answered.get(header::CONTENT_RANGE).and_then(|range| range.to_str().ok()?.strip_prefix("bytes */"));
-            say("RangeRequested", request.range.as_ref().and_then(|range| range.to_str().ok()).map(str::to_owned));
-            say("ActualObjectSize", size.map(str::to_owned));
+            let size = response_headers
+                .get(header::CONTENT_RANGE)
+                .and_then(|range| range.to_str().ok()?.strip_prefix("bytes */"));
+            add("RangeRequested", request.range.as_ref().and_then(|range| range.to_str().ok()).map(str::to_owned));
+            add("ActualObjectSize", size.map(str::to_owned));
         }
         "MethodNotAllowed" => {
-            say("Method", Some(request.method.to_string()));
-            let marker = answered.contains_key("x-amz-delete-marker");
-            say("ResourceType", marker.then(|| "DeleteMarker".to_owned()));
+            add("Method", Some(request.method.to_string()));
+            let marker = response_headers.contains_key("x-amz-delete-marker");
+            add("ResourceType", marker.then(|| "DeleteMarker".to_owned()));
         }
         "AccessForbidden" => {
-            let wanted = request.wanted.as_ref().and_then(|method| method.to_str().ok());
-            say("Method", Some(wanted.unwrap_or(request.method.as_str()).to_owned()));
-            let kind = if request.target(asked.hosts).1.is_some() { "OBJECT" } else { "BUCKET" };
-            say("ResourceType", Some(kind.to_owned()));
+            let preflight_method = request.preflight_method.as_ref().and_then(|method| method.to_str().ok());
+            add("Method", Some(preflight_method.unwrap_or(request.method.as_str()).to_owned()));
+            let kind = if request.target(context.hosts).1.is_some() { "OBJECT" } else { "BUCKET" };
+            add("ResourceType", Some(kind.to_owned()));
         }
-        "NoSuchUpload" | "InvalidPart" | "InvalidPartOrder" => say("UploadId", request.parameter("uploadId")),
+        "NoSuchUpload" | "InvalidPart" | "InvalidPartOrder" => add("UploadId", request.parameter("uploadId")),
         // The error may concern the copy source, so do not name the target.
-        _ if request.copies => {}
-        "NoSuchKey" => say("Key", request.target(asked.hosts).1),
+        _ if request.is_copy => {}
+        "NoSuchKey" => add("Key", request.target(context.hosts).1),
         "NoSuchVersion" => {
-            say("Key", request.target(asked.hosts).1);
-            say("VersionId", request.parameter("versionId"));
+            add("Key", request.target(context.hosts).1);
+            add("VersionId", request.parameter("versionId"));
         }
-        code if OF_BUCKETS.contains(&code) => say("BucketName", request.target(asked.hosts).0),
+        code if BUCKET_ERROR_CODES.contains(&code) => add("BucketName", request.target(context.hosts).0),
         _ => {}
     }
 }
@@ -311,9 +313,9 @@ mod tests {
     fn document(error: S3Error, request: http::request::Builder) -> String {
         let id = RequestIds::new(NodeId(1), &*SeededEntropy::new(1)).next();
         let request = RequestSummary::from_request(&request.body(()).unwrap());
-        let asked = ResponseContext { request: &request, hosts: &Hosts::new(&[]), region: "here", id };
-        let answer = response::finish(response::from_error(error), asked);
-        String::from_utf8(answer.body().bytes().unwrap().to_vec()).unwrap()
+        let context = ResponseContext { request: &request, hosts: &Hosts::new(&[]), region: "here", id };
+        let response = response::finish(response::from_error(error), context);
+        String::from_utf8(response.body().bytes().unwrap().to_vec()).unwrap()
     }
 
     fn get(target: &str) -> http::request::Builder {
@@ -322,12 +324,12 @@ mod tests {
 
     #[test]
     fn default_messages_are_replaced_with_aws_wording() {
-        for (code, _) in WORDS {
+        for (code, _) in AWS_MESSAGES {
             let Ok(parsed) = code.parse::<S3ErrorCode>();
             let text = document(S3Error::new(parsed), get("/b/k"));
-            let mut said = b"<Message>".to_vec();
-            escape(words(code).unwrap(), &mut said);
-            assert!(text.contains(&format!("{}</Message>", String::from_utf8(said).unwrap())), "{text}");
+            let mut message = b"<Message>".to_vec();
+            escape(aws_message(code).unwrap(), &mut message);
+            assert!(text.contains(&format!("{}</Message>", String::from_utf8(message).unwrap())), "{text}");
             assert_eq!(text.matches("<Message>").count(), 1, "{text}");
         }
         let text = document(s3_error!(InvalidArgument, "a < \"b\""), get("/b/k"));
@@ -363,13 +365,13 @@ mod tests {
             let text = document(error, request);
             assert!(text.contains(expected), "{text}");
         }
-        for (error, request, unsaid) in [
+        for (error, request, absent) in [
             (s3_error!(PreconditionFailed), conditional().header("if-none-match", "x"), "<Condition>"),
             (s3_error!(NoSuchKey), get("/b/k").header("x-amz-copy-source", "/c/d"), "<Key>"),
             (s3_error!(AuthorizationHeaderMalformed, "missing Signature"), get("/b"), "<Region>"),
         ] {
             let text = document(error, request);
-            assert!(!text.contains(unsaid), "{text}");
+            assert!(!text.contains(absent), "{text}");
         }
     }
 }

@@ -46,12 +46,12 @@ impl Form {
         let mut bytes = 0;
         for (field, value) in &mut self.fields {
             if !SIGNED.contains(&field.as_str()) {
-                let asked = value.matches(FILE_NAME).count();
-                bytes += value.len() + asked * name.len();
+                let placeholders = value.matches(FILE_NAME).count();
+                bytes += value.len() + placeholders * name.len();
                 if bytes > HEAD_BYTES_MAX {
                     return Err(s3_error!(MaxPostPreDataLengthExceededError));
                 }
-                if asked > 0 {
+                if placeholders > 0 {
                     *value = value.replace(FILE_NAME, name);
                 }
             }
@@ -92,21 +92,21 @@ pub fn delimiter(boundary: &str) -> Vec<u8> {
 }
 
 /// Parses the bytes of a form that have arrived so far.
-pub fn read(begun: &[u8], boundary: &str) -> S3Result<Progress> {
+pub fn read(input: &[u8], boundary: &str) -> S3Result<Progress> {
     let delimiter = delimiter(boundary);
     // The first delimiter need not be preceded by a line break.
     let first = &delimiter[2..];
-    let mut at = if begun.starts_with(first) {
+    let mut at = if input.starts_with(first) {
         first.len()
     } else {
-        match memmem::find(begun, &delimiter) {
+        match memmem::find(input, &delimiter) {
             Some(before) => before + delimiter.len(),
             None => return Ok(Progress::Incomplete),
         }
     };
     let mut form = Form::default();
     loop {
-        let part = &begun[at..];
+        let part = &input[at..];
         if part.len() < 2 {
             return Ok(Progress::Incomplete);
         }
@@ -124,8 +124,8 @@ pub fn read(begun: &[u8], boundary: &str) -> S3Result<Progress> {
             form.consumed = at;
             return Ok(Progress::File(form));
         }
-        let Some(length) = memmem::find(&begun[at..], &delimiter) else { return Ok(Progress::Incomplete) };
-        let value = std::str::from_utf8(&begun[at..at + length]).map_err(|_| malformed())?;
+        let Some(length) = memmem::find(&input[at..], &delimiter) else { return Ok(Progress::Incomplete) };
+        let value = std::str::from_utf8(&input[at..at + length]).map_err(|_| malformed())?;
         if form.field(&name).is_some() {
             return Err(s3_error!(InvalidArgument, "A form field was specified more than once."));
         }
@@ -156,11 +156,11 @@ fn disposition(headers: &[u8]) -> S3Result<(String, Option<String>)> {
 fn parameters(value: &str) -> Vec<(String, String)> {
     let mut found = Vec::new();
     let mut rest = value;
-    while let Some((_, behind)) = rest.split_once(';') {
-        rest = behind.trim_start();
-        let Some((name, begun)) = rest.split_once('=') else { break };
+    while let Some((_, after)) = rest.split_once(';') {
+        rest = after.trim_start();
+        let Some((name, input)) = rest.split_once('=') else { break };
         let mut text = String::new();
-        if let Some(quoted) = begun.strip_prefix('"') {
+        if let Some(quoted) = input.strip_prefix('"') {
             let mut chars = quoted.char_indices().peekable();
             let mut end = quoted.len();
             while let Some((at, char)) = chars.next() {
@@ -175,9 +175,9 @@ fn parameters(value: &str) -> Vec<(String, String)> {
             }
             rest = &quoted[end..];
         } else {
-            let end = begun.find(';').unwrap_or(begun.len());
-            text.push_str(begun[..end].trim());
-            rest = &begun[end..];
+            let end = input.find(';').unwrap_or(input.len());
+            text.push_str(input[..end].trim());
+            rest = &input[end..];
         }
         found.push((name.trim().to_ascii_lowercase(), text));
     }
@@ -218,8 +218,8 @@ mod tests {
             form.expand().map(|()| form.fields).map_err(|error| error.code().as_str().to_owned())
         };
         let sent = [("key", "a/${filename}-${filename}"), ("x-amz-meta-of", "${filename}"), ("policy", "${filename}")];
-        let wanted = [("key", "a/b-b"), ("x-amz-meta-of", "b"), ("policy", "${filename}")];
-        assert_eq!(expanded(&sent, Some("b")), Ok(fields(&wanted)));
+        let expected = [("key", "a/b-b"), ("x-amz-meta-of", "b"), ("policy", "${filename}")];
+        assert_eq!(expanded(&sent, Some("b")), Ok(fields(&expected)));
         assert_eq!(expanded(&[("key", "a${filename}")], None), Ok(fields(&[("key", "a")])));
         assert_eq!(expanded(&[("key", "${filename}")], Some("${filename}")), Ok(fields(&[("key", "${filename}")])));
         let (long, many) = ("x".repeat(HEAD_BYTES_MAX / 4), "${filename}".repeat(5));

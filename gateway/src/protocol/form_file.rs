@@ -18,21 +18,21 @@ use crate::protocol::form;
 const TAIL_BYTES_MAX: usize = 64 * 1024;
 
 /// Finds the delimiter that ends the file.
-struct Cutter {
+struct DelimiterScanner {
     delimiter: Finder<'static>,
     kept: Bytes,
 }
 
 /// The result of scanning more input.
-enum Cut {
+enum Scanned {
     /// File data, with more to follow.
     More(Bytes),
     /// The last file data, and the bytes after the delimiter.
     End(Bytes, Bytes),
 }
 
-impl Cutter {
-    fn cut(&mut self, data: Bytes) -> Cut {
+impl DelimiterScanner {
+    fn scan(&mut self, data: Bytes) -> Scanned {
         let mut data = if self.kept.is_empty() {
             data
         } else {
@@ -43,14 +43,14 @@ impl Cutter {
         };
         let delimiter = self.delimiter.needle();
         if let Some(at) = self.delimiter.find(&data) {
-            let behind = data.split_off(at + delimiter.len());
+            let after = data.split_off(at + delimiter.len());
             data.truncate(at);
-            return Cut::End(data, behind);
+            return Scanned::End(data, after);
         }
         let longest = data.len().min(delimiter.len() - 1);
         let kept = (1..=longest).rev().find(|&length| data.ends_with(&delimiter[..length])).unwrap_or(0);
         self.kept = data.split_off(data.len() - kept);
-        Cut::More(data)
+        Scanned::More(data)
     }
 }
 
@@ -65,7 +65,7 @@ enum State {
 /// The file of a form as a request body. Fails if the form is truncated or the file's length is out of range.
 pub struct FileBody<B> {
     inner: B,
-    cutter: Cutter,
+    scanner: DelimiterScanner,
     state: State,
     length: u64,
     range: RangeInclusive<u64>,
@@ -81,8 +81,8 @@ impl<B> FileBody<B> {
     /// `rest` is the part of the file that has already been read. The file's length must be within `range`.
     pub fn new(inner: B, rest: Bytes, boundary: &str, range: RangeInclusive<u64>) -> Self {
         let delimiter = Finder::new(&form::delimiter(boundary)).into_owned();
-        let cutter = Cutter { delimiter, kept: Bytes::new() };
-        Self { inner, cutter, state: State::File(Some(rest)), length: 0, range }
+        let scanner = DelimiterScanner { delimiter, kept: Bytes::new() };
+        Self { inner, scanner, state: State::File(Some(rest)), length: 0, range }
     }
 
     fn count(&mut self, data: &Bytes) -> Result<(), BodyError> {
@@ -91,18 +91,18 @@ impl<B> FileBody<B> {
     }
 
     /// Consumes input and returns the file data in it.
-    fn take_in(&mut self, data: Bytes) -> Result<Bytes, BodyError> {
-        match self.cutter.cut(data) {
-            Cut::More(data) => {
+    fn on_data(&mut self, data: Bytes) -> Result<Bytes, BodyError> {
+        match self.scanner.scan(data) {
+            Scanned::More(data) => {
                 self.count(&data)?;
                 Ok(data)
             }
-            Cut::End(data, behind) => {
+            Scanned::End(data, after) => {
                 self.count(&data)?;
                 if self.length < *self.range.start() {
                     return Err(BodyError::TooSmall);
                 }
-                self.state = State::Tail(BytesMut::from(&behind[..behind.len().min(TAIL_BYTES_MAX)]));
+                self.state = State::Tail(BytesMut::from(&after[..after.len().min(TAIL_BYTES_MAX)]));
                 Ok(data)
             }
         }
@@ -139,7 +139,7 @@ where
                             None => return Poll::Ready(Some(Err(BodyError::Incomplete))),
                         },
                     };
-                    let data = self.take_in(data)?;
+                    let data = self.on_data(data)?;
                     if !data.is_empty() {
                         return Poll::Ready(Some(Ok(data)));
                     }
@@ -222,14 +222,14 @@ mod tests {
 
     #[tokio::test]
     async fn unterminated_form_fails() {
-        for (text, fault) in [
+        for (text, error) in [
             ("bar", BodyError::Incomplete),
             ("bar\r\n--xy", BodyError::Incomplete),
             ("bar\r\n--xyz", BodyError::Incomplete),
             ("bar\r\n--xyz-", BodyError::Incomplete),
             ("bar\r\n--xyzzy", BodyError::Form),
         ] {
-            assert_eq!(read(text, 3, 0..=9).await, Err(fault), "{text}");
+            assert_eq!(read(text, 3, 0..=9).await, Err(error), "{text}");
         }
     }
 

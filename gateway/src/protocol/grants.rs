@@ -145,14 +145,14 @@ pub fn acl_to_s3(acl: Option<&Acl>, bucket_owner: &str, cluster_owner: &str) -> 
         }
     };
     let mut grants: Vec<&Grant> = grants.iter().collect();
-    grants.sort_by_key(|grant| place(grant));
-    let grants = grants.into_iter().map(|grant| shown_grant(grant, cluster_owner)).collect();
+    grants.sort_by_key(|grant| sort_key(grant));
+    let grants = grants.into_iter().map(|grant| grant_to_s3(grant, cluster_owner)).collect();
     (owner_to_s3(owner, cluster_owner), grants)
 }
 
 /// A fixed display order, independent of how the ACL was set. Groups come first, so that public grants are not
 /// overlooked. Within each kind of grantee, FULL_CONTROL comes last.
-fn place(grant: &Grant) -> (u8, u8) {
+fn sort_key(grant: &Grant) -> (u8, u8) {
     let grantee = match grant.grantee {
         Grantee::Everyone => 0,
         Grantee::Authenticated => 1,
@@ -169,7 +169,7 @@ fn place(grant: &Grant) -> (u8, u8) {
     (grantee, permission)
 }
 
-fn shown_grant(grant: &Grant, cluster_owner: &str) -> S3Grant {
+fn grant_to_s3(grant: &Grant, cluster_owner: &str) -> S3Grant {
     let of_group = |uri: &str| S3Grantee {
         display_name: None,
         email_address: None,
@@ -211,7 +211,7 @@ mod tests {
         Identity::User { id: id.into(), access_key: format!("key of {id}"), root: false }
     }
 
-    fn asked(sent: &[(&'static str, &str)]) -> Result<Option<RequestedAcl>, String> {
+    fn parse(sent: &[(&'static str, &str)]) -> Result<Option<RequestedAcl>, String> {
         let pairs =
             sent.iter().map(|(name, value)| (HeaderName::from_static(name), HeaderValue::try_from(*value).unwrap()));
         from_headers(&pairs.collect()).map_err(|error| error.code().as_str().to_owned())
@@ -219,8 +219,8 @@ mod tests {
 
     #[test]
     fn headers_specify_canned_acl_or_grants() {
-        assert_eq!(asked(&[]), Ok(None));
-        assert_eq!(asked(&[("x-amz-acl", "public-read")]), Ok(Some(RequestedAcl::Canned(CannedAcl::PublicRead))));
+        assert_eq!(parse(&[]), Ok(None));
+        assert_eq!(parse(&[("x-amz-acl", "public-read")]), Ok(Some(RequestedAcl::Canned(CannedAcl::PublicRead))));
         let grants = vec![
             Grant { grantee: Grantee::User("ab".into()), permission: Permission::Read },
             Grant { grantee: Grantee::Everyone, permission: Permission::Read },
@@ -228,7 +228,7 @@ mod tests {
         ];
         let read = format!("id=\"ab\", uri=\"{EVERYONE}\"");
         let sent = [("x-amz-grant-read", read.as_str()), ("x-amz-grant-write-acp", "id=cd")];
-        assert_eq!(asked(&sent), Ok(Some(RequestedAcl::Grants(grants))));
+        assert_eq!(parse(&sent), Ok(Some(RequestedAcl::Grants(grants))));
         for (sent, code) in [
             (&[("x-amz-acl", "made-up")][..], "InvalidArgument"),
             (&[("x-amz-acl", "aws-exec-read")], "NotImplemented"),
@@ -237,7 +237,7 @@ mod tests {
             (&[("x-amz-grant-read", "uri=\"http://x\"")], "InvalidArgument"),
             (&[("x-amz-grant-read", "emailAddress=\"a@b\"")], "UnresolvableGrantByEmailAddress"),
         ] {
-            assert_eq!(asked(sent), Err(code.to_owned()), "{sent:?}");
+            assert_eq!(parse(sent), Err(code.to_owned()), "{sent:?}");
         }
     }
 
@@ -245,25 +245,29 @@ mod tests {
     fn canned_acls_grant_expected_permissions() {
         use Permission::{Read, ReadAcl, Write, WriteAcl};
         let of = |canned| Acl { owner: Some("owner".into()), grants: canned_grants(canned, "owner", "bucket") };
-        let nobody = Identity::Anonymous;
-        for (canned, identity, wanted, granted) in [
+        let anonymous = Identity::Anonymous;
+        for (canned, identity, requested, granted) in [
             (CannedAcl::Private, &user("owner"), WriteAcl, true),
             (CannedAcl::Private, &user("bucket"), Read, false),
-            (CannedAcl::Private, &nobody, Read, false),
-            (CannedAcl::PublicRead, &nobody, Read, true),
-            (CannedAcl::PublicRead, &nobody, Write, false),
-            (CannedAcl::PublicRead, &nobody, ReadAcl, false),
-            (CannedAcl::PublicReadWrite, &nobody, Write, true),
-            (CannedAcl::AuthenticatedRead, &nobody, Read, false),
+            (CannedAcl::Private, &anonymous, Read, false),
+            (CannedAcl::PublicRead, &anonymous, Read, true),
+            (CannedAcl::PublicRead, &anonymous, Write, false),
+            (CannedAcl::PublicRead, &anonymous, ReadAcl, false),
+            (CannedAcl::PublicReadWrite, &anonymous, Write, true),
+            (CannedAcl::AuthenticatedRead, &anonymous, Read, false),
             (CannedAcl::AuthenticatedRead, &user("x"), Read, true),
             (CannedAcl::BucketOwnerRead, &user("bucket"), Read, true),
             (CannedAcl::BucketOwnerRead, &user("bucket"), WriteAcl, false),
             (CannedAcl::BucketOwnerFullControl, &user("bucket"), WriteAcl, true),
             (CannedAcl::LogDeliveryWrite, &user("x"), Write, false),
         ] {
-            assert_eq!(permits(&of(canned), identity, wanted, false), granted, "{canned:?} {identity:?} {wanted:?}");
+            assert_eq!(
+                permits(&of(canned), identity, requested, false),
+                granted,
+                "{canned:?} {identity:?} {requested:?}"
+            );
         }
-        assert!(!permits(&of(CannedAcl::PublicReadWrite), &nobody, Read, true), "public grants are ignored");
+        assert!(!permits(&of(CannedAcl::PublicReadWrite), &anonymous, Read, true), "public grants are ignored");
         assert!(
             is_public(&of(CannedAcl::AuthenticatedRead).grants) && !is_public(&of(CannedAcl::BucketOwnerRead).grants)
         );
@@ -286,7 +290,7 @@ mod tests {
         let public = canned_grants(CannedAcl::PublicReadWrite, "me", "me");
         for grants in [[&users[1..], &public[..]].concat(), [&public[1..], &users[..]].concat()] {
             let (_, grants) = acl_to_s3(Some(&Acl { owner: None, grants }), "me", "me");
-            let shown: Vec<_> = grants
+            let listed: Vec<_> = grants
                 .iter()
                 .map(|grant| {
                     let grantee = grant.grantee.as_ref().unwrap();
@@ -295,7 +299,7 @@ mod tests {
                 .collect();
             let everyone = [(None, "READ"), (None, "WRITE")];
             let me = [(Some("me"), "READ"), (Some("me"), "WRITE_ACP"), (Some("me"), "FULL_CONTROL")];
-            assert_eq!(shown, [&everyone[..], &me[..]].concat());
+            assert_eq!(listed, [&everyone[..], &me[..]].concat());
         }
     }
 }

@@ -67,8 +67,8 @@ pub fn checksum(checksum: &Checksum) -> String {
 }
 
 /// The S3 name of a composite or full-object checksum type.
-pub fn checksum_type(of_parts: bool) -> &'static str {
-    if of_parts { ChecksumType::COMPOSITE } else { ChecksumType::FULL_OBJECT }
+pub fn checksum_type(composite: bool) -> &'static str {
+    if composite { ChecksumType::COMPOSITE } else { ChecksumType::FULL_OBJECT }
 }
 
 macro_rules! put_value {

@@ -22,9 +22,9 @@ pub struct PrebuiltBody(pub Bytes);
 impl PrebuiltBody {
     /// A response whose body [`finish`] replaces with this one.
     pub fn into_response<T: Default>(self) -> S3Response<T> {
-        let mut answer = S3Response::new(T::default());
-        answer.extensions.insert(self);
-        answer
+        let mut response = S3Response::new(T::default());
+        response.extensions.insert(self);
+        response
     }
 }
 
@@ -33,63 +33,63 @@ pub fn from_error(error: S3Error) -> HttpResponse {
     let status = error.status_code().unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     error.to_http_response().unwrap_or_else(|error| {
         tracing::error!(%error, "cannot serialize an error response");
-        let mut answer = HttpResponse::new(Body::empty());
-        *answer.status_mut() = status;
-        answer
+        let mut response = HttpResponse::new(Body::empty());
+        *response.status_mut() = status;
+        response
     })
 }
 
 /// Finishes a response. A `StatusCode` in its extensions overrides the fixed status that s3s uses for the operation.
-pub fn finish(mut answer: HttpResponse, asked: ResponseContext<'_>) -> HttpResponse {
-    if let Some(status) = answer.extensions_mut().remove::<StatusCode>() {
-        *answer.status_mut() = status;
+pub fn finish(mut response: HttpResponse, context: ResponseContext<'_>) -> HttpResponse {
+    if let Some(status) = response.extensions_mut().remove::<StatusCode>() {
+        *response.status_mut() = status;
     }
-    if let Some(PrebuiltBody(document)) = answer.extensions_mut().remove() {
-        answer.headers_mut().remove(CONTENT_LENGTH);
-        *answer.body_mut() = Body::from(document);
+    if let Some(PrebuiltBody(document)) = response.extensions_mut().remove() {
+        response.headers_mut().remove(CONTENT_LENGTH);
+        *response.body_mut() = Body::from(document);
     }
-    if asked.request.method == Method::HEAD {
-        if answer.status().is_client_error() || answer.status().is_server_error() {
-            answer.headers_mut().remove(CONTENT_LENGTH);
-            answer.headers_mut().remove(CONTENT_TYPE);
+    if context.request.method == Method::HEAD {
+        if response.status().is_client_error() || response.status().is_server_error() {
+            response.headers_mut().remove(CONTENT_LENGTH);
+            response.headers_mut().remove(CONTENT_TYPE);
             // There is no body to carry the region. Clients discover it with a HEAD request, even without permissions.
-            if matches!(answer.status(), StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN)
-                && let Ok(region) = HeaderValue::try_from(asked.region)
+            if matches!(response.status(), StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN)
+                && let Ok(region) = HeaderValue::try_from(context.region)
             {
-                answer.headers_mut().insert(BUCKET_REGION, region);
+                response.headers_mut().insert(BUCKET_REGION, region);
             }
-        } else if answer.headers().contains_key(CONTENT_RANGE) {
+        } else if response.headers().contains_key(CONTENT_RANGE) {
             // s3s returns 200 for every HEAD, but a partial one must have the same status as the GET.
-            *answer.status_mut() = StatusCode::PARTIAL_CONTENT;
+            *response.status_mut() = StatusCode::PARTIAL_CONTENT;
         }
-        *answer.body_mut() = Body::empty();
-    } else if is_xml(&answer)
-        && let Some(text) = answer.body().bytes()
+        *response.body_mut() = Body::empty();
+    } else if is_xml(&response)
+        && let Some(text) = response.body().bytes()
     {
-        let failed = answer.status().is_client_error() || answer.status().is_server_error();
-        let completed = if failed { error_document::complete(&text, answer.headers(), asked) } else { None };
-        let faithful = faithful(completed.as_ref().unwrap_or(&text));
+        let failed = response.status().is_client_error() || response.status().is_server_error();
+        let completed = if failed { error_document::complete(&text, response.headers(), context) } else { None };
+        let faithful = sanitize_xml(completed.as_ref().unwrap_or(&text));
         if let Some(text) = faithful.or(completed) {
-            answer.headers_mut().remove(CONTENT_LENGTH);
-            *answer.body_mut() = Body::from(text);
+            response.headers_mut().remove(CONTENT_LENGTH);
+            *response.body_mut() = Body::from(text);
         }
     }
-    let headers = answer.headers_mut();
+    let headers = response.headers_mut();
     headers.remove(TRANSFER_ENCODING);
     headers.insert(SERVER, HeaderValue::from_static("Cairn"));
-    let [id, extended] = asked.id.headers();
+    let [id, extended] = context.id.headers();
     headers.insert(REQUEST_ID, id);
     headers.insert(EXTENDED_ID, extended);
-    answer
+    response
 }
 
-fn is_xml(answer: &HttpResponse) -> bool {
-    answer.headers().get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/xml"))
+fn is_xml(response: &HttpResponse) -> bool {
+    response.headers().get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/xml"))
 }
 
 /// Escapes carriage returns, which XML parsers turn into line feeds, and replaces U+FFFE and U+FFFF, which s3s passes
 /// through although XML forbids them. Returns `None` if nothing changes.
-fn faithful(text: &Bytes) -> Option<Bytes> {
+fn sanitize_xml(text: &Bytes) -> Option<Bytes> {
     let noncharacter = |window: &[u8]| matches!(window, [0xEF, 0xBF, 0xBE | 0xBF]);
     // Fast path: most documents contain neither a CR nor the first byte of those characters.
     memchr::memchr2(b'\r', 0xEF, text)?;
@@ -98,13 +98,13 @@ fn faithful(text: &Bytes) -> Option<Bytes> {
     }
     let mut written = Vec::with_capacity(text.len() + 64);
     let mut rest = &text[..];
-    while let [first, behind @ ..] = rest {
-        rest = behind;
+    while let [first, after @ ..] = rest {
+        rest = after;
         match first {
             b'\r' => written.extend_from_slice(b"&#13;"),
-            0xEF if noncharacter(&[0xEF, *behind.first().unwrap_or(&0), *behind.get(1).unwrap_or(&0)]) => {
+            0xEF if noncharacter(&[0xEF, *after.first().unwrap_or(&0), *after.get(1).unwrap_or(&0)]) => {
                 written.extend_from_slice("\u{FFFD}".as_bytes());
-                rest = &behind[2..];
+                rest = &after[2..];
             }
             other => written.push(*other),
         }
@@ -116,7 +116,7 @@ fn faithful(text: &Bytes) -> Option<Bytes> {
 pub async fn call(s3: &S3Service, request: Request<Body>) -> HttpResponse {
     // Boxed, because this large future would otherwise be part of every request's future.
     match Box::pin(s3.call(request)).await {
-        Ok(answer) => answer,
+        Ok(response) => response,
         Err(error) => match error.into_std_error().downcast::<S3Error>() {
             Ok(error) => from_error(*error),
             Err(error) => {
@@ -150,22 +150,25 @@ mod tests {
 
     #[test]
     fn error_includes_resource_and_request_id() {
-        let answer = finished(&Method::GET);
-        let id = answer.headers()["x-amz-request-id"].to_str().unwrap().to_owned();
-        let text = String::from_utf8(answer.body().bytes().unwrap().to_vec()).unwrap();
+        let response = finished(&Method::GET);
+        let id = response.headers()["x-amz-request-id"].to_str().unwrap().to_owned();
+        let text = String::from_utf8(response.body().bytes().unwrap().to_vec()).unwrap();
         assert!(text.contains("<Code>NoSuchKey</Code>"), "{text}");
         assert!(text.contains("<Resource>/b/a&amp;b</Resource>"), "{text}");
         assert!(text.contains(&format!("<RequestId>{id}</RequestId>")), "{text}");
         assert!(text.ends_with("</HostId></Error>"), "{text}");
-        assert_eq!((answer.status().as_u16(), &answer.headers()["server"]), (404, &HeaderValue::from_static("Cairn")));
+        assert_eq!(
+            (response.status().as_u16(), &response.headers()["server"]),
+            (404, &HeaderValue::from_static("Cairn"))
+        );
     }
 
     #[test]
     fn an_error_for_head_has_no_body() {
-        let answer = finished(&Method::HEAD);
-        assert_eq!(answer.status(), 404);
-        assert!(answer.body().bytes().unwrap().is_empty());
-        assert!(answer.headers().contains_key("x-amz-id-2"));
+        let response = finished(&Method::HEAD);
+        assert_eq!(response.status(), 404);
+        assert!(response.body().bytes().unwrap().is_empty());
+        assert!(response.headers().contains_key("x-amz-id-2"));
     }
 
     #[test]
@@ -175,7 +178,7 @@ mod tests {
             ("<a>b\rc</a>", Some("<a>b&#13;c</a>")),
             ("<a>\u{FFFF}ä\u{FFFE}\u{FFFD}\r\n</a>", Some("<a>\u{FFFD}ä\u{FFFD}\u{FFFD}&#13;\n</a>")),
         ] {
-            let faithful = faithful(&Bytes::from_static(written.as_bytes()));
+            let faithful = sanitize_xml(&Bytes::from_static(written.as_bytes()));
             assert_eq!(faithful.as_deref(), expected.map(str::as_bytes), "{written:?}");
         }
     }

@@ -39,23 +39,23 @@ pub fn from_header(text: &str) -> S3Result<Tags> {
         }
         tags.push((name.into_owned(), value.into_owned()));
     }
-    checked(tags, OBJECT_TAGS_MAX)
+    validate(tags, OBJECT_TAGS_MAX)
 }
 
 /// Parses a `TagSet` with at most `max` tags.
-pub fn from_tag_set(set: Vec<Tag>, most: usize) -> S3Result<Tags> {
+pub fn from_tag_set(set: Vec<Tag>, max: usize) -> S3Result<Tags> {
     let pair = |tag: Tag| match (tag.key, tag.value) {
         (Some(name), value) => Ok((name, value.unwrap_or_default())),
         (None, _) => Err(s3_error!(MalformedXML)),
     };
-    checked(set.into_iter().map(pair).collect::<S3Result<_>>()?, most)
+    validate(set.into_iter().map(pair).collect::<S3Result<_>>()?, max)
 }
 
 pub fn to_tag_set(tags: Tags) -> Vec<Tag> {
     tags.into_iter().map(|(name, value)| Tag { key: Some(name), value: Some(value) }).collect()
 }
 
-fn checked(mut tags: Tags, most: usize) -> S3Result<Tags> {
+fn validate(mut tags: Tags, max: usize) -> S3Result<Tags> {
     for (name, value) in &tags {
         if name.is_empty() || name.chars().count() > NAME_CHARS_MAX || !name.chars().all(is_allowed) {
             return Err(s3_error!(InvalidTag, "The TagKey you have provided is invalid"));
@@ -72,10 +72,10 @@ fn checked(mut tags: Tags, most: usize) -> S3Result<Tags> {
         return Err(s3_error!(InvalidTag, "Cannot provide multiple Tags with the same key"));
     }
     // AWS validates each tag first, and uses a different code for too many tags.
-    if tags.len() > most {
-        let of = if most == OBJECT_TAGS_MAX { "Object tags" } else { "Bucket tag count" };
+    if tags.len() > max {
+        let of = if max == OBJECT_TAGS_MAX { "Object tags" } else { "Bucket tag count" };
         let code = S3ErrorCode::Custom("BadRequest".into());
-        let mut error = S3Error::with_message(code, format!("{of} cannot be greater than {most}"));
+        let mut error = S3Error::with_message(code, format!("{of} cannot be greater than {max}"));
         error.set_status_code(http::StatusCode::BAD_REQUEST);
         return Err(error);
     }
@@ -125,7 +125,7 @@ mod tests {
         let many: Vec<_> = many.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         assert_eq!(from_tag_set(set(&[(&long(128), &long(256))]), OBJECT_TAGS_MAX).unwrap().len(), 1);
         assert_eq!(from_tag_set(set(&many), BUCKET_TAGS_MAX).unwrap().len(), 11);
-        for refused in [
+        for rejected in [
             &[("", "x")][..],
             &[(&*long(129), "")],
             &[("a", &*long(257))],
@@ -134,7 +134,11 @@ mod tests {
             &[("a", "&")],
             &[("a\u{1}", "")],
         ] {
-            assert_eq!(code(from_tag_set(set(refused), OBJECT_TAGS_MAX)).as_deref(), Some("InvalidTag"), "{refused:?}");
+            assert_eq!(
+                code(from_tag_set(set(rejected), OBJECT_TAGS_MAX)).as_deref(),
+                Some("InvalidTag"),
+                "{rejected:?}"
+            );
         }
         assert_eq!(code(from_tag_set(set(&many), OBJECT_TAGS_MAX)).as_deref(), Some("BadRequest"));
         let nameless = vec![Tag { key: None, value: None }];

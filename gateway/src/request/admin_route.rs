@@ -67,12 +67,12 @@ impl S3Route for AdminRoute {
     }
 
     async fn check_access(&self, request: &mut S3Request<Body>) -> S3Result<()> {
-        if let Some(watch) = request.extensions.get::<Arc<BodyMonitor>>() {
-            watch.set_operation(metrics::ADMINISTRATION);
+        if let Some(monitor) = request.extensions.get::<Arc<BodyMonitor>>() {
+            monitor.set_operation(metrics::ADMINISTRATION);
         }
         let denied = || s3_error!(AccessDenied);
         let credentials = request.credentials.as_ref().ok_or_else(denied)?;
-        cairn_metadata::authorship::sign(&credentials.access_key);
+        cairn_metadata::principal::set(&credentials.access_key);
         let row = self.keys.row(&credentials.access_key).await?.ok_or_else(denied)?;
         if !row.root {
             return Err(s3_error!(AccessDenied, "The admin API requires a root access key."));

@@ -29,7 +29,7 @@ pub struct Admission {
 }
 
 /// Rejects `response-*` overrides, which anonymous requests may not use.
-fn judge_overrides(uri: &Uri) -> S3Result<()> {
+fn reject_response_overrides(uri: &Uri) -> S3Result<()> {
     let overrides = query_string::pairs(uri.query().unwrap_or_default());
     if overrides.is_ok_and(|pairs| pairs.iter().any(|pair| pair.name.starts_with("response-"))) {
         return Err(s3_error!(
@@ -45,28 +45,28 @@ impl Admission {
     pub async fn admit(
         &self,
         key: Option<&VerifiedKey>,
-        question: AccessRequest<'_>,
-        watch: Option<&BodyMonitor>,
+        request: AccessRequest<'_>,
+        monitor: Option<&BodyMonitor>,
     ) -> S3Result<(&'static OperationSpec, Authorization)> {
-        let AccessRequest { operation, method, uri, headers, .. } = question;
+        let AccessRequest { operation, method, uri, headers, .. } = request;
         let principal = self.authenticator.authenticate(key).await?;
         if principal.identity == Identity::Anonymous {
-            judge_overrides(uri)?;
+            reject_response_overrides(uri)?;
         }
-        let shape = validate::validate(operation, uri, headers)?;
-        if let Some(watch) = watch {
-            watch.set_operation(shape.name);
+        let spec = validate::validate(operation, uri, headers)?;
+        if let Some(monitor) = monitor {
+            monitor.set_operation(spec.name);
         }
-        let has_document = matches!(shape.body, BodyKind::Xml { .. });
-        let admitted = self.authorizer.authorize(principal, shape.name, has_document, question).await?;
+        let has_document = matches!(spec.body, BodyKind::Xml { .. });
+        let admitted = self.authorizer.authorize(principal, spec.name, has_document, request).await?;
         // Reject writes before the body is read, but only after authorization, so that the cluster's state is not
         // disclosed.
-        if let Some(covered) = self.authorizer.client.covered()
+        if let Some(read_only) = self.authorizer.client.read_only()
             && !matches!(*method, Method::GET | Method::HEAD)
         {
-            return Err(GatewayError::from(ObjectError::ReadOnly(covered.to_string())).into());
+            return Err(GatewayError::from(ObjectError::ReadOnly(read_only.to_string())).into());
         }
-        Ok((shape, admitted))
+        Ok((spec, admitted))
     }
 }
 
@@ -77,9 +77,9 @@ impl S3Access for Admission {
             Some(credentials) => Some(VerifiedKey { access_key: credentials.access_key.clone() }),
             None => cx.extensions_mut().get().cloned(),
         };
-        let watch = cx.extensions_mut().get::<Arc<BodyMonitor>>().cloned();
+        let monitor = cx.extensions_mut().get::<Arc<BodyMonitor>>().cloned();
         let peer = cx.extensions_mut().get::<Peer>().copied();
-        let question = AccessRequest {
+        let request = AccessRequest {
             operation: cx.s3_op().name(),
             method: cx.method(),
             path: cx.s3_path(),
@@ -87,14 +87,14 @@ impl S3Access for Admission {
             headers: cx.headers(),
             peer,
         };
-        let (shape, admitted) = self.admit(key.as_ref(), question, watch.as_deref()).await?;
+        let (spec, admitted) = self.admit(key.as_ref(), request, monitor.as_deref()).await?;
         match admitted {
             Authorization::Account(principal) => drop(cx.extensions_mut().insert(principal)),
             Authorization::Read(decision) => drop(cx.extensions_mut().insert(decision)),
             Authorization::Write(authorized) => drop(cx.extensions_mut().insert(authorized)),
         }
-        if let BodyKind::Xml { bytes_max } = shape.body {
-            let expected_digests = shape.expected_digests(cx.headers())?;
+        if let BodyKind::Xml { bytes_max } = spec.body {
+            let expected_digests = spec.expected_digests(cx.headers())?;
             let sha256 = match cx.headers().get("x-amz-content-sha256").map(|value| value.as_bytes()) {
                 Some(value) if value.starts_with(b"STREAMING-") => {
                     return Err(s3_error!(NotImplemented, "aws-chunked XML bodies are not implemented."));
@@ -108,13 +108,13 @@ impl S3Access for Admission {
                 _ => None,
             };
             // The service attaches a monitor to every request. Without it, the body could not be verified.
-            let watch = watch.ok_or_else(|| s3_error!(InternalError))?;
+            let monitor = monitor.ok_or_else(|| s3_error!(InternalError))?;
             // s3s would report this mismatch on an empty body as an internal error.
-            if watch.has_ended() && sha256.is_some_and(|promised| promised != Sha256::digest([])[..]) {
+            if monitor.has_ended() && sha256.is_some_and(|expected| expected != Sha256::digest([])[..]) {
                 return Err(BodyError::Sha256.into());
             }
-            watch.expect(expected_digests, sha256, bytes_max);
-            watch.buffer(DocumentLimits { bytes_max, memory_per_byte: shape.parse_memory(1) });
+            monitor.expect(expected_digests, sha256, bytes_max);
+            monitor.buffer(DocumentLimits { bytes_max, memory_per_byte: spec.parse_memory(1) });
         }
         Ok(())
     }

@@ -94,9 +94,9 @@ impl S3 for Dispatcher {
         mut request: S3Request<PutBucketTaggingInput>,
     ) -> S3Result<S3Response<PutBucketTaggingOutput>> {
         bucket::tagging::put(authorized(&mut request)?, request.input).await?;
-        let mut answer = S3Response::new(PutBucketTaggingOutput {});
-        answer.extensions.insert(StatusCode::NO_CONTENT);
-        Ok(answer)
+        let mut response = S3Response::new(PutBucketTaggingOutput {});
+        response.extensions.insert(StatusCode::NO_CONTENT);
+        Ok(response)
     }
 
     async fn delete_bucket_tagging(
@@ -148,9 +148,10 @@ impl S3 for Dispatcher {
         NonAsciiHeaders::restore(&mut request);
         let authorized = authorized(&mut request)?;
         let S3Request { input, headers, extensions, trailing_headers, .. } = &mut request;
-        let said = Box::pin(object::put::put(&self.0, authorized, input, headers, extensions, trailing_headers.take()))
-            .await?;
-        Ok(S3Response::with_headers(PutObjectOutput::default(), said))
+        let response_headers =
+            Box::pin(object::put::put(&self.0, authorized, input, headers, extensions, trailing_headers.take()))
+                .await?;
+        Ok(S3Response::with_headers(PutObjectOutput::default(), response_headers))
     }
 
     async fn copy_object(&self, mut request: S3Request<CopyObjectInput>) -> S3Result<S3Response<CopyObjectOutput>> {

@@ -50,19 +50,24 @@ impl SimpleRead {
 
 impl FastPath {
     /// Serves a read whose signature has been verified.
-    pub async fn serve(&self, read: SimpleRead, head: &request::Parts, watch: &BodyMonitor) -> S3Result<HttpResponse> {
+    pub async fn serve(
+        &self,
+        read: SimpleRead,
+        head: &request::Parts,
+        monitor: &BodyMonitor,
+    ) -> S3Result<HttpResponse> {
         let request::Parts { method, uri, headers, extensions, .. } = head;
         let SimpleRead { operation, object } = read;
         let request = AccessRequest { operation, method, path: &object, uri, headers, peer: extensions.get().copied() };
-        let (_, authorization) = self.admission.admit(extensions.get(), request, Some(watch)).await?;
+        let (_, authorization) = self.admission.admit(extensions.get(), request, Some(monitor)).await?;
         let Authorization::Read(decision) = authorization else { return Err(s3_error!(InternalError)) };
         let request = ReadRequest { part: None, with_bytes: *method == Method::GET, headers };
         let (headers, bytes) = get::read(&self.context, decision, request).await?;
-        let mut answer = HttpResponse::new(bytes.map_or_else(Body::empty, Body::from));
+        let mut response = HttpResponse::new(bytes.map_or_else(Body::empty, Body::from));
         if headers.contains_key(header::CONTENT_RANGE) {
-            *answer.status_mut() = StatusCode::PARTIAL_CONTENT;
+            *response.status_mut() = StatusCode::PARTIAL_CONTENT;
         }
-        *answer.headers_mut() = headers;
-        Ok(answer)
+        *response.headers_mut() = headers;
+        Ok(response)
     }
 }

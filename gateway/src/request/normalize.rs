@@ -22,7 +22,7 @@ use crate::http::query_string::{self, Pair, with_query};
 use crate::s3::object::raw_headers::{CONTENT_HEADERS, NonAsciiHeaders, OriginalHeaders, non_ascii_value};
 
 /// The SigV4 query parameters, in lower case.
-const OF_SIGNATURES: &[&str] = &[
+const SIGNATURE_PARAMETERS: &[&str] = &[
     "x-amz-algorithm",
     "x-amz-content-sha256",
     "x-amz-credential",
@@ -34,11 +34,11 @@ const OF_SIGNATURES: &[&str] = &[
 ];
 
 /// Headers of GET and HEAD that the gateway parses itself, and that s3s might reject.
-const OF_READS: [HeaderName; 5] =
+const READ_HEADERS: [HeaderName; 5] =
     [header::IF_MATCH, header::IF_MODIFIED_SINCE, header::IF_NONE_MATCH, header::IF_UNMODIFIED_SINCE, header::RANGE];
 
 /// Write preconditions that carry an ETag. s3s requires it to be quoted or alphanumeric, and AWS does not.
-const TAGS_OF_WRITES: [HeaderName; 4] = [
+const WRITE_ETAG_HEADERS: [HeaderName; 4] = [
     header::IF_MATCH,
     header::IF_NONE_MATCH,
     HeaderName::from_static("x-amz-copy-source-if-match"),
@@ -48,7 +48,7 @@ const TAGS_OF_WRITES: [HeaderName; 4] = [
 const COPY_SOURCE: HeaderName = HeaderName::from_static("x-amz-copy-source");
 
 /// The `response-*` parameters of a signed read, and the headers that they override.
-const CHOSEN: [(&str, HeaderName); 5] = [
+const RESPONSE_OVERRIDES: [(&str, HeaderName); 5] = [
     ("response-cache-control", header::CACHE_CONTROL),
     ("response-content-disposition", header::CONTENT_DISPOSITION),
     ("response-content-encoding", header::CONTENT_ENCODING),
@@ -57,22 +57,23 @@ const CHOSEN: [(&str, HeaderName); 5] = [
 ];
 
 /// The header that a parameter overrides, if its value is not ASCII.
-fn chosen(pair: &Pair<'_>) -> Option<HeaderName> {
-    let name = CHOSEN.iter().find(|(parameter, _)| pair.name == *parameter).map(|(_, name)| name.clone())?;
-    let beyond = !pair.value.is_ascii() && HeaderValue::from_bytes(pair.value.as_bytes()).is_ok();
-    beyond.then_some(name)
+fn non_ascii_override(pair: &Pair<'_>) -> Option<HeaderName> {
+    let name =
+        RESPONSE_OVERRIDES.iter().find(|(parameter, _)| pair.name == *parameter).map(|(_, name)| name.clone())?;
+    let non_ascii = !pair.value.is_ascii() && HeaderValue::from_bytes(pair.value.as_bytes()).is_ok();
+    non_ascii.then_some(name)
 }
 
 /// Whether a request needs normalization.
 pub fn is_needed(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
     let read = matches!(*method, Method::GET | Method::HEAD);
-    if read && OF_READS.iter().any(|name| headers.contains_key(name) && !is_readable(headers, name)) {
+    if read && READ_HEADERS.iter().any(|name| headers.contains_key(name) && !is_parsable(headers, name)) {
         return true;
     }
-    if !read && TAGS_OF_WRITES.iter().any(|name| unquoted(headers, name).is_some()) {
+    if !read && WRITE_ETAG_HEADERS.iter().any(|name| quote_etag(headers, name).is_some()) {
         return true;
     }
-    if !read && with_spaces(headers).is_some() {
+    if !read && normalize_copy_source(headers).is_some() {
         return true;
     }
     if !read && !repeated_metadata(headers).is_empty() {
@@ -82,8 +83,8 @@ pub fn is_needed(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
         return true;
     }
     let query = uri.query().unwrap_or_default();
-    let chooses = |pairs: Vec<Pair<'_>>| pairs.iter().any(|pair| chosen(pair).is_some());
-    if *method == Method::GET && query.contains("response-") && query_string::pairs(query).is_ok_and(chooses) {
+    let has_override = |pairs: Vec<Pair<'_>>| pairs.iter().any(|pair| non_ascii_override(pair).is_some());
+    if *method == Method::GET && query.contains("response-") && query_string::pairs(query).is_ok_and(has_override) {
         return true;
     }
     // Most requests have no query at all, and most queries no signature.
@@ -95,7 +96,7 @@ pub fn is_needed(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
 }
 
 /// Adds quotes to an ETag that s3s cannot parse without them.
-fn unquoted(headers: &HeaderMap, name: &HeaderName) -> Option<HeaderValue> {
+fn quote_etag(headers: &HeaderMap, name: &HeaderName) -> Option<HeaderValue> {
     let sent = headers.get(name)?.to_str().ok()?.trim();
     if sent.contains(['"', ',']) || ETagCondition::parse_http_header(sent.as_bytes()).is_ok() {
         return None;
@@ -104,7 +105,7 @@ fn unquoted(headers: &HeaderMap, name: &HeaderName) -> Option<HeaderValue> {
 }
 
 /// Rewrites `+` as `%20` in the copy source, if it contains any.
-fn with_spaces(headers: &HeaderMap) -> Option<HeaderValue> {
+fn normalize_copy_source(headers: &HeaderMap) -> Option<HeaderValue> {
     let sent = headers.get(&COPY_SOURCE)?.to_str().ok()?;
     sent.contains('+').then(|| HeaderValue::try_from(sent.replace('+', "%20")).ok())?
 }
@@ -129,7 +130,7 @@ pub fn join_metadata(headers: &mut HeaderMap) {
     }
 }
 
-fn is_readable(headers: &HeaderMap, name: &HeaderName) -> bool {
+fn is_parsable(headers: &HeaderMap, name: &HeaderName) -> bool {
     let mut values = headers.get_all(name).iter();
     let (Some(only), None) = (values.next(), values.next()) else { return false };
     let Ok(text) = only.to_str() else { return false };
@@ -142,14 +143,14 @@ fn is_readable(headers: &HeaderMap, name: &HeaderName) -> bool {
     }
 }
 
-fn is_of_signature(pair: &Pair<'_>) -> bool {
-    OF_SIGNATURES.iter().any(|name| pair.name.eq_ignore_ascii_case(name))
+fn is_signature_parameter(pair: &Pair<'_>) -> bool {
+    SIGNATURE_PARAMETERS.iter().any(|name| pair.name.eq_ignore_ascii_case(name))
 }
 
 /// Whether a parameter of a presigned URL represents a header. Newer clients move headers into the query.
 fn is_header(pair: &Pair<'_>) -> bool {
     let begin = pair.name.get(.."x-amz-".len());
-    begin.is_some_and(|begin| begin.eq_ignore_ascii_case("x-amz-")) && !is_of_signature(pair)
+    begin.is_some_and(|begin| begin.eq_ignore_ascii_case("x-amz-")) && !is_signature_parameter(pair)
 }
 
 /// Normalizes a request. Its signature, if any, must have been verified.
@@ -157,7 +158,7 @@ pub fn normalize(request: S3Request<Body>) -> S3Result<Request<Body>> {
     let S3Request { input, method, uri, mut headers, mut extensions, credentials, trailing_headers, .. } = request;
     // Only signed requests may override response headers. Otherwise the parameters stay in the query and are rejected
     // later.
-    let may_choose = method == Method::GET && credentials.is_some();
+    let may_override = method == Method::GET && credentials.is_some();
     if let Some(credentials) = credentials {
         extensions.insert(VerifiedKey { access_key: credentials.access_key });
     }
@@ -169,9 +170,9 @@ pub fn normalize(request: S3Request<Body>) -> S3Result<Request<Body>> {
     for pair in query_string::pairs(uri.query().unwrap_or_default())? {
         if is_header(&pair) {
             hoist(&pair, &mut headers)?;
-        } else if let Some(name) = chosen(&pair).filter(|_| may_choose) {
+        } else if let Some(name) = non_ascii_override(&pair).filter(|_| may_override) {
             texts.push((name, pair.value.into_owned()));
-        } else if !is_of_signature(&pair) {
+        } else if !is_signature_parameter(&pair) {
             kept.push(pair.raw);
         }
     }
@@ -181,27 +182,27 @@ pub fn normalize(request: S3Request<Body>) -> S3Result<Request<Body>> {
     }
     if matches!(method, Method::GET | Method::HEAD) {
         extensions.insert(OriginalHeaders(headers.clone()));
-        OF_READS.iter().for_each(|name| while headers.remove(name).is_some() {});
+        READ_HEADERS.iter().for_each(|name| while headers.remove(name).is_some() {});
     } else {
         join_metadata(&mut headers);
-        if let Some(source) = with_spaces(&headers) {
+        if let Some(source) = normalize_copy_source(&headers) {
             headers.insert(COPY_SOURCE, source);
         }
         if let Some(texts) = NonAsciiHeaders::take(&mut headers) {
             extensions.insert(texts);
         }
-        for name in &TAGS_OF_WRITES {
-            if let Some(quoted) = unquoted(&headers, name) {
+        for name in &WRITE_ETAG_HEADERS {
+            if let Some(quoted) = quote_etag(&headers, name) {
                 headers.insert(name, quoted);
             }
         }
     }
-    let mut mended = Request::new(input);
-    *mended.method_mut() = method;
-    *mended.uri_mut() = with_query(&uri, &kept.join("&"));
-    *mended.headers_mut() = headers;
-    *mended.extensions_mut() = extensions;
-    Ok(mended)
+    let mut normalized = Request::new(input);
+    *normalized.method_mut() = method;
+    *normalized.uri_mut() = with_query(&uri, &kept.join("&"));
+    *normalized.headers_mut() = headers;
+    *normalized.extensions_mut() = extensions;
+    Ok(normalized)
 }
 
 fn hoist(pair: &Pair<'_>, headers: &mut HeaderMap) -> S3Result<()> {
@@ -253,7 +254,7 @@ mod tests {
         for (sent, needed) in
             [("a_b", true), ("\"a_b\"", false), ("*", false), ("ab12-3", false), ("\"a\", \"b\"", false)]
         {
-            for name in &TAGS_OF_WRITES {
+            for name in &WRITE_ETAG_HEADERS {
                 let headers = HeaderMap::from_iter([(name.clone(), HeaderValue::from_static(sent))]);
                 assert_eq!(is_needed(&Method::PUT, &Uri::from_static("/b/k"), &headers), needed, "{name}: {sent}");
             }
@@ -262,10 +263,10 @@ mod tests {
 
     #[test]
     fn plus_in_copy_source_is_a_space() {
-        for (sent, meant) in [("/b/a+b%2Bc", Some("/b/a%20b%2Bc")), ("/b/a%20b%2Bc", None)] {
+        for (sent, expected) in [("/b/a+b%2Bc", Some("/b/a%20b%2Bc")), ("/b/a%20b%2Bc", None)] {
             let sent = headers(&[("x-amz-copy-source", sent)]);
-            assert_eq!(with_spaces(&sent), meant.map(HeaderValue::from_static));
-            assert_eq!(is_needed(&Method::PUT, &Uri::from_static("/b/k"), &sent), meant.is_some());
+            assert_eq!(normalize_copy_source(&sent), expected.map(HeaderValue::from_static));
+            assert_eq!(is_needed(&Method::PUT, &Uri::from_static("/b/k"), &sent), expected.is_some());
         }
     }
 

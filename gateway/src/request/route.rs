@@ -46,9 +46,9 @@ impl S3Route for Routes {
             return Ok(control::call(&self.verified, request).await);
         }
         let (head, body) = response::call(&self.verified, normalize(request)?).await.into_parts();
-        let mut answer = S3Response::with_status(body, head.status);
-        answer.headers = head.headers;
-        answer.extensions = head.extensions;
-        Ok(answer)
+        let mut response = S3Response::with_status(body, head.status);
+        response.headers = head.headers;
+        response.extensions = head.extensions;
+        Ok(response)
     }
 }

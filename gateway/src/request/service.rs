@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::Clock;
-use cairn_metadata::{Client, authorship};
+use cairn_metadata::{Client, principal};
 use cairn_objects::budget::OutOfMemory;
 use cairn_objects::transfer::{self, Transfer};
 use futures::FutureExt;
@@ -45,7 +45,7 @@ use crate::s3::post_object;
 use crate::web::{WebContext, cors, website};
 
 /// Timeout of the readiness check.
-const READY_PATIENCE: Duration = Duration::from_secs(2);
+const READY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How often a GET is executed again for lack of memory. More than once only if its result keeps growing.
 const REPEATS_MAX: usize = 3;
@@ -68,10 +68,10 @@ pub struct Service {
     pub client: Client,
     pub clock: Arc<dyn Clock>,
     pub hosts: Hosts,
-    pub traffic: RequestMetrics,
+    pub request_metrics: RequestMetrics,
     /// The memory that requests may hold.
     pub budgets: Arc<Budgets>,
-    pub leaving: Shutdown,
+    pub shutdown: Shutdown,
 }
 
 /// The bounds on the type of a request body.
@@ -86,17 +86,17 @@ impl<B: http_body::Body<Data = Bytes, Error: std::error::Error + Send + Sync> + 
 }
 
 /// The declared length of a response body.
-fn declared_bytes(answer: &HttpResponse) -> u64 {
-    let said = answer.headers().get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
-    said.unwrap_or_else(|| http_body::Body::size_hint(answer.body()).lower())
+fn declared_bytes(response: &HttpResponse) -> u64 {
+    let declared = response.headers().get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
+    declared.unwrap_or_else(|| http_body::Body::size_hint(response.body()).lower())
 }
 
 /// A plain-text response.
-fn in_words(status: StatusCode, text: String) -> HttpResponse {
-    let mut answer = HttpResponse::new(Body::from(text));
-    *answer.status_mut() = status;
-    answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-    answer
+fn text_response(status: StatusCode, text: String) -> HttpResponse {
+    let mut response = HttpResponse::new(Body::from(text));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    response
 }
 
 impl Service {
@@ -108,48 +108,48 @@ impl Service {
     ) -> BoxFuture<'_, HttpResponse> {
         let (mut parts, incoming) = request.into_parts();
         host::fill_host_header(&mut parts);
-        let watch = Arc::new(BodyMonitor::default());
-        parts.extensions.insert(Arc::clone(&watch));
+        let monitor = Arc::new(BodyMonitor::default());
+        parts.extensions.insert(Arc::clone(&monitor));
         let body = if incoming.is_end_stream() {
-            watch.end();
+            monitor.end();
             // s3s sees an empty body, and the monitor still verifies its digests.
             Body::http_body_unsync(MonitoredBody::new(
                 http_body_util::Empty::new(),
-                Arc::clone(&watch),
+                Arc::clone(&monitor),
                 Arc::clone(&transfer),
             ))
         } else {
-            let watched = MonitoredBody::new(incoming, Arc::clone(&watch), Arc::clone(&transfer));
-            Body::http_body_unsync(MaybeDocument::Streaming(watched, Arc::clone(&self.budgets)))
+            let monitored = MonitoredBody::new(incoming, Arc::clone(&monitor), Arc::clone(&transfer));
+            Body::http_body_unsync(MaybeDocument::Streaming(monitored, Arc::clone(&self.budgets)))
         };
         // Erase the body type, so that the rest is compiled only once.
-        self.answer_boxed(Request::from_parts(parts, body), watch, transfer)
+        self.respond_boxed(Request::from_parts(parts, body), monitor, transfer)
     }
 
-    fn answer_boxed(
+    fn respond_boxed(
         &self,
         request: Request<Body>,
-        watch: Arc<BodyMonitor>,
+        monitor: Arc<BodyMonitor>,
         transfer: Arc<Transfer>,
     ) -> BoxFuture<'_, HttpResponse> {
         let id = self.ids.next();
-        let answering = request_id::scope(id, authorship::of_request(self.answer_watched(request, watch, id)));
-        Box::pin(transfer::scope(transfer, answering))
+        let responding = request_id::scope(id, principal::request_scope(self.respond_and_record(request, monitor, id)));
+        Box::pin(transfer::scope(transfer, responding))
     }
 
     /// The finished response to a request.
     async fn respond(
         &self,
         request: Request<Body>,
-        watch: &Arc<BodyMonitor>,
-        asked: ResponseContext<'_>,
+        monitor: &Arc<BodyMonitor>,
+        context: ResponseContext<'_>,
     ) -> HttpResponse {
         let (head, body) = request.into_parts();
         let account = |response| {
             buffered::account(
-                response::finish(response, asked),
-                &asked.request.method,
-                watch,
+                response::finish(response, context),
+                &context.request.method,
+                monitor,
                 &self.budgets.reply,
                 None,
             )
@@ -159,25 +159,25 @@ impl Service {
             let error = response::from_error(s3_error!(InvalidURI, "The request target must have a path."));
             return account(error).expect("an error is always sent");
         }
-        transfer::pace().await;
-        let page = cors::CorsRequest::from_request(&self.web, &head.method, &head.uri, &head.headers);
-        let page = page.filter(|_| head.method != Method::OPTIONS);
-        let repeatable = buffered::repeatable(&head, watch);
+        transfer::wait_if_throttled().await;
+        let cors_request = cors::CorsRequest::from_request(&self.web, &head.method, &head.uri, &head.headers);
+        let cors_request = cors_request.filter(|_| head.method != Method::OPTIONS);
+        let repeatable = buffered::repeatable(&head, monitor);
         // Nothing may wait between building a response and accounting for it.
-        let accounted = account(self.route(Request::from_parts(head, body), watch).await);
-        let mut answered = match accounted {
-            Ok(answered) => answered,
-            Err(length) => match Box::pin(self.repeat(repeatable, length, watch, asked)).await {
-                Ok(answered) => answered,
+        let accounted = account(self.route(Request::from_parts(head, body), monitor).await);
+        let mut http_response = match accounted {
+            Ok(http_response) => http_response,
+            Err(length) => match Box::pin(self.repeat(repeatable, length, monitor, context)).await {
+                Ok(http_response) => http_response,
                 Err(error) => {
                     account(response::from_error(GatewayError::from(error).into())).expect("an error is always sent")
                 }
             },
         };
-        if let Some(page) = page {
-            Box::pin(cors::annotate(&self.web, &page, &mut answered)).await;
+        if let Some(cors_request) = cors_request {
+            Box::pin(cors::annotate(&self.web, &cors_request, &mut http_response)).await;
         }
-        answered
+        http_response
     }
 
     /// Waits for the memory of a result of `length` bytes that had to be dropped, and executes its request again.
@@ -185,16 +185,16 @@ impl Service {
         &self,
         head: Option<Box<request::Parts>>,
         mut length: u64,
-        watch: &Arc<BodyMonitor>,
-        asked: ResponseContext<'_>,
+        monitor: &Arc<BodyMonitor>,
+        context: ResponseContext<'_>,
     ) -> Result<HttpResponse, OutOfMemory> {
         let (head, budget) = (head.ok_or(OutOfMemory)?, &self.budgets.reply);
         for _ in 0..REPEATS_MAX {
             // The result may have grown in the meantime.
             let bytes = length + length / 8;
             let memory = budget.reserve(bytes).await?;
-            let response = response::finish(self.route(buffered::repeat(&head), watch).await, asked);
-            match buffered::account(response, &head.method, watch, budget, Some((bytes, memory))) {
+            let response = response::finish(self.route(buffered::repeat(&head), monitor).await, context);
+            match buffered::account(response, &head.method, monitor, budget, Some((bytes, memory))) {
                 Ok(response) => return Ok(response),
                 Err(grown) => length = grown,
             }
@@ -203,81 +203,86 @@ impl Service {
     }
 
     /// Passes a request to its handler.
-    async fn route(&self, request: Request<Body>, watch: &BodyMonitor) -> HttpResponse {
+    async fn route(&self, request: Request<Body>, monitor: &BodyMonitor) -> HttpResponse {
         match self.health(&request).await {
-            Some(answer) => {
-                watch.set_operation(metrics::HEALTH);
-                answer
+            Some(response) => {
+                monitor.set_operation(metrics::HEALTH);
+                response
             }
             None if *request.method() == Method::OPTIONS => {
-                watch.set_operation(metrics::PREFLIGHT);
+                monitor.set_operation(metrics::PREFLIGHT);
                 Box::pin(cors::preflight(&self.web, request.uri(), request.headers()))
                     .await
                     .unwrap_or_else(response::from_error)
             }
             None => match self.hosts.website_bucket(request.headers(), request.uri()) {
                 Some(bucket) => {
-                    watch.set_operation(metrics::WEBSITE);
+                    monitor.set_operation(metrics::WEBSITE);
                     Box::pin(website::serve(&self.web, &bucket, &request.into_parts().0)).await
                 }
-                None => self.s3(request, watch).await,
+                None => self.s3(request, monitor).await,
             },
         }
     }
 
-    async fn answer_watched(&self, request: Request<Body>, watch: Arc<BodyMonitor>, id: RequestId) -> HttpResponse {
+    async fn respond_and_record(
+        &self,
+        request: Request<Body>,
+        monitor: Arc<BodyMonitor>,
+        id: RequestId,
+    ) -> HttpResponse {
         let begun = self.clock.elapsed();
-        let _under_way = self.traffic.begin();
-        let remembered = RequestSummary::from_request(&request);
-        let keeps_connections = request.version() < Version::HTTP_2;
-        let asked = ResponseContext { request: &remembered, hosts: &self.hosts, region: self.here(), id };
+        let _in_flight = self.request_metrics.begin();
+        let summary = RequestSummary::from_request(&request);
+        let is_http1 = request.version() < Version::HTTP_2;
+        let context = ResponseContext { request: &summary, hosts: &self.hosts, region: self.region(), id };
         // The panic hook has logged the message. Shared state is behind locks that tolerate poisoning.
-        let routed = AssertUnwindSafe(self.respond(request, &watch, asked)).catch_unwind().await;
-        let mut answered = routed.unwrap_or_else(|_| {
-            self.traffic.limits.panics.inc();
-            tracing::error!(operation = watch.operation().unwrap_or_default(), "a request handler panicked");
-            response::finish(response::from_error(s3_error!(InternalError)), asked)
+        let routed = AssertUnwindSafe(self.respond(request, &monitor, context)).catch_unwind().await;
+        let mut http_response = routed.unwrap_or_else(|_| {
+            self.request_metrics.limits.panics.inc();
+            tracing::error!(operation = monitor.operation().unwrap_or_default(), "a request handler panicked");
+            response::finish(response::from_error(s3_error!(InternalError)), context)
         });
-        if keeps_connections && (!watch.has_ended() || self.leaving.is_draining()) {
+        if is_http1 && (!monitor.has_ended() || self.shutdown.is_draining()) {
             // The connection cannot be reused if the body is unread or the gateway is shutting down. Without this
             // header, the client would send its next request on a closing connection.
-            answered.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+            http_response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
-        let took = self.clock.elapsed().since(begun);
-        self.traffic.record(CompletedRequest {
-            operation: watch.operation(),
-            status: answered.status().as_u16(),
-            took,
-            received_bytes: watch.received_bytes(),
-            sent_bytes: declared_bytes(&answered),
+        let latency = self.clock.elapsed().since(begun);
+        self.request_metrics.record(CompletedRequest {
+            operation: monitor.operation(),
+            status: http_response.status().as_u16(),
+            latency,
+            received_bytes: monitor.received_bytes(),
+            sent_bytes: declared_bytes(&http_response),
         });
         // Neither the query nor a header: a presigned URL's signature must not reach a log.
         tracing::debug!(
-            method = %remembered.method,
-            path = remembered.uri.path(),
-            operation = watch.operation().unwrap_or_default(),
-            status = answered.status().as_u16(),
-            micros = took.as_micros() as u64,
+            method = %summary.method,
+            path = summary.uri.path(),
+            operation = monitor.operation().unwrap_or_default(),
+            status = http_response.status().as_u16(),
+            micros = latency.as_micros() as u64,
             "request completed"
         );
-        answered
+        http_response
     }
 
     /// The region that is reported to clients.
-    fn here(&self) -> &str {
+    fn region(&self) -> &str {
         self.authenticator.region.as_deref().unwrap_or(DEFAULT_REGION)
     }
 
-    async fn s3(&self, request: Request<Body>, watch: &BodyMonitor) -> HttpResponse {
+    async fn s3(&self, request: Request<Body>, monitor: &BodyMonitor) -> HttpResponse {
         let (mut head, body) = request.into_parts();
         if diagnostics::is_match(&head)
-            && let Some(response) = Box::pin(diagnostics::serve(self, &head, watch)).await
+            && let Some(response) = Box::pin(diagnostics::serve(self, &head, monitor)).await
         {
             return response;
         }
-        let answered = match self.authenticator.verify(&mut head, watch.has_ended(), route::is_routed).await {
+        let http_response = match self.authenticator.verify(&mut head, monitor.has_ended(), route::is_routed).await {
             Ok(Verification::SigV4) => match SimpleRead::from_request(&head, &self.hosts) {
-                Some(read) => Box::pin(self.fast_path.serve(read, &head, watch)).await,
+                Some(read) => Box::pin(self.fast_path.serve(read, &head, monitor)).await,
                 None => Ok(call(&self.verified, Request::from_parts(head, body)).await),
             },
             Ok(Verification::SigV2) => {
@@ -296,11 +301,13 @@ impl Service {
             }
             Err(error) => Err(error),
         };
-        let answered = answered.unwrap_or_else(response::from_error);
+        let http_response = http_response.unwrap_or_else(response::from_error);
         // s3s reports every unreadable body as an internal error. The monitor has the real cause.
-        match watch.error() {
-            Some(fault) if answered.status().is_server_error() => response::from_error(fault.clone().into()),
-            _ => answered,
+        match monitor.error() {
+            Some(body_error) if http_response.status().is_server_error() => {
+                response::from_error(body_error.clone().into())
+            }
+            _ => http_response,
         }
     }
 
@@ -314,10 +321,10 @@ impl Service {
             return None;
         }
         match which {
-            "live" => Some(in_words(StatusCode::OK, "live\n".to_owned())),
+            "live" => Some(text_response(StatusCode::OK, "live\n".to_owned())),
             "ready" => Some(match self.probe_ready().await {
-                Ok(()) => in_words(StatusCode::OK, "ready\n".to_owned()),
-                Err(why) => in_words(StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")),
+                Ok(()) => text_response(StatusCode::OK, "ready\n".to_owned()),
+                Err(why) => text_response(StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")),
             }),
             _ => None,
         }
@@ -325,19 +332,19 @@ impl Service {
 
     /// Like [`Self::ready`], but records that a load balancer is polling.
     pub async fn probe_ready(&self) -> Result<(), String> {
-        self.leaving.record_probe();
+        self.shutdown.record_probe();
         self.ready().await
     }
 
     /// The gateway is ready if it is not shutting down and a linearizable metadata read succeeds.
     pub async fn ready(&self) -> Result<(), String> {
-        if self.leaving.is_draining() {
+        if self.shutdown.is_draining() {
             return Err("shutting down".to_owned());
         }
-        match tokio::time::timeout(READY_PATIENCE, self.client.read()).await {
+        match tokio::time::timeout(READY_TIMEOUT, self.client.read()).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(format!("cannot read metadata: {error}")),
-            Err(_) => Err(format!("metadata read timed out after {} s", READY_PATIENCE.as_secs())),
+            Err(_) => Err(format!("metadata read timed out after {} s", READY_TIMEOUT.as_secs())),
         }
     }
 }
@@ -348,7 +355,7 @@ impl Handler for Service {
     }
 
     fn metrics(&self) -> &RequestMetrics {
-        &self.traffic
+        &self.request_metrics
     }
 
     fn budgets(&self) -> &Budgets {

@@ -20,8 +20,8 @@ use self::operations::OperationSpec;
 
 /// Validates a request against the operation that s3s selected for it.
 pub fn validate(operation: &str, uri: &Uri, headers: &HeaderMap) -> S3Result<&'static OperationSpec> {
-    let shape = operations::find(operation)?;
-    query::validate(shape, uri.query().unwrap_or_default())?;
-    headers::validate(shape, headers)?;
-    Ok(shape)
+    let spec = operations::find(operation)?;
+    query::validate(spec, uri.query().unwrap_or_default())?;
+    headers::validate(spec, headers)?;
+    Ok(spec)
 }

@@ -26,7 +26,7 @@ use crate::protocol::error::{GatewayError, unexpected};
 use crate::protocol::grants::{self, RequestedAcl};
 
 /// Checks that every grantee is an existing user.
-fn judge_known(cluster: ClusterId, view: &View, grants: &[Grant]) -> Result<(), GatewayError> {
+fn validate_grantees(cluster: ClusterId, view: &View, grants: &[Grant]) -> Result<(), GatewayError> {
     let root = cluster_owner(cluster);
     let mut unknown: Vec<&str> = grants
         .iter()
@@ -38,7 +38,7 @@ fn judge_known(cluster: ClusterId, view: &View, grants: &[Grant]) -> Result<(), 
     if !unknown.is_empty() {
         AccessKeyRow::scan(view, &[Table::AccessKey as u8], |key, _| {
             let id = user_id(cluster, &key);
-            unknown.retain(|wanted| *wanted != id);
+            unknown.retain(|grantee_id| *grantee_id != id);
             if unknown.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
     }
@@ -46,7 +46,7 @@ fn judge_known(cluster: ClusterId, view: &View, grants: &[Grant]) -> Result<(), 
 }
 
 /// Rejects public grants if `BlockPublicAcls` is set.
-fn judge_allowed(bucket_access: &BucketAccess, grants: &[Grant]) -> S3Result<()> {
+fn check_public_access_block(bucket_access: &BucketAccess, grants: &[Grant]) -> S3Result<()> {
     if bucket_access.block.block_acls && acl::is_public(grants) {
         return Err(s3_error!(AccessDenied, "Public ACLs are blocked by the BlockPublicAcls setting."));
     }
@@ -56,9 +56,9 @@ fn judge_allowed(bucket_access: &BucketAccess, grants: &[Grant]) -> S3Result<()>
 impl Context {
     /// The ACL of a new bucket.
     pub async fn new_bucket_acl(&self, owner: &str, headers: &HeaderMap) -> Result<Option<Acl>, GatewayError> {
-        let Some(asked) = grants::from_headers(headers)? else { return Ok(None) };
-        let grants = grants(&asked, owner, owner);
-        judge_known(self.cluster, &self.client.read().await?, &grants)?;
+        let Some(requested_acl) = grants::from_headers(headers)? else { return Ok(None) };
+        let grants = grants(&requested_acl, owner, owner);
+        validate_grantees(self.cluster, &self.client.read().await?, &grants)?;
         Ok(acl::to_stored(owner, owner, grants))
     }
 }
@@ -68,8 +68,8 @@ impl Decision {
     /// or anonymously.
     pub fn new_object_acl(&self, headers: &HeaderMap) -> Result<Option<Acl>, GatewayError> {
         let identity = self.identity();
-        let said = grants::from_headers(headers)?;
-        if said.is_none() && identity.is_root() {
+        let from_headers = grants::from_headers(headers)?;
+        if from_headers.is_none() && identity.is_root() {
             return Ok(None);
         }
         let bucket_owner = owner_of(&self.target().row, &self.cluster_owner());
@@ -77,23 +77,25 @@ impl Decision {
             Identity::User { id, root: false, .. } => id.clone(),
             Identity::User { root: true, .. } | Identity::Anonymous => bucket_owner.clone(),
         };
-        if said.is_none() && writer == bucket_owner {
+        if from_headers.is_none() && writer == bucket_owner {
             return Ok(None);
         }
         let bucket_access = self.bucket_access()?;
         if !bucket_access.acls_enabled() {
             // With ACLs disabled, the only accepted ACL is full control for the bucket owner.
-            return match said.is_none_or(|said| gives_to(&said, &bucket_owner)) {
+            return match from_headers.is_none_or(|from_headers| is_owner_only(&from_headers, &bucket_owner)) {
                 true => Ok(None),
                 false => Err(not_supported().into()),
             };
         }
-        let asked = said.unwrap_or(RequestedAcl::Canned(CannedAcl::Private));
-        let given = grants(&asked, &writer, &bucket_owner);
-        judge_allowed(&bucket_access, &given)?;
-        judge_known(self.cluster(), self.view(), &given)?;
+        let requested_acl = from_headers.unwrap_or(RequestedAcl::Canned(CannedAcl::Private));
+        let given = grants(&requested_acl, &writer, &bucket_owner);
+        check_public_access_block(&bucket_access, &given)?;
+        validate_grantees(self.cluster(), self.view(), &given)?;
         match bucket_access.ownership {
-            Some(Ownership::OwnerPreferred) if asked == RequestedAcl::Canned(CannedAcl::BucketOwnerFullControl) => {
+            Some(Ownership::OwnerPreferred)
+                if requested_acl == RequestedAcl::Canned(CannedAcl::BucketOwnerFullControl) =>
+            {
                 Ok(None)
             }
             _ => Ok(acl::to_stored(&writer, &bucket_owner, given)),
@@ -102,10 +104,10 @@ impl Decision {
 }
 
 /// The ACL that a PUT specifies, in its headers or in its body.
-fn asked(headers: &HeaderMap, document: Option<&AccessControlPolicy>, owner: &str) -> S3Result<RequestedAcl> {
+fn requested_acl(headers: &HeaderMap, document: Option<&AccessControlPolicy>, owner: &str) -> S3Result<RequestedAcl> {
     match (grants::from_headers(headers)?, document) {
         (Some(_), Some(_)) => Err(s3_error!(UnexpectedContent, "This request does not support content")),
-        (Some(asked), None) => Ok(asked),
+        (Some(requested_acl), None) => Ok(requested_acl),
         (None, None) => Err(s3_error!(MissingSecurityHeader)),
         (None, Some(document)) => {
             let named = document.owner.as_ref().and_then(|owner| owner.id.as_deref());
@@ -122,22 +124,22 @@ fn not_supported() -> S3Error {
 }
 
 /// Whether an ACL gives full control to the bucket owner and nothing to others.
-fn gives_to(asked: &RequestedAcl, bucket_owner: &str) -> bool {
-    match asked {
+fn is_owner_only(requested_acl: &RequestedAcl, bucket_owner: &str) -> bool {
+    match requested_acl {
         RequestedAcl::Canned(canned) => *canned == CannedAcl::BucketOwnerFullControl,
         RequestedAcl::Grants(grants) => *grants == acl::canned_grants(CannedAcl::Private, bucket_owner, bucket_owner),
     }
 }
 
-fn grants(asked: &RequestedAcl, owner: &str, bucket_owner: &str) -> Vec<Grant> {
-    match asked {
+fn grants(requested_acl: &RequestedAcl, owner: &str, bucket_owner: &str) -> Vec<Grant> {
+    match requested_acl {
         RequestedAcl::Canned(canned) => acl::canned_grants(*canned, owner, bucket_owner),
         RequestedAcl::Grants(grants) => grants.clone(),
     }
 }
 
 /// Renders an ACL. ACLs are ignored in a bucket whose owner is enforced.
-fn shown(decision: &Decision, bucket_access: &BucketAccess, acl: Option<&Acl>) -> (Owner, Vec<s3s::dto::Grant>) {
+fn to_s3(decision: &Decision, bucket_access: &BucketAccess, acl: Option<&Acl>) -> (Owner, Vec<s3s::dto::Grant>) {
     grants::acl_to_s3(acl.filter(|_| bucket_access.acls_enabled()), &bucket_access.owner, &decision.cluster_owner())
 }
 
@@ -153,15 +155,15 @@ fn requested(
         return Err(not_supported().into());
     }
     let owner = owner.unwrap_or(&bucket_access.owner);
-    let grants = grants(&asked(headers, document, owner)?, owner, &bucket_access.owner);
-    judge_allowed(&bucket_access, &grants)?;
-    judge_known(decision.cluster(), decision.view(), &grants)?;
+    let grants = grants(&requested_acl(headers, document, owner)?, owner, &bucket_access.owner);
+    check_public_access_block(&bucket_access, &grants)?;
+    validate_grantees(decision.cluster(), decision.view(), &grants)?;
     Ok(acl::to_stored(owner, &bucket_access.owner, grants))
 }
 
 pub fn get_bucket_acl(decision: &Decision) -> Result<GetBucketAclOutput, GatewayError> {
     let bucket_access = decision.bucket_access()?;
-    let (owner, grants) = shown(decision, &bucket_access, bucket_access.acl());
+    let (owner, grants) = to_s3(decision, &bucket_access, bucket_access.acl());
     Ok(GetBucketAclOutput { grants: Some(grants), owner: Some(owner) })
 }
 
@@ -181,7 +183,7 @@ pub async fn put_bucket_acl(
 }
 
 pub fn get_object_acl(decision: &Decision) -> Result<GetObjectAclOutput, GatewayError> {
-    let (owner, grants) = shown(decision, &decision.bucket_access()?, decision.object()?.attributes.acl.as_ref());
+    let (owner, grants) = to_s3(decision, &decision.bucket_access()?, decision.object()?.attributes.acl.as_ref());
     Ok(GetObjectAclOutput { grants: Some(grants), owner: Some(owner), ..GetObjectAclOutput::default() })
 }
 
@@ -198,7 +200,7 @@ pub async fn put_object_acl(
         Ok(Operation::SetObjectAcl { bucket: found.bucket, key: found.key, version: decision.target().version()?, acl })
     };
     match authorized.commit(change).await? {
-        Outcome::Amended { .. } => Ok(()),
+        Outcome::AttributesUpdated { .. } => Ok(()),
         other => Err(unexpected("the ACL of an object", &other)),
     }
 }

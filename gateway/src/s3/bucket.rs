@@ -21,12 +21,12 @@ pub mod website;
 use cairn_core::{BucketId, BucketName};
 use cairn_iam::{Identity, Principal, is_user_id};
 use cairn_metadata::{View, query};
-use cairn_objects::last_or_first_refusal;
+use cairn_objects::last_or_first_rejection;
 use cairn_state_machine::operation::{Guard, Operation};
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::config::{BucketConfig, Ownership};
 use cairn_state_machine::rows::lock::BucketLock;
-use cairn_state_machine::{Outcome, Refusal, RowError};
+use cairn_state_machine::{Outcome, Rejection, RowError};
 use http::HeaderMap;
 use s3s::dto::{
     Bucket, BucketLocationConstraint, CreateBucketInput, CreateBucketOutput, GetBucketLocationOutput, HeadBucketOutput,
@@ -71,12 +71,12 @@ pub async fn create(
         if configuration.bucket.is_some() || configuration.location.is_some() {
             return Err(s3_error!(NotImplemented, "Directory buckets are not implemented.").into());
         }
-        let wanted = configuration.location_constraint.as_ref().map(BucketLocationConstraint::as_str);
-        context.check_location(wanted.unwrap_or_default())?;
+        let requested = configuration.location_constraint.as_ref().map(BucketLocationConstraint::as_str);
+        context.check_location(requested.unwrap_or_default())?;
     }
     let tags = input.create_bucket_configuration.and_then(|configuration| configuration.tags).unwrap_or_default();
     let tags = tags::from_tag_set(tags, BUCKET_TAGS_MAX)?;
-    let made = CreateBucketOutput { location: Some(format!("/{name}")), bucket_arn: Some(arn(&name)) };
+    let output = CreateBucketOutput { location: Some(format!("/{name}")), bucket_arn: Some(arn(&name)) };
     let lock = input.object_lock_enabled_for_bucket.unwrap_or(false).then(BucketLock::default);
     let ownership = input.object_ownership.as_ref().map(|named| ownership::parse(named.as_str())).transpose()?;
     let acl = context.new_bucket_acl(&owner, headers).await?;
@@ -95,29 +95,29 @@ pub async fn create(
     let outcomes = context.client.propose(vec![operation]).await?;
     let id = match outcomes.into_iter().next().expect("each operation has one outcome") {
         Outcome::BucketCreated(id) => id,
-        Outcome::Refused(Refusal::AuthorizationChanged) => return Err(s3_error!(InvalidAccessKeyId).into()),
-        Outcome::Refused(Refusal::BucketExists { owner: taken }) => {
-            let mine = taken == owner || (identity.is_root() && !is_user_id(&taken));
+        Outcome::Rejected(Rejection::AuthorizationChanged) => return Err(s3_error!(InvalidAccessKeyId).into()),
+        Outcome::Rejected(Rejection::BucketExists { owner: existing_owner }) => {
+            let is_owner = existing_owner == owner || (identity.is_root() && !is_user_id(&existing_owner));
             // In us-east-1, AWS lets an owner create an existing bucket again without changing it. This makes a retry
             // after a lost response succeed.
-            return match (mine, plain && context.region_name() == DEFAULT_REGION) {
-                (true, true) => Ok(made),
+            return match (is_owner, plain && context.region_name() == DEFAULT_REGION) {
+                (true, true) => Ok(output),
                 (true, false) => Err(s3_error!(BucketAlreadyOwnedByYou).into()),
                 (false, _) => Err(s3_error!(BucketAlreadyExists).into()),
             };
         }
-        Outcome::Refused(refusal) => return Err(refusal.into()),
+        Outcome::Rejected(rejection) => return Err(rejection.into()),
         other => return Err(unexpected("CreateBucket", &other)),
     };
     let tags = (!tags.is_empty()).then_some(BucketConfig::Tags(tags));
     for config in ownership.map(BucketConfig::Ownership).into_iter().chain(tags) {
-        match last_or_first_refusal(context.client.propose(vec![Operation::PutBucketConfig { id, config }]).await?) {
+        match last_or_first_rejection(context.client.propose(vec![Operation::PutBucketConfig { id, config }]).await?) {
             Outcome::Done => {}
-            Outcome::Refused(refusal) => return Err(refusal.into()),
+            Outcome::Rejected(rejection) => return Err(rejection.into()),
             other => return Err(unexpected("the configuration of a new bucket", &other)),
         }
     }
-    Ok(made)
+    Ok(output)
 }
 
 fn arn(name: &BucketName) -> String {
@@ -126,10 +126,10 @@ fn arn(name: &BucketName) -> String {
 
 impl Context {
     /// Any location constraint is accepted unless a region is configured.
-    fn check_location(&self, wanted: &str) -> Result<(), GatewayError> {
+    fn check_location(&self, requested: &str) -> Result<(), GatewayError> {
         match &self.region {
-            Some(region) if !wanted.is_empty() && wanted != region => {
-                Err(s3_error!(IllegalLocationConstraintException, "This endpoint is in {region}, not in {wanted}.")
+            Some(region) if !requested.is_empty() && requested != region => {
+                Err(s3_error!(IllegalLocationConstraintException, "This endpoint is in {region}, not in {requested}.")
                     .into())
             }
             _ => Ok(()),
@@ -164,7 +164,7 @@ fn named(
     prefix: &str,
     mut after: Option<BucketName>,
     limit: usize,
-    seen: impl Fn(&BucketRow) -> bool,
+    is_visible: impl Fn(&BucketRow) -> bool,
 ) -> Result<Vec<NamedBucket>, RowError> {
     let mut found = Vec::new();
     loop {
@@ -174,7 +174,7 @@ fn named(
         for row in page {
             let name = row.0.as_str();
             if name.starts_with(prefix) {
-                if seen(&row.2) {
+                if is_visible(&row.2) {
                     found.push(row);
                 }
             } else if name > prefix {
@@ -196,23 +196,23 @@ pub async fn list(
     input: ListBucketsInput,
     identity: &Identity,
 ) -> Result<ListBucketsOutput, GatewayError> {
-    let me = identity.id().ok_or_else(|| s3_error!(AccessDenied))?;
-    let most = match input.max_buckets {
+    let caller = identity.id().ok_or_else(|| s3_error!(AccessDenied))?;
+    let max = match input.max_buckets {
         None => BUCKETS_MAX,
-        Some(most) => usize::try_from(most)
+        Some(max) => usize::try_from(max)
             .ok()
-            .filter(|most| (1..=BUCKETS_MAX).contains(most))
+            .filter(|max| (1..=BUCKETS_MAX).contains(max))
             .ok_or_else(|| s3_error!(InvalidArgument, "max-buckets must be between 1 and {BUCKETS_MAX}."))?,
     };
     let after = input.continuation_token.as_deref().map(continuation_token::decode_bucket).transpose()?;
     let prefix = input.prefix.as_deref().unwrap_or_default();
     let view = context.client.read().await?;
-    let seen = |row: &BucketRow| identity.is_root() || owner_of(row, &context.owner) == me;
+    let is_visible = |row: &BucketRow| identity.is_root() || owner_of(row, &context.owner) == caller;
     // All buckets are in the gateway's region.
     let elsewhere = input.bucket_region.as_ref().is_some_and(|region| region != context.region_name());
-    let mut rows = if elsewhere { Vec::new() } else { named(&view, prefix, after, most + 1, seen)? };
-    let more = rows.len() > most;
-    rows.truncate(most);
+    let mut rows = if elsewhere { Vec::new() } else { named(&view, prefix, after, max + 1, is_visible)? };
+    let more = rows.len() > max;
+    rows.truncate(max);
     let continuation_token = rows.last().filter(|_| more).map(|(name, ..)| continuation_token::encode_bucket(name));
     let buckets = rows.into_iter().map(|(name, _, row)| Bucket {
         bucket_region: input.bucket_region.clone(),
@@ -223,7 +223,7 @@ pub async fn list(
     Ok(ListBucketsOutput {
         buckets: Some(buckets.collect()),
         continuation_token,
-        owner: Some(grants::owner_to_s3(me, &context.owner)),
+        owner: Some(grants::owner_to_s3(caller, &context.owner)),
         prefix: input.prefix,
     })
 }

@@ -46,8 +46,8 @@ pub fn is_match(uri: &Uri, headers: &HeaderMap) -> bool {
 
 /// Handles a request whose signature has been verified. `verified` serves the subrequests.
 pub async fn call(verified: &S3Service, request: S3Request<Body>) -> S3Response<Body> {
-    match answered(verified, request).await {
-        Ok(answer) => answer,
+    match handle(verified, request).await {
+        Ok(response) => response,
         Err(error) => {
             let mut document = b"<ErrorResponse><Error>".to_vec();
             element("Code", error.code().as_str(), &mut document);
@@ -58,13 +58,13 @@ pub async fn call(verified: &S3Service, request: S3Request<Body>) -> S3Response<
     }
 }
 
-async fn answered(verified: &S3Service, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
+async fn handle(verified: &S3Service, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
     let S3Request { input: body, method, uri, headers, mut extensions, credentials, .. } = request;
     let caller = credentials.ok_or_else(|| s3_error!(AccessDenied))?;
     let operation = operation(&method)?;
-    if let Some(watch) = extensions.get::<Arc<BodyMonitor>>() {
-        watch.set_operation(operation);
-        watch.buffer(DocumentLimits { bytes_max: DOCUMENT_BYTES_MAX as u64, memory_per_byte: 2 });
+    if let Some(monitor) = extensions.get::<Arc<BodyMonitor>>() {
+        monitor.set_operation(operation);
+        monitor.buffer(DocumentLimits { bytes_max: DOCUMENT_BYTES_MAX as u64, memory_per_byte: 2 });
     }
     extensions.insert(VerifiedKey { access_key: caller.access_key });
     let bucket = BucketTags { verified, bucket: bucket_name(&uri)?, headers: &headers, extensions };
@@ -77,7 +77,7 @@ async fn answered(verified: &S3Service, request: S3Request<Body>) -> S3Result<S3
             return Ok(xml(StatusCode::OK, document));
         }
         Method::POST => {
-            let added = sent(body, &headers).await?;
+            let added = read_tags(body, &headers).await?;
             // The first read authorized receiving the body. The bucket may have changed while it arrived.
             tags = bucket.get().await?;
             for tag in added {
@@ -87,8 +87,8 @@ async fn answered(verified: &S3Service, request: S3Request<Body>) -> S3Result<S3
         }
         _ => {
             let pairs = query_string::pairs(uri.query().unwrap_or_default())?;
-            let goes = |key: &str| pairs.iter().any(|pair| pair.name == "tagKeys" && pair.value == key);
-            tags.retain(|kept| !kept.key.as_deref().is_some_and(goes));
+            let is_removed = |key: &str| pairs.iter().any(|pair| pair.name == "tagKeys" && pair.value == key);
+            tags.retain(|kept| !kept.key.as_deref().is_some_and(is_removed));
         }
     }
     bucket.put(&tags).await?;
@@ -115,12 +115,12 @@ fn bucket_name(uri: &Uri) -> S3Result<String> {
 }
 
 /// Reads the tags in the body of a TagResource request.
-async fn sent(mut body: Body, headers: &HeaderMap) -> S3Result<TagSet> {
+async fn read_tags(mut body: Body, headers: &HeaderMap) -> S3Result<TagSet> {
     let document = body.store_all_limited(DOCUMENT_BYTES_MAX).await.map_err(|error| BodyError::classify(&*error))?;
-    let mut promised = [0; 32];
-    let said = headers.get("x-amz-content-sha256").map(HeaderValue::as_bytes).unwrap_or_default();
+    let mut expected = [0; 32];
+    let content = headers.get("x-amz-content-sha256").map(HeaderValue::as_bytes).unwrap_or_default();
     // A value that is not a digest means that the payload is unsigned.
-    if hex::decode_to_slice(said, &mut promised).is_ok() && promised != Sha256::digest(&document)[..] {
+    if hex::decode_to_slice(content, &mut expected).is_ok() && expected != Sha256::digest(&document)[..] {
         return Err(BodyError::Sha256.into());
     }
     let mut xml = Deserializer::new(&document);
@@ -140,7 +140,7 @@ struct BucketTags<'a> {
 
 impl BucketTags<'_> {
     async fn get(&self) -> S3Result<TagSet> {
-        match self.ask(Method::GET, Vec::new()).await {
+        match self.subrequest(Method::GET, Vec::new()).await {
             Ok(document) => {
                 let tagging = Tagging::deserialize(&mut Deserializer::new(&document));
                 Ok(tagging.map_err(|_| s3_error!(InternalError))?.tag_set)
@@ -154,10 +154,10 @@ impl BucketTags<'_> {
         let mut document = b"<Tagging>".to_vec();
         write("TagSet", tags, &mut document);
         document.extend_from_slice(b"</Tagging>");
-        self.ask(Method::PUT, document).await.map(drop)
+        self.subrequest(Method::PUT, document).await.map(drop)
     }
 
-    async fn ask(&self, method: Method, document: Vec<u8>) -> S3Result<Bytes> {
+    async fn subrequest(&self, method: Method, document: Vec<u8>) -> S3Result<Bytes> {
         let mut request = Request::new(Body::empty());
         if !document.is_empty() {
             request.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(document.len()));
@@ -174,17 +174,17 @@ impl BucketTags<'_> {
         *request.extensions_mut() = self.extensions.clone();
         // The subrequest has its own body, so it needs its own monitor.
         request.extensions_mut().insert(Arc::new(BodyMonitor::default()));
-        let mut answer = response::call(self.verified, request).await;
-        let said = answer.body_mut().store_all_limited(DOCUMENT_BYTES_MAX).await;
-        let said = said.map_err(|_| s3_error!(InternalError))?;
-        if answer.status().is_success() { Ok(said) } else { Err(refusal(&answer, &said)) }
+        let mut response = response::call(self.verified, request).await;
+        let content = response.body_mut().store_all_limited(DOCUMENT_BYTES_MAX).await;
+        let content = content.map_err(|_| s3_error!(InternalError))?;
+        if response.status().is_success() { Ok(content) } else { Err(parse_error(&response, &content)) }
     }
 }
 
 /// Converts the error response of a subrequest back into an error.
-fn refusal(answer: &HttpResponse, said: &[u8]) -> S3Error {
+fn parse_error(response: &HttpResponse, content: &[u8]) -> S3Error {
     let (mut code, mut message) = (String::new(), String::new());
-    let read = Deserializer::new(said).named_element("Error", |xml| {
+    let read = Deserializer::new(content).named_element("Error", |xml| {
         xml.for_each_element(|xml, name| {
             let text = xml.text(|text| Ok(text.to_owned()))?;
             match name {
@@ -198,14 +198,14 @@ fn refusal(answer: &HttpResponse, said: &[u8]) -> S3Error {
     let code = S3ErrorCode::from_bytes(code.as_bytes()).filter(|_| read.is_ok());
     let code = code.unwrap_or(S3ErrorCode::InternalError);
     let mut error = if message.is_empty() { S3Error::new(code) } else { S3Error::with_message(code, message) };
-    error.set_status_code(answer.status());
+    error.set_status_code(response.status());
     error
 }
 
 fn xml(status: StatusCode, document: Vec<u8>) -> S3Response<Body> {
-    let mut answer = S3Response::with_status(Body::from(document), status);
-    answer.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));
-    answer
+    let mut response = S3Response::with_status(Body::from(document), status);
+    response.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));
+    response
 }
 
 fn write(list: &str, tags: &[Tag], document: &mut Vec<u8>) {

@@ -19,7 +19,7 @@ pub mod upload_part_copy;
 use cairn_iam::is_user_id;
 use cairn_metadata::query;
 use cairn_objects::UploadRef;
-use cairn_state_machine::Refusal;
+use cairn_state_machine::Rejection;
 use cairn_state_machine::operation::Operation;
 use cairn_state_machine::rows::upload::{UploadId, UploadRow};
 use s3s::dto::{AbortMultipartUploadOutput, Initiator, Owner};
@@ -31,13 +31,13 @@ use crate::protocol::grants;
 
 /// An upload in progress, and its row.
 #[derive(Debug)]
-struct Found {
-    named: UploadRef,
+struct FoundUpload {
+    upload_ref: UploadRef,
     row: UploadRow,
 }
 
 fn no_such_upload() -> GatewayError {
-    GatewayError::from(Refusal::NoSuchUpload)
+    GatewayError::from(Rejection::NoSuchUpload)
 }
 
 /// Parses an upload id. A malformed id means NoSuchUpload.
@@ -46,16 +46,16 @@ fn upload_id(sent: &str) -> Result<UploadId, GatewayError> {
 }
 
 /// The upload that was authorized, which may not exist.
-fn named(decision: &Decision) -> Result<UploadRef, GatewayError> {
+fn upload_ref(decision: &Decision) -> Result<UploadRef, GatewayError> {
     let target = decision.target();
     Ok(UploadRef { bucket: target.bucket, key: target.key()?, upload: upload_id(target.upload_id())? })
 }
 
 /// Finds the upload that was authorized.
-fn find(decision: &Decision) -> Result<Found, GatewayError> {
-    let named = named(decision)?;
+fn find(decision: &Decision) -> Result<FoundUpload, GatewayError> {
+    let named = upload_ref(decision)?;
     let row = query::upload(decision.view(), named.bucket, &named.key, named.upload)?.ok_or_else(no_such_upload)?;
-    Ok(Found { named, row })
+    Ok(FoundUpload { upload_ref: named, row })
 }
 
 /// The initiator of an upload. Rows written before users existed hold an access key instead of a user id.
@@ -72,7 +72,7 @@ fn initiator(row: &UploadRow, owner: &Owner) -> Initiator {
 /// Aborts an upload. Its parts are garbage-collected later.
 pub async fn abort(mut authorized: AuthorizedWrite) -> Result<AbortMultipartUploadOutput, GatewayError> {
     let abort = |decision: &Decision| {
-        let UploadRef { bucket, key, upload } = find(decision)?.named;
+        let UploadRef { bucket, key, upload } = find(decision)?.upload_ref;
         Ok(Operation::AbortUpload { bucket, key, upload })
     };
     authorized.commit(abort).await?;

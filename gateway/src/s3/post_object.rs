@@ -40,7 +40,7 @@ const HEADERS: &[&str] =
     &["cache-control", "content-disposition", "content-encoding", "content-language", "content-type", "expires"];
 
 /// Signature fields, which are not passed to the PUT.
-const OF_SIGNATURES: &[&str] = &["x-amz-algorithm", "x-amz-credential", "x-amz-date", "x-amz-signature"];
+const SIGNATURE_FIELDS: &[&str] = &["x-amz-algorithm", "x-amz-credential", "x-amz-date", "x-amz-signature"];
 
 pub async fn post(
     authenticator: &Authenticator,
@@ -51,7 +51,7 @@ pub async fn post(
     let bucket = bucket_name(&authenticator.hosts, &head)?;
     let boundary = form::boundary(&head.headers)?;
     let declared = content_length(&head.headers).ok_or_else(|| s3_error!(MissingContentLength))?;
-    let (form, rest) = begin(&mut body, &boundary).await?;
+    let (form, rest) = read_fields(&mut body, &boundary).await?;
     let key = key_of(&form)?;
     let (caller, range) = match authenticator.verify_form(&form).await? {
         Some((caller, policy)) => {
@@ -80,11 +80,15 @@ pub async fn post(
     }
     let host = head.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let location = format!("{}://{host}{}", scheme(put.extensions()), put.uri().path());
-    let done = response::call(verified, put).await;
-    if !done.status().is_success() {
-        return Ok(done);
+    let put_response = response::call(verified, put).await;
+    if !put_response.status().is_success() {
+        return Ok(put_response);
     }
-    Ok(success::respond(done, &form, &success::CreatedObject { bucket: &bucket, key: &key, location: &location }))
+    Ok(success::respond(
+        put_response,
+        &form,
+        &success::CreatedObject { bucket: &bucket, key: &key, location: &location },
+    ))
 }
 
 /// The target bucket. The URL of a form never includes a key.
@@ -101,28 +105,28 @@ fn bucket_name(hosts: &Hosts, head: &request::Parts) -> S3Result<String> {
 }
 
 /// Reads the fields. Also returns the bytes of the file that were read with them.
-async fn begin(body: &mut Body, boundary: &str) -> S3Result<(Form, Bytes)> {
-    let (mut begun, mut parsed_bytes, mut ended) = (BytesMut::new(), 0, false);
+async fn read_fields(body: &mut Body, boundary: &str) -> S3Result<(Form, Bytes)> {
+    let (mut buffer, mut parsed_bytes, mut ended) = (BytesMut::new(), 0, false);
     while !ended {
         let frame = body.frame().await.transpose().map_err(|error| BodyError::classify(&*error))?;
         ended = frame.is_none();
         let mut data = frame.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
         // A frame may exceed the limit on fields, because the file may begin in it.
-        let kept = data.split_to(data.len().min(HEAD_BYTES_MAX - begun.len()));
-        begun.extend_from_slice(&kept);
+        let kept = data.split_to(data.len().min(HEAD_BYTES_MAX - buffer.len()));
+        buffer.extend_from_slice(&kept);
         // Each attempt parses from the start. Waiting until the input has doubled keeps the total linear for any size of frames.
-        if !ended && begun.len() < HEAD_BYTES_MAX.min(2 * parsed_bytes) {
+        if !ended && buffer.len() < HEAD_BYTES_MAX.min(2 * parsed_bytes) {
             continue;
         }
-        parsed_bytes = begun.len();
-        match form::read(&begun, boundary)? {
+        parsed_bytes = buffer.len();
+        match form::read(&buffer, boundary)? {
             Progress::File(mut form) => {
                 form.expand()?;
-                let mut rest = begun.split_off(form.consumed);
+                let mut rest = buffer.split_off(form.consumed);
                 rest.extend_from_slice(&data);
                 return Ok((form, rest.freeze()));
             }
-            Progress::Incomplete if begun.len() == HEAD_BYTES_MAX => {
+            Progress::Incomplete if buffer.len() == HEAD_BYTES_MAX => {
                 return Err(s3_error!(MaxPostPreDataLengthExceededError));
             }
             Progress::Incomplete => {}
@@ -165,7 +169,7 @@ fn headers(form: &Form, sent: &HeaderMap) -> S3Result<HeaderMap> {
             }
             "success_action_status" | "success_action_redirect" | "policy" | "signature" => continue,
             name if HEADERS.contains(&name) => name,
-            name if name.starts_with("x-amz-") && !OF_SIGNATURES.contains(&name) => name,
+            name if name.starts_with("x-amz-") && !SIGNATURE_FIELDS.contains(&name) => name,
             // Unknown fields are ignored. For a signed form, the policy has already rejected fields that it does not
             // allow.
             _ => continue,

@@ -48,7 +48,7 @@ mod tests {
     }
 
     fn code<T>(result: Result<T, ObjectError>) -> Option<String> {
-        result.err().map(|fault| S3Error::from(GatewayError::from(fault)).code().as_str().to_owned())
+        result.err().map(|error| S3Error::from(GatewayError::from(error)).code().as_str().to_owned())
     }
 
     #[test]
@@ -61,7 +61,7 @@ mod tests {
             (EncryptionMode::Named(Some("arn:aws:kms:eu-north-1:1:key/old".into())), "old"),
         ] {
             let WrappedDataKey { data, encryption, .. } = both.generate(&mode).unwrap();
-            assert!(encryption.is_sound());
+            assert!(encryption.is_valid());
             assert_eq!(encryption.master.as_deref(), Some(name));
             assert_eq!(both.unwrap_key(Some(&encryption), None).unwrap().unwrap().as_bytes(), data.as_bytes());
             assert_eq!(code(both.unwrap_key(Some(&encryption), Some(&customer(1)))).as_deref(), Some("InvalidRequest"));
@@ -82,7 +82,7 @@ mod tests {
     fn data_key_unwraps_only_with_its_customer_key() {
         let keys = data_keys("");
         let WrappedDataKey { data, encryption, .. } = keys.generate(&EncryptionMode::Customer(customer(1))).unwrap();
-        assert!(encryption.is_sound());
+        assert!(encryption.is_valid());
         assert_eq!(
             keys.unwrap_key(Some(&encryption), Some(&customer(1))).unwrap().unwrap().as_bytes(),
             data.as_bytes()

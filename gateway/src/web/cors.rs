@@ -22,7 +22,7 @@ use crate::protocol::names;
 use crate::web::WebContext;
 
 /// The `Vary` header for caches.
-const VARIES: HeaderValue =
+const VARY_VALUE: HeaderValue =
     HeaderValue::from_static("Origin, Access-Control-Request-Headers, Access-Control-Request-Method");
 
 /// A cross-origin request, or the request that a preflight describes.
@@ -40,7 +40,7 @@ impl CorsRequest {
     pub fn from_request(web: &WebContext, method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<Self> {
         let text = |name| headers.get(name).and_then(|value| HeaderValue::to_str(value).ok());
         let origin = text(ORIGIN).filter(|origin| !origin.is_empty())?.to_owned();
-        let wanted = text(ACCESS_CONTROL_REQUEST_METHOD);
+        let requested_method = text(ACCESS_CONTROL_REQUEST_METHOD);
         let by_host = web.hosts.website_bucket(headers, uri).or_else(|| web.hosts.bucket_name(headers, uri));
         let bucket = by_host.or_else(|| {
             let first = uri.path().trim_start_matches('/').split('/').next().unwrap_or_default();
@@ -48,7 +48,7 @@ impl CorsRequest {
         })?;
         let named = text(ACCESS_CONTROL_REQUEST_HEADERS).unwrap_or_default();
         let names = named.split(',').map(|name| name.trim().to_ascii_lowercase()).filter(|name| !name.is_empty());
-        let method = wanted.unwrap_or(method.as_str()).to_owned();
+        let method = requested_method.unwrap_or(method.as_str()).to_owned();
         Some(Self { bucket, origin, method, headers: names.collect() })
     }
 
@@ -97,9 +97,9 @@ pub async fn preflight(web: &WebContext, uri: &Uri, headers: &HeaderMap) -> S3Re
     if headers.get(ORIGIN).is_none_or(HeaderValue::is_empty) {
         return Err(bad("Insufficient information. Origin request header needed."));
     }
-    let asked =
+    let request =
         CorsRequest::from_request(web, &Method::OPTIONS, uri, headers).ok_or_else(|| s3_error!(MethodNotAllowed))?;
-    let rules = match asked.rules(web).await {
+    let rules = match request.rules(web).await {
         Ok(rules) => rules,
         Err(GatewayError::Object(ObjectError::NoSuchBucket)) => {
             return Err(forbidden("CORSResponse: Bucket not found"));
@@ -112,19 +112,19 @@ pub async fn preflight(web: &WebContext, uri: &Uri, headers: &HeaderMap) -> S3Re
     if !headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD) {
         return Err(bad("Invalid Access-Control-Request-Method: null"));
     }
-    let (rule, origin) = asked.allowed_by(&rules).ok_or_else(|| {
+    let (rule, origin) = request.allowed_by(&rules).ok_or_else(|| {
         forbidden(
             "CORSResponse: This CORS request is not allowed. This is usually because the evalution of Origin, request \
              method / Access-Control-Request-Method or Access-Control-Request-Headers are not whitelisted by the resource's \
              CORS spec.",
         )
     })?;
-    let mut answer = HttpResponse::new(Body::empty());
-    say(rule, origin, answer.headers_mut());
-    if !asked.headers.is_empty() {
-        set(answer.headers_mut(), ACCESS_CONTROL_ALLOW_HEADERS, &asked.headers.join(", "));
+    let mut response = HttpResponse::new(Body::empty());
+    add_cors_headers(rule, origin, response.headers_mut());
+    if !request.headers.is_empty() {
+        set(response.headers_mut(), ACCESS_CONTROL_ALLOW_HEADERS, &request.headers.join(", "));
     }
-    Ok(answer)
+    Ok(response)
 }
 
 fn forbidden(message: &'static str) -> S3Error {
@@ -134,20 +134,20 @@ fn forbidden(message: &'static str) -> S3Error {
 }
 
 /// Adds CORS headers to a response. If the rules cannot be read, none are added and the browser blocks the response.
-pub async fn annotate(web: &WebContext, asked: &CorsRequest, answer: &mut HttpResponse) {
-    match asked.rules(web).await {
+pub async fn annotate(web: &WebContext, request: &CorsRequest, response: &mut HttpResponse) {
+    match request.rules(web).await {
         Ok(rules) => {
-            let asked = CorsRequest { headers: Vec::new(), ..asked.clone() };
-            if let Some((rule, origin)) = asked.allowed_by(&rules) {
-                say(rule, origin, answer.headers_mut());
+            let request = CorsRequest { headers: Vec::new(), ..request.clone() };
+            if let Some((rule, origin)) = request.allowed_by(&rules) {
+                add_cors_headers(rule, origin, response.headers_mut());
             }
         }
         Err(GatewayError::Object(ObjectError::NoSuchBucket)) => {}
-        Err(fault) => tracing::debug!(%fault, "cannot read the CORS rules of a bucket"),
+        Err(error) => tracing::debug!(%error, "cannot read the CORS rules of a bucket"),
     }
 }
 
-fn say(rule: &CorsRule, origin: &str, headers: &mut HeaderMap) {
+fn add_cors_headers(rule: &CorsRule, origin: &str, headers: &mut HeaderMap) {
     set(headers, ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     set(headers, ACCESS_CONTROL_ALLOW_METHODS, &rule.methods.join(", "));
     if origin != "*" {
@@ -159,7 +159,7 @@ fn say(rule: &CorsRule, origin: &str, headers: &mut HeaderMap) {
     if let Some(seconds) = rule.max_age_seconds {
         headers.insert(ACCESS_CONTROL_MAX_AGE, HeaderValue::from(seconds));
     }
-    headers.append(VARY, VARIES);
+    headers.append(VARY, VARY_VALUE);
 }
 
 /// The values are always valid: rules are validated when they are stored, and the origin came from a header.
@@ -178,7 +178,7 @@ mod tests {
         CorsRule { origins: texts(origins), methods: texts(methods), headers: texts(headers), ..CorsRule::default() }
     }
 
-    fn asked(origin: &str, method: &str, headers: &[&str]) -> CorsRequest {
+    fn request(origin: &str, method: &str, headers: &[&str]) -> CorsRequest {
         let headers = headers.iter().map(|name| (*name).to_owned()).collect();
         CorsRequest { bucket: "b".into(), origin: origin.into(), method: method.into(), headers }
     }
@@ -208,17 +208,17 @@ mod tests {
             rule(&["*"], &["GET", "PUT"], &["X-Amz-*", "content-type"]),
         ];
         for (asked, expected) in [
-            (asked("http://a", "GET", &[]), Some((0, "http://a"))),
-            (asked("x.example.org", "GET", &[]), Some((0, "x.example.org"))),
-            (asked("http://a", "GET", &["x-amz-date", "content-type"]), Some((1, "*"))),
-            (asked("http://a", "PUT", &[]), Some((1, "*"))),
-            (asked("http://a", "PUT", &["authorization"]), None),
-            (asked("http://a", "DELETE", &[]), None),
+            (request("http://a", "GET", &[]), Some((0, "http://a"))),
+            (request("x.example.org", "GET", &[]), Some((0, "x.example.org"))),
+            (request("http://a", "GET", &["x-amz-date", "content-type"]), Some((1, "*"))),
+            (request("http://a", "PUT", &[]), Some((1, "*"))),
+            (request("http://a", "PUT", &["authorization"]), None),
+            (request("http://a", "DELETE", &[]), None),
         ] {
             let found = asked.allowed_by(&rules);
             let found = found.map(|(found, origin)| (usize::from(found == &rules[1]), origin));
             assert_eq!(found, expected, "{asked:?}");
         }
-        assert_eq!(asked("http://a", "GET", &[]).allowed_by(&[]), None);
+        assert_eq!(request("http://a", "GET", &[]).allowed_by(&[]), None);
     }
 }

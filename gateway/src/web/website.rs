@@ -26,24 +26,24 @@ use crate::s3::bucket::website;
 use crate::web::WebContext;
 
 /// Conditional and range headers, which are forwarded for the requested page but not for an error page.
-const OF_PAGES: &[&str] =
+const CONDITIONAL_HEADERS: &[&str] =
     &["if-match", "if-modified-since", "if-none-match", "if-range", "if-unmodified-since", "range"];
 
-struct Asked<'r> {
+struct WebsiteRequest<'r> {
     web: &'r WebContext,
     bucket: &'r str,
     head: &'r request::Parts,
 }
 
 pub async fn serve(web: &WebContext, bucket: &str, head: &request::Parts) -> HttpResponse {
-    let asked = Asked { web, bucket, head };
+    let request = WebsiteRequest { web, bucket, head };
     if !matches!(head.method, Method::GET | Method::HEAD) {
-        return asked.failed(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed");
+        return request.error_page(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed");
     }
     let found = configuration(&web.client, bucket).await;
     match found.and_then(|website| website.ok_or_else(|| website::no_website().into())) {
-        Ok(website) => asked.answer(&website).await,
-        Err(fault) => asked.refused(fault),
+        Ok(website) => request.respond(&website).await,
+        Err(error) => request.error_response(error),
     }
 }
 
@@ -65,16 +65,16 @@ fn key_of(path: &str) -> Option<String> {
 }
 
 /// The first rule that matches a key. `failed` is the error status if the object has already been requested.
-fn routed<'w>(rules: &'w [RoutingRule], key: &str, failed: Option<StatusCode>) -> Option<&'w RoutingRule> {
+fn find_rule<'w>(rules: &'w [RoutingRule], key: &str, failed: Option<StatusCode>) -> Option<&'w RoutingRule> {
     rules.iter().find(|rule| {
-        rule.failed == failed.map(|status| status.as_u16())
+        rule.error_status == failed.map(|status| status.as_u16())
             && rule.prefix.as_ref().is_none_or(|prefix| key.starts_with(prefix.as_str()))
     })
 }
 
 /// Applies a rule's key or prefix replacement.
-fn replaced(rule: &RoutingRule, key: &str) -> String {
-    match (&rule.key_with, &rule.prefix_with) {
+fn replace_key(rule: &RoutingRule, key: &str) -> String {
+    match (&rule.replace_key_with, &rule.replace_prefix_with) {
         (Some(with), _) => with.clone(),
         (None, Some(with)) => {
             let rest = rule.prefix.as_ref().and_then(|prefix| key.strip_prefix(prefix.as_str()));
@@ -84,25 +84,25 @@ fn replaced(rule: &RoutingRule, key: &str) -> String {
     }
 }
 
-impl Asked<'_> {
-    async fn answer(&self, website: &Website) -> HttpResponse {
+impl WebsiteRequest<'_> {
+    async fn respond(&self, website: &Website) -> HttpResponse {
         let path = self.head.uri.path();
-        let Some(key) = key_of(path) else { return self.refused(s3_error!(InvalidURI).into()) };
-        if let Some(to) = &website.all_to {
-            return self.sent_to(StatusCode::MOVED_PERMANENTLY, to.protocol.as_deref(), Some(&to.host), &key);
+        let Some(key) = key_of(path) else { return self.error_response(s3_error!(InvalidURI).into()) };
+        if let Some(to) = &website.redirect_all {
+            return self.redirect_to(StatusCode::MOVED_PERMANENTLY, to.protocol.as_deref(), Some(&to.host), &key);
         }
-        if let Some(rule) = routed(&website.rules, &key, None) {
-            return self.sent_by(rule, &key);
+        if let Some(rule) = find_rule(&website.rules, &key, None) {
+            return self.redirect_by_rule(rule, &key);
         }
         let index = website.index.as_deref().unwrap_or_default();
         let folder = key.is_empty() || key.ends_with('/');
         let page = if folder { format!("{key}{index}") } else { key.clone() };
-        let answer = self.object(&page, &self.head.method, OF_PAGES).await;
-        let status = answer.status();
+        let response = self.object(&page, &self.head.method, CONDITIONAL_HEADERS).await;
+        let status = response.status();
         if !status.is_client_error() && !status.is_server_error() {
-            return match answer.headers().get("x-amz-website-redirect-location") {
+            return match response.headers().get("x-amz-website-redirect-location") {
                 Some(to) => redirection(StatusCode::MOVED_PERMANENTLY, Some(to.clone())),
-                None => answer,
+                None => response,
             };
         }
         // Without permission to list the bucket, a missing key yields 403.
@@ -113,14 +113,14 @@ impl Asked<'_> {
                 return redirection(StatusCode::FOUND, website::location(&to));
             }
         }
-        if let Some(rule) = routed(&website.rules, &key, Some(status)) {
-            return self.sent_by(rule, &key);
+        if let Some(rule) = find_rule(&website.rules, &key, Some(status)) {
+            return self.redirect_by_rule(rule, &key);
         }
         if let Some(page) = website.error.as_ref().filter(|_| status.is_client_error()) {
-            let mut shown = self.object(page, &self.head.method, &[]).await;
-            if shown.status().is_success() {
-                *shown.status_mut() = status;
-                return shown;
+            let mut error_document = self.object(page, &self.head.method, &[]).await;
+            if error_document.status().is_success() {
+                *error_document.status_mut() = status;
+                return error_document;
             }
         }
         let code = match status {
@@ -132,7 +132,7 @@ impl Asked<'_> {
             status if status.is_client_error() => "InvalidRequest",
             _ => "InternalError",
         };
-        self.failed(status, code)
+        self.error_page(status, code)
     }
 
     /// Fetches an object anonymously, forwarding the headers named in `sent`.
@@ -140,7 +140,7 @@ impl Asked<'_> {
         let target = format!("/{}/{}", self.bucket, url_encoding::encode(key));
         let mut request = Request::new(Body::empty());
         *request.method_mut() = method.clone();
-        let Ok(target) = target.parse() else { return self.refused(s3_error!(InvalidURI).into()) };
+        let Ok(target) = target.parse() else { return self.error_response(s3_error!(InvalidURI).into()) };
         *request.uri_mut() = target;
         let headers: &mut HeaderMap = request.headers_mut();
         for name in CLIENT_HEADERS.iter().chain(sent) {
@@ -155,13 +155,13 @@ impl Asked<'_> {
         response::call(&self.web.s3, request).await
     }
 
-    fn sent_by(&self, rule: &RoutingRule, key: &str) -> HttpResponse {
+    fn redirect_by_rule(&self, rule: &RoutingRule, key: &str) -> HttpResponse {
         let status = rule.status.and_then(|status| StatusCode::from_u16(status).ok());
         let status = status.unwrap_or(StatusCode::MOVED_PERMANENTLY);
-        self.sent_to(status, rule.protocol.as_deref(), rule.host.as_deref(), &replaced(rule, key))
+        self.redirect_to(status, rule.protocol.as_deref(), rule.host.as_deref(), &replace_key(rule, key))
     }
 
-    fn sent_to(&self, status: StatusCode, protocol: Option<&str>, host: Option<&str>, key: &str) -> HttpResponse {
+    fn redirect_to(&self, status: StatusCode, protocol: Option<&str>, host: Option<&str>, key: &str) -> HttpResponse {
         let sent = self.head.headers.get(HOST).and_then(|host| host.to_str().ok());
         let protocol = protocol.unwrap_or_else(|| scheme(&self.head.extensions));
         let host = host.or(sent).unwrap_or_default();
@@ -170,35 +170,35 @@ impl Asked<'_> {
         redirection(status, website::location(&to))
     }
 
-    fn refused(&self, fault: GatewayError) -> HttpResponse {
+    fn error_response(&self, fault: GatewayError) -> HttpResponse {
         let error = S3Error::from(fault);
         let status = error.status_code().unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        self.failed(status, error.code().as_str())
+        self.error_page(status, error.code().as_str())
     }
 
     /// An HTML error page. It reveals only the status, the error code and the bucket name.
-    fn failed(&self, status: StatusCode, code: &str) -> HttpResponse {
+    fn error_page(&self, status: StatusCode, code: &str) -> HttpResponse {
         let mut page = format!("<!DOCTYPE html>\n<html>\n<head><title>{status}</title></head>\n<body>\n").into_bytes();
         page.extend_from_slice(format!("<h1>{status}</h1>\n<ul>\n<li>Code: {code}</li>\n<li>BucketName: ").as_bytes());
         escape(self.bucket, &mut page);
         page.extend_from_slice(b"</li>\n</ul>\n</body>\n</html>\n");
-        let mut answer = HttpResponse::new(Body::from(bytes::Bytes::from(page)));
-        *answer.status_mut() = status;
-        answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
+        let mut response = HttpResponse::new(Body::from(bytes::Bytes::from(page)));
+        *response.status_mut() = status;
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
         if let Ok(code) = HeaderValue::try_from(code) {
-            answer.headers_mut().insert("x-amz-error-code", code);
+            response.headers_mut().insert("x-amz-error-code", code);
         }
-        answer
+        response
     }
 }
 
 fn redirection(status: StatusCode, to: Option<HeaderValue>) -> HttpResponse {
-    let mut answer = HttpResponse::new(Body::empty());
-    *answer.status_mut() = status;
+    let mut response = HttpResponse::new(Body::empty());
+    *response.status_mut() = status;
     if let Some(to) = to {
-        answer.headers_mut().insert(LOCATION, to);
+        response.headers_mut().insert(LOCATION, to);
     }
-    answer
+    response
 }
 
 #[cfg(test)]
@@ -209,20 +209,20 @@ mod tests {
     fn routing_rules_match_prefix_and_error_code() {
         let rule = |prefix: Option<&str>, failed, with: &str| RoutingRule {
             prefix: prefix.map(str::to_owned),
-            failed,
-            prefix_with: Some(with.to_owned()),
+            error_status: failed,
+            replace_prefix_with: Some(with.to_owned()),
             ..RoutingRule::default()
         };
         let rules =
             [rule(Some("old/"), None, "new/"), rule(Some("old/"), Some(404), "x/"), rule(None, Some(404), "404/")];
-        let to = |key: &str, failed| routed(&rules, key, failed).map(|rule| replaced(rule, key));
+        let to = |key: &str, failed| find_rule(&rules, key, failed).map(|rule| replace_key(rule, key));
         assert_eq!(to("old/a", None).as_deref(), Some("new/a"));
         assert_eq!(to("a", None), None);
         assert_eq!(to("old/a", Some(StatusCode::NOT_FOUND)).as_deref(), Some("x/a"));
         assert_eq!(to("a", Some(StatusCode::NOT_FOUND)).as_deref(), Some("404/a"));
         assert_eq!(to("a", Some(StatusCode::FORBIDDEN)), None);
-        let whole = RoutingRule { key_with: Some("sorry.html".into()), ..RoutingRule::default() };
-        assert_eq!(replaced(&whole, "a"), "sorry.html");
-        assert_eq!(replaced(&RoutingRule::default(), "a"), "a");
+        let whole = RoutingRule { replace_key_with: Some("sorry.html".into()), ..RoutingRule::default() };
+        assert_eq!(replace_key(&whole, "a"), "sorry.html");
+        assert_eq!(replace_key(&RoutingRule::default(), "a"), "a");
     }
 }

@@ -15,10 +15,10 @@ async fn cached_key_expires_while_log_is_unavailable() {
     let clock = ManualClock::at(WallTime(0));
     let keys = AccessKeyCache::new(server.metadata.clone(), SecretCipher::new(&CLUSTER_SECRET), clock.clone());
     assert!(keys.row(OTHER_KEY).await.unwrap().is_some());
-    server.kept.end_log().await;
+    server.voter.stop_log().await;
     clock.advance(KEY_CACHE_TTL - Duration::from_secs(1));
     assert!(keys.row(OTHER_KEY).await.unwrap().is_some(), "the cache outlasts an election");
     clock.advance(Duration::from_secs(1));
-    let refused = keys.row(OTHER_KEY).await.unwrap_err();
-    assert_eq!(refused.code().as_str(), "ServiceUnavailable", "{refused}");
+    let error = keys.row(OTHER_KEY).await.unwrap_err();
+    assert_eq!(error.code().as_str(), "ServiceUnavailable", "{error}");
 }

@@ -19,7 +19,7 @@ use cairn_state_machine::{Operation, Outcome, Row};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
 
-use crate::support::client::{Answer, Ask};
+use crate::support::client::{RequestBuilder, TestResponse};
 use crate::support::signer::Signer;
 use crate::support::{ACCESS_KEY, OTHER_KEY, OTHER_SECRET, Server, md5};
 
@@ -189,8 +189,8 @@ impl Change {
     }
 }
 
-fn user(ask: Ask<'_>) -> Ask<'_> {
-    ask.signer(Signer::new(OTHER_KEY, OTHER_SECRET))
+fn user(request: RequestBuilder<'_>) -> RequestBuilder<'_> {
+    request.signer(Signer::new(OTHER_KEY, OTHER_SECRET))
 }
 
 /// Allows the user everything, except on objects that are tagged as secret.
@@ -223,7 +223,7 @@ async fn prepare(server: &Server, name: &str, case: Case, change: Change) -> (St
     if change == Change::BucketCreated {
         return ("0".to_owned(), vec![create]);
     }
-    http.ask("PUT", &format!("/{name}")).header("x-amz-bucket-object-lock-enabled", "true").send().await.ok();
+    http.request("PUT", &format!("/{name}")).header("x-amz-bucket-object-lock-enabled", "true").send().await.ok();
     http.put(&format!("/{name}?policy="), policy("first")).await.ok();
     let bucket = bucket_id(server, name);
     let mut emptying = Vec::new();
@@ -240,8 +240,8 @@ async fn prepare(server: &Server, name: &str, case: Case, change: Change) -> (St
     }
     let mut upload = String::new();
     if case.target.contains("{u}") {
-        upload = user(http.ask("POST", &format!("/{name}/k?uploads="))).send().await.ok().xml("UploadId").unwrap();
-        user(http.ask("PUT", &format!("/{name}/k?partNumber=1&uploadId={upload}"))).send().await.ok();
+        upload = user(http.request("POST", &format!("/{name}/k?uploads="))).send().await.ok().xml("UploadId").unwrap();
+        user(http.request("PUT", &format!("/{name}/k?partNumber=1&uploadId={upload}"))).send().await.ok();
         emptying.push(Operation::AbortUpload { bucket, key: key("k"), upload: UploadId(upload.parse().unwrap()) });
     }
     let operations = match change {
@@ -261,7 +261,7 @@ async fn prepare(server: &Server, name: &str, case: Case, change: Change) -> (St
         }
         Change::KeyRevoked => vec![Operation::RemoveAccessKey { id: OTHER_KEY.into() }],
         Change::SecretReplaced => {
-            vec![Operation::PutAccessKey { id: OTHER_KEY.into(), sealed_secret: vec![1].into(), root: false }]
+            vec![Operation::PutAccessKey { id: OTHER_KEY.into(), encrypted_secret: vec![1].into(), root: false }]
         }
         Change::PolicyRemoved => vec![Operation::RemoveBucketConfig { id: bucket, kind: ConfigKind::Policy }],
         Change::PolicyRewritten => {
@@ -273,24 +273,24 @@ async fn prepare(server: &Server, name: &str, case: Case, change: Change) -> (St
 
 async fn commit(metadata: Client, operations: Vec<Operation>) {
     let outcomes = metadata.propose(operations).await.unwrap();
-    assert!(!outcomes.iter().any(|outcome| matches!(outcome, Outcome::Refused(_))), "{outcomes:?}");
+    assert!(!outcomes.iter().any(|outcome| matches!(outcome, Outcome::Rejected(_))), "{outcomes:?}");
 }
 
 /// Sends the case's request as the user, and makes the change at the given moment.
-async fn race(server: &Server, name: &str, case: Case, change: Change, timing: Timing) -> Answer {
+async fn race(server: &Server, name: &str, case: Case, change: Change, timing: Timing) -> TestResponse {
     let (upload, operations) = prepare(server, name, case, change).await;
     let body = if case.body == "{large}" { "x".repeat((1 << 20) + 1) } else { case.body.to_owned() };
-    let mut ask = user(server.http.ask(case.method, &case.target.replace("{b}", name).replace("{u}", &upload)));
+    let mut request = user(server.http.request(case.method, &case.target.replace("{b}", name).replace("{u}", &upload)));
     if let Some((header, value)) = case.header {
-        ask = ask.header(header, &value.replace("{b}", name));
+        request = request.header(header, &value.replace("{b}", name));
     }
     if case.method == "PUT" || case.method == "POST" {
-        ask = ask.header("content-length", &body.len().to_string());
+        request = request.header("content-length", &body.len().to_string());
     }
     if !body.is_empty() {
-        ask = ask.header("content-md5", &md5(&body));
+        request = request.header("content-md5", &md5(&body));
     }
-    let (head, body) = (ask.payload("UNSIGNED-PAYLOAD").signed().0, Bytes::from(body));
+    let (head, body) = (request.payload_hash("UNSIGNED-PAYLOAD").signed().0, Bytes::from(body));
     let change = commit(server.metadata.clone(), operations);
     let response = match timing {
         Timing::DuringBody => {
@@ -304,11 +304,11 @@ async fn race(server: &Server, name: &str, case: Case, change: Change, timing: T
         Timing::BeforeCommit => futures::join!(change, server.gateway.handle(head.body(Full::new(body)).unwrap())).1,
     };
     let (parts, body) = response.into_parts();
-    Answer { status: parts.status, headers: parts.headers, body: body.collect().await.unwrap().to_bytes() }
+    TestResponse { status: parts.status, headers: parts.headers, body: body.collect().await.unwrap().to_bytes() }
 }
 
 /// Whether the response is correct for a request that raced with the change.
-fn is_correct(case: Case, change: Change, timing: Timing, response: &Answer) -> bool {
+fn is_correct(case: Case, change: Change, timing: Timing, response: &TestResponse) -> bool {
     // DeleteObjects reports the error of each key in the body of a 200 response.
     let code = response.xml("Code").unwrap_or_default();
     let denied =
@@ -329,7 +329,7 @@ fn is_correct(case: Case, change: Change, timing: Timing, response: &Answer) -> 
 async fn cross_all_operations_with(change: Change) {
     let server = crate::encryption::server().await;
     server.http.put("/templates", "").await.ok();
-    let template = server.http.ask("PUT", "/templates/secret").header("x-amz-meta-level", SECRET);
+    let template = server.http.request("PUT", "/templates/secret").header("x-amz-meta-level", SECRET);
     template.header("x-amz-tagging", &format!("level={SECRET}")).send().await.ok();
     let access_key = AccessKeyRow::get(&server.metadata.read_stale(), &OTHER_KEY.to_owned()).unwrap().unwrap();
     let mut failures = Vec::new();
@@ -343,14 +343,15 @@ async fn cross_all_operations_with(change: Change) {
                 failures.push(format!("{} {timing:?}: {} {:?}", case.operation, response.status, response.xml("Code")));
             }
             if matches!(change, Change::KeyRevoked | Change::SecretReplaced) {
-                let sealed_secret = access_key.sealed_secret.clone();
-                let restore = Operation::PutAccessKey { id: OTHER_KEY.into(), sealed_secret, root: false };
+                let sealed_secret = access_key.encrypted_secret.clone();
+                let restore =
+                    Operation::PutAccessKey { id: OTHER_KEY.into(), encrypted_secret: sealed_secret, root: false };
                 commit(server.metadata.clone(), vec![restore]).await;
             }
         }
     }
     assert!(failures.is_empty(), "{change:?}: {} failures: {failures:#?}", failures.len());
-    server.check();
+    server.check_invariants();
 }
 
 #[test]
@@ -398,8 +399,8 @@ async fn unfinished_uploads_cannot_exceed_the_quota() {
     let quota = Quota { bytes: Some(3 << 20), objects: None };
     commit(server.metadata.clone(), vec![Operation::SetQuota(bucket_id(&server, "bucket"), quota)]).await;
     let head = || {
-        let ask = http.ask("PUT", "/bucket/k").header("content-length", &SIZE.to_string());
-        ask.payload("UNSIGNED-PAYLOAD").signed().0
+        let request = http.request("PUT", "/bucket/k").header("content-length", &SIZE.to_string());
+        request.payload_hash("UNSIGNED-PAYLOAD").signed().0
     };
     let (gateway, second) = (Arc::clone(&server.gateway), head());
     let late = futures::stream::once(async move {
@@ -424,21 +425,22 @@ async fn request_is_retried_when_a_changed_policy_still_allows_it() {
 #[tokio::test]
 async fn admin_request_fails_if_its_key_is_replaced_during_the_body() {
     let server = Server::start().await;
-    let replace = Operation::PutAccessKey { id: ACCESS_KEY.into(), sealed_secret: vec![1].into(), root: true };
+    let replace = Operation::PutAccessKey { id: ACCESS_KEY.into(), encrypted_secret: vec![1].into(), root: true };
     let change = commit(server.metadata.clone(), vec![replace]);
     let late = futures::stream::once(async move {
         change.await;
         Ok::<_, Infallible>(Frame::data(Bytes::from_static(b"{}")))
     });
-    let ask = server.http.ask("POST", "/.cairn/v1/users").header("content-length", "2").payload("UNSIGNED-PAYLOAD");
-    let response = server.gateway.handle(ask.signed().0.body(StreamBody::new(Box::pin(late))).unwrap()).await;
+    let request =
+        server.http.request("POST", "/.cairn/v1/users").header("content-length", "2").payload_hash("UNSIGNED-PAYLOAD");
+    let response = server.gateway.handle(request.signed().0.body(StreamBody::new(Box::pin(late))).unwrap()).await;
     assert_eq!(response.status(), 403);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn permission_to_list_never_reads_a_private_object() {
     let server = Server::start().await;
-    server.http.ask("PUT", "/bucket").header("x-amz-acl", "public-read").send().await.ok();
+    server.http.request("PUT", "/bucket").header("x-amz-acl", "public-read").send().await.ok();
     let done = Arc::new(AtomicBool::new(false));
     let poll = |_| {
         let (gateway, done) = (Arc::clone(&server.gateway), Arc::clone(&done));
@@ -466,8 +468,8 @@ async fn permission_to_list_never_reads_a_private_object() {
 async fn authorized_requests_succeed_while_the_object_is_overwritten() {
     let server = Server::start().await;
     let http = &server.http;
-    user(http.ask("PUT", "/bucket")).send().await.ok();
-    let overwrite = || async { user(http.ask("PUT", "/bucket/k")).body("text").send().await.ok() };
+    user(http.request("PUT", "/bucket")).send().await.ok();
+    let overwrite = || async { user(http.request("PUT", "/bucket/k")).body("text").send().await.ok() };
     overwrite().await;
     let overwriter = |_| async {
         for _ in 0..60 {
@@ -476,8 +478,8 @@ async fn authorized_requests_succeed_while_the_object_is_overwritten() {
     };
     let client = async {
         for _ in 0..30 {
-            user(http.ask("GET", "/bucket/k")).send().await.ok();
-            user(http.ask("PUT", "/bucket/k?acl=")).header("x-amz-acl", "public-read").send().await.ok();
+            user(http.request("GET", "/bucket/k")).send().await.ok();
+            user(http.request("PUT", "/bucket/k?acl=")).header("x-amz-acl", "public-read").send().await.ok();
         }
     };
     futures::join!(futures::future::join_all((0..4).map(overwriter)), client);

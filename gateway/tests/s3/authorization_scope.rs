@@ -3,37 +3,37 @@
 use cairn_core::ClusterId;
 use cairn_iam::user_id;
 
-use crate::support::client::{Answer, Ask, Http};
+use crate::support::client::{HttpClient, RequestBuilder, TestResponse};
 use crate::support::signer::Signer;
 use crate::support::{ACCESS_KEY, OTHER_KEY, OTHER_SECRET, SECRET_KEY, Server, md5, signer_v2};
 
 const ENABLE_VERSIONING: &str = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
 
-fn user(ask: Ask<'_>) -> Ask<'_> {
-    ask.signer(Signer::new(OTHER_KEY, OTHER_SECRET))
+fn user(request: RequestBuilder<'_>) -> RequestBuilder<'_> {
+    request.signer(Signer::new(OTHER_KEY, OTHER_SECRET))
 }
 
-async fn send(ask: Ask<'_>, body: &str) -> Answer {
-    ask.header("content-md5", &md5(body)).body(body.to_owned()).send().await
+async fn send(request: RequestBuilder<'_>, body: &str) -> TestResponse {
+    request.header("content-md5", &md5(body)).body(body.to_owned()).send().await
 }
 
 /// A versioned bucket that belongs to root, and the id of the only version of its key `k`.
 async fn versioned_bucket() -> (Server, String) {
     let server = Server::start().await;
     server.http.put("/bucket", "").await.ok();
-    send(server.http.ask("PUT", "/bucket?versioning="), ENABLE_VERSIONING).await.ok();
-    let put = server.http.ask("PUT", "/bucket/k").header("x-amz-tagging", "level=high").body("text");
+    send(server.http.request("PUT", "/bucket?versioning="), ENABLE_VERSIONING).await.ok();
+    let put = server.http.request("PUT", "/bucket/k").header("x-amz-tagging", "level=high").body("text");
     let version = put.send().await.ok().header("x-amz-version-id").to_owned();
     (server, version)
 }
 
-async fn grant_write(http: &Http) {
+async fn grant_write(http: &HttpClient) {
     let grantee = format!("id=\"{}\"", user_id(ClusterId(5), OTHER_KEY));
-    http.ask("PUT", "/bucket?acl=").header("x-amz-grant-write", &grantee).send().await.ok();
+    http.request("PUT", "/bucket?acl=").header("x-amz-grant-write", &grantee).send().await.ok();
 }
 
 /// Allows everything to everyone, except one action under a condition.
-async fn deny_only(http: &Http, action: &str, condition: &str) {
+async fn deny_only(http: &HttpClient, action: &str, condition: &str) {
     let policy = format!(
         r#"{{"Statement": [{{"Effect": "Allow", "Principal": "*", "Action": "*", "Resource": "*"}},
         {{"Effect": "Deny", "Principal": "*", "Action": "{action}", "Resource": "*", "Condition": {{{condition}}}}}]}}"#
@@ -41,13 +41,13 @@ async fn deny_only(http: &Http, action: &str, condition: &str) {
     http.put("/bucket?policy=", policy).await.ok();
 }
 
-async fn delete_objects(http: &Http, version: &str) -> Answer {
+async fn delete_objects(http: &HttpClient, version: &str) -> TestResponse {
     let body = format!("<Delete><Object><Key>k</Key><VersionId>{version}</VersionId></Object></Delete>");
-    send(user(http.ask("POST", "/bucket?delete=")), &body).await
+    send(user(http.request("POST", "/bucket?delete=")), &body).await
 }
 
-fn copy<'a>(http: &'a Http, source: &str) -> Ask<'a> {
-    user(http.ask("PUT", "/bucket/copy")).header("x-amz-copy-source", source)
+fn copy<'a>(http: &'a HttpClient, source: &str) -> RequestBuilder<'a> {
+    user(http.request("PUT", "/bucket/copy")).header("x-amz-copy-source", source)
 }
 
 #[tokio::test]
@@ -55,9 +55,12 @@ async fn write_grant_does_not_delete_versions() {
     let (server, version) = versioned_bucket().await;
     let http = &server.http;
     grant_write(http).await;
-    user(http.ask("DELETE", &format!("/bucket/k?versionId={version}"))).send().await.refused(403, "AccessDenied");
-    delete_objects(http, &version).await.refused(200, "AccessDenied");
-    user(http.ask("DELETE", "/bucket/k")).send().await.ok();
+    user(http.request("DELETE", &format!("/bucket/k?versionId={version}")))
+        .send()
+        .await
+        .assert_error(403, "AccessDenied");
+    delete_objects(http, &version).await.assert_error(200, "AccessDenied");
+    user(http.request("DELETE", "/bucket/k")).send().await.ok();
     http.get(&format!("/bucket/k?versionId={version}")).await.ok();
 }
 
@@ -66,16 +69,16 @@ async fn write_grant_does_not_reach_uploads_of_others() {
     let (server, _) = versioned_bucket().await;
     let http = &server.http;
     grant_write(http).await;
-    let create = || http.ask("POST", "/bucket/k?uploads=");
+    let create = || http.request("POST", "/bucket/k?uploads=");
     let foreign = create().send().await.ok().xml("UploadId").unwrap();
     let own = user(create()).send().await.ok().xml("UploadId").unwrap();
     for (method, query) in [("PUT", "partNumber=1&"), ("GET", ""), ("DELETE", "")] {
-        let request = |upload| user(http.ask(method, &format!("/bucket/k?{query}uploadId={upload}"))).send();
-        request(&foreign).await.refused(403, "AccessDenied");
+        let request = |upload| user(http.request(method, &format!("/bucket/k?{query}uploadId={upload}"))).send();
+        request(&foreign).await.assert_error(403, "AccessDenied");
         request(&own).await.ok();
     }
-    let complete = user(http.ask("POST", &format!("/bucket/k?uploadId={foreign}")));
-    send(complete, "<CompleteMultipartUpload></CompleteMultipartUpload>").await.refused(403, "AccessDenied");
+    let complete = user(http.request("POST", &format!("/bucket/k?uploadId={foreign}")));
+    send(complete, "<CompleteMultipartUpload></CompleteMultipartUpload>").await.assert_error(403, "AccessDenied");
 }
 
 #[tokio::test]
@@ -83,8 +86,8 @@ async fn version_id_condition_applies_to_copy_source_and_delete_objects() {
     let (server, version) = versioned_bucket().await;
     let http = &server.http;
     deny_only(http, "*", &format!(r#""StringEquals": {{"s3:VersionId": "{version}"}}"#)).await;
-    copy(http, &format!("/bucket/k?versionId={version}")).send().await.refused(403, "AccessDenied");
-    delete_objects(http, &version).await.refused(200, "AccessDenied");
+    copy(http, &format!("/bucket/k?versionId={version}")).send().await.assert_error(403, "AccessDenied");
+    delete_objects(http, &version).await.assert_error(200, "AccessDenied");
     copy(http, "/bucket/k").send().await.ok();
 }
 
@@ -98,7 +101,7 @@ async fn copy_needs_permission_for_the_tags_it_carries() {
         ("s3:PutObject", r#""StringEquals": {"s3:RequestObjectTag/level": "high"}"#),
     ] {
         deny_only(http, action, condition).await;
-        copy(http, "/bucket/k").send().await.refused(403, "AccessDenied");
+        copy(http, "/bucket/k").send().await.assert_error(403, "AccessDenied");
         copy(http, "/bucket/k").header("x-amz-tagging-directive", "REPLACE").send().await.ok();
     }
 }
@@ -109,7 +112,7 @@ async fn only_a_source_ip_condition_makes_a_policy_private() {
     let http = &server.http;
     let block =
         "<PublicAccessBlockConfiguration><BlockPublicPolicy>true</BlockPublicPolicy></PublicAccessBlockConfiguration>";
-    send(http.ask("PUT", "/bucket?publicAccessBlock="), block).await.ok();
+    send(http.request("PUT", "/bucket?publicAccessBlock="), block).await.ok();
     for (operator, key, status) in [
         ("ForAllValues:IpAddress", "aws:Referer", 403),
         ("IpAddress", "aws:Referer", 403),
@@ -132,10 +135,10 @@ async fn referer_condition_applies_to_post_object() {
     let form = "--b\r\nContent-Disposition: form-data; name=\"key\"\r\n\r\nposted\r\n\
                 --b\r\nContent-Disposition: form-data; name=\"file\"\r\n\r\ntext\r\n--b--\r\n";
     let post = |referer| {
-        let request = http.ask("POST", "/bucket").anonymous().header("referer", referer);
+        let request = http.request("POST", "/bucket").anonymous().header("referer", referer);
         request.header("content-type", "multipart/form-data; boundary=b").body(form).send()
     };
-    post("blocked").await.refused(403, "AccessDenied");
+    post("blocked").await.assert_error(403, "AccessDenied");
     post("allowed").await.ok();
 }
 
@@ -146,9 +149,9 @@ async fn sigv2_presigned_url_rejects_repeated_header_parameters() {
     let signed = signer_v2::query(ACCESS_KEY, SECRET_KEY, expires, &format!("PUT\n\nimage/png\n{expires}\n/bucket/k"));
     let put = |extra| {
         let target = format!("/bucket/k?{signed}&content-type=image%2Fpng{extra}");
-        server.http.ask("PUT", &target).anonymous().body("text").send()
+        server.http.request("PUT", &target).anonymous().body("text").send()
     };
-    put("&content-type=text%2Fhtml").await.refused(400, "InvalidArgument");
-    put("&Content-Type=text%2Fhtml").await.refused(400, "InvalidArgument");
+    put("&content-type=text%2Fhtml").await.assert_error(400, "InvalidArgument");
+    put("&Content-Type=text%2Fhtml").await.assert_error(400, "InvalidArgument");
     put("").await.ok();
 }

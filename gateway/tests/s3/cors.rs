@@ -1,6 +1,6 @@
 //! CORS: configuration, preflight requests and response headers.
 
-use crate::support::client::{Answer, Http};
+use crate::support::client::{HttpClient, TestResponse};
 use crate::support::{Server, md5};
 
 const RULES: &str = "<CORSConfiguration><CORSRule><ID>one</ID><AllowedMethod>GET</AllowedMethod>\
@@ -15,36 +15,36 @@ async fn server() -> Server {
     server
 }
 
-async fn put(http: &Http, rules: &str) -> Answer {
-    http.ask("PUT", "/bucket?cors=").header("content-md5", &md5(rules)).body(rules.to_owned()).send().await
+async fn put(http: &HttpClient, rules: &str) -> TestResponse {
+    http.request("PUT", "/bucket?cors=").header("content-md5", &md5(rules)).body(rules.to_owned()).send().await
 }
 
-async fn preflight(http: &Http, target: &str, headers: &[(&str, &str)]) -> Answer {
-    let ask = http.ask("OPTIONS", target).anonymous();
-    headers.iter().fold(ask, |ask, (name, value)| ask.header(name, value)).send().await
+async fn preflight(http: &HttpClient, target: &str, headers: &[(&str, &str)]) -> TestResponse {
+    let request = http.request("OPTIONS", target).anonymous();
+    headers.iter().fold(request, |request, (name, value)| request.header(name, value)).send().await
 }
 
-fn said(answer: &Answer, name: &str) -> Option<String> {
-    answer.headers.get(name).map(|value| value.to_str().unwrap().to_owned())
+fn header_value(response: &TestResponse, name: &str) -> Option<String> {
+    response.headers.get(name).map(|value| value.to_str().unwrap().to_owned())
 }
 
 #[tokio::test]
 async fn cors_configuration_round_trips() {
     let server = server().await;
     let http = &server.http;
-    http.get("/bucket?cors=").await.refused(404, "NoSuchCORSConfiguration");
+    http.get("/bucket?cors=").await.assert_error(404, "NoSuchCORSConfiguration");
     put(http, RULES).await.ok();
-    let told = http.get("/bucket?cors=").await.ok();
-    assert_eq!(told.all("AllowedMethod"), ["GET", "PUT"]);
-    assert_eq!(told.all("AllowedOrigin"), ["https://*.example.org", "*"]);
-    assert_eq!((told.xml("ID").as_deref(), told.xml("MaxAgeSeconds").as_deref()), (Some("one"), Some("60")));
-    put(http, &RULES.replace("PUT", "MADEUP")).await.refused(400, "InvalidRequest");
-    put(http, "<CORSConfiguration></CORSConfiguration>").await.refused(400, "MalformedXML");
+    let fetched = http.get("/bucket?cors=").await.ok();
+    assert_eq!(fetched.xml_all("AllowedMethod"), ["GET", "PUT"]);
+    assert_eq!(fetched.xml_all("AllowedOrigin"), ["https://*.example.org", "*"]);
+    assert_eq!((fetched.xml("ID").as_deref(), fetched.xml("MaxAgeSeconds").as_deref()), (Some("one"), Some("60")));
+    put(http, &RULES.replace("PUT", "MADEUP")).await.assert_error(400, "InvalidRequest");
+    put(http, "<CORSConfiguration></CORSConfiguration>").await.assert_error(400, "MalformedXML");
     assert_eq!(http.delete("/bucket?cors=").await.status, 204);
-    http.get("/bucket?cors=").await.refused(404, "NoSuchCORSConfiguration");
+    http.get("/bucket?cors=").await.assert_error(404, "NoSuchCORSConfiguration");
     assert_eq!(http.delete("/bucket?cors=").await.status, 204);
-    http.get("/missing?cors=").await.refused(404, "NoSuchBucket");
-    server.check();
+    http.get("/missing?cors=").await.assert_error(404, "NoSuchBucket");
+    server.check_invariants();
 }
 
 #[tokio::test]
@@ -54,28 +54,28 @@ async fn preflight_follows_rules() {
     let origin = ("origin", "https://a.example.org");
     let method = |method| ("access-control-request-method", method);
     let get = preflight(http, "/bucket/k", &[origin, method("GET")]).await;
-    get.refused(403, "AccessForbidden");
+    get.assert_error(403, "AccessForbidden");
     put(http, RULES).await.ok();
-    preflight(http, "/bucket/k", &[]).await.refused(400, "BadRequest");
-    preflight(http, "/bucket/k", &[origin]).await.refused(400, "BadRequest");
+    preflight(http, "/bucket/k", &[]).await.assert_error(400, "BadRequest");
+    preflight(http, "/bucket/k", &[origin]).await.assert_error(400, "BadRequest");
     let wanted = ("access-control-request-headers", "X-Amz-Date, x-amz-meta-a");
-    let may = preflight(http, "/bucket/k?X-Amz-Signature=x", &[origin, method("GET"), wanted]).await.ok();
-    assert_eq!(said(&may, "access-control-allow-origin").as_deref(), Some("https://a.example.org"));
-    assert_eq!(said(&may, "access-control-allow-methods").as_deref(), Some("GET"));
-    assert_eq!(said(&may, "access-control-allow-headers").as_deref(), Some("x-amz-date, x-amz-meta-a"));
-    assert_eq!(said(&may, "access-control-max-age").as_deref(), Some("60"));
-    assert_eq!(said(&may, "access-control-allow-credentials").as_deref(), Some("true"));
+    let allowed = preflight(http, "/bucket/k?X-Amz-Signature=x", &[origin, method("GET"), wanted]).await.ok();
+    assert_eq!(header_value(&allowed, "access-control-allow-origin").as_deref(), Some("https://a.example.org"));
+    assert_eq!(header_value(&allowed, "access-control-allow-methods").as_deref(), Some("GET"));
+    assert_eq!(header_value(&allowed, "access-control-allow-headers").as_deref(), Some("x-amz-date, x-amz-meta-a"));
+    assert_eq!(header_value(&allowed, "access-control-max-age").as_deref(), Some("60"));
+    assert_eq!(header_value(&allowed, "access-control-allow-credentials").as_deref(), Some("true"));
     let any = preflight(http, "/bucket/k", &[("origin", "http://b"), method("PUT")]).await.ok();
-    assert_eq!(said(&any, "access-control-allow-origin").as_deref(), Some("*"));
-    assert_eq!(said(&any, "access-control-allow-credentials"), None);
-    for refused in [
+    assert_eq!(header_value(&any, "access-control-allow-origin").as_deref(), Some("*"));
+    assert_eq!(header_value(&any, "access-control-allow-credentials"), None);
+    for rejected in [
         &[("origin", "https://example.org"), method("GET")][..],
         &[origin, method("DELETE")],
         &[origin, method("GET"), ("access-control-request-headers", "authorization")],
     ] {
-        preflight(http, "/bucket/k", refused).await.refused(403, "AccessForbidden");
+        preflight(http, "/bucket/k", rejected).await.assert_error(403, "AccessForbidden");
     }
-    preflight(http, "/missing/k", &[origin, method("GET")]).await.refused(403, "AccessForbidden");
+    preflight(http, "/missing/k", &[origin, method("GET")]).await.assert_error(403, "AccessForbidden");
 }
 
 #[tokio::test]
@@ -83,15 +83,15 @@ async fn responses_carry_cors_headers() {
     let server = server().await;
     let http = &server.http;
     put(http, RULES).await.ok();
-    let with = |origin: &'static str| http.ask("GET", "/bucket/k").header("origin", origin);
+    let with = |origin: &'static str| http.request("GET", "/bucket/k").header("origin", origin);
     let seen = with("https://a.example.org").send().await.ok();
-    assert_eq!(said(&seen, "access-control-allow-origin").as_deref(), Some("https://a.example.org"));
-    assert_eq!(said(&seen, "access-control-expose-headers").as_deref(), Some("ETag"));
-    assert!(said(&seen, "vary").unwrap().contains("Origin"));
-    assert_eq!(said(&with("http://b").send().await.ok(), "access-control-allow-origin"), None);
-    assert_eq!(said(&http.get("/bucket/k").await.ok(), "access-control-allow-origin"), None);
+    assert_eq!(header_value(&seen, "access-control-allow-origin").as_deref(), Some("https://a.example.org"));
+    assert_eq!(header_value(&seen, "access-control-expose-headers").as_deref(), Some("ETag"));
+    assert!(header_value(&seen, "vary").unwrap().contains("Origin"));
+    assert_eq!(header_value(&with("http://b").send().await.ok(), "access-control-allow-origin"), None);
+    assert_eq!(header_value(&http.get("/bucket/k").await.ok(), "access-control-allow-origin"), None);
     // CORS rules grant no access, and they also apply to error responses.
     let denied = with("https://a.example.org").anonymous().send().await;
-    denied.refused(403, "AccessDenied");
-    assert_eq!(said(&denied, "access-control-allow-origin").as_deref(), Some("https://a.example.org"));
+    denied.assert_error(403, "AccessDenied");
+    assert_eq!(header_value(&denied, "access-control-allow-origin").as_deref(), Some("https://a.example.org"));
 }

@@ -3,12 +3,12 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cairn_core::units::{KIB, MIB};
-use cairn_erasure::testing::bytes_of;
+use cairn_erasure::testing::seeded_bytes;
 use http_body_util::StreamBody;
 use md5::Md5;
 use sha2::{Digest as _, Sha256};
 
-use crate::encryption::{BY_CUSTOMER, BY_NAME, BY_SERVER, PLAIN, Said, of_reader, server, with, with_source};
+use crate::encryption::{PLAIN, SSE_C, SSE_KMS, SSE_S3, SseHeaders, read_headers, server, with_source_sse, with_sse};
 use crate::support::Server;
 
 const SHA256: &str = "x-amz-checksum-sha256";
@@ -23,20 +23,20 @@ fn quoted(md5: &[u8], suffix: &str) -> String {
 
 /// Searches every byte of the log, the runs and the chunks. Returns how many of the digests were found.
 async fn found_on_drives(server: &Server, digests: &[Vec<u8>]) -> usize {
-    let mut stored = server.kept.file_contents();
+    let mut stored = server.voter.file_contents();
     stored.extend(server.chunk_contents().await);
     let is_stored = |needle: &[u8]| stored.iter().any(|bytes| memchr::memmem::find(bytes, needle).is_some());
     digests.iter().filter(|digest| is_stored(digest) || is_stored(hex::encode(digest).as_bytes())).count()
 }
 
 /// Asserts that every operation that shows an ETag shows this one, and that reads compare with it.
-async fn assert_etag(server: &Server, key: &str, said: Said, etag: &str) {
+async fn assert_etag(server: &Server, key: &str, sse: SseHeaders, etag: &str) {
     let (http, target) = (&server.http, format!("/bucket/{key}"));
-    let read = |method| with(http.ask(method, &target), of_reader(said));
+    let read = |method| with_sse(http.request(method, &target), read_headers(sse));
     assert_eq!(read("HEAD").send().await.ok().header("etag"), etag);
     assert_eq!(read("GET").header("if-none-match", etag).send().await.status, 304);
     assert_eq!(read("HEAD").header("if-match", etag).send().await.status, 200);
-    let attributes = with(http.ask("GET", &format!("{target}?attributes=")), of_reader(said));
+    let attributes = with_sse(http.request("GET", &format!("{target}?attributes=")), read_headers(sse));
     let attributes = attributes.header("x-amz-object-attributes", "ETag").send().await.ok();
     assert_eq!(attributes.xml("ETag").unwrap().trim_matches('"'), etag.trim_matches('"'));
     for query in [format!("prefix={key}"), format!("list-type=2&prefix={key}"), format!("prefix={key}&versions=")] {
@@ -46,26 +46,27 @@ async fn assert_etag(server: &Server, key: &str, said: Said, etag: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn digests_of_encrypted_objects_and_their_copies_are_not_stored() {
-    for said in [PLAIN, BY_SERVER, BY_NAME, BY_CUSTOMER] {
+    for sse in [PLAIN, SSE_S3, SSE_KMS, SSE_C] {
         let server = server().await;
         let (http, mut digests) = (&server.http, Vec::new());
         // In the log, in a packed stripe, and streamed.
         for size in [8, 100 * KIB, MIB + 1] {
-            let body = bytes_of(size, size as usize);
+            let body = seeded_bytes(size, size as usize);
             let (sha256, sha512) = (Sha256::digest(&body).to_vec(), sha2::Sha512::digest(&body).to_vec());
-            let put = with(http.ask("PUT", "/bucket/k"), said).header(SHA256, &BASE64.encode(&sha256));
+            let put = with_sse(http.request("PUT", "/bucket/k"), sse).header(SHA256, &BASE64.encode(&sha256));
             let put = put.body(body.clone()).send().await.ok();
             let etag = put.header("etag");
-            assert_eq!(etag == quoted(&md5(&body), ""), said != BY_CUSTOMER, "{said:?}");
+            assert_eq!(etag == quoted(&md5(&body), ""), sse != SSE_C, "{sse:?}");
             assert_eq!(put.header(SHA256), BASE64.encode(&sha256));
-            assert_etag(&server, "k", said, etag).await;
+            assert_etag(&server, "k", sse, etag).await;
             for target in ["/bucket/k", "/bucket/k?partNumber=1"] {
-                let head = with(http.ask("HEAD", target), of_reader(said)).header("x-amz-checksum-mode", "ENABLED");
+                let head =
+                    with_sse(http.request("HEAD", target), read_headers(sse)).header("x-amz-checksum-mode", "ENABLED");
                 assert_eq!(head.send().await.ok().header(SHA256), BASE64.encode(&sha256));
             }
 
-            let to = if said == PLAIN { PLAIN } else { BY_SERVER };
-            let copy = with(with_source(http.ask("PUT", "/bucket/copy"), said), to);
+            let to = if sse == PLAIN { PLAIN } else { SSE_S3 };
+            let copy = with_sse(with_source_sse(http.request("PUT", "/bucket/copy"), sse), to);
             let copy = copy.header("x-amz-copy-source", "/bucket/k").header("x-amz-copy-source-if-match", etag);
             let copied = copy.header("x-amz-checksum-algorithm", "SHA512").send().await.ok();
             assert_eq!(copied.xml("ETag").unwrap(), quoted(&md5(&body), ""));
@@ -73,36 +74,39 @@ async fn digests_of_encrypted_objects_and_their_copies_are_not_stored() {
             assert_etag(&server, "copy", to, &quoted(&md5(&body), "")).await;
             digests.extend([md5(&body), sha256, sha512]);
         }
-        assert_eq!(found_on_drives(&server, &digests).await, if said == PLAIN { digests.len() } else { 0 }, "{said:?}");
+        assert_eq!(found_on_drives(&server, &digests).await, if sse == PLAIN { digests.len() } else { 0 }, "{sse:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn digests_of_encrypted_parts_are_not_stored() {
-    for said in [PLAIN, BY_SERVER, BY_CUSTOMER] {
+    for sse in [PLAIN, SSE_S3, SSE_C] {
         let server = server().await;
         let http = &server.http;
-        let bodies = [bytes_of(1, 5 * MIB as usize), bytes_of(2, 8)];
+        let bodies = [seeded_bytes(1, 5 * MIB as usize), seeded_bytes(2, 8)];
         let (md5s, sums) =
             (bodies.each_ref().map(|body| md5(body)), bodies.each_ref().map(|body| Sha256::digest(body).to_vec()));
-        let create = with(http.ask("POST", "/bucket/k?uploads="), said).header("x-amz-checksum-algorithm", "SHA256");
+        let create =
+            with_sse(http.request("POST", "/bucket/k?uploads="), sse).header("x-amz-checksum-algorithm", "SHA256");
         let id = create.send().await.ok().xml("UploadId").unwrap();
-        let ask =
-            |method, query: &str| with(http.ask(method, &format!("/bucket/k?{query}uploadId={id}")), of_reader(said));
-        let first = ask("PUT", "partNumber=1&").body(bodies[0].clone()).send().await.ok();
-        with(http.ask("PUT", "/bucket/source"), said).body(bodies[1].clone()).send().await.ok();
-        let second = with_source(ask("PUT", "partNumber=2&"), said).header("x-amz-copy-source", "/bucket/source");
+        let request = |method, query: &str| {
+            with_sse(http.request(method, &format!("/bucket/k?{query}uploadId={id}")), read_headers(sse))
+        };
+        let first = request("PUT", "partNumber=1&").body(bodies[0].clone()).send().await.ok();
+        with_sse(http.request("PUT", "/bucket/source"), sse).body(bodies[1].clone()).send().await.ok();
+        let second =
+            with_source_sse(request("PUT", "partNumber=2&"), sse).header("x-amz-copy-source", "/bucket/source");
         let second = second.send().await.ok();
         let etags = [first.header("etag").to_owned(), second.xml("ETag").unwrap()];
         let encoded = sums.each_ref().map(|sum| BASE64.encode(sum));
-        assert_eq!(etags == md5s.each_ref().map(|md5| quoted(md5, "")), said != BY_CUSTOMER);
+        assert_eq!(etags == md5s.each_ref().map(|md5| quoted(md5, "")), sse != SSE_C);
         assert_eq!([first.header(SHA256).to_owned(), second.xml("ChecksumSHA256").unwrap()], encoded);
-        let listed = ask("GET", "").send().await.ok();
-        assert_eq!((listed.all("ETag"), listed.all("ChecksumSHA256")), (etags.to_vec(), encoded.to_vec()));
+        let listed = request("GET", "").send().await.ok();
+        assert_eq!((listed.xml_all("ETag"), listed.xml_all("ChecksumSHA256")), (etags.to_vec(), encoded.to_vec()));
         let keyless = http.get(&format!("/bucket/k?uploadId={id}")).await.ok();
         assert_eq!(
-            (keyless.all("ETag"), keyless.all("ChecksumSHA256").is_empty()),
-            (etags.to_vec(), said == BY_CUSTOMER)
+            (keyless.xml_all("ETag"), keyless.xml_all("ChecksumSHA256").is_empty()),
+            (etags.to_vec(), sse == SSE_C)
         );
 
         let part = |at: usize| {
@@ -116,74 +120,75 @@ async fn digests_of_encrypted_parts_are_not_stored() {
         let composite = format!("{}-2", BASE64.encode(&whole_sum));
         // The second request is a retry.
         for _ in 0..2 {
-            let completed = ask("POST", "").body(document.clone()).send().await.ok();
+            let completed = request("POST", "").body(document.clone()).send().await.ok();
             let etag = completed.xml("ETag").unwrap();
-            assert_eq!(etag == quoted(&whole_md5, "-2"), said != BY_CUSTOMER);
+            assert_eq!(etag == quoted(&whole_md5, "-2"), sse != SSE_C);
             assert_eq!(completed.xml("ChecksumSHA256").unwrap(), composite);
-            assert_etag(&server, "k", said, &etag).await;
+            assert_etag(&server, "k", sse, &etag).await;
         }
-        let head = with(http.ask("HEAD", "/bucket/k?partNumber=2"), of_reader(said));
+        let head = with_sse(http.request("HEAD", "/bucket/k?partNumber=2"), read_headers(sse));
         assert_eq!(head.header("x-amz-checksum-mode", "ENABLED").send().await.ok().header(SHA256), encoded[1]);
-        let attributes = with(http.ask("GET", "/bucket/k?attributes="), of_reader(said));
+        let attributes = with_sse(http.request("GET", "/bucket/k?attributes="), read_headers(sse));
         let attributes = attributes.header("x-amz-object-attributes", "Checksum,ObjectParts").send().await.ok();
-        let shown = attributes.all("ChecksumSHA256");
+        let shown = attributes.xml_all("ChecksumSHA256");
         assert!(shown[0].starts_with(&BASE64.encode(&whole_sum)) && shown[1..] == encoded, "{shown:?}");
 
         let digests = [md5s, sums, [whole_md5, whole_sum]].concat();
-        assert_eq!(found_on_drives(&server, &digests).await, if said == PLAIN { digests.len() } else { 0 }, "{said:?}");
+        assert_eq!(found_on_drives(&server, &digests).await, if sse == PLAIN { digests.len() } else { 0 }, "{sse:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn conditional_writes_work_and_do_not_log_the_md5() {
-    for said in [BY_SERVER, BY_CUSTOMER] {
+    for sse in [SSE_S3, SSE_C] {
         let server = server().await;
         let http = &server.http;
-        let put = |body: &'static str| with(http.ask("PUT", "/bucket/k"), said).body(body);
+        let put = |body: &'static str| with_sse(http.request("PUT", "/bucket/k"), sse).body(body);
         let etag = async || http.get("/bucket").await.ok().xml("ETag").unwrap();
         put("pin=1").header("if-none-match", &quoted(&md5(b"pin=1"), "")).send().await.ok();
         let stale = etag().await;
-        put("pin=2").header("if-none-match", &stale).send().await.refused(412, "PreconditionFailed");
-        put("pin=2").header("if-none-match", "*").send().await.refused(412, "PreconditionFailed");
+        put("pin=2").header("if-none-match", &stale).send().await.assert_error(412, "PreconditionFailed");
+        put("pin=2").header("if-none-match", "*").send().await.assert_error(412, "PreconditionFailed");
         put("pin=2").header("if-match", &stale).send().await.ok();
-        put("pin=3").header("if-match", &stale).send().await.refused(412, "PreconditionFailed");
+        put("pin=3").header("if-match", &stale).send().await.assert_error(412, "PreconditionFailed");
 
-        with(http.ask("PUT", "/bucket/source"), said).body("pin=3").send().await.ok();
+        with_sse(http.request("PUT", "/bucket/source"), sse).body("pin=3").send().await.ok();
         let copy = || {
-            with(with_source(http.ask("PUT", "/bucket/k"), said), said).header("x-amz-copy-source", "/bucket/source")
+            with_sse(with_source_sse(http.request("PUT", "/bucket/k"), sse), sse)
+                .header("x-amz-copy-source", "/bucket/source")
         };
-        copy().header("if-match", &stale).send().await.refused(412, "PreconditionFailed");
+        copy().header("if-match", &stale).send().await.assert_error(412, "PreconditionFailed");
         copy().header("if-match", &etag().await).send().await.ok();
 
-        let id = with(http.ask("POST", "/bucket/k?uploads="), said).send().await.ok().xml("UploadId").unwrap();
-        let part = with(http.ask("PUT", &format!("/bucket/k?partNumber=1&uploadId={id}")), of_reader(said));
+        let id = with_sse(http.request("POST", "/bucket/k?uploads="), sse).send().await.ok().xml("UploadId").unwrap();
+        let part = with_sse(http.request("PUT", &format!("/bucket/k?partNumber=1&uploadId={id}")), read_headers(sse));
         let part = part.body("pin=4").send().await.ok();
         let part = format!("<Part><PartNumber>1</PartNumber><ETag>{}</ETag></Part>", part.header("etag"));
         let document = format!("<CompleteMultipartUpload>{part}</CompleteMultipartUpload>");
-        let complete = || http.ask("POST", &format!("/bucket/k?uploadId={id}")).body(document.clone());
-        complete().header("if-match", &stale).send().await.refused(412, "PreconditionFailed");
+        let complete = || http.request("POST", &format!("/bucket/k?uploadId={id}")).body(document.clone());
+        complete().header("if-match", &stale).send().await.assert_error(412, "PreconditionFailed");
         let completed = complete().header("if-match", &etag().await).send().await.ok();
         assert_eq!(completed.xml("ETag").unwrap(), etag().await);
 
-        let delete = |etag: &str| http.ask("DELETE", "/bucket/k").header("if-match", etag).send();
+        let delete = |etag: &str| http.request("DELETE", "/bucket/k").header("if-match", etag).send();
         let last = etag().await;
-        delete(&stale).await.refused(412, "PreconditionFailed");
+        delete(&stale).await.assert_error(412, "PreconditionFailed");
         assert_eq!(delete(&last).await.status, 204);
-        delete(&last).await.refused(404, "NoSuchKey");
+        delete(&last).await.assert_error(404, "NoSuchKey");
         let document = format!("<Delete><Object><Key>source</Key><ETag>{}</ETag></Object></Delete>", etag().await);
-        let many = http.ask("POST", "/bucket?delete=").header("content-md5", &crate::support::md5(&document));
+        let many = http.request("POST", "/bucket?delete=").header("content-md5", &crate::support::md5(&document));
         assert_eq!(many.body(document).send().await.ok().xml("Code"), None);
 
         let mut digests = ["pin=1", "pin=2", "pin=3", "pin=4"].map(|body| md5(body.as_bytes())).to_vec();
         digests.push(md5(&digests[3]));
-        assert_eq!(found_on_drives(&server, &digests).await, 0, "{said:?}");
+        assert_eq!(found_on_drives(&server, &digests).await, 0, "{sse:?}");
     }
 }
 
 #[tokio::test]
 async fn conditional_put_that_races_with_an_identical_rewrite_can_be_retried() {
     let server = server().await;
-    let put = || with(server.http.ask("PUT", "/bucket/k"), BY_SERVER);
+    let put = || with_sse(server.http.request("PUT", "/bucket/k"), SSE_S3);
     let etag = quoted(&md5(b"same"), "");
     for (concurrent, status) in [("same", 409), ("different", 412)] {
         put().body("same").send().await.ok();
@@ -194,7 +199,7 @@ async fn conditional_put_that_races_with_an_identical_rewrite_can_be_retried() {
             polled.send(()).unwrap();
             is_released.await.map(|()| http_body::Frame::data(bytes::Bytes::from_static(b"new")))
         });
-        let head = put().header("if-match", &etag).header("content-length", "3").payload("UNSIGNED-PAYLOAD");
+        let head = put().header("if-match", &etag).header("content-length", "3").payload_hash("UNSIGNED-PAYLOAD");
         let request = head.signed().0.body(StreamBody::new(Box::pin(body))).unwrap();
         let rewrite = async {
             is_polled.await.unwrap();

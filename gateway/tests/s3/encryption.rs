@@ -3,27 +3,27 @@
 use std::ops::ControlFlow;
 
 use cairn_core::units::{KIB, MIB};
-use cairn_erasure::testing::bytes_of;
+use cairn_erasure::testing::seeded_bytes;
 use cairn_gateway::GatewayConfig;
 use cairn_objects::MasterKeys;
 use cairn_state_machine::{RowSource, Table};
 
 use crate::support::Server;
-use crate::support::client::{Answer, Ask};
+use crate::support::client::{RequestBuilder, TestResponse};
 
 /// The encryption headers of a request.
-pub type Said = &'static [(&'static str, &'static str)];
+pub type SseHeaders = &'static [(&'static str, &'static str)];
 
-pub const PLAIN: Said = &[];
-pub const BY_SERVER: Said = &[("x-amz-server-side-encryption", "AES256")];
-pub const BY_NAME: Said =
+pub const PLAIN: SseHeaders = &[];
+pub const SSE_S3: SseHeaders = &[("x-amz-server-side-encryption", "AES256")];
+pub const SSE_KMS: SseHeaders =
     &[("x-amz-server-side-encryption", "aws:kms"), ("x-amz-server-side-encryption-aws-kms-key-id", "key-2")];
-pub const BY_CUSTOMER: Said = &[
+pub const SSE_C: SseHeaders = &[
     ("x-amz-server-side-encryption-customer-algorithm", "AES256"),
     ("x-amz-server-side-encryption-customer-key-md5", "DWygnHRtgiJ77HCm+1rvHw=="),
     ("x-amz-server-side-encryption-customer-key", "pO3upElrwuEXSoFwCfnZPdSsmt/xWeFa0N9KgDijwVs="),
 ];
-pub const BY_OTHER: Said = &[
+pub const SSE_C_OTHER_KEY: SseHeaders = &[
     ("x-amz-server-side-encryption-customer-algorithm", "AES256"),
     ("x-amz-server-side-encryption-customer-key-md5", "arxBvwY2V4SiOne6yppVPQ=="),
     ("x-amz-server-side-encryption-customer-key", "6b+WOZ1T3cqZMxgThRcXAQBrS5mXKdDUphvpxptl9/4="),
@@ -36,34 +36,34 @@ const KEYS: &str = "key-1 AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=\n\
 pub async fn server() -> Server {
     let master_keys = MasterKeys::parse(KEYS).unwrap();
     let bounds = GatewayConfig { memory_bytes_max: 64 * MIB, extent_bytes_max: MIB, ..GatewayConfig::default() };
-    let server = Server::with(6, GatewayConfig { master_keys, ..bounds }).await;
+    let server = Server::with_config(6, GatewayConfig { master_keys, ..bounds }).await;
     server.http.put("/bucket", "").await.ok();
     server
 }
 
-pub fn with(ask: Ask<'_>, said: Said) -> Ask<'_> {
-    said.iter().fold(ask, |ask, (name, value)| ask.header(name, value))
+pub fn with_sse(request: RequestBuilder<'_>, sse: SseHeaders) -> RequestBuilder<'_> {
+    sse.iter().fold(request, |request, (name, value)| request.header(name, value))
 }
 
 /// The headers that a read must repeat: those of SSE-C, and no others.
-pub fn of_reader(said: Said) -> Said {
-    if said.len() == BY_CUSTOMER.len() { said } else { PLAIN }
+pub fn read_headers(sse: SseHeaders) -> SseHeaders {
+    if sse.len() == SSE_C.len() { sse } else { PLAIN }
 }
 
 /// Adds those headers for the source of a copy.
-pub fn with_source(ask: Ask<'_>, said: Said) -> Ask<'_> {
-    of_reader(said).iter().fold(ask, |ask, (name, value)| {
-        ask.header(&name.replace("x-amz-server-side", "x-amz-copy-source-server-side"), value)
+pub fn with_source_sse(request: RequestBuilder<'_>, sse: SseHeaders) -> RequestBuilder<'_> {
+    read_headers(sse).iter().fold(request, |request, (name, value)| {
+        request.header(&name.replace("x-amz-server-side", "x-amz-copy-source-server-side"), value)
     })
 }
 
 /// Asserts that a response reports the encryption method, and never the customer key.
 #[track_caller]
-pub fn shown(answer: &Answer, said: Said) {
-    let shown = answer.headers.keys().filter(|name| name.as_str().starts_with("x-amz-server-side-encryption"));
-    assert_eq!(shown.count(), said.len().min(2), "{answer:?}");
-    for (name, value) in &said[..said.len().min(2)] {
-        assert_eq!(answer.header(name), *value);
+pub fn assert_sse_headers(response: &TestResponse, sse: SseHeaders) {
+    let reported = response.headers.keys().filter(|name| name.as_str().starts_with("x-amz-server-side-encryption"));
+    assert_eq!(reported.count(), sse.len().min(2), "{response:?}");
+    for (name, value) in &sse[..sse.len().min(2)] {
+        assert_eq!(response.header(name), *value);
     }
 }
 
@@ -73,63 +73,64 @@ async fn encrypted_objects_and_ranges_round_trip() {
     let http = &server.http;
     // Empty, inline, one stripe, a few extents, and a manifest.
     for size in [0, 100, 100 * KIB, 5 * MIB + 7, 12 * MIB + 1] {
-        let body = bytes_of(size, size as usize);
-        for said in [BY_SERVER, BY_NAME, BY_CUSTOMER] {
-            let put = with(http.ask("PUT", "/bucket/k"), said).body(body.clone()).send().await.ok();
-            shown(&put, said);
-            let got = with(http.ask("GET", "/bucket/k"), of_reader(said)).send().await.ok();
-            shown(&got, said);
-            assert!(got.body == body, "{size} {said:?}");
+        let body = seeded_bytes(size, size as usize);
+        for sse in [SSE_S3, SSE_KMS, SSE_C] {
+            let put = with_sse(http.request("PUT", "/bucket/k"), sse).body(body.clone()).send().await.ok();
+            assert_sse_headers(&put, sse);
+            let got = with_sse(http.request("GET", "/bucket/k"), read_headers(sse)).send().await.ok();
+            assert_sse_headers(&got, sse);
+            assert!(got.body == body, "{size} {sse:?}");
             assert_eq!(got.header("etag"), put.header("etag"));
-            let head = with(http.ask("HEAD", "/bucket/k"), of_reader(said)).send().await.ok();
-            shown(&head, said);
+            let head = with_sse(http.request("HEAD", "/bucket/k"), read_headers(sse)).send().await.ok();
+            assert_sse_headers(&head, sse);
             for (from, to) in [(1, 17), (size / 2, size / 2 + 70_000), (size.saturating_sub(3), size)] {
                 if from < to && to <= size {
                     let range = format!("bytes={from}-{}", to - 1);
-                    let ask = with(http.ask("GET", "/bucket/k"), of_reader(said)).header("range", &range);
-                    let part = ask.send().await.ok();
-                    assert!(part.body == body[from as usize..to as usize], "{size} {said:?} {range}");
+                    let request = with_sse(http.request("GET", "/bucket/k"), read_headers(sse)).header("range", &range);
+                    let part = request.send().await.ok();
+                    assert!(part.body == body[from as usize..to as usize], "{size} {sse:?} {range}");
                 }
             }
         }
     }
-    server.check();
+    server.check_invariants();
 }
 
 #[tokio::test]
 async fn read_requires_matching_key() {
     let server = server().await;
     let http = &server.http;
-    with(http.ask("PUT", "/bucket/theirs"), BY_CUSTOMER).body("secret").send().await.ok();
-    with(http.ask("PUT", "/bucket/ours"), BY_SERVER).body("secret").send().await.ok();
+    with_sse(http.request("PUT", "/bucket/theirs"), SSE_C).body("secret").send().await.ok();
+    with_sse(http.request("PUT", "/bucket/ours"), SSE_S3).body("secret").send().await.ok();
     http.put("/bucket/plain", "open").await.ok();
-    for (target, said) in [
+    for (target, sse) in [
         ("/bucket/theirs", PLAIN),
-        ("/bucket/theirs", BY_OTHER),
-        ("/bucket/ours", BY_CUSTOMER),
-        ("/bucket/plain", BY_CUSTOMER),
+        ("/bucket/theirs", SSE_C_OTHER_KEY),
+        ("/bucket/ours", SSE_C),
+        ("/bucket/plain", SSE_C),
     ] {
-        with(http.ask("GET", target), said).send().await.refused(400, "InvalidRequest");
-        assert_eq!(with(http.ask("HEAD", target), said).send().await.status, 400);
-        let attributes = http.ask("GET", &format!("{target}?attributes=")).header("x-amz-object-attributes", "ETag");
-        with(attributes, said).send().await.refused(400, "InvalidRequest");
-        let copy = http.ask("PUT", "/bucket/copy").header("x-amz-copy-source", target);
-        with_source(copy, said).send().await.refused(400, "InvalidRequest");
+        with_sse(http.request("GET", target), sse).send().await.assert_error(400, "InvalidRequest");
+        assert_eq!(with_sse(http.request("HEAD", target), sse).send().await.status, 400);
+        let attributes =
+            http.request("GET", &format!("{target}?attributes=")).header("x-amz-object-attributes", "ETag");
+        with_sse(attributes, sse).send().await.assert_error(400, "InvalidRequest");
+        let copy = http.request("PUT", "/bucket/copy").header("x-amz-copy-source", target);
+        with_source_sse(copy, sse).send().await.assert_error(400, "InvalidRequest");
     }
-    with(http.ask("GET", "/bucket/ours"), BY_SERVER).send().await.refused(400, "InvalidArgument");
-    let unknown = with(http.ask("PUT", "/bucket/new"), &BY_NAME[..1]);
+    with_sse(http.request("GET", "/bucket/ours"), SSE_S3).send().await.assert_error(400, "InvalidArgument");
+    let unknown = with_sse(http.request("PUT", "/bucket/new"), &SSE_KMS[..1]);
     let unknown = unknown.header("x-amz-server-side-encryption-aws-kms-key-id", "key-3").body("x").send().await;
-    unknown.refused(400, "KMS.NotFoundException");
-    http.get("/bucket/new").await.refused(404, "NoSuchKey");
-    http.get("/bucket/copy").await.refused(404, "NoSuchKey");
+    unknown.assert_error(400, "KMS.NotFoundException");
+    http.get("/bucket/new").await.assert_error(404, "NoSuchKey");
+    http.get("/bucket/copy").await.assert_error(404, "NoSuchKey");
 }
 
 #[tokio::test]
 async fn metadata_contains_neither_plaintext_nor_key() {
     let server = server().await;
     let text = "plaintext that must not be in the log";
-    for (key, said) in [("a", BY_SERVER), ("b", BY_NAME), ("c", BY_CUSTOMER), ("d", PLAIN)] {
-        with(server.http.ask("PUT", &format!("/bucket/{key}")), said).body(text).send().await.ok();
+    for (key, sse) in [("a", SSE_S3), ("b", SSE_KMS), ("c", SSE_C), ("d", PLAIN)] {
+        with_sse(server.http.request("PUT", &format!("/bucket/{key}")), sse).body(text).send().await.ok();
     }
     // The first bytes of the customer's key.
     let (mut texts, mut keys) = (0, 0);
@@ -147,32 +148,32 @@ async fn metadata_contains_neither_plaintext_nor_key() {
 async fn copy_uses_requested_encryption() {
     let server = server().await;
     let http = &server.http;
-    let body = bytes_of(1, 2 * MIB as usize + 5);
-    for source in [PLAIN, BY_SERVER, BY_NAME, BY_CUSTOMER] {
-        with(http.ask("PUT", "/bucket/source"), source).body(body.clone()).send().await.ok();
-        for target in [PLAIN, BY_SERVER, BY_NAME, BY_OTHER] {
-            let stripes = server.count(Table::Stripe);
-            let copy = http.ask("PUT", "/bucket/copy").header("x-amz-copy-source", "/bucket/source");
-            let copied = with(with_source(copy, source), target).send().await.ok();
+    let body = seeded_bytes(1, 2 * MIB as usize + 5);
+    for source in [PLAIN, SSE_S3, SSE_KMS, SSE_C] {
+        with_sse(http.request("PUT", "/bucket/source"), source).body(body.clone()).send().await.ok();
+        for target in [PLAIN, SSE_S3, SSE_KMS, SSE_C_OTHER_KEY] {
+            let stripes = server.count_rows(Table::Stripe);
+            let copy = http.request("PUT", "/bucket/copy").header("x-amz-copy-source", "/bucket/source");
+            let copied = with_sse(with_source_sse(copy, source), target).send().await.ok();
             // Server-managed encryption is inherited unless the request specifies another mode.
-            let kept = target == PLAIN && source != PLAIN && source != BY_CUSTOMER;
-            let is = if kept { source } else { target };
-            shown(&copied, is);
-            let got = with(http.ask("GET", "/bucket/copy"), of_reader(is)).send().await.ok();
-            shown(&got, is);
+            let inherited = target == PLAIN && source != PLAIN && source != SSE_C;
+            let effective = if inherited { source } else { target };
+            assert_sse_headers(&copied, effective);
+            let got = with_sse(http.request("GET", "/bucket/copy"), read_headers(effective)).send().await.ok();
+            assert_sse_headers(&got, effective);
             assert!(got.body == body, "{source:?} to {target:?}");
-            let shares = (source == PLAIN) == (is == PLAIN);
-            assert_eq!(server.count(Table::Stripe) == stripes, shares, "{source:?} to {target:?}");
+            let shares = (source == PLAIN) == (effective == PLAIN);
+            assert_eq!(server.count_rows(Table::Stripe) == stripes, shares, "{source:?} to {target:?}");
             http.delete("/bucket/copy").await.ok();
         }
     }
     // A self-copy only rewraps the data key.
-    with(http.ask("PUT", "/bucket/k"), BY_CUSTOMER).body("text").send().await.ok();
-    let copy = http.ask("PUT", "/bucket/k").header("x-amz-copy-source", "/bucket/k");
-    with(with_source(copy, BY_CUSTOMER), BY_OTHER).send().await.ok();
-    with(http.ask("GET", "/bucket/k"), BY_CUSTOMER).send().await.refused(400, "InvalidRequest");
-    assert_eq!(with(http.ask("GET", "/bucket/k"), BY_OTHER).send().await.ok().body, "text");
-    server.check();
+    with_sse(http.request("PUT", "/bucket/k"), SSE_C).body("text").send().await.ok();
+    let copy = http.request("PUT", "/bucket/k").header("x-amz-copy-source", "/bucket/k");
+    with_sse(with_source_sse(copy, SSE_C), SSE_C_OTHER_KEY).send().await.ok();
+    with_sse(http.request("GET", "/bucket/k"), SSE_C).send().await.assert_error(400, "InvalidRequest");
+    assert_eq!(with_sse(http.request("GET", "/bucket/k"), SSE_C_OTHER_KEY).send().await.ok().body, "text");
+    server.check_invariants();
 }
 
 fn configuration(method: &str, key: &str) -> String {
@@ -186,31 +187,34 @@ async fn bucket_default_encryption_applies_without_headers() {
     let server = server().await;
     let http = &server.http;
     let none = "ServerSideEncryptionConfigurationNotFoundError";
-    http.get("/bucket?encryption=").await.refused(404, none);
+    http.get("/bucket?encryption=").await.assert_error(404, none);
     http.put("/bucket/before", "text").await.ok();
-    for (sent, said) in [
-        (configuration("AES256", ""), BY_SERVER),
-        (configuration("aws:kms", "<KMSMasterKeyID>key-2</KMSMasterKeyID>"), BY_NAME),
+    for (sent, sse) in [
+        (configuration("AES256", ""), SSE_S3),
+        (configuration("aws:kms", "<KMSMasterKeyID>key-2</KMSMasterKeyID>"), SSE_KMS),
     ] {
         http.put("/bucket?encryption=", sent).await.ok();
-        assert_eq!(http.get("/bucket?encryption=").await.ok().xml("SSEAlgorithm").as_deref(), Some(said[0].1));
-        shown(&http.put("/bucket/k", "text").await.ok(), said);
-        shown(&http.ask("PUT", "/bucket/copy").header("x-amz-copy-source", "/bucket/before").send().await.ok(), said);
+        assert_eq!(http.get("/bucket?encryption=").await.ok().xml("SSEAlgorithm").as_deref(), Some(sse[0].1));
+        assert_sse_headers(&http.put("/bucket/k", "text").await.ok(), sse);
+        assert_sse_headers(
+            &http.request("PUT", "/bucket/copy").header("x-amz-copy-source", "/bucket/before").send().await.ok(),
+            sse,
+        );
         for target in ["/bucket/k", "/bucket/copy"] {
             let got = http.get(target).await.ok();
-            shown(&got, said);
+            assert_sse_headers(&got, sse);
             assert_eq!(got.body, "text");
         }
         // Request headers override the default.
-        shown(&with(http.ask("PUT", "/bucket/theirs"), BY_CUSTOMER).body("x").send().await.ok(), BY_CUSTOMER);
+        assert_sse_headers(&with_sse(http.request("PUT", "/bucket/theirs"), SSE_C).body("x").send().await.ok(), SSE_C);
     }
-    shown(&http.get("/bucket/before").await.ok(), PLAIN);
+    assert_sse_headers(&http.get("/bucket/before").await.ok(), PLAIN);
     assert_eq!(http.delete("/bucket?encryption=").await.status, 204);
-    http.get("/bucket?encryption=").await.refused(404, none);
-    shown(&http.put("/bucket/k", "text").await.ok(), PLAIN);
-    http.put("/bucket?encryption=", configuration("aws:kms:dsse", "")).await.refused(501, "NotImplemented");
-    http.put("/missing?encryption=", configuration("AES256", "")).await.refused(404, "NoSuchBucket");
+    http.get("/bucket?encryption=").await.assert_error(404, none);
+    assert_sse_headers(&http.put("/bucket/k", "text").await.ok(), PLAIN);
+    http.put("/bucket?encryption=", configuration("aws:kms:dsse", "")).await.assert_error(501, "NotImplemented");
+    http.put("/missing?encryption=", configuration("AES256", "")).await.assert_error(404, "NoSuchBucket");
     let without = Server::start().await;
     without.http.put("/bucket", "").await.ok();
-    without.http.put("/bucket?encryption=", configuration("AES256", "")).await.refused(501, "NotImplemented");
+    without.http.put("/bucket?encryption=", configuration("AES256", "")).await.assert_error(501, "NotImplemented");
 }

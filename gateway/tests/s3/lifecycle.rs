@@ -26,14 +26,20 @@ async fn lifecycle_configuration_round_trips() {
     let server = server().await;
     let http = &server.http;
     let target = "/bucket?lifecycle=";
-    http.get(target).await.refused(404, "NoSuchLifecycleConfiguration");
+    http.get(target).await.assert_error(404, "NoSuchLifecycleConfiguration");
     assert_eq!(http.delete(target).await.ok().status, 204);
     http.put(target, rules(&format!("{LOGS}{TAGGED}{UPLOADS}"))).await.ok();
-    let told = http.get(target).await.ok();
-    assert_eq!(told.all("ID"), ["old logs", "rule-1", "u"]);
-    assert_eq!((told.all("Days"), told.all("DaysAfterInitiation")), (vec!["3".into(), "1".into()], vec!["2".into()]));
-    assert_eq!((told.all("Prefix"), told.all("And").len()), (vec!["logs/".into(), "logs/".into(), String::new()], 1));
-    for (refused, status, code) in [
+    let fetched = http.get(target).await.ok();
+    assert_eq!(fetched.xml_all("ID"), ["old logs", "rule-1", "u"]);
+    assert_eq!(
+        (fetched.xml_all("Days"), fetched.xml_all("DaysAfterInitiation")),
+        (vec!["3".into(), "1".into()], vec!["2".into()])
+    );
+    assert_eq!(
+        (fetched.xml_all("Prefix"), fetched.xml_all("And").len()),
+        (vec!["logs/".into(), "logs/".into(), String::new()], 1)
+    );
+    for (rejected, status, code) in [
         ("", 400, "MalformedXML"),
         ("<Rule><Status>Enabled</Status><Expiration><Days>3</Days></Expiration></Rule>", 400, "MalformedXML"),
         (
@@ -43,12 +49,12 @@ async fn lifecycle_configuration_round_trips() {
             "NotImplemented",
         ),
     ] {
-        http.put(target, rules(refused)).await.refused(status, code);
+        http.put(target, rules(rejected)).await.assert_error(status, code);
     }
-    assert_eq!(http.get(target).await.ok().all("ID").len(), 3, "rejected requests changed nothing");
+    assert_eq!(http.get(target).await.ok().xml_all("ID").len(), 3, "rejected requests changed nothing");
     http.delete(target).await.ok();
-    http.get(target).await.refused(404, "NoSuchLifecycleConfiguration");
-    http.put("/missing?lifecycle=", rules(LOGS)).await.refused(404, "NoSuchBucket");
+    http.get(target).await.assert_error(404, "NoSuchLifecycleConfiguration");
+    http.put("/missing?lifecycle=", rules(LOGS)).await.assert_error(404, "NoSuchBucket");
 }
 
 #[tokio::test]
@@ -58,20 +64,27 @@ async fn responses_report_expiration_date_and_rule() {
     http.put("/bucket/logs/before", "x").await.ok();
     http.put("/bucket?lifecycle=", rules(&format!("{LOGS}{TAGGED}{UPLOADS}"))).await.ok();
     let put = http.put("/bucket/logs/a", "x").await.ok();
-    let said = put.header("x-amz-expiration");
-    assert!(said.starts_with("expiry-date=\"") && said.ends_with(" 00:00:00 GMT\", rule-id=\"old%20logs\""), "{said}");
+    let expiration = put.header("x-amz-expiration");
+    assert!(
+        expiration.starts_with("expiry-date=\"") && expiration.ends_with(" 00:00:00 GMT\", rule-id=\"old%20logs\""),
+        "{expiration}"
+    );
     for key in ["logs/a", "logs/before"] {
-        assert_eq!(http.get(&format!("/bucket/{key}")).await.ok().header("x-amz-expiration"), said);
-        assert_eq!(http.ask("HEAD", &format!("/bucket/{key}")).send().await.ok().header("x-amz-expiration"), said);
+        assert_eq!(http.get(&format!("/bucket/{key}")).await.ok().header("x-amz-expiration"), expiration);
+        assert_eq!(
+            http.request("HEAD", &format!("/bucket/{key}")).send().await.ok().header("x-amz-expiration"),
+            expiration
+        );
     }
-    let tagged = http.ask("PUT", "/bucket/logs/b").header("x-amz-tagging", "keep=short").body("x").send().await.ok();
+    let tagged =
+        http.request("PUT", "/bucket/logs/b").header("x-amz-tagging", "keep=short").body("x").send().await.ok();
     assert!(tagged.header("x-amz-expiration").ends_with("rule-id=\"rule-1\""), "{tagged:?}");
     let named = http.get("/bucket/logs/a?versionId=null").await.ok();
-    for answer in [named, http.put("/bucket/other", "x").await.ok(), http.get("/bucket/other").await.ok()] {
-        assert!(!answer.headers.contains_key("x-amz-expiration"), "{answer:?}");
+    for response in [named, http.put("/bucket/other", "x").await.ok(), http.get("/bucket/other").await.ok()] {
+        assert!(!response.headers.contains_key("x-amz-expiration"), "{response:?}");
     }
-    let begun = http.ask("POST", "/bucket/logs/u?uploads=").send().await.ok();
-    assert_eq!(begun.header("x-amz-abort-rule-id"), "u");
-    assert!(begun.header("x-amz-abort-date").ends_with(" 00:00:00 GMT"), "{begun:?}");
-    server.check();
+    let initiated = http.request("POST", "/bucket/logs/u?uploads=").send().await.ok();
+    assert_eq!(initiated.header("x-amz-abort-rule-id"), "u");
+    assert!(initiated.header("x-amz-abort-date").ends_with(" 00:00:00 GMT"), "{initiated:?}");
+    server.check_invariants();
 }

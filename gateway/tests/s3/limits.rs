@@ -2,20 +2,20 @@
 
 mod connections;
 mod downloads;
+mod flood;
 mod hostile;
 mod input;
 mod memory;
-mod siege;
 mod timeouts;
 
 use std::time::Duration;
 
 use cairn_core::units::MIB;
-use cairn_erasure::testing::bytes_of;
+use cairn_erasure::testing::seeded_bytes;
 use cairn_gateway::GatewayConfig;
 use prometheus_client::registry::Registry;
 
-use crate::support::client::Http;
+use crate::support::client::HttpClient;
 use crate::support::signer::Signer;
 use crate::support::{OTHER_KEY, OTHER_SECRET, Server};
 
@@ -30,21 +30,21 @@ fn small_budget() -> GatewayConfig {
 }
 
 /// A client with the key of an ordinary user.
-fn user(server: &Server) -> Http {
-    Http { signer: Signer::new(OTHER_KEY, OTHER_SECRET), ..Http::new(server.address) }
+fn user(server: &Server) -> HttpClient {
+    HttpClient { signer: Signer::new(OTHER_KEY, OTHER_SECRET), ..HttpClient::new(server.address) }
 }
 
 /// Starts a gateway with root's bucket `honest` and the user's bucket `open`, which anonymous clients may read and write.
 async fn start(config: GatewayConfig) -> Server {
-    let server = Server::with(6, config).await;
+    let server = Server::with_config(6, config).await;
     server.http.put("/honest", "").await.ok();
     let user = user(&server);
     user.put("/open", "").await.ok();
     let policy =
         r#"{"Statement": {"Effect": "Allow", "Principal": "*", "Action": "s3:*", "Resource": "arn:aws:s3:::open/*"}}"#;
     user.put("/open?policy", policy).await.ok();
-    user.put("/open/large", bytes_of(1, LARGE_BYTES)).await.ok();
-    user.put("/open/small", bytes_of(2, 60_000)).await.ok();
+    user.put("/open/large", seeded_bytes(1, LARGE_BYTES)).await.ok();
+    user.put("/open/small", seeded_bytes(2, 60_000)).await.ok();
     server
 }
 
@@ -92,16 +92,16 @@ async fn within<T>(what: &str, event: impl Future<Output = T>) -> T {
 }
 
 /// Small and large PUT and GET and a multipart upload, without retries.
-async fn well_behaved(http: &Http, bucket: &str) {
+async fn well_behaved(http: &HttpClient, bucket: &str) {
     for (name, length) in [("tiny", 100), ("medium", 300_000), ("big", 3 << 20)] {
-        let (target, body) = (format!("/{bucket}/{name}"), bytes_of(3, length));
+        let (target, body) = (format!("/{bucket}/{name}"), seeded_bytes(3, length));
         within("a PUT completes", http.put(&target, body.clone())).await.ok();
         assert!(within("a GET completes", http.get(&target)).await.ok().body == body, "{target}");
     }
     let target = format!("/{bucket}/multipart");
-    let created = within("an upload is created", http.ask("POST", &format!("{target}?uploads")).send()).await.ok();
+    let created = within("an upload is created", http.request("POST", &format!("{target}?uploads")).send()).await.ok();
     let upload = format!("{target}?uploadId={}", created.xml("UploadId").unwrap());
-    let parts = [bytes_of(4, 5 << 20), bytes_of(5, 1000)];
+    let parts = [seeded_bytes(4, 5 << 20), seeded_bytes(5, 1000)];
     // Padded, so that the document is too long to be received without a reservation.
     let mut document = format!("<CompleteMultipartUpload>{}", " ".repeat(100_000));
     for (number, part) in (1..).zip(&parts) {
@@ -110,6 +110,6 @@ async fn well_behaved(http: &Http, bucket: &str) {
         document += &format!("<Part><PartNumber>{number}</PartNumber><ETag>{}</ETag></Part>", put.header("etag"));
     }
     document += "</CompleteMultipartUpload>";
-    within("the upload is completed", http.ask("POST", &upload).body(document).send()).await.ok();
+    within("the upload is completed", http.request("POST", &upload).body(document).send()).await.ok();
     assert!(within("a GET completes", http.get(&target)).await.ok().body == parts.concat());
 }

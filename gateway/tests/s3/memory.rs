@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::units::MIB;
 use cairn_core::{BucketName, DriveId, ObjectKey};
-use cairn_erasure::testing::{DriveFault, bytes_of};
+use cairn_erasure::testing::{DriveFault, seeded_bytes};
 use cairn_erasure::{CodingPool, StripeReader};
 use cairn_gateway::GatewayConfig;
-use cairn_metadata::authorship;
+use cairn_metadata::principal;
 use cairn_metadata::query::{self, LocatedPlace};
 use cairn_objects::budget::MemoryBudget;
 use cairn_objects::{ObjectReader, ReadSource};
@@ -25,9 +25,9 @@ const OBJECT_BYTES: usize = 6 << 20;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_transfers_fit_in_32_mib() {
-    let server = Server::with(6, GatewayConfig { memory_bytes_max: 32 * MIB, ..GatewayConfig::default() }).await;
+    let server = Server::with_config(6, GatewayConfig { memory_bytes_max: 32 * MIB, ..GatewayConfig::default() }).await;
     server.http.put("/bucket", "").await.ok();
-    let bodies: Vec<Bytes> = (0..24).map(|seed| bytes_of(seed, OBJECT_BYTES)).collect();
+    let bodies: Vec<Bytes> = (0..24).map(|seed| seeded_bytes(seed, OBJECT_BYTES)).collect();
     let puts = bodies.iter().zip(0..).map(|(body, number): (_, u64)| {
         let http = &server.http;
         async move { http.put(&format!("/bucket/{number}"), body.clone()).await.ok() }
@@ -38,30 +38,30 @@ async fn concurrent_transfers_fit_in_32_mib() {
         async move { assert!(http.get(&format!("/bucket/{number}")).await.ok().body == *body, "object {number}") }
     });
     join_all(gets).await;
-    server.check();
+    server.check_invariants();
 }
 
 /// The drives block all writes. Two of three extents are received, and the third takes no memory.
 #[tokio::test(flavor = "multi_thread")]
 async fn next_extent_is_received_while_previous_is_written() {
     const DRIVES: u64 = 6;
-    let server = Server::with(6, GatewayConfig { extent_bytes_max: MIB, ..GatewayConfig::default() }).await;
+    let server = Server::with_config(6, GatewayConfig { extent_bytes_max: MIB, ..GatewayConfig::default() }).await;
     server.http.put("/bucket", "").await.ok();
-    let body = bytes_of(1, 3 << 20);
-    server.fail(1..=DRIVES, DriveFault::Holding);
+    let body = seeded_bytes(1, 3 << 20);
+    server.set_drive_fault(1..=DRIVES, DriveFault::Holding);
     let held = || (1..=DRIVES).map(|number| server.drives.drive(DriveId(number)).held()).sum::<usize>();
-    let two_wait = async {
+    let two_extents_pending = async {
         while held() < 12 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    let looked = async {
-        let waited = tokio::time::timeout(Duration::from_secs(30), two_wait).await;
+    let observe = async {
+        let waited = tokio::time::timeout(Duration::from_secs(30), two_extents_pending).await;
         let held = held();
-        server.fail(1..=DRIVES, None);
+        server.set_drive_fault(1..=DRIVES, None);
         (waited, held)
     };
-    let (put, (waited, held)) = tokio::join!(server.http.put("/bucket/k", body.clone()), looked);
+    let (put, (waited, held)) = tokio::join!(server.http.put("/bucket/k", body.clone()), observe);
     waited.expect("the second extent arrives before the first is written");
     assert_eq!(held, 12, "two extents, each on six drives");
     put.ok();
@@ -71,9 +71,9 @@ async fn next_extent_is_received_while_previous_is_written() {
 #[tokio::test]
 async fn read_ahead_is_charged_to_reader() {
     const TOTAL: u64 = 32 * MIB;
-    let server = Server::with(6, GatewayConfig { extent_bytes_max: 2 * MIB, ..GatewayConfig::default() }).await;
+    let server = Server::with_config(6, GatewayConfig { extent_bytes_max: 2 * MIB, ..GatewayConfig::default() }).await;
     server.http.put("/bucket", "").await.ok();
-    server.http.put("/bucket/k", bytes_of(1, 8 << 20)).await.ok();
+    server.http.put("/bucket/k", seeded_bytes(1, 8 << 20)).await.ok();
     let view = server.metadata.read().await.unwrap();
     let (bucket, _) = query::bucket_by_name(&view, &BucketName::new("bucket").unwrap()).unwrap().unwrap();
     let row = query::version(&view, bucket, &ObjectKey::new("k").unwrap(), VersionChoice::Newest).unwrap().unwrap();
@@ -81,14 +81,14 @@ async fn read_ahead_is_charged_to_reader() {
     let place = query::locate(&view, &content, 0..1, 1).unwrap().remove(0).place;
     let LocatedPlace::Stripe { row, .. } = place else { panic!("the object is too large to be inline") };
     // The failure is still undetected. The background task finds it at the second chunk.
-    server.fail([1, 2].map(|position: usize| row.positions[position].drive.0), DriveFault::Unavailable);
+    server.set_drive_fault([1, 2].map(|position: usize| row.positions[position].drive.0), DriveFault::Unavailable);
 
     let (budget, pool) = (MemoryBudget::new(TOTAL, Duration::from_secs(60)), CodingPool::inline());
     let stripes = StripeReader::new(Arc::clone(&server.drives.drives), pool.clone(), server.faults.clone());
     let reader = ObjectReader { client: server.metadata.clone(), stripes, pool, budget: budget.clone() };
     let held = || TOTAL - budget.free();
     let reading = async {
-        authorship::sign("reader");
+        principal::set("reader");
         let mut read = reader.read(ReadSource { view, content, cipher: None }, 0..8 * MIB).await.unwrap();
         let steps = held();
         while held() == steps {
@@ -98,7 +98,7 @@ async fn read_ahead_is_charged_to_reader() {
         assert!(budget.reserve(left).now_or_never().is_some());
         assert!(budget.reserve(left + 1).now_or_never().is_none(), "no key exceeds its share");
     };
-    authorship::of_request(reading).await;
+    principal::request_scope(reading).await;
 }
 
 /// Data sent to a hung drive stays in memory until it responds, so the drive gets no further writes.
@@ -106,15 +106,15 @@ async fn read_ahead_is_charged_to_reader() {
 async fn hung_drive_delays_one_upload_and_is_then_skipped() {
     let server = Server::start().await;
     server.http.put("/bucket", "").await.ok();
-    server.fail([2], DriveFault::Holding);
+    server.set_drive_fault([2], DriveFault::Holding);
     for (number, length) in [200_000, 2 << 20, 200_000].into_iter().enumerate() {
-        let (target, body) = (format!("/bucket/{number}"), bytes_of(number as u64, length));
+        let (target, body) = (format!("/bucket/{number}"), seeded_bytes(number as u64, length));
         let put = tokio::time::timeout(Duration::from_secs(50), server.http.put(&target, body.clone()));
         put.await.expect("the upload completes without the hung drive").ok();
         assert!(server.http.get(&target).await.ok().body == body);
     }
-    assert_eq!((server.drives.drive(DriveId(2)).held(), server.stripes_of("3+2")), (1, 3));
-    server.check();
+    assert_eq!((server.drives.drive(DriveId(2)).held(), server.count_stripes("3+2")), (1, 3));
+    server.check_invariants();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -122,19 +122,19 @@ async fn client_disconnect_cancels_pending_drive_reads() {
     let server = Server::start().await;
     server.http.put("/bucket", "").await.ok();
     // Larger than the socket buffers.
-    server.http.put("/bucket/k", bytes_of(1, 60 << 20)).await.ok();
-    let (request, _) = server.http.ask("GET", "/bucket/k").signed();
-    let answer = server.http.client.request(request.body(Full::default()).unwrap()).await.unwrap();
-    server.fail(1..=6, DriveFault::HoldingReads);
-    let client = tokio::spawn(answer.into_body().collect());
-    let until_asked = async |asked: bool| {
-        while server.drives.each.iter().any(|drive| drive.held() > 0) != asked {
+    server.http.put("/bucket/k", seeded_bytes(1, 60 << 20)).await.ok();
+    let (request, _) = server.http.request("GET", "/bucket/k").signed();
+    let response = server.http.client.request(request.body(Full::default()).unwrap()).await.unwrap();
+    server.set_drive_fault(1..=6, DriveFault::HoldingReads);
+    let client = tokio::spawn(response.into_body().collect());
+    let until_pending = async |pending: bool| {
+        while server.drives.each.iter().any(|drive| drive.held() > 0) != pending {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), until_asked(true)).await.expect("the read reaches the drives");
+    tokio::time::timeout(Duration::from_secs(30), until_pending(true)).await.expect("the read reaches the drives");
     client.abort();
-    tokio::time::timeout(Duration::from_secs(30), until_asked(false))
+    tokio::time::timeout(Duration::from_secs(30), until_pending(false))
         .await
         .expect("the read is cancelled with its client");
 }

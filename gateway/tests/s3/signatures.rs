@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use cairn_gateway::GatewayConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::support::client::Answer;
+use crate::support::client::TestResponse;
 use crate::support::signer::hash;
 use crate::support::signer_v2::{authorization, query};
 use crate::support::{ACCESS_KEY, SECRET_KEY, Server};
@@ -33,17 +33,24 @@ async fn by_header(
     time: SystemTime,
     signed: &str,
     secret: &str,
-) -> Answer {
+) -> TestResponse {
     let date = httpdate::fmt_http_date(time);
     let authorization = authorization(ACCESS_KEY, secret, &format!("{method}\n\n\n{date}\n{signed}"));
-    let ask = server.http.ask(method, target).anonymous();
-    ask.header("date", &date).header("authorization", &authorization).send().await
+    let request = server.http.request(method, target).anonymous();
+    request.header("date", &date).header("authorization", &authorization).send().await
 }
 
 /// Sends a request to a SigV2 presigned URL. `extra` is appended to the query.
-async fn by_address(server: &Server, method: &str, path: &str, expires: u64, signed: &str, more: &str) -> Answer {
+async fn send_presigned_v2(
+    server: &Server,
+    method: &str,
+    path: &str,
+    expires: u64,
+    signed: &str,
+    extra: &str,
+) -> TestResponse {
     let query = query(ACCESS_KEY, SECRET_KEY, expires, &format!("{method}\n\n\n{expires}\n{signed}"));
-    server.http.ask(method, &format!("{path}?{query}{more}")).anonymous().send().await
+    server.http.request(method, &format!("{path}?{query}{extra}")).anonymous().send().await
 }
 
 #[tokio::test]
@@ -52,25 +59,25 @@ async fn sigv2_header_is_verified() {
     let get = |signed: &'static str, time, secret| by_header(&server, "GET", "/bucket/k", time, signed, secret);
     assert_eq!(get("/bucket/k", now(), SECRET_KEY).await.ok().body, "hello");
     let wrong = get("/bucket/k", now(), "wrong").await;
-    wrong.refused(403, "SignatureDoesNotMatch");
+    wrong.assert_error(403, "SignatureDoesNotMatch");
     assert_eq!(wrong.xml("Resource").as_deref(), Some("/bucket/k"));
-    get("/bucket/other", now(), SECRET_KEY).await.refused(403, "SignatureDoesNotMatch");
+    get("/bucket/other", now(), SECRET_KEY).await.assert_error(403, "SignatureDoesNotMatch");
     let late = now() - Duration::from_secs(16 * 60);
-    get("/bucket/k", late, SECRET_KEY).await.refused(403, "RequestTimeTooSkewed");
+    get("/bucket/k", late, SECRET_KEY).await.assert_error(403, "RequestTimeTooSkewed");
     let listed = by_header(&server, "GET", "/bucket?list-type=2&prefix=k", now(), "/bucket", SECRET_KEY).await.ok();
-    assert_eq!(listed.all("Key"), ["k"]);
+    assert_eq!(listed.xml_all("Key"), ["k"]);
     by_header(&server, "GET", "/bucket?location", now(), "/bucket?location", SECRET_KEY).await.ok();
     by_header(&server, "GET", "/bucket?location", now(), "/bucket", SECRET_KEY)
         .await
-        .refused(403, "SignatureDoesNotMatch");
+        .assert_error(403, "SignatureDoesNotMatch");
     let hidden = by_header(&server, "DELETE", "/bucket/k?tagging&tagging", now(), "/bucket/k", SECRET_KEY).await;
-    hidden.refused(400, "InvalidArgument");
+    hidden.assert_error(400, "InvalidArgument");
     let unsigned = by_header(&server, "GET", "/bucket/k?attributes", now(), "/bucket/k", SECRET_KEY).await;
-    unsigned.refused(403, "AccessDenied");
+    unsigned.assert_error(403, "AccessDenied");
     let date = httpdate::fmt_http_date(now());
     let signature = authorization(ACCESS_KEY, SECRET_KEY, &format!("GET\n\n\n{date}\n/bucket/k"));
-    let ask = server.http.ask("GET", "/bucket/k").anonymous().header("date", &date);
-    let got = ask.header("authorization", &signature).header("cache-control", "é").send().await.ok();
+    let request = server.http.request("GET", "/bucket/k").anonymous().header("date", &date);
+    let got = request.header("authorization", &signature).header("cache-control", "é").send().await.ok();
     assert!(!got.headers.contains_key("cache-control"), "the request header must not be echoed: {got:?}");
     let admin = by_header(&server, "GET", "/.cairn/v1/status", now(), "/.cairn/v1/status", SECRET_KEY).await;
     assert!(admin.status.is_client_error(), "{admin:?}");
@@ -80,74 +87,81 @@ async fn sigv2_header_is_verified() {
 async fn sigv2_presigned_url_is_verified() {
     let server = bucket().await;
     let soon = seconds(now()) + 60;
-    assert_eq!(by_address(&server, "GET", "/bucket/k", soon, "/bucket/k", "").await.ok().body, "hello");
-    by_address(&server, "DELETE", "/bucket/k", soon, "/bucket/other", "").await.refused(403, "SignatureDoesNotMatch");
+    assert_eq!(send_presigned_v2(&server, "GET", "/bucket/k", soon, "/bucket/k", "").await.ok().body, "hello");
+    send_presigned_v2(&server, "DELETE", "/bucket/k", soon, "/bucket/other", "")
+        .await
+        .assert_error(403, "SignatureDoesNotMatch");
     let past = seconds(now()) - 60;
-    by_address(&server, "GET", "/bucket/k", past, "/bucket/k", "").await.refused(403, "AccessDenied");
+    send_presigned_v2(&server, "GET", "/bucket/k", past, "/bucket/k", "").await.assert_error(403, "AccessDenied");
     let overridden = "&response-content-type=text%2Fplain";
     let signed = "/bucket/k?response-content-type=text/plain";
-    let got = by_address(&server, "GET", "/bucket/k", soon, signed, overridden).await.ok();
+    let got = send_presigned_v2(&server, "GET", "/bucket/k", soon, signed, overridden).await.ok();
     assert_eq!(got.header("content-type"), "text/plain");
-    by_address(&server, "GET", "/bucket/k", soon, "/bucket/k", overridden).await.refused(403, "SignatureDoesNotMatch");
-    by_address(&server, "DELETE", "/bucket/k", soon, "/bucket/k", "&renameObject").await.refused(403, "AccessDenied");
+    send_presigned_v2(&server, "GET", "/bucket/k", soon, "/bucket/k", overridden)
+        .await
+        .assert_error(403, "SignatureDoesNotMatch");
+    send_presigned_v2(&server, "DELETE", "/bucket/k", soon, "/bucket/k", "&renameObject")
+        .await
+        .assert_error(403, "AccessDenied");
     // The headers of a PUT may be query parameters, and are signed like headers.
     let meta = "x-amz-meta-colour:green\n/bucket/new";
-    by_address(&server, "PUT", "/bucket/new", soon, meta, "&x-amz-meta-colour=green").await.ok();
+    send_presigned_v2(&server, "PUT", "/bucket/new", soon, meta, "&x-amz-meta-colour=green").await.ok();
     assert_eq!(server.http.get("/bucket/new").await.ok().header("x-amz-meta-colour"), "green");
-    by_address(&server, "PUT", "/bucket/new", soon, meta, "&x-amz-meta-colour=red")
+    send_presigned_v2(&server, "PUT", "/bucket/new", soon, meta, "&x-amz-meta-colour=red")
         .await
-        .refused(403, "SignatureDoesNotMatch");
+        .assert_error(403, "SignatureDoesNotMatch");
     // CreateBucket works with a presigned URL.
-    by_address(&server, "PUT", "/second", soon, "/second", "").await.ok();
+    send_presigned_v2(&server, "PUT", "/second", soon, "/second", "").await.ok();
     // With a virtual host, the bucket is prepended to the signed path.
     let host = format!("bucket.localhost:{}", server.address.port());
     let query = query(ACCESS_KEY, SECRET_KEY, soon, &format!("GET\n\n\n{soon}\n/bucket/k"));
-    let got = server.http.ask("GET", &format!("/k?{query}")).anonymous().header("host", &host).send().await.ok();
+    let got = server.http.request("GET", &format!("/k?{query}")).anonymous().header("host", &host).send().await.ok();
     assert_eq!(got.body, "hello");
 }
 
 #[tokio::test]
 async fn sigv2_can_be_disabled() {
     let config = GatewayConfig { signature_v2: false, memory_bytes_max: 64 << 20, ..GatewayConfig::default() };
-    let server = Server::with(6, config).await;
-    by_header(&server, "GET", "/", now(), "/", SECRET_KEY).await.refused(400, "InvalidRequest");
-    by_address(&server, "GET", "/", seconds(now()) + 60, "/", "").await.refused(400, "InvalidRequest");
+    let server = Server::with_config(6, config).await;
+    by_header(&server, "GET", "/", now(), "/", SECRET_KEY).await.assert_error(400, "InvalidRequest");
+    send_presigned_v2(&server, "GET", "/", seconds(now()) + 60, "/", "").await.assert_error(400, "InvalidRequest");
     server.http.get("/").await.ok();
 }
 
 #[tokio::test]
 async fn only_one_authentication_scheme_is_allowed() {
     let server = bucket().await;
-    server.http.ask("GET", "/bucket/k?Signature=x").send().await.refused(400, "InvalidArgument");
+    server.http.request("GET", "/bucket/k?Signature=x").send().await.assert_error(400, "InvalidArgument");
     let presigned = server.http.signer.presigned("GET", &server.http.host, "/bucket/k", 60);
-    server.http.ask("GET", &format!("/bucket/k?{presigned}")).send().await.refused(400, "InvalidArgument");
-    let basic = server.http.ask("GET", "/bucket/k").anonymous().header("authorization", "Basic eDp5").send().await;
-    basic.refused(400, "InvalidArgument");
-    let form = server.http.ask("POST", "/bucket").anonymous().header("content-type", "multipart/form-data; boundary=x");
-    form.body("--x--").send().await.refused(400, "IncorrectNumberOfFilesInPostRequest");
-    let form = server.http.ask("POST", "/bucket").header("content-type", "multipart/form-data; boundary=x");
-    form.body("--x--").send().await.refused(400, "InvalidRequest");
+    server.http.request("GET", &format!("/bucket/k?{presigned}")).send().await.assert_error(400, "InvalidArgument");
+    let basic = server.http.request("GET", "/bucket/k").anonymous().header("authorization", "Basic eDp5").send().await;
+    basic.assert_error(400, "InvalidArgument");
+    let form =
+        server.http.request("POST", "/bucket").anonymous().header("content-type", "multipart/form-data; boundary=x");
+    form.body("--x--").send().await.assert_error(400, "IncorrectNumberOfFilesInPostRequest");
+    let form = server.http.request("POST", "/bucket").header("content-type", "multipart/form-data; boundary=x");
+    form.body("--x--").send().await.assert_error(400, "InvalidRequest");
 }
 
 #[tokio::test]
 async fn region_is_checked_only_if_configured() {
     let config = GatewayConfig { memory_bytes_max: 64 << 20, ..GatewayConfig::default() };
-    let anywhere = Server::with(6, config.clone()).await;
-    let here = Server::with(6, GatewayConfig { region: Some("eu-north-7".into()), ..config }).await;
-    for (region, anywhere_ok, here_ok) in
+    let anywhere = Server::with_config(6, config.clone()).await;
+    let regional = Server::with_config(6, GatewayConfig { region: Some("eu-north-7".into()), ..config }).await;
+    for (region, anywhere_ok, regional_ok) in
         [("us-east-1", true, false), ("eu-north-7", true, true), ("auto", true, false)]
     {
-        for (server, expected) in [(&anywhere, anywhere_ok), (&here, here_ok)] {
+        for (server, expected) in [(&anywhere, anywhere_ok), (&regional, regional_ok)] {
             let mut signer = server.http.signer.clone();
             signer.region = region.into();
-            let by_header = server.http.ask("GET", "/").signer(signer.clone()).send().await;
+            let by_header = server.http.request("GET", "/").signer(signer.clone()).send().await;
             let query = signer.presigned("GET", &server.http.host, "/", 60);
-            let presigned = server.http.ask("GET", &format!("/?{query}")).anonymous().send().await;
-            for answer in [by_header, presigned] {
+            let presigned = server.http.request("GET", &format!("/?{query}")).anonymous().send().await;
+            for response in [by_header, presigned] {
                 if expected {
-                    answer.ok();
+                    response.ok();
                 } else {
-                    answer.refused(400, "AuthorizationHeaderMalformed");
+                    response.assert_error(400, "AuthorizationHeaderMalformed");
                 }
             }
         }
@@ -157,32 +171,33 @@ async fn region_is_checked_only_if_configured() {
 #[tokio::test]
 async fn sigv4_presigned_url_carries_headers() {
     let server = bucket().await;
-    let address = |method: &'static str, path: &str, more: &str| {
-        let query = server.http.signer.presigned_with(method, &server.http.host, path, 60, more);
-        server.http.ask(method, &format!("{path}?{query}")).anonymous()
+    let presigned = |method: &'static str, path: &str, extra: &str| {
+        let query = server.http.signer.presigned_with(method, &server.http.host, path, 60, extra);
+        server.http.request(method, &format!("{path}?{query}")).anonymous()
     };
     // The URLs that the JavaScript SDK builds for a GET, and for a PUT with metadata and a checksum.
-    let got = address("GET", "/bucket/k", "&x-amz-checksum-mode=ENABLED&x-id=GetObject").send().await.ok();
+    let got = presigned("GET", "/bucket/k", "&x-amz-checksum-mode=ENABLED&x-id=GetObject").send().await.ok();
     assert!(got.headers.contains_key("x-amz-checksum-crc64nvme"));
-    let more = "&x-amz-meta-colour=dark%20green&x-amz-checksum-crc32=y%2FQ5Jg%3D%3D&x-amz-sdk-checksum-algorithm=CRC32";
-    let put = address("PUT", "/bucket/new", more).body("123456789").send().await.ok();
+    let extra =
+        "&x-amz-meta-colour=dark%20green&x-amz-checksum-crc32=y%2FQ5Jg%3D%3D&x-amz-sdk-checksum-algorithm=CRC32";
+    let put = presigned("PUT", "/bucket/new", extra).body("123456789").send().await.ok();
     assert_eq!(put.header("x-amz-checksum-crc32"), "y/Q5Jg==");
-    address("PUT", "/bucket/new", more).body("12345678").send().await.refused(400, "BadDigest");
+    presigned("PUT", "/bucket/new", extra).body("12345678").send().await.assert_error(400, "BadDigest");
     assert_eq!(server.http.get("/bucket/new").await.ok().header("x-amz-meta-colour"), "dark green");
-    let acl = address("PUT", "/bucket/new", "&x-amz-acl=aws-exec-read").body("x").send().await;
+    let acl = presigned("PUT", "/bucket/new", "&x-amz-acl=aws-exec-read").body("x").send().await;
     assert_eq!(acl.status.as_u16(), 501, "unimplemented values are rejected in the query too: {acl:?}");
     let query = server.http.signer.presigned_with("GET", &server.http.host, "/bucket/k", 60, "");
     let added =
-        server.http.ask("GET", &format!("/bucket/k?{query}&x-amz-checksum-mode=ENABLED")).anonymous().send().await;
-    added.refused(403, "SignatureDoesNotMatch");
+        server.http.request("GET", &format!("/bucket/k?{query}&x-amz-checksum-mode=ENABLED")).anonymous().send().await;
+    added.assert_error(403, "SignatureDoesNotMatch");
     // The signature is still verified when a header that s3s cannot parse is normalized.
-    let ranged = address("GET", "/bucket/k", "").header("range", "bytes=3-1").send().await.ok();
+    let ranged = presigned("GET", "/bucket/k", "").header("range", "bytes=3-1").send().await.ok();
     assert_eq!((ranged.status.as_u16(), &ranged.body[..]), (200, &b"hello"[..]));
-    let forged = server.http.ask("GET", "/bucket/k").header("range", "bytes=3-1");
+    let forged = server.http.request("GET", "/bucket/k").header("range", "bytes=3-1");
     let forged = forged.signer(crate::support::signer::Signer::new(ACCESS_KEY, "wrong")).send().await;
-    forged.refused(403, "SignatureDoesNotMatch");
-    let anonymous = server.http.ask("GET", "/bucket/k").header("range", "bytes=3-1").anonymous().send().await;
-    anonymous.refused(403, "AccessDenied");
+    forged.assert_error(403, "SignatureDoesNotMatch");
+    let anonymous = server.http.request("GET", "/bucket/k").header("range", "bytes=3-1").anonymous().send().await;
+    anonymous.assert_error(403, "AccessDenied");
 }
 
 #[tokio::test]
@@ -195,22 +210,22 @@ async fn sigv4_accepts_date_header_without_x_amz_date() {
     let signed = format!("date:{date}\nhost:{host}\nx-amz-content-sha256:{payload}\n\n{names}\n{payload}");
     let get = |path: &str, date: &str| {
         let canonical = hash(format!("GET\n/bucket/k\n\n{signed}").as_bytes());
-        let signature = signer.sign(&format!("AWS4-HMAC-SHA256\n{}\n{scope}\n{canonical}", signer.stamp()));
+        let signature = signer.sign(&format!("AWS4-HMAC-SHA256\n{}\n{scope}\n{canonical}", signer.timestamp()));
         let authorization =
             format!("AWS4-HMAC-SHA256 Credential={credential}, SignedHeaders={names}, Signature={signature}");
-        let ask = server.http.ask("GET", path).anonymous().header("date", date);
-        ask.header("x-amz-content-sha256", &payload).header("authorization", &authorization).send()
+        let request = server.http.request("GET", path).anonymous().header("date", date);
+        request.header("x-amz-content-sha256", &payload).header("authorization", &authorization).send()
     };
     assert_eq!(get("/bucket/k", &date).await.ok().body, "hello");
-    get("/bucket/other", &date).await.refused(403, "SignatureDoesNotMatch");
+    get("/bucket/other", &date).await.assert_error(403, "SignatureDoesNotMatch");
     let later = httpdate::fmt_http_date((signer.time + Duration::from_secs(1)).into());
-    get("/bucket/k", &later).await.refused(403, "SignatureDoesNotMatch");
+    get("/bucket/k", &later).await.assert_error(403, "SignatureDoesNotMatch");
 }
 
 #[tokio::test]
 async fn repeated_metadata_headers_are_signed_and_joined() {
     let server = bucket().await;
-    let put = server.http.ask("PUT", "/bucket/m").header("x-amz-meta-colour", "green,blue");
+    let put = server.http.request("PUT", "/bucket/m").header("x-amz-meta-colour", "green,blue");
     let mut request = put.signed().0.body(http_body_util::Full::default()).unwrap();
     request.headers_mut().insert("x-amz-meta-colour", http::HeaderValue::from_static("green"));
     request.headers_mut().append("x-amz-meta-colour", http::HeaderValue::from_static("blue"));
@@ -221,8 +236,8 @@ async fn repeated_metadata_headers_are_signed_and_joined() {
 #[tokio::test]
 async fn anonymous_request_cannot_override_response_headers() {
     let server = bucket().await;
-    let stranger = server.http.ask("GET", "/bucket/k?response-content-type=text%2Fhtml").anonymous().send().await;
-    stranger.refused(400, "InvalidRequest");
+    let anonymous = server.http.request("GET", "/bucket/k?response-content-type=text%2Fhtml").anonymous().send().await;
+    anonymous.assert_error(400, "InvalidRequest");
 }
 
 #[tokio::test]
@@ -231,9 +246,9 @@ async fn unknown_methods_are_rejected() {
     for (method, status, code) in
         [("PATCH", 405, "MethodNotAllowed"), ("MADEUP", 405, "MethodNotAllowed"), ("OPTIONS", 400, "BadRequest")]
     {
-        let answer = server.http.ask(method, "/bucket/k").send().await;
-        answer.refused(status, code);
-        assert!(answer.headers.contains_key("x-amz-request-id") && answer.headers.contains_key("x-amz-id-2"));
+        let response = server.http.request(method, "/bucket/k").send().await;
+        response.assert_error(status, code);
+        assert!(response.headers.contains_key("x-amz-request-id") && response.headers.contains_key("x-amz-id-2"));
     }
 }
 
@@ -241,23 +256,26 @@ async fn unknown_methods_are_rejected() {
 async fn raw(server: &Server, bytes: &[u8]) -> String {
     let mut connection = tokio::net::TcpStream::connect(server.address).await.unwrap();
     connection.write_all(bytes).await.unwrap();
-    let mut said = vec![0; 64 * 1024];
+    let mut reply = vec![0; 64 * 1024];
     let mut length = 0;
     loop {
-        let read = tokio::time::timeout(Duration::from_secs(5), connection.read(&mut said[length..])).await;
-        let Ok(Ok(more)) = read else { break };
-        length += more;
-        let text = String::from_utf8_lossy(&said[..length]);
-        if more == 0 || text.contains("</Error>") || text.contains("100 Continue") || text.contains("content-length: 0")
+        let read = tokio::time::timeout(Duration::from_secs(5), connection.read(&mut reply[length..])).await;
+        let Ok(Ok(extra)) = read else { break };
+        length += extra;
+        let text = String::from_utf8_lossy(&reply[..length]);
+        if extra == 0
+            || text.contains("</Error>")
+            || text.contains("100 Continue")
+            || text.contains("content-length: 0")
         {
             break;
         }
     }
-    String::from_utf8_lossy(&said[..length]).into_owned()
+    String::from_utf8_lossy(&reply[..length]).into_owned()
 }
 
-fn head(method: &str, target: &str, headers: &http::HeaderMap, more: &str) -> String {
-    let mut head = format!("{method} {target} HTTP/1.1\r\n{more}");
+fn head(method: &str, target: &str, headers: &http::HeaderMap, extra: &str) -> String {
+    let mut head = format!("{method} {target} HTTP/1.1\r\n{extra}");
     for (name, value) in headers {
         head.push_str(&format!("{name}: {}\r\n", value.to_str().unwrap()));
     }
@@ -268,23 +286,25 @@ fn head(method: &str, target: &str, headers: &http::HeaderMap, more: &str) -> St
 async fn rejection_precedes_100_continue() {
     let server = bucket().await;
     let expect = "expect: 100-continue\r\ncontent-length: 1000000\r\n";
-    let ask = |payload: &str| server.http.ask("PUT", "/bucket/k2").payload(payload).signed().0.body(()).unwrap();
-    let right = ask("UNSIGNED-PAYLOAD");
-    let said = raw(&server, head("PUT", "/bucket/k2", right.headers(), expect).as_bytes()).await;
-    assert!(said.starts_with("HTTP/1.1 100 Continue"), "{said}");
+    let request =
+        |payload: &str| server.http.request("PUT", "/bucket/k2").payload_hash(payload).signed().0.body(()).unwrap();
+    let right = request("UNSIGNED-PAYLOAD");
+    let reply = raw(&server, head("PUT", "/bucket/k2", right.headers(), expect).as_bytes()).await;
+    assert!(reply.starts_with("HTTP/1.1 100 Continue"), "{reply}");
     let mut wrong = right.headers().clone();
     let forged = wrong["authorization"].to_str().unwrap().replace("Signature=", "Signature=0000");
     wrong.insert("authorization", forged.parse().unwrap());
-    let said = raw(&server, head("PUT", "/bucket/k2", &wrong, expect).as_bytes()).await;
-    assert!(said.starts_with("HTTP/1.1 403") && said.contains("SignatureDoesNotMatch"), "{said}");
+    let reply = raw(&server, head("PUT", "/bucket/k2", &wrong, expect).as_bytes()).await;
+    assert!(reply.starts_with("HTTP/1.1 403") && reply.contains("SignatureDoesNotMatch"), "{reply}");
     let anonymous = format!("host: {}\r\n{expect}", server.http.host);
-    let said = raw(&server, head("PUT", "/bucket/k2", &http::HeaderMap::new(), &anonymous).as_bytes()).await;
-    assert!(said.starts_with("HTTP/1.1 403") && said.contains("<Code>AccessDenied</Code>"), "{said}");
+    let reply = raw(&server, head("PUT", "/bucket/k2", &http::HeaderMap::new(), &anonymous).as_bytes()).await;
+    assert!(reply.starts_with("HTTP/1.1 403") && reply.contains("<Code>AccessDenied</Code>"), "{reply}");
     // Unimplemented features are rejected at the same point.
-    let refused = server.http.ask("PUT", "/bucket/k2").header("x-amz-acl", "aws-exec-read").payload("UNSIGNED-PAYLOAD");
-    let refused = refused.signed().0.body(()).unwrap();
-    let said = raw(&server, head("PUT", "/bucket/k2", refused.headers(), expect).as_bytes()).await;
-    assert!(said.starts_with("HTTP/1.1 501"), "{said}");
+    let rejected =
+        server.http.request("PUT", "/bucket/k2").header("x-amz-acl", "aws-exec-read").payload_hash("UNSIGNED-PAYLOAD");
+    let rejected = rejected.signed().0.body(()).unwrap();
+    let reply = raw(&server, head("PUT", "/bucket/k2", rejected.headers(), expect).as_bytes()).await;
+    assert!(reply.starts_with("HTTP/1.1 501"), "{reply}");
 }
 
 #[tokio::test]
@@ -292,18 +312,18 @@ async fn oversized_request_heads_are_rejected() {
     let server = bucket().await;
     let host = format!("host: {}\r\n", server.http.host);
     let long = format!("{host}x-filler: {}\r\n", "x".repeat(20_000));
-    let said = raw(&server, head("GET", "/bucket/k", &http::HeaderMap::new(), &long).as_bytes()).await;
-    assert!(said.starts_with("HTTP/1.1 400") && said.contains("RequestHeaderSectionTooLarge"), "{said}");
+    let reply = raw(&server, head("GET", "/bucket/k", &http::HeaderMap::new(), &long).as_bytes()).await;
+    assert!(reply.starts_with("HTTP/1.1 400") && reply.contains("RequestHeaderSectionTooLarge"), "{reply}");
     // Beyond these limits the HTTP layer closes the connection, with a status if it can.
     let many: String = (0..1000).map(|number| format!("x-{number}: y\r\n")).collect();
-    let said =
+    let reply =
         raw(&server, head("GET", "/bucket/k", &http::HeaderMap::new(), &format!("{host}{many}")).as_bytes()).await;
-    assert!(said.is_empty() || said.starts_with("HTTP/1.1 431"), "{said}");
+    assert!(reply.is_empty() || reply.starts_with("HTTP/1.1 431"), "{reply}");
     let target = format!("/bucket/{}", "k".repeat(70_000));
-    let said = raw(&server, head("GET", &target, &http::HeaderMap::new(), &host).as_bytes()).await;
-    assert!(said.is_empty() || said.starts_with("HTTP/1.1 414"), "{said}");
-    let metadata =
-        (0..200).fold(server.http.ask("PUT", "/bucket/m"), |ask, n| ask.header(&format!("x-amz-meta-{n}"), "y"));
+    let reply = raw(&server, head("GET", &target, &http::HeaderMap::new(), &host).as_bytes()).await;
+    assert!(reply.is_empty() || reply.starts_with("HTTP/1.1 414"), "{reply}");
+    let metadata = (0..200)
+        .fold(server.http.request("PUT", "/bucket/m"), |request, n| request.header(&format!("x-amz-meta-{n}"), "y"));
     metadata.send().await.ok();
     server.http.get("/bucket/k").await.ok();
 }

@@ -1,7 +1,7 @@
 //! Tags of objects, versions and buckets.
 
 use crate::support::Server;
-use crate::support::client::{Answer, Http};
+use crate::support::client::{HttpClient, TestResponse};
 
 async fn server() -> Server {
     let server = Server::start().await;
@@ -14,15 +14,15 @@ fn set(tags: &[(&str, &str)]) -> String {
     format!("<Tagging><TagSet>{}</TagSet></Tagging>", tags.collect::<String>())
 }
 
-async fn put(http: &Http, target: &str, tags: &[(&str, &str)]) -> Answer {
+async fn put(http: &HttpClient, target: &str, tags: &[(&str, &str)]) -> TestResponse {
     let body = set(tags);
     let digest = crate::support::md5(&body);
-    http.ask("PUT", target).header("content-md5", &digest).body(body).send().await
+    http.request("PUT", target).header("content-md5", &digest).body(body).send().await
 }
 
-async fn tags(http: &Http, target: &str) -> Vec<(String, String)> {
-    let answer = http.get(target).await.ok();
-    answer.all("Key").into_iter().zip(answer.all("Value")).collect()
+async fn tags(http: &HttpClient, target: &str) -> Vec<(String, String)> {
+    let response = http.get(target).await.ok();
+    response.xml_all("Key").into_iter().zip(response.xml_all("Value")).collect()
 }
 
 fn pairs(tags: &[(&str, &str)]) -> Vec<(String, String)> {
@@ -33,45 +33,45 @@ fn pairs(tags: &[(&str, &str)]) -> Vec<(String, String)> {
 async fn object_tags_can_be_set_on_put_and_later() {
     let server = server().await;
     let http = &server.http;
-    let made = http.ask("PUT", "/bucket/k").header("x-amz-tagging", "foo=bar&bar&a+b=%C3%A4").body("text");
-    let made = made.send().await.ok();
+    let created = http.request("PUT", "/bucket/k").header("x-amz-tagging", "foo=bar&bar&a+b=%C3%A4").body("text");
+    let created = created.send().await.ok();
     assert_eq!(tags(http, "/bucket/k?tagging=").await, pairs(&[("a b", "ä"), ("bar", ""), ("foo", "bar")]));
     let before = http.get("/bucket/k").await.ok();
     assert_eq!(before.header("x-amz-tagging-count"), "3");
     put(http, "/bucket/k?tagging=", &[("z", "1"), ("y", "2")]).await.ok();
     assert_eq!(tags(http, "/bucket/k?tagging=").await, pairs(&[("y", "2"), ("z", "1")]));
-    let head = http.ask("HEAD", "/bucket/k").send().await.ok();
-    assert_eq!((head.header("x-amz-tagging-count"), head.header("etag")), ("2", made.header("etag")));
+    let head = http.request("HEAD", "/bucket/k").send().await.ok();
+    assert_eq!((head.header("x-amz-tagging-count"), head.header("etag")), ("2", created.header("etag")));
     assert_eq!(head.header("last-modified"), before.header("last-modified"), "tagging does not create a version");
     assert_eq!(http.delete("/bucket/k?tagging=").await.ok().status, 204);
     assert!(tags(http, "/bucket/k?tagging=").await.is_empty());
     assert!(!http.get("/bucket/k").await.ok().headers.contains_key("x-amz-tagging-count"));
     assert_eq!(&*http.get("/bucket/k").await.ok().body, b"text");
-    server.check();
+    server.check_invariants();
 }
 
 #[tokio::test]
 async fn invalid_tags_are_rejected_without_effect() {
     let server = server().await;
     let http = &server.http;
-    http.ask("PUT", "/bucket/k").header("x-amz-tagging", "a=1").body("text").send().await.ok();
+    http.request("PUT", "/bucket/k").header("x-amz-tagging", "a=1").body("text").send().await.ok();
     let names: Vec<String> = (0..11).map(|number| number.to_string()).collect();
     let eleven: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), "")).collect();
     let (long_name, long_value) = ("n".repeat(129), "v".repeat(257));
-    put(http, "/bucket/k?tagging=", &eleven).await.refused(400, "BadRequest");
-    for refused in [&[(&*long_name, "")][..], &[("n", &*long_value)], &[("n", "1"), ("n", "2")], &[("", "x")]] {
-        put(http, "/bucket/k?tagging=", refused).await.refused(400, "InvalidTag");
+    put(http, "/bucket/k?tagging=", &eleven).await.assert_error(400, "BadRequest");
+    for rejected in [&[(&*long_name, "")][..], &[("n", &*long_value)], &[("n", "1"), ("n", "2")], &[("", "x")]] {
+        put(http, "/bucket/k?tagging=", rejected).await.assert_error(400, "InvalidTag");
     }
-    http.put("/bucket/k?tagging=", "<Tagging></Tagging>").await.refused(400, "MalformedXML");
+    http.put("/bucket/k?tagging=", "<Tagging></Tagging>").await.assert_error(400, "MalformedXML");
     for (header, code) in [("a=1&a=2", "InvalidArgument"), ("a=%zz", "InvalidArgument"), ("aws:a=1", "InvalidTag")] {
-        let ask = http.ask("PUT", "/bucket/other").header("x-amz-tagging", header).body("text");
-        ask.send().await.refused(400, code);
+        let request = http.request("PUT", "/bucket/other").header("x-amz-tagging", header).body("text");
+        request.send().await.assert_error(400, code);
     }
     assert_eq!(tags(http, "/bucket/k?tagging=").await, pairs(&[("a", "1")]));
-    http.get("/bucket/other?tagging=").await.refused(404, "NoSuchKey");
-    put(http, "/bucket/other?tagging=", &[("a", "1")]).await.refused(404, "NoSuchKey");
-    http.delete("/bucket/other?tagging=").await.refused(404, "NoSuchKey");
-    put(http, "/missing/k?tagging=", &[("a", "1")]).await.refused(404, "NoSuchBucket");
+    http.get("/bucket/other?tagging=").await.assert_error(404, "NoSuchKey");
+    put(http, "/bucket/other?tagging=", &[("a", "1")]).await.assert_error(404, "NoSuchKey");
+    http.delete("/bucket/other?tagging=").await.assert_error(404, "NoSuchKey");
+    put(http, "/missing/k?tagging=", &[("a", "1")]).await.assert_error(404, "NoSuchBucket");
     put(http, "/bucket/k?tagging=", &eleven[..10]).await.ok();
 }
 
@@ -86,8 +86,8 @@ async fn each_version_has_its_own_tags() {
     let old = http.put("/bucket/k", "old").await.ok().header("x-amz-version-id").to_owned();
     let new = http.put("/bucket/k", "new").await.ok().header("x-amz-version-id").to_owned();
     for (id, value) in [("null", "0"), (old.as_str(), "1"), (new.as_str(), "2")] {
-        let answer = put(http, &format!("/bucket/k?tagging=&versionId={id}"), &[("n", value)]).await.ok();
-        assert_eq!(answer.header("x-amz-version-id"), id);
+        let response = put(http, &format!("/bucket/k?tagging=&versionId={id}"), &[("n", value)]).await.ok();
+        assert_eq!(response.header("x-amz-version-id"), id);
     }
     for (id, value) in [("null", "0"), (old.as_str(), "1"), (new.as_str(), "2")] {
         assert_eq!(tags(http, &format!("/bucket/k?tagging=&versionId={id}")).await, pairs(&[("n", value)]));
@@ -97,35 +97,35 @@ async fn each_version_has_its_own_tags() {
     assert_eq!(http.delete(&format!("/bucket/k?tagging=&versionId={old}")).await.ok().header("x-amz-version-id"), old);
     assert!(tags(http, &format!("/bucket/k?tagging=&versionId={old}")).await.is_empty());
     let marker = http.delete("/bucket/k").await.ok().header("x-amz-version-id").to_owned();
-    put(http, "/bucket/k?tagging=", &[("a", "1")]).await.refused(404, "NoSuchKey");
+    put(http, "/bucket/k?tagging=", &[("a", "1")]).await.assert_error(404, "NoSuchKey");
     let named = format!("/bucket/k?tagging=&versionId={marker}");
-    put(http, &named, &[("a", "1")]).await.refused(405, "MethodNotAllowed");
-    http.get(&named).await.refused(405, "MethodNotAllowed");
-    put(http, "/bucket/never?tagging=&versionId=null", &[("a", "1")]).await.refused(404, "NoSuchVersion");
-    server.check();
+    put(http, &named, &[("a", "1")]).await.assert_error(405, "MethodNotAllowed");
+    http.get(&named).await.assert_error(405, "MethodNotAllowed");
+    put(http, "/bucket/never?tagging=&versionId=null", &[("a", "1")]).await.assert_error(404, "NoSuchVersion");
+    server.check_invariants();
 }
 
 #[tokio::test]
 async fn bucket_tags_round_trip() {
     let server = server().await;
     let http = &server.http;
-    http.get("/bucket?tagging=").await.refused(404, "NoSuchTagSet");
+    http.get("/bucket?tagging=").await.assert_error(404, "NoSuchTagSet");
     assert_eq!(put(http, "/bucket?tagging=", &[("team", "store"), ("cost", "")]).await.ok().status, 204);
     assert_eq!(tags(http, "/bucket?tagging=").await, pairs(&[("cost", ""), ("team", "store")]));
     let names: Vec<String> = (0..51).map(|number| number.to_string()).collect();
     let many: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), "")).collect();
-    put(http, "/bucket?tagging=", &many).await.refused(400, "BadRequest");
+    put(http, "/bucket?tagging=", &many).await.assert_error(400, "BadRequest");
     put(http, "/bucket?tagging=", &many[..50]).await.ok();
     assert_eq!(tags(http, "/bucket?tagging=").await.len(), 50);
     assert_eq!(http.delete("/bucket?tagging=").await.ok().status, 204);
     http.delete("/bucket?tagging=").await.ok();
-    http.get("/bucket?tagging=").await.refused(404, "NoSuchTagSet");
+    http.get("/bucket?tagging=").await.assert_error(404, "NoSuchTagSet");
     put(http, "/bucket?tagging=", &[("a", "1")]).await.ok();
     http.delete("/bucket").await.ok();
     http.put("/bucket", "").await.ok();
-    http.get("/bucket?tagging=").await.refused(404, "NoSuchTagSet");
-    http.get("/missing?tagging=").await.refused(404, "NoSuchBucket");
-    server.check();
+    http.get("/bucket?tagging=").await.assert_error(404, "NoSuchTagSet");
+    http.get("/missing?tagging=").await.assert_error(404, "NoSuchBucket");
+    server.check_invariants();
 }
 
 #[tokio::test]
@@ -133,15 +133,15 @@ async fn s3_control_manages_bucket_tags() {
     let server = server().await;
     let http = &server.http;
     let target = "/v20180820/tags/arn%3Aaws%3As3%3A%3A%3Abucket";
-    let ask = |method, target: &str| http.ask(method, target).header("x-amz-account-id", "000000000000");
+    let request = |method, target: &str| http.request(method, target).header("x-amz-account-id", "000000000000");
     let listed = async || {
-        let answer = ask("GET", target).send().await.ok();
-        answer.all("Key").into_iter().zip(answer.all("Value")).collect::<Vec<_>>()
+        let response = request("GET", target).send().await.ok();
+        response.xml_all("Key").into_iter().zip(response.xml_all("Value")).collect::<Vec<_>>()
     };
     let tag = async |tags: &str| {
         let begin = "<TagResourceRequest xmlns=\"http://awss3control.amazonaws.com/doc/2018-08-20/\">";
         let body = format!("{begin}<Tags>{tags}</Tags></TagResourceRequest>");
-        ask("POST", target).body(body).send().await
+        request("POST", target).body(body).send().await
     };
     assert!(listed().await.is_empty());
     put(http, "/bucket?tagging=", &[("a", "1"), ("b", "2")]).await.ok();
@@ -149,13 +149,13 @@ async fn s3_control_manages_bucket_tags() {
     let tagged = tag("<Tag><Key>b</Key><Value>3</Value></Tag><Tag><Key>c</Key><Value>4</Value></Tag>").await;
     assert_eq!(tagged.status, 204);
     assert_eq!(listed().await, pairs(&[("a", "1"), ("b", "3"), ("c", "4")]));
-    assert_eq!(ask("DELETE", &format!("{target}?tagKeys=a&tagKeys=c")).send().await.status, 204);
+    assert_eq!(request("DELETE", &format!("{target}?tagKeys=a&tagKeys=c")).send().await.status, 204);
     assert_eq!(tags(http, "/bucket?tagging=").await, pairs(&[("b", "3")]));
-    assert_eq!(ask("DELETE", &format!("{target}?tagKeys=b")).send().await.status, 204);
-    http.get("/bucket?tagging=").await.refused(404, "NoSuchTagSet");
-    let of_account = ask("GET", target).header("host", "000000000000.localhost").send().await;
+    assert_eq!(request("DELETE", &format!("{target}?tagKeys=b")).send().await.status, 204);
+    http.get("/bucket?tagging=").await.assert_error(404, "NoSuchTagSet");
+    let of_account = request("GET", target).header("host", "000000000000.localhost").send().await;
     assert_eq!(of_account.status, 200, "an account id in the host name is not a bucket");
-    ask("GET", "/v20180820/tags/arn%3Aaws%3As3%3A%3A%3Amissing").send().await.refused(404, "NoSuchBucket");
-    ask("GET", target).anonymous().send().await.refused(403, "AccessDenied");
-    http.get(target).await.refused(404, "NoSuchBucket");
+    request("GET", "/v20180820/tags/arn%3Aaws%3As3%3A%3A%3Amissing").send().await.assert_error(404, "NoSuchBucket");
+    request("GET", target).anonymous().send().await.assert_error(403, "AccessDenied");
+    http.get(target).await.assert_error(404, "NoSuchBucket");
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::NodeId;
 
-use crate::greeting::Refusal;
+use crate::handshake::HandshakeRejection;
 use crate::message::Payload;
 use crate::outbound::TooLong;
 use crate::service::{Declined, Method, ServiceId};
@@ -18,7 +18,7 @@ pub enum Target {
     /// A node, at its most recently set address.
     Node(NodeId),
     /// Any node of this cluster at the given address. Used for joining and for gossip.
-    At(SocketAddr),
+    Address(SocketAddr),
 }
 
 impl From<NodeId> for Target {
@@ -31,7 +31,7 @@ impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Node(node) => write!(f, "node {node}"),
-            Self::At(address) => write!(f, "the node at {address}"),
+            Self::Address(address) => write!(f, "the node at {address}"),
         }
     }
 }
@@ -59,7 +59,7 @@ impl Call {
 }
 
 #[derive(Debug)]
-pub struct Answer {
+pub struct CallResponse {
     /// The authenticated sender.
     pub from: NodeId,
     pub head: Bytes,
@@ -71,32 +71,32 @@ pub struct Answer {
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum CallError {
     #[error("no address is known for {0}")]
-    Unknown(Target),
+    UnknownAddress(Target),
     #[error("{0} is unreachable: {1}")]
     Unreachable(Target, Arc<str>),
     /// A recent connection attempt failed. The next one is allowed after the given duration.
     #[error("{0} is unreachable: a recent connection attempt failed")]
-    Resting(Target, Duration),
+    BackingOff(Target, Duration),
     /// The peer rejected the handshake.
     #[error("{0} rejected the connection: {1}")]
-    Refused(Target, Refusal),
+    Rejected(Target, HandshakeRejection),
     #[error("{0} declined the request: {1}")]
     Declined(Target, Declined),
     /// No connection of the class became free before the deadline.
     #[error("all connections to {0} are in use")]
-    Crowded(Target),
+    PoolExhausted(Target),
     /// The request exceeds a size limit, which is a bug in the caller.
     #[error(transparent)]
     TooLong(#[from] TooLong),
     #[error("connection to {0} lost: {1}")]
-    Lost(Target, Arc<str>),
+    ConnectionLost(Target, Arc<str>),
     #[error("{0} did not respond within {1:?}")]
-    Late(Target, Duration),
+    TimedOut(Target, Duration),
 }
 
 impl CallError {
     /// Whether the peer may have executed the call although no response arrived.
     pub const fn may_have_happened(&self) -> bool {
-        matches!(self, Self::Lost(..) | Self::Late(..))
+        matches!(self, Self::ConnectionLost(..) | Self::TimedOut(..))
     }
 }

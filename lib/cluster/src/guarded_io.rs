@@ -18,48 +18,48 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use crate::network::BoxStream;
 
 /// How long a write may make no progress.
-const STALL_PATIENCE: Duration = Duration::from_secs(30);
+const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-const SILENT: u8 = 0;
-const ANSWERING: u8 = 1;
-const SAID: u8 = 2;
+const CLOSED: u8 = 0;
+const RESPONDING: u8 = 1;
+const RESPONDED: u8 = 2;
 
 /// Allows the server to write from the time a request is authenticated until the next request begins.
 #[derive(Debug, Default)]
-pub(crate) struct Speech(AtomicU8);
+pub(crate) struct WriteGate(AtomicU8);
 
-impl Speech {
+impl WriteGate {
     /// Called when a request has been authenticated.
-    pub(crate) fn answer(&self) {
-        self.0.store(ANSWERING, Ordering::SeqCst);
+    pub(crate) fn begin_response(&self) {
+        self.0.store(RESPONDING, Ordering::SeqCst);
     }
 
     /// Called when the whole response has been passed to hyper. Any further input starts a new request, because a
     /// client sends one only after it has received the complete response.
-    pub(crate) fn said(&self) {
-        self.0.store(SAID, Ordering::SeqCst);
+    pub(crate) fn end_response(&self) {
+        self.0.store(RESPONDED, Ordering::SeqCst);
     }
 
-    fn heard(&self) {
+    fn on_input(&self) {
         // Input that arrives while a response is being written does not close the gate.
-        let _ = self.0.compare_exchange(SAID, SILENT, Ordering::SeqCst, Ordering::SeqCst);
+        let _ = self.0.compare_exchange(RESPONDED, CLOSED, Ordering::SeqCst, Ordering::SeqCst);
     }
 
-    fn allowed(&self) -> bool {
-        self.0.load(Ordering::SeqCst) != SILENT
+    fn is_open(&self) -> bool {
+        self.0.load(Ordering::SeqCst) != CLOSED
     }
 }
 
 pub(crate) struct GuardedIo {
     stream: BoxStream,
     /// `None` on the client, which writes first.
-    speech: Option<Arc<Speech>>,
+    write_gate: Option<Arc<WriteGate>>,
     stalled: Option<Pin<Box<Sleep>>>,
 }
 
 impl GuardedIo {
-    pub(crate) fn new(stream: BoxStream, speech: Option<Arc<Speech>>) -> Self {
-        Self { stream, speech, stalled: None }
+    pub(crate) fn new(stream: BoxStream, write_gate: Option<Arc<WriteGate>>) -> Self {
+        Self { stream, write_gate, stalled: None }
     }
 
     /// Performs a write, subject to the gate and the stall timeout.
@@ -68,7 +68,7 @@ impl GuardedIo {
         context: &mut Context<'_>,
         write: impl FnOnce(Pin<&mut BoxStream>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        if self.speech.as_ref().is_some_and(|speech| !speech.allowed()) {
+        if self.write_gate.as_ref().is_some_and(|write_gate| !write_gate.is_open()) {
             return Poll::Ready(Err(io::Error::new(
                 io::ErrorKind::PermissionDenied,
                 "no authenticated request was received",
@@ -78,8 +78,9 @@ impl GuardedIo {
             self.stalled = None;
             return Poll::Ready(done);
         }
-        let patience = self.stalled.get_or_insert_with(|| Box::pin(sleep_until(Instant::now() + STALL_PATIENCE)));
-        std::task::ready!(patience.as_mut().poll(context));
+        let stall_timer =
+            self.stalled.get_or_insert_with(|| Box::pin(sleep_until(Instant::now() + WRITE_STALL_TIMEOUT)));
+        std::task::ready!(stall_timer.as_mut().poll(context));
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer stopped reading")))
     }
 }
@@ -93,9 +94,9 @@ impl AsyncRead for GuardedIo {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
         if buffer.filled().len() > before
-            && let Some(speech) = &self.speech
+            && let Some(write_gate) = &self.write_gate
         {
-            speech.heard();
+            write_gate.on_input();
         }
         read
     }

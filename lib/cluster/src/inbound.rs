@@ -13,14 +13,14 @@ use hyper::body::Incoming;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
+use crate::mac::{InvalidMac, MessageMac, TAG_BYTES};
 use crate::message::{
-    FRAME_OPENING_BYTES, Frames, Malformed, OPENING_BYTES, PREAMBLE_BYTES, Payload, Preamble, Shape, StreamFault,
+    FRAME_HEADER_BYTES, Frames, HEADER_BYTES, Malformed, PREAMBLE_BYTES, Payload, PayloadKind, Preamble, StreamError,
     decode_frame_length,
 };
-use crate::seal::{Seal, TAG_BYTES, Unsealed};
 
 /// The timeout for each frame of a stream. The peer produces frames from disk or memory.
-const FRAME_PATIENCE: Duration = Duration::from_secs(30);
+const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A body with more parts than this is concatenated, to bound the per-part overhead.
 const PARTS_MAX: usize = 256;
@@ -29,24 +29,24 @@ const PARTS_MAX: usize = 256;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InboundError {
     #[error("connection failed: {0}")]
-    Broken(#[from] hyper::Error),
+    Io(#[from] hyper::Error),
     #[error("the message is truncated")]
-    Short,
+    Truncated,
     #[error("the message is longer than its declared length")]
     Overlong,
     #[error(transparent)]
     Malformed(#[from] Malformed),
     #[error(transparent)]
-    Unsealed(#[from] Unsealed),
+    InvalidMac(#[from] InvalidMac),
     #[error("this process is stopping")]
     Stopping,
 }
 
 /// The memory budget for incoming messages, counted in KiB.
 #[derive(Debug)]
-pub(crate) struct Memory(std::sync::Arc<Semaphore>);
+pub(crate) struct MemoryBudget(std::sync::Arc<Semaphore>);
 
-impl Memory {
+impl MemoryBudget {
     pub(crate) fn new(bytes: usize) -> Self {
         Self(std::sync::Arc::new(Semaphore::new(bytes / 1024)))
     }
@@ -70,15 +70,15 @@ pub(crate) struct Inbound {
 impl Inbound {
     /// Reads a whole message, or for a stream, everything up to the first frame. `accept` validates the preamble before
     /// any memory is reserved.
-    pub(crate) async fn take(
+    pub(crate) async fn read(
         body: Incoming,
-        seal: Seal,
-        memory: Option<&Memory>,
+        mac: MessageMac,
+        memory: Option<&MemoryBudget>,
         accept: impl FnOnce(&Preamble) -> Result<(), Malformed>,
     ) -> Result<Self, InboundError> {
-        let mut pieces = Pieces { body, waiting: VecDeque::new(), bytes: 0 };
-        let opening = pieces.exact(OPENING_BYTES).await?;
-        let (preamble_bytes, tag) = opening.split_at(PREAMBLE_BYTES);
+        let mut reader = BodyReader { body, buffered: VecDeque::new(), bytes: 0 };
+        let header = reader.read_exact(HEADER_BYTES).await?;
+        let (preamble_bytes, tag) = header.split_at(PREAMBLE_BYTES);
         let preamble = Preamble::decode(preamble_bytes.try_into().expect("the slice has the expected length"))?;
         accept(&preamble)?;
         let (head_bytes, body_bytes) = (preamble.head_bytes as usize, preamble.body_bytes as usize);
@@ -86,24 +86,24 @@ impl Inbound {
             Some(memory) => Some(memory.reserve(head_bytes + body_bytes).await?),
             None => None,
         };
-        let head = pieces.exact(head_bytes).await?;
-        let payload = match preamble.shape {
-            Shape::Sealed => {
-                let body = pieces.exact(body_bytes).await?;
-                Seal::check(seal.message(&[preamble_bytes, &head, &body]), tag)?;
-                pieces.end().await?;
-                Payload::Sealed(body)
+        let head = reader.read_exact(head_bytes).await?;
+        let payload = match preamble.kind {
+            PayloadKind::Authenticated => {
+                let body = reader.read_exact(body_bytes).await?;
+                MessageMac::verify(mac.message(&[preamble_bytes, &head, &body]), tag)?;
+                reader.expect_end().await?;
+                Payload::Authenticated(body)
             }
-            Shape::Unproven => {
+            PayloadKind::Unverified => {
                 // Verify first, so that an unauthenticated sender cannot make this node buffer the body.
-                Seal::check(seal.message(&[preamble_bytes, &head]), tag)?;
-                let parts = pieces.parts(body_bytes).await?;
-                pieces.end().await?;
-                Payload::Unproven(parts)
+                MessageMac::verify(mac.message(&[preamble_bytes, &head]), tag)?;
+                let parts = reader.parts(body_bytes).await?;
+                reader.expect_end().await?;
+                Payload::Unverified(parts)
             }
-            Shape::Frames => {
-                Seal::check(seal.message(&[preamble_bytes, &head]), tag)?;
-                Payload::Frames(frames(pieces, seal))
+            PayloadKind::Frames => {
+                MessageMac::verify(mac.message(&[preamble_bytes, &head]), tag)?;
+                Payload::Frames(frames(reader, mac))
             }
         };
         Ok(Self { preamble, head, payload, memory })
@@ -111,15 +111,15 @@ impl Inbound {
 }
 
 /// Reads chosen lengths from a hyper body.
-struct Pieces {
+struct BodyReader {
     body: Incoming,
-    waiting: VecDeque<Bytes>,
+    buffered: VecDeque<Bytes>,
     bytes: usize,
 }
 
-impl Pieces {
+impl BodyReader {
     /// Waits for more data. Returns `false` at the end of the body.
-    async fn more(&mut self) -> Result<bool, InboundError> {
+    async fn fill(&mut self) -> Result<bool, InboundError> {
         loop {
             match poll_fn(|context| Pin::new(&mut self.body).poll_frame(context)).await {
                 None => return Ok(false),
@@ -128,7 +128,7 @@ impl Pieces {
                         && !data.is_empty()
                     {
                         self.bytes += data.len();
-                        self.waiting.push_back(data);
+                        self.buffered.push_back(data);
                         return Ok(true);
                     }
                 }
@@ -137,15 +137,15 @@ impl Pieces {
     }
 
     /// Reads `length` contiguous bytes, without copying if they arrived in one buffer.
-    async fn exact(&mut self, length: usize) -> Result<Bytes, InboundError> {
-        let Some(first) = self.some(length).await? else { return Ok(Bytes::new()) };
+    async fn read_exact(&mut self, length: usize) -> Result<Bytes, InboundError> {
+        let Some(first) = self.read_some(length).await? else { return Ok(Bytes::new()) };
         if first.len() == length {
             return Ok(first);
         }
         let mut joined = BytesMut::with_capacity(length);
         joined.extend_from_slice(&first);
         while joined.len() < length {
-            let next = self.some(length - joined.len()).await?.expect("the requested length is not zero");
+            let next = self.read_some(length - joined.len()).await?.expect("the requested length is not zero");
             joined.extend_from_slice(&next);
         }
         Ok(joined.freeze())
@@ -156,7 +156,7 @@ impl Pieces {
         let mut parts: Vec<Bytes> = Vec::new();
         let mut taken = 0;
         while taken < length {
-            let next = self.some(length - taken).await?.expect("the requested length is not zero");
+            let next = self.read_some(length - taken).await?.expect("the requested length is not zero");
             taken += next.len();
             parts.push(next);
             if parts.len() > PARTS_MAX {
@@ -167,52 +167,52 @@ impl Pieces {
     }
 
     /// Reads between 1 and `length_max` bytes. Returns `None` only if `length_max` is 0.
-    async fn some(&mut self, length_max: usize) -> Result<Option<Bytes>, InboundError> {
+    async fn read_some(&mut self, length_max: usize) -> Result<Option<Bytes>, InboundError> {
         if length_max == 0 {
             return Ok(None);
         }
-        if self.waiting.is_empty() && !self.more().await? {
-            return Err(InboundError::Short);
+        if self.buffered.is_empty() && !self.fill().await? {
+            return Err(InboundError::Truncated);
         }
-        let first = self.waiting.front_mut().expect("the buffer is not empty");
+        let first = self.buffered.front_mut().expect("the buffer is not empty");
         let taken = first.split_to(first.len().min(length_max));
         if !first.has_remaining() {
-            self.waiting.pop_front();
+            self.buffered.pop_front();
         }
         self.bytes -= taken.len();
         Ok(Some(taken))
     }
 
     /// Checks that no data remains. This also lets hyper see the end of the body, so that the connection can be reused.
-    async fn end(&mut self) -> Result<(), InboundError> {
-        if self.bytes > 0 || self.more().await? { Err(InboundError::Overlong) } else { Ok(()) }
+    async fn expect_end(&mut self) -> Result<(), InboundError> {
+        if self.bytes > 0 || self.fill().await? { Err(InboundError::Overlong) } else { Ok(()) }
     }
 
     /// Reads the next frame of a stream, and whether it is the last.
-    async fn frame(&mut self, seal: &Seal, number: u64) -> Result<(Bytes, bool), InboundError> {
-        let opening = self.exact(FRAME_OPENING_BYTES).await?;
-        let (length_bytes, tag) = opening.split_at(FRAME_OPENING_BYTES - TAG_BYTES);
+    async fn frame(&mut self, mac: &MessageMac, number: u64) -> Result<(Bytes, bool), InboundError> {
+        let header = self.read_exact(FRAME_HEADER_BYTES).await?;
+        let (length_bytes, tag) = header.split_at(FRAME_HEADER_BYTES - TAG_BYTES);
         let (length, last) = decode_frame_length(length_bytes.try_into().expect("the slice has the expected length"))?;
-        let frame = self.exact(length).await?;
-        Seal::check(seal.frame(number, &[length_bytes, &frame]), tag)?;
+        let frame = self.read_exact(length).await?;
+        MessageMac::verify(mac.frame(number, &[length_bytes, &frame]), tag)?;
         if last {
-            self.end().await?;
+            self.expect_end().await?;
         }
         Ok((frame, last))
     }
 }
 
 /// Yields verified frames. A stream that ends before its final frame yields an error.
-fn frames(pieces: Pieces, seal: Seal) -> Frames {
-    let begin = Some((pieces, seal, 0u64));
+fn frames(reader: BodyReader, mac: MessageMac) -> Frames {
+    let begin = Some((reader, mac, 0u64));
     futures::stream::unfold(begin, |state| async move {
-        let (mut pieces, seal, number) = state?;
-        let fault = |why: String| Some((Err(StreamFault(why)), None));
-        match timeout(FRAME_PATIENCE, pieces.frame(&seal, number)).await {
+        let (mut reader, mac, number) = state?;
+        let fault = |reason: String| Some((Err(StreamError(reason)), None));
+        match timeout(FRAME_TIMEOUT, reader.frame(&mac, number)).await {
             Err(_) => fault("timed out waiting for the next frame".to_owned()),
             Ok(Err(error)) => fault(error.to_string()),
             Ok(Ok((frame, true))) => Some((Ok(frame), None)),
-            Ok(Ok((frame, false))) => Some((Ok(frame), Some((pieces, seal, number + 1)))),
+            Ok(Ok((frame, false))) => Some((Ok(frame), Some((reader, mac, number + 1)))),
         }
     })
     .filter(|frame| std::future::ready(!matches!(frame, Ok(bytes) if bytes.is_empty())))

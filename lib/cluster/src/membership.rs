@@ -11,19 +11,19 @@
 //! deterministic, for simulation. Both use authenticated connections, so only nodes with the cluster secret can become
 //! members. Only the monotonic clock is used.
 
+pub mod failure_detector;
 pub mod gossip;
 pub mod heartbeats;
-pub mod roster;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use cairn_core::{DriveId, Elapsed, NodeId, follow};
+use cairn_core::{DriveId, MonotonicTime, NodeId, watch};
 use minicbor::{Decode, Encode};
 
-pub use roster::{Detection, Roster};
+pub use failure_detector::{DetectorConfig, FailureDetector};
 
 /// The size limit of an encoded [`NodeInfo`]. A gossip message carries a few dozen of them.
 pub const NODE_INFO_BYTES_MAX: usize = 4096;
@@ -33,13 +33,13 @@ pub const ZONE_BYTES_MAX: usize = 64;
 /// The node info exceeds its size limit and was not announced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("node info of {bytes} bytes exceeds the limit of {NODE_INFO_BYTES_MAX} bytes")]
-pub struct ProfileTooLong {
+pub struct NodeInfoTooLong {
     pub bytes: usize,
 }
 
 /// The information that a node publishes about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Profile {
+pub struct NodeInfo {
     /// The address for inter-node connections.
     #[n(0)]
     #[cbor(with = "text")]
@@ -77,16 +77,16 @@ pub struct DriveSummary {
     pub available_bytes: u64,
 }
 
-impl Profile {
+impl NodeInfo {
     /// Node info that contains only an address.
     pub fn at(address: SocketAddr) -> Self {
         Self { address, s3: None, zone: String::new(), drives: Vec::new(), member: None, may_vote: false, tls: false }
     }
 
-    pub(crate) fn encode(&self) -> Result<Vec<u8>, ProfileTooLong> {
+    pub(crate) fn encode(&self) -> Result<Vec<u8>, NodeInfoTooLong> {
         let bytes = minicbor::to_vec(self).expect("encoding into memory does not fail");
         if bytes.len() > NODE_INFO_BYTES_MAX || self.zone.len() > ZONE_BYTES_MAX {
-            return Err(ProfileTooLong { bytes: bytes.len() });
+            return Err(NodeInfoTooLong { bytes: bytes.len() });
         }
         Ok(bytes)
     }
@@ -146,7 +146,7 @@ mod optional_text {
 
 /// The failure detector's assessment of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Standing {
+pub enum Liveness {
     /// Heartbeats arrive at the expected rate.
     Alive,
     /// Heartbeats are overdue, so reads and writes avoid the node. A newly discovered node starts in this state.
@@ -155,7 +155,7 @@ pub enum Standing {
     Dead,
 }
 
-impl fmt::Display for Standing {
+impl fmt::Display for Liveness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Alive => "alive",
@@ -171,11 +171,11 @@ pub struct Member {
     pub node: NodeId,
     /// Increases each time the node starts.
     pub generation: u64,
-    pub standing: Standing,
+    pub liveness: Liveness,
     /// When `liveness` last changed, on the local monotonic clock.
-    pub since: Elapsed,
+    pub since: MonotonicTime,
     /// `None` until the node's info has been received, or if it could not be decoded.
-    pub profile: Option<Profile>,
+    pub info: Option<NodeInfo>,
 }
 
 /// All known nodes except this one.
@@ -184,12 +184,12 @@ pub struct Members(pub BTreeMap<NodeId, Member>);
 
 impl Members {
     /// An unknown node is suspect.
-    pub fn standing(&self, node: NodeId) -> Standing {
-        self.0.get(&node).map_or(Standing::Suspect, |member| member.standing)
+    pub fn liveness(&self, node: NodeId) -> Liveness {
+        self.0.get(&node).map_or(Liveness::Suspect, |member| member.liveness)
     }
 
-    pub fn with(&self, standing: Standing) -> impl Iterator<Item = &Member> {
-        self.0.values().filter(move |member| member.standing == standing)
+    pub fn with_liveness(&self, liveness: Liveness) -> impl Iterator<Item = &Member> {
+        self.0.values().filter(move |member| member.liveness == liveness)
     }
 }
 
@@ -201,10 +201,10 @@ pub trait Membership: Send + Sync + fmt::Debug {
     fn members(&self) -> Arc<Members>;
 
     /// Subscribes to changes of the view.
-    fn watch(&self) -> follow::Receiver<Arc<Members>>;
+    fn watch(&self) -> watch::Receiver<Arc<Members>>;
 
     /// Publishes new info about the local node.
-    fn announce(&self, profile: Profile) -> Result<(), ProfileTooLong>;
+    fn announce(&self, info: NodeInfo) -> Result<(), NodeInfoTooLong>;
 }
 
 #[cfg(test)]
@@ -213,22 +213,22 @@ mod tests {
 
     #[test]
     fn node_info_round_trips_and_is_size_limited() {
-        let mut profile = Profile::at("10.0.0.1:7000".parse().unwrap());
-        assert_eq!(Profile::decode(&profile.encode().unwrap()), Some(profile.clone()));
-        profile.s3 = Some("[::1]:9000".parse().unwrap());
-        profile.zone = "north".to_owned();
-        (profile.member, profile.may_vote, profile.tls) = (Some(u64::MAX), true, true);
+        let mut info = NodeInfo::at("10.0.0.1:7000".parse().unwrap());
+        assert_eq!(NodeInfo::decode(&info.encode().unwrap()), Some(info.clone()));
+        info.s3 = Some("[::1]:9000".parse().unwrap());
+        info.zone = "north".to_owned();
+        (info.member, info.may_vote, info.tls) = (Some(u64::MAX), true, true);
         let drive =
             |at| DriveSummary { drive: DriveId(u64::MAX - at), writable: at % 2 == 0, available_bytes: u64::MAX };
-        profile.drives = (0..64).map(drive).collect();
-        let bytes = profile.encode().unwrap();
-        assert_eq!(Profile::decode(&bytes), Some(profile.clone()));
-        assert_eq!(Profile::decode(&bytes[..bytes.len() - 1]), None);
-        assert_eq!(Profile::decode(b"\x80 not one"), None);
-        profile.drives = (0..400).map(drive).collect();
-        assert!(profile.encode().is_err());
-        profile.drives.clear();
-        profile.zone = "z".repeat(ZONE_BYTES_MAX + 1);
-        assert!(profile.encode().is_err());
+        info.drives = (0..64).map(drive).collect();
+        let bytes = info.encode().unwrap();
+        assert_eq!(NodeInfo::decode(&bytes), Some(info.clone()));
+        assert_eq!(NodeInfo::decode(&bytes[..bytes.len() - 1]), None);
+        assert_eq!(NodeInfo::decode(b"\x80 not one"), None);
+        info.drives = (0..400).map(drive).collect();
+        assert!(info.encode().is_err());
+        info.drives.clear();
+        info.zone = "z".repeat(ZONE_BYTES_MAX + 1);
+        assert!(info.encode().is_err());
     }
 }

@@ -27,21 +27,21 @@ pub type BoxStream = Box<dyn ByteStream>;
 /// Whether inter-node traffic is encrypted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode)]
 #[cbor(index_only)]
-pub enum Privacy {
+pub enum TransportSecurity {
     #[default]
     #[n(0)]
-    Open,
+    Plaintext,
     /// TLS is used with peers that support it.
     #[n(1)]
     Mixed,
     /// TLS is required.
     #[n(2)]
-    Sealed,
+    Encrypted,
 }
 
 pub trait Network: Send + Sync + fmt::Debug + 'static {
-    fn privacy(&self) -> Privacy {
-        Privacy::Open
+    fn transport_security(&self) -> TransportSecurity {
+        TransportSecurity::Plaintext
     }
 
     /// When the local TLS certificate expires, if there is one and its expiry is known.

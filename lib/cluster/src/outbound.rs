@@ -9,20 +9,20 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use http_body::{Body, Frame, SizeHint};
 
-use crate::guarded_io::Speech;
+use crate::guarded_io::WriteGate;
+use crate::mac::MessageMac;
 use crate::message::{
-    FRAME_BYTES_MAX, FRAME_OPENING_BYTES, Frames, HEAD_BYTES_MAX, OPENING_BYTES, Payload, Preamble, SEALED_BYTES_MAX,
-    Shape, StreamFault, encode_frame_length,
+    AUTHENTICATED_BYTES_MAX, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, Frames, HEAD_BYTES_MAX, HEADER_BYTES, Payload,
+    PayloadKind, Preamble, StreamError, encode_frame_length,
 };
-use crate::seal::Seal;
 
 /// The preamble fields that are not derived from the head and payload.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Address {
+pub(crate) struct Envelope {
     pub service: u8,
     pub method: u8,
     pub status: u8,
-    pub patience_ms: u32,
+    pub timeout_ms: u32,
 }
 
 /// A message exceeds a size limit and was not sent. This is a bug in the sender.
@@ -42,8 +42,8 @@ pub(crate) fn check_lengths(head: &Bytes, payload: &Payload) -> Result<(), TooLo
     };
     within("head", head.len(), HEAD_BYTES_MAX)?;
     match payload {
-        Payload::Sealed(body) => within("body", body.len(), SEALED_BYTES_MAX),
-        Payload::Unproven(parts) => {
+        Payload::Authenticated(body) => within("body", body.len(), AUTHENTICATED_BYTES_MAX),
+        Payload::Unverified(parts) => {
             let bytes = parts.iter().map(Bytes::len).sum();
             within("chunk", bytes, cairn_core::chunk::CHUNK_BYTES_MAX as usize)
         }
@@ -55,73 +55,73 @@ pub(crate) struct Outbound {
     parts: VecDeque<Bytes>,
     /// The total length of `parts`.
     bytes: u64,
-    stream: Option<FrameSealer>,
+    stream: Option<FrameEncoder>,
     /// Notified when the last byte has been passed to hyper.
-    speech: Option<Arc<Speech>>,
+    write_gate: Option<Arc<WriteGate>>,
 }
 
 impl Outbound {
     /// Encodes and authenticates a message that has passed [`check_lengths`].
     pub(crate) fn new(
-        address: Address,
-        seal: Seal,
+        envelope: Envelope,
+        mac: MessageMac,
         head: Bytes,
         payload: Payload,
-        speech: Option<Arc<Speech>>,
+        write_gate: Option<Arc<WriteGate>>,
     ) -> Self {
-        let (shape, body, stream) = match payload {
-            Payload::Sealed(body) => (Shape::Sealed, vec![body], None),
-            Payload::Unproven(parts) => (Shape::Unproven, parts, None),
-            Payload::Frames(frames) => (Shape::Frames, Vec::new(), Some(frames)),
+        let (kind, body, stream) = match payload {
+            Payload::Authenticated(body) => (PayloadKind::Authenticated, vec![body], None),
+            Payload::Unverified(parts) => (PayloadKind::Unverified, parts, None),
+            Payload::Frames(frames) => (PayloadKind::Frames, Vec::new(), Some(frames)),
         };
         let preamble = Preamble {
-            shape,
-            service: address.service,
-            method: address.method,
-            status: address.status,
-            patience_ms: address.patience_ms,
+            kind,
+            service: envelope.service,
+            method: envelope.method,
+            status: envelope.status,
+            timeout_ms: envelope.timeout_ms,
             head_bytes: u32::try_from(head.len()).expect("the length was checked"),
             body_bytes: u32::try_from(body.iter().map(Bytes::len).sum::<usize>()).expect("the length was checked"),
         };
         let preamble = preamble.encode();
-        let tag = match (shape, &body[..]) {
-            (Shape::Sealed, [body]) => seal.message(&[&preamble, &head, body]),
-            _ => seal.message(&[&preamble, &head]),
+        let tag = match (kind, &body[..]) {
+            (PayloadKind::Authenticated, [body]) => mac.message(&[&preamble, &head, body]),
+            _ => mac.message(&[&preamble, &head]),
         };
-        let mut opening = Vec::with_capacity(OPENING_BYTES + head.len());
-        opening.extend_from_slice(&preamble);
-        opening.extend_from_slice(&tag);
+        let mut header = Vec::with_capacity(HEADER_BYTES + head.len());
+        header.extend_from_slice(&preamble);
+        header.extend_from_slice(&tag);
         // The head is small, so copying it is cheaper than writing another buffer.
-        opening.extend_from_slice(&head);
+        header.extend_from_slice(&head);
         let mut parts = VecDeque::with_capacity(1 + body.len());
-        parts.push_back(Bytes::from(opening));
+        parts.push_back(Bytes::from(header));
         parts.extend(body.into_iter().filter(|part| !part.is_empty()));
         let bytes = parts.iter().map(|part| part.len() as u64).sum();
-        let stream = stream.map(|frames| FrameSealer { frames, seal, number: 0, next: None, done: false });
-        Self { parts, bytes, stream, speech }
+        let stream = stream.map(|frames| FrameEncoder { frames, mac, number: 0, next: None, done: false });
+        Self { parts, bytes, stream, write_gate }
     }
 
     fn finished(&self) {
-        if let Some(speech) = &self.speech {
-            speech.said();
+        if let Some(write_gate) = &self.write_gate {
+            write_gate.end_response();
         }
     }
 }
 
 impl Body for Outbound {
     type Data = Bytes;
-    type Error = StreamFault;
+    type Error = StreamError;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, StreamFault>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, StreamError>>> {
         if self.parts.is_empty()
             && let Some(stream) = &mut self.stream
         {
             match std::task::ready!(stream.poll_next(context)) {
                 Some(Ok(parts)) => self.parts.extend(parts),
-                Some(Err(fault)) => return Poll::Ready(Some(Err(fault))),
+                Some(Err(error)) => return Poll::Ready(Some(Err(error))),
                 None => self.stream = None,
             }
         }
@@ -147,16 +147,16 @@ impl Body for Outbound {
 
 /// Splits a stream into frames and adds a MAC to each. It holds one frame back until it is known whether that frame is
 /// the last.
-struct FrameSealer {
+struct FrameEncoder {
     frames: Frames,
-    seal: Seal,
+    mac: MessageMac,
     number: u64,
     next: Option<Bytes>,
     done: bool,
 }
 
-impl FrameSealer {
-    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<[Bytes; 2], StreamFault>>> {
+impl FrameEncoder {
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<[Bytes; 2], StreamError>>> {
         loop {
             if self.done {
                 return Poll::Ready(None);
@@ -165,35 +165,35 @@ impl FrameSealer {
                 && waiting.len() > FRAME_BYTES_MAX
             {
                 let frame = waiting.split_to(FRAME_BYTES_MAX);
-                return Poll::Ready(Some(Ok(self.sealed(frame, false))));
+                return Poll::Ready(Some(Ok(self.encode_frame(frame, false))));
             }
             match std::task::ready!(self.frames.poll_next_unpin(context)) {
                 Some(Ok(bytes)) if bytes.is_empty() => {}
                 Some(Ok(bytes)) => {
                     if let Some(frame) = self.next.replace(bytes) {
-                        return Poll::Ready(Some(Ok(self.sealed(frame, false))));
+                        return Poll::Ready(Some(Ok(self.encode_frame(frame, false))));
                     }
                 }
-                Some(Err(fault)) => {
+                Some(Err(error)) => {
                     self.done = true;
-                    return Poll::Ready(Some(Err(fault)));
+                    return Poll::Ready(Some(Err(error)));
                 }
                 None => {
                     self.done = true;
                     let frame = self.next.take().unwrap_or_default();
-                    return Poll::Ready(Some(Ok(self.sealed(frame, true))));
+                    return Poll::Ready(Some(Ok(self.encode_frame(frame, true))));
                 }
             }
         }
     }
 
-    fn sealed(&mut self, frame: Bytes, last: bool) -> [Bytes; 2] {
+    fn encode_frame(&mut self, frame: Bytes, last: bool) -> [Bytes; 2] {
         let length = encode_frame_length(frame.len(), last);
-        let tag = self.seal.frame(self.number, &[&length, &frame]);
+        let tag = self.mac.frame(self.number, &[&length, &frame]);
         self.number += 1;
-        let mut opening = Vec::with_capacity(FRAME_OPENING_BYTES);
-        opening.extend_from_slice(&length);
-        opening.extend_from_slice(&tag);
-        [Bytes::from(opening), frame]
+        let mut header = Vec::with_capacity(FRAME_HEADER_BYTES);
+        header.extend_from_slice(&length);
+        header.extend_from_slice(&tag);
+        [Bytes::from(header), frame]
     }
 }

@@ -24,42 +24,42 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::class::Class;
-use crate::greeting::{GreetError, Greeted, Keyring, respond};
-use crate::guarded_io::{GuardedIo, Speech};
-use crate::inbound::{Inbound, InboundError, Memory};
-use crate::message::{Malformed, Payload, Shape};
+use crate::guarded_io::{GuardedIo, WriteGate};
+use crate::handshake::{Authenticated, HandshakeError, Keyring, respond};
+use crate::inbound::{Inbound, InboundError, MemoryBudget};
+use crate::mac::MessageMac;
+use crate::message::{Malformed, Payload, PayloadKind};
 use crate::network::{Acceptor, BoxStream, Network};
-use crate::outbound::{Address, Outbound, TooLong, check_lengths};
-use crate::seal::Seal;
-use crate::service::{Failure, Method, Reply, Request, ServiceId, Services};
+use crate::outbound::{Envelope, Outbound, TooLong, check_lengths};
+use crate::service::{Method, Reply, Request, ServiceError, ServiceId, Services};
 use slots::Slots;
 
-pub const GREETING_PATIENCE: Duration = Duration::from_secs(5);
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Clients discard a connection after half of this time, so that a request never races with the server closing it.
-pub(crate) const IDLE_PATIENCE: Duration = Duration::from_secs(120);
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The timeout for reading a request, including the wait for memory.
-const REQUEST_PATIENCE: Duration = Duration::from_secs(30);
+const REQUEST_READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Caps the timeout requested by the caller.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(600);
+const HANDLER_TIMEOUT_MAX: Duration = Duration::from_secs(600);
 
 /// The most handshakes in progress. One more displaces the oldest handshake of the source address that has the most, so
 /// unauthenticated peers cannot keep a node from connecting.
-const GREETINGS_MAX: usize = 256;
+const HANDSHAKES_MAX: usize = 256;
 
 /// The memory budget for incoming messages: ten of the largest, or hundreds of typical chunks.
 const MEMORY_BYTES: usize = 256 << 20;
 
 /// The delay after `accept` fails, for example because no file descriptors are left.
-const ACCEPT_REST: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The minimum interval between log messages about rejected nodes.
-const TELL_EVERY: Duration = Duration::from_secs(10);
+const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long shutdown waits for requests in progress.
-const STOP_PATIENCE: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone)]
 pub struct ListenerOptions {
@@ -77,27 +77,31 @@ pub struct ListenerCounts {
     /// Authenticated requests.
     pub requests: u64,
     /// Connections closed because the handshake failed authentication or timed out.
-    pub strangers: u64,
+    pub failed_handshakes: u64,
     /// Connections closed because of an invalid or timed-out message.
-    pub broken: u64,
+    pub protocol_errors: u64,
 }
 
 /// A handle to a listener's counters. It may outlive the listener and does not keep it alive.
 #[derive(Debug, Clone, Default)]
-pub struct ListenerMeter(Arc<Counters>);
+pub struct ListenerMetrics(Arc<Counters>);
 
 #[derive(Debug, Default)]
 struct Counters {
     requests: AtomicU64,
-    strangers: AtomicU64,
-    broken: AtomicU64,
+    failed_handshakes: AtomicU64,
+    protocol_errors: AtomicU64,
 }
 
-impl ListenerMeter {
+impl ListenerMetrics {
     pub fn counts(&self) -> ListenerCounts {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let Counters { requests, strangers, broken } = &*self.0;
-        ListenerCounts { requests: read(requests), strangers: read(strangers), broken: read(broken) }
+        let Counters { requests, failed_handshakes, protocol_errors } = &*self.0;
+        ListenerCounts {
+            requests: read(requests),
+            failed_handshakes: read(failed_handshakes),
+            protocol_errors: read(protocol_errors),
+        }
     }
 }
 
@@ -116,22 +120,24 @@ struct Shared {
     services: Services,
     entropy: Arc<dyn Entropy>,
     slots: Slots,
-    greetings: admission::Slots<AbortHandle>,
-    memory: Memory,
+    handshakes: admission::Slots<AbortHandle>,
+    memory: MemoryBudget,
     stopping: CancellationToken,
     closed: CancellationToken,
-    meter: ListenerMeter,
-    told: std::sync::Mutex<Option<Instant>>,
+    metrics: ListenerMetrics,
+    last_rejection_logged: std::sync::Mutex<Option<Instant>>,
 }
 
 impl Shared {
-    fn may_tell(&self) -> bool {
-        let (mut told, now) = (self.told.lock().unwrap_or_else(std::sync::PoisonError::into_inner), Instant::now());
-        let may = told.is_none_or(|told| now - told >= TELL_EVERY);
-        if may {
-            *told = Some(now);
+    fn should_log_rejection(&self) -> bool {
+        let (mut last_rejection_logged, now) =
+            (self.last_rejection_logged.lock().unwrap_or_else(std::sync::PoisonError::into_inner), Instant::now());
+        let allowed = last_rejection_logged
+            .is_none_or(|last_rejection_logged| now - last_rejection_logged >= REJECTION_LOG_INTERVAL);
+        if allowed {
+            *last_rejection_logged = Some(now);
         }
-        may
+        allowed
     }
 }
 
@@ -152,12 +158,12 @@ impl Listener {
                 services: options.services,
                 entropy,
                 slots: Slots::default(),
-                greetings: admission::Slots::new(GREETINGS_MAX),
-                memory: Memory::new(MEMORY_BYTES),
+                handshakes: admission::Slots::new(HANDSHAKES_MAX),
+                memory: MemoryBudget::new(MEMORY_BYTES),
                 stopping: CancellationToken::new(),
                 closed: CancellationToken::new(),
-                meter: ListenerMeter::default(),
-                told: std::sync::Mutex::default(),
+                metrics: ListenerMetrics::default(),
+                last_rejection_logged: std::sync::Mutex::default(),
             });
             let tasks = TaskTracker::new();
             tasks.spawn(accept(acceptor, shared.clone(), tasks.clone()));
@@ -171,11 +177,11 @@ impl Listener {
     }
 
     pub fn counts(&self) -> ListenerCounts {
-        self.shared.meter.counts()
+        self.shared.metrics.counts()
     }
 
-    pub fn meter(&self) -> ListenerMeter {
-        self.shared.meter.clone()
+    pub fn metrics(&self) -> ListenerMetrics {
+        self.shared.metrics.clone()
     }
 
     /// Stops accepting, gives requests in progress a few seconds to finish, and closes all connections.
@@ -183,7 +189,7 @@ impl Listener {
         Box::pin(async move {
             self.shared.stopping.cancel();
             self.tasks.close();
-            if timeout(STOP_PATIENCE, self.tasks.wait()).await.is_err() {
+            if timeout(SHUTDOWN_TIMEOUT, self.tasks.wait()).await.is_err() {
                 tracing::warn!(address = %self.address, "the listener stopped with requests still in progress");
             }
             self.shared.closed.cancel();
@@ -209,20 +215,20 @@ async fn accept(mut acceptor: Box<dyn Acceptor>, shared: Arc<Shared>, tasks: Tas
         match accepted {
             Ok((stream, from)) => {
                 let (handshake, eviction) = AbortHandle::new_pair();
-                let Some(place) = shared.greetings.admit(from.ip().into(), handshake) else { continue };
+                let Some(handshake_slot) = shared.handshakes.admit(from.ip().into(), handshake) else { continue };
                 let shared = shared.clone();
                 tasks.spawn(async move {
                     let closed = shared.closed.clone();
                     tokio::select! {
                         biased;
                         () = closed.cancelled() => {}
-                        () = connection(stream, from, shared, (place, eviction)) => {}
+                        () = connection(stream, from, shared, (handshake_slot, eviction)) => {}
                     }
                 });
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a connection");
-                sleep(ACCEPT_REST).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
@@ -233,54 +239,54 @@ async fn connection(
     mut stream: BoxStream,
     from: SocketAddr,
     shared: Arc<Shared>,
-    (place, eviction): (admission::Slot<AbortHandle>, AbortRegistration),
+    (handshake_slot, eviction): (admission::Slot<AbortHandle>, AbortRegistration),
 ) {
-    let full = |peer, class| shared.slots.full(peer, class);
+    let full = |peer, class| shared.slots.is_full(peer, class);
     let keys = shared.keys.current();
-    let greeting = respond(&mut stream, &keys, shared.node, &*shared.entropy, full);
-    let greeted = timeout(GREETING_PATIENCE, Abortable::new(greeting, eviction)).await;
-    let greeted = greeted.ok().and_then(Result::ok).unwrap_or(Err(GreetError::Late));
-    drop(place);
-    let Greeted { peer, class, keys, under } = match greeted {
-        Ok(greeted) => greeted,
-        Err(error @ GreetError::Refused { .. }) => {
+    let handshake = respond(&mut stream, &keys, shared.node, &*shared.entropy, full);
+    let handshake_result = timeout(HANDSHAKE_TIMEOUT, Abortable::new(handshake, eviction)).await;
+    let handshake_result = handshake_result.ok().and_then(Result::ok).unwrap_or(Err(HandshakeError::TimedOut));
+    drop(handshake_slot);
+    let Authenticated { peer, class, keys, handshake_key } = match handshake_result {
+        Ok(handshake_result) => handshake_result,
+        Err(error @ HandshakeError::Rejected { .. }) => {
             // The peer retries several times per second until an operator fixes the cause.
-            if shared.may_tell() {
+            if shared.should_log_rejection() {
                 tracing::warn!(%from, %error, "rejected a connection from a node of this cluster");
             }
             return;
         }
         Err(error) => {
-            shared.meter.0.strangers.fetch_add(1, Ordering::Relaxed);
+            shared.metrics.0.failed_handshakes.fetch_add(1, Ordering::Relaxed);
             tracing::debug!(%from, %error, "handshake failed");
             return;
         }
     };
-    let Some(_slot) = shared.slots.take(peer, class) else { return };
-    let speech = Arc::new(Speech::default());
-    let talk = Arc::new(Talk {
+    let Some(_slot) = shared.slots.acquire(peer, class) else { return };
+    let write_gate = Arc::new(WriteGate::default());
+    let state = Arc::new(Connection {
         peer,
         class,
-        speech: speech.clone(),
-        seals: std::sync::Mutex::new((Seal::first(keys.caller), Seal::first(keys.answerer))),
+        write_gate: write_gate.clone(),
+        macs: std::sync::Mutex::new((MessageMac::first(keys.initiator), MessageMac::first(keys.responder))),
         shared: shared.clone(),
     });
-    let answer = service_fn(move |request| talk.clone().answer(request));
+    let handle = service_fn(move |request| state.clone().handle(request));
     let mut http = http1::Builder::new();
     // hyper starts this timer at the end of the previous response, so it covers both idle time and slow headers.
-    http.timer(TokioTimer::new()).header_read_timeout(IDLE_PATIENCE).max_headers(8).auto_date_header(false);
-    let serving = http.serve_connection(TokioIo::new(GuardedIo::new(stream, Some(speech))), answer);
+    http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_headers(8).auto_date_header(false);
+    let serving = http.serve_connection(TokioIo::new(GuardedIo::new(stream, Some(write_gate))), handle);
     tokio::pin!(serving);
-    let unwanted = async {
+    let shutdown = async {
         tokio::select! {
             () = shared.stopping.cancelled() => {}
-            () = shared.keys.given_up(&under) => {}
+            () = shared.keys.wait_until_retired(&handshake_key) => {}
         }
     };
     let served = tokio::select! {
         biased;
         served = serving.as_mut() => served,
-        () = unwanted => {
+        () = shutdown => {
             serving.as_mut().graceful_shutdown();
             serving.await
         }
@@ -291,85 +297,88 @@ async fn connection(
 }
 
 /// The state of an authenticated connection.
-struct Talk {
+struct Connection {
     peer: NodeId,
     class: Class,
-    speech: Arc<Speech>,
+    write_gate: Arc<WriteGate>,
     /// For requests and for responses.
-    seals: std::sync::Mutex<(Seal, Seal)>,
+    macs: std::sync::Mutex<(MessageMac, MessageMac)>,
     shared: Arc<Shared>,
 }
 
 /// Why a connection is closed without a response.
 #[derive(Debug, thiserror::Error)]
-enum Unfit {
+enum RequestError {
     #[error("not a Cairn RPC request")]
-    Foreign,
+    NotRpc,
     #[error(transparent)]
     Inbound(#[from] InboundError),
     #[error("timed out reading the request")]
-    Slow,
+    ReadTimeout,
     #[error("timed out handling the request")]
-    Late,
+    HandlerTimeout,
     #[error("corrupt request: {0}")]
-    Garbled(&'static str),
+    Corrupt(&'static str),
     #[error("the response is too long: {0}")]
-    Answer(#[from] TooLong),
+    ResponseTooLong(#[from] TooLong),
 }
 
-impl Talk {
-    async fn answer(self: Arc<Self>, request: hyper::Request<Incoming>) -> Result<hyper::Response<Outbound>, Unfit> {
-        let answered = self.try_answer(request).await;
-        if let Err(unfit) = &answered {
-            self.shared.meter.0.broken.fetch_add(1, Ordering::Relaxed);
+impl Connection {
+    async fn handle(
+        self: Arc<Self>,
+        request: hyper::Request<Incoming>,
+    ) -> Result<hyper::Response<Outbound>, RequestError> {
+        let result = self.try_handle(request).await;
+        if let Err(unfit) = &result {
+            self.shared.metrics.0.protocol_errors.fetch_add(1, Ordering::Relaxed);
             tracing::warn!(peer = %self.peer, class = %self.class, error = %unfit, "closing a peer connection after an error");
         }
-        answered
+        result
     }
 
-    async fn try_answer(&self, request: hyper::Request<Incoming>) -> Result<hyper::Response<Outbound>, Unfit> {
+    async fn try_handle(&self, request: hyper::Request<Incoming>) -> Result<hyper::Response<Outbound>, RequestError> {
         if request.method() != hyper::Method::POST || request.uri() != "/" {
-            return Err(Unfit::Foreign);
+            return Err(RequestError::NotRpc);
         }
-        let (seal, answer_seal) = {
-            let mut seals = self.seals.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-            (seals.0.take(), seals.1.take())
+        let (request_mac, response_mac) = {
+            let mut macs = self.macs.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+            (macs.0.advance(), macs.1.advance())
         };
         let class = self.class;
-        let accept = |preamble: &crate::message::Preamble| match preamble.shape {
-            Shape::Unproven if class != Class::Bulk => Err(Malformed("chunk data outside the bulk class")),
+        let accept = |preamble: &crate::message::Preamble| match preamble.kind {
+            PayloadKind::Unverified if class != Class::Bulk => Err(Malformed("chunk data outside the bulk class")),
             _ => Ok(()),
         };
-        let taken = Inbound::take(request.into_body(), seal, Some(&self.shared.memory), accept);
-        let message = timeout(REQUEST_PATIENCE, taken).await.map_err(|_| Unfit::Slow)??;
-        self.shared.meter.0.requests.fetch_add(1, Ordering::Relaxed);
-        let patience = Duration::from_millis(u64::from(message.preamble.patience_ms)).min(ANSWER_PATIENCE);
-        let asked = Request {
+        let taken = Inbound::read(request.into_body(), request_mac, Some(&self.shared.memory), accept);
+        let message = timeout(REQUEST_READ_TIMEOUT, taken).await.map_err(|_| RequestError::ReadTimeout)??;
+        self.shared.metrics.0.requests.fetch_add(1, Ordering::Relaxed);
+        let time_limit = Duration::from_millis(u64::from(message.preamble.timeout_ms)).min(HANDLER_TIMEOUT_MAX);
+        let service_request = Request {
             from: self.peer,
             class,
             method: Method(message.preamble.method),
-            patience,
+            timeout: time_limit,
             head: message.head,
             body: message.payload,
         };
-        let streams = matches!(asked.body, Payload::Frames(_));
-        let answering = async {
+        let streams = matches!(service_request.body, Payload::Frames(_));
+        let handling = async {
             let service = self.shared.services.get(ServiceId(message.preamble.service))?;
-            service.answer(asked).await
+            service.handle(service_request).await
         };
-        let answered = timeout(patience, answering).await.map_err(|_| Unfit::Late)?;
+        let result = timeout(time_limit, handling).await.map_err(|_| RequestError::HandlerTimeout)?;
         drop(message.memory);
-        let (status, reply) = match answered {
+        let (status, reply) = match result {
             Ok(reply) => (0, reply),
-            Err(Failure::Declined(declined)) => (declined as u8, Reply::head(&[][..])),
-            Err(Failure::Garbled(what)) => return Err(Unfit::Garbled(what)),
+            Err(ServiceError::Declined(declined)) => (declined as u8, Reply::head(&[][..])),
+            Err(ServiceError::Corrupt(what)) => return Err(RequestError::Corrupt(what)),
         };
         check_lengths(&reply.head, &reply.body)?;
-        self.speech.answer();
+        self.write_gate.begin_response();
         // If the service did not consume a request stream, more of it may arrive, and that must not close the write
         // gate. Clients never reuse such a connection.
-        let speech = (!streams).then(|| self.speech.clone());
-        let address = Address { status, ..Address::default() };
-        Ok(hyper::Response::new(Outbound::new(address, answer_seal, reply.head, reply.body, speech)))
+        let write_gate = (!streams).then(|| self.write_gate.clone());
+        let envelope = Envelope { status, ..Envelope::default() };
+        Ok(hyper::Response::new(Outbound::new(envelope, response_mac, reply.head, reply.body, write_gate)))
     }
 }

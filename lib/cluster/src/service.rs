@@ -37,7 +37,7 @@ pub struct Request {
     pub class: Class,
     pub method: Method,
     /// The time until the caller's deadline, after which the handler's future is dropped.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// The encoded arguments, covered by the MAC.
     pub head: Bytes,
     pub body: Payload,
@@ -68,7 +68,7 @@ pub enum Declined {
     NoMethod = 2,
     /// A bug in the caller, or the node runs an older release.
     #[error("invalid arguments")]
-    NotUnderstood = 3,
+    InvalidArguments = 3,
     #[error("the node is busy")]
     Busy = 4,
     /// The node is starting or stopping.
@@ -83,7 +83,7 @@ impl Declined {
             0 => None,
             1 => Some(Self::NoService),
             2 => Some(Self::NoMethod),
-            3 => Some(Self::NotUnderstood),
+            3 => Some(Self::InvalidArguments),
             4 => Some(Self::Busy),
             _ => Some(Self::NotReady),
         }
@@ -92,13 +92,13 @@ impl Declined {
 
 /// Why a service produced no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Failure {
+pub enum ServiceError {
     /// The reason is sent to the caller.
     #[error(transparent)]
     Declined(#[from] Declined),
     /// The request was corrupted in transit. The connection is closed, and the caller sees an unknown outcome.
     #[error("corrupt request: {0}")]
-    Garbled(&'static str),
+    Corrupt(&'static str),
 }
 
 /// Handles requests from other nodes.
@@ -106,7 +106,7 @@ pub enum Failure {
 /// The future is dropped if the caller disconnects or times out. Work that must not be cancelled has to run in its own
 /// task.
 pub trait Service: Send + Sync + fmt::Debug + 'static {
-    fn answer(&self, request: Request) -> BoxFuture<'_, Result<Reply, Failure>>;
+    fn handle(&self, request: Request) -> BoxFuture<'_, Result<Reply, ServiceError>>;
 }
 
 /// The services of one process, fixed before the listener starts. A service that is not ready declines requests.

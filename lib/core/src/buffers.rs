@@ -20,20 +20,20 @@ const SHARED_BYTES: usize = 32 * 1024 * 1024;
 
 /// The pool may also retain this multiple of the bytes in use (capped at the idle size). Uploads that share a
 /// multi-buffer hash finish together, and their clients return soon afterwards.
-const BUSY_TIMES: usize = 4;
+const BUSY_FACTOR: usize = 4;
 
-static SHARED: LazyLock<Arc<Buffers>> = LazyLock::new(|| Buffers::keeping(SHARED_BYTES));
+static SHARED: LazyLock<Arc<Buffers>> = LazyLock::new(|| Buffers::with_idle_capacity(SHARED_BYTES));
 
 pub struct Buffers {
-    kept: Mutex<Kept>,
+    free_list: Mutex<FreeList>,
 }
 
-struct Kept {
+struct FreeList {
     /// Capacities are [`size_class`] values. The most recently returned buffer is last.
     buffers: VecDeque<Vec<u8>>,
     bytes: usize,
-    bytes_at_rest: usize,
-    bytes_out: usize,
+    idle_bytes_max: usize,
+    bytes_in_use: usize,
 }
 
 /// A buffer that returns to its pool when the last reference to its bytes is dropped.
@@ -43,11 +43,11 @@ pub struct Buffer {
     /// Number of bytes filled by the current user.
     length: usize,
     length_max: usize,
-    home: Option<Arc<Buffers>>,
+    pool: Option<Arc<Buffers>>,
 }
 
 /// Rounds a length up by at most a quarter, so that few capacities serve all requests.
-fn whole(length: usize) -> usize {
+fn size_class(length: usize) -> usize {
     length.next_multiple_of((length.next_power_of_two() / 8).max(1))
 }
 
@@ -57,29 +57,31 @@ impl Buffers {
     }
 
     /// Creates a pool that retains this many bytes when idle. It evicts the least recently used buffers.
-    pub fn keeping(bytes_at_rest: usize) -> Arc<Self> {
-        Arc::new(Self { kept: Mutex::new(Kept { buffers: VecDeque::new(), bytes: 0, bytes_at_rest, bytes_out: 0 }) })
+    pub fn with_idle_capacity(idle_bytes_max: usize) -> Arc<Self> {
+        Arc::new(Self {
+            free_list: Mutex::new(FreeList { buffers: VecDeque::new(), bytes: 0, idle_bytes_max, bytes_in_use: 0 }),
+        })
     }
 
     /// Returns an empty buffer for up to `length_max` bytes.
     pub fn take(self: &Arc<Self>, length_max: usize) -> Buffer {
         if !(LENGTH_MIN..=LENGTH_MAX).contains(&length_max) {
-            return Buffer { memory: Vec::with_capacity(length_max), length: 0, length_max, home: None };
+            return Buffer { memory: Vec::with_capacity(length_max), length: 0, length_max, pool: None };
         }
-        let whole = whole(length_max);
-        let kept = self.kept().take(whole);
-        let memory = kept.unwrap_or_else(|| Vec::with_capacity(whole));
-        Buffer { memory, length: 0, length_max, home: Some(self.clone()) }
+        let capacity = size_class(length_max);
+        let pooled = self.free_list().take(capacity);
+        let memory = pooled.unwrap_or_else(|| Vec::with_capacity(capacity));
+        Buffer { memory, length: 0, length_max, pool: Some(self.clone()) }
     }
 
-    fn kept(&self) -> MutexGuard<'_, Kept> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    fn free_list(&self) -> MutexGuard<'_, FreeList> {
+        self.free_list.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Kept {
+impl FreeList {
     fn take(&mut self, capacity: usize) -> Option<Vec<u8>> {
-        self.bytes_out += capacity;
+        self.bytes_in_use += capacity;
         let at = self.buffers.iter().rposition(|buffer| buffer.capacity() == capacity)?;
         self.bytes -= capacity;
         self.buffers.remove(at)
@@ -87,11 +89,11 @@ impl Kept {
 
     /// Adds a buffer to the pool and returns the evicted ones.
     fn put(&mut self, buffer: Vec<u8>) -> Vec<Vec<u8>> {
-        self.bytes_out -= buffer.capacity();
+        self.bytes_in_use -= buffer.capacity();
         self.bytes += buffer.capacity();
         self.buffers.push_back(buffer);
         let mut over = Vec::new();
-        let bytes_max = self.bytes_at_rest + BUSY_TIMES * self.bytes_out.min(self.bytes_at_rest);
+        let bytes_max = self.idle_bytes_max + BUSY_FACTOR * self.bytes_in_use.min(self.idle_bytes_max);
         while self.bytes > bytes_max
             && let Some(oldest) = self.buffers.pop_front()
         {
@@ -112,7 +114,7 @@ impl Buffer {
     }
 
     /// Returns the whole buffer, with unspecified contents. The caller must overwrite all of it.
-    pub fn room(&mut self) -> &mut [u8] {
+    pub fn as_full_slice(&mut self) -> &mut [u8] {
         self.length = self.length_max;
         if self.memory.len() < self.length {
             self.memory.resize(self.length, 0);
@@ -121,7 +123,7 @@ impl Buffer {
     }
 
     pub fn into_bytes(mut self) -> Bytes {
-        match self.home {
+        match self.pool {
             Some(_) => Bytes::from_owner(self),
             None => Bytes::from(std::mem::take(&mut self.memory)),
         }
@@ -136,16 +138,16 @@ impl AsRef<[u8]> for Buffer {
 
 impl Drop for Buffer {
     fn drop(&mut self) {
-        if let Some(home) = self.home.take() {
+        if let Some(pool) = self.pool.take() {
             // Free evicted buffers after the lock is released.
-            let _freed = home.kept().put(std::mem::take(&mut self.memory));
+            let _freed = pool.free_list().put(std::mem::take(&mut self.memory));
         }
     }
 }
 
 impl fmt::Debug for Buffers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Buffers({} bytes pooled)", self.kept().bytes)
+        write!(f, "Buffers({} bytes pooled)", self.free_list().bytes)
     }
 }
 
@@ -159,19 +161,19 @@ impl fmt::Debug for Buffer {
 mod tests {
     use super::*;
 
-    const KEPT: usize = 4 * 1024 * 1024;
+    const IDLE_BYTES: usize = 4 * 1024 * 1024;
 
     #[test]
     fn large_buffers_are_reused_and_pool_is_bounded() {
-        let buffers = Buffers::keeping(KEPT);
+        let buffers = Buffers::with_idle_capacity(IDLE_BYTES);
         for length in [0, 1, LENGTH_MIN - 1, LENGTH_MAX + 1] {
             let mut buffer = buffers.take(length);
-            buffer.room().fill(7);
+            buffer.as_full_slice().fill(7);
             assert_eq!(buffer.into_bytes(), vec![7; length]);
-            assert_eq!(buffers.kept().bytes, 0);
+            assert_eq!(buffers.free_list().bytes, 0);
         }
         let mut first = buffers.take(100_000);
-        first.room().fill(1);
+        first.as_full_slice().fill(1);
         let (memory, first) = (first.as_ref().as_ptr(), first.into_bytes());
         let part = first.slice(5..10);
         drop(first);
@@ -179,30 +181,30 @@ mod tests {
         assert_eq!(part, [1; 5][..]);
         drop(part);
         assert_eq!(buffers.take(110_000).as_ref().as_ptr(), memory, "the same memory serves another length");
-        let many: Vec<Buffer> = (0..10).map(|_| buffers.take(KEPT / 4 + 1)).collect();
+        let many: Vec<Buffer> = (0..10).map(|_| buffers.take(IDLE_BYTES / 4 + 1)).collect();
         drop(many);
-        let kept = buffers.kept();
-        assert!(kept.bytes <= KEPT && kept.bytes > KEPT / 2);
-        assert_eq!(kept.bytes, kept.buffers.iter().map(Vec::capacity).sum::<usize>());
+        let free_list = buffers.free_list();
+        assert!(free_list.bytes <= IDLE_BYTES && free_list.bytes > IDLE_BYTES / 2);
+        assert_eq!(free_list.bytes, free_list.buffers.iter().map(Vec::capacity).sum::<usize>());
         assert!(
-            kept.buffers.iter().all(|buffer| buffer.capacity() > KEPT / 4),
+            free_list.buffers.iter().all(|buffer| buffer.capacity() > IDLE_BYTES / 4),
             "the most recently used buffers are retained"
         );
     }
 
     #[test]
     fn pool_grows_while_buffers_are_in_use() {
-        let buffers = Buffers::keeping(KEPT);
-        let mut out: Vec<Buffer> = (0..20).map(|_| buffers.take(KEPT)).collect();
+        let buffers = Buffers::with_idle_capacity(IDLE_BYTES);
+        let mut out: Vec<Buffer> = (0..20).map(|_| buffers.take(IDLE_BYTES)).collect();
         out.truncate(2);
-        assert_eq!(buffers.kept().bytes, (1 + BUSY_TIMES) * KEPT);
+        assert_eq!(buffers.free_list().bytes, (1 + BUSY_FACTOR) * IDLE_BYTES);
         drop(out);
-        assert_eq!(buffers.kept().bytes, KEPT);
+        assert_eq!(buffers.free_list().bytes, IDLE_BYTES);
     }
 
     #[test]
     fn reused_buffer_exposes_only_pushed_bytes() {
-        let buffers = Buffers::keeping(KEPT);
+        let buffers = Buffers::with_idle_capacity(IDLE_BYTES);
         let bytes: Vec<u8> = (0..200_000u32).map(|at| (at / 7) as u8).collect();
         for (length, piece) in [(100_000, 30_000), (110_000, 777), (1000, 999), (105_000, 105_000), (200_000, 64_000)] {
             let mut buffer = buffers.take(length);
@@ -217,9 +219,9 @@ mod tests {
     #[test]
     fn size_class_wastes_at_most_a_quarter() {
         for length in (LENGTH_MIN..4 * 1024 * 1024).step_by(977).chain([LENGTH_MIN, 1 << 20, LENGTH_MAX]) {
-            let whole = whole(length);
+            let whole = size_class(length);
             assert!(whole >= length && whole <= length + length / 4, "{length} in {whole}");
         }
-        assert_eq!((whole(1 << 20), whole(LENGTH_MAX)), (1 << 20, LENGTH_MAX));
+        assert_eq!((size_class(1 << 20), size_class(LENGTH_MAX)), (1 << 20, LENGTH_MAX));
     }
 }

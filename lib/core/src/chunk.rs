@@ -3,8 +3,8 @@
 //! Each checksum binds a block to its chunk name, geometry and block number (invariant 5). Verification therefore
 //! detects misdirected, stale and swapped data as well as bit flips. The layout is in `docs/formats/chunk.md`.
 
-mod proven;
-mod sealing;
+mod header_builder;
+mod verified_cache;
 
 use core::fmt;
 use core::ops::Range;
@@ -17,10 +17,10 @@ use crate::clock::WallTime;
 use crate::geometry::Geometry;
 use crate::ids::{SessionId, StripeId, WriteId};
 use crate::stripe::StripeShape;
-use proven::Proven;
+use verified_cache::CachedBlock;
 
-pub use proven::has_hash;
-pub use sealing::Sealing;
+pub use header_builder::HeaderBuilder;
+pub use verified_cache::has_hash;
 
 /// Identifies a chunk by stripe, position and write attempt.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -79,7 +79,7 @@ pub const BLOCK_HASH_BYTES: usize = 16;
 /// Fits the largest extent and its table of contents in a 1+m stripe.
 pub const CHUNK_BYTES_MAX: u32 = 24 * 1024 * 1024;
 
-pub const CHUNK_HEAD_VERSION: u8 = 1;
+pub const CHUNK_HEADER_VERSION: u8 = 1;
 
 const FIXED_BYTES: usize = 64;
 
@@ -93,37 +93,43 @@ pub enum Code {
 
 /// A chunk header that cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum InvalidHead {
+pub enum InvalidHeader {
     /// Truncated or inconsistent. The chunk must be rebuilt.
     #[error("malformed chunk header: {0}")]
     Malformed(&'static str),
     /// Written by a newer release. The chunk is not damaged.
     #[error(
-        "chunk header has version {found}, but this release supports up to {CHUNK_HEAD_VERSION}; run a newer release"
+        "chunk header has version {found}, but this release supports up to {CHUNK_HEADER_VERSION}; run a newer release"
     )]
     Newer { found: u8 },
 }
 
 /// The metadata and block checksums stored in front of a chunk's data.
 #[derive(Clone, PartialEq, Eq)]
-pub struct ChunkHead {
+pub struct ChunkHeader {
     name: ChunkName,
     geometry: Geometry,
     code: Code,
     block_bytes: u32,
     length: u32,
-    written: WallTime,
+    written_at: WallTime,
     hashes: Bytes,
 }
 
-impl ChunkHead {
+impl ChunkHeader {
     /// Computes the header for `body`, whose parts need not be block-aligned.
-    pub fn seal(name: ChunkName, geometry: Geometry, block_bytes: u32, written: WallTime, body: &[Bytes]) -> Self {
+    pub fn compute(
+        name: ChunkName,
+        geometry: Geometry,
+        block_bytes: u32,
+        written_at: WallTime,
+        body: &[Bytes],
+    ) -> Self {
         let length: usize = body.iter().map(Bytes::len).sum();
         let chunk_bytes = u32::try_from(length).expect("chunk length fits in u32");
-        let mut sealing = Sealing::new(name, StripeShape { geometry, chunk_bytes, block_bytes });
-        body.iter().for_each(|part| sealing.take(part));
-        sealing.finish(written)
+        let mut builder = HeaderBuilder::new(name, StripeShape { geometry, chunk_bytes, block_bytes });
+        body.iter().for_each(|part| builder.update(part));
+        builder.finish(written_at)
     }
 
     pub fn name(&self) -> &ChunkName {
@@ -148,8 +154,8 @@ impl ChunkHead {
     }
 
     /// The writer's wall clock time. Informational only.
-    pub fn written(&self) -> WallTime {
-        self.written
+    pub fn written_at(&self) -> WallTime {
+        self.written_at
     }
 
     pub fn hashes(&self) -> &[u8] {
@@ -167,27 +173,27 @@ impl ChunkHead {
     }
 
     /// Verifies the block-aligned `bytes` at `offset`. The error names the first corrupt block.
-    pub fn verify(&self, offset: u32, bytes: &[u8]) -> Result<(), BadBlock> {
-        let key = BlockKey::new(&bound(&self.name, self.geometry, self.block_bytes, self.length));
-        self.judge_each(offset, bytes, |number, block, checksum| key.hash(number, block) == *checksum)
+    pub fn verify(&self, offset: u32, bytes: &[u8]) -> Result<(), CorruptBlock> {
+        let key = BlockKey::new(&binding(&self.name, self.geometry, self.block_bytes, self.length));
+        self.verify_blocks(offset, bytes, |number, block, checksum| key.hash(number, block) == *checksum)
     }
 
     /// Like [`Self::verify`], using the verified-block cache. For client reads, which often repeat.
-    fn verify_often(&self, offset: u32, bytes: &[u8]) -> Result<(), BadBlock> {
-        let bound = bound(&self.name, self.geometry, self.block_bytes, self.length);
+    fn verify_cached(&self, offset: u32, bytes: &[u8]) -> Result<(), CorruptBlock> {
+        let bound = binding(&self.name, self.geometry, self.block_bytes, self.length);
         let (place, mut key) = (XxHash3_64::oneshot(&bound), None);
-        self.judge_each(offset, bytes, |number, block, checksum| {
+        self.verify_blocks(offset, bytes, |number, block, checksum| {
             let prove = || key.get_or_insert_with(|| BlockKey::new(&bound)).hash(number, block) == *checksum;
-            Proven::new(place, number, checksum).holds(block, prove)
+            CachedBlock::new(place, number, checksum).check(block, prove)
         })
     }
 
-    fn judge_each(
+    fn verify_blocks(
         &self,
         offset: u32,
         bytes: &[u8],
-        mut is_sound: impl FnMut(u32, &[u8], &[u8]) -> bool,
-    ) -> Result<(), BadBlock> {
+        mut is_intact: impl FnMut(u32, &[u8], &[u8]) -> bool,
+    ) -> Result<(), CorruptBlock> {
         let end = offset as usize + bytes.len();
         assert!(offset.is_multiple_of(self.block_bytes), "verification starts at a block boundary");
         assert!(
@@ -199,8 +205,8 @@ impl ChunkHead {
         for (at, block) in bytes.chunks(self.block_bytes as usize).enumerate() {
             let number = first + at as u32;
             let place = number as usize * BLOCK_HASH_BYTES;
-            if !is_sound(number, block, &self.hashes[place..place + BLOCK_HASH_BYTES]) {
-                return Err(BadBlock { chunk: self.name, block: number });
+            if !is_intact(number, block, &self.hashes[place..place + BLOCK_HASH_BYTES]) {
+                return Err(CorruptBlock { chunk: self.name, block: number });
             }
         }
         Ok(())
@@ -209,13 +215,13 @@ impl ChunkHead {
     /// See `docs/formats/chunk.md` for the layout.
     pub fn encode(&self) -> Bytes {
         let mut bytes = Vec::with_capacity(FIXED_BYTES + self.hashes.len());
-        bytes.push(CHUNK_HEAD_VERSION);
+        bytes.push(CHUNK_HEADER_VERSION);
         bytes.push(self.code as u8);
         bytes.push(self.geometry.k() as u8);
         bytes.push(self.geometry.m() as u8);
         bytes.extend_from_slice(&self.block_bytes.to_be_bytes());
         bytes.extend_from_slice(&self.length.to_be_bytes());
-        bytes.extend_from_slice(&self.written.0.to_be_bytes());
+        bytes.extend_from_slice(&self.written_at.0.to_be_bytes());
         bytes.extend_from_slice(&self.name.to_bytes());
         bytes.resize(FIXED_BYTES, 0);
         bytes.extend_from_slice(&self.hashes);
@@ -223,42 +229,42 @@ impl ChunkHead {
     }
 
     /// Decodes a header and validates its fields. The journal checksums the encoded bytes.
-    pub fn decode(bytes: &Bytes) -> Result<Self, InvalidHead> {
-        let version = *bytes.first().ok_or(InvalidHead::Malformed("empty"))?;
-        if version > CHUNK_HEAD_VERSION {
-            return Err(InvalidHead::Newer { found: version });
+    pub fn decode(bytes: &Bytes) -> Result<Self, InvalidHeader> {
+        let version = *bytes.first().ok_or(InvalidHeader::Malformed("empty"))?;
+        if version > CHUNK_HEADER_VERSION {
+            return Err(InvalidHeader::Newer { found: version });
         }
         if version == 0 || bytes.len() < FIXED_BYTES {
-            return Err(InvalidHead::Malformed("too short"));
+            return Err(InvalidHeader::Malformed("too short"));
         }
         let u32_at = |at: usize| u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
         let code = match bytes[1] {
             1 => Code::ReedSolomonSimd3,
-            _ => return Err(InvalidHead::Malformed("unknown code")),
+            _ => return Err(InvalidHeader::Malformed("unknown code")),
         };
-        let geometry = Geometry::new(bytes[2], bytes[3]).map_err(|_| InvalidHead::Malformed("invalid geometry"))?;
+        let geometry = Geometry::new(bytes[2], bytes[3]).map_err(|_| InvalidHeader::Malformed("invalid geometry"))?;
         let (block_bytes, length) = (u32_at(4), u32_at(8));
         if !block_bytes.is_power_of_two() || block_bytes < 512 || length > CHUNK_BYTES_MAX {
-            return Err(InvalidHead::Malformed("block size or length out of bounds"));
+            return Err(InvalidHeader::Malformed("block size or length out of bounds"));
         }
-        let written = WallTime(u64::from(u32_at(12)) << 32 | u64::from(u32_at(16)));
+        let written_at = WallTime(u64::from(u32_at(12)) << 32 | u64::from(u32_at(16)));
         let name = ChunkName::from_slice(&bytes[20..20 + ChunkName::BYTES])
-            .ok_or(InvalidHead::Malformed("invalid chunk name"))?;
+            .ok_or(InvalidHeader::Malformed("invalid chunk name"))?;
         if name.position as usize >= geometry.positions() {
-            return Err(InvalidHead::Malformed("position outside the geometry"));
+            return Err(InvalidHeader::Malformed("position outside the geometry"));
         }
         if bytes[20 + ChunkName::BYTES..FIXED_BYTES].iter().any(|&b| b != 0) {
-            return Err(InvalidHead::Malformed("reserved bytes are set"));
+            return Err(InvalidHeader::Malformed("reserved bytes are set"));
         }
         let hashes = bytes.slice(FIXED_BYTES..);
         if hashes.len() != length.div_ceil(block_bytes) as usize * BLOCK_HASH_BYTES {
-            return Err(InvalidHead::Malformed("wrong number of checksums"));
+            return Err(InvalidHeader::Malformed("wrong number of checksums"));
         }
-        Ok(Self { name, geometry, code, block_bytes, length, written, hashes })
+        Ok(Self { name, geometry, code, block_bytes, length, written_at, hashes })
     }
 }
 
-impl fmt::Debug for ChunkHead {
+impl fmt::Debug for ChunkHeader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of {} bytes in a stripe of {}", self.name, self.length, self.geometry)
     }
@@ -266,7 +272,7 @@ impl fmt::Debug for ChunkHead {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("block {block} of {chunk} does not match its checksum")]
-pub struct BadBlock {
+pub struct CorruptBlock {
     pub chunk: ChunkName,
     pub block: u32,
 }
@@ -274,7 +280,7 @@ pub struct BadBlock {
 /// A chunk to be written to a drive. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct ChunkRecord {
-    pub head: Arc<ChunkHead>,
+    pub header: Arc<ChunkHeader>,
     /// The data, in one or more parts.
     pub body: Vec<Bytes>,
 }
@@ -282,7 +288,7 @@ pub struct ChunkRecord {
 /// Unverified data returned by a store. Use [`Self::verify`] to obtain the bytes.
 #[derive(Debug, Clone)]
 pub struct ChunkSlice {
-    head: Arc<ChunkHead>,
+    header: Arc<ChunkHeader>,
     range: Range<u32>,
     offset: u32,
     blocks: Bytes,
@@ -290,14 +296,14 @@ pub struct ChunkSlice {
 
 impl ChunkSlice {
     /// `blocks` must cover `range` as computed by [`ChunkHeader::aligned`].
-    pub fn new(head: Arc<ChunkHead>, range: Range<u32>, blocks: Bytes) -> Self {
-        let aligned = head.aligned(range.clone());
+    pub fn new(header: Arc<ChunkHeader>, range: Range<u32>, blocks: Bytes) -> Self {
+        let aligned = header.aligned(range.clone());
         assert_eq!(blocks.len(), aligned.len(), "a store returns whole blocks");
-        Self { head, range, offset: aligned.start, blocks }
+        Self { header, range, offset: aligned.start, blocks }
     }
 
-    pub fn head(&self) -> &Arc<ChunkHead> {
-        &self.head
+    pub fn header(&self) -> &Arc<ChunkHeader> {
+        &self.header
     }
 
     /// Returns the unverified blocks, for forwarding to a peer that verifies them.
@@ -306,42 +312,42 @@ impl ChunkSlice {
     }
 
     /// Checks that the header names the expected chunk, verifies every block, and returns the requested range.
-    pub fn verified(self, asked: &ChunkName) -> Result<Bytes, BadBlock> {
-        if self.head.name() != asked {
-            return Err(BadBlock { chunk: *asked, block: 0 });
+    pub fn verify(self, expected: &ChunkName) -> Result<Bytes, CorruptBlock> {
+        if self.header.name() != expected {
+            return Err(CorruptBlock { chunk: *expected, block: 0 });
         }
         if self.range.is_empty() {
             return Ok(Bytes::new());
         }
-        self.head.verify_often(self.offset, &self.blocks)?;
+        self.header.verify_cached(self.offset, &self.blocks)?;
         let start = (self.range.start - self.offset) as usize;
         Ok(self.blocks.slice(start..start + self.range.len()))
     }
 }
 
-const BOUND_BYTES: usize = ChunkName::BYTES + 10;
+const BINDING_BYTES: usize = ChunkName::BYTES + 10;
 
 /// The values that every block checksum of a chunk is bound to, in addition to the block number.
-fn bound(name: &ChunkName, geometry: Geometry, block_bytes: u32, length: u32) -> [u8; BOUND_BYTES] {
-    let mut bound = [0u8; BOUND_BYTES];
-    bound[..ChunkName::BYTES].copy_from_slice(&name.to_bytes());
-    bound[ChunkName::BYTES] = geometry.k() as u8;
-    bound[ChunkName::BYTES + 1] = geometry.m() as u8;
-    bound[ChunkName::BYTES + 2..ChunkName::BYTES + 6].copy_from_slice(&block_bytes.to_be_bytes());
-    bound[ChunkName::BYTES + 6..].copy_from_slice(&length.to_be_bytes());
-    bound
+fn binding(name: &ChunkName, geometry: Geometry, block_bytes: u32, length: u32) -> [u8; BINDING_BYTES] {
+    let mut binding = [0u8; BINDING_BYTES];
+    binding[..ChunkName::BYTES].copy_from_slice(&name.to_bytes());
+    binding[ChunkName::BYTES] = geometry.k() as u8;
+    binding[ChunkName::BYTES + 1] = geometry.m() as u8;
+    binding[ChunkName::BYTES + 2..ChunkName::BYTES + 6].copy_from_slice(&block_bytes.to_be_bytes());
+    binding[ChunkName::BYTES + 6..].copy_from_slice(&length.to_be_bytes());
+    binding
 }
 
 #[derive(Debug)]
 struct BlockKey([u8; 32]);
 
 impl BlockKey {
-    fn new(bound: &[u8; BOUND_BYTES]) -> Self {
-        Self(blake3::derive_key("cairn 2026 chunk block checksum v1", bound))
+    fn new(binding: &[u8; BINDING_BYTES]) -> Self {
+        Self(blake3::derive_key("cairn 2026 chunk block checksum v1", binding))
     }
 
     /// The block number is mixed into the key, not prepended to the data, so that the data stays aligned for SIMD.
-    fn numbered(&self, number: u32) -> [u8; 32] {
+    fn for_block(&self, number: u32) -> [u8; 32] {
         let mut key = self.0;
         for (byte, number) in key.iter_mut().zip(number.to_be_bytes()) {
             *byte ^= number;
@@ -350,14 +356,14 @@ impl BlockKey {
     }
 
     fn hash(&self, number: u32, block: &[u8]) -> [u8; BLOCK_HASH_BYTES] {
-        truncate(blake3::keyed_hash(&self.numbered(number), block))
+        truncate(blake3::keyed_hash(&self.for_block(number), block))
     }
 }
 
 fn truncate(hash: blake3::Hash) -> [u8; BLOCK_HASH_BYTES] {
-    let mut kept = [0; BLOCK_HASH_BYTES];
-    kept.copy_from_slice(&hash.as_bytes()[..BLOCK_HASH_BYTES]);
-    kept
+    let mut truncated = [0; BLOCK_HASH_BYTES];
+    truncated.copy_from_slice(&hash.as_bytes()[..BLOCK_HASH_BYTES]);
+    truncated
 }
 
 #[cfg(test)]

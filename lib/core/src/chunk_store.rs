@@ -9,7 +9,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use futures::future::BoxFuture;
 
-use crate::chunk::{BadBlock, ChunkHead, ChunkName, ChunkRecord, ChunkSlice};
+use crate::chunk::{ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, CorruptBlock};
 use crate::ids::DriveId;
 use crate::latency::Latencies;
 
@@ -20,8 +20,8 @@ pub enum ChunkError {
     #[error("{0} is not on drive {1}")]
     NotFound(ChunkName, DriveId),
     /// The chunk is corrupt. Use a degraded read and rebuild it.
-    #[error("{chunk} on drive {drive} is damaged: {what}")]
-    Damaged { chunk: ChunkName, drive: DriveId, what: String },
+    #[error("{chunk} on drive {drive} is damaged: {reason}")]
+    Damaged { chunk: ChunkName, drive: DriveId, reason: String },
     /// Place the chunk on another drive.
     #[error("drive {0} is full")]
     Full(DriveId),
@@ -37,8 +37,8 @@ pub enum ChunkError {
 }
 
 impl ChunkError {
-    pub fn damaged(drive: DriveId, bad: BadBlock) -> Self {
-        Self::Damaged { chunk: bad.chunk, drive, what: format!("block {}", bad.block) }
+    pub fn damaged(drive: DriveId, bad: CorruptBlock) -> Self {
+        Self::Damaged { chunk: bad.chunk, drive, reason: format!("block {}", bad.block) }
     }
 }
 
@@ -59,7 +59,7 @@ pub struct RangeDigest {
 }
 
 /// Names are hashed in batches of this size, which is several times faster than one by one.
-const HASHED_BYTES: usize = 64 * 1024;
+const HASH_BATCH_BYTES: usize = 64 * 1024;
 
 /// Computes a [`RangeDigest`] from a drive's listing or from the placements in the metadata.
 #[derive(Debug)]
@@ -81,7 +81,7 @@ impl RangeDigester {
     pub fn add(&mut self, name: &ChunkName) {
         self.chunks += 1;
         self.names.extend_from_slice(&name.to_bytes());
-        if self.names.len() >= HASHED_BYTES {
+        if self.names.len() >= HASH_BATCH_BYTES {
             self.hasher.update(&self.names);
             self.names.clear();
         }
@@ -133,7 +133,7 @@ pub struct DriveHealth {
 }
 
 /// The maximum number of candidates passed to [`ChunkStore::delete_with_neighbors`].
-pub const DOOMED_MAX: usize = 128;
+pub const DELETE_CANDIDATES_MAX: usize = 128;
 
 /// The chunks on one drive.
 ///
@@ -150,24 +150,24 @@ pub trait ChunkStore: Send + Sync + Debug {
     fn get(&self, name: ChunkName, range: Range<u32>) -> BoxFuture<'_, Result<ChunkSlice, ChunkError>>;
 
     /// Like [`Self::get`], for data that will not be read again soon and should not displace hot data from the cache.
-    fn get_once(&self, name: ChunkName, range: Range<u32>) -> BoxFuture<'_, Result<ChunkSlice, ChunkError>> {
+    fn get_uncached(&self, name: ChunkName, range: Range<u32>) -> BoxFuture<'_, Result<ChunkSlice, ChunkError>> {
         self.get(name, range)
     }
 
-    fn head(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHead>, ChunkError>>;
+    fn header(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHeader>, ChunkError>>;
 
     /// Reads the whole chunk from the device, bypassing caches, and verifies every block. Repair relies on this.
-    fn read_back(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHead>, ChunkError>>;
+    fn read_back(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHeader>, ChunkError>>;
 
     /// Returns `Ok(false)` if the chunk did not exist.
     fn delete(&self, name: ChunkName) -> BoxFuture<'_, Result<bool, ChunkError>>;
 
     /// Deletes a chunk, and those of up to [`DELETE_CANDIDATES_MAX`] candidates that are adjacent to it and cost no
     /// extra I/O. Returns the deleted candidates. After an error, any of them may have been deleted.
-    fn delete_around(
+    fn delete_with_neighbors(
         &self,
         name: ChunkName,
-        _doomed: Vec<ChunkName>,
+        _candidates: Vec<ChunkName>,
     ) -> BoxFuture<'_, Result<Vec<ChunkName>, ChunkError>> {
         Box::pin(async move { self.delete(name).await.map(|_| Vec::new()) })
     }
@@ -224,7 +224,7 @@ impl Drives {
     }
 
     /// Removes this store, unless another one has replaced it.
-    pub fn remove_this(&self, store: &Arc<dyn ChunkStore>) {
+    pub fn remove_if_same(&self, store: &Arc<dyn ChunkStore>) {
         let mut stores = self.stores.write().unwrap_or_else(PoisonError::into_inner);
         if stores.get(&store.drive()).is_some_and(|known| Arc::ptr_eq(known, store)) {
             stores.remove(&store.drive());
@@ -256,7 +256,7 @@ mod tests {
             digester.add(&name);
             all.extend(name.to_bytes());
         }
-        assert!(all.len() > 2 * HASHED_BYTES, "more than one batch");
+        assert!(all.len() > 2 * HASH_BATCH_BYTES, "more than one batch");
         let hash = blake3::derive_key("cairn 2026 chunk inventory digest v1", &all);
         assert_eq!(digester.finish(), RangeDigest { chunks: 5000, hash: hash[..16].try_into().unwrap() });
     }

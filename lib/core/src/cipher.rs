@@ -24,7 +24,7 @@ pub struct DataKey(Zeroizing<[u8; DATA_KEY_BYTES]>);
 
 impl DataKey {
     /// Generates a random key.
-    pub fn draw(entropy: &dyn Entropy) -> Self {
+    pub fn generate(entropy: &dyn Entropy) -> Self {
         let mut key = Zeroizing::new([0u8; DATA_KEY_BYTES]);
         entropy.fill(&mut key[..]);
         Self(key)
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn any_range_decrypts_independently() {
-        let key = DataKey::draw(&*SeededEntropy::new(1));
+        let key = DataKey::generate(&*SeededEntropy::new(1));
         let text: Vec<u8> = (0..100).collect();
         let written = applied(&key, extent(1, 0), 0, &text);
         for from in 0..=text.len() {
@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn keystream_differs_per_extent_and_key() {
         let entropy = SeededEntropy::new(1);
-        let (key, other) = (DataKey::draw(&*entropy), DataKey::draw(&*entropy));
+        let (key, other) = (DataKey::generate(&*entropy), DataKey::generate(&*entropy));
         let streams = [(&key, extent(1, 0)), (&key, extent(1, 1)), (&key, extent(2, 0)), (&other, extent(1, 0))].map(
             |(key, name)| {
                 let stream = applied(key, name, 0, &[0; 64]);

@@ -36,9 +36,9 @@ impl fmt::Debug for WallTime {
 
 /// A reading of the monotonic clock. Only differences within one process are meaningful.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct Elapsed(pub Duration);
+pub struct MonotonicTime(pub Duration);
 
-impl Elapsed {
+impl MonotonicTime {
     /// The time since `earlier`, saturating at zero.
     pub fn since(self, earlier: Self) -> Duration {
         self.0.saturating_sub(earlier.0)
@@ -50,7 +50,7 @@ pub trait Clock: Send + Sync + fmt::Debug + 'static {
     /// Reads the wall clock.
     fn wall(&self) -> WallTime;
     /// Reads the monotonic clock.
-    fn elapsed(&self) -> Elapsed;
+    fn elapsed(&self) -> MonotonicTime;
 }
 
 /// The operating system's clocks.
@@ -72,8 +72,8 @@ impl Clock for SystemClock {
         WallTime(u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX))
     }
 
-    fn elapsed(&self) -> Elapsed {
-        Elapsed(self.start.elapsed())
+    fn elapsed(&self) -> MonotonicTime {
+        MonotonicTime(self.start.elapsed())
     }
 }
 
@@ -103,7 +103,7 @@ impl Clock for ManualClock {
         WallTime(self.wall_ms.load(Ordering::SeqCst))
     }
 
-    fn elapsed(&self) -> Elapsed {
-        Elapsed(Duration::from_millis(self.elapsed_ms.load(Ordering::SeqCst)))
+    fn elapsed(&self) -> MonotonicTime {
+        MonotonicTime(Duration::from_millis(self.elapsed_ms.load(Ordering::SeqCst)))
     }
 }

@@ -35,7 +35,7 @@ impl Geometry {
         Ok(Self { k, m })
     }
 
-    const fn known(k: u8, m: u8) -> Self {
+    const fn from_const(k: u8, m: u8) -> Self {
         assert!(k > 0 && k as usize + m as usize <= POSITIONS_MAX);
         Self { k, m }
     }
@@ -58,25 +58,25 @@ impl Geometry {
     /// The geometry of the STANDARD profile for a new cluster with this many drives.
     pub const fn standard_for(drives: usize) -> Self {
         match drives {
-            0 | 1 => Self::known(1, 0),
-            2 => Self::known(1, 1),
-            3 => Self::known(2, 1),
-            4 | 5 => Self::known(2, 2),
-            6..=8 => Self::known(4, 2),
-            9..=11 => Self::known(6, 3),
-            _ => Self::known(8, 4),
+            0 | 1 => Self::from_const(1, 0),
+            2 => Self::from_const(1, 1),
+            3 => Self::from_const(2, 1),
+            4 | 5 => Self::from_const(2, 2),
+            6..=8 => Self::from_const(4, 2),
+            9..=11 => Self::from_const(6, 3),
+            _ => Self::from_const(8, 4),
         }
     }
 
     /// Reduces k to fit the available drives. m is never reduced (invariant 9): if not even 1+m fits, returns `None`
     /// and the write must be rejected.
-    pub const fn fit(self, living: usize) -> Option<Self> {
-        if living < self.m() + 1 {
+    pub const fn fit(self, available_drives: usize) -> Option<Self> {
+        if available_drives < self.m() + 1 {
             return None;
         }
-        let room = living - self.m();
-        let k = if room < self.k() { room as u8 } else { self.k };
-        Some(Self::known(k, self.m))
+        let k_max = available_drives - self.m();
+        let k = if k_max < self.k() { k_max as u8 } else { self.k };
+        Some(Self::from_const(k, self.m))
     }
 }
 
@@ -134,8 +134,8 @@ mod tests {
     fn fit_reduces_k_but_never_m() {
         let standard = Geometry::standard_for(6);
         assert_eq!(standard.to_string(), "4+2");
-        for (living, fits) in [(7, "4+2"), (6, "4+2"), (5, "3+2"), (4, "2+2"), (3, "1+2")] {
-            assert_eq!(standard.fit(living).unwrap().to_string(), fits);
+        for (available_drives, fits) in [(7, "4+2"), (6, "4+2"), (5, "3+2"), (4, "2+2"), (3, "1+2")] {
+            assert_eq!(standard.fit(available_drives).unwrap().to_string(), fits);
         }
         assert_eq!(standard.fit(2), None);
     }

@@ -49,30 +49,30 @@ pub struct Latencies {
 
 /// Latencies of client requests, excluding internal work. Background work throttles itself based on them.
 #[derive(Debug, Default)]
-pub struct Foreground {
+pub struct ClientLatency {
     /// Time to the first byte of a read.
     pub reads: Histogram,
     /// Duration of small writes. The duration of a large write depends on the client.
     pub writes: Histogram,
 }
 
-impl Foreground {
+impl ClientLatency {
     /// Returns and resets the samples; see [`Histogram::take`].
-    pub fn take(&self) -> Waits {
-        Waits { reads: self.reads.take(), writes: self.writes.take() }
+    pub fn take(&self) -> ClientLatencyReport {
+        ClientLatencyReport { reads: self.reads.take(), writes: self.writes.take() }
     }
 }
 
 /// Client latencies over an interval, as reported between nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Waits {
+pub struct ClientLatencyReport {
     #[n(0)]
-    pub reads: Tally,
+    pub reads: HistogramSnapshot,
     #[n(1)]
-    pub writes: Tally,
+    pub writes: HistogramSnapshot,
 }
 
-impl Waits {
+impl ClientLatencyReport {
     pub fn add(&mut self, others: &Self) {
         self.reads.add(&others.reads);
         self.writes.add(&others.writes);
@@ -83,9 +83,9 @@ impl Waits {
 /// averaged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(transparent)]
-pub struct Tally(#[n(0)] BTreeMap<u16, u64>);
+pub struct HistogramSnapshot(#[n(0)] BTreeMap<u16, u64>);
 
-impl Tally {
+impl HistogramSnapshot {
     /// Merges another histogram. It may come from a peer, so out-of-range values are clamped.
     pub fn add(&mut self, others: &Self) {
         for (&counter, &count) in &others.0 {
@@ -123,8 +123,8 @@ impl fmt::Debug for Histogram {
 }
 
 impl Histogram {
-    pub fn record(&self, took: Duration) {
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+    pub fn record(&self, latency: Duration) {
+        let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         self.counters[counter_of(micros)].fetch_add(1, Ordering::Relaxed);
         if (self.count.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(WINDOW) {
             self.halve();
@@ -138,9 +138,9 @@ impl Histogram {
     }
 
     /// Returns and resets the samples. There must be only one consumer.
-    pub fn take(&self) -> Tally {
+    pub fn take(&self) -> HistogramSnapshot {
         let counted = (0..).zip(&self.counters).map(|(at, counter)| (at, counter.swap(0, Ordering::Relaxed)));
-        Tally(counted.filter(|(_, count)| *count > 0).collect())
+        HistogramSnapshot(counted.filter(|(_, count)| *count > 0).collect())
     }
 
     fn quantiles_of(counters: &[u64], count: u64) -> Quantiles {
@@ -152,7 +152,7 @@ impl Histogram {
                 seen = seen.saturating_add(*count);
                 seen >= wanted
             });
-            found.map_or(Duration::ZERO, |counter| Duration::from_micros(upper_end(counter)))
+            found.map_or(Duration::ZERO, |counter| Duration::from_micros(upper_bound(counter)))
         };
         Quantiles { count, p50: quantile(50), p95: quantile(95), p99: quantile(99) }
     }
@@ -176,7 +176,7 @@ fn counter_of(micros: u64) -> usize {
 }
 
 /// The upper bound of a counter's range, in microseconds.
-fn upper_end(counter: usize) -> u64 {
+fn upper_bound(counter: usize) -> u64 {
     let counter = counter as u64;
     if counter < STEPS {
         return counter;
@@ -193,11 +193,11 @@ mod tests {
     fn bucket_error_is_at_most_an_eighth() {
         let mut last = 0;
         for micros in (0..5000).chain((13..29).map(|power| (1u64 << power) + power)) {
-            let told = upper_end(counter_of(micros));
-            assert!(told >= micros && told <= micros + micros / 8, "{micros} us is reported as {told}");
+            let reported = upper_bound(counter_of(micros));
+            assert!(reported >= micros && reported <= micros + micros / 8, "{micros} us is reported as {reported}");
             if micros < 5000 {
-                assert!(told >= last, "buckets are monotonic");
-                last = told;
+                assert!(reported >= last, "buckets are monotonic");
+                last = reported;
             }
         }
         assert_eq!(counter_of(u64::MAX), COUNTERS - 1);
@@ -212,9 +212,9 @@ mod tests {
         }
         let found = histogram.quantiles();
         assert_eq!(found.count, 1000);
-        for (told, exact) in [(found.p50, 500), (found.p95, 950), (found.p99, 990)] {
-            let told = told.as_micros() as u64;
-            assert!(told >= exact && told <= exact + exact / 8, "{exact} is reported as {told}");
+        for (reported, exact) in [(found.p50, 500), (found.p95, 950), (found.p99, 990)] {
+            let reported = reported.as_micros() as u64;
+            assert!(reported >= exact && reported <= exact + exact / 8, "{exact} is reported as {reported}");
         }
     }
 
@@ -226,7 +226,7 @@ mod tests {
         }
         let found = histogram.take().quantiles();
         assert!(found.count == 10 && found.p50 >= Duration::from_millis(5), "{found:?}");
-        assert_eq!(histogram.take(), Tally::default());
+        assert_eq!(histogram.take(), HistogramSnapshot::default());
         histogram.record(Duration::from_micros(7));
         let (first, second) = (histogram.take().quantiles(), histogram.take().quantiles());
         assert_eq!((first.p99, second.count), (Duration::from_micros(7), 0));
@@ -234,11 +234,11 @@ mod tests {
 
     #[test]
     fn merged_quantiles_cover_all_nodes() {
-        let waits = |answers, millis| {
-            let clients = Foreground::default();
-            (0..answers).for_each(|_| clients.reads.record(Duration::from_millis(millis)));
-            let told = minicbor::to_vec(clients.take()).unwrap();
-            minicbor::decode::<Waits>(&told).unwrap()
+        let waits = |samples, millis| {
+            let clients = ClientLatency::default();
+            (0..samples).for_each(|_| clients.reads.record(Duration::from_millis(millis)));
+            let reported = minicbor::to_vec(clients.take()).unwrap();
+            minicbor::decode::<ClientLatencyReport>(&reported).unwrap()
         };
         let mut all = waits(900, 2);
         all.add(&waits(100, 50));
@@ -250,8 +250,8 @@ mod tests {
 
     #[test]
     fn out_of_range_peer_values_are_clamped() {
-        let told = minicbor::to_vec(BTreeMap::from([(3_u16, u64::MAX), (u16::MAX, u64::MAX)])).unwrap();
-        let odd: Tally = minicbor::decode(&told).unwrap();
+        let reported = minicbor::to_vec(BTreeMap::from([(3_u16, u64::MAX), (u16::MAX, u64::MAX)])).unwrap();
+        let odd: HistogramSnapshot = minicbor::decode(&reported).unwrap();
         let mut all = odd.clone();
         all.add(&odd);
         for found in [odd.quantiles(), all.quantiles()] {

@@ -25,7 +25,6 @@ pub mod chunk_store;
 pub mod cipher;
 pub mod clock;
 pub mod entropy;
-pub mod follow;
 pub mod geometry;
 pub mod ids;
 pub mod latency;
@@ -33,12 +32,13 @@ pub mod names;
 pub mod ring;
 pub mod stripe;
 pub mod units;
+pub mod watch;
 
 pub use buffers::{Buffer, Buffers};
-pub use chunk::{ChunkHead, ChunkName, ChunkRecord, ChunkSlice};
+pub use chunk::{ChunkHeader, ChunkName, ChunkRecord, ChunkSlice};
 pub use chunk_store::{ChunkError, ChunkStore, Drives};
 pub use cipher::DataKey;
-pub use clock::{Clock, Elapsed, WallTime};
+pub use clock::{Clock, MonotonicTime, WallTime};
 pub use entropy::Entropy;
 pub use geometry::Geometry;
 pub use ids::{

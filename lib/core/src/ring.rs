@@ -113,7 +113,8 @@ impl Ring {
         let (points, owners) = points.into_iter().unzip();
         let mut ring = Self { drives: members, node_zones, zones, points, owners, bounds: Vec::new() };
         let all = vec![true; ring.drives.len()];
-        ring.bounds = (0..=all.len().min(POSITIONS_MAX)).map(|positions| ring.tightest(&all, positions)).collect();
+        ring.bounds =
+            (0..=all.len().min(POSITIONS_MAX)).map(|positions| ring.tightest_bounds(&all, positions)).collect();
         ring
     }
 
@@ -133,15 +134,15 @@ impl Ring {
         // for all drives, it is optimal, and only the drives on the walk need to be checked.
         if let Some(bounds) = self.bounds.get(positions) {
             let walk = self.walk(stripe).take(positions * STEPS_PER_POSITION);
-            if let Some(placed) = self.meet(walk, positions, *bounds, |owner| usable(self.drives[owner].id)) {
+            if let Some(placed) = self.select(walk, positions, *bounds, |owner| usable(self.drives[owner].id)) {
                 return Ok(placed);
             }
         }
-        self.place_among(stripe, positions, usable)
+        self.place_exhaustive(stripe, positions, usable)
     }
 
     /// Slow path: checks every drive and computes the limits for the usable ones.
-    fn place_among(
+    fn place_exhaustive(
         &self,
         stripe: StripeId,
         positions: usize,
@@ -152,33 +153,34 @@ impl Ring {
         if count < positions {
             return Err(TooFewDrives { wanted: positions, usable: count });
         }
-        let placed = self.meet(self.walk(stripe), positions, self.tightest(&free, positions), |owner| free[owner]);
+        let placed =
+            self.select(self.walk(stripe), positions, self.tightest_bounds(&free, positions), |owner| free[owner]);
         Ok(placed.expect("the bounds were chosen so that every position finds a drive"))
     }
 
     /// Takes the first usable drives on the walk that stay within the limits, or returns `None` if there are too few.
-    fn meet(
+    fn select(
         &self,
         mut walk: impl Iterator<Item = usize>,
         positions: usize,
         bounds: Bounds,
         free: impl Fn(usize) -> bool,
     ) -> Option<Vec<DriveId>> {
-        let mut met: Vec<&Member> = Vec::with_capacity(positions);
-        while met.len() < positions {
+        let mut selected: Vec<&Member> = Vec::with_capacity(positions);
+        while selected.len() < positions {
             let owner = walk.next()?;
             let drive = &self.drives[owner];
             let (mut in_zone, mut on_node, mut taken) = (0, 0, false);
-            for other in &met {
+            for other in &selected {
                 in_zone += usize::from(other.zone == drive.zone);
                 on_node += usize::from(other.node == drive.node);
                 taken |= other.id == drive.id;
             }
             if !taken && in_zone < bounds.zone && on_node < bounds.node && free(owner) {
-                met.push(drive);
+                selected.push(drive);
             }
         }
-        Some(met.into_iter().map(|drive| drive.id).collect())
+        Some(selected.into_iter().map(|drive| drive.id).collect())
     }
 
     /// Chooses a drive for one more position of a stripe whose other positions are on `taken`, preferring the zone and
@@ -212,12 +214,12 @@ impl Ring {
     }
 
     /// The smallest limits, per zone and then per node, that fit all positions.
-    fn tightest(&self, free: &[bool], positions: usize) -> Bounds {
+    fn tightest_bounds(&self, free: &[bool], positions: usize) -> Bounds {
         let mut node_drives = vec![0usize; self.node_zones.len()];
         for (drive, _) in self.drives.iter().zip(free).filter(|(_, free)| **free) {
             node_drives[drive.node as usize] += 1;
         }
-        let room = |zone_bound: usize, node_bound: usize| -> usize {
+        let capacity = |zone_bound: usize, node_bound: usize| -> usize {
             let mut zones = vec![0usize; self.zones];
             for (drives, &zone) in node_drives.iter().zip(&self.node_zones) {
                 zones[zone as usize] += node_bound.min(*drives);
@@ -227,8 +229,8 @@ impl Ring {
         let least = |fits: &dyn Fn(usize) -> bool| {
             (0..=positions).find(|&bound| fits(bound)).expect("a limit equal to the number of positions always fits")
         };
-        let zone = least(&|bound| room(bound, positions) >= positions);
-        let node = least(&|bound| room(zone, bound) >= positions);
+        let zone = least(&|bound| capacity(bound, positions) >= positions);
+        let node = least(&|bound| capacity(zone, bound) >= positions);
         Bounds { zone, node }
     }
 }

@@ -38,7 +38,7 @@ pub struct StripeShape {
 
 /// A byte range within one data chunk.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ChunkRun {
+pub struct ChunkRange {
     pub position: u8,
     pub range: Range<u32>,
 }
@@ -46,7 +46,7 @@ pub struct ChunkRun {
 impl StripeShape {
     /// The smallest shape that holds `data_bytes` (extents and table of contents), or `None` if its chunks would be too
     /// long.
-    pub fn holding(data_bytes: u64, geometry: Geometry, block_bytes: u32) -> Option<Self> {
+    pub fn for_data(data_bytes: u64, geometry: Geometry, block_bytes: u32) -> Option<Self> {
         let chunk = data_bytes.div_ceil(geometry.k() as u64).next_multiple_of(u64::from(CHUNK_ALIGNMENT));
         let chunk_bytes = u32::try_from(chunk.max(u64::from(CHUNK_ALIGNMENT))).ok()?;
         (chunk_bytes <= CHUNK_BYTES_MAX).then_some(Self { geometry, chunk_bytes, block_bytes })
@@ -58,7 +58,7 @@ impl StripeShape {
     }
 
     /// Splits a stripe range into chunk ranges, in order.
-    pub fn runs(&self, range: Range<u64>) -> impl Iterator<Item = ChunkRun> + use<> {
+    pub fn chunk_ranges(&self, range: Range<u64>) -> impl Iterator<Item = ChunkRange> + use<> {
         assert!(range.end <= self.data_bytes(), "a range inside the stripe");
         let chunk = u64::from(self.chunk_bytes);
         let mut at = range.start;
@@ -70,7 +70,7 @@ impl StripeShape {
             let end = range.end.min((position + 1) * chunk);
             let within = (at - position * chunk) as u32..(end - position * chunk) as u32;
             at = end;
-            Some(ChunkRun { position: position as u8, range: within })
+            Some(ChunkRange { position: position as u8, range: within })
         })
     }
 
@@ -93,11 +93,11 @@ mod tests {
     proptest! {
         #[test]
         fn chunk_ranges_cover_range_exactly(k in 1u8..20, data in 1u64..50_000, a in 0u64..50_000, b in 0u64..50_000) {
-            let shape = StripeShape::holding(data, Geometry::new(k, 2).unwrap(), 4096).unwrap();
+            let shape = StripeShape::for_data(data, Geometry::new(k, 2).unwrap(), 4096).unwrap();
             prop_assert!(shape.data_bytes() >= data);
             let (start, end) = (a.min(b).min(data), a.max(b).min(data));
             let mut at = start;
-            for run in shape.runs(start..end) {
+            for run in shape.chunk_ranges(start..end) {
                 let base = u64::from(run.position) * u64::from(shape.chunk_bytes);
                 prop_assert_eq!(base + u64::from(run.range.start), at);
                 prop_assert!(!run.range.is_empty() && run.range.end <= shape.chunk_bytes);
@@ -109,7 +109,7 @@ mod tests {
 
         #[test]
         fn step_ends_at_block_boundary(k in 1u8..20, data in 1u64..5_000_000, at: u64, most in 1u64..600_000) {
-            let shape = StripeShape::holding(data, Geometry::new(k, 2).unwrap(), LARGE_BLOCK_BYTES).unwrap();
+            let shape = StripeShape::for_data(data, Geometry::new(k, 2).unwrap(), LARGE_BLOCK_BYTES).unwrap();
             let (at, block) = (at % shape.data_bytes(), u64::from(LARGE_BLOCK_BYTES));
             let end = shape.step_end(at, most);
             prop_assert!(at < end && end <= at + most);

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_core::stripe::{LARGE_BLOCK_BYTES, PACKED_BLOCK_BYTES};
 use cairn_core::{
-    BucketId, ChunkHead, ChunkName, DriveId, ExtentId, Geometry, NodeId, ObjectKey, Ring, RingDrive, SessionId,
+    BucketId, ChunkHeader, ChunkName, DriveId, ExtentId, Geometry, NodeId, ObjectKey, Ring, RingDrive, SessionId,
     StripeId, WallTime, WriteId,
 };
 use cairn_erasure::codec::{Survivor, encode, reconstruct};
-use cairn_erasure::testing::{DriveFault, FaultLog, MemoryDrives, bytes_of};
+use cairn_erasure::testing::{DriveFault, FaultLog, MemoryDrives, seeded_bytes};
 use cairn_erasure::{
-    Ahead, CodingPool, StripeBuilder, StripeExtent, StripePlaces, StripeReader, StripeWriter, Targets,
+    CodingPool, ReadAhead, StripeBuilder, StripeExtent, StripePlacement, StripeReader, StripeWriter, Targets,
 };
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use futures::executor::block_on;
@@ -26,7 +26,7 @@ const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 
 fn chunks(k: usize, bytes: usize) -> Vec<Vec<Bytes>> {
-    (0..k).map(|at| vec![bytes_of(at as u64, bytes)]).collect()
+    (0..k).map(|at| vec![seeded_bytes(at as u64, bytes)]).collect()
 }
 
 fn geometry(k: u8, m: u8) -> Geometry {
@@ -89,15 +89,15 @@ fn builder(extents: &[Bytes], block_bytes: u32) -> StripeBuilder {
     builder
 }
 
-fn sealing(c: &mut Criterion) {
+fn building(c: &mut Criterion) {
     let mut group = c.benchmark_group("seal 4+2");
-    let large = [bytes_of(1, 16 * MIB)];
-    let small: Vec<Bytes> = (0..64).map(|number| bytes_of(number, 4 * KIB)).collect();
+    let large = [seeded_bytes(1, 16 * MIB)];
+    let small: Vec<Bytes> = (0..64).map(|number| seeded_bytes(number, 4 * KIB)).collect();
     for (name, extents, block_bytes) in
         [("16 MiB", &large[..], LARGE_BLOCK_BYTES), ("64 x 4 KiB", &small[..], PACKED_BLOCK_BYTES)]
     {
         group.throughput(Throughput::Bytes(extents.iter().map(|extent| extent.len() as u64).sum()));
-        group.bench_function(name, |b| b.iter(|| black_box(builder(extents, block_bytes).seal())));
+        group.bench_function(name, |b| b.iter(|| black_box(builder(extents, block_bytes).build())));
     }
     group.finish();
 }
@@ -105,24 +105,24 @@ fn sealing(c: &mut Criterion) {
 /// Hashing dominates the cost of building a stripe, and its speed depends on the block size.
 fn hashing(c: &mut Criterion) {
     let mut group = c.benchmark_group("hash 1 MiB");
-    let body = [bytes_of(1, MIB)];
+    let body = [seeded_bytes(1, MIB)];
     let write = WriteId { session: SessionId(1), counter: 1 };
     let name = ChunkName { stripe: StripeId(write), position: 0, write };
     group.throughput(Throughput::Bytes(MIB as u64));
     group.bench_function("as a whole", |b| b.iter(|| black_box(blake3::hash(&body[0]))));
     for block_bytes in [4 * KIB, 16 * KIB, 64 * KIB] {
         group.bench_function(format!("in blocks of {} KiB", block_bytes / KIB), |b| {
-            b.iter(|| black_box(ChunkHead::seal(name, geometry(4, 2), block_bytes as u32, WallTime(0), &body)));
+            b.iter(|| black_box(ChunkHeader::compute(name, geometry(4, 2), block_bytes as u32, WallTime(0), &body)));
         });
     }
     group.finish();
 }
 
 /// Reads a 16 MiB extent sequentially, like a GET.
-fn go_through(reader: &StripeReader, places: &StripePlaces, mut ahead: Option<Ahead>) {
+fn read_sequentially(reader: &StripeReader, places: &StripePlacement, mut ahead: Option<ReadAhead>) {
     let (mut at, end) = (0, 16 * MIB as u64);
     while at < end {
-        let read = block_on(reader.read_on(places, at..end, 512 * KIB as u64, ahead.as_mut()));
+        let read = block_on(reader.read_next(places, at..end, 512 * KIB as u64, ahead.as_mut()));
         at += read.expect("4+2 tolerates two unavailable drives").iter().map(|part| part.len() as u64).sum::<u64>();
     }
 }
@@ -131,22 +131,23 @@ fn go_through(reader: &StripeReader, places: &StripePlaces, mut ahead: Option<Ah
 fn reading(c: &mut Criterion) {
     let mut group = c.benchmark_group("read 16 MiB of 4+2 in order");
     let (memory, pool, faults) = (MemoryDrives::new(6), CodingPool::inline(), Arc::new(FaultLog::default()));
-    let sealed = builder(&[bytes_of(1, 16 * MIB)], LARGE_BLOCK_BYTES).seal();
+    let stripe = builder(&[seeded_bytes(1, 16 * MIB)], LARGE_BLOCK_BYTES).build();
     let writer = StripeWriter::new(memory.drives.clone(), pool.clone());
     let targets = Targets { ring: &memory.ring, usable: &|_| true };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime starts");
-    let written =
-        runtime.block_on(writer.write(&sealed, targets, &mut || memory.fresh())).expect("every drive takes its chunk");
+    let written = runtime
+        .block_on(writer.write(&stripe, targets, &mut || memory.next_write_id()))
+        .expect("every drive takes its chunk");
     let (places, reader) = (written.places, StripeReader::new(memory.drives.clone(), pool, faults.clone()));
     group.throughput(Throughput::Bytes(16 * MIB as u64));
-    group.bench_function("all drives available", |b| b.iter(|| go_through(&reader, &places, None)));
+    group.bench_function("all drives available", |b| b.iter(|| read_sequentially(&reader, &places, None)));
     for place in &places.positions[1..3] {
         memory.drive(place.drive).set_fault(DriveFault::Unavailable);
     }
-    for (name, keeps) in [("two lost", false), ("two lost, with read-ahead cache", true)] {
+    for (name, cached) in [("two lost", false), ("two lost, with read-ahead cache", true)] {
         group.bench_function(name, |b| {
             b.iter(|| {
-                go_through(&reader, &places, keeps.then(Ahead::default));
+                read_sequentially(&reader, &places, cached.then(ReadAhead::default));
                 faults.take()
             });
         });
@@ -175,5 +176,5 @@ fn placing(c: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, coding, hashing, sealing, reading, placing);
+criterion_group!(benches, coding, hashing, building, reading, placing);
 criterion_main!(benches);

@@ -12,11 +12,11 @@
 //! test vectors pin it.
 
 mod columns;
+mod decode_matrix;
 mod encode;
-mod recipe;
 mod reconstruct;
 
-pub use encode::{encode, encode_showing};
+pub use encode::{encode, encode_with_visitor};
 pub use reconstruct::{Survivor, reconstruct};
 
 #[cfg(test)]

@@ -24,15 +24,15 @@
 pub mod codec;
 pub mod pool;
 pub mod stripe_builder;
-pub mod stripe_places;
+pub mod stripe_placement;
 pub mod stripe_reader;
 pub mod stripe_writer;
 pub mod testing;
 pub mod toc;
 
 pub use pool::CodingPool;
-pub use stripe_builder::{SealedExtent, SealedStripe, StripeBuilder, StripeExtent};
-pub use stripe_places::{ChunkPlace, PositionFault, StripePlaces};
-pub use stripe_reader::{Ahead, ChunkSource, Faults, ReadStripeError, ReadTocError, StripeReader};
+pub use stripe_builder::{EncodedStripe, ExtentRange, StripeBuilder, StripeExtent};
+pub use stripe_placement::{ChunkLocation, PositionFault, StripePlacement};
+pub use stripe_reader::{ChunkSource, FaultReporter, ReadAhead, ReadStripeError, ReadTocError, StripeReader};
 pub use stripe_writer::{Attempt, Stragglers, StripeWriter, Targets, WriteStripeError, WrittenStripe};
 pub use toc::{InvalidToc, TocEntry, read_toc};

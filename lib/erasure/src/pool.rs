@@ -45,13 +45,13 @@ impl CodingPool {
             _ => return work(),
         };
         let job = match slots.clone().try_acquire_owned() {
-            Ok(slot) => begin(slot, work).await,
+            Ok(slot) => spawn_job(slot, work).await,
             // Wait in a separate task. A caller such as a hedged read may stop polling this future, and would otherwise
             // hold the slot without using it.
             Err(_) => {
                 let waiting = tokio::spawn(async move {
                     let slot = slots.acquire_owned().await.expect("the semaphore is never closed");
-                    begin(slot, work).await
+                    spawn_job(slot, work).await
                 });
                 AbortOnDropHandle::new(waiting).await.flatten()
             }
@@ -67,7 +67,10 @@ impl CodingPool {
     }
 }
 
-fn begin<T: Send + 'static>(slot: OwnedSemaphorePermit, work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+fn spawn_job<T: Send + 'static>(
+    slot: OwnedSemaphorePermit,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> JoinHandle<T> {
     spawn_blocking(move || {
         let done = work();
         drop(slot);
@@ -115,13 +118,13 @@ mod tests {
         while pool.slots.as_ref().unwrap().available_permits() > 0 {
             tokio::task::yield_now().await;
         }
-        let mut deaf = pin!(pool.run(INLINE_BYTES_MAX + 1, || "first"));
-        assert!(futures::poll!(deaf.as_mut()).is_pending(), "the job is queued");
+        let mut unpolled = pin!(pool.run(INLINE_BYTES_MAX + 1, || "first"));
+        assert!(futures::poll!(unpolled.as_mut()).is_pending(), "the job is queued");
         drop(end);
         assert!(busy.await.unwrap());
         let next = timeout(Duration::from_secs(30), pool.run(INLINE_BYTES_MAX + 1, || "second"));
         assert_eq!(next.await, Ok("second"));
-        assert_eq!(deaf.await, "first");
+        assert_eq!(unpolled.await, "first");
     }
 
     #[tokio::test]

@@ -10,12 +10,12 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use cairn_core::chunk::{ChunkHead, ChunkName, ChunkRecord, Sealing};
+use cairn_core::chunk::{ChunkHeader, ChunkName, ChunkRecord, HeaderBuilder};
 use cairn_core::stripe::StripeShape;
 use cairn_core::units::{EXTENT_BYTES_MAX, STRIPE_EXTENTS_MAX};
 use cairn_core::{BucketId, ExtentId, Geometry, ObjectKey, StripeId, VersionId, WallTime, WriteId};
 
-use crate::codec::encode_showing;
+use crate::codec::encode_with_visitor;
 use crate::pool::CodingPool;
 use crate::toc::{TRAILER_BYTES, TocEntry, TocWriter};
 
@@ -25,11 +25,11 @@ const SLICE_BYTES_MIN: usize = 16 * 1024;
 
 /// A packed stripe is padded to whole blocks per chunk if that adds at most 1/16 to its length. Block-sized extents
 /// then stay block-aligned, and reading one verifies no extra block.
-const ROUNDING_PART_MAX: u64 = 16;
+const PADDING_DIVISOR: u64 = 16;
 
 /// Stripes up to this size are built inline, in at most half a millisecond. On busy cores a round trip to another
 /// thread takes as long, and a whole batch of small objects waits for it.
-const SEALED_HERE_BYTES_MAX: usize = 512 * 1024;
+const INLINE_BUILD_BYTES_MAX: usize = 512 * 1024;
 
 /// An extent to be added to a stripe.
 #[derive(Debug, Clone)]
@@ -58,7 +58,7 @@ pub struct StripeBuilder {
     geometry: Geometry,
     block_bytes: u32,
     written: WallTime,
-    extents: Vec<SealedExtent>,
+    extents: Vec<ExtentRange>,
     parts: Vec<Bytes>,
     used: u64,
     toc: TocWriter,
@@ -66,7 +66,7 @@ pub struct StripeBuilder {
 
 /// The range of an extent within its stripe's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SealedExtent {
+pub struct ExtentRange {
     pub id: ExtentId,
     pub offset: u64,
     pub length: u64,
@@ -74,13 +74,13 @@ pub struct SealedExtent {
 
 /// An encoded and checksummed stripe, ready to be written. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct SealedStripe {
+pub struct EncodedStripe {
     pub id: StripeId,
     pub shape: StripeShape,
     /// In position order. All use the stripe's id as their write id.
     pub chunks: Vec<ChunkRecord>,
     /// In the order in which they were pushed.
-    pub extents: Vec<SealedExtent>,
+    pub extents: Vec<ExtentRange>,
 }
 
 impl StripeBuilder {
@@ -91,7 +91,7 @@ impl StripeBuilder {
     }
 
     /// Whether the extent fits. Any extent fits an empty stripe.
-    pub fn takes(&self, extent: &StripeExtent) -> bool {
+    pub fn can_fit(&self, extent: &StripeExtent) -> bool {
         let toc = (self.toc.bytes() + TocEntry::bytes_max(&extent.key)) as u64;
         self.extents.len() < STRIPE_EXTENTS_MAX && self.shape_for(self.used + extent.length() + toc).is_some()
     }
@@ -110,7 +110,7 @@ impl StripeBuilder {
 
     /// Adds an extent. It must [fit](Self::can_fit), and its length must be between 1 and `EXTENT_BYTES_MAX`.
     pub fn push(&mut self, extent: StripeExtent) {
-        assert!(self.takes(&extent), "the caller checked that the extent fits");
+        assert!(self.can_fit(&extent), "the caller checked that the extent fits");
         let length = extent.length();
         assert!((1..=EXTENT_BYTES_MAX).contains(&length), "an extent of {length} bytes");
         let StripeExtent { id, bucket, key, version, part, object_offset, data } = extent;
@@ -118,11 +118,11 @@ impl StripeBuilder {
         self.toc.push(&TocEntry { extent: id, bucket, key, version, part, object_offset, offset, length });
         self.parts.extend(data.into_iter().filter(|part| !part.is_empty()));
         self.used += length;
-        self.extents.push(SealedExtent { id, offset, length });
+        self.extents.push(ExtentRange { id, offset, length });
     }
 
     /// Lays out, encodes and checksums the stripe. Takes about a millisecond per four MiB; see [`Self::build_on`].
-    pub fn seal(mut self) -> SealedStripe {
+    pub fn build(mut self) -> EncodedStripe {
         assert!(!self.is_empty(), "a stripe holds at least one extent");
         let shape = self.shape_for(self.used + self.toc.bytes() as u64).expect("every extent was checked to fit");
         let zeros = shape.data_bytes() - self.used - self.toc.bytes() as u64;
@@ -132,54 +132,57 @@ impl StripeBuilder {
         assert!(tail.len() >= TRAILER_BYTES, "a table of contents has a trailer");
         self.parts.push(Bytes::from(tail));
 
-        let mut bodies = cut(self.parts, shape);
+        let mut bodies = split_into_chunks(self.parts, shape);
         let name = |position: usize| ChunkName { stripe: self.id, position: position as u8, write: self.id.0 };
-        let mut heads: Vec<Sealing> = (0..shape.geometry.positions()).map(|at| Sealing::new(name(at), shape)).collect();
-        let hash = &mut |position: usize, bytes: &[u8]| heads[position].take(bytes);
-        bodies.extend(encode_showing(shape.geometry, shape.chunk_bytes as usize, &bodies, hash));
-        let record = |(head, body): (Sealing, _)| ChunkRecord { head: Arc::new(head.finish(self.written)), body };
-        let chunks = heads.into_iter().zip(bodies).map(record).collect();
-        SealedStripe { id: self.id, shape, chunks, extents: self.extents }
+        let mut headers: Vec<HeaderBuilder> =
+            (0..shape.geometry.positions()).map(|at| HeaderBuilder::new(name(at), shape)).collect();
+        let hash = &mut |position: usize, bytes: &[u8]| headers[position].update(bytes);
+        bodies.extend(encode_with_visitor(shape.geometry, shape.chunk_bytes as usize, &bodies, hash));
+        let record =
+            |(header, body): (HeaderBuilder, _)| ChunkRecord { header: Arc::new(header.finish(self.written)), body };
+        let chunks = headers.into_iter().zip(bodies).map(record).collect();
+        EncodedStripe { id: self.id, shape, chunks, extents: self.extents }
     }
 
     /// Like [`Self::build`], but uses the pool for large stripes.
-    pub async fn seal_on(self, pool: &CodingPool) -> SealedStripe {
+    pub async fn build_on(self, pool: &CodingPool) -> EncodedStripe {
         match self.used as usize {
-            ..=SEALED_HERE_BYTES_MAX => self.seal(),
-            bytes => pool.run(bytes, move || self.seal()).await,
+            ..=INLINE_BUILD_BYTES_MAX => self.build(),
+            bytes => pool.run(bytes, move || self.build()).await,
         }
     }
 
     fn shape_for(&self, data_bytes: u64) -> Option<StripeShape> {
         let whole_blocks = data_bytes.next_multiple_of(u64::from(self.block_bytes) * self.geometry.k() as u64);
         let packed = self.extents.len() > 1;
-        if packed && whole_blocks - data_bytes <= data_bytes / ROUNDING_PART_MAX {
-            let shape = StripeShape::holding(whole_blocks, self.geometry, self.block_bytes);
+        if packed && whole_blocks - data_bytes <= data_bytes / PADDING_DIVISOR {
+            let shape = StripeShape::for_data(whole_blocks, self.geometry, self.block_bytes);
             if shape.is_some() {
                 return shape;
             }
         }
-        StripeShape::holding(data_bytes, self.geometry, self.block_bytes)
+        StripeShape::for_data(data_bytes, self.geometry, self.block_bytes)
     }
 }
 
-impl SealedStripe {
+impl EncodedStripe {
     /// Returns a chunk under another write id. Every block checksum covers the name (invariant 5), so the data is
     /// hashed again.
-    pub fn renamed(&self, position: u8, write: WriteId) -> ChunkRecord {
+    pub fn chunk_for_attempt(&self, position: u8, write: WriteId) -> ChunkRecord {
         let chunk = &self.chunks[position as usize];
-        if chunk.head.name().write == write {
+        if chunk.header.name().write == write {
             return chunk.clone();
         }
         let name = ChunkName { stripe: self.id, position, write };
-        let head = &chunk.head;
-        let head = ChunkHead::seal(name, head.geometry(), head.block_bytes(), head.written(), &chunk.body);
-        ChunkRecord { head: Arc::new(head), body: chunk.body.clone() }
+        let header = &chunk.header;
+        let header =
+            ChunkHeader::compute(name, header.geometry(), header.block_bytes(), header.written_at(), &chunk.body);
+        ChunkRecord { header: Arc::new(header), body: chunk.body.clone() }
     }
 }
 
 /// Splits the data into k chunks without copying large slices.
-fn cut(parts: Vec<Bytes>, shape: StripeShape) -> Vec<Vec<Bytes>> {
+fn split_into_chunks(parts: Vec<Bytes>, shape: StripeShape) -> Vec<Vec<Bytes>> {
     let chunk_bytes = shape.chunk_bytes as usize;
     let mut parts = parts.into_iter();
     let mut rest = Bytes::new();
@@ -195,14 +198,14 @@ fn cut(parts: Vec<Bytes>, shape: StripeShape) -> Vec<Vec<Bytes>> {
                 wanted -= piece.len();
                 body.push(piece);
             }
-            gathered(body, chunk_bytes)
+            coalesce(body, chunk_bytes)
         })
         .collect();
     assert!(rest.is_empty() && parts.next().is_none(), "the padding does not exceed the data chunks");
     bodies
 }
 
-fn gathered(body: Vec<Bytes>, chunk_bytes: usize) -> Vec<Bytes> {
+fn coalesce(body: Vec<Bytes>, chunk_bytes: usize) -> Vec<Bytes> {
     if body.len() == 1 || chunk_bytes / body.len() >= SLICE_BYTES_MIN {
         return body;
     }

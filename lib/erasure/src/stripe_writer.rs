@@ -23,19 +23,19 @@ use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::pool::CodingPool;
-use crate::stripe_builder::SealedStripe;
-use crate::stripe_places::{ChunkPlace, PositionFault, StripePlaces, in_words};
+use crate::stripe_builder::EncodedStripe;
+use crate::stripe_placement::{ChunkLocation, PositionFault, StripePlacement, format_faults};
 
 pub use stragglers::Stragglers;
 
 /// A put is abandoned after this multiple of the slowest completed put, and no sooner than [`PUT_TIMEOUT_MIN`]. That
 /// can force a narrower stripe, so the limit should catch failing drives, not one that is opening a segment or has a
 /// queue.
-const PATIENCE_TIMES: u32 = 8;
-const PATIENCE_MIN: Duration = Duration::from_secs(3);
+const PUT_TIMEOUT_FACTOR: u32 = 8;
+const PUT_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 
 /// The timeout for a drive that cannot be replaced. It matches the timeout of most clients.
-const PATIENCE_MAX: Duration = Duration::from_secs(60);
+const PUT_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// The drives that a write may use.
 #[derive(Clone, Copy)]
@@ -62,7 +62,7 @@ pub struct Attempt {
 #[derive(Debug, Clone)]
 pub struct WrittenStripe {
     /// The placement to record in the metadata.
-    pub places: StripePlaces,
+    pub places: StripePlacement,
     /// Chunks that failed attempts may have left. The caller must condemn them.
     pub orphans: Vec<Attempt>,
     /// Faults that redirected chunks to other drives. They do not affect the stripe's redundancy.
@@ -73,7 +73,7 @@ pub struct WrittenStripe {
 pub enum WriteStripeError {
     /// Too few drives accepted a chunk. Rebuild the stripe with a geometry that [fits](cairn_core::Geometry::fit) the
     /// remaining drives, or reject the write if none does. In both cases, condemn the attempts.
-    #[error("{stripe} requires {wanted} drives, but only {usable} are usable: {}", in_words(faults))]
+    #[error("{stripe} requires {wanted} drives, but only {usable} are usable: {}", format_faults(faults))]
     TooFewDrives {
         stripe: StripeId,
         wanted: usize,
@@ -103,33 +103,33 @@ pub struct StripeWriter {
 }
 
 /// A put in progress. It may outlive its write.
-type Putting = BoxFuture<'static, (Put, Result<(), ChunkError>)>;
+type PutFuture = BoxFuture<'static, (Put, Result<(), ChunkError>)>;
 
 /// The target of one position.
 #[derive(Clone, Copy)]
 struct Put {
     position: u8,
-    place: ChunkPlace,
+    place: ChunkLocation,
 }
 
 /// The state of one stripe write.
-struct Placement<'a> {
+struct WriteState<'a> {
     writer: &'a StripeWriter,
-    sealed: &'a SealedStripe,
+    encoded: &'a EncodedStripe,
     targets: Targets<'a>,
-    fresh: &'a mut (dyn FnMut() -> WriteId + Send),
+    next_write_id: &'a mut (dyn FnMut() -> WriteId + Send),
     /// The current target of each position.
-    places: Vec<Option<ChunkPlace>>,
+    places: Vec<Option<ChunkLocation>>,
     /// Drives that failed during this write and are not tried again.
     failed: BTreeSet<DriveId>,
     waiting: Vec<Put>,
     /// Puts in progress, with their start times.
-    under_way: Vec<(Put, Instant)>,
+    in_flight: Vec<(Put, Instant)>,
     /// The duration of the slowest successful put.
     slowest: Option<Duration>,
     attempts: BTreeSet<Attempt>,
     faults: Vec<PositionFault>,
-    short: bool,
+    too_few_drives: bool,
 }
 
 impl StripeWriter {
@@ -140,7 +140,7 @@ impl StripeWriter {
 
     /// Returns a writer for callers that cannot use a narrower stripe. It abandons a slow drive early only if a spare
     /// exists.
-    pub fn insisting(&self) -> Self {
+    pub fn with_fixed_geometry(&self) -> Self {
         Self { may_narrow: false, ..self.clone() }
     }
 
@@ -152,174 +152,177 @@ impl StripeWriter {
     /// `next_write_id` must return a unique id for each further attempt.
     pub async fn write(
         &self,
-        sealed: &SealedStripe,
+        encoded: &EncodedStripe,
         targets: Targets<'_>,
-        fresh: &mut (dyn FnMut() -> WriteId + Send),
+        next_write_id: &mut (dyn FnMut() -> WriteId + Send),
     ) -> Result<WrittenStripe, WriteStripeError> {
-        let wanted = sealed.shape.geometry.positions();
-        let chosen = targets.ring.place(sealed.id, wanted, targets.usable).map_err(|few| {
+        let wanted = encoded.shape.geometry.positions();
+        let chosen = targets.ring.place(encoded.id, wanted, targets.usable).map_err(|few| {
             let (attempts, faults) = (Vec::new(), Vec::new());
-            WriteStripeError::TooFewDrives { stripe: sealed.id, wanted, usable: few.usable, attempts, faults }
+            WriteStripeError::TooFewDrives { stripe: encoded.id, wanted, usable: few.usable, attempts, faults }
         })?;
-        let mut placement = Placement::new(self, sealed, targets, fresh);
+        let mut state = WriteState::new(self, encoded, targets, next_write_id);
         for (position, drive) in chosen.into_iter().enumerate() {
-            placement.aim(Put { position: position as u8, place: ChunkPlace { drive, write: sealed.id.0 } });
+            state.assign(Put { position: position as u8, place: ChunkLocation { drive, write: encoded.id.0 } });
         }
-        self.carry_out(placement).await
+        self.drive_to_completion(state).await
     }
 
     /// Writes one chunk to a given drive, with the maximum timeout.
     pub async fn write_one(&self, drive: DriveId, chunk: ChunkRecord) -> Result<(), ChunkError> {
-        let (store, &ChunkName { position, write, .. }) = (self.drives.get(drive)?, chunk.head.name());
-        let put = Put { position, place: ChunkPlace { drive, write } };
-        let mut putting: Putting = Box::pin(async move { (put, store.put(chunk).await) });
-        if let Ok((_, answer)) = timeout(PATIENCE_MAX, &mut putting).await {
-            return answer;
+        let (store, &ChunkName { position, write, .. }) = (self.drives.get(drive)?, chunk.header.name());
+        let put = Put { position, place: ChunkLocation { drive, write } };
+        let mut future: PutFuture = Box::pin(async move { (put, store.put(chunk).await) });
+        if let Ok((_, result)) = timeout(PUT_TIMEOUT_MAX, &mut future).await {
+            return result;
         }
-        let error = self.late(drive, PATIENCE_MAX);
-        self.hear_out(FuturesUnordered::from_iter([putting]));
+        let error = self.record_timeout(drive, PUT_TIMEOUT_MAX);
+        self.drain_in_background(FuturesUnordered::from_iter([future]));
         Err(error)
     }
 
-    async fn carry_out(&self, mut placement: Placement<'_>) -> Result<WrittenStripe, WriteStripeError> {
+    async fn drive_to_completion(&self, mut state: WriteState<'_>) -> Result<WrittenStripe, WriteStripeError> {
         let mut puts = FuturesUnordered::new();
         // When the latest put started, and how long after that the timeout is checked next.
-        let (mut began, mut look) = (Instant::now(), PATIENCE_MIN);
+        let (mut started, mut check_after) = (Instant::now(), PUT_TIMEOUT_MIN);
         loop {
-            while let Some(put) = placement.waiting.pop() {
+            while let Some(put) = state.waiting.pop() {
                 match self.drives.get(put.place.drive) {
                     Ok(store) => {
-                        placement.attempts.insert(placement.attempt(put));
-                        placement.under_way.push((put, Instant::now()));
-                        puts.push(self.put(store, placement.sealed, put));
-                        (began, look) = (Instant::now(), PATIENCE_MIN);
+                        state.attempts.insert(state.attempt(put));
+                        state.in_flight.push((put, Instant::now()));
+                        puts.push(self.put(store, state.encoded, put));
+                        (started, check_after) = (Instant::now(), PUT_TIMEOUT_MIN);
                     }
                     // The drive was not contacted, so there is no orphan.
-                    Err(error) => placement.on_failed(put, error),
+                    Err(error) => state.on_failed(put, error),
                 }
             }
             // Even if too few drives remain, wait for the other puts, so that the retry knows all failing drives.
-            match timeout_at(began + look, puts.next()).await {
-                Ok(None) => return placement.finish(),
-                Ok(Some((put, answer))) => placement.on_answer(put, answer),
-                Err(_) if look < placement.patience() => look += PATIENCE_MIN,
-                Err(_) => self.leave_behind(&mut placement, std::mem::take(&mut puts), look),
+            match timeout_at(started + check_after, puts.next()).await {
+                Ok(None) => return state.finish(),
+                Ok(Some((put, result))) => state.on_result(put, result),
+                Err(_) if check_after < state.put_timeout() => check_after += PUT_TIMEOUT_MIN,
+                Err(_) => self.abandon_puts(&mut state, std::mem::take(&mut puts), check_after),
             }
         }
     }
 
     /// Abandons the puts in flight. Any chunk that they store later is an orphan.
-    fn leave_behind(&self, placement: &mut Placement<'_>, puts: FuturesUnordered<Putting>, waited: Duration) {
-        for (put, _) in std::mem::take(&mut placement.under_way) {
-            placement.on_failed(put, self.late(put.place.drive, waited));
+    fn abandon_puts(&self, state: &mut WriteState<'_>, puts: FuturesUnordered<PutFuture>, waited: Duration) {
+        for (put, _) in std::mem::take(&mut state.in_flight) {
+            state.on_failed(put, self.record_timeout(put.place.drive, waited));
         }
-        self.hear_out(puts);
+        self.drain_in_background(puts);
     }
 
     /// Marks the drive as a straggler and returns the timeout error.
-    fn late(&self, drive: DriveId, waited: Duration) -> ChunkError {
-        self.stragglers.left_behind(drive);
+    fn record_timeout(&self, drive: DriveId, waited: Duration) -> ChunkError {
+        self.stragglers.record_abandoned(drive);
         ChunkError::Unavailable(drive, format!("chunk write timed out after {} s", waited.as_secs()).into())
     }
 
-    fn hear_out(&self, mut puts: FuturesUnordered<Putting>) {
+    fn drain_in_background(&self, mut puts: FuturesUnordered<PutFuture>) {
         let stragglers = Arc::clone(&self.stragglers);
         tokio::spawn(async move {
-            while let Some((put, answer)) = puts.next().await {
-                stragglers.answered(put.place.drive, answer.is_ok());
+            while let Some((put, result)) = puts.next().await {
+                stragglers.record_finished(put.place.drive, result.is_ok());
             }
         });
     }
 
-    fn put(&self, store: Arc<dyn ChunkStore>, sealed: &SealedStripe, put: Put) -> Putting {
+    fn put(&self, store: Arc<dyn ChunkStore>, encoded: &EncodedStripe, put: Put) -> PutFuture {
         let Put { position, place } = put;
-        if place.write == sealed.id.0 {
-            let chunk = sealed.renamed(position, place.write);
+        if place.write == encoded.id.0 {
+            let chunk = encoded.chunk_for_attempt(position, place.write);
             return Box::pin(async move { (put, store.put(chunk).await) });
         }
-        let (pool, sealed) = (self.pool.clone(), sealed.clone());
+        let (pool, encoded) = (self.pool.clone(), encoded.clone());
         Box::pin(async move {
-            let bytes = sealed.shape.chunk_bytes as usize;
-            let chunk = pool.run(bytes, move || sealed.renamed(position, place.write)).await;
+            let bytes = encoded.shape.chunk_bytes as usize;
+            let chunk = pool.run(bytes, move || encoded.chunk_for_attempt(position, place.write)).await;
             (put, store.put(chunk).await)
         })
     }
 }
 
-impl<'a> Placement<'a> {
+impl<'a> WriteState<'a> {
     fn new(
         writer: &'a StripeWriter,
-        sealed: &'a SealedStripe,
+        encoded: &'a EncodedStripe,
         targets: Targets<'a>,
-        fresh: &'a mut (dyn FnMut() -> WriteId + Send),
+        next_write_id: &'a mut (dyn FnMut() -> WriteId + Send),
     ) -> Self {
-        let places = vec![None; sealed.shape.geometry.positions()];
+        let places = vec![None; encoded.shape.geometry.positions()];
         let (failed, attempts) = (BTreeSet::new(), BTreeSet::new());
-        let (waiting, under_way, faults) = (Vec::new(), Vec::new(), Vec::new());
+        let (waiting, in_flight, faults) = (Vec::new(), Vec::new(), Vec::new());
         Self {
             writer,
-            sealed,
+            encoded,
             targets,
-            fresh,
+            next_write_id,
             places,
             failed,
             waiting,
-            under_way,
+            in_flight,
             slowest: None,
             attempts,
             faults,
-            short: false,
+            too_few_drives: false,
         }
     }
 
     fn attempt(&self, put: Put) -> Attempt {
-        let chunk = ChunkName { stripe: self.sealed.id, position: put.position, write: put.place.write };
+        let chunk = ChunkName { stripe: self.encoded.id, position: put.position, write: put.place.write };
         Attempt { drive: put.place.drive, chunk }
     }
 
-    fn aim(&mut self, put: Put) {
+    fn assign(&mut self, put: Put) {
         self.places[put.position as usize] = Some(put.place);
         self.waiting.push(put);
     }
 
-    fn aim_elsewhere(&mut self, position: u8) {
+    fn reassign(&mut self, position: u8) {
         self.places[position as usize] = None;
-        if self.short {
+        if self.too_few_drives {
             return;
         }
         let taken: Vec<DriveId> = self.places.iter().flatten().map(|place| place.drive).collect();
-        let (Targets { ring, usable }, owing) = (self.targets, self.writer.stragglers.owing());
-        match ring.next(self.sealed.id, &taken, &|drive| {
-            usable(drive) && !self.failed.contains(&drive) && !owing.contains(&drive)
+        let (Targets { ring, usable }, pending) = (self.targets, self.writer.stragglers.pending());
+        match ring.next(self.encoded.id, &taken, &|drive| {
+            usable(drive) && !self.failed.contains(&drive) && !pending.contains(&drive)
         }) {
             Some(drive) => {
-                let write = (self.fresh)();
-                self.aim(Put { position, place: ChunkPlace { drive, write } });
+                let write = (self.next_write_id)();
+                self.assign(Put { position, place: ChunkLocation { drive, write } });
             }
-            None => self.short = true,
+            None => self.too_few_drives = true,
         }
     }
 
     /// The timeout for the puts in flight. It is the maximum if most drives are slow, or if abandoning the slow ones
     /// would fail the write.
-    fn patience(&self) -> Duration {
-        let (geometry, owing) = (self.sealed.shape.geometry, self.writer.stragglers.owing());
-        let Some(slowest) = self.slowest.filter(|_| self.under_way.len() <= geometry.m()) else { return PATIENCE_MAX };
-        let is_late = |drive| owing.contains(&drive) || self.under_way.iter().any(|(put, _)| put.place.drive == drive);
-        let is_left = |drive| (self.targets.usable)(drive) && !self.failed.contains(&drive) && !is_late(drive);
-        match geometry.fit(self.targets.ring.count(&is_left)) {
+    fn put_timeout(&self) -> Duration {
+        let (geometry, pending) = (self.encoded.shape.geometry, self.writer.stragglers.pending());
+        let Some(slowest) = self.slowest.filter(|_| self.in_flight.len() <= geometry.m()) else {
+            return PUT_TIMEOUT_MAX;
+        };
+        let is_late =
+            |drive| pending.contains(&drive) || self.in_flight.iter().any(|(put, _)| put.place.drive == drive);
+        let is_remaining = |drive| (self.targets.usable)(drive) && !self.failed.contains(&drive) && !is_late(drive);
+        match geometry.fit(self.targets.ring.count(&is_remaining)) {
             Some(fitting) if fitting == geometry || self.writer.may_narrow => {
-                (PATIENCE_TIMES * slowest).clamp(PATIENCE_MIN, PATIENCE_MAX)
+                (PUT_TIMEOUT_FACTOR * slowest).clamp(PUT_TIMEOUT_MIN, PUT_TIMEOUT_MAX)
             }
-            _ => PATIENCE_MAX,
+            _ => PUT_TIMEOUT_MAX,
         }
     }
 
-    fn on_answer(&mut self, put: Put, answer: Result<(), ChunkError>) {
-        let at = self.under_way.iter().position(|(other, _)| other.position == put.position);
-        let (_, began) = self.under_way.remove(at.expect("a completed put was in flight"));
-        match answer {
-            Ok(()) => self.slowest = self.slowest.max(Some(began.elapsed())),
+    fn on_result(&mut self, put: Put, result: Result<(), ChunkError>) {
+        let at = self.in_flight.iter().position(|(other, _)| other.position == put.position);
+        let (_, started) = self.in_flight.remove(at.expect("a completed put was in flight"));
+        match result {
+            Ok(()) => self.slowest = self.slowest.max(Some(started.elapsed())),
             Err(error) => self.on_failed(put, error),
         }
     }
@@ -328,29 +331,29 @@ impl<'a> Placement<'a> {
         let Put { position, place } = put;
         // A full drive is logged by its own node, with its path and not once for each write.
         if !matches!(error, ChunkError::Full(_)) {
-            tracing::warn!(stripe = %self.sealed.id, position, drive = %place.drive, %error, "chunk write to drive failed");
+            tracing::warn!(stripe = %self.encoded.id, position, drive = %place.drive, %error, "chunk write to drive failed");
         }
         self.faults.push(PositionFault { position, drive: place.drive, error });
         self.failed.insert(place.drive);
-        self.aim_elsewhere(position);
+        self.reassign(position);
     }
 
     fn finish(self) -> Result<WrittenStripe, WriteStripeError> {
-        let Self { sealed, targets, places, failed, mut attempts, faults, short, .. } = self;
-        if short {
+        let Self { encoded, targets, places, failed, mut attempts, faults, too_few_drives, .. } = self;
+        if too_few_drives {
             return Err(WriteStripeError::TooFewDrives {
-                stripe: sealed.id,
-                wanted: sealed.shape.geometry.positions(),
+                stripe: encoded.id,
+                wanted: encoded.shape.geometry.positions(),
                 usable: targets.ring.count(&|drive| (targets.usable)(drive) && !failed.contains(&drive)),
                 attempts: attempts.into_iter().collect(),
                 faults,
             });
         }
-        let positions: Vec<ChunkPlace> =
+        let positions: Vec<ChunkLocation> =
             places.into_iter().map(|place| place.expect("every position has a location")).collect();
         let drives: BTreeSet<DriveId> = positions.iter().map(|place| place.drive).collect();
         assert_eq!(drives.len(), positions.len(), "a stripe's chunks are on distinct drives");
-        let places = StripePlaces { id: sealed.id, shape: sealed.shape, positions };
+        let places = StripePlacement { id: encoded.id, shape: encoded.shape, positions };
         for (place, position) in places.positions.iter().zip(0..) {
             let kept = attempts.remove(&Attempt { drive: place.drive, chunk: places.chunk(position) });
             assert!(kept, "every placed chunk was attempted");

@@ -13,7 +13,7 @@ use cairn_core::{ChunkError, ChunkStore, DriveId, Drives, NodeId, Ring, RingDriv
 
 pub use memory_drive::{DriveFault, MemoryDrive};
 
-use crate::stripe_reader::Faults;
+use crate::stripe_reader::FaultReporter;
 
 /// The drives of one node.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl MemoryDrives {
     }
 
     /// Returns an unused write id.
-    pub fn fresh(&self) -> WriteId {
+    pub fn next_write_id(&self) -> WriteId {
         WriteId { session: SessionId(1), counter: self.next_write.fetch_add(1, Ordering::Relaxed) }
     }
 }
@@ -62,7 +62,7 @@ impl FaultLog {
     }
 }
 
-impl Faults for FaultLog {
+impl FaultReporter for FaultLog {
     fn report(&self, stripe: StripeId, position: u8, drive: DriveId, error: &ChunkError) {
         let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
         reports.push((stripe, position, drive, error.clone()));
@@ -70,7 +70,7 @@ impl Faults for FaultLog {
 }
 
 /// Deterministic pseudo-random bytes.
-pub fn bytes_of(seed: u64, length: usize) -> Bytes {
+pub fn seeded_bytes(seed: u64, length: usize) -> Bytes {
     let mut bytes = vec![0; length];
     blake3::Hasher::new().update(&seed.to_be_bytes()).finalize_xof().fill(&mut bytes);
     Bytes::from(bytes)

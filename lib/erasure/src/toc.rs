@@ -70,7 +70,7 @@ impl TocEntry {
 pub enum InvalidToc {
     /// The input is too short. Retry with the last `bytes` bytes of the stripe's data.
     #[error("the table of contents takes the last {bytes} bytes of the stripe's data")]
-    Longer { bytes: usize },
+    Truncated { bytes: usize },
     /// Written by a newer release. The stripe is not damaged.
     #[error(
         "table of contents has version {found}, but this release supports up to {TOC_VERSION}; run a newer release"
@@ -121,7 +121,7 @@ impl TocWriter {
 /// [`InvalidToc::Truncated`] gives the required length.
 pub fn read_toc(stripe: StripeId, tail: &[u8]) -> Result<Vec<TocEntry>, InvalidToc> {
     let Some((before, trailer)) = tail.split_last_chunk::<TRAILER_BYTES>() else {
-        return Err(InvalidToc::Longer { bytes: TRAILER_BYTES });
+        return Err(InvalidToc::Truncated { bytes: TRAILER_BYTES });
     };
     if trailer[..8] != MAGIC {
         return Err(InvalidToc::Malformed("bad magic"));
@@ -137,7 +137,7 @@ pub fn read_toc(stripe: StripeId, tail: &[u8]) -> Result<Vec<TocEntry>, InvalidT
         return Err(InvalidToc::Malformed("too many entries"));
     }
     if before.len() < length {
-        return Err(InvalidToc::Longer { bytes: length + TRAILER_BYTES });
+        return Err(InvalidToc::Truncated { bytes: length + TRAILER_BYTES });
     }
     let entries = &before[before.len() - length..];
     if checksum(entries, trailer) != trailer[CHECKSUM_AT..] {

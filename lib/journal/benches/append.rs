@@ -11,10 +11,10 @@ use std::time::Instant;
 use bytes::Bytes;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
-use cairn_journal::files::real::RealFiles;
+use cairn_journal::files::real::RealFs;
 use cairn_journal::{
-    Append, BodyReader, Damage, Doomed, File, Files, Journal, JournalHandle, Options, Owner, OwnerKind, RecordHead,
-    RecordInfo, RecordName, Shell,
+    Append, BodyReader, Damage, DeleteCandidates, File, FileSystem, Journal, JournalHandle, Options, OwnerKind,
+    RecordHeader, RecordInfo, RecordName, RecoveryHandler, WriterMode,
 };
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 
@@ -26,10 +26,10 @@ const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 
 /// Accepts every record.
-struct Nobody;
+struct AcceptAll;
 
-impl Owner for Nobody {
-    fn verify(&mut self, _: &RecordHead, _: &BodyReader<'_>) -> bool {
+impl RecoveryHandler for AcceptAll {
+    fn verify(&mut self, _: &RecordHeader, _: &BodyReader<'_>) -> bool {
         true
     }
     fn found(&mut self, _: &RecordInfo) {}
@@ -42,7 +42,7 @@ fn directory() -> tempfile::TempDir {
 
 fn journal(dir: &Path) -> Journal {
     let options = Options::new(OwnerKind(*b"bench\0\0\0"), SystemClock::start(), SystemEntropy::shared());
-    Journal::open(RealFiles::shared(), dir, options, &mut Nobody).expect("a journal opens").0
+    Journal::open(RealFs::shared(), dir, options, &mut AcceptAll).expect("a journal opens").0
 }
 
 /// Uses a static body, so that creating it is not measured.
@@ -55,33 +55,33 @@ fn record(body_bytes: usize) -> Append {
 
 /// Appends and removes old segments, so that the disk does not fill up.
 fn append(journal: &mut Journal, records: Vec<Append>) {
-    let places = journal.append_group(records).expect("the disk has free space");
-    let last = places.last().expect("there is at least one record").segment;
+    let locations = journal.append_group(records).expect("the disk has free space");
+    let last = locations.last().expect("there is at least one record").segment;
     journal.remove_segments_below(last).expect("segments can be removed");
 }
 
 /// The baseline: sequential writes and syncs to a preallocated file.
-struct Bare {
+struct RawFile {
     file: Arc<dyn File>,
     at: u64,
 }
 
-impl Bare {
+impl RawFile {
     const LENGTH: u64 = 256 << 20;
 
     fn new(dir: &Path) -> Self {
-        let file = RealFiles.create(&dir.join("bare")).expect("a file can be made");
+        let file = RealFs.create(&dir.join("bare")).expect("a file can be made");
         file.allocate(Self::LENGTH).expect("the disk has free space");
         file.sync_data().expect("the disk syncs");
         Self { file, at: 0 }
     }
 
     fn write(&mut self, bytes: &Bytes) {
-        self.write_in_a_row(PLAIN, bytes, 1);
+        self.write_in_a_row(BUFFERED, bytes, 1);
     }
 
     /// Writes the bytes `times` times and syncs once.
-    fn write_in_a_row(&mut self, way: Way, bytes: &Bytes, times: u64) {
+    fn write_in_a_row(&mut self, write_fn: WriteFn, bytes: &Bytes, times: u64) {
         let length = (bytes.len() as u64).next_multiple_of(4096);
         if self.at + times * length > Self::LENGTH {
             self.file.punch(0, Self::LENGTH).expect("the file can be punched");
@@ -89,7 +89,7 @@ impl Bare {
             self.at = 0;
         }
         for _ in 0..times {
-            way(&*self.file, std::slice::from_ref(bytes), self.at).expect("the write succeeds");
+            write_fn(&*self.file, std::slice::from_ref(bytes), self.at).expect("the write succeeds");
             self.at += length;
         }
         self.file.sync_data().expect("the disk syncs");
@@ -97,27 +97,27 @@ impl Bare {
 }
 
 /// Buffered I/O, or direct I/O from a huge page as the journal uses for large groups.
-type Way = fn(&dyn File, &[Bytes], u64) -> std::io::Result<()>;
-const PLAIN: Way = |file, parts, at| file.write_all_vectored_at(parts, at);
-const DIRECT: Way = |file, parts, at| file.write_all_vectored_at_device(parts, at);
+type WriteFn = fn(&dyn File, &[Bytes], u64) -> std::io::Result<()>;
+const BUFFERED: WriteFn = |file, parts, at| file.write_all_vectored_at(parts, at);
+const DIRECT: WriteFn = |file, parts, at| file.write_all_vectored_at_direct(parts, at);
 
 /// Interleaves three variants, so that background load affects them equally. Prints the minimum and median of each.
-fn by_turns(_: &mut Criterion) {
-    const TURNS: usize = 300;
+fn interleaved(_: &mut Criterion) {
+    const ROUNDS: usize = 300;
     let dir = directory();
-    let mut bare = Bare::new(dir.path());
+    let mut raw = RawFile::new(dir.path());
     let block = Bytes::from(vec![42; KIB]);
     let mut sync_core = journal(&dir.path().join("sync"));
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime starts");
     let handle = start(&dir.path().join("handle"));
     let mut times = [const { Vec::new() }; 3];
-    for _ in 0..TURNS {
+    for _ in 0..ROUNDS {
         let mut time = |which: usize, act: &mut dyn FnMut()| {
             let start = Instant::now();
             act();
             times[which].push(start.elapsed());
         };
-        time(0, &mut || bare.write(&block));
+        time(0, &mut || raw.write(&block));
         time(1, &mut || append(&mut sync_core, vec![record(KIB)]));
         time(2, &mut || {
             black_box(runtime.block_on(handle.append(record(KIB))).expect("the write succeeds"));
@@ -125,16 +125,16 @@ fn by_turns(_: &mut Criterion) {
     }
     for (name, mut times) in ["bare write and sync", "journal", "handle"].into_iter().zip(times) {
         times.sort_unstable();
-        println!("1 KiB interleaved, {name}: min {:?}, median {:?}", times[0], times[TURNS / 2]);
+        println!("1 KiB interleaved, {name}: min {:?}, median {:?}", times[0], times[ROUNDS / 2]);
     }
 }
 
-fn alone(criterion: &mut Criterion) {
+fn single_append(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("1 KiB alone");
     let dir = directory();
-    let mut bare = Bare::new(dir.path());
+    let mut raw = RawFile::new(dir.path());
     let block = Bytes::from(vec![42; KIB]);
-    group.bench_function("bare write and sync", |bench| bench.iter(|| bare.write(&block)));
+    group.bench_function("bare write and sync", |bench| bench.iter(|| raw.write(&block)));
     let mut sync_core = journal(&dir.path().join("sync"));
     group.bench_function("journal", |bench| bench.iter(|| append(&mut sync_core, vec![record(KIB)])));
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime starts");
@@ -145,21 +145,21 @@ fn alone(criterion: &mut Criterion) {
     group.finish();
 }
 
-fn crowd(criterion: &mut Criterion) {
-    const CROWD: usize = 64;
+fn group_commit(criterion: &mut Criterion) {
+    const WRITERS: usize = 64;
     let mut group = criterion.benchmark_group("64 times 1 KiB");
-    group.throughput(Throughput::Elements(CROWD as u64));
+    group.throughput(Throughput::Elements(WRITERS as u64));
     let dir = directory();
     let mut sync_core = journal(&dir.path().join("sync"));
     group.bench_function("one sync each", |bench| {
-        bench.iter(|| (0..CROWD).for_each(|_| append(&mut sync_core, vec![record(KIB)])));
+        bench.iter(|| (0..WRITERS).for_each(|_| append(&mut sync_core, vec![record(KIB)])));
     });
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime starts");
     let handle = start(&dir.path().join("handle"));
     group.bench_function("gathered", |bench| {
         bench.iter(|| {
             runtime.block_on(async {
-                let appends: Vec<_> = (0..CROWD)
+                let appends: Vec<_> = (0..WRITERS)
                     .map(|_| {
                         let handle = handle.clone();
                         tokio::spawn(async move { handle.append(record(KIB)).await })
@@ -175,7 +175,7 @@ fn crowd(criterion: &mut Criterion) {
 }
 
 /// The number of rounds for each side of a comparison.
-const TURNS: usize = 9;
+const ROUNDS: usize = 9;
 
 #[derive(Clone, Copy)]
 enum Ratio {
@@ -186,22 +186,22 @@ enum Ratio {
 }
 
 /// Interleaves a variant and its baseline, and prints their medians and ratio.
-fn against<'a>(what: &str, aim: &str, ratio: Ratio, ours: &'a mut dyn FnMut(), floor: &'a mut dyn FnMut()) {
+fn compare<'a>(what: &str, aim: &str, ratio: Ratio, ours: &'a mut dyn FnMut(), baseline: &'a mut dyn FnMut()) {
     let mut times = [const { Vec::new() }; 2];
-    for _ in 0..TURNS {
-        for (times, act) in times.iter_mut().zip([&mut *ours, &mut *floor]) {
+    for _ in 0..ROUNDS {
+        for (times, act) in times.iter_mut().zip([&mut *ours, &mut *baseline]) {
             let began = Instant::now();
             act();
             times.push(began.elapsed());
         }
     }
     times.iter_mut().for_each(|times| times.sort_unstable());
-    let [ours, floor] = times.map(|times| times[TURNS / 2].as_secs_f64());
+    let [ours, baseline] = times.map(|times| times[ROUNDS / 2].as_secs_f64());
     let (ratio, word) = match ratio {
-        Ratio::Speed => (floor / ours, "as fast"),
-        Ratio::Time => (ours / floor, "as long"),
+        Ratio::Speed => (baseline / ours, "as fast"),
+        Ratio::Time => (ours / baseline, "as long"),
     };
-    println!("{what}: {:.2} ms against {:.2} ms, {ratio:.2} times {word} (aim: {aim})", ours * 1e3, floor * 1e3);
+    println!("{what}: {:.2} ms against {:.2} ms, {ratio:.2} times {word} (aim: {aim})", ours * 1e3, baseline * 1e3);
 }
 
 /// Compares each performance target with its baseline.
@@ -210,9 +210,9 @@ fn ratios(_: &mut Criterion) {
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime starts");
     let handle = start(&dir.path().join("handle"));
     let mut one_each = journal(&dir.path().join("one-each"));
-    let mut bare = Bare::new(dir.path());
+    let mut raw = RawFile::new(dir.path());
     // Closed-loop writers: each appends its next record when the previous one is acknowledged.
-    let gathered = |each: usize, writers: usize, rounds: usize| {
+    let grouped = |each: usize, writers: usize, rounds: usize| {
         runtime.block_on(async {
             let mut appends = tokio::task::JoinSet::new();
             for _ in 0..writers {
@@ -229,38 +229,38 @@ fn ratios(_: &mut Criterion) {
             handle.remove_segments_below(next).await.expect("segments can be removed");
         });
     };
-    against(
+    compare(
         "64 writers of 1 KiB, four times, and as many with one sync each",
         "at least 20",
         Ratio::Speed,
-        &mut || gathered(KIB, 64, 4),
+        &mut || grouped(KIB, 64, 4),
         &mut || (0..256).for_each(|_| append(&mut one_each, vec![record(KIB)])),
     );
     let kibibyte = Bytes::from(vec![42; KIB]);
-    against(
+    compare(
         "the same, and as many bare writes with one sync each",
         "at least 20",
         Ratio::Speed,
-        &mut || gathered(KIB, 64, 4),
-        &mut || (0..256).for_each(|_| bare.write(&kibibyte)),
+        &mut || grouped(KIB, 64, 4),
+        &mut || (0..256).for_each(|_| raw.write(&kibibyte)),
     );
     // A raw write of the size of one group of 64 records, into new blocks: the upper bound for any journal.
     let group = Bytes::from(vec![42; 92 * KIB]);
-    against(
+    compare(
         "the same, and as many bytes written bare, one sync for each time",
         "none",
         Ratio::Speed,
-        &mut || gathered(KIB, 64, 4),
-        &mut || (0..4).for_each(|_| bare.write_in_a_row(DIRECT, &group, 1)),
+        &mut || grouped(KIB, 64, 4),
+        &mut || (0..4).for_each(|_| raw.write_in_a_row(DIRECT, &group, 1)),
     );
-    against(
+    compare(
         "50 appends of 1 KiB one after the other, and bare writes with a sync each",
         "at most 1.3",
         Ratio::Time,
         &mut || (0..50).for_each(|_| append(&mut one_each, vec![record(KIB)])),
-        &mut || (0..50).for_each(|_| bare.write(&kibibyte)),
+        &mut || (0..50).for_each(|_| raw.write(&kibibyte)),
     );
-    against(
+    compare(
         "50 appends of 1 KiB one after the other through the writer's thread, and the same",
         "at most 1.3",
         Ratio::Time,
@@ -269,35 +269,35 @@ fn ratios(_: &mut Criterion) {
                 black_box(runtime.block_on(handle.append(record(KIB))).expect("the disk takes it"));
             });
         },
-        &mut || (0..50).for_each(|_| bare.write(&kibibyte)),
+        &mut || (0..50).for_each(|_| raw.write(&kibibyte)),
     );
     let mebibyte = Bytes::from(vec![42; MIB]);
-    for (how, way) in [("plainly", PLAIN), ("with direct I/O", DIRECT)] {
+    for (how, write_fn) in [("plainly", BUFFERED), ("with direct I/O", DIRECT)] {
         // Records occupy whole blocks. Including overhead, the first size fills four and the second needs a fifth.
         for (what, each) in
             [("records that take 16 KiB", 16 * KIB - 256), ("bodies of 16 KiB, which take 20", 16 * KIB)]
         {
-            against(
+            compare(
                 &format!("64 writers of {what}, 32 times, and 32 MiB written {how}, a sync for each MiB"),
                 "at least 0.8",
                 Ratio::Speed,
-                &mut || gathered(each, 64, 32),
-                &mut || (0..32).for_each(|_| bare.write_in_a_row(way, &mebibyte, 1)),
+                &mut || grouped(each, 64, 32),
+                &mut || (0..32).for_each(|_| raw.write_in_a_row(write_fn, &mebibyte, 1)),
             );
         }
-        against(
+        compare(
             &format!("the same, and 32 MiB written {how} with one sync at the end"),
             "none",
             Ratio::Speed,
-            &mut || gathered(16 * KIB, 64, 32),
-            &mut || bare.write_in_a_row(way, &mebibyte, 32),
+            &mut || grouped(16 * KIB, 64, 32),
+            &mut || raw.write_in_a_row(write_fn, &mebibyte, 32),
         );
-        against(
+        compare(
             &format!("16 chunks of 4 MiB from four writers, and 64 MiB written {how} with one sync at the end"),
             "at least 0.9",
             Ratio::Speed,
-            &mut || gathered(4 * MIB, 4, 4),
-            &mut || bare.write_in_a_row(way, &mebibyte, 64),
+            &mut || grouped(4 * MIB, 4, 4),
+            &mut || raw.write_in_a_row(write_fn, &mebibyte, 64),
         );
     }
 }
@@ -312,27 +312,27 @@ fn deleting(_: &mut Criterion) {
             let chunk = Append::new(name, Bytes::new(), vec![Bytes::from_static(&[42; 64 * KIB])]);
             (writing.append_group(vec![chunk]).expect("the disk has free space")[0], name)
         });
-        let doomed: Doomed = written.collect();
+        let candidates: DeleteCandidates = written.collect();
         // Reopening seals the segment.
         drop(writing);
-        (journal(dir.path()), doomed, dir)
+        (journal(dir.path()), candidates, dir)
     };
     let deleter = |together: bool| {
-        let mut journals: Vec<_> = (0..TURNS).map(filled).collect();
+        let mut journals: Vec<_> = (0..ROUNDS).map(filled).collect();
         move || {
-            let (mut journal, mut doomed, _dir) = journals.pop().expect("there is one for each turn");
-            while let Some((&place, name)) = doomed.first_key_value() {
-                if together && let Some(stretch) = journal.stretch_around(place, &doomed) {
-                    doomed.retain(|place, _| !stretch.places().contains(place));
-                    journal.punch_stretch(stretch).expect("the disk makes holes");
+            let (mut journal, mut candidates, _dir) = journals.pop().expect("there is one for each turn");
+            while let Some((&location, name)) = candidates.first_key_value() {
+                if together && let Some(batch) = journal.find_punch_batch(location, &candidates) {
+                    candidates.retain(|location, _| !batch.locations().contains(location));
+                    journal.punch_batch(batch).expect("the disk makes holes");
                 } else {
-                    journal.punch(place, name).expect("the disk makes holes");
-                    doomed.remove(&place);
+                    journal.punch(location, name).expect("the disk makes holes");
+                    candidates.remove(&location);
                 }
             }
         }
     };
-    against(
+    compare(
         "256 chunks of 64 KiB deleted in batches, and one by one",
         "none",
         Ratio::Speed,
@@ -342,12 +342,13 @@ fn deleting(_: &mut Criterion) {
 }
 
 fn start(dir: &Path) -> JournalHandle {
-    JournalHandle::start(journal(dir), Shell::Thread, "bench", JournalHandle::QUEUE_BYTES).expect("a thread starts")
+    JournalHandle::start(journal(dir), WriterMode::Thread, "bench", JournalHandle::QUEUE_BYTES)
+        .expect("a thread starts")
 }
 
 criterion_group! {
     name = benches;
     config = Criterion::default().sample_size(20);
-    targets = ratios, deleting, by_turns, alone, crowd
+    targets = ratios, deleting, interleaved, single_append, group_commit
 }
 criterion_main!(benches);

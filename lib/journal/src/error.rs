@@ -7,9 +7,9 @@ use std::sync::Arc;
 use rustix::io::Errno;
 
 use crate::format::Newer;
+use crate::location::RecordLocation;
 use crate::name::RecordName;
 use crate::options::OwnerKind;
-use crate::place::Place;
 
 /// A failed journal operation. Broken invariants are assertions, not errors.
 #[derive(Debug, thiserror::Error)]
@@ -41,14 +41,14 @@ pub enum JournalError {
     Closed,
     /// The record was punched or its segment removed. Look up its location again.
     #[error("{0} was deleted")]
-    Gone(Place),
+    Gone(RecordLocation),
     /// The record's envelope or header is corrupt. Use another copy and report the fault.
-    #[error("{place} is damaged: {what}")]
-    Damaged { place: Place, what: &'static str },
+    #[error("{location} is damaged: {what}")]
+    Damaged { location: RecordLocation, what: &'static str },
     /// The location holds a different, intact record. Look up the location again.
-    #[error("{place} holds {found:?}, not {expected:?}")]
+    #[error("{location} holds {found:?}, not {expected:?}")]
     WrongName {
-        place: Place,
+        location: RecordLocation,
         /// Boxed to keep `Result`s small.
         expected: Box<RecordName>,
         found: Box<RecordName>,
@@ -63,7 +63,7 @@ pub enum JournalError {
 
 impl JournalError {
     /// Whether the error concerns specific blocks and not the whole device, so that other records may be readable.
-    pub fn is_bad_place(&self) -> bool {
+    pub fn is_media_error(&self) -> bool {
         let Self::Io { source, .. } = self else { return false };
         // Failed transfer, medium error, target error, and checksum failures in lower layers.
         let bad = [Errno::IO, Errno::NODATA, Errno::REMOTEIO, Errno::ILSEQ, Errno::BADMSG, Errno::UCLEAN];

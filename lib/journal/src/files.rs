@@ -12,14 +12,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 mod aligned;
+pub mod capabilities;
 #[cfg(test)]
 mod conformance;
 mod direct;
 pub mod faulty;
-pub mod fitness;
-pub mod impatient;
 pub mod real;
 pub mod reserve;
+pub mod timeout;
 
 /// Whether an error means that the filesystem, or a quota on it, has no space.
 pub fn is_full(error: &io::Error) -> bool {
@@ -42,7 +42,7 @@ pub struct Space {
 }
 
 /// Path operations. Paths are absolute or relative to the working directory.
-pub trait Files: Send + Sync + Debug + 'static {
+pub trait FileSystem: Send + Sync + Debug + 'static {
     /// Creates a file for reading and writing. Fails with `AlreadyExists` if it exists.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>>;
     /// Opens a file for reading and writing.
@@ -69,7 +69,7 @@ pub trait File: Send + Sync + Debug + 'static {
     fn write_all_vectored_at(&self, parts: &[Bytes], offset: u64) -> io::Result<()>;
     /// Like [`Self::write_all_vectored_at`], using direct I/O if the write is block-aligned and the filesystem supports
     /// it. A sync is still required.
-    fn write_all_vectored_at_device(&self, parts: &[Bytes], offset: u64) -> io::Result<()> {
+    fn write_all_vectored_at_direct(&self, parts: &[Bytes], offset: u64) -> io::Result<()> {
         self.write_all_vectored_at(parts, offset)
     }
     /// Fills the buffer, or fails with `UnexpectedEof`.
@@ -77,9 +77,9 @@ pub trait File: Send + Sync + Debug + 'static {
     /// Reads only from the page cache. Returns `Ok(false)` on a miss, leaving the buffer's contents unspecified.
     fn read_exact_at_cached(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool>;
     /// Reads from the device with direct I/O, at any offset and length. May fail with `Unsupported`.
-    fn read_exact_at_device(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
+    fn read_exact_at_direct(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
     /// Hints that the range will be read soon. Does not block.
-    fn will_read(&self, offset: u64, length: u64) {
+    fn prefetch(&self, offset: u64, length: u64) {
         let _ = (offset, length);
     }
     /// Makes all writes durable (fdatasync). After an error, unsynced writes are in an unknown state, and a successful

@@ -18,7 +18,7 @@ pub(crate) use envelope::{ENVELOPE_BYTES, Envelope};
 pub(crate) use footer::Footer;
 pub(crate) use group::{DurableEnd, Group};
 pub use layout::BLOCK_BYTES;
-pub(crate) use layout::{STEP_BYTES, begin, block_of, is_small, stored_bytes, whole_blocks};
+pub(crate) use layout::{STEP_BYTES, block_start, is_small, record_offset, round_up_to_block, stored_bytes};
 pub(crate) use segment::SegmentHeader;
 
 /// The version of all structures, except record lists with shared blocks.
@@ -35,12 +35,12 @@ pub(crate) type Nonce = [u8; 16];
 
 /// The result of decoding a structure.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Look<T> {
-    Sound(T),
+pub(crate) enum Decoded<T> {
+    Valid(T),
     /// All bytes are zero.
     Zero,
     /// Corrupt, or a different structure.
-    Bad,
+    Invalid,
     /// Intact, but of a newer version.
     Newer(Newer),
 }
@@ -65,9 +65,9 @@ fn checksum(context: &str, parts: &[&[u8]]) -> [u8; CHECKSUM_BYTES] {
     for part in parts {
         hasher.update(part);
     }
-    let mut kept = [0; CHECKSUM_BYTES];
-    kept.copy_from_slice(&hasher.finalize().as_bytes()[..CHECKSUM_BYTES]);
-    kept
+    let mut truncated = [0; CHECKSUM_BYTES];
+    truncated.copy_from_slice(&hasher.finalize().as_bytes()[..CHECKSUM_BYTES]);
+    truncated
 }
 
 pub(crate) fn segment_file_name(ordinal: u32) -> String {

@@ -13,18 +13,18 @@
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use cairn_core::Elapsed;
+use cairn_core::MonotonicTime;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, oneshot};
 
 use crate::error::JournalError;
 use crate::format::BLOCK_BYTES;
 use crate::journal::Journal;
+use crate::location::RecordLocation;
 use crate::name::RecordName;
-use crate::place::Place;
+use crate::punch_batch::{DeleteCandidates, PunchBatch, has_adjacent_candidate};
 use crate::reader::Reader;
 use crate::record::Append;
-use crate::stretch::{Doomed, Stretch, has_company};
 use crate::usage::Usage;
 
 mod worker;
@@ -32,11 +32,11 @@ mod worker;
 use worker::{Busy, Command, Worker};
 
 /// A result whose error is shared, because one failed sync fails every append of its group.
-pub type Shared<T> = Result<T, Arc<JournalError>>;
+pub type SharedResult<T> = Result<T, Arc<JournalError>>;
 
 /// Where the writer runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Shell {
+pub enum WriterMode {
     /// On a dedicated thread, for real disks.
     Thread,
     /// As a task on the current tokio runtime, for deterministic simulations with non-blocking disks.
@@ -55,8 +55,8 @@ struct Inner {
     reader: Reader,
     commands: UnboundedSender<Command>,
     /// One permit per block of queued or in-flight records.
-    room: Arc<Semaphore>,
-    room_blocks: u32,
+    permits: Arc<Semaphore>,
+    capacity_blocks: u32,
     record_bytes_max: u64,
     poisoned: Arc<OnceLock<Arc<str>>>,
     busy: Arc<Busy>,
@@ -69,30 +69,30 @@ impl JournalHandle {
     /// Starts the writer. `name` names the thread, and `queue_bytes` limits queued and in-flight data.
     ///
     /// Fails with [`JournalError::Io`] if the thread cannot be spawned. [`WriterMode::Task`] requires a tokio runtime.
-    pub fn start(journal: Journal, shell: Shell, name: &str, queue_bytes: u64) -> Result<Self, JournalError> {
-        let room_blocks = (queue_bytes / BLOCK_BYTES).clamp(1, u64::from(u32::MAX >> 4)) as u32;
+    pub fn start(journal: Journal, mode: WriterMode, name: &str, queue_bytes: u64) -> Result<Self, JournalError> {
+        let capacity_blocks = (queue_bytes / BLOCK_BYTES).clamp(1, u64::from(u32::MAX >> 4)) as u32;
         let (commands, queue) = unbounded_channel();
         let poisoned = Arc::new(OnceLock::new());
-        let room = Arc::new(Semaphore::new(room_blocks as usize));
+        let permits = Arc::new(Semaphore::new(capacity_blocks as usize));
         let inner = Inner {
             reader: journal.reader().clone(),
             commands,
-            room: room.clone(),
-            room_blocks,
+            permits: permits.clone(),
+            capacity_blocks,
             record_bytes_max: journal.record_bytes_max(),
             poisoned: poisoned.clone(),
             busy: Arc::default(),
         };
         let dir = journal.reader().dir().to_owned();
-        let worker = Worker::new(journal, queue, room, poisoned, inner.busy.clone());
-        match shell {
-            Shell::Thread => {
+        let worker = Worker::new(journal, queue, permits, poisoned, inner.busy.clone());
+        match mode {
+            WriterMode::Thread => {
                 let thread = std::thread::Builder::new().name(name.to_owned());
                 thread
                     .spawn(move || worker.run_blocking())
                     .map_err(|source| JournalError::io("spawn the writer thread for", &dir, source))?;
             }
-            Shell::Task => {
+            WriterMode::Task => {
                 tokio::spawn(worker.run());
             }
         }
@@ -103,14 +103,14 @@ impl JournalHandle {
     ///
     /// If the future is dropped, the record may or may not be written. Fails like
     /// [`Journal::append_group`](crate::Journal::append_group), or with [`JournalError::Closed`].
-    pub async fn append(&self, append: Append) -> Shared<Place> {
+    pub async fn append(&self, append: Append) -> SharedResult<RecordLocation> {
         self.check_length(&append)?;
-        let room = self.room_for(append.stored_bytes()).await?;
-        let (done, answer) = oneshot::channel();
+        let permits = self.acquire_permits(append.stored_bytes()).await?;
+        let (done, receiver) = oneshot::channel();
         // The caller may have been cancelled.
         let done = move |result| drop(done.send(result));
-        self.send(Command::append(append, room, done));
-        answer.await.unwrap_or_else(|_| Err(Arc::new(JournalError::Closed)))
+        self.send(Command::append(append, permits, done));
+        receiver.await.unwrap_or_else(|_| Err(Arc::new(JournalError::Closed)))
     }
 
     /// Queues a record without waiting. `done` is called exactly once on the writer's thread and must not block. One
@@ -121,63 +121,67 @@ impl JournalHandle {
     pub fn submit(
         &self,
         append: Append,
-        done: impl FnOnce(Shared<Place>) + Send + 'static,
+        done: impl FnOnce(SharedResult<RecordLocation>) + Send + 'static,
     ) -> Result<(), JournalError> {
         self.check_length(&append)?;
-        let room = match self.inner.room.clone().try_acquire_many_owned(self.blocks(append.stored_bytes())) {
-            Ok(room) => room,
+        let permits = match self.inner.permits.clone().try_acquire_many_owned(self.blocks(append.stored_bytes())) {
+            Ok(permits) => permits,
             Err(TryAcquireError::NoPermits) => return Err(JournalError::Busy),
             Err(TryAcquireError::Closed) => return Err(JournalError::Closed),
         };
-        self.send(Command::append(append, room, done));
+        self.send(Command::append(append, permits, done));
         Ok(())
     }
 
     /// As [`Journal::punch`](crate::Journal::punch).
-    pub async fn punch(&self, place: Place, expected: RecordName) -> Shared<bool> {
-        self.control(move |journal| journal.punch(place, &expected)).await
+    pub async fn punch(&self, location: RecordLocation, expected: RecordName) -> SharedResult<bool> {
+        self.control(move |journal| journal.punch(location, &expected)).await
     }
 
     /// See [`Journal::find_punch_batch`](crate::Journal::find_punch_batch). Returns without queueing if no candidate is
     /// adjacent.
-    pub async fn stretch_around(&self, place: Place, doomed: Doomed) -> Shared<Option<Stretch>> {
-        if !has_company(place, &doomed) {
+    pub async fn find_punch_batch(
+        &self,
+        location: RecordLocation,
+        candidates: DeleteCandidates,
+    ) -> SharedResult<Option<PunchBatch>> {
+        if !has_adjacent_candidate(location, &candidates) {
             return Ok(None);
         }
-        self.control(move |journal| Ok(journal.stretch_around(place, &doomed))).await
+        self.control(move |journal| Ok(journal.find_punch_batch(location, &candidates))).await
     }
 
     /// See [`Journal::punch_batch`](crate::Journal::punch_batch).
-    pub async fn punch_stretch(&self, stretch: Stretch) -> Shared<()> {
-        self.control(move |journal| journal.punch_stretch(stretch)).await
+    pub async fn punch_batch(&self, batch: PunchBatch) -> SharedResult<()> {
+        self.control(move |journal| journal.punch_batch(batch)).await
     }
 
     /// As [`Journal::remove_segment`](crate::Journal::remove_segment).
-    pub async fn remove_segment(&self, ordinal: u32) -> Shared<bool> {
+    pub async fn remove_segment(&self, ordinal: u32) -> SharedResult<bool> {
         self.control(move |journal| journal.remove_segment(ordinal)).await
     }
 
     /// As [`Journal::remove_segments_below`](crate::Journal::remove_segments_below).
-    pub async fn remove_segments_below(&self, ordinal: u32) -> Shared<usize> {
+    pub async fn remove_segments_below(&self, ordinal: u32) -> SharedResult<usize> {
         self.control(move |journal| journal.remove_segments_below(ordinal)).await
     }
 
     /// As [`Journal::sync`](crate::Journal::sync).
-    pub async fn sync(&self) -> Shared<()> {
+    pub async fn sync(&self) -> SharedResult<()> {
         self.control(Journal::sync).await
     }
 
     /// As [`Journal::check`](crate::Journal::check).
-    pub async fn check(&self) -> Shared<()> {
+    pub async fn check(&self) -> SharedResult<()> {
         self.control(|journal| journal.check()).await
     }
 
     /// Writes the queued records and the clean shutdown marker, and stops the writer. Later calls fail with
     /// [`JournalError::Closed`].
-    pub async fn close(&self) -> Shared<()> {
-        let (done, answer) = oneshot::channel();
+    pub async fn close(&self) -> SharedResult<()> {
+        let (done, receiver) = oneshot::channel();
         self.send(Command::Close { done });
-        answer.await.unwrap_or_else(|_| Err(Arc::new(JournalError::Closed)))
+        receiver.await.unwrap_or_else(|_| Err(Arc::new(JournalError::Closed)))
     }
 
     pub fn reader(&self) -> &Reader {
@@ -194,7 +198,7 @@ impl JournalHandle {
     }
 
     /// When the writer started its current batch, if it is busy. Used to detect a hung disk.
-    pub fn busy_since(&self) -> Option<Elapsed> {
+    pub fn busy_since(&self) -> Option<MonotonicTime> {
         *self.inner.busy.since()
     }
 
@@ -213,30 +217,30 @@ impl JournalHandle {
 
     /// A record larger than the queue takes all permits, so that it does not wait forever.
     fn blocks(&self, bytes: u64) -> u32 {
-        (bytes / BLOCK_BYTES).clamp(1, u64::from(self.inner.room_blocks)) as u32
+        (bytes / BLOCK_BYTES).clamp(1, u64::from(self.inner.capacity_blocks)) as u32
     }
 
     /// Acquires all permits at once, which avoids deadlock between partial holders.
-    async fn room_for(&self, bytes: u64) -> Result<OwnedSemaphorePermit, JournalError> {
-        let room = self.inner.room.clone().acquire_many_owned(self.blocks(bytes)).await;
-        room.map_err(|_| JournalError::Closed)
+    async fn acquire_permits(&self, bytes: u64) -> Result<OwnedSemaphorePermit, JournalError> {
+        let permits = self.inner.permits.clone().acquire_many_owned(self.blocks(bytes)).await;
+        permits.map_err(|_| JournalError::Closed)
     }
 
     async fn control<T: Send + 'static>(
         &self,
-        act: impl FnOnce(&mut Journal) -> Result<T, JournalError> + Send + 'static,
-    ) -> Shared<T> {
-        let room = self.room_for(BLOCK_BYTES).await?;
-        let (done, answer) = oneshot::channel();
+        action: impl FnOnce(&mut Journal) -> Result<T, JournalError> + Send + 'static,
+    ) -> SharedResult<T> {
+        let permits = self.acquire_permits(BLOCK_BYTES).await?;
+        let (done, receiver) = oneshot::channel();
         self.send(Command::Control {
-            act: Box::new(move |journal| {
-                let result = act(journal).map_err(Arc::new);
-                drop(room);
+            action: Box::new(move |journal| {
+                let result = action(journal).map_err(Arc::new);
+                drop(permits);
                 // The caller may have been cancelled.
                 drop(done.send(result));
             }),
         });
-        answer.await.unwrap_or_else(|_| Err(Arc::new(JournalError::Closed)))
+        receiver.await.unwrap_or_else(|_| Err(Arc::new(JournalError::Closed)))
     }
 
     /// If the writer has exited, dropping the command completes it with `Closed`.

@@ -5,15 +5,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::error::JournalError;
-use crate::files::Files;
+use crate::files::FileSystem;
+use crate::location::RecordLocation;
 use crate::name::RecordName;
 use crate::options::Options;
-use crate::place::Place;
+use crate::punch_batch::{DeleteCandidates, PunchBatch};
 use crate::reader::Reader;
 use crate::record::Append;
-use crate::recovery::{Owner, Recovery};
+use crate::recovery::{RecoveryHandler, RecoveryReport};
 use crate::segments::Segments;
-use crate::stretch::{Doomed, Stretch};
 use crate::usage::Usage;
 use crate::writer::Writer;
 
@@ -31,12 +31,12 @@ impl Journal {
     /// Fails with [`JournalError::Newer`] or [`JournalError::Foreign`] before changing anything, and with
     /// [`JournalError::Io`] if more than isolated blocks are unreadable. No record may be served after a failure.
     pub fn open(
-        files: Arc<dyn Files>,
+        files: Arc<dyn FileSystem>,
         dir: &Path,
         options: Options,
-        owner: &mut dyn Owner,
-    ) -> Result<(Self, Recovery), JournalError> {
-        options.check();
+        owner: &mut dyn RecoveryHandler,
+    ) -> Result<(Self, RecoveryReport), JournalError> {
+        options.assert_valid();
         crate::recovery::open::open(files, dir, options, owner)
     }
 
@@ -48,17 +48,17 @@ impl Journal {
     ///
     /// After an error none is acknowledged, but a prefix may have been written. [`JournalError::Io`] poisons the
     /// journal; [`JournalError::TooLarge`] and [`JournalError::Full`] do not.
-    pub fn append_group(&mut self, appends: Vec<Append>) -> Result<Vec<Place>, JournalError> {
+    pub fn append_group(&mut self, appends: Vec<Append>) -> Result<Vec<RecordLocation>, JournalError> {
         let length_max = self.writer.record_bytes_max();
         if let Some(long) = appends.iter().find(|append| append.stored_bytes() > length_max) {
             return Err(JournalError::TooLarge { length: long.length(), length_max });
         }
         let mut queue = VecDeque::from(appends);
-        let mut places = Vec::with_capacity(queue.len());
+        let mut locations = Vec::with_capacity(queue.len());
         while !queue.is_empty() {
-            places.extend(self.writer.append_some(&mut queue)?);
+            locations.extend(self.writer.append_some(&mut queue)?);
         }
-        Ok(places)
+        Ok(locations)
     }
 
     /// The reader can be cloned and used from other threads.
@@ -70,19 +70,19 @@ impl Journal {
     ///
     /// A shared block is freed with its last record, and so is a sealed segment. The delete is not durable until
     /// [`Self::sync`].
-    pub fn punch(&mut self, place: Place, expected: &RecordName) -> Result<bool, JournalError> {
-        self.writer.punch(place, expected)
+    pub fn punch(&mut self, location: RecordLocation, expected: &RecordName) -> Result<bool, JournalError> {
+        self.writer.punch(location, expected)
     }
 
     /// Finds the candidates that can be punched with one hole, together with the record at `location`. Deletes nothing.
-    pub fn stretch_around(&mut self, place: Place, doomed: &Doomed) -> Option<Stretch> {
-        self.writer.stretch_around(place, doomed)
+    pub fn find_punch_batch(&mut self, location: RecordLocation, candidates: &DeleteCandidates) -> Option<PunchBatch> {
+        self.writer.find_punch_batch(location, candidates)
     }
 
     /// Like [`Self::punch`], for a batch of which no record was punched since it was found. After an error, any of them
     /// may be deleted.
-    pub fn punch_stretch(&mut self, stretch: Stretch) -> Result<(), JournalError> {
-        self.writer.punch_stretch(&stretch)
+    pub fn punch_batch(&mut self, batch: PunchBatch) -> Result<(), JournalError> {
+        self.writer.punch_batch(&batch)
     }
 
     /// Durably removes a segment and all its records. Returns `Ok(false)` if it is active or does not exist.

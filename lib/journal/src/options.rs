@@ -38,7 +38,7 @@ const FREE_PER_SEGMENT: u64 = 8;
 const SHORT_SEGMENT_BYTES: u64 = 2 * MIB;
 
 /// The maximum amount of zero-filling per write.
-const AHEAD_BYTES_MAX: u64 = 256 * 1024;
+const ZERO_FILL_BYTES_MAX: u64 = 256 * 1024;
 
 #[derive(Debug, Clone)]
 pub struct Options {
@@ -47,7 +47,7 @@ pub struct Options {
     pub segment_bytes: u64,
     /// The minimum length of new segments. They are sized to a sixteenth of the live data, between this and
     /// `segment_bytes`, so that a small journal preallocates little.
-    pub segment_bytes_first: u64,
+    pub initial_segment_bytes: u64,
     /// The free space that must remain after a segment is allocated.
     pub reserve_bytes: u64,
     /// The number of segment files kept open for reading.
@@ -71,7 +71,7 @@ impl Options {
         Self {
             owner,
             segment_bytes: Self::SEGMENT_BYTES_MAX,
-            segment_bytes_first: Self::SEGMENT_BYTES_MAX,
+            initial_segment_bytes: Self::SEGMENT_BYTES_MAX,
             reserve_bytes: 0,
             open_files_max: 256,
             cached_bytes_max: 64 * KIB,
@@ -95,7 +95,7 @@ impl Options {
     pub(crate) fn next_segment_bytes(&self, live_bytes: u64, record_bytes: u64) -> u64 {
         let share = (live_bytes / LIVE_PER_SEGMENT).next_multiple_of(MIB);
         let needed = record_bytes.next_multiple_of(BLOCK_BYTES) + SEGMENT_OVERHEAD_BYTES;
-        share.max(self.segment_bytes_first).max(needed).min(self.segment_bytes)
+        share.max(self.initial_segment_bytes).max(needed).min(self.segment_bytes)
     }
 
     /// Like [`Self::next_segment_bytes`], but shorter when free space is low.
@@ -107,13 +107,13 @@ impl Options {
 
     /// The amount to zero-fill ahead of small groups: small enough to add little latency, and to avoid writing most of
     /// a short segment twice.
-    pub(crate) fn ahead_bytes(&self) -> u64 {
-        (self.segment_bytes / 16).min(AHEAD_BYTES_MAX).next_multiple_of(BLOCK_BYTES)
+    pub(crate) fn zero_fill_bytes(&self) -> u64 {
+        (self.segment_bytes / 16).min(ZERO_FILL_BYTES_MAX).next_multiple_of(BLOCK_BYTES)
     }
 
-    pub(crate) fn check(&self) {
-        assert!(self.segment_bytes_first.is_multiple_of(BLOCK_BYTES), "segments are whole blocks");
-        assert!(self.segment_bytes_first >= Self::SEGMENT_BYTES_MIN, "segments of at least 64 KiB");
+    pub(crate) fn assert_valid(&self) {
+        assert!(self.initial_segment_bytes.is_multiple_of(BLOCK_BYTES), "segments are whole blocks");
+        assert!(self.initial_segment_bytes >= Self::SEGMENT_BYTES_MIN, "segments of at least 64 KiB");
         assert!(self.segment_bytes.is_multiple_of(BLOCK_BYTES), "segments are whole blocks");
         assert!(self.segment_bytes >= Self::SEGMENT_BYTES_MIN, "segments of at least 64 KiB");
         assert!(self.segment_bytes <= Self::SEGMENT_BYTES_MAX, "segments of at most 256 MiB");
@@ -133,8 +133,8 @@ mod tests {
     fn segment_size_scales_with_live_data_and_fits_record() {
         let options = Options::new(OwnerKind(*b"test\0\0\0\0"), ManualClock::at(WallTime(1)), SeededEntropy::new(1));
         assert_eq!(options.next_segment_bytes(0, 1), 256 * MIB, "segments have a fixed size by default");
-        let options = Options { segment_bytes_first: 4 * MIB, ..options };
-        options.check();
+        let options = Options { initial_segment_bytes: 4 * MIB, ..options };
+        options.assert_valid();
         assert_eq!(options.next_segment_bytes(0, 1), 4 * MIB);
         assert_eq!(options.next_segment_bytes(65 * MIB, 1), 5 * MIB);
         assert_eq!(options.next_segment_bytes(u64::MAX / 2, 1), 256 * MIB);

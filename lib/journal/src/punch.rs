@@ -11,16 +11,16 @@ use std::io;
 use bytes::Bytes;
 
 use crate::files::{File, is_full};
-use crate::format::{BLOCK_BYTES, ENVELOPE_BYTES, Envelope, SegmentKey, block_of, is_small};
-use crate::place::Place;
+use crate::format::{BLOCK_BYTES, ENVELOPE_BYTES, Envelope, SegmentKey, block_start, is_small};
+use crate::location::RecordLocation;
 
 static ZEROS: [u8; ENVELOPE_BYTES] = [0; ENVELOPE_BYTES];
 
 /// Deletes a record whose identity the caller has verified. Returns the number of bytes freed.
-pub(crate) fn punch(file: &dyn File, key: &SegmentKey, place: Place) -> io::Result<u64> {
-    if !is_small(place.length) || is_last(file, key, place)? {
-        let begin = block_of(place.offset);
-        let length = place.end() - begin;
+pub(crate) fn punch(file: &dyn File, key: &SegmentKey, location: RecordLocation) -> io::Result<u64> {
+    if !is_small(location.length) || is_last(file, key, location)? {
+        let begin = block_start(location.offset);
+        let length = location.end() - begin;
         match file.punch(begin, length) {
             // A hole may need a block for the file's extent tree, which some filesystems refuse when they are full.
             Err(error) if error.kind() == io::ErrorKind::Unsupported || is_full(&error) => {}
@@ -29,15 +29,15 @@ pub(crate) fn punch(file: &dyn File, key: &SegmentKey, place: Place) -> io::Resu
     }
     // The blocks stay allocated, but a zeroed envelope marks the record as deleted. Only the envelope is written, so if
     // a crash leaves it valid, the rest of the record is intact too.
-    file.write_all_vectored_at(&[Bytes::from_static(&ZEROS)], place.offset)?;
+    file.write_all_vectored_at(&[Bytes::from_static(&ZEROS)], location.offset)?;
     Ok(0)
 }
 
 /// Whether no other record starts in a small record's block. Scanning the block avoids reading the segment's index.
-fn is_last(file: &dyn File, key: &SegmentKey, place: Place) -> io::Result<bool> {
+fn is_last(file: &dyn File, key: &SegmentKey, location: RecordLocation) -> io::Result<bool> {
     let mut block = [0; BLOCK_BYTES as usize];
-    let begin = block_of(place.offset);
+    let begin = block_start(location.offset);
     file.read_exact_at(&mut block, begin)?;
-    let own = place.offset..place.offset + place.length;
-    Ok(Envelope::beginnings(&block, key).all(|at| own.contains(&(begin + at as u64))))
+    let own = location.offset..location.offset + location.length;
+    Ok(Envelope::candidate_offsets(&block, key).all(|at| own.contains(&(begin + at as u64))))
 }

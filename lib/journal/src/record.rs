@@ -4,10 +4,10 @@ use bytes::Bytes;
 use cairn_core::WallTime;
 
 use crate::format::{ENVELOPE_BYTES, stored_bytes};
+use crate::location::RecordLocation;
 use crate::name::RecordName;
-use crate::place::Place;
 
-pub const HEAD_BYTES_MAX: usize = 1024 * 1024;
+pub const HEADER_BYTES_MAX: usize = 1024 * 1024;
 
 pub const BODY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
@@ -15,7 +15,7 @@ pub const BODY_BYTES_MAX: usize = 64 * 1024 * 1024;
 #[derive(Debug, Clone)]
 pub struct Append {
     pub(crate) name: RecordName,
-    pub(crate) head: Bytes,
+    pub(crate) header: Bytes,
     pub(crate) body: Vec<Bytes>,
     pub(crate) body_bytes: usize,
 }
@@ -25,11 +25,11 @@ impl Append {
     /// is hashed twice.
     ///
     /// Panics if the header or body exceeds [`HEADER_BYTES_MAX`] or [`BODY_BYTES_MAX`].
-    pub fn new(name: RecordName, head: Bytes, body: Vec<Bytes>) -> Self {
+    pub fn new(name: RecordName, header: Bytes, body: Vec<Bytes>) -> Self {
         let body_bytes = body.iter().map(Bytes::len).sum();
-        assert!(head.len() <= HEAD_BYTES_MAX, "header of {} bytes exceeds the maximum", head.len());
+        assert!(header.len() <= HEADER_BYTES_MAX, "header of {} bytes exceeds the maximum", header.len());
         assert!(body_bytes <= BODY_BYTES_MAX, "body of {body_bytes} bytes exceeds the maximum");
-        Self { name, head, body, body_bytes }
+        Self { name, header, body, body_bytes }
     }
 
     pub fn name(&self) -> &RecordName {
@@ -47,20 +47,20 @@ impl Append {
     }
 
     pub(crate) fn body_start(&self) -> u64 {
-        body_start(&self.name, self.head.len())
+        body_start(&self.name, self.header.len())
     }
 }
 
 /// The offset of the body within a record. An owner that knows its header length can read a body without reading the
 /// header.
-pub fn body_start(name: &RecordName, head_bytes: usize) -> u64 {
-    (ENVELOPE_BYTES + name.as_bytes().len() + head_bytes) as u64
+pub fn body_start(name: &RecordName, header_bytes: usize) -> u64 {
+    (ENVELOPE_BYTES + name.as_bytes().len() + header_bytes) as u64
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordInfo {
     pub name: RecordName,
-    pub place: Place,
+    pub location: RecordLocation,
     /// The position in append order, across all segments.
     pub sequence: u64,
     /// The offset of the body within the record.
@@ -69,23 +69,23 @@ pub struct RecordInfo {
 
 impl RecordInfo {
     pub fn body_bytes(&self) -> u64 {
-        self.place.length - self.body_start
+        self.location.length - self.body_start
     }
 }
 
 /// A verified record without its body.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RecordHead {
+pub struct RecordHeader {
     pub info: RecordInfo,
     /// The wall clock time of the append. Informational only.
-    pub written: WallTime,
-    pub head: Bytes,
+    pub written_at: WallTime,
+    pub header: Bytes,
 }
 
 /// A record with a verified name and header.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
-    pub head: RecordHead,
+    pub header: RecordHeader,
     /// Unverified. The owner must check it against the header.
     pub body: Bytes,
 }

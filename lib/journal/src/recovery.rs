@@ -7,20 +7,20 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::name::RecordName;
-use crate::record::{RecordHead, RecordInfo};
+use crate::record::{RecordHeader, RecordInfo};
 
-mod judge;
 pub(crate) mod open;
+mod plan;
+mod redo_deletes;
 mod scan;
 mod source;
-mod undone;
 
 /// Callbacks from [`Journal::open`](crate::Journal::open). All `verify` calls come first, then the reports, each in
 /// segment and offset order. Reported records are synced, and may be served, only after `open` returns.
-pub trait Owner {
+pub trait RecoveryHandler {
     /// Checks a record's body against its already verified header. Called only for records after the last durable end,
     /// which may be torn. If a read fails, the result is ignored.
-    fn verify(&mut self, record: &RecordHead, body: &BodyReader<'_>) -> bool;
+    fn verify(&mut self, record: &RecordHeader, body: &BodyReader<'_>) -> bool;
 
     /// Reports a live record. There may be millions.
     fn found(&mut self, record: &RecordInfo);
@@ -79,7 +79,7 @@ pub struct Damage {
 
 /// Statistics of a recovery. Individual records and damage are reported to the [`RecoveryHandler`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Recovery {
+pub struct RecoveryReport {
     /// Whether the journal was closed cleanly or empty.
     pub clean: bool,
     /// Segments that remain after recovery.
@@ -95,7 +95,7 @@ pub struct Recovery {
     /// Live records.
     pub records: u64,
     /// Punched records.
-    pub records_gone: u64,
+    pub records_deleted: u64,
     /// Ranges reported as [`DamageKind::Damaged`].
     pub damaged: u64,
     /// Ranges reported as [`DamageKind::Torn`].
@@ -103,14 +103,14 @@ pub struct Recovery {
     /// Ranges reported as [`DamageKind::Unreadable`].
     pub unreadable: u64,
     /// Bytes truncated after the last intact record of a segment.
-    pub cut_bytes: u64,
+    pub truncated_bytes: u64,
     /// Direct I/O was unavailable, so data after the durable end was read from the page cache. That is a risk only if a
     /// sync failed and the machine has not been rebooted since.
-    pub device_unread: bool,
+    pub used_page_cache: bool,
     /// Up to [`RecoveryReport::FOREIGN_MAX`] names of unrelated files in the directory. They are left unchanged.
     pub foreign: Vec<String>,
 }
 
-impl Recovery {
+impl RecoveryReport {
     pub const FOREIGN_MAX: usize = 64;
 }

@@ -7,21 +7,21 @@ use bytes::Bytes;
 
 use crate::files::File;
 use crate::format::{
-    BLOCK_BYTES, ENVELOPE_BYTES, Entry, EntryKind, Envelope, Footer, Look, SegmentKey, block_of, is_small,
+    BLOCK_BYTES, Decoded, ENVELOPE_BYTES, Entry, EntryKind, Envelope, Footer, SegmentKey, block_start, is_small,
 };
 use crate::options::Options;
-use crate::reader::look_at_head;
+use crate::reader::decode_header;
 
 /// Returns `Decoded::Invalid` if the file has no footer. After an I/O error a footer may exist, so the caller must not
 /// overwrite its position.
-pub(crate) fn read_footer(file: &dyn File, ordinal: u32, length: u64) -> io::Result<Look<Footer>> {
+pub(crate) fn read_footer(file: &dyn File, ordinal: u32, length: u64) -> io::Result<Decoded<Footer>> {
     // A footer can extend a segment beyond its allocation, but never to twice the size.
     if length < 2 * BLOCK_BYTES || !length.is_multiple_of(BLOCK_BYTES) || length > 2 * Options::SEGMENT_BYTES_MAX {
-        return Ok(Look::Bad);
+        return Ok(Decoded::Invalid);
     }
     let mut last = [0; BLOCK_BYTES as usize];
     file.read_exact_at(&mut last, length - BLOCK_BYTES)?;
-    let Some(start) = Footer::peek(&last, length) else { return Ok(Look::Bad) };
+    let Some(start) = Footer::peek(&last, length) else { return Ok(Decoded::Invalid) };
     let mut bytes = vec![0; usize::try_from(length - start).expect("a footer is shorter than a segment")];
     file.read_exact_at(&mut bytes, start)?;
     Ok(Footer::decode(&bytes, ordinal, start))
@@ -29,20 +29,20 @@ pub(crate) fn read_footer(file: &dyn File, ordinal: u32, length: u64) -> io::Res
 
 /// Whether holes can be used to detect deleted records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Holes {
+pub(crate) enum HoleSupport {
     /// A large record that is not in a hole is live, without reading it.
-    Tell,
+    Supported,
     /// Deleted records were overwritten with zeros, which are not holes.
-    Nothing,
+    Unsupported,
 }
 
-impl Holes {
+impl HoleSupport {
     /// Probes by punching past the end of the file, which has no effect.
-    pub fn of(file: &dyn File, length: u64) -> io::Result<Self> {
+    pub fn probe(file: &dyn File, length: u64) -> io::Result<Self> {
         match file.punch(length.next_multiple_of(BLOCK_BYTES), BLOCK_BYTES) {
-            Ok(()) => Ok(Self::Tell),
-            Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(Self::Nothing),
-            Err(error) if crate::files::is_full(&error) => Ok(Self::Tell),
+            Ok(()) => Ok(Self::Supported),
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(Self::Unsupported),
+            Err(error) if crate::files::is_full(&error) => Ok(Self::Supported),
             Err(error) => Err(error),
         }
     }
@@ -51,44 +51,46 @@ impl Holes {
 /// The current state of a record listed in a footer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Presence {
-    There,
-    Gone,
+    Live,
+    Deleted,
     /// The envelope or header is corrupt, for example because a crash tore the write that zeroed it.
     Damaged,
 }
 
 /// Checks the records of a footer, in order.
-pub(crate) struct RollCall<'a> {
+pub(crate) struct PresenceChecker<'a> {
     file: &'a dyn File,
     /// The last block read, or `None` for its data if the read failed. Small records share it.
     block: Option<(u64, Option<Bytes>)>,
 }
 
-impl<'a> RollCall<'a> {
+impl<'a> PresenceChecker<'a> {
     pub fn new(file: &'a dyn File) -> Self {
         Self { file, block: None }
     }
 
     /// Checks whether a record was punched. Large records need only `SEEK_DATA`. For small records, or without hole
     /// support, the header is read and verified.
-    pub fn presence(&mut self, key: &SegmentKey, entry: &Entry, holes: Holes) -> io::Result<Presence> {
-        let (Some(info), EntryKind::Record) = (entry.info(key.ordinal), entry.kind) else { return Ok(Presence::Gone) };
-        if holes == Holes::Tell && !is_small(entry.length) {
+    pub fn presence(&mut self, key: &SegmentKey, entry: &Entry, holes: HoleSupport) -> io::Result<Presence> {
+        let (Some(info), EntryKind::Record) = (entry.info(key.ordinal), entry.kind) else {
+            return Ok(Presence::Deleted);
+        };
+        if holes == HoleSupport::Supported && !is_small(entry.length) {
             match self.file.next_data(entry.offset) {
-                Ok(data) if data.is_some_and(|data| data < entry.offset + BLOCK_BYTES) => return Ok(Presence::There),
-                Ok(_) => return Ok(Presence::Gone),
+                Ok(data) if data.is_some_and(|data| data < entry.offset + BLOCK_BYTES) => return Ok(Presence::Live),
+                Ok(_) => return Ok(Presence::Deleted),
                 Err(error) if error.kind() == io::ErrorKind::Unsupported => {}
                 Err(error) => return Err(error),
             }
         }
         // The footer's checksum covers the length, and a header is at most 1 MiB.
         let front_bytes = usize::try_from(info.body_start).expect("the header length fits in usize");
-        Ok(match look_at_head(key, entry.offset, &self.front(entry, front_bytes)?) {
-            Look::Sound(head) if head.info == info => Presence::There,
-            Look::Zero => Presence::Gone,
+        Ok(match decode_header(key, entry.offset, &self.front(entry, front_bytes)?) {
+            Decoded::Valid(header) if header.info == info => Presence::Live,
+            Decoded::Zero => Presence::Deleted,
             // A record of a newer version is reported when it is read.
-            Look::Newer(_) => Presence::There,
-            Look::Sound(_) | Look::Bad => Presence::Damaged,
+            Decoded::Newer(_) => Presence::Live,
+            Decoded::Valid(_) | Decoded::Invalid => Presence::Damaged,
         })
     }
 
@@ -99,7 +101,7 @@ impl<'a> RollCall<'a> {
             self.file.read_exact_at(&mut front, entry.offset)?;
             return Ok(Bytes::from(front));
         }
-        let begin = block_of(entry.offset);
+        let begin = block_start(entry.offset);
         let block = match &self.block {
             Some((at, block)) if *at == begin => block.clone(),
             _ => {
@@ -120,11 +122,11 @@ impl<'a> RollCall<'a> {
 /// Verifies on disk that all records of a sealed segment are deleted. The in-memory counts alone are not trusted to
 /// remove a segment.
 pub(crate) fn is_empty(file: &Arc<dyn File>, ordinal: u32) -> io::Result<bool> {
-    let Look::Sound(footer) = read_footer(&**file, ordinal, file.len()?)? else { return Ok(false) };
-    let mut roll = RollCall::new(&**file);
+    let Decoded::Valid(footer) = read_footer(&**file, ordinal, file.len()?)? else { return Ok(false) };
+    let mut checker = PresenceChecker::new(&**file);
     for entry in footer.entries.iter().filter(|entry| entry.kind == EntryKind::Record) {
         // Read the envelope, because a record that was deleted by overwriting leaves no hole.
-        if Envelope::peek(&roll.front(entry, ENVELOPE_BYTES)?) != Look::Zero {
+        if Envelope::peek(&checker.front(entry, ENVELOPE_BYTES)?) != Decoded::Zero {
             return Ok(false);
         }
     }

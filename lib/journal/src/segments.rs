@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use crate::error::JournalError;
-use crate::files::{File, Files};
+use crate::files::{File, FileSystem};
 use crate::format::{SegmentKey, segment_file_name};
-use crate::place::Place;
+use crate::location::RecordLocation;
 use crate::usage::Usage;
 
 /// Space accounting for one segment. `length` is the file's length, and `end` the end of the written part.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Counts {
+pub(crate) struct SegmentUsage {
     pub length: u64,
     pub end: u64,
     pub live_records: u64,
@@ -23,9 +23,9 @@ pub(crate) struct Counts {
     pub sealed: bool,
 }
 
-impl Counts {
+impl SegmentUsage {
     /// Reclassifies a live record as damaged.
-    pub fn give_up(&mut self, stored_bytes: u64) {
+    pub fn mark_damaged(&mut self, stored_bytes: u64) {
         if self.live_records > 0 && self.live_bytes >= stored_bytes {
             self.live_records -= 1;
             self.live_bytes -= stored_bytes;
@@ -37,15 +37,15 @@ impl Counts {
 #[derive(Debug)]
 pub(crate) struct Segment {
     pub key: SegmentKey,
-    counts: Mutex<Counts>,
+    counts: Mutex<SegmentUsage>,
 }
 
 impl Segment {
-    pub fn new(key: SegmentKey, counts: Counts) -> Arc<Self> {
+    pub fn new(key: SegmentKey, counts: SegmentUsage) -> Arc<Self> {
         Arc::new(Self { key, counts: Mutex::new(counts) })
     }
 
-    pub fn counts(&self) -> MutexGuard<'_, Counts> {
+    pub fn counts(&self) -> MutexGuard<'_, SegmentUsage> {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -53,14 +53,14 @@ impl Segment {
 /// Locks are never held across a system call.
 #[derive(Debug)]
 pub(crate) struct Segments {
-    pub files: Arc<dyn Files>,
+    pub files: Arc<dyn FileSystem>,
     pub dir: PathBuf,
     table: RwLock<BTreeMap<u32, Arc<Segment>>>,
     open: Mutex<OpenFiles>,
 }
 
 impl Segments {
-    pub fn new(files: Arc<dyn Files>, dir: PathBuf, open_files_max: usize) -> Self {
+    pub fn new(files: Arc<dyn FileSystem>, dir: PathBuf, open_files_max: usize) -> Self {
         let open = OpenFiles { max: open_files_max, tick: 0, files: HashMap::new() };
         Self { files, dir, table: RwLock::default(), open: Mutex::new(open) }
     }
@@ -79,7 +79,7 @@ impl Segments {
     }
 
     /// Removes a segment from the table. Reads that already hold its file can finish.
-    pub fn take(&self, ordinal: u32) -> Option<Arc<Segment>> {
+    pub fn remove(&self, ordinal: u32) -> Option<Arc<Segment>> {
         let segment = self.table.write().unwrap_or_else(PoisonError::into_inner).remove(&ordinal);
         self.open_files().files.remove(&ordinal);
         segment
@@ -108,19 +108,19 @@ impl Segments {
     }
 
     /// Returns a location's segment and file, opening the file if necessary.
-    pub fn file(&self, place: Place) -> Result<(Arc<Segment>, Arc<dyn File>), JournalError> {
-        let segment = self.get(place.segment).ok_or(JournalError::Gone(place))?;
-        if let Some(file) = self.open_files().get(place.segment) {
+    pub fn file(&self, location: RecordLocation) -> Result<(Arc<Segment>, Arc<dyn File>), JournalError> {
+        let segment = self.get(location.segment).ok_or(JournalError::Gone(location))?;
+        if let Some(file) = self.open_files().get(location.segment) {
             return Ok((segment, file));
         }
-        let path = self.path(place.segment);
+        let path = self.path(location.segment);
         let file = match self.files.open(&path) {
             Ok(file) => file,
             // The segment was removed concurrently.
-            Err(_) if self.get(place.segment).is_none() => return Err(JournalError::Gone(place)),
+            Err(_) if self.get(location.segment).is_none() => return Err(JournalError::Gone(location)),
             Err(source) => return Err(JournalError::io("open", &path, source)),
         };
-        self.keep_open(place.segment, file.clone());
+        self.keep_open(location.segment, file.clone());
         Ok((segment, file))
     }
 
@@ -179,18 +179,18 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::files::faulty::{FaultPlan, FaultyFiles};
+    use crate::files::faulty::{FaultPlan, FaultyFs};
 
     #[test]
     fn removed_segment_is_not_cached_by_slow_reader() {
-        let files = FaultyFiles::new(1, FaultPlan::default());
+        let files = FaultyFs::new(1, FaultPlan::default());
         files.create_dir_all(Path::new("/journal")).unwrap();
         let segments = Segments::new(files.shared(), PathBuf::from("/journal"), 4);
         let file = files.create(&segments.path(1)).unwrap();
-        segments.insert(Segment::new(SegmentKey { ordinal: 1, nonce: [7; 16] }, Counts::default()));
+        segments.insert(Segment::new(SegmentKey { ordinal: 1, nonce: [7; 16] }, SegmentUsage::default()));
         segments.keep_open(1, file.clone());
         assert!(segments.file_if_open(1).is_some());
-        assert!(segments.take(1).is_some());
+        assert!(segments.remove(1).is_some());
         segments.keep_open(1, file);
         assert!(segments.open_files().files.is_empty());
     }

@@ -9,17 +9,17 @@ use cairn_core::WallTime;
 use cairn_core::clock::ManualClock;
 use cairn_core::entropy::SeededEntropy;
 
-use crate::files::faulty::{FaultPlan, FaultyFiles};
+use crate::files::faulty::{FaultPlan, FaultyFs};
 use crate::{
-    Append, BodyReader, Damage, Journal, JournalError, Options, Owner, OwnerKind, Place, RecordHead, RecordInfo,
-    RecordName, Recovery,
+    Append, BodyReader, Damage, Journal, JournalError, Options, OwnerKind, RecordHeader, RecordInfo, RecordLocation,
+    RecordName, RecoveryHandler, RecoveryReport,
 };
 
 mod crash;
 mod damage;
-mod life;
-mod sharing;
-mod stretches;
+mod lifecycle;
+mod punch_batches;
+mod shared_blocks;
 mod versions;
 
 pub(crate) const OWNER: OwnerKind = OwnerKind(*b"test\0\0\0\0");
@@ -28,8 +28,8 @@ pub(crate) fn dir() -> PathBuf {
     PathBuf::from("/drive/journal")
 }
 
-pub(crate) fn disk(seed: u64) -> FaultyFiles {
-    FaultyFiles::new(seed, FaultPlan::default())
+pub(crate) fn disk(seed: u64) -> FaultyFs {
+    FaultyFs::new(seed, FaultPlan::default())
 }
 
 pub(crate) fn options(seed: u64, segment_bytes: u64) -> Options {
@@ -49,22 +49,22 @@ pub(crate) fn body(number: u64, length: usize) -> Vec<u8> {
 /// A record whose header is the hash of its body.
 pub(crate) fn append(number: u64, length: usize) -> Append {
     let body = Bytes::from(body(number, length));
-    let head = Bytes::copy_from_slice(blake3::hash(&body).as_bytes());
+    let header = Bytes::copy_from_slice(blake3::hash(&body).as_bytes());
     let middle = length / 2;
-    Append::new(name(number), head, vec![body.slice(..middle), body.slice(middle..)])
+    Append::new(name(number), header, vec![body.slice(..middle), body.slice(middle..)])
 }
 
 /// Records all recovery callbacks.
 #[derive(Debug, Default)]
-pub(crate) struct Witness {
+pub(crate) struct Recorder {
     pub found: BTreeMap<RecordName, RecordInfo>,
-    pub twice: Vec<RecordInfo>,
+    pub duplicates: Vec<RecordInfo>,
     pub damage: Vec<Damage>,
     pub verified: usize,
 }
 
-impl Owner for Witness {
-    fn verify(&mut self, record: &RecordHead, body: &BodyReader<'_>) -> bool {
+impl RecoveryHandler for Recorder {
+    fn verify(&mut self, record: &RecordHeader, body: &BodyReader<'_>) -> bool {
         self.verified += 1;
         let mut hasher = blake3::Hasher::new();
         let mut at = 0;
@@ -74,12 +74,12 @@ impl Owner for Witness {
             hasher.update(&bytes);
             at = end;
         }
-        hasher.finalize().as_bytes()[..] == record.head[..]
+        hasher.finalize().as_bytes()[..] == record.header[..]
     }
 
     fn found(&mut self, record: &RecordInfo) {
         if self.found.insert(record.name, *record).is_some() {
-            self.twice.push(*record);
+            self.duplicates.push(*record);
         }
     }
 
@@ -88,25 +88,28 @@ impl Owner for Witness {
     }
 }
 
-pub(crate) fn try_open(files: &FaultyFiles, options: Options) -> Result<(Journal, Recovery, Witness), JournalError> {
-    let mut witness = Witness::default();
-    let (journal, recovery) = Journal::open(files.shared(), &dir(), options, &mut witness)?;
+pub(crate) fn try_open(
+    files: &FaultyFs,
+    options: Options,
+) -> Result<(Journal, RecoveryReport, Recorder), JournalError> {
+    let mut recorder = Recorder::default();
+    let (journal, recovery) = Journal::open(files.shared(), &dir(), options, &mut recorder)?;
     let usage = journal.usage();
-    assert_eq!(witness.twice, []);
-    assert_eq!(recovery.records, witness.found.len() as u64);
+    assert_eq!(recorder.duplicates, []);
+    assert_eq!(recovery.records, recorder.found.len() as u64);
     assert_eq!(usage.live_records, recovery.records);
-    let live: u64 = witness.found.values().map(|info| info.place.stored_bytes()).sum();
+    let live: u64 = recorder.found.values().map(|info| info.location.stored_bytes()).sum();
     assert_eq!(usage.live_bytes, live);
     check_usage(&journal, files);
-    Ok((journal, recovery, witness))
+    Ok((journal, recovery, recorder))
 }
 
-pub(crate) fn open(files: &FaultyFiles) -> (Journal, Recovery, Witness) {
+pub(crate) fn open(files: &FaultyFs) -> (Journal, RecoveryReport, Recorder) {
     try_open(files, options(1, 1 << 20)).unwrap()
 }
 
 /// Checks that the usage figures add up and match the filesystem.
-pub(crate) fn check_usage(journal: &Journal, files: &FaultyFiles) {
+pub(crate) fn check_usage(journal: &Journal, files: &FaultyFs) {
     let usage = journal.usage();
     let parts = usage.live_bytes + usage.punched_bytes + usage.damaged_bytes + usage.overhead_bytes;
     assert_eq!(usage.length_bytes, parts + usage.unused_bytes);
@@ -118,29 +121,29 @@ pub(crate) fn segment_path(ordinal: u32) -> PathBuf {
     dir().join(crate::format::segment_file_name(ordinal))
 }
 
-pub(crate) fn segment_file(files: &FaultyFiles, ordinal: u32) -> Arc<dyn crate::File> {
-    crate::Files::open(files, &segment_path(ordinal)).unwrap()
+pub(crate) fn segment_file(files: &FaultyFs, ordinal: u32) -> Arc<dyn crate::File> {
+    crate::FileSystem::open(files, &segment_path(ordinal)).unwrap()
 }
 
 /// Checks a record through every read method.
-pub(crate) fn check_record(journal: &Journal, place: Place, number: u64, length: usize) {
+pub(crate) fn check_record(journal: &Journal, location: RecordLocation, number: u64, length: usize) {
     let reader = journal.reader();
     let expected = body(number, length);
-    let record = reader.read_record(place, &name(number)).unwrap();
+    let record = reader.read_record(location, &name(number)).unwrap();
     assert_eq!(record.body, expected, "record {number}");
-    assert_eq!(record.head, reader.read_head(place, &name(number)).unwrap());
-    assert_eq!(record.head.info.place, place);
-    assert_eq!(reader.read_record_device(place, &name(number)).unwrap(), record);
-    assert_eq!(reader.read_record_cached(place, &name(number)).unwrap().unwrap(), record);
-    assert_eq!(reader.read_head_cached(place, &name(number)).unwrap().unwrap(), record.head);
-    let start = record.head.info.body_start;
+    assert_eq!(record.header, reader.read_header(location, &name(number)).unwrap());
+    assert_eq!(record.header.info.location, location);
+    assert_eq!(reader.read_record_direct(location, &name(number)).unwrap(), record);
+    assert_eq!(reader.read_record_cached(location, &name(number)).unwrap().unwrap(), record);
+    assert_eq!(reader.read_header_cached(location, &name(number)).unwrap().unwrap(), record.header);
+    let start = record.header.info.body_start;
     let middle = start + length as u64 / 3;
-    assert_eq!(reader.read(place, middle..place.length).unwrap(), expected[length / 3..]);
-    assert_eq!(reader.read_cached(place, start..middle).unwrap(), expected[..length / 3]);
+    assert_eq!(reader.read(location, middle..location.length).unwrap(), expected[length / 3..]);
+    assert_eq!(reader.read_cached(location, start..middle).unwrap(), expected[..length / 3]);
 }
 
-pub(crate) fn overwrite(files: &FaultyFiles, path: &Path, offset: u64, bytes: &[u8]) {
-    let file = crate::Files::open(files, path).unwrap();
+pub(crate) fn overwrite(files: &FaultyFs, path: &Path, offset: u64, bytes: &[u8]) {
+    let file = crate::FileSystem::open(files, path).unwrap();
     file.write_all_vectored_at(&[Bytes::copy_from_slice(bytes)], offset).unwrap();
     file.sync_data().unwrap();
 }

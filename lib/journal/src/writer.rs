@@ -29,19 +29,19 @@ use cairn_core::Clock;
 use crate::error::JournalError;
 use crate::files::{File, is_full};
 use crate::format::{
-    BLOCK_BYTES, DurableEnd, Entry, EntryKind, Envelope, Footer, Group, Look, SegmentHeader, SegmentKey, begin,
-    segment_file_name, whole_blocks,
+    BLOCK_BYTES, Decoded, DurableEnd, Entry, EntryKind, Envelope, Footer, Group, SegmentHeader, SegmentKey,
+    record_offset, round_up_to_block, segment_file_name,
 };
+use crate::location::RecordLocation;
 use crate::name::RecordName;
 use crate::options::Options;
-use crate::place::Place;
 use crate::punch::punch;
+use crate::punch_batch::{BatchFinder, DeleteCandidates, PunchBatch};
 use crate::reader::Reader;
 use crate::record::Append;
 use crate::seal::seal;
 use crate::sealed::{is_empty, read_footer};
-use crate::segments::{Counts, Segment, Segments};
-use crate::stretch::{Doomed, Stretch, Stretches};
+use crate::segments::{Segment, SegmentUsage, Segments};
 
 /// Bounds the size of a group header.
 pub const GROUP_RECORDS_MAX: usize = 1024;
@@ -53,19 +53,19 @@ pub const GROUP_BYTES_MAX: u64 = 64 * 1024 * 1024;
 const SEGMENT_RECORDS_MAX: usize = 64 * 1024;
 
 /// Groups up to this size trigger zero-fill. For larger ones, writing the blocks twice costs more than it saves.
-const AHEAD_OF_BYTES_MAX: u64 = 16 * 1024;
+const SMALL_GROUP_BYTES_MAX: u64 = 16 * 1024;
 
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 
 /// The segment that receives appends.
 #[derive(Debug)]
-pub(crate) struct Active {
+pub(crate) struct ActiveSegment {
     pub segment: Arc<Segment>,
     pub file: Arc<dyn File>,
     /// The offset of the next group.
     pub end: u64,
     /// The end of the zero-filled range.
-    pub ahead_end: u64,
+    pub zeroed_end: u64,
     /// Whether the last group was small, which predicts the next.
     pub after_small: bool,
     /// The entries for the footer.
@@ -75,10 +75,10 @@ pub(crate) struct Active {
     pub clean: bool,
 }
 
-impl Active {
+impl ActiveSegment {
     pub fn new(segment: Arc<Segment>, file: Arc<dyn File>, end: u64, entries: Vec<Entry>, clean: bool) -> Self {
         let entries_bytes = entries.iter().map(|entry| Entry::encoded_bytes(entry.name_bytes().len())).sum();
-        Self { segment, file, end, ahead_end: end, after_small: false, entries, entries_bytes, clean }
+        Self { segment, file, end, zeroed_end: end, after_small: false, entries, entries_bytes, clean }
     }
 
     fn length(&self) -> u64 {
@@ -86,9 +86,9 @@ impl Active {
     }
 
     /// Marks a record as deleted for the footer.
-    fn punched(&mut self, place: Place) {
+    fn mark_deleted(&mut self, location: RecordLocation) {
         // A record that recovery rejected is missing or damaged in the list, and stays so.
-        if let Ok(at) = self.entries.binary_search_by_key(&place.offset, |entry| entry.offset)
+        if let Ok(at) = self.entries.binary_search_by_key(&location.offset, |entry| entry.offset)
             && self.entries[at].kind == EntryKind::Record
         {
             self.entries[at].kind = EntryKind::Gone;
@@ -97,30 +97,30 @@ impl Active {
 
     /// Whether the next group, ending at `group_end`, benefits from zero-fill.
     fn is_small(&self, group_end: u64) -> bool {
-        group_end - self.end <= AHEAD_OF_BYTES_MAX
+        group_end - self.end <= SMALL_GROUP_BYTES_MAX
     }
 
     /// The end of the range to zero-fill after this group, if any. A small group among large ones gets none.
-    fn ahead(&self, group_end: u64, ahead_bytes: u64) -> Option<u64> {
+    fn zero_fill_end(&self, group_end: u64, zero_fill_bytes: u64) -> Option<u64> {
         let small = self.after_small && self.is_small(group_end);
-        let ahead_end = (group_end + ahead_bytes).min(self.length());
-        (small && group_end > self.ahead_end && ahead_end > group_end).then_some(ahead_end)
+        let zeroed_end = (group_end + zero_fill_bytes).min(self.length());
+        (small && group_end > self.zeroed_end && zeroed_end > group_end).then_some(zeroed_end)
     }
 
     /// Whether a group fits, leaving space for the footer.
-    fn has_room(&self, group_bytes: u64, entries_bytes: usize) -> bool {
+    fn has_space(&self, group_bytes: u64, entries_bytes: usize) -> bool {
         self.end + group_bytes + Footer::stored_bytes(self.entries_bytes + entries_bytes) <= self.length()
     }
 
     /// The number of records at the front of the queue that fit in one group.
-    fn fitting(&self, queue: &VecDeque<Append>) -> usize {
+    fn count_fitting(&self, queue: &VecDeque<Append>) -> usize {
         let count_max = queue.len().min(GROUP_RECORDS_MAX).min(SEGMENT_RECORDS_MAX.saturating_sub(self.entries.len()));
         let (mut entries_bytes, mut records_bytes) = (0, 0);
         for (count, append) in queue.iter().take(count_max).enumerate() {
             entries_bytes += Entry::encoded_bytes(append.name.as_bytes().len());
-            records_bytes = begin(records_bytes, append.length()) + append.stored_bytes();
-            let group_bytes = Group::header_bytes(entries_bytes) + whole_blocks(records_bytes);
-            if !self.has_room(group_bytes, entries_bytes) || (count > 0 && records_bytes > GROUP_BYTES_MAX) {
+            records_bytes = record_offset(records_bytes, append.length()) + append.stored_bytes();
+            let group_bytes = Group::header_bytes(entries_bytes) + round_up_to_block(records_bytes);
+            if !self.has_space(group_bytes, entries_bytes) || (count > 0 && records_bytes > GROUP_BYTES_MAX) {
                 return count;
             }
         }
@@ -132,13 +132,13 @@ impl Active {
 pub(crate) struct Writer {
     segments: Arc<Segments>,
     options: Options,
-    active: Option<Active>,
+    active: Option<ActiveSegment>,
     next_ordinal: u32,
     next_sequence: u64,
     durable: DurableEnd,
     /// Segments with punches since the last [`Self::sync`].
     punched: BTreeSet<u32>,
-    stretches: Stretches,
+    batch_finder: BatchFinder,
     poisoned: Option<Arc<str>>,
 }
 
@@ -146,7 +146,7 @@ impl Writer {
     pub fn new(
         segments: Arc<Segments>,
         options: Options,
-        active: Option<Active>,
+        active: Option<ActiveSegment>,
         next_ordinal: u32,
         next_sequence: u64,
     ) -> Self {
@@ -161,7 +161,7 @@ impl Writer {
             next_sequence,
             durable,
             punched: BTreeSet::new(),
-            stretches: Stretches::default(),
+            batch_finder: BatchFinder::default(),
             poisoned: None,
         }
     }
@@ -181,17 +181,17 @@ impl Writer {
 
     /// Commits one group of at least one record from the front of the queue and returns the locations. On error the
     /// queue is unchanged, unless the write or sync failed; that group's outcome is unknown.
-    pub fn append_some(&mut self, queue: &mut VecDeque<Append>) -> Result<Vec<Place>, JournalError> {
-        self.check_sound()?;
+    pub fn append_some(&mut self, queue: &mut VecDeque<Append>) -> Result<Vec<RecordLocation>, JournalError> {
+        self.check_not_poisoned()?;
         let first = queue.front().expect("there is something to append");
         let first_bytes = first.stored_bytes();
         if first_bytes > self.record_bytes_max() {
             return Err(JournalError::TooLarge { length: first.length(), length_max: self.record_bytes_max() });
         }
-        let mut count = self.active.as_ref().map_or(0, |active| active.fitting(queue));
+        let mut count = self.active.as_ref().map_or(0, |active| active.count_fitting(queue));
         if count == 0 {
             self.roll(first_bytes)?;
-            count = self.active.as_ref().map_or(0, |active| active.fitting(queue));
+            count = self.active.as_ref().map_or(0, |active| active.count_fitting(queue));
         }
         assert!(count > 0, "a new segment holds a record that is not too large");
         let appends: Vec<Append> = queue.drain(..count).collect();
@@ -203,10 +203,10 @@ impl Writer {
         self.sync()?;
         match &self.active {
             Some(active) if !active.clean => {
-                if active.has_room(Group::header_bytes(0), 0) {
+                if active.has_space(Group::header_bytes(0), 0) {
                     self.write_group(&[], true).map(|_| ())
                 } else {
-                    self.retire_active()
+                    self.seal_active()
                 }
             }
             _ => Ok(()),
@@ -215,9 +215,9 @@ impl Writer {
 
     /// Makes all punches durable.
     pub fn sync(&mut self) -> Result<(), JournalError> {
-        self.check_sound()?;
+        self.check_not_poisoned()?;
         while let Some(&ordinal) = self.punched.first() {
-            match self.segments.file(Place { segment: ordinal, offset: 0, length: 0 }) {
+            match self.segments.file(RecordLocation { segment: ordinal, offset: 0, length: 0 }) {
                 Ok((_, file)) => {
                     if let Err(source) = file.sync_data() {
                         return self.poison("sync", self.segments.path(ordinal), source);
@@ -233,69 +233,76 @@ impl Writer {
     }
 
     /// See [`crate::Journal::punch`].
-    pub fn punch(&mut self, place: Place, expected: &RecordName) -> Result<bool, JournalError> {
-        self.check_sound()?;
-        let read = Reader::new(self.segments.clone()).read_head(place, expected);
+    pub fn punch(&mut self, location: RecordLocation, expected: &RecordName) -> Result<bool, JournalError> {
+        self.check_not_poisoned()?;
+        let read = Reader::new(self.segments.clone()).read_header(location, expected);
         let (segment, file) = match read {
-            Ok(_) => self.segments.file(place)?,
+            Ok(_) => self.segments.file(location)?,
             Err(JournalError::Gone(_)) => return Ok(false),
             // The record's own name is unreadable, so check it against the segment's index.
             Err(error @ JournalError::Damaged { .. }) => {
-                let (segment, file) = self.segments.file(place)?;
-                if !self.is_listed(&file, place, expected) {
-                    segment.counts().give_up(place.stored_bytes());
+                let (segment, file) = self.segments.file(location)?;
+                if !self.is_listed(&file, location, expected) {
+                    segment.counts().mark_damaged(location.stored_bytes());
                     return Err(error);
                 }
                 (segment, file)
             }
             Err(error) => return Err(error),
         };
-        let failed = |source| JournalError::io("punch", &self.segments.path(place.segment), source);
+        let failed = |source| JournalError::io("punch", &self.segments.path(location.segment), source);
         // Mark the segment first, because a failed write may still take effect.
-        self.punched.insert(place.segment);
-        let given_back = punch(&*file, &segment.key, place).map_err(failed)?;
-        if let Some(active) = self.active.as_mut().filter(|active| active.segment.key.ordinal == place.segment) {
-            active.punched(place);
+        self.punched.insert(location.segment);
+        let freed_bytes = punch(&*file, &segment.key, location).map_err(failed)?;
+        if let Some(active) = self.active.as_mut().filter(|active| active.segment.key.ordinal == location.segment) {
+            active.mark_deleted(location);
         }
-        self.count_out(&segment, &file, &[place], given_back);
+        self.account_punched(&segment, &file, &[location], freed_bytes);
         Ok(true)
     }
 
     /// See [`crate::Journal::find_punch_batch`].
-    pub fn stretch_around(&mut self, place: Place, doomed: &Doomed) -> Option<Stretch> {
-        self.stretches.around(&self.segments, place, doomed)
+    pub fn find_punch_batch(&mut self, location: RecordLocation, candidates: &DeleteCandidates) -> Option<PunchBatch> {
+        self.batch_finder.find(&self.segments, location, candidates)
     }
 
     /// See [`crate::Journal::punch_batch`].
-    pub fn punch_stretch(&mut self, stretch: &Stretch) -> Result<(), JournalError> {
-        self.check_sound()?;
-        let (segment, file) = match self.segments.file(stretch.places()[0]) {
+    pub fn punch_batch(&mut self, batch: &PunchBatch) -> Result<(), JournalError> {
+        self.check_not_poisoned()?;
+        let (segment, file) = match self.segments.file(batch.locations()[0]) {
             Err(JournalError::Gone(_)) => return Ok(()),
             found => found?,
         };
-        let (ordinal, blocks) = (segment.key.ordinal, stretch.blocks());
+        let (ordinal, blocks) = (segment.key.ordinal, batch.blocks());
         let length = blocks.end - blocks.start;
         self.punched.insert(ordinal);
         let punched = match file.punch(blocks.start, length) {
             Err(error) if is_full(&error) => {
-                stretch.places().iter().map(|place| punch(&*file, &segment.key, *place)).sum()
+                batch.locations().iter().map(|location| punch(&*file, &segment.key, *location)).sum()
             }
             punched => punched.map(|()| length),
         };
-        let given_back = punched.map_err(|source| JournalError::io("punch", &self.segments.path(ordinal), source))?;
-        self.count_out(&segment, &file, stretch.places(), given_back);
+        let freed_bytes = punched.map_err(|source| JournalError::io("punch", &self.segments.path(ordinal), source))?;
+        self.account_punched(&segment, &file, batch.locations(), freed_bytes);
         Ok(())
     }
 
     /// Updates the accounting for punched records, and removes a sealed segment that is now empty.
-    fn count_out(&mut self, segment: &Segment, file: &Arc<dyn File>, places: &[Place], given_back: u64) {
+    fn account_punched(
+        &mut self,
+        segment: &Segment,
+        file: &Arc<dyn File>,
+        locations: &[RecordLocation],
+        freed_bytes: u64,
+    ) {
         let seems_empty = {
             // A record that recovery rejected was never counted, so the counts may be low until the next start.
             let mut counts = segment.counts();
-            counts.live_records = counts.live_records.saturating_sub(places.len() as u64);
-            counts.live_bytes = counts.live_bytes.saturating_sub(places.iter().map(Place::stored_bytes).sum());
+            counts.live_records = counts.live_records.saturating_sub(locations.len() as u64);
+            counts.live_bytes =
+                counts.live_bytes.saturating_sub(locations.iter().map(RecordLocation::stored_bytes).sum());
             let held_bytes = counts.live_bytes + counts.damaged_bytes;
-            counts.punched_bytes = (counts.punched_bytes + given_back).min(counts.end.saturating_sub(held_bytes));
+            counts.punched_bytes = (counts.punched_bytes + freed_bytes).min(counts.end.saturating_sub(held_bytes));
             counts.sealed && counts.live_records == 0
         };
         // The records are deleted regardless. Returning an error would make the owner index them again.
@@ -305,32 +312,32 @@ impl Writer {
     }
 
     fn remove_if_empty(&mut self, file: &Arc<dyn File>, ordinal: u32) -> Result<(), JournalError> {
-        let unread = |source| JournalError::io("read the footer of", &self.segments.path(ordinal), source);
-        if is_empty(file, ordinal).map_err(unread)? {
+        let read_error = |source| JournalError::io("read the footer of", &self.segments.path(ordinal), source);
+        if is_empty(file, ordinal).map_err(read_error)? {
             self.remove_segments(&[ordinal])?;
         }
         Ok(())
     }
 
     /// Whether the active entry list or the footer has this record at this location.
-    fn is_listed(&self, file: &Arc<dyn File>, place: Place, expected: &RecordName) -> bool {
+    fn is_listed(&self, file: &Arc<dyn File>, location: RecordLocation, expected: &RecordName) -> bool {
         let is_it = |entry: &Entry| {
             entry.kind == EntryKind::Record
                 && entry.name == Some(*expected)
-                && (entry.offset, entry.length) == (place.offset, place.length)
+                && (entry.offset, entry.length) == (location.offset, location.length)
         };
-        match self.active.as_ref().filter(|active| active.segment.key.ordinal == place.segment) {
+        match self.active.as_ref().filter(|active| active.segment.key.ordinal == location.segment) {
             Some(active) => active.entries.iter().any(is_it),
-            None => match file.len().and_then(|length| read_footer(&**file, place.segment, length)) {
-                Ok(Look::Sound(footer)) => footer.entries.iter().any(is_it),
-                Ok(Look::Zero | Look::Bad | Look::Newer(_)) | Err(_) => false,
+            None => match file.len().and_then(|length| read_footer(&**file, location.segment, length)) {
+                Ok(Decoded::Valid(footer)) => footer.entries.iter().any(is_it),
+                Ok(Decoded::Zero | Decoded::Invalid | Decoded::Newer(_)) | Err(_) => false,
             },
         }
     }
 
     /// Durably removes segments, skipping the active one and missing ones. Returns the number removed.
     pub fn remove_segments(&mut self, ordinals: &[u32]) -> Result<usize, JournalError> {
-        self.check_sound()?;
+        self.check_not_poisoned()?;
         let active = self.active.as_ref().map(|active| active.segment.key.ordinal);
         let mut removed = 0;
         for &ordinal in ordinals.iter().filter(|&&ordinal| Some(ordinal) != active) {
@@ -340,8 +347,8 @@ impl Writer {
             let path = self.segments.path(ordinal);
             // If removal fails, the segment remains readable.
             self.segments.files.remove(&path).map_err(|source| JournalError::io("remove", &path, source))?;
-            self.segments.take(ordinal);
-            self.stretches.forget(ordinal);
+            self.segments.remove(ordinal);
+            self.batch_finder.forget(ordinal);
             removed += 1;
         }
         if removed > 0 {
@@ -357,7 +364,7 @@ impl Writer {
     }
 
     /// Writes a group with one vectored write and one sync.
-    fn write_group(&mut self, appends: &[Append], clean: bool) -> Result<Vec<Place>, JournalError> {
+    fn write_group(&mut self, appends: &[Append], clean: bool) -> Result<Vec<RecordLocation>, JournalError> {
         let written = self.options.clock.wall();
         let active = self.active.as_mut().expect("the caller ensured an active segment");
         let key = active.segment.key;
@@ -369,36 +376,36 @@ impl Writer {
         parts.push(Bytes::new());
         let mut entries = Vec::with_capacity(appends.len());
         for (append, sequence) in appends.iter().zip(self.next_sequence..) {
-            let offset = begin(at, append.length());
+            let offset = record_offset(at, append.length());
             parts.extend(padding(filled, offset));
             let envelope = Envelope {
                 name: append.name,
                 offset,
                 sequence,
                 written,
-                head_bytes: append.head.len() as u32,
+                header_bytes: append.header.len() as u32,
                 body_bytes: append.body_bytes as u32,
             };
             let entry = envelope.entry();
-            parts.push(envelope.encode(&key, &append.head));
+            parts.push(envelope.encode(&key, &append.header));
             parts.extend(append.body.iter().filter(|part| !part.is_empty()).cloned());
             filled = offset + entry.length;
             at = offset + entry.stored_bytes();
             entries.push(entry);
         }
-        let end = whole_blocks(filled);
+        let end = round_up_to_block(filled);
         parts.extend(padding(filled, end));
         let group =
             Group { offset: active.end, first_sequence: self.next_sequence, durable: self.durable, clean, entries };
         parts[0] = Bytes::from(group.encode(&key));
         assert_eq!(group.end(), end, "a group ends where its last record's last block does");
         assert!(end <= active.length(), "the group fits in its segment");
-        let ahead_end = if clean { None } else { active.ahead(end, self.options.ahead_bytes()) };
+        let zeroed_end = if clean { None } else { active.zero_fill_end(end, self.options.zero_fill_bytes()) };
         let cached = end - group.offset <= self.options.cached_bytes_max;
-        parts.extend(zeros(ahead_end.map_or(0, |ahead_end| ahead_end - end)));
+        parts.extend(zeros(zeroed_end.map_or(0, |zeroed_end| zeroed_end - end)));
         let written = match cached {
             true => active.file.write_all_vectored_at(&parts, group.offset),
-            false => active.file.write_all_vectored_at_device(&parts, group.offset),
+            false => active.file.write_all_vectored_at_direct(&parts, group.offset),
         };
         let failed = match written {
             Ok(()) => active.file.sync_data().err().map(|source| ("sync", source)),
@@ -411,37 +418,38 @@ impl Writer {
         // The group is durable and can be acknowledged.
         active.after_small = active.is_small(end);
         active.end = end;
-        active.ahead_end = ahead_end.unwrap_or(active.ahead_end);
+        active.zeroed_end = zeroed_end.unwrap_or(active.zeroed_end);
         active.clean = clean;
         active.entries_bytes += entries_bytes;
         self.next_sequence += appends.len() as u64;
         self.durable = DurableEnd { segment: key.ordinal, offset: end };
-        let place = |entry: &Entry| Place { segment: key.ordinal, offset: entry.offset, length: entry.length };
-        let places: Vec<Place> = group.entries.iter().map(place).collect();
+        let location =
+            |entry: &Entry| RecordLocation { segment: key.ordinal, offset: entry.offset, length: entry.length };
+        let locations: Vec<RecordLocation> = group.entries.iter().map(location).collect();
         {
             let mut counts = active.segment.counts();
             counts.end = end;
-            counts.live_records += places.len() as u64;
-            counts.live_bytes += places.iter().map(Place::stored_bytes).sum::<u64>();
+            counts.live_records += locations.len() as u64;
+            counts.live_bytes += locations.iter().map(RecordLocation::stored_bytes).sum::<u64>();
         }
         active.entries.extend(group.entries);
-        Ok(places)
+        Ok(locations)
     }
 
     /// Starts a new segment that fits a record of this size. The old one is sealed only if there is space for the new
     /// one, so it can still accept smaller records.
     fn roll(&mut self, record_bytes: u64) -> Result<(), JournalError> {
         let segment_bytes = self.plan_segment(record_bytes)?;
-        self.retire_active()?;
+        self.seal_active()?;
         let shortest = self.options.fitting_segment_bytes(0, record_bytes, 0);
-        match self.begin_segment(segment_bytes) {
+        match self.create_segment(segment_bytes) {
             // Another program took the space after it was measured. A short segment may still fit into a reserve.
-            Err(JournalError::Full { .. }) if shortest < segment_bytes => self.begin_segment(shortest),
+            Err(JournalError::Full { .. }) if shortest < segment_bytes => self.create_segment(shortest),
             begun => begun,
         }
     }
 
-    fn begin_segment(&mut self, segment_bytes: u64) -> Result<(), JournalError> {
+    fn create_segment(&mut self, segment_bytes: u64) -> Result<(), JournalError> {
         let ordinal = self.next_ordinal;
         self.next_ordinal = ordinal.checked_add(1).expect("segment ordinals do not overflow");
         let path = self.segments.path(ordinal);
@@ -450,13 +458,13 @@ impl Writer {
             Err(source) if is_full(&source) => return Err(self.full(segment_bytes)),
             Err(source) => return self.poison("create", path, source),
         };
-        match self.fill_new(&*file, ordinal, segment_bytes) {
+        match self.init_segment(&*file, ordinal, segment_bytes) {
             Ok(key) => {
-                let counts = Counts { length: segment_bytes, end: BLOCK_BYTES, ..Counts::default() };
+                let counts = SegmentUsage { length: segment_bytes, end: BLOCK_BYTES, ..SegmentUsage::default() };
                 let segment = Segment::new(key, counts);
                 self.segments.insert(segment.clone());
                 self.segments.keep_open(ordinal, file.clone());
-                self.active = Some(Active::new(segment, file, BLOCK_BYTES, Vec::new(), false));
+                self.active = Some(ActiveSegment::new(segment, file, BLOCK_BYTES, Vec::new(), false));
                 Ok(())
             }
             // Another program took the space after it was measured. Only an empty file was created.
@@ -468,7 +476,7 @@ impl Writer {
         }
     }
 
-    fn fill_new(
+    fn init_segment(
         &self,
         file: &dyn File,
         ordinal: u32,
@@ -490,7 +498,7 @@ impl Writer {
     }
 
     /// Seals the active segment, if there is one, and removes it if all its records are gone.
-    fn retire_active(&mut self) -> Result<(), JournalError> {
+    fn seal_active(&mut self) -> Result<(), JournalError> {
         let Some(active) = self.active.take() else { return Ok(()) };
         let key = active.segment.key;
         // Sync punches first. If the footer survived a crash and they did not, it would list an existing record as
@@ -521,8 +529,9 @@ impl Writer {
     pub fn check(&self) -> Result<(), JournalError> {
         let Segments { files, dir, .. } = &*self.segments;
         let entries = files.list(dir).map_err(|source| JournalError::io("list", dir, source))?;
-        let there: BTreeSet<String> = entries.into_iter().map(|entry| entry.name).collect();
-        if let Some(gone) = self.segments.ordinals().into_iter().find(|&it| !there.contains(&segment_file_name(it))) {
+        let existing: BTreeSet<String> = entries.into_iter().map(|entry| entry.name).collect();
+        if let Some(gone) = self.segments.ordinals().into_iter().find(|&it| !existing.contains(&segment_file_name(it)))
+        {
             let path = self.segments.path(gone);
             return Err(JournalError::io("find", &path, io::ErrorKind::NotFound.into()));
         }
@@ -552,7 +561,7 @@ impl Writer {
         JournalError::Full { path: self.segments.dir.clone(), available_bytes: 0, required_bytes }
     }
 
-    fn check_sound(&self) -> Result<(), JournalError> {
+    fn check_not_poisoned(&self) -> Result<(), JournalError> {
         match &self.poisoned {
             Some(cause) => Err(JournalError::Poisoned(cause.clone())),
             None => Ok(()),

@@ -19,10 +19,10 @@ pub fn transpose_blocks(blocks: [&Block; 8]) -> [Lanes<8>; 16] {
     for (half, message) in message.as_chunks_mut::<8>().0.iter_mut().enumerate() {
         let mut rows = [_mm256_setzero_si256(); 8];
         for (row, block) in rows.iter_mut().zip(blocks) {
-            *row = packed(&block.as_chunks().0[half]);
+            *row = load(&block.as_chunks().0[half]);
         }
-        for (words, column) in message.iter_mut().zip(transposed(rows)) {
-            *words = unpacked(column);
+        for (words, column) in message.iter_mut().zip(transpose(rows)) {
+            *words = to_lanes(column);
         }
     }
     message
@@ -30,14 +30,14 @@ pub fn transpose_blocks(blocks: [&Block; 8]) -> [Lanes<8>; 16] {
 
 #[target_feature(enable = "avx2")]
 #[inline]
-fn packed(bytes: &[u8; 32]) -> __m256i {
+fn load(bytes: &[u8; 32]) -> __m256i {
     let [a, b, c, d] = [0, 1, 2, 3].map(|at| i64::from_le_bytes(bytes.as_chunks().0[at]));
     _mm256_set_epi64x(d, c, b, a)
 }
 
 #[target_feature(enable = "avx2")]
 #[inline]
-fn unpacked(column: __m256i) -> Lanes<8> {
+fn to_lanes(column: __m256i) -> Lanes<8> {
     let pairs = [
         _mm256_extract_epi64::<0>(column),
         _mm256_extract_epi64::<1>(column),
@@ -50,7 +50,7 @@ fn unpacked(column: __m256i) -> Lanes<8> {
 
 #[target_feature(enable = "avx2")]
 #[inline]
-fn transposed([a, b, c, d, e, f, g, h]: [__m256i; 8]) -> [__m256i; 8] {
+fn transpose([a, b, c, d, e, f, g, h]: [__m256i; 8]) -> [__m256i; 8] {
     let words = |a, b| [_mm256_unpacklo_epi32(a, b), _mm256_unpackhi_epi32(a, b)];
     let pairs = |a, b| [_mm256_unpacklo_epi64(a, b), _mm256_unpackhi_epi64(a, b)];
     let four = |[a, b]: [__m256i; 2], [c, d]: [__m256i; 2]| {

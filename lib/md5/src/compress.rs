@@ -118,7 +118,7 @@ macro_rules! steps {
 }
 
 /// Returns, for each word position, that word of every block.
-fn words_of<const L: usize>(blocks: [&Block; L]) -> [Lanes<L>; 16] {
+fn transpose<const L: usize>(blocks: [&Block; L]) -> [Lanes<L>; 16] {
     let mut message = [Lanes([0; L]); 16];
     for (quarter, message) in message.as_chunks_mut::<4>().0.iter_mut().enumerate() {
         let rows = blocks.map(|block| block.as_chunks::<4>().0[4 * quarter..][..4].try_into().expect("a quarter"));
@@ -132,23 +132,23 @@ fn words_of<const L: usize>(blocks: [&Block; L]) -> [Lanes<L>; 16] {
 
 /// Compresses the same number of blocks for each stream.
 pub fn compress_lanes<const L: usize>(states: [Lanes<L>; 4], runs: [&[Block]; L]) -> [Lanes<L>; 4] {
-    through(states, runs, words_of)
+    compress_with(states, runs, transpose)
 }
 
 /// The same for eight streams, which is only worthwhile with 256-bit vectors.
 #[multiversion(targets("x86_64+avx2+avx512f+avx512vl", "x86_64+avx2"))]
 pub fn compress_eight_lanes(states: [Lanes<8>; 4], runs: [&[Block]; 8]) -> [Lanes<8>; 4] {
     match_target! {
-        "x86_64+avx2" => through(states, runs, |blocks| crate::avx2::transpose_blocks(blocks)),
-        _ => through(states, runs, words_of),
+        "x86_64+avx2" => compress_with(states, runs, |blocks| crate::avx2::transpose_blocks(blocks)),
+        _ => compress_with(states, runs, transpose),
     }
 }
 
 #[inline(always)]
-fn through<const L: usize>(
+fn compress_with<const L: usize>(
     mut states: [Lanes<L>; 4],
     runs: [&[Block]; L],
-    words_of: impl Fn([&Block; L]) -> [Lanes<L>; 16],
+    transpose: impl Fn([&Block; L]) -> [Lanes<L>; 16],
 ) -> [Lanes<L>; 4] {
     // The compiler would add known constants last, which puts them on the critical path of every step.
     let sines = &std::hint::black_box(SINES);

@@ -35,7 +35,7 @@ pub fn lanes() -> usize {
 }
 
 /// The initial state, from RFC 1321.
-const BEGIN: [u32; 4] = [0x6745_2301, 0xEFCD_AB89, 0x98BA_DCFE, 0x1032_5476];
+const INITIAL_STATE: [u32; 4] = [0x6745_2301, 0xEFCD_AB89, 0x98BA_DCFE, 0x1032_5476];
 
 /// An incremental MD5 hasher.
 #[derive(Debug, Clone)]
@@ -43,12 +43,12 @@ pub struct Md5 {
     state: [u32; 4],
     length: u64,
     /// The incomplete last block. Its first `length % BLOCK_BYTES` bytes are valid.
-    begun: Block,
+    buffer: Block,
 }
 
 impl Default for Md5 {
     fn default() -> Self {
-        Self { state: BEGIN, length: 0, begun: [0; BLOCK_BYTES] }
+        Self { state: INITIAL_STATE, length: 0, buffer: [0; BLOCK_BYTES] }
     }
 }
 
@@ -64,17 +64,17 @@ impl Md5 {
         let (blocks, rest) = self.align(bytes).as_chunks();
         compress(&mut self.state, blocks);
         self.length += (blocks.len() * BLOCK_BYTES) as u64;
-        self.begin(rest);
+        self.buffer_partial_block(rest);
     }
 
     /// Returns the digest.
     pub fn finish(mut self) -> [u8; 16] {
-        let (bits, begun) = (self.length.wrapping_mul(8), self.begun_bytes());
+        let (bits, buffered) = (self.length.wrapping_mul(8), self.buffered_bytes());
         // Padding: a one bit, zeros, and the length in the last eight bytes of a block.
         let mut tail = [0; 2 * BLOCK_BYTES];
-        tail[..begun].copy_from_slice(&self.begun[..begun]);
-        tail[begun] = 0x80;
-        let end = if begun < BLOCK_BYTES - 8 { BLOCK_BYTES } else { 2 * BLOCK_BYTES };
+        tail[..buffered].copy_from_slice(&self.buffer[..buffered]);
+        tail[buffered] = 0x80;
+        let end = if buffered < BLOCK_BYTES - 8 { BLOCK_BYTES } else { 2 * BLOCK_BYTES };
         tail[end - 8..end].copy_from_slice(&bits.to_le_bytes());
         compress(&mut self.state, tail[..end].as_chunks().0);
         let mut digest = [0; 16];
@@ -84,32 +84,32 @@ impl Md5 {
         digest
     }
 
-    fn begun_bytes(&self) -> usize {
+    fn buffered_bytes(&self) -> usize {
         (self.length % BLOCK_BYTES as u64) as usize
     }
 
     /// Completes the buffered partial block from `bytes` and returns the rest, which is block-aligned or empty.
     pub fn align<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
-        let begun = self.begun_bytes();
-        if begun == 0 {
+        let buffered = self.buffered_bytes();
+        if buffered == 0 {
             return bytes;
         }
-        let (now, rest) = bytes.split_at(bytes.len().min(BLOCK_BYTES - begun));
-        self.begun[begun..begun + now.len()].copy_from_slice(now);
-        self.length += now.len() as u64;
-        if self.begun_bytes() == 0 {
-            compress(&mut self.state, &[self.begun]);
+        let (head, rest) = bytes.split_at(bytes.len().min(BLOCK_BYTES - buffered));
+        self.buffer[buffered..buffered + head.len()].copy_from_slice(head);
+        self.length += head.len() as u64;
+        if self.buffered_bytes() == 0 {
+            compress(&mut self.state, &[self.buffer]);
         }
         rest
     }
 
     /// Buffers a partial block.
-    fn begin(&mut self, rest: &[u8]) {
+    fn buffer_partial_block(&mut self, rest: &[u8]) {
         if rest.is_empty() {
             return;
         }
-        assert!(self.begun_bytes() == 0 && rest.len() < BLOCK_BYTES, "whole blocks have been consumed");
-        self.begun[..rest.len()].copy_from_slice(rest);
+        assert!(self.buffered_bytes() == 0 && rest.len() < BLOCK_BYTES, "whole blocks have been consumed");
+        self.buffer[..rest.len()].copy_from_slice(rest);
         self.length += rest.len() as u64;
     }
 }
@@ -121,11 +121,11 @@ fn compress(state: &mut [u32; 4], blocks: &[Block]) {
 
 /// Computes the MD5 of each body, hashing [`lanes`] bodies at a time.
 pub fn digest_all(bodies: &[Bytes]) -> Vec<[u8; 16]> {
-    bodies.chunks(lanes()).flat_map(of_few).collect()
+    bodies.chunks(lanes()).flat_map(digest_batch).collect()
 }
 
 /// Hashes at most [`lanes`] bodies in lockstep. A body drops out when its whole blocks are exhausted.
-fn of_few(bodies: &[Bytes]) -> Vec<[u8; 16]> {
+fn digest_batch(bodies: &[Bytes]) -> Vec<[u8; 16]> {
     let mut streams = vec![Md5::default(); bodies.len()];
     let mut at = 0;
     while let Some(end) = bodies.iter().map(|body| body.len() / BLOCK_BYTES).filter(|end| *end > at).min() {
@@ -139,21 +139,21 @@ fn of_few(bodies: &[Bytes]) -> Vec<[u8; 16]> {
         at = end;
     }
     let tails = bodies.iter().map(|body| &body[body.len() - body.len() % BLOCK_BYTES..]);
-    let ended = streams.into_iter().zip(tails).map(|(mut stream, tail)| {
+    let digests = streams.into_iter().zip(tails).map(|(mut stream, tail)| {
         stream.update(tail);
         stream.finish()
     });
-    ended.collect()
+    digests.collect()
 }
 
 /// Hashes several streams in lockstep. All must be block-aligned and have the same number of blocks.
 pub fn advance(streams: &mut [(&mut Md5, &[Block])]) {
     match streams {
         [] => {}
-        [(alone, run)] => {
-            assert_eq!(alone.begun_bytes(), 0, "streams are block-aligned");
-            compress(&mut alone.state, run);
-            alone.length += (run.len() * BLOCK_BYTES) as u64;
+        [(single, run)] => {
+            assert_eq!(single.buffered_bytes(), 0, "streams are block-aligned");
+            compress(&mut single.state, run);
+            single.length += (run.len() * BLOCK_BYTES) as u64;
         }
         // Unused lanes cost nothing extra.
         _ if lanes() == LANES_MAX => advance_in::<LANES_MAX>(streams, compress_eight_lanes),
@@ -162,13 +162,13 @@ pub fn advance(streams: &mut [(&mut Md5, &[Block])]) {
 }
 
 /// A compression function for `L` lanes.
-type Steps<const L: usize> = fn([Lanes<L>; 4], [&[Block]; L]) -> [Lanes<L>; 4];
+type CompressFn<const L: usize> = fn([Lanes<L>; 4], [&[Block]; L]) -> [Lanes<L>; 4];
 
-fn advance_in<const L: usize>(streams: &mut [(&mut Md5, &[Block])], steps: Steps<L>) {
+fn advance_in<const L: usize>(streams: &mut [(&mut Md5, &[Block])], compress_fn: CompressFn<L>) {
     let first = streams[0].1;
     assert!(streams.len() <= L, "a lane for each stream");
     assert!(streams.iter().all(|(_, run)| run.len() == first.len()), "all streams have the same number of blocks");
-    assert!(streams.iter().all(|(stream, _)| stream.begun_bytes() == 0), "streams are block-aligned");
+    assert!(streams.iter().all(|(stream, _)| stream.buffered_bytes() == 0), "streams are block-aligned");
     let (mut states, mut runs) = ([[0; L]; 4], [first; L]);
     for (lane, (stream, run)) in streams.iter().enumerate() {
         runs[lane] = run;
@@ -176,7 +176,7 @@ fn advance_in<const L: usize>(streams: &mut [(&mut Md5, &[Block])], steps: Steps
             states[lane] = word;
         }
     }
-    let states = steps(states.map(Lanes), runs);
+    let states = compress_fn(states.map(Lanes), runs);
     for (lane, (stream, run)) in streams.iter_mut().enumerate() {
         stream.state = states.map(|word| word.0[lane]);
         stream.length += (run.len() * BLOCK_BYTES) as u64;
@@ -210,18 +210,19 @@ mod tests {
             (0..5).map(|at| std::array::from_fn(|byte| (lane * 31 + at * 7 + byte) as u8)).collect()
         });
         let runs = runs.each_ref().map(|run| &run[..]);
-        let alone = runs.map(|run| compress_lanes(BEGIN.map(|word| Lanes([word])), [run]).map(|Lanes([word])| word));
-        let of = |lane: usize| -> [u32; 4] { alone[lane] };
-        let eight = BEGIN.map(|word| Lanes([word; LANES_MAX]));
+        let single =
+            runs.map(|run| compress_lanes(INITIAL_STATE.map(|word| Lanes([word])), [run]).map(|Lanes([word])| word));
+        let of = |lane: usize| -> [u32; 4] { single[lane] };
+        let eight = INITIAL_STATE.map(|word| Lanes([word; LANES_MAX]));
         for words in [compress_eight_lanes(eight, runs), compress_lanes(eight, runs)] {
             (0..LANES_MAX).for_each(|lane| assert_eq!(words.map(|word| word.0[lane]), of(lane)));
         }
         let four = compress_lanes(
-            BEGIN.map(|word| Lanes([word; LANES])),
+            INITIAL_STATE.map(|word| Lanes([word; LANES])),
             *runs.first_chunk().expect("LANES is at most LANES_MAX"),
         );
         (0..LANES).for_each(|lane| assert_eq!(four.map(|word| word.0[lane]), of(lane)));
-        let mut state = BEGIN;
+        let mut state = INITIAL_STATE;
         compress(&mut state, runs[3]);
         assert_eq!(state, of(3));
     }
@@ -231,8 +232,8 @@ mod tests {
         fn split_updates_match_reference(bytes in prop::collection::vec(any::<u8>(), 0..2000), cuts in prop::collection::vec(0usize..300, 0..20)) {
             let (mut md5, mut rest) = (Md5::default(), &bytes[..]);
             for cut in cuts {
-                let (now, later) = rest.split_at(cut.min(rest.len()));
-                md5.update(now);
+                let (head, later) = rest.split_at(cut.min(rest.len()));
+                md5.update(head);
                 rest = later;
             }
             md5.update(rest);

@@ -12,16 +12,16 @@
 //!
 //! Memory budgets, objects and the decision that a drive is lost belong to other crates.
 
-mod encrypted;
+mod encrypt;
 pub mod stripes;
 pub mod topology;
 
 use cairn_erasure::{ReadStripeError, WriteStripeError};
 use cairn_metadata::ProposeError;
-use cairn_state_machine::{Refusal, RowError};
+use cairn_state_machine::{Rejection, RowError};
 
-pub use stripes::{Packing, PendingExtent, Placed, Stripes};
-pub use topology::{Layout, Topology, Usable};
+pub use stripes::{Packing, PendingExtent, StripePlacer, UncommittedStripe};
+pub use topology::{Layout, Topology, UsableDrives};
 
 /// A stripe could not be placed or committed.
 #[derive(Debug, thiserror::Error)]
@@ -45,5 +45,5 @@ pub enum PlaceError {
     #[error(transparent)]
     Propose(#[from] ProposeError),
     #[error("the metadata state machine rejected the stripe: {0}")]
-    Refused(Refusal),
+    Rejected(Rejection),
 }

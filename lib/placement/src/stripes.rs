@@ -19,18 +19,18 @@ use cairn_core::{
     BucketId, ChunkName, Clock, DataKey, DriveId, Drives, ExtentId, Geometry, ObjectKey, StripeId, WriteId,
 };
 use cairn_erasure::{
-    ChunkPlace, ChunkSource, CodingPool, SealedExtent, StripeBuilder, StripeExtent, StripePlaces, StripeReader,
+    ChunkLocation, ChunkSource, CodingPool, ExtentRange, StripeBuilder, StripeExtent, StripePlacement, StripeReader,
     StripeWriter, Targets, WriteStripeError,
 };
 use cairn_metadata::{Client, WriteTicket};
 use cairn_state_machine::operation::{Guard, NewExtent, NewPlace, Operation, ProfileChange};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::stripe::PlacedChunk;
-use cairn_state_machine::{Outcome, Refusal, RowError};
+use cairn_state_machine::{Outcome, Rejection, RowError};
 
 use crate::PlaceError;
-use crate::encrypted;
-use crate::topology::{Layout, Topology, Usable};
+use crate::encrypt;
+use crate::topology::{Layout, Topology, UsableDrives};
 
 /// Limits the retries after drive failures. Each retry excludes at least one more drive and uses the geometry that fits
 /// the rest, so a few suffice.
@@ -62,15 +62,15 @@ pub enum Packing {
 
 /// A stripe whose chunks are durable but which is not yet committed to the log.
 #[derive(Debug)]
-pub struct Placed {
+pub struct UncommittedStripe {
     ticket: WriteTicket,
-    places: StripePlaces,
-    extents: Vec<SealedExtent>,
+    places: StripePlacement,
+    extents: Vec<ExtentRange>,
     profile: ProfileId,
 }
 
 #[derive(Debug)]
-pub struct Stripes {
+pub struct StripePlacer {
     pub client: Client,
     pub topology: Topology,
     pub clock: Arc<dyn Clock>,
@@ -82,7 +82,7 @@ pub struct Stripes {
     last_geometry: Mutex<BTreeMap<ProfileId, Geometry>>,
 }
 
-impl Stripes {
+impl StripePlacer {
     pub fn new(
         client: Client,
         drives: Arc<Drives>,
@@ -99,7 +99,7 @@ impl Stripes {
     /// stripe, because drives rarely change and checking them all costs more than a small write.
     ///
     /// Too few drives is not an error here. [`Self::place`] decides that, and inline extents need no drives.
-    pub fn footprint(&self, profile: ProfileId, bytes: u64) -> Result<u64, RowError> {
+    pub fn memory_footprint(&self, profile: ProfileId, bytes: u64) -> Result<u64, RowError> {
         let known = || self.last_geometry.lock().unwrap_or_else(PoisonError::into_inner);
         let last = known().get(&profile).copied();
         let geometry = match last {
@@ -107,10 +107,10 @@ impl Stripes {
             None => {
                 let layout = self.topology.layout()?;
                 let usable = self.topology.usable(&layout).count();
-                let asked = layout.geometry(profile);
-                let fitting = asked.fit(usable).unwrap_or(asked);
+                let requested = layout.geometry(profile);
+                let fitted = requested.fit(usable).unwrap_or(requested);
                 // Cache it here too: a workload of only inline extents never writes a stripe.
-                *known().entry(profile).or_insert(fitting)
+                *known().entry(profile).or_insert(fitted)
             }
         };
         Ok(bytes.div_ceil(geometry.k() as u64) * geometry.positions() as u64)
@@ -122,27 +122,28 @@ impl Stripes {
         profile: ProfileId,
         packing: Packing,
         pending: &[PendingExtent],
-    ) -> Result<Placed, PlaceError> {
-        self.place_without(&BTreeSet::new(), profile, packing, pending).await
+    ) -> Result<UncommittedStripe, PlaceError> {
+        self.place_excluding(&BTreeSet::new(), profile, packing, pending).await
     }
 
     /// Like [`Self::place`], excluding drives that are known to lose data. The geometry is narrowed if necessary.
-    pub async fn place_without(
+    pub async fn place_excluding(
         &self,
         drives: &BTreeSet<DriveId>,
         profile: ProfileId,
         packing: Packing,
         pending: &[PendingExtent],
-    ) -> Result<Placed, PlaceError> {
+    ) -> Result<UncommittedStripe, PlaceError> {
         let mut failed = drives.clone();
         let (mut last, mut full) = (None, false);
         for _ in 0..ATTEMPTS_MAX {
             let layout = self.topology.layout()?;
-            let (asked, usable) = (layout.geometry(profile), self.usable(&layout).without(&failed));
-            let usable = layout.sparing(usable, &self.writer.stragglers().owing_or_resting(), asked);
-            let geometry = fitting(asked, usable.count()).map_err(|few| if full { PlaceError::Full } else { few })?;
+            let (requested, usable) = (layout.geometry(profile), self.usable(&layout).without(&failed));
+            let usable = layout.without_if_safe(usable, &self.writer.stragglers().pending_or_cooling_down(), requested);
+            let geometry =
+                fit_geometry(requested, usable.count()).map_err(|few| if full { PlaceError::Full } else { few })?;
             self.last_geometry.lock().unwrap_or_else(PoisonError::into_inner).insert(profile, geometry);
-            match self.place_as(&self.writer, (profile, geometry), packing, pending, &layout, &usable).await {
+            match self.write_stripe(&self.writer, (profile, geometry), packing, pending, &layout, &usable).await {
                 Ok(placed) => return Ok(placed),
                 Err(error) => {
                     let WriteStripeError::TooFewDrives { faults, .. } = &error;
@@ -159,34 +160,35 @@ impl Stripes {
     }
 
     /// Like [`Self::place`], but never narrows the geometry. Used for re-encoding.
-    pub async fn place_in(
+    pub async fn place_with_geometry(
         &self,
         profile: ProfileId,
         geometry: Geometry,
         packing: Packing,
         pending: &[PendingExtent],
-    ) -> Result<Placed, PlaceError> {
+    ) -> Result<UncommittedStripe, PlaceError> {
         let layout = self.topology.layout()?;
         let usable = self.usable(&layout);
-        let placed =
-            self.place_as(&self.writer.insisting(), (profile, geometry), packing, pending, &layout, &usable).await;
+        let placed = self
+            .write_stripe(&self.writer.with_fixed_geometry(), (profile, geometry), packing, pending, &layout, &usable)
+            .await;
         placed.map_err(|error| if error.is_full() { PlaceError::Full } else { PlaceError::TooFewDrives(Some(error)) })
     }
 
     /// The writable drives that have no timed-out put in flight.
-    fn usable(&self, layout: &Layout) -> Usable {
-        self.topology.usable(layout).without(&self.writer.stragglers().owing())
+    fn usable(&self, layout: &Layout) -> UsableDrives {
+        self.topology.usable(layout).without(&self.writer.stragglers().pending())
     }
 
-    async fn place_as(
+    async fn write_stripe(
         &self,
         writer: &StripeWriter,
         (profile, geometry): (ProfileId, Geometry),
         packing: Packing,
         pending: &[PendingExtent],
         layout: &Layout,
-        usable: &Usable,
-    ) -> Result<Placed, WriteStripeError> {
+        usable: &UsableDrives,
+    ) -> Result<UncommittedStripe, WriteStripeError> {
         let ticket = self.client.begin_write();
         let block_bytes = match packing {
             Packing::Packed => PACKED_BLOCK_BYTES,
@@ -195,7 +197,7 @@ impl Stripes {
         let named =
             |(extent, ordinal): (&PendingExtent, u16)| extent.id.unwrap_or(ExtentId { write: ticket.id(), ordinal });
         let ids: Vec<ExtentId> = pending.iter().zip(0..).map(named).collect();
-        let written = encrypted::as_written(&self.pool, pending, &ids).await;
+        let written = encrypt::encrypt_extents(&self.pool, pending, &ids).await;
         let mut builder = StripeBuilder::new(StripeId(ticket.id()), geometry, block_bytes, self.clock.wall());
         for ((extent, id), data) in pending.iter().zip(ids).zip(written) {
             builder.push(StripeExtent {
@@ -208,11 +210,11 @@ impl Stripes {
                 data: vec![data],
             });
         }
-        let sealed = builder.seal_on(&self.pool).await;
-        let takes = |drive: DriveId| usable.contains(drive);
-        let targets = Targets { ring: &layout.ring, usable: &takes };
-        let written = writer.write(&sealed, targets, &mut || ticket.another()).await?;
-        Ok(Placed { ticket, places: written.places, extents: sealed.extents, profile })
+        let encoded = builder.build_on(&self.pool).await;
+        let is_usable = |drive: DriveId| usable.contains(drive);
+        let targets = Targets { ring: &layout.ring, usable: &is_usable };
+        let written = writer.write(&encoded, targets, &mut || ticket.next_id()).await?;
+        Ok(UncommittedStripe { ticket, places: written.places, extents: encoded.extents, profile })
     }
 
     /// Commits stripes and the operations that use them in one proposal. Returns the outcomes of those operations.
@@ -220,7 +222,11 @@ impl Stripes {
     /// A drive can become inactive between the write and the commit. Its chunks are moved before proposing, and again
     /// if the state machine requests it. The state machine validates all stripes before it creates any, so a rejected
     /// proposal has no effect and can be retried.
-    pub async fn commit(&self, stripes: &mut [Placed], operations: Vec<Operation>) -> Result<Vec<Outcome>, PlaceError> {
+    pub async fn commit(
+        &self,
+        stripes: &mut [UncommittedStripe],
+        operations: Vec<Operation>,
+    ) -> Result<Vec<Outcome>, PlaceError> {
         self.commit_if(None, stripes, operations).await
     }
 
@@ -229,57 +235,61 @@ impl Stripes {
     pub async fn commit_if(
         &self,
         guard: Option<&Guard>,
-        stripes: &mut [Placed],
+        stripes: &mut [UncommittedStripe],
         operations: Vec<Operation>,
     ) -> Result<Vec<Outcome>, PlaceError> {
-        let asked = operations.len();
-        let mut proposal: Vec<Operation> = stripes.iter().map(Placed::make).collect();
-        proposal.extend(stripes.iter().filter_map(Placed::of_profile));
-        let made = proposal.len();
+        let operation_count = operations.len();
+        let mut proposal: Vec<Operation> = stripes.iter().map(UncommittedStripe::make_operation).collect();
+        proposal.extend(stripes.iter().filter_map(UncommittedStripe::profile_operation));
+        let prefix_count = proposal.len();
         proposal.extend(operations);
-        proposal.extend(stripes.iter().map(Placed::settle));
+        proposal.extend(stripes.iter().map(UncommittedStripe::settle_operation));
         for _ in 0..ATTEMPTS_MAX {
-            for (stripe, make) in stripes.iter_mut().zip(&mut proposal) {
-                self.leave_inactive(stripe).await?;
+            for (stripe, make_operation) in stripes.iter_mut().zip(&mut proposal) {
+                self.move_off_inactive_drives(stripe).await?;
                 // Only the chunk locations can have changed.
-                *make = stripe.make();
+                *make_operation = stripe.make_operation();
             }
             if let Some((guard, first)) = guard.zip(stripes.first()) {
-                proposal[0] = guard.clone().protect(first.make());
+                proposal[0] = guard.clone().protect(first.make_operation());
             }
-            let mut outcomes = self.client.propose_kept(&proposal).await?;
-            assert_eq!(outcomes.len(), made + asked + stripes.len(), "each operation has one outcome");
-            let mut again = false;
+            let mut outcomes = self.client.propose_slice(&proposal).await?;
+            assert_eq!(
+                outcomes.len(),
+                prefix_count + operation_count + stripes.len(),
+                "each operation has one outcome"
+            );
+            let mut retry = false;
             for (stripe, outcome) in stripes.iter_mut().zip(&outcomes) {
                 match outcome {
-                    Outcome::Refused(Refusal::PlaceAnew { positions }) => {
-                        self.place_anew(stripe, positions).await?;
-                        again = true;
+                    Outcome::Rejected(Rejection::DriveNotActive { positions }) => {
+                        self.relocate(stripe, positions).await?;
+                        retry = true;
                     }
                     // Rejected only because of another stripe.
-                    Outcome::Refused(Refusal::Depends) => again = true,
-                    Outcome::Refused(refusal) => return Err(PlaceError::Refused(refusal.clone())),
+                    Outcome::Rejected(Rejection::DependencyRejected) => retry = true,
+                    Outcome::Rejected(rejection) => return Err(PlaceError::Rejected(rejection.clone())),
                     _ => {}
                 }
             }
-            if !again {
-                return Ok(outcomes.drain(made..made + asked).collect());
+            if !retry {
+                return Ok(outcomes.drain(prefix_count..prefix_count + operation_count).collect());
             }
         }
         Err(PlaceError::Busy)
     }
 
-    async fn leave_inactive(&self, stripe: &mut Placed) -> Result<(), PlaceError> {
+    async fn move_off_inactive_drives(&self, stripe: &mut UncommittedStripe) -> Result<(), PlaceError> {
         let layout = self.topology.layout()?;
         let places = stripe.places.positions.iter().zip(0u8..);
         let left: Vec<u8> =
             places.filter(|(place, _)| !layout.is_active(place.drive)).map(|(_, position)| position).collect();
-        if left.is_empty() { Ok(()) } else { self.place_anew(stripe, &left).await }
+        if left.is_empty() { Ok(()) } else { self.relocate(stripe, &left).await }
     }
 
     /// Copies positions to other drives. The data is read back, because the stripe's buffers were released once it was
     /// durable.
-    async fn place_anew(&self, stripe: &mut Placed, positions: &[u8]) -> Result<(), PlaceError> {
+    async fn relocate(&self, stripe: &mut UncommittedStripe, positions: &[u8]) -> Result<(), PlaceError> {
         for &position in positions {
             let layout = self.topology.layout()?;
             let usable = self.usable(&layout);
@@ -288,28 +298,28 @@ impl Stripes {
                 .ring
                 .next(stripe.places.id, &taken, &|drive| usable.contains(drive))
                 .ok_or(PlaceError::TooFewDrives(None))?;
-            let write = stripe.ticket.another();
+            let write = stripe.ticket.next_id();
             let chunk = self
                 .reader
-                .chunk_anew(&stripe.places, position, ChunkSource::ItselfFirst, write, self.clock.wall())
+                .rebuild_chunk(&stripe.places, position, ChunkSource::CopyOrDecode, write, self.clock.wall())
                 .await?;
-            let name: ChunkName = *chunk.head.name();
+            let name: ChunkName = *chunk.header.name();
             self.writer.write_one(drive, chunk).await.map_err(|error| {
                 tracing::warn!(%error, %name, "failed to move an uncommitted chunk off an inactive drive");
                 PlaceError::Busy
             })?;
-            stripe.places.positions[position as usize] = ChunkPlace { drive, write };
+            stripe.places.positions[position as usize] = ChunkLocation { drive, write };
         }
         Ok(())
     }
 }
 
 /// The widest geometry that fits the drives without reducing parity (invariant 9).
-fn fitting(asked: Geometry, drives: usize) -> Result<Geometry, PlaceError> {
-    asked.fit(drives).ok_or(PlaceError::TooFewDrives(None))
+fn fit_geometry(requested: Geometry, drives: usize) -> Result<Geometry, PlaceError> {
+    requested.fit(drives).ok_or(PlaceError::TooFewDrives(None))
 }
 
-impl Placed {
+impl UncommittedStripe {
     /// The stripe's write id. Only its session can commit the stripe.
     pub fn write(&self) -> WriteId {
         self.ticket.id()
@@ -341,9 +351,9 @@ impl Placed {
         })
     }
 
-    fn make(&self) -> Operation {
+    fn make_operation(&self) -> Operation {
         let positions = self.places.positions.iter();
-        Operation::MakeStripe {
+        Operation::CreateStripe {
             id: self.places.id,
             shape: self.places.shape,
             positions: positions.map(|place| PlacedChunk { drive: place.drive, write: place.write }).collect(),
@@ -351,13 +361,13 @@ impl Placed {
     }
 
     /// The operation that records the stripe's profile, unless it is STANDARD.
-    fn of_profile(&self) -> Option<Operation> {
+    fn profile_operation(&self) -> Option<Operation> {
         let (stripe, profile) = (self.places.id, self.profile);
-        let change = ProfileChange::OfStripe { stripe, profile };
+        let change = ProfileChange::SetForStripe { stripe, profile };
         (profile != ProfileId::STANDARD).then_some(Operation::Profile(change))
     }
 
-    fn settle(&self) -> Operation {
-        Operation::SettleStripe { id: self.places.id }
+    fn settle_operation(&self) -> Operation {
+        Operation::FinalizeStripe { id: self.places.id }
     }
 }

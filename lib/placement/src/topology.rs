@@ -29,18 +29,18 @@ pub struct Layout {
 
 /// The active drives that appear reachable and writable from this process.
 #[derive(Debug, Clone)]
-pub struct Usable(BTreeSet<DriveId>);
+pub struct UsableDrives(BTreeSet<DriveId>);
 
 /// Caches the current [`Layout`].
 #[derive(Debug)]
 pub struct Topology {
     client: Client,
     drives: Arc<Drives>,
-    known: Mutex<Option<Known>>,
+    cached: Mutex<Option<CachedLayout>>,
 }
 
 #[derive(Debug)]
-struct Known {
+struct CachedLayout {
     /// See [`View::layout_since`](cairn_metadata::View::layout_since).
     since: LogIndex,
     layout: Arc<Layout>,
@@ -48,29 +48,29 @@ struct Known {
 
 impl Topology {
     pub fn new(client: Client, drives: Arc<Drives>) -> Self {
-        Self { client, drives, known: Mutex::new(None) }
+        Self { client, drives, cached: Mutex::new(None) }
     }
 
     /// Returns the layout from the local metadata, rebuilding it only if its rows have changed.
     pub fn layout(&self) -> Result<Arc<Layout>, RowError> {
         let view = self.client.read_stale();
         let since = view.layout_since();
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = known.as_ref()
-            && Some(known.since) == since
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(cached) = cached.as_ref()
+            && Some(cached.since) == since
         {
-            return Ok(Arc::clone(&known.layout));
+            return Ok(Arc::clone(&cached.layout));
         }
-        let layout = Arc::new(Layout::read(&collect(&view)?)?);
+        let layout = Arc::new(Layout::read(&scan_layout_rows(&view)?)?);
         if let Some(since) = since {
-            *known = Some(Known { since, layout: Arc::clone(&layout) });
+            *cached = Some(CachedLayout { since, layout: Arc::clone(&layout) });
         }
         Ok(layout)
     }
 
-    pub fn usable(&self, layout: &Layout) -> Usable {
-        let takes = |drive: &DriveId| self.drives.get(*drive).is_ok_and(|store| store.writable().is_ok());
-        Usable(layout.active.keys().copied().filter(takes).collect())
+    pub fn usable(&self, layout: &Layout) -> UsableDrives {
+        let is_writable = |drive: &DriveId| self.drives.get(*drive).is_ok_and(|store| store.writable().is_ok());
+        UsableDrives(layout.active.keys().copied().filter(is_writable).collect())
     }
 }
 
@@ -82,7 +82,7 @@ impl Layout {
         for (key, value) in rows {
             let (table, name) = key.split_first().expect("a key begins with its table");
             let id = || -> Result<u64, RowError> {
-                let bytes = name.try_into().map_err(|_| foreign(key))?;
+                let bytes = name.try_into().map_err(|_| invalid_row(key))?;
                 Ok(u64::from_be_bytes(bytes))
             };
             if *table == Table::Node as u8 {
@@ -101,7 +101,7 @@ impl Layout {
         let active: BTreeMap<DriveId, RingDrive> = drives.into_iter().map(in_ring).collect();
         let ring = Ring::new(active.values().cloned());
         let standard = profiles.get(&ProfileId::STANDARD).copied();
-        let standard = standard.ok_or_else(|| foreign(&ProfileRow::key(&ProfileId::STANDARD)))?;
+        let standard = standard.ok_or_else(|| invalid_row(&ProfileRow::key(&ProfileId::STANDARD)))?;
         Ok(Self { ring, standard, profiles, active })
     }
 
@@ -112,13 +112,18 @@ impl Layout {
 
     /// Excludes the `avoided` drives, unless stripes would then tolerate fewer node or zone failures, or not fit at
     /// all.
-    pub fn sparing(&self, usable: Usable, spared: &BTreeSet<DriveId>, asked: Geometry) -> Usable {
-        if spared.is_empty() {
+    pub fn without_if_safe(
+        &self,
+        usable: UsableDrives,
+        avoided: &BTreeSet<DriveId>,
+        requested: Geometry,
+    ) -> UsableDrives {
+        if avoided.is_empty() {
             return usable;
         }
-        let fewer = usable.clone().without(spared);
-        let survived = |drives: &Usable| {
-            let geometry = asked.fit(drives.count())?;
+        let fewer = usable.clone().without(avoided);
+        let survived = |drives: &UsableDrives| {
+            let geometry = requested.fit(drives.count())?;
             let each = || drives.0.iter().map(|drive| &self.active[drive]);
             Some((
                 losses_survived(each().map(|it| it.node), geometry),
@@ -137,7 +142,7 @@ impl Layout {
     }
 }
 
-impl Usable {
+impl UsableDrives {
     pub fn count(&self) -> usize {
         self.0.len()
     }
@@ -161,7 +166,7 @@ fn losses_survived<D: Ord>(domains: impl Iterator<Item = D>, geometry: Geometry)
     (1..=geometry.m()).find(holds).map_or(0, |most| geometry.m() / most)
 }
 
-fn collect(rows: &impl RowSource) -> Result<Vec<(Bytes, Bytes)>, RowError> {
+fn scan_layout_rows(rows: &impl RowSource) -> Result<Vec<(Bytes, Bytes)>, RowError> {
     let mut found = Vec::new();
     for table in TABLES {
         rows.scan(&[table as u8], Some(&table_end(table)), &mut |key, value| {
@@ -172,8 +177,8 @@ fn collect(rows: &impl RowSource) -> Result<Vec<(Bytes, Bytes)>, RowError> {
     Ok(found)
 }
 
-fn foreign(key: &[u8]) -> RowError {
-    RowError::Damaged { key: hex::encode(key), what: "the row is missing or its key has the wrong length".into() }
+fn invalid_row(key: &[u8]) -> RowError {
+    RowError::Corrupt { key: hex::encode(key), what: "the row is missing or its key has the wrong length".into() }
 }
 
 #[cfg(test)]
@@ -201,7 +206,7 @@ mod tests {
     #[test]
     fn only_active_drives_are_in_the_layout() {
         use DriveState::{Active, Draining, Lost};
-        let found = collect(&rows(&[Active, Draining, Active, Lost, Active, Active])).unwrap();
+        let found = scan_layout_rows(&rows(&[Active, Draining, Active, Lost, Active, Active])).unwrap();
         let layout = Layout::read(&found).unwrap();
         assert_eq!(layout.standard.to_string(), "4+2");
         assert_eq!(layout.ring.count(&|_| true), 4);
@@ -210,11 +215,17 @@ mod tests {
 
     #[test]
     fn drives_are_avoided_unless_fault_tolerance_drops() {
-        for (nodes, each, spared, left) in [(1, 6, 1, 5), (1, 3, 1, 3), (6, 1, 2, 4), (3, 4, 2, 10), (3, 4, 3, 12)] {
-            let mut layout = Layout::read(&collect(&rows(&vec![DriveState::Active; nodes * each])).unwrap()).unwrap();
+        for (nodes, each, avoided, left) in [(1, 6, 1, 5), (1, 3, 1, 3), (6, 1, 2, 4), (3, 4, 2, 10), (3, 4, 3, 12)] {
+            let mut layout =
+                Layout::read(&scan_layout_rows(&rows(&vec![DriveState::Active; nodes * each])).unwrap()).unwrap();
             layout.active.values_mut().for_each(|it| it.node = NodeId(it.drive.0 / each as u64));
-            let (all, spared) = (Usable(layout.active.keys().copied().collect()), (0..spared).map(DriveId).collect());
-            assert_eq!(layout.sparing(all, &spared, "4+2".parse().unwrap()).count(), left, "{nodes} nodes of {each}");
+            let (all, avoided) =
+                (UsableDrives(layout.active.keys().copied().collect()), (0..avoided).map(DriveId).collect());
+            assert_eq!(
+                layout.without_if_safe(all, &avoided, "4+2".parse().unwrap()).count(),
+                left,
+                "{nodes} nodes of {each}"
+            );
         }
     }
 
@@ -222,6 +233,6 @@ mod tests {
     fn missing_standard_profile_is_an_error() {
         let mut rows = rows(&[DriveState::Active]);
         rows.0.remove(&ProfileRow::key(&ProfileId::STANDARD));
-        assert!(Layout::read(&collect(&rows).unwrap()).is_err());
+        assert!(Layout::read(&scan_layout_rows(&rows).unwrap()).is_err());
     }
 }

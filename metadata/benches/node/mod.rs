@@ -6,10 +6,10 @@ use std::sync::Arc;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
 use cairn_core::{BucketId, BucketName, ClusterId, DriveId, Geometry, NodeId, ObjectKey, SessionId};
-use cairn_journal::files::real::RealFiles;
-use cairn_lsm::{MemoryOverlays, RowsOptions};
+use cairn_journal::files::real::RealFs;
+use cairn_lsm::{BTreeMemtableFactory, LsmOptions};
 use cairn_metadata::{Client, MetadataNode, NodeConfig, StartError};
-use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, Shell, VoterId};
+use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, WriterMode};
 use cairn_state_machine::operation::{Conditions, NewContent, NewDrive, NewExtent};
 use cairn_state_machine::rows::object::{Attributes, ContentHeaders, Etag};
 use cairn_state_machine::rows::profile::ProfileId;
@@ -23,13 +23,13 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 pub const COPIES: usize = 3;
 
 /// The same flush threshold as the server.
-pub const OVERLAY_BYTES: u64 = 16 << 20;
+pub const MEMTABLE_BYTES: u64 = 16 << 20;
 
 /// Starts the voter in `dir`, bootstrapping it on the first start.
-pub async fn start(dir: &Path, overlay_bytes: u64, copies: usize) -> (MetadataNode, OpLog) {
+pub async fn start(dir: &Path, memtable_bytes: u64, copies: usize) -> (MetadataNode, OpLog) {
     let clock = SystemClock::start();
     let entropy = SystemEntropy::shared();
-    let files = RealFiles::shared();
+    let files = RealFs::shared();
     let mut drives = Vec::new();
     let mut run_directories = Vec::new();
     for n in 0..copies as u64 {
@@ -44,30 +44,34 @@ pub async fn start(dir: &Path, overlay_bytes: u64, copies: usize) -> (MetadataNo
     let mut options = Options::new(clock.clone());
     options.copies_wanted = copies as u8;
     let (log, recovered) =
-        OpLog::open(drives, identity, options, entropy.clone(), Shell::Thread).await.expect("the log opens");
-    let rows =
-        RowsOptions { files, overlays: Arc::new(MemoryOverlays), entropy: entropy.clone(), cache_bytes: 16 << 20 };
+        OpLog::open(drives, identity, options, entropy.clone(), WriterMode::Thread).await.expect("the log opens");
+    let rows = LsmOptions {
+        files,
+        memtable_factory: Arc::new(BTreeMemtableFactory),
+        entropy: entropy.clone(),
+        cache_bytes: 16 << 20,
+    };
     let mut config = NodeConfig::new(node, 1, run_directories, copies);
-    config.cut.overlay_bytes = overlay_bytes;
+    config.flush.memtable_bytes = memtable_bytes;
     let metadata =
         MetadataNode::start(config, log.clone(), recovered, rows, clock, entropy).await.expect("the node starts");
-    if let Err(StartError::NotFormed) = metadata.ready().await {
-        metadata.form(form(node, 1)).await.expect("bootstrap succeeds");
+    if let Err(StartError::NotInitialized) = metadata.ready().await {
+        metadata.bootstrap(bootstrap(node, 1)).await.expect("bootstrap succeeds");
         metadata.ready().await.expect("the node is ready");
     }
     (metadata, log)
 }
 
 /// A cluster of six drives and one voter.
-pub fn form(node: NodeId, voter: u64) -> Operation {
-    Operation::Form {
+pub fn bootstrap(node: NodeId, voter: u64) -> Operation {
+    Operation::Bootstrap {
         cluster: ClusterId(1),
         node,
         zone: String::new(),
         drives: (0..6).map(|n| NewDrive { id: DriveId(n), weight: 1, label: String::new() }).collect(),
         standard: Geometry::standard_for(6),
         access_key: "root".into(),
-        sealed_secret: vec![1].into(),
+        encrypted_secret: vec![1].into(),
         voter,
     }
 }

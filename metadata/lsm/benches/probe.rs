@@ -14,11 +14,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use cairn_core::LogIndex;
 use cairn_core::entropy::SeededEntropy;
-use cairn_journal::files::real::RealFiles;
-use cairn_lsm::overlay::Overlay;
+use cairn_journal::files::real::RealFs;
+use cairn_lsm::memtable::Memtable;
 use cairn_lsm::{
-    CACHE_BYTES_DEFAULT, CUT_BYTES, MemoryOverlays, MergePolicy, MergeProgress, Overlays, Row, Rows, RowsOptions,
-    RunSet, SledOverlays, View,
+    BTreeMemtableFactory, CACHE_BYTES_DEFAULT, CompactionPolicy, CompactionProgress, FLUSH_BYTES, LsmOptions, LsmStore,
+    MemtableFactory, Row, RunSet, SledMemtableFactory, View,
 };
 
 /// Use the server's allocator, which changes the results by a third.
@@ -32,20 +32,20 @@ const PAGES: u64 = 300;
 const PAGE_ROWS: usize = 1000;
 
 /// Measures this thread's CPU time, which is not distorted by other load on the machine.
-struct Stopwatch {
+struct CpuTimer {
     start: Duration,
 }
 
-impl Stopwatch {
+impl CpuTimer {
     fn start() -> Self {
-        Self { start: Self::on_processor() }
+        Self { start: Self::cpu_time() }
     }
 
     fn elapsed(&self) -> Duration {
-        Self::on_processor() - self.start
+        Self::cpu_time() - self.start
     }
 
-    fn on_processor() -> Duration {
+    fn cpu_time() -> Duration {
         let text = std::fs::read_to_string("/proc/thread-self/schedstat").expect("this is Linux");
         let nanoseconds = text.split(' ').next().and_then(|field| field.parse().ok());
         Duration::from_nanos(nanoseconds.expect("its first field is a number"))
@@ -78,9 +78,9 @@ fn value(number: u64) -> Bytes {
     Bytes::from(value)
 }
 
-struct Picks(u64);
+struct Lcg(u64);
 
-impl Picks {
+impl Lcg {
     fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % bound
@@ -91,21 +91,21 @@ fn report(what: &str, figure: impl std::fmt::Debug, of: &str) {
     println!("  {what:<58} {figure:>12.1?} {of}");
 }
 
-fn time_overlay(name: &str, overlay: &dyn Overlay, rows: u64) {
+fn time_memtable(name: &str, memtable: &dyn Memtable, rows: u64) {
     println!("{name}, {rows} rows");
-    let start = Stopwatch::start();
+    let start = CpuTimer::start();
     for number in 0..rows {
         let index = LogIndex(number / ROWS_PER_INDEX + 1);
-        overlay.write(index, &[(key(number), Some(value(number)))]).expect("the store works");
+        memtable.write(index, &[(key(number), Some(value(number)))]).expect("the store works");
     }
     report("write", start.elapsed() / rows as u32, "a row");
     let at = LogIndex(rows);
-    let mut picks = Picks(1);
+    let mut random = Lcg(1);
     let mut lookups = |first: u64| {
-        let keys: Vec<Bytes> = (0..LOOKUPS).map(|_| key(first + picks.below(rows))).collect();
-        let start = Stopwatch::start();
+        let keys: Vec<Bytes> = (0..LOOKUPS).map(|_| key(first + random.below(rows))).collect();
+        let start = CpuTimer::start();
         for key in &keys {
-            let found = overlay.get(key, at).expect("the store works");
+            let found = memtable.get(key, at).expect("the store works");
             assert_eq!(found.is_some(), first == 0);
         }
         start.elapsed() / LOOKUPS as u32
@@ -113,21 +113,21 @@ fn time_overlay(name: &str, overlay: &dyn Overlay, rows: u64) {
     report("lookup, hit", lookups(0), "");
     report("lookup, miss", lookups(rows), "");
     let mut page = Vec::new();
-    let start = Stopwatch::start();
+    let start = CpuTimer::start();
     for _ in 0..PAGES {
         page.clear();
-        overlay.page(&key(picks.below(rows)), None, at, PAGE_ROWS, &mut page).expect("the store works");
+        memtable.page(&key(random.below(rows)), None, at, PAGE_ROWS, &mut page).expect("the store works");
     }
     report("page of 1,000", start.elapsed() / PAGES as u32, "");
 }
 
-fn time_reads(what: &str, rows: &Rows, count: u64) {
+fn time_reads(what: &str, rows: &LsmStore, count: u64) {
     println!("{what}: {:?}", rows.stats());
     let view = rows.view();
-    let mut picks = Picks(2);
+    let mut random = Lcg(2);
     let mut three = |missing: bool, hot: u64| {
-        let keys: Vec<Bytes> = (0..LOOKUPS).map(|_| key(picks.below(hot) + if missing { count } else { 0 })).collect();
-        let start = Stopwatch::start();
+        let keys: Vec<Bytes> = (0..LOOKUPS).map(|_| key(random.below(hot) + if missing { count } else { 0 })).collect();
+        let start = CpuTimer::start();
         for key in &keys {
             let found = view.get(key).expect("the read succeeds");
             assert_eq!(found.is_none(), missing);
@@ -141,18 +141,18 @@ fn time_reads(what: &str, rows: &Rows, count: u64) {
 }
 
 fn time_pages(view: &View, count: u64) {
-    let mut picks = Picks(3);
+    let mut random = Lcg(3);
     let mut rows = 0;
-    let start = Stopwatch::start();
+    let start = CpuTimer::start();
     for _ in 0..PAGES {
-        let mut cursor = view.cursor(&key(picks.below(count)), None).expect("the read succeeds");
+        let mut cursor = view.cursor(&key(random.below(count)), None).expect("the read succeeds");
         for _ in 0..PAGE_ROWS {
             rows += usize::from(cursor.next_row().expect("the read succeeds").is_some());
         }
     }
     report("page of 1,000, anywhere", start.elapsed() / PAGES as u32, "");
     assert!(rows > PAGES as usize * PAGE_ROWS / 2);
-    let start = Stopwatch::start();
+    let start = CpuTimer::start();
     for _ in 0..PAGES {
         let mut cursor = view.cursor(&[0x20], None).expect("the read succeeds");
         // One seek for each of 256 common prefixes.
@@ -164,7 +164,7 @@ fn time_pages(view: &View, count: u64) {
         }
     }
     report("256 common prefixes by seeks", start.elapsed() / PAGES as u32, "");
-    let start = Stopwatch::start();
+    let start = CpuTimer::start();
     let mut cursor = view.cursor(&[], None).expect("the read succeeds");
     let mut all = 0;
     while cursor.next_row().expect("the read succeeds").is_some() {
@@ -174,7 +174,7 @@ fn time_pages(view: &View, count: u64) {
     report("scan of all rows", start.elapsed(), "");
 }
 
-fn apply(rows: &Rows, numbers: std::ops::Range<u64>) {
+fn apply(rows: &LsmStore, numbers: std::ops::Range<u64>) {
     let numbers: Vec<u64> = numbers.collect();
     for chunk in numbers.chunks(ROWS_PER_INDEX as usize) {
         let effects: Vec<Row> = chunk.iter().map(|&number| (key(number), Some(value(number)))).collect();
@@ -187,50 +187,51 @@ fn cache_bytes() -> usize {
     mib.map_or(CACHE_BYTES_DEFAULT, |mib| mib << 20)
 }
 
-fn open(overlays: Arc<dyn Overlays>, set: &RunSet, drives: &[PathBuf]) -> Rows {
+fn open(memtables: Arc<dyn MemtableFactory>, set: &RunSet, drives: &[PathBuf]) -> LsmStore {
     let entropy = SeededEntropy::new(1);
-    let options = RowsOptions { files: RealFiles::shared(), overlays, entropy, cache_bytes: cache_bytes() };
-    Rows::open(options, set, drives).expect("the runs are intact")
+    let options =
+        LsmOptions { files: RealFs::shared(), memtable_factory: memtables, entropy, cache_bytes: cache_bytes() };
+    LsmStore::open(options, set, drives).expect("the runs are intact")
 }
 
-fn time_rows(name: &str, overlays: &Arc<dyn Overlays>, directory: &Path, count: u64) {
+fn time_rows(name: &str, memtables: &Arc<dyn MemtableFactory>, directory: &Path, count: u64) {
     let drives: Vec<PathBuf> = (0..3).map(|drive| directory.join(format!("{name}-drive{drive}"))).collect();
     for drive in &drives {
         std::fs::create_dir_all(drive).expect("the disk has free space");
     }
-    let rows = open(overlays.clone(), &RunSet::empty(), &drives);
+    let rows = open(memtables.clone(), &RunSet::empty(), &drives);
     println!("\nLSM store with {name} memtable: apply {count} rows, flush 3 copies every 64 MiB, compact");
     // Leave a full memtable unflushed.
-    let in_overlay = (CUT_BYTES / 164).min(count / 2);
+    let in_memtable = (FLUSH_BYTES / 164).min(count / 2);
     let mut applying = Duration::ZERO;
     let mut next = 0;
-    while next < count - in_overlay {
-        let upto = (next + CUT_BYTES / 164).min(count - in_overlay);
-        let start = Stopwatch::start();
+    while next < count - in_memtable {
+        let upto = (next + FLUSH_BYTES / 164).min(count - in_memtable);
+        let start = CpuTimer::start();
         apply(&rows, next..upto);
         applying += start.elapsed();
         let start = Instant::now();
-        let run = rows.cut(&drives).expect("the disk has free space").expect("rows were applied");
+        let run = rows.flush(&drives).expect("the disk has free space").expect("rows were applied");
         report("flush", start.elapsed(), &format!("{} rows, {} MiB in each copy", run.entries, mib(run.file_bytes)));
         next = upto;
     }
-    let start = Stopwatch::start();
+    let start = CpuTimer::start();
     apply(&rows, next..count);
     applying += start.elapsed();
     report("apply", applying / count as u32, "a row");
     time_reads("uncompacted runs and a full memtable", &rows, count);
 
-    rows.cut(&drives).expect("the disk has free space");
-    let policy = MergePolicy { width_min: 2, ..MergePolicy::default() };
-    while let Some(plan) = rows.plan_merge(&policy) {
+    rows.flush(&drives).expect("the disk has free space");
+    let policy = CompactionPolicy { width_min: 2, ..CompactionPolicy::default() };
+    while let Some(plan) = rows.plan_compaction(&policy) {
         let start = Instant::now();
-        let mut merge = rows.begin_merge(plan.clone(), &drives).expect("the plan fits");
+        let mut compaction = rows.begin_compaction(plan.clone(), &drives).expect("the plan fits");
         let mut slowest = Duration::ZERO;
         loop {
             let step = Instant::now();
-            let progress = merge.step(1 << 20).expect("the disk has free space");
+            let progress = compaction.step(1 << 20).expect("the disk has free space");
             slowest = slowest.max(step.elapsed());
-            if matches!(progress, MergeProgress::Done(_)) {
+            if matches!(progress, CompactionProgress::Done(_)) {
                 break;
             }
         }
@@ -239,20 +240,21 @@ fn time_rows(name: &str, overlays: &Arc<dyn Overlays>, directory: &Path, count: 
         report("compaction", start.elapsed(), &what);
     }
     let set = rows.run_set();
-    rows.retire(&set, &drives);
+    rows.remove_obsolete_runs(&set, &drives);
     time_reads("one run and an empty memtable", &rows, count);
     drop(rows);
     let start = Instant::now();
-    let rows = open(overlays.clone(), &set, &drives);
+    let rows = open(memtables.clone(), &set, &drives);
     report("open", start.elapsed(), "");
     let start = Instant::now();
-    apply(&rows, count..count + in_overlay);
+    apply(&rows, count..count + in_memtable);
     report("replay a full memtable from the log", start.elapsed(), "");
 }
 
-fn report_memory(kind: &str, sled: &SledOverlays) {
-    let overlay = if kind == "sled" { sled.fresh() } else { MemoryOverlays.fresh() }.expect("the disk has free space");
-    time_overlay(kind, overlay.as_ref(), CUT_BYTES / 164);
+fn report_memory(kind: &str, sled: &SledMemtableFactory) {
+    let memtable =
+        if kind == "sled" { sled.create() } else { BTreeMemtableFactory.create() }.expect("the disk has free space");
+    time_memtable(kind, memtable.as_ref(), FLUSH_BYTES / 164);
     let status = std::fs::read_to_string("/proc/self/status").expect("this is Linux");
     for line in status.lines().filter(|line| line.starts_with("VmRSS") || line.starts_with("VmHWM")) {
         println!("  {line}");
@@ -263,16 +265,17 @@ fn main() {
     let count: u64 = std::env::var("PROBE_ROWS").ok().and_then(|rows| rows.parse().ok()).unwrap_or(1_000_000);
     let base = std::env::var("PROBE_DIR").unwrap_or_else(|_| std::env::temp_dir().display().to_string());
     let directory = tempfile::tempdir_in(base).expect("the disk has free space");
-    let sled = SledOverlays::discard_and_open(directory.path().join("sled")).expect("the disk has free space");
+    let sled = SledMemtableFactory::discard_and_open(directory.path().join("sled")).expect("the disk has free space");
     if let Ok(kind) = std::env::var("PROBE_MEMORY") {
         return report_memory(&kind, &sled);
     }
     for rows in [count / 10, 2 * count / 5, count] {
-        time_overlay("sled memtable", sled.fresh().expect("the disk has free space").as_ref(), rows);
-        time_overlay("in-memory memtable", MemoryOverlays.fresh().expect("it is only memory").as_ref(), rows);
+        time_memtable("sled memtable", sled.create().expect("the disk has free space").as_ref(), rows);
+        time_memtable("in-memory memtable", BTreeMemtableFactory.create().expect("it is only memory").as_ref(), rows);
     }
-    let overlays: [(&str, Arc<dyn Overlays>); 2] = [("sled", Arc::new(sled)), ("memory", Arc::new(MemoryOverlays))];
-    for (name, overlays) in &overlays {
-        time_rows(name, overlays, directory.path(), count);
+    let memtables: [(&str, Arc<dyn MemtableFactory>); 2] =
+        [("sled", Arc::new(sled)), ("memory", Arc::new(BTreeMemtableFactory))];
+    for (name, memtables) in &memtables {
+        time_rows(name, memtables, directory.path(), count);
     }
 }

@@ -2,29 +2,29 @@
 
 use std::path::PathBuf;
 
-use crate::merge_plan::UnfitPlan;
-use crate::overlay::OverlayError;
-use crate::run::format::RunRefusal;
+use crate::compaction_plan::InvalidPlan;
+use crate::digest::EntryDigest;
+use crate::memtable::MemtableError;
+use crate::run::format::RunFileError;
 use crate::run_set::{RUNS_MAX, RunId};
-use crate::tally::Tally;
 
 /// A missing, unreadable or corrupt copy of a run.
 #[derive(Debug, thiserror::Error)]
-#[error("{}: {why}", path.display())]
+#[error("{}: {reason}", path.display())]
 pub struct BadCopy {
     pub path: PathBuf,
-    pub why: RunRefusal,
+    pub reason: RunFileError,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum RowsError {
+pub enum LsmError {
     /// The memtable failed. Reopen the store and replay the log after the last run; no data is lost.
     #[error(transparent)]
-    Overlay(#[from] OverlayError),
+    Memtable(#[from] MemtableError),
     /// The memtable returned different data than was written to it. No run was created. Recover as for
     /// [`Self::Memtable`].
     #[error("the memtable is corrupt: applied {applied:?}, found {found:?}")]
-    OverlayDiverged { applied: Tally, found: Tally },
+    MemtableCorrupt { applied: EntryDigest, found: EntryDigest },
     /// An earlier memtable failure stopped the store. Recover as for [`Self::Memtable`].
     #[error("the metadata store stopped after a memtable failure and must be reopened")]
     Stopped,
@@ -44,12 +44,12 @@ pub enum RowsError {
     #[error("the limit of {RUNS_MAX} runs is reached; a compaction is required")]
     TooManyRuns,
     #[error("a compaction is already in progress")]
-    MergeUnderWay,
+    CompactionInProgress,
     #[error("the compaction has already finished or failed")]
-    MergeOver,
+    CompactionFinished,
     /// The plan does not match the current runs. Plan again.
     #[error(transparent)]
-    UnfitPlan(#[from] UnfitPlan),
+    InvalidPlan(#[from] InvalidPlan),
     /// A run failed verification after it was written. Retry as for [`Self::Write`], and report the drive.
     #[error("run failed read-back verification: {0}")]
     ReadBack(#[source] BadCopy),

@@ -78,7 +78,7 @@ pub struct RunRef {
     #[n(4)]
     pub entries: u64,
     #[n(5)]
-    pub removals: u64,
+    pub tombstones: u64,
     #[n(6)]
     pub hash: RunHash,
 }
@@ -116,7 +116,7 @@ impl RunSet {
             if run.index != expected || run.after >= run.index {
                 return Err(malformed("runs are not contiguous"));
             }
-            if run.removals > run.entries {
+            if run.tombstones > run.entries {
                 return Err(malformed("more tombstones than entries"));
             }
             expected = run.after;
@@ -145,7 +145,7 @@ impl RunSet {
         &self.runs
     }
 
-    pub fn names(&self, id: RunId) -> bool {
+    pub fn contains(&self, id: RunId) -> bool {
         self.runs.iter().any(|run| run.id == id)
     }
 
@@ -190,7 +190,7 @@ mod tests {
             index: LogIndex(index),
             file_bytes: u64::MAX,
             entries: u64::MAX,
-            removals: 1,
+            tombstones: 1,
             hash: RunHash([0xFF; 32]),
         }
     }
@@ -231,9 +231,9 @@ mod tests {
         assert!(RunSet::decode(&longer).is_err());
         let mut newer = bytes.clone();
         newer[0] = 2;
-        let refusal = RunSet::decode(&newer).unwrap_err();
-        assert_eq!(refusal, InvalidRunSet::Newer { found: 2 });
-        assert!(refusal.to_string().contains("version 2") && refusal.to_string().contains("up to 1"));
+        let error = RunSet::decode(&newer).unwrap_err();
+        assert_eq!(error, InvalidRunSet::Newer { found: 2 });
+        assert!(error.to_string().contains("version 2") && error.to_string().contains("up to 1"));
         assert!(RunSet::decode(&[0; 3]).is_err());
         assert!(RunSet::decode(&vec![1; RUN_SET_BYTES_MAX + 1]).is_err());
         // A huge declared array length must not cause an allocation.

@@ -6,34 +6,34 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_core::LogIndex;
 
-use crate::error::RowsError;
-use crate::filter::KeyHash;
-use crate::generation::Generation;
-use crate::merged::{Merged, Source};
-use crate::overlay::cursor::OverlayCursor;
-use crate::run::cursor::{Reading, RunCursor};
+use crate::bloom::KeyHash;
+use crate::error::LsmError;
+use crate::memtable::cursor::MemtableCursor;
+use crate::merge_iterator::{MergeIterator, Source};
+use crate::run::cursor::{CacheMode, RunCursor};
 use crate::run::reader::Run;
+use crate::tracked_memtable::TrackedMemtable;
 
 /// An immutable memtable and the last index that it contains.
 #[derive(Debug, Clone)]
-pub(crate) struct Frozen {
-    pub generation: Arc<Generation>,
+pub(crate) struct FrozenMemtable {
+    pub memtable: Arc<TrackedMemtable>,
     pub index: LogIndex,
 }
 
 /// All sources of rows, newest first. Replaced as a whole, never modified.
 #[derive(Debug, Clone)]
 pub(crate) struct Levels {
-    pub active: Arc<Generation>,
+    pub active: Arc<TrackedMemtable>,
     /// Present until it has been flushed.
-    pub frozen: Option<Frozen>,
+    pub frozen: Option<FrozenMemtable>,
     /// Newest first.
     pub runs: Vec<Arc<Run>>,
 }
 
 impl Levels {
-    fn overlays(&self) -> impl Iterator<Item = &Arc<Generation>> {
-        core::iter::once(&self.active).chain(self.frozen.iter().map(|frozen| &frozen.generation))
+    fn memtables(&self) -> impl Iterator<Item = &Arc<TrackedMemtable>> {
+        core::iter::once(&self.active).chain(self.frozen.iter().map(|frozen| &frozen.memtable))
     }
 }
 
@@ -55,10 +55,10 @@ impl View {
     }
 
     /// The result may share a block's memory. Copy it to keep it for long.
-    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RowsError> {
+    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, LsmError> {
         let hash = KeyHash::of(key);
-        for overlay in self.levels.overlays() {
-            if let Some(found) = overlay.get(key, hash, self.index)? {
+        for memtable in self.levels.memtables() {
+            if let Some(found) = memtable.get(key, hash, self.index)? {
                 return Ok(found);
             }
         }
@@ -71,17 +71,17 @@ impl View {
     }
 
     /// A cursor over `[from, to)`. `None` means no upper bound.
-    pub fn cursor(&self, from: &[u8], to: Option<&[u8]>) -> Result<Cursor, RowsError> {
+    pub fn cursor(&self, from: &[u8], to: Option<&[u8]>) -> Result<Cursor, LsmError> {
         let to = to.map(Bytes::copy_from_slice);
         let mut sources = Vec::with_capacity(2 + self.levels.runs.len());
-        for overlay in self.levels.overlays() {
-            let cursor = OverlayCursor::seek_in(overlay.clone(), self.index, from, to.clone())?;
-            sources.push(Source::Overlay(cursor));
+        for memtable in self.levels.memtables() {
+            let cursor = MemtableCursor::seek_in(memtable.clone(), self.index, from, to.clone())?;
+            sources.push(Source::Memtable(cursor));
         }
         for run in &self.levels.runs {
-            sources.push(Source::Run(RunCursor::seek_in(run.clone(), from, Reading::Cached)?));
+            sources.push(Source::Run(RunCursor::seek_in(run.clone(), from, CacheMode::Cached)?));
         }
-        Ok(Cursor { merged: Merged::new(sources), to })
+        Ok(Cursor { iterator: MergeIterator::new(sources), to })
     }
 
     /// Visits the rows in `[from, to)` in key order until the visitor breaks.
@@ -90,7 +90,7 @@ impl View {
         from: &[u8],
         to: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
-    ) -> Result<(), RowsError> {
+    ) -> Result<(), LsmError> {
         let mut cursor = self.cursor(from, to)?;
         while let Some((key, value)) = cursor.next_row()? {
             if visit(&key, &value).is_break() {
@@ -104,18 +104,18 @@ impl View {
 /// A forward cursor. It pins its sources, so it can outlive its view.
 #[derive(Debug)]
 pub struct Cursor {
-    merged: Merged,
+    iterator: MergeIterator,
     to: Option<Bytes>,
 }
 
 impl Cursor {
-    pub fn next_row(&mut self) -> Result<Option<(Bytes, Bytes)>, RowsError> {
+    pub fn next_row(&mut self) -> Result<Option<(Bytes, Bytes)>, LsmError> {
         loop {
-            let Some(key) = self.merged.key() else { return Ok(None) };
+            let Some(key) = self.iterator.key() else { return Ok(None) };
             if self.to.as_deref().is_some_and(|to| key >= to) {
                 return Ok(None);
             }
-            if let Some((key, Some(value))) = self.merged.next_row()? {
+            if let Some((key, Some(value))) = self.iterator.next_row()? {
                 return Ok(Some((key, value)));
             }
         }
@@ -123,7 +123,7 @@ impl Cursor {
 
     /// Advances to the first key that is at least `key`; never moves backward. It costs about one lookup, which lets
     /// listings skip common prefixes.
-    pub fn seek(&mut self, key: &[u8]) -> Result<(), RowsError> {
-        self.merged.seek(key)
+    pub fn seek(&mut self, key: &[u8]) -> Result<(), LsmError> {
+        self.iterator.seek(key)
     }
 }

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
 use cairn_core::{ClusterId, DriveId, NodeId};
-use cairn_journal::files::real::RealFiles;
-use cairn_oplog::{LogDrive, LogIdentity, LogRecord, OpLog, Options, Shell, VoterId};
+use cairn_journal::files::real::RealFs;
+use cairn_oplog::{LogDrive, LogIdentity, LogRecord, OpLog, Options, VoterId, WriterMode};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use tokio::runtime::Runtime;
 
@@ -26,18 +26,15 @@ fn directory() -> tempfile::TempDir {
     .expect("a directory for the bench")
 }
 
-fn open(runtime: &Runtime, root: &Path, drives: u64, groups_under_way: usize) -> OpLog {
-    let drives = (1..=drives).map(|id| LogDrive {
-        id: DriveId(id),
-        dir: root.join(format!("d{id}")),
-        files: RealFiles::shared(),
-    });
+fn open(runtime: &Runtime, root: &Path, drives: u64, groups_in_flight: usize) -> OpLog {
+    let drives =
+        (1..=drives).map(|id| LogDrive { id: DriveId(id), dir: root.join(format!("d{id}")), files: RealFs::shared() });
     let drives: Vec<LogDrive> = drives.collect();
     let mut options = Options::new(SystemClock::start());
     options.copies_wanted = drives.len() as u8;
-    options.groups_under_way = groups_under_way;
+    options.groups_in_flight = groups_in_flight;
     let identity = LogIdentity { cluster: ClusterId(1), node: NodeId(1), voter: VoterId(1) };
-    let opened = runtime.block_on(OpLog::open(drives, identity, options, SystemEntropy::shared(), Shell::Thread));
+    let opened = runtime.block_on(OpLog::open(drives, identity, options, SystemEntropy::shared(), WriterMode::Thread));
     opened.expect("a log in empty directories").0
 }
 
@@ -45,24 +42,24 @@ fn entry(index: u64) -> Vec<LogRecord> {
     vec![LogRecord::Append { first_index: index, entries: vec![Bytes::from(vec![7; ENTRY_BYTES])] }]
 }
 
-async fn one(log: &OpLog, next: &mut u64) {
+async fn append_one(log: &OpLog, next: &mut u64) {
     log.append(entry(*next)).expect("room").await.expect("durable");
     *next += 1;
-    tidy(log, *next).await;
+    purge_periodically(log, *next).await;
 }
 
-async fn many(log: &OpLog, next: &mut u64) {
+async fn append_many(log: &OpLog, next: &mut u64) {
     let completions: Vec<_> =
         (*next..*next + CONCURRENT).map(|index| log.append(entry(index)).expect("room")).collect();
     for completion in completions {
         completion.await.expect("durable");
     }
     *next += CONCURRENT;
-    tidy(log, *next).await;
+    purge_periodically(log, *next).await;
 }
 
 /// 64 closed-loop clients that append 16 times each.
-async fn crowd(log: &OpLog, next: &mut u64) {
+async fn closed_loop_clients(log: &OpLog, next: &mut u64) {
     let first = *next;
     let index = std::sync::Arc::new(std::sync::Mutex::new(first));
     let clients = (0..CONCURRENT).map(|_| {
@@ -83,10 +80,10 @@ async fn crowd(log: &OpLog, next: &mut u64) {
         client.await.expect("no task panicked");
     }
     *next = first + CONCURRENT * 16;
-    tidy(log, *next).await;
+    purge_periodically(log, *next).await;
 }
 
-async fn tidy(log: &OpLog, next: u64) {
+async fn purge_periodically(log: &OpLog, next: u64) {
     if next.is_multiple_of(1 << 15) {
         log.purge(next - 1, Bytes::new()).await.expect("durable");
     }
@@ -94,8 +91,8 @@ async fn tidy(log: &OpLog, next: u64) {
 
 /// Compares a single append on one and three drives with a raw write and fdatasync of one and two blocks. The cases are
 /// interleaved because disk latency varies too much over time for consecutive runs to be comparable.
-fn lone_by_turns(runtime: &Runtime) {
-    const TURNS: usize = 400;
+fn single_append_latency(runtime: &Runtime) {
+    const ROUNDS: usize = 400;
     let root = directory();
     let one_drive = open(runtime, &root.path().join("one"), 1, 1);
     let three_drives = open(runtime, &root.path().join("three"), 3, 1);
@@ -104,10 +101,10 @@ fn lone_by_turns(runtime: &Runtime) {
     let (mut at, mut next_one, mut next_three) = (0, 0, 0);
     let names = ["bare, 4 KiB", "bare, 8 KiB", "log on 1 drive", "log on 3 drives"];
     let mut times: [Vec<Duration>; 4] = Default::default();
-    for turn in 0..TURNS {
+    for round in 0..ROUNDS {
         for which in 0..names.len() {
             // Rotate the order, so that each case runs in each position equally often.
-            let which = (which + turn) % names.len();
+            let which = (which + round) % names.len();
             let start = Instant::now();
             match which {
                 0 | 1 => {
@@ -115,32 +112,32 @@ fn lone_by_turns(runtime: &Runtime) {
                     file.write_all_at(&block, at).and_then(|()| file.sync_data()).expect("synced");
                     at = (at + block.len() as u64) % (15 << 20);
                 }
-                2 => runtime.block_on(one(&one_drive, &mut next_one)),
-                _ => runtime.block_on(one(&three_drives, &mut next_three)),
+                2 => runtime.block_on(append_one(&one_drive, &mut next_one)),
+                _ => runtime.block_on(append_one(&three_drives, &mut next_three)),
             }
             times[which].push(start.elapsed());
         }
     }
-    println!("single append of 1 KiB, {TURNS} rounds: min, median, p90");
+    println!("single append of 1 KiB, {ROUNDS} rounds: min, median, p90");
     for (name, mut times) in names.into_iter().zip(times) {
         times.sort_unstable();
-        println!("  {name:16} {:>9.1?} {:>9.1?} {:>9.1?}", times[0], times[TURNS / 2], times[TURNS * 9 / 10]);
+        println!("  {name:16} {:>9.1?} {:>9.1?} {:>9.1?}", times[0], times[ROUNDS / 2], times[ROUNDS * 9 / 10]);
     }
 }
 
 fn appends(c: &mut Criterion) {
     let runtime = Runtime::new().expect("a runtime");
-    lone_by_turns(&runtime);
+    single_append_latency(&runtime);
 
     let mut group = c.benchmark_group("64 concurrent appends of 1 KiB");
     group.throughput(Throughput::Elements(CONCURRENT));
     for drives in [1, 3] {
-        for under_way in [1, 2] {
+        for in_flight in [1, 2] {
             let root = directory();
-            let log = open(&runtime, root.path(), drives, under_way);
+            let log = open(&runtime, root.path(), drives, in_flight);
             let mut next = 0;
-            group.bench_function(format!("{drives} drives, {under_way} groups in flight"), |b| {
-                b.iter(|| runtime.block_on(many(&log, &mut next)));
+            group.bench_function(format!("{drives} drives, {in_flight} groups in flight"), |b| {
+                b.iter(|| runtime.block_on(append_many(&log, &mut next)));
             });
         }
     }
@@ -149,12 +146,12 @@ fn appends(c: &mut Criterion) {
     let mut group = c.benchmark_group("64 clients, 16 appends of 1 KiB each");
     group.throughput(Throughput::Elements(CONCURRENT * 16));
     for drives in [1, 3] {
-        for under_way in [1, 2, 4] {
+        for in_flight in [1, 2, 4] {
             let root = directory();
-            let log = open(&runtime, root.path(), drives, under_way);
+            let log = open(&runtime, root.path(), drives, in_flight);
             let mut next = 0;
-            group.bench_function(format!("{drives} drives, {under_way} groups in flight"), |b| {
-                b.iter(|| runtime.block_on(crowd(&log, &mut next)));
+            group.bench_function(format!("{drives} drives, {in_flight} groups in flight"), |b| {
+                b.iter(|| runtime.block_on(closed_loop_clients(&log, &mut next)));
             });
         }
     }

@@ -32,8 +32,8 @@ impl EntryCache {
 
     /// Removes entries from `from_index` on.
     pub fn truncate(&mut self, from_index: u64) {
-        let gone = self.entries.split_off(&from_index);
-        self.bytes -= gone.values().map(cost).sum::<usize>();
+        let removed = self.entries.split_off(&from_index);
+        self.bytes -= removed.values().map(cost).sum::<usize>();
     }
 
     /// Removes entries up to and including `up_to_index`.
@@ -45,9 +45,9 @@ impl EntryCache {
 
     /// Evicts the oldest entries until the cache is within its limit. Entries from `in_flight_from` on are not yet
     /// durable and are never evicted; the queue and the in-flight groups have their own limits.
-    pub fn evict(&mut self, under_way_from: u64) {
+    pub fn evict(&mut self, in_flight_from: u64) {
         while self.bytes > self.bytes_max
-            && self.entries.first_key_value().is_some_and(|(&first, _)| first < under_way_from)
+            && self.entries.first_key_value().is_some_and(|(&first, _)| first < in_flight_from)
         {
             self.pop_first();
         }

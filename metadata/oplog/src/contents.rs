@@ -10,7 +10,7 @@ use crate::record::{LogRecord, RecordHead};
 
 /// The entries of one append that have not been truncated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Run {
+pub struct EntrySpan {
     /// The index of the append's first entry.
     pub first_index: u64,
     /// The number of entries that remain, counted from `first_index`.
@@ -23,12 +23,12 @@ pub struct Run {
 /// Uses about 60 bytes per live append. The caller bounds this by purging the log.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Contents {
-    runs: BTreeMap<u64, Run>,
+    spans: BTreeMap<u64, EntrySpan>,
     next_index: Option<u64>,
     purged: Option<(u64, Bytes)>,
     vote: Option<Bytes>,
     committed: Option<Bytes>,
-    mark: Option<Bytes>,
+    checkpoint: Option<Bytes>,
 }
 
 /// An append does not continue the log. It was not applied.
@@ -44,26 +44,26 @@ impl Contents {
     pub fn apply(&mut self, record: &RecordHead, group: GroupNumber, ordinal: usize) -> Result<(), NotConsecutive> {
         match record {
             RecordHead::Append { first_index, lengths, .. } => {
-                self.append(Run { first_index: *first_index, count: lengths.len() as u64, group, ordinal })?;
+                self.append(EntrySpan { first_index: *first_index, count: lengths.len() as u64, group, ordinal })?;
             }
             RecordHead::Truncate { from_index } => self.truncate(*from_index),
             RecordHead::Vote { payload } => self.vote = Some(payload.0.clone()),
             RecordHead::Committed { payload } => self.committed = Some(payload.0.clone()),
-            RecordHead::Mark { payload } => self.mark = Some(payload.0.clone()),
+            RecordHead::Checkpoint { payload } => self.checkpoint = Some(payload.0.clone()),
             RecordHead::Purge { up_to_index, payload } => self.purge(*up_to_index, payload.0.clone()),
         }
         Ok(())
     }
 
-    fn append(&mut self, run: Run) -> Result<(), NotConsecutive> {
-        if let Some(expected) = self.next_index.filter(|&next| next != run.first_index) {
-            return Err(NotConsecutive { found: run.first_index, expected });
+    fn append(&mut self, span: EntrySpan) -> Result<(), NotConsecutive> {
+        if let Some(expected) = self.next_index.filter(|&next| next != span.first_index) {
+            return Err(NotConsecutive { found: span.first_index, expected });
         }
-        let next = run.first_index.checked_add(run.count);
-        let next = next.ok_or(NotConsecutive { found: run.first_index, expected: 0 })?;
+        let next = span.first_index.checked_add(span.count);
+        let next = next.ok_or(NotConsecutive { found: span.first_index, expected: 0 })?;
         self.next_index = Some(next);
-        if run.count > 0 {
-            self.runs.insert(run.first_index, run);
+        if span.count > 0 {
+            self.spans.insert(span.first_index, span);
         }
         // During recovery, an append may be replayed after the purge that removed it.
         self.drop_purged();
@@ -75,10 +75,10 @@ impl Contents {
             return;
         }
         self.next_index = Some(from_index);
-        self.runs.split_off(&from_index);
-        if let Some(mut last) = self.runs.last_entry() {
-            let run = last.get_mut();
-            run.count = run.count.min(from_index - run.first_index);
+        self.spans.split_off(&from_index);
+        if let Some(mut last) = self.spans.last_entry() {
+            let span = last.get_mut();
+            span.count = span.count.min(from_index - span.first_index);
         }
         // The remainder of the last append may already have been purged.
         self.drop_purged();
@@ -97,9 +97,9 @@ impl Contents {
 
     fn drop_purged(&mut self) {
         let Some(&(up_to_index, _)) = self.purged.as_ref() else { return };
-        while let Some(first) = self.runs.first_entry() {
-            let run = first.get();
-            if run.first_index + run.count > up_to_index + 1 {
+        while let Some(first) = self.spans.first_entry() {
+            let span = first.get();
+            if span.first_index + span.count > up_to_index + 1 {
                 break;
             }
             first.remove();
@@ -107,7 +107,7 @@ impl Contents {
     }
 
     /// Ends replay. Afterwards the next index is known even if all entries were purged.
-    pub fn settle(&mut self) {
+    pub fn finish_replay(&mut self) {
         if let (None, Some((up_to_index, _))) = (self.next_index, &self.purged) {
             self.next_index = Some(up_to_index + 1);
         }
@@ -115,7 +115,7 @@ impl Contents {
 
     /// The index of the first live entry.
     pub fn first_index(&self) -> Option<u64> {
-        let first = self.runs.first_key_value().map(|(&first, _)| first)?;
+        let first = self.spans.first_key_value().map(|(&first, _)| first)?;
         Some(self.purged.as_ref().map_or(first, |(up_to, _)| first.max(up_to + 1)))
     }
 
@@ -126,21 +126,21 @@ impl Contents {
 
     /// The index of the last live entry.
     pub fn last_index(&self) -> Option<u64> {
-        self.runs.last_key_value().map(|(_, run)| run.first_index + run.count - 1)
+        self.spans.last_key_value().map(|(_, span)| span.first_index + span.count - 1)
     }
 
     /// Locates a live entry.
-    pub fn find(&self, index: u64) -> Option<Run> {
+    pub fn find(&self, index: u64) -> Option<EntrySpan> {
         if self.purged.as_ref().is_some_and(|(up_to, _)| index <= *up_to) {
             return None;
         }
-        let (_, run) = self.runs.range(..=index).next_back()?;
-        (index - run.first_index < run.count).then_some(*run)
+        let (_, span) = self.spans.range(..=index).next_back()?;
+        (index - span.first_index < span.count).then_some(*span)
     }
 
     /// The first group that contains a live entry.
     pub fn first_group(&self) -> Option<GroupNumber> {
-        self.runs.first_key_value().map(|(_, run)| run.group)
+        self.spans.first_key_value().map(|(_, span)| span.group)
     }
 
     pub fn vote(&self) -> Option<&Bytes> {
@@ -151,8 +151,8 @@ impl Contents {
         self.committed.as_ref()
     }
 
-    pub fn mark(&self) -> Option<&Bytes> {
-        self.mark.as_ref()
+    pub fn checkpoint(&self) -> Option<&Bytes> {
+        self.checkpoint.as_ref()
     }
 
     /// The index and payload of the latest purge.
@@ -162,12 +162,12 @@ impl Contents {
 
     /// Returns the latest control records. A purge may remove the groups that store them, so they are written again in
     /// the same group as the purge.
-    pub fn restate(&self) -> Vec<LogRecord> {
+    pub fn control_records(&self) -> Vec<LogRecord> {
         let vote = self.vote.clone().map(|payload| LogRecord::Vote { payload });
         let committed = self.committed.clone().map(|payload| LogRecord::Committed { payload });
-        let mark = self.mark.clone().map(|payload| LogRecord::Mark { payload });
+        let checkpoint = self.checkpoint.clone().map(|payload| LogRecord::Checkpoint { payload });
         let purged = self.purged.clone().map(|(up_to_index, payload)| LogRecord::Purge { up_to_index, payload });
-        [vote, committed, mark, purged].into_iter().flatten().collect()
+        [vote, committed, checkpoint, purged].into_iter().flatten().collect()
     }
 }
 

@@ -9,15 +9,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_core::{DriveId, Entropy, EpochId};
 use cairn_journal::{
-    Append, BodyReader, Damage, DamageKind, Journal, JournalError, Options as JournalOptions, Owner, Place, Reader,
-    RecordHead, RecordInfo,
+    Append, BodyReader, Damage, DamageKind, Journal, JournalError, Options as JournalOptions, Reader, RecordHeader,
+    RecordInfo, RecordLocation, RecoveryHandler,
 };
 
 use crate::epoch::{EpochDecodeError, EpochRecord};
 use crate::error::OpLogError;
-use crate::finding::{DriveFinding, GroupFound};
 use crate::group::{GroupDecodeError, GroupDigest, GroupHead, GroupName, GroupNumber, StoredName};
 use crate::options::{LOG_DIR, LogDrive, OWNER, Options};
+use crate::scan::{DriveScan, ScannedGroup};
 
 /// The segment size while the log is small.
 const FIRST_SEGMENT_BYTES: u64 = 16 << 20;
@@ -33,16 +33,16 @@ pub(crate) struct DriveLog {
 /// The location of each record in a drive's journal.
 #[derive(Debug, Default)]
 pub(crate) struct Places {
-    groups: HashMap<GroupName, Place>,
-    epochs: HashMap<EpochId, Place>,
+    groups: HashMap<GroupName, RecordLocation>,
+    epochs: HashMap<EpochId, RecordLocation>,
 }
 
 impl Places {
-    pub fn group(&self, name: GroupName) -> Option<Place> {
+    pub fn group(&self, name: GroupName) -> Option<RecordLocation> {
         self.groups.get(&name).copied()
     }
 
-    pub fn epoch(&self, epoch: EpochId) -> Option<Place> {
+    pub fn epoch(&self, epoch: EpochId) -> Option<RecordLocation> {
         self.epochs.get(&epoch).copied()
     }
 
@@ -59,7 +59,7 @@ impl Places {
 
 /// Why a drive could not be scanned.
 #[derive(Debug)]
-pub(crate) enum LookError {
+pub(crate) enum ScanError {
     /// The drive failed and is treated as missing.
     Failed(Arc<JournalError>),
     /// Recovery must not continue.
@@ -68,16 +68,16 @@ pub(crate) enum LookError {
 
 /// Collects records and damage reports while the journal is opened.
 #[derive(Default)]
-struct Finder {
+struct RecordCollector {
     records: Vec<RecordInfo>,
     damages: Vec<Damage>,
 }
 
-impl Owner for Finder {
-    fn verify(&mut self, record: &RecordHead, body: &BodyReader<'_>) -> bool {
+impl RecoveryHandler for RecordCollector {
+    fn verify(&mut self, record: &RecordHeader, body: &BodyReader<'_>) -> bool {
         match StoredName::decode(&record.info.name) {
             Some(StoredName::Epoch(_)) => body.body_bytes() == 0,
-            Some(StoredName::Group(_)) => match GroupHead::decode(&record.head) {
+            Some(StoredName::Group(_)) => match GroupHead::decode(&record.header) {
                 Ok(head) if head.body_bytes() == body.body_bytes() => {
                     body.read(0..body.body_bytes()).is_ok_and(|bytes| head.verify(&bytes))
                 }
@@ -100,84 +100,84 @@ impl Owner for Finder {
 
 impl DriveLog {
     /// Opens and scans the drive's journal, if there is one. Creates nothing.
-    pub fn look(
+    pub fn scan(
         drive: LogDrive,
         options: &Options,
         entropy: &Arc<dyn Entropy>,
-    ) -> Result<(Self, DriveFinding), LookError> {
+    ) -> Result<(Self, DriveScan), ScanError> {
         let mut journal_options = JournalOptions::new(OWNER, options.clock.clone(), entropy.clone());
         journal_options.segment_bytes = options.segment_bytes;
-        journal_options.segment_bytes_first = options.segment_bytes.min(FIRST_SEGMENT_BYTES);
+        journal_options.initial_segment_bytes = options.segment_bytes.min(FIRST_SEGMENT_BYTES);
         journal_options.reserve_bytes = options.reserve_bytes;
         // The log has its own entry cache, so the page cache would only hold r more copies.
         journal_options.cached_bytes_max = 0;
-        let mut finding = DriveFinding::empty(drive.id);
+        let mut scan = DriveScan::empty(drive.id);
         let mut log = Self { drive, places: Places::default(), journal: None, options: journal_options };
         match log.drive.files.list(&log.dir()) {
             Ok(_) => {}
-            Err(source) if source.kind() == io::ErrorKind::NotFound => return Ok((log, finding)),
+            Err(source) if source.kind() == io::ErrorKind::NotFound => return Ok((log, scan)),
             Err(source) => {
                 let error = JournalError::Io { operation: "list", path: log.dir(), source };
-                return Err(LookError::Failed(Arc::new(error)));
+                return Err(ScanError::Failed(Arc::new(error)));
             }
         }
-        let mut finder = Finder::default();
-        log.open(&mut finder)?;
-        for record in &finder.records {
-            log.take_in(record, &mut finding)?;
+        let mut collector = RecordCollector::default();
+        log.open(&mut collector)?;
+        for record in &collector.records {
+            log.add_record(record, &mut scan)?;
         }
-        note_damages(&finder.damages, &mut finding);
-        Ok((log, finding))
+        record_damage(&collector.damages, &mut scan);
+        Ok((log, scan))
     }
 
     pub fn dir(&self) -> PathBuf {
         self.drive.dir.join(LOG_DIR)
     }
 
-    fn open(&mut self, finder: &mut Finder) -> Result<(), LookError> {
-        let opened = Journal::open(self.drive.files.clone(), &self.dir(), self.options.clone(), finder);
+    fn open(&mut self, collector: &mut RecordCollector) -> Result<(), ScanError> {
+        let opened = Journal::open(self.drive.files.clone(), &self.dir(), self.options.clone(), collector);
         let (journal, recovery) = opened.map_err(|error| match error {
             JournalError::Newer { .. } | JournalError::Foreign { .. } => {
-                LookError::Fatal(OpLogError::Unusable { drive: self.drive.id, source: Arc::new(error) })
+                ScanError::Fatal(OpLogError::Unusable { drive: self.drive.id, source: Arc::new(error) })
             }
-            error => LookError::Failed(Arc::new(error)),
+            error => ScanError::Failed(Arc::new(error)),
         })?;
         tracing::debug!(drive = %self.drive.id, ?recovery, "opened operation log journal");
         self.journal = Some(journal);
         Ok(())
     }
 
-    fn take_in(&mut self, record: &RecordInfo, finding: &mut DriveFinding) -> Result<(), LookError> {
-        let fatal = |error| Err(LookError::Fatal(error));
+    fn add_record(&mut self, record: &RecordInfo, scan: &mut DriveScan) -> Result<(), ScanError> {
+        let fatal = |error| Err(ScanError::Fatal(error));
         let reader = self.journal.as_ref().expect("the journal is open").reader();
         let drive = self.drive.id;
-        let head = match reader.read_head(record.place, &record.name) {
-            Ok(head) => head.head,
+        let head = match reader.read_header(record.location, &record.name) {
+            Ok(head) => head.header,
             Err(error) => {
                 tracing::warn!(%drive, %error, "cannot read an operation log record");
-                note_lost(StoredName::decode(&record.name), finding);
+                record_loss(StoredName::decode(&record.name), scan);
                 return Ok(());
             }
         };
         match StoredName::decode(&record.name) {
             Some(StoredName::Epoch(id)) => match EpochRecord::decode(&head) {
                 Ok(epoch) if epoch.id == id => {
-                    self.places.epochs.insert(id, record.place);
-                    finding.epochs.push(epoch);
+                    self.places.epochs.insert(id, record.location);
+                    scan.epochs.push(epoch);
                 }
                 Err(source @ EpochDecodeError::Newer { .. }) => return fatal(OpLogError::NewerEpoch { drive, source }),
-                Ok(_) | Err(EpochDecodeError::Malformed(_)) => finding.incomplete = true,
+                Ok(_) | Err(EpochDecodeError::Malformed(_)) => scan.incomplete = true,
             },
             Some(StoredName::Group(name)) => match GroupHead::decode(&head) {
                 Ok(group) if group.name() == name && group.body_bytes() == record.body_bytes() => {
-                    self.places.groups.insert(name, record.place);
-                    finding.groups.push(found(&group, &head));
+                    self.places.groups.insert(name, record.location);
+                    scan.groups.push(found(&group, &head));
                 }
                 Err(source @ GroupDecodeError::Newer { .. }) => return fatal(OpLogError::NewerGroup { drive, source }),
-                Ok(_) | Err(GroupDecodeError::Malformed(_)) => finding.damaged.push(name),
+                Ok(_) | Err(GroupDecodeError::Malformed(_)) => scan.damaged.push(name),
             },
             // A record type that this release does not know.
-            None => finding.incomplete = true,
+            None => scan.incomplete = true,
         }
         Ok(())
     }
@@ -185,16 +185,16 @@ impl DriveLog {
     /// Returns the journal, creating it if necessary.
     fn journal(&mut self) -> Result<&mut Journal, Arc<JournalError>> {
         if self.journal.is_none() {
-            self.open(&mut Finder::default()).map_err(|error| match error {
-                LookError::Failed(source) => source,
-                LookError::Fatal(error) => unreachable!("an empty directory has no format version: {error}"),
+            self.open(&mut RecordCollector::default()).map_err(|error| match error {
+                ScanError::Failed(source) => source,
+                ScanError::Fatal(error) => unreachable!("an empty directory has no format version: {error}"),
             })?;
         }
         Ok(self.journal.as_mut().expect("it was just opened"))
     }
 
     /// Creates the journal if it does not exist.
-    pub fn begin(&mut self) -> Result<(), Arc<JournalError>> {
+    pub fn ensure_journal(&mut self) -> Result<(), Arc<JournalError>> {
         self.journal().map(|_| ())
     }
 
@@ -221,8 +221,9 @@ impl DriveLog {
     pub fn read_head(&self, name: GroupName) -> Result<GroupHead, String> {
         let place = self.places.group(name).ok_or_else(|| "group not found".to_owned())?;
         let journal = self.journal.as_ref().ok_or_else(|| "the drive has no operation log".to_owned())?;
-        let record = journal.reader().read_head(place, &StoredName::Group(name).encode()).map_err(|e| e.to_string())?;
-        GroupHead::decode(&record.head).map_err(|e| e.to_string())
+        let record =
+            journal.reader().read_header(place, &StoredName::Group(name).encode()).map_err(|e| e.to_string())?;
+        GroupHead::decode(&record.header).map_err(|e| e.to_string())
     }
 
     /// The journal is `None` if the drive has none.
@@ -231,8 +232,8 @@ impl DriveLog {
     }
 }
 
-fn found(group: &GroupHead, head: &[u8]) -> GroupFound {
-    GroupFound {
+fn found(group: &GroupHead, head: &[u8]) -> ScannedGroup {
+    ScannedGroup {
         name: group.name(),
         acknowledged: group.acknowledged,
         floor: group.floor,
@@ -240,22 +241,22 @@ fn found(group: &GroupHead, head: &[u8]) -> GroupFound {
     }
 }
 
-fn note_damages(damages: &[Damage], finding: &mut DriveFinding) {
+fn record_damage(damages: &[Damage], scan: &mut DriveScan) {
     for damage in damages {
         match damage.kind {
             // The record follows the last completed sync, so it was never acknowledged.
             DamageKind::Torn => {}
             DamageKind::Damaged | DamageKind::Unreadable => {
-                note_lost(damage.name.as_ref().and_then(StoredName::decode), finding);
+                record_loss(damage.name.as_ref().and_then(StoredName::decode), scan);
             }
         }
     }
 }
 
-fn note_lost(name: Option<StoredName>, finding: &mut DriveFinding) {
+fn record_loss(name: Option<StoredName>, scan: &mut DriveScan) {
     match name {
-        Some(StoredName::Group(name)) => finding.damaged.push(name),
-        Some(StoredName::Epoch(_)) | None => finding.incomplete = true,
+        Some(StoredName::Group(name)) => scan.damaged.push(name),
+        Some(StoredName::Epoch(_)) | None => scan.incomplete = true,
     }
 }
 
@@ -287,19 +288,19 @@ impl StoredGroup {
 }
 
 /// Reads and verifies a whole group. Blocks.
-pub(crate) fn read_group(reader: &Reader, place: Place, name: GroupName) -> Result<StoredGroup, String> {
+pub(crate) fn read_group(reader: &Reader, place: RecordLocation, name: GroupName) -> Result<StoredGroup, String> {
     let record = reader.read_record(place, &StoredName::Group(name).encode()).map_err(|e| e.to_string())?;
     check_group(record, name)
 }
 
 /// Verifies a journal record as the group `name`.
 pub(crate) fn check_group(record: cairn_journal::Record, name: GroupName) -> Result<StoredGroup, String> {
-    let head = GroupHead::decode(&record.head.head).map_err(|e| e.to_string())?;
+    let head = GroupHead::decode(&record.header.header).map_err(|e| e.to_string())?;
     if head.name() != name {
         return Err(format!("found group {} instead", head.name()));
     }
     if !head.verify(&record.body) {
         return Err("entry checksum mismatch".to_owned());
     }
-    Ok(StoredGroup { head, head_bytes: record.head.head, body: record.body })
+    Ok(StoredGroup { head, head_bytes: record.header.header, body: record.body })
 }

@@ -10,7 +10,7 @@ use cairn_core::{ClusterId, DriveId, EpochId, NodeId};
 use minicbor::{Decode, Encode};
 
 use crate::group::{GroupName, GroupNumber};
-use crate::roster::Quorum;
+use crate::quorum::Quorum;
 
 /// The format version that this release writes, and the newest that it can read.
 pub const EPOCH_VERSION: u8 = 1;
@@ -20,10 +20,10 @@ pub const EPOCH_VERSION: u8 = 1;
 pub const ANCESTORS_MAX: usize = 16_384;
 
 /// The most drives in a drive set. At most twice the number of copies is ever selected.
-pub const ROSTER_MAX: usize = 256;
+pub const DRIVE_SET_MAX: usize = 256;
 
 /// The most earlier quorums that must sync one epoch: its base's, and those of incomplete attempts.
-pub const WITNESSES_MAX: usize = 64;
+pub const PRIOR_QUORUMS_MAX: usize = 64;
 
 /// Identifies a voter by the log index at which it joined. A voter that rejoins with a new id starts a new log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
@@ -99,7 +99,7 @@ pub struct EpochRecord {
     pub quorum: Quorum,
     /// The quorums of earlier epochs that must also sync this record before any group is written in this epoch.
     #[n(6)]
-    pub witnesses: Vec<Quorum>,
+    pub prior_quorums: Vec<Quorum>,
     /// Whether an operator overrode a quorum because drives were missing. A forced epoch may conflict with another.
     #[n(7)]
     pub forced: bool,
@@ -120,7 +120,7 @@ pub enum EpochDecodeError {
 
 impl EpochRecord {
     pub fn encode(&self) -> Vec<u8> {
-        self.check().expect("the epoch record is valid");
+        self.validate().expect("the epoch record is valid");
         let mut bytes = vec![EPOCH_VERSION];
         minicbor::encode(self, &mut bytes).expect("writing to memory cannot fail");
         bytes
@@ -141,20 +141,20 @@ impl EpochRecord {
         if decoder.position() != body.len() {
             return Err(malformed(&"trailing bytes"));
         }
-        record.check().map_err(|what| malformed(&what))?;
+        record.validate().map_err(|what| malformed(&what))?;
         Ok(record)
     }
 
-    fn check(&self) -> Result<(), &'static str> {
-        self.quorum.check()?;
+    fn validate(&self) -> Result<(), &'static str> {
+        self.quorum.validate()?;
         if self.ancestors.len() > ANCESTORS_MAX {
             return Err("too many ancestors");
         }
-        if self.witnesses.len() > WITNESSES_MAX {
+        if self.prior_quorums.len() > PRIOR_QUORUMS_MAX {
             return Err("too many prior quorums");
         }
-        for witness in &self.witnesses {
-            witness.check()?;
+        for prior_quorum in &self.prior_quorums {
+            prior_quorum.validate()?;
         }
         if self.ancestors.iter().any(|ancestor| ancestor.epoch == self.id) {
             return Err("the epoch is its own ancestor");
@@ -173,7 +173,7 @@ impl EpochRecord {
     }
 
     /// Whether a group is a valid part of this epoch's history.
-    pub fn counts(&self, name: GroupName) -> bool {
+    pub fn includes(&self, name: GroupName) -> bool {
         if name.epoch == self.id {
             return name.number > self.kept;
         }
@@ -188,7 +188,7 @@ impl EpochRecord {
 
     /// The members of the drive set that are not `present`.
     pub fn missing(&self, present: impl Fn(DriveId) -> bool) -> Vec<DriveId> {
-        self.quorum.roster.iter().copied().filter(|&drive| !present(drive)).collect()
+        self.quorum.drive_set.iter().copied().filter(|&drive| !present(drive)).collect()
     }
 }
 

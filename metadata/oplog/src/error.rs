@@ -8,10 +8,10 @@ use cairn_journal::JournalError;
 
 use crate::contents::NotConsecutive;
 use crate::epoch::EpochDecodeError;
-use crate::flight::TooFewDrives;
 use crate::group::{GroupDecodeError, GroupName};
+use crate::in_flight::TooFewDrives;
 use crate::record::TooLarge;
-use crate::refusal::Refusal;
+use crate::rejection::RecoveryRejection;
 
 /// A drive on which the log could not be opened or written.
 #[derive(Debug, Clone)]
@@ -49,9 +49,9 @@ impl fmt::Display for Failures<'_> {
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum OpLogError {
     /// Recovery refused to open the log. No drive was modified.
-    #[error("{refusal}{}", Failures(failed))]
-    Refused {
-        refusal: Refusal,
+    #[error("{rejection}{}", Failures(failed))]
+    Rejected {
+        rejection: RecoveryRejection,
         /// Drives that could not be read and were treated as missing.
         failed: Vec<DriveFailure>,
     },
@@ -95,7 +95,7 @@ pub enum OpLogError {
     NotConsecutive(#[from] NotConsecutive),
     /// The entry was purged, truncated or never appended.
     #[error("entry {index} is not in the operation log")]
-    NotThere { index: u64 },
+    NotFound { index: u64 },
     /// The caller must fetch the entries from a peer or stop.
     #[error("operation log group {name} could not be read from any drive: {detail}")]
     Unreadable {

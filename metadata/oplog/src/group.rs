@@ -237,11 +237,11 @@ impl GroupHead {
         let mut rest = body;
         for record in &self.records {
             let length = usize::try_from(record.body_bytes()).expect("the length was checked when decoding");
-            let Some((mine, behind)) = rest.split_at_checked(length) else { return false };
-            if !record.verify(mine) {
+            let Some((part, remainder)) = rest.split_at_checked(length) else { return false };
+            if !record.verify(part) {
                 return false;
             }
-            rest = behind;
+            rest = remainder;
         }
         rest.is_empty()
     }

@@ -32,27 +32,27 @@
 //! - **blank** drive: one without any record of this log. A blank member of the drive set has lost its data
 
 mod cache;
-mod changing;
 pub mod contents;
 mod drive_log;
-pub mod drive_set;
+pub mod drive_mask;
 pub mod epoch;
 mod error;
-pub mod finding;
-pub mod flight;
 pub mod group;
+mod hedging;
+pub mod in_flight;
 mod lineage;
-mod mending;
 mod oplog;
 mod options;
-mod pace;
 mod pipeline;
-mod reading;
+pub mod quorum;
+mod read;
+mod reconfigure;
 pub mod record;
 pub mod recover;
 mod recovered;
-pub mod refusal;
-pub mod roster;
+pub mod rejection;
+mod rereplication;
+pub mod scan;
 mod segments;
 mod start;
 mod stats;
@@ -60,16 +60,16 @@ mod stats;
 #[cfg(test)]
 mod tests;
 
-pub use cairn_journal::Shell;
-pub use changing::{ChangeError, RosterChange};
+pub use cairn_journal::WriterMode;
 pub use epoch::{EpochRecord, LogIdentity, VoterId};
 pub use error::{DriveFailure, OpLogError};
 pub use group::{GroupName, GroupNumber};
 pub use oplog::{Completion, OpLog};
 pub use options::{LogDrive, Options};
+pub use quorum::{Quorum, copies_wanted};
+pub use reconfigure::{Reconfiguration, ReconfigureError};
 pub use record::LogRecord;
-pub use recover::Orders;
+pub use recover::RecoveryDirectives;
 pub use recovered::{Recovered, StartReport};
-pub use refusal::Refusal;
-pub use roster::{Quorum, copies_wanted};
+pub use rejection::RecoveryRejection;
 pub use stats::Stats;

@@ -19,12 +19,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::{DriveId, EpochId};
 
-use crate::drive_set::DriveSet;
+use crate::drive_mask::DriveMask;
 use crate::epoch::{ANCESTORS_MAX, Ancestor, EpochRecord};
-use crate::finding::DriveFinding;
 use crate::group::GroupNumber;
-use crate::recover::Orders;
-use crate::refusal::Refusal;
+use crate::recover::RecoveryDirectives;
+use crate::rejection::RecoveryRejection;
+use crate::scan::DriveScan;
 
 /// The epoch to continue from, and the attempts to discard.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,7 +50,7 @@ impl Lineage {
         if let Some(base) = &self.base {
             for ancestor in &base.ancestors {
                 known.insert(ancestor.epoch);
-                ancestors.push(cut(*ancestor, last));
+                ancestors.push(truncate_ancestor(*ancestor, last));
             }
             known.insert(base.id);
         }
@@ -66,7 +66,7 @@ impl Lineage {
         }
         if let Some(base) = &self.base {
             let own = Ancestor { epoch: base.id, first: base.kept.next(), last, forced: base.forced };
-            ancestors.push(cut(own, last));
+            ancestors.push(truncate_ancestor(own, last));
         }
         let surplus = ancestors.len().saturating_sub(ANCESTORS_MAX);
         ancestors.drain(..surplus);
@@ -74,24 +74,28 @@ impl Lineage {
     }
 }
 
-fn cut(ancestor: Ancestor, last: GroupNumber) -> Ancestor {
-    let cut = Ancestor { last: ancestor.last.min(last), ..ancestor };
-    if cut.first > cut.last { Ancestor::void(cut.epoch, cut.forced) } else { cut }
+fn truncate_ancestor(ancestor: Ancestor, last: GroupNumber) -> Ancestor {
+    let truncated = Ancestor { last: ancestor.last.min(last), ..ancestor };
+    if truncated.first > truncated.last { Ancestor::void(truncated.epoch, truncated.forced) } else { truncated }
 }
 
 struct Candidate<'a> {
     record: &'a EpochRecord,
-    holders: DriveSet,
+    holders: DriveMask,
     proven: bool,
 }
 
 /// `found` must not contain the records of other logs.
-pub(crate) fn choose(found: &[DriveFinding], formed: bool, orders: &Orders) -> Result<Lineage, Refusal> {
-    let mut candidates = gather(found)?;
+pub(crate) fn choose(
+    found: &[DriveScan],
+    initialized: bool,
+    directives: &RecoveryDirectives,
+) -> Result<Lineage, RecoveryRejection> {
+    let mut candidates = collect_candidates(found)?;
     let descends = descent(&candidates);
-    prove(found, &mut candidates, &descends)?;
+    mark_proven(found, &mut candidates, &descends)?;
     let mut dropped = Vec::new();
-    for abandoned in &orders.abandoned {
+    for abandoned in &directives.abandoned {
         if let Some(candidate) = candidates.remove(abandoned) {
             dropped.push(Dropped { record: candidate.record.clone(), may_have_begun: false });
         }
@@ -103,36 +107,37 @@ pub(crate) fn choose(found: &[DriveFinding], formed: bool, orders: &Orders) -> R
             .filter(|leaf| !candidates.keys().any(|other| descends.contains(&(*other, *leaf))))
             .collect();
         let Some(attempt) = leaves.iter().copied().find(|leaf| !candidates[leaf].proven) else {
-            return settle(found, orders, &candidates, &leaves, dropped);
+            return select_base(found, directives, &candidates, &leaves, dropped);
         };
         let rival = candidates.iter().any(|(&other, rival)| {
             rival.proven
                 && other != attempt
                 && !descends.contains(&(attempt, other))
-                && unforced_since_parting(candidates[&attempt].record, rival.record)
+                && unforced_since_divergence(candidates[&attempt].record, rival.record)
         });
         let candidate = &candidates[&attempt];
         // Nothing is acknowledged before the log is initialized, so an incomplete initialization can always be dropped.
-        let formation = !formed && candidate.record.witnesses.is_empty() && candidate.record.kept.0 == 0;
-        let may_have_begun = !formation && judge(found, candidate, rival, orders)?;
+        let is_initial_attempt =
+            !initialized && candidate.record.prior_quorums.is_empty() && candidate.record.kept.0 == 0;
+        let may_have_begun = !is_initial_attempt && check_droppable(found, candidate, rival, directives)?;
         dropped.push(Dropped { record: candidate.record.clone(), may_have_begun });
         candidates.remove(&attempt);
     }
 }
 
-fn gather(found: &[DriveFinding]) -> Result<BTreeMap<EpochId, Candidate<'_>>, Refusal> {
+fn collect_candidates(found: &[DriveScan]) -> Result<BTreeMap<EpochId, Candidate<'_>>, RecoveryRejection> {
     let mut candidates: BTreeMap<EpochId, Candidate<'_>> = BTreeMap::new();
-    for (position, finding) in found.iter().enumerate() {
-        for record in &finding.epochs {
+    for (position, scan) in found.iter().enumerate() {
+        for record in &scan.epochs {
             let candidate = candidates.entry(record.id).or_insert_with(|| Candidate {
                 record,
-                holders: DriveSet::EMPTY,
+                holders: DriveMask::EMPTY,
                 proven: false,
             });
             candidate.holders.insert(position);
             if candidate.record != record {
                 let drives = candidate.holders.iter().map(|holder| found[holder].drive).collect();
-                return Err(Refusal::Conflict { what: format!("the record of {:?}", record.id), drives });
+                return Err(RecoveryRejection::Conflict { what: format!("the record of {:?}", record.id), drives });
             }
         }
     }
@@ -150,14 +155,14 @@ fn descent(candidates: &BTreeMap<EpochId, Candidate<'_>>) -> BTreeSet<(EpochId, 
 }
 
 /// Marks the epochs that have groups as proven, and fails if a group belongs to an unknown epoch.
-fn prove(
-    found: &[DriveFinding],
+fn mark_proven(
+    found: &[DriveScan],
     candidates: &mut BTreeMap<EpochId, Candidate<'_>>,
     descends: &BTreeSet<(EpochId, EpochId)>,
-) -> Result<(), Refusal> {
-    let mut with_groups: BTreeMap<EpochId, DriveSet> = BTreeMap::new();
-    for (position, finding) in found.iter().enumerate() {
-        let names = finding.groups.iter().map(|group| group.name).chain(finding.damaged.iter().copied());
+) -> Result<(), RecoveryRejection> {
+    let mut with_groups: BTreeMap<EpochId, DriveMask> = BTreeMap::new();
+    for (position, scan) in found.iter().enumerate() {
+        let names = scan.groups.iter().map(|group| group.name).chain(scan.damaged.iter().copied());
         for name in names {
             with_groups.entry(name.epoch).or_default().insert(position);
         }
@@ -174,38 +179,43 @@ fn prove(
             candidate.proven = true;
         } else if !known.contains(&epoch) {
             let drives = holders.iter().map(|holder| found[holder].drive).collect();
-            return Err(Refusal::UnknownEpoch { epoch, drives });
+            return Err(RecoveryRejection::UnknownEpoch { epoch, drives });
         }
     }
     Ok(())
 }
 
 /// Fails if the attempt cannot be dropped safely. Otherwise returns whether it may have begun.
-fn judge(found: &[DriveFinding], candidate: &Candidate<'_>, rival: bool, orders: &Orders) -> Result<bool, Refusal> {
+fn check_droppable(
+    found: &[DriveScan],
+    candidate: &Candidate<'_>,
+    rival: bool,
+    directives: &RecoveryDirectives,
+) -> Result<bool, RecoveryRejection> {
     let record = candidate.record;
     let may_hold = |drive: DriveId| {
         found
             .iter()
             .enumerate()
-            .find(|(_, finding)| finding.drive == drive)
-            .is_none_or(|(position, finding)| candidate.holders.contains(position) || !finding.testifies())
+            .find(|(_, scan)| scan.drive == drive)
+            .is_none_or(|(position, scan)| candidate.holders.contains(position) || !scan.is_complete())
     };
-    let may_have_begun = record.witnesses.iter().chain([&record.quorum]).all(|quorum| quorum.holds(may_hold));
+    let may_have_begun = record.prior_quorums.iter().chain([&record.quorum]).all(|quorum| quorum.is_met(may_hold));
     if !may_have_begun || rival {
         return Ok(false);
     }
     let missing = record.missing(|drive| {
-        let testifies = found.iter().any(|finding| finding.drive == drive && finding.testifies());
-        testifies || (orders.accept_loss && orders.given_up.contains(&drive))
+        let is_complete = found.iter().any(|scan| scan.drive == drive && scan.is_complete());
+        is_complete || (directives.accept_loss && directives.declared_lost.contains(&drive))
     });
     if missing.len() > record.missing_max() {
-        return Err(Refusal::TooManyMissing { epoch: record.id, missing, missing_max: record.missing_max() });
+        return Err(RecoveryRejection::TooManyMissing { epoch: record.id, missing, missing_max: record.missing_max() });
     }
     Ok(true)
 }
 
 /// Whether neither history contains a forced epoch after the point at which they diverged.
-fn unforced_since_parting(one: &EpochRecord, other: &EpochRecord) -> bool {
+fn unforced_since_divergence(one: &EpochRecord, other: &EpochRecord) -> bool {
     let unforced = |a: &EpochRecord, b: &EpochRecord| {
         let shared: BTreeSet<EpochId> = b.ancestors.iter().map(|ancestor| ancestor.epoch).collect();
         !a.forced && !a.ancestors.iter().any(|ancestor| ancestor.forced && !shared.contains(&ancestor.epoch))
@@ -213,32 +223,32 @@ fn unforced_since_parting(one: &EpochRecord, other: &EpochRecord) -> bool {
     unforced(one, other) && unforced(other, one)
 }
 
-fn settle(
-    found: &[DriveFinding],
-    orders: &Orders,
+fn select_base(
+    found: &[DriveScan],
+    directives: &RecoveryDirectives,
     candidates: &BTreeMap<EpochId, Candidate<'_>>,
     leaves: &[EpochId],
     dropped: Vec<Dropped>,
-) -> Result<Lineage, Refusal> {
+) -> Result<Lineage, RecoveryRejection> {
     if let [_, _, ..] = leaves {
-        let drives = |holders: DriveSet| holders.iter().map(|holder| found[holder].drive).collect();
+        let drives = |holders: DriveMask| holders.iter().map(|holder| found[holder].drive).collect();
         let epochs = leaves.iter().map(|leaf| (*leaf, drives(candidates[leaf].holders))).collect();
-        return Err(Refusal::TwoHistories { epochs });
+        return Err(RecoveryRejection::DivergentHistories { epochs });
     }
     let base = leaves.first().map(|leaf| candidates[leaf].record.clone());
     // A group may belong to an epoch that only a dropped attempt lists. The base is then not the newest epoch that
     // began, and the record of its successor is missing from all available drives.
-    let knows = |epoch: EpochId| {
+    let is_known = |epoch: EpochId| {
         base.as_ref().is_some_and(|base| base.id == epoch || base.descends_from(epoch))
             || dropped.iter().any(|attempt| {
                 attempt.record.id == epoch
-                    || (orders.abandoned.contains(&attempt.record.id) && attempt.record.descends_from(epoch))
+                    || (directives.abandoned.contains(&attempt.record.id) && attempt.record.descends_from(epoch))
             })
     };
-    for finding in found {
-        for group in &finding.groups {
-            if !knows(group.name.epoch) {
-                return Err(Refusal::UnknownEpoch { epoch: group.name.epoch, drives: vec![finding.drive] });
+    for scan in found {
+        for group in &scan.groups {
+            if !is_known(group.name.epoch) {
+                return Err(RecoveryRejection::UnknownEpoch { epoch: group.name.epoch, drives: vec![scan.drive] });
             }
         }
     }

@@ -12,29 +12,29 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::{Clock, DriveId, Entropy};
-use cairn_journal::{JournalHandle, Reader, Shell};
+use cairn_journal::{JournalHandle, Reader, WriterMode};
 use tokio::sync::{Notify, oneshot};
 
-use crate::changing::{ChangeError, RosterChange};
 use crate::contents::Contents;
 use crate::drive_log::DriveLog;
 use crate::epoch::{EpochRecord, LogIdentity};
 use crate::error::OpLogError;
-use crate::flight::Flight;
 use crate::group::GroupNumber;
-use crate::mending::{keep_copies, look_after};
+use crate::hedging::Timeouts;
+use crate::in_flight::InFlightGroups;
 use crate::options::{LogDrive, Options};
-use crate::pace::Patience;
-use crate::pipeline::{Answer, Beginning, Effects, Pipeline, Stored, Unit};
+use crate::pipeline::{AppendRequest, Callback, Effects, GroupLocations, Pipeline, PipelineInit};
+use crate::reconfigure::{Reconfiguration, ReconfigureError};
 use crate::record::LogRecord;
 use crate::recover::Kept;
 use crate::recovered::{Recovered, StartReport};
-use crate::segments::{Reclaim, SegmentUse};
+use crate::rereplication::{monitor_drive, rereplicate};
+use crate::segments::{Reclaim, SegmentUsage};
 use crate::start::{Started, epoch_append, start};
 use crate::stats::Stats;
 
 /// A journal that is not closed in time is recovered at the next startup, as after a crash.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The operation log of one voter. Cheap to clone.
 #[derive(Clone)]
@@ -45,30 +45,30 @@ pub struct OpLog {
 pub(crate) struct Shared {
     pipeline: Mutex<Pipeline>,
     /// Indexed by the pipeline's drive positions. Positions are never reused; a released drive keeps a closed entry.
-    drives: RwLock<Vec<Arc<RunningDrive>>>,
+    drives: RwLock<Vec<Arc<OpenDrive>>>,
     options: Options,
     entropy: Arc<dyn Entropy>,
-    shell: Shell,
+    shell: WriterMode,
     /// Wakes the re-replication task.
-    short: Arc<Notify>,
+    under_replicated: Arc<Notify>,
     /// Wakes tasks that wait for queue capacity or for a change in the pipeline's state.
     progress: Notify,
     /// Wakes the hedging task when a group is formed.
-    formed: Arc<Notify>,
+    group_formed: Arc<Notify>,
     /// Serializes segment reclamation.
-    reclaiming: tokio::sync::Mutex<()>,
+    reclaim_lock: tokio::sync::Mutex<()>,
     /// Serializes reconfiguration.
-    changing: tokio::sync::Mutex<()>,
+    reconfigure_lock: tokio::sync::Mutex<()>,
 }
 
 /// A drive of a running log. It is writable only if it has stored the current epoch record.
-pub(crate) struct RunningDrive {
+pub(crate) struct OpenDrive {
     pub id: DriveId,
     pub reader: Option<Reader>,
     handle: Option<JournalHandle>,
 }
 
-impl RunningDrive {
+impl OpenDrive {
     pub fn new(id: DriveId, reader: Option<Reader>, handle: Option<JournalHandle>) -> Self {
         Self { id, reader, handle }
     }
@@ -91,14 +91,14 @@ impl RunningDrive {
 /// Completes when the appended records and all earlier ones are durable on r drives.
 #[derive(Debug)]
 pub struct Completion {
-    answer: oneshot::Receiver<Result<(), OpLogError>>,
+    receiver: oneshot::Receiver<Result<(), OpLogError>>,
 }
 
 impl Future for Completion {
     type Output = Result<(), OpLogError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.answer).poll(context).map(|answer| answer.unwrap_or(Err(OpLogError::Closed)))
+        Pin::new(&mut self.receiver).poll(context).map(|receiver| receiver.unwrap_or(Err(OpLogError::Closed)))
     }
 }
 
@@ -116,7 +116,7 @@ impl OpLog {
         identity: LogIdentity,
         options: Options,
         entropy: Arc<dyn Entropy>,
-        shell: Shell,
+        shell: WriterMode,
     ) -> Result<(Self, Recovered), OpLogError> {
         let begin = {
             let (options, entropy) = (options.clone(), entropy.clone());
@@ -127,9 +127,9 @@ impl OpLog {
             }
         };
         let (started, contents) = match shell {
-            Shell::Task => begin(),
-            Shell::Thread => match tokio::task::spawn_blocking(begin).await {
-                Ok(begun) => begun,
+            WriterMode::Task => begin(),
+            WriterMode::Thread => match tokio::task::spawn_blocking(begin).await {
+                Ok(result) => result,
                 Err(error) => match error.try_into_panic() {
                     Ok(panic) => std::panic::resume_unwind(panic),
                     // The runtime is shutting down.
@@ -145,18 +145,18 @@ impl OpLog {
         contents: Contents,
         options: Options,
         entropy: Arc<dyn Entropy>,
-        shell: Shell,
+        shell: WriterMode,
     ) -> Result<(Self, Recovered), OpLogError> {
         let present: Vec<DriveId> = started.drives.iter().map(|log| log.drive.id).collect();
         let report = StartReport::of(&started, &present);
-        let Started { drives: logs, kept, epoch, took, failed, read_only, .. } = started;
+        let Started { drives: logs, kept, epoch, has_epoch, failed, read_only, .. } = started;
         let first = epoch.kept.next();
-        let mut stored: BTreeMap<GroupNumber, Stored> = BTreeMap::new();
+        let mut stored: BTreeMap<GroupNumber, GroupLocations> = BTreeMap::new();
         let names = kept.groups.iter().map(|group| group.name);
         let own = (!read_only).then_some(crate::group::GroupName { epoch: epoch.id, number: first });
         for name in names.chain(own) {
             let places = logs.iter().enumerate().filter_map(|(drive, log)| Some((drive, log.places.group(name)?)));
-            stored.insert(name.number, Stored { epoch: name.epoch, places: places.collect() });
+            stored.insert(name.number, GroupLocations { epoch: name.epoch, places: places.collect() });
         }
         let mut drives = Vec::new();
         let dirs = logs.iter().map(DriveLog::dir).collect();
@@ -164,14 +164,14 @@ impl OpLog {
         let mut healthy = Vec::new();
         for (position, log) in logs.into_iter().enumerate() {
             let (id, journal, places) = log.into_parts();
-            let highest = places.highest(|name| epoch.counts(name));
+            let highest = places.highest(|name| epoch.includes(name));
             let epoch_segment = places.epoch(epoch.id).map(|place| place.segment);
             // No writes are in flight, so the contents of all segments up to the last one are known.
             let newest = highest.keys().copied().chain(epoch_segment).max().unwrap_or(0);
-            segments.push(SegmentUse { highest, newest, epoch: epoch_segment });
+            segments.push(SegmentUsage { highest, newest, epoch: epoch_segment });
             let reader = journal.as_ref().map(|journal| journal.reader().clone());
             let handle = match journal {
-                Some(journal) if took.contains(position) && epoch.quorum.contains(id) => {
+                Some(journal) if has_epoch.contains(position) && epoch.quorum.contains(id) => {
                     healthy.push(position);
                     let name = format!("log-{id}");
                     let handle = JournalHandle::start(journal, shell, &name, JournalHandle::QUEUE_BYTES);
@@ -179,16 +179,16 @@ impl OpLog {
                 }
                 _ => None,
             };
-            drives.push(Arc::new(RunningDrive { id, reader, handle }));
+            drives.push(Arc::new(OpenDrive { id, reader, handle }));
         }
         let acknowledged = if read_only { kept.last } else { first };
         let epoch = Arc::new(epoch);
-        let pipeline = Pipeline::new(Beginning {
+        let pipeline = Pipeline::new(PipelineInit {
             epoch: epoch.clone(),
             drives: present,
             dirs,
-            patience: options.patience(),
-            flight: Flight::new(epoch.quorum.copies_len(), healthy, acknowledged),
+            timeouts: options.timeouts(),
+            tracker: InFlightGroups::new(epoch.quorum.copies_len(), healthy, acknowledged),
             contents,
             stored,
             segments,
@@ -196,7 +196,7 @@ impl OpLog {
             limits: options.limits(),
             cache_bytes: options.cache_bytes,
             queue_bytes: options.queue_bytes,
-            groups_under_way: options.groups_under_way,
+            groups_in_flight: options.groups_in_flight,
             stopped: read_only.then_some(OpLogError::ReadOnly),
         });
         let shared = Arc::new(Shared {
@@ -205,17 +205,17 @@ impl OpLog {
             options,
             entropy,
             shell,
-            short: Arc::new(Notify::new()),
+            under_replicated: Arc::new(Notify::new()),
             progress: Notify::new(),
-            formed: Arc::new(Notify::new()),
-            reclaiming: tokio::sync::Mutex::new(()),
-            changing: tokio::sync::Mutex::new(()),
+            group_formed: Arc::new(Notify::new()),
+            reclaim_lock: tokio::sync::Mutex::new(()),
+            reconfigure_lock: tokio::sync::Mutex::new(()),
         });
         if !read_only {
-            tokio::spawn(look_for_late(Arc::downgrade(&shared), shared.formed.clone()));
-            tokio::spawn(keep_copies(Arc::downgrade(&shared), shared.short.clone()));
+            tokio::spawn(hedge_slow_writes(Arc::downgrade(&shared), shared.group_formed.clone()));
+            tokio::spawn(rereplicate(Arc::downgrade(&shared), shared.under_replicated.clone()));
             for drive in 0..shared.drives_len() {
-                tokio::spawn(look_after(Arc::downgrade(&shared), drive));
+                tokio::spawn(monitor_drive(Arc::downgrade(&shared), drive));
             }
         }
         let log = Self { shared };
@@ -234,24 +234,24 @@ impl OpLog {
         records: Vec<LogRecord>,
         done: impl FnOnce(Result<(), OpLogError>) + Send + 'static,
     ) -> Result<(), OpLogError> {
-        let unit = to_unit(records, Box::new(done))?;
+        let request = to_request(records, Box::new(done))?;
         let mut effects = Effects::default();
-        let taken = self.shared.pipeline().enqueue(unit, self.shared.clock().elapsed(), &mut effects);
-        carry_out(&self.shared, effects);
+        let taken = self.shared.pipeline().enqueue(request, self.shared.clock().elapsed(), &mut effects);
+        apply_effects(&self.shared, effects);
         taken
     }
 
     /// Like [`Self::append_with`], but returns a future. Dropping the future does not cancel the append.
     pub fn append(&self, records: Vec<LogRecord>) -> Result<Completion, OpLogError> {
-        let (done, answer) = oneshot::channel();
+        let (done, receiver) = oneshot::channel();
         // The caller may have dropped the future.
         self.append_with(records, move |result| drop(done.send(result)))?;
-        Ok(Completion { answer })
+        Ok(Completion { receiver })
     }
 
     /// Waits until the queue has capacity. This reserves nothing, so an append may still return [`OpLogError::Busy`].
-    pub async fn room(&self) {
-        self.shared.until(Pipeline::has_room).await;
+    pub async fn wait_for_capacity(&self) {
+        self.shared.wait_until(Pipeline::has_capacity).await;
     }
 
     /// Reads consecutive entries from the start of `range`, up to `bytes_max` but at least one. Recent entries come
@@ -259,7 +259,7 @@ impl OpLog {
     ///
     /// Fails with [`OpLogError::NotFound`] or [`OpLogError::Unreadable`].
     pub async fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<Bytes>, OpLogError> {
-        crate::reading::read(&self.shared, range, bytes_max).await
+        crate::read::read(&self.shared, range, bytes_max).await
     }
 
     /// Durably purges entries up to and including `up_to_index`, then reclaims disk space. The latest control records
@@ -274,7 +274,7 @@ impl OpLog {
 
     /// Removes the segments that contain only purged groups.
     pub async fn reclaim(&self) {
-        let _one = self.shared.reclaiming.lock().await;
+        let _guard = self.shared.reclaim_lock.lock().await;
         let reclaims = self.shared.pipeline().reclaim();
         for reclaim in reclaims {
             self.reclaim_drive(reclaim).await;
@@ -282,8 +282,8 @@ impl OpLog {
     }
 
     async fn reclaim_drive(&self, reclaim: Reclaim) {
-        let running = self.shared.drive(reclaim.drive);
-        let RunningDrive { id, reader: Some(reader), handle: Some(handle) } = &*running else { return };
+        let open_drive = self.shared.drive(reclaim.drive);
+        let OpenDrive { id, reader: Some(reader), handle: Some(handle) } = &*open_drive else { return };
         let removable: Vec<u32> = reader
             .segments()
             .into_iter()
@@ -293,12 +293,12 @@ impl OpLog {
         if removable.contains(&reclaim.epoch_segment) {
             let epoch = self.shared.pipeline().epoch.clone();
             match handle.append(epoch_append(&epoch)).await {
-                Ok(place) => self.shared.pipeline().segments[reclaim.drive].took_epoch(place.segment),
+                Ok(place) => self.shared.pipeline().segments[reclaim.drive].record_epoch(place.segment),
                 Err(source) => {
                     let mut effects = Effects::default();
                     let now = self.shared.clock().elapsed();
-                    self.shared.pipeline().leave(reclaim.drive, source, now, &mut effects);
-                    return carry_out(&self.shared, effects);
+                    self.shared.pipeline().exclude_drive(reclaim.drive, source, now, &mut effects);
+                    return apply_effects(&self.shared, effects);
                 }
             }
         }
@@ -320,13 +320,13 @@ impl OpLog {
         let usage = drives.iter();
         Stats {
             epoch: pipeline.epoch.clone(),
-            healthy: pipeline.flight.healthy().iter().map(id).collect(),
+            healthy: pipeline.tracker.healthy().iter().map(id).collect(),
             failed: pipeline.failed.iter().map(|failure| failure.drive).collect(),
-            left: pipeline.failed.clone(),
+            failures: pipeline.failed.clone(),
             stopped: pipeline.stopped().is_some(),
-            short: pipeline.short,
+            under_replicated: pipeline.under_replicated,
             copied: pipeline.counters.copied,
-            acknowledged: pipeline.flight.acknowledged(),
+            acknowledged: pipeline.tracker.acknowledged(),
             floor: pipeline.floor_acknowledged,
             first_index: pipeline.first_index(),
             next_index: pipeline.next_index(),
@@ -334,7 +334,7 @@ impl OpLog {
             cached_bytes: pipeline.cache.bytes(),
             groups: pipeline.counters.groups,
             records: pipeline.counters.records,
-            late: pipeline.counters.late,
+            hedged: pipeline.counters.hedged,
             usage: usage.filter_map(|drive| Some((drive.id, drive.reader.as_ref()?.usage()))).collect(),
         }
     }
@@ -343,14 +343,14 @@ impl OpLog {
     /// nothing needs to change. Appends are paused for about three syncs. Idempotent.
     ///
     /// After an error the log continues unchanged, unless it has stopped.
-    pub async fn change_roster(&self, change: RosterChange) -> Result<Option<Arc<EpochRecord>>, ChangeError> {
-        crate::changing::change(&self.shared, change).await
+    pub async fn reconfigure(&self, change: Reconfiguration) -> Result<Option<Arc<EpochRecord>>, ReconfigureError> {
+        crate::reconfigure::reconfigure(&self.shared, change).await
     }
 
     /// Closes the journals of retired drives so that they can be unmounted. Members of the drive set are skipped;
     /// remove them with [`Self::reconfigure`] first.
-    pub async fn let_go(&self, drives: &BTreeSet<DriveId>) {
-        crate::changing::let_go(&self.shared, drives).await;
+    pub async fn release_drives(&self, drives: &BTreeSet<DriveId>) {
+        crate::reconfigure::release_drives(&self.shared, drives).await;
     }
 
     /// Rejects further appends, writes the queued ones and closes the journals.
@@ -360,8 +360,8 @@ impl OpLog {
     pub async fn close(&self) -> Result<(), OpLogError> {
         self.shared.pipeline().closing = true;
         // Wait for a reconfiguration in progress to finish or abort.
-        let _no_change = self.shared.changing.lock().await;
-        self.shared.until(Pipeline::is_idle).await;
+        let _no_change = self.shared.reconfigure_lock.lock().await;
+        self.shared.wait_until(Pipeline::is_idle).await;
         let drives = self.shared.drives();
         let closing = drives.iter().filter_map(|drive| Some(close_drive(drive.id, drive.handle()?)));
         for closed in closing.map(tokio::spawn).collect::<Vec<_>>() {
@@ -387,7 +387,7 @@ impl Shared {
     }
 
     /// All drives, indexed by position.
-    pub fn drives(&self) -> Vec<Arc<RunningDrive>> {
+    pub fn drives(&self) -> Vec<Arc<OpenDrive>> {
         self.drives.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -395,17 +395,17 @@ impl Shared {
         self.drives.read().unwrap_or_else(PoisonError::into_inner).len()
     }
 
-    pub fn drive(&self, position: usize) -> Arc<RunningDrive> {
+    pub fn drive(&self, position: usize) -> Arc<OpenDrive> {
         self.drives.read().unwrap_or_else(PoisonError::into_inner)[position].clone()
     }
 
     /// Returns the position and state of the drive with the given id.
-    pub fn find(&self, id: DriveId) -> Option<(usize, Arc<RunningDrive>)> {
+    pub fn find(&self, id: DriveId) -> Option<(usize, Arc<OpenDrive>)> {
         self.drives().into_iter().enumerate().find(|(_, drive)| drive.id == id)
     }
 
     /// Adds or reopens a drive and returns its position. Groups are written to it only after it joins the drive set.
-    pub fn admit(&self, drive: RunningDrive, dir: PathBuf, segments: SegmentUse) -> usize {
+    pub fn admit(&self, drive: OpenDrive, dir: PathBuf, segments: SegmentUsage) -> usize {
         let mut drives = self.drives.write().unwrap_or_else(PoisonError::into_inner);
         let position = self.pipeline().admit(drive.id, dir, segments);
         let drive = Arc::new(drive);
@@ -417,14 +417,14 @@ impl Shared {
     }
 
     /// Stops using a drive for both reads and writes.
-    pub fn put_away(&self, position: usize) {
+    pub fn release(&self, position: usize) {
         let mut drives = self.drives.write().unwrap_or_else(PoisonError::into_inner);
         let id = drives[position].id;
-        drives[position] = Arc::new(RunningDrive::new(id, None, None));
+        drives[position] = Arc::new(OpenDrive::new(id, None, None));
     }
 
     /// Waits until `ready` returns true.
-    pub async fn until(&self, ready: impl Fn(&Pipeline) -> bool) {
+    pub async fn wait_until(&self, ready: impl Fn(&Pipeline) -> bool) {
         loop {
             let progress = self.progress.notified();
             if ready(&self.pipeline()) {
@@ -434,16 +434,16 @@ impl Shared {
         }
     }
 
-    pub fn progressed(&self) {
+    pub fn notify_progress(&self) {
         self.progress.notify_waiters();
     }
 
-    pub const fn changing(&self) -> &tokio::sync::Mutex<()> {
-        &self.changing
+    pub const fn reconfigure_lock(&self) -> &tokio::sync::Mutex<()> {
+        &self.reconfigure_lock
     }
 
-    pub const fn reclaiming(&self) -> &tokio::sync::Mutex<()> {
-        &self.reclaiming
+    pub const fn reclaim_lock(&self) -> &tokio::sync::Mutex<()> {
+        &self.reclaim_lock
     }
 
     pub const fn options(&self) -> &Options {
@@ -454,7 +454,7 @@ impl Shared {
         &self.entropy
     }
 
-    pub const fn shell(&self) -> Shell {
+    pub const fn shell(&self) -> WriterMode {
         self.shell
     }
 
@@ -462,15 +462,15 @@ impl Shared {
         &*self.options.clock
     }
 
-    pub const fn patience(&self) -> Patience {
-        self.options.patience()
+    pub const fn timeouts(&self) -> Timeouts {
+        self.options.timeouts()
     }
 }
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        self.formed.notify_one();
-        self.short.notify_one();
+        self.group_formed.notify_one();
+        self.under_replicated.notify_one();
     }
 }
 
@@ -478,7 +478,7 @@ impl Drop for Shared {
 pub(crate) fn close_drive(id: DriveId, handle: &JournalHandle) -> impl Future<Output = ()> + Send + 'static {
     let handle = handle.clone();
     async move {
-        match tokio::time::timeout(CLOSE_PATIENCE, handle.close()).await {
+        match tokio::time::timeout(CLOSE_TIMEOUT, handle.close()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(drive = %id, %error, "cannot close the operation log journal"),
             Err(_) => tracing::warn!(drive = %id, "timed out closing the operation log journal"),
@@ -488,32 +488,32 @@ pub(crate) fn close_drive(id: DriveId, handle: &JournalHandle) -> impl Future<Ou
 
 /// Submits writes and runs callbacks. The pipeline lock must not be held, because a stopped journal completes a write
 /// immediately.
-pub(crate) fn carry_out(shared: &Arc<Shared>, effects: Effects) {
+pub(crate) fn apply_effects(shared: &Arc<Shared>, effects: Effects) {
     let mut todo = vec![effects];
     while let Some(effects) = todo.pop() {
-        let Effects { sends, answers, formed, short, progressed } = effects;
-        for (send, append) in sends {
-            let running = shared.drive(send.drive);
-            let handle = running.handle().expect("the drive is open for writing");
-            let called = shared.clone();
+        let Effects { writes, callbacks, group_formed, under_replicated, progressed } = effects;
+        for (write, append) in writes {
+            let open_drive = shared.drive(write.drive);
+            let handle = open_drive.handle().expect("the drive is open for writing");
+            let shared_handle = shared.clone();
             let submitted = handle.submit(append, move |result| {
                 let mut effects = Effects::default();
-                called.pipeline().written(send, result, called.clock().elapsed(), &mut effects);
-                carry_out(&called, effects);
+                shared_handle.pipeline().on_written(write, result, shared_handle.clock().elapsed(), &mut effects);
+                apply_effects(&shared_handle, effects);
             });
             if let Err(error) = submitted {
                 let mut effects = Effects::default();
-                shared.pipeline().leave(send.drive, Arc::new(error), shared.clock().elapsed(), &mut effects);
+                shared.pipeline().exclude_drive(write.drive, Arc::new(error), shared.clock().elapsed(), &mut effects);
                 todo.push(effects);
             }
         }
-        if formed {
-            shared.formed.notify_one();
+        if group_formed {
+            shared.group_formed.notify_one();
         }
-        if short {
-            shared.short.notify_one();
+        if under_replicated {
+            shared.under_replicated.notify_one();
         }
-        answers.into_iter().for_each(|(answer, result)| answer(result));
+        callbacks.into_iter().for_each(|(callback, result)| callback(result));
         if progressed {
             shared.progress.notify_waiters();
         }
@@ -521,35 +521,36 @@ pub(crate) fn carry_out(shared: &Arc<Shared>, effects: Effects) {
 }
 
 /// Hedges slow writes for as long as the log exists.
-async fn look_for_late(log: Weak<Shared>, formed: Arc<Notify>) {
+async fn hedge_slow_writes(log: Weak<Shared>, group_formed: Arc<Notify>) {
     loop {
         let wait = {
             let Some(shared) = log.upgrade() else { return };
             let mut effects = Effects::default();
-            let wait = shared.pipeline().look_for_late(shared.clock().elapsed(), &mut effects);
-            carry_out(&shared, effects);
+            let wait = shared.pipeline().check_timers(shared.clock().elapsed(), &mut effects);
+            apply_effects(&shared, effects);
             wait
         };
         match wait {
             Some(wait) => tokio::time::sleep(wait).await,
             // Nothing is in flight. Forming a group or dropping the log sends a notification.
-            None => formed.notified().await,
+            None => group_formed.notified().await,
         }
     }
 }
 
-fn to_unit(records: Vec<LogRecord>, answer: Answer) -> Result<Unit, OpLogError> {
+fn to_request(records: Vec<LogRecord>, callback: Callback) -> Result<AppendRequest, OpLogError> {
     assert!(!records.is_empty(), "an append must contain at least one record");
-    let mut unit = Unit { heads: Vec::with_capacity(records.len()), body: Vec::new(), entries: Vec::new(), answer };
+    let mut request =
+        AppendRequest { heads: Vec::with_capacity(records.len()), body: Vec::new(), entries: Vec::new(), callback };
     for record in records {
         if let LogRecord::Append { first_index, entries } = &record {
-            unit.entries.extend((*first_index..).zip(entries.iter().cloned()));
+            request.entries.extend((*first_index..).zip(entries.iter().cloned()));
         }
         let (head, body) = record.split()?;
-        unit.heads.push(head);
-        unit.body.extend(body);
+        request.heads.push(head);
+        request.body.extend(body);
     }
-    Ok(unit)
+    Ok(request)
 }
 
 /// Replays the kept groups.
@@ -569,6 +570,6 @@ fn read_contents(started: &Started) -> Result<Contents, OpLogError> {
                 .map_err(|source| OpLogError::Inconsistent { name: group.name, source })?;
         }
     }
-    contents.settle();
+    contents.finish_replay();
     Ok(contents)
 }

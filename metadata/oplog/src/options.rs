@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use cairn_core::units::MIB;
 use cairn_core::{Clock, DriveId};
-use cairn_journal::{BLOCK_BYTES, Files, OwnerKind};
+use cairn_journal::{BLOCK_BYTES, FileSystem, OwnerKind};
 
 use crate::group::{GROUP_BODY_BYTES_MAX, GROUP_HEAD_BYTES_MAX};
-use crate::pace::Patience;
+use crate::hedging::Timeouts;
 use crate::record::CONTROL_BYTES_MAX;
-use crate::recover::Orders;
+use crate::recover::RecoveryDirectives;
 
 /// Written to every segment, so that a chunk journal is never mistaken for a log.
 pub(crate) const OWNER: OwnerKind = OwnerKind(*b"oplog\0\0\0");
@@ -26,7 +26,7 @@ pub struct LogDrive {
     pub id: DriveId,
     /// The drive's root directory.
     pub dir: PathBuf,
-    pub files: Arc<dyn Files>,
+    pub files: Arc<dyn FileSystem>,
 }
 
 impl fmt::Debug for LogDrive {
@@ -38,10 +38,10 @@ impl fmt::Debug for LogDrive {
 #[derive(Debug, Clone)]
 pub struct Options {
     /// See [`crate::recover::RecoveryParams::initialized`].
-    pub formed: bool,
+    pub initialized: bool,
     /// See [`crate::copies_wanted`].
     pub copies_wanted: u8,
-    pub orders: Orders,
+    pub directives: RecoveryDirectives,
     /// The size of a journal segment. Space is reclaimed in whole segments.
     pub segment_bytes: u64,
     /// The free space that must remain in the file system after a segment is allocated.
@@ -51,12 +51,12 @@ pub struct Options {
     /// The size limit of the append queue. One append may exceed it.
     pub queue_bytes: usize,
     /// The most groups in flight. With one, an append waits for the current sync; with more, groups are smaller.
-    pub groups_under_way: usize,
+    pub groups_in_flight: usize,
     /// How long after the first sync of a group it is also written to other drives. The delay is extended in proportion
     /// to the time of that first sync, so that a stall of all drives does not trigger hedging.
-    pub late_after: Duration,
+    pub hedge_after: Duration,
     /// A drive that has not completed a write after this long, while other drives have, is excluded.
-    pub given_up_after: Duration,
+    pub drive_timeout: Duration,
     pub clock: Arc<dyn Clock>,
 }
 
@@ -64,22 +64,22 @@ impl Options {
     /// Returns the default options. The caller must set `copies_wanted` and `initialized`.
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
-            formed: false,
+            initialized: false,
             copies_wanted: 1,
-            orders: Orders::default(),
+            directives: RecoveryDirectives::default(),
             segment_bytes: 64 * MIB,
             reserve_bytes: 0,
             cache_bytes: 32 << 20,
             queue_bytes: 64 << 20,
-            groups_under_way: 1,
-            late_after: Duration::from_millis(250),
-            given_up_after: Duration::from_secs(30),
+            groups_in_flight: 1,
+            hedge_after: Duration::from_millis(250),
+            drive_timeout: Duration::from_secs(30),
             clock,
         }
     }
 
-    pub(crate) const fn patience(&self) -> Patience {
-        Patience { late: self.late_after, given_up: self.given_up_after }
+    pub(crate) const fn timeouts(&self) -> Timeouts {
+        Timeouts { hedge: self.hedge_after, drive: self.drive_timeout }
     }
 
     pub(crate) fn limits(&self) -> Limits {
@@ -87,8 +87,8 @@ impl Options {
         let head = (record / 2 - BLOCK_BYTES as usize).min(GROUP_HEAD_BYTES_MAX);
         let control = CONTROL_BYTES_MAX.min(head / 8);
         // Leave space for the control records that are rewritten with a purge.
-        let restated = 4 * (control + 64) + 128;
-        Limits { body: (record / 2).min(GROUP_BODY_BYTES_MAX), head: head - restated, control }
+        let rewritten = 4 * (control + 64) + 128;
+        Limits { body: (record / 2).min(GROUP_BODY_BYTES_MAX), head: head - rewritten, control }
     }
 }
 

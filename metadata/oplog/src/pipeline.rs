@@ -22,76 +22,76 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::{DriveId, Elapsed, EpochId};
-use cairn_journal::{Append, JournalError, Place};
+use cairn_core::{DriveId, EpochId, MonotonicTime};
+use cairn_journal::{Append, JournalError, RecordLocation};
 
 use crate::cache::EntryCache;
 use crate::contents::{Contents, NotConsecutive};
-use crate::drive_set::DriveSet;
+use crate::drive_mask::DriveMask;
 use crate::epoch::EpochRecord;
 use crate::error::{DriveFailure, OpLogError};
-use crate::flight::{Flight, Send, TooFewDrives};
 use crate::group::{GroupHead, GroupName, GroupNumber, StoredName};
+use crate::hedging::{Timeouts, WriteTimers};
+use crate::in_flight::{GroupWrite, InFlightGroups, TooFewDrives};
 use crate::options::Limits;
-use crate::pace::{Pace, Patience};
 use crate::record::{RecordHead, TooLarge};
-use crate::segments::{Reclaim, SegmentUse};
+use crate::segments::{Reclaim, SegmentUsage};
 
 use change::Attempt;
 
-pub(crate) use change::Progress;
-pub(crate) use copies::{Members, Short};
+pub(crate) use change::EpochProgress;
+pub(crate) use copies::{CopyTask, ReplicationGoal};
 
 /// Called once with the result of an append.
-pub(crate) type Answer = Box<dyn FnOnce(Result<(), OpLogError>) + core::marker::Send>;
+pub(crate) type Callback = Box<dyn FnOnce(Result<(), OpLogError>) + core::marker::Send>;
 
 /// A body with at least this many small parts is copied into one buffer, because a vectored write accepts a limited
 /// number of parts and the body is written r times.
-const PARTS_GATHERED_MIN: usize = 32;
-const PART_GATHERED_BYTES_MAX: usize = 16 << 10;
+const COALESCE_PARTS_MIN: usize = 32;
+const COALESCE_PART_BYTES_MAX: usize = 16 << 10;
 
 /// The records of one append, which are written in the same group.
-pub(crate) struct Unit {
+pub(crate) struct AppendRequest {
     pub heads: Vec<RecordHead>,
     pub body: Vec<Bytes>,
     /// The entries with their indexes, for the cache.
     pub entries: Vec<(u64, Bytes)>,
-    pub answer: Answer,
+    pub callback: Callback,
 }
 
 struct Queued {
     heads: Vec<RecordHead>,
     body: Vec<Bytes>,
     lowest_index: Option<u64>,
-    answer: Answer,
+    callback: Callback,
 }
 
-struct UnderWay {
+struct InFlightGroup {
     number: GroupNumber,
     append: Append,
     floor: GroupNumber,
     lowest_index: Option<u64>,
-    answers: Vec<Answer>,
+    callbacks: Vec<Callback>,
 }
 
 /// Actions to perform after the lock is released.
 #[derive(Default)]
 pub(crate) struct Effects {
-    pub sends: Vec<(Send, Append)>,
-    pub answers: Vec<(Answer, Result<(), OpLogError>)>,
+    pub writes: Vec<(GroupWrite, Append)>,
+    pub callbacks: Vec<(Callback, Result<(), OpLogError>)>,
     /// A group was formed, so the hedging task must be woken.
-    pub formed: bool,
+    pub group_formed: bool,
     /// Groups are under-replicated, so the re-replication task must be woken.
-    pub short: bool,
+    pub under_replicated: bool,
     /// A group was acknowledged, even an empty one, or the log stopped.
     pub progressed: bool,
 }
 
 /// The locations of a group's copies.
 #[derive(Debug, Clone)]
-pub(crate) struct Stored {
+pub(crate) struct GroupLocations {
     pub epoch: EpochId,
-    pub places: Vec<(usize, Place)>,
+    pub places: Vec<(usize, RecordLocation)>,
 }
 
 /// Counted since the log was opened.
@@ -99,44 +99,44 @@ pub(crate) struct Stored {
 pub(crate) struct Counters {
     pub groups: u64,
     pub records: u64,
-    pub late: u64,
+    pub hedged: u64,
     pub copied: u64,
 }
 
 /// The mutable state of a running log.
 pub(crate) struct Pipeline {
     pub epoch: Arc<EpochRecord>,
-    pub flight: Flight,
+    pub tracker: InFlightGroups,
     pub contents: Contents,
     pub cache: EntryCache,
-    pub stored: BTreeMap<GroupNumber, Stored>,
-    pub segments: Vec<SegmentUse>,
+    pub stored: BTreeMap<GroupNumber, GroupLocations>,
+    pub segments: Vec<SegmentUsage>,
     pub counters: Counters,
     pub failed: Vec<DriveFailure>,
     /// Drives that were excluded because they were full. They are retried periodically.
     pub full: BTreeSet<usize>,
     /// The number of under-replicated groups; see [`Self::next_under_replicated`].
-    pub short: usize,
+    pub under_replicated: usize,
     /// The floor of the last acknowledged group. Earlier groups may be removed.
     pub floor_acknowledged: GroupNumber,
     pub closing: bool,
     /// The epoch that a reconfiguration is writing.
     attempt: Option<Attempt>,
     /// Epochs that were written to some drives but never began. The next epoch lists them as void.
-    given_up: Vec<Arc<EpochRecord>>,
+    abandoned: Vec<Arc<EpochRecord>>,
     /// Set during an epoch change, when no groups may be formed.
     paused: bool,
     drives: Vec<DriveId>,
     /// The journal directories, for error messages.
     dirs: Vec<PathBuf>,
     copies: usize,
-    pace: Pace,
-    patience: Patience,
+    timers: WriteTimers,
+    timeouts: Timeouts,
     queue: VecDeque<Queued>,
     queued_bytes: usize,
     queue_bytes_max: usize,
-    under_way: VecDeque<UnderWay>,
-    under_way_max: usize,
+    in_flight: VecDeque<InFlightGroup>,
+    in_flight_max: usize,
     /// This and `purged_index` include the effect of queued records.
     next_index: Option<u64>,
     purged_index: Option<u64>,
@@ -147,69 +147,69 @@ pub(crate) struct Pipeline {
     stopped: Option<OpLogError>,
 }
 
-pub(crate) struct Beginning {
+pub(crate) struct PipelineInit {
     pub epoch: Arc<EpochRecord>,
     pub drives: Vec<DriveId>,
     pub dirs: Vec<PathBuf>,
-    pub patience: Patience,
-    pub flight: Flight,
+    pub timeouts: Timeouts,
+    pub tracker: InFlightGroups,
     pub contents: Contents,
-    pub stored: BTreeMap<GroupNumber, Stored>,
-    pub segments: Vec<SegmentUse>,
+    pub stored: BTreeMap<GroupNumber, GroupLocations>,
+    pub segments: Vec<SegmentUsage>,
     pub floor: GroupNumber,
     pub limits: Limits,
     pub cache_bytes: usize,
     pub queue_bytes: usize,
-    pub groups_under_way: usize,
+    pub groups_in_flight: usize,
     pub stopped: Option<OpLogError>,
 }
 
 impl Pipeline {
-    pub fn new(beginning: Beginning) -> Self {
-        assert!(beginning.groups_under_way > 0, "at least one group must be allowed in flight");
+    pub fn new(init: PipelineInit) -> Self {
+        assert!(init.groups_in_flight > 0, "at least one group must be allowed in flight");
         let mut pipeline = Self {
-            copies: beginning.epoch.quorum.copies_len(),
-            epoch: beginning.epoch,
-            last_formed: beginning.flight.acknowledged(),
-            flight: beginning.flight,
-            next_index: beginning.contents.next_index(),
-            purged_index: beginning.contents.purged().map(|(index, _)| index),
-            contents: beginning.contents,
-            cache: EntryCache::new(beginning.cache_bytes),
-            stored: beginning.stored,
-            segments: beginning.segments,
+            copies: init.epoch.quorum.copies_len(),
+            epoch: init.epoch,
+            last_formed: init.tracker.acknowledged(),
+            tracker: init.tracker,
+            next_index: init.contents.next_index(),
+            purged_index: init.contents.purged().map(|(index, _)| index),
+            contents: init.contents,
+            cache: EntryCache::new(init.cache_bytes),
+            stored: init.stored,
+            segments: init.segments,
             counters: Counters::default(),
             failed: Vec::new(),
             full: BTreeSet::new(),
-            short: 0,
-            floor_acknowledged: beginning.floor,
+            under_replicated: 0,
+            floor_acknowledged: init.floor,
             closing: false,
             attempt: None,
-            given_up: Vec::new(),
+            abandoned: Vec::new(),
             paused: false,
-            drives: beginning.drives,
-            dirs: beginning.dirs,
-            pace: Pace::default(),
-            patience: beginning.patience,
+            drives: init.drives,
+            dirs: init.dirs,
+            timers: WriteTimers::default(),
+            timeouts: init.timeouts,
             queue: VecDeque::new(),
             queued_bytes: 0,
-            queue_bytes_max: beginning.queue_bytes,
-            under_way: VecDeque::new(),
-            under_way_max: beginning.groups_under_way,
-            floor: beginning.floor,
-            limits: beginning.limits,
-            stopped: beginning.stopped,
+            queue_bytes_max: init.queue_bytes,
+            in_flight: VecDeque::new(),
+            in_flight_max: init.groups_in_flight,
+            floor: init.floor,
+            limits: init.limits,
+            stopped: init.stopped,
         };
-        pipeline.count_short();
+        pipeline.count_under_replicated();
         pipeline
     }
 
     pub fn is_idle(&self) -> bool {
-        self.queue.is_empty() && self.under_way.is_empty()
+        self.queue.is_empty() && self.in_flight.is_empty()
     }
 
     /// Whether an append can be attempted. True for a stopped log, so that waiters receive its error.
-    pub fn has_room(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         self.queued_bytes < self.queue_bytes_max || self.stopped.is_some()
     }
 
@@ -223,10 +223,11 @@ impl Pipeline {
 
     /// The first live index, including queued records.
     pub fn first_index(&self) -> Option<u64> {
-        let first = match (self.contents.first_index(), self.queue.iter().filter_map(|unit| unit.lowest_index).min()) {
-            (Some(formed), Some(queued)) => Some(formed.min(queued)),
-            (formed, queued) => formed.or(queued),
-        }?;
+        let first =
+            match (self.contents.first_index(), self.queue.iter().filter_map(|request| request.lowest_index).min()) {
+                (Some(formed), Some(queued)) => Some(formed.min(queued)),
+                (formed, queued) => formed.or(queued),
+            }?;
         let first = self.purged_index.map_or(first, |purged| first.max(purged + 1));
         self.next_index.filter(|&next| first < next).map(|_| first)
     }
@@ -237,37 +238,47 @@ impl Pipeline {
     }
 
     /// Whether an entry is live, including queued records.
-    pub fn stands(&self, index: u64) -> bool {
+    pub fn contains(&self, index: u64) -> bool {
         self.first_index().is_some_and(|first| index >= first) && self.next_index.is_some_and(|next| index < next)
     }
 
     /// Queues an append. On error, nothing is queued and the callback is not called.
-    pub fn enqueue(&mut self, unit: Unit, now: Elapsed, effects: &mut Effects) -> Result<(), OpLogError> {
+    pub fn enqueue(
+        &mut self,
+        request: AppendRequest,
+        now: MonotonicTime,
+        effects: &mut Effects,
+    ) -> Result<(), OpLogError> {
         if let Some(stopped) = &self.stopped {
             return Err(stopped.clone());
         }
         if self.closing {
             return Err(OpLogError::Closed);
         }
-        let (head_bytes, body_bytes) = self.measure(&unit)?;
+        let (head_bytes, body_bytes) = self.check_size(&request)?;
         // One append may exceed the limit, so that this check agrees exactly with `has_capacity`.
-        if !self.has_room() {
+        if !self.has_capacity() {
             return Err(OpLogError::Busy);
         }
-        let (next_index, purged_index) = self.follow(&unit.heads)?;
+        let (next_index, purged_index) = self.indexes_after(&request.heads)?;
         (self.next_index, self.purged_index) = (next_index, purged_index);
-        let lowest_index = unit.entries.iter().map(|(index, _)| *index).min();
-        self.remember(&unit.heads, unit.entries);
+        let lowest_index = request.entries.iter().map(|(index, _)| *index).min();
+        self.update_cache(&request.heads, request.entries);
         self.queued_bytes += head_bytes + body_bytes;
-        self.queue.push_back(Queued { heads: unit.heads, body: unit.body, lowest_index, answer: unit.answer });
-        self.form(now, effects);
+        self.queue.push_back(Queued {
+            heads: request.heads,
+            body: request.body,
+            lowest_index,
+            callback: request.callback,
+        });
+        self.form_groups(now, effects);
         Ok(())
     }
 
-    fn measure(&self, unit: &Unit) -> Result<(usize, usize), TooLarge> {
-        let head: usize = unit.heads.iter().map(RecordHead::head_bytes_max).sum();
-        let body: usize = unit.body.iter().map(Bytes::len).sum();
-        let control = unit.heads.iter().filter(|head| !matches!(head, RecordHead::Append { .. }));
+    fn check_size(&self, request: &AppendRequest) -> Result<(usize, usize), TooLarge> {
+        let head: usize = request.heads.iter().map(RecordHead::head_bytes_max).sum();
+        let body: usize = request.body.iter().map(Bytes::len).sum();
+        let control = request.heads.iter().filter(|head| !matches!(head, RecordHead::Append { .. }));
         let control = control.map(|head| head.head_bytes_max() - 64).max().unwrap_or(0);
         let check = |what, found: usize, max: usize| {
             if found > max { Err(TooLarge { what, found: found as u64, max: max as u64 }) } else { Ok(()) }
@@ -279,7 +290,7 @@ impl Pipeline {
     }
 
     /// Computes the next index and the purged index after these records.
-    fn follow(&self, heads: &[RecordHead]) -> Result<(Option<u64>, Option<u64>), NotConsecutive> {
+    fn indexes_after(&self, heads: &[RecordHead]) -> Result<(Option<u64>, Option<u64>), NotConsecutive> {
         let (mut next, mut purged) = (self.next_index, self.purged_index);
         for head in heads {
             match head {
@@ -297,13 +308,13 @@ impl Pipeline {
                     purged = Some(purged.map_or(*up_to_index, |purged| purged.max(*up_to_index)));
                     next = Some(next.map_or(up_to_index + 1, |next| next.max(up_to_index + 1)));
                 }
-                RecordHead::Vote { .. } | RecordHead::Committed { .. } | RecordHead::Mark { .. } => {}
+                RecordHead::Vote { .. } | RecordHead::Committed { .. } | RecordHead::Checkpoint { .. } => {}
             }
         }
         Ok((next, purged))
     }
 
-    fn remember(&mut self, heads: &[RecordHead], entries: Vec<(u64, Bytes)>) {
+    fn update_cache(&mut self, heads: &[RecordHead], entries: Vec<(u64, Bytes)>) {
         let mut entries = entries.into_iter();
         for head in heads {
             match head {
@@ -312,110 +323,124 @@ impl Pipeline {
                 }
                 RecordHead::Truncate { from_index } => self.cache.truncate(*from_index),
                 RecordHead::Purge { up_to_index, .. } => self.cache.purge(*up_to_index),
-                RecordHead::Vote { .. } | RecordHead::Committed { .. } | RecordHead::Mark { .. } => {}
+                RecordHead::Vote { .. } | RecordHead::Committed { .. } | RecordHead::Checkpoint { .. } => {}
             }
         }
     }
 
     /// Forms groups from the queue until the in-flight limit is reached.
-    fn form(&mut self, now: Elapsed, effects: &mut Effects) {
+    fn form_groups(&mut self, now: MonotonicTime, effects: &mut Effects) {
         while self.stopped.is_none()
             && !self.paused
-            && self.under_way.len() < self.under_way_max
+            && self.in_flight.len() < self.in_flight_max
             && !self.queue.is_empty()
         {
-            let units = self.take_units();
-            self.form_group(units, now, effects);
+            let requests = self.take_requests();
+            self.form_group(requests, now, effects);
         }
     }
 
     /// Forms one group. An empty group is used to prove a new epoch.
-    fn form_group(&mut self, units: Vec<Queued>, now: Elapsed, effects: &mut Effects) {
+    fn form_group(&mut self, requests: Vec<Queued>, now: MonotonicTime, effects: &mut Effects) {
         let number = self.last_formed.next();
-        let mut heads: Vec<RecordHead> = units.iter().flat_map(|unit| unit.heads.iter().cloned()).collect();
+        let mut heads: Vec<RecordHead> = requests.iter().flat_map(|request| request.heads.iter().cloned()).collect();
         let purges = heads.iter().any(|head| matches!(head, RecordHead::Purge { .. }));
         if purges {
-            let restated = self.contents.restate().into_iter();
-            let restated = restated.map(|record| record.split().expect("the record was accepted before").0);
-            heads.splice(0..0, restated.collect::<Vec<_>>());
+            let rewritten = self.contents.control_records().into_iter();
+            let rewritten = rewritten.map(|record| record.split().expect("the record was accepted before").0);
+            heads.splice(0..0, rewritten.collect::<Vec<_>>());
         }
         for (ordinal, head) in heads.iter().enumerate() {
             self.contents.apply(head, number, ordinal).expect("the indexes were checked by enqueue");
         }
         if purges {
             // Groups before the first live entry are no longer needed, since their control records are rewritten here.
-            let standing = self.contents.first_group().unwrap_or(number);
-            self.floor = standing.min(self.flight.acknowledged().next()).max(self.floor);
+            let first_live = self.contents.first_group().unwrap_or(number);
+            self.floor = first_live.min(self.tracker.acknowledged().next()).max(self.floor);
         }
         self.counters.groups += 1;
         self.counters.records += heads.len() as u64;
-        let acknowledged = self.flight.acknowledged();
+        let acknowledged = self.tracker.acknowledged();
         let epoch = self.epoch.id;
         let head = GroupHead { epoch, number, acknowledged, floor: self.floor, records: heads };
-        let lowest_index = units.iter().filter_map(|unit| unit.lowest_index).min();
-        let (body, answers): (Vec<Vec<Bytes>>, Vec<Answer>) =
-            units.into_iter().map(|unit| (unit.body, unit.answer)).unzip();
+        let lowest_index = requests.iter().filter_map(|request| request.lowest_index).min();
+        let (body, callbacks): (Vec<Vec<Bytes>>, Vec<Callback>) =
+            requests.into_iter().map(|request| (request.body, request.callback)).unzip();
         let name = StoredName::Group(head.name()).encode();
-        let append = Append::new(name, head.encode(), gather(body.into_iter().flatten().collect()));
+        let append = Append::new(name, head.encode(), coalesce(body.into_iter().flatten().collect()));
         self.last_formed = number;
-        self.under_way.push_back(UnderWay { number, append: append.clone(), floor: self.floor, lowest_index, answers });
-        self.pace.formed(number, now);
-        effects.formed = true;
-        match self.flight.launch(number) {
+        self.in_flight.push_back(InFlightGroup {
+            number,
+            append: append.clone(),
+            floor: self.floor,
+            lowest_index,
+            callbacks,
+        });
+        self.timers.on_formed(number, now);
+        effects.group_formed = true;
+        match self.tracker.launch(number) {
             Ok(targets) => {
-                self.stored.insert(number, Stored { epoch, places: Vec::new() });
-                targets.iter().for_each(|drive| self.pace.sent(drive, number, now));
-                let sends = targets.iter().map(|drive| (Send { number, drive }, append.clone()));
-                effects.sends.extend(sends);
+                self.stored.insert(number, GroupLocations { epoch, places: Vec::new() });
+                targets.iter().for_each(|drive| self.timers.on_sent(drive, number, now));
+                let writes = targets.iter().map(|drive| (GroupWrite { number, drive }, append.clone()));
+                effects.writes.extend(writes);
             }
             Err(too_few) => self.stop(too_few, effects),
         }
     }
 
-    fn take_units(&mut self) -> Vec<Queued> {
-        let (mut units, mut head, mut body) = (Vec::new(), 0, 0);
-        while let Some(unit) = self.queue.front() {
-            let unit_head: usize = unit.heads.iter().map(RecordHead::head_bytes_max).sum();
-            let unit_body: usize = unit.body.iter().map(Bytes::len).sum();
-            if !units.is_empty() && (head + unit_head > self.limits.head || body + unit_body > self.limits.body) {
+    fn take_requests(&mut self) -> Vec<Queued> {
+        let (mut requests, mut head, mut body) = (Vec::new(), 0, 0);
+        while let Some(request) = self.queue.front() {
+            let request_head: usize = request.heads.iter().map(RecordHead::head_bytes_max).sum();
+            let request_body: usize = request.body.iter().map(Bytes::len).sum();
+            if !requests.is_empty()
+                && (head + request_head > self.limits.head || body + request_body > self.limits.body)
+            {
                 break;
             }
-            head += unit_head;
-            body += unit_body;
-            self.queued_bytes -= unit_head + unit_body;
-            units.extend(self.queue.pop_front());
+            head += request_head;
+            body += request_body;
+            self.queued_bytes -= request_head + request_body;
+            requests.extend(self.queue.pop_front());
         }
-        units
+        requests
     }
 
     /// Handles the completion of a group write on one drive.
-    pub fn written(
+    pub fn on_written(
         &mut self,
-        send: Send,
-        result: Result<Place, Arc<JournalError>>,
-        now: Elapsed,
+        write: GroupWrite,
+        result: Result<RecordLocation, Arc<JournalError>>,
+        now: MonotonicTime,
         effects: &mut Effects,
     ) {
-        self.pace.answered(send.drive, send.number, result.is_ok(), now);
+        self.timers.on_completed(write.drive, write.number, result.is_ok(), now);
         match result {
             Ok(place) => {
-                self.segments[send.drive].note(place.segment, send.number);
-                if let Some(stored) = self.stored.get_mut(&send.number) {
-                    stored.places.push((send.drive, place));
+                self.segments[write.drive].record_group(place.segment, write.number);
+                if let Some(stored) = self.stored.get_mut(&write.number) {
+                    stored.places.push((write.drive, place));
                 }
                 if self.stopped.is_none() {
-                    self.flight.synced(send.drive, send.number);
+                    self.tracker.on_synced(write.drive, write.number);
                     self.acknowledge(effects);
-                    self.form(now, effects);
+                    self.form_groups(now, effects);
                 }
             }
-            Err(source) => self.leave(send.drive, source, now, effects),
+            Err(source) => self.exclude_drive(write.drive, source, now, effects),
         }
     }
 
     /// Excludes a failed drive. Its pending writes are redirected, and its synced groups are re-replicated.
-    pub fn leave(&mut self, drive: usize, source: Arc<JournalError>, now: Elapsed, effects: &mut Effects) {
-        let was_healthy = self.flight.healthy().contains(&drive);
+    pub fn exclude_drive(
+        &mut self,
+        drive: usize,
+        source: Arc<JournalError>,
+        now: MonotonicTime,
+        effects: &mut Effects,
+    ) {
+        let was_healthy = self.tracker.healthy().contains(&drive);
         if was_healthy {
             let name = self.drives[drive];
             tracing::warn!(drive = %name, error = %source, "the operation log stopped using a drive after a write error");
@@ -424,72 +449,72 @@ impl Pipeline {
             }
             self.failed.push(DriveFailure { drive: name, source });
         }
-        self.pace.left(drive);
+        self.timers.remove_drive(drive);
         if self.stopped.is_some() {
             return;
         }
-        match self.flight.failed(drive) {
-            Ok(sends) => self.send_again(sends, now, effects),
+        match self.tracker.on_failed(drive) {
+            Ok(writes) => self.resend(writes, now, effects),
             Err(too_few) => return self.stop(too_few, effects),
         }
         if was_healthy {
-            self.count_short();
-            effects.short |= self.short > 0;
+            self.count_under_replicated();
+            effects.under_replicated |= self.under_replicated > 0;
         }
     }
 
     /// Hedges slow writes and excludes drives that have timed out. Returns the time until the next check, or `None` if
     /// nothing is outstanding.
-    pub fn look_for_late(&mut self, now: Elapsed, effects: &mut Effects) -> Option<Duration> {
-        let due = self.pace.due(now, self.patience, self.flight.acknowledged());
-        for number in due.late {
-            let sends = self.flight.late(number);
-            if !sends.is_empty() {
-                self.counters.late += 1;
-                tracing::warn!(%number, ?sends, "slow operation log write; also writing to another drive");
-                self.send_again(sends, now, effects);
+    pub fn check_timers(&mut self, now: MonotonicTime, effects: &mut Effects) -> Option<Duration> {
+        let due = self.timers.due(now, self.timeouts, self.tracker.acknowledged());
+        for number in due.slow {
+            let writes = self.tracker.hedge(number);
+            if !writes.is_empty() {
+                self.counters.hedged += 1;
+                tracing::warn!(%number, ?writes, "slow operation log write; also writing to another drive");
+                self.resend(writes, now, effects);
             }
         }
-        for number in due.silent {
-            if let Some(send) = self.flight.ask_more(number) {
-                tracing::warn!(%number, ?send, "no drive has completed an operation log write; trying one more drive");
-                self.send_again(vec![send], now, effects);
+        for number in due.stalled {
+            if let Some(write) = self.tracker.add_target(number) {
+                tracing::warn!(%number, ?write, "no drive has completed an operation log write; trying one more drive");
+                self.resend(vec![write], now, effects);
             }
         }
-        for drive in due.given_up {
+        for drive in due.timed_out {
             let source = io::ErrorKind::TimedOut.into();
             let error = JournalError::Io { operation: "wait for", path: self.dirs[drive].clone(), source };
-            self.leave(drive, Arc::new(error), now, effects);
+            self.exclude_drive(drive, Arc::new(error), now, effects);
         }
         due.wait
     }
 
-    fn send_again(&mut self, sends: Vec<Send>, now: Elapsed, effects: &mut Effects) {
-        for send in sends {
-            let group = self.under_way.iter().find(|group| group.number == send.number);
+    fn resend(&mut self, writes: Vec<GroupWrite>, now: MonotonicTime, effects: &mut Effects) {
+        for write in writes {
+            let group = self.in_flight.iter().find(|group| group.number == write.number);
             let append = group.expect("a tracked group is in flight").append.clone();
-            self.pace.sent(send.drive, send.number, now);
-            effects.sends.push((send, append));
+            self.timers.on_sent(write.drive, write.number, now);
+            effects.writes.push((write, append));
         }
     }
 
     fn acknowledge(&mut self, effects: &mut Effects) {
-        let acknowledged = self.flight.acknowledged();
-        while self.under_way.front().is_some_and(|oldest| oldest.number <= acknowledged) {
-            let group = self.under_way.pop_front().expect("the queue is not empty");
+        let acknowledged = self.tracker.acknowledged();
+        while self.in_flight.front().is_some_and(|oldest| oldest.number <= acknowledged) {
+            let group = self.in_flight.pop_front().expect("the queue is not empty");
             self.floor_acknowledged = group.floor;
             effects.progressed = true;
-            if !self.failed.is_empty() && self.is_short(group.number) {
+            if !self.failed.is_empty() && self.is_under_replicated(group.number) {
                 // A drive failed after syncing the group. The sync counts, but the copy must be replaced.
-                self.short += 1;
-                effects.short = true;
+                self.under_replicated += 1;
+                effects.under_replicated = true;
             }
-            effects.answers.extend(group.answers.into_iter().map(|answer| (answer, Ok(()))));
+            effects.callbacks.extend(group.callbacks.into_iter().map(|callback| (callback, Ok(()))));
         }
-        self.pace.acknowledged(acknowledged);
-        let under_way = self.under_way.iter().map(|group| group.lowest_index);
-        let queued = self.queue.iter().map(|unit| unit.lowest_index);
-        let lowest = under_way.chain(queued).flatten().min();
+        self.timers.on_acknowledged(acknowledged);
+        let in_flight = self.in_flight.iter().map(|group| group.lowest_index);
+        let queued = self.queue.iter().map(|request| request.lowest_index);
+        let lowest = in_flight.chain(queued).flatten().min();
         self.cache.evict(lowest.unwrap_or(u64::MAX));
     }
 
@@ -497,24 +522,24 @@ impl Pipeline {
     fn stop(&mut self, too_few: TooFewDrives, effects: &mut Effects) {
         let error = OpLogError::Stopped { too_few, failed: self.failed.clone() };
         tracing::error!(%error, "the operation log lost its write quorum; repair the drives or free space, then restart the node");
-        let waiting = self.under_way.drain(..).flat_map(|group| group.answers);
-        let waiting = waiting.chain(self.queue.drain(..).map(|unit| unit.answer));
-        effects.answers.extend(waiting.map(|answer| (answer, Err(error.clone()))));
+        let waiting = self.in_flight.drain(..).flat_map(|group| group.callbacks);
+        let waiting = waiting.chain(self.queue.drain(..).map(|request| request.callback));
+        effects.callbacks.extend(waiting.map(|callback| (callback, Err(error.clone()))));
         self.queued_bytes = 0;
         effects.progressed = true;
         self.stopped = Some(error);
     }
 
     /// Finds the on-disk copies of an entry.
-    pub fn locate(&self, index: u64) -> Option<Located> {
-        let run = self.contents.find(index)?;
-        let stored = self.stored.get(&run.group)?;
-        Some(Located {
-            name: GroupName { epoch: stored.epoch, number: run.group },
-            ordinal: run.ordinal,
-            first_index: run.first_index,
-            count: run.count,
-            places: self.best_first(&stored.places),
+    pub fn locate(&self, index: u64) -> Option<EntryLocation> {
+        let span = self.contents.find(index)?;
+        let stored = self.stored.get(&span.group)?;
+        Some(EntryLocation {
+            name: GroupName { epoch: stored.epoch, number: span.group },
+            ordinal: span.ordinal,
+            first_index: span.first_index,
+            count: span.count,
+            places: self.in_read_order(&stored.places),
         })
     }
 
@@ -522,30 +547,30 @@ impl Pipeline {
     pub fn reclaim(&mut self) -> Vec<Reclaim> {
         let floor = self.floor_acknowledged;
         self.stored = self.stored.split_off(&floor);
-        if self.short > 0 {
-            self.count_short();
+        if self.under_replicated > 0 {
+            self.count_under_replicated();
         }
-        let healthy: DriveSet = self.flight.healthy().iter().copied().collect();
+        let healthy: DriveMask = self.tracker.healthy().iter().copied().collect();
         let drives = self.segments.iter().enumerate().filter(|(drive, _)| healthy.contains(*drive));
         drives.filter_map(|(drive, segments)| segments.reclaim(drive, floor)).collect()
     }
 }
 
 #[derive(Debug)]
-pub(crate) struct Located {
+pub(crate) struct EntryLocation {
     pub name: GroupName,
     pub ordinal: usize,
     pub first_index: u64,
     pub count: u64,
-    pub places: Vec<(usize, Place)>,
+    pub places: Vec<(usize, RecordLocation)>,
 }
 
-fn gather(parts: Vec<Bytes>) -> Vec<Bytes> {
+fn coalesce(parts: Vec<Bytes>) -> Vec<Bytes> {
     let bytes: usize = parts.iter().map(Bytes::len).sum();
-    if parts.len() < PARTS_GATHERED_MIN || bytes / parts.len() > PART_GATHERED_BYTES_MAX {
+    if parts.len() < COALESCE_PARTS_MIN || bytes / parts.len() > COALESCE_PART_BYTES_MAX {
         return parts;
     }
-    let mut gathered = Vec::with_capacity(bytes);
-    parts.iter().for_each(|part| gathered.extend_from_slice(part));
-    vec![gathered.into()]
+    let mut coalesced = Vec::with_capacity(bytes);
+    parts.iter().for_each(|part| coalesced.extend_from_slice(part));
+    vec![coalesced.into()]
 }

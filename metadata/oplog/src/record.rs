@@ -28,7 +28,7 @@ pub enum LogRecord {
     /// The commit position. Supersedes the previous one.
     Committed { payload: Bytes },
     /// The complete set of runs that make up the state at some index. Supersedes the previous checkpoint.
-    Mark { payload: Bytes },
+    Checkpoint { payload: Bytes },
     /// Removes the entries up to and including `up_to_index`. Supersedes the previous purge.
     Purge {
         up_to_index: u64,
@@ -72,7 +72,7 @@ pub enum RecordHead {
     },
     /// See [`LogRecord::Checkpoint`].
     #[n(4)]
-    Mark {
+    Checkpoint {
         #[n(0)]
         payload: Payload,
     },
@@ -133,7 +133,7 @@ impl LogRecord {
             Self::Truncate { from_index } => RecordHead::Truncate { from_index },
             Self::Vote { payload } => RecordHead::Vote { payload: bounded(payload)? },
             Self::Committed { payload } => RecordHead::Committed { payload: bounded(payload)? },
-            Self::Mark { payload } => RecordHead::Mark { payload: bounded(payload)? },
+            Self::Checkpoint { payload } => RecordHead::Checkpoint { payload: bounded(payload)? },
             Self::Purge { up_to_index, payload } => RecordHead::Purge { up_to_index, payload: bounded(payload)? },
         };
         Ok((head, Vec::new()))
@@ -178,7 +178,7 @@ impl RecordHead {
                 Self::Truncate { .. } => 0,
                 Self::Vote { payload }
                 | Self::Committed { payload }
-                | Self::Mark { payload }
+                | Self::Checkpoint { payload }
                 | Self::Purge { payload, .. } => payload.0.len(),
             }
     }
@@ -200,7 +200,7 @@ impl RecordHead {
             Self::Truncate { from_index } => LogRecord::Truncate { from_index: *from_index },
             Self::Vote { payload } => LogRecord::Vote { payload: payload.0.clone() },
             Self::Committed { payload } => LogRecord::Committed { payload: payload.0.clone() },
-            Self::Mark { payload } => LogRecord::Mark { payload: payload.0.clone() },
+            Self::Checkpoint { payload } => LogRecord::Checkpoint { payload: payload.0.clone() },
             Self::Purge { up_to_index, payload } => {
                 LogRecord::Purge { up_to_index: *up_to_index, payload: payload.0.clone() }
             }

@@ -16,29 +16,29 @@
 //! drives of the old set, so any recovery from the old set finds it.
 
 mod groups;
-mod succession;
+mod next_epoch;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use cairn_core::{DriveId, EpochId};
 
-use crate::drive_set::{DRIVES_MAX, DriveSet};
+use crate::drive_mask::{DRIVES_MAX, DriveMask};
 use crate::epoch::{EpochRecord, LogIdentity};
-use crate::finding::DriveFinding;
 use crate::group::{GroupName, GroupNumber};
 use crate::lineage;
-use crate::refusal::Refusal;
-use crate::roster::Quorum;
+use crate::quorum::Quorum;
+use crate::rejection::RecoveryRejection;
+use crate::scan::DriveScan;
 
 /// Decisions about missing drives, made by an operator or recorded in the log.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Orders {
+pub struct RecoveryDirectives {
     /// Drives that the log has declared lost or removed. They leave the drive set after their groups are copied.
     pub replaced: BTreeSet<DriveId>,
     /// Drives that an operator has declared permanently lost. They leave the drive set, and recovery may proceed even
     /// if the rest of the old set is smaller than its write quorum.
-    pub given_up: BTreeSet<DriveId>,
+    pub declared_lost: BTreeSet<DriveId>,
     /// The operator accepts the loss of groups that were only on the `declared_lost` drives.
     pub accept_loss: bool,
     /// The last epochs of divergent histories that the operator discards. Requires `accept_loss`.
@@ -47,14 +47,14 @@ pub struct Orders {
 
 /// The inputs of the decision other than the drive scans.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Setting {
+pub struct RecoveryParams {
     pub identity: LogIdentity,
     /// Whether the drives record that this log was initialized. If so and no drive contains it, the log is lost and
     /// must not be recreated. If not, a new log is created.
     ///
     /// The caller must set this after the first successful open and before using the log. Until then it must pass all
     /// drives to every open, because logs initialized on disjoint drives could not detect each other.
-    pub formed: bool,
+    pub initialized: bool,
     /// Drives that failed. They are treated as missing, but still count toward the number of drives that determines the
     /// number of copies, so a failure never lowers it.
     pub failing: BTreeSet<DriveId>,
@@ -62,7 +62,7 @@ pub struct Setting {
     pub copies_wanted: u8,
     /// A random id for the new epoch.
     pub new_epoch: EpochId,
-    pub orders: Orders,
+    pub directives: RecoveryDirectives,
 }
 
 /// A group that recovery keeps.
@@ -70,7 +70,7 @@ pub struct Setting {
 pub struct KeptGroup {
     pub name: GroupName,
     /// The drives with an intact copy, as positions in the scans.
-    pub holders: DriveSet,
+    pub holders: DriveMask,
 }
 
 /// A copy that must be synced before the new epoch is written to any drive.
@@ -78,7 +78,7 @@ pub struct KeptGroup {
 pub struct GroupCopy {
     pub name: GroupName,
     /// The drives with an intact copy.
-    pub from: DriveSet,
+    pub from: DriveMask,
     /// The target drive, as a position in the scans.
     pub to: usize,
 }
@@ -104,18 +104,18 @@ pub struct StartPlan {
     /// Members of the drive set that have no record of this log yet, as positions in the scans. All of them must sync
     /// the new epoch before any other drive does; if one fails, a new plan excludes it. Consequently a blank member is
     /// known to have lost its data, and the absence of a group on it proves nothing.
-    pub joining: DriveSet,
+    pub joining: DriveMask,
     /// The new epoch. Its own quorum and its prior quorums must sync it before any group is written in it.
     pub epoch: EpochRecord,
 }
 
 /// A log that can be read but has no write quorum.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Covered {
+pub struct ReadOnlyLog {
     pub base: EpochRecord,
     pub kept: Kept,
     /// The quorum that cannot be reached.
-    pub short_of: Quorum,
+    pub unmet_quorum: Quorum,
     /// The unavailable drives of that quorum.
     pub missing: Vec<DriveId>,
 }
@@ -125,58 +125,58 @@ pub enum Decision {
     /// Open the log for writing.
     Start(Box<StartPlan>),
     /// All acknowledged groups are available, but there is no write quorum.
-    CoveredReadOnly(Box<Covered>),
+    ReadOnly(Box<ReadOnlyLog>),
     /// Do not open the log or modify any drive.
-    Refuse(Refusal),
+    Reject(RecoveryRejection),
 }
 
 /// Decides how to recover. Drives that contain another log are ignored. Positions in the result refer to `found`.
-pub fn decide(found: &[DriveFinding], setting: &Setting) -> Decision {
-    match weigh(found, setting) {
+pub fn decide(found: &[DriveScan], params: &RecoveryParams) -> Decision {
+    match try_decide(found, params) {
         Ok(decision) => decision,
-        Err(refusal) => Decision::Refuse(refusal),
+        Err(rejection) => Decision::Reject(rejection),
     }
 }
 
-fn weigh(found: &[DriveFinding], setting: &Setting) -> Result<Decision, Refusal> {
+fn try_decide(found: &[DriveScan], params: &RecoveryParams) -> Result<Decision, RecoveryRejection> {
     if found.len() > DRIVES_MAX {
-        return Err(Refusal::TooManyDrives { found: found.len(), max: DRIVES_MAX });
+        return Err(RecoveryRejection::TooManyDrives { found: found.len(), max: DRIVES_MAX });
     }
-    let foreign = |finding: &DriveFinding| finding.is_foreign(&setting.identity);
-    let usable: DriveSet = (0..found.len()).filter(|&position| !foreign(&found[position])).collect();
+    let foreign = |scan: &DriveScan| scan.is_foreign(&params.identity);
+    let usable: DriveMask = (0..found.len()).filter(|&position| !foreign(&found[position])).collect();
     // Replace foreign drives with empty scans, so that positions still match the caller's.
     let own = if usable.len() == found.len() {
         Cow::Borrowed(found)
     } else {
-        let emptied = |finding: &DriveFinding| {
-            if foreign(finding) { DriveFinding::empty(finding.drive) } else { finding.clone() }
+        let emptied = |scan: &DriveScan| {
+            if foreign(scan) { DriveScan::empty(scan.drive) } else { scan.clone() }
         };
         Cow::Owned(found.iter().map(emptied).collect())
     };
     let mut seen = BTreeSet::new();
-    if let Some(twice) = usable.iter().map(|position| found[position].drive).find(|&drive| !seen.insert(drive)) {
-        return Err(Refusal::SameDriveTwice { drive: twice });
+    if let Some(duplicate) = usable.iter().map(|position| found[position].drive).find(|&drive| !seen.insert(drive)) {
+        return Err(RecoveryRejection::DuplicateDrive { drive: duplicate });
     }
-    let orders = &setting.orders;
-    assert!(orders.abandoned.is_empty() || orders.accept_loss, "abandoning a history requires accept_loss");
+    let directives = &params.directives;
+    assert!(directives.abandoned.is_empty() || directives.accept_loss, "abandoning a history requires accept_loss");
 
-    let lineage = lineage::choose(&own, setting.formed, orders)?;
+    let lineage = lineage::choose(&own, params.initialized, directives)?;
     let Some(base) = &lineage.base else {
         let drives: Vec<DriveId> = usable.iter().map(|position| found[position].drive).collect();
-        if setting.formed && !orders.accept_loss {
-            return Err(Refusal::LogLost { drives });
+        if params.initialized && !directives.accept_loss {
+            return Err(RecoveryRejection::LogLost { drives });
         }
         let kept = Kept { floor: GroupNumber(1), last: GroupNumber::ZERO, groups: Vec::new() };
-        return succession::succeed(&own, usable, setting, &lineage, kept, GroupNumber::ZERO);
+        return next_epoch::plan_next_epoch(&own, usable, params, &lineage, kept, GroupNumber::ZERO);
     };
-    let given_up = |drive| orders.accept_loss && orders.given_up.contains(&drive);
-    let testifies = |drive| own.iter().any(|finding| finding.drive == drive && finding.testifies());
-    let missing = base.missing(|drive| testifies(drive) || given_up(drive));
+    let declared_lost = |drive| directives.accept_loss && directives.declared_lost.contains(&drive);
+    let is_complete = |drive| own.iter().any(|scan| scan.drive == drive && scan.is_complete());
+    let missing = base.missing(|drive| is_complete(drive) || declared_lost(drive));
     if missing.len() > base.missing_max() {
-        return Err(Refusal::TooManyMissing { epoch: base.id, missing, missing_max: base.missing_max() });
+        return Err(RecoveryRejection::TooManyMissing { epoch: base.id, missing, missing_max: base.missing_max() });
     }
-    let (kept, durable) = groups::keep(&own, base, orders)?;
-    succession::succeed(&own, usable, setting, &lineage, kept, durable)
+    let (kept, durable) = groups::select_groups(&own, base, directives)?;
+    next_epoch::plan_next_epoch(&own, usable, params, &lineage, kept, durable)
 }
 
 #[cfg(test)]

@@ -34,11 +34,11 @@ pub struct StartReport {
 
 impl StartReport {
     pub(crate) fn of(started: &Started, present: &[DriveId]) -> Self {
-        let fails = |drive: DriveId| started.failed.iter().any(|failure| failure.drive == drive);
+        let has_failed = |drive: DriveId| started.failed.iter().any(|failure| failure.drive == drive);
         Self {
             epoch: started.epoch.clone(),
             read_only: started.read_only,
-            missing: started.epoch.missing(|drive| present.contains(&drive) && !fails(drive)),
+            missing: started.epoch.missing(|drive| present.contains(&drive) && !has_failed(drive)),
             foreign: started.foreign.clone(),
             floor: started.kept.floor,
             last: started.kept.last,
@@ -66,7 +66,7 @@ pub struct Recovered {
     pub purged: Option<(u64, Bytes)>,
     pub vote: Option<Bytes>,
     pub committed: Option<Bytes>,
-    pub mark: Option<Bytes>,
+    pub checkpoint: Option<Bytes>,
 }
 
 impl Recovered {
@@ -85,7 +85,7 @@ impl Recovered {
             purged: contents.purged().map(|(index, payload)| (index, payload.clone())),
             vote: contents.vote().cloned(),
             committed: contents.committed().cloned(),
-            mark: contents.mark().cloned(),
+            checkpoint: contents.checkpoint().cloned(),
         };
         drop(pipeline);
         recovered
@@ -101,7 +101,7 @@ impl Recovered {
                 return Ok(Some(record));
             }
             let Some(group) = self.groups.next() else { return Ok(None) };
-            let stored = crate::reading::read_kept(&self.log.shared, group.name).await?;
+            let stored = crate::read::read_kept(&self.log.shared, group.name).await?;
             let records = stored.head.records.iter().enumerate();
             self.records = records.map(|(ordinal, record)| record.join(&stored.body_of(ordinal))).collect();
         }

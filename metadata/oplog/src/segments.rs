@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use crate::group::GroupNumber;
 
 #[derive(Debug, Clone, Default)]
-pub(crate) struct SegmentUse {
+pub(crate) struct SegmentUsage {
     /// The highest valid group in each segment.
     pub highest: BTreeMap<u32, GroupNumber>,
     /// The newest segment with a completed write. Writes complete in order, so the contents of all earlier segments are
@@ -16,15 +16,15 @@ pub(crate) struct SegmentUse {
     pub epoch: Option<u32>,
 }
 
-impl SegmentUse {
-    pub fn note(&mut self, segment: u32, number: GroupNumber) {
+impl SegmentUsage {
+    pub fn record_group(&mut self, segment: u32, number: GroupNumber) {
         self.newest = self.newest.max(segment);
         let highest = self.highest.entry(segment).or_default();
         *highest = number.max(*highest);
     }
 
     /// Records the segment that now contains the current epoch record.
-    pub fn took_epoch(&mut self, segment: u32) {
+    pub fn record_epoch(&mut self, segment: u32) {
         self.newest = self.newest.max(segment);
         self.epoch = Some(segment);
     }
@@ -51,13 +51,13 @@ mod tests {
 
     #[test]
     fn segment_without_completed_writes_is_not_removed() {
-        let mut segments = SegmentUse { epoch: Some(1), ..SegmentUse::default() };
-        segments.note(1, GroupNumber(4));
-        segments.note(1, GroupNumber(3));
-        segments.note(2, GroupNumber(9));
+        let mut segments = SegmentUsage { epoch: Some(1), ..SegmentUsage::default() };
+        segments.record_group(1, GroupNumber(4));
+        segments.record_group(1, GroupNumber(3));
+        segments.record_group(2, GroupNumber(9));
         let reclaim = segments.reclaim(0, GroupNumber(5)).unwrap();
         assert_eq!((reclaim.below, reclaim.needed), (2, vec![2]), "segment 3 may have writes in flight");
         assert_eq!(segments.reclaim(0, GroupNumber(4)).unwrap().needed, [1, 2]);
-        assert!(SegmentUse::default().reclaim(0, GroupNumber(4)).is_none());
+        assert!(SegmentUsage::default().reclaim(0, GroupNumber(4)).is_none());
     }
 }

@@ -14,16 +14,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairn_core::{DriveId, Entropy, EpochId};
-use cairn_journal::{Append, JournalError, Shell};
+use cairn_journal::{Append, JournalError, WriterMode};
 
-use crate::drive_log::{DriveLog, LookError, StoredGroup};
-use crate::drive_set::DriveSet;
+use crate::drive_log::{DriveLog, ScanError, StoredGroup};
+use crate::drive_mask::DriveMask;
 use crate::epoch::{EpochRecord, LogIdentity};
 use crate::error::{DriveFailure, OpLogError};
-use crate::finding::{DriveFinding, GroupFound};
 use crate::group::{GroupDigest, GroupHead, GroupName, StoredName};
 use crate::options::{LogDrive, Options};
-use crate::recover::{Decision, GroupCopy, Kept, Setting, StartPlan, decide};
+use crate::recover::{Decision, GroupCopy, Kept, RecoveryParams, StartPlan, decide};
+use crate::scan::{DriveScan, ScannedGroup};
 
 /// The most bytes of copied groups in one write.
 const COPY_BYTES_MAX: usize = 8 << 20;
@@ -36,7 +36,7 @@ pub(crate) struct Started {
     /// The new epoch, or the existing one if the log is read-only.
     pub epoch: EpochRecord,
     /// The drives that synced the new epoch. Empty if the log is read-only.
-    pub took: DriveSet,
+    pub has_epoch: DriveMask,
     pub foreign: Vec<DriveId>,
     pub failed: Vec<DriveFailure>,
     pub copied: usize,
@@ -49,13 +49,13 @@ pub(crate) fn start(
     identity: LogIdentity,
     options: &Options,
     entropy: &Arc<dyn Entropy>,
-    shell: Shell,
+    shell: WriterMode,
 ) -> Result<Started, OpLogError> {
-    let starter = Starter::look(drives, options, entropy, shell)?;
+    let recovery = Recovery::scan_drives(drives, options, entropy, shell)?;
     // A full drive is excluded like a failed one, but must not be reported as missing, because the remedy for a missing
     // drive loses data.
-    decide_and_start(starter, identity, options, entropy).map_err(|error| match error {
-        OpLogError::Refused { failed, .. } | OpLogError::NotStarted { failed, .. }
+    decide_and_start(recovery, identity, options, entropy).map_err(|error| match error {
+        OpLogError::Rejected { failed, .. } | OpLogError::NotStarted { failed, .. }
             if failed.iter().any(DriveFailure::is_full) =>
         {
             OpLogError::Full { failed }
@@ -65,98 +65,98 @@ pub(crate) fn start(
 }
 
 fn decide_and_start(
-    mut starter: Starter,
+    mut recovery: Recovery,
     identity: LogIdentity,
     options: &Options,
     entropy: &Arc<dyn Entropy>,
 ) -> Result<Started, OpLogError> {
     // Each retry excludes a drive or a corrupt copy, so the loop ends. The limit guards against drives that keep
     // corrupting data during recovery.
-    let rounds = 64 + starter.logs.len();
+    let rounds = 64 + recovery.logs.len();
     let mut epoch = EpochId(0);
     for _ in 0..rounds {
         epoch = EpochId(entropy.next_u64());
-        let setting = Setting {
+        let params = RecoveryParams {
             identity,
-            formed: options.formed,
-            failing: starter.failed.iter().map(|failure| failure.drive).collect(),
+            initialized: options.initialized,
+            failing: recovery.failed.iter().map(|failure| failure.drive).collect(),
             copies_wanted: options.copies_wanted,
             new_epoch: epoch,
-            orders: options.orders.clone(),
+            directives: options.directives.clone(),
         };
-        match decide(&starter.findings, &setting) {
-            Decision::Refuse(refusal) => return Err(OpLogError::Refused { refusal, failed: starter.failed }),
-            Decision::CoveredReadOnly(covered) => {
-                return Ok(starter.finish(&identity, covered.kept, covered.base, DriveSet::EMPTY));
+        match decide(&recovery.scans, &params) {
+            Decision::Reject(rejection) => return Err(OpLogError::Rejected { rejection, failed: recovery.failed }),
+            Decision::ReadOnly(read_only_log) => {
+                return Ok(recovery.finish(&identity, read_only_log.kept, read_only_log.base, DriveMask::EMPTY));
             }
             Decision::Start(plan) => {
-                if let Some(took) = starter.carry_out(&plan)? {
+                if let Some(has_epoch) = recovery.execute(&plan)? {
                     let StartPlan { kept, epoch, .. } = *plan;
-                    return Ok(starter.finish(&identity, kept, epoch, took));
+                    return Ok(recovery.finish(&identity, kept, epoch, has_epoch));
                 }
             }
         }
     }
-    Err(OpLogError::NotStarted { epoch, failed: starter.failed })
+    Err(OpLogError::NotStarted { epoch, failed: recovery.failed })
 }
 
-struct Starter {
+struct Recovery {
     logs: Vec<DriveLog>,
-    findings: Vec<DriveFinding>,
+    scans: Vec<DriveScan>,
     failed: Vec<DriveFailure>,
     copied: usize,
     parallel: bool,
 }
 
-impl Starter {
-    fn look(
+impl Recovery {
+    fn scan_drives(
         drives: Vec<LogDrive>,
         options: &Options,
         entropy: &Arc<dyn Entropy>,
-        shell: Shell,
+        shell: WriterMode,
     ) -> Result<Self, OpLogError> {
-        let parallel = shell == Shell::Thread;
+        let parallel = shell == WriterMode::Thread;
         let ids: Vec<DriveId> = drives.iter().map(|drive| drive.id).collect();
-        let looked = each(drives, parallel, |drive| DriveLog::look(drive, options, entropy));
-        let mut starter = Self { logs: Vec::new(), findings: Vec::new(), failed: Vec::new(), copied: 0, parallel };
-        for (drive, looked) in ids.into_iter().zip(looked) {
-            match looked {
-                Ok((log, finding)) => {
-                    starter.logs.push(log);
-                    starter.findings.push(finding);
+        let scanned = map_drives(drives, parallel, |drive| DriveLog::scan(drive, options, entropy));
+        let mut recovery = Self { logs: Vec::new(), scans: Vec::new(), failed: Vec::new(), copied: 0, parallel };
+        for (drive, scanned) in ids.into_iter().zip(scanned) {
+            match scanned {
+                Ok((log, scan)) => {
+                    recovery.logs.push(log);
+                    recovery.scans.push(scan);
                 }
-                Err(LookError::Failed(source)) => starter.note_failure(drive, source),
-                Err(LookError::Fatal(error)) => return Err(error),
+                Err(ScanError::Failed(source)) => recovery.record_failure(drive, source),
+                Err(ScanError::Fatal(error)) => return Err(error),
             }
         }
-        Ok(starter)
+        Ok(recovery)
     }
 
-    fn note_failure(&mut self, drive: DriveId, source: Arc<JournalError>) {
+    fn record_failure(&mut self, drive: DriveId, source: Arc<JournalError>) {
         tracing::warn!(%drive, error = %source, "the operation log stopped using a drive after an I/O error");
         self.failed.push(DriveFailure { drive, source });
     }
 
     /// Excludes drives from the next decision.
-    fn leave(&mut self, failures: Vec<(usize, Arc<JournalError>)>) {
+    fn exclude(&mut self, failures: Vec<(usize, Arc<JournalError>)>) {
         let positions: BTreeSet<usize> = failures.iter().map(|(position, _)| *position).collect();
         for (position, source) in failures {
-            self.note_failure(self.findings[position].drive, source);
+            self.record_failure(self.scans[position].drive, source);
         }
         for position in positions.into_iter().rev() {
             self.logs.remove(position);
-            self.findings.remove(position);
+            self.scans.remove(position);
         }
     }
 
     /// Returns `None` if a newly found fault requires a new decision, and an error if it is too late for one.
-    fn carry_out(&mut self, plan: &StartPlan) -> Result<Option<DriveSet>, OpLogError> {
+    fn execute(&mut self, plan: &StartPlan) -> Result<Option<DriveMask>, OpLogError> {
         if !self.copy(&plan.copies) {
             return Ok(None);
         }
-        let Some(took) = self.write_epoch(plan)? else { return Ok(None) };
-        self.write_first_group(&plan.epoch, took)?;
-        Ok(Some(took))
+        let Some(has_epoch) = self.write_epoch(plan)? else { return Ok(None) };
+        self.write_first_group(&plan.epoch, has_epoch)?;
+        Ok(Some(has_epoch))
     }
 
     fn copy(&mut self, copies: &[GroupCopy]) -> bool {
@@ -188,34 +188,34 @@ impl Starter {
         }
         let records = batch.iter().map(|group| (StoredName::Group(group.head.name()), group.to_append())).collect();
         if let Err(source) = self.logs[target].append(records) {
-            self.leave(vec![(target, source)]);
+            self.exclude(vec![(target, source)]);
             return false;
         }
         self.copied += batch.len();
         for group in batch {
             let StoredGroup { head, head_bytes, .. } = group;
             let name = head.name();
-            self.findings[target].groups.push(GroupFound {
+            self.scans[target].groups.push(ScannedGroup {
                 name,
                 acknowledged: head.acknowledged,
                 floor: head.floor,
                 digest: GroupDigest::of(&head_bytes),
             });
-            self.findings[target].damaged.retain(|damaged| *damaged != name);
+            self.scans[target].damaged.retain(|damaged| *damaged != name);
         }
         true
     }
 
     /// Reads the first intact copy of a group, and marks the corrupt copies that it encounters.
-    fn read(&mut self, name: GroupName, from: DriveSet) -> Option<StoredGroup> {
+    fn read(&mut self, name: GroupName, from: DriveMask) -> Option<StoredGroup> {
         for position in from.iter() {
             match self.logs[position].read_group(name) {
                 Ok(group) => return Some(group),
                 Err(detail) => {
-                    let finding = &mut self.findings[position];
-                    tracing::warn!(drive = %finding.drive, %name, detail, "operation log group is corrupt");
-                    finding.groups.retain(|group| group.name != name);
-                    finding.damaged.push(name);
+                    let scan = &mut self.scans[position];
+                    tracing::warn!(drive = %scan.drive, %name, detail, "operation log group is corrupt");
+                    scan.groups.retain(|group| group.name != name);
+                    scan.damaged.push(name);
                 }
             }
         }
@@ -224,24 +224,24 @@ impl Starter {
 
     /// Writes the epoch record to the joining drives, and then to all other members of its quorums. Returns `None` if a
     /// joining drive fails.
-    fn write_epoch(&mut self, plan: &StartPlan) -> Result<Option<DriveSet>, OpLogError> {
-        let quorums = || plan.epoch.witnesses.iter().chain([&plan.epoch.quorum]);
-        let asked: DriveSet = (0..self.logs.len())
-            .filter(|&position| quorums().any(|quorum| quorum.contains(self.findings[position].drive)))
+    fn write_epoch(&mut self, plan: &StartPlan) -> Result<Option<DriveMask>, OpLogError> {
+        let quorums = || plan.epoch.prior_quorums.iter().chain([&plan.epoch.quorum]);
+        let members: DriveMask = (0..self.logs.len())
+            .filter(|&position| quorums().any(|quorum| quorum.contains(self.scans[position].drive)))
             .collect();
-        let mut took = DriveSet::EMPTY;
-        let failures = self.write_epoch_to(&plan.epoch, plan.joining, &mut took);
+        let mut has_epoch = DriveMask::EMPTY;
+        let failures = self.write_epoch_to(&plan.epoch, plan.joining, &mut has_epoch);
         if !failures.is_empty() {
-            self.leave(failures);
+            self.exclude(failures);
             return Ok(None);
         }
-        let others = asked.iter().filter(|&position| !plan.joining.contains(position)).collect();
-        for (position, source) in self.write_epoch_to(&plan.epoch, others, &mut took) {
-            self.note_failure(self.findings[position].drive, source);
+        let others = members.iter().filter(|&position| !plan.joining.contains(position)).collect();
+        for (position, source) in self.write_epoch_to(&plan.epoch, others, &mut has_epoch) {
+            self.record_failure(self.scans[position].drive, source);
         }
-        let taken: BTreeSet<DriveId> = took.iter().map(|position| self.findings[position].drive).collect();
-        if quorums().all(|quorum| quorum.holds(|drive| taken.contains(&drive))) {
-            return Ok(Some(took));
+        let taken: BTreeSet<DriveId> = has_epoch.iter().map(|position| self.scans[position].drive).collect();
+        if quorums().all(|quorum| quorum.is_met(|drive| taken.contains(&drive))) {
+            return Ok(Some(has_epoch));
         }
         Err(OpLogError::NotStarted { epoch: plan.epoch.id, failed: self.failed.clone() })
     }
@@ -249,21 +249,21 @@ impl Starter {
     fn write_epoch_to(
         &mut self,
         epoch: &EpochRecord,
-        to: DriveSet,
-        took: &mut DriveSet,
+        to: DriveMask,
+        has_epoch: &mut DriveMask,
     ) -> Vec<(usize, Arc<JournalError>)> {
         let record = epoch_append(epoch);
         let logs: Vec<(usize, &mut DriveLog)> =
             self.logs.iter_mut().enumerate().filter(|(position, _)| to.contains(*position)).collect();
-        let results = each(logs, self.parallel, |(position, log)| {
+        let results = map_drives(logs, self.parallel, |(position, log)| {
             (position, log.append(vec![(StoredName::Epoch(epoch.id), record.clone())]))
         });
         let mut failures = Vec::new();
         for (position, result) in results {
             match result {
                 Ok(()) => {
-                    took.insert(position);
-                    self.findings[position].epochs.push(epoch.clone());
+                    has_epoch.insert(position);
+                    self.scans[position].epochs.push(epoch.clone());
                 }
                 Err(source) => failures.push((position, source)),
             }
@@ -272,7 +272,7 @@ impl Starter {
     }
 
     /// Writes the empty group that proves the epoch.
-    fn write_first_group(&mut self, epoch: &EpochRecord, took: DriveSet) -> Result<(), OpLogError> {
+    fn write_first_group(&mut self, epoch: &EpochRecord, has_epoch: DriveMask) -> Result<(), OpLogError> {
         let head = GroupHead {
             epoch: epoch.id,
             number: epoch.kept.next(),
@@ -282,22 +282,22 @@ impl Starter {
         };
         let name = StoredName::Group(head.name());
         let record = Append::new(name.encode(), head.encode(), Vec::new());
-        let mut members = took.iter().filter(|&position| epoch.quorum.contains(self.findings[position].drive));
+        let mut members = has_epoch.iter().filter(|&position| epoch.quorum.contains(self.scans[position].drive));
         let mut synced = 0;
         while synced < epoch.quorum.copies_len() {
-            let wanted: DriveSet = members.by_ref().take(epoch.quorum.copies_len() - synced).collect();
+            let wanted: DriveMask = members.by_ref().take(epoch.quorum.copies_len() - synced).collect();
             if wanted.is_empty() {
                 return Err(OpLogError::NotStarted { epoch: epoch.id, failed: self.failed.clone() });
             }
             let logs: Vec<(usize, &mut DriveLog)> =
                 self.logs.iter_mut().enumerate().filter(|(position, _)| wanted.contains(*position)).collect();
             let results =
-                each(logs, self.parallel, |(position, log)| (position, log.append(vec![(name, record.clone())])));
+                map_drives(logs, self.parallel, |(position, log)| (position, log.append(vec![(name, record.clone())])));
             for (position, result) in results {
                 match result {
                     Ok(()) => synced += 1,
                     Err(source) => {
-                        let drive = self.findings[position].drive;
+                        let drive = self.scans[position].drive;
                         tracing::warn!(%drive, error = %source, "the operation log stopped using a drive after an I/O error");
                         self.failed.push(DriveFailure { drive, source });
                     }
@@ -307,16 +307,15 @@ impl Starter {
         Ok(())
     }
 
-    fn finish(self, identity: &LogIdentity, kept: Kept, epoch: EpochRecord, took: DriveSet) -> Started {
-        let foreign =
-            self.findings.iter().filter(|finding| finding.is_foreign(identity)).map(|finding| finding.drive).collect();
-        let failing = |position: usize| self.failed.iter().any(|f| f.drive == self.findings[position].drive);
-        let took_and_lives = took.iter().filter(|&position| !failing(position)).collect();
+    fn finish(self, identity: &LogIdentity, kept: Kept, epoch: EpochRecord, has_epoch: DriveMask) -> Started {
+        let foreign = self.scans.iter().filter(|scan| scan.is_foreign(identity)).map(|scan| scan.drive).collect();
+        let failing = |position: usize| self.failed.iter().any(|f| f.drive == self.scans[position].drive);
+        let writable = has_epoch.iter().filter(|&position| !failing(position)).collect();
         Started {
-            took: took_and_lives,
+            has_epoch: writable,
             drives: self.logs,
             kept,
-            read_only: took.is_empty(),
+            read_only: has_epoch.is_empty(),
             epoch,
             foreign,
             failed: self.failed,
@@ -331,7 +330,7 @@ pub(crate) fn epoch_append(epoch: &EpochRecord) -> Append {
 }
 
 /// Applies `act` to each item, in parallel threads or, for deterministic simulation, sequentially.
-fn each<I: Send, T: Send>(items: Vec<I>, parallel: bool, act: impl Fn(I) -> T + Sync) -> Vec<T> {
+fn map_drives<I: Send, T: Send>(items: Vec<I>, parallel: bool, act: impl Fn(I) -> T + Sync) -> Vec<T> {
     if !parallel || items.len() < 2 {
         return items.into_iter().map(act).collect();
     }

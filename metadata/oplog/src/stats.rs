@@ -18,11 +18,11 @@ pub struct Stats {
     /// The members that were excluded after an error.
     pub failed: Vec<DriveId>,
     /// The error of each excluded drive.
-    pub left: Vec<DriveFailure>,
+    pub failures: Vec<DriveFailure>,
     /// Whether the log no longer accepts appends.
     pub stopped: bool,
     /// The number of groups that are waiting for re-replication.
-    pub short: usize,
+    pub under_replicated: usize,
     /// Group copies made because of a drive failure or reconfiguration.
     pub copied: u64,
     pub acknowledged: GroupNumber,
@@ -39,14 +39,14 @@ pub struct Stats {
     pub groups: u64,
     pub records: u64,
     /// Groups that were also written to another drive because one was slow.
-    pub late: u64,
+    pub hedged: u64,
     /// The space usage of each drive's journal.
     pub usage: Vec<(DriveId, Usage)>,
 }
 
 impl Stats {
     /// Whether the log has a write quorum.
-    pub fn writes(&self) -> bool {
+    pub fn is_writable(&self) -> bool {
         !self.stopped && self.healthy.len() >= self.epoch.quorum.copies_len()
     }
 }

@@ -1,9 +1,9 @@
 //! Tests of the whole log, on simulated faulty disks and on real directories.
 
-mod changes;
 mod crashes;
-mod fleet;
-mod lapses;
+mod drive_faults;
+mod fixture;
 mod real_disks;
+mod reconfiguration;
+mod recovery;
 mod running;
-mod starting;

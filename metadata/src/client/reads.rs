@@ -7,9 +7,9 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::Inner;
+use crate::client::view::View;
 use crate::error::ReadError;
 use crate::node::Inner as Node;
-use crate::view::View;
 
 /// Maximum number of waiting readers. Further reads fail, since a node that far behind cannot serve them.
 const WAITING_MAX: usize = 65_536;
@@ -18,17 +18,17 @@ type Reply = oneshot::Sender<Result<View, ReadError>>;
 
 /// The readers waiting for a view.
 #[derive(Debug, Default)]
-pub(super) struct Reads {
+pub(super) struct ReadQueue {
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     waiting: Vec<Reply>,
-    asking: bool,
+    in_flight: bool,
 }
 
-impl Reads {
+impl ReadQueue {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -37,35 +37,35 @@ impl Reads {
 /// Waits for the next view.
 pub(super) async fn read(client: &Arc<Inner>) -> Result<View, ReadError> {
     let node = &client.node;
-    if node.raft.decides_alone() && !node.failure.has_happened() && !node.tasks.are_stopping() {
+    if node.raft.is_sole_member() && !node.failure.has_failed() && !node.tasks.is_stopping() {
         return Ok(View::open(node, &client.current()));
     }
     let (reply, view) = oneshot::channel();
-    let begin = {
+    let start_task = {
         let mut state = client.reads.state();
         if state.waiting.len() >= WAITING_MAX {
             return Err(ReadError::Unavailable("too many reads are waiting; retry later".into()));
         }
         state.waiting.push(reply);
-        !std::mem::replace(&mut state.asking, true)
+        !std::mem::replace(&mut state.in_flight, true)
     };
-    if begin {
-        client.node.tasks.spawn(ask(client.clone()));
+    if start_task {
+        client.node.tasks.spawn(serve_waiting(client.clone()));
     }
     // The timeout includes the wait for a request that was already in flight.
-    match tokio::time::timeout(node.config.deadline, view).await {
+    match tokio::time::timeout(node.config.request_timeout, view).await {
         Ok(view) => view.unwrap_or(Err(ReadError::Closed)),
-        Err(_) => Err(nobody_leads(node)),
+        Err(_) => Err(no_quorum(node)),
     }
 }
 
 /// Sends ReadIndex requests until no reader is waiting.
-async fn ask(client: Arc<Inner>) {
+async fn serve_waiting(client: Arc<Inner>) {
     loop {
         let waiting = {
             let mut state = client.reads.state();
             if state.waiting.is_empty() {
-                state.asking = false;
+                state.in_flight = false;
                 return;
             }
             std::mem::take(&mut state.waiting)
@@ -82,28 +82,28 @@ async fn ask(client: Arc<Inner>) {
 /// Opens one view for all readers that were waiting when this was called.
 async fn view(client: &Inner) -> Result<View, ReadError> {
     let node = &client.node;
-    let deadline = Instant::now() + node.config.deadline;
+    let deadline = Instant::now() + node.config.request_timeout;
     let attempt = async {
-        let reach = async {
-            let index = node.leader.until_read_index().await?;
+        let catch_up = async {
+            let index = node.leader.read_index_with_retry().await?;
             node.applied.watch().wait_for(|applied| *applied >= index).await.ok().map(drop)
         };
-        node.raft.have_reached(reach).await.ok_or_else(stopped)?;
+        node.raft.read_barrier(catch_up).await.ok_or_else(stopped)?;
         Ok(View::open(node, &client.current()))
     };
-    let answer = tokio::select! {
+    let result = tokio::select! {
         biased;
-        answer = attempt => answer,
-        failure = node.failure.happened() => Err(ReadError::Unavailable(failure.to_string())),
-        () = tokio::time::sleep_until(deadline) => Err(nobody_leads(node)),
+        result = attempt => result,
+        failure = node.failure.wait() => Err(ReadError::Unavailable(failure.to_string())),
+        () = tokio::time::sleep_until(deadline) => Err(no_quorum(node)),
     };
-    if answer.is_err() && node.tasks.are_stopping() { Err(ReadError::Closed) } else { answer }
+    if result.is_err() && node.tasks.is_stopping() { Err(ReadError::Closed) } else { result }
 }
 
-fn nobody_leads(node: &Node) -> ReadError {
+fn no_quorum(node: &Node) -> ReadError {
     ReadError::Unavailable(format!(
         "no quorum: no leader was confirmed within {:?}; run `cairn status`",
-        node.config.deadline
+        node.config.request_timeout
     ))
 }
 

@@ -6,57 +6,57 @@ use std::time::Duration;
 
 use cairn_core::LogIndex;
 use cairn_state_machine::rows::garbage::GarbageRow;
-use cairn_state_machine::{Operation, Outcome, Refusal, Row, RowSource};
+use cairn_state_machine::{Operation, Outcome, Rejection, Row, RowSource};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::Inner;
+use crate::client::session::Session;
+use crate::client::session::watermarks::Watermarks;
+use crate::client::view::RowsAt;
 use crate::error::ProposeError;
 use crate::node::Inner as Node;
-use crate::session::Session;
-use crate::session::marks::Published;
-use crate::view::RowsAt;
 
 /// The last published watermarks and when they were published.
 #[derive(Debug, Clone, Copy)]
-struct Last {
-    said: Published,
+struct LastRenewal {
+    published: Watermarks,
     at: Instant,
 }
 
 /// Renews the session until the client is closed. Holds only a weak reference, so dropping the last client ends the
 /// session.
-pub(super) async fn renew(client: Weak<Inner>, node: Arc<Node>, ending: CancellationToken) {
+pub(super) async fn renew(client: Weak<Inner>, node: Arc<Node>, shutdown: CancellationToken) {
     let Some(mut session) = client.upgrade().map(|client| client.current()) else { return };
-    let mut last = first(&session);
+    let mut last = initial(&session);
     let stopping = node.tasks.stopping();
     loop {
         tokio::select! {
             biased;
             // The node accepts no more proposals. The session expires, or the next startup ends it.
             () = stopping.cancelled() => return,
-            () = ending.cancelled() => break,
-            () = tokio::time::sleep(node.config.sessions.renew_at_most) => {}
+            () = shutdown.cancelled() => break,
+            () = tokio::time::sleep(node.config.sessions.renew_interval_min) => {}
         }
         let Some(client) = client.upgrade() else { break };
         let current = client.current();
         if current.id() != session.id() {
             session = current;
-            last = first(&session);
+            last = initial(&session);
         }
-        let may_say = session.publishable(|| node.rows.applied());
-        let garbage = || garbage_between(&node, last.said.reads_from, may_say.reads_from);
-        if !is_due(last, may_say, node.config.sessions.renew_at_least, garbage) {
+        let publishable = session.publishable(|| node.rows.applied());
+        let garbage = || has_garbage_between(&node, last.published.read_watermark, publishable.read_watermark);
+        if !is_due(last, publishable, node.config.sessions.renew_interval_max, garbage) {
             continue;
         }
-        match say(&node, &session).await {
-            Ok(said) => last = Last { said, at: Instant::now() },
-            Err(Failed::Ended) => {
+        match publish(&node, &session).await {
+            Ok(published) => last = LastRenewal { published, at: Instant::now() },
+            Err(RenewError::Ended) => {
                 if let Err(error) = client.replace(&session).await {
                     tracing::warn!(%error, "cannot replace the expired metadata session");
                 }
             }
-            Err(Failed::Propose(error)) => {
+            Err(RenewError::Propose(error)) => {
                 tracing::warn!(%error, session = %session.id(), "cannot renew the metadata session; retrying");
             }
         }
@@ -67,21 +67,26 @@ pub(super) async fn renew(client: Weak<Inner>, node: Arc<Node>, ending: Cancella
 }
 
 /// The watermarks implied by a session's registration.
-fn first(session: &Session) -> Last {
-    let said = session.publishable(|| LogIndex(0));
-    Last { said: Published { commits_from: 0, ..said }, at: Instant::now() }
+fn initial(session: &Session) -> LastRenewal {
+    let published = session.publishable(|| LogIndex(0));
+    LastRenewal { published: Watermarks { write_watermark: 0, ..published }, at: Instant::now() }
 }
 
 /// Whether to renew: the interval has passed, or a watermark has advanced in a way that unblocks garbage collection. A
 /// read watermark that passes no garbage does not count, so an idle node writes as little as possible.
-fn is_due(last: Last, may_say: Published, at_least: Duration, garbage_between: impl FnOnce() -> bool) -> bool {
-    last.at.elapsed() >= at_least
-        || may_say.commits_from > last.said.commits_from
-        || (may_say.reads_from > last.said.reads_from && garbage_between())
+fn is_due(
+    last: LastRenewal,
+    publishable: Watermarks,
+    interval_max: Duration,
+    has_garbage_between: impl FnOnce() -> bool,
+) -> bool {
+    last.at.elapsed() >= interval_max
+        || publishable.write_watermark > last.published.write_watermark
+        || (publishable.read_watermark > last.published.read_watermark && has_garbage_between())
 }
 
 /// Whether any garbage row was created in the index range `(after, up_to]`.
-fn garbage_between(node: &Node, after: LogIndex, up_to: LogIndex) -> bool {
+fn has_garbage_between(node: &Node, after: LogIndex, up_to: LogIndex) -> bool {
     let bound = |index: u64| {
         let mut key = vec![GarbageRow::TABLE as u8];
         key.extend_from_slice(&index.to_be_bytes());
@@ -103,38 +108,41 @@ fn garbage_between(node: &Node, after: LogIndex, up_to: LogIndex) -> bool {
     found
 }
 
-enum Failed {
+enum RenewError {
     Ended,
     Propose(ProposeError),
 }
 
 /// Publishes the current watermarks. They bind the session from before the proposal, which may commit even if no
 /// response arrives.
-async fn say(node: &Node, session: &Arc<Session>) -> Result<Published, Failed> {
-    let said = {
-        let mut marks = session.marks();
-        let said = marks.publishable(node.rows.applied());
-        marks.promise(said);
-        said
+async fn publish(node: &Node, session: &Arc<Session>) -> Result<Watermarks, RenewError> {
+    let published = {
+        let mut watermarks = session.watermarks();
+        let published = watermarks.publishable(node.rows.applied());
+        watermarks.commit_to(published);
+        published
     };
-    let renewal =
-        Operation::RenewSession { id: session.id(), commits_from: said.commits_from, reads_from: said.reads_from };
+    let renewal = Operation::RenewSession {
+        id: session.id(),
+        write_watermark: published.write_watermark,
+        read_watermark: published.read_watermark,
+    };
     // Not the index of the response: that of a repeated request is later than the one at which it took effect.
     let earliest = LogIndex(node.rows.applied().0 + 1);
-    let answer = node.proposer.in_session(session, &[renewal]).await.map_err(Failed::Propose)?;
-    match answer.outcomes.as_slice() {
+    let response = node.proposer.in_session(session, &[renewal]).await.map_err(RenewError::Propose)?;
+    match response.outcomes.as_slice() {
         [Outcome::Done] => {
-            session.marks().renewed(earliest);
-            Ok(said)
+            session.watermarks().renewed(earliest);
+            Ok(published)
         }
-        [Outcome::Refused(Refusal::SessionEnded)] => Err(Failed::Ended),
+        [Outcome::Rejected(Rejection::SessionEnded)] => Err(RenewError::Ended),
         other => panic!("unexpected outcome of RenewSession: {other:?}"),
     }
 }
 
 /// Ends the session. If that fails, the session expires.
 async fn end(node: &Node, session: &Arc<Session>) {
-    let (tickets, views) = session.marks().outstanding();
+    let (tickets, views) = session.watermarks().outstanding();
     if tickets > 0 || views > 0 {
         tracing::warn!(session = %session.id(), tickets, views, "closing a metadata session that still has open tickets or views");
     }
@@ -153,16 +161,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn renewal_is_due_only_on_timeout_or_useful_progress() {
-        let said = Published { commits_from: 4, reads_from: LogIndex(10) };
-        let last = Last { said, at: Instant::now() };
-        let at_least = Duration::from_secs(10);
-        assert!(!is_due(last, said, at_least, || panic!("garbage must not be scanned")));
-        let wrote = Published { commits_from: 5, ..said };
-        assert!(is_due(last, wrote, at_least, || false));
-        let read = Published { reads_from: LogIndex(11), ..said };
-        assert!(!is_due(last, read, at_least, || false));
-        assert!(is_due(last, read, at_least, || true));
-        tokio::time::advance(at_least).await;
-        assert!(is_due(last, said, at_least, || false));
+        let published = Watermarks { write_watermark: 4, read_watermark: LogIndex(10) };
+        let last = LastRenewal { published, at: Instant::now() };
+        let interval_max = Duration::from_secs(10);
+        assert!(!is_due(last, published, interval_max, || panic!("garbage must not be scanned")));
+        let wrote = Watermarks { write_watermark: 5, ..published };
+        assert!(is_due(last, wrote, interval_max, || false));
+        let read = Watermarks { read_watermark: LogIndex(11), ..published };
+        assert!(!is_due(last, read, interval_max, || false));
+        assert!(is_due(last, read, interval_max, || true));
+        tokio::time::advance(interval_max).await;
+        assert!(is_due(last, published, interval_max, || false));
     }
 }

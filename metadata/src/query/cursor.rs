@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use cairn_state_machine::row::{Table, prefix_end};
-use cairn_state_machine::{RowError, RowSource, Walk};
+use cairn_state_machine::{RowCursor, RowError, RowSource};
 
 /// A position in a table. Opening and seeking are deferred until a row is read.
 pub(super) struct Cursor<'a, S: ?Sized> {
     rows: &'a S,
-    walk: Option<Box<dyn Walk + 'a>>,
+    inner: Option<Box<dyn RowCursor + 'a>>,
     /// The pending seek target. Empty if no seek is pending, `None` at the end.
     from: Option<Vec<u8>>,
     /// The exclusive upper bound.
@@ -19,12 +19,12 @@ impl<'a, S: RowSource + ?Sized> Cursor<'a, S> {
     /// A cursor over the rows whose keys start with `prefix`.
     pub(super) fn new(rows: &'a S, table: Table, prefix: &[u8]) -> Self {
         assert_eq!(prefix.first(), Some(&(table as u8)), "the prefix must start with the table byte");
-        Self { rows, walk: None, from: Some(prefix.to_vec()), end: prefix_end(prefix), peeked: None }
+        Self { rows, inner: None, from: Some(prefix.to_vec()), end: prefix_end(prefix), peeked: None }
     }
 
     /// Moves to the first row at or after `key`, or to the end if it is `None`. Never moves backward.
     pub(super) fn seek(&mut self, key: Option<&[u8]>) {
-        self.peeked.take_if(|(here, _)| key.is_none_or(|key| here[..] < *key));
+        self.peeked.take_if(|(current, _)| key.is_none_or(|key| current[..] < *key));
         match (&mut self.from, key) {
             (Some(from), Some(key)) if from[..] < *key => key.clone_into(from),
             (_, Some(_)) => {}
@@ -39,15 +39,15 @@ impl<'a, S: RowSource + ?Sized> Cursor<'a, S> {
 
     pub(super) fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, RowError> {
         let (None, Some(from)) = (&self.peeked, &mut self.from) else { return Ok(self.peeked.take()) };
-        let walk = match &mut self.walk {
-            Some(walk) => walk,
-            none => none.insert(self.rows.walk(from, self.end.as_deref())?),
+        let inner = match &mut self.inner {
+            Some(inner) => inner,
+            none => none.insert(self.rows.cursor(from, self.end.as_deref())?),
         };
         if !from.is_empty() {
-            walk.seek(from)?;
+            inner.seek(from)?;
             from.clear();
         }
-        let row = walk.next_row()?;
+        let row = inner.next_row()?;
         if row.is_none() {
             self.from = None;
         }
@@ -72,7 +72,7 @@ pub(super) fn common_prefix<'k>(key: &'k str, prefix: &str, delimiter: Option<&s
 
 /// Bounds the rows scanned for one listing page. A bucket may have millions of consecutive delete markers, which are
 /// not listed.
-pub(super) const PASSED_MAX: usize = 16 * 1024;
+pub(super) const SCANNED_ROWS_MAX: usize = 16 * 1024;
 
 /// The encoded table byte and bucket id, followed by `key`.
 pub(super) fn bucket_key(table: Table, bucket: cairn_core::BucketId, key: &str) -> Vec<u8> {

@@ -5,7 +5,7 @@ use cairn_state_machine::row::{Row, Table, prefix_end};
 use cairn_state_machine::rows::object::ObjectRow;
 use cairn_state_machine::{RowError, RowSource};
 
-use super::cursor::{Cursor, PASSED_MAX, after, bucket_key, common_prefix};
+use super::cursor::{Cursor, SCANNED_ROWS_MAX, after, bucket_key, common_prefix};
 
 #[derive(Debug, Clone)]
 pub struct ListRequest<'a> {
@@ -61,7 +61,7 @@ pub fn list<S: RowSource + ?Sized>(rows: &S, request: &ListRequest<'_>) -> Resul
         return Ok(page);
     }
     // Entries are large, so avoid reallocation.
-    page.entries.reserve(request.limit.min(PASSED_MAX));
+    page.entries.reserve(request.limit.min(SCANNED_ROWS_MAX));
     let key_of = |text: &str| bucket_key(Table::Object, request.bucket, text);
     let mut cursor = Cursor::new(rows, Table::Object, &key_of(request.prefix));
     match &request.start_after {
@@ -69,11 +69,11 @@ pub fn list<S: RowSource + ?Sized>(rows: &S, request: &ListRequest<'_>) -> Resul
         Some(ListStart::CommonPrefix(prefix)) => cursor.seek(prefix_end(&key_of(prefix)).as_deref()),
         None => {}
     }
-    let mut passed = 0;
+    let mut scanned = 0;
     while let Some((bytes, value)) = cursor.next()? {
         let (_, key) = ObjectRow::parse_key(&bytes)?;
         let row = ObjectRow::decode(&bytes, &value)?;
-        passed += 1;
+        scanned += 1;
         if row.object().is_some() {
             if page.entries.len() == request.limit {
                 page.next = page.entries.last().map(ListEntry::start_after);
@@ -87,7 +87,7 @@ pub fn list<S: RowSource + ?Sized>(rows: &S, request: &ListRequest<'_>) -> Resul
                 }
                 None => ListEntry::Object { key, row },
             });
-        } else if passed >= PASSED_MAX {
+        } else if scanned >= SCANNED_ROWS_MAX {
             // All keys up to this delete marker have been listed or skipped.
             page.next = Some(ListStart::Key(key.as_str().to_owned()));
             return Ok(page);

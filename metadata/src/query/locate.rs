@@ -30,7 +30,7 @@ pub struct LocatedRange {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LocatedPlace {
     /// The data of exactly this range.
-    Here(Bytes),
+    Inline(Bytes),
     Stripe {
         id: StripeId,
         /// Shared between consecutive ranges of the same stripe.
@@ -48,7 +48,7 @@ pub fn locate<S: RowSource + ?Sized>(
     range: Range<u64>,
     limit: usize,
 ) -> Result<Vec<LocatedRange>, RowError> {
-    let mut places = Places { rows, range, limit, found: Vec::new(), stripe: None };
+    let mut places = Locator { rows, range, limit, found: Vec::new(), stripe: None };
     if places.range.is_empty() {
         return Ok(places.found);
     }
@@ -57,18 +57,18 @@ pub fn locate<S: RowSource + ?Sized>(
 }
 
 /// Binary search for the last page that satisfies `before`; page 0 if none does.
-pub(super) fn page_of<R: Row<Key = (ManifestId, u32)>, S: RowSource + ?Sized>(
+pub(super) fn find_page<R: Row<Key = (ManifestId, u32)>, S: RowSource + ?Sized>(
     rows: &S,
     manifest: ManifestId,
     pages: u32,
     before: impl Fn(&R) -> bool,
 ) -> Result<(u32, R), RowError> {
     let (mut low, mut high) = (0, pages);
-    let mut page = must::<R, S>(rows, &(manifest, 0))?;
+    let mut page = require::<R, S>(rows, &(manifest, 0))?;
     // The result is in `low..high`.
     while high - low > 1 {
         let middle = low + (high - low) / 2;
-        let candidate = must::<R, S>(rows, &(manifest, middle))?;
+        let candidate = require::<R, S>(rows, &(manifest, middle))?;
         if before(&candidate) {
             (low, page) = (middle, candidate);
         } else {
@@ -78,7 +78,7 @@ pub(super) fn page_of<R: Row<Key = (ManifestId, u32)>, S: RowSource + ?Sized>(
     Ok((low, page))
 }
 
-struct Places<'a, S: ?Sized> {
+struct Locator<'a, S: ?Sized> {
     rows: &'a S,
     range: Range<u64>,
     limit: usize,
@@ -86,7 +86,7 @@ struct Places<'a, S: ?Sized> {
     stripe: Option<(StripeId, Arc<StripeRow>)>,
 }
 
-impl<S: RowSource + ?Sized> Places<'_, S> {
+impl<S: RowSource + ?Sized> Locator<'_, S> {
     /// Adds the overlap with content that starts at offset `at`. Returns `false` once the range or the limit is
     /// exhausted.
     fn add_content(&mut self, at: u64, content: &Content) -> Result<bool, RowError> {
@@ -94,7 +94,7 @@ impl<S: RowSource + ?Sized> Places<'_, S> {
             Content::Ranges(ranges) => return self.add(at, ranges),
             Content::Manifest(manifest) => *manifest,
         };
-        let head = must::<ManifestRow, S>(self.rows, &manifest)?;
+        let head = require::<ManifestRow, S>(self.rows, &manifest)?;
         let wanted = self.range.start.saturating_sub(at);
         if wanted >= head.bytes {
             return Ok(true);
@@ -102,22 +102,22 @@ impl<S: RowSource + ?Sized> Places<'_, S> {
         if head.parts.is_some() {
             return self.add_parts(at, manifest, head.pages, wanted);
         }
-        let begins = |page: &ManifestPageRow| page.offset <= wanted;
-        let (mut number, mut page) = page_of(self.rows, manifest, head.pages, begins)?;
+        let starts_before = |page: &ManifestPageRow| page.offset <= wanted;
+        let (mut number, mut page) = find_page(self.rows, manifest, head.pages, starts_before)?;
         while self.add(at + page.offset, &page.ranges)? {
             number += 1;
             if number == head.pages {
                 return Ok(true);
             }
-            page = must::<ManifestPageRow, S>(self.rows, &(manifest, number))?;
+            page = require::<ManifestPageRow, S>(self.rows, &(manifest, number))?;
         }
         Ok(false)
     }
 
     /// Like [`Self::add_content`] for a manifest of parts, starting at the page that contains offset `wanted`.
     fn add_parts(&mut self, at: u64, manifest: ManifestId, pages: u32, wanted: u64) -> Result<bool, RowError> {
-        let begins = |page: &ManifestPartsRow| page.offset <= wanted;
-        let (mut number, mut page) = page_of(self.rows, manifest, pages, begins)?;
+        let starts_before = |page: &ManifestPartsRow| page.offset <= wanted;
+        let (mut number, mut page) = find_page(self.rows, manifest, pages, starts_before)?;
         loop {
             let mut begin = at + page.offset;
             for part in &page.parts {
@@ -130,7 +130,7 @@ impl<S: RowSource + ?Sized> Places<'_, S> {
             if number == pages {
                 return Ok(true);
             }
-            page = must::<ManifestPartsRow, S>(self.rows, &(manifest, number))?;
+            page = require::<ManifestPartsRow, S>(self.rows, &(manifest, number))?;
         }
     }
 
@@ -162,25 +162,25 @@ impl<S: RowSource + ?Sized> Places<'_, S> {
 
     /// Returns the extent's profile and the location of a piece of the range.
     fn place(&mut self, range: &ExtentRange, skipped: u32, length: u32) -> Result<(ProfileId, LocatedPlace), RowError> {
-        let extent = must::<ExtentRow, S>(self.rows, &range.extent)?;
-        let damaged = |what: &str| RowError::Damaged { key: format!("{:?}", range.extent), what: what.into() };
-        let start = range.offset.checked_add(skipped).ok_or_else(|| damaged("the range offset overflows"))?;
+        let extent = require::<ExtentRow, S>(self.rows, &range.extent)?;
+        let corrupt = |what: &str| RowError::Corrupt { key: format!("{:?}", range.extent), what: what.into() };
+        let start = range.offset.checked_add(skipped).ok_or_else(|| corrupt("the range offset overflows"))?;
         if start.checked_add(length).is_none_or(|end| end > extent.length) {
-            return Err(damaged("the range is outside its extent"));
+            return Err(corrupt("the range is outside its extent"));
         }
         let place = match extent.place {
-            ExtentPlace::Here { bytes, hash } => {
+            ExtentPlace::Inline { bytes, hash } => {
                 let bytes = Bytes::from(Vec::from(bytes));
                 // No block checksum covers inline data, so verify its own hash (invariant 2).
                 if bytes.len() != extent.length as usize || !has_hash(&bytes, &hash) {
-                    return Err(damaged("the inline data does not match its hash"));
+                    return Err(corrupt("the inline data does not match its hash"));
                 }
-                LocatedPlace::Here(bytes.slice(start as usize..(start + length) as usize))
+                LocatedPlace::Inline(bytes.slice(start as usize..(start + length) as usize))
             }
             ExtentPlace::Stripe { stripe, offset } => {
                 let row = match &self.stripe {
                     Some((id, row)) if *id == stripe => Arc::clone(row),
-                    _ => Arc::new(must::<StripeRow, S>(self.rows, &stripe)?),
+                    _ => Arc::new(require::<StripeRow, S>(self.rows, &stripe)?),
                 };
                 self.stripe = Some((stripe, Arc::clone(&row)));
                 LocatedPlace::Stripe { id: stripe, row, offset: offset + u64::from(start) }
@@ -190,6 +190,6 @@ impl<S: RowSource + ?Sized> Places<'_, S> {
     }
 }
 
-pub(super) fn must<R: Row, S: RowSource + ?Sized>(rows: &S, key: &R::Key) -> Result<R, RowError> {
+pub(super) fn require<R: Row, S: RowSource + ?Sized>(rows: &S, key: &R::Key) -> Result<R, RowError> {
     R::get(rows, key)?.ok_or_else(|| RowError::missing::<R>(&R::key(key)))
 }

@@ -1,10 +1,10 @@
 //! Lists the parts of a completed multipart object.
 
-use cairn_state_machine::rows::manifest::{ManifestPartsRow, ManifestRow, PartOfObject};
+use cairn_state_machine::rows::manifest::{ManifestPart, ManifestPartsRow, ManifestRow};
 use cairn_state_machine::rows::object::{Checksum, Content};
 use cairn_state_machine::{RowError, RowSource};
 
-use super::locate::{must, page_of};
+use super::locate::{find_page, require};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObjectPart {
@@ -32,14 +32,14 @@ pub fn parts<S: RowSource + ?Sized>(
     limit: usize,
 ) -> Result<Option<ObjectParts>, RowError> {
     let Content::Manifest(manifest) = content else { return Ok(None) };
-    let head = must::<ManifestRow, S>(rows, manifest)?;
-    let Some(of) = head.parts else { return Ok(None) };
-    let mut found = ObjectParts { count: of.count, parts: Vec::new(), more: false };
+    let head = require::<ManifestRow, S>(rows, manifest)?;
+    let Some(summary) = head.parts else { return Ok(None) };
+    let mut found = ObjectParts { count: summary.count, parts: Vec::new(), more: false };
     let first = |page: &ManifestPartsRow| page.parts.first().is_some_and(|part| part.number <= after);
-    let (mut number, mut page) = page_of(rows, *manifest, head.pages, first)?;
+    let (mut number, mut page) = find_page(rows, *manifest, head.pages, first)?;
     loop {
         let mut offset = page.offset;
-        for PartOfObject { number, size, checksum, .. } in page.parts {
+        for ManifestPart { number, size, checksum, .. } in page.parts {
             if number > after {
                 if found.parts.len() == limit {
                     found.more = true;
@@ -53,6 +53,6 @@ pub fn parts<S: RowSource + ?Sized>(
         if number == head.pages {
             return Ok(Some(found));
         }
-        page = must::<ManifestPartsRow, S>(rows, &(*manifest, number))?;
+        page = require::<ManifestPartsRow, S>(rows, &(*manifest, number))?;
     }
 }

@@ -110,7 +110,7 @@ fn buckets_are_found_and_listed_by_name() {
     assert_eq!(listed(None, 2), names[..2]);
     assert_eq!(listed(Some(&names[2]), 10), []);
     rows.apply([(BucketRow::key(&BucketId(2)), None)]);
-    assert!(matches!(bucket_by_name(&rows, &names[1]), Err(RowError::Damaged { .. })));
+    assert!(matches!(bucket_by_name(&rows, &names[1]), Err(RowError::Corrupt { .. })));
 }
 
 #[test]

@@ -30,13 +30,13 @@ pub fn upload_part<S: RowSource + ?Sized>(
 pub fn upload_parts<S: RowSource + ?Sized>(
     rows: &S,
     upload: UploadId,
-    behind: u16,
+    after_number: u16,
     limit: usize,
 ) -> Result<(Vec<(u16, PartRow)>, bool), RowError> {
     let (mut found, mut more) = (Vec::new(), false);
     let mut failure = None;
     let prefix = PartRow::upload_prefix(upload);
-    let from = after(&PartRow::key(&(upload, behind)));
+    let from = after(&PartRow::key(&(upload, after_number)));
     rows.scan(&from, cairn_state_machine::row::prefix_end(&prefix).as_deref(), &mut |key, value| {
         if found.len() == limit {
             more = true;
@@ -112,18 +112,18 @@ pub fn list_uploads<S: RowSource + ?Sized>(rows: &S, request: &UploadsRequest<'_
         return Ok(page);
     }
     let bucket = request.bucket;
-    let mut cursor = Cursor::new(rows, Table::Upload, &below(bucket, request.prefix));
+    let mut cursor = Cursor::new(rows, Table::Upload, &range_prefix(bucket, request.prefix));
     match &request.start_after {
         None => {}
         Some(UploadsStart::Key(key)) => {
-            cursor.seek(cairn_state_machine::row::prefix_end(&of_key(bucket, key)).as_deref());
+            cursor.seek(cairn_state_machine::row::prefix_end(&key_prefix(bucket, key)).as_deref());
         }
         Some(UploadsStart::Upload { key, upload }) => {
-            let shown = [&of_key(bucket, key)[..], &upload.to_bytes()].concat();
-            cursor.seek(Some(&after(&shown)));
+            let marker = [&key_prefix(bucket, key)[..], &upload.to_bytes()].concat();
+            cursor.seek(Some(&after(&marker)));
         }
         Some(UploadsStart::CommonPrefix(prefix)) => {
-            cursor.seek(cairn_state_machine::row::prefix_end(&below(bucket, prefix)).as_deref());
+            cursor.seek(cairn_state_machine::row::prefix_end(&range_prefix(bucket, prefix)).as_deref());
         }
     }
     while let Some((bytes, value)) = cursor.next()? {
@@ -135,7 +135,7 @@ pub fn list_uploads<S: RowSource + ?Sized>(rows: &S, request: &UploadsRequest<'_
         let common = common_prefix(key.as_str(), request.prefix, request.delimiter).map(str::to_owned);
         page.entries.push(match common {
             Some(common) => {
-                cursor.seek(cairn_state_machine::row::prefix_end(&below(bucket, &common)).as_deref());
+                cursor.seek(cairn_state_machine::row::prefix_end(&range_prefix(bucket, &common)).as_deref());
                 UploadsEntry::CommonPrefix(common)
             }
             None => UploadsEntry::Upload { key, upload, row: UploadRow::decode(&bytes, &value)? },
@@ -145,15 +145,15 @@ pub fn list_uploads<S: RowSource + ?Sized>(rows: &S, request: &UploadsRequest<'_
 }
 
 /// The row key prefix of the uploads of one object key.
-fn of_key(bucket: BucketId, key: &str) -> Vec<u8> {
+fn key_prefix(bucket: BucketId, key: &str) -> Vec<u8> {
     let mut bytes = bucket_key(Table::Upload, bucket, "");
     write_terminated(key.as_bytes(), &mut bytes);
     bytes
 }
 
 /// The row key prefix of the uploads of all object keys that start with `prefix`.
-fn below(bucket: BucketId, prefix: &str) -> Vec<u8> {
-    let mut bytes = of_key(bucket, prefix);
+fn range_prefix(bucket: BucketId, prefix: &str) -> Vec<u8> {
+    let mut bytes = key_prefix(bucket, prefix);
     // Strip the two-byte terminator.
     bytes.truncate(bytes.len() - 2);
     bytes

@@ -80,7 +80,7 @@ pub fn list_versions<S: RowSource + ?Sized>(rows: &S, request: &VersionRequest<'
         let common = common_prefix(key.as_str(), request.prefix, request.delimiter).map(str::to_owned);
         page.entries.push(match common {
             Some(common) => {
-                merged.leap(&common);
+                merged.skip_prefix(&common);
                 VersionEntry::CommonPrefix(common)
             }
             None => VersionEntry::Version { key, row, latest },
@@ -105,7 +105,7 @@ impl<'a, S: RowSource + ?Sized> Merged<'a, S> {
         let mut merged = Self { bucket, newest, older };
         match &request.start_after {
             None => {}
-            Some(VersionStart::CommonPrefix(prefix)) => merged.leap(prefix),
+            Some(VersionStart::CommonPrefix(prefix)) => merged.skip_prefix(prefix),
             Some(VersionStart::Key(key)) => {
                 merged.newest.seek(Some(&after(&newest_key(key))));
                 merged.older.seek(prefix_end(&older_key(bucket, key)).as_deref());
@@ -123,7 +123,7 @@ impl<'a, S: RowSource + ?Sized> Merged<'a, S> {
     }
 
     /// Skips all keys that start with `prefix`.
-    fn leap(&mut self, prefix: &str) {
+    fn skip_prefix(&mut self, prefix: &str) {
         self.newest.seek(prefix_end(&bucket_key(Table::Object, self.bucket, prefix)).as_deref());
         self.older.seek(prefix_end(&older_prefix(self.bucket, prefix)).as_deref());
     }

@@ -13,13 +13,13 @@ use minicbor::{Decode, Encode};
 /// The version that this release writes, and the newest that it reads.
 const VERSION: u8 = 1;
 
-pub(crate) const ENTRY_HEAD_BYTES: usize = 18;
+pub(crate) const ENTRY_HEADER_BYTES: usize = 18;
 
 /// Maximum number of voters and learners in a group.
 pub(crate) const MEMBERS_MAX: usize = 64;
 
 /// Maximum number of purge points in a checkpoint.
-pub(crate) const CHECKPOINTS_MAX: usize = 256;
+pub(crate) const PURGE_POINTS_MAX: usize = 256;
 
 /// A log record cannot be decoded. Records are never skipped, so the node stops.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -67,24 +67,24 @@ pub(crate) enum EntryKind {
 /// Returns a buffer with space for the header. Append the payload; the header is filled in when the entry gets its
 /// position.
 pub(crate) fn begin_entry(capacity: usize) -> Vec<u8> {
-    let mut frame = Vec::with_capacity(ENTRY_HEAD_BYTES + capacity);
-    frame.resize(ENTRY_HEAD_BYTES, 0);
+    let mut frame = Vec::with_capacity(ENTRY_HEADER_BYTES + capacity);
+    frame.resize(ENTRY_HEADER_BYTES, 0);
     frame
 }
 
 /// Whether an entry already has its header, as replicated entries do.
-pub(super) fn is_finished(frame: &[u8]) -> bool {
+pub(super) fn has_header(frame: &[u8]) -> bool {
     frame.first() == Some(&VERSION)
 }
 
 /// Fills in an entry's header, in place unless the buffer is shared. Does nothing if the header is already correct.
 pub(crate) fn finish_entry(frame: Bytes, kind: EntryKind, position: Position) -> Bytes {
-    assert!(frame.len() >= ENTRY_HEAD_BYTES, "an entry must have space for its header");
-    if read_entry_head(&frame).is_ok_and(|found| found == (kind, position)) {
+    assert!(frame.len() >= ENTRY_HEADER_BYTES, "an entry must have space for its header");
+    if read_entry_header(&frame).is_ok_and(|found| found == (kind, position)) {
         return frame;
     }
     let mut frame = frame.try_into_mut().unwrap_or_else(|shared| BytesMut::from(&shared[..]));
-    let mut head = &mut frame[..ENTRY_HEAD_BYTES];
+    let mut head = &mut frame[..ENTRY_HEADER_BYTES];
     head.put_u8(VERSION);
     head.put_u8(kind as u8);
     head.put_u64(position.term);
@@ -93,9 +93,9 @@ pub(crate) fn finish_entry(frame: Bytes, kind: EntryKind, position: Position) ->
 }
 
 /// Decodes an entry's header.
-pub(crate) fn read_entry_head(frame: &[u8]) -> Result<(EntryKind, Position), FormatError> {
+pub(crate) fn read_entry_header(frame: &[u8]) -> Result<(EntryKind, Position), FormatError> {
     let what = "log entry";
-    let head = frame.first_chunk::<ENTRY_HEAD_BYTES>().ok_or_else(|| malformed(what, "truncated header"))?;
+    let head = frame.first_chunk::<ENTRY_HEADER_BYTES>().ok_or_else(|| malformed(what, "truncated header"))?;
     let [version, kind, t0, t1, t2, t3, t4, t5, t6, t7, i0, i1, i2, i3, i4, i5, i6, i7] = *head;
     check_version(what, version)?;
     let kind = match kind {
@@ -108,7 +108,7 @@ pub(crate) fn read_entry_head(frame: &[u8]) -> Result<(EntryKind, Position), For
         term: u64::from_be_bytes([t0, t1, t2, t3, t4, t5, t6, t7]),
         index: u64::from_be_bytes([i0, i1, i2, i3, i4, i5, i6, i7]),
     };
-    if kind == EntryKind::Blank && frame.len() != ENTRY_HEAD_BYTES {
+    if kind == EntryKind::Blank && frame.len() != ENTRY_HEADER_BYTES {
         return Err(malformed(what, "blank entry with a payload"));
     }
     Ok((kind, position))
@@ -124,31 +124,31 @@ fn check_version(what: &'static str, version: u8) -> Result<(), FormatError> {
 
 /// An entry's payload.
 #[derive(Debug)]
-pub(crate) enum KeptEntry<'a> {
+pub(crate) enum StoredEntry<'a> {
     Blank,
     Batch(&'a [u8]),
-    Membership(KeptMembership),
+    Membership(MembershipRecord),
 }
 
 /// Decodes a stored entry. A batch is left encoded.
-pub(crate) fn kept_entry(frame: &[u8]) -> Result<(Position, KeptEntry<'_>), FormatError> {
-    let (kind, position) = read_entry_head(frame)?;
-    let payload = &frame[ENTRY_HEAD_BYTES..];
+pub(crate) fn decode_entry(frame: &[u8]) -> Result<(Position, StoredEntry<'_>), FormatError> {
+    let (kind, position) = read_entry_header(frame)?;
+    let payload = &frame[ENTRY_HEADER_BYTES..];
     let entry = match kind {
-        EntryKind::Blank => KeptEntry::Blank,
-        EntryKind::Batch => KeptEntry::Batch(payload),
-        EntryKind::Membership => KeptEntry::Membership(KeptMembership::read(payload)?),
+        EntryKind::Blank => StoredEntry::Blank,
+        EntryKind::Batch => StoredEntry::Batch(payload),
+        EntryKind::Membership => StoredEntry::Membership(MembershipRecord::decode_body(payload)?),
     };
     Ok((position, entry))
 }
 
 /// A record stored as a version byte followed by CBOR.
-pub(crate) trait Kept: Encode<()> + for<'b> Decode<'b, ()> {
+pub(crate) trait StoredRecord: Encode<()> + for<'b> Decode<'b, ()> {
     /// The name used in error messages.
     const WHAT: &'static str;
 
     /// Checks invariants that decoding does not enforce.
-    fn check(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), String> {
         Ok(())
     }
 
@@ -162,24 +162,24 @@ pub(crate) trait Kept: Encode<()> + for<'b> Decode<'b, ()> {
     fn from_bytes(bytes: &[u8]) -> Result<Self, FormatError> {
         let (&version, body) = bytes.split_first().ok_or_else(|| malformed(Self::WHAT, "empty"))?;
         check_version(Self::WHAT, version)?;
-        Self::read(body)
+        Self::decode_body(body)
     }
 
     /// Decodes the CBOR without a version byte. In an entry the version is in the header.
-    fn read(body: &[u8]) -> Result<Self, FormatError> {
+    fn decode_body(body: &[u8]) -> Result<Self, FormatError> {
         let mut decoder = minicbor::Decoder::new(body);
         let value: Self = decoder.decode().map_err(|error| malformed(Self::WHAT, error))?;
         if decoder.position() != body.len() {
             return Err(malformed(Self::WHAT, "trailing bytes"));
         }
-        value.check().map_err(|reason| malformed(Self::WHAT, reason))?;
+        value.validate().map_err(|reason| malformed(Self::WHAT, reason))?;
         Ok(value)
     }
 }
 
 /// This member's current vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct KeptVote {
+pub(crate) struct StoredVote {
     #[n(0)]
     pub(crate) term: u64,
     #[n(1)]
@@ -189,24 +189,24 @@ pub(crate) struct KeptVote {
     pub(crate) committed: bool,
 }
 
-impl Kept for KeptVote {
+impl StoredRecord for StoredVote {
     const WHAT: &'static str = "vote";
 }
 
 /// The last committed or last purged entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct KeptPosition {
+pub(crate) struct StoredPosition {
     #[n(0)]
     pub(crate) last: Position,
 }
 
-impl Kept for KeptPosition {
+impl StoredRecord for StoredPosition {
     const WHAT: &'static str = "log position";
 }
 
 /// The voters and learners of the group.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct KeptMembership {
+pub(crate) struct MembershipRecord {
     /// One set of voters, or two during joint consensus. A quorum is a majority of each.
     #[n(0)]
     pub(crate) voters: Vec<Vec<u64>>,
@@ -215,9 +215,9 @@ pub(crate) struct KeptMembership {
     pub(crate) members: Vec<Member>,
 }
 
-impl KeptMembership {
+impl MembershipRecord {
     /// Each member's id, its node, and whether it votes.
-    pub(crate) fn parts(&self) -> Vec<(u64, NodeId, bool)> {
+    pub(crate) fn to_list(&self) -> Vec<(u64, NodeId, bool)> {
         let votes = |id: u64| self.voters.iter().flatten().any(|voter| *voter == id);
         self.members.iter().map(|member| (member.id, member.node, votes(member.id))).collect()
     }
@@ -232,16 +232,16 @@ pub(crate) struct Member {
     pub(crate) node: NodeId,
 }
 
-impl Kept for KeptMembership {
+impl StoredRecord for MembershipRecord {
     const WHAT: &'static str = "membership";
 
-    fn check(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), String> {
         if self.voters.len() > 2 || self.members.len() > MEMBERS_MAX {
             return Err(format!("{} sets of voters, {} members", self.voters.len(), self.members.len()));
         }
         let known = |id: &u64| self.members.iter().any(|member| member.id == *id);
         match self.voters.iter().flatten().find(|id| !known(id)) {
-            Some(stranger) => Err(format!("voter {stranger} is not a member")),
+            Some(unknown) => Err(format!("voter {unknown} is not a member")),
             None => Ok(()),
         }
     }
@@ -249,7 +249,7 @@ impl Kept for KeptMembership {
 
 /// The position of an earlier flush, up to which the log can be purged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Checkpoint {
+pub(crate) struct PurgePoint {
     /// The last entry included in that flush.
     #[n(0)]
     pub(crate) last: Position,
@@ -270,7 +270,7 @@ pub(crate) struct AppliedState {
     pub(crate) last: Option<Position>,
     /// The latest applied membership and its position.
     #[n(1)]
-    pub(crate) membership: Option<(Position, KeptMembership)>,
+    pub(crate) membership: Option<(Position, MembershipRecord)>,
     /// The state hash: a BLAKE3 chain over the index and effects of every entry. Compared between members, and between
     /// runs of a simulation.
     #[cbor(n(2), with = "minicbor::bytes")]
@@ -283,45 +283,45 @@ pub(crate) struct AppliedState {
     pub(crate) log_bytes: u64,
     /// The quorum-confirmed time of the last batch, if it differs from `time`.
     #[n(5)]
-    pub(crate) sure: Option<WallTime>,
+    pub(crate) confirmed: Option<WallTime>,
 }
 
 impl Default for AppliedState {
     fn default() -> Self {
-        Self { last: None, membership: None, effects_hash: [0; 32], time: WallTime(0), log_bytes: 0, sure: None }
+        Self { last: None, membership: None, effects_hash: [0; 32], time: WallTime(0), log_bytes: 0, confirmed: None }
     }
 }
 
 impl AppliedState {
-    pub(crate) fn sure_time(&self) -> WallTime {
-        self.sure.unwrap_or(self.time)
+    pub(crate) fn confirmed_time(&self) -> WallTime {
+        self.confirmed.unwrap_or(self.time)
     }
 }
 
 /// A checkpoint: the current set of runs and the applied state at their index.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
-pub(crate) struct Mark {
+pub(crate) struct CheckpointRecord {
     #[n(0)]
     pub(crate) run_set: ByteVec,
     #[n(1)]
     pub(crate) applied: AppliedState,
     /// The purge points within the retained log, oldest first.
     #[n(2)]
-    pub(crate) checkpoints: Vec<Checkpoint>,
+    pub(crate) purge_points: Vec<PurgePoint>,
 }
 
-impl Kept for Mark {
+impl StoredRecord for CheckpointRecord {
     const WHAT: &'static str = "mark";
 
-    fn check(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), String> {
         if let Some((_, membership)) = &self.applied.membership {
-            membership.check()?;
+            membership.validate()?;
         }
-        if self.checkpoints.len() > CHECKPOINTS_MAX {
-            return Err(format!("too many purge points: {}", self.checkpoints.len()));
+        if self.purge_points.len() > PURGE_POINTS_MAX {
+            return Err(format!("too many purge points: {}", self.purge_points.len()));
         }
-        let ordered = self.checkpoints.windows(2).all(|pair| pair[0].last.index < pair[1].last.index);
+        let ordered = self.purge_points.windows(2).all(|pair| pair[0].last.index < pair[1].last.index);
         if ordered { Ok(()) } else { Err("purge points are out of order".into()) }
     }
 }

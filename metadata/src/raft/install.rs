@@ -10,27 +10,27 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::NodeId;
-use cairn_lsm::{Rows, RunSet};
+use cairn_lsm::{LsmStore, RunSet};
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 use tokio::sync::Mutex;
 
 use super::Raft;
-use super::format::{Kept, KeptVote, Mark, Position};
+use super::format::{CheckpointRecord, Position, StoredRecord, StoredVote};
 use super::membership::stored;
-use super::snapshot::{NewestMark, RunSetSnapshot};
+use super::snapshot::{LatestCheckpoint, RunSetSnapshot};
 use super::type_config::{LogId, Snapshot, SnapshotMeta};
-use crate::applied::Applied;
-use crate::applier::entries_of;
+use crate::apply::active_version;
+use crate::apply::state::Applied;
+use crate::client::view::RowsAt;
 use crate::config::NodeConfig;
 use crate::error::NodeFailure;
 use crate::peers::PeerError;
-use crate::view::RowsAt;
 use crate::wire::{Message, WireError};
 
 /// The leader's offer of its latest checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Offer {
+pub(crate) struct SnapshotOffer {
     /// The target member.
     #[n(0)]
     pub(crate) to: u64,
@@ -41,111 +41,115 @@ pub(crate) struct Offer {
     #[n(2)]
     pub(crate) node: NodeId,
     #[n(3)]
-    pub(super) vote: KeptVote,
+    pub(super) vote: StoredVote,
     /// The encoded checkpoint.
     #[n(4)]
-    mark: ByteVec,
+    checkpoint: ByteVec,
 }
 
-impl Message for Offer {
+impl Message for SnapshotOffer {
     const WHAT: &'static str = "snapshot offer";
 }
 
-impl Offer {
-    pub(super) fn new(to: u64, (from, node): (u64, NodeId), vote: KeptVote, mark: &Bytes) -> Self {
-        Self { to, from, node, vote, mark: mark.to_vec().into() }
+impl SnapshotOffer {
+    pub(super) fn new(to: u64, (from, node): (u64, NodeId), vote: StoredVote, checkpoint: &Bytes) -> Self {
+        Self { to, from, node, vote, checkpoint: checkpoint.to_vec().into() }
     }
 
     /// Decodes and validates the checkpoint.
-    pub(crate) fn read(&self) -> Result<(Mark, RunSet), WireError> {
-        let mark = Mark::from_bytes(&self.mark).map_err(Self::malformed)?;
-        let set = RunSet::decode(&mark.run_set).map_err(Self::malformed)?;
-        if mark.applied.last.map(|last| last.index) != Some(set.index().0) {
+    pub(crate) fn decode(&self) -> Result<(CheckpointRecord, RunSet), WireError> {
+        let checkpoint = CheckpointRecord::from_bytes(&self.checkpoint).map_err(Self::malformed)?;
+        let set = RunSet::decode(&checkpoint.run_set).map_err(Self::malformed)?;
+        if checkpoint.applied.last.map(|last| last.index) != Some(set.index().0) {
             return Err(Self::malformed("checkpoint and run set are at different indexes"));
         }
-        Ok((mark, set))
+        Ok((checkpoint, set))
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum OfferReply {
+pub(crate) enum SnapshotOfferResponse {
     /// The transfer is in progress; this many bytes have arrived.
     #[n(0)]
     Fetching(#[n(0)] u64),
     /// The snapshot is installed, or the member's rows were already newer. Carries the member's vote.
     #[n(1)]
-    Installed(#[n(0)] KeptVote),
+    Installed(#[n(0)] StoredVote),
     /// The transfer failed. The leader should offer its latest checkpoint again.
     #[n(2)]
     Failed(#[n(0)] String),
 }
 
-impl Message for OfferReply {
+impl Message for SnapshotOfferResponse {
     const WHAT: &'static str = "snapshot offer response";
 }
 
 impl Raft {
     /// Installs a snapshot whose runs have all been fetched.
-    pub(crate) async fn install(&self, offer: &Offer, mark: &Mark) -> Result<OfferReply, PeerError> {
+    pub(crate) async fn install(
+        &self,
+        offer: &SnapshotOffer,
+        checkpoint: &CheckpointRecord,
+    ) -> Result<SnapshotOfferResponse, PeerError> {
         let meta = SnapshotMeta {
-            last_log_id: mark.applied.last.map(LogId::from),
-            last_membership: stored(mark.applied.membership.as_ref()),
+            last_log_id: checkpoint.applied.last.map(LogId::from),
+            last_membership: stored(checkpoint.applied.membership.as_ref()),
         };
-        let snapshot = Snapshot { meta, snapshot: RunSetSnapshot(mark.to_bytes()) };
+        let snapshot = Snapshot { meta, snapshot: RunSetSnapshot(checkpoint.to_bytes()) };
         let response = self.raft.install_full_snapshot(offer.vote.into(), snapshot).await;
-        let response = response.map_err(|error| PeerError::Refused(error.to_string()))?;
-        Ok(OfferReply::Installed(KeptVote::from(&response.vote)))
+        let response = response.map_err(|error| PeerError::Rejected(error.to_string()))?;
+        Ok(SnapshotOfferResponse::Installed(StoredVote::from(&response.vote)))
     }
 }
 
 /// Replaces this node's rows with fetched runs.
 #[derive(Debug, Clone)]
-pub(crate) struct Installer {
-    pub(crate) places: cairn_core::follow::Receiver<crate::config::RunPlaces>,
+pub(crate) struct SnapshotInstaller {
+    pub(crate) locations: cairn_core::watch::Receiver<crate::config::RunLocations>,
     pub(crate) config: Arc<NodeConfig>,
-    pub(crate) rows: Rows,
+    pub(crate) rows: LsmStore,
     pub(crate) applied: Arc<Applied>,
     pub(crate) log: cairn_oplog::OpLog,
-    pub(crate) newest: NewestMark,
+    pub(crate) latest_checkpoint: LatestCheckpoint,
     /// Held during a compaction or an installation. Acquired before `checkpoint_lock`.
-    pub(crate) compacting: Arc<Mutex<()>>,
+    pub(crate) compaction_lock: Arc<Mutex<()>>,
     /// Held during a flush or an installation, until the log has acknowledged the checkpoint.
-    pub(crate) turn: Arc<Mutex<()>>,
+    pub(crate) checkpoint_lock: Arc<Mutex<()>>,
 }
 
-impl Installer {
+impl SnapshotInstaller {
     /// Opens the runs, then logs the checkpoint, and only then serves reads from them. After a crash, startup finds
     /// either the old or the new checkpoint with all its files, because unreferenced runs are deleted later.
-    pub(super) async fn install(&self, mark: Mark) -> Result<(), NodeFailure> {
-        let _compacting = self.compacting.lock().await;
-        let _turn = self.turn.lock().await;
-        let last = mark.applied.last.expect("a validated offer has an index");
+    pub(super) async fn install(&self, checkpoint: CheckpointRecord) -> Result<(), NodeFailure> {
+        let _compaction_guard = self.compaction_lock.lock().await;
+        let _checkpoint_guard = self.checkpoint_lock.lock().await;
+        let last = checkpoint.applied.last.expect("a validated offer has an index");
         let failed =
             |reason: &dyn std::fmt::Display| NodeFailure::Rows { index: last.index, reason: reason.to_string() };
-        let set = RunSet::decode(&mark.run_set).map_err(|error| failed(&error))?;
-        let (rows, directories) = (self.rows.clone(), self.places.borrow().directories.clone());
-        let open = self.config.work.run(move || rows.open_set(&set, &directories)).await;
+        let set = RunSet::decode(&checkpoint.run_set).map_err(|error| failed(&error))?;
+        let (rows, directories) = (self.rows.clone(), self.locations.borrow().directories.clone());
+        let open = self.config.blocking.run(move || rows.open_set(&set, &directories)).await;
         let open = open.map_err(|error| failed(&error))?;
         // This node has no entries before the snapshot, so its log starts here.
-        let mark = mark.alone();
-        let record = cairn_oplog::LogRecord::Mark { payload: mark.to_bytes() };
+        let checkpoint = checkpoint.without_history();
+        let record = cairn_oplog::LogRecord::Checkpoint { payload: checkpoint.to_bytes() };
         let acknowledged = self.log.append(vec![record]).map_err(|error| NodeFailure::Log(error.to_string()))?;
         acknowledged.await.map_err(|error| NodeFailure::Log(error.to_string()))?;
-        self.applied.replace(mark.applied.clone(), || self.rows.install(open)).map_err(|error| failed(&error))?;
-        let entries = entries_of(&RowsAt(self.rows.view()), &self.config).map_err(|error| failed(&error))?;
-        self.applied.raised(entries);
-        self.newest.set(Arc::new(mark));
+        self.applied.replace(checkpoint.applied.clone(), || self.rows.install(open)).map_err(|error| failed(&error))?;
+        let version = active_version(&RowsAt(self.rows.view()), &self.config).map_err(|error| failed(&error))?;
+        self.applied.set_version(version);
+        self.latest_checkpoint.set(Arc::new(checkpoint));
         tracing::info!(index = last.index, "installed a metadata snapshot from the leader");
         Ok(())
     }
 }
 
-impl Mark {
+impl CheckpointRecord {
     /// Drops all purge points except the checkpoint's own.
-    fn alone(mut self) -> Self {
-        let own = |last: Position| move |checkpoint: &super::format::Checkpoint| checkpoint.last == last;
+    fn without_history(mut self) -> Self {
+        let own = |last: Position| move |point: &super::format::PurgePoint| point.last == last;
         if let Some(last) = self.applied.last {
-            self.checkpoints.retain(own(last));
+            self.purge_points.retain(own(last));
         }
         self
     }
@@ -154,29 +158,33 @@ impl Mark {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::{AppliedState, Checkpoint};
+    use crate::raft::{AppliedState, PurgePoint};
 
-    fn mark(index: u64) -> Mark {
+    fn checkpoint(index: u64) -> CheckpointRecord {
         let last = Position { term: 2, index };
-        let checkpoint = |last| Checkpoint { last, time: cairn_core::WallTime(1), log_bytes: 9 };
-        Mark {
+        let point = |last| PurgePoint { last, time: cairn_core::WallTime(1), log_bytes: 9 };
+        CheckpointRecord {
             run_set: RunSet::empty().encode().into(),
             applied: AppliedState { last: Some(last), ..AppliedState::default() },
-            checkpoints: vec![checkpoint(Position { term: 0, index: 0 }), checkpoint(last)],
+            purge_points: vec![point(Position { term: 0, index: 0 }), point(last)],
         }
     }
 
     #[test]
     fn offer_round_trips_and_is_validated() {
-        let vote = KeptVote { term: 2, voted_for: 1, committed: true };
-        let offer = |mark: &Mark| Offer::new(9, (1, NodeId(4)), vote, &mark.to_bytes());
-        let read = Offer::from_body(&offer(&mark(7)).to_body()).unwrap();
-        assert_eq!(read, offer(&mark(7)));
+        let vote = StoredVote { term: 2, voted_for: 1, committed: true };
+        let offer = |mark: &CheckpointRecord| SnapshotOffer::new(9, (1, NodeId(4)), vote, &mark.to_bytes());
+        let decoded = SnapshotOffer::from_body(&offer(&checkpoint(7)).to_body()).unwrap();
+        assert_eq!(decoded, offer(&checkpoint(7)));
         // The run set is at index 0, but the checkpoint is at 7.
-        assert!(read.read().is_err());
-        for reply in [OfferReply::Fetching(7), OfferReply::Installed(vote), OfferReply::Failed("gone".into())] {
-            assert_eq!(OfferReply::from_body(&reply.to_body()).unwrap(), reply);
+        assert!(decoded.decode().is_err());
+        for reply in [
+            SnapshotOfferResponse::Fetching(7),
+            SnapshotOfferResponse::Installed(vote),
+            SnapshotOfferResponse::Failed("gone".into()),
+        ] {
+            assert_eq!(SnapshotOfferResponse::from_body(&reply.to_body()).unwrap(), reply);
         }
-        assert_eq!(mark(7).alone().checkpoints.len(), 1);
+        assert_eq!(checkpoint(7).without_history().purge_points.len(), 1);
     }
 }

@@ -21,17 +21,17 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
 
-use super::alone::Alone;
 use super::format::{
-    ENTRY_HEAD_BYTES, EntryKind, FormatError, Kept, KeptMembership, KeptPosition, KeptVote, Position, begin_entry,
-    finish_entry, is_finished, read_entry_head,
+    ENTRY_HEADER_BYTES, EntryKind, FormatError, MembershipRecord, Position, StoredPosition, StoredRecord, StoredVote,
+    begin_entry, finish_entry, has_header, read_entry_header,
 };
-use super::membership::{from_kept, to_kept};
+use super::membership::{from_record, to_record};
+use super::sole_member::SoleMember;
 use super::type_config::{EncodedBatch, Entry, LogId, TypeConfig, Vote};
-use super::unwritten::{self, Unwritten};
+use super::volatile::{self, VolatileEntries};
+use crate::apply::speculate::Speculator;
 use crate::error::NodeFailure;
-use crate::failure::Failure;
-use crate::foresight::Foresight;
+use crate::failure::FailureSignal;
 use crate::tasks::Tasks;
 use crate::wire::PAYLOAD_BYTES_MAX;
 
@@ -42,7 +42,7 @@ const READ_BYTES_MAX: usize = 4 << 20;
 #[derive(Debug)]
 pub(super) struct LogStore {
     reader: LogReader,
-    failure: Failure,
+    failure: FailureSignal,
     tasks: Tasks,
     purged: Option<Position>,
     last: Option<Position>,
@@ -50,17 +50,17 @@ pub(super) struct LogStore {
     /// A commit index that is not yet logged. It is written with the next append, so that it needs no group commit of
     /// its own. Losing it is harmless: after a restart, a leader is elected before anything is served and
     /// re-establishes it.
-    committed_unsaid: Option<Position>,
-    watched: Watched,
+    committed_unlogged: Option<Position>,
+    hooks: WriteHooks,
 }
 
 /// Components that take part in each write.
 #[derive(Debug)]
-pub(super) struct Watched {
+pub(super) struct WriteHooks {
     /// Invalidated before a vote or membership is written.
-    pub(super) alone: Alone,
+    pub(super) sole_member: SoleMember,
     /// Receives locally proposed entries as soon as they are queued.
-    pub(super) foresight: Arc<Foresight>,
+    pub(super) speculator: Arc<Speculator>,
     /// Consulted before each append, which is delayed while the log is filling its share of a reserve.
     pub(super) reserves: Option<Arc<cairn_journal::files::reserve::Reserves>>,
 }
@@ -69,22 +69,22 @@ impl LogStore {
     pub(super) async fn open(
         log: OpLog,
         recovered: &Recovered,
-        failure: Failure,
+        failure: FailureSignal,
         tasks: Tasks,
-        forgetful: bool,
-        watched: Watched,
+        read_only: bool,
+        hooks: WriteHooks,
     ) -> Result<Self, OpenError> {
-        let position = |payload: &Bytes| KeptPosition::from_bytes(payload).map(|kept| kept.last);
-        let vote = recovered.vote.as_ref().map(|payload| KeptVote::from_bytes(payload)).transpose()?;
+        let position = |payload: &Bytes| StoredPosition::from_bytes(payload).map(|stored| stored.last);
+        let vote = recovered.vote.as_ref().map(|payload| StoredVote::from_bytes(payload)).transpose()?;
         let committed = recovered.committed.as_ref().map(position).transpose()?;
         let purged = recovered.purged.as_ref().map(|(_, payload)| position(payload)).transpose()?;
         let last = match recovered.last_index {
             None => purged,
             Some(index) => Some(read_position(&log, index).await?),
         };
-        let unwritten = forgetful.then(|| Arc::new(Mutex::new(BTreeMap::new())));
-        let reader = LogReader { log, vote: Arc::new(Mutex::new(vote)), unwritten, failure: failure.clone() };
-        Ok(Self { reader, failure, tasks, purged, last, committed, committed_unsaid: None, watched })
+        let volatile = read_only.then(|| Arc::new(Mutex::new(BTreeMap::new())));
+        let reader = LogReader { log, vote: Arc::new(Mutex::new(vote)), volatile, failure: failure.clone() };
+        Ok(Self { reader, failure, tasks, purged, last, committed, committed_unlogged: None, hooks })
     }
 
     fn log(&self) -> &OpLog {
@@ -97,8 +97,8 @@ impl LogStore {
         records: Vec<LogRecord>,
         done: impl FnOnce(Result<(), io::Error>) + Send + 'static,
     ) -> Result<(), io::Error> {
-        if let Some(unwritten) = &self.reader.unwritten {
-            done(unwritten::take(unwritten, records));
+        if let Some(volatile) = &self.reader.volatile {
+            done(volatile::append(volatile, records));
             return Ok(());
         }
         let failure = self.failure.clone();
@@ -107,7 +107,7 @@ impl LogStore {
             io::Error::other(error)
         };
         // Raft is the only high-volume writer, so backpressure here leaves capacity for the others.
-        self.log().room().await;
+        self.log().wait_for_capacity().await;
         let failed = stop.clone();
         self.log().append_with(records, move |result| done(result.map_err(failed))).map_err(stop)
     }
@@ -122,7 +122,7 @@ pub(super) fn frame(entry: Entry) -> (Position, Bytes) {
         EntryPayload::Normal(EncodedBatch(frame)) => (EntryKind::Batch, frame),
         EntryPayload::Membership(membership) => {
             let mut frame = begin_entry(64);
-            minicbor::encode(to_kept(&membership), &mut frame).expect("writing to a Vec cannot fail");
+            minicbor::encode(to_record(&membership), &mut frame).expect("writing to a Vec cannot fail");
             (EntryKind::Membership, frame.into())
         }
     };
@@ -140,7 +140,7 @@ pub(crate) enum OpenError {
 
 async fn read_position(log: &OpLog, index: u64) -> Result<Position, OpenError> {
     let entries = log.read(index..index + 1, READ_BYTES_MAX).await?;
-    let (_, position) = read_entry_head(&entries[0])?;
+    let (_, position) = read_entry_header(&entries[0])?;
     Ok(position)
 }
 
@@ -156,20 +156,20 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        self.watched.alone.writes();
-        let kept = KeptVote::from(vote);
+        self.hooks.sole_member.invalidate();
+        let stored = StoredVote::from(vote);
         let (done, acknowledged) = oneshot::channel();
-        self.queue(vec![LogRecord::Vote { payload: kept.to_bytes() }], move |result| drop(done.send(result))).await?;
+        self.queue(vec![LogRecord::Vote { payload: stored.to_bytes() }], move |result| drop(done.send(result))).await?;
         acknowledged
             .await
             .map_err(|_| io::Error::other("the operation log closed before acknowledging the vote"))??;
-        *self.reader.vote.lock().unwrap_or_else(PoisonError::into_inner) = Some(kept);
+        *self.reader.vote.lock().unwrap_or_else(PoisonError::into_inner) = Some(stored);
         Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         self.committed = committed.map(Position::from);
-        self.committed_unsaid = self.committed;
+        self.committed_unlogged = self.committed;
         Ok(())
     }
 
@@ -186,8 +186,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let mut proposed_here = false;
         let note = |entry: &Entry| match &entry.payload {
             EntryPayload::Blank => {}
-            EntryPayload::Normal(EncodedBatch(frame)) => proposed_here = !is_finished(frame),
-            EntryPayload::Membership(_) => self.watched.alone.writes(),
+            EntryPayload::Normal(EncodedBatch(frame)) => proposed_here = !has_header(frame),
+            EntryPayload::Membership(_) => self.hooks.sole_member.invalidate(),
         };
         let framed: Vec<(Position, Bytes)> = entries.into_iter().inspect(note).map(frame).collect();
         let (Some(first), Some(last)) = (framed.first(), framed.last()) else {
@@ -202,19 +202,19 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         // for this write.
         let own = (proposed_here && framed.len() == 1).then(|| first.1.clone());
         let mut records = Vec::with_capacity(2);
-        if let Some(last) = self.committed_unsaid.take() {
-            records.push(LogRecord::Committed { payload: KeptPosition { last }.to_bytes() });
+        if let Some(last) = self.committed_unlogged.take() {
+            records.push(LogRecord::Committed { payload: StoredPosition { last }.to_bytes() });
         }
         let bytes = framed.iter().map(|(_, frame)| frame.len() as u64).sum();
-        let reserved = self.watched.reserves.as_ref().map_or(0, |reserves| reserves.log_bytes_max());
-        if let Some(delay) = crate::space::append_delay(reserved, bytes) {
+        let reserved = self.hooks.reserves.as_ref().map_or(0, |reserves| reserves.log_bytes_max());
+        if let Some(delay) = crate::checkpoint::space::append_delay(reserved, bytes) {
             tokio::time::sleep(delay).await;
         }
         let entries = framed.into_iter().map(|(_, frame)| frame).collect();
         records.push(LogRecord::Append { first_index, entries });
         self.queue(records, move |result| callback.io_completed(result)).await?;
         if let Some(entry) = own {
-            self.watched.foresight.write(entry);
+            self.hooks.speculator.submit(entry);
         }
         Ok(())
     }
@@ -230,7 +230,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let last = Position::from(up_to);
         self.purged = Some(last);
         self.last = self.last.max(self.purged);
-        let payload = KeptPosition { last }.to_bytes();
+        let payload = StoredPosition { last }.to_bytes();
         let (log, tasks) = (self.log().clone(), self.tasks.clone());
         let reclaim = move |result: Result<(), io::Error>| {
             if result.is_ok() {
@@ -244,16 +244,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 #[derive(Debug, Clone)]
 pub(super) struct LogReader {
     log: OpLog,
-    vote: Arc<Mutex<Option<KeptVote>>>,
+    vote: Arc<Mutex<Option<StoredVote>>>,
     /// In read-only mode, the entries that a sole voter keeps in memory so that it can serve reads.
-    unwritten: Option<Unwritten>,
-    failure: Failure,
+    volatile: Option<VolatileEntries>,
+    failure: FailureSignal,
 }
 
 impl LogReader {
     /// Raft stops on any log error without reporting the cause. An entry with no intact copy is therefore recorded as a
     /// log failure here, so that the next startup can try to recover it from another member.
-    fn ends(&self, error: OpLogError) -> io::Error {
+    fn report_error(&self, error: OpLogError) -> io::Error {
         if let OpLogError::Unreadable { .. } = &error {
             self.failure.fail(NodeFailure::Log(error.to_string()));
         }
@@ -264,13 +264,13 @@ impl LogReader {
         let mut entries = Vec::new();
         let mut next = range.start;
         while next < range.end {
-            let (end, said) = match &self.unwritten {
-                Some(unwritten) => unwritten::from(unwritten, next, range.end),
+            let (end, in_memory) = match &self.volatile {
+                Some(volatile) => volatile::read_from(volatile, next, range.end),
                 None => (range.end, Vec::new()),
             };
-            let frames = match said.is_empty() {
-                true => self.log.read(next..end, READ_BYTES_MAX).await.map_err(|error| self.ends(error))?,
-                false => said,
+            let frames = match in_memory.is_empty() {
+                true => self.log.read(next..end, READ_BYTES_MAX).await.map_err(|error| self.report_error(error))?,
+                false => in_memory,
             };
             assert!(!frames.is_empty(), "a successful read returns at least one entry");
             for frame in frames {
@@ -286,12 +286,12 @@ impl LogReader {
 
 /// The inverse of [`frame`]. A batch is left encoded.
 pub(super) fn read_entry(frame: Bytes) -> Result<Entry, FormatError> {
-    let (kind, position) = read_entry_head(&frame)?;
+    let (kind, position) = read_entry_header(&frame)?;
     let payload = match kind {
         EntryKind::Blank => EntryPayload::Blank,
         EntryKind::Batch => EntryPayload::Normal(EncodedBatch(frame)),
         EntryKind::Membership => {
-            EntryPayload::Membership(from_kept(&KeptMembership::read(&frame[ENTRY_HEAD_BYTES..])?))
+            EntryPayload::Membership(from_record(&MembershipRecord::decode_body(&frame[ENTRY_HEADER_BYTES..])?))
         }
     };
     Ok(Entry { log_id: position.into(), payload })
@@ -311,8 +311,8 @@ impl RaftLogReader<TypeConfig> for LogReader {
             Bound::Included(&last) => last + 1,
             Bound::Excluded(&end) => end,
             Bound::Unbounded => {
-                let said = self.unwritten.as_ref().and_then(unwritten::end);
-                said.or(self.log.stats().next_index).unwrap_or(0)
+                let in_memory = self.volatile.as_ref().and_then(volatile::end);
+                in_memory.or(self.log.stats().next_index).unwrap_or(0)
             }
         };
         self.read(start..end).await
@@ -323,16 +323,16 @@ impl RaftLogReader<TypeConfig> for LogReader {
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         match self.log.read(start..end, PAYLOAD_BYTES_MAX).await {
             Ok(frames) => frames.into_iter().map(|frame| read_entry(frame).map_err(io::Error::other)).collect(),
-            Err(OpLogError::NotThere { index }) => {
+            Err(OpLogError::NotFound { index }) => {
                 tracing::debug!(index, "an entry to replicate is no longer in the log");
                 Ok(Vec::new())
             }
-            Err(error) => Err(self.ends(error)),
+            Err(error) => Err(self.report_error(error)),
         }
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        let kept = *self.vote.lock().unwrap_or_else(PoisonError::into_inner);
-        Ok(kept.map(Vote::from))
+        let stored = *self.vote.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(stored.map(Vote::from))
     }
 }

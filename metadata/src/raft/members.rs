@@ -25,7 +25,7 @@ use super::{MEMBERS_MAX, Raft};
 pub enum MemberChange {
     /// Adds a member that receives the log but does not vote.
     #[n(0)]
-    Learn {
+    AddLearner {
         /// The member id.
         #[n(0)]
         member: u64,
@@ -35,21 +35,21 @@ pub enum MemberChange {
     },
     /// Makes a caught-up learner a voter, replacing any other voter on its node.
     #[n(1)]
-    Seat {
+    Promote {
         /// The member id.
         #[n(0)]
         member: u64,
     },
     /// Makes a voter a learner.
     #[n(3)]
-    Unseat {
+    Demote {
         /// The member id.
         #[n(0)]
         member: u64,
     },
     /// Removes a member. A leader that is removed transfers leadership.
     #[n(2)]
-    Leave {
+    Remove {
         /// The member id.
         #[n(0)]
         member: u64,
@@ -64,14 +64,14 @@ pub struct MemberStatus {
     /// The node that it runs on.
     pub node: NodeId,
     /// Whether it votes.
-    pub votes: bool,
+    pub is_voter: bool,
     /// The last index known to be replicated to it. Only the leader knows this.
     pub matched: Option<LogIndex>,
 }
 
 /// Why a membership change did not complete.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, thiserror::Error)]
-pub(crate) enum ChangeRefused {
+pub(crate) enum ChangeFailure {
     /// Retry on the leader.
     #[n(0)]
     #[error("this member is not the leader")]
@@ -79,7 +79,7 @@ pub(crate) enum ChangeRefused {
     /// Not possible now: another change is in progress, or the member is unknown or has not caught up.
     #[n(1)]
     #[error("{0}")]
-    Refused(#[n(0)] String),
+    Rejected(#[n(0)] String),
 }
 
 impl Raft {
@@ -92,66 +92,68 @@ impl Raft {
         let member = |(id, voter): (&u64, &Voter)| MemberStatus {
             member: *id,
             node: voter.node,
-            votes: voters.contains(id),
+            is_voter: voters.contains(id),
             matched: matched(id),
         };
         metrics.membership_config.nodes().map(member).collect()
     }
 
     /// On the leader, the time since each other member last responded.
-    pub(crate) fn heard(&self) -> BTreeMap<u64, Duration> {
+    pub(crate) fn member_contact_ages(&self) -> BTreeMap<u64, Duration> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let others = metrics.heartbeat.iter().flatten().filter(|(member, _)| **member != self.id);
-        others.filter_map(|(member, heard)| Some((*member, heard.as_ref()?.elapsed()))).collect()
+        others.filter_map(|(member, contact)| Some((*member, contact.as_ref()?.elapsed()))).collect()
     }
 
     /// On a follower, the time since the last message from the leader.
-    pub(crate) fn leader_heard(&self) -> Option<Duration> {
-        let heard = *self.leader_heard.lock().unwrap_or_else(PoisonError::into_inner);
-        heard.filter(|_| !self.leads()).map(|heard| heard.elapsed())
+    pub(crate) fn leader_contact_age(&self) -> Option<Duration> {
+        let contact = *self.last_leader_contact.lock().unwrap_or_else(PoisonError::into_inner);
+        contact.filter(|_| !self.is_leader()).map(|contact| contact.elapsed())
     }
 
     /// Makes a change if this member is the leader. Idempotent. `timeout` limits the wait for a learner to catch up.
-    pub(crate) async fn change_members(&self, change: MemberChange, patience: Duration) -> Result<(), ChangeRefused> {
+    pub(crate) async fn change_members(&self, change: MemberChange, timeout: Duration) -> Result<(), ChangeFailure> {
         let members = self.members();
         let known = |id: u64| members.iter().find(|status| status.member == id);
         // A demoted voter stays in the group as a learner.
-        let retain = matches!(change, MemberChange::Unseat { .. });
+        let retain = matches!(change, MemberChange::Demote { .. });
         let change = match change {
-            MemberChange::Learn { member, .. } if known(member).is_some() => return Ok(()),
-            MemberChange::Learn { .. } if members.len() >= MEMBERS_MAX => {
-                return Err(ChangeRefused::Refused(format!(
+            MemberChange::AddLearner { member, .. } if known(member).is_some() => return Ok(()),
+            MemberChange::AddLearner { .. } if members.len() >= MEMBERS_MAX => {
+                return Err(ChangeFailure::Rejected(format!(
                     "the group already has the maximum of {MEMBERS_MAX} members"
                 )));
             }
-            MemberChange::Learn { member, node } => ChangeMembers::AddNodes(BTreeMap::from([(member, Voter { node })])),
-            MemberChange::Seat { member } => {
+            MemberChange::AddLearner { member, node } => {
+                ChangeMembers::AddNodes(BTreeMap::from([(member, Voter { node })]))
+            }
+            MemberChange::Promote { member } => {
                 let status = known(member).ok_or_else(|| unknown(member))?;
                 let replaced: BTreeSet<u64> = members
                     .iter()
-                    .filter(|other| other.node == status.node && other.votes && other.member != member)
+                    .filter(|other| other.node == status.node && other.is_voter && other.member != member)
                     .map(|other| other.member)
                     .collect();
-                if status.votes && replaced.is_empty() {
+                if status.is_voter && replaced.is_empty() {
                     return Ok(());
                 }
                 if member != self.id {
-                    self.caught_up(member, patience).await?;
+                    self.wait_caught_up(member, timeout).await?;
                 }
                 ChangeMembers::Batch(vec![
                     ChangeMembers::AddVoterIds(BTreeSet::from([member])),
                     ChangeMembers::RemoveVoters(replaced),
                 ])
             }
-            MemberChange::Unseat { member } => match known(member) {
-                Some(status) if status.votes => ChangeMembers::RemoveVoters(BTreeSet::from([member])),
+            MemberChange::Demote { member } => match known(member) {
+                Some(status) if status.is_voter => ChangeMembers::RemoveVoters(BTreeSet::from([member])),
                 Some(_) => return Ok(()),
                 None => return Err(unknown(member)),
             },
-            MemberChange::Leave { member } => match known(member) {
+            MemberChange::Remove { member } => match known(member) {
                 None => return Ok(()),
-                Some(status) if status.votes => ChangeMembers::RemoveVoters(BTreeSet::from([member])),
+                Some(status) if status.is_voter => ChangeMembers::RemoveVoters(BTreeSet::from([member])),
                 Some(_) => ChangeMembers::RemoveNodes(BTreeSet::from([member])),
             },
         };
@@ -159,15 +161,15 @@ impl Raft {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => Err(match error {
                 ChangeMembershipError::InProgress(_) => {
-                    ChangeRefused::Refused("another membership change is in progress".into())
+                    ChangeFailure::Rejected("another membership change is in progress".into())
                 }
-                other => ChangeRefused::Refused(other.to_string()),
+                other => ChangeFailure::Rejected(other.to_string()),
             }),
             Err(RaftError::APIError(ClientWriteError::PreconditionFailed(error))) => {
-                Err(ChangeRefused::Refused(error.to_string()))
+                Err(ChangeFailure::Rejected(error.to_string()))
             }
-            Err(RaftError::APIError(_)) => Err(ChangeRefused::NotLeader),
-            Err(RaftError::Fatal(error)) => Err(ChangeRefused::Refused(error.to_string())),
+            Err(RaftError::APIError(_)) => Err(ChangeFailure::NotLeader),
+            Err(RaftError::Fatal(error)) => Err(ChangeFailure::Rejected(error.to_string())),
         }
     }
 
@@ -178,27 +180,27 @@ impl Raft {
 
     /// Waits until a member has replicated the current end of the log. Promoting a lagging member would weaken the
     /// quorum.
-    async fn caught_up(&self, member: u64, patience: Duration) -> Result<(), ChangeRefused> {
+    async fn wait_caught_up(&self, member: u64, timeout: Duration) -> Result<(), ChangeFailure> {
         let wanted = self.last_index();
         let mut metrics = self.raft.metrics();
         let caught_up = async {
             loop {
                 {
                     let now = metrics.borrow_watched();
-                    let replication = now.replication.as_ref().ok_or(ChangeRefused::NotLeader)?;
+                    let replication = now.replication.as_ref().ok_or(ChangeFailure::NotLeader)?;
                     let matched = replication.get(&member).ok_or_else(|| unknown(member))?;
                     if matched.as_ref().map(|last| last.index) >= wanted {
                         return Ok(());
                     }
                 }
-                metrics.changed().await.map_err(|_| ChangeRefused::Refused("raft has stopped".into()))?;
+                metrics.changed().await.map_err(|_| ChangeFailure::Rejected("raft has stopped".into()))?;
             }
         };
-        let late = || ChangeRefused::Refused(format!("member {member} has not caught up within {patience:?}"));
-        tokio::time::timeout(patience, caught_up).await.unwrap_or_else(|_| Err(late()))
+        let timed_out = || ChangeFailure::Rejected(format!("member {member} has not caught up within {timeout:?}"));
+        tokio::time::timeout(timeout, caught_up).await.unwrap_or_else(|_| Err(timed_out()))
     }
 }
 
-fn unknown(member: u64) -> ChangeRefused {
-    ChangeRefused::Refused(format!("member {member} does not exist"))
+fn unknown(member: u64) -> ChangeFailure {
+    ChangeFailure::Rejected(format!("member {member} does not exist"))
 }

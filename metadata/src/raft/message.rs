@@ -5,39 +5,39 @@ use minicbor::{Decode, Encode};
 use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
 
-use super::format::{ENTRY_HEAD_BYTES, KeptVote, Position};
+use super::format::{ENTRY_HEADER_BYTES, Position, StoredVote};
 use super::log_store::{frame, read_entry};
 use super::type_config::{LogId, TypeConfig, Vote};
-use crate::wire::{Message, WireError, cut, length};
+use crate::wire::{Message, WireError, length, split_payload};
 
 /// Maximum number of entries per message.
 const ENTRIES_MAX: usize = 4096;
 
-impl From<&Vote> for KeptVote {
+impl From<&Vote> for StoredVote {
     fn from(vote: &Vote) -> Self {
         Self { term: vote.leader_id.term, voted_for: vote.leader_id.voted_for, committed: vote.committed }
     }
 }
 
-impl From<KeptVote> for Vote {
-    fn from(kept: KeptVote) -> Self {
-        if kept.committed {
-            Self::new_committed(kept.term, kept.voted_for)
+impl From<StoredVote> for Vote {
+    fn from(stored: StoredVote) -> Self {
+        if stored.committed {
+            Self::new_committed(stored.term, stored.voted_for)
         } else {
-            Self::new(kept.term, kept.voted_for)
+            Self::new(stored.term, stored.voted_for)
         }
     }
 }
 
 /// AppendEntries, or a heartbeat if there are no entries. The payload holds the entries in their stored encoding.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(super) struct Append {
+pub(super) struct AppendMessage {
     /// The target member. Ids are never reused, so a node that has rejoined under a new id rejects the request.
     #[n(0)]
     pub(super) to: u64,
     /// The leader's vote.
     #[n(1)]
-    vote: KeptVote,
+    vote: StoredVote,
     /// The entry before the first one.
     #[n(2)]
     previous: Option<Position>,
@@ -49,15 +49,15 @@ pub(super) struct Append {
     lengths: Vec<u32>,
 }
 
-impl Message for Append {
+impl Message for AppendMessage {
     const WHAT: &'static str = "append request";
 }
 
-pub(super) fn append_body(to: u64, request: AppendEntriesRequest<TypeConfig>) -> Bytes {
+pub(super) fn encode_append(to: u64, request: AppendEntriesRequest<TypeConfig>) -> Bytes {
     let entries: Vec<Bytes> = request.entries.into_iter().map(|entry| frame(entry).1).collect();
-    let append = Append {
+    let append = AppendMessage {
         to,
-        vote: KeptVote::from(&request.vote),
+        vote: StoredVote::from(&request.vote),
         previous: request.prev_log_id.map(Position::from),
         committed: request.leader_commit.map(Position::from),
         lengths: entries.iter().map(length).collect(),
@@ -66,20 +66,20 @@ pub(super) fn append_body(to: u64, request: AppendEntriesRequest<TypeConfig>) ->
 }
 
 /// Decodes an append request and checks that its entries are consecutive. Batches are validated when they are applied.
-pub(super) fn read_append(body: &Bytes) -> Result<(u64, AppendEntriesRequest<TypeConfig>), WireError> {
-    let (append, payload) = Append::from_body_with(body)?;
+pub(super) fn decode_append(body: &Bytes) -> Result<(u64, AppendEntriesRequest<TypeConfig>), WireError> {
+    let (append, payload) = AppendMessage::from_body_with(body)?;
     if append.lengths.len() > ENTRIES_MAX {
-        return Err(Append::malformed("too many entries"));
+        return Err(AppendMessage::malformed("too many entries"));
     }
     let mut next = append.previous.map_or(0, |previous| previous.index.saturating_add(1));
     let mut entries = Vec::with_capacity(append.lengths.len());
-    for piece in cut::<Append>(&payload, append.lengths)? {
-        if piece.len() < ENTRY_HEAD_BYTES {
-            return Err(Append::malformed("entry without a header"));
+    for piece in split_payload::<AppendMessage>(&payload, append.lengths)? {
+        if piece.len() < ENTRY_HEADER_BYTES {
+            return Err(AppendMessage::malformed("entry without a header"));
         }
-        let entry = read_entry(piece).map_err(Append::malformed)?;
+        let entry = read_entry(piece).map_err(AppendMessage::malformed)?;
         if entry.index() != next {
-            return Err(Append::malformed(format!("found entry {}, expected {next}", entry.index())));
+            return Err(AppendMessage::malformed(format!("found entry {}, expected {next}", entry.index())));
         }
         next = next.saturating_add(1);
         entries.push(entry);
@@ -106,7 +106,7 @@ pub(super) enum AppendReply {
     Conflict,
     /// The follower has seen a higher vote.
     #[n(3)]
-    HigherVote(#[n(0)] KeptVote),
+    HigherVote(#[n(0)] StoredVote),
 }
 
 impl Message for AppendReply {
@@ -119,7 +119,7 @@ impl From<AppendEntriesResponse<TypeConfig>> for AppendReply {
             AppendEntriesResponse::Success => Self::Done,
             AppendEntriesResponse::PartialSuccess(last) => Self::UpTo(last.map(Position::from)),
             AppendEntriesResponse::Conflict => Self::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(KeptVote::from(&vote)),
+            AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(StoredVote::from(&vote)),
         }
     }
 }
@@ -136,13 +136,13 @@ impl From<AppendReply> for AppendEntriesResponse<TypeConfig> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(super) struct Candidacy {
+pub(super) struct VoteMessage {
     /// See [`AppendMessage::to`].
     #[n(0)]
     pub(super) to: u64,
     /// The vote being requested.
     #[n(1)]
-    vote: KeptVote,
+    vote: StoredVote,
     /// The candidate's last entry.
     #[n(2)]
     last: Option<Position>,
@@ -151,14 +151,14 @@ pub(super) struct Candidacy {
     transfer: bool,
 }
 
-impl Message for Candidacy {
+impl Message for VoteMessage {
     const WHAT: &'static str = "candidacy";
 }
 
-impl Candidacy {
+impl VoteMessage {
     pub(super) fn new(to: u64, request: &VoteRequest<TypeConfig>) -> Self {
         let last = request.last_log_id.map(Position::from);
-        Self { to, vote: KeptVote::from(&request.vote), last, transfer: request.leadership_transfer }
+        Self { to, vote: StoredVote::from(&request.vote), last, transfer: request.leadership_transfer }
     }
 
     pub(super) fn request(self) -> VoteRequest<TypeConfig> {
@@ -169,10 +169,10 @@ impl Candidacy {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(super) struct Ballot {
+pub(super) struct VoteReply {
     /// The responder's vote after handling the request.
     #[n(0)]
-    vote: KeptVote,
+    vote: StoredVote,
     /// The responder's last entry.
     #[n(1)]
     last: Option<Position>,
@@ -180,62 +180,62 @@ pub(super) struct Ballot {
     granted: bool,
 }
 
-impl Message for Ballot {
+impl Message for VoteReply {
     const WHAT: &'static str = "ballot";
 }
 
-impl From<VoteResponse<TypeConfig>> for Ballot {
+impl From<VoteResponse<TypeConfig>> for VoteReply {
     fn from(response: VoteResponse<TypeConfig>) -> Self {
         let last = response.last_log_id.map(Position::from);
-        Self { vote: KeptVote::from(&response.vote), last, granted: response.vote_granted }
+        Self { vote: StoredVote::from(&response.vote), last, granted: response.vote_granted }
     }
 }
 
-impl From<Ballot> for VoteResponse<TypeConfig> {
-    fn from(ballot: Ballot) -> Self {
-        Self::new(Vote::from(ballot.vote), ballot.last.map(LogId::from), ballot.granted)
+impl From<VoteReply> for VoteResponse<TypeConfig> {
+    fn from(reply: VoteReply) -> Self {
+        Self::new(Vote::from(reply.vote), reply.last.map(LogId::from), reply.granted)
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(super) struct Handover {
+pub(super) struct TransferMessage {
     /// See [`AppendMessage::to`].
     #[n(0)]
     pub(super) to: u64,
     /// The leader's vote.
     #[n(1)]
-    from: KeptVote,
+    from: StoredVote,
     /// The member that should become the leader.
     #[n(2)]
-    heir: u64,
+    successor: u64,
     /// The last entry that it must have.
     #[n(3)]
     last: Option<Position>,
 }
 
-impl Message for Handover {
+impl Message for TransferMessage {
     const WHAT: &'static str = "handover";
 }
 
-impl Handover {
+impl TransferMessage {
     pub(super) fn new(to: u64, request: &TransferLeaderRequest<TypeConfig>) -> Self {
         let last = request.last_log_id().map(|last| Position::from(*last));
-        Self { to, from: KeptVote::from(request.from_leader()), heir: *request.to_node_id(), last }
+        Self { to, from: StoredVote::from(request.from_leader()), successor: *request.to_node_id(), last }
     }
 
     pub(super) fn request(self) -> TransferLeaderRequest<TypeConfig> {
-        TransferLeaderRequest::new(self.from.into(), self.heir, self.last.map(LogId::from))
+        TransferLeaderRequest::new(self.from.into(), self.successor, self.last.map(LogId::from))
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub(super) struct Heard {
+pub(super) struct TransferReply {
     /// Whether the receiver acts on the transfer. The next election determines the result.
     #[n(0)]
     pub(super) accepted: bool,
 }
 
-impl Message for Heard {
+impl Message for TransferReply {
     const WHAT: &'static str = "leadership transfer response";
 }
 

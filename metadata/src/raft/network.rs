@@ -19,9 +19,9 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 
-use super::format::KeptVote;
-use super::install::{Offer, OfferReply};
-use super::message::{AppendReply, Ballot, Candidacy, Handover, Heard, append_body};
+use super::format::StoredVote;
+use super::install::{SnapshotOffer, SnapshotOfferResponse};
+use super::message::{AppendReply, TransferMessage, TransferReply, VoteMessage, VoteReply, encode_append};
 use super::snapshot::RunSetSnapshot;
 use super::type_config::{Snapshot, TypeConfig, Vote, Voter};
 use crate::peers::{PeerCall, PeerError, Peers};
@@ -34,13 +34,13 @@ const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// Base timeout for a follower to make entries durable.
-const APPEND_DEADLINE: Duration = Duration::from_secs(1);
+const APPEND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Additional timeout per MiB of entries.
-const APPEND_DEADLINE_PER_MIB: Duration = Duration::from_secs(1);
+const APPEND_TIMEOUT_PER_MIB: Duration = Duration::from_secs(1);
 
 /// Interval at which the leader polls the progress of a snapshot transfer.
-const ASK_AGAIN: Duration = Duration::from_millis(250);
+const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Creates a client for each member.
 #[derive(Debug, Clone)]
@@ -51,35 +51,35 @@ pub(super) struct Network {
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = WayToMember;
+    type Network = MemberClient;
 
-    async fn new_client(&mut self, target: u64, node: &Voter) -> WayToMember {
-        WayToMember { own: (self.id, self.node), target, node: *node, peers: self.peers.clone() }
+    async fn new_client(&mut self, target: u64, node: &Voter) -> MemberClient {
+        MemberClient { own: (self.id, self.node), target, node: *node, peers: self.peers.clone() }
     }
 }
 
 #[derive(Debug)]
-pub(super) struct WayToMember {
+pub(super) struct MemberClient {
     own: (u64, NodeId),
     target: u64,
     node: Voter,
     peers: Arc<dyn Peers>,
 }
 
-impl WayToMember {
+impl MemberClient {
     async fn call<R: Message>(
         &self,
         call: PeerCall,
         body: Bytes,
         action: RPCTypes,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Result<R, RPCError<TypeConfig>> {
-        let reply = self.peers.call(self.node.node, call, body, deadline);
-        let reply = match tokio::time::timeout(deadline, reply).await {
+        let reply = self.peers.call(self.node.node, call, body, timeout);
+        let reply = match tokio::time::timeout(timeout, reply).await {
             Ok(reply) => reply,
-            Err(_) => return Err(Timeout { action, id: self.own.0, target: self.target, timeout: deadline }.into()),
+            Err(_) => return Err(Timeout { action, id: self.own.0, target: self.target, timeout }.into()),
         };
-        let read = reply.and_then(|body| R::from_body(&body).map_err(|error| PeerError::Refused(error.to_string())));
+        let read = reply.and_then(|body| R::from_body(&body).map_err(|error| PeerError::Rejected(error.to_string())));
         // Treat a rejection as unreachable too, so that Raft backs off: an immediate retry would be rejected again.
         read.map_err(|error| {
             let (target, node) = (self.target, self.node.node);
@@ -88,7 +88,7 @@ impl WayToMember {
     }
 }
 
-impl RaftNetworkV2<TypeConfig> for WayToMember {
+impl RaftNetworkV2<TypeConfig> for MemberClient {
     type SnapshotData = RunSetSnapshot;
 
     async fn append_entries(
@@ -96,16 +96,16 @@ impl RaftNetworkV2<TypeConfig> for WayToMember {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let (call, mut deadline) = match rpc.entries.is_empty() {
+        let (call, mut timeout) = match rpc.entries.is_empty() {
             true => (PeerCall::Heartbeat, option.hard_ttl()),
-            false => (PeerCall::Append, APPEND_DEADLINE),
+            false => (PeerCall::Append, APPEND_TIMEOUT),
         };
-        let body = append_body(self.target, rpc);
+        let body = encode_append(self.target, rpc);
         if call == PeerCall::Append {
             let mib = u32::try_from(body.len() >> 20).unwrap_or(u32::MAX);
-            deadline += APPEND_DEADLINE_PER_MIB.saturating_mul(mib);
+            timeout += APPEND_TIMEOUT_PER_MIB.saturating_mul(mib);
         }
-        let reply: AppendReply = self.call(call, body, RPCTypes::AppendEntries, deadline).await?;
+        let reply: AppendReply = self.call(call, body, RPCTypes::AppendEntries, timeout).await?;
         Ok(reply.into())
     }
 
@@ -114,9 +114,9 @@ impl RaftNetworkV2<TypeConfig> for WayToMember {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let body = Candidacy::new(self.target, &rpc).to_body();
-        let ballot: Ballot = self.call(PeerCall::Vote, body, RPCTypes::Vote, option.hard_ttl()).await?;
-        Ok(ballot.into())
+        let body = VoteMessage::new(self.target, &rpc).to_body();
+        let reply: VoteReply = self.call(PeerCall::Vote, body, RPCTypes::Vote, option.hard_ttl()).await?;
+        Ok(reply.into())
     }
 
     // openraft's default implementation grants the pre-vote without contacting the peer.
@@ -125,9 +125,9 @@ impl RaftNetworkV2<TypeConfig> for WayToMember {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let body = Candidacy::new(self.target, &rpc).to_body();
-        let ballot: Ballot = self.call(PeerCall::PreVote, body, RPCTypes::Vote, option.hard_ttl()).await?;
-        Ok(ballot.into())
+        let body = VoteMessage::new(self.target, &rpc).to_body();
+        let reply: VoteReply = self.call(PeerCall::PreVote, body, RPCTypes::Vote, option.hard_ttl()).await?;
+        Ok(reply.into())
     }
 
     async fn full_snapshot(
@@ -137,16 +137,16 @@ impl RaftNetworkV2<TypeConfig> for WayToMember {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let body = Offer::new(self.target, self.own, KeptVote::from(&vote), &snapshot.snapshot.0).to_body();
+        let body = SnapshotOffer::new(self.target, self.own, StoredVote::from(&vote), &snapshot.snapshot.0).to_body();
         let offering = async {
             loop {
                 match self.call(PeerCall::Install, body.clone(), RPCTypes::InstallSnapshot, option.soft_ttl()).await? {
-                    OfferReply::Installed(vote) => return Ok(SnapshotResponse::new(vote.into())),
-                    OfferReply::Fetching(bytes) => {
+                    SnapshotOfferResponse::Installed(vote) => return Ok(SnapshotResponse::new(vote.into())),
+                    SnapshotOfferResponse::Fetching(bytes) => {
                         tracing::debug!(target = self.target, bytes, "snapshot transfer in progress");
-                        tokio::time::sleep(ASK_AGAIN).await;
+                        tokio::time::sleep(SNAPSHOT_POLL_INTERVAL).await;
                     }
-                    OfferReply::Failed(reason) => {
+                    SnapshotOfferResponse::Failed(reason) => {
                         let target = self.target;
                         return Err(Unreachable::from_string(format!(
                             "snapshot transfer to member {target} failed: {reason}"
@@ -173,9 +173,10 @@ impl RaftNetworkV2<TypeConfig> for WayToMember {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let body = Handover::new(self.target, &req).to_body();
-        let heard: Heard = self.call(PeerCall::Transfer, body, RPCTypes::TransferLeader, option.hard_ttl()).await?;
-        if !heard.accepted {
+        let body = TransferMessage::new(self.target, &req).to_body();
+        let reply: TransferReply =
+            self.call(PeerCall::Transfer, body, RPCTypes::TransferLeader, option.hard_ttl()).await?;
+        if !reply.accepted {
             tracing::info!(target = self.target, "leadership transfer was declined; the next election decides");
         }
         Ok(Ok(()))

@@ -5,7 +5,7 @@ use std::future::Future;
 use std::io;
 use std::time::Duration;
 
-use cairn_core::follow::{Receiver, Ref, Sender, follow};
+use cairn_core::watch::{Receiver, Ref, Sender, channel};
 use openraft_rt::deterministic_rng::DeterministicRng;
 use openraft_rt::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
 use openraft_rt::{AsyncRuntime, OptionalSend, OptionalSync};
@@ -34,7 +34,7 @@ impl AsyncRuntime for Runtime {
     type Timeout<R, T: Future<Output = R> + OptionalSend> = <Tokio as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = <Tokio as AsyncRuntime>::ThreadLocalRng;
     type Mpsc = <Tokio as AsyncRuntime>::Mpsc;
-    type Watch = InTurn;
+    type Watch = DeterministicWatch;
     type Oneshot = <Tokio as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <Tokio as AsyncRuntime>::Mutex<T>;
 
@@ -92,21 +92,21 @@ impl AsyncRuntime for Runtime {
 
 /// Watch channels with a deterministic wake order.
 #[derive(Debug)]
-pub struct InTurn;
+pub struct DeterministicWatch;
 
-impl Watch for InTurn {
+impl Watch for DeterministicWatch {
     type Sender<T: OptionalSend + OptionalSync> = Sender<T>;
     type Receiver<T: OptionalSend + OptionalSync> = Receiver<T>;
     type Ref<'a, T: OptionalSend + 'a> = Ref<'a, T>;
 
     fn channel<T: OptionalSend + OptionalSync>(init: T) -> (Sender<T>, Receiver<T>) {
-        follow(init)
+        channel(init)
     }
 }
 
-impl<T: OptionalSend + OptionalSync> WatchSender<InTurn, T> for Sender<T> {
+impl<T: OptionalSend + OptionalSync> WatchSender<DeterministicWatch, T> for Sender<T> {
     fn send(&self, value: T) -> Result<(), SendError<T>> {
-        if !self.is_followed() {
+        if !self.has_receivers() {
             return Err(SendError(value));
         }
         self.replace(value);
@@ -117,7 +117,7 @@ impl<T: OptionalSend + OptionalSync> WatchSender<InTurn, T> for Sender<T> {
     where
         F: FnOnce(&mut T) -> bool,
     {
-        self.change(modify)
+        self.send_if_modified(modify)
     }
 
     fn borrow_watched(&self) -> Ref<'_, T> {
@@ -129,7 +129,7 @@ impl<T: OptionalSend + OptionalSync> WatchSender<InTurn, T> for Sender<T> {
     }
 }
 
-impl<T: OptionalSend + OptionalSync> WatchReceiver<InTurn, T> for Receiver<T> {
+impl<T: OptionalSend + OptionalSync> WatchReceiver<DeterministicWatch, T> for Receiver<T> {
     async fn changed(&mut self) -> Result<(), RecvError> {
         Self::changed(self).await.map_err(|_| RecvError(()))
     }

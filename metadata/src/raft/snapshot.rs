@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use openraft::RaftSnapshotBuilder;
 
-use super::format::{Kept, Mark};
+use super::format::{CheckpointRecord, StoredRecord};
 use super::membership::stored;
 use super::type_config::{LogId, Snapshot, SnapshotMeta, TypeConfig};
 
@@ -17,37 +17,37 @@ pub(crate) struct RunSetSnapshot(pub(crate) Bytes);
 
 /// The latest checkpoint that the log has acknowledged. Written by the checkpointer and read by Raft.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct NewestMark(Arc<Mutex<Option<Arc<Mark>>>>);
+pub(crate) struct LatestCheckpoint(Arc<Mutex<Option<Arc<CheckpointRecord>>>>);
 
-impl NewestMark {
+impl LatestCheckpoint {
     /// Starts with the checkpoint recovered from the log.
-    pub(crate) fn new(mark: Option<Mark>) -> Self {
-        Self(Arc::new(Mutex::new(mark.map(Arc::new))))
+    pub(crate) fn new(checkpoint: Option<CheckpointRecord>) -> Self {
+        Self(Arc::new(Mutex::new(checkpoint.map(Arc::new))))
     }
 
-    pub(crate) fn get(&self) -> Option<Arc<Mark>> {
+    pub(crate) fn get(&self) -> Option<Arc<CheckpointRecord>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Call only after the log has acknowledged the checkpoint.
-    pub(crate) fn set(&self, mark: Arc<Mark>) {
+    pub(crate) fn set(&self, checkpoint: Arc<CheckpointRecord>) {
         let mut newest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let follows = newest.as_ref().is_none_or(|old| old.applied.last <= mark.applied.last);
+        let follows = newest.as_ref().is_none_or(|old| old.applied.last <= checkpoint.applied.last);
         assert!(follows, "checkpoints must not move backwards");
-        *newest = Some(mark);
+        *newest = Some(checkpoint);
     }
 
     pub(super) fn snapshot(&self) -> Option<Snapshot> {
-        let mark = self.get()?;
+        let checkpoint = self.get()?;
         let meta = SnapshotMeta {
-            last_log_id: mark.applied.last.map(LogId::from),
-            last_membership: stored(mark.applied.membership.as_ref()),
+            last_log_id: checkpoint.applied.last.map(LogId::from),
+            last_membership: stored(checkpoint.applied.membership.as_ref()),
         };
-        Some(Snapshot { meta, snapshot: RunSetSnapshot(mark.to_bytes()) })
+        Some(Snapshot { meta, snapshot: RunSetSnapshot(checkpoint.to_bytes()) })
     }
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for NewestMark {
+impl RaftSnapshotBuilder<TypeConfig> for LatestCheckpoint {
     type SnapshotData = RunSetSnapshot;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {

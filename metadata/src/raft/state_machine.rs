@@ -6,32 +6,37 @@ use futures::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 
-use super::format::{ENTRY_HEAD_BYTES, Kept, Mark, Position};
-use super::install::Installer;
-use super::membership::{stored, to_kept};
-use super::snapshot::{NewestMark, RunSetSnapshot};
-use super::type_config::{Answer, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::applier::{Applier, Content};
-use crate::failure::Failure;
+use super::format::{CheckpointRecord, ENTRY_HEADER_BYTES, Position, StoredRecord};
+use super::install::SnapshotInstaller;
+use super::membership::{stored, to_record};
+use super::snapshot::{LatestCheckpoint, RunSetSnapshot};
+use super::type_config::{EntryOutcomes, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::apply::{Applier, EntryContent};
+use crate::failure::FailureSignal;
 
 /// Applies committed entries. An entry is never skipped: a failure stops the node.
 #[derive(Debug)]
 pub(crate) struct StateMachine {
     applier: Applier,
-    newest: NewestMark,
-    installer: Installer,
-    failure: Failure,
+    latest_checkpoint: LatestCheckpoint,
+    installer: SnapshotInstaller,
+    failure: FailureSignal,
 }
 
 impl StateMachine {
-    pub(super) fn new(applier: Applier, newest: NewestMark, installer: Installer, failure: Failure) -> Self {
-        Self { applier, newest, installer, failure }
+    pub(super) fn new(
+        applier: Applier,
+        latest_checkpoint: LatestCheckpoint,
+        installer: SnapshotInstaller,
+        failure: FailureSignal,
+    ) -> Self {
+        Self { applier, latest_checkpoint, installer, failure }
     }
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = RunSetSnapshot;
-    type SnapshotBuilder = NewestMark;
+    type SnapshotBuilder = LatestCheckpoint;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         let state = self.applier.applied().state();
@@ -45,41 +50,45 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         while let Some((entry, responder)) = entries.try_next().await? {
             let position = Position::from(entry.log_id);
             let content = match &entry.payload {
-                EntryPayload::Blank => Content::Blank,
-                EntryPayload::Normal(batch) => Content::Batch(&batch.0[ENTRY_HEAD_BYTES..]),
-                EntryPayload::Membership(membership) => Content::Membership(to_kept(membership)),
+                EntryPayload::Blank => EntryContent::Blank,
+                EntryPayload::Normal(batch) => EntryContent::Batch(&batch.0[ENTRY_HEADER_BYTES..]),
+                EntryPayload::Membership(membership) => EntryContent::Membership(to_record(membership)),
             };
             let outcomes = self.applier.apply(position, content).map_err(|failure| {
                 self.failure.fail(failure.clone());
                 io::Error::other(failure)
             })?;
             if let Some(responder) = responder {
-                responder.send(Answer(outcomes));
+                responder.send(EntryOutcomes(outcomes));
             }
         }
         Ok(())
     }
 
-    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<NewestMark> {
-        (force || self.newest.get().is_some()).then(|| self.newest.clone())
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<LatestCheckpoint> {
+        (force || self.latest_checkpoint.get().is_some()).then(|| self.latest_checkpoint.clone())
     }
 
-    async fn get_snapshot_builder(&mut self) -> NewestMark {
-        self.newest.clone()
+    async fn get_snapshot_builder(&mut self) -> LatestCheckpoint {
+        self.latest_checkpoint.clone()
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: RunSetSnapshot) -> Result<(), io::Error> {
         // At startup the rows are already at the local checkpoint, so this snapshot is from a leader and its runs have
         // been fetched.
-        let mark = Mark::from_bytes(&snapshot.0).map_err(io::Error::other)?;
-        assert_eq!(mark.applied.last.map(LogId::from), meta.last_log_id, "the checkpoint must be at the offered index");
-        self.installer.install(mark).await.map_err(|failure| {
+        let checkpoint = CheckpointRecord::from_bytes(&snapshot.0).map_err(io::Error::other)?;
+        assert_eq!(
+            checkpoint.applied.last.map(LogId::from),
+            meta.last_log_id,
+            "the checkpoint must be at the offered index"
+        );
+        self.installer.install(checkpoint).await.map_err(|failure| {
             self.failure.fail(failure.clone());
             io::Error::other(failure)
         })
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        Ok(self.newest.snapshot())
+        Ok(self.latest_checkpoint.snapshot())
     }
 }

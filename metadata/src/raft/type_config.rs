@@ -21,7 +21,7 @@ pub struct TypeConfig;
 
 impl RaftTypeConfig for TypeConfig {
     type D = EncodedBatch;
-    type R = Answer;
+    type R = EntryOutcomes;
     type NodeId = u64;
     type Node = Voter;
     type Term = u64;
@@ -85,7 +85,7 @@ impl fmt::Display for EncodedBatch {
 
 /// The state machine's response to an entry: the outcomes of each proposal.
 #[derive(Debug, Default)]
-pub struct Answer(pub Vec<Vec<Outcome>>);
+pub struct EntryOutcomes(pub Vec<Vec<Outcome>>);
 
 /// A member of the Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -10,13 +10,13 @@ use cairn_state_machine::operation::{Conditions, EtagCondition, NewContent};
 use cairn_state_machine::rows::object::{Attributes, ContentHeaders, Etag};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::session::SessionKind;
-use cairn_state_machine::{Operation, Outcome, Refusal};
+use cairn_state_machine::{Operation, Outcome, Rejection};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::Instant;
 
-use super::cluster::{CALM, Cluster, STORM};
-use super::history::{Answer, Ask, Event, is_linearizable};
+use super::cluster::{Cluster, LOSSY, RELIABLE};
+use super::linearizability::{Event, Request, Response, is_linearizable};
 use super::world::within;
 use crate::{Client, MetadataNode, View, query};
 
@@ -60,7 +60,7 @@ fn put(bucket: BucketId, number: u64, value: u64, conditions: Conditions, sessio
 }
 
 /// A client that records its requests and responses until its node stops.
-struct Customer {
+struct Workload {
     client: Client,
     bucket: BucketId,
     random: StdRng,
@@ -68,12 +68,12 @@ struct Customer {
     values: Arc<Mutex<u64>>,
 }
 
-impl Customer {
-    async fn live(mut self, until: Instant) {
+impl Workload {
+    async fn run(mut self, until: Instant) {
         while Instant::now() < until {
             let number = self.random.random_range(0..KEYS);
             let called = Instant::now();
-            let (ask, answer, gone) = match self.random.random_range(0..3) {
+            let (request, response, closed) = match self.random.random_range(0..3) {
                 0 => self.read(number).await,
                 1 => self.write(number, None).await,
                 _ => {
@@ -84,9 +84,9 @@ impl Customer {
                     self.write(number, Some(seen)).await
                 }
             };
-            let answered = answer.map(|answer| (Instant::now(), answer));
-            self.histories.lock().unwrap().entry(number).or_default().push(Event { ask, called, answered });
-            if gone {
+            let completed = response.map(|response| (Instant::now(), response));
+            self.histories.lock().unwrap().entry(number).or_default().push(Event { request, called, completed });
+            if closed {
                 return;
             }
             let pause = self.random.random_range(0..40);
@@ -94,42 +94,42 @@ impl Customer {
         }
     }
 
-    async fn read(&mut self, number: u64) -> (Ask, Option<Answer>, bool) {
+    async fn read(&mut self, number: u64) -> (Request, Option<Response>, bool) {
         match self.client.read().await {
-            Ok(view) => (Ask::Read, Some(Answer::Value(value_of(&view, self.bucket, number))), false),
-            Err(crate::ReadError::Closed) => (Ask::Read, None, true),
-            Err(_) => (Ask::Read, None, false),
+            Ok(view) => (Request::Read, Some(Response::Value(value_of(&view, self.bucket, number))), false),
+            Err(crate::ReadError::Closed) => (Request::Read, None, true),
+            Err(_) => (Request::Read, None, false),
         }
     }
 
-    async fn write(&mut self, number: u64, seen: Option<Option<u64>>) -> (Ask, Option<Answer>, bool) {
+    async fn write(&mut self, number: u64, seen: Option<Option<u64>>) -> (Request, Option<Response>, bool) {
         let value = {
             let mut values = self.values.lock().unwrap();
             *values += 1;
             *values
         };
-        let (ask, conditions) = match seen {
-            None => (Ask::Write(value), Conditions::default()),
+        let (request, conditions) = match seen {
+            None => (Request::Write(value), Conditions::default()),
             Some(None) => {
                 let if_none_match = Some(EtagCondition::Any);
-                (Ask::Swap(None, value), Conditions { if_none_match, ..Conditions::default() })
+                (Request::Swap(None, value), Conditions { if_none_match, ..Conditions::default() })
             }
             Some(Some(old)) => {
                 let if_match = Some(EtagCondition::OneOf(vec![etag(old)]));
-                (Ask::Swap(Some(old), value), Conditions { if_match, ..Conditions::default() })
+                (Request::Swap(Some(old), value), Conditions { if_match, ..Conditions::default() })
             }
         };
         let session = self.client.session();
         let put = put(self.bucket, number, value, conditions, session);
         match self.client.propose(vec![put]).await.as_deref() {
-            Ok([Outcome::Put { .. }]) => (ask, Some(Answer::Done), false),
-            Ok([Outcome::Refused(Refusal::PreconditionFailed | Refusal::NoSuchKey)]) => {
-                (ask, Some(Answer::Differs), false)
+            Ok([Outcome::Put { .. }]) => (request, Some(Response::Done), false),
+            Ok([Outcome::Rejected(Rejection::PreconditionFailed | Rejection::NoSuchKey)]) => {
+                (request, Some(Response::Mismatch), false)
             }
-            Ok([Outcome::Refused(Refusal::SessionEnded)]) => (ask, None, false),
+            Ok([Outcome::Rejected(Rejection::SessionEnded)]) => (request, None, false),
             Ok(other) => panic!("{other:?}"),
-            Err(crate::ProposeError::Closed) => (ask, None, true),
-            Err(_) => (ask, None, false),
+            Err(crate::ProposeError::Closed) => (request, None, true),
+            Err(_) => (request, None, false),
         }
     }
 }
@@ -144,7 +144,7 @@ struct Chaos {
 
 impl Chaos {
     /// Starts the clients of a node that has just started.
-    fn serve(&mut self, node: &MetadataNode) {
+    fn spawn_clients(&mut self, node: &MetadataNode) {
         for _ in 0..CLIENTS_PER_NODE {
             let (bucket, end) = (self.bucket, self.end);
             let (histories, values) = (self.histories.clone(), self.values.clone());
@@ -161,7 +161,7 @@ impl Chaos {
                     }
                 };
                 drop(node);
-                Customer { client, bucket, random, histories, values }.live(end).await;
+                Workload { client, bucket, random, histories, values }.run(end).await;
             });
         }
     }
@@ -169,7 +169,7 @@ impl Chaos {
 
 async fn chaos(cluster: &mut Cluster, voters: usize) -> (u64, usize) {
     let seed = cluster.seed;
-    let client = cluster.form(voters).await;
+    let client = cluster.bootstrap(voters).await;
     let create = Operation::CreateBucket {
         name: BucketName::new("chaos").unwrap(),
         owner: "root".into(),
@@ -187,18 +187,18 @@ async fn chaos(cluster: &mut Cluster, voters: usize) -> (u64, usize) {
         end: Instant::now() + Duration::from_secs(3 * FAULTS as u64 + 6),
     };
     for machine in 0..voters {
-        chaos.serve(&cluster.node(machine));
+        chaos.spawn_clients(&cluster.node(machine));
     }
     for _ in 0..FAULTS {
         tokio::time::sleep(Duration::from_millis(chaos.random.random_range(100..3000))).await;
         let down: Vec<_> = (0..voters).filter(|&n| cluster.machines[n].running.is_none()).collect();
         match chaos.random.random_range(0..8) {
-            0 => cluster.net.set_faults(STORM),
-            1 => cluster.net.set_faults(CALM),
-            2 => cluster.net.part(&[]),
+            0 => cluster.net.set_faults(LOSSY),
+            1 => cluster.net.set_faults(RELIABLE),
+            2 => cluster.net.partition(&[]),
             3 => {
-                let apart = chaos.random.random_range(0..voters);
-                cluster.net.part(&[apart]);
+                let isolated = chaos.random.random_range(0..voters);
+                cluster.net.partition(&[isolated]);
             }
             4 => {
                 let leads = |n: &usize| {
@@ -213,14 +213,14 @@ async fn chaos(cluster: &mut Cluster, voters: usize) -> (u64, usize) {
             _ => {
                 if let Some(&machine) = down.first() {
                     let node = cluster.start(machine).await.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-                    chaos.serve(&node);
+                    chaos.spawn_clients(&node);
                 }
             }
         }
     }
     // Stop the faults. Every node must now serve requests promptly.
-    cluster.net.set_faults(CALM);
-    cluster.net.part(&[]);
+    cluster.net.set_faults(RELIABLE);
+    cluster.net.partition(&[]);
     for machine in 0..voters {
         if cluster.machines[machine].running.is_none() {
             cluster.start(machine).await.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
@@ -240,12 +240,12 @@ async fn chaos(cluster: &mut Cluster, voters: usize) -> (u64, usize) {
         assert!(is_linearizable(events), "seed {seed}: the history of key {number} is not linearizable");
     }
     // All voters converge to the same state.
-    let mut stories = std::collections::BTreeSet::new();
+    let mut states = std::collections::BTreeSet::new();
     within(seed, "convergence of all voters", async {
         loop {
             let all: Vec<_> = (0..voters).map(|machine| cluster.node(machine).status()).collect();
-            stories = all.iter().map(|status| (status.applied_index, status.effects_hash)).collect();
-            if stories.len() == 1 {
+            states = all.iter().map(|status| (status.applied_index, status.effects_hash)).collect();
+            if states.len() == 1 {
                 return;
             }
             let at: std::collections::BTreeSet<_> = all.iter().map(|status| status.applied_index).collect();
@@ -254,7 +254,7 @@ async fn chaos(cluster: &mut Cluster, voters: usize) -> (u64, usize) {
         }
     })
     .await;
-    let hash = stories.first().expect("there are voters").1;
+    let hash = states.first().expect("there are voters").1;
     (u64::from_be_bytes(hash[..8].try_into().unwrap()), histories.values().map(Vec::len).sum())
 }
 

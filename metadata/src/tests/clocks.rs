@@ -9,7 +9,7 @@ use cairn_state_machine::rows::lock::{BucketLock, Retention, RetentionMode, Vers
 use cairn_state_machine::rows::object::{Attributes, ContentHeaders, Etag};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::session::SessionKind;
-use cairn_state_machine::{Operation, Outcome, Refusal};
+use cairn_state_machine::{Operation, Outcome, Rejection};
 
 use super::cluster::Cluster;
 use super::world::{World, gateway};
@@ -67,10 +67,10 @@ async fn put_for_an_hour(client: &Client, bucket: BucketId) -> (VersionId, WallT
 }
 
 /// Tries to delete the version and returns whether a lock prevented it.
-async fn is_kept(client: &Client, bucket: BucketId, version: VersionId) -> bool {
+async fn is_locked(client: &Client, bucket: BucketId, version: VersionId) -> bool {
     let (version, conditions) = (VersionChoice::Exactly(version), Conditions::default());
     match one(client, Operation::DeleteObject { bucket, key: key(), version, conditions, bypass: None }).await {
-        Outcome::Refused(Refusal::Locked) => true,
+        Outcome::Rejected(Rejection::Locked) => true,
         Outcome::Deleted { .. } => false,
         other => panic!("{other:?}"),
     }
@@ -83,7 +83,7 @@ fn set(clock: &AtomicU64, ahead_ms: u64) {
 #[test]
 fn leader_clock_far_ahead_affects_neither_locks_nor_timestamps() {
     Cluster::run(95, async |cluster| {
-        cluster.form(3).await;
+        cluster.bootstrap(3).await;
         let leader = cluster.leader().await;
         let client = cluster.node((leader + 1) % 3).client(SessionKind::Gateway).await.unwrap();
         let bucket = locked_bucket(&client).await;
@@ -91,7 +91,7 @@ fn leader_clock_far_ahead_affects_neither_locks_nor_timestamps() {
         set(&cluster.machines[leader].clock_ahead, TEN_YEARS_MS);
         for _ in 0..20 {
             tokio::time::sleep(Duration::from_secs(60)).await;
-            assert!(is_kept(&client, bucket, version).await);
+            assert!(is_locked(&client, bucket, version).await);
             let (_, date) = put(&client, bucket, None).await;
             assert!(date < until, "timestamp in the future: {date:?}, {until:?}");
         }
@@ -108,57 +108,57 @@ fn leader_clock_far_ahead_affects_neither_locks_nor_timestamps() {
         tokio::time::sleep(Duration::from_secs(300)).await;
         let (_, second) = put(&client, bucket, None).await;
         assert!(second.0 - first.0 >= 200_000, "time does not advance: {first:?}, {second:?}, after {before}");
-        assert!(is_kept(&client, bucket, version).await);
+        assert!(is_locked(&client, bucket, version).await);
         tokio::time::sleep(HOUR).await;
-        assert!(!is_kept(&client, bucket, version).await, "the retention has expired on every clock");
+        assert!(!is_locked(&client, bucket, version).await, "the retention has expired on every clock");
     });
 }
 
 #[test]
 fn time_follows_majority_of_clocks() {
     Cluster::run(96, async |cluster| {
-        cluster.form(3).await;
+        cluster.bootstrap(3).await;
         let leader = cluster.leader().await;
         let client = cluster.node(leader).client(SessionKind::Gateway).await.unwrap();
         let bucket = locked_bucket(&client).await;
         let (version, _) = put_for_an_hour(&client, bucket).await;
         // Advance the clocks by two hours one at a time, as after a long suspension.
         for machine in 0..3 {
-            assert!(is_kept(&client, bucket, version).await, "only {machine} clocks have advanced");
+            assert!(is_locked(&client, bucket, version).await, "only {machine} clocks have advanced");
             set(&cluster.machines[(leader + machine) % 3].clock_ahead, 2 * 3_600_000);
             tokio::time::sleep(Duration::from_secs(30)).await;
             if machine == 1 {
                 break;
             }
         }
-        assert!(!is_kept(&client, bucket, version).await);
+        assert!(!is_locked(&client, bucket, version).await);
     });
 }
 
 #[test]
 fn single_node_clock_jump_expires_no_lock_until_confirmed() {
     let mut world = World::new(97);
-    let (bucket, version, until) = world.live(async |world| {
+    let (bucket, version, until) = world.run(async |world| {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;
         let bucket = locked_bucket(&client).await;
         let (version, until) = put_for_an_hour(&client, bucket).await;
         set(&world.clock_ahead, TEN_YEARS_MS);
-        assert!(is_kept(&client, bucket, version).await);
+        assert!(is_locked(&client, bucket, version).await);
         assert!(put(&client, bucket, None).await.1.0 > TEN_YEARS_MS, "timestamps follow the wall clock");
         client.close().await;
         node.close().await.unwrap();
         (bucket, version, until)
     });
     // A restart does not confirm the clock.
-    world.live(async |world| {
+    world.run(async |world| {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;
         tokio::time::sleep(HOUR / 2).await;
-        assert!(is_kept(&client, bucket, version).await);
-        let believed = node.believe_clock().unwrap();
-        assert!(believed > until);
-        assert!(!is_kept(&client, bucket, version).await);
+        assert!(is_locked(&client, bucket, version).await);
+        let confirmed = node.confirm_clock().unwrap();
+        assert!(confirmed > until);
+        assert!(!is_locked(&client, bucket, version).await);
         client.close().await;
         node.close().await.unwrap();
     });

@@ -9,21 +9,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{ClusterId, DriveId, Entropy, NodeId};
-use cairn_journal::files::faulty::{FaultPlan, FaultyFiles};
-use cairn_lsm::{MemoryOverlays, RowsOptions};
-use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, Shell, VoterId};
+use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_lsm::{BTreeMemtableFactory, LsmOptions};
+use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, WriterMode};
 use cairn_state_machine::operation::NewDrive;
 use cairn_state_machine::rows::session::SessionKind;
-use cairn_state_machine::{FUNCTION_VERSION, Operation, Outcome};
+use cairn_state_machine::{Operation, Outcome, STATE_MACHINE_VERSION};
 use futures::future::BoxFuture;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::world::{PausedClock, dir, form};
+use super::world::{PausedClock, bootstrap, dir};
 use crate::{
-    Client, CutPolicy, HistoryPolicy, MetadataNode, NodeConfig, PeerCall, PeerError, Peers, Standing, StartError, Work,
+    BlockingMode, Client, FlushPolicy, MetadataNode, NodeConfig, PeerCall, PeerError, Peers, RetentionPolicy,
+    StartError, StartMode,
 };
 
 const DRIVES: u64 = 3;
@@ -35,19 +36,19 @@ pub(super) fn node_id(machine: usize) -> NodeId {
 
 /// The current behavior of the network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Weather {
-    pub(super) lost: u32,
-    pub(super) late: Duration,
+pub(super) struct NetworkFaults {
+    pub(super) loss_per_mille: u32,
+    pub(super) delay_max: Duration,
 }
 
-pub(super) const CALM: Weather = Weather { lost: 0, late: Duration::from_millis(2) };
-pub(super) const STORM: Weather = Weather { lost: 100, late: Duration::from_millis(60) };
+pub(super) const RELIABLE: NetworkFaults = NetworkFaults { loss_per_mille: 0, delay_max: Duration::from_millis(2) };
+pub(super) const LOSSY: NetworkFaults = NetworkFaults { loss_per_mille: 100, delay_max: Duration::from_millis(60) };
 
 #[derive(Debug)]
 struct State {
     nodes: BTreeMap<NodeId, MetadataNode>,
-    parts: BTreeMap<NodeId, u8>,
-    weather: Weather,
+    partitions: BTreeMap<NodeId, u8>,
+    faults: NetworkFaults,
     random: StdRng,
     calls: BTreeMap<PeerCall, u64>,
 }
@@ -56,7 +57,7 @@ struct State {
 pub(super) struct Net(Arc<Mutex<State>>);
 
 #[derive(Debug)]
-struct End {
+struct Endpoint {
     from: NodeId,
     net: Net,
 }
@@ -64,17 +65,17 @@ struct End {
 impl Net {
     fn new(seed: u64) -> Self {
         let random = StdRng::seed_from_u64(seed ^ 0x006e_6574);
-        let (nodes, parts) = (BTreeMap::new(), BTreeMap::new());
-        Self(Arc::new(Mutex::new(State { nodes, parts, weather: CALM, random, calls: BTreeMap::new() })))
+        let (nodes, partitions) = (BTreeMap::new(), BTreeMap::new());
+        Self(Arc::new(Mutex::new(State { nodes, partitions, faults: RELIABLE, random, calls: BTreeMap::new() })))
     }
 
-    pub(super) fn set_faults(&self, weather: Weather) {
-        self.0.lock().unwrap().weather = weather;
+    pub(super) fn set_faults(&self, faults: NetworkFaults) {
+        self.0.lock().unwrap().faults = faults;
     }
 
     /// Separates the named machines from all others. An empty list heals the partition.
-    pub(super) fn part(&self, apart: &[usize]) {
-        self.0.lock().unwrap().parts = apart.iter().map(|&machine| (node_id(machine), 1)).collect();
+    pub(super) fn partition(&self, isolated: &[usize]) {
+        self.0.lock().unwrap().partitions = isolated.iter().map(|&machine| (node_id(machine), 1)).collect();
     }
 
     pub(super) fn calls(&self) -> u64 {
@@ -85,14 +86,14 @@ impl Net {
         self.0.lock().unwrap().calls.get(&call).copied().unwrap_or(0)
     }
 
-    fn fate(&self, from: NodeId, to: NodeId) -> (Duration, bool) {
+    fn sample_delivery(&self, from: NodeId, to: NodeId) -> (Duration, bool) {
         let mut state = self.0.lock().unwrap();
-        let late = u64::try_from(state.weather.late.as_millis()).unwrap();
-        let late = state.random.random_range(0..=late);
-        let lost = state.weather.lost;
+        let delay = u64::try_from(state.faults.delay_max.as_millis()).unwrap();
+        let delay = state.random.random_range(0..=delay);
+        let lost = state.faults.loss_per_mille;
         let lost = state.random.random_range(0..1000) < lost;
-        let part = |node| state.parts.get(&node).copied().unwrap_or(0);
-        (Duration::from_millis(late), !lost && part(from) == part(to))
+        let partition = |node| state.partitions.get(&node).copied().unwrap_or(0);
+        (Duration::from_millis(delay), !lost && partition(from) == partition(to))
     }
 
     fn node(&self, id: NodeId) -> Option<MetadataNode> {
@@ -100,7 +101,7 @@ impl Net {
     }
 }
 
-impl Peers for End {
+impl Peers for Endpoint {
     fn call(
         &self,
         to: NodeId,
@@ -115,43 +116,43 @@ impl Peers for End {
             // Tasks that are still running on a powered-off machine cannot send.
             net.node(from).ok_or_else(|| lost("the connection"))?;
             *net.0.lock().unwrap().calls.entry(call).or_default() += 1;
-            let (late, arrives) = net.fate(from, to);
-            tokio::time::sleep(late).await;
+            let (delay, arrives) = net.sample_delivery(from, to);
+            tokio::time::sleep(delay).await;
             if !arrives {
                 tokio::time::sleep_until(begin + deadline).await;
                 return Err(lost("a call"));
             }
             let node = net.node(to).ok_or_else(|| lost("the connection"))?;
-            let (reply, answer) = oneshot::channel();
-            let asked = node.clone();
+            let (reply, response) = oneshot::channel();
+            let target = node.clone();
             // A delivered request is handled even if the caller has stopped waiting.
-            node.inner.tasks.spawn(async move { drop(reply.send(asked.answer(call, body).await)) });
+            node.inner.tasks.spawn(async move { drop(reply.send(target.handle_rpc(call, body).await)) });
             drop(node);
-            let answer = match tokio::time::timeout_at(begin + deadline, answer).await {
-                Ok(Ok(answer)) => answer?,
+            let response = match tokio::time::timeout_at(begin + deadline, response).await {
+                Ok(Ok(response)) => response?,
                 Ok(Err(_)) | Err(_) => return Err(lost("a response")),
             };
-            let (late, arrives) = net.fate(to, from);
-            tokio::time::sleep(late).await;
+            let (delay, arrives) = net.sample_delivery(to, from);
+            tokio::time::sleep(delay).await;
             if !arrives {
                 tokio::time::sleep_until(begin + deadline).await;
                 return Err(lost("a reply"));
             }
-            Ok(answer)
+            Ok(response)
         })
     }
 }
 
 /// A disk and, while it is running, its node.
 pub(super) struct Machine {
-    pub(super) files: FaultyFiles,
+    pub(super) files: FaultyFs,
     pub(super) member: u64,
-    pub(super) standing: Standing,
+    pub(super) start_mode: StartMode,
     pub(super) running: Option<MetadataNode>,
-    pub(super) function: u8,
+    pub(super) machine_version: u8,
     /// The wall clock offset in milliseconds.
     pub(super) clock_ahead: Arc<AtomicU64>,
-    lives: u64,
+    starts: u64,
 }
 
 pub(super) struct Cluster {
@@ -160,14 +161,14 @@ pub(super) struct Cluster {
     pub(super) machines: Vec<Machine>,
     pub(super) history_bytes: u64,
     /// The state machine version of machines that are added later.
-    pub(super) function: u8,
-    pub(super) scrub_every: Duration,
-    forgetful: bool,
+    pub(super) machine_version: u8,
+    pub(super) scrub_interval: Duration,
+    expect_empty_log: bool,
     entropy: Arc<SeededEntropy>,
 }
 
-fn blank_disk(seed: u64) -> FaultyFiles {
-    let files = FaultyFiles::new(seed, FaultPlan::default());
+fn blank_disk(seed: u64) -> FaultyFs {
+    let files = FaultyFs::new(seed, FaultPlan::default());
     for drive in 0..DRIVES {
         files.shared().create_dir_all(&dir(drive).join("runs")).unwrap();
         files.shared().sync_dir(&dir(drive)).unwrap();
@@ -185,9 +186,9 @@ impl Cluster {
             net: Net::new(seed),
             machines: Vec::new(),
             history_bytes: 1 << 30,
-            function: FUNCTION_VERSION,
-            scrub_every: Duration::from_secs(24 * 3600),
-            forgetful: false,
+            machine_version: STATE_MACHINE_VERSION,
+            scrub_interval: Duration::from_secs(24 * 3600),
+            expect_empty_log: false,
             entropy: SeededEntropy::new(seed),
         };
         runtime.block_on(body(&mut cluster))
@@ -199,11 +200,11 @@ impl Cluster {
         let machine = Machine {
             files,
             member: 0,
-            standing: Standing::Founder,
+            start_mode: StartMode::Bootstrap,
             running: None,
-            function: self.function,
+            machine_version: self.machine_version,
             clock_ahead: Arc::default(),
-            lives: 0,
+            starts: 0,
         };
         self.machines.push(machine);
         self.machines.len() - 1
@@ -212,36 +213,42 @@ impl Cluster {
     /// Starts a machine's node without waiting for it to be ready.
     pub(super) async fn start(&mut self, number: usize) -> Result<MetadataNode, StartError> {
         let node = node_id(number);
-        let (history_bytes, forgetful, scrub_every) = (self.history_bytes, self.forgetful, self.scrub_every);
+        let (history_bytes, expect_empty_log, scrub_interval) =
+            (self.history_bytes, self.expect_empty_log, self.scrub_interval);
         let machine = &mut self.machines[number];
         assert!(machine.running.is_none(), "machine {number} is already running");
-        machine.lives += 1;
+        machine.starts += 1;
         let files = machine.files.shared();
-        let wall = 1_000_000 + machine.lives * 1_000_000 + number as u64 * 77_000;
+        let wall = 1_000_000 + machine.starts * 1_000_000 + number as u64 * 77_000;
         let clock = Arc::new(PausedClock { start: Instant::now(), wall, ahead: machine.clock_ahead.clone() });
         let drives = (0..DRIVES).map(|n| LogDrive { id: DriveId(n), dir: dir(n), files: files.clone() }).collect();
         let identity = LogIdentity { cluster: ClusterId(7), node, voter: VoterId(machine.member) };
         let mut options = Options::new(clock.clone());
-        options.formed = machine.standing == Standing::Member && !forgetful;
+        options.initialized = machine.start_mode == StartMode::Restart && !expect_empty_log;
         options.copies_wanted = COPIES as u8;
         options.segment_bytes = 8 << 20;
         let entropy: Arc<dyn Entropy> = self.entropy.clone();
-        let (log, recovered) = OpLog::open(drives, identity, options, entropy.clone(), Shell::Task)
+        let (log, recovered) = OpLog::open(drives, identity, options, entropy.clone(), WriterMode::Task)
             .await
             .map_err(|error| StartError::Log(error.into()))?;
-        let rows =
-            RowsOptions { files, overlays: Arc::new(MemoryOverlays), entropy: entropy.clone(), cache_bytes: 1 << 20 };
+        let rows = LsmOptions {
+            files,
+            memtable_factory: Arc::new(BTreeMemtableFactory),
+            entropy: entropy.clone(),
+            cache_bytes: 1 << 20,
+        };
         let directories = (0..DRIVES).map(|drive| dir(drive).join("runs")).collect();
         let mut config = NodeConfig::new(node, machine.member, directories, COPIES);
-        config.work = Work::Inline;
-        config.standing = machine.standing;
-        config.peers = Arc::new(End { from: node, net: self.net.clone() });
-        config.cut = CutPolicy { overlay_bytes: 16 << 10, log_bytes: 32 << 10, garbage_age: Duration::from_secs(600) };
-        config.history = HistoryPolicy { age: Duration::from_secs(3600), bytes: history_bytes };
-        config.deadline = Duration::from_secs(5);
+        config.blocking = BlockingMode::Inline;
+        config.start_mode = machine.start_mode;
+        config.peers = Arc::new(Endpoint { from: node, net: self.net.clone() });
+        config.flush =
+            FlushPolicy { memtable_bytes: 16 << 10, log_bytes: 32 << 10, garbage_age: Duration::from_secs(600) };
+        config.retention = RetentionPolicy { age: Duration::from_secs(3600), bytes: history_bytes };
+        config.request_timeout = Duration::from_secs(5);
         config.piece_bytes = 1;
-        config.function = machine.function;
-        config.scrub_every = scrub_every;
+        config.version_max = machine.machine_version;
+        config.scrub_interval = scrub_interval;
         let started = MetadataNode::start(config, log, recovered, rows, clock, entropy).await?;
         machine.running = Some(started.clone());
         self.net.0.lock().unwrap().nodes.insert(node, started.clone());
@@ -250,11 +257,11 @@ impl Cluster {
 
     /// Starts a wiped machine under its old member id with the log's own check disabled. Returns whether the node
     /// detects the lost log.
-    pub(super) async fn start_forgetful(&mut self, number: usize) -> bool {
-        self.forgetful = true;
+    pub(super) async fn start_with_lost_log(&mut self, number: usize) -> bool {
+        self.expect_empty_log = true;
         let started = self.start(number).await;
-        self.forgetful = false;
-        matches!(started, Err(StartError::Forgotten { member }) if member == self.machines[number].member)
+        self.expect_empty_log = false;
+        matches!(started, Err(StartError::LogLost { member }) if member == self.machines[number].member)
     }
 
     pub(super) fn node(&self, number: usize) -> MetadataNode {
@@ -262,18 +269,18 @@ impl Cluster {
     }
 
     /// Bootstraps machine 0 and adds the others as voters.
-    pub(super) async fn form(&mut self, voters: usize) -> Client {
+    pub(super) async fn bootstrap(&mut self, voters: usize) -> Client {
         let first = self.add_machine();
         self.machines[first].member = super::world::VOTER;
         let node = self.start(first).await.unwrap();
-        assert!(matches!(node.ready().await, Err(StartError::NotFormed)));
-        node.form(form()).await.unwrap();
+        assert!(matches!(node.ready().await, Err(StartError::NotInitialized)));
+        node.bootstrap(bootstrap()).await.unwrap();
         node.ready().await.unwrap();
-        self.machines[first].standing = Standing::Member;
+        self.machines[first].start_mode = StartMode::Restart;
         let client = node.client(SessionKind::Gateway).await.unwrap();
         for _ in 1..voters {
             let machine = self.join(&client).await;
-            client.seat(self.machines[machine].member).await.unwrap();
+            client.promote(self.machines[machine].member).await.unwrap();
         }
         client
     }
@@ -291,10 +298,10 @@ impl Cluster {
     /// Adds a machine with an empty disk under a new member id.
     pub(super) async fn rejoin(&mut self, client: &Client, machine: usize) {
         self.machines[machine].member = client.admit(node_id(machine)).await.unwrap();
-        self.machines[machine].standing = Standing::Newcomer;
+        self.machines[machine].start_mode = StartMode::Join;
         let node = self.start(machine).await.unwrap();
         super::world::within(self.seed, "a new member", node.ready()).await.unwrap();
-        self.machines[machine].standing = Standing::Member;
+        self.machines[machine].start_mode = StartMode::Restart;
     }
 
     /// Simulates a power failure.

@@ -12,7 +12,7 @@ use cairn_lsm::run_set::RUNS_MAX;
 use cairn_state_machine::due_until;
 
 use super::world::{DRIVES, World, dir, gateway, until, value_of, write};
-use crate::{Client, HistoryPolicy, MetadataNode};
+use crate::{Client, MetadataNode, RetentionPolicy};
 
 /// Fails the sync of every compaction output that `fails` selects, until `stop_faults` is called.
 fn fail_compactions(world: &World, fails: fn(&Header) -> bool) {
@@ -55,9 +55,9 @@ fn run_files(world: &World) -> usize {
 #[test]
 fn failing_full_compactions_do_not_stop_flushes_collection_or_purging() {
     let mut world = World::new(60);
-    world.config.history = HistoryPolicy { age: Duration::ZERO, bytes: 0 };
+    world.config.retention = RetentionPolicy { age: Duration::ZERO, bytes: 0 };
     fail_compactions(&world, |header| header.after == LogIndex(0));
-    world.live(async |world| {
+    world.run(async |world| {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;
         flush_rounds(&node, &client, 0..99).await;
@@ -102,7 +102,7 @@ async fn assert_recovers(node: &MetadataNode, client: &Client) {
 
 #[test]
 fn full_run_set_recovers_when_compactions_work_again() {
-    World::new(61).live(async |world| {
+    World::new(61).run(async |world| {
         let (node, client) = start_with_full_run_set(world).await;
         world.files.stop_faults();
         assert_recovers(&node, &client).await;
@@ -112,13 +112,13 @@ fn full_run_set_recovers_when_compactions_work_again() {
 #[test]
 fn full_run_set_recovers_after_restart() {
     let mut world = World::new(62);
-    world.live_and_crash(async |world| drop(start_with_full_run_set(world).await));
+    world.run_and_crash(async |world| drop(start_with_full_run_set(world).await));
     world.files.stop_faults();
-    world.live_and_crash(async |world| {
+    world.run_and_crash(async |world| {
         let node = world.start().await.unwrap();
         assert_recovers(&node, &gateway(&node).await).await;
     });
-    world.live(async |world| {
+    world.run(async |world| {
         let node = world.start().await.unwrap();
         assert!(node.status().rows.runs < 12, "the compacted run set was checkpointed");
     });

@@ -15,21 +15,21 @@ const LIVES: usize = 6;
 
 /// The last value that a writer proposed and the last one that was acknowledged.
 #[derive(Debug, Clone, Copy, Default)]
-struct Known {
+struct Progress {
     acknowledged: u64,
     proposed: u64,
 }
 
-type Ledger = Arc<Mutex<BTreeMap<u64, Known>>>;
+type Ledger = Arc<Mutex<BTreeMap<u64, Progress>>>;
 
 async fn work(client: Client, writer: u64, ledger: Ledger, seed: u64) {
     let mut random = StdRng::seed_from_u64(seed ^ writer);
     loop {
         let value = {
             let mut ledger = ledger.lock().unwrap();
-            let known = ledger.entry(writer).or_default();
-            known.proposed += 1;
-            known.proposed
+            let progress = ledger.entry(writer).or_default();
+            progress.proposed += 1;
+            progress.proposed
         };
         // Two registers in one proposal: both change, or neither.
         let pair = vec![write(&format!("{writer}-left"), value), write(&format!("{writer}-right"), value)];
@@ -47,33 +47,33 @@ async fn work(client: Client, writer: u64, ledger: Ledger, seed: u64) {
 async fn check(node: &MetadataNode, ledger: &Ledger, seed: u64) {
     let client = gateway(node).await;
     let view = client.read().await.unwrap();
-    for (writer, known) in ledger.lock().unwrap().iter_mut() {
+    for (writer, progress) in ledger.lock().unwrap().iter_mut() {
         let left = value_of(&view, &format!("{writer}-left")).unwrap_or(0);
         let right = value_of(&view, &format!("{writer}-right")).unwrap_or(0);
         assert_eq!(left, right, "seed {seed}: a proposal was applied partially");
-        assert!(left >= known.acknowledged, "seed {seed}: writer {writer} has {known:?} but reads {left}");
-        assert!(left <= known.proposed, "seed {seed}: writer {writer} never wrote {left}");
+        assert!(left >= progress.acknowledged, "seed {seed}: writer {writer} has {progress:?} but reads {left}");
+        assert!(left <= progress.proposed, "seed {seed}: writer {writer} never wrote {left}");
         // A value that was read must survive from now on.
-        known.acknowledged = left;
+        progress.acknowledged = left;
     }
     client.close().await;
 }
 
 /// Restarts and crashes a node repeatedly, sometimes during startup.
-fn lives(seed: u64) -> Vec<(u64, u64)> {
+fn run_crashes(seed: u64) -> Vec<(u64, u64)> {
     let mut world = World::new(seed);
     let mut random = StdRng::seed_from_u64(seed);
     let ledger = Ledger::default();
     let mut trace = Vec::new();
     for _ in 0..LIVES {
-        let cut_in_start = random.random_ratio(1, 3);
-        if cut_in_start {
+        let crash_in_start = random.random_ratio(1, 3);
+        if crash_in_start {
             world.files.power_off_after(random.random_range(1..60));
         }
         let changes = random.random_range(1..1500);
-        world.live_and_crash(async |world| {
+        world.run_and_crash(async |world| {
             let Ok(node) = world.start().await else { return };
-            if !cut_in_start {
+            if !crash_in_start {
                 check(&node, &ledger, seed).await;
                 world.files.power_off_after(changes);
             }
@@ -84,7 +84,7 @@ fn lives(seed: u64) -> Vec<(u64, u64)> {
             futures::future::join_all(writers).await;
         });
     }
-    world.live(async |world| {
+    world.run(async |world| {
         let node = world.start().await.unwrap_or_else(|error| panic!("seed {seed}: the last start fails: {error}"));
         check(&node, &ledger, seed).await;
         let status = node.status();
@@ -99,19 +99,19 @@ fn lives(seed: u64) -> Vec<(u64, u64)> {
 fn acknowledged_proposals_survive_crashes_atomically() {
     let first: u64 = std::env::var("CAIRN_SEED").map_or(1000, |seed| seed.parse().unwrap());
     for seed in first..first + 25 {
-        let trace = std::panic::catch_unwind(|| lives(seed));
+        let trace = std::panic::catch_unwind(|| run_crashes(seed));
         assert!(trace.is_ok(), "CAIRN_SEED={seed} replays it");
     }
 }
 
 #[test]
 fn crash_run_is_deterministic() {
-    assert_eq!(lives(77), lives(77));
+    assert_eq!(run_crashes(77), run_crashes(77));
 }
 
 /// Writes until a compaction finishes or the power fails. Returns the number of disk changes until the compaction, if
 /// any, and the last acknowledged value.
-async fn write_until_merged(world: &mut World, power_off_after: Option<u64>) -> (Option<u64>, u64) {
+async fn write_until_compacted(world: &mut World, power_off_after: Option<u64>) -> (Option<u64>, u64) {
     let node = world.start().await.unwrap();
     let client = gateway(&node).await;
     if let Some(operations) = power_off_after {
@@ -136,13 +136,13 @@ async fn write_until_merged(world: &mut World, power_off_after: Option<u64>) -> 
 #[test]
 fn crash_at_any_point_of_compaction_loses_nothing() {
     const SEED: u64 = 50;
-    let (merged, _) = World::new(SEED).live(async |world| write_until_merged(world, None).await);
-    let merged = merged.expect("no power failure was scheduled");
+    let (compacted, _) = World::new(SEED).run(async |world| write_until_compacted(world, None).await);
+    let compacted = compacted.expect("no power failure was scheduled");
     // Covers writing the output, checkpointing it and deleting the inputs.
-    for operations in merged.saturating_sub(120)..merged + 5 {
+    for operations in compacted.saturating_sub(120)..compacted + 5 {
         let mut world = World::new(SEED);
-        let (_, acknowledged) = world.live_and_crash(async |world| write_until_merged(world, Some(operations)).await);
-        world.live(async |world| {
+        let (_, acknowledged) = world.run_and_crash(async |world| write_until_compacted(world, Some(operations)).await);
+        world.run(async |world| {
             let node = world.start().await.unwrap_or_else(|error| panic!("power off after {operations}: {error}"));
             let last = value_of(&gateway(&node).await.read().await.unwrap(), "last").unwrap();
             assert!(last == acknowledged || last == acknowledged + 1, "after {operations}: {last}, {acknowledged}");

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cairn_state_machine::rows::session::SessionKind;
 
-use super::cluster::{Cluster, STORM};
+use super::cluster::{Cluster, LOSSY};
 use super::world::{until, value_of, within, write};
 use crate::{Client, PeerCall};
 
@@ -25,7 +25,7 @@ async fn fill(cluster: &Cluster, client: &Client, from: u64) -> u64 {
     value
 }
 
-async fn same_rows(cluster: &Cluster, machines: &[usize]) {
+async fn wait_for_convergence(cluster: &Cluster, machines: &[usize]) {
     within(cluster.seed, "convergence of the rows", async {
         loop {
             let all: std::collections::BTreeSet<_> = machines
@@ -44,31 +44,31 @@ async fn same_rows(cluster: &Cluster, machines: &[usize]) {
 
 #[test]
 fn new_member_receives_snapshot_after_log_purge() {
-    for (seed, stormy) in [(40, false), (41, true)] {
+    for (seed, lossy) in [(40, false), (41, true)] {
         Cluster::run(seed, async |cluster| {
             cluster.history_bytes = 0;
-            let client = cluster.form(3).await;
+            let client = cluster.bootstrap(3).await;
             let value = fill(cluster, &client, 0).await;
-            if stormy {
-                cluster.net.set_faults(STORM);
+            if lossy {
+                cluster.net.set_faults(LOSSY);
             }
-            let newcomer = cluster.join(&client).await;
-            cluster.net.set_faults(super::cluster::CALM);
-            let there = cluster.node(newcomer).client(SessionKind::Gateway).await.unwrap();
-            assert_eq!(value_of(&there.read().await.unwrap(), "last"), Some(value));
-            let status = cluster.node(newcomer).status();
+            let learner = cluster.join(&client).await;
+            cluster.net.set_faults(super::cluster::RELIABLE);
+            let remote = cluster.node(learner).client(SessionKind::Gateway).await.unwrap();
+            assert_eq!(value_of(&remote.read().await.unwrap(), "last"), Some(value));
+            let status = cluster.node(learner).status();
             assert!(status.run_index > status.purged_index || status.run_index.0 > 0, "{status:?}");
-            client.seat(cluster.machines[newcomer].member).await.unwrap();
-            same_rows(cluster, &[0, 1, 2, newcomer]).await;
+            client.promote(cluster.machines[learner].member).await.unwrap();
+            wait_for_convergence(cluster, &[0, 1, 2, learner]).await;
             // It then flushes on its own and restarts from its own disk.
             let value = fill(cluster, &client, value).await;
-            drop(there);
-            cluster.kill(newcomer).await;
-            let node = cluster.start(newcomer).await.unwrap();
+            drop(remote);
+            cluster.kill(learner).await;
+            let node = cluster.start(learner).await.unwrap();
             within(seed, "a start", node.ready()).await.unwrap();
-            let there = node.client(SessionKind::Gateway).await.unwrap();
-            assert_eq!(value_of(&there.read().await.unwrap(), "last"), Some(value));
-            same_rows(cluster, &[0, 1, 2, newcomer]).await;
+            let remote = node.client(SessionKind::Gateway).await.unwrap();
+            assert_eq!(value_of(&remote.read().await.unwrap(), "last"), Some(value));
+            wait_for_convergence(cluster, &[0, 1, 2, learner]).await;
         });
     }
 }
@@ -78,30 +78,31 @@ fn lagging_voter_replaces_its_runs_with_snapshot() {
     for seed in 42..46 {
         Cluster::run(seed, async |cluster| {
             cluster.history_bytes = 0;
-            let client = cluster.form(3).await;
+            let client = cluster.bootstrap(3).await;
             let value = fill(cluster, &client, 0).await;
-            let away = (1 + cluster.leader().await) % 3;
-            let at = cluster.node(away).status().applied_index;
-            let client = if away == 0 { cluster.node(1).client(SessionKind::Gateway).await.unwrap() } else { client };
+            let lagging = (1 + cluster.leader().await) % 3;
+            let at = cluster.node(lagging).status().applied_index;
+            let client =
+                if lagging == 0 { cluster.node(1).client(SessionKind::Gateway).await.unwrap() } else { client };
             // The voter is either partitioned or powered off.
             let off = seed % 2 == 0;
             if off {
-                cluster.kill(away).await
+                cluster.kill(lagging).await
             } else {
-                cluster.net.part(&[away])
+                cluster.net.partition(&[lagging])
             }
             let value = fill(cluster, &client, value).await;
             if off {
-                drop(cluster.start(away).await.unwrap())
+                drop(cluster.start(lagging).await.unwrap())
             } else {
-                cluster.net.part(&[])
+                cluster.net.partition(&[])
             }
-            let node = cluster.node(away);
+            let node = cluster.node(lagging);
             until(seed, &node, "the snapshot", |status| status.purged_index > at).await;
-            let there = node.client(SessionKind::Gateway).await.unwrap();
-            assert_eq!(value_of(&there.read().await.unwrap(), "last"), Some(value));
-            there.propose(vec![write("last", value + 1)]).await.unwrap();
-            same_rows(cluster, &[0, 1, 2]).await;
+            let remote = node.client(SessionKind::Gateway).await.unwrap();
+            assert_eq!(value_of(&remote.read().await.unwrap(), "last"), Some(value));
+            remote.propose(vec![write("last", value + 1)]).await.unwrap();
+            wait_for_convergence(cluster, &[0, 1, 2]).await;
         });
     }
 }
@@ -112,61 +113,61 @@ fn snapshot_transfer_survives_power_failure() {
         let seed = 50;
         Cluster::run(seed, async |cluster| {
             cluster.history_bytes = 0;
-            let client = cluster.form(3).await;
+            let client = cluster.bootstrap(3).await;
             let value = fill(cluster, &client, 0).await;
-            let away = (1 + cluster.leader().await) % 3;
-            let client = cluster.node((away + 1) % 3).client(SessionKind::Gateway).await.unwrap();
-            cluster.kill(away).await;
+            let lagging = (1 + cluster.leader().await) % 3;
+            let client = cluster.node((lagging + 1) % 3).client(SessionKind::Gateway).await.unwrap();
+            cluster.kill(lagging).await;
             let value = fill(cluster, &client, value).await;
-            cluster.start(away).await.unwrap();
-            cluster.machines[away].files.power_off_after(operations);
+            cluster.start(lagging).await.unwrap();
+            cluster.machines[lagging].files.power_off_after(operations);
             tokio::time::sleep(Duration::from_secs(4)).await;
-            cluster.kill(away).await;
-            let node = cluster.start(away).await.unwrap_or_else(|error| panic!("after {operations}: {error}"));
+            cluster.kill(lagging).await;
+            let node = cluster.start(lagging).await.unwrap_or_else(|error| panic!("after {operations}: {error}"));
             within(seed, "a start", node.ready()).await.unwrap_or_else(|error| panic!("after {operations}: {error}"));
-            let there = node.client(SessionKind::Gateway).await.unwrap();
-            assert_eq!(value_of(&there.read().await.unwrap(), "last"), Some(value), "after {operations}");
-            same_rows(cluster, &[0, 1, 2]).await;
+            let remote = node.client(SessionKind::Gateway).await.unwrap();
+            assert_eq!(value_of(&remote.read().await.unwrap(), "last"), Some(value), "after {operations}");
+            wait_for_convergence(cluster, &[0, 1, 2]).await;
         });
     }
 }
 
 #[test]
 fn interrupted_snapshot_transfer_resumes() {
-    let pieces = |cut_off: bool| {
+    let pieces = |interrupt: bool| {
         Cluster::run(47, async |cluster| {
             cluster.history_bytes = 0;
-            let client = cluster.form(3).await;
-            let away = 1;
-            let client = if cluster.leader().await == away {
+            let client = cluster.bootstrap(3).await;
+            let lagging = 1;
+            let client = if cluster.leader().await == lagging {
                 cluster.node(0).client(SessionKind::Gateway).await.unwrap()
             } else {
                 client
             };
-            cluster.kill(away).await;
+            cluster.kill(lagging).await;
             for n in 0..40 {
                 let wide = (0..100).map(|m| write(&format!("wide{}", n * 100 + m), m)).collect();
                 client.propose(wide).await.unwrap();
             }
             let value = fill(cluster, &client, 0).await;
             let before = cluster.net.calls_of(PeerCall::Run);
-            cluster.start(away).await.unwrap();
+            cluster.start(lagging).await.unwrap();
             within(47, "some pieces", async {
                 while cluster.net.calls_of(PeerCall::Run) < before + 3 {
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
             })
             .await;
-            if cut_off {
+            if interrupt {
                 // Longer than all retries of one piece.
-                cluster.net.part(&[away]);
+                cluster.net.partition(&[lagging]);
                 tokio::time::sleep(Duration::from_secs(60)).await;
-                cluster.net.part(&[]);
+                cluster.net.partition(&[]);
             }
-            let node = cluster.node(away);
+            let node = cluster.node(lagging);
             within(47, "the snapshot", node.ready()).await.unwrap();
-            let there = node.client(SessionKind::Gateway).await.unwrap();
-            assert_eq!(value_of(&there.read().await.unwrap(), "last"), Some(value));
+            let remote = node.client(SessionKind::Gateway).await.unwrap();
+            assert_eq!(value_of(&remote.read().await.unwrap(), "last"), Some(value));
             cluster.net.calls_of(PeerCall::Run) - before
         })
     };

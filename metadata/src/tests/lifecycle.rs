@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use cairn_core::BucketName;
 use cairn_state_machine::rows::bucket::Versioning;
-use cairn_state_machine::{Operation, Outcome, Refusal};
+use cairn_state_machine::{Operation, Outcome, Rejection};
 
 use super::world::{World, gateway, until, value_of, within, write};
-use crate::session::Session;
+use crate::client::session::Session;
 use crate::{NodeFailure, ProposeError, ReadError, StartError, View, query};
 
 #[test]
 fn acknowledged_write_is_readable_immediately_and_after_restart() {
     let mut world = World::new(1);
-    let hash = world.live(async |world| {
+    let hash = world.run(async |world| {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;
         for value in 0..20 {
@@ -31,7 +31,7 @@ fn acknowledged_write_is_readable_immediately_and_after_restart() {
         node.close().await.unwrap();
         (status.applied_index, status.effects_hash)
     });
-    world.live(async |world| {
+    world.run(async |world| {
         let node = world.start().await.unwrap();
         let status = node.status();
         assert!(status.applied_index > hash.0);
@@ -45,7 +45,7 @@ fn acknowledged_write_is_readable_immediately_and_after_restart() {
 #[test]
 fn view_sees_buckets_at_its_index() {
     let mut world = World::new(9);
-    world.live(async |world| {
+    world.run(async |world| {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;
         let name = BucketName::new("bucket").unwrap();
@@ -54,13 +54,13 @@ fn view_sees_buckets_at_its_index() {
         assert_eq!(find(&before), None);
         let create = Operation::CreateBucket { name: name.clone(), owner: "root".into(), lock: None, acl: None };
         client.propose(vec![create]).await.unwrap();
-        let made = client.read().await.unwrap();
-        let (id, _) = find(&made).unwrap();
+        let created = client.read().await.unwrap();
+        let (id, _) = find(&created).unwrap();
         client.propose(vec![Operation::SetVersioning { id, versioning: Versioning::Enabled }]).await.unwrap();
         let now = client.read().await.unwrap();
         for _ in 0..2 {
             assert_eq!(find(&now), Some((id, Versioning::Enabled)));
-            assert_eq!(find(&made), Some((id, Versioning::Off)));
+            assert_eq!(find(&created), Some((id, Versioning::Off)));
             assert_eq!(find(&before), None);
         }
     });
@@ -68,9 +68,9 @@ fn view_sees_buckets_at_its_index() {
 
 #[test]
 fn log_is_deterministic() {
-    let life = |seed| {
+    let run = |seed| {
         let mut world = World::new(seed);
-        world.live(async |world| {
+        world.run(async |world| {
             let node = world.start().await.unwrap();
             let client = gateway(&node).await;
             let writers = (0..8).map(|writer: u64| {
@@ -89,14 +89,14 @@ fn log_is_deterministic() {
             (status.applied_index, status.run_index, status.effects_hash, status.log.groups)
         })
     };
-    assert_eq!(life(7), life(7));
-    assert_ne!(life(7).2, life(8).2, "the rows contain random session ids");
+    assert_eq!(run(7), run(7));
+    assert_ne!(run(7).2, run(8).2, "the rows contain random session ids");
 }
 
 #[test]
 fn commits_and_reads_wait_for_no_timer() {
     let mut world = World::new(2);
-    world.live(async |world| {
+    world.run(async |world| {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;
         let begin = tokio::time::Instant::now();
@@ -117,7 +117,7 @@ fn commits_and_reads_wait_for_no_timer() {
 #[test]
 fn reads_are_linearizable() {
     let mut world = World::new(3);
-    world.live(async |world| {
+    world.run(async |world| {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;
         let acknowledged = Arc::new(std::sync::atomic::AtomicU64::new(0));
@@ -147,7 +147,7 @@ fn reads_are_linearizable() {
 #[test]
 fn duplicate_request_has_one_effect() {
     let mut world = World::new(4);
-    world.live(async |world| {
+    world.run(async |world| {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;
         let name = BucketName::new("once").unwrap();
@@ -162,31 +162,32 @@ fn duplicate_request_has_one_effect() {
         assert!(again.index > first.index);
         session.window().end(number);
         let other = client.propose(create.to_vec()).await.unwrap();
-        assert!(matches!(other[..], [Outcome::Refused(Refusal::BucketExists { .. })]));
+        assert!(matches!(other[..], [Outcome::Rejected(Rejection::BucketExists { .. })]));
     });
 }
 
 #[test]
 fn bootstrap_is_idempotent_and_rejects_other_cluster() {
     let mut world = World::new(5);
-    world.live(async |world| {
+    world.run(async |world| {
         let node = world.start().await.unwrap();
-        node.form(super::world::form()).await.unwrap();
-        let Operation::Form { node: id, zone, drives, standard, access_key, sealed_secret, voter, .. } =
-            super::world::form()
+        node.bootstrap(super::world::bootstrap()).await.unwrap();
+        let Operation::Bootstrap { node: id, zone, drives, standard, access_key, encrypted_secret, voter, .. } =
+            super::world::bootstrap()
         else {
             unreachable!()
         };
         let cluster = cairn_core::ClusterId(8);
-        let other = Operation::Form { cluster, node: id, zone, drives, standard, access_key, sealed_secret, voter };
-        assert_eq!(node.form(other).await, Err(ProposeError::Refused(Refusal::AlreadyFormed)));
+        let other =
+            Operation::Bootstrap { cluster, node: id, zone, drives, standard, access_key, encrypted_secret, voter };
+        assert_eq!(node.bootstrap(other).await, Err(ProposeError::Rejected(Rejection::AlreadyBootstrapped)));
     });
 }
 
 #[test]
 fn entry_of_newer_version_stops_node_and_prevents_restart() {
     let mut world = World::new(6);
-    world.live(async |world| {
+    world.run(async |world| {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;
         client.propose(vec![write("a", 1)]).await.unwrap();
@@ -204,7 +205,7 @@ fn entry_of_newer_version_stops_node_and_prevents_restart() {
         let closed = within(6, "closing the failed node", node.close()).await;
         assert!(matches!(closed, Err(NodeFailure::Entry { .. })), "{closed:?}");
     });
-    world.live(async |world| {
+    world.run(async |world| {
         let error = world.start().await.expect_err("it must not start");
         assert!(matches!(error, StartError::Stopped(NodeFailure::Entry { .. })), "{error}");
     });
@@ -213,7 +214,7 @@ fn entry_of_newer_version_stops_node_and_prevents_restart() {
 #[test]
 fn oversized_proposal_and_closed_node_return_errors() {
     let mut world = World::new(9);
-    world.live(async |world| {
+    world.run(async |world| {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;
         let many = (0..5000).map(|n| write("a", n)).collect();
@@ -229,15 +230,15 @@ fn oversized_proposal_and_closed_node_return_errors() {
 #[test]
 fn concurrent_proposals_are_batched() {
     let mut world = World::new(10);
-    world.live(async |world| {
+    world.run(async |world| {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;
         let before = node.status().last_index;
-        let crowd = (0..1500).map(|n| {
+        let requests = (0..1500).map(|n| {
             let client = client.clone();
             async move { client.propose(vec![write(&format!("r{}", n % 7), n)]).await.unwrap() }
         });
-        within(10, "more proposals than the window holds", futures::future::join_all(crowd)).await;
+        within(10, "more proposals than the window holds", futures::future::join_all(requests)).await;
         let entries = node.status().last_index.0 - before.0;
         assert!(entries < 30, "{entries} entries");
     });
@@ -249,7 +250,7 @@ fn concurrent_proposals_are_batched() {
 fn read_only_log_serves_reads_and_rejects_writes() {
     let mut world = World::new(9);
     world.drives = 2;
-    world.live_and_crash(async |world| {
+    world.run_and_crash(async |world| {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;
         for value in 0..40 {
@@ -257,30 +258,30 @@ fn read_only_log_serves_reads_and_rejects_writes() {
         }
     });
     world.drives = 1;
-    let refused = world.live(async |world| world.start().await.map(drop).unwrap_err());
-    assert!(matches!(refused, StartError::ReadOnly { .. }), "read-only mode must be enabled explicitly: {refused}");
-    world.config.serve_covered = true;
-    for life in 0..2 {
-        world.live_and_crash(async |world| {
+    let error = world.run(async |world| world.start().await.map(drop).unwrap_err());
+    assert!(matches!(error, StartError::ReadOnly { .. }), "read-only mode must be enabled explicitly: {error}");
+    world.config.allow_read_only = true;
+    for incarnation in 0..2 {
+        world.run_and_crash(async |world| {
             let node = world.start().await.unwrap();
-            let covered = node.covered().expect("it is read-only").clone();
-            assert_eq!((covered.copies, covered.missing.len()), (2, 1));
+            let read_only = node.read_only().expect("it is read-only").clone();
+            assert_eq!((read_only.copies, read_only.missing.len()), (2, 1));
             let client = gateway(&node).await;
             let view = client.read().await.unwrap();
-            assert_eq!(value_of(&view, "a"), Some(39), "start {life}");
-            let refused = client.propose(vec![write("a", 99)]).await.unwrap_err();
-            assert_eq!(refused, ProposeError::ReadOnly(covered));
+            assert_eq!(value_of(&view, "a"), Some(39), "start {incarnation}");
+            let error = client.propose(vec![write("a", 99)]).await.unwrap_err();
+            assert_eq!(error, ProposeError::ReadOnly(read_only));
             assert!(node.read_log(node.status().applied_index).await.is_ok());
-            if life == 0 {
+            if incarnation == 0 {
                 client.close().await;
                 node.close().await.unwrap();
             }
         });
     }
     world.drives = 2;
-    world.live(async |world| {
+    world.run(async |world| {
         let node = world.start().await.unwrap();
-        assert!(node.covered().is_none());
+        assert!(node.read_only().is_none());
         let client = gateway(&node).await;
         assert_eq!(value_of(&client.read().await.unwrap(), "a"), Some(39));
         client.propose(vec![write("a", 40)]).await.unwrap();

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use cairn_core::{BucketName, LogIndex};
 use cairn_state_machine::rows::session::SessionKind;
-use cairn_state_machine::{Operation, Refusal};
+use cairn_state_machine::{Operation, Rejection};
 
 use super::cluster::Cluster;
 use super::world::{World, gateway, until, within, write};
-use crate::{HistoryPolicy, LogContent, LogEntry, LogReadError, MetadataNode, authorship};
+use crate::{LogContent, LogEntry, LogReadError, MetadataNode, RetentionPolicy, principal};
 
 /// Every entry from an index on.
 async fn read_all(node: &MetadataNode, from: LogIndex) -> Vec<LogEntry> {
@@ -31,8 +31,8 @@ fn writers(entries: &[LogEntry]) -> Vec<(u64, Option<String>)> {
         let LogContent::Batch(batch) = &entry.content else { continue };
         for proposal in &batch.proposals {
             for (place, operation) in proposal.operations.iter().enumerate() {
-                let Operation::PutAccessKey { sealed_secret, .. } = operation else { continue };
-                let value = u64::from_be_bytes(sealed_secret.as_slice().try_into().unwrap());
+                let Operation::PutAccessKey { encrypted_secret, .. } = operation else { continue };
+                let value = u64::from_be_bytes(encrypted_secret.as_slice().try_into().unwrap());
                 found.push((value, proposal.author(place).map(str::to_owned)));
             }
         }
@@ -47,11 +47,11 @@ fn bucket(name: &str) -> Operation {
 #[test]
 fn log_records_authors_and_rejections() {
     let mut world = World::new(70);
-    let refused_at = world.live(async |world| {
+    let rejected_at = world.run(async |world| {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;
-        let signed = authorship::of_request(async {
-            authorship::sign("AKIAONE");
+        let signed = principal::request_scope(async {
+            principal::set("AKIAONE");
             client.propose(vec![write("a", 1), bucket("one-name")]).await.unwrap();
             client.propose(vec![bucket("one-name"), write("a", 2)]).await.unwrap();
         });
@@ -64,34 +64,34 @@ fn log_records_authors_and_rejections() {
         let key = Some("AKIAONE".to_owned());
         assert_eq!(writers(&entries), [(1, key.clone()), (2, key), (3, None)]);
         // The initial membership entry has no recorded outcomes.
-        let has_some = |entry: &&LogEntry| entry.refused.as_ref().is_some_and(|refused| !refused.is_empty());
-        let refused: Vec<_> = entries.iter().filter(has_some).collect();
-        let [refused] = refused[..] else { panic!("expected one entry with a rejection: {refused:?}") };
-        let [(0, 0, Refusal::BucketExists { .. })] = refused.refused.as_ref().unwrap()[..] else {
-            panic!("{:?}", refused.refused);
+        let has_some = |entry: &&LogEntry| entry.rejected.as_ref().is_some_and(|rejected| !rejected.is_empty());
+        let rejected: Vec<_> = entries.iter().filter(has_some).collect();
+        let [rejected] = rejected[..] else { panic!("expected one entry with a rejection: {rejected:?}") };
+        let [(0, 0, Rejection::BucketExists { .. })] = rejected.rejected.as_ref().unwrap()[..] else {
+            panic!("{:?}", rejected.rejected);
         };
-        refused.index
+        rejected.index
     });
     world.files.crash();
-    world.live(async |world| {
+    world.run(async |world| {
         let node = world.start().await.unwrap();
-        let entries = read_all(&node, refused_at).await;
-        assert_eq!(entries[0].refused.as_ref().unwrap().len(), 1, "replay restores the rejection");
+        let entries = read_all(&node, rejected_at).await;
+        assert_eq!(entries[0].rejected.as_ref().unwrap().len(), 1, "replay restores the rejection");
     });
 }
 
 #[test]
 fn reading_purged_entries_reports_first_index() {
     let mut world = World::new(71);
-    world.config.history = HistoryPolicy { age: Duration::ZERO, bytes: 0 };
-    world.live(async |world| {
+    world.config.retention = RetentionPolicy { age: Duration::ZERO, bytes: 0 };
+    world.run(async |world| {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;
         for value in 0..300 {
             client.propose(vec![write("k", value), write("l", value)]).await.unwrap();
         }
         until(71, &node, "a purge", |status| status.purged_index.0 > 0).await;
-        let Err(LogReadError::Gone { first }) = node.read_log(LogIndex(0)).await else {
+        let Err(LogReadError::Purged { first }) = node.read_log(LogIndex(0)).await else {
             panic!("the entry was not purged")
         };
         assert!(first.0 > 1);
@@ -104,17 +104,17 @@ fn reading_purged_entries_reports_first_index() {
 #[test]
 fn log_reader_is_woken_by_new_entry() {
     let mut world = World::new(72);
-    world.live(async |world| {
+    world.run(async |world| {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;
         let next = LogIndex(client.read().await.unwrap().index().0 + 1);
-        let (waiting, began) = (node.until_applied(next), tokio::time::Instant::now());
+        let (waiting, started) = (node.wait_applied(next), tokio::time::Instant::now());
         let propose = async {
             tokio::time::sleep(Duration::from_secs(2)).await;
             client.propose(vec![write("a", 1)]).await.unwrap();
         };
         within(72, "the next entry", async { tokio::join!(waiting, propose) }).await;
-        assert!(began.elapsed() < Duration::from_millis(2100), "{:?}", began.elapsed());
+        assert!(started.elapsed() < Duration::from_millis(2100), "{:?}", started.elapsed());
         assert_eq!(writers(&node.read_log(next).await.unwrap().entries), [(1, None)]);
     });
 }
@@ -122,19 +122,19 @@ fn log_reader_is_woken_by_new_entry() {
 #[test]
 fn authors_are_replicated_to_every_member() {
     Cluster::run(73, async |cluster| {
-        let client = cluster.form(3).await;
+        let client = cluster.bootstrap(3).await;
         let leader = cluster.leader().await;
         let follower = cluster.node((leader + 1) % 3);
-        let there = follower.client(SessionKind::Gateway).await.unwrap();
-        let signed = authorship::of_request(async {
-            authorship::sign("AKIATHERE");
-            there.propose(vec![write("a", 7)]).await.unwrap();
+        let remote = follower.client(SessionKind::Gateway).await.unwrap();
+        let signed = principal::request_scope(async {
+            principal::set("AKIATHERE");
+            remote.propose(vec![write("a", 7)]).await.unwrap();
         });
         signed.await;
         let index = client.read().await.unwrap().index();
         for machine in 0..3 {
             let node = &cluster.node(machine);
-            node.until_applied(index).await;
+            node.wait_applied(index).await;
             let found = writers(&read_all(node, LogIndex(0)).await);
             assert_eq!(found, [(7, Some("AKIATHERE".to_owned()))], "machine {machine}");
         }

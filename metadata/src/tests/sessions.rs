@@ -8,7 +8,7 @@ use cairn_state_machine::rows::session::{Lease, LeaseRow, SessionKind, SessionRo
 use cairn_state_machine::{Operation, Outcome, Row};
 
 use super::world::{NODE, World, gateway, within, write};
-use crate::view::RowsAt;
+use crate::client::view::RowsAt;
 use crate::{MetadataNode, ProposeError};
 
 fn session(node: &MetadataNode, id: SessionId) -> Option<SessionRow> {
@@ -18,7 +18,7 @@ fn session(node: &MetadataNode, id: SessionId) -> Option<SessionRow> {
 #[test]
 fn idle_session_is_renewed_with_few_entries() {
     let mut world = World::new(20);
-    world.live(async |world| {
+    world.run(async |world| {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;
         let before = node.status().last_index.0;
@@ -35,7 +35,7 @@ fn idle_session_is_renewed_with_few_entries() {
 #[test]
 fn dropping_last_client_clone_ends_session() {
     let mut world = World::new(21);
-    world.live(async |world| {
+    world.run(async |world| {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;
         let id = client.session();
@@ -51,12 +51,12 @@ fn dropping_last_client_clone_ends_session() {
 #[test]
 fn tickets_and_views_hold_back_watermarks() {
     let mut world = World::new(22);
-    world.live(async |world| {
+    world.run(async |world| {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;
         let first = client.begin_write();
         let second = client.begin_write();
-        let third = first.another();
+        let third = first.next_id();
         assert_eq!((first.id().counter, second.id().counter, third.counter), (1, 2, 3));
         assert_eq!(third.session, client.session());
         let view = client.read().await.unwrap();
@@ -66,23 +66,23 @@ fn tickets_and_views_hold_back_watermarks() {
             tokio::time::sleep(Duration::from_secs(12)).await;
             session(&node, client.session()).unwrap()
         };
-        assert_eq!((row().await.commits_from, row().await.reads_from), (1, view.index()));
+        assert_eq!((row().await.write_watermark, row().await.read_watermark), (1, view.index()));
         drop((first, view));
-        assert_eq!((row().await.commits_from, row().await.reads_from), (2, clone.index()));
+        assert_eq!((row().await.write_watermark, row().await.read_watermark), (2, clone.index()));
         let held = clone.index();
         drop((second, clone));
         let free = row().await;
-        assert_eq!(free.commits_from, 4);
-        assert!(free.reads_from > held);
+        assert_eq!(free.write_watermark, 4);
+        assert!(free.read_watermark > held);
         let view = client.read_stale();
-        assert!(view.index() >= free.reads_from);
+        assert!(view.index() >= free.read_watermark);
     });
 }
 
 #[test]
 fn client_replaces_ended_session() {
     let mut world = World::new(23);
-    world.live(async |world| {
+    world.run(async |world| {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;
         let id = client.session();
@@ -103,14 +103,14 @@ fn client_replaces_ended_session() {
 #[test]
 fn only_unrenewed_session_expires() {
     let mut world = World::new(24);
-    world.live(async |world| {
+    world.run(async |world| {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;
         let silent = SessionId(0xDEAD);
-        node.inner.own_session(silent);
+        node.inner.add_own_session(silent);
         let register = Operation::RegisterSession { id: silent, kind: SessionKind::Repair, node: NODE };
         node.inner.proposer.without_session(&[register]).await.unwrap();
-        let term = node.inner.config.sessions.term;
+        let term = node.inner.config.sessions.timeout;
         tokio::time::sleep(term - Duration::from_secs(1)).await;
         assert!(session(&node, silent).is_some(), "the session has not timed out yet");
         tokio::time::sleep(term / 2).await;
@@ -122,14 +122,14 @@ fn only_unrenewed_session_expires() {
 #[test]
 fn restart_ends_sessions_of_previous_process() {
     let mut world = World::new(25);
-    let old = world.live_and_crash(async |world| {
+    let old = world.run_and_crash(async |world| {
         let node = world.start().await.unwrap();
         let client = node.client(SessionKind::Repair).await.unwrap();
         let take = Operation::TakeLease { lease: Lease::Repair, session: client.session() };
         assert_eq!(client.propose(vec![take]).await.unwrap(), [Outcome::Done]);
         client.session()
     });
-    world.live(async |world| {
+    world.run(async |world| {
         let node = within(25, "a start", world.start()).await.unwrap();
         assert_eq!(session(&node, old), None);
         assert_eq!(LeaseRow::get(&RowsAt(node.inner.rows.view()), &Lease::Repair).unwrap(), None);
@@ -142,11 +142,11 @@ fn restart_ends_sessions_of_previous_process() {
 #[test]
 fn session_for_unknown_node_is_rejected() {
     let mut world = World::new(26);
-    world.live(async |world| {
+    world.run(async |world| {
         let node = world.start().await.unwrap();
         let register = Operation::RegisterSession { id: SessionId(1), kind: SessionKind::Gateway, node: NodeId(0xBAD) };
-        let answer = node.inner.proposer.without_session(&[register]).await.unwrap();
-        assert!(matches!(answer.outcomes[..], [Outcome::Refused(_)]));
-        assert!(answer.index > LogIndex(0));
+        let response = node.inner.proposer.without_session(&[register]).await.unwrap();
+        assert!(matches!(response.outcomes[..], [Outcome::Rejected(_)]));
+        assert!(response.index > LogIndex(0));
     });
 }

@@ -5,13 +5,13 @@ use std::time::Duration;
 use cairn_core::LogIndex;
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::session::SessionKind;
-use cairn_state_machine::{FUNCTION_VERSION, Operation, Row};
+use cairn_state_machine::{Operation, Row, STATE_MACHINE_VERSION};
 
 use super::cluster::Cluster;
 use super::world::{until, value_of, within, write};
 use crate::{Client, LogContent, MetadataNode, NodeFailure, ProposeError, StartError};
 
-const OLD: u8 = FUNCTION_VERSION - 1;
+const OLD: u8 = STATE_MACHINE_VERSION - 1;
 
 /// The versions of the entries from an index on.
 async fn versions(node: &MetadataNode, from: LogIndex) -> Vec<u8> {
@@ -23,35 +23,35 @@ async fn versions(node: &MetadataNode, from: LogIndex) -> Vec<u8> {
         }
         next = page.next;
         found.extend(page.entries.iter().filter_map(|entry| match &entry.content {
-            LogContent::Batch(batch) => Some(batch.function),
+            LogContent::Batch(batch) => Some(batch.machine_version),
             _ => None,
         }));
     }
 }
 
-async fn insist(cluster: &Cluster, client: &Client, value: u64) {
+async fn write_until_committed(cluster: &Cluster, client: &Client, value: u64) {
     within(cluster.seed, "a write", async { while client.propose(vec![write("a", value)]).await.is_err() {} }).await;
 }
 
 /// A proposal that requires the new version.
 fn newer() -> Vec<Operation> {
-    vec![Operation::RaiseFunction { to: FUNCTION_VERSION }, write("b", 1)]
+    vec![Operation::UpgradeStateMachine { to: STATE_MACHINE_VERSION }, write("b", 1)]
 }
 
 /// Restarts a machine with the new release.
 async fn upgrade(cluster: &mut Cluster, machine: usize) -> MetadataNode {
     cluster.kill(machine).await;
-    cluster.machines[machine].function = FUNCTION_VERSION;
+    cluster.machines[machine].machine_version = STATE_MACHINE_VERSION;
     let node = cluster.start(machine).await.unwrap();
     within(cluster.seed, "a start", node.ready()).await.unwrap();
     node
 }
 
-async fn raised(cluster: &Cluster, client: &Client) {
+async fn wait_for_upgrade(cluster: &Cluster, client: &Client) {
     within(cluster.seed, "the version upgrade", async {
         loop {
             if let Ok(view) = client.read().await
-                && ClusterRow::get(&view, &()).unwrap().unwrap().function == FUNCTION_VERSION
+                && ClusterRow::get(&view, &()).unwrap().unwrap().machine_version == STATE_MACHINE_VERSION
             {
                 return;
             }
@@ -64,29 +64,33 @@ async fn raised(cluster: &Cluster, client: &Client) {
 #[test]
 fn rolling_upgrade_succeeds_during_writes() {
     Cluster::run(98, async |cluster| {
-        cluster.function = OLD;
-        cluster.form(3).await;
+        cluster.machine_version = OLD;
+        cluster.bootstrap(3).await;
         for machine in 0..3 {
             let other = cluster.node((machine + 1) % 3).client(SessionKind::Gateway).await.unwrap();
-            insist(cluster, &other, 10 + machine as u64).await;
-            let answer = other.propose(newer()).await;
-            assert_eq!(answer, Err(ProposeError::NotYet { needs: FUNCTION_VERSION }), "{machine} are upgraded");
+            write_until_committed(cluster, &other, 10 + machine as u64).await;
+            let response = other.propose(newer()).await;
+            assert_eq!(
+                response,
+                Err(ProposeError::UnsupportedVersion { required: STATE_MACHINE_VERSION }),
+                "{machine} are upgraded"
+            );
             // The version does not rise while an old node remains.
             tokio::time::sleep(Duration::from_secs(60)).await;
             let node = cluster.node(cluster.leader().await);
             assert!(versions(&node, LogIndex(0)).await.iter().all(|version| *version == OLD));
             let node = upgrade(cluster, machine).await;
             let client = node.client(SessionKind::Gateway).await.unwrap();
-            insist(cluster, &client, 20 + machine as u64).await;
+            write_until_committed(cluster, &client, 20 + machine as u64).await;
             assert_eq!(value_of(&client.read().await.unwrap(), "a"), Some(20 + machine as u64));
         }
         let client = cluster.node(0).client(SessionKind::Gateway).await.unwrap();
-        raised(cluster, &client).await;
+        wait_for_upgrade(cluster, &client).await;
         client.propose(newer()).await.unwrap();
         let found = versions(&cluster.node(0), LogIndex(0)).await;
-        let first = found.iter().position(|version| *version == FUNCTION_VERSION).unwrap();
+        let first = found.iter().position(|version| *version == STATE_MACHINE_VERSION).unwrap();
         assert!(found[..first].iter().all(|version| *version == OLD));
-        assert!(found[first..].iter().all(|version| *version == FUNCTION_VERSION), "the version never decreases");
+        assert!(found[first..].iter().all(|version| *version == STATE_MACHINE_VERSION), "the version never decreases");
         // All nodes have the same rows after entries of both versions.
         let index = client.read().await.unwrap().index();
         for machine in 0..3 {
@@ -99,7 +103,7 @@ fn rolling_upgrade_succeeds_during_writes() {
         );
         // A downgraded node stops with an explanation, and the others continue.
         cluster.kill(2).await;
-        cluster.machines[2].function = OLD;
+        cluster.machines[2].machine_version = OLD;
         let too_new = |cause: &NodeFailure| cause.to_string().contains(&format!("up to {OLD}"));
         match cluster.start(2).await {
             Err(StartError::Stopped(cause)) => assert!(too_new(&cause), "{cause}"),
@@ -109,18 +113,18 @@ fn rolling_upgrade_succeeds_during_writes() {
                 assert!(too_new(&cause), "{cause}");
             }
         }
-        insist(cluster, &client, 99).await;
+        write_until_committed(cluster, &client, 99).await;
         upgrade(cluster, 2).await;
-        let there = cluster.node(2).client(SessionKind::Gateway).await.unwrap();
-        assert_eq!(value_of(&there.read().await.unwrap(), "a"), Some(99));
+        let remote = cluster.node(2).client(SessionKind::Gateway).await.unwrap();
+        assert_eq!(value_of(&remote.read().await.unwrap(), "a"), Some(99));
     });
 }
 
 #[test]
 fn unavailable_member_blocks_upgrade_until_removed() {
     Cluster::run(99, async |cluster| {
-        cluster.function = OLD;
-        let client = cluster.form(3).await;
+        cluster.machine_version = OLD;
+        let client = cluster.bootstrap(3).await;
         cluster.join(&client).await;
         drop(client);
         cluster.kill(3).await;
@@ -129,9 +133,9 @@ fn unavailable_member_blocks_upgrade_until_removed() {
         }
         let client = cluster.node(1).client(SessionKind::Gateway).await.unwrap();
         tokio::time::sleep(Duration::from_secs(300)).await;
-        insist(cluster, &client, 1).await;
+        write_until_committed(cluster, &client, 1).await;
         assert!(versions(&cluster.node(1), LogIndex(0)).await.iter().all(|version| *version == OLD));
-        client.dismiss(cluster.machines[3].member).await.unwrap();
-        raised(cluster, &client).await;
+        client.remove_member(cluster.machines[3].member).await.unwrap();
+        wait_for_upgrade(cluster, &client).await;
     });
 }

@@ -7,14 +7,14 @@ use futures::FutureExt;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::cluster::{CALM, Cluster, STORM};
+use super::cluster::{Cluster, LOSSY, RELIABLE};
 use super::world::{value_of, within, write};
-use crate::{PeerCall, PeerError, ProposeError, ReadError, Standing, StartError};
+use crate::{PeerCall, PeerError, ProposeError, ReadError, StartError, StartMode};
 
 #[test]
 fn every_node_reads_writes_of_others() {
     Cluster::run(1, async |cluster| {
-        cluster.form(3).await;
+        cluster.bootstrap(3).await;
         let mut clients = Vec::new();
         for machine in 0..3 {
             clients.push(cluster.node(machine).client(SessionKind::Gateway).await.unwrap());
@@ -43,16 +43,16 @@ fn every_node_reads_writes_of_others() {
 #[test]
 fn sole_member_reads_locally_until_another_joins() {
     Cluster::run(5, async |cluster| {
-        let client = cluster.form(1).await;
+        let client = cluster.bootstrap(1).await;
         client.read().await.unwrap();
         client.propose(vec![write("a", 1)]).await.unwrap();
-        let at_once = client.read().now_or_never().expect("a sole member reads without waiting").unwrap();
-        assert_eq!(value_of(&at_once, "a"), Some(1));
+        let immediate = client.read().now_or_never().expect("a sole member reads without waiting").unwrap();
+        assert_eq!(value_of(&immediate, "a"), Some(1));
         let second = cluster.join(&client).await;
         // A learner also serves reads, and may have applied entries that this node has not.
         client.read().await.unwrap();
         assert!(client.read().now_or_never().is_none(), "a learner has joined");
-        client.seat(cluster.machines[second].member).await.unwrap();
+        client.promote(cluster.machines[second].member).await.unwrap();
         assert!(client.read().now_or_never().is_none(), "another voter might be the leader");
         // A write through the other voter is visible here.
         let other = cluster.node(second).client(SessionKind::Gateway).await.unwrap();
@@ -64,7 +64,7 @@ fn sole_member_reads_locally_until_another_joins() {
 #[test]
 fn follower_batches_forwarded_proposals() {
     Cluster::run(2, async |cluster| {
-        cluster.form(3).await;
+        cluster.bootstrap(3).await;
         let leader = cluster.leader().await;
         let client = cluster.node((leader + 1) % 3).client(SessionKind::Gateway).await.unwrap();
         let before = cluster.node(leader).status().last_index.0;
@@ -83,7 +83,7 @@ fn follower_batches_forwarded_proposals() {
 #[test]
 fn follower_batches_read_index_requests() {
     Cluster::run(10, async |cluster| {
-        cluster.form(3).await;
+        cluster.bootstrap(3).await;
         let follower = (cluster.leader().await + 1) % 3;
         let client = cluster.node(follower).client(SessionKind::Gateway).await.unwrap();
         client.propose(vec![write("a", 1)]).await.unwrap();
@@ -91,19 +91,19 @@ fn follower_batches_read_index_requests() {
         for view in join_all((0..500).map(|_| client.read())).await {
             assert_eq!(value_of(&view.unwrap(), "a"), Some(1));
         }
-        let questions = cluster.net.calls_of(PeerCall::ReadIndex) - before;
-        assert!((1..=20).contains(&questions), "{questions} read index requests");
+        let requests = cluster.net.calls_of(PeerCall::ReadIndex) - before;
+        assert!((1..=20).contains(&requests), "{requests} read index requests");
     });
 }
 
 #[test]
 fn reads_queued_behind_lost_read_index_time_out() {
     Cluster::run(11, async |cluster| {
-        cluster.form(3).await;
-        let lonely = (cluster.leader().await + 1) % 3;
-        let client = cluster.node(lonely).client(SessionKind::Gateway).await.unwrap();
-        let deadline = cluster.node(lonely).inner.config.deadline;
-        cluster.net.part(&[lonely]);
+        cluster.bootstrap(3).await;
+        let isolated = (cluster.leader().await + 1) % 3;
+        let client = cluster.node(isolated).client(SessionKind::Gateway).await.unwrap();
+        let deadline = cluster.node(isolated).inner.config.request_timeout;
+        cluster.net.partition(&[isolated]);
         let reads = [Duration::ZERO, deadline / 5, deadline / 2].map(|after| {
             let client = client.clone();
             async move {
@@ -112,9 +112,9 @@ fn reads_queued_behind_lost_read_index_time_out() {
                 (client.read().await, begin.elapsed())
             }
         });
-        for (answer, took) in join_all(reads).await {
-            assert!(matches!(answer, Err(ReadError::Unavailable(_))), "{answer:?}");
-            assert!(took <= deadline + Duration::from_millis(100), "{took:?}");
+        for (response, elapsed) in join_all(reads).await {
+            assert!(matches!(response, Err(ReadError::Unavailable(_))), "{response:?}");
+            assert!(elapsed <= deadline + Duration::from_millis(100), "{elapsed:?}");
         }
     });
 }
@@ -122,7 +122,7 @@ fn reads_queued_behind_lost_read_index_time_out() {
 #[test]
 fn diverged_member_is_reported() {
     Cluster::run(12, async |cluster| {
-        let client = cluster.form(3).await;
+        let client = cluster.bootstrap(3).await;
         let leader = cluster.leader().await;
         let follower = (leader + 1) % 3;
         for expected in [vec![], vec![cluster.machines[follower].member]] {
@@ -131,8 +131,8 @@ fn diverged_member_is_reported() {
             }
             // The leader probes the members every ten seconds.
             tokio::time::sleep(Duration::from_secs(25)).await;
-            assert_eq!(Vec::from_iter(cluster.node(leader).status().astray), expected);
-            cluster.node(follower).inner.applied.go_astray();
+            assert_eq!(Vec::from_iter(cluster.node(leader).status().diverged), expected);
+            cluster.node(follower).inner.applied.corrupt_state_hash();
         }
     });
 }
@@ -141,7 +141,7 @@ fn diverged_member_is_reported() {
 fn cluster_survives_leader_failure() {
     for (seed, voters, losses) in [(3, 3, 1), (4, 5, 2)] {
         Cluster::run(seed, async |cluster| {
-            cluster.form(voters).await;
+            cluster.bootstrap(voters).await;
             for value in 0..losses {
                 let leader = cluster.leader().await;
                 cluster.kill(leader).await;
@@ -159,13 +159,13 @@ fn cluster_survives_leader_failure() {
 #[test]
 fn minority_times_out_and_recovers_after_partition() {
     Cluster::run(5, async |cluster| {
-        cluster.form(3).await;
+        cluster.bootstrap(3).await;
         let leader = cluster.leader().await;
         let follower = (leader + 1) % 3;
-        for lonely in [follower, leader] {
-            let client = cluster.node(lonely).client(SessionKind::Gateway).await.unwrap();
+        for isolated in [follower, leader] {
+            let client = cluster.node(isolated).client(SessionKind::Gateway).await.unwrap();
             client.propose(vec![write("a", 1)]).await.unwrap();
-            cluster.net.part(&[lonely]);
+            cluster.net.partition(&[isolated]);
             let begin = Instant::now();
             let (written, read) = futures::future::join(client.propose(vec![write("a", 2)]), client.read()).await;
             assert!(matches!(written, Err(ProposeError::Unavailable(_))), "{written:?}");
@@ -174,7 +174,7 @@ fn minority_times_out_and_recovers_after_partition() {
             // The majority continues.
             let other = cluster.node((leader + 2) % 3).client(SessionKind::Gateway).await.unwrap();
             other.propose(vec![write("b", 3)]).await.unwrap();
-            cluster.net.part(&[]);
+            cluster.net.partition(&[]);
             let seen = within(5, "recovery after the partition", async {
                 loop {
                     if let Ok(view) = client.read().await {
@@ -192,7 +192,7 @@ fn minority_times_out_and_recovers_after_partition() {
 #[test]
 fn cluster_survives_total_power_failure() {
     Cluster::run(6, async |cluster| {
-        let client = cluster.form(3).await;
+        let client = cluster.bootstrap(3).await;
         client.propose(vec![write("a", 1)]).await.unwrap();
         drop(client);
         for machine in 0..3 {
@@ -208,17 +208,17 @@ fn cluster_survives_total_power_failure() {
         let node = cluster.start(1).await.unwrap();
         within(6, "the third", node.ready()).await.unwrap();
         let status = node.status();
-        assert_eq!(status.members.iter().filter(|member| member.votes).count(), 3);
+        assert_eq!(status.members.iter().filter(|member| member.is_voter).count(), 3);
     });
 }
 
 #[test]
 fn request_has_one_effect_despite_message_loss() {
     Cluster::run(7, async |cluster| {
-        cluster.form(3).await;
+        cluster.bootstrap(3).await;
         let leader = cluster.leader().await;
         let client = cluster.node((leader + 1) % 3).client(SessionKind::Gateway).await.unwrap();
-        cluster.net.set_faults(STORM);
+        cluster.net.set_faults(LOSSY);
         let mut unknown = 0;
         for n in 0..60 {
             let name = cairn_core::BucketName::new(format!("bucket-{n}")).unwrap();
@@ -234,14 +234,14 @@ fn request_has_one_effect_despite_message_loss() {
             }
         }
         assert!(unknown < 30, "{unknown} of 60 are unknown");
-        cluster.net.set_faults(CALM);
+        cluster.net.set_faults(RELIABLE);
     });
 }
 
 #[test]
 fn voter_with_lost_log_must_rejoin_under_new_id() {
     Cluster::run(8, async |cluster| {
-        cluster.form(3).await;
+        cluster.bootstrap(3).await;
         let client = cluster.node(0).client(SessionKind::Gateway).await.unwrap();
         client.propose(vec![write("a", 1)]).await.unwrap();
         cluster.kill(2).await;
@@ -249,15 +249,15 @@ fn voter_with_lost_log_must_rejoin_under_new_id() {
         let old = cluster.machines[2].member;
         assert!(matches!(cluster.start(2).await, Err(StartError::Log(_))), "the log detects the loss");
         // The node also detects it if the log is not expected to exist.
-        assert!(cluster.start_forgetful(2).await);
+        assert!(cluster.start_with_lost_log(2).await);
         // That attempt has written an epoch under the old id.
         cluster.wipe(2);
         cluster.rejoin(&client, 2).await;
         let new = cluster.machines[2].member;
         assert!(new > old);
-        client.seat(new).await.unwrap();
+        client.promote(new).await.unwrap();
         let members = cluster.node(2).status().members;
-        assert_eq!(members.iter().filter(|member| member.votes).count(), 3);
+        assert_eq!(members.iter().filter(|member| member.is_voter).count(), 3);
         assert!(members.iter().all(|member| member.member != old), "{members:?}");
         // The new voter counts toward the quorum, so another node may fail.
         let client = cluster.node(2).client(SessionKind::Gateway).await.unwrap();
@@ -269,24 +269,29 @@ fn voter_with_lost_log_must_rejoin_under_new_id() {
 #[test]
 fn node_without_log_does_not_vote_and_invalid_calls_are_rejected() {
     Cluster::run(9, async |cluster| {
-        let client = cluster.form(1).await;
+        let client = cluster.bootstrap(1).await;
         let machine = cluster.add_machine();
         cluster.machines[machine].member = 55;
-        cluster.machines[machine].standing = Standing::Newcomer;
-        let newcomer = cluster.start(machine).await.unwrap();
-        let ask = |node: crate::MetadataNode, call, body: bytes::Bytes| async move { node.answer(call, body).await };
+        cluster.machines[machine].start_mode = StartMode::Join;
+        let learner = cluster.start(machine).await.unwrap();
+        let send =
+            |node: crate::MetadataNode, call, body: bytes::Bytes| async move { node.handle_rpc(call, body).await };
         // A vote request for member 55: version, header length, [55, [9, 1, false], null, false].
-        let candidacy = |to: u8| bytes::Bytes::from(vec![1, 0, 0, 0, 9, 0x84, 0x18, to, 0x83, 9, 1, 0xf4, 0xf6, 0xf4]);
+        let vote_request =
+            |to: u8| bytes::Bytes::from(vec![1, 0, 0, 0, 9, 0x84, 0x18, to, 0x83, 9, 1, 0xf4, 0xf6, 0xf4]);
         for call in [PeerCall::Vote, PeerCall::PreVote] {
-            let answer = ask(newcomer.clone(), call, candidacy(55)).await;
-            assert!(matches!(&answer, Err(PeerError::Refused(why)) if why.contains("no log")), "{answer:?}");
-            let answer = ask(newcomer.clone(), call, candidacy(56)).await;
-            assert!(matches!(&answer, Err(PeerError::Refused(why)) if why.contains("is for member 56")), "{answer:?}");
+            let response = send(learner.clone(), call, vote_request(55)).await;
+            assert!(matches!(&response, Err(PeerError::Rejected(why)) if why.contains("no log")), "{response:?}");
+            let response = send(learner.clone(), call, vote_request(56)).await;
+            assert!(
+                matches!(&response, Err(PeerError::Rejected(why)) if why.contains("is for member 56")),
+                "{response:?}"
+            );
         }
         for call in PeerCall::ALL {
             for body in [&[][..], &[0], &[2, 0, 0, 0, 0], &[1, 255, 255, 255, 255], &[1; 40]] {
-                let answer = ask(cluster.node(0), call, bytes::Bytes::copy_from_slice(body)).await;
-                assert!(matches!(answer, Err(PeerError::Refused(_))), "{call:?} {body:?} {answer:?}");
+                let response = send(cluster.node(0), call, bytes::Bytes::copy_from_slice(body)).await;
+                assert!(matches!(response, Err(PeerError::Rejected(_))), "{call:?} {body:?} {response:?}");
             }
         }
         client.propose(vec![write("a", 1)]).await.unwrap();

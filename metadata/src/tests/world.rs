@@ -7,17 +7,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cairn_core::entropy::SeededEntropy;
-use cairn_core::{Clock, ClusterId, DriveId, Elapsed, Entropy, Geometry, LogIndex, NodeId, WallTime};
-use cairn_journal::files::faulty::{FaultPlan, FaultyFiles};
-use cairn_lsm::{MemoryOverlays, RowsOptions};
-use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, Shell, VoterId};
+use cairn_core::{Clock, ClusterId, DriveId, Entropy, Geometry, LogIndex, MonotonicTime, NodeId, WallTime};
+use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_lsm::{BTreeMemtableFactory, LsmOptions};
+use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, WriterMode};
 use cairn_state_machine::operation::NewDrive;
 use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::{Operation, Row};
 use tokio::time::Instant;
 
-use crate::{Client, CutPolicy, HistoryPolicy, MetadataNode, NodeConfig, StartError, View, Work};
+use crate::{BlockingMode, Client, FlushPolicy, MetadataNode, NodeConfig, RetentionPolicy, StartError, View};
 
 pub(super) const NODE: NodeId = NodeId(0xA0);
 pub(super) const VOTER: u64 = 1;
@@ -39,25 +39,25 @@ impl Clock for PausedClock {
         )
     }
 
-    fn elapsed(&self) -> Elapsed {
-        Elapsed(self.start.elapsed())
+    fn elapsed(&self) -> MonotonicTime {
+        MonotonicTime(self.start.elapsed())
     }
 }
 
 pub(super) struct World {
-    pub(super) files: FaultyFiles,
+    pub(super) files: FaultyFs,
     pub(super) config: NodeConfig,
     pub(super) clock_ahead: Arc<AtomicU64>,
     /// The number of drives that are present.
     pub(super) drives: u64,
     entropy: Arc<SeededEntropy>,
-    lives: u64,
-    formed: bool,
+    starts: u64,
+    bootstrapped: bool,
 }
 
 impl World {
     pub(super) fn new(seed: u64) -> Self {
-        let files = FaultyFiles::new(seed, FaultPlan::default());
+        let files = FaultyFs::new(seed, FaultPlan::default());
         for drive in 0..DRIVES {
             files.shared().create_dir_all(&dir(drive).join("runs")).unwrap();
             files.shared().sync_dir(&dir(drive)).unwrap();
@@ -65,51 +65,64 @@ impl World {
         }
         let directories = (0..DRIVES).map(|drive| dir(drive).join("runs")).collect();
         let mut config = NodeConfig::new(NODE, VOTER, directories, 3);
-        config.work = Work::Inline;
+        config.blocking = BlockingMode::Inline;
         // Small enough that a few dozen proposals cause a flush, and a few flushes cause a log purge.
-        config.cut = CutPolicy { overlay_bytes: 8 << 10, log_bytes: 16 << 10, garbage_age: Duration::from_secs(600) };
-        config.history = HistoryPolicy { age: Duration::from_secs(3600), bytes: 24 << 10 };
+        config.flush =
+            FlushPolicy { memtable_bytes: 8 << 10, log_bytes: 16 << 10, garbage_age: Duration::from_secs(600) };
+        config.retention = RetentionPolicy { age: Duration::from_secs(3600), bytes: 24 << 10 };
         let clock_ahead = Arc::default();
-        Self { files, config, clock_ahead, drives: DRIVES, entropy: SeededEntropy::new(seed), lives: 0, formed: false }
+        Self {
+            files,
+            config,
+            clock_ahead,
+            drives: DRIVES,
+            entropy: SeededEntropy::new(seed),
+            starts: 0,
+            bootstrapped: false,
+        }
     }
 
     /// Starts a node, bootstrapping it on the first start.
     pub(super) async fn start(&mut self) -> Result<MetadataNode, StartError> {
         let files = self.files.shared();
-        let (wall, ahead) = (1_000_000 + self.lives * 1_000_000_000, self.clock_ahead.clone());
+        let (wall, ahead) = (1_000_000 + self.starts * 1_000_000_000, self.clock_ahead.clone());
         let clock = Arc::new(PausedClock { start: Instant::now(), wall, ahead });
         let drives = (0..self.drives).map(|n| LogDrive { id: DriveId(n), dir: dir(n), files: files.clone() }).collect();
         let identity = LogIdentity { cluster: ClusterId(7), node: NODE, voter: VoterId(VOTER) };
         let mut options = Options::new(clock.clone());
-        options.formed = self.formed;
+        options.initialized = self.bootstrapped;
         options.copies_wanted = 3;
         options.segment_bytes = 256 << 10;
         let entropy: Arc<dyn Entropy> = self.entropy.clone();
-        let (log, recovered) = OpLog::open(drives, identity, options, entropy.clone(), Shell::Task)
+        let (log, recovered) = OpLog::open(drives, identity, options, entropy.clone(), WriterMode::Task)
             .await
             .map_err(|error| StartError::Log(error.into()))?;
-        let rows =
-            RowsOptions { files, overlays: Arc::new(MemoryOverlays), entropy: entropy.clone(), cache_bytes: 1 << 20 };
+        let rows = LsmOptions {
+            files,
+            memtable_factory: Arc::new(BTreeMemtableFactory),
+            entropy: entropy.clone(),
+            cache_bytes: 1 << 20,
+        };
         let node = MetadataNode::start(self.config.clone(), log, recovered, rows, clock, entropy).await?;
-        if let Err(StartError::NotFormed) = node.ready().await {
-            node.form(form()).await.map_err(|error| StartError::Raft(error.to_string()))?;
-            self.formed = true;
+        if let Err(StartError::NotInitialized) = node.ready().await {
+            node.bootstrap(bootstrap()).await.map_err(|error| StartError::Raft(error.to_string()))?;
+            self.bootstrapped = true;
         }
         node.ready().await?;
-        self.formed = true;
+        self.bootstrapped = true;
         Ok(node)
     }
 
     /// Runs one process lifetime. Tasks that are still running afterwards are dropped, as by a kill.
-    pub(super) fn live<T>(&mut self, body: impl AsyncFnOnce(&mut Self) -> T) -> T {
-        self.lives += 1;
+    pub(super) fn run<T>(&mut self, body: impl AsyncFnOnce(&mut Self) -> T) -> T {
+        self.starts += 1;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         runtime.block_on(body(self))
     }
 
     /// Like [`Self::run`], followed by a power failure.
-    pub(super) fn live_and_crash<T>(&mut self, body: impl AsyncFnOnce(&mut Self) -> T) -> T {
-        let result = self.live(body);
+    pub(super) fn run_and_crash<T>(&mut self, body: impl AsyncFnOnce(&mut Self) -> T) -> T {
+        let result = self.run(body);
         self.files.crash();
         result
     }
@@ -119,15 +132,15 @@ pub(super) fn dir(drive: u64) -> PathBuf {
     PathBuf::from(format!("/d{drive}"))
 }
 
-pub(super) fn form() -> Operation {
-    Operation::Form {
+pub(super) fn bootstrap() -> Operation {
+    Operation::Bootstrap {
         cluster: ClusterId(7),
         node: NODE,
         zone: String::new(),
         drives: (0..DRIVES).map(|n| NewDrive { id: DriveId(n), weight: 1, label: format!("d{n}") }).collect(),
         standard: Geometry::new(2, 2).unwrap(),
         access_key: "root".into(),
-        sealed_secret: b"sealed".to_vec().into(),
+        encrypted_secret: b"sealed".to_vec().into(),
         voter: VOTER,
     }
 }
@@ -138,12 +151,16 @@ pub(super) async fn gateway(node: &MetadataNode) -> Client {
 
 /// Access keys serve as registers: any id and any short secret are accepted, and the last write wins.
 pub(super) fn write(register: &str, value: u64) -> Operation {
-    Operation::PutAccessKey { id: register.to_owned(), sealed_secret: value.to_be_bytes().to_vec().into(), root: false }
+    Operation::PutAccessKey {
+        id: register.to_owned(),
+        encrypted_secret: value.to_be_bytes().to_vec().into(),
+        root: false,
+    }
 }
 
 pub(super) fn value_of(view: &View, register: &str) -> Option<u64> {
     let row = AccessKeyRow::get(view, &register.to_owned()).unwrap()?;
-    Some(u64::from_be_bytes(row.sealed_secret.as_slice().try_into().unwrap()))
+    Some(u64::from_be_bytes(row.encrypted_secret.as_slice().try_into().unwrap()))
 }
 
 /// Fails the test and prints the seed if `future` takes more than an hour of simulated time.

@@ -8,14 +8,14 @@ use cairn_core::{
     BucketId, BucketName, ClusterId, DriveId, ExtentId, Geometry, LogIndex, NodeId, ObjectKey, SessionId, StripeId,
     StripeShape, VersionId, WallTime, WriteId,
 };
-use cairn_state_machine::operation::{ChosenPart, Conditions, NewContent, NewDrive, NewExtent, NewPlace};
+use cairn_state_machine::operation::{CompletedPart, Conditions, NewContent, NewDrive, NewExtent, NewPlace};
 use cairn_state_machine::rows::manifest::ManifestId;
 use cairn_state_machine::rows::object::{Attributes, ContentHeaders, Etag};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::rows::stripe::PlacedChunk;
 use cairn_state_machine::rows::upload::UploadId;
-use cairn_state_machine::{Batch, FUNCTION_VERSION, MapRows, Operation, Outcome, Proposal, RequestId, apply};
+use cairn_state_machine::{Batch, MapRows, Operation, Outcome, Proposal, RequestId, STATE_MACHINE_VERSION, apply};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 
 const PUTS: u64 = 64;
@@ -32,11 +32,11 @@ impl Log {
     fn batch(&mut self, request: bool, operations: Vec<Operation>) -> Batch {
         self.number += u64::from(request);
         let number = self.number;
-        let request = request.then_some(RequestId { session: SESSION, number, lowest_unanswered: number });
+        let request = request.then_some(RequestId { session: SESSION, number, lowest_pending: number });
         Batch {
-            function: FUNCTION_VERSION,
+            machine_version: STATE_MACHINE_VERSION,
             time: WallTime(1),
-            sure: None,
+            confirmed_time: None,
             proposals: vec![Proposal { request, operations, authors: None }],
         }
     }
@@ -49,21 +49,21 @@ impl Log {
     }
 }
 
-fn formed() -> (Log, BucketId) {
+fn bootstrapped() -> (Log, BucketId) {
     let mut log = Log { rows: MapRows(BTreeMap::new()), index: 0, number: 0 };
     let node = NodeId(1);
-    let form = Operation::Form {
+    let bootstrap = Operation::Bootstrap {
         cluster: ClusterId(1),
         node,
         zone: String::new(),
         drives: (0..6).map(|id| NewDrive { id: DriveId(id), weight: 1, label: String::new() }).collect(),
         standard: Geometry::standard_for(6),
         access_key: "root".into(),
-        sealed_secret: vec![1].into(),
+        encrypted_secret: vec![1].into(),
         voter: 1,
     };
     let register = Operation::RegisterSession { id: SESSION, kind: SessionKind::Gateway, node };
-    let batch = log.batch(false, vec![form, register]);
+    let batch = log.batch(false, vec![bootstrap, register]);
     log.apply(&batch);
     let name = BucketName::new("bench").expect("a bucket's name");
     let batch = log.batch(true, vec![Operation::CreateBucket { name, owner: "root".into(), lock: None, acl: None }]);
@@ -71,15 +71,15 @@ fn formed() -> (Log, BucketId) {
     for first in (0..OBJECTS).step_by(PUTS as usize) {
         let operations = shared(bucket, first, first + 1);
         let batch = log.batch(true, operations);
-        assert!(!log.apply(&batch).iter().any(|outcome| matches!(outcome, Outcome::Refused(_))));
+        assert!(!log.apply(&batch).iter().any(|outcome| matches!(outcome, Outcome::Rejected(_))));
     }
     (log, bucket)
 }
 
-fn make(stripe: StripeId) -> Operation {
+fn create_stripe(stripe: StripeId) -> Operation {
     let shape = StripeShape { geometry: Geometry::standard_for(6), chunk_bytes: 1 << 16, block_bytes: 4096 };
     let positions = (0..6).map(|drive| PlacedChunk { drive: DriveId(drive), write: stripe.0 }).collect();
-    Operation::MakeStripe { id: stripe, shape, positions }
+    Operation::CreateStripe { id: stripe, shape, positions }
 }
 
 fn put(bucket: BucketId, key: u64, stripe: StripeId, ordinal: u16) -> Operation {
@@ -116,16 +116,16 @@ fn stripe(counter: u64) -> StripeId {
 
 fn shared(bucket: BucketId, first: u64, counter: u64) -> Vec<Operation> {
     let stripe = stripe(counter);
-    let mut operations = vec![make(stripe)];
+    let mut operations = vec![create_stripe(stripe)];
     operations.extend((0..PUTS).map(|at| put(bucket, first + at, stripe, at as u16)));
-    operations.push(Operation::SettleStripe { id: stripe });
+    operations.push(Operation::FinalizeStripe { id: stripe });
     operations
 }
 
-fn alone(bucket: BucketId, first: u64, counter: u64) -> Vec<Vec<Operation>> {
+fn separate(bucket: BucketId, first: u64, counter: u64) -> Vec<Vec<Operation>> {
     let one = |at| {
         let stripe = stripe(counter + at);
-        vec![make(stripe), put(bucket, first + at, stripe, 0), Operation::SettleStripe { id: stripe }]
+        vec![create_stripe(stripe), put(bucket, first + at, stripe, 0), Operation::FinalizeStripe { id: stripe }]
     };
     (0..PUTS).map(one).collect()
 }
@@ -149,7 +149,7 @@ fn page_of_parts(log: &mut Log, bucket: BucketId) -> Operation {
     let batch = log.batch(true, vec![begin]);
     let [Outcome::UploadCreated(upload)] = log.apply(&batch)[..] else { panic!("no upload") };
     let number = |at: u64| u16::try_from(at + 1).expect("64 parts");
-    let parts = (0..PUTS).map(|at| ChosenPart { number: number(at), version: part(log, bucket, &key, upload, at) });
+    let parts = (0..PUTS).map(|at| CompletedPart { number: number(at), version: part(log, bucket, &key, upload, at) });
     let (parts, manifest) = (parts.collect(), ManifestId(stripe(1 << 29).0));
     Operation::AddPartsPage { manifest, page: 0, bucket, key, upload, parts }
 }
@@ -172,30 +172,30 @@ fn part(log: &mut Log, bucket: BucketId, key: &ObjectKey, upload: UploadId, at: 
         content: NewContent::Extents((0..8).map(extent).collect()),
         session: SESSION,
     };
-    let batch = log.batch(true, vec![make(stripe), put, Operation::SettleStripe { id: stripe }]);
+    let batch = log.batch(true, vec![create_stripe(stripe), put, Operation::FinalizeStripe { id: stripe }]);
     let [_, Outcome::PartPut { .. }, _] = log.apply(&batch)[..] else { panic!("no part") };
     VersionId { index: LogIndex(log.index), ordinal: 1 }
 }
 
 fn measure(c: &mut Criterion) {
-    let (mut log, bucket) = formed();
+    let (mut log, bucket) = bootstrapped();
     let parts = page_of_parts(&mut log, bucket);
     let mut group = c.benchmark_group("apply");
     group.throughput(Throughput::Elements(PUTS));
     let index = LogIndex(log.index + 1);
     let mut case = |name: &str, batch: Batch| {
         let applied = apply(&log.rows, index, &batch).expect("map rows are readable");
-        let refused = applied.outcomes.iter().flatten().find(|outcome| matches!(outcome, Outcome::Refused(_)));
-        assert_eq!(refused, None, "the benchmark must not measure rejections");
+        let rejected = applied.outcomes.iter().flatten().find(|outcome| matches!(outcome, Outcome::Rejected(_)));
+        assert_eq!(rejected, None, "the benchmark must not measure rejections");
         group.bench_function(name, |b| b.iter(|| apply(black_box(&log.rows), index, black_box(&batch))));
         let bytes = batch.encode();
         group.bench_function(format!("{name}, decoding"), |b| b.iter(|| Batch::decode(black_box(&bytes))));
     };
-    let number = |number| Some(RequestId { session: SESSION, number, lowest_unanswered: 400 });
+    let number = |number| Some(RequestId { session: SESSION, number, lowest_pending: 400 });
     let entry = |proposals: Vec<Vec<Operation>>| Batch {
-        function: FUNCTION_VERSION,
+        machine_version: STATE_MACHINE_VERSION,
         time: WallTime(1),
-        sure: None,
+        confirmed_time: None,
         proposals: (400..)
             .zip(proposals)
             .map(|(n, operations)| Proposal { request: number(n), operations, authors: None })
@@ -203,7 +203,7 @@ fn measure(c: &mut Criterion) {
     };
     case("64 new keys, one stripe", entry(vec![shared(bucket, OBJECTS, 1 << 30)]));
     case("64 keys overwritten, one stripe", entry(vec![shared(bucket, 640, 1 << 30)]));
-    case("64 new keys, a stripe and a proposal each", entry(alone(bucket, OBJECTS, 1 << 30)));
+    case("64 new keys, a stripe and a proposal each", entry(separate(bucket, OBJECTS, 1 << 30)));
     case("64 parts of eight extents on a page", entry(vec![vec![parts]]));
     group.finish();
     log.index += 1;

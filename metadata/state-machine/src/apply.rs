@@ -18,7 +18,7 @@ mod context;
 mod extent;
 mod garbage;
 mod guard;
-mod here;
+mod inline;
 mod manifest;
 mod member;
 mod object;
@@ -40,9 +40,9 @@ use cairn_core::LogIndex;
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::batch::{Batch, ENTRY_OPERATIONS_MAX, FUNCTION_VERSION};
+use crate::batch::{Batch, ENTRY_OPERATIONS_MAX, STATE_MACHINE_VERSION};
 use crate::operation::Operation;
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{Outcome, Rejection};
 use crate::rows::cluster::ClusterRow;
 use crate::rows::upload::UploadRow;
 use crate::source::{RowError, RowSource};
@@ -65,9 +65,9 @@ pub enum ApplyError {
     /// The entry requires a newer release.
     #[error(
         "log entry {index} requires state machine version {found}, but this release supports up to \
-     {FUNCTION_VERSION}: upgrade this node"
+     {STATE_MACHINE_VERSION}: upgrade this node"
     )]
-    NewerFunction { index: LogIndex, found: u8 },
+    UnsupportedVersion { index: LogIndex, found: u8 },
     /// Rows could not be read. They must be restored from another copy of the runs or from another node.
     #[error("cannot apply log entry {index}")]
     Rows {
@@ -82,8 +82,8 @@ pub enum ApplyError {
 /// `rows` must be the state after the preceding entry. It is not modified; the caller must publish the effects
 /// atomically.
 pub fn apply<S: RowSource + ?Sized>(rows: &S, index: LogIndex, batch: &Batch) -> Result<Applied, ApplyError> {
-    if batch.function == 0 || batch.function > FUNCTION_VERSION {
-        return Err(ApplyError::NewerFunction { index, found: batch.function });
+    if batch.machine_version == 0 || batch.machine_version > STATE_MACHINE_VERSION {
+        return Err(ApplyError::UnsupportedVersion { index, found: batch.machine_version });
     }
     let mut transaction = Transaction::new(rows);
     let mut outcomes = Vec::with_capacity(batch.proposals.len());
@@ -91,12 +91,12 @@ pub fn apply<S: RowSource + ?Sized>(rows: &S, index: LogIndex, batch: &Batch) ->
     for proposal in &batch.proposals {
         let mut context = Context::new(index, batch, proposal, ordinal);
         ordinal += proposal.operations.len();
-        let answered = if ordinal > ENTRY_OPERATIONS_MAX {
-            Ok(request::refuse_all(proposal, &Refusal::TooLarge))
+        let result = if ordinal > ENTRY_OPERATIONS_MAX {
+            Ok(request::reject_all(proposal, &Rejection::TooLarge))
         } else {
-            request::answer(&mut transaction, &mut context, proposal)
+            request::apply_proposal(&mut transaction, &mut context, proposal)
         };
-        outcomes.push(answered.map_err(|source| ApplyError::Rows { index, source })?);
+        outcomes.push(result.map_err(|source| ApplyError::Rows { index, source })?);
     }
     Ok(Applied { effects: transaction.into_effects(), outcomes })
 }
@@ -111,13 +111,13 @@ fn apply_operation<S: RowSource + ?Sized>(
     match guard::check(rows, operation).and_then(|operation| dispatch(rows, context, operation)) {
         Ok(outcome) => {
             rows.commit();
-            context.succeeded(operation.unguarded());
+            context.record_success(operation.unguarded());
             Ok(outcome)
         }
-        Err(Stop::Refused(refusal)) => {
+        Err(Stop::Rejected(rejection)) => {
             rows.roll_back();
-            context.refused(operation.unguarded());
-            Ok(Outcome::Refused(refusal))
+            context.record_rejection(operation.unguarded());
+            Ok(Outcome::Rejected(rejection))
         }
         Err(Stop::Rows(error)) => Err(error),
     }
@@ -128,38 +128,38 @@ fn dispatch<S: RowSource + ?Sized>(
     context: &mut Context<'_>,
     operation: &Operation,
 ) -> Result<Outcome, Stop> {
-    if let Operation::Form { .. } = operation {
-        return cluster::form(rows, context, operation);
+    if let Operation::Bootstrap { .. } = operation {
+        return cluster::bootstrap(rows, context, operation);
     }
-    if rows.get::<ClusterRow>(&())?.ok_or(Refusal::NotFormed)?.full.is_some() {
+    if rows.get::<ClusterRow>(&())?.ok_or(Rejection::NotBootstrapped)?.full.is_some() {
         capacity::admit(rows, operation)?;
     }
     match operation {
-        Operation::Form { .. } => unreachable!("handled above"),
+        Operation::Bootstrap { .. } => unreachable!("handled above"),
         Operation::Guarded(..) => Err(malformed("guards cannot be nested")),
-        Operation::RaiseFunction { to } => cluster::raise_function(rows, context, *to),
-        Operation::PutAccessKey { id, sealed_secret, root } => {
-            cluster::put_access_key(rows, context, id, sealed_secret, *root)
+        Operation::UpgradeStateMachine { to } => cluster::upgrade(rows, context, *to),
+        Operation::PutAccessKey { id, encrypted_secret, root } => {
+            cluster::put_access_key(rows, context, id, encrypted_secret, *root)
         }
         Operation::RemoveAccessKey { id } => cluster::remove_access_key(rows, id),
         Operation::RegisterSession { id, kind, node } => session::register(rows, context, *id, *kind, *node),
-        Operation::RenewSession { id, commits_from, reads_from } => {
-            session::renew(rows, context, *id, *commits_from, *reads_from)
+        Operation::RenewSession { id, write_watermark, read_watermark } => {
+            session::renew(rows, context, *id, *write_watermark, *read_watermark)
         }
         Operation::EndSession { id, last_renewal } => session::end(rows, context, *id, *last_renewal),
         Operation::TakeLease { lease, session } => session::take_lease(rows, context, *lease, *session),
         Operation::RegisterDrives { node, drives } => topology::register_drives(rows, context, *node, drives),
         Operation::SetDriveState { drive, from, to } => topology::set_drive_state(rows, context, *drive, *from, *to),
-        Operation::ReportRun { voter, index } => topology::report_run(rows, context, *voter, *index),
+        Operation::ReportCheckpoint { voter, index } => topology::report_checkpoint(rows, context, *voter, *index),
         Operation::RegisterNode { node, zone, drives } => member::register_node(rows, context, *node, zone, drives),
-        Operation::AdmitMember { node } => member::admit(rows, context, *node),
-        Operation::SeatVoter { voter } => member::seat(rows, *voter),
-        Operation::DismissMember { member } => member::dismiss(rows, *member),
-        Operation::RemoveNode(node) => member::remove(rows, context, *node),
+        Operation::AddMember { node } => member::add_member(rows, context, *node),
+        Operation::PromoteToVoter { voter } => member::promote(rows, *voter),
+        Operation::RemoveMember { member } => member::remove_member(rows, *member),
+        Operation::RemoveNode(node) => member::remove_node(rows, context, *node),
         Operation::SetZone(node, zone) => member::set_zone(rows, *node, zone),
         Operation::SetLocation(location) => topology::set_location(rows, location),
         Operation::ReportFull(node, full) => capacity::report(rows, *node, *full),
-        Operation::LetVote(node, may) => member::let_vote(rows, context, *node, *may),
+        Operation::SetVoterEligibility(node, may) => member::set_voter_eligibility(rows, context, *node, *may),
         Operation::SetQuota(id, quota) => quota::set(rows, *id, *quota),
         Operation::SetBucketLimit(owner, limit) => quota::set_bucket_limit(rows, owner, *limit),
         Operation::CreateBucket { name, owner, lock, acl } => {
@@ -167,8 +167,8 @@ fn dispatch<S: RowSource + ?Sized>(
         }
         Operation::DeleteBucket { id } => bucket::delete(rows, context, *id),
         Operation::SetVersioning { id, versioning } => bucket::set_versioning(rows, *id, *versioning),
-        Operation::MakeStripe { id, shape, positions } => stripe::make(rows, context, *id, *shape, positions),
-        Operation::SettleStripe { id } => stripe::settle(rows, context, *id),
+        Operation::CreateStripe { id, shape, positions } => stripe::create(rows, context, *id, *shape, positions),
+        Operation::FinalizeStripe { id } => stripe::finalize(rows, context, *id),
         Operation::MovePosition { stripe, position, from, to } => {
             stripe::move_position(rows, context, *stripe, *position, *from, *to)
         }
@@ -245,12 +245,12 @@ fn dispatch<S: RowSource + ?Sized>(
             object::set_acl(rows, (*bucket, key, *version), acl.as_ref())
         }
         Operation::MoveDrive(moved) => topology::move_drive(rows, *moved),
-        Operation::OrderRepair(command) => repair::apply_command(rows, context, *command),
+        Operation::ControlRepair(command) => repair::apply_command(rows, context, *command),
         Operation::Profile(change) => profile::change(rows, context, change),
         Operation::Condemn { chunk, drive } => garbage::condemn(rows, context, *chunk, *drive),
         Operation::SuspectRollback => quarantine::suspect_rollback(rows, context),
         Operation::PurgeQuarantine(last) => quarantine::purge(rows, *last),
-        Operation::Collected { garbage } => garbage::collected(rows, garbage),
+        Operation::GarbageCollected { garbage } => garbage::remove_collected(rows, garbage),
     }
 }
 

@@ -27,7 +27,7 @@ use crate::row::{Row, Table};
 use crate::rows::bucket::{BucketLedgerRow, BucketRow};
 use crate::rows::extent::{ExtentPlace, ExtentRow};
 use crate::rows::garbage::GarbageRow;
-use crate::rows::here::HereLedgerRow;
+use crate::rows::inline::InlineLedgerRow;
 use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow, ManifestState};
 use crate::rows::object::{Content, ObjectRow, OlderVersionRow};
 use crate::rows::owner::OwnerRow;
@@ -40,39 +40,39 @@ use crate::source::{RowError, RowSource};
 const SUMS: usize = 4096;
 
 /// Limits the second pass to a few MiB. Further items only mark the report as truncated.
-const NAMES_MAX: usize = 65_536;
+const ITEMS_MAX: usize = 65_536;
 
-const IMBALANCES_MAX: usize = 1000;
+const MISMATCHES_MAX: usize = 1000;
 
 /// The result of an audit.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Balance {
+pub struct AuditReport {
     pub rows: u64,
     /// The counted usage of each bucket.
     pub buckets: BTreeMap<BucketId, (Option<BucketName>, BucketLedgerRow)>,
     /// The counted usage of each drive.
     pub drives: BTreeMap<DriveId, DriveLedgerRow>,
     /// The counted inline extents.
-    pub here: HereLedgerRow,
+    pub inline: InlineLedgerRow,
     pub stripes: u64,
     pub extents: u64,
     /// Empty if the audit passed.
-    pub imbalances: Vec<Imbalance>,
+    pub mismatches: Vec<Mismatch>,
     /// Whether some mismatches may have been omitted.
-    pub more: bool,
+    pub truncated: bool,
 }
 
 /// A recorded count that differs from the actual one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Imbalance {
-    pub of: String,
-    pub kept: String,
+pub struct Mismatch {
+    pub subject: String,
+    pub recorded: String,
     pub counted: String,
 }
 
-impl fmt::Display for Imbalance {
+impl fmt::Display for Mismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: the ledger says {}, but the audit counted {}", self.of, self.kept, self.counted)
+        write!(f, "{}: the ledger says {}, but the audit counted {}", self.subject, self.recorded, self.counted)
     }
 }
 
@@ -119,7 +119,7 @@ impl fmt::Display for Item {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Count {
-    kept: u64,
+    recorded: u64,
     counted: u64,
 }
 
@@ -128,8 +128,8 @@ enum Pass {
     /// All items are added to the sums.
     Sums,
     /// The items of nonzero sums are counted individually.
-    Names,
-    Over,
+    Items,
+    Done,
 }
 
 /// An audit in progress. Every step must read the same snapshot.
@@ -141,13 +141,13 @@ pub struct Audit {
     sums: Vec<u128>,
     items: BTreeMap<Item, Count>,
     counted: Ledger,
-    kept: Ledger,
+    recorded: Ledger,
     bucket_names: BTreeMap<BucketId, BucketName>,
     buckets_of_uploads: BTreeMap<UploadId, BucketId>,
     stripes: u64,
     extents: u64,
-    imbalances: Vec<Imbalance>,
-    more: bool,
+    mismatches: Vec<Mismatch>,
+    truncated: bool,
 }
 
 /// The contents of all ledger tables.
@@ -158,7 +158,7 @@ struct Ledger {
     uploads: BTreeMap<UploadId, UploadLedgerRow>,
     bucket_uploads: BTreeMap<BucketId, BucketUploadsRow>,
     buckets_of_owners: BTreeMap<String, u64>,
-    here: HereLedgerRow,
+    inline: InlineLedgerRow,
 }
 
 impl Default for Audit {
@@ -170,13 +170,13 @@ impl Default for Audit {
             sums: vec![0; SUMS],
             items: BTreeMap::new(),
             counted: Ledger::default(),
-            kept: Ledger::default(),
+            recorded: Ledger::default(),
             bucket_names: BTreeMap::new(),
             buckets_of_uploads: BTreeMap::new(),
             stripes: 0,
             extents: 0,
-            imbalances: Vec::new(),
-            more: false,
+            mismatches: Vec::new(),
+            truncated: false,
         }
     }
 }
@@ -185,7 +185,7 @@ impl Audit {
     /// Reads up to `rows_max` more rows. Returns `true` when the audit is complete.
     pub fn step(&mut self, rows: &(impl RowSource + ?Sized), rows_max: usize) -> Result<bool, RowError> {
         assert!(rows_max > 0, "a step must read at least one row");
-        if matches!(self.pass, Pass::Over) {
+        if matches!(self.pass, Pass::Done) {
             return Ok(true);
         }
         let from = core::mem::take(&mut self.next);
@@ -212,7 +212,7 @@ impl Audit {
             Some(next) => self.next = next,
             None => self.end_pass(),
         }
-        Ok(matches!(self.pass, Pass::Over))
+        Ok(matches!(self.pass, Pass::Done))
     }
 
     pub fn rows(&self) -> u64 {
@@ -220,22 +220,22 @@ impl Audit {
     }
 
     /// Returns the result. [`Self::step`] must have returned `true`.
-    pub fn finish(self) -> Balance {
-        assert!(matches!(self.pass, Pass::Over), "the audit is not complete");
-        let Self { rows, counted, mut bucket_names, stripes, extents, imbalances, more, .. } = self;
+    pub fn finish(self) -> AuditReport {
+        assert!(matches!(self.pass, Pass::Done), "the audit is not complete");
+        let Self { rows, counted, mut bucket_names, stripes, extents, mismatches, truncated, .. } = self;
         let buckets = counted.buckets.into_iter().map(|(id, ledger)| (id, (bucket_names.remove(&id), ledger)));
-        let (buckets, drives, here) = (buckets.collect(), counted.drives, counted.here);
-        Balance { rows, buckets, drives, here, stripes, extents, imbalances, more }
+        let (buckets, drives, inline) = (buckets.collect(), counted.drives, counted.inline);
+        AuditReport { rows, buckets, drives, inline, stripes, extents, mismatches, truncated }
     }
 
     fn end_pass(&mut self) {
         match self.pass {
-            Pass::Sums if self.sums.iter().any(|sum| *sum != 0) => self.pass = Pass::Names,
-            Pass::Sums | Pass::Names => {
-                self.pass = Pass::Over;
+            Pass::Sums if self.sums.iter().any(|sum| *sum != 0) => self.pass = Pass::Items,
+            Pass::Sums | Pass::Items => {
+                self.pass = Pass::Done;
                 self.compare();
             }
-            Pass::Over => unreachable!("a completed audit reads no rows"),
+            Pass::Done => unreachable!("a completed audit reads no rows"),
         }
     }
 
@@ -257,7 +257,7 @@ impl Audit {
             self.check_size(rows, &row.content, row.size, || format!("part {:?}", key))?;
             let (upload, _) = PartRow::parse_key(key)?;
             // The parts of a retiring upload are not counted.
-            if self.summing()
+            if self.is_summing()
                 && let Some(ledger) = self.counted.uploads.get_mut(&upload)
             {
                 ledger.parts += 1;
@@ -283,7 +283,7 @@ impl Audit {
             self.tally(Item::Extents(id), u64::from(row.extents), 0);
             self.tally(Item::Bytes(id), row.bytes, 0);
             Ok(())
-        } else if self.summing() {
+        } else if self.is_summing() {
             self.ledger_row(key, value)
         } else {
             Ok(())
@@ -304,7 +304,7 @@ impl Audit {
         } else if is(Table::Owner) {
             let buckets = OwnerRow::decode(key, value)?.buckets;
             if buckets > 0 {
-                self.kept.buckets_of_owners.insert(OwnerRow::parse_key(key)?, buckets);
+                self.recorded.buckets_of_owners.insert(OwnerRow::parse_key(key)?, buckets);
             }
         } else if is(Table::Upload) {
             let (bucket, _, upload) = UploadRow::parse_key(key)?;
@@ -325,22 +325,24 @@ impl Audit {
             ledger.garbage_chunks += 1;
             ledger.garbage_bytes += u64::from(row.bytes);
         } else if is(Table::BucketLedger) {
-            self.kept.buckets.insert(BucketLedgerRow::parse_key(key)?, BucketLedgerRow::decode(key, value)?);
+            self.recorded.buckets.insert(BucketLedgerRow::parse_key(key)?, BucketLedgerRow::decode(key, value)?);
         } else if is(Table::DriveLedger) {
-            self.kept.drives.insert(DriveLedgerRow::parse_key(key)?, DriveLedgerRow::decode(key, value)?);
+            self.recorded.drives.insert(DriveLedgerRow::parse_key(key)?, DriveLedgerRow::decode(key, value)?);
         } else if is(Table::BucketUploads) {
-            self.kept.bucket_uploads.insert(BucketUploadsRow::parse_key(key)?, BucketUploadsRow::decode(key, value)?);
+            self.recorded
+                .bucket_uploads
+                .insert(BucketUploadsRow::parse_key(key)?, BucketUploadsRow::decode(key, value)?);
         } else if is(Table::UploadLedger) {
             // `replaced` is not a counter.
             let row = UploadLedgerRow { replaced: None, ..UploadLedgerRow::decode(key, value)? };
-            self.kept.uploads.insert(UploadLedgerRow::parse_key(key)?, row);
-        } else if is(Table::HereLedger) {
-            self.kept.here = HereLedgerRow::decode(key, value)?;
+            self.recorded.uploads.insert(UploadLedgerRow::parse_key(key)?, row);
+        } else if is(Table::InlineLedger) {
+            self.recorded.inline = InlineLedgerRow::decode(key, value)?;
         }
         Ok(())
     }
 
-    fn summing(&self) -> bool {
+    fn is_summing(&self) -> bool {
         matches!(self.pass, Pass::Sums)
     }
 
@@ -352,7 +354,7 @@ impl Audit {
         newest: bool,
     ) -> Result<(), RowError> {
         let object = row.object();
-        if self.summing() {
+        if self.is_summing() {
             let ledger = self.counted.buckets.entry(bucket).or_default();
             ledger.objects += u64::from(newest && object.is_some());
             ledger.versions += 1;
@@ -366,17 +368,17 @@ impl Audit {
     fn extent(&mut self, id: ExtentId, row: &ExtentRow) {
         self.tally(Item::Extent(id), u64::from(row.references), 0);
         match row.place {
-            ExtentPlace::Here { .. } if self.summing() => {
-                self.counted.here.extents += 1;
-                self.counted.here.bytes += u64::from(row.length);
+            ExtentPlace::Inline { .. } if self.is_summing() => {
+                self.counted.inline.extents += 1;
+                self.counted.inline.bytes += u64::from(row.length);
             }
-            ExtentPlace::Here { .. } => {}
+            ExtentPlace::Inline { .. } => {}
             ExtentPlace::Stripe { stripe, .. } => {
                 self.tally(Item::Extents(stripe), 0, 1);
                 self.tally(Item::Bytes(stripe), 0, u64::from(row.length));
             }
         }
-        self.extents += u64::from(self.summing());
+        self.extents += u64::from(self.is_summing());
     }
 
     fn content(&mut self, content: &Content) {
@@ -392,9 +394,9 @@ impl Audit {
         rows: &(impl RowSource + ?Sized),
         content: &Content,
         size: u64,
-        of: impl FnOnce() -> String,
+        subject: impl FnOnce() -> String,
     ) -> Result<(), RowError> {
-        if !self.summing() {
+        if !self.is_summing() {
             return Ok(());
         }
         let bytes = match content {
@@ -402,45 +404,45 @@ impl Audit {
             Content::Manifest(id) => ManifestRow::get(rows, id)?.map_or(0, |manifest| manifest.bytes),
         };
         if bytes != size {
-            self.tell(of(), format!("{size} bytes"), format!("{bytes} bytes of extents"));
+            self.report(subject(), format!("{size} bytes"), format!("{bytes} bytes of extents"));
         }
         Ok(())
     }
 
-    fn tally(&mut self, item: Item, kept: u64, counted: u64) {
+    fn tally(&mut self, item: Item, recorded: u64, counted: u64) {
         let hash = item.hash();
         let sum = (hash >> 116) as usize % SUMS;
         match self.pass {
             Pass::Sums => {
-                let add = hash.wrapping_mul(u128::from(counted)).wrapping_sub(hash.wrapping_mul(u128::from(kept)));
+                let add = hash.wrapping_mul(u128::from(counted)).wrapping_sub(hash.wrapping_mul(u128::from(recorded)));
                 self.sums[sum] = self.sums[sum].wrapping_add(add);
             }
-            Pass::Names if self.sums[sum] == 0 => {}
-            Pass::Names => {
-                if self.items.len() >= NAMES_MAX && !self.items.contains_key(&item) {
-                    self.more = true;
+            Pass::Items if self.sums[sum] == 0 => {}
+            Pass::Items => {
+                if self.items.len() >= ITEMS_MAX && !self.items.contains_key(&item) {
+                    self.truncated = true;
                     return;
                 }
                 let count = self.items.entry(item).or_default();
-                count.kept += kept;
+                count.recorded += recorded;
                 count.counted += counted;
             }
-            Pass::Over => unreachable!("a completed audit reads no rows"),
+            Pass::Done => unreachable!("a completed audit reads no rows"),
         }
     }
 
-    fn tell(&mut self, of: String, kept: String, counted: String) {
-        if self.imbalances.len() < IMBALANCES_MAX {
-            self.imbalances.push(Imbalance { of, kept, counted });
+    fn report(&mut self, subject: String, recorded: String, counted: String) {
+        if self.mismatches.len() < MISMATCHES_MAX {
+            self.mismatches.push(Mismatch { subject, recorded, counted });
         } else {
-            self.more = true;
+            self.truncated = true;
         }
     }
 
     fn compare(&mut self) {
         for (item, count) in core::mem::take(&mut self.items) {
-            if count.kept != count.counted {
-                self.tell(item.to_string(), count.kept.to_string(), count.counted.to_string());
+            if count.recorded != count.counted {
+                self.report(item.to_string(), count.recorded.to_string(), count.counted.to_string());
             }
         }
         for (upload, bucket) in &self.buckets_of_uploads {
@@ -451,19 +453,19 @@ impl Audit {
         }
         let names = &self.bucket_names;
         let name = |id: &BucketId| names.get(id).map_or_else(|| id.to_string(), BucketName::to_string);
-        let mut found = differences(&self.counted.buckets, &self.kept.buckets, |id| format!("bucket {}", name(id)));
-        found.extend(differences(&self.counted.drives, &self.kept.drives, |id| format!("drive {id}")));
-        found.extend(differences(&self.counted.uploads, &self.kept.uploads, |id| format!("upload {}", id.0)));
-        let (counted, kept) = (&self.counted.bucket_uploads, &self.kept.bucket_uploads);
-        found.extend(differences(counted, kept, |id| format!("uploads to bucket {}", name(id))));
-        let (counted, kept) = (&self.counted.buckets_of_owners, &self.kept.buckets_of_owners);
-        found.extend(differences(counted, kept, |owner| format!("buckets of owner {owner}")));
-        if self.counted.here != self.kept.here {
-            let (kept, counted) = (format!("{:?}", self.kept.here), format!("{:?}", self.counted.here));
-            found.push(("inline extents".into(), kept, counted));
+        let mut found = differences(&self.counted.buckets, &self.recorded.buckets, |id| format!("bucket {}", name(id)));
+        found.extend(differences(&self.counted.drives, &self.recorded.drives, |id| format!("drive {id}")));
+        found.extend(differences(&self.counted.uploads, &self.recorded.uploads, |id| format!("upload {}", id.0)));
+        let (counted, recorded) = (&self.counted.bucket_uploads, &self.recorded.bucket_uploads);
+        found.extend(differences(counted, recorded, |id| format!("uploads to bucket {}", name(id))));
+        let (counted, recorded) = (&self.counted.buckets_of_owners, &self.recorded.buckets_of_owners);
+        found.extend(differences(counted, recorded, |owner| format!("buckets of owner {owner}")));
+        if self.counted.inline != self.recorded.inline {
+            let (recorded, counted) = (format!("{:?}", self.recorded.inline), format!("{:?}", self.counted.inline));
+            found.push(("inline extents".into(), recorded, counted));
         }
-        for (of, kept, counted) in found {
-            self.tell(of, kept, counted);
+        for (subject, recorded, counted) in found {
+            self.report(subject, recorded, counted);
         }
     }
 }
@@ -471,15 +473,15 @@ impl Audit {
 /// Returns the subject, recorded value and counted value of each difference.
 fn differences<K: Ord, L: PartialEq + fmt::Debug>(
     counted: &BTreeMap<K, L>,
-    kept: &BTreeMap<K, L>,
-    of: impl Fn(&K) -> String,
+    recorded: &BTreeMap<K, L>,
+    subject: impl Fn(&K) -> String,
 ) -> Vec<(String, String, String)> {
-    let said = |ledger: Option<&L>| ledger.map_or_else(|| "nothing".to_owned(), |ledger| format!("{ledger:?}"));
-    let mut ids: Vec<&K> = counted.keys().chain(kept.keys()).collect();
+    let describe = |ledger: Option<&L>| ledger.map_or_else(|| "nothing".to_owned(), |ledger| format!("{ledger:?}"));
+    let mut ids: Vec<&K> = counted.keys().chain(recorded.keys()).collect();
     ids.sort();
     ids.dedup();
-    ids.retain(|id| counted.get(id) != kept.get(id));
-    ids.into_iter().map(|id| (of(id), said(kept.get(id)), said(counted.get(id)))).collect()
+    ids.retain(|id| counted.get(id) != recorded.get(id));
+    ids.into_iter().map(|id| (subject(id), describe(recorded.get(id)), describe(counted.get(id)))).collect()
 }
 
 #[cfg(test)]

@@ -8,11 +8,11 @@ use crate::operation::Operation;
 use crate::row::{read_cbor, write_cbor};
 
 /// The newest state machine version that this release supports.
-pub const FUNCTION_VERSION: u8 = 8;
+pub const STATE_MACHINE_VERSION: u8 = 8;
 
 /// The first version that accepts [`Operation::SetZone`]. Cairn has had no release, so this is the only difference
 /// between versions; it keeps rolling upgrades under test.
-pub(crate) const FUNCTION_OF_ZONES: u8 = 7;
+pub(crate) const ZONES_VERSION: u8 = 7;
 
 /// Large enough for a DeleteObjects request plus the stripe operations around it.
 pub const PROPOSAL_OPERATIONS_MAX: usize = 4096;
@@ -25,7 +25,7 @@ pub const ENTRY_OPERATIONS_MAX: usize = 65_536;
 pub struct Batch {
     /// The state machine version that must apply this entry. An unsupported version stops the node.
     #[n(0)]
-    pub function: u8,
+    pub machine_version: u8,
     /// The leader's wall clock when it created the batch.
     #[n(1)]
     pub time: WallTime,
@@ -34,7 +34,7 @@ pub struct Batch {
     /// A quorum-confirmed lower bound of the time, by which object locks expire. Never later than `time`; `None` if
     /// equal to it.
     #[n(3)]
-    pub sure: Option<WallTime>,
+    pub confirmed_time: Option<WallTime>,
 }
 
 /// One request of one session. Its operations are applied in order.
@@ -67,11 +67,11 @@ pub struct Author {
 
 impl Author {
     /// Whether `authors` is valid for a proposal with this number of operations.
-    pub fn are_sound(authors: &[Self], operations: usize) -> bool {
-        let rising = authors.windows(2).all(|pair| pair[0].first < pair[1].first);
+    pub fn is_valid_list(authors: &[Self], operations: usize) -> bool {
+        let ascending = authors.windows(2).all(|pair| pair[0].first < pair[1].first);
         let within = authors.iter().all(|author| usize::from(author.first) < operations);
         let short = |author: &Self| author.key.as_ref().is_none_or(|key| key.len() <= AUTHOR_BYTES_MAX);
-        !authors.is_empty() && rising && within && authors.iter().all(short)
+        !authors.is_empty() && ascending && within && authors.iter().all(short)
     }
 }
 
@@ -94,7 +94,7 @@ pub struct RequestId {
     pub number: u64,
     /// The lowest request number that still awaits a response. Lower numbers are no longer applied.
     #[n(2)]
-    pub lowest_unanswered: u64,
+    pub lowest_pending: u64,
 }
 
 /// Why an entry cannot be decoded.
@@ -105,16 +105,16 @@ pub enum InvalidBatch {
     Malformed(String),
     /// The entry requires a newer release.
     #[error(
-        "entry requires state machine version {found}, but this release supports up to {FUNCTION_VERSION}: \
+        "entry requires state machine version {found}, but this release supports up to {STATE_MACHINE_VERSION}: \
      upgrade this node"
     )]
-    NewerFunction { found: u8 },
+    UnsupportedVersion { found: u8 },
 }
 
 impl Batch {
     /// The time against which object locks are evaluated.
-    pub fn sure_time(&self) -> WallTime {
-        self.sure.map_or(self.time, |sure| sure.min(self.time))
+    pub fn lock_time(&self) -> WallTime {
+        self.confirmed_time.map_or(self.time, |confirmed_time| confirmed_time.min(self.time))
     }
 
     /// Encodes the batch as CBOR (`docs/formats/operations.md`). The first field, the state machine version, also
@@ -128,9 +128,10 @@ impl Batch {
     /// Decodes a batch. The version is checked first, because a newer entry may contain unknown operations.
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidBatch> {
         let mut peek = minicbor::Decoder::new(bytes);
-        let function = peek.array().and_then(|_| peek.u8()).map_err(|e| InvalidBatch::Malformed(e.to_string()))?;
-        if function > FUNCTION_VERSION {
-            return Err(InvalidBatch::NewerFunction { found: function });
+        let machine_version =
+            peek.array().and_then(|_| peek.u8()).map_err(|e| InvalidBatch::Malformed(e.to_string()))?;
+        if machine_version > STATE_MACHINE_VERSION {
+            return Err(InvalidBatch::UnsupportedVersion { found: machine_version });
         }
         read_cbor(bytes).map_err(InvalidBatch::Malformed)
     }

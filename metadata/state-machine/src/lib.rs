@@ -25,20 +25,20 @@ pub mod apply;
 pub mod audit;
 pub mod batch;
 pub mod check;
+pub mod cursor;
 pub mod operation;
 pub mod outcome;
 pub mod row;
 pub mod rows;
 pub mod source;
-pub mod walk;
 
 pub use apply::{Applied, ApplyError, apply, due_until};
-pub use batch::{Author, Batch, FUNCTION_VERSION, InvalidBatch, Proposal, RequestId};
+pub use batch::{Author, Batch, InvalidBatch, Proposal, RequestId, STATE_MACHINE_VERSION};
+pub use cursor::RowCursor;
 pub use operation::{Conditions, Operation};
-pub use outcome::{Outcome, Refusal};
+pub use outcome::{Outcome, Rejection};
 pub use row::{Row, Table};
 pub use source::{MapRows, RowError, RowSource};
-pub use walk::Walk;
 
 #[cfg(test)]
 mod tests;

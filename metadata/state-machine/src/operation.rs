@@ -12,11 +12,11 @@
 mod condition;
 mod content;
 mod description;
+mod drive;
 mod guard;
-mod needs;
-mod new_drive;
 mod profile_change;
-mod repair_order;
+mod repair_command;
+mod requirements;
 
 use cairn_core::{
     BucketId, BucketName, ChunkName, ClusterId, DriveId, ExtentId, Geometry, LogIndex, NodeId, ObjectKey, SessionId,
@@ -39,14 +39,14 @@ use crate::rows::stripe::PlacedChunk;
 use crate::rows::topology::DriveState;
 use crate::rows::upload::{UploadChecksum, UploadId};
 
-pub use crate::batch::{Batch, FUNCTION_VERSION, PROPOSAL_OPERATIONS_MAX, Proposal, RequestId};
+pub use crate::batch::{Batch, PROPOSAL_OPERATIONS_MAX, Proposal, RequestId, STATE_MACHINE_VERSION};
 pub use condition::{Conditions, EtagCondition, VersionChoice};
-pub use content::{ByteRange, ChosenPart, NewContent, NewExtent, NewPlace};
+pub use content::{ByteRange, CompletedPart, NewContent, NewExtent, NewPlace};
 pub use description::Description;
+pub use drive::{DriveMove, Location, NewDrive};
 pub use guard::{Guard, ObjectGuard};
-pub use new_drive::{DriveMove, Location, NewDrive};
 pub use profile_change::ProfileChange;
-pub use repair_order::RepairOrder;
+pub use repair_command::RepairCommand;
 
 /// The maximum number of rows that one operation may read or write (invariant 13).
 pub const OPERATION_ROWS_MAX: usize = 4096;
@@ -63,7 +63,7 @@ pub const OPERATION_BYTES_MAX: usize = 1024 * 1024;
 pub enum Operation {
     /// Creates the cluster with its first node. Must be the first operation.
     #[n(0)]
-    Form {
+    Bootstrap {
         #[n(0)]
         cluster: ClusterId,
         #[n(1)]
@@ -80,7 +80,7 @@ pub enum Operation {
         #[n(5)]
         access_key: String,
         #[n(6)]
-        sealed_secret: ByteVec,
+        encrypted_secret: ByteVec,
         /// The Raft member id of the first node.
         #[n(7)]
         voter: u64,
@@ -91,7 +91,7 @@ pub enum Operation {
         #[n(0)]
         id: String,
         #[n(1)]
-        sealed_secret: ByteVec,
+        encrypted_secret: ByteVec,
         #[n(2)]
         root: bool,
     },
@@ -116,10 +116,10 @@ pub enum Operation {
         id: SessionId,
         /// The session will commit no write with a lower counter.
         #[n(1)]
-        commits_from: u64,
+        write_watermark: u64,
         /// The session will read no view with a lower index.
         #[n(2)]
-        reads_from: LogIndex,
+        read_watermark: LogIndex,
     },
     /// Ends a session, releases its leases and deletes its slots and spent writes. The repair daemon later abandons its
     /// pending manifests. Every later request of the session, including a retry of this one, is rejected with
@@ -163,7 +163,7 @@ pub enum Operation {
     /// Records that a voter has checkpointed its rows up to `index`, in runs that were verified on the required number
     /// of drives.
     #[n(8)]
-    ReportRun {
+    ReportCheckpoint {
         #[n(0)]
         voter: u64,
         #[n(1)]
@@ -201,7 +201,7 @@ pub enum Operation {
     /// live session and not be below its write watermark. The same proposal must then add extents to the stripe and
     /// finalize it with `FinalizeStripe`.
     #[n(12)]
-    MakeStripe {
+    CreateStripe {
         #[n(0)]
         id: StripeId,
         #[n(1)]
@@ -211,7 +211,7 @@ pub enum Operation {
     },
     /// Closes a stripe to new extents. If it has no live extent, it is dropped and its chunks become garbage.
     #[n(13)]
-    SettleStripe {
+    FinalizeStripe {
         #[n(0)]
         id: StripeId,
     },
@@ -318,7 +318,7 @@ pub enum Operation {
     },
     /// Removes the garbage rows of chunks that were deleted from their drives. Rejected if any of them is not yet due.
     #[n(22)]
-    Collected {
+    GarbageCollected {
         #[n(0)]
         garbage: Vec<GarbageKey>,
     },
@@ -405,7 +405,7 @@ pub enum Operation {
         upload: UploadId,
         /// Part numbers must ascend, within and across pages.
         #[n(5)]
-        parts: Vec<ChosenPart>,
+        parts: Vec<CompletedPart>,
     },
     /// Commits a manifest of parts as a new version and ends the upload.
     ///
@@ -500,19 +500,19 @@ pub enum Operation {
     },
     /// Assigns a Raft member id to a node. The id is the log index of this operation, so it is never reused.
     #[n(35)]
-    AdmitMember {
+    AddMember {
         #[n(0)]
         node: NodeId,
     },
     /// Counts a member as a voter, atomically replacing any previous voter id of the same node.
     #[n(36)]
-    SeatVoter {
+    PromoteToVoter {
         #[n(0)]
         voter: u64,
     },
     /// Removes a Raft member, unless it is the last voter.
     #[n(37)]
-    DismissMember {
+    RemoveMember {
         #[n(0)]
         member: u64,
     },
@@ -567,7 +567,7 @@ pub enum Operation {
     /// Upgrades the cluster's state machine version. The entry that carries this operation already has the new version,
     /// so an outdated member stops here, before any entry that depends on the upgrade.
     #[n(44)]
-    RaiseFunction {
+    UpgradeStateMachine {
         #[n(0)]
         to: u8,
     },
@@ -576,7 +576,7 @@ pub enum Operation {
     Guarded(#[n(0)] Guard, #[n(1)] Box<Operation>),
     /// Changes the repair settings.
     #[n(45)]
-    OrderRepair(#[n(0)] RepairOrder),
+    ControlRepair(#[n(0)] RepairCommand),
     /// Changes a profile, or the profile of a stripe, extent or bucket.
     #[n(50)]
     Profile(#[n(0)] ProfileChange),
@@ -595,7 +595,7 @@ pub enum Operation {
     SetZone(#[n(0)] NodeId, #[n(1)] String),
     /// Sets whether a node may become a voter.
     #[n(61)]
-    LetVote(#[n(0)] NodeId, #[n(1)] bool),
+    SetVoterEligibility(#[n(0)] NodeId, #[n(1)] bool),
     /// Records a node's address and the paths of its drives, by which operators name them.
     #[n(75)]
     SetLocation(#[n(0)] Location),

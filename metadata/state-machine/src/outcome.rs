@@ -37,7 +37,7 @@ pub enum Outcome {
     },
     /// The operation had no effect.
     #[n(4)]
-    Refused(#[n(0)] Refusal),
+    Rejected(#[n(0)] Rejection),
     #[n(5)]
     UploadCreated(#[n(0)] UploadId),
     #[n(6)]
@@ -47,7 +47,7 @@ pub enum Outcome {
     },
     /// A version's tags, ACL, retention or legal hold changed.
     #[n(7)]
-    Amended {
+    AttributesUpdated {
         #[n(0)]
         version: VersionId,
         /// Whether this is the S3 null version.
@@ -56,7 +56,7 @@ pub enum Outcome {
     },
     /// The node was assigned this Raft member id.
     #[n(8)]
-    Admitted {
+    MemberAdded {
         #[n(0)]
         member: u64,
     },
@@ -64,14 +64,14 @@ pub enum Outcome {
 
 /// Why an operation had no effect.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, thiserror::Error)]
-pub enum Refusal {
+pub enum Rejection {
     #[n(0)]
     #[error("the cluster is already bootstrapped")]
-    AlreadyFormed,
+    AlreadyBootstrapped,
     /// `Bootstrap` must be the first operation.
     #[n(1)]
     #[error("the cluster is not bootstrapped yet")]
-    NotFormed,
+    NotBootstrapped,
     #[n(2)]
     #[error("no such bucket")]
     NoSuchBucket,
@@ -106,14 +106,14 @@ pub enum Refusal {
     /// Write these stripe positions to other drives and propose again.
     #[n(10)]
     #[error("{} stripe positions are on drives that are not active", positions.len())]
-    PlaceAnew {
+    DriveNotActive {
         #[n(0)]
         positions: Vec<u8>,
     },
     /// A compare-and-set failed. Read the current state and retry.
     #[n(11)]
     #[error("conflict with a concurrent change")]
-    Changed,
+    Conflict,
     /// The operation exceeds the row or byte limit (invariant 13). Split it into steps.
     #[n(12)]
     #[error("the operation is too large")]
@@ -157,7 +157,7 @@ pub enum Refusal {
     /// The operation depends on a rejected operation of the same proposal.
     #[n(19)]
     #[error("an earlier operation of the proposal was rejected")]
-    Depends,
+    DependencyRejected,
     /// The upload does not exist, or has been completed or aborted.
     #[n(20)]
     #[error("no such upload")]
@@ -171,14 +171,14 @@ pub enum Refusal {
     },
     #[n(22)]
     #[error("the version is a delete marker")]
-    Marker,
+    IsDeleteMarker,
     /// Retention or a legal hold protects the version (invariant 12).
     #[n(30)]
     #[error("the version is protected by Object Lock")]
     Locked,
     #[n(31)]
     #[error("Object Lock is not enabled for the bucket")]
-    NoLock,
+    ObjectLockNotEnabled,
     /// Object Lock can be enabled only on a versioned bucket, and versioning cannot be suspended afterwards.
     #[n(32)]
     #[error("Object Lock requires versioning to be enabled on the bucket")]
@@ -188,10 +188,10 @@ pub enum Refusal {
     #[error("the authorization is no longer valid")]
     AuthorizationChanged,
     #[n(54)]
-    #[error("the bucket's quota of {most} {unit} would be exceeded")]
+    #[error("the bucket's quota of {limit} {unit} would be exceeded")]
     QuotaExceeded {
         #[n(0)]
-        most: u64,
+        limit: u64,
         #[n(1)]
         unit: QuotaUnit,
     },

@@ -32,7 +32,7 @@ pub enum Table {
     Voter = 0x09,
     /// Writes whose chunks became garbage while their session could still commit them.
     SpentWrite = 0x0A,
-    RepairWishes = 0x0B,
+    RepairSettings = 0x0B,
     BucketName = 0x10,
     Bucket = 0x11,
     /// Usage counters.
@@ -61,9 +61,9 @@ pub enum Table {
     /// The live extents and bytes of each stripe.
     StripeLive = 0x3A,
     /// An index of inline extents.
-    Here = 0x3B,
+    InlineExtent = 0x3B,
     /// The total size of inline extents.
-    HereLedger = 0x3C,
+    InlineLedger = 0x3C,
     /// Unreferenced chunks that await garbage collection.
     Garbage = 0x40,
     /// Manifests that are being released.
@@ -104,21 +104,21 @@ pub trait Row: Sized {
 
     /// The inverse of [`Self::key`].
     fn parse_key(key: &[u8]) -> Result<Self::Key, RowError> {
-        let foreign = || RowError::Damaged { key: hex(key), what: format!("invalid key for table {:?}", Self::TABLE) };
-        let (&table, rest) = key.split_first().ok_or_else(foreign)?;
+        let invalid = || RowError::Corrupt { key: hex(key), what: format!("invalid key for table {:?}", Self::TABLE) };
+        let (&table, rest) = key.split_first().ok_or_else(invalid)?;
         if table != Self::TABLE as u8 {
-            return Err(foreign());
+            return Err(invalid());
         }
-        Self::read_key(rest).ok_or_else(foreign)
+        Self::read_key(rest).ok_or_else(invalid)
     }
 
     /// The full key, including the table byte.
     fn key(key: &Self::Key) -> Bytes {
-        Bytes::from(Self::key_to_find(key))
+        Bytes::from(Self::lookup_key(key))
     }
 
     /// Like [`Self::key`], but avoids the allocation that a shareable `Bytes` needs.
-    fn key_to_find(key: &Self::Key) -> Vec<u8> {
+    fn lookup_key(key: &Self::Key) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(48);
         bytes.push(Self::TABLE as u8);
         Self::write_key(key, &mut bytes);
@@ -139,20 +139,20 @@ pub trait Row: Sized {
 
     /// The inverse of [`Self::encode`]. `key` is used only in the error.
     fn decode(key: &[u8], bytes: &[u8]) -> Result<Self, RowError> {
-        let damaged = |what: String| RowError::Damaged { key: hex(key), what };
-        let (&version, rest) = bytes.split_first().ok_or_else(|| damaged("empty".into()))?;
+        let corrupt = |what: String| RowError::Corrupt { key: hex(key), what };
+        let (&version, rest) = bytes.split_first().ok_or_else(|| corrupt("empty".into()))?;
         if version == 0 || version > Self::VERSION {
-            return Err(damaged(format!(
+            return Err(corrupt(format!(
                 "{:?} row has version {version}, but this release supports up to {}",
                 Self::TABLE,
                 Self::VERSION
             )));
         }
-        Self::read_value(version, rest).map_err(damaged)
+        Self::read_value(version, rest).map_err(corrupt)
     }
 
     fn get(rows: &(impl RowSource + ?Sized), key: &Self::Key) -> Result<Option<Self>, RowError> {
-        let key = Self::key_to_find(key);
+        let key = Self::lookup_key(key);
         rows.get(&key)?.map(|value| Self::decode(&key, &value)).transpose()
     }
 

@@ -9,7 +9,7 @@ pub mod cors;
 pub mod encryption;
 pub mod extent;
 pub mod garbage;
-pub mod here;
+pub mod inline;
 pub mod lifecycle;
 pub mod lock;
 pub mod manifest;

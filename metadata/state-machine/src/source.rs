@@ -6,8 +6,8 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
+use crate::cursor::{RowCursor, ScanCursor};
 use crate::row::{Row, hex};
-use crate::walk::{ByScans, Walk};
 
 /// A failure to read rows. The state machine must stop, because applying the entry anyway would make replicas diverge.
 #[derive(Debug, thiserror::Error)]
@@ -16,7 +16,7 @@ pub enum RowError {
     Storage(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// A row cannot be decoded, or a referenced row is missing.
     #[error("metadata row {key} is corrupt: {what}")]
-    Damaged {
+    Corrupt {
         /// The row's key in hexadecimal.
         key: String,
         what: String,
@@ -26,7 +26,7 @@ pub enum RowError {
 impl RowError {
     /// The error for a missing row that another row references.
     pub fn missing<R: Row>(key: &[u8]) -> Self {
-        Self::Damaged { key: hex(key), what: format!("referenced {:?} row is missing", R::TABLE) }
+        Self::Corrupt { key: hex(key), what: format!("referenced {:?} row is missing", R::TABLE) }
     }
 }
 
@@ -43,8 +43,8 @@ pub trait RowSource {
     ) -> Result<(), RowError>;
 
     /// Opens a cursor over `from..to`, for callers that seek or merge two ranges.
-    fn walk(&self, from: &[u8], to: Option<&[u8]>) -> Result<Box<dyn Walk + '_>, RowError> {
-        Ok(Box::new(ByScans { rows: self, from: from.to_vec(), to: to.map(<[u8]>::to_vec) }))
+    fn cursor(&self, from: &[u8], to: Option<&[u8]>) -> Result<Box<dyn RowCursor + '_>, RowError> {
+        Ok(Box::new(ScanCursor { rows: self, from: from.to_vec(), to: to.map(<[u8]>::to_vec) }))
     }
 }
 

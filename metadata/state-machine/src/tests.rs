@@ -4,9 +4,9 @@
 //! After adding a row or an operation, regenerate them with `CAIRN_GOLDEN=write cargo test -p cairn-state-machine
 //! golden`.
 
+mod administration;
 mod encryption;
 mod keys;
-mod life;
 mod outcomes;
 mod profiles;
 mod repair;
@@ -18,10 +18,10 @@ use cairn_core::{
     StripeId, StripeShape, VersionId, WallTime, WriteId,
 };
 
-use crate::batch::{Batch, FUNCTION_VERSION, InvalidBatch, Proposal, RequestId};
+use crate::batch::{Batch, InvalidBatch, Proposal, RequestId, STATE_MACHINE_VERSION};
 use crate::operation::{
-    ByteRange, ChosenPart, Conditions, DriveMove, EtagCondition, NewContent, NewDrive, NewExtent, NewPlace, Operation,
-    VersionChoice,
+    ByteRange, CompletedPart, Conditions, DriveMove, EtagCondition, NewContent, NewDrive, NewExtent, NewPlace,
+    Operation, VersionChoice,
 };
 use crate::outcome::Outcome;
 use crate::row::{Row, read_cbor, write_cbor};
@@ -33,11 +33,12 @@ use crate::rows::config::{BucketConfig, BucketConfigRow, ConfigKind, Ownership, 
 use crate::rows::cors::CorsRule;
 use crate::rows::extent::{ExtentPlace, ExtentRow};
 use crate::rows::garbage::{GarbageKey, GarbageRow};
-use crate::rows::here::{HereLedgerRow, HereRow};
+use crate::rows::inline::{InlineExtentRow, InlineLedgerRow};
 use crate::rows::lifecycle::{Expiration, FilterForm, LifecycleFilter, LifecycleRule, NoncurrentExpiration};
 use crate::rows::lock::{BucketLock, Bypass, DefaultRetention, Period, Retention, RetentionMode, VersionLock};
 use crate::rows::manifest::{
-    ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow, ManifestState, PartOfObject, PartsOf, RetirementRow,
+    ManifestId, ManifestPageRow, ManifestPart, ManifestPartsRow, ManifestRow, ManifestState, PartsSummary,
+    RetirementRow,
 };
 use crate::rows::object::{
     Attributes, Checksum, ChecksumKind, Content, ContentHeaders, Etag, ExtentRange, ObjectRow, OlderVersionRow,
@@ -51,7 +52,7 @@ use crate::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeDriveRow, 
 use crate::rows::upload::{
     BucketUploadsRow, PartRow, ReplacingPart, UploadChecksum, UploadId, UploadLedgerRow, UploadRetirementRow, UploadRow,
 };
-use crate::rows::website::{Elsewhere, RoutingRule, Website};
+use crate::rows::website::{RedirectTarget, RoutingRule, Website};
 use crate::source::RowError;
 
 fn write(counter: u64) -> WriteId {
@@ -73,16 +74,16 @@ fn key() -> ObjectKey {
 fn website() -> Website {
     let rule = RoutingRule {
         prefix: Some("old/".into()),
-        failed: Some(404),
+        error_status: Some(404),
         host: Some("example.org".into()),
         protocol: Some("https".into()),
         status: Some(307),
-        prefix_with: Some("new/".into()),
-        key_with: None,
+        replace_prefix_with: Some("new/".into()),
+        replace_key_with: None,
     };
-    let all_to = Some(Elsewhere { host: "example.org".into(), protocol: None });
+    let all_to = Some(RedirectTarget { host: "example.org".into(), protocol: None });
     let (index, error) = (Some("index.html".into()), Some("error.html".into()));
-    Website { index, error, all_to, rules: vec![rule, RoutingRule::default()] }
+    Website { index, error, redirect_all: all_to, rules: vec![rule, RoutingRule::default()] }
 }
 
 fn lifecycle() -> Vec<LifecycleRule> {
@@ -97,11 +98,11 @@ fn lifecycle() -> Vec<LifecycleRule> {
             bytes_below: Some(1 << 40),
         },
         expiration: Some(Expiration::Days(30)),
-        noncurrent: Some(NoncurrentExpiration { days: Some(3), kept: Some(100) }),
+        noncurrent: Some(NoncurrentExpiration { days: Some(3), newer_versions: Some(100) }),
         abort_uploads_days: Some(7),
     };
     let dated = LifecycleRule { expiration: Some(Expiration::Date(WallTime(1_700_000_000_000))), ..all.clone() };
-    vec![all, LifecycleRule { expiration: Some(Expiration::LoneMarkers), ..dated.clone() }, dated]
+    vec![all, LifecycleRule { expiration: Some(Expiration::ExpiredDeleteMarkers), ..dated.clone() }, dated]
 }
 
 fn attributes() -> Attributes {
@@ -190,7 +191,7 @@ fn uploaded() -> ObjectRow {
 }
 
 fn manifest_of_parts() -> ManifestRow {
-    let of = PartsOf { upload: upload(), count: 10_000, last: 10_000, since: version() };
+    let of = PartsSummary { upload: upload(), count: 10_000, last: 10_000, since: version() };
     ManifestRow { state: ManifestState::Referenced(2), pages: 157, bytes: 5 << 40, parts: Some(of) }
 }
 
@@ -215,7 +216,13 @@ trait Examples {
 }
 
 fn every_row(on: &mut impl Examples) {
-    let cluster = ClusterRow { id: ClusterId(7), function: 1, formed: WallTime(1), buckets_made: 300, full: None };
+    let cluster = ClusterRow {
+        id: ClusterId(7),
+        machine_version: 1,
+        bootstrapped: WallTime(1),
+        buckets_created: 300,
+        full: None,
+    };
     on.row("cluster", &(), cluster);
     let geometry = Geometry::new(4, 2).unwrap();
     on.row("profile", &ProfileId::STANDARD, ProfileRow { class: "STANDARD".into(), geometry });
@@ -238,17 +245,18 @@ fn every_row(on: &mut impl Examples) {
         node: NodeId(10),
         registered: LogIndex(4),
         renewed: LogIndex(70_000),
-        commits_from: 12,
-        reads_from: LogIndex(69_000),
-        answered_below: 40,
+        write_watermark: 12,
+        read_watermark: LogIndex(69_000),
+        completed_below: 40,
     };
     on.row("session", &SessionId(5), session);
     on.row("slot", &(SessionId(5), 1023), SlotRow { number: 2047, outcomes: vec![1, 2, 3].into() });
     on.row("lease", &Lease::Repair, LeaseRow { holder: SessionId(5), since: LogIndex(6) });
-    let key_row = AccessKeyRow { sealed_secret: vec![9; 5].into(), root: true, created: WallTime(4), replaced: None };
+    let key_row =
+        AccessKeyRow { encrypted_secret: vec![9; 5].into(), root: true, created: WallTime(4), replaced: None };
     on.row("access_key", &"AKIA".to_owned(), key_row);
-    on.row("voter", &1, VoterRow { run_index: LogIndex(60), node: None });
-    on.row("member", &61, VoterRow { run_index: LogIndex(0), node: Some(NodeId(10)) });
+    on.row("voter", &1, VoterRow { checkpoint_index: LogIndex(60), node: None });
+    on.row("member", &61, VoterRow { checkpoint_index: LogIndex(0), node: Some(NodeId(10)) });
     on.row("spent_write", &write(9), SpentWriteRow {});
     let name = BucketName::new("photos").unwrap();
     on.row("bucket_name", &name, BucketNameRow { id: BucketId(9 << 16) });
@@ -278,26 +286,26 @@ fn every_row(on: &mut impl Examples) {
     on.row("manifest_retiring", &ManifestId(write(3)), manifest(ManifestState::Retiring));
     let ranges = vec![ExtentRange { extent: extent(), offset: 0, length: 16 << 20 }; 2];
     on.row("manifest_page", &(ManifestId(write(3)), 2), ManifestPageRow { offset: 1 << 32, ranges });
-    let here = ExtentPlace::Here { bytes: vec![1, 2].into(), hash: [7; 32] };
+    let here = ExtentPlace::Inline { bytes: vec![1, 2].into(), hash: [7; 32] };
     let extent_row = |place| ExtentRow { place, length: 2, references: 1, profile: ProfileId(0) };
     on.row("extent_inline", &extent(), extent_row(here));
     on.row("extent_stripe", &extent(), extent_row(ExtentPlace::Stripe { stripe: StripeId(write(9)), offset: 4096 }));
     on.row("stripe", &StripeId(write(9)), StripeRow { shape: shape(), positions: placed(), profile: None });
     on.row("stripe_live", &StripeId(write(9)), StripeLiveRow { extents: 64, bytes: 1 << 20 });
-    let inline_row = HereRow { bucket: BucketId(9 << 16), key: key(), version: Some(version()), part: None };
+    let inline_row = InlineExtentRow { bucket: BucketId(9 << 16), key: key(), version: Some(version()), part: None };
     on.row("inline", &extent(), inline_row.clone());
-    on.row("inline_part", &extent(), HereRow { version: None, part: Some(10_000), ..inline_row });
-    on.row("inline_ledger", &(), HereLedgerRow { extents: 1 << 20, bytes: 64 << 20 });
+    on.row("inline_part", &extent(), InlineExtentRow { version: None, part: Some(10_000), ..inline_row });
+    on.row("inline_ledger", &(), InlineLedgerRow { extents: 1 << 20, bytes: 64 << 20 });
     on.row("garbage", &garbage(), GarbageRow { drive: DriveId(2), bytes: 6400 });
     on.row("retirement", &ManifestId(write(3)), RetirementRow { next_page: 1 });
     on.row("object_uploaded", &(BucketId(9 << 16), key()), uploaded());
     on.row("manifest_of_parts", &ManifestId(write(3)), manifest_of_parts());
-    let part = |number, content| PartOfObject { number, size: 1 << 33, checksum: attributes().checksum, content };
+    let part = |number, content| ManifestPart { number, size: 1 << 33, checksum: attributes().checksum, content };
     let range = ExtentRange { extent: extent(), offset: 1, length: 16 << 20 };
     let parts = vec![
         part(1, Content::Ranges(vec![range; 8])),
         part(10_000, Content::Manifest(ManifestId(write(4)))),
-        PartOfObject { number: 10_000, size: 0, checksum: None, content: Content::Ranges(vec![]) },
+        ManifestPart { number: 10_000, size: 0, checksum: None, content: Content::Ranges(vec![]) },
     ];
     on.row("manifest_parts", &(ManifestId(write(3)), 2), ManifestPartsRow { offset: 1 << 41, parts });
     on.row("upload", &(BucketId(9 << 16), key(), upload()), upload_row());
@@ -359,7 +367,7 @@ fn every_row(on: &mut impl Examples) {
     let (lock, acl) = (locked().lock, Some(acl()));
     on.row("upload_locked", &(BucketId(9 << 16), key(), upload()), UploadRow { lock, acl, ..upload_row() });
     repair::rows(on);
-    life::rows(on);
+    administration::rows(on);
     profiles::rows(on);
     encryption::rows(on);
 }
@@ -370,7 +378,7 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
     let (bucket, session) = (BucketId(9 << 16), SessionId(5));
     let (stripe, manifest) = (StripeId(write(9)), ManifestId(write(3)));
     let in_stripe = NewExtent { id: extent(), length: 70_000, place: NewPlace::Stripe { stripe, offset: 4096 } };
-    let here = NewExtent { id: extent(), length: 2, place: NewPlace::Here(vec![1, 2].into()) };
+    let inline = NewExtent { id: extent(), length: 2, place: NewPlace::Inline(vec![1, 2].into()) };
     let put = |content, conditions| Operation::PutObject {
         bucket,
         key: key(),
@@ -392,23 +400,23 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
         conditions: Conditions::default(),
         bypass: None,
     };
-    let form = Operation::Form {
+    let form = Operation::Bootstrap {
         cluster: ClusterId(7),
         node: NodeId(10),
         zone: String::new(),
         drives: drives(),
         standard: Geometry::new(4, 2).unwrap(),
         access_key: "AKIA".into(),
-        sealed_secret: vec![9; 5].into(),
+        encrypted_secret: vec![9; 5].into(),
         voter: 1,
     };
     let range = ByteRange { from: 1 << 33, length: 70_000 };
     let (from, to) = (placed()[0], PlacedChunk { drive: DriveId(4), write: write(12) });
     let mut all = vec![
         ("bootstrap", form),
-        ("put_access_key", Operation::PutAccessKey { id: "AKIA".into(), sealed_secret: vec![9].into(), root: true }),
+        ("put_access_key", Operation::PutAccessKey { id: "AKIA".into(), encrypted_secret: vec![9].into(), root: true }),
         ("register_session", Operation::RegisterSession { id: session, kind: SessionKind::Gateway, node: NodeId(10) }),
-        ("renew_session", Operation::RenewSession { id: session, commits_from: 12, reads_from: LogIndex(40) }),
+        ("renew_session", Operation::RenewSession { id: session, write_watermark: 12, read_watermark: LogIndex(40) }),
         ("end_session", Operation::EndSession { id: session, last_renewal: None }),
         ("expire_session", Operation::EndSession { id: session, last_renewal: Some(LogIndex(40)) }),
         ("take_lease", Operation::TakeLease { lease: Lease::Repair, session }),
@@ -417,14 +425,14 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
             "set_drive_state",
             Operation::SetDriveState { drive: DriveId(1), from: DriveState::Active, to: DriveState::Lost },
         ),
-        ("report_checkpoint", Operation::ReportRun { voter: 1, index: LogIndex(60) }),
+        ("report_checkpoint", Operation::ReportCheckpoint { voter: 1, index: LogIndex(60) }),
         ("create_bucket", create_bucket(None, None)),
         ("delete_bucket", Operation::DeleteBucket { id: bucket }),
         ("set_versioning", Operation::SetVersioning { id: bucket, versioning: Versioning::Enabled }),
-        ("create_stripe", Operation::MakeStripe { id: stripe, shape: shape(), positions: placed() }),
-        ("finalize_stripe", Operation::SettleStripe { id: stripe }),
+        ("create_stripe", Operation::CreateStripe { id: stripe, shape: shape(), positions: placed() }),
+        ("finalize_stripe", Operation::FinalizeStripe { id: stripe }),
         ("put_in_stripe", put(NewContent::Extents(vec![in_stripe.clone()]), conditions)),
-        ("put_inline", put(NewContent::Extents(vec![here]), Conditions::default())),
+        ("put_inline", put(NewContent::Extents(vec![inline]), Conditions::default())),
         ("put_manifest", put(NewContent::Manifest(manifest), Conditions::default())),
         (
             "put_shared",
@@ -442,7 +450,7 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
         ("move_position", Operation::MovePosition { stripe, position: 0, from, to }),
         ("move_extent", Operation::MoveExtent { extent: extent(), from: None, stripe, offset: 64 }),
         ("condemn", Operation::Condemn { chunk: garbage().chunk, drive: DriveId(2) }),
-        ("garbage_collected", Operation::Collected { garbage: vec![garbage()] }),
+        ("garbage_collected", Operation::GarbageCollected { garbage: vec![garbage()] }),
         ("remove_access_key", Operation::RemoveAccessKey { id: "AKIA".into() }),
         (
             "create_upload",
@@ -483,7 +491,7 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
                 bucket,
                 key: key(),
                 upload: upload(),
-                parts: vec![ChosenPart { number: 10_000, version: version() }],
+                parts: vec![CompletedPart { number: 10_000, version: version() }],
             },
         ),
         (
@@ -514,9 +522,9 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
         ),
         ("remove_bucket_config", Operation::RemoveBucketConfig { id: bucket, kind: ConfigKind::Tags }),
         ("register_node", Operation::RegisterNode { node: NodeId(11), zone: "west".into(), drives: drives() }),
-        ("add_member", Operation::AdmitMember { node: NodeId(11) }),
-        ("promote_to_voter", Operation::SeatVoter { voter: 61 }),
-        ("remove_member", Operation::DismissMember { member: 61 }),
+        ("add_member", Operation::AddMember { node: NodeId(11) }),
+        ("promote_to_voter", Operation::PromoteToVoter { voter: 61 }),
+        ("remove_member", Operation::RemoveMember { member: 61 }),
         ("create_locked_bucket", create_bucket(Some(bucket_lock()), Some(acl()))),
         (
             "delete_bypassing",
@@ -545,23 +553,23 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
             "set_object_acl",
             Operation::SetObjectAcl { bucket, key: key(), version: VersionChoice::Newest, acl: Some(acl()) },
         ),
-        ("upgrade_state_machine", Operation::RaiseFunction { to: 5 }),
+        ("upgrade_state_machine", Operation::UpgradeStateMachine { to: 5 }),
     ];
     all.extend(repair::operations());
     all.extend(profiles::operations());
-    all.extend(life::operations());
+    all.extend(administration::operations());
     all.extend(encryption::operations());
     all.push(("move_drive", Operation::MoveDrive(DriveMove { drive: DriveId(4), from: NodeId(10), to: NodeId(11) })));
     all
 }
 
 fn batch_of(operations: Vec<Operation>) -> Batch {
-    let request = Some(RequestId { session: SessionId(5), number: 41, lowest_unanswered: 40 });
+    let request = Some(RequestId { session: SessionId(5), number: 41, lowest_pending: 40 });
     let proposals = vec![
         Proposal { request, operations, authors: None },
         Proposal { request: None, operations: vec![], authors: None },
     ];
-    Batch { function: FUNCTION_VERSION, time: WallTime(1_700_000_000_123), proposals, sure: None }
+    Batch { machine_version: STATE_MACHINE_VERSION, time: WallTime(1_700_000_000_123), proposals, confirmed_time: None }
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -573,7 +581,7 @@ fn hex(bytes: &[u8]) -> String {
 
 fn compare_with_golden(file: &str, now: &str) {
     let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(file);
-    if std::env::var_os("CAIRN_GOLDEN").is_some_and(|wish| wish == "write") {
+    if std::env::var_os("CAIRN_GOLDEN").is_some_and(|value| value == "write") {
         std::fs::write(&path, now).unwrap();
     }
     let golden = std::fs::read_to_string(&path).unwrap();
@@ -609,8 +617,8 @@ fn golden_operations() {
     }
     let batch = batch_of(every_operation().into_iter().map(|(_, operation)| operation).take(3).collect());
     writeln!(lines, "batch {}", hex(&batch.encode())).unwrap();
-    let unsure = Batch { sure: Some(WallTime(1_600_000_000_000)), ..batch };
-    writeln!(lines, "batch_with_confirmed_time {}", hex(&unsure.encode())).unwrap();
+    let lagging = Batch { confirmed_time: Some(WallTime(1_600_000_000_000)), ..batch };
+    writeln!(lines, "batch_with_confirmed_time {}", hex(&lagging.encode())).unwrap();
     compare_with_golden("operations.txt", &lines);
 }
 
@@ -638,21 +646,21 @@ fn rows_round_trip_and_corruption_is_rejected() {
             assert_eq!(R::parse_key(&key_bytes).unwrap(), *key, "{name}");
             assert_eq!(R::decode(&key_bytes, &value).unwrap(), row, "{name}");
             assert!(value.len() <= row.weight(), "{name} has {} bytes and weighs {}", value.len(), row.weight());
-            let damaged = |value: &[u8]| matches!(R::decode(&key_bytes, value), Err(RowError::Damaged { .. }));
+            let corrupt = |value: &[u8]| matches!(R::decode(&key_bytes, value), Err(RowError::Corrupt { .. }));
             for length in 0..value.len() {
-                assert!(damaged(&value[..length]), "{name} truncated to {length}");
+                assert!(corrupt(&value[..length]), "{name} truncated to {length}");
             }
             let with = |change: &dyn Fn(&mut Vec<u8>)| {
                 let mut value = value.to_vec();
                 change(&mut value);
                 value
             };
-            assert!(damaged(&with(&|value| value.push(0))), "{name} with a trailing byte");
-            assert!(damaged(&with(&|value| value[0] = 0)), "{name} of version 0");
+            assert!(corrupt(&with(&|value| value.push(0))), "{name} with a trailing byte");
+            assert!(corrupt(&with(&|value| value[0] = 0)), "{name} of version 0");
             let newer = R::decode(&key_bytes, &with(&|value| value[0] = R::VERSION + 1)).unwrap_err().to_string();
             assert!(newer.contains(&format!("version {}", R::VERSION + 1)), "{newer}");
             assert!(newer.contains(&format!("up to {}", R::VERSION)), "{newer}");
-            assert!(damaged(b"\x01foreign bytes"), "{name}");
+            assert!(corrupt(b"\x01foreign bytes"), "{name}");
             let mut foreign = key_bytes.to_vec();
             foreign[0] ^= 0x80;
             assert!(R::parse_key(&foreign).is_err(), "{name}");
@@ -680,9 +688,9 @@ fn operations_round_trip_and_corruption_is_rejected() {
     }
     // A newer version is reported before the operations are decoded.
     let mut unknown = batch_of(vec![]).encode().to_vec();
-    unknown[1] = FUNCTION_VERSION + 1;
+    unknown[1] = STATE_MACHINE_VERSION + 1;
     unknown.truncate(4);
-    assert_eq!(Batch::decode(&unknown), Err(InvalidBatch::NewerFunction { found: FUNCTION_VERSION + 1 }));
+    assert_eq!(Batch::decode(&unknown), Err(InvalidBatch::UnsupportedVersion { found: STATE_MACHINE_VERSION + 1 }));
     // An oversized length prefix must not cause an allocation.
     let hostile = [0x83, 0x01, 0x00, 0x9B, 0x7F, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF];
     assert!(matches!(Batch::decode(&hostile), Err(InvalidBatch::Malformed(_))));

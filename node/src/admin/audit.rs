@@ -1,4 +1,4 @@
-//! Starts and polls audits. A process runs at most one at a time; `cairn_repair::audit` does the work.
+//! Starts and polls audits. A process runs at most one at a time; `cairn_repair::scan::audit` does the work.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -10,9 +10,9 @@ use cairn_admin_api::api::audit::{
 };
 use cairn_core::{Clock, Drives};
 use cairn_metadata::Client;
-use cairn_repair::audit::{self, Comparison, inventory};
-use cairn_repair::census::drive_states;
-use cairn_state_machine::audit::Imbalance;
+use cairn_repair::scan::audit::{self, Comparison, inventory};
+use cairn_repair::scan::drive_states;
+use cairn_state_machine::audit::Mismatch;
 use tokio::sync::watch;
 
 use super::AdminParts;
@@ -117,11 +117,10 @@ impl Audits {
                 inventory: comparison.drives.get(id).cloned().map(to_api),
             }
         });
-        let ledgers = balance.imbalances.into_iter().map(|Imbalance { of, kept, counted }| Mismatch {
-            subject: of,
-            recorded: kept,
-            counted,
-        });
+        let ledgers = balance
+            .mismatches
+            .into_iter()
+            .map(|Mismatch { subject: of, recorded: kept, counted }| Mismatch { subject: of, recorded: kept, counted });
         let chunks = comparison.missing.iter().map(|(drive, name)| Mismatch {
             subject: format!("chunk {name}"),
             recorded: format!("on drive {drive}"),
@@ -130,17 +129,17 @@ impl Audits {
         let mismatches: Vec<_> = ledgers.chain(chunks).collect();
         let drives_agree = comparison.drives.values().all(|drive| drive.missing == 0 && drive.problem.is_none());
         Ok(AuditReport {
-            consistent: mismatches.is_empty() && !balance.more && drives_agree,
+            consistent: mismatches.is_empty() && !balance.truncated && drives_agree,
             index: view.index().0,
             rows: balance.rows,
             stripes: balance.stripes,
             extents: balance.extents,
-            extents_in_metadata: balance.here.extents,
-            bytes_in_metadata: balance.here.bytes,
+            extents_in_metadata: balance.inline.extents,
+            bytes_in_metadata: balance.inline.bytes,
             buckets: buckets.collect(),
             drives: drives.collect(),
             mismatches,
-            truncated: balance.more,
+            truncated: balance.truncated,
             physical,
             took_ms: u64::try_from(clock.elapsed().since(started).as_millis()).unwrap_or(u64::MAX),
         })

@@ -11,7 +11,7 @@ use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Versi
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::owner::{EVERY_OWNER, OwnerRow};
 use cairn_state_machine::rows::upload::BucketUploadsRow;
-use cairn_state_machine::{Operation, Refusal, Row};
+use cairn_state_machine::{Operation, Rejection, Row};
 
 use super::error::{Result, commit, invalid, not_found};
 
@@ -69,7 +69,7 @@ fn owner_id(view: &View, access_key: Option<&str>) -> Result<String> {
     if AccessKeyRow::get(view, &key.to_owned())?.is_none_or(|row| row.root) {
         return Err(not_found(format_args!("no user has the access key {key}; root keys have no bucket limit")));
     }
-    Ok(user_id(ClusterRow::get(view, &())?.ok_or(Refusal::NotFormed)?.id, key))
+    Ok(user_id(ClusterRow::get(view, &())?.ok_or(Rejection::NotBootstrapped)?.id, key))
 }
 
 fn describe(view: &View, id: BucketId, row: BucketRow) -> Result<Bucket> {

@@ -1,4 +1,4 @@
-//! Drains drives and nodes. `cairn_repair::drain` builds and validates the plan; this module resolves names and changes drive states.
+//! Drains drives and nodes. `cairn_repair::plan::drain` builds and validates the plan; this module resolves names and changes drive states.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
@@ -6,24 +6,24 @@ use std::sync::Arc;
 
 use cairn_admin_api::api::drain::{DrainPlan, DrainRequest};
 use cairn_core::{ChunkStore as _, Clock, DriveId, Drives, NodeId};
-use cairn_repair::Meter;
-use cairn_repair::census::drive_states;
-use cairn_repair::drain::{self, Devices};
+use cairn_repair::StatusTracker;
+use cairn_repair::plan::drain::{self, Devices};
+use cairn_repair::scan::drive_states;
 use cairn_state_machine::Operation;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 
 use super::AdminParts;
 use super::error::{Result, commit, conflict, invalid, not_found};
 use super::node::NodeDirectory;
-use crate::drives::local::OwnDrives;
+use crate::drives::local::LocalDrives;
 use crate::drives::names::Names;
 
 /// The dependencies of the drain handlers.
 pub(super) struct Drainer {
     nodes: Arc<NodeDirectory>,
     drives: Arc<Drives>,
-    local: Arc<OwnDrives>,
-    meter: Meter,
+    local: Arc<LocalDrives>,
+    meter: StatusTracker,
     clock: Arc<dyn Clock>,
 }
 
@@ -57,7 +57,7 @@ impl Drainer {
             return Err(invalid("name must not be empty"));
         }
         let node = if request.node { Some(self.nodes.find(&request.name).await?.0) } else { None };
-        if let Some(read_only) = self.nodes.client.covered() {
+        if let Some(read_only) = self.nodes.client.read_only() {
             return Err(conflict(read_only));
         }
         let view = self.nodes.client.read().await?;
@@ -69,17 +69,17 @@ impl Drainer {
         let plan = if request.undo {
             selected.retain(|drive| states[drive].state == DriveState::Draining);
             if selected.is_empty() {
-                let name = node.map_or_else(|| names.in_text(&request.name), |node| names.node(node));
+                let name = node.map_or_else(|| names.replace_ids(&request.name), |node| names.node(node));
                 return Err(conflict(format_args!("{name} is not being drained")));
             }
-            drain::untouched(&view, &selected)?
+            drain::describe(&view, &selected)?
         } else {
             drain::plan(&view, &self.drives, &self.devices(), &selected).await?.map_err(conflict)?
         };
         drop(view);
         let rate = match self.meter.jobs().bytes_per_second(self.clock.elapsed()) {
             Some(rate) => Some(rate),
-            None => drain::speed(&self.drives, &selected, &*self.clock).await,
+            None => drain::estimate_rate(&self.drives, &selected, &*self.clock).await,
         };
         let to = if request.undo { DriveState::Active } else { DriveState::Draining };
         let changing = selected.iter().filter(|drive| states[drive].state != to);
@@ -91,7 +91,7 @@ impl Drainer {
             chunks: plan.chunks,
             bytes: plan.bytes,
             drives_remaining: plan.drives_left,
-            headroom_bytes: plan.room_bytes,
+            headroom_bytes: plan.free_bytes,
             seconds: rate.map(|rate| plan.bytes.div_ceil(rate)),
             survives_drives: plan.survives_drives,
             survives_nodes_now: plan.survives_nodes_now,

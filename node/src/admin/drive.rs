@@ -11,10 +11,10 @@ use cairn_admin_api::api::drive::{
     AddDriveRequest, AddedDrive, DriveLocation, DriveReport, DriveReports, IdentifyRequest, Mount, PhysicalDisk,
     StartScrubRequest,
 };
-use cairn_cluster::Standing;
+use cairn_cluster::Liveness;
 use cairn_core::{ChunkStore as _, DriveId, NodeId};
 use cairn_metadata::Client;
-use cairn_repair::census::drive_states;
+use cairn_repair::scan::drive_states;
 use cairn_storage_node::device;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -22,18 +22,18 @@ use serde::{Deserialize, Serialize};
 use super::error::{Result, conflict, invalid, unavailable};
 use super::rpc;
 use super::status::engine;
-use crate::drives::dev_layout::in_one_line;
-use crate::drives::local::OwnDrives;
+use crate::drives::dev_layout::error_chain;
+use crate::drives::local::LocalDrives;
 use crate::drives::names::Names;
-use crate::drives::replacement::{Newcomers, TakeInError};
-use crate::peers::rpc::ON_SITE;
-use crate::peers::view::Outlook;
+use crate::drives::replacement::{AddDriveError, DriveAdder};
+use crate::peers::rpc::DRIVE_OPERATION;
+use crate::peers::view::ClusterView;
 
 /// The timeout for a request to another node.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The metadata, the local drives, and the other nodes.
-type Owners = (Client, Arc<OwnDrives>, Option<Arc<Outlook>>);
+type Owners = (Client, Arc<LocalDrives>, Option<Arc<ClusterView>>);
 
 /// A request to a node about its own drives.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -48,15 +48,15 @@ pub(super) enum DriveCommand {
     Identify(DriveId),
 }
 
-pub(super) async fn add(adder: Option<Arc<Newcomers>>, request: AddDriveRequest) -> Result<AddedDrive> {
+pub(super) async fn add(adder: Option<Arc<DriveAdder>>, request: AddDriveRequest) -> Result<AddedDrive> {
     let adder =
         adder.ok_or_else(|| conflict("this node stores no data: its configuration lacks the role `storage`"))?;
     if !request.path.is_absolute() {
         return Err(invalid("path must be the absolute path of a directory"));
     }
-    adder.take_in(request.replaces.as_deref(), &request.path).await.map_err(|error| match error {
-        TakeInError::Unavailable(_) => unavailable(error),
-        error => conflict(in_one_line(&error)),
+    adder.add(request.replaces.as_deref(), &request.path).await.map_err(|error| match error {
+        AddDriveError::Unavailable(_) => unavailable(error),
+        error => conflict(error_chain(&error)),
     })
 }
 
@@ -96,9 +96,9 @@ async fn broadcast(
         let members = cluster.members.borrow().clone();
         let selected = members.0.iter().filter(|(node, _)| only.is_none_or(|only| only == **node));
         let calls = selected.map(|(&node, member)| async move {
-            let reply: Result<Vec<DriveReport>> = match member.standing {
-                Standing::Alive => {
-                    rpc::call(&cluster.pool, node, ON_SITE, &command, RPC_TIMEOUT).await.map_err(unavailable)
+            let reply: Result<Vec<DriveReport>> = match member.liveness {
+                Liveness::Alive => {
+                    rpc::call(&cluster.pool, node, DRIVE_OPERATION, &command, RPC_TIMEOUT).await.map_err(unavailable)
                 }
                 liveness => Err(unavailable(format!("it is {liveness}"))),
             };
@@ -111,7 +111,7 @@ async fn broadcast(
     for (node, reply) in replies {
         match reply {
             Ok(drives) => reports.drives.extend(drives),
-            Err(error) => drop(reports.unreachable.insert(names.node(node), names.in_text(&error.to_string()))),
+            Err(error) => drop(reports.unreachable.insert(names.node(node), names.replace_ids(&error.to_string()))),
         }
     }
     for report in &mut reports.drives {
@@ -124,7 +124,7 @@ async fn broadcast(
 }
 
 /// Runs a command on the local drives. The requesting node fills in the names.
-pub(super) async fn run_locally(local: &OwnDrives, command: &DriveCommand) -> Vec<DriveReport> {
+pub(super) async fn run_locally(local: &LocalDrives, command: &DriveCommand) -> Vec<DriveReport> {
     let mut reports = Vec::new();
     for drive in local.opened() {
         let (id, mut disk) = (drive.drive(), None);

@@ -4,9 +4,9 @@ use core::fmt::Display;
 
 use cairn_admin_api::ApiError;
 use cairn_admin_api::api::node::FindNodeError;
-use cairn_metadata::{ChangeError, Client, LogReadError, ProposeError, ReadError};
+use cairn_metadata::{Client, LogReadError, MembershipError, ProposeError, ReadError};
 use cairn_repair::error::RepairError;
-use cairn_state_machine::{Operation, Outcome, Refusal, RowError};
+use cairn_state_machine::{Operation, Outcome, Rejection, RowError};
 use serde::{Deserialize, Serialize};
 
 use crate::drives::names::FindDriveError;
@@ -46,7 +46,7 @@ macro_rules! convert {
 
 convert! {
     FindNodeError => not_found,
-    Refusal => conflict,
+    Rejection => conflict,
     LogReadError => unavailable,
     ProposeError => unavailable,
     ReadError => unavailable,
@@ -64,16 +64,16 @@ impl From<FindDriveError> for AdminError {
     }
 }
 
-impl From<ChangeError> for AdminError {
-    fn from(error: ChangeError) -> Self {
-        if matches!(error, ChangeError::Refused(_)) { conflict(error) } else { unavailable(error) }
+impl From<MembershipError> for AdminError {
+    fn from(error: MembershipError) -> Self {
+        if matches!(error, MembershipError::Rejected(_)) { conflict(error) } else { unavailable(error) }
     }
 }
 
 /// Proposes operations. If the state machine refuses any, the first refusal becomes a conflict error.
 pub(super) async fn commit(client: &Client, operations: Vec<Operation>) -> Result<()> {
     for outcome in client.propose(operations).await? {
-        if let Outcome::Refused(refusal) = outcome {
+        if let Outcome::Rejected(refusal) = outcome {
             return Err(refusal.into());
         }
     }

@@ -9,7 +9,7 @@ use cairn_admin_api::api::WAIT_SECONDS_MAX;
 use cairn_admin_api::api::log::{LogChange, LogOutcome, LogPage, LogRequest, is_bucket_filter};
 use cairn_core::{BucketId, LogIndex, SessionId};
 use cairn_metadata::{Client, LogContent, LogEntry, LogReadError, MetadataNode, View};
-use cairn_state_machine::rows::bucket::{BucketRow, made_at, made_by};
+use cairn_state_machine::rows::bucket::{BucketRow, bucket_id_at, creation_position};
 use cairn_state_machine::rows::session::{SessionKind, SessionRow};
 use cairn_state_machine::{Batch, Operation, Proposal, Row, RowError};
 
@@ -32,14 +32,14 @@ pub(super) async fn read((node, client): (MetadataNode, Client), request: LogReq
     };
     if request.wait > 0 {
         let waited =
-            tokio::time::timeout(Duration::from_secs(request.wait.min(WAIT_SECONDS_MAX)), node.until_applied(from))
+            tokio::time::timeout(Duration::from_secs(request.wait.min(WAIT_SECONDS_MAX)), node.wait_applied(from))
                 .await;
         waited.unwrap_or_default();
     }
-    let from = from.max(node.log_begins());
+    let from = from.max(node.first_log_index());
     let page = match node.read_log(from).await {
         // The log was truncated concurrently.
-        Err(LogReadError::Gone { first }) => node.read_log(first).await?,
+        Err(LogReadError::Purged { first }) => node.read_log(first).await?,
         page => page?,
     };
     let from = page.entries.first().map_or(page.next, |entry| entry.index);
@@ -108,7 +108,7 @@ impl<'a> PageBuilder<'a> {
                 let operation = operation.unguarded();
                 let described = operation.describe();
                 let created =
-                    matches!(operation, Operation::CreateBucket { .. }).then(|| made_by(entry.index, ordinal));
+                    matches!(operation, Operation::CreateBucket { .. }).then(|| bucket_id_at(entry.index, ordinal));
                 let (id, number) = (described.bucket.or(created), ordinal);
                 ordinal = ordinal.saturating_add(1);
                 let bucket = match (operation, id) {
@@ -120,7 +120,7 @@ impl<'a> PageBuilder<'a> {
                 if filter.is_some_and(|filter| Some(filter) != bucket.as_deref() && Some(filter) != id.as_deref()) {
                     continue;
                 }
-                let (outcome, refusal) = match &entry.refused {
+                let (outcome, refusal) = match &entry.rejected {
                     None => (LogOutcome::Unknown, None),
                     Some(refused) => match refused
                         .iter()
@@ -138,7 +138,7 @@ impl<'a> PageBuilder<'a> {
                     access_key: access_key(proposal, operation_index),
                     session: proposal.request.map(|request| request.session.to_string()),
                     role: proposal.request.map_or(Ok(None), |request| self.role(request.session))?,
-                    operation: described.what.to_owned(),
+                    operation: described.name.to_owned(),
                     bucket,
                     bucket_id: id,
                     object: described.key.map(|key| key.as_str().to_owned()),
@@ -169,7 +169,7 @@ impl<'a> PageBuilder<'a> {
     }
 
     async fn former_name(&self, id: BucketId) -> Option<String> {
-        let (index, ordinal) = made_at(id);
+        let (index, ordinal) = creation_position(id);
         // The name is optional, so a truncated log is not an error.
         let page = self.node.read_log(index).await.ok()?;
         let LogContent::Batch(batch) = &page.entries.first()?.content else { return None };

@@ -13,7 +13,7 @@ use cairn_state_machine::Operation;
 
 use super::error::{Result, commit, invalid, unavailable};
 use super::{AdminParts, status};
-use crate::peers::view::Outlook;
+use crate::peers::view::ClusterView;
 
 /// The longest zone name. Node configuration files have the same limit.
 const ZONE_BYTES_MAX: usize = 64;
@@ -23,7 +23,7 @@ pub(super) struct NodeDirectory {
     pub client: Client,
     pub raft: MetadataNode,
     /// `None` on a standalone server.
-    pub cluster: Option<Outlook>,
+    pub cluster: Option<ClusterView>,
 }
 
 impl NodeDirectory {

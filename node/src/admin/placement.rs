@@ -82,7 +82,7 @@ fn locate(
             let row = ExtentRow::get(rows, &id)?;
             let row = row.ok_or_else(|| not_found(format!("there is no extent {id}")))?;
             let stripe = match row.place {
-                ExtentPlace::Here { .. } => None,
+                ExtentPlace::Inline { .. } => None,
                 ExtentPlace::Stripe { stripe, offset } => Some((stripe, offset)),
             };
             let (extent, locations) = locator.extent(id, 0, row.length, stripe)?;
@@ -98,7 +98,7 @@ fn locate(
             let found = query::locate(rows, content, request.from..attributes.size, EXTENTS_MAX)?;
             for place in found {
                 let stripe = match &place.place {
-                    LocatedPlace::Here(_) => None,
+                    LocatedPlace::Inline(_) => None,
                     LocatedPlace::Stripe { id, offset, .. } => Some((*id, *offset)),
                 };
                 let (extent, locations) = locator.extent(place.extent, place.object_offset, place.length, stripe)?;
@@ -220,7 +220,7 @@ impl<R: RowSource> Locator<'_, R> {
 /// Sends a HEAD request for every chunk, concurrently.
 async fn check_presence(placement: &mut Placement, locations: ChunkLocations, drives: &Drives) {
     let heads = locations.iter().flatten().map(|&(drive, chunk)| async move {
-        let head = async { drives.get(drive)?.head(chunk).await };
+        let head = async { drives.get(drive)?.header(chunk).await };
         let timed_out = |_| Err(ChunkError::Unavailable(drive, "the request timed out".into()));
         tokio::time::timeout(HEAD_TIMEOUT, head).await.unwrap_or_else(timed_out)
     });

@@ -9,7 +9,7 @@ use cairn_admin_api::api::profile::{
 };
 use cairn_core::{Drives, Geometry};
 use cairn_metadata::{Client, View, query};
-use cairn_repair::census::drive_states;
+use cairn_repair::scan::drive_states;
 use cairn_state_machine::operation::ProfileChange;
 use cairn_state_machine::row::Table;
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow};
@@ -40,7 +40,7 @@ pub(super) async fn list(client: Client, _: Empty) -> Result<Profiles> {
     })?;
     let by_id = |id: ProfileId| all.iter().find(|(known, _)| *known == id).map(|(_, row)| row);
     let mut buckets = Vec::new();
-    for (id, BucketProfile { profile, recoded, .. }) in assigned {
+    for (id, BucketProfile { profile, reencoded: recoded, .. }) in assigned {
         let bucket = BucketRow::get(&view, &id)?.map_or_else(|| id.to_string(), |row| row.name.to_string());
         let class = by_id(profile).map_or_else(String::new, |row| row.class.clone());
         buckets.push(api::BucketProfile { bucket, class, reencoded: recoded });
@@ -73,7 +73,11 @@ pub(super) async fn put(client: Client, request: PutProfileRequest) -> Result<Pr
         let required = geometry.m() + 1;
         return Err(invalid(format_args!("{geometry} needs at least {required} drives, and {drives} are active")));
     }
-    commit(&client, vec![Operation::Profile(ProfileChange::Put { id, class, geometry, from, lowers })]).await?;
+    commit(
+        &client,
+        vec![Operation::Profile(ProfileChange::Put { id, class, geometry, from, allow_lower_redundancy: lowers })],
+    )
+    .await?;
     list(client, Empty {}).await
 }
 
@@ -88,8 +92,11 @@ pub(super) async fn apply(
     let view = client.read().await?;
     let plan = estimate(&view, &drives, &request.bucket, &request.class)?;
     let ((id, _), (profile, _)) = (bucket::find(&view, &request.bucket)?, by_class(&view, &request.class)?);
-    let config =
-        BucketConfig::Profile(BucketProfile { profile, recoded: false, lowers: request.allow_lower_redundancy });
+    let config = BucketConfig::Profile(BucketProfile {
+        profile,
+        reencoded: false,
+        allow_lower_redundancy: request.allow_lower_redundancy,
+    });
     commit(&client, vec![Operation::PutBucketConfig { id, config }]).await?;
     Ok(plan)
 }

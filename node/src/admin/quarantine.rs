@@ -9,9 +9,9 @@ use cairn_admin_api::Empty;
 use cairn_admin_api::api::quarantine::{PurgeRequest, Quarantine, QuarantinedSession};
 use cairn_core::WriteId;
 use cairn_metadata::Client;
-use cairn_repair::meter::Redundancy;
-use cairn_repair::quarantine::SESSIONS_MAX;
-use cairn_state_machine::operation::RepairOrder;
+use cairn_repair::scan::quarantine::SESSIONS_MAX;
+use cairn_repair::status::Redundancy;
+use cairn_state_machine::operation::RepairCommand;
 use cairn_state_machine::rows::quarantine::QuarantineReason;
 use cairn_state_machine::{Operation, Outcome};
 
@@ -27,9 +27,9 @@ pub(super) async fn purge(client: Client, request: PurgeRequest) -> Result<Empty
     let writes =
         parse_token(&request.token).ok_or_else(|| invalid("token: expected the token of a quarantine listing"))?;
     let purges = writes.iter().copied().map(Operation::PurgeQuarantine);
-    let outcomes = client.propose(purges.chain([Operation::OrderRepair(RepairOrder::Run)]).collect()).await?;
+    let outcomes = client.propose(purges.chain([Operation::ControlRepair(RepairCommand::Run)]).collect()).await?;
     for (write, outcome) in writes.iter().zip(outcomes) {
-        if let Outcome::Refused(refusal) = outcome {
+        if let Outcome::Rejected(refusal) = outcome {
             return Err(conflict(format_args!("session {} was not purged: {refusal}", write.session)));
         }
     }

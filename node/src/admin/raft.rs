@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use cairn_admin_api::Empty;
 use cairn_admin_api::api::raft::{RaftCommand, RaftMember, RaftRole, RaftStatus};
-use cairn_cluster::Standing;
+use cairn_cluster::Liveness;
 use cairn_core::NodeId;
-use cairn_metadata::{ChangeError, MemberStatus, MetadataNode, ProposeError};
+use cairn_metadata::{MemberStatus, MembershipError, MetadataNode, ProposeError};
 use cairn_state_machine::RowError;
 
 use super::error::{Result, conflict, unavailable};
 use super::node::NodeDirectory;
 use crate::control::voters;
 use crate::drives::names::Names;
-use crate::peers::view::Outlook;
+use crate::peers::view::ClusterView;
 
 /// The timeout of a leadership transfer: several elections.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,7 +33,7 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The local member's view of the Raft group. It needs no quorum.
 pub fn status(node: &MetadataNode) -> RaftStatus {
     let (status, rows) = (node.status(), node.local_rows());
-    let read = || Ok::<_, RowError>((voters::kept(&rows)?, Names::read(&rows)?));
+    let read = || Ok::<_, RowError>((voters::excluded(&rows)?, Names::read(&rows)?));
     let (excluded, names) = read().unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot read the nodes from the metadata");
         Default::default()
@@ -42,15 +42,18 @@ pub fn status(node: &MetadataNode) -> RaftStatus {
         member: member.member,
         node: member.node.to_string(),
         address: names.address(member.node).map(str::to_owned),
-        role: match (status.leader == Some(member.member), member.votes) {
+        role: match (status.leader == Some(member.member), member.is_voter) {
             (true, _) => RaftRole::Leader,
             (false, true) => RaftRole::Voter,
             (false, false) => RaftRole::Learner,
         },
         matched_index: member.matched.map(|index| index.0),
         lag: status.lag(member.member),
-        last_contact_ms: status.heard.get(&member.member).and_then(|ago| u64::try_from(ago.as_millis()).ok()),
-        diverged: status.astray.contains(&member.member),
+        last_contact_ms: status
+            .member_contact_ages
+            .get(&member.member)
+            .and_then(|ago| u64::try_from(ago.as_millis()).ok()),
+        diverged: status.diverged.contains(&member.member),
         excluded_from_voting: excluded.contains(&member.node),
     };
     RaftStatus {
@@ -61,8 +64,8 @@ pub fn status(node: &MetadataNode) -> RaftStatus {
         applied_index: status.applied_index.0,
         checkpoint_index: status.run_index.0,
         purged_index: status.purged_index.0,
-        state_machine_version: status.function,
-        lock_clock_lag_ms: u64::try_from(status.unsure.as_millis()).unwrap_or(u64::MAX),
+        state_machine_version: status.state_machine_version,
+        lock_clock_lag_ms: u64::try_from(status.confirmed_time_lag.as_millis()).unwrap_or(u64::MAX),
         state_hash: hex::encode(status.effects_hash),
         members: status.members.iter().map(describe).collect(),
     }
@@ -74,12 +77,12 @@ pub(super) async fn get(node: MetadataNode, _: Empty) -> Result<RaftStatus> {
 
 pub(super) async fn change(nodes: Arc<NodeDirectory>, command: RaftCommand) -> Result<RaftStatus> {
     match command {
-        RaftCommand::TransferLeadership { member } => nodes.raft.hand_lead(member, TRANSFER_TIMEOUT).await?,
+        RaftCommand::TransferLeadership { member } => nodes.raft.transfer_leadership(member, TRANSFER_TIMEOUT).await?,
         RaftCommand::AddVoter { member } => add_voter(&nodes, member).await?,
         RaftCommand::RemoveVoter { member, allow_fewer_voters } => {
             remove_voter(&nodes, member, allow_fewer_voters).await?
         }
-        RaftCommand::ConfirmClock => drop(nodes.raft.believe_clock()?),
+        RaftCommand::ConfirmClock => drop(nodes.raft.confirm_clock()?),
     }
     Ok(status(&nodes.raft))
 }
@@ -88,15 +91,15 @@ fn find(node: &MetadataNode, member: u64) -> Option<MemberStatus> {
     node.status().members.into_iter().find(|known| known.member == member)
 }
 
-async fn add_voter(NodeDirectory { raft, client, .. }: &NodeDirectory, member: u64) -> Result<(), ChangeError> {
+async fn add_voter(NodeDirectory { raft, client, .. }: &NodeDirectory, member: u64) -> Result<(), MembershipError> {
     if let Some(known) = find(raft, member) {
-        match client.let_vote(known.node, true).await {
+        match client.set_voter_eligibility(known.node, true).await {
             // The state machine version does not support exclusions yet, so there is none to lift.
-            Err(ChangeError::Propose(ProposeError::NotYet { .. })) => {}
+            Err(MembershipError::Propose(ProposeError::UnsupportedVersion { .. })) => {}
             result => result?,
         }
     }
-    client.seat(member).await
+    client.promote(member).await
 }
 
 /// A live member becomes a learner. A dead one is removed from the group, and its id is retired.
@@ -108,12 +111,12 @@ async fn remove_voter(
     let cluster = cluster.as_ref().ok_or_else(|| conflict("a standalone server is its own only voter"))?;
     let Some(known) = find(raft, member) else {
         // Completes an earlier removal that may have been interrupted.
-        return Ok(client.dismiss(member).await?);
+        return Ok(client.remove_member(member).await?);
     };
     let dead = is_dead(cluster, known.node).await;
     let gossip = cluster.members.borrow().clone();
-    let (before, after) =
-        voters::wanted_without(known.node, client, &raft.status().members, cluster.me, &gossip).map_err(unavailable)?;
+    let (before, after) = voters::target_without(known.node, client, &raft.status().members, cluster.local, &gossip)
+        .map_err(unavailable)?;
     if after < before && !allow_fewer {
         let name = Names::read(&client.read_stale())?.node(known.node);
         return Err(conflict(format_args!(
@@ -121,16 +124,16 @@ async fn remove_voter(
              failures; use --allow-fewer-voters to proceed"
         )));
     }
-    match client.let_vote(known.node, false).await {
+    match client.set_voter_eligibility(known.node, false).await {
         // A dead member is removed regardless: it may be the one that blocks the upgrade to a version with exclusions.
-        Err(ChangeError::Propose(ProposeError::NotYet { .. })) if dead => {}
+        Err(MembershipError::Propose(ProposeError::UnsupportedVersion { .. })) if dead => {}
         result => result?,
     }
     if dead {
-        return Ok(client.dismiss(member).await?);
+        return Ok(client.remove_member(member).await?);
     }
     let demoted = async {
-        while find(raft, member).is_some_and(|known| known.votes) {
+        while find(raft, member).is_some_and(|known| known.is_voter) {
             tokio::time::sleep(DEMOTION_POLL_INTERVAL).await;
         }
     };
@@ -140,14 +143,14 @@ async fn remove_voter(
     Ok(())
 }
 
-async fn is_dead(cluster: &Outlook, node: NodeId) -> bool {
-    if node == cluster.me.node {
+async fn is_dead(cluster: &ClusterView, node: NodeId) -> bool {
+    if node == cluster.local.node {
         return false;
     }
     let mut members = cluster.members.clone();
     let discovered = members.wait_for(|members| members.0.contains_key(&node));
     match tokio::time::timeout(DISCOVERY_TIMEOUT, discovered).await {
-        Ok(Ok(members)) => members.standing(node) == Standing::Dead,
+        Ok(Ok(members)) => members.liveness(node) == Liveness::Dead,
         Ok(Err(_)) | Err(_) => true,
     }
 }

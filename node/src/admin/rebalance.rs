@@ -5,13 +5,14 @@ use std::sync::Arc;
 use cairn_admin_api::api::rebalance::{DriveShare, RebalancePlan, RebalanceRequest};
 use cairn_core::{Clock, Drives, StripeId};
 use cairn_metadata::Client;
-use cairn_repair::{Meter, rebalance};
+use cairn_repair::StatusTracker;
+use cairn_repair::plan::rebalance;
 
 use super::error::{Result, invalid};
 use crate::drives::names::Names;
 
 pub(super) async fn plan(
-    (client, drives, meter, clock): (Client, Arc<Drives>, Meter, Arc<dyn Clock>),
+    (client, drives, meter, clock): (Client, Arc<Drives>, StatusTracker, Arc<dyn Clock>),
     request: RebalanceRequest,
 ) -> Result<RebalancePlan> {
     let after = request.after.filter(|after| !after.is_empty()).map(|after| after.parse().map(StripeId));
@@ -23,7 +24,7 @@ pub(super) async fn plan(
         bytes: share.bytes,
         incoming_bytes: share.gains,
         outgoing_bytes: share.loses,
-        headroom_bytes: share.room_bytes,
+        headroom_bytes: share.free_bytes,
     });
     let mut drives: Vec<_> = shares.collect();
     drives.sort_by(|a, b| (a.label.len(), &a.label).cmp(&(b.label.len(), &b.label)));

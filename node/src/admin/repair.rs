@@ -4,22 +4,22 @@ use cairn_admin_api::Empty;
 use cairn_admin_api::api::repair::RepairCommand;
 use cairn_metadata::Client;
 use cairn_state_machine::Operation;
-use cairn_state_machine::operation::RepairOrder;
+use cairn_state_machine::operation::RepairCommand;
 
 use super::error::{Result, commit};
 
 pub(super) async fn control(client: Client, command: RepairCommand) -> Result<Empty> {
     let order = match command {
-        RepairCommand::Pause => RepairOrder::Pause(true),
-        RepairCommand::Resume => RepairOrder::Pause(false),
-        RepairCommand::Run => RepairOrder::Run,
-        RepairCommand::Throttle { bytes_per_second, automatic } => RepairOrder::Throttle {
+        RepairCommand::Pause => RepairCommand::Pause(true),
+        RepairCommand::Resume => RepairCommand::Pause(false),
+        RepairCommand::Run => RepairCommand::Run,
+        RepairCommand::Throttle { bytes_per_second, automatic } => RepairCommand::Throttle {
             bytes_per_second: bytes_per_second.filter(|&limit| limit > 0),
-            regardless: !automatic,
+            ignore_client_load: !automatic,
         },
-        RepairCommand::StartRebalance => RepairOrder::Rebalance,
-        RepairCommand::StopRebalance => RepairOrder::StopRebalancing(None),
+        RepairCommand::StartRebalance => RepairCommand::Rebalance,
+        RepairCommand::StopRebalance => RepairCommand::StopRebalancing(None),
     };
-    commit(&client, vec![Operation::OrderRepair(order)]).await?;
+    commit(&client, vec![Operation::ControlRepair(order)]).await?;
     Ok(Empty {})
 }

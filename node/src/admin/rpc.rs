@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_cluster::service::{Declined, Failure, Reply};
+use cairn_cluster::service::{Declined, Reply, ServiceError};
 use cairn_cluster::{Call, CallError, Class, Method, Payload, Pool, ServiceId};
 use cairn_core::NodeId;
-use cairn_repair::{Leadership, Meter};
+use cairn_repair::{Leadership, StatusTracker};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::error::{AdminError, Result};
-use crate::peers::view::Outlook;
+use crate::peers::view::ClusterView;
 
 /// The largest request. A listing cursor contains an object key of up to 1 KiB in hexadecimal.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
@@ -32,9 +32,12 @@ pub(super) enum RpcError {
 }
 
 /// The repair coordinator, if it is another node. Only the coordinator knows the redundancy of the data.
-pub(super) fn remote_coordinator<'a>(meter: &Meter, cluster: Option<&'a Outlook>) -> Option<(&'a Outlook, NodeId)> {
+pub(super) fn remote_coordinator<'a>(
+    meter: &StatusTracker,
+    cluster: Option<&'a ClusterView>,
+) -> Option<(&'a ClusterView, NodeId)> {
     let Leadership::Following(leader) = meter.leadership() else { return None };
-    cluster.filter(|cluster| cluster.me.node != leader.node).map(|cluster| (cluster, leader.node))
+    cluster.filter(|cluster| cluster.local.node != leader.node).map(|cluster| (cluster, leader.node))
 }
 
 pub(super) async fn call<R: DeserializeOwned>(
@@ -46,18 +49,18 @@ pub(super) async fn call<R: DeserializeOwned>(
 ) -> Result<R, RpcError> {
     let call = Call::new(ServiceId::CONTROL, method, serde_json::to_vec(request)?);
     let reply = pool.call(node, Class::Control, call, timeout).await?;
-    let Payload::Sealed(body) = reply.body else { return Err(RpcError::Unauthenticated) };
+    let Payload::Authenticated(body) = reply.body else { return Err(RpcError::Unauthenticated) };
     Ok(serde_json::from_slice::<Result<R>>(&body)??)
 }
 
 pub(super) fn decode<Q: DeserializeOwned>(request: &[u8]) -> Result<Q, Declined> {
     if request.len() > REQUEST_BYTES_MAX {
-        return Err(Declined::NotUnderstood);
+        return Err(Declined::InvalidArguments);
     }
-    serde_json::from_slice(request).map_err(|_| Declined::NotUnderstood)
+    serde_json::from_slice(request).map_err(|_| Declined::InvalidArguments)
 }
 
-pub(super) fn reply(result: &Result<impl Serialize>) -> Result<Reply, Failure> {
+pub(super) fn reply(result: &Result<impl Serialize>) -> Result<Reply, ServiceError> {
     let body = serde_json::to_vec(result).map_err(|_| Declined::NotReady)?;
-    Ok(Reply { head: Bytes::new(), body: Payload::Sealed(body.into()) })
+    Ok(Reply { head: Bytes::new(), body: Payload::Authenticated(body.into()) })
 }

@@ -20,18 +20,18 @@ use futures::future::join_all;
 use super::error::{AdminError, Result, conflict};
 use super::node::NodeDirectory;
 use crate::config::peer_secrets::Fingerprint;
-use crate::peers::secret_manager::{self, Accepts, Ask};
-use crate::peers::view::Outlook;
+use crate::peers::secret_manager::{self, SecretRequest, SecretState};
+use crate::peers::view::ClusterView;
 
 /// A node and its reply.
 struct NodeReply<'a> {
     node: &'a Node,
-    result: Result<Accepts, CallError>,
+    result: Result<SecretState, CallError>,
 }
 
 pub(super) async fn get(directory: Arc<NodeDirectory>, _: Empty) -> Result<SecretStatus> {
     let (cluster, nodes) = (cluster(&directory)?, directory.list().await?);
-    Ok(summarize(&broadcast(cluster, &Vec::from_iter(&nodes), &Ask::Look).await))
+    Ok(summarize(&broadcast(cluster, &Vec::from_iter(&nodes), &SecretRequest::Get).await))
 }
 
 pub(super) async fn rotate(directory: Arc<NodeDirectory>, request: RotateSecretRequest) -> Result<SecretStatus> {
@@ -55,7 +55,7 @@ pub(super) async fn rotate(directory: Arc<NodeDirectory>, request: RotateSecretR
             break;
         }
     }
-    let replies = broadcast(cluster, &included(&nodes, &skipped), &Ask::Keep(next)).await;
+    let replies = broadcast(cluster, &included(&nodes, &skipped), &SecretRequest::RetireOthers(next)).await;
     if let Some(failure) = first_failure(&replies) {
         return Err(conflict(format_args!(
             "every node has the new secret, but one still accepts the old one: {failure}. Run the command again"
@@ -71,7 +71,7 @@ pub(super) async fn rotate(directory: Arc<NodeDirectory>, request: RotateSecretR
     Ok(status)
 }
 
-fn cluster(directory: &NodeDirectory) -> Result<&Outlook> {
+fn cluster(directory: &NodeDirectory) -> Result<&ClusterView> {
     directory.cluster.as_ref().ok_or_else(|| conflict("a standalone server has no peer secret"))
 }
 
@@ -80,8 +80,8 @@ fn included<'a>(nodes: &'a [Node], skipped: &BTreeSet<String>) -> Vec<&'a Node> 
 }
 
 /// The secret of an interrupted rotation, or else a new one, with the request that makes a node accept it.
-async fn next_secret(cluster: &Outlook, nodes: &[&Node]) -> Result<(Fingerprint, Ask)> {
-    let replies = broadcast(cluster, nodes, &Ask::Look).await;
+async fn next_secret(cluster: &ClusterView, nodes: &[&Node]) -> Result<(Fingerprint, SecretRequest)> {
+    let replies = broadcast(cluster, nodes, &SecretRequest::Get).await;
     if let Some(failure) = first_failure(&replies) {
         return Err(conflict(format_args!(
             "nothing was changed, because a node is unavailable: {failure}. Start it, or skip it with --without and give it the new secret manually"
@@ -91,15 +91,15 @@ async fn next_secret(cluster: &Outlook, nodes: &[&Node]) -> Result<(Fingerprint,
         return Ok(rotation);
     }
     let current = common_secret(&replies).ok_or_else(concurrent_rotation)?;
-    let manager = cluster.doorkeeper.clone();
-    let started = tokio::task::spawn_blocking(move || manager.begin(current).map(|()| manager.accepts()));
+    let manager = cluster.peer_secrets.clone();
+    let started = tokio::task::spawn_blocking(move || manager.start_rotation(current).map(|()| manager.state()));
     let started = started.await?.map_err(conflict)?;
-    Ok((started.secrets[0], Ask::Take(started.newest.ok_or_else(concurrent_rotation)?)))
+    Ok((started.secrets[0], SecretRequest::Accept(started.newest.ok_or_else(concurrent_rotation)?)))
 }
 
 /// Makes the nodes accept the new secret in addition to the old one.
-async fn distribute(cluster: &Outlook, nodes: &[&Node], next: Fingerprint, accept: &Ask) -> Result<()> {
-    let replies = broadcast(cluster, nodes, &Ask::Look).await;
+async fn distribute(cluster: &ClusterView, nodes: &[&Node], next: Fingerprint, accept: &SecretRequest) -> Result<()> {
+    let replies = broadcast(cluster, nodes, &SecretRequest::Get).await;
     if let Some(failure) = first_failure(&replies) {
         return Err(incomplete(failure));
     }
@@ -110,7 +110,7 @@ async fn distribute(cluster: &Outlook, nodes: &[&Node], next: Fingerprint, accep
     if let Some(failure) = first_failure(&replies) {
         return Err(incomplete(failure));
     }
-    let has_other = |accepts: &Accepts| accepts.secrets.first() != Some(&next);
+    let has_other = |accepts: &SecretState| accepts.secrets.first() != Some(&next);
     if replies.iter().any(|reply| reply.result.as_ref().is_ok_and(has_other)) {
         Err(concurrent_rotation())
     } else {
@@ -118,16 +118,16 @@ async fn distribute(cluster: &Outlook, nodes: &[&Node], next: Fingerprint, accep
     }
 }
 
-async fn broadcast<'a>(cluster: &Outlook, nodes: &[&'a Node], request: &Ask) -> Vec<NodeReply<'a>> {
+async fn broadcast<'a>(cluster: &ClusterView, nodes: &[&'a Node], request: &SecretRequest) -> Vec<NodeReply<'a>> {
     join_all(nodes.iter().map(async |node| {
         let id = node.id.parse::<NodeId>().expect("the id was formatted from a NodeId");
-        let result = if id == cluster.me.node {
-            let (manager, request) = (cluster.doorkeeper.clone(), request.clone());
-            Ok(tokio::task::spawn_blocking(move || manager.act(request))
+        let result = if id == cluster.local.node {
+            let (manager, request) = (cluster.peer_secrets.clone(), request.clone());
+            Ok(tokio::task::spawn_blocking(move || manager.execute(request))
                 .await
                 .expect("writing the secrets file does not panic"))
         } else {
-            secret_manager::ask(&cluster.pool, id, request).await
+            secret_manager::request(&cluster.pool, id, request).await
         };
         NodeReply { node, result }
     }))
@@ -135,11 +135,11 @@ async fn broadcast<'a>(cluster: &Outlook, nodes: &[&'a Node], request: &Ask) -> 
 }
 
 fn summarize(replies: &[NodeReply<'_>]) -> SecretStatus {
-    let known: Vec<&Accepts> = replies.iter().filter_map(|reply| reply.result.as_ref().ok()).collect();
+    let known: Vec<&SecretState> = replies.iter().filter_map(|reply| reply.result.as_ref().ok()).collect();
     let converged = known.iter().all(|accepts| accepts.secrets.len() == 1 && accepts.secrets == known[0].secrets);
     let nodes = replies.iter().map(|NodeReply { node, result }| {
         let (fingerprints, problem) = match result {
-            Ok(accepts) => (accepts.secrets.iter().map(ToString::to_string).collect(), accepts.problem.clone()),
+            Ok(accepts) => (accepts.secrets.iter().map(ToString::to_string).collect(), accepts.error_message.clone()),
             Err(error) => (Vec::new(), Some(error.to_string())),
         };
         NodeSecrets { node: node.id.clone(), address: node.address.clone(), fingerprints, problem }
@@ -148,10 +148,10 @@ fn summarize(replies: &[NodeReply<'_>]) -> SecretStatus {
 }
 
 /// Of concurrent rotations, every node chooses the one with the lowest fingerprint.
-fn rotation_in_progress(replies: &[NodeReply<'_>]) -> Option<(Fingerprint, Ask)> {
+fn rotation_in_progress(replies: &[NodeReply<'_>]) -> Option<(Fingerprint, SecretRequest)> {
     let rotations = replies.iter().filter_map(|reply| {
         let accepts = reply.result.as_ref().ok()?;
-        Some((*accepts.secrets.first()?, Ask::Take(accepts.newest.clone()?)))
+        Some((*accepts.secrets.first()?, SecretRequest::Accept(accepts.newest.clone()?)))
     });
     rotations.min_by_key(|(secret, _)| *secret)
 }
@@ -169,11 +169,11 @@ fn common_secret(replies: &[NodeReply<'_>]) -> Option<Fingerprint> {
 fn first_failure(replies: &[NodeReply<'_>]) -> Option<String> {
     replies.iter().find_map(|NodeReply { node, result }| {
         let reason = match result {
-            Ok(accepts) => accepts.problem.clone()?,
+            Ok(accepts) => accepts.error_message.clone()?,
             Err(CallError::Declined(_, Declined::NoMethod)) => {
                 "its release does not support rotation: upgrade it first".to_owned()
             }
-            Err(CallError::Refused(_, refusal)) => refusal.to_string(),
+            Err(CallError::Rejected(_, refusal)) => refusal.to_string(),
             Err(_) => "it does not respond".to_owned(),
         };
         Some(format!("node {} ({}): {reason}", node.id, node.address.as_deref().unwrap_or("address unknown")))

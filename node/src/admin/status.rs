@@ -18,11 +18,11 @@ use cairn_admin_api::Empty;
 use cairn_admin_api::api::certificate::check_expiry;
 use cairn_admin_api::api::drive::EngineStats;
 use cairn_admin_api::api::status::{ClusterStatus, undecryptable_keys_advice};
-use cairn_cluster::Standing;
+use cairn_cluster::Liveness;
 use cairn_core::{ChunkStore as _, Clock, DriveId, Drives};
 use cairn_iam::SecretCipher;
 use cairn_metadata::{Client, MetadataNode};
-use cairn_repair::{FaultQueue, Meter, Pace};
+use cairn_repair::{FaultQueue, RateLimiter, StatusTracker};
 
 use self::probe::Probes;
 use self::report::Sources;
@@ -30,11 +30,11 @@ pub(super) use self::report::drive_state;
 use super::AdminParts;
 use super::error::Result;
 use super::rpc::{self, RpcError};
-use crate::drives::local::OwnDrives;
+use crate::drives::local::LocalDrives;
 use crate::drives::names::Names;
 use crate::peers::certificates::Certificates;
 use crate::peers::rpc::STATUS;
-use crate::peers::view::Outlook;
+use crate::peers::view::ClusterView;
 
 /// The timeout for a request to the repair coordinator.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,18 +45,18 @@ pub struct StatusService {
     /// The local Raft member.
     pub node: MetadataNode,
     /// The local drives.
-    pub own: Arc<OwnDrives>,
+    pub own: Arc<LocalDrives>,
     /// The clock.
     pub clock: Arc<dyn Clock>,
     /// The local TLS certificates.
     pub certificates: Certificates,
     /// The other nodes; `None` on a standalone server.
-    pub outlook: Option<Outlook>,
+    pub outlook: Option<ClusterView>,
     pub(super) client: Client,
     pub(super) drives: Arc<Drives>,
     sealer: SecretCipher,
-    meter: Meter,
-    pace: Arc<Pace>,
+    meter: StatusTracker,
+    pace: Arc<RateLimiter>,
     faults: Arc<FaultQueue>,
 }
 
@@ -70,8 +70,9 @@ pub(super) async fn get(service: Arc<StatusService>, _: Empty) -> Result<Cluster
         probe::record_damage(&mut status, drive, count);
     }
     let certificates = status.nodes.iter().filter_map(|node| {
-        let is_local = cluster.is_none_or(|cluster| cluster.me.node.to_string() == node.id);
-        let expiry = if is_local { service.certificates.ends() } else { probes.get(node)?.as_ref().ok()?.certificates };
+        let is_local = cluster.is_none_or(|cluster| cluster.local.node.to_string() == node.id);
+        let expiry =
+            if is_local { service.certificates.expiry() } else { probes.get(node)?.as_ref().ok()?.certificates };
         Some((node.name(), expiry.into()))
     });
     let (expired, expiring) = check_expiry(certificates, service.clock.wall());
@@ -102,17 +103,17 @@ impl StatusService {
         let Some((cluster, coordinator)) = rpc::remote_coordinator(&self.meter, self.outlook.as_ref()) else {
             return self.local().await;
         };
-        let liveness = cluster.members.borrow().standing(coordinator);
+        let liveness = cluster.members.borrow().liveness(coordinator);
         let response = match liveness {
-            Standing::Alive => rpc::call(&cluster.pool, coordinator, STATUS, &Empty {}, RPC_TIMEOUT).await,
-            Standing::Suspect | Standing::Dead => Err(RpcError::Unreachable),
+            Liveness::Alive => rpc::call(&cluster.pool, coordinator, STATUS, &Empty {}, RPC_TIMEOUT).await,
+            Liveness::Suspect | Liveness::Dead => Err(RpcError::Unreachable),
         };
         let reason = match response {
             Ok(status) => return Ok(status),
             Err(error) => format!("the repair coordinator {coordinator} does not respond: {error}"),
         };
         let mut status = self.local().await?;
-        status.reasons.push(Names::read(&self.client.read_stale())?.in_text(&reason));
+        status.reasons.push(Names::read(&self.client.read_stale())?.replace_ids(&reason));
         status.fully_redundant = false;
         Ok(status)
     }
@@ -125,7 +126,7 @@ impl StatusService {
             drives: &self.drives,
             open: &self.own.opened(),
             meter: &self.meter,
-            throttle: self.pace.throttle(),
+            throttle: self.pace.status(),
             now: self.clock.elapsed(),
             faults_waiting: self.faults.waiting(),
             metadata,
@@ -134,7 +135,7 @@ impl StatusService {
         };
         let mut status = report::build(&view, &sources)?;
         status.undecryptable_access_keys = self.sealer.count_undecryptable(&view)?;
-        if let Some(read_only) = self.client.covered() {
+        if let Some(read_only) = self.client.read_only() {
             status.fully_redundant = false;
             status.reasons.insert(0, read_only.to_string());
         }

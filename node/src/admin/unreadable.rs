@@ -10,8 +10,8 @@ use std::time::Duration;
 use cairn_admin_api::api::unreadable::{UnreadablePage, UnreadableRequest, UnreadableVersion};
 use cairn_core::{BucketId, Clock};
 use cairn_metadata::{Client, View};
-use cairn_repair::exposure::walk::{Seen, Walk};
-use cairn_repair::{Away, Meter, Standing};
+use cairn_repair::status::health::walk::{VersionWalk, VisitedVersion};
+use cairn_repair::{Health, StatusTracker, Unavailable};
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::{Row, RowError};
 
@@ -20,7 +20,7 @@ use super::rpc::{self, RpcError};
 use super::{AdminParts, bucket};
 use crate::format::timestamp;
 use crate::peers::rpc::UNREADABLE;
-use crate::peers::view::Outlook;
+use crate::peers::view::ClusterView;
 
 /// The most versions on a page.
 const PAGE_MAX: usize = 1000;
@@ -38,9 +38,9 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(super) struct UnreadableScanner {
     client: Client,
-    meter: Meter,
+    meter: StatusTracker,
     clock: Arc<dyn Clock>,
-    cluster: Option<Outlook>,
+    cluster: Option<ClusterView>,
 }
 
 pub(super) async fn list(scanner: Arc<UnreadableScanner>, request: UnreadableRequest) -> Result<UnreadablePage> {
@@ -68,26 +68,31 @@ impl UnreadableScanner {
         let non_empty = |value: Option<String>| value.filter(|value| !value.is_empty());
         let walk = match (non_empty(request.after), non_empty(request.bucket)) {
             (Some(after), _) => after.parse().map_err(|_| invalid(format_args!("after: invalid cursor {after}")))?,
-            (None, Some(name)) => Walk::over(Some(bucket::find(&view, &name)?.0)),
-            (None, None) => Walk::over(None),
+            (None, Some(name)) => VersionWalk::new(Some(bucket::find(&view, &name)?.0)),
+            (None, None) => VersionWalk::new(None),
         };
-        let (unavailable, clock) = (self.meter.away(), self.clock.clone());
+        let (unavailable, clock) = (self.meter.unavailable(), self.clock.clone());
         // Reading rows may block on files.
         Ok(tokio::task::spawn_blocking(move || page(&view, &unavailable, walk, &*clock)).await??)
     }
 }
 
-fn page(view: &View, unavailable: &Away, mut walk: Walk, clock: &dyn Clock) -> Result<UnreadablePage, RowError> {
+fn page(
+    view: &View,
+    unavailable: &Unavailable,
+    mut walk: VersionWalk,
+    clock: &dyn Clock,
+) -> Result<UnreadablePage, RowError> {
     let mut page =
-        UnreadablePage { index: view.index().0, truncated: unavailable.is_cut_short(), ..UnreadablePage::default() };
-    if unavailable.is_nothing() {
+        UnreadablePage { index: view.index().0, truncated: unavailable.is_truncated(), ..UnreadablePage::default() };
+    if unavailable.is_empty() {
         return Ok(page);
     }
     let (started, mut last_bucket) = (clock.elapsed(), None);
     loop {
         let mut failure = None;
         let finished = walk.step(view, unavailable, STEP_LOOKUPS, &mut |entry| {
-            if entry.standing.is_readable() {
+            if entry.health.is_readable() {
                 return ControlFlow::Continue(());
             }
             match bucket_name(view, &mut last_bucket, entry.bucket) {
@@ -122,7 +127,7 @@ fn bucket_name(view: &View, last: &mut Option<(BucketId, String)>, id: BucketId)
     Ok(name)
 }
 
-fn describe(entry: &Seen<'_>, bucket: String) -> UnreadableVersion {
+fn describe(entry: &VisitedVersion<'_>, bucket: String) -> UnreadableVersion {
     UnreadableVersion {
         bucket,
         key: entry.key.as_str().to_owned(),
@@ -130,6 +135,6 @@ fn describe(entry: &Seen<'_>, bucket: String) -> UnreadableVersion {
         latest: entry.newest,
         bytes: entry.bytes,
         modified: timestamp(entry.version.modified),
-        reason: if entry.standing == Standing::Lost { "lost" } else { "unreachable" }.to_owned(),
+        reason: if entry.health == Health::Lost { "lost" } else { "unreachable" }.to_owned(),
     }
 }

@@ -13,7 +13,7 @@ use cairn_iam::user_id;
 use cairn_metadata::Client;
 use cairn_state_machine::row::{Table, table_end};
 use cairn_state_machine::rows::access_key::AccessKeyRow;
-use cairn_state_machine::{Operation, Outcome, Refusal, Row, RowError, RowSource};
+use cairn_state_machine::{Operation, Outcome, Rejection, Row, RowError, RowSource};
 use zeroize::Zeroizing;
 
 use super::AdminParts;
@@ -84,7 +84,7 @@ impl Users {
 
     /// `None` for a usable root key, which can be neither listed nor deleted.
     fn describe(&self, access_key: &str, row: &AccessKeyRow) -> Option<User> {
-        let undecryptable = self.sealer.decrypt(access_key, &row.sealed_secret).is_err();
+        let undecryptable = self.sealer.decrypt(access_key, &row.encrypted_secret).is_err();
         (!row.root || undecryptable).then(|| User {
             id: user_id(self.cluster, access_key),
             access_key: access_key.to_owned(),
@@ -102,10 +102,11 @@ impl Users {
             secret_key: BASE64.encode(&random[..]),
         };
         let encrypted = self.sealer.encrypt(&user.access_key, &user.secret_key, &*self.entropy).map_err(unavailable)?;
-        let put = Operation::PutAccessKey { id: user.access_key.clone(), sealed_secret: encrypted.into(), root: false };
+        let put =
+            Operation::PutAccessKey { id: user.access_key.clone(), encrypted_secret: encrypted.into(), root: false };
         match &self.client.propose(vec![put]).await?[..] {
             [Outcome::Done] => Ok(user),
-            [Outcome::Refused(full @ Refusal::InsufficientCapacity)] => {
+            [Outcome::Rejected(full @ Rejection::InsufficientCapacity)] => {
                 Err(AdminError(ApiError::new(ErrorCode::InsufficientStorage, full)))
             }
             outcomes => Err(unavailable(format_args!("the key was not stored: {outcomes:?}"))),

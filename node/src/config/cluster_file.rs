@@ -5,17 +5,17 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use cairn_cluster::GreetingKey;
+use cairn_cluster::HandshakeKey;
 use cairn_core::{ClusterId, Entropy};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroize;
 
 use crate::config::cluster_secret::ClusterSecret;
 use crate::config::key_files;
-use crate::config::peer_secrets::{Fingerprint, Passes};
+use crate::config::peer_secrets::{Fingerprint, PeerSecrets};
 
 /// The format in which the cluster secret is also the peer secret.
-const FORMAT_FIRST: u32 = 1;
+const FORMAT_SINGLE_SECRET: u32 = 1;
 
 /// The format with separate peer secrets.
 const FORMAT_VERSION: u32 = 2;
@@ -29,7 +29,7 @@ pub struct ClusterFile {
     /// Encrypts the secrets of access keys. `cairn secret rotate` does not change it.
     pub secret: ClusterSecret,
     /// The secrets that authenticate nodes to each other.
-    pub passes: Passes,
+    pub peer_secrets: PeerSecrets,
 }
 
 /// The cluster file cannot be used.
@@ -39,8 +39,8 @@ pub enum ClusterFileError {
     #[error("{path}: {source}")]
     File { path: PathBuf, source: std::io::Error },
     /// The contents are invalid.
-    #[error("{path} is not a valid cluster file: {what}")]
-    Malformed { path: PathBuf, what: String },
+    #[error("{path} is not a valid cluster file: {reason}")]
+    Malformed { path: PathBuf, reason: String },
     /// A node cannot start without it.
     #[error(
         "{path} is missing. Restore it from a backup, or run `cairn secret renew --token TOKEN` with the output of `cairn node \
@@ -61,12 +61,12 @@ pub enum ClusterFileError {
     },
     /// The file's permissions are too broad.
     #[error("{path} can be read by others and holds the cluster secret: run `chmod 600 {path}`")]
-    Open { path: PathBuf },
+    ReadableByOthers { path: PathBuf },
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Text {
+struct Json {
     format: u32,
     cluster: ClusterId,
     secret: String,
@@ -82,7 +82,7 @@ struct Text {
     secret_fingerprint: Option<String>,
 }
 
-impl Drop for Text {
+impl Drop for Json {
     fn drop(&mut self) {
         self.secret.zeroize();
         self.node_secrets.iter_mut().for_each(Zeroize::zeroize);
@@ -90,20 +90,20 @@ impl Drop for Text {
 }
 
 /// Decodes 32 bytes from hexadecimal.
-fn bytes_of(text: &str) -> Option<[u8; 32]> {
+fn decode_hex(text: &str) -> Option<[u8; 32]> {
     let mut bytes = [0; 32];
     hex::decode_to_slice(text, &mut bytes).ok().map(|()| bytes)
 }
 
 impl ClusterFile {
     /// Generates the id and the secret of a new cluster.
-    pub fn draw(entropy: &dyn Entropy) -> Self {
-        Self::begin(ClusterId(entropy.next_u128()), ClusterSecret::draw(entropy))
+    pub fn generate(entropy: &dyn Entropy) -> Self {
+        Self::new(ClusterId(entropy.next_u128()), ClusterSecret::generate(entropy))
     }
 
     /// The file of a cluster whose peer secret has never been rotated.
-    pub fn begin(cluster: ClusterId, secret: ClusterSecret) -> Self {
-        Self { cluster, passes: Passes::first(&secret), secret }
+    pub fn new(cluster: ClusterId, secret: ClusterSecret) -> Self {
+        Self { cluster, peer_secrets: PeerSecrets::initial(&secret), secret }
     }
 
     /// Reads the file if it exists. A dangling symbolic link is an error, because its target may only be unmounted.
@@ -116,39 +116,43 @@ impl ClusterFile {
 
     pub fn read(path: &Path) -> Result<Self, ClusterFileError> {
         let failed = |source| ClusterFileError::File { path: path.to_owned(), source };
-        let malformed = |what: &str| ClusterFileError::Malformed { path: path.to_owned(), what: what.to_owned() };
-        let found = fs::metadata(path).map_err(failed)?;
-        if found.len() > BYTES_MAX {
+        let malformed = |reason: &str| ClusterFileError::Malformed { path: path.to_owned(), reason: reason.to_owned() };
+        let metadata = fs::metadata(path).map_err(failed)?;
+        if metadata.len() > BYTES_MAX {
             return Err(malformed("the file is too large"));
         }
-        if found.permissions().mode() & 0o077 != 0 {
-            return Err(ClusterFileError::Open { path: path.to_owned() });
+        if metadata.permissions().mode() & 0o077 != 0 {
+            return Err(ClusterFileError::ReadableByOthers { path: path.to_owned() });
         }
         let mut text = fs::read(path).map_err(failed)?;
         // serde's message could quote the secret, so report only the position.
-        let parsed: Result<Text, _> = serde_json::from_slice(&text);
+        let parsed: Result<Json, _> = serde_json::from_slice(&text);
         text.zeroize();
         let parsed = parsed.map_err(|error| malformed(&format!("line {}, column {}", error.line(), error.column())))?;
-        if !(FORMAT_FIRST..=FORMAT_VERSION).contains(&parsed.format) {
+        if !(FORMAT_SINGLE_SECRET..=FORMAT_VERSION).contains(&parsed.format) {
             return Err(malformed("this release does not support its format version"));
         }
-        let unfit = || malformed("a secret is not 32 bytes in hexadecimal");
-        let secret = |text: &String| bytes_of(text).map(ClusterSecret::from_bytes).ok_or_else(unfit);
-        let first = Self::begin(parsed.cluster, secret(&parsed.secret)?);
-        if parsed.format == FORMAT_FIRST {
-            return Ok(first);
+        let invalid_secret = || malformed("a secret is not 32 bytes in hexadecimal");
+        let secret = |text: &String| decode_hex(text).map(ClusterSecret::from_bytes).ok_or_else(invalid_secret);
+        let initial = Self::new(parsed.cluster, secret(&parsed.secret)?);
+        if parsed.format == FORMAT_SINGLE_SECRET {
+            return Ok(initial);
         }
-        if parsed.secret_fingerprint != Some(Fingerprint::of(&first.secret).to_string()) {
+        if parsed.secret_fingerprint != Some(Fingerprint::of(&initial.secret).to_string()) {
             return Err(malformed("its secret does not match its fingerprint"));
         }
         let accepted = parsed.node_secrets.iter().map(secret).collect::<Result<_, _>>()?;
-        let retired = parsed.retired.iter().map(|text| bytes_of(text).map(GreetingKey::from_bytes).ok_or_else(unfit));
-        let passes = Passes::known(accepted, retired.collect::<Result<_, _>>()?);
-        Ok(Self { passes: passes.ok_or_else(|| malformed("it has no node secret, or too many"))?, ..first })
+        let retired =
+            parsed.retired.iter().map(|text| decode_hex(text).map(HandshakeKey::from_bytes).ok_or_else(invalid_secret));
+        let peer_secrets = PeerSecrets::from_parts(accepted, retired.collect::<Result<_, _>>()?);
+        Ok(Self {
+            peer_secrets: peer_secrets.ok_or_else(|| malformed("it has no node secret, or too many"))?,
+            ..initial
+        })
     }
 
     /// Updates the file atomically and durably, keeping its owner. A lock serializes nodes that share the file.
-    pub fn update(path: &Path, change: impl FnOnce(&mut Self)) -> Result<Self, ClusterFileError> {
+    pub fn update(path: &Path, modify: impl FnOnce(&mut Self)) -> Result<Self, ClusterFileError> {
         let failed = |source| ClusterFileError::File { path: path.to_owned(), source };
         let dir = path.parent().unwrap_or(path);
         let lock = fs::OpenOptions::new().create(true).truncate(false).write(true).open(dir.join(".cluster.lock"));
@@ -156,12 +160,12 @@ impl ClusterFile {
         lock.lock().map_err(failed)?;
         let before = Self::read(path)?;
         let mut after = before.clone();
-        change(&mut after);
+        modify(&mut after);
         if after != before {
             let owner = fs::metadata(path).map_err(failed)?;
-            let beside = after.write_beside(path)?;
-            let written = std::os::unix::fs::chown(&beside, Some(owner.uid()), Some(owner.gid()))
-                .and_then(|()| fs::rename(&beside, path))
+            let temporary = after.write_temporary(path)?;
+            let written = std::os::unix::fs::chown(&temporary, Some(owner.uid()), Some(owner.gid()))
+                .and_then(|()| fs::rename(&temporary, path))
                 .and_then(|()| fs::File::open(dir)?.sync_all());
             written.map_err(failed)?;
         }
@@ -170,36 +174,36 @@ impl ClusterFile {
 
     /// Creates the file atomically, with mode 0600. Fails if it exists.
     pub fn write(&self, path: &Path) -> Result<(), ClusterFileError> {
-        let beside = self.write_beside(path)?;
+        let temporary = self.write_temporary(path)?;
         // Unlike a rename, a link never replaces a file, which might hold the only copy of a cluster's secret.
-        let linked = fs::hard_link(&beside, path).and_then(|()| fs::remove_file(&beside));
+        let linked = fs::hard_link(&temporary, path).and_then(|()| fs::remove_file(&temporary));
         let linked = linked.and_then(|()| key_files::sync_parent(path));
         linked.map_err(|source| ClusterFileError::File { path: path.to_owned(), source })
     }
 
     /// Writes and syncs a temporary file next to `path`.
-    fn write_beside(&self, path: &Path) -> Result<PathBuf, ClusterFileError> {
+    fn write_temporary(&self, path: &Path) -> Result<PathBuf, ClusterFileError> {
         let failed = |source| ClusterFileError::File { path: path.to_owned(), source };
-        let first = self.passes == Passes::first(&self.secret);
-        let text = Text {
-            format: if first { FORMAT_FIRST } else { FORMAT_VERSION },
+        let initial = self.peer_secrets == PeerSecrets::initial(&self.secret);
+        let text = Json {
+            format: if initial { FORMAT_SINGLE_SECRET } else { FORMAT_VERSION },
             cluster: self.cluster,
             secret: hex::encode(self.secret.expose()),
-            node_secrets: if first {
+            node_secrets: if initial {
                 Vec::new()
             } else {
-                self.passes.accepted().iter().map(|secret| hex::encode(secret.expose())).collect()
+                self.peer_secrets.accepted().iter().map(|secret| hex::encode(secret.expose())).collect()
             },
-            retired: self.passes.retired().iter().map(|key| hex::encode(key.expose())).collect(),
-            secret_fingerprint: (!first).then(|| Fingerprint::of(&self.secret).to_string()),
+            retired: self.peer_secrets.retired().iter().map(|key| hex::encode(key.expose())).collect(),
+            secret_fingerprint: (!initial).then(|| Fingerprint::of(&self.secret).to_string()),
         };
         let mut bytes = serde_json::to_vec_pretty(&text).map_err(|error| failed(error.into()))?;
         bytes.push(b'\n');
-        let beside = path.with_extension("new");
-        let written = key_files::write_temporary(&beside, &bytes);
+        let temporary = path.with_extension("new");
+        let written = key_files::write_temporary(&temporary, &bytes);
         bytes.zeroize();
         written.map_err(failed)?;
-        Ok(beside)
+        Ok(temporary)
     }
 }
 
@@ -213,10 +217,10 @@ mod tests {
     fn file_round_trips_and_is_never_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("cluster.json");
-        let cluster = ClusterFile::draw(&*SeededEntropy::new(3));
+        let cluster = ClusterFile::generate(&*SeededEntropy::new(3));
         cluster.write(&path).unwrap();
         assert_eq!(ClusterFile::read(&path).unwrap(), cluster);
-        assert!(ClusterFile::draw(&*SeededEntropy::new(4)).write(&path).is_err());
+        assert!(ClusterFile::generate(&*SeededEntropy::new(4)).write(&path).is_err());
         assert_eq!(ClusterFile::read(&path).unwrap(), cluster);
     }
 
@@ -224,16 +228,18 @@ mod tests {
     fn rotated_peer_secret_round_trips_with_the_cluster_secret() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("cluster.json");
-        let cluster = ClusterFile::draw(&*SeededEntropy::new(3));
+        let cluster = ClusterFile::generate(&*SeededEntropy::new(3));
         cluster.write(&path).unwrap();
         let next = ClusterSecret::from_bytes([9; 32]);
-        let two = ClusterFile::update(&path, |file| file.passes.take(next.clone())).unwrap();
-        assert_eq!((two.passes.newest(), two.passes.before()), (&next, Some(&cluster.secret)));
+        let two = ClusterFile::update(&path, |file| file.peer_secrets.accept(next.clone())).unwrap();
+        assert_eq!((two.peer_secrets.newest(), two.peer_secrets.previous()), (&next, Some(&cluster.secret)));
         assert_eq!(ClusterFile::read(&path).unwrap(), two);
-        let one = ClusterFile::update(&path, |file| assert!(file.passes.keep(Fingerprint::of(&next), file.cluster)));
+        let one = ClusterFile::update(&path, |file| {
+            assert!(file.peer_secrets.retire_others(Fingerprint::of(&next), file.cluster))
+        });
         let one = one.unwrap();
         assert_eq!(ClusterFile::read(&path).unwrap(), one);
-        assert_eq!((one.secret.clone(), one.passes.retired().len()), (cluster.secret, 1));
+        assert_eq!((one.secret.clone(), one.peer_secrets.retired().len()), (cluster.secret, 1));
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         let text = fs::read_to_string(&path).unwrap();
         fs::write(&path, text.replace("\"format\": 2", "\"format\": 3")).unwrap();
@@ -244,8 +250,8 @@ mod tests {
     fn damaged_secret_is_refused_after_a_rotation() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("cluster.json");
-        let mut cluster = ClusterFile::draw(&*SeededEntropy::new(3));
-        cluster.passes = Passes::first(&ClusterSecret::from_bytes([9; 32]));
+        let mut cluster = ClusterFile::generate(&*SeededEntropy::new(3));
+        cluster.peer_secrets = PeerSecrets::initial(&ClusterSecret::from_bytes([9; 32]));
         cluster.write(&path).unwrap();
         let text = fs::read_to_string(&path).unwrap();
         fs::write(&path, text.replace(&hex::encode(cluster.secret.expose()), &"7".repeat(64))).unwrap();
@@ -256,9 +262,9 @@ mod tests {
     fn readable_or_malformed_file_is_refused_without_quoting_it() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("cluster.json");
-        ClusterFile::draw(&*SeededEntropy::new(3)).write(&path).unwrap();
+        ClusterFile::generate(&*SeededEntropy::new(3)).write(&path).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
-        assert!(matches!(ClusterFile::read(&path), Err(ClusterFileError::Open { .. })));
+        assert!(matches!(ClusterFile::read(&path), Err(ClusterFileError::ReadableByOthers { .. })));
         fs::write(&path, "{\"format\": 1, \"secret\": hush}").unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
         let error = ClusterFile::read(&path).unwrap_err();

@@ -14,7 +14,7 @@ pub struct ClusterSecret([u8; SECRET_BYTES]);
 
 impl ClusterSecret {
     /// Generates a random secret.
-    pub fn draw(entropy: &dyn Entropy) -> Self {
+    pub fn generate(entropy: &dyn Entropy) -> Self {
         let mut bytes = [0; SECRET_BYTES];
         entropy.fill(&mut bytes);
         Self(bytes)
@@ -53,8 +53,8 @@ mod tests {
 
     #[test]
     fn secrets_differ_and_are_never_printed() {
-        let secret = ClusterSecret::draw(&*SeededEntropy::new(1));
-        assert_ne!(ClusterSecret::draw(&*SeededEntropy::new(2)), secret);
+        let secret = ClusterSecret::generate(&*SeededEntropy::new(1));
+        assert_ne!(ClusterSecret::generate(&*SeededEntropy::new(2)), secret);
         assert_eq!(format!("{secret:?}"), "ClusterSecret(..)");
     }
 }

@@ -29,23 +29,23 @@ impl std::fmt::Debug for Credentials {
 pub enum CredentialsError {
     /// Only one of the two environment variables is set.
     #[error("set both CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY, or neither")]
-    Half,
+    Incomplete,
     /// A key has an invalid length or character.
-    #[error("{name} must have {least} to 128 letters, digits or any of -_.+/=")]
-    Unfit {
+    #[error("{name} must have {min_len} to 128 letters, digits or any of -_.+/=")]
+    Invalid {
         name: &'static str,
         /// The minimum length.
-        least: usize,
+        min_len: usize,
     },
     /// The file cannot be read or written.
     #[error("{path}: {source}")]
     File { path: PathBuf, source: io::Error },
     /// The file's contents are invalid.
-    #[error("{path} is not a credentials file: {what}")]
-    Malformed { path: PathBuf, what: String },
+    #[error("{path} is not a credentials file: {reason}")]
+    Malformed { path: PathBuf, reason: String },
 }
 
-const LETTERS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
+const ALPHABET: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 
 impl Credentials {
     /// The path of the file in a state directory.
@@ -54,12 +54,12 @@ impl Credentials {
     }
 
     /// Generates an access key of 100 random bits and a secret key of 200.
-    pub fn draw(entropy: &dyn Entropy) -> Self {
+    pub fn generate(entropy: &dyn Entropy) -> Self {
         let text = |length: usize| {
             let mut bytes = vec![0; length];
             entropy.fill(&mut bytes);
             // The alphabet has 32 characters, so five bits of each byte select one without bias.
-            bytes.into_iter().map(|byte| char::from(LETTERS[usize::from(byte & 31)])).collect::<String>()
+            bytes.into_iter().map(|byte| char::from(ALPHABET[usize::from(byte & 31)])).collect::<String>()
         };
         Self { access_key: text(20), secret_key: text(40) }
     }
@@ -69,21 +69,21 @@ impl Credentials {
         let set = |name| std::env::var(name).ok().filter(|value: &String| !value.is_empty());
         match (set("CAIRN_ROOT_ACCESS_KEY"), set("CAIRN_ROOT_SECRET_KEY")) {
             (None, None) => Ok(None),
-            (Some(access_key), Some(secret_key)) => Self { access_key, secret_key }.checked().map(Some),
-            _ => Err(CredentialsError::Half),
+            (Some(access_key), Some(secret_key)) => Self { access_key, secret_key }.validated().map(Some),
+            _ => Err(CredentialsError::Incomplete),
         }
     }
 
-    fn checked(self) -> Result<Self, CredentialsError> {
-        let fits = |text: &str, least: usize| {
-            (least..=128).contains(&text.len())
+    fn validated(self) -> Result<Self, CredentialsError> {
+        let is_valid = |text: &str, min_len: usize| {
+            (min_len..=128).contains(&text.len())
                 && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.+/=".contains(&b))
         };
-        if !fits(&self.access_key, 3) || self.access_key.contains('/') {
-            return Err(CredentialsError::Unfit { name: "CAIRN_ROOT_ACCESS_KEY", least: 3 });
+        if !is_valid(&self.access_key, 3) || self.access_key.contains('/') {
+            return Err(CredentialsError::Invalid { name: "CAIRN_ROOT_ACCESS_KEY", min_len: 3 });
         }
-        if !fits(&self.secret_key, 8) {
-            return Err(CredentialsError::Unfit { name: "CAIRN_ROOT_SECRET_KEY", least: 8 });
+        if !is_valid(&self.secret_key, 8) {
+            return Err(CredentialsError::Invalid { name: "CAIRN_ROOT_SECRET_KEY", min_len: 8 });
         }
         Ok(self)
     }
@@ -98,13 +98,13 @@ impl Credentials {
         };
         serde_json::from_slice(&text)
             .map(Some)
-            .map_err(|error| CredentialsError::Malformed { path, what: error.to_string() })
+            .map_err(|error| CredentialsError::Malformed { path, reason: error.to_string() })
     }
 
     /// The key in a state directory, if there is a usable one. A damaged file does not prevent a start, which rewrites
     /// it.
     pub fn saved_in(dir: &Path) -> Option<Self> {
-        Self::read(dir).and_then(|key| key.map(Self::checked).transpose()).unwrap_or_else(|error| {
+        Self::read(dir).and_then(|key| key.map(Self::validated).transpose()).unwrap_or_else(|error| {
             tracing::warn!(%error, "ignoring the saved root key");
             None
         })
@@ -113,12 +113,12 @@ impl Credentials {
     /// Writes the file atomically, with mode 0600.
     pub fn write(&self, dir: &Path) -> Result<(), CredentialsError> {
         let path = Self::path_in(dir);
-        let beside = dir.join(".credentials.json.new");
+        let temporary = dir.join(".credentials.json.new");
         let written = || -> io::Result<()> {
             let mut text = serde_json::to_vec_pretty(self)?;
             text.push(b'\n');
-            key_files::write_temporary(&beside, &text)?;
-            fs::rename(&beside, &path)?;
+            key_files::write_temporary(&temporary, &text)?;
+            fs::rename(&temporary, &path)?;
             key_files::sync_parent(&path)
         };
         written().map_err(|source| CredentialsError::File { path: path.clone(), source })
@@ -137,14 +137,14 @@ mod tests {
     fn generated_keys_differ_and_round_trip_through_the_file() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(Credentials::read(dir.path()).unwrap(), None);
-        let drawn = Credentials::draw(&SystemEntropy);
-        assert_ne!(drawn, Credentials::draw(&SystemEntropy));
-        assert_eq!((drawn.access_key.len(), drawn.secret_key.len()), (20, 40));
-        drawn.write(dir.path()).unwrap();
-        assert_eq!(Credentials::read(dir.path()).unwrap(), Some(drawn.clone()));
+        let generated = Credentials::generate(&SystemEntropy);
+        assert_ne!(generated, Credentials::generate(&SystemEntropy));
+        assert_eq!((generated.access_key.len(), generated.secret_key.len()), (20, 40));
+        generated.write(dir.path()).unwrap();
+        assert_eq!(Credentials::read(dir.path()).unwrap(), Some(generated.clone()));
         let mode = fs::metadata(Credentials::path_in(dir.path())).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        assert!(!format!("{drawn:?}").contains(&drawn.secret_key), "Debug must not show the secret key");
+        assert!(!format!("{generated:?}").contains(&generated.secret_key), "Debug must not show the secret key");
     }
 
     #[test]
@@ -157,9 +157,9 @@ mod tests {
     #[test]
     fn invalid_keys_are_refused() {
         let key = |access: &str, secret: &str| Credentials { access_key: access.into(), secret_key: secret.into() };
-        assert!(key("abc", "12345678").checked().is_ok());
-        for unfit in [key("ab", "12345678"), key("a/b", "12345678"), key("abc", "1234567"), key("abc", "1234 5678")] {
-            assert!(unfit.checked().is_err());
+        assert!(key("abc", "12345678").validated().is_ok());
+        for invalid in [key("ab", "12345678"), key("a/b", "12345678"), key("abc", "1234567"), key("abc", "1234 5678")] {
+            assert!(invalid.validated().is_err());
         }
     }
 }

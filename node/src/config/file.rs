@@ -12,14 +12,14 @@ pub enum FileError {
     #[error("{path}: {source}")]
     Unreadable { path: PathBuf, source: std::io::Error },
     /// A key is missing, unknown or invalid.
-    #[error("{path}: {what}")]
-    Malformed { path: PathBuf, what: String },
+    #[error("{path}: {reason}")]
+    Malformed { path: PathBuf, reason: String },
 }
 
 /// Returns the parsed file and its directory.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Result<(T, PathBuf), FileError> {
     let failed = |source| FileError::Unreadable { path: path.to_owned(), source };
-    let malformed = |what: String| FileError::Malformed { path: path.to_owned(), what };
+    let malformed = |reason: String| FileError::Malformed { path: path.to_owned(), reason };
     if std::fs::metadata(path).map_err(failed)?.len() > BYTES_MAX {
         return Err(malformed("the file is too large".to_owned()));
     }

@@ -17,16 +17,16 @@ use zeroize::Zeroizing;
 
 use crate::config::cluster_file::ClusterFile;
 use crate::config::cluster_secret::ClusterSecret;
-use crate::config::peer_secrets::Passes;
+use crate::config::peer_secrets::PeerSecrets;
 
-const HEAD: &str = "cairn-join-1-";
+const PREFIX_V1: &str = "cairn-join-1-";
 
-const HEAD_OF_TWO: &str = "cairn-join-2-";
+const PREFIX_V2: &str = "cairn-join-2-";
 
 /// The prefix common to all versions.
-const FAMILY: &str = "cairn-join-";
+const PREFIX: &str = "cairn-join-";
 
-const CHECK_BYTES: usize = 4;
+const CHECKSUM_BYTES: usize = 4;
 
 /// A few seeds are enough, because any node that responds knows all the others.
 pub const SEEDS_MAX: usize = 8;
@@ -43,7 +43,7 @@ pub struct JoinToken {
 pub enum InvalidToken {
     /// The text is not a token.
     #[error("this is not a join token: run `cairn node token` on any node of the cluster to print one")]
-    Foreign,
+    NotAToken,
     /// The token is truncated or altered.
     #[error("the token is incomplete: copy the whole line that `cairn node token` prints")]
     Damaged,
@@ -54,15 +54,15 @@ pub enum InvalidToken {
 
 impl JoinToken {
     pub fn encode(&self) -> Zeroizing<String> {
-        let mut bytes = Zeroizing::new(Vec::with_capacity(80 + SEEDS_MAX * 19 + CHECK_BYTES));
+        let mut bytes = Zeroizing::new(Vec::with_capacity(80 + SEEDS_MAX * 19 + CHECKSUM_BYTES));
         bytes.extend(self.cluster.cluster.to_bytes());
         bytes.extend(self.cluster.secret.expose());
-        let newest = self.cluster.passes.newest();
-        let head = if *newest == self.cluster.secret {
-            HEAD
+        let newest = self.cluster.peer_secrets.newest();
+        let prefix = if *newest == self.cluster.secret {
+            PREFIX_V1
         } else {
             bytes.extend(newest.expose());
-            HEAD_OF_TWO
+            PREFIX_V2
         };
         for seed in self.seeds.iter().take(SEEDS_MAX) {
             match seed.ip() {
@@ -77,39 +77,40 @@ impl JoinToken {
             }
             bytes.extend(seed.port().to_be_bytes());
         }
-        let check = check(&bytes);
+        let check = checksum(&bytes);
         bytes.extend(check);
-        Zeroizing::new(format!("{head}{}", *Zeroizing::new(hex::encode(&*bytes))))
+        Zeroizing::new(format!("{prefix}{}", *Zeroizing::new(hex::encode(&*bytes))))
     }
 
-    pub fn decode(word: &str) -> Result<Self, InvalidToken> {
-        let word = word.trim();
-        let two = word.starts_with(HEAD_OF_TWO);
-        let Some(text) = word.strip_prefix(if two { HEAD_OF_TWO } else { HEAD }) else {
-            let later = word.strip_prefix(FAMILY).and_then(|rest| rest.split('-').next()?.parse::<u32>().ok());
-            return Err(if later.is_some_and(|version| version > 2) {
+    pub fn decode(token_text: &str) -> Result<Self, InvalidToken> {
+        let token_text = token_text.trim();
+        let is_v2 = token_text.starts_with(PREFIX_V2);
+        let Some(text) = token_text.strip_prefix(if is_v2 { PREFIX_V2 } else { PREFIX_V1 }) else {
+            let version_number =
+                token_text.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next()?.parse::<u32>().ok());
+            return Err(if version_number.is_some_and(|version| version > 2) {
                 InvalidToken::Newer
             } else {
-                InvalidToken::Foreign
+                InvalidToken::NotAToken
             });
         };
         let bytes = Zeroizing::new(hex::decode(text).map_err(|_| InvalidToken::Damaged)?);
-        let (content, found) = bytes.split_last_chunk::<CHECK_BYTES>().ok_or(InvalidToken::Damaged)?;
-        if check(content) != *found {
+        let (content, found) = bytes.split_last_chunk::<CHECKSUM_BYTES>().ok_or(InvalidToken::Damaged)?;
+        if checksum(content) != *found {
             return Err(InvalidToken::Damaged);
         }
         let (cluster, rest) = content.split_first_chunk::<16>().ok_or(InvalidToken::Damaged)?;
         let (secret, mut rest) = take_secret(rest)?;
-        let mut cluster = ClusterFile::begin(ClusterId::from_bytes(*cluster), secret);
-        if two {
-            let (newest, behind) = take_secret(rest)?;
-            (cluster.passes, rest) = (Passes::first(&newest), behind);
+        let mut cluster = ClusterFile::new(ClusterId::from_bytes(*cluster), secret);
+        if is_v2 {
+            let (newest, remainder) = take_secret(rest)?;
+            (cluster.peer_secrets, rest) = (PeerSecrets::initial(&newest), remainder);
         }
         let mut seeds = Vec::new();
         while !rest.is_empty() && seeds.len() < SEEDS_MAX {
-            let (seed, behind) = take_seed(rest).ok_or(InvalidToken::Damaged)?;
+            let (seed, remainder) = take_seed(rest).ok_or(InvalidToken::Damaged)?;
             seeds.push(seed);
-            rest = behind;
+            rest = remainder;
         }
         if !rest.is_empty() || seeds.is_empty() {
             return Err(InvalidToken::Damaged);
@@ -134,11 +135,11 @@ fn take_seed(bytes: &[u8]) -> Option<(SocketAddr, &[u8])> {
     Some((SocketAddr::new(ip, u16::from_be_bytes(*port)), rest))
 }
 
-fn check(bytes: &[u8]) -> [u8; CHECK_BYTES] {
+fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let digest = Sha256::digest(bytes);
-    let mut check = [0; CHECK_BYTES];
-    check.copy_from_slice(&digest[..CHECK_BYTES]);
-    check
+    let mut checksum = [0; CHECKSUM_BYTES];
+    checksum.copy_from_slice(&digest[..CHECKSUM_BYTES]);
+    checksum
 }
 
 #[cfg(test)]
@@ -149,16 +150,18 @@ mod tests {
 
     fn token(seeds: &[&str]) -> JoinToken {
         let seeds = seeds.iter().map(|seed| seed.parse().unwrap()).collect();
-        JoinToken { cluster: ClusterFile::draw(&*SeededEntropy::new(5)), seeds }
+        JoinToken { cluster: ClusterFile::generate(&*SeededEntropy::new(5)), seeds }
     }
 
     #[test]
     fn token_round_trips_with_surrounding_whitespace() {
         for seeds in [&["10.0.0.1:7000"][..], &["10.0.0.1:7000", "[2001:db8::7]:65535", "127.0.0.1:1"]] {
             let token = token(seeds);
-            let word = token.encode();
-            assert!(word.len() < 400 && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-'));
-            assert_eq!(JoinToken::decode(&format!(" {}\n", *word)).as_ref(), Ok(&token));
+            let token_text = token.encode();
+            assert!(
+                token_text.len() < 400 && token_text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+            );
+            assert_eq!(JoinToken::decode(&format!(" {}\n", *token_text)).as_ref(), Ok(&token));
         }
         let many = JoinToken { seeds: vec!["10.0.0.1:7000".parse().unwrap(); SEEDS_MAX + 3], ..token(&[]) };
         assert_eq!(JoinToken::decode(&many.encode()).unwrap().seeds.len(), SEEDS_MAX);
@@ -167,26 +170,26 @@ mod tests {
     #[test]
     fn token_carries_the_rotated_peer_secret() {
         let mut token = token(&["10.0.0.1:7000"]);
-        token.cluster.passes.take(ClusterSecret::from_bytes([9; 32]));
-        let word = token.encode();
-        assert!(word.starts_with("cairn-join-2-") && word.len() < 400);
-        let decoded = JoinToken::decode(&word).unwrap();
+        token.cluster.peer_secrets.accept(ClusterSecret::from_bytes([9; 32]));
+        let token_text = token.encode();
+        assert!(token_text.starts_with("cairn-join-2-") && token_text.len() < 400);
+        let decoded = JoinToken::decode(&token_text).unwrap();
         assert_eq!(decoded.cluster.secret, token.cluster.secret);
-        assert_eq!(decoded.cluster.passes, Passes::first(&ClusterSecret::from_bytes([9; 32])));
-        assert_eq!(JoinToken::decode(&word.replace("join-2", "join-1")), Err(InvalidToken::Damaged));
+        assert_eq!(decoded.cluster.peer_secrets, PeerSecrets::initial(&ClusterSecret::from_bytes([9; 32])));
+        assert_eq!(JoinToken::decode(&token_text.replace("join-2", "join-1")), Err(InvalidToken::Damaged));
     }
 
     #[test]
     fn invalid_tokens_are_classified() {
-        let word = token(&["10.0.0.1:7000"]).encode();
-        for end in 0..word.len() {
-            let expected = if end < HEAD.len() { InvalidToken::Foreign } else { InvalidToken::Damaged };
-            assert_eq!(JoinToken::decode(&word[..end]), Err(expected), "{end}");
+        let token_text = token(&["10.0.0.1:7000"]).encode();
+        for end in 0..token_text.len() {
+            let expected = if end < PREFIX_V1.len() { InvalidToken::NotAToken } else { InvalidToken::Damaged };
+            assert_eq!(JoinToken::decode(&token_text[..end]), Err(expected), "{end}");
         }
-        let changed = word.replacen(&word[20..21], if &word[20..21] == "0" { "1" } else { "0" }, 1);
+        let changed = token_text.replacen(&token_text[20..21], if &token_text[20..21] == "0" { "1" } else { "0" }, 1);
         assert_eq!(JoinToken::decode(&changed), Err(InvalidToken::Damaged));
         assert_eq!(JoinToken::decode("cairn-join-3-00"), Err(InvalidToken::Newer));
-        assert_eq!(JoinToken::decode("hunter2"), Err(InvalidToken::Foreign));
+        assert_eq!(JoinToken::decode("hunter2"), Err(InvalidToken::NotAToken));
         assert_eq!(JoinToken::decode(&token(&[]).encode()), Err(InvalidToken::Damaged), "a token needs a seed");
     }
 }

@@ -13,7 +13,7 @@ use cairn_storage_node::{DriveDir, Formation, Identity};
 use crate::config::cluster_file::{ClusterFile, ClusterFileError};
 use crate::config::cluster_secret::ClusterSecret;
 use crate::config::credentials::Credentials;
-use crate::config::state_dir::CLUSTER;
+use crate::config::state_dir::CLUSTER_FILE;
 
 /// A key file or its directory would be stolen together with a drive.
 #[derive(Debug, thiserror::Error)]
@@ -41,7 +41,7 @@ pub fn require_outside_drives(path: &Path, drives: &[PathBuf]) -> Result<(), Ins
 
 /// The same check for a state directory and the key files in it, which may be symbolic links.
 pub fn require_state_outside_drives(dir: &Path, drives: &[PathBuf]) -> Result<(), InsideDrive> {
-    let paths = [dir.to_owned(), dir.join(CLUSTER), Credentials::path_in(dir)];
+    let paths = [dir.to_owned(), dir.join(CLUSTER_FILE), Credentials::path_in(dir)];
     paths.iter().try_for_each(|path| require_outside_drives(path, drives))
 }
 
@@ -94,7 +94,7 @@ pub fn load_or_create_cluster_file(
     drives: impl IntoIterator<Item = Identity>,
     entropy: &dyn Entropy,
 ) -> Result<ClusterFile, ClusterFileError> {
-    let path = dir.join(CLUSTER);
+    let path = dir.join(CLUSTER_FILE);
     let drive = drives.into_iter().max_by_key(|drive| drive.state == Formation::Formed);
     let formed = drive.filter(|drive| drive.state == Formation::Formed);
     match (ClusterFile::read_if_present(&path)?, formed) {
@@ -103,9 +103,9 @@ pub fn load_or_create_cluster_file(
             return Err(ClusterFileError::OtherCluster { path, found: file.cluster, expected: drive.cluster });
         }
         (Some(file), None) => {
-            let kept = dir.join(format!("cluster-{}.json", file.cluster));
-            fs::rename(&path, &kept).map_err(|source| ClusterFileError::File { path: path.clone(), source })?;
-            tracing::info!(path = %kept.display(), "renamed the cluster file of an earlier cluster");
+            let archived = dir.join(format!("cluster-{}.json", file.cluster));
+            fs::rename(&path, &archived).map_err(|source| ClusterFileError::File { path: path.clone(), source })?;
+            tracing::info!(path = %archived.display(), "renamed the cluster file of an earlier cluster");
         }
         (None, Some(_)) => tracing::warn!(
             path = %path.display(),
@@ -115,7 +115,7 @@ pub fn load_or_create_cluster_file(
         (None, None) => {}
     }
     let cluster = drive.map_or_else(|| ClusterId(entropy.next_u128()), |drive| drive.cluster);
-    let file = ClusterFile::begin(cluster, ClusterSecret::draw(entropy));
+    let file = ClusterFile::new(cluster, ClusterSecret::generate(entropy));
     file.write(&path)?;
     Ok(file)
 }
@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn dangling_link_to_a_cluster_file_is_not_replaced() {
         let dir = tempfile::tempdir().unwrap();
-        std::os::unix::fs::symlink("unmounted", dir.path().join(CLUSTER)).unwrap();
+        std::os::unix::fs::symlink("unmounted", dir.path().join(CLUSTER_FILE)).unwrap();
         assert!(load_or_create_cluster_file(dir.path(), [], &SystemEntropy).is_err());
     }
 

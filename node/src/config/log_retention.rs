@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use cairn_metadata::HistoryPolicy;
+use cairn_metadata::RetentionPolicy;
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
 /// The retained log uses at most one twentieth of the smallest drive.
-const DRIVE_SHARE: u64 = 20;
+const DRIVE_SHARE_DIVISOR: u64 = 20;
 
 /// How much of the log is retained for `cairn log tail`, beyond what recovery needs. The excess is deleted at the next
 /// checkpoint.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct History {
+pub struct LogRetention {
     /// Days of the operation log to retain for `cairn log tail` [default: 7].
     #[arg(long = "log-retention-days", value_name = "DAYS", value_parser = clap::value_parser!(u32).range(0..=36_500))]
     pub days: Option<u32>,
@@ -22,19 +22,19 @@ pub struct History {
     pub mib: Option<u32>,
 }
 
-impl History {
+impl LogRetention {
     /// Fills unset limits from `other`.
     pub fn or(self, other: Self) -> Self {
         Self { days: self.days.or(other.days), mib: self.mib.or(other.mib) }
     }
 
     /// The effective policy, given the size of the smallest drive.
-    pub fn policy(self, drive_bytes: u64) -> HistoryPolicy {
-        let usual = HistoryPolicy::default();
+    pub fn policy(self, drive_bytes: u64) -> RetentionPolicy {
+        let default = RetentionPolicy::default();
         let days = |days: u32| Duration::from_secs(u64::from(days) * 24 * 60 * 60);
-        HistoryPolicy {
-            age: self.days.map_or(usual.age, days),
-            bytes: self.mib.map_or(usual.bytes, |mib| u64::from(mib) << 20).min(drive_bytes / DRIVE_SHARE),
+        RetentionPolicy {
+            age: self.days.map_or(default.age, days),
+            bytes: self.mib.map_or(default.bytes, |mib| u64::from(mib) << 20).min(drive_bytes / DRIVE_SHARE_DIVISOR),
         }
     }
 }
@@ -46,14 +46,14 @@ mod tests {
     #[test]
     fn configured_limits_apply_up_to_a_share_of_the_drive() {
         let terabyte = 1 << 40;
-        let usual = History::default().policy(terabyte);
-        assert_eq!((usual.age, usual.bytes), (Duration::from_secs(7 * 86_400), 1 << 30));
-        let said = History { days: Some(30), mib: None }.or(History { days: Some(1), mib: Some(64) });
-        assert_eq!(said, History { days: Some(30), mib: Some(64) });
-        let policy = said.policy(terabyte);
+        let default = LogRetention::default().policy(terabyte);
+        assert_eq!((default.age, default.bytes), (Duration::from_secs(7 * 86_400), 1 << 30));
+        let configured = LogRetention { days: Some(30), mib: None }.or(LogRetention { days: Some(1), mib: Some(64) });
+        assert_eq!(configured, LogRetention { days: Some(30), mib: Some(64) });
+        let policy = configured.policy(terabyte);
         assert_eq!((policy.age, policy.bytes), (Duration::from_secs(30 * 86_400), 64 << 20));
-        assert_eq!(said.policy(20 << 20).bytes, 1 << 20);
-        let none = History { days: Some(0), mib: Some(0) }.policy(terabyte);
+        assert_eq!(configured.policy(20 << 20).bytes, 1 << 20);
+        let none = LogRetention { days: Some(0), mib: Some(0) }.policy(terabyte);
         assert_eq!((none.age, none.bytes), (Duration::ZERO, 0));
     }
 }

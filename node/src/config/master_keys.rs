@@ -12,7 +12,7 @@ use crate::config::key_files::{self, InsideDrive};
 
 const BYTES_MAX: u64 = 1 << 20;
 
-const HEAD: &str = "# Cairn master keys: one name and 32 bytes in Base64 per line. The first key encrypts new objects; all keys decrypt.\n\
+const HEADER: &str = "# Cairn master keys: one name and 32 bytes in Base64 per line. The first key encrypts new objects; all keys decrypt.\n\
                     # Encrypted objects are lost without this file. Keep a backup, away from the data drives.\n";
 
 /// The master key file cannot be used.
@@ -51,7 +51,7 @@ pub fn read(path: Option<&Path>, drives: &[PathBuf]) -> Result<MasterKeys, KeyFi
 ///
 /// The key's name is random too. Objects refer to keys by name, so if a lost file is found after a new one was created,
 /// the two can be merged.
-pub fn settle(dir: &Path, entropy: &dyn Entropy) -> Result<PathBuf, KeyFileError> {
+pub fn create_if_missing(dir: &Path, entropy: &dyn Entropy) -> Result<PathBuf, KeyFileError> {
     let path = path_in(dir);
     match path.symlink_metadata() {
         // This includes a dangling link, which `read` reports.
@@ -60,11 +60,11 @@ pub fn settle(dir: &Path, entropy: &dyn Entropy) -> Result<PathBuf, KeyFileError
         Err(source) => return Err(KeyFileError::File { path, source }),
     }
     let name = format!("key-{:08x}", entropy.next_u64() >> 32);
-    let beside = dir.join(".master.keys.new");
+    let temporary = dir.join(".master.keys.new");
     let written = || -> io::Result<()> {
-        let text = Zeroizing::new([HEAD, &MasterKeys::generate_line(&name, entropy)].concat());
-        key_files::write_temporary(&beside, text.as_bytes())?;
-        fs::rename(&beside, &path)?;
+        let text = Zeroizing::new([HEADER, &MasterKeys::generate_line(&name, entropy)].concat());
+        key_files::write_temporary(&temporary, text.as_bytes())?;
+        fs::rename(&temporary, &path)?;
         // The directory entry must be durable before anything is encrypted with the key.
         key_files::sync_parent(&path)
     };
@@ -85,29 +85,29 @@ mod tests {
     #[test]
     fn key_is_generated_once() {
         let dir = tempfile::tempdir().unwrap();
-        let path = settle(dir.path(), &SystemEntropy).unwrap();
+        let path = create_if_missing(dir.path(), &SystemEntropy).unwrap();
         let text = fs::read(&path).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert!(read(Some(&path), &[]).unwrap().first().unwrap().name.starts_with("key-"));
-        assert_eq!(settle(dir.path(), &SystemEntropy).unwrap(), path);
+        assert_eq!(create_if_missing(dir.path(), &SystemEntropy).unwrap(), path);
         assert_eq!(fs::read(&path).unwrap(), text, "an existing key must not be replaced");
         assert!(read(None, &[]).unwrap().first().is_none());
     }
 
     #[test]
     fn keys_of_two_files_can_be_merged() {
-        let [lost, anew] = [(); 2].map(|()| {
+        let [lost, recreated] = [(); 2].map(|()| {
             let dir = tempfile::tempdir().unwrap();
-            fs::read_to_string(settle(dir.path(), &SystemEntropy).unwrap()).unwrap()
+            fs::read_to_string(create_if_missing(dir.path(), &SystemEntropy).unwrap()).unwrap()
         });
-        MasterKeys::parse(&format!("{anew}{lost}")).unwrap();
+        MasterKeys::parse(&format!("{recreated}{lost}")).unwrap();
     }
 
     #[test]
     fn dangling_link_is_not_replaced() {
         let dir = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink(dir.path().join("away"), path_in(dir.path())).unwrap();
-        let path = settle(dir.path(), &SystemEntropy).unwrap();
+        let path = create_if_missing(dir.path(), &SystemEntropy).unwrap();
         assert!(matches!(read(Some(&path), &[]), Err(KeyFileError::File { .. })));
     }
 
@@ -116,7 +116,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let drive = dir.path().join("drive-1");
         fs::create_dir(&drive).unwrap();
-        let on_drive = settle(&drive, &SystemEntropy).unwrap();
+        let on_drive = create_if_missing(&drive, &SystemEntropy).unwrap();
         let drives = [dir.path().join("drive-2"), drive];
         assert!(matches!(read(Some(&on_drive), &drives), Err(KeyFileError::OnDrive(_))));
         assert!(read(Some(&on_drive), &drives[..1]).is_ok());

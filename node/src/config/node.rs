@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::file::{self, FileError};
 use crate::config::key_files::{self, InsideDrive};
-use crate::config::log_retention::History;
+use crate::config::log_retention::LogRetention;
 use crate::config::node_tls::NodeTlsConfig;
 use crate::config::tls::TlsConfig;
 
@@ -38,7 +38,7 @@ impl Role {
 /// Timeouts and delays, in seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Patience {
+pub struct Timeouts {
     /// How long a node may be unreachable before its drives are declared lost.
     pub grace_seconds: u64,
     /// How long a session outlives its process. The repair lease lasts as long.
@@ -51,7 +51,7 @@ pub struct Patience {
     pub shutdown_delay_seconds: u64,
 }
 
-impl Default for Patience {
+impl Default for Timeouts {
     fn default() -> Self {
         Self {
             grace_seconds: 15 * 60,
@@ -102,16 +102,16 @@ pub struct NodeConfig {
     /// The certificate for connections between nodes. Without it they are authenticated but not encrypted.
     pub node_tls: Option<NodeTlsConfig>,
     #[serde(default)]
-    pub log_retention: History,
+    pub log_retention: LogRetention,
     #[serde(default)]
-    pub timeouts: Patience,
+    pub timeouts: Timeouts,
 }
 
 fn all_roles() -> BTreeSet<Role> {
     Role::ALL.into()
 }
 
-fn yes() -> bool {
+fn default_true() -> bool {
     true
 }
 
@@ -119,12 +119,12 @@ impl NodeConfig {
     /// Reads a file and makes its paths absolute.
     pub fn read(path: &Path) -> Result<Self, FileError> {
         let (mut config, dir): (Self, _) = file::read(path)?;
-        config.check().map_err(|what| FileError::Malformed { path: path.to_owned(), what })?;
+        config.validate().map_err(|reason| FileError::Malformed { path: path.to_owned(), reason })?;
         config.cluster = dir.join(&config.cluster);
         config.memtable_dir = config.memtable_dir.map(|path| dir.join(path));
         config.master_keys = config.master_keys.map(|keys| dir.join(keys));
-        config.tls = config.tls.map(|tls| tls.below(&dir));
-        config.node_tls = config.node_tls.map(|tls| tls.below(&dir));
+        config.tls = config.tls.map(|tls| tls.relative_to(&dir));
+        config.node_tls = config.node_tls.map(|tls| tls.relative_to(&dir));
         config.state = config.state.map(|state| dir.join(state));
         for drive in &mut config.drives {
             *drive = dir.join(&*drive);
@@ -133,27 +133,30 @@ impl NodeConfig {
     }
 
     /// Validates the settings. The error names the offending key.
-    pub fn check(&self) -> Result<(), String> {
-        let not = |condition: bool, what: &str| if condition { Err(what.to_owned()) } else { Ok(()) };
-        not(
+    pub fn validate(&self) -> Result<(), String> {
+        let reject_if = |condition: bool, reason: &str| if condition { Err(reason.to_owned()) } else { Ok(()) };
+        reject_if(
             self.drives.is_empty(),
             "drives: at least one directory is required, because every node stores a copy of the log",
         )?;
-        not(self.drives.len() > DRIVES_MAX, "drives: at most 64 are supported")?;
-        not(
+        reject_if(self.drives.len() > DRIVES_MAX, "drives: at most 64 are supported")?;
+        reject_if(
             self.drives.iter().collect::<BTreeSet<_>>().len() < self.drives.len(),
             "drives: a directory is listed twice",
         )?;
-        not(self.roles.is_empty(), "roles: at least one role is required")?;
-        not(self.roles.contains(&Role::Gateway) && self.s3.is_none(), "s3: the gateway role requires an S3 address")?;
-        not(self.listen.port() == 0, "listen: port 0 is not allowed, because other nodes must know the port")?;
-        not(
+        reject_if(self.roles.is_empty(), "roles: at least one role is required")?;
+        reject_if(
+            self.roles.contains(&Role::Gateway) && self.s3.is_none(),
+            "s3: the gateway role requires an S3 address",
+        )?;
+        reject_if(self.listen.port() == 0, "listen: port 0 is not allowed, because other nodes must know the port")?;
+        reject_if(
             self.listen.ip().is_unspecified(),
             "listen: needs a routable address that other nodes can connect to, not 0.0.0.0",
         )?;
-        not(self.zone.len() > 64, "zone: at most 64 bytes")?;
-        not(self.timeouts.grace_seconds == 0, "timeouts.grace_seconds: must be at least 1")?;
-        not(self.timeouts.session_seconds < 4, "timeouts.session_seconds: must be at least 4")
+        reject_if(self.zone.len() > 64, "zone: at most 64 bytes")?;
+        reject_if(self.timeouts.grace_seconds == 0, "timeouts.grace_seconds: must be at least 1")?;
+        reject_if(self.timeouts.session_seconds < 4, "timeouts.session_seconds: must be at least 4")
     }
 
     /// Refuses key files that are inside a drive. Master keys are checked when they are read.
@@ -165,19 +168,19 @@ impl NodeConfig {
         self.state.iter().try_for_each(|dir| key_files::require_state_outside_drives(dir, &self.drives))
     }
 
-    pub fn has(&self, role: Role) -> bool {
+    pub fn has_role(&self, role: Role) -> bool {
         self.roles.contains(&role)
     }
 
     /// Serializes the configuration as TOML, with a header comment.
-    pub fn to_text(&self) -> Result<String, toml::ser::Error> {
-        let head = "# A node of a Cairn cluster. Start it with: cairn node --config THIS_FILE\n\
+    pub fn to_toml(&self) -> Result<String, toml::ser::Error> {
+        let header = "# A node of a Cairn cluster. Start it with: cairn node --config THIS_FILE\n\
                     # Paths are relative to this file. docs/operations/node.md says what each line means.\n\n";
-        Ok(format!("{head}{}", toml::to_string(self)?))
+        Ok(format!("{header}{}", toml::to_string(self)?))
     }
 }
 
-impl Patience {
+impl Timeouts {
     pub fn grace(&self) -> Duration {
         Duration::from_secs(self.grace_seconds)
     }
@@ -187,7 +190,7 @@ impl Patience {
 mod tests {
     use super::*;
 
-    const LEAST: &str =
+    const MINIMAL: &str =
         "cluster = 'cluster.json'\ndrives = ['drive-1']\nlisten = '127.0.0.1:7001'\ns3 = '127.0.0.1:9000'\n";
 
     fn read(text: &str) -> Result<NodeConfig, FileError> {
@@ -199,12 +202,12 @@ mod tests {
 
     #[test]
     fn minimal_file_gets_defaults_and_absolute_paths() {
-        let config = read(LEAST).unwrap();
+        let config = read(MINIMAL).unwrap();
         assert!(config.drives[0].is_absolute() && config.drives[0].ends_with("drive-1"));
         assert_eq!(config.roles, Role::ALL.into());
-        assert_eq!(config.timeouts, Patience::default());
-        let again: NodeConfig = toml::from_str(&config.to_text().unwrap()).unwrap();
-        assert_eq!(again, config);
+        assert_eq!(config.timeouts, Timeouts::default());
+        let reparsed: NodeConfig = toml::from_str(&config.to_toml().unwrap()).unwrap();
+        assert_eq!(reparsed, config);
     }
 
     #[test]
@@ -216,7 +219,7 @@ mod tests {
             ("[timeouts]\ngrace_seconds = 0", "grace_seconds"),
             ("zone = 7", "zone"),
         ] {
-            let error = read(&format!("{LEAST}{more}\n")).unwrap_err().to_string();
+            let error = read(&format!("{MINIMAL}{more}\n")).unwrap_err().to_string();
             assert!(error.contains(word), "{more}: {error}");
         }
         for (from, to, word) in [
@@ -226,7 +229,7 @@ mod tests {
             ("127.0.0.1:7001", "127.0.0.1:0", "listen"),
             ("127.0.0.1:7001", "0.0.0.0:7001", "listen"),
         ] {
-            let error = read(&LEAST.replace(from, to)).unwrap_err().to_string();
+            let error = read(&MINIMAL.replace(from, to)).unwrap_err().to_string();
             assert!(error.contains(word), "{to}: {error}");
         }
     }

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use cairn_cluster::Network;
 use cairn_cluster::network::tcp::TcpNetwork;
-use cairn_cluster::network::tls::{Papers, TlsNetwork};
-use cairn_gateway::tls::{TlsError, TlsFiles, authorities, keep, provider};
+use cairn_cluster::network::tls::{TlsCredentials, TlsNetwork};
+use cairn_gateway::tls::{TlsError, TlsFiles, load_roots, provider, reload_periodically};
 use clap::Args;
 use rustls::RootCertStore;
 use serde::{Deserialize, Serialize};
@@ -57,7 +57,7 @@ impl NodeTlsArgs {
 
 impl NodeTlsConfig {
     /// Resolves relative paths against `dir`.
-    pub fn below(self, dir: &Path) -> Self {
+    pub fn relative_to(self, dir: &Path) -> Self {
         Self {
             certificate: dir.join(self.certificate),
             key: dir.join(self.key),
@@ -68,33 +68,33 @@ impl NodeTlsConfig {
 
     /// Loads the files.
     pub fn open(&self) -> Result<Arc<NodeTls>, TlsError> {
-        let (papers, seen) = self.read()?;
-        let network = Arc::new(TlsNetwork::over(TcpNetwork::shared(), papers, self.allow_plaintext));
-        Ok(Arc::new(NodeTls { config: self.clone(), network, seen: Mutex::new(seen) }))
+        let (identity, loaded) = self.read()?;
+        let network = Arc::new(TlsNetwork::new(TcpNetwork::shared(), identity, self.allow_plaintext));
+        Ok(Arc::new(NodeTls { config: self.clone(), network, loaded: Mutex::new(loaded) }))
     }
 
-    fn read(&self) -> Result<(Papers, Seen), TlsError> {
-        let (roots, provider) = (authorities(&self.authorities)?, provider());
+    fn read(&self) -> Result<(TlsCredentials, Loaded), TlsError> {
+        let (roots, provider) = (load_roots(&self.authorities)?, provider());
         let files = TlsFiles { certificate: self.certificate.clone(), key: self.key.clone() };
         let certificate = files.read(&provider)?;
-        let papers = Papers::new(certificate.certified, Arc::new(roots.clone()), provider);
-        let papers = papers.map_err(|error| TlsError::Malformed {
+        let identity = TlsCredentials::new(certificate.certified, Arc::new(roots.clone()), provider);
+        let identity = identity.map_err(|error| TlsError::Malformed {
             path: self.certificate.clone(),
             what: format!("other nodes would reject this certificate: {error}"),
         })?;
-        let papers = papers.valid_until(certificate.valid_until);
-        Ok((papers, Seen { certificate: certificate.hash, roots }))
+        let identity = identity.valid_until(certificate.valid_until);
+        Ok((identity, Loaded { certificate: certificate.hash, roots }))
     }
 }
 
 /// The network for a short-lived command. Certificates are not reloaded.
-pub fn way(config: Option<&NodeTlsConfig>) -> Result<Arc<dyn Network>, TlsError> {
+pub fn connect_network(config: Option<&NodeTlsConfig>) -> Result<Arc<dyn Network>, TlsError> {
     config.map_or_else(|| Ok(TcpNetwork::shared()), |config| Ok(config.open()?.network()))
 }
 
 /// What was last loaded, to detect changes.
 #[derive(Debug)]
-struct Seen {
+struct Loaded {
     certificate: [u8; 32],
     roots: RootCertStore,
 }
@@ -104,7 +104,7 @@ struct Seen {
 pub struct NodeTls {
     config: NodeTlsConfig,
     network: Arc<TlsNetwork>,
-    seen: Mutex<Seen>,
+    loaded: Mutex<Loaded>,
 }
 
 impl NodeTls {
@@ -113,20 +113,20 @@ impl NodeTls {
     }
 
     /// Reloads the files and returns whether they had changed.
-    pub fn renew(&self) -> Result<bool, TlsError> {
-        let (papers, found) = self.config.read()?;
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        let news = found.certificate != seen.certificate || found.roots.roots != seen.roots.roots;
-        if news {
-            self.network.renew(papers);
-            *seen = found;
+    pub fn reload(&self) -> Result<bool, TlsError> {
+        let (identity, current) = self.config.read()?;
+        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let changed = current.certificate != loaded.certificate || current.roots.roots != loaded.roots.roots;
+        if changed {
+            self.network.renew(identity);
+            *loaded = current;
         }
-        Ok(news)
+        Ok(changed)
     }
 
     /// Reloads the files periodically. Never returns.
-    pub async fn keep(self: Arc<Self>) {
-        keep(&self.config.certificate, || self.renew()).await;
+    pub async fn reload_periodically(self: Arc<Self>) {
+        reload_periodically(&self.config.certificate, || self.reload()).await;
     }
 }
 
@@ -140,15 +140,15 @@ mod tests {
     use super::*;
 
     /// Writes a CA and a certificate, signed by that CA if `own` is set and by an unrelated one otherwise.
-    fn certify(config: &NodeTlsConfig, own: bool) {
-        let draw = || {
+    fn write_certificates(config: &NodeTlsConfig, own: bool) {
+        let generate_ca = || {
             let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::new(Vec::new()).unwrap());
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
             (params.self_signed(&key).unwrap().pem(), Issuer::new(params, key))
         };
-        let ((text, authority), (_, stranger), key) = (draw(), draw(), KeyPair::generate().unwrap());
+        let ((text, authority), (_, other_ca), key) = (generate_ca(), generate_ca(), KeyPair::generate().unwrap());
         let params = CertificateParams::new(vec!["nodes".to_owned()]).unwrap();
-        let certificate = params.signed_by(&key, if own { &authority } else { &stranger }).unwrap();
+        let certificate = params.signed_by(&key, if own { &authority } else { &other_ca }).unwrap();
         fs::write(&config.authorities, text).unwrap();
         fs::write(&config.certificate, certificate.pem()).unwrap();
         fs::write(&config.key, key.serialize_pem()).unwrap();
@@ -160,17 +160,17 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let paths = ["ca.crt", "node.crt", "node.key"].map(PathBuf::from);
         let [authorities, certificate, key] = paths;
-        let config = NodeTlsConfig { certificate, key, authorities, allow_plaintext: false }.below(home.path());
+        let config = NodeTlsConfig { certificate, key, authorities, allow_plaintext: false }.relative_to(home.path());
         assert!(matches!(config.open(), Err(TlsError::File { .. })));
-        certify(&config, false);
+        write_certificates(&config, false);
         let error = config.open().unwrap_err().to_string();
         assert!(error.contains("node.crt") && error.contains("other nodes would reject this certificate"), "{error}");
-        certify(&config, true);
+        write_certificates(&config, true);
         let tls = config.open().unwrap();
-        assert!(!tls.renew().unwrap());
-        certify(&config, true);
-        assert!(tls.renew().unwrap() && !tls.renew().unwrap());
-        certify(&config, false);
-        assert!(tls.renew().is_err(), "an untrusted certificate must not be loaded");
+        assert!(!tls.reload().unwrap());
+        write_certificates(&config, true);
+        assert!(tls.reload().unwrap() && !tls.reload().unwrap());
+        write_certificates(&config, false);
+        assert!(tls.reload().is_err(), "an untrusted certificate must not be loaded");
     }
 }

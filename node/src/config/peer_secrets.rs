@@ -10,8 +10,8 @@
 
 use std::fmt;
 
-use cairn_cluster::greeting::keyring::Keys;
-use cairn_cluster::{ConnectionKey, GreetingKey};
+use cairn_cluster::handshake::keyring::Keys;
+use cairn_cluster::{ConnectionKey, HandshakeKey};
 use cairn_core::ClusterId;
 use minicbor::{Decode, Encode};
 use sha2::{Digest, Sha256};
@@ -45,19 +45,19 @@ impl fmt::Display for Fingerprint {
 
 /// The accepted and the retired peer secrets.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Passes {
+pub struct PeerSecrets {
     accepted: Vec<ClusterSecret>,
-    retired: Vec<GreetingKey>,
+    retired: Vec<HandshakeKey>,
 }
 
-impl Passes {
+impl PeerSecrets {
     /// The state before any rotation.
-    pub fn first(secret: &ClusterSecret) -> Self {
+    pub fn initial(secret: &ClusterSecret) -> Self {
         Self { accepted: vec![secret.clone()], retired: Vec::new() }
     }
 
     /// Builds the state from a file. Returns `None` if a count is out of range.
-    pub fn known(accepted: Vec<ClusterSecret>, retired: Vec<GreetingKey>) -> Option<Self> {
+    pub fn from_parts(accepted: Vec<ClusterSecret>, retired: Vec<HandshakeKey>) -> Option<Self> {
         let fits = (1..=ACCEPTED_MAX).contains(&accepted.len()) && retired.len() <= RETIRED_MAX;
         fits.then_some(Self { accepted, retired })
     }
@@ -68,7 +68,7 @@ impl Passes {
     }
 
     /// The handshake keys of retired secrets.
-    pub fn retired(&self) -> &[GreetingKey] {
+    pub fn retired(&self) -> &[HandshakeKey] {
         &self.retired
     }
 
@@ -78,7 +78,7 @@ impl Passes {
     }
 
     /// The previous secret, during a rotation.
-    pub fn before(&self) -> Option<&ClusterSecret> {
+    pub fn previous(&self) -> Option<&ClusterSecret> {
         self.accepted.get(1)
     }
 
@@ -89,13 +89,13 @@ impl Passes {
 
     /// Accepts another secret. If two rotations run concurrently, every node picks the secret with the lower
     /// fingerprint.
-    pub fn take(&mut self, next: ClusterSecret) {
+    pub fn accept(&mut self, next: ClusterSecret) {
         let new = Fingerprint::of(&next);
-        let known = self.fingerprints();
-        if known.contains(&new) {
+        let accepted = self.fingerprints();
+        if accepted.contains(&new) {
             return;
         }
-        match known[..] {
+        match accepted[..] {
             [candidate, _] if candidate < new => {}
             [_, _] => self.accepted[0] = next,
             _ => self.accepted.insert(0, next),
@@ -103,19 +103,19 @@ impl Passes {
     }
 
     /// Retires every secret but this one. Returns false, and changes nothing, if it is not an accepted secret.
-    pub fn keep(&mut self, only: Fingerprint, cluster: ClusterId) -> bool {
-        let Some(kept) = self.accepted.iter().find(|known| Fingerprint::of(known) == only).cloned() else {
+    pub fn retire_others(&mut self, only: Fingerprint, cluster: ClusterId) -> bool {
+        let Some(kept) = self.accepted.iter().find(|secret| Fingerprint::of(secret) == only).cloned() else {
             return false;
         };
-        self.renew(kept, cluster);
+        self.replace_all(kept, cluster);
         true
     }
 
     /// Accepts only this secret, even if it is unknown, and retires the others.
-    pub fn renew(&mut self, only: ClusterSecret, cluster: ClusterId) {
+    pub fn replace_all(&mut self, only: ClusterSecret, cluster: ClusterId) {
         for old in std::mem::replace(&mut self.accepted, vec![only]) {
             if old != self.accepted[0] {
-                self.retired.insert(0, ConnectionKey::derive(old.expose(), cluster).greeting().clone());
+                self.retired.insert(0, ConnectionKey::derive(old.expose(), cluster).handshake_key().clone());
             }
         }
         self.retired.truncate(RETIRED_MAX);
@@ -134,7 +134,7 @@ impl Passes {
     "the cluster has changed its secret while this node was down: run `cairn secret renew --token TOKEN` \
      here, with the output of `cairn node token` on any other node"
 )]
-pub struct Outdated;
+pub struct OutdatedSecret;
 
 #[cfg(test)]
 mod tests {
@@ -146,59 +146,60 @@ mod tests {
         ClusterSecret::from_bytes([number; 32])
     }
 
-    fn print(number: u8) -> Fingerprint {
+    fn fingerprint(number: u8) -> Fingerprint {
         Fingerprint::of(&secret(number))
     }
 
     #[test]
     fn nodes_share_a_secret_at_every_step_of_a_rotation() {
-        let mut nodes = [Passes::first(&secret(1)), Passes::first(&secret(1)), Passes::first(&secret(1))];
-        let meet = |nodes: &[Passes]| {
+        let mut nodes =
+            [PeerSecrets::initial(&secret(1)), PeerSecrets::initial(&secret(1)), PeerSecrets::initial(&secret(1))];
+        let share_a_secret = |nodes: &[PeerSecrets]| {
             nodes.iter().all(|a| nodes.iter().all(|b| a.accepted.iter().any(|pass| b.accepted.contains(pass))))
         };
         for at in 0..3 {
-            nodes[at].take(secret(2));
-            assert!(meet(&nodes) && *nodes[at].newest() == secret(2));
+            nodes[at].accept(secret(2));
+            assert!(share_a_secret(&nodes) && *nodes[at].newest() == secret(2));
         }
         for at in 0..3 {
-            assert!(nodes[at].keep(print(2), CLUSTER) && meet(&nodes));
+            assert!(nodes[at].retire_others(fingerprint(2), CLUSTER) && share_a_secret(&nodes));
         }
-        assert_eq!(nodes[0].fingerprints(), [print(2)]);
-        assert_eq!(nodes[0].retired(), [ConnectionKey::derive(&[1; 32], CLUSTER).greeting().clone()]);
-        assert!(!nodes[0].keep(print(1), CLUSTER), "a retired secret is never accepted again");
+        assert_eq!(nodes[0].fingerprints(), [fingerprint(2)]);
+        assert_eq!(nodes[0].retired(), [ConnectionKey::derive(&[1; 32], CLUSTER).handshake_key().clone()]);
+        assert!(!nodes[0].retire_others(fingerprint(1), CLUSTER), "a retired secret is never accepted again");
     }
 
     #[test]
     fn concurrent_rotations_converge() {
-        let (mut one, mut other) = (Passes::first(&secret(1)), Passes::first(&secret(1)));
-        for (first, second, passes) in [(2, 3, &mut one), (3, 2, &mut other)] {
-            passes.take(secret(first));
-            passes.take(secret(second));
-            passes.take(secret(first));
+        let (mut one, mut other) = (PeerSecrets::initial(&secret(1)), PeerSecrets::initial(&secret(1)));
+        for (first, second, secrets) in [(2, 3, &mut one), (3, 2, &mut other)] {
+            secrets.accept(secret(first));
+            secrets.accept(secret(second));
+            secrets.accept(secret(first));
         }
         assert_eq!(one, other);
-        assert_eq!(one.before(), Some(&secret(1)));
+        assert_eq!(one.previous(), Some(&secret(1)));
     }
 
     #[test]
     fn renewal_retires_the_previous_secrets() {
-        let mut passes = Passes::first(&secret(1));
-        passes.take(secret(2));
+        let mut secrets = PeerSecrets::initial(&secret(1));
+        secrets.accept(secret(2));
         for _ in 0..2 {
-            passes.renew(secret(3), CLUSTER);
-            assert_eq!((passes.fingerprints(), passes.retired().len()), (vec![print(3)], 2));
+            secrets.replace_all(secret(3), CLUSTER);
+            assert_eq!((secrets.fingerprints(), secrets.retired().len()), (vec![fingerprint(3)], 2));
         }
     }
 
     #[test]
     fn retired_secrets_are_bounded() {
-        let mut passes = Passes::first(&secret(0));
+        let mut secrets = PeerSecrets::initial(&secret(0));
         for number in 1..30 {
-            passes.take(secret(number));
-            assert!(passes.keep(print(number), CLUSTER));
+            secrets.accept(secret(number));
+            assert!(secrets.retire_others(fingerprint(number), CLUSTER));
         }
-        assert_eq!(passes.retired().len(), RETIRED_MAX);
-        assert!(Passes::known(passes.accepted.clone(), passes.retired.clone()) == Some(passes));
-        assert_eq!(Passes::known(Vec::new(), Vec::new()), None);
+        assert_eq!(secrets.retired().len(), RETIRED_MAX);
+        assert!(PeerSecrets::from_parts(secrets.accepted.clone(), secrets.retired.clone()) == Some(secrets));
+        assert_eq!(PeerSecrets::from_parts(Vec::new(), Vec::new()), None);
     }
 }

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use cairn_cluster::{Members, Standing};
-use cairn_core::follow;
+use cairn_cluster::{Liveness, Members};
+use cairn_core::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::tls;
@@ -22,7 +22,7 @@ pub fn read(dir: &Path) -> Vec<String> {
 }
 
 /// Keeps the file current until the handle is dropped.
-pub fn keep(dir: PathBuf, mut members: follow::Receiver<Arc<Members>>) -> AbortOnDropHandle<()> {
+pub fn maintain(dir: PathBuf, mut members: watch::Receiver<Arc<Members>>) -> AbortOnDropHandle<()> {
     AbortOnDropHandle::new(tokio::spawn(async move {
         let mut written = Vec::new();
         loop {
@@ -41,9 +41,9 @@ pub fn keep(dir: PathBuf, mut members: follow::Receiver<Arc<Members>>) -> AbortO
 }
 
 fn endpoints(members: &Members) -> Vec<String> {
-    let known = members.0.values().filter(|member| member.standing != Standing::Dead);
+    let known = members.0.values().filter(|member| member.liveness != Liveness::Dead);
     let endpoints = known.filter_map(|member| {
-        let profile = member.profile.as_ref()?;
+        let profile = member.info.as_ref()?;
         let s3 = profile.s3?;
         // A node that serves S3 on all interfaces is reached on the one that it uses for other nodes.
         let ip = if s3.ip().is_unspecified() { profile.address.ip() } else { s3.ip() };

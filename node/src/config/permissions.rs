@@ -5,28 +5,29 @@ use std::path::Path;
 
 use crate::config::master_keys;
 use crate::config::node::NodeConfig;
-use crate::config::state_dir::{CLUSTER, NODE};
+use crate::config::state_dir::{CLUSTER_FILE, NODE_FILE};
 
 /// Returns a warning, with its remedy, for each world-readable key file of a state directory.
-pub fn examine(dir: &Path) -> Vec<String> {
-    let mut files = vec![dir.join("credentials.json"), dir.join(CLUSTER), master_keys::path_in(dir)];
+pub fn check(dir: &Path) -> Vec<String> {
+    let mut files = vec![dir.join("credentials.json"), dir.join(CLUSTER_FILE), master_keys::path_in(dir)];
     // A standalone server has no `node.toml`, and a node with an invalid one would not have started.
-    if let Ok(config) = NodeConfig::read(&dir.join(NODE)) {
+    if let Ok(config) = NodeConfig::read(&dir.join(NODE_FILE)) {
         files.push(config.cluster);
         files.extend(config.master_keys);
     }
     files.sort();
     files.dedup();
-    files.into_iter().filter(|file| is_open(file)).map(|file| in_words(&file)).collect()
+    files.into_iter().filter(|file| is_world_readable(file)).map(|file| warning(&file)).collect()
 }
 
 /// Whether the file is world-readable and every directory above it is world-searchable.
-fn is_open(file: &Path) -> bool {
-    let open = |path: &Path, bits: u32| path.metadata().is_ok_and(|found| found.permissions().mode() & bits != 0);
-    open(file, 0o004) && file.ancestors().skip(1).all(|dir| dir.as_os_str().is_empty() || open(dir, 0o001))
+fn is_world_readable(file: &Path) -> bool {
+    let has_mode =
+        |path: &Path, bits: u32| path.metadata().is_ok_and(|metadata| metadata.permissions().mode() & bits != 0);
+    has_mode(file, 0o004) && file.ancestors().skip(1).all(|dir| dir.as_os_str().is_empty() || has_mode(dir, 0o001))
 }
 
-fn in_words(file: &Path) -> String {
+fn warning(file: &Path) -> String {
     format!(
         "every user on this machine can read {file}, which holds a secret: run `chmod 600 {file}`",
         file = file.display()
@@ -47,13 +48,13 @@ mod tests {
         std::fs::write(&key, "{}").unwrap();
         mode(home.path(), 0o755);
         mode(&key, 0o600);
-        assert_eq!(examine(home.path()), Vec::<String>::new());
+        assert_eq!(check(home.path()), Vec::<String>::new());
         mode(&key, 0o644);
         // If the temporary directory is itself private, nothing below it is world-readable.
         let reachable =
             home.path().ancestors().skip(1).all(|dir| dir.metadata().unwrap().permissions().mode() & 1 != 0);
-        assert_eq!(examine(home.path()).len(), usize::from(reachable));
+        assert_eq!(check(home.path()).len(), usize::from(reachable));
         mode(home.path(), 0o700);
-        assert_eq!(examine(home.path()), Vec::<String>::new(), "a private directory protects its files");
+        assert_eq!(check(home.path()), Vec::<String>::new(), "a private directory protects its files");
     }
 }

@@ -9,16 +9,16 @@ use cairn_gateway::GatewayConfig;
 use serde::Deserialize;
 
 use crate::config::file::{self, FileError};
-use crate::config::log_retention::History;
+use crate::config::log_retention::LogRetention;
 use crate::config::tls::TlsConfig;
 
 const DRIVES_MAX: usize = 64;
 
 /// The default state directory.
-pub const STATE_USUAL: &str = "/var/lib/cairn";
+pub const DEFAULT_STATE_DIR: &str = "/var/lib/cairn";
 
 /// The default S3 address, reachable only from this machine.
-pub const LISTEN_USUAL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 9000);
+pub const DEFAULT_LISTEN: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 9000);
 
 /// The configuration file.
 #[derive(Debug, Default, Deserialize)]
@@ -34,7 +34,7 @@ struct File {
     master_keys: Option<PathBuf>,
     tls: Option<TlsConfig>,
     #[serde(default)]
-    log_retention: History,
+    log_retention: LogRetention,
 }
 
 /// Settings from flags and the environment. They take precedence over the configuration file.
@@ -49,7 +49,7 @@ pub struct ServerOverrides {
     pub no_signature_v2: bool,
     pub master_keys: Option<PathBuf>,
     pub tls: Option<TlsConfig>,
-    pub log_retention: History,
+    pub log_retention: LogRetention,
 }
 
 /// The effective configuration.
@@ -71,7 +71,7 @@ pub struct ServerConfig {
     pub master_keys: Option<PathBuf>,
     /// The certificate for S3. Without it S3 is served over plain HTTP.
     pub tls: Option<TlsConfig>,
-    pub log_retention: History,
+    pub log_retention: LogRetention,
 }
 
 /// The configuration is invalid.
@@ -86,30 +86,30 @@ pub enum ConfigError {
     )]
     NoDrives,
     #[error("{0} directories given, but a machine supports at most {DRIVES_MAX} drives")]
-    TooMany(usize),
+    TooManyDrives(usize),
 }
 
 impl ServerConfig {
     /// Merges the overrides with the configuration file and the defaults.
-    pub fn settle(args: &ServerOverrides) -> Result<Self, ConfigError> {
-        let file = args.config.as_deref().map(File::read).transpose()?.unwrap_or_default();
-        let drives = if args.drives.is_empty() { file.drives } else { args.drives.clone() };
+    pub fn resolve(overrides: &ServerOverrides) -> Result<Self, ConfigError> {
+        let file = overrides.config.as_deref().map(File::read).transpose()?.unwrap_or_default();
+        let drives = if overrides.drives.is_empty() { file.drives } else { overrides.drives.clone() };
         if drives.is_empty() {
             return Err(ConfigError::NoDrives);
         }
         if drives.len() > DRIVES_MAX {
-            return Err(ConfigError::TooMany(drives.len()));
+            return Err(ConfigError::TooManyDrives(drives.len()));
         }
         Ok(Self {
             drives,
-            listen: args.listen.or(file.listen).unwrap_or(LISTEN_USUAL),
-            metrics: args.metrics.or(file.metrics),
-            state: args.state.clone().or(file.state).unwrap_or_else(|| PathBuf::from(STATE_USUAL)),
-            signature_v2: !args.no_signature_v2 && file.signature_v2.unwrap_or(true),
+            listen: overrides.listen.or(file.listen).unwrap_or(DEFAULT_LISTEN),
+            metrics: overrides.metrics.or(file.metrics),
+            state: overrides.state.clone().or(file.state).unwrap_or_else(|| PathBuf::from(DEFAULT_STATE_DIR)),
+            signature_v2: !overrides.no_signature_v2 && file.signature_v2.unwrap_or(true),
             drain_delay: file.shutdown_delay_seconds.map_or(GatewayConfig::default().drain_delay, Duration::from_secs),
-            master_keys: args.master_keys.clone().or(file.master_keys),
-            tls: args.tls.clone().or(file.tls),
-            log_retention: args.log_retention.or(file.log_retention),
+            master_keys: overrides.master_keys.clone().or(file.master_keys),
+            tls: overrides.tls.clone().or(file.tls),
+            log_retention: overrides.log_retention.or(file.log_retention),
         })
     }
 }
@@ -117,7 +117,7 @@ impl ServerConfig {
 impl File {
     fn read(path: &Path) -> Result<Self, FileError> {
         let (mut file, dir): (Self, _) = file::read(path)?;
-        file.tls = file.tls.map(|tls| tls.below(&dir));
+        file.tls = file.tls.map(|tls| tls.relative_to(&dir));
         file.state = file.state.map(|state| dir.join(state));
         file.master_keys = file.master_keys.map(|keys| dir.join(keys));
         for drive in &mut file.drives {

@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use crate::config::credentials::Credentials;
 
 /// The name of the cluster file.
-pub const CLUSTER: &str = "cluster.json";
+pub const CLUSTER_FILE: &str = "cluster.json";
 
 /// The name of a node's configuration file.
-pub const NODE: &str = "node.toml";
+pub const NODE_FILE: &str = "node.toml";
 
 /// A file in the state directory cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -51,12 +51,12 @@ pub fn read_nodes(dir: &Path) -> Result<Vec<RunningNode>, StateFileError> {
 }
 
 /// Adds or replaces a node's entry, and saves the root key. A lock serializes nodes that start at the same time.
-pub fn tell_node(dir: &Path, node: RunningNode, key: &Credentials) -> io::Result<()> {
+pub fn record_node(dir: &Path, node: RunningNode, key: &Credentials) -> io::Result<()> {
     let lock = std::fs::OpenOptions::new().create(true).truncate(false).write(true).open(dir.join(".nodes.lock"))?;
     lock.lock()?;
     let mut nodes = read_nodes(dir).map_err(io::Error::other)?;
     // Also drop any entry with the same endpoint: a node that lost its drives returns with a new id.
-    nodes.retain(|known| known.id != node.id && (known.s3 != node.s3 || node.s3.is_empty()));
+    nodes.retain(|entry| entry.id != node.id && (entry.s3 != node.s3 || node.s3.is_empty()));
     nodes.push(node);
     nodes.sort_by(|a, b| (a.s3.len(), &a.s3).cmp(&(b.s3.len(), &b.s3)));
     write_nodes(dir, &nodes)?;
@@ -69,7 +69,7 @@ pub fn tell_node(dir: &Path, node: RunningNode, key: &Credentials) -> io::Result
 
 /// Replaces `nodes.json` atomically, or in place if the disk is full.
 pub fn write_nodes(dir: &Path, nodes: &[RunningNode]) -> io::Result<()> {
-    let beside = spare_nodes_path(dir);
+    let temporary = spare_nodes_path(dir);
     let mut text = serde_json::to_vec_pretty(nodes)?;
     text.push(b'\n');
     // Not truncated first: on a full disk, the block that a file already has is the only one that it can get.
@@ -78,9 +78,9 @@ pub fn write_nodes(dir: &Path, nodes: &[RunningNode]) -> io::Result<()> {
         std::os::unix::fs::FileExt::write_all_at(&file, &text, 0)?;
         file.set_len(text.len() as u64)
     };
-    match overwrite(&beside, true) {
+    match overwrite(&temporary, true) {
         Err(error) if is_full(&error) => overwrite(&nodes_path(dir), false).or(Err(error)),
-        written => written.and_then(|()| std::fs::rename(&beside, nodes_path(dir))),
+        written => written.and_then(|()| std::fs::rename(&temporary, nodes_path(dir))),
     }
 }
 
@@ -90,7 +90,7 @@ pub fn spare_nodes_path(dir: &Path) -> PathBuf {
 }
 
 /// Ignores a disk-full error, so that a server starts even if it cannot record its address.
-pub fn unless_full(dir: &Path, recorded: io::Result<()>) -> io::Result<()> {
+pub fn ignore_disk_full(dir: &Path, recorded: io::Result<()>) -> io::Result<()> {
     match recorded {
         Err(error) if is_full(&error) => {
             tracing::warn!(path = %nodes_path(dir).display(), "disk full: the address is not recorded; commands need --endpoint");

@@ -38,7 +38,7 @@ impl TlsArgs {
 
 impl TlsConfig {
     /// Resolves relative paths against `dir`.
-    pub fn below(self, dir: &Path) -> Self {
+    pub fn relative_to(self, dir: &Path) -> Self {
         Self { certificate: dir.join(self.certificate), key: dir.join(self.key) }
     }
 

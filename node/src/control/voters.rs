@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use cairn_cluster::Members;
 use cairn_core::NodeId;
-use cairn_core::follow;
+use cairn_core::watch;
 use cairn_metadata::{Client, MemberStatus, MetadataNode};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::NodeRow;
@@ -16,67 +16,73 @@ use cairn_state_machine::{Row, RowError};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use crate::control::voters::plan::{Seen, Step, next};
-use crate::drives::names::registered;
-use crate::peers::view::Me;
+use crate::control::voters::plan::{Snapshot, Step, next_step};
+use crate::drives::names::registered_nodes;
+use crate::peers::view::LocalNode;
 
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Timeout for a leadership transfer.
-const HAND_OVER_PATIENCE: Duration = Duration::from_secs(3);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The target number of voters, as seen from this node.
-pub fn wanted(members: &[MemberStatus], me: Me, parity: usize, heard: &Members, nodes: &[(NodeId, NodeRow)]) -> usize {
-    Seen::new(members, me, parity, heard, kept_from_voting(nodes)).wanted()
+pub fn target(
+    members: &[MemberStatus],
+    local: LocalNode,
+    parity: usize,
+    gossip: &Members,
+    nodes: &[(NodeId, NodeRow)],
+) -> usize {
+    Snapshot::new(members, local, parity, gossip, excluded_nodes(nodes)).target()
 }
 
 /// The target number of voters now, and after `node` is excluded from voting.
-pub fn wanted_without(
+pub fn target_without(
     node: NodeId,
     client: &Client,
     members: &[MemberStatus],
-    me: Me,
-    heard: &Members,
+    local: LocalNode,
+    gossip: &Members,
 ) -> Result<(usize, usize), RowError> {
-    let Some((parity, nodes)) = look(client)? else { return Ok((1, 1)) };
-    Ok(Seen::new(members, me, parity, heard, kept_from_voting(&nodes)).wanted_without(node))
+    let Some((parity, nodes)) = read_topology(client)? else { return Ok((1, 1)) };
+    Ok(Snapshot::new(members, local, parity, gossip, excluded_nodes(&nodes)).target_without(node))
 }
 
 /// The nodes that an operator has excluded from voting.
-pub fn kept(rows: &impl cairn_state_machine::RowSource) -> Result<BTreeSet<NodeId>, RowError> {
-    Ok(kept_from_voting(&registered(rows)?))
+pub fn excluded(rows: &impl cairn_state_machine::RowSource) -> Result<BTreeSet<NodeId>, RowError> {
+    Ok(excluded_nodes(&registered_nodes(rows)?))
 }
 
-fn kept_from_voting(nodes: &[(NodeId, NodeRow)]) -> BTreeSet<NodeId> {
+fn excluded_nodes(nodes: &[(NodeId, NodeRow)]) -> BTreeSet<NodeId> {
     nodes.iter().filter(|(_, row)| row.no_vote_since.is_some()).map(|(node, _)| *node).collect()
 }
 
-type Registered = Vec<(NodeId, NodeRow)>;
+type RegisteredNodes = Vec<(NodeId, NodeRow)>;
 
 /// Reads the parity of the standard profile and the registered nodes. Returns `None` before the cluster is
 /// bootstrapped.
-fn look(client: &Client) -> Result<Option<(usize, Registered)>, RowError> {
+fn read_topology(client: &Client) -> Result<Option<(usize, RegisteredNodes)>, RowError> {
     let view = client.read_stale();
     let Some(standard) = ProfileRow::get(&view, &ProfileId::STANDARD)? else { return Ok(None) };
-    Ok(Some((standard.geometry.m(), registered(&view)?)))
+    Ok(Some((standard.geometry.m(), registered_nodes(&view)?)))
 }
 
 /// Reconciles the voters whenever this node is the leader, until `stop` is cancelled.
-pub async fn look_after(
+pub async fn reconcile(
     node: MetadataNode,
     client: Client,
-    me: Me,
-    members: follow::Receiver<Arc<Members>>,
+    local: LocalNode,
+    members: watch::Receiver<Arc<Members>>,
     stop: CancellationToken,
 ) {
-    let mut ticks = tokio::time::interval(LOOK_EVERY);
+    let mut ticks = tokio::time::interval(RECONCILE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while stop.run_until_cancelled(ticks.tick()).await.is_some() {
         let status = node.status();
         if status.leader != Some(status.voter) {
             continue;
         }
-        let (parity, nodes) = match look(&client) {
+        let (parity, nodes) = match read_topology(&client) {
             Ok(Some(found)) => found,
             Ok(None) => continue,
             Err(error) => {
@@ -84,18 +90,20 @@ pub async fn look_after(
                 continue;
             }
         };
-        let heard = members.borrow().clone();
-        let kept = kept_from_voting(&nodes);
+        let gossip = members.borrow().clone();
+        let excluded = excluded_nodes(&nodes);
         let zones = nodes.into_iter().map(|(node, row)| (node, row.zone)).collect();
-        let step = next(&Seen::new(&status.members, me, parity, &heard, kept).with_zones(zones));
+        let step = next_step(&Snapshot::new(&status.members, local, parity, &gossip, excluded).with_zones(zones));
         let Some(step) = step else { continue };
-        let done = match step {
-            Step::Seat(member) => stop.run_until_cancelled(client.seat(member)).await,
-            Step::Unseat(member) => stop.run_until_cancelled(client.unseat(member)).await,
-            Step::Dismiss(member) => stop.run_until_cancelled(client.dismiss(member)).await,
-            Step::Lead(member) => stop.run_until_cancelled(node.hand_lead(member, HAND_OVER_PATIENCE)).await,
+        let result = match step {
+            Step::Promote(member) => stop.run_until_cancelled(client.promote(member)).await,
+            Step::Demote(member) => stop.run_until_cancelled(client.demote(member)).await,
+            Step::Remove(member) => stop.run_until_cancelled(client.remove_member(member)).await,
+            Step::TransferLeadership(member) => {
+                stop.run_until_cancelled(node.transfer_leadership(member, TRANSFER_TIMEOUT)).await
+            }
         };
-        match done {
+        match result {
             Some(Ok(())) => tracing::info!(?step, "changed the Raft membership"),
             // The next tick retries. A learner may have caught up by then.
             Some(Err(error)) => tracing::debug!(%error, ?step, "cannot change the Raft membership yet"),

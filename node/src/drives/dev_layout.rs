@@ -14,16 +14,16 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use cairn_core::{ClusterId, DriveId, Geometry};
-use cairn_journal::files::Files;
-use cairn_storage_node::{DirError, DriveDir, Formation, Identity, Inspect};
+use cairn_journal::files::FileSystem;
+use cairn_storage_node::{DirError, DirState, DriveDir, Formation, Identity};
 
 use crate::config::credentials::Credentials;
 
-const DRIVES_USUAL: u16 = 6;
+const DEFAULT_DRIVE_COUNT: u16 = 6;
 
 /// The directories do not allow a start. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub enum DevLayoutError {
     /// A drive directory is invalid.
     #[error(transparent)]
     Dir(#[from] DirError),
@@ -35,35 +35,35 @@ pub enum StartError {
     TwoClusters { first: PathBuf, second: PathBuf },
     /// One directory is a copy of another.
     #[error("{first} and {second} hold the same drive: one of them is a copy; move it away")]
-    Twice { first: PathBuf, second: PathBuf },
+    Duplicate { first: PathBuf, second: PathBuf },
     /// More drives are missing than the data survives.
     #[error(
-        "{} of {of} drives are missing, but at most {most} may be: {}. Restore them; nothing was changed",
+        "{} of {total} drives are missing, but at most {tolerated} may be: {}. Restore them; nothing was changed",
         missing.len(), list(missing)
     )]
     TooManyMissing {
         missing: Vec<PathBuf>,
         /// The total number of drives.
-        of: u16,
+        total: u16,
         /// The number that may be missing.
-        most: usize,
+        tolerated: usize,
     },
     /// A cluster existed here, but all its drives are missing.
     #[error(
         "{credentials} exists, but all drives are missing: restore the drives, or remove that file to create a \
      new cluster"
     )]
-    AllGone {
+    AllMissing {
         /// The file that shows that a cluster existed.
         credentials: PathBuf,
     },
     /// `--drives` differs from the existing number of drives.
-    #[error("{dir} was created with {of} drives; --drives {asked} cannot change that")]
-    OtherNumber {
+    #[error("{dir} was created with {total} drives; --drives {requested} cannot change that")]
+    DriveCountMismatch {
         dir: PathBuf,
         /// The existing number of drives.
-        of: u16,
-        asked: u16,
+        total: u16,
+        requested: u16,
     },
 }
 
@@ -75,15 +75,15 @@ fn list(paths: &[PathBuf]) -> String {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Plan {
     /// The total number of drives.
-    pub of: u16,
+    pub total: u16,
     /// The numbers and identities of the existing drives.
     pub present: Vec<(u16, Identity)>,
     /// The numbers of the drives to format.
-    pub fresh: Vec<u16>,
+    pub to_format: Vec<u16>,
     /// The numbers of the unreadable drives, with their errors. Together with `fresh` there are at most m.
     pub failing: Vec<(u16, String)>,
     /// Whether the cluster exists. If so, an empty log means that it was lost.
-    pub formed: bool,
+    pub bootstrapped: bool,
 }
 
 /// The directory of a drive.
@@ -92,13 +92,13 @@ pub fn path(dir: &Path, number: u16) -> PathBuf {
 }
 
 /// Inspects the directories below `dir` and plans the start.
-pub fn plan(files: &dyn Files, dir: &Path, asked: Option<u16>) -> Result<Plan, StartError> {
+pub fn plan(files: &dyn FileSystem, dir: &Path, requested: Option<u16>) -> Result<Plan, DevLayoutError> {
     let mut numbers: Vec<u16> = match files.list(dir) {
         Ok(entries) => entries.iter().filter_map(|entry| entry.name.strip_prefix("drive-")?.parse().ok()).collect(),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
-        Err(source) => return Err(StartError::Unreadable { path: dir.to_owned(), source }),
+        Err(source) => return Err(DevLayoutError::Unreadable { path: dir.to_owned(), source }),
     };
-    numbers.extend(1..=asked.unwrap_or(DRIVES_USUAL));
+    numbers.extend(1..=requested.unwrap_or(DEFAULT_DRIVE_COUNT));
     numbers.sort_unstable();
     numbers.dedup();
     let mut drives = BTreeMap::new();
@@ -113,34 +113,34 @@ pub fn plan(files: &dyn Files, dir: &Path, asked: Option<u16>) -> Result<Plan, S
             found => found?,
         };
         match found {
-            Inspect::Missing | Inspect::Empty => {}
-            Inspect::Drive { identity, .. } => {
+            DirState::Missing | DirState::Empty => {}
+            DirState::Drive { identity, .. } => {
                 drives.insert(number, identity);
             }
-            Inspect::Foreign(names) => return Err(DirError::Foreign { path, names }.into()),
-            Inspect::Corrupt(what) => return Err(DirError::Corrupt { file: path, what }.into()),
-            Inspect::Newer(found) => return Err(DirError::Newer { path, found }.into()),
+            DirState::Foreign(names) => return Err(DirError::Foreign { path, names }.into()),
+            DirState::Corrupt(what) => return Err(DirError::Corrupt { file: path, what }.into()),
+            DirState::Newer(found) => return Err(DirError::Newer { path, found }.into()),
         }
     }
-    one_cluster(dir, &drives)?;
-    let formed = drives.values().any(|identity| identity.state == Formation::Formed);
-    let of = drives.values().filter_map(|identity| identity.slot).map(|slot| slot.of).max();
-    let of = of.or(asked).unwrap_or(DRIVES_USUAL);
+    require_one_cluster(dir, &drives)?;
+    let bootstrapped = drives.values().any(|identity| identity.state == Formation::Formed);
+    let total = drives.values().filter_map(|identity| identity.slot).map(|slot| slot.of).max();
+    let total = total.or(requested).unwrap_or(DEFAULT_DRIVE_COUNT);
     let (present, missing): (Vec<u16>, Vec<u16>) = {
-        let extra = drives.keys().copied().filter(|&number| number > of);
-        let answers = |number: &u16| failing.iter().all(|(other, _)| other != number);
-        (1..=of).chain(extra).filter(answers).partition(|number| drives.contains_key(number))
+        let extra = drives.keys().copied().filter(|&number| number > total);
+        let is_readable = |number: &u16| failing.iter().all(|(other, _)| other != number);
+        (1..=total).chain(extra).filter(is_readable).partition(|number| drives.contains_key(number))
     };
-    if let Some(asked) = asked.filter(|&asked| asked != of) {
-        return Err(StartError::OtherNumber { dir: dir.to_owned(), of, asked });
+    if let Some(requested) = requested.filter(|&requested| requested != total) {
+        return Err(DevLayoutError::DriveCountMismatch { dir: dir.to_owned(), total, requested });
     }
-    if formed {
-        let most = Geometry::standard_for(usize::from(of)).m();
-        if missing.len() > most {
+    if bootstrapped {
+        let tolerated = Geometry::standard_for(usize::from(total)).m();
+        if missing.len() > tolerated {
             let missing = missing.into_iter().map(|number| path(dir, number)).collect();
-            return Err(StartError::TooManyMissing { missing, of, most });
+            return Err(DevLayoutError::TooManyMissing { missing, total, tolerated });
         }
-        if missing.len() + failing.len() > most && !failing.is_empty() {
+        if missing.len() + failing.len() > tolerated && !failing.is_empty() {
             return Err(failing.swap_remove(0).1.into());
         }
     } else if !failing.is_empty() {
@@ -148,30 +148,30 @@ pub fn plan(files: &dyn Files, dir: &Path, asked: Option<u16>) -> Result<Plan, S
     } else if drives.is_empty() {
         let credentials = Credentials::path_in(dir);
         if files.open(&credentials).is_ok() {
-            return Err(StartError::AllGone { credentials });
+            return Err(DevLayoutError::AllMissing { credentials });
         }
     }
     let present = present.into_iter().filter_map(|number| Some((number, *drives.get(&number)?))).collect();
-    let failing = failing.into_iter().map(|(number, error)| (number, in_one_line(&error))).collect();
-    Ok(Plan { of, present, fresh: missing, failing, formed })
+    let failing = failing.into_iter().map(|(number, error)| (number, error_chain(&error))).collect();
+    Ok(Plan { total, present, to_format: missing, failing, bootstrapped })
 }
 
 /// Formats an error and its causes on one line.
-pub fn in_one_line(error: &dyn std::error::Error) -> String {
+pub fn error_chain(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(error.source(), |cause| cause.source());
     causes.fold(error.to_string(), |line, cause| format!("{line}: {cause}"))
 }
 
-fn one_cluster(dir: &Path, drives: &BTreeMap<u16, Identity>) -> Result<(), StartError> {
+fn require_one_cluster(dir: &Path, drives: &BTreeMap<u16, Identity>) -> Result<(), DevLayoutError> {
     let mut first: Option<(u16, ClusterId)> = None;
     let mut seen: BTreeMap<DriveId, u16> = BTreeMap::new();
     for (&number, identity) in drives {
-        let (least, cluster) = *first.get_or_insert((number, identity.cluster));
+        let (first_number, cluster) = *first.get_or_insert((number, identity.cluster));
         if cluster != identity.cluster {
-            return Err(StartError::TwoClusters { first: path(dir, least), second: path(dir, number) });
+            return Err(DevLayoutError::TwoClusters { first: path(dir, first_number), second: path(dir, number) });
         }
         if let Some(other) = seen.insert(identity.drive, number) {
-            return Err(StartError::Twice { first: path(dir, other), second: path(dir, number) });
+            return Err(DevLayoutError::Duplicate { first: path(dir, other), second: path(dir, number) });
         }
     }
     Ok(())
@@ -183,31 +183,31 @@ mod tests {
 
     use cairn_core::entropy::SystemEntropy;
     use cairn_core::{NodeId, WallTime};
-    use cairn_journal::files::real::RealFiles;
+    use cairn_journal::files::real::RealFs;
     use cairn_storage_node::Slot;
 
     use super::*;
 
-    fn identity(cluster: u128, number: u16, of: u16, state: Formation) -> Identity {
+    fn identity(cluster: u128, number: u16, total: u16, state: Formation) -> Identity {
         Identity {
             cluster: ClusterId(cluster),
             node: NodeId(1),
             drive: DriveId(u64::from(number)),
             state,
             created: WallTime(0),
-            slot: Some(Slot { number, of }),
+            slot: Some(Slot { number, of: total }),
         }
     }
 
-    fn make(dir: &Path, number: u16, identity: Identity) {
-        let files: Arc<dyn Files> = Arc::new(RealFiles);
+    fn format_drive(dir: &Path, number: u16, identity: Identity) {
+        let files: Arc<dyn FileSystem> = Arc::new(RealFs);
         DriveDir::format(files, &path(dir, number), identity).unwrap();
     }
 
-    fn made(of: u16, missing: &[u16], state: Formation) -> tempfile::TempDir {
+    fn layout_with(total: u16, missing: &[u16], state: Formation) -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
-        for number in (1..=of).filter(|number| !missing.contains(number)) {
-            make(dir.path(), number, identity(7, number, of, state));
+        for number in (1..=total).filter(|number| !missing.contains(number)) {
+            format_drive(dir.path(), number, identity(7, number, total, state));
         }
         dir
     }
@@ -219,21 +219,21 @@ mod tests {
     #[test]
     fn empty_directory_is_bootstrapped() {
         let dir = tempfile::tempdir().unwrap();
-        let plan = plan(&RealFiles, &dir.path().join("not there"), None).unwrap();
-        assert_eq!((plan.of, plan.present, plan.formed), (6, vec![], false));
-        assert_eq!(plan.fresh, [1, 2, 3, 4, 5, 6]);
+        let plan = plan(&RealFs, &dir.path().join("not there"), None).unwrap();
+        assert_eq!((plan.total, plan.present, plan.bootstrapped), (6, vec![], false));
+        assert_eq!(plan.to_format, [1, 2, 3, 4, 5, 6]);
     }
 
     #[test]
     fn up_to_m_drives_may_be_missing() {
         for missing in [vec![], vec![3], vec![5, 6], vec![1, 2]] {
-            let dir = made(6, &missing, Formation::Formed);
-            let plan = plan(&RealFiles, dir.path(), None).unwrap();
-            assert_eq!((plan.of, plan.formed, &plan.fresh), (6, true, &missing));
+            let dir = layout_with(6, &missing, Formation::Formed);
+            let plan = plan(&RealFs, dir.path(), None).unwrap();
+            assert_eq!((plan.total, plan.bootstrapped, &plan.to_format), (6, true, &missing));
             assert_eq!(plan.present.len(), 6 - missing.len());
         }
-        let dir = made(6, &[1, 4, 6], Formation::Formed);
-        let refused = plan(&RealFiles, dir.path(), None).unwrap_err().to_string();
+        let dir = layout_with(6, &[1, 4, 6], Formation::Formed);
+        let refused = plan(&RealFs, dir.path(), None).unwrap_err().to_string();
         for number in [1, 4, 6] {
             assert!(refused.contains(&path(dir.path(), number).display().to_string()), "{refused}");
         }
@@ -246,49 +246,49 @@ mod tests {
             std::fs::remove_file(&json).unwrap();
             std::fs::create_dir(&json).unwrap();
         };
-        let dir = made(6, &[5], Formation::Formed);
+        let dir = layout_with(6, &[5], Formation::Formed);
         fail(dir.path(), 2);
-        let found = plan(&RealFiles, dir.path(), None).unwrap();
-        assert_eq!((numbers(&found), found.fresh), (vec![1, 3, 4, 6], vec![5]));
+        let found = plan(&RealFs, dir.path(), None).unwrap();
+        assert_eq!((numbers(&found), found.to_format), (vec![1, 3, 4, 6], vec![5]));
         assert!(matches!(&found.failing[..], [(2, why)] if why.contains("drive-2")), "{:?}", found.failing);
         fail(dir.path(), 6);
-        let refused = plan(&RealFiles, dir.path(), None).unwrap_err().to_string();
+        let refused = plan(&RealFs, dir.path(), None).unwrap_err().to_string();
         assert!(refused.contains("drive-2"), "three unavailable drives exceed m = 2: {refused}");
-        let dir = made(6, &[], Formation::Forming);
+        let dir = layout_with(6, &[], Formation::Forming);
         fail(dir.path(), 2);
-        assert!(plan(&RealFiles, dir.path(), None).is_err(), "no bootstrap on a failing disk");
+        assert!(plan(&RealFs, dir.path(), None).is_err(), "no bootstrap on a failing disk");
     }
 
     #[test]
     fn interrupted_bootstrap_resumes() {
-        let dir = made(6, &[2, 3, 4, 5, 6], Formation::Forming);
-        let plan = plan(&RealFiles, dir.path(), None).unwrap();
-        assert_eq!((plan.of, plan.formed, numbers(&plan)), (6, false, vec![1]));
-        assert_eq!(plan.fresh, [2, 3, 4, 5, 6]);
+        let dir = layout_with(6, &[2, 3, 4, 5, 6], Formation::Forming);
+        let plan = plan(&RealFs, dir.path(), None).unwrap();
+        assert_eq!((plan.total, plan.bootstrapped, numbers(&plan)), (6, false, vec![1]));
+        assert_eq!(plan.to_format, [2, 3, 4, 5, 6]);
     }
 
     #[test]
     fn different_drive_count_is_refused() {
-        let dir = made(4, &[], Formation::Formed);
-        assert!(plan(&RealFiles, dir.path(), Some(4)).is_ok());
-        assert!(plan(&RealFiles, dir.path(), None).is_ok_and(|plan| plan.of == 4));
-        assert!(matches!(plan(&RealFiles, dir.path(), Some(6)), Err(StartError::OtherNumber { .. })));
+        let dir = layout_with(4, &[], Formation::Formed);
+        assert!(plan(&RealFs, dir.path(), Some(4)).is_ok());
+        assert!(plan(&RealFs, dir.path(), None).is_ok_and(|plan| plan.total == 4));
+        assert!(matches!(plan(&RealFs, dir.path(), Some(6)), Err(DevLayoutError::DriveCountMismatch { .. })));
     }
 
     #[test]
     fn foreign_and_copied_drives_are_refused() {
-        let dir = made(6, &[6], Formation::Formed);
-        make(dir.path(), 6, identity(8, 6, 6, Formation::Formed));
-        assert!(matches!(plan(&RealFiles, dir.path(), None), Err(StartError::TwoClusters { .. })));
-        let dir = made(6, &[6], Formation::Formed);
-        make(dir.path(), 6, identity(7, 5, 6, Formation::Formed));
-        assert!(matches!(plan(&RealFiles, dir.path(), None), Err(StartError::Twice { .. })));
+        let dir = layout_with(6, &[6], Formation::Formed);
+        format_drive(dir.path(), 6, identity(8, 6, 6, Formation::Formed));
+        assert!(matches!(plan(&RealFs, dir.path(), None), Err(DevLayoutError::TwoClusters { .. })));
+        let dir = layout_with(6, &[6], Formation::Formed);
+        format_drive(dir.path(), 6, identity(7, 5, 6, Formation::Formed));
+        assert!(matches!(plan(&RealFs, dir.path(), None), Err(DevLayoutError::Duplicate { .. })));
     }
 
     #[test]
     fn cluster_with_all_drives_missing_is_not_bootstrapped_again() {
         let dir = tempfile::tempdir().unwrap();
-        Credentials::draw(&SystemEntropy).write(dir.path()).unwrap();
-        assert!(matches!(plan(&RealFiles, dir.path(), None), Err(StartError::AllGone { .. })));
+        Credentials::generate(&SystemEntropy).write(dir.path()).unwrap();
+        assert!(matches!(plan(&RealFs, dir.path(), None), Err(DevLayoutError::AllMissing { .. })));
     }
 }

@@ -12,29 +12,29 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, LogIndex};
-use cairn_journal::Shell;
-use cairn_repair::damage::{Damage, Found};
+use cairn_journal::WriterMode;
+use cairn_repair::scan::damage::{Damage, DamageRecord};
 use cairn_storage_node::{DamageSink, Drive, DriveOptions, FailedDrive, IndexKind, OpenError, Scrub, ScrubConfig};
 use futures::future::join_all;
 
 use crate::drives::fullness_log::FullnessLog;
-use crate::drives::locked::Failing;
-use crate::drives::locked::Rooms;
-use crate::drives::topology::Away;
-use crate::environment::Parts;
+use crate::drives::locked::LockedDrives;
+use crate::drives::locked::UnusableDir;
+use crate::drives::topology::MissingDrive;
+use crate::environment::Environment;
 
 /// The size of each drive's cache of chunk headers.
 const HEAD_CACHE_BYTES: usize = 4 << 20;
 
 /// How often each drive checks that its files still exist.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const MONITOR_INTERVAL: Duration = Duration::from_secs(1);
 
-const CLOSING_MAX: Duration = Duration::from_secs(20);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The drives that this process opened at startup or added later.
 #[derive(Debug)]
-pub struct OwnDrives {
-    entries: Mutex<Vec<Held>>,
+pub struct LocalDrives {
+    entries: Mutex<Vec<OpenDrive>>,
     failed: Vec<Arc<FailedDrive>>,
     /// The drive sets returned by `stores`, which are kept up to date.
     sets: Mutex<Vec<Arc<Drives>>>,
@@ -43,65 +43,77 @@ pub struct OwnDrives {
 
 /// An open drive.
 #[derive(Debug)]
-struct Held {
+struct OpenDrive {
     drive: Arc<Drive>,
     /// What the drive sets hold: the drive itself or, once it has been replaced, a placeholder.
-    shown: Arc<dyn ChunkStore>,
+    published: Arc<dyn ChunkStore>,
     scrub: Option<Scrub>,
-    taken_in: bool,
+    added: bool,
     replaced: bool,
 }
 
 /// More drives failed to open than the data survives, so most reads would fail. Nothing was changed on them.
 #[derive(Debug, thiserror::Error)]
-#[error("{} drives cannot be used, and at most {most} may be missing: {}", failed.len(), failed.join("; "))]
+#[error("{} drives cannot be used, and at most {tolerated} may be missing: {}", failed.len(), failed.join("; "))]
 pub struct TooManyFailed {
     /// The path and the error of each drive.
     pub failed: Vec<String>,
     /// The number that may fail.
-    pub most: usize,
+    pub tolerated: usize,
 }
 
-impl OwnDrives {
+impl LocalDrives {
     /// Opens every drive. Fails if more than `failing_max` are unusable or missing.
-    pub fn open(parts: &Parts, rooms: &Rooms, away: &[Away], failing_max: usize) -> Result<Self, TooManyFailed> {
-        let options = options(parts);
-        let (mut entries, mut out_of_use, mut notices) = (Vec::new(), Vec::new(), Vec::new());
+    pub fn open(
+        env: &Environment,
+        locked: &LockedDrives,
+        missing: &[MissingDrive],
+        failing_max: usize,
+    ) -> Result<Self, TooManyFailed> {
+        let options = drive_options(env);
+        let (mut entries, mut placeholders, mut notices) = (Vec::new(), Vec::new(), Vec::new());
         let mut failed = Vec::new();
-        for Failing { path, drive, why } in rooms.failing() {
-            failed.push(format!("{}: {why}", path.display()));
+        for UnusableDir { path, drive, reason } in locked.unusable() {
+            failed.push(format!("{}: {reason}", path.display()));
             let Some(drive) = *drive else { continue };
-            let error = OpenError::Directory { drive, why: why.clone() };
-            out_of_use.push(Arc::new(FailedDrive::new(drive, path, error)));
+            let error = OpenError::Directory { drive, why: reason.clone() };
+            placeholders.push(Arc::new(FailedDrive::new(drive, path, error)));
         }
-        for Away { drive, label } in away {
+        for MissingDrive { drive, label } in missing {
             failed.push(format!("{label} (drive {drive}) is missing"));
             let error = OpenError::Directory { drive: *drive, why: "the drive is missing".to_owned() };
-            out_of_use.push(Arc::new(FailedDrive::new(*drive, Path::new(label), error)));
+            placeholders.push(Arc::new(FailedDrive::new(*drive, Path::new(label), error)));
         }
-        for dir in rooms.dirs().iter().chain(rooms.moved()) {
-            match Drive::open(dir.clone(), &options, parts.clock.clone(), parts.entropy.clone()) {
+        for dir in locked.dirs().iter().chain(locked.moved()) {
+            match Drive::open(dir.clone(), &options, env.clock.clone(), env.entropy.clone()) {
                 Ok(drive) => {
-                    let lacks = drive.report().fitness.map_or_else(Vec::new, |fitness| fitness.lacks());
+                    let warnings = drive.report().fitness.map_or_else(Vec::new, |fitness| fitness.warnings());
                     let path = dir.path().display();
-                    notices.extend(lacks.into_iter().map(|lacks| format!("the filesystem of {path}: {lacks}")));
-                    entries.push(Held { shown: drive.clone(), drive, scrub: None, taken_in: false, replaced: false });
+                    notices
+                        .extend(warnings.into_iter().map(|warnings| format!("the filesystem of {path}: {warnings}")));
+                    entries.push(OpenDrive {
+                        published: drive.clone(),
+                        drive,
+                        scrub: None,
+                        added: false,
+                        replaced: false,
+                    });
                 }
                 Err(error) => {
                     let drive = FailedDrive::new(dir.identity().drive, dir.path(), error);
-                    failed.push(format!("{}: {}", dir.path().display(), drive.why()));
-                    out_of_use.push(Arc::new(drive));
+                    failed.push(format!("{}: {}", dir.path().display(), drive.reason()));
+                    placeholders.push(Arc::new(drive));
                 }
             }
         }
         if failed.len() > failing_max {
-            return Err(TooManyFailed { failed, most: failing_max });
+            return Err(TooManyFailed { failed, tolerated: failing_max });
         }
         notices.extend(failed.into_iter().map(|failed| format!("a drive cannot be used: {failed}")));
-        Ok(Self { entries: Mutex::new(entries), failed: out_of_use, sets: Mutex::default(), notices })
+        Ok(Self { entries: Mutex::new(entries), failed: placeholders, sets: Mutex::default(), notices })
     }
 
-    fn entries(&self) -> MutexGuard<'_, Vec<Held>> {
+    fn entries(&self) -> MutexGuard<'_, Vec<OpenDrive>> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -113,7 +125,7 @@ impl OwnDrives {
     /// reflected in it.
     pub fn stores(&self) -> Arc<Drives> {
         let failed = self.failed.iter().map(|drive| drive.clone() as Arc<dyn ChunkStore>);
-        let set = Drives::new(self.entries().iter().map(|entry| entry.shown.clone()).chain(failed));
+        let set = Drives::new(self.entries().iter().map(|entry| entry.published.clone()).chain(failed));
         self.sets().push(set.clone());
         set
     }
@@ -124,8 +136,8 @@ impl OwnDrives {
     }
 
     /// The drives added since startup.
-    pub fn taken_in(&self) -> Vec<Arc<Drive>> {
-        self.entries().iter().filter(|entry| entry.taken_in).map(|entry| entry.drive.clone()).collect()
+    pub fn added(&self) -> Vec<Arc<Drive>> {
+        self.entries().iter().filter(|entry| entry.added).map(|entry| entry.drive.clone()).collect()
     }
 
     /// The drives that could not be opened.
@@ -150,29 +162,29 @@ impl OwnDrives {
     }
 
     /// Starts the periodic scrub and the health monitor of every drive. Damage is reported to repair.
-    pub fn start_scrubs(&self, parts: &Parts, damage: &Arc<Damage>) {
+    pub fn start_scrubs(&self, env: &Environment, damage: &Arc<Damage>) {
         for entry in &mut *self.entries() {
             assert!(entry.scrub.is_none(), "the scrub is already running");
-            entry.scrub = Some(start_scrub(&entry.drive, parts, damage));
-            look_after(&entry.drive, parts);
+            entry.scrub = Some(start_scrub(&entry.drive, env, damage));
+            monitor(&entry.drive, env);
         }
     }
 
     /// Adds a drive while the process runs.
-    pub fn take_in(&self, drive: Arc<Drive>, parts: &Parts, damage: &Arc<Damage>) {
-        self.show(drive.clone());
-        let scrub = Some(start_scrub(&drive, parts, damage));
-        look_after(&drive, parts);
-        self.entries().push(Held { shown: drive.clone(), drive, scrub, taken_in: true, replaced: false });
+    pub fn add(&self, drive: Arc<Drive>, env: &Environment, damage: &Arc<Damage>) {
+        self.publish(drive.clone());
+        let scrub = Some(start_scrub(&drive, env, damage));
+        monitor(&drive, env);
+        self.entries().push(OpenDrive { published: drive.clone(), drive, scrub, added: true, replaced: false });
     }
 
     /// Substitutes a placeholder for a replaced drive.
-    pub fn stand_in(&self, store: Arc<FailedDrive>) {
+    pub fn substitute(&self, store: Arc<FailedDrive>) {
         let mut entries = self.entries();
         if let Some(entry) = entries.iter_mut().find(|entry| entry.drive.drive() == store.drive()) {
-            (entry.shown, entry.replaced) = (store.clone(), true);
+            (entry.published, entry.replaced) = (store.clone(), true);
         }
-        self.show(store);
+        self.publish(store);
     }
 
     /// Whether another drive has replaced this one.
@@ -180,15 +192,15 @@ impl OwnDrives {
         self.entries().iter().any(|entry| entry.drive.drive() == drive && entry.replaced)
     }
 
-    fn show(&self, store: Arc<dyn ChunkStore>) {
+    fn publish(&self, store: Arc<dyn ChunkStore>) {
         self.sets().iter().for_each(|set| set.insert(store.clone()));
     }
 
     /// Closes a drive that is no longer needed, so that its disk can be detached. Does nothing if it is not open.
-    pub async fn let_go(&self, drive: DriveId) {
+    pub async fn release(&self, drive: DriveId) {
         let entry = self.entries().extract_if(.., |entry| entry.drive.drive() == drive).next();
-        let Some(Held { drive, shown, scrub, .. }) = entry else { return };
-        self.sets().iter().for_each(|set| set.remove_this(&shown));
+        let Some(OpenDrive { drive, published, scrub, .. }) = entry else { return };
+        self.sets().iter().for_each(|set| set.remove_if_same(&published));
         let path = drive.dir().path().display().to_string();
         match close_drive(drive, scrub).await {
             Ok(()) => tracing::info!(path, "closed a drive that is no longer used; its disk can be detached"),
@@ -202,7 +214,7 @@ impl OwnDrives {
     /// others.
     pub async fn close(&self) -> anyhow::Result<()> {
         let entries = std::mem::take(&mut *self.entries());
-        let closing = entries.into_iter().map(async |Held { drive, scrub, .. }| {
+        let closing = entries.into_iter().map(async |OpenDrive { drive, scrub, .. }| {
             let path = drive.dir().path().display().to_string();
             close_drive(drive, scrub).await.err().map(|error| format!("{path}: {error}"))
         });
@@ -221,32 +233,32 @@ async fn close_drive(drive: Arc<Drive>, scrub: Option<Scrub>) -> Result<(), Chun
         }
         drive.close().await
     };
-    let hangs = |_| Err(ChunkError::Unavailable(id, Arc::from(format!("timed out after {CLOSING_MAX:?}"))));
-    tokio::time::timeout(CLOSING_MAX, closing).await.unwrap_or_else(hangs)
+    let timed_out = |_| Err(ChunkError::Unavailable(id, Arc::from(format!("timed out after {CLOSE_TIMEOUT:?}"))));
+    tokio::time::timeout(CLOSE_TIMEOUT, closing).await.unwrap_or_else(timed_out)
 }
 
-pub fn options(parts: &Parts) -> DriveOptions {
-    let index = parts
+pub fn drive_options(env: &Environment) -> DriveOptions {
+    let index = env
         .index_cache_mib
         .map_or(IndexKind::Memory, |mib| IndexKind::Sled { cache_bytes: u64::from(mib.get()) << 20 });
-    DriveOptions { shell: parts.shell, index, head_cache_bytes: HEAD_CACHE_BYTES, ..DriveOptions::default() }
+    DriveOptions { shell: env.shell, index, head_cache_bytes: HEAD_CACHE_BYTES, ..DriveOptions::default() }
 }
 
-fn start_scrub(drive: &Arc<Drive>, parts: &Parts, damage: &Arc<Damage>) -> Scrub {
-    let sink = Arc::new(ToRepair(damage.clone()));
-    Scrub::start(drive.clone(), ScrubConfig::default(), sink, parts.clock.clone())
+fn start_scrub(drive: &Arc<Drive>, env: &Environment, damage: &Arc<Damage>) -> Scrub {
+    let sink = Arc::new(RepairSink(damage.clone()));
+    Scrub::start(drive.clone(), ScrubConfig::default(), sink, env.clock.clone())
 }
 
 /// Monitors a drive's files and free space while it is open. Skipped in simulations, where files do not disappear.
-fn look_after(drive: &Arc<Drive>, parts: &Parts) {
-    if parts.shell == Shell::Thread {
+fn monitor(drive: &Arc<Drive>, env: &Environment) {
+    if env.shell == WriterMode::Thread {
         let drive = Arc::downgrade(drive);
         tokio::spawn(async move {
             let mut fullness = FullnessLog::default();
             loop {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(MONITOR_INTERVAL).await;
                 let Some(drive) = drive.upgrade() else { return };
-                if !drive.look_after().await {
+                if !drive.check_files().await {
                     return;
                 }
                 fullness.observe(drive.dir().path(), &drive.health(), tokio::time::Instant::now());
@@ -257,14 +269,14 @@ fn look_after(drive: &Arc<Drive>, parts: &Parts) {
 
 /// Forwards damage from a scrub to repair. The scrub read the device, so no second check is needed.
 #[derive(Debug)]
-struct ToRepair(Arc<Damage>);
+struct RepairSink(Arc<Damage>);
 
-impl DamageSink for ToRepair {
+impl DamageSink for RepairSink {
     fn damaged(&self, chunk: ChunkName, drive: DriveId, error: &ChunkError) {
         // Only corruption counts: an I/O error does not show that the chunk is lost. Repair checks later whether the
         // chunk is referenced.
-        let found = Found { write: chunk.write, index: LogIndex(0) };
-        if matches!(error, ChunkError::Damaged { .. }) && !self.0.note((chunk.stripe, chunk.position), found) {
+        let found = DamageRecord { write: chunk.write, index: LogIndex(0) };
+        if matches!(error, ChunkError::Damaged { .. }) && !self.0.record((chunk.stripe, chunk.position), found) {
             tracing::warn!(%chunk, %drive, "too many damaged chunks to track; the next scrub will report this one again");
         }
     }

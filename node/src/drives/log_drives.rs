@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use cairn_core::{DriveId, NodeId};
 use cairn_journal::files::reserve::{Reserve, Reserves};
-use cairn_metadata::{Client, MetadataNode, RunPlaces};
-use cairn_oplog::{ChangeError, LogDrive, OpLog, RosterChange, copies_wanted};
-use cairn_repair::census::drive_states;
+use cairn_metadata::{Client, MetadataNode, RunLocations};
+use cairn_oplog::{LogDrive, OpLog, Reconfiguration, ReconfigureError, copies_wanted};
+use cairn_repair::scan::drive_states;
 use cairn_state_machine::row::{Row, Table, table_end};
 use cairn_state_machine::rows::profile::ProfileRow;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
@@ -23,25 +23,25 @@ use cairn_storage_node::DriveDir;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use crate::drives::local::OwnDrives;
+use crate::drives::local::LocalDrives;
 
 /// The interval between reconciliations. It can be long, because a lost drive does not block the log meanwhile.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A reconciliation failed and will be retried.
 #[derive(Debug, thiserror::Error)]
-pub enum SettleError {
+pub enum ReconcileError {
     /// The metadata cannot be read.
     #[error(transparent)]
     Rows(#[from] RowError),
     /// The log refused the change.
     #[error("cannot change the drives of the operation log: {0}")]
-    Roster(#[from] ChangeError),
+    Change(#[from] ReconfigureError),
 }
 
 /// Where a drive stores the log and the runs.
 #[derive(Debug, Clone)]
-struct Here {
+struct LogLocation {
     dir: PathBuf,
     runs: PathBuf,
     reserve: Arc<Reserve>,
@@ -56,15 +56,15 @@ pub struct LogDrives {
     node: NodeId,
     /// A lower bound for the number of drive losses to survive, regardless of the profiles. `None` on a standalone
     /// server.
-    parity_least: Option<u8>,
+    min_parity: Option<u8>,
     reserves: Arc<Reserves>,
-    here: Mutex<BTreeMap<DriveId, Here>>,
+    local: Mutex<BTreeMap<DriveId, LogLocation>>,
     wake: Notify,
 }
 
 /// The desired drive set and number of copies.
 #[derive(Debug, PartialEq, Eq)]
-struct Wanted {
+struct Plan {
     leaving: BTreeSet<DriveId>,
     staying: BTreeSet<DriveId>,
     copies: u8,
@@ -72,38 +72,40 @@ struct Wanted {
 
 /// The input of one decision.
 #[derive(Debug, Clone, Copy)]
-struct Known<'a> {
+struct Snapshot<'a> {
     node: NodeId,
     drives: &'a BTreeMap<DriveId, DriveRow>,
     parity: u8,
     voters: usize,
-    here: &'a BTreeSet<DriveId>,
+    local: &'a BTreeSet<DriveId>,
     /// Drives that the log has stopped using because of errors.
     failed: &'a BTreeSet<DriveId>,
-    alone: bool,
+    standalone: bool,
 }
 
-impl Wanted {
-    fn of(known: Known<'_>) -> Self {
-        let gone = |drive: &DriveId, row: &DriveRow| match row.state {
+impl Plan {
+    fn compute(snapshot: Snapshot<'_>) -> Self {
+        let is_retired = |drive: &DriveId, row: &DriveRow| match row.state {
             DriveState::Removed => true,
             // When a node returns after its drives were declared lost, they stay lost until repair has scanned them.
-            DriveState::Lost => known.alone || !known.here.contains(drive) || known.failed.contains(drive),
+            DriveState::Lost => {
+                snapshot.standalone || !snapshot.local.contains(drive) || snapshot.failed.contains(drive)
+            }
             _ => false,
         };
         // A drive that was moved to another node leaves too.
-        let leaves = |drive: &DriveId, row: &DriveRow| row.node != known.node || gone(drive, row);
-        let (leaving, staying): (Vec<_>, Vec<_>) = known.drives.iter().partition(|(drive, row)| leaves(drive, row));
+        let leaves = |drive: &DriveId, row: &DriveRow| row.node != snapshot.node || is_retired(drive, row);
+        let (leaving, staying): (Vec<_>, Vec<_>) = snapshot.drives.iter().partition(|(drive, row)| leaves(drive, row));
         let mut leaving: BTreeSet<DriveId> = leaving.into_iter().map(|(drive, _)| *drive).collect();
-        let staying = staying.into_iter().map(|(drive, _)| *drive).chain(known.here.iter().copied());
+        let staying = staying.into_iter().map(|(drive, _)| *drive).chain(snapshot.local.iter().copied());
         let mut staying: BTreeSet<DriveId> = staying.filter(|drive| !leaving.contains(drive)).collect();
         if staying.is_empty() {
             // A fully drained node remains a Raft member until it is removed, and has no other place for its log.
-            let kept = |drive: &DriveId| known.here.contains(drive) && !known.failed.contains(drive);
-            (staying, leaving) = leaving.into_iter().partition(kept);
+            let is_usable = |drive: &DriveId| snapshot.local.contains(drive) && !snapshot.failed.contains(drive);
+            (staying, leaving) = leaving.into_iter().partition(is_usable);
         }
-        let may_fail = u8::try_from(known.voters.saturating_sub(1) / 2).unwrap_or(u8::MAX);
-        Self { copies: copies_wanted(known.parity, may_fail, staying.len()), leaving, staying }
+        let may_fail = u8::try_from(snapshot.voters.saturating_sub(1) / 2).unwrap_or(u8::MAX);
+        Self { copies: copies_wanted(snapshot.parity, may_fail, staying.len()), leaving, staying }
     }
 }
 
@@ -115,116 +117,120 @@ impl LogDrives {
         reserves: Arc<Reserves>,
         node: NodeId,
         client: Client,
-        parity_least: Option<u8>,
+        min_parity: Option<u8>,
     ) -> Self {
-        Self { log, metadata, client, node, parity_least, reserves, here: Mutex::default(), wake: Notify::new() }
+        Self { log, metadata, client, node, min_parity, reserves, local: Mutex::default(), wake: Notify::new() }
     }
 
     /// Makes a local drive available to the log.
     pub fn add(&self, dir: &DriveDir) {
-        let here = Here { dir: dir.path().to_owned(), runs: dir.runs(), reserve: dir.reserve().clone() };
-        self.reserves.insert(here.reserve.clone());
-        self.here().insert(dir.identity().drive, here);
+        let local = LogLocation { dir: dir.path().to_owned(), runs: dir.runs(), reserve: dir.reserve().clone() };
+        self.reserves.insert(local.reserve.clone());
+        self.local().insert(dir.identity().drive, local);
         self.wake.notify_one();
     }
 
-    fn here(&self) -> MutexGuard<'_, BTreeMap<DriveId, Here>> {
-        self.here.lock().unwrap_or_else(PoisonError::into_inner)
+    fn local(&self) -> MutexGuard<'_, BTreeMap<DriveId, LogLocation>> {
+        self.local.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reconciles once.
-    pub async fn settle(&self) -> Result<(), SettleError> {
-        let here = self.here().clone();
-        let ids: BTreeSet<DriveId> = here.keys().copied().collect();
+    pub async fn reconcile(&self) -> Result<(), ReconcileError> {
+        let local = self.local().clone();
+        let ids: BTreeSet<DriveId> = local.keys().copied().collect();
         let failed: BTreeSet<DriveId> = self.log.stats().failed.into_iter().collect();
-        let wanted = {
+        let plan = {
             let view = self.client.read_stale();
-            Wanted::of(Known {
+            Plan::compute(Snapshot {
                 node: self.node,
                 drives: &drive_states(&view)?,
-                parity: parity(&view)?.max(self.parity_least.unwrap_or(0)),
-                voters: self.metadata.status().members.iter().filter(|member| member.votes).count(),
-                here: &ids,
+                parity: parity(&view)?.max(self.min_parity.unwrap_or(0)),
+                voters: self.metadata.status().members.iter().filter(|member| member.is_voter).count(),
+                local: &ids,
                 failed: &failed,
-                alone: self.is_alone(),
+                standalone: self.is_standalone(),
             })
         };
-        let Wanted { leaving, staying, copies } = wanted;
-        let staying: BTreeMap<DriveId, Here> = here.into_iter().filter(|(drive, _)| staying.contains(drive)).collect();
-        let drive =
-            |(&id, here): (&DriveId, &Here)| LogDrive { id, dir: here.dir.clone(), files: here.reserve.clone() };
-        let change = RosterChange { here: staying.iter().map(drive).collect(), leaving, copies_wanted: copies };
-        self.log.change_roster(change).await?;
+        let Plan { leaving, staying, copies } = plan;
+        let staying: BTreeMap<DriveId, LogLocation> =
+            local.into_iter().filter(|(drive, _)| staying.contains(drive)).collect();
+        let drive = |(&id, local): (&DriveId, &LogLocation)| LogDrive {
+            id,
+            dir: local.dir.clone(),
+            files: local.reserve.clone(),
+        };
+        let change = Reconfiguration { available: staying.iter().map(drive).collect(), leaving, copies_wanted: copies };
+        self.log.reconfigure(change).await?;
         // Prefer the drives that the log writes to, and keep as many copies of a run as of the log.
         let quorum = self.log.stats().epoch.quorum.clone();
         let (first, last): (Vec<_>, Vec<_>) = staying.into_iter().partition(|(drive, _)| quorum.contains(*drive));
-        let directories: Vec<PathBuf> = first.into_iter().chain(last).map(|(_, here)| here.runs).collect();
+        let directories: Vec<PathBuf> = first.into_iter().chain(last).map(|(_, local)| local.runs).collect();
         let copies = quorum.copies_len().min(directories.len());
         if copies > 0 {
-            self.metadata.set_run_places(RunPlaces { directories, copies });
+            self.metadata.set_run_locations(RunLocations { directories, copies });
         }
         Ok(())
     }
 
-    fn is_alone(&self) -> bool {
-        self.parity_least.is_none()
+    fn is_standalone(&self) -> bool {
+        self.min_parity.is_none()
     }
 
     /// Closes drives that the log no longer uses and that are either removed, or permanently lost and fully rebuilt.
-    async fn let_go(&self, own: &OwnDrives) -> Result<(), SettleError> {
+    async fn release_unused(&self, local_drives: &LocalDrives) -> Result<(), ReconcileError> {
         let mut unused = BTreeSet::new();
         {
             let view = self.client.read_stale();
             let quorum = self.log.stats().epoch.quorum.clone();
             for (drive, row) in drive_states(&view)?.into_iter().filter(|(drive, _)| !quorum.contains(*drive)) {
-                let gone = match row.state {
+                let is_retired = match row.state {
                     DriveState::Removed => true,
                     // In a cluster, a lost drive that responds again returns to service unless it was replaced.
-                    DriveState::Lost if self.is_alone() || own.is_replaced(drive) => {
+                    DriveState::Lost if self.is_standalone() || local_drives.is_replaced(drive) => {
                         DriveLedgerRow::get(&view, &drive)?.is_none_or(|ledger| ledger.chunks == 0)
                     }
                     _ => false,
                 };
-                if gone {
+                if is_retired {
                     unused.insert(drive);
                 }
             }
         }
-        self.log.let_go(&unused).await;
+        self.log.release_drives(&unused).await;
         for drive in unused {
-            if let Some(here) = self.here().remove(&drive) {
-                self.reserves.forget(&here.reserve);
+            if let Some(local) = self.local().remove(&drive) {
+                self.reserves.forget(&local.reserve);
             }
-            own.let_go(drive).await;
+            local_drives.release(drive).await;
         }
         Ok(())
     }
 
     /// Reconciles and releases unused drives periodically, until `stop` is cancelled.
-    pub async fn keep(self: Arc<Self>, own: Arc<OwnDrives>, stop: CancellationToken) {
-        let mut said = String::new();
+    pub async fn run(self: Arc<Self>, local_drives: Arc<LocalDrives>, stop: CancellationToken) {
+        let mut last_error = String::new();
         loop {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
                 () = self.wake.notified() => {}
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = tokio::time::sleep(RECONCILE_INTERVAL) => {}
             }
-            let settled = tokio::select! {
+            let result = tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                settled = async {
-                    self.settle().await?;
-                    self.let_go(&own).await
-                } => settled,
+                result = async {
+                    self.reconcile().await?;
+                    self.release_unused(&local_drives).await
+                } => result,
             };
-            match settled {
-                Ok(()) => said.clear(),
+            match result {
+                Ok(()) => last_error.clear(),
                 Err(error) => {
-                    let now = error.to_string();
-                    if now != said {
+                    let message = error.to_string();
+                    if message != last_error {
                         tracing::warn!(%error, "cannot reconcile the drives of the operation log; will retry");
-                        said = now;
+                        last_error = message;
                     }
                 }
             }
@@ -235,10 +241,10 @@ impl LogDrives {
 /// The highest parity of any profile.
 fn parity(rows: &impl RowSource) -> Result<u8, RowError> {
     let table = Table::Profile;
-    let (mut most, mut failed) = (0, None);
+    let (mut highest, mut failed) = (0, None);
     rows.scan(&[table as u8], Some(&table_end(table)), &mut |key, value| match ProfileRow::decode(key, value) {
         Ok(row) => {
-            most = most.max(u8::try_from(row.geometry.m()).unwrap_or(u8::MAX));
+            highest = highest.max(u8::try_from(row.geometry.m()).unwrap_or(u8::MAX));
             ControlFlow::Continue(())
         }
         Err(error) => {
@@ -246,7 +252,7 @@ fn parity(rows: &impl RowSource) -> Result<u8, RowError> {
             ControlFlow::Break(())
         }
     })?;
-    failed.map_or(Ok(most), Err)
+    failed.map_or(Ok(highest), Err)
 }
 
 #[cfg(test)]
@@ -279,29 +285,33 @@ mod tests {
             (3, DriveState::Removed),
             (4, DriveState::Active),
         ]);
-        let (here, failed) = (ids(&[1, 2, 3, 5]), ids(&[]));
-        let known =
-            Known { node: NodeId(1), drives: &rows, parity: 2, voters: 1, here: &here, failed: &failed, alone: true };
-        let wanted = Wanted { leaving: ids(&[2, 3]), staying: ids(&[1, 4, 5]), copies: 3 };
-        assert_eq!(Wanted::of(known), wanted, "drive 4 is missing but not declared lost");
-        let wanted = Wanted { leaving: ids(&[3]), staying: ids(&[1, 2, 4, 5]), copies: 2 };
-        assert_eq!(Wanted::of(Known { alone: false, voters: 3, ..known }), wanted);
+        let (local, failed) = (ids(&[1, 2, 3, 5]), ids(&[]));
+        let snapshot = Snapshot {
+            node: NodeId(1),
+            drives: &rows,
+            parity: 2,
+            voters: 1,
+            local: &local,
+            failed: &failed,
+            standalone: true,
+        };
+        let plan = Plan { leaving: ids(&[2, 3]), staying: ids(&[1, 4, 5]), copies: 3 };
+        assert_eq!(Plan::compute(snapshot), plan, "drive 4 is missing but not declared lost");
+        let plan = Plan { leaving: ids(&[3]), staying: ids(&[1, 2, 4, 5]), copies: 2 };
+        assert_eq!(Plan::compute(Snapshot { standalone: false, voters: 3, ..snapshot }), plan);
         let failed = ids(&[2]);
-        assert_eq!(Wanted::of(Known { alone: false, failed: &failed, ..known }).leaving, ids(&[2, 3]));
+        assert_eq!(Plan::compute(Snapshot { standalone: false, failed: &failed, ..snapshot }).leaving, ids(&[2, 3]));
         let rows = drives(&[(1, DriveState::Removed), (2, DriveState::Removed)]);
-        let (here, failed) = (ids(&[1, 2]), ids(&[2]));
-        let drained = Wanted::of(Known { drives: &rows, here: &here, failed: &failed, alone: false, ..known });
+        let (local, failed) = (ids(&[1, 2]), ids(&[2]));
+        let drained =
+            Plan::compute(Snapshot { drives: &rows, local: &local, failed: &failed, standalone: false, ..snapshot });
         assert_eq!(
             (drained.staying, drained.leaving),
             (ids(&[1]), ids(&[2])),
             "a fully drained node keeps a drive for its log"
         );
         let rows = drives(&[(1, DriveState::Active), (4, DriveState::Active)]);
-        let wanted = Wanted::of(Known { node: NodeId(9), drives: &rows, here: &ids(&[1, 5]), ..known });
-        assert_eq!(
-            (wanted.leaving, wanted.staying),
-            (ids(&[1, 4]), ids(&[5])),
-            "the drives have moved to another node"
-        );
+        let plan = Plan::compute(Snapshot { node: NodeId(9), drives: &rows, local: &ids(&[1, 5]), ..snapshot });
+        assert_eq!((plan.leaving, plan.staying), (ids(&[1, 4]), ids(&[5])), "the drives have moved to another node");
     }
 }

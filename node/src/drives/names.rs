@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use cairn_core::{DriveId, NodeId};
-use cairn_repair::census::drive_states;
+use cairn_repair::scan::drive_states;
 use cairn_state_machine::row::{Table, table_end};
 use cairn_state_machine::rows::topology::{DriveRow, DriveState, NodeRow};
 use cairn_state_machine::{Row, RowError, RowSource};
@@ -41,7 +41,7 @@ pub enum FindDriveError {
 impl Names {
     /// Reads the names.
     pub fn read(rows: &impl RowSource) -> Result<Self, RowError> {
-        let addresses = registered(rows)?.into_iter().filter_map(|(node, row)| Some((node, row.address?)));
+        let addresses = registered_nodes(rows)?.into_iter().filter_map(|(node, row)| Some((node, row.address?)));
         Ok(Self { addresses: addresses.collect(), drives: drive_states(rows)? })
     }
 
@@ -62,7 +62,7 @@ impl Names {
     }
 
     /// Replaces the ids of known nodes and drives by their names. For messages from lower layers, which know only ids.
-    pub fn in_text(&self, text: &str) -> String {
+    pub fn replace_ids(&self, text: &str) -> String {
         let name = |word: &str| {
             let word = Some(word).filter(|word| word.len() == ID_DIGITS)?;
             let drive = word.parse().ok().filter(|drive| self.drives.contains_key(drive));
@@ -109,7 +109,7 @@ impl Names {
 }
 
 /// The nodes registered in the metadata.
-pub fn registered(rows: &impl RowSource) -> Result<Vec<(NodeId, NodeRow)>, RowError> {
+pub fn registered_nodes(rows: &impl RowSource) -> Result<Vec<(NodeId, NodeRow)>, RowError> {
     let table = Table::Node;
     let mut found = Vec::new();
     rows.scan(&[table as u8], Some(&table_end(table)), &mut |key, value| {
@@ -184,6 +184,6 @@ mod tests {
     #[test]
     fn only_known_ids_are_replaced_in_messages() {
         let text = format!("node {}: drive {}, «{}»", NodeId(11), DriveId(3), NodeId(99));
-        assert_eq!(names().in_text(&text), format!("node 10.0.0.1:7000: drive [::2]:7000:/m1/c, «{}»", NodeId(99)));
+        assert_eq!(names().replace_ids(&text), format!("node 10.0.0.1:7000: drive [::2]:7000:/m1/c, «{}»", NodeId(99)));
     }
 }

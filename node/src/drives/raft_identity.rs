@@ -3,10 +3,10 @@
 //! An id is written to every working drive before the node votes or acknowledges an entry under it. It is never used
 //! again after its log is lost.
 
-use cairn_storage_node::enlistment::Progress;
-use cairn_storage_node::{DirError, DriveDir, Enlistment, Membership};
+use cairn_storage_node::member_record::MemberStage;
+use cairn_storage_node::{DirError, DriveDir, MemberRecord, RaftMember};
 
-use crate::drives::locked::Rooms;
+use crate::drives::locked::LockedDrives;
 
 /// The member id of the first voter. An id is the log index at which the member joined, and the first voter exists
 /// before the first entry.
@@ -14,71 +14,71 @@ pub const FIRST_VOTER: u64 = 1;
 
 /// The member record of this node.
 #[derive(Debug)]
-pub struct Part {
-    enlistment: Enlistment,
+pub struct RaftIdentity {
+    record: MemberRecord,
 }
 
-impl Part {
+impl RaftIdentity {
     /// Loads the record and increments its generation. The highest generation wins, because a drive that was missing
     /// holds an older record.
-    pub fn begin(rooms: &Rooms) -> anyhow::Result<Self> {
-        let mut newest = Enlistment::default();
-        on_most(rooms, |dir| {
-            let told = dir.enlistment()?;
-            if told.generation > newest.generation {
-                newest = told;
+    pub fn load(locked: &LockedDrives) -> anyhow::Result<Self> {
+        let mut newest = MemberRecord::default();
+        on_working_drives(locked, |dir| {
+            let stored = dir.member_record()?;
+            if stored.generation > newest.generation {
+                newest = stored;
             }
             Ok(())
         })?;
-        let mut part = Self { enlistment: newest };
-        part.enlistment.generation += 1;
-        part.note(rooms)?;
-        Ok(part)
+        let mut identity = Self { record: newest };
+        identity.record.generation += 1;
+        identity.save(locked)?;
+        Ok(identity)
     }
 
     /// The number of times that this node has started.
     pub fn generation(&self) -> u64 {
-        self.enlistment.generation
+        self.record.generation
     }
 
     /// The complete record, as stored on the drives.
-    pub fn enlistment(&self) -> Enlistment {
-        self.enlistment
+    pub fn record(&self) -> MemberRecord {
+        self.record
     }
 
     /// The member id and the progress of joining.
-    pub fn membership(&self) -> Option<Membership> {
-        self.enlistment.membership
+    pub fn membership(&self) -> Option<RaftMember> {
+        self.record.membership
     }
 
     /// Becomes the first voter of a new cluster.
-    pub fn found(&mut self, rooms: &Rooms) -> anyhow::Result<Membership> {
-        self.become_member(rooms, Membership { member: FIRST_VOTER, progress: Progress::Founding })
+    pub fn bootstrap(&mut self, locked: &LockedDrives) -> anyhow::Result<RaftMember> {
+        self.set_membership(locked, RaftMember { member: FIRST_VOTER, progress: MemberStage::Founding })
     }
 
     /// Adopts a newly assigned id. The old log is deleted first, so that it can never be mistaken for the log of the
     /// new id.
-    pub fn join(&mut self, rooms: &Rooms, member: u64) -> anyhow::Result<Membership> {
-        on_most(rooms, DriveDir::forget_log)?;
-        self.become_member(rooms, Membership { member, progress: Progress::Joining })
+    pub fn join(&mut self, locked: &LockedDrives, member: u64) -> anyhow::Result<RaftMember> {
+        on_working_drives(locked, DriveDir::delete_log)?;
+        self.set_membership(locked, RaftMember { member, progress: MemberStage::Joining })
     }
 
     /// Records that the node has caught up. From now on an empty log means that it was lost.
-    pub fn arrived(&mut self, rooms: &Rooms) -> anyhow::Result<()> {
-        if let Some(membership) = self.enlistment.membership.filter(|part| part.progress != Progress::Member) {
-            self.become_member(rooms, Membership { progress: Progress::Member, ..membership })?;
+    pub fn mark_joined(&mut self, locked: &LockedDrives) -> anyhow::Result<()> {
+        if let Some(membership) = self.record.membership.filter(|part| part.progress != MemberStage::Member) {
+            self.set_membership(locked, RaftMember { progress: MemberStage::Member, ..membership })?;
         }
         Ok(())
     }
 
-    fn become_member(&mut self, rooms: &Rooms, membership: Membership) -> anyhow::Result<Membership> {
-        self.enlistment.membership = Some(membership);
-        self.note(rooms)?;
+    fn set_membership(&mut self, locked: &LockedDrives, membership: RaftMember) -> anyhow::Result<RaftMember> {
+        self.record.membership = Some(membership);
+        self.save(locked)?;
         Ok(membership)
     }
 
-    fn note(&self, rooms: &Rooms) -> anyhow::Result<()> {
-        on_most(rooms, |dir| dir.enlist(self.enlistment))
+    fn save(&self, locked: &LockedDrives) -> anyhow::Result<()> {
+        on_working_drives(locked, |dir| dir.set_member_record(self.record))
     }
 }
 
@@ -86,9 +86,12 @@ impl Part {
 ///
 /// A drive that misses an update is harmless. Its record has an older generation and its log belongs to the older id.
 /// If it is ever the only drive left, its log must still cover everything acknowledged under that id.
-fn on_most(rooms: &Rooms, mut act: impl FnMut(&DriveDir) -> Result<(), DirError>) -> anyhow::Result<()> {
+fn on_working_drives(
+    locked: &LockedDrives,
+    mut act: impl FnMut(&DriveDir) -> Result<(), DirError>,
+) -> anyhow::Result<()> {
     let (mut done, mut failed) = (false, None);
-    for dir in rooms.dirs() {
+    for dir in locked.dirs() {
         match act(dir) {
             Ok(()) => done = true,
             Err(error @ DirError::Io { .. }) => {

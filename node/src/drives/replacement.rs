@@ -14,24 +14,26 @@ use std::sync::Arc;
 use cairn_admin_api::api::drive::AddedDrive;
 use cairn_core::{ClusterId, DriveId, Drives, Geometry, NodeId};
 use cairn_metadata::Client;
-use cairn_repair::census::drive_states;
-use cairn_repair::damage::Damage;
+use cairn_repair::scan::damage::Damage;
+use cairn_repair::scan::drive_states;
 use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveState};
 use cairn_state_machine::{Operation, Outcome};
-use cairn_storage_node::{DirError, Drive, DriveDir, Enlistment, FailedDrive, Formation, Identity, Inspect, OpenError};
+use cairn_storage_node::{
+    DirError, DirState, Drive, DriveDir, FailedDrive, Formation, Identity, MemberRecord, OpenError,
+};
 
-use crate::drives::local::{OwnDrives, options};
-use crate::drives::locked::Rooms;
+use crate::drives::local::{LocalDrives, drive_options};
+use crate::drives::locked::LockedDrives;
 use crate::drives::log_drives::LogDrives;
 use crate::drives::names::{FindDriveError, Names};
 use crate::drives::topology::{label, new_drive};
-use crate::environment::Parts;
+use crate::environment::Environment;
 
 /// A drive was not added. Nothing was changed unless the variant says so.
 #[derive(Debug, thiserror::Error)]
-pub enum TakeInError {
+pub enum AddDriveError {
     /// The name of the old drive does not identify one drive of this machine.
     #[error("on this machine, {0}")]
     Find(FindDriveError),
@@ -39,16 +41,16 @@ pub enum TakeInError {
     #[error(
         "{0} is healthy and accepts writes, so it cannot be replaced: use `cairn drive add` and `cairn drive drain`"
     )]
-    Well(String),
+    Healthy(String),
     /// Declaring another drive lost could discard data that unreachable drives still hold.
     #[error(
-        "{lost} drives would be lost and not yet rebuilt, but the data survives the loss of only {most}: \
+        "{lost} drives would be lost and not yet rebuilt, but the data survives the loss of only {tolerated}: \
          wait for repair, or restore a drive"
     )]
-    TooManyLost { lost: usize, most: usize },
+    TooManyLost { lost: usize, tolerated: usize },
     /// The directory does not exist, possibly because its disk is not mounted.
     #[error("{0} does not exist: mount the new disk first")]
-    NotThere(PathBuf),
+    MissingDirectory(PathBuf),
     /// The directory cannot be formatted.
     #[error(transparent)]
     Dir(#[from] DirError),
@@ -65,103 +67,103 @@ pub enum TakeInError {
 
 /// Adds and replaces the drives of this node.
 #[derive(Debug)]
-pub struct Newcomers {
-    parts: Parts,
+pub struct DriveAdder {
+    env: Environment,
     cluster: ClusterId,
     node: NodeId,
     client: Client,
-    own: Arc<OwnDrives>,
+    local: Arc<LocalDrives>,
     drives: Arc<Drives>,
     /// The member record to store on each new drive. `None` on a standalone server.
-    enlistment: Option<Enlistment>,
+    member_record: Option<MemberRecord>,
     damage: Arc<Damage>,
     log_drives: Arc<LogDrives>,
     /// Serializes replacements, because each one counts the lost drives before it declares another one lost.
-    turn: tokio::sync::Mutex<()>,
+    lock: tokio::sync::Mutex<()>,
 }
 
-impl Newcomers {
+impl DriveAdder {
     pub fn new(
-        parts: &Parts,
-        rooms: &Rooms,
+        env: &Environment,
+        locked: &LockedDrives,
         client: Client,
-        (own, drives): (Arc<OwnDrives>, Arc<Drives>),
-        enlistment: Option<Enlistment>,
+        (local, drives): (Arc<LocalDrives>, Arc<Drives>),
+        member_record: Option<MemberRecord>,
         damage: Arc<Damage>,
         log_drives: Arc<LogDrives>,
     ) -> Self {
         Self {
-            parts: parts.clone(),
-            cluster: rooms.cluster(),
-            node: rooms.node(),
+            env: env.clone(),
+            cluster: locked.cluster(),
+            node: locked.node(),
             client,
-            own,
+            local,
             drives,
-            enlistment,
+            member_record,
             damage,
             log_drives,
-            turn: tokio::sync::Mutex::new(()),
+            lock: tokio::sync::Mutex::new(()),
         }
     }
 
     /// Formats an empty directory and puts it into service. `old`, if given, is declared lost.
-    pub async fn take_in(&self, old: Option<&str>, new: &Path) -> Result<AddedDrive, TakeInError> {
-        let _one = self.turn.lock().await;
-        if let Some(covered) = self.client.covered() {
-            return Err(TakeInError::Refused(covered.to_string()));
+    pub async fn add(&self, old: Option<&str>, new: &Path) -> Result<AddedDrive, AddDriveError> {
+        let _guard = self.lock.lock().await;
+        if let Some(read_only) = self.client.read_only() {
+            return Err(AddDriveError::Refused(read_only.to_string()));
         }
-        let unavailable = |error: &dyn std::fmt::Display| TakeInError::Unavailable(error.to_string());
+        let unavailable = |error: &dyn std::fmt::Display| AddDriveError::Unavailable(error.to_string());
         let view = self.client.read().await.map_err(|error| unavailable(&error))?;
-        let known = drive_states(&view).map_err(|error| unavailable(&error))?;
+        let rows = drive_states(&view).map_err(|error| unavailable(&error))?;
         let names = Names::read(&view).map_err(|error| unavailable(&error))?;
-        let old = old.map(|name| names.find_drive(name, Some(self.node))).transpose().map_err(TakeInError::Find)?;
+        let old = old.map(|name| names.find_drive(name, Some(self.node))).transpose().map_err(AddDriveError::Find)?;
         if let Some((old, row)) = old.filter(|(_, row)| row.state != DriveState::Lost) {
             let mut lost = 1;
-            for (drive, _) in known.iter().filter(|(drive, row)| **drive != old && row.state == DriveState::Lost) {
+            for (drive, _) in rows.iter().filter(|(drive, row)| **drive != old && row.state == DriveState::Lost) {
                 let ledger = DriveLedgerRow::get(&view, drive).map_err(|error| unavailable(&error))?;
                 lost += usize::from(ledger.is_some_and(|ledger| ledger.chunks > 0));
             }
             let standard = ProfileRow::get(&view, &ProfileId::STANDARD).map_err(|error| unavailable(&error))?;
-            let most = standard.map_or(0, |row| Geometry::m(row.geometry));
-            if lost > most {
-                return Err(TakeInError::TooManyLost { lost, most });
+            let tolerated = standard.map_or(0, |row| Geometry::m(row.geometry));
+            if lost > tolerated {
+                return Err(AddDriveError::TooManyLost { lost, tolerated });
             }
             if self.drives.get(old).is_ok_and(|store| store.writable().is_ok()) {
-                return Err(TakeInError::Well(row.label.clone()));
+                return Err(AddDriveError::Healthy(row.label.clone()));
             }
         }
         drop(view);
         let dir = self.format(new)?;
         let drive =
-            Drive::open(dir.clone(), &options(&self.parts), self.parts.clock.clone(), self.parts.entropy.clone())?;
+            Drive::open(dir.clone(), &drive_options(&self.env), self.env.clock.clone(), self.env.entropy.clone())?;
         let register = Operation::RegisterDrives { node: self.node, drives: vec![new_drive(&dir)] };
-        let write_off = old
+        let declare_lost = old
             .filter(|(_, row)| row.state != DriveState::Lost)
             .map(|(drive, row)| Operation::SetDriveState { drive, from: row.state, to: DriveState::Lost });
-        let operations = std::iter::once(register).chain(write_off).collect();
+        let operations = std::iter::once(register).chain(declare_lost).collect();
         for outcome in self.client.propose(operations).await.map_err(|error| unavailable(&error))? {
-            if let Outcome::Refused(refusal) = outcome {
-                return Err(TakeInError::Refused(refusal.to_string()));
+            if let Outcome::Rejected(refusal) = outcome {
+                return Err(AddDriveError::Refused(refusal.to_string()));
             }
         }
-        self.own.take_in(drive, &self.parts, &self.damage);
-        if let Some((old, row)) = old.filter(|_| self.enlistment.is_some()) {
+        self.local.add(drive, &self.env, &self.damage);
+        if let Some((old, row)) = old.filter(|_| self.member_record.is_some()) {
             // The old drive may still respond, and in a cluster a lost drive that responds would return to service.
             let error = OpenError::Directory { drive: old, why: "the drive has been replaced".to_owned() };
-            self.own.stand_in(Arc::new(FailedDrive::new(old, Path::new(&row.label), error)));
+            self.local.substitute(Arc::new(FailedDrive::new(old, Path::new(&row.label), error)));
         }
         self.log_drives.add(&dir);
         let mut notes = Vec::new();
-        if let Err(error) = self.log_drives.settle().await {
+        if let Err(error) = self.log_drives.reconcile().await {
             notes.push(format!("{error}; will retry"));
         }
         let place = if old.is_some() { "instead of the old directory" } else { "with the other drives" };
         notes.push(format!("list {} {place} at the next start", new.display()));
         let is_other_in_service = |drive: DriveId| {
             old.is_none_or(|(old, _)| old != drive)
-                && known.get(&drive).is_some_and(|row| matches!(row.state, DriveState::Active | DriveState::Draining))
+                && rows.get(&drive).is_some_and(|row| matches!(row.state, DriveState::Active | DriveState::Draining))
         };
-        let others = self.own.opened().into_iter().filter(|open| is_other_in_service(open.dir().identity().drive));
+        let others = self.local.opened().into_iter().filter(|open| is_other_in_service(open.dir().identity().drive));
         // The chunk directory, because a drive's own directory may remain on the parent filesystem after an unmount.
         notes.extend(shared_device_note(new, others.map(|open| open.dir().chunks())));
         Ok(AddedDrive {
@@ -172,24 +174,24 @@ impl Newcomers {
         })
     }
 
-    fn format(&self, path: &Path) -> Result<Arc<DriveDir>, TakeInError> {
-        if DriveDir::inspect(&*self.parts.files, path)? == Inspect::Missing {
-            return Err(TakeInError::NotThere(path.to_owned()));
+    fn format(&self, path: &Path) -> Result<Arc<DriveDir>, AddDriveError> {
+        if DriveDir::inspect(&*self.env.files, path)? == DirState::Missing {
+            return Err(AddDriveError::MissingDirectory(path.to_owned()));
         }
-        cairn_storage_node::require_capacity(&*self.parts.files, path)?;
+        cairn_storage_node::require_capacity(&*self.env.files, path)?;
         let identity = Identity {
             cluster: self.cluster,
             node: self.node,
-            drive: DriveId(self.parts.entropy.next_u64()),
+            drive: DriveId(self.env.entropy.next_u64()),
             // Otherwise a start that finds only replacements would bootstrap a new cluster on them.
             state: Formation::Formed,
-            created: self.parts.clock.wall(),
+            created: self.env.clock.wall(),
             slot: None,
         };
-        let dir = DriveDir::format(self.parts.files.clone(), path, identity)?;
-        if let Some(enlistment) = self.enlistment {
+        let dir = DriveDir::format(self.env.files.clone(), path, identity)?;
+        if let Some(member_record) = self.member_record {
             // This drive may one day be the only one that the node has left.
-            dir.enlist(enlistment)?;
+            dir.set_member_record(member_record)?;
         }
         Ok(Arc::new(dir))
     }
@@ -198,8 +200,8 @@ impl Newcomers {
 /// A warning if the new drive is on the same device as one of `others`. `cairn doctor` applies the same rule.
 fn shared_device_note(new: &Path, mut others: impl Iterator<Item = PathBuf>) -> Option<String> {
     let device = |path: &Path| std::fs::metadata(path).ok().map(|found| found.dev());
-    let mine = device(new)?;
-    let is_shared = others.any(|other| device(&other) == Some(mine));
+    let new_device = device(new)?;
+    let is_shared = others.any(|other| device(&other) == Some(new_device));
     is_shared.then(|| format!("{} shares a device with another drive: see `cairn doctor`", new.display()))
 }
 

@@ -8,23 +8,23 @@ use std::sync::Arc;
 
 use cairn_core::chunk_store::{ChunkStat, DriveHealth, RangeDigest};
 use cairn_core::latency::Latencies;
-use cairn_core::{ChunkError, ChunkHead, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId};
+use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId};
 use futures::future::{BoxFuture, ready};
 
 use crate::drives::names::Names;
 
 /// Serves existing chunks and discards new ones.
 #[derive(Debug)]
-struct Forgetful(Arc<dyn ChunkStore>);
+struct LosesWrites(Arc<dyn ChunkStore>);
 
 /// Makes the drive with this label lose all further writes.
-pub fn make(client: &Client, drives: &Drives, label: &str) -> anyhow::Result<()> {
+pub fn inject(client: &Client, drives: &Drives, label: &str) -> anyhow::Result<()> {
     let (drive, _) = Names::read(&client.read_stale())?.find_drive(label, None)?;
-    drives.insert(Arc::new(Forgetful(drives.get(drive)?)));
+    drives.insert(Arc::new(LosesWrites(drives.get(drive)?)));
     Ok(())
 }
 
-impl ChunkStore for Forgetful {
+impl ChunkStore for LosesWrites {
     fn drive(&self) -> DriveId {
         self.0.drive()
     }
@@ -37,15 +37,15 @@ impl ChunkStore for Forgetful {
         self.0.get(name, range)
     }
 
-    fn get_once(&self, name: ChunkName, range: Range<u32>) -> BoxFuture<'_, Result<ChunkSlice, ChunkError>> {
-        self.0.get_once(name, range)
+    fn get_uncached(&self, name: ChunkName, range: Range<u32>) -> BoxFuture<'_, Result<ChunkSlice, ChunkError>> {
+        self.0.get_uncached(name, range)
     }
 
-    fn head(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHead>, ChunkError>> {
-        self.0.head(name)
+    fn header(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHeader>, ChunkError>> {
+        self.0.header(name)
     }
 
-    fn read_back(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHead>, ChunkError>> {
+    fn read_back(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHeader>, ChunkError>> {
         self.0.read_back(name)
     }
 

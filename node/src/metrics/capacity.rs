@@ -9,7 +9,7 @@ use cairn_journal::files::reserve::ReserveUsage;
 use cairn_storage_node::Drive;
 use prometheus_client::registry::Registry;
 
-use crate::metrics::table::{Labels, number, numbers};
+use crate::metrics::register::{Labels, gauge, gauges};
 
 /// Registers the capacity metrics of all drives.
 pub fn register(registry: &mut Registry, status: &ClusterStatus) {
@@ -22,12 +22,12 @@ pub fn register(registry: &mut Registry, status: &ClusterStatus) {
         capacity.drives.iter().filter_map(move |drive| Some((labels(&drive.id)?, of(drive))))
     };
     let used = "Percentage of a drive's filesystem that is not available for data";
-    numbers(registry, "drive_used_percent", used, each(|drive| u64::from(drive.used_percent)));
+    gauges(registry, "drive_used_percent", used, each(|drive| u64::from(drive.used_percent)));
     let nearly = "Whether a drive is nearly full or full";
-    numbers(registry, "drive_nearly_full", nearly, each(|drive| u64::from(drive.state >= Fullness::NearlyFull)));
-    numbers(registry, "drive_full", "Whether a drive is full", each(|drive| u64::from(drive.state == Fullness::Full)));
+    gauges(registry, "drive_nearly_full", nearly, each(|drive| u64::from(drive.state >= Fullness::NearlyFull)));
+    gauges(registry, "drive_full", "Whether a drive is full", each(|drive| u64::from(drive.state == Fullness::Full)));
     let refused = u64::from(capacity.data_refused || !capacity.full_nodes.is_empty());
-    number(registry, "capacity_exhausted", "Whether writes are refused for lack of space", refused);
+    gauge(registry, "capacity_exhausted", "Whether writes are refused for lack of space", refused);
 }
 
 /// Registers the metadata reserves of this node's drives.
@@ -35,7 +35,7 @@ pub fn register_reserves(registry: &mut Registry, drives: &[Arc<Drive>]) {
     let each = |of: fn(ReserveUsage) -> u64| {
         drives.iter().map(move |drive| (vec![("drive", drive.drive().to_string())], of(drive.dir().reserve().usage())))
     };
-    numbers(registry, "drive_reserve_bytes", "Size of a drive's metadata reserve", each(|usage| usage.size_bytes));
+    gauges(registry, "drive_reserve_bytes", "Size of a drive's metadata reserve", each(|usage| usage.size_bytes));
     let used = "Part of the reserve that holds metadata because the filesystem was full";
-    numbers(registry, "drive_reserve_used_bytes", used, each(|usage| usage.used_bytes));
+    gauges(registry, "drive_reserve_used_bytes", used, each(|usage| usage.used_bytes));
 }

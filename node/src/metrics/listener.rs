@@ -22,19 +22,19 @@ use crate::metrics::Metrics;
 /// The most connections at a time. One more displaces the oldest connection of the source address that has the most.
 const CONNECTIONS_MAX: usize = 64;
 
-const HEADER_READ_MAX: Duration = Duration::from_secs(10);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for one request and its response.
-const CONNECTION_MAX: Duration = Duration::from_secs(60);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Delay after a failed accept, for example when file descriptors run out.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 const CONTENT_TYPE: HeaderValue =
     HeaderValue::from_static("application/openmetrics-text; version=1.0.0; charset=utf-8");
 
 /// Serves until dropped. Without a listener it only waits.
-pub async fn told(listener: Option<&TcpListener>, metrics: Metrics) -> Infallible {
+pub async fn serve_if_enabled(listener: Option<&TcpListener>, metrics: Metrics) -> Infallible {
     match listener {
         Some(listener) => serve(listener, metrics).await,
         None => std::future::pending().await,
@@ -51,21 +51,21 @@ async fn serve(listener: &TcpListener, metrics: Metrics) -> Infallible {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a metrics connection");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
         let metrics = metrics.clone();
         running.spawn(slots.run(peer.ip().into(), async move {
-            let answer = service_fn(move |request| {
+            let service = service_fn(move |request| {
                 let metrics = metrics.clone();
-                async move { Ok::<_, Infallible>(answer(&metrics, request).await) }
+                async move { Ok::<_, Infallible>(respond(&metrics, request).await) }
             });
             let mut server = http1::Builder::new();
             // No keep-alive: the connection timeout could otherwise cut off a later response.
-            server.timer(TokioTimer::new()).header_read_timeout(HEADER_READ_MAX).keep_alive(false);
-            let served = server.serve_connection(TokioIo::new(stream), answer);
-            match tokio::time::timeout(CONNECTION_MAX, served).await {
+            server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).keep_alive(false);
+            let served = server.serve_connection(TokioIo::new(stream), service);
+            match tokio::time::timeout(CONNECTION_TIMEOUT, served).await {
                 Ok(Ok(())) | Err(_) => {}
                 Ok(Err(error)) => tracing::debug!(%error, "a metrics connection failed"),
             }
@@ -73,7 +73,7 @@ async fn serve(listener: &TcpListener, metrics: Metrics) -> Infallible {
     }
 }
 
-async fn answer(metrics: &Metrics, request: Request<Incoming>) -> Response<Full<Bytes>> {
+async fn respond(metrics: &Metrics, request: Request<Incoming>) -> Response<Full<Bytes>> {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         return text(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are supported\n".to_owned());
     }
@@ -86,7 +86,7 @@ async fn answer(metrics: &Metrics, request: Request<Incoming>) -> Response<Full<
         "/health/live" => text(StatusCode::OK, "live\n".to_owned()),
         "/health/ready" => match metrics.probe_ready().await {
             Ok(()) => text(StatusCode::OK, "ready\n".to_owned()),
-            Err(why) => text(StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")),
+            Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")),
         },
         _ => text(
             StatusCode::NOT_FOUND,

@@ -3,21 +3,21 @@
 use cairn_cluster::server::ListenerCounts;
 use prometheus_client::registry::Registry;
 
-use crate::metrics::table::total;
+use crate::metrics::register::counter;
 
 pub fn register(registry: &mut Registry, counts: ListenerCounts) {
-    total(registry, "peer_requests", "Requests received from other nodes", counts.requests);
-    total(
+    counter(registry, "peer_requests", "Requests received from other nodes", counts.requests);
+    counter(
         registry,
         "peer_handshake_failures",
         "Connections that failed authentication or timed out in the handshake",
-        counts.strangers,
+        counts.failed_handshakes,
     );
-    total(
+    counter(
         registry,
         "peer_protocol_errors",
         "Connections from other nodes that were closed because of a protocol error",
-        counts.broken,
+        counts.protocol_errors,
     );
 }
 
@@ -28,7 +28,7 @@ mod tests {
     #[test]
     fn peer_counters_are_exported_and_documented() {
         let mut registry = Registry::default();
-        register(&mut registry, ListenerCounts { requests: 3, strangers: 2, broken: 1 });
+        register(&mut registry, ListenerCounts { requests: 3, failed_handshakes: 2, protocol_errors: 1 });
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
         let page = include_str!("../../../docs/operations/metrics.md");

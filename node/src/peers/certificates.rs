@@ -19,7 +19,7 @@ pub struct Certificates {
 
 /// Expiry times in milliseconds since the Unix epoch. `None` where TLS is off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode)]
-pub struct Ends {
+pub struct ExpiryTimes {
     /// The certificate for S3 clients.
     #[n(0)]
     pub s3_ms: Option<u64>,
@@ -30,16 +30,16 @@ pub struct Ends {
 
 impl Certificates {
     /// The current expiry times. Certificates can be replaced while the process runs.
-    pub fn ends(&self) -> Ends {
-        Ends {
+    pub fn expiry(&self) -> ExpiryTimes {
+        ExpiryTimes {
             s3_ms: self.s3.as_ref().and_then(|tls| tls.valid_until()).map(WallTime::as_millis),
             nodes_ms: self.nodes.as_ref().and_then(|pool| pool.valid_until()).map(WallTime::as_millis),
         }
     }
 }
 
-impl From<Ends> for CertificateExpiry {
-    fn from(ends: Ends) -> Self {
-        Self { s3_ms: ends.s3_ms, nodes_ms: ends.nodes_ms }
+impl From<ExpiryTimes> for CertificateExpiry {
+    fn from(expiry: ExpiryTimes) -> Self {
+        Self { s3_ms: expiry.s3_ms, nodes_ms: expiry.nodes_ms }
     }
 }

@@ -12,10 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_cluster::service::{Declined, Failure, Reply, Request};
-use cairn_cluster::{Call, Class, Members, Pool, ServiceId, Standing};
+use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
+use cairn_cluster::{Call, Class, Liveness, Members, Pool, ServiceId};
 use cairn_core::NodeId;
-use cairn_core::follow;
+use cairn_core::watch;
 use futures::future::join_all;
 use minicbor::{Decode, Encode};
 use tokio_util::sync::CancellationToken;
@@ -23,13 +23,13 @@ use tokio_util::sync::CancellationToken;
 use crate::peers::rpc::LEAVE;
 
 /// Short, because a peer only records the notification.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Bounds the map. No cluster has this many nodes.
 const NODES_MAX: usize = 4096;
 
 #[derive(Debug, Encode, Decode)]
-struct Farewell {
+struct LeaveRequest {
     /// The generation that is shutting down.
     #[n(0)]
     generation: u64,
@@ -37,35 +37,35 @@ struct Farewell {
 
 /// The last generation of each node that announced its shutdown.
 #[derive(Debug, Default)]
-pub struct Leaving(follow::Sender<BTreeMap<NodeId, u64>>);
+pub struct Departures(watch::Sender<BTreeMap<NodeId, u64>>);
 
-impl Leaving {
+impl Departures {
     /// Records a notification. The sender is authenticated, so a node can announce only its own shutdown.
-    pub fn answer(&self, request: &Request) -> Result<Reply, Failure> {
-        let farewell: Farewell = minicbor::decode(&request.head).map_err(|_| Declined::NotUnderstood)?;
-        self.0.change(|left| {
-            if left.len() >= NODES_MAX && !left.contains_key(&request.from) {
+    pub fn handle(&self, request: &Request) -> Result<Reply, ServiceError> {
+        let notification: LeaveRequest = minicbor::decode(&request.head).map_err(|_| Declined::InvalidArguments)?;
+        self.0.send_if_modified(|departed| {
+            if departed.len() >= NODES_MAX && !departed.contains_key(&request.from) {
                 return false;
             }
-            let known = left.entry(request.from).or_default();
-            let news = farewell.generation > *known;
-            *known = farewell.generation.max(*known);
-            news
+            let known = departed.entry(request.from).or_default();
+            let changed = notification.generation > *known;
+            *known = notification.generation.max(*known);
+            changed
         });
         Ok(Reply::head(Bytes::new()))
     }
 
     /// Merges the notifications into the members from gossip, until `stop` is cancelled.
-    pub async fn keep(
+    pub async fn merge(
         self: Arc<Self>,
-        mut heard: follow::Receiver<Arc<Members>>,
-        seen: follow::Sender<Arc<Members>>,
+        mut gossip: watch::Receiver<Arc<Members>>,
+        merged: watch::Sender<Arc<Members>>,
         stop: CancellationToken,
     ) {
-        let mut left = self.0.subscribe();
+        let mut departed = self.0.subscribe();
         loop {
-            let members = without(&heard.borrow_and_update().clone(), &left.borrow_and_update());
-            seen.change(|before| {
+            let members = mark_departed(&gossip.borrow_and_update().clone(), &departed.borrow_and_update());
+            merged.send_if_modified(|before| {
                 let news = *before != members;
                 *before = members;
                 news
@@ -73,86 +73,90 @@ impl Leaving {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                changed = left.changed() => if changed.is_err() { return },
-                changed = heard.changed() => if changed.is_err() { return },
+                changed = departed.changed() => if changed.is_err() { return },
+                changed = gossip.changed() => if changed.is_err() { return },
             }
         }
     }
 }
 
 /// Returns the members with the departed ones marked as suspect.
-fn without(members: &Arc<Members>, left: &BTreeMap<NodeId, u64>) -> Arc<Members> {
-    let gone = |node: &NodeId, generation| left.get(node).is_some_and(|left| *left >= generation);
-    if !members.0.iter().any(|(node, member)| member.standing == Standing::Alive && gone(node, member.generation)) {
+fn mark_departed(members: &Arc<Members>, departed: &BTreeMap<NodeId, u64>) -> Arc<Members> {
+    let has_departed = |node: &NodeId, generation| departed.get(node).is_some_and(|departed| *departed >= generation);
+    if !members
+        .0
+        .iter()
+        .any(|(node, member)| member.liveness == Liveness::Alive && has_departed(node, member.generation))
+    {
         return members.clone();
     }
     let mut members = (**members).clone();
     for (node, member) in &mut members.0 {
-        if member.standing == Standing::Alive && gone(node, member.generation) {
-            member.standing = Standing::Suspect;
+        if member.liveness == Liveness::Alive && has_departed(node, member.generation) {
+            member.liveness = Liveness::Suspect;
         }
     }
     Arc::new(members)
 }
 
 /// Notifies every live peer. A peer that misses the notification relies on its failure detector.
-pub async fn say_farewell(pool: &Pool, generation: u64, members: &Members) {
-    let farewell = minicbor::to_vec(Farewell { generation }).expect("encoding to memory cannot fail");
-    let farewell = Bytes::from(farewell);
-    let said = members.with(Standing::Alive).map(|member| {
-        let call = Call::new(ServiceId::CONTROL, LEAVE, farewell.clone());
+pub async fn announce_shutdown(pool: &Pool, generation: u64, members: &Members) {
+    let notification = minicbor::to_vec(LeaveRequest { generation }).expect("encoding to memory cannot fail");
+    let notification = Bytes::from(notification);
+    let calls = members.with_liveness(Liveness::Alive).map(|member| {
+        let call = Call::new(ServiceId::CONTROL, LEAVE, notification.clone());
         async move {
-            if let Err(error) = pool.call(member.node, Class::Control, call, PATIENCE).await {
+            if let Err(error) = pool.call(member.node, Class::Control, call, TIMEOUT).await {
                 tracing::debug!(%error, "cannot notify a peer of the shutdown");
             }
         }
     });
-    join_all(said).await;
+    join_all(calls).await;
 }
 
 #[cfg(test)]
 mod tests {
     use cairn_cluster::{Member, Payload};
-    use cairn_core::Elapsed;
+    use cairn_core::MonotonicTime;
 
     use super::*;
 
-    fn members(generation: u64, standing: Standing) -> Arc<Members> {
+    fn members(generation: u64, standing: Liveness) -> Arc<Members> {
         let node = NodeId(7);
-        let member = Member { node, generation, standing, since: Elapsed(Duration::ZERO), profile: None };
+        let member = Member { node, generation, liveness: standing, since: MonotonicTime(Duration::ZERO), info: None };
         Arc::new(Members([(node, member)].into()))
     }
 
-    fn farewell(generation: u64) -> Request {
+    fn notification(generation: u64) -> Request {
         Request {
             from: NodeId(7),
             class: Class::Control,
             method: LEAVE,
-            patience: PATIENCE,
-            head: minicbor::to_vec(Farewell { generation }).unwrap().into(),
+            timeout: TIMEOUT,
+            head: minicbor::to_vec(LeaveRequest { generation }).unwrap().into(),
             body: Payload::empty(),
         }
     }
 
     #[tokio::test]
     async fn departed_node_is_suspect_until_it_restarts() {
-        let leaving = Arc::new(Leaving::default());
-        let (heard, hearing) = follow::follow(members(3, Standing::Alive));
-        let (seen, mut seeing) = follow::follow(Arc::default());
+        let departures = Arc::new(Departures::default());
+        let (gossip, gossip_receiver) = watch::channel(members(3, Liveness::Alive));
+        let (merged, mut merged_receiver) = watch::channel(Arc::default());
         let (stop, node) = (CancellationToken::new(), NodeId(7));
-        let keeping = tokio::spawn(leaving.clone().keep(hearing, seen, stop.clone()));
-        seeing.wait_for(|members| members.standing(node) == Standing::Alive).await.unwrap();
-        leaving.answer(&farewell(3)).unwrap();
-        seeing.wait_for(|members| members.standing(node) == Standing::Suspect).await.unwrap();
+        let task = tokio::spawn(departures.clone().merge(gossip_receiver, merged, stop.clone()));
+        merged_receiver.wait_for(|members| members.liveness(node) == Liveness::Alive).await.unwrap();
+        departures.handle(&notification(3)).unwrap();
+        merged_receiver.wait_for(|members| members.liveness(node) == Liveness::Suspect).await.unwrap();
         // A late heartbeat changes nothing; a restart does.
-        heard.replace(members(3, Standing::Alive));
-        heard.replace(members(4, Standing::Alive));
-        seeing.wait_for(|members| members.standing(node) == Standing::Alive).await.unwrap();
-        leaving.answer(&farewell(3)).unwrap();
-        assert_eq!(without(&members(4, Standing::Alive), &leaving.0.borrow()).standing(node), Standing::Alive);
-        assert_eq!(without(&members(3, Standing::Dead), &leaving.0.borrow()).standing(node), Standing::Dead);
-        assert!(leaving.answer(&Request { head: Bytes::from_static(b"\xFFno"), ..farewell(9) }).is_err());
+        gossip.replace(members(3, Liveness::Alive));
+        gossip.replace(members(4, Liveness::Alive));
+        merged_receiver.wait_for(|members| members.liveness(node) == Liveness::Alive).await.unwrap();
+        departures.handle(&notification(3)).unwrap();
+        assert_eq!(mark_departed(&members(4, Liveness::Alive), &departures.0.borrow()).liveness(node), Liveness::Alive);
+        assert_eq!(mark_departed(&members(3, Liveness::Dead), &departures.0.borrow()).liveness(node), Liveness::Dead);
+        assert!(departures.handle(&Request { head: Bytes::from_static(b"\xFFno"), ..notification(9) }).is_err());
         stop.cancel();
-        keeping.await.unwrap();
+        task.await.unwrap();
     }
 }

@@ -7,25 +7,25 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use cairn_cluster::service::{Declined, Failure, Reply};
-use cairn_cluster::{Call, CallError, Class, Members, Pool, Privacy, ServiceId, Standing, Target};
-use cairn_core::{Clock, DriveId, Drives, NodeId, follow};
+use cairn_cluster::service::{Declined, Reply, ServiceError};
+use cairn_cluster::{Call, CallError, Class, Liveness, Members, Pool, ServiceId, Target, TransportSecurity};
+use cairn_core::{Clock, DriveId, Drives, NodeId, watch};
 use minicbor::{Decode, Encode};
 
-use crate::drives::local::OwnDrives;
+use crate::drives::local::LocalDrives;
 use crate::peers::certificates::Certificates;
-use crate::peers::certificates::Ends;
-use crate::peers::rpc::INTRODUCE;
+use crate::peers::certificates::ExpiryTimes;
+use crate::peers::rpc::NODE_INFO;
 
 /// Short, because the response needs no I/O.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The most nodes listed in one response.
 const NODES_MAX: usize = 256;
 
 /// A node's description of itself.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Introduction {
+pub struct NodeInfoResponse {
     /// The release that it runs.
     #[n(0)]
     pub version: String,
@@ -34,7 +34,7 @@ pub struct Introduction {
     pub wall_ms: u64,
     /// The node itself, followed by the peers that it knows.
     #[n(2)]
-    pub nodes: Vec<Known>,
+    pub nodes: Vec<KnownNode>,
     /// Whether it has finished starting and is not shutting down.
     #[n(3)]
     #[cbor(default)]
@@ -42,14 +42,14 @@ pub struct Introduction {
     /// Whether it encrypts connections to other nodes.
     #[n(4)]
     #[cbor(default)]
-    pub privacy: Privacy,
+    pub privacy: TransportSecurity,
     /// When its certificates expire.
     #[n(5)]
     #[cbor(default)]
-    pub certificates: Ends,
+    pub certificates: ExpiryTimes,
     /// The drives that it can write to now. `None` while it is starting.
     #[n(6)]
-    pub writes_to: Option<BTreeSet<DriveId>>,
+    pub writable_drives: Option<BTreeSet<DriveId>>,
     /// Its drives that have returned damaged chunks, and how many.
     #[n(7)]
     #[cbor(default)]
@@ -62,7 +62,7 @@ pub struct Introduction {
 
 /// A node in a response.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Known {
+pub struct KnownNode {
     #[n(0)]
     pub node: NodeId,
     /// Its peer address.
@@ -75,34 +75,34 @@ pub struct Known {
 
 /// The server side. It is created before the listener and receives its data as the node starts.
 #[derive(Debug)]
-pub struct Introducing {
+pub struct NodeInfoService {
     clock: Arc<dyn Clock>,
-    known: OnceLock<(Known, follow::Receiver<Arc<Members>>)>,
+    nodes: OnceLock<(KnownNode, watch::Receiver<Arc<Members>>)>,
     ready: AtomicBool,
     has_log: AtomicBool,
-    privacy: Privacy,
-    own: OnceLock<(Certificates, Arc<Drives>, Arc<OwnDrives>)>,
+    privacy: TransportSecurity,
+    local: OnceLock<(Certificates, Arc<Drives>, Arc<LocalDrives>)>,
 }
 
-impl Introducing {
-    pub fn new(clock: Arc<dyn Clock>, privacy: Privacy) -> Arc<Self> {
-        let (known, own) = (OnceLock::new(), OnceLock::new());
-        Arc::new(Self { clock, known, ready: AtomicBool::new(false), has_log: AtomicBool::new(false), privacy, own })
+impl NodeInfoService {
+    pub fn new(clock: Arc<dyn Clock>, privacy: TransportSecurity) -> Arc<Self> {
+        let (nodes, local) = (OnceLock::new(), OnceLock::new());
+        Arc::new(Self { clock, nodes, ready: AtomicBool::new(false), has_log: AtomicBool::new(false), privacy, local })
     }
 
     /// Starts responding, with these members.
-    pub fn serve(&self, node: NodeId, address: SocketAddr, members: follow::Receiver<Arc<Members>>) {
-        let me = Known { node, address: address.to_string(), alive: true };
-        assert!(self.known.set((me, members)).is_ok(), "the members are already set");
+    pub fn serve(&self, node: NodeId, address: SocketAddr, members: watch::Receiver<Arc<Members>>) {
+        let local_node = KnownNode { node, address: address.to_string(), alive: true };
+        assert!(self.nodes.set((local_node, members)).is_ok(), "the members are already set");
     }
 
     /// Adds certificate expiry and drive health to the responses.
-    pub fn show(&self, certificates: Certificates, drives: Arc<Drives>, own: Arc<OwnDrives>) {
-        assert!(self.own.set((certificates, drives, own)).is_ok(), "the local state is already set");
+    pub fn set_local_state(&self, certificates: Certificates, drives: Arc<Drives>, local: Arc<LocalDrives>) {
+        assert!(self.local.set((certificates, drives, local)).is_ok(), "the local state is already set");
     }
 
     /// Sets whether the node reports itself as ready.
-    pub fn be_ready(&self, ready: bool) {
+    pub fn set_ready(&self, ready: bool) {
         self.ready.store(ready, Ordering::Release);
     }
 
@@ -111,51 +111,55 @@ impl Introducing {
         self.has_log.store(has_log, Ordering::Release);
     }
 
-    pub fn answer(&self) -> Result<Reply, Failure> {
-        let (me, members) = self.known.get().ok_or(Declined::NotReady)?;
+    pub fn handle(&self) -> Result<Reply, ServiceError> {
+        let (local_node, members) = self.nodes.get().ok_or(Declined::NotReady)?;
         let members = members.borrow().clone();
         let others = members.0.values().filter_map(|member| {
-            let address = member.profile.as_ref()?.address.to_string();
-            Some(Known { node: member.node, address, alive: member.standing == Standing::Alive })
+            let address = member.info.as_ref()?.address.to_string();
+            Some(KnownNode { node: member.node, address, alive: member.liveness == Liveness::Alive })
         });
-        let introduction = Introduction {
+        let response = NodeInfoResponse {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             wall_ms: self.clock.wall().as_millis(),
-            nodes: std::iter::once(me.clone()).chain(others).take(NODES_MAX).collect(),
+            nodes: std::iter::once(local_node.clone()).chain(others).take(NODES_MAX).collect(),
             ready: self.ready.load(Ordering::Acquire),
             privacy: self.privacy,
-            certificates: self.own.get().map(|(certificates, ..)| certificates.ends()).unwrap_or_default(),
-            writes_to: self.own.get().map(|(_, drives, _)| drives.writable()),
-            damaged: self.own.get().map(|(.., own)| own.damaged()).unwrap_or_default(),
+            certificates: self.local.get().map(|(certificates, ..)| certificates.expiry()).unwrap_or_default(),
+            writable_drives: self.local.get().map(|(_, drives, _)| drives.writable()),
+            damaged: self.local.get().map(|(.., local)| local.damaged()).unwrap_or_default(),
             without_log: !self.has_log.load(Ordering::Acquire),
         };
-        Ok(Reply::head(minicbor::to_vec(&introduction).expect("encoding to memory cannot fail")))
+        Ok(Reply::head(minicbor::to_vec(&response).expect("encoding to memory cannot fail")))
     }
 }
 
 /// Requests the info of a node, given its id or its address.
-pub async fn ask(pool: &Pool, whom: impl Into<Whom>) -> Result<Introduction, CallError> {
-    ask_within(pool, whom.into(), PATIENCE).await
+pub async fn request(pool: &Pool, destination: impl Into<Destination>) -> Result<NodeInfoResponse, CallError> {
+    request_with_timeout(pool, destination.into(), TIMEOUT).await
 }
 
 /// Like `request`, with a custom timeout.
-pub async fn ask_within(pool: &Pool, Whom(target): Whom, timeout: Duration) -> Result<Introduction, CallError> {
-    let call = Call::new(ServiceId::CONTROL, INTRODUCE, bytes::Bytes::new());
+pub async fn request_with_timeout(
+    pool: &Pool,
+    Destination(target): Destination,
+    timeout: Duration,
+) -> Result<NodeInfoResponse, CallError> {
+    let call = Call::new(ServiceId::CONTROL, NODE_INFO, bytes::Bytes::new());
     let response = pool.call(target, Class::Control, call, timeout).await?;
-    minicbor::decode(&response.head).map_err(|_| CallError::Declined(target, Declined::NotUnderstood))
+    minicbor::decode(&response.head).map_err(|_| CallError::Declined(target, Declined::InvalidArguments))
 }
 
 /// A node id or a peer address.
 #[derive(Debug, Clone, Copy)]
-pub struct Whom(Target);
+pub struct Destination(Target);
 
-impl From<SocketAddr> for Whom {
+impl From<SocketAddr> for Destination {
     fn from(address: SocketAddr) -> Self {
-        Self(Target::At(address))
+        Self(Target::Address(address))
     }
 }
 
-impl From<NodeId> for Whom {
+impl From<NodeId> for Destination {
     fn from(node: NodeId) -> Self {
         Self(Target::Node(node))
     }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_cluster::service::{Declined, Failure, Reply, Request};
+use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_cluster::{Call, CallError, Class, Lane, Method, Payload, Pool, Service, ServiceId};
 use cairn_core::NodeId;
 use cairn_metadata::{MetadataNode, PeerCall, PeerError, Peers};
@@ -26,12 +26,12 @@ const REASON_BYTES_MAX: usize = 1024;
 
 /// The client side.
 #[derive(Debug)]
-pub struct RaftPeers {
+pub struct RaftClient {
     pool: Arc<Pool>,
     lanes: Mutex<BTreeMap<NodeId, Arc<Lane>>>,
 }
 
-impl RaftPeers {
+impl RaftClient {
     pub fn new(pool: Arc<Pool>) -> Arc<Self> {
         Arc::new(Self { pool, lanes: Mutex::default() })
     }
@@ -51,7 +51,7 @@ fn class(call: PeerCall) -> Class {
     }
 }
 
-impl Peers for RaftPeers {
+impl Peers for RaftClient {
     fn call(
         &self,
         to: NodeId,
@@ -59,24 +59,24 @@ impl Peers for RaftPeers {
         body: Bytes,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-        let question = Call::new(ServiceId::RAFT, CALL, call.name()).with_body(Payload::Sealed(body));
+        let request = Call::new(ServiceId::RAFT, CALL, call.name()).with_body(Payload::Authenticated(body));
         let pool = self.pool.clone();
         let lane = (call == PeerCall::Append).then(|| self.lane(to));
         async move {
-            let answer = match lane {
-                Some(lane) => lane.call(question, deadline).await,
-                None => pool.call(to, class(call), question, deadline).await,
+            let response = match lane {
+                Some(lane) => lane.call(request, deadline).await,
+                None => pool.call(to, class(call), request, deadline).await,
             };
-            let answer = answer.map_err(|error| match error {
-                CallError::Declined(..) | CallError::Refused(..) => PeerError::Refused(error.to_string()),
+            let response = response.map_err(|error| match error {
+                CallError::Declined(..) | CallError::Rejected(..) => PeerError::Rejected(error.to_string()),
                 _ => PeerError::Unreachable(error.to_string()),
             })?;
-            let Payload::Sealed(body) = answer.body else {
+            let Payload::Authenticated(body) = response.body else {
                 return Err(PeerError::Unreachable(format!("node {to} sent an unexpected payload type")));
             };
-            match answer.head.split_first() {
+            match response.head.split_first() {
                 Some((&DONE, [])) => Ok(body),
-                Some((&REFUSED, reason)) => Err(PeerError::Refused(String::from_utf8_lossy(reason).into_owned())),
+                Some((&REFUSED, reason)) => Err(PeerError::Rejected(String::from_utf8_lossy(reason).into_owned())),
                 _ => Err(PeerError::Unreachable(format!("node {to} sent an invalid response header"))),
             }
         }
@@ -86,9 +86,9 @@ impl Peers for RaftPeers {
 
 /// The server side. It exists before the Raft member starts, and outlives it when the node rejoins under a new id.
 #[derive(Debug, Default)]
-pub struct RaftCalls(RwLock<Option<MetadataNode>>);
+pub struct RaftServer(RwLock<Option<MetadataNode>>);
 
-impl RaftCalls {
+impl RaftServer {
     /// Directs requests to this Raft member.
     pub fn serve(&self, node: MetadataNode) {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some(node);
@@ -103,16 +103,16 @@ impl RaftCalls {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone().ok_or(Declined::NotReady)
     }
 
-    async fn answer(&self, request: Request) -> Result<Reply, Failure> {
+    async fn answer(&self, request: Request) -> Result<Reply, ServiceError> {
         let node = self.node()?;
         if request.method != CALL {
             return Err(Declined::NoMethod.into());
         }
         let call = std::str::from_utf8(&request.head).ok().and_then(PeerCall::from_name).ok_or(Declined::NoMethod)?;
-        let Payload::Sealed(body) = request.body else { return Err(Declined::NotUnderstood.into()) };
-        match node.answer(call, body).await {
-            Ok(body) => Ok(Reply { head: Bytes::from_static(&[DONE]), body: Payload::Sealed(body) }),
-            Err(PeerError::Refused(reason)) => {
+        let Payload::Authenticated(body) = request.body else { return Err(Declined::InvalidArguments.into()) };
+        match node.handle_rpc(call, body).await {
+            Ok(body) => Ok(Reply { head: Bytes::from_static(&[DONE]), body: Payload::Authenticated(body) }),
+            Err(PeerError::Rejected(reason)) => {
                 let mut head = vec![REFUSED];
                 head.extend(reason.bytes().take(REASON_BYTES_MAX));
                 Ok(Reply::head(head))
@@ -122,8 +122,8 @@ impl RaftCalls {
     }
 }
 
-impl Service for RaftCalls {
-    fn answer(&self, request: Request) -> BoxFuture<'_, Result<Reply, Failure>> {
+impl Service for RaftServer {
+    fn handle(&self, request: Request) -> BoxFuture<'_, Result<Reply, ServiceError>> {
         self.answer(request).boxed()
     }
 }

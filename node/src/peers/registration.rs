@@ -9,27 +9,27 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use cairn_cluster::service::{Declined, Failure, Reply, Request};
+use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_cluster::{Call, Class, Pool, ServiceId, Target};
 use cairn_core::{DriveId, NodeId};
 use cairn_metadata::Client;
-use cairn_repair::census::drive_states;
+use cairn_repair::scan::drive_states;
 use cairn_state_machine::operation::NewDrive;
 use cairn_state_machine::rows::topology::{DriveRow, NodeRow, VoterRow};
 use cairn_state_machine::{Operation, Outcome, Row};
 use minicbor::{Decode, Encode};
 
-use crate::peers::rpc::ENLIST;
+use crate::peers::rpc::REGISTER;
 
 /// Long enough to commit a log entry and a membership change.
-const PATIENCE: Duration = Duration::from_secs(12);
+const TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Enough for a node with dozens of drives and their paths.
-const QUESTION_BYTES_MAX: usize = 64 * 1024;
+const REQUEST_BYTES_MAX: usize = 64 * 1024;
 
 /// A registration request.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Question {
+pub struct RegistrationRequest {
     #[n(0)]
     pub node: NodeId,
     /// The current member id, if the node has one.
@@ -44,7 +44,7 @@ pub struct Question {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-enum Told {
+enum RegistrationResponse {
     /// The member id to use.
     #[n(0)]
     Member(#[n(0)] u64),
@@ -58,7 +58,7 @@ enum Told {
 
 /// A registration failed.
 #[derive(Debug, Clone, thiserror::Error)]
-pub enum EnlistError {
+pub enum RegistrationError {
     /// No member could process the request. Retry.
     #[error("no node of the cluster could register this node: {0}")]
     Unavailable(String),
@@ -68,19 +68,25 @@ pub enum EnlistError {
 }
 
 /// Tries each address once, until one member decides. The returned id is committed in the log.
-pub async fn ask(pool: &Pool, addresses: &[SocketAddr], question: &Question) -> Result<u64, EnlistError> {
-    let question = minicbor::to_vec(question).expect("encoding to memory cannot fail");
-    let mut last = EnlistError::Unavailable("no other node is known".to_owned());
+pub async fn request(
+    pool: &Pool,
+    addresses: &[SocketAddr],
+    registration: &RegistrationRequest,
+) -> Result<u64, RegistrationError> {
+    let registration = minicbor::to_vec(registration).expect("encoding to memory cannot fail");
+    let mut last = RegistrationError::Unavailable("no other node is known".to_owned());
     for &address in addresses {
-        let call = Call::new(ServiceId::CONTROL, ENLIST, question.clone());
-        let told = match pool.call(Target::At(address), Class::Control, call, PATIENCE).await {
-            Ok(answer) => minicbor::decode(&answer.head).map_err(|error| error.to_string()),
+        let call = Call::new(ServiceId::CONTROL, REGISTER, registration.clone());
+        let response = match pool.call(Target::Address(address), Class::Control, call, TIMEOUT).await {
+            Ok(reply) => minicbor::decode(&reply.head).map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
         };
-        last = match told {
-            Ok(Told::Member(member)) => return Ok(member),
-            Ok(Told::Refused(reason)) => return Err(EnlistError::Refused(reason)),
-            Ok(Told::Unavailable(reason)) | Err(reason) => EnlistError::Unavailable(format!("{address}: {reason}")),
+        last = match response {
+            Ok(RegistrationResponse::Member(member)) => return Ok(member),
+            Ok(RegistrationResponse::Refused(reason)) => return Err(RegistrationError::Refused(reason)),
+            Ok(RegistrationResponse::Unavailable(reason)) | Err(reason) => {
+                RegistrationError::Unavailable(format!("{address}: {reason}"))
+            }
         };
     }
     Err(last)
@@ -88,9 +94,9 @@ pub async fn ask(pool: &Pool, addresses: &[SocketAddr], question: &Question) -> 
 
 /// The server side. It declines requests until the metadata is ready.
 #[derive(Debug, Default)]
-pub struct Enlisting(OnceLock<Client>);
+pub struct RegistrationService(OnceLock<Client>);
 
-impl Enlisting {
+impl RegistrationService {
     pub fn new() -> Arc<Self> {
         Arc::default()
     }
@@ -100,53 +106,56 @@ impl Enlisting {
         assert!(self.0.set(client).is_ok(), "the client is already set");
     }
 
-    pub async fn answer(&self, request: Request) -> Result<Reply, Failure> {
+    pub async fn handle(&self, request: Request) -> Result<Reply, ServiceError> {
         let client = self.0.get().ok_or(Declined::NotReady)?;
-        if request.head.len() > QUESTION_BYTES_MAX {
-            return Err(Declined::NotUnderstood.into());
+        if request.head.len() > REQUEST_BYTES_MAX {
+            return Err(Declined::InvalidArguments.into());
         }
-        let question: Question = minicbor::decode(&request.head).map_err(|_| Declined::NotUnderstood)?;
+        let registration: RegistrationRequest =
+            minicbor::decode(&request.head).map_err(|_| Declined::InvalidArguments)?;
         // The sender is authenticated and may register only itself.
-        if question.node != request.from {
-            return Err(Declined::NotUnderstood.into());
+        if registration.node != request.from {
+            return Err(Declined::InvalidArguments.into());
         }
-        let told = enlist(client, question).await.unwrap_or_else(Told::Unavailable);
-        Ok(Reply::head(minicbor::to_vec(&told).expect("encoding to memory cannot fail")))
+        let response = register_node(client, registration).await.unwrap_or_else(RegistrationResponse::Unavailable);
+        Ok(Reply::head(minicbor::to_vec(&response).expect("encoding to memory cannot fail")))
     }
 }
 
-async fn enlist(client: &Client, question: Question) -> Result<Told, String> {
-    let Question { node, member, zone, drives } = question;
+async fn register_node(client: &Client, registration: RegistrationRequest) -> Result<RegistrationResponse, String> {
+    let RegistrationRequest { node, member, zone, drives } = registration;
     let view = client.read().await.map_err(|error| error.to_string())?;
     let known = drive_states(&view).map_err(|error| error.to_string())?;
-    let stands = match member {
+    let is_valid = match member {
         Some(member) => VoterRow::get(&view, &member).map_err(|error| error.to_string())?.is_some(),
         None => false,
     };
     let registered = NodeRow::get(&view, &node).map_err(|error| error.to_string())?.is_some();
     drop(view);
     if !registered && drives.iter().any(|drive| known.contains_key(&drive.id)) {
-        return Ok(Told::Refused("it was removed from the cluster: to add it again, give it empty drives".to_owned()));
+        return Ok(RegistrationResponse::Refused(
+            "it was removed from the cluster: to add it again, give it empty drives".to_owned(),
+        ));
     }
-    if let Some(reason) = drives.iter().find_map(|drive| cannot_come(node, drive.id, known.get(&drive.id)?)) {
-        return Ok(Told::Refused(reason));
+    if let Some(reason) = drives.iter().find_map(|drive| ownership_conflict(node, drive.id, known.get(&drive.id)?)) {
+        return Ok(RegistrationResponse::Refused(reason));
     }
     // Drives that were declared lost while the node was down are returned to service by the repair coordinator.
     let drives = drives.into_iter().filter(|drive| !known.contains_key(&drive.id)).collect();
     let register = Operation::RegisterNode { node, zone, drives };
     match client.propose(vec![register]).await.map_err(|error| error.to_string())?.first() {
         Some(Outcome::Done) => {}
-        Some(Outcome::Refused(refusal)) => return Ok(Told::Refused(refusal.to_string())),
+        Some(Outcome::Rejected(refusal)) => return Ok(RegistrationResponse::Refused(refusal.to_string())),
         other => return Err(format!("unexpected outcome of the node registration: {other:?}")),
     }
-    match member.filter(|_| stands) {
-        Some(member) => Ok(Told::Member(member)),
-        None => client.admit(node).await.map(Told::Member).map_err(|error| error.to_string()),
+    match member.filter(|_| is_valid) {
+        Some(member) => Ok(RegistrationResponse::Member(member)),
+        None => client.admit(node).await.map(RegistrationResponse::Member).map_err(|error| error.to_string()),
     }
 }
 
 /// The reason why this node cannot register the drive, if there is one.
-fn cannot_come(node: NodeId, drive: DriveId, row: &DriveRow) -> Option<String> {
+fn ownership_conflict(node: NodeId, drive: DriveId, row: &DriveRow) -> Option<String> {
     // A removed drive is no reason to refuse its node: the node may have other drives, and its log may be stored only
     // on this one.
     (row.node != node).then(|| format!("drive {drive} belongs to node {}", row.node))
@@ -170,8 +179,8 @@ mod tests {
             label: String::new(),
         };
         for state in [DriveState::Active, DriveState::Draining, DriveState::Lost, DriveState::Removed] {
-            assert_eq!(cannot_come(NodeId(1), DriveId(7), &row(1, state)), None, "{state:?}");
+            assert_eq!(ownership_conflict(NodeId(1), DriveId(7), &row(1, state)), None, "{state:?}");
         }
-        assert!(cannot_come(NodeId(2), DriveId(7), &row(1, DriveState::Active)).is_some());
+        assert!(ownership_conflict(NodeId(2), DriveId(7), &row(1, DriveState::Active)).is_some());
     }
 }

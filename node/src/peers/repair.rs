@@ -7,17 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_cluster::service::{Declined, Failure, Reply, Request};
-use cairn_cluster::{Call, Class, Members, Pool, Service, ServiceId, Standing};
-use cairn_core::latency::Waits;
-use cairn_core::{LogIndex, NodeId, StripeId, WriteId, follow};
-use cairn_repair::damage::{Damage, Found, Position};
-use cairn_repair::{Elsewhere, Leadership, Meter, Pace};
+use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
+use cairn_cluster::{Call, Class, Liveness, Members, Pool, Service, ServiceId};
+use cairn_core::latency::ClientLatencyReport;
+use cairn_core::{LogIndex, NodeId, StripeId, WriteId, watch};
+use cairn_repair::scan::damage::{Damage, DamageRecord, Position};
+use cairn_repair::{Leadership, RateLimiter, RepairPeers, StatusTracker};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 
-use crate::peers::rpc::{DAMAGED, INTRODUCE, WAITS};
-use crate::peers::view::Outlook;
+use crate::peers::rpc::{CLIENT_LATENCY, NODE_INFO, REPORT_DAMAGE};
+use crate::peers::view::ClusterView;
 
 /// Latency is sampled every second, so a later response would be stale.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -31,22 +31,22 @@ type DamagedChunk = (StripeId, u8, WriteId, LogIndex);
 #[derive(Debug)]
 pub struct RepairService {
     /// Reports whether this node is the repair coordinator.
-    pub meter: Meter,
+    pub meter: StatusTracker,
     /// Measures the latency of this node's clients.
-    pub pace: Arc<Pace>,
+    pub pace: Arc<RateLimiter>,
     /// Receives reported damage.
     pub damage: Arc<Damage>,
 }
 
 impl RepairService {
     /// Records damage that the sender has confirmed by reading the device. Only the coordinator accepts a report.
-    fn record_damage(&self, request: &[u8]) -> Result<Reply, Failure> {
-        let damaged: Vec<DamagedChunk> = minicbor::decode(request).map_err(|_| Declined::NotUnderstood)?;
+    fn record_damage(&self, request: &[u8]) -> Result<Reply, ServiceError> {
+        let damaged: Vec<DamagedChunk> = minicbor::decode(request).map_err(|_| Declined::InvalidArguments)?;
         if self.meter.leadership() != Leadership::Leading {
             return Err(Declined::NotReady.into());
         }
         for (stripe, position, write, index) in damaged {
-            if !self.damage.note((stripe, position), Found { write, index }) {
+            if !self.damage.record((stripe, position), DamageRecord { write, index }) {
                 return Err(Declined::Busy.into());
             }
         }
@@ -55,10 +55,12 @@ impl RepairService {
 }
 
 impl Service for RepairService {
-    fn answer(&self, request: Request) -> BoxFuture<'_, Result<Reply, Failure>> {
+    fn handle(&self, request: Request) -> BoxFuture<'_, Result<Reply, ServiceError>> {
         let response = match request.method {
-            WAITS => Ok(Reply::head(minicbor::to_vec(self.pace.waits()).expect("encoding to memory cannot fail"))),
-            DAMAGED => self.record_damage(&request.head),
+            CLIENT_LATENCY => {
+                Ok(Reply::head(minicbor::to_vec(self.pace.local_latencies()).expect("encoding to memory cannot fail")))
+            }
+            REPORT_DAMAGE => self.record_damage(&request.head),
             _ => Err(Declined::NoMethod.into()),
         };
         std::future::ready(response).boxed()
@@ -67,20 +69,20 @@ impl Service for RepairService {
 
 /// The client side.
 #[derive(Debug)]
-pub struct OtherNodes {
+pub struct RepairClient {
     local: NodeId,
-    members: follow::Receiver<Arc<Members>>,
+    members: watch::Receiver<Arc<Members>>,
     pool: Arc<Pool>,
 }
 
-impl OtherNodes {
+impl RepairClient {
     /// Creates a client for the nodes in `view`.
-    pub fn new(view: &Outlook) -> Arc<Self> {
-        Arc::new(Self { local: view.me.node, members: view.members.clone(), pool: view.pool.clone() })
+    pub fn new(view: &ClusterView) -> Arc<Self> {
+        Arc::new(Self { local: view.local.node, members: view.members.clone(), pool: view.pool.clone() })
     }
 
-    async fn poll_latency(&self, node: NodeId) -> Option<Waits> {
-        let call = Call::new(ServiceId::CONTROL, WAITS, Bytes::new());
+    async fn poll_latency(&self, node: NodeId) -> Option<ClientLatencyReport> {
+        let call = Call::new(ServiceId::CONTROL, CLIENT_LATENCY, Bytes::new());
         match self.pool.call(node, Class::Control, call, POLL_TIMEOUT).await {
             Ok(response) => minicbor::decode(&response.head).ok(),
             // The clients of an unresponsive node are slow for reasons other than repair.
@@ -92,10 +94,10 @@ impl OtherNodes {
     }
 
     /// Returns whether `node` has recorded the damage. If not, the caller retries.
-    async fn report_damage(&self, node: NodeId, damaged: &[(Position, Found)]) -> bool {
+    async fn report_damage(&self, node: NodeId, damaged: &[(Position, DamageRecord)]) -> bool {
         let chunks = damaged.iter().map(|&((stripe, position), found)| (stripe, position, found.write, found.index));
         let request = minicbor::to_vec(chunks.collect::<Vec<DamagedChunk>>()).expect("encoding to memory cannot fail");
-        let call = Call::new(ServiceId::CONTROL, DAMAGED, request);
+        let call = Call::new(ServiceId::CONTROL, REPORT_DAMAGE, request);
         match self.pool.call(node, Class::Control, call, REPORT_TIMEOUT).await {
             Ok(_) => true,
             Err(error) => {
@@ -107,26 +109,26 @@ impl OtherNodes {
     }
 }
 
-impl Elsewhere for OtherNodes {
-    fn waits(&self) -> BoxFuture<'_, Waits> {
+impl RepairPeers for RepairClient {
+    fn client_latencies(&self) -> BoxFuture<'_, ClientLatencyReport> {
         async {
             let members = self.members.borrow().clone();
-            let peers = members.0.values().filter(|peer| peer.standing == Standing::Alive && peer.node != self.local);
+            let peers = members.0.values().filter(|peer| peer.liveness == Liveness::Alive && peer.node != self.local);
             let responses = join_all(peers.map(|peer| self.poll_latency(peer.node))).await;
-            let mut total = Waits::default();
+            let mut total = ClientLatencyReport::default();
             responses.iter().flatten().for_each(|latency| total.add(latency));
             total
         }
         .boxed()
     }
 
-    fn tell<'a>(&'a self, leader: NodeId, damaged: &'a [(Position, Found)]) -> BoxFuture<'a, bool> {
+    fn report_damage<'a>(&'a self, leader: NodeId, damaged: &'a [(Position, DamageRecord)]) -> BoxFuture<'a, bool> {
         // A local coordinator shares the damage set and needs no report.
         async move { leader == self.local || self.report_damage(leader, damaged).await }.boxed()
     }
 
-    fn reaches(&self, node: NodeId) -> BoxFuture<'_, bool> {
-        let call = Call::new(ServiceId::CONTROL, INTRODUCE, Bytes::new());
+    fn is_reachable(&self, node: NodeId) -> BoxFuture<'_, bool> {
+        let call = Call::new(ServiceId::CONTROL, NODE_INFO, Bytes::new());
         async move { self.pool.call(node, Class::Control, call, POLL_TIMEOUT).await.is_ok() }.boxed()
     }
 }

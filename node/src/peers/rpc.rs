@@ -2,18 +2,18 @@
 
 use std::sync::{Arc, OnceLock};
 
-use cairn_cluster::service::{Declined, Failure, Reply, Request};
+use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_cluster::{Method, Service};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-use crate::peers::leave::Leaving;
-use crate::peers::node_info::Introducing;
-use crate::peers::registration::Enlisting;
-use crate::peers::secret_manager::Doorkeeper;
+use crate::peers::leave::Departures;
+use crate::peers::node_info::NodeInfoService;
+use crate::peers::registration::RegistrationService;
+use crate::peers::secret_manager::PeerSecretManager;
 
 /// Registers a node and assigns its Raft member id.
-pub const ENLIST: Method = Method(1);
+pub const REGISTER: Method = Method(1);
 
 /// Returns the cluster status, from the repair coordinator.
 pub const STATUS: Method = Method(2);
@@ -22,22 +22,22 @@ pub const STATUS: Method = Method(2);
 pub const UNREADABLE: Method = Method(6);
 
 /// Runs a drive operation on the node that owns the drive.
-pub const ON_SITE: Method = Method(7);
+pub const DRIVE_OPERATION: Method = Method(7);
 
 /// Returns a node's version, clock and known peers.
-pub const INTRODUCE: Method = Method(9);
+pub const NODE_INFO: Method = Method(9);
 
 /// Announces the sender's shutdown.
 pub const LEAVE: Method = Method(10);
 
 /// Returns the latency of a node's clients to the repair coordinator.
-pub const WAITS: Method = Method(11);
+pub const CLIENT_LATENCY: Method = Method(11);
 
 /// Reads or changes a node's peer secrets.
-pub const PASS: Method = Method(12);
+pub const PEER_SECRETS: Method = Method(12);
 
 /// Reports damaged chunks to the repair coordinator.
-pub const DAMAGED: Method = Method(13);
+pub const REPORT_DAMAGE: Method = Method(13);
 
 /// A service that starts after the listener. Until then its requests are declined as not ready.
 #[derive(Default)]
@@ -62,27 +62,27 @@ impl core::fmt::Debug for DeferredService {
 
 /// Dispatches each method to its handler.
 #[derive(Debug)]
-pub struct Control {
-    pub enlisting: Arc<Enlisting>,
+pub struct ControlService {
+    pub registration: Arc<RegistrationService>,
     /// Serves the requests that the admin API forwards between nodes.
     pub admin: Arc<DeferredService>,
     /// Serves the requests of repair.
     pub repair: Arc<DeferredService>,
-    pub introducing: Arc<Introducing>,
-    pub leaving: Arc<Leaving>,
-    pub doorkeeper: Arc<Doorkeeper>,
+    pub node_info: Arc<NodeInfoService>,
+    pub departures: Arc<Departures>,
+    pub secrets: Arc<PeerSecretManager>,
 }
 
-impl Service for Control {
-    fn answer(&self, request: Request) -> BoxFuture<'_, Result<Reply, Failure>> {
+impl Service for ControlService {
+    fn handle(&self, request: Request) -> BoxFuture<'_, Result<Reply, ServiceError>> {
         async move {
             match request.method {
-                ENLIST => self.enlisting.answer(request).await,
-                STATUS | ON_SITE | UNREADABLE => self.admin.get()?.answer(request).await,
-                INTRODUCE => self.introducing.answer(),
-                WAITS | DAMAGED => self.repair.get()?.answer(request).await,
-                PASS => self.doorkeeper.answer(&request.head).await,
-                LEAVE => self.leaving.answer(&request),
+                REGISTER => self.registration.handle(request).await,
+                STATUS | DRIVE_OPERATION | UNREADABLE => self.admin.get()?.handle(request).await,
+                NODE_INFO => self.node_info.handle(),
+                CLIENT_LATENCY | REPORT_DAMAGE => self.repair.get()?.handle(request).await,
+                PEER_SECRETS => self.secrets.handle(&request.head).await,
+                LEAVE => self.departures.handle(&request),
                 _ => Err(Declined::NoMethod.into()),
             }
         }

@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use cairn_cluster::service::{Declined, Failure, Reply};
+use cairn_cluster::service::{Declined, Reply, ServiceError};
 use cairn_cluster::{Call, CallError, Class, Keyring, Pool, ServiceId};
 use cairn_core::{ClusterId, Entropy, NodeId};
 use cairn_iam::SecretCipher;
@@ -15,32 +15,32 @@ use minicbor::{Decode, Encode};
 
 use crate::config::cluster_file::{ClusterFile, ClusterFileError};
 use crate::config::cluster_secret::ClusterSecret;
-use crate::config::peer_secrets::{Fingerprint, Passes};
-use crate::peers::rpc::PASS;
+use crate::config::peer_secrets::{Fingerprint, PeerSecrets};
+use crate::peers::rpc::PEER_SECRETS;
 
 /// Long enough to write and sync a small file.
-const PATIENCE: std::time::Duration = std::time::Duration::from_secs(10);
+const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// The associated data of an encrypted secret. Part of the wire format.
-const SEALED_AS: &str = "the next secret between nodes";
+const ASSOCIATED_DATA: &str = "the next secret between nodes";
 
 /// A request about a node's peer secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum Ask {
+pub enum SecretRequest {
     /// Change nothing.
     #[n(0)]
-    Look,
+    Get,
     /// Also accept this secret, which is encrypted with the previous one.
     #[n(1)]
-    Take(#[n(0)] ByteVec),
+    Accept(#[n(0)] ByteVec),
     /// Retire every secret but this one.
     #[n(2)]
-    Keep(#[n(0)] Fingerprint),
+    RetireOthers(#[n(0)] Fingerprint),
 }
 
 /// A node's secrets after a request.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Accepts {
+pub struct SecretState {
     /// The accepted secrets, newest first.
     #[n(0)]
     pub secrets: Vec<Fingerprint>,
@@ -49,24 +49,30 @@ pub struct Accepts {
     pub newest: Option<ByteVec>,
     /// The reason if the request failed.
     #[n(2)]
-    pub problem: Option<String>,
+    pub error_message: Option<String>,
 }
 
 /// The peer secrets of this process.
 #[derive(Debug)]
-pub struct Doorkeeper {
+pub struct PeerSecretManager {
     cluster: ClusterId,
     /// The cluster file. `None` in a simulation.
     file: Option<PathBuf>,
-    passes: Mutex<Passes>,
+    secrets: Mutex<PeerSecrets>,
     keys: Arc<Keyring>,
     entropy: Arc<dyn Entropy>,
 }
 
-impl Doorkeeper {
+impl PeerSecretManager {
     pub fn new(cluster: &ClusterFile, file: Option<PathBuf>, entropy: Arc<dyn Entropy>) -> Arc<Self> {
-        let keys = Keyring::new(cluster.passes.keys(cluster.cluster));
-        Arc::new(Self { cluster: cluster.cluster, file, passes: Mutex::new(cluster.passes.clone()), keys, entropy })
+        let keys = Keyring::new(cluster.peer_secrets.keys(cluster.cluster));
+        Arc::new(Self {
+            cluster: cluster.cluster,
+            file,
+            secrets: Mutex::new(cluster.peer_secrets.clone()),
+            keys,
+            entropy,
+        })
     }
 
     /// The keyring for connection handshakes.
@@ -75,50 +81,50 @@ impl Doorkeeper {
     }
 
     /// The current state.
-    pub fn accepts(&self) -> Accepts {
-        let passes = self.passes.lock().unwrap_or_else(PoisonError::into_inner);
-        let newest = passes.before().map(|before| {
-            let text = zeroize::Zeroizing::new(hex::encode(passes.newest().expose()));
-            let sealed = SecretCipher::new(before.expose()).encrypt(SEALED_AS, &text, &*self.entropy);
-            ByteVec::from(sealed.expect("64 characters are within the size limit"))
+    pub fn state(&self) -> SecretState {
+        let secrets = self.secrets.lock().unwrap_or_else(PoisonError::into_inner);
+        let newest = secrets.previous().map(|previous| {
+            let text = zeroize::Zeroizing::new(hex::encode(secrets.newest().expose()));
+            let encrypted = SecretCipher::new(previous.expose()).encrypt(ASSOCIATED_DATA, &text, &*self.entropy);
+            ByteVec::from(encrypted.expect("64 characters are within the size limit"))
         });
-        Accepts { secrets: passes.fingerprints(), newest, problem: None }
+        SecretState { secrets: secrets.fingerprints(), newest, error_message: None }
     }
 
     /// Applies a change to the file, and then in memory.
-    fn change(&self, act: impl FnOnce(&mut Passes)) -> Result<(), ClusterFileError> {
-        let mut passes = self.passes.lock().unwrap_or_else(PoisonError::into_inner);
+    fn update(&self, modify: impl FnOnce(&mut PeerSecrets)) -> Result<(), ClusterFileError> {
+        let mut secrets = self.secrets.lock().unwrap_or_else(PoisonError::into_inner);
         match &self.file {
             // Several nodes on one machine may share the file, and another one may have changed it already.
-            Some(file) => *passes = ClusterFile::update(file, |file| act(&mut file.passes))?.passes,
-            None => act(&mut passes),
+            Some(file) => *secrets = ClusterFile::update(file, |file| modify(&mut file.peer_secrets))?.peer_secrets,
+            None => modify(&mut secrets),
         }
-        self.keys.replace(passes.keys(self.cluster));
+        self.keys.replace(secrets.keys(self.cluster));
         Ok(())
     }
 
     /// Starts a rotation by generating a new secret, if `after` is the only accepted one. Otherwise another rotation
     /// has progressed further than the caller saw, and some nodes may not have finished it.
-    pub fn begin(&self, after: Fingerprint) -> Result<(), ClusterFileError> {
-        let next = ClusterSecret::draw(&*self.entropy);
-        self.change(|passes| {
-            if passes.fingerprints() == [after] {
-                passes.take(next);
+    pub fn start_rotation(&self, after: Fingerprint) -> Result<(), ClusterFileError> {
+        let next = ClusterSecret::generate(&*self.entropy);
+        self.update(|secrets| {
+            if secrets.fingerprints() == [after] {
+                secrets.accept(next);
             }
         })
     }
 
     /// Executes a request. Blocks on file I/O.
-    pub fn act(&self, ask: Ask) -> Accepts {
-        let problem = match ask {
-            Ask::Look => None,
-            Ask::Take(sealed) => match self.open(&sealed) {
-                Some(next) => self.change(|passes| passes.take(next)).err().map(|error| error.to_string()),
+    pub fn execute(&self, request: SecretRequest) -> SecretState {
+        let error_message = match request {
+            SecretRequest::Get => None,
+            SecretRequest::Accept(encrypted) => match self.decrypt(&encrypted) {
+                Some(next) => self.update(|secrets| secrets.accept(next)).err().map(|error| error.to_string()),
                 None => Some("the new secret is not encrypted with a secret that this node accepts".to_owned()),
             },
-            Ask::Keep(only) => {
+            SecretRequest::RetireOthers(only) => {
                 let mut known = false;
-                let changed = self.change(|passes| known = passes.keep(only, self.cluster));
+                let changed = self.update(|secrets| known = secrets.retire_others(only, self.cluster));
                 match changed {
                     Err(error) => Some(error.to_string()),
                     Ok(()) if !known => Some("this node does not have the secret to keep".to_owned()),
@@ -126,32 +132,33 @@ impl Doorkeeper {
                 }
             }
         };
-        Accepts { problem, ..self.accepts() }
+        SecretState { error_message, ..self.state() }
     }
 
-    fn open(&self, sealed: &[u8]) -> Option<ClusterSecret> {
-        let passes = self.passes.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let opened = |secret: &ClusterSecret| SecretCipher::new(secret.expose()).decrypt(SEALED_AS, sealed).ok();
-        let text = passes.accepted().iter().find_map(opened)?;
+    fn decrypt(&self, encrypted: &[u8]) -> Option<ClusterSecret> {
+        let secrets = self.secrets.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let decrypt_with =
+            |secret: &ClusterSecret| SecretCipher::new(secret.expose()).decrypt(ASSOCIATED_DATA, encrypted).ok();
+        let text = secrets.accepted().iter().find_map(decrypt_with)?;
         let mut bytes = [0; 32];
         hex::decode_to_slice(&*text, &mut bytes).ok()?;
         Some(ClusterSecret::from_bytes(bytes))
     }
 
     /// Serves a request from another node.
-    pub async fn answer(self: &Arc<Self>, question: &[u8]) -> Result<Reply, Failure> {
-        let ask = minicbor::decode(question).map_err(|_| Declined::NotUnderstood)?;
+    pub async fn handle(self: &Arc<Self>, header: &[u8]) -> Result<Reply, ServiceError> {
+        let request = minicbor::decode(header).map_err(|_| Declined::InvalidArguments)?;
         let this = self.clone();
-        let accepts = tokio::task::spawn_blocking(move || this.act(ask)).await.map_err(|_| Declined::NotReady)?;
-        Ok(Reply::head(minicbor::to_vec(&accepts).expect("encoding to memory cannot fail")))
+        let state = tokio::task::spawn_blocking(move || this.execute(request)).await.map_err(|_| Declined::NotReady)?;
+        Ok(Reply::head(minicbor::to_vec(&state).expect("encoding to memory cannot fail")))
     }
 }
 
 /// Sends a request to another node.
-pub async fn ask(pool: &Pool, node: NodeId, ask: &Ask) -> Result<Accepts, CallError> {
-    let head = minicbor::to_vec(ask).expect("encoding to memory cannot fail");
-    let answer = pool.call(node, Class::Control, Call::new(ServiceId::CONTROL, PASS, head), PATIENCE).await?;
-    minicbor::decode(&answer.head).map_err(|_| CallError::Declined(node.into(), Declined::NotUnderstood))
+pub async fn request(pool: &Pool, node: NodeId, request: &SecretRequest) -> Result<SecretState, CallError> {
+    let head = minicbor::to_vec(request).expect("encoding to memory cannot fail");
+    let response = pool.call(node, Class::Control, Call::new(ServiceId::CONTROL, PEER_SECRETS, head), TIMEOUT).await?;
+    minicbor::decode(&response.head).map_err(|_| CallError::Declined(node.into(), Declined::InvalidArguments))
 }
 
 #[cfg(test)]
@@ -160,32 +167,35 @@ mod tests {
 
     use super::*;
 
-    fn keeper(seed: u64) -> Arc<Doorkeeper> {
-        let file = ClusterFile::begin(ClusterId(5), ClusterSecret::from_bytes([1; 32]));
-        Doorkeeper::new(&file, None, SeededEntropy::new(seed))
+    fn manager(seed: u64) -> Arc<PeerSecretManager> {
+        let file = ClusterFile::new(ClusterId(5), ClusterSecret::from_bytes([1; 32]));
+        PeerSecretManager::new(&file, None, SeededEntropy::new(seed))
     }
 
     #[test]
     fn new_secret_is_distributed_encrypted_with_the_previous_one() {
-        let (one, two, stranger) = (keeper(1), keeper(2), keeper(3));
-        let first = one.accepts();
+        let (one, two, third) = (manager(1), manager(2), manager(3));
+        let first = one.state();
         assert_eq!(first.newest, None, "no rotation is in progress");
-        one.begin(first.secrets[0]).unwrap();
-        let begun = one.accepts();
-        one.begin(first.secrets[0]).unwrap();
-        assert_eq!(one.accepts().secrets, begun.secrets, "a rotation in progress is not restarted");
-        let sealed = begun.newest.unwrap();
-        assert_eq!(two.act(Ask::Take(sealed.clone())).secrets, begun.secrets);
+        one.start_rotation(first.secrets[0]).unwrap();
+        let started = one.state();
+        one.start_rotation(first.secrets[0]).unwrap();
+        assert_eq!(one.state().secrets, started.secrets, "a rotation in progress is not restarted");
+        let encrypted = started.newest.unwrap();
+        assert_eq!(two.execute(SecretRequest::Accept(encrypted.clone())).secrets, started.secrets);
         // Once both have retired the old secret, nothing encrypted with it is accepted.
         for keeper in [&one, &two] {
-            let kept = keeper.act(Ask::Keep(begun.secrets[0]));
-            assert_eq!((kept.secrets, kept.problem), (vec![begun.secrets[0]], None));
+            let kept = keeper.execute(SecretRequest::RetireOthers(started.secrets[0]));
+            assert_eq!((kept.secrets, kept.error_message), (vec![started.secrets[0]], None));
         }
-        one.begin(first.secrets[0]).unwrap();
-        assert_eq!(one.accepts().secrets, [begun.secrets[0]], "a stale caller starts no rotation");
-        stranger.begin(first.secrets[0]).unwrap();
-        let late = two.act(Ask::Take(stranger.accepts().newest.unwrap()));
-        assert!(late.problem.is_some() && late.secrets == [begun.secrets[0]]);
-        assert!(one.act(Ask::Keep(begun.secrets[1])).problem.is_some(), "a retired secret is not accepted again");
+        one.start_rotation(first.secrets[0]).unwrap();
+        assert_eq!(one.state().secrets, [started.secrets[0]], "a stale caller starts no rotation");
+        third.start_rotation(first.secrets[0]).unwrap();
+        let late = two.execute(SecretRequest::Accept(third.state().newest.unwrap()));
+        assert!(late.error_message.is_some() && late.secrets == [started.secrets[0]]);
+        assert!(
+            one.execute(SecretRequest::RetireOthers(started.secrets[1])).error_message.is_some(),
+            "a retired secret is not accepted again"
+        );
     }
 }

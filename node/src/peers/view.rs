@@ -2,30 +2,30 @@
 
 use std::sync::Arc;
 
-use cairn_cluster::{ListenerMeter, Members, Pool, Profile};
-use cairn_core::{NodeId, follow};
+use cairn_cluster::{ListenerMetrics, Members, NodeInfo, Pool};
+use cairn_core::{NodeId, watch};
 
-use crate::peers::secret_manager::Doorkeeper;
+use crate::peers::secret_manager::PeerSecretManager;
 
 /// The local node, its peers and the connections to them.
 #[derive(Debug, Clone)]
-pub struct Outlook {
-    pub me: Me,
+pub struct ClusterView {
+    pub local: LocalNode,
     /// What this node announces in gossip.
-    pub profile: Profile,
+    pub info: NodeInfo,
     /// The other nodes and their liveness.
-    pub members: follow::Receiver<Arc<Members>>,
+    pub members: watch::Receiver<Arc<Members>>,
     /// Connections to the other nodes.
     pub pool: Arc<Pool>,
     /// The secrets that authenticate peers.
-    pub doorkeeper: Arc<Doorkeeper>,
+    pub peer_secrets: Arc<PeerSecretManager>,
     /// Counts the requests received from peers.
-    pub answered: ListenerMeter,
+    pub listener_meter: ListenerMetrics,
 }
 
 /// The local node's Raft identity. Gossip reports only the other nodes.
 #[derive(Debug, Clone, Copy)]
-pub struct Me {
+pub struct LocalNode {
     pub node: NodeId,
     /// Its Raft member id.
     pub member: u64,

@@ -13,14 +13,14 @@ use std::time::Duration;
 
 use anyhow::Context;
 use cairn_cluster::network::tcp::TcpNetwork;
-use cairn_cluster::{Detection, Network};
+use cairn_cluster::{DetectorConfig, Network};
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
 use cairn_gateway::GatewayConfig;
 use cairn_gateway::tls::Tls;
-use cairn_journal::Shell;
-use cairn_journal::files::real::RealFiles;
-use cairn_lsm::{MemoryOverlays, Overlays, SledOverlays};
+use cairn_journal::WriterMode;
+use cairn_journal::files::real::RealFs;
+use cairn_lsm::{BTreeMemtableFactory, MemtableFactory, SledMemtableFactory};
 use cairn_metadata::SessionPolicy;
 use cairn_repair::RepairConfig;
 use tokio::io::AsyncReadExt as _;
@@ -30,30 +30,30 @@ use tokio::net::unix::pipe;
 use crate::config::cluster_file::{ClusterFile, ClusterFileError};
 use crate::config::credentials::Credentials;
 use crate::config::master_keys;
-use crate::config::node::{NodeConfig, Patience, Role};
+use crate::config::node::{NodeConfig, Role, Timeouts};
 use crate::config::node_tls::NodeTlsConfig;
-use crate::config::peer_secrets::Outdated;
+use crate::config::peer_secrets::OutdatedSecret;
 use crate::config::peers_file;
-use crate::config::state_dir::{RunningNode, nodes_path, tell_node, unless_full};
+use crate::config::state_dir::{RunningNode, ignore_disk_full, nodes_path, record_node};
 use crate::config::tls::{self, TlsConfig};
 use crate::console;
-use crate::environment::Parts;
-use crate::fault_injection::clock_skew::WrongClock;
+use crate::environment::Environment;
+use crate::fault_injection::clock_skew::SkewedClock;
 use crate::metrics;
-use crate::peers::secret_manager::Doorkeeper;
-use crate::peers::{GOSSIP_EVERY, Hearing};
-use crate::runtime::Assembly;
+use crate::peers::secret_manager::PeerSecretManager;
+use crate::peers::{GOSSIP_INTERVAL, MembershipProtocol};
+use crate::runtime::NodeRuntime;
 use crate::runtime::member::{MemberOptions, Roles};
-use crate::runtime::restart::{self, Again};
-use crate::runtime::standalone::Ending;
+use crate::runtime::restart::{self, RestartPolicy};
+use crate::runtime::standalone::ShutdownSignal;
 use crate::runtime::startup::Startup;
 
 /// How long to retry an address that is in use, and the delay between attempts.
-const ADDRESS_PATIENCE: Duration = Duration::from_secs(5);
-const ADDRESS_REST: Duration = Duration::from_millis(50);
+const BIND_TIMEOUT: Duration = Duration::from_secs(5);
+const BIND_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A grace period shorter than this indicates a development cluster.
-const HASTY: Duration = Duration::from_secs(60);
+const DEV_GRACE_MAX: Duration = Duration::from_secs(60);
 
 /// The options of `cairn node`.
 #[derive(Debug)]
@@ -67,39 +67,39 @@ pub struct NodeOptions {
     /// For tests: seconds to add to the wall clock.
     pub clock_ahead: u64,
     /// For tests: the highest state machine version that this node supports.
-    pub function: u8,
+    pub state_machine_version: u8,
     /// Shuts down when standard input closes.
-    pub until_input_ends: bool,
+    pub exit_on_stdin_close: bool,
 }
 
 /// Memtables are in memory, or in sled on machines with little memory.
-fn overlays(config: &NodeConfig) -> anyhow::Result<Arc<dyn Overlays>> {
+fn memtables(config: &NodeConfig) -> anyhow::Result<Arc<dyn MemtableFactory>> {
     Ok(match &config.memtable_dir {
-        None => Arc::new(MemoryOverlays),
-        Some(directory) => Arc::new(SledOverlays::discard_and_open(directory.clone())?),
+        None => Arc::new(BTreeMemtableFactory),
+        Some(directory) => Arc::new(SledMemtableFactory::discard_and_open(directory.clone())?),
     })
 }
 
 /// Runs until a shutdown signal or an unrecoverable failure.
 pub async fn run(args: NodeOptions) -> anyhow::Result<()> {
-    let mut ending = Ending::listen()?;
+    let mut signals = ShutdownSignal::install()?;
     let mut config = NodeConfig::read(&args.config)?;
     config.require_keys_outside_drives()?;
     let cluster = ClusterFile::read_if_present(&config.cluster)?;
     let cluster = cluster.ok_or_else(|| ClusterFileError::Missing { path: config.cluster.clone() })?;
     let master_keys = args.master_keys.as_deref().or(config.master_keys.as_deref());
     let master_keys = master_keys::read(master_keys, &config.drives)?;
-    let demanded = Credentials::from_environment()?;
-    let mut listener = listen(config.s3.filter(|_| config.has(Role::Gateway)), "serve S3").await?;
+    let env_root_key = Credentials::from_environment()?;
+    let mut listener = listen(config.s3.filter(|_| config.has_role(Role::Gateway)), "serve S3").await?;
     let s3 = listener.as_ref().map(TcpListener::local_addr).transpose()?;
-    let measured = listen(config.metrics, "serve metrics").await?;
-    let parts = Parts {
-        files: Arc::new(RealFiles),
-        overlays: overlays(&config)?,
+    let metrics_listener = listen(config.metrics, "serve metrics").await?;
+    let env = Environment {
+        files: Arc::new(RealFs),
+        memtables: memtables(&config)?,
         index_cache_mib: config.index_cache_mib,
-        clock: WrongClock::over(SystemClock::start(), Duration::from_secs(args.clock_ahead)),
+        clock: SkewedClock::wrap(SystemClock::start(), Duration::from_secs(args.clock_ahead)),
         entropy: SystemEntropy::shared(),
-        shell: Shell::Thread,
+        shell: WriterMode::Thread,
         log_retention: config.log_retention,
     };
     let tls = config.tls.as_ref().map(TlsConfig::open).transpose()?;
@@ -107,73 +107,76 @@ pub async fn run(args: NodeOptions) -> anyhow::Result<()> {
         None => TcpNetwork::shared(),
         Some(tls) => {
             // Runs for the lifetime of the process.
-            tokio::spawn(tls.clone().keep());
+            tokio::spawn(tls.clone().reload_periodically());
             tls.network()
         }
     };
-    let doorkeeper = Doorkeeper::new(&cluster, Some(config.cluster.clone()), parts.entropy.clone());
-    let keys = doorkeeper.keys();
-    let mut again = Again::default();
+    let peer_secrets = PeerSecretManager::new(&cluster, Some(config.cluster.clone()), env.entropy.clone());
+    let keys = peer_secrets.keys();
+    let mut restart_policy = RestartPolicy::default();
     let mut form = args.form;
-    let mut input = pin!(input_ends(args.until_input_ends));
+    let mut input = pin!(stdin_closed(args.exit_on_stdin_close));
     loop {
         let gateway = GatewayConfig { master_keys: master_keys.clone(), ..gateway_config(&config, tls.clone()) };
         let options = MemberOptions {
-            function: args.function,
+            state_machine_version: args.state_machine_version,
             ..member_options(
                 &config,
                 &cluster,
                 std::mem::take(&mut form),
-                (s3, &doorkeeper, &network),
-                demanded.clone(),
+                (s3, &peer_secrets, &network),
+                env_root_key.clone(),
             )
         };
         let (startup, printing) = (options.startup.clone(), options.startup.clone().print_slow_phases());
-        let starting = Assembly::join(parts.clone(), options, repair_config(&config.timeouts), gateway);
-        let assembly = tokio::select! {
+        let starting = NodeRuntime::join(env.clone(), options, repair_config(&config.timeouts), gateway);
+        let runtime = tokio::select! {
             biased;
-            () = ending.asked() => return Ok(()),
-            ended = &mut input => return Ok(ended?),
-            () = keys.outdated() => return Err(Outdated.into()),
-            assembly = starting => assembly?,
-            never = turn_away(listener.as_ref(), tls.clone(), startup) => match never {},
+            () = signals.received() => return Ok(()),
+            result = &mut input => return Ok(result?),
+            () = keys.outdated() => return Err(OutdatedSecret.into()),
+            runtime = starting => runtime?,
+            never = serve_not_ready(listener.as_ref(), tls.clone(), startup) => match never {},
         };
         drop(printing);
-        let _peers = config.state.clone().zip(assembly.members()).map(|(dir, members)| peers_file::keep(dir, members));
+        let _peers =
+            config.state.clone().zip(runtime.members()).map(|(dir, members)| peers_file::maintain(dir, members));
         // Record the address before serving: a client that gets a response may run a command next.
-        tell(&config, &assembly, s3)?;
-        let serving = listener.as_ref().map(restart::another).transpose()?.map(|listener| assembly.serve(listener));
+        announce_ready(&config, &runtime, s3)?;
+        let serving =
+            listener.as_ref().map(restart::duplicate_listener).transpose()?.map(|listener| runtime.serve(listener));
 
-        let (ended, failure, cut) = {
-            let mut telling = pin!(metrics::listener::told(measured.as_ref(), assembly.metrics()));
-            let (ended, failure): (anyhow::Result<()>, _) = tokio::select! {
-                () = ending.asked() => (Ok(()), None),
-                ended = &mut input => (ended.context("standard input"), None),
-                () = keys.outdated() => (Err(Outdated.into()), None),
-                failure = assembly.failed() => (Ok(()), Some(failure)),
-                dismissed = assembly.dismissed() => (Ok(()), Some(dismissed)),
-                never = &mut telling => match never {},
+        let (result, failure, aborted) = {
+            let mut metrics_server =
+                pin!(metrics::listener::serve_if_enabled(metrics_listener.as_ref(), runtime.metrics()));
+            let (result, failure): (anyhow::Result<()>, _) = tokio::select! {
+                () = signals.received() => (Ok(()), None),
+                result = &mut input => (result.context("standard input"), None),
+                () = keys.outdated() => (Err(OutdatedSecret.into()), None),
+                failure = runtime.failed() => (Ok(()), Some(failure)),
+                removed = runtime.removed() => (Ok(()), Some(removed)),
+                never = &mut metrics_server => match never {},
             };
             if failure.is_none() {
                 // Close the socket, so that new connections are refused instead of queued.
                 listener = None;
             }
-            let cut = tokio::select! {
-                cut = assembly.begin_shutdown(serving, failure.is_none(), ending.asked()) => cut,
-                never = &mut telling => match never {},
+            let aborted = tokio::select! {
+                aborted = runtime.begin_shutdown(serving, failure.is_none(), signals.received()) => aborted,
+                never = &mut metrics_server => match never {},
             };
-            (ended, failure, cut)
+            (result, failure, aborted)
         };
-        if cut > 0 {
-            console::notice(format_args!("closed {cut} connections whose requests did not finish in time"));
+        if aborted > 0 {
+            console::notice(format_args!("closed {aborted} connections whose requests did not finish in time"));
         }
         let Some(cause) = failure else {
-            let stopped = assembly.stop().await;
-            ended?;
+            let stopped = runtime.stop().await;
+            result?;
             return stopped;
         };
-        config.drives.extend(assembly.taken_in());
-        if !restart::roles_end(assembly.stop()).await || !again.after(&cause) {
+        config.drives.extend(runtime.added_drives());
+        if !restart::stopped_completely(runtime.stop()).await || !restart_policy.should_restart(&cause) {
             return Err(cause.into());
         }
         console::notice(format_args!("{cause}; restarting with the working drives"));
@@ -181,20 +184,20 @@ pub async fn run(args: NodeOptions) -> anyhow::Result<()> {
 }
 
 /// Binds `address`, if it is set. `purpose` completes the error message.
-async fn listen(address: Option<SocketAddr>, what: &str) -> anyhow::Result<Option<TcpListener>> {
+async fn listen(address: Option<SocketAddr>, purpose: &str) -> anyhow::Result<Option<TcpListener>> {
     let Some(address) = address else { return Ok(None) };
     let bound = bind(address).await;
-    Ok(Some(bound.with_context(|| format!("cannot {what} on {address}"))?))
+    Ok(Some(bound.with_context(|| format!("cannot {purpose} on {address}"))?))
 }
 
 /// Binds an address, retrying while it is in use: a killed predecessor releases it only after all its threads have
 /// exited.
 async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
-    let until = tokio::time::Instant::now() + ADDRESS_PATIENCE;
+    let deadline = tokio::time::Instant::now() + BIND_TIMEOUT;
     loop {
         match TcpListener::bind(address).await {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse && tokio::time::Instant::now() < until => {
-                tokio::time::sleep(ADDRESS_REST).await;
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && tokio::time::Instant::now() < deadline => {
+                tokio::time::sleep(BIND_RETRY_DELAY).await;
             }
             bound => return bound,
         }
@@ -206,17 +209,17 @@ fn gateway_config(config: &NodeConfig, tls: Option<Arc<Tls>>) -> GatewayConfig {
     GatewayConfig { signature_v2: config.signature_v2, tls, drain_delay, ..GatewayConfig::default() }
 }
 
-async fn turn_away(listener: Option<&TcpListener>, tls: Option<Arc<Tls>>, startup: Arc<Startup>) -> Infallible {
+async fn serve_not_ready(listener: Option<&TcpListener>, tls: Option<Arc<Tls>>, startup: Arc<Startup>) -> Infallible {
     match listener {
-        Some(listener) => not_ready::turn_away(listener, tls, startup).await,
+        Some(listener) => not_ready::serve_not_ready(listener, tls, startup).await,
         None => std::future::pending().await,
     }
 }
 
 /// If `enabled`, completes when standard input closes. It must be a pipe, because a blocking read on a thread would
 /// delay the exit.
-async fn input_ends(asked: bool) -> io::Result<()> {
-    if !asked {
+async fn stdin_closed(enabled: bool) -> io::Result<()> {
+    if !enabled {
         return std::future::pending().await;
     }
     let input = io::stdin().as_fd().try_clone_to_owned()?;
@@ -229,19 +232,19 @@ fn member_options(
     config: &NodeConfig,
     cluster: &ClusterFile,
     form: bool,
-    (s3, doorkeeper, network): (Option<SocketAddr>, &Arc<Doorkeeper>, &Arc<dyn Network>),
-    demanded: Option<Credentials>,
+    (s3, peer_secrets, network): (Option<SocketAddr>, &Arc<PeerSecretManager>, &Arc<dyn Network>),
+    env_root_key: Option<Credentials>,
 ) -> MemberOptions {
     let roles = Roles {
-        storage: config.has(Role::Storage),
-        metadata: config.has(Role::Metadata),
-        repair: config.has(Role::Repair),
+        storage: config.has_role(Role::Storage),
+        metadata: config.has_role(Role::Metadata),
+        repair: config.has_role(Role::Repair),
     };
     MemberOptions {
         dirs: config.drives.clone(),
         cluster: cluster.cluster,
         secret: cluster.secret.clone(),
-        doorkeeper: doorkeeper.clone(),
+        peer_secrets: peer_secrets.clone(),
         form,
         listen: config.listen,
         seeds: config.seeds.clone(),
@@ -249,42 +252,42 @@ fn member_options(
         tls: config.tls.is_some(),
         zone: config.zone.clone(),
         roles,
-        detection: Detection::new(GOSSIP_EVERY, config.timeouts.grace()),
+        detection: DetectorConfig::new(GOSSIP_INTERVAL, config.timeouts.grace()),
         sessions: session_policy(&config.timeouts),
-        function: cairn_state_machine::FUNCTION_VERSION,
-        hearing: Hearing::Gossip,
+        state_machine_version: cairn_state_machine::STATE_MACHINE_VERSION,
+        protocol: MembershipProtocol::Gossip,
         startup: Arc::default(),
         network: network.clone(),
-        demanded,
-        first_key: config.state.as_deref().and_then(Credentials::saved_in),
+        env_root_key,
+        saved_root_key: config.state.as_deref().and_then(Credentials::saved_in),
     }
 }
 
 /// A session is renewed at least six times per term, so that one lost renewal does not end it.
-fn session_policy(timeouts: &Patience) -> SessionPolicy {
+fn session_policy(timeouts: &Timeouts) -> SessionPolicy {
     let term = Duration::from_secs(timeouts.session_seconds);
-    let usual = SessionPolicy::default();
+    let default = SessionPolicy::default();
     SessionPolicy {
-        term,
-        renew_at_least: usual.renew_at_least.min(term / 6),
-        renew_at_most: usual.renew_at_most.min(term / 12),
+        timeout: term,
+        renew_interval_max: default.renew_interval_max.min(term / 6),
+        renew_interval_min: default.renew_interval_min.min(term / 12),
     }
 }
 
 /// A development cluster uses shorter intervals throughout.
-fn repair_config(timeouts: &Patience) -> RepairConfig {
-    let usual = if timeouts.grace() < HASTY { RepairConfig::for_dev() } else { RepairConfig::default() };
+fn repair_config(timeouts: &Timeouts) -> RepairConfig {
+    let default = if timeouts.grace() < DEV_GRACE_MAX { RepairConfig::for_dev() } else { RepairConfig::default() };
     RepairConfig {
-        unheard_grace: timeouts.grace(),
-        reshape_exposed_after: Duration::from_secs(timeouts.reencode_degraded_seconds),
-        reshape_rest_after: Duration::from_secs(timeouts.reencode_all_seconds),
-        ..usual
+        unseen_node_grace: timeouts.grace(),
+        critical_reshape_delay: Duration::from_secs(timeouts.reencode_degraded_seconds),
+        reshape_delay: Duration::from_secs(timeouts.reencode_all_seconds),
+        ..default
     }
 }
 
 /// Records the node in the state directory and prints that it is ready.
-fn tell(config: &NodeConfig, assembly: &Assembly, s3: Option<SocketAddr>) -> anyhow::Result<()> {
-    let (node, endpoint) = (assembly.node(), s3.map(|address| tls::endpoint(address, config.tls.is_some())));
+fn announce_ready(config: &NodeConfig, runtime: &NodeRuntime, s3: Option<SocketAddr>) -> anyhow::Result<()> {
+    let (node, endpoint) = (runtime.node(), s3.map(|address| tls::endpoint(address, config.tls.is_some())));
     if let Some(dir) = &config.state {
         let running = RunningNode {
             id: node.to_string(),
@@ -292,17 +295,17 @@ fn tell(config: &NodeConfig, assembly: &Assembly, s3: Option<SocketAddr>) -> any
             s3: endpoint.clone().unwrap_or_default(),
             certificate: config.tls.as_ref().map(|tls| tls.certificate.clone()),
         };
-        unless_full(dir, tell_node(dir, running, assembly.credentials()))
+        ignore_disk_full(dir, record_node(dir, running, runtime.credentials()))
             .with_context(|| nodes_path(dir).display().to_string())?;
     }
     let serves = endpoint.map_or_else(|| "runs".to_owned(), |endpoint| format!("serves S3 on {endpoint}"));
     let mut out = std::io::stdout().lock();
     // Ignore errors: the parent process may have closed the pipe.
-    let said = writeln!(out, "node {node} {serves}").and_then(|()| {
-        assembly.notices().iter().try_for_each(|notice| writeln!(out, "  note  {notice}"))?;
+    let written = writeln!(out, "node {node} {serves}").and_then(|()| {
+        runtime.notices().iter().try_for_each(|notice| writeln!(out, "  note  {notice}"))?;
         out.flush()
     });
-    if let Err(error) = said {
+    if let Err(error) = written {
         tracing::debug!(%error, "cannot write to standard output");
     }
     Ok(())

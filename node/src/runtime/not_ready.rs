@@ -27,21 +27,21 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use crate::admin::status::quorum::{LocalState, report_body};
-use crate::runtime::startup::{Opened, Phase, Startup};
+use crate::runtime::startup::{Phase, StartingNode, Startup};
 
 /// The most connections at a time. One more displaces the oldest connection of the source address that has the most.
 const CONNECTIONS_MAX: usize = 256;
 
-const HEAD_PATIENCE: Duration = Duration::from_secs(5);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Delay after a failed accept.
-const ACCEPT_REST: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// How long a connection may last, including a TLS handshake and a probe of the other nodes.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves until dropped.
-pub async fn turn_away(listener: &TcpListener, tls: Option<Arc<Tls>>, startup: Arc<Startup>) -> Infallible {
+pub async fn serve_not_ready(listener: &TcpListener, tls: Option<Arc<Tls>>, startup: Arc<Startup>) -> Infallible {
     let slots = Slots::new(CONNECTIONS_MAX);
     let mut connections = JoinSet::new();
     loop {
@@ -49,15 +49,15 @@ pub async fn turn_away(listener: &TcpListener, tls: Option<Arc<Tls>>, startup: A
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
-                tokio::time::sleep(ACCEPT_REST).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
         while connections.try_join_next().is_some() {}
-        let serving = serve(stream, tls.clone(), startup.clone());
+        let serving = serve_connection(stream, tls.clone(), startup.clone());
         connections.spawn(slots.run(peer.ip().into(), async move {
             if let Err(error) =
-                tokio::time::timeout(CONNECTION_TIMEOUT, serving).await.unwrap_or_else(|late| Err(late.into()))
+                tokio::time::timeout(CONNECTION_TIMEOUT, serving).await.unwrap_or_else(|elapsed| Err(elapsed.into()))
             {
                 tracing::debug!(%error, "a connection failed during startup");
             }
@@ -65,7 +65,7 @@ pub async fn turn_away(listener: &TcpListener, tls: Option<Arc<Tls>>, startup: A
     }
 }
 
-async fn serve(
+async fn serve_connection(
     stream: TcpStream,
     tls: Option<Arc<Tls>>,
     startup: Arc<Startup>,
@@ -84,7 +84,7 @@ async fn serve(
         }
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_PATIENCE).keep_alive(false);
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).keep_alive(false);
     builder.http2().max_concurrent_streams(1);
     match tls {
         None => builder.serve_connection(TokioIo::new(stream), service).into_owned().await,
@@ -96,25 +96,28 @@ async fn serve(
 }
 
 /// The response to a diagnostic request; none if the cluster probably has a leader, because then other nodes know more.
-async fn diagnose(opened: &Opened, head: &request::Parts, bodiless: bool) -> Option<diagnostics::Response> {
-    let Opened { node, outlook, drives, own, sealer, clock } = opened;
-    let around = SignatureContext { bodiless, region: None, now: clock.wall() };
-    let caller = diagnostics::authenticate(head, around, &node.local_rows(), sealer);
+async fn diagnose(opened: &StartingNode, head: &request::Parts, bodiless: bool) -> Option<diagnostics::Response> {
+    let StartingNode { node, cluster_view, drives, local_drives, sealer, clock } = opened;
+    let context = SignatureContext { bodiless, region: None, now: clock.wall() };
+    let caller = diagnostics::authenticate(head, context, &node.local_rows(), sealer);
     match caller {
         LocalCaller::Root => {}
-        _ if !is_formed(node) => return None,
+        _ if !is_bootstrapped(node) => return None,
         LocalCaller::Unverified if head.headers.contains_key(header::AUTHORIZATION) => return None,
         LocalCaller::Rejected | LocalCaller::Unverified => return Some(diagnostics::denied()),
     }
     let has_leader = |nodes: &[Node]| node.status().leader.is_some() || nodes.iter().any(Node::is_alive);
-    match (LocalState { node, outlook, drives, own, clock: &**clock, ready: false }).report().await {
+    match (LocalState { node, outlook: cluster_view, drives, own: local_drives, clock: &**clock, ready: false })
+        .report()
+        .await
+    {
         Ok(report) if !report.quorum.is_lost() && has_leader(&report.nodes) => None,
         report => Some(diagnostics::reported(report_body(report))),
     }
 }
 
 /// Whether the local rows contain the cluster, and with it a root key. Those of a node that is joining do not yet.
-fn is_formed(node: &MetadataNode) -> bool {
+fn is_bootstrapped(node: &MetadataNode) -> bool {
     matches!(ClusterRow::get(&node.local_rows(), &()), Ok(Some(_)))
 }
 
@@ -123,12 +126,12 @@ fn starting(phase: &Phase) -> Response<Full<Bytes>> {
         "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<Error><Code>ServiceUnavailable</Code><Message>{}</Message></Error>",
         phase.message()
     );
-    let mut answer = Response::new(Full::new(Bytes::from(document)));
-    *answer.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
-    let headers = answer.headers_mut();
+    let mut response = Response::new(Full::new(Bytes::from(document)));
+    *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+    let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/xml"));
     headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
-    answer
+    response
 }
 
 #[cfg(test)]
@@ -149,7 +152,7 @@ mod tests {
             text
         };
         tokio::select! {
-            never = turn_away(&listener, None, Arc::default()) => match never {},
+            never = serve_not_ready(&listener, None, Arc::default()) => match never {},
             text = client => {
                 assert!(text.starts_with("HTTP/1.1 503") && text.contains("<Code>ServiceUnavailable</Code>"), "{text}");
                 assert!(text.to_lowercase().contains("connection: close"), "{text}");

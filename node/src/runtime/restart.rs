@@ -20,21 +20,21 @@ use cairn_storage_node::DirError;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 
-use crate::runtime::shutdown::LeftBehind;
+use crate::runtime::shutdown::ShutdownTimeouts;
 
 /// Do not restart again if the previous restart was less than this long ago.
-const LIFE_LEAST: Duration = Duration::from_secs(30);
+const RESTART_INTERVAL_MIN: Duration = Duration::from_secs(30);
 
 /// How long to wait for a directory lock, which the last reader of a closed drive may still hold.
-const LOCKS_MAX: Duration = Duration::from_secs(5);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-const LOCKS_REST: Duration = Duration::from_millis(50);
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Why serving stopped.
 #[derive(Debug)]
-pub enum Ended {
+pub enum StopReason {
     /// A shutdown signal arrived.
-    Asked,
+    Signal,
     /// A failure requires a restart.
     Failed(Failed),
 }
@@ -44,47 +44,47 @@ pub enum Ended {
 pub struct Failed {
     pub cause: NodeFailure,
     /// The directories of drives added since startup, which are not in the configuration yet.
-    pub taken_in: Vec<PathBuf>,
+    pub added_drives: Vec<PathBuf>,
 }
 
 /// Decides whether to restart in process.
 #[derive(Debug, Default)]
-pub struct Again {
+pub struct RestartPolicy {
     last: Option<Instant>,
 }
 
-impl Again {
+impl RestartPolicy {
     /// Whether to restart after this failure. Call it once for each failure.
-    pub fn after(&mut self, cause: &NodeFailure) -> bool {
+    pub fn should_restart(&mut self, cause: &NodeFailure) -> bool {
         let now = Instant::now();
-        let mends = match cause {
+        let recoverable = match cause {
             NodeFailure::Log(_) | NodeFailure::Rows { .. } => true,
             // An entry that this release cannot apply would fail again.
             NodeFailure::Entry { .. } | NodeFailure::Raft(_) => false,
         };
-        let soon = self.last.is_some_and(|last| now.duration_since(last) < LIFE_LEAST);
-        if mends && !soon {
+        let too_soon = self.last.is_some_and(|last| now.duration_since(last) < RESTART_INTERVAL_MIN);
+        if recoverable && !too_soon {
             self.last = Some(now);
         }
-        mends && !soon
+        recoverable && !too_soon
     }
 }
 
 /// Waits for the components to stop, ignoring errors caused by the original failure. Returns false if one was
 /// abandoned: it may hold the directory locks forever, so the process must exit.
-pub async fn roles_end(ending: impl Future<Output = anyhow::Result<()>>) -> bool {
-    let Err(error) = ending.await else { return true };
+pub async fn stopped_completely(stopping: impl Future<Output = anyhow::Result<()>>) -> bool {
+    let Err(error) = stopping.await else { return true };
     tracing::info!(error = format!("{error:#}"), "errors while stopping for a restart");
-    !error.is::<LeftBehind>()
+    !error.is::<ShutdownTimeouts>()
 }
 
 /// Retries `open` while a directory is still locked by this process or a killed predecessor.
-pub async fn patiently<T>(open: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let until = Instant::now() + LOCKS_MAX;
+pub async fn retry_while_locked<T>(open: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         match open() {
-            Err(error) if matches!(error.downcast_ref(), Some(DirError::Locked(_))) && Instant::now() < until => {
-                tokio::time::sleep(LOCKS_REST).await;
+            Err(error) if matches!(error.downcast_ref(), Some(DirError::Locked(_))) && Instant::now() < deadline => {
+                tokio::time::sleep(LOCK_RETRY_DELAY).await;
             }
             opened => return opened,
         }
@@ -92,9 +92,9 @@ pub async fn patiently<T>(open: impl Fn() -> anyhow::Result<T>) -> anyhow::Resul
 }
 
 /// Duplicates a listener. While no copy accepts connections, they wait in the kernel's queue.
-pub fn another(listener: &TcpListener) -> io::Result<TcpListener> {
-    let same = listener.as_fd().try_clone_to_owned()?;
-    TcpListener::from_std(std::net::TcpListener::from(same))
+pub fn duplicate_listener(listener: &TcpListener) -> io::Result<TcpListener> {
+    let descriptor = listener.as_fd().try_clone_to_owned()?;
+    TcpListener::from_std(std::net::TcpListener::from(descriptor))
 }
 
 #[cfg(test)]
@@ -104,21 +104,21 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn restarts_are_rate_limited() {
         let log = || NodeFailure::Log("two of three drives are gone".into());
-        let mut again = Again::default();
-        assert!(!again.after(&NodeFailure::Entry { index: 7, reason: "from a later release".into() }));
-        assert!(again.after(&log()));
-        assert!(!again.after(&log()), "no second restart within the interval");
-        tokio::time::advance(LIFE_LEAST).await;
-        assert!(again.after(&log()));
+        let mut policy = RestartPolicy::default();
+        assert!(!policy.should_restart(&NodeFailure::Entry { index: 7, reason: "from a later release".into() }));
+        assert!(policy.should_restart(&log()));
+        assert!(!policy.should_restart(&log()), "no second restart within the interval");
+        tokio::time::advance(RESTART_INTERVAL_MIN).await;
+        assert!(policy.should_restart(&log()));
     }
 
     #[tokio::test]
     async fn connection_waits_between_two_listeners() {
-        let kept = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = kept.local_addr().unwrap();
-        drop(another(&kept).unwrap());
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        drop(duplicate_listener(&listener).unwrap());
         let client = tokio::net::TcpStream::connect(address).await.unwrap();
-        let next = another(&kept).unwrap();
+        let next = duplicate_listener(&listener).unwrap();
         let (_, peer) = next.accept().await.unwrap();
         assert_eq!(peer, client.local_addr().unwrap());
     }

@@ -20,11 +20,11 @@ use cairn_state_machine::{Operation, Outcome, RowSource};
 use minicbor::bytes::ByteVec;
 
 use crate::config::credentials::Credentials;
-use crate::drives::locked::Rooms;
+use crate::drives::locked::LockedDrives;
 use crate::drives::raft_identity::FIRST_VOTER;
 use crate::drives::topology::new_drive;
-use crate::environment::Parts;
-use crate::runtime::metadata_store::Core;
+use crate::environment::Environment;
+use crate::runtime::metadata_store::MetadataStore;
 
 /// How often a node without a usable root key checks whether another node has set one.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -33,35 +33,35 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Debug, Clone, Default)]
 pub struct RootKeySources {
     /// From the environment. It replaces the root key in the log.
-    pub demanded: Option<Credentials>,
+    pub from_env: Option<Credentials>,
     /// From `credentials.json`. It is used only if the log has no root key that can be decrypted.
     pub saved: Option<Credentials>,
 }
 
 /// Waits until the metadata is ready, bootstrapping the cluster in `zone` if it is new, and returns the root key in
 /// force.
-pub async fn settle(
-    parts: &Parts,
-    core: &Core,
-    rooms: &Rooms,
-    RootKeySources { demanded, saved }: RootKeySources,
+pub async fn resolve(
+    env: &Environment,
+    store: &MetadataStore,
+    locked: &LockedDrives,
+    RootKeySources { from_env, saved }: RootKeySources,
     zone: String,
 ) -> anyhow::Result<Credentials> {
-    let sealer = SecretCipher::new(rooms.secret().expose());
-    match core.node.ready().await {
+    let sealer = SecretCipher::new(locked.secret().expose());
+    match store.node.ready().await {
         Ok(()) => {}
-        Err(StartError::NotFormed) => {
-            let key = demanded.clone().or(saved.clone()).unwrap_or_else(|| Credentials::draw(&*parts.entropy));
-            core.node.form(form(parts, rooms, (&sealer, &key), zone)?).await?;
-            core.node.ready().await?;
+        Err(StartError::NotInitialized) => {
+            let key = from_env.clone().or(saved.clone()).unwrap_or_else(|| Credentials::generate(&*env.entropy));
+            store.node.bootstrap(bootstrap_operation(env, locked, (&sealer, &key), zone)?).await?;
+            store.node.ready().await?;
         }
         Err(error) => return Err(error.into()),
     }
-    let client = core.node.client(SessionKind::Gateway).await?;
+    let client = store.node.client(SessionKind::Gateway).await?;
     let known = decryptable_root_keys(&client.read().await?, &sealer)?;
-    let credentials = match (demanded, known.first(), saved) {
+    let credentials = match (from_env, known.first(), saved) {
         (Some(key), ..) if known == [key.clone()] => key,
-        (Some(key), ..) | (None, None, Some(key)) => replace(parts, &client, &sealer, key, known).await?,
+        (Some(key), ..) | (None, None, Some(key)) => replace(env, &client, &sealer, key, known).await?,
         (None, Some(key), _) => key.clone(),
         (None, None, None) => wait_for_root_key(&client, &sealer).await?,
     };
@@ -71,7 +71,7 @@ pub async fn settle(
 
 /// Makes `key` the only root key that this cluster secret can decrypt.
 async fn replace(
-    parts: &Parts,
+    env: &Environment,
     client: &Client,
     sealer: &SecretCipher,
     key: Credentials,
@@ -80,18 +80,19 @@ async fn replace(
     if known.is_empty() {
         tracing::warn!(access_key = key.access_key, "no root key can be decrypted with this cluster file: setting one");
     }
-    if client.covered().is_some() {
+    if client.read_only().is_some() {
         anyhow::bail!(
             "the root key cannot be set while the operation log is read-only: restore the missing drives, or start with \
              the original cluster.json and root key, or continue with --without"
         );
     }
-    let sealed = sealer.encrypt(&key.access_key, &key.secret_key, &*parts.entropy)?;
-    let put = Operation::PutAccessKey { id: key.access_key.clone(), sealed_secret: ByteVec::from(sealed), root: true };
+    let encrypted = sealer.encrypt(&key.access_key, &key.secret_key, &*env.entropy)?;
+    let put =
+        Operation::PutAccessKey { id: key.access_key.clone(), encrypted_secret: ByteVec::from(encrypted), root: true };
     let others = known.into_iter().filter(|other| other.access_key != key.access_key);
     let removals = others.map(|other| Operation::RemoveAccessKey { id: other.access_key });
     for outcome in client.propose(std::iter::once(put).chain(removals).collect()).await? {
-        if let Outcome::Refused(refusal) = outcome {
+        if let Outcome::Rejected(refusal) = outcome {
             anyhow::bail!("the root key cannot be replaced: {refusal}");
         }
     }
@@ -112,20 +113,20 @@ async fn wait_for_root_key(client: &Client, sealer: &SecretCipher) -> anyhow::Re
     }
 }
 
-fn form(
-    parts: &Parts,
-    rooms: &Rooms,
+fn bootstrap_operation(
+    env: &Environment,
+    locked: &LockedDrives,
     (sealer, key): (&SecretCipher, &Credentials),
     zone: String,
 ) -> anyhow::Result<Operation> {
-    Ok(Operation::Form {
-        cluster: rooms.cluster(),
-        node: rooms.node(),
+    Ok(Operation::Bootstrap {
+        cluster: locked.cluster(),
+        node: locked.node(),
         zone,
-        drives: rooms.dirs().iter().map(|dir| new_drive(dir)).collect(),
-        standard: Geometry::standard_for(rooms.dirs().len()),
+        drives: locked.dirs().iter().map(|dir| new_drive(dir)).collect(),
+        standard: Geometry::standard_for(locked.dirs().len()),
         access_key: key.access_key.clone(),
-        sealed_secret: ByteVec::from(sealer.encrypt(&key.access_key, &key.secret_key, &*parts.entropy)?),
+        encrypted_secret: ByteVec::from(sealer.encrypt(&key.access_key, &key.secret_key, &*env.entropy)?),
         voter: FIRST_VOTER,
     })
 }
@@ -138,7 +139,7 @@ fn decryptable_root_keys(rows: &impl RowSource, sealer: &SecretCipher) -> anyhow
     })?;
     let mut known = Vec::new();
     for (access_key, row) in roots {
-        match sealer.decrypt(&access_key, &row.sealed_secret) {
+        match sealer.decrypt(&access_key, &row.encrypted_secret) {
             Ok(secret) => known.push(Credentials { access_key, secret_key: secret.to_string() }),
             Err(DecryptSecretError::Invalid { .. }) => {}
             Err(error @ DecryptSecretError::Newer { .. }) => return Err(error.into()),

@@ -11,16 +11,16 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::credentials::Credentials;
 use crate::config::key_files;
-use crate::config::state_dir::{RunningNode, nodes_path, read_nodes, spare_nodes_path, unless_full, write_nodes};
+use crate::config::state_dir::{RunningNode, ignore_disk_full, nodes_path, read_nodes, spare_nodes_path, write_nodes};
 use crate::config::tls;
 use crate::console;
 use crate::metrics;
-use crate::runtime::Assembly;
-use crate::runtime::restart::{self, Ended, Failed};
+use crate::runtime::NodeRuntime;
+use crate::runtime::restart::{self, Failed, StopReason};
 
 /// An address or the state directory cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum PlaceError {
+pub enum EndpointError {
     /// The address is in use or not local.
     #[error("cannot listen on {address}: {source}")]
     Listen { address: SocketAddr, source: std::io::Error },
@@ -32,19 +32,19 @@ pub enum PlaceError {
 /// SIGINT and SIGTERM. The handlers are installed first, so that a signal sent right after the banner still causes a
 /// graceful shutdown.
 #[derive(Debug)]
-pub struct Ending {
+pub struct ShutdownSignal {
     interrupt: Signal,
     terminate: Signal,
 }
 
-impl Ending {
+impl ShutdownSignal {
     /// Installs the handlers.
-    pub fn listen() -> std::io::Result<Self> {
+    pub fn install() -> std::io::Result<Self> {
         Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
     }
 
     /// Waits for the next signal.
-    pub async fn asked(&mut self) {
+    pub async fn received(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
@@ -54,7 +54,7 @@ impl Ending {
 
 /// The sockets and the state directory of a server. They outlive in-process restarts.
 #[derive(Debug)]
-pub struct Place {
+pub struct Endpoints {
     /// The S3 listener. `None` during shutdown, so that new connections are refused instead of queued.
     pub listener: Option<TcpListener>,
     pub address: SocketAddr,
@@ -64,9 +64,9 @@ pub struct Place {
     pub state: PathBuf,
 }
 
-impl Place {
+impl Endpoints {
     /// Binds the S3 address and, if it is set, the metrics address.
-    pub async fn take(listen: SocketAddr, metrics: Option<SocketAddr>, state: &Path) -> Result<Self, PlaceError> {
+    pub async fn bind(listen: SocketAddr, metrics: Option<SocketAddr>, state: &Path) -> Result<Self, EndpointError> {
         let (listener, address) = bind(listen).await?;
         let metrics = match metrics {
             Some(metrics) => Some(bind(metrics).await?),
@@ -76,13 +76,13 @@ impl Place {
     }
 
     /// Creates the state directory with mode 0700.
-    pub fn make_directory(&self) -> Result<(), PlaceError> {
-        let made = key_files::create_directory(&self.state, 0o700);
-        made.map_err(|source| PlaceError::Directory { path: self.state.clone(), source })
+    pub fn create_state_dir(&self) -> Result<(), EndpointError> {
+        let created = key_files::create_directory(&self.state, 0o700);
+        created.map_err(|source| EndpointError::Directory { path: self.state.clone(), source })
     }
 }
 
-impl Drop for Place {
+impl Drop for Endpoints {
     /// Removes `nodes.json` only now, so that commands still find the address during an in-process restart.
     fn drop(&mut self) {
         let is_own = |nodes: Vec<RunningNode>| nodes.iter().any(|node| node.pid == std::process::id());
@@ -94,11 +94,11 @@ impl Drop for Place {
     }
 }
 
-async fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr), PlaceError> {
-    let failed = |source| PlaceError::Listen { address, source };
+async fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr), EndpointError> {
+    let failed = |source| EndpointError::Listen { address, source };
     let listener = TcpListener::bind(address).await.map_err(failed)?;
-    let taken = listener.local_addr().map_err(failed)?;
-    Ok((listener, taken))
+    let bound = listener.local_addr().map_err(failed)?;
+    Ok((listener, bound))
 }
 
 /// Prints a line if the handle is not dropped within a second. A task of its own, because opening drives blocks the caller.
@@ -112,87 +112,88 @@ pub fn print_if_slow() -> AbortOnDropHandle<()> {
 /// Serves until a shutdown signal or a failure that requires a restart. `drives` describes the drives in the banner.
 /// After a failure the sockets stay open, and new connections wait for the restart.
 pub async fn serve(
-    assembly: Assembly,
-    place: &mut Place,
-    ending: &mut Ending,
+    runtime: NodeRuntime,
+    endpoints: &mut Endpoints,
+    signals: &mut ShutdownSignal,
     drives: &str,
     warnings: &[String],
-) -> anyhow::Result<Ended> {
-    let Place { listener, address, metrics, state } = place;
+) -> anyhow::Result<StopReason> {
+    let Endpoints { listener, address, metrics, state } = endpoints;
     let (address, state) = (*address, state.as_path());
-    if Credentials::read(state).ok().flatten().as_ref() != Some(assembly.credentials()) {
-        assembly.credentials().write(state)?;
+    if Credentials::read(state).ok().flatten().as_ref() != Some(runtime.credentials()) {
+        runtime.credentials().write(state)?;
     }
-    let certificate = assembly.gateway().tls().map(|tls| tls.files().certificate.clone());
+    let certificate = runtime.gateway().tls().map(|tls| tls.files().certificate.clone());
     let endpoint = tls::endpoint(address, certificate.is_some());
-    let here =
-        RunningNode { id: assembly.node().to_string(), pid: std::process::id(), s3: endpoint.clone(), certificate };
-    unless_full(state, write_nodes(state, &[here]))
-        .map_err(|source| PlaceError::Directory { path: nodes_path(state), source })?;
+    let entry =
+        RunningNode { id: runtime.node().to_string(), pid: std::process::id(), s3: endpoint.clone(), certificate };
+    ignore_disk_full(state, write_nodes(state, &[entry]))
+        .map_err(|source| EndpointError::Directory { path: nodes_path(state), source })?;
     // Serve only after the address is recorded: a client that gets a response may run a command next.
-    let serving = listener.as_ref().map(restart::another).transpose()?.map(|listener| assembly.serve(listener));
-    let measured = metrics.as_ref().map(|(_, address)| *address);
-    greet(&Greeting { state, endpoint: &endpoint, address, measured, drives }, &assembly, warnings);
+    let serving =
+        listener.as_ref().map(restart::duplicate_listener).transpose()?.map(|listener| runtime.serve(listener));
+    let metrics_endpoint = metrics.as_ref().map(|(_, address)| *address);
+    print_banner(&Banner { state, endpoint: &endpoint, address, metrics_endpoint, drives }, &runtime, warnings);
 
-    let (failure, cut) = {
-        let measured = metrics.as_ref().map(|(listener, _)| listener);
-        let mut telling = pin!(metrics::listener::told(measured, assembly.metrics()));
+    let (failure, aborted) = {
+        let metrics_endpoint = metrics.as_ref().map(|(listener, _)| listener);
+        let mut metrics_server = pin!(metrics::listener::serve_if_enabled(metrics_endpoint, runtime.metrics()));
         let failure = tokio::select! {
-            () = ending.asked() => None,
-            failure = assembly.failed() => Some(failure),
-            never = &mut telling => match never {},
+            () = signals.received() => None,
+            failure = runtime.failed() => Some(failure),
+            never = &mut metrics_server => match never {},
         };
         console::notice("waiting for running requests to finish");
         if failure.is_none() {
             *listener = None;
         }
-        let cut = tokio::select! {
-            cut = assembly.begin_shutdown(serving, failure.is_none(), ending.asked()) => cut,
-            never = &mut telling => match never {},
+        let aborted = tokio::select! {
+            aborted = runtime.begin_shutdown(serving, failure.is_none(), signals.received()) => aborted,
+            never = &mut metrics_server => match never {},
         };
-        (failure, cut)
+        (failure, aborted)
     };
-    if cut > 0 {
-        console::notice(format_args!("closed {cut} connections whose requests did not finish in time"));
+    if aborted > 0 {
+        console::notice(format_args!("closed {aborted} connections whose requests did not finish in time"));
     }
-    let taken_in = assembly.taken_in();
+    let added_drives = runtime.added_drives();
     match &failure {
-        None => assembly.stop().await?,
-        Some(_) if restart::roles_end(assembly.stop()).await => {}
+        None => runtime.stop().await?,
+        Some(_) if restart::stopped_completely(runtime.stop()).await => {}
         Some(cause) => return Err(cause.clone().into()),
     }
-    Ok(failure.map_or(Ended::Asked, |cause| Ended::Failed(Failed { cause, taken_in })))
+    Ok(failure.map_or(StopReason::Signal, |cause| StopReason::Failed(Failed { cause, added_drives })))
 }
 
 /// The locations shown in the startup banner.
-struct Greeting<'a> {
+struct Banner<'a> {
     state: &'a Path,
     endpoint: &'a str,
     address: SocketAddr,
-    measured: Option<SocketAddr>,
+    metrics_endpoint: Option<SocketAddr>,
     drives: &'a str,
 }
 
-fn greet(greeting: &Greeting<'_>, assembly: &Assembly, warnings: &[String]) {
-    let &Greeting { state, endpoint, address, measured, drives } = greeting;
-    let standard = assembly.standard();
+fn print_banner(banner: &Banner<'_>, runtime: &NodeRuntime, warnings: &[String]) {
+    let &Banner { state, endpoint, address, metrics_endpoint, drives } = banner;
+    let standard = runtime.standard_geometry();
     console::print(format_args!("Cairn {} serves S3 on {endpoint}", env!("CARGO_PKG_VERSION")));
-    console::print(format_args!("  drives       {} {drives}", assembly.drive_count()));
+    console::print(format_args!("  drives       {} {drives}", runtime.drive_count()));
     console::print(format_args!("  coding       {standard}: any {} of them may be lost", standard.m()));
-    if let Some(measured) = measured {
-        console::print(format_args!("  metrics      http://{measured}/metrics"));
+    if let Some(metrics_endpoint) = metrics_endpoint {
+        console::print(format_args!("  metrics      http://{metrics_endpoint}/metrics"));
     }
-    let key = assembly.credentials();
+    let key = runtime.credentials();
     if std::io::stdout().is_terminal() {
         console::print(format_args!("  access key   {}", key.access_key));
         console::print(format_args!("  secret key   {}", key.secret_key));
     } else {
         console::print(format_args!("  credentials  {}", Credentials::path_in(state).display()));
     }
-    for notice in assembly.notices().iter().chain(warnings) {
+    for notice in runtime.notices().iter().chain(warnings) {
         console::print(format_args!("  note         {notice}"));
     }
-    if !address.ip().is_loopback() && assembly.gateway().tls().is_none() {
+    if !address.ip().is_loopback() && runtime.gateway().tls().is_none() {
         console::print(format_args!(
             "  WARNING      {address} is not loopback and there is no TLS: traffic can be read on the network"
         ));

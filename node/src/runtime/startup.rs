@@ -9,8 +9,8 @@ use cairn_metadata::MetadataNode;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::console;
-use crate::drives::local::OwnDrives;
-use crate::peers::view::Outlook;
+use crate::drives::local::LocalDrives;
+use crate::peers::view::ClusterView;
 
 /// How often the phase is checked for a message.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,25 +32,25 @@ pub enum Phase {
     /// A member id, which only a cluster with a quorum can assign.
     Admission,
     /// A leader, and the entries that it has missed.
-    Quorum(Arc<Opened>),
+    Quorum(Arc<StartingNode>),
 }
 
 /// A node whose log is open and that does not serve yet.
-pub struct Opened {
+pub struct StartingNode {
     /// Its log and rows.
     pub node: MetadataNode,
     /// Its connections to the other nodes.
-    pub outlook: Outlook,
+    pub cluster_view: ClusterView,
     /// The drives that it has connected to so far.
     pub drives: Arc<Drives>,
     /// Its own drives.
-    pub own: Arc<OwnDrives>,
+    pub local_drives: Arc<LocalDrives>,
     /// Decrypts the secrets of access keys.
     pub sealer: SecretCipher,
     pub clock: Arc<dyn Clock>,
 }
 
-impl core::fmt::Debug for Opened {
+impl core::fmt::Debug for StartingNode {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         f.write_str("Opened(..)")
     }

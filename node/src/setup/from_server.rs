@@ -7,24 +7,24 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use cairn_journal::files::Files;
-use cairn_journal::files::real::RealFiles;
-use cairn_storage_node::enlistment::Progress;
-use cairn_storage_node::{DirError, DriveDir, Enlistment, Membership};
+use cairn_journal::files::FileSystem;
+use cairn_journal::files::real::RealFs;
+use cairn_storage_node::member_record::MemberStage;
+use cairn_storage_node::{DirError, DriveDir, MemberRecord, RaftMember};
 
 use crate::config::cluster_file::{ClusterFile, ClusterFileError};
 use crate::config::file::FileError;
 use crate::config::key_files;
 use crate::config::node::NodeConfig;
-use crate::config::state_dir::{CLUSTER, NODE};
-use crate::drives::discovery::{self, StartError};
+use crate::config::state_dir::{CLUSTER_FILE, NODE_FILE};
+use crate::drives::discovery::{self, DiscoveryError};
 use crate::drives::raft_identity::FIRST_VOTER;
 use crate::setup::{self, CreatedFile, NodeSetup, SetupOptions};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConversionError {
     #[error(transparent)]
-    Start(#[from] StartError),
+    Start(#[from] DiscoveryError),
     #[error(transparent)]
     Dir(#[from] DirError),
     /// All drives are required; one left out could later start as the old standalone server.
@@ -53,15 +53,15 @@ pub enum ConversionError {
 
 /// Converts the drives. `state` is the server's state directory. It can be repeated after an interruption.
 pub fn run(options: &SetupOptions, paths: &[PathBuf], state: &Path) -> Result<NodeSetup, ConversionError> {
-    let files = RealFiles::shared();
+    let files = RealFs::shared();
     let mut drives = Vec::new();
     for path in paths {
         let failed = |source| ConversionError::File { path: path.clone(), source };
         drives.push(std::path::absolute(path).map_err(failed)?);
     }
-    let found = discovery::look(&*files, &drives, false)?;
-    if let Some(without) = found.without.into_iter().next() {
-        return Err(ConversionError::Unusable { path: without.path, why: without.why });
+    let found = discovery::discover(&*files, &drives, false)?;
+    if let Some(without) = found.skipped.into_iter().next() {
+        return Err(ConversionError::Unusable { path: without.path, why: without.reason });
     }
     let dirs = open(&files, &drives)?;
     let failed = |path: &Path| {
@@ -69,25 +69,25 @@ pub fn run(options: &SetupOptions, paths: &[PathBuf], state: &Path) -> Result<No
         move |source| ConversionError::File { path, source }
     };
     let config = setup::config(options, drives, vec![options.listen])?;
-    let file = ClusterFile::read_if_present(&state.join(CLUSTER))?;
+    let file = ClusterFile::read_if_present(&state.join(CLUSTER_FILE))?;
     let file = file.filter(|file| file.cluster == dirs[0].identity().cluster);
     let file = file.ok_or_else(|| ConversionError::NoClusterFile { state: state.to_owned() })?;
     key_files::create_directory(&options.dir, 0o750).map_err(failed(&options.dir))?;
     let dir = std::path::absolute(&options.dir).map_err(failed(&options.dir))?;
-    let (cluster, node) = (dir.join(CLUSTER), dir.join(NODE));
+    let (cluster, node) = (dir.join(CLUSTER_FILE), dir.join(NODE_FILE));
     match ClusterFile::read_if_present(&cluster)? {
         Some(known) if known != file => return Err(ConversionError::OtherCluster { path: cluster }),
         Some(_) => {}
         None => file.write(&cluster)?,
     }
-    let text = config.to_text().map_err(|error| failed(&node)(std::io::Error::other(error)))?;
+    let text = config.to_toml().map_err(|error| failed(&node)(std::io::Error::other(error)))?;
     std::fs::write(&node, text).map_err(failed(&node))?;
     // Validate the configuration before the irreversible step.
     NodeConfig::read(&node)?;
     // From here on, the drives cannot be started as a standalone server.
-    let membership = Some(Membership { member: FIRST_VOTER, progress: Progress::Member });
+    let membership = Some(RaftMember { member: FIRST_VOTER, progress: MemberStage::Member });
     for dir in &dirs {
-        dir.enlist(Enlistment { generation: 1, membership })?;
+        dir.set_member_record(MemberRecord { generation: 1, membership })?;
     }
     let identity = dirs[0].identity();
     Ok(NodeSetup {
@@ -104,11 +104,11 @@ pub fn run(options: &SetupOptions, paths: &[PathBuf], state: &Path) -> Result<No
 }
 
 /// Opens and locks the drives. Fails if they have already been started as a cluster node.
-fn open(files: &Arc<dyn Files>, drives: &[PathBuf]) -> Result<Vec<DriveDir>, ConversionError> {
+fn open(files: &Arc<dyn FileSystem>, drives: &[PathBuf]) -> Result<Vec<DriveDir>, ConversionError> {
     let mut dirs = Vec::new();
     for path in drives {
         let dir = DriveDir::open(files.clone(), path)?;
-        let record = dir.enlistment()?;
+        let record = dir.member_record()?;
         if record.membership.is_some() && record.generation > 1 {
             return Err(ConversionError::Node { path: path.clone() });
         }

@@ -8,35 +8,35 @@ use std::sync::Arc;
 
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
-use cairn_journal::Shell;
-use cairn_journal::files::real::RealFiles;
-use cairn_lsm::MemoryOverlays;
-use cairn_storage_node::enlistment::Progress;
-use cairn_storage_node::{Enlistment, Formation, Membership};
+use cairn_journal::WriterMode;
+use cairn_journal::files::real::RealFs;
+use cairn_lsm::BTreeMemtableFactory;
+use cairn_storage_node::member_record::MemberStage;
+use cairn_storage_node::{Formation, MemberRecord, RaftMember};
 
 use crate::config::cluster_file::ClusterFile;
 use crate::config::credentials::Credentials;
-use crate::config::log_retention::History;
-use crate::drives::locked::Rooms;
+use crate::config::log_retention::LogRetention;
+use crate::drives::locked::LockedDrives;
 use crate::drives::raft_identity::FIRST_VOTER;
-use crate::environment::Parts;
+use crate::environment::Environment;
 use crate::setup::{self, CreatedFile, NodeDir, NodeSetup, SetupError, SetupOptions};
 
 /// Creates the node. It can be repeated after an interruption.
 pub fn run(options: &SetupOptions, drives: &[PathBuf]) -> Result<NodeSetup, SetupError> {
-    let parts = Parts {
-        files: RealFiles::shared(),
-        overlays: Arc::new(MemoryOverlays),
+    let parts = Environment {
+        files: RealFs::shared(),
+        memtables: Arc::new(BTreeMemtableFactory),
         index_cache_mib: None,
         clock: SystemClock::start(),
         entropy: SystemEntropy::shared(),
-        shell: Shell::Thread,
-        log_retention: History::default(),
+        shell: WriterMode::Thread,
+        log_retention: LogRetention::default(),
     };
     let node_dir = NodeDir::new(&options.dir)?;
     let drives = setup::absolute_paths(drives)?;
     let config = setup::config(options, drives.clone(), vec![options.listen])?;
-    config.check().map_err(SetupError::InvalidConfig)?;
+    config.validate().map_err(SetupError::InvalidConfig)?;
     let existing = node_dir.cluster()?;
     let known = setup::inspect_drives(&*parts.files, &drives, existing.as_ref().map(|cluster| cluster.cluster))?;
     if let Some((path, _)) = known.into_iter().find(|(_, identity)| identity.state == Formation::Formed) {
@@ -45,17 +45,17 @@ pub fn run(options: &SetupOptions, drives: &[PathBuf]) -> Result<NodeSetup, Setu
     let key = match (Credentials::from_environment()?, Credentials::read(node_dir.path())?) {
         (Some(from_environment), _) => from_environment,
         (None, Some(known)) => known,
-        (None, None) => Credentials::draw(&*parts.entropy),
+        (None, None) => Credentials::generate(&*parts.entropy),
     };
-    let cluster = existing.unwrap_or_else(|| ClusterFile::draw(&*parts.entropy));
+    let cluster = existing.unwrap_or_else(|| ClusterFile::generate(&*parts.entropy));
     let cluster_path = node_dir.write_cluster(&cluster)?;
     // Save the root key first: a key that exists only in the log would lock the operator out.
     key.write(node_dir.path())?;
-    let rooms = Rooms::open_node(&parts, &drives, cluster.cluster, &cluster.secret);
+    let rooms = LockedDrives::open_node(&parts, &drives, cluster.cluster, &cluster.secret);
     let rooms = rooms.map_err(|error| SetupError::Drives(format!("{error:#}")))?;
-    let membership = Some(Membership { member: FIRST_VOTER, progress: Progress::Founding });
+    let membership = Some(RaftMember { member: FIRST_VOTER, progress: MemberStage::Founding });
     for dir in rooms.dirs() {
-        dir.enlist(Enlistment { generation: 1, membership })?;
+        dir.set_member_record(MemberRecord { generation: 1, membership })?;
     }
     let path = node_dir.write_node(&config)?;
     Ok(NodeSetup {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use cairn_cluster::{ConnectionKey, Network, Pool};
 use cairn_core::NodeId;
 use cairn_core::entropy::SystemEntropy;
-use cairn_journal::files::real::RealFiles;
+use cairn_journal::files::real::RealFs;
 use cairn_storage_node::DriveDir;
 
 use crate::config::cluster_file::ClusterFile;
@@ -16,24 +16,24 @@ use crate::config::file::FileError;
 use crate::config::join_token::{JoinToken, SEEDS_MAX};
 use crate::config::node::NodeConfig;
 use crate::config::node_tls;
-use crate::config::state_dir::NODE;
-use crate::peers::node_info::{self, Introduction};
+use crate::config::state_dir::NODE_FILE;
+use crate::peers::node_info::{self, NodeInfoResponse};
 use crate::setup::{self, CreatedFile, NodeDir, NodeSetup, SetupError, SetupOptions};
 
 /// Creates the node's files. It can be repeated after an interruption.
 pub async fn run(options: &SetupOptions, drives: &[PathBuf], token: JoinToken) -> Result<NodeSetup, SetupError> {
-    let files = RealFiles::shared();
+    let files = RealFs::shared();
     let node_dir = NodeDir::new(&options.dir)?;
     let JoinToken { cluster, mut seeds } = token;
     let drives = setup::absolute_paths(drives)?;
     let config = setup::config(options, drives.clone(), Vec::new())?;
-    config.check().map_err(SetupError::InvalidConfig)?;
+    config.validate().map_err(SetupError::InvalidConfig)?;
     let known = setup::inspect_drives(&*files, &drives, Some(cluster.cluster))?;
     for (path, _) in &known {
         // Opening fails if another process uses the drive.
         DriveDir::open(files.clone(), path)?;
     }
-    let info = contact_cluster(&cluster, &seeds, node_tls::way(config.node_tls.as_ref())?).await?;
+    let info = contact_cluster(&cluster, &seeds, node_tls::connect_network(config.node_tls.as_ref())?).await?;
     if let Some((path, identity)) = known.first()
         && let Some(node) = info.nodes.iter().find(|node| node.alive && node.node == identity.node)
     {
@@ -72,15 +72,15 @@ pub(super) async fn contact_cluster(
     cluster: &ClusterFile,
     seeds: &[SocketAddr],
     network: Arc<dyn Network>,
-) -> Result<Introduction, SetupError> {
+) -> Result<NodeInfoResponse, SetupError> {
     let entropy = SystemEntropy::shared();
-    let key = ConnectionKey::derive(cluster.passes.newest().expose(), cluster.cluster);
+    let key = ConnectionKey::derive(cluster.peer_secrets.newest().expose(), cluster.cluster);
     // A temporary id. The node generates its own when it starts.
     let temporary_id = NodeId(entropy.next_u64().max(1));
     let pool = Pool::new(temporary_id, key, network, entropy);
     let mut errors = Vec::new();
     for &seed in seeds {
-        match node_info::ask(&pool, seed).await {
+        match node_info::request(&pool, seed).await {
             Ok(info) => return Ok(info),
             Err(error) => errors.push(error.to_string()),
         }
@@ -90,10 +90,10 @@ pub(super) async fn contact_cluster(
 
 /// Creates a join token from the files of the node in `dir`.
 pub fn token(dir: &Path) -> Result<String, TokenError> {
-    if !dir.join(NODE).exists() {
+    if !dir.join(NODE_FILE).exists() {
         return Err(TokenError::NoNode(dir.to_owned()));
     }
-    let config = NodeConfig::read(&dir.join(NODE))?;
+    let config = NodeConfig::read(&dir.join(NODE_FILE))?;
     let mut seeds = vec![config.listen];
     seeds.extend(config.seeds.iter().filter(|seed| **seed != config.listen));
     let token = JoinToken { cluster: ClusterFile::read(&config.cluster)?, seeds };

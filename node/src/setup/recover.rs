@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 
 use cairn_core::entropy::SystemEntropy;
-use cairn_journal::files::real::RealFiles;
+use cairn_journal::files::real::RealFs;
 use cairn_storage_node::DriveDir;
 
 use crate::config::cluster_file::ClusterFile;
@@ -16,27 +16,28 @@ use crate::setup::{self, CreatedFile, NodeDir, NodeSetup, SetupError, SetupOptio
 
 /// Writes the files. It can be repeated after an interruption.
 pub fn run(options: &SetupOptions, drives: &[PathBuf]) -> Result<NodeSetup, SetupError> {
-    let files = RealFiles::shared();
+    let files = RealFs::shared();
     let node_dir = NodeDir::new(&options.dir)?;
     let drives = setup::absolute_paths(drives)?;
     let config = setup::config(options, drives.clone(), vec![options.listen])?;
-    config.check().map_err(SetupError::InvalidConfig)?;
+    config.validate().map_err(SetupError::InvalidConfig)?;
     // Holding the locks refuses drives that a running process uses.
     let dirs = drives.iter().map(|path| DriveDir::open(files.clone(), path)).collect::<Result<Vec<_>, _>>()?;
     let identity = dirs[0].identity();
     setup::inspect_drives(&*files, &drives, Some(identity.cluster))?;
-    if dirs[0].enlistment()?.membership.is_none() {
+    if dirs[0].member_record()?.membership.is_none() {
         let path = drives[0].display();
         return Err(SetupError::Drives(format!("{path} is not the drive of a cluster node: start `cairn server`")));
     }
     // A leftover credentials.json is not reused: it may hold a root key that was rotated since.
-    let key = Credentials::from_environment()?.unwrap_or_else(|| Credentials::draw(&SystemEntropy));
+    let key = Credentials::from_environment()?.unwrap_or_else(|| Credentials::generate(&SystemEntropy));
     let restored = node_dir.cluster()?.filter(|file| file.cluster == identity.cluster);
     let purpose = match restored {
         Some(_) => "cluster id and secret (unchanged)",
         None => "cluster id and a new secret: existing access keys cannot be decrypted",
     };
-    let cluster = restored.unwrap_or_else(|| ClusterFile::begin(identity.cluster, ClusterSecret::draw(&SystemEntropy)));
+    let cluster =
+        restored.unwrap_or_else(|| ClusterFile::new(identity.cluster, ClusterSecret::generate(&SystemEntropy)));
     let cluster_path = node_dir.write_cluster(&cluster)?;
     key.write(node_dir.path())?;
     let path = node_dir.write_node(&config)?;

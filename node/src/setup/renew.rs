@@ -3,8 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
-use cairn_journal::files::real::RealFiles;
-use cairn_storage_node::{DriveDir, Inspect};
+use cairn_journal::files::real::RealFs;
+use cairn_storage_node::{DirState, DriveDir};
 use serde::Serialize;
 
 use crate::config::cluster_file::ClusterFile;
@@ -12,7 +12,7 @@ use crate::config::file::FileError;
 use crate::config::join_token::JoinToken;
 use crate::config::node::NodeConfig;
 use crate::config::node_tls;
-use crate::config::state_dir::NODE;
+use crate::config::state_dir::NODE_FILE;
 use crate::setup::SetupError;
 use crate::setup::join;
 
@@ -37,7 +37,7 @@ pub struct Renewed {
 
 /// Verifies the token against the cluster, then writes its secret to the cluster file of the node in `dir`.
 pub async fn run(dir: &Path, token: &str) -> Result<Renewed, RenewError> {
-    let path = dir.join(NODE);
+    let path = dir.join(NODE_FILE);
     let config = NodeConfig::read(&path)?;
     let known = ClusterFile::read_if_present(&config.cluster).map_err(SetupError::from)?;
     let token = JoinToken::decode(token).map_err(SetupError::from)?;
@@ -49,7 +49,7 @@ pub async fn run(dir: &Path, token: &str) -> Result<Renewed, RenewError> {
             config.require_keys_outside_drives().map_err(SetupError::from)?;
             for path in &config.drives {
                 // A drive that cannot be inspected is reported when the node starts.
-                if let Ok(Inspect::Drive { identity, .. }) = DriveDir::inspect(&RealFiles, path)
+                if let Ok(DirState::Drive { identity, .. }) = DriveDir::inspect(&RealFs, path)
                     && identity.cluster != token.cluster.cluster
                 {
                     return Err(RenewError::OtherCluster(identity.cluster));
@@ -57,13 +57,15 @@ pub async fn run(dir: &Path, token: &str) -> Result<Renewed, RenewError> {
             }
         }
     }
-    let network = node_tls::way(config.node_tls.as_ref()).map_err(SetupError::from)?;
+    let network = node_tls::connect_network(config.node_tls.as_ref()).map_err(SetupError::from)?;
     let mut seeds = token.seeds;
     seeds.extend(config.seeds.iter().filter(|seed| **seed != config.listen));
     join::contact_cluster(&token.cluster, &seeds, network).await?;
-    let newest = token.cluster.passes.newest().clone();
+    let newest = token.cluster.peer_secrets.newest().clone();
     let renewed = match known {
-        Some(_) => ClusterFile::update(&config.cluster, |file| file.passes.renew(newest, file.cluster)).map(drop),
+        Some(_) => {
+            ClusterFile::update(&config.cluster, |file| file.peer_secrets.replace_all(newest, file.cluster)).map(drop)
+        }
         None => token.cluster.write(&config.cluster),
     };
     renewed.map_err(SetupError::from)?;

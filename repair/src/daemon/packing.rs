@@ -5,72 +5,72 @@
 //! reached, writers then erasure-code small objects themselves.
 
 use cairn_state_machine::Row;
-use cairn_state_machine::rows::repair::RepairWishesRow;
+use cairn_state_machine::rows::repair::RepairSettingsRow;
 use tokio_util::sync::CancellationToken;
 
 use super::failed;
-use crate::compact::Rewriter;
 use crate::error::RepairError;
-use crate::execute::rewrite;
-use crate::jobs::JobKind;
+use crate::execute::compact::RewriteContext;
+use crate::execute::pack;
 use crate::lease;
+use crate::status::jobs::JobKind;
 
 /// Polls for work until the daemon stops.
-pub(super) async fn pack(writer: Rewriter) {
-    let Rewriter { meter, config, stop, .. } = &writer;
-    let mut look = tokio::time::interval(config.rewrite_interval);
-    look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+pub(super) async fn pack(context: RewriteContext) {
+    let RewriteContext { status, config, stop, .. } = &context;
+    let mut ticker = tokio::time::interval(config.pack_interval);
+    ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            _ = look.tick() => {}
+            _ = ticker.tick() => {}
         }
-        let packed = while_it_helps(
+        let packed = repeat_until_idle(
             stop,
-            || pack_a_stripe(&writer),
+            || pack_one_stripe(&context),
             |extents| {
-                meter.update(|progress| progress.extents_packed += extents);
+                status.update(|progress| progress.extents_packed += extents);
             },
         );
         if let Err(error) = packed.await {
-            failed(meter, &error);
-            look.reset_after(config.retry_delay);
+            failed(status, &error);
+            ticker.reset_after(config.retry_delay);
         }
     }
 }
 
 /// Packs one stripe if this daemon holds the lease and repair is not paused.
-async fn pack_a_stripe(writer: &Rewriter) -> Result<u64, RepairError> {
-    let Rewriter { stripes, meter, clock, .. } = writer;
-    if !lease::holds(&stripes.client)? {
+async fn pack_one_stripe(context: &RewriteContext) -> Result<u64, RepairError> {
+    let RewriteContext { stripes, status, clock, .. } = context;
+    if !lease::is_held(&stripes.client)? {
         return Ok(0);
     }
     let rows = stripes.client.read_stale();
-    let paused = RepairWishesRow::get(&rows, &())?.unwrap_or_default().paused;
-    meter.jobs().plan(JobKind::Pack, rewrite::due(&rows)?, clock.elapsed());
+    let paused = RepairSettingsRow::get(&rows, &())?.unwrap_or_default().paused;
+    status.jobs().set_remaining(JobKind::Pack, pack::due(&rows)?, clock.elapsed());
     drop(rows);
     if paused {
         return Ok(0);
     }
-    let packed = rewrite::rewrite(stripes, meter).await?;
+    let packed = pack::pack_stripe(stripes, status).await?;
     if packed.chunks > 0 {
-        meter.jobs().did(JobKind::Pack, packed, clock.elapsed());
+        status.jobs().record_done(JobKind::Pack, packed, clock.elapsed());
     }
     Ok(packed.chunks)
 }
 
 /// Repeats a step and reports its progress until there is nothing left to do. A stop request waits for at most one
 /// step.
-async fn while_it_helps<F: Future<Output = Result<u64, RepairError>>>(
+async fn repeat_until_idle<F: Future<Output = Result<u64, RepairError>>>(
     stop: &CancellationToken,
     mut step: impl FnMut() -> F,
-    mut tell: impl FnMut(u64),
+    mut on_progress: impl FnMut(u64),
 ) -> Result<(), RepairError> {
     while !stop.is_cancelled() {
         match step().await? {
             0 => break,
-            done => tell(done),
+            done => on_progress(done),
         }
     }
     Ok(())
@@ -86,7 +86,7 @@ mod tests {
     async fn stop_takes_effect_between_steps() {
         let stop = CancellationToken::new();
         let mut steps = 0;
-        let endless = while_it_helps(
+        let endless = repeat_until_idle(
             &stop,
             || std::future::ready(Ok(1)),
             |_| {
@@ -103,15 +103,15 @@ mod tests {
     #[tokio::test]
     async fn repetition_ends_when_a_step_is_idle_or_fails() {
         let stop = CancellationToken::new();
-        let (mut left, mut told) = (4, Vec::new());
+        let (mut left, mut reported) = (4, Vec::new());
         let step = || {
             left -= 1;
             std::future::ready(Ok(left))
         };
-        while_it_helps(&stop, step, |done| told.push(done)).await.unwrap();
-        assert_eq!(told, [3, 2, 1]);
+        repeat_until_idle(&stop, step, |done| reported.push(done)).await.unwrap();
+        assert_eq!(reported, [3, 2, 1]);
         let nowhere = || RepairError::NoDrive(StripeId(WriteId::from_bytes([0; 16])));
-        let failing = while_it_helps(&stop, || std::future::ready(Err(nowhere())), |_| panic!("nothing was done"));
+        let failing = repeat_until_idle(&stop, || std::future::ready(Err(nowhere())), |_| panic!("nothing was done"));
         assert!(matches!(failing.await, Err(RepairError::NoDrive(_))));
     }
 }

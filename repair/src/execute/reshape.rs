@@ -13,25 +13,25 @@
 use bytes::Bytes;
 use cairn_core::StripeId;
 use cairn_core::stripe::LARGE_BLOCK_BYTES;
-use cairn_erasure::{ChunkPlace, StripePlaces, read_toc};
-use cairn_placement::{Packing, PendingExtent, Placed, Stripes};
+use cairn_erasure::{ChunkLocation, StripePlacement, read_toc};
+use cairn_placement::{Packing, PendingExtent, StripePlacer, UncommittedStripe};
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::stripe::{StripeLiveRow, StripeRow};
 use cairn_state_machine::{Operation, Outcome, Row, RowSource};
 use futures::StreamExt;
 use futures::future::try_join_all;
 
-use crate::census::damaged;
 use crate::error::RepairError;
-use crate::moments::Moment;
+use crate::execute::failpoints::Failpoint;
 use crate::plan::Reshape;
+use crate::scan::damaged;
 
 /// Number of stripes of a batch read concurrently.
-const READS_AT_ONCE: usize = 8;
+const READ_CONCURRENCY_MAX: usize = 8;
 
 /// The result of re-encoding a batch.
 #[derive(Debug, Default)]
-pub struct Reshaped {
+pub struct ReshapeResult {
     /// Number of stripes whose live extents have moved.
     pub stripes: u64,
     /// Number of extents moved.
@@ -43,8 +43,8 @@ pub struct Reshaped {
 }
 
 /// Re-encodes a batch of stripes into one.
-pub async fn reshape(stripes: &Stripes, batch: &[Reshape]) -> Reshaped {
-    let mut reshaped = Reshaped::default();
+pub async fn reshape(stripes: &StripePlacer, batch: &[Reshape]) -> ReshapeResult {
+    let mut reshaped = ReshapeResult::default();
     if let Err(error) = try_reshape(stripes, batch, &mut reshaped).await {
         reshaped.failures.push(error);
     }
@@ -52,22 +52,28 @@ pub async fn reshape(stripes: &Stripes, batch: &[Reshape]) -> Reshaped {
 }
 
 /// A live extent and the stripe that it was read from.
-struct Leaving {
+struct SourceExtent {
     from: StripeId,
     extent: PendingExtent,
 }
 
-async fn try_reshape(stripes: &Stripes, batch: &[Reshape], reshaped: &mut Reshaped) -> Result<(), RepairError> {
+async fn try_reshape(
+    stripes: &StripePlacer,
+    batch: &[Reshape],
+    reshaped: &mut ReshapeResult,
+) -> Result<(), RepairError> {
     let Some(first) = batch.first() else { return Ok(()) };
     let view = stripes.client.read().await?;
-    let mut leaving: Vec<Leaving> = Vec::new();
+    let mut sources: Vec<SourceExtent> = Vec::new();
     let planned: Vec<StripeId> = batch.iter().map(|reshape| reshape.stripe).collect();
-    let mut read = futures::stream::iter(planned).map(|stripe| gather(stripes, &view, stripe)).buffered(READS_AT_ONCE);
-    while let Some(living) = read.next().await {
-        match living {
-            Ok(living) if !living.is_empty() => {
+    let mut read = futures::stream::iter(planned)
+        .map(|stripe| read_live_extents(stripes, &view, stripe))
+        .buffered(READ_CONCURRENCY_MAX);
+    while let Some(live) = read.next().await {
+        match live {
+            Ok(live) if !live.is_empty() => {
                 reshaped.stripes += 1;
-                leaving.extend(living);
+                sources.extend(live);
             }
             // All its extents were deleted after it was planned.
             Ok(_) => {}
@@ -77,16 +83,16 @@ async fn try_reshape(stripes: &Stripes, batch: &[Reshape], reshaped: &mut Reshap
     drop(read);
     // The data is in memory now, so garbage collection may proceed.
     drop(view);
-    if leaving.is_empty() {
+    if sources.is_empty() {
         return Ok(());
     }
-    Moment::ExtentsRead.comes();
+    Failpoint::ExtentsRead.hit();
     let packing = match first.row.shape.block_bytes {
-        LARGE_BLOCK_BYTES if leaving.len() == 1 => Packing::Large,
+        LARGE_BLOCK_BYTES if sources.len() == 1 => Packing::Large,
         _ => Packing::Packed,
     };
     let (from, pending): (Vec<StripeId>, Vec<PendingExtent>) =
-        leaving.into_iter().map(|leaving| (leaving.from, leaving.extent)).unzip();
+        sources.into_iter().map(|sources| (sources.from, sources.extent)).unzip();
     let placed = match place(stripes, first, packing, &pending).await {
         Ok(placed) => placed,
         Err(error) => {
@@ -100,7 +106,7 @@ async fn try_reshape(stripes: &Stripes, batch: &[Reshape], reshaped: &mut Reshap
         moves.map(|(from, (extent, offset))| Operation::MoveExtent { extent, from: Some(from), stripe, offset });
     let operations = operations.collect();
     let outcomes = stripes.commit(&mut [placed], operations).await.inspect_err(|_| reshaped.stripes = 0)?;
-    Moment::ExtentsMoved.comes();
+    Failpoint::ExtentsMoved.hit();
     for (pending, _) in pending.iter().zip(&outcomes).filter(|(_, outcome)| **outcome == Outcome::Done) {
         reshaped.extents += 1;
         reshaped.bytes += pending.data.len() as u64;
@@ -110,19 +116,19 @@ async fn try_reshape(stripes: &Stripes, batch: &[Reshape], reshaped: &mut Reshap
 
 /// Writes the new stripe durably and verifies it (invariant 10).
 async fn place(
-    stripes: &Stripes,
+    stripes: &StripePlacer,
     planned: &Reshape,
     packing: Packing,
     pending: &[PendingExtent],
-) -> Result<Placed, RepairError> {
-    let placed = stripes.place_in(planned.row.profile(), planned.to, packing, pending).await?;
+) -> Result<UncommittedStripe, RepairError> {
+    let placed = stripes.place_with_geometry(planned.row.profile(), planned.to, packing, pending).await?;
     read_back(stripes, &placed).await?;
     Ok(placed)
 }
 
 /// Reads every chunk back from its drive (invariant 10).
-pub(crate) async fn read_back(stripes: &Stripes, placed: &Placed) -> Result<(), RepairError> {
-    Moment::StripeWritten.comes();
+pub(crate) async fn read_back(stripes: &StripePlacer, placed: &UncommittedStripe) -> Result<(), RepairError> {
+    Failpoint::StripeWritten.hit();
     try_join_all(placed.chunks().map(|(drive, chunk)| async move {
         match stripes.drives.get(drive)?.read_back(chunk).await {
             Ok(_) => Ok(()),
@@ -133,22 +139,23 @@ pub(crate) async fn read_back(stripes: &Stripes, placed: &Placed) -> Result<(), 
         }
     }))
     .await?;
-    Moment::StripeReadBack.comes();
+    Failpoint::StripeReadBack.hit();
     Ok(())
 }
 
 /// Reads a stripe's live extents: those in its table of contents that the rows still locate in it.
-async fn gather(
-    stripes: &Stripes,
+async fn read_live_extents(
+    stripes: &StripePlacer,
     rows: &(impl RowSource + Sync),
     stripe: StripeId,
-) -> Result<Vec<Leaving>, RepairError> {
+) -> Result<Vec<SourceExtent>, RepairError> {
     let Some(row) = StripeRow::get(rows, &stripe)? else { return Ok(Vec::new()) };
     let undecodable = |what: String| RepairError::Undecodable { stripe, what };
-    let places = row.positions.iter().map(|placed| ChunkPlace { drive: placed.drive, write: placed.write }).collect();
-    let places = StripePlaces { id: stripe, shape: row.shape, positions: places };
+    let places =
+        row.positions.iter().map(|placed| ChunkLocation { drive: placed.drive, write: placed.write }).collect();
+    let places = StripePlacement { id: stripe, shape: row.shape, positions: places };
     let parts = stripes.reader.read(&places, 0..row.shape.data_bytes()).await;
-    let data = whole(parts.map_err(|error| undecodable(error.to_string()))?);
+    let data = concat(parts.map_err(|error| undecodable(error.to_string()))?);
     let toc = read_toc(stripe, &data).map_err(|error| undecodable(error.to_string()))?;
     let mut living = Vec::with_capacity(toc.len());
     for entry in toc {
@@ -167,7 +174,7 @@ async fn gather(
         let Some(bytes) = bytes else {
             return Err(undecodable(format!("its table of contents places {:?} outside the stripe", entry.extent)));
         };
-        living.push(Leaving {
+        living.push(SourceExtent {
             from: stripe,
             extent: PendingExtent {
                 id: Some(entry.extent),
@@ -182,14 +189,14 @@ async fn gather(
     }
     let counted = StripeLiveRow::get(rows, &stripe)?.map_or(0, |live| live.extents as usize);
     if counted != living.len() {
-        return Err(RepairError::Unnamed { stripe, counted, named: living.len() });
+        return Err(RepairError::IncompleteToc { stripe, counted, listed: living.len() });
     }
     Ok(living)
 }
 
-fn whole(parts: Vec<Bytes>) -> Bytes {
+fn concat(parts: Vec<Bytes>) -> Bytes {
     match <[Bytes; 1]>::try_from(parts) {
-        Ok([whole]) => whole,
+        Ok([concat]) => concat,
         Err(parts) => Bytes::from(parts.concat()),
     }
 }

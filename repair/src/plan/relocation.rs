@@ -3,7 +3,7 @@
 use cairn_core::{DriveId, StripeId};
 use cairn_state_machine::rows::stripe::StripeRow;
 
-use crate::jobs::JobKind;
+use crate::status::jobs::JobKind;
 
 /// Maximum relocations per plan. They run after all rebuilds, so a long list would become stale.
 pub const PLAN_RELOCATIONS_MAX: usize = 4 * 1024;
@@ -16,7 +16,7 @@ pub struct Relocation {
     /// Its row at planning time, which is the expected value for the compare-and-set.
     pub row: StripeRow,
     /// The positions, in the order in which they move.
-    pub positions: Vec<Leaving>,
+    pub positions: Vec<PositionMove>,
     /// The job that the work is counted toward.
     pub job: JobKind,
 }
@@ -24,13 +24,13 @@ pub struct Relocation {
 impl Relocation {
     /// The memory needed if a chunk's own drive fails and it must be decoded.
     pub fn memory_bytes(&self) -> u64 {
-        super::one_decoded(&self.row)
+        super::decode_memory_bytes(&self.row)
     }
 }
 
 /// The move of one position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Leaving {
+pub struct PositionMove {
     /// The position within the stripe.
     pub position: u8,
     /// The target drive, or `None` to let the ring choose.

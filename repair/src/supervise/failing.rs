@@ -8,91 +8,91 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cairn_core::{ChunkStore, DriveId, Drives, Elapsed, NodeId};
+use cairn_core::{ChunkStore, DriveId, Drives, MonotonicTime, NodeId};
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use futures::future::join_all;
 
-use super::{NodeStanding, Standings};
-use crate::pace::elsewhere::Elsewhere;
+use super::{LivenessMap, NodeLiveness};
+use crate::throttle::peers::RepairPeers;
 
 /// A drive is readable if one of `SAMPLE_CHUNKS` chunks is. They are spread over the first `SAMPLE_RANGE`, since one
 /// bad area may cover adjacent chunks.
-const CHUNKS: usize = 4;
-const AMONG: usize = 1024;
+const SAMPLE_CHUNKS: usize = 4;
+const SAMPLE_RANGE: usize = 1024;
 
 /// Number of probes per grace period.
-const LOOKS: u32 = 10;
+const PROBES_PER_GRACE: u32 = 10;
 
 /// Since when each failing drive has been unreadable.
 #[derive(Debug, Default)]
-pub(super) struct Failing {
-    since: BTreeMap<DriveId, Elapsed>,
+pub(super) struct FailingDrives {
+    since: BTreeMap<DriveId, MonotonicTime>,
     /// Lost drives on live nodes that are readable again.
-    back: BTreeSet<DriveId>,
-    looked: Option<Elapsed>,
+    recovered: BTreeSet<DriveId>,
+    probed_at: Option<MonotonicTime>,
     /// Whether the last call probed the drives. No drive is declared lost on an older observation.
     fresh: bool,
 }
 
-impl Failing {
+impl FailingDrives {
     /// If a probe is due, checks the drives of live nodes that are lost, or in use but not writable. The `own` node
     /// needs no reachability check.
-    pub(super) async fn look(
+    pub(super) async fn probe(
         &mut self,
         drives: &Drives,
         rows: &BTreeMap<DriveId, DriveRow>,
-        standings: &Standings,
-        (own, elsewhere): (NodeId, Option<&dyn Elsewhere>),
-        (patience, grace): (Duration, Duration),
-        now: Elapsed,
+        liveness: &LivenessMap,
+        (own, peers): (NodeId, Option<&dyn RepairPeers>),
+        (timeout, grace): (Duration, Duration),
+        now: MonotonicTime,
     ) {
-        self.fresh = self.looked.is_none_or(|looked| now.since(looked) >= grace / LOOKS);
+        self.fresh = self.probed_at.is_none_or(|probed_at| now.since(probed_at) >= grace / PROBES_PER_GRACE);
         if !self.fresh {
             return;
         }
-        let lives = rows.iter().filter(|(_, row)| standings.get(&row.node) == Some(&NodeStanding::Alive));
-        let asked = lives.map(|(&drive, row)| async move {
+        let on_live_nodes = rows.iter().filter(|(_, row)| liveness.get(&row.node) == Some(&NodeLiveness::Alive));
+        let probes = on_live_nodes.map(|(&drive, row)| async move {
             let used = match row.state {
                 DriveState::Active | DriveState::Draining => true,
                 DriveState::Lost => false,
                 DriveState::Removed => return None,
             };
-            let reads = match drives.get(drive) {
-                Ok(store) => (used && store.writable().is_ok()) || can_be_read(&*store, patience).await,
+            let readable = match drives.get(drive) {
+                Ok(store) => (used && store.writable().is_ok()) || is_readable(&*store, timeout).await,
                 // Its node does not have the drive.
                 Err(_) => false,
             };
             if used
-                && !reads
+                && !readable
                 && row.node != own
-                && let Some(nodes) = elsewhere
-                && !nodes.reaches(row.node).await
+                && let Some(nodes) = peers
+                && !nodes.is_reachable(row.node).await
             {
                 return None;
             }
-            (used != reads).then_some((drive, used))
+            (used != readable).then_some((drive, used))
         });
-        let found: Vec<(DriveId, bool)> = join_all(asked).await.into_iter().flatten().collect();
+        let found: Vec<(DriveId, bool)> = join_all(probes).await.into_iter().flatten().collect();
         self.since.retain(|drive, _| found.contains(&(*drive, true)));
-        self.back.clear();
+        self.recovered.clear();
         for (drive, used) in found {
             if used {
                 self.since.entry(drive).or_insert(now);
             } else {
-                self.back.insert(drive);
+                self.recovered.insert(drive);
             }
         }
-        self.looked = Some(now);
+        self.probed_at = Some(now);
     }
 
     /// Restarts a drive's timer.
-    pub(super) fn forget(&mut self, drive: DriveId) {
+    pub(super) fn reset(&mut self, drive: DriveId) {
         self.since.remove(&drive);
-        self.back.remove(&drive);
+        self.recovered.remove(&drive);
     }
 
-    pub(super) fn back(&self) -> &BTreeSet<DriveId> {
-        &self.back
+    pub(super) fn recovered(&self) -> &BTreeSet<DriveId> {
+        &self.recovered
     }
 
     /// All unreadable drives.
@@ -101,23 +101,23 @@ impl Failing {
     }
 
     /// The drives that have been unreadable for at least `grace`.
-    pub(super) fn longer_than(&self, grace: Duration, now: Elapsed) -> BTreeSet<DriveId> {
-        let long = |since: Elapsed| self.fresh && now.since(since) >= grace;
+    pub(super) fn longer_than(&self, grace: Duration, now: MonotonicTime) -> BTreeSet<DriveId> {
+        let long = |since: MonotonicTime| self.fresh && now.since(since) >= grace;
         self.since.iter().filter(|(_, since)| long(**since)).map(|(&drive, _)| drive).collect()
     }
 }
 
 /// Whether a drive can list its chunks and read one back from the device. A listing alone proves nothing, because it
 /// comes from memory even if the disk was pulled.
-async fn can_be_read(store: &dyn ChunkStore, patience: Duration) -> bool {
+async fn is_readable(store: &dyn ChunkStore, timeout: Duration) -> bool {
     let reading = async {
-        let Ok(page) = store.list(None, AMONG).await else { return false };
-        for stat in page.iter().step_by(page.len().div_ceil(CHUNKS).max(1)) {
+        let Ok(page) = store.list(None, SAMPLE_RANGE).await else { return false };
+        for stat in page.iter().step_by(page.len().div_ceil(SAMPLE_CHUNKS).max(1)) {
             if store.read_back(stat.name).await.is_ok() {
                 return true;
             }
         }
         page.is_empty()
     };
-    tokio::time::timeout(patience, reading).await.unwrap_or(false)
+    tokio::time::timeout(timeout, reading).await.unwrap_or(false)
 }

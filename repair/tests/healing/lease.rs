@@ -4,32 +4,32 @@ use std::time::Duration;
 
 use cairn_erasure::testing::DriveFault;
 use cairn_placement::Packing;
-use cairn_repair::{Leadership, NodeStanding, Redundancy};
+use cairn_repair::{Leadership, NodeLiveness, Redundancy};
 use cairn_state_machine::rows::topology::DriveState::Active;
 
-use crate::world::{NODE, run};
+use crate::cluster::{NODE, run};
 
 #[test]
 fn follower_does_no_work_and_has_no_findings() {
-    run(async |world| {
-        world.fill().await;
-        let first = world.daemon().await;
-        world.until(&first, "the first scan", |_, found| found.stripes_exposed == 0).await;
-        let second = world.daemon().await;
+    run(async |cluster| {
+        cluster.fill().await;
+        let first = cluster.daemon().await;
+        cluster.until(&first, "the first scan", |_, found| found.stripes_degraded == 0).await;
+        let second = cluster.daemon().await;
         tokio::time::sleep(Duration::from_secs(60)).await;
-        assert_eq!(first.meter.leadership(), Leadership::Leading);
-        let Leadership::Following(leader) = second.meter.leadership() else { panic!("{:?}", second.meter) };
+        assert_eq!(first.status.leadership(), Leadership::Leading);
+        let Leadership::Following(leader) = second.status.leadership() else { panic!("{:?}", second.status) };
         assert_eq!(leader.node, NODE);
-        assert_eq!(second.meter.redundancy(), Redundancy::default(), "a follower reports no redundancy");
-        assert_eq!(second.meter.progress().passes, 0);
+        assert_eq!(second.status.redundancy(), Redundancy::default(), "a follower reports no redundancy");
+        assert_eq!(second.status.progress().passes, 0);
 
         // Waking a follower has no effect. Stopping the leader does.
         second.daemon.wake();
         tokio::time::sleep(Duration::from_secs(10)).await;
-        assert_eq!(second.meter.progress().passes, 0);
+        assert_eq!(second.status.progress().passes, 0);
         first.daemon.stop().await;
-        let found = world.until(&second, "a scan by the new leader", |_, found| found.stripes_exposed == 0).await;
-        assert_eq!(second.meter.leadership(), Leadership::Leading);
+        let found = cluster.until(&second, "a scan by the new leader", |_, found| found.stripes_degraded == 0).await;
+        assert_eq!(second.status.leadership(), Leadership::Leading);
         assert_eq!(found.stripes, 15);
         second.daemon.stop().await;
     });
@@ -37,29 +37,29 @@ fn follower_does_no_work_and_has_no_findings() {
 
 #[test]
 fn new_leader_does_not_restart_reshape_delay() {
-    run(async |world| {
-        world.fill().await;
-        let first = world.daemon().await;
-        world.until(&first, "the first scan", |_, found| found.stripes_exposed == 0).await;
-        let second = world.daemon().await;
-        world.fault(&[2, 6], Some(DriveFault::Unavailable));
-        world.nodes(&[2, 6], NodeStanding::Dead);
-        while world.state(6) == Active {
+    run(async |cluster| {
+        cluster.fill().await;
+        let first = cluster.daemon().await;
+        cluster.until(&first, "the first scan", |_, found| found.stripes_degraded == 0).await;
+        let second = cluster.daemon().await;
+        cluster.set_fault(&[2, 6], Some(DriveFault::Unavailable));
+        cluster.set_liveness(&[2, 6], NodeLiveness::Dead);
+        while cluster.state(6) == Active {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        world.put(Packing::Packed, &[("meanwhile", 5000)]).await;
+        cluster.put(Packing::Packed, &[("meanwhile", 5000)]).await;
         tokio::time::sleep(Duration::from_secs(8)).await;
-        assert_eq!(world.geometries()["4+2"], 15);
+        assert_eq!(cluster.geometries()["4+2"], 15);
         first.daemon.stop().await;
         // The ten-second delay is measured from the log's timestamp, so it does not restart.
         let began = tokio::time::Instant::now();
-        let found = world.until(&second, "all stripes are 2+2", |world, found| {
-            found.stripes_exposed == 0 && world.geometries().keys().eq(["2+2"])
+        let found = cluster.until(&second, "all stripes are 2+2", |cluster, found| {
+            found.stripes_degraded == 0 && cluster.geometries().keys().eq(["2+2"])
         });
         let found = found.await;
         assert!(began.elapsed() < Duration::from_secs(9), "{:?}", began.elapsed());
         assert_eq!(found.stripes_reshaped, found.stripes);
-        world.read_all().await;
+        cluster.read_all().await;
         second.daemon.stop().await;
     });
 }

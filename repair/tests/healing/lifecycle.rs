@@ -14,7 +14,7 @@ use cairn_state_machine::rows::lifecycle::{Day, Expiration, LifecycleFilter, Lif
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::{Outcome, rows::object::ContentHeaders};
 
-use crate::world::{World, run};
+use crate::cluster::{TestCluster, run};
 
 /// A short day keeps the test fast, since other tasks poll four times per simulated second.
 const DAY_SECONDS: u32 = 60;
@@ -30,28 +30,30 @@ fn rule(prefix: &str) -> LifecycleRule {
     }
 }
 
-async fn propose(world: &World, operation: Operation) {
-    let outcomes = world.client.propose(vec![operation]).await.unwrap();
-    assert!(!matches!(outcomes[0], Outcome::Refused(_)), "{outcomes:?}");
+async fn propose(cluster: &TestCluster, operation: Operation) {
+    let outcomes = cluster.client.propose(vec![operation]).await.unwrap();
+    assert!(!matches!(outcomes[0], Outcome::Rejected(_)), "{outcomes:?}");
 }
 
-async fn daemon(world: &World) -> RepairDaemon {
-    let config = RepairConfig { lifecycle_day: Day::of_seconds(DAY_SECONDS), ..RepairConfig::for_dev() };
-    RepairDaemon::start(world.parts().await, config)
+async fn daemon(cluster: &TestCluster) -> RepairDaemon {
+    let config = RepairConfig { lifecycle_day: Day::from_seconds(DAY_SECONDS), ..RepairConfig::for_dev() };
+    RepairDaemon::start(cluster.deps().await, config)
 }
 
-async fn configure(world: &World, rules: Vec<LifecycleRule>) {
+async fn configure(cluster: &TestCluster, rules: Vec<LifecycleRule>) {
     let config = BucketConfig::Lifecycle(rules);
-    propose(world, Operation::PutBucketConfig { id: world.bucket, config }).await;
+    propose(cluster, Operation::PutBucketConfig { id: cluster.bucket, config }).await;
 }
 
 /// All versions in the bucket, newest first, with their sizes. Delete markers have none.
-async fn versions(world: &World) -> Vec<(String, Option<u64>)> {
-    let view = world.client.read().await.unwrap();
-    let (bucket, limit) = (world.bucket, usize::MAX);
+async fn versions(cluster: &TestCluster) -> Vec<(String, Option<u64>)> {
+    let view = cluster.client.read().await.unwrap();
+    let (bucket, limit) = (cluster.bucket, usize::MAX);
     let request = VersionRequest { bucket, prefix: "", delimiter: None, start_after: None, limit };
     let shown = |entry| match entry {
-        VersionEntry::Version { key, row, .. } => (key.as_str().to_owned(), row.object().map(|(said, _)| said.size)),
+        VersionEntry::Version { key, row, .. } => {
+            (key.as_str().to_owned(), row.object().map(|(attributes, _)| attributes.size))
+        }
         other => panic!("{other:?}"),
     };
     query::list_versions(&view, &request).unwrap().entries.into_iter().map(shown).collect()
@@ -68,60 +70,64 @@ async fn days(count: u32) {
 
 #[test]
 fn objects_expire_after_their_days() {
-    run(async |world| {
-        world.put(Packing::Packed, &[("logs/old", KIB), ("kept", KIB)]).await;
-        configure(world, vec![LifecycleRule { expiration: Some(Expiration::Days(3)), ..rule("logs/") }]).await;
-        let daemon = daemon(world).await;
+    run(async |cluster| {
+        cluster.put(Packing::Packed, &[("logs/old", KIB), ("kept", KIB)]).await;
+        configure(cluster, vec![LifecycleRule { expiration: Some(Expiration::Days(3)), ..rule("logs/") }]).await;
+        let daemon = daemon(cluster).await;
         days(2).await;
-        world.put(Packing::Packed, &[("logs/young", 2 * KIB)]).await;
-        assert_eq!(versions(world).await.len(), 3, "nothing expires early");
+        cluster.put(Packing::Packed, &[("logs/young", 2 * KIB)]).await;
+        assert_eq!(versions(cluster).await.len(), 3, "nothing expires early");
         days(2).await;
-        assert_eq!(versions(world).await, shown(&[("kept", Some(KIB)), ("logs/young", Some(2 * KIB))]));
+        assert_eq!(versions(cluster).await, shown(&[("kept", Some(KIB)), ("logs/young", Some(2 * KIB))]));
         days(3).await;
-        assert_eq!(versions(world).await, shown(&[("kept", Some(KIB))]));
-        world.objects.retain(|key, _| key == "kept");
-        world.read_all().await;
+        assert_eq!(versions(cluster).await, shown(&[("kept", Some(KIB))]));
+        cluster.objects.retain(|key, _| key == "kept");
+        cluster.read_all().await;
         daemon.stop().await;
     });
 }
 
 #[test]
 fn versions_expire_in_stages() {
-    run(async |world| {
-        propose(world, Operation::SetVersioning { id: world.bucket, versioning: Versioning::Enabled }).await;
+    run(async |cluster| {
+        propose(cluster, Operation::SetVersioning { id: cluster.bucket, versioning: Versioning::Enabled }).await;
         for size in 1..=3 {
-            world.put(Packing::Packed, &[("a", size)]).await;
+            cluster.put(Packing::Packed, &[("a", size)]).await;
         }
-        let noncurrent = Some(NoncurrentExpiration { days: Some(4), kept: Some(1) });
+        let noncurrent = Some(NoncurrentExpiration { days: Some(4), newer_versions: Some(1) });
         let rules = vec![LifecycleRule { expiration: Some(Expiration::Days(1)), noncurrent, ..rule("") }];
-        configure(world, rules).await;
-        let daemon = daemon(world).await;
+        configure(cluster, rules).await;
+        let daemon = daemon(cluster).await;
         days(3).await;
         let marked = [("a", None), ("a", Some(3)), ("a", Some(2)), ("a", Some(1))];
-        assert_eq!(versions(world).await, shown(&marked), "a delete marker was added");
+        assert_eq!(versions(cluster).await, shown(&marked), "a delete marker was added");
         days(4).await;
         // The newest noncurrent version is retained regardless of age, so the delete marker stays too.
-        assert_eq!(versions(world).await, shown(&marked[..2]));
+        assert_eq!(versions(cluster).await, shown(&marked[..2]));
         configure(
-            world,
-            vec![LifecycleRule { noncurrent: Some(NoncurrentExpiration { days: Some(1), kept: None }), ..rule("") }],
+            cluster,
+            vec![LifecycleRule {
+                noncurrent: Some(NoncurrentExpiration { days: Some(1), newer_versions: None }),
+                ..rule("")
+            }],
         )
         .await;
         days(2).await;
-        assert_eq!(versions(world).await, shown(&marked[..1]));
-        configure(world, vec![LifecycleRule { expiration: Some(Expiration::LoneMarkers), ..rule("") }]).await;
+        assert_eq!(versions(cluster).await, shown(&marked[..1]));
+        configure(cluster, vec![LifecycleRule { expiration: Some(Expiration::ExpiredDeleteMarkers), ..rule("") }])
+            .await;
         days(2).await;
-        assert_eq!(versions(world).await, []);
-        world.objects.clear();
+        assert_eq!(versions(cluster).await, []);
+        cluster.objects.clear();
         daemon.stop().await;
     });
 }
 
 #[test]
 fn incomplete_uploads_are_aborted() {
-    run(async |world| {
+    run(async |cluster| {
         let begin = |key: &str| Operation::CreateUpload {
-            bucket: world.bucket,
+            bucket: cluster.bucket,
             key: ObjectKey::new(key).unwrap(),
             initiator: "root".into(),
             profile: ProfileId::STANDARD,
@@ -134,14 +140,14 @@ fn incomplete_uploads_are_aborted() {
             encryption: None,
         };
         for key in ["a/1", "b/1"] {
-            propose(world, begin(key)).await;
+            propose(cluster, begin(key)).await;
         }
         let dated = LifecycleRule { expiration: Some(Expiration::Date(WallTime(0))), ..rule("b/") };
-        configure(world, vec![LifecycleRule { abort_uploads_days: Some(2), ..rule("a/") }, dated]).await;
-        let daemon = daemon(world).await;
+        configure(cluster, vec![LifecycleRule { abort_uploads_days: Some(2), ..rule("a/") }, dated]).await;
+        let daemon = daemon(cluster).await;
         days(4).await;
-        let view = world.client.read().await.unwrap();
-        let (bucket, limit) = (world.bucket, usize::MAX);
+        let view = cluster.client.read().await.unwrap();
+        let (bucket, limit) = (cluster.bucket, usize::MAX);
         let request = UploadsRequest { bucket, prefix: "", delimiter: None, start_after: None, limit };
         assert_eq!(query::list_uploads(&view, &request).unwrap().entries.len(), 1, "the one below b/");
         drop(view);

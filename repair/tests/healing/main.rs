@@ -3,16 +3,16 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
-mod collecting;
+mod cluster;
 mod compaction;
+mod corruption;
 mod draining;
+mod gc;
 mod hanging;
 mod lease;
 mod lifecycle;
 mod moving;
-mod orders;
 mod races;
 mod rebalancing;
 mod reshaping;
-mod rot;
-mod world;
+mod settings;

@@ -8,52 +8,52 @@ use std::time::Duration;
 
 use cairn_core::{Geometry, WallTime};
 use cairn_erasure::testing::DriveFault;
-use cairn_placement::{Packing, Stripes};
+use cairn_placement::{Packing, StripePlacer};
 use cairn_repair::RepairConfig;
-use cairn_repair::census::{self, Scope};
 use cairn_repair::execute::reshape::reshape;
 use cairn_repair::plan::{Plan, Reshape, batches, check};
-use cairn_repair::sightings::Sightings;
+use cairn_repair::scan::drive_timers::DriveStateTimers;
+use cairn_repair::scan::{self, ScanInput};
 use cairn_state_machine::rows::topology::DriveState::{Active, Lost};
 
-use crate::world::{World, run};
+use crate::cluster::{TestCluster, run};
 
 /// The plan that a daemon would make an hour from now.
-async fn plan(world: &World) -> Plan {
-    let view = world.client.read().await.unwrap();
+async fn plan(cluster: &TestCluster) -> Plan {
+    let view = cluster.client.read().await.unwrap();
     let config = RepairConfig::for_dev();
-    let now = WallTime(world.clock.wall().0 + 3_600_000);
-    let (damaged, sightings) = (BTreeSet::new(), Sightings::default());
-    let (drives, sightings) = (&world.drives.drives, &sightings);
-    let scope = Scope { drives, damaged: &damaged, now, sightings, ring: None, config: &config };
-    let plan = census::take(&view, scope).await.unwrap().plan;
+    let now = WallTime(cluster.clock.wall().0 + 3_600_000);
+    let (damaged, timers) = (BTreeSet::new(), DriveStateTimers::default());
+    let (drives, timers) = (&cluster.drives.drives, &timers);
+    let input = ScanInput { drives, damaged: &damaged, now, timers, ring: None, config: &config };
+    let plan = scan::run(&view, input).await.unwrap().plan;
     check(&plan).unwrap();
     plan
 }
 
-async fn two_are_lost(world: &mut World) -> Vec<Vec<Reshape>> {
-    world.fill().await;
-    world.fault(&[2, 3], Some(DriveFault::Unavailable));
-    world.declare(&[2, 3], Active, Lost).await;
-    let plan = plan(world).await;
+async fn lose_two_drives(cluster: &mut TestCluster) -> Vec<Vec<Reshape>> {
+    cluster.fill().await;
+    cluster.set_fault(&[2, 3], Some(DriveFault::Unavailable));
+    cluster.set_drive_state(&[2, 3], Active, Lost).await;
+    let plan = plan(cluster).await;
     assert_eq!((plan.reshapes.len(), plan.rebuilds.len()), (15, 0));
     batches(plan.reshapes)
 }
 
 /// Re-encodes all remaining stripes and verifies the result.
-async fn finish(world: &World) {
+async fn finish(cluster: &TestCluster) {
     let two_and_two: Geometry = "2+2".parse().unwrap();
-    for batch in batches(plan(world).await.reshapes) {
-        let done = reshape(&world.stripes, &batch).await;
+    for batch in batches(plan(cluster).await.reshapes) {
+        let done = reshape(&cluster.stripes, &batch).await;
         assert!(done.failures.is_empty(), "{:?}", done.failures);
     }
-    assert!(world.rows().values().all(|row| row.shape.geometry == two_and_two), "{:?}", world.geometries());
-    world.read_all().await;
-    world.audit();
+    assert!(cluster.rows().values().all(|row| row.shape.geometry == two_and_two), "{:?}", cluster.geometries());
+    cluster.read_all().await;
+    cluster.audit();
 }
 
 /// Roughly the number of await points in a re-encoding.
-pub const MOMENTS: usize = 24;
+pub const POLLS_MAX: usize = 24;
 
 /// Polls a future up to `polls` more times, and returns its output if it completes.
 pub async fn advance<F: Future>(mut future: Pin<&mut F>, polls: usize) -> Option<F::Output> {
@@ -69,7 +69,7 @@ pub async fn advance<F: Future>(mut future: Pin<&mut F>, polls: usize) -> Option
     .await
 }
 
-pub async fn reshape_all(stripes: &Stripes, plan: &[Vec<Reshape>]) {
+pub async fn reshape_all(stripes: &StripePlacer, plan: &[Vec<Reshape>]) {
     for batch in plan {
         let done = reshape(stripes, batch).await;
         assert!(done.failures.is_empty(), "{:?}", done.failures);
@@ -79,107 +79,107 @@ pub async fn reshape_all(stripes: &Stripes, plan: &[Vec<Reshape>]) {
 #[test]
 fn concurrent_overwrites_and_deletes_survive_reshape() {
     let mut overtaken = 0;
-    for moment in (0..MOMENTS).step_by(3) {
-        run(async |world| {
-            let plan = two_are_lost(world).await;
-            let stripes = &another(world);
+    for polls in (0..POLLS_MAX).step_by(3) {
+        run(async |cluster| {
+            let plan = lose_two_drives(cluster).await;
+            let stripes = &second_writer(cluster);
             let mut reshaping = pin!(reshape_all(stripes, &plan));
-            let ended = advance(reshaping.as_mut(), moment).await.is_some();
-            world.delete("small-0").await;
-            world.put(Packing::Packed, &[("small-1", 3), ("small-7", 70_000), ("small-59", 10)]).await;
+            let ended = advance(reshaping.as_mut(), polls).await.is_some();
+            cluster.delete("small-0").await;
+            cluster.put(Packing::Packed, &[("small-1", 3), ("small-7", 70_000), ("small-59", 10)]).await;
             for key in ["small-20", "small-21", "small-22", "small-23", "small-24", "large-1"] {
-                world.delete(key).await;
+                cluster.delete(key).await;
             }
-            world.put(Packing::Large, &[("large-0", 1_200_000)]).await;
+            cluster.put(Packing::Large, &[("large-0", 1_200_000)]).await;
             if !ended {
                 overtaken += 1;
                 reshaping.await;
             }
-            world.read_all().await;
-            world.audit();
-            finish(world).await;
+            cluster.read_all().await;
+            cluster.audit();
+            finish(cluster).await;
         });
     }
     assert!(overtaken > 1, "too few runs overlapped with the writes");
 }
 
 /// A second stripe writer, like the daemon's beside a gateway's.
-pub fn another(world: &World) -> Stripes {
-    let Stripes { client, pool, drives, reader, clock, .. } = &world.stripes;
-    Stripes::new(client.clone(), drives.clone(), pool.clone(), reader.clone(), clock.clone())
+pub fn second_writer(cluster: &TestCluster) -> StripePlacer {
+    let StripePlacer { client, pool, drives, reader, clock, .. } = &cluster.stripes;
+    StripePlacer::new(client.clone(), drives.clone(), pool.clone(), reader.clone(), clock.clone())
 }
 
 #[test]
 fn interrupted_reshape_can_be_repeated_safely() {
-    let mut cut_off = 0;
-    for moment in (0..MOMENTS).step_by(3) {
-        run(async |world| {
-            let plan = two_are_lost(world).await;
+    let mut interrupted = 0;
+    for polls in (0..POLLS_MAX).step_by(3) {
+        run(async |cluster| {
+            let plan = lose_two_drives(cluster).await;
             {
                 // Dropping the future simulates a crash.
-                let reshaping = pin!(reshape_all(&world.stripes, &plan));
-                cut_off += usize::from(advance(reshaping, moment).await.is_none());
+                let reshaping = pin!(reshape_all(&cluster.stripes, &plan));
+                interrupted += usize::from(advance(reshaping, polls).await.is_none());
             }
             // A proposal made before the crash may still be in flight.
             tokio::time::sleep(Duration::from_secs(1)).await;
-            world.read_all().await;
-            world.audit();
-            finish(world).await;
+            cluster.read_all().await;
+            cluster.audit();
+            finish(cluster).await;
             // The stripes of the original plan no longer exist.
             for batch in &plan {
-                let done = reshape(&world.stripes, batch).await;
+                let done = reshape(&cluster.stripes, batch).await;
                 assert_eq!((done.stripes, done.extents, done.failures.len()), (0, 0, 0));
             }
-            world.read_all().await;
+            cluster.read_all().await;
         });
     }
-    assert!(cut_off > 1, "too few runs were interrupted midway");
+    assert!(interrupted > 1, "too few runs were interrupted midway");
 }
 
 #[test]
 fn failed_placement_leaves_stripes_unchanged() {
-    run(async |world| {
-        let plan = two_are_lost(world).await;
-        let before = world.rows();
-        world.fault(&[1], Some(DriveFault::Full));
+    run(async |cluster| {
+        let plan = lose_two_drives(cluster).await;
+        let before = cluster.rows();
+        cluster.set_fault(&[1], Some(DriveFault::Full));
         for batch in &plan {
-            let done = reshape(&world.stripes, batch).await;
+            let done = reshape(&cluster.stripes, batch).await;
             assert_eq!((done.stripes, done.extents, done.failures.len()), (0, 0, 1), "{done:?}");
         }
-        assert_eq!(world.rows(), before);
-        world.fault(&[1], Some(DriveFault::LosesReplies));
+        assert_eq!(cluster.rows(), before);
+        cluster.set_fault(&[1], Some(DriveFault::LosesReplies));
         for batch in &plan {
-            assert_eq!(reshape(&world.stripes, batch).await.failures.len(), 1, "the write was not acknowledged");
+            assert_eq!(reshape(&cluster.stripes, batch).await.failures.len(), 1, "the write was not acknowledged");
         }
-        assert_eq!(world.rows(), before);
-        world.fault(&[1], None);
-        finish(world).await;
+        assert_eq!(cluster.rows(), before);
+        cluster.set_fault(&[1], None);
+        finish(cluster).await;
     });
 }
 
 #[test]
 fn unreadable_stripe_does_not_block_its_batch() {
-    run(async |world| {
-        let plan = two_are_lost(world).await;
+    run(async |cluster| {
+        let plan = lose_two_drives(cluster).await;
         let planned: Vec<&Reshape> = plan.iter().flatten().collect();
         let (stripe, row) = (planned[4].stripe, &planned[4].row);
         // Lose one more chunk than the stripe tolerates.
-        let answering = |drive: u64| drive != 2 && drive != 3;
-        let (position, placed) = (0u8..).zip(&row.positions).find(|(_, placed)| answering(placed.drive.0)).unwrap();
-        assert!(world.drives.drive(placed.drive).lose(row.chunk(stripe, position).unwrap()));
+        let responding = |drive: u64| drive != 2 && drive != 3;
+        let (position, placed) = (0u8..).zip(&row.positions).find(|(_, placed)| responding(placed.drive.0)).unwrap();
+        assert!(cluster.drives.drive(placed.drive).lose(row.chunk(stripe, position).unwrap()));
         let mut failures = 0;
         for batch in &plan {
-            failures += reshape(&world.stripes, batch).await.failures.len();
+            failures += reshape(&cluster.stripes, batch).await.failures.len();
         }
         assert_eq!(failures, 1);
-        assert_eq!(world.geometries()["4+2"], 1, "it waits for the drives that hold the rest");
-        world.fault(&[2, 3], None);
-        finish_after_return(world).await;
+        assert_eq!(cluster.geometries()["4+2"], 1, "it waits for the drives that hold the rest");
+        cluster.set_fault(&[2, 3], None);
+        finish_after_return(cluster).await;
     });
 }
 
 /// Reactivates the drives, which makes the remaining stripe readable.
-async fn finish_after_return(world: &World) {
-    world.declare(&[2, 3], Lost, Active).await;
-    world.read_all().await;
+async fn finish_after_return(cluster: &TestCluster) {
+    cluster.set_drive_state(&[2, 3], Lost, Active).await;
+    cluster.read_all().await;
 }

@@ -6,23 +6,23 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use cairn_core::entropy::SystemEntropy;
-use cairn_journal::files::real::RealFiles;
-use cairn_storage_node::{DirError, DriveDir, Inspect};
+use cairn_journal::files::real::RealFs;
+use cairn_storage_node::{DirError, DirState, DriveDir};
 
 use crate::dev::processes::ports::Port;
 use cairn_node::config::cluster_file::ClusterFileError;
 use cairn_node::config::credentials::{Credentials, CredentialsError};
 use cairn_node::config::file::FileError;
 use cairn_node::config::key_files;
-use cairn_node::config::log_retention::History;
+use cairn_node::config::log_retention::LogRetention;
 use cairn_node::config::master_keys::{self, KeyFileError};
-use cairn_node::config::node::{NodeConfig, Patience, Role};
+use cairn_node::config::node::{NodeConfig, Role, Timeouts};
 
 /// The flags that are copied to each node's file: whether SigV2 is accepted, and the log retention.
-type Said = (bool, History);
+type NodeFlags = (bool, LogRetention);
 
 /// Short timeouts, so that failure handling can be observed within seconds.
-const PATIENCE: Patience = Patience {
+const TIMEOUTS: Timeouts = Timeouts {
     grace_seconds: 10,
     session_seconds: 10,
     reencode_degraded_seconds: 10,
@@ -35,16 +35,16 @@ const PATIENCE: Patience = Patience {
 pub enum LayoutError {
     /// It belongs to a single-process server.
     #[error("{0} was created for one process: omit --processes, or choose another --dir")]
-    OneProcess(PathBuf),
+    SingleProcess(PathBuf),
     /// `--processes` differs from the existing number of nodes.
-    #[error("{dir} was created for {made} processes; --processes {asked} cannot change that")]
-    OtherNumber { dir: PathBuf, made: u16, asked: u16 },
+    #[error("{dir} was created for {existing} processes; --processes {requested} cannot change that")]
+    ProcessCountMismatch { dir: PathBuf, existing: u16, requested: u16 },
     /// A required port is not available.
     #[error("cannot serve S3 on {address}: {source}")]
     Port { address: SocketAddr, source: std::io::Error },
     /// Another process is using the directory.
     #[error("{0} is in use by another `cairn dev`: stop that first")]
-    Running(PathBuf),
+    Locked(PathBuf),
     /// A file cannot be read or written.
     #[error("{path}: {source}")]
     File { path: PathBuf, source: std::io::Error },
@@ -67,7 +67,7 @@ pub enum LayoutError {
 
 /// The configuration file and the address of one node.
 #[derive(Debug, Clone)]
-pub struct NodePlace {
+pub struct NodeSpec {
     /// Starts at 1.
     pub number: u16,
     /// The path of `node.toml`.
@@ -76,7 +76,7 @@ pub struct NodePlace {
     pub s3: SocketAddr,
 }
 
-impl NodePlace {
+impl NodeSpec {
     /// The command that starts this node.
     pub fn command(&self) -> String {
         let program = std::env::current_exe().map_or_else(|_| "cairn".to_owned(), |path| path.display().to_string());
@@ -87,9 +87,9 @@ impl NodePlace {
 /// A prepared directory, with its ports and its lock.
 #[derive(Debug)]
 pub struct Layout {
-    nodes: Vec<NodePlace>,
+    nodes: Vec<NodeSpec>,
     credentials: Credentials,
-    formed: bool,
+    bootstrapped: bool,
     _ports: [Vec<Port>; 2],
     /// Held until the last node has exited. Two supervisors would stop each other's nodes.
     _lock: File,
@@ -104,10 +104,10 @@ fn cluster_path(dir: &Path) -> PathBuf {
 }
 
 /// The number of nodes in an existing multi-process directory.
-pub fn formed_with(dir: &Path) -> Option<u16> {
+pub fn existing_node_count(dir: &Path) -> Option<u16> {
     let exists = |number: &u16| node_dir(dir, *number).join("node.toml").exists() || drive_dir(dir, *number).exists();
-    let made = (1..=u16::MAX).take_while(exists).count();
-    u16::try_from(made).ok().filter(|&made| made > 0)
+    let existing = (1..=u16::MAX).take_while(exists).count();
+    u16::try_from(existing).ok().filter(|&existing| existing > 0)
 }
 
 /// Locks the directory until the returned file is closed.
@@ -117,68 +117,68 @@ fn lock(dir: &Path) -> Result<File, LayoutError> {
     let file = File::options().create(true).truncate(false).write(true).open(&path).map_err(failed)?;
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(LayoutError::Running(dir.to_owned())),
+        Err(TryLockError::WouldBlock) => Err(LayoutError::Locked(dir.to_owned())),
         Err(TryLockError::Error(source)) => Err(failed(source)),
     }
 }
 
 impl Layout {
     /// Creates any missing files, and assigns free addresses to the nodes.
-    pub fn settle(dir: &Path, asked: u16, listen: SocketAddr, said: Said) -> Result<Self, LayoutError> {
+    pub fn prepare(dir: &Path, requested: u16, listen: SocketAddr, flags: NodeFlags) -> Result<Self, LayoutError> {
         let dir = std::path::absolute(dir).map_err(|source| LayoutError::File { path: dir.to_owned(), source })?;
         let dir = &*dir;
         if dir.join("drive-1").exists() {
-            return Err(LayoutError::OneProcess(dir.to_owned()));
+            return Err(LayoutError::SingleProcess(dir.to_owned()));
         }
-        if let Some(made) = formed_with(dir).filter(|&made| made != asked) {
-            return Err(LayoutError::OtherNumber { dir: dir.to_owned(), made, asked });
+        if let Some(existing) = existing_node_count(dir).filter(|&existing| existing != requested) {
+            return Err(LayoutError::ProcessCountMismatch { dir: dir.to_owned(), existing, requested });
         }
-        let demanded = Credentials::from_environment()?;
+        let from_env = Credentials::from_environment()?;
         let mut identities = Vec::new();
-        for number in 1..=asked {
-            match DriveDir::inspect(&RealFiles, &drive_dir(dir, number)) {
-                Ok(Inspect::Drive { identity, .. }) => identities.push(identity),
+        for number in 1..=requested {
+            match DriveDir::inspect(&RealFs, &drive_dir(dir, number)) {
+                Ok(DirState::Drive { identity, .. }) => identities.push(identity),
                 Err(error @ DirError::Older { .. }) => return Err(error.into()),
                 // Any other problem concerns one node, which reports it.
                 _ => {}
             }
         }
-        make_directory(dir)?;
+        create_directory(dir)?;
         let lock = lock(dir)?;
-        let s3 = Port::consecutive(listen, asked)?;
+        let s3 = Port::consecutive(listen, requested)?;
         // With no drive yet, an existing file is that of an interrupted first start.
         if !identities.is_empty() || !cluster_path(dir).exists() {
             key_files::load_or_create_cluster_file(dir, identities, &SystemEntropy)?;
         }
         // Save the key before the bootstrap: a key that exists only in the log would lock the user out.
-        let credentials = match (demanded, Credentials::read(dir)?) {
-            (Some(demanded), _) => demanded,
+        let credentials = match (from_env, Credentials::read(dir)?) {
+            (Some(from_env), _) => from_env,
             (None, Some(known)) => known,
-            (None, None) => Credentials::draw(&*SystemEntropy::shared()),
+            (None, None) => Credentials::generate(&*SystemEntropy::shared()),
         };
         credentials.write(dir)?;
-        master_keys::settle(dir, &*SystemEntropy::shared())?;
-        let inside: Vec<Port> =
-            (1..=asked).map(|number| inside_port(dir, number, listen.ip())).collect::<Result<_, _>>()?;
+        master_keys::create_if_missing(dir, &*SystemEntropy::shared())?;
+        let peer_ports: Vec<Port> =
+            (1..=requested).map(|number| peer_port(dir, number, listen.ip())).collect::<Result<_, _>>()?;
         let mut nodes = Vec::new();
-        for number in 1..=asked {
+        for number in 1..=requested {
             let at = usize::from(number) - 1;
-            let place = NodePlace { number, config: node_dir(dir, number).join("node.toml"), s3: s3[at].address };
-            make_directory(&node_dir(dir, number))?;
-            write_config(&place, &inside, said)?;
-            nodes.push(place);
+            let spec = NodeSpec { number, config: node_dir(dir, number).join("node.toml"), s3: s3[at].address };
+            create_directory(&node_dir(dir, number))?;
+            write_config(&spec, &peer_ports, flags)?;
+            nodes.push(spec);
         }
         // If any node has a member record, the cluster exists.
-        let formed = (1..=asked).any(|number| drive_dir(dir, number).join("member.json").exists());
-        Ok(Self { nodes, credentials, formed, _ports: [s3, inside], _lock: lock })
+        let bootstrapped = (1..=requested).any(|number| drive_dir(dir, number).join("member.json").exists());
+        Ok(Self { nodes, credentials, bootstrapped, _ports: [s3, peer_ports], _lock: lock })
     }
 
     /// The nodes, in order.
-    pub fn nodes(&self) -> &[NodePlace] {
+    pub fn nodes(&self) -> &[NodeSpec] {
         &self.nodes
     }
 
-    pub fn node(&self, number: u16) -> &NodePlace {
+    pub fn node(&self, number: u16) -> &NodeSpec {
         &self.nodes[usize::from(number) - 1]
     }
 
@@ -187,8 +187,8 @@ impl Layout {
     }
 
     /// Whether this node bootstraps the cluster.
-    pub fn forms(&self, place: &NodePlace) -> bool {
-        !self.formed && place.number == 1
+    pub fn bootstraps(&self, spec: &NodeSpec) -> bool {
+        !self.bootstrapped && spec.number == 1
     }
 }
 
@@ -196,26 +196,30 @@ fn drive_dir(dir: &Path, number: u16) -> PathBuf {
     node_dir(dir, number).join(format!("drive-{number}"))
 }
 
-fn make_directory(dir: &Path) -> Result<(), LayoutError> {
-    let made = key_files::create_directory(dir, 0o700);
-    made.map_err(|source| LayoutError::File { path: dir.to_owned(), source })
+fn create_directory(dir: &Path) -> Result<(), LayoutError> {
+    let created = key_files::create_directory(dir, 0o700);
+    created.map_err(|source| LayoutError::File { path: dir.to_owned(), source })
 }
 
 /// The peer address of a node: the previous one if it is still free.
-fn inside_port(dir: &Path, number: u16, ip: IpAddr) -> Result<Port, LayoutError> {
+fn peer_port(dir: &Path, number: u16, ip: IpAddr) -> Result<Port, LayoutError> {
     let path = node_dir(dir, number).join("node.toml");
     let before = if path.exists() { Some(NodeConfig::read(&path)?.listen) } else { None };
-    Port::again(before, ip)
+    Port::reuse(before, ip)
 }
 
-fn write_config(place: &NodePlace, inside: &[Port], (signature_v2, log_retention): Said) -> Result<(), LayoutError> {
+fn write_config(
+    spec: &NodeSpec,
+    peer_ports: &[Port],
+    (signature_v2, log_retention): NodeFlags,
+) -> Result<(), LayoutError> {
     let config = NodeConfig {
         log_retention,
         cluster: PathBuf::from("../cluster.json"),
-        drives: vec![PathBuf::from(format!("drive-{}", place.number))],
-        listen: inside[usize::from(place.number) - 1].address,
-        seeds: inside.iter().map(|port| port.address).collect(),
-        s3: Some(place.s3),
+        drives: vec![PathBuf::from(format!("drive-{}", spec.number))],
+        listen: peer_ports[usize::from(spec.number) - 1].address,
+        seeds: peer_ports.iter().map(|port| port.address).collect(),
+        s3: Some(spec.s3),
         metrics: None,
         tls: None,
         node_tls: None,
@@ -226,12 +230,12 @@ fn write_config(place: &NodePlace, inside: &[Port], (signature_v2, log_retention
         index_cache_mib: None,
         master_keys: Some(PathBuf::from("../master.keys")),
         state: Some(PathBuf::from("..")),
-        timeouts: PATIENCE,
+        timeouts: TIMEOUTS,
     };
-    let failed = |source| LayoutError::File { path: place.config.clone(), source };
-    let text = config.to_text().map_err(|error| failed(std::io::Error::other(error)))?;
-    let beside = place.config.with_extension("new");
-    std::fs::write(&beside, text).and_then(|()| std::fs::rename(&beside, &place.config)).map_err(failed)
+    let failed = |source| LayoutError::File { path: spec.config.clone(), source };
+    let text = config.to_toml().map_err(|error| failed(std::io::Error::other(error)))?;
+    let temporary = spec.config.with_extension("new");
+    std::fs::write(&temporary, text).and_then(|()| std::fs::rename(&temporary, &spec.config)).map_err(failed)
 }
 
 #[cfg(test)]
@@ -244,39 +248,39 @@ mod tests {
     #[test]
     fn layout_is_created_once_and_reused() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(formed_with(dir.path()), None);
-        let made = Layout::settle(dir.path(), 3, ANY.parse().unwrap(), (true, History::default())).unwrap();
-        assert_eq!(formed_with(dir.path()), Some(3));
-        assert!(made.forms(made.node(1)) && !made.forms(made.node(2)));
-        let ports: Vec<u16> = made.nodes().iter().map(|place| place.s3.port()).collect();
+        assert_eq!(existing_node_count(dir.path()), None);
+        let existing = Layout::prepare(dir.path(), 3, ANY.parse().unwrap(), (true, LogRetention::default())).unwrap();
+        assert_eq!(existing_node_count(dir.path()), Some(3));
+        assert!(existing.bootstraps(existing.node(1)) && !existing.bootstraps(existing.node(2)));
+        let ports: Vec<u16> = existing.nodes().iter().map(|spec| spec.s3.port()).collect();
         assert!(ports[1] == ports[0] + 1 && ports[2] == ports[0] + 2, "{ports:?}");
-        let before = NodeConfig::read(&made.node(2).config).unwrap();
+        let before = NodeConfig::read(&existing.node(2).config).unwrap();
         let cluster = ClusterFile::read(&before.cluster).unwrap();
-        let (again, made) = {
-            let known = made.credentials().clone();
-            drop(made);
-            (Layout::settle(dir.path(), 3, ANY.parse().unwrap(), (true, History::default())).unwrap(), known)
+        let (again, existing) = {
+            let known = existing.credentials().clone();
+            drop(existing);
+            (Layout::prepare(dir.path(), 3, ANY.parse().unwrap(), (true, LogRetention::default())).unwrap(), known)
         };
         let after = NodeConfig::read(&again.node(2).config).unwrap();
         assert_eq!((after.listen, &after.seeds), (before.listen, &before.seeds));
         assert_eq!(ClusterFile::read(&after.cluster).unwrap(), cluster);
-        assert_eq!(again.credentials(), &made);
+        assert_eq!(again.credentials(), &existing);
     }
 
     #[test]
     fn locked_or_mismatched_directory_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let held = Layout::settle(dir.path(), 3, ANY.parse().unwrap(), (true, History::default())).unwrap();
-        let again = Layout::settle(dir.path(), 3, ANY.parse().unwrap(), (true, History::default()));
-        assert!(matches!(again, Err(LayoutError::Running(_))));
+        let held = Layout::prepare(dir.path(), 3, ANY.parse().unwrap(), (true, LogRetention::default())).unwrap();
+        let again = Layout::prepare(dir.path(), 3, ANY.parse().unwrap(), (true, LogRetention::default()));
+        assert!(matches!(again, Err(LayoutError::Locked(_))));
         drop(held);
-        let other = Layout::settle(dir.path(), 4, ANY.parse().unwrap(), (true, History::default()));
-        assert!(matches!(other, Err(LayoutError::OtherNumber { made: 3, asked: 4, .. })));
+        let other = Layout::prepare(dir.path(), 4, ANY.parse().unwrap(), (true, LogRetention::default()));
+        assert!(matches!(other, Err(LayoutError::ProcessCountMismatch { existing: 3, requested: 4, .. })));
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("drive-1")).unwrap();
         assert!(matches!(
-            Layout::settle(dir.path(), 3, ANY.parse().unwrap(), (true, History::default())),
-            Err(LayoutError::OneProcess(_))
+            Layout::prepare(dir.path(), 3, ANY.parse().unwrap(), (true, LogRetention::default())),
+            Err(LayoutError::SingleProcess(_))
         ));
     }
 }

@@ -47,8 +47,8 @@ impl Port {
     }
 
     /// Claims the previous address if it is free, and otherwise a random port.
-    pub fn again(before: Option<SocketAddr>, ip: IpAddr) -> Result<Self, LayoutError> {
-        match before.filter(|before| before.ip() == ip).map(Self::claim) {
+    pub fn reuse(previous: Option<SocketAddr>, ip: IpAddr) -> Result<Self, LayoutError> {
+        match previous.filter(|previous| previous.ip() == ip).map(Self::claim) {
             Some(Ok(kept)) => Ok(kept),
             Some(Err(_)) | None => at_random(|port| Self::claim(SocketAddr::new(ip, port))),
         }
@@ -56,12 +56,12 @@ impl Port {
 }
 
 /// Tries random ports until `claim` succeeds.
-fn at_random<T>(take: impl Fn(u16) -> Result<T, LayoutError>) -> Result<T, LayoutError> {
+fn at_random<T>(claim: impl Fn(u16) -> Result<T, LayoutError>) -> Result<T, LayoutError> {
     let entropy = SystemEntropy::shared();
     let mut attempts = 1;
     loop {
         let port = PORTS.start + u16::try_from(entropy.next_u64() % PORTS.len() as u64).unwrap_or_default();
-        match take(port) {
+        match claim(port) {
             Err(_) if attempts < ATTEMPTS => attempts += 1,
             result => return result,
         }
@@ -86,7 +86,7 @@ mod tests {
     fn claimed_port_is_not_chosen_twice() {
         let chosen = Port::consecutive(ANY.parse().unwrap(), 6).unwrap();
         let address = chosen[5].address;
-        assert_ne!(Port::again(Some(address), address.ip()).unwrap().address, address);
+        assert_ne!(Port::reuse(Some(address), address.ip()).unwrap().address, address);
         Port::consecutive(address, 1).unwrap_err();
     }
 }

@@ -6,30 +6,35 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use cairn_core::{ChunkError, ChunkName};
-use cairn_journal::{JournalError, Place, Stretch};
+use cairn_journal::{JournalError, PunchBatch, RecordLocation};
 
-use super::Core;
+use super::DriveInner;
 use crate::name_locks::NameGuard;
 use crate::verify::record_name;
 
 /// Adjacent chunks that are deleted with one hole punch, and their locks.
-struct Neighbours {
-    stretch: Stretch,
-    places: BTreeMap<ChunkName, Place>,
+struct AdjacentChunks {
+    stretch: PunchBatch,
+    places: BTreeMap<ChunkName, RecordLocation>,
     _held: Vec<NameGuard>,
 }
 
-impl Core {
+impl DriveInner {
     pub(super) async fn delete(self: &Arc<Self>, name: ChunkName) -> Result<bool, ChunkError> {
-        self.writable()?;
+        self.ensure_writable()?;
         let held = self.names.lock(name).await;
         let Some(place) = self.lookup(&name)? else { return Ok(false) };
-        let core = self.clone();
-        self.finished(tokio::spawn(core.punch(name, place, held)).await)?
+        let inner = self.clone();
+        self.join_result(tokio::spawn(inner.punch(name, place, held)).await)?
     }
 
-    async fn punch(self: Arc<Self>, name: ChunkName, place: Place, held: NameGuard) -> Result<bool, ChunkError> {
-        self.forget(&name, place)?;
+    async fn punch(
+        self: Arc<Self>,
+        name: ChunkName,
+        place: RecordLocation,
+        held: NameGuard,
+    ) -> Result<bool, ChunkError> {
+        self.unindex(&name, place)?;
         let punched = self.journal.punch(place, record_name(&name)).await;
         let deleted = match punched {
             Ok(true) => Ok(true),
@@ -45,7 +50,7 @@ impl Core {
                     Ok(true)
                 }
                 _ => {
-                    self.recall(&name, place)?;
+                    self.reindex(&name, place)?;
                     Err(self.punch_error(name, &error))
                 }
             },
@@ -57,28 +62,33 @@ impl Core {
     pub(super) async fn delete_around(
         self: &Arc<Self>,
         name: ChunkName,
-        doomed: Vec<ChunkName>,
+        candidates: Vec<ChunkName>,
     ) -> Result<Vec<ChunkName>, ChunkError> {
-        self.writable()?;
-        match self.neighbours(name, doomed).await? {
-            Some(neighbours) => self.finished(tokio::spawn(self.clone().punch_together(name, neighbours)).await)?,
+        self.ensure_writable()?;
+        match self.lock_adjacent(name, candidates).await? {
+            Some(adjacent) => self.join_result(tokio::spawn(self.clone().punch_together(name, adjacent)).await)?,
             None => self.delete(name).await.map(|_| Vec::new()),
         }
     }
 
     /// Locks `name` and the candidates adjacent to it. Returns `None` if there are none, or if one of them is in use.
-    async fn neighbours(&self, name: ChunkName, doomed: Vec<ChunkName>) -> Result<Option<Neighbours>, ChunkError> {
-        let place = self.lookup(&name)?.filter(|place| self.journal.reader().may_join_a_stretch(*place));
+    async fn lock_adjacent(
+        &self,
+        name: ChunkName,
+        candidates: Vec<ChunkName>,
+    ) -> Result<Option<AdjacentChunks>, ChunkError> {
+        let place = self.lookup(&name)?.filter(|place| self.journal.reader().can_batch_punch(*place));
         let Some(place) = place else { return Ok(None) };
         let mut names = BTreeMap::new();
-        for other in doomed {
+        for other in candidates {
             names.extend(self.lookup(&other)?.map(|place| (place, other)));
         }
         names.insert(place, name);
         let records = names.iter().map(|(place, name)| (*place, record_name(name))).collect();
-        let stretch = self.journal.stretch_around(place, records).await.map_err(|error| self.write_error(&error))?;
+        let stretch = self.journal.find_punch_batch(place, records).await.map_err(|error| self.write_error(&error))?;
         let Some(stretch) = stretch else { return Ok(None) };
-        let places: BTreeMap<ChunkName, Place> = stretch.places().iter().map(|place| (names[place], *place)).collect();
+        let places: BTreeMap<ChunkName, RecordLocation> =
+            stretch.locations().iter().map(|place| (names[place], *place)).collect();
         let mut held = Vec::with_capacity(places.len());
         for (name, place) in &places {
             match self.names.try_lock(*name) {
@@ -86,44 +96,48 @@ impl Core {
                 _ => return Ok(None),
             }
         }
-        Ok(Some(Neighbours { stretch, places, _held: held }))
+        Ok(Some(AdjacentChunks { stretch, places, _held: held }))
     }
 
     /// Returns the deleted chunks other than `name`.
-    async fn punch_together(self: Arc<Self>, name: ChunkName, all: Neighbours) -> Result<Vec<ChunkName>, ChunkError> {
-        let Neighbours { stretch, places, _held } = all;
-        places.iter().try_for_each(|(name, place)| self.forget(name, *place))?;
-        if let Err(error) = self.journal.punch_stretch(stretch).await {
-            places.iter().try_for_each(|(name, place)| self.recall(name, *place))?;
+    async fn punch_together(
+        self: Arc<Self>,
+        name: ChunkName,
+        all: AdjacentChunks,
+    ) -> Result<Vec<ChunkName>, ChunkError> {
+        let AdjacentChunks { stretch, places, _held } = all;
+        places.iter().try_for_each(|(name, place)| self.unindex(name, *place))?;
+        if let Err(error) = self.journal.punch_batch(stretch).await {
+            places.iter().try_for_each(|(name, place)| self.reindex(name, *place))?;
             return Err(self.punch_error(name, &error));
         }
         Ok(places.into_keys().filter(|other| *other != name).collect())
     }
 
     /// Removes a chunk from the index and the head cache.
-    fn forget(&self, name: &ChunkName, place: Place) -> Result<(), ChunkError> {
+    fn unindex(&self, name: &ChunkName, place: RecordLocation) -> Result<(), ChunkError> {
         let before = self.index.remove(name).map_err(|error| self.index_error(&error))?;
         assert_eq!(before, Some(place), "the name has been locked since the lookup");
         // The order matters; see `DriveInner::deletes`.
         self.deletes.fetch_add(1, Ordering::SeqCst);
         self.heads.remove(name);
-        let mut ledger = self.ledger();
-        ledger.chunks -= 1;
-        ledger.live_bytes -= place.stored_bytes();
+        let mut totals = self.totals();
+        totals.chunks -= 1;
+        totals.live_bytes -= place.stored_bytes();
         Ok(())
     }
 
     /// Restores the index entry after a failed punch, so that the delete can be retried. The name is still locked.
-    fn recall(&self, name: &ChunkName, place: Place) -> Result<(), ChunkError> {
+    fn reindex(&self, name: &ChunkName, place: RecordLocation) -> Result<(), ChunkError> {
         self.index.insert(name, place).map_err(|error| self.index_error(&error))?;
-        self.enter(place);
+        self.add_to_totals(place);
         Ok(())
     }
 
     /// A failed punch counts as a fault, but does not make the drive read-only unless it poisoned the journal.
     fn punch_error(&self, name: ChunkName, error: &JournalError) -> ChunkError {
         if let (JournalError::Io { .. }, None) = (error, self.journal.poisoned()) {
-            self.condition.fault(Some(name), error);
+            self.faults.record_fault(Some(name), error);
             return self.unavailable(error.to_string());
         }
         self.write_error(error)

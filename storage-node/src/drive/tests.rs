@@ -5,7 +5,7 @@ mod faults;
 mod indexes;
 mod model;
 mod races;
-mod sick;
+mod stalls;
 mod suite;
 
 use std::path::{Path, PathBuf};
@@ -15,8 +15,8 @@ use cairn_core::chunk_store::ChunkStat;
 use cairn_core::clock::ManualClock;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{ClusterId, NodeId, WallTime};
-use cairn_journal::files::Files;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFiles};
+use cairn_journal::files::FileSystem;
+use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
 use tokio::runtime::Runtime;
 
 use super::*;
@@ -26,7 +26,7 @@ use crate::options::IndexKind;
 const DRIVE: DriveId = DriveId(0xD);
 
 /// Uses small segments, so that a few chunks fill one.
-fn options(shell: Shell, index: IndexKind) -> DriveOptions {
+fn options(shell: WriterMode, index: IndexKind) -> DriveOptions {
     DriveOptions {
         shell,
         index,
@@ -38,10 +38,10 @@ fn options(shell: Shell, index: IndexKind) -> DriveOptions {
 }
 
 fn simulated() -> DriveOptions {
-    options(Shell::Task, IndexKind::Memory)
+    options(WriterMode::Task, IndexKind::Memory)
 }
 
-fn format(files: Arc<dyn Files>, path: &Path) -> Arc<DriveDir> {
+fn format(files: Arc<dyn FileSystem>, path: &Path) -> Arc<DriveDir> {
     let identity = Identity {
         cluster: ClusterId(1),
         node: NodeId(2),
@@ -63,13 +63,13 @@ fn one_thread() -> Runtime {
 
 /// A drive on a simulated disk that can be reopened.
 struct Simulated {
-    files: FaultyFiles,
+    files: FaultyFs,
     path: PathBuf,
 }
 
 impl Simulated {
     fn new(seed: u64, plan: FaultPlan) -> Self {
-        let files = FaultyFiles::new(seed, plan);
+        let files = FaultyFs::new(seed, plan);
         let path = PathBuf::from("/drive");
         drop(format(files.shared(), &path));
         Self { files, path }
@@ -113,11 +113,11 @@ async fn listed(store: &dyn ChunkStore) -> Vec<ChunkStat> {
 }
 
 /// Asserts that the index, the totals and the journal agree.
-async fn assert_balanced(drive: &Drive) {
+async fn assert_consistent(drive: &Drive) {
     let (stats, health) = (listed(drive).await, drive.health());
     assert_eq!(health.chunks, stats.len() as u64);
     assert_eq!(health.live_bytes, stats.iter().map(|stat| stat.stored_bytes).sum::<u64>());
-    let usage = drive.core.journal.usage();
+    let usage = drive.inner.journal.usage();
     assert_eq!((usage.live_records, usage.live_bytes), (health.chunks, health.live_bytes));
 }
 

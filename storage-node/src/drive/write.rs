@@ -3,107 +3,109 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::{ChunkError, ChunkHead, ChunkName, ChunkRecord};
-use cairn_journal::{Append, JournalError, Place};
+use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord};
+use cairn_journal::{Append, JournalError, RecordLocation};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{Core, blocks};
-use crate::head_cache::Known;
-use crate::line::TooLong;
+use super::{DriveInner, blocks};
+use crate::admission::QueueFull;
+use crate::head_cache::CachedHead;
 use crate::name_locks::NameGuard;
 use crate::verify::record_name;
 
 /// A healthy disk writes one group, at most 64 MiB, in far less time.
-const HANGS_AFTER: Duration = Duration::from_secs(30);
+const WRITE_HANG_TIMEOUT: Duration = Duration::from_secs(30);
 
-impl Core {
+impl DriveInner {
     pub(super) async fn put(self: &Arc<Self>, chunk: ChunkRecord) -> Result<(), ChunkError> {
         let body_bytes: usize = chunk.body.iter().map(bytes::Bytes::len).sum();
-        assert_eq!(body_bytes, chunk.head.length() as usize, "the chunk length matches its head");
-        self.writable()?;
-        let name = *chunk.head.name();
+        assert_eq!(body_bytes, chunk.header.length() as usize, "the chunk length matches its head");
+        self.ensure_writable()?;
+        let name = *chunk.header.name();
         let held = self.names.lock(name).await;
         if self.lookup(&name)?.is_some() {
-            return self.is_the_same(name, &chunk.head).await;
+            return self.check_retry(name, &chunk.header).await;
         }
-        let head_bytes = chunk.head.encode();
+        let head_bytes = chunk.header.encode();
         let append = Append::new(record_name(&name), head_bytes.clone(), chunk.body);
         // Cache a copy of the head. The caller's may be a slice of a large buffer, which it would keep alive.
-        let head = ChunkHead::decode(&head_bytes).expect("an encoded head can be decoded");
-        let room = self.room_for(&append).await?;
-        let core = self.clone();
-        self.finished(tokio::spawn(core.append(append, Arc::new(head), held, room)).await)?
+        let head = ChunkHeader::decode(&head_bytes).expect("an encoded head can be decoded");
+        let permit = self.reserve_queue_space(&append).await?;
+        let inner = self.clone();
+        self.join_result(tokio::spawn(inner.append(append, Arc::new(head), held, permit)).await)?
     }
 
     async fn append(
         self: Arc<Self>,
         append: Append,
-        head: Arc<ChunkHead>,
+        head: Arc<ChunkHeader>,
         held: NameGuard,
-        room: OwnedSemaphorePermit,
+        permit: OwnedSemaphorePermit,
     ) -> Result<(), ChunkError> {
         let place = self.journal.append(append).await.map_err(|error| self.write_error(&error))?;
-        drop(room);
+        drop(permit);
         let name = *head.name();
         // The record is already durable, so an index error means an unknown outcome for the caller.
         let before = self.index.insert(&name, place).map_err(|error| self.index_error(&error))?;
         assert_eq!(before, None, "the name has been locked since the lookup");
-        self.enter(place);
-        self.heads.insert(name, Known { place, head });
+        self.add_to_totals(place);
+        self.heads.insert(name, CachedHead { place, head });
         drop(held);
         Ok(())
     }
 
     /// Reserves all of a chunk's queue space in one step (invariant 14). A chunk larger than the queue takes the whole
     /// queue.
-    async fn room_for(&self, append: &Append) -> Result<OwnedSemaphorePermit, ChunkError> {
-        let wanted = blocks(append.stored_bytes()).min(self.room_blocks);
-        self.room.enter(wanted).await.map_err(|TooLong| ChunkError::Busy(self.id))
+    async fn reserve_queue_space(&self, append: &Append) -> Result<OwnedSemaphorePermit, ChunkError> {
+        let wanted = blocks(append.stored_bytes()).min(self.write_queue_blocks);
+        self.write_queue.acquire(wanted).await.map_err(|QueueFull| ChunkError::Busy(self.id))
     }
 
     /// Handles a put of an existing name. An identical chunk is a retry and succeeds. Names are never reused, so a
     /// different chunk indicates a bug and must fail.
-    async fn is_the_same(self: &Arc<Self>, name: ChunkName, head: &ChunkHead) -> Result<(), ChunkError> {
-        let here = self.head(name).await?;
-        if *here == *head {
+    async fn check_retry(self: &Arc<Self>, name: ChunkName, head: &ChunkHeader) -> Result<(), ChunkError> {
+        let existing = self.head(name).await?;
+        if *existing == *head {
             return Ok(());
         }
         Err(self.damaged(name, "a different chunk with this name already exists".to_owned()))
     }
 
-    pub(super) fn enter(&self, place: Place) {
-        let mut ledger = self.ledger();
-        ledger.chunks += 1;
-        ledger.live_bytes += place.stored_bytes();
+    pub(super) fn add_to_totals(&self, place: RecordLocation) {
+        let mut totals = self.totals();
+        totals.chunks += 1;
+        totals.live_bytes += place.stored_bytes();
     }
 
     /// Returns the reason if the drive is not writable. A failure is permanent, but a hung write counts only until it
     /// completes.
-    pub(super) fn takes_writes(&self) -> Result<(), Arc<str>> {
-        self.condition.writable()?;
+    pub(super) fn write_status(&self) -> Result<(), Arc<str>> {
+        self.faults.writable()?;
         match self.journal.busy_since().map(|since| self.clock.elapsed().since(since)) {
-            Some(busy) if busy >= HANGS_AFTER => Err(format!("a write has hung for {} s", busy.as_secs()).into()),
+            Some(busy) if busy >= WRITE_HANG_TIMEOUT => {
+                Err(format!("a write has hung for {} s", busy.as_secs()).into())
+            }
             _ => Ok(()),
         }
     }
 
-    pub(super) fn writable(&self) -> Result<(), ChunkError> {
-        self.takes_writes().map_err(|why| ChunkError::ReadOnly(self.id, why))
+    pub(super) fn ensure_writable(&self) -> Result<(), ChunkError> {
+        self.write_status().map_err(|reason| ChunkError::ReadOnly(self.id, reason))
     }
 
     /// Converts a journal write error to a chunk error.
     pub(super) fn write_error(&self, error: &JournalError) -> ChunkError {
-        if let (JournalError::Closed, Some(why)) = (error, self.journal.poisoned()) {
+        if let (JournalError::Closed, Some(reason)) = (error, self.journal.poisoned()) {
             // The journal closed because its writer failed.
-            return self.write_error(&JournalError::Poisoned(why));
+            return self.write_error(&JournalError::Poisoned(reason));
         }
         match error {
             JournalError::Full { .. } => ChunkError::Full(self.id),
             JournalError::Busy => ChunkError::Busy(self.id),
             JournalError::Closed | JournalError::TooLarge { .. } => self.unavailable(error.to_string()),
-            JournalError::Poisoned(why) => {
-                self.condition.write_failed(error);
-                ChunkError::ReadOnly(self.id, why.clone())
+            JournalError::Poisoned(reason) => {
+                self.faults.record_write_failure(error);
+                ChunkError::ReadOnly(self.id, reason.clone())
             }
             JournalError::Io { .. }
             | JournalError::Gone(_)
@@ -111,7 +113,7 @@ impl Core {
             | JournalError::WrongName { .. }
             | JournalError::Newer { .. }
             | JournalError::Foreign { .. } => {
-                self.condition.write_failed(error);
+                self.faults.record_write_failure(error);
                 self.unavailable(error.to_string())
             }
         }

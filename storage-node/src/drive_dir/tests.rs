@@ -3,8 +3,8 @@
 use std::os::unix::fs::PermissionsExt as _;
 
 use cairn_core::{NodeId, WallTime};
-use cairn_journal::files::faulty::{FaultPlan, FaultyFiles, Operation};
-use cairn_journal::files::real::RealFiles;
+use cairn_journal::files::faulty::{FaultPlan, FaultyFs, Operation};
+use cairn_journal::files::real::RealFs;
 use tempfile::TempDir;
 
 use super::*;
@@ -21,15 +21,15 @@ fn identity(cluster: u128, drive: u64) -> Identity {
 }
 
 /// Runs a test on both the real and the simulated file system.
-fn over_both(test: impl Fn(Arc<dyn Files>, &Path)) {
+fn over_both(test: impl Fn(Arc<dyn FileSystem>, &Path)) {
     let dir = TempDir::new().unwrap();
-    test(RealFiles::shared(), dir.path());
-    let simulated = FaultyFiles::new(1, FaultPlan::default()).shared();
+    test(RealFs::shared(), dir.path());
+    let simulated = FaultyFs::new(1, FaultPlan::default()).shared();
     simulated.create_dir_all(Path::new("/base")).unwrap();
     test(simulated, Path::new("/base"));
 }
 
-fn put_file(files: &dyn Files, path: &Path, content: &[u8]) {
+fn put_file(files: &dyn FileSystem, path: &Path, content: &[u8]) {
     match files.remove(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => panic!("{error}"),
         _ => {}
@@ -38,7 +38,7 @@ fn put_file(files: &dyn Files, path: &Path, content: &[u8]) {
     file.write_all_vectored_at(&[Bytes::copy_from_slice(content)], 0).unwrap();
 }
 
-fn names(files: &dyn Files, path: &Path) -> Vec<String> {
+fn names(files: &dyn FileSystem, path: &Path) -> Vec<String> {
     files.list(path).unwrap().into_iter().map(|entry| entry.name).collect()
 }
 
@@ -46,7 +46,7 @@ fn names(files: &dyn Files, path: &Path) -> Vec<String> {
 fn formatted_drive_can_be_marked_formed_and_reopened() {
     over_both(|files, base| {
         let path = base.join("some/drive");
-        assert_eq!(DriveDir::inspect(&*files, &path).unwrap(), Inspect::Missing);
+        assert_eq!(DriveDir::inspect(&*files, &path).unwrap(), DirState::Missing);
         let dir = DriveDir::format(files.clone(), &path, identity(1, 7)).unwrap();
         assert_eq!(dir.identity(), identity(1, 7));
         dir.require(ClusterId(1), Some(DriveId(7))).unwrap();
@@ -55,11 +55,11 @@ fn formatted_drive_can_be_marked_formed_and_reopened() {
         drop(dir);
         let formed = Identity { state: Formation::Formed, ..identity(1, 7) };
         let found = DriveDir::inspect(&*files, &path).unwrap();
-        assert_eq!(found, Inspect::Drive { identity: formed, unknown: vec![] });
+        assert_eq!(found, DirState::Drive { identity: formed, unknown: vec![] });
         let dir = DriveDir::open(files.clone(), &path).unwrap();
         assert_eq!(dir.identity(), formed);
-        for room in [dir.chunks(), dir.log(), dir.runs(), dir.index()] {
-            assert!(names(&*files, &room).is_empty());
+        for subdir in [dir.chunks(), dir.log(), dir.runs(), dir.index()] {
+            assert!(names(&*files, &subdir).is_empty());
         }
     });
 }
@@ -69,7 +69,7 @@ fn only_missing_and_empty_directories_are_formatted() {
     over_both(|files, base| {
         let path = base.join("empty");
         files.create_dir_all(&path.join("lost+found")).unwrap();
-        assert_eq!(DriveDir::inspect(&*files, &path).unwrap(), Inspect::Empty);
+        assert_eq!(DriveDir::inspect(&*files, &path).unwrap(), DirState::Empty);
         assert!(matches!(DriveDir::open(files.clone(), &path), Err(DirError::NotADrive(_))));
         assert_eq!(names(&*files, &path), ["lost+found"], "no lock file is created");
         drop(DriveDir::format(files.clone(), &path, identity(1, 1)).unwrap());
@@ -79,7 +79,7 @@ fn only_missing_and_empty_directories_are_formatted() {
         let path = base.join("foreign");
         files.create_dir_all(&path).unwrap();
         put_file(&*files, &path.join("thesis.txt"), b"the only copy");
-        assert_eq!(DriveDir::inspect(&*files, &path).unwrap(), Inspect::Foreign(vec!["thesis.txt".to_owned()]));
+        assert_eq!(DriveDir::inspect(&*files, &path).unwrap(), DirState::Foreign(vec!["thesis.txt".to_owned()]));
         for refused in [DriveDir::format(files.clone(), &path, identity(1, 3)), DriveDir::open(files.clone(), &path)] {
             let error = refused.unwrap_err();
             assert!(matches!(error, DirError::Foreign { .. }), "{error}");
@@ -89,7 +89,7 @@ fn only_missing_and_empty_directories_are_formatted() {
 
         let path = base.join("missing");
         assert!(matches!(DriveDir::open(files.clone(), &path), Err(DirError::Missing(_))));
-        assert_eq!(DriveDir::inspect(&*files, &path).unwrap(), Inspect::Missing);
+        assert_eq!(DriveDir::inspect(&*files, &path).unwrap(), DirState::Missing);
     });
 }
 
@@ -100,7 +100,7 @@ fn data_without_identity_is_not_formatted() {
         drop(DriveDir::format(files.clone(), &path, identity(1, 1)).unwrap());
         put_file(&*files, &path.join("chunks").join("0000000001.segment"), b"precious");
         files.remove(&path.join("drive.json")).unwrap();
-        assert!(matches!(DriveDir::inspect(&*files, &path).unwrap(), Inspect::Corrupt(_)));
+        assert!(matches!(DriveDir::inspect(&*files, &path).unwrap(), DirState::Corrupt(_)));
         let refused = DriveDir::format(files.clone(), &path, identity(1, 2));
         assert!(matches!(refused, Err(DirError::Corrupt { .. })));
     });
@@ -114,14 +114,14 @@ fn corrupt_and_newer_identities_are_rejected() {
         let json = path.join("drive.json");
         for damaged in [&b""[..], b"{\"format\":1", &identity(1, 1).encode()[..100], &[b' '; 5000]] {
             put_file(&*files, &json, damaged);
-            assert!(matches!(DriveDir::inspect(&*files, &path).unwrap(), Inspect::Corrupt(_)));
+            assert!(matches!(DriveDir::inspect(&*files, &path).unwrap(), DirState::Corrupt(_)));
             let error = DriveDir::open(files.clone(), &path).unwrap_err();
             assert!(matches!(error, DirError::Corrupt { .. }), "{error}");
             let error = DriveDir::format(files.clone(), &path, identity(1, 2)).unwrap_err();
             assert!(matches!(error, DirError::Corrupt { .. }), "{error}");
         }
         put_file(&*files, &json, b"{\"format\": 3, \"shape\": \"unknown\"}");
-        assert_eq!(DriveDir::inspect(&*files, &path).unwrap(), Inspect::Newer(3));
+        assert_eq!(DriveDir::inspect(&*files, &path).unwrap(), DirState::Newer(3));
         let error = DriveDir::open(files.clone(), &path).unwrap_err();
         assert!(error.to_string().contains("format 3, but this release supports up to 2"), "{error}");
     });
@@ -174,16 +174,16 @@ fn unknown_files_are_reported_and_preserved() {
 fn identity_is_readable_by_its_owner_only() {
     let base = TempDir::new().unwrap();
     let path = base.path().join("drive");
-    drop(DriveDir::format(RealFiles::shared(), &path, identity(1, 1)).unwrap());
+    drop(DriveDir::format(RealFs::shared(), &path, identity(1, 1)).unwrap());
     let mode = std::fs::metadata(path.join("drive.json")).unwrap().permissions().mode();
     assert_eq!(mode & 0o077, 0, "mode {mode:o}");
 }
 
 /// Repeats `act` with a power failure after each operation in turn. Returns the number of operations.
-fn with_power_cuts(prepare: impl Fn(&FaultyFiles), act: impl Fn(&FaultyFiles), check: impl Fn(&FaultyFiles)) -> u64 {
+fn with_power_cuts(prepare: impl Fn(&FaultyFs), act: impl Fn(&FaultyFs), check: impl Fn(&FaultyFs)) -> u64 {
     for seed in 0..5 {
         for operations in 0.. {
-            let files = FaultyFiles::new(seed, FaultPlan::default());
+            let files = FaultyFs::new(seed, FaultPlan::default());
             prepare(&files);
             let before = files.changes();
             files.power_off_after(operations);
@@ -206,10 +206,10 @@ fn format_is_atomic_across_power_failure() {
         |_| {},
         |files| drop(DriveDir::format(files.shared(), path, identity(1, 1))),
         |files| match DriveDir::inspect(files, path).unwrap() {
-            Inspect::Missing | Inspect::Empty => {
+            DirState::Missing | DirState::Empty => {
                 drop(DriveDir::format(files.shared(), path, identity(1, 2)).unwrap());
             }
-            Inspect::Drive { identity: found, unknown } => {
+            DirState::Drive { identity: found, unknown } => {
                 assert_eq!((found, unknown), (identity(1, 1), vec![]));
                 drop(DriveDir::open(files.shared(), path).unwrap());
             }
@@ -240,7 +240,7 @@ fn mark_formed_is_atomic_across_power_failure() {
 #[test]
 fn created_directories_are_synced_in_their_parents() {
     for above in ["/base", "/base/some", "/base/some/more"] {
-        let files = FaultyFiles::new(1, FaultPlan::default());
+        let files = FaultyFs::new(1, FaultPlan::default());
         files.create_dir_all(Path::new("/base")).unwrap();
         files.fail_next(Operation::SyncDir, above);
         let path = Path::new("/base/some/more/drive");

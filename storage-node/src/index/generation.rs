@@ -43,7 +43,7 @@ pub(crate) fn open_generation(directory: &Path, cache_bytes: u64) -> Result<Gene
     let number = current(directory);
     match SledIndex::open(&database(directory, number), cache_bytes) {
         Ok(index) => {
-            point_to(directory, number).map_err(|e| failed(e.into()))?;
+            set_current(directory, number).map_err(|e| failed(e.into()))?;
             Ok(Generation { index, number, quarantined: None })
         }
         Err(error) => next_generation(directory, number, cache_bytes, error.to_string()),
@@ -55,7 +55,7 @@ pub(crate) fn next_generation(
     directory: &Path,
     failed_number: u64,
     cache_bytes: u64,
-    why: String,
+    reason: String,
 ) -> Result<Generation, GenerationError> {
     let number = failed_number + 1;
     let open = || -> Result<SledIndex, Box<dyn std::error::Error + Send + Sync>> {
@@ -63,11 +63,11 @@ pub(crate) fn next_generation(
         // A database with the new number can only be left over from an earlier failure, and was never current.
         remove_all(&database(directory, number))?;
         let index = SledIndex::open(&database(directory, number), cache_bytes)?;
-        point_to(directory, number)?;
+        set_current(directory, number)?;
         Ok(index)
     };
     let index = open().map_err(|source| GenerationError { path: directory.to_owned(), source })?;
-    Ok(Generation { index, number, quarantined: Some(why) })
+    Ok(Generation { index, number, quarantined: Some(reason) })
 }
 
 fn database(directory: &Path, number: u64) -> PathBuf {
@@ -87,10 +87,10 @@ fn highest(directory: &Path) -> Option<u64> {
     entries.flatten().filter_map(|entry| entry.file_name().to_str()?.strip_prefix(GENERATION)?.parse().ok()).max()
 }
 
-fn point_to(directory: &Path, number: u64) -> io::Result<()> {
-    let beside = directory.join(format!("{CURRENT}.new"));
-    fs::write(&beside, format!("{number}\n"))?;
-    fs::rename(beside, directory.join(CURRENT))
+fn set_current(directory: &Path, number: u64) -> io::Result<()> {
+    let temporary = directory.join(format!("{CURRENT}.new"));
+    fs::write(&temporary, format!("{number}\n"))?;
+    fs::rename(temporary, directory.join(CURRENT))
 }
 
 /// Keeps only the latest failed database, so that repeated failures cannot fill the drive.

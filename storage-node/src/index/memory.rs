@@ -7,12 +7,12 @@ use std::ops::Bound;
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use cairn_core::ChunkName;
-use cairn_journal::Place;
+use cairn_journal::RecordLocation;
 
 use super::{ChunkIndex, IndexError};
 
 /// Stores the encoded forms, which have no padding and sort in name order.
-type Entries = BTreeMap<[u8; ChunkName::BYTES], [u8; Place::BYTES]>;
+type Entries = BTreeMap<[u8; ChunkName::BYTES], [u8; RecordLocation::BYTES]>;
 
 #[derive(Default)]
 pub struct MemoryIndex {
@@ -32,26 +32,26 @@ impl MemoryIndex {
     }
 }
 
-fn place(bytes: &[u8; Place::BYTES]) -> Place {
-    Place::from_slice(bytes).expect("every entry was made by Place::to_bytes")
+fn place(bytes: &[u8; RecordLocation::BYTES]) -> RecordLocation {
+    RecordLocation::from_slice(bytes).expect("every entry was made by Place::to_bytes")
 }
 
 impl ChunkIndex for MemoryIndex {
-    fn get(&self, name: &ChunkName) -> Result<Option<Place>, IndexError> {
+    fn get(&self, name: &ChunkName) -> Result<Option<RecordLocation>, IndexError> {
         Ok(self.read().get(&name.to_bytes()).map(place))
     }
 
-    fn insert(&self, name: &ChunkName, at: Place) -> Result<Option<Place>, IndexError> {
+    fn insert(&self, name: &ChunkName, at: RecordLocation) -> Result<Option<RecordLocation>, IndexError> {
         let mut entries = self.entries.write().unwrap_or_else(PoisonError::into_inner);
         Ok(entries.insert(name.to_bytes(), at.to_bytes()).as_ref().map(place))
     }
 
-    fn remove(&self, name: &ChunkName) -> Result<Option<Place>, IndexError> {
+    fn remove(&self, name: &ChunkName) -> Result<Option<RecordLocation>, IndexError> {
         let mut entries = self.entries.write().unwrap_or_else(PoisonError::into_inner);
         Ok(entries.remove(&name.to_bytes()).as_ref().map(place))
     }
 
-    fn page(&self, after: Option<&ChunkName>, limit: usize) -> Result<Vec<(ChunkName, Place)>, IndexError> {
+    fn page(&self, after: Option<&ChunkName>, limit: usize) -> Result<Vec<(ChunkName, RecordLocation)>, IndexError> {
         let start = after.map_or(Bound::Unbounded, |name| Bound::Excluded(name.to_bytes()));
         let entries = self.read();
         let page = entries.range((start, Bound::Unbounded)).take(limit).map(|(name, at)| {

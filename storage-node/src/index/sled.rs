@@ -11,7 +11,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 use cairn_core::ChunkName;
-use cairn_journal::Place;
+use cairn_journal::RecordLocation;
 
 use super::{ChunkIndex, IndexError};
 
@@ -30,7 +30,7 @@ impl SledIndex {
     /// Opens or creates a database. A panic during recovery is returned as an error.
     pub fn open(directory: &Path, cache_bytes: u64) -> Result<Self, IndexError> {
         let config = ::sled::Config::new().path(directory).cache_capacity(cache_bytes).flush_every_ms(None);
-        let db = walled(|| config.open())?;
+        let db = catch_failures(|| config.open())?;
         Ok(Self { db })
     }
 }
@@ -38,7 +38,7 @@ impl SledIndex {
 /// Converts sled's errors and panics to [`IndexError`].
 ///
 /// This is unwind-safe because the closure modifies only the database, which is discarded after any error.
-fn walled<T>(call: impl FnOnce() -> ::sled::Result<T>) -> Result<T, IndexError> {
+fn catch_failures<T>(call: impl FnOnce() -> ::sled::Result<T>) -> Result<T, IndexError> {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(error)) => Err(IndexError { what: error.to_string() }),
@@ -50,26 +50,27 @@ fn walled<T>(call: impl FnOnce() -> ::sled::Result<T>) -> Result<T, IndexError> 
     }
 }
 
-fn place(bytes: &[u8]) -> Result<Place, IndexError> {
-    Place::from_slice(bytes).ok_or_else(|| IndexError { what: format!("invalid location of {} bytes", bytes.len()) })
+fn place(bytes: &[u8]) -> Result<RecordLocation, IndexError> {
+    RecordLocation::from_slice(bytes)
+        .ok_or_else(|| IndexError { what: format!("invalid location of {} bytes", bytes.len()) })
 }
 
 impl ChunkIndex for SledIndex {
-    fn get(&self, name: &ChunkName) -> Result<Option<Place>, IndexError> {
-        walled(|| self.db.get(name.to_bytes()))?.as_deref().map(place).transpose()
+    fn get(&self, name: &ChunkName) -> Result<Option<RecordLocation>, IndexError> {
+        catch_failures(|| self.db.get(name.to_bytes()))?.as_deref().map(place).transpose()
     }
 
-    fn insert(&self, name: &ChunkName, at: Place) -> Result<Option<Place>, IndexError> {
-        walled(|| self.db.insert(name.to_bytes(), &at.to_bytes()))?.as_deref().map(place).transpose()
+    fn insert(&self, name: &ChunkName, at: RecordLocation) -> Result<Option<RecordLocation>, IndexError> {
+        catch_failures(|| self.db.insert(name.to_bytes(), &at.to_bytes()))?.as_deref().map(place).transpose()
     }
 
-    fn remove(&self, name: &ChunkName) -> Result<Option<Place>, IndexError> {
-        walled(|| self.db.remove(name.to_bytes()))?.as_deref().map(place).transpose()
+    fn remove(&self, name: &ChunkName) -> Result<Option<RecordLocation>, IndexError> {
+        catch_failures(|| self.db.remove(name.to_bytes()))?.as_deref().map(place).transpose()
     }
 
-    fn page(&self, after: Option<&ChunkName>, limit: usize) -> Result<Vec<(ChunkName, Place)>, IndexError> {
+    fn page(&self, after: Option<&ChunkName>, limit: usize) -> Result<Vec<(ChunkName, RecordLocation)>, IndexError> {
         let start = after.map_or(Bound::Unbounded, |name| Bound::Excluded(name.to_bytes()));
-        let entries = walled(|| {
+        let entries = catch_failures(|| {
             let range = self.db.range::<[u8; ChunkName::BYTES], _>((start, Bound::Unbounded));
             range.take(limit).collect::<::sled::Result<Vec<_>>>()
         })?;
@@ -84,7 +85,7 @@ impl ChunkIndex for SledIndex {
     }
 
     fn count(&self) -> Result<u64, IndexError> {
-        walled(|| {
+        catch_failures(|| {
             let mut count = 0;
             for entry in self.db.iter() {
                 entry?;
@@ -102,10 +103,10 @@ mod tests {
     /// sled's recovery asserts on the data that it reads, so a corrupt database can make it panic.
     #[test]
     fn sled_panic_becomes_error() {
-        let error = walled(|| -> ::sled::Result<()> { panic!("page 7 of {}", 3) }).unwrap_err();
+        let error = catch_failures(|| -> ::sled::Result<()> { panic!("page 7 of {}", 3) }).unwrap_err();
         assert!(error.to_string().contains("sled panicked: page 7 of 3"), "{error}");
-        let error = walled(|| -> ::sled::Result<()> { std::panic::panic_any(7) }).unwrap_err();
+        let error = catch_failures(|| -> ::sled::Result<()> { std::panic::panic_any(7) }).unwrap_err();
         assert!(error.to_string().contains("no message"), "{error}");
-        assert_eq!(walled(|| Ok(5)).unwrap(), 5);
+        assert_eq!(catch_failures(|| Ok(5)).unwrap(), 5);
     }
 }

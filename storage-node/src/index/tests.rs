@@ -17,8 +17,8 @@ fn name(counter: u64) -> ChunkName {
     ChunkName { stripe: StripeId(write), position: (counter % 5) as u8, write }
 }
 
-fn place(number: u64) -> Place {
-    Place { segment: number as u32, offset: number * 4096, length: 5000 + number }
+fn place(number: u64) -> RecordLocation {
+    RecordLocation { segment: number as u32, offset: number * 4096, length: 5000 + number }
 }
 
 #[derive(Debug, Clone)]
@@ -38,7 +38,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn does_as_a_map_does(index: &dyn ChunkIndex, steps: &[Step]) {
+fn assert_matches_model(index: &dyn ChunkIndex, steps: &[Step]) {
     let mut model = BTreeMap::new();
     for step in steps {
         match *step {
@@ -49,8 +49,8 @@ fn does_as_a_map_does(index: &dyn ChunkIndex, steps: &[Step]) {
             Step::Get(n) => assert_eq!(index.get(&name(n)).unwrap(), model.get(&name(n)).copied()),
             Step::Page(after, limit) => {
                 let after = after.map(name);
-                let behind = model.iter().filter(|(name, _)| after.is_none_or(|after| **name > after));
-                let expected: Vec<_> = behind.take(limit).map(|(name, place)| (*name, *place)).collect();
+                let following = model.iter().filter(|(name, _)| after.is_none_or(|after| **name > after));
+                let expected: Vec<_> = following.take(limit).map(|(name, place)| (*name, *place)).collect();
                 assert_eq!(index.page(after.as_ref(), limit).unwrap(), expected);
             }
         }
@@ -63,13 +63,13 @@ proptest! {
 
     #[test]
     fn memory_index_matches_model(steps in prop::collection::vec(step(), 1..200)) {
-        does_as_a_map_does(&MemoryIndex::default(), &steps);
+        assert_matches_model(&MemoryIndex::default(), &steps);
     }
 
     #[test]
     fn sled_index_matches_model(steps in prop::collection::vec(step(), 1..200)) {
         let dir = TempDir::new().unwrap();
-        does_as_a_map_does(&SledIndex::open(dir.path(), CACHE_BYTES).unwrap(), &steps);
+        assert_matches_model(&SledIndex::open(dir.path(), CACHE_BYTES).unwrap(), &steps);
     }
 }
 

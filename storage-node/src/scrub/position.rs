@@ -37,10 +37,11 @@ impl Position {
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(BYTES);
         bytes.extend_from_slice(&MAGIC);
-        let flags = u8::from(self.finished) | u8::from(self.after.is_some()) << 1 | u8::from(self.began.is_some()) << 2;
+        let flags =
+            u8::from(self.finished) | u8::from(self.after.is_some()) << 1 | u8::from(self.started.is_some()) << 2;
         bytes.extend_from_slice(&[VERSION, flags, 0, 0, 0, 0, 0]);
         bytes.extend_from_slice(&self.after.map_or([0; ChunkName::BYTES], ChunkName::to_bytes));
-        for number in [self.pass, self.began.map_or(0, WallTime::as_millis), self.chunks, self.bytes, self.damaged] {
+        for number in [self.pass, self.started.map_or(0, WallTime::as_millis), self.chunks, self.bytes, self.damaged] {
             bytes.extend_from_slice(&number.to_be_bytes());
         }
         assert_eq!(bytes.len(), CHECKSUM_AT, "the layout matches docs/formats/drive.md");
@@ -60,7 +61,7 @@ impl Position {
         let number = |at: usize| bytes[at..at + 8].try_into().ok().map(u64::from_be_bytes);
         Some(Self {
             pass: number(48)?,
-            began: (flags & 4 != 0).then_some(WallTime(number(56)?)),
+            started: (flags & 4 != 0).then_some(WallTime(number(56)?)),
             finished: flags & 1 != 0,
             after: if flags & 2 != 0 { Some(ChunkName::from_slice(&bytes[15..48])?) } else { None },
             chunks: number(64)?,

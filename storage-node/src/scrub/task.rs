@@ -8,17 +8,17 @@ use cairn_core::{ChunkError, ChunkStore as _, Clock};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::{DamageSink, Pace, Position, ScrubConfig, ScrubProgress};
+use super::{DamageSink, Position, RateLimiter, ScrubConfig, ScrubProgress};
 use crate::drive::Drive;
 
 /// The number of chunks listed at a time.
 const PAGE: usize = 256;
 
 /// The delay before retrying a read that the drive rejected as busy.
-const BUSY_REST: Duration = Duration::from_secs(1);
+const BUSY_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The delay after the drive fails to list its chunks. That failure is reported elsewhere.
-const FAILED_REST: Duration = Duration::from_secs(600);
+const FAILURE_RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// A drive's scrubber. It runs until it is stopped or dropped.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub struct Scrub {
     task: JoinHandle<()>,
 }
 
-struct Loop {
+struct ScrubTask {
     drive: Arc<Drive>,
     config: ScrubConfig,
     sink: Arc<dyn DamageSink>,
@@ -35,28 +35,28 @@ struct Loop {
     stop: watch::Receiver<bool>,
     progress: Arc<Mutex<ScrubProgress>>,
     /// Requests for a manual pass, with their rate.
-    calls: watch::Receiver<Option<u64>>,
+    requests: watch::Receiver<Option<u64>>,
     /// The rate of the manual pass in progress.
-    pace: Option<u64>,
+    manual_rate: Option<u64>,
 }
 
 /// Why a wait ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Woken {
-    Slept,
+enum Wakeup {
+    Elapsed,
     /// A manual pass was requested.
-    Called,
+    Requested,
     Stopped,
 }
 
 /// Why a pass ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum End {
+enum PassEnd {
     Done,
     /// The drive could not list its chunks.
     Failed,
     /// A manual pass was requested.
-    Called,
+    Requested,
     Stopped,
 }
 
@@ -64,9 +64,9 @@ impl Scrub {
     /// Must be called within a tokio runtime. Progress is reported in the drive's [statistics](crate::DriveStats).
     pub fn start(drive: Arc<Drive>, config: ScrubConfig, sink: Arc<dyn DamageSink>, clock: Arc<dyn Clock>) -> Self {
         let (stop, stopped) = watch::channel(false);
-        let (progress, calls) = (drive.scrub_progress(), drive.scrub_calls());
-        let looped = Loop { drive, config, sink, clock, stop: stopped, progress, calls, pace: None };
-        Self { stop, task: tokio::spawn(looped.run()) }
+        let (progress, requests) = (drive.scrub_progress(), drive.scrub_requests());
+        let task = ScrubTask { drive, config, sink, clock, stop: stopped, progress, requests, manual_rate: None };
+        Self { stop, task: tokio::spawn(task.run()) }
     }
 
     /// Stops after the current chunk and saves the position.
@@ -78,7 +78,7 @@ impl Scrub {
     }
 }
 
-impl Loop {
+impl ScrubTask {
     async fn run(mut self) {
         let mut position = match self.drive.load_scrub_position().await {
             Ok(position) => position,
@@ -89,79 +89,84 @@ impl Loop {
         };
         // Damage reports from before the restart may have been lost. Run another pass immediately, rather than weeks
         // later.
-        let mut owed = position.damaged > 0;
+        let mut rescan_needed = position.damaged > 0;
         loop {
             self.publish(&position);
-            let rest = if owed { Duration::ZERO } else { self.config.rest(&position, self.clock.wall()) };
-            let woken = self.wait(rest).await;
-            match woken {
-                Woken::Stopped => return,
-                Woken::Called => self.pace = *self.calls.borrow_and_update(),
-                Woken::Slept => {}
+            let delay = if rescan_needed {
+                Duration::ZERO
+            } else {
+                self.config.time_until_next_pass(&position, self.clock.wall())
+            };
+            let wakeup = self.wait(delay).await;
+            match wakeup {
+                Wakeup::Stopped => return,
+                Wakeup::Requested => self.manual_rate = *self.requests.borrow_and_update(),
+                Wakeup::Elapsed => {}
             }
-            if woken == Woken::Called || position.finished || position.began.is_none() {
-                owed = false;
-                position = Position { pass: position.pass + 1, began: Some(self.clock.wall()), ..Position::default() };
+            if wakeup == Wakeup::Requested || position.finished || position.started.is_none() {
+                rescan_needed = false;
+                position =
+                    Position { pass: position.pass + 1, started: Some(self.clock.wall()), ..Position::default() };
             }
             let end = self.pass(&mut position).await;
-            if end == End::Done {
+            if end == PassEnd::Done {
                 position = Position { finished: true, after: None, ..position };
-                self.pace = None;
+                self.manual_rate = None;
                 tracing::info!(drive = %self.drive.drive(), ?position, "scrub pass completed");
             }
-            self.note(&position).await;
+            self.save_position(&position).await;
             match end {
-                End::Done | End::Called => {}
-                End::Failed if self.wait(FAILED_REST).await != Woken::Stopped => {}
-                End::Failed | End::Stopped => return,
+                PassEnd::Done | PassEnd::Requested => {}
+                PassEnd::Failed if self.wait(FAILURE_RETRY_DELAY).await != Wakeup::Stopped => {}
+                PassEnd::Failed | PassEnd::Stopped => return,
             }
         }
     }
 
-    async fn pass(&mut self, position: &mut Position) -> End {
+    async fn pass(&mut self, position: &mut Position) -> PassEnd {
         let scheduled = self.config.bytes_per_second(self.drive.health().live_bytes);
-        let rate = self.pace.unwrap_or(scheduled);
-        let mut pace = Pace::from(self.clock.elapsed().0);
-        let mut noted = self.clock.elapsed();
+        let rate = self.manual_rate.unwrap_or(scheduled);
+        let mut limiter = RateLimiter::new(self.clock.elapsed().0);
+        let mut last_saved = self.clock.elapsed();
         loop {
             let page = match self.drive.list(position.after, PAGE).await {
                 Ok(page) => page,
                 Err(error) => {
                     tracing::warn!(drive = %self.drive.drive(), %error, "scrub paused: cannot list chunks");
-                    return End::Failed;
+                    return PassEnd::Failed;
                 }
             };
             for stat in &page {
-                match self.judge(stat, position).await {
-                    Ok(sound) => position.damaged += u64::from(!sound),
+                match self.verify_chunk(stat, position).await {
+                    Ok(intact) => position.damaged += u64::from(!intact),
                     Err(end) => return end,
                 }
                 position.after = Some(stat.name);
                 position.chunks += 1;
                 position.bytes += stat.stored_bytes;
                 self.publish(position);
-                let wait = pace.after(stat.stored_bytes, rate, self.clock.elapsed().0);
+                let wait = limiter.delay_after(stat.stored_bytes, rate, self.clock.elapsed().0);
                 if let Err(end) = self.pause(wait).await {
                     return end;
                 }
-                if self.clock.elapsed().since(noted) >= self.config.note_every {
-                    noted = self.clock.elapsed();
-                    self.note(position).await;
+                if self.clock.elapsed().since(last_saved) >= self.config.save_interval {
+                    last_saved = self.clock.elapsed();
+                    self.save_position(position).await;
                 }
             }
             if page.len() < PAGE {
-                return End::Done;
+                return PassEnd::Done;
             }
         }
     }
 
     /// Returns whether the chunk is intact or deleted. Retries while the drive is busy, so that no chunk is skipped.
-    async fn judge(&mut self, stat: &ChunkStat, position: &Position) -> Result<bool, End> {
+    async fn verify_chunk(&mut self, stat: &ChunkStat, position: &Position) -> Result<bool, PassEnd> {
         loop {
-            if let Some(sound) = self.read_back(stat, position).await {
-                return Ok(sound);
+            if let Some(intact) = self.read_back(stat, position).await {
+                return Ok(intact);
             }
-            self.pause(BUSY_REST).await?;
+            self.pause(BUSY_RETRY_DELAY).await?;
         }
     }
 
@@ -179,40 +184,40 @@ impl Loop {
     }
 
     /// Waits during a pass, and returns an error if the pass must end.
-    async fn pause(&mut self, long: Duration) -> Result<(), End> {
-        match self.wait(long).await {
-            Woken::Slept => Ok(()),
-            Woken::Called => Err(End::Called),
-            Woken::Stopped => Err(End::Stopped),
+    async fn pause(&mut self, duration: Duration) -> Result<(), PassEnd> {
+        match self.wait(duration).await {
+            Wakeup::Elapsed => Ok(()),
+            Wakeup::Requested => Err(PassEnd::Requested),
+            Wakeup::Stopped => Err(PassEnd::Stopped),
         }
     }
 
     /// Waits for `duration` or an interruption. A manual request stays pending until its pass starts.
-    async fn wait(&mut self, long: Duration) -> Woken {
+    async fn wait(&mut self, duration: Duration) -> Wakeup {
         if *self.stop.borrow() {
-            return Woken::Stopped;
+            return Wakeup::Stopped;
         }
-        let called = |calls: &watch::Receiver<Option<u64>>| calls.has_changed().unwrap_or(false);
-        if called(&self.calls) {
-            return Woken::Called;
+        let is_requested = |requests: &watch::Receiver<Option<u64>>| requests.has_changed().unwrap_or(false);
+        if is_requested(&self.requests) {
+            return Wakeup::Requested;
         }
-        if long.is_zero() {
-            return Woken::Slept;
+        if duration.is_zero() {
+            return Wakeup::Elapsed;
         }
         tokio::select! {
             biased;
             // This also fires when the handle is dropped.
-            _ = self.stop.changed() => Woken::Stopped,
+            _ = self.stop.changed() => Wakeup::Stopped,
             // The drive owns the sender, so the channel cannot close.
-            _ = self.calls.changed() => {
-                self.calls.mark_changed();
-                Woken::Called
+            _ = self.requests.changed() => {
+                self.requests.mark_changed();
+                Wakeup::Requested
             }
-            () = tokio::time::sleep(long) => Woken::Slept,
+            () = tokio::time::sleep(duration) => Wakeup::Elapsed,
         }
     }
 
-    async fn note(&self, position: &Position) {
+    async fn save_position(&self, position: &Position) {
         if let Err(error) = self.drive.store_scrub_position(*position).await {
             // The only cost is that some chunks are read again after a restart.
             tracing::warn!(drive = %self.drive.drive(), %error, "cannot save the scrub position");

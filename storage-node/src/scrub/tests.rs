@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex};
 
 use cairn_core::clock::ManualClock;
 use cairn_core::entropy::SeededEntropy;
-use cairn_core::{ChunkStore as _, ClusterId, Elapsed, NodeId};
-use cairn_journal::Shell;
-use cairn_journal::files::Files as _;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFiles, Operation};
+use cairn_core::{ChunkStore as _, ClusterId, MonotonicTime, NodeId};
+use cairn_journal::WriterMode;
+use cairn_journal::files::FileSystem as _;
+use cairn_journal::files::faulty::{FaultPlan, FaultyFs, Operation};
 use proptest::prelude::*;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
@@ -26,32 +26,32 @@ impl cairn_core::Clock for Paused {
     fn wall(&self) -> WallTime {
         WallTime(1_000_000 + self.0.elapsed().as_millis() as u64)
     }
-    fn elapsed(&self) -> Elapsed {
-        Elapsed(self.0.elapsed())
+    fn elapsed(&self) -> MonotonicTime {
+        MonotonicTime(self.0.elapsed())
     }
 }
 
 #[derive(Debug)]
-struct Told(UnboundedSender<(ChunkName, String)>, Mutex<Vec<ChunkName>>);
+struct RecordingSink(UnboundedSender<(ChunkName, String)>, Mutex<Vec<ChunkName>>);
 
-impl Told {
+impl RecordingSink {
     fn new() -> (Arc<Self>, UnboundedReceiver<(ChunkName, String)>) {
-        let (send, told) = unbounded_channel();
-        (Arc::new(Self(send, Mutex::default())), told)
+        let (send, reports) = unbounded_channel();
+        (Arc::new(Self(send, Mutex::default())), reports)
     }
 }
 
-impl DamageSink for Told {
+impl DamageSink for RecordingSink {
     fn damaged(&self, chunk: ChunkName, drive: DriveId, error: &ChunkError) {
         assert_eq!(drive, DRIVE);
-        let ChunkError::Damaged { what, .. } = error else { panic!("{error}") };
+        let ChunkError::Damaged { reason: what, .. } = error else { panic!("{error}") };
         self.1.lock().unwrap().push(chunk);
         self.0.send((chunk, what.clone())).unwrap();
     }
 }
 
-fn disk() -> FaultyFiles {
-    let files = FaultyFiles::new(1, FaultPlan::default());
+fn disk() -> FaultyFs {
+    let files = FaultyFs::new(1, FaultPlan::default());
     let identity = Identity {
         cluster: ClusterId(1),
         node: NodeId(2),
@@ -68,9 +68,9 @@ fn path() -> PathBuf {
     PathBuf::from("/drive")
 }
 
-fn open(files: &FaultyFiles, seed: u64) -> Arc<Drive> {
+fn open(files: &FaultyFs, seed: u64) -> Arc<Drive> {
     let options = DriveOptions {
-        shell: Shell::Task,
+        shell: WriterMode::Task,
         segment_bytes: Some(1 << 20),
         reserve_bytes: Some(0),
         ..DriveOptions::default()
@@ -80,7 +80,7 @@ fn open(files: &FaultyFiles, seed: u64) -> Arc<Drive> {
 }
 
 /// Flips a bit in the middle of a chunk.
-fn rot(files: &FaultyFiles, chunk: &ChunkName, length: usize) {
+fn corrupt_chunk(files: &FaultyFs, chunk: &ChunkName, length: usize) {
     let body = crate::conformance::bytes(chunk, length);
     for entry in files.list(&path().join("chunks")).unwrap() {
         let path = path().join("chunks").join(entry.name);
@@ -103,14 +103,14 @@ fn config() -> ScrubConfig {
         period: Duration::from_secs(1000),
         bytes_per_second_min: 12_288,
         bytes_per_second_max: 12_288,
-        note_every: Duration::from_secs(5),
+        save_interval: Duration::from_secs(5),
     }
 }
 
 /// Waits in simulated time until the scrub progress satisfies the predicate.
-async fn until(drive: &Drive, there: impl Fn(&ScrubProgress) -> bool) -> ScrubProgress {
+async fn wait_until(drive: &Drive, reached: impl Fn(&ScrubProgress) -> bool) -> ScrubProgress {
     for _ in 0..100_000 {
-        if let Some(progress) = drive.stats().scrub.filter(&there) {
+        if let Some(progress) = drive.stats().scrub.filter(&reached) {
             return progress;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -126,13 +126,13 @@ fn each_pass_reports_damage_at_configured_rate() {
         for counter in 0..20 {
             drive.put(record(name(counter, 0), 9000)).await.unwrap();
         }
-        rot(&files, &name(7, 0), 9000);
-        let (sink, mut told) = Told::new();
+        corrupt_chunk(&files, &name(7, 0), 9000);
+        let (sink, mut reports) = RecordingSink::new();
         let clock = Arc::new(Paused(tokio::time::Instant::now()));
         let scrub = Scrub::start(drive.clone(), config(), sink, clock.clone());
-        let (chunk, what) = told.recv().await.unwrap();
+        let (chunk, what) = reports.recv().await.unwrap();
         assert_eq!((chunk, what.as_str()), (name(7, 0), "block 1"));
-        let first = until(&drive, |progress| progress.finished).await;
+        let first = wait_until(&drive, |progress| progress.finished).await;
         assert_eq!((first.pass, first.chunks, first.damaged), (1, 20, 1));
         let took = cairn_core::Clock::elapsed(&*clock).0;
         assert!(
@@ -143,13 +143,13 @@ fn each_pass_reports_damage_at_configured_rate() {
         // An unreadable sector also counts as damage.
         let segment = path().join("chunks/0000000001.segment");
         files.set_unreadable(&segment, 8192..12288).unwrap();
-        let (chunk, what) = told.recv().await.unwrap();
+        let (chunk, what) = reports.recv().await.unwrap();
         assert!(chunk == name(0, 0) && what.contains("cannot be read"), "{chunk}: {what}");
         assert!(cairn_core::Clock::elapsed(&*clock).0 >= Duration::from_secs(1000), "not before the next pass is due");
-        assert_eq!(told.recv().await.unwrap().0, name(7, 0), "damage is reported in every pass");
+        assert_eq!(reports.recv().await.unwrap().0, name(7, 0), "damage is reported in every pass");
         assert!(drive.delete(name(7, 0)).await.unwrap());
         files.set_unreadable(&segment, 0..0).unwrap();
-        let third = until(&drive, |progress| progress.pass == 3 && progress.finished).await;
+        let third = wait_until(&drive, |progress| progress.pass == 3 && progress.finished).await;
         assert_eq!((third.chunks, third.damaged), (19, 0), "a deleted chunk is no longer reported");
         scrub.stop().await;
     });
@@ -163,10 +163,10 @@ fn pass_resumes_after_restart() {
         for counter in 0..40 {
             drive.put(record(name(counter, 0), 9000)).await.unwrap();
         }
-        let (sink, _told) = Told::new();
+        let (sink, _reports) = RecordingSink::new();
         let clock = Arc::new(Paused(tokio::time::Instant::now()));
         let scrub = Scrub::start(drive.clone(), config(), sink, clock);
-        until(&drive, |progress| progress.chunks >= 15).await;
+        wait_until(&drive, |progress| progress.chunks >= 15).await;
         scrub.stop().await;
         drive.close().await.unwrap();
     });
@@ -175,15 +175,15 @@ fn pass_resumes_after_restart() {
         files.crash();
         paused().block_on(async {
             let drive = open(&files, seed);
-            let (sink, _told) = Told::new();
+            let (sink, _reports) = RecordingSink::new();
             let scrub = Scrub::start(drive.clone(), config(), sink, Arc::new(Paused(tokio::time::Instant::now())));
-            let found = until(&drive, |progress| progress.pass > 0).await;
+            let found = wait_until(&drive, |progress| progress.pass > 0).await;
             assert_eq!(found.pass, 1);
             assert!(found.chunks >= least, "{found:?}");
             if seed == 2 {
-                until(&drive, |progress| progress.chunks >= 31).await;
+                wait_until(&drive, |progress| progress.chunks >= 31).await;
             } else {
-                assert_eq!(until(&drive, |progress| progress.finished).await.chunks, 40, "each was read once");
+                assert_eq!(wait_until(&drive, |progress| progress.finished).await.chunks, 40, "each was read once");
             }
             drop(scrub);
         });
@@ -193,21 +193,25 @@ fn pass_resumes_after_restart() {
     file.write_all_vectored_at(&[bytes::Bytes::from_static(b"rubbish")], 3).unwrap();
     paused().block_on(async {
         let drive = open(&files, 4);
-        let (sink, _told) = Told::new();
+        let (sink, _reports) = RecordingSink::new();
         let scrub = Scrub::start(drive.clone(), config(), sink, Arc::new(Paused(tokio::time::Instant::now())));
-        assert_eq!(until(&drive, |progress| progress.finished).await.chunks, 40);
+        assert_eq!(wait_until(&drive, |progress| progress.finished).await.chunks, 40);
         scrub.stop().await;
     });
 }
 
 /// Opens the drive and scrubs until the predicate holds. Returns the progress, the elapsed time and the number of
 /// reports.
-fn live(files: &FaultyFiles, seed: u64, there: impl Fn(&ScrubProgress) -> bool) -> (ScrubProgress, Duration, usize) {
+fn scrub_until(
+    files: &FaultyFs,
+    seed: u64,
+    reached: impl Fn(&ScrubProgress) -> bool,
+) -> (ScrubProgress, Duration, usize) {
     paused().block_on(async {
         let (drive, clock) = (open(files, seed), Arc::new(Paused(tokio::time::Instant::now())));
-        let (sink, _told) = Told::new();
+        let (sink, _reports) = RecordingSink::new();
         let scrub = Scrub::start(drive.clone(), config(), sink.clone(), clock.clone());
-        let found = until(&drive, there).await;
+        let found = wait_until(&drive, reached).await;
         let took = cairn_core::Clock::elapsed(&*clock).0;
         scrub.stop().await;
         drive.close().await.unwrap();
@@ -219,27 +223,27 @@ fn live(files: &FaultyFiles, seed: u64, there: impl Fn(&ScrubProgress) -> bool) 
 #[test]
 fn damage_found_before_restart_triggers_another_pass() {
     let files = disk();
-    one_life(&files, 1, async |drive| {
+    with_drive(&files, 1, async |drive| {
         for counter in 0..20 {
             drive.put(record(name(counter, 0), 9000)).await.unwrap();
         }
     });
-    rot(&files, &name(7, 0), 9000);
-    let (found, _, told) = live(&files, 2, |progress| progress.chunks >= 12);
-    assert_eq!((found.pass, found.damaged, told), (1, 1, 1));
+    corrupt_chunk(&files, &name(7, 0), 9000);
+    let (found, _, reports) = scrub_until(&files, 2, |progress| progress.chunks >= 12);
+    assert_eq!((found.pass, found.damaged, reports), (1, 1, 1));
     // The current pass finishes first, so that a drive that restarts often is still read to the end.
-    let (found, took, told) = live(&files, 3, |progress| progress.pass == 2 && progress.finished);
-    assert_eq!((found.chunks, found.damaged, told), (20, 1, 1));
+    let (found, took, reports) = scrub_until(&files, 3, |progress| progress.pass == 2 && progress.finished);
+    assert_eq!((found.chunks, found.damaged, reports), (20, 1, 1));
     assert!(took < Duration::from_secs(40), "the pass starts before it is scheduled: {took:?}");
-    one_life(&files, 4, async |drive| assert!(drive.delete(name(7, 0)).await.unwrap()));
-    let (found, took, told) = live(&files, 5, |progress| progress.pass == 3 && progress.finished);
-    assert_eq!((found.damaged, told), (0, 0));
+    with_drive(&files, 4, async |drive| assert!(drive.delete(name(7, 0)).await.unwrap()));
+    let (found, took, reports) = scrub_until(&files, 5, |progress| progress.pass == 3 && progress.finished);
+    assert_eq!((found.damaged, reports), (0, 0));
     assert!(took < Duration::from_secs(40), "{took:?}");
-    let (found, ..) = live(&files, 6, |progress| progress.pass > 0);
+    let (found, ..) = scrub_until(&files, 6, |progress| progress.pass > 0);
     assert_eq!((found.pass, found.finished), (3, true), "without damage, the next pass follows the schedule");
 }
 
-fn one_life(files: &FaultyFiles, seed: u64, body: impl AsyncFnOnce(&Drive)) {
+fn with_drive(files: &FaultyFs, seed: u64, body: impl AsyncFnOnce(&Drive)) {
     paused().block_on(async {
         let drive = open(files, seed);
         body(&drive).await;
@@ -255,28 +259,28 @@ fn manual_pass_starts_immediately_at_requested_rate() {
         for counter in 0..20 {
             drive.put(record(name(counter, 0), 9000)).await.unwrap();
         }
-        let (sink, mut told) = Told::new();
+        let (sink, mut reports) = RecordingSink::new();
         let clock = Arc::new(Paused(tokio::time::Instant::now()));
         let scrub = Scrub::start(drive.clone(), config(), sink, clock.clone());
         let now = || cairn_core::Clock::elapsed(&*clock).0;
         // A request during a pass restarts from the first chunk.
-        until(&drive, |progress| progress.chunks == 10).await;
-        rot(&files, &name(3, 0), 9000);
-        let asked = now();
+        wait_until(&drive, |progress| progress.chunks == 10).await;
+        corrupt_chunk(&files, &name(3, 0), 9000);
+        let requested_at = now();
         drive.scrub_now(122_880);
-        let second = until(&drive, |progress| progress.pass == 2 && progress.finished).await;
-        assert_eq!((second.chunks, second.damaged, told.recv().await.unwrap().0), (20, 1, name(3, 0)));
-        assert!(now() - asked < Duration::from_secs(4), "ten times as fast: {:?}", now() - asked);
+        let second = wait_until(&drive, |progress| progress.pass == 2 && progress.finished).await;
+        assert_eq!((second.chunks, second.damaged, reports.recv().await.unwrap().0), (20, 1, name(3, 0)));
+        assert!(now() - requested_at < Duration::from_secs(4), "ten times as fast: {:?}", now() - requested_at);
         // A request between passes.
-        let asked = now();
+        let requested_at = now();
         drive.scrub_now(122_880);
-        until(&drive, |progress| progress.pass == 3 && progress.finished).await;
-        assert!(now() - asked < Duration::from_secs(4), "the pass starts before it is scheduled");
+        wait_until(&drive, |progress| progress.pass == 3 && progress.finished).await;
+        assert!(now() - requested_at < Duration::from_secs(4), "the pass starts before it is scheduled");
         // The next pass follows the schedule.
-        until(&drive, |progress| progress.pass == 4).await;
+        wait_until(&drive, |progress| progress.pass == 4).await;
         let began = now();
-        assert!(began - asked > Duration::from_secs(900));
-        until(&drive, |progress| progress.pass == 4 && progress.finished).await;
+        assert!(began - requested_at > Duration::from_secs(900));
+        wait_until(&drive, |progress| progress.pass == 4 && progress.finished).await;
         assert!(now() - began > Duration::from_secs(18));
         scrub.stop().await;
     });
@@ -299,10 +303,10 @@ fn scrub_retries_while_drive_is_busy() {
         for counter in 0..2 {
             drive.put(record(name(counter, 0), 9000)).await.unwrap();
         }
-        rot(&files, &name(1, 0), 9000);
-        let (sink, _told) = Told::new();
+        corrupt_chunk(&files, &name(1, 0), 9000);
+        let (sink, _reports) = RecordingSink::new();
         let scrub = Scrub::start(drive.clone(), config(), sink, Arc::new(Paused(tokio::time::Instant::now())));
-        until(&drive, |progress| progress.chunks == 1).await;
+        wait_until(&drive, |progress| progress.chunks == 1).await;
         // Block another read, which occupies the only read slot.
         let (release, held) = std::sync::mpsc::channel::<()>();
         let held = Mutex::new(held);
@@ -313,7 +317,7 @@ fn scrub_retries_while_drive_is_busy() {
         });
         let reader = drive.clone();
         let reading = tokio::spawn(async move { reader.read_back(name(0, 0)).await });
-        while drive.stats().load.reads_under_way == 0 {
+        while drive.stats().load.reads_in_flight == 0 {
             tokio::task::yield_now().await;
         }
         for _ in 0..50 {
@@ -322,7 +326,7 @@ fn scrub_retries_while_drive_is_busy() {
         assert_eq!(drive.stats().scrub.unwrap().chunks, 1);
         drop(release);
         reading.await.unwrap().unwrap();
-        let first = until(&drive, |progress| progress.finished).await;
+        let first = wait_until(&drive, |progress| progress.finished).await;
         assert_eq!((first.pass, first.chunks, first.damaged), (1, 2, 1));
         scrub.stop().await;
     });
@@ -333,33 +337,33 @@ fn rate_targets_half_the_period_within_limits() {
     let config = ScrubConfig::default();
     assert_eq!(config.bytes_per_second(0), config.bytes_per_second_min);
     assert_eq!(config.bytes_per_second(u64::MAX), config.bytes_per_second_max);
-    let live = 4 << 40;
-    let through = live / config.bytes_per_second(live);
+    let scrub_until = 4 << 40;
+    let through = scrub_until / config.bytes_per_second(scrub_until);
     assert!(through <= config.period.as_secs() / 2 + 1 && through >= config.period.as_secs() / 3, "{through} s");
 }
 
 #[test]
 fn pass_is_due_after_period_or_immediately_if_unfinished() {
     let config = ScrubConfig { period: Duration::from_secs(100), ..ScrubConfig::default() };
-    let rest = |position: Position, now: u64| config.rest(&position, WallTime(now)).as_secs();
-    let done = Position { pass: 1, began: Some(WallTime(50_000)), finished: true, ..Position::default() };
-    assert_eq!(rest(Position::default(), 0), 0);
-    assert_eq!(rest(done, 50_000), 100);
-    assert_eq!(rest(done, 149_000), 1);
-    assert_eq!(rest(done, 1_000_000), 0);
-    assert_eq!(rest(done, 0), 100, "setting the wall clock back delays a pass by at most one period");
-    assert_eq!(rest(Position { finished: false, ..done }, 50_000), 0);
+    let delay = |position: Position, now: u64| config.time_until_next_pass(&position, WallTime(now)).as_secs();
+    let done = Position { pass: 1, started: Some(WallTime(50_000)), finished: true, ..Position::default() };
+    assert_eq!(delay(Position::default(), 0), 0);
+    assert_eq!(delay(done, 50_000), 100);
+    assert_eq!(delay(done, 149_000), 1);
+    assert_eq!(delay(done, 1_000_000), 0);
+    assert_eq!(delay(done, 0), 100, "setting the wall clock back delays a pass by at most one period");
+    assert_eq!(delay(Position { finished: false, ..done }, 50_000), 0);
 }
 
 #[test]
 fn rate_limiter_allows_only_a_bounded_burst() {
     let ms = Duration::from_millis;
-    let mut pace = Pace::from(ms(0));
-    assert_eq!(pace.after(1000, 1000, ms(0)), ms(1000));
-    assert_eq!(pace.after(500, 1000, ms(1200)), ms(300), "read time counts toward the delay");
-    assert_eq!(pace.after(500, 1000, ms(60_000)), ms(0));
-    assert_eq!(pace.after(500, 1000, ms(60_000)), ms(0));
-    assert_eq!(pace.after(500, 1000, ms(60_000)), ms(500), "the burst is limited to one second");
+    let mut limiter = RateLimiter::new(ms(0));
+    assert_eq!(limiter.delay_after(1000, 1000, ms(0)), ms(1000));
+    assert_eq!(limiter.delay_after(500, 1000, ms(1200)), ms(300), "read time counts toward the delay");
+    assert_eq!(limiter.delay_after(500, 1000, ms(60_000)), ms(0));
+    assert_eq!(limiter.delay_after(500, 1000, ms(60_000)), ms(0));
+    assert_eq!(limiter.delay_after(500, 1000, ms(60_000)), ms(500), "the burst is limited to one second");
 }
 
 proptest! {
@@ -369,7 +373,7 @@ proptest! {
     ) {
         let [chunks, bytes, damaged] = figures;
         let after = after.map(|counter| name(counter, 3));
-        let position = Position { pass, began: began.map(WallTime), finished, after, chunks, bytes, damaged };
+        let position = Position { pass, started: began.map(WallTime), finished, after, chunks, bytes, damaged };
         let mut encoded = position.encode();
         prop_assert_eq!(Position::decode(&encoded), Some(position));
         prop_assert_eq!(Position::decode(&encoded[..cut]), None);

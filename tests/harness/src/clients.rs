@@ -30,21 +30,21 @@ impl Clients {
     }
 
     fn install(dir: &Path) -> Result<Self, String> {
-        let said = |error: std::io::Error| error.to_string();
-        fs::create_dir_all(dir).map_err(said)?;
+        let stringify = |error: std::io::Error| error.to_string();
+        fs::create_dir_all(dir).map_err(stringify)?;
         // The lock serializes installations by concurrent test binaries.
-        let lock = fs::File::create(dir.join("lock")).map_err(said)?;
-        lock.lock().map_err(said)?;
+        let lock = fs::File::create(dir.join("lock")).map_err(stringify)?;
+        lock.lock().map_err(stringify)?;
         let clients = Self { bin: dir.join("venv/bin") };
         let stamp = dir.join("installed.txt");
         if fs::read_to_string(&stamp).is_ok_and(|installed| installed == REQUIREMENTS) {
             return Ok(clients);
         }
         let wanted = dir.join("requirements.txt");
-        fs::write(&wanted, REQUIREMENTS).map_err(said)?;
+        fs::write(&wanted, REQUIREMENTS).map_err(stringify)?;
         run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(dir.join("venv")))?;
         run(Command::new(clients.bin.join("python")).args(["-m", "pip", "install", "--quiet", "-r"]).arg(&wanted))?;
-        fs::write(&stamp, REQUIREMENTS).map_err(said)?;
+        fs::write(&stamp, REQUIREMENTS).map_err(stringify)?;
         Ok(clients)
     }
 
@@ -65,7 +65,7 @@ fn run(command: &mut Command) -> Result<(), String> {
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    let last = said.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("no reason given");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let last = stderr.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("no reason given");
     Err(format!("{:?} failed: {last}", command.get_program()))
 }

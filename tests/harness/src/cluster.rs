@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use cairn::dev::processes::has_ended;
+use cairn::dev::processes::has_exited;
 use cairn_node::config::node::NodeConfig;
 use cairn_node::config::state_dir::{RunningNode, read_nodes};
 use rustix::process::{Pid, Signal, kill_process};
@@ -14,15 +14,15 @@ use crate::s3::S3;
 use crate::server::{Launch, Server};
 
 /// Generous, because the node must catch up on a loaded machine.
-const RESTART_PATIENCE: Duration = Duration::from_secs(90);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(90);
 
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A running cluster. Dropping it kills all of its processes.
 #[derive(Debug)]
 pub struct Cluster {
     server: Server,
-    again: Vec<Child>,
+    restarted: Vec<Child>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,13 +38,13 @@ pub struct Node {
 impl Cluster {
     /// Starts the nodes below `dir` and waits until all of them serve.
     pub fn start(program: &str, dir: &std::path::Path, processes: usize) -> Self {
-        Self::of(Launch::dev(program, dir), processes)
+        Self::from_launch(Launch::dev(program, dir), processes)
     }
 
     /// Like [`Self::start`], with custom arguments for `cairn dev`.
-    pub fn of(launch: Launch, processes: usize) -> Self {
+    pub fn from_launch(launch: Launch, processes: usize) -> Self {
         let launch = launch.args(&["--processes", &processes.to_string()]);
-        Self { server: launch.start(), again: Vec::new() }
+        Self { server: launch.start(), restarted: Vec::new() }
     }
 
     /// The nodes currently listed in `nodes.json`.
@@ -77,12 +77,12 @@ impl Cluster {
         self.signal(node, signal);
         // The original nodes are reaped by their parent, `cairn dev`.
         let began = Instant::now();
-        while !has_ended(node.pid) {
-            assert!(began.elapsed() < RESTART_PATIENCE, "{node:?} did not exit");
+        while !has_exited(node.pid) {
+            assert!(began.elapsed() < RESTART_TIMEOUT, "{node:?} did not exit");
             std::thread::sleep(Duration::from_millis(5));
         }
         // Restarted nodes are our children and must be reaped here.
-        for child in &mut self.again {
+        for child in &mut self.restarted {
             if child.id() == node.pid {
                 child.wait().expect("the child can be reaped");
             }
@@ -102,26 +102,26 @@ impl Cluster {
             if let Some(found) = self.serving(&pids, began) {
                 return found;
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// Non-blocking variant of [`Self::restart_all`].
-    pub async fn restart_all_beside(&mut self, nodes: &[Node]) -> Vec<Node> {
+    pub async fn restart_all_async(&mut self, nodes: &[Node]) -> Vec<Node> {
         let pids: Vec<u32> = nodes.iter().map(|node| self.launch(node)).collect();
         let began = Instant::now();
         loop {
             if let Some(found) = self.serving(&pids, began) {
                 return found;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// The nodes with these pids, once all of them have published their endpoints.
     fn serving(&self, pids: &[u32], began: Instant) -> Option<Vec<Node>> {
         let running = self.nodes();
-        assert!(began.elapsed() < RESTART_PATIENCE, "not all of {pids:?} serve again: {running:?}");
+        assert!(began.elapsed() < RESTART_TIMEOUT, "not all of {pids:?} serve again: {running:?}");
         pids.iter().map(|pid| running.iter().find(|found| found.pid == *pid).cloned()).collect()
     }
 
@@ -131,39 +131,39 @@ impl Cluster {
         command.arg("node").arg("--config").arg(config).stdin(Stdio::null()).stdout(Stdio::null());
         let child = command.spawn().expect("the program starts");
         let pid = child.id();
-        self.again.push(child);
+        self.restarted.push(child);
         pid
     }
 
     /// The output of `cairn status --json` from any reachable node.
     pub fn status(&self) -> serde_json::Value {
-        let (text, _) = self.server.ask(&["status", "--json"]);
+        let (text, _) = self.server.cli(&["status", "--json"]);
         serde_json::from_str(&text).unwrap_or_default()
     }
 
     /// Runs a `cairn` command against any reachable node. Returns stdout and the exit code.
-    pub fn ask(&self, args: &[&str]) -> (String, i32) {
-        self.server.ask(args)
+    pub fn cli(&self, args: &[&str]) -> (String, i32) {
+        self.server.cli(args)
     }
 
     /// Non-blocking variant of [`Self::cli`].
-    pub async fn ask_beside(&self, args: &[&str]) -> (String, i32) {
-        self.server.ask_beside(args).await
+    pub async fn cli_async(&self, args: &[&str]) -> (String, i32) {
+        self.server.cli_async(args).await
     }
 
     /// Runs a `cairn` command against one node. Returns stdout followed by stderr, and the exit code.
-    pub fn ask_node(&self, node: &Node, args: &[&str]) -> (String, i32) {
-        all_said(self.asking(node, args).output().expect("the program starts"))
+    pub fn cli_on(&self, node: &Node, args: &[&str]) -> (String, i32) {
+        combined_output(self.cli_command(node, args).output().expect("the program starts"))
     }
 
     /// Non-blocking variant of [`Self::cli_on`].
-    pub async fn ask_node_beside(&self, node: &Node, args: &[&str]) -> (String, i32) {
-        let mut command = tokio::process::Command::from(self.asking(node, args));
+    pub async fn cli_on_async(&self, node: &Node, args: &[&str]) -> (String, i32) {
+        let mut command = tokio::process::Command::from(self.cli_command(node, args));
         command.stdin(Stdio::null()).kill_on_drop(true);
-        all_said(command.output().await.expect("the program starts"))
+        combined_output(command.output().await.expect("the program starts"))
     }
 
-    fn asking(&self, node: &Node, args: &[&str]) -> Command {
+    fn cli_command(&self, node: &Node, args: &[&str]) -> Command {
         let key = self.server.credentials();
         let mut command = Command::new(self.server.program());
         command.args(args).arg("--endpoint").arg(&node.s3);
@@ -181,7 +181,7 @@ impl Cluster {
         let path = self.dir(node).join("node.toml");
         let mut config = NodeConfig::read(&path).expect("node.toml is valid");
         change(&mut config);
-        std::fs::write(&path, config.to_text().expect("the configuration serializes")).expect("node.toml is writable");
+        std::fs::write(&path, config.to_toml().expect("the configuration serializes")).expect("node.toml is writable");
     }
 
     /// Waits for a Raft leader and returns it.
@@ -196,31 +196,36 @@ impl Cluster {
             {
                 return found;
             }
-            assert!(began.elapsed() < RESTART_PATIENCE, "no leader: {status}");
-            std::thread::sleep(LOOK_EVERY);
+            assert!(began.elapsed() < RESTART_TIMEOUT, "no leader: {status}");
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// Polls the status until the condition holds. Returns the elapsed time.
-    pub fn wait_until(&self, what: &str, patience: Duration, fulfils: impl Fn(&serde_json::Value) -> bool) -> Duration {
+    pub fn wait_until(
+        &self,
+        what: &str,
+        time_limit: Duration,
+        condition: impl Fn(&serde_json::Value) -> bool,
+    ) -> Duration {
         let began = Instant::now();
         loop {
             let status = self.status();
-            if fulfils(&status) {
+            if condition(&status) {
                 return began.elapsed();
             }
-            assert!(began.elapsed() < patience, "timed out after {patience:?} waiting for: {what}: {status:#}");
-            std::thread::sleep(LOOK_EVERY);
+            assert!(began.elapsed() < time_limit, "timed out after {time_limit:?} waiting for: {what}: {status:#}");
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// Stops all nodes gracefully. Returns the exit status of `cairn dev`.
     pub fn stop(mut self) -> std::process::ExitStatus {
-        let again = std::mem::take(&mut self.again);
+        let restarted = std::mem::take(&mut self.restarted);
         // Reap the restarted nodes concurrently, because `cairn dev` waits until they are gone.
-        let waiting = again.into_iter().map(|mut child| std::thread::spawn(move || child.wait()));
+        let waiting = restarted.into_iter().map(|mut child| std::thread::spawn(move || child.wait()));
         let waiting: Vec<_> = waiting.collect();
-        let status = self.server.end();
+        let status = self.server.terminate();
         for thread in waiting {
             drop(thread.join());
         }
@@ -228,14 +233,14 @@ impl Cluster {
     }
 }
 
-fn all_said(output: Output) -> (String, i32) {
-    let said = [output.stdout, output.stderr].concat();
-    (String::from_utf8_lossy(&said).into_owned(), output.status.code().unwrap_or(-1))
+fn combined_output(output: Output) -> (String, i32) {
+    let combined = [output.stdout, output.stderr].concat();
+    (String::from_utf8_lossy(&combined).into_owned(), output.status.code().unwrap_or(-1))
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        for child in &mut self.again {
+        for child in &mut self.restarted {
             if matches!(child.try_wait(), Ok(None)) {
                 // SIGKILL also ends paused processes.
                 drop(child.kill());

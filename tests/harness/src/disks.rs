@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use cairn_journal::Files;
+use cairn_journal::FileSystem;
 use cairn_journal::files::is_full;
-use cairn_journal::files::real::RealFiles;
+use cairn_journal::files::real::RealFs;
 
 /// Set in the namespace, to the directory for the test's files.
 const HOME: &str = "CAIRN_TEST_NAMESPACE_HOME";
@@ -56,8 +56,8 @@ pub fn mount(at: &Path, bytes: u64) {
 
 /// Adds a file to a filesystem so that about `free_bytes` are left, which makes it quicker to fill.
 pub fn leave_free(disk: &Path, free_bytes: u64) {
-    let available = RealFiles.space(disk).expect("the disk is mounted").available_bytes;
-    let ballast = RealFiles.create(&disk.join("ballast")).expect("there is space for a file");
+    let available = RealFs.space(disk).expect("the disk is mounted").available_bytes;
+    let ballast = RealFs.create(&disk.join("ballast")).expect("there is space for a file");
     ballast.allocate(available - free_bytes).expect("the space is available");
 }
 

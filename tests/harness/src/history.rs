@@ -18,11 +18,11 @@ use search::{Outcome, Step};
 const STATES_MAX: usize = 2_000_000;
 
 /// How many of the last steps of the longest linearization a violation report shows.
-const STORY_STEPS: usize = 16;
+const REPORT_STEPS: usize = 16;
 
 /// A client request. Values are identified by ETag, or by any other name that equal contents share.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ask {
+pub enum Request {
     Get,
     Put(String),
     /// A write with `If-None-Match: *`.
@@ -36,14 +36,14 @@ pub enum Ask {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum OpResult {
     Done,
     /// The condition failed: 412, or 404 for `If-Match`.
-    Differs,
+    ConditionFailed,
     /// The result of a get.
     Found(Option<String>),
     /// Rejected without any effect.
-    Refused,
+    Rejected,
     /// A timeout, a lost connection or a 5xx. The operation may still take effect.
     Unknown,
 }
@@ -55,9 +55,9 @@ pub struct OperationId(usize);
 struct Event {
     client: u64,
     key: String,
-    ask: Ask,
-    called: u64,
-    answered: Option<(u64, Answer)>,
+    request: Request,
+    invoked: u64,
+    completed: Option<(u64, OpResult)>,
 }
 
 /// The operations of all clients.
@@ -67,13 +67,13 @@ pub struct History(Mutex<Recorded>);
 #[derive(Debug, Default)]
 struct Recorded {
     events: Vec<Event>,
-    moments: u64,
+    ticks: u64,
 }
 
 impl Recorded {
-    fn moment(&mut self) -> u64 {
-        self.moments += 1;
-        self.moments
+    fn tick(&mut self) -> u64 {
+        self.ticks += 1;
+        self.ticks
     }
 }
 
@@ -87,21 +87,21 @@ impl History {
     }
 
     /// Records an invocation. A client may have several operations in flight.
-    pub fn begin(&self, client: u64, key: &str, ask: Ask) -> OperationId {
+    pub fn begin(&self, client: u64, key: &str, request: Request) -> OperationId {
         let mut recorded = self.recorded();
-        let called = recorded.moment();
-        recorded.events.push(Event { client, key: key.to_owned(), ask, called, answered: None });
+        let invoked = recorded.tick();
+        recorded.events.push(Event { client, key: key.to_owned(), request, invoked, completed: None });
         OperationId(recorded.events.len() - 1)
     }
 
     /// Records a response. An operation without one may have taken effect.
-    pub fn end(&self, operation: OperationId, answer: Answer) {
+    pub fn end(&self, operation: OperationId, response: OpResult) {
         let mut recorded = self.recorded();
-        let moment = recorded.moment();
+        let tick = recorded.tick();
         let event = &mut recorded.events[operation.0];
-        assert!(event.answered.is_none(), "duplicate response: {event:?}");
-        assert!(event.fits(&answer), "{:?} cannot return {answer:?}", event.ask);
-        event.answered = Some((moment, answer));
+        assert!(event.completed.is_none(), "duplicate response: {event:?}");
+        assert!(event.is_valid_result(&response), "{:?} cannot return {response:?}", event.request);
+        event.completed = Some((tick, response));
     }
 
     pub fn len(&self) -> usize {
@@ -133,45 +133,45 @@ impl History {
 }
 
 impl Event {
-    fn fits(&self, answer: &Answer) -> bool {
-        match answer {
-            Answer::Done => self.ask != Ask::Get,
-            Answer::Differs => matches!(self.ask, Ask::Create(_) | Ask::Replace { .. }),
-            Answer::Found(_) => self.ask == Ask::Get,
-            Answer::Refused | Answer::Unknown => true,
+    fn is_valid_result(&self, response: &OpResult) -> bool {
+        match response {
+            OpResult::Done => self.request != Request::Get,
+            OpResult::ConditionFailed => matches!(self.request, Request::Create(_) | Request::Replace { .. }),
+            OpResult::Found(_) => self.request == Request::Get,
+            OpResult::Rejected | OpResult::Unknown => true,
         }
     }
 
     /// Converts the event for the search. `None` if it neither observed nor could have changed the value.
-    fn step<'a>(&'a self, names: &mut Names<'a>) -> Option<Step> {
-        let (needs, value) = match &self.ask {
-            Ask::Get => (None, None),
-            Ask::Put(new) => (None, Some(new)),
-            Ask::Create(new) => (Some(None), Some(new)),
-            Ask::Replace { expected, new } => (Some(Some(expected)), Some(new)),
-            Ask::Delete => (None, None),
+    fn step<'a>(&'a self, names: &mut Interner<'a>) -> Option<Step> {
+        let (needs, value) = match &self.request {
+            Request::Get => (None, None),
+            Request::Put(new) => (None, Some(new)),
+            Request::Create(new) => (Some(None), Some(new)),
+            Request::Replace { expected, new } => (Some(Some(expected)), Some(new)),
+            Request::Delete => (None, None),
         };
         let (needs, value) = (needs.map(|needs| names.number(needs)), names.number(value));
         let sets = Outcome::Sets { needs, value };
-        let (answered, outcome) = match &self.answered {
-            Some((_, Answer::Refused)) => return None,
-            None | Some((_, Answer::Unknown)) if self.ask == Ask::Get => return None,
-            None | Some((_, Answer::Unknown)) => (None, sets),
-            Some((at, Answer::Done)) => (Some(*at), sets),
-            Some((at, Answer::Found(found))) => (Some(*at), Outcome::Sees(names.number(found.as_ref()))),
-            Some((at, Answer::Differs)) => {
+        let (completed, outcome) = match &self.completed {
+            Some((_, OpResult::Rejected)) => return None,
+            None | Some((_, OpResult::Unknown)) if self.request == Request::Get => return None,
+            None | Some((_, OpResult::Unknown)) => (None, sets),
+            Some((at, OpResult::Done)) => (Some(*at), sets),
+            Some((at, OpResult::Found(found))) => (Some(*at), Outcome::Sees(names.number(found.as_ref()))),
+            Some((at, OpResult::ConditionFailed)) => {
                 (Some(*at), Outcome::Misses(needs.expect("only conditional writes fail a condition")))
             }
         };
-        Some(Step { called: self.called, answered, outcome })
+        Some(Step { invoked: self.invoked, completed, outcome })
     }
 }
 
 /// Interns values as integers for the search. 0 means absent.
 #[derive(Debug, Default)]
-struct Names<'a>(BTreeMap<&'a str, u32>);
+struct Interner<'a>(BTreeMap<&'a str, u32>);
 
-impl<'a> Names<'a> {
+impl<'a> Interner<'a> {
     fn number(&mut self, name: Option<&'a String>) -> u32 {
         let Some(name) = name else { return search::NOTHING };
         let next = self.0.len() as u32 + 1;
@@ -184,20 +184,20 @@ impl<'a> Names<'a> {
 }
 
 fn check_key(key: &str, events: &[&Event], states_max: usize) -> Result<(), Violation> {
-    let mut names = Names::default();
+    let mut names = Interner::default();
     let (kept, steps): (Vec<&Event>, Vec<Step>) =
         events.iter().filter_map(|event| Some((*event, event.step(&mut names)?))).unzip();
-    let Err(stuck) = search::explain(&steps, states_max) else { return Ok(()) };
-    let told = |&number: &usize| kept[number].to_string();
-    let from = stuck.order.len().saturating_sub(STORY_STEPS);
+    let Err(stuck) = search::linearize(&steps, states_max) else { return Ok(()) };
+    let describe = |&number: &usize| kept[number].to_string();
+    let from = stuck.order.len().saturating_sub(REPORT_STEPS);
     Err(Violation {
         key: key.to_owned(),
         undecided: stuck.undecided,
         operations: kept.len(),
-        explained: stuck.order.len(),
-        order: stuck.order[from..].iter().map(told).collect(),
+        linearized: stuck.order.len(),
+        order: stuck.order[from..].iter().map(describe).collect(),
         value: names.name(stuck.value).map(str::to_owned),
-        next: stuck.next.iter().map(told).collect(),
+        next: stuck.next.iter().map(describe).collect(),
     })
 }
 
@@ -208,7 +208,7 @@ pub struct Violation {
     /// The search hit its state limit, so a linearization may still exist.
     pub undecided: bool,
     operations: usize,
-    explained: usize,
+    linearized: usize,
     order: Vec<String>,
     value: Option<String>,
     next: Vec<String>,
@@ -216,13 +216,13 @@ pub struct Violation {
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { key, operations, explained, .. } = self;
+        let Self { key, operations, linearized, .. } = self;
         if self.undecided {
             writeln!(f, "linearizability of {key} is undecided: too many operations overlap.")?;
         } else {
             writeln!(f, "the history of {key} is not linearizable.")?;
         }
-        writeln!(f, "The longest linearization has {explained} of {operations} operations, and ends with")?;
+        writeln!(f, "The longest linearization has {linearized} of {operations} operations, and ends with")?;
         self.order.iter().try_for_each(|line| writeln!(f, "    {line}"))?;
         writeln!(f, "The value is then {}, and one of these must come next:", shown(self.value.as_deref()))?;
         self.next.iter().try_for_each(|line| writeln!(f, "    {line}"))
@@ -235,25 +235,25 @@ fn shown(value: Option<&str>) -> &str {
 
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:>6}..", self.called)?;
-        match &self.answered {
+        write!(f, "{:>6}..", self.invoked)?;
+        match &self.completed {
             Some((at, _)) => write!(f, "{at:<6}")?,
             None => f.write_str("?     ")?,
         }
         write!(f, " client {}: ", self.client)?;
-        match &self.ask {
-            Ask::Get => f.write_str("get")?,
-            Ask::Put(new) => write!(f, "put {new}")?,
-            Ask::Create(new) => write!(f, "put {new} if absent")?,
-            Ask::Replace { expected, new } => write!(f, "put {new} if {expected}")?,
-            Ask::Delete => f.write_str("delete")?,
+        match &self.request {
+            Request::Get => f.write_str("get")?,
+            Request::Put(new) => write!(f, "put {new}")?,
+            Request::Create(new) => write!(f, "put {new} if absent")?,
+            Request::Replace { expected, new } => write!(f, "put {new} if {expected}")?,
+            Request::Delete => f.write_str("delete")?,
         }
-        match self.answered.as_ref().map(|(_, answer)| answer) {
-            Some(Answer::Done) => f.write_str(" -> done"),
-            Some(Answer::Differs) => f.write_str(" -> condition failed"),
-            Some(Answer::Found(found)) => write!(f, " -> {}", shown(found.as_deref())),
-            Some(Answer::Refused) => f.write_str(" -> refused"),
-            Some(Answer::Unknown) | None => f.write_str(" -> unknown"),
+        match self.completed.as_ref().map(|(_, response)| response) {
+            Some(OpResult::Done) => f.write_str(" -> done"),
+            Some(OpResult::ConditionFailed) => f.write_str(" -> condition failed"),
+            Some(OpResult::Found(found)) => write!(f, " -> {}", shown(found.as_deref())),
+            Some(OpResult::Rejected) => f.write_str(" -> refused"),
+            Some(OpResult::Unknown) | None => f.write_str(" -> unknown"),
         }
     }
 }

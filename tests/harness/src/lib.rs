@@ -19,13 +19,13 @@ pub mod page;
 pub mod s3;
 pub mod seed;
 pub mod server;
-pub mod site;
 mod skip;
+pub mod testbed;
 
 pub use cluster::Cluster;
 pub use history::History;
-pub use s3::{Answer, S3};
+pub use s3::{Response, S3};
 pub use seed::Seed;
 pub use server::Server;
-pub use site::Site;
 pub use skip::skip;
+pub use testbed::Testbed;

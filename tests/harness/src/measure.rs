@@ -24,7 +24,7 @@ impl Server {
     /// Runs `cairn bench` with these arguments and returns the report. Panics if any operation fails.
     pub fn bench(&self, load: &str) -> Value {
         let args: Vec<&str> = ["bench", "--json", "--quiet"].into_iter().chain(load.split_whitespace()).collect();
-        let (text, code) = self.ask(&args);
+        let (text, code) = self.cli(&args);
         assert_eq!(code, 0, "{text}");
         serde_json::from_str(&text).expect("a report")
     }
@@ -56,8 +56,8 @@ pub fn metric(address: &str, name: &str) -> f64 {
     let host = address.trim_start_matches("http://").split('/').next().expect("a host");
     let mut stream = TcpStream::connect(host).expect("the metrics endpoint is listening");
     write!(stream, "GET /metrics HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").expect("the request is sent");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("the response is text");
-    let found = answer.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    found.unwrap_or_else(|| panic!("no {name} in\n{answer}")).parse().expect("a number")
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("the response is text");
+    let found = response.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    found.unwrap_or_else(|| panic!("no {name} in\n{response}")).parse().expect("a number")
 }

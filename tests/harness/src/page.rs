@@ -11,13 +11,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::site::Site;
+use crate::testbed::Testbed;
 
 /// How long a read-only command is retried until its output matches.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Commands that are safe to retry.
-const LOOKS: [&str; 13] = [
+const READ_ONLY_COMMANDS: [&str; 13] = [
     "cairn status",
     "cairn doctor",
     "cairn node ls",
@@ -42,9 +42,9 @@ pub struct Step {
 }
 
 /// The section under a second-level heading.
-pub fn part<'a>(page: &'a str, heading: &str) -> &'a str {
-    let (_, part) = page.split_once(&format!("\n## {heading}\n")).expect("the page has this heading");
-    part.split_once("\n## ").map_or(part, |(part, _)| part)
+pub fn section<'a>(page: &'a str, heading: &str) -> &'a str {
+    let (_, section) = page.split_once(&format!("\n## {heading}\n")).expect("the page has this heading");
+    section.split_once("\n## ").map_or(section, |(section, _)| section)
 }
 
 /// The commands of a page, in order.
@@ -70,86 +70,86 @@ fn is_name(text: &str) -> bool {
 
 /// The values bound to placeholders.
 #[derive(Debug, Clone, Default)]
-pub struct Meanings(BTreeMap<String, String>);
+pub struct Bindings(BTreeMap<String, String>);
 
-impl Meanings {
+impl Bindings {
     /// Substitutes bound placeholders in a command.
-    pub fn fill(&self, command: &str) -> String {
+    pub fn substitute(&self, command: &str) -> String {
         let word = |word: &str| self.0.get(word).map_or(word, String::as_str).to_owned();
         command.split(' ').map(word).collect::<Vec<_>>().join(" ")
     }
 
     /// Matches output against the expected lines, and binds new placeholders on success.
-    pub fn agree(&mut self, page: &[String], printed: &str) -> bool {
+    pub fn matches(&mut self, page: &[String], printed: &str) -> bool {
         let lines: Vec<&str> = printed.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
         let page: Vec<&str> = page.iter().map(|line| line.trim()).filter(|line| !line.is_empty()).collect();
         let mut learned = self.clone();
-        let agree = lines_agree(&mut learned, &page, &lines);
-        if agree {
+        let matches = lines_match(&mut learned, &page, &lines);
+        if matches {
             *self = learned;
         }
-        agree
+        matches
     }
 }
 
-fn lines_agree(meanings: &mut Meanings, page: &[&str], lines: &[&str]) -> bool {
+fn lines_match(bindings: &mut Bindings, page: &[&str], lines: &[&str]) -> bool {
     match page.split_first() {
         None => lines.is_empty(),
         Some((&"...", rest)) => (0..=lines.len())
-            .any(|skipped| attempt(meanings, |meanings| lines_agree(meanings, rest, &lines[skipped..]))),
-        Some((said, rest)) => lines.split_first().is_some_and(|(line, behind)| {
-            let (said, line): (Vec<&str>, Vec<&str>) =
-                (said.split_whitespace().collect(), line.split_whitespace().collect());
-            words_agree(meanings, &said, &line) && lines_agree(meanings, rest, behind)
+            .any(|skipped| attempt(bindings, |bindings| lines_match(bindings, rest, &lines[skipped..]))),
+        Some((pattern, rest)) => lines.split_first().is_some_and(|(line, remaining)| {
+            let (pattern, line): (Vec<&str>, Vec<&str>) =
+                (pattern.split_whitespace().collect(), line.split_whitespace().collect());
+            words_match(bindings, &pattern, &line) && lines_match(bindings, rest, remaining)
         }),
     }
 }
 
-fn words_agree(meanings: &mut Meanings, page: &[&str], words: &[&str]) -> bool {
+fn words_match(bindings: &mut Bindings, page: &[&str], words: &[&str]) -> bool {
     match page.split_first() {
         None => words.is_empty(),
         Some((&"...", rest)) => (0..=words.len())
-            .any(|skipped| attempt(meanings, |meanings| words_agree(meanings, rest, &words[skipped..]))),
-        Some((said, rest)) => words
-            .split_first()
-            .is_some_and(|(word, behind)| word_agrees(meanings, said, word) && words_agree(meanings, rest, behind)),
+            .any(|skipped| attempt(bindings, |bindings| words_match(bindings, rest, &words[skipped..]))),
+        Some((pattern, rest)) => words.split_first().is_some_and(|(word, remaining)| {
+            word_matches(bindings, pattern, word) && words_match(bindings, rest, remaining)
+        }),
     }
 }
 
 /// Keeps new bindings only if the match succeeds.
-fn attempt(meanings: &mut Meanings, way: impl FnOnce(&mut Meanings) -> bool) -> bool {
-    let mut learned = meanings.clone();
-    let leads = way(&mut learned);
-    if leads {
-        *meanings = learned;
+fn attempt(bindings: &mut Bindings, matcher: impl FnOnce(&mut Bindings) -> bool) -> bool {
+    let mut learned = bindings.clone();
+    let matched = matcher(&mut learned);
+    if matched {
+        *bindings = learned;
     }
-    leads
+    matched
 }
 
-fn word_agrees(meanings: &mut Meanings, said: &str, word: &str) -> bool {
-    let Some((name, end)) = said.split_once("..") else { return said == word };
+fn word_matches(bindings: &mut Bindings, pattern: &str, word: &str) -> bool {
+    let Some((name, end)) = pattern.split_once("..") else { return pattern == word };
     let Some(word) = word.strip_suffix(end) else { return false };
-    let known = meanings.0.entry(format!("{name}..")).or_insert_with(|| word.to_owned());
+    let known = bindings.0.entry(format!("{name}..")).or_insert_with(|| word.to_owned());
     known == word
 }
 
 /// Runs a page. Read-only commands are retried until they match; all others must match at once.
-pub fn run(site: &mut Site, page: &str) {
-    let mut meanings = Meanings::default();
+pub fn run(site: &mut Testbed, page: &str) {
+    let mut bindings = Bindings::default();
     let steps = steps(page);
     assert!(!steps.is_empty(), "the page has no commands");
     for Step { machine, command, printed } in steps {
-        let typed = meanings.fill(&command);
-        let looks = LOOKS.iter().any(|look| typed.starts_with(look));
-        let refused = printed.iter().any(|line| line.starts_with("cairn: "));
+        let typed = bindings.substitute(&command);
+        let read_only = READ_ONLY_COMMANDS.iter().any(|prefix| typed.starts_with(prefix));
+        let expects_error = printed.iter().any(|line| line.starts_with("cairn: "));
         let began = Instant::now();
         loop {
             let (found, code) = site.run(&machine, &typed);
-            assert!(looks || (code != 0) == refused, "{machine}$ {typed} ended with {code}:\n{found}");
-            if meanings.agree(&printed, &found) {
+            assert!(read_only || (code != 0) == expects_error, "{machine}$ {typed} ended with {code}:\n{found}");
+            if bindings.matches(&printed, &found) {
                 break;
             }
-            let late = !looks || began.elapsed() > PATIENCE;
+            let late = !read_only || began.elapsed() > TIMEOUT;
             assert!(!late, "{machine}$ {typed}\nexpected:\n{}\n\nactual:\n{found}", printed.join("\n"));
             std::thread::sleep(Duration::from_millis(200));
         }
@@ -161,8 +161,8 @@ pub fn run(site: &mut Site, page: &str) {
 mod tests {
     use super::*;
 
-    fn agree(meanings: &mut Meanings, page: &str, printed: &str) -> bool {
-        meanings.agree(&page.lines().map(str::to_owned).collect::<Vec<_>>(), printed)
+    fn matches(bindings: &mut Bindings, page: &str, printed: &str) -> bool {
+        bindings.matches(&page.lines().map(str::to_owned).collect::<Vec<_>>(), printed)
     }
 
     #[test]
@@ -177,17 +177,17 @@ mod tests {
     #[test]
     fn section_ends_at_next_heading() {
         let page = "# A\n\n## B\nb\n### b\nc\n\n## C\nd\n";
-        assert_eq!((part(page, "B"), part(page, "C")), ("b\n### b\nc\n", "d\n"));
+        assert_eq!((section(page, "B"), section(page, "C")), ("b\n### b\nc\n", "d\n"));
     }
 
     #[test]
     fn placeholders_bind_to_one_word() {
-        let mut meanings = Meanings::default();
-        assert!(agree(&mut meanings, "NODE  S3\n4f.. alive", "NODE S3\n77aa     alive\n"));
-        assert_eq!(meanings.fill("cairn node show 4f.."), "cairn node show 77aa");
-        assert!(agree(&mut meanings, "node 4f.., which ...\n...\nend", "node 77aa, which is it\n1\n2\nend"));
-        assert!(!agree(&mut meanings, "4f..", "88bb"), "the placeholder is already bound");
-        assert!(!agree(&mut meanings, "a b", "a c") && !agree(&mut meanings, "a", "a\nb"));
-        assert!(!agree(&mut meanings, "a\nb", "a") && !agree(&mut meanings, "", "a"));
+        let mut bindings = Bindings::default();
+        assert!(matches(&mut bindings, "NODE  S3\n4f.. alive", "NODE S3\n77aa     alive\n"));
+        assert_eq!(bindings.substitute("cairn node show 4f.."), "cairn node show 77aa");
+        assert!(matches(&mut bindings, "node 4f.., which ...\n...\nend", "node 77aa, which is it\n1\n2\nend"));
+        assert!(!matches(&mut bindings, "4f..", "88bb"), "the placeholder is already bound");
+        assert!(!matches(&mut bindings, "a b", "a c") && !matches(&mut bindings, "a", "a\nb"));
+        assert!(!matches(&mut bindings, "a\nb", "a") && !matches(&mut bindings, "", "a"));
     }
 }

@@ -12,30 +12,30 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 
 #[derive(Debug, Clone)]
-pub enum Answer {
-    Said(StatusCode, Bytes),
+pub enum Response {
+    Received(StatusCode, Bytes),
     /// No complete response arrived. The request may have taken effect.
     Unknown(String),
 }
 
-impl Answer {
+impl Response {
     /// Returns the body. Panics unless the status is 2xx.
     pub fn ok(self) -> Bytes {
         match self {
-            Self::Said(status, body) if status.is_success() => body,
+            Self::Received(status, body) if status.is_success() => body,
             other => panic!("{other:?}"),
         }
     }
 
     /// Whether a 2xx response arrived.
-    pub fn happened(&self) -> bool {
-        matches!(self, Self::Said(status, _) if status.is_success())
+    pub fn is_success(&self) -> bool {
+        matches!(self, Self::Received(status, _) if status.is_success())
     }
 
     /// The status, if a response arrived.
     pub fn status(&self) -> Option<u16> {
         match self {
-            Self::Said(status, _) => Some(status.as_u16()),
+            Self::Received(status, _) => Some(status.as_u16()),
             Self::Unknown(_) => None,
         }
     }
@@ -63,12 +63,12 @@ impl S3 {
         query: &str,
         headers: &[(&str, &str)],
         body: Bytes,
-    ) -> Answer {
+    ) -> Response {
         let host = self.endpoint.trim_start_matches("http://");
         let path = encode(path);
-        let asked = Request { method, host, path: &path, query, body: body.is_empty().then_some(&[]) };
+        let to_sign = Request { method, host, path: &path, query, body: body.is_empty().then_some(&[]) };
         let key = &self.credentials;
-        let signed = signature::sign(asked, &key.access_key, &key.secret_key, SystemClock::start().wall());
+        let signed = signature::sign(to_sign, &key.access_key, &key.secret_key, SystemClock::start().wall());
         let mark = if query.is_empty() { "" } else { "?" };
         let mut request = hyper::Request::builder().method(method).uri(format!("{}{path}{mark}{query}", self.endpoint));
         for (name, value) in signed.iter().map(|(name, value)| (*name, value.as_str())).chain(headers.iter().copied()) {
@@ -77,40 +77,40 @@ impl S3 {
         send(&self.http, request.body(Full::new(body)).expect("a well-formed request")).await
     }
 
-    pub async fn make_bucket(&self, bucket: &str) -> Answer {
+    pub async fn make_bucket(&self, bucket: &str) -> Response {
         self.request("PUT", &format!("/{bucket}"), "", &[], Bytes::new()).await
     }
 
-    pub async fn put(&self, bucket: &str, key: &str, body: Bytes) -> Answer {
+    pub async fn put(&self, bucket: &str, key: &str, body: Bytes) -> Response {
         self.request("PUT", &format!("/{bucket}/{key}"), "", &[], body).await
     }
 
-    pub async fn get(&self, bucket: &str, key: &str) -> Answer {
+    pub async fn get(&self, bucket: &str, key: &str) -> Response {
         self.request("GET", &format!("/{bucket}/{key}"), "", &[], Bytes::new()).await
     }
 
-    pub async fn delete(&self, bucket: &str, key: &str) -> Answer {
+    pub async fn delete(&self, bucket: &str, key: &str) -> Response {
         self.request("DELETE", &format!("/{bucket}/{key}"), "", &[], Bytes::new()).await
     }
 }
 
 /// Sends a request without signing it, for presigned URLs and anonymous access.
-pub async fn unsigned(method: &str, url: &str, body: Bytes) -> Answer {
+pub async fn unsigned(method: &str, url: &str, body: Bytes) -> Response {
     let request = hyper::Request::builder().method(method).uri(url).body(Full::new(body));
     let http = Client::builder(TokioExecutor::new()).build_http();
     send(&http, request.expect("a well-formed request")).await
 }
 
-async fn send(http: &Client<HttpConnector, Full<Bytes>>, request: hyper::Request<Full<Bytes>>) -> Answer {
-    let answer = async {
+async fn send(http: &Client<HttpConnector, Full<Bytes>>, request: hyper::Request<Full<Bytes>>) -> Response {
+    let exchange = async {
         let response = http.request(request).await.map_err(|error| format!("{error:?}"))?;
         let (head, body) = response.into_parts();
         let body = body.collect().await.map_err(|error| error.to_string())?;
         Ok::<_, String>((head.status, body.to_bytes()))
     };
-    match answer.await {
-        Ok((status, body)) => Answer::Said(status, body),
-        Err(what) => Answer::Unknown(what),
+    match exchange.await {
+        Ok((status, body)) => Response::Received(status, body),
+        Err(what) => Response::Unknown(what),
     }
 }
 

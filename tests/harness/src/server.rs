@@ -12,9 +12,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::s3::S3;
 
 /// Generous, because the test machine may be heavily loaded.
-const START_PATIENCE: Duration = Duration::from_secs(180);
+const START_TIMEOUT: Duration = Duration::from_secs(180);
 
-const STOP_PATIENCE: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The command line and environment of a server.
 #[derive(Debug, Clone)]
@@ -92,7 +92,7 @@ impl Launch {
             started: Instant::now(),
             took: Duration::ZERO,
         };
-        let first = server.next_address(START_PATIENCE);
+        let first = server.next_address(START_TIMEOUT);
         match first {
             Ok(endpoint) => server.endpoint = endpoint,
             Err(error) => panic!("the server did not come up: {error}; it ended with {:?}", server.child.try_wait()),
@@ -102,24 +102,24 @@ impl Launch {
     }
 
     /// Starts the server and waits for it to exit on its own.
-    pub fn start_to_end(&self, patience: Duration) -> ExitStatus {
+    pub fn run_until_exit(&self, time_limit: Duration) -> ExitStatus {
         let child = self.command().stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::inherit()).spawn();
         let mut child = child.expect("the program starts");
-        ended(&mut child, patience).unwrap_or_else(|| {
+        wait_timeout(&mut child, time_limit).unwrap_or_else(|| {
             child.kill().expect("the child has not been waited for");
-            panic!("the server did not exit within {patience:?}")
+            panic!("the server did not exit within {time_limit:?}")
         })
     }
 
     /// Runs a server that is expected to fail at startup. Returns its exit status and stderr.
-    pub fn start_refused(&self) -> (ExitStatus, String) {
+    pub fn start_expecting_failure(&self) -> (ExitStatus, String) {
         let output = self.command().stdin(Stdio::null()).output().expect("the program starts");
         (output.status, String::from_utf8_lossy(&output.stderr).into_owned())
     }
 }
 
 /// Returns stdout and the exit code.
-fn said(output: &Output) -> (String, i32) {
+fn stdout_and_code(output: &Output) -> (String, i32) {
     if !output.status.success() {
         // The test runner shows this only if the test fails.
         eprint!("{}", String::from_utf8_lossy(&output.stderr));
@@ -128,11 +128,11 @@ fn said(output: &Output) -> (String, i32) {
 }
 
 /// Waits for a child to exit. `None` on timeout.
-fn ended(child: &mut Child, patience: Duration) -> Option<ExitStatus> {
+fn wait_timeout(child: &mut Child, time_limit: Duration) -> Option<ExitStatus> {
     let began = Instant::now();
     loop {
         let status = child.try_wait().expect("a child can be waited for");
-        if status.is_some() || began.elapsed() >= patience {
+        if status.is_some() || began.elapsed() >= time_limit {
             return status;
         }
         std::thread::sleep(Duration::from_millis(10));
@@ -156,13 +156,13 @@ impl Server {
         &self.endpoint
     }
 
-    fn next_address(&self, patience: Duration) -> Result<String, mpsc::RecvTimeoutError> {
-        self.addresses.lock().unwrap_or_else(PoisonError::into_inner).recv_timeout(patience)
+    fn next_address(&self, time_limit: Duration) -> Result<String, mpsc::RecvTimeoutError> {
+        self.addresses.lock().unwrap_or_else(PoisonError::into_inner).recv_timeout(time_limit)
     }
 
     /// The metrics URL. Requires `--metrics`, and can be called only once.
     pub fn metrics(&self) -> String {
-        self.next_address(STOP_PATIENCE).expect("the metrics URL is printed after the endpoint")
+        self.next_address(STOP_TIMEOUT).expect("the metrics URL is printed after the endpoint")
     }
 
     pub fn dir(&self) -> &Path {
@@ -174,10 +174,10 @@ impl Server {
     }
 
     /// Waits until the server has closed all files on a disk.
-    pub fn wait_until_closed(&self, disk: &Path, patience: Duration) {
+    pub fn wait_until_closed(&self, disk: &Path, time_limit: Duration) {
         let began = Instant::now();
         while self.open_below(disk) > 0 {
-            assert!(began.elapsed() < patience, "{} is still open", disk.display());
+            assert!(began.elapsed() < time_limit, "{} is still open", disk.display());
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -190,7 +190,7 @@ impl Server {
     }
 
     /// The time from process start until the endpoint was printed.
-    pub fn took_to_start(&self) -> Duration {
+    pub fn startup_time(&self) -> Duration {
         self.took
     }
 
@@ -221,49 +221,50 @@ impl Server {
 
     /// Sends SIGTERM and waits for the process to exit.
     pub fn stop(mut self) -> (Launch, ExitStatus) {
-        let status = self.end();
+        let status = self.terminate();
         (self.launch.clone(), status)
     }
 
     /// Like [`Self::stop`], without consuming the server.
-    pub(crate) fn end(&mut self) -> ExitStatus {
+    pub(crate) fn terminate(&mut self) -> ExitStatus {
         self.signal(Signal::TERM);
-        ended(&mut self.child, STOP_PATIENCE).expect("the server exits on SIGTERM")
+        wait_timeout(&mut self.child, STOP_TIMEOUT).expect("the server exits on SIGTERM")
     }
 
     /// Waits for the server to exit on its own.
-    pub fn wait_for_end(mut self, patience: Duration) -> ExitStatus {
-        ended(&mut self.child, patience).unwrap_or_else(|| panic!("the server did not exit within {patience:?}"))
+    pub fn wait_for_exit(mut self, time_limit: Duration) -> ExitStatus {
+        wait_timeout(&mut self.child, time_limit)
+            .unwrap_or_else(|| panic!("the server did not exit within {time_limit:?}"))
     }
 
     /// Runs a `cairn` command against this server. Returns stdout and the exit code.
-    pub fn ask(&self, args: &[&str]) -> (String, i32) {
-        said(&self.asking(args).output().expect("the program starts"))
+    pub fn cli(&self, args: &[&str]) -> (String, i32) {
+        stdout_and_code(&self.cli_command(args).output().expect("the program starts"))
     }
 
     /// Non-blocking variant of [`Self::cli`], which would stall any client futures joined in the same task.
-    pub async fn ask_beside(&self, args: &[&str]) -> (String, i32) {
-        let mut command = tokio::process::Command::from(self.asking(args));
+    pub async fn cli_async(&self, args: &[&str]) -> (String, i32) {
+        let mut command = tokio::process::Command::from(self.cli_command(args));
         command.stdin(Stdio::null()).kill_on_drop(true);
-        said(&command.output().await.expect("the program starts"))
+        stdout_and_code(&command.output().await.expect("the program starts"))
     }
 
-    fn asking(&self, args: &[&str]) -> Command {
+    fn cli_command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(&self.launch.program);
         command.args(args).arg("--dir").arg(self.dir());
         command
     }
 
     /// Polls `cairn status` until it reports full redundancy. Returns the elapsed time.
-    pub fn wait_until_redundant(&self, patience: Duration) -> Duration {
+    pub fn wait_until_redundant(&self, time_limit: Duration) -> Duration {
         let began = Instant::now();
         loop {
-            let (text, _) = self.ask(&["status", "--json"]);
+            let (text, _) = self.cli(&["status", "--json"]);
             let status: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
             if status["fully_redundant"] == serde_json::Value::Bool(true) {
                 return began.elapsed();
             }
-            assert!(began.elapsed() < patience, "not fully redundant within {patience:?}: {text}");
+            assert!(began.elapsed() < time_limit, "not fully redundant within {time_limit:?}: {text}");
             std::thread::sleep(Duration::from_millis(200));
         }
     }

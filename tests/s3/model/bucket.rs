@@ -6,11 +6,11 @@ use bytes::Bytes;
 use md5::{Digest, Md5};
 
 /// An expected error: status and code.
-pub type Refusal = (u16, &'static str);
+pub type ExpectedError = (u16, &'static str);
 
-pub const NO_SUCH_KEY: Refusal = (404, "NoSuchKey");
-pub const NO_SUCH_VERSION: Refusal = (404, "NoSuchVersion");
-pub const PRECONDITION_FAILED: Refusal = (412, "PreconditionFailed");
+pub const NO_SUCH_KEY: ExpectedError = (404, "NoSuchKey");
+pub const NO_SUCH_VERSION: ExpectedError = (404, "NoSuchVersion");
+pub const PRECONDITION_FAILED: ExpectedError = (412, "PreconditionFailed");
 
 /// The id of the null version.
 pub const NULL: &str = "null";
@@ -83,7 +83,7 @@ impl Bucket {
     }
 
     /// The expected result of a GET.
-    pub fn find(&self, key: &str, version: Option<&str>) -> Result<(&Version, &Object), Refusal> {
+    pub fn find(&self, key: &str, version: Option<&str>) -> Result<(&Version, &Object), ExpectedError> {
         let versions = self.keys.get(key).map(Vec::as_slice).unwrap_or_default();
         match version {
             None => {
@@ -98,11 +98,11 @@ impl Bucket {
     }
 
     /// Evaluates a write precondition.
-    pub fn admits(&self, key: &str, condition: &Condition) -> Result<(), Refusal> {
+    pub fn check_condition(&self, key: &str, condition: &Condition) -> Result<(), ExpectedError> {
         match (condition, self.find(key, None)) {
             (Condition::None, _) | (Condition::Absent, Err(_)) => Ok(()),
             (Condition::Absent, Ok(_)) => Err(PRECONDITION_FAILED),
-            (Condition::Tag(_), Err(refusal)) => Err(refusal),
+            (Condition::Tag(_), Err(expected_error)) => Err(expected_error),
             (Condition::Tag(tag), Ok((_, object))) if *tag == object.etag => Ok(()),
             (Condition::Tag(_), Ok(_)) => Err(PRECONDITION_FAILED),
         }

@@ -11,7 +11,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use super::bucket::{Bucket, Condition, Refusal};
+use super::bucket::{Bucket, Condition, ExpectedError};
 use crate::sdk;
 
 /// Keys that share prefixes, that other stores mishandle, or that sort differently as text and as bytes.
@@ -109,19 +109,19 @@ impl fmt::Display for Tally {
 #[derive(Debug)]
 pub struct Worker {
     pub s3: Client,
-    pub chance: StdRng,
+    pub rng: StdRng,
     /// The first is never versioned.
     pub buckets: [Bucket; 2],
     /// Describes the current operation, for failure messages.
-    pub at: String,
+    pub context: String,
     tally: Tally,
     step: Step,
 }
 
 impl Worker {
-    pub fn new(number: usize, s3: Client, chance: StdRng) -> Self {
+    pub fn new(number: usize, s3: Client, rng: StdRng) -> Self {
         let buckets = ["plain", "kept"].map(|name| Bucket::new(format!("worker-{number}-{name}")));
-        Self { s3, chance, buckets, at: String::new(), tally: Tally::default(), step: Step::Put }
+        Self { s3, rng, buckets, context: String::new(), tally: Tally::default(), step: Step::Put }
     }
 
     /// Runs the operations, then verifies and deletes everything.
@@ -130,51 +130,51 @@ impl Worker {
             self.s3.create_bucket().bucket(&bucket.name).send().await.unwrap();
         }
         for number in 0..operations {
-            self.step = STEPS.choose_weighted(&mut self.chance, |step| step.1).expect("there are steps").0;
-            self.at = format!("operation {number}");
+            self.step = STEPS.choose_weighted(&mut self.rng, |step| step.1).expect("there are steps").0;
+            self.context = format!("operation {number}");
             self.tally.0.entry(self.step).or_default().0 += 1;
-            let of = usize::from(self.chance.random_ratio(2, 3));
+            let bucket_index = usize::from(self.rng.random_ratio(2, 3));
             match self.step {
-                Step::Put => self.put(of).await,
-                Step::Get => self.get(of).await,
-                Step::Head => self.head(of).await,
-                Step::Delete => self.delete(of).await,
-                Step::DeleteMany => self.delete_many(of).await,
-                Step::Copy => self.copy(of).await,
+                Step::Put => self.put(bucket_index).await,
+                Step::Get => self.get(bucket_index).await,
+                Step::Head => self.head(bucket_index).await,
+                Step::Delete => self.delete(bucket_index).await,
+                Step::DeleteMany => self.delete_many(bucket_index).await,
+                Step::Copy => self.copy(bucket_index).await,
                 Step::Versioning => self.switch_versions().await,
-                Step::ListObjects => self.list_objects(of).await,
-                Step::ListObjectsV2 => self.list_objects_v2(of).await,
-                Step::ListVersions => self.list_versions(of).await,
-                Step::CreateUpload => self.create_upload(of).await,
-                Step::PutPart => self.put_part(of).await,
-                Step::CopyPart => self.copy_part(of).await,
-                Step::ListUploads => self.list_uploads(of).await,
-                Step::EndUpload => self.end_upload(of).await,
+                Step::ListObjects => self.list_objects(bucket_index).await,
+                Step::ListObjectsV2 => self.list_objects_v2(bucket_index).await,
+                Step::ListVersions => self.list_versions(bucket_index).await,
+                Step::CreateUpload => self.create_upload(bucket_index).await,
+                Step::PutPart => self.put_part(bucket_index).await,
+                Step::CopyPart => self.copy_part(bucket_index).await,
+                Step::ListUploads => self.list_uploads(bucket_index).await,
+                Step::EndUpload => self.end_upload(bucket_index).await,
             }
         }
-        for of in 0..self.buckets.len() {
-            self.clear(of).await;
+        for bucket_index in 0..self.buckets.len() {
+            self.clear(bucket_index).await;
         }
         self.tally
     }
 
     /// Adds details of the current operation to failure messages.
-    pub fn doing(&mut self, of: usize, what: impl fmt::Debug) {
-        self.at = format!("{} {:?} {} {what:?}", self.at, self.step, self.buckets[of].name);
+    pub fn describe(&mut self, bucket_index: usize, what: impl fmt::Debug) {
+        self.context = format!("{} {:?} {} {what:?}", self.context, self.step, self.buckets[bucket_index].name);
     }
 
-    pub fn refused(&mut self) {
+    pub fn count_error(&mut self) {
         self.tally.0.entry(self.step).or_default().1 += 1;
     }
 
-    pub fn agree<T: PartialEq + fmt::Debug>(&self, expected: T, found: T) {
-        assert!(expected == found, "{}\n expected {expected:?}\n found    {found:?}", self.at);
+    pub fn assert_same<T: PartialEq + fmt::Debug>(&self, expected: T, found: T) {
+        assert!(expected == found, "{}\n expected {expected:?}\n found    {found:?}", self.context);
     }
 
     /// Compares a result with the expected one. Returns the output if both are successes.
-    pub fn judged<T: fmt::Debug, E>(
+    pub fn check_result<T: fmt::Debug, E>(
         &mut self,
-        expected: Result<(), Refusal>,
+        expected: Result<(), ExpectedError>,
         found: Result<T, SdkError<E>>,
     ) -> Option<T>
     where
@@ -183,39 +183,43 @@ impl Worker {
         match (expected, found) {
             (Ok(()), Ok(found)) => Some(found),
             (Err((status, code)), Err(error)) => {
-                self.refused();
-                self.agree((status, code.to_owned()), sdk::refusal(error));
+                self.count_error();
+                self.assert_same((status, code.to_owned()), sdk::status_and_code(error));
                 None
             }
-            (Ok(()), Err(error)) => panic!("{}\n expected a success\n found    {:?}", self.at, sdk::refusal(error)),
-            (Err(refusal), Ok(found)) => panic!("{}\n expected {refusal:?}\n found    {found:?}", self.at),
+            (Ok(()), Err(error)) => {
+                panic!("{}\n expected a success\n found    {:?}", self.context, sdk::status_and_code(error))
+            }
+            (Err(expected_error), Ok(found)) => {
+                panic!("{}\n expected {expected_error:?}\n found    {found:?}", self.context)
+            }
         }
     }
 
     pub fn key(&mut self) -> String {
-        (*KEYS.choose(&mut self.chance).expect("there are keys")).to_owned()
+        (*KEYS.choose(&mut self.rng).expect("there are keys")).to_owned()
     }
 
     /// A key that probably exists.
-    pub fn key_of(&mut self, of: usize) -> String {
-        if self.chance.random_ratio(1, 5) || self.buckets[of].keys.is_empty() {
+    pub fn key_of(&mut self, bucket_index: usize) -> String {
+        if self.rng.random_ratio(1, 5) || self.buckets[bucket_index].keys.is_empty() {
             return self.key();
         }
-        let nth = self.chance.random_range(0..self.buckets[of].keys.len());
-        self.buckets[of].keys.keys().nth(nth).expect("the index is in range").clone()
+        let nth = self.rng.random_range(0..self.buckets[bucket_index].keys.len());
+        self.buckets[bucket_index].keys.keys().nth(nth).expect("the index is in range").clone()
     }
 
     /// A key and an optional version id, which is occasionally a deleted one.
-    pub fn key_and_version(&mut self, of: usize) -> (String, Option<String>) {
-        let key = self.key_of(of);
-        if self.chance.random_ratio(1, 12)
-            && let Some(gone) = self.buckets[of].gone.choose(&mut self.chance)
+    pub fn key_and_version(&mut self, bucket_index: usize) -> (String, Option<String>) {
+        let key = self.key_of(bucket_index);
+        if self.rng.random_ratio(1, 12)
+            && let Some(gone) = self.buckets[bucket_index].gone.choose(&mut self.rng)
         {
             return (gone.0.clone(), Some(gone.1.clone()));
         }
-        let version = if self.chance.random_ratio(1, 2) {
-            let versions = self.buckets[of].keys.get(&key).map(Vec::as_slice).unwrap_or_default();
-            versions.choose(&mut self.chance).map(|version| version.id.clone())
+        let version = if self.rng.random_ratio(1, 2) {
+            let versions = self.buckets[bucket_index].keys.get(&key).map(Vec::as_slice).unwrap_or_default();
+            versions.choose(&mut self.rng).map(|version| version.id.clone())
         } else {
             None
         };
@@ -225,33 +229,33 @@ impl Worker {
     /// A random body: usually small, sometimes near a size where the storage layout changes.
     pub fn body(&mut self) -> Bytes {
         const MIB: usize = 1 << 20;
-        let length = match self.chance.random_range(0..100) {
+        let length = match self.rng.random_range(0..100) {
             0..10 => 0,
-            10..80 => self.chance.random_range(1..5000),
-            80..97 => self.chance.random_range(5000..100_000),
-            97..99 => MIB + self.chance.random_range(0..3) - 1,
-            _ => self.chance.random_range(MIB..3 * MIB),
+            10..80 => self.rng.random_range(1..5000),
+            80..97 => self.rng.random_range(5000..100_000),
+            97..99 => MIB + self.rng.random_range(0..3) - 1,
+            _ => self.rng.random_range(MIB..3 * MIB),
         };
-        seed::bytes(&mut self.chance, length)
+        seed::bytes(&mut self.rng, length)
     }
 
     pub fn colour(&mut self) -> Option<String> {
-        ["blue", "green"].choose(&mut self.chance).filter(|_| self.chance.random_ratio(1, 2)).map(|&c| c.to_owned())
+        ["blue", "green"].choose(&mut self.rng).filter(|_| self.rng.random_ratio(1, 2)).map(|&c| c.to_owned())
     }
 
     /// A random precondition, usually none.
-    pub fn condition(&mut self, of: usize, key: &str) -> Condition {
-        match self.chance.random_range(0..10) {
+    pub fn condition(&mut self, bucket_index: usize, key: &str) -> Condition {
+        match self.rng.random_range(0..10) {
             0 => Condition::Absent,
-            1 => Condition::Tag(self.tag(of, key)),
+            1 => Condition::Tag(self.tag(bucket_index, key)),
             _ => Condition::None,
         }
     }
 
     /// The key's current ETag, or a wrong one.
-    pub fn tag(&mut self, of: usize, key: &str) -> String {
-        match self.buckets[of].find(key, None) {
-            Ok((_, object)) if self.chance.random_ratio(2, 3) => object.etag.clone(),
+    pub fn tag(&mut self, bucket_index: usize, key: &str) -> String {
+        match self.buckets[bucket_index].find(key, None) {
+            Ok((_, object)) if self.rng.random_ratio(2, 3) => object.etag.clone(),
             _ => super::bucket::etag(b"something else"),
         }
     }

@@ -4,28 +4,28 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use cairn_core::{Clock, Elapsed, WallTime};
+use cairn_core::{Clock, MonotonicTime, WallTime};
 use tokio::time::Instant;
 
 /// The true wall-clock time at the start of a simulation.
-const BEGIN_MS: i64 = 1_700_000_000_000;
+const START_MS: i64 = 1_700_000_000_000;
 
 /// Both clocks follow tokio's paused clock.
 #[derive(Debug)]
 pub struct MachineClock {
     start: Instant,
-    off_ms: AtomicI64,
+    wall_offset_ms: AtomicI64,
     /// In parts per million.
     drift: i64,
 }
 
 impl MachineClock {
-    pub fn new(off_ms: i64, drift: i64) -> Arc<Self> {
-        Arc::new(Self { start: Instant::now(), off_ms: AtomicI64::new(off_ms), drift })
+    pub fn new(wall_offset_ms: i64, drift: i64) -> Arc<Self> {
+        Arc::new(Self { start: Instant::now(), wall_offset_ms: AtomicI64::new(wall_offset_ms), drift })
     }
 
     pub fn jump(&self, by_ms: i64) {
-        self.off_ms.fetch_add(by_ms, Ordering::Relaxed);
+        self.wall_offset_ms.fetch_add(by_ms, Ordering::Relaxed);
     }
 
     fn nanos(&self) -> i64 {
@@ -36,11 +36,11 @@ impl MachineClock {
 
 impl Clock for MachineClock {
     fn wall(&self) -> WallTime {
-        let ms = BEGIN_MS + self.nanos() / 1_000_000 + self.off_ms.load(Ordering::Relaxed);
+        let ms = START_MS + self.nanos() / 1_000_000 + self.wall_offset_ms.load(Ordering::Relaxed);
         WallTime(u64::try_from(ms).unwrap())
     }
 
-    fn elapsed(&self) -> Elapsed {
-        Elapsed(Duration::from_nanos(u64::try_from(self.nanos()).unwrap()))
+    fn elapsed(&self) -> MonotonicTime {
+        MonotonicTime(Duration::from_nanos(u64::try_from(self.nanos()).unwrap()))
     }
 }

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use cairn_journal::Files as _;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFiles};
+use cairn_journal::FileSystem as _;
+use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
 
 #[derive(Debug)]
 struct Disk {
-    files: FaultyFiles,
+    files: FaultyFs,
     is_dead: bool,
 }
 
@@ -23,8 +23,8 @@ impl Disks {
     }
 
     /// Mounts an empty disk.
-    pub fn put_in(&self, at: &Path, seed: u64) {
-        let files = FaultyFiles::new(seed, FaultPlan::default());
+    pub fn mount(&self, at: &Path, seed: u64) {
+        let files = FaultyFs::new(seed, FaultPlan::default());
         files.create_dir_all(at).unwrap();
         files.sync_dir(Path::new("/")).unwrap();
         let before = self.lock().insert(at.to_owned(), Disk { files, is_dead: false });
@@ -32,7 +32,7 @@ impl Disks {
     }
 
     /// Fails the disk permanently, including across reboots.
-    pub fn die(&self, at: &Path) {
+    pub fn fail(&self, at: &Path) {
         let mut disks = self.lock();
         let disk = disks.get_mut(at).expect("a disk is there");
         disk.is_dead = true;
@@ -42,12 +42,12 @@ impl Disks {
     }
 
     /// The disk that contains `path`, or `None` for the machine's first disk.
-    pub fn of(&self, path: &Path) -> Option<FaultyFiles> {
+    pub fn disk_for(&self, path: &Path) -> Option<FaultyFs> {
         self.lock().iter().find(|(at, _)| path.starts_with(at)).map(|(_, disk)| disk.files.clone())
     }
 
     /// Cuts power to all working disks.
-    pub fn cut(&self) {
+    pub fn cut_power(&self) {
         self.lock().values().filter(|disk| !disk.is_dead).for_each(|disk| disk.files.power_off_after(0));
     }
 

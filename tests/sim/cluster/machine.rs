@@ -8,24 +8,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cairn_cluster::Detection;
+use cairn_cluster::DetectorConfig;
 use cairn_cluster::network::simulated::SimulatedNetwork;
 use cairn_core::ClusterId;
 use cairn_core::entropy::SeededEntropy;
-use cairn_core::follow;
+use cairn_core::watch;
 use cairn_gateway::GatewayConfig;
-use cairn_journal::Shell;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFiles, Operation, Snapshot};
-use cairn_lsm::MemoryOverlays;
+use cairn_journal::WriterMode;
+use cairn_journal::files::faulty::{FaultPlan, FaultyFs, Operation, Snapshot};
+use cairn_lsm::BTreeMemtableFactory;
 use cairn_metadata::{MetadataNode, SessionPolicy};
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::config::cluster_secret::ClusterSecret;
 use cairn_node::config::credentials::Credentials;
-use cairn_node::config::log_retention::History;
-use cairn_node::environment::Parts;
-use cairn_node::peers::Hearing;
-use cairn_node::peers::secret_manager::Doorkeeper;
-use cairn_node::runtime::Assembly;
+use cairn_node::config::log_retention::LogRetention;
+use cairn_node::environment::Environment;
+use cairn_node::peers::MembershipProtocol;
+use cairn_node::peers::secret_manager::PeerSecretManager;
+use cairn_node::runtime::NodeRuntime;
 use cairn_node::runtime::member::{MemberOptions, Roles};
 use cairn_repair::RepairConfig;
 use sha2::{Digest, Sha256};
@@ -38,34 +38,34 @@ use super::trace::Trace;
 use crate::client::Client;
 
 /// Delay before a failed node restarts.
-const REBOOT: Duration = Duration::from_secs(1);
+const REBOOT_DELAY: Duration = Duration::from_secs(1);
 
 /// Time allowed for the tasks of a powered-off node to exit.
-const LAST_BREATH: Duration = Duration::from_secs(60);
+const ABANDON_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An unreachable node is declared dead after this long.
 const GRACE: Duration = Duration::from_secs(6);
 
 /// The production value of [`GRACE`].
-const GRACE_IN_EARNEST: Duration = Duration::from_secs(15 * 60);
+const PRODUCTION_GRACE: Duration = Duration::from_secs(15 * 60);
 
 /// The mount point of each machine's first drive.
 const DRIVE: &str = "/drive";
 
 /// State shared by all machines.
 #[derive(Debug)]
-pub struct Site {
+pub struct Environment {
     pub seed: u64,
     pub machines: usize,
     /// Use production timeouts instead of shortened ones.
-    pub in_earnest: bool,
+    pub production_timeouts: bool,
     pub network: SimulatedNetwork,
     pub trace: Trace,
 }
 
 /// Handles to a running node.
 #[derive(Debug, Clone)]
-pub struct Running {
+pub struct RunningNode {
     pub s3: Client,
     /// A metadata client, as admin operations use it.
     pub log: cairn_metadata::Client,
@@ -80,17 +80,17 @@ pub struct Machine {
     pub disks: Disks,
     /// The drive directories in the node's configuration.
     drives: RefCell<Vec<PathBuf>>,
-    site: Rc<Site>,
-    disk: RefCell<FaultyFiles>,
+    env: Rc<Environment>,
+    disk: RefCell<FaultyFs>,
     disks_made: Cell<u64>,
-    lives: Cell<u64>,
+    boots: Cell<u64>,
     has_formed: Cell<bool>,
     power: RefCell<Power>,
-    wanted: follow::Sender<bool>,
-    running: follow::Sender<Option<Running>>,
+    switched_on: watch::Sender<bool>,
+    running: watch::Sender<Option<RunningNode>>,
 }
 
-enum End {
+enum ExitReason {
     PowerCut,
     Failed(String),
     Stopped,
@@ -105,88 +105,88 @@ fn address(number: usize) -> SocketAddr {
 }
 
 /// Derives an independent seed for one component.
-fn own_seed(seed: u64, kind: &str, numbers: [u64; 2]) -> u64 {
+fn derive_seed(seed: u64, kind: &str, numbers: [u64; 2]) -> u64 {
     let digest = Sha256::digest(format!("{kind} {seed} {numbers:?}"));
     u64::from_be_bytes(digest[..8].try_into().expect("eight bytes"))
 }
 
 impl Machine {
     /// Creates a powered-off machine whose disk is empty or restored from a snapshot.
-    pub fn new(number: usize, site: Rc<Site>, clock: Arc<MachineClock>, holds: Option<Snapshot>) -> Self {
-        let (has_formed, off) = (holds.is_some(), Power::default());
+    pub fn new(number: usize, env: Rc<Environment>, clock: Arc<MachineClock>, snapshot: Option<Snapshot>) -> Self {
+        let (has_formed, off) = (snapshot.is_some(), Power::default());
         off.cut();
-        let seed = own_seed(site.seed, "disk", [number as u64, 0]);
-        let disk = FaultyFiles::from_snapshot(seed, FaultPlan::default(), holds.unwrap_or_default());
+        let seed = derive_seed(env.seed, "disk", [number as u64, 0]);
+        let disk = FaultyFs::from_snapshot(seed, FaultPlan::default(), snapshot.unwrap_or_default());
         Self {
             number,
             clock,
             disks: Disks::default(),
             drives: RefCell::new(vec![PathBuf::from(DRIVE)]),
-            site,
+            env,
             disk: RefCell::new(disk),
             disks_made: Cell::new(1),
-            lives: Cell::new(0),
+            boots: Cell::new(0),
             has_formed: Cell::new(has_formed),
             power: RefCell::new(off),
-            wanted: follow::Sender::default(),
-            running: follow::Sender::default(),
+            switched_on: watch::Sender::default(),
+            running: watch::Sender::default(),
         }
     }
 
-    pub fn running(&self) -> Option<Running> {
+    pub fn running(&self) -> Option<RunningNode> {
         self.running.borrow().clone()
     }
 
-    pub async fn runs(&self) -> Running {
+    pub async fn wait_until_running(&self) -> RunningNode {
         let mut running = self.running.subscribe();
         let running = running.wait_for(Option::is_some).await.expect("the machine owns the sender").clone();
         running.expect("the wait checked for Some")
     }
 
-    pub fn disk(&self) -> FaultyFiles {
+    pub fn disk(&self) -> FaultyFs {
         self.disk.borrow().clone()
     }
 
     /// Whether the machine is switched on. Its node may not be running yet.
-    pub fn is_wanted(&self) -> bool {
-        *self.wanted.borrow()
+    pub fn is_switched_on(&self) -> bool {
+        *self.switched_on.borrow()
     }
 
     pub fn start(&self) {
-        self.wanted.replace(true);
+        self.switched_on.replace(true);
     }
 
     /// Shuts the node down gracefully.
     pub fn stop(&self) {
-        self.wanted.replace(false);
+        self.switched_on.replace(false);
     }
 
     /// Cuts power immediately. A write in progress may be torn.
-    pub fn cut(&self) {
-        self.wanted.replace(false);
-        if !self.power.borrow().is_gone() {
+    pub fn cut_power(&self) {
+        self.switched_on.replace(false);
+        if !self.power.borrow().is_off() {
             self.disk().power_off_after(0);
-            self.disks.cut();
-            self.site.network.crash(ip(self.number));
+            self.disks.cut_power();
+            self.env.network.crash(ip(self.number));
             self.power.borrow().cut();
         }
     }
 
     /// Cuts power during a write or sync, after `operations` others have completed.
-    pub fn cut_after(&self, operations: u64) {
+    pub fn cut_power_after(&self, operations: u64) {
         let left = AtomicU64::new(operations);
         let (disk, power, network, at) =
-            (self.disk(), self.power.borrow().clone(), self.site.network.clone(), ip(self.number));
-        let wanted = self.wanted.clone();
+            (self.disk(), self.power.borrow().clone(), self.env.network.clone(), ip(self.number));
+        let switched_on = self.switched_on.clone();
         self.disk().before_each(move |operation, _| {
-            if operation == Operation::Read || power.is_gone() {
+            if operation == Operation::Read || power.is_off() {
                 return;
             }
             if left.load(Ordering::Relaxed) > 0 {
                 left.fetch_sub(1, Ordering::Relaxed);
                 return;
             }
-            wanted.replace(false);
+            switched_on.replace(false);
             disk.power_off_after(0);
             network.crash(at);
             power.cut();
@@ -195,90 +195,90 @@ impl Machine {
 
     /// Replaces the first disk with an empty one. The machine must be off.
     pub fn replace_disk(&self) {
-        assert!(!self.is_wanted(), "the machine is off");
+        assert!(!self.is_switched_on(), "the machine is off");
         self.disk().stop_faults();
-        self.disk.replace(FaultyFiles::new(self.disk_seed(), FaultPlan::default()));
+        self.disk.replace(FaultyFs::new(self.disk_seed(), FaultPlan::default()));
     }
 
     fn disk_seed(&self) -> u64 {
         let number = self.disks_made.replace(self.disks_made.get() + 1);
-        own_seed(self.site.seed, "disk", [self.number as u64, number])
+        derive_seed(self.env.seed, "disk", [self.number as u64, number])
     }
 
     /// Adds an empty disk and returns its mount point.
-    pub fn put_in(&self) -> PathBuf {
+    pub fn add_disk(&self) -> PathBuf {
         let at = PathBuf::from(format!("/disk-{}", self.disks_made.get()));
-        self.disks.put_in(&at, self.disk_seed());
+        self.disks.mount(&at, self.disk_seed());
         at
     }
 
     /// Adds a drive to the node's configuration, replacing `old` if given.
-    pub fn name_drives(&self, old: Option<&Path>, fresh: &Path) {
+    pub fn configure_drive(&self, old: Option<&Path>, fresh: &Path) {
         let mut drives = self.drives.borrow_mut();
         drives.retain(|drive| Some(&**drive) != old);
         drives.push(fresh.to_owned());
     }
 
     /// Runs the node while the machine is switched on, and restarts it after a failure.
-    pub async fn live(&self) {
-        let mut wanted = self.wanted.subscribe();
+    pub async fn run(&self) {
+        let mut switched_on = self.switched_on.subscribe();
         loop {
-            wanted.wait_for(|wanted| *wanted).await.expect("the machine owns the sender");
+            switched_on.wait_for(|switched_on| *switched_on).await.expect("the machine owns the sender");
             let power = Power::default();
             self.power.replace(power.clone());
-            let life = self.lives.replace(self.lives.get() + 1);
-            let end = self.one_life(life, &power).await;
+            let boot = self.boots.replace(self.boots.get() + 1);
+            let end = self.run_once(boot, &power).await;
             self.running.replace(None);
-            let told = match &end {
-                End::PowerCut => "loses its power".to_owned(),
-                End::Failed(why) => format!("fails: {why}"),
-                End::Stopped => "has stopped".to_owned(),
+            let description = match &end {
+                ExitReason::PowerCut => "loses its power".to_owned(),
+                ExitReason::Failed(why) => format!("fails: {why}"),
+                ExitReason::Stopped => "has stopped".to_owned(),
             };
-            self.site.trace.note(&format!("machine {} {told}", self.number));
+            self.env.trace.note(&format!("machine {} {description}", self.number));
             power.cut();
-            if matches!(end, End::Stopped) {
+            if matches!(end, ExitReason::Stopped) {
                 continue;
             }
-            self.site.network.crash(ip(self.number));
+            self.env.network.crash(ip(self.number));
             self.disk().crash();
             self.disks.crash();
-            if matches!(end, End::Failed(_)) {
-                sleep(REBOOT).await;
+            if matches!(end, ExitReason::Failed(_)) {
+                sleep(REBOOT_DELAY).await;
             }
         }
     }
 
-    async fn one_life(&self, life: u64, power: &Power) -> End {
-        let joining = Box::pin(Assembly::join(
-            self.parts(life, power),
+    async fn run_once(&self, boot: u64, power: &Power) -> ExitReason {
+        let joining = Box::pin(NodeRuntime::join(
+            self.parts(boot, power),
             self.options(power),
             self.repair_config(),
             GatewayConfig::default(),
         ));
         let assembly = tokio::select! {
             biased;
-            () = power.gone() => return End::PowerCut,
-            () = self.unwanted() => return End::PowerCut,
+            () = power.wait_until_off() => return ExitReason::PowerCut,
+            () = self.wait_until_switched_off() => return ExitReason::PowerCut,
             joined = joining => match joined {
                 Ok(assembly) => assembly,
-                Err(error) => return End::Failed(format!("{error:#}")),
+                Err(error) => return ExitReason::Failed(format!("{error:#}")),
             }
         };
         self.has_formed.set(true);
-        self.site.trace.note(&format!("machine {} serves", self.number));
+        self.env.trace.note(&format!("machine {} serves", self.number));
         let s3 = Client { gateway: assembly.gateway().clone(), credentials: assembly.credentials().clone() };
         let (log, metadata) = (assembly.client().clone(), assembly.metadata().clone());
-        self.running.replace(Some(Running { s3, log, metadata, power: power.clone() }));
+        self.running.replace(Some(RunningNode { s3, log, metadata, power: power.clone() }));
         let end = tokio::select! {
             biased;
-            () = power.gone() => End::PowerCut,
-            failure = assembly.failed() => End::Failed(failure.to_string()),
+            () = power.wait_until_off() => ExitReason::PowerCut,
+            failure = assembly.failed() => ExitReason::Failed(failure.to_string()),
             // The node was removed as a voter while it was unreachable.
-            dismissed = assembly.dismissed() => End::Failed(dismissed.to_string()),
-            () = self.unwanted() => End::Stopped,
+            dismissed = assembly.removed() => ExitReason::Failed(dismissed.to_string()),
+            () = self.wait_until_switched_off() => ExitReason::Stopped,
         };
         self.running.replace(None);
-        if !matches!(end, End::Stopped) {
+        if !matches!(end, ExitReason::Stopped) {
             power.cut();
             self.abandon(assembly);
             return end;
@@ -286,40 +286,40 @@ impl Machine {
         let stopping = Box::pin(assembly.stop());
         tokio::select! {
             biased;
-            () = power.gone() => End::PowerCut,
+            () = power.wait_until_off() => ExitReason::PowerCut,
             stopped = stopping => match stopped {
-                Ok(()) => End::Stopped,
-                Err(error) => End::Failed(format!("{error:#}")),
+                Ok(()) => ExitReason::Stopped,
+                Err(error) => ExitReason::Failed(format!("{error:#}")),
             }
         }
     }
 
     fn repair_config(&self) -> RepairConfig {
-        if self.site.in_earnest {
+        if self.env.production_timeouts {
             return RepairConfig::default();
         }
-        RepairConfig { unheard_grace: GRACE, ..RepairConfig::for_dev() }
+        RepairConfig { unseen_node_grace: GRACE, ..RepairConfig::for_dev() }
     }
 
-    async fn unwanted(&self) {
-        self.wanted.subscribe().wait_for(|wanted| !*wanted).await.expect("the machine owns the sender");
+    async fn wait_until_switched_off(&self) {
+        self.switched_on.subscribe().wait_for(|switched_on| !*switched_on).await.expect("the machine owns the sender");
     }
 
     /// Stops the tasks of a powered-off node in the background, so that they no longer use CPU time.
-    fn abandon(&self, assembly: Assembly) {
-        tokio::spawn(async move { drop(tokio::time::timeout(LAST_BREATH, Box::pin(assembly.stop())).await) });
+    fn abandon(&self, assembly: NodeRuntime) {
+        tokio::spawn(async move { drop(tokio::time::timeout(ABANDON_TIMEOUT, Box::pin(assembly.stop())).await) });
     }
 
-    fn parts(&self, life: u64, power: &Power) -> Parts {
-        let seed = own_seed(self.site.seed, "life", [self.number as u64, life]);
-        Parts {
+    fn parts(&self, boot: u64, power: &Power) -> Environment {
+        let seed = derive_seed(self.env.seed, "life", [self.number as u64, boot]);
+        Environment {
             files: Arc::new(PoweredFiles { files: self.disk(), disks: self.disks.clone(), power: power.clone() }),
-            overlays: Arc::new(MemoryOverlays),
+            memtables: Arc::new(BTreeMemtableFactory),
             index_cache_mib: None,
             clock: self.clock.clone(),
             entropy: SeededEntropy::new(seed),
-            shell: Shell::Task,
-            log_retention: History::default(),
+            shell: WriterMode::Task,
+            log_retention: LogRetention::default(),
         }
     }
 
@@ -329,32 +329,32 @@ impl Machine {
             dirs: self.drives.borrow().clone(),
             cluster: ClusterId(0xCA18),
             secret: ClusterSecret::from_bytes([7; 32]),
-            doorkeeper: Doorkeeper::new(
-                &ClusterFile::begin(ClusterId(0xCA18), ClusterSecret::from_bytes([7; 32])),
+            peer_secrets: PeerSecretManager::new(
+                &ClusterFile::new(ClusterId(0xCA18), ClusterSecret::from_bytes([7; 32])),
                 None,
-                SeededEntropy::new(own_seed(self.site.seed, "door", [self.number as u64, 0])),
+                SeededEntropy::new(derive_seed(self.env.seed, "door", [self.number as u64, 0])),
             ),
             // A node that has lost its disk must not bootstrap a second cluster.
             form: self.number == 0 && !self.has_formed.get(),
             listen: address(self.number),
-            seeds: (0..self.site.machines).map(address).collect(),
+            seeds: (0..self.env.machines).map(address).collect(),
             s3: None,
             zone: String::new(),
             roles: Roles { storage: true, metadata: true, repair: true },
-            detection: Detection::new(
+            detection: DetectorConfig::new(
                 Duration::from_millis(500),
-                if self.site.in_earnest { GRACE_IN_EARNEST } else { GRACE },
+                if self.env.production_timeouts { PRODUCTION_GRACE } else { GRACE },
             ),
-            sessions: SessionPolicy { term, renew_at_least: term / 6, renew_at_most: term / 12 },
-            hearing: Hearing::Heartbeats,
+            sessions: SessionPolicy { timeout: term, renew_interval_max: term / 6, renew_interval_min: term / 12 },
+            protocol: MembershipProtocol::Heartbeats,
             startup: Arc::default(),
             network: Arc::new(PoweredNetwork {
-                network: self.site.network.endpoint(ip(self.number)),
+                network: self.env.network.endpoint(ip(self.number)),
                 power: power.clone(),
             }),
-            demanded: Some(Credentials { access_key: "simulated".into(), secret_key: "simulated-secret".into() }),
-            first_key: None,
-            function: cairn_state_machine::FUNCTION_VERSION,
+            env_root_key: Some(Credentials { access_key: "simulated".into(), secret_key: "simulated-secret".into() }),
+            saved_root_key: None,
+            state_machine_version: cairn_state_machine::STATE_MACHINE_VERSION,
             tls: false,
         }
     }
@@ -365,7 +365,7 @@ impl Machine {
     }
 
     pub fn used_bytes(&self) -> u64 {
-        use cairn_journal::Files as _;
+        use cairn_journal::FileSystem as _;
         let space = self.disk().space(Path::new(DRIVE));
         space.map_or(0, |space| space.total_bytes - space.available_bytes)
     }

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use cairn_cluster::Network;
 use cairn_cluster::network::{Acceptor, BoxStream};
-use cairn_journal::Files;
-use cairn_journal::files::faulty::FaultyFiles;
+use cairn_journal::FileSystem;
+use cairn_journal::files::faulty::FaultyFs;
 use cairn_journal::files::{DirEntry, File, Space};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -26,35 +26,35 @@ impl Power {
         self.0.cancel();
     }
 
-    pub async fn gone(&self) {
+    pub async fn wait_until_off(&self) {
         self.0.cancelled().await;
     }
 
-    pub fn is_gone(&self) -> bool {
+    pub fn is_off(&self) -> bool {
         self.0.is_cancelled()
     }
 
     fn check(&self) -> io::Result<()> {
-        if self.is_gone() { Err(io::Error::other("this machine has no power")) } else { Ok(()) }
+        if self.is_off() { Err(io::Error::other("this machine has no power")) } else { Ok(()) }
     }
 }
 
 /// A filesystem that fails once power is cut. Open files are invalidated by the disk's own crash simulation.
 #[derive(Debug)]
 pub struct PoweredFiles {
-    pub files: FaultyFiles,
+    pub files: FaultyFs,
     pub disks: Disks,
     pub power: Power,
 }
 
 impl PoweredFiles {
-    fn at(&self, path: &Path) -> io::Result<FaultyFiles> {
+    fn at(&self, path: &Path) -> io::Result<FaultyFs> {
         self.power.check()?;
-        Ok(self.disks.of(path).unwrap_or_else(|| self.files.clone()))
+        Ok(self.disks.disk_for(path).unwrap_or_else(|| self.files.clone()))
     }
 }
 
-impl Files for PoweredFiles {
+impl FileSystem for PoweredFiles {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         self.at(path)?.create(path)
     }
@@ -101,7 +101,7 @@ impl Network for PoweredNetwork {
             let connecting = self.network.connect(to);
             let stream = tokio::select! {
                 biased;
-                () = self.power.gone() => None,
+                () = self.power.wait_until_off() => None,
                 stream = connecting => Some(stream?),
             };
             self.power.check()?;

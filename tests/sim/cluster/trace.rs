@@ -9,18 +9,18 @@ use tokio::time::Instant;
 pub struct Trace {
     begin: Instant,
     lines: RefCell<Vec<String>>,
-    aloud: bool,
+    echo: bool,
 }
 
 impl Trace {
     pub fn begin() -> Self {
-        let aloud = std::env::var_os("CAIRN_SEED").is_some();
-        Self { begin: Instant::now(), lines: RefCell::default(), aloud }
+        let echo = std::env::var_os("CAIRN_SEED").is_some();
+        Self { begin: Instant::now(), lines: RefCell::default(), echo }
     }
 
     pub fn note(&self, line: &str) {
         let line = format!("{:9.3} {line}", self.begin.elapsed().as_secs_f64());
-        if self.aloud {
+        if self.echo {
             eprintln!("{line}");
         }
         self.lines.borrow_mut().push(line);

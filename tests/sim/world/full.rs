@@ -7,7 +7,7 @@ use bytes::Bytes;
 use cairn_harness::seed;
 use cairn_journal::files::faulty::FaultPlan;
 use cairn_journal::files::reserve::{RESERVE_FILE, Reserve};
-use cairn_node::runtime::Assembly;
+use cairn_node::runtime::NodeRuntime;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
@@ -30,13 +30,13 @@ fn path(size: usize, number: usize) -> String {
     format!("/{BUCKET}/{size}-{number}-{}", "k".repeat(950))
 }
 
-fn client(assembly: &Assembly) -> Client {
+fn client(assembly: &NodeRuntime) -> Client {
     Client { gateway: assembly.gateway().clone(), credentials: assembly.credentials().clone() }
 }
 
 impl World {
     /// Starts the server, runs `work`, and cuts the power.
-    fn until_power_cut<T>(&mut self, work: impl AsyncFnOnce(&mut Self, &Assembly) -> T) -> T {
+    fn until_power_cut<T>(&mut self, work: impl AsyncFnOnce(&mut Self, &NodeRuntime) -> T) -> T {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let done = runtime.block_on(async {
             let clock = Arc::new(SimulatedClock { start: Instant::now(), wall: self.wall });
@@ -53,7 +53,7 @@ impl World {
     pub fn fills_up_and_recovers(&mut self, sizes: [usize; 3]) {
         let plan = |capacity_bytes, filled| FaultPlan { capacity_bytes, filled, ..FaultPlan::default() };
         self.files.set_plan(plan(CAPACITY, false));
-        let bytes = seed::bytes(&mut self.chance, sizes.into_iter().max().unwrap() + 256);
+        let bytes = seed::bytes(&mut self.rng, sizes.into_iter().max().unwrap() + 256);
         let body = |size: usize, number: usize| bytes.slice(number % 256..number % 256 + size);
 
         let mut written = self.until_power_cut(async |world, assembly| {
@@ -106,7 +106,7 @@ impl World {
         self.until_power_cut(async |world, assembly| {
             let client = client(assembly);
             sleep(TIMEOUT).await;
-            assert!(world.heals(assembly).await);
+            assert!(world.wait_for_repair(assembly).await);
             assert!(assembly.metadata().status().log.failed.is_empty(), "a full drive must not be marked as failed");
             // The other program returns only what the deletes have freed.
             world.files.set_plan(plan(CAPACITY, false));

@@ -25,7 +25,7 @@ const LOOKUP_STEPS: usize = 16;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Comparison {
     Equals,
-    EqualsWithoutCase,
+    EqualsIgnoreCase,
     Like,
     Number(Order),
     Date(Order),
@@ -53,7 +53,7 @@ enum Quantifier {
 enum Operator {
     /// Tests whether the key is absent.
     Null,
-    Compares {
+    Compare {
         comparison: Comparison,
         negated: bool,
         if_exists: bool,
@@ -81,8 +81,8 @@ fn operator(name: &str) -> Option<Operator> {
         "Null" if name == "Null" => return Some(Operator::Null),
         "StringEquals" | "ArnEquals" => (Comparison::Equals, false),
         "StringNotEquals" | "ArnNotEquals" => (Comparison::Equals, true),
-        "StringEqualsIgnoreCase" => (Comparison::EqualsWithoutCase, false),
-        "StringNotEqualsIgnoreCase" => (Comparison::EqualsWithoutCase, true),
+        "StringEqualsIgnoreCase" => (Comparison::EqualsIgnoreCase, false),
+        "StringNotEqualsIgnoreCase" => (Comparison::EqualsIgnoreCase, true),
         "StringLike" | "ArnLike" => (Comparison::Like, false),
         "StringNotLike" | "ArnNotLike" => (Comparison::Like, true),
         "NumericEquals" => (Comparison::Number(Order::Equal), false),
@@ -102,7 +102,7 @@ fn operator(name: &str) -> Option<Operator> {
         "NotIpAddress" => (Comparison::Address, true),
         _ => return None,
     };
-    Some(Operator::Compares { comparison, negated, if_exists, quantifier })
+    Some(Operator::Compare { comparison, negated, if_exists, quantifier })
 }
 
 /// Parses the `Condition` element of a statement.
@@ -120,8 +120,8 @@ pub fn parse(value: &Value) -> Result<Vec<Condition>, PolicyError> {
                 Value::Array(values) => values.iter().map(text).collect::<Result<Vec<_>, PolicyError>>()?,
                 one => vec![text(one)?],
             };
-            let sound = !values.is_empty() && values.iter().all(|value| is_sound(operator, value));
-            if !sound {
+            let valid = !values.is_empty() && values.iter().all(|value| is_valid_value(operator, value));
+            if !valid {
                 return Err(malformed(&format!("Invalid value for condition {name}")));
             }
             conditions.push(Condition { operator, key: key.clone(), values });
@@ -134,43 +134,43 @@ fn text(value: &Value) -> Result<String, PolicyError> {
     match value {
         Value::String(text) if !text.contains("${") => Ok(text.clone()),
         Value::Bool(bool) => Ok(bool.to_string()),
-        Value::Number(number) => Ok(number.to_string()),
+        Value::Number(parse_number) => Ok(parse_number.to_string()),
         _ => Err(malformed("A condition value must be a string, a number or a boolean.")),
     }
 }
 
 /// Whether `value` has the type that the operator compares. Otherwise the condition could never hold.
-fn is_sound(operator: Operator, value: &str) -> bool {
+fn is_valid_value(operator: Operator, value: &str) -> bool {
     match operator {
         Operator::Null => matches!(value, "true" | "false"),
-        Operator::Compares { comparison, .. } => match comparison {
-            Comparison::Number(_) => number(value).is_some(),
-            Comparison::Date(_) => moment(value).is_some(),
+        Operator::Compare { comparison, .. } => match comparison {
+            Comparison::Number(_) => parse_number(value).is_some(),
+            Comparison::Date(_) => parse_timestamp(value).is_some(),
             Comparison::Bool => matches!(value.to_ascii_lowercase().as_str(), "true" | "false"),
-            Comparison::Address => network(value).is_some(),
-            Comparison::Equals | Comparison::EqualsWithoutCase | Comparison::Like => true,
+            Comparison::Address => parse_network(value).is_some(),
+            Comparison::Equals | Comparison::EqualsIgnoreCase | Comparison::Like => true,
         },
     }
 }
 
-fn number(text: &str) -> Option<f64> {
-    text.parse::<f64>().ok().filter(|number| number.is_finite())
+fn parse_number(text: &str) -> Option<f64> {
+    text.parse::<f64>().ok().filter(|value| value.is_finite())
 }
 
 /// Parses epoch seconds or an RFC 3339 timestamp into seconds since the Unix epoch.
-fn moment(text: &str) -> Option<f64> {
-    number(text).or_else(|| Some(OffsetDateTime::parse(text, &Rfc3339).ok()?.unix_timestamp() as f64))
+fn parse_timestamp(text: &str) -> Option<f64> {
+    parse_number(text).or_else(|| Some(OffsetDateTime::parse(text, &Rfc3339).ok()?.unix_timestamp() as f64))
 }
 
 /// Parses a CIDR block or a single address.
-fn network(text: &str) -> Option<IpNet> {
+fn parse_network(text: &str) -> Option<IpNet> {
     match text.split_once('/') {
         Some((address, bits)) => IpNet::new(address.parse().ok()?, bits.parse().ok()?).ok(),
         None => text.parse::<IpAddr>().ok().map(IpNet::from),
     }
 }
 
-fn in_order(order: Order, a: f64, b: f64) -> bool {
+fn compare_numbers(order: Order, a: f64, b: f64) -> bool {
     match order {
         Order::Equal => a == b,
         Order::Less => a < b,
@@ -180,37 +180,39 @@ fn in_order(order: Order, a: f64, b: f64) -> bool {
     }
 }
 
-fn compare(comparison: Comparison, fact: &str, value: &str, steps: &mut StepBudget) -> bool {
+fn compare(comparison: Comparison, actual: &str, value: &str, steps: &mut StepBudget) -> bool {
     let cost = match comparison {
         Comparison::Like => 0,
         Comparison::Equals | Comparison::Bool => value.len() / BULK_BYTES_PER_STEP,
         // Both sides are parsed or converted.
-        _ => fact.len() + value.len(),
+        _ => actual.len() + value.len(),
     };
     if !steps.spend(1 + cost) {
         return false;
     }
-    let both = |read: fn(&str) -> Option<f64>| read(fact).zip(read(value));
+    let both = |read: fn(&str) -> Option<f64>| read(actual).zip(read(value));
     match comparison {
-        Comparison::Equals => fact == value,
-        Comparison::EqualsWithoutCase => fact.to_lowercase() == value.to_lowercase(),
-        Comparison::Like => wildcard_match(value, fact, steps),
-        Comparison::Number(order) => both(number).is_some_and(|(a, b)| in_order(order, a, b)),
-        Comparison::Date(order) => both(moment).is_some_and(|(a, b)| in_order(order, a, b)),
-        Comparison::Bool => fact.eq_ignore_ascii_case(value),
-        Comparison::Address => {
-            fact.parse::<IpAddr>().ok().zip(network(value)).is_some_and(|(address, network)| network.contains(&address))
-        }
+        Comparison::Equals => actual == value,
+        Comparison::EqualsIgnoreCase => actual.to_lowercase() == value.to_lowercase(),
+        Comparison::Like => wildcard_match(value, actual, steps),
+        Comparison::Number(order) => both(parse_number).is_some_and(|(a, b)| compare_numbers(order, a, b)),
+        Comparison::Date(order) => both(parse_timestamp).is_some_and(|(a, b)| compare_numbers(order, a, b)),
+        Comparison::Bool => actual.eq_ignore_ascii_case(value),
+        Comparison::Address => actual
+            .parse::<IpAddr>()
+            .ok()
+            .zip(parse_network(value))
+            .is_some_and(|(address, network)| network.contains(&address)),
     }
 }
 
 /// The cost of a key lookup: its values are copied, and an `s3:` key may require parsing the query or the tags.
-fn lookup_steps(key: &str, facts: &dyn ConditionContext, fact: &ConditionValue) -> usize {
+fn lookup_steps(key: &str, context: &dyn ConditionContext, actual: &ConditionValue) -> usize {
     let parsed = match key.get(..3).is_some_and(|space| space.eq_ignore_ascii_case("s3:")) {
-        true => facts.parsed_bytes(),
+        true => context.parsed_bytes(),
         false => 0,
     };
-    let copied = match fact {
+    let copied = match actual {
         ConditionValue::Values(values) => {
             values.iter().map(|value| LOOKUP_STEPS + value.len() / BULK_BYTES_PER_STEP).sum()
         }
@@ -225,13 +227,13 @@ impl Condition {
     }
 
     /// Evaluates the condition. Returns `None` if the key's value is unknown or the budget is exhausted.
-    pub fn holds(&self, facts: &dyn ConditionContext, steps: &mut StepBudget) -> Option<bool> {
+    pub fn evaluate(&self, context: &dyn ConditionContext, steps: &mut StepBudget) -> Option<bool> {
         if steps.is_exhausted() {
             return None;
         }
-        let fact = facts.get(&self.key);
-        steps.spend(lookup_steps(&self.key, facts, &fact));
-        let Operator::Compares { comparison, negated, if_exists, quantifier } = self.operator else {
+        let fact = context.get(&self.key);
+        steps.spend(lookup_steps(&self.key, context, &fact));
+        let Operator::Compare { comparison, negated, if_exists, quantifier } = self.operator else {
             let absent = match fact {
                 ConditionValue::Absent => "true",
                 ConditionValue::Values(_) => "false",
@@ -239,18 +241,19 @@ impl Condition {
             };
             return Some(self.values.iter().any(|value| value == absent));
         };
-        let sent = match fact {
+        let actual = match fact {
             ConditionValue::Unknown => return None,
             // An absent key matches no value.
             ConditionValue::Absent => return Some(negated || if_exists || quantifier == Quantifier::All),
-            ConditionValue::Values(sent) => sent,
+            ConditionValue::Values(actual) => actual,
         };
-        let fits = |sent: &String| {
-            !steps.is_exhausted() && self.values.iter().any(|value| compare(comparison, sent, value, steps)) != negated
+        let matches = |actual: &String| {
+            !steps.is_exhausted()
+                && self.values.iter().any(|value| compare(comparison, actual, value, steps)) != negated
         };
         Some(match quantifier {
-            Quantifier::Any => sent.iter().any(fits),
-            Quantifier::All => sent.iter().all(fits),
+            Quantifier::Any => actual.iter().any(matches),
+            Quantifier::All => actual.iter().all(matches),
         })
     }
 
@@ -258,7 +261,7 @@ impl Condition {
     pub fn restricts_source_ip(&self) -> bool {
         let addresses = matches!(
             self.operator,
-            Operator::Compares {
+            Operator::Compare {
                 comparison: Comparison::Address,
                 negated: false,
                 if_exists: false,
@@ -268,6 +271,6 @@ impl Condition {
         // Any other key is chosen by the client, and `ForAllValues` holds for a key that is absent.
         addresses
             && self.key.eq_ignore_ascii_case("aws:SourceIp")
-            && self.values.iter().all(|value| network(value).is_some_and(|network| network.prefix_len() >= 8))
+            && self.values.iter().all(|value| parse_network(value).is_some_and(|network| network.prefix_len() >= 8))
     }
 }

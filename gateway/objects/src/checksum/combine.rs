@@ -12,12 +12,12 @@ use crate::checksum::{ChecksumHasher, name_and_length};
 /// The checksum of the parts' checksums, in the order of the parts.
 pub fn composite(kind: ChecksumKind, parts: &[&[u8]]) -> Vec<u8> {
     let (_, length) = name_and_length(kind);
-    let mut running = ChecksumHasher::new(kind);
+    let mut hasher = ChecksumHasher::new(kind);
     for digest in parts {
         assert_eq!(digest.len(), length, "digest length must match the algorithm");
-        running.update(digest);
+        hasher.update(digest);
     }
-    running.finish()
+    hasher.finish()
 }
 
 /// The checksum of all bytes, from each part's digest and its length in bytes; `None` for kinds that cannot be combined.
@@ -25,8 +25,8 @@ pub fn full_object(kind: ChecksumKind, parts: &[(&[u8], u64)]) -> Option<Vec<u8>
     let algorithm = crc(kind)?;
     let (_, length) = name_and_length(kind);
     // Starting from the checksum of the empty input avoids special cases for no parts and empty parts.
-    let nothing = crc_fast::checksum(algorithm, b"");
-    let combined = parts.iter().fold(nothing, |before, (digest, bytes)| {
+    let empty = crc_fast::checksum(algorithm, b"");
+    let combined = parts.iter().fold(empty, |before, (digest, bytes)| {
         assert_eq!(digest.len(), length, "digest length must match the algorithm");
         let value = digest.iter().fold(0, |value, byte| value << 8 | u64::from(*byte));
         checksum_combine(algorithm, before, value, *bytes)
@@ -58,9 +58,9 @@ mod tests {
     const CRCS: [ChecksumKind; 3] = [ChecksumKind::Crc32, ChecksumKind::Crc32c, ChecksumKind::Crc64Nvme];
 
     fn one_pass(kind: ChecksumKind, bytes: &[u8]) -> Vec<u8> {
-        let mut running = ChecksumHasher::new(kind);
-        running.update(bytes);
-        running.finish()
+        let mut hasher = ChecksumHasher::new(kind);
+        hasher.update(bytes);
+        hasher.finish()
     }
 
     proptest! {

@@ -23,16 +23,16 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 /// Blocks hashed per lane before other jobs can join: 64 KiB, so that joining takes less than 0.1 ms.
-const BLOCKS_IN_STEP: usize = 1024;
+const BLOCKS_PER_ROUND: usize = 1024;
 
 /// The smallest batch worth waiting for. Four streams take little longer than one.
-const COMPANY: usize = 4;
+const BATCH_STREAMS_MIN: usize = 4;
 
 /// Batches MD5 streams for multi-buffer hashing. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct LaneScheduler {
     pool: CodingPool,
-    shared: Arc<Mutex<Waiting>>,
+    shared: Arc<Mutex<Queue>>,
 }
 
 /// A stream that is registered with the scheduler until it is dropped.
@@ -41,21 +41,23 @@ pub struct ScheduledStream(LaneScheduler);
 
 /// The queue is bounded by the number of writes in flight: each caller has reserved its bytes and waits for its result.
 #[derive(Debug, Default)]
-struct Waiting {
+struct Queue {
     jobs: VecDeque<Job>,
     /// Workers that are running or about to start.
     running: usize,
     /// Registered streams, with or without a queued job.
-    members: usize,
+    streams: usize,
 }
 
-impl Waiting {
+impl Queue {
     /// Whether the jobs in `lanes` and in the queue should be hashed now.
-    fn is_time(&self, lanes: &[Job]) -> bool {
+    fn is_ready(&self, lanes: &[Job]) -> bool {
         let mut jobs = self.jobs.iter().chain(lanes);
         // Do not wait for the last stream, which is probably receiving data or sending its response.
-        let company = self.members.saturating_sub(1).clamp(COMPANY, cairn_md5::lanes());
-        self.members < COMPANY || lanes.len() + self.jobs.len() >= company || jobs.any(|job| job.needed.is_cancelled())
+        let batch_size = self.streams.saturating_sub(1).clamp(BATCH_STREAMS_MIN, cairn_md5::lanes());
+        self.streams < BATCH_STREAMS_MIN
+            || lanes.len() + self.jobs.len() >= batch_size
+            || jobs.any(|job| job.needed.is_cancelled())
     }
 }
 
@@ -63,7 +65,7 @@ impl Waiting {
 struct Job {
     md5: Md5,
     bytes: Bytes,
-    at: usize,
+    offset: usize,
     needed: CancellationToken,
     reply: oneshot::Sender<Md5>,
 }
@@ -71,13 +73,13 @@ struct Job {
 impl Job {
     /// The remaining whole blocks.
     fn blocks(&self) -> &[Block] {
-        self.bytes[self.at..].as_chunks().0
+        self.bytes[self.offset..].as_chunks().0
     }
 
     /// Consumes the next `count` blocks and returns them with the stream's state.
-    fn next(&mut self, count: usize) -> (&mut Md5, &[Block]) {
-        let run = &self.bytes[self.at..].as_chunks().0[..count];
-        self.at += count * BLOCK_BYTES;
+    fn take_blocks(&mut self, count: usize) -> (&mut Md5, &[Block]) {
+        let run = &self.bytes[self.offset..].as_chunks().0[..count];
+        self.offset += count * BLOCK_BYTES;
         (&mut self.md5, run)
     }
 }
@@ -94,26 +96,26 @@ impl LaneScheduler {
     }
 
     /// Registers a stream.
-    pub fn join(&self) -> ScheduledStream {
-        lock(&self.shared).members += 1;
+    pub fn register(&self) -> ScheduledStream {
+        lock(&self.shared).streams += 1;
         ScheduledStream(self.clone())
     }
 
     /// Starts a worker if a batch is ready.
-    fn begin(&self) {
+    fn start_worker_if_ready(&self) {
         {
-            let mut waiting = lock(&self.shared);
+            let mut queue = lock(&self.shared);
             // A queue that fills all lanes gets another worker, because the lanes of the running ones are full too.
-            let begin = (waiting.running == 0 && waiting.is_time(&[])) || waiting.jobs.len() >= lanes();
-            if waiting.jobs.is_empty() || !begin {
+            let should_start = (queue.running == 0 && queue.is_ready(&[])) || queue.jobs.len() >= lanes();
+            if queue.jobs.is_empty() || !should_start {
                 return;
             }
-            waiting.running += 1;
+            queue.running += 1;
         }
         let (pool, shared) = (self.pool.clone(), Arc::clone(&self.shared));
         // The worker also serves other streams, so it must outlive this caller. Any amount of work may join it, so
         // `usize::MAX` keeps it off the network threads.
-        tokio::spawn(async move { pool.run(usize::MAX, move || hash(&shared)).await });
+        tokio::spawn(async move { pool.run(usize::MAX, move || run_worker(&shared)).await });
     }
 }
 
@@ -126,64 +128,64 @@ impl ScheduledStream {
     /// Hashes `bytes` and returns the new state. Cancelling `needed` ends the wait for a full batch. Panics if the
     /// worker panicked.
     pub async fn update(&self, md5: Md5, bytes: Bytes, needed: CancellationToken) -> Md5 {
-        let (reply, mut answer) = oneshot::channel();
-        lock(&self.0.shared).jobs.push_back(Job { md5, bytes, at: 0, needed: needed.clone(), reply });
-        self.0.begin();
-        let answered = tokio::select! {
+        let (reply, mut receiver) = oneshot::channel();
+        lock(&self.0.shared).jobs.push_back(Job { md5, bytes, offset: 0, needed: needed.clone(), reply });
+        self.0.start_worker_if_ready();
+        let result = tokio::select! {
             biased;
-            answered = &mut answer => answered,
+            result = &mut receiver => result,
             () = needed.cancelled() => {
-                self.0.begin();
-                answer.await
+                self.0.start_worker_if_ready();
+                receiver.await
             }
         };
         // The sender is dropped only by a panic. At runtime shutdown, the job stays queued and this task is dropped.
-        answered.unwrap_or_else(|_| panic!("the MD5 worker panicked while hashing this stream"))
+        result.unwrap_or_else(|_| panic!("the MD5 worker panicked while hashing this stream"))
     }
 }
 
 impl Drop for ScheduledStream {
     fn drop(&mut self) {
-        lock(&self.0.shared).members -= 1;
+        lock(&self.0.shared).streams -= 1;
     }
 }
 
-fn lock(shared: &Mutex<Waiting>) -> MutexGuard<'_, Waiting> {
+fn lock(shared: &Mutex<Queue>) -> MutexGuard<'_, Queue> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Runs a worker, restarting it after a panic. This terminates because each panic removes at least one job.
-fn hash(shared: &Mutex<Waiting>) {
-    while catch_unwind(|| hash_in_step(shared)).is_err() {}
+fn run_worker(shared: &Mutex<Queue>) {
+    while catch_unwind(|| hash_batches(shared)).is_err() {}
 }
 
 /// Hashes while a batch is ready, then requeues unfinished jobs and deregisters the worker.
-fn hash_in_step(shared: &Mutex<Waiting>) {
+fn hash_batches(shared: &Mutex<Queue>) {
     let width = lanes();
     let mut lanes: Vec<Job> = Vec::with_capacity(width);
     loop {
         {
-            let mut waiting = lock(shared);
-            if !waiting.is_time(&lanes) {
-                lanes.drain(..).rev().for_each(|job| waiting.jobs.push_front(job));
+            let mut queue = lock(shared);
+            if !queue.is_ready(&lanes) {
+                lanes.drain(..).rev().for_each(|job| queue.jobs.push_front(job));
             }
-            while waiting.is_time(&lanes)
+            while queue.is_ready(&lanes)
                 && lanes.len() < width
-                && let Some(job) = waiting.jobs.pop_front()
+                && let Some(job) = queue.jobs.pop_front()
             {
-                lanes.push(begun(job));
+                lanes.push(align_job(job));
             }
             if lanes.is_empty() {
-                waiting.running -= 1;
+                queue.running -= 1;
                 return;
             }
         }
-        let count = lanes.iter().map(|job| job.blocks().len()).min().unwrap_or(0).min(BLOCKS_IN_STEP);
-        let mut streams: Vec<_> = lanes.iter_mut().map(|job| job.next(count)).collect();
+        let count = lanes.iter().map(|job| job.blocks().len()).min().unwrap_or(0).min(BLOCKS_PER_ROUND);
+        let mut streams: Vec<_> = lanes.iter_mut().map(|job| job.take_blocks(count)).collect();
         advance(&mut streams);
         for job in lanes.extract_if(.., |job| job.blocks().is_empty()) {
-            let Job { mut md5, bytes, at, reply, .. } = job;
-            md5.update(&bytes[at..]);
+            let Job { mut md5, bytes, offset, reply, .. } = job;
+            md5.update(&bytes[offset..]);
             // The caller may have been cancelled.
             drop(reply.send(md5));
         }
@@ -191,9 +193,9 @@ fn hash_in_step(shared: &Mutex<Waiting>) {
 }
 
 /// Completes the stream's partial block, so that the rest of the job is block-aligned.
-fn begun(mut job: Job) -> Job {
-    let rest = job.md5.align(&job.bytes[job.at..]).len();
-    job.at = job.bytes.len() - rest;
+fn align_job(mut job: Job) -> Job {
+    let rest = job.md5.align(&job.bytes[job.offset..]).len();
+    job.offset = job.bytes.len() - rest;
     job
 }
 
@@ -201,7 +203,7 @@ fn begun(mut job: Job) -> Job {
 mod tests {
     use std::time::Duration;
 
-    use cairn_erasure::testing::bytes_of;
+    use cairn_erasure::testing::seeded_bytes;
     use futures::future::join_all;
     use tokio::task::JoinHandle;
     use tokio::time::timeout;
@@ -212,30 +214,30 @@ mod tests {
         <md5::Md5 as md5::Digest>::digest(bytes).into()
     }
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     /// Waits for all workers to exit, which happens shortly after their last result.
-    async fn at_rest(together: &LaneScheduler) {
+    async fn wait_until_idle(scheduler: &LaneScheduler) {
         let ended = async {
-            while lock(&together.shared).running > 0 {
+            while lock(&scheduler.shared).running > 0 {
                 tokio::task::yield_now().await;
             }
         };
-        timeout(PATIENCE, ended).await.expect("all workers exit");
+        timeout(TIMEOUT, ended).await.expect("all workers exit");
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn concurrent_streams_get_correct_digests() {
         for pool in [CodingPool::per_core(), CodingPool::inline()] {
-            let together = LaneScheduler::new(pool);
+            let scheduler = LaneScheduler::new(pool);
             let streams = (0..23u64).map(|number| {
-                let member = together.join();
+                let stream = scheduler.register();
                 tokio::spawn(async move {
-                    let bytes = bytes_of(number, (number * 77_777 % 400_003) as usize);
+                    let bytes = seeded_bytes(number, (number * 77_777 % 400_003) as usize);
                     let (mut md5, mut rest) = (Md5::default(), bytes.clone());
-                    let cut = 1 + (number * 31_337 % 150_000) as usize;
+                    let piece_len = 1 + (number * 31_337 % 150_000) as usize;
                     while !rest.is_empty() {
-                        let now = rest.split_to(cut.min(rest.len()));
+                        let piece = rest.split_to(piece_len.min(rest.len()));
                         let needed = CancellationToken::new();
                         if number % 3 == 0 || rest.is_empty() {
                             needed.cancel();
@@ -243,37 +245,37 @@ mod tests {
                             tokio::spawn({
                                 let needed = needed.clone();
                                 async move {
-                                    tokio::time::sleep(Duration::from_micros(cut as u64 % 1000)).await;
+                                    tokio::time::sleep(Duration::from_micros(piece_len as u64 % 1000)).await;
                                     needed.cancel();
                                 }
                             });
                         }
-                        md5 = member.update(md5, now, needed).await;
+                        md5 = stream.update(md5, piece, needed).await;
                     }
                     assert_eq!(md5.finish(), reference(&bytes), "stream {number}");
                 })
             });
             join_all(streams).await.into_iter().for_each(|joined| joined.unwrap());
-            at_rest(&together).await;
+            wait_until_idle(&scheduler).await;
         }
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn worker_panic_reaches_caller_and_scheduler_recovers() {
         for pool in [CodingPool::per_core(), CodingPool::inline()] {
-            let together = LaneScheduler::new(pool);
-            let endless = Md5::overflowing();
-            let asked = tokio::spawn({
-                let member = together.join();
-                async move { member.update(endless, bytes_of(1, 100_000), CancellationToken::new()).await }
+            let scheduler = LaneScheduler::new(pool);
+            let overflowing = Md5::overflowing();
+            let caller = tokio::spawn({
+                let stream = scheduler.register();
+                async move { stream.update(overflowing, seeded_bytes(1, 100_000), CancellationToken::new()).await }
             });
-            let answered = timeout(PATIENCE, asked).await.expect("the caller observes the panic");
-            assert!(answered.unwrap_err().is_panic());
-            at_rest(&together).await;
-            let bytes = bytes_of(2, 1_000_000);
-            let member = together.join();
-            let md5 = member.update(Md5::default(), bytes.clone(), CancellationToken::new());
-            let md5 = timeout(PATIENCE, md5).await;
+            let result = timeout(TIMEOUT, caller).await.expect("the caller observes the panic");
+            assert!(result.unwrap_err().is_panic());
+            wait_until_idle(&scheduler).await;
+            let bytes = seeded_bytes(2, 1_000_000);
+            let stream = scheduler.register();
+            let md5 = stream.update(Md5::default(), bytes.clone(), CancellationToken::new());
+            let md5 = timeout(TIMEOUT, md5).await;
             assert_eq!(md5.expect("the next one is hashed").finish(), reference(&bytes));
         }
     }
@@ -284,8 +286,8 @@ mod tests {
         let (end, ended) = std::sync::mpsc::channel::<()>();
         let mut busy = Box::pin(pool.run(usize::MAX, move || ended.recv().is_err()));
         assert!(futures::poll!(&mut busy).is_pending());
-        let (member, bytes) = (LaneScheduler::new(pool.clone()).join(), bytes_of(1, 100));
-        let mut md5 = Box::pin(member.update(Md5::default(), bytes.clone(), CancellationToken::new()));
+        let (stream, bytes) = (LaneScheduler::new(pool.clone()).register(), seeded_bytes(1, 100));
+        let mut md5 = Box::pin(stream.update(Md5::default(), bytes.clone(), CancellationToken::new()));
         timeout(Duration::from_millis(50), &mut md5).await.expect_err("the only pool thread is busy");
         drop(end);
         assert_eq!(md5.await.finish(), reference(&bytes));
@@ -293,49 +295,50 @@ mod tests {
 
     #[tokio::test]
     async fn cancelled_caller_does_not_affect_other_streams() {
-        let together = LaneScheduler::new(CodingPool::per_core());
-        let gone = tokio::spawn({
-            let member = together.join();
-            async move { member.update(Md5::default(), bytes_of(1, 5_000_000), CancellationToken::new()).await }
+        let scheduler = LaneScheduler::new(CodingPool::per_core());
+        let cancelled = tokio::spawn({
+            let stream = scheduler.register();
+            async move { stream.update(Md5::default(), seeded_bytes(1, 5_000_000), CancellationToken::new()).await }
         });
         tokio::task::yield_now().await;
-        gone.abort();
-        let bytes = bytes_of(2, 1_000_000);
-        let md5 = together.join().update(Md5::default(), bytes.clone(), CancellationToken::new()).await;
+        cancelled.abort();
+        let bytes = seeded_bytes(2, 1_000_000);
+        let md5 = scheduler.register().update(Md5::default(), bytes.clone(), CancellationToken::new()).await;
         assert_eq!(md5.finish(), reference(&bytes));
     }
 
     /// With four streams, three jobs stay queued until the fourth arrives or one digest is needed.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn jobs_wait_for_full_batch_or_needed_digest() {
-        let together = LaneScheduler::new(CodingPool::per_core());
-        let members: Vec<Arc<ScheduledStream>> = (0..COMPANY).map(|_| Arc::new(together.join())).collect();
-        let bytes = bytes_of(3, 300_000);
+        let scheduler = LaneScheduler::new(CodingPool::per_core());
+        let streams: Vec<Arc<ScheduledStream>> =
+            (0..BATCH_STREAMS_MIN).map(|_| Arc::new(scheduler.register())).collect();
+        let bytes = seeded_bytes(3, 300_000);
         let update = |number: usize, needed: &CancellationToken| {
-            let (member, bytes, needed) = (members[number].clone(), bytes.clone(), needed.clone());
-            tokio::spawn(async move { member.update(Md5::default(), bytes, needed).await })
+            let (stream, bytes, needed) = (streams[number].clone(), bytes.clone(), needed.clone());
+            tokio::spawn(async move { stream.update(Md5::default(), bytes, needed).await })
         };
         let waits = async |count| {
-            while lock(&together.shared).jobs.len() < count {
+            while lock(&scheduler.shared).jobs.len() < count {
                 tokio::task::yield_now().await;
             }
-            assert_eq!(lock(&together.shared).running, 0, "no worker has started");
+            assert_eq!(lock(&scheduler.shared).running, 0, "no worker has started");
         };
         let done = async |update: JoinHandle<Md5>| {
-            assert_eq!(timeout(PATIENCE, update).await.unwrap().unwrap().finish(), reference(&bytes));
+            assert_eq!(timeout(TIMEOUT, update).await.unwrap().unwrap().finish(), reference(&bytes));
         };
         let needed: [CancellationToken; 3] = Default::default();
         let [first, second, third] = std::array::from_fn(|number| update(number, &needed[number]));
-        timeout(PATIENCE, waits(3)).await.expect("all three wait");
+        timeout(TIMEOUT, waits(3)).await.expect("all three wait");
         needed[1].cancel();
         done(second).await;
-        at_rest(&together).await;
+        wait_until_idle(&scheduler).await;
         needed.iter().for_each(CancellationToken::cancel);
         done(first).await;
         done(third).await;
-        at_rest(&together).await;
-        let nobody_hurries = CancellationToken::new();
-        for update in [0, 1, 2, 3].map(|number| update(number, &nobody_hurries)) {
+        wait_until_idle(&scheduler).await;
+        let never_needed = CancellationToken::new();
+        for update in [0, 1, 2, 3].map(|number| update(number, &never_needed)) {
             done(update).await;
         }
     }

@@ -17,25 +17,25 @@ use crate::checksum::{ChecksumHasher, Digests, ExpectedDigests};
 
 /// Hashes one body. Every byte must be passed first to [`Self::observe`] and then to [`Self::add`].
 pub struct StreamHasher {
-    member: Arc<ScheduledStream>,
+    stream: Arc<ScheduledStream>,
     kind: ChecksumKind,
     crc: Option<ChecksumHasher>,
     /// The state after the last added extent. Awaiting it marks the digest as needed.
-    slow: BoxFuture<'static, Slow>,
+    deferred: BoxFuture<'static, DeferredHashers>,
 }
 
 /// MD5, and the checksum unless it is a CRC.
-type Slow = (Md5, Option<ChecksumHasher>);
+type DeferredHashers = (Md5, Option<ChecksumHasher>);
 
 impl StreamHasher {
     /// Uses the algorithm that the client requested, or the default.
-    pub fn new(expected_digests: &ExpectedDigests, member: Arc<ScheduledStream>) -> Self {
+    pub fn new(expected_digests: &ExpectedDigests, stream: Arc<ScheduledStream>) -> Self {
         let kind = expected_digests.kind();
         let (crc, other) = match ChecksumHasher::new(kind) {
             crc @ ChecksumHasher::Crc(..) => (Some(crc), None),
             other => (None, Some(other)),
         };
-        Self { member, kind, crc, slow: ready((Md5::default(), other)).boxed() }
+        Self { stream, kind, crc, deferred: ready((Md5::default(), other)).boxed() }
     }
 
     /// Updates the CRC with bytes that have just arrived.
@@ -48,34 +48,34 @@ impl StreamHasher {
     /// Waits for the previous extent and starts hashing this one. `memory` is held until it is hashed. Cancelling
     /// `needed` ends the wait for a full batch.
     pub async fn add(self, extent: Bytes, memory: impl Send + 'static, needed: CancellationToken) -> Self {
-        let ((md5, other), member, hurried) = (self.slow.await, Arc::clone(&self.member), needed.clone());
+        let ((md5, other), stream, needed_signal) = (self.deferred.await, Arc::clone(&self.stream), needed.clone());
         let hashed = tokio::spawn(async move {
             let other = OptionFuture::from(other.map(|mut other| {
                 let extent = extent.clone();
-                member.pool().run(extent.len(), move || {
+                stream.pool().run(extent.len(), move || {
                     other.update(&extent);
                     other
                 })
             }));
-            let slow = tokio::join!(member.update(md5, extent, hurried), other);
+            let deferred = tokio::join!(stream.update(md5, extent, needed_signal), other);
             drop(memory);
-            slow
+            deferred
         });
-        let slow = async move {
+        let deferred = async move {
             needed.cancel();
             match hashed.await.map_err(tokio::task::JoinError::try_into_panic) {
-                Ok(slow) => slow,
+                Ok(deferred) => deferred,
                 Err(Ok(panic)) => std::panic::resume_unwind(panic),
                 // The runtime is shutting down and will drop this task.
                 Err(Err(_)) => std::future::pending().await,
             }
         };
-        Self { slow: slow.boxed(), ..self }
+        Self { deferred: deferred.boxed(), ..self }
     }
 
     /// Waits for the last extent and returns the digests.
     pub async fn finish(self) -> Digests {
-        let (md5, other) = self.slow.await;
+        let (md5, other) = self.deferred.await;
         let checksum = self.crc.or(other).expect("exactly one checksum hasher is set");
         Digests { md5: md5.finish(), checksum: (self.kind, checksum.finish()) }
     }
@@ -98,11 +98,11 @@ mod tests {
     #[tokio::test]
     async fn streamed_digests_match_buffered_when_other_streams_are_idle() {
         let body: Bytes = (0..250_007u32).map(|at| (at % 251) as u8).collect();
-        let together = LaneScheduler::new(CodingPool::per_core());
-        let _silent: Vec<ScheduledStream> = (0..8).map(|_| together.join()).collect();
+        let scheduler = LaneScheduler::new(CodingPool::per_core());
+        let _idle: Vec<ScheduledStream> = (0..8).map(|_| scheduler.register()).collect();
         for (kind, ..) in KINDS {
             let (expected_digests, memory) = (ExpectedDigests::default().with_default_kind(kind), Arc::new(()));
-            let mut streamed = StreamHasher::new(&expected_digests, Arc::new(together.join()));
+            let mut streamed = StreamHasher::new(&expected_digests, Arc::new(scheduler.register()));
             for extent in body.chunks(100_003) {
                 extent.chunks(7_001).for_each(|piece| streamed.observe(piece));
                 streamed = streamed.add(body.slice_ref(extent), memory.clone(), CancellationToken::new()).await;

@@ -63,11 +63,11 @@ impl DigestKey {
     }
 
     /// Each round is its own inverse, so the rounds in reverse order decrypt. A digest has at most 64 bytes.
-    fn feistel(&self, purpose: u8, digest: &mut [u8], rounds: impl Iterator<Item = u8>) {
+    fn feistel(&self, domain: u8, digest: &mut [u8], rounds: impl Iterator<Item = u8>) {
         let (left, right) = digest.split_at_mut(digest.len() / 2);
         for round in rounds {
             let (source, target) = if round % 2 == 0 { (&*left, &mut *right) } else { (&*right, &mut *left) };
-            let mask = blake3::Hasher::new_keyed(&self.0).update(&[purpose, round]).update(source).finalize();
+            let mask = blake3::Hasher::new_keyed(&self.0).update(&[domain, round]).update(source).finalize();
             target.iter_mut().zip(mask.as_bytes()).for_each(|(byte, mask)| *byte ^= mask);
         }
     }
@@ -134,13 +134,13 @@ impl DigestView {
 impl KeyManager {
     /// The view for a request that sent this customer key, if any. It does not validate the request: a missing or wrong key
     /// gives [`DigestView::KeyUnavailable`].
-    pub fn digest_view(&self, encryption: Option<&Encryption>, sent: Option<&CustomerKey>) -> DigestView {
+    pub fn digest_view(&self, encryption: Option<&Encryption>, customer_key: Option<&CustomerKey>) -> DigestView {
         let data = encryption.and_then(|encryption| {
             let key = match &encryption.master {
-                Some(name) => &self.masters.named(name)?.wrapping,
-                None => &sent?.wrapping,
+                Some(name) => &self.master_keys.named(name)?.wrapping,
+                None => &customer_key?.wrapping,
             };
-            key.unwrap_key(&encryption.sealed)
+            key.unwrap_key(&encryption.wrapped_key)
         });
         DigestView::new(encryption, data.as_ref())
     }

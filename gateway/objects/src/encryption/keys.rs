@@ -40,8 +40,8 @@ impl WrappingKey {
     }
 
     /// Decrypts a data key. Returns `None` if this key did not wrap it.
-    pub fn unwrap_key(&self, sealed: &[u8]) -> Option<DataKey> {
-        secrets::decrypt(&self.0, &[], sealed).ok().and_then(|key| DataKey::from_bytes(&key))
+    pub fn unwrap_key(&self, wrapped: &[u8]) -> Option<DataKey> {
+        secrets::decrypt(&self.0, &[], wrapped).ok().and_then(|key| DataKey::from_bytes(&key))
     }
 }
 
@@ -92,7 +92,7 @@ impl MasterKeys {
                 return Err(MasterKeysError::Malformed(number));
             };
             let key = decode_key(key).ok_or(MasterKeysError::Malformed(number))?;
-            if !is_name(name) {
+            if !is_valid_name(name) {
                 return Err(MasterKeysError::Name(number));
             }
             if keys.iter().any(|key| key.name == name) {
@@ -128,7 +128,7 @@ impl fmt::Debug for MasterKeys {
     }
 }
 
-fn is_name(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     name.len() <= MASTER_KEY_NAME_BYTES_MAX
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
@@ -151,16 +151,16 @@ mod tests {
     #[test]
     fn key_file_has_one_key_per_line() {
         let entropy = SeededEntropy::new(1);
-        let drawn = MasterKeys::generate_line("key-2", &*entropy);
-        let keys = MasterKeys::parse(&format!("# of 2026\n\n  key-1\t{KEY} \r\n{}", drawn.as_str())).unwrap();
+        let generated = MasterKeys::generate_line("key-2", &*entropy);
+        let keys = MasterKeys::parse(&format!("# of 2026\n\n  key-1\t{KEY} \r\n{}", generated.as_str())).unwrap();
         assert_eq!(keys.first().unwrap().name, "key-1");
         assert_eq!(format!("{keys:?}"), r#"["key-1", "key-2"]"#, "names only");
         assert!(keys.named("key-3").is_none());
-        let data = DataKey::draw(&*entropy);
-        let sealed = keys.named("key-2").unwrap().wrapping.wrap(&data, &*entropy);
-        assert!(keys.first().unwrap().wrapping.unwrap_key(&sealed).is_none());
-        let again = MasterKeys::parse(&drawn).unwrap();
-        assert_eq!(again.first().unwrap().wrapping.unwrap_key(&sealed).unwrap().as_bytes(), data.as_bytes());
+        let data = DataKey::generate(&*entropy);
+        let wrapped = keys.named("key-2").unwrap().wrapping.wrap(&data, &*entropy);
+        assert!(keys.first().unwrap().wrapping.unwrap_key(&wrapped).is_none());
+        let reparsed = MasterKeys::parse(&generated).unwrap();
+        assert_eq!(reparsed.first().unwrap().wrapping.unwrap_key(&wrapped).unwrap().as_bytes(), data.as_bytes());
     }
 
     #[test]
@@ -185,9 +185,9 @@ mod tests {
         let entropy = SeededEntropy::new(2);
         let key = decode_key(KEY).unwrap();
         let (customer, master) = (WrappingKey::from_customer_key(&key), WrappingKey::from_master_key(&key));
-        let data = DataKey::draw(&*entropy);
-        let sealed = customer.wrap(&data, &*entropy);
-        assert_eq!(customer.unwrap_key(&sealed).unwrap().as_bytes(), data.as_bytes());
-        assert!(master.unwrap_key(&sealed).is_none());
+        let data = DataKey::generate(&*entropy);
+        let wrapped = customer.wrap(&data, &*entropy);
+        assert_eq!(customer.unwrap_key(&wrapped).unwrap().as_bytes(), data.as_bytes());
+        assert!(master.unwrap_key(&wrapped).is_none());
     }
 }

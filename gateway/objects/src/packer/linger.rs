@@ -9,28 +9,28 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The packer does not linger after a smaller batch.
-const CROWD_MIN: usize = 4;
+const BATCH_SIZE_MIN: usize = 4;
 
 /// A batch with this many objects, or bytes, amortizes its syncs and stops lingering.
-const OBJECTS_ENOUGH: usize = 128;
-const BYTES_ENOUGH: usize = 512 * 1024;
+const TARGET_OBJECTS: usize = 128;
+const TARGET_BYTES: usize = 512 * 1024;
 
 /// The longest linger, however slow the drives are. Timer granularity adds a millisecond or two.
-const PATIENCE_MAX: Duration = Duration::from_millis(16);
+const LINGER_MAX: Duration = Duration::from_millis(16);
 
 /// Each unsuccessful linger doubles the number of flushes until the next attempt, up to this exponent.
-const DOUBTS_MAX: u32 = 6;
+const BACKOFF_MAX: u32 = 6;
 
 /// The linger state of one packer.
 #[derive(Debug, Default)]
 pub struct AdaptiveLinger {
     /// Writers that are waiting for a result.
     waiting: usize,
-    crowd: Option<ExpectedBatch>,
+    batch: Option<ExpectedBatch>,
     /// The backoff exponent: raised by an unsuccessful linger and lowered by a successful one.
-    doubts: u32,
+    backoff: u32,
     /// How many more large batches pass without lingering.
-    passes: u32,
+    skips: u32,
 }
 
 /// The writers that the previous flush released and that are expected to write again.
@@ -44,7 +44,7 @@ pub struct ExpectedBatch {
 impl ExpectedBatch {
     /// Whether a batch of this size should stop lingering.
     pub fn is_complete(self, objects: usize, bytes: usize) -> bool {
-        objects >= self.size.min(OBJECTS_ENOUGH) || bytes >= BYTES_ENOUGH
+        objects >= self.size.min(TARGET_OBJECTS) || bytes >= TARGET_BYTES
     }
 }
 
@@ -59,37 +59,37 @@ impl AdaptiveLinger {
 
     /// Records a flush before its results are sent. Writers of other flushes count too, so that a split batch merges
     /// again.
-    pub fn record_flush(&mut self, began: Instant, now: Instant) {
-        if self.waiting < CROWD_MIN {
+    pub fn record_flush(&mut self, started: Instant, now: Instant) {
+        if self.waiting < BATCH_SIZE_MIN {
             return;
         }
-        match self.passes.checked_sub(1) {
-            Some(passes) => self.passes = passes,
+        match self.skips.checked_sub(1) {
+            Some(skips) => self.skips = skips,
             None => {
-                self.crowd = Some(ExpectedBatch { size: self.waiting, until: now + (now - began).min(PATIENCE_MAX) })
+                self.batch = Some(ExpectedBatch { size: self.waiting, until: now + (now - started).min(LINGER_MAX) })
             }
         }
     }
 
     /// Whether the next flush would linger.
     pub fn expects_more(&self, now: Instant) -> bool {
-        self.crowd.is_some_and(|crowd| now < crowd.until)
+        self.batch.is_some_and(|batch| now < batch.until)
     }
 
     /// Takes the expected batch, so that only one flush lingers for it.
     pub fn take(&mut self, now: Instant) -> Option<ExpectedBatch> {
-        self.crowd.take().filter(|crowd| now < crowd.until)
+        self.batch.take().filter(|batch| now < batch.until)
     }
 
     /// Records whether a linger filled its batch.
-    pub fn record_wait(&mut self, came_back: bool) {
-        if came_back {
+    pub fn record_wait(&mut self, filled: bool) {
+        if filled {
             // Writers that were released during the linger are already in this batch.
-            self.crowd = None;
-            self.doubts = self.doubts.saturating_sub(1);
+            self.batch = None;
+            self.backoff = self.backoff.saturating_sub(1);
         } else {
-            self.passes = (1 << self.doubts) - 1;
-            self.doubts = (self.doubts + 1).min(DOUBTS_MAX);
+            self.skips = (1 << self.backoff) - 1;
+            self.backoff = (self.backoff + 1).min(BACKOFF_MAX);
         }
     }
 }
@@ -101,35 +101,35 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     /// Simulates a flush with this many writers and this duration, and returns the expected batch.
-    fn behind(expected: &mut AdaptiveLinger, clients: usize, took: Duration, now: Instant) -> Option<ExpectedBatch> {
-        (0..clients).for_each(|_| expected.writer_arrived());
-        expected.record_flush(now - took, now);
-        (0..clients).for_each(|_| expected.writer_left());
-        assert!(!expected.expects_more(now + took));
-        expected.take(now)
+    fn after_flush(linger: &mut AdaptiveLinger, clients: usize, took: Duration, now: Instant) -> Option<ExpectedBatch> {
+        (0..clients).for_each(|_| linger.writer_arrived());
+        linger.record_flush(now - took, now);
+        (0..clients).for_each(|_| linger.writer_left());
+        assert!(!linger.expects_more(now + took));
+        linger.take(now)
     }
 
     #[test]
     fn linger_follows_large_batch_for_bounded_flush_duration() {
-        let (mut expected, now) = (AdaptiveLinger::default(), Instant::now());
-        assert_eq!(behind(&mut expected, CROWD_MIN - 1, MS, now), None);
-        assert_eq!(behind(&mut expected, 10, MS, now), Some(ExpectedBatch { size: 10, until: now + MS }));
-        assert_eq!(expected.take(now), None, "only one flush lingers");
-        assert_eq!(behind(&mut expected, 10, 500 * MS, now).unwrap().until, now + PATIENCE_MAX);
+        let (mut linger, now) = (AdaptiveLinger::default(), Instant::now());
+        assert_eq!(after_flush(&mut linger, BATCH_SIZE_MIN - 1, MS, now), None);
+        assert_eq!(after_flush(&mut linger, 10, MS, now), Some(ExpectedBatch { size: 10, until: now + MS }));
+        assert_eq!(linger.take(now), None, "only one flush lingers");
+        assert_eq!(after_flush(&mut linger, 10, 500 * MS, now).unwrap().until, now + LINGER_MAX);
     }
 
     #[test]
     fn sufficient_batch_stops_lingering() {
         let of = |size| ExpectedBatch { size, until: Instant::now() };
         assert!(!of(10).is_complete(9, 9) && of(10).is_complete(10, 10));
-        assert!(of(1000).is_complete(OBJECTS_ENOUGH, 1000) && of(1000).is_complete(1, BYTES_ENOUGH));
+        assert!(of(1000).is_complete(TARGET_OBJECTS, 1000) && of(1000).is_complete(1, TARGET_BYTES));
     }
 
     #[test]
     fn linger_backs_off_until_writers_return() {
-        let (mut expected, now) = (AdaptiveLinger::default(), Instant::now());
-        let mut waits = |flushes: usize, come_back| {
-            let waited = |_| behind(&mut expected, 10, MS, now).map(|_| expected.record_wait(come_back));
+        let (mut linger, now) = (AdaptiveLinger::default(), Instant::now());
+        let mut waits = |flushes: usize, filled| {
+            let waited = |_| after_flush(&mut linger, 10, MS, now).map(|_| linger.record_wait(filled));
             (0..flushes).filter_map(waited).count()
         };
         assert_eq!(waits(63, false), 6);

@@ -68,11 +68,11 @@ fn the_documented_examples_verify() {
         let mut headers = vec![("date", date), ("authorization", &authorization)];
         headers.extend(more);
         let mut head = head(method, target, &headers);
-        let carried = SigV2Signature::from_request(&head, bucket, moment(date).unwrap()).unwrap();
-        assert_eq!(carried.access_key, KEY);
-        carried.verify(SECRET).unwrap_or_else(|_| panic!("{target}: {:?}", carried.strings_to_sign));
-        assert_eq!(code(carried.verify("another")), "SignatureDoesNotMatch");
-        carried.strip(&mut head);
+        let parsed = SigV2Signature::from_request(&head, bucket, parse_date(date).unwrap()).unwrap();
+        assert_eq!(parsed.access_key, KEY);
+        parsed.verify(SECRET).unwrap_or_else(|_| panic!("{target}: {:?}", parsed.strings_to_sign));
+        assert_eq!(code(parsed.verify("another")), "SignatureDoesNotMatch");
+        parsed.strip(&mut head);
         assert!(!head.headers.contains_key("authorization"));
         let expected = if target == list { "/?marker=puppy&max-keys=50&prefix=photos" } else { target };
         assert_eq!(head.uri.to_string(), expected, "other parameters are kept");
@@ -84,10 +84,10 @@ fn presigned_url_hoists_headers_and_strips_signature() {
     let target = "/b/k?AWSAccessKeyId=K&Expires=1175139620&Signature=AAAA&x-amz-meta-a=1%202&content-type=text%2Fplain\
                   &versionId=x%2Fy&x-id=GetObject";
     let mut head = head(Method::PUT, target, &[("x-amz-meta-b", " 3 ")]);
-    let carried = SigV2Signature::from_request(&head, None, NOW).unwrap();
+    let parsed = SigV2Signature::from_request(&head, None, NOW).unwrap();
     let expected = "PUT\n\ntext/plain\n1175139620\nx-amz-meta-a:1 2\nx-amz-meta-b:3\n/b/k?versionId=x/y";
-    assert_eq!(carried.strings_to_sign, [expected]);
-    carried.strip(&mut head);
+    assert_eq!(parsed.strings_to_sign, [expected]);
+    parsed.strip(&mut head);
     assert_eq!(head.uri.to_string(), "/b/k?versionId=x%2Fy&x-id=GetObject");
     assert_eq!(head.headers["x-amz-meta-a"], "1 2");
     assert_eq!(head.headers["content-type"], "text/plain");
@@ -193,10 +193,10 @@ fn path_style_bucket_may_be_signed_with_trailing_slash() {
     let strings = |target: &str, bucket| {
         let head =
             head(Method::GET, target, &[("date", "Tue, 27 Mar 2007 19:36:42 +0000"), ("authorization", "AWS k:AAAA")]);
-        let now = moment("Tue, 27 Mar 2007 19:36:42 +0000").unwrap();
-        let carried = SigV2Signature::from_request(&head, bucket, now).unwrap();
+        let now = parse_date("Tue, 27 Mar 2007 19:36:42 +0000").unwrap();
+        let parsed = SigV2Signature::from_request(&head, bucket, now).unwrap();
         let resource = |signed: &String| signed.rsplit('\n').next().unwrap().to_owned();
-        carried.strings_to_sign.iter().map(resource).collect::<Vec<_>>()
+        parsed.strings_to_sign.iter().map(resource).collect::<Vec<_>>()
     };
     assert_eq!(strings("/photos?uploads", None), ["/photos?uploads", "/photos/?uploads"]);
     assert_eq!(strings("/photos/", None), ["/photos/"]);
@@ -207,6 +207,6 @@ fn path_style_bucket_may_be_signed_with_trailing_slash() {
 
 #[test]
 fn parameter_lists_are_sorted_and_disjoint() {
-    assert!(SIGNED.is_sorted() && HARMLESS.is_sorted());
-    assert!(SIGNED.iter().all(|name| !HARMLESS.contains(name)));
+    assert!(SIGNED.is_sorted() && UNSIGNED_ALLOWED.is_sorted());
+    assert!(SIGNED.iter().all(|name| !UNSIGNED_ALLOWED.contains(name)));
 }

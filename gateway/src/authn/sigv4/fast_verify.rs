@@ -24,7 +24,7 @@ use crate::http::query_string::Pair;
 const PAYLOAD: HeaderName = HeaderName::from_static("x-amz-content-sha256");
 
 /// SHA-256 of the empty string.
-const EMPTY: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
+const EMPTY_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
 /// The inputs to verification other than the request head.
 #[derive(Debug, Clone, Copy)]
@@ -50,10 +50,10 @@ pub struct SigV4Signature<'r> {
 }
 
 /// The signature fields, from the header or the query.
-struct Claim<'r> {
+struct SignatureFields<'r> {
     credential: &'r str,
     stamp: &'r str,
-    good_for_seconds: i64,
+    valid_for_seconds: i64,
     header_names: &'r str,
     payload: &'r str,
     signature: &'r str,
@@ -62,24 +62,29 @@ struct Claim<'r> {
 impl<'r> SigV4Signature<'r> {
     /// Returns `None` if the request is not eligible. The request must use only one authentication scheme. `pairs` is
     /// its query.
-    pub fn from_request(head: &'r request::Parts, pairs: &'r [Pair<'r>], around: SignatureContext<'_>) -> Option<Self> {
+    pub fn from_request(
+        head: &'r request::Parts,
+        pairs: &'r [Pair<'r>],
+        context: SignatureContext<'_>,
+    ) -> Option<Self> {
         let claim = match head.headers.contains_key(header::AUTHORIZATION) {
-            true => Claim::by_header(&head.headers, pairs, around.bodiless)?,
-            false => Claim::by_query(&head.headers, pairs)?,
+            true => SignatureFields::by_header(&head.headers, pairs, context.bodiless)?,
+            false => SignatureFields::by_query(&head.headers, pairs)?,
         };
         let (access_key, scope) = claim.credential.split_once('/')?;
         let [day, region, SERVICE, TERMINAL] = pieces(scope, '/')? else { return None };
-        let is_here = around.region.map_or_else(|| Region::new(region.into()).is_ok(), |here| here == region);
-        let age_ms = i64::try_from(around.now.as_millis()).ok()?.checked_sub(1000 * seconds(claim.stamp)?)?;
-        let is_good = (-1000 * i64::from(SKEW_SECONDS_MAX)..1000 * claim.good_for_seconds).contains(&age_ms);
-        if !is_here || !is_good || claim.stamp.get(..8) != Some(day) {
+        let region_matches =
+            context.region.map_or_else(|| Region::new(region.into()).is_ok(), |expected| expected == region);
+        let age_ms = i64::try_from(context.now.as_millis()).ok()?.checked_sub(1000 * unix_seconds(claim.stamp)?)?;
+        let is_current = (-1000 * i64::from(SKEW_SECONDS_MAX)..1000 * claim.valid_for_seconds).contains(&age_ms);
+        if !region_matches || !is_current || claim.stamp.get(..8) != Some(day) {
             return None;
         }
         let signature = signature(claim.signature)?;
         let mut text = canonical_request(head, pairs, &claim)?;
         let hash = Sha256::digest(&text);
         text.clear();
-        [ALGORITHM, claim.stamp, scope].into_iter().for_each(|said| line(&mut text, said));
+        [ALGORITHM, claim.stamp, scope].into_iter().for_each(|part| line(&mut text, part));
         hex_simd::encode_append(hash, &mut text, AsciiCase::Lower);
         Some(Self { access_key, day, region, signed: text, signature })
     }
@@ -91,27 +96,27 @@ impl<'r> SigV4Signature<'r> {
 
 /// The query without its signature parameters, or `None` if the signature is in a header.
 pub fn query_without_signature(pairs: &[Pair<'_>]) -> Option<String> {
-    let kept: Vec<&str> = pairs.iter().filter(|pair| !is_of_amazon(pair)).map(|pair| pair.raw).collect();
+    let kept: Vec<&str> = pairs.iter().filter(|pair| !is_amz_parameter(pair)).map(|pair| pair.raw).collect();
     (kept.len() < pairs.len()).then(|| kept.join("&"))
 }
 
-impl<'r> Claim<'r> {
+impl<'r> SignatureFields<'r> {
     fn by_header(headers: &'r HeaderMap, pairs: &[Pair<'_>], bodiless: bool) -> Option<Self> {
-        let payload = only(headers, PAYLOAD)?;
+        let payload = single_header(headers, PAYLOAD)?;
         let leaves_nothing_to_check = match payload {
-            EMPTY => bodiless && headers.get(header::CONTENT_LENGTH).is_none_or(|length| length == "0"),
+            EMPTY_SHA256 => bodiless && headers.get(header::CONTENT_LENGTH).is_none_or(|length| length == "0"),
             UNSIGNED => bodiless || headers.contains_key(header::CONTENT_LENGTH),
             _ => false,
         };
-        if !leaves_nothing_to_check || pairs.iter().any(is_of_amazon) {
+        if !leaves_nothing_to_check || pairs.iter().any(is_amz_parameter) {
             return None;
         }
-        let components = only(headers, header::AUTHORIZATION)?.strip_prefix(ALGORITHM)?;
+        let components = single_header(headers, header::AUTHORIZATION)?.strip_prefix(ALGORITHM)?;
         let [credential, header_names, signature] = pieces(components, ',')?;
         Some(Self {
             credential: credential.strip_prefix(" Credential=")?,
-            stamp: only(headers, DATE_HEADER)?,
-            good_for_seconds: i64::from(SKEW_SECONDS_MAX),
+            stamp: single_header(headers, DATE_HEADER)?,
+            valid_for_seconds: i64::from(SKEW_SECONDS_MAX),
             header_names: header_names.trim_ascii_start().strip_prefix("SignedHeaders=")?,
             payload,
             signature: signature.trim_ascii_start().strip_prefix("Signature=")?,
@@ -120,7 +125,9 @@ impl<'r> Claim<'r> {
 
     fn by_query(headers: &HeaderMap, pairs: &'r [Pair<'r>]) -> Option<Self> {
         // Any additional `x-amz-*` parameter represents a header.
-        if pairs.iter().filter(|pair| is_of_amazon(pair)).count() != PARAMETERS.len() || headers.contains_key(PAYLOAD) {
+        if pairs.iter().filter(|pair| is_amz_parameter(pair)).count() != PARAMETERS.len()
+            || headers.contains_key(PAYLOAD)
+        {
             return None;
         }
         let value = |name: &str| pairs.iter().find(|pair| pair.name == name).map(|pair| &*pair.value);
@@ -129,7 +136,7 @@ impl<'r> Claim<'r> {
         Some(Self {
             credential: value("X-Amz-Credential")?,
             stamp: value("X-Amz-Date")?,
-            good_for_seconds: expires.filter(|seconds| *seconds <= EXPIRES_MAX)?,
+            valid_for_seconds: expires.filter(|unix_seconds| *unix_seconds <= EXPIRES_MAX)?,
             header_names: value("X-Amz-SignedHeaders")?,
             payload: UNSIGNED,
             signature: value("X-Amz-Signature")?,
@@ -138,10 +145,13 @@ impl<'r> Claim<'r> {
 }
 
 /// Builds the canonical request from the request's bytes, without re-encoding them.
-fn canonical_request(head: &request::Parts, pairs: &[Pair<'_>], claim: &Claim<'_>) -> Option<Vec<u8>> {
+fn canonical_request(head: &request::Parts, pairs: &[Pair<'_>], claim: &SignatureFields<'_>) -> Option<Vec<u8>> {
     let mut text = Vec::with_capacity(512);
     line(&mut text, head.method.as_str());
-    line(&mut text, Some(head.uri.path()).filter(|path| is_canonical(path, |byte| byte == b'/' || is_plain(byte)))?);
+    line(
+        &mut text,
+        Some(head.uri.path()).filter(|path| is_canonical(path, |byte| byte == b'/' || is_unreserved(byte)))?,
+    );
     canonical_query(&mut text, pairs)?;
     canonical_headers(&mut text, &head.headers, claim.header_names)?;
     line(&mut text, claim.header_names);
@@ -153,14 +163,14 @@ fn canonical_query(text: &mut Vec<u8>, pairs: &[Pair<'_>]) -> Option<()> {
     let mut sorted = Vec::with_capacity(pairs.len());
     sorted.extend(pairs.iter().filter(|pair| pair.name != "X-Amz-Signature").map(Pair::raw_parts));
     sorted.sort_unstable_by_key(|(name, _)| *name);
-    let mut before = "";
+    let mut previous = "";
     for (name, value) in sorted {
-        if name == before || !is_canonical(name, is_plain) || !is_canonical(value, is_plain) {
+        if name == previous || !is_canonical(name, is_unreserved) || !is_canonical(value, is_unreserved) {
             return None;
         }
-        let and = if before.is_empty() { "" } else { "&" };
+        let and = if previous.is_empty() { "" } else { "&" };
         [and, name, "=", value].into_iter().for_each(|piece| text.extend_from_slice(piece.as_bytes()));
-        before = name;
+        previous = name;
     }
     line(text, "");
     Some(())
@@ -168,25 +178,25 @@ fn canonical_query(text: &mut Vec<u8>, pairs: &[Pair<'_>]) -> Option<()> {
 
 /// Also returns `None` if `Host` or an `x-amz-*` header is unsigned.
 fn canonical_headers(text: &mut Vec<u8>, headers: &HeaderMap, names: &str) -> Option<()> {
-    let decides = |name: &str| name == "host" || name.starts_with("x-amz-");
-    let (mut before, mut deciding) = ("", 0);
+    let must_be_signed = |name: &str| name == "host" || name.starts_with("x-amz-");
+    let (mut previous, mut signed_count) = ("", 0);
     for name in names.split(';') {
         // Require sorted lower-case names, so that none is counted twice.
-        if name <= before || name.bytes().any(|byte| byte.is_ascii_uppercase()) || name == "authorization" {
+        if name <= previous || name.bytes().any(|byte| byte.is_ascii_uppercase()) || name == "authorization" {
             return None;
         }
-        let value = only(headers, name)?.trim_ascii();
+        let value = single_header(headers, name)?.trim_ascii();
         if value.as_bytes().windows(2).any(|two| matches!(two, [b' ', b' '] | [b'\t', _])) {
             return None;
         }
         text.extend_from_slice(name.as_bytes());
         text.push(b':');
         line(text, value);
-        deciding += usize::from(decides(name));
-        before = name;
+        signed_count += usize::from(must_be_signed(name));
+        previous = name;
     }
     line(text, "");
-    (deciding == headers.keys().filter(|name| decides(name.as_str())).count()).then_some(())
+    (signed_count == headers.keys().filter(|name| must_be_signed(name.as_str())).count()).then_some(())
 }
 
 fn line(text: &mut Vec<u8>, line: &str) {
@@ -195,22 +205,22 @@ fn line(text: &mut Vec<u8>, line: &str) {
 }
 
 /// Whether decoding and re-encoding would leave the text unchanged.
-fn is_canonical(text: &str, stands_for_itself: impl Fn(u8) -> bool) -> bool {
+fn is_canonical(text: &str, is_literal: impl Fn(u8) -> bool) -> bool {
     let digit =
         |digit: Option<u8>| digit.filter(|it| !it.is_ascii_lowercase()).and_then(|it| char::from(it).to_digit(16));
     let mut bytes = text.bytes();
-    while let Some(other) = bytes.find(|&byte| !stands_for_itself(byte)) {
+    while let Some(other) = bytes.find(|&byte| !is_literal(byte)) {
         match (other, digit(bytes.next()), digit(bytes.next())) {
-            (b'%', Some(high), Some(low)) if !stands_for_itself((16 * high + low) as u8) => {}
+            (b'%', Some(high), Some(low)) if !is_literal((16 * high + low) as u8) => {}
             _ => return false,
         }
     }
     true
 }
 
-fn is_plain(byte: u8) -> bool {
+fn is_unreserved(byte: u8) -> bool {
     // A lookup table avoids unpredictable branches between digits and letters.
-    const PLAIN: [bool; 256] = {
+    const UNRESERVED: [bool; 256] = {
         let (mut plain, mut byte) = ([false; 256], 0u8);
         while byte.is_ascii() {
             plain[byte as usize] = byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~');
@@ -218,18 +228,18 @@ fn is_plain(byte: u8) -> bool {
         }
         plain
     };
-    PLAIN[usize::from(byte)]
+    UNRESERVED[usize::from(byte)]
 }
 
-fn is_of_amazon(pair: &Pair<'_>) -> bool {
+fn is_amz_parameter(pair: &Pair<'_>) -> bool {
     pair.name.get(.."x-amz-".len()).is_some_and(|begin| begin.eq_ignore_ascii_case("x-amz-"))
 }
 
 /// The value of a header that occurs exactly once and is ASCII.
-fn only(headers: &HeaderMap, name: impl header::AsHeaderName) -> Option<&str> {
+fn single_header(headers: &HeaderMap, name: impl header::AsHeaderName) -> Option<&str> {
     let mut values = headers.get_all(name).into_iter();
-    let (Some(only), None) = (values.next(), values.next()) else { return None };
-    only.to_str().ok()
+    let (Some(single_header), None) = (values.next(), values.next()) else { return None };
+    single_header.to_str().ok()
 }
 
 /// Splits a text into exactly `N` pieces.
@@ -249,7 +259,7 @@ fn signature(digits: &str) -> Option<[u8; 32]> {
 }
 
 /// Converts `yyyyMMddTHHmmssZ` to Unix time.
-fn seconds(stamp: &str) -> Option<i64> {
+fn unix_seconds(stamp: &str) -> Option<i64> {
     let stamp @ [_, _, _, _, _, _, _, _, b'T', _, _, _, _, _, _, b'Z'] = stamp.as_bytes() else { return None };
     let digit = |at: usize| stamp[at].is_ascii_digit().then(|| stamp[at] - b'0');
     let two = |at: usize| Some(10 * digit(at)? + digit(at + 1)?);

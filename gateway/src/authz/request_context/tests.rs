@@ -26,7 +26,7 @@ fn policy(statements: &str) -> S3Result<Policy> {
 const ALLOW: &str =
     r#"{"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::bucket/a*"}"#;
 
-fn facts<'r>(uri: &'r Uri, headers: &'r HeaderMap, identity: &'r Identity) -> RequestContext<'r> {
+fn request_context<'r>(uri: &'r Uri, headers: &'r HeaderMap, identity: &'r Identity) -> RequestContext<'r> {
     let peer = Some(Peer { address: "10.1.2.3".parse().unwrap(), secure: false });
     let now = WallTime(1_767_268_800_000);
     let tags = Some(vec![("team".into(), "a".into())]);
@@ -35,7 +35,7 @@ fn facts<'r>(uri: &'r Uri, headers: &'r HeaderMap, identity: &'r Identity) -> Re
 
 fn effect(policy: &Policy, identity: &Identity, action: &str, resource: &str) -> Effect {
     let (uri, headers) = (Uri::from_static("/?prefix=a/b"), HeaderMap::new());
-    policy.effect(identity, action, resource, &facts(&uri, &headers, identity))
+    policy.effect(identity, action, resource, &request_context(&uri, &headers, identity))
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn condition_operators_evaluate_correctly() {
     headers.insert("x-amz-acl", "public-read".parse().unwrap());
     headers.insert("x-amz-tagging", "one=1&two=2".parse().unwrap());
     let identity = user("a");
-    let facts = facts(&uri, &headers, &identity);
+    let facts = request_context(&uri, &headers, &identity);
     for (condition, expected) in [
         (r#"{"StringEquals": {"s3:prefix": ["x", "a/b"]}}"#, true),
         (r#"{"StringEquals": {"s3:PREFIX": "a/B"}}"#, false),
@@ -150,17 +150,19 @@ fn secure_transport_condition_denies_plaintext() {
     let policy = policy(&[ALLOW, &deny].join(",")).unwrap();
     for (secure, expected) in [(true, Effect::Allow), (false, Effect::Deny)] {
         let peer = Some(Peer { address: "10.1.2.3".parse().unwrap(), secure });
-        let facts = RequestContext { peer, ..facts(&uri, &headers, &identity) };
-        assert_eq!(policy.effect(&identity, "GetObject", "bucket/a", &facts), expected, "{secure}");
+        let request_context = RequestContext { peer, ..request_context(&uri, &headers, &identity) };
+        assert_eq!(policy.effect(&identity, "GetObject", "bucket/a", &request_context), expected, "{secure}");
     }
 }
 
 #[test]
 fn unknown_condition_value_fails_closed() {
     let (uri, headers, identity) = (Uri::from_static("/"), HeaderMap::new(), user("a"));
-    let facts = RequestContext { operation: "PutObjectTagging", ..facts(&uri, &headers, &identity) };
+    let request_context =
+        RequestContext { operation: "PutObjectTagging", ..request_context(&uri, &headers, &identity) };
     let statement = ALLOW.replace(r#"a*""#, r#"a*", "Condition": {"StringEquals": {"s3:RequestObjectTag/k": "v"}}"#);
-    let effect = |statement: &str| policy(statement).unwrap().effect(&identity, "GetObject", "bucket/a", &facts);
+    let effect =
+        |statement: &str| policy(statement).unwrap().effect(&identity, "GetObject", "bucket/a", &request_context);
     assert_eq!(effect(&statement), Effect::NoMatch);
     assert_eq!(effect(&statement.replace("Allow", "Deny")), Effect::Deny);
 }
@@ -168,7 +170,7 @@ fn unknown_condition_value_fails_closed() {
 #[test]
 fn service_principal_never_matches() {
     let (uri, headers, identity) = (Uri::from_static("/"), HeaderMap::new(), user("a"));
-    let facts = facts(&uri, &headers, &identity);
+    let facts = request_context(&uri, &headers, &identity);
     let conditions = r#""StringEquals": {"aws:SourceAccount": "1"}, "ArnLike": {"aws:SourceArn": "arn:aws:s3:::*"}"#;
     let bare = ALLOW.replace(r#""*""#, r#"{"Service": "logging.s3.amazonaws.com"}"#);
     let full = bare.replace(r#"a*""#, &format!(r#"a*", "Condition": {{{conditions}}}"#));
@@ -216,7 +218,7 @@ fn effect_with_referers(effect: &str, operator: &str, values: &[String], referer
     let policy = policy(&format!("{ALLOW}, {conditional}")).unwrap();
     let headers = referers.iter().map(|referer| (http::header::REFERER, referer.parse().unwrap())).collect();
     let (uri, identity) = (Uri::from_static("/"), Identity::Anonymous);
-    policy.effect(&identity, "GetObject", "bucket/a", &facts(&uri, &headers, &identity))
+    policy.effect(&identity, "GetObject", "bucket/a", &request_context(&uri, &headers, &identity))
 }
 
 #[test]

@@ -70,7 +70,7 @@ where
         buffer.extend_from_slice(&data);
     }
     let reserved = budgets.parse.reserve(buffer.len() as u64 * document.memory_per_byte).await;
-    body.watch.hold(reserved.map_err(|_| body.record(BodyError::OutOfMemory))?);
+    body.monitor.hold(reserved.map_err(|_| body.record(BodyError::OutOfMemory))?);
     Ok(buffer.into())
 }
 
@@ -84,7 +84,7 @@ where
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = self.get_mut();
         if let Self::Streaming(body, _) = this
-            && let Some(&document) = body.watch.document.get()
+            && let Some(&document) = body.monitor.document.get()
             && let Self::Streaming(body, budgets) = std::mem::replace(this, Self::Done)
         {
             let hint = body.size_hint();

@@ -20,12 +20,12 @@ async fn read(
 }
 
 /// A body whose declared length may differ from its content.
-struct Claims {
+struct DeclaredLengthBody {
     length: u64,
     parts: Vec<Bytes>,
 }
 
-impl Body for Claims {
+impl Body for DeclaredLengthBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -40,32 +40,32 @@ impl Body for Claims {
 
 #[tokio::test]
 async fn body_without_expected_digests_passes() {
-    let watch = Arc::new(BodyMonitor::default());
-    let body = MonitoredBody::new(Full::new(Bytes::from_static(b"abc")), Arc::clone(&watch), Arc::default());
+    let monitor = Arc::new(BodyMonitor::default());
+    let body = MonitoredBody::new(Full::new(Bytes::from_static(b"abc")), Arc::clone(&monitor), Arc::default());
     assert_eq!(read(body).await.unwrap(), "abc");
-    assert_eq!(watch.error(), None);
+    assert_eq!(monitor.error(), None);
 }
 
 #[tokio::test]
 async fn digests_are_verified_with_the_last_frame() {
-    for (body, right) in [("123456789", true), ("12345678x", false), ("", false)] {
-        let watch = Arc::new(BodyMonitor::default());
-        watch.expect(crc32([0xcb, 0xf4, 0x39, 0x26]), None, 100);
+    for (body, valid) in [("123456789", true), ("12345678x", false), ("", false)] {
+        let monitor = Arc::new(BodyMonitor::default());
+        monitor.expect(crc32([0xcb, 0xf4, 0x39, 0x26]), None, 100);
         let mut watched =
-            MonitoredBody::new(Full::new(Bytes::from_static(body.as_bytes())), Arc::clone(&watch), Arc::default());
+            MonitoredBody::new(Full::new(Bytes::from_static(body.as_bytes())), Arc::clone(&monitor), Arc::default());
         let first = watched.frame().await;
-        assert_eq!(first.unwrap().is_ok(), right, "{body}");
-        assert_eq!(watch.error().is_none(), right);
+        assert_eq!(first.unwrap().is_ok(), valid, "{body}");
+        assert_eq!(monitor.error().is_none(), valid);
     }
 }
 
 #[tokio::test]
 async fn sha256_mismatch_has_its_own_error() {
-    let watch = Arc::new(BodyMonitor::default());
-    watch.expect(ExpectedDigests::default(), Some([0; 32]), 100);
-    let body = MonitoredBody::new(Full::new(Bytes::from_static(b"abc")), Arc::clone(&watch), Arc::default());
+    let monitor = Arc::new(BodyMonitor::default());
+    monitor.expect(ExpectedDigests::default(), Some([0; 32]), 100);
+    let body = MonitoredBody::new(Full::new(Bytes::from_static(b"abc")), Arc::clone(&monitor), Arc::default());
     assert_eq!(read(body).await.unwrap_err(), BodyError::Sha256);
-    assert_eq!(S3Error::from(watch.error().unwrap().clone()).code().as_str(), "XAmzContentSHA256Mismatch");
+    assert_eq!(S3Error::from(monitor.error().unwrap().clone()).code().as_str(), "XAmzContentSHA256Mismatch");
 }
 
 #[tokio::test]
@@ -76,16 +76,17 @@ async fn bytes_are_counted_against_the_declared_length() {
         (7, &["abc", "def"], Err(BodyError::Incomplete)),
         (5, &["abc", "def"], Err(BodyError::Overlong)),
     ] {
-        let body = MonitoredBody::new(Claims { length, parts: parts(texts) }, Arc::default(), Arc::default());
+        let body =
+            MonitoredBody::new(DeclaredLengthBody { length, parts: parts(texts) }, Arc::default(), Arc::default());
         assert_eq!(read(body).await, expected);
     }
 }
 
 #[tokio::test]
 async fn oversized_body_is_rejected_before_reading() {
-    let watch = Arc::new(BodyMonitor::default());
-    watch.expect(ExpectedDigests::default(), None, 2);
-    let body = MonitoredBody::new(Full::new(Bytes::from_static(b"abc")), watch, Arc::default());
+    let monitor = Arc::new(BodyMonitor::default());
+    monitor.expect(ExpectedDigests::default(), None, 2);
+    let body = MonitoredBody::new(Full::new(Bytes::from_static(b"abc")), monitor, Arc::default());
     assert_eq!(read(body).await.unwrap_err(), BodyError::TooLarge);
 }
 
@@ -93,15 +94,15 @@ async fn oversized_body_is_rejected_before_reading() {
 async fn a_pending_body_fails_when_its_transfer_is_cancelled() {
     let first = futures::stream::iter([Ok::<_, Infallible>(Frame::data(Bytes::from_static(b"abc")))]);
     let body = StreamBody::new(futures::StreamExt::chain(first, futures::stream::pending()));
-    let watch = Arc::new(BodyMonitor::default());
+    let monitor = Arc::new(BodyMonitor::default());
     let transfer = Arc::new(Transfer::default());
-    let reading = tokio::spawn(read(MonitoredBody::new(body, Arc::clone(&watch), Arc::clone(&transfer))));
+    let reading = tokio::spawn(read(MonitoredBody::new(body, Arc::clone(&monitor), Arc::clone(&transfer))));
     while !transfer.is_waiting() {
         tokio::task::yield_now().await;
     }
     transfer.cancel();
     assert_eq!(reading.await.unwrap().unwrap_err(), BodyError::TooSlow);
-    assert_eq!(S3Error::from(watch.error().unwrap().clone()).code().as_str(), "RequestTimeout");
+    assert_eq!(S3Error::from(monitor.error().unwrap().clone()).code().as_str(), "RequestTimeout");
 }
 
 #[test]

@@ -24,7 +24,7 @@ pub(super) fn valid_until(certificate: &[u8]) -> Option<WallTime> {
     let (_, validity, _) = take(fields)?;
     let (_, _, until) = take(validity)?;
     let (kind, until, _) = take(until)?;
-    moment(kind, until)
+    parse_time(kind, until)
 }
 
 /// Splits off one DER value. Returns its tag, its content and the remaining bytes.
@@ -38,11 +38,11 @@ fn take(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
             rest.split_at_checked(usize::from(first & 0x7f)).filter(|(digits, _)| digits.len() <= 4)?;
         (digits.iter().fold(0, |length, digit| length * 256 + usize::from(*digit)), rest)
     };
-    let (value, behind) = rest.split_at_checked(length)?;
-    Some((tag, value, behind))
+    let (value, after) = rest.split_at_checked(length)?;
+    Some((tag, value, after))
 }
 
-fn moment(kind: u8, text: &[u8]) -> Option<WallTime> {
+fn parse_time(kind: u8, text: &[u8]) -> Option<WallTime> {
     let two = |at: usize| -> Option<u8> { std::str::from_utf8(text.get(at..at + 2)?).ok()?.parse().ok() };
     let (year, at) = match kind {
         UTC_TIME => {
@@ -54,8 +54,8 @@ fn moment(kind: u8, text: &[u8]) -> Option<WallTime> {
         _ => return None,
     };
     let date = Date::from_calendar_date(year, Month::try_from(two(at)?).ok()?, two(at + 2)?).ok()?;
-    let moment = date.with_hms(two(at + 4)?, two(at + 6)?, two(at + 8)?).ok()?.assume_utc();
-    Some(WallTime(u64::try_from(moment.unix_timestamp()).ok()? * 1000))
+    let parse_time = date.with_hms(two(at + 4)?, two(at + 6)?, two(at + 8)?).ok()?.assume_utc();
+    Some(WallTime(u64::try_from(parse_time.unix_timestamp()).ok()? * 1000))
 }
 
 #[cfg(test)]

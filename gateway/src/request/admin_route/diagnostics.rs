@@ -40,7 +40,7 @@ pub struct Diagnostics {
     /// Produces the report.
     pub api: Arc<dyn AdminApi>,
     /// Decrypts the secrets of access keys.
-    pub sealer: SecretCipher,
+    pub cipher: SecretCipher,
 }
 
 impl core::fmt::Debug for Diagnostics {
@@ -68,24 +68,26 @@ pub fn is_match(head: &request::Parts) -> bool {
 /// Checks a request's signature against rows that may be stale.
 pub fn authenticate(
     head: &request::Parts,
-    around: SignatureContext<'_>,
+    context: SignatureContext<'_>,
     rows: &impl RowSource,
-    sealer: &SecretCipher,
+    cipher: &SecretCipher,
 ) -> LocalCaller {
     let Ok(pairs) = query_string::pairs(head.uri.query().unwrap_or_default()) else { return LocalCaller::Unverified };
-    let Some(usual) = SigV4Signature::from_request(head, &pairs, around) else { return LocalCaller::Unverified };
-    if usual.access_key.is_empty() || usual.access_key.len() > ACCESS_KEY_ID_BYTES_MAX {
+    let Some(signature) = SigV4Signature::from_request(head, &pairs, context) else { return LocalCaller::Unverified };
+    if signature.access_key.is_empty() || signature.access_key.len() > ACCESS_KEY_ID_BYTES_MAX {
         return LocalCaller::Rejected;
     }
-    let secret = match AccessKeyRow::get(rows, &usual.access_key.to_owned()) {
+    let secret = match AccessKeyRow::get(rows, &signature.access_key.to_owned()) {
         Ok(Some(row)) if row.root => {
-            sealer.decrypt(usual.access_key, &row.sealed_secret).map_err(|error| error.to_string())
+            cipher.decrypt(signature.access_key, &row.encrypted_secret).map_err(|error| error.to_string())
         }
         Ok(_) => return LocalCaller::Rejected,
         Err(error) => Err(error.to_string()),
     };
     match secret {
-        Ok(secret) if usual.verify(&SigningKey::derive(&secret, usual.day, usual.region)) => LocalCaller::Root,
+        Ok(secret) if signature.verify(&SigningKey::derive(&secret, signature.day, signature.region)) => {
+            LocalCaller::Root
+        }
         Ok(_) => LocalCaller::Rejected,
         Err(error) => {
             tracing::error!(error, "cannot read an access key from the local metadata");
@@ -112,13 +114,13 @@ pub fn reported(report: Bytes) -> HttpResponse {
 }
 
 /// Serves a diagnostic request if there is no quorum. `None` sends it down the normal path.
-pub(crate) async fn serve(service: &Service, head: &request::Parts, watch: &BodyMonitor) -> Option<HttpResponse> {
+pub(crate) async fn serve(service: &Service, head: &request::Parts, monitor: &BodyMonitor) -> Option<HttpResponse> {
     if !super::is_match(&service.hosts, &head.uri, &head.headers) {
         return None;
     }
-    let Diagnostics { api, sealer } = &service.diagnostics;
-    let around = service.authenticator.signature_context(watch.has_ended());
-    let caller = authenticate(head, around, &service.client.read_stale(), sealer);
+    let Diagnostics { api, cipher } = &service.diagnostics;
+    let context = service.authenticator.signature_context(monitor.has_ended());
+    let caller = authenticate(head, context, &service.client.read_stale(), cipher);
     let response = match caller {
         LocalCaller::Root => reported(api.report_without_quorum().await?),
         LocalCaller::Rejected => match tokio::time::timeout(CURRENT_ROWS_TIMEOUT, service.client.read()).await {
@@ -127,6 +129,6 @@ pub(crate) async fn serve(service: &Service, head: &request::Parts, watch: &Body
         },
         LocalCaller::Unverified => return None,
     };
-    watch.set_operation(metrics::ADMINISTRATION);
+    monitor.set_operation(metrics::ADMINISTRATION);
     Some(response)
 }

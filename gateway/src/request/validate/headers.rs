@@ -8,7 +8,7 @@ use crate::request::validate::operations::{BodyKind, OperationSpec};
 use crate::s3::sse::request::{KEY_ID_HEADER, METHOD_HEADER};
 
 /// Headers that every operation supports or that have no effect. `x-amz-cf-id` is CloudFront's request id.
-const OF_EVERYONE: &[&str] = &[
+const COMMON_HEADERS: &[&str] = &[
     "x-amz-api-version",
     "x-amz-cf-id",
     "x-amz-content-sha256",
@@ -18,10 +18,10 @@ const OF_EVERYONE: &[&str] = &[
 ];
 
 /// Checksum headers that are allowed on any request with a body.
-const OF_BODIES: &[&str] = &["x-amz-sdk-checksum-algorithm", "x-amz-trailer"];
+const BODY_HEADERS: &[&str] = &["x-amz-sdk-checksum-algorithm", "x-amz-trailer"];
 
 /// The values of ACL and expected-owner headers are checked during authorization.
-pub fn validate(shape: &OperationSpec, headers: &HeaderMap) -> S3Result<()> {
+pub fn validate(spec: &OperationSpec, headers: &HeaderMap) -> S3Result<()> {
     for (name, value) in headers {
         let name = name.as_str();
         if !name.starts_with("x-amz-") {
@@ -30,40 +30,40 @@ pub fn validate(shape: &OperationSpec, headers: &HeaderMap) -> S3Result<()> {
         if name == "x-amz-security-token" {
             return Err(s3_error!(InvalidToken, "Session tokens are not implemented."));
         }
-        if !is_honoured(shape, name) {
+        if !is_supported(spec, name) {
             // As on AWS, encryption can be specified only when an object is created.
             if matches!(name, METHOD_HEADER | KEY_ID_HEADER) {
                 return Err(s3_error!(InvalidArgument, "{name} header is not supported for this operation."));
             }
-            return Err(s3_error!(NotImplemented, "The header {name} of {} is not implemented.", shape.name));
+            return Err(s3_error!(NotImplemented, "The header {name} of {} is not implemented.", spec.name));
         }
-        judge_value(shape, name, value.to_str().unwrap_or_default())?;
+        validate_value(spec, name, value.to_str().unwrap_or_default())?;
     }
     Ok(())
 }
 
-fn is_honoured(shape: &OperationSpec, name: &str) -> bool {
-    let of_body = shape.body != BodyKind::None && is_of_bodies(name);
-    let of_object = shape.body == BodyKind::Object && name.starts_with("x-amz-meta-");
-    let of_operation = shape.headers.iter().any(|honoured| match honoured.strip_suffix('*') {
+fn is_supported(spec: &OperationSpec, name: &str) -> bool {
+    let for_body = spec.body != BodyKind::None && is_body_header(name);
+    let for_object = spec.body == BodyKind::Object && name.starts_with("x-amz-meta-");
+    let for_operation = spec.headers.iter().any(|supported| match supported.strip_suffix('*') {
         Some(begin) => name.starts_with(begin),
-        None => *honoured == name,
+        None => *supported == name,
     });
-    OF_EVERYONE.contains(&name) || of_operation || of_body || of_object
+    COMMON_HEADERS.contains(&name) || for_operation || for_body || for_object
 }
 
 /// Whether a header concerns the body's checksum. Unsupported algorithms are rejected when the header is parsed.
-fn is_of_bodies(name: &str) -> bool {
+fn is_body_header(name: &str) -> bool {
     let checksum = name.strip_prefix("x-amz-checksum-").is_some_and(|kind| !matches!(kind, "mode" | "type"));
-    checksum || OF_BODIES.contains(&name)
+    checksum || BODY_HEADERS.contains(&name)
 }
 
 /// Rejects non-default values of headers that are supported only with their default.
-fn judge_value(shape: &OperationSpec, name: &str, value: &str) -> S3Result<()> {
+fn validate_value(spec: &OperationSpec, name: &str, value: &str) -> S3Result<()> {
     let default = match name {
         // A single-part object cannot have a composite checksum. On a part, this header repeats the upload's setting
         // and does not affect the part's checksum.
-        "x-amz-checksum-type" if shape.body == BodyKind::Object => value == "FULL_OBJECT",
+        "x-amz-checksum-type" if spec.body == BodyKind::Object => value == "FULL_OBJECT",
         // The C++ SDK, and therefore Arrow, sends the only S3 API version that exists.
         "x-amz-api-version" => value == "2006-03-01",
         "x-amz-request-payer" => value == "requester",

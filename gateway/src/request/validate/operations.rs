@@ -416,7 +416,7 @@ const OPERATIONS: &[OperationSpec] = &[
 
 /// The names of all supported operations.
 pub fn names() -> impl Iterator<Item = &'static str> {
-    OPERATIONS.iter().chain(UNSUPPORTED_CONFIGURATIONS).map(|shape| shape.name)
+    OPERATIONS.iter().chain(UNSUPPORTED_CONFIGURATIONS).map(|spec| spec.name)
 }
 
 /// Looks up an operation. Fails with NotImplemented if it is not supported.
@@ -424,7 +424,7 @@ pub fn find(name: &str) -> S3Result<&'static OperationSpec> {
     OPERATIONS
         .iter()
         .chain(UNSUPPORTED_CONFIGURATIONS)
-        .find(|shape| shape.name == name)
+        .find(|spec| spec.name == name)
         .ok_or_else(|| s3_error!(NotImplemented, "The operation {name} is not implemented."))
 }
 

@@ -8,7 +8,7 @@ use crate::protocol::names;
 use crate::request::validate::operations::OperationSpec;
 
 /// What a presigned URL adds, and the name of the operation that newer clients repeat in `x-id`.
-const OF_SIGNATURES: &[&str] = &[
+const SIGNATURE_PARAMETERS: &[&str] = &[
     "X-Amz-Algorithm",
     "X-Amz-Content-Sha256",
     "X-Amz-Credential",
@@ -21,22 +21,22 @@ const OF_SIGNATURES: &[&str] = &[
 
 /// Extensions that MinIO clients send to every server. Like AWS, the gateway ignores them. The response is still
 /// correct, and those clients work without the extra data.
-const FOR_MORE: &[(&str, &str)] = &[
+const IGNORED_EXTENSIONS: &[(&str, &str)] = &[
     ("GetBucketLifecycleConfiguration", "withUpdatedAt"),
     ("ListObjectVersions", "metadata"),
     ("ListObjectsV2", "metadata"),
     ("ListObjectsV2", "unsorted"),
 ];
 
-pub fn validate(shape: &OperationSpec, query: &str) -> S3Result<()> {
+pub fn validate(spec: &OperationSpec, query: &str) -> S3Result<()> {
     for Pair { name, .. } in query_string::pairs(query)? {
         if name == "X-Amz-Security-Token" {
             return Err(s3_error!(InvalidToken, "Session tokens are not implemented."));
         }
         let sent: &str = name.as_ref();
-        let honoured = shape.query.contains(&sent) || OF_SIGNATURES.contains(&sent);
-        if !honoured && !FOR_MORE.contains(&(shape.name, sent)) {
-            let (name, operation) = (names::xml_text(name.into_owned()), shape.name);
+        let supported = spec.query.contains(&sent) || SIGNATURE_PARAMETERS.contains(&sent);
+        if !supported && !IGNORED_EXTENSIONS.contains(&(spec.name, sent)) {
+            let (name, operation) = (names::xml_text(name.into_owned()), spec.name);
             return Err(s3_error!(NotImplemented, "The parameter {name} of {operation} is not implemented."));
         }
     }

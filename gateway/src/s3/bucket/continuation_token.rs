@@ -26,7 +26,7 @@ pub fn decode(token: &str) -> S3Result<ListStart> {
     match read(token)? {
         (KEY, key) => Ok(ListStart::Key(key)),
         (PREFIX, prefix) => Ok(ListStart::CommonPrefix(prefix)),
-        _ => Err(foreign()),
+        _ => Err(invalid_token()),
     }
 }
 
@@ -36,8 +36,8 @@ pub fn encode_bucket(name: &BucketName) -> String {
 
 pub fn decode_bucket(token: &str) -> S3Result<BucketName> {
     match read(token)? {
-        (BUCKET, name) => BucketName::new(name).map_err(|_| foreign()),
-        _ => Err(foreign()),
+        (BUCKET, name) => BucketName::new(name).map_err(|_| invalid_token()),
+        _ => Err(invalid_token()),
     }
 }
 
@@ -47,18 +47,18 @@ fn write(kind: u8, text: &str) -> String {
 
 fn read(token: &str) -> S3Result<(u8, String)> {
     if token.len() > 2 * OBJECT_KEY_BYTES_MAX {
-        return Err(foreign());
+        return Err(invalid_token());
     }
-    let bytes = BASE64.decode(token).map_err(|_| foreign())?;
+    let bytes = BASE64.decode(token).map_err(|_| invalid_token())?;
     match bytes.split_at_checked(2) {
         Some(([VERSION, kind], text)) => {
-            String::from_utf8(text.to_vec()).map(|text| (*kind, text)).map_err(|_| foreign())
+            String::from_utf8(text.to_vec()).map(|text| (*kind, text)).map_err(|_| invalid_token())
         }
-        _ => Err(foreign()),
+        _ => Err(invalid_token()),
     }
 }
 
-fn foreign() -> s3s::S3Error {
+fn invalid_token() -> s3s::S3Error {
     s3_error!(InvalidArgument, "The continuation token provided is incorrect")
 }
 

@@ -20,7 +20,7 @@ const ID_BYTES_MAX: usize = 255;
 pub fn get(decision: &Decision) -> Result<GetBucketCorsOutput, GatewayError> {
     match decision.config(ConfigKind::Cors)? {
         Some(BucketConfig::Cors(rules)) => {
-            Ok(GetBucketCorsOutput { cors_rules: Some(rules.into_iter().map(shown).collect()) })
+            Ok(GetBucketCorsOutput { cors_rules: Some(rules.into_iter().map(to_s3).collect()) })
         }
         _ => Err(s3_error!(NoSuchCORSConfiguration, "The CORS configuration does not exist").into()),
     }
@@ -31,14 +31,14 @@ pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketCorsInput) -> 
     if rules.is_empty() || rules.len() > CORS_RULES_MAX {
         return Err(s3_error!(MalformedXML).into());
     }
-    let rules = rules.into_iter().map(understood).collect::<S3Result<Vec<_>>>()?;
+    let rules = rules.into_iter().map(from_s3).collect::<S3Result<Vec<_>>>()?;
     if rules.iter().map(CorsRule::weight).sum::<usize>() > CONFIG_BYTES_MAX - 64 {
         return Err(s3_error!(InvalidRequest, "The CORS configuration exceeds 64 KiB.").into());
     }
     authorized.put_config(BucketConfig::Cors(rules)).await
 }
 
-fn shown(rule: CorsRule) -> CORSRule {
+fn to_s3(rule: CorsRule) -> CORSRule {
     let some = |texts: Vec<String>| (!texts.is_empty()).then_some(texts);
     CORSRule {
         allowed_headers: some(rule.headers),
@@ -51,7 +51,7 @@ fn shown(rule: CorsRule) -> CORSRule {
 }
 
 /// Validates a rule, including that all of its values can later be sent in response headers.
-fn understood(rule: CORSRule) -> S3Result<CorsRule> {
+fn from_s3(rule: CORSRule) -> S3Result<CorsRule> {
     let CORSRule { allowed_headers, allowed_methods, allowed_origins, expose_headers, id, max_age_seconds } = rule;
     let (headers, exposed) = (allowed_headers.unwrap_or_default(), expose_headers.unwrap_or_default());
     if allowed_methods.is_empty() || allowed_origins.is_empty() || id.as_ref().is_some_and(|id| id.len() > ID_BYTES_MAX)
@@ -72,10 +72,10 @@ fn understood(rule: CORSRule) -> S3Result<CorsRule> {
         }
     }
     let is_name = |name: &str| HeaderName::try_from(name).is_ok();
-    let sound = allowed_origins.iter().all(|origin| HeaderValue::try_from(origin.as_str()).is_ok())
+    let valid = allowed_origins.iter().all(|origin| HeaderValue::try_from(origin.as_str()).is_ok())
         && headers.iter().all(|name| is_name(&name.replace('*', "x")))
         && exposed.iter().all(|name| is_name(name));
-    if !sound {
+    if !valid {
         return Err(s3_error!(InvalidRequest, "A CORS rule contains an invalid origin or header name."));
     }
     let max_age_seconds = max_age_seconds.map(u32::try_from).transpose().map_err(|_| s3_error!(MalformedXML))?;
@@ -100,9 +100,9 @@ mod tests {
 
     #[test]
     fn valid_rules_round_trip_and_invalid_ones_are_rejected() {
-        let sound = rule("https://*.example.org", "PUT", "x-amz-*", "ETag");
-        assert_eq!(shown(understood(sound.clone()).unwrap()), sound);
-        for (refused, code) in [
+        let valid = rule("https://*.example.org", "PUT", "x-amz-*", "ETag");
+        assert_eq!(to_s3(from_s3(valid.clone()).unwrap()), valid);
+        for (rejected, code) in [
             (rule("*", "OPTIONS", "", ""), "InvalidRequest"),
             (rule("*", "get", "", ""), "InvalidRequest"),
             (rule("*.*", "GET", "", ""), "InvalidRequest"),
@@ -110,12 +110,12 @@ mod tests {
             (rule("*", "GET", "a b", ""), "InvalidRequest"),
             (rule("*", "GET", "", "*\n"), "InvalidRequest"),
             (rule("a\nb", "GET", "", ""), "InvalidRequest"),
-            (CORSRule { allowed_origins: vec![], ..sound.clone() }, "MalformedXML"),
-            (CORSRule { allowed_methods: vec![], ..sound.clone() }, "MalformedXML"),
-            (CORSRule { id: Some("x".repeat(256)), ..sound.clone() }, "MalformedXML"),
-            (CORSRule { max_age_seconds: Some(-1), ..sound }, "MalformedXML"),
+            (CORSRule { allowed_origins: vec![], ..valid.clone() }, "MalformedXML"),
+            (CORSRule { allowed_methods: vec![], ..valid.clone() }, "MalformedXML"),
+            (CORSRule { id: Some("x".repeat(256)), ..valid.clone() }, "MalformedXML"),
+            (CORSRule { max_age_seconds: Some(-1), ..valid }, "MalformedXML"),
         ] {
-            assert_eq!(understood(refused.clone()).unwrap_err().code().as_str(), code, "{refused:?}");
+            assert_eq!(from_s3(rejected.clone()).unwrap_err().code().as_str(), code, "{rejected:?}");
         }
     }
 }

@@ -19,7 +19,7 @@ pub fn get(decision: &Decision) -> Result<GetBucketEncryptionOutput, GatewayErro
     match decision.config(ConfigKind::Encryption)? {
         Some(BucketConfig::Encryption(encryption)) => Ok(GetBucketEncryptionOutput {
             server_side_encryption_configuration: Some(ServerSideEncryptionConfiguration {
-                rules: vec![shown(encryption)],
+                rules: vec![to_s3(encryption)],
             }),
         }),
         _ => Err(unsupported::not_found(
@@ -35,14 +35,14 @@ pub async fn put(
     mut authorized: AuthorizedWrite,
     input: PutBucketEncryptionInput,
 ) -> Result<(), GatewayError> {
-    let encryption = understood(input.server_side_encryption_configuration)?;
+    let encryption = from_s3(input.server_side_encryption_configuration)?;
     // As on AWS, the key name is checked only when an object is written. Without any master key, every write would
     // fail.
-    context.objects.keys().first()?;
+    context.objects.keys().default_master_key()?;
     authorized.put_config(BucketConfig::Encryption(encryption)).await
 }
 
-fn understood(sent: ServerSideEncryptionConfiguration) -> S3Result<DefaultEncryption> {
+fn from_s3(sent: ServerSideEncryptionConfiguration) -> S3Result<DefaultEncryption> {
     let [rule] = <[ServerSideEncryptionRule; 1]>::try_from(sent.rules).map_err(|_| s3_error!(MalformedXML))?;
     // Blocking no type is the default behavior.
     let blocked = rule.blocked_encryption_types.and_then(|blocked| blocked.encryption_type).unwrap_or_default();
@@ -68,7 +68,7 @@ fn understood(sent: ServerSideEncryptionConfiguration) -> S3Result<DefaultEncryp
     Ok(DefaultEncryption { holder, key, bucket_key: rule.bucket_key_enabled.unwrap_or(false) })
 }
 
-fn shown(DefaultEncryption { holder, key, bucket_key }: DefaultEncryption) -> ServerSideEncryptionRule {
+fn to_s3(DefaultEncryption { holder, key, bucket_key }: DefaultEncryption) -> ServerSideEncryptionRule {
     let method = match holder {
         KeyHolder::Named => KMS,
         KeyHolder::Server | KeyHolder::Customer => AES256,
@@ -103,9 +103,9 @@ mod tests {
     #[test]
     fn valid_configuration_round_trips() {
         for sent in [rule(AES256, None), rule(KMS, None), rule(KMS, Some("alias/mine"))] {
-            let understood = understood(ServerSideEncryptionConfiguration { rules: vec![sent.clone()] }).unwrap();
-            assert!(understood.is_sound());
-            assert_eq!(shown(understood), sent);
+            let parsed = from_s3(ServerSideEncryptionConfiguration { rules: vec![sent.clone()] }).unwrap();
+            assert!(parsed.is_valid());
+            assert_eq!(to_s3(parsed), sent);
         }
         let blocking = |kind| ServerSideEncryptionRule {
             blocked_encryption_types: Some(BlockedEncryptionTypes {
@@ -113,7 +113,7 @@ mod tests {
             }),
             ..rule(AES256, None)
         };
-        assert!(understood(ServerSideEncryptionConfiguration { rules: vec![blocking("NONE")] }).is_ok());
+        assert!(from_s3(ServerSideEncryptionConfiguration { rules: vec![blocking("NONE")] }).is_ok());
         for (rules, code) in [
             (vec![blocking("SSE-C")], "NotImplemented"),
             (vec![], "MalformedXML"),
@@ -123,8 +123,8 @@ mod tests {
             (vec![rule("aws:kms:dsse", None)], "NotImplemented"),
             (vec![ServerSideEncryptionRule::default()], "MalformedXML"),
         ] {
-            let refused = understood(ServerSideEncryptionConfiguration { rules }).unwrap_err();
-            assert_eq!(refused.code().as_str(), code);
+            let rejected = from_s3(ServerSideEncryptionConfiguration { rules }).unwrap_err();
+            assert_eq!(rejected.code().as_str(), code);
         }
     }
 }

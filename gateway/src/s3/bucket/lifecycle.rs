@@ -9,8 +9,8 @@ use cairn_state_machine::operation::VersionChoice;
 use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, CONFIG_BYTES_MAX, ConfigKind};
 use cairn_state_machine::rows::lifecycle::{
-    Expiration, FilterForm, LIFECYCLE_RULES_MAX, LifecycleFilter, LifecycleRule, Looks, NoncurrentExpiration, Seen,
-    newest_goes, upload_goes,
+    Expiration, FilterForm, FilterInput, LIFECYCLE_RULES_MAX, LifecycleFilter, LifecycleRule, LifecycleVersion,
+    NoncurrentExpiration, current_expiration, upload_expiration,
 };
 use cairn_state_machine::rows::object::Attributes;
 use cairn_state_machine::{RowError, RowSource};
@@ -43,7 +43,7 @@ pub fn get(decision: &Decision) -> Result<GetBucketLifecycleConfigurationOutput,
         return Err(s3_error!(NoSuchLifecycleConfiguration, "The lifecycle configuration does not exist").into());
     }
     Ok(GetBucketLifecycleConfigurationOutput {
-        rules: Some(rules.into_iter().map(shown).collect()),
+        rules: Some(rules.into_iter().map(to_s3).collect()),
         transition_default_minimum_object_size: Some(default_minimum()),
     })
 }
@@ -56,8 +56,8 @@ pub async fn put(
     if sent.is_empty() || sent.len() > LIFECYCLE_RULES_MAX {
         return Err(s3_error!(MalformedXML).into());
     }
-    let mut rules = sent.into_iter().map(understood).collect::<S3Result<Vec<_>>>()?;
-    name_all(&mut rules)?;
+    let mut rules = sent.into_iter().map(from_s3).collect::<S3Result<Vec<_>>>()?;
+    assign_ids(&mut rules)?;
     if rules.iter().map(LifecycleRule::weight).sum::<usize>() > CONFIG_BYTES_MAX - 64 {
         return Err(s3_error!(InvalidRequest, "The lifecycle configuration exceeds 64 KiB.").into());
     }
@@ -95,8 +95,8 @@ impl Context {
         (attributes, since): (&Attributes, WallTime),
     ) -> Result<Option<String>, RowError> {
         let rules = rules(rows, bucket)?;
-        let newest = Seen { object: Some(Looks::from(attributes)), since };
-        let due = newest_goes(&rules, self.lifecycle_day, key.as_str(), newest);
+        let newest = LifecycleVersion { object: Some(FilterInput::from(attributes)), since };
+        let due = current_expiration(&rules, self.lifecycle_day, key.as_str(), newest);
         Ok(due.map(|(time, rule)| {
             let date = httpdate::fmt_http_date(time.to_system());
             format!("expiry-date=\"{date}\", rule-id=\"{}\"", url_encoding::encode(&rule.id))
@@ -106,8 +106,8 @@ impl Context {
     /// The `x-amz-expiration` value for a version that was just written. Errors only omit the header, because the write
     /// has already succeeded.
     pub async fn new_object_expiration(&self, bucket: BucketId, key: &ObjectKey, version: VersionId) -> Option<String> {
-        self.expiration_of_version(bucket, key, version).await.unwrap_or_else(|fault| {
-            tracing::debug!(%fault, "cannot determine the expiration of a new version");
+        self.expiration_of_version(bucket, key, version).await.unwrap_or_else(|error| {
+            tracing::debug!(%error, "cannot determine the expiration of a new version");
             None
         })
     }
@@ -143,13 +143,13 @@ impl Context {
         initiated: WallTime,
     ) -> Result<Option<(Timestamp, String)>, RowError> {
         let rules = rules(rows, bucket)?;
-        let due = upload_goes(&rules, self.lifecycle_day, key.as_str(), initiated);
+        let due = upload_expiration(&rules, self.lifecycle_day, key.as_str(), initiated);
         Ok(due.map(|(time, rule)| (names::timestamp(time), url_encoding::encode(&rule.id))))
     }
 }
 
 /// Checks that rule ids are unique, and generates the missing ones.
-fn name_all(rules: &mut [LifecycleRule]) -> S3Result<()> {
+fn assign_ids(rules: &mut [LifecycleRule]) -> S3Result<()> {
     let mut taken: BTreeSet<String> = BTreeSet::new();
     for rule in rules.iter().filter(|rule| !rule.id.is_empty()) {
         if !taken.insert(rule.id.clone()) {
@@ -173,7 +173,7 @@ fn period(days: i32, what: &str) -> S3Result<u32> {
     days.ok_or_else(|| s3_error!(InvalidArgument, "{what} must not exceed {DAYS_MAX}"))
 }
 
-fn understood(rule: S3Rule) -> S3Result<LifecycleRule> {
+fn from_s3(rule: S3Rule) -> S3Result<LifecycleRule> {
     let S3Rule {
         abort_incomplete_multipart_upload,
         expiration,
@@ -185,9 +185,9 @@ fn understood(rule: S3Rule) -> S3Result<LifecycleRule> {
         status,
         transitions,
     } = rule;
-    let moves = transitions.is_some_and(|list| !list.is_empty())
+    let has_transitions = transitions.is_some_and(|list| !list.is_empty())
         || noncurrent_version_transitions.is_some_and(|list| !list.is_empty());
-    if moves {
+    if has_transitions {
         return Err(s3_error!(NotImplemented, "Transitions to other storage classes are not implemented."));
     }
     let id = id.unwrap_or_default();
@@ -200,41 +200,41 @@ fn understood(rule: S3Rule) -> S3Result<LifecycleRule> {
         _ => return Err(s3_error!(MalformedXML)),
     };
     let filter = match (filter, prefix) {
-        (Some(filter), None) => filter_of(filter)?,
+        (Some(filter), None) => parse_filter(filter)?,
         (None, Some(prefix)) => {
             LifecycleFilter { form: FilterForm::Prefix, prefix: Some(prefix), ..LifecycleFilter::default() }
         }
         _ => return Err(s3_error!(MalformedXML)),
     };
-    let understood = LifecycleRule {
+    let parsed = LifecycleRule {
         id,
         enabled,
-        expiration: expiration.map(expiration_of).transpose()?,
-        noncurrent: noncurrent_version_expiration.map(noncurrent_of).transpose()?,
-        abort_uploads_days: abort_incomplete_multipart_upload.map(abortion_of).transpose()?,
+        expiration: expiration.map(parse_expiration).transpose()?,
+        noncurrent: noncurrent_version_expiration.map(parse_noncurrent).transpose()?,
+        abort_uploads_days: abort_incomplete_multipart_upload.map(parse_abort_days).transpose()?,
         filter,
     };
-    judge(&understood)?;
-    Ok(understood)
+    validate_rule(&parsed)?;
+    Ok(parsed)
 }
 
 /// Checks that a rule has an action, and that its actions are compatible with its filter.
-fn judge(rule: &LifecycleRule) -> S3Result<()> {
+fn validate_rule(rule: &LifecycleRule) -> S3Result<()> {
     if rule.expiration.is_none() && rule.noncurrent.is_none() && rule.abort_uploads_days.is_none() {
         return Err(s3_error!(InvalidRequest, "At least one action needs to be specified in a rule"));
     }
-    if rule.filter.is_of_objects() {
+    if rule.filter.requires_object() {
         if rule.abort_uploads_days.is_some() {
             return Err(s3_error!(InvalidRequest, "AbortIncompleteMultipartUpload cannot be specified with Tags."));
         }
-        if rule.expiration == Some(Expiration::LoneMarkers) {
+        if rule.expiration == Some(Expiration::ExpiredDeleteMarkers) {
             return Err(s3_error!(InvalidRequest, "ExpiredObjectDeleteMarker cannot be specified with Tags."));
         }
     }
     Ok(())
 }
 
-fn expiration_of(sent: LifecycleExpiration) -> S3Result<Expiration> {
+fn parse_expiration(sent: LifecycleExpiration) -> S3Result<Expiration> {
     match (sent.days, sent.date, sent.expired_object_delete_marker) {
         (Some(days), None, None) => Ok(Expiration::Days(period(days, "'Days' for Expiration action")?)),
         (None, Some(date), None) => {
@@ -246,13 +246,13 @@ fn expiration_of(sent: LifecycleExpiration) -> S3Result<Expiration> {
             }
             Ok(Expiration::Date(WallTime(date)))
         }
-        (None, None, Some(true)) => Ok(Expiration::LoneMarkers),
+        (None, None, Some(true)) => Ok(Expiration::ExpiredDeleteMarkers),
         (None, None, Some(false)) => Ok(Expiration::Never),
         _ => Err(s3_error!(MalformedXML)),
     }
 }
 
-fn noncurrent_of(sent: NoncurrentVersionExpiration) -> S3Result<NoncurrentExpiration> {
+fn parse_noncurrent(sent: NoncurrentVersionExpiration) -> S3Result<NoncurrentExpiration> {
     let NoncurrentVersionExpiration { newer_noncurrent_versions, noncurrent_days } = sent;
     if newer_noncurrent_versions.is_none() && noncurrent_days.is_none() {
         return Err(s3_error!(MalformedXML));
@@ -260,16 +260,18 @@ fn noncurrent_of(sent: NoncurrentVersionExpiration) -> S3Result<NoncurrentExpira
     let what = "'NoncurrentDays' for NoncurrentVersionExpiration action";
     Ok(NoncurrentExpiration {
         days: noncurrent_days.map(|days| period(days, what)).transpose()?,
-        kept: newer_noncurrent_versions.map(|kept| positive(kept, "'NewerNoncurrentVersions'")).transpose()?,
+        newer_versions: newer_noncurrent_versions
+            .map(|kept| positive(kept, "'NewerNoncurrentVersions'"))
+            .transpose()?,
     })
 }
 
-fn abortion_of(sent: AbortIncompleteMultipartUpload) -> S3Result<u32> {
+fn parse_abort_days(sent: AbortIncompleteMultipartUpload) -> S3Result<u32> {
     let days = sent.days_after_initiation.ok_or_else(|| s3_error!(MalformedXML))?;
     period(days, "'DaysAfterInitiation' for AbortIncompleteMultipartUpload action")
 }
 
-fn filter_of(sent: LifecycleRuleFilter) -> S3Result<LifecycleFilter> {
+fn parse_filter(sent: LifecycleRuleFilter) -> S3Result<LifecycleFilter> {
     let LifecycleRuleFilter { and, object_size_greater_than, object_size_less_than, prefix, tag } = sent;
     let alone = [
         object_size_greater_than.is_some(),
@@ -278,7 +280,7 @@ fn filter_of(sent: LifecycleRuleFilter) -> S3Result<LifecycleFilter> {
         tag.is_some(),
         and.is_some(),
     ];
-    if alone.into_iter().filter(|said| *said).count() > 1 {
+    if alone.into_iter().filter(|present| *present).count() > 1 {
         return Err(s3_error!(MalformedXML));
     }
     let (form, sent) = match and {
@@ -313,15 +315,15 @@ fn filter_of(sent: LifecycleRuleFilter) -> S3Result<LifecycleFilter> {
     })
 }
 
-fn shown(rule: LifecycleRule) -> S3Rule {
+fn to_s3(rule: LifecycleRule) -> S3Rule {
     let days = |days: u32| i32::try_from(days).expect("the value was parsed from this type");
     let expiration = rule.expiration.map(|expiration| match expiration {
         Expiration::Days(sent) => LifecycleExpiration { days: Some(days(sent)), ..LifecycleExpiration::default() },
         Expiration::Date(date) => {
             LifecycleExpiration { date: Some(names::timestamp(date)), ..LifecycleExpiration::default() }
         }
-        Expiration::LoneMarkers | Expiration::Never => LifecycleExpiration {
-            expired_object_delete_marker: Some(expiration == Expiration::LoneMarkers),
+        Expiration::ExpiredDeleteMarkers | Expiration::Never => LifecycleExpiration {
+            expired_object_delete_marker: Some(expiration == Expiration::ExpiredDeleteMarkers),
             ..LifecycleExpiration::default()
         },
     });
@@ -332,10 +334,10 @@ fn shown(rule: LifecycleRule) -> S3Rule {
             .abort_uploads_days
             .map(|sent| AbortIncompleteMultipartUpload { days_after_initiation: Some(days(sent)) }),
         expiration,
-        filter: filter_shown(rule.filter),
+        filter: filter_to_s3(rule.filter),
         id: Some(rule.id),
         noncurrent_version_expiration: rule.noncurrent.map(|noncurrent| NoncurrentVersionExpiration {
-            newer_noncurrent_versions: noncurrent.kept.map(days),
+            newer_noncurrent_versions: noncurrent.newer_versions.map(days),
             noncurrent_days: noncurrent.days.map(days),
         }),
         noncurrent_version_transitions: None,
@@ -345,7 +347,7 @@ fn shown(rule: LifecycleRule) -> S3Rule {
     }
 }
 
-fn filter_shown(filter: LifecycleFilter) -> Option<LifecycleRuleFilter> {
+fn filter_to_s3(filter: LifecycleFilter) -> Option<LifecycleRuleFilter> {
     let LifecycleFilter { form, prefix, tags, bytes_above, bytes_below } = filter;
     let bytes = |bytes: u64| i64::try_from(bytes).expect("the value was parsed from this type");
     let (object_size_greater_than, object_size_less_than) = (bytes_above.map(bytes), bytes_below.map(bytes));
@@ -421,7 +423,7 @@ mod tests {
                 ..sent()
             },
         ] {
-            assert_eq!(shown(understood(rule.clone()).unwrap()), rule);
+            assert_eq!(to_s3(from_s3(rule.clone()).unwrap()), rule);
         }
     }
 
@@ -453,16 +455,16 @@ mod tests {
             (S3Rule { expiration: None, ..sent() }, "InvalidRequest"),
             (S3Rule { transitions: Some(vec![transition]), ..sent() }, "NotImplemented"),
         ] {
-            assert_eq!(understood(rule.clone()).unwrap_err().code().as_str(), code, "{rule:?}");
+            assert_eq!(from_s3(rule.clone()).unwrap_err().code().as_str(), code, "{rule:?}");
         }
     }
 
     #[test]
     fn rule_ids_are_unique() {
         let named = |ids: &[&str]| {
-            let rules = ids.iter().map(|id| understood(S3Rule { id: Some((*id).into()), ..sent() }).unwrap());
+            let rules = ids.iter().map(|id| from_s3(S3Rule { id: Some((*id).into()), ..sent() }).unwrap());
             let mut rules: Vec<_> = rules.collect();
-            name_all(&mut rules).map(|()| rules.into_iter().map(|rule| rule.id).collect::<Vec<_>>())
+            assign_ids(&mut rules).map(|()| rules.into_iter().map(|rule| rule.id).collect::<Vec<_>>())
         };
         assert_eq!(named(&["", "rule-1", ""]).unwrap(), ["rule-2", "rule-1", "rule-3"]);
         assert_eq!(named(&["a", "a"]).unwrap_err().code().as_str(), "InvalidArgument");

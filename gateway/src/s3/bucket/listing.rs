@@ -26,19 +26,19 @@ use crate::s3::object::storage_class;
 const PAGE_MAX: usize = 1000;
 
 /// The parameters common to both operations.
-struct Asked<'a> {
+struct ListParams<'a> {
     prefix: &'a str,
     delimiter: Option<&'a str>,
     start: Option<ListStart>,
     max_keys: usize,
-    url: bool,
+    url_encoded: bool,
     owner: bool,
 }
 
 /// One page of results.
 struct Page {
     /// Whether keys are URL-encoded: on request, or because one of them is not valid in XML.
-    url: bool,
+    url_encoded: bool,
     entries: Vec<ListEntry>,
     next: Option<ListStart>,
     view: View,
@@ -47,13 +47,13 @@ struct Page {
 }
 
 /// The owner of an object: the one in its ACL, or else the bucket owner.
-pub fn owner_for(acl: Option<&Acl>, of_bucket: &Owner) -> Owner {
+pub fn owner_for(acl: Option<&Acl>, bucket_owner: &Owner) -> Owner {
     let writer = acl.and_then(|acl| acl.owner.as_deref());
     // Objects written by root belong to the bucket owner, so root never appears here.
-    writer.map_or_else(|| of_bucket.clone(), |writer| grants::owner_to_s3(writer, ""))
+    writer.map_or_else(|| bucket_owner.clone(), |writer| grants::owner_to_s3(writer, ""))
 }
 
-impl Asked<'_> {
+impl ListParams<'_> {
     fn page(self, context: &Context, decision: &Decision) -> Result<Page, GatewayError> {
         let (view, bucket) = (decision.view().clone(), decision.bucket());
         let ListPage { mut entries, next } = query::list(&view, &self.request(bucket))?;
@@ -62,8 +62,14 @@ impl Asked<'_> {
                 context.objects.keys().reveal_etag(row);
             }
         }
-        let url = self.url || !entries.iter().all(|entry| names::fits_xml(name_of(entry)));
-        Ok(Page { url, entries, next, view, owner: self.owner.then(|| context.owner_of(&decision.target().row)) })
+        let url_encoded = self.url_encoded || !entries.iter().all(|entry| names::fits_xml(name_of(entry)));
+        Ok(Page {
+            url_encoded,
+            entries,
+            next,
+            view,
+            owner: self.owner.then(|| context.owner_of(&decision.target().row)),
+        })
     }
 
     fn request(&self, bucket: BucketId) -> ListRequest<'_> {
@@ -79,12 +85,12 @@ impl Asked<'_> {
 
 impl Page {
     /// Writes the objects, then the common prefixes.
-    fn show(&self, document: &mut ListingWriter) -> Result<(), RowError> {
+    fn write(&self, document: &mut ListingWriter) -> Result<(), RowError> {
         for entry in &self.entries {
             let ListEntry::Object { key, row } = entry else { continue };
             let Some((attributes, _)) = row.object() else { continue };
             let class = &storage_class::display_name(&self.view, attributes.profile, &attributes.headers)?;
-            let owner = self.owner.as_ref().map(|of_bucket| owner_for(attributes.acl.as_ref(), of_bucket));
+            let owner = self.owner.as_ref().map(|bucket_owner| owner_for(attributes.acl.as_ref(), bucket_owner));
             document.object(&ListedObject {
                 key: key.as_str(),
                 modified: row.modified,
@@ -117,8 +123,8 @@ pub(crate) fn checksum(attributes: &Attributes) -> (Option<Vec<ChecksumAlgorithm
     (Some(vec![ChecksumAlgorithm::from(name)]), Some(ChecksumType::from_static(kind)))
 }
 
-pub(crate) fn encoded(text: &str, url: bool) -> String {
-    if url { url_encoding::encode(text) } else { text.to_owned() }
+pub(crate) fn encoded(text: &str, url_encoded: bool) -> String {
+    if url_encoded { url_encoding::encode(text) } else { text.to_owned() }
 }
 
 pub(crate) fn non_empty<T>(list: Vec<T>) -> Option<Vec<T>> {
@@ -127,9 +133,9 @@ pub(crate) fn non_empty<T>(list: Vec<T>) -> Option<Vec<T>> {
 
 pub(crate) fn page_size(max_keys: Option<i32>) -> S3Result<usize> {
     let Some(max_keys) = max_keys else { return Ok(PAGE_MAX) };
-    let asked = usize::try_from(max_keys)
+    let params = usize::try_from(max_keys)
         .map_err(|_| s3_error!(InvalidArgument, "Argument max-keys must be an integer between 0 and 2147483647"))?;
-    Ok(asked.min(PAGE_MAX))
+    Ok(params.min(PAGE_MAX))
 }
 
 fn is_url(encoding: Option<&EncodingType>) -> S3Result<bool> {
@@ -159,12 +165,12 @@ pub(crate) fn is_encoded(encoding: Option<&EncodingType>, sent: &[Option<&str>])
 }
 
 /// The `EncodingType` of the response.
-pub(crate) fn encoding(url: bool) -> Option<EncodingType> {
-    url.then(|| EncodingType::from_static(EncodingType::URL))
+pub(crate) fn encoding(url_encoded: bool) -> Option<EncodingType> {
+    url_encoded.then(|| EncodingType::from_static(EncodingType::URL))
 }
 
 /// The start position for a listing that resumes after `text`.
-fn behind(text: &str, prefix: &str, delimiter: Option<&str>) -> ListStart {
+fn start_after(text: &str, prefix: &str, delimiter: Option<&str>) -> ListStart {
     match common_prefix_of(text, prefix, delimiter) {
         Some(common) => ListStart::CommonPrefix(common.into()),
         None => ListStart::Key(text.into()),
@@ -172,7 +178,7 @@ fn behind(text: &str, prefix: &str, delimiter: Option<&str>) -> ListStart {
 }
 
 /// The last entry of a page, which is the marker for the next.
-fn last_shown(start: &ListStart) -> &str {
+fn marker_text(start: &ListStart) -> &str {
     match start {
         ListStart::Key(text) | ListStart::CommonPrefix(text) => text.as_ref(),
     }
@@ -182,20 +188,20 @@ pub fn list(context: &Context, decision: &Decision, input: ListObjectsInput) -> 
     let (prefix, delimiter) =
         (input.prefix.as_deref().unwrap_or_default(), non_empty_parameter(input.delimiter.as_deref()));
     let sent = [input.prefix.as_deref(), input.delimiter.as_deref(), input.marker.as_deref()];
-    let (url, max_keys) = (is_encoded(input.encoding_type.as_ref(), &sent)?, page_size(input.max_keys)?);
-    let start = non_empty_parameter(input.marker.as_deref()).map(|marker| behind(marker, prefix, delimiter));
-    let asked = Asked { prefix, delimiter, start, max_keys, url, owner: true };
-    let page = asked.page(context, decision)?;
-    let mut document = ListingWriter::begin(page.entries.len(), page.url);
+    let (url_encoded, max_keys) = (is_encoded(input.encoding_type.as_ref(), &sent)?, page_size(input.max_keys)?);
+    let start = non_empty_parameter(input.marker.as_deref()).map(|marker| start_after(marker, prefix, delimiter));
+    let params = ListParams { prefix, delimiter, start, max_keys, url_encoded, owner: true };
+    let page = params.page(context, decision)?;
+    let mut document = ListingWriter::begin(page.entries.len(), page.url_encoded);
     document.text("Name", Some(&input.bucket));
     document.key("Prefix", Some(prefix));
     document.key("Marker", Some(input.marker.as_deref().unwrap_or_default()));
     document.value("MaxKeys", max_keys);
     document.value("IsTruncated", page.next.is_some());
-    page.show(&mut document)?;
+    page.write(&mut document)?;
     document.key("Delimiter", delimiter);
     // Without a delimiter, S3 omits `NextMarker` and clients use the last key.
-    document.key("NextMarker", delimiter.and(page.next.as_ref()).map(last_shown));
+    document.key("NextMarker", delimiter.and(page.next.as_ref()).map(marker_text));
     document.encoding();
     Ok(document.end())
 }
@@ -208,19 +214,19 @@ pub fn list_v2(
     let (prefix, delimiter) =
         (input.prefix.as_deref().unwrap_or_default(), non_empty_parameter(input.delimiter.as_deref()));
     let sent = [input.prefix.as_deref(), input.delimiter.as_deref(), input.start_after.as_deref()];
-    let (url, max_keys) = (is_encoded(input.encoding_type.as_ref(), &sent)?, page_size(input.max_keys)?);
+    let (url_encoded, max_keys) = (is_encoded(input.encoding_type.as_ref(), &sent)?, page_size(input.max_keys)?);
     let start = match (
         non_empty_parameter(input.continuation_token.as_deref()),
         non_empty_parameter(input.start_after.as_deref()),
     ) {
         (Some(continued), _) => Some(continuation_token::decode(continued)?),
-        (None, Some(after)) => Some(behind(after, prefix, delimiter)),
+        (None, Some(after)) => Some(start_after(after, prefix, delimiter)),
         (None, None) => None,
     };
     let owner = input.fetch_owner.unwrap_or(false);
-    let asked = Asked { prefix, delimiter, start, max_keys, url, owner };
-    let page = asked.page(context, decision)?;
-    let mut document = ListingWriter::begin(page.entries.len(), page.url);
+    let params = ListParams { prefix, delimiter, start, max_keys, url_encoded, owner };
+    let page = params.page(context, decision)?;
+    let mut document = ListingWriter::begin(page.entries.len(), page.url_encoded);
     document.text("Name", Some(&input.bucket));
     document.key("Prefix", Some(prefix));
     document.value("MaxKeys", max_keys);
@@ -228,7 +234,7 @@ pub fn list_v2(
     document.text("ContinuationToken", input.continuation_token.as_deref());
     document.value("IsTruncated", page.next.is_some());
     document.text("NextContinuationToken", page.next.as_ref().map(continuation_token::encode).as_deref());
-    page.show(&mut document)?;
+    page.write(&mut document)?;
     document.key("Delimiter", delimiter);
     document.encoding();
     document.key("StartAfter", non_empty_parameter(input.start_after.as_deref()));

@@ -18,7 +18,7 @@ pub fn get(decision: &Decision) -> Result<GetObjectLockConfigurationOutput, Gate
     let lock = row.lock.ok_or_else(|| {
         s3_error!(ObjectLockConfigurationNotFoundError, "Object Lock configuration does not exist for this bucket")
     })?;
-    Ok(GetObjectLockConfigurationOutput { object_lock_configuration: Some(shown(&lock)) })
+    Ok(GetObjectLockConfigurationOutput { object_lock_configuration: Some(to_s3(&lock)) })
 }
 
 /// Enables Object Lock, or changes the default retention.
@@ -26,11 +26,11 @@ pub async fn put(mut authorized: AuthorizedWrite, input: PutObjectLockConfigurat
     if input.token.is_some() {
         return Err(s3_error!(NotImplemented, "The header x-amz-bucket-object-lock-token is not implemented.").into());
     }
-    let lock = wanted(input.object_lock_configuration)?;
+    let lock = from_s3(input.object_lock_configuration)?;
     authorized.change_bucket(|decision| Ok(Operation::LockBucket { id: decision.bucket(), lock })).await
 }
 
-fn shown(lock: &BucketLock) -> ObjectLockConfiguration {
+fn to_s3(lock: &BucketLock) -> ObjectLockConfiguration {
     let rule = lock.default.map(|default| {
         let (days, years) = match default.period {
             Period::Days(days) => (Some(days), None),
@@ -44,7 +44,7 @@ fn shown(lock: &BucketLock) -> ObjectLockConfiguration {
     ObjectLockConfiguration { object_lock_enabled: Some(enabled), rule }
 }
 
-fn wanted(configuration: Option<ObjectLockConfiguration>) -> S3Result<BucketLock> {
+fn from_s3(configuration: Option<ObjectLockConfiguration>) -> S3Result<BucketLock> {
     let configuration = configuration.ok_or_else(|| s3_error!(MissingRequestBodyError))?;
     let enabled = configuration.object_lock_enabled.as_ref().map(ObjectLockEnabled::as_str);
     if enabled != Some(ObjectLockEnabled::ENABLED) {
@@ -58,12 +58,12 @@ fn wanted(configuration: Option<ObjectLockConfiguration>) -> S3Result<BucketLock
         (None, Some(years)) => u32::try_from(years).map(Period::Years),
         _ => return Err(s3_error!(MalformedXML)),
     };
-    let default = DefaultRetention { mode, period: period.map_err(|_| no_period())? };
-    default.days().ok_or_else(no_period)?;
+    let default = DefaultRetention { mode, period: period.map_err(|_| invalid_period())? };
+    default.days().ok_or_else(invalid_period)?;
     Ok(BucketLock { default: Some(default) })
 }
 
-fn no_period() -> S3Error {
+fn invalid_period() -> S3Error {
     let message = "Default retention period must be at least one day and at most a hundred years.";
     let mut error = S3Error::with_message(S3ErrorCode::Custom("InvalidRetentionPeriod".into()), message);
     error.set_status_code(http::StatusCode::BAD_REQUEST);
@@ -76,7 +76,7 @@ mod tests {
 
     use super::*;
 
-    fn asked(enabled: &str, mode: &str, days: Option<i32>, years: Option<i32>) -> ObjectLockConfiguration {
+    fn configuration(enabled: &str, mode: &str, days: Option<i32>, years: Option<i32>) -> ObjectLockConfiguration {
         let mode = Some(ObjectLockRetentionMode::from(mode.to_owned()));
         ObjectLockConfiguration {
             object_lock_enabled: Some(ObjectLockEnabled::from(enabled.to_owned())),
@@ -86,23 +86,23 @@ mod tests {
 
     #[test]
     fn valid_configuration_round_trips() {
-        for sound in [
-            asked("Enabled", "GOVERNANCE", Some(1), None),
-            asked("Enabled", "COMPLIANCE", None, Some(100)),
-            ObjectLockConfiguration { rule: None, ..asked("Enabled", "", None, None) },
+        for valid in [
+            configuration("Enabled", "GOVERNANCE", Some(1), None),
+            configuration("Enabled", "COMPLIANCE", None, Some(100)),
+            ObjectLockConfiguration { rule: None, ..configuration("Enabled", "", None, None) },
         ] {
-            assert_eq!(shown(&wanted(Some(sound.clone())).unwrap()), sound);
+            assert_eq!(to_s3(&from_s3(Some(valid.clone())).unwrap()), valid);
         }
-        for (refused, code) in [
-            (asked("Disabled", "GOVERNANCE", Some(1), None), "MalformedXML"),
-            (asked("Enabled", "governance", Some(1), None), "MalformedXML"),
-            (asked("Enabled", "GOVERNANCE", Some(1), Some(1)), "MalformedXML"),
-            (asked("Enabled", "GOVERNANCE", None, None), "MalformedXML"),
-            (asked("Enabled", "GOVERNANCE", Some(0), None), "InvalidRetentionPeriod"),
-            (asked("Enabled", "GOVERNANCE", None, Some(-1)), "InvalidRetentionPeriod"),
-            (asked("Enabled", "GOVERNANCE", None, Some(101)), "InvalidRetentionPeriod"),
+        for (rejected, code) in [
+            (configuration("Disabled", "GOVERNANCE", Some(1), None), "MalformedXML"),
+            (configuration("Enabled", "governance", Some(1), None), "MalformedXML"),
+            (configuration("Enabled", "GOVERNANCE", Some(1), Some(1)), "MalformedXML"),
+            (configuration("Enabled", "GOVERNANCE", None, None), "MalformedXML"),
+            (configuration("Enabled", "GOVERNANCE", Some(0), None), "InvalidRetentionPeriod"),
+            (configuration("Enabled", "GOVERNANCE", None, Some(-1)), "InvalidRetentionPeriod"),
+            (configuration("Enabled", "GOVERNANCE", None, Some(101)), "InvalidRetentionPeriod"),
         ] {
-            assert_eq!(wanted(Some(refused.clone())).unwrap_err().code().as_str(), code, "{refused:?}");
+            assert_eq!(from_s3(Some(rejected.clone())).unwrap_err().code().as_str(), code, "{rejected:?}");
         }
     }
 }

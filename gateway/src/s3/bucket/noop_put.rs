@@ -13,45 +13,45 @@ fn not_implemented(what: &str) -> S3Error {
     s3_error!(NotImplemented, "{what} is not implemented.")
 }
 
-pub fn logging(wanted: &BucketLoggingStatus) -> S3Result<()> {
-    match wanted.logging_enabled {
+pub fn logging(configuration: &BucketLoggingStatus) -> S3Result<()> {
+    match configuration.logging_enabled {
         None => Ok(()),
         Some(_) => Err(not_implemented("Server access logging")),
     }
 }
 
-pub fn notification(wanted: &NotificationConfiguration) -> S3Result<()> {
+pub fn notification(configuration: &NotificationConfiguration) -> S3Result<()> {
     let NotificationConfiguration {
         event_bridge_configuration,
         lambda_function_configurations,
         queue_configurations,
         topic_configurations,
-    } = wanted;
-    let nobody = event_bridge_configuration.is_none()
+    } = configuration;
+    let is_empty = event_bridge_configuration.is_none()
         && lambda_function_configurations.as_ref().is_none_or(Vec::is_empty)
         && queue_configurations.as_ref().is_none_or(Vec::is_empty)
         && topic_configurations.as_ref().is_none_or(Vec::is_empty);
-    if nobody { Ok(()) } else { Err(not_implemented("Event notification")) }
+    if is_empty { Ok(()) } else { Err(not_implemented("Event notification")) }
 }
 
-pub fn request_payment(wanted: &RequestPaymentConfiguration) -> S3Result<()> {
-    match wanted.payer.as_str() {
+pub fn request_payment(configuration: &RequestPaymentConfiguration) -> S3Result<()> {
+    match configuration.payer.as_str() {
         Payer::BUCKET_OWNER => Ok(()),
         Payer::REQUESTER => Err(not_implemented("Requester Pays")),
         _ => Err(s3_error!(MalformedXML)),
     }
 }
 
-pub fn acceleration(wanted: &AccelerateConfiguration) -> S3Result<()> {
-    match wanted.status.as_ref().map(BucketAccelerateStatus::as_str) {
+pub fn acceleration(configuration: &AccelerateConfiguration) -> S3Result<()> {
+    match configuration.status.as_ref().map(BucketAccelerateStatus::as_str) {
         Some(BucketAccelerateStatus::SUSPENDED) => Ok(()),
         Some(BucketAccelerateStatus::ENABLED) => Err(not_implemented("Acceleration")),
         _ => Err(s3_error!(MalformedXML)),
     }
 }
 
-pub fn abac(wanted: &AbacStatus) -> S3Result<()> {
-    match wanted.status.as_ref().map(BucketAbacStatus::as_str) {
+pub fn abac(configuration: &AbacStatus) -> S3Result<()> {
+    match configuration.status.as_ref().map(BucketAbacStatus::as_str) {
         Some(BucketAbacStatus::DISABLED) => Ok(()),
         Some(BucketAbacStatus::ENABLED) => Err(not_implemented("Attribute-based access control")),
         _ => Err(s3_error!(MalformedXML)),
@@ -64,30 +64,30 @@ mod tests {
 
     use super::*;
 
-    fn code(judged: S3Result<()>) -> Option<String> {
-        judged.err().map(|error| error.code().as_str().to_owned())
+    fn code(result: S3Result<()>) -> Option<String> {
+        result.err().map(|error| error.code().as_str().to_owned())
     }
 
     #[test]
     fn only_default_configurations_are_accepted() {
         assert_eq!(code(logging(&BucketLoggingStatus::default())), None);
         assert_eq!(code(notification(&NotificationConfiguration::default())), None);
-        let told = NotificationConfiguration {
+        let enabled = NotificationConfiguration {
             event_bridge_configuration: Some(EventBridgeConfiguration::default()),
             ..NotificationConfiguration::default()
         };
-        assert_eq!(code(notification(&told)).as_deref(), Some("NotImplemented"));
-        for (payer, refused) in
+        assert_eq!(code(notification(&enabled)).as_deref(), Some("NotImplemented"));
+        for (payer, rejected) in
             [("BucketOwner", None), ("Requester", Some("NotImplemented")), ("Invalid", Some("MalformedXML"))]
         {
-            let wanted = RequestPaymentConfiguration { payer: Payer::from(payer.to_owned()) };
-            assert_eq!(code(request_payment(&wanted)).as_deref(), refused, "{payer}");
+            let configuration = RequestPaymentConfiguration { payer: Payer::from(payer.to_owned()) };
+            assert_eq!(code(request_payment(&configuration)).as_deref(), rejected, "{payer}");
         }
-        for (status, refused) in
+        for (status, rejected) in
             [("Suspended", None), ("Enabled", Some("NotImplemented")), ("suspended", Some("MalformedXML"))]
         {
             let status = Some(BucketAccelerateStatus::from(status.to_owned()));
-            assert_eq!(code(acceleration(&AccelerateConfiguration { status })).as_deref(), refused);
+            assert_eq!(code(acceleration(&AccelerateConfiguration { status })).as_deref(), rejected);
         }
     }
 }

@@ -28,12 +28,12 @@ pub fn get(decision: &Decision) -> Result<GetPublicAccessBlockOutput, GatewayErr
 }
 
 pub async fn put(mut authorized: AuthorizedWrite, input: PutPublicAccessBlockInput) -> Result<(), GatewayError> {
-    let asked = input.public_access_block_configuration;
+    let requested = input.public_access_block_configuration;
     let block = PublicAccessBlock {
-        block_acls: asked.block_public_acls.unwrap_or(false),
-        ignore_acls: asked.ignore_public_acls.unwrap_or(false),
-        block_policy: asked.block_public_policy.unwrap_or(false),
-        restrict: asked.restrict_public_buckets.unwrap_or(false),
+        block_acls: requested.block_public_acls.unwrap_or(false),
+        ignore_acls: requested.ignore_public_acls.unwrap_or(false),
+        block_policy: requested.block_public_policy.unwrap_or(false),
+        restrict: requested.restrict_public_buckets.unwrap_or(false),
     };
     authorized.put_config(BucketConfig::PublicAccess(block)).await
 }

@@ -6,7 +6,7 @@ use cairn_objects::ObjectError;
 use cairn_state_machine::operation::Operation;
 use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, Versioning};
-use cairn_state_machine::{Outcome, Refusal};
+use cairn_state_machine::{Outcome, Rejection};
 use s3s::s3_error;
 
 use crate::authz::authorized_write::AuthorizedWrite;
@@ -15,7 +15,7 @@ use crate::context::Context;
 use crate::protocol::error::{GatewayError, unexpected};
 
 /// How many uploads are aborted at once. With the longest keys and guards they fill about 60 % of a proposal.
-const ABORTED_AT_ONCE: usize = 512;
+const ABORT_BATCH_MAX: usize = 512;
 
 /// The maximum number of batches per request. If uploads remain, the client gets BucketNotEmpty and can retry.
 const ROUNDS_MAX: usize = 48;
@@ -25,11 +25,11 @@ pub async fn delete(context: &Context, mut authorized: AuthorizedWrite) -> Resul
     for _ in 0..ROUNDS_MAX {
         match authorized.propose(|decision| Ok(Operation::DeleteBucket { id: decision.bucket() })).await? {
             Outcome::Done => return Ok(()),
-            Outcome::Refused(Refusal::BucketNotEmpty) => {}
-            Outcome::Refused(refusal) => return Err(refusal.into()),
+            Outcome::Rejected(Rejection::BucketNotEmpty) => {}
+            Outcome::Rejected(rejection) => return Err(rejection.into()),
             other => return Err(unexpected("DeleteBucket", &other)),
         }
-        if !abort_some(context, authorized.peek().await?).await? {
+        if !abort_batch(context, authorized.peek().await?).await? {
             break;
         }
     }
@@ -45,13 +45,13 @@ pub async fn delete(context: &Context, mut authorized: AuthorizedWrite) -> Resul
 }
 
 /// Aborts one batch of uploads. Returns `false` if there are none, or if the bucket has object versions.
-async fn abort_some(context: &Context, decision: &Decision) -> Result<bool, GatewayError> {
+async fn abort_batch(context: &Context, decision: &Decision) -> Result<bool, GatewayError> {
     let (view, bucket, guard) = (decision.view(), decision.bucket(), decision.guard()?);
     let versions = BucketLedgerRow::get(view, &bucket)?.ok_or(ObjectError::NoSuchBucket)?.versions;
     if versions > 0 {
         return Ok(false);
     }
-    let request = UploadsRequest { bucket, prefix: "", delimiter: None, start_after: None, limit: ABORTED_AT_ONCE };
+    let request = UploadsRequest { bucket, prefix: "", delimiter: None, start_after: None, limit: ABORT_BATCH_MAX };
     let page = query::list_uploads(view, &request)?;
     let aborts: Vec<_> = page
         .entries
@@ -67,8 +67,8 @@ async fn abort_some(context: &Context, decision: &Decision) -> Result<bool, Gate
     for outcome in context.client.propose(aborts).await? {
         match outcome {
             // NoSuchUpload means that another request completed or aborted the upload.
-            Outcome::Done | Outcome::Refused(Refusal::NoSuchUpload | Refusal::AuthorizationChanged) => {}
-            Outcome::Refused(refusal) => return Err(refusal.into()),
+            Outcome::Done | Outcome::Rejected(Rejection::NoSuchUpload | Rejection::AuthorizationChanged) => {}
+            Outcome::Rejected(rejection) => return Err(rejection.into()),
             other => return Err(unexpected("AbortUpload", &other)),
         }
     }

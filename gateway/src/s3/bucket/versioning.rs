@@ -2,7 +2,7 @@
 
 use cairn_state_machine::operation::Operation;
 use cairn_state_machine::rows::bucket::Versioning;
-use cairn_state_machine::{Outcome, Refusal};
+use cairn_state_machine::{Outcome, Rejection};
 use s3s::dto::{
     BucketVersioningStatus, GetBucketVersioningOutput, MFADelete, PutBucketVersioningInput, VersioningConfiguration,
 };
@@ -14,21 +14,21 @@ use crate::protocol::error::{GatewayError, unexpected};
 
 /// Enables or suspends versioning.
 pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketVersioningInput) -> Result<(), GatewayError> {
-    let versioning = wanted(&input.versioning_configuration)?;
+    let versioning = from_s3(&input.versioning_configuration)?;
     match authorized.propose(|decision| Ok(Operation::SetVersioning { id: decision.bucket(), versioning })).await? {
         Outcome::Done => Ok(()),
-        Outcome::Refused(Refusal::VersioningRequired) => Err(s3_error!(
+        Outcome::Rejected(Rejection::VersioningRequired) => Err(s3_error!(
             InvalidBucketState,
             "An Object Lock configuration is present on this bucket, so the versioning state cannot be changed."
         )
         .into()),
-        Outcome::Refused(refusal) => Err(refusal.into()),
+        Outcome::Rejected(rejection) => Err(rejection.into()),
         other => Err(unexpected("versioning", &other)),
     }
 }
 
 /// MFA delete is rejected and not ignored, because a client that enables it relies on the protection.
-fn wanted(configuration: &VersioningConfiguration) -> S3Result<Versioning> {
+fn from_s3(configuration: &VersioningConfiguration) -> S3Result<Versioning> {
     if configuration.mfa_delete.as_ref().is_some_and(|mfa| mfa.as_str() != MFADelete::DISABLED) {
         return Err(s3_error!(NotImplemented, "MfaDelete is not implemented."));
     }
@@ -57,18 +57,18 @@ mod tests {
 
     #[test]
     fn unsupported_versioning_settings_are_rejected() {
-        let asked = |status: Option<&str>, mfa: Option<&str>| VersioningConfiguration {
+        let configuration = |status: Option<&str>, mfa: Option<&str>| VersioningConfiguration {
             status: status.map(|status| BucketVersioningStatus::from(status.to_owned())),
             mfa_delete: mfa.map(|mfa| MFADelete::from(mfa.to_owned())),
         };
-        assert_eq!(wanted(&asked(Some("Enabled"), None)).unwrap(), Versioning::Enabled);
-        assert_eq!(wanted(&asked(Some("Suspended"), Some("Disabled"))).unwrap(), Versioning::Suspended);
+        assert_eq!(from_s3(&configuration(Some("Enabled"), None)).unwrap(), Versioning::Enabled);
+        assert_eq!(from_s3(&configuration(Some("Suspended"), Some("Disabled"))).unwrap(), Versioning::Suspended);
         for (status, mfa, code) in [
             (Some("Enabled"), Some("Enabled"), "NotImplemented"),
             (Some("Off"), None, "MalformedXML"),
             (None, None, "IllegalVersioningConfigurationException"),
         ] {
-            assert_eq!(wanted(&asked(status, mfa)).unwrap_err().code().as_str(), code);
+            assert_eq!(from_s3(&configuration(status, mfa)).unwrap_err().code().as_str(), code);
         }
     }
 }

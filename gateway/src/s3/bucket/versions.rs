@@ -41,7 +41,7 @@ pub fn list(
         }
     }
     let url = url || !page.entries.iter().all(|entry| names::fits_xml(name_of(entry)));
-    let mut output = shown(&context.owner_of(&decision.target().row), view, page, url)?;
+    let mut output = to_s3(&context.owner_of(&decision.target().row), view, page, url)?;
     output.prefix = Some(encoded(prefix, url));
     output.delimiter = delimiter.map(|delimiter| encoded(delimiter, url));
     output.key_marker = Some(encoded(input.key_marker.as_deref().unwrap_or_default(), url));
@@ -108,7 +108,12 @@ fn name_of(entry: &VersionEntry) -> &str {
     }
 }
 
-fn shown(of_bucket: &Owner, view: &View, page: VersionPage, url: bool) -> Result<ListObjectVersionsOutput, RowError> {
+fn to_s3(
+    bucket_owner: &Owner,
+    view: &View,
+    page: VersionPage,
+    url: bool,
+) -> Result<ListObjectVersionsOutput, RowError> {
     let (mut versions, mut markers, mut prefixes) = (Vec::new(), Vec::new(), Vec::new());
     for entry in page.entries {
         let (key, row, latest) = match entry {
@@ -124,7 +129,7 @@ fn shown(of_bucket: &Owner, view: &View, page: VersionPage, url: bool) -> Result
         let is_latest = Some(latest);
         match row.object() {
             None => {
-                let owner = Some(of_bucket.clone());
+                let owner = Some(bucket_owner.clone());
                 markers.push(DeleteMarkerEntry { is_latest, key, last_modified, owner, version_id });
             }
             Some((attributes, _)) => {
@@ -136,7 +141,7 @@ fn shown(of_bucket: &Owner, view: &View, page: VersionPage, url: bool) -> Result
                     is_latest,
                     key,
                     last_modified,
-                    owner: Some(listing::owner_for(attributes.acl.as_ref(), of_bucket)),
+                    owner: Some(listing::owner_for(attributes.acl.as_ref(), bucket_owner)),
                     size: Some(i64::try_from(attributes.size).expect("an object has at most 5 TiB")),
                     storage_class: Some(
                         storage_class::display_name(view, attributes.profile, &attributes.headers)?.into(),

@@ -1,7 +1,7 @@
 //! The website configuration of a bucket. [`crate::web::website`] serves the website.
 
 use cairn_state_machine::rows::config::{BucketConfig, CONFIG_BYTES_MAX, ConfigKind};
-use cairn_state_machine::rows::website::{Elsewhere, ROUTING_RULES_MAX, RoutingRule, Website};
+use cairn_state_machine::rows::website::{ROUTING_RULES_MAX, RedirectTarget, RoutingRule, Website};
 use http::HeaderValue;
 use http::uri::Authority;
 use s3s::dto::{
@@ -24,12 +24,12 @@ pub fn get(decision: &Decision) -> Result<GetBucketWebsiteOutput, GatewayError> 
         return Err(no_website().into());
     };
     let WebsiteConfiguration { error_document, index_document, redirect_all_requests_to, routing_rules } =
-        shown(website);
+        to_s3(website);
     Ok(GetBucketWebsiteOutput { error_document, index_document, redirect_all_requests_to, routing_rules })
 }
 
 pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketWebsiteInput) -> Result<(), GatewayError> {
-    let website = understood(input.website_configuration)?;
+    let website = from_s3(input.website_configuration)?;
     if website.weight() > CONFIG_BYTES_MAX - 64 {
         return Err(s3_error!(InvalidRequest, "The website configuration exceeds 64 KiB.").into());
     }
@@ -44,7 +44,7 @@ pub async fn delete(mut authorized: AuthorizedWrite) -> Result<(), GatewayError>
     authorized.remove_config(ConfigKind::Website).await
 }
 
-fn understood(sent: WebsiteConfiguration) -> S3Result<Website> {
+fn from_s3(sent: WebsiteConfiguration) -> S3Result<Website> {
     let WebsiteConfiguration { error_document, index_document, redirect_all_requests_to, routing_rules } = sent;
     let rules = routing_rules.unwrap_or_default();
     if let Some(RedirectAllRequestsTo { host_name, protocol }) = redirect_all_requests_to {
@@ -54,8 +54,9 @@ fn understood(sent: WebsiteConfiguration) -> S3Result<Website> {
                 "RedirectAllRequestsTo cannot be provided in conjunction with other Routing Rules."
             ));
         }
-        let all_to = Some(Elsewhere { host: host(host_name)?, protocol: protocol.map(protocol_named).transpose()? });
-        return Ok(Website { all_to, ..Website::default() });
+        let all_to =
+            Some(RedirectTarget { host: host(host_name)?, protocol: protocol.map(parse_protocol).transpose()? });
+        return Ok(Website { redirect_all: all_to, ..Website::default() });
     }
     let Some(IndexDocument { suffix }) = index_document else {
         return Err(s3_error!(
@@ -79,7 +80,7 @@ fn understood(sent: WebsiteConfiguration) -> S3Result<Website> {
         ));
     }
     let rules = rules.into_iter().map(rule).collect::<S3Result<_>>()?;
-    Ok(Website { index: Some(suffix), error, all_to: None, rules })
+    Ok(Website { index: Some(suffix), error, redirect_all: None, rules })
 }
 
 /// Validates a host name, which will later be sent in a `Location` header.
@@ -90,7 +91,7 @@ fn host(name: String) -> S3Result<String> {
     }
 }
 
-fn protocol_named(protocol: Protocol) -> S3Result<String> {
+fn parse_protocol(protocol: Protocol) -> S3Result<String> {
     match protocol.as_str() {
         named @ (Protocol::HTTP | Protocol::HTTPS) => Ok(named.to_owned()),
         _ => Err(s3_error!(
@@ -110,12 +111,12 @@ fn status(sent: &str, codes: core::ops::RangeInclusive<u16>, what: &str, valid: 
 
 fn rule(sent: S3Rule) -> S3Result<RoutingRule> {
     let Redirect { host_name, http_redirect_code, protocol, replace_key_prefix_with, replace_key_with } = sent.redirect;
-    let says_nothing = host_name.is_none()
+    let is_empty = host_name.is_none()
         && http_redirect_code.is_none()
         && protocol.is_none()
         && replace_key_prefix_with.is_none()
         && replace_key_with.is_none();
-    if says_nothing {
+    if is_empty {
         return Err(s3_error!(MalformedXML));
     }
     if replace_key_prefix_with.is_some() && replace_key_with.is_some() {
@@ -141,18 +142,18 @@ fn rule(sent: S3Rule) -> S3Result<RoutingRule> {
     let code = http_redirect_code.map(|code| status(&code, 301..=399, "redirect", "3XX except 300"));
     Ok(RoutingRule {
         prefix,
-        failed,
+        error_status: failed,
         host: host_name.map(host).transpose()?,
-        protocol: protocol.map(protocol_named).transpose()?,
+        protocol: protocol.map(parse_protocol).transpose()?,
         status: code.transpose()?,
-        prefix_with: replace_key_prefix_with,
-        key_with: replace_key_with,
+        replace_prefix_with: replace_key_prefix_with,
+        replace_key_with,
     })
 }
 
-fn shown(website: Website) -> WebsiteConfiguration {
-    let Website { index, error, all_to, rules } = website;
-    let rules: Vec<_> = rules.into_iter().map(rule_shown).collect();
+fn to_s3(website: Website) -> WebsiteConfiguration {
+    let Website { index, error, redirect_all: all_to, rules } = website;
+    let rules: Vec<_> = rules.into_iter().map(rule_to_s3).collect();
     WebsiteConfiguration {
         error_document: error.map(|key| ErrorDocument { key }),
         index_document: index.map(|suffix| IndexDocument { suffix }),
@@ -162,8 +163,16 @@ fn shown(website: Website) -> WebsiteConfiguration {
     }
 }
 
-fn rule_shown(rule: RoutingRule) -> S3Rule {
-    let RoutingRule { prefix, failed, host, protocol, status, prefix_with, key_with } = rule;
+fn rule_to_s3(rule: RoutingRule) -> S3Rule {
+    let RoutingRule {
+        prefix,
+        error_status: failed,
+        host,
+        protocol,
+        status,
+        replace_prefix_with: prefix_with,
+        replace_key_with: key_with,
+    } = rule;
     let conditioned = prefix.is_some() || failed.is_some();
     let condition =
         Condition { http_error_code_returned_equals: failed.map(|code| code.to_string()), key_prefix_equals: prefix };
@@ -226,14 +235,14 @@ mod tests {
             replace_key_prefix_with: Some("b/".into()),
             ..to("example.org")
         };
-        for sound in [
+        for valid in [
             sent(),
             WebsiteConfiguration { error_document: None, ..sent() },
             elsewhere("example.org:8080", Some("https")),
             routed(None, to("example.org")),
             routed(failed("404"), full),
         ] {
-            assert_eq!(shown(understood(sound.clone()).unwrap()), sound);
+            assert_eq!(to_s3(from_s3(valid.clone()).unwrap()), valid);
         }
     }
 
@@ -253,7 +262,7 @@ mod tests {
         let coded = |code: &str| Redirect { http_redirect_code: Some(code.into()), ..Redirect::default() };
         let failed = Condition { http_error_code_returned_equals: Some("200".into()), ..Condition::default() };
         let many = vec![S3Rule { condition: None, redirect: to("x") }; 51];
-        for (refused, code) in [
+        for (rejected, code) in [
             (both, "InvalidArgument"),
             (WebsiteConfiguration { index_document: None, ..sent() }, "InvalidArgument"),
             (index(""), "InvalidArgument"),
@@ -268,7 +277,7 @@ mod tests {
             (routed(None, coded("200")), "InvalidRequest"),
             (WebsiteConfiguration { routing_rules: Some(many), ..sent() }, "InvalidRequest"),
         ] {
-            assert_eq!(understood(refused.clone()).unwrap_err().code().as_str(), code, "{refused:?}");
+            assert_eq!(from_s3(rejected.clone()).unwrap_err().code().as_str(), code, "{rejected:?}");
         }
     }
 }

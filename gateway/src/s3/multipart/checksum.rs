@@ -44,29 +44,32 @@ pub fn requested(algorithm: Option<&str>, kind: Option<&str>) -> S3Result<Option
 }
 
 /// The algorithm for a part, given that of the upload and the one in the part's request.
-pub fn for_part(asked: Option<UploadChecksum>, named: Option<ChecksumKind>) -> S3Result<Option<ChecksumKind>> {
-    match (asked, named) {
-        (Some(asked), Some(named)) if asked.kind != named => Err(s3_error!(
+pub fn for_part(
+    upload_checksum: Option<UploadChecksum>,
+    named: Option<ChecksumKind>,
+) -> S3Result<Option<ChecksumKind>> {
+    match (upload_checksum, named) {
+        (Some(upload_checksum), Some(named)) if upload_checksum.kind != named => Err(s3_error!(
             InvalidRequest,
             "Checksum Type mismatch occurred, expected checksum Type: {}, actual checksum Type: {}",
-            name(asked.kind).to_ascii_lowercase(),
+            name(upload_checksum.kind).to_ascii_lowercase(),
             name(named).to_ascii_lowercase()
         )),
-        (asked, named) => Ok(asked.map(|asked| asked.kind).or(named)),
+        (upload_checksum, named) => Ok(upload_checksum.map(|upload_checksum| upload_checksum.kind).or(named)),
     }
 }
 
 /// Computes the object's checksum from the checksums and lengths of its parts.
-pub fn for_object(asked: Option<UploadChecksum>, parts: &[(Option<Checksum>, u64)]) -> Option<Checksum> {
-    let kind = match asked {
-        Some(asked) => asked.kind,
+pub fn for_object(upload_checksum: Option<UploadChecksum>, parts: &[(Option<Checksum>, u64)]) -> Option<Checksum> {
+    let kind = match upload_checksum {
+        Some(upload_checksum) => upload_checksum.kind,
         None => parts.first()?.0.as_ref()?.kind,
     };
     let digest = |part: &(Option<Checksum>, u64)| {
         part.0.as_ref().filter(|checksum| checksum.kind == kind).map(|checksum| checksum.digest.clone())
     };
     let digests: Vec<_> = parts.iter().map(digest).collect::<Option<_>>()?;
-    if asked.is_none_or(|asked| asked.full_object) {
+    if upload_checksum.is_none_or(|upload_checksum| upload_checksum.full_object) {
         let parts: Vec<_> = digests.iter().zip(parts).map(|(digest, (_, bytes))| (&digest[..], *bytes)).collect();
         return combine::full_object(kind, &parts).map(|digest| Checksum { kind, digest, parts: None });
     }
@@ -91,9 +94,13 @@ fn name(kind: ChecksumKind) -> String {
 }
 
 /// The algorithm and type of an upload's checksum, for responses.
-pub fn to_s3(asked: Option<UploadChecksum>) -> (Option<ChecksumAlgorithm>, Option<ChecksumType>) {
-    let algorithm = asked.map(|asked| ChecksumAlgorithm::from(name(asked.kind)));
-    (algorithm, asked.map(|asked| ChecksumType::from_static(names::checksum_type(!asked.full_object))))
+pub fn to_s3(upload_checksum: Option<UploadChecksum>) -> (Option<ChecksumAlgorithm>, Option<ChecksumType>) {
+    let algorithm = upload_checksum.map(|upload_checksum| ChecksumAlgorithm::from(name(upload_checksum.kind)));
+    (
+        algorithm,
+        upload_checksum
+            .map(|upload_checksum| ChecksumType::from_static(names::checksum_type(!upload_checksum.full_object))),
+    )
 }
 
 macro_rules! claimed_checksums {

@@ -16,16 +16,16 @@ use std::sync::Arc;
 use cairn_core::VersionId;
 use cairn_core::units::{MANIFEST_PAGE_PARTS_MAX, MIB, OBJECT_BYTES_MAX, PARTS_MAX};
 use cairn_md5::Md5;
-use cairn_metadata::authorship::carried;
+use cairn_metadata::principal::propagate;
 use cairn_metadata::{View, query};
 use cairn_objects::encryption::digests::DigestView;
 use cairn_objects::encryption::{CustomerKey, EncryptionStatus};
-use cairn_objects::{ObjectError, PendingManifest, UploadRef, last_or_first_refusal};
-use cairn_state_machine::operation::{ChosenPart, Conditions, Guard, Operation, VersionChoice};
+use cairn_objects::{ObjectError, PendingManifest, UploadRef, last_or_first_rejection};
+use cairn_state_machine::operation::{CompletedPart, Conditions, Guard, Operation, VersionChoice};
 use cairn_state_machine::rows::encryption::Encryption;
 use cairn_state_machine::rows::object::{Attributes, Checksum, ChecksumKind, Etag, ObjectRow};
 use cairn_state_machine::rows::upload::UploadRow;
-use cairn_state_machine::{Outcome, Refusal};
+use cairn_state_machine::{Outcome, Rejection};
 use http::{HeaderMap, header};
 use s3s::dto::{
     ChecksumType, CompleteMultipartUploadInput, CompleteMultipartUploadOutput, CompletedMultipartUpload, CompletedPart,
@@ -39,7 +39,7 @@ use crate::http::peer::scheme;
 use crate::http::url_encoding;
 use crate::protocol::error::{GatewayError, unexpected};
 use crate::protocol::names;
-use crate::s3::multipart::{checksum, named, no_such_upload};
+use crate::s3::multipart::{checksum, no_such_upload, upload_ref};
 use crate::s3::object::preconditions;
 use crate::s3::sse::request::{CUSTOMER_KEY_HEADERS, customer_key, validate_repeated};
 use crate::s3::sse::response::customer_key_headers;
@@ -48,7 +48,7 @@ use crate::s3::sse::response::customer_key_headers;
 const PART_BYTES_MIN: u64 = 5 * MIB;
 
 /// Manifest pages per log entry. Other requests wait while an entry is applied.
-const PAGES_AT_ONCE: usize = 4;
+const PAGES_PER_ENTRY: usize = 4;
 
 /// How many part rows are read at a time.
 const PARTS_PAGE: usize = 1000;
@@ -58,23 +58,23 @@ const ATTEMPTS_MAX: usize = 8;
 
 /// A part as listed in the request.
 #[derive(Debug)]
-struct Asked {
+struct RequestedPart {
     number: u16,
     /// `None` if the ETag is not an MD5, in which case it matches no part.
     md5: Option<[u8; 16]>,
     checksum: Option<(ChecksumKind, String)>,
 }
 
-impl Asked {
-    fn understood(part: &CompletedPart) -> S3Result<Self> {
+impl RequestedPart {
+    fn from_s3(part: &CompletedPart) -> S3Result<Self> {
         let (Some(number), Some(tag)) = (part.part_number, &part.e_tag) else { return Err(s3_error!(MalformedXML)) };
         let tag = preconditions::parse(tag.value()).filter(|tag| tag.parts.is_none());
         let checksum = checksum::claimed_for_part(part)?.map(|(kind, text)| (kind, text.to_owned()));
-        Ok(Self { number: number_of(number)?, md5: tag.map(|tag| tag.md5), checksum })
+        Ok(Self { number: parse_part_number(number)?, md5: tag.map(|tag| tag.md5), checksum })
     }
 }
 
-fn number_of(sent: PartNumber) -> S3Result<u16> {
+fn parse_part_number(sent: PartNumber) -> S3Result<u16> {
     let number = u16::try_from(sent).ok().filter(|number| (1..=PARTS_MAX).contains(number));
     number.ok_or_else(|| {
         s3_error!(InvalidArgument, "Part number must be an integer between 1 and {PARTS_MAX}, inclusive")
@@ -82,7 +82,7 @@ fn number_of(sent: PartNumber) -> S3Result<u16> {
 }
 
 /// Parses the list of parts and checks its order.
-fn asked(sent: Option<CompletedMultipartUpload>) -> S3Result<Vec<Asked>> {
+fn parse_parts(sent: Option<CompletedMultipartUpload>) -> S3Result<Vec<RequestedPart>> {
     let parts = sent.ok_or_else(|| s3_error!(MalformedXML))?.parts.unwrap_or_default();
     if parts.is_empty() {
         return Err(s3_error!(InvalidRequest, "You must specify at least one part"));
@@ -90,17 +90,17 @@ fn asked(sent: Option<CompletedMultipartUpload>) -> S3Result<Vec<Asked>> {
     if parts.len() > usize::from(PARTS_MAX) {
         return Err(s3_error!(MalformedXML));
     }
-    let mut understood: Vec<Asked> = Vec::with_capacity(parts.len());
+    let mut parsed: Vec<RequestedPart> = Vec::with_capacity(parts.len());
     for part in &parts {
-        let part = Asked::understood(part)?;
-        match understood.last_mut() {
+        let part = RequestedPart::from_s3(part)?;
+        match parsed.last_mut() {
             Some(before) if before.number > part.number => return Err(s3_error!(InvalidPartOrder)),
             // If a part number is listed twice, the later entry wins.
             Some(before) if before.number == part.number => *before = part,
-            _ => understood.push(part),
+            _ => parsed.push(part),
         }
     }
-    Ok(understood)
+    Ok(parsed)
 }
 
 fn invalid_part() -> S3Error {
@@ -111,8 +111,8 @@ fn invalid_part() -> S3Error {
 #[derive(Debug)]
 struct Completion {
     bucket: String,
-    named: String,
-    parts: Vec<Asked>,
+    key: String,
+    parts: Vec<RequestedPart>,
     conditions: Conditions,
     size: Option<u64>,
     checksum: Option<(ChecksumKind, String)>,
@@ -123,8 +123,8 @@ struct Completion {
 }
 
 /// The validated parts, and the ETag and checksum of the object.
-struct Judged {
-    chosen: Vec<ChosenPart>,
+struct ValidatedParts {
+    chosen: Vec<CompletedPart>,
     etag: Etag,
     checksum: Option<Checksum>,
 }
@@ -136,17 +136,17 @@ pub async fn complete(
 ) -> Result<S3Response<CompleteMultipartUploadOutput>, GatewayError> {
     let S3Request { input, headers, extensions, .. } = request;
     let location = location(scheme(&extensions), &headers, &input.bucket, &input.key);
-    let completion = Completion::understood(input, location, headers)?;
+    let completion = Completion::from_s3(input, location, headers)?;
     let key_headers = completion.customer.as_ref().map(customer_key_headers).unwrap_or_default();
     let context = Arc::clone(context);
     // Run in a separate task, so that a client disconnect cannot cancel it halfway.
-    let completed = tokio::spawn(carried(async move { completion.carry_out(&context, authorized).await }));
+    let completed = tokio::spawn(propagate(async move { completion.execute(&context, authorized).await }));
     let output = completed.await.map_err(|error| ObjectError::Unknown(error.to_string()))??;
     Ok(S3Response::with_headers(output, key_headers))
 }
 
 impl Completion {
-    fn understood(input: CompleteMultipartUploadInput, location: String, headers: HeaderMap) -> S3Result<Self> {
+    fn from_s3(input: CompleteMultipartUploadInput, location: String, headers: HeaderMap) -> S3Result<Self> {
         let checksum = checksum::claimed_for_object(&input)?.map(|(kind, text)| (kind, text.to_owned()));
         let size = input.mpu_object_size.map(|size| {
             u64::try_from(size).map_err(|_| {
@@ -154,7 +154,7 @@ impl Completion {
             })
         });
         Ok(Self {
-            parts: asked(input.multipart_upload)?,
+            parts: parse_parts(input.multipart_upload)?,
             conditions: preconditions::for_put(input.if_match.as_ref(), input.if_none_match.as_ref())?,
             size: size.transpose()?,
             checksum,
@@ -163,11 +163,11 @@ impl Completion {
             customer: customer_key(&headers, &CUSTOMER_KEY_HEADERS)?,
             headers,
             bucket: input.bucket,
-            named: input.key,
+            key: input.key,
         })
     }
 
-    async fn carry_out(
+    async fn execute(
         &self,
         context: &Context,
         mut authorized: AuthorizedWrite,
@@ -175,8 +175,8 @@ impl Completion {
         for _ in 0..ATTEMPTS_MAX {
             match self.attempt(context, &mut authorized).await {
                 // A concurrent request changed the upload or a part. Read the rows again.
-                Err(GatewayError::Object(ObjectError::Refused(
-                    Refusal::PartChanged { .. } | Refusal::NoSuchUpload | Refusal::AuthorizationChanged,
+                Err(GatewayError::Object(ObjectError::UnexpectedRejection(
+                    Rejection::PartChanged { .. } | Rejection::NoSuchUpload | Rejection::AuthorizationChanged,
                 ))) => {}
                 completed => return completed,
             }
@@ -190,47 +190,48 @@ impl Completion {
         authorized: &mut AuthorizedWrite,
     ) -> Result<CompleteMultipartUploadOutput, GatewayError> {
         let decision = authorized.decide().await?;
-        let (view, bucket, named, guard) = (decision.view(), decision.bucket(), named(&decision)?, decision.guard()?);
+        let (view, bucket, named, guard) =
+            (decision.view(), decision.bucket(), upload_ref(&decision)?, decision.guard()?);
         let Some(row) = query::upload(view, bucket, &named.key, named.upload)? else {
-            return self.completed_before(context, view, &named);
+            return self.replay_completed(context, view, &named);
         };
-        let digests = self.judge_encryption(context, &row)?;
-        let mut judged = self.judge(view, &named, &row, &digests)?;
+        let digests = self.validate_encryption(context, &row)?;
+        let mut validated = self.validate_parts(view, &named, &row, &digests)?;
         drop(decision);
-        let (etag, checksum) = (judged.etag, judged.checksum.take());
-        (judged.etag, judged.checksum) = digests.stored(etag, checksum.clone());
+        let (etag, checksum) = (validated.etag, validated.checksum.take());
+        (validated.etag, validated.checksum) = digests.stored(etag, checksum.clone());
         let target = (bucket, &named.key, VersionChoice::Newest);
         let conditions =
             context.objects.stored_conditions(self.conditions.clone(), target, row.encryption.is_some()).await?;
         let key = named.key.clone();
-        match self.commit(context, guard, named, judged, &conditions).await? {
+        match self.commit(context, guard, named, validated, &conditions).await? {
             Outcome::Put { version, null, .. } => Ok(CompleteMultipartUploadOutput {
                 expiration: context.new_object_expiration(bucket, &key, version).await,
                 ..self.output((version, null), &etag, checksum.as_ref(), row.encryption.as_ref())
             }),
-            Outcome::Refused(refusal @ (Refusal::PartChanged { .. } | Refusal::NoSuchUpload)) => {
-                Err(GatewayError::Object(ObjectError::Refused(refusal)))
+            Outcome::Rejected(rejection @ (Rejection::PartChanged { .. } | Rejection::NoSuchUpload)) => {
+                Err(GatewayError::Object(ObjectError::UnexpectedRejection(rejection)))
             }
-            Outcome::Refused(Refusal::PreconditionFailed) => {
+            Outcome::Rejected(Rejection::PreconditionFailed) => {
                 let target = (bucket, &key, VersionChoice::Newest);
                 Err(context.objects.precondition_error(&self.conditions, target).await.into())
             }
-            Outcome::Refused(refusal) => Err(refusal.into()),
+            Outcome::Rejected(rejection) => Err(rejection.into()),
             other => Err(unexpected("CompleteUpload", &other)),
         }
     }
 
     /// Handles a missing upload. If the current version came from it, returns the original response again.
-    fn completed_before(
+    fn replay_completed(
         &self,
         context: &Context,
         view: &View,
-        named: &UploadRef,
+        upload_ref: &UploadRef,
     ) -> Result<CompleteMultipartUploadOutput, GatewayError> {
-        let newest = query::newest(view, named.bucket, &named.key)?;
+        let newest = query::newest(view, upload_ref.bucket, &upload_ref.key)?;
         let completed = newest.as_ref().and_then(|row| Some((row, row.object()?.0)));
         match completed {
-            Some((ObjectRow { version, null, .. }, attributes)) if attributes.upload == Some(named.upload) => {
+            Some((ObjectRow { version, null, .. }, attributes)) if attributes.upload == Some(upload_ref.upload) => {
                 let Attributes { etag, checksum, encryption, .. } = attributes;
                 let digests = context.objects.keys().digest_view(encryption.as_ref(), self.customer.as_ref());
                 let (etag, checksum) = (digests.etag(*etag), digests.checksum(checksum.clone()));
@@ -242,75 +243,77 @@ impl Completion {
 
     /// As on AWS, an SSE-C key is required only if a checksum was requested at creation or is sent now. A key that is
     /// sent must match that of the parts. Without the key, part checksums cannot be combined, and the object has none.
-    fn judge_encryption(&self, context: &Context, upload: &UploadRow) -> Result<DigestView, GatewayError> {
-        let kept = upload.encryption.as_ref();
-        validate_repeated(&self.headers, kept)?;
+    fn validate_encryption(&self, context: &Context, upload: &UploadRow) -> Result<DigestView, GatewayError> {
+        let stored = upload.encryption.as_ref();
+        validate_repeated(&self.headers, stored)?;
         let needs_checksum = upload.checksum.is_some() || self.checksum.is_some() || self.checksum_type.is_some();
-        if kept.is_some_and(|kept| kept.master.is_none()) && self.customer.is_none() && !needs_checksum {
+        if stored.is_some_and(|stored| stored.master.is_none()) && self.customer.is_none() && !needs_checksum {
             return Ok(DigestView::KeyUnavailable);
         }
-        Ok(DigestView::new(kept, context.objects.keys().unwrap_key(kept, self.customer.as_ref())?.as_ref()))
+        Ok(DigestView::new(stored, context.objects.keys().unwrap_key(stored, self.customer.as_ref())?.as_ref()))
     }
 
     /// Validates the listed parts against the stored ones.
-    fn judge(
+    fn validate_parts(
         &self,
         view: &View,
-        named: &UploadRef,
+        upload_ref: &UploadRef,
         upload: &UploadRow,
         digests: &DigestView,
-    ) -> Result<Judged, GatewayError> {
+    ) -> Result<ValidatedParts, GatewayError> {
         let mut chosen = Vec::with_capacity(self.parts.len());
         let mut checksums = Vec::with_capacity(self.parts.len());
         let mut md5 = Md5::default();
-        let mut wanted = self.parts.iter().peekable();
-        let mut behind = self.parts.first().map_or(0, |part| part.number - 1);
-        while let Some(first) = wanted.peek() {
-            let (rows, more) = query::upload_parts(view, named.upload, behind.max(first.number - 1), PARTS_PAGE)?;
+        let mut remaining = self.parts.iter().peekable();
+        let mut after = self.parts.first().map_or(0, |part| part.number - 1);
+        while let Some(first) = remaining.peek() {
+            let (rows, more) = query::upload_parts(view, upload_ref.upload, after.max(first.number - 1), PARTS_PAGE)?;
             for (number, row) in rows {
-                behind = number;
-                let Some(asked) = wanted.next_if(|asked| asked.number <= number) else { continue };
+                after = number;
+                let Some(requested) = remaining.next_if(|requested| requested.number <= number) else { continue };
                 let part_md5 = digests.etag(Etag { md5: row.md5, parts: None }).md5;
                 let part_checksum = digests.checksum(row.checksum);
                 // Without the key only the ETag can be compared. It identifies a part whose checksum was verified on upload.
-                let asked_checksum = asked.checksum.as_ref().filter(|_| !matches!(digests, DigestView::KeyUnavailable));
-                let same = asked.number == number
-                    && asked.md5 == Some(part_md5)
-                    && asked_checksum.is_none_or(|(kind, said)| checksum::matches(part_checksum.as_ref(), *kind, said));
+                let requested_checksum =
+                    requested.checksum.as_ref().filter(|_| !matches!(digests, DigestView::KeyUnavailable));
+                let same = requested.number == number
+                    && requested.md5 == Some(part_md5)
+                    && requested_checksum
+                        .is_none_or(|(kind, claimed)| checksum::matches(part_checksum.as_ref(), *kind, claimed));
                 if !same {
                     return Err(invalid_part().into());
                 }
-                if row.size < PART_BYTES_MIN && wanted.peek().is_some() {
+                if row.size < PART_BYTES_MIN && remaining.peek().is_some() {
                     return Err(s3_error!(EntityTooSmall).into());
                 }
                 md5.update(&part_md5);
-                chosen.push(ChosenPart { number, version: row.version });
+                chosen.push(CompletedPart { number, version: row.version });
                 checksums.push((part_checksum, row.size));
             }
-            if !more && wanted.peek().is_some() {
+            if !more && remaining.peek().is_some() {
                 return Err(invalid_part().into());
             }
         }
         let size: u64 = checksums.iter().map(|(_, size)| size).sum();
         let parts = u16::try_from(chosen.len()).expect("an upload has at most 10,000 parts");
         let checksum = checksum::for_object(upload.checksum, &checksums);
-        self.judge_whole(size, checksum.as_ref())?;
-        Ok(Judged { chosen, etag: Etag { md5: md5.finish(), parts: Some(parts) }, checksum })
+        self.validate_object(size, checksum.as_ref())?;
+        Ok(ValidatedParts { chosen, etag: Etag { md5: md5.finish(), parts: Some(parts) }, checksum })
     }
 
     /// Validates the size and checksum that the client claims for the object.
-    fn judge_whole(&self, size: u64, checksum: Option<&Checksum>) -> S3Result<()> {
+    fn validate_object(&self, size: u64, checksum: Option<&Checksum>) -> S3Result<()> {
         if size > OBJECT_BYTES_MAX {
             return Err(s3_error!(EntityTooLarge));
         }
-        if let Some(said) = self.size.filter(|said| *said != size) {
+        if let Some(claimed) = self.size.filter(|claimed| *claimed != size) {
             return Err(s3_error!(
                 InvalidRequest,
-                "The provided 'x-amz-mp-object-size' header value {said} does not match what was computed: {size}"
+                "The provided 'x-amz-mp-object-size' header value {claimed} does not match what was computed: {size}"
             ));
         }
         let kind = checksum.map(|checksum| names::checksum_type(checksum.parts.is_some()));
-        if self.checksum_type.as_ref().is_some_and(|said| Some(said.as_str()) != kind) {
+        if self.checksum_type.as_ref().is_some_and(|claimed| Some(claimed.as_str()) != kind) {
             return Err(s3_error!(
                 InvalidRequest,
                 "The upload was created using the {} checksum mode. The complete request must use the same checksum mode.",
@@ -318,7 +321,7 @@ impl Completion {
             ));
         }
         match &self.checksum {
-            Some((kind, said)) if !checksum::matches(checksum, *kind, said) => {
+            Some((kind, claimed)) if !checksum::matches(checksum, *kind, claimed) => {
                 let name = cairn_objects::checksum::name_and_length(*kind).0;
                 Err(s3_error!(BadDigest, "The {name} you specified did not match the calculated checksum."))
             }
@@ -331,31 +334,31 @@ impl Completion {
         &self,
         context: &Context,
         guard: Guard,
-        named: UploadRef,
-        judged: Judged,
+        upload_ref: UploadRef,
+        validated: ValidatedParts,
         conditions: &Conditions,
     ) -> Result<Outcome, GatewayError> {
         let client = &context.client;
         let mut manifest = PendingManifest::begin(client);
-        let mut pages = judged.chosen.chunks(MANIFEST_PAGE_PARTS_MAX);
+        let mut pages = validated.chosen.chunks(MANIFEST_PAGE_PARTS_MAX);
         loop {
-            let next = pages.by_ref().take(PAGES_AT_ONCE);
-            let mut operations: Vec<_> = next.map(|parts| manifest.next_parts(&named, parts.to_vec())).collect();
+            let next = pages.by_ref().take(PAGES_PER_ENTRY);
+            let mut operations: Vec<_> = next.map(|parts| manifest.next_parts(&upload_ref, parts.to_vec())).collect();
             let last = pages.len() == 0;
             if last {
-                let UploadRef { bucket, key, upload } = named.clone();
+                let UploadRef { bucket, key, upload } = upload_ref.clone();
                 operations.push(guard.clone().protect(Operation::CompleteUpload {
                     bucket,
                     key,
                     upload,
                     manifest: manifest.id(),
-                    etag: judged.etag,
-                    checksum: judged.checksum.clone(),
+                    etag: validated.etag,
+                    checksum: validated.checksum.clone(),
                     conditions: conditions.clone(),
                     session: manifest.session(),
                 }));
             }
-            let outcome = last_or_first_refusal(client.propose(operations).await?);
+            let outcome = last_or_first_rejection(client.propose(operations).await?);
             match outcome {
                 Outcome::Put { .. } => {
                     manifest.keep();
@@ -374,15 +377,15 @@ impl Completion {
         checksum: Option<&Checksum>,
         encryption: Option<&Encryption>,
     ) -> CompleteMultipartUploadOutput {
-        let said = EncryptionStatus::new(encryption, None);
+        let status = EncryptionStatus::new(encryption, None);
         let mut output = CompleteMultipartUploadOutput {
             bucket: Some(self.bucket.clone()),
-            key: Some(names::xml_text(self.named.clone())),
+            key: Some(names::xml_text(self.key.clone())),
             location: Some(self.location.clone()),
             e_tag: Some(names::etag(etag)),
             version_id: (!null).then(|| version.to_string()),
-            server_side_encryption: said.method.map(ServerSideEncryption::from_static),
-            ssekms_key_id: said.key,
+            server_side_encryption: status.method.map(ServerSideEncryption::from_static),
+            ssekms_key_id: status.key,
             ..CompleteMultipartUploadOutput::default()
         };
         if let Some(checksum) = checksum {
@@ -419,8 +422,8 @@ mod tests {
     #[test]
     fn part_list_is_validated() {
         let tag = "25f9e794323b453885f5181f1b624d0b";
-        let asked = |parts| asked(Some(CompletedMultipartUpload { parts }));
-        assert_eq!(super::asked(None).unwrap_err().code().as_str(), "MalformedXML");
+        let asked = |parts| parse_parts(Some(CompletedMultipartUpload { parts }));
+        assert_eq!(super::parse_parts(None).unwrap_err().code().as_str(), "MalformedXML");
         let list = asked(Some(vec![part(1, tag), part(10_000, "not one of ours")])).unwrap();
         assert_eq!((list[0].number, list[0].md5.is_some()), (1, true));
         assert_eq!((list[1].number, list[1].md5.is_some()), (10_000, false));

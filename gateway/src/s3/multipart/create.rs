@@ -27,12 +27,12 @@ pub async fn create(
     let (bucket, key) = (decision.bucket(), decision.target().key()?);
     let algorithm = input.checksum_algorithm.as_ref().map(ChecksumAlgorithm::as_str);
     let checksum = checksum::requested(algorithm, input.checksum_type.as_ref().map(ChecksumType::as_str))?;
-    let mut described = ObjectHeaders::take(&mut input)?;
-    lock::require_future_date(described.lock.as_ref(), context.clock.wall())?;
-    let profile = storage_class::choose(decision.view(), bucket, &mut described)?;
-    let (_, encryption, said) = WrappedDataKey::parts(context.new_data_key(bucket, headers)?);
+    let mut object_headers = ObjectHeaders::take(&mut input)?;
+    lock::require_future_date(object_headers.lock.as_ref(), context.clock.wall())?;
+    let profile = storage_class::choose(decision.view(), bucket, &mut object_headers)?;
+    let (_, encryption, status) = WrappedDataKey::split(context.new_data_key(bucket, headers)?);
     let create = |decision: &Decision| {
-        let ObjectHeaders { headers: content_headers, metadata, tags, lock, class: _ } = described.clone();
+        let ObjectHeaders { headers: content_headers, metadata, tags, lock, class: _ } = object_headers.clone();
         Ok(Operation::CreateUpload {
             bucket,
             key: key.clone(),
@@ -64,6 +64,6 @@ pub async fn create(
         checksum_type,
         ..CreateMultipartUploadOutput::default()
     };
-    output.set_encryption(said);
+    output.set_encryption(status);
     Ok(output)
 }

@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::protocol::error::GatewayError;
 use crate::protocol::names;
 use crate::s3::bucket::listing;
-use crate::s3::multipart::{Found, checksum, find, initiator};
+use crate::s3::multipart::{FoundUpload, checksum, find, initiator};
 use crate::s3::object::storage_class;
 use crate::s3::sse;
 use crate::s3::sse::request::CUSTOMER_KEY_HEADERS;
@@ -39,17 +39,17 @@ pub fn list(
         )
         .into());
     }
-    let (view, Found { named, row }) = (decision.view(), find(decision)?);
+    let (view, FoundUpload { upload_ref: named, row }) = (decision.view(), find(decision)?);
     let customer = sse::request::customer_key(headers, &CUSTOMER_KEY_HEADERS)?;
     if customer.is_some() {
         context.objects.keys().check_access(row.encryption.as_ref(), customer.as_ref())?;
     }
     let digests = context.objects.keys().digest_view(row.encryption.as_ref(), customer.as_ref());
     // A marker beyond the largest part number yields an empty page.
-    let behind = u16::try_from(marker).unwrap_or(u16::MAX);
+    let after = u16::try_from(marker).unwrap_or(u16::MAX);
     let (parts, more) = match limit {
         0 => (Vec::new(), false),
-        _ => query::upload_parts(view, named.upload, behind, limit)?,
+        _ => query::upload_parts(view, named.upload, after, limit)?,
     };
     let next = parts.last().map_or(0, |(number, _)| i32::from(*number));
     let owner = context.owner_of(&decision.target().row);
@@ -65,7 +65,7 @@ pub fn list(
         next_part_number_marker: Some(next),
         max_parts: Some(max_parts),
         is_truncated: Some(more),
-        parts: Some(parts.into_iter().map(|part| shown(part, &digests)).collect()),
+        parts: Some(parts.into_iter().map(|part| to_s3(part, &digests)).collect()),
         initiator: Some(initiator(&row, &owner)),
         owner: Some(listing::owner_for(row.acl.as_ref(), &owner)),
         storage_class: Some(storage_class::display_name(view, row.profile, &row.headers)?.into()),
@@ -75,7 +75,7 @@ pub fn list(
     })
 }
 
-fn shown((number, row): (u16, PartRow), digests: &DigestView) -> Part {
+fn to_s3((number, row): (u16, PartRow), digests: &DigestView) -> Part {
     let mut part = Part {
         part_number: Some(i32::from(number)),
         e_tag: Some(names::etag(&digests.etag(Etag { md5: row.md5, parts: None }))),

@@ -29,7 +29,7 @@ pub fn list(
         start(non_empty_parameter(input.key_marker.as_deref()), input.upload_id_marker.as_deref(), prefix, delimiter)?;
     let page = query::list_uploads(view, &UploadsRequest { bucket, prefix, delimiter, start_after, limit })?;
     let url = url || !page.entries.iter().all(|entry| names::fits_xml(text_of(entry)));
-    let mut output = shown(&context.owner_of(&decision.target().row), view, page, url)?;
+    let mut output = to_s3(&context.owner_of(&decision.target().row), view, page, url)?;
     output.prefix = Some(encoded(prefix, url));
     output.delimiter = delimiter.map(|delimiter| encoded(delimiter, url));
     output.key_marker = Some(encoded(input.key_marker.as_deref().unwrap_or_default(), url));
@@ -65,7 +65,12 @@ fn text_of(entry: &UploadsEntry) -> &str {
     }
 }
 
-fn shown(of_bucket: &Owner, view: &View, page: UploadsPage, url: bool) -> Result<ListMultipartUploadsOutput, RowError> {
+fn to_s3(
+    bucket_owner: &Owner,
+    view: &View,
+    page: UploadsPage,
+    url: bool,
+) -> Result<ListMultipartUploadsOutput, RowError> {
     let (mut uploads, mut prefixes) = (Vec::new(), Vec::new());
     for entry in page.entries {
         match entry {
@@ -78,8 +83,8 @@ fn shown(of_bucket: &Owner, view: &View, page: UploadsPage, url: bool) -> Result
                     key: Some(encoded(key.as_str(), url)),
                     upload_id: Some(upload.to_string()),
                     initiated: Some(names::timestamp(row.initiated)),
-                    initiator: Some(initiator(&row, of_bucket)),
-                    owner: Some(listing::owner_for(row.acl.as_ref(), of_bucket)),
+                    initiator: Some(initiator(&row, bucket_owner)),
+                    owner: Some(listing::owner_for(row.acl.as_ref(), bucket_owner)),
                     storage_class: Some(storage_class::display_name(view, row.profile, &row.headers)?.into()),
                     checksum_algorithm,
                     checksum_type,

@@ -16,7 +16,7 @@ use crate::authz::authorized_write::AuthorizedWrite;
 use crate::context::Context;
 use crate::protocol::error::GatewayError;
 use crate::protocol::names;
-use crate::s3::multipart::{Found, checksum, find};
+use crate::s3::multipart::{FoundUpload, checksum, find};
 use crate::s3::object::{part, request_body};
 use crate::s3::sse;
 use crate::s3::sse::request::{CUSTOMER_KEY_HEADERS, validate_repeated};
@@ -32,9 +32,9 @@ pub async fn upload(
     let number = part::parse_number(input.part_number)?;
     let body = request_body::with_declared_length(body, input.content_length, &headers, trailing_headers, &extensions)?;
     let decision = authorized.decide().await?;
-    let (Found { named, row }, guard) = (find(&decision)?, decision.guard()?);
+    let (FoundUpload { upload_ref: named, row }, guard) = (find(&decision)?, decision.guard()?);
     drop(decision);
-    let (cipher, said) = open_data_key(context, &row, &headers)?;
+    let (cipher, status) = open_data_key(context, &row, &headers)?;
     let digests = DigestView::new(row.encryption.as_ref(), cipher.as_ref());
     let body = match checksum::for_part(row.checksum, body.expected_digests().requested_kind())? {
         Some(kind) => body.with_default_kind(kind),
@@ -43,7 +43,7 @@ pub async fn upload(
     let Stored { etag, checksum, .. } =
         store_as_part(context, (&mut authorized, guard), body, named, number, (row.profile, cipher)).await?;
     let mut output = UploadPartOutput { e_tag: Some(names::etag(&digests.etag(etag))), ..UploadPartOutput::default() };
-    output.set_encryption(said);
+    output.set_encryption(status);
     if let Some(checksum) = &digests.checksum(checksum) {
         names::set_part_checksum(checksum, &mut output);
     }
@@ -57,9 +57,9 @@ pub(super) fn open_data_key(
     upload: &UploadRow,
     headers: &HeaderMap,
 ) -> Result<(Option<DataKey>, EncryptionStatus), GatewayError> {
-    let (kept, sent) = (upload.encryption.as_ref(), sse::request::customer_key(headers, &CUSTOMER_KEY_HEADERS)?);
-    validate_repeated(headers, kept)?;
-    Ok((context.objects.keys().unwrap_key(kept, sent.as_ref())?, EncryptionStatus::new(kept, sent.as_ref())))
+    let (stored, sent) = (upload.encryption.as_ref(), sse::request::customer_key(headers, &CUSTOMER_KEY_HEADERS)?);
+    validate_repeated(headers, stored)?;
+    Ok((context.objects.keys().unwrap_key(stored, sent.as_ref())?, EncryptionStatus::new(stored, sent.as_ref())))
 }
 
 /// Stores a body as a part, with the upload's profile and data key.

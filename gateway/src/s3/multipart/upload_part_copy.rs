@@ -17,16 +17,16 @@ use std::sync::Arc;
 
 use cairn_core::units::{MANIFEST_PAGE_RANGES_MAX, PUT_BYTES_MAX, VERSION_RANGES_MAX};
 use cairn_core::{BucketId, ObjectKey, VersionId};
-use cairn_metadata::authorship::carried;
+use cairn_metadata::principal::propagate;
 use cairn_metadata::{Client, View, query};
 use cairn_objects::checksum::{BodyHasher, DEFAULT_KIND, Digests, ExpectedDigests};
 use cairn_objects::encryption::digests::DigestView;
 use cairn_objects::{
-    ObjectError, ObjectVersion, PendingManifest, ReadSource, Stored, UploadRef, last_or_first_refusal, rewrite,
+    ObjectError, ObjectVersion, PendingManifest, ReadSource, Stored, UploadRef, last_or_first_rejection, rewrite,
 };
 use cairn_state_machine::operation::{ByteRange, Guard, NewContent, Operation};
 use cairn_state_machine::rows::object::{Attributes, Checksum, ChecksumKind, Content, Etag};
-use cairn_state_machine::{Outcome, Refusal, RowError};
+use cairn_state_machine::{Outcome, Rejection, RowError};
 use futures::TryStreamExt;
 use s3s::dto::{CopyPartResult, UploadPartCopyInput, UploadPartCopyOutput};
 use s3s::{S3Request, S3Result, s3_error};
@@ -36,7 +36,7 @@ use crate::context::Context;
 use crate::protocol::error::{GatewayError, unexpected};
 use crate::protocol::names;
 use crate::s3::multipart::upload_part::{open_data_key, store_as_part};
-use crate::s3::multipart::{Found as Upload, find};
+use crate::s3::multipart::{FoundUpload as Upload, find};
 use crate::s3::object::copy::Source;
 use crate::s3::object::part;
 use crate::s3::sse::response::SetEncryption;
@@ -78,13 +78,15 @@ pub async fn copy(
     let S3Request { input, headers, .. } = request;
     let copy = Copy {
         source: Source::new(&input.copy_source, &headers)?,
-        range: input.copy_source_range.as_deref().map(range_of).transpose()?,
+        range: input.copy_source_range.as_deref().map(parse_range).transpose()?,
         number: part::parse_number(input.part_number)?,
     };
     for _ in 0..ATTEMPTS_MAX {
         match copy.attempt(context, &mut authorized).await {
-            Err(GatewayError::Object(ObjectError::Refused(Refusal::Changed | Refusal::AuthorizationChanged))) => {}
-            answered => return answered,
+            Err(GatewayError::Object(ObjectError::UnexpectedRejection(
+                Rejection::Conflict | Rejection::AuthorizationChanged,
+            ))) => {}
+            result => return result,
         }
     }
     // The source keeps being overwritten.
@@ -92,7 +94,7 @@ pub async fn copy(
 }
 
 /// Parses `x-amz-copy-source-range`. Unlike `Range`, it needs both ends, and a malformed value is an error.
-fn range_of(sent: &str) -> S3Result<Range<u64>> {
+fn parse_range(sent: &str) -> S3Result<Range<u64>> {
     let number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse::<u64>().ok());
     let ends = sent.strip_prefix("bytes=").and_then(|ends| ends.split_once('-'));
     let ends = ends.and_then(|(first, last)| Some((number(first)??, number(last)??)));
@@ -113,21 +115,22 @@ impl Copy {
         authorized: &mut AuthorizedWrite,
     ) -> Result<UploadPartCopyOutput, GatewayError> {
         let decision = authorized.decide().await?;
-        let Upload { named: to, row: upload } = find(&decision)?;
+        let Upload { upload_ref: to, row: upload } = find(&decision)?;
         let (found, guard) = (self.source.find(context, &decision)?, decision.guard()?);
         drop(decision);
-        let (cipher, said) = open_data_key(context, &upload, authorized.headers())?;
+        let (cipher, status) = open_data_key(context, &upload, authorized.headers())?;
         let digests = DigestView::new(upload.encryption.as_ref(), cipher.as_ref());
-        let of_source = self.source.cipher(context, &found)?;
+        let source_cipher = self.source.cipher(context, &found)?;
         let range = self.bytes(found.attributes.size)?;
         let copy_source_version_id = found.version_id.clone();
         let kind = upload.checksum.map_or(DEFAULT_KIND, |checksum| checksum.kind);
-        let plain = cipher.is_none() && of_source.is_none();
+        let plain = cipher.is_none() && source_cipher.is_none();
         let shares = plain && rewrite::matches_profile(&found.view, &found.content, range.clone(), upload.profile)?;
         let Stored { outcome, etag, checksum } = if shares {
             self.share(context, found, range, (to, guard), kind).await?
         } else {
-            let body = rewrite::source_body(&context.objects, found.into_source(of_source), range, Some(kind)).await?;
+            let body =
+                rewrite::source_body(&context.objects, found.into_source(source_cipher), range, Some(kind)).await?;
             let stored =
                 store_as_part(context, (authorized, guard), body, to, self.number, (upload.profile, cipher)).await;
             stored.map_err(rewrite::source_error)?
@@ -149,7 +152,7 @@ impl Copy {
             copy_source_version_id,
             ..UploadPartCopyOutput::default()
         };
-        output.set_encryption(said);
+        output.set_encryption(status);
         Ok(output)
     }
 
@@ -162,16 +165,16 @@ impl Copy {
         (to, guard): (UploadRef, Guard),
         kind: ChecksumKind,
     ) -> Result<Stored, GatewayError> {
-        let (md5, checksum) = match known(&found.attributes, &range, kind) {
+        let (md5, checksum) = match stored_digests(&found.attributes, &range, kind) {
             Some(known) => known,
-            None => read(context, &found, range.clone(), kind).await?,
+            None => compute_digests(context, &found, range.clone(), kind).await?,
         };
         let (etag, kept) = (Etag { md5, parts: None }, Some(checksum.clone()));
         let ObjectVersion { view, bucket, key, version, content, .. } = found;
         let part = Part { to, guard, number: self.number, view, bucket, key, version, content, range, md5, checksum };
         let context = Arc::clone(context);
         // Run in a separate task, so that a client disconnect cannot cancel it halfway.
-        let committed = tokio::spawn(carried(async move { part.commit(&context).await }));
+        let committed = tokio::spawn(propagate(async move { part.commit(&context).await }));
         let outcome = committed.await.map_err(|error| ObjectError::Unknown(error.to_string()))??;
         Ok(Stored { outcome, etag, checksum: kept })
     }
@@ -196,7 +199,7 @@ impl Copy {
 }
 
 /// Reuses the source's MD5 and checksum if the range is an entire single-part object.
-fn known(source: &Attributes, range: &Range<u64>, kind: ChecksumKind) -> Option<([u8; 16], Checksum)> {
+fn stored_digests(source: &Attributes, range: &Range<u64>, kind: ChecksumKind) -> Option<([u8; 16], Checksum)> {
     let checksum = source.checksum.as_ref()?;
     let whole = *range == (0..source.size) && source.etag.parts.is_none();
     let same = checksum.kind == kind && checksum.parts.is_none();
@@ -204,7 +207,7 @@ fn known(source: &Attributes, range: &Range<u64>, kind: ChecksumKind) -> Option<
 }
 
 /// Computes the MD5 and checksum by reading the unencrypted source.
-async fn read(
+async fn compute_digests(
     context: &Context,
     found: &ObjectVersion,
     range: Range<u64>,
@@ -255,8 +258,8 @@ impl Part {
             content,
             session,
         }));
-        match last_or_first_refusal(client.propose(operations).await?) {
-            Outcome::Refused(refusal) => Err(refusal.into()),
+        match last_or_first_rejection(client.propose(operations).await?) {
+            Outcome::Rejected(rejection) => Err(rejection.into()),
             outcome => {
                 manifest.into_iter().for_each(PendingManifest::keep);
                 Ok(outcome)
@@ -274,19 +277,19 @@ impl Part {
             if end == self.range.end {
                 return Ok(page);
             }
-            if let Outcome::Refused(refusal) = last_or_first_refusal(client.propose(vec![page]).await?) {
-                return Err(refusal.into());
+            if let Outcome::Rejected(rejection) = last_or_first_rejection(client.propose(vec![page]).await?) {
+                return Err(rejection.into());
             }
             from = end;
         }
     }
 
     /// Counts the extents of the range from offset `from`, up to `max`. Also returns where the last one ends.
-    fn extents(&self, from: u64, most: usize) -> Result<(usize, u64), RowError> {
-        let places = query::locate(&self.view, &self.content, from..self.range.end, most)?;
+    fn extents(&self, from: u64, max: usize) -> Result<(usize, u64), RowError> {
+        let places = query::locate(&self.view, &self.content, from..self.range.end, max)?;
         let end = places.last().map(|place| place.object_offset + u64::from(place.length));
         let end =
-            end.ok_or_else(|| RowError::Damaged { key: String::new(), what: "no extent covers the range".into() })?;
+            end.ok_or_else(|| RowError::Corrupt { key: String::new(), what: "no extent covers the range".into() })?;
         Ok((places.len(), end))
     }
 }
@@ -297,8 +300,8 @@ mod tests {
 
     #[test]
     fn copy_range_needs_both_ends() {
-        assert_eq!(range_of("bytes=0-0").unwrap(), 0..1);
-        assert_eq!(range_of("bytes=5-9").unwrap(), 5..10);
+        assert_eq!(parse_range("bytes=0-0").unwrap(), 0..1);
+        assert_eq!(parse_range("bytes=5-9").unwrap(), 5..10);
         for none in [
             "",
             "0-2",
@@ -315,7 +318,7 @@ mod tests {
             "bytes=0-18446744073709551615",
             "bytes=0-99999999999999999999",
         ] {
-            assert_eq!(range_of(none).unwrap_err().code().as_str(), "InvalidArgument", "{none}");
+            assert_eq!(parse_range(none).unwrap_err().code().as_str(), "InvalidArgument", "{none}");
         }
     }
 }

@@ -98,19 +98,19 @@ impl ObjectHeaders {
     pub fn take(input: &mut impl HasObjectHeaders) -> Result<Self, S3Error> {
         let RawObjectHeaders { mut headers, metadata, tagging, class, mode, until, hold } = input.take();
         headers.content_encoding = headers.content_encoding.and_then(|value| without_aws_chunked(&value));
-        judge_redirect(headers.website_redirect.as_deref())?;
+        validate_redirect(headers.website_redirect.as_deref())?;
         let tags = tagging.map(|text| tags::from_header(&text)).transpose()?.filter(|tags| !tags.is_empty());
         let (mode, hold) =
             (mode.as_ref().map(ObjectLockMode::as_str), hold.as_ref().map(ObjectLockLegalHoldStatus::as_str));
         let lock = lock::from_headers(mode, until, hold)?;
-        let described = Self { headers, metadata: sorted(metadata.unwrap_or_default()), tags, class, lock };
-        if bytes_of(&described.metadata) > METADATA_BYTES_MAX {
+        let object_headers = Self { headers, metadata: sorted(metadata.unwrap_or_default()), tags, class, lock };
+        if bytes_of(&object_headers.metadata) > METADATA_BYTES_MAX {
             return Err(s3_error!(MetadataTooLarge));
         }
-        if described.headers.weight() > CONTENT_HEADERS_BYTES_MAX {
+        if object_headers.headers.weight() > CONTENT_HEADERS_BYTES_MAX {
             return Err(s3_error!(InvalidRequest, "Your request header section exceeds the maximum allowed size."));
         }
-        Ok(described)
+        Ok(object_headers)
     }
 
     /// The approximate size that these attributes add to a log entry.
@@ -139,7 +139,7 @@ impl ObjectHeaders {
 }
 
 /// Validates `x-amz-website-redirect-location`.
-fn judge_redirect(location: Option<&str>) -> Result<(), S3Error> {
+fn validate_redirect(location: Option<&str>) -> Result<(), S3Error> {
     if location.is_none_or(|to| ["/", "http://", "https://"].iter().any(|begin| to.starts_with(begin))) {
         return Ok(());
     }
@@ -192,8 +192,8 @@ mod tests {
     fn metadata_is_bounded_and_sorted() {
         let metadata = Some(HashMap::from([("b".into(), "2".into()), ("a".into(), "1".into())]));
         let mut input = PutObjectInput { metadata, ..PutObjectInput::default() };
-        let described = ObjectHeaders::take(&mut input).unwrap();
-        assert_eq!(described.metadata, [("a".into(), "1".into()), ("b".to_owned(), "2".to_owned())]);
+        let object_headers = ObjectHeaders::take(&mut input).unwrap();
+        assert_eq!(object_headers.metadata, [("a".into(), "1".into()), ("b".to_owned(), "2".to_owned())]);
         for (value, code) in [(2047, None), (2048, Some("MetadataTooLarge"))] {
             input.metadata = Some(HashMap::from([("a".into(), "x".repeat(value))]));
             let error = ObjectHeaders::take(&mut input).err();

@@ -22,7 +22,7 @@ use cairn_objects::{Destination, NewEntry, ObjectError, ObjectVersion, Stored, c
 use cairn_state_machine::operation::{Conditions, EtagCondition, NewContent, VersionChoice};
 use cairn_state_machine::rows::encryption::Encryption;
 use cairn_state_machine::rows::object::{Attributes, ChecksumKind, ContentHeaders};
-use cairn_state_machine::{Outcome, Refusal};
+use cairn_state_machine::{Outcome, Rejection};
 
 use http::HeaderMap;
 use s3s::dto::{CopyObjectInput, CopyObjectOutput, CopyObjectResult, CopySource, MetadataDirective, TaggingDirective};
@@ -70,20 +70,20 @@ impl Source {
 
     /// Finds the source version and checks its conditions.
     pub fn find(&self, context: &Context, decision: &Decision) -> Result<ObjectVersion, GatewayError> {
-        let found = decision.source().map_err(|fault| match fault {
+        let found = decision.source().map_err(|error| match error {
             GatewayError::Object(ObjectError::DeleteMarker { named: Some(_), .. }) => s3_error!(
                 InvalidRequest,
                 "The source of a copy request may not specifically refer to a delete marker by version id."
             )
             .into(),
-            fault => fault,
+            error => error,
         })?;
         self.conditions
             .evaluate(&context.objects.keys().visible_etag(&found.attributes), found.modified, context.clock.wall())
-            .map_err(|fault| match fault {
+            .map_err(|error| match error {
                 // A failed condition on a copy is always 412, never 304.
                 GatewayError::NotModified { .. } => GatewayError::Object(ObjectError::PreconditionFailed),
-                fault => fault,
+                error => error,
             })?;
         Ok(found)
     }
@@ -92,7 +92,7 @@ impl Source {
 /// A parsed CopyObject request.
 struct Copy {
     source: Source,
-    described: ObjectHeaders,
+    object_headers: ObjectHeaders,
     replaces_metadata: bool,
     replaces_tags: bool,
     checksum: Option<ChecksumKind>,
@@ -101,7 +101,7 @@ struct Copy {
 }
 
 /// The source version and its data key.
-struct Opened {
+struct OpenedSource {
     found: ObjectVersion,
     cipher: Option<DataKey>,
 }
@@ -112,12 +112,12 @@ pub async fn copy(
     request: S3Request<CopyObjectInput>,
 ) -> Result<CopyObjectOutput, GatewayError> {
     let S3Request { input, headers, .. } = request;
-    let copy = Copy::understood(input, &headers)?;
-    lock::require_future_date(copy.described.lock.as_ref(), context.clock.wall())?;
+    let copy = Copy::from_s3(input, &headers)?;
+    lock::require_future_date(copy.object_headers.lock.as_ref(), context.clock.wall())?;
     for _ in 0..ATTEMPTS_MAX {
         match copy.attempt(context, &mut authorized).await {
-            Err(GatewayError::Object(ObjectError::Refused(Refusal::Changed))) => {}
-            answered => return answered,
+            Err(GatewayError::Object(ObjectError::UnexpectedRejection(Rejection::Conflict))) => {}
+            result => return result,
         }
     }
     // The source keeps being overwritten.
@@ -125,9 +125,9 @@ pub async fn copy(
 }
 
 impl Copy {
-    fn understood(mut input: CopyObjectInput, headers: &HeaderMap) -> S3Result<Self> {
+    fn from_s3(mut input: CopyObjectInput, headers: &HeaderMap) -> S3Result<Self> {
         let source = Source::new(&input.copy_source, headers)?;
-        let described = ObjectHeaders::take(&mut input)?;
+        let object_headers = ObjectHeaders::take(&mut input)?;
         let metadata = input.metadata_directive.as_ref().map(MetadataDirective::as_str);
         let tagging = input.tagging_directive.as_ref().map(TaggingDirective::as_str);
         let checksum = input.checksum_algorithm.as_ref().map(|name| {
@@ -137,7 +137,7 @@ impl Copy {
         });
         Ok(Self {
             source,
-            described,
+            object_headers,
             replaces_metadata: replaces(metadata, "metadata")?,
             replaces_tags: replaces(tagging, "tagging")?,
             checksum: checksum.transpose()?,
@@ -175,8 +175,8 @@ impl Copy {
         let copy_source_version_id = found.version_id.clone();
         let (guard, acl) = (decision.guard()?, decision.new_object_acl(authorized.headers())?);
         drop(decision);
-        let source = Opened { cipher: self.source.cipher(context, &found)?, found };
-        let (cipher, encryption, said) = WrappedDataKey::parts(self.key_of_copy(context, &source, bucket)?);
+        let source = OpenedSource { cipher: self.source.cipher(context, &found)?, found };
+        let (cipher, encryption, status) = WrappedDataKey::split(self.data_key(context, &source, bucket)?);
         let digests = DigestView::new(encryption.as_ref(), cipher.as_ref());
         let attributes = Attributes { encryption, ..self.attributes(&source.found, bucket)? };
         // A self-copy must not overwrite a concurrent PUT, so it is conditional on the source's ETag and retries if
@@ -190,24 +190,25 @@ impl Copy {
             }
         };
         let all = 0..attributes.size;
-        let alike = source.cipher.is_some() == cipher.is_some();
+        let same_encryption = source.cipher.is_some() == cipher.is_some();
         let (profile, weight) = (attributes.profile, weight_of(&attributes));
         let to = Destination { bucket, key: key.clone(), profile, part: None, cipher, weight, guard, acl };
-        let stored =
-            if alike && rewrite::matches_profile(&source.found.view, &source.found.content, all, attributes.profile)? {
-                self.share(context, authorized, source, to, attributes, conditions).await
-            } else {
-                self.write_anew(context, authorized, source, to, attributes, conditions).await
-            };
+        let stored = if same_encryption
+            && rewrite::matches_profile(&source.found.view, &source.found.content, all, attributes.profile)?
+        {
+            self.share(context, authorized, source, to, attributes, conditions).await
+        } else {
+            self.copy_by_rewrite(context, authorized, source, to, attributes, conditions).await
+        };
         if !guarded && matches!(stored, Err(GatewayError::Object(ObjectError::PreconditionFailed))) {
             let target = (bucket, &key, VersionChoice::Newest);
             return Err(context.objects.precondition_error(&self.conditions, target).await.into());
         }
-        let Stored { outcome, etag, checksum } = stored.map_err(|fault| match fault {
+        let Stored { outcome, etag, checksum } = stored.map_err(|error| match error {
             GatewayError::Object(ObjectError::PreconditionFailed | ObjectError::NoSuchKey) if guarded => {
-                GatewayError::Object(ObjectError::Refused(Refusal::Changed))
+                GatewayError::Object(ObjectError::UnexpectedRejection(Rejection::Conflict))
             }
-            fault => fault,
+            error => error,
         })?;
         let (version, null, modified) = match outcome {
             Outcome::Put { version, null, modified } => (version, null, modified),
@@ -228,29 +229,29 @@ impl Copy {
             version_id: (!null).then(|| version.to_string()),
             ..CopyObjectOutput::default()
         };
-        output.set_encryption(said);
+        output.set_encryption(status);
         Ok(output)
     }
 
     /// The data key of the copy: the source's key wrapped in the requested or default mode, or a new key if the source
     /// is unencrypted. If no mode is specified, a source under a master key passes its encryption on.
-    fn key_of_copy(
+    fn data_key(
         &self,
         context: &Context,
-        source: &Opened,
+        source: &OpenedSource,
         bucket: BucketId,
     ) -> Result<Option<WrappedDataKey>, GatewayError> {
-        let wish = match &self.encryption {
-            Some(wish) => Some(wish.clone()),
+        let mode = match &self.encryption {
+            Some(mode) => Some(mode.clone()),
             None => EncryptionMode::bucket_default(&source.found.view, bucket)?,
         };
-        Ok(match (wish, &source.cipher, &source.found.attributes.encryption) {
-            (Some(wish), Some(data), _) => Some(context.objects.keys().wrap(&wish, data.clone())?),
-            (Some(wish), None, _) => Some(context.objects.keys().generate(&wish)?),
-            (None, Some(data), Some(kept @ Encryption { master: Some(_), .. })) => Some(WrappedDataKey {
+        Ok(match (mode, &source.cipher, &source.found.attributes.encryption) {
+            (Some(mode), Some(data), _) => Some(context.objects.keys().wrap(&mode, data.clone())?),
+            (Some(mode), None, _) => Some(context.objects.keys().generate(&mode)?),
+            (None, Some(data), Some(stored @ Encryption { master: Some(_), .. })) => Some(WrappedDataKey {
                 data: data.clone(),
-                encryption: kept.clone(),
-                status: EncryptionStatus::new(Some(kept), None),
+                encryption: stored.clone(),
+                status: EncryptionStatus::new(Some(stored), None),
             }),
             (None, _, _) => None,
         })
@@ -261,7 +262,7 @@ impl Copy {
         &self,
         context: &Context,
         authorized: &mut AuthorizedWrite,
-        source: Opened,
+        source: OpenedSource,
         to: Destination,
         mut attributes: Attributes,
         conditions: Conditions,
@@ -269,13 +270,13 @@ impl Copy {
         let ObjectVersion { bucket: from, key, version, .. } = &source.found;
         let (from, key, version) = (*from, key.clone(), *version);
         let content = NewContent::Shared { bucket: from, key, version, range: None };
-        if let Some(wanted) = self.checksum
-            && attributes.checksum.as_ref().is_none_or(|kept| kept.kind != wanted || kept.parts.is_some())
+        if let Some(requested) = self.checksum
+            && attributes.checksum.as_ref().is_none_or(|stored| stored.kind != requested || stored.parts.is_some())
         {
             let digest_key = source.cipher.as_ref().map(DigestKey::derive);
             let size = source.found.attributes.size;
             let checksum =
-                context.objects.compute_checksum(source.found.into_source(source.cipher), 0..size, wanted).await?;
+                context.objects.compute_checksum(source.found.into_source(source.cipher), 0..size, requested).await?;
             attributes.checksum = Some(match digest_key {
                 Some(key) => key.encrypt_checksum(checksum),
                 None => checksum,
@@ -288,16 +289,16 @@ impl Copy {
     }
 
     /// Creates the copy by reading the source and writing it like a PUT.
-    async fn write_anew(
+    async fn copy_by_rewrite(
         &self,
         context: &Context,
         authorized: &mut AuthorizedWrite,
-        source: Opened,
+        source: OpenedSource,
         to: Destination,
         attributes: Attributes,
         conditions: Conditions,
     ) -> Result<Stored, GatewayError> {
-        let kind = self.checksum.or(attributes.checksum.as_ref().map(|kept| kept.kind));
+        let kind = self.checksum.or(attributes.checksum.as_ref().map(|stored| stored.kind));
         let body =
             rewrite::source_body(&context.objects, source.found.into_source(source.cipher), 0..attributes.size, kind)
                 .await?;
@@ -310,22 +311,23 @@ impl Copy {
 
     /// Whether a copy of an object onto itself would change anything.
     fn changes_something(&self) -> bool {
-        let redirects = self.described.headers.website_redirect.is_some();
-        let asks = self.described.class.is_some() || self.checksum.is_some() || self.encryption.is_some();
-        self.replaces_metadata || redirects || asks
+        let redirects = self.object_headers.headers.website_redirect.is_some();
+        let requests_change =
+            self.object_headers.class.is_some() || self.checksum.is_some() || self.encryption.is_some();
+        self.replaces_metadata || redirects || requests_change
     }
 
     /// The attributes of the copy: those of the source, unless the request replaces them.
     fn attributes(&self, found: &ObjectVersion, bucket: BucketId) -> Result<Attributes, GatewayError> {
         let source = found.attributes.clone();
-        let mut described = self.described.clone();
+        let mut object_headers = self.object_headers.clone();
         // As for a PUT, the default is the bucket's profile, so the copy is as durable as the rest of the bucket.
-        let profile = storage_class::choose(&found.view, bucket, &mut described)?;
+        let profile = storage_class::choose(&found.view, bucket, &mut object_headers)?;
         let (headers, metadata) = match self.replaces_metadata {
-            true => (described.headers, described.metadata),
+            true => (object_headers.headers, object_headers.metadata),
             // The website redirect and the storage class are never copied.
             false => {
-                let ContentHeaders { website_redirect, class, .. } = described.headers;
+                let ContentHeaders { website_redirect, class, .. } = object_headers.headers;
                 (ContentHeaders { website_redirect, class, ..source.headers }, source.metadata)
             }
         };
@@ -336,10 +338,10 @@ impl Copy {
             headers,
             metadata,
             checksum: source.checksum,
-            tags: if self.replaces_tags { described.tags } else { source.tags },
+            tags: if self.replaces_tags { object_headers.tags } else { source.tags },
             upload: None,
             // Object Lock settings and the ACL come from the request, never from the source.
-            lock: described.lock,
+            lock: object_headers.lock,
             acl: None,
             encryption: None,
         })
@@ -349,8 +351,8 @@ impl Copy {
 /// The approximate size that these attributes add to a log entry.
 fn weight_of(attributes: &Attributes) -> usize {
     let Attributes { headers, metadata, tags, encryption, .. } = attributes.clone();
-    let described = ObjectHeaders { headers, metadata, tags, class: None, lock: None };
-    described.weight() + encryption.as_ref().map_or(0, Encryption::weight)
+    let object_headers = ObjectHeaders { headers, metadata, tags, class: None, lock: None };
+    object_headers.weight() + encryption.as_ref().map_or(0, Encryption::weight)
 }
 
 fn replaces(directive: Option<&str>, what: &str) -> S3Result<bool> {

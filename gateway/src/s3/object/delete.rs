@@ -5,7 +5,7 @@ use cairn_metadata::query;
 use cairn_objects::ObjectError;
 use cairn_state_machine::operation::{Conditions, Guard, Operation, VersionChoice};
 use cairn_state_machine::rows::lock::Bypass;
-use cairn_state_machine::{Outcome, Refusal};
+use cairn_state_machine::{Outcome, Rejection};
 use s3s::dto::{
     DeleteObjectInput, DeleteObjectOutput, DeleteObjectsInput, DeleteObjectsOutput, DeletedObject, Error,
     ObjectIdentifier,
@@ -28,7 +28,7 @@ const PROPOSAL_BYTES_MAX: usize = 512 * 1024;
 
 /// The result of one deletion.
 #[derive(Debug, Default)]
-struct Done {
+struct DeleteResult {
     version_id: Option<String>,
     marker: bool,
 }
@@ -38,7 +38,7 @@ struct Deletion {
     bucket: BucketId,
     key: ObjectKey,
     /// The version id as the client sent it.
-    named: Option<String>,
+    requested_version_id: Option<String>,
     version: VersionChoice,
     /// The client's conditions, and their translation for the state machine.
     requested: Conditions,
@@ -54,32 +54,32 @@ impl Deletion {
     }
 
     /// Interprets the outcome of the operation.
-    async fn done(&self, context: &Context, outcome: Outcome) -> Result<Done, GatewayError> {
+    async fn interpret(&self, context: &Context, outcome: Outcome) -> Result<DeleteResult, GatewayError> {
         match outcome {
             Outcome::Deleted { version, null, marker } => {
                 // Deleting a missing version succeeds, and its id is echoed.
-                let version_id = match (&self.named, version) {
+                let version_id = match (&self.requested_version_id, version) {
                     (Some(_), Some(version)) => Some(cairn_objects::format_version_id(version, null)),
-                    (Some(named), None) => Some(named.clone()),
+                    (Some(requested_version_id), None) => Some(requested_version_id.clone()),
                     (None, version) => {
                         version.filter(|_| marker).map(|version| cairn_objects::format_version_id(version, null))
                     }
                 };
-                Ok(Done { version_id, marker })
+                Ok(DeleteResult { version_id, marker })
             }
-            Outcome::Refused(Refusal::PreconditionFailed) => {
+            Outcome::Rejected(Rejection::PreconditionFailed) => {
                 let target = (self.bucket, &self.key, self.version);
                 Err(context.objects.precondition_error(&self.requested, target).await.into())
             }
-            Outcome::Refused(Refusal::NoSuchKey) => self.nothing_there(context).await,
-            Outcome::Refused(refusal) => Err(refusal.into()),
+            Outcome::Rejected(Rejection::NoSuchKey) => self.on_missing_key(context).await,
+            Outcome::Rejected(rejection) => Err(rejection.into()),
             other => Err(unexpected("a DELETE", &other)),
         }
     }
 
     /// Handles a conditional delete that found no object. The state machine does not distinguish a delete marker from a
     /// missing key, but S3 does. Nothing was deleted, so it is safe to check in a later view.
-    async fn nothing_there(&self, context: &Context) -> Result<Done, GatewayError> {
+    async fn on_missing_key(&self, context: &Context) -> Result<DeleteResult, GatewayError> {
         let view = context.client.read().await?;
         if query::version(&view, self.bucket, &self.key, self.version)?.is_some() {
             return Err(ObjectError::PreconditionFailed.into());
@@ -87,7 +87,7 @@ impl Deletion {
         match &self.conditions.if_match {
             Some(_) => Err(ObjectError::NoSuchKey.into()),
             // Size and time conditions only identify the object. If it is already gone, the delete succeeds.
-            None => Ok(Done { version_id: self.named.clone(), marker: false }),
+            None => Ok(DeleteResult { version_id: self.requested_version_id.clone(), marker: false }),
         }
     }
 }
@@ -105,9 +105,10 @@ pub async fn delete(
     let bypass = lock::bypass(input.bypass_governance_retention);
     let requested = conditions.clone();
     let conditions = context.objects.stored_conditions(conditions, (bucket, &key, version), false).await?;
-    let deletion = Deletion { bucket, key, named: input.version_id, version, requested, conditions, bypass };
+    let deletion =
+        Deletion { bucket, key, requested_version_id: input.version_id, version, requested, conditions, bypass };
     let outcome = authorized.propose(|_| Ok(deletion.operation())).await?;
-    let Done { version_id, marker } = deletion.done(context, outcome).await?;
+    let DeleteResult { version_id, marker } = deletion.interpret(context, outcome).await?;
     Ok(DeleteObjectOutput { delete_marker: marker.then_some(true), version_id, ..DeleteObjectOutput::default() })
 }
 
@@ -129,7 +130,7 @@ pub async fn delete_many(
         if let Err(fault) = authorized.peek().await {
             // Other keys may have been deleted already, so the error belongs to the remaining keys and not to the request.
             let error = S3Error::from(fault);
-            pending.iter().for_each(|object| report.failed(object, &error));
+            pending.iter().for_each(|object| report.record_error(object, &error));
             break;
         }
         for batch in authorize_each(context, &mut authorized, std::mem::take(&mut pending), bypass, &mut report).await?
@@ -152,31 +153,32 @@ async fn authorize_each(
     report: &mut Report,
 ) -> Result<Vec<Batch>, GatewayError> {
     let decision = authorized.decide().await?;
-    let (bucket, bucket_access, facts) = (decision.bucket(), decision.bucket_access()?, authorized.request_context());
+    let (bucket, bucket_access, request_context) =
+        (decision.bucket(), decision.bucket_access()?, authorized.request_context());
     let (mut batches, mut batch, mut bytes) = (Vec::new(), Batch::new(), 0);
     for object in objects {
-        let (key, version, conditions) = match understood(&object) {
-            Ok(understood) => understood,
+        let (key, version, conditions) = match parse_identifier(&object) {
+            Ok(parsed) => parsed,
             Err(error) => {
-                report.failed(&object, &error);
+                report.record_error(&object, &error);
                 continue;
             }
         };
-        let mut demands = vec![requirements::DELETE];
-        demands.extend(bypass.map(|_| requirements::BYPASS_GOVERNANCE));
+        let mut required = vec![requirements::DELETE];
+        required.extend(bypass.map(|_| requirements::BYPASS_GOVERNANCE));
         // The result of a condition reveals something about the existing object.
-        demands.extend((!conditions.is_empty()).then_some(requirements::GET));
-        let wanted = ObjectRef { key: &object.key, version: object.version_id.as_deref(), upload: None };
-        let guard = decision.authorize_key(&bucket_access, &demands, wanted, &facts)?;
+        required.extend((!conditions.is_empty()).then_some(requirements::GET));
+        let object_ref = ObjectRef { key: &object.key, version: object.version_id.as_deref(), upload: None };
+        let guard = decision.authorize_key(&bucket_access, &required, object_ref, &request_context)?;
         if bucket_access.policy().is_some() {
             // A policy is evaluated for each of up to a thousand keys; other requests must not wait for all of them.
             tokio::task::yield_now().await;
-            if !cairn_objects::transfer::pace_between_evaluations().await {
+            if !cairn_objects::transfer::throttle_between_evaluations().await {
                 return Err(ObjectError::Busy.into());
             }
         }
         let Some(guard) = guard else {
-            report.failed(&object, &s3_error!(AccessDenied));
+            report.record_error(&object, &s3_error!(AccessDenied));
             continue;
         };
         let weight = object.key.len() + guard.weight();
@@ -185,16 +187,20 @@ async fn authorize_each(
             bytes = 0;
         }
         bytes += weight;
-        let named = object.version_id.clone();
+        let requested_version_id = object.version_id.clone();
         let requested = conditions.clone();
         let conditions = context.objects.stored_conditions(conditions, (bucket, &key, version), false).await?;
-        batch.push((object, Deletion { bucket, key, named, version, requested, conditions, bypass }, guard));
+        batch.push((
+            object,
+            Deletion { bucket, key, requested_version_id, version, requested, conditions, bypass },
+            guard,
+        ));
     }
     batches.push(batch);
     Ok(batches)
 }
 
-fn understood(object: &ObjectIdentifier) -> Result<(ObjectKey, VersionChoice, Conditions), S3Error> {
+fn parse_identifier(object: &ObjectIdentifier) -> Result<(ObjectKey, VersionChoice, Conditions), S3Error> {
     let key = names::key(object.key.clone())?;
     // Unlike in DeleteObject, a malformed version id means NoSuchVersion.
     let version = names::version(object.version_id.as_deref()).map_err(|_| s3_error!(NoSuchVersion))?;
@@ -219,16 +225,18 @@ impl Report {
         assert_eq!(outcomes.len(), batch.len(), "each operation has one outcome");
         let mut stale = Vec::new();
         for ((object, deletion, _), outcome) in batch.into_iter().zip(outcomes) {
-            match deletion.done(context, outcome).await {
-                Ok(done) => self.went(object, done),
-                Err(GatewayError::Object(ObjectError::Refused(Refusal::AuthorizationChanged))) => stale.push(object),
-                Err(fault) => self.failed(&object, &fault.into()),
+            match deletion.interpret(context, outcome).await {
+                Ok(done) => self.record_deleted(object, done),
+                Err(GatewayError::Object(ObjectError::UnexpectedRejection(Rejection::AuthorizationChanged))) => {
+                    stale.push(object)
+                }
+                Err(error) => self.record_error(&object, &error.into()),
             }
         }
         Ok(stale)
     }
 
-    fn went(&mut self, object: ObjectIdentifier, done: Done) {
+    fn record_deleted(&mut self, object: ObjectIdentifier, done: DeleteResult) {
         if self.quiet {
             return;
         }
@@ -241,7 +249,7 @@ impl Report {
         });
     }
 
-    fn failed(&mut self, object: &ObjectIdentifier, error: &S3Error) {
+    fn record_error(&mut self, object: &ObjectIdentifier, error: &S3Error) {
         self.errors.push(Error {
             code: Some(error.code().as_str().to_owned()),
             key: Some(names::xml_text(object.key.clone())),

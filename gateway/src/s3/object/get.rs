@@ -36,62 +36,62 @@ pub struct ReadRequest<'a> {
 pub async fn read(
     context: &Context,
     decision: Decision,
-    asked: ReadRequest<'_>,
+    request: ReadRequest<'_>,
 ) -> Result<(HeaderMap, Option<StreamingBlob>), GatewayError> {
-    let customer = sse::request::customer_key(asked.headers, &CUSTOMER_KEY_HEADERS)?;
-    let number = asked.part.map(part::parse_number).transpose()?;
+    let customer = sse::request::customer_key(request.headers, &CUSTOMER_KEY_HEADERS)?;
+    let number = request.part.map(part::parse_number).transpose()?;
     let mut found = decision.object()?;
     let newest = decision.target().version_id().is_none();
     drop(decision);
     let digests = found.reveal_digests(context.objects.keys(), customer.as_ref());
     let encrypted = found.attributes.encryption.as_ref();
     context.objects.keys().check_access(encrypted, customer.as_ref())?;
-    let (range, mut said) = decide(context, &found, &digests, newest, number, asked)?;
-    said.encryption(&cairn_objects::encryption::EncryptionStatus::new(encrypted, customer.as_ref()))?;
-    if !asked.with_bytes {
-        return Ok((said.0, None));
+    let (range, mut response_headers) = plan_response(context, &found, &digests, newest, number, request)?;
+    response_headers.encryption(&cairn_objects::encryption::EncryptionStatus::new(encrypted, customer.as_ref()))?;
+    if !request.with_bytes {
+        return Ok((response_headers.0, None));
     }
     let cipher = context.objects.keys().unwrap_key(encrypted, customer.as_ref())?;
     let body = match context.objects.read(found.into_source(cipher), range).await? {
         ObjectBody::Whole(bytes) => StreamingBlob::from_bytes(bytes),
         ObjectBody::Streaming(stream) => StreamingBlob::wrap(stream),
     };
-    Ok((said.0, Some(body)))
+    Ok((response_headers.0, Some(body)))
 }
 
 /// Evaluates the preconditions, resolves the byte range and builds the response headers.
-fn decide(
+fn plan_response(
     context: &Context,
     found: &ObjectVersion,
     digests: &DigestView,
     newest: bool,
     number: Option<u16>,
-    asked: ReadRequest<'_>,
+    request: ReadRequest<'_>,
 ) -> Result<(Range<u64>, ResponseHeaders), GatewayError> {
     let ObjectVersion { attributes, modified, .. } = found;
     let (size, etag) = (attributes.size, attributes.etag);
-    ReadConditions::from_headers(asked.headers, &preconditions::READ_HEADERS).evaluate(
+    ReadConditions::from_headers(request.headers, &preconditions::READ_HEADERS).evaluate(
         &etag,
         *modified,
         context.clock.wall(),
     )?;
-    let sent = range::from_headers(asked.headers);
+    let sent = range::from_headers(request.headers);
     if sent.is_some() && number.is_some() {
         return Err(part::range_conflict());
     }
     let part = number.map(|number| part::find(found, digests, number)).transpose()?;
-    let sent = sent.filter(|_| preconditions::range_applies(asked.headers, &etag, *modified));
+    let sent = sent.filter(|_| preconditions::range_applies(request.headers, &etag, *modified));
     let range = match &part {
         Some(part) => part.range.clone(),
         None => range::resolve(sent.as_ref(), size)?,
     };
-    let mut said = ResponseHeaders::for_object(attributes, range.end - range.start)?;
+    let mut response_headers = ResponseHeaders::for_object(attributes, range.end - range.start)?;
     // `Content-Range` cannot express an empty range, so an empty part is returned like a whole object.
     if (sent.is_some() || part.is_some()) && !range.is_empty() {
-        said.text(header::CONTENT_RANGE, Some(&range::content_range(&range, size)))?;
+        response_headers.text(header::CONTENT_RANGE, Some(&range::content_range(&range, size)))?;
     }
-    if let Some(count) = part.as_ref().and_then(|part| part.of) {
-        said.0.insert(header::X_AMZ_MP_PARTS_COUNT, count.into());
+    if let Some(count) = part.as_ref().and_then(|part| part.parts_count) {
+        response_headers.0.insert(header::X_AMZ_MP_PARTS_COUNT, count.into());
     }
     // Return a checksum only if it covers exactly the bytes being sent.
     let whole = attributes.checksum.as_ref();
@@ -99,19 +99,19 @@ fn decide(
         Some(Part { checksum, .. }) => checksum.as_ref(),
         None => whole.filter(|_| range == (0..size)),
     };
-    if let Some(checksum) = checksum.filter(|_| asked.headers.contains_key(header::X_AMZ_CHECKSUM_MODE)) {
-        said.checksum(checksum, whole.is_some_and(|whole| whole.parts.is_some()))?;
+    if let Some(checksum) = checksum.filter(|_| request.headers.contains_key(header::X_AMZ_CHECKSUM_MODE)) {
+        response_headers.checksum(checksum, whole.is_some_and(|whole| whole.parts.is_some()))?;
     }
     // As on AWS, a request with a version id gets no expiration header, even for the current version.
     if newest {
         let expiration = context.expiration(&found.view, found.bucket, &found.key, (attributes, *modified))?;
-        said.text(header::X_AMZ_EXPIRATION, expiration.as_deref())?;
+        response_headers.text(header::X_AMZ_EXPIRATION, expiration.as_deref())?;
     }
     let class = storage_class::header_value(&found.view, attributes.profile, &attributes.headers)?;
-    said.text(header::X_AMZ_STORAGE_CLASS, class.as_ref().map(StorageClass::as_str))?;
-    said.text(header::LAST_MODIFIED, Some(&httpdate::fmt_http_date(modified.to_system())))?;
-    said.text(header::X_AMZ_VERSION_ID, found.version_id.as_deref())?;
-    Ok((range, said))
+    response_headers.text(header::X_AMZ_STORAGE_CLASS, class.as_ref().map(StorageClass::as_str))?;
+    response_headers.text(header::LAST_MODIFIED, Some(&httpdate::fmt_http_date(modified.to_system())))?;
+    response_headers.text(header::X_AMZ_VERSION_ID, found.version_id.as_deref())?;
+    Ok((range, response_headers))
 }
 
 /// Calls [`read`] with the s3s input of GetObject or HeadObject, which have the same fields.

@@ -21,7 +21,7 @@ use crate::s3::sse::request::CUSTOMER_KEY_HEADERS;
 
 /// The attributes that a request selects.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Wanted {
+struct RequestedAttributes {
     etag: bool,
     checksum: bool,
     parts: bool,
@@ -29,21 +29,21 @@ struct Wanted {
     size: bool,
 }
 
-impl Wanted {
+impl RequestedAttributes {
     /// Parses `x-amz-object-attributes`. s3s does not split its comma-separated values.
     fn from_headers(headers: &HeaderMap) -> Result<Self, GatewayError> {
-        let mut wanted = Self::default();
+        let mut requested = Self::default();
         let mut any = false;
         for value in headers.get_all("x-amz-object-attributes") {
             let value = value.to_str().unwrap_or("not text");
             for name in value.split(',').map(str::trim).filter(|name| !name.is_empty()) {
                 any = true;
                 *match name {
-                    "ETag" => &mut wanted.etag,
-                    "Checksum" => &mut wanted.checksum,
-                    "ObjectParts" => &mut wanted.parts,
-                    "StorageClass" => &mut wanted.class,
-                    "ObjectSize" => &mut wanted.size,
+                    "ETag" => &mut requested.etag,
+                    "Checksum" => &mut requested.checksum,
+                    "ObjectParts" => &mut requested.parts,
+                    "StorageClass" => &mut requested.class,
+                    "ObjectSize" => &mut requested.size,
                     _ => return Err(s3_error!(InvalidArgument, "Invalid attribute name specified.").into()),
                 } = true;
             }
@@ -53,7 +53,7 @@ impl Wanted {
                            missing or empty";
             return Err(s3_error!(InvalidRequest, "{missing}").into());
         }
-        Ok(wanted)
+        Ok(requested)
     }
 }
 
@@ -63,7 +63,7 @@ pub fn attributes(
     request: S3Request<GetObjectAttributesInput>,
 ) -> Result<GetObjectAttributesOutput, GatewayError> {
     let S3Request { input, headers, .. } = request;
-    let wanted = Wanted::from_headers(&headers)?;
+    let requested = RequestedAttributes::from_headers(&headers)?;
     let mut found = decision.object()?;
     let customer = sse::request::customer_key(&headers, &CUSTOMER_KEY_HEADERS)?;
     let digests = found.reveal_digests(context.objects.keys(), customer.as_ref());
@@ -74,20 +74,20 @@ pub fn attributes(
         version_id: version_id.clone(),
         ..GetObjectAttributesOutput::default()
     };
-    if wanted.etag {
+    if requested.etag {
         output.e_tag = Some(ETag::Strong(attributes.etag.to_string()));
     }
-    if wanted.checksum {
-        output.checksum = attributes.checksum.as_ref().map(said);
+    if requested.checksum {
+        output.checksum = attributes.checksum.as_ref().map(checksum_to_s3);
     }
-    if wanted.parts {
+    if requested.parts {
         output.object_parts = parts(&found, &digests, input.part_number_marker, input.max_parts)?;
     }
-    if wanted.class {
+    if requested.class {
         output.storage_class =
             Some(storage_class::display_name(&found.view, attributes.profile, &attributes.headers)?.into());
     }
-    if wanted.size {
+    if requested.size {
         output.object_size = Some(i64::try_from(attributes.size).expect("an object has at most 5 TiB"));
     }
     Ok(output)
@@ -126,7 +126,7 @@ fn parts(
 }
 
 fn part(part: &ObjectPart, digests: &DigestView) -> S3Part {
-    let checksum = digests.checksum(part.checksum.clone()).as_ref().map(said).unwrap_or_default();
+    let checksum = digests.checksum(part.checksum.clone()).as_ref().map(checksum_to_s3).unwrap_or_default();
     S3Part {
         checksum_crc32: checksum.checksum_crc32,
         checksum_crc32c: checksum.checksum_crc32c,
@@ -143,29 +143,30 @@ fn part(part: &ObjectPart, digests: &DigestView) -> S3Part {
     }
 }
 
-fn said(checksum: &Checksum) -> S3Checksum {
-    let mut said = S3Checksum::default();
-    names::set_attributes_checksum(checksum, &mut said);
-    said
+fn checksum_to_s3(checksum: &Checksum) -> S3Checksum {
+    let mut output = S3Checksum::default();
+    names::set_attributes_checksum(checksum, &mut output);
+    output
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn wanted(values: &[&'static str]) -> Result<Wanted, String> {
+    fn requested(values: &[&'static str]) -> Result<RequestedAttributes, String> {
         let mut headers = HeaderMap::new();
         for value in values {
             headers.append("x-amz-object-attributes", http::HeaderValue::from_static(value));
         }
-        Wanted::from_headers(&headers).map_err(|fault| s3s::S3Error::from(fault).code().as_str().to_owned())
+        RequestedAttributes::from_headers(&headers)
+            .map_err(|error| s3s::S3Error::from(error).code().as_str().to_owned())
     }
 
     #[test]
     fn attribute_lists_may_span_headers() {
-        let both = Wanted { etag: true, size: true, ..Wanted::default() };
+        let both = RequestedAttributes { etag: true, size: true, ..RequestedAttributes::default() };
         for values in [&["ETag,ObjectSize"][..], &["ETag", "ObjectSize"], &[" ObjectSize , ETag,"]] {
-            assert_eq!(wanted(values), Ok(both), "{values:?}");
+            assert_eq!(requested(values), Ok(both), "{values:?}");
         }
         for (values, code) in [
             (&[][..], "InvalidRequest"),
@@ -174,7 +175,7 @@ mod tests {
             (&["ETag,Colour"], "InvalidArgument"),
             (&["etag"], "InvalidArgument"),
         ] {
-            assert_eq!(wanted(values), Err(code.to_owned()), "{values:?}");
+            assert_eq!(requested(values), Err(code.to_owned()), "{values:?}");
         }
     }
 }

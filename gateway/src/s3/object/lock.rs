@@ -36,7 +36,7 @@ pub fn mode_to_s3(mode: RetentionMode) -> ObjectLockRetentionMode {
     ObjectLockRetentionMode::from_static(name_of(mode))
 }
 
-fn hold_named(status: Option<&str>) -> Option<bool> {
+fn parse_hold(status: Option<&str>) -> Option<bool> {
     match status {
         Some(ObjectLockLegalHoldStatus::ON) => Some(true),
         Some(ObjectLockLegalHoldStatus::OFF) => Some(false),
@@ -59,7 +59,7 @@ pub fn from_headers(mode: Option<&str>, until: Option<Timestamp>, hold: Option<&
         (None, None) => None,
         (Some(mode), Some(until)) => {
             let mode = parse_mode(Some(mode)).map_err(|_| invalid("Unknown wormMode directive."))?;
-            Some(Retention { mode, until: moment(until)? })
+            Some(Retention { mode, until: parse_retain_until(until)? })
         }
         _ => {
             return Err(invalid(
@@ -69,41 +69,41 @@ pub fn from_headers(mode: Option<&str>, until: Option<Timestamp>, hold: Option<&
     };
     let legal_hold = match hold {
         None => None,
-        Some(_) => Some(hold_named(hold).ok_or_else(|| invalid("Legal Hold must be either of 'ON' or 'OFF'"))?),
+        Some(_) => Some(parse_hold(hold).ok_or_else(|| invalid("Legal Hold must be either of 'ON' or 'OFF'"))?),
     };
     let lock = VersionLock { retention, legal_hold };
     Ok((lock != VersionLock::default()).then_some(lock))
 }
 
-fn moment(time: Timestamp) -> S3Result<WallTime> {
+fn parse_retain_until(time: Timestamp) -> S3Result<WallTime> {
     let millis = time::OffsetDateTime::from(time).unix_timestamp_nanos() / 1_000_000;
-    let until = u64::try_from(millis).map(WallTime).map_err(|_| past())?;
+    let until = u64::try_from(millis).map(WallTime).map_err(|_| date_in_past())?;
     if until > WallTime::LATEST {
         return Err(s3_error!(InvalidArgument, "The retain until date must be before the year 10000."));
     }
     Ok(until)
 }
 
-fn past() -> S3Error {
+fn date_in_past() -> S3Error {
     s3_error!(InvalidArgument, "The retain until date must be in the future!")
 }
 
 /// Rejects a retention date that has already passed.
 pub fn require_future_date(lock: Option<&VersionLock>, now: WallTime) -> S3Result<()> {
     match lock.and_then(|lock| lock.retention) {
-        Some(retention) if retention.until <= now => Err(past()),
+        Some(retention) if retention.until <= now => Err(date_in_past()),
         _ => Ok(()),
     }
 }
 
 /// Converts `x-amz-bypass-governance-retention`. Authorization has already checked the permission.
-pub fn bypass(asked: Option<bool>) -> Option<Bypass> {
-    asked.unwrap_or(false).then_some(Bypass::Governance)
+pub fn bypass(requested: Option<bool>) -> Option<Bypass> {
+    requested.unwrap_or(false).then_some(Bypass::Governance)
 }
 
 pub fn get_retention(decision: &Decision) -> Result<GetObjectRetentionOutput, GatewayError> {
     let lock = lock_of(decision)?;
-    let Retention { mode, until } = lock.retention.ok_or_else(unlocked)?;
+    let Retention { mode, until } = lock.retention.ok_or_else(no_lock_error)?;
     let retain_until_date = Some(names::timestamp(until));
     Ok(GetObjectRetentionOutput {
         retention: Some(ObjectLockRetention { mode: Some(mode_to_s3(mode)), retain_until_date }),
@@ -112,11 +112,11 @@ pub fn get_retention(decision: &Decision) -> Result<GetObjectRetentionOutput, Ga
 
 pub fn get_hold(decision: &Decision) -> Result<GetObjectLegalHoldOutput, GatewayError> {
     let lock = lock_of(decision)?;
-    let held = lock.legal_hold.ok_or_else(unlocked)?;
+    let held = lock.legal_hold.ok_or_else(no_lock_error)?;
     Ok(GetObjectLegalHoldOutput { legal_hold: Some(ObjectLockLegalHold { status: Some(hold_to_s3(held)) }) })
 }
 
-fn unlocked() -> S3Error {
+fn no_lock_error() -> S3Error {
     let message = "The specified object does not have a ObjectLock configuration";
     let mut error = S3Error::with_message(S3ErrorCode::Custom("NoSuchObjectLockConfiguration".into()), message);
     error.set_status_code(http::StatusCode::NOT_FOUND);
@@ -141,14 +141,14 @@ pub async fn put_retention(
         Some(ObjectLockRetention { mode: None, retain_until_date: None }) => None,
         Some(ObjectLockRetention { mode, retain_until_date: Some(until) }) => {
             let mode = parse_mode(mode.as_ref().map(ObjectLockRetentionMode::as_str))?;
-            Some(Retention { mode, until: moment(until)? })
+            Some(Retention { mode, until: parse_retain_until(until)? })
         }
         Some(_) => return Err(s3_error!(MalformedXML).into()),
     };
     require_future_date(Some(&VersionLock { retention, legal_hold: None }), context.clock.wall())?;
     let (bucket, key, version) = (target.bucket, target.key()?, target.version()?);
     let bypass = bypass(input.bypass_governance_retention);
-    amended(authorized, Operation::SetRetention { bucket, key, version, retention, bypass }).await
+    commit_lock_change(authorized, Operation::SetRetention { bucket, key, version, retention, bypass }).await
 }
 
 /// Sets or removes the legal hold of a version.
@@ -158,15 +158,18 @@ pub async fn put_hold(
 ) -> Result<Option<String>, GatewayError> {
     let target = authorized.peek().await?.target().clone();
     let status = input.legal_hold.ok_or_else(|| s3_error!(MissingRequestBodyError))?.status;
-    let held = hold_named(status.as_ref().map(ObjectLockLegalHoldStatus::as_str));
+    let held = parse_hold(status.as_ref().map(ObjectLockLegalHoldStatus::as_str));
     let held = held.ok_or_else(|| s3_error!(MalformedXML))?;
     let (bucket, key, version) = (target.bucket, target.key()?, target.version()?);
-    amended(authorized, Operation::SetLegalHold { bucket, key, version, held }).await
+    commit_lock_change(authorized, Operation::SetLegalHold { bucket, key, version, held }).await
 }
 
-async fn amended(mut authorized: AuthorizedWrite, operation: Operation) -> Result<Option<String>, GatewayError> {
+async fn commit_lock_change(
+    mut authorized: AuthorizedWrite,
+    operation: Operation,
+) -> Result<Option<String>, GatewayError> {
     match authorized.commit(|_| Ok(operation.clone())).await? {
-        Outcome::Amended { version, null } => Ok((!null).then(|| VersionId::to_string(&version))),
+        Outcome::AttributesUpdated { version, null } => Ok((!null).then(|| VersionId::to_string(&version))),
         other => Err(unexpected("an Object Lock change", &other)),
     }
 }

@@ -19,7 +19,7 @@ pub struct Part {
     pub range: Range<u64>,
     pub checksum: Option<Checksum>,
     /// The number of parts in the object, or `None` if it was not a multipart upload.
-    pub of: Option<u16>,
+    pub parts_count: Option<u16>,
 }
 
 pub fn parse_number(sent: i32) -> Result<u16, GatewayError> {
@@ -34,7 +34,7 @@ pub fn find(found: &ObjectVersion, digests: &DigestView, number: u16) -> Result<
     let attributes = &found.attributes;
     let Some(parts) = query::parts(&found.view, &found.content, number - 1, 1)? else {
         return match number {
-            1 => Ok(Part { range: 0..attributes.size, checksum: attributes.checksum.clone(), of: None }),
+            1 => Ok(Part { range: 0..attributes.size, checksum: attributes.checksum.clone(), parts_count: None }),
             _ => Err(not_satisfiable().into()),
         };
     };
@@ -43,7 +43,7 @@ pub fn find(found: &ObjectVersion, digests: &DigestView, number: u16) -> Result<
     Ok(Part {
         range: part.offset..part.offset + part.size,
         checksum: digests.checksum(part.checksum),
-        of: Some(parts.count),
+        parts_count: Some(parts.count),
     })
 }
 

@@ -57,20 +57,20 @@ impl ReadConditions {
     /// date.
     pub fn evaluate(&self, etag: &Etag, modified: WallTime, now: WallTime) -> Result<(), GatewayError> {
         let seconds = modified.as_millis() / 1000;
-        if let Some(wanted) = &self.if_match {
-            if !matches(wanted, etag) {
+        if let Some(condition) = &self.if_match {
+            if !matches(condition, etag) {
                 return Err(ObjectError::PreconditionFailed.into());
             }
         } else if self.if_unmodified_since.is_some_and(|since| seconds > since) {
             return Err(ObjectError::PreconditionFailed.into());
         }
-        let known = match (&self.if_none_match, self.if_modified_since) {
-            (Some(known), _) => matches(known, etag),
+        let cached = match (&self.if_none_match, self.if_modified_since) {
+            (Some(cached), _) => matches(cached, etag),
             // A date in the future is invalid and is ignored.
             (None, Some(since)) => seconds <= since && since <= now.as_millis() / 1000,
             (None, None) => false,
         };
-        if known { Err(GatewayError::NotModified { etag: *etag, modified }) } else { Ok(()) }
+        if cached { Err(GatewayError::NotModified { etag: *etag, modified }) } else { Ok(()) }
     }
 }
 
@@ -79,7 +79,7 @@ pub fn range_applies(headers: &HeaderMap, etag: &Etag, modified: WallTime) -> bo
     let Some(condition) = headers.get(header::IF_RANGE) else { return true };
     let Ok(condition) = condition.to_str() else { return false };
     match seconds_of_text(condition) {
-        Some(known) => known == modified.as_millis() / 1000,
+        Some(seconds) => seconds == modified.as_millis() / 1000,
         None => matches(&EtagCondition::OneOf(list(condition, Comparison::Strong)), etag),
     }
 }
@@ -95,25 +95,25 @@ enum Comparison {
 fn tags(headers: &HeaderMap, name: &HeaderName, comparison: Comparison) -> Option<EtagCondition> {
     let mut lines = headers.get_all(name).iter().peekable();
     lines.peek()?;
-    let mut known = Vec::new();
+    let mut etags = Vec::new();
     for line in lines.map(HeaderValue::to_str) {
         match line.map(str::trim) {
             Ok("*") => return Some(EtagCondition::Any),
-            Ok(line) => known.extend(list(line, comparison)),
+            Ok(line) => etags.extend(list(line, comparison)),
             Err(_) => {}
         }
     }
-    Some(EtagCondition::OneOf(known))
+    Some(EtagCondition::OneOf(etags))
 }
 
 /// Parses one list of ETags, which may be quoted, weak or unquoted.
 fn list(line: &str, comparison: Comparison) -> Vec<Etag> {
-    let mut known = Vec::new();
+    let mut etags = Vec::new();
     let mut rest = line;
     loop {
         rest = rest.trim_start_matches([' ', '\t', ',']);
         if rest.is_empty() {
-            return known;
+            return etags;
         }
         let (weak, unmarked) = match rest.strip_prefix("W/") {
             Some(unmarked) => (true, unmarked),
@@ -121,18 +121,18 @@ fn list(line: &str, comparison: Comparison) -> Vec<Etag> {
         };
         let tag = match unmarked.strip_prefix('"') {
             Some(quoted) => {
-                let Some((tag, behind)) = quoted.split_once('"') else { return known };
-                rest = behind;
+                let Some((tag, after)) = quoted.split_once('"') else { return etags };
+                rest = after;
                 tag
             }
             None => {
-                let (tag, behind) = unmarked.split_once(',').unwrap_or((unmarked, ""));
-                rest = behind;
+                let (tag, after) = unmarked.split_once(',').unwrap_or((unmarked, ""));
+                rest = after;
                 tag.trim_end()
             }
         };
         if !weak || comparison == Comparison::Weak {
-            known.extend(parse(tag));
+            etags.extend(parse(tag));
         }
     }
 }
@@ -275,9 +275,9 @@ mod tests {
             (&[("if-none-match", &quoted), ("if-modified-since", &EARLIER)], "304"),
         ];
         for (sent, expected) in cases {
-            let shown: Vec<_> = sent.iter().map(|(name, value)| format!("{name}: {value}")).collect();
-            assert_eq!(verdict("", sent), *expected, "{shown:?}");
-            assert_eq!(verdict("x-amz-copy-source-", sent), *expected, "copy source: {shown:?}");
+            let description: Vec<_> = sent.iter().map(|(name, value)| format!("{name}: {value}")).collect();
+            assert_eq!(verdict("", sent), *expected, "{description:?}");
+            assert_eq!(verdict("x-amz-copy-source-", sent), *expected, "copy source: {description:?}");
         }
     }
 

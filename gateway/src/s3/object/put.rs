@@ -32,12 +32,16 @@ pub async fn put(
     trailing: Option<TrailingHeaders>,
 ) -> Result<HeaderMap, GatewayError> {
     let body = input.body.take().ok_or_else(|| s3_error!(MissingRequestBodyError))?;
-    let mut described = ObjectHeaders::take(input)?;
-    lock::require_future_date(described.lock.as_ref(), context.clock.wall())?;
+    let mut object_headers = ObjectHeaders::take(input)?;
+    lock::require_future_date(object_headers.lock.as_ref(), context.clock.wall())?;
     let conditions = preconditions::for_put(input.if_match.as_ref(), input.if_none_match.as_ref())?;
     let (upload, size) = match extensions.get::<UnknownLength>() {
-        Some(at_end) => (
-            UploadBody::with_unknown_length(Box::pin(body), at_end.bytes_max, checksum_headers::from_headers(headers)?),
+        Some(unknown_length) => (
+            UploadBody::with_unknown_length(
+                Box::pin(body),
+                unknown_length.bytes_max,
+                checksum_headers::from_headers(headers)?,
+            ),
             None,
         ),
         None => {
@@ -48,19 +52,19 @@ pub async fn put(
     };
     let decision = authorized.decide().await?;
     let (bucket, key) = (decision.bucket(), decision.target().key()?);
-    let profile = storage_class::choose(decision.view(), bucket, &mut described)?;
-    let sealed = context.new_data_key(bucket, headers)?;
+    let profile = storage_class::choose(decision.view(), bucket, &mut object_headers)?;
+    let data_key = context.new_data_key(bucket, headers)?;
     let (guard, acl) = (decision.guard()?, decision.new_object_acl(headers)?);
     drop(decision);
-    let named = key.clone();
-    let (cipher, encryption, encrypted) = WrappedDataKey::parts(sealed);
+    let object_key = key.clone();
+    let (cipher, encryption, encrypted) = WrappedDataKey::split(data_key);
     let digests = DigestView::new(encryption.as_ref(), cipher.as_ref());
-    let (requested, target) = (conditions, (bucket, &named, VersionChoice::Newest));
+    let (requested, target) = (conditions, (bucket, &object_key, VersionChoice::Newest));
     let conditions = context.objects.stored_conditions(requested.clone(), target, cipher.is_some()).await?;
-    let weight = described.weight() + encryption.as_ref().map_or(0, Encryption::weight);
+    let weight = object_headers.weight() + encryption.as_ref().map_or(0, Encryption::weight);
     let to = Destination { bucket, key, profile, part: None, cipher, weight, guard, acl };
     let purpose = move |size, etag, checksum| NewEntry::Object {
-        attributes: Attributes { encryption, ..described.attributes(profile, size, etag, checksum) },
+        attributes: Attributes { encryption, ..object_headers.attributes(profile, size, etag, checksum) },
         conditions,
     };
     let Stored { outcome, etag, checksum } = match context.objects.put(&mut authorized, upload, to, purpose).await {
@@ -70,18 +74,19 @@ pub async fn put(
         stored => stored,
     }?;
     let (version, null) = version_of(outcome)?;
-    let mut said = ResponseHeaders::with_etag(&digests.etag(etag))?;
-    said.text(header::X_AMZ_EXPIRATION, context.new_object_expiration(bucket, &named, version).await.as_deref())?;
-    said.text(header::X_AMZ_VERSION_ID, (!null).then(|| version.to_string()).as_deref())?;
+    let mut response_headers = ResponseHeaders::with_etag(&digests.etag(etag))?;
+    response_headers
+        .text(header::X_AMZ_EXPIRATION, context.new_object_expiration(bucket, &object_key, version).await.as_deref())?;
+    response_headers.text(header::X_AMZ_VERSION_ID, (!null).then(|| version.to_string()).as_deref())?;
     if let Some(size) = size {
         // AWS sends this only for some buckets, but some clients rely on it.
-        said.0.insert(header::X_AMZ_OBJECT_SIZE, size.into());
+        response_headers.0.insert(header::X_AMZ_OBJECT_SIZE, size.into());
     }
-    said.encryption(&encrypted)?;
+    response_headers.encryption(&encrypted)?;
     if let Some(checksum) = &digests.checksum(checksum) {
-        said.checksum(checksum, false)?;
+        response_headers.checksum(checksum, false)?;
     }
-    Ok(said.0)
+    Ok(response_headers.0)
 }
 
 /// Returns the new version, and whether it is the `null` version.

@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn content_length_is_required_and_bounded() {
-        let code = |fault| s3s::S3Error::from(fault).code().as_str().to_owned();
+        let code = |error| s3s::S3Error::from(error).code().as_str().to_owned();
         assert_eq!(code(upload(None).unwrap_err()), "MissingContentLength");
         assert_eq!(code(upload(Some(5 << 30 | 1)).unwrap_err()), "EntityTooLarge");
         assert_eq!(upload(Some(5 << 30)).unwrap().left(), 5 << 30);

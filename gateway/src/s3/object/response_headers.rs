@@ -15,7 +15,7 @@ use crate::s3::object::lock;
 const CONTENT_TYPE_DEFAULT: HeaderValue = HeaderValue::from_static("binary/octet-stream");
 
 /// Enough for most responses.
-const HEADERS_USUAL: usize = 12;
+const HEADERS_CAPACITY: usize = 12;
 
 #[derive(Debug)]
 pub struct ResponseHeaders(pub HeaderMap);
@@ -23,68 +23,68 @@ pub struct ResponseHeaders(pub HeaderMap);
 impl ResponseHeaders {
     /// Starts with the ETag, which every response has.
     pub fn with_etag(etag: &Etag) -> S3Result<Self> {
-        let mut said = Self(HeaderMap::with_capacity(HEADERS_USUAL));
-        said.text(header::ETAG, Some(&["\"", &etag.to_string(), "\""].concat()))?;
-        Ok(said)
+        let mut headers = Self(HeaderMap::with_capacity(HEADERS_CAPACITY));
+        headers.text(header::ETAG, Some(&["\"", &etag.to_string(), "\""].concat()))?;
+        Ok(headers)
     }
 
     /// The headers for a read of `length` bytes of a version.
     pub fn for_object(attributes: &Attributes, length: u64) -> S3Result<Self> {
-        let (mut said, kept) = (Self::with_etag(&attributes.etag)?, &attributes.headers);
-        said.0.insert(header::ACCEPT_RANGES, const { HeaderValue::from_static("bytes") });
-        said.0.insert(header::CONTENT_LENGTH, length.into());
-        said.0.insert(header::CONTENT_TYPE, CONTENT_TYPE_DEFAULT);
-        said.text(header::CACHE_CONTROL, kept.cache_control.as_deref())?;
-        said.text(header::CONTENT_DISPOSITION, kept.content_disposition.as_deref())?;
-        said.text(header::CONTENT_ENCODING, kept.content_encoding.as_deref())?;
-        said.text(header::CONTENT_LANGUAGE, kept.content_language.as_deref())?;
-        said.text(header::CONTENT_TYPE, kept.content_type.as_deref())?;
-        said.text(header::EXPIRES, kept.expires.as_deref())?;
-        said.text(header::X_AMZ_WEBSITE_REDIRECT_LOCATION, kept.website_redirect.as_deref())?;
+        let (mut headers, stored) = (Self::with_etag(&attributes.etag)?, &attributes.headers);
+        headers.0.insert(header::ACCEPT_RANGES, const { HeaderValue::from_static("bytes") });
+        headers.0.insert(header::CONTENT_LENGTH, length.into());
+        headers.0.insert(header::CONTENT_TYPE, CONTENT_TYPE_DEFAULT);
+        headers.text(header::CACHE_CONTROL, stored.cache_control.as_deref())?;
+        headers.text(header::CONTENT_DISPOSITION, stored.content_disposition.as_deref())?;
+        headers.text(header::CONTENT_ENCODING, stored.content_encoding.as_deref())?;
+        headers.text(header::CONTENT_LANGUAGE, stored.content_language.as_deref())?;
+        headers.text(header::CONTENT_TYPE, stored.content_type.as_deref())?;
+        headers.text(header::EXPIRES, stored.expires.as_deref())?;
+        headers.text(header::X_AMZ_WEBSITE_REDIRECT_LOCATION, stored.website_redirect.as_deref())?;
         for (name, value) in &attributes.metadata {
             let value = s3s_rfc2047::encode(value).map_err(S3Error::internal_error)?;
-            said.text(named("x-amz-meta-", name)?, Some(&value))?;
+            headers.text(header_name("x-amz-meta-", name)?, Some(&value))?;
         }
         if let Some(tags) = attributes.tags.as_ref().filter(|tags| !tags.is_empty()) {
-            said.0.insert(header::X_AMZ_TAGGING_COUNT, tags.len().into());
+            headers.0.insert(header::X_AMZ_TAGGING_COUNT, tags.len().into());
         }
-        attributes.lock.map_or(Ok(()), |lock| said.lock(lock))?;
-        Ok(said)
+        attributes.lock.map_or(Ok(()), |lock| headers.lock(lock))?;
+        Ok(headers)
     }
 
     /// Sets or replaces a header, unless `text` is `None`.
     #[inline]
     pub fn text(&mut self, name: HeaderName, text: Option<&str>) -> S3Result<()> {
-        text.map_or(Ok(()), |text| self.say(name, text))
+        text.map_or(Ok(()), |text| self.insert(name, text))
     }
 
     /// Separate from [`Self::text`], so that the common `None` case costs no call.
     #[inline(never)]
-    fn say(&mut self, name: HeaderName, text: &str) -> S3Result<()> {
+    fn insert(&mut self, name: HeaderName, text: &str) -> S3Result<()> {
         self.0.insert(name, HeaderValue::try_from(text).map_err(S3Error::internal_error)?);
         Ok(())
     }
 
     /// Sets the checksum headers. `composite` describes the object's checksum, even in the response for a part.
     pub fn checksum(&mut self, checksum: &Checksum, composite: bool) -> S3Result<()> {
-        let name = named("x-amz-checksum-", checksum::name_and_length(checksum.kind).0)?;
+        let name = header_name("x-amz-checksum-", checksum::name_and_length(checksum.kind).0)?;
         self.text(name, Some(&names::checksum(checksum)))?;
         self.text(header::X_AMZ_CHECKSUM_TYPE, Some(names::checksum_type(composite)))
     }
 
     /// Sets the server-side encryption headers.
-    pub fn encryption(&mut self, said: &cairn_objects::encryption::EncryptionStatus) -> S3Result<()> {
-        self.text(header::X_AMZ_SERVER_SIDE_ENCRYPTION, said.method)?;
-        self.text(header::X_AMZ_SERVER_SIDE_ENCRYPTION_AWS_KMS_KEY_ID, said.key.as_deref())?;
-        self.text(header::X_AMZ_SERVER_SIDE_ENCRYPTION_CUSTOMER_ALGORITHM, said.customer.as_ref().map(|_| AES256))?;
-        self.text(header::X_AMZ_SERVER_SIDE_ENCRYPTION_CUSTOMER_KEY_MD5, said.customer.as_deref())
+    pub fn encryption(&mut self, status: &cairn_objects::encryption::EncryptionStatus) -> S3Result<()> {
+        self.text(header::X_AMZ_SERVER_SIDE_ENCRYPTION, status.method)?;
+        self.text(header::X_AMZ_SERVER_SIDE_ENCRYPTION_AWS_KMS_KEY_ID, status.key.as_deref())?;
+        self.text(header::X_AMZ_SERVER_SIDE_ENCRYPTION_CUSTOMER_ALGORITHM, status.customer.as_ref().map(|_| AES256))?;
+        self.text(header::X_AMZ_SERVER_SIDE_ENCRYPTION_CUSTOMER_KEY_MD5, status.customer.as_deref())
     }
 
-    fn lock(&mut self, kept: VersionLock) -> S3Result<()> {
-        if let Some(held) = kept.legal_hold {
+    fn lock(&mut self, stored: VersionLock) -> S3Result<()> {
+        if let Some(held) = stored.legal_hold {
             self.text(header::X_AMZ_OBJECT_LOCK_LEGAL_HOLD, Some(lock::hold_to_s3(held).as_str()))?;
         }
-        let Some(retention) = kept.retention else { return Ok(()) };
+        let Some(retention) = stored.retention else { return Ok(()) };
         self.text(header::X_AMZ_OBJECT_LOCK_MODE, Some(lock::mode_to_s3(retention.mode).as_str()))?;
         let until = format_timestamp(&names::timestamp(retention.until), TimestampFormat::DateTime)?;
         self.text(header::X_AMZ_OBJECT_LOCK_RETAIN_UNTIL_DATE, Some(&until))
@@ -98,6 +98,6 @@ pub fn format_timestamp(time: &Timestamp, format: TimestampFormat) -> S3Result<S
     String::from_utf8(text).map_err(S3Error::internal_error)
 }
 
-fn named(begin: &str, end: &str) -> S3Result<HeaderName> {
+fn header_name(begin: &str, end: &str) -> S3Result<HeaderName> {
     HeaderName::try_from([begin, end].concat()).map_err(S3Error::internal_error)
 }

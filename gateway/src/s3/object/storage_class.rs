@@ -16,7 +16,7 @@ use crate::s3::object::attributes::ObjectHeaders;
 /// AWS classes with immediate access, which clients often send by default. They guarantee nothing beyond STANDARD, so
 /// they use the bucket's profile unless a profile has that name. The class is stored and returned, because clients
 /// compare it. Archive classes are not accepted, because their clients expect RestoreObject.
-const READ_AT_ONCE: &[&str] = &[
+const INSTANT_ACCESS_CLASSES: &[&str] = &[
     StorageClass::REDUCED_REDUNDANCY,
     StorageClass::STANDARD_IA,
     StorageClass::ONEZONE_IA,
@@ -28,13 +28,13 @@ const READ_AT_ONCE: &[&str] = &[
 pub fn choose<S: RowSource + ?Sized>(
     rows: &S,
     bucket: BucketId,
-    described: &mut ObjectHeaders,
+    object_headers: &mut ObjectHeaders,
 ) -> Result<ProfileId, GatewayError> {
-    let profile = profile(rows, bucket, described.class.as_ref())?;
-    if let Some(class) = &described.class
+    let profile = profile(rows, bucket, object_headers.class.as_ref())?;
+    if let Some(class) = &object_headers.class
         && name(rows, profile)? != class.as_str()
     {
-        described.headers.class = Some(class.as_str().to_owned());
+        object_headers.headers.class = Some(class.as_str().to_owned());
     }
     Ok(profile)
 }
@@ -46,18 +46,18 @@ fn profile<S: RowSource + ?Sized>(
     class: Option<&StorageClass>,
 ) -> Result<ProfileId, GatewayError> {
     match class.map(StorageClass::as_str) {
-        None => of_bucket(rows, bucket).map_err(GatewayError::from),
+        None => bucket_default(rows, bucket).map_err(GatewayError::from),
         Some(StorageClass::STANDARD) => Ok(ProfileId::STANDARD),
         Some(class) => match query::profiles(rows)?.into_iter().find(|(_, row)| row.class == class) {
             Some((id, _)) => Ok(id),
-            None if READ_AT_ONCE.contains(&class) => of_bucket(rows, bucket).map_err(GatewayError::from),
+            None if INSTANT_ACCESS_CLASSES.contains(&class) => bucket_default(rows, bucket).map_err(GatewayError::from),
             None => Err(s3_error!(InvalidStorageClass).into()),
         },
     }
 }
 
 /// The bucket's default profile.
-fn of_bucket<S: RowSource + ?Sized>(rows: &S, bucket: BucketId) -> Result<ProfileId, RowError> {
+fn bucket_default<S: RowSource + ?Sized>(rows: &S, bucket: BucketId) -> Result<ProfileId, RowError> {
     match BucketConfigRow::get(rows, &(bucket, ConfigKind::Profile))?.map(|row| row.config) {
         Some(BucketConfig::Profile(chosen)) => Ok(chosen.profile),
         _ => Ok(ProfileId::STANDARD),
@@ -88,8 +88,8 @@ pub fn header_value<S: RowSource + ?Sized>(
     profile: ProfileId,
     headers: &ContentHeaders,
 ) -> Result<Option<StorageClass>, RowError> {
-    let shown = display_name(rows, profile, headers)?;
-    Ok((shown != StorageClass::STANDARD).then(|| shown.into()))
+    let class = display_name(rows, profile, headers)?;
+    Ok((class != StorageClass::STANDARD).then(|| class.into()))
 }
 
 #[cfg(test)]
@@ -110,7 +110,8 @@ mod tests {
         let bucket = BucketId(1);
         assert_eq!(profile(&rows, bucket, None).unwrap(), ProfileId::STANDARD);
         assert_eq!(profile(&rows, bucket, Some(&class("COLD"))).unwrap(), cold);
-        let chosen = BucketConfig::Profile(BucketProfile { profile: cold, recoded: true, lowers: false });
+        let chosen =
+            BucketConfig::Profile(BucketProfile { profile: cold, reencoded: true, allow_lower_redundancy: false });
         let row = BucketConfigRow { config: chosen };
         rows.0.insert(BucketConfigRow::key(&(bucket, ConfigKind::Profile)), row.encode());
         assert_eq!(profile(&rows, bucket, None).unwrap(), cold, "the bucket's default");
@@ -132,10 +133,10 @@ mod tests {
             ("STANDARD", None, "STANDARD"),
             ("STANDARD_IA", Some("STANDARD_IA"), "STANDARD_IA"),
         ] {
-            let mut described = ObjectHeaders { class: Some(class(named)), ..ObjectHeaders::default() };
-            let chosen = choose(&rows, bucket, &mut described).unwrap();
-            assert_eq!(described.headers.class.as_deref(), kept, "{named}");
-            assert_eq!(display_name(&rows, chosen, &described.headers).unwrap(), seen);
+            let mut object_headers = ObjectHeaders { class: Some(class(named)), ..ObjectHeaders::default() };
+            let chosen = choose(&rows, bucket, &mut object_headers).unwrap();
+            assert_eq!(object_headers.headers.class.as_deref(), kept, "{named}");
+            assert_eq!(display_name(&rows, chosen, &object_headers.headers).unwrap(), seen);
         }
         assert!(name(&rows, ProfileId(8)).is_err(), "a missing profile is an error");
     }

@@ -36,8 +36,8 @@ async fn set(mut authorized: AuthorizedWrite, tags: Tags) -> Result<Option<Strin
     let operation = Operation::SetObjectTags { bucket, key, version, tags: (!tags.is_empty()).then_some(tags) };
     match authorized.commit(|_| Ok(operation.clone())).await? {
         // The null version's id is returned only if the request named it.
-        Outcome::Amended { version, null: false } => Ok(Some(VersionId::to_string(&version))),
-        Outcome::Amended { null: true, .. } => Ok(target.version_id().map(str::to_owned)),
+        Outcome::AttributesUpdated { version, null: false } => Ok(Some(VersionId::to_string(&version))),
+        Outcome::AttributesUpdated { null: true, .. } => Ok(target.version_id().map(str::to_owned)),
         other => Err(unexpected("SetObjectTags", &other)),
     }
 }

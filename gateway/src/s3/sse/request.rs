@@ -31,7 +31,7 @@ pub const COPY_SOURCE_KEY_HEADERS: [&str; 3] = [
 ];
 
 /// Dual-layer encryption (DSSE-KMS).
-const KMS_TWICE: &str = "aws:kms:dsse";
+const KMS_DSSE: &str = "aws:kms:dsse";
 
 fn must_provide(what: &str) -> S3Error {
     s3_error!(
@@ -42,11 +42,11 @@ fn must_provide(what: &str) -> S3Error {
 
 /// Checks that encryption headers on a part or completion match those of the upload. AWS rejects such headers, but
 /// other servers ignore them, so some clients send them.
-pub fn validate_repeated(headers: &HeaderMap, kept: Option<&Encryption>) -> S3Result<()> {
+pub fn validate_repeated(headers: &HeaderMap, stored: Option<&Encryption>) -> S3Result<()> {
     let (method, key) = (text(headers, METHOD_HEADER), text(headers, KEY_ID_HEADER).map(master_key_name));
-    let said = EncryptionStatus::new(kept, None);
-    let same = method.is_none_or(|method| said.method == Some(method))
-        && key.is_none_or(|key| said.key.as_deref() == Some(key));
+    let status = EncryptionStatus::new(stored, None);
+    let same = method.is_none_or(|method| status.method == Some(method))
+        && key.is_none_or(|key| status.key.as_deref() == Some(key));
     if same {
         Ok(())
     } else {
@@ -73,11 +73,11 @@ pub fn customer_key(headers: &HeaderMap, names: &[&str; 3]) -> S3Result<Option<C
     let key = key.ok_or_else(|| must_provide("an appropriate secret key"))?;
     let key = decode_key(key)
         .ok_or_else(|| s3_error!(InvalidArgument, "The secret key was invalid for the specified algorithm."))?;
-    let said = md5.ok_or_else(|| must_provide("the client calculated MD5 of the secret key"))?;
+    let claimed_md5 = md5.ok_or_else(|| must_provide("the client calculated MD5 of the secret key"))?;
     let mut md5 = Md5::default();
     md5.update(&key[..]);
     let md5 = BASE64.encode(md5.finish());
-    if !bool::from(said.as_bytes().ct_eq(md5.as_bytes())) {
+    if !bool::from(claimed_md5.as_bytes().ct_eq(md5.as_bytes())) {
         return Err(s3_error!(
             InvalidArgument,
             "The calculated MD5 hash of the key did not match the hash that was provided."
@@ -106,7 +106,7 @@ pub fn encryption_mode(headers: &HeaderMap) -> S3Result<Option<EncryptionMode>> 
         None => Ok(customer_key(headers, &CUSTOMER_KEY_HEADERS)?.map(EncryptionMode::Customer)),
         Some(AES256) => Ok(Some(EncryptionMode::Server)),
         Some(KMS) => Ok(Some(EncryptionMode::Named(key.map(str::to_owned)))),
-        Some(KMS_TWICE) => Err(s3_error!(NotImplemented, "{KMS_TWICE} is not implemented.")),
+        Some(KMS_DSSE) => Err(s3_error!(NotImplemented, "{KMS_DSSE} is not implemented.")),
         Some(_) => Err(s3_error!(InvalidArgument, "The encryption method specified is not supported")),
     }
 }
@@ -149,17 +149,17 @@ mod tests {
                 (&[sent[0], (key, "no BASE64"), sent[2]], "InvalidArgument"),
                 (&[sent[0], sent[1], (md5, "1B2M2Y8AsgTpgAmY7PhCfg==")], "InvalidArgument"),
             ] {
-                let refused = customer_key(&headers(sent), &names);
-                assert_eq!(code(refused).as_deref(), Some(expected), "{sent:?}");
+                let rejected = customer_key(&headers(sent), &names);
+                assert_eq!(code(rejected).as_deref(), Some(expected), "{sent:?}");
             }
         }
     }
 
     #[test]
     fn repeated_encryption_headers_must_match_upload() {
-        let kept = |holder| Encryption { holder, master: Some("mine".into()), sealed: vec![1].into() };
-        let (server, named) = (kept(KeyHolder::Server), kept(KeyHolder::Named));
-        for (sent, kept, same) in [
+        let stored = |holder| Encryption { holder, master: Some("mine".into()), wrapped_key: vec![1].into() };
+        let (server, named) = (stored(KeyHolder::Server), stored(KeyHolder::Named));
+        for (sent, stored, same) in [
             (&[][..], Some(&server), true),
             (&[(METHOD_HEADER, AES256)], Some(&server), true),
             (&[(METHOD_HEADER, AES256)], None, false),
@@ -168,28 +168,28 @@ mod tests {
             (&[(METHOD_HEADER, KMS), (KEY_ID_HEADER, "alias/mine")], Some(&named), true),
             (&[(METHOD_HEADER, KMS), (KEY_ID_HEADER, "other")], Some(&named), false),
         ] {
-            assert_eq!(validate_repeated(&headers(sent), kept).is_ok(), same, "{sent:?} {kept:?}");
+            assert_eq!(validate_repeated(&headers(sent), stored).is_ok(), same, "{sent:?} {stored:?}");
         }
     }
 
     #[test]
     fn at_most_one_encryption_mode_is_allowed() {
         let [algorithm, key, md5] = CUSTOMER_KEY_HEADERS;
-        let wish = |sent: &[(&'static str, &'static str)]| encryption_mode(&headers(sent));
-        assert!(wish(&[]).unwrap().is_none());
-        assert!(matches!(wish(&[(METHOD_HEADER, AES256)]), Ok(Some(EncryptionMode::Server))));
-        assert!(matches!(wish(&[(METHOD_HEADER, KMS)]), Ok(Some(EncryptionMode::Named(None)))));
-        let named = wish(&[(METHOD_HEADER, KMS), (KEY_ID_HEADER, "mine")]);
+        let mode = |sent: &[(&'static str, &'static str)]| encryption_mode(&headers(sent));
+        assert!(mode(&[]).unwrap().is_none());
+        assert!(matches!(mode(&[(METHOD_HEADER, AES256)]), Ok(Some(EncryptionMode::Server))));
+        assert!(matches!(mode(&[(METHOD_HEADER, KMS)]), Ok(Some(EncryptionMode::Named(None)))));
+        let named = mode(&[(METHOD_HEADER, KMS), (KEY_ID_HEADER, "mine")]);
         assert!(matches!(named, Ok(Some(EncryptionMode::Named(Some(name)))) if name == "mine"));
-        assert!(matches!(wish(&[(algorithm, AES256), (key, KEY), (md5, MD5)]), Ok(Some(EncryptionMode::Customer(_)))));
+        assert!(matches!(mode(&[(algorithm, AES256), (key, KEY), (md5, MD5)]), Ok(Some(EncryptionMode::Customer(_)))));
         for (sent, expected) in [
             (&[(METHOD_HEADER, "aes256")][..], "InvalidArgument"),
-            (&[(METHOD_HEADER, KMS_TWICE)], "NotImplemented"),
+            (&[(METHOD_HEADER, KMS_DSSE)], "NotImplemented"),
             (&[(KEY_ID_HEADER, "mine")], "InvalidArgument"),
             (&[(METHOD_HEADER, AES256), (KEY_ID_HEADER, "mine")], "InvalidArgument"),
             (&[(METHOD_HEADER, AES256), (algorithm, AES256), (key, KEY), (md5, MD5)], "InvalidArgument"),
         ] {
-            assert_eq!(code(wish(sent)).as_deref(), Some(expected), "{sent:?}");
+            assert_eq!(code(mode(sent)).as_deref(), Some(expected), "{sent:?}");
         }
     }
 }

@@ -31,7 +31,7 @@ impl_set_encryption!(CopyObjectOutput, CreateMultipartUploadOutput, UploadPartOu
 /// The SSE-C response headers, for CompleteMultipartUpload, whose s3s output lacks the fields.
 pub fn customer_key_headers(key: &CustomerKey) -> HeaderMap {
     let [algorithm, _, md5] = CUSTOMER_KEY_HEADERS;
-    let shown = HeaderValue::try_from(&key.md5).expect("base64 is a valid header value");
-    let headers = [(algorithm, HeaderValue::from_static(AES256)), (md5, shown)];
+    let md5_value = HeaderValue::try_from(&key.md5).expect("base64 is a valid header value");
+    let headers = [(algorithm, HeaderValue::from_static(AES256)), (md5, md5_value)];
     headers.into_iter().map(|(name, value)| (HeaderName::from_static(name), value)).collect()
 }

@@ -5,7 +5,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::hostile::{self, Http2};
 use super::{metric, requests_seen, small_budget, start, until, user, well_behaved, within};
-use crate::support::client::Http;
+use crate::support::client::HttpClient;
 
 const LIMIT: usize = 32;
 
@@ -16,20 +16,20 @@ fn few_connections() -> GatewayConfig {
 #[tokio::test(flavor = "multi_thread")]
 async fn new_client_is_admitted_when_many_addresses_hold_all_connections() {
     let server = start(few_connections()).await;
-    let head = hostile::head(server.http.ask("PUT", "/open/k").anonymous(), 1000);
+    let head = hostile::head(server.http.request("PUT", "/open/k").anonymous(), 1000);
     let mut held = Vec::new();
     for source in 0..4 * LIMIT {
         held.push(hostile::send(&server, source, &head).await);
     }
-    let newcomer = Http::new(server.address);
-    within("the new client is served", newcomer.get("/open/small")).await.ok();
+    let new_client = HttpClient::new(server.address);
+    within("the new client is served", new_client.get("/open/small")).await.ok();
     assert!(metric(&server, "evictions_total{resource=\"connection\"}") >= 3 * LIMIT as u64);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_address_may_use_every_free_connection_but_displaces_no_other() {
     let server = start(few_connections()).await;
-    let head = hostile::head(server.http.ask("PUT", "/open/k").anonymous(), 2);
+    let head = hostile::head(server.http.request("PUT", "/open/k").anonymous(), 2);
     let mut modest = hostile::send(&server, 0, &head).await;
     let (before, mut held) = (requests_seen(&server), Vec::new());
     for _ in 0..LIMIT - 8 {
@@ -41,8 +41,8 @@ async fn one_address_may_use_every_free_connection_but_displaces_no_other() {
     for _ in 0..2 * LIMIT {
         held.push(hostile::connect(&server, 1).await);
     }
-    let turned_away = || metric(&server, "evictions_total") + metric(&server, "rejections_total");
-    until("the excess is closed", || turned_away() >= 2 * LIMIT as u64 - 8).await;
+    let closed = || metric(&server, "evictions_total") + metric(&server, "rejections_total");
+    until("the excess is closed", || closed() >= 2 * LIMIT as u64 - 8).await;
     modest.write_all(b"ok").await.unwrap();
     let mut status = [0; 12];
     within("the other address is served", modest.read_exact(&mut status)).await.unwrap();
@@ -54,7 +54,7 @@ async fn http2_streams_are_bounded_across_connections() {
     let server = start(few_connections()).await;
     let user = user(&server);
     let mut connection = Http2::over(hostile::connect(&server, 0).await, 0).await.unwrap();
-    let _streams: Vec<_> = (0..3 * LIMIT).map(|_| connection.send(user.ask("GET", "/open/small"))).collect();
+    let _streams: Vec<_> = (0..3 * LIMIT).map(|_| connection.send(user.request("GET", "/open/small"))).collect();
     let excess = || {
         metric(&server, "evictions_total{resource=\"stream\"}")
             + metric(&server, "rejections_total{resource=\"stream\"}")
@@ -68,7 +68,7 @@ async fn early_rejection_reaches_a_client_that_sends_its_whole_body_first() {
     let server = start(small_budget()).await;
     // Larger than the socket buffers, so the write completes only if the server discards the body.
     let body = vec![0; 32 << 20];
-    let head = hostile::head(server.http.ask("PUT", "/honest/k").anonymous(), body.len());
+    let head = hostile::head(server.http.request("PUT", "/honest/k").anonymous(), body.len());
     let mut stream = hostile::send(&server, 0, &head).await;
     within("the body is sent", stream.write_all(&body)).await.unwrap();
     assert!(hostile::read_until_closed(&mut stream).await.starts_with(b"HTTP/1.1 403"));

@@ -2,7 +2,7 @@
 
 use cairn_core::LogIndex;
 use cairn_core::units::MIB;
-use cairn_erasure::testing::bytes_of;
+use cairn_erasure::testing::seeded_bytes;
 use cairn_gateway::GatewayConfig;
 use cairn_state_machine::Row;
 use cairn_state_machine::rows::session::SessionRow;
@@ -20,30 +20,30 @@ const MANIFEST_BYTES: usize = 20 << 20;
 async fn stalled_downloads() -> (Server, Vec<Incoming>) {
     let transfer_timeout = std::time::Duration::from_secs(3600);
     let server = start(GatewayConfig { extent_bytes_max: MIB, transfer_timeout, ..GatewayConfig::default() }).await;
-    server.http.put("/open/long", bytes_of(1, MANIFEST_BYTES)).await.ok();
+    server.http.put("/open/long", seeded_bytes(1, MANIFEST_BYTES)).await.ok();
     let mut bodies = Vec::new();
     for target in ["/open/large", "/open/long"] {
         let mut connection = Http2::over(hostile::connect(&server, 0).await, 65_535).await.unwrap();
-        bodies.push(connection.send(server.http.ask("GET", target)).await.unwrap().into_body());
+        bodies.push(connection.send(server.http.request("GET", target)).await.unwrap().into_body());
     }
     (server, bodies)
 }
 
 /// Waits until the gateway has published that it holds no view from before `index`.
-async fn views_pass(server: &Server, index: LogIndex) {
+async fn wait_for_read_watermark(server: &Server, index: LogIndex) {
     let session = || SessionRow::get(&server.metadata.read_stale(), &server.metadata.session()).unwrap().unwrap();
-    until("no old view is held", || session().reads_from >= index).await;
+    until("no old view is held", || session().read_watermark >= index).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_download_moves_to_fresh_view() {
     let (server, bodies) = stalled_downloads().await;
-    server.metadata.be_short_of_room(true);
-    server.http.put("/honest/k", bytes_of(2, 1 << 20)).await.ok();
+    server.metadata.set_reclaim_urgent(true);
+    server.http.put("/honest/k", seeded_bytes(2, 1 << 20)).await.ok();
     server.http.delete("/honest/k").await.ok();
-    views_pass(&server, server.metadata.applied_index()).await;
+    wait_for_read_watermark(&server, server.metadata.applied_index()).await;
     for (body, length) in bodies.into_iter().zip([LARGE_BYTES, MANIFEST_BYTES]) {
-        assert!(within("the download ends", body.collect()).await.unwrap().to_bytes() == bytes_of(1, length));
+        assert!(within("the download ends", body.collect()).await.unwrap().to_bytes() == seeded_bytes(1, length));
     }
 }
 
@@ -52,8 +52,8 @@ async fn download_of_deleted_object_is_aborted_when_space_is_low() {
     let (server, bodies) = stalled_downloads().await;
     server.http.delete("/open/long").await.ok();
     server.http.delete("/open/large").await.ok();
-    server.metadata.be_short_of_room(true);
-    views_pass(&server, server.metadata.applied_index()).await;
+    server.metadata.set_reclaim_urgent(true);
+    wait_for_read_watermark(&server, server.metadata.applied_index()).await;
     for body in bodies {
         assert!(within("the download ends", body.collect()).await.is_err());
     }

@@ -13,7 +13,7 @@ use tokio::net::{TcpSocket, TcpStream};
 
 use super::within;
 use crate::support::Server;
-use crate::support::client::Ask;
+use crate::support::client::RequestBuilder;
 
 /// Connects from the loopback address with this number, which is never 127.0.0.1. The receive buffer is small.
 pub async fn connect(server: &Server, source: usize) -> TcpStream {
@@ -25,8 +25,8 @@ pub async fn connect(server: &Server, source: usize) -> TcpStream {
 }
 
 /// The HTTP/1 head of a request that declares a body of `length` bytes.
-pub fn head(request: Ask<'_>, length: usize) -> Vec<u8> {
-    let request = request.payload("UNSIGNED-PAYLOAD").header("content-length", &length.to_string());
+pub fn head(request: RequestBuilder<'_>, length: usize) -> Vec<u8> {
+    let request = request.payload_hash("UNSIGNED-PAYLOAD").header("content-length", &length.to_string());
     let request = request.signed().0.body(()).unwrap();
     let mut head = format!("{} {} HTTP/1.1\r\n", request.method(), request.uri().path_and_query().unwrap());
     for (name, value) in request.headers() {
@@ -76,7 +76,10 @@ impl Http2 {
     }
 
     /// Sends a request without a body. The stream stays open while the future or the response is kept.
-    pub fn send(&mut self, request: Ask<'_>) -> impl Future<Output = hyper::Result<http::Response<Incoming>>> + use<> {
+    pub fn send(
+        &mut self,
+        request: RequestBuilder<'_>,
+    ) -> impl Future<Output = hyper::Result<http::Response<Incoming>>> + use<> {
         self.0.send_request(request.signed().0.body(Full::default()).unwrap())
     }
 }

@@ -7,9 +7,9 @@ use crate::support::{Server, md5};
 async fn policy_exceeding_step_budget_denies() {
     let server = Server::start().await;
     let costly = costly_policy(&server).await;
-    let get = |referer| server.http.ask("GET", "/costly/k").header("referer", referer).anonymous().send();
+    let get = |referer| server.http.request("GET", "/costly/k").header("referer", referer).anonymous().send();
     get("cheap").await.ok();
-    get(&costly).await.refused(403, "AccessDenied");
+    get(&costly).await.assert_error(403, "AccessDenied");
 }
 
 #[tokio::test]
@@ -21,14 +21,14 @@ async fn preflight_exceeding_step_budget_is_rejected() {
         "<CORSConfiguration><CORSRule><AllowedOrigin>*</AllowedOrigin><AllowedMethod>GET</AllowedMethod>{headers}</CORSRule>\
          </CORSConfiguration>"
     );
-    server.http.ask("PUT", "/bucket?cors").header("content-md5", &md5(&rules)).body(rules).send().await.ok();
+    server.http.request("PUT", "/bucket?cors").header("content-md5", &md5(&rules)).body(rules).send().await.ok();
     let preflight = |names: usize| {
-        let request = server.http.ask("OPTIONS", "/bucket/k").anonymous().header("origin", "http://example.org");
+        let request = server.http.request("OPTIONS", "/bucket/k").anonymous().header("origin", "http://example.org");
         let request = request.header("access-control-request-method", "GET");
         request.header("access-control-request-headers", &"h999,".repeat(names)).send()
     };
     preflight(10).await.ok();
-    preflight(5000).await.refused(403, "AccessForbidden");
+    preflight(5000).await.assert_error(403, "AccessForbidden");
 }
 
 #[tokio::test]
@@ -50,7 +50,7 @@ async fn out_of_range_lifecycle_dates_are_rejected() {
         let rules = format!(
             "<LifecycleConfiguration><Rule><Status>Enabled</Status><Filter/>{action}</Rule></LifecycleConfiguration>"
         );
-        server.http.ask("PUT", "/bucket?lifecycle").header("content-md5", &md5(&rules)).body(rules).send()
+        server.http.request("PUT", "/bucket?lifecycle").header("content-md5", &md5(&rules)).body(rules).send()
     };
     for action in [
         "<Expiration><Days>9999999</Days></Expiration>",
@@ -58,7 +58,7 @@ async fn out_of_range_lifecycle_dates_are_rejected() {
         "<NoncurrentVersionExpiration><NoncurrentDays>9999999</NoncurrentDays></NoncurrentVersionExpiration>",
         "<AbortIncompleteMultipartUpload><DaysAfterInitiation>9999999</DaysAfterInitiation></AbortIncompleteMultipartUpload>",
     ] {
-        put(action).await.refused(400, "InvalidArgument");
+        put(action).await.assert_error(400, "InvalidArgument");
     }
     put("<Expiration><Days>1000000</Days></Expiration>").await.ok();
     assert!(server.http.put("/bucket/k", "data").await.ok().header("x-amz-expiration").contains("expiry-date"));
@@ -67,24 +67,24 @@ async fn out_of_range_lifecycle_dates_are_rejected() {
 #[tokio::test]
 async fn out_of_range_retention_date_is_rejected() {
     let server = Server::start().await;
-    server.http.ask("PUT", "/bucket").header("x-amz-bucket-object-lock-enabled", "true").send().await.ok();
+    server.http.request("PUT", "/bucket").header("x-amz-bucket-object-lock-enabled", "true").send().await.ok();
     let put = |until| {
-        let request = server.http.ask("PUT", "/bucket/k").header("content-md5", &md5("data")).body("data");
+        let request = server.http.request("PUT", "/bucket/k").header("content-md5", &md5("data")).body("data");
         request
             .header("x-amz-object-lock-mode", "GOVERNANCE")
             .header("x-amz-object-lock-retain-until-date", until)
             .send()
     };
-    put("9999-12-31T23:59:59-23:00").await.refused(400, "InvalidArgument");
+    put("9999-12-31T23:59:59-23:00").await.assert_error(400, "InvalidArgument");
     put("9999-12-31T23:59:59Z").await.ok();
-    let head = server.http.ask("HEAD", "/bucket/k").send().await.ok();
+    let head = server.http.request("HEAD", "/bucket/k").send().await.ok();
     assert!(head.header("x-amz-object-lock-retain-until-date").starts_with("9999-12-31T23:59:59"));
 }
 
 #[tokio::test]
 async fn handler_panic_returns_500_and_is_counted() {
     let server = Server::start().await;
-    server.http.get("/.cairn/v1/panic").await.refused(500, "InternalError");
+    server.http.get("/.cairn/v1/panic").await.assert_error(500, "InternalError");
     assert_eq!(metric(&server, "handler_panics_total"), 1);
     server.http.get("/").await.ok();
 }

@@ -16,7 +16,7 @@ async fn bodies_that_have_not_arrived_reserve_no_memory() {
     let requests = [("POST", "/open/k?uploadId=1", 3 << 20), ("PUT", "/open/k", 1 << 30), ("PUT", "/open/k", 1 << 20)];
     for (method, target, length) in requests {
         for _ in 0..10 {
-            for request in [user.ask(method, target), user.ask(method, target).anonymous()] {
+            for request in [user.request(method, target), user.request(method, target).anonymous()] {
                 held.push(hostile::send(&server, 0, &[hostile::head(request, length), vec![b' '; 100]].concat()).await);
             }
         }
@@ -34,7 +34,7 @@ async fn stalled_http2_downloads_do_not_block_other_readers() {
     for anonymous in [true, false] {
         let mut connection = Http2::over(hostile::connect(&server, 0).await, 0).await.unwrap();
         for _ in 0..100 {
-            let request = user.ask("GET", "/open/large");
+            let request = user.request("GET", "/open/large");
             streams.push(connection.send(if anonymous { request.anonymous() } else { request }));
         }
     }
@@ -42,7 +42,7 @@ async fn stalled_http2_downloads_do_not_block_other_readers() {
     well_behaved(&server.http, "honest").await;
     // The same key, and no key, from another address.
     user.get("/open/large").await.ok();
-    user.ask("GET", "/open/large").anonymous().send().await.ok();
+    user.request("GET", "/open/large").anonymous().send().await.ok();
     assert!(metric(&server, "evictions_total{resource=\"memory\"}") > 0);
 }
 
@@ -50,9 +50,9 @@ async fn stalled_http2_downloads_do_not_block_other_readers() {
 async fn stalled_uploads_do_not_block_the_same_key_at_another_address() {
     let server = start(small_budget()).await;
     let (user, before, mut held) = (user(&server), requests_seen(&server), Vec::new());
-    let begun = [hostile::head(user.ask("PUT", "/open/k"), 1 << 30), vec![0; 70_000]].concat();
+    let partial_upload = [hostile::head(user.request("PUT", "/open/k"), 1 << 30), vec![0; 70_000]].concat();
     for source in 0..60 {
-        held.push(hostile::send(&server, source % 3, &begun).await);
+        held.push(hostile::send(&server, source % 3, &partial_upload).await);
     }
     until("all requests have arrived", || requests_seen(&server) >= before + 60).await;
     well_behaved(&user, "open").await;
@@ -64,10 +64,10 @@ async fn client_waiting_for_its_own_memory_is_not_evicted() {
     let server = start(GatewayConfig { memory_timeout: Duration::from_secs(4), ..small_budget() }).await;
     let user = user(&server);
     let mut connection = Http2::over(hostile::connect(&server, 0).await, 65_535).await.unwrap();
-    let requests: Vec<_> = (0..40).map(|_| connection.send(user.ask("GET", "/open/large"))).collect();
+    let requests: Vec<_> = (0..40).map(|_| connection.send(user.request("GET", "/open/large"))).collect();
     let responses = within("all responses arrive", futures::future::try_join_all(requests)).await.unwrap();
-    let (served, refused): (Vec<_>, Vec<_>) = responses.into_iter().partition(|response| response.status() == 200);
-    assert!(!refused.is_empty(), "the budget was not exhausted");
+    let (served, rejected): (Vec<_>, Vec<_>) = responses.into_iter().partition(|response| response.status() == 200);
+    assert!(!rejected.is_empty(), "the budget was not exhausted");
     assert_eq!(metric(&server, "evictions_total"), 0);
     let first = served.into_iter().next().unwrap();
     assert_eq!(first.into_body().collect().await.unwrap().to_bytes().len(), LARGE_BYTES);
@@ -80,17 +80,17 @@ async fn stalled_listings_are_bounded_and_do_not_block_other_clients() {
     let user = user(&server);
     // Each key takes 5 kB in a listing, so 60 listings exceed the key's share of 24 MiB.
     let targets: Vec<_> = (0..KEYS).map(|number| format!("/open/k{number}{}", "%26".repeat(1000))).collect();
-    for answer in futures::future::join_all(targets.iter().map(|target| user.put(target, ""))).await {
-        answer.ok();
+    for response in futures::future::join_all(targets.iter().map(|target| user.put(target, ""))).await {
+        response.ok();
     }
-    let answered = metric(&server, "requests_total");
+    let completed = metric(&server, "requests_total");
     let mut connection = Http2::over(hostile::connect(&server, 0).await, 0).await.unwrap();
-    let _streams: Vec<_> = (0..60).map(|_| connection.send(user.ask("GET", "/open?prefix=k"))).collect();
+    let _streams: Vec<_> = (0..60).map(|_| connection.send(user.request("GET", "/open?prefix=k"))).collect();
     until("the share is used up", || metric(&server, "reserved_bytes") > (24 << 20) - 600_000).await;
-    assert!(metric(&server, "requests_total") < answered + 60);
+    assert!(metric(&server, "requests_total") < completed + 60);
     // Another key gets memory at once. The same key at another address waits for an eviction and is executed again.
     for http in [&server.http, &user] {
-        assert_eq!(within("a listing completes", http.get("/open?prefix=k")).await.ok().all("Key").len(), KEYS);
+        assert_eq!(within("a listing completes", http.get("/open?prefix=k")).await.ok().xml_all("Key").len(), KEYS);
     }
     assert!(metric(&server, "evictions_total{resource=\"memory\"}") > 0);
 }

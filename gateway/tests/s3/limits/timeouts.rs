@@ -23,7 +23,7 @@ async fn connections_without_a_request_are_closed() {
     let mut kept_alive = hostile::send(&server, 0, b"GET /health/live HTTP/1.1\r\nhost: x\r\n\r\n").await;
     let endless_head = hostile::send(&server, 0, b"GET /open/small HTTP/1.1\r\nx-long: ").await;
     let mut http2 = Http2::over(hostile::connect(&server, 0).await, 65_535).await.unwrap();
-    assert_eq!(http2.send(server.http.ask("HEAD", "/open/small")).await.unwrap().status(), 200);
+    assert_eq!(http2.send(server.http.request("HEAD", "/open/small")).await.unwrap().status(), 200);
 
     assert_eq!(within("the head times out", hostile::drip(endless_head, TIMEOUT / 10)).await, "");
     assert!(hostile::read_until_closed(&mut silent).await.is_empty());
@@ -37,11 +37,11 @@ async fn every_kind_of_request_body_has_a_minimum_rate() {
     let server = start(short_transfers()).await;
     let http = &server.http;
     let requests = [
-        http.ask("PUT", "/open/k"),
-        http.ask("PUT", "/open?tagging"),
-        http.ask("POST", "/open/k?uploadId=1"),
-        http.ask("POST", "/.cairn/v1/anything"),
-        http.ask("POST", "/open").header("content-type", "multipart/form-data; boundary=b").anonymous(),
+        http.request("PUT", "/open/k"),
+        http.request("PUT", "/open?tagging"),
+        http.request("POST", "/open/k?uploadId=1"),
+        http.request("POST", "/.cairn/v1/anything"),
+        http.request("POST", "/open").header("content-type", "multipart/form-data; boundary=b").anonymous(),
     ];
     let dripping = requests.map(async |request| {
         let stream = hostile::send(&server, 0, &hostile::head(request, 50_000)).await;
@@ -56,7 +56,7 @@ async fn every_kind_of_request_body_has_a_minimum_rate() {
 #[tokio::test(flavor = "multi_thread")]
 async fn steady_upload_may_outlast_timeout() {
     let server = start(short_transfers()).await;
-    let mut stream = hostile::send(&server, 0, &hostile::head(server.http.ask("PUT", "/open/k"), 40 * 4096)).await;
+    let mut stream = hostile::send(&server, 0, &hostile::head(server.http.request("PUT", "/open/k"), 40 * 4096)).await;
     for _ in 0..40 {
         tokio::time::sleep(TIMEOUT / 20).await;
         stream.write_all(&[0; 4096]).await.unwrap();
@@ -69,18 +69,18 @@ async fn steady_upload_may_outlast_timeout() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unread_response_times_out() {
     let server = start(short_transfers()).await;
-    let mut http1 = hostile::send(&server, 0, &hostile::head(server.http.ask("GET", "/open/large"), 0)).await;
+    let mut http1 = hostile::send(&server, 0, &hostile::head(server.http.request("GET", "/open/large"), 0)).await;
     let mut closed_window = Http2::over(hostile::connect(&server, 0).await, 0).await.unwrap();
-    let large = closed_window.send(server.http.ask("GET", "/open/large")).await.unwrap();
+    let large = closed_window.send(server.http.request("GET", "/open/large")).await.unwrap();
     // With a window of one byte, the only frame of this response is handed to the connection and stays there.
     let mut tiny_window = Http2::over(hostile::connect(&server, 0).await, 1).await.unwrap();
-    let _small = tiny_window.send(server.http.ask("GET", "/open/small")).await.unwrap();
+    let _small = tiny_window.send(server.http.request("GET", "/open/small")).await.unwrap();
 
     until("the responses time out", || metric(&server, "timeouts_total{phase=\"response\"}") == 3).await;
     assert!(hostile::read_until_closed(&mut http1).await.len() < LARGE_BYTES);
     within("the stream is reset", large.into_body().collect()).await.unwrap_err();
     until("the connection that holds the frame is closed", || tiny_window.0.is_closed()).await;
-    let other_stream = closed_window.send(server.http.ask("HEAD", "/open/small")).await;
+    let other_stream = closed_window.send(server.http.request("HEAD", "/open/small")).await;
     assert_eq!(other_stream.unwrap().status(), 200, "resetting one stream leaves its connection open");
     until("all memory is released", || metric(&server, "reserved_bytes") == 0).await;
 }

@@ -2,11 +2,11 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cairn_erasure::testing::bytes_of;
+use cairn_erasure::testing::seeded_bytes;
 use sha2::{Digest, Sha256};
 
-use super::{PART, Upload, server, tag};
-use crate::support::client::Answer;
+use super::{PART_BYTES_MIN, Upload, etag_of, server};
+use crate::support::client::TestResponse;
 use crate::support::signer::unsigned_chunks;
 
 fn crc32(bytes: &[u8]) -> String {
@@ -22,38 +22,39 @@ fn sha256(bytes: &[u8]) -> String {
     BASE64.encode(Sha256::digest(bytes))
 }
 
-async fn head(upload: &Upload) -> Answer {
-    upload.http.ask("HEAD", &upload.target).header("x-amz-checksum-mode", "ENABLED").send().await.ok()
+async fn head(upload: &Upload) -> TestResponse {
+    upload.http.request("HEAD", &upload.target).header("x-amz-checksum-mode", "ENABLED").send().await.ok()
 }
 
 async fn begin(server: &crate::support::Server, key: &str, headers: &[(&str, &str)]) -> Upload {
     let (target, query) = (format!("/bucket/{key}"), format!("/bucket/{key}?uploads="));
-    let ask = headers.iter().fold(server.http.ask("POST", &query), |ask, (name, value)| ask.header(name, value));
-    Upload::begun(&server.http, &target, ask).await
+    let request =
+        headers.iter().fold(server.http.request("POST", &query), |request, (name, value)| request.header(name, value));
+    Upload::create_with(&server.http, &target, request).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn composite_checksum_covers_part_checksums() {
     let server = server().await;
     let upload = begin(&server, "k", &[("x-amz-checksum-algorithm", "SHA256")]).await;
-    let bodies = [bytes_of(1, PART), bytes_of(2, 1000)];
+    let bodies = [seeded_bytes(1, PART_BYTES_MIN), seeded_bytes(2, 1000)];
     let mut parts = Vec::new();
     for (body, number) in bodies.iter().zip(1u16..) {
-        let answer = upload.ask("PUT", &format!("partNumber={number}")).body(body.clone());
+        let response = upload.request("PUT", &format!("partNumber={number}")).body(body.clone());
         // The second part declares no checksum, so the server computes it.
-        let answer = if number == 1 { answer.header("x-amz-checksum-sha256", &sha256(body)) } else { answer };
-        let answer = answer.send().await.ok();
-        assert_eq!(answer.header("x-amz-checksum-sha256"), sha256(body));
-        parts.push((number, tag(body), format!("<ChecksumSHA256>{}</ChecksumSHA256>", sha256(body))));
+        let response = if number == 1 { response.header("x-amz-checksum-sha256", &sha256(body)) } else { response };
+        let response = response.send().await.ok();
+        assert_eq!(response.header("x-amz-checksum-sha256"), sha256(body));
+        parts.push((number, etag_of(body), format!("<ChecksumSHA256>{}</ChecksumSHA256>", sha256(body))));
     }
     let listed = upload.list("").await.ok();
-    assert_eq!(listed.all("ChecksumSHA256"), bodies.each_ref().map(|body| sha256(body)));
+    assert_eq!(listed.xml_all("ChecksumSHA256"), bodies.each_ref().map(|body| sha256(body)));
     assert_eq!(
         (listed.xml("ChecksumAlgorithm").as_deref(), listed.xml("ChecksumType").as_deref()),
         (Some("SHA256"), Some("COMPOSITE"))
     );
-    let other = upload.ask("PUT", "partNumber=3").body("x").header("x-amz-checksum-crc32", &crc32(b"x"));
-    other.send().await.refused(400, "InvalidRequest");
+    let other = upload.request("PUT", "partNumber=3").body("x").header("x-amz-checksum-crc32", &crc32(b"x"));
+    other.send().await.assert_error(400, "InvalidRequest");
     let digests = bodies.each_ref().map(Sha256::digest).concat();
     let composite = format!("{}-2", sha256(&digests));
     for (name, value) in [
@@ -62,16 +63,16 @@ async fn composite_checksum_covers_part_checksums() {
         ("x-amz-checksum-sha256", &*composite.replace("-2", "-3")),
         ("x-amz-checksum-crc32", &*crc32(b"x")),
     ] {
-        upload.completing_with(&parts).header(name, value).send().await.refused(400, "BadDigest");
+        upload.complete_request_with(&parts).header(name, value).send().await.assert_error(400, "BadDigest");
     }
-    let other = upload.completing_with(&parts).header("x-amz-checksum-type", "FULL_OBJECT");
-    other.send().await.refused(400, "InvalidRequest");
+    let other = upload.complete_request_with(&parts).header("x-amz-checksum-type", "FULL_OBJECT");
+    other.send().await.assert_error(400, "InvalidRequest");
     let mut wrong = parts.clone();
     wrong[0].2 = format!("<ChecksumSHA256>{}</ChecksumSHA256>", sha256(b"other"));
-    upload.completing_with(&wrong).send().await.refused(400, "InvalidPart");
+    upload.complete_request_with(&wrong).send().await.assert_error(400, "InvalidPart");
     wrong[0].2 = format!("<ChecksumCRC32>{}</ChecksumCRC32>", crc32(&bodies[0]));
-    upload.completing_with(&wrong).send().await.refused(400, "InvalidPart");
-    let right = upload.completing_with(&parts).header("x-amz-checksum-sha256", &composite);
+    upload.complete_request_with(&wrong).send().await.assert_error(400, "InvalidPart");
+    let right = upload.complete_request_with(&parts).header("x-amz-checksum-sha256", &composite);
     let completed = right.header("x-amz-checksum-type", "COMPOSITE").send().await.ok();
     assert_eq!(
         (completed.xml("ChecksumSHA256"), completed.xml("ChecksumType").as_deref()),
@@ -80,17 +81,17 @@ async fn composite_checksum_covers_part_checksums() {
     let head = head(&upload).await;
     assert_eq!((head.header("x-amz-checksum-sha256"), head.header("x-amz-checksum-type")), (&*composite, "COMPOSITE"));
     for (number, body) in bodies.iter().enumerate() {
-        let part = server.http.ask("GET", &format!("/bucket/k?partNumber={}", number + 1));
+        let part = server.http.request("GET", &format!("/bucket/k?partNumber={}", number + 1));
         let part = part.header("x-amz-checksum-mode", "ENABLED").send().await.ok();
-        let said = (part.header("x-amz-checksum-sha256"), part.header("x-amz-checksum-type"));
-        assert_eq!(said, (&*sha256(body), "COMPOSITE"));
+        let reported = (part.header("x-amz-checksum-sha256"), part.header("x-amz-checksum-type"));
+        assert_eq!(reported, (&*sha256(body), "COMPOSITE"));
     }
     // A copy keeps the composite checksum, unless it requests an algorithm, which yields a full object checksum.
-    let copy = |key: &str| server.http.ask("PUT", key).header("x-amz-copy-source", "/bucket/k");
+    let copy = |key: &str| server.http.request("PUT", key).header("x-amz-copy-source", "/bucket/k");
     assert_eq!(copy("/bucket/kept").send().await.ok().xml("ChecksumSHA256"), Some(composite));
-    let asked = copy("/bucket/asked").header("x-amz-checksum-algorithm", "SHA256").send().await.ok();
+    let requested = copy("/bucket/asked").header("x-amz-checksum-algorithm", "SHA256").send().await.ok();
     assert_eq!(
-        (asked.xml("ChecksumSHA256"), asked.xml("ChecksumType").as_deref()),
+        (requested.xml("ChecksumSHA256"), requested.xml("ChecksumType").as_deref()),
         (Some(sha256(&bodies.concat())), Some("FULL_OBJECT"))
     );
 }
@@ -98,7 +99,7 @@ async fn composite_checksum_covers_part_checksums() {
 #[tokio::test(flavor = "multi_thread")]
 async fn full_object_checksum_covers_all_bytes() {
     let server = server().await;
-    let bodies = [bytes_of(1, PART), bytes_of(2, PART + 1), bytes_of(3, 1)];
+    let bodies = [seeded_bytes(1, PART_BYTES_MIN), seeded_bytes(2, PART_BYTES_MIN + 1), seeded_bytes(3, 1)];
     let whole = bodies.concat();
     let full = ("x-amz-checksum-type", "FULL_OBJECT");
     for (key, headers, name, expected) in [
@@ -110,10 +111,10 @@ async fn full_object_checksum_covers_all_bytes() {
         let mut parts = Vec::new();
         for (body, number) in bodies.iter().zip(1u16..) {
             upload.part(number, body.clone()).await.ok().header(name);
-            parts.push((number, tag(body)));
+            parts.push((number, etag_of(body)));
         }
-        upload.completing(&parts).header(name, "AAAAAA==").send().await.refused(400, "BadDigest");
-        let completed = upload.completing(&parts).header(name, &expected).send().await.ok();
+        upload.complete_request(&parts).header(name, "AAAAAA==").send().await.assert_error(400, "BadDigest");
+        let completed = upload.complete_request(&parts).header(name, &expected).send().await.ok();
         assert_eq!(completed.xml("ChecksumType").as_deref(), Some("FULL_OBJECT"));
         let head = head(&upload).await;
         assert_eq!((head.header(name), head.header("x-amz-checksum-type")), (&*expected, "FULL_OBJECT"), "{key}");
@@ -124,22 +125,22 @@ async fn full_object_checksum_covers_all_bytes() {
 async fn part_checksum_can_be_trailer() {
     let server = server().await;
     let upload = begin(&server, "k", &[("x-amz-checksum-algorithm", "CRC32")]).await;
-    let body = bytes_of(1, 300_000);
+    let body = seeded_bytes(1, 300_000);
     let send = |digest: String| {
-        let ask = upload
-            .ask("PUT", "partNumber=1")
-            .payload("STREAMING-UNSIGNED-PAYLOAD-TRAILER")
+        let request = upload
+            .request("PUT", "partNumber=1")
+            .payload_hash("STREAMING-UNSIGNED-PAYLOAD-TRAILER")
             .header("x-amz-decoded-content-length", &body.len().to_string())
             .header("content-encoding", "aws-chunked")
             .header("x-amz-trailer", "x-amz-checksum-crc32");
         let body = body.clone();
-        ask.send_chunks(move |_, _| unsigned_chunks(&body, 65_536, &[("x-amz-checksum-crc32", &digest)]))
+        request.send_chunks(move |_, _| unsigned_chunks(&body, 65_536, &[("x-amz-checksum-crc32", &digest)]))
     };
-    send(crc32(b"other")).await.refused(400, "BadDigest");
-    assert!(upload.list("").await.ok().all("PartNumber").is_empty());
+    send(crc32(b"other")).await.assert_error(400, "BadDigest");
+    assert!(upload.list("").await.ok().xml_all("PartNumber").is_empty());
     assert_eq!(send(crc32(&body)).await.ok().header("x-amz-checksum-crc32"), crc32(&body));
     let digest = BASE64.decode(crc32(&body)).unwrap();
-    let completed = upload.complete(&[(1, tag(&body))]).await.ok();
+    let completed = upload.complete(&[(1, etag_of(&body))]).await.ok();
     assert_eq!(completed.xml("ChecksumCRC32"), Some(format!("{}-1", crc32(&digest))));
 }
 
@@ -152,9 +153,9 @@ async fn incompatible_algorithm_and_type_are_rejected() {
         &[("x-amz-checksum-algorithm", "MD4")],
         &[("x-amz-checksum-type", "COMPOSITE")],
     ] {
-        let ask = server.http.ask("POST", "/bucket/k?uploads=");
-        let ask = headers.iter().fold(ask, |ask, (name, value)| ask.header(name, value));
-        ask.send().await.refused(400, "InvalidRequest");
+        let request = server.http.request("POST", "/bucket/k?uploads=");
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(name, value));
+        request.send().await.assert_error(400, "InvalidRequest");
     }
-    assert!(server.http.get("/bucket?uploads=").await.ok().all("UploadId").is_empty());
+    assert!(server.http.get("/bucket?uploads=").await.ok().xml_all("UploadId").is_empty());
 }

@@ -1,20 +1,20 @@
 //! CompleteMultipartUpload: validation, conditions, many parts and versioning.
 
-use cairn_erasure::testing::bytes_of;
+use cairn_erasure::testing::seeded_bytes;
 use cairn_state_machine::Table;
 
-use super::{PART, Upload, range, same, server, tag};
+use super::{PART_BYTES_MIN, Upload, assert_body, etag_of, range, server};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_part_lists_are_rejected() {
     let server = server().await;
     let http = &server.http;
-    let upload = Upload::begin(http, "/bucket/k").await;
-    let large = bytes_of(1, PART);
+    let upload = Upload::create(http, "/bucket/k").await;
+    let large = seeded_bytes(1, PART_BYTES_MIN);
     for (number, body) in [(1, large.clone()), (2, "small".into()), (3, large.clone())] {
         upload.part(number, body).await.ok();
     }
-    let (large, small, wrong) = (tag(&large), tag(b"small"), tag(b"other"));
+    let (large, small, wrong) = (etag_of(&large), etag_of(b"small"), etag_of(b"other"));
     let named =
         |parts: &[(u16, &String)]| parts.iter().map(|(number, tag)| (*number, (*tag).clone())).collect::<Vec<_>>();
     for (parts, code) in [
@@ -30,29 +30,29 @@ async fn invalid_part_lists_are_rejected() {
         (vec![(1, "made up".to_owned())], "InvalidPart"),
         (vec![(1, large.replace('"', "") + "-1")], "InvalidPart"),
     ] {
-        upload.complete(&parts).await.refused(400, code);
+        upload.complete(&parts).await.assert_error(400, code);
     }
     for xml in ["", "<Other/>", "not xml", "<CompleteMultipartUpload><Part>"] {
-        upload.ask("POST", "").body(xml).send().await.refused(400, "MalformedXML");
+        upload.request("POST", "").body(xml).send().await.assert_error(400, "MalformedXML");
     }
-    let right = named(&[(1, &wrong), (1, &large), (2, &small)]);
-    let sized = |size: &str| upload.completing(&right).header("x-amz-mp-object-size", size);
-    sized("5").send().await.refused(400, "InvalidRequest");
-    sized("-5").send().await.refused(400, "InvalidRequest");
-    http.get("/bucket/k").await.refused(404, "NoSuchKey");
-    server.check();
+    let valid = named(&[(1, &wrong), (1, &large), (2, &small)]);
+    let sized = |size: &str| upload.complete_request(&valid).header("x-amz-mp-object-size", size);
+    sized("5").send().await.assert_error(400, "InvalidRequest");
+    sized("-5").send().await.assert_error(400, "InvalidRequest");
+    http.get("/bucket/k").await.assert_error(404, "NoSuchKey");
+    server.check_invariants();
     // A subset of the parts, with unquoted ETags.
-    let bare: Vec<_> = right.iter().map(|(number, tag)| (*number, tag.replace('"', ""))).collect();
-    upload.completing(&bare).header("x-amz-mp-object-size", &(PART + 5).to_string()).send().await.ok();
-    same(&http.get("/bucket/k").await, &[&bytes_of(1, PART)[..], b"small"].concat());
-    server.check();
-    let empty = Upload::begin(http, "/bucket/empty").await;
+    let bare: Vec<_> = valid.iter().map(|(number, tag)| (*number, tag.replace('"', ""))).collect();
+    upload.complete_request(&bare).header("x-amz-mp-object-size", &(PART_BYTES_MIN + 5).to_string()).send().await.ok();
+    assert_body(&http.get("/bucket/k").await, &[&seeded_bytes(1, PART_BYTES_MIN)[..], b"small"].concat());
+    server.check_invariants();
+    let empty = Upload::create(http, "/bucket/empty").await;
     empty.part(1, "").await.ok();
-    empty.complete(&[(1, tag(b""))]).await.ok();
+    empty.complete(&[(1, etag_of(b""))]).await.ok();
     let got = http.get("/bucket/empty").await;
-    same(&got, b"");
+    assert_body(&got, b"");
     assert!(got.header("etag").ends_with("-1\""));
-    server.check();
+    server.check_invariants();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -60,27 +60,27 @@ async fn conditions_are_evaluated_at_completion() {
     let server = server().await;
     let http = &server.http;
     let old = http.put("/bucket/k", "old").await.ok().header("etag").to_owned();
-    let upload = Upload::begin(http, "/bucket/k").await;
+    let upload = Upload::create(http, "/bucket/k").await;
     upload.part(1, "new").await.ok();
-    let parts = [(1, tag(b"new"))];
-    let with = |name: &str, value: &str| upload.completing(&parts).header(name, value);
-    with("if-none-match", "*").send().await.refused(412, "PreconditionFailed");
-    with("if-match", &tag(b"other")).send().await.refused(412, "PreconditionFailed");
-    same(&http.get("/bucket/k").await, b"old");
-    assert_eq!(upload.list("").await.ok().all("PartNumber"), ["1"], "the upload is unchanged");
+    let parts = [(1, etag_of(b"new"))];
+    let with = |name: &str, value: &str| upload.complete_request(&parts).header(name, value);
+    with("if-none-match", "*").send().await.assert_error(412, "PreconditionFailed");
+    with("if-match", &etag_of(b"other")).send().await.assert_error(412, "PreconditionFailed");
+    assert_body(&http.get("/bucket/k").await, b"old");
+    assert_eq!(upload.list("").await.ok().xml_all("PartNumber"), ["1"], "the upload is unchanged");
     http.delete("/bucket/k").await.ok();
-    with("if-match", &old).send().await.refused(404, "NoSuchKey");
+    with("if-match", &old).send().await.assert_error(404, "NoSuchKey");
     http.put("/bucket/k", "old").await.ok();
     with("if-match", &old).send().await.ok();
-    same(&http.get("/bucket/k").await, b"new");
+    assert_body(&http.get("/bucket/k").await, b"new");
     // The failed attempts abandoned their manifests.
-    let given_up = async {
-        while server.count(Table::Retirement) < 3 {
+    let abandoned = async {
+        while server.count_rows(Table::Retirement) < 3 {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(std::time::Duration::from_secs(10), given_up).await.unwrap();
-    server.check();
+    tokio::time::timeout(std::time::Duration::from_secs(10), abandoned).await.unwrap();
+    server.check_invariants();
 }
 
 /// This many parts need several manifest pages and log entries.
@@ -89,11 +89,11 @@ async fn upload_with_hundreds_of_parts_completes() {
     const PARTS: u16 = 600;
     let server = server().await;
     let http = &server.http;
-    let sources = [bytes_of(1, PART), bytes_of(2, PART + 13)];
+    let sources = [seeded_bytes(1, PART_BYTES_MIN), seeded_bytes(2, PART_BYTES_MIN + 13)];
     for (source, name) in sources.iter().zip(["one", "two"]) {
         http.put(&format!("/bucket/{name}"), source.clone()).await.ok();
     }
-    let upload = Upload::begin(http, "/bucket/k").await;
+    let upload = Upload::create(http, "/bucket/k").await;
     let which = |number: u16| usize::from(number.is_multiple_of(3));
     let mut parts = Vec::new();
     // Sparse numbers, so that part numbers and positions differ.
@@ -101,22 +101,22 @@ async fn upload_with_hundreds_of_parts_completes() {
         let name = ["one", "two"][which(number)];
         let copied = upload.copy(number, &format!("/bucket/{name}"), None).await.ok();
         parts.push((number, copied.xml("ETag").unwrap()));
-        assert_eq!(parts.last().unwrap().1, tag(&sources[which(number)]));
+        assert_eq!(parts.last().unwrap().1, etag_of(&sources[which(number)]));
     }
     upload.complete(&parts).await.ok();
     let mut offsets = vec![0];
     for (number, _) in &parts {
         offsets.push(offsets.last().unwrap() + sources[which(*number)].len());
     }
-    let head = http.ask("HEAD", "/bucket/k").send().await.ok();
+    let head = http.request("HEAD", "/bucket/k").send().await.ok();
     assert_eq!(head.header("content-length"), offsets.last().unwrap().to_string());
     assert!(head.header("etag").ends_with("-600\""));
     for at in [1, 63, 64, 65, 256, 257, 599] {
-        let (before, behind) = (which(parts[at - 1].0), which(parts[at].0));
+        let (before, after) = (which(parts[at - 1].0), which(parts[at].0));
         let got = range(http, "/bucket/k", offsets[at] - 50, offsets[at] + 50).await;
-        same(&got, &[&sources[before][sources[before].len() - 50..], &sources[behind][..50]].concat());
+        assert_body(&got, &[&sources[before][sources[before].len() - 50..], &sources[after][..50]].concat());
     }
-    server.check();
+    server.check_invariants();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -127,17 +127,17 @@ async fn completion_returns_stable_version_id() {
     http.put("/bucket?versioning=", enabled).await.ok();
     let mut ids = Vec::new();
     for body in ["one", "two"] {
-        let upload = Upload::begin(http, "/bucket/k").await;
+        let upload = Upload::create(http, "/bucket/k").await;
         upload.part(1, body).await.ok();
-        let parts = [(1, tag(body.as_bytes()))];
+        let parts = [(1, etag_of(body.as_bytes()))];
         let id = upload.complete(&parts).await.ok().header("x-amz-version-id").to_owned();
         assert_eq!(upload.complete(&parts).await.ok().header("x-amz-version-id"), id);
         ids.push(id);
     }
     for (id, body) in ids.iter().zip(["one", "two"]) {
-        same(&http.get(&format!("/bucket/k?versionId={id}")).await, body.as_bytes());
+        assert_body(&http.get(&format!("/bucket/k?versionId={id}")).await, body.as_bytes());
     }
     http.delete(&format!("/bucket/k?versionId={}", ids[1])).await.ok();
-    same(&http.get("/bucket/k").await, b"one");
-    server.check();
+    assert_body(&http.get("/bucket/k").await, b"one");
+    server.check_invariants();
 }

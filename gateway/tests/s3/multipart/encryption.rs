@@ -1,56 +1,63 @@
 //! Encrypted multipart uploads. All parts use the data key that was generated when the upload was created.
 
-use cairn_erasure::testing::bytes_of;
+use cairn_erasure::testing::seeded_bytes;
 
-use super::{PART, Upload, same};
+use super::{PART_BYTES_MIN, Upload, assert_body};
 use crate::encryption::{
-    BY_CUSTOMER, BY_NAME, BY_OTHER, BY_SERVER, PLAIN, of_reader, server, shown, with, with_source,
+    PLAIN, SSE_C, SSE_C_OTHER_KEY, SSE_KMS, SSE_S3, assert_sse_headers, read_headers, server, with_source_sse, with_sse,
 };
 
 #[tokio::test(flavor = "multi_thread")]
 async fn uploaded_and_copied_parts_are_encrypted() {
     let server = server().await;
     let http = &server.http;
-    let (first, second, last) = (bytes_of(1, PART), bytes_of(2, PART + 1), bytes_of(3, 100));
+    let (first, second, last) =
+        (seeded_bytes(1, PART_BYTES_MIN), seeded_bytes(2, PART_BYTES_MIN + 1), seeded_bytes(3, 100));
     let whole = [&first[..], &second, &last].concat();
-    for said in [PLAIN, BY_SERVER, BY_NAME, BY_CUSTOMER] {
-        for source in [PLAIN, BY_SERVER, BY_OTHER] {
-            with(http.ask("PUT", "/bucket/source"), source).body(second.clone()).send().await.ok();
-            let upload = Upload::begun(http, "/bucket/k", with(http.ask("POST", "/bucket/k?uploads="), said)).await;
-            let part = with(upload.ask("PUT", "partNumber=1"), of_reader(said)).body(first.clone()).send().await.ok();
-            shown(&part, said);
-            let copy = upload.ask("PUT", "partNumber=2").header("x-amz-copy-source", "/bucket/source");
-            let copied = with(with_source(copy, source), of_reader(said)).send().await.ok();
-            shown(&copied, said);
-            let end = with(upload.ask("PUT", "partNumber=3"), of_reader(said)).body(last.clone()).send().await.ok();
+    for sse in [PLAIN, SSE_S3, SSE_KMS, SSE_C] {
+        for source in [PLAIN, SSE_S3, SSE_C_OTHER_KEY] {
+            with_sse(http.request("PUT", "/bucket/source"), source).body(second.clone()).send().await.ok();
+            let upload =
+                Upload::create_with(http, "/bucket/k", with_sse(http.request("POST", "/bucket/k?uploads="), sse)).await;
+            let part = with_sse(upload.request("PUT", "partNumber=1"), read_headers(sse))
+                .body(first.clone())
+                .send()
+                .await
+                .ok();
+            assert_sse_headers(&part, sse);
+            let copy = upload.request("PUT", "partNumber=2").header("x-amz-copy-source", "/bucket/source");
+            let copied = with_sse(with_source_sse(copy, source), read_headers(sse)).send().await.ok();
+            assert_sse_headers(&copied, sse);
+            let end =
+                with_sse(upload.request("PUT", "partNumber=3"), read_headers(sse)).body(last.clone()).send().await.ok();
             let tag = copied.xml("ETag").unwrap();
             let parts = [(1, part.header("etag").to_owned()), (2, tag), (3, end.header("etag").to_owned())];
-            shown(&with(upload.completing(&parts), of_reader(said)).send().await.ok(), said);
-            let got = with(http.ask("GET", "/bucket/k"), of_reader(said)).send().await;
-            shown(&got, said);
-            same(&got, &whole);
-            let number = with(http.ask("GET", "/bucket/k?partNumber=2"), of_reader(said)).send().await;
-            same(&number, &second);
+            assert_sse_headers(&with_sse(upload.complete_request(&parts), read_headers(sse)).send().await.ok(), sse);
+            let got = with_sse(http.request("GET", "/bucket/k"), read_headers(sse)).send().await;
+            assert_sse_headers(&got, sse);
+            assert_body(&got, &whole);
+            let number = with_sse(http.request("GET", "/bucket/k?partNumber=2"), read_headers(sse)).send().await;
+            assert_body(&number, &second);
         }
     }
-    server.check();
+    server.check_invariants();
 }
 
 #[tokio::test]
 async fn part_requires_key_of_its_upload() {
     let server = server().await;
     let http = &server.http;
-    let begin = |said| Upload::begun(http, "/bucket/k", with(http.ask("POST", "/bucket/k?uploads="), said));
-    let (theirs, ours) = (begin(BY_CUSTOMER).await, begin(BY_NAME).await);
-    for (upload, said) in [(&theirs, PLAIN), (&theirs, BY_OTHER), (&ours, BY_CUSTOMER)] {
-        with(upload.ask("PUT", "partNumber=1"), said).body("x").send().await.refused(400, "InvalidRequest");
+    let begin = |sse| Upload::create_with(http, "/bucket/k", with_sse(http.request("POST", "/bucket/k?uploads="), sse));
+    let (theirs, ours) = (begin(SSE_C).await, begin(SSE_KMS).await);
+    for (upload, sse) in [(&theirs, PLAIN), (&theirs, SSE_C_OTHER_KEY), (&ours, SSE_C)] {
+        with_sse(upload.request("PUT", "partNumber=1"), sse).body("x").send().await.assert_error(400, "InvalidRequest");
     }
-    with(ours.ask("PUT", "partNumber=1"), BY_SERVER).body("x").send().await.refused(400, "InvalidArgument");
+    with_sse(ours.request("PUT", "partNumber=1"), SSE_S3).body("x").send().await.assert_error(400, "InvalidArgument");
     // Some clients repeat the headers of CreateMultipartUpload.
-    with(ours.ask("PUT", "partNumber=1"), BY_NAME).body("x").send().await.ok();
-    let part = with(theirs.ask("PUT", "partNumber=1"), BY_CUSTOMER).body("x").send().await.ok();
+    with_sse(ours.request("PUT", "partNumber=1"), SSE_KMS).body("x").send().await.ok();
+    let part = with_sse(theirs.request("PUT", "partNumber=1"), SSE_C).body("x").send().await.ok();
     let parts = [(1, part.header("etag").to_owned())];
-    with(theirs.completing(&parts), BY_OTHER).send().await.refused(400, "InvalidRequest");
+    with_sse(theirs.complete_request(&parts), SSE_C_OTHER_KEY).send().await.assert_error(400, "InvalidRequest");
     theirs.complete(&parts).await.ok();
-    assert_eq!(with(http.ask("GET", "/bucket/k"), BY_CUSTOMER).send().await.ok().body, "x");
+    assert_eq!(with_sse(http.request("GET", "/bucket/k"), SSE_C).send().await.ok().body, "x");
 }

@@ -15,20 +15,20 @@ use super::{ACCESS_KEY, SECRET_KEY};
 
 /// A fully received response.
 #[derive(Debug)]
-pub struct Answer {
+pub struct TestResponse {
     pub status: StatusCode,
     pub headers: HeaderMap,
     pub body: Bytes,
 }
 
-impl Answer {
+impl TestResponse {
     /// The text of the first XML element with this name.
     pub fn xml(&self, element: &str) -> Option<String> {
-        self.all(element).into_iter().next()
+        self.xml_all(element).into_iter().next()
     }
 
     /// The text of every XML element with this name.
-    pub fn all(&self, element: &str) -> Vec<String> {
+    pub fn xml_all(&self, element: &str) -> Vec<String> {
         let text = std::str::from_utf8(&self.body).unwrap();
         let (open, close) = (format!("<{element}>"), format!("</{element}>"));
         text.split(&open).skip(1).map(|rest| rest.split(&close).next().unwrap().to_owned()).collect()
@@ -40,7 +40,7 @@ impl Answer {
 
     /// Asserts the HTTP status and the S3 error code.
     #[track_caller]
-    pub fn refused(&self, status: u16, code: &str) {
+    pub fn assert_error(&self, status: u16, code: &str) {
         assert_eq!((self.status.as_u16(), self.xml("Code").as_deref()), (status, Some(code)), "{self:?}");
     }
 
@@ -53,65 +53,65 @@ impl Answer {
 
 /// A client for one server.
 #[derive(Debug, Clone)]
-pub struct Http {
+pub struct HttpClient {
     pub host: String,
     pub client: Client<HttpConnector, Full<Bytes>>,
     pub signer: Signer,
 }
 
-pub struct Ask<'a> {
-    http: &'a Http,
+pub struct RequestBuilder<'a> {
+    http: &'a HttpClient,
     method: &'a str,
     path: String,
     query: String,
     headers: BTreeMap<String, String>,
     body: Bytes,
-    payload: Option<String>,
+    payload_hash: Option<String>,
     signer: Option<Signer>,
 }
 
-impl Http {
+impl HttpClient {
     pub fn new(address: SocketAddr) -> Self {
         let client = Client::builder(TokioExecutor::new()).build_http();
         Self { host: address.to_string(), client, signer: Signer::new(ACCESS_KEY, SECRET_KEY) }
     }
 
     /// Starts a request. `target` is the path with an optional query.
-    pub fn ask<'a>(&'a self, method: &'a str, target: &str) -> Ask<'a> {
+    pub fn request<'a>(&'a self, method: &'a str, target: &str) -> RequestBuilder<'a> {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        Ask {
+        RequestBuilder {
             http: self,
             method,
             path: path.into(),
             query: query.into(),
             headers: BTreeMap::new(),
             body: Bytes::new(),
-            payload: None,
+            payload_hash: None,
             signer: Some(self.signer.clone()),
         }
     }
 
-    pub async fn get(&self, target: &str) -> Answer {
-        self.ask("GET", target).send().await
+    pub async fn get(&self, target: &str) -> TestResponse {
+        self.request("GET", target).send().await
     }
 
-    pub async fn put(&self, target: &str, body: impl Into<Bytes>) -> Answer {
-        self.ask("PUT", target).body(body).send().await
+    pub async fn put(&self, target: &str, body: impl Into<Bytes>) -> TestResponse {
+        self.request("PUT", target).body(body).send().await
     }
 
-    pub async fn delete(&self, target: &str) -> Answer {
-        self.ask("DELETE", target).send().await
+    pub async fn delete(&self, target: &str) -> TestResponse {
+        self.request("DELETE", target).send().await
     }
 
-    pub async fn send(&self, request: Request<Full<Bytes>>) -> Answer {
-        let answer = self.client.request(request).await.unwrap();
-        let (parts, body) = answer.into_parts();
+    pub async fn send(&self, request: Request<Full<Bytes>>) -> TestResponse {
+        let response = self.client.request(request).await.unwrap();
+        let (parts, body) = response.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
-        Answer { status: parts.status, headers: parts.headers, body }
+        TestResponse { status: parts.status, headers: parts.headers, body }
     }
 }
 
-impl Ask<'_> {
+impl RequestBuilder<'_> {
     pub fn header(mut self, name: &str, value: &str) -> Self {
         self.headers.insert(name.to_ascii_lowercase(), value.into());
         self
@@ -123,8 +123,8 @@ impl Ask<'_> {
     }
 
     /// Overrides `x-amz-content-sha256`, which defaults to the body's hash.
-    pub fn payload(mut self, payload: &str) -> Self {
-        self.payload = Some(payload.into());
+    pub fn payload_hash(mut self, payload_hash: &str) -> Self {
+        self.payload_hash = Some(payload_hash.into());
         self
     }
 
@@ -142,10 +142,10 @@ impl Ask<'_> {
     pub fn signed(&self) -> (http::request::Builder, String) {
         let mut headers = self.headers.clone();
         headers.entry("host".into()).or_insert_with(|| self.http.host.clone());
-        let payload = self.payload.clone().unwrap_or_else(|| hash(&self.body));
+        let payload_hash = self.payload_hash.clone().unwrap_or_else(|| hash(&self.body));
         let mut signature = String::new();
         if let Some(signer) = &self.signer {
-            (headers, signature) = signer.by_header(self.method, &self.path, &self.query, &headers, &payload);
+            (headers, signature) = signer.sign_headers(self.method, &self.path, &self.query, &headers, &payload_hash);
         }
         let query = if self.query.is_empty() { String::new() } else { format!("?{}", self.query) };
         let uri = format!("http://{}{}{query}", self.http.host, self.path);
@@ -156,13 +156,13 @@ impl Ask<'_> {
         (request, signature)
     }
 
-    pub async fn send(self) -> Answer {
+    pub async fn send(self) -> TestResponse {
         let (request, _) = self.signed();
         self.http.send(request.body(Full::new(self.body.clone())).unwrap()).await
     }
 
     /// Sends a body that `chunks` builds from the seed signature.
-    pub async fn send_chunks(self, chunks: impl FnOnce(&Signer, &str) -> Vec<u8>) -> Answer {
+    pub async fn send_chunks(self, chunks: impl FnOnce(&Signer, &str) -> Vec<u8>) -> TestResponse {
         let (request, signature) = self.signed();
         let body = chunks(self.signer.as_ref().unwrap(), &signature);
         self.http.send(request.body(Full::new(body.into())).unwrap()).await

@@ -7,21 +7,21 @@ use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::units::MIB;
 use cairn_core::{ClusterId, DriveId, Entropy, NodeId};
-use cairn_journal::Files as _;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFiles};
-use cairn_lsm::{MemoryOverlays, RowsOptions};
-use cairn_metadata::{Client, MetadataNode, NodeConfig, StartError, Work};
-use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, Shell, VoterId};
+use cairn_journal::FileSystem as _;
+use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_lsm::{BTreeMemtableFactory, LsmOptions};
+use cairn_metadata::{BlockingMode, Client, MetadataNode, NodeConfig, StartError};
+use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, WriterMode};
 use cairn_state_machine::Operation;
 use cairn_state_machine::rows::session::SessionKind;
 
 /// The voter and its file system, which must outlive the client.
-pub struct Kept {
+pub struct TestVoter {
     node: MetadataNode,
-    files: FaultyFiles,
+    files: FaultyFs,
 }
 
-impl Kept {
+impl TestVoter {
     /// The content of every file on the drives: the log and the runs.
     pub fn file_contents(&self) -> Vec<Vec<u8>> {
         let (mut contents, mut dirs) = (Vec::new(), Vec::from_iter((0..LOG_DRIVES).map(dir)));
@@ -41,7 +41,7 @@ impl Kept {
     }
 
     /// Stops the log. Local rows remain readable.
-    pub async fn end_log(&self) {
+    pub async fn stop_log(&self) {
         self.node.clone().close().await.unwrap();
     }
 }
@@ -53,10 +53,10 @@ fn dir(drive: u64) -> PathBuf {
 }
 
 /// Bootstraps a cluster and opens a gateway session.
-pub async fn start(node: NodeId, form: Operation) -> (Client, Kept) {
-    let Operation::Form { cluster, .. } = &form else { panic!("the bootstrap operation must be Form") };
+pub async fn start(node: NodeId, form: Operation) -> (Client, TestVoter) {
+    let Operation::Bootstrap { cluster, .. } = &form else { panic!("the bootstrap operation must be Form") };
     let cluster: ClusterId = *cluster;
-    let faulty = FaultyFiles::new(1, FaultPlan::default());
+    let faulty = FaultyFs::new(1, FaultPlan::default());
     let files = faulty.shared();
     for drive in 0..LOG_DRIVES {
         files.create_dir_all(&dir(drive).join("runs")).unwrap();
@@ -69,16 +69,20 @@ pub async fn start(node: NodeId, form: Operation) -> (Client, Kept) {
     let mut options = Options::new(clock.clone());
     options.copies_wanted = 3;
     options.segment_bytes = 16 * MIB;
-    let (log, recovered) = OpLog::open(drives, identity, options, entropy.clone(), Shell::Task).await.unwrap();
-    let rows =
-        RowsOptions { files, overlays: Arc::new(MemoryOverlays), entropy: entropy.clone(), cache_bytes: 1 << 20 };
+    let (log, recovered) = OpLog::open(drives, identity, options, entropy.clone(), WriterMode::Task).await.unwrap();
+    let rows = LsmOptions {
+        files,
+        memtable_factory: Arc::new(BTreeMemtableFactory),
+        entropy: entropy.clone(),
+        cache_bytes: 1 << 20,
+    };
     let runs = (0..LOG_DRIVES).map(|drive| dir(drive).join("runs")).collect();
     let mut config = NodeConfig::new(node, 1, runs, 3);
-    config.work = Work::Inline;
+    config.blocking = BlockingMode::Inline;
     let voter = MetadataNode::start(config, log, recovered, rows, clock, entropy).await.unwrap();
-    assert!(matches!(voter.ready().await, Err(StartError::NotFormed)));
-    voter.form(form).await.unwrap();
+    assert!(matches!(voter.ready().await, Err(StartError::NotInitialized)));
+    voter.bootstrap(form).await.unwrap();
     voter.ready().await.unwrap();
     let client = voter.client(SessionKind::Gateway).await.unwrap();
-    (client, Kept { node: voter, files: faulty })
+    (client, TestVoter { node: voter, files: faulty })
 }

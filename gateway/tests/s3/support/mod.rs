@@ -49,16 +49,16 @@ pub struct Server {
     pub metadata: Client,
     pub drives: MemoryDrives,
     pub faults: Arc<FaultLog>,
-    pub http: client::Http,
+    pub http: client::HttpClient,
     stop: Option<oneshot::Sender<()>>,
     running: Option<JoinHandle<usize>>,
-    pub kept: metadata::Kept,
+    pub voter: metadata::TestVoter,
 }
 
-struct Echo;
+struct EchoAdminApi;
 
 #[async_trait::async_trait]
-impl AdminApi for Echo {
+impl AdminApi for EchoAdminApi {
     async fn call(&self, request: http::Request<Bytes>) -> http::Response<Bytes> {
         let (method, uri, body) = (request.method(), request.uri(), request.body());
         let (path, query) = (&uri.path()[cairn_gateway::ADMIN_PREFIX.len()..], uri.query().unwrap_or_default());
@@ -70,15 +70,15 @@ impl AdminApi for Echo {
 
 impl Server {
     pub async fn start() -> Self {
-        Self::with(6, GatewayConfig { memory_bytes_max: 64 * MIB, ..GatewayConfig::default() }).await
+        Self::with_config(6, GatewayConfig { memory_bytes_max: 64 * MIB, ..GatewayConfig::default() }).await
     }
 
-    pub async fn with(drive_count: usize, config: GatewayConfig) -> Self {
+    pub async fn with_config(drive_count: usize, config: GatewayConfig) -> Self {
         let drives = MemoryDrives::new(drive_count);
-        let sealer = SecretCipher::new(&CLUSTER_SECRET);
+        let cipher = SecretCipher::new(&CLUSTER_SECRET);
         let entropy = SeededEntropy::new(1);
-        let sealed = |id: &str, secret: &str| sealer.encrypt(id, secret, &*entropy).unwrap().into();
-        let form = Operation::Form {
+        let encrypt = |id: &str, secret: &str| cipher.encrypt(id, secret, &*entropy).unwrap().into();
+        let form = Operation::Bootstrap {
             cluster: ClusterId(5),
             node: NODE,
             zone: String::new(),
@@ -90,18 +90,18 @@ impl Server {
                 .collect(),
             standard: Geometry::standard_for(drive_count),
             access_key: ACCESS_KEY.into(),
-            sealed_secret: sealed(ACCESS_KEY, SECRET_KEY),
+            encrypted_secret: encrypt(ACCESS_KEY, SECRET_KEY),
             voter: 1,
         };
         let other = Operation::PutAccessKey {
             id: OTHER_KEY.into(),
-            sealed_secret: sealed(OTHER_KEY, OTHER_SECRET),
+            encrypted_secret: encrypt(OTHER_KEY, OTHER_SECRET),
             root: false,
         };
-        let (metadata, kept) = metadata::start(NODE, form).await;
+        let (metadata, voter) = metadata::start(NODE, form).await;
         metadata.propose(vec![other]).await.unwrap();
         let faults = Arc::new(FaultLog::default());
-        let surroundings = GatewayDeps {
+        let deps = GatewayDeps {
             cluster: ClusterId(5),
             node: NODE,
             secret: CLUSTER_SECRET,
@@ -109,11 +109,11 @@ impl Server {
             drives: Arc::clone(&drives.drives),
             pool: CodingPool::per_core(),
             faults: faults.clone(),
-            admin: Arc::new(Echo),
+            admin: Arc::new(EchoAdminApi),
             clock: SystemClock::start(),
             entropy: SystemEntropy::shared(),
         };
-        let gateway = Arc::new(Gateway::new(config, surroundings).unwrap());
+        let gateway = Arc::new(Gateway::new(config, deps).unwrap());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (stop, stopped) = oneshot::channel();
@@ -125,8 +125,8 @@ impl Server {
                 })
                 .await
         });
-        let http = client::Http::new(address);
-        Self { address, gateway, metadata, drives, faults, http, stop: Some(stop), running: Some(running), kept }
+        let http = client::HttpClient::new(address);
+        Self { address, gateway, metadata, drives, faults, http, stop: Some(stop), running: Some(running), voter }
     }
 
     /// Stops the server and returns the number of connections that were closed forcibly.
@@ -137,7 +137,7 @@ impl Server {
 
     /// Runs the invariant checkers on the metadata.
     #[track_caller]
-    pub fn check(&self) {
+    pub fn check_invariants(&self) {
         let violations = cairn_state_machine::check::check(&self.metadata.read_stale()).unwrap();
         assert!(violations.is_empty(), "{violations:#?}");
     }
@@ -147,7 +147,7 @@ impl Server {
         let mut contents = Vec::new();
         for drive in self.drives.drives.ids().into_iter().map(|id| self.drives.drive(id)) {
             for name in drive.names() {
-                let length = drive.head(name).await.unwrap().length();
+                let length = drive.header(name).await.unwrap().length();
                 contents.push(drive.get(name, 0..length).await.unwrap().into_blocks().to_vec());
             }
         }
@@ -155,7 +155,7 @@ impl Server {
     }
 
     /// The number of rows in a table.
-    pub fn count(&self, table: Table) -> usize {
+    pub fn count_rows(&self, table: Table) -> usize {
         let mut rows = 0;
         let counted = self.metadata.read_stale().scan(&[table as u8], Some(&[table as u8 + 1]), &mut |_, _| {
             rows += 1;
@@ -166,7 +166,7 @@ impl Server {
     }
 
     /// The number of stripes with this geometry, packed or not.
-    pub fn stripes_of(&self, geometry: &str) -> usize {
+    pub fn count_stripes(&self, geometry: &str) -> usize {
         let geometry: Geometry = geometry.parse().unwrap();
         let mut stripes = 0;
         let counted = StripeRow::scan(&self.metadata.read_stale(), &[Table::Stripe as u8], |_, row| {
@@ -181,22 +181,26 @@ impl Server {
     pub async fn add_class(&self, class: &str, geometry: &str) -> ProfileId {
         let id = ProfileId(1);
         let (class, geometry) = (class.to_owned(), geometry.parse().unwrap());
-        let added = ProfileChange::Put { id, class, geometry, from: None, lowers: false };
+        let added = ProfileChange::Put { id, class, geometry, from: None, allow_lower_redundancy: false };
         assert_eq!(self.metadata.propose(vec![Operation::Profile(added)]).await.unwrap(), [Outcome::Done]);
         id
     }
 
     /// Sets the profile for new objects of a bucket that specify no storage class.
-    pub async fn give_profile(&self, bucket: &str, profile: ProfileId) {
+    pub async fn set_bucket_profile(&self, bucket: &str, profile: ProfileId) {
         let name = BucketName::new(bucket).unwrap();
         let (id, _) = query::bucket_by_name(&self.metadata.read_stale(), &name).unwrap().unwrap();
-        let config = BucketConfig::Profile(BucketProfile { profile, recoded: false, lowers: true });
-        let given = Operation::PutBucketConfig { id, config };
-        assert_eq!(self.metadata.propose(vec![given]).await.unwrap(), [Outcome::Done]);
+        let config = BucketConfig::Profile(BucketProfile { profile, reencoded: false, allow_lower_redundancy: true });
+        let operation = Operation::PutBucketConfig { id, config };
+        assert_eq!(self.metadata.propose(vec![operation]).await.unwrap(), [Outcome::Done]);
     }
 
     /// Sets or clears a fault on drives, which are numbered from 1.
-    pub fn fail(&self, numbers: impl IntoIterator<Item = u64>, fault: impl Into<Option<DriveFault>> + Clone) {
+    pub fn set_drive_fault(
+        &self,
+        numbers: impl IntoIterator<Item = u64>,
+        fault: impl Into<Option<DriveFault>> + Clone,
+    ) {
         for number in numbers {
             self.drives.drive(DriveId(number)).set_fault(fault.clone().into());
         }

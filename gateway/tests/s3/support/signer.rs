@@ -30,12 +30,12 @@ impl Signer {
         Self { access_key: access_key.into(), secret_key: secret_key.into(), time, region: "us-east-1".into() }
     }
 
-    pub fn stamp(&self) -> String {
+    pub fn timestamp(&self) -> String {
         self.time.format(format_description!("[year][month][day]T[hour][minute][second]Z")).unwrap()
     }
 
     fn scope(&self) -> String {
-        format!("{}/{}/s3/aws4_request", &self.stamp()[..8], self.region)
+        format!("{}/{}/s3/aws4_request", &self.timestamp()[..8], self.region)
     }
 
     /// The access key and credential scope.
@@ -45,17 +45,17 @@ impl Signer {
 
     /// Signs a string with the derived signing key.
     pub fn sign(&self, text: &str) -> String {
-        let first = hmac(format!("AWS4{}", self.secret_key).as_bytes(), &self.stamp()[..8]);
+        let first = hmac(format!("AWS4{}", self.secret_key).as_bytes(), &self.timestamp()[..8]);
         let key = ["s3", "aws4_request"].iter().fold(hmac(&first, &self.region), |key, part| hmac(&key, part));
         hex::encode(hmac(&key, text))
     }
 
     fn string_to_sign(&self, canonical: &str) -> String {
-        format!("AWS4-HMAC-SHA256\n{}\n{}\n{}", self.stamp(), self.scope(), hash(canonical.as_bytes()))
+        format!("AWS4-HMAC-SHA256\n{}\n{}\n{}", self.timestamp(), self.scope(), hash(canonical.as_bytes()))
     }
 
     /// Signs a request and returns its headers and signature. Header names must be in lower case.
-    pub fn by_header(
+    pub fn sign_headers(
         &self,
         method: &str,
         path: &str,
@@ -64,7 +64,7 @@ impl Signer {
         payload: &str,
     ) -> (BTreeMap<String, String>, String) {
         let mut headers = headers.clone();
-        headers.insert("x-amz-date".into(), self.stamp());
+        headers.insert("x-amz-date".into(), self.timestamp());
         headers.insert("x-amz-content-sha256".into(), payload.into());
         let names: Vec<_> = headers.keys().cloned().collect();
         let names = names.join(";");
@@ -87,12 +87,12 @@ impl Signer {
     }
 
     /// Like [`Self::presigned`], with extra parameters that begin with `&`.
-    pub fn presigned_with(&self, method: &str, host: &str, path: &str, expires: u32, more: &str) -> String {
+    pub fn presigned_with(&self, method: &str, host: &str, path: &str, expires: u32, extra: &str) -> String {
         let credential = format!("{}/{}", self.access_key, self.scope());
         let query = format!(
-            "X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={}&X-Amz-Date={}&X-Amz-Expires={expires}&X-Amz-SignedHeaders=host{more}",
+            "X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={}&X-Amz-Date={}&X-Amz-Expires={expires}&X-Amz-SignedHeaders=host{extra}",
             credential.replace('/', "%2F"),
-            self.stamp(),
+            self.timestamp(),
         );
         let canonical = format!("{method}\n{path}\n{}\nhost:{host}\n\nhost\nUNSIGNED-PAYLOAD", canonical_query(&query));
         format!("{query}&X-Amz-Signature={}", self.sign(&self.string_to_sign(&canonical)))
@@ -104,7 +104,8 @@ impl Signer {
         let mut previous = seed.to_owned();
         for part in body.chunks(chunk).chain([&[][..]]) {
             let empty = hash(b"");
-            let head = format!("AWS4-HMAC-SHA256-PAYLOAD\n{}\n{}\n{previous}\n{empty}\n", self.stamp(), self.scope());
+            let head =
+                format!("AWS4-HMAC-SHA256-PAYLOAD\n{}\n{}\n{previous}\n{empty}\n", self.timestamp(), self.scope());
             previous = self.sign(&format!("{head}{}", hash(part)));
             signed.extend_from_slice(format!("{:x};chunk-signature={previous}\r\n", part.len()).as_bytes());
             signed.extend_from_slice(part);
@@ -114,7 +115,7 @@ impl Signer {
         }
         if !trailers.is_empty() {
             let text: String = trailers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
-            let head = format!("AWS4-HMAC-SHA256-TRAILER\n{}\n{}\n{previous}\n", self.stamp(), self.scope());
+            let head = format!("AWS4-HMAC-SHA256-TRAILER\n{}\n{}\n{previous}\n", self.timestamp(), self.scope());
             let signature = self.sign(&format!("{head}{}", hash(text.as_bytes())));
             for (name, value) in trailers {
                 signed.extend_from_slice(format!("{name}:{value}\r\n").as_bytes());

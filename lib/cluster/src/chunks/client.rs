@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::chunk_store::{ChunkStat, DriveHealth, RangeDigest};
-use cairn_core::{ChunkError, ChunkHead, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId, NodeId, follow};
+use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId, NodeId, watch};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-use super::health::Known;
+use super::health::HealthCache;
 use super::wire::{self, Malformed};
 use crate::call::{Call, CallError};
 use crate::class::Class;
@@ -19,7 +19,7 @@ use crate::message::Payload;
 use crate::service::{Declined, Method, ServiceId};
 
 /// Long enough for a disk to retry a bad sector. A caller with a shorter deadline drops the future.
-const PATIENCE: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A drive on another node. It is registered in [`cairn_core::Drives`] like a local drive.
 #[derive(Debug)]
@@ -27,16 +27,16 @@ pub struct RemoteDrive {
     pool: Arc<Pool>,
     node: NodeId,
     drive: DriveId,
-    known: Mutex<Known>,
+    health_cache: Mutex<HealthCache>,
     /// Why the node is considered down, or `None` while it is considered alive.
-    distrusted: follow::Sender<Option<Arc<str>>>,
+    down_reason: watch::Sender<Option<Arc<str>>>,
 }
 
 impl RemoteDrive {
     /// The pool need not know the node's address yet. The drive is reported as not writable until [`Self::refresh`] or
     /// another call returns a health report.
     pub fn new(pool: Arc<Pool>, node: NodeId, drive: DriveId) -> Arc<Self> {
-        Arc::new(Self { pool, node, drive, known: Mutex::default(), distrusted: follow::Sender::new(None) })
+        Arc::new(Self { pool, node, drive, health_cache: Mutex::default(), down_reason: watch::Sender::new(None) })
     }
 
     pub fn node(&self) -> NodeId {
@@ -45,28 +45,28 @@ impl RemoteDrive {
 
     /// Fetches the drive's health from its node. [`ChunkStore::health`] returns the cached value.
     pub async fn refresh(&self) -> Result<DriveHealth, ChunkError> {
-        self.ask(Class::Control, wire::HEALTH, &[], Payload::empty()).await?;
+        self.call(Class::Control, wire::HEALTH, &[], Payload::empty()).await?;
         Ok(self.health())
     }
 
     /// Marks the node as down. Calls in progress fail immediately with an unknown outcome, and new calls fail until
     /// [`Self::mark_up`]. This is not meant for a drive that is merely slow.
-    pub fn distrust(&self, why: Arc<str>) {
-        self.known().missed(why.clone());
-        self.distrusted.replace(Some(why));
+    pub fn mark_down(&self, reason: Arc<str>) {
+        self.health_cache().record_failure(reason.clone());
+        self.down_reason.replace(Some(reason));
     }
 
     /// Allows calls again. The drive becomes writable after its next response.
-    pub fn trust(&self) {
-        self.distrusted.change(|why| why.take().is_some());
+    pub fn mark_up(&self) {
+        self.down_reason.send_if_modified(|reason| reason.take().is_some());
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn health_cache(&self) -> MutexGuard<'_, HealthCache> {
+        self.health_cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn unavailable(&self, why: impl Into<Arc<str>>) -> ChunkError {
-        ChunkError::Unavailable(self.drive, why.into())
+    fn unavailable(&self, reason: impl Into<Arc<str>>) -> ChunkError {
+        ChunkError::Unavailable(self.drive, reason.into())
     }
 
     fn malformed(&self, malformed: Malformed) -> ChunkError {
@@ -74,64 +74,66 @@ impl RemoteDrive {
     }
 
     /// Calls the node and caches any health report in the response.
-    async fn ask(
+    async fn call(
         &self,
         class: Class,
         method: Method,
         arguments: &[&[u8]],
         body: Payload,
     ) -> Result<(Bytes, Payload), ChunkError> {
-        let call = Call::new(ServiceId::CHUNKS, method, wire::about(self.drive, arguments)).with_body(body);
-        let mut distrusted = self.distrusted.subscribe();
-        let called = tokio::select! {
+        let call = Call::new(ServiceId::CHUNKS, method, wire::encode_request(self.drive, arguments)).with_body(body);
+        let mut down_reason = self.down_reason.subscribe();
+        let result = tokio::select! {
             biased;
             // `self` owns the sender, so the channel cannot close.
-            why = distrusted.wait_for(Option::is_some) => {
-                let why = why.ok().and_then(|why| why.clone());
-                return Err(self.unavailable(why.unwrap_or_else(|| Arc::from("its node is down"))));
+            reason = down_reason.wait_for(Option::is_some) => {
+                let reason = reason.ok().and_then(|reason| reason.clone());
+                return Err(self.unavailable(reason.unwrap_or_else(|| Arc::from("its node is down"))));
             }
-            called = self.pool.call(self.node, class, call, PATIENCE) => called,
+            result = self.pool.call(self.node, class, call, CALL_TIMEOUT) => result,
         };
-        let answer = match called {
-            Ok(answer) => answer,
+        let response = match result {
+            Ok(response) => response,
             Err(CallError::Declined(_, Declined::NoMethod)) => {
                 return Err(self.unavailable(format!("node {} does not support method {}", self.node, method.0)));
             }
-            Err(CallError::Declined(_, Declined::Busy) | CallError::Crowded(_)) => {
+            Err(CallError::Declined(_, Declined::Busy) | CallError::PoolExhausted(_)) => {
                 return Err(ChunkError::Busy(self.drive));
             }
             Err(error) => {
-                let why: Arc<str> = Arc::from(error.to_string());
-                self.known().missed(why.clone());
-                return Err(self.unavailable(why));
+                let reason: Arc<str> = Arc::from(error.to_string());
+                self.health_cache().record_failure(reason.clone());
+                return Err(self.unavailable(reason));
             }
         };
-        let head = wire::decode_answer(self.drive, &answer.head).map_err(|malformed| self.malformed(malformed))?;
+        let head = wire::decode_response(self.drive, &response.head).map_err(|malformed| self.malformed(malformed))?;
         match (head.health, &head.result) {
-            (Some(report), _) => self.known().heard(report),
+            (Some(report), _) => self.health_cache().record_report(report),
             // The node is alive but does not have the drive, which failed to open at startup.
-            (None, Err(error)) if method == wire::HEALTH => self.known().missed(Arc::from(error.to_string())),
+            (None, Err(error)) if method == wire::HEALTH => {
+                self.health_cache().record_failure(Arc::from(error.to_string()))
+            }
             (None, Err(ChunkError::Unavailable(..))) => {}
-            (None, _) => self.known().answered(),
+            (None, _) => self.health_cache().record_response(),
         }
-        Ok((head.result?, answer.body))
+        Ok((head.result?, response.body))
     }
 
-    async fn ask_for_head(&self, class: Class, method: Method, name: ChunkName) -> Result<Arc<ChunkHead>, ChunkError> {
-        let (head, _) = self.ask(class, method, &[&name.to_bytes()], Payload::empty()).await?;
-        self.chunk_head(&head)
+    async fn fetch_head(&self, class: Class, method: Method, name: ChunkName) -> Result<Arc<ChunkHeader>, ChunkError> {
+        let (head, _) = self.call(class, method, &[&name.to_bytes()], Payload::empty()).await?;
+        self.decode_chunk_head(&head)
     }
 
-    fn chunk_head(&self, bytes: &Bytes) -> Result<Arc<ChunkHead>, ChunkError> {
-        let head = ChunkHead::decode(bytes).map_err(|error| self.unavailable(error.to_string()))?;
+    fn decode_chunk_head(&self, bytes: &Bytes) -> Result<Arc<ChunkHeader>, ChunkError> {
+        let head = ChunkHeader::decode(bytes).map_err(|error| self.unavailable(error.to_string()))?;
         Ok(Arc::new(head))
     }
 
-    async fn slice(&self, name: ChunkName, range: Range<u32>) -> Result<ChunkSlice, ChunkError> {
+    async fn fetch_slice(&self, name: ChunkName, range: Range<u32>) -> Result<ChunkSlice, ChunkError> {
         let arguments = wire::encode_range(&name, &range);
-        let (head, body) = self.ask(Class::Bulk, wire::GET, &[&arguments], Payload::empty()).await?;
-        let head = self.chunk_head(&head)?;
-        let Payload::Unproven(mut parts) = body else { return Err(self.malformed(Malformed("chunk"))) };
+        let (head, body) = self.call(Class::Bulk, wire::GET, &[&arguments], Payload::empty()).await?;
+        let head = self.decode_chunk_head(&head)?;
+        let Payload::Unverified(mut parts) = body else { return Err(self.malformed(Malformed("chunk"))) };
         let length: usize = parts.iter().map(Bytes::len).sum();
         // Check what `ChunkSlice::new` asserts, since these values come from another process.
         if range.start > range.end || range.end > head.length() || head.aligned(range.clone()).len() != length {
@@ -146,13 +148,13 @@ impl RemoteDrive {
     }
 
     /// Fetches the listing in pages that fit in one message.
-    async fn listing(&self, after: Option<ChunkName>, limit: usize) -> Result<Vec<ChunkStat>, ChunkError> {
+    async fn fetch_listing(&self, after: Option<ChunkName>, limit: usize) -> Result<Vec<ChunkStat>, ChunkError> {
         let (mut stats, mut after) = (Vec::new(), after);
         loop {
             let wanted = (limit - stats.len()).min(wire::PAGE_MAX);
             let arguments = wire::encode_page(after, wanted);
-            let (_, body) = self.ask(Class::Control, wire::LIST, &[&arguments], Payload::empty()).await?;
-            let Payload::Sealed(bytes) = body else { return Err(self.malformed(Malformed("listing"))) };
+            let (_, body) = self.call(Class::Control, wire::LIST, &[&arguments], Payload::empty()).await?;
+            let Payload::Authenticated(bytes) = body else { return Err(self.malformed(Malformed("listing"))) };
             let page = wire::decode_stats(&bytes).map_err(|malformed| self.malformed(malformed))?;
             if page.len() > wanted {
                 return Err(self.malformed(Malformed("listing")));
@@ -174,52 +176,52 @@ impl ChunkStore for RemoteDrive {
 
     fn put(&self, chunk: ChunkRecord) -> BoxFuture<'_, Result<(), ChunkError>> {
         async move {
-            let head = chunk.head.encode();
-            self.ask(Class::Bulk, wire::PUT, &[&head], Payload::Unproven(chunk.body)).await?;
+            let head = chunk.header.encode();
+            self.call(Class::Bulk, wire::PUT, &[&head], Payload::Unverified(chunk.body)).await?;
             Ok(())
         }
         .boxed()
     }
 
     fn get(&self, name: ChunkName, range: Range<u32>) -> BoxFuture<'_, Result<ChunkSlice, ChunkError>> {
-        self.slice(name, range).boxed()
+        self.fetch_slice(name, range).boxed()
     }
 
-    fn head(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHead>, ChunkError>> {
-        self.ask_for_head(Class::Control, wire::HEAD, name).boxed()
+    fn header(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHeader>, ChunkError>> {
+        self.fetch_head(Class::Control, wire::HEAD, name).boxed()
     }
 
-    fn read_back(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHead>, ChunkError>> {
+    fn read_back(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHeader>, ChunkError>> {
         // This reads the whole chunk from the device, so keep it off the control connections.
-        self.ask_for_head(Class::Bulk, wire::READ_BACK, name).boxed()
+        self.fetch_head(Class::Bulk, wire::READ_BACK, name).boxed()
     }
 
     fn delete(&self, name: ChunkName) -> BoxFuture<'_, Result<bool, ChunkError>> {
         async move {
-            let (there, _) = self.ask(Class::Control, wire::DELETE, &[&name.to_bytes()], Payload::empty()).await?;
-            match there[..] {
-                [there @ 0..=1] => Ok(there == 1),
+            let (existed, _) = self.call(Class::Control, wire::DELETE, &[&name.to_bytes()], Payload::empty()).await?;
+            match existed[..] {
+                [existed @ 0..=1] => Ok(existed == 1),
                 _ => Err(self.malformed(Malformed("answer"))),
             }
         }
         .boxed()
     }
 
-    fn delete_around(
+    fn delete_with_neighbors(
         &self,
         name: ChunkName,
-        doomed: Vec<ChunkName>,
+        candidates: Vec<ChunkName>,
     ) -> BoxFuture<'_, Result<Vec<ChunkName>, ChunkError>> {
         async move {
-            let arguments = [&name.to_bytes()[..], &wire::encode_names(&doomed)];
-            let (others, _) = self.ask(Class::Control, wire::DELETE_AROUND, &arguments, Payload::empty()).await?;
+            let arguments = [&name.to_bytes()[..], &wire::encode_names(&candidates)];
+            let (others, _) = self.call(Class::Control, wire::DELETE_AROUND, &arguments, Payload::empty()).await?;
             wire::decode_names(&others).map_err(|malformed| self.malformed(malformed))
         }
         .boxed()
     }
 
     fn list(&self, after: Option<ChunkName>, limit: usize) -> BoxFuture<'_, Result<Vec<ChunkStat>, ChunkError>> {
-        self.listing(after, limit).boxed()
+        self.fetch_listing(after, limit).boxed()
     }
 
     fn digest(
@@ -229,13 +231,13 @@ impl ChunkStore for RemoteDrive {
     ) -> BoxFuture<'_, Result<RangeDigest, ChunkError>> {
         async move {
             let bounds = wire::encode_bounds(after, until);
-            let (digest, _) = self.ask(Class::Control, wire::DIGEST, &[&bounds], Payload::empty()).await?;
+            let (digest, _) = self.call(Class::Control, wire::DIGEST, &[&bounds], Payload::empty()).await?;
             wire::decode_digest(&digest).map_err(|malformed| self.malformed(malformed))
         }
         .boxed()
     }
 
     fn health(&self) -> DriveHealth {
-        self.known().health()
+        self.health_cache().health()
     }
 }

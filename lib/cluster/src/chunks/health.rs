@@ -32,44 +32,44 @@ impl Reporter {
 
 /// The last known health of a remote drive.
 #[derive(Debug)]
-pub(super) struct Known {
+pub(super) struct HealthCache {
     newest: Option<HealthReport>,
     /// Set while the drive is unreachable.
-    silent: Option<Arc<str>>,
+    unreachable: Option<Arc<str>>,
 }
 
-impl Default for Known {
+impl Default for HealthCache {
     fn default() -> Self {
-        Self { newest: None, silent: Some(Arc::from("no health report received yet")) }
+        Self { newest: None, unreachable: Some(Arc::from("no health report received yet")) }
     }
 }
 
-impl Known {
-    pub(super) fn heard(&mut self, report: HealthReport) {
-        self.silent = None;
-        let overtaken = self
+impl HealthCache {
+    pub(super) fn record_report(&mut self, report: HealthReport) {
+        self.unreachable = None;
+        let stale = self
             .newest
             .as_ref()
             .is_some_and(|newest| newest.process == report.process && newest.number > report.number);
-        if !overtaken {
+        if !stale {
             self.newest = Some(report);
         }
     }
 
     /// Records a response that carried no health report.
-    pub(super) fn answered(&mut self) {
+    pub(super) fn record_response(&mut self) {
         if self.newest.is_some() {
-            self.silent = None;
+            self.unreachable = None;
         }
     }
 
-    pub(super) fn missed(&mut self, why: Arc<str>) {
-        self.silent = Some(why);
+    pub(super) fn record_failure(&mut self, reason: Arc<str>) {
+        self.unreachable = Some(reason);
     }
 
     /// The newest report. An unreachable drive is reported as not writable.
     pub(super) fn health(&self) -> DriveHealth {
-        let known = self.newest.as_ref().map_or(
+        let cache = self.newest.as_ref().map_or(
             DriveHealth {
                 writable: Ok(()),
                 chunks: 0,
@@ -81,9 +81,9 @@ impl Known {
             },
             |newest| newest.health.clone(),
         );
-        match &self.silent {
-            Some(why) => DriveHealth { writable: Err(why.clone()), ..known },
-            None => known,
+        match &self.unreachable {
+            Some(reason) => DriveHealth { writable: Err(reason.clone()), ..cache },
+            None => cache,
         }
     }
 }
@@ -107,22 +107,22 @@ mod tests {
 
     #[test]
     fn reordered_report_is_ignored() {
-        let mut known = Known::default();
-        assert!(known.health().writable.is_err(), "a drive without a report must not be writable");
-        known.heard(report(1, 5));
-        known.heard(report(1, 3));
-        assert_eq!(known.health(), report(1, 5).health);
-        known.heard(report(2, 1));
-        assert_eq!(known.health().chunks, 1, "sequence numbers restart with a new process");
+        let mut cache = HealthCache::default();
+        assert!(cache.health().writable.is_err(), "a drive without a report must not be writable");
+        cache.record_report(report(1, 5));
+        cache.record_report(report(1, 3));
+        assert_eq!(cache.health(), report(1, 5).health);
+        cache.record_report(report(2, 1));
+        assert_eq!(cache.health().chunks, 1, "sequence numbers restart with a new process");
     }
 
     #[test]
     fn unreachable_drive_is_unwritable_and_keeps_its_statistics() {
-        let mut known = Known::default();
-        known.heard(report(1, 5));
-        known.missed(Arc::from("gone"));
-        assert_eq!(known.health(), DriveHealth { writable: Err(Arc::from("gone")), ..report(1, 5).health });
-        known.answered();
-        assert_eq!(known.health(), report(1, 5).health);
+        let mut cache = HealthCache::default();
+        cache.record_report(report(1, 5));
+        cache.record_failure(Arc::from("gone"));
+        assert_eq!(cache.health(), DriveHealth { writable: Err(Arc::from("gone")), ..report(1, 5).health });
+        cache.record_response();
+        assert_eq!(cache.health(), report(1, 5).health);
     }
 }

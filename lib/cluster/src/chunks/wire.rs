@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_core::chunk_store::{ChunkStat, DOOMED_MAX, DriveHealth, RangeDigest};
+use cairn_core::chunk_store::{ChunkStat, DELETE_CANDIDATES_MAX, DriveHealth, RangeDigest};
 use cairn_core::{ChunkError, ChunkName, DriveId};
 use minicbor::{Decode, Encode};
 
@@ -24,7 +24,7 @@ pub(super) const DELETE_AROUND: Method = Method(9);
 pub(super) const PAGE_MAX: usize = 65_536;
 
 /// Longer error messages are truncated.
-const WORDS_BYTES_MAX: usize = 1024;
+const ERROR_TEXT_BYTES_MAX: usize = 1024;
 
 const STAT_BYTES: usize = ChunkName::BYTES + 8;
 
@@ -33,7 +33,7 @@ const STAT_BYTES: usize = ChunkName::BYTES + 8;
 pub(super) struct Malformed(pub &'static str);
 
 /// Prefixes a request's arguments with the id of the drive.
-pub(super) fn about(drive: DriveId, rest: &[&[u8]]) -> Bytes {
+pub(super) fn encode_request(drive: DriveId, rest: &[&[u8]]) -> Bytes {
     let mut bytes = Vec::with_capacity(DriveId::BYTES + rest.iter().map(|part| part.len()).sum::<usize>());
     bytes.extend_from_slice(&drive.to_bytes());
     rest.iter().for_each(|part| bytes.extend_from_slice(part));
@@ -76,7 +76,7 @@ pub(super) fn encode_names(names: &[ChunkName]) -> Bytes {
 
 /// Rejects more names than one batched delete may contain.
 pub(super) fn decode_names(bytes: &[u8]) -> Result<Vec<ChunkName>, Malformed> {
-    if bytes.len() > DOOMED_MAX * ChunkName::BYTES {
+    if bytes.len() > DELETE_CANDIDATES_MAX * ChunkName::BYTES {
         return Err(Malformed("list of names"));
     }
     bytes.chunks(ChunkName::BYTES).map(decode_name).collect()
@@ -111,7 +111,7 @@ pub(super) fn decode_bounds(bytes: &[u8]) -> Result<(Option<ChunkName>, Option<C
     let malformed = Malformed("bounds");
     let (&which, names) = bytes.split_first().ok_or(malformed)?;
     let mut names = names.chunks(ChunkName::BYTES);
-    let mut next = |is_there: bool| match is_there {
+    let mut next = |is_present: bool| match is_present {
         true => names.next().and_then(ChunkName::from_slice).map(Some).ok_or(malformed),
         false => Ok(None),
     };
@@ -205,7 +205,7 @@ enum ErrorWire {
 
 /// The head of every response: the result, and the drive's health after the operation.
 #[derive(Encode, Decode)]
-struct AnswerWire {
+struct ResponseWire {
     #[n(0)]
     error: Option<ErrorWire>,
     #[n(1)]
@@ -216,8 +216,8 @@ struct AnswerWire {
     value: Vec<u8>,
 }
 
-fn words(text: &str) -> String {
-    text.char_indices().take_while(|(at, _)| *at < WORDS_BYTES_MAX).map(|(_, c)| c).collect()
+fn truncate_text(text: &str) -> String {
+    text.char_indices().take_while(|(at, _)| *at < ERROR_TEXT_BYTES_MAX).map(|(_, c)| c).collect()
 }
 
 impl HealthWire {
@@ -226,7 +226,7 @@ impl HealthWire {
         Self {
             process,
             number,
-            not_writable: health.writable.err().map(|why| words(&why)),
+            not_writable: health.writable.err().map(|reason| truncate_text(&reason)),
             chunks: health.chunks,
             live_bytes: health.live_bytes,
             allocated_bytes: health.allocated_bytes,
@@ -238,7 +238,7 @@ impl HealthWire {
 
     fn report(self) -> HealthReport {
         let health = DriveHealth {
-            writable: self.not_writable.map_or(Ok(()), |why| Err(Arc::from(why))),
+            writable: self.not_writable.map_or(Ok(()), |reason| Err(Arc::from(reason))),
             chunks: self.chunks,
             live_bytes: self.live_bytes,
             allocated_bytes: self.allocated_bytes,
@@ -255,10 +255,10 @@ impl ErrorWire {
         let name = |name: &ChunkName| name.to_bytes().to_vec().into();
         match error {
             ChunkError::NotFound(chunk, _) => Self::NotFound(name(chunk)),
-            ChunkError::Damaged { chunk, what, .. } => Self::Damaged(name(chunk), words(what)),
+            ChunkError::Damaged { chunk, reason: what, .. } => Self::Damaged(name(chunk), truncate_text(what)),
             ChunkError::Full(_) => Self::Full,
-            ChunkError::ReadOnly(_, why) => Self::ReadOnly(words(why)),
-            ChunkError::Unavailable(_, why) => Self::Unavailable(words(why)),
+            ChunkError::ReadOnly(_, reason) => Self::ReadOnly(truncate_text(reason)),
+            ChunkError::Unavailable(_, reason) => Self::Unavailable(truncate_text(reason)),
             ChunkError::Busy(_) => Self::Busy,
         }
     }
@@ -267,37 +267,37 @@ impl ErrorWire {
     fn error(self, drive: DriveId) -> Result<ChunkError, Malformed> {
         Ok(match self {
             Self::NotFound(name) => ChunkError::NotFound(decode_name(&name)?, drive),
-            Self::Damaged(name, what) => ChunkError::Damaged { chunk: decode_name(&name)?, drive, what },
+            Self::Damaged(name, what) => ChunkError::Damaged { chunk: decode_name(&name)?, drive, reason: what },
             Self::Full => ChunkError::Full(drive),
-            Self::ReadOnly(why) => ChunkError::ReadOnly(drive, Arc::from(why)),
-            Self::Unavailable(why) => ChunkError::Unavailable(drive, Arc::from(why)),
+            Self::ReadOnly(reason) => ChunkError::ReadOnly(drive, Arc::from(reason)),
+            Self::Unavailable(reason) => ChunkError::Unavailable(drive, Arc::from(reason)),
             Self::Busy => ChunkError::Busy(drive),
         })
     }
 }
 
-pub(super) fn encode_answer(result: Result<&[u8], &ChunkError>, health: Option<HealthReport>) -> Bytes {
-    let answer = AnswerWire {
+pub(super) fn encode_response(result: Result<&[u8], &ChunkError>, health: Option<HealthReport>) -> Bytes {
+    let response = ResponseWire {
         error: result.err().map(ErrorWire::new),
         health: health.map(HealthWire::new),
         value: result.unwrap_or_default().to_vec(),
     };
-    Bytes::from(minicbor::to_vec(answer).expect("encoding into memory does not fail"))
+    Bytes::from(minicbor::to_vec(response).expect("encoding into memory does not fail"))
 }
 
-pub(super) struct AnswerHead {
+pub(super) struct ResponseHead {
     pub result: Result<Bytes, ChunkError>,
     pub health: Option<HealthReport>,
 }
 
 /// The length of `bytes` was already limited when the message was received.
-pub(super) fn decode_answer(drive: DriveId, bytes: &[u8]) -> Result<AnswerHead, Malformed> {
-    let answer: AnswerWire = minicbor::decode(bytes).map_err(|_| Malformed("answer"))?;
-    let result = match answer.error {
+pub(super) fn decode_response(drive: DriveId, bytes: &[u8]) -> Result<ResponseHead, Malformed> {
+    let response: ResponseWire = minicbor::decode(bytes).map_err(|_| Malformed("answer"))?;
+    let result = match response.error {
         Some(error) => Err(error.error(drive)?),
-        None => Ok(Bytes::from(answer.value)),
+        None => Ok(Bytes::from(response.value)),
     };
-    Ok(AnswerHead { result, health: answer.health.map(HealthWire::report) })
+    Ok(ResponseHead { result, health: response.health.map(HealthWire::report) })
 }
 
 #[cfg(test)]
@@ -318,15 +318,15 @@ mod tests {
     fn every_error_round_trips() {
         let errors = [
             ChunkError::NotFound(name(1, 2), DRIVE),
-            ChunkError::Damaged { chunk: name(3, 4), drive: DRIVE, what: "block 7".to_owned() },
+            ChunkError::Damaged { chunk: name(3, 4), drive: DRIVE, reason: "block 7".to_owned() },
             ChunkError::Full(DRIVE),
             ChunkError::ReadOnly(DRIVE, Arc::from("an operator said so")),
             ChunkError::Unavailable(DRIVE, Arc::from("EIO")),
             ChunkError::Busy(DRIVE),
         ];
         for error in errors {
-            let answer = decode_answer(DRIVE, &encode_answer(Err(&error), None)).unwrap();
-            assert_eq!(format!("{:?}", answer.result.unwrap_err()), format!("{error:?}"));
+            let response = decode_response(DRIVE, &encode_response(Err(&error), None)).unwrap();
+            assert_eq!(format!("{:?}", response.result.unwrap_err()), format!("{error:?}"));
         }
     }
 
@@ -348,7 +348,7 @@ mod tests {
             prop_assert!(decode_digest(&encode_digest(&digest)[1..]).is_err());
             let stats = [ChunkStat { name, stored_bytes: a }, ChunkStat { name, stored_bytes: !a }];
             prop_assert_eq!(decode_stats(&encode_stats(&stats)).unwrap(), stats);
-            let (drive, rest) = split_drive(about(DriveId(a), &[b"re", b"st"])).unwrap();
+            let (drive, rest) = split_drive(encode_request(DriveId(a), &[b"re", b"st"])).unwrap();
             prop_assert_eq!((drive, &rest[..]), (DriveId(a), &b"rest"[..]));
             let health = DriveHealth {
                 writable: if position.is_multiple_of(2) { Ok(()) } else { Err(Arc::from("no")) },
@@ -360,16 +360,16 @@ mod tests {
                 errors: u64::from(start),
             };
             let report = HealthReport { process: a, number: 5, health };
-            let answer = decode_answer(DRIVE, &encode_answer(Ok(b"value"), Some(report.clone()))).unwrap();
-            prop_assert_eq!(answer.health, Some(report));
-            prop_assert_eq!(&answer.result.unwrap()[..], b"value");
+            let response = decode_response(DRIVE, &encode_response(Ok(b"value"), Some(report.clone()))).unwrap();
+            prop_assert_eq!(response.health, Some(report));
+            prop_assert_eq!(&response.result.unwrap()[..], b"value");
         }
 
         #[test]
         fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
             let _ = (decode_range(&bytes).is_ok(), decode_page(&bytes).is_ok(), decode_stats(&bytes).is_ok());
             let _ = (decode_bounds(&bytes).is_ok(), decode_digest(&bytes).is_ok());
-            let _ = (decode_answer(DRIVE, &bytes).is_ok(), split_drive(Bytes::from(bytes)).is_ok());
+            let _ = (decode_response(DRIVE, &bytes).is_ok(), split_drive(Bytes::from(bytes)).is_ok());
         }
     }
 
@@ -384,6 +384,6 @@ mod tests {
         assert!(decode_stats(&[0; STAT_BYTES + 1]).is_err());
         assert!(split_drive(Bytes::from_static(b"1234567")).is_err());
         let long = ChunkError::Unavailable(DRIVE, Arc::from("é".repeat(100_000)));
-        assert!(encode_answer(Err(&long), None).len() < 2 * WORDS_BYTES_MAX);
+        assert!(encode_response(Err(&long), None).len() < 2 * ERROR_TEXT_BYTES_MAX);
     }
 }

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-const REST_MIN: Duration = Duration::from_millis(50);
+const DELAY_MIN: Duration = Duration::from_millis(50);
 
 /// Bounds how long it takes to notice that a peer is back, even if it does not contact this node.
-const REST_MAX: Duration = Duration::from_secs(2);
+const DELAY_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(super) struct Backoff {
@@ -17,21 +17,21 @@ pub(super) struct Backoff {
 
 impl Backoff {
     /// The time until the next attempt is allowed, or `None` if it is allowed now.
-    pub(super) fn rest(&self, now: Instant) -> Option<Duration> {
-        self.until.and_then(|until| until.checked_duration_since(now)).filter(|rest| !rest.is_zero())
+    pub(super) fn remaining(&self, now: Instant) -> Option<Duration> {
+        self.until.and_then(|until| until.checked_duration_since(now)).filter(|remaining| !remaining.is_zero())
     }
 
     /// Concurrent failures count as one. Half of the delay is random, so that nodes that lost the same peer do not all
     /// reconnect at once.
-    pub(super) fn failed(&mut self, now: Instant, random: u64) {
-        if self.rest(now).is_some() {
+    pub(super) fn record_failure(&mut self, now: Instant, random: u64) {
+        if self.remaining(now).is_some() {
             return;
         }
-        let longest = REST_MIN.saturating_mul(1 << self.failures.min(10)).min(REST_MAX);
+        let longest = DELAY_MIN.saturating_mul(1 << self.failures.min(10)).min(DELAY_MAX);
         let half = longest / 2;
-        let drawn = Duration::from_nanos(random % (half.as_nanos() as u64 + 1));
+        let jitter = Duration::from_nanos(random % (half.as_nanos() as u64 + 1));
         self.failures = self.failures.saturating_add(1);
-        self.until = Some(now + half + drawn);
+        self.until = Some(now + half + jitter);
     }
 
     pub(super) fn reset(&mut self) {
@@ -47,22 +47,22 @@ mod tests {
     async fn delay_grows_to_maximum_and_resets_on_success() {
         let mut now = Instant::now();
         let mut backoff = Backoff::default();
-        assert_eq!(backoff.rest(now), None);
+        assert_eq!(backoff.remaining(now), None);
         let mut before = Duration::ZERO;
         for round in 0..20u64 {
-            backoff.failed(now, round.wrapping_mul(0x9E37_79B9_7F4A_7C15));
-            let rest = backoff.rest(now).unwrap();
-            assert!(rest <= REST_MAX && rest >= REST_MIN / 2, "{rest:?}");
-            assert!(rest >= before / 4, "the delay grows, apart from jitter");
-            backoff.failed(now, 0);
-            assert_eq!(backoff.rest(now), Some(rest), "concurrent failures count once");
-            before = rest;
-            now += rest;
-            assert_eq!(backoff.rest(now), None);
+            backoff.record_failure(now, round.wrapping_mul(0x9E37_79B9_7F4A_7C15));
+            let remaining = backoff.remaining(now).unwrap();
+            assert!(remaining <= DELAY_MAX && remaining >= DELAY_MIN / 2, "{remaining:?}");
+            assert!(remaining >= before / 4, "the delay grows, apart from jitter");
+            backoff.record_failure(now, 0);
+            assert_eq!(backoff.remaining(now), Some(remaining), "concurrent failures count once");
+            before = remaining;
+            now += remaining;
+            assert_eq!(backoff.remaining(now), None);
         }
-        assert!(before >= REST_MAX / 2);
-        backoff.failed(now, 0);
+        assert!(before >= DELAY_MAX / 2);
+        backoff.record_failure(now, 0);
         backoff.reset();
-        assert_eq!(backoff.rest(now), None);
+        assert_eq!(backoff.remaining(now), None);
     }
 }

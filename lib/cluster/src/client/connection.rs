@@ -9,21 +9,23 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use tokio::time::{Instant, timeout_at};
 
-use crate::call::{Answer, Call, CallError, Target};
+use crate::call::{Call, CallError, CallResponse, Target};
 use crate::class::Class;
-use crate::greeting::keyring::Keys;
-use crate::greeting::{ConnectionKey, GreetError, Greeted, GreetingKey, Keyring, Refusal, greet};
 use crate::guarded_io::GuardedIo;
+use crate::handshake::keyring::Keys;
+use crate::handshake::{
+    Authenticated, ConnectionKey, HandshakeError, HandshakeKey, HandshakeRejection, Keyring, initiate,
+};
 use crate::inbound::Inbound;
+use crate::mac::MessageMac;
 use crate::message::Payload;
 use crate::network::Network;
-use crate::outbound::{Address, Outbound};
-use crate::seal::Seal;
-use crate::server::{GREETING_PATIENCE, IDLE_PATIENCE};
+use crate::outbound::{Envelope, Outbound};
+use crate::server::{HANDSHAKE_TIMEOUT, IDLE_TIMEOUT};
 use crate::service::Declined;
 
 /// Applies even if the caller's deadline is later, because a powered-off machine never responds.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The local node's id, keys and environment, shared by all outgoing connections.
 #[derive(Debug)]
@@ -40,18 +42,18 @@ pub(super) struct Connection {
     class: Class,
     peer: NodeId,
     sender: SendRequest<Outbound>,
-    requests: Seal,
-    answers: Seal,
-    used: Instant,
+    requests: MessageMac,
+    responses: MessageMac,
+    last_used: Instant,
     /// The key used in the handshake, and the key set that was current at that time.
-    under: GreetingKey,
-    among: Arc<Keys>,
+    handshake_key: HandshakeKey,
+    key_set: Arc<Keys>,
     keyring: Arc<Keyring>,
 }
 
-pub(super) enum Called {
+pub(super) enum CallOutcome {
     /// The response, and the connection if it can be reused. It cannot after a streamed request or response.
-    Answered(Answer, Option<Connection>),
+    Completed(CallResponse, Option<Connection>),
     /// The connection had closed while idle. Nothing was sent, so the call is returned for a retry.
     Unsent(Call),
 }
@@ -70,19 +72,21 @@ impl Connection {
     ) -> Result<Self, CallError> {
         loop {
             let keys = identity.keys.current();
-            let (mut old, mut last) = (0, None);
+            let (mut retired_count, mut last) = (0, None);
             for key in &keys.accepted {
                 let error = match Self::open_with(identity, (&keys, key), target, address, class, deadline).await? {
                     Ok(connection) => {
                         identity.keys.mark_accepted();
                         return Ok(connection);
                     }
-                    Err(GreetError::Refused { refusal: Refusal::OldSecret, .. }) => {
-                        old += 1;
-                        CallError::Refused(target, Refusal::OldSecret)
+                    Err(HandshakeError::Rejected { rejection: HandshakeRejection::RetiredSecret, .. }) => {
+                        retired_count += 1;
+                        CallError::Rejected(target, HandshakeRejection::RetiredSecret)
                     }
-                    Err(GreetError::Refused { refusal, .. }) => return Err(CallError::Refused(target, refusal)),
-                    Err(error @ GreetError::Silence) => CallError::Unreachable(target, Arc::from(error.to_string())),
+                    Err(HandshakeError::Rejected { rejection: refusal, .. }) => {
+                        return Err(CallError::Rejected(target, refusal));
+                    }
+                    Err(error @ HandshakeError::Closed) => CallError::Unreachable(target, Arc::from(error.to_string())),
                     Err(error) => return Err(CallError::Unreachable(target, Arc::from(error.to_string()))),
                 };
                 last = Some(error);
@@ -91,8 +95,8 @@ impl Connection {
                 // The keys were replaced in the meantime, so the rejections are out of date.
                 continue;
             }
-            if old > 0 {
-                identity.keys.mark_old(old == keys.accepted.len());
+            if retired_count > 0 {
+                identity.keys.mark_retired(retired_count == keys.accepted.len());
             }
             return Err(last.expect("the keyring is never empty"));
         }
@@ -106,22 +110,23 @@ impl Connection {
         address: std::net::SocketAddr,
         class: Class,
         deadline: Instant,
-    ) -> Result<Result<Self, GreetError>, CallError> {
-        let unreachable = |why: &dyn std::fmt::Display| CallError::Unreachable(target, Arc::from(why.to_string()));
-        let soon = deadline.min(Instant::now() + CONNECT_PATIENCE);
-        let mut stream = timeout_at(soon, identity.network.connect(address))
+    ) -> Result<Result<Self, HandshakeError>, CallError> {
+        let unreachable =
+            |reason: &dyn std::fmt::Display| CallError::Unreachable(target, Arc::from(reason.to_string()));
+        let step_deadline = deadline.min(Instant::now() + CONNECT_TIMEOUT);
+        let mut stream = timeout_at(step_deadline, identity.network.connect(address))
             .await
             .map_err(|_| unreachable(&"connection timed out"))?
             .map_err(|error| unreachable(&error))?;
         let expected = match target {
             Target::Node(node) => Some(node),
-            Target::At(_) => None,
+            Target::Address(_) => None,
         };
-        let greeting = greet(&mut stream, key, identity.node, expected, class, &*identity.entropy);
-        let soon = deadline.min(Instant::now() + GREETING_PATIENCE);
-        let greeted = timeout_at(soon, greeting).await.unwrap_or(Err(GreetError::Late));
-        let Greeted { peer, keys: session, under, .. } = match greeted {
-            Ok(greeted) => greeted,
+        let handshake = initiate(&mut stream, key, identity.node, expected, class, &*identity.entropy);
+        let step_deadline = deadline.min(Instant::now() + HANDSHAKE_TIMEOUT);
+        let handshake_result = timeout_at(step_deadline, handshake).await.unwrap_or(Err(HandshakeError::TimedOut));
+        let Authenticated { peer, keys: session, handshake_key, .. } = match handshake_result {
+            Ok(handshake_result) => handshake_result,
             Err(error) => return Ok(Err(error)),
         };
         let io = TokioIo::new(GuardedIo::new(stream, None));
@@ -136,70 +141,71 @@ impl Connection {
                 tracing::debug!(%peer, %class, %error, "connection closed");
             }
         });
-        let (requests, answers) = (Seal::first(session.caller), Seal::first(session.answerer));
-        let (among, keyring) = (keys.clone(), identity.keys.clone());
-        let used = Instant::now();
-        Ok(Ok(Self { target, class, peer, sender, requests, answers, used, under, among, keyring }))
+        let (requests, responses) = (MessageMac::first(session.initiator), MessageMac::first(session.responder));
+        let (key_set, keyring) = (keys.clone(), identity.keys.clone());
+        let last_used = Instant::now();
+        Ok(Ok(Self { target, class, peer, sender, requests, responses, last_used, handshake_key, key_set, keyring }))
     }
 
     /// Whether the connection appears able to carry another call. If its key has been superseded, the peer is about to
     /// close it.
-    pub(super) fn usable(&self) -> bool {
+    pub(super) fn is_usable(&self) -> bool {
         let keys = self.keyring.current();
-        let lasts = Arc::ptr_eq(&keys, &self.among) || *keys.accepted[0].greeting() == self.under;
-        lasts && !self.sender.is_closed() && self.used.elapsed() < IDLE_PATIENCE / 2
+        let key_is_current =
+            Arc::ptr_eq(&keys, &self.key_set) || *keys.accepted[0].handshake_key() == self.handshake_key;
+        key_is_current && !self.sender.is_closed() && self.last_used.elapsed() < IDLE_TIMEOUT / 2
     }
 
     /// Sends a call and waits for the response. Dropping the future closes the connection.
-    pub(super) async fn call(mut self, call: Call, deadline: Instant) -> Result<Called, CallError> {
-        let unproven = matches!(call.body, Payload::Unproven(_));
-        assert!(!unproven || self.class == Class::Bulk, "chunks must use the bulk class");
+    pub(super) async fn call(mut self, call: Call, deadline: Instant) -> Result<CallOutcome, CallError> {
+        let unverified = matches!(call.body, Payload::Unverified(_));
+        assert!(!unverified || self.class == Class::Bulk, "chunks must use the bulk class");
         let target = self.target;
-        let begun = Instant::now();
-        let patience = deadline.saturating_duration_since(begun);
-        let late = || CallError::Late(target, patience);
+        let started = Instant::now();
+        let timeout = deadline.saturating_duration_since(started);
+        let timed_out = || CallError::TimedOut(target, timeout);
         if timeout_at(deadline, self.sender.ready()).await.is_err() || self.sender.is_closed() {
-            return Ok(Called::Unsent(call));
+            return Ok(CallOutcome::Unsent(call));
         }
-        let address = Address {
+        let address = Envelope {
             service: call.service.0,
             method: call.method.0,
             status: 0,
-            patience_ms: u32::try_from(patience.as_millis()).unwrap_or(u32::MAX),
+            timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
         };
         let streams = matches!(call.body, Payload::Frames(_));
-        let body = Outbound::new(address, self.requests.take(), call.head, call.body, None);
+        let body = Outbound::new(address, self.requests.advance(), call.head, call.body, None);
         let mut request = hyper::Request::new(body);
         *request.method_mut() = hyper::Method::POST;
-        let lost = |why: &dyn std::fmt::Display| CallError::Lost(target, Arc::from(why.to_string()));
-        let answered = timeout_at(deadline, self.sender.send_request(request)).await.map_err(|_| late())?;
-        let answered = answered.map_err(|error| lost(&Causes(&error)))?;
-        if answered.status() != hyper::StatusCode::OK {
+        let lost = |reason: &dyn std::fmt::Display| CallError::ConnectionLost(target, Arc::from(reason.to_string()));
+        let http_response = timeout_at(deadline, self.sender.send_request(request)).await.map_err(|_| timed_out())?;
+        let http_response = http_response.map_err(|error| lost(&ErrorChain(&error)))?;
+        if http_response.status() != hyper::StatusCode::OK {
             return Err(lost(&"the peer is an HTTP server but not a Cairn node"));
         }
-        let taking = Inbound::take(answered.into_body(), self.answers.take(), None, |_| Ok(()));
-        let taken = timeout_at(deadline, taking).await.map_err(|_| late())?.map_err(|error| lost(&error))?;
-        if let Some(declined) = Declined::from_status(taken.preamble.status) {
+        let receiving = Inbound::read(http_response.into_body(), self.responses.advance(), None, |_| Ok(()));
+        let message = timeout_at(deadline, receiving).await.map_err(|_| timed_out())?.map_err(|error| lost(&error))?;
+        if let Some(declined) = Declined::from_status(message.preamble.status) {
             return Err(CallError::Declined(target, declined));
         }
-        self.used = Instant::now();
-        let answer = Answer { from: self.peer, head: taken.head, body: taken.payload };
-        Ok(match answer.body {
+        self.last_used = Instant::now();
+        let response = CallResponse { from: self.peer, head: message.head, body: message.payload };
+        Ok(match response.body {
             // Keep the connection alive until the stream is dropped.
             Payload::Frames(frames) => {
                 let connection = self;
                 let frames = frames.inspect(move |_| _ = &connection).boxed();
-                Called::Answered(Answer { body: Payload::Frames(frames), ..answer }, None)
+                CallOutcome::Completed(CallResponse { body: Payload::Frames(frames), ..response }, None)
             }
-            body => Called::Answered(Answer { body, ..answer }, (!streams).then_some(self)),
+            body => CallOutcome::Completed(CallResponse { body, ..response }, (!streams).then_some(self)),
         })
     }
 }
 
 /// Displays an error with its sources, since hyper's top-level messages are not specific enough.
-struct Causes<'a>(&'a dyn std::error::Error);
+struct ErrorChain<'a>(&'a dyn std::error::Error);
 
-impl std::fmt::Display for Causes<'_> {
+impl std::fmt::Display for ErrorChain<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}", self.0)?;
         let mut cause = self.0.source();

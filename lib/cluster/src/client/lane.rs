@@ -6,9 +6,9 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 
-use super::connection::{Called, Connection};
+use super::connection::{CallOutcome, Connection};
 use super::pool::Pool;
-use crate::call::{Answer, Call, CallError, Target};
+use crate::call::{Call, CallError, CallResponse, Target};
 use crate::class::Class;
 use crate::outbound::check_lengths;
 
@@ -30,25 +30,25 @@ impl Lane {
     }
 
     /// Sends the call after all earlier calls on this lane have completed.
-    pub async fn call(&self, call: Call, patience: Duration) -> Result<Answer, CallError> {
+    pub async fn call(&self, call: Call, timeout: Duration) -> Result<CallResponse, CallError> {
         check_lengths(&call.head, &call.body)?;
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         // Tokio's mutex is FIFO, which preserves the order of calls.
         let held = timeout_at(deadline, self.connection.lock()).await;
-        let mut held = held.map_err(|_| CallError::Crowded(self.target))?;
+        let mut held = held.map_err(|_| CallError::PoolExhausted(self.target))?;
         let mut call = call;
         loop {
             let connection = match held.take() {
-                Some(connection) if connection.usable() => connection,
+                Some(connection) if connection.is_usable() => connection,
                 _ => self.pool.connect(self.target, self.class, deadline).await?,
             };
             match connection.call(call, deadline).await? {
-                Called::Answered(answer, connection) => {
+                CallOutcome::Completed(response, connection) => {
                     *held = connection;
-                    return Ok(answer);
+                    return Ok(response);
                 }
-                Called::Unsent(again) if Instant::now() < deadline => call = again,
-                Called::Unsent(_) => {
+                CallOutcome::Unsent(unsent) if Instant::now() < deadline => call = unsent,
+                CallOutcome::Unsent(_) => {
                     return Err(CallError::Unreachable(
                         self.target,
                         Arc::from("every connection closed before the request could be sent"),

@@ -16,13 +16,13 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use super::backoff::Backoff;
-use super::connection::{Called, Connection, Identity};
+use super::connection::{CallOutcome, Connection, Identity};
 use super::lane::Lane;
-use crate::call::{Answer, Call, CallError, Target};
+use crate::call::{Call, CallError, CallResponse, Target};
 use crate::class::Class;
-use crate::greeting::{Keyring, Refusal};
+use crate::handshake::{HandshakeRejection, Keyring};
 use crate::message::Payload;
-use crate::network::{Network, Privacy};
+use crate::network::{Network, TransportSecurity};
 use crate::outbound::check_lengths;
 
 /// The most peers that are known only by address. At the limit, an unused entry is evicted.
@@ -39,14 +39,14 @@ struct Peer {
     address: SocketAddr,
     backoff: Mutex<Backoff>,
     /// Whether a protocol version mismatch has been logged for this peer.
-    told: AtomicBool,
+    version_mismatch_logged: AtomicBool,
     classes: [Connections; 3],
 }
 
 /// A peer's connections of one class.
 #[derive(Debug)]
 struct Connections {
-    free: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     /// Used in LIFO order, so that surplus connections reach the idle timeout.
     idle: Mutex<Vec<Connection>>,
 }
@@ -58,8 +58,8 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Peer {
     fn new(address: SocketAddr) -> Arc<Self> {
         let classes = Class::ALL
-            .map(|class| Connections { free: Arc::new(Semaphore::new(class.calls_max())), idle: Mutex::default() });
-        Arc::new(Self { address, backoff: Mutex::default(), told: AtomicBool::new(false), classes })
+            .map(|class| Connections { permits: Arc::new(Semaphore::new(class.calls_max())), idle: Mutex::default() });
+        Arc::new(Self { address, backoff: Mutex::default(), version_mismatch_logged: AtomicBool::new(false), classes })
     }
 }
 
@@ -79,8 +79,8 @@ impl Pool {
     }
 
     /// Whether connections are encrypted.
-    pub fn privacy(&self) -> Privacy {
-        self.identity.network.privacy()
+    pub fn privacy(&self) -> TransportSecurity {
+        self.identity.network.transport_security()
     }
 
     /// When this node's TLS certificate expires, if known.
@@ -120,9 +120,9 @@ impl Pool {
         target: impl Into<Target>,
         class: Class,
         call: Call,
-        patience: Duration,
-    ) -> BoxFuture<'_, Result<Answer, CallError>> {
-        self.call_to(target.into(), class, call, patience)
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<CallResponse, CallError>> {
+        self.call_to(target.into(), class, call, timeout)
     }
 
     fn call_to(
@@ -130,9 +130,9 @@ impl Pool {
         target: Target,
         class: Class,
         call: Call,
-        patience: Duration,
-    ) -> BoxFuture<'_, Result<Answer, CallError>> {
-        Box::pin(self.call_once(target, class, call, patience))
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<CallResponse, CallError>> {
+        Box::pin(self.call_once(target, class, call, timeout))
     }
 
     async fn call_once(
@@ -140,42 +140,42 @@ impl Pool {
         target: Target,
         class: Class,
         call: Call,
-        patience: Duration,
-    ) -> Result<Answer, CallError> {
+        timeout: Duration,
+    ) -> Result<CallResponse, CallError> {
         check_lengths(&call.head, &call.body)?;
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         let peer = self.peer(target)?;
         let connections = &peer.classes[class.index()];
-        let free = timeout_at(deadline, connections.free.clone().acquire_owned()).await;
-        let free = free.map_err(|_| CallError::Crowded(target))?.expect("this semaphore is never closed");
+        let permits = timeout_at(deadline, connections.permits.clone().acquire_owned()).await;
+        let permits = permits.map_err(|_| CallError::PoolExhausted(target))?.expect("this semaphore is never closed");
         let mut call = call;
         loop {
             // A separate statement, so that the lock is released before the next await.
             let idle = locked(&connections.idle).pop();
             let connection = match idle {
-                Some(connection) if !connection.usable() => continue,
+                Some(connection) if !connection.is_usable() => continue,
                 Some(connection) => connection,
                 None => self.open(&peer, target, class, deadline).await?,
             };
-            let called = connection.call(call, deadline).await;
-            if called.as_ref().is_err_and(CallError::may_have_happened) {
+            let outcome = connection.call(call, deadline).await;
+            if outcome.as_ref().is_err_and(CallError::may_have_happened) {
                 // The idle connections may be dead too, and each would cost another call a full timeout.
                 locked(&connections.idle).clear();
             }
-            match called? {
-                Called::Answered(answer, connection) => {
+            match outcome? {
+                CallOutcome::Completed(response, connection) => {
                     locked(&connections.idle).extend(connection);
-                    return Ok(match answer.body {
+                    return Ok(match response.body {
                         // Hold the permit until the stream is dropped.
                         Payload::Frames(frames) => {
-                            let frames = frames.inspect(move |_| _ = &free).boxed();
-                            Answer { body: Payload::Frames(frames), ..answer }
+                            let frames = frames.inspect(move |_| _ = &permits).boxed();
+                            CallResponse { body: Payload::Frames(frames), ..response }
                         }
-                        body => Answer { body, ..answer },
+                        body => CallResponse { body, ..response },
                     });
                 }
-                Called::Unsent(again) if Instant::now() < deadline => call = again,
-                Called::Unsent(_) => {
+                CallOutcome::Unsent(unsent) if Instant::now() < deadline => call = unsent,
+                CallOutcome::Unsent(_) => {
                     return Err(CallError::Unreachable(
                         target,
                         Arc::from("every connection closed before the request could be sent"),
@@ -203,19 +203,19 @@ impl Pool {
         class: Class,
         deadline: Instant,
     ) -> Result<Connection, CallError> {
-        if let Some(rest) = locked(&peer.backoff).rest(Instant::now()) {
-            return Err(CallError::Resting(target, rest));
+        if let Some(remaining) = locked(&peer.backoff).remaining(Instant::now()) {
+            return Err(CallError::BackingOff(target, remaining));
         }
         let opened = Connection::open(&self.identity, target, peer.address, class, deadline).await;
         let mut backoff = locked(&peer.backoff);
-        if let Err(CallError::Refused(_, refusal @ Refusal::Version { .. })) = &opened
-            && !peer.told.swap(true, Ordering::Relaxed)
+        if let Err(CallError::Rejected(_, rejection @ HandshakeRejection::Version { .. })) = &opened
+            && !peer.version_mismatch_logged.swap(true, Ordering::Relaxed)
         {
-            tracing::warn!(%target, %refusal, "cannot connect to node: incompatible protocol version");
+            tracing::warn!(%target, %rejection, "cannot connect to node: incompatible protocol version");
         }
         match &opened {
             Ok(_) => backoff.reset(),
-            Err(_) => backoff.failed(Instant::now(), self.identity.entropy.next_u64()),
+            Err(_) => backoff.record_failure(Instant::now(), self.identity.entropy.next_u64()),
         }
         opened
     }
@@ -225,13 +225,14 @@ impl Pool {
         if let Some(peer) = peers.get(&target) {
             return Ok(peer.clone());
         }
-        let Target::At(address) = target else { return Err(CallError::Unknown(target)) };
-        let by_address = peers.keys().filter(|target| matches!(target, Target::At(_))).count();
+        let Target::Address(address) = target else { return Err(CallError::UnknownAddress(target)) };
+        let by_address = peers.keys().filter(|target| matches!(target, Target::Address(_))).count();
         if by_address >= ADDRESSES_MAX {
-            let unused =
-                peers.iter().find(|(target, peer)| matches!(target, Target::At(_)) && Arc::strong_count(peer) == 1);
+            let unused = peers
+                .iter()
+                .find(|(target, peer)| matches!(target, Target::Address(_)) && Arc::strong_count(peer) == 1);
             let unused = unused.map(|(target, _)| *target);
-            unused.map(|unused| peers.remove(&unused)).ok_or(CallError::Crowded(target))?;
+            unused.map(|unused| peers.remove(&unused)).ok_or(CallError::PoolExhausted(target))?;
         }
         let peer = Peer::new(address);
         peers.insert(target, peer.clone());

@@ -12,24 +12,24 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::{Clock, ClusterId, NodeId, follow};
+use cairn_core::{Clock, ClusterId, NodeId, watch};
 use chitchat::{Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, spawn_chitchat};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-use super::{Detection, Members, Membership, Profile, ProfileTooLong, Roster};
+use super::{DetectorConfig, FailureDetector, Members, Membership, NodeInfo, NodeInfoTooLong};
 use crate::client::pool::Pool;
 use transport::PoolTransport;
 pub use transport::{GossipService, Inbox};
 
 /// The chitchat key for a node's info. The value is hex-encoded because chitchat stores text.
-const PROFILE_KEY: &str = "profile";
+const NODE_INFO_KEY: &str = "profile";
 
 /// Gossip failed to start, so the process cannot join the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum GossipError {
     #[error(transparent)]
-    Profile(#[from] ProfileTooLong),
+    NodeInfo(#[from] NodeInfoTooLong),
     #[error("cannot start gossip: {0}")]
     Start(String),
 }
@@ -46,17 +46,17 @@ pub struct GossipOptions {
     /// Addresses of other nodes. One reachable seed is sufficient.
     pub seeds: Vec<SocketAddr>,
     /// Also determines the gossip interval.
-    pub detection: Detection,
-    pub profile: Profile,
+    pub detection: DetectorConfig,
+    pub info: NodeInfo,
 }
 
 /// Gossip stops when this is dropped. [`Self::stop`] also waits for it to finish.
 pub struct GossipMembership {
     node: NodeId,
-    members: follow::Receiver<Arc<Members>>,
-    profile: follow::Sender<Profile>,
+    members: watch::Receiver<Arc<Members>>,
+    info: watch::Sender<NodeInfo>,
     stopping: CancellationToken,
-    watching: tokio::task::JoinHandle<()>,
+    watcher_task: tokio::task::JoinHandle<()>,
 }
 
 impl fmt::Debug for GossipMembership {
@@ -74,7 +74,7 @@ impl GossipMembership {
         clock: Arc<dyn Clock>,
     ) -> Result<Self, GossipError> {
         let node = pool.node();
-        let profile = encoded(&options.profile)?;
+        let info = encode_hex(&options.info)?;
         let GossipOptions { cluster, generation, address, seeds, detection, .. } = options;
         let config = ChitchatConfig {
             chitchat_id: ChitchatId::new(node.to_string(), generation, address),
@@ -94,20 +94,21 @@ impl GossipMembership {
             extra_liveness_predicate: None,
         };
         let transport = PoolTransport::new(pool, address, inbox, detection.interval);
-        let initial = vec![(PROFILE_KEY.to_owned(), profile)];
+        let initial = vec![(NODE_INFO_KEY.to_owned(), info)];
         let chitchat = spawn_chitchat(config, initial, &transport).await;
         let chitchat = chitchat.map_err(|error| GossipError::Start(error.to_string()))?;
-        let (published, members) = follow::follow(Arc::default());
-        let (profile, announced) = follow::follow(options.profile);
+        let (published, members) = watch::channel(Arc::default());
+        let (info, announced) = watch::channel(options.info);
         let stopping = CancellationToken::new();
-        let watcher = Watcher { chitchat, roster: Roster::new(node, detection), announced, published, clock };
-        let watching = tokio::spawn(watcher.run(detection.interval / 2, stopping.clone()));
-        Ok(Self { node, members, profile, stopping, watching })
+        let watcher =
+            Watcher { chitchat, detector: FailureDetector::new(node, detection), announced, published, clock };
+        let watcher_task = tokio::spawn(watcher.run(detection.interval / 2, stopping.clone()));
+        Ok(Self { node, members, info, stopping, watcher_task })
     }
 
     pub async fn stop(mut self) {
         self.stopping.cancel();
-        if let Err(error) = (&mut self.watching).await {
+        if let Err(error) = (&mut self.watcher_task).await {
             tracing::error!(%error, "membership task failed");
         }
     }
@@ -128,59 +129,59 @@ impl Membership for GossipMembership {
         self.members.borrow().clone()
     }
 
-    fn watch(&self) -> follow::Receiver<Arc<Members>> {
+    fn watch(&self) -> watch::Receiver<Arc<Members>> {
         self.members.clone()
     }
 
-    fn announce(&self, profile: Profile) -> Result<(), ProfileTooLong> {
-        encoded(&profile)?;
-        self.profile.replace(profile);
+    fn announce(&self, info: NodeInfo) -> Result<(), NodeInfoTooLong> {
+        encode_hex(&info)?;
+        self.info.replace(info);
         Ok(())
     }
 }
 
-fn encoded(profile: &Profile) -> Result<String, ProfileTooLong> {
-    let bytes = profile.encode()?;
+fn encode_hex(info: &NodeInfo) -> Result<String, NodeInfoTooLong> {
+    let bytes = info.encode()?;
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-fn decoded(text: &str) -> Option<Profile> {
+fn decode_hex(text: &str) -> Option<NodeInfo> {
     let digit = |byte: u8| char::from(byte).to_digit(16).map(|digit| digit as u8);
     let pair = |pair: &[u8]| Some(digit(pair[0])? << 4 | digit(pair[1])?);
     if !text.len().is_multiple_of(2) || text.len() > 2 * super::NODE_INFO_BYTES_MAX {
         return None;
     }
     let bytes: Option<Vec<u8>> = text.as_bytes().chunks_exact(2).map(pair).collect();
-    Profile::decode(&bytes?)
+    NodeInfo::decode(&bytes?)
 }
 
 /// Feeds chitchat's state to the failure detector, several times per heartbeat interval.
 struct Watcher {
     chitchat: ChitchatHandle,
-    roster: Roster,
-    announced: follow::Receiver<Profile>,
-    published: follow::Sender<Arc<Members>>,
+    detector: FailureDetector,
+    announced: watch::Receiver<NodeInfo>,
+    published: watch::Sender<Arc<Members>>,
     clock: Arc<dyn Clock>,
 }
 
 impl Watcher {
-    async fn run(mut self, every: Duration, stopping: CancellationToken) {
-        let mut ticks = interval(every);
+    async fn run(mut self, period: Duration, stopping: CancellationToken) {
+        let mut ticks = interval(period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while stopping.run_until_cancelled(ticks.tick()).await.is_some() {
             let chitchat = self.chitchat.chitchat();
             let mut chitchat = chitchat.lock().await;
-            self.look(&mut chitchat);
+            self.poll_state(&mut chitchat);
         }
         if let Err(error) = self.chitchat.shutdown().await {
             tracing::debug!(%error, "gossip had already stopped");
         }
     }
 
-    fn look(&mut self, chitchat: &mut Chitchat) {
+    fn poll_state(&mut self, chitchat: &mut Chitchat) {
         if self.announced.has_changed() {
-            let profile = encoded(&self.announced.borrow_and_update());
-            chitchat.self_node_state().set(PROFILE_KEY, profile.expect("the length was checked by announce"));
+            let info = encode_hex(&self.announced.borrow_and_update());
+            chitchat.self_node_state().set(NODE_INFO_KEY, info.expect("the length was checked by announce"));
         }
         let now = self.clock.elapsed();
         for (id, state) in chitchat.node_states() {
@@ -188,10 +189,10 @@ impl Watcher {
                 tracing::warn!(id = &*id.node_id, "ignoring gossip about an invalid node id");
                 continue;
             };
-            let profile = state.get(PROFILE_KEY).and_then(decoded);
-            self.roster.heard(node, id.generation_id, state.heartbeat().into(), profile, now);
+            let info = state.get(NODE_INFO_KEY).and_then(decode_hex);
+            self.detector.record_heartbeat(node, id.generation_id, state.heartbeat().into(), info, now);
         }
-        if let Some(members) = self.roster.tick(now) {
+        if let Some(members) = self.detector.tick(now) {
             self.published.replace(Arc::new(members));
         }
     }
@@ -203,11 +204,11 @@ mod tests {
 
     #[test]
     fn node_info_round_trips_as_hex() {
-        let profile = Profile::at("127.0.0.1:1".parse().unwrap());
-        let text = encoded(&profile).unwrap();
-        assert_eq!(decoded(&text), Some(profile));
+        let info = NodeInfo::at("127.0.0.1:1".parse().unwrap());
+        let text = encode_hex(&info).unwrap();
+        assert_eq!(decode_hex(&text), Some(info));
         for bad in [&text[1..], "zz", "", "é0"] {
-            assert_eq!(decoded(bad), None, "{bad}");
+            assert_eq!(decode_hex(bad), None, "{bad}");
         }
     }
 }

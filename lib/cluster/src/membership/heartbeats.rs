@@ -10,46 +10,46 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_core::{Clock, NodeId, follow};
+use cairn_core::{Clock, NodeId, watch};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use minicbor::{Decode, Encode};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-use super::{Detection, Members, Membership, Profile, ProfileTooLong, Roster};
+use super::{DetectorConfig, FailureDetector, Members, Membership, NodeInfo, NodeInfoTooLong};
 use crate::call::{Call, Target};
 use crate::class::Class;
 use crate::client::pool::Pool;
-use crate::service::{Declined, Failure, Method, Reply, Request, Service, ServiceId};
+use crate::service::{Declined, Method, Reply, Request, Service, ServiceError, ServiceId};
 
 /// Both the request and the response are heartbeats.
 const HEARTBEAT: Method = Method(2);
 
 /// The most other nodes listed in one heartbeat.
-const TOLD_MAX: usize = 256;
+const LISTED_PEERS_MAX: usize = 256;
 
 #[derive(Debug, Encode, Decode)]
-struct Beat {
+struct Heartbeat {
     #[n(0)]
     generation: u64,
     #[n(1)]
     number: u64,
     #[n(2)]
-    profile: Profile,
+    info: NodeInfo,
     /// Other nodes known to the sender.
     #[n(3)]
-    others: Vec<Other>,
+    others: Vec<PeerEntry>,
 }
 
 #[derive(Debug, Encode, Decode)]
-struct Other {
+struct PeerEntry {
     #[n(0)]
     node: NodeId,
     #[n(1)]
     generation: u64,
     #[n(2)]
-    profile: Profile,
+    info: NodeInfo,
 }
 
 #[derive(Debug, Clone)]
@@ -60,22 +60,22 @@ pub struct HeartbeatOptions {
     /// Addresses of other nodes.
     pub seeds: Vec<SocketAddr>,
     /// Also determines the heartbeat interval.
-    pub detection: Detection,
-    pub profile: Profile,
+    pub detection: DetectorConfig,
+    pub info: NodeInfo,
 }
 
 struct Shared {
     node: NodeId,
     generation: u64,
     state: Mutex<State>,
-    published: follow::Sender<Arc<Members>>,
+    published: watch::Sender<Arc<Members>>,
     clock: Arc<dyn Clock>,
 }
 
 struct State {
-    roster: Roster,
+    detector: FailureDetector,
     number: u64,
-    profile: Profile,
+    info: NodeInfo,
 }
 
 /// Receives heartbeats. Register it under [`ServiceId::MEMBERSHIP`].
@@ -92,39 +92,39 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn beat(&self) -> Vec<u8> {
+    fn next_heartbeat(&self) -> Vec<u8> {
         let mut state = self.state();
         state.number += 1;
-        let others = state.roster.members().0.into_values();
+        let others = state.detector.members().0.into_values();
         let others = others.filter_map(|member| {
             let (node, generation) = (member.node, member.generation);
-            member.profile.map(|profile| Other { node, generation, profile })
+            member.info.map(|info| PeerEntry { node, generation, info })
         });
-        let beat = Beat {
+        let next_heartbeat = Heartbeat {
             generation: self.generation,
             number: state.number,
-            profile: state.profile.clone(),
-            others: others.take(TOLD_MAX).collect(),
+            info: state.info.clone(),
+            others: others.take(LISTED_PEERS_MAX).collect(),
         };
-        minicbor::to_vec(beat).expect("encoding into memory does not fail")
+        minicbor::to_vec(next_heartbeat).expect("encoding into memory does not fail")
     }
 
-    fn heard(&self, from: NodeId, bytes: &[u8]) -> Result<(), minicbor::decode::Error> {
-        let beat: Beat = minicbor::decode(bytes)?;
+    fn receive(&self, from: NodeId, bytes: &[u8]) -> Result<(), minicbor::decode::Error> {
+        let heartbeat: Heartbeat = minicbor::decode(bytes)?;
         let now = self.clock.elapsed();
         let mut state = self.state();
-        state.roster.heard(from, beat.generation, beat.number, Some(beat.profile), now);
-        for other in beat.others.into_iter().take(TOLD_MAX) {
+        state.detector.record_heartbeat(from, heartbeat.generation, heartbeat.number, Some(heartbeat.info), now);
+        for other in heartbeat.others.into_iter().take(LISTED_PEERS_MAX) {
             // Second-hand information adds a node to the list but never marks it alive.
-            if !state.roster.members().0.contains_key(&other.node) {
-                state.roster.heard(other.node, other.generation, 0, Some(other.profile), now);
+            if !state.detector.members().0.contains_key(&other.node) {
+                state.detector.record_heartbeat(other.node, other.generation, 0, Some(other.info), now);
             }
         }
         Ok(())
     }
 
     fn tick(&self) {
-        let members = self.state().roster.tick(self.clock.elapsed());
+        let members = self.state().detector.tick(self.clock.elapsed());
         if let Some(members) = members {
             self.published.replace(Arc::new(members));
         }
@@ -132,15 +132,15 @@ impl Shared {
 }
 
 impl Service for HeartbeatService {
-    fn answer(&self, request: Request) -> BoxFuture<'_, Result<Reply, Failure>> {
+    fn handle(&self, request: Request) -> BoxFuture<'_, Result<Reply, ServiceError>> {
         let answer = || {
             if request.method != HEARTBEAT {
                 return Err(Declined::NoMethod);
             }
-            self.0.heard(request.from, &request.head).map_err(|_| Declined::NotUnderstood)?;
-            Ok(Reply::head(self.0.beat()))
+            self.0.receive(request.from, &request.head).map_err(|_| Declined::InvalidArguments)?;
+            Ok(Reply::head(self.0.next_heartbeat()))
         };
-        std::future::ready(answer().map_err(Failure::from)).boxed()
+        std::future::ready(answer().map_err(ServiceError::from)).boxed()
     }
 }
 
@@ -165,11 +165,11 @@ pub struct Heartbeats {
 
 impl Heartbeats {
     /// Construction is separate from [`Self::start`] because the listener needs the service first.
-    pub fn new(options: HeartbeatOptions, clock: Arc<dyn Clock>) -> Result<Self, ProfileTooLong> {
-        options.profile.encode()?;
-        let roster = Roster::new(options.node, options.detection);
-        let state = Mutex::new(State { roster, number: 0, profile: options.profile.clone() });
-        let published = follow::Sender::default();
+    pub fn new(options: HeartbeatOptions, clock: Arc<dyn Clock>) -> Result<Self, NodeInfoTooLong> {
+        options.info.encode()?;
+        let detector = FailureDetector::new(options.node, options.detection);
+        let state = Mutex::new(State { detector, number: 0, info: options.info.clone() });
+        let published = watch::Sender::default();
         let shared = Shared { node: options.node, generation: options.generation, state, published, clock };
         Ok(Self { options, service: Arc::new(HeartbeatService(Arc::new(shared))) })
     }
@@ -181,34 +181,34 @@ impl Heartbeats {
     pub fn start(self, pool: Arc<Pool>) -> HeartbeatMembership {
         let shared = self.service.0.clone();
         let stopping = CancellationToken::new();
-        let beating = beat(shared.clone(), pool, self.options.seeds, self.options.detection.interval);
+        let sending = beat(shared.clone(), pool, self.options.seeds, self.options.detection.interval);
         let stop = stopping.clone();
-        tokio::spawn(async move { stop.run_until_cancelled(beating).await });
+        tokio::spawn(async move { stop.run_until_cancelled(sending).await });
         HeartbeatMembership { shared, stopping }
     }
 }
 
 /// At each interval, sends a heartbeat to every known node and to every seed address that belongs to none of them.
-async fn beat(shared: Arc<Shared>, pool: Arc<Pool>, seeds: Vec<SocketAddr>, every: Duration) {
-    let mut ticks = interval(every);
+async fn beat(shared: Arc<Shared>, pool: Arc<Pool>, seeds: Vec<SocketAddr>, period: Duration) {
+    let mut ticks = interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
         shared.tick();
-        let members = shared.state().roster.members();
+        let members = shared.state().detector.members();
         let known: BTreeMap<SocketAddr, NodeId> =
-            members.0.values().filter_map(|member| Some((member.profile.as_ref()?.address, member.node))).collect();
-        let own = shared.state().profile.address;
+            members.0.values().filter_map(|member| Some((member.info.as_ref()?.address, member.node))).collect();
+        let own = shared.state().info.address;
         let unknown = seeds.iter().filter(|seed| **seed != own && !known.contains_key(seed)).map(|seed| (*seed, None));
         let targets = known.iter().map(|(address, node)| (*address, Some(*node))).chain(unknown);
         let calls: Vec<_> = targets
             .map(|(address, node)| {
                 let (shared, pool) = (shared.clone(), pool.clone());
                 async move {
-                    let call = Call::new(ServiceId::MEMBERSHIP, HEARTBEAT, shared.beat());
-                    match pool.call(Target::At(address), Class::Control, call, every).await {
+                    let call = Call::new(ServiceId::MEMBERSHIP, HEARTBEAT, shared.next_heartbeat());
+                    match pool.call(Target::Address(address), Class::Control, call, period).await {
                         Ok(answer) if node.is_none_or(|node| node == answer.from) => {
-                            if let Err(error) = shared.heard(answer.from, &answer.head) {
+                            if let Err(error) = shared.receive(answer.from, &answer.head) {
                                 tracing::warn!(from = %answer.from, %error, "received a malformed heartbeat");
                             }
                         }
@@ -238,13 +238,13 @@ impl Membership for HeartbeatMembership {
         self.shared.published.borrow().clone()
     }
 
-    fn watch(&self) -> follow::Receiver<Arc<Members>> {
+    fn watch(&self) -> watch::Receiver<Arc<Members>> {
         self.shared.published.subscribe()
     }
 
-    fn announce(&self, profile: Profile) -> Result<(), ProfileTooLong> {
-        profile.encode()?;
-        self.shared.state().profile = profile;
+    fn announce(&self, info: NodeInfo) -> Result<(), NodeInfoTooLong> {
+        info.encode()?;
+        self.shared.state().info = info;
         Ok(())
     }
 }

@@ -31,16 +31,16 @@ pub struct Faults {
     /// The latency of each write.
     pub delay: RangeInclusive<Duration>,
     /// One in this many streams is reset partway; 0 disables resets.
-    pub cut_one_in: u64,
+    pub reset_one_in: u64,
     /// Such a stream is reset within this many bytes in either direction.
-    pub cut_bytes_max: u64,
+    pub reset_bytes_max: u64,
     /// One in this many writes has a bit flipped; 0 disables corruption.
     pub flip_one_in: u64,
 }
 
 impl Default for Faults {
     fn default() -> Self {
-        Self { delay: Duration::ZERO..=Duration::ZERO, cut_one_in: 0, cut_bytes_max: 100_000, flip_one_in: 0 }
+        Self { delay: Duration::ZERO..=Duration::ZERO, reset_one_in: 0, reset_bytes_max: 100_000, flip_one_in: 0 }
     }
 }
 
@@ -76,7 +76,7 @@ impl World {
         n > 0 && self.entropy.next_u64().is_multiple_of(n)
     }
 
-    fn blocked(&self, from: IpAddr, to: IpAddr) -> bool {
+    fn is_blocked(&self, from: IpAddr, to: IpAddr) -> bool {
         self.state().blocked.contains(&(from, to))
     }
 
@@ -119,7 +119,7 @@ impl SimulatedNetwork {
     }
 
     /// Blocks traffic between two machines in both directions.
-    pub fn part(&self, one: IpAddr, other: IpAddr) {
+    pub fn partition(&self, one: IpAddr, other: IpAddr) {
         self.block(one, other);
         self.block(other, one);
     }
@@ -141,7 +141,7 @@ impl SimulatedNetwork {
     pub fn reset(&self, machine: IpAddr) {
         self.each_link(|link| {
             if link.touches(machine) {
-                link.cut();
+                link.reset();
             }
         });
     }
@@ -166,15 +166,15 @@ impl Endpoint {
     async fn open(&self, to: SocketAddr) -> io::Result<BoxStream> {
         loop {
             let healed = self.world.healed.notified();
-            if !self.world.blocked(self.machine, to.ip()) && !self.world.blocked(to.ip(), self.machine) {
+            if !self.world.is_blocked(self.machine, to.ip()) && !self.world.is_blocked(to.ip(), self.machine) {
                 break;
             }
             healed.await;
         }
         sleep(self.world.delay()).await;
         let faults = self.world.state().faults.clone();
-        let cut = self.world.one_in(faults.cut_one_in);
-        let allowance = || cut.then(|| self.world.entropy.next_u64() % faults.cut_bytes_max.max(1));
+        let cut = self.world.one_in(faults.reset_one_in);
+        let allowance = || cut.then(|| self.world.entropy.next_u64() % faults.reset_bytes_max.max(1));
         let link = Link::new(self.world.clone(), self.machine, to.ip(), [allowance(), allowance()]);
         let mut state = self.world.state();
         let from = SocketAddr::new(self.machine, state.next_port);

@@ -20,14 +20,14 @@ impl TcpNetwork {
 }
 
 /// Disables Nagle's algorithm. The peer waits for each message, and no further data follows to fill the packet.
-fn ready(stream: TcpStream) -> io::Result<BoxStream> {
+fn configure(stream: TcpStream) -> io::Result<BoxStream> {
     stream.set_nodelay(true)?;
     Ok(Box::new(stream))
 }
 
 impl Network for TcpNetwork {
     fn connect(&self, to: SocketAddr) -> BoxFuture<'_, io::Result<BoxStream>> {
-        async move { ready(TcpStream::connect(to).await?) }.boxed()
+        async move { configure(TcpStream::connect(to).await?) }.boxed()
     }
 
     fn listen(&self, at: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Acceptor>>> {
@@ -54,7 +54,7 @@ impl Acceptor for TcpAcceptor {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxStream, SocketAddr)>> {
         async move {
             let (stream, from) = self.listener.accept().await?;
-            Ok((ready(stream)?, from))
+            Ok((configure(stream)?, from))
         }
         .boxed()
     }

@@ -30,20 +30,20 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerCo
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::{Acceptor, BoxStream, Network, Privacy};
+use super::{Acceptor, BoxStream, Network, TransportSecurity};
 
 /// The TLS record type `handshake`, the first byte of a TLS connection. A cluster handshake starts with a letter.
-const HANDSHAKE: u8 = 22;
+const TLS_HANDSHAKE_RECORD: u8 = 22;
 
 /// A node's certificate, private key and trusted CAs, as client and server configurations.
 #[derive(Clone)]
-pub struct Papers {
+pub struct TlsCredentials {
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
     valid_until: Option<WallTime>,
 }
 
-impl fmt::Debug for Papers {
+impl fmt::Debug for TlsCredentials {
     /// Omits the private key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("TlsCredentials(..)")
@@ -53,32 +53,33 @@ impl fmt::Debug for Papers {
 /// The certificate, key or CA files are invalid or do not match.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct UnfitPapers(String);
+pub struct InvalidCredentials(String);
 
-impl Papers {
+impl TlsCredentials {
     /// Also verifies the node's own certificate against `authorities`, to report at startup one that peers would
     /// reject.
     pub fn new(
         certified: Arc<CertifiedKey>,
         authorities: Arc<RootCertStore>,
         provider: Arc<CryptoProvider>,
-    ) -> Result<Self, UnfitPapers> {
-        let unfit = |error: &dyn fmt::Display| UnfitPapers(error.to_string());
-        let anyone = Arc::new(AnyNode { authorities: authorities.clone(), provider: provider.clone() });
+    ) -> Result<Self, InvalidCredentials> {
+        let invalid = |error: &dyn fmt::Display| InvalidCredentials(error.to_string());
+        let server_verifier = Arc::new(CaOnlyVerifier { authorities: authorities.clone(), provider: provider.clone() });
         let verifier = WebPkiClientVerifier::builder_with_provider(authorities, provider.clone()).build();
-        let verifier = verifier.map_err(|error| unfit(&error))?;
-        let (own, chain) = certified.cert.split_first().ok_or_else(|| unfit(&"no certificate found"))?;
+        let verifier = verifier.map_err(|error| invalid(&error))?;
+        let (own, chain) = certified.cert.split_first().ok_or_else(|| invalid(&"no certificate found"))?;
         // Check both uses: peers would reject outgoing connections if the certificate were valid only for servers.
         let now = UnixTime::now();
-        anyone.believe(own, chain, now).map_err(|error| unfit(&error))?;
-        verifier.verify_client_cert(own, chain, now).map_err(|error| unfit(&error))?;
-        let shown = Arc::new(SingleCertAndKey::from(certified));
+        server_verifier.verify_chain(own, chain, now).map_err(|error| invalid(&error))?;
+        verifier.verify_client_cert(own, chain, now).map_err(|error| invalid(&error))?;
+        let resolver = Arc::new(SingleCertAndKey::from(certified));
         let client = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);
-        let client = client.map_err(|error| unfit(&error))?.dangerous().with_custom_certificate_verifier(anyone);
-        let client = client.with_client_cert_resolver(shown.clone());
+        let client =
+            client.map_err(|error| invalid(&error))?.dangerous().with_custom_certificate_verifier(server_verifier);
+        let client = client.with_client_cert_resolver(resolver.clone());
         let server = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
-        let server = server.map_err(|error| unfit(&error))?.with_client_cert_verifier(verifier);
-        let server = server.with_cert_resolver(shown);
+        let server = server.map_err(|error| invalid(&error))?.with_client_cert_verifier(verifier);
+        let server = server.with_cert_resolver(resolver);
         Ok(Self { client: Arc::new(client), server: Arc::new(server), valid_until: None })
     }
 
@@ -91,20 +92,20 @@ impl Papers {
 
 /// Accepts any certificate signed by a trusted CA, regardless of the names in it.
 #[derive(Debug)]
-struct AnyNode {
+struct CaOnlyVerifier {
     authorities: Arc<RootCertStore>,
     provider: Arc<CryptoProvider>,
 }
 
-impl AnyNode {
-    fn believe(&self, own: &CertificateDer<'_>, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
+impl CaOnlyVerifier {
+    fn verify_chain(&self, own: &CertificateDer<'_>, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
         let algorithms = self.provider.signature_verification_algorithms.all;
         let certificate = ParsedCertificate::try_from(own)?;
         verify_server_cert_signed_by_trust_anchor(&certificate, &self.authorities, chain, now, algorithms)
     }
 }
 
-impl ServerCertVerifier for AnyNode {
+impl ServerCertVerifier for CaOnlyVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -113,7 +114,7 @@ impl ServerCertVerifier for AnyNode {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.believe(end_entity, intermediates, now).map(|()| ServerCertVerified::assertion())
+        self.verify_chain(end_entity, intermediates, now).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -141,34 +142,34 @@ impl ServerCertVerifier for AnyNode {
 
 #[derive(Debug)]
 pub struct TlsNetwork {
-    below: Arc<dyn Network>,
-    papers: Arc<RwLock<Papers>>,
+    inner: Arc<dyn Network>,
+    credentials: Arc<RwLock<TlsCredentials>>,
     /// Allows peers without TLS, while a cluster migrates to or from it.
-    plain_too: bool,
+    allow_plaintext: bool,
 }
 
-fn current(papers: &RwLock<Papers>) -> Papers {
-    papers.read().unwrap_or_else(PoisonError::into_inner).clone()
+fn current(credentials: &RwLock<TlsCredentials>) -> TlsCredentials {
+    credentials.read().unwrap_or_else(PoisonError::into_inner).clone()
 }
 
 impl TlsNetwork {
-    pub fn over(below: Arc<dyn Network>, papers: Papers, plain_too: bool) -> Self {
-        Self { below, papers: Arc::new(RwLock::new(papers)), plain_too }
+    pub fn new(inner: Arc<dyn Network>, credentials: TlsCredentials, allow_plaintext: bool) -> Self {
+        Self { inner, credentials: Arc::new(RwLock::new(credentials)), allow_plaintext }
     }
 
     /// Sets the credentials for new connections. Open connections are not affected.
-    pub fn renew(&self, papers: Papers) {
-        *self.papers.write().unwrap_or_else(PoisonError::into_inner) = papers;
+    pub fn renew(&self, credentials: TlsCredentials) {
+        *self.credentials.write().unwrap_or_else(PoisonError::into_inner) = credentials;
     }
 
-    async fn greet(&self, to: SocketAddr) -> io::Result<BoxStream> {
-        let stream = self.below.connect(to).await?;
-        let connector = TlsConnector::from(current(&self.papers).client);
+    async fn connect_tls(&self, to: SocketAddr) -> io::Result<BoxStream> {
+        let stream = self.inner.connect(to).await?;
+        let connector = TlsConnector::from(current(&self.credentials).client);
         match connector.connect(ServerName::IpAddress(to.ip().into()), stream).await {
             Ok(stream) => Ok(Box::new(stream)),
             // A node without TLS treats the ClientHello as an invalid handshake and closes silently.
-            Err(error) if is_silence(&error) && self.plain_too => self.below.connect(to).await,
-            Err(error) if is_silence(&error) => Err(io::Error::new(
+            Err(error) if is_closed_by_peer(&error) && self.allow_plaintext => self.inner.connect(to).await,
+            Err(error) if is_closed_by_peer(&error) => Err(io::Error::new(
                 error.kind(),
                 "the peer does not use TLS for inter-node connections, but this node requires it",
             )),
@@ -177,66 +178,66 @@ impl TlsNetwork {
     }
 }
 
-fn is_silence(error: &io::Error) -> bool {
+fn is_closed_by_peer(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
     matches!(error.kind(), UnexpectedEof | ConnectionReset | ConnectionAborted | BrokenPipe)
 }
 
 impl Network for TlsNetwork {
-    fn privacy(&self) -> Privacy {
-        if self.plain_too { Privacy::Mixed } else { Privacy::Sealed }
+    fn transport_security(&self) -> TransportSecurity {
+        if self.allow_plaintext { TransportSecurity::Mixed } else { TransportSecurity::Encrypted }
     }
 
     fn valid_until(&self) -> Option<WallTime> {
-        current(&self.papers).valid_until
+        current(&self.credentials).valid_until
     }
 
     fn connect(&self, to: SocketAddr) -> BoxFuture<'_, io::Result<BoxStream>> {
-        self.greet(to).boxed()
+        self.connect_tls(to).boxed()
     }
 
     fn listen(&self, at: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Acceptor>>> {
         async move {
-            let below = self.below.listen(at).await?;
-            let (papers, plain_too) = (self.papers.clone(), self.plain_too);
-            Ok(Box::new(TlsAccepting { below, papers, plain_too }) as Box<dyn Acceptor>)
+            let inner = self.inner.listen(at).await?;
+            let (credentials, allow_plaintext) = (self.credentials.clone(), self.allow_plaintext);
+            Ok(Box::new(TlsListener { inner, credentials, allow_plaintext }) as Box<dyn Acceptor>)
         }
         .boxed()
     }
 }
 
 #[derive(Debug)]
-struct TlsAccepting {
-    below: Box<dyn Acceptor>,
-    papers: Arc<RwLock<Papers>>,
-    plain_too: bool,
+struct TlsListener {
+    inner: Box<dyn Acceptor>,
+    credentials: Arc<RwLock<TlsCredentials>>,
+    allow_plaintext: bool,
 }
 
-impl Acceptor for TlsAccepting {
+impl Acceptor for TlsListener {
     fn address(&self) -> SocketAddr {
-        self.below.address()
+        self.inner.address()
     }
 
     /// Returns before the TLS handshake, so that a slow client cannot block others. The TLS handshake runs on the first
     /// read, within the timeout of the cluster handshake.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxStream, SocketAddr)>> {
         async move {
-            let (stream, from) = self.below.accept().await?;
-            let opening = open(stream, current(&self.papers).server, self.plain_too);
-            Ok((Box::new(Opening::Under(opening.boxed())) as BoxStream, from))
+            let (stream, from) = self.inner.accept().await?;
+            let opening = open(stream, current(&self.credentials).server, self.allow_plaintext);
+            Ok((Box::new(LazyTlsStream::Handshaking(opening.boxed())) as BoxStream, from))
         }
         .boxed()
     }
 }
 
-async fn open(mut stream: BoxStream, config: Arc<ServerConfig>, plain_too: bool) -> io::Result<BoxStream> {
+async fn open(mut stream: BoxStream, config: Arc<ServerConfig>, allow_plaintext: bool) -> io::Result<BoxStream> {
     let first = stream.read_u8().await?;
-    let stream = Begun { first: Some(first), stream };
-    if first == HANDSHAKE {
+    let stream = PeekedStream { first: Some(first), stream };
+    if first == TLS_HANDSHAKE_RECORD {
         return Ok(Box::new(TlsAcceptor::from(config).accept(stream).await?));
     }
     // Close silently, as for any unauthenticated peer.
-    if plain_too {
+    if allow_plaintext {
         Ok(Box::new(stream))
     } else {
         Err(io::Error::other("plaintext connection rejected: TLS is required"))
@@ -244,27 +245,27 @@ async fn open(mut stream: BoxStream, config: Arc<ServerConfig>, plain_too: bool)
 }
 
 /// A stream that completes its TLS handshake on first use.
-enum Opening {
-    Under(BoxFuture<'static, io::Result<BoxStream>>),
+enum LazyTlsStream {
+    Handshaking(BoxFuture<'static, io::Result<BoxStream>>),
     Done(BoxStream),
     Failed,
 }
 
-impl Opening {
+impl LazyTlsStream {
     fn poll_done(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut BoxStream>>> {
-        if let Self::Under(opening) = self {
+        if let Self::Handshaking(opening) = self {
             let opened = ready!(opening.as_mut().poll(context));
             *self = Self::Failed;
             *self = Self::Done(opened?);
         }
         match self {
             Self::Done(stream) => Poll::Ready(Ok(Pin::new(stream))),
-            Self::Under(_) | Self::Failed => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
+            Self::Handshaking(_) | Self::Failed => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         }
     }
 }
 
-impl AsyncRead for Opening {
+impl AsyncRead for LazyTlsStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -274,7 +275,7 @@ impl AsyncRead for Opening {
     }
 }
 
-impl AsyncWrite for Opening {
+impl AsyncWrite for LazyTlsStream {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll_done(context))?.poll_write(context, bytes)
     }
@@ -301,12 +302,12 @@ impl AsyncWrite for Opening {
 }
 
 /// A stream whose first byte has been read ahead.
-struct Begun {
+struct PeekedStream {
     first: Option<u8>,
     stream: BoxStream,
 }
 
-impl AsyncRead for Begun {
+impl AsyncRead for PeekedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -322,7 +323,7 @@ impl AsyncRead for Begun {
     }
 }
 
-impl AsyncWrite for Begun {
+impl AsyncWrite for PeekedStream {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }

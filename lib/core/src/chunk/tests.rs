@@ -13,37 +13,37 @@ fn geometry() -> Geometry {
     Geometry::new(4, 2).unwrap()
 }
 
-fn seal(name: ChunkName, body: &[u8]) -> ChunkHead {
-    ChunkHead::seal(name, geometry(), 4096, WallTime(5), &[Bytes::copy_from_slice(body)])
+fn header_for(name: ChunkName, body: &[u8]) -> ChunkHeader {
+    ChunkHeader::compute(name, geometry(), 4096, WallTime(5), &[Bytes::copy_from_slice(body)])
 }
 
 proptest! {
     #[test]
     fn header_round_trips(length in 0usize..20_000, cut in 1usize..60) {
         let body = vec![3; length];
-        let head = seal(name(1, 2), &body);
-        let bytes = head.encode();
-        prop_assert_eq!(&ChunkHead::decode(&bytes).unwrap(), &head);
-        prop_assert!(ChunkHead::decode(&bytes.slice(..bytes.len() - cut.min(bytes.len()))).is_err());
+        let header = header_for(name(1, 2), &body);
+        let bytes = header.encode();
+        prop_assert_eq!(&ChunkHeader::decode(&bytes).unwrap(), &header);
+        prop_assert!(ChunkHeader::decode(&bytes.slice(..bytes.len() - cut.min(bytes.len()))).is_err());
     }
 
     #[test]
     fn checksums_do_not_depend_on_part_boundaries(length in 1usize..20_000, at in 0usize..20_000) {
         let body: Vec<u8> = (0..length).map(|i| i as u8).collect();
         let at = at.min(length);
-        let whole = seal(name(0, 1), &body);
+        let whole = header_for(name(0, 1), &body);
         let parts = [Bytes::copy_from_slice(&body[..at]), Bytes::copy_from_slice(&body[at..])];
-        prop_assert_eq!(ChunkHead::seal(name(0, 1), geometry(), 4096, WallTime(5), &parts), whole);
+        prop_assert_eq!(ChunkHeader::compute(name(0, 1), geometry(), 4096, WallTime(5), &parts), whole);
     }
 
     #[test]
     fn bit_flip_is_detected(length in 1usize..9_000, bit in 0usize..72_000) {
         let mut body = vec![0xA5; length];
-        let head = seal(name(0, 1), &body);
-        prop_assert!(head.verify(0, &body).is_ok());
+        let header = header_for(name(0, 1), &body);
+        prop_assert!(header.verify(0, &body).is_ok());
         let bit = bit % (length * 8);
         body[bit / 8] ^= 1 << (bit % 8);
-        let bad = head.verify(0, &body).unwrap_err();
+        let bad = header.verify(0, &body).unwrap_err();
         prop_assert_eq!(bad.block as usize, bit / 8 / 4096);
     }
 }
@@ -51,21 +51,21 @@ proptest! {
 #[test]
 fn misplaced_data_is_detected() {
     let body = vec![9; 8192];
-    let right = seal(name(0, 1), &body);
+    let right = header_for(name(0, 1), &body);
     for wrong in [name(1, 1), name(0, 2)] {
-        assert_ne!(seal(wrong, &body).hashes(), right.hashes(), "{wrong}");
+        assert_ne!(header_for(wrong, &body).hashes(), right.hashes(), "{wrong}");
     }
     // Identical blocks have different checksums, so a block written at its neighbor's offset is detected.
     assert_ne!(right.hashes()[..BLOCK_HASH_BYTES], right.hashes()[BLOCK_HASH_BYTES..]);
     let slice = ChunkSlice::new(Arc::new(right), 10..20, Bytes::from(body[..4096].to_vec()));
-    assert_eq!(slice.clone().verified(&name(0, 1)).unwrap(), vec![9; 10]);
-    assert!(slice.verified(&name(0, 2)).is_err(), "an intact chunk under the wrong name");
+    assert_eq!(slice.clone().verify(&name(0, 1)).unwrap(), vec![9; 10]);
+    assert!(slice.verify(&name(0, 2)).is_err(), "an intact chunk under the wrong name");
 }
 
 #[test]
 fn corruption_of_cached_block_is_detected() {
-    let (head, mut body) = (Arc::new(seal(name(0, 9), &[7; 8192])), vec![7; 8192]);
-    let read = |body: &[u8]| ChunkSlice::new(head.clone(), 0..8192, Bytes::copy_from_slice(body)).verified(&name(0, 9));
+    let (header, mut body) = (Arc::new(header_for(name(0, 9), &[7; 8192])), vec![7; 8192]);
+    let read = |body: &[u8]| ChunkSlice::new(header.clone(), 0..8192, Bytes::copy_from_slice(body)).verify(&name(0, 9));
     for reading in 0..5 {
         assert_eq!(read(&body).unwrap(), body, "reading {reading}");
         body[5000] ^= 1;
@@ -76,16 +76,16 @@ fn corruption_of_cached_block_is_detected() {
 
 #[test]
 fn empty_range_verifies_at_any_offset() {
-    let head = Arc::new(seal(name(0, 1), &[9; 5000]));
+    let header = Arc::new(header_for(name(0, 1), &[9; 5000]));
     for at in [0, 1, 4096, 5000] {
-        let slice = ChunkSlice::new(head.clone(), at..at, Bytes::new());
-        assert!(slice.verified(&name(0, 1)).unwrap().is_empty());
+        let slice = ChunkSlice::new(header.clone(), at..at, Bytes::new());
+        assert!(slice.verify(&name(0, 1)).unwrap().is_empty());
     }
 }
 
 #[test]
 fn newer_header_version_is_rejected() {
-    let mut bytes = seal(name(0, 1), b"x").encode().to_vec();
-    bytes[0] = CHUNK_HEAD_VERSION + 1;
-    assert_eq!(ChunkHead::decode(&Bytes::from(bytes)), Err(InvalidHead::Newer { found: CHUNK_HEAD_VERSION + 1 }));
+    let mut bytes = header_for(name(0, 1), b"x").encode().to_vec();
+    bytes[0] = CHUNK_HEADER_VERSION + 1;
+    assert_eq!(ChunkHeader::decode(&Bytes::from(bytes)), Err(InvalidHeader::Newer { found: CHUNK_HEADER_VERSION + 1 }));
 }

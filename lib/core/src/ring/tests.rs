@@ -169,7 +169,7 @@ fn unusable_drives_are_skipped() {
 fn fast_path_matches_exhaustive_placement() {
     let random = SeededEntropy::new(11);
     let below = |bound: u64| random.next_u64() % bound;
-    let (mut placed, mut refused) = (0, 0);
+    let (mut placed, mut rejected) = (0, 0);
     for _ in 0..400 {
         let (drives, nodes, zones) = (1 + below(40), 1 + below(12), 1 + below(4));
         let weights = [1, 100, 100, 100, 300];
@@ -182,25 +182,25 @@ fn fast_path_matches_exhaustive_placement() {
         for counter in 0..20 {
             let (positions, usable) = (below(drives + 2) as usize, |id: DriveId| !down.contains(&id));
             let found = ring.place(stripe(counter), positions, &usable);
-            assert_eq!(found, ring.place_among(stripe(counter), positions, &usable), "{positions} of {drives}");
-            *(if found.is_ok() { &mut placed } else { &mut refused }) += 1;
+            assert_eq!(found, ring.place_exhaustive(stripe(counter), positions, &usable), "{positions} of {drives}");
+            *(if found.is_ok() { &mut placed } else { &mut rejected }) += 1;
         }
     }
-    assert!(placed > 1000 && refused > 100, "{placed} {refused}");
+    assert!(placed > 1000 && rejected > 100, "{placed} {rejected}");
 }
 
 #[test]
 fn fast_path_checks_few_drives() {
     let ring = Ring::new((0..200).map(|n| drive(n, n / 10, ["a", "b", "c", "d"][(n / 10 % 4) as usize], 100)));
-    let asked = std::cell::Cell::new(0);
+    let checks = std::cell::Cell::new(0);
     for counter in 0..100 {
         let usable = |id: DriveId| {
-            asked.set(asked.get() + 1);
+            checks.set(checks.get() + 1);
             id != drive_id(counter)
         };
         ring.place(stripe(counter), 12, &usable).unwrap();
     }
-    assert!(asked.get() < 100 * 20, "{} checks", asked.get());
+    assert!(checks.get() < 100 * 20, "{} checks", checks.get());
 }
 
 #[test]

@@ -22,18 +22,18 @@ static ENCODERS: Mutex<Vec<ReedSolomonEncoder>> = Mutex::new(Vec::new());
 ///
 /// With k = 1, each parity chunk shares the data chunk's buffers.
 pub fn encode(geometry: Geometry, chunk_bytes: usize, data: &[Vec<Bytes>]) -> Vec<Vec<Bytes>> {
-    encode_showing(geometry, chunk_bytes, data, &mut |_, _| {})
+    encode_with_visitor(geometry, chunk_bytes, data, &mut |_, _| {})
 }
 
 /// Receives a position and the next bytes of its chunk.
-type Onlooker<'a> = &'a mut dyn FnMut(usize, &[u8]);
+type Visitor<'a> = &'a mut dyn FnMut(usize, &[u8]);
 
 /// Like [`encode`], and passes all bytes of all k+m chunks to a visitor while they are in the CPU cache.
-pub fn encode_showing(
+pub fn encode_with_visitor(
     geometry: Geometry,
     chunk_bytes: usize,
     data: &[Vec<Bytes>],
-    show: Onlooker<'_>,
+    visit: Visitor<'_>,
 ) -> Vec<Vec<Bytes>> {
     assert_eq!(data.len(), geometry.k(), "as many data chunks as the geometry has");
     assert!(chunk_bytes > 0 && chunk_bytes.is_multiple_of(CHUNK_ALIGNMENT as usize), "chunks of {chunk_bytes} bytes");
@@ -43,15 +43,15 @@ pub fn encode_showing(
     let parity = match (geometry.k(), geometry.m()) {
         (_, 0) => Vec::new(),
         (1, copies) => vec![data[0].clone(); copies],
-        _ => return transform(geometry, chunk_bytes, data, show),
+        _ => return transform(geometry, chunk_bytes, data, visit),
     };
     for (position, chunk) in data.iter().chain(&parity).enumerate() {
-        chunk.iter().for_each(|part| show(position, part));
+        chunk.iter().for_each(|part| visit(position, part));
     }
     parity
 }
 
-fn transform(geometry: Geometry, chunk_bytes: usize, data: &[Vec<Bytes>], show: Onlooker<'_>) -> Vec<Vec<Bytes>> {
+fn transform(geometry: Geometry, chunk_bytes: usize, data: &[Vec<Bytes>], visit: Visitor<'_>) -> Vec<Vec<Bytes>> {
     const SHARDS: &str = "every geometry is within the code's bounds, and every column is a multiple of 64 bytes";
     let (k, m) = (geometry.k(), geometry.m());
     let mut encoder = match pop() {
@@ -68,11 +68,11 @@ fn transform(geometry: Geometry, chunk_bytes: usize, data: &[Vec<Bytes>], show: 
         for (position, cursor) in cursors.iter_mut().enumerate() {
             let column = cursor.column(bytes, &mut scratch);
             encoder.add_original_shard(column).expect(SHARDS);
-            show(position, column);
+            visit(position, column);
         }
         let coded = encoder.encode().expect("all data columns were added");
         for ((chunk, column), position) in parity.iter_mut().zip(coded.recovery_iter()).zip(k..) {
-            show(position, column);
+            visit(position, column);
             chunk.push(column);
         }
         at += bytes;

@@ -8,7 +8,7 @@ use cairn_core::stripe::CHUNK_ALIGNMENT;
 use reed_solomon_simd::engine::{DefaultEngine, Engine};
 
 use super::columns::Cursor;
-use super::recipe::{Recipe, recipe};
+use super::decode_matrix::{DecodeRow, decode_row};
 
 /// A sum of this size stays in the L1 cache while the survivors are streamed through.
 const COLUMN_BYTES: usize = 16 * 1024;
@@ -43,33 +43,33 @@ pub fn reconstruct(geometry: Geometry, survivors: &[Survivor], wanted: &[u8], by
         assert!(!positions.contains(position), "wanted positions are not survivors");
     }
     if geometry.k() == 1 {
-        return vec![whole(&survivors[0].body); wanted.len()];
+        return vec![contiguous(&survivors[0].body); wanted.len()];
     }
-    let recipes: Vec<_> = wanted.iter().map(|&position| recipe(geometry, &positions, position)).collect();
+    let rows: Vec<_> = wanted.iter().map(|&position| decode_row(geometry, &positions, position)).collect();
     let mut by_position = vec![None; geometry.positions()];
     for survivor in survivors {
         by_position[survivor.position as usize] = Some(Cursor::new(&survivor.body));
     }
     // Filled column by column. Zeroing it first would write every byte twice.
-    let mut mixed: Vec<Vec<u8>> = wanted.iter().map(|_| Vec::with_capacity(bytes)).collect();
+    let mut decoded: Vec<Vec<u8>> = wanted.iter().map(|_| Vec::with_capacity(bytes)).collect();
     let mut at = 0;
     while at < bytes {
         let column = COLUMN_BYTES.min(bytes - at);
-        for (recipe, out) in recipes.iter().zip(&mut mixed) {
-            mix(recipe, &by_position, column, out);
+        for (row, out) in rows.iter().zip(&mut decoded) {
+            decode_column(row, &by_position, column, out);
         }
         for cursor in by_position.iter_mut().flatten() {
             cursor.skip(column);
         }
         at += column;
     }
-    mixed.into_iter().map(Bytes::from).collect()
+    decoded.into_iter().map(Bytes::from).collect()
 }
 
 /// Appends the next column of one lost chunk to `out` without advancing the cursors.
-fn mix(recipe: &Recipe, survivors: &[Option<Cursor<'_>>], bytes: usize, out: &mut Vec<u8>) {
+fn decode_column(row: &DecodeRow, survivors: &[Option<Cursor<'_>>], bytes: usize, out: &mut Vec<u8>) {
     let begin = out.len();
-    for (number, &(position, log)) in recipe.steps.iter().enumerate() {
+    for (number, &(position, log)) in row.steps.iter().enumerate() {
         let mut survivor = survivors[position as usize].clone().expect("a decode row refers only to survivors");
         if number == 0 {
             survivor.append_to(out, bytes);
@@ -85,9 +85,9 @@ fn mix(recipe: &Recipe, survivors: &[Option<Cursor<'_>>], bytes: usize, out: &mu
 }
 
 /// Concatenates the parts, copying only if there are several.
-fn whole(body: &[Bytes]) -> Bytes {
+fn contiguous(body: &[Bytes]) -> Bytes {
     match body {
-        [whole] => whole.clone(),
+        [contiguous] => contiguous.clone(),
         parts => parts.concat().into(),
     }
 }

@@ -5,7 +5,7 @@ use cairn_core::geometry::POSITIONS_MAX;
 use proptest::prelude::*;
 
 use super::*;
-use crate::testing::bytes_of;
+use crate::testing::seeded_bytes;
 use bytes::Bytes;
 
 fn geometry(k: usize, m: usize) -> Geometry {
@@ -13,7 +13,7 @@ fn geometry(k: usize, m: usize) -> Geometry {
 }
 
 fn data(seed: u64, k: usize, bytes: usize) -> Vec<Vec<Bytes>> {
-    (0..k as u64).map(|at| vec![bytes_of(seed + at, bytes)]).collect()
+    (0..k as u64).map(|at| vec![seeded_bytes(seed + at, bytes)]).collect()
 }
 
 fn whole(body: &[Bytes]) -> Vec<u8> {

@@ -5,7 +5,7 @@ use cairn_core::{LogIndex, SessionId};
 use proptest::prelude::*;
 
 use super::*;
-use crate::testing::bytes_of;
+use crate::testing::seeded_bytes;
 use crate::toc::read_toc;
 
 const MIB: usize = 1024 * 1024;
@@ -31,32 +31,32 @@ fn extent(ordinal: u16, data: Vec<Bytes>) -> StripeExtent {
 }
 
 /// Concatenates the data chunks.
-fn data_of(sealed: &SealedStripe) -> Vec<u8> {
-    let chunks = &sealed.chunks[..sealed.shape.geometry.k()];
+fn data_of(encoded: &EncodedStripe) -> Vec<u8> {
+    let chunks = &encoded.chunks[..encoded.shape.geometry.k()];
     chunks.iter().flat_map(|chunk| chunk.body.concat()).collect()
 }
 
-fn check(sealed: &SealedStripe, extents: &[StripeExtent]) {
-    let shape = sealed.shape;
-    assert_eq!(sealed.chunks.len(), shape.geometry.positions());
-    for (position, chunk) in sealed.chunks.iter().enumerate() {
-        let name = ChunkName { stripe: sealed.id, position: position as u8, write: sealed.id.0 };
-        assert_eq!(chunk.head.name(), &name);
-        assert_eq!((chunk.head.length(), chunk.head.block_bytes()), (shape.chunk_bytes, shape.block_bytes));
-        assert_eq!(chunk.head.geometry(), shape.geometry);
-        chunk.head.verify(0, &chunk.body.concat()).unwrap();
+fn check(encoded: &EncodedStripe, extents: &[StripeExtent]) {
+    let shape = encoded.shape;
+    assert_eq!(encoded.chunks.len(), shape.geometry.positions());
+    for (position, chunk) in encoded.chunks.iter().enumerate() {
+        let name = ChunkName { stripe: encoded.id, position: position as u8, write: encoded.id.0 };
+        assert_eq!(chunk.header.name(), &name);
+        assert_eq!((chunk.header.length(), chunk.header.block_bytes()), (shape.chunk_bytes, shape.block_bytes));
+        assert_eq!(chunk.header.geometry(), shape.geometry);
+        chunk.header.verify(0, &chunk.body.concat()).unwrap();
     }
-    let data = data_of(sealed);
+    let data = data_of(encoded);
     assert_eq!(data.len() as u64, shape.data_bytes());
-    let toc = read_toc(sealed.id, &data).unwrap();
-    assert_eq!((toc.len(), sealed.extents.len()), (extents.len(), extents.len()));
+    let toc = read_toc(encoded.id, &data).unwrap();
+    assert_eq!((toc.len(), encoded.extents.len()), (extents.len(), extents.len()));
     let mut end = 0;
-    for ((extent, place), entry) in extents.iter().zip(&sealed.extents).zip(&toc) {
+    for ((extent, place), entry) in extents.iter().zip(&encoded.extents).zip(&toc) {
         assert_eq!(place.offset, end, "extents follow one another");
         end = place.offset + place.length;
         assert!(data[place.offset as usize..end as usize] == extent.data.concat());
         assert_eq!((place.id, place.length), (extent.id, extent.length()));
-        let told = TocEntry {
+        let expected = TocEntry {
             extent: extent.id,
             bucket: extent.bucket,
             key: extent.key.clone(),
@@ -66,7 +66,7 @@ fn check(sealed: &SealedStripe, extents: &[StripeExtent]) {
             offset: place.offset,
             length: place.length,
         };
-        assert_eq!(entry, &told);
+        assert_eq!(entry, &expected);
     }
 }
 
@@ -83,49 +83,49 @@ proptest! {
     ) {
         let mut builder = builder(k, m, if packed { PACKED_BLOCK_BYTES } else { LARGE_BLOCK_BYTES });
         let extents: Vec<StripeExtent> = lengths.iter().enumerate().map(|(ordinal, &length)| {
-            let bytes = bytes_of(ordinal as u64, length);
+            let bytes = seeded_bytes(ordinal as u64, length);
             let parts = (0..pieces).map(|at| bytes.slice(at * length / pieces..(at + 1) * length / pieces)).collect();
             extent(ordinal as u16, parts)
         }).collect();
         for extent in &extents {
-            prop_assert!(builder.takes(extent));
+            prop_assert!(builder.can_fit(extent));
             builder.push(extent.clone());
         }
-        check(&builder.seal(), &extents);
+        check(&builder.build(), &extents);
     }
 }
 
 #[test]
 fn large_extent_is_not_copied() {
-    let whole = bytes_of(1, 16 * MIB);
+    let whole = seeded_bytes(1, 16 * MIB);
     for k in [1, 2, 4, 8] {
         let large = extent(0, vec![whole.clone()]);
         let mut builder = builder(k, 2, LARGE_BLOCK_BYTES);
         builder.push(large.clone());
-        let sealed = builder.seal();
-        check(&sealed, &[large]);
-        let chunk_bytes = sealed.shape.chunk_bytes as usize;
-        for (position, chunk) in sealed.chunks[..k as usize].iter().enumerate() {
+        let encoded = builder.build();
+        check(&encoded, &[large]);
+        let chunk_bytes = encoded.shape.chunk_bytes as usize;
+        for (position, chunk) in encoded.chunks[..k as usize].iter().enumerate() {
             assert_eq!(chunk.body[0].as_ptr(), whole[position * chunk_bytes..].as_ptr());
             assert_eq!(chunk.body.len(), 1 + usize::from(position == k as usize - 1), "only the last has a tail");
         }
-        assert!(sealed.shape.data_bytes() - (16 * MIB as u64) < 1024, "padding is small");
+        assert!(encoded.shape.data_bytes() - (16 * MIB as u64) < 1024, "padding is small");
     }
 }
 
 #[test]
 fn block_sized_extents_are_block_aligned() {
-    let extents: Vec<StripeExtent> = (0..64).map(|at| extent(at, vec![bytes_of(at.into(), 4096)])).collect();
+    let extents: Vec<StripeExtent> = (0..64).map(|at| extent(at, vec![seeded_bytes(at.into(), 4096)])).collect();
     let mut builder = builder(4, 2, PACKED_BLOCK_BYTES);
     extents.iter().for_each(|extent| builder.push(extent.clone()));
-    let sealed = builder.seal();
-    check(&sealed, &extents);
-    for place in &sealed.extents {
-        let runs: Vec<_> = sealed.shape.runs(place.offset..place.offset + place.length).collect();
+    let encoded = builder.build();
+    check(&encoded, &extents);
+    for place in &encoded.extents {
+        let runs: Vec<_> = encoded.shape.chunk_ranges(place.offset..place.offset + place.length).collect();
         assert_eq!(runs.len(), 1, "a small read touches one drive");
         assert_eq!(runs[0].range.start % PACKED_BLOCK_BYTES, 0, "a small read touches one block");
     }
-    assert!(sealed.chunks.iter().all(|chunk| chunk.body.len() == 1), "small slices are coalesced");
+    assert!(encoded.chunks.iter().all(|chunk| chunk.body.len() == 1), "small slices are coalesced");
 }
 
 #[test]
@@ -133,36 +133,36 @@ fn builder_enforces_capacity_limits() {
     let small = |ordinal: u16| extent(ordinal, vec![Bytes::from_static(b"x")]);
     let mut full = builder(2, 1, PACKED_BLOCK_BYTES);
     for ordinal in 0..STRIPE_EXTENTS_MAX as u16 {
-        assert!(full.takes(&small(ordinal)));
+        assert!(full.can_fit(&small(ordinal)));
         full.push(small(ordinal));
     }
-    assert!(!full.takes(&small(2000)), "the extent count is limited");
+    assert!(!full.can_fit(&small(2000)), "the extent count is limited");
     assert_eq!((full.len(), full.extent_bytes()), (STRIPE_EXTENTS_MAX, STRIPE_EXTENTS_MAX as u64));
-    full.seal();
+    full.build();
 
-    let large = extent(0, vec![bytes_of(1, 16 * MIB)]);
+    let large = extent(0, vec![seeded_bytes(1, 16 * MIB)]);
     let mut narrow = builder(1, 1, LARGE_BLOCK_BYTES);
-    assert!(narrow.takes(&large), "the largest extent fits every geometry");
+    assert!(narrow.can_fit(&large), "the largest extent fits every geometry");
     narrow.push(large);
-    let half = extent(1, vec![bytes_of(2, 8 * MIB)]);
-    assert!(!narrow.takes(&half), "the chunk length is limited");
-    narrow.seal();
+    let half = extent(1, vec![seeded_bytes(2, 8 * MIB)]);
+    assert!(!narrow.can_fit(&half), "the chunk length is limited");
+    narrow.build();
 }
 
 #[test]
 fn new_attempt_has_same_data_and_new_checksums() {
     let mut builder = builder(2, 1, PACKED_BLOCK_BYTES);
-    builder.push(extent(0, vec![bytes_of(1, 10_000)]));
-    let sealed = builder.seal();
-    let again = sealed.renamed(2, write(99));
-    assert_eq!(again.head.name().write, write(99));
-    assert_eq!(again.body, sealed.chunks[2].body);
-    assert_ne!(again.head.hashes(), sealed.chunks[2].head.hashes());
-    again.head.verify(0, &again.body.concat()).unwrap();
+    builder.push(extent(0, vec![seeded_bytes(1, 10_000)]));
+    let encoded = builder.build();
+    let again = encoded.chunk_for_attempt(2, write(99));
+    assert_eq!(again.header.name().write, write(99));
+    assert_eq!(again.body, encoded.chunks[2].body);
+    assert_ne!(again.header.hashes(), encoded.chunks[2].header.hashes());
+    again.header.verify(0, &again.body.concat()).unwrap();
 }
 
 #[test]
 #[should_panic(expected = "at least one extent")]
 fn building_empty_stripe_panics() {
-    builder(2, 1, PACKED_BLOCK_BYTES).seal();
+    builder(2, 1, PACKED_BLOCK_BYTES).build();
 }

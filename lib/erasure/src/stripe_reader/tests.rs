@@ -8,17 +8,17 @@ use proptest::prelude::*;
 use super::*;
 use crate::stripe_builder::{StripeBuilder, StripeExtent};
 use crate::stripe_writer::{StripeWriter, Targets};
-use crate::testing::{DriveFault, FaultLog, MemoryDrives, bytes_of};
+use crate::testing::{DriveFault, FaultLog, MemoryDrives, seeded_bytes};
 
-mod in_order;
-mod late;
+mod hedging;
+mod sequential;
 
 /// A stripe written to in-memory drives.
 struct Fixture {
     memory: MemoryDrives,
     faults: Arc<FaultLog>,
     reader: StripeReader,
-    places: StripePlaces,
+    places: StripePlacement,
     /// The concatenated extents.
     data: Bytes,
 }
@@ -32,8 +32,8 @@ impl Fixture {
     async fn with_pool(geometry: &str, block_bytes: u32, lengths: &[usize], pool: CodingPool) -> Self {
         let geometry: Geometry = geometry.parse().unwrap();
         let memory = MemoryDrives::new(geometry.positions() + 2);
-        let write = memory.fresh();
-        let data = bytes_of(7, lengths.iter().sum());
+        let write = memory.next_write_id();
+        let data = seeded_bytes(7, lengths.iter().sum());
         let mut builder = StripeBuilder::new(StripeId(write), geometry, block_bytes, WallTime(0));
         let mut rest = data.clone();
         for (ordinal, &length) in lengths.iter().enumerate() {
@@ -47,10 +47,10 @@ impl Fixture {
                 data: vec![rest.split_to(length)],
             });
         }
-        let sealed = builder.seal_on(&pool).await;
+        let encoded = builder.build_on(&pool).await;
         let writer = StripeWriter::new(memory.drives.clone(), pool.clone());
         let targets = Targets { ring: &memory.ring, usable: &|_| true };
-        let places = writer.write(&sealed, targets, &mut || memory.fresh()).await.unwrap().places;
+        let places = writer.write(&encoded, targets, &mut || memory.next_write_id()).await.unwrap().places;
         let faults = Arc::new(FaultLog::default());
         let reader = StripeReader::new(memory.drives.clone(), pool, faults.clone());
         Self { memory, faults, reader, places, data }
@@ -68,15 +68,15 @@ impl Fixture {
         assert!(self.drive_of(position).damage(self.places.chunk(position), block));
     }
 
-    fn fail(&self, position: u8, how: Harm) {
+    fn fail(&self, position: u8, how: FaultKind) {
         let chunk = self.places.chunk(position);
         let last_block = (self.places.shape.chunk_bytes - 1) / self.places.shape.block_bytes;
         match how {
-            Harm::Missing => assert!(self.drive_of(position).lose(chunk)),
-            Harm::FirstBlock => self.damage(position, 0),
-            Harm::LastBlock => self.damage(position, last_block),
-            Harm::Unavailable => self.drive_of(position).set_fault(DriveFault::Unavailable),
-            Harm::Disconnected => {
+            FaultKind::Missing => assert!(self.drive_of(position).lose(chunk)),
+            FaultKind::FirstBlock => self.damage(position, 0),
+            FaultKind::LastBlock => self.damage(position, last_block),
+            FaultKind::Unavailable => self.drive_of(position).set_fault(DriveFault::Unavailable),
+            FaultKind::Disconnected => {
                 self.memory.drives.remove(self.places.positions[position as usize].drive);
             }
         }
@@ -91,7 +91,7 @@ impl Fixture {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Harm {
+enum FaultKind {
     Missing,
     FirstBlock,
     LastBlock,
@@ -99,8 +99,8 @@ enum Harm {
     Disconnected,
 }
 
-fn any_harm() -> impl Strategy<Value = Harm> {
-    use Harm::{Disconnected, FirstBlock, LastBlock, Missing, Unavailable};
+fn any_fault_kind() -> impl Strategy<Value = FaultKind> {
+    use FaultKind::{Disconnected, FirstBlock, LastBlock, Missing, Unavailable};
     prop_oneof![Just(Missing), Just(FirstBlock), Just(LastBlock), Just(Unavailable), Just(Disconnected)]
 }
 
@@ -130,7 +130,7 @@ proptest! {
         packed: bool,
         lengths in proptest::collection::vec(any_length(), 1..4),
         order in proptest::collection::vec(any::<u32>(), 12),
-        harms in proptest::collection::vec(any_harm(), 4),
+        fault_kinds in proptest::collection::vec(any_fault_kind(), 4),
         ranges in proptest::collection::vec((any::<u32>(), any::<u32>()), 1..5),
     ) {
         let block = if packed { PACKED_BLOCK_BYTES } else { LARGE_BLOCK_BYTES };
@@ -140,8 +140,8 @@ proptest! {
         let mut positions: Vec<u8> = (0..shape.geometry.positions() as u8).collect();
         positions.sort_by_key(|&position| order[position as usize]);
         positions.truncate(shape.geometry.m());
-        for (&position, &harm) in positions.iter().zip(&harms) {
-            stripe.fail(position, harm);
+        for (&position, &fault_kind) in positions.iter().zip(&fault_kinds) {
+            stripe.fail(position, fault_kind);
         }
         let mut ranges: Vec<Range<u64>> = ranges
             .into_iter()
@@ -165,24 +165,24 @@ proptest! {
         geometry in prop_oneof![Just("1+1"), Just("2+1"), Just("2+2"), Just("4+2"), Just("6+3")],
         length in any_length(),
         order in proptest::collection::vec(any::<u32>(), 12),
-        harms in proptest::collection::vec(any_harm(), 3),
+        fault_kinds in proptest::collection::vec(any_fault_kind(), 3),
     ) {
         let stripe = Fixture::new(geometry, PACKED_BLOCK_BYTES, &[length]);
         let mut positions: Vec<u8> = (0..stripe.places.positions.len() as u8).collect();
         positions.sort_by_key(|&position| order[position as usize]);
         positions.truncate(stripe.places.shape.geometry.m());
         let before: Vec<Bytes> = positions.iter().map(|&position| chunk_bytes(&stripe, position)).collect();
-        for (&position, &harm) in positions.iter().zip(&harms) {
-            stripe.fail(position, harm);
+        for (&position, &fault_kind) in positions.iter().zip(&fault_kinds) {
+            stripe.fail(position, fault_kind);
         }
         for (&position, before) in positions.iter().zip(before) {
-            for source in [ChunkSource::Others, ChunkSource::ItselfFirst] {
-                let write = stripe.memory.fresh();
-                let made = stripe.reader.chunk_anew(&stripe.places, position, source, write, WallTime(8));
-                let made = block_on(made).unwrap();
-                prop_assert_eq!(made.head.name().write, write);
-                prop_assert!(made.body.concat() == before);
-                prop_assert!(made.head.verify(0, &before).is_ok());
+            for source in [ChunkSource::Decode, ChunkSource::CopyOrDecode] {
+                let write = stripe.memory.next_write_id();
+                let rebuilt = stripe.reader.rebuild_chunk(&stripe.places, position, source, write, WallTime(8));
+                let rebuilt = block_on(rebuilt).unwrap();
+                prop_assert_eq!(rebuilt.header.name().write, write);
+                prop_assert!(rebuilt.body.concat() == before);
+                prop_assert!(rebuilt.header.verify(0, &before).is_ok());
             }
         }
     }
@@ -211,7 +211,7 @@ fn small_healthy_read_touches_one_block() {
 #[test]
 fn small_degraded_read_touches_one_block_of_k_chunks() {
     let stripe = Fixture::new("4+2", PACKED_BLOCK_BYTES, &[4096; 64]);
-    stripe.fail(1, Harm::Missing);
+    stripe.fail(1, FaultKind::Missing);
     assert_eq!(stripe.read(4096 * 20..4096 * 21).unwrap(), stripe.data[4096 * 20..4096 * 21]);
     let touched: Vec<(u64, u64)> = reads(&stripe).into_iter().filter(|read| read.1 > 0).collect();
     assert_eq!(touched, [(1, 4096); 4]);
@@ -221,8 +221,8 @@ fn small_degraded_read_touches_one_block_of_k_chunks() {
 #[test]
 fn failed_chunk_is_not_read_again() {
     let stripe = Fixture::new("4+2", PACKED_BLOCK_BYTES, &[200_000]);
-    stripe.fail(0, Harm::Missing);
-    stripe.fail(1, Harm::Missing);
+    stripe.fail(0, FaultKind::Missing);
+    stripe.fail(1, FaultKind::Missing);
     // The end of one chunk and the start of the next have no column in common, so they are decoded separately.
     let middle = u64::from(stripe.places.shape.chunk_bytes);
     assert_eq!(stripe.read(middle - 100..middle + 100).unwrap(), stripe.data[middle as usize - 100..][..200]);
@@ -235,7 +235,7 @@ fn failed_chunk_is_not_read_again() {
 #[test]
 fn long_degraded_read_reads_nothing_twice() {
     let stripe = Fixture::new("4+2", LARGE_BLOCK_BYTES, &[4_000_000]);
-    stripe.fail(2, Harm::Missing);
+    stripe.fail(2, FaultKind::Missing);
     assert_eq!(stripe.read(0..4_000_000).unwrap(), stripe.data);
     let read: u64 = reads(&stripe).iter().map(|read| read.1).sum();
     let chunk = u64::from(stripe.places.shape.chunk_bytes);
@@ -246,9 +246,9 @@ fn long_degraded_read_reads_nothing_twice() {
 #[test]
 fn too_many_losses_report_failed_positions() {
     let stripe = Fixture::new("4+2", PACKED_BLOCK_BYTES, &[100_000]);
-    stripe.fail(0, Harm::Missing);
-    stripe.fail(3, Harm::Unavailable);
-    stripe.fail(5, Harm::Missing);
+    stripe.fail(0, FaultKind::Missing);
+    stripe.fail(3, FaultKind::Unavailable);
+    stripe.fail(5, FaultKind::Missing);
     let error = stripe.read(0..10).unwrap_err();
     assert!(error.may_have_moved());
     let ReadStripeError::TooFewChunks { needed, positions, faults, stripe: id } = error;
@@ -257,11 +257,12 @@ fn too_many_losses_report_failed_positions() {
     assert!(matches!(faults[1].error, ChunkError::Unavailable(..)));
     assert_eq!(stripe.reported(), [0, 3, 5]);
     assert_eq!(stripe.read(30_000..30_010).unwrap(), stripe.data[30_000..30_010], "data on healthy drives is readable");
-    let anew = stripe.reader.chunk_anew(&stripe.places, 0, ChunkSource::Others, stripe.memory.fresh(), WallTime(0));
-    assert!(block_on(anew).is_err());
+    let rebuild =
+        stripe.reader.rebuild_chunk(&stripe.places, 0, ChunkSource::Decode, stripe.memory.next_write_id(), WallTime(0));
+    assert!(block_on(rebuild).is_err());
 
     let alone = Fixture::new("1+0", PACKED_BLOCK_BYTES, &[100]);
-    alone.fail(0, Harm::FirstBlock);
+    alone.fail(0, FaultKind::FirstBlock);
     let error = alone.read(0..100).unwrap_err();
     assert!(!error.may_have_moved(), "corruption does not suggest a stale row");
 }
@@ -277,10 +278,15 @@ fn scattered_corruption_is_decoded_by_row() {
     assert_eq!(stripe.read(0..400_000).unwrap(), stripe.data);
     assert_eq!(stripe.reported(), [0, 1, 2, 3], "each once, and parity was not needed");
     for position in 0..6 {
-        let anew =
-            stripe.reader.chunk_anew(&stripe.places, position, ChunkSource::Others, stripe.memory.fresh(), WallTime(0));
-        let made = block_on(anew).unwrap();
-        made.head.verify(0, &made.body.concat()).unwrap();
+        let rebuild = stripe.reader.rebuild_chunk(
+            &stripe.places,
+            position,
+            ChunkSource::Decode,
+            stripe.memory.next_write_id(),
+            WallTime(0),
+        );
+        let rebuilt = block_on(rebuild).unwrap();
+        rebuilt.header.verify(0, &rebuilt.body.concat()).unwrap();
     }
     // A third loss in one row makes only that row unreadable.
     for position in 1..4 {
@@ -300,10 +306,15 @@ fn stale_and_misdirected_chunks_are_rejected() {
     // The drive returns a different attempt's chunk for position 0.
     let drive = stripe.drive_of(0);
     assert!(drive.lose(first));
-    let other =
-        block_on(stripe.reader.chunk_anew(&stripe.places, 0, ChunkSource::Others, stripe.memory.fresh(), WallTime(0)))
-            .unwrap();
-    let other_name = *other.head.name();
+    let other = block_on(stripe.reader.rebuild_chunk(
+        &stripe.places,
+        0,
+        ChunkSource::Decode,
+        stripe.memory.next_write_id(),
+        WallTime(0),
+    ))
+    .unwrap();
+    let other_name = *other.header.name();
     block_on(cairn_core::ChunkStore::put(drive, other)).unwrap();
     assert!(drive.misdirect(other_name, first));
     assert_eq!(stripe.read(0..30_000).unwrap(), stripe.data);
@@ -314,7 +325,7 @@ fn stale_and_misdirected_chunks_are_rejected() {
 #[test]
 fn long_table_of_contents_is_read_completely() {
     let stripe = Fixture::new("4+2", PACKED_BLOCK_BYTES, &[100; 700]);
-    stripe.fail(3, Harm::Unavailable);
+    stripe.fail(3, FaultKind::Unavailable);
     let toc = block_on(stripe.reader.read_toc(&stripe.places)).unwrap();
     assert_eq!(toc.len(), 700);
     for (entry, number) in toc.iter().zip(0..) {
@@ -325,14 +336,16 @@ fn long_table_of_contents_is_read_completely() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_reads_run_on_the_pool_and_can_be_spawned() {
     let stripe = Fixture::with_pool("4+2", LARGE_BLOCK_BYTES, &[3_000_000], CodingPool::per_core()).await;
-    stripe.fail(0, Harm::FirstBlock);
-    stripe.fail(1, Harm::Unavailable);
+    stripe.fail(0, FaultKind::FirstBlock);
+    stripe.fail(1, FaultKind::Unavailable);
     let (reader, places) = (stripe.reader.clone(), stripe.places.clone());
     let read = tokio::spawn(async move { reader.read(&places, 0..3_000_000).await }).await.unwrap().unwrap();
     assert!(read.concat() == stripe.data);
-    let (reader, places, write) = (stripe.reader.clone(), stripe.places.clone(), stripe.memory.fresh());
-    let made =
-        tokio::spawn(async move { reader.chunk_anew(&places, 1, ChunkSource::ItselfFirst, write, WallTime(1)).await });
-    let made = made.await.unwrap().unwrap();
-    made.head.verify(0, &made.body.concat()).unwrap();
+    let (reader, places, write) = (stripe.reader.clone(), stripe.places.clone(), stripe.memory.next_write_id());
+    let rebuilt =
+        tokio::spawn(
+            async move { reader.rebuild_chunk(&places, 1, ChunkSource::CopyOrDecode, write, WallTime(1)).await },
+        );
+    let rebuilt = rebuilt.await.unwrap().unwrap();
+    rebuilt.header.verify(0, &rebuilt.body.concat()).unwrap();
 }

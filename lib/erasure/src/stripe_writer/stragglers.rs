@@ -17,7 +17,7 @@ use cairn_core::DriveId;
 use tokio::time::Instant;
 
 /// Ten times the minimum put timeout.
-pub(super) const REST: Duration = Duration::from_secs(30);
+pub(super) const COOLDOWN: Duration = Duration::from_secs(30);
 
 /// Local to one writer and its clones. Slowness is not reported as a fault.
 #[derive(Debug, Default)]
@@ -25,34 +25,34 @@ pub struct Stragglers(Mutex<BTreeMap<DriveId, Straggler>>);
 
 #[derive(Debug, Default)]
 struct Straggler {
-    answers_owed: usize,
-    rests_until: Option<Instant>,
+    pending_puts: usize,
+    cooldown_until: Option<Instant>,
 }
 
 impl Stragglers {
     /// Drives with abandoned puts still in flight. They must not be written to.
-    pub fn owing(&self) -> BTreeSet<DriveId> {
-        self.known().iter().filter(|(_, known)| known.answers_owed > 0).map(|(drive, _)| *drive).collect()
+    pub fn pending(&self) -> BTreeSet<DriveId> {
+        self.known().iter().filter(|(_, known)| known.pending_puts > 0).map(|(drive, _)| *drive).collect()
     }
 
     /// Drives that must not be written to, and those that should be avoided.
-    pub fn owing_or_resting(&self) -> BTreeSet<DriveId> {
+    pub fn pending_or_cooling_down(&self) -> BTreeSet<DriveId> {
         let mut known = self.known();
-        known.retain(|_, known| known.answers_owed > 0 || known.rests_until.is_some_and(|end| Instant::now() < end));
+        known.retain(|_, known| known.pending_puts > 0 || known.cooldown_until.is_some_and(|end| Instant::now() < end));
         known.keys().copied().collect()
     }
 
-    pub(super) fn left_behind(&self, drive: DriveId) {
-        self.known().entry(drive).or_default().answers_owed += 1;
+    pub(super) fn record_abandoned(&self, drive: DriveId) {
+        self.known().entry(drive).or_default().pending_puts += 1;
     }
 
     /// Records the end of an abandoned put. A failure needs no cooldown, because the drive's own health reflects it.
-    pub(super) fn answered(&self, drive: DriveId, stored: bool) {
+    pub(super) fn record_finished(&self, drive: DriveId, stored: bool) {
         let mut known = self.known();
         let known = known.get_mut(&drive).expect("a drive with pending puts is tracked");
-        known.answers_owed -= 1;
+        known.pending_puts -= 1;
         if stored {
-            known.rests_until = Some(Instant::now() + REST);
+            known.cooldown_until = Some(Instant::now() + COOLDOWN);
         }
     }
 

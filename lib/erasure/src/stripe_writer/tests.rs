@@ -6,10 +6,10 @@ use cairn_core::{BucketId, ExtentId, Geometry, ObjectKey, WallTime};
 use super::*;
 use crate::stripe_builder::{StripeBuilder, StripeExtent};
 use crate::stripe_reader::StripeReader;
-use crate::testing::{DriveFault, FaultLog, MemoryDrives, bytes_of};
+use crate::testing::{DriveFault, FaultLog, MemoryDrives, seeded_bytes};
 
-fn sealed(memory: &MemoryDrives, geometry: &str, length: usize) -> SealedStripe {
-    let write = memory.fresh();
+fn encoded(memory: &MemoryDrives, geometry: &str, length: usize) -> EncodedStripe {
+    let write = memory.next_write_id();
     let geometry: Geometry = geometry.parse().unwrap();
     let mut builder = StripeBuilder::new(StripeId(write), geometry, PACKED_BLOCK_BYTES, WallTime(0));
     builder.push(StripeExtent {
@@ -19,22 +19,22 @@ fn sealed(memory: &MemoryDrives, geometry: &str, length: usize) -> SealedStripe 
         version: None,
         part: None,
         object_offset: 0,
-        data: vec![bytes_of(length as u64, length)],
+        data: vec![seeded_bytes(length as u64, length)],
     });
-    builder.seal()
+    builder.build()
 }
 
 fn writer(memory: &MemoryDrives) -> StripeWriter {
     StripeWriter::new(memory.drives.clone(), CodingPool::inline())
 }
 
-async fn write(memory: &MemoryDrives, sealed: &SealedStripe) -> Result<WrittenStripe, WriteStripeError> {
+async fn write(memory: &MemoryDrives, encoded: &EncodedStripe) -> Result<WrittenStripe, WriteStripeError> {
     let targets = Targets { ring: &memory.ring, usable: &|_| true };
-    writer(memory).write(sealed, targets, &mut || memory.fresh()).await
+    writer(memory).write(encoded, targets, &mut || memory.next_write_id()).await
 }
 
 /// Checks that every stored chunk is either part of the stripe or a reported orphan.
-fn check_nothing_is_forgotten(memory: &MemoryDrives, written: &WrittenStripe) {
+fn assert_all_chunks_accounted_for(memory: &MemoryDrives, written: &WrittenStripe) {
     let mut named: BTreeSet<Attempt> = written.orphans.iter().copied().collect();
     for (place, position) in written.places.positions.iter().zip(0..) {
         let chunk = written.places.chunk(position);
@@ -52,20 +52,20 @@ async fn check_readable(memory: &MemoryDrives, written: &WrittenStripe, length: 
     let faults = Arc::new(FaultLog::default());
     let reader = StripeReader::new(memory.drives.clone(), CodingPool::inline(), faults.clone());
     let bytes = reader.read(&written.places, 0..length as u64).await.unwrap().concat();
-    assert!(bytes == bytes_of(length as u64, length));
+    assert!(bytes == seeded_bytes(length as u64, length));
     assert!(faults.take().is_empty());
 }
 
 #[tokio::test]
 async fn chunks_go_to_drives_chosen_by_ring() {
     let memory = MemoryDrives::new(9);
-    let sealed = sealed(&memory, "4+2", 50_000);
+    let sealed = encoded(&memory, "4+2", 50_000);
     let written = write(&memory, &sealed).await.unwrap();
     let drives: Vec<DriveId> = written.places.positions.iter().map(|place| place.drive).collect();
     assert_eq!(drives, memory.ring.place(sealed.id, 6, &|_| true).unwrap());
     assert!(written.places.positions.iter().all(|place| place.write == sealed.id.0));
     assert!(written.orphans.is_empty() && written.faults.is_empty());
-    check_nothing_is_forgotten(&memory, &written);
+    assert_all_chunks_accounted_for(&memory, &written);
     check_readable(&memory, &written, 50_000).await;
 }
 
@@ -74,7 +74,7 @@ async fn failed_drives_are_replaced_with_new_write_ids() {
     use DriveFault::{Busy, Full, LosesReplies, ReadOnly, Unavailable};
     for fault in [Unavailable, LosesReplies, Full, ReadOnly, Busy] {
         let memory = MemoryDrives::new(8);
-        let sealed = sealed(&memory, "4+2", 70_000);
+        let sealed = encoded(&memory, "4+2", 70_000);
         let chosen = memory.ring.place(sealed.id, 6, &|_| true).unwrap();
         memory.drive(chosen[1]).set_fault(fault);
         memory.drive(chosen[5]).set_fault(fault);
@@ -93,7 +93,7 @@ async fn failed_drives_are_replaced_with_new_write_ids() {
         assert_eq!((written.orphans.len(), written.faults.len()), (2, 2), "{fault:?}");
         memory.drive(chosen[1]).set_fault(None);
         memory.drive(chosen[5]).set_fault(None);
-        check_nothing_is_forgotten(&memory, &written);
+        assert_all_chunks_accounted_for(&memory, &written);
         check_readable(&memory, &written, 70_000).await;
     }
 }
@@ -101,7 +101,7 @@ async fn failed_drives_are_replaced_with_new_write_ids() {
 #[tokio::test]
 async fn disconnected_drive_leaves_no_orphan() {
     let memory = MemoryDrives::new(4);
-    let sealed = sealed(&memory, "2+1", 1_000);
+    let sealed = encoded(&memory, "2+1", 1_000);
     let chosen = memory.ring.place(sealed.id, 3, &|_| true).unwrap();
     memory.drives.remove(chosen[0]);
     let written = write(&memory, &sealed).await.unwrap();
@@ -112,7 +112,7 @@ async fn disconnected_drive_leaves_no_orphan() {
 #[tokio::test]
 async fn too_few_drives_error_lists_attempts() {
     let memory = MemoryDrives::new(7);
-    let sealed = sealed(&memory, "4+2", 30_000);
+    let sealed = encoded(&memory, "4+2", 30_000);
     memory.each[0].set_fault(DriveFault::Full);
     memory.each[1].set_fault(DriveFault::LosesReplies);
     let error = write(&memory, &sealed).await.unwrap_err();
@@ -129,7 +129,7 @@ async fn too_few_drives_error_lists_attempts() {
     // A narrower stripe can be written.
     let geometry = sealed.shape.geometry.fit(usable).unwrap();
     assert_eq!(geometry.to_string(), "3+2");
-    let smaller = self::sealed(&memory, "3+2", 30_000);
+    let smaller = self::encoded(&memory, "3+2", 30_000);
     let written = write(&memory, &smaller).await.unwrap();
     check_readable(&memory, &written, 30_000).await;
 }
@@ -137,71 +137,72 @@ async fn too_few_drives_error_lists_attempts() {
 #[tokio::test]
 async fn only_usable_drives_are_written_to() {
     let memory = MemoryDrives::new(5);
-    let sealed = sealed(&memory, "2+1", 100);
+    let sealed = encoded(&memory, "2+1", 100);
     let avoid = memory.ring.place(sealed.id, 3, &|_| true).unwrap()[2];
     let writer = writer(&memory);
     let targets = Targets { ring: &memory.ring, usable: &|drive| drive != avoid };
-    let written = writer.write(&sealed, targets, &mut || memory.fresh()).await.unwrap();
+    let written = writer.write(&sealed, targets, &mut || memory.next_write_id()).await.unwrap();
     assert!(memory.drive(avoid).names().is_empty());
     assert!(written.orphans.is_empty() && written.faults.is_empty());
     let targets = Targets { ring: &memory.ring, usable: &|drive| drive.0 < 3 };
-    let error = writer.write(&sealed, targets, &mut || memory.fresh()).await.unwrap_err();
+    let error = writer.write(&sealed, targets, &mut || memory.next_write_id()).await.unwrap_err();
     assert!(matches!(error, WriteStripeError::TooFewDrives { wanted: 3, usable: 2, .. }));
 }
 
 /// Writes while the first `hanging` drives hang. Returns the result, the duration and those drives.
-async fn write_past(
+async fn write_with_hanging_drives(
     memory: &MemoryDrives,
     writer: &StripeWriter,
     geometry: &str,
     hanging: usize,
 ) -> (Result<WrittenStripe, WriteStripeError>, Duration, BTreeSet<DriveId>) {
-    let sealed = sealed(memory, geometry, 30_000);
+    let sealed = encoded(memory, geometry, 30_000);
     let chosen = memory.ring.place(sealed.id, sealed.shape.geometry.positions(), &|_| true).unwrap();
     let hanging: BTreeSet<DriveId> = chosen.into_iter().take(hanging).collect();
     hanging.iter().for_each(|drive| memory.drive(*drive).set_fault(DriveFault::Holding));
-    let (targets, began) = (Targets { ring: &memory.ring, usable: &|_| true }, Instant::now());
-    let written = timeout_at(began + 2 * PATIENCE_MAX, writer.write(&sealed, targets, &mut || memory.fresh())).await;
-    (written.expect("the write times out"), began.elapsed(), hanging)
+    let (targets, started) = (Targets { ring: &memory.ring, usable: &|_| true }, Instant::now());
+    let written =
+        timeout_at(started + 2 * PUT_TIMEOUT_MAX, writer.write(&sealed, targets, &mut || memory.next_write_id())).await;
+    (written.expect("the write times out"), started.elapsed(), hanging)
 }
 
 #[tokio::test(start_paused = true)]
 async fn hanging_drives_are_avoided_until_response_and_cooldown() {
     let memory = MemoryDrives::new(8);
     let writer = writer(&memory);
-    let (written, took, hanging) = write_past(&memory, &writer, "4+2", 2).await;
+    let (written, elapsed, hanging) = write_with_hanging_drives(&memory, &writer, "4+2", 2).await;
     let written = written.unwrap();
-    assert_eq!(took, PATIENCE_MIN);
+    assert_eq!(elapsed, PUT_TIMEOUT_MIN);
     assert!(written.places.positions.iter().all(|place| !hanging.contains(&place.drive)));
     check_readable(&memory, &written, 30_000).await;
 
-    tokio::time::sleep(100 * stragglers::REST).await;
-    assert_eq!(writer.stragglers().owing(), hanging, "the drives stay pending until they respond");
+    tokio::time::sleep(100 * stragglers::COOLDOWN).await;
+    assert_eq!(writer.stragglers().pending(), hanging, "the drives stay pending until they respond");
     let (slow, broken) = (*hanging.first().unwrap(), *hanging.last().unwrap());
     memory.drive(slow).set_fault(None);
     memory.drive(broken).set_fault(DriveFault::ReadOnly);
-    tokio::time::sleep(stragglers::REST / 2).await;
-    assert_eq!(writer.stragglers().owing(), BTreeSet::new());
-    assert_eq!(writer.stragglers().owing_or_resting(), BTreeSet::from([slow]));
+    tokio::time::sleep(stragglers::COOLDOWN / 2).await;
+    assert_eq!(writer.stragglers().pending(), BTreeSet::new());
+    assert_eq!(writer.stragglers().pending_or_cooling_down(), BTreeSet::from([slow]));
     assert_eq!(memory.drive(slow).names().len(), 1, "the abandoned put completed");
-    check_nothing_is_forgotten(&memory, &written);
-    tokio::time::sleep(stragglers::REST).await;
-    assert_eq!(writer.stragglers().owing_or_resting(), BTreeSet::new());
+    assert_all_chunks_accounted_for(&memory, &written);
+    tokio::time::sleep(stragglers::COOLDOWN).await;
+    assert_eq!(writer.stragglers().pending_or_cooling_down(), BTreeSet::new());
 }
 
 #[tokio::test(start_paused = true)]
 async fn long_timeout_applies_only_to_irreplaceable_drives() {
-    for (drives, geometry, hanging, patience) in [
-        (6, "4+2", 1, PATIENCE_MIN),
-        (3, "2+1", 1, PATIENCE_MIN),
-        (2, "1+1", 1, PATIENCE_MAX),
-        (4, "2+2", 2, PATIENCE_MAX),
-        (6, "4+2", 6, PATIENCE_MAX),
+    for (drives, geometry, hanging, expected) in [
+        (6, "4+2", 1, PUT_TIMEOUT_MIN),
+        (3, "2+1", 1, PUT_TIMEOUT_MIN),
+        (2, "1+1", 1, PUT_TIMEOUT_MAX),
+        (4, "2+2", 2, PUT_TIMEOUT_MAX),
+        (6, "4+2", 6, PUT_TIMEOUT_MAX),
     ] {
         let memory = MemoryDrives::new(drives);
-        let (written, took, _) = write_past(&memory, &writer(&memory), geometry, hanging).await;
+        let (written, elapsed, _) = write_with_hanging_drives(&memory, &writer(&memory), geometry, hanging).await;
         let WriteStripeError::TooFewDrives { usable, .. } = written.unwrap_err();
-        assert_eq!((took, usable + hanging), (patience, memory.each.len()), "{hanging} of {geometry}");
+        assert_eq!((elapsed, usable + hanging), (expected, memory.each.len()), "{hanging} of {geometry}");
     }
 }
 
@@ -210,20 +211,23 @@ async fn uniformly_slow_drives_are_not_abandoned() {
     let memory = MemoryDrives::new(6);
     let one_by_one = async {
         for drive in &memory.each {
-            tokio::time::sleep(2 * PATIENCE_MIN).await;
+            tokio::time::sleep(2 * PUT_TIMEOUT_MIN).await;
             drive.set_fault(None);
         }
     };
     let writer = writer(&memory);
-    let ((written, _, _), ()) = tokio::join!(write_past(&memory, &writer, "4+2", 6), one_by_one);
+    let ((written, _, _), ()) = tokio::join!(write_with_hanging_drives(&memory, &writer, "4+2", 6), one_by_one);
     assert!(written.unwrap().faults.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
 async fn fixed_geometry_waits_unless_a_spare_exists() {
-    for (drives, patience) in [(6, PATIENCE_MAX), (7, PATIENCE_MIN)] {
+    for (drives, expected) in [(6, PUT_TIMEOUT_MAX), (7, PUT_TIMEOUT_MIN)] {
         let memory = MemoryDrives::new(drives);
-        assert_eq!(write_past(&memory, &writer(&memory).insisting(), "4+2", 1).await.1, patience);
+        assert_eq!(
+            write_with_hanging_drives(&memory, &writer(&memory).with_fixed_geometry(), "4+2", 1).await.1,
+            expected
+        );
     }
 }
 
@@ -231,10 +235,10 @@ async fn fixed_geometry_waits_unless_a_spare_exists() {
 fn write_future_is_send() {
     fn assert_send<T: Send>(_: &T) {}
     let memory = MemoryDrives::new(3);
-    let sealed = sealed(&memory, "2+1", 100);
+    let sealed = encoded(&memory, "2+1", 100);
     let (writer, usable) = (writer(&memory), |_| true);
     let targets = Targets { ring: &memory.ring, usable: &usable };
-    let mut fresh = || memory.fresh();
+    let mut fresh = || memory.next_write_id();
     assert_send(&writer.write(&sealed, targets, &mut fresh));
 }
 
@@ -242,12 +246,12 @@ fn write_future_is_send() {
 async fn single_chunk_write_times_out() {
     let memory = MemoryDrives::new(3);
     let (writer, drive) = (writer(&memory), DriveId(1));
-    let chunk = sealed(&memory, "2+1", 30_000).renamed(0, memory.fresh());
+    let chunk = encoded(&memory, "2+1", 30_000).chunk_for_attempt(0, memory.next_write_id());
     memory.drive(drive).set_fault(DriveFault::Holding);
-    let written = timeout(2 * PATIENCE_MAX, writer.write_one(drive, chunk)).await;
+    let written = timeout(2 * PUT_TIMEOUT_MAX, writer.write_one(drive, chunk)).await;
     assert!(matches!(written, Ok(Err(ChunkError::Unavailable(..)))), "{written:?}");
-    assert_eq!(writer.stragglers().owing(), BTreeSet::from([drive]));
+    assert_eq!(writer.stragglers().pending(), BTreeSet::from([drive]));
     memory.drive(drive).set_fault(None);
-    tokio::time::sleep(PATIENCE_MIN).await;
-    assert_eq!(writer.stragglers().owing(), BTreeSet::new());
+    tokio::time::sleep(PUT_TIMEOUT_MIN).await;
+    assert_eq!(writer.stragglers().pending(), BTreeSet::new());
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::chunk_store::{ChunkStat, DriveHealth};
-use cairn_core::{ChunkError, ChunkHead, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId};
+use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId};
 use futures::future::BoxFuture;
 use tokio::sync::Notify;
 
@@ -50,7 +50,7 @@ pub struct MemoryDrive {
 
 #[derive(Debug, Default)]
 struct State {
-    chunks: BTreeMap<ChunkName, (Arc<ChunkHead>, Bytes)>,
+    chunks: BTreeMap<ChunkName, (Arc<ChunkHeader>, Bytes)>,
     fault: Option<DriveFault>,
     errors: u64,
     gets: u64,
@@ -155,20 +155,20 @@ impl MemoryDrive {
     }
 
     /// Returns the result of a write, unless replies are being lost.
-    fn answer<T>(&self, state: &mut State, answer: T) -> Result<T, ChunkError> {
+    fn reply<T>(&self, state: &mut State, reply: T) -> Result<T, ChunkError> {
         if state.fault == Some(DriveFault::LosesReplies) {
             state.errors += 1;
             return Err(self.unreachable());
         }
-        Ok(answer)
+        Ok(reply)
     }
 
     fn put_now(&self, chunk: ChunkRecord) -> Result<(), ChunkError> {
         let mut state = self.writable()?;
         let body = chunk.body.concat();
-        assert_eq!(body.len(), chunk.head.length() as usize, "the body has the length in the header");
-        state.chunks.entry(*chunk.head.name()).or_insert((chunk.head, Bytes::from(body)));
-        self.answer(&mut state, ())
+        assert_eq!(body.len(), chunk.header.length() as usize, "the body has the length in the header");
+        state.chunks.entry(*chunk.header.name()).or_insert((chunk.header, Bytes::from(body)));
+        self.reply(&mut state, ())
     }
 
     fn get_now(&self, name: ChunkName, range: Range<u32>) -> Result<ChunkSlice, ChunkError> {
@@ -177,35 +177,35 @@ impl MemoryDrive {
         let (head, body) = state.chunks.get(&name).cloned().ok_or(ChunkError::NotFound(name, self.drive))?;
         if range.end > head.length() {
             let what = format!("range {range:?} exceeds the chunk's {} bytes", head.length());
-            return Err(ChunkError::Damaged { chunk: name, drive: self.drive, what });
+            return Err(ChunkError::Damaged { chunk: name, drive: self.drive, reason: what });
         }
         let aligned = head.aligned(range.clone());
         state.got_bytes += aligned.len() as u64;
         Ok(ChunkSlice::new(head, range, body.slice(aligned.start as usize..aligned.end as usize)))
     }
 
-    fn head_now(&self, name: ChunkName) -> Result<Arc<ChunkHead>, ChunkError> {
+    fn header_now(&self, name: ChunkName) -> Result<Arc<ChunkHeader>, ChunkError> {
         let state = self.readable()?;
         state.chunks.get(&name).map(|(head, _)| head.clone()).ok_or(ChunkError::NotFound(name, self.drive))
     }
 
-    fn read_back_now(&self, name: ChunkName) -> Result<Arc<ChunkHead>, ChunkError> {
-        let head = self.head_now(name)?;
+    fn read_back_now(&self, name: ChunkName) -> Result<Arc<ChunkHeader>, ChunkError> {
+        let head = self.header_now(name)?;
         let slice = self.get_now(name, 0..head.length())?;
-        slice.verified(&name).map_err(|bad| ChunkError::damaged(self.drive, bad))?;
+        slice.verify(&name).map_err(|bad| ChunkError::damaged(self.drive, bad))?;
         Ok(head)
     }
 
     fn delete_now(&self, name: ChunkName) -> Result<bool, ChunkError> {
         let mut state = self.readable()?;
-        let there = state.chunks.remove(&name).is_some();
-        self.answer(&mut state, there)
+        let existed = state.chunks.remove(&name).is_some();
+        self.reply(&mut state, existed)
     }
 
     fn list_now(&self, after: Option<ChunkName>, limit: usize) -> Result<Vec<ChunkStat>, ChunkError> {
         let state = self.readable()?;
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let stat = |(name, (_, body)): (&ChunkName, &(Arc<ChunkHead>, Bytes))| ChunkStat {
+        let stat = |(name, (_, body)): (&ChunkName, &(Arc<ChunkHeader>, Bytes))| ChunkStat {
             name: *name,
             stored_bytes: body.len() as u64,
         };
@@ -236,11 +236,11 @@ impl ChunkStore for MemoryDrive {
         })
     }
 
-    fn head(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHead>, ChunkError>> {
-        Box::pin(async move { self.head_now(name) })
+    fn header(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHeader>, ChunkError>> {
+        Box::pin(async move { self.header_now(name) })
     }
 
-    fn read_back(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHead>, ChunkError>> {
+    fn read_back(&self, name: ChunkName) -> BoxFuture<'_, Result<Arc<ChunkHeader>, ChunkError>> {
         Box::pin(async move { self.read_back_now(name) })
     }
 
@@ -256,15 +256,15 @@ impl ChunkStore for MemoryDrive {
 
     /// There is no physical layout. A healthy drive also deletes the second candidate, so that callers see both
     /// outcomes.
-    fn delete_around(
+    fn delete_with_neighbors(
         &self,
         name: ChunkName,
-        doomed: Vec<ChunkName>,
+        candidates: Vec<ChunkName>,
     ) -> BoxFuture<'_, Result<Vec<ChunkName>, ChunkError>> {
         Box::pin(async move {
             self.delete(name).await?;
-            let is_well = self.state().fault.is_none();
-            Ok(doomed.get(1).copied().filter(|other| is_well && self.lose(*other)).into_iter().collect())
+            let is_healthy = self.state().fault.is_none();
+            Ok(candidates.get(1).copied().filter(|other| is_healthy && self.lose(*other)).into_iter().collect())
         })
     }
 

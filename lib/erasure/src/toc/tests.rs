@@ -50,7 +50,7 @@ proptest! {
                 continue;
             }
             let bytes = if cut < TRAILER_BYTES { TRAILER_BYTES } else { toc.len() };
-            prop_assert_eq!(read_toc(stripe(1), &toc[toc.len() - cut..]), Err(InvalidToc::Longer { bytes }));
+            prop_assert_eq!(read_toc(stripe(1), &toc[toc.len() - cut..]), Err(InvalidToc::Truncated { bytes }));
         }
     }
 
@@ -78,7 +78,7 @@ fn largest_toc_is_within_bounds() {
 }
 
 /// Modifies the trailer and recomputes its checksum, as a newer or faulty release might.
-fn reseal(mut toc: Vec<u8>, change: impl FnOnce(&mut [u8])) -> Vec<u8> {
+fn patch_trailer(mut toc: Vec<u8>, change: impl FnOnce(&mut [u8])) -> Vec<u8> {
     let at = toc.len() - TRAILER_BYTES;
     let (entries, trailer) = toc.split_at_mut(at);
     change(trailer);
@@ -91,18 +91,18 @@ fn reseal(mut toc: Vec<u8>, change: impl FnOnce(&mut [u8])) -> Vec<u8> {
 #[test]
 fn newer_foreign_and_inconsistent_tocs_are_rejected() {
     let toc = written(stripe(1), &[entry(0, "a", 0, 5), entry(1, "b", 5, 5)]);
-    let newer = reseal(toc.clone(), |trailer| trailer[8] = 2);
-    let refusal = read_toc(stripe(1), &newer).unwrap_err();
-    assert_eq!(refusal, InvalidToc::Newer { found: 2 });
-    assert!(refusal.to_string().contains('2') && refusal.to_string().contains('1'));
+    let newer = patch_trailer(toc.clone(), |trailer| trailer[8] = 2);
+    let error = read_toc(stripe(1), &newer).unwrap_err();
+    assert_eq!(error, InvalidToc::Newer { found: 2 });
+    assert!(error.to_string().contains('2') && error.to_string().contains('1'));
     assert_eq!(read_toc(stripe(2), &toc), Err(InvalidToc::Malformed("wrong stripe id")));
-    let many = reseal(toc.clone(), |trailer| trailer[12..16].fill(0xff));
+    let many = patch_trailer(toc.clone(), |trailer| trailer[12..16].fill(0xff));
     assert_eq!(read_toc(stripe(1), &many), Err(InvalidToc::Malformed("too many entries")));
-    let long = reseal(toc.clone(), |trailer| trailer[16..20].fill(0xff));
+    let long = patch_trailer(toc.clone(), |trailer| trailer[16..20].fill(0xff));
     assert_eq!(read_toc(stripe(1), &long), Err(InvalidToc::Malformed("too many entries")));
-    let fewer = reseal(toc.clone(), |trailer| trailer[15] = 1);
+    let fewer = patch_trailer(toc.clone(), |trailer| trailer[15] = 1);
     assert_eq!(read_toc(stripe(1), &fewer), Err(InvalidToc::Malformed("trailing bytes after the last entry")));
-    let more = reseal(toc, |trailer| trailer[15] = 3);
+    let more = patch_trailer(toc, |trailer| trailer[15] = 3);
     assert_eq!(read_toc(stripe(1), &more), Err(InvalidToc::Malformed("entry")));
     let overlap = written(stripe(1), &[entry(0, "a", 0, 5), entry(1, "b", 4, 5)]);
     assert_eq!(read_toc(stripe(1), &overlap), Err(InvalidToc::Malformed("extents that overlap or are too long")));

@@ -15,45 +15,49 @@ pub const ALIGNMENT: u64 = 4096;
 pub const HUGE_PAGE_BYTES: usize = 2 * 1024 * 1024;
 
 /// Small buffers share one huge page, so an idle server needs only one.
-static SHELVES: [Shelf; 2] = [Shelf::of(HUGE_PAGE_BYTES / 4), Shelf::of(HUGE_PAGE_BYTES)];
+static POOLS: [Pool; 2] = [Pool::new(HUGE_PAGE_BYTES / 4), Pool::new(HUGE_PAGE_BYTES)];
 
 /// A pool of equal-sized buffers. They are never freed; their number is the peak concurrency, and each journal has one
 /// writer.
-struct Shelf {
-    piece_bytes: usize,
-    pieces: Mutex<Vec<&'static mut [u8]>>,
+struct Pool {
+    buffer_bytes: usize,
+    buffers: Mutex<Vec<&'static mut [u8]>>,
 }
 
-impl Shelf {
-    const fn of(piece_bytes: usize) -> Self {
-        Self { piece_bytes, pieces: Mutex::new(Vec::new()) }
+impl Pool {
+    const fn new(buffer_bytes: usize) -> Self {
+        Self { buffer_bytes, buffers: Mutex::new(Vec::new()) }
     }
 
-    fn lend<T>(&self, length: usize, to: impl FnOnce(&mut [u8]) -> io::Result<T>) -> io::Result<T> {
-        let mut pieces = self.pieces();
-        if pieces.is_empty() {
-            pieces.extend(huge_page()?.chunks_mut(self.piece_bytes));
+    fn with_pooled<T>(&self, length: usize, use_buffer: impl FnOnce(&mut [u8]) -> io::Result<T>) -> io::Result<T> {
+        let mut buffers = self.buffers();
+        if buffers.is_empty() {
+            buffers.extend(huge_page()?.chunks_mut(self.buffer_bytes));
         }
-        let piece = pieces.pop().expect("a huge page has at least one piece");
-        drop(pieces);
-        let done = to(&mut piece[..length]);
-        self.pieces().push(piece);
+        let buffer = buffers.pop().expect("a huge page has at least one piece");
+        drop(buffers);
+        let done = use_buffer(&mut buffer[..length]);
+        self.buffers().push(buffer);
         done
     }
 
-    fn pieces(&self) -> MutexGuard<'_, Vec<&'static mut [u8]>> {
-        self.pieces.lock().unwrap_or_else(PoisonError::into_inner)
+    fn buffers(&self) -> MutexGuard<'_, Vec<&'static mut [u8]>> {
+        self.buffers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Calls a closure with a pooled buffer whose contents are unspecified.
-pub fn lend<T>(length: usize, to: impl FnOnce(&mut [u8]) -> io::Result<T>) -> io::Result<T> {
-    SHELVES.iter().find(|shelf| length <= shelf.piece_bytes).expect("larger writes are split").lend(length, to)
+pub fn with_pooled<T>(length: usize, use_buffer: impl FnOnce(&mut [u8]) -> io::Result<T>) -> io::Result<T> {
+    POOLS
+        .iter()
+        .find(|pool| length <= pool.buffer_bytes)
+        .expect("larger writes are split")
+        .with_pooled(length, use_buffer)
 }
 
 /// Like [`with_pooled`], with a temporary buffer. Used for reads, whose concurrency is bursty.
-pub fn lend_once<T>(length: usize, to: impl FnOnce(&mut [u8]) -> T) -> T {
-    to(aligned(&mut vec![0; length + ALIGNMENT as usize], ALIGNMENT as usize, length))
+pub fn with_temporary<T>(length: usize, use_buffer: impl FnOnce(&mut [u8]) -> T) -> T {
+    use_buffer(aligned(&mut vec![0; length + ALIGNMENT as usize], ALIGNMENT as usize, length))
 }
 
 fn huge_page() -> io::Result<&'static mut [u8]> {
@@ -76,7 +80,7 @@ mod tests {
     #[test]
     fn buffer_is_aligned_and_within_one_huge_page() {
         for length in [0, 4096, HUGE_PAGE_BYTES / 4, HUGE_PAGE_BYTES / 4 + 1, HUGE_PAGE_BYTES] {
-            let (begin, lent) = lend(length, |memory| Ok((memory.as_ptr().addr(), memory.len()))).unwrap();
+            let (begin, lent) = with_pooled(length, |memory| Ok((memory.as_ptr().addr(), memory.len()))).unwrap();
             assert_eq!((begin % ALIGNMENT as usize, lent), (0, length));
             assert!(begin % HUGE_PAGE_BYTES + length <= HUGE_PAGE_BYTES);
         }
@@ -84,18 +88,18 @@ mod tests {
 
     #[test]
     fn buffers_are_exclusive_and_returned_on_error() {
-        fn borrow(shelf: &Shelf, more: u8) -> io::Result<()> {
-            shelf.lend(4096, |memory| {
+        fn borrow(pool: &Pool, more: u8) -> io::Result<()> {
+            pool.with_pooled(4096, |memory| {
                 memory.fill(more);
-                let done = if more == 0 { Err(io::ErrorKind::StorageFull.into()) } else { borrow(shelf, more - 1) };
+                let done = if more == 0 { Err(io::ErrorKind::StorageFull.into()) } else { borrow(pool, more - 1) };
                 assert!(memory.iter().all(|byte| *byte == more));
                 done
             })
         }
-        let shelf = Shelf::of(HUGE_PAGE_BYTES / 4);
+        let pool = Pool::new(HUGE_PAGE_BYTES / 4);
         for _ in 0..3 {
-            borrow(&shelf, 5).unwrap_err();
-            assert_eq!(shelf.pieces().len(), 8, "six buffers need two pages");
+            borrow(&pool, 5).unwrap_err();
+            assert_eq!(pool.buffers().len(), 8, "six buffers need two pages");
         }
     }
 }

@@ -6,29 +6,29 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::faulty::{FaultPlan, FaultyFiles};
-use super::impatient::ImpatientFiles;
-use super::real::RealFiles;
-use super::{File, Files};
+use super::faulty::{FaultPlan, FaultyFs};
+use super::real::RealFs;
+use super::timeout::TimeoutFs;
+use super::{File, FileSystem};
 
 #[test]
 fn real_fs_conforms() {
     let dir = tempfile::tempdir().unwrap();
-    conforms(&RealFiles, dir.path());
+    conforms(&RealFs, dir.path());
 }
 
 #[test]
 fn faulty_fs_conforms() {
-    conforms(&FaultyFiles::new(1, FaultPlan::default()), Path::new("/somewhere"));
+    conforms(&FaultyFs::new(1, FaultPlan::default()), Path::new("/somewhere"));
 }
 
 #[test]
 fn timeout_fs_conforms() {
     let dir = tempfile::tempdir().unwrap();
-    conforms(&*ImpatientFiles::shared(RealFiles::shared(), Duration::from_secs(60)), dir.path());
+    conforms(&*TimeoutFs::shared(RealFs::shared(), Duration::from_secs(60)), dir.path());
 }
 
-fn conforms(files: &dyn Files, dir: &Path) {
+fn conforms(files: &dyn FileSystem, dir: &Path) {
     let dir = dir.join("a/b");
     assert_eq!(files.list(&dir).unwrap_err().kind(), ErrorKind::NotFound);
     assert_eq!(files.create(&dir.join("x")).unwrap_err().kind(), ErrorKind::NotFound);
@@ -50,11 +50,11 @@ fn direct_and_buffered_io_are_coherent() {
     const BLOCK: usize = 4096;
     const MIB: usize = 1024 * 1024;
     let dir = tempfile::tempdir().unwrap();
-    let file = RealFiles.create(&dir.path().join("long")).unwrap();
+    let file = RealFs.create(&dir.path().join("long")).unwrap();
     file.allocate(16 << 20).unwrap();
     let mut expected = vec![0; 6 * MIB];
     let mut write = |parts: &[Bytes], offset: usize| {
-        file.write_all_vectored_at_device(parts, offset as u64).unwrap();
+        file.write_all_vectored_at_direct(parts, offset as u64).unwrap();
         let whole = parts.concat();
         expected[offset..offset + whole.len()].copy_from_slice(&whole);
         // A buffered read.
@@ -78,13 +78,13 @@ fn direct_and_buffered_io_are_coherent() {
     write(&[bytes(12, MIB)], 4 * MIB + 1);
     file.sync_data().unwrap();
     let mut device = vec![0; expected.len()];
-    match file.read_exact_at_device(&mut device, 0) {
+    match file.read_exact_at_direct(&mut device, 0) {
         Ok(()) => assert!(device == expected, "the device has what was synced"),
         Err(error) => assert_eq!(error.kind(), ErrorKind::Unsupported),
     }
 }
 
-fn names(files: &dyn Files, dir: &Path) {
+fn names(files: &dyn FileSystem, dir: &Path) {
     let (x, y) = (dir.join("x"), dir.join("y"));
     assert_eq!(files.open(&x).unwrap_err().kind(), ErrorKind::NotFound);
     files.create(&x).unwrap();
@@ -106,7 +106,7 @@ fn names(files: &dyn Files, dir: &Path) {
     assert_eq!(contents(&*file), b"why");
 }
 
-fn bytes(files: &dyn Files, dir: &Path) {
+fn bytes(files: &dyn FileSystem, dir: &Path) {
     let file = files.create(&dir.join("bytes")).unwrap();
     assert!(file.is_empty().unwrap());
     // More parts than IOV_MAX, some of them empty.
@@ -116,37 +116,37 @@ fn bytes(files: &dyn Files, dir: &Path) {
     file.write_all_vectored_at(&[], 1 << 20).unwrap();
     assert_eq!(file.len().unwrap(), 5000 + whole.len() as u64);
     file.sync_data().unwrap();
-    let shown = contents(&*file);
-    assert!(shown[..5000].iter().all(|&byte| byte == 0));
-    assert_eq!(shown[5000..], whole);
-    for (offset, length) in [(0, 1), (4095, 2), (4096, 4096), (5003, 8191), (0, shown.len())] {
+    let data = contents(&*file);
+    assert!(data[..5000].iter().all(|&byte| byte == 0));
+    assert_eq!(data[5000..], whole);
+    for (offset, length) in [(0, 1), (4095, 2), (4096, 4096), (5003, 8191), (0, data.len())] {
         let mut buffer = vec![1; length];
-        match file.read_exact_at_device(&mut buffer, offset as u64) {
-            Ok(()) => assert_eq!(buffer, shown[offset..offset + length]),
+        match file.read_exact_at_direct(&mut buffer, offset as u64) {
+            Ok(()) => assert_eq!(buffer, data[offset..offset + length]),
             Err(error) => assert_eq!(error.kind(), ErrorKind::Unsupported),
         }
         let mut buffer = vec![1; length];
         if file.read_exact_at_cached(&mut buffer, offset as u64).unwrap() {
-            assert_eq!(buffer, shown[offset..offset + length]);
+            assert_eq!(buffer, data[offset..offset + length]);
         }
     }
     let mut beyond = [0; 2];
-    let last = shown.len() as u64 - 1;
+    let last = data.len() as u64 - 1;
     assert_eq!(file.read_exact_at(&mut beyond, last).unwrap_err().kind(), ErrorKind::UnexpectedEof);
-    match file.read_exact_at_device(&mut beyond, last).unwrap_err().kind() {
+    match file.read_exact_at_direct(&mut beyond, last).unwrap_err().kind() {
         ErrorKind::UnexpectedEof | ErrorKind::Unsupported => {}
         other => panic!("{other:?}"),
     }
 }
 
 /// Uses a file larger than one direct read.
-fn lengths(files: &dyn Files, dir: &Path) {
+fn lengths(files: &dyn FileSystem, dir: &Path) {
     let file = files.create(&dir.join("lengths")).unwrap();
     let long: Vec<u8> = (0..3_000_000u32).map(|n| (n / 251) as u8).collect();
     file.write_all_vectored_at(&[Bytes::from(long.clone())], 0).unwrap();
     file.sync_data().unwrap();
     let mut buffer = vec![0; long.len() - 77];
-    match file.read_exact_at_device(&mut buffer, 77) {
+    match file.read_exact_at_direct(&mut buffer, 77) {
         Ok(()) => assert_eq!(buffer, long[77..]),
         Err(error) => assert_eq!(error.kind(), ErrorKind::Unsupported),
     }
@@ -162,7 +162,7 @@ fn lengths(files: &dyn Files, dir: &Path) {
     assert_eq!(contents(&*file)[..10], long[..10]);
 }
 
-fn holes(files: &dyn Files, dir: &Path) {
+fn holes(files: &dyn FileSystem, dir: &Path) {
     let file = files.create(&dir.join("holes")).unwrap();
     let block = 65536; // At least the block size of any filesystem.
     file.write_all_vectored_at(&[Bytes::from(vec![7; 4 * block])], 0).unwrap();
@@ -194,7 +194,7 @@ fn holes(files: &dyn Files, dir: &Path) {
     );
 }
 
-fn locks(files: &dyn Files, dir: &Path) {
+fn locks(files: &dyn FileSystem, dir: &Path) {
     let path = dir.join("lock");
     let first = files.create(&path).unwrap();
     assert!(first.try_lock().unwrap());

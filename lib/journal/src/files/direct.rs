@@ -17,10 +17,10 @@ const READ_BYTES_MAX: usize = 1024 * 1024;
 
 /// The bulk of a write starts at a file offset that is a multiple of this. Virtual disks process each memory segment
 /// separately, and take a third longer for an unaligned one. See ADR 0051.
-const ROUND_BYTES: u64 = 64 * 1024;
+const BULK_ALIGNMENT: u64 = 64 * 1024;
 
 /// Whether a write's offset and length are aligned for direct I/O.
-pub fn is_fit(parts: &[Bytes], offset: u64) -> bool {
+pub fn is_aligned(parts: &[Bytes], offset: u64) -> bool {
     let length: u64 = parts.iter().map(|part| part.len() as u64).sum();
     length.is_multiple_of(ALIGNMENT) && offset.is_multiple_of(ALIGNMENT)
 }
@@ -29,22 +29,22 @@ pub fn is_fit(parts: &[Bytes], offset: u64) -> bool {
 pub fn read_exact(file: &fs::File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
     let end = (offset + buffer.len() as u64).next_multiple_of(ALIGNMENT);
     let block_of = |at: u64| at - at % ALIGNMENT;
-    aligned::lend_once(READ_BYTES_MAX.min((end - block_of(offset)) as usize), |through| {
+    aligned::with_temporary(READ_BYTES_MAX.min((end - block_of(offset)) as usize), |bounce| {
         let mut filled = 0;
         while filled < buffer.len() {
             let next = offset + filled as u64;
-            let wanted = through.len().min((end - block_of(next)) as usize);
-            let read = match file.read_at(&mut through[..wanted], block_of(next)) {
+            let wanted = bounce.len().min((end - block_of(next)) as usize);
+            let read = match file.read_at(&mut bounce[..wanted], block_of(next)) {
                 Ok(read) => read,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => return Err(told(error)),
+                Err(error) => return Err(map_unsupported(error)),
             };
             let skip = (next % ALIGNMENT) as usize;
             let useful = read.saturating_sub(skip).min(buffer.len() - filled);
             if useful == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            buffer[filled..filled + useful].copy_from_slice(&through[skip..skip + useful]);
+            buffer[filled..filled + useful].copy_from_slice(&bounce[skip..skip + useful]);
             filled += useful;
         }
         Ok(())
@@ -56,10 +56,10 @@ pub fn read_exact(file: &fs::File, buffer: &mut [u8], offset: u64) -> io::Result
 pub fn write_all(file: &fs::File, parts: &[Bytes], offset: u64) -> io::Result<()> {
     let length: usize = parts.iter().map(Bytes::len).sum();
     let step = step_bytes(length);
-    aligned::lend(step, |through| {
+    aligned::with_pooled(step, |bounce| {
         (0..length).step_by(step.max(1)).try_for_each(|begin| {
             let at = offset + begin as u64;
-            let (lead, bulk) = lead_and_bulk(&mut through[..step.min(length - begin)], at);
+            let (lead, bulk) = lead_and_bulk(&mut bounce[..step.min(length - begin)], at);
             gather(parts, begin, lead);
             gather(parts, begin + lead.len(), bulk);
             write_step(file, &mut [IoSlice::new(lead), IoSlice::new(bulk)], at)
@@ -70,7 +70,7 @@ pub fn write_all(file: &fs::File, parts: &[Bytes], offset: u64) -> io::Result<()
 /// Splits a write buffer into a lead, up to the next [`BULK_ALIGNMENT`] offset, and the bulk. Short writes have no
 /// lead. The lead is placed after the bulk in memory, because the kernel merges adjacent segments.
 fn lead_and_bulk(memory: &mut [u8], at: u64) -> (&mut [u8], &mut [u8]) {
-    let lead_bytes = if memory.len() as u64 > ROUND_BYTES { at.next_multiple_of(ROUND_BYTES) - at } else { 0 };
+    let lead_bytes = if memory.len() as u64 > BULK_ALIGNMENT { at.next_multiple_of(BULK_ALIGNMENT) - at } else { 0 };
     let (bulk, lead) = memory.split_at_mut(memory.len() - lead_bytes as usize);
     (lead, bulk)
 }
@@ -102,7 +102,7 @@ fn write_step(file: &fs::File, mut step: &mut [IoSlice<'_>], mut at: u64) -> io:
             // A full disk can end a write at any byte, but the retry must be aligned.
             Ok(written) => written - written % ALIGNMENT as usize,
             Err(Errno::INTR) => continue,
-            Err(error) => return Err(told(error.into())),
+            Err(error) => return Err(map_unsupported(error.into())),
         };
         if written == 0 {
             return Err(io::ErrorKind::StorageFull.into());
@@ -114,7 +114,7 @@ fn write_step(file: &fs::File, mut step: &mut [IoSlice<'_>], mut at: u64) -> io:
 }
 
 /// Maps the errors that mean "no direct I/O" to `Unsupported`.
-fn told(error: io::Error) -> io::Error {
+fn map_unsupported(error: io::Error) -> io::Error {
     match Errno::from_io_error(&error) {
         Some(Errno::INVAL | Errno::OPNOTSUPP) => io::ErrorKind::Unsupported.into(),
         _ => error,
@@ -127,12 +127,15 @@ mod tests {
 
     #[test]
     fn bulk_of_long_write_is_aligned_and_separate() {
-        let mut memory = vec![0; (ROUND_BYTES + ALIGNMENT) as usize];
-        for at in (0..3 * ROUND_BYTES).step_by(ALIGNMENT as usize) {
+        let mut memory = vec![0; (BULK_ALIGNMENT + ALIGNMENT) as usize];
+        for at in (0..3 * BULK_ALIGNMENT).step_by(ALIGNMENT as usize) {
             let (lead, bulk) = lead_and_bulk(&mut memory, at);
-            assert!((at + lead.len() as u64).is_multiple_of(ROUND_BYTES), "at {at}");
+            assert!((at + lead.len() as u64).is_multiple_of(BULK_ALIGNMENT), "at {at}");
             assert_ne!(lead.as_ptr_range().end, bulk.as_ptr(), "at {at}");
-            assert!(lead_and_bulk(&mut memory[..ROUND_BYTES as usize], at).0.is_empty(), "a short write is not split");
+            assert!(
+                lead_and_bulk(&mut memory[..BULK_ALIGNMENT as usize], at).0.is_empty(),
+                "a short write is not split"
+            );
         }
     }
 

@@ -24,7 +24,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use super::{DirEntry, File, Files, Space};
+use super::{DirEntry, File, FileSystem, Space};
 
 mod content;
 mod disk;
@@ -35,16 +35,16 @@ mod ranges;
 pub use disk::Snapshot;
 use disk::{Disk, FileId};
 use hook::Hook;
-pub use plan::{FaultPlan, Lie, Operation};
+pub use plan::{FaultPlan, Operation, SilentFault};
 
 /// Clones share the same filesystem.
 #[derive(Debug, Clone)]
-pub struct FaultyFiles {
+pub struct FaultyFs {
     disk: Arc<Mutex<Disk>>,
     hook: Hook,
 }
 
-impl FaultyFiles {
+impl FaultyFs {
     pub fn new(seed: u64, plan: FaultPlan) -> Self {
         Self::from_snapshot(seed, plan, Snapshot::default())
     }
@@ -54,7 +54,7 @@ impl FaultyFiles {
         Self { disk: Arc::new(Mutex::new(Disk::new(seed, plan, snapshot))), hook: Hook::default() }
     }
 
-    pub fn shared(&self) -> Arc<dyn Files> {
+    pub fn shared(&self) -> Arc<dyn FileSystem> {
         Arc::new(self.clone())
     }
 
@@ -80,8 +80,8 @@ impl FaultyFiles {
 
     /// Silently loses or misdirects the next write to a path that ends in `path_end`. The visible data and the device
     /// then differ until a crash.
-    pub fn lie_next(&self, lie: Lie, path_end: &str) {
-        self.disk().lie_next.push((lie, path_end.to_owned()));
+    pub fn corrupt_next(&self, fault: SilentFault, path_end: &str) {
+        self.disk().corrupt_next.push((fault, path_end.to_owned()));
     }
 
     /// Runs a hook before each file operation except cached reads, on the calling thread and without locks. A hook that
@@ -98,7 +98,7 @@ impl FaultyFiles {
         let FaultPlan { capacity_bytes, device_reads, punches, tears_holes, .. } = disk.plan;
         disk.plan = FaultPlan { capacity_bytes, device_reads, punches, tears_holes, ..FaultPlan::default() };
         disk.fail_next.clear();
-        disk.lie_next.clear();
+        disk.corrupt_next.clear();
         disk.power_off_after = None;
     }
 
@@ -135,7 +135,7 @@ impl FaultyFiles {
     }
 }
 
-impl Files for FaultyFiles {
+impl FileSystem for FaultyFs {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let id = self.disk().create(path)?;
         Ok(self.handle(id, path))
@@ -174,7 +174,7 @@ impl Files for FaultyFiles {
 /// An open file. It becomes unusable after a crash.
 #[derive(Debug)]
 struct FaultyFile {
-    files: FaultyFiles,
+    files: FaultyFs,
     id: FileId,
     boot: u64,
     path: PathBuf,
@@ -215,7 +215,7 @@ impl File for FaultyFile {
         disk.read(self.id, &self.path, buffer, offset).map(|()| true)
     }
 
-    fn read_exact_at_device(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+    fn read_exact_at_direct(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.disk_for(Operation::Read)?.read_device(self.id, &self.path, buffer, offset)
     }
 

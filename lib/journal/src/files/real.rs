@@ -13,7 +13,7 @@ use bytes::Bytes;
 use rustix::fs::{Advice, FallocateFlags, FlockOperation, Mode, OFlags, SeekFrom};
 use rustix::io::{Errno, ReadWriteFlags};
 
-use super::{DirEntry, File, Files, Space, direct};
+use super::{DirEntry, File, FileSystem, Space, direct};
 
 static SYNCS: AtomicU64 = AtomicU64::new(0);
 
@@ -23,15 +23,15 @@ pub fn syncs() -> u64 {
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-pub struct RealFiles;
+pub struct RealFs;
 
-impl RealFiles {
-    pub fn shared() -> Arc<dyn Files> {
+impl RealFs {
+    pub fn shared() -> Arc<dyn FileSystem> {
         Arc::new(Self)
     }
 }
 
-impl Files for RealFiles {
+impl FileSystem for RealFs {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         // Stored data must not be readable by other local users.
         let file = fs::OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path)?;
@@ -108,9 +108,9 @@ impl RealFile {
 }
 
 impl File for RealFile {
-    fn write_all_vectored_at_device(&self, parts: &[Bytes], offset: u64) -> io::Result<()> {
+    fn write_all_vectored_at_direct(&self, parts: &[Bytes], offset: u64) -> io::Result<()> {
         // Fall back to buffered I/O if direct I/O is unsupported or lacks a descriptor or memory.
-        if direct::is_fit(parts, offset)
+        if direct::is_aligned(parts, offset)
             && let Ok(file) = self.direct()
         {
             match direct::write_all(file, parts, offset) {
@@ -159,12 +159,12 @@ impl File for RealFile {
         Ok(true)
     }
 
-    fn will_read(&self, offset: u64, length: u64) {
+    fn prefetch(&self, offset: u64, length: u64) {
         // The advice is optional, so errors are ignored.
         rustix::fs::fadvise(&self.file, offset, NonZeroU64::new(length), Advice::WillNeed).unwrap_or_default();
     }
 
-    fn read_exact_at_device(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+    fn read_exact_at_direct(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         direct::read_exact(self.direct()?, buffer, offset)
     }
 
@@ -235,10 +235,10 @@ mod tests {
     #[test]
     fn syncs_of_files_and_directories_are_counted() {
         let dir = tempfile::tempdir().unwrap();
-        let file = RealFiles.create(&dir.path().join("file")).unwrap();
+        let file = RealFs.create(&dir.path().join("file")).unwrap();
         let before = syncs();
         file.sync_data().unwrap();
-        RealFiles.sync_dir(dir.path()).unwrap();
+        RealFs.sync_dir(dir.path()).unwrap();
         // Other tests of this process sync as well.
         assert!(syncs() >= before + 2);
     }

@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex};
 
 use cairn_core::units::MIB;
 
-use super::{DirEntry, File, Files, Space, is_full};
+use super::{DirEntry, File, FileSystem, Space, is_full};
 
 mod allocator;
 mod file;
@@ -54,7 +54,7 @@ pub struct ReserveUsage {
 /// The files below one drive's directory, backed by its reserve.
 #[derive(Debug)]
 pub struct Reserve {
-    files: Arc<dyn Files>,
+    files: Arc<dyn FileSystem>,
     root: PathBuf,
     store: Arc<Store>,
     /// Held during [`Self::resize`], so that a disk that hangs blocks one thread at most.
@@ -64,7 +64,7 @@ pub struct Reserve {
 impl Reserve {
     /// Opens the reserve in a directory that the caller has locked. Writes nothing; without a file the reserve is empty
     /// until [`Self::resize`] creates one.
-    pub fn load(files: Arc<dyn Files>, root: &Path) -> io::Result<Arc<Self>> {
+    pub fn load(files: Arc<dyn FileSystem>, root: &Path) -> io::Result<Arc<Self>> {
         let store = Arc::new(Store::open(files.clone(), root)?);
         Ok(Arc::new(Self { files, root: root.to_owned(), store, resizing: Mutex::default() }))
     }
@@ -113,7 +113,7 @@ impl Reserve {
     }
 }
 
-impl Files for Reserve {
+impl FileSystem for Reserve {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let name = self.name(path)?;
         if self.store.get(name).is_some() {

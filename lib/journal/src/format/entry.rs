@@ -3,10 +3,12 @@
 use std::ops::Range;
 
 use super::fields::Fields;
-use super::{BLOCK_BYTES, ENVELOPE_BYTES, STEP_BYTES, VERSION, VERSION_SHARED, is_small, stored_bytes, whole_blocks};
+use super::{
+    BLOCK_BYTES, ENVELOPE_BYTES, STEP_BYTES, VERSION, VERSION_SHARED, is_small, round_up_to_block, stored_bytes,
+};
+use crate::location::RecordLocation;
 use crate::name::RecordName;
-use crate::place::Place;
-use crate::record::{HEAD_BYTES_MAX, RecordInfo};
+use crate::record::{HEADER_BYTES_MAX, RecordInfo};
 
 const FIXED_BYTES: usize = 22;
 
@@ -31,7 +33,7 @@ pub(crate) struct Entry {
     pub sequence: u64,
     pub offset: u64,
     pub length: u64,
-    pub head_bytes: u32,
+    pub header_bytes: u32,
     pub name: Option<RecordName>,
     pub kind: EntryKind,
 }
@@ -50,30 +52,30 @@ impl Entry {
     }
 
     pub fn end(&self) -> u64 {
-        whole_blocks(self.offset + self.length)
+        round_up_to_block(self.offset + self.length)
     }
 
-    fn begins_inside(&self) -> bool {
+    fn starts_mid_block(&self) -> bool {
         !self.offset.is_multiple_of(BLOCK_BYTES)
     }
 
     /// Whether the offset is valid for a record of this length.
     fn is_aligned(&self) -> bool {
         let one_block = self.offset / BLOCK_BYTES == (self.offset + self.length - 1) / BLOCK_BYTES;
-        !self.begins_inside() || (self.offset.is_multiple_of(STEP_BYTES) && is_small(self.length) && one_block)
+        !self.starts_mid_block() || (self.offset.is_multiple_of(STEP_BYTES) && is_small(self.length) && one_block)
     }
 
     /// The format version required for this list.
     pub fn version(list: &[Self]) -> u8 {
-        if list.iter().any(Self::begins_inside) { VERSION_SHARED } else { VERSION }
+        if list.iter().any(Self::starts_mid_block) { VERSION_SHARED } else { VERSION }
     }
 
     /// Returns `None` for damaged and deleted entries.
     pub fn info(&self, segment: u32) -> Option<RecordInfo> {
         let name = self.name.filter(|_| self.kind == EntryKind::Record)?;
-        let body_start = crate::record::body_start(&name, self.head_bytes as usize);
-        let place = Place { segment, offset: self.offset, length: self.length };
-        Some(RecordInfo { name, place, sequence: self.sequence, body_start })
+        let body_start = crate::record::body_start(&name, self.header_bytes as usize);
+        let location = RecordLocation { segment, offset: self.offset, length: self.length };
+        Some(RecordInfo { name, location, sequence: self.sequence, body_start })
     }
 
     pub fn encode(&self, bytes: &mut Vec<u8>) {
@@ -83,7 +85,7 @@ impl Entry {
         bytes.extend_from_slice(&self.sequence.to_be_bytes());
         bytes.extend_from_slice(&block.to_be_bytes());
         bytes.extend_from_slice(&length.to_be_bytes());
-        bytes.extend_from_slice(&self.head_bytes.to_be_bytes());
+        bytes.extend_from_slice(&self.header_bytes.to_be_bytes());
         let step = (self.offset % BLOCK_BYTES / STEP_BYTES) as u8;
         bytes.push(step << KIND_BITS | self.kind as u8);
         bytes.push(self.name_bytes().len() as u8);
@@ -95,7 +97,7 @@ impl Entry {
         let sequence = fields.u64()?;
         let block = u64::from(fields.u32()?) * BLOCK_BYTES;
         let length = u64::from(fields.u32()?);
-        let head_bytes = fields.u32()?;
+        let header_bytes = fields.u32()?;
         let kind = fields.u8()?;
         let name_bytes = fields.u8()? as usize;
         let step = kind >> KIND_BITS;
@@ -112,9 +114,9 @@ impl Entry {
         let damaged = kind == EntryKind::Damaged;
         let name =
             if damaged && name_bytes == 0 { None } else { Some(RecordName::from_slice(fields.bytes(name_bytes)?)?) };
-        let before_body = ENVELOPE_BYTES as u64 + name_bytes as u64 + u64::from(head_bytes);
-        let fits = damaged || (head_bytes as usize <= HEAD_BYTES_MAX && length >= before_body);
-        let entry = Self { sequence, offset, length, head_bytes, name, kind };
+        let before_body = ENVELOPE_BYTES as u64 + name_bytes as u64 + u64::from(header_bytes);
+        let fits = damaged || (header_bytes as usize <= HEADER_BYTES_MAX && length >= before_body);
+        let entry = Self { sequence, offset, length, header_bytes, name, kind };
         (fits && length > 0 && entry.is_aligned()).then_some(entry)
     }
 

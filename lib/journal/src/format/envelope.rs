@@ -5,16 +5,16 @@ use bytes::Bytes;
 use cairn_core::WallTime;
 
 use super::fields::Fields;
-use super::{CHECKSUM_BYTES, Entry, EntryKind, Look, Newer, STEP_BYTES, SegmentKey, VERSION, checksum};
+use super::{CHECKSUM_BYTES, Decoded, Entry, EntryKind, Newer, STEP_BYTES, SegmentKey, VERSION, checksum};
 use crate::name::RecordName;
-use crate::record::{BODY_BYTES_MAX, HEAD_BYTES_MAX};
+use crate::record::{BODY_BYTES_MAX, HEADER_BYTES_MAX};
 
 const MAGIC: [u8; 8] = *b"CAIRNREC";
 const CONTEXT: &str = "cairn 2026 journal record envelope v1";
-const SUMMED: usize = 64;
+const CHECKSUM_OFFSET: usize = 64;
 
 /// The size of an envelope, excluding name and header.
-pub(crate) const ENVELOPE_BYTES: usize = SUMMED + CHECKSUM_BYTES;
+pub(crate) const ENVELOPE_BYTES: usize = CHECKSUM_OFFSET + CHECKSUM_BYTES;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Envelope {
@@ -22,16 +22,16 @@ pub(crate) struct Envelope {
     pub offset: u64,
     pub sequence: u64,
     pub written: WallTime,
-    pub head_bytes: u32,
+    pub header_bytes: u32,
     pub body_bytes: u32,
 }
 
 impl Envelope {
     /// Encodes the envelope, name and header.
-    pub fn encode(&self, key: &SegmentKey, head: &[u8]) -> Bytes {
-        assert_eq!(head.len(), self.head_bytes as usize);
+    pub fn encode(&self, key: &SegmentKey, header: &[u8]) -> Bytes {
+        assert_eq!(header.len(), self.header_bytes as usize);
         let name = self.name.as_bytes();
-        let mut bytes = Vec::with_capacity(ENVELOPE_BYTES + name.len() + head.len());
+        let mut bytes = Vec::with_capacity(ENVELOPE_BYTES + name.len() + header.len());
         bytes.extend_from_slice(&MAGIC);
         bytes.push(VERSION);
         bytes.push(name.len() as u8);
@@ -41,35 +41,35 @@ impl Envelope {
         bytes.extend_from_slice(&self.offset.to_be_bytes());
         bytes.extend_from_slice(&self.sequence.to_be_bytes());
         bytes.extend_from_slice(&self.written.0.to_be_bytes());
-        bytes.extend_from_slice(&self.head_bytes.to_be_bytes());
+        bytes.extend_from_slice(&self.header_bytes.to_be_bytes());
         bytes.extend_from_slice(&self.body_bytes.to_be_bytes());
-        assert_eq!(bytes.len(), SUMMED);
-        let sum = checksum(CONTEXT, &[&bytes, name, head]);
+        assert_eq!(bytes.len(), CHECKSUM_OFFSET);
+        let sum = checksum(CONTEXT, &[&bytes, name, header]);
         bytes.extend_from_slice(&sum);
         bytes.extend_from_slice(name);
-        bytes.extend_from_slice(head);
+        bytes.extend_from_slice(header);
         Bytes::from(bytes)
     }
 
     /// The combined length of the envelope, name and header of the record that starts with `front`. The value is
     /// bounded but not yet verified.
-    pub fn peek(front: &[u8]) -> Look<usize> {
+    pub fn peek(front: &[u8]) -> Decoded<usize> {
         if front.len() < ENVELOPE_BYTES {
-            return Look::Bad;
+            return Decoded::Invalid;
         }
         if front[..ENVELOPE_BYTES].iter().all(|&byte| byte == 0) {
-            return Look::Zero;
+            return Decoded::Zero;
         }
-        let head_bytes = Fields(&front[56..]).u32().unwrap_or(u32::MAX) as usize;
-        if front[..8] != MAGIC || front[9] as usize > RecordName::BYTES_MAX || head_bytes > HEAD_BYTES_MAX {
-            return Look::Bad;
+        let header_bytes = Fields(&front[56..]).u32().unwrap_or(u32::MAX) as usize;
+        if front[..8] != MAGIC || front[9] as usize > RecordName::BYTES_MAX || header_bytes > HEADER_BYTES_MAX {
+            return Decoded::Invalid;
         }
-        Look::Sound(ENVELOPE_BYTES + front[9] as usize + head_bytes)
+        Decoded::Valid(ENVELOPE_BYTES + front[9] as usize + header_bytes)
     }
 
     /// The offsets in a block at which small records appear to start, because more than half of the nonce bytes match.
     /// A bit flip therefore cannot hide a record and cause its block to be freed, and clients cannot forge a match.
-    pub fn beginnings<'a>(block: &'a [u8], key: &'a SegmentKey) -> impl Iterator<Item = usize> + 'a {
+    pub fn candidate_offsets<'a>(block: &'a [u8], key: &'a SegmentKey) -> impl Iterator<Item = usize> + 'a {
         let steps = (0..=block.len() - ENVELOPE_BYTES).step_by(STEP_BYTES as usize);
         steps.filter(|at| {
             let equal = block[at + 16..at + 32].iter().zip(&key.nonce).filter(|(found, nonce)| found == nonce);
@@ -78,22 +78,22 @@ impl Envelope {
     }
 
     /// Decodes the record at `offset`. `bytes` must have at least the length that [`Self::peek`] returned.
-    pub fn decode(bytes: &[u8], key: &SegmentKey, offset: u64) -> Look<Self> {
+    pub fn decode(bytes: &[u8], key: &SegmentKey, offset: u64) -> Decoded<Self> {
         let length = match Self::peek(bytes) {
-            Look::Sound(length) if length <= bytes.len() => length,
-            Look::Zero => return Look::Zero,
-            _ => return Look::Bad,
+            Decoded::Valid(length) if length <= bytes.len() => length,
+            Decoded::Zero => return Decoded::Zero,
+            _ => return Decoded::Invalid,
         };
         let bound = &bytes[ENVELOPE_BYTES..length];
-        if bytes[SUMMED..ENVELOPE_BYTES] != checksum(CONTEXT, &[&bytes[..SUMMED], bound]) {
-            return Look::Bad;
+        if bytes[CHECKSUM_OFFSET..ENVELOPE_BYTES] != checksum(CONTEXT, &[&bytes[..CHECKSUM_OFFSET], bound]) {
+            return Decoded::Invalid;
         }
         if bytes[8] > VERSION {
-            return Look::Newer(Newer { found: bytes[8], known: VERSION });
+            return Decoded::Newer(Newer { found: bytes[8], known: VERSION });
         }
-        match Self::fields(&bytes[8..SUMMED], bound) {
-            Some((found, envelope)) if found == *key && envelope.offset == offset => Look::Sound(envelope),
-            _ => Look::Bad,
+        match Self::fields(&bytes[8..CHECKSUM_OFFSET], bound) {
+            Some((found, envelope)) if found == *key && envelope.offset == offset => Decoded::Valid(envelope),
+            _ => Decoded::Invalid,
         }
     }
 
@@ -103,15 +103,15 @@ impl Envelope {
         fields.zeros(2)?;
         let key = SegmentKey { ordinal: fields.u32()?, nonce: fields.array()? };
         let (offset, sequence, written) = (fields.u64()?, fields.u64()?, WallTime(fields.u64()?));
-        let (head_bytes, body_bytes) = (fields.u32()?, fields.u32()?);
+        let (header_bytes, body_bytes) = (fields.u32()?, fields.u32()?);
         let name = RecordName::from_slice(bound.get(..name_bytes as usize)?)?;
         let bounded = version == VERSION && body_bytes as usize <= BODY_BYTES_MAX;
-        bounded.then_some((key, Self { name, offset, sequence, written, head_bytes, body_bytes }))
+        bounded.then_some((key, Self { name, offset, sequence, written, header_bytes, body_bytes }))
     }
 
     /// The offset of the body within the record.
     pub fn body_start(&self) -> u64 {
-        crate::record::body_start(&self.name, self.head_bytes as usize)
+        crate::record::body_start(&self.name, self.header_bytes as usize)
     }
 
     /// The record's entry in group headers and footers.
@@ -120,7 +120,7 @@ impl Envelope {
             sequence: self.sequence,
             offset: self.offset,
             length: self.body_start() + u64::from(self.body_bytes),
-            head_bytes: self.head_bytes,
+            header_bytes: self.header_bytes,
             name: Some(self.name),
             kind: EntryKind::Record,
         }

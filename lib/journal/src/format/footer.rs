@@ -2,14 +2,16 @@
 //! the end of the file gives the footer's length.
 
 use super::fields::Fields;
-use super::{BLOCK_BYTES, CHECKSUM_BYTES, Entry, Look, Newer, SegmentKey, VERSION_SHARED, checksum, whole_blocks};
+use super::{
+    BLOCK_BYTES, CHECKSUM_BYTES, Decoded, Entry, Newer, SegmentKey, VERSION_SHARED, checksum, round_up_to_block,
+};
 use crate::options::OwnerKind;
 
 const MAGIC: [u8; 8] = *b"CAIRNEND";
 const CONTEXT: &str = "cairn 2026 journal footer v1";
-const SUMMED: usize = 80;
+const CHECKSUM_OFFSET: usize = 80;
 
-const FOOTER_TRAILER_BYTES: usize = SUMMED + CHECKSUM_BYTES;
+const FOOTER_TRAILER_BYTES: usize = CHECKSUM_OFFSET + CHECKSUM_BYTES;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Trailer {
@@ -32,7 +34,7 @@ pub(crate) struct Footer {
 impl Footer {
     /// The size of a footer with entries of this total size.
     pub fn stored_bytes(entries_bytes: usize) -> u64 {
-        whole_blocks((entries_bytes + FOOTER_TRAILER_BYTES) as u64)
+        round_up_to_block((entries_bytes + FOOTER_TRAILER_BYTES) as u64)
     }
 
     /// Encodes entries, padding and trailer as whole blocks.
@@ -53,7 +55,7 @@ impl Footer {
         fixed.extend_from_slice(&next_sequence.to_be_bytes());
         fixed.extend_from_slice(&(entries.len() as u32).to_be_bytes());
         fixed.extend_from_slice(&(entries_bytes as u32).to_be_bytes());
-        fixed.resize(SUMMED, 0);
+        fixed.resize(CHECKSUM_OFFSET, 0);
         let sum = checksum(CONTEXT, &[&fixed, &bytes]);
         fixed.extend_from_slice(&sum);
         bytes.resize(Self::stored_bytes(entries_bytes) as usize - fixed.len(), 0);
@@ -75,25 +77,25 @@ impl Footer {
     }
 
     /// Decodes a footer that spans from `offset` to the end of the file.
-    pub fn decode(bytes: &[u8], ordinal: u32, offset: u64) -> Look<Self> {
-        let Some(trailer_at) = bytes.len().checked_sub(FOOTER_TRAILER_BYTES) else { return Look::Bad };
+    pub fn decode(bytes: &[u8], ordinal: u32, offset: u64) -> Decoded<Self> {
+        let Some(trailer_at) = bytes.len().checked_sub(FOOTER_TRAILER_BYTES) else { return Decoded::Invalid };
         let (front, trailer) = bytes.split_at(trailer_at);
         if trailer[..8] != MAGIC {
-            return Look::Bad;
+            return Decoded::Invalid;
         }
         let entries_bytes = Fields(&trailer[60..]).u32().unwrap_or(u32::MAX) as usize;
-        let Some(entries) = front.get(..entries_bytes) else { return Look::Bad };
-        if trailer[SUMMED..] != checksum(CONTEXT, &[&trailer[..SUMMED], entries]) {
-            return Look::Bad;
+        let Some(entries) = front.get(..entries_bytes) else { return Decoded::Invalid };
+        if trailer[CHECKSUM_OFFSET..] != checksum(CONTEXT, &[&trailer[..CHECKSUM_OFFSET], entries]) {
+            return Decoded::Invalid;
         }
         if trailer[8] > VERSION_SHARED {
-            return Look::Newer(Newer { found: trailer[8], known: VERSION_SHARED });
+            return Decoded::Newer(Newer { found: trailer[8], known: VERSION_SHARED });
         }
-        match Self::fields(&trailer[8..SUMMED], entries) {
+        match Self::fields(&trailer[8..CHECKSUM_OFFSET], entries) {
             Some(footer) if footer.trailer.key.ordinal == ordinal && footer.trailer.offset == offset => {
-                Look::Sound(footer)
+                Decoded::Valid(footer)
             }
-            _ => Look::Bad,
+            _ => Decoded::Invalid,
         }
     }
 

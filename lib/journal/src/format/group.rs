@@ -4,15 +4,17 @@
 //! independently.
 
 use super::fields::Fields;
-use super::{BLOCK_BYTES, CHECKSUM_BYTES, Entry, Look, Newer, SegmentKey, VERSION_SHARED, checksum, whole_blocks};
+use super::{
+    BLOCK_BYTES, CHECKSUM_BYTES, Decoded, Entry, Newer, SegmentKey, VERSION_SHARED, checksum, round_up_to_block,
+};
 
 const MAGIC: [u8; 8] = *b"CAIRNGRP";
 const CONTEXT: &str = "cairn 2026 journal group header v1";
 const CLEAN: u8 = 1;
-const SUMMED: usize = 80;
+const CHECKSUM_OFFSET: usize = 80;
 
 /// The size of a group header without entries.
-const GROUP_FIXED_BYTES: usize = SUMMED + CHECKSUM_BYTES;
+const GROUP_FIXED_BYTES: usize = CHECKSUM_OFFSET + CHECKSUM_BYTES;
 
 /// The position up to which the journal was synced when a group was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -34,7 +36,7 @@ pub(crate) struct Group {
 impl Group {
     /// The size of a group header with entries of this total size.
     pub fn header_bytes(entries_bytes: usize) -> u64 {
-        whole_blocks((GROUP_FIXED_BYTES + entries_bytes) as u64)
+        round_up_to_block((GROUP_FIXED_BYTES + entries_bytes) as u64)
     }
 
     /// Encodes the header as whole blocks.
@@ -56,13 +58,13 @@ impl Group {
         bytes.extend_from_slice(&self.durable.segment.to_be_bytes());
         bytes.extend_from_slice(&(self.entries.len() as u32).to_be_bytes());
         bytes.extend_from_slice(&(entries_bytes as u32).to_be_bytes());
-        bytes.resize(SUMMED + CHECKSUM_BYTES, 0);
+        bytes.resize(CHECKSUM_OFFSET + CHECKSUM_BYTES, 0);
         for entry in &self.entries {
             entry.encode(&mut bytes);
         }
         assert_eq!(bytes.len(), GROUP_FIXED_BYTES + entries_bytes);
-        let sum = checksum(CONTEXT, &[&bytes[..SUMMED], &bytes[GROUP_FIXED_BYTES..]]);
-        bytes[SUMMED..GROUP_FIXED_BYTES].copy_from_slice(&sum);
+        let sum = checksum(CONTEXT, &[&bytes[..CHECKSUM_OFFSET], &bytes[GROUP_FIXED_BYTES..]]);
+        bytes[CHECKSUM_OFFSET..GROUP_FIXED_BYTES].copy_from_slice(&sum);
         bytes.resize(header_bytes, 0);
         bytes
     }
@@ -81,21 +83,21 @@ impl Group {
 
     /// Decodes the header at `offset`. The nonce is returned instead of checked, so that it can be recovered when the
     /// segment header is damaged.
-    pub fn decode(bytes: &[u8], ordinal: u32, offset: u64, segment_bytes: u64) -> Look<(SegmentKey, Self)> {
+    pub fn decode(bytes: &[u8], ordinal: u32, offset: u64, segment_bytes: u64) -> Decoded<(SegmentKey, Self)> {
         if bytes.len() < GROUP_FIXED_BYTES || bytes[..8] != MAGIC {
-            return Look::Bad;
+            return Decoded::Invalid;
         }
         let entries_bytes = Fields(&bytes[64..]).u32().unwrap_or(u32::MAX) as usize;
-        let Some(entries) = bytes[GROUP_FIXED_BYTES..].get(..entries_bytes) else { return Look::Bad };
-        if bytes[SUMMED..GROUP_FIXED_BYTES] != checksum(CONTEXT, &[&bytes[..SUMMED], entries]) {
-            return Look::Bad;
+        let Some(entries) = bytes[GROUP_FIXED_BYTES..].get(..entries_bytes) else { return Decoded::Invalid };
+        if bytes[CHECKSUM_OFFSET..GROUP_FIXED_BYTES] != checksum(CONTEXT, &[&bytes[..CHECKSUM_OFFSET], entries]) {
+            return Decoded::Invalid;
         }
         if bytes[8] > VERSION_SHARED {
-            return Look::Newer(Newer { found: bytes[8], known: VERSION_SHARED });
+            return Decoded::Newer(Newer { found: bytes[8], known: VERSION_SHARED });
         }
-        match Self::fields(&bytes[8..SUMMED], entries, segment_bytes) {
-            Some((key, group)) if key.ordinal == ordinal && group.offset == offset => Look::Sound((key, group)),
-            _ => Look::Bad,
+        match Self::fields(&bytes[8..CHECKSUM_OFFSET], entries, segment_bytes) {
+            Some((key, group)) if key.ordinal == ordinal && group.offset == offset => Decoded::Valid((key, group)),
+            _ => Decoded::Invalid,
         }
     }
 
@@ -111,8 +113,8 @@ impl Group {
         let _entries_bytes = fields.u32()?;
         fields.zeros(12)?;
         let clean = flags == CLEAN;
-        let behind_itself = durable > DurableEnd { segment: ordinal, offset };
-        if version == 0 || flags > CLEAN || (clean && count > 0) || offset > segment_bytes || behind_itself {
+        let durable_past_group = durable > DurableEnd { segment: ordinal, offset };
+        if version == 0 || flags > CLEAN || (clean && count > 0) || offset > segment_bytes || durable_past_group {
             return None;
         }
         let records_start = offset + Self::header_bytes(entries.len());

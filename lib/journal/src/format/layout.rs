@@ -28,18 +28,18 @@ pub(crate) const fn stored_bytes(length: u64) -> u64 {
 }
 
 /// The offset of a record of this length, if the previous record's space ends at `at`.
-pub(crate) const fn begin(at: u64, length: u64) -> u64 {
-    let block_end = whole_blocks(at);
+pub(crate) const fn record_offset(at: u64, length: u64) -> u64 {
+    let block_end = round_up_to_block(at);
     if is_small(length) && at + length <= block_end { at } else { block_end }
 }
 
 /// Rounds up to a block boundary.
-pub(crate) const fn whole_blocks(bytes: u64) -> u64 {
+pub(crate) const fn round_up_to_block(bytes: u64) -> u64 {
     bytes.next_multiple_of(BLOCK_BYTES)
 }
 
 /// Rounds down to a block boundary.
-pub(crate) const fn block_of(offset: u64) -> u64 {
+pub(crate) const fn block_start(offset: u64) -> u64 {
     offset - offset % BLOCK_BYTES
 }
 
@@ -48,10 +48,10 @@ mod tests {
     use super::*;
 
     /// The offsets of consecutive records of these lengths.
-    fn begins(lengths: &[u64]) -> Vec<u64> {
+    fn offsets(lengths: &[u64]) -> Vec<u64> {
         let mut at = BLOCK_BYTES;
         let one = |&length: &u64| {
-            let offset = begin(at, length);
+            let offset = record_offset(at, length);
             at = offset + stored_bytes(length);
             offset - BLOCK_BYTES
         };
@@ -60,14 +60,14 @@ mod tests {
 
     #[test]
     fn only_small_records_share_blocks() {
-        assert_eq!(begins(&[100, 64, 1000, 2000]), [0, 128, 192, 1216]);
-        assert_eq!(begins(&[2048, 2048, 1]), [0, 2048, 4096], "a block that is full to its end");
+        assert_eq!(offsets(&[100, 64, 1000, 2000]), [0, 128, 192, 1216]);
+        assert_eq!(offsets(&[2048, 2048, 1]), [0, 2048, 4096], "a block that is full to its end");
         assert_eq!(
-            begins(&[2000, 2000, 64, 1]),
+            offsets(&[2000, 2000, 64, 1]),
             [0, 2048, 4096, 4160],
             "a record that does not fit starts a new block"
         );
-        assert_eq!(begins(&[100, 2049, 100, 100]), [0, 4096, 8192, 8320]);
-        assert_eq!(begins(&[4096, 100, 9000, 100]), [0, 4096, 8192, 20_480]);
+        assert_eq!(offsets(&[100, 2049, 100, 100]), [0, 4096, 8192, 8320]);
+        assert_eq!(offsets(&[4096, 100, 9000, 100]), [0, 4096, 8192, 20_480]);
     }
 }

@@ -23,18 +23,18 @@ fn entries(start: u64) -> impl Strategy<Value = Vec<Entry>> {
     let one = (proptest::option::weighted(0.9, name()), any::<u64>(), lengths, gap);
     proptest::collection::vec(one, 0..120).prop_map(move |list| {
         let mut at = start;
-        let entry = |(name, sequence, (head_bytes, body), gap): (Option<RecordName>, u64, (u32, u64), u64)| {
+        let entry = |(name, sequence, (header_bytes, body), gap): (Option<RecordName>, u64, (u32, u64), u64)| {
             let name_bytes = name.map_or(0, |name| name.as_bytes().len()) as u64;
-            let length = ENVELOPE_BYTES as u64 + name_bytes + u64::from(head_bytes) + body;
+            let length = ENVELOPE_BYTES as u64 + name_bytes + u64::from(header_bytes) + body;
             let kind = match sequence % 3 {
                 _ if name.is_none() => EntryKind::Damaged,
                 0 => EntryKind::Gone,
                 1 => EntryKind::Damaged,
                 _ => EntryKind::Record,
             };
-            let offset = begin(at + gap * BLOCK_BYTES, length);
+            let offset = record_offset(at + gap * BLOCK_BYTES, length);
             at = offset + stored_bytes(length);
-            Entry { sequence, offset, length, head_bytes, name, kind }
+            Entry { sequence, offset, length, header_bytes, name, kind }
         };
         list.into_iter().map(entry).collect()
     })
@@ -47,10 +47,10 @@ proptest! {
     fn segment_header_round_trips(key in key(), owner: [u8; 8], segment_bytes: u64, created: u64, flip in 0usize..80 * 8) {
         let header = SegmentHeader { key, owner: OwnerKind(owner), segment_bytes, created: WallTime(created) };
         let mut block = header.encode();
-        prop_assert_eq!(SegmentHeader::decode(&block, key.ordinal), Look::Sound(header));
-        prop_assert_eq!(SegmentHeader::decode(&block, key.ordinal.wrapping_add(1)), Look::Bad);
+        prop_assert_eq!(SegmentHeader::decode(&block, key.ordinal), Decoded::Valid(header));
+        prop_assert_eq!(SegmentHeader::decode(&block, key.ordinal.wrapping_add(1)), Decoded::Invalid);
         block[flip / 8] ^= 1 << (flip % 8);
-        prop_assert_eq!(SegmentHeader::decode(&block, key.ordinal), Look::Bad);
+        prop_assert_eq!(SegmentHeader::decode(&block, key.ordinal), Decoded::Invalid);
     }
 
     #[test]
@@ -71,16 +71,16 @@ proptest! {
         prop_assert_eq!(bytes[8], if shares { 2 } else { 1 }, "version 2 is used only when required");
         prop_assert_eq!(Group::peek(&bytes[..BLOCK_BYTES as usize], SEGMENT), Some(bytes.len() as u64));
         prop_assert_eq!(Group::peek(&bytes[..BLOCK_BYTES as usize], bytes.len() as u64 - 1), None);
-        prop_assert_eq!(Group::decode(&bytes, key.ordinal, offset, SEGMENT), Look::Sound((key, group.clone())));
-        prop_assert_eq!(Group::decode(&bytes, key.ordinal, offset + BLOCK_BYTES, SEGMENT), Look::Bad, "misdirected");
+        prop_assert_eq!(Group::decode(&bytes, key.ordinal, offset, SEGMENT), Decoded::Valid((key, group.clone())));
+        prop_assert_eq!(Group::decode(&bytes, key.ordinal, offset + BLOCK_BYTES, SEGMENT), Decoded::Invalid, "misdirected");
         let used = 96 + entries_bytes;
-        prop_assert_eq!(Group::decode(&bytes[..cut.index(used)], key.ordinal, offset, SEGMENT), Look::Bad);
+        prop_assert_eq!(Group::decode(&bytes[..cut.index(used)], key.ordinal, offset, SEGMENT), Decoded::Invalid);
         if !group.entries.is_empty() {
-            prop_assert_eq!(Group::decode(&bytes, key.ordinal, offset, group.end() - 1), Look::Bad, "too long");
+            prop_assert_eq!(Group::decode(&bytes, key.ordinal, offset, group.end() - 1), Decoded::Invalid, "too long");
         }
         let flip = flip.index(used * 8);
         bytes[flip / 8] ^= 1 << (flip % 8);
-        prop_assert_eq!(Group::decode(&bytes, key.ordinal, offset, SEGMENT), Look::Bad);
+        prop_assert_eq!(Group::decode(&bytes, key.ordinal, offset, SEGMENT), Decoded::Invalid);
     }
 
     #[test]
@@ -88,7 +88,7 @@ proptest! {
         key in key(),
         name in name(),
         numbers: (u64, u64, u32),
-        head in proptest::collection::vec(any::<u8>(), 0..6000),
+        header in proptest::collection::vec(any::<u8>(), 0..6000),
         flip: proptest::sample::Index,
         cut: proptest::sample::Index,
     ) {
@@ -96,17 +96,17 @@ proptest! {
         let body_bytes = body % (crate::record::BODY_BYTES_MAX as u32 + 1);
         let written = WallTime(written);
         let envelope =
-            Envelope { name, offset: 8192, sequence, written, head_bytes: head.len() as u32, body_bytes };
-        let mut bytes = envelope.encode(&key, &head).to_vec();
-        prop_assert_eq!(Envelope::peek(&bytes[..ENVELOPE_BYTES]), Look::Sound(bytes.len()));
-        prop_assert_eq!(Envelope::decode(&bytes, &key, 8192), Look::Sound(envelope));
-        prop_assert_eq!(Envelope::decode(&bytes, &key, 4096), Look::Bad, "misdirected");
+            Envelope { name, offset: 8192, sequence, written, header_bytes: header.len() as u32, body_bytes };
+        let mut bytes = envelope.encode(&key, &header).to_vec();
+        prop_assert_eq!(Envelope::peek(&bytes[..ENVELOPE_BYTES]), Decoded::Valid(bytes.len()));
+        prop_assert_eq!(Envelope::decode(&bytes, &key, 8192), Decoded::Valid(envelope));
+        prop_assert_eq!(Envelope::decode(&bytes, &key, 4096), Decoded::Invalid, "misdirected");
         let other = SegmentKey { nonce: [0; 16], ..key };
-        prop_assert!(other == key || Envelope::decode(&bytes, &other, 8192) == Look::Bad, "of another segment");
-        prop_assert_eq!(Envelope::decode(&bytes[..cut.index(bytes.len())], &key, 8192), Look::Bad);
+        prop_assert!(other == key || Envelope::decode(&bytes, &other, 8192) == Decoded::Invalid, "of another segment");
+        prop_assert_eq!(Envelope::decode(&bytes[..cut.index(bytes.len())], &key, 8192), Decoded::Invalid);
         let flip = flip.index(bytes.len() * 8);
         bytes[flip / 8] ^= 1 << (flip % 8);
-        prop_assert_eq!(Envelope::decode(&bytes, &key, 8192), Look::Bad);
+        prop_assert_eq!(Envelope::decode(&bytes, &key, 8192), Decoded::Invalid);
     }
 
     #[test]
@@ -123,30 +123,30 @@ proptest! {
         let last = |bytes: &[u8]| Footer::peek(&bytes[bytes.len() - BLOCK_BYTES as usize..], length);
         prop_assert_eq!(last(&bytes), Some(end));
         match Footer::decode(&bytes, key.ordinal, end) {
-            Look::Sound(footer) => {
+            Decoded::Valid(footer) => {
                 prop_assert_eq!(&footer.entries, &entries);
                 prop_assert_eq!(footer.trailer.next_sequence, next_sequence);
                 prop_assert_eq!(footer.trailer.owner, OwnerKind(owner));
             }
             other => prop_assert!(false, "{:?}", other),
         }
-        prop_assert_eq!(Footer::decode(&bytes, key.ordinal, end + BLOCK_BYTES), Look::Bad);
+        prop_assert_eq!(Footer::decode(&bytes, key.ordinal, end + BLOCK_BYTES), Decoded::Invalid);
         let entries_bytes: usize = entries.iter().map(|entry| Entry::encoded_bytes(entry.name_bytes().len())).sum();
         let flip = flip.index((entries_bytes + 96) * 8);
         let byte = if flip / 8 < entries_bytes { flip / 8 } else { bytes.len() - 96 + flip / 8 - entries_bytes };
         bytes[byte] ^= 1 << (flip % 8);
-        prop_assert_eq!(Footer::decode(&bytes, key.ordinal, end), Look::Bad);
+        prop_assert_eq!(Footer::decode(&bytes, key.ordinal, end), Decoded::Invalid);
     }
 
     #[test]
     fn random_bytes_are_invalid(bytes in proptest::collection::vec(any::<u8>(), 4096..=4096)) {
         let key = SegmentKey { ordinal: 1, nonce: [0; 16] };
-        prop_assert_eq!(SegmentHeader::decode(&bytes, 1), Look::Bad);
+        prop_assert_eq!(SegmentHeader::decode(&bytes, 1), Decoded::Invalid);
         prop_assert_eq!(Group::peek(&bytes, SEGMENT), None);
-        prop_assert_eq!(Group::decode(&bytes, 1, 4096, SEGMENT), Look::Bad);
-        prop_assert_eq!(Envelope::decode(&bytes, &key, 4096), Look::Bad);
+        prop_assert_eq!(Group::decode(&bytes, 1, 4096, SEGMENT), Decoded::Invalid);
+        prop_assert_eq!(Envelope::decode(&bytes, &key, 4096), Decoded::Invalid);
         prop_assert_eq!(Footer::peek(&bytes, SEGMENT), None);
-        prop_assert_eq!(Footer::decode(&bytes, 1, 4096), Look::Bad);
+        prop_assert_eq!(Footer::decode(&bytes, 1, 4096), Decoded::Invalid);
     }
 }
 
@@ -154,9 +154,9 @@ proptest! {
 fn zeros_are_distinguished_from_corruption() {
     let zeros = Bytes::from(vec![0; BLOCK_BYTES as usize]);
     let key = SegmentKey { ordinal: 1, nonce: [0; 16] };
-    assert_eq!(SegmentHeader::decode(&zeros, 1), Look::Zero);
-    assert_eq!(Envelope::decode(&zeros, &key, 4096), Look::Zero);
-    assert_eq!(Envelope::decode(&zeros[..ENVELOPE_BYTES - 1], &key, 4096), Look::Bad);
+    assert_eq!(SegmentHeader::decode(&zeros, 1), Decoded::Zero);
+    assert_eq!(Envelope::decode(&zeros, &key, 4096), Decoded::Zero);
+    assert_eq!(Envelope::decode(&zeros[..ENVELOPE_BYTES - 1], &key, 4096), Decoded::Invalid);
 }
 
 /// If this fails, existing journals can no longer be read. Add a new version and keep the old layout readable.
@@ -170,7 +170,7 @@ fn version_1_is_frozen() {
         offset: 8192,
         sequence: 5,
         written: WallTime(100),
-        head_bytes: 4,
+        header_bytes: 4,
         body_bytes: 9,
     };
     let durable = DurableEnd { segment: 7, offset: 4096 };
@@ -184,13 +184,13 @@ fn version_1_is_frozen() {
 }
 
 /// A group of three records in one block, which requires version 2.
-fn sharing() -> (SegmentKey, Group) {
+fn shared_block_group() -> (SegmentKey, Group) {
     let key = SegmentKey { ordinal: 7, nonce: *b"0123456789abcdef" };
     let entry = |(sequence, offset)| Entry {
         sequence,
         offset,
         length: 120,
-        head_bytes: 4,
+        header_bytes: 4,
         name: Some(RecordName::new(b"name")),
         kind: EntryKind::Record,
     };
@@ -201,7 +201,7 @@ fn sharing() -> (SegmentKey, Group) {
 
 #[test]
 fn version_2_is_frozen() {
-    let (key, group) = sharing();
+    let (key, group) = shared_block_group();
     let footer = Footer::encode(key, OwnerKind(*b"chunks\0\0"), 12_288, 8, &group.entries);
     assert_eq!((group.encode(&key)[8], footer[footer.len() - 96 + 8]), (2, 2));
     assert_eq!(
@@ -212,9 +212,9 @@ fn version_2_is_frozen() {
 
 #[test]
 fn version_1_rejects_mid_block_offsets() {
-    let (key, group) = sharing();
+    let (key, group) = shared_block_group();
     let mut bytes = group.encode(&key);
-    assert_eq!(Group::decode(&bytes, 7, 4096, SEGMENT), Look::Sound((key, group)));
+    assert_eq!(Group::decode(&bytes, 7, 4096, SEGMENT), Decoded::Valid((key, group)));
     let used = 96 + 3 * (22 + 4);
     let mut resum = |version| {
         bytes[8] = version;
@@ -222,24 +222,24 @@ fn version_1_rejects_mid_block_offsets() {
         bytes[80..96].copy_from_slice(&sum);
         Group::decode(&bytes, 7, 4096, SEGMENT)
     };
-    assert_eq!(resum(1), Look::Bad);
-    assert_eq!(resum(0), Look::Bad);
-    assert!(matches!(resum(2), Look::Sound(_)));
-    assert_eq!(resum(3), Look::Newer(Newer { found: 3, known: 2 }));
+    assert_eq!(resum(1), Decoded::Invalid);
+    assert_eq!(resum(0), Decoded::Invalid);
+    assert!(matches!(resum(2), Decoded::Valid(_)));
+    assert_eq!(resum(3), Decoded::Newer(Newer { found: 3, known: 2 }));
 }
 
 /// No writer produces these lists, but a damaged one might contain them.
 #[test]
 fn overlapping_and_block_crossing_records_are_rejected() {
-    let (key, group) = sharing();
+    let (key, group) = shared_block_group();
     let read = |change: fn(&mut [Entry])| {
         let mut changed = group.clone();
         change(&mut changed.entries);
         Group::decode(&changed.encode(&key), 7, 4096, SEGMENT)
     };
-    assert!(matches!(read(|_| ()), Look::Sound(_)));
-    assert_eq!(read(|list| list[0].length = 129), Look::Bad, "it overlaps the next");
-    assert_eq!(read(|list| list.swap(0, 1)), Look::Bad, "out of order");
+    assert!(matches!(read(|_| ()), Decoded::Valid(_)));
+    assert_eq!(read(|list| list[0].length = 129), Decoded::Invalid, "it overlaps the next");
+    assert_eq!(read(|list| list.swap(0, 1)), Decoded::Invalid, "out of order");
     let mut bytes = Vec::new();
     group.entries[2].encode(&mut bytes);
     bytes[12..16].copy_from_slice(&129u32.to_be_bytes());

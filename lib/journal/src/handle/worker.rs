@@ -6,14 +6,14 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use cairn_core::clock::Elapsed;
+use cairn_core::clock::MonotonicTime;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use super::Shared;
+use super::SharedResult;
 use crate::error::JournalError;
 use crate::journal::Journal;
-use crate::place::Place;
+use crate::location::RecordLocation;
 use crate::record::Append;
 use crate::writer::{GROUP_BYTES_MAX, GROUP_RECORDS_MAX};
 
@@ -21,39 +21,39 @@ use crate::writer::{GROUP_BYTES_MAX, GROUP_RECORDS_MAX};
 const CONTROLS_MAX: usize = 32;
 
 /// The writer lingers only after a group of at least this many appends.
-const CROWD_MIN: usize = 16;
+const LINGER_GROUP_MIN: usize = 16;
 
 /// Limits on lingering. The poll count bounds it if the clock does not advance.
-const LOOKOUT_MAX: Duration = Duration::from_micros(800);
-const LOOKS_MAX: usize = 1000;
+const LINGER_MAX: Duration = Duration::from_micros(800);
+const LINGER_POLLS_MAX: usize = 1000;
 
 /// An operation on the journal that runs between groups.
 type Control = Box<dyn FnOnce(&mut Journal) + Send>;
 
 pub(super) enum Command {
     Append { append: Append, done: Completion },
-    Control { act: Control },
-    Close { done: oneshot::Sender<Shared<()>> },
+    Control { action: Control },
+    Close { done: oneshot::Sender<SharedResult<()>> },
 }
 
 impl Command {
     pub fn append(
         append: Append,
-        room: OwnedSemaphorePermit,
-        done: impl FnOnce(Shared<Place>) + Send + 'static,
+        permits: OwnedSemaphorePermit,
+        done: impl FnOnce(SharedResult<RecordLocation>) + Send + 'static,
     ) -> Self {
-        Self::Append { append, done: Completion { done: Some(Box::new(done)), _room: room } }
+        Self::Append { append, done: Completion { done: Some(Box::new(done)), _permits: permits } }
     }
 }
 
 /// Completes an append exactly once. If dropped, it completes with `Closed`.
 pub(super) struct Completion {
-    done: Option<Box<dyn FnOnce(Shared<Place>) + Send>>,
-    _room: OwnedSemaphorePermit,
+    done: Option<Box<dyn FnOnce(SharedResult<RecordLocation>) + Send>>,
+    _permits: OwnedSemaphorePermit,
 }
 
 impl Completion {
-    fn complete(mut self, result: Shared<Place>) {
+    fn complete(mut self, result: SharedResult<RecordLocation>) {
         if let Some(done) = self.done.take() {
             done(result);
         }
@@ -71,32 +71,32 @@ impl Drop for Completion {
 /// Adaptive linger, based on the previous group. Its callers usually return one by one with their next records;
 /// committing the first alone would make the others wait for an extra sync.
 #[derive(Debug, Clone, Copy, Default)]
-struct Crowd {
-    answered: usize,
+struct PreviousGroup {
+    size: usize,
     /// The duration of its write and sync.
-    took: Duration,
+    duration: Duration,
 }
 
-impl Crowd {
+impl PreviousGroup {
     /// Keep lingering while appends keep arriving, but no longer than another sync would take. `silence` is the time
     /// since the last arrival.
-    fn may_still_come(self, waited: Duration, silence: Duration) -> bool {
-        let lookout = self.took.min(LOOKOUT_MAX);
-        waited < lookout && silence < lookout / 4
+    fn should_keep_lingering(self, waited: Duration, silence: Duration) -> bool {
+        let limit = self.duration.min(LINGER_MAX);
+        waited < limit && silence < limit / 4
     }
 
     /// Whether a batch of this size should be committed without lingering.
-    fn suffices(self, appends: usize) -> bool {
-        appends == 0 || self.answered < CROWD_MIN || appends >= self.answered
+    fn is_enough(self, appends: usize) -> bool {
+        appends == 0 || self.size < LINGER_GROUP_MIN || appends >= self.size
     }
 }
 
 /// The start time of the batch in progress.
 #[derive(Debug, Default)]
-pub(super) struct Busy(Mutex<Option<Elapsed>>);
+pub(super) struct Busy(Mutex<Option<MonotonicTime>>);
 
 impl Busy {
-    pub fn since(&self) -> MutexGuard<'_, Option<Elapsed>> {
+    pub fn since(&self) -> MutexGuard<'_, Option<MonotonicTime>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -104,20 +104,20 @@ impl Busy {
 pub(super) struct Worker {
     journal: Journal,
     queue: UnboundedReceiver<Command>,
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     poisoned: Arc<OnceLock<Arc<str>>>,
     busy: Arc<Busy>,
-    crowd: Crowd,
+    previous: PreviousGroup,
     /// Only a dedicated thread may linger.
-    patient: bool,
+    can_linger: bool,
     /// Declared last, so that the queue is closed before the poison becomes visible.
-    _alarm: Alarm,
+    _panic_guard: PanicGuard,
 }
 
 /// Poisons the journal if the writer panics. Otherwise it would appear to have been closed normally.
-struct Alarm(Arc<OnceLock<Arc<str>>>);
+struct PanicGuard(Arc<OnceLock<Arc<str>>>);
 
-impl Drop for Alarm {
+impl Drop for PanicGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.0.get_or_init(|| Arc::from("the journal writer panicked"));
@@ -132,7 +132,7 @@ struct Batch {
     waiting: VecDeque<Completion>,
     controls: Vec<Control>,
     bytes: u64,
-    closing: Option<oneshot::Sender<Shared<()>>>,
+    closing: Option<oneshot::Sender<SharedResult<()>>>,
 }
 
 impl Batch {
@@ -143,7 +143,7 @@ impl Batch {
                 self.appends.push_back(append);
                 self.waiting.push_back(done);
             }
-            Command::Control { act } => self.controls.push(act),
+            Command::Control { action } => self.controls.push(action),
             Command::Close { done } => self.closing = Some(done),
         }
     }
@@ -160,18 +160,27 @@ impl Worker {
     pub fn new(
         journal: Journal,
         queue: UnboundedReceiver<Command>,
-        room: Arc<Semaphore>,
+        permits: Arc<Semaphore>,
         poisoned: Arc<OnceLock<Arc<str>>>,
         busy: Arc<Busy>,
     ) -> Self {
-        let alarm = Alarm(poisoned.clone());
-        Self { journal, queue, room, poisoned, busy, crowd: Crowd::default(), patient: false, _alarm: alarm }
+        let guard = PanicGuard(poisoned.clone());
+        Self {
+            journal,
+            queue,
+            permits,
+            poisoned,
+            busy,
+            previous: PreviousGroup::default(),
+            can_linger: false,
+            _panic_guard: guard,
+        }
     }
 
     pub fn run_blocking(mut self) {
-        self.patient = true;
+        self.can_linger = true;
         while let Some(first) = self.queue.blocking_recv() {
-            match self.serve(first) {
+            match self.process_batch(first) {
                 ControlFlow::Continue(()) => {}
                 ControlFlow::Break(done) => return self.close(done),
             }
@@ -180,7 +189,7 @@ impl Worker {
 
     pub async fn run(mut self) {
         while let Some(first) = self.queue.recv().await {
-            match self.serve(first) {
+            match self.process_batch(first) {
                 ControlFlow::Continue(()) => {}
                 ControlFlow::Break(done) => return self.close(done),
             }
@@ -189,22 +198,22 @@ impl Worker {
 
     /// Processes up to one group of queued commands. Appends go first, because callers wait for them. Reordering is
     /// safe: a control command can refer only to records that were already acknowledged.
-    fn serve(&mut self, first: Command) -> ControlFlow<oneshot::Sender<Shared<()>>> {
+    fn process_batch(&mut self, first: Command) -> ControlFlow<oneshot::Sender<SharedResult<()>>> {
         let mut batch = Batch::default();
         batch.add(first);
         self.drain(&mut batch);
-        if self.patient && !self.crowd.suffices(batch.appends.len()) {
-            self.look_out(&mut batch);
+        if self.can_linger && !self.previous.is_enough(batch.appends.len()) {
+            self.linger(&mut batch);
         }
         let Batch { appends, waiting, controls, closing, .. } = batch;
-        let (answered, began) = (appends.len(), self.now());
-        *self.busy.since() = Some(began);
-        if answered > 0 {
+        let (size, started) = (appends.len(), self.now());
+        *self.busy.since() = Some(started);
+        if size > 0 {
             self.append(appends, waiting);
-            self.crowd = Crowd { answered, took: self.now().since(began) };
+            self.previous = PreviousGroup { size, duration: self.now().since(started) };
         }
-        for act in controls {
-            act(&mut self.journal);
+        for action in controls {
+            action(&mut self.journal);
         }
         *self.busy.since() = None;
         self.publish_poison();
@@ -220,34 +229,34 @@ impl Worker {
     }
 
     /// Yields until the previous group's callers have returned or the linger limit is reached.
-    fn look_out(&mut self, batch: &mut Batch) {
-        let began = self.now();
-        let mut last_came = began;
-        for _ in 0..LOOKS_MAX {
+    fn linger(&mut self, batch: &mut Batch) {
+        let started = self.now();
+        let mut last_arrival = started;
+        for _ in 0..LINGER_POLLS_MAX {
             std::thread::yield_now();
             let (before, now) = (batch.appends.len(), self.now());
             self.drain(batch);
             if batch.appends.len() > before {
-                last_came = now;
+                last_arrival = now;
             }
-            let enough = batch.is_full() || self.crowd.suffices(batch.appends.len());
-            if enough || !self.crowd.may_still_come(now.since(began), now.since(last_came)) {
+            let enough = batch.is_full() || self.previous.is_enough(batch.appends.len());
+            if enough || !self.previous.should_keep_lingering(now.since(started), now.since(last_arrival)) {
                 break;
             }
         }
     }
 
-    fn now(&self) -> Elapsed {
+    fn now(&self) -> MonotonicTime {
         self.journal.writer.clock().elapsed()
     }
 
     fn append(&mut self, mut appends: VecDeque<Append>, mut waiting: VecDeque<Completion>) {
         while !appends.is_empty() {
             match self.journal.writer.append_some(&mut appends) {
-                Ok(places) => {
-                    assert!(places.len() <= waiting.len(), "every append has a completion");
-                    let answered = waiting.drain(..places.len());
-                    answered.zip(places).for_each(|(done, place)| done.complete(Ok(place)));
+                Ok(locations) => {
+                    assert!(locations.len() <= waiting.len(), "every append has a completion");
+                    let completed = waiting.drain(..locations.len());
+                    completed.zip(locations).for_each(|(done, location)| done.complete(Ok(location)));
                 }
                 Err(error) => {
                     // Publish the poison first, so that a caller that sees the error also sees the cause.
@@ -268,8 +277,8 @@ impl Worker {
 
     /// Closes the queue before writing the clean shutdown marker, so that nothing follows it. Commands still queued
     /// complete with `Closed`.
-    fn close(mut self, done: oneshot::Sender<Shared<()>>) {
-        self.room.close();
+    fn close(mut self, done: oneshot::Sender<SharedResult<()>>) {
+        self.permits.close();
         self.queue.close();
         let result = self.journal.close().map_err(Arc::new);
         // The caller may have been cancelled.
@@ -289,17 +298,20 @@ mod tests {
 
     #[test]
     fn group_commit_lingers_only_after_large_group() {
-        let crowd = |answered| Crowd { answered, took: Duration::from_micros(400) };
-        assert!(!crowd(64).suffices(1) && !crowd(64).suffices(63));
-        assert!(crowd(64).suffices(64) && crowd(64).suffices(500));
-        assert!((1..CROWD_MIN).all(|few| crowd(few).suffices(1)), "no linger after a small group");
-        assert!(crowd(64).suffices(0), "control commands do not linger");
-        for (waited, silence, looks_on) in [(99, 99, true), (100, 100, false), (399, 5, true), (400, 5, false)] {
+        let previous = |size| PreviousGroup { size, duration: Duration::from_micros(400) };
+        assert!(!previous(64).is_enough(1) && !previous(64).is_enough(63));
+        assert!(previous(64).is_enough(64) && previous(64).is_enough(500));
+        assert!((1..LINGER_GROUP_MIN).all(|few| previous(few).is_enough(1)), "no linger after a small group");
+        assert!(previous(64).is_enough(0), "control commands do not linger");
+        for (waited, silence, lingers) in [(99, 99, true), (100, 100, false), (399, 5, true), (400, 5, false)] {
             assert_eq!(
-                crowd(64).may_still_come(Duration::from_micros(waited), Duration::from_micros(silence)),
-                looks_on
+                previous(64).should_keep_lingering(Duration::from_micros(waited), Duration::from_micros(silence)),
+                lingers
             );
         }
-        assert!(!Crowd { answered: 64, took: Duration::from_secs(1) }.may_still_come(LOOKOUT_MAX, Duration::ZERO));
+        assert!(
+            !PreviousGroup { size: 64, duration: Duration::from_secs(1) }
+                .should_keep_lingering(LINGER_MAX, Duration::ZERO)
+        );
     }
 }

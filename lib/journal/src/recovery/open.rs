@@ -12,86 +12,87 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::judge::{Told, Verdict, durable_end, judge};
-use super::scan::{Search, Stop, find_key, scan};
-use super::source::{Source, View};
-use super::{Damage, DamageKind, Owner, Recovery, undone};
+use super::plan::{Finding, SegmentPlan, durable_end, plan_segment};
+use super::scan::{KeySearch, ScanError, find_key, scan};
+use super::source::{ReadMode, Source};
+use super::{Damage, DamageKind, RecoveryHandler, RecoveryReport, redo_deletes};
 use crate::error::JournalError;
-use crate::files::{DirEntry, File, Files};
+use crate::files::{DirEntry, File, FileSystem};
 use crate::format::{
-    BLOCK_BYTES, Entry, EntryKind, Footer, Look, SegmentHeader, SegmentKey, block_of, segment_ordinal,
+    BLOCK_BYTES, Decoded, Entry, EntryKind, Footer, SegmentHeader, SegmentKey, block_start, segment_ordinal,
 };
 use crate::journal::Journal;
 use crate::options::{Options, OwnerKind};
 use crate::seal::seal;
-use crate::sealed::{Holes, Presence, RollCall, read_footer};
-use crate::segments::{Counts, Segment, Segments};
-use crate::writer::{Active, Writer};
+use crate::sealed::{HoleSupport, Presence, PresenceChecker, read_footer};
+use crate::segments::{Segment, SegmentUsage, Segments};
+use crate::writer::{ActiveSegment, Writer};
 
 /// The classification of a file that is named like a segment.
-enum Kind {
+enum SegmentKind {
     /// Has a valid footer. Footers are read again later instead of being held in memory.
     Sealed,
     /// Must be scanned.
-    Unsealed(SegmentKey, Footing),
+    Unsealed(SegmentKey, FooterState),
     /// Created but never used.
-    Stillborn,
+    Unused,
     /// Could not be identified because of read errors. It may hold records.
-    Unread,
+    Unreadable,
     /// Contains no data of this journal.
     Unknown,
 }
 
 /// Why a segment is treated as unsealed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Footing {
-    None,
+enum FooterState {
+    Missing,
     /// The footer could not be read. It must not be overwritten, because the next start may succeed.
-    Unread,
+    Unreadable,
 }
 
-struct Opening<'a> {
+struct Opener<'a> {
     segments: Arc<Segments>,
     options: Options,
-    owner: &'a mut dyn Owner,
-    recovery: Recovery,
+    owner: &'a mut dyn RecoveryHandler,
+    recovery: RecoveryReport,
     next_sequence: u64,
     /// The highest ordinal in any file name.
     last_ordinal: Option<u32>,
-    active: Option<Active>,
+    active: Option<ActiveSegment>,
     /// Probed once, because the whole journal is on one filesystem.
-    holes: Option<Holes>,
+    holes: Option<HoleSupport>,
 }
 
 pub(crate) fn open(
-    files: Arc<dyn Files>,
+    files: Arc<dyn FileSystem>,
     dir: &Path,
     options: Options,
-    owner: &mut dyn Owner,
-) -> Result<(Journal, Recovery), JournalError> {
+    owner: &mut dyn RecoveryHandler,
+) -> Result<(Journal, RecoveryReport), JournalError> {
     let names = prepare(&*files, dir)?;
     let segments = Arc::new(Segments::new(files, dir.to_owned(), options.open_files_max));
-    let recovery = Recovery { clean: true, ..Recovery::default() };
-    let mut opening =
-        Opening { segments, options, owner, recovery, next_sequence: 0, last_ordinal: None, active: None, holes: None };
-    let ordinals = opening.sort_names(names);
+    let recovery = RecoveryReport { clean: true, ..RecoveryReport::default() };
+    let mut opener =
+        Opener { segments, options, owner, recovery, next_sequence: 0, last_ordinal: None, active: None, holes: None };
+    let ordinals = opener.sort_names(names);
 
     // Inspect and plan.
     let mut kinds = Vec::with_capacity(ordinals.len());
     for &ordinal in &ordinals {
-        kinds.push((ordinal, opening.look(ordinal)?));
+        kinds.push((ordinal, opener.classify(ordinal)?));
     }
     // An unreadable segment may be the newest, so an older one must not be treated as the tail.
-    let ours = |kind: &Kind| matches!(kind, Kind::Sealed | Kind::Unsealed(..) | Kind::Unread);
+    let ours =
+        |kind: &SegmentKind| matches!(kind, SegmentKind::Sealed | SegmentKind::Unsealed(..) | SegmentKind::Unreadable);
     let newest = kinds.iter().rev().find(|(_, kind)| ours(kind)).map(|&(ordinal, _)| ordinal);
     let mut scanned = Vec::new();
     for (ordinal, kind) in &kinds {
-        if let Kind::Unsealed(key, footing) = kind {
-            let mut verdict = opening.scan(*key, newest == Some(*ordinal))?;
-            if *footing == Footing::Unread {
-                (verdict.unreadable, verdict.resumable) = (true, false);
+        if let SegmentKind::Unsealed(key, footer_state) = kind {
+            let mut plan = opener.scan(*key, newest == Some(*ordinal))?;
+            if *footer_state == FooterState::Unreadable {
+                (plan.unreadable, plan.resumable) = (true, false);
             }
-            scanned.push((*ordinal, verdict));
+            scanned.push((*ordinal, plan));
         }
     }
 
@@ -100,39 +101,39 @@ pub(crate) fn open(
     let mut removed = false;
     for (ordinal, kind) in kinds {
         removed |= match kind {
-            Kind::Sealed => opening.take_sealed(ordinal)?,
-            Kind::Unsealed(key, _) => {
-                let (scanned_ordinal, verdict) = scanned.next().expect("every unsealed segment was scanned");
+            SegmentKind::Sealed => opener.recover_sealed(ordinal)?,
+            SegmentKind::Unsealed(key, _) => {
+                let (scanned_ordinal, plan) = scanned.next().expect("every unsealed segment was scanned");
                 assert_eq!(scanned_ordinal, ordinal);
-                opening.take_scanned(key, verdict, newest == Some(ordinal))?
+                opener.recover_scanned(key, plan, newest == Some(ordinal))?
             }
-            Kind::Stillborn => opening.remove(ordinal)?,
-            Kind::Unread => opening.leave_unread(ordinal)?,
-            Kind::Unknown => {
-                opening.recovery.segments_unknown += 1;
+            SegmentKind::Unused => opener.remove(ordinal)?,
+            SegmentKind::Unreadable => opener.report_unreadable(ordinal)?,
+            SegmentKind::Unknown => {
+                opener.recovery.segments_unknown += 1;
                 false
             }
         };
     }
     if removed {
-        let dir = &opening.segments.dir;
-        opening.segments.files.sync_dir(dir).map_err(|source| JournalError::io("sync directory", dir, source))?;
+        let dir = &opener.segments.dir;
+        opener.segments.files.sync_dir(dir).map_err(|source| JournalError::io("sync directory", dir, source))?;
     }
     // Skip the ordinals of all files named like segments, including foreign ones, to avoid collisions.
-    let next_ordinal = match opening.last_ordinal {
+    let next_ordinal = match opener.last_ordinal {
         None => 1,
         Some(last) => last.checked_add(1).ok_or_else(|| {
             let source = io::Error::new(io::ErrorKind::InvalidData, "segment ordinals are exhausted");
             JournalError::io("number a new segment in", dir, source)
         })?,
     };
-    let Opening { segments, options, recovery, next_sequence, active, .. } = opening;
+    let Opener { segments, options, recovery, next_sequence, active, .. } = opener;
     let writer = Writer::new(segments.clone(), options, active, next_ordinal, next_sequence);
     Ok((Journal::new(segments, writer), recovery))
 }
 
 /// Lists the directory, creating it if necessary.
-fn prepare(files: &dyn Files, dir: &Path) -> Result<Vec<DirEntry>, JournalError> {
+fn prepare(files: &dyn FileSystem, dir: &Path) -> Result<Vec<DirEntry>, JournalError> {
     match files.list(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             files.create_dir_all(dir).map_err(|source| JournalError::io("create", dir, source))?;
@@ -146,7 +147,7 @@ fn prepare(files: &dyn Files, dir: &Path) -> Result<Vec<DirEntry>, JournalError>
     .map_err(|source| JournalError::io("list", dir, source))
 }
 
-impl Opening<'_> {
+impl Opener<'_> {
     /// Returns the segment ordinals in ascending order, and records other names as foreign.
     fn sort_names(&mut self, names: Vec<DirEntry>) -> Vec<u32> {
         let mut ordinals = Vec::new();
@@ -155,7 +156,9 @@ impl Opening<'_> {
             self.last_ordinal = self.last_ordinal.max(ordinal);
             match ordinal {
                 Some(ordinal) if !entry.is_dir => ordinals.push(ordinal),
-                _ if self.recovery.foreign.len() < Recovery::FOREIGN_MAX => self.recovery.foreign.push(entry.name),
+                _ if self.recovery.foreign.len() < RecoveryReport::FOREIGN_MAX => {
+                    self.recovery.foreign.push(entry.name)
+                }
                 _ => {}
             }
         }
@@ -170,122 +173,123 @@ impl Opening<'_> {
         Ok((path, file, length))
     }
 
-    fn look(&self, ordinal: u32) -> Result<Kind, JournalError> {
+    fn classify(&self, ordinal: u32) -> Result<SegmentKind, JournalError> {
         let (path, file, length) = self.open_file(ordinal)?;
-        let footing = match footer_of(&*file, ordinal, length, &path, self.options.owner) {
-            Ok(Some(_)) => return Ok(Kind::Sealed),
-            Ok(None) => Footing::None,
-            Err(JournalError::Io { .. }) => Footing::Unread,
+        let footer_state = match read_owned_footer(&*file, ordinal, length, &path, self.options.owner) {
+            Ok(Some(_)) => return Ok(SegmentKind::Sealed),
+            Ok(None) => FooterState::Missing,
+            Err(JournalError::Io { .. }) => FooterState::Unreadable,
             Err(error) => return Err(error),
         };
-        let source = Source::new(&*file, View::Kernel, length);
+        let source = Source::new(&*file, ReadMode::Cached, length);
         if source.end < BLOCK_BYTES {
-            return Ok(if length == 0 { Kind::Stillborn } else { Kind::Unknown });
+            return Ok(if length == 0 { SegmentKind::Unused } else { SegmentKind::Unknown });
         }
         let block = source.read(0, BLOCK_BYTES);
         match block.as_ref().map(|block| SegmentHeader::decode(block, ordinal)) {
-            Ok(Look::Sound(header)) => {
+            Ok(Decoded::Valid(header)) => {
                 check_owner(&path, header.owner, self.options.owner)?;
-                return Ok(Kind::Unsealed(header.key, footing));
+                return Ok(SegmentKind::Unsealed(header.key, footer_state));
             }
-            Ok(Look::Newer(newer)) => return Err(JournalError::newer(&path, newer)),
-            Ok(Look::Zero | Look::Bad) | Err(_) => {}
+            Ok(Decoded::Newer(newer)) => return Err(JournalError::newer(&path, newer)),
+            Ok(Decoded::Zero | Decoded::Invalid) | Err(_) => {}
         }
         // Every group header also has the nonce, so a damaged segment header loses nothing.
-        let searched = find_key(&source, ordinal).map_err(|stop| stopped(&path, stop))?;
-        if let Search::Found(key) = searched {
-            return Ok(Kind::Unsealed(key, footing));
+        let searched = find_key(&source, ordinal).map_err(|stop| scan_error(&path, stop))?;
+        if let KeySearch::Found(key) = searched {
+            return Ok(SegmentKind::Unsealed(key, footer_state));
         }
-        let rest_is_zero = nothing_behind_header(&source).map_err(|source| JournalError::io("read", &path, source))?;
-        let read = footing == Footing::None && searched == Search::Nothing;
+        let rest_is_zero = is_zero_after_header(&source).map_err(|source| JournalError::io("read", &path, source))?;
+        let read = footer_state == FooterState::Missing && searched == KeySearch::NotFound;
         Ok(match block {
-            Ok(block) if read && rest_is_zero && SegmentHeader::may_be_torn(&block) => Kind::Stillborn,
-            Ok(_) if read => Kind::Unknown,
-            Ok(_) | Err(_) => Kind::Unread,
+            Ok(block) if read && rest_is_zero && SegmentHeader::may_be_torn(&block) => SegmentKind::Unused,
+            Ok(_) if read => SegmentKind::Unknown,
+            Ok(_) | Err(_) => SegmentKind::Unreadable,
         })
     }
 
-    fn scan(&mut self, key: SegmentKey, newest: bool) -> Result<Verdict, JournalError> {
+    fn scan(&mut self, key: SegmentKey, newest: bool) -> Result<SegmentPlan, JournalError> {
         let (path, file, length) = self.open_file(key.ordinal)?;
-        let source = Source::new(&*file, View::Kernel, length);
-        let shown = scan(&source, key, BLOCK_BYTES, None).map_err(|stop| stopped(&path, stop))?;
-        let source = Source::new(&*file, View::Device, length);
-        let owner: &mut dyn Owner = self.owner;
-        let mut kept = scan(&source, key, durable_end(&shown), Some(owner)).map_err(|stop| stopped(&path, stop))?;
-        self.recovery.device_unread |= source.device_unread.get();
-        undone::mark(&*file, &mut kept);
-        Ok(judge(key.ordinal, &shown, &kept, newest))
+        let source = Source::new(&*file, ReadMode::Cached, length);
+        let cached = scan(&source, key, BLOCK_BYTES, None).map_err(|stop| scan_error(&path, stop))?;
+        let source = Source::new(&*file, ReadMode::Direct, length);
+        let owner: &mut dyn RecoveryHandler = self.owner;
+        let mut on_device =
+            scan(&source, key, durable_end(&cached), Some(owner)).map_err(|stop| scan_error(&path, stop))?;
+        self.recovery.used_page_cache |= source.used_page_cache.get();
+        redo_deletes::mark(&*file, &mut on_device);
+        Ok(plan_segment(key.ordinal, &cached, &on_device, newest))
     }
 
     /// Recovers a sealed segment from its footer, reading only small records. Returns whether it was removed.
-    fn take_sealed(&mut self, ordinal: u32) -> Result<bool, JournalError> {
+    fn recover_sealed(&mut self, ordinal: u32) -> Result<bool, JournalError> {
         let (path, file, length) = self.open_file(ordinal)?;
-        let Some(mut footer) = footer_of(&*file, ordinal, length, &path, self.options.owner)? else {
+        let Some(mut footer) = read_owned_footer(&*file, ordinal, length, &path, self.options.owner)? else {
             let source = io::Error::new(io::ErrorKind::InvalidData, "the footer changed while the journal was opened");
             return Err(JournalError::io("read", &path, source));
         };
         let holes = self.holes(&*file, length, &path)?;
-        let (key, mut roll) = (footer.trailer.key, RollCall::new(&*file));
-        let told: Vec<Told> =
-            footer.entries.iter_mut().map(|entry| look_at_sealed(&mut roll, &key, entry, holes)).collect();
-        if !told.is_empty() && told.iter().all(|told| *told == Told::Gone) {
-            self.recovery.records_gone += told.len() as u64;
+        let (key, mut checker) = (footer.trailer.key, PresenceChecker::new(&*file));
+        let findings: Vec<Finding> =
+            footer.entries.iter_mut().map(|entry| check_footer_entry(&mut checker, &key, entry, holes)).collect();
+        if !findings.is_empty() && findings.iter().all(|findings| *findings == Finding::Gone) {
+            self.recovery.records_deleted += findings.len() as u64;
             return self.remove(ordinal);
         }
-        let counts = Counts { length, end: length, sealed: true, ..counts(&footer.entries, &*file, holes) };
+        let counts = SegmentUsage { length, end: length, sealed: true, ..counts(&footer.entries, &*file, holes) };
         self.next_sequence = self.next_sequence.max(footer.trailer.next_sequence);
-        self.add(Segment::new(key, counts), &told);
+        self.add(Segment::new(key, counts), &findings);
         Ok(false)
     }
 
-    fn holes(&mut self, file: &dyn File, length: u64, path: &Path) -> Result<Holes, JournalError> {
+    fn holes(&mut self, file: &dyn File, length: u64, path: &Path) -> Result<HoleSupport, JournalError> {
         if let Some(holes) = self.holes {
             return Ok(holes);
         }
-        let holes =
-            Holes::of(file, length).map_err(|source| JournalError::io("probe hole punching in", path, source))?;
+        let holes = HoleSupport::probe(file, length)
+            .map_err(|source| JournalError::io("probe hole punching in", path, source))?;
         self.holes = Some(holes);
         Ok(holes)
     }
 
     /// Resumes, seals or removes a scanned segment, or leaves it unchanged. Returns whether it was removed.
-    fn take_scanned(&mut self, key: SegmentKey, verdict: Verdict, newest: bool) -> Result<bool, JournalError> {
+    fn recover_scanned(&mut self, key: SegmentKey, plan: SegmentPlan, newest: bool) -> Result<bool, JournalError> {
         let (path, file, length) = self.open_file(key.ordinal)?;
         self.recovery.segments_scanned += 1;
-        self.recovery.clean &= verdict.resumable || !newest;
-        self.next_sequence = self.next_sequence.max(verdict.next_sequence);
-        let any_gone = verdict.entries.iter().any(|entry| entry.kind == EntryKind::Gone);
-        let holes = if any_gone { self.holes(&*file, length, &path)? } else { Holes::Nothing };
-        let counts = Counts { length, end: verdict.end.min(length), ..counts(&verdict.entries, &*file, holes) };
-        if verdict.resumable {
+        self.recovery.clean &= plan.resumable || !newest;
+        self.next_sequence = self.next_sequence.max(plan.next_sequence);
+        let any_gone = plan.entries.iter().any(|entry| entry.kind == EntryKind::Gone);
+        let holes = if any_gone { self.holes(&*file, length, &path)? } else { HoleSupport::Unsupported };
+        let counts = SegmentUsage { length, end: plan.end.min(length), ..counts(&plan.entries, &*file, holes) };
+        if plan.resumable {
             sync_kept(&*file, &path)?;
             let segment = Segment::new(key, counts);
-            self.add(segment.clone(), &verdict.told);
+            self.add(segment.clone(), &plan.findings);
             self.segments.keep_open(key.ordinal, file.clone());
-            self.active = Some(Active::new(segment, file, verdict.end, verdict.entries, true));
+            self.active = Some(ActiveSegment::new(segment, file, plan.end, plan.entries, true));
             return Ok(false);
         }
-        let nothing_kept = verdict.told.iter().all(|told| match told {
-            Told::Found(_) => false,
-            Told::Gone => true,
-            Told::Damaged(damage) => damage.kind == DamageKind::Torn,
+        let nothing_kept = plan.findings.iter().all(|findings| match findings {
+            Finding::Found(_) => false,
+            Finding::Gone => true,
+            Finding::Damaged(damage) => damage.kind == DamageKind::Torn,
         });
-        if nothing_kept && !verdict.unreadable {
-            self.tell(&verdict.told);
-            self.recovery.cut_bytes += verdict.cut_bytes;
+        if nothing_kept && !plan.unreadable {
+            self.report(&plan.findings);
+            self.recovery.truncated_bytes += plan.truncated_bytes;
             return self.remove(key.ordinal);
         }
         // A footer must not record deletes that may not be durable. An unsealed segment is scanned again at the next
         // start.
         let not_redone = |error: &io::Error| tracing::warn!(path = %path.display(), %error, "failed to repeat deletes during recovery; the segment stays unsealed until the next start");
         let in_doubt =
-            verdict.unreadable || undone::redo(&*file, &key, &verdict.entries).inspect_err(not_redone).is_err();
+            plan.unreadable || redo_deletes::redo(&*file, &key, &plan.entries).inspect_err(not_redone).is_err();
         sync_kept(&*file, &path)?;
         let sealed = if in_doubt {
             None
         } else {
-            let (end, entries) = (verdict.end, &verdict.entries);
-            match seal(&*file, key, self.options.owner, end, verdict.next_sequence, entries) {
+            let (end, entries) = (plan.end, &plan.entries);
+            match seal(&*file, key, self.options.owner, end, plan.next_sequence, entries) {
                 Ok(length) => Some(length),
                 Err(source) if source.kind() == io::ErrorKind::StorageFull => None,
                 Err(source) => return Err(JournalError::io("seal", &path, source)),
@@ -293,43 +297,43 @@ impl Opening<'_> {
         };
         let counts = match sealed {
             Some(length) => {
-                self.recovery.cut_bytes += verdict.cut_bytes;
-                Counts { length, end: length, sealed: true, ..counts }
+                self.recovery.truncated_bytes += plan.truncated_bytes;
+                SegmentUsage { length, end: length, sealed: true, ..counts }
             }
             None => {
                 self.recovery.segments_unsealed += 1;
-                Counts { end: length, ..counts }
+                SegmentUsage { end: length, ..counts }
             }
         };
-        self.add(Segment::new(key, counts), &verdict.told);
+        self.add(Segment::new(key, counts), &plan.findings);
         Ok(false)
     }
 
     /// Reports an unidentifiable segment file and leaves it for the next start.
-    fn leave_unread(&mut self, ordinal: u32) -> Result<bool, JournalError> {
+    fn report_unreadable(&mut self, ordinal: u32) -> Result<bool, JournalError> {
         let (_, _, length) = self.open_file(ordinal)?;
         self.recovery.clean = false;
         self.recovery.segments_unsealed += 1;
         let kind = DamageKind::Unreadable;
-        self.tell(&[Told::Damaged(Damage { kind, name: None, segment: ordinal, offset: 0, length })]);
+        self.report(&[Finding::Damaged(Damage { kind, name: None, segment: ordinal, offset: 0, length })]);
         Ok(false)
     }
 
-    fn add(&mut self, segment: Arc<Segment>, told: &[Told]) {
+    fn add(&mut self, segment: Arc<Segment>, findings: &[Finding]) {
         self.recovery.segments += 1;
         self.segments.insert(segment);
-        self.tell(told);
+        self.report(findings);
     }
 
-    fn tell(&mut self, told: &[Told]) {
-        for told in told {
-            match told {
-                Told::Found(info) => {
+    fn report(&mut self, findings: &[Finding]) {
+        for findings in findings {
+            match findings {
+                Finding::Found(info) => {
                     self.recovery.records += 1;
                     self.owner.found(info);
                 }
-                Told::Gone => self.recovery.records_gone += 1,
-                Told::Damaged(damage) => {
+                Finding::Gone => self.recovery.records_deleted += 1,
+                Finding::Damaged(damage) => {
                     match damage.kind {
                         DamageKind::Torn => self.recovery.torn += 1,
                         DamageKind::Damaged => self.recovery.damaged += 1,
@@ -350,30 +354,35 @@ impl Opening<'_> {
 }
 
 /// Checks whether a record in a footer was punched or damaged since, and updates the entry.
-fn look_at_sealed(roll: &mut RollCall<'_>, key: &SegmentKey, entry: &mut Entry, holes: Holes) -> Told {
+fn check_footer_entry(
+    checker: &mut PresenceChecker<'_>,
+    key: &SegmentKey,
+    entry: &mut Entry,
+    holes: HoleSupport,
+) -> Finding {
     let ordinal = key.ordinal;
     let damaged = |kind| {
         let (offset, length) = (entry.offset, entry.stored_bytes());
-        Told::Damaged(Damage { kind, name: entry.name, segment: ordinal, offset, length })
+        Finding::Damaged(Damage { kind, name: entry.name, segment: ordinal, offset, length })
     };
     if entry.kind == EntryKind::Gone {
-        return Told::Gone;
+        return Finding::Gone;
     }
     let Some(info) = entry.info(ordinal) else { return damaged(DamageKind::Damaged) };
-    let (kind, told) = match roll.presence(key, entry, holes) {
-        Ok(Presence::There) => (EntryKind::Record, Told::Found(info)),
-        Ok(Presence::Gone) => (EntryKind::Gone, Told::Gone),
+    let (kind, finding) = match checker.presence(key, entry, holes) {
+        Ok(Presence::Live) => (EntryKind::Record, Finding::Found(info)),
+        Ok(Presence::Deleted) => (EntryKind::Gone, Finding::Gone),
         Ok(Presence::Damaged) => (EntryKind::Damaged, damaged(DamageKind::Damaged)),
         Err(_) => (EntryKind::Damaged, damaged(DamageKind::Unreadable)),
     };
     entry.kind = kind;
-    told
+    finding
 }
 
 /// Computes a segment's space accounting from its entries.
-fn counts(entries: &[Entry], file: &dyn File, holes: Holes) -> Counts {
-    let mut counts = Counts::default();
-    let mut by_block = entries.chunk_by(|a, b| block_of(a.offset) == block_of(b.offset)).peekable();
+fn counts(entries: &[Entry], file: &dyn File, holes: HoleSupport) -> SegmentUsage {
+    let mut counts = SegmentUsage::default();
+    let mut by_block = entries.chunk_by(|a, b| block_start(a.offset) == block_start(b.offset)).peekable();
     while let Some(sharing) = by_block.next() {
         for entry in sharing {
             match entry.kind {
@@ -385,17 +394,17 @@ fn counts(entries: &[Entry], file: &dyn File, holes: Holes) -> Counts {
                 EntryKind::Gone => {}
             }
         }
-        if holes == Holes::Tell && sharing.iter().all(|entry| entry.kind == EntryKind::Gone) {
-            let blocks = block_of(sharing[0].offset)..sharing[0].end();
-            let next = by_block.peek().map_or(blocks.end, |next| block_of(next[0].offset));
-            counts.punched_bytes += given_back(file, &blocks, next);
+        if holes == HoleSupport::Supported && sharing.iter().all(|entry| entry.kind == EntryKind::Gone) {
+            let blocks = block_start(sharing[0].offset)..sharing[0].end();
+            let next = by_block.peek().map_or(blocks.end, |next| block_start(next[0].offset));
+            counts.punched_bytes += hole_bytes(file, &blocks, next);
         }
     }
     counts
 }
 
 /// The length of the hole at `blocks`. A batch punch may extend it up to the `next` record.
-fn given_back(file: &dyn File, blocks: &Range<u64>, next: u64) -> u64 {
+fn hole_bytes(file: &dyn File, blocks: &Range<u64>, next: u64) -> u64 {
     // Without `SEEK_DATA`, assume that the blocks were punched.
     let end = file.next_data(blocks.start).map_or(blocks.end, |data| data.map_or(next, |data| data.min(next)));
     // A torn write or a zeroed envelope still occupies space.
@@ -403,7 +412,7 @@ fn given_back(file: &dyn File, blocks: &Range<u64>, next: u64) -> u64 {
 }
 
 /// Returns the footer if it is valid, after checking its owner kind. Read errors are [`JournalError::Io`].
-fn footer_of(
+fn read_owned_footer(
     file: &dyn File,
     ordinal: u32,
     length: u64,
@@ -411,12 +420,12 @@ fn footer_of(
     owner: OwnerKind,
 ) -> Result<Option<Footer>, JournalError> {
     match read_footer(file, ordinal, length).map_err(|source| JournalError::io("read the footer of", path, source))? {
-        Look::Sound(footer) => {
+        Decoded::Valid(footer) => {
             check_owner(path, footer.trailer.owner, owner)?;
             Ok(Some(footer))
         }
-        Look::Newer(newer) => Err(JournalError::newer(path, newer)),
-        Look::Zero | Look::Bad => Ok(None),
+        Decoded::Newer(newer) => Err(JournalError::newer(path, newer)),
+        Decoded::Zero | Decoded::Invalid => Ok(None),
     }
 }
 
@@ -426,7 +435,7 @@ fn sync_kept(file: &dyn File, path: &Path) -> Result<(), JournalError> {
     file.sync_data().map_err(|source| JournalError::io("sync", path, source))
 }
 
-fn nothing_behind_header(source: &Source<'_>) -> io::Result<bool> {
+fn is_zero_after_header(source: &Source<'_>) -> io::Result<bool> {
     let mut at = BLOCK_BYTES;
     while let Some(block_at) = source.next_block(at)? {
         let length = (1024 * 1024).min(source.end - block_at);
@@ -442,9 +451,9 @@ fn check_owner(path: &Path, found: OwnerKind, expected: OwnerKind) -> Result<(),
     if found == expected { Ok(()) } else { Err(JournalError::Foreign { path: path.to_owned(), found, expected }) }
 }
 
-fn stopped(path: &Path, stop: Stop) -> JournalError {
+fn scan_error(path: &Path, stop: ScanError) -> JournalError {
     match stop {
-        Stop::Newer(newer) => JournalError::newer(path, newer),
-        Stop::Failed(source) => JournalError::io("read", path, source),
+        ScanError::Newer(newer) => JournalError::newer(path, newer),
+        ScanError::Failed(source) => JournalError::io("read", path, source),
     }
 }

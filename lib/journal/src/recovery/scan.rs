@@ -10,12 +10,12 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::source::Source;
-use super::{BodyReader, Owner};
+use super::{BodyReader, RecoveryHandler};
 use crate::format::{
-    BLOCK_BYTES, Entry, EntryKind, Envelope, Group, Look, Newer, STEP_BYTES, SegmentKey, block_of, is_small,
+    BLOCK_BYTES, Decoded, Entry, EntryKind, Envelope, Group, Newer, STEP_BYTES, SegmentKey, block_start, is_small,
 };
-use crate::reader::look_at_head;
-use crate::record::RecordHead;
+use crate::reader::decode_header;
+use crate::record::RecordHeader;
 
 /// More read errors than this in one segment indicate a failing device, and recovery is aborted.
 const UNREADABLE_MAX: usize = 64;
@@ -26,13 +26,13 @@ const WINDOW_BYTES: u64 = 1024 * 1024;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
     /// A record that passed all required checks.
-    Sound,
+    Intact,
     /// A punched record.
     Gone,
     /// A record whose punch is visible in the page cache but did not reach the device.
-    Undone,
+    DeleteNotDurable,
     /// A corrupt record or byte range.
-    Bad,
+    Corrupt,
     /// The read failed.
     Unreadable,
 }
@@ -56,7 +56,7 @@ pub(super) struct Scan {
 }
 
 #[derive(Debug)]
-pub(super) enum Stop {
+pub(super) enum ScanError {
     Newer(Newer),
     Failed(io::Error),
 }
@@ -65,13 +65,13 @@ pub(super) struct Scanner<'a> {
     source: &'a Source<'a>,
     key: SegmentKey,
     /// Verifies record bodies. `None` if they are known to be durable.
-    owner: Option<&'a mut dyn Owner>,
+    owner: Option<&'a mut dyn RecoveryHandler>,
     scan: Scan,
     window: Option<(u64, Bytes)>,
     /// The last block read for a record, or `None` for its data if the read failed. Small records share it.
-    shared: Option<(u64, Option<Bytes>)>,
+    last_block: Option<(u64, Option<Bytes>)>,
     /// Whether the previous block held nothing valid, in which case reads use a large window.
-    lost: bool,
+    searching: bool,
     unreadable: usize,
 }
 
@@ -80,47 +80,56 @@ pub(super) fn scan<'a>(
     source: &'a Source<'a>,
     key: SegmentKey,
     from: u64,
-    owner: Option<&'a mut dyn Owner>,
-) -> Result<Scan, Stop> {
+    owner: Option<&'a mut dyn RecoveryHandler>,
+) -> Result<Scan, ScanError> {
     let mut scanner = Scanner::new(source, key, owner);
     scanner.run(from)?;
     Ok(scanner.scan)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Search {
+pub(super) enum KeySearch {
     Found(SegmentKey),
     /// No valid group was found, and some blocks were unreadable.
-    Unread,
+    Unreadable,
     /// No valid group exists.
-    Nothing,
+    NotFound,
 }
 
 /// Recovers the key of a segment with a damaged header from its first valid group.
-pub(super) fn find_key(source: &Source<'_>, ordinal: u32) -> Result<Search, Stop> {
+pub(super) fn find_key(source: &Source<'_>, ordinal: u32) -> Result<KeySearch, ScanError> {
     let key = SegmentKey { ordinal, nonce: [0; 16] };
     let mut scanner = Scanner::new(source, key, None);
-    scanner.lost = true;
+    scanner.searching = true;
     let mut at = BLOCK_BYTES;
-    while let Some(block_at) = source.next_block(at).map_err(Stop::Failed)? {
+    while let Some(block_at) = source.next_block(at).map_err(ScanError::Failed)? {
         if let Some(block) = scanner.block(block_at)?
             && let Some((key, _)) = scanner.group(block_at, &block)?
         {
-            return Ok(Search::Found(key));
+            return Ok(KeySearch::Found(key));
         }
         at = block_at + BLOCK_BYTES;
     }
-    Ok(if scanner.unreadable > 0 { Search::Unread } else { Search::Nothing })
+    Ok(if scanner.unreadable > 0 { KeySearch::Unreadable } else { KeySearch::NotFound })
 }
 
 impl<'a> Scanner<'a> {
-    fn new(source: &'a Source<'a>, key: SegmentKey, owner: Option<&'a mut dyn Owner>) -> Self {
-        Self { source, key, owner, scan: Scan::default(), window: None, shared: None, lost: false, unreadable: 0 }
+    fn new(source: &'a Source<'a>, key: SegmentKey, owner: Option<&'a mut dyn RecoveryHandler>) -> Self {
+        Self {
+            source,
+            key,
+            owner,
+            scan: Scan::default(),
+            window: None,
+            last_block: None,
+            searching: false,
+            unreadable: 0,
+        }
     }
 
-    fn run(&mut self, from: u64) -> Result<(), Stop> {
+    fn run(&mut self, from: u64) -> Result<(), ScanError> {
         let mut at = from;
-        while let Some(block_at) = self.source.next_block(at).map_err(Stop::Failed)? {
+        while let Some(block_at) = self.source.next_block(at).map_err(ScanError::Failed)? {
             at = self.step(block_at)?;
             assert!(at > block_at, "the scan makes progress");
         }
@@ -128,71 +137,73 @@ impl<'a> Scanner<'a> {
     }
 
     /// Processes whatever starts at this block and returns the next offset.
-    fn step(&mut self, at: u64) -> Result<u64, Stop> {
+    fn step(&mut self, at: u64) -> Result<u64, ScanError> {
         let Some(block) = self.block(at)? else {
-            self.stray(at, State::Unreadable);
+            self.push_unrecognized(at, State::Unreadable);
             return Ok(at + BLOCK_BYTES);
         };
         if block.iter().all(|&byte| byte == 0) {
             // Probably zero-fill, which spans many blocks.
-            self.lost = true;
+            self.searching = true;
             return Ok(at + BLOCK_BYTES);
         }
         self.scan.clean_end = None;
         if let Some((key, group)) = self.group(at, &block)?
             && key == self.key
         {
-            self.lost = false;
-            return self.take_group(&group);
+            self.searching = false;
+            return self.scan_group(&group);
         }
-        if let Some(head) = self.record(at, Some(block.clone()))? {
-            let place = head.info.place;
-            if !is_small(place.length) && place.end() <= self.source.end {
-                self.lost = false;
-                let state = self.verify(&head)?;
-                self.push(entry_of(&head), state);
-                return Ok(place.end());
+        if let Some(header) = self.record(at, Some(block.clone()))? {
+            let location = header.info.location;
+            if !is_small(location.length) && location.end() <= self.source.end {
+                self.searching = false;
+                let state = self.verify(&header)?;
+                self.push(entry_of(&header), state);
+                return Ok(location.end());
             }
         }
-        self.lost = !self.small_records(at, &block)?;
-        if self.lost {
-            self.stray(at, State::Bad);
+        self.searching = !self.small_records(at, &block)?;
+        if self.searching {
+            self.push_unrecognized(at, State::Corrupt);
         }
         Ok(at + BLOCK_BYTES)
     }
 
     /// Finds the small records in a block whose group header is lost, and returns whether any is intact. Any of them
     /// may be deleted or damaged.
-    fn small_records(&mut self, at: u64, block: &Bytes) -> Result<bool, Stop> {
+    fn small_records(&mut self, at: u64, block: &Bytes) -> Result<bool, ScanError> {
         let key = self.key;
-        let mut beginnings = Vec::new();
+        let mut found = Vec::new();
         let mut end = 0;
-        for begin in Envelope::beginnings(block, &key) {
+        for begin in Envelope::candidate_offsets(block, &key) {
             if begin < end {
                 continue;
             }
-            let head = match look_at_head(&key, at + begin as u64, &block.slice(begin..)) {
-                Look::Sound(head) if begin + head.info.place.length as usize <= block.len() => Some(head),
-                Look::Newer(newer) => return Err(Stop::Newer(newer)),
-                Look::Sound(_) | Look::Zero | Look::Bad => None,
+            let header = match decode_header(&key, at + begin as u64, &block.slice(begin..)) {
+                Decoded::Valid(header) if begin + header.info.location.length as usize <= block.len() => Some(header),
+                Decoded::Newer(newer) => return Err(ScanError::Newer(newer)),
+                Decoded::Valid(_) | Decoded::Zero | Decoded::Invalid => None,
             };
-            end = head.as_ref().map_or(end, |head| begin + head.info.place.length as usize);
-            beginnings.push((at + begin as u64, head));
+            end = header.as_ref().map_or(end, |header| begin + header.info.location.length as usize);
+            found.push((at + begin as u64, header));
         }
-        let any_sound = beginnings.iter().any(|(_, head)| head.is_some());
-        for (offset, head) in beginnings.into_iter().filter(|_| any_sound) {
-            match head {
-                Some(head) => {
-                    let state = self.verify(&head)?;
-                    self.push(entry_of(&head), state);
+        let any_intact = found.iter().any(|(_, header)| header.is_some());
+        for (offset, header) in found.into_iter().filter(|_| any_intact) {
+            match header {
+                Some(header) => {
+                    let state = self.verify(&header)?;
+                    self.push(entry_of(&header), state);
                 }
-                None => self.scan.pieces.push(Piece { entry: nothing_known(offset, STEP_BYTES), state: State::Bad }),
+                None => {
+                    self.scan.pieces.push(Piece { entry: unnamed_entry(offset, STEP_BYTES), state: State::Corrupt })
+                }
             }
         }
-        Ok(any_sound)
+        Ok(any_intact)
     }
 
-    fn take_group(&mut self, group: &Group) -> Result<u64, Stop> {
+    fn scan_group(&mut self, group: &Group) -> Result<u64, ScanError> {
         let end = group.end();
         if group.durable.segment == self.key.ordinal {
             self.scan.durable = self.scan.durable.max(group.durable.offset);
@@ -200,30 +211,30 @@ impl<'a> Scanner<'a> {
         self.scan.next_sequence = self.scan.next_sequence.max(group.first_sequence);
         self.scan.clean_end = group.clean.then_some(end);
         for entry in &group.entries {
-            let state = self.judge(entry)?;
+            let state = self.check_entry(entry)?;
             self.push(*entry, state);
         }
         Ok(end)
     }
 
     /// Checks a record listed in a group header.
-    fn judge(&mut self, entry: &Entry) -> Result<State, Stop> {
-        let begin = block_of(entry.offset);
-        let block = match &self.shared {
+    fn check_entry(&mut self, entry: &Entry) -> Result<State, ScanError> {
+        let begin = block_start(entry.offset);
+        let block = match &self.last_block {
             Some((at, block)) if *at == begin => block.clone(),
-            _ => self.attempt(begin, BLOCK_BYTES)?,
+            _ => self.try_read(begin, BLOCK_BYTES)?,
         };
-        self.shared = Some((begin, block.clone()));
+        self.last_block = Some((begin, block.clone()));
         let Some(block) = block else { return Ok(State::Unreadable) };
         let front = block.slice((entry.offset - begin) as usize..);
-        if Envelope::peek(&front) == Look::Zero {
+        if Envelope::peek(&front) == Decoded::Zero {
             return Ok(State::Gone);
         }
         match self.record(entry.offset, Some(front))? {
-            Some(head) if entry_of(&head) == *entry => self.verify(&head),
+            Some(header) if entry_of(&header) == *entry => self.verify(&header),
             // `record` returns `None` for both read errors and corruption.
             _ if self.unreadable_at(entry) => Ok(State::Unreadable),
-            _ => Ok(State::Bad),
+            _ => Ok(State::Corrupt),
         }
     }
 
@@ -234,67 +245,67 @@ impl<'a> Scanner<'a> {
     }
 
     /// Returns the record header at an offset, if it is valid.
-    fn record(&mut self, at: u64, front: Option<Bytes>) -> Result<Option<RecordHead>, Stop> {
+    fn record(&mut self, at: u64, front: Option<Bytes>) -> Result<Option<RecordHeader>, ScanError> {
         let Some(front) = front else { return Ok(None) };
-        let Look::Sound(needed) = Envelope::peek(&front) else { return Ok(None) };
+        let Decoded::Valid(needed) = Envelope::peek(&front) else { return Ok(None) };
         let front = if needed <= front.len() {
             front
         } else if at + needed as u64 > self.source.end {
             return Ok(None);
         } else {
-            match self.attempt(at, needed as u64)? {
+            match self.try_read(at, needed as u64)? {
                 Some(front) => front,
                 None => return Ok(None),
             }
         };
-        match look_at_head(&self.key, at, &front) {
-            Look::Sound(head) => Ok(Some(head)),
-            Look::Newer(newer) => Err(Stop::Newer(newer)),
-            Look::Zero | Look::Bad => Ok(None),
+        match decode_header(&self.key, at, &front) {
+            Decoded::Valid(header) => Ok(Some(header)),
+            Decoded::Newer(newer) => Err(ScanError::Newer(newer)),
+            Decoded::Zero | Decoded::Invalid => Ok(None),
         }
     }
 
     /// Asks the owner to verify the body, if required.
-    fn verify(&mut self, head: &RecordHead) -> Result<State, Stop> {
-        let Some(owner) = &mut self.owner else { return Ok(State::Sound) };
-        let (source, body_at) = (self.source, head.info.place.offset + head.info.body_start);
+    fn verify(&mut self, header: &RecordHeader) -> Result<State, ScanError> {
+        let Some(owner) = &mut self.owner else { return Ok(State::Intact) };
+        let (source, body_at) = (self.source, header.info.location.offset + header.info.body_start);
         let read = move |range: Range<u64>| source.read(body_at + range.start, range.end - range.start);
-        let body = BodyReader { bytes: head.info.body_bytes(), failed: Cell::new(false), read: &read };
-        let sound = owner.verify(head, &body);
+        let body = BodyReader { bytes: header.info.body_bytes(), failed: Cell::new(false), read: &read };
+        let intact = owner.verify(header, &body);
         if body.failed.get() {
             self.count_unreadable(io::Error::other("a record's body cannot be read"))?;
             return Ok(State::Unreadable);
         }
-        Ok(if sound { State::Sound } else { State::Bad })
+        Ok(if intact { State::Intact } else { State::Corrupt })
     }
 
     /// Returns the valid group header at a block. It may belong to another segment.
-    fn group(&mut self, at: u64, block: &Bytes) -> Result<Option<(SegmentKey, Group)>, Stop> {
+    fn group(&mut self, at: u64, block: &Bytes) -> Result<Option<(SegmentKey, Group)>, ScanError> {
         let Some(header_bytes) = Group::peek(block, self.source.end - at) else { return Ok(None) };
         let header = if header_bytes == BLOCK_BYTES {
             block.clone()
         } else {
-            match self.attempt(at, header_bytes)? {
+            match self.try_read(at, header_bytes)? {
                 Some(header) => header,
                 None => return Ok(None),
             }
         };
         match Group::decode(&header, self.key.ordinal, at, self.source.end) {
-            Look::Sound(found) => Ok(Some(found)),
-            Look::Newer(newer) => Err(Stop::Newer(newer)),
-            Look::Zero | Look::Bad => Ok(None),
+            Decoded::Valid(found) => Ok(Some(found)),
+            Decoded::Newer(newer) => Err(ScanError::Newer(newer)),
+            Decoded::Zero | Decoded::Invalid => Ok(None),
         }
     }
 
     /// Reads one block, through the window while searching.
-    fn block(&mut self, at: u64) -> Result<Option<Bytes>, Stop> {
+    fn block(&mut self, at: u64) -> Result<Option<Bytes>, ScanError> {
         if let Some((start, window)) = &self.window
             && let Some(skip) = at.checked_sub(*start)
             && skip + BLOCK_BYTES <= window.len() as u64
         {
             return Ok(Some(window.slice(skip as usize..(skip + BLOCK_BYTES) as usize)));
         }
-        if self.lost {
+        if self.searching {
             let length = WINDOW_BYTES.min(self.source.end - at);
             if let Ok(window) = self.source.read(at, length) {
                 let block = window.slice(..BLOCK_BYTES as usize);
@@ -303,11 +314,11 @@ impl<'a> Scanner<'a> {
             }
             // The window contains a bad block. Fall back to single blocks.
         }
-        self.attempt(at, BLOCK_BYTES)
+        self.try_read(at, BLOCK_BYTES)
     }
 
     /// Returns `None` on a read error, or fails after too many.
-    fn attempt(&mut self, at: u64, length: u64) -> Result<Option<Bytes>, Stop> {
+    fn try_read(&mut self, at: u64, length: u64) -> Result<Option<Bytes>, ScanError> {
         match self.source.read(at, length) {
             Ok(bytes) => Ok(Some(bytes)),
             Err(error) => {
@@ -317,9 +328,9 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    fn count_unreadable(&mut self, error: io::Error) -> Result<(), Stop> {
+    fn count_unreadable(&mut self, error: io::Error) -> Result<(), ScanError> {
         self.unreadable += 1;
-        if self.unreadable > UNREADABLE_MAX { Err(Stop::Failed(error)) } else { Ok(()) }
+        if self.unreadable > UNREADABLE_MAX { Err(ScanError::Failed(error)) } else { Ok(()) }
     }
 
     fn push(&mut self, entry: Entry, state: State) {
@@ -328,7 +339,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Records an unrecognized block, merging it with the preceding range if possible.
-    fn stray(&mut self, at: u64, state: State) {
+    fn push_unrecognized(&mut self, at: u64, state: State) {
         self.scan.clean_end = None;
         if let Some(last) = self.scan.pieces.last_mut()
             && last.entry.name.is_none()
@@ -338,21 +349,21 @@ impl<'a> Scanner<'a> {
             last.entry.length += BLOCK_BYTES;
             return;
         }
-        self.scan.pieces.push(Piece { entry: nothing_known(at, BLOCK_BYTES), state });
+        self.scan.pieces.push(Piece { entry: unnamed_entry(at, BLOCK_BYTES), state });
     }
 }
 
-fn nothing_known(offset: u64, length: u64) -> Entry {
-    Entry { sequence: 0, offset, length, head_bytes: 0, name: None, kind: EntryKind::Damaged }
+fn unnamed_entry(offset: u64, length: u64) -> Entry {
+    Entry { sequence: 0, offset, length, header_bytes: 0, name: None, kind: EntryKind::Damaged }
 }
 
-fn entry_of(head: &RecordHead) -> Entry {
+fn entry_of(header: &RecordHeader) -> Entry {
     Entry {
-        sequence: head.info.sequence,
-        offset: head.info.place.offset,
-        length: head.info.place.length,
-        head_bytes: head.head.len() as u32,
-        name: Some(head.info.name),
+        sequence: header.info.sequence,
+        offset: header.info.location.offset,
+        length: header.info.location.length,
+        header_bytes: header.header.len() as u32,
+        name: Some(header.info.name),
         kind: EntryKind::Record,
     }
 }

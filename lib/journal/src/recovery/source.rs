@@ -9,35 +9,35 @@ use crate::files::File;
 use crate::format::BLOCK_BYTES;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum View {
+pub(super) enum ReadMode {
     /// Sufficient for data that is known to be synced.
-    Kernel,
+    Cached,
     /// Required for other data, because a failed sync leaves bytes in the page cache that the device never received.
-    Device,
+    Direct,
 }
 
 pub(super) struct Source<'a> {
     pub file: &'a dyn File,
-    pub view: View,
+    pub mode: ReadMode,
     /// The file's length, rounded down to whole blocks.
     pub end: u64,
     /// Set if direct I/O was unsupported and the page cache was used instead.
-    pub device_unread: Cell<bool>,
+    pub used_page_cache: Cell<bool>,
 }
 
 impl<'a> Source<'a> {
-    pub fn new(file: &'a dyn File, view: View, file_bytes: u64) -> Self {
-        Self { file, view, end: file_bytes - file_bytes % BLOCK_BYTES, device_unread: Cell::new(false) }
+    pub fn new(file: &'a dyn File, mode: ReadMode, file_bytes: u64) -> Self {
+        Self { file, mode, end: file_bytes - file_bytes % BLOCK_BYTES, used_page_cache: Cell::new(false) }
     }
 
     pub fn read(&self, offset: u64, length: u64) -> io::Result<Bytes> {
         assert!(offset + length <= self.end, "a read inside the segment");
         let mut bytes = vec![0; usize::try_from(length).expect("no part of a segment is longer than memory")];
-        match self.view {
-            View::Kernel => self.file.read_exact_at(&mut bytes, offset)?,
-            View::Device => match self.file.read_exact_at_device(&mut bytes, offset) {
+        match self.mode {
+            ReadMode::Cached => self.file.read_exact_at(&mut bytes, offset)?,
+            ReadMode::Direct => match self.file.read_exact_at_direct(&mut bytes, offset) {
                 Err(error) if error.kind() == io::ErrorKind::Unsupported => {
-                    self.device_unread.set(true);
+                    self.used_page_cache.set(true);
                     self.file.read_exact_at(&mut bytes, offset)?;
                 }
                 result => result?,

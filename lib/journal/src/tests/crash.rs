@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::files::faulty::Operation;
 use crate::format::is_small;
-use crate::{DamageKind, Files as _};
+use crate::{DamageKind, FileSystem as _};
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -18,7 +18,7 @@ enum Step {
     /// Punches consecutive records one by one, covering shared blocks fully or partly.
     PunchSome(usize, usize),
     /// Punches a batch around a record. Every n-th record is not a candidate.
-    PunchStretch(usize, u64),
+    PunchBatch(usize, u64),
     Sync,
     RemoveBelow(u32),
     /// The process is killed, but the page cache survives.
@@ -46,7 +46,7 @@ fn step() -> impl Strategy<Value = Step> {
         5 => proptest::collection::vec(0usize..1500, 2..30).prop_map(Step::Append),
         4 => any::<usize>().prop_map(Step::Punch),
         3 => (any::<usize>(), 2usize..12).prop_map(|(first, count)| Step::PunchSome(first, count)),
-        4 => (any::<usize>(), 3u64..9).prop_map(|(index, spared)| Step::PunchStretch(index, spared)),
+        4 => (any::<usize>(), 3u64..9).prop_map(|(index, spared)| Step::PunchBatch(index, spared)),
         1 => Just(Step::Sync),
         1 => (0u32..6).prop_map(Step::RemoveBelow),
         1 => Just(Step::Restart),
@@ -61,27 +61,27 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Promise {
+enum Expectation {
     /// Acknowledged, so it must exist.
-    There,
+    Present,
     /// The outcome is unknown. It may exist, but only with the correct data.
-    Maybe,
+    Unknown,
     /// Durably deleted, so it must not reappear.
-    Gone,
+    Deleted,
 }
 
 struct Run {
     seed: u64,
     plan: FaultPlan,
-    files: FaultyFiles,
+    files: FaultyFs,
     journal: Option<Journal>,
     lengths: BTreeMap<u64, usize>,
-    promises: BTreeMap<u64, Promise>,
-    places: BTreeMap<u64, Place>,
+    expectations: BTreeMap<u64, Expectation>,
+    locations: BTreeMap<u64, RecordLocation>,
     /// Punched by this process and not yet synced.
     punched: BTreeSet<u64>,
     /// Records whose deletion was attempted.
-    doomed: BTreeSet<u64>,
+    to_delete: BTreeSet<u64>,
     opened: u64,
 }
 
@@ -92,14 +92,14 @@ impl Run {
         let plan = FaultPlan { punches: !seed.is_multiple_of(4), tears_holes: seed % 2 == 1, ..FaultPlan::default() };
         Self {
             seed,
-            files: FaultyFiles::new(seed, plan.clone()),
+            files: FaultyFs::new(seed, plan.clone()),
             plan,
             journal: None,
             lengths: BTreeMap::new(),
-            promises: BTreeMap::new(),
-            places: BTreeMap::new(),
+            expectations: BTreeMap::new(),
+            locations: BTreeMap::new(),
             punched: BTreeSet::new(),
-            doomed: BTreeSet::new(),
+            to_delete: BTreeSet::new(),
             opened: 0,
         }
     }
@@ -112,44 +112,44 @@ impl Run {
     fn start(&mut self) {
         self.journal = None;
         self.punched.clear();
-        let (journal, witness) = loop {
+        let (journal, recorder) = loop {
             self.opened += 1;
             let options = options(self.seed.wrapping_mul(1000) + self.opened, 64 * 1024);
             match try_open(&self.files, options) {
-                Ok((journal, _, witness)) => break (journal, witness),
+                Ok((journal, _, recorder)) => break (journal, recorder),
                 Err(JournalError::Io { .. }) => drop(self.restore_power()),
                 Err(error) => panic!("{error}"),
             }
         };
-        for (&number, promise) in &self.promises {
-            let found = witness.found.get(&name(number));
-            match promise {
-                Promise::There => assert!(found.is_some(), "record {number} was acknowledged"),
-                Promise::Gone => assert!(found.is_none(), "record {number} was durably deleted"),
-                Promise::Maybe => {}
+        for (&number, expectation) in &self.expectations {
+            let found = recorder.found.get(&name(number));
+            match expectation {
+                Expectation::Present => assert!(found.is_some(), "record {number} was acknowledged"),
+                Expectation::Deleted => assert!(found.is_none(), "record {number} was durably deleted"),
+                Expectation::Unknown => {}
             }
         }
-        for damage in &witness.damage {
-            let promise = damage.name.and_then(|name| self.promises.get(&Self::number(&name)));
-            assert_ne!(promise, Some(&Promise::There), "{damage:?}");
+        for damage in &recorder.damage {
+            let expectation = damage.name.and_then(|name| self.expectations.get(&Self::number(&name)));
+            assert_ne!(expectation, Some(&Expectation::Present), "{damage:?}");
             assert_ne!(damage.kind, DamageKind::Unreadable);
         }
-        self.places = witness.found.iter().map(|(name, info)| (Self::number(name), info.place)).collect();
-        for (&number, &place) in &self.places {
+        self.locations = recorder.found.iter().map(|(name, info)| (Self::number(name), info.location)).collect();
+        for (&number, &location) in &self.locations {
             // The record was deleted by overwriting, and the write or sync failed. The device still has it while the
             // page cache shows some zeros. It only must not be read as different data.
-            let read = journal.reader().read_head(place, &name(number));
-            if (!self.plan.punches || is_small(place.length))
-                && self.doomed.contains(&number)
+            let read = journal.reader().read_header(location, &name(number));
+            if (!self.plan.punches || is_small(location.length))
+                && self.to_delete.contains(&number)
                 && matches!(read, Err(JournalError::Gone(_) | JournalError::Damaged { .. }))
             {
-                let held = journal.reader().read_record_device(place, &name(number)).unwrap();
+                let held = journal.reader().read_record_direct(location, &name(number)).unwrap();
                 assert_eq!(held.body, body(number, self.lengths[&number]), "only the page cache differs");
                 continue;
             }
             // The hole was torn after the header. The owner's checksums would detect the partly zeroed body.
-            if self.plan.tears_holes && self.doomed.contains(&number) {
-                let held = journal.reader().read_record(place, &name(number)).unwrap().body;
+            if self.plan.tears_holes && self.to_delete.contains(&number) {
+                let held = journal.reader().read_record(location, &name(number)).unwrap().body;
                 let written = body(number, self.lengths[&number]);
                 if held != written {
                     let is_its_own = held.iter().zip(&written).all(|(held, written)| held == written || *held == 0);
@@ -157,15 +157,15 @@ impl Run {
                     continue;
                 }
             }
-            check_record(&journal, place, number, self.lengths[&number]);
+            check_record(&journal, location, number, self.lengths[&number]);
             // Once served, the record must persist.
-            self.promises.insert(number, Promise::There);
-            self.doomed.remove(&number);
+            self.expectations.insert(number, Expectation::Present);
+            self.to_delete.remove(&number);
         }
         self.journal = Some(journal);
     }
 
-    fn take(&mut self, step: &Step) {
+    fn apply(&mut self, step: &Step) {
         let journal = self.journal.as_mut().unwrap();
         match step {
             Step::Append(lengths) => {
@@ -174,42 +174,44 @@ impl Run {
                 let appends = numbers.iter().zip(lengths).map(|(&number, &length)| append(number, length)).collect();
                 self.lengths.extend(numbers.iter().copied().zip(lengths.iter().copied()));
                 match journal.append_group(appends) {
-                    Ok(places) => {
-                        for (&number, place) in numbers.iter().zip(places) {
-                            self.promises.insert(number, Promise::There);
-                            self.places.insert(number, place);
-                            check_record_if_powered(journal, place, number, self.lengths[&number]);
+                    Ok(locations) => {
+                        for (&number, location) in numbers.iter().zip(locations) {
+                            self.expectations.insert(number, Expectation::Present);
+                            self.locations.insert(number, location);
+                            check_record_if_powered(journal, location, number, self.lengths[&number]);
                         }
                     }
-                    Err(_) => self.promises.extend(numbers.iter().map(|&number| (number, Promise::Maybe))),
+                    Err(_) => self.expectations.extend(numbers.iter().map(|&number| (number, Expectation::Unknown))),
                 }
             }
             Step::Punch(index) => self.punch(*index, 1),
             Step::PunchSome(index, count) => self.punch(*index, *count),
-            Step::PunchStretch(index, spared) => self.punch_stretch(*index, *spared),
+            Step::PunchBatch(index, spared) => self.punch_batch(*index, *spared),
             Step::Sync => {
                 if journal.sync().is_ok() {
                     let gone = std::mem::take(&mut self.punched);
-                    self.promises.extend(gone.into_iter().map(|number| (number, Promise::Gone)));
+                    self.expectations.extend(gone.into_iter().map(|number| (number, Expectation::Deleted)));
                 }
             }
             Step::RemoveBelow(ordinal) => {
                 let active = journal.reader().segments().last().copied();
                 let result = journal.remove_segments_below(*ordinal);
-                let outcome = if result.is_ok() { Promise::Gone } else { Promise::Maybe };
-                let doomed = self.places.iter().filter(|(_, place)| place.segment < *ordinal);
-                let doomed: Vec<u64> =
-                    doomed.filter(|(_, place)| Some(place.segment) != active).map(|(&number, _)| number).collect();
-                for number in doomed {
-                    self.promises.insert(number, outcome);
-                    self.places.remove(&number);
+                let outcome = if result.is_ok() { Expectation::Deleted } else { Expectation::Unknown };
+                let to_delete = self.locations.iter().filter(|(_, location)| location.segment < *ordinal);
+                let to_delete: Vec<u64> = to_delete
+                    .filter(|(_, location)| Some(location.segment) != active)
+                    .map(|(&number, _)| number)
+                    .collect();
+                for number in to_delete {
+                    self.expectations.insert(number, outcome);
+                    self.locations.remove(&number);
                 }
                 // The newest segment is removed only if it is sealed, so its outcome is unknown.
                 let newest: Vec<u64> =
-                    self.places.iter().filter(|(_, p)| p.segment < *ordinal).map(|(&n, _)| n).collect();
+                    self.locations.iter().filter(|(_, p)| p.segment < *ordinal).map(|(&n, _)| n).collect();
                 for number in newest {
-                    self.promises.insert(number, Promise::Maybe);
-                    self.places.remove(&number);
+                    self.expectations.insert(number, Expectation::Unknown);
+                    self.locations.remove(&number);
                 }
             }
             Step::Restart => self.start(),
@@ -217,7 +219,8 @@ impl Run {
                 let journal = self.journal.take().unwrap();
                 let closed = journal.close().is_ok();
                 if closed {
-                    self.promises.extend(std::mem::take(&mut self.punched).into_iter().map(|n| (n, Promise::Gone)));
+                    self.expectations
+                        .extend(std::mem::take(&mut self.punched).into_iter().map(|n| (n, Expectation::Deleted)));
                 }
                 self.start();
             }
@@ -238,30 +241,34 @@ impl Run {
 
     fn punch(&mut self, index: usize, count: usize) {
         let journal = self.journal.as_mut().unwrap();
-        let first = index % self.places.len().max(1);
-        let doomed: Vec<(u64, Place)> = self.places.iter().skip(first).take(count).map(|(&n, &p)| (n, p)).collect();
-        for (number, place) in doomed {
+        let first = index % self.locations.len().max(1);
+        let to_delete: Vec<(u64, RecordLocation)> =
+            self.locations.iter().skip(first).take(count).map(|(&n, &p)| (n, p)).collect();
+        for (number, location) in to_delete {
             // Regardless of the result, the record may now be deleted.
-            self.promises.insert(number, Promise::Maybe);
-            self.doomed.insert(number);
-            self.places.remove(&number);
-            if journal.punch(place, &name(number)).is_ok_and(|was_there| was_there) {
+            self.expectations.insert(number, Expectation::Unknown);
+            self.to_delete.insert(number);
+            self.locations.remove(&number);
+            if journal.punch(location, &name(number)).is_ok_and(|was_there| was_there) {
                 self.punched.insert(number);
             }
         }
     }
 
-    fn punch_stretch(&mut self, index: usize, spared: u64) {
+    fn punch_batch(&mut self, index: usize, spared: u64) {
         let journal = self.journal.as_mut().unwrap();
-        let doomed = self.places.iter().filter(|(number, _)| !number.is_multiple_of(spared));
-        let doomed: crate::Doomed = doomed.map(|(&number, &place)| (place, name(number))).collect();
-        let mut places = doomed.keys().skip(index % doomed.len().max(1));
-        let Some(stretch) = places.find_map(|&place| journal.stretch_around(place, &doomed)) else { return };
-        let numbers: Vec<u64> = stretch.places().iter().map(|place| Self::number(&doomed[place])).collect();
-        self.promises.extend(numbers.iter().map(|&number| (number, Promise::Maybe)));
-        self.doomed.extend(&numbers);
-        self.places.retain(|number, _| !numbers.contains(number));
-        if journal.punch_stretch(stretch).is_ok() {
+        let to_delete = self.locations.iter().filter(|(number, _)| !number.is_multiple_of(spared));
+        let to_delete: crate::DeleteCandidates =
+            to_delete.map(|(&number, &location)| (location, name(number))).collect();
+        let mut locations = to_delete.keys().skip(index % to_delete.len().max(1));
+        let Some(batch) = locations.find_map(|&location| journal.find_punch_batch(location, &to_delete)) else {
+            return;
+        };
+        let numbers: Vec<u64> = batch.locations().iter().map(|location| Self::number(&to_delete[location])).collect();
+        self.expectations.extend(numbers.iter().map(|&number| (number, Expectation::Unknown)));
+        self.to_delete.extend(&numbers);
+        self.locations.retain(|number, _| !numbers.contains(number));
+        if journal.punch_batch(batch).is_ok() {
             self.punched.extend(numbers);
         }
     }
@@ -302,18 +309,18 @@ impl Run {
     }
 }
 
-fn check_record_if_powered(journal: &Journal, place: Place, number: u64, length: usize) {
-    match journal.reader().read_record(place, &name(number)) {
+fn check_record_if_powered(journal: &Journal, location: RecordLocation, number: u64, length: usize) {
+    match journal.reader().read_record(location, &name(number)) {
         Ok(record) => assert_eq!(record.body, body(number, length)),
         Err(error) => assert!(matches!(error, JournalError::Io { .. }), "{error}"),
     }
 }
 
-fn run(seed: u64, steps: &[Step]) -> Vec<(u64, Place)> {
+fn run(seed: u64, steps: &[Step]) -> Vec<(u64, RecordLocation)> {
     let mut run = Run::new(seed);
     run.start();
     for step in steps {
-        run.take(step);
+        run.apply(step);
         run.recover();
     }
     run.files.stop_faults();
@@ -322,12 +329,12 @@ fn run(seed: u64, steps: &[Step]) -> Vec<(u64, Place)> {
     run.start();
     // The journal must work again after the faults stop.
     let mut journal = run.journal.take().unwrap();
-    let place = journal.append_group(vec![append(1 << 40, 5000)]).unwrap()[0];
-    check_record(&journal, place, 1 << 40, 5000);
+    let location = journal.append_group(vec![append(1 << 40, 5000)]).unwrap()[0];
+    check_record(&journal, location, 1 << 40, 5000);
     journal.close().unwrap();
     let (_, recovery, _) = try_open(&run.files, options(seed, 64 * 1024)).unwrap();
     assert!(recovery.clean);
-    run.places.into_iter().collect()
+    run.locations.into_iter().collect()
 }
 
 proptest! {

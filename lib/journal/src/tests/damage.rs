@@ -2,16 +2,16 @@
 
 use super::*;
 use crate::files::faulty::Operation;
-use crate::{BLOCK_BYTES, DamageKind, Files as _};
+use crate::{BLOCK_BYTES, DamageKind, FileSystem as _};
 
 /// Appends three records and drops the journal without closing it.
-fn three(files: &FaultyFiles) -> Vec<Place> {
+fn append_three(files: &FaultyFs) -> Vec<RecordLocation> {
     let (mut journal, ..) = open(files);
     (0..3).map(|number| journal.append_group(vec![append(number, 6000)]).unwrap()[0]).collect()
 }
 
-fn names(witness: &Witness) -> Vec<RecordName> {
-    witness.found.keys().copied().collect()
+fn names(recorder: &Recorder) -> Vec<RecordName> {
+    recorder.found.keys().copied().collect()
 }
 
 #[test]
@@ -32,18 +32,18 @@ fn failed_sync_poisons_and_recovery_keeps_only_durable_data() {
         assert!(matches!(journal.close(), Err(JournalError::Poisoned(_))));
 
         // After a process restart, the page cache still has the record, whether or not the device does.
-        let (journal, recovery, witness) = open(&files);
-        assert!(!recovery.clean && !recovery.device_unread);
+        let (journal, recovery, recorder) = open(&files);
+        assert!(!recovery.clean && !recovery.used_page_cache);
         check_record(&journal, first, 0, 6000);
-        if let Some(info) = witness.found.get(&name(1)) {
+        if let Some(info) = recorder.found.get(&name(1)) {
             kept += 1;
-            check_record(&journal, info.place, 1, 6000);
+            check_record(&journal, info.location, 1, 6000);
         }
         // Once served, the record must survive a crash.
         drop(journal);
         files.crash();
         let (.., after) = open(&files);
-        assert_eq!(names(&after), names(&witness), "seed {seed}");
+        assert_eq!(names(&after), names(&recorder), "seed {seed}");
     }
     assert!((1..40).contains(&kept), "some devices had it, some had not: {kept}");
 }
@@ -51,33 +51,34 @@ fn failed_sync_poisons_and_recovery_keeps_only_durable_data() {
 #[test]
 fn report_notes_missing_direct_io() {
     let plan = FaultPlan { device_reads: false, ..FaultPlan::default() };
-    let files = FaultyFiles::new(1, plan);
-    three(&files);
-    let (_, recovery, witness) = open(&files);
-    assert!(recovery.device_unread);
-    assert_eq!(witness.found.len(), 3);
+    let files = FaultyFs::new(1, plan);
+    append_three(&files);
+    let (_, recovery, recorder) = open(&files);
+    assert!(recovery.used_page_cache);
+    assert_eq!(recorder.found.len(), 3);
 }
 
 #[test]
 fn bit_flip_loses_at_most_one_record() {
     let files = disk(7);
-    let places = three(&files);
+    let locations = append_three(&files);
     let snapshot = files.snapshot();
-    let end = places[2].end();
+    let end = locations[2].end();
     for at in (0..end).step_by(61) {
-        let files = FaultyFiles::from_snapshot(at, FaultPlan::default(), snapshot.clone());
+        let files = FaultyFs::from_snapshot(at, FaultPlan::default(), snapshot.clone());
         files.flip_bit(&segment_path(1), at, (at % 8) as u8).unwrap();
-        let (mut journal, recovery, witness) = open(&files);
-        let hit = places.iter().position(|place| (place.offset..place.end()).contains(&at));
-        let lost: Vec<u64> = (0..3).filter(|&n| !witness.found.contains_key(&name(n))).collect();
+        let (mut journal, recovery, recorder) = open(&files);
+        let hit = locations.iter().position(|location| (location.offset..location.end()).contains(&at));
+        let lost: Vec<u64> = (0..3).filter(|&n| !recorder.found.contains_key(&name(n))).collect();
         assert!(lost.iter().all(|&n| Some(n as usize) == hit), "bit at {at} cost {lost:?}, not {hit:?}");
-        for (number, place) in places.iter().enumerate().filter(|&(number, _)| number < 2 && Some(number) != hit) {
-            check_record(&journal, *place, number as u64, 6000);
+        for (number, location) in locations.iter().enumerate().filter(|&(number, _)| number < 2 && Some(number) != hit)
+        {
+            check_record(&journal, *location, number as u64, 6000);
         }
         if let [lost] = lost[..] {
-            let named = witness.damage.iter().find(|damage| damage.name == Some(name(lost)));
+            let named = recorder.damage.iter().find(|damage| damage.name == Some(name(lost)));
             let damage = named.expect("the header of the group still names it");
-            assert_eq!(damage.offset, places[lost as usize].offset);
+            assert_eq!(damage.offset, locations[lost as usize].offset);
             let kind = if lost == 2 { DamageKind::Torn } else { DamageKind::Damaged };
             assert_eq!(damage.kind, kind, "only the last group may have been in flight");
             assert_eq!(recovery.damaged + recovery.torn, 1);
@@ -87,43 +88,44 @@ fn bit_flip_loses_at_most_one_record() {
         drop(journal);
         let (_, again, second) = open(&files);
         assert_eq!(again.records, kept, "nothing more is lost by opening twice");
-        let told = |witness: &Witness| -> Vec<Damage> {
-            let lasting = witness.damage.iter().filter(|d| d.kind == DamageKind::Damaged && d.name.is_some());
+        let reported = |recorder: &Recorder| -> Vec<Damage> {
+            let lasting = recorder.damage.iter().filter(|d| d.kind == DamageKind::Damaged && d.name.is_some());
             lasting.copied().collect()
         };
-        assert_eq!(told(&second), told(&witness), "damage is reported at every start");
+        assert_eq!(reported(&second), reported(&recorder), "damage is reported at every start");
     }
 }
 
 #[test]
 fn lost_group_header_loses_no_record() {
     let files = disk(1);
-    let places = three(&files);
-    for place in &places {
-        overwrite(&files, &segment_path(1), place.offset - BLOCK_BYTES, &[0xaa; 4096]);
+    let locations = append_three(&files);
+    for location in &locations {
+        overwrite(&files, &segment_path(1), location.offset - BLOCK_BYTES, &[0xaa; 4096]);
     }
-    let (journal, recovery, witness) = open(&files);
-    assert_eq!(witness.found.len(), 3);
+    let (journal, recovery, recorder) = open(&files);
+    assert_eq!(recorder.found.len(), 3);
     assert_eq!(recovery.torn, 3, "the headers");
-    (0..3).for_each(|n| check_record(&journal, places[n], n as u64, 6000));
+    (0..3).for_each(|n| check_record(&journal, locations[n], n as u64, 6000));
 }
 
 #[test]
 fn lost_segment_header_and_footer_lose_no_record() {
     let files = disk(1);
     let (mut journal, ..) = try_open(&files, options(1, 64 * 1024)).unwrap();
-    let places: Vec<Place> = (0..6).flat_map(|n| journal.append_group(vec![append(n, 15_000)]).unwrap()).collect();
-    assert_eq!(places[5].segment, 3);
-    journal.punch(places[1], &name(1)).unwrap();
+    let locations: Vec<RecordLocation> =
+        (0..6).flat_map(|n| journal.append_group(vec![append(n, 15_000)]).unwrap()).collect();
+    assert_eq!(locations[5].segment, 3);
+    journal.punch(locations[1], &name(1)).unwrap();
     drop(journal);
     overwrite(&files, &segment_path(1), 0, &[0; 4096]);
     let length = segment_file(&files, 1).len().unwrap();
     files.flip_bit(&segment_path(1), length - 40, 0).unwrap();
-    let (journal, recovery, witness) = try_open(&files, options(1, 64 * 1024)).unwrap();
+    let (journal, recovery, recorder) = try_open(&files, options(1, 64 * 1024)).unwrap();
     assert_eq!(recovery.segments_scanned, 2, "the damaged one, and the one that was in use");
-    assert_eq!(witness.found.len(), 5);
-    assert!(witness.damage.iter().all(|damage| damage.name.is_none()), "the footer alone: {:?}", witness.damage);
-    check_record(&journal, places[0], 0, 15_000);
+    assert_eq!(recorder.found.len(), 5);
+    assert!(recorder.damage.iter().all(|damage| damage.name.is_none()), "the footer alone: {:?}", recorder.damage);
+    check_record(&journal, locations[0], 0, 15_000);
     drop(journal);
     let (_, recovery, _) = try_open(&files, options(1, 64 * 1024)).unwrap();
     assert_eq!(recovery.segments_scanned, 0, "both were sealed");
@@ -133,19 +135,19 @@ fn lost_segment_header_and_footer_lose_no_record() {
 #[test]
 fn unreadable_record_is_recovered_at_later_start() {
     let files = disk(1);
-    let places = three(&files);
-    files.set_unreadable(&segment_path(1), places[2].offset..places[2].end()).unwrap();
-    let (mut journal, recovery, witness) = open(&files);
-    assert_eq!((recovery.unreadable, recovery.segments_unsealed, recovery.cut_bytes), (1, 1, 0));
-    assert_eq!(witness.damage[0].name, Some(name(2)));
-    assert_eq!(names(&witness), [name(0), name(1)]);
+    let locations = append_three(&files);
+    files.set_unreadable(&segment_path(1), locations[2].offset..locations[2].end()).unwrap();
+    let (mut journal, recovery, recorder) = open(&files);
+    assert_eq!((recovery.unreadable, recovery.segments_unsealed, recovery.truncated_bytes), (1, 1, 0));
+    assert_eq!(recorder.damage[0].name, Some(name(2)));
+    assert_eq!(names(&recorder), [name(0), name(1)]);
     journal.append_group(vec![append(3, 100)]).unwrap();
     drop(journal);
     files.set_unreadable(&segment_path(1), 0..0).unwrap();
-    let (journal, recovery, witness) = open(&files);
-    assert_eq!(witness.found.len(), 4);
+    let (journal, recovery, recorder) = open(&files);
+    assert_eq!(recorder.found.len(), 4);
     assert_eq!((recovery.unreadable, recovery.segments_unsealed), (0, 0));
-    check_record(&journal, places[2], 2, 6000);
+    check_record(&journal, locations[2], 2, 6000);
 }
 
 /// If neither the segment header nor the only group header is usable, the segment must not be treated as empty.
@@ -156,7 +158,7 @@ fn unidentifiable_segment_is_reported_and_preserved() {
     for (what, reads) in failures {
         let files = disk(1);
         let (mut journal, ..) = open(&files);
-        let places = journal.append_group((0..3).map(|n| append(n, 6000)).collect()).unwrap();
+        let locations = journal.append_group((0..3).map(|n| append(n, 6000)).collect()).unwrap();
         drop(journal);
         // Corrupt the group header, and also the segment header unless its read fails.
         files.flip_bit(&segment_path(1), BLOCK_BYTES + 100, 3).unwrap();
@@ -164,17 +166,17 @@ fn unidentifiable_segment_is_reported_and_preserved() {
             files.flip_bit(&segment_path(1), 20, 3).unwrap();
         }
         reads.iter().for_each(|operation| files.fail_next(*operation, ".segment"));
-        let (mut journal, recovery, witness) = open(&files);
+        let (mut journal, recovery, recorder) = open(&files);
         assert_eq!((recovery.unreadable, recovery.segments_unsealed, recovery.segments_unknown), (1, 1, 0), "{what}");
         assert!(!recovery.clean);
-        assert_eq!((witness.damage[0].segment, witness.damage[0].offset, witness.found.len()), (1, 0, 0));
+        assert_eq!((recorder.damage[0].segment, recorder.damage[0].offset, recorder.found.len()), (1, 0, 0));
         let behind = journal.append_group(vec![append(3, 100)]).unwrap()[0];
         assert_eq!(behind.segment, 2, "nothing is written to it");
         drop(journal);
         if reads.len() == 2 {
-            let (journal, recovery, witness) = open(&files);
-            assert_eq!((recovery.unreadable, witness.found.len()), (0, 4));
-            (0..3).for_each(|n| check_record(&journal, places[n], n as u64, 6000));
+            let (journal, recovery, recorder) = open(&files);
+            assert_eq!((recovery.unreadable, recorder.found.len()), (0, 4));
+            (0..3).for_each(|n| check_record(&journal, locations[n], n as u64, 6000));
         }
     }
 }
@@ -182,7 +184,7 @@ fn unidentifiable_segment_is_reported_and_preserved() {
 #[test]
 fn failing_device_is_not_treated_as_empty() {
     let files = disk(1);
-    three(&files);
+    append_three(&files);
     files.set_unreadable(&segment_path(1), 0..1 << 20).unwrap();
     let error = try_open(&files, options(1, 1 << 20)).unwrap_err();
     assert!(matches!(error, JournalError::Io { operation: "read", .. }), "{error}");
@@ -194,18 +196,18 @@ fn failing_device_is_not_treated_as_empty() {
 fn reading_damaged_record_fails() {
     let files = disk(1);
     let (mut journal, ..) = open(&files);
-    let place = journal.append_group(vec![append(1, 6000)]).unwrap()[0];
-    files.flip_bit(&segment_path(1), place.offset + 90, 1).unwrap();
-    let error = journal.reader().read_record(place, &name(1)).unwrap_err();
+    let location = journal.append_group(vec![append(1, 6000)]).unwrap()[0];
+    files.flip_bit(&segment_path(1), location.offset + 90, 1).unwrap();
+    let error = journal.reader().read_record(location, &name(1)).unwrap_err();
     assert!(matches!(error, JournalError::Damaged { .. }), "{error}");
     files.fail_next(Operation::Read, ".segment");
-    assert!(matches!(journal.reader().read(place, 0..1), Err(JournalError::Io { .. })));
+    assert!(matches!(journal.reader().read(location, 0..1), Err(JournalError::Io { .. })));
     // The record can still be punched, but only with the name and length in the segment's index.
-    assert!(matches!(journal.punch(place, &name(2)), Err(JournalError::Damaged { .. })));
-    let shorter = Place { length: place.length - 1, ..place };
+    assert!(matches!(journal.punch(location, &name(2)), Err(JournalError::Damaged { .. })));
+    let shorter = RecordLocation { length: location.length - 1, ..location };
     assert!(matches!(journal.punch(shorter, &name(1)), Err(JournalError::Damaged { .. })));
-    assert!(journal.punch(place, &name(1)).unwrap());
-    assert!(matches!(journal.reader().read_head(place, &name(1)), Err(JournalError::Gone(_))));
+    assert!(journal.punch(location, &name(1)).unwrap());
+    assert!(matches!(journal.reader().read_header(location, &name(1)), Err(JournalError::Gone(_))));
     check_usage(&journal, &files);
 }
 
@@ -224,8 +226,8 @@ fn failed_segment_creation_poisons_and_is_cleaned_up() {
         assert!(journal.poisoned().is_some());
         drop(journal);
         files.crash();
-        let (mut journal, _, witness) = open(&files);
-        assert_eq!(witness.found.len(), 0);
+        let (mut journal, _, recorder) = open(&files);
+        assert_eq!(recorder.found.len(), 0);
         journal.append_group(vec![append(1, 10)]).unwrap();
         assert!(files.list(&dir()).unwrap().len() <= 1, "after a failed {operation:?}");
     }
@@ -234,29 +236,29 @@ fn failed_segment_creation_poisons_and_is_cleaned_up() {
 #[test]
 fn recovery_succeeds_without_space_for_footer() {
     let files = disk(1);
-    let places = three(&files);
+    let locations = append_three(&files);
     // Truncate after the last record, as on a filesystem without preallocation, and fill the disk.
-    segment_file(&files, 1).truncate(places[2].end()).unwrap();
+    segment_file(&files, 1).truncate(locations[2].end()).unwrap();
     let used = segment_file(&files, 1).allocated_bytes().unwrap();
     files.set_plan(FaultPlan { capacity_bytes: used, ..FaultPlan::default() });
-    let (mut journal, recovery, witness) = open(&files);
-    assert_eq!((recovery.segments_unsealed, witness.found.len()), (1, 3));
+    let (mut journal, recovery, recorder) = open(&files);
+    assert_eq!((recovery.segments_unsealed, recorder.found.len()), (1, 3));
     assert!(matches!(journal.append_group(vec![append(5, 1)]), Err(JournalError::Full { .. })));
-    assert!(journal.punch(places[0], &name(0)).unwrap(), "deletes still work");
+    assert!(journal.punch(locations[0], &name(0)).unwrap(), "deletes still work");
 }
 
 #[test]
 fn punching_torn_record_keeps_its_neighbor() {
     let files = disk(1);
     let (mut journal, ..) = open(&files);
-    let places = journal.append_group(vec![append(0, 6000), append(1, 6000)]).unwrap();
+    let locations = journal.append_group(vec![append(0, 6000), append(1, 6000)]).unwrap();
     drop(journal);
-    files.flip_bit(&segment_path(1), places[0].offset + 5000, 1).unwrap();
+    files.flip_bit(&segment_path(1), locations[0].offset + 5000, 1).unwrap();
     let (mut journal, recovery, _) = open(&files);
     assert_eq!((recovery.torn, recovery.records), (1, 1), "the body does not match its header");
-    assert!(journal.punch(places[0], &name(0)).unwrap());
-    check_record(&journal, places[1], 1, 6000);
-    assert!(journal.punch(places[1], &name(1)).unwrap());
+    assert!(journal.punch(locations[0], &name(0)).unwrap());
+    check_record(&journal, locations[1], 1, 6000);
+    assert!(journal.punch(locations[1], &name(1)).unwrap());
     assert_eq!(journal.reader().segments(), [0; 0]);
 }
 
@@ -267,20 +269,21 @@ fn interrupted_sync_forgets_no_punch() {
     const PUNCHED: [u64; 6] = [0, 2, 4, 6, 8, 10];
     let files = disk(1);
     let (mut journal, ..) = try_open(&files, options(1, 64 * 1024)).unwrap();
-    let places: Vec<Place> = (0..14).flat_map(|n| journal.append_group(vec![append(n, 15_000)]).unwrap()).collect();
+    let locations: Vec<RecordLocation> =
+        (0..14).flat_map(|n| journal.append_group(vec![append(n, 15_000)]).unwrap()).collect();
     for number in PUNCHED {
-        let place = places[number as usize];
-        assert_eq!(u64::from(place.segment), 1 + number / 2);
-        assert!(journal.punch(place, &name(number)).unwrap());
+        let location = locations[number as usize];
+        assert_eq!(u64::from(location.segment), 1 + number / 2);
+        assert!(journal.punch(location, &name(number)).unwrap());
     }
-    let away = dir().join("away");
-    files.rename(&segment_path(1), &away).unwrap();
+    let moved = dir().join("away");
+    files.rename(&segment_path(1), &moved).unwrap();
     assert!(matches!(journal.sync(), Err(JournalError::Io { operation: "open", .. })));
-    files.rename(&away, &segment_path(1)).unwrap();
+    files.rename(&moved, &segment_path(1)).unwrap();
     journal.sync().unwrap();
     // A snapshot contains no pending changes.
-    let survivor = FaultyFiles::from_snapshot(2, FaultPlan::default(), files.snapshot());
-    let (.., witness) = try_open(&survivor, options(2, 64 * 1024)).unwrap();
-    assert_eq!(witness.found.len(), places.len() - PUNCHED.len());
-    assert!(PUNCHED.iter().all(|&number| !witness.found.contains_key(&name(number))));
+    let survivor = FaultyFs::from_snapshot(2, FaultPlan::default(), files.snapshot());
+    let (.., recorder) = try_open(&survivor, options(2, 64 * 1024)).unwrap();
+    assert_eq!(recorder.found.len(), locations.len() - PUNCHED.len());
+    assert!(PUNCHED.iter().all(|&number| !recorder.found.contains_key(&name(number))));
 }

@@ -1,8 +1,8 @@
 //! Tests with files from newer releases, other owners and other programs.
 
 use super::*;
-use crate::Files as _;
-use crate::format::{BLOCK_BYTES, Footer, Look, Newer, SegmentHeader, SegmentKey};
+use crate::FileSystem as _;
+use crate::format::{BLOCK_BYTES, Decoded, Footer, Newer, SegmentHeader, SegmentKey};
 
 fn header() -> SegmentHeader {
     let key = SegmentKey { ordinal: 1, nonce: [7; 16] };
@@ -18,7 +18,7 @@ fn set_version(bytes: &mut [u8], start: usize, version: u8, context: &str, parts
     bytes[start + summed..start + summed + 16].copy_from_slice(&hasher.finalize().as_bytes()[..16]);
 }
 
-fn directory(bytes: &[u8]) -> FaultyFiles {
+fn directory(bytes: &[u8]) -> FaultyFs {
     let files = disk(1);
     files.create_dir_all(&dir()).unwrap();
     files.create(&segment_path(1)).unwrap();
@@ -26,16 +26,16 @@ fn directory(bytes: &[u8]) -> FaultyFiles {
     files
 }
 
-fn refused_as_newer(files: &FaultyFiles, newest: u8) {
+fn assert_rejected_as_newer(files: &FaultyFs, newest: u8) {
     let before = files.changes();
     let error = try_open(files, options(1, 1 << 20)).unwrap_err();
     assert!(
         matches!(error, JournalError::Newer { found, known, .. } if found == newest + 1 && known == newest),
         "{error}"
     );
-    let said =
+    let expected =
         format!("format version is {}, but this release supports up to {newest}; run a newer release", newest + 1);
-    assert!(error.to_string().ends_with(&said), "{error}");
+    assert!(error.to_string().ends_with(&expected), "{error}");
     assert_eq!(files.changes(), before, "nothing was changed");
 }
 
@@ -43,9 +43,9 @@ fn refused_as_newer(files: &FaultyFiles, newest: u8) {
 fn newer_segment_header_is_rejected() {
     let mut bytes = header().encode();
     set_version(&mut bytes, 0, 2, "cairn 2026 journal segment header v1", |bytes| bytes[..64].to_vec());
-    assert_eq!(SegmentHeader::decode(&bytes, 1), Look::Newer(Newer { found: 2, known: 1 }));
+    assert_eq!(SegmentHeader::decode(&bytes, 1), Decoded::Newer(Newer { found: 2, known: 1 }));
     bytes.resize(1 << 20, 0);
-    refused_as_newer(&directory(&bytes), 1);
+    assert_rejected_as_newer(&directory(&bytes), 1);
 }
 
 #[test]
@@ -55,17 +55,17 @@ fn newer_footer_is_rejected() {
     let start = footer.len() - 96;
     set_version(&mut footer, start, 3, "cairn 2026 journal footer v1", |bytes| bytes[start..start + 80].to_vec());
     bytes.extend_from_slice(&footer);
-    refused_as_newer(&directory(&bytes), 2);
+    assert_rejected_as_newer(&directory(&bytes), 2);
 }
 
 #[test]
 fn newer_group_and_record_are_rejected() {
     let files = disk(1);
     let (mut journal, ..) = open(&files);
-    let place = journal.append_group(vec![append(1, 100)]).unwrap()[0];
+    let location = journal.append_group(vec![append(1, 100)]).unwrap()[0];
     drop(journal);
     let snapshot = files.snapshot();
-    let mut bytes = vec![0; place.end() as usize];
+    let mut bytes = vec![0; location.end() as usize];
     segment_file(&files, 1).read_exact_at(&mut bytes, 0).unwrap();
 
     let (group, entries) = (4096, 22 + 8);
@@ -73,18 +73,18 @@ fn newer_group_and_record_are_rejected() {
     set_version(&mut newer, group, 3, "cairn 2026 journal group header v1", |bytes| {
         [&bytes[group..group + 80], &bytes[group + 96..group + 96 + entries]].concat()
     });
-    let files = FaultyFiles::from_snapshot(1, FaultPlan::default(), snapshot.clone());
+    let files = FaultyFs::from_snapshot(1, FaultPlan::default(), snapshot.clone());
     overwrite(&files, &segment_path(1), 0, &newer);
-    refused_as_newer(&files, 2);
+    assert_rejected_as_newer(&files, 2);
 
-    let (record, bound) = (place.offset as usize, 8 + 32);
+    let (record, bound) = (location.offset as usize, 8 + 32);
     let mut newer = bytes.clone();
     set_version(&mut newer, record, 2, "cairn 2026 journal record envelope v1", |bytes| {
         [&bytes[record..record + 64], &bytes[record + 80..record + 80 + bound]].concat()
     });
-    let files = FaultyFiles::from_snapshot(1, FaultPlan::default(), snapshot);
+    let files = FaultyFs::from_snapshot(1, FaultPlan::default(), snapshot);
     overwrite(&files, &segment_path(1), 0, &newer);
-    refused_as_newer(&files, 1);
+    assert_rejected_as_newer(&files, 1);
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn journal_of_other_owner_is_rejected() {
 fn foreign_files_are_reported_and_left_alone() {
     let files = disk(1);
     let (mut journal, ..) = open(&files);
-    let place = journal.append_group(vec![append(1, 100)]).unwrap()[0];
+    let location = journal.append_group(vec![append(1, 100)]).unwrap()[0];
     journal.close().unwrap();
     for (file, content) in [
         ("notes.txt", &b"mine"[..]),
@@ -122,12 +122,12 @@ fn foreign_files_are_reported_and_left_alone() {
     }
     files.create_dir_all(&dir().join("0000000011.segment")).unwrap();
     for _ in 0..2 {
-        let (mut journal, recovery, witness) = open(&files);
+        let (mut journal, recovery, recorder) = open(&files);
         assert_eq!(recovery.foreign, ["0000000011.segment", "12.segment", "notes.txt"]);
         assert_eq!(recovery.segments_unknown, 2);
-        assert!(witness.found.contains_key(&name(1)));
-        assert_eq!(witness.damage, []);
-        check_record(&journal, place, 1, 100);
+        assert!(recorder.found.contains_key(&name(1)));
+        assert_eq!(recorder.damage, []);
+        check_record(&journal, location, 1, 100);
         let other = journal.append_group(vec![append(2, 700_000)]).unwrap()[0];
         journal.punch(other, &name(2)).unwrap();
         journal.close().unwrap();

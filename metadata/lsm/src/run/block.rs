@@ -8,7 +8,7 @@
 use bytes::{BufMut, Bytes};
 
 use crate::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::overlay::Row;
+use crate::memtable::Row;
 
 /// A block is closed at this size. Larger blocks slow down lookups, and smaller ones enlarge the footer; see ADR 0004.
 pub const BLOCK_BYTES_TARGET: usize = 4 * 1024;
@@ -16,46 +16,46 @@ pub const BLOCK_BYTES_TARGET: usize = 4 * 1024;
 /// A nearly full block followed by a row of the maximum size.
 pub const BLOCK_BYTES_MAX: usize = BLOCK_BYTES_TARGET + KEY_BYTES_MAX + VALUE_BYTES_MAX + 2 * ROW_OVERHEAD_BYTES;
 
-const ROW_HEAD_BYTES: usize = 6;
+const ROW_HEADER_BYTES: usize = 6;
 /// A row's header and its entry in the offset table.
-const ROW_OVERHEAD_BYTES: usize = ROW_HEAD_BYTES + 4;
+const ROW_OVERHEAD_BYTES: usize = ROW_HEADER_BYTES + 4;
 /// The value length that marks a tombstone.
-const REMOVED: u32 = u32::MAX;
+const TOMBSTONE: u32 = u32::MAX;
 
 #[derive(Debug, Default)]
 pub struct BlockBuilder {
-    places: Vec<u32>,
+    offsets: Vec<u32>,
     rows: Vec<u8>,
 }
 
 impl BlockBuilder {
     /// Appends a row. The caller ensures that keys are increasing.
     pub fn add(&mut self, key: &[u8], value: Option<&[u8]>) {
-        self.places.push(u32::try_from(self.rows.len()).expect("block offsets fit in u32"));
+        self.offsets.push(u32::try_from(self.rows.len()).expect("block offsets fit in u32"));
         self.rows.put_u16(u16::try_from(key.len()).expect("the writer checked the key's length"));
-        let value_bytes = value.map_or(REMOVED, |value| u32::try_from(value.len()).expect("the writer checked it"));
+        let value_bytes = value.map_or(TOMBSTONE, |value| u32::try_from(value.len()).expect("the writer checked it"));
         self.rows.put_u32(value_bytes);
         self.rows.put_slice(key);
         self.rows.put_slice(value.unwrap_or_default());
     }
 
     pub fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.offsets.is_empty()
     }
 
     /// The encoded size so far.
     pub fn block_bytes(&self) -> usize {
-        4 + 4 * self.places.len() + self.rows.len()
+        4 + 4 * self.offsets.len() + self.rows.len()
     }
 
     /// Returns the block and resets the builder.
     pub fn finish(&mut self) -> Bytes {
         assert!(!self.is_empty(), "a block has at least one row");
         let mut block = Vec::with_capacity(self.block_bytes());
-        block.put_u32(self.places.len() as u32);
-        let rows_at = (4 + 4 * self.places.len()) as u32;
-        for place in self.places.drain(..) {
-            block.put_u32(rows_at + place);
+        block.put_u32(self.offsets.len() as u32);
+        let rows_at = (4 + 4 * self.offsets.len()) as u32;
+        for offset in self.offsets.drain(..) {
+            block.put_u32(rows_at + offset);
         }
         block.append(&mut self.rows);
         assert!(block.len() <= BLOCK_BYTES_MAX, "a block of {} bytes", block.len());
@@ -70,7 +70,7 @@ pub struct Block {
     rows: usize,
 }
 
-struct RowPlace {
+struct RowRanges {
     key: core::ops::Range<usize>,
     value: Option<core::ops::Range<usize>>,
 }
@@ -87,18 +87,18 @@ impl Block {
         let mut expected = 4 + 4 * rows;
         let mut last_key: &[u8] = &[];
         for number in 0..rows {
-            if block.u32_at(4 + 4 * number) as usize != expected || expected + ROW_HEAD_BYTES > block.bytes.len() {
+            if block.u32_at(4 + 4 * number) as usize != expected || expected + ROW_HEADER_BYTES > block.bytes.len() {
                 return Err("invalid row offset");
             }
-            let place = block.place(number);
-            let end = place.value.as_ref().map_or(place.key.end, |value| value.end);
-            if place.key.is_empty() || place.key.len() > KEY_BYTES_MAX {
+            let ranges = block.ranges(number);
+            let end = ranges.value.as_ref().map_or(ranges.key.end, |value| value.end);
+            if ranges.key.is_empty() || ranges.key.len() > KEY_BYTES_MAX {
                 return Err("invalid key length");
             }
-            if place.value.is_some_and(|value| value.len() > VALUE_BYTES_MAX) || end > block.bytes.len() {
+            if ranges.value.is_some_and(|value| value.len() > VALUE_BYTES_MAX) || end > block.bytes.len() {
                 return Err("invalid value length");
             }
-            let key = &block.bytes[place.key];
+            let key = &block.bytes[ranges.key];
             if key <= last_key {
                 return Err("keys are out of order");
             }
@@ -124,13 +124,13 @@ impl Block {
     }
 
     pub fn key(&self, number: usize) -> &[u8] {
-        &self.bytes[self.place(number).key]
+        &self.bytes[self.ranges(number).key]
     }
 
     /// Returns a row without copying it.
     pub fn row(&self, number: usize) -> Row {
-        let place = self.place(number);
-        (self.bytes.slice(place.key), place.value.map(|value| self.bytes.slice(value)))
+        let ranges = self.ranges(number);
+        (self.bytes.slice(ranges.key), ranges.value.map(|value| self.bytes.slice(value)))
     }
 
     /// The index of the first row whose key is at least `key`, or the number of rows.
@@ -154,14 +154,14 @@ impl Block {
         u32::from_be_bytes(*bytes)
     }
 
-    fn place(&self, number: usize) -> RowPlace {
+    fn ranges(&self, number: usize) -> RowRanges {
         assert!(number < self.rows, "row {number} of a block of {}", self.rows);
         let at = self.u32_at(4 + 4 * number) as usize;
         let key_bytes = usize::from(u16::from_be_bytes([self.bytes[at], self.bytes[at + 1]]));
         let value_bytes = self.u32_at(at + 2);
-        let key = at + ROW_HEAD_BYTES..at + ROW_HEAD_BYTES + key_bytes;
-        let value = (value_bytes != REMOVED).then(|| key.end..key.end + value_bytes as usize);
-        RowPlace { key, value }
+        let key = at + ROW_HEADER_BYTES..at + ROW_HEADER_BYTES + key_bytes;
+        let value = (value_bytes != TOMBSTONE).then(|| key.end..key.end + value_bytes as usize);
+        RowRanges { key, value }
     }
 }
 

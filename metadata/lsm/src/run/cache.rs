@@ -17,13 +17,13 @@ pub const CACHE_BYTES_DEFAULT: usize = 16 * 1024 * 1024;
 /// The approximate overhead of a slot and its map entry.
 const SLOT_BYTES: usize = 128;
 
-type Name = (RunId, u32);
+type BlockKey = (RunId, u32);
 
 /// Run ids are random and not chosen by clients, so a simple hash is safe.
 #[derive(Debug, Default)]
-struct NameHasher(u64);
+struct BlockKeyHasher(u64);
 
-impl Hasher for NameHasher {
+impl Hasher for BlockKeyHasher {
     fn write(&mut self, bytes: &[u8]) {
         for &byte in bytes {
             self.write_u64(byte.into());
@@ -47,14 +47,14 @@ impl Hasher for NameHasher {
 
 #[derive(Debug)]
 struct Slot {
-    name: Name,
+    key: BlockKey,
     block: Block,
-    used: bool,
+    referenced: bool,
 }
 
 #[derive(Debug, Default)]
 struct Shard {
-    places: HashMap<Name, usize, BuildHasherDefault<NameHasher>>,
+    index: HashMap<BlockKey, usize, BuildHasherDefault<BlockKeyHasher>>,
     slots: Vec<Option<Slot>>,
     free: Vec<usize>,
     hand: usize,
@@ -66,10 +66,10 @@ impl Shard {
         loop {
             self.hand = (self.hand + 1) % self.slots.len();
             match &mut self.slots[self.hand] {
-                Some(slot) if slot.used => slot.used = false,
+                Some(slot) if slot.referenced => slot.referenced = false,
                 Some(slot) => {
                     self.bytes -= slot.block.block_bytes() + SLOT_BYTES;
-                    self.places.remove(&slot.name);
+                    self.index.remove(&slot.key);
                     self.slots[self.hand] = None;
                     self.free.push(self.hand);
                     return;
@@ -92,17 +92,17 @@ impl BlockCache {
         Self { shards, shard_bytes: cache_bytes / SHARDS }
     }
 
-    fn shard(&self, name: Name) -> &Mutex<Shard> {
+    fn shard(&self, key: BlockKey) -> &Mutex<Shard> {
         // Consecutive blocks go to different shards, which spreads a scan's load.
-        &self.shards[(name.0.0 as usize).wrapping_add(name.1 as usize) % SHARDS]
+        &self.shards[(key.0.0 as usize).wrapping_add(key.1 as usize) % SHARDS]
     }
 
     /// Looks up a block and marks it as referenced.
     pub fn get(&self, run: RunId, block: u32) -> Option<Block> {
         let mut shard = self.shard((run, block)).lock().unwrap_or_else(PoisonError::into_inner);
-        let place = *shard.places.get(&(run, block))?;
-        let slot = shard.slots[place].as_mut().expect("the map refers only to occupied slots");
-        slot.used = true;
+        let slot_index = *shard.index.get(&(run, block))?;
+        let slot = shard.slots[slot_index].as_mut().expect("the map refers only to occupied slots");
+        slot.referenced = true;
         Some(slot.block.clone())
     }
 
@@ -112,23 +112,23 @@ impl BlockCache {
         if bytes > self.shard_bytes / 4 {
             return;
         }
-        let name = (run, number);
-        let mut shard = self.shard(name).lock().unwrap_or_else(PoisonError::into_inner);
-        if shard.places.contains_key(&name) {
+        let key = (run, number);
+        let mut shard = self.shard(key).lock().unwrap_or_else(PoisonError::into_inner);
+        if shard.index.contains_key(&key) {
             return;
         }
         while shard.bytes + bytes > self.shard_bytes {
             shard.evict_one();
         }
-        let slot = Some(Slot { name, block: block.clone(), used: false });
-        let place = if let Some(place) = shard.free.pop() {
-            shard.slots[place] = slot;
-            place
+        let slot = Some(Slot { key, block: block.clone(), referenced: false });
+        let slot_index = if let Some(slot_index) = shard.free.pop() {
+            shard.slots[slot_index] = slot;
+            slot_index
         } else {
             shard.slots.push(slot);
             shard.slots.len() - 1
         };
-        shard.places.insert(name, place);
+        shard.index.insert(key, slot_index);
         shard.bytes += bytes;
         assert!(shard.bytes <= self.shard_bytes, "a shard keeps to its bound");
     }

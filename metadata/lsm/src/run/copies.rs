@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use cairn_journal::files::File;
 
-use super::format::RunRefusal;
+use super::format::RunFileError;
 use crate::error::BadCopy;
 use crate::run_set::RunId;
 
@@ -15,14 +15,14 @@ use crate::run_set::RunId;
 const REPORTS_MAX: usize = 64;
 
 #[derive(Debug, Clone)]
-pub struct Copy {
+pub struct RunCopy {
     pub path: PathBuf,
     pub file: Arc<dyn File>,
 }
 
 /// Corruption that a read bypassed by using another copy.
 #[derive(Debug)]
-pub struct Damage {
+pub struct RunDamage {
     pub run: RunId,
     /// `None` if the whole copy is unusable.
     pub block: Option<usize>,
@@ -32,12 +32,12 @@ pub struct Damage {
 /// A bounded queue of damage reports.
 #[derive(Debug, Default)]
 pub struct DamageReports {
-    reports: Mutex<VecDeque<Damage>>,
+    reports: Mutex<VecDeque<RunDamage>>,
 }
 
 impl DamageReports {
     /// Logs and queues a report, dropping the oldest if the queue is full.
-    pub fn report(&self, damage: Damage) {
+    pub fn report(&self, damage: RunDamage) {
         tracing::warn!(run = %damage.run, block = ?damage.block, copy = %damage.copy, "a copy of a run is damaged");
         let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
         if reports.len() == REPORTS_MAX {
@@ -46,37 +46,37 @@ impl DamageReports {
         reports.push_back(damage);
     }
 
-    pub fn take(&self) -> Vec<Damage> {
+    pub fn take(&self) -> Vec<RunDamage> {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner).drain(..).collect()
     }
 }
 
 /// The copies of one run, and the one that reads try first.
 #[derive(Debug)]
-pub struct Copies {
-    all: RwLock<Arc<[Copy]>>,
+pub struct RunCopies {
+    all: RwLock<Arc<[RunCopy]>>,
     preferred: AtomicUsize,
 }
 
-impl Copies {
-    pub fn new(all: Vec<Copy>) -> Self {
+impl RunCopies {
+    pub fn new(all: Vec<RunCopy>) -> Self {
         assert!(!all.is_empty(), "a run that is open has a copy");
         Self { all: RwLock::new(all.into()), preferred: AtomicUsize::new(0) }
     }
 
-    pub fn all(&self) -> Arc<[Copy]> {
+    pub fn all(&self) -> Arc<[RunCopy]> {
         self.all.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Replaces the copies after a repair.
-    pub fn replace(&self, all: Vec<Copy>) {
+    pub fn replace(&self, all: Vec<RunCopy>) {
         assert!(!all.is_empty(), "a run that is open has a copy");
         *self.all.write().unwrap_or_else(PoisonError::into_inner) = all.into();
         self.preferred.store(0, Ordering::Relaxed);
     }
 
     /// Tries `read` on each copy until it succeeds. Also returns the copies that failed.
-    pub fn read<T>(&self, mut read: impl FnMut(&dyn File) -> Result<T, RunRefusal>) -> (Option<T>, Vec<BadCopy>) {
+    pub fn read<T>(&self, mut read: impl FnMut(&dyn File) -> Result<T, RunFileError>) -> (Option<T>, Vec<BadCopy>) {
         let all = self.all();
         let first = self.preferred.load(Ordering::Relaxed);
         let mut bad = Vec::new();
@@ -91,7 +91,7 @@ impl Copies {
                     }
                     return (Some(value), bad);
                 }
-                Err(why) => bad.push(BadCopy { path: copy.path.clone(), why }),
+                Err(reason) => bad.push(BadCopy { path: copy.path.clone(), reason }),
             }
         }
         (None, bad)

@@ -4,21 +4,21 @@ use std::sync::Arc;
 
 use super::block::Block;
 use super::reader::Run;
-use crate::error::RowsError;
-use crate::overlay::Row;
+use crate::error::LsmError;
+use crate::memtable::Row;
 
 /// Whether a cursor uses the block cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reading {
+pub enum CacheMode {
     Cached,
     /// For a single pass over the whole run.
-    Once,
+    Uncached,
 }
 
 #[derive(Debug)]
 pub struct RunCursor {
     run: Arc<Run>,
-    reading: Reading,
+    cache_mode: CacheMode,
     /// The current block and its number, or `None` at the end.
     at: Option<(Block, usize)>,
     row: usize,
@@ -26,22 +26,22 @@ pub struct RunCursor {
 
 impl RunCursor {
     /// Positions a cursor at the first key that is at least `from`.
-    pub fn seek_in(run: Arc<Run>, from: &[u8], reading: Reading) -> Result<Self, RowsError> {
-        let mut cursor = Self { run, reading, at: None, row: 0 };
+    pub fn seek_in(run: Arc<Run>, from: &[u8], cache_mode: CacheMode) -> Result<Self, LsmError> {
+        let mut cursor = Self { run, cache_mode, at: None, row: 0 };
         if let Some(number) = cursor.run.footer().block_for(from) {
-            cursor.enter(number)?;
-            cursor.settle(from)?;
+            cursor.load_block(number)?;
+            cursor.seek_in_block(from)?;
         }
         Ok(cursor)
     }
 
-    fn enter(&mut self, number: usize) -> Result<(), RowsError> {
+    fn load_block(&mut self, number: usize) -> Result<(), LsmError> {
         self.row = 0;
         self.at = None;
         if number < self.run.footer().blocks() {
-            let block = match self.reading {
-                Reading::Cached => self.run.block(number)?,
-                Reading::Once => self.run.block_uncached(number)?,
+            let block = match self.cache_mode {
+                CacheMode::Cached => self.run.block(number)?,
+                CacheMode::Uncached => self.run.block_uncached(number)?,
             };
             self.at = Some((block, number));
         }
@@ -49,12 +49,12 @@ impl RunCursor {
     }
 
     /// Seeks within the current block, or to the start of the next if the key is past its end.
-    fn settle(&mut self, key: &[u8]) -> Result<(), RowsError> {
+    fn seek_in_block(&mut self, key: &[u8]) -> Result<(), LsmError> {
         let Some((block, number)) = &self.at else { return Ok(()) };
         self.row = block.lower_bound(key);
         if self.row == block.rows() {
             let next = number + 1;
-            self.enter(next)?;
+            self.load_block(next)?;
         }
         Ok(())
     }
@@ -67,31 +67,31 @@ impl RunCursor {
         self.at.as_ref().map(|(block, _)| block.row(self.row))
     }
 
-    pub fn advance(&mut self) -> Result<(), RowsError> {
+    pub fn advance(&mut self) -> Result<(), LsmError> {
         if let Some((block, number)) = &self.at {
             self.row += 1;
             if self.row == block.rows() {
                 let next = number + 1;
-                self.enter(next)?;
+                self.load_block(next)?;
             }
         }
         Ok(())
     }
 
     /// Advances to the first key that is at least `key`, without reading the blocks in between. Never moves backward.
-    pub fn seek(&mut self, key: &[u8]) -> Result<(), RowsError> {
+    pub fn seek(&mut self, key: &[u8]) -> Result<(), LsmError> {
         let Some((block, number)) = &self.at else { return Ok(()) };
         if block.key(self.row) >= key {
             return Ok(());
         }
         if key <= block.key(block.rows() - 1) {
-            return self.settle(key);
+            return self.seek_in_block(key);
         }
         let target = self.run.footer().block_for(key).expect("a run with a row has a block");
         assert!(target >= *number, "a greater key is in the same or a later block");
         if target > *number {
-            self.enter(target)?;
+            self.load_block(target)?;
         }
-        self.settle(key)
+        self.seek_in_block(key)
     }
 }

@@ -8,8 +8,8 @@ use cairn_core::LogIndex;
 use minicbor::{Decode, Encode};
 
 use super::block::BLOCK_BYTES_MAX;
+use crate::bloom::{BloomFilter, FILTER_BYTES_MAX};
 use crate::bounds::KEY_BYTES_MAX;
-use crate::filter::{FILTER_BYTES_MAX, Filter};
 use crate::run_set::RunId;
 
 pub const RUN_FORMAT_VERSION: u16 = 1;
@@ -59,14 +59,14 @@ impl<'b, C> Decode<'b, C> for RunHash {
 
 /// Why a file is not a usable copy of a run.
 #[derive(Debug, thiserror::Error)]
-pub enum RunRefusal {
+pub enum RunFileError {
     #[error("file not found")]
     Missing,
     /// An I/O error. Use another copy.
     #[error("read failed: {0}")]
     Io(#[source] std::io::Error),
     #[error("not a run file: {0}")]
-    Foreign(&'static str),
+    NotARun(&'static str),
     /// Written by a newer release. The file is not damaged.
     #[error(
         "run has format version {found}, but this release supports up to {RUN_FORMAT_VERSION}; run a newer release"
@@ -76,7 +76,7 @@ pub enum RunRefusal {
     #[error("run file is damaged: {0}")]
     Damaged(&'static str),
     #[error("the file contains a different run")]
-    Other,
+    WrongRun,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,29 +120,29 @@ impl Header {
     }
 
     /// The version is checked before the checksum, whose position may differ in a later version.
-    pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Self, RunRefusal> {
+    pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Self, RunFileError> {
         if bytes[..8] != HEADER_MAGIC {
-            return Err(RunRefusal::Foreign("bad magic"));
+            return Err(RunFileError::NotARun("bad magic"));
         }
         check_version(u16::from_be_bytes([bytes[8], bytes[9]]))?;
         if truncated_hash(&bytes[..HEADER_CHECKED_BYTES]) != bytes[HEADER_CHECKED_BYTES..] {
-            return Err(RunRefusal::Damaged("header checksum mismatch"));
+            return Err(RunFileError::Damaged("header checksum mismatch"));
         }
         let mut fields = &bytes[16..40];
         let header =
             Self { id: RunId(fields.get_u64()), after: LogIndex(fields.get_u64()), index: LogIndex(fields.get_u64()) };
         if header.after >= header.index || bytes[10..16] != [0; 6] || bytes[40..48] != [0; 8] {
-            return Err(RunRefusal::Damaged("invalid header fields"));
+            return Err(RunFileError::Damaged("invalid header fields"));
         }
         Ok(header)
     }
 }
 
-fn check_version(found: u16) -> Result<(), RunRefusal> {
+fn check_version(found: u16) -> Result<(), RunFileError> {
     match found {
         RUN_FORMAT_VERSION => Ok(()),
-        0 => Err(RunRefusal::Damaged("format version is zero")),
-        found => Err(RunRefusal::Newer { found }),
+        0 => Err(RunFileError::Damaged("format version is zero")),
+        found => Err(RunFileError::Newer { found }),
     }
 }
 
@@ -166,9 +166,9 @@ impl Trailer {
     }
 
     /// Decodes a trailer and validates it against the file's length.
-    pub fn decode(bytes: &[u8; TRAILER_BYTES], file_bytes: u64) -> Result<Self, RunRefusal> {
+    pub fn decode(bytes: &[u8; TRAILER_BYTES], file_bytes: u64) -> Result<Self, RunFileError> {
         if bytes[..8] != TRAILER_MAGIC {
-            return Err(RunRefusal::Damaged("bad trailer magic"));
+            return Err(RunFileError::Damaged("bad trailer magic"));
         }
         check_version(u16::from_be_bytes([bytes[8], bytes[9]]))?;
         let mut fields = &bytes[16..32];
@@ -176,10 +176,10 @@ impl Trailer {
         let hash = RunHash(*bytes[32..].first_chunk().expect("a trailer's second half has 32 bytes"));
         let end = footer_at.checked_add(footer_bytes).and_then(|end| end.checked_add(TRAILER_BYTES as u64));
         if end != Some(file_bytes) || footer_at < HEADER_BYTES as u64 || bytes[10..16] != [0; 6] {
-            return Err(RunRefusal::Damaged("trailer does not match the file length"));
+            return Err(RunFileError::Damaged("trailer does not match the file length"));
         }
         if !(FOOTER_FIXED_BYTES as u64..=FOOTER_BYTES_MAX).contains(&footer_bytes) {
-            return Err(RunRefusal::Damaged("invalid footer length"));
+            return Err(RunFileError::Damaged("invalid footer length"));
         }
         Ok(Self { footer_at, footer_bytes, hash })
     }
@@ -207,10 +207,10 @@ impl FooterBuilder {
         FOOTER_FIXED_BYTES + self.table.len()
     }
 
-    pub fn finish(self, entries: u64, removals: u64, filter: &[u8]) -> Vec<u8> {
+    pub fn finish(self, entries: u64, tombstones: u64, filter: &[u8]) -> Vec<u8> {
         let mut footer = Vec::with_capacity(FOOTER_FIXED_BYTES + self.table.len() + filter.len());
         footer.put_u64(entries);
-        footer.put_u64(removals);
+        footer.put_u64(tombstones);
         footer.put_u32(self.blocks);
         footer.put_u32(u32::try_from(filter.len()).expect("a filter has a bounded length"));
         footer.put_u64(0);
@@ -225,8 +225,8 @@ impl FooterBuilder {
 pub struct Footer {
     /// The number of entries, including tombstones.
     pub entries: u64,
-    pub removals: u64,
-    pub filter: Filter,
+    pub tombstones: u64,
+    pub filter: BloomFilter,
     bytes: Bytes,
     /// The offset in `bytes` of each block's index entry. It is separate from `offsets` for cache locality during
     /// searches.
@@ -237,23 +237,23 @@ pub struct Footer {
 
 impl Footer {
     /// `blocks_end` is the file offset of the footer.
-    pub fn decode(bytes: Bytes, blocks_end: u64) -> Result<Self, RunRefusal> {
-        let damaged = RunRefusal::Damaged;
+    pub fn decode(bytes: Bytes, blocks_end: u64) -> Result<Self, RunFileError> {
+        let damaged = RunFileError::Damaged;
         if bytes.len() < FOOTER_FIXED_BYTES || bytes.len() as u64 > FOOTER_BYTES_MAX {
             return Err(damaged("invalid footer length"));
         }
         let mut head = &bytes[..FOOTER_FIXED_BYTES];
-        let (entries, removals) = (head.get_u64(), head.get_u64());
+        let (entries, tombstones) = (head.get_u64(), head.get_u64());
         let (count, filter_bytes) = (head.get_u32() as usize, head.get_u32() as usize);
         let table_bytes = bytes.len() - FOOTER_FIXED_BYTES;
         if filter_bytes > FILTER_BYTES_MAX || filter_bytes > table_bytes {
             return Err(damaged("invalid Bloom filter length"));
         }
         let table_end = bytes.len() - filter_bytes;
-        if count > table_bytes / BLOCK_FIXED_BYTES || removals > entries || head.get_u64() != 0 {
+        if count > table_bytes / BLOCK_FIXED_BYTES || tombstones > entries || head.get_u64() != 0 {
             return Err(damaged("invalid footer fields"));
         }
-        let filter = Filter::from_bytes(bytes.slice(table_end..)).ok_or(damaged("invalid Bloom filter length"))?;
+        let filter = BloomFilter::from_bytes(bytes.slice(table_end..)).ok_or(damaged("invalid Bloom filter length"))?;
         let (mut entries_at, mut offsets) = (Vec::with_capacity(count), Vec::with_capacity(count));
         let (mut at, mut offset) = (FOOTER_FIXED_BYTES, HEADER_BYTES as u64);
         for _ in 0..count {
@@ -273,7 +273,7 @@ impl Footer {
         if at != table_end || offset != blocks_end {
             return Err(damaged("block index does not match the file"));
         }
-        Ok(Self { entries, removals, filter, bytes, entries_at, offsets })
+        Ok(Self { entries, tombstones, filter, bytes, entries_at, offsets })
     }
 
     pub fn blocks(&self) -> usize {
@@ -294,7 +294,7 @@ impl Footer {
     }
 
     /// A block's byte range in the file.
-    pub fn place(&self, number: usize) -> Range<u64> {
+    pub fn block_range(&self, number: usize) -> Range<u64> {
         let offset = self.offsets[number];
         offset..offset + u64::from(self.entry(number).get_u32())
     }

@@ -4,14 +4,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_journal::files::{File, Files};
+use cairn_journal::files::{File, FileSystem};
 
 use super::block::Block;
 use super::cache::BlockCache;
-use super::copies::{Copies, Copy, Damage, DamageReports};
-use super::format::{Footer, HEADER_BYTES, Header, RunRefusal, TRAILER_BYTES, Trailer, block_checksum, run_hash};
-use crate::error::{BadCopy, RowsError};
-use crate::filter::KeyHash;
+use super::copies::{DamageReports, RunCopies, RunCopy, RunDamage};
+use super::format::{Footer, HEADER_BYTES, Header, RunFileError, TRAILER_BYTES, Trailer, block_checksum, run_hash};
+use crate::bloom::KeyHash;
+use crate::error::{BadCopy, LsmError};
 use crate::run_set::RunRef;
 
 /// An open run. Its files stay readable even after they are unlinked.
@@ -19,16 +19,16 @@ use crate::run_set::RunRef;
 pub struct Run {
     name: RunRef,
     footer: Footer,
-    copies: Copies,
+    copies: RunCopies,
     cache: Arc<BlockCache>,
     reports: Arc<DamageReports>,
 }
 
 /// Opens a copy and verifies its header, trailer and footer against `name`. Blocks are verified when they are read.
-pub fn open_copy(files: &dyn Files, path: &Path, name: &RunRef) -> Result<(Arc<dyn File>, Footer), RunRefusal> {
+pub fn open_copy(files: &dyn FileSystem, path: &Path, name: &RunRef) -> Result<(Arc<dyn File>, Footer), RunFileError> {
     let file = files.open(path).map_err(|error| match error.kind() {
-        std::io::ErrorKind::NotFound => RunRefusal::Missing,
-        _ => RunRefusal::Io(error),
+        std::io::ErrorKind::NotFound => RunFileError::Missing,
+        _ => RunFileError::Io(error),
     })?;
     let footer = check_copy(file.as_ref(), name, |file, buffer, offset| file.read_exact_at(buffer, offset))?;
     Ok((file, footer))
@@ -39,59 +39,59 @@ pub fn check_copy(
     file: &dyn File,
     name: &RunRef,
     read: impl Fn(&dyn File, &mut [u8], u64) -> std::io::Result<()>,
-) -> Result<Footer, RunRefusal> {
-    let file_bytes = file.len().map_err(RunRefusal::Io)?;
+) -> Result<Footer, RunFileError> {
+    let file_bytes = file.len().map_err(RunFileError::Io)?;
     if file_bytes < HEADER_BYTES as u64 {
-        return Err(RunRefusal::Damaged("shorter than a run header"));
+        return Err(RunFileError::Damaged("shorter than a run header"));
     }
     let mut head = [0; HEADER_BYTES];
-    read(file, &mut head, 0).map_err(RunRefusal::Io)?;
+    read(file, &mut head, 0).map_err(RunFileError::Io)?;
     let header = Header::decode(&head)?;
     if header != (Header { id: name.id, after: name.after, index: name.index }) {
-        return Err(RunRefusal::Other);
+        return Err(RunFileError::WrongRun);
     }
     if file_bytes != name.file_bytes || file_bytes < (HEADER_BYTES + TRAILER_BYTES) as u64 {
-        return Err(RunRefusal::Damaged("length differs from the recorded size"));
+        return Err(RunFileError::Damaged("length differs from the recorded size"));
     }
     let mut tail = [0; TRAILER_BYTES];
-    read(file, &mut tail, file_bytes - TRAILER_BYTES as u64).map_err(RunRefusal::Io)?;
+    read(file, &mut tail, file_bytes - TRAILER_BYTES as u64).map_err(RunFileError::Io)?;
     let trailer = Trailer::decode(&tail, file_bytes)?;
     if trailer.hash != name.hash {
-        return Err(RunRefusal::Damaged("hash differs from the recorded hash"));
+        return Err(RunFileError::Damaged("hash differs from the recorded hash"));
     }
     // `Trailer::decode` has bounded this length.
     let mut footer = vec![0; trailer.footer_bytes as usize];
-    read(file, &mut footer, trailer.footer_at).map_err(RunRefusal::Io)?;
+    read(file, &mut footer, trailer.footer_at).map_err(RunFileError::Io)?;
     if run_hash(&head, &footer) != name.hash {
-        return Err(RunRefusal::Damaged("footer hash mismatch"));
+        return Err(RunFileError::Damaged("footer hash mismatch"));
     }
     let footer = Footer::decode(Bytes::from(footer), trailer.footer_at)?;
-    if (footer.entries, footer.removals) != (name.entries, name.removals) {
-        return Err(RunRefusal::Damaged("entry counts differ from the recorded ones"));
+    if (footer.entries, footer.tombstones) != (name.entries, name.tombstones) {
+        return Err(RunFileError::Damaged("entry counts differ from the recorded ones"));
     }
     Ok(footer)
 }
 
-fn read_block(file: &dyn File, footer: &Footer, number: usize) -> Result<Block, RunRefusal> {
-    let place = footer.place(number);
+fn read_block(file: &dyn File, footer: &Footer, number: usize) -> Result<Block, RunFileError> {
+    let range = footer.block_range(number);
     // `Footer::decode` has bounded this length.
-    let mut bytes = vec![0; (place.end - place.start) as usize];
-    file.read_exact_at(&mut bytes, place.start).map_err(RunRefusal::Io)?;
+    let mut bytes = vec![0; (range.end - range.start) as usize];
+    file.read_exact_at(&mut bytes, range.start).map_err(RunFileError::Io)?;
     if block_checksum(&bytes) != footer.checksum(number) {
-        return Err(RunRefusal::Damaged("a block does not match its checksum"));
+        return Err(RunFileError::Damaged("a block does not match its checksum"));
     }
-    Block::parse(Bytes::from(bytes)).map_err(RunRefusal::Damaged)
+    Block::parse(Bytes::from(bytes)).map_err(RunFileError::Damaged)
 }
 
 impl Run {
     /// Opens all intact copies of a run; one is sufficient. Damaged copies are reported.
     pub fn open(
-        files: &dyn Files,
+        files: &dyn FileSystem,
         name: RunRef,
         directories: &[PathBuf],
         cache: Arc<BlockCache>,
         reports: Arc<DamageReports>,
-    ) -> Result<Self, RowsError> {
+    ) -> Result<Self, LsmError> {
         let mut copies = Vec::new();
         let mut tried = Vec::new();
         let mut found = None;
@@ -99,15 +99,15 @@ impl Run {
             let path = directory.join(name.id.file_name());
             match open_copy(files, &path, &name) {
                 Ok((file, footer)) => {
-                    copies.push(Copy { path, file });
+                    copies.push(RunCopy { path, file });
                     found.get_or_insert(footer);
                 }
-                Err(why) => tried.push(BadCopy { path, why }),
+                Err(reason) => tried.push(BadCopy { path, reason }),
             }
         }
-        let Some(footer) = found else { return Err(RowsError::RunUnavailable { run: name.id, tried }) };
-        for copy in tried.into_iter().filter(|copy| !matches!(copy.why, RunRefusal::Missing)) {
-            reports.report(Damage { run: name.id, block: None, copy });
+        let Some(footer) = found else { return Err(LsmError::RunUnavailable { run: name.id, tried }) };
+        for copy in tried.into_iter().filter(|copy| !matches!(copy.reason, RunFileError::Missing)) {
+            reports.report(RunDamage { run: name.id, block: None, copy });
         }
         Ok(Self::from_parts(name, footer, copies, cache, reports))
     }
@@ -115,11 +115,11 @@ impl Run {
     pub fn from_parts(
         name: RunRef,
         footer: Footer,
-        copies: Vec<Copy>,
+        copies: Vec<RunCopy>,
         cache: Arc<BlockCache>,
         reports: Arc<DamageReports>,
     ) -> Self {
-        Self { name, footer, copies: Copies::new(copies), cache, reports }
+        Self { name, footer, copies: RunCopies::new(copies), cache, reports }
     }
 
     pub fn name(&self) -> &RunRef {
@@ -130,12 +130,12 @@ impl Run {
         &self.footer
     }
 
-    pub fn copies(&self) -> &Copies {
+    pub fn copies(&self) -> &RunCopies {
         &self.copies
     }
 
     /// Returns `None` if the key is absent, and `Some(None)` for a tombstone.
-    pub fn get(&self, key: &[u8], hash: KeyHash) -> Result<Option<Option<Bytes>>, RowsError> {
+    pub fn get(&self, key: &[u8], hash: KeyHash) -> Result<Option<Option<Bytes>>, LsmError> {
         if !self.footer.filter.may_contain(hash) {
             return Ok(None);
         }
@@ -144,7 +144,7 @@ impl Run {
     }
 
     /// Returns a block from the cache or from the first intact copy.
-    pub fn block(&self, number: usize) -> Result<Block, RowsError> {
+    pub fn block(&self, number: usize) -> Result<Block, LsmError> {
         let name = u32::try_from(number).expect("a footer has fewer than 2^32 blocks");
         if let Some(block) = self.cache.get(self.name.id, name) {
             return Ok(block);
@@ -155,13 +155,13 @@ impl Run {
     }
 
     /// Like [`Self::block`], bypassing the cache.
-    pub fn block_uncached(&self, number: usize) -> Result<Block, RowsError> {
+    pub fn block_uncached(&self, number: usize) -> Result<Block, LsmError> {
         let (block, bad) = self.copies.read(|file| read_block(file, &self.footer, number));
         let Some(block) = block else {
-            return Err(RowsError::BlockUnavailable { run: self.name.id, block: number, tried: bad });
+            return Err(LsmError::BlockUnavailable { run: self.name.id, block: number, tried: bad });
         };
         for copy in bad {
-            self.reports.report(Damage { run: self.name.id, block: Some(number), copy });
+            self.reports.report(RunDamage { run: self.name.id, block: Some(number), copy });
         }
         Ok(block)
     }

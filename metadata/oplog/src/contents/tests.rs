@@ -45,24 +45,24 @@ fn purge_past_end_advances_next_index() {
 fn purge_alone_determines_next_index_after_replay() {
     let mut contents = after(&[purge(10)]);
     assert_eq!(contents.next_index(), None, "records of its own group may still follow");
-    contents.settle();
+    contents.finish_replay();
     assert_eq!(contents.next_index(), Some(11));
 }
 
 #[test]
 fn control_records_reproduce_state() {
     let vote = RecordHead::Vote { payload: Payload(Bytes::from_static(b"v")) };
-    let mark = RecordHead::Mark { payload: Payload(Bytes::from_static(b"m")) };
+    let checkpoint = RecordHead::Checkpoint { payload: Payload(Bytes::from_static(b"m")) };
     let committed = RecordHead::Committed { payload: Payload(Bytes::from_static(b"c")) };
-    let contents = after(&[append(0, 3), vote, mark, committed, purge(2)]);
+    let contents = after(&[append(0, 3), vote, checkpoint, committed, purge(2)]);
     let mut again = Contents::default();
-    for record in contents.restate() {
+    for record in contents.control_records() {
         again.apply(&record.split().unwrap().0, GroupNumber(9), 0).unwrap();
     }
-    again.settle();
+    again.finish_replay();
     assert_eq!(
-        (again.vote(), again.mark(), again.committed()),
-        (contents.vote(), contents.mark(), contents.committed())
+        (again.vote(), again.checkpoint(), again.committed()),
+        (contents.vote(), contents.checkpoint(), contents.committed())
     );
     assert_eq!((again.purged(), again.next_index()), (contents.purged(), contents.next_index()));
 }

@@ -9,15 +9,15 @@ pub(crate) fn identity() -> LogIdentity {
 }
 
 fn record(ancestors: Vec<Ancestor>) -> EpochRecord {
-    let roster: Vec<DriveId> = (1..=6).map(DriveId).collect();
+    let drive_set: Vec<DriveId> = (1..=6).map(DriveId).collect();
     EpochRecord {
         id: EpochId(3),
         identity: identity(),
         ancestors,
         kept: GroupNumber(50),
         floor: GroupNumber(20),
-        quorum: Quorum { epoch: EpochId(3), copies: 3, roster: roster.clone() },
-        witnesses: vec![Quorum { epoch: EpochId(2), copies: 2, roster }],
+        quorum: Quorum { epoch: EpochId(3), copies: 3, drive_set: drive_set.clone() },
+        prior_quorums: vec![Quorum { epoch: EpochId(2), copies: 2, drive_set }],
         forced: false,
     }
 }
@@ -58,16 +58,16 @@ fn newer_version_is_reported() {
 fn inconsistent_record_is_rejected() {
     let wrong: [fn(&mut EpochRecord); 7] = [
         |epoch| epoch.quorum.copies = 7,
-        |epoch| epoch.quorum.roster.reverse(),
+        |epoch| epoch.quorum.drive_set.reverse(),
         |epoch| epoch.ancestors.push(Ancestor::void(EpochId(3), false)),
         |epoch| epoch.ancestors[0].last = GroupNumber(51),
         |epoch| epoch.floor = GroupNumber(52),
         |epoch| epoch.kept = GroupNumber(u64::MAX),
-        |epoch| epoch.witnesses[0].copies = 0,
+        |epoch| epoch.prior_quorums[0].copies = 0,
     ];
-    for (which, spoil) in wrong.iter().enumerate() {
+    for (which, corrupt) in wrong.iter().enumerate() {
         let mut epoch = full();
-        spoil(&mut epoch);
+        corrupt(&mut epoch);
         let mut bytes = vec![EPOCH_VERSION];
         minicbor::encode(&epoch, &mut bytes).unwrap();
         assert!(EpochRecord::decode(&bytes).is_err(), "case {which}");
@@ -77,7 +77,7 @@ fn inconsistent_record_is_rejected() {
 #[test]
 fn history_includes_only_valid_group_ranges() {
     let epoch = full();
-    let counts = |id, number| epoch.counts(GroupName { epoch: EpochId(id), number: GroupNumber(number) });
+    let counts = |id, number| epoch.includes(GroupName { epoch: EpochId(id), number: GroupNumber(number) });
     assert!(counts(1, 1) && counts(1, 30) && !counts(1, 31));
     assert!(!counts(2, 30) && counts(2, 31) && counts(2, 50) && !counts(2, 51));
     assert!(!counts(3, 50) && counts(3, 51));

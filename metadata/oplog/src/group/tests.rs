@@ -31,7 +31,7 @@ fn any_record() -> impl Strategy<Value = LogRecord> {
         any::<u64>().prop_map(|from_index| LogRecord::Truncate { from_index }),
         bytes().prop_map(|payload| LogRecord::Vote { payload }),
         bytes().prop_map(|payload| LogRecord::Committed { payload }),
-        bytes().prop_map(|payload| LogRecord::Mark { payload }),
+        bytes().prop_map(|payload| LogRecord::Checkpoint { payload }),
         (any::<u64>(), bytes()).prop_map(|(up_to_index, payload)| LogRecord::Purge { up_to_index, payload }),
     ]
 }
@@ -92,9 +92,9 @@ fn inconsistent_head_is_rejected() {
         |head| head.floor = GroupNumber(0),
         |head| head.number = GroupNumber(u64::MAX),
     ];
-    for (which, spoil) in wrong.iter().enumerate() {
+    for (which, corrupt) in wrong.iter().enumerate() {
         let (mut head, _) = group_of(Vec::new());
-        spoil(&mut head);
+        corrupt(&mut head);
         assert!(GroupHead::decode(&head.encode()).is_err(), "case {which}");
     }
     let (mut head, _) = group_of(Vec::new());
@@ -122,5 +122,5 @@ fn oversized_records_are_rejected() {
     let entries = vec![Bytes::from(vec![0; GROUP_BODY_BYTES_MAX + 1])];
     assert!(LogRecord::Append { first_index: 0, entries }.split().is_err());
     let payload = Bytes::from(vec![0; CONTROL_BYTES_MAX + 1]);
-    assert!(LogRecord::Mark { payload }.split().is_err());
+    assert!(LogRecord::Checkpoint { payload }.split().is_err());
 }

@@ -5,46 +5,46 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use cairn_core::{DriveId, Elapsed, EpochId};
-use cairn_journal::{JournalError, Place};
+use cairn_core::{DriveId, EpochId, MonotonicTime};
+use cairn_journal::{JournalError, RecordLocation};
 
 use super::{Effects, Pipeline};
-use crate::drive_set::DriveSet;
+use crate::drive_mask::DriveMask;
 use crate::epoch::EpochRecord;
-use crate::flight::Flight;
 use crate::group::GroupNumber;
+use crate::in_flight::InFlightGroups;
 use crate::lineage::{Dropped, Lineage};
-use crate::roster::Quorum;
-use crate::segments::SegmentUse;
+use crate::quorum::Quorum;
+use crate::segments::SegmentUsage;
 
 /// The most consecutive abandoned epochs. Each is listed in all later epoch records.
-const GIVEN_UP_MAX: usize = 64;
+const ABANDONED_EPOCHS_MAX: usize = 64;
 
 /// An epoch whose record is being written.
 #[derive(Debug)]
 pub(super) struct Attempt {
     epoch: Arc<EpochRecord>,
-    asked: DriveSet,
-    took: BTreeMap<usize, Place>,
-    refused: BTreeSet<usize>,
+    requested: DriveMask,
+    synced: BTreeMap<usize, RecordLocation>,
+    failed: BTreeSet<usize>,
 }
 
 /// The progress of writing an epoch record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Progress {
+pub(crate) enum EpochProgress {
     /// Enough drives have synced it, and no write is outstanding.
     Written,
     /// Enough drives have synced it, but some writes are outstanding.
-    Enough,
+    QuorumReached,
     /// The outcome depends on outstanding writes.
-    UnderWay,
+    Pending,
     /// Too few drives can sync it.
     Failed,
 }
 
 impl Pipeline {
     /// Registers a drive that may join the drive set, and returns its position.
-    pub fn admit(&mut self, id: DriveId, dir: PathBuf, segments: SegmentUse) -> usize {
+    pub fn admit(&mut self, id: DriveId, dir: PathBuf, segments: SegmentUsage) -> usize {
         let known = self.drives.iter().position(|drive| *drive == id);
         if let Some(position) = known {
             self.segments[position] = segments;
@@ -61,13 +61,13 @@ impl Pipeline {
     }
 
     /// The members of `quorum` that are healthy or joining.
-    pub fn members_of(&self, quorum: &Quorum, joining: DriveSet) -> DriveSet {
-        let healthy = self.flight.healthy().iter().copied();
+    pub fn members_of(&self, quorum: &Quorum, joining: DriveMask) -> DriveMask {
+        let healthy = self.tracker.healthy().iter().copied();
         healthy.chain(joining.iter()).filter(|&drive| quorum.contains(self.drives[drive])).collect()
     }
 
     /// Whether `quorum` has enough healthy or joining drives to acknowledge a group.
-    pub fn can_hold(&self, quorum: &Quorum, joining: DriveSet) -> bool {
+    pub fn has_quorum(&self, quorum: &Quorum, joining: DriveMask) -> bool {
         self.members_of(quorum, joining).len() >= quorum.copies_len()
     }
 
@@ -77,21 +77,21 @@ impl Pipeline {
     }
 
     /// Whether no group is in flight.
-    pub fn is_still(&self) -> bool {
-        self.under_way.is_empty()
+    pub fn is_drained(&self) -> bool {
+        self.in_flight.is_empty()
     }
 
     /// Creates the record of the next epoch. The pipeline must be paused and drained. Returns `None` if too many
     /// consecutive epochs have been abandoned.
-    pub fn attempt(&mut self, quorum: Quorum) -> Option<Arc<EpochRecord>> {
-        assert!(self.paused && self.is_still(), "the pipeline is paused and drained");
+    pub fn begin_attempt(&mut self, quorum: Quorum) -> Option<Arc<EpochRecord>> {
+        assert!(self.paused && self.is_drained(), "the pipeline is paused and drained");
         assert!(self.attempt.is_none(), "only one epoch is written at a time");
-        if self.given_up.len() >= GIVEN_UP_MAX {
+        if self.abandoned.len() >= ABANDONED_EPOCHS_MAX {
             return None;
         }
-        let kept = self.flight.acknowledged();
-        let dropped = self.given_up.iter();
-        let dropped = dropped.map(|given_up| Dropped { record: (**given_up).clone(), may_have_begun: false });
+        let kept = self.tracker.acknowledged();
+        let dropped = self.abandoned.iter();
+        let dropped = dropped.map(|abandoned| Dropped { record: (**abandoned).clone(), may_have_begun: false });
         let lineage = Lineage { base: Some((*self.epoch).clone()), dropped: dropped.collect() };
         let epoch = Arc::new(EpochRecord {
             id: quorum.epoch,
@@ -100,115 +100,115 @@ impl Pipeline {
             kept,
             floor: self.floor_acknowledged,
             quorum,
-            witnesses: vec![self.epoch.quorum.clone()],
+            prior_quorums: vec![self.epoch.quorum.clone()],
             forced: false,
         });
-        let (took, refused) = (BTreeMap::new(), BTreeSet::new());
-        self.attempt = Some(Attempt { epoch: epoch.clone(), asked: DriveSet::EMPTY, took, refused });
+        let (synced, failed) = (BTreeMap::new(), BTreeSet::new());
+        self.attempt = Some(Attempt { epoch: epoch.clone(), requested: DriveMask::EMPTY, synced, failed });
         Some(epoch)
     }
 
     /// Records that the epoch record is about to be written to a drive.
-    pub fn asks(&mut self, drive: usize) {
-        self.attempt.as_mut().expect("an epoch is being written").asked.insert(drive);
+    pub fn on_epoch_submitted(&mut self, drive: usize) {
+        self.attempt.as_mut().expect("an epoch is being written").requested.insert(drive);
     }
 
     /// Handles the completion of an epoch record write. A drive that completes after the switch becomes usable then.
-    pub fn took(
+    pub fn on_epoch_written(
         &mut self,
         drive: usize,
         epoch: EpochId,
-        result: Result<Place, Arc<JournalError>>,
-        now: Elapsed,
+        result: Result<RecordLocation, Arc<JournalError>>,
+        now: MonotonicTime,
         effects: &mut Effects,
     ) {
         match result {
             Ok(place) => {
-                if let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.epoch.id == epoch) {
-                    attempt.took.insert(drive, place);
+                if let Some(pending) = self.attempt.as_mut().filter(|pending| pending.epoch.id == epoch) {
+                    pending.synced.insert(drive, place);
                 } else if self.epoch.id == epoch {
-                    self.segments[drive].took_epoch(place.segment);
+                    self.segments[drive].record_epoch(place.segment);
                     let id = self.drives[drive];
-                    let left = self.failed.iter().any(|failure| failure.drive == id);
-                    if self.epoch.quorum.contains(id) && !left && !self.flight.healthy().contains(&drive) {
-                        self.flight.returned(drive);
-                        self.count_short();
-                        effects.short |= self.short > 0;
+                    let excluded = self.failed.iter().any(|failure| failure.drive == id);
+                    if self.epoch.quorum.contains(id) && !excluded && !self.tracker.healthy().contains(&drive) {
+                        self.tracker.restore(drive);
+                        self.count_under_replicated();
+                        effects.under_replicated |= self.under_replicated > 0;
                     }
                 }
             }
             Err(source) => {
-                if let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.epoch.id == epoch) {
-                    attempt.refused.insert(drive);
+                if let Some(pending) = self.attempt.as_mut().filter(|pending| pending.epoch.id == epoch) {
+                    pending.failed.insert(drive);
                 }
-                self.leave(drive, source, now, effects);
+                self.exclude_drive(drive, source, now, effects);
             }
         }
     }
 
     /// All `joining` drives must have the record. If `quorums` is set, so must each of the epoch's quorums.
-    pub fn progress(&self, joining: DriveSet, quorums: bool) -> Progress {
-        let attempt = self.attempt.as_ref().expect("an epoch is being written");
-        let refused = joining.iter().any(|drive| attempt.refused.contains(&drive));
-        if self.stopped.is_some() || refused {
-            return Progress::Failed;
+    pub fn progress(&self, joining: DriveMask, quorums: bool) -> EpochProgress {
+        let pending = self.attempt.as_ref().expect("an epoch is being written");
+        let failed = joining.iter().any(|drive| pending.failed.contains(&drive));
+        if self.stopped.is_some() || failed {
+            return EpochProgress::Failed;
         }
-        let has = |drive: DriveId| self.position(drive).is_some_and(|position| attempt.took.contains_key(&position));
-        let mut asked = attempt.epoch.witnesses.iter().chain([&attempt.epoch.quorum]);
-        let enough = joining.iter().all(|drive| attempt.took.contains_key(&drive))
-            && (!quorums || asked.all(|quorum| quorum.holds(has)));
-        let answered = |drive: usize| attempt.took.contains_key(&drive) || attempt.refused.contains(&drive);
-        match (enough, attempt.asked.iter().all(answered)) {
-            (true, true) => Progress::Written,
-            (true, false) => Progress::Enough,
-            (false, true) => Progress::Failed,
-            (false, false) => Progress::UnderWay,
+        let has = |drive: DriveId| self.position(drive).is_some_and(|position| pending.synced.contains_key(&position));
+        let mut required = pending.epoch.prior_quorums.iter().chain([&pending.epoch.quorum]);
+        let enough = joining.iter().all(|drive| pending.synced.contains_key(&drive))
+            && (!quorums || required.all(|quorum| quorum.is_met(has)));
+        let completed = |drive: usize| pending.synced.contains_key(&drive) || pending.failed.contains(&drive);
+        match (enough, pending.requested.iter().all(completed)) {
+            (true, true) => EpochProgress::Written,
+            (true, false) => EpochProgress::QuorumReached,
+            (false, true) => EpochProgress::Failed,
+            (false, false) => EpochProgress::Pending,
         }
     }
 
     /// Switches to the new epoch and returns the number of its first group. That group is empty and precedes all queued
     /// records, so nothing is acknowledged in the epoch until recovery is certain to find it.
-    pub fn switch(&mut self, now: Elapsed, effects: &mut Effects) -> GroupNumber {
-        let Attempt { epoch, took, .. } = self.attempt.take().expect("an epoch was written");
-        assert!(self.paused && self.is_still(), "no group of the previous epoch is in flight");
-        let acknowledged = self.flight.acknowledged();
+    pub fn switch(&mut self, now: MonotonicTime, effects: &mut Effects) -> GroupNumber {
+        let Attempt { epoch, synced, .. } = self.attempt.take().expect("an epoch was written");
+        assert!(self.paused && self.is_drained(), "no group of the previous epoch is in flight");
+        let acknowledged = self.tracker.acknowledged();
         assert_eq!(acknowledged, epoch.kept, "all groups of the previous epoch are kept");
         assert_eq!(acknowledged, self.last_formed, "no further group was formed");
-        for (&drive, place) in &took {
-            self.segments[drive].took_epoch(place.segment);
+        for (&drive, place) in &synced {
+            self.segments[drive].record_epoch(place.segment);
         }
         let drives = &self.drives;
         let member = |drive: &usize| epoch.quorum.contains(drives[*drive]);
         // Preserve the order of preference, and add joining drives at the end.
-        let mut healthy: Vec<usize> = self.flight.healthy().to_vec();
-        let fails = |drive: usize| self.failed.iter().any(|failure| failure.drive == drives[drive]);
-        let joined = took.keys().copied().filter(|drive| !healthy.contains(drive) && !fails(*drive));
+        let mut healthy: Vec<usize> = self.tracker.healthy().to_vec();
+        let has_failed = |drive: usize| self.failed.iter().any(|failure| failure.drive == drives[drive]);
+        let joined = synced.keys().copied().filter(|drive| !healthy.contains(drive) && !has_failed(*drive));
         let joined: Vec<usize> = joined.collect();
         healthy.extend(joined);
-        healthy.retain(|drive| took.contains_key(drive) && member(drive));
+        healthy.retain(|drive| synced.contains_key(drive) && member(drive));
         self.full.retain(member);
         self.failed.retain(|failure| epoch.quorum.contains(failure.drive));
         self.copies = epoch.quorum.copies_len();
-        self.flight = Flight::new(self.copies, healthy, acknowledged);
+        self.tracker = InFlightGroups::new(self.copies, healthy, acknowledged);
         self.epoch = epoch;
-        self.given_up.clear();
+        self.abandoned.clear();
         self.paused = false;
         self.form_group(Vec::new(), now, effects);
         let first = self.last_formed;
-        self.form(now, effects);
-        self.count_short();
-        effects.short |= self.short > 0;
+        self.form_groups(now, effects);
+        self.count_under_replicated();
+        effects.under_replicated |= self.under_replicated > 0;
         first
     }
 
     /// Resumes in the current epoch. An epoch that was being written is abandoned: it has no groups, and the next epoch
     /// lists it as void.
-    pub fn resume(&mut self, now: Elapsed, effects: &mut Effects) {
-        if let Some(attempt) = self.attempt.take() {
-            self.given_up.push(attempt.epoch);
+    pub fn resume(&mut self, now: MonotonicTime, effects: &mut Effects) {
+        if let Some(pending) = self.attempt.take() {
+            self.abandoned.push(pending.epoch);
         }
         if std::mem::take(&mut self.paused) {
-            self.form(now, effects);
+            self.form_groups(now, effects);
         }
     }
 }

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use cairn_core::{DriveId, EpochId};
 
-use super::{Kept, KeptGroup, Orders};
-use crate::drive_set::DriveSet;
+use super::{Kept, KeptGroup, RecoveryDirectives};
+use crate::drive_mask::DriveMask;
 use crate::epoch::EpochRecord;
-use crate::finding::DriveFinding;
 use crate::group::{GroupDigest, GroupName, GroupNumber};
-use crate::refusal::Refusal;
+use crate::rejection::RecoveryRejection;
+use crate::scan::DriveScan;
 
 /// The copies of one group number across all drives.
 #[derive(Debug)]
@@ -18,21 +18,21 @@ struct Slot {
     epoch: EpochId,
     floor: GroupNumber,
     digest: Option<GroupDigest>,
-    holders: DriveSet,
-    damaged: DriveSet,
+    holders: DriveMask,
+    damaged: DriveMask,
 }
 
 /// Returns the kept groups and the durable end, up to which all groups are known to have been acknowledged.
-pub(super) fn keep(
-    found: &[DriveFinding],
+pub(super) fn select_groups(
+    found: &[DriveScan],
     base: &EpochRecord,
-    orders: &Orders,
-) -> Result<(Kept, GroupNumber), Refusal> {
-    let (slots, named) = gather(found, base)?;
-    let durable = named.max(base.kept);
-    let is_here = |number: GroupNumber| slots.get(&number).is_some_and(|slot| !slot.holders.is_empty());
+    directives: &RecoveryDirectives,
+) -> Result<(Kept, GroupNumber), RecoveryRejection> {
+    let (slots, recorded_end) = collect_slots(found, base)?;
+    let durable = recorded_end.max(base.kept);
+    let is_intact = |number: GroupNumber| slots.get(&number).is_some_and(|slot| !slot.holders.is_empty());
     let mut last = durable;
-    while is_here(last.next()) {
+    while is_intact(last.next()) {
         last = last.next();
     }
     // The floors of kept groups may have taken effect. Those of later groups never did.
@@ -40,20 +40,20 @@ pub(super) fn keep(
     let mut hole = None;
     let mut number = floor;
     while number <= durable {
-        if !is_here(number) {
+        if !is_intact(number) {
             hole = Some(number);
             break;
         }
         number = number.next();
     }
-    let judge = Judge { found, base, slots: &slots };
+    let loss_check = LossCheck { found, base, slots: &slots };
     if let Some(number) = hole {
-        if !orders.accept_loss {
-            return Err(judge.hole(number, durable));
+        if !directives.accept_loss {
+            return Err(loss_check.hole(number, durable));
         }
         last = number.previous();
-    } else if !orders.accept_loss {
-        judge.behind(last)?;
+    } else if !directives.accept_loss {
+        loss_check.check_tail(last)?;
     }
     let groups = slots
         .range(floor..)
@@ -64,29 +64,32 @@ pub(super) fn keep(
     Ok((Kept { floor, last, groups }, durable.min(last)))
 }
 
-fn gather(found: &[DriveFinding], base: &EpochRecord) -> Result<(BTreeMap<GroupNumber, Slot>, GroupNumber), Refusal> {
+fn collect_slots(
+    found: &[DriveScan],
+    base: &EpochRecord,
+) -> Result<(BTreeMap<GroupNumber, Slot>, GroupNumber), RecoveryRejection> {
     // Use a map, because there may be thousands of ancestors and millions of groups.
-    let mut counts: HashMap<EpochId, (GroupNumber, GroupNumber)> =
+    let mut is_valid: HashMap<EpochId, (GroupNumber, GroupNumber)> =
         base.ancestors.iter().map(|ancestor| (ancestor.epoch, (ancestor.first, ancestor.last))).collect();
-    counts.insert(base.id, (base.kept.next(), GroupNumber(u64::MAX)));
-    let counts = |name: GroupName| {
-        counts.get(&name.epoch).is_some_and(|&(first, last)| first <= name.number && name.number <= last)
+    is_valid.insert(base.id, (base.kept.next(), GroupNumber(u64::MAX)));
+    let is_valid = |name: GroupName| {
+        is_valid.get(&name.epoch).is_some_and(|&(first, last)| first <= name.number && name.number <= last)
     };
     let mut slots: BTreeMap<GroupNumber, Slot> = BTreeMap::new();
     let mut durable = GroupNumber::ZERO;
-    for (position, finding) in found.iter().enumerate() {
-        for group in finding.groups.iter().filter(|group| counts(group.name)) {
+    for (position, scan) in found.iter().enumerate() {
+        for group in scan.groups.iter().filter(|group| is_valid(group.name)) {
             let slot = slots.entry(group.name.number).or_insert_with(|| Slot::of(group.name.epoch));
             assert_eq!(slot.epoch, group.name.epoch, "each group number is valid in only one epoch");
             slot.holders.insert(position);
             slot.floor = group.floor;
             if slot.digest.replace(group.digest).is_some_and(|digest| digest != group.digest) {
                 let drives = slot.holders.iter().map(|holder| found[holder].drive).collect();
-                return Err(Refusal::Conflict { what: group.name.to_string(), drives });
+                return Err(RecoveryRejection::Conflict { what: group.name.to_string(), drives });
             }
             durable = durable.max(group.acknowledged);
         }
-        for &name in finding.damaged.iter().filter(|name| counts(**name)) {
+        for &name in scan.damaged.iter().filter(|name| is_valid(**name)) {
             slots.entry(name.number).or_insert_with(|| Slot::of(name.epoch)).damaged.insert(position);
         }
     }
@@ -95,41 +98,45 @@ fn gather(found: &[DriveFinding], base: &EpochRecord) -> Result<(BTreeMap<GroupN
 
 impl Slot {
     const fn of(epoch: EpochId) -> Self {
-        Self { epoch, floor: GroupNumber::ZERO, digest: None, holders: DriveSet::EMPTY, damaged: DriveSet::EMPTY }
+        Self { epoch, floor: GroupNumber::ZERO, digest: None, holders: DriveMask::EMPTY, damaged: DriveMask::EMPTY }
     }
 }
 
-struct Judge<'a> {
-    found: &'a [DriveFinding],
+struct LossCheck<'a> {
+    found: &'a [DriveScan],
     base: &'a EpochRecord,
     slots: &'a BTreeMap<GroupNumber, Slot>,
 }
 
-impl Judge<'_> {
+impl LossCheck<'_> {
     fn missing(&self) -> Vec<DriveId> {
-        self.base.missing(|drive| self.found.iter().any(|finding| finding.drive == drive && finding.testifies()))
+        self.base.missing(|drive| self.found.iter().any(|scan| scan.drive == drive && scan.is_complete()))
     }
 
     fn damaged(&self, number: GroupNumber) -> Vec<DriveId> {
-        let damaged = self.slots.get(&number).map_or(DriveSet::EMPTY, |slot| slot.damaged);
+        let damaged = self.slots.get(&number).map_or(DriveMask::EMPTY, |slot| slot.damaged);
         damaged.iter().map(|position| self.found[position].drive).collect()
     }
 
-    fn hole(&self, number: GroupNumber, durable: GroupNumber) -> Refusal {
-        Refusal::Hole { number, durable, missing: self.missing(), damaged: self.damaged(number) }
+    fn hole(&self, number: GroupNumber, durable: GroupNumber) -> RecoveryRejection {
+        RecoveryRejection::Hole { number, durable, missing: self.missing(), damaged: self.damaged(number) }
     }
 
     /// Fails if a group after `last` has only corrupt copies but may have been acknowledged, which is possible if the
     /// corrupt and missing drives together form a write quorum. Such a group may even follow a gap, if it allowed the
     /// groups before it to be purged.
-    fn behind(&self, last: GroupNumber) -> Result<(), Refusal> {
+    fn check_tail(&self, last: GroupNumber) -> Result<(), RecoveryRejection> {
         let missing = self.missing();
         let unread = self.slots.range(last.next()..).filter(|(_, slot)| slot.holders.is_empty());
         for (&number, slot) in unread {
             let damaged = self.damaged(number);
             let may_hold: BTreeSet<DriveId> = damaged.iter().chain(&missing).copied().collect();
             if may_hold.len() >= self.base.quorum.copies_len() {
-                return Err(Refusal::Damaged { name: GroupName { epoch: slot.epoch, number }, damaged, missing });
+                return Err(RecoveryRejection::Damaged {
+                    name: GroupName { epoch: slot.epoch, number },
+                    damaged,
+                    missing,
+                });
             }
         }
         Ok(())

@@ -16,7 +16,7 @@ fn acknowledged_groups_are_never_lost() {
         }
     };
     let mut starts = 0;
-    let mut refusals = 0;
+    let mut rejections = 0;
     for seed in first..first + count {
         let result = std::panic::catch_unwind(|| {
             let mut world = World::new(seed);
@@ -29,7 +29,7 @@ fn acknowledged_groups_are_never_lost() {
         match result {
             Ok((started, refused)) => {
                 starts += started;
-                refusals += refused;
+                rejections += refused;
             }
             Err(panic) => {
                 eprintln!("replay with CAIRN_SEED={seed}");
@@ -38,8 +38,8 @@ fn acknowledged_groups_are_never_lost() {
         }
     }
     assert!(
-        count < 20_000 || (starts > 20_000 && refusals > 1_000),
-        "expected both successful and rejected recoveries: {starts}, {refusals}"
+        count < 20_000 || (starts > 20_000 && rejections > 1_000),
+        "expected both successful and rejected recoveries: {starts}, {rejections}"
     );
 }
 

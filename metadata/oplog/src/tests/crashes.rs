@@ -9,20 +9,20 @@ use bytes::Bytes;
 use cairn_core::DriveId;
 use cairn_journal::files::faulty::{FaultPlan, Operation};
 
-use super::fleet::Fleet;
-use crate::{LogRecord, OpLog, OpLogError, Recovered, RosterChange};
+use super::fixture::Fixture;
+use crate::{LogRecord, OpLog, OpLogError, Reconfiguration, Recovered};
 
 /// The logical state after a sequence of records.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Standing {
+struct LogState {
     entries: BTreeMap<u64, Bytes>,
     next: u64,
     vote: Option<Bytes>,
-    mark: Option<Bytes>,
+    checkpoint: Option<Bytes>,
     purged: Option<u64>,
 }
 
-impl Standing {
+impl LogState {
     fn apply(&mut self, record: &LogRecord) {
         match record {
             LogRecord::Append { first_index, entries } => {
@@ -35,7 +35,7 @@ impl Standing {
                 self.next = self.next.min(*from_index);
             }
             LogRecord::Vote { payload } => self.vote = Some(payload.clone()),
-            LogRecord::Mark { payload } => self.mark = Some(payload.clone()),
+            LogRecord::Checkpoint { payload } => self.checkpoint = Some(payload.clone()),
             LogRecord::Committed { .. } => {}
             LogRecord::Purge { up_to_index, .. } => {
                 self.entries = self.entries.split_off(&(up_to_index + 1));
@@ -56,7 +56,7 @@ impl Standing {
             entries,
             next: recovered.next_index.unwrap_or(0),
             vote: recovered.vote.clone(),
-            mark: recovered.mark.clone(),
+            checkpoint: recovered.checkpoint.clone(),
             purged: recovered.purged.as_ref().map(|(index, _)| *index),
         }
     }
@@ -65,82 +65,82 @@ impl Standing {
 /// The appends that may have survived, and how many of them were acknowledged.
 #[derive(Clone, Default)]
 struct Model {
-    units: Vec<(Vec<LogRecord>, Standing)>,
+    appends: Vec<(Vec<LogRecord>, LogState)>,
     acknowledged: usize,
     unique: u64,
 }
 
 impl Model {
-    fn last(&self) -> Standing {
-        self.units.last().map(|(_, standing)| standing.clone()).unwrap_or_default()
+    fn last(&self) -> LogState {
+        self.appends.last().map(|(_, state)| state.clone()).unwrap_or_default()
     }
 
     /// Asserts that `found` is the state after the last acknowledged append or a later one, and discards the rest.
-    fn settle(&mut self, found: &Standing) {
-        let candidates = self.acknowledged..=self.units.len();
-        let standing = |count: usize| if count == 0 { Standing::default() } else { self.units[count - 1].1.clone() };
-        let matching = candidates.clone().find(|&count| standing(count) == *found);
+    fn check_recovered(&mut self, found: &LogState) {
+        let candidates = self.acknowledged..=self.appends.len();
+        let state = |count: usize| if count == 0 { LogState::default() } else { self.appends[count - 1].1.clone() };
+        let matching = candidates.clone().find(|&count| state(count) == *found);
         let Some(count) = matching else {
             panic!(
                 "found {found:#?}\nacknowledged ({}) {:#?}\nlast {:#?}",
                 self.acknowledged,
-                standing(self.acknowledged),
+                state(self.acknowledged),
                 self.last()
             );
         };
-        self.units.truncate(count);
+        self.appends.truncate(count);
         self.acknowledged = count;
     }
 
-    fn next_unit(&mut self, fleet: &Fleet) -> Vec<LogRecord> {
-        let mut standing = self.last();
+    fn next_append(&mut self, fixture: &Fixture) -> Vec<LogRecord> {
+        let mut state = self.last();
         let mut records = Vec::new();
-        for _ in 0..=fleet.below(3) {
+        for _ in 0..=fixture.below(3) {
             self.unique += 1;
             let unique = Bytes::from(format!("{}", self.unique));
-            let record = match fleet.below(12) {
+            let record = match fixture.below(12) {
                 0 | 1 => LogRecord::Vote { payload: unique },
-                2 => LogRecord::Mark { payload: unique },
+                2 => LogRecord::Checkpoint { payload: unique },
                 3 => {
-                    let first = standing.purged.map_or(0, |purged| purged + 1);
-                    let from_index = first + fleet.below(standing.next - first + 1);
+                    let first = state.purged.map_or(0, |purged| purged + 1);
+                    let from_index = first + fixture.below(state.next - first + 1);
                     LogRecord::Truncate { from_index }
                 }
-                4 if !standing.entries.is_empty() => {
-                    let first = *standing.entries.keys().next().unwrap();
-                    let up_to_index = first + fleet.below(standing.next - first);
+                4 if !state.entries.is_empty() => {
+                    let first = *state.entries.keys().next().unwrap();
+                    let up_to_index = first + fixture.below(state.next - first);
                     LogRecord::Purge { up_to_index, payload: unique }
                 }
                 _ => {
-                    let long = [0, 10, 10, 2800][fleet.below(4) as usize];
+                    let long = [0, 10, 10, 2800][fixture.below(4) as usize];
                     let entry = |n: u64| Bytes::from(format!("{}-{n}{}", self.unique, "e".repeat(long)));
-                    LogRecord::Append { first_index: standing.next, entries: (0..=fleet.below(3)).map(entry).collect() }
+                    LogRecord::Append { first_index: state.next, entries: (0..=fixture.below(3)).map(entry).collect() }
                 }
             };
-            standing.apply(&record);
+            state.apply(&record);
             records.push(record);
         }
         // End with a unique vote, so that each append produces a distinct state.
         self.unique += 1;
-        let mark = LogRecord::Vote { payload: Bytes::from(format!("{}", self.unique)) };
-        standing.apply(&mark);
-        records.push(mark);
-        self.units.push((records.clone(), standing));
+        let marker = LogRecord::Vote { payload: Bytes::from(format!("{}", self.unique)) };
+        state.apply(&marker);
+        records.push(marker);
+        self.appends.push((records.clone(), state));
         records
     }
 }
 
 /// Injects a fault into a drive of the running log.
-fn strike(fleet: &Fleet) {
-    let disk = &fleet.disks[fleet.below(fleet.disks.len() as u64) as usize].1;
-    match fleet.below(4) {
+fn inject_fault(fixture: &Fixture) {
+    let disk = &fixture.disks[fixture.below(fixture.disks.len() as u64) as usize].1;
+    match fixture.below(4) {
         // Another drive takes over, and re-replication runs concurrently with later appends.
         0 => disk.fail_next(Operation::Sync, ""),
         1 => disk.fail_next(Operation::Write, ""),
         2 => disk.set_plan(FaultPlan { capacity_bytes: 1, ..FaultPlan::default() }),
         // Make every sync slower than the hedge delay.
         _ => {
-            let clock = fleet.clock.clone();
+            let clock = fixture.clock.clone();
             disk.before_each(move |operation, _| {
                 if operation == Operation::Sync {
                     clock.advance(Duration::from_millis(600));
@@ -151,43 +151,43 @@ fn strike(fleet: &Fleet) {
 }
 
 /// Removes or adds a drive, concurrently with appends.
-fn change(fleet: &mut Fleet, log: &OpLog, changed: &Arc<Mutex<u64>>) {
-    let lost = &fleet.options.orders.replaced;
-    let left = fleet.disks.iter().filter(|(id, _)| !lost.contains(id)).count();
+fn change(fixture: &mut Fixture, log: &OpLog, changed: &Arc<Mutex<u64>>) {
+    let lost = &fixture.options.directives.replaced;
+    let left = fixture.disks.iter().filter(|(id, _)| !lost.contains(id)).count();
     // Lose no more drives than recovery tolerates. The count resets once they have left the drive set.
-    let may_go = lost.len() + 1 < usize::from(fleet.options.copies_wanted)
-        && left > 2 * usize::from(fleet.options.copies_wanted) - 2;
-    if may_go && fleet.below(2) == 0 {
-        let position = fleet.below(fleet.disks.len() as u64) as usize;
-        let drive = fleet.disks[position].0;
-        fleet.options.orders.replaced.insert(drive);
+    let may_go = lost.len() + 1 < usize::from(fixture.options.copies_wanted)
+        && left > 2 * usize::from(fixture.options.copies_wanted) - 2;
+    if may_go && fixture.below(2) == 0 {
+        let position = fixture.below(fixture.disks.len() as u64) as usize;
+        let drive = fixture.disks[position].0;
+        fixture.options.directives.replaced.insert(drive);
     }
-    if fleet.disks.len() < 12 {
-        fleet.add();
+    if fixture.disks.len() < 12 {
+        fixture.add();
     }
-    let leaving = fleet.options.orders.replaced.clone();
-    let mut here = fleet.here();
+    let leaving = fixture.options.directives.replaced.clone();
+    let mut here = fixture.log_drives();
     here.retain(|drive| !leaving.contains(&drive.id));
-    let wanted = RosterChange { here, leaving, copies_wanted: fleet.options.copies_wanted };
+    let wanted = Reconfiguration { available: here, leaving, copies_wanted: fixture.options.copies_wanted };
     let (log, changed) = (log.clone(), changed.clone());
     tokio::spawn(async move {
         // Injected faults may make this fail. The next recovery checks that nothing was lost.
-        if let Ok(Some(_)) = log.change_roster(wanted).await {
+        if let Ok(Some(_)) = log.reconfigure(wanted).await {
             *changed.lock().unwrap() += 1;
         }
     });
 }
 
-async fn live(fleet: &mut Fleet, model: &mut Model, log: &OpLog) -> u64 {
+async fn run_workload(fixture: &mut Fixture, model: &mut Model, log: &OpLog) -> u64 {
     let acknowledged = Arc::new(Mutex::new(model.acknowledged));
     let changed = Arc::new(Mutex::new(0));
-    let mut failing = fleet.below(5);
-    for _ in 0..fleet.below(25) {
-        if fleet.below(10) == 0 {
-            change(fleet, log, &changed);
+    let mut failing = fixture.below(5);
+    for _ in 0..fixture.below(25) {
+        if fixture.below(10) == 0 {
+            change(fixture, log, &changed);
         }
-        let unit = model.next_unit(fleet);
-        let count = model.units.len();
+        let append = model.next_append(fixture);
+        let count = model.appends.len();
         let reached = acknowledged.clone();
         let done = move |result: Result<(), OpLogError>| {
             if result.is_ok() {
@@ -196,26 +196,26 @@ async fn live(fleet: &mut Fleet, model: &mut Model, log: &OpLog) -> u64 {
                 *reached = count;
             }
         };
-        match log.append_with(unit, done) {
+        match log.append_with(append, done) {
             Ok(()) => {}
             Err(OpLogError::Stopped { .. }) => {
-                model.units.pop();
+                model.appends.pop();
                 break;
             }
             Err(error) => panic!("{error}"),
         }
-        for _ in 0..fleet.below(4) {
+        for _ in 0..fixture.below(4) {
             tokio::task::yield_now().await;
         }
-        if fleet.below(8) == 0 {
+        if fixture.below(8) == 0 {
             log.reclaim().await;
         }
-        if failing > 0 && fleet.below(8) == 0 {
+        if failing > 0 && fixture.below(8) == 0 {
             failing -= 1;
-            strike(fleet);
+            inject_fault(fixture);
         }
     }
-    if fleet.below(3) == 0 {
+    if fixture.below(3) == 0 {
         // Closing fails if the drives have lost power.
         let _ = log.close().await;
     }
@@ -224,80 +224,81 @@ async fn live(fleet: &mut Fleet, model: &mut Model, log: &OpLog) -> u64 {
 }
 
 /// Removes the replaced drives that have left the drive set.
-fn put_away(fleet: &mut Fleet, log: &OpLog) {
-    let roster = log.stats().epoch.quorum.clone();
-    let lost = std::mem::take(&mut fleet.options.orders.replaced);
-    let (out, still): (BTreeSet<DriveId>, BTreeSet<DriveId>) = lost.into_iter().partition(|&id| !roster.contains(id));
-    fleet.disks.retain(|(id, _)| !out.contains(id));
-    fleet.options.orders.replaced = still;
+fn remove_retired_drives(fixture: &mut Fixture, log: &OpLog) {
+    let drive_set = log.stats().epoch.quorum.clone();
+    let lost = std::mem::take(&mut fixture.options.directives.replaced);
+    let (out, still): (BTreeSet<DriveId>, BTreeSet<DriveId>) =
+        lost.into_iter().partition(|&id| !drive_set.contains(id));
+    fixture.disks.retain(|(id, _)| !out.contains(id));
+    fixture.options.directives.replaced = still;
 }
 
 async fn round(seed: u64) -> (u64, u64, u64) {
-    let mut fleet = Fleet::new(seed, 6);
-    fleet.options.segment_bytes = 64 << 10;
-    fleet.options.groups_under_way = 1 + fleet.below(3) as usize;
-    fleet.options.cache_bytes = fleet.below(2) as usize * 20_000;
-    if fleet.below(4) == 0 {
-        fleet.disks.truncate(2);
-        fleet.options.copies_wanted = 2;
+    let mut fixture = Fixture::new(seed, 6);
+    fixture.options.segment_bytes = 64 << 10;
+    fixture.options.groups_in_flight = 1 + fixture.below(3) as usize;
+    fixture.options.cache_bytes = fixture.below(2) as usize * 20_000;
+    if fixture.below(4) == 0 {
+        fixture.disks.truncate(2);
+        fixture.options.copies_wanted = 2;
     }
-    if fleet.below(3) == 0 {
-        fleet.move_in().await;
+    if fixture.below(3) == 0 {
+        fixture.add_foreign_drive().await;
     }
     let mut model = Model::default();
     let (mut opened, mut failed, mut changed) = (0, 0, 0);
     for _ in 0..6 {
-        let mut away: Vec<DriveId> = Vec::new();
-        if fleet.options.formed {
+        let mut unavailable: Vec<DriveId> = Vec::new();
+        if fixture.options.initialized {
             // Drives that were declared lost may still be members. They are unavailable half of the time.
-            let lost = &fleet.options.orders.replaced;
-            if fleet.below(2) == 0 {
-                away.extend(lost);
+            let lost = &fixture.options.directives.replaced;
+            if fixture.below(2) == 0 {
+                unavailable.extend(lost);
             }
-            let most = u64::from(fleet.options.copies_wanted) - 1 - lost.len() as u64;
-            for _ in 0..fleet.below(most + 1) {
-                away.push(fleet.disks[fleet.below(fleet.disks.len() as u64) as usize].0);
+            let most = u64::from(fixture.options.copies_wanted) - 1 - lost.len() as u64;
+            for _ in 0..fixture.below(most + 1) {
+                unavailable.push(fixture.disks[fixture.below(fixture.disks.len() as u64) as usize].0);
             }
         }
         // Power may fail during or after recovery, at a different time on each drive.
-        let power_goes = fleet.below(3) > 0;
-        if power_goes {
-            for (_, disk) in &fleet.disks {
-                disk.power_off_after(fleet.below(if fleet.below(3) == 0 { 30 } else { 150 }));
+        let power_fails = fixture.below(3) > 0;
+        if power_fails {
+            for (_, disk) in &fixture.disks {
+                disk.power_off_after(fixture.below(if fixture.below(3) == 0 { 30 } else { 150 }));
             }
         }
-        match fleet.open_with(|drive| !away.contains(&drive)).await {
+        match fixture.open_with(|drive| !unavailable.contains(&drive)).await {
             Ok((log, recovered)) => {
                 opened += 1;
                 if recovered.report.read_only {
                     drop(log);
                 } else {
-                    let found = Standing::of(&log, &recovered).await;
-                    model.settle(&found);
-                    fleet.options.formed = true;
+                    let found = LogState::of(&log, &recovered).await;
+                    model.check_recovered(&found);
+                    fixture.options.initialized = true;
                     drop(recovered);
-                    put_away(&mut fleet, &log);
-                    changed += live(&mut fleet, &mut model, &log).await;
+                    remove_retired_drives(&mut fixture, &log);
+                    changed += run_workload(&mut fixture, &mut model, &log).await;
                 }
             }
             Err(error) => {
                 failed += 1;
-                assert!(power_goes, "failed without an injected fault: {error}");
+                assert!(power_fails, "failed without an injected fault: {error}");
             }
         }
         // Let the remaining tasks finish.
         for _ in 0..3 {
             tokio::task::yield_now().await;
         }
-        fleet.crash();
+        fixture.crash();
     }
     // Without faults, recovery from all drives succeeds.
-    let (log, mut recovered) = fleet.open().await.unwrap();
-    let found = Standing::of(&log, &recovered).await;
-    model.settle(&found);
-    super::fleet::all(&mut recovered).await;
+    let (log, mut recovered) = fixture.open().await.unwrap();
+    let found = LogState::of(&log, &recovered).await;
+    model.check_recovered(&found);
+    super::fixture::read_all(&mut recovered).await;
     log.close().await.unwrap();
-    if let Some(moved) = &fleet.moved {
+    if let Some(moved) = &fixture.foreign {
         assert_eq!(recovered.report.foreign, [moved.id]);
         assert!(moved.is_untouched(), "the foreign log is not modified");
     }
@@ -341,57 +342,57 @@ fn acknowledged_appends_survive_crashes() {
 
 /// Splits the drives in two and opens the log on both halves at once. At most one may acknowledge an append, and that
 /// append must survive when the drives are reunited.
-async fn part(seed: u64) -> Option<u64> {
-    let mut fleet = Fleet::new(seed, 1 + seed % 7);
-    fleet.options.copies_wanted = 1 + (seed / 7 % 3) as u8;
-    fleet.options.segment_bytes = 64 << 10;
+async fn split_drives(seed: u64) -> Option<u64> {
+    let mut fixture = Fixture::new(seed, 1 + seed % 7);
+    fixture.options.copies_wanted = 1 + (seed / 7 % 3) as u8;
+    fixture.options.segment_bytes = 64 << 10;
     let mut model = Model::default();
-    let (log, _) = fleet.open().await.unwrap();
-    fleet.options.formed = true;
-    live(&mut fleet, &mut model, &log).await;
+    let (log, _) = fixture.open().await.unwrap();
+    fixture.options.initialized = true;
+    run_workload(&mut fixture, &mut model, &log).await;
     drop(log);
     for _ in 0..3 {
         tokio::task::yield_now().await;
     }
-    fleet.crash();
-    let halves: BTreeSet<DriveId> = fleet.disks.iter().map(|(id, _)| *id).filter(|_| fleet.below(2) == 0).collect();
+    fixture.crash();
+    let halves: BTreeSet<DriveId> = fixture.disks.iter().map(|(id, _)| *id).filter(|_| fixture.below(2) == 0).collect();
     let mut logs = Vec::new();
     for half in [true, false] {
-        if let Ok((log, recovered)) = fleet.open_with(|drive| halves.contains(&drive) == half).await {
-            let found = Standing::of(&log, &recovered).await;
+        if let Ok((log, recovered)) = fixture.open_with(|drive| halves.contains(&drive) == half).await {
+            let found = LogState::of(&log, &recovered).await;
             logs.push((log, found, recovered.report.read_only));
         }
     }
     let mut writing = None;
     for (log, found, read_only) in &logs {
         let next = found.next;
-        let answer = match log.append(vec![super::fleet::entries(next, &["of one half"])]) {
-            Ok(answer) => answer.await,
+        let result = match log.append(vec![super::fixture::entries(next, &["of one half"])]) {
+            Ok(result) => result.await,
             Err(error) => Err(error),
         };
-        if answer.is_ok() {
+        if result.is_ok() {
             assert!(!read_only);
             assert_eq!(writing.replace(found.clone()), None, "both halves acknowledged: {halves:?}");
         }
         // A log that opens, even read-only, contains everything that was acknowledged.
-        model.clone().settle(found);
+        model.clone().check_recovered(found);
     }
     let wrote = writing.as_ref().map(|found| found.next);
     if let Some(found) = writing {
-        model.settle(&found);
+        model.check_recovered(&found);
     }
     drop(logs);
     for _ in 0..3 {
         tokio::task::yield_now().await;
     }
-    fleet.crash();
-    let (log, recovered) = fleet.open().await.unwrap();
+    fixture.crash();
+    let (log, recovered) = fixture.open().await.unwrap();
     match wrote {
         Some(next) => {
             assert_eq!(recovered.next_index, Some(next + 1));
             assert_eq!(log.read(next..next + 1, 100).await.unwrap(), ["of one half"]);
         }
-        None => model.settle(&Standing::of(&log, &recovered).await),
+        None => model.check_recovered(&LogState::of(&log, &recovered).await),
     }
     wrote
 }
@@ -403,7 +404,7 @@ fn split_drive_set_has_at_most_one_writer() {
     for seed in first..first + count {
         let run = std::panic::catch_unwind(|| {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-            runtime.block_on(part(seed))
+            runtime.block_on(split_drives(seed))
         });
         match run {
             Ok(next) => wrote += u64::from(next.is_some()),

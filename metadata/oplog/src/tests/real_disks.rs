@@ -8,22 +8,22 @@ use bytes::Bytes;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
 use cairn_core::{DriveId, NodeId};
-use cairn_journal::Shell;
-use cairn_journal::files::real::RealFiles;
+use cairn_journal::WriterMode;
+use cairn_journal::files::real::RealFs;
 
-use super::fleet::{all, entries, identity};
-use crate::{LogDrive, LogIdentity, OpLog, OpLogError, Options, Recovered, Refusal, RosterChange};
+use super::fixture::{entries, identity, read_all};
+use crate::{LogDrive, LogIdentity, OpLog, OpLogError, Options, Reconfiguration, Recovered, RecoveryRejection};
 
 async fn open(root: &Path, drives: &[u64], formed: bool) -> Result<(OpLog, Recovered), OpLogError> {
-    let files = RealFiles::shared();
+    let files = RealFs::shared();
     let drives =
         drives.iter().map(|id| LogDrive { id: DriveId(*id), dir: root.join(format!("d{id}")), files: files.clone() });
     let mut options = Options::new(SystemClock::start());
     options.copies_wanted = 3;
-    options.formed = formed;
+    options.initialized = formed;
     options.segment_bytes = 1 << 20;
-    let whose = LogIdentity { node: NodeId(9), ..identity() };
-    OpLog::open(drives.collect(), whose, options, SystemEntropy::shared(), Shell::Thread).await
+    let owner = LogIdentity { node: NodeId(9), ..identity() };
+    OpLog::open(drives.collect(), owner, options, SystemEntropy::shared(), WriterMode::Thread).await
 }
 
 fn tree(root: &Path) -> Vec<(String, Vec<u8>)> {
@@ -62,10 +62,11 @@ async fn concurrent_appends_survive_restart_without_two_drives() {
     }
     log.close().await.unwrap();
     drop(log);
-    for away in 0..5 {
-        let here: Vec<u64> = six.iter().copied().filter(|id| ![away + 1, away + 2].contains(id)).collect();
-        let (log, mut recovered) = open(root.path(), &here, true).await.unwrap();
-        assert_eq!(all(&mut recovered).await.len(), 500);
+    for unavailable in 0..5 {
+        let available: Vec<u64> =
+            six.iter().copied().filter(|id| ![unavailable + 1, unavailable + 2].contains(id)).collect();
+        let (log, mut recovered) = open(root.path(), &available, true).await.unwrap();
+        assert_eq!(read_all(&mut recovered).await.len(), 500);
         let entries = log.read(0..500, usize::MAX).await.unwrap();
         assert!(entries.iter().enumerate().all(|(index, entry)| entry.len() == 1000 + index));
         log.close().await.unwrap();
@@ -81,7 +82,10 @@ async fn rejected_recovery_modifies_nothing() {
     drop(log);
     let before = tree(root.path());
     let error = open(root.path(), &[1, 2, 3], true).await.unwrap_err();
-    assert!(matches!(error, OpLogError::Refused { refusal: Refusal::TooManyMissing { .. }, .. }), "{error}");
+    assert!(
+        matches!(error, OpLogError::Rejected { rejection: RecoveryRejection::TooManyMissing { .. }, .. }),
+        "{error}"
+    );
     assert_eq!(before, tree(root.path()));
 }
 
@@ -100,11 +104,11 @@ async fn removed_drive_is_closed_after_rereplication() {
         log.append(vec![entries(index, &["before"])]).unwrap().await.unwrap();
     }
     let gone = BTreeSet::from([DriveId(1)]);
-    log.let_go(&gone).await;
+    log.release_drives(&gone).await;
     assert!(open_files(&root.path().join("d1")) > 0, "a member of the drive set stays open");
-    let change = RosterChange { here: Vec::new(), leaving: gone.clone(), copies_wanted: 3 };
-    log.change_roster(change).await.unwrap().unwrap();
-    log.let_go(&gone).await;
+    let change = Reconfiguration { available: Vec::new(), leaving: gone.clone(), copies_wanted: 3 };
+    log.reconfigure(change).await.unwrap().unwrap();
+    log.release_drives(&gone).await;
     let closed = async {
         while open_files(&root.path().join("d1")) > 0 {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -117,5 +121,5 @@ async fn removed_drive_is_closed_after_rereplication() {
     log.close().await.unwrap();
     drop(log);
     let (_, mut recovered) = open(root.path(), &[2, 3, 4], true).await.unwrap();
-    assert_eq!(all(&mut recovered).await.len(), 51);
+    assert_eq!(read_all(&mut recovered).await.len(), 51);
 }

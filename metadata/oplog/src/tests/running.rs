@@ -6,81 +6,84 @@ use bytes::Bytes;
 use cairn_core::DriveId;
 use cairn_journal::files::faulty::Operation;
 
-use super::fleet::{Fleet, all, entries, vote};
+use super::fixture::{Fixture, entries, read_all, vote};
 use crate::{LogRecord, OpLogError};
 
 #[tokio::test]
 async fn appends_are_batched_and_complete_in_order() {
-    let fleet = Fleet::new(1, 6);
-    let (log, _) = fleet.open().await.unwrap();
-    let answered = Arc::new(Mutex::new(Vec::new()));
+    let fixture = Fixture::new(1, 6);
+    let (log, _) = fixture.open().await.unwrap();
+    let completed = Arc::new(Mutex::new(Vec::new()));
     for number in 0..200_u64 {
-        let answered = answered.clone();
+        let completed = completed.clone();
         let record = entries(number, &[&format!("{number}")]);
         log.append_with(vec![record], move |result| {
             result.unwrap();
-            answered.lock().unwrap().push(number);
+            completed.lock().unwrap().push(number);
         })
         .unwrap();
         assert_eq!(log.read(number..number + 1, 100).await.unwrap(), [format!("{number}")], "readable at once");
     }
     log.append(vec![vote("last")]).unwrap().await.unwrap();
-    assert_eq!(*answered.lock().unwrap(), (0..200).collect::<Vec<_>>());
+    assert_eq!(*completed.lock().unwrap(), (0..200).collect::<Vec<_>>());
     let stats = log.stats();
     assert!(stats.groups <= 4, "200 appends should share few groups, but formed {}", stats.groups);
-    assert!(stats.writes());
+    assert!(stats.is_writable());
 }
 
 #[tokio::test]
 async fn failed_drives_are_excluded_until_quorum_is_lost() {
-    let fleet = Fleet::new(2, 6);
-    let (log, _) = fleet.open().await.unwrap();
+    let fixture = Fixture::new(2, 6);
+    let (log, _) = fixture.open().await.unwrap();
     let mut acknowledged = 0;
     for failing in [1_u64, 2, 3] {
-        fleet.disk(failing).fail_next(Operation::Sync, "");
+        fixture.disk(failing).fail_next(Operation::Sync, "");
         log.append(vec![entries(acknowledged, &["x"])]).unwrap().await.unwrap();
         acknowledged += 1;
         assert!(log.stats().failed.contains(&DriveId(failing)));
     }
     assert_eq!(log.stats().healthy, [DriveId(4), DriveId(5), DriveId(6)]);
-    fleet.disk(5).fail_next(Operation::Sync, "");
+    fixture.disk(5).fail_next(Operation::Sync, "");
     let first = log.append(vec![entries(acknowledged, &["never acknowledged"])]).unwrap();
     let second = log.append(vec![vote("neither")]).unwrap();
-    for answer in [first.await, second.await] {
-        let error = answer.unwrap_err();
+    for result in [first.await, second.await] {
+        let error = result.unwrap_err();
         assert!(matches!(&error, OpLogError::Stopped { failed, .. } if failed.len() == 4), "{error}");
     }
     assert!(matches!(log.append(vec![vote("after")]), Err(OpLogError::Stopped { .. })));
     assert!(log.close().await.is_err());
     drop(log);
-    fleet.crash();
-    let (_, mut recovered) = fleet.open().await.unwrap();
-    let records = all(&mut recovered).await;
+    fixture.crash();
+    let (_, mut recovered) = fixture.open().await.unwrap();
+    let records = read_all(&mut recovered).await;
     assert_eq!(records[..3], [entries(0, &["x"]), entries(1, &["x"]), entries(2, &["x"])]);
 }
 
 #[tokio::test]
 async fn full_drive_is_excluded() {
-    let mut fleet = Fleet::new(3, 4);
-    fleet.options.segment_bytes = 64 << 10;
-    let (log, _) = fleet.open().await.unwrap();
+    let mut fixture = Fixture::new(3, 4);
+    fixture.options.segment_bytes = 64 << 10;
+    let (log, _) = fixture.open().await.unwrap();
     let plan = cairn_journal::files::faulty::FaultPlan { capacity_bytes: 1, ..Default::default() };
-    fleet.disk(2).set_plan(plan);
+    fixture.disk(2).set_plan(plan);
     for number in 0..60_u64 {
         let entry = "y".repeat(2000);
         log.append(vec![entries(number, &[&entry])]).unwrap().await.unwrap();
     }
     assert_eq!(log.stats().failed, [DriveId(2)]);
-    assert!(log.stats().writes());
+    assert!(log.stats().is_writable());
 }
 
 #[tokio::test]
 async fn purge_reclaims_space_and_keeps_control_records() {
-    let mut fleet = Fleet::new(4, 6);
-    fleet.options.segment_bytes = 64 << 10;
-    fleet.options.cache_bytes = 0;
-    let (log, _) = fleet.open().await.unwrap();
-    log.append(vec![vote("kept"), LogRecord::Mark { payload: Bytes::from_static(b"runs") }]).unwrap().await.unwrap();
+    let mut fixture = Fixture::new(4, 6);
+    fixture.options.segment_bytes = 64 << 10;
+    fixture.options.cache_bytes = 0;
+    let (log, _) = fixture.open().await.unwrap();
+    log.append(vec![vote("kept"), LogRecord::Checkpoint { payload: Bytes::from_static(b"runs") }])
+        .unwrap()
+        .await
+        .unwrap();
     let bytes = |log: &crate::OpLog| log.stats().usage.iter().map(|(_, usage)| usage.length_bytes).max().unwrap();
     let mut highest = 0;
     for number in 0..400_u64 {
@@ -91,19 +94,19 @@ async fn purge_reclaims_space_and_keeps_control_records() {
         }
     }
     assert!(highest <= 6 * (64 << 10), "{highest} bytes on one drive");
-    assert!(matches!(log.read(380..390, 1000).await, Err(OpLogError::NotThere { index: 380 })));
+    assert!(matches!(log.read(380..390, 1000).await, Err(OpLogError::NotFound { index: 380 })));
     assert_eq!(log.read(390..400, 1000).await.unwrap()[0], "390", "read from a drive, since the cache is disabled");
     drop(log);
     tokio::task::yield_now().await;
-    fleet.crash();
-    fleet.options.formed = true;
+    fixture.crash();
+    fixture.options.initialized = true;
     // Any two drives may be unavailable, because reclamation preserved the epoch record.
-    for away in 1..=5_u64 {
-        let here = |drive: DriveId| ![away, away + 1].contains(&drive.0);
-        let (log, recovered) = fleet.open_with(here).await.unwrap();
+    for unavailable in 1..=5_u64 {
+        let here = |drive: DriveId| ![unavailable, unavailable + 1].contains(&drive.0);
+        let (log, recovered) = fixture.open_with(here).await.unwrap();
         assert_eq!((recovered.first_index, recovered.last_index), (Some(390), Some(399)));
         assert_eq!(recovered.vote.as_deref(), Some(b"kept".as_slice()));
-        assert_eq!(recovered.mark.as_deref(), Some(b"runs".as_slice()));
+        assert_eq!(recovered.checkpoint.as_deref(), Some(b"runs".as_slice()));
         assert_eq!(recovered.purged, Some((389, Bytes::from_static(b"purged 389"))));
         log.close().await.unwrap();
     }
@@ -111,9 +114,9 @@ async fn purge_reclaims_space_and_keeps_control_records() {
 
 #[tokio::test]
 async fn all_entries_can_be_purged() {
-    let mut fleet = Fleet::new(5, 3);
-    fleet.options.copies_wanted = 2;
-    let (log, _) = fleet.open().await.unwrap();
+    let mut fixture = Fixture::new(5, 3);
+    fixture.options.copies_wanted = 2;
+    let (log, _) = fixture.open().await.unwrap();
     log.append(vec![entries(0, &["a", "b"])]).unwrap().await.unwrap();
     log.purge(500, Bytes::from_static(b"a snapshot came")).await.unwrap();
     assert_eq!((log.stats().first_index, log.stats().next_index), (None, Some(501)));
@@ -121,7 +124,7 @@ async fn all_entries_can_be_purged() {
     log.append(vec![entries(501, &["c"])]).unwrap().await.unwrap();
     log.purge(501, Bytes::from_static(b"again")).await.unwrap();
     log.close().await.unwrap();
-    let (log, recovered) = fleet.open().await.unwrap();
+    let (log, recovered) = fixture.open().await.unwrap();
     assert_eq!((recovered.first_index, recovered.next_index), (None, Some(502)));
     assert_eq!(recovered.purged, Some((501, Bytes::from_static(b"again"))));
     log.append(vec![entries(502, &["d"])]).unwrap().await.unwrap();
@@ -129,29 +132,29 @@ async fn all_entries_can_be_purged() {
 
 #[tokio::test]
 async fn truncated_entries_are_replaced() {
-    let mut fleet = Fleet::new(6, 6);
-    fleet.options.cache_bytes = 0;
-    let (log, _) = fleet.open().await.unwrap();
+    let mut fixture = Fixture::new(6, 6);
+    fixture.options.cache_bytes = 0;
+    let (log, _) = fixture.open().await.unwrap();
     log.append(vec![entries(0, &["0", "1", "2", "3"])]).unwrap().await.unwrap();
     let records = vec![LogRecord::Truncate { from_index: 2 }, entries(2, &["two"])];
     let completion = log.append(records).unwrap();
     assert_eq!(log.read(0..3, 1000).await.unwrap(), ["0", "1", "two"]);
-    assert!(matches!(log.read(3..4, 1000).await, Err(OpLogError::NotThere { index: 3 })));
+    assert!(matches!(log.read(3..4, 1000).await, Err(OpLogError::NotFound { index: 3 })));
     completion.await.unwrap();
     assert_eq!(log.read(0..3, 1000).await.unwrap(), ["0", "1", "two"]);
     assert_eq!(log.read(0..3, 2).await.unwrap().len(), 2, "the size limit applies");
     assert_eq!(log.read(0..3, 0).await.unwrap().len(), 1, "at least one entry is returned");
     log.close().await.unwrap();
-    let (log, recovered) = fleet.open().await.unwrap();
+    let (log, recovered) = fixture.open().await.unwrap();
     assert_eq!(recovered.last_index, Some(2));
     assert_eq!(log.read(0..3, 1000).await.unwrap(), ["0", "1", "two"]);
 }
 
 #[tokio::test]
 async fn full_queue_rejects_appends() {
-    let mut fleet = Fleet::new(7, 3);
-    fleet.options.queue_bytes = 1000;
-    let (log, _) = fleet.open().await.unwrap();
+    let mut fixture = Fixture::new(7, 3);
+    fixture.options.queue_bytes = 1000;
+    let (log, _) = fixture.open().await.unwrap();
     let mut completions = Vec::new();
     let mut next = 0;
     let refused = loop {
@@ -162,7 +165,7 @@ async fn full_queue_rejects_appends() {
         next += 1;
     };
     assert!(matches!(refused, OpLogError::Busy), "{refused}");
-    log.room().await;
+    log.wait_for_capacity().await;
     log.append(vec![entries(next, &["x"])]).unwrap().await.unwrap();
     for completion in completions {
         completion.await.unwrap();

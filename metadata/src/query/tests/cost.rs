@@ -12,18 +12,18 @@ use super::*;
 /// Counts the rows that are read.
 struct Counted {
     rows: MapRows,
-    looked_at: Cell<usize>,
+    rows_read: Cell<usize>,
 }
 
 impl Counted {
-    fn one_more(&self) {
-        self.looked_at.set(self.looked_at.get() + 1);
+    fn count_row(&self) {
+        self.rows_read.set(self.rows_read.get() + 1);
     }
 }
 
 impl RowSource for Counted {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RowError> {
-        self.one_more();
+        self.count_row();
         self.rows.get(key)
     }
 
@@ -34,7 +34,7 @@ impl RowSource for Counted {
         visit: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
     ) -> Result<(), RowError> {
         self.rows.scan(from, to, &mut |key, value| {
-            self.one_more();
+            self.count_row();
             visit(key, value)
         })
     }
@@ -51,16 +51,16 @@ fn bucket_with(keys_per_prefix: u64) -> Counted {
             put(&mut rows, &(BUCKET, name, id(5)), &row(5));
         }
     }
-    Counted { rows, looked_at: Cell::new(0) }
+    Counted { rows, rows_read: Cell::new(0) }
 }
 
 /// The rows read for the first page of keys, of versions and of uploads.
 fn first_pages(rows: &Counted, delimiter: Option<&str>, limit: usize) -> [usize; 3] {
     let (bucket, prefix) = (BUCKET, "");
-    let cost = |shown: &dyn Fn() -> usize| {
-        let before = rows.looked_at.get();
-        assert_eq!(shown(), limit);
-        rows.looked_at.get() - before
+    let cost = |listed: &dyn Fn() -> usize| {
+        let before = rows.rows_read.get();
+        assert_eq!(listed(), limit);
+        rows.rows_read.get() - before
     };
     [
         cost(&|| {
@@ -81,9 +81,9 @@ fn first_pages(rows: &Counted, delimiter: Option<&str>, limit: usize) -> [usize;
 #[test]
 fn page_cost_is_independent_of_bucket_size() {
     let (small, large) = (bucket_with(10), bucket_with(100));
-    for (delimiter, most) in [(None, 2), (Some("/"), 5)] {
+    for (delimiter, factor) in [(None, 2), (Some("/"), 5)] {
         let costs = first_pages(&small, delimiter, 50);
         assert_eq!(costs, first_pages(&large, delimiter, 50), "{delimiter:?}");
-        assert!(costs.iter().all(|rows| *rows <= most * 50), "{delimiter:?}: {costs:?}");
+        assert!(costs.iter().all(|rows| *rows <= factor * 50), "{delimiter:?}: {costs:?}");
     }
 }

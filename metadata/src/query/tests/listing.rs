@@ -3,7 +3,7 @@
 use super::*;
 
 fn model(keys: &BTreeMap<String, bool>, prefix: &str, delimiter: Option<&str>) -> Vec<String> {
-    let mut shown: Vec<String> = Vec::new();
+    let mut listed: Vec<String> = Vec::new();
     for key in keys.iter().filter(|(key, marker)| key.starts_with(prefix) && !**marker).map(|(key, _)| key) {
         let delimiter = delimiter.filter(|delimiter| !delimiter.is_empty());
         let folded = delimiter.and_then(|delimiter| {
@@ -11,14 +11,14 @@ fn model(keys: &BTreeMap<String, bool>, prefix: &str, delimiter: Option<&str>) -
             Some(format!("P{}", &key[..prefix.len() + at + delimiter.len()]))
         });
         let entry = folded.unwrap_or_else(|| format!("K{key}"));
-        if shown.last() != Some(&entry) {
-            shown.push(entry);
+        if listed.last() != Some(&entry) {
+            listed.push(entry);
         }
     }
-    shown
+    listed
 }
 
-fn shown(page: &ListPage) -> Vec<String> {
+fn listed(page: &ListPage) -> Vec<String> {
     page.entries
         .iter()
         .map(|entry| match entry {
@@ -45,7 +45,7 @@ proptest! {
             let page = list(&rows, &request).unwrap();
             prop_assert!(page.entries.len() <= limit);
             prop_assert!(page.next.is_none() || page.entries.len() == limit);
-            all.extend(shown(&page));
+            all.extend(listed(&page));
             start_after = page.next;
             if start_after.is_none() {
                 break;
@@ -68,11 +68,11 @@ proptest! {
             limit: 1000,
         };
         let later: BTreeMap<String, bool> = keys.clone().into_iter().filter(|(key, _)| *key > start).collect();
-        prop_assert_eq!(shown(&list(&rows, &request).unwrap()), model(&later, &prefix, delimiter.as_deref()));
+        prop_assert_eq!(listed(&list(&rows, &request).unwrap()), model(&later, &prefix, delimiter.as_deref()));
         request.start_after = Some(ListStart::CommonPrefix(start.clone()));
         let later: BTreeMap<String, bool> =
             keys.into_iter().filter(|(key, _)| *key > start && !key.starts_with(&start)).collect();
-        prop_assert_eq!(shown(&list(&rows, &request).unwrap()), model(&later, &prefix, delimiter.as_deref()));
+        prop_assert_eq!(listed(&list(&rows, &request).unwrap()), model(&later, &prefix, delimiter.as_deref()));
     }
 }
 
@@ -93,7 +93,7 @@ fn long_run_of_delete_markers_ends_page_with_continuation() {
     loop {
         let request = ListRequest { bucket: BUCKET, prefix: "", delimiter: None, start_after, limit: 1000 };
         let page = list(&rows, &request).unwrap();
-        all.extend(shown(&page));
+        all.extend(listed(&page));
         pages += 1;
         start_after = page.next;
         if start_after.is_none() {

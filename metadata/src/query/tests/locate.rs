@@ -25,7 +25,7 @@ pub(super) fn rows_of(lengths: &[u32]) -> (MapRows, Vec<ExtentRange>) {
         let whole = length + 2;
         let place = if number % 3 == 0 {
             let bytes = vec![number as u8; whole as usize];
-            ExtentPlace::Here { hash: *blake3::hash(&bytes).as_bytes(), bytes: bytes.into() }
+            ExtentPlace::Inline { hash: *blake3::hash(&bytes).as_bytes(), bytes: bytes.into() }
         } else {
             ExtentPlace::Stripe { stripe: StripeId(write(number / 4)), offset: number * 1000 }
         };
@@ -39,10 +39,10 @@ pub(super) fn rows_of(lengths: &[u32]) -> (MapRows, Vec<ExtentRange>) {
 }
 
 fn manifest_of(rows: &mut MapRows, ranges: &[ExtentRange], per_page: usize) -> Content {
-    manifest_called(ManifestId(write(99)), rows, ranges, per_page)
+    manifest_with_id(ManifestId(write(99)), rows, ranges, per_page)
 }
 
-pub(super) fn manifest_called(id: ManifestId, rows: &mut MapRows, ranges: &[ExtentRange], per_page: usize) -> Content {
+pub(super) fn manifest_with_id(id: ManifestId, rows: &mut MapRows, ranges: &[ExtentRange], per_page: usize) -> Content {
     let (mut offset, mut pages) = (0, 0);
     for page in ranges.chunks(per_page) {
         put(rows, &(id, pages), &ManifestPageRow { offset, ranges: page.to_vec() });
@@ -82,7 +82,7 @@ pub(super) fn assert_located(
             at += length;
             let begin = u64::from(place.extent_offset);
             let number = match place.place {
-                LocatedPlace::Here(bytes) => {
+                LocatedPlace::Inline(bytes) => {
                     prop_assert_eq!(bytes.len() as u64, length);
                     u64::from(bytes[0])
                 }
@@ -124,22 +124,22 @@ fn missing_or_corrupt_rows_are_errors() {
     let (mut rows, ranges) = rows_of(&[10, 10]);
     let content = Content::Ranges(ranges.clone());
     let whole = rows.clone();
-    let damaged = |rows: &MapRows| matches!(locate(rows, &content, 0..20, 9), Err(RowError::Damaged { .. }));
-    assert!(!damaged(&rows));
+    let is_corrupt = |rows: &MapRows| matches!(locate(rows, &content, 0..20, 9), Err(RowError::Corrupt { .. }));
+    assert!(!is_corrupt(&rows));
     assert_eq!(locate(&rows, &content, 20..30, 9).unwrap(), []);
     rows.apply([(ExtentRow::key(&extent(1)), None)]);
-    assert!(damaged(&rows));
+    assert!(is_corrupt(&rows));
     rows = whole.clone();
     rows.apply([(StripeRow::key(&StripeId(write(0))), None)]);
-    assert!(damaged(&rows));
+    assert!(is_corrupt(&rows));
     rows = whole.clone();
     let mut row = ExtentRow::get(&rows, &extent(0)).unwrap().unwrap();
-    let ExtentPlace::Here { bytes, .. } = &mut row.place else { unreachable!() };
+    let ExtentPlace::Inline { bytes, .. } = &mut row.place else { unreachable!() };
     bytes[5] ^= 1;
     put(&mut rows, &extent(0), &row);
-    assert!(damaged(&rows));
+    assert!(is_corrupt(&rows));
     rows = whole;
     let row = ExtentRow::get(&rows, &extent(1)).unwrap().unwrap();
     put(&mut rows, &extent(1), &ExtentRow { length: 11, ..row });
-    assert!(damaged(&rows));
+    assert!(is_corrupt(&rows));
 }

@@ -1,12 +1,12 @@
 //! Compares part listings and locations of multipart objects with brute-force models.
 
 use cairn_state_machine::rows::manifest::{
-    ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow, ManifestState, PartOfObject, PartsOf,
+    ManifestId, ManifestPageRow, ManifestPart, ManifestPartsRow, ManifestRow, ManifestState, PartsSummary,
 };
 use cairn_state_machine::rows::object::{Checksum, ChecksumKind, ExtentRange};
 use cairn_state_machine::rows::upload::UploadId;
 
-use super::locate::{assert_located, manifest_called, rows_of, write};
+use super::locate::{assert_located, manifest_with_id, rows_of, write};
 use super::*;
 
 /// A test part: the gap to the previous part number, its extent lengths, and the extents per page if it has its own
@@ -39,14 +39,14 @@ fn uploaded(shapes: &[Shape], per_page: usize) -> Uploaded {
         let content = match own {
             // A manifest needs at least one extent.
             Some(per_page) if size > 0 => {
-                manifest_called(ManifestId(write(1000 + nth)), &mut rows, own_ranges, *per_page)
+                manifest_with_id(ManifestId(write(1000 + nth)), &mut rows, own_ranges, *per_page)
             }
             _ => Content::Ranges(own_ranges.to_vec()),
         };
         let digest = vec![number as u8; 4];
         let checksum = (number % 2 == 0).then_some(Checksum { kind: ChecksumKind::Crc32c, digest, parts: None });
         parts.push(ObjectPart { number, offset, size, checksum: checksum.clone() });
-        pages.push(PartOfObject { number, size, checksum, content });
+        pages.push(ManifestPart { number, size, checksum, content });
         offset += size;
     }
     let id = ManifestId(write(99));
@@ -55,9 +55,9 @@ fn uploaded(shapes: &[Shape], per_page: usize) -> Uploaded {
         put(&mut rows, &(id, page), &ManifestPartsRow { offset: begins, parts: parts.to_vec() });
         begins += parts.iter().map(|part| part.size).sum::<u64>();
     }
-    let of = PartsOf { upload: UploadId(at(1)), count: parts.len() as u16, last: number, since: at(2) };
+    let summary = PartsSummary { upload: UploadId(at(1)), count: parts.len() as u16, last: number, since: at(2) };
     let count = pages.chunks(per_page).len() as u32;
-    let head = ManifestRow { state: ManifestState::Referenced(1), pages: count, bytes: offset, parts: Some(of) };
+    let head = ManifestRow { state: ManifestState::Referenced(1), pages: count, bytes: offset, parts: Some(summary) };
     put(&mut rows, &id, &head);
     Uploaded { rows, content: Content::Manifest(id), ranges, parts }
 }
@@ -110,7 +110,7 @@ proptest! {
 fn single_put_object_has_no_parts() {
     let (mut rows, ranges) = rows_of(&[5, 6]);
     assert_eq!(parts(&rows, &Content::Ranges(ranges.clone()), 0, 9).unwrap(), None);
-    let content = manifest_called(ManifestId(write(99)), &mut rows, &ranges, 1);
+    let content = manifest_with_id(ManifestId(write(99)), &mut rows, &ranges, 1);
     assert_eq!(parts(&rows, &content, 0, 9).unwrap(), None);
 }
 
@@ -121,13 +121,13 @@ fn missing_manifest_page_is_corruption() {
     let Content::Manifest(id) = object.content else { unreachable!() };
     let whole = object.rows.clone();
     object.rows.apply([(ManifestPartsRow::key(&(id, 1)), None)]);
-    assert!(matches!(parts(&object.rows, &object.content, 0, 99), Err(RowError::Damaged { .. })));
-    assert!(matches!(locate(&object.rows, &object.content, 0..42, 99), Err(RowError::Damaged { .. })));
+    assert!(matches!(parts(&object.rows, &object.content, 0, 99), Err(RowError::Corrupt { .. })));
+    assert!(matches!(locate(&object.rows, &object.content, 0..42, 99), Err(RowError::Corrupt { .. })));
     let mut rows = whole.clone();
     rows.apply([(ManifestPageRow::key(&(ManifestId(write(1002)), 0)), None)]);
-    assert!(matches!(locate(&rows, &object.content, 14..15, 99), Err(RowError::Damaged { .. })));
+    assert!(matches!(locate(&rows, &object.content, 14..15, 99), Err(RowError::Corrupt { .. })));
     assert_eq!(locate(&rows, &object.content, 0..14, 99).unwrap().len(), 4, "intact parts are still readable");
     let mut rows = whole;
     rows.apply([(ManifestRow::key(&id), None)]);
-    assert!(matches!(parts(&rows, &object.content, 0, 99), Err(RowError::Damaged { .. })));
+    assert!(matches!(parts(&rows, &object.content, 0, 99), Err(RowError::Corrupt { .. })));
 }

@@ -48,21 +48,21 @@ fn model<'a>(
     prefix: &str,
     delimiter: Option<&str>,
 ) -> Vec<String> {
-    let mut shown: Vec<String> = Vec::new();
+    let mut listed: Vec<String> = Vec::new();
     for (key, upload) in uploads.into_iter().filter(|(key, _)| key.starts_with(prefix)) {
         let folded = delimiter.filter(|delimiter| !delimiter.is_empty()).and_then(|delimiter| {
             let at = key[prefix.len()..].find(delimiter)?;
             Some(format!("P{}", &key[..prefix.len() + at + delimiter.len()]))
         });
         let entry = folded.unwrap_or_else(|| format!("K{key} {upload}"));
-        if shown.last() != Some(&entry) {
-            shown.push(entry);
+        if listed.last() != Some(&entry) {
+            listed.push(entry);
         }
     }
-    shown
+    listed
 }
 
-fn shown(page: &UploadsPage) -> Vec<String> {
+fn listed(page: &UploadsPage) -> Vec<String> {
     let show = |entry: &UploadsEntry| match entry {
         UploadsEntry::Upload { key, upload, row } => {
             assert_eq!(row.initiated.0, upload.0.index.0);
@@ -89,7 +89,7 @@ proptest! {
             let page = list_uploads(&rows, &request).unwrap();
             prop_assert!(page.entries.len() <= limit);
             prop_assert!(page.next.is_none() || page.entries.len() == limit);
-            all.extend(shown(&page));
+            all.extend(listed(&page));
             start_after = page.next;
             if start_after.is_none() {
                 break;
@@ -108,15 +108,15 @@ proptest! {
         let delimiter = delimiter.as_deref();
         let listed = |start_after| {
             let request = UploadsRequest { bucket: BUCKET, prefix: &prefix, delimiter, start_after, limit: 1000 };
-            shown(&list_uploads(&rows, &request).unwrap())
+            listed(&list_uploads(&rows, &request).unwrap())
         };
         let later = |kept: &dyn Fn(&(String, u64)) -> bool| {
             model(uploads.iter().filter(|upload| kept(upload)), &prefix, delimiter)
         };
         prop_assert_eq!(listed(Some(UploadsStart::Key(start.clone()))), later(&|(key, _)| *key > start));
-        let behind = (start.clone(), upload);
+        let position = (start.clone(), upload);
         let marker = UploadsStart::Upload { key: start.clone(), upload: id(upload) };
-        prop_assert_eq!(listed(Some(marker)), later(&|upload| *upload > behind));
+        prop_assert_eq!(listed(Some(marker)), later(&|upload| *upload > position));
         let folded = later(&|(key, _)| *key > start && !key.starts_with(&start));
         prop_assert_eq!(listed(Some(UploadsStart::CommonPrefix(start.clone()))), folded);
     }
@@ -136,9 +136,9 @@ proptest! {
                 put(&mut rows, &(upload, number), &part);
             }
         }
-        let (mut behind, mut all) = (start, Vec::new());
+        let (mut position, mut all) = (start, Vec::new());
         loop {
-            let (parts, more) = upload_parts(&rows, id(7), behind, limit).unwrap();
+            let (parts, more) = upload_parts(&rows, id(7), position, limit).unwrap();
             prop_assert!(parts.len() <= limit && (!more || parts.len() == limit));
             for (number, part) in &parts {
                 prop_assert_eq!(part.version, at(u64::from(*number)));
@@ -147,7 +147,7 @@ proptest! {
             if !more {
                 break;
             }
-            behind = *all.last().unwrap();
+            position = *all.last().unwrap();
         }
         prop_assert_eq!(all, numbers.into_iter().filter(|number| *number > start).collect::<Vec<_>>());
     }
@@ -168,5 +168,5 @@ fn upload_and_part_are_found_by_full_key() {
     assert_eq!(list_uploads(&rows, &nothing).unwrap(), UploadsPage::default());
     // A corrupt row is an error, not a shorter list.
     rows.apply([(PartRow::key(&(id(3), 5)), Some(vec![1, 0xFF].into()))]);
-    assert!(matches!(upload_parts(&rows, id(3), 0, 9), Err(RowError::Damaged { .. })));
+    assert!(matches!(upload_parts(&rows, id(3), 0, 9), Err(RowError::Corrupt { .. })));
 }

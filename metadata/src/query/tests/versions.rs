@@ -20,25 +20,25 @@ fn rows_of(histories: &BTreeMap<String, Vec<u64>>) -> MapRows {
 }
 
 fn model(histories: &BTreeMap<String, Vec<u64>>, prefix: &str, delimiter: Option<&str>) -> Vec<String> {
-    let mut shown: Vec<String> = Vec::new();
+    let mut listed: Vec<String> = Vec::new();
     for (key, versions) in histories.iter().filter(|(key, _)| key.starts_with(prefix)) {
         let folded = delimiter.filter(|delimiter| !delimiter.is_empty()).and_then(|delimiter| {
             let at = key[prefix.len()..].find(delimiter)?;
             Some(format!("P{}", &key[..prefix.len() + at + delimiter.len()]))
         });
         match folded {
-            Some(folded) if shown.last() == Some(&folded) => {}
-            Some(folded) => shown.push(folded),
+            Some(folded) if listed.last() == Some(&folded) => {}
+            Some(folded) => listed.push(folded),
             None => {
                 let version = |(place, index): (usize, &u64)| format!("K{key} {index} {}", place == 0);
-                shown.extend(versions.iter().enumerate().map(version));
+                listed.extend(versions.iter().enumerate().map(version));
             }
         }
     }
-    shown
+    listed
 }
 
-fn shown(page: &VersionPage) -> Vec<String> {
+fn listed(page: &VersionPage) -> Vec<String> {
     let show = |entry: &VersionEntry| match entry {
         VersionEntry::Version { key, row, latest } => format!("K{} {} {latest}", key.as_str(), row.version.index),
         VersionEntry::CommonPrefix(prefix) => format!("P{prefix}"),
@@ -61,7 +61,7 @@ proptest! {
             let request = VersionRequest { bucket: BUCKET, prefix: &prefix, delimiter, start_after, limit };
             let page = list_versions(&rows, &request).unwrap();
             prop_assert!(page.next.is_none() || page.entries.len() == limit);
-            all.extend(shown(&page));
+            all.extend(listed(&page));
             start_after = page.next;
             if start_after.is_none() {
                 break;
@@ -74,21 +74,21 @@ proptest! {
     #[test]
     fn listing_starts_after_any_version(histories in histories(), start in text(1..4), index in 1u64..1000) {
         let rows = rows_of(&histories);
-        let ask = |start_after| {
+        let list_after = |start_after| {
             let start_after = Some(start_after);
             list_versions(&rows, &VersionRequest { bucket: BUCKET, prefix: "", delimiter: None, start_after, limit: 999 })
         };
         let later = |keep: &dyn Fn(&str) -> bool| -> BTreeMap<String, Vec<u64>> {
             histories.clone().into_iter().filter(|(key, _)| keep(key)).collect()
         };
-        let page = ask(VersionStart::Key(start.clone())).unwrap();
-        prop_assert_eq!(shown(&page), model(&later(&|key| key > start.as_str()), "", None));
+        let page = list_after(VersionStart::Key(start.clone())).unwrap();
+        prop_assert_eq!(listed(&page), model(&later(&|key| key > start.as_str()), "", None));
         // After a version come the key's older versions, then all greater keys.
-        let page = ask(VersionStart::Version { key: start.clone(), version: at(index) }).unwrap();
+        let page = list_after(VersionStart::Version { key: start.clone(), version: at(index) }).unwrap();
         let versions = histories.get(&start).map_or(&[][..], |versions| &versions[1..]);
         let mut expected: Vec<String> =
             versions.iter().filter(|&&older| older < index).map(|older| format!("K{start} {older} false")).collect();
         expected.extend(model(&later(&|key| key > start.as_str()), "", None));
-        prop_assert_eq!(shown(&page), expected);
+        prop_assert_eq!(listed(&page), expected);
     }
 }

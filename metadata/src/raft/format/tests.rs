@@ -4,56 +4,56 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn mark() -> Mark {
+fn checkpoint() -> CheckpointRecord {
     let at = |index| Position { term: 3, index };
-    Mark {
+    CheckpointRecord {
         run_set: vec![1, 2, 3].into(),
         applied: AppliedState {
             last: Some(at(77)),
             membership: Some((
                 at(0),
-                KeptMembership { voters: vec![vec![1]], members: vec![Member { id: 1, node: NodeId(9) }] },
+                MembershipRecord { voters: vec![vec![1]], members: vec![Member { id: 1, node: NodeId(9) }] },
             )),
             effects_hash: [7; 32],
             time: WallTime(12),
             log_bytes: 4096,
-            sure: None,
+            confirmed: None,
         },
-        checkpoints: vec![
-            Checkpoint { last: at(5), time: WallTime(1), log_bytes: 10 },
-            Checkpoint { last: at(70), time: WallTime(9), log_bytes: 4000 },
+        purge_points: vec![
+            PurgePoint { last: at(5), time: WallTime(1), log_bytes: 10 },
+            PurgePoint { last: at(70), time: WallTime(9), log_bytes: 4000 },
         ],
     }
 }
 
 #[test]
 fn checkpoint_round_trips_and_rejects_altered_bytes() {
-    let bytes = mark().to_bytes();
-    assert_eq!(Mark::from_bytes(&bytes).unwrap(), mark());
+    let bytes = checkpoint().to_bytes();
+    assert_eq!(CheckpointRecord::from_bytes(&bytes).unwrap(), checkpoint());
     for length in 0..bytes.len() {
-        assert!(Mark::from_bytes(&bytes[..length]).is_err(), "truncated to {length}");
+        assert!(CheckpointRecord::from_bytes(&bytes[..length]).is_err(), "truncated to {length}");
     }
     let mut longer = bytes.to_vec();
     longer.push(0);
-    assert!(Mark::from_bytes(&longer).is_err());
+    assert!(CheckpointRecord::from_bytes(&longer).is_err());
     let mut newer = bytes.to_vec();
     newer[0] = VERSION + 1;
-    assert_eq!(Mark::from_bytes(&newer), Err(FormatError::Newer { what: "mark", found: VERSION + 1 }));
-    assert!(KeptMembership::from_bytes(&bytes).is_err());
+    assert_eq!(CheckpointRecord::from_bytes(&newer), Err(FormatError::Newer { what: "mark", found: VERSION + 1 }));
+    assert!(MembershipRecord::from_bytes(&bytes).is_err());
 }
 
 #[test]
 fn inconsistent_records_are_rejected() {
-    let mut swapped = mark();
-    swapped.checkpoints.swap(0, 1);
-    assert!(Mark::from_bytes(&swapped.to_bytes()).is_err());
-    let stranger = KeptMembership { voters: vec![vec![1, 2]], members: vec![Member { id: 1, node: NodeId(9) }] };
-    assert!(KeptMembership::from_bytes(&stranger.to_bytes()).is_err());
+    let mut swapped = checkpoint();
+    swapped.purge_points.swap(0, 1);
+    assert!(CheckpointRecord::from_bytes(&swapped.to_bytes()).is_err());
+    let unknown_voter = MembershipRecord { voters: vec![vec![1, 2]], members: vec![Member { id: 1, node: NodeId(9) }] };
+    assert!(MembershipRecord::from_bytes(&unknown_voter.to_bytes()).is_err());
 }
 
 #[test]
 fn encoding_matches_golden_bytes() {
-    let vote = KeptVote { term: 5, voted_for: 1, committed: true };
+    let vote = StoredVote { term: 5, voted_for: 1, committed: true };
     assert_eq!(&vote.to_bytes()[..], [1, 0x83, 5, 1, 0xf5]);
     let entry = finish_entry(begin_entry(0).into(), EntryKind::Blank, Position { term: 2, index: 258 });
     assert_eq!(&entry[..], [1, 0, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 1, 2]);
@@ -68,18 +68,18 @@ proptest! {
         let holder = shared.then(|| frame.clone());
         let position = Position { term, index };
         let entry = finish_entry(frame, EntryKind::Batch, position);
-        prop_assert_eq!(read_entry_head(&entry).unwrap(), (EntryKind::Batch, position));
-        prop_assert_eq!(&entry[ENTRY_HEAD_BYTES..], &payload[..]);
+        prop_assert_eq!(read_entry_header(&entry).unwrap(), (EntryKind::Batch, position));
+        prop_assert_eq!(&entry[ENTRY_HEADER_BYTES..], &payload[..]);
         if let Some(holder) = holder {
-            prop_assert!(holder[..ENTRY_HEAD_BYTES].iter().all(|&byte| byte == 0), "a shared buffer must not be modified");
+            prop_assert!(holder[..ENTRY_HEADER_BYTES].iter().all(|&byte| byte == 0), "a shared buffer must not be modified");
         }
     }
 
     #[test]
     fn arbitrary_bytes_never_panic(bytes: Vec<u8>) {
-        let _ = read_entry_head(&bytes);
-        let _ = Mark::from_bytes(&bytes);
-        let _ = KeptMembership::from_bytes(&bytes);
-        let _ = KeptVote::from_bytes(&bytes);
+        let _ = read_entry_header(&bytes);
+        let _ = CheckpointRecord::from_bytes(&bytes);
+        let _ = MembershipRecord::from_bytes(&bytes);
+        let _ = StoredVote::from_bytes(&bytes);
     }
 }

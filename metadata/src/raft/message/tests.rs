@@ -39,8 +39,8 @@ fn request() -> AppendEntriesRequest<TypeConfig> {
 
 #[test]
 fn entries_are_sent_in_stored_encoding() {
-    let body = append_body(9, request());
-    let (to, read) = read_append(&body).unwrap();
+    let body = encode_append(9, request());
+    let (to, read) = decode_append(&body).unwrap();
     assert_eq!(to, 9);
     assert_eq!((read.vote, read.prev_log_id, read.leader_commit), {
         let sent = request();
@@ -48,35 +48,35 @@ fn entries_are_sent_in_stored_encoding() {
     });
     assert_eq!(read.entries, entries());
     for (sent, read) in entries().into_iter().zip(read.entries) {
-        let kept = frame(read).1;
-        assert_eq!(frame(sent).1, kept);
+        let stored = frame(read).1;
+        assert_eq!(frame(sent).1, stored);
         assert!(
-            body.as_ptr_range().contains(&kept.as_ptr()) || kept.len() != ENTRY_HEAD_BYTES + 3,
+            body.as_ptr_range().contains(&stored.as_ptr()) || stored.len() != ENTRY_HEADER_BYTES + 3,
             "the entry was copied"
         );
     }
     let empty = AppendEntriesRequest { entries: vec![], prev_log_id: None, ..request() };
-    assert!(read_append(&append_body(9, empty)).unwrap().1.entries.is_empty());
+    assert!(decode_append(&encode_append(9, empty)).unwrap().1.entries.is_empty());
 }
 
 #[test]
 fn nonconsecutive_or_malformed_entries_are_rejected() {
     let gap = AppendEntriesRequest { prev_log_id: Some(at(2, 3).into()), ..request() };
-    assert!(read_append(&append_body(9, gap)).is_err());
+    assert!(decode_append(&encode_append(9, gap)).is_err());
     let none = AppendEntriesRequest { prev_log_id: None, ..request() };
-    assert!(read_append(&append_body(9, none)).is_err());
-    let body = append_body(9, request());
+    assert!(decode_append(&encode_append(9, none)).is_err());
+    let body = encode_append(9, request());
     for end in 0..body.len() {
-        assert!(read_append(&body.slice(..end)).is_err(), "{end} bytes");
+        assert!(decode_append(&body.slice(..end)).is_err(), "{end} bytes");
     }
     let mut longer = body.to_vec();
     longer.push(0);
-    assert!(read_append(&longer.into()).is_err());
+    assert!(decode_append(&longer.into()).is_err());
     // A flipped bit may be rejected or decode to another message, but must never panic.
     for bit in 0..body.len() * 8 {
         let mut flipped = body.to_vec();
         flipped[bit / 8] ^= 1 << (bit % 8);
-        drop(read_append(&flipped.into()));
+        drop(decode_append(&flipped.into()));
     }
 }
 
@@ -84,16 +84,16 @@ fn nonconsecutive_or_malformed_entries_are_rejected() {
 fn vote_transfer_and_reply_messages_round_trip() {
     let votes = [Vote::new(4, 2), Vote::new_committed(4, 2)];
     for vote in votes {
-        let mut ask = VoteRequest::new(vote, Some(at(3, 8).into()));
-        ask.leadership_transfer = true;
-        let read = Candidacy::from_body(&Candidacy::new(9, &ask).to_body()).unwrap();
-        assert_eq!((read.to, read.request()), (9, ask));
-        let ballot = VoteResponse::new(vote, Some(at(3, 8).into()), true);
-        let read = Ballot::from_body(&Ballot::from(ballot.clone()).to_body()).unwrap();
-        assert_eq!(VoteResponse::from(read), ballot);
-        let hand = TransferLeaderRequest::new(vote, 7, None);
-        let read = Handover::from_body(&Handover::new(9, &hand).to_body()).unwrap();
-        assert_eq!((read.to, read.request()), (9, hand));
+        let mut vote_request = VoteRequest::new(vote, Some(at(3, 8).into()));
+        vote_request.leadership_transfer = true;
+        let read = VoteMessage::from_body(&VoteMessage::new(9, &vote_request).to_body()).unwrap();
+        assert_eq!((read.to, read.request()), (9, vote_request));
+        let vote_response = VoteResponse::new(vote, Some(at(3, 8).into()), true);
+        let read = VoteReply::from_body(&VoteReply::from(vote_response.clone()).to_body()).unwrap();
+        assert_eq!(VoteResponse::from(read), vote_response);
+        let transfer = TransferLeaderRequest::new(vote, 7, None);
+        let read = TransferMessage::from_body(&TransferMessage::new(9, &transfer).to_body()).unwrap();
+        assert_eq!((read.to, read.request()), (9, transfer));
         for reply in [
             AppendEntriesResponse::Success,
             AppendEntriesResponse::PartialSuccess(Some(at(1, 1).into())),

@@ -11,7 +11,7 @@ use cairn_core::{BucketId, BucketName};
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{config, quota};
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{Outcome, Rejection};
 use crate::rows::access_key::ACCESS_KEY_ID_BYTES_MAX;
 use crate::rows::acl::Acl;
 use crate::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow, Versioning};
@@ -32,11 +32,11 @@ pub(crate) fn create<S: RowSource + ?Sized>(
     if owner.is_empty() || owner.len() > ACCESS_KEY_ID_BYTES_MAX {
         return Err(malformed("the owner id is empty or too long"));
     }
-    if let Some(taken) = rows.get::<BucketNameRow>(name)? {
-        let owner = rows.must::<BucketRow>(&taken.id)?.owner.clone();
-        return Err(Refusal::BucketExists { owner }.into());
+    if let Some(existing) = rows.get::<BucketNameRow>(name)? {
+        let owner = rows.require::<BucketRow>(&existing.id)?.owner.clone();
+        return Err(Rejection::BucketExists { owner }.into());
     }
-    judge_lock(lock)?;
+    validate_lock(lock)?;
     quota::add_bucket(rows, owner)?;
     let id = context.bucket();
     let versioning = if lock.is_some() { Versioning::Enabled } else { Versioning::default() };
@@ -55,8 +55,8 @@ pub(crate) fn create<S: RowSource + ?Sized>(
     if let Some(acl) = acl {
         config::put(rows, context, id, &BucketConfig::Acl(acl.clone()))?;
     }
-    let cluster = rows.must::<ClusterRow>(&())?;
-    rows.put(&(), ClusterRow { buckets_made: cluster.buckets_made + 1, ..(*cluster).clone() })?;
+    let cluster = rows.require::<ClusterRow>(&())?;
+    rows.put(&(), ClusterRow { buckets_created: cluster.buckets_created + 1, ..(*cluster).clone() })?;
     Ok(Outcome::BucketCreated(id))
 }
 
@@ -67,12 +67,12 @@ pub(crate) fn delete<S: RowSource + ?Sized>(
     context: &Context<'_>,
     id: BucketId,
 ) -> Result<Outcome, Stop> {
-    let row = rows.get::<BucketRow>(&id)?.ok_or(Refusal::NoSuchBucket)?;
-    if rows.must::<BucketLedgerRow>(&id)?.versions > 0 {
-        return Err(Refusal::BucketNotEmpty.into());
+    let row = rows.get::<BucketRow>(&id)?.ok_or(Rejection::NoSuchBucket)?;
+    if rows.require::<BucketLedgerRow>(&id)?.versions > 0 {
+        return Err(Rejection::BucketNotEmpty.into());
     }
     if rows.get::<BucketUploadsRow>(&id)?.is_some() {
-        return Err(Refusal::BucketNotEmpty.into());
+        return Err(Rejection::BucketNotEmpty.into());
     }
     quota::remove_bucket(rows, &row.owner)?;
     config::remove_all(rows, context, id)?;
@@ -87,12 +87,12 @@ pub(crate) fn set_versioning<S: RowSource + ?Sized>(
     id: BucketId,
     versioning: Versioning,
 ) -> Result<Outcome, Stop> {
-    let row = rows.get::<BucketRow>(&id)?.ok_or(Refusal::NoSuchBucket)?;
+    let row = rows.get::<BucketRow>(&id)?.ok_or(Rejection::NoSuchBucket)?;
     if versioning == Versioning::Off && row.versioning != Versioning::Off {
         return Err(malformed("versioning can be suspended but not turned off"));
     }
     if row.lock.is_some() && versioning != Versioning::Enabled {
-        return Err(Refusal::VersioningRequired.into());
+        return Err(Rejection::VersioningRequired.into());
     }
     rows.put(&id, BucketRow { versioning, ..(*row).clone() })?;
     Ok(Outcome::Done)
@@ -104,16 +104,16 @@ pub(crate) fn lock<S: RowSource + ?Sized>(
     id: BucketId,
     lock: BucketLock,
 ) -> Result<Outcome, Stop> {
-    judge_lock(Some(lock))?;
-    let row = rows.get::<BucketRow>(&id)?.ok_or(Refusal::NoSuchBucket)?;
+    validate_lock(Some(lock))?;
+    let row = rows.get::<BucketRow>(&id)?.ok_or(Rejection::NoSuchBucket)?;
     if row.versioning != Versioning::Enabled {
-        return Err(Refusal::VersioningRequired.into());
+        return Err(Rejection::VersioningRequired.into());
     }
     rows.put(&id, BucketRow { lock: Some(lock), ..(*row).clone() })?;
     Ok(Outcome::Done)
 }
 
-fn judge_lock(lock: Option<BucketLock>) -> Result<(), Stop> {
+fn validate_lock(lock: Option<BucketLock>) -> Result<(), Stop> {
     match lock.and_then(|lock| lock.default) {
         Some(default) if default.days().is_none() => Err(malformed("the default retention period is zero or too long")),
         _ => Ok(()),

@@ -6,7 +6,7 @@ use cairn_core::NodeId;
 
 use crate::apply::transaction::{Stop, Transaction, unknown};
 use crate::operation::Operation;
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{Outcome, Rejection};
 use crate::rows::access_key::AccessKeyRow;
 use crate::rows::cluster::ClusterRow;
 use crate::rows::topology::NodeRow;
@@ -30,7 +30,7 @@ pub(crate) fn set_full<S: RowSource + ?Sized>(
     node: NodeId,
     full: bool,
 ) -> Result<(), Stop> {
-    let cluster = rows.must::<ClusterRow>(&())?;
+    let cluster = rows.require::<ClusterRow>(&())?;
     let mut nodes = cluster.full_nodes().to_vec();
     match (nodes.binary_search(&node), full) {
         (Err(at), true) => nodes.insert(at, node),
@@ -60,13 +60,13 @@ pub(crate) fn admit<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, operat
         | Operation::SetObjectAcl { acl: Some(_), .. } => true,
         _ => false,
     };
-    if adds { Err(Refusal::InsufficientCapacity.into()) } else { Ok(()) }
+    if adds { Err(Rejection::InsufficientCapacity.into()) } else { Ok(()) }
 }
 
 /// Rejects a new delete marker while a node is full.
 pub(crate) fn admit_marker<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>) -> Result<(), Stop> {
-    match rows.must::<ClusterRow>(&())?.full_nodes() {
+    match rows.require::<ClusterRow>(&())?.full_nodes() {
         [] => Ok(()),
-        _ => Err(Refusal::InsufficientCapacity.into()),
+        _ => Err(Rejection::InsufficientCapacity.into()),
     }
 }

@@ -6,24 +6,25 @@ use crate::apply::context::Context;
 use crate::apply::topology;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::operation::{OPERATION_ROWS_MAX, Operation};
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{Outcome, Rejection};
 use crate::row::Table;
-use crate::rows::access_key::{ACCESS_KEY_ID_BYTES_MAX, AccessKeyRow, SEALED_SECRET_BYTES_MAX};
+use crate::rows::access_key::{ACCESS_KEY_ID_BYTES_MAX, AccessKeyRow, ENCRYPTED_SECRET_BYTES_MAX};
 use crate::rows::cluster::ClusterRow;
 use crate::rows::profile::{ProfileId, ProfileRow};
 use crate::rows::topology::NodeRow;
 use crate::source::RowSource;
 
-pub(crate) fn form<S: RowSource + ?Sized>(
+pub(crate) fn bootstrap<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
     operation: &Operation,
 ) -> Result<Outcome, Stop> {
-    let Operation::Form { cluster, node, zone, drives, standard, access_key, sealed_secret, voter } = operation else {
+    let Operation::Bootstrap { cluster, node, zone, drives, standard, access_key, encrypted_secret, voter } = operation
+    else {
         unreachable!("dispatched only for Bootstrap");
     };
     if rows.get::<ClusterRow>(&())?.is_some() {
-        return Err(Refusal::AlreadyFormed.into());
+        return Err(Rejection::AlreadyBootstrapped.into());
     }
     if drives.is_empty() {
         return Err(malformed("a cluster needs at least one drive"));
@@ -31,32 +32,37 @@ pub(crate) fn form<S: RowSource + ?Sized>(
     if zone.len() > topology::NAME_BYTES_MAX {
         return Err(malformed("the zone name is too long"));
     }
-    let row =
-        ClusterRow { id: *cluster, function: context.function, formed: context.time, buckets_made: 0, full: None };
+    let row = ClusterRow {
+        id: *cluster,
+        machine_version: context.machine_version,
+        bootstrapped: context.time,
+        buckets_created: 0,
+        full: None,
+    };
     rows.put(&(), row)?;
     rows.put(
         node,
         NodeRow { zone: zone.clone(), joined: context.time, voter: Some(*voter), no_vote_since: None, address: None },
     )?;
-    rows.put(voter, topology::NOTHING_REPORTED)?;
+    rows.put(voter, topology::NO_CHECKPOINT)?;
     topology::add_drives(rows, context, *node, drives)?;
     rows.put(&ProfileId::STANDARD, ProfileRow { class: "STANDARD".into(), geometry: *standard })?;
-    put_access_key(rows, context, access_key, sealed_secret, true)
+    put_access_key(rows, context, access_key, encrypted_secret, true)
 }
 
 /// Sets the version of all later entries. The proposer has checked that every member supports it. A member that does
 /// not stops at this entry, which already has the new version.
-pub(crate) fn raise_function<S: RowSource + ?Sized>(
+pub(crate) fn upgrade<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
     to: u8,
 ) -> Result<Outcome, Stop> {
-    if to > context.function {
+    if to > context.machine_version {
         return Err(malformed("the target version is newer than the entry's version"));
     }
-    let row = (*rows.must::<ClusterRow>(&())?).clone();
-    if row.function < to {
-        rows.put(&(), ClusterRow { function: to, ..row })?;
+    let row = (*rows.require::<ClusterRow>(&())?).clone();
+    if row.machine_version < to {
+        rows.put(&(), ClusterRow { machine_version: to, ..row })?;
     }
     Ok(Outcome::Done)
 }
@@ -65,22 +71,22 @@ pub(crate) fn put_access_key<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
     id: &str,
-    sealed_secret: &ByteVec,
+    encrypted_secret: &ByteVec,
     root: bool,
 ) -> Result<Outcome, Stop> {
     if id.is_empty() || id.len() > ACCESS_KEY_ID_BYTES_MAX {
         return Err(malformed("the access key id is empty or too long"));
     }
-    if sealed_secret.is_empty() || sealed_secret.len() > SEALED_SECRET_BYTES_MAX {
+    if encrypted_secret.is_empty() || encrypted_secret.len() > ENCRYPTED_SECRET_BYTES_MAX {
         return Err(malformed("the encrypted secret is empty or too long"));
     }
     let id = id.to_owned();
     let before = rows.get::<AccessKeyRow>(&id)?;
     let replaced = before
         .as_ref()
-        .and_then(|row| if row.sealed_secret == *sealed_secret { row.replaced } else { Some(context.index) });
+        .and_then(|row| if row.encrypted_secret == *encrypted_secret { row.replaced } else { Some(context.index) });
     let (root, created) = before.map_or((root, context.time), |row| (row.root, row.created));
-    rows.put(&id, AccessKeyRow { sealed_secret: sealed_secret.clone(), root, created, replaced })?;
+    rows.put(&id, AccessKeyRow { encrypted_secret: encrypted_secret.clone(), root, created, replaced })?;
     Ok(Outcome::Done)
 }
 

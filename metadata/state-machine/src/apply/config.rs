@@ -5,7 +5,7 @@ use cairn_core::BucketId;
 use crate::apply::context::Context;
 use crate::apply::profile;
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{Outcome, Rejection};
 use crate::row::Row;
 use crate::rows::bucket::BucketRow;
 use crate::rows::config::{BucketConfig, BucketConfigRow, CONFIG_BYTES_MAX, ConfigKind};
@@ -20,7 +20,7 @@ pub(crate) fn put<S: RowSource + ?Sized>(
     bucket: BucketId,
     config: &BucketConfig,
 ) -> Result<Outcome, Stop> {
-    rows.get::<BucketRow>(&bucket)?.ok_or(Refusal::NoSuchBucket)?;
+    rows.get::<BucketRow>(&bucket)?.ok_or(Rejection::NoSuchBucket)?;
     match config {
         BucketConfig::Acl(acl) if !acl.is_bounded() => return Err(malformed("the bucket ACL is too large")),
         BucketConfig::Cors(rules) if rules.len() > CORS_RULES_MAX => {
@@ -32,10 +32,10 @@ pub(crate) fn put<S: RowSource + ?Sized>(
         BucketConfig::Website(website) if website.rules.len() > ROUTING_RULES_MAX => {
             return Err(malformed("too many website routing rules"));
         }
-        BucketConfig::Encryption(encryption) if !encryption.is_sound() => {
+        BucketConfig::Encryption(encryption) if !encryption.is_valid() => {
             return Err(malformed("invalid default encryption"));
         }
-        BucketConfig::Profile(chosen) => profile::judge_bucket(rows, bucket, *chosen)?,
+        BucketConfig::Profile(chosen) => profile::validate_bucket_profile(rows, bucket, *chosen)?,
         _ => {}
     }
     let row = BucketConfigRow { config: config.clone() };
@@ -56,7 +56,7 @@ pub(crate) fn remove<S: RowSource + ?Sized>(
     bucket: BucketId,
     kind: ConfigKind,
 ) -> Result<Outcome, Stop> {
-    rows.get::<BucketRow>(&bucket)?.ok_or(Refusal::NoSuchBucket)?;
+    rows.get::<BucketRow>(&bucket)?.ok_or(Rejection::NoSuchBucket)?;
     if rows.get::<BucketConfigRow>(&(bucket, kind))?.is_some() {
         record_change(rows, context, (bucket, kind))?;
         rows.remove::<BucketConfigRow>(&(bucket, kind))?;
@@ -73,7 +73,7 @@ fn record_change<S: RowSource + ?Sized>(
     if !matches!(kind, ConfigKind::Acl | ConfigKind::Policy | ConfigKind::PublicAccess | ConfigKind::Ownership) {
         return Ok(());
     }
-    let row = rows.must::<BucketRow>(&bucket)?;
+    let row = rows.require::<BucketRow>(&bucket)?;
     rows.put(&bucket, BucketRow { access_changed: Some(context.index), ..(*row).clone() })
 }
 

@@ -4,12 +4,12 @@ use cairn_core::units::VERSION_RANGES_MAX;
 use cairn_core::{BucketId, ObjectKey, SessionId, VersionId};
 
 use crate::apply::context::Context;
-use crate::apply::here::Owner;
+use crate::apply::inline::Owner;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{extent, manifest, object, slice};
 use crate::operation::{ByteRange, NewContent, NewPlace};
-use crate::outcome::Refusal;
-use crate::rows::extent::HERE_BYTES_MAX;
+use crate::outcome::Rejection;
+use crate::rows::extent::INLINE_BYTES_MAX;
 use crate::rows::object::Content;
 use crate::rows::profile::ProfileId;
 use crate::rows::upload::UploadId;
@@ -17,19 +17,19 @@ use crate::source::RowSource;
 
 /// The maximum inline bytes of one version or part. Releasing it is a single operation, which may have to rewrite all
 /// of those rows.
-const HERE_TOTAL_MAX: u64 = HERE_BYTES_MAX as u64;
+const INLINE_TOTAL_MAX: u64 = INLINE_BYTES_MAX as u64;
 
 /// Takes references to the content of a write, and returns the content and its size.
 ///
 /// A manifest must list the parts of `upload` if that is given, and extents otherwise. This prevents unbounded nesting
 /// of parts.
-pub(crate) fn take_over<S: RowSource + ?Sized>(
+pub(crate) fn acquire<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
     profile: ProfileId,
     owner: Owner<'_>,
     content: &NewContent,
-    of: Option<UploadId>,
+    upload: Option<UploadId>,
     session: SessionId,
 ) -> Result<(Content, u64), Stop> {
     match content {
@@ -37,14 +37,14 @@ pub(crate) fn take_over<S: RowSource + ?Sized>(
             if extents.len() > VERSION_RANGES_MAX {
                 return Err(malformed("too many extents for a version row"));
             }
-            let here = extents.iter().filter(|extent| matches!(extent.place, NewPlace::Here(_)));
-            if here.map(|extent| u64::from(extent.length)).sum::<u64>() > HERE_TOTAL_MAX {
+            let inline = extents.iter().filter(|extent| matches!(extent.place, NewPlace::Inline(_)));
+            if inline.map(|extent| u64::from(extent.length)).sum::<u64>() > INLINE_TOTAL_MAX {
                 return Err(malformed("too much inline data for one version"));
             }
             let (ranges, bytes) = extent::add(rows, context, extents, profile, Some(owner))?;
             Ok((Content::Ranges(ranges), bytes))
         }
-        NewContent::Manifest(id) => Ok((Content::Manifest(*id), manifest::adopt(rows, context, *id, of, session)?)),
+        NewContent::Manifest(id) => Ok((Content::Manifest(*id), manifest::adopt(rows, context, *id, upload, session)?)),
         NewContent::Shared { bucket, key, version, range: None } => {
             let (content, bytes) = source(rows, *bucket, key, *version)?;
             share(rows, &content)?;
@@ -52,9 +52,9 @@ pub(crate) fn take_over<S: RowSource + ?Sized>(
         }
         NewContent::Shared { bucket, key, version, range: Some(range) } => {
             let (content, bytes) = source(rows, *bucket, key, *version)?;
-            let ranges = slice::of(rows, &content, inside(*range, bytes)?, VERSION_RANGES_MAX)?;
-            if extent::bytes_here(rows, &ranges)? > HERE_TOTAL_MAX {
-                return Err(Refusal::TooLarge.into());
+            let ranges = slice::resolve(rows, &content, checked_range(*range, bytes)?, VERSION_RANGES_MAX)?;
+            if extent::inline_bytes(rows, &ranges)? > INLINE_TOTAL_MAX {
+                return Err(Rejection::TooLarge.into());
             }
             extent::share(rows, &ranges)?;
             Ok((Content::Ranges(ranges), range.length))
@@ -69,13 +69,13 @@ pub(crate) fn source<S: RowSource + ?Sized>(
     key: &ObjectKey,
     version: VersionId,
 ) -> Result<(Content, u64), Stop> {
-    let row = object::find(rows, bucket, key, version)?.ok_or(Refusal::Changed)?;
+    let row = object::find(rows, bucket, key, version)?.ok_or(Rejection::Conflict)?;
     let (attributes, content) = row.object().ok_or_else(|| malformed("a delete marker has no bytes"))?;
     Ok((content.clone(), attributes.size))
 }
 
 /// Validates that the range is non-empty and ends within `bytes`.
-pub(crate) fn inside(range: ByteRange, bytes: u64) -> Result<core::ops::Range<u64>, Stop> {
+pub(crate) fn checked_range(range: ByteRange, bytes: u64) -> Result<core::ops::Range<u64>, Stop> {
     match range.from.checked_add(range.length) {
         Some(end) if range.length > 0 && end <= bytes => Ok(range.from..end),
         _ => Err(malformed("the range is empty or outside the source")),
@@ -102,7 +102,7 @@ pub(crate) fn release_some<S: RowSource + ?Sized>(
             let done = extent::release_some(rows, context, ranges, spare_bytes)?;
             Ok((done < ranges.len()).then(|| Content::Ranges(ranges[done..].to_vec())))
         }
-        Content::Manifest(_) if !extent::may_release(rows, spare_bytes) => Ok(Some(content.clone())),
+        Content::Manifest(_) if !extent::can_release(rows, spare_bytes) => Ok(Some(content.clone())),
         Content::Manifest(id) => manifest::release(rows, *id).map(|()| None),
     }
 }

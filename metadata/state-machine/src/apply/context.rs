@@ -7,8 +7,8 @@ use cairn_core::{BucketId, LogIndex, SessionId, StripeId, StripeShape, VersionId
 use crate::apply::transaction::{Stop, malformed};
 use crate::batch::{Batch, Proposal};
 use crate::operation::Operation;
-use crate::outcome::Refusal;
-use crate::rows::bucket::made_by;
+use crate::outcome::Rejection;
+use crate::rows::bucket::bucket_id_at;
 use crate::rows::manifest::ManifestId;
 
 /// The state of a stripe within the proposal that creates it.
@@ -18,45 +18,45 @@ use crate::rows::manifest::ManifestId;
 ///          \-----> Rejected: operations that use it get DependencyRejected
 /// ```
 #[derive(Debug, Clone, Copy)]
-enum Fate {
+enum StripeState {
     Open(StripeShape),
-    Refused,
-    Settled,
+    Rejected,
+    Finalized,
 }
 
 pub(crate) struct Context<'a> {
     pub(crate) index: LogIndex,
-    pub(crate) function: u8,
+    pub(crate) machine_version: u8,
     /// The entry's wall clock time, used for timestamps.
     pub(crate) time: WallTime,
     /// A lower bound of the time, by which object locks expire.
-    pub(crate) sure_time: WallTime,
+    pub(crate) lock_time: WallTime,
     pub(crate) session: Option<SessionId>,
     pub(crate) proposal: &'a Proposal,
     /// The ordinal of the proposal's first operation within the entry.
     first_ordinal: usize,
     /// The position of the current operation within the proposal.
     pub(crate) position: usize,
-    stripes: BTreeMap<StripeId, Fate>,
-    refused_manifests: BTreeSet<ManifestId>,
+    stripes: BTreeMap<StripeId, StripeState>,
+    rejected_manifests: BTreeSet<ManifestId>,
     /// Whether all stripes of the proposal are valid; `None` until they have been checked.
-    pub(crate) stripes_judged: Option<bool>,
+    pub(crate) stripes_valid: Option<bool>,
 }
 
 impl<'a> Context<'a> {
     pub(crate) fn new(index: LogIndex, batch: &Batch, proposal: &'a Proposal, first_ordinal: usize) -> Self {
         Self {
             index,
-            function: batch.function,
+            machine_version: batch.machine_version,
             time: batch.time,
-            sure_time: batch.sure_time(),
+            lock_time: batch.lock_time(),
             session: proposal.request.map(|request| request.session),
             proposal,
             first_ordinal,
             position: 0,
             stripes: BTreeMap::new(),
-            refused_manifests: BTreeSet::new(),
-            stripes_judged: None,
+            rejected_manifests: BTreeSet::new(),
+            stripes_valid: None,
         }
     }
 
@@ -72,59 +72,59 @@ impl<'a> Context<'a> {
 
     /// The id of a bucket created by this operation.
     pub(crate) fn bucket(&self) -> BucketId {
-        made_by(self.index, self.ordinal())
+        bucket_id_at(self.index, self.ordinal())
     }
 
     /// Records a new stripe, which accepts extents until it is finalized.
     pub(crate) fn open(&mut self, stripe: StripeId, shape: StripeShape) {
-        self.stripes.insert(stripe, Fate::Open(shape));
+        self.stripes.insert(stripe, StripeState::Open(shape));
     }
 
     /// The shape of a stripe that this proposal created and has not finalized.
     pub(crate) fn open_stripe(&self, stripe: StripeId) -> Result<StripeShape, Stop> {
         match self.stripes.get(&stripe) {
-            Some(Fate::Open(shape)) => Ok(*shape),
-            Some(Fate::Refused) => Err(Refusal::Depends.into()),
-            Some(Fate::Settled) => Err(malformed("the stripe is already finalized")),
+            Some(StripeState::Open(shape)) => Ok(*shape),
+            Some(StripeState::Rejected) => Err(Rejection::DependencyRejected.into()),
+            Some(StripeState::Finalized) => Err(malformed("the stripe is already finalized")),
             None => Err(malformed("the stripe was not created earlier in this proposal")),
         }
     }
 
     /// An open stripe is kept even while it has no live extent.
     pub(crate) fn is_open(&self, stripe: StripeId) -> bool {
-        matches!(self.stripes.get(&stripe), Some(Fate::Open(_)))
+        matches!(self.stripes.get(&stripe), Some(StripeState::Open(_)))
     }
 
     /// Rejects the operation if a page of the manifest was rejected earlier in this proposal.
-    pub(crate) fn manifest_stands(&self, manifest: ManifestId) -> Result<(), Stop> {
-        if self.refused_manifests.contains(&manifest) { Err(Refusal::Depends.into()) } else { Ok(()) }
+    pub(crate) fn check_manifest_not_rejected(&self, manifest: ManifestId) -> Result<(), Stop> {
+        if self.rejected_manifests.contains(&manifest) { Err(Rejection::DependencyRejected.into()) } else { Ok(()) }
     }
 
     /// Whether a later operation of the proposal finalizes the stripe.
-    pub(crate) fn settles_later(&self, stripe: StripeId) -> bool {
+    pub(crate) fn is_finalized_later(&self, stripe: StripeId) -> bool {
         // Packed writes finalize at the end of the proposal, so search backward.
         let later = &self.proposal.operations[self.position + 1..];
-        later.iter().rev().any(|operation| matches!(operation, Operation::SettleStripe { id } if *id == stripe))
+        later.iter().rev().any(|operation| matches!(operation, Operation::FinalizeStripe { id } if *id == stripe))
     }
 
-    pub(crate) fn succeeded(&mut self, operation: &Operation) {
-        if let Operation::SettleStripe { id } = operation {
-            self.stripes.insert(*id, Fate::Settled);
+    pub(crate) fn record_success(&mut self, operation: &Operation) {
+        if let Operation::FinalizeStripe { id } = operation {
+            self.stripes.insert(*id, StripeState::Finalized);
         }
     }
 
-    pub(crate) fn refused(&mut self, operation: &Operation) {
+    pub(crate) fn record_rejection(&mut self, operation: &Operation) {
         match operation {
             // A duplicate `CreateStripe` must not affect the open stripe.
-            Operation::MakeStripe { id, .. } => {
-                self.stripes.entry(*id).or_insert(Fate::Refused);
+            Operation::CreateStripe { id, .. } => {
+                self.stripes.entry(*id).or_insert(StripeState::Rejected);
                 // If the first stripe is rejected, none is created, so that the same proposal can be retried.
-                self.stripes_judged.get_or_insert(false);
+                self.stripes_valid.get_or_insert(false);
             }
             Operation::AddManifestPage { manifest, .. }
             | Operation::AddPartsPage { manifest, .. }
             | Operation::AddSharedPage { manifest, .. } => {
-                self.refused_manifests.insert(*manifest);
+                self.rejected_manifests.insert(*manifest);
             }
             _ => {}
         }

@@ -7,14 +7,14 @@ use cairn_core::units::EXTENT_BYTES_MAX;
 use cairn_core::{ExtentId, StripeId, StripeShape};
 
 use crate::apply::context::Context;
-use crate::apply::here::Owner;
-use crate::apply::session::judge_write;
+use crate::apply::inline::Owner;
+use crate::apply::session::check_write;
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::apply::{here, stripe};
+use crate::apply::{inline, stripe};
 use crate::operation::{NewExtent, NewPlace};
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{Outcome, Rejection};
 use crate::row::Row;
-use crate::rows::extent::{ExtentPlace, ExtentRow, HERE_BYTES_MAX};
+use crate::rows::extent::{ExtentPlace, ExtentRow, INLINE_BYTES_MAX};
 use crate::rows::object::ExtentRange;
 use crate::rows::profile::ProfileId;
 use crate::source::RowSource;
@@ -25,7 +25,7 @@ const RELEASE_ROWS_MAX: usize = 3 + 4 * POSITIONS_MAX + 2;
 
 /// The most bytes that releasing one range can touch. An inline extent is read, and rewritten if it is still
 /// referenced.
-const RELEASE_BYTES_MAX: usize = 2 * HERE_BYTES_MAX as usize + RELEASE_ROWS_MAX * 192;
+const RELEASE_BYTES_MAX: usize = 2 * INLINE_BYTES_MAX as usize + RELEASE_ROWS_MAX * 192;
 
 /// Rows reserved for the caller of an incremental release: the row that lists the ranges, and its progress.
 const SPARE_ROWS: usize = 8;
@@ -46,27 +46,27 @@ pub(crate) fn add<S: RowSource + ?Sized>(
             return Err(malformed("the extent is empty or too long"));
         }
         let place = match &new.place {
-            NewPlace::Here(here) => {
-                if here.len() != new.length as usize || new.length > HERE_BYTES_MAX {
+            NewPlace::Inline(inline) => {
+                if inline.len() != new.length as usize || new.length > INLINE_BYTES_MAX {
                     return Err(malformed("the inline data has the wrong length or is too long"));
                 }
-                ExtentPlace::Here { bytes: here.clone(), hash: *blake3::hash(here).as_bytes() }
+                ExtentPlace::Inline { bytes: inline.clone(), hash: *blake3::hash(inline).as_bytes() }
             }
             NewPlace::Stripe { stripe, offset } => {
                 let shape = context.open_stripe(*stripe)?;
-                inside(shape, *offset, new.length)?;
+                check_bounds(shape, *offset, new.length)?;
                 ExtentPlace::Stripe { stripe: *stripe, offset: *offset }
             }
         };
-        judge_write(rows, new.id.write)?;
+        check_write(rows, new.id.write)?;
         let key = ExtentRow::key(&new.id);
         if rows.get_at::<ExtentRow>(&key)?.is_some() {
             return Err(malformed("the extent already exists"));
         }
         match (&place, owner) {
-            (ExtentPlace::Stripe { stripe, .. }, _) => stripe::gain(rows, *stripe, new.length)?,
-            (ExtentPlace::Here { .. }, Some(owner)) => here::add(rows, new.id, new.length, owner)?,
-            (ExtentPlace::Here { .. }, None) => return Err(malformed("a manifest page cannot add inline extents")),
+            (ExtentPlace::Stripe { stripe, .. }, _) => stripe::add_extent(rows, *stripe, new.length)?,
+            (ExtentPlace::Inline { .. }, Some(owner)) => inline::add(rows, new.id, new.length, owner)?,
+            (ExtentPlace::Inline { .. }, None) => return Err(malformed("a manifest page cannot add inline extents")),
         }
         rows.put_at(&key, ExtentRow { place, length: new.length, references: 1, profile })?;
         ranges.push(ExtentRange { extent: new.id, offset: 0, length: new.length });
@@ -75,7 +75,7 @@ pub(crate) fn add<S: RowSource + ?Sized>(
     Ok((ranges, bytes))
 }
 
-fn inside(shape: StripeShape, offset: u64, length: u32) -> Result<(), Stop> {
+fn check_bounds(shape: StripeShape, offset: u64, length: u32) -> Result<(), Stop> {
     match offset.checked_add(u64::from(length)) {
         Some(end) if end <= shape.data_bytes() => Ok(()),
         _ => Err(malformed("the extent is outside its stripe")),
@@ -85,22 +85,22 @@ fn inside(shape: StripeShape, offset: u64, length: u32) -> Result<(), Stop> {
 /// Adds one reference per range.
 pub(crate) fn share<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, ranges: &[ExtentRange]) -> Result<(), Stop> {
     for range in ranges {
-        let row = rows.must::<ExtentRow>(&range.extent)?;
-        let references = row.references.checked_add(1).ok_or(Refusal::TooLarge)?;
+        let row = rows.require::<ExtentRow>(&range.extent)?;
+        let references = row.references.checked_add(1).ok_or(Rejection::TooLarge)?;
         rows.put(&range.extent, ExtentRow { references, ..(*row).clone() })?;
     }
     Ok(())
 }
 
 /// The total size of the inline extents in `ranges`. Each change of a reference count rewrites these bytes.
-pub(crate) fn bytes_here<S: RowSource + ?Sized>(
+pub(crate) fn inline_bytes<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     ranges: &[ExtentRange],
 ) -> Result<u64, Stop> {
     let mut bytes = 0;
     for range in ranges {
-        let row = rows.must::<ExtentRow>(&range.extent)?;
-        if let ExtentPlace::Here { .. } = row.place {
+        let row = rows.require::<ExtentRow>(&range.extent)?;
+        if let ExtentPlace::Inline { .. } = row.place {
             bytes += u64::from(row.length);
         }
     }
@@ -108,8 +108,8 @@ pub(crate) fn bytes_here<S: RowSource + ?Sized>(
 }
 
 /// Whether the operation's budget allows one more release, with `spare_bytes` left over.
-pub(crate) fn may_release<S: RowSource + ?Sized>(rows: &Transaction<'_, S>, spare_bytes: usize) -> bool {
-    rows.has_room(RELEASE_ROWS_MAX + SPARE_ROWS, RELEASE_BYTES_MAX + spare_bytes)
+pub(crate) fn can_release<S: RowSource + ?Sized>(rows: &Transaction<'_, S>, spare_bytes: usize) -> bool {
+    rows.has_budget(RELEASE_ROWS_MAX + SPARE_ROWS, RELEASE_BYTES_MAX + spare_bytes)
 }
 
 /// Releases as many ranges as the operation's budget allows, and returns their number.
@@ -120,7 +120,7 @@ pub(crate) fn release_some<S: RowSource + ?Sized>(
     spare_bytes: usize,
 ) -> Result<usize, Stop> {
     let mut done = 0;
-    while done < ranges.len() && may_release(rows, spare_bytes) {
+    while done < ranges.len() && can_release(rows, spare_bytes) {
         release(rows, context, &ranges[done])?;
         done += 1;
     }
@@ -133,15 +133,15 @@ pub(crate) fn release<S: RowSource + ?Sized>(
     context: &Context<'_>,
     range: &ExtentRange,
 ) -> Result<(), Stop> {
-    let row: Rc<ExtentRow> = rows.must::<ExtentRow>(&range.extent)?;
+    let row: Rc<ExtentRow> = rows.require::<ExtentRow>(&range.extent)?;
     let references = row.references.checked_sub(1).expect("invariant 11: an extent counts every range that names it");
     if references > 0 {
         return rows.put(&range.extent, ExtentRow { references, ..(*row).clone() });
     }
     rows.remove::<ExtentRow>(&range.extent)?;
     match row.place {
-        ExtentPlace::Stripe { stripe, .. } => stripe::lose(rows, context, stripe, row.length),
-        ExtentPlace::Here { .. } => here::remove(rows, range.extent, row.length),
+        ExtentPlace::Stripe { stripe, .. } => stripe::release_extent(rows, context, stripe, row.length),
+        ExtentPlace::Inline { .. } => inline::remove(rows, range.extent, row.length),
     }
 }
 
@@ -155,25 +155,25 @@ pub(crate) fn move_to<S: RowSource + ?Sized>(
     offset: u64,
 ) -> Result<Outcome, Stop> {
     let shape = context.open_stripe(to)?;
-    let row = rows.get::<ExtentRow>(&extent)?.ok_or(Refusal::Changed)?;
-    let now = match row.place {
-        ExtentPlace::Here { .. } => None,
+    let row = rows.get::<ExtentRow>(&extent)?.ok_or(Rejection::Conflict)?;
+    let current = match row.place {
+        ExtentPlace::Inline { .. } => None,
         ExtentPlace::Stripe { stripe, .. } => Some(stripe),
     };
-    if now != from {
-        return Err(Refusal::Changed.into());
+    if current != from {
+        return Err(Rejection::Conflict.into());
     }
-    if now == Some(to) {
+    if current == Some(to) {
         return Err(malformed("the extent is already in the target stripe"));
     }
-    inside(shape, offset, row.length)?;
-    stripe::gain(rows, to, row.length)?;
+    check_bounds(shape, offset, row.length)?;
+    stripe::add_extent(rows, to, row.length)?;
     let place = ExtentPlace::Stripe { stripe: to, offset };
     let moved = ExtentRow { place, length: row.length, references: row.references, profile: row.profile };
     rows.put(&extent, moved)?;
-    match now {
-        Some(old) => stripe::lose(rows, context, old, row.length)?,
-        None => here::remove(rows, extent, row.length)?,
+    match current {
+        Some(old) => stripe::release_extent(rows, context, old, row.length)?,
+        None => inline::remove(rows, extent, row.length)?,
     }
     Ok(Outcome::Done)
 }

@@ -17,10 +17,10 @@ use cairn_core::{ChunkName, DriveId, LogIndex, WriteId};
 
 use crate::apply::context::Context;
 use crate::apply::quarantine;
-use crate::apply::session::could_commit;
+use crate::apply::session::can_commit;
 use crate::apply::stripe::change_ledger;
 use crate::apply::transaction::{Stop, Transaction, unknown};
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
 use crate::rows::garbage::{GarbageKey, GarbageRow};
 use crate::rows::session::SessionRow;
@@ -30,7 +30,7 @@ use crate::rows::topology::{DriveLedgerRow, DriveRow, NodeRow, VoterRow};
 use crate::source::{RowError, RowSource};
 
 /// Turns a referenced chunk into garbage and updates the drive's ledger.
-pub(crate) fn bury<S: RowSource + ?Sized>(
+pub(crate) fn mark_garbage<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
     chunk: ChunkName,
@@ -39,17 +39,17 @@ pub(crate) fn bury<S: RowSource + ?Sized>(
 ) -> Result<(), Stop> {
     rows.put(&GarbageKey { index: context.index, chunk }, GarbageRow { drive, bytes })?;
     change_ledger(rows, drive, |ledger| {
-        take(&mut ledger.chunks, 1);
-        take(&mut ledger.bytes, u64::from(bytes));
+        subtract(&mut ledger.chunks, 1);
+        subtract(&mut ledger.bytes, u64::from(bytes));
         ledger.garbage_chunks += 1;
         ledger.garbage_bytes += u64::from(bytes);
     })?;
-    spend(rows, chunk.write)
+    mark_spent(rows, chunk.write)
 }
 
 /// Prevents a write whose chunks are garbage from being committed again by its session.
-pub(crate) fn spend<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, write: WriteId) -> Result<(), Stop> {
-    if could_commit(rows, write)? { rows.put(&write, SpentWriteRow {}) } else { Ok(()) }
+pub(crate) fn mark_spent<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, write: WriteId) -> Result<(), Stop> {
+    if can_commit(rows, write)? { rows.put(&write, SpentWriteRow {}) } else { Ok(()) }
 }
 
 pub(crate) fn condemn<S: RowSource + ?Sized>(
@@ -63,10 +63,10 @@ pub(crate) fn condemn<S: RowSource + ?Sized>(
     }
     let stripe = rows.get::<StripeRow>(&chunk.stripe)?;
     if stripe.is_some_and(|row| row.chunk(chunk.stripe, chunk.position) == Some(chunk)) {
-        return Err(Refusal::Changed.into());
+        return Err(Rejection::Conflict.into());
     }
-    if could_commit(rows, chunk.write)? {
-        return Err(Refusal::NotDue { until: context.index }.into());
+    if can_commit(rows, chunk.write)? {
+        return Err(Rejection::NotDue { until: context.index }.into());
     }
     quarantine::check(rows, chunk.write)?;
     let key = GarbageKey { index: context.index, chunk };
@@ -78,27 +78,27 @@ pub(crate) fn condemn<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-pub(crate) fn collected<S: RowSource + ?Sized>(
+pub(crate) fn remove_collected<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     garbage: &[GarbageKey],
 ) -> Result<Outcome, Stop> {
-    let until = due_inside(rows)?;
+    let until = due_in_transaction(rows)?;
     for key in garbage {
         if key.index >= until {
-            return Err(Refusal::NotDue { until: key.index }.into());
+            return Err(Rejection::NotDue { until: key.index }.into());
         }
         // Already collected, by a concurrent or interrupted collector.
         let Some(row) = rows.get::<GarbageRow>(key)? else { continue };
         rows.remove::<GarbageRow>(key)?;
         change_ledger(rows, row.drive, |ledger: &mut DriveLedgerRow| {
-            take(&mut ledger.garbage_chunks, 1);
-            take(&mut ledger.garbage_bytes, u64::from(row.bytes));
+            subtract(&mut ledger.garbage_chunks, 1);
+            subtract(&mut ledger.garbage_bytes, u64::from(row.bytes));
         })?;
     }
     Ok(Outcome::Done)
 }
 
-fn take(count: &mut u64, by: u64) {
+fn subtract(count: &mut u64, by: u64) {
     *count = count.checked_sub(by).expect("invariant 11: ledger counter underflow");
 }
 
@@ -121,7 +121,7 @@ pub fn due_until(rows: &(impl RowSource + ?Sized)) -> Result<LogIndex, RowError>
 }
 
 /// [`due_until`], including the changes of the current entry.
-fn due_inside<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>) -> Result<LogIndex, Stop> {
+fn due_in_transaction<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>) -> Result<LogIndex, Stop> {
     let mut due = Due::default();
     for (_, row) in rows.all::<SessionRow>(&[Table::Session as u8])? {
         due.session(&row);
@@ -138,27 +138,28 @@ fn due_inside<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>) -> Result<Lo
 /// The inputs of [`due_until`].
 #[derive(Debug, Default)]
 struct Due {
-    reads_from: Option<LogIndex>,
-    runs: Vec<LogIndex>,
+    read_watermark: Option<LogIndex>,
+    checkpoints: Vec<LogIndex>,
 }
 
 impl Due {
     fn session(&mut self, row: &SessionRow) {
-        self.reads_from = Some(self.reads_from.map_or(row.reads_from, |lowest| lowest.min(row.reads_from)));
+        self.read_watermark =
+            Some(self.read_watermark.map_or(row.read_watermark, |lowest| lowest.min(row.read_watermark)));
     }
 
     fn voter(&mut self, row: Option<&VoterRow>) {
-        self.runs.push(row.map_or(LogIndex(0), |row| row.run_index));
+        self.checkpoints.push(row.map_or(LogIndex(0), |row| row.checkpoint_index));
     }
 
     /// The first index that is not due.
     fn until(mut self) -> LogIndex {
-        self.runs.sort_unstable();
+        self.checkpoints.sort_unstable();
         // The lower median is the highest index that a majority has reached.
-        let Some(majority) = self.runs.len().checked_sub(1).map(|last| self.runs[last / 2]) else {
+        let Some(majority) = self.checkpoints.len().checked_sub(1).map(|last| self.checkpoints[last / 2]) else {
             return LogIndex(0);
         };
-        let passed = self.reads_from.map_or(majority, |lowest| lowest.min(majority));
+        let passed = self.read_watermark.map_or(majority, |lowest| lowest.min(majority));
         LogIndex(passed.0 + 1)
     }
 }

@@ -3,7 +3,7 @@
 use crate::apply::object;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::operation::{Guard, Operation};
-use crate::outcome::Refusal;
+use crate::outcome::Rejection;
 use crate::rows::access_key::AccessKeyRow;
 use crate::rows::bucket::BucketRow;
 use crate::source::RowSource;
@@ -14,7 +14,7 @@ pub(crate) fn check<'o, S: RowSource + ?Sized>(
     operation: &'o Operation,
 ) -> Result<&'o Operation, Stop> {
     let Operation::Guarded(guard, inner) = operation else { return Ok(operation) };
-    if holds(rows, guard)? { Ok(inner) } else { Err(Refusal::AuthorizationChanged.into()) }
+    if holds(rows, guard)? { Ok(inner) } else { Err(Rejection::AuthorizationChanged.into()) }
 }
 
 fn holds<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, guard: &Guard) -> Result<bool, Stop> {
@@ -26,7 +26,7 @@ fn holds<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, guard: &Guard) ->
     let Some(bucket) = guard.bucket else {
         return if guard.object.is_some() { Err(malformed("an object guard without a bucket")) } else { Ok(true) };
     };
-    let row = rows.get::<BucketRow>(&bucket)?.ok_or(Refusal::NoSuchBucket)?;
+    let row = rows.get::<BucketRow>(&bucket)?.ok_or(Rejection::NoSuchBucket)?;
     if row.access_changed.is_some_and(|changed| changed > guard.decided_at) {
         return Ok(false);
     }

@@ -14,14 +14,14 @@ use cairn_core::SessionId;
 use cairn_core::units::{MANIFEST_PAGE_RANGES_MAX, OBJECT_BYTES_MAX};
 
 use crate::apply::context::Context;
-use crate::apply::session::{alive, judge_write};
+use crate::apply::session::{check_alive, check_write};
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::apply::{content, extent, slice};
 use crate::operation::NewExtent;
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{Outcome, Rejection};
 use crate::row::Row;
 use crate::rows::manifest::{
-    ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow, ManifestState, PartOfObject, RetirementRow,
+    ManifestId, ManifestPageRow, ManifestPart, ManifestPartsRow, ManifestRow, ManifestState, RetirementRow,
 };
 use crate::rows::object::{Content, ExtentRange};
 use crate::rows::profile::ProfileId;
@@ -37,11 +37,11 @@ pub(crate) fn add_page<S: RowSource + ?Sized>(
     extents: &[NewExtent],
     profile: ProfileId,
 ) -> Result<Outcome, Stop> {
-    context.manifest_stands(id)?;
+    context.check_manifest_not_rejected(id)?;
     if extents.is_empty() || extents.len() > MANIFEST_PAGE_RANGES_MAX {
         return Err(malformed("the page has no extents or too many"));
     }
-    judge_write(rows, id.0)?;
+    check_write(rows, id.0)?;
     let head = pending(rows, id, page)?;
     let (ranges, bytes) = extent::add(rows, context, extents, profile, None)?;
     append(rows, id, head, ranges, bytes)
@@ -56,11 +56,11 @@ pub(crate) fn add_shared_page<S: RowSource + ?Sized>(
     source: &Content,
     range: core::ops::Range<u64>,
 ) -> Result<Outcome, Stop> {
-    context.manifest_stands(id)?;
-    judge_write(rows, id.0)?;
+    context.check_manifest_not_rejected(id)?;
+    check_write(rows, id.0)?;
     let head = pending(rows, id, page)?;
     let bytes = range.end - range.start;
-    let ranges = slice::of(rows, source, range, MANIFEST_PAGE_RANGES_MAX)?;
+    let ranges = slice::resolve(rows, source, range, MANIFEST_PAGE_RANGES_MAX)?;
     extent::share(rows, &ranges)?;
     append(rows, id, head, ranges, bytes)
 }
@@ -76,7 +76,7 @@ fn pending<S: RowSource + ?Sized>(
         None if page == 0 => Ok(ManifestRow { state, pages: 0, bytes: 0, parts: None }),
         None => Err(unknown("manifest")),
         Some(head) if head.state == state && head.pages == page && head.parts.is_none() => Ok(*head),
-        Some(_) => Err(Refusal::Changed.into()),
+        Some(_) => Err(Rejection::Conflict.into()),
     }
 }
 
@@ -102,17 +102,17 @@ pub(crate) fn adopt<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
     id: ManifestId,
-    of: Option<UploadId>,
+    upload: Option<UploadId>,
     session: SessionId,
 ) -> Result<u64, Stop> {
-    context.manifest_stands(id)?;
-    alive(rows, session)?;
-    judge_write(rows, id.0)?;
+    context.check_manifest_not_rejected(id)?;
+    check_alive(rows, session)?;
+    check_write(rows, id.0)?;
     let head = rows.get::<ManifestRow>(&id)?.ok_or_else(|| unknown("manifest"))?;
     if head.state != ManifestState::Pending(session) {
-        return Err(Refusal::Changed.into());
+        return Err(Rejection::Conflict.into());
     }
-    if head.parts.map(|parts| parts.upload) != of {
+    if head.parts.map(|parts| parts.upload) != upload {
         return Err(malformed("the manifest is of the wrong kind or belongs to another upload"));
     }
     rows.put(&id, ManifestRow { state: ManifestState::Referenced(1), ..*head })?;
@@ -121,17 +121,17 @@ pub(crate) fn adopt<S: RowSource + ?Sized>(
 
 /// Adds a reference.
 pub(crate) fn share<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: ManifestId) -> Result<(), Stop> {
-    let head = rows.must::<ManifestRow>(&id)?;
+    let head = rows.require::<ManifestRow>(&id)?;
     let ManifestState::Referenced(references) = head.state else {
         panic!("invariant 11: a version refers to a manifest that is {:?}", head.state);
     };
-    let references = references.checked_add(1).ok_or(Refusal::TooLarge)?;
+    let references = references.checked_add(1).ok_or(Rejection::TooLarge)?;
     rows.put(&id, ManifestRow { state: ManifestState::Referenced(references), ..*head })
 }
 
 /// Drops a reference. The last one starts the manifest's retirement.
 pub(crate) fn release<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: ManifestId) -> Result<(), Stop> {
-    let head = rows.must::<ManifestRow>(&id)?;
+    let head = rows.require::<ManifestRow>(&id)?;
     match head.state {
         ManifestState::Referenced(1) => retire(rows, id, *head),
         ManifestState::Referenced(references) if references > 1 => {
@@ -153,10 +153,10 @@ pub(crate) fn abandon<S: RowSource + ?Sized>(
 ) -> Result<Outcome, Stop> {
     let head = rows.get::<ManifestRow>(&id)?.ok_or_else(|| unknown("manifest"))?;
     let ManifestState::Pending(owner) = head.state else {
-        return Err(Refusal::Changed.into());
+        return Err(Rejection::Conflict.into());
     };
     if owner != session && rows.get::<SessionRow>(&owner)?.is_some() {
-        return Err(Refusal::Changed.into());
+        return Err(Rejection::Conflict.into());
     }
     retire(rows, id, *head)?;
     Ok(Outcome::Done)
@@ -172,16 +172,16 @@ pub(crate) fn retire_page<S: RowSource + ?Sized>(
 ) -> Result<Outcome, Stop> {
     let retirement = rows.get::<RetirementRow>(&id)?.ok_or_else(|| unknown("retirement"))?;
     if retirement.next_page != page {
-        return Err(Refusal::Changed.into());
+        return Err(Rejection::Conflict.into());
     }
-    let head = rows.must::<ManifestRow>(&id)?;
+    let head = rows.require::<ManifestRow>(&id)?;
     assert_eq!(head.state, ManifestState::Retiring, "a manifest with a retirement row must be retiring");
     assert!(page < head.pages, "retirement ends with the last page");
-    let gone = match head.parts {
+    let released = match head.parts {
         None => release_ranges(rows, context, id, page)?,
         Some(_) => release_parts(rows, context, id, page)?,
     };
-    if !gone {
+    if !released {
         return Ok(Outcome::Done);
     }
     if page + 1 == head.pages {
@@ -200,7 +200,7 @@ fn release_ranges<S: RowSource + ?Sized>(
     id: ManifestId,
     page: u32,
 ) -> Result<bool, Stop> {
-    let row = rows.must::<ManifestPageRow>(&(id, page))?;
+    let row = rows.require::<ManifestPageRow>(&(id, page))?;
     let done = extent::release_some(rows, context, &row.ranges, row.weight())?;
     assert!(done > 0, "a page has at least one range, and one range fits in an operation");
     if done == row.ranges.len() {
@@ -219,14 +219,14 @@ fn release_parts<S: RowSource + ?Sized>(
     id: ManifestId,
     page: u32,
 ) -> Result<bool, Stop> {
-    let row = rows.must::<ManifestPartsRow>(&(id, page))?;
+    let row = rows.require::<ManifestPartsRow>(&(id, page))?;
     let end = row.offset + row.parts.iter().map(|part| part.size).sum::<u64>();
     let mut rest = Vec::new();
     for (at, part) in row.parts.iter().enumerate() {
         if let Some(content) = content::release_some(rows, context, &part.content, row.weight())? {
             assert!(at > 0 || content != part.content, "one range always fits an operation");
             let size = content::bytes_left(&content, part.size);
-            rest.push(PartOfObject { size, content, ..part.clone() });
+            rest.push(ManifestPart { size, content, ..part.clone() });
             rest.extend_from_slice(&row.parts[at + 1..]);
             break;
         }

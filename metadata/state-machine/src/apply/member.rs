@@ -20,11 +20,11 @@ use cairn_core::NodeId;
 use crate::apply::capacity::set_full;
 use crate::apply::context::Context;
 use crate::apply::topology::{
-    DRIVES_MAX, NAME_BYTES_MAX, NOTHING_REPORTED, add_drives, following_standard, set_drive_state,
+    DRIVES_MAX, NAME_BYTES_MAX, NO_CHECKPOINT, adapting_standard, add_drives, set_drive_state,
 };
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::operation::NewDrive;
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
 use crate::rows::topology::{DriveRow, DriveState, NodeDriveRow, NodeRow, VoterRow};
 use crate::source::RowSource;
@@ -42,13 +42,13 @@ pub(crate) fn register_node<S: RowSource + ?Sized>(
     if rows.get::<NodeRow>(&node)?.is_none() {
         // Voters are found by scanning the node table, so one operation must be able to read all of it.
         if rows.first::<NodeRow>(&[Table::Node as u8], DRIVES_MAX)?.len() >= DRIVES_MAX {
-            return Err(Refusal::TooLarge.into());
+            return Err(Rejection::TooLarge.into());
         }
         let row =
             NodeRow { zone: zone.to_owned(), joined: context.time, voter: None, no_vote_since: None, address: None };
         rows.put(&node, row)?;
     }
-    following_standard(rows, |rows| add_drives(rows, context, node, drives))?;
+    adapting_standard(rows, |rows| add_drives(rows, context, node, drives))?;
     Ok(Outcome::Done)
 }
 
@@ -67,20 +67,20 @@ pub(crate) fn set_zone<S: RowSource + ?Sized>(
 }
 
 /// Records the operator's choice. An excluded voter keeps its vote until the leader replaces it.
-pub(crate) fn let_vote<S: RowSource + ?Sized>(
+pub(crate) fn set_voter_eligibility<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
     node: NodeId,
-    may: bool,
+    eligible: bool,
 ) -> Result<Outcome, Stop> {
     let row = rows.get::<NodeRow>(&node)?.ok_or_else(|| unknown("node"))?;
-    let no_vote_since = (!may).then(|| row.no_vote_since.unwrap_or(context.index));
+    let no_vote_since = (!eligible).then(|| row.no_vote_since.unwrap_or(context.index));
     rows.put(&node, NodeRow { no_vote_since, ..(*row).clone() })?;
     Ok(Outcome::Done)
 }
 
 /// Removes a node. Its drives stay in the `Removed` state so that their ids can never return.
-pub(crate) fn remove<S: RowSource + ?Sized>(
+pub(crate) fn remove_node<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
     node: NodeId,
@@ -88,15 +88,15 @@ pub(crate) fn remove<S: RowSource + ?Sized>(
     if rows.get::<NodeRow>(&node)?.is_none() {
         return Err(unknown("node"));
     }
-    let in_use = |what: String| Err(Refusal::NodeInUse { what }.into());
+    let in_use = |what: String| Err(Rejection::NodeInUse { what }.into());
     let members = rows.all::<VoterRow>(&[Table::Voter as u8])?;
-    let voter = rows.must::<NodeRow>(&node)?.voter;
+    let voter = rows.require::<NodeRow>(&node)?.voter;
     if voter.is_some() || members.iter().any(|(_, member)| member.node == Some(node)) {
         return in_use("it is a Raft member".to_owned());
     }
     for (key, _) in rows.all::<NodeDriveRow>(&NodeDriveRow::node_prefix(node))? {
         let (_, id) = NodeDriveRow::parse_key(&key)?;
-        let drive = rows.must::<DriveRow>(&id)?;
+        let drive = rows.require::<DriveRow>(&id)?;
         if drive.state == DriveState::Active {
             return in_use(format!("its drive {} is active", drive.label));
         }
@@ -107,7 +107,7 @@ pub(crate) fn remove<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-pub(crate) fn admit<S: RowSource + ?Sized>(
+pub(crate) fn add_member<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
     node: NodeId,
@@ -118,19 +118,19 @@ pub(crate) fn admit<S: RowSource + ?Sized>(
     let member = context.index.0;
     // A second member in the same entry would get the same id, so its proposer must retry.
     if rows.get::<VoterRow>(&member)?.is_some() {
-        return Err(Refusal::Changed.into());
+        return Err(Rejection::Conflict.into());
     }
-    rows.put(&member, VoterRow { node: Some(node), ..NOTHING_REPORTED })?;
-    Ok(Outcome::Admitted { member })
+    rows.put(&member, VoterRow { node: Some(node), ..NO_CHECKPOINT })?;
+    Ok(Outcome::MemberAdded { member })
 }
 
-pub(crate) fn seat<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, voter: u64) -> Result<Outcome, Stop> {
+pub(crate) fn promote<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, voter: u64) -> Result<Outcome, Stop> {
     let row = rows.get::<VoterRow>(&voter)?.ok_or_else(|| unknown("member"))?;
     let Some(node) = row.node else {
         // The bootstrap voter is a voter from the start.
         return Ok(Outcome::Done);
     };
-    let node_row = rows.must::<NodeRow>(&node)?;
+    let node_row = rows.require::<NodeRow>(&node)?;
     if let Some(before) = node_row.voter.filter(|before| *before != voter) {
         rows.remove::<VoterRow>(&before)?;
     }
@@ -138,7 +138,10 @@ pub(crate) fn seat<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, voter: 
     Ok(Outcome::Done)
 }
 
-pub(crate) fn dismiss<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, member: u64) -> Result<Outcome, Stop> {
+pub(crate) fn remove_member<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    member: u64,
+) -> Result<Outcome, Stop> {
     // A node that is not a member stores no rows. If it still runs under another id, it will report again.
     if let Some(node) = rows.get::<VoterRow>(&member)?.ok_or_else(|| unknown("member"))?.node {
         set_full(rows, node, false)?;

@@ -20,15 +20,15 @@ use std::rc::Rc;
 use bytes::Bytes;
 use cairn_core::{BucketId, ObjectKey, SessionId, VersionId};
 
-use crate::apply::condition::judge;
+use crate::apply::condition::check_conditions;
 use crate::apply::content;
 use crate::apply::context::Context;
-use crate::apply::here::Owner;
+use crate::apply::inline::Owner;
 use crate::apply::quota;
-use crate::apply::session::alive;
+use crate::apply::session::check_alive;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::operation::{Conditions, NewContent, VersionChoice};
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table, write_terminated};
 use crate::rows::acl::Acl;
 use crate::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Versioning};
@@ -49,26 +49,26 @@ pub(crate) fn put<S: RowSource + ?Sized>(
     key: &ObjectKey,
     attributes: &Attributes,
     content: &NewContent,
-    of: Option<UploadId>,
+    upload: Option<UploadId>,
     conditions: &Conditions,
     session: SessionId,
 ) -> Result<Outcome, Stop> {
-    judge_attributes(attributes)?;
-    let mut object = Object::open(rows, bucket, key)?;
-    judge(conditions, object.newest.as_deref())?;
-    alive(rows, session)?;
+    validate_attributes(attributes)?;
+    let mut object = ObjectUpdate::open(rows, bucket, key)?;
+    check_conditions(conditions, object.newest.as_deref())?;
+    check_alive(rows, session)?;
     // Acquire the new content before releasing the old, so that a copy onto itself keeps its data.
     let owner = Owner { bucket, key, version: Some(context.version()), part: None };
-    let (content, bytes) = content::take_over(rows, context, attributes.profile, owner, content, of, session)?;
+    let (content, bytes) = content::acquire(rows, context, attributes.profile, owner, content, upload, session)?;
     if bytes != attributes.size {
         return Err(malformed("the size does not match the content"));
     }
     let null = object.versioning != Versioning::Enabled;
     let mut attributes = attributes.clone();
-    attributes.lock = object.lock_of_new(attributes.lock, context)?;
+    attributes.lock = object.lock_for_new_version(attributes.lock, context)?;
     let kind = VersionKind::Object { attributes, content };
     let version = object.add(rows, context, kind, null)?;
-    quota::judge_version(rows, bucket, object.quota, (&object.before, &object.ledger), of)?;
+    quota::check_version(rows, bucket, object.quota, (&object.before, &object.ledger), upload)?;
     object.close(rows)?;
     Ok(Outcome::Put { version, null, modified: context.time })
 }
@@ -97,7 +97,7 @@ pub(crate) fn select<S: RowSource + ?Sized>(
     key: &ObjectKey,
     choice: VersionChoice,
 ) -> Result<Option<Rc<ObjectRow>>, Stop> {
-    let object = Object::open(rows, bucket, key)?;
+    let object = ObjectUpdate::open(rows, bucket, key)?;
     object.choose(choice).map_or(Ok(None), |version| object.version(rows, version))
 }
 
@@ -110,17 +110,17 @@ pub(crate) fn delete<S: RowSource + ?Sized>(
     conditions: &Conditions,
     bypass: Option<Bypass>,
 ) -> Result<Outcome, Stop> {
-    let mut object = Object::open(rows, bucket, key)?;
+    let mut object = ObjectUpdate::open(rows, bucket, key)?;
     let (version, null, marker) = match (choice, object.versioning) {
         (VersionChoice::Newest, Versioning::Enabled | Versioning::Suspended) => {
-            judge(conditions, object.newest.as_deref())?;
+            check_conditions(conditions, object.newest.as_deref())?;
             super::capacity::admit_marker(rows)?;
             let null = object.versioning == Versioning::Suspended;
             let version = object.add(rows, context, VersionKind::DeleteMarker, null)?;
             // Deleting an object must work in a full bucket. Such a marker needs an object below it, which the quota
             // admitted, so these markers at most double the count.
             if object.ledger.objects == object.before.objects {
-                quota::judge_version(rows, bucket, object.quota, (&object.before, &object.ledger), None)?;
+                quota::check_version(rows, bucket, object.quota, (&object.before, &object.ledger), None)?;
             }
             (Some(version), null, true)
         }
@@ -130,7 +130,7 @@ pub(crate) fn delete<S: RowSource + ?Sized>(
                 Some(version) => object.version(rows, version)?,
                 None => None,
             };
-            judge(conditions, row.as_deref())?;
+            check_conditions(conditions, row.as_deref())?;
             match row {
                 Some(row) => {
                     object.remove(rows, context, &row, bypass)?;
@@ -144,11 +144,11 @@ pub(crate) fn delete<S: RowSource + ?Sized>(
     Ok(Outcome::Deleted { version, null, marker })
 }
 
-fn judge_attributes(attributes: &Attributes) -> Result<(), Stop> {
+fn validate_attributes(attributes: &Attributes) -> Result<(), Stop> {
     if attributes.acl.as_ref().is_some_and(|acl| !acl.is_bounded()) {
         return Err(malformed("the object ACL is too large"));
     }
-    if attributes.encryption.as_ref().is_some_and(|encryption| !encryption.is_sound()) {
+    if attributes.encryption.as_ref().is_some_and(|encryption| !encryption.is_valid()) {
         return Err(malformed("invalid object encryption"));
     }
     if attributes.weight() > ATTRIBUTES_BYTES_MAX {
@@ -157,45 +157,45 @@ fn judge_attributes(attributes: &Attributes) -> Result<(), Stop> {
     Ok(())
 }
 
-type Named<'k> = (BucketId, &'k ObjectKey, VersionChoice);
+type VersionRef<'k> = (BucketId, &'k ObjectKey, VersionChoice);
 
 /// Changes the attributes of a version. Its content, id and `Last-Modified` are preserved.
-fn amend<S: RowSource + ?Sized>(
+fn update_attributes<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
-    (bucket, key, choice): Named<'_>,
+    (bucket, key, choice): VersionRef<'_>,
     change: impl FnOnce(&mut Attributes, Option<BucketLock>) -> Result<(), Stop>,
 ) -> Result<Outcome, Stop> {
-    let object = Object::open(rows, bucket, key)?;
+    let object = ObjectUpdate::open(rows, bucket, key)?;
     let absent = || match choice {
-        VersionChoice::Newest => Refusal::NoSuchKey,
-        VersionChoice::Null | VersionChoice::Exactly(_) => Refusal::NoSuchVersion,
+        VersionChoice::Newest => Rejection::NoSuchKey,
+        VersionChoice::Null | VersionChoice::Exactly(_) => Rejection::NoSuchVersion,
     };
     let wanted = object.choose(choice).ok_or_else(absent)?;
     let mut row = (*object.version(rows, wanted)?.ok_or_else(absent)?).clone();
     let VersionKind::Object { attributes, .. } = &mut row.kind else {
         return Err(match choice {
-            VersionChoice::Newest => Refusal::NoSuchKey,
-            _ => Refusal::Marker,
+            VersionChoice::Newest => Rejection::NoSuchKey,
+            _ => Rejection::IsDeleteMarker,
         }
         .into());
     };
     change(attributes, object.lock)?;
-    judge_attributes(attributes)?;
+    validate_attributes(attributes)?;
     let (version, null) = (row.version, row.null);
     if object.newest.as_deref().is_some_and(|newest| newest.version == version) {
         rows.put_at(&object.newest_key, row)?;
     } else {
         rows.put_at(&older_key(bucket, key, version), OlderVersionRow(row))?;
     }
-    Ok(Outcome::Amended { version, null })
+    Ok(Outcome::AttributesUpdated { version, null })
 }
 
 pub(crate) fn set_tags<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
-    named: Named<'_>,
+    version_ref: VersionRef<'_>,
     tags: Option<&Vec<(String, String)>>,
 ) -> Result<Outcome, Stop> {
-    amend(rows, named, |attributes, _| {
+    update_attributes(rows, version_ref, |attributes, _| {
         attributes.tags = tags.cloned();
         Ok(())
     })
@@ -203,10 +203,10 @@ pub(crate) fn set_tags<S: RowSource + ?Sized>(
 
 pub(crate) fn set_acl<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
-    named: Named<'_>,
+    version_ref: VersionRef<'_>,
     acl: Option<&Acl>,
 ) -> Result<Outcome, Stop> {
-    amend(rows, named, |attributes, _| {
+    update_attributes(rows, version_ref, |attributes, _| {
         attributes.acl = acl.cloned();
         Ok(())
     })
@@ -215,15 +215,15 @@ pub(crate) fn set_acl<S: RowSource + ?Sized>(
 pub(crate) fn set_retention<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
-    named: Named<'_>,
+    version_ref: VersionRef<'_>,
     retention: Option<Retention>,
     bypass: Option<Bypass>,
 ) -> Result<Outcome, Stop> {
-    amend(rows, named, |attributes, of_bucket| {
-        of_bucket.ok_or(Refusal::NoLock)?;
+    update_attributes(rows, version_ref, |attributes, bucket_lock| {
+        bucket_lock.ok_or(Rejection::ObjectLockNotEnabled)?;
         let lock = attributes.lock.unwrap_or_default();
-        if !lock.allows(retention, context.sure_time, bypass) {
-            return Err(Refusal::Locked.into());
+        if !lock.allows_change(retention, context.lock_time, bypass) {
+            return Err(Rejection::Locked.into());
         }
         attributes.lock = Some(VersionLock { retention, ..lock });
         Ok(())
@@ -232,18 +232,18 @@ pub(crate) fn set_retention<S: RowSource + ?Sized>(
 
 pub(crate) fn set_legal_hold<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
-    named: Named<'_>,
+    version_ref: VersionRef<'_>,
     held: bool,
 ) -> Result<Outcome, Stop> {
-    amend(rows, named, |attributes, of_bucket| {
-        of_bucket.ok_or(Refusal::NoLock)?;
+    update_attributes(rows, version_ref, |attributes, bucket_lock| {
+        bucket_lock.ok_or(Rejection::ObjectLockNotEnabled)?;
         attributes.lock = Some(VersionLock { legal_hold: Some(held), ..attributes.lock.unwrap_or_default() });
         Ok(())
     })
 }
 
 /// The state of one key while an operation changes it.
-struct Object<'k> {
+struct ObjectUpdate<'k> {
     bucket: BucketId,
     key: &'k ObjectKey,
     newest_key: Bytes,
@@ -255,14 +255,14 @@ struct Object<'k> {
     ledger: BucketLedgerRow,
 }
 
-impl<'k> Object<'k> {
+impl<'k> ObjectUpdate<'k> {
     fn open<S: RowSource + ?Sized>(
         rows: &mut Transaction<'_, S>,
         bucket: BucketId,
         key: &'k ObjectKey,
     ) -> Result<Self, Stop> {
-        let row = rows.get::<BucketRow>(&bucket)?.ok_or(Refusal::NoSuchBucket)?;
-        let ledger = *rows.must::<BucketLedgerRow>(&bucket)?;
+        let row = rows.get::<BucketRow>(&bucket)?.ok_or(Rejection::NoSuchBucket)?;
+        let ledger = *rows.require::<BucketLedgerRow>(&bucket)?;
         let newest_key = newest_key(bucket, key);
         let newest = rows.get_at::<ObjectRow>(&newest_key)?;
         let (versioning, lock, quota) = (row.versioning, row.lock, row.quota);
@@ -270,15 +270,19 @@ impl<'k> Object<'k> {
     }
 
     /// The lock of a new version: the requested one, with the bucket's default retention if none was requested.
-    fn lock_of_new(&self, said: Option<VersionLock>, context: &Context<'_>) -> Result<Option<VersionLock>, Stop> {
-        let Some(of_bucket) = self.lock else {
-            return if said.is_some() { Err(Refusal::NoLock.into()) } else { Ok(None) };
+    fn lock_for_new_version(
+        &self,
+        requested: Option<VersionLock>,
+        context: &Context<'_>,
+    ) -> Result<Option<VersionLock>, Stop> {
+        let Some(bucket_lock) = self.lock else {
+            return if requested.is_some() { Err(Rejection::ObjectLockNotEnabled.into()) } else { Ok(None) };
         };
-        let default = of_bucket.default.map(|default| default.from(context.time));
-        let Some(said) = said else {
+        let default = bucket_lock.default.map(|default| default.starting_at(context.time));
+        let Some(requested) = requested else {
             return Ok(default.map(|retention| VersionLock { retention: Some(retention), legal_hold: None }));
         };
-        Ok(Some(VersionLock { retention: said.retention.or(default), ..said }))
+        Ok(Some(VersionLock { retention: requested.retention.or(default), ..requested }))
     }
 
     fn close<S: RowSource + ?Sized>(self, rows: &mut Transaction<'_, S>) -> Result<(), Stop> {
@@ -299,13 +303,13 @@ impl<'k> Object<'k> {
             assert!(replaced.version < version, "invariant 3: version ids increase in log order");
             older_null = if replaced.null { Some(replaced.version) } else { replaced.older_null };
             match older_null {
-                Some(_) if null && replaced.null => self.give_up(rows, context, &replaced, None)?,
+                Some(_) if null && replaced.null => self.release_version(rows, context, &replaced, None)?,
                 Some(old) if null => {
                     self.demote(rows, &replaced)?;
                     let key = older_key(self.bucket, self.key, old);
                     let row = rows.get_at::<OlderVersionRow>(&key)?.ok_or_else(|| missing(&key))?;
                     rows.remove_at::<OlderVersionRow>(&key)?;
-                    self.give_up(rows, context, &row.0, None)?;
+                    self.release_version(rows, context, &row.0, None)?;
                 }
                 _ => self.demote(rows, &replaced)?,
             }
@@ -332,7 +336,7 @@ impl<'k> Object<'k> {
     }
 
     /// Releases a version's content and updates the ledger. Rejects the operation if the version is locked.
-    fn give_up<S: RowSource + ?Sized>(
+    fn release_version<S: RowSource + ?Sized>(
         &mut self,
         rows: &mut Transaction<'_, S>,
         context: &Context<'_>,
@@ -340,13 +344,13 @@ impl<'k> Object<'k> {
         bypass: Option<Bypass>,
     ) -> Result<(), Stop> {
         let lock = row.object().and_then(|(attributes, _)| attributes.lock);
-        if lock.is_some_and(|lock| lock.keeps(context.sure_time, bypass)) {
-            return Err(Refusal::Locked.into());
+        if lock.is_some_and(|lock| lock.prevents_delete(context.lock_time, bypass)) {
+            return Err(Rejection::Locked.into());
         }
-        let less = "invariant 11: a bucket counts every version";
-        self.ledger.versions = self.ledger.versions.checked_sub(1).expect(less);
+        let underflow = "invariant 11: a bucket counts every version";
+        self.ledger.versions = self.ledger.versions.checked_sub(1).expect(underflow);
         let Some((attributes, content)) = row.object() else { return Ok(()) };
-        self.ledger.bytes = self.ledger.bytes.checked_sub(attributes.size).expect(less);
+        self.ledger.bytes = self.ledger.bytes.checked_sub(attributes.size).expect(underflow);
         content::release(rows, context, content)
     }
 
@@ -378,7 +382,7 @@ impl<'k> Object<'k> {
         bypass: Option<Bypass>,
     ) -> Result<(), Stop> {
         let newest = self.newest.clone().expect("a key with versions has a newest version");
-        self.give_up(rows, context, row, bypass)?;
+        self.release_version(rows, context, row, bypass)?;
         if newest.version != row.version {
             rows.remove_at::<OlderVersionRow>(&older_key(self.bucket, self.key, row.version))?;
             if row.null {

@@ -5,7 +5,7 @@ use cairn_core::{BucketId, ExtentId, Geometry, StripeId};
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::operation::ProfileChange;
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{Outcome, Rejection};
 use crate::row::Table;
 use crate::rows::bucket::BucketRow;
 use crate::rows::config::{BucketConfig, BucketConfigRow, BucketProfile, ConfigKind};
@@ -25,10 +25,14 @@ pub(crate) fn change<S: RowSource + ?Sized>(
     change: &ProfileChange,
 ) -> Result<Outcome, Stop> {
     match change {
-        ProfileChange::Put { id, class, geometry, from, lowers } => put(rows, *id, class, *geometry, *from, *lowers),
-        ProfileChange::OfStripe { stripe, profile } => of_stripe(rows, context, *stripe, *profile),
-        ProfileChange::OfExtent { extent, stripe, profile } => of_extent(rows, context, *extent, *stripe, *profile),
-        ProfileChange::Recoded { bucket, profile } => recoded(rows, *bucket, *profile),
+        ProfileChange::Put { id, class, geometry, from, allow_lower_redundancy } => {
+            put(rows, *id, class, *geometry, *from, *allow_lower_redundancy)
+        }
+        ProfileChange::SetForStripe { stripe, profile } => set_for_stripe(rows, context, *stripe, *profile),
+        ProfileChange::SetForExtent { extent, stripe, profile } => {
+            set_for_extent(rows, context, *extent, *stripe, *profile)
+        }
+        ProfileChange::Reencoded { bucket, profile } => mark_reencoded(rows, *bucket, *profile),
     }
 }
 
@@ -38,15 +42,15 @@ fn put<S: RowSource + ?Sized>(
     class: &str,
     geometry: Geometry,
     from: Option<Geometry>,
-    lowers: bool,
+    allow_lower_redundancy: bool,
 ) -> Result<Outcome, Stop> {
-    let plain = |byte: u8| byte.is_ascii_uppercase() || byte.is_ascii_digit() || byte == b'_';
-    if class.is_empty() || class.len() > CLASS_BYTES_MAX || !class.bytes().all(plain) {
+    let is_allowed = |byte: u8| byte.is_ascii_uppercase() || byte.is_ascii_digit() || byte == b'_';
+    if class.is_empty() || class.len() > CLASS_BYTES_MAX || !class.bytes().all(is_allowed) {
         return Err(malformed("a storage class name consists of 1 to 64 capital letters, digits and underscores"));
     }
     let known = rows.get::<ProfileRow>(&id)?;
     if known.as_ref().map(|row| row.geometry) != from {
-        return Err(Refusal::Changed.into());
+        return Err(Rejection::Conflict.into());
     }
     match known {
         Some(row) if row.class != class => return Err(malformed("the storage class of a profile cannot be changed")),
@@ -54,14 +58,14 @@ fn put<S: RowSource + ?Sized>(
         None => {
             let all = rows.first::<ProfileRow>(&[Table::Profile as u8], PROFILES_MAX)?;
             if all.len() == PROFILES_MAX {
-                return Err(Refusal::TooLarge.into());
+                return Err(Rejection::TooLarge.into());
             }
             if all.iter().any(|(_, row)| row.class == class) {
-                return Err(Refusal::Changed.into());
+                return Err(Rejection::Conflict.into());
             }
         }
     }
-    if !lowers && from.is_some_and(|from| geometry.m() < from.m()) {
+    if !allow_lower_redundancy && from.is_some_and(|from| geometry.m() < from.m()) {
         return Err(malformed(
             "the new geometry tolerates fewer failures than the current one, and this was not confirmed",
         ));
@@ -74,7 +78,7 @@ fn must_exist<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, profile: Pro
     Ok(rows.get::<ProfileRow>(&profile)?.ok_or_else(|| unknown("profile"))?.geometry)
 }
 
-fn of_stripe<S: RowSource + ?Sized>(
+fn set_for_stripe<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
     stripe: StripeId,
@@ -82,13 +86,13 @@ fn of_stripe<S: RowSource + ?Sized>(
 ) -> Result<Outcome, Stop> {
     context.open_stripe(stripe)?;
     must_exist(rows, profile)?;
-    let row = rows.must::<StripeRow>(&stripe)?;
+    let row = rows.require::<StripeRow>(&stripe)?;
     let profile = Some(profile).filter(|&profile| profile != ProfileId::STANDARD);
     rows.put(&stripe, StripeRow { profile, ..(*row).clone() })?;
     Ok(Outcome::Done)
 }
 
-fn of_extent<S: RowSource + ?Sized>(
+fn set_for_extent<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
     extent: ExtentId,
@@ -97,54 +101,57 @@ fn of_extent<S: RowSource + ?Sized>(
 ) -> Result<Outcome, Stop> {
     context.open_stripe(stripe)?;
     must_exist(rows, profile)?;
-    let row = rows.get::<ExtentRow>(&extent)?.ok_or(Refusal::Changed)?;
+    let row = rows.get::<ExtentRow>(&extent)?.ok_or(Rejection::Conflict)?;
     match row.place {
         // The preceding `MoveExtent` was rejected because of a concurrent change.
-        ExtentPlace::Stripe { stripe: now, .. } if now != stripe => return Err(Refusal::Changed.into()),
-        ExtentPlace::Here { .. } => return Err(Refusal::Changed.into()),
+        ExtentPlace::Stripe { stripe: current, .. } if current != stripe => return Err(Rejection::Conflict.into()),
+        ExtentPlace::Inline { .. } => return Err(Rejection::Conflict.into()),
         ExtentPlace::Stripe { .. } => {}
     }
     rows.put(&extent, ExtentRow { profile, ..(*row).clone() })?;
     Ok(Outcome::Done)
 }
 
-fn recoded<S: RowSource + ?Sized>(
+fn mark_reencoded<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     bucket: BucketId,
     profile: ProfileId,
 ) -> Result<Outcome, Stop> {
     let key = (bucket, ConfigKind::Profile);
-    let row = rows.get::<BucketConfigRow>(&key)?.ok_or(Refusal::Changed)?;
+    let row = rows.get::<BucketConfigRow>(&key)?.ok_or(Rejection::Conflict)?;
     match row.config {
-        BucketConfig::Profile(now) if now.profile == profile => {
-            rows.put(&key, BucketConfigRow { config: BucketConfig::Profile(BucketProfile { recoded: true, ..now }) })?;
+        BucketConfig::Profile(current) if current.profile == profile => {
+            rows.put(
+                &key,
+                BucketConfigRow { config: BucketConfig::Profile(BucketProfile { reencoded: true, ..current }) },
+            )?;
             Ok(Outcome::Done)
         }
-        _ => Err(Refusal::Changed.into()),
+        _ => Err(Rejection::Conflict.into()),
     }
 }
 
 /// A bucket's profile must exist and tolerate as many failures as STANDARD, unless the operator confirms a lower
 /// redundancy. Buckets with Object Lock allow no such exception.
-pub(crate) fn judge_bucket<S: RowSource + ?Sized>(
+pub(crate) fn validate_bucket_profile<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     bucket: BucketId,
     config: BucketProfile,
 ) -> Result<(), Stop> {
-    if config.recoded {
+    if config.reencoded {
         return Err(malformed("the re-encoded flag cannot be set directly"));
     }
-    let asked = must_exist(rows, config.profile)?;
+    let requested = must_exist(rows, config.profile)?;
     let standard = must_exist(rows, ProfileId::STANDARD)?;
-    if asked.m() >= standard.m() {
+    if requested.m() >= standard.m() {
         return Ok(());
     }
-    if rows.must::<BucketRow>(&bucket)?.lock.is_some() {
+    if rows.require::<BucketRow>(&bucket)?.lock.is_some() {
         return Err(malformed(
             "a bucket with Object Lock cannot use a profile that tolerates fewer failures than STANDARD",
         ));
     }
-    if !config.lowers {
+    if !config.allow_lower_redundancy {
         return Err(malformed("the profile tolerates fewer failures than STANDARD, and this was not confirmed"));
     }
     Ok(())

@@ -4,7 +4,7 @@ use cairn_core::{LogIndex, SessionId, WriteId};
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction};
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{Outcome, Rejection};
 use crate::rows::quarantine::{
     ENDED_SESSIONS_MAX, EndedSessionRow, EndedSessionSlotRow, QuarantineRow, first_counter_after_renewal,
 };
@@ -21,7 +21,7 @@ pub(crate) fn record_end<S: RowSource + ?Sized>(
     let unseen_from = first_counter_after_renewal(session.registered, LogIndex(session.renewed.0 + 1));
     let row = EndedSessionRow {
         registered: session.registered,
-        settled_below: if by_itself { u64::MAX } else { session.commits_from },
+        settled_below: if by_itself { u64::MAX } else { session.write_watermark },
         unseen_from: unseen_from.unwrap_or(u64::MAX),
     };
     remember(rows, id, row)
@@ -34,7 +34,7 @@ pub(crate) fn check<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, write:
     }
     let ended = rows.get::<EndedSessionRow>(&write.session)?;
     match state(rows)?.reason(ended.as_deref(), write.counter) {
-        Some(_) => Err(Refusal::Quarantined.into()),
+        Some(_) => Err(Rejection::Quarantined.into()),
         None => Ok(()),
     }
 }
@@ -44,8 +44,8 @@ pub(crate) fn suspect_rollback<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
 ) -> Result<Outcome, Stop> {
-    let proposer = context.session.ok_or(Refusal::SessionEnded)?;
-    let registered = rows.get::<SessionRow>(&proposer)?.ok_or(Refusal::SessionEnded)?.registered;
+    let proposer = context.session.ok_or(Rejection::SessionEnded)?;
+    let registered = rows.get::<SessionRow>(&proposer)?.ok_or(Rejection::SessionEnded)?.registered;
     let state = state(rows)?;
     rows.put(&(), QuarantineRow { rollback_before: state.rollback_before.max(registered), ..state })?;
     Ok(Outcome::Done)
@@ -54,7 +54,7 @@ pub(crate) fn suspect_rollback<S: RowSource + ?Sized>(
 /// Turns the quarantined chunks of a session, up to and including a write, into ordinary orphans.
 pub(crate) fn purge<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, last: WriteId) -> Result<Outcome, Stop> {
     if rows.get::<SessionRow>(&last.session)?.is_some() {
-        return Err(Refusal::Changed.into());
+        return Err(Rejection::Conflict.into());
     }
     // The default row keeps every later write of an unknown session in quarantine.
     let row = rows.get::<EndedSessionRow>(&last.session)?.map_or_else(EndedSessionRow::default, |row| *row);

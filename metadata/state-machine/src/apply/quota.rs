@@ -14,7 +14,7 @@
 use cairn_core::BucketId;
 
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::outcome::{Outcome, QuotaUnit, Refusal};
+use crate::outcome::{Outcome, QuotaUnit, Rejection};
 use crate::rows::access_key::ACCESS_KEY_ID_BYTES_MAX;
 use crate::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Usage};
 use crate::rows::cluster::ClusterRow;
@@ -27,15 +27,15 @@ pub(crate) fn set<S: RowSource + ?Sized>(
     id: BucketId,
     quota: Quota,
 ) -> Result<Outcome, Stop> {
-    let row = rows.get::<BucketRow>(&id)?.ok_or(Refusal::NoSuchBucket)?;
+    let row = rows.get::<BucketRow>(&id)?.ok_or(Rejection::NoSuchBucket)?;
     let quota = (quota != Quota::default()).then_some(quota);
     rows.put(&id, BucketRow { quota, ..(*row).clone() })?;
     Ok(Outcome::Done)
 }
 
-fn judge(quota: Quota, before: Usage, after: Usage) -> Result<(), Stop> {
-    let within = |most: Option<u64>, before: u64, after: u64, unit: QuotaUnit| match most {
-        Some(most) if after > most && after > before => Err(Stop::from(Refusal::QuotaExceeded { most, unit })),
+fn check(quota: Quota, before: Usage, after: Usage) -> Result<(), Stop> {
+    let within = |limit: Option<u64>, before: u64, after: u64, unit: QuotaUnit| match limit {
+        Some(limit) if after > limit && after > before => Err(Stop::from(Rejection::QuotaExceeded { limit, unit })),
         _ => Ok(()),
     };
     within(quota.object_limit(), before.objects, after.objects, QuotaUnit::Objects)?;
@@ -43,32 +43,32 @@ fn judge(quota: Quota, before: Usage, after: Usage) -> Result<(), Stop> {
 }
 
 /// Checks the quota after a version or delete marker was counted. `upload_id` is the upload that it completes, if any.
-pub(crate) fn judge_version<S: RowSource + ?Sized>(
+pub(crate) fn check_version<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     bucket: BucketId,
     quota: Option<Quota>,
     (before, after): (&BucketLedgerRow, &BucketLedgerRow),
-    of: Option<UploadId>,
+    upload_id: Option<UploadId>,
 ) -> Result<(), Stop> {
     let Some(quota) = quota else { return Ok(()) };
     let uploads = rows.get::<BucketUploadsRow>(&bucket)?.map_or_else(BucketUploadsRow::default, |row| *row);
-    let remaining = match of {
-        Some(upload) => uploads.without(&*rows.must::<UploadLedgerRow>(&upload)?),
+    let remaining = match upload_id {
+        Some(upload) => uploads.without(&*rows.require::<UploadLedgerRow>(&upload)?),
         None => uploads,
     };
-    judge(quota, Usage::of(before, &uploads), Usage::of(after, &remaining))
+    check(quota, Usage::of(before, &uploads), Usage::of(after, &remaining))
 }
 
 /// Checks the quota after an upload or part was counted.
-pub(crate) fn judge_uploads<S: RowSource + ?Sized>(
+pub(crate) fn check_uploads<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     bucket: BucketId,
     before: &BucketUploadsRow,
     after: &BucketUploadsRow,
 ) -> Result<(), Stop> {
-    let Some(quota) = rows.must::<BucketRow>(&bucket)?.quota else { return Ok(()) };
-    let ledger = rows.must::<BucketLedgerRow>(&bucket)?;
-    judge(quota, Usage::of(&ledger, before), Usage::of(&ledger, after))
+    let Some(quota) = rows.require::<BucketRow>(&bucket)?.quota else { return Ok(()) };
+    let ledger = rows.require::<BucketLedgerRow>(&bucket)?;
+    check(quota, Usage::of(&ledger, before), Usage::of(&ledger, after))
 }
 
 /// Sets or removes the bucket limit of one owner, or of [`EVERY_OWNER`]. Existing buckets stay.
@@ -89,8 +89,8 @@ pub(crate) fn set_bucket_limit<S: RowSource + ?Sized>(
 pub(crate) fn add_bucket<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, owner: &str) -> Result<(), Stop> {
     let row = owner_row(rows, owner)?;
     let limit = row.effective_limit(&owner_row(rows, EVERY_OWNER)?);
-    if row.buckets >= limit && owner != cluster_owner(rows.must::<ClusterRow>(&())?.id) {
-        return Err(Refusal::TooManyBuckets { limit }.into());
+    if row.buckets >= limit && owner != cluster_owner(rows.require::<ClusterRow>(&())?.id) {
+        return Err(Rejection::TooManyBuckets { limit }.into());
     }
     put_owner_row(rows, owner, OwnerRow { buckets: row.buckets + 1, ..row })
 }

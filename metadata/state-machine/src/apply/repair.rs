@@ -2,34 +2,34 @@
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::operation::RepairOrder;
-use crate::outcome::{Outcome, Refusal};
-use crate::rows::repair::RepairWishesRow;
+use crate::operation::RepairCommand;
+use crate::outcome::{Outcome, Rejection};
+use crate::rows::repair::RepairSettingsRow;
 use crate::source::RowSource;
 
 pub(crate) fn apply_command<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
-    command: RepairOrder,
+    command: RepairCommand,
 ) -> Result<Outcome, Stop> {
-    let mut wishes = rows.get::<RepairWishesRow>(&())?.map_or_else(RepairWishesRow::default, |row| *row);
+    let mut settings = rows.get::<RepairSettingsRow>(&())?.map_or_else(RepairSettingsRow::default, |row| *row);
     match command {
-        RepairOrder::Pause(paused) => wishes.paused = paused,
-        RepairOrder::Throttle { bytes_per_second: Some(0), .. } => {
+        RepairCommand::Pause(paused) => settings.paused = paused,
+        RepairCommand::Throttle { bytes_per_second: Some(0), .. } => {
             return Err(malformed("the rate limit must not be zero; pause repair instead"));
         }
-        RepairOrder::Throttle { bytes_per_second, regardless } => {
-            (wishes.bytes_per_second, wishes.regardless) = (bytes_per_second, regardless);
+        RepairCommand::Throttle { bytes_per_second, ignore_client_load } => {
+            (settings.bytes_per_second, settings.ignore_client_load) = (bytes_per_second, ignore_client_load);
         }
-        RepairOrder::Run => wishes.called = Some(context.index),
-        RepairOrder::Rebalance => wishes.rebalance = Some(context.index),
-        RepairOrder::StopRebalancing(asked) => {
-            if asked.is_some() && asked != wishes.rebalance {
-                return Err(Refusal::Changed.into());
+        RepairCommand::Run => settings.scan_requested = Some(context.index),
+        RepairCommand::Rebalance => settings.rebalance = Some(context.index),
+        RepairCommand::StopRebalancing(requested_at) => {
+            if requested_at.is_some() && requested_at != settings.rebalance {
+                return Err(Rejection::Conflict.into());
             }
-            wishes.rebalance = None;
+            settings.rebalance = None;
         }
     }
-    rows.put(&(), wishes)?;
+    rows.put(&(), settings)?;
     Ok(Outcome::Done)
 }

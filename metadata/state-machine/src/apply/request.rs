@@ -18,23 +18,23 @@ use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::batch::{PROPOSAL_OPERATIONS_MAX, Proposal, RequestId};
 use crate::operation::OPERATION_BYTES_MAX;
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, read_cbor, write_cbor};
 use crate::rows::session::{SESSION_SLOTS, SessionRow, SlotRow};
 use crate::source::{RowError, RowSource};
 
-pub(crate) fn refuse_all(proposal: &Proposal, refusal: &Refusal) -> Vec<Outcome> {
-    proposal.operations.iter().map(|_| Outcome::Refused(refusal.clone())).collect()
+pub(crate) fn reject_all(proposal: &Proposal, rejection: &Rejection) -> Vec<Outcome> {
+    proposal.operations.iter().map(|_| Outcome::Rejected(rejection.clone())).collect()
 }
 
 /// Applies a proposal, or returns its stored outcomes if it is a duplicate.
-pub(crate) fn answer<S: RowSource + ?Sized>(
+pub(crate) fn apply_proposal<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &mut Context<'_>,
     proposal: &Proposal,
 ) -> Result<Vec<Outcome>, RowError> {
     if proposal.operations.len() > PROPOSAL_OPERATIONS_MAX {
-        return Ok(refuse_all(proposal, &Refusal::TooLarge));
+        return Ok(reject_all(proposal, &Rejection::TooLarge));
     }
     let Some(request) = proposal.request else {
         return apply_all(rows, context, proposal);
@@ -44,14 +44,14 @@ pub(crate) fn answer<S: RowSource + ?Sized>(
         Ok(None) => rows.commit(),
         Ok(Some(stored)) => return Ok(stored),
         Err(Stop::Rows(error)) => return Err(error),
-        Err(Stop::Refused(refusal)) => return Ok(refuse_all(proposal, &refusal)),
+        Err(Stop::Rejected(rejection)) => return Ok(reject_all(proposal, &rejection)),
     }
     let outcomes = apply_all(rows, context, proposal)?;
     rows.begin();
     match store(rows, request, &outcomes) {
         Ok(()) => rows.commit(),
         Err(Stop::Rows(error)) => return Err(error),
-        Err(Stop::Refused(refusal)) => unreachable!("one slot row is within the operation limits: {refusal}"),
+        Err(Stop::Rejected(rejection)) => unreachable!("one slot row is within the operation limits: {rejection}"),
     }
     Ok(outcomes)
 }
@@ -66,7 +66,7 @@ fn apply_all<S: RowSource + ?Sized>(
         context.position = position;
         let outcome = if proposal.request.is_none() && !operation.needs_no_session() {
             let reason = "this operation requires a session".into();
-            Outcome::Refused(Refusal::Malformed { reason })
+            Outcome::Rejected(Rejection::Malformed { reason })
         } else {
             apply_operation(rows, context, operation)?
         };
@@ -80,14 +80,14 @@ fn admit<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     request: RequestId,
 ) -> Result<Option<Vec<Outcome>>, Stop> {
-    let RequestId { session, number, lowest_unanswered } = request;
-    let row = rows.get::<SessionRow>(&session)?.ok_or(Refusal::SessionEnded)?;
-    if number < lowest_unanswered {
+    let RequestId { session, number, lowest_pending } = request;
+    let row = rows.get::<SessionRow>(&session)?.ok_or(Rejection::SessionEnded)?;
+    if number < lowest_pending {
         return Err(malformed("the request number is below its own lowest pending number"));
     }
-    let answered_below = row.answered_below.max(lowest_unanswered);
-    if number < row.answered_below || number - answered_below >= SESSION_SLOTS {
-        return Err(Refusal::OutsideWindow.into());
+    let completed_below = row.completed_below.max(lowest_pending);
+    if number < row.completed_below || number - completed_below >= SESSION_SLOTS {
+        return Err(Rejection::OutsideWindow.into());
     }
     let key = SlotRow::key(&(session, slot(number)));
     if let Some(stored) = rows.get_at::<SlotRow>(&key)? {
@@ -96,8 +96,8 @@ fn admit<S: RowSource + ?Sized>(
             return Ok(Some(read_outcomes(&key, &stored)?));
         }
     }
-    if answered_below > row.answered_below {
-        rows.put(&session, SessionRow { answered_below, ..(*row).clone() })?;
+    if completed_below > row.completed_below {
+        rows.put(&session, SessionRow { completed_below, ..(*row).clone() })?;
     }
     Ok(None)
 }
@@ -121,7 +121,7 @@ fn store<S: RowSource + ?Sized>(
 }
 
 fn read_outcomes(key: &[u8], row: &SlotRow) -> Result<Vec<Outcome>, RowError> {
-    read_cbor(&row.outcomes).map_err(|what| RowError::Damaged { key: crate::row::hex(key), what })
+    read_cbor(&row.outcomes).map_err(|what| RowError::Corrupt { key: crate::row::hex(key), what })
 }
 
 fn slot(number: u64) -> u16 {

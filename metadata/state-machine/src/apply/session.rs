@@ -15,7 +15,7 @@ use cairn_core::{LogIndex, NodeId, SessionId, WriteId};
 use crate::apply::context::Context;
 use crate::apply::quarantine;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
 use crate::rows::session::{Lease, LeaseRow, SESSION_SLOTS, SessionKind, SessionRow, SlotRow};
 use crate::rows::spent::SpentWriteRow;
@@ -23,7 +23,7 @@ use crate::rows::topology::NodeRow;
 use crate::source::RowSource;
 
 /// Spent-write rows deleted per operation. A session usually has a handful; the next renewal deletes any remainder.
-const SPENT_STEP: usize = 1024;
+const SPENT_BATCH_MAX: usize = 1024;
 
 pub(crate) fn register<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
@@ -47,10 +47,10 @@ pub(crate) fn register<S: RowSource + ?Sized>(
         node,
         registered: context.index,
         renewed: context.index,
-        commits_from: 0,
+        write_watermark: 0,
         // The session cannot read before its registration has been applied.
-        reads_from: context.index,
-        answered_below: 0,
+        read_watermark: context.index,
+        completed_below: 0,
     };
     rows.put(&id, row)?;
     Ok(Outcome::Done)
@@ -60,17 +60,17 @@ pub(crate) fn renew<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
     id: SessionId,
-    commits_from: u64,
-    reads_from: LogIndex,
+    write_watermark: u64,
+    read_watermark: LogIndex,
 ) -> Result<Outcome, Stop> {
-    let row = rows.get::<SessionRow>(&id)?.ok_or(Refusal::SessionEnded)?;
-    if reads_from > context.index {
+    let row = rows.get::<SessionRow>(&id)?.ok_or(Rejection::SessionEnded)?;
+    if read_watermark > context.index {
         return Err(malformed("the read watermark is ahead of the log"));
     }
-    let commits_from = row.commits_from.max(commits_from);
-    let reads_from = row.reads_from.max(reads_from);
-    rows.put(&id, SessionRow { renewed: context.index, commits_from, reads_from, ..(*row).clone() })?;
-    drop_spent(rows, id, commits_from, SPENT_STEP)?;
+    let write_watermark = row.write_watermark.max(write_watermark);
+    let read_watermark = row.read_watermark.max(read_watermark);
+    rows.put(&id, SessionRow { renewed: context.index, write_watermark, read_watermark, ..(*row).clone() })?;
+    drop_spent(rows, id, write_watermark, SPENT_BATCH_MAX)?;
     Ok(Outcome::Done)
 }
 
@@ -80,9 +80,9 @@ pub(crate) fn end<S: RowSource + ?Sized>(
     id: SessionId,
     last_renewal: Option<LogIndex>,
 ) -> Result<Outcome, Stop> {
-    let row = rows.get::<SessionRow>(&id)?.ok_or(Refusal::SessionEnded)?;
+    let row = rows.get::<SessionRow>(&id)?.ok_or(Rejection::SessionEnded)?;
     match last_renewal {
-        Some(seen) if seen != row.renewed => return Err(Refusal::Changed.into()),
+        Some(seen) if seen != row.renewed => return Err(Rejection::Conflict.into()),
         Some(_) => {}
         None if context.session == Some(id) => {}
         None => return Err(malformed("ending another session requires its last renewal index")),
@@ -95,7 +95,7 @@ pub(crate) fn end<S: RowSource + ?Sized>(
     }
     // An ended session cannot commit, so these rows are obsolete. Some remain only if the session dropped over a
     // thousand stripes between two renewals, and they are harmless.
-    drop_spent(rows, id, u64::MAX, SPENT_STEP)?;
+    drop_spent(rows, id, u64::MAX, SPENT_BATCH_MAX)?;
     if let Some(lease) = rows.get::<LeaseRow>(&Lease::Repair)?
         && lease.holder == id
     {
@@ -110,10 +110,10 @@ pub(crate) fn take_lease<S: RowSource + ?Sized>(
     lease: Lease,
     session: SessionId,
 ) -> Result<Outcome, Stop> {
-    alive(rows, session)?;
+    check_alive(rows, session)?;
     match rows.get::<LeaseRow>(&lease)? {
         Some(row) if row.holder == session => Ok(Outcome::Done),
-        Some(_) => Err(Refusal::LeaseHeld.into()),
+        Some(_) => Err(Rejection::LeaseHeld.into()),
         None => {
             rows.put(&lease, LeaseRow { holder: session, since: context.index })?;
             Ok(Outcome::Done)
@@ -122,20 +122,20 @@ pub(crate) fn take_lease<S: RowSource + ?Sized>(
 }
 
 /// Rejects the operation if the session has ended.
-pub(crate) fn alive<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: SessionId) -> Result<(), Stop> {
-    rows.get::<SessionRow>(&id)?.map(|_| ()).ok_or_else(|| Refusal::SessionEnded.into())
+pub(crate) fn check_alive<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: SessionId) -> Result<(), Stop> {
+    rows.get::<SessionRow>(&id)?.map(|_| ()).ok_or_else(|| Rejection::SessionEnded.into())
 }
 
 /// Rejects a write that its session can no longer commit (invariant 6).
-pub(crate) fn judge_write<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, write: WriteId) -> Result<(), Stop> {
-    let row = rows.get::<SessionRow>(&write.session)?.ok_or(Refusal::SessionEnded)?;
-    if write.counter < row.commits_from { Err(Refusal::StaleWrite.into()) } else { Ok(()) }
+pub(crate) fn check_write<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, write: WriteId) -> Result<(), Stop> {
+    let row = rows.get::<SessionRow>(&write.session)?.ok_or(Rejection::SessionEnded)?;
+    if write.counter < row.write_watermark { Err(Rejection::StaleWrite.into()) } else { Ok(()) }
 }
 
 /// Whether a session could still commit the write. If so, its chunks must not be condemned (invariant 7).
-pub(crate) fn could_commit<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, write: WriteId) -> Result<bool, Stop> {
+pub(crate) fn can_commit<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, write: WriteId) -> Result<bool, Stop> {
     let row = rows.get::<SessionRow>(&write.session)?;
-    Ok(row.is_some_and(|row| write.counter >= row.commits_from))
+    Ok(row.is_some_and(|row| write.counter >= row.write_watermark))
 }
 
 fn drop_spent<S: RowSource + ?Sized>(

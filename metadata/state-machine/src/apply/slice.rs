@@ -5,33 +5,33 @@
 use core::ops::Range;
 
 use crate::apply::transaction::{Stop, Tabled, Transaction};
-use crate::outcome::Refusal;
+use crate::outcome::Rejection;
 use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow};
 use crate::rows::object::{Content, ExtentRange};
 use crate::source::RowSource;
 
 /// Returns the extent ranges in order. More than `limit` are rejected as too large; the caller must copy in steps.
-pub(crate) fn of<S: RowSource + ?Sized>(
+pub(crate) fn resolve<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     content: &Content,
     range: Range<u64>,
-    most: usize,
+    limit: usize,
 ) -> Result<Vec<ExtentRange>, Stop> {
     let bytes = range.end - range.start;
-    let mut found = Found { range, ranges: Vec::new(), most };
+    let mut found = RangeCollector { range, ranges: Vec::new(), limit };
     found.in_content(rows, content, 0)?;
     let covered: u64 = found.ranges.iter().map(|range| u64::from(range.length)).sum();
     assert_eq!(covered, bytes, "invariant 4: content covers its recorded size");
     Ok(found.ranges)
 }
 
-struct Found {
+struct RangeCollector {
     range: Range<u64>,
     ranges: Vec<ExtentRange>,
-    most: usize,
+    limit: usize,
 }
 
-impl Found {
+impl RangeCollector {
     /// Collects the overlap with content that starts at object offset `at`.
     fn in_content<S: RowSource + ?Sized>(
         &mut self,
@@ -42,7 +42,7 @@ impl Found {
         match content {
             Content::Ranges(ranges) => self.in_ranges(ranges, at),
             Content::Manifest(id) => {
-                let head = rows.must::<ManifestRow>(id)?;
+                let head = rows.require::<ManifestRow>(id)?;
                 let wanted = self.range.start.saturating_sub(at);
                 if head.parts.is_some() {
                     self.in_parts(rows, *id, head.pages, wanted, at)
@@ -61,9 +61,9 @@ impl Found {
         wanted: u64,
         at: u64,
     ) -> Result<(), Stop> {
-        let first = page_of(rows, id, pages, wanted, |page: &ManifestPageRow| page.offset)?;
+        let first = find_page(rows, id, pages, wanted, |page: &ManifestPageRow| page.offset)?;
         for number in first..pages {
-            let page = rows.must::<ManifestPageRow>(&(id, number))?;
+            let page = rows.require::<ManifestPageRow>(&(id, number))?;
             if at + page.offset >= self.range.end {
                 break;
             }
@@ -80,9 +80,9 @@ impl Found {
         wanted: u64,
         at: u64,
     ) -> Result<(), Stop> {
-        let first = page_of(rows, id, pages, wanted, |page: &ManifestPartsRow| page.offset)?;
+        let first = find_page(rows, id, pages, wanted, |page: &ManifestPartsRow| page.offset)?;
         for number in first..pages {
-            let page = rows.must::<ManifestPartsRow>(&(id, number))?;
+            let page = rows.require::<ManifestPartsRow>(&(id, number))?;
             let mut begin = at + page.offset;
             for part in &page.parts {
                 if begin >= self.range.end {
@@ -102,14 +102,14 @@ impl Found {
             let end = at + u64::from(range.length);
             let (from, to) = (at.max(self.range.start), end.min(self.range.end));
             if from < to {
-                if self.ranges.len() == self.most {
-                    return Err(Refusal::TooLarge.into());
+                if self.ranges.len() == self.limit {
+                    return Err(Rejection::TooLarge.into());
                 }
-                let short = |length: u64| u32::try_from(length).expect("bounded by the extent length");
+                let to_u32 = |length: u64| u32::try_from(length).expect("bounded by the extent length");
                 self.ranges.push(ExtentRange {
                     extent: range.extent,
-                    offset: range.offset + short(from - at),
-                    length: short(to - from),
+                    offset: range.offset + to_u32(from - at),
+                    length: to_u32(to - from),
                 });
             }
             at = end;
@@ -119,7 +119,7 @@ impl Found {
 }
 
 /// Finds the last page that starts at or before offset `at`.
-fn page_of<R: Tabled<Key = (ManifestId, u32)>, S: RowSource + ?Sized>(
+fn find_page<R: Tabled<Key = (ManifestId, u32)>, S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     id: ManifestId,
     pages: u32,
@@ -129,7 +129,7 @@ fn page_of<R: Tabled<Key = (ManifestId, u32)>, S: RowSource + ?Sized>(
     let (mut low, mut high) = (0, pages);
     while high - low > 1 {
         let middle = low + (high - low) / 2;
-        if offset(&*rows.must::<R>(&(id, middle))?) <= at { low = middle } else { high = middle }
+        if offset(&*rows.require::<R>(&(id, middle))?) <= at { low = middle } else { high = middle }
     }
     Ok(low)
 }

@@ -20,29 +20,29 @@ use cairn_core::units::STRIPE_EXTENTS_MAX;
 use cairn_core::{ChunkName, DriveId, StripeId, StripeShape, WriteId};
 
 use crate::apply::context::Context;
-use crate::apply::garbage::{bury, spend};
-use crate::apply::session::judge_write;
+use crate::apply::garbage::{mark_garbage, mark_spent};
+use crate::apply::session::check_write;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::operation::Operation;
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{Outcome, Rejection};
 use crate::rows::spent::SpentWriteRow;
 use crate::rows::stripe::{PlacedChunk, StripeLiveRow, StripeRow};
 use crate::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
 use crate::source::RowSource;
 
-pub(crate) fn make<S: RowSource + ?Sized>(
+pub(crate) fn create<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &mut Context<'_>,
     id: StripeId,
     shape: StripeShape,
     positions: &[PlacedChunk],
 ) -> Result<Outcome, Stop> {
-    if !context.settles_later(id) {
+    if !context.is_finalized_later(id) {
         return Err(malformed("the proposal does not finalize the stripe"));
     }
-    judge(rows, id, shape, positions)?;
-    if !all_stand(rows, context)? {
-        return Err(Refusal::Depends.into());
+    validate(rows, id, shape, positions)?;
+    if !all_stripes_valid(rows, context)? {
+        return Err(Rejection::DependencyRejected.into());
     }
     for placed in positions {
         change_ledger(rows, placed.drive, |ledger| {
@@ -57,29 +57,32 @@ pub(crate) fn make<S: RowSource + ?Sized>(
 }
 
 /// Whether the remaining stripes of the proposal are valid. Computed once, for the first stripe.
-fn all_stand<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, context: &mut Context<'_>) -> Result<bool, Stop> {
-    if let Some(stand) = context.stripes_judged {
-        return Ok(stand);
+fn all_stripes_valid<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &mut Context<'_>,
+) -> Result<bool, Stop> {
+    if let Some(valid) = context.stripes_valid {
+        return Ok(valid);
     }
-    let mut stand = true;
+    let mut valid = true;
     for operation in &context.proposal.operations[context.position + 1..] {
-        if let Operation::MakeStripe { id, shape, positions } = operation {
-            match judge(rows, *id, *shape, positions) {
+        if let Operation::CreateStripe { id, shape, positions } = operation {
+            match validate(rows, *id, *shape, positions) {
                 Ok(()) => {}
-                Err(Stop::Refused(_)) => {
-                    stand = false;
+                Err(Stop::Rejected(_)) => {
+                    valid = false;
                     break;
                 }
                 Err(stop) => return Err(stop),
             }
         }
     }
-    context.stripes_judged = Some(stand);
-    Ok(stand)
+    context.stripes_valid = Some(valid);
+    Ok(valid)
 }
 
 /// Invariant 6: chunks are committed only on active drives, and only by a session that may still commit their writes.
-fn judge<S: RowSource + ?Sized>(
+fn validate<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     id: StripeId,
     shape: StripeShape,
@@ -103,43 +106,43 @@ fn judge<S: RowSource + ?Sized>(
     if rows.get::<StripeRow>(&id)?.is_some() {
         return Err(malformed("the stripe already exists"));
     }
-    let mut judged = id.0;
-    judge_fresh(rows, id.0)?;
+    let mut checked = id.0;
+    check_unspent(rows, id.0)?;
     for placed in positions {
-        if placed.write != judged {
-            judged = placed.write;
-            judge_fresh(rows, judged)?;
+        if placed.write != checked {
+            checked = placed.write;
+            check_unspent(rows, checked)?;
         }
     }
-    let mut anew = Vec::new();
+    let mut inactive = Vec::new();
     for (position, placed) in (0u8..).zip(positions) {
-        if !takes_data(rows, placed.drive)? {
-            anew.push(position);
+        if !is_active(rows, placed.drive)? {
+            inactive.push(position);
         }
     }
-    if anew.is_empty() { Ok(()) } else { Err(Refusal::PlaceAnew { positions: anew }.into()) }
+    if inactive.is_empty() { Ok(()) } else { Err(Rejection::DriveNotActive { positions: inactive }.into()) }
 }
 
 /// Checks that the write's session may commit it and that it is not spent.
-fn judge_fresh<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, write: WriteId) -> Result<(), Stop> {
-    judge_write(rows, write)?;
+fn check_unspent<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, write: WriteId) -> Result<(), Stop> {
+    check_write(rows, write)?;
     match rows.get::<SpentWriteRow>(&write)? {
-        Some(_) => Err(Refusal::StaleWrite.into()),
+        Some(_) => Err(Rejection::StaleWrite.into()),
         None => Ok(()),
     }
 }
 
-fn takes_data<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, drive: DriveId) -> Result<bool, Stop> {
+fn is_active<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, drive: DriveId) -> Result<bool, Stop> {
     Ok(rows.get::<DriveRow>(&drive)?.is_some_and(|row| row.state == DriveState::Active))
 }
 
-pub(crate) fn settle<S: RowSource + ?Sized>(
+pub(crate) fn finalize<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
     id: StripeId,
 ) -> Result<Outcome, Stop> {
     context.open_stripe(id)?;
-    if rows.must::<StripeLiveRow>(&id)?.extents == 0 {
+    if rows.require::<StripeLiveRow>(&id)?.extents == 0 {
         drop_stripe(rows, context, id)?;
     }
     Ok(Outcome::Done)
@@ -151,23 +154,23 @@ fn drop_stripe<S: RowSource + ?Sized>(
     context: &Context<'_>,
     id: StripeId,
 ) -> Result<(), Stop> {
-    let row = rows.must::<StripeRow>(&id)?;
+    let row = rows.require::<StripeRow>(&id)?;
     rows.remove::<StripeRow>(&id)?;
     rows.remove::<StripeLiveRow>(&id)?;
     for (position, placed) in (0u8..).zip(&row.positions) {
         let chunk = ChunkName { stripe: id, position, write: placed.write };
-        bury(rows, context, chunk, placed.drive, row.shape.chunk_bytes)?;
+        mark_garbage(rows, context, chunk, placed.drive, row.shape.chunk_bytes)?;
     }
-    spend(rows, id.0)
+    mark_spent(rows, id.0)
 }
 
 /// Counts a new live extent in an open stripe.
-pub(crate) fn gain<S: RowSource + ?Sized>(
+pub(crate) fn add_extent<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     id: StripeId,
     length: u32,
 ) -> Result<(), Stop> {
-    let live = rows.must::<StripeLiveRow>(&id)?;
+    let live = rows.require::<StripeLiveRow>(&id)?;
     if live.extents as usize >= STRIPE_EXTENTS_MAX {
         return Err(malformed("too many extents in one stripe"));
     }
@@ -175,13 +178,13 @@ pub(crate) fn gain<S: RowSource + ?Sized>(
 }
 
 /// Removes a live extent. The last one drops the stripe, unless the stripe is still open.
-pub(crate) fn lose<S: RowSource + ?Sized>(
+pub(crate) fn release_extent<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
     id: StripeId,
     length: u32,
 ) -> Result<(), Stop> {
-    let live = rows.must::<StripeLiveRow>(&id)?;
+    let live = rows.require::<StripeLiveRow>(&id)?;
     let extents = live.extents.checked_sub(1).expect("invariant 11: a stripe counts all of its live extents");
     let bytes = live.bytes.checked_sub(u64::from(length)).expect("invariant 11: a stripe counts all of its live bytes");
     if extents == 0 && !context.is_open(id) {
@@ -196,7 +199,7 @@ pub(crate) fn change_ledger<S: RowSource + ?Sized>(
     drive: DriveId,
     change: impl FnOnce(&mut DriveLedgerRow),
 ) -> Result<(), Stop> {
-    let mut ledger = *rows.must::<DriveLedgerRow>(&drive)?;
+    let mut ledger = *rows.require::<DriveLedgerRow>(&drive)?;
     change(&mut ledger);
     rows.put(&drive, ledger)
 }
@@ -209,21 +212,21 @@ pub(crate) fn move_position<S: RowSource + ?Sized>(
     from: PlacedChunk,
     to: PlacedChunk,
 ) -> Result<Outcome, Stop> {
-    let row = rows.get::<StripeRow>(&id)?.ok_or(Refusal::Changed)?;
-    let now = *row.positions.get(position as usize).ok_or_else(|| malformed("the stripe has no such position"))?;
-    if now != from {
-        return Err(Refusal::Changed.into());
+    let row = rows.get::<StripeRow>(&id)?.ok_or(Rejection::Conflict)?;
+    let current = *row.positions.get(position as usize).ok_or_else(|| malformed("the stripe has no such position"))?;
+    if current != from {
+        return Err(Rejection::Conflict.into());
     }
     if to.write == from.write {
         return Err(malformed("a moved position needs a new write id"));
     }
-    judge_fresh(rows, to.write)?;
+    check_unspent(rows, to.write)?;
     let taken = (0u8..).zip(&row.positions).any(|(other, placed)| other != position && placed.drive == to.drive);
     if taken {
         return Err(malformed("two positions are on the same drive"));
     }
-    if !takes_data(rows, to.drive)? {
-        return Err(Refusal::PlaceAnew { positions: vec![position] }.into());
+    if !is_active(rows, to.drive)? {
+        return Err(Rejection::DriveNotActive { positions: vec![position] }.into());
     }
     let mut positions = row.positions.clone();
     positions[position as usize] = to;
@@ -233,6 +236,6 @@ pub(crate) fn move_position<S: RowSource + ?Sized>(
         ledger.bytes += u64::from(row.shape.chunk_bytes);
     })?;
     let old = ChunkName { stripe: id, position, write: from.write };
-    bury(rows, context, old, from.drive, row.shape.chunk_bytes)?;
+    mark_garbage(rows, context, old, from.drive, row.shape.chunk_bytes)?;
     Ok(Outcome::Done)
 }

@@ -17,7 +17,7 @@ pub(crate) struct Entry<R> {
     /// The current value; `None` if the row does not exist.
     pub(crate) row: Option<Rc<R>>,
     /// Whether the base rows contain this key; `None` if they were not read.
-    pub(crate) below: Option<bool>,
+    pub(crate) in_base: Option<bool>,
     dirty: bool,
     /// The last operation that touched the row, so that it counts once against each operation's budget.
     touched: u64,
@@ -50,9 +50,9 @@ impl<R: Row> TableRows<R> {
     }
 
     /// Caches the result of a read from the base rows.
-    pub(crate) fn remember(&mut self, key: Bytes, row: Option<Rc<R>>, operation: u64) {
-        let below = Some(row.is_some());
-        self.entries.insert(key, Entry { row, below, dirty: false, touched: operation });
+    pub(crate) fn cache(&mut self, key: Bytes, row: Option<Rc<R>>, operation: u64) {
+        let in_base = Some(row.is_some());
+        self.entries.insert(key, Entry { row, in_base, dirty: false, touched: operation });
     }
 
     /// Writes or deletes a row. Returns whether this operation touches it for the first time.
@@ -60,18 +60,18 @@ impl<R: Row> TableRows<R> {
         let Some((key, entry)) = self.find(key) else {
             let key = Bytes::copy_from_slice(key);
             self.undo.push((key.clone(), None));
-            self.entries.insert(key, Entry { row, below: None, dirty: true, touched: operation });
+            self.entries.insert(key, Entry { row, in_base: None, dirty: true, touched: operation });
             return true;
         };
         let first = entry.touched != operation;
-        let now = Entry { row, below: entry.below, dirty: true, touched: operation };
-        let undo = (key.clone(), Some(core::mem::replace(entry, now)));
+        let updated = Entry { row, in_base: entry.in_base, dirty: true, touched: operation };
+        let undo = (key.clone(), Some(core::mem::replace(entry, updated)));
         self.undo.push(undo);
         first
     }
 
     /// The cached rows under `prefix`, starting at `from`, in key order.
-    pub(crate) fn known<'a>(
+    pub(crate) fn cached<'a>(
         &'a self,
         prefix: &'a [u8],
         from: &'a [u8],
@@ -86,7 +86,7 @@ impl<R: Row> TableRows<R> {
         !self.entries.is_empty()
     }
 
-    pub(crate) fn knows(&self, key: &[u8]) -> bool {
+    pub(crate) fn is_cached(&self, key: &[u8]) -> bool {
         self.entries.contains_key(key)
     }
 
@@ -116,7 +116,7 @@ impl<R: Row> TableRows<R> {
                     row.encode_into(buffer);
                     effects.push((key, Some(Bytes::copy_from_slice(buffer))));
                 }
-                None if entry.below == Some(false) => {}
+                None if entry.in_base == Some(false) => {}
                 None => effects.push((key, None)),
             }
         }

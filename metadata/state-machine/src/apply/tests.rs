@@ -1,6 +1,5 @@
 //! The test harness: six drives and two sessions, with all invariants checked after every entry.
 
-mod accidents;
 mod capacity;
 mod guards;
 mod locks;
@@ -12,9 +11,10 @@ mod quarantine;
 mod quotas;
 mod repair;
 mod requests;
+mod safety;
 mod topology;
+mod upload_limits;
 mod uploads;
-mod uploads_at_their_largest;
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ use cairn_core::{
 use super::*;
 use crate::batch::{Proposal, RequestId};
 use crate::check::check;
-use crate::operation::{ChosenPart, Conditions, NewContent, NewDrive, NewExtent, NewPlace, VersionChoice};
+use crate::operation::{CompletedPart, Conditions, NewContent, NewDrive, NewExtent, NewPlace, VersionChoice};
 use crate::row::Row;
 use crate::rows::manifest::ManifestId;
 use crate::rows::object::{Attributes, ContentHeaders, Etag};
@@ -39,30 +39,30 @@ use crate::source::MapRows;
 
 pub(super) const NODE: NodeId = NodeId(0x0A);
 pub(super) const VOTER: u64 = 1;
-pub(super) const GATE: SessionId = SessionId(0x6A);
+pub(super) const GATEWAY: SessionId = SessionId(0x6A);
 pub(super) const REPAIR: SessionId = SessionId(0x4E);
 pub(super) const DRIVES: u64 = 6;
 
 /// In-memory rows and the current log index.
 #[derive(Clone)]
-pub(super) struct Lab {
+pub(super) struct Harness {
     pub(super) rows: MapRows,
     pub(super) index: LogIndex,
     pub(super) numbers: BTreeMap<SessionId, u64>,
     pub(super) counter: u64,
 }
 
-impl Lab {
+impl Harness {
     pub(super) fn empty() -> Self {
         Self { rows: MapRows::default(), index: LogIndex(0), numbers: BTreeMap::new(), counter: 0 }
     }
 
     /// A cluster with six drives, two sessions and one bucket. The tests use 2+1 stripes.
-    pub(super) fn formed() -> (Self, BucketId) {
+    pub(super) fn bootstrapped() -> (Self, BucketId) {
         let mut lab = Self::empty();
-        assert_eq!(lab.alone(form()), Outcome::Done);
-        for (id, kind) in [(GATE, SessionKind::Gateway), (REPAIR, SessionKind::Repair)] {
-            assert_eq!(lab.alone(Operation::RegisterSession { id, kind, node: NODE }), Outcome::Done);
+        assert_eq!(lab.without_session(bootstrap()), Outcome::Done);
+        for (id, kind) in [(GATEWAY, SessionKind::Gateway), (REPAIR, SessionKind::Repair)] {
+            assert_eq!(lab.without_session(Operation::RegisterSession { id, kind, node: NODE }), Outcome::Done);
         }
         let bucket = lab.bucket("photos");
         (lab, bucket)
@@ -70,7 +70,7 @@ impl Lab {
 
     pub(super) fn bucket(&mut self, name: &str) -> BucketId {
         let name = BucketName::new(name).unwrap();
-        match self.one(GATE, Operation::CreateBucket { name, owner: "root".into(), lock: None, acl: None }) {
+        match self.one(GATEWAY, Operation::CreateBucket { name, owner: "root".into(), lock: None, acl: None }) {
             Outcome::BucketCreated(id) => id,
             other => panic!("{other:?}"),
         }
@@ -79,15 +79,16 @@ impl Lab {
     /// Applies an entry twice to check determinism, commits its effects and checks all invariants.
     pub(super) fn entry(&mut self, proposals: Vec<Proposal>) -> Vec<Vec<Outcome>> {
         self.index.0 += 1;
-        let batch = Batch { function: FUNCTION_VERSION, time: self.time(), proposals, sure: None };
+        let batch =
+            Batch { machine_version: STATE_MACHINE_VERSION, time: self.time(), proposals, confirmed_time: None };
         assert_eq!(Batch::decode(&batch.encode()).unwrap(), batch);
         let applied = apply(&self.rows, self.index, &batch).unwrap();
         assert_eq!(applied, apply(&self.rows.clone(), self.index, &batch).unwrap(), "apply must be deterministic");
         self.rows.apply(applied.effects);
         let violations = check(&self.rows).unwrap();
         assert!(violations.is_empty(), "after {:?}:\n{}", batch.proposals, lines(&violations));
-        let balance = crate::audit::tests::audit(&self.rows, 100);
-        assert_eq!((balance.imbalances, balance.more), (vec![], false), "after {:?}", batch.proposals);
+        let report = crate::audit::tests::audit(&self.rows, 100);
+        assert_eq!((report.mismatches, report.truncated), (vec![], false), "after {:?}", batch.proposals);
         applied.outcomes
     }
 
@@ -100,7 +101,12 @@ impl Lab {
         let proposal = Proposal { request: Some(self.request(session)), operations: vec![operation], authors: None };
         self.index.0 += 1;
         let mut rows = Transaction::new(&self.rows);
-        let batch = Batch { function: FUNCTION_VERSION, time: self.time(), proposals: vec![], sure: None };
+        let batch = Batch {
+            machine_version: STATE_MACHINE_VERSION,
+            time: self.time(),
+            proposals: vec![],
+            confirmed_time: None,
+        };
         let mut context = Context::new(self.index, &batch, &proposal, 0);
         let outcome = apply_operation(&mut rows, &mut context, &proposal.operations[0]).unwrap();
         let touched = rows.touched();
@@ -115,48 +121,48 @@ impl Lab {
     }
 
     pub(super) fn upload(&mut self, bucket: BucketId, name: &str) -> UploadId {
-        match self.one(GATE, create(bucket, name)) {
+        match self.one(GATEWAY, create_upload(bucket, name)) {
             Outcome::UploadCreated(upload) => upload,
             other => panic!("{other:?}"),
         }
     }
 
     /// Puts a part of one extent in a stripe of its own, which must succeed.
-    pub(super) fn part(&mut self, bucket: BucketId, name: &str, upload: UploadId, number: u16) -> ChosenPart {
-        let stripe = StripeId(self.write(GATE));
+    pub(super) fn part(&mut self, bucket: BucketId, name: &str, upload: UploadId, number: u16) -> CompletedPart {
+        let stripe = StripeId(self.write(GATEWAY));
         let content = NewContent::Extents(vec![in_stripe(stripe, 0)]);
         let put = put_part(bucket, name, upload, number, u64::from(LENGTH), content);
-        let outcomes = self.propose(GATE, packed(stripe, vec![put]));
+        let outcomes = self.propose(GATEWAY, packed(stripe, vec![put]));
         assert!(matches!(outcomes[..], [Outcome::Done, Outcome::PartPut { .. }, Outcome::Done]), "{outcomes:?}");
-        ChosenPart { number, version: VersionId { index: self.index, ordinal: 1 } }
+        CompletedPart { number, version: VersionId { index: self.index, ordinal: 1 } }
     }
 
     /// Puts an inline part.
-    pub(super) fn part_here(
+    pub(super) fn inline_part(
         &mut self,
         bucket: BucketId,
         name: &str,
         upload: UploadId,
         number: u16,
         length: u32,
-    ) -> ChosenPart {
-        let id = ExtentId { write: self.write(GATE), ordinal: 0 };
-        let place = NewPlace::Here(vec![number as u8; length as usize].into());
+    ) -> CompletedPart {
+        let id = ExtentId { write: self.write(GATEWAY), ordinal: 0 };
+        let place = NewPlace::Inline(vec![number as u8; length as usize].into());
         let content = NewContent::Extents(vec![NewExtent { id, length, place }]);
         let put = put_part(bucket, name, upload, number, u64::from(length), content);
-        assert!(matches!(self.one(GATE, put), Outcome::PartPut { .. }));
-        ChosenPart { number, version: VersionId { index: self.index, ordinal: 0 } }
+        assert!(matches!(self.one(GATEWAY, put), Outcome::PartPut { .. }));
+        CompletedPart { number, version: VersionId { index: self.index, ordinal: 0 } }
     }
 
     /// Applies an operation without a session.
-    pub(super) fn alone(&mut self, operation: Operation) -> Outcome {
+    pub(super) fn without_session(&mut self, operation: Operation) -> Outcome {
         self.entry(vec![Proposal { request: None, operations: vec![operation], authors: None }]).remove(0).remove(0)
     }
 
     pub(super) fn request(&mut self, session: SessionId) -> RequestId {
         let number = self.numbers.entry(session).or_default();
         *number += 1;
-        RequestId { session, number: *number, lowest_unanswered: *number }
+        RequestId { session, number: *number, lowest_pending: *number }
     }
 
     pub(super) fn propose(&mut self, session: SessionId, operations: Vec<Operation>) -> Vec<Outcome> {
@@ -173,16 +179,16 @@ impl Lab {
         WriteId { session, counter: self.counter }
     }
 
-    pub(super) fn renew(&mut self, session: SessionId, commits_from: u64) {
-        let renewal = Operation::RenewSession { id: session, commits_from, reads_from: self.index };
+    pub(super) fn renew(&mut self, session: SessionId, write_watermark: u64) {
+        let renewal = Operation::RenewSession { id: session, write_watermark, read_watermark: self.index };
         assert_eq!(self.one(session, renewal), Outcome::Done);
     }
 
     /// Puts one object of one extent in a stripe of its own, which must succeed.
     pub(super) fn put(&mut self, bucket: BucketId, key: &str) -> (StripeId, ExtentId) {
-        let stripe = StripeId(self.write(GATE));
+        let stripe = StripeId(self.write(GATEWAY));
         let extent = ExtentId { write: stripe.0, ordinal: 0 };
-        let outcomes = self.propose(GATE, packed(stripe, vec![put_in(bucket, key, stripe, 0)]));
+        let outcomes = self.propose(GATEWAY, packed(stripe, vec![put_in(bucket, key, stripe, 0)]));
         assert!(matches!(outcomes[..], [Outcome::Done, Outcome::Put { .. }, Outcome::Done]), "{outcomes:?}");
         (stripe, extent)
     }
@@ -210,15 +216,15 @@ impl Lab {
     }
 
     /// Advances all read watermarks and the voter's checkpoint, so that all garbage is due.
-    pub(super) fn pass(&mut self) {
+    pub(super) fn make_garbage_due(&mut self) {
         let index = self.index;
-        for session in [GATE, REPAIR] {
+        for session in [GATEWAY, REPAIR] {
             if self.get::<crate::rows::session::SessionRow>(&session).is_some() {
-                let renewal = Operation::RenewSession { id: session, commits_from: 0, reads_from: index };
+                let renewal = Operation::RenewSession { id: session, write_watermark: 0, read_watermark: index };
                 self.one(session, renewal);
             }
         }
-        assert_eq!(self.alone(Operation::ReportRun { voter: VOTER, index }), Outcome::Done);
+        assert_eq!(self.without_session(Operation::ReportCheckpoint { voter: VOTER, index }), Outcome::Done);
     }
 }
 
@@ -228,16 +234,16 @@ pub(super) fn lines(violations: &[crate::check::Violation]) -> String {
     violations.iter().map(|violation| format!("{violation}\n")).collect()
 }
 
-pub(super) fn form() -> Operation {
+pub(super) fn bootstrap() -> Operation {
     let drive = |id| NewDrive { id: DriveId(id), weight: 1, label: format!("drive-{id}") };
-    Operation::Form {
+    Operation::Bootstrap {
         cluster: ClusterId(7),
         node: NODE,
         zone: String::new(),
         drives: (0..DRIVES).map(drive).collect(),
         standard: Geometry::standard_for(DRIVES as usize),
         access_key: "root".into(),
-        sealed_secret: vec![1, 2, 3].into(),
+        encrypted_secret: vec![1, 2, 3].into(),
         voter: VOTER,
     }
 }
@@ -254,20 +260,20 @@ pub(super) fn shape() -> StripeShape {
 }
 
 /// Places a stripe on the first drives.
-pub(super) fn make(stripe: StripeId) -> Operation {
-    make_on(stripe, &[0, 1, 2])
+pub(super) fn create_stripe(stripe: StripeId) -> Operation {
+    create_stripe_on(stripe, &[0, 1, 2])
 }
 
-pub(super) fn make_on(stripe: StripeId, drives: &[u64]) -> Operation {
+pub(super) fn create_stripe_on(stripe: StripeId, drives: &[u64]) -> Operation {
     let positions = drives.iter().map(|&drive| PlacedChunk { drive: DriveId(drive), write: stripe.0 }).collect();
-    Operation::MakeStripe { id: stripe, shape: shape(), positions }
+    Operation::CreateStripe { id: stripe, shape: shape(), positions }
 }
 
 /// Wraps operations in `CreateStripe` and `FinalizeStripe`.
 pub(super) fn packed(stripe: StripeId, between: Vec<Operation>) -> Vec<Operation> {
-    let mut operations = vec![make(stripe)];
+    let mut operations = vec![create_stripe(stripe)];
     operations.extend(between);
-    operations.push(Operation::SettleStripe { id: stripe });
+    operations.push(Operation::FinalizeStripe { id: stripe });
     operations
 }
 
@@ -307,7 +313,7 @@ pub(super) fn put_with(
         attributes: attributes(size, tag),
         content,
         conditions,
-        session: GATE,
+        session: GATEWAY,
     }
 }
 
@@ -325,13 +331,13 @@ pub(super) fn delete_version(bucket: BucketId, name: &str, version: VersionChoic
     Operation::DeleteObject { bucket, key: key(name), version, conditions: Conditions::default(), bypass: None }
 }
 
-pub(super) fn tags_of_uploads() -> Option<Vec<(String, String)>> {
+pub(super) fn upload_tags() -> Option<Vec<(String, String)>> {
     Some(vec![("how".into(), "in parts".into())])
 }
 
-pub(super) fn create(bucket: BucketId, name: &str) -> Operation {
+pub(super) fn create_upload(bucket: BucketId, name: &str) -> Operation {
     let Attributes { profile, headers, metadata, .. } = attributes(0, 0);
-    let (initiator, tags) = ("root".into(), tags_of_uploads());
+    let (initiator, tags) = ("root".into(), upload_tags());
     Operation::CreateUpload {
         bucket,
         key: key(name),
@@ -355,7 +361,7 @@ pub(super) fn put_part(
     size: u64,
     content: NewContent,
 ) -> Operation {
-    let (md5, session) = ([number as u8; 16], GATE);
+    let (md5, session) = ([number as u8; 16], GATEWAY);
     Operation::PutPart { bucket, key: key(name), upload, number, size, md5, checksum: None, content, session }
 }
 
@@ -365,7 +371,7 @@ pub(super) fn parts_page(
     upload: UploadId,
     manifest: ManifestId,
     page: u32,
-    parts: &[ChosenPart],
+    parts: &[CompletedPart],
 ) -> Operation {
     Operation::AddPartsPage { manifest, page, bucket, key: key(name), upload, parts: parts.to_vec() }
 }
@@ -389,13 +395,13 @@ pub(super) fn page(manifest: ManifestId, page: u32, extents: Vec<NewExtent>) -> 
     Operation::AddManifestPage { manifest, page, extents, profile: ProfileId::STANDARD }
 }
 
-pub(super) fn refusal(outcome: &Outcome) -> Option<&Refusal> {
+pub(super) fn rejection(outcome: &Outcome) -> Option<&Rejection> {
     match outcome {
-        Outcome::Refused(refusal) => Some(refusal),
+        Outcome::Rejected(rejection) => Some(rejection),
         _ => None,
     }
 }
 
 pub(super) fn is_malformed(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::Refused(Refusal::Malformed { .. }))
+    matches!(outcome, Outcome::Rejected(Rejection::Malformed { .. }))
 }

@@ -22,7 +22,7 @@ use cairn_core::{DriveId, Geometry, LogIndex, NodeId};
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::operation::{DriveMove, Location, NewDrive};
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
 use crate::rows::cluster::ClusterRow;
 use crate::rows::profile::{ProfileId, ProfileRow};
@@ -52,7 +52,7 @@ pub(crate) fn add_drives<S: RowSource + ?Sized>(
         }
         match rows.get::<DriveRow>(&drive.id)? {
             Some(row) if row.node == node && row.state == DriveState::Active => continue,
-            Some(_) => return Err(Refusal::Changed.into()),
+            Some(_) => return Err(Rejection::Conflict.into()),
             None => {}
         }
         let row = DriveRow {
@@ -79,18 +79,18 @@ pub(crate) fn register_drives<S: RowSource + ?Sized>(
     if rows.get::<NodeRow>(&node)?.is_none() {
         return Err(unknown("node"));
     }
-    following_standard(rows, |rows| add_drives(rows, context, node, drives))?;
+    adapting_standard(rows, |rows| add_drives(rows, context, node, drives))?;
     Ok(Outcome::Done)
 }
 
 /// Runs `change`, which adds drives, and then adapts STANDARD to the new drive count if it is still adaptive.
-pub(crate) fn following_standard<S: RowSource + ?Sized>(
+pub(crate) fn adapting_standard<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     change: impl FnOnce(&mut Transaction<'_, S>) -> Result<(), Stop>,
 ) -> Result<(), Stop> {
-    let follows = standard_follows(rows)?;
+    let adaptive = adaptive_standard(rows)?;
     change(rows)?;
-    if let Some(profile) = follows {
+    if let Some(profile) = adaptive {
         let geometry = Geometry::standard_for(active_drives(rows)?);
         rows.put(&ProfileId::STANDARD, ProfileRow { geometry, ..(*profile).clone() })?;
     }
@@ -98,11 +98,11 @@ pub(crate) fn following_standard<S: RowSource + ?Sized>(
 }
 
 /// Returns STANDARD if it is still adaptive: no bucket was ever created, and no other geometry was chosen.
-fn standard_follows<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>) -> Result<Option<Rc<ProfileRow>>, Stop> {
-    if rows.must::<ClusterRow>(&())?.buckets_made > 0 {
+fn adaptive_standard<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>) -> Result<Option<Rc<ProfileRow>>, Stop> {
+    if rows.require::<ClusterRow>(&())?.buckets_created > 0 {
         return Ok(None);
     }
-    let profile = rows.must::<ProfileRow>(&ProfileId::STANDARD)?;
+    let profile = rows.require::<ProfileRow>(&ProfileId::STANDARD)?;
     let chosen = profile.geometry != Geometry::standard_for(active_drives(rows)?);
     Ok((!chosen).then_some(profile))
 }
@@ -123,14 +123,14 @@ pub(crate) fn set_drive_state<S: RowSource + ?Sized>(
     let key = DriveRow::key(&drive);
     let row = rows.get_at::<DriveRow>(&key)?.ok_or_else(|| unknown("drive"))?;
     if row.state != from {
-        return Err(Refusal::Changed.into());
+        return Err(Rejection::Conflict.into());
     }
     match (from, to) {
         (Active, Draining | Lost) | (Draining, Active | Lost) | (Lost, Active) => {}
         (Draining | Lost, Removed) => {
-            let chunks = rows.must::<DriveLedgerRow>(&drive)?.chunks;
+            let chunks = rows.require::<DriveLedgerRow>(&drive)?.chunks;
             if chunks > 0 {
-                return Err(Refusal::DriveInUse { chunks }.into());
+                return Err(Rejection::DriveInUse { chunks }.into());
             }
             rows.remove::<NodeDriveRow>(&(row.node, drive))?;
         }
@@ -151,7 +151,7 @@ pub(crate) fn move_drive<S: RowSource + ?Sized>(
     let key = DriveRow::key(&drive);
     let row = rows.get_at::<DriveRow>(&key)?.ok_or_else(|| unknown("drive"))?;
     if row.node != from || row.state == DriveState::Removed {
-        return Err(Refusal::Changed.into());
+        return Err(Rejection::Conflict.into());
     }
     rows.put_at(&key, DriveRow { node: to, ..(*row).clone() })?;
     rows.remove::<NodeDriveRow>(&(from, drive))?;
@@ -173,16 +173,16 @@ pub(crate) fn set_location<S: RowSource + ?Sized>(
     for (drive, path) in drives {
         let row = rows.get::<DriveRow>(drive)?.ok_or_else(|| unknown("drive"))?;
         if row.node != *node {
-            return Err(Refusal::Changed.into());
+            return Err(Rejection::Conflict.into());
         }
         rows.put(drive, DriveRow { label: path.clone(), ..(*row).clone() })?;
     }
     Ok(Outcome::Done)
 }
 
-pub(crate) const NOTHING_REPORTED: VoterRow = VoterRow { run_index: LogIndex(0), node: None };
+pub(crate) const NO_CHECKPOINT: VoterRow = VoterRow { checkpoint_index: LogIndex(0), node: None };
 
-pub(crate) fn report_run<S: RowSource + ?Sized>(
+pub(crate) fn report_checkpoint<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
     voter: u64,
@@ -195,7 +195,7 @@ pub(crate) fn report_run<S: RowSource + ?Sized>(
     if !nodes.iter().any(|(_, node)| node.voter == Some(voter)) {
         return Err(unknown("voter"));
     }
-    let known = rows.get::<VoterRow>(&voter)?.map_or(NOTHING_REPORTED, |row| *row);
-    rows.put(&voter, VoterRow { run_index: known.run_index.max(index), ..known })?;
+    let known = rows.get::<VoterRow>(&voter)?.map_or(NO_CHECKPOINT, |row| *row);
+    rows.put(&voter, VoterRow { checkpoint_index: known.checkpoint_index.max(index), ..known })?;
     Ok(Outcome::Done)
 }

@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use crate::apply::table::TableRows;
 use crate::operation::{OPERATION_BYTES_MAX, OPERATION_ROWS_MAX};
-use crate::outcome::Refusal;
+use crate::outcome::Rejection;
 use crate::row::{Row, prefix_end};
 use crate::rows::access_key::AccessKeyRow;
 use crate::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow};
@@ -25,13 +25,13 @@ use crate::rows::cluster::ClusterRow;
 use crate::rows::config::BucketConfigRow;
 use crate::rows::extent::ExtentRow;
 use crate::rows::garbage::GarbageRow;
-use crate::rows::here::{HereLedgerRow, HereRow};
+use crate::rows::inline::{InlineExtentRow, InlineLedgerRow};
 use crate::rows::manifest::{ManifestPageRow, ManifestPartsRow, ManifestRow, RetirementRow};
 use crate::rows::object::{ObjectRow, OlderVersionRow};
 use crate::rows::owner::OwnerRow;
 use crate::rows::profile::ProfileRow;
 use crate::rows::quarantine::{EndedSessionRow, EndedSessionSlotRow, QuarantineRow};
-use crate::rows::repair::RepairWishesRow;
+use crate::rows::repair::RepairSettingsRow;
 use crate::rows::session::{LeaseRow, SessionRow, SlotRow};
 use crate::rows::spent::SpentWriteRow;
 use crate::rows::stripe::{StripeLiveRow, StripeRow};
@@ -43,14 +43,14 @@ use crate::source::{RowError, RowSource};
 #[derive(Debug)]
 pub(crate) enum Stop {
     /// The operation is rolled back and its proposer gets the rejection.
-    Refused(Refusal),
+    Rejected(Rejection),
     /// The entry fails and the node must stop.
     Rows(RowError),
 }
 
-impl From<Refusal> for Stop {
-    fn from(refusal: Refusal) -> Self {
-        Self::Refused(refusal)
+impl From<Rejection> for Stop {
+    fn from(rejection: Rejection) -> Self {
+        Self::Rejected(rejection)
     }
 }
 
@@ -62,12 +62,12 @@ impl From<RowError> for Stop {
 
 /// Rejects an invalid operation.
 pub(crate) fn malformed(reason: &'static str) -> Stop {
-    Stop::Refused(Refusal::Malformed { reason: reason.into() })
+    Stop::Rejected(Rejection::Malformed { reason: reason.into() })
 }
 
 /// Rejects an operation that names a nonexistent entity.
 pub(crate) fn unknown(what: &'static str) -> Stop {
-    Stop::Refused(Refusal::Unknown { what: what.into() })
+    Stop::Rejected(Rejection::Unknown { what: what.into() })
 }
 
 /// Maps a row type to its table in a transaction.
@@ -127,7 +127,7 @@ tables! {
     access_keys: AccessKeyRow,
     voters: VoterRow,
     spent_writes: SpentWriteRow,
-    repair_settings: RepairWishesRow,
+    repair_settings: RepairSettingsRow,
     bucket_names: BucketNameRow,
     buckets: BucketRow,
     bucket_ledgers: BucketLedgerRow,
@@ -145,8 +145,8 @@ tables! {
     extents: ExtentRow,
     stripes: StripeRow,
     stripe_live: StripeLiveRow,
-    inline_extents: HereRow,
-    inline_ledger: HereLedgerRow,
+    inline_extents: InlineExtentRow,
+    inline_ledger: InlineLedgerRow,
     garbage: GarbageRow,
     retirements: RetirementRow,
     upload_retirements: UploadRetirementRow,
@@ -158,7 +158,7 @@ tables! {
 }
 
 pub(crate) struct Transaction<'a, S: RowSource + ?Sized> {
-    below: &'a S,
+    base: &'a S,
     tables: Tables,
     operation: u64,
     rows: usize,
@@ -168,8 +168,8 @@ pub(crate) struct Transaction<'a, S: RowSource + ?Sized> {
 }
 
 impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
-    pub(crate) fn new(below: &'a S) -> Self {
-        Self { below, tables: Tables::default(), operation: 1, rows: 0, bytes: 0, key: Vec::new() }
+    pub(crate) fn new(base: &'a S) -> Self {
+        Self { base, tables: Tables::default(), operation: 1, rows: 0, bytes: 0, key: Vec::new() }
     }
 
     /// Starts the next operation with a fresh budget.
@@ -190,7 +190,7 @@ impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
     }
 
     /// Whether the operation may touch this many more rows and bytes. Incremental work uses this to stop in time.
-    pub(crate) fn has_room(&self, rows: usize, bytes: usize) -> bool {
+    pub(crate) fn has_budget(&self, rows: usize, bytes: usize) -> bool {
         self.rows + rows <= OPERATION_ROWS_MAX && self.bytes + bytes <= OPERATION_BYTES_MAX
     }
 
@@ -201,8 +201,8 @@ impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
     }
 
     fn count(&mut self, rows: usize, bytes: usize) -> Result<(), Stop> {
-        if !self.has_room(rows, bytes) {
-            return Err(Refusal::TooLarge.into());
+        if !self.has_budget(rows, bytes) {
+            return Err(Rejection::TooLarge.into());
         }
         self.rows += rows;
         self.bytes += bytes;
@@ -225,7 +225,7 @@ impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
     }
 
     /// Reads a row that another row references. Its absence is corruption, not a rejection.
-    pub(crate) fn must<R: Tabled>(&mut self, key: &R::Key) -> Result<Rc<R>, Stop> {
+    pub(crate) fn require<R: Tabled>(&mut self, key: &R::Key) -> Result<Rc<R>, Stop> {
         self.with_key::<R, _>(key, |rows, key| rows.get_at(key)?.ok_or_else(|| Stop::Rows(RowError::missing::<R>(key))))
     }
 
@@ -237,11 +237,11 @@ impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
             }
             return Ok(row);
         }
-        let value = self.below.get(key)?;
+        let value = self.base.get(key)?;
         self.count(1, value.as_ref().map_or(0, Bytes::len))?;
         let row = value.map(|value| R::decode(key, &value)).transpose()?.map(Rc::new);
-        let known = R::of_mut(&mut self.tables);
-        known.remember(Bytes::copy_from_slice(key), row.clone(), self.operation);
+        let cached = R::of_mut(&mut self.tables);
+        cached.cache(Bytes::copy_from_slice(key), row.clone(), self.operation);
         Ok(row)
     }
 
@@ -285,14 +285,14 @@ impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
         from: &[u8],
         limit: usize,
     ) -> Result<Vec<(Bytes, Rc<R>)>, Stop> {
-        for (key, value) in self.below_unknown::<R, _>(prefix, from, limit, Bytes::clone)? {
+        for (key, value) in self.scan_uncached::<R, _>(prefix, from, limit, Bytes::clone)? {
             let row = Rc::new(R::decode(&key, &value)?);
             self.count(1, value.len())?;
-            R::of_mut(&mut self.tables).remember(key, Some(row), self.operation);
+            R::of_mut(&mut self.tables).cache(key, Some(row), self.operation);
         }
         // Every base row that could be in the result is now cached.
         let page: Vec<(Bytes, Rc<R>)> = R::of(&self.tables)
-            .known(prefix, from)
+            .cached(prefix, from)
             .filter_map(|(key, entry)| Some((key.clone(), entry.row.clone()?)))
             .take(limit)
             .collect();
@@ -307,15 +307,15 @@ impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
 
     /// Up to `limit` keys under a prefix, in no particular order. Used to delete rows without decoding them.
     pub(crate) fn keys<R: Tabled>(&mut self, prefix: &[u8], limit: usize) -> Result<Vec<Bytes>, Stop> {
-        let living = R::of(&self.tables).known(prefix, prefix).filter(|(_, entry)| entry.row.is_some());
-        let mut keys: Vec<Bytes> = living.map(|(key, _)| key.clone()).take(limit).collect();
-        let below = self.below_unknown::<R, _>(prefix, prefix, limit - keys.len(), |_| ())?;
-        keys.extend(below.into_iter().map(|(key, ())| key));
+        let present = R::of(&self.tables).cached(prefix, prefix).filter(|(_, entry)| entry.row.is_some());
+        let mut keys: Vec<Bytes> = present.map(|(key, _)| key.clone()).take(limit).collect();
+        let base = self.scan_uncached::<R, _>(prefix, prefix, limit - keys.len(), |_| ())?;
+        keys.extend(base.into_iter().map(|(key, ())| key));
         Ok(keys)
     }
 
     /// The first `limit` base rows under a prefix, starting at `from`, that are not cached.
-    fn below_unknown<R: Tabled, V>(
+    fn scan_uncached<R: Tabled, V>(
         &self,
         prefix: &[u8],
         from: &[u8],
@@ -328,9 +328,9 @@ impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
         if limit == 0 {
             return Ok(found);
         }
-        let known = R::of(&self.tables);
-        self.below.scan(from, prefix_end(prefix).as_deref(), &mut |key, value| {
-            if !known.knows(key) {
+        let cached = R::of(&self.tables);
+        self.base.scan(from, prefix_end(prefix).as_deref(), &mut |key, value| {
+            if !cached.is_cached(key) {
                 found.push((Bytes::copy_from_slice(key), value_of(value)));
             }
             if found.len() >= limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }

@@ -13,17 +13,17 @@ use cairn_core::units::{MANIFEST_PAGE_PARTS_MAX, OBJECT_BYTES_MAX, PARTS_MAX, PU
 use cairn_core::{BucketId, ObjectKey, SessionId};
 
 use crate::apply::context::Context;
-use crate::apply::here::Owner;
+use crate::apply::inline::Owner;
 use crate::apply::manifest;
-use crate::apply::session::{alive, judge_write};
+use crate::apply::session::{check_alive, check_write};
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
 use crate::apply::{content, extent, object, quota};
-use crate::operation::{ByteRange, ChosenPart, Conditions, NewContent};
-use crate::outcome::{Outcome, Refusal};
+use crate::operation::{ByteRange, CompletedPart, Conditions, NewContent};
+use crate::outcome::{Outcome, Rejection};
 use crate::row::Row;
 use crate::rows::access_key::ACCESS_KEY_ID_BYTES_MAX;
 use crate::rows::bucket::BucketRow;
-use crate::rows::manifest::{ManifestId, ManifestPartsRow, ManifestRow, ManifestState, PartOfObject, PartsOf};
+use crate::rows::manifest::{ManifestId, ManifestPart, ManifestPartsRow, ManifestRow, ManifestState, PartsSummary};
 use crate::rows::object::{Attributes, Checksum, ChecksumKind, DIGEST_BYTES_MAX, Etag};
 use crate::rows::upload::{
     BucketUploadsRow, PartRow, ReplacingPart, UploadId, UploadLedgerRow, UploadRetirementRow, UploadRow,
@@ -43,11 +43,11 @@ pub(crate) fn create<S: RowSource + ?Sized>(
     if row.initiator.is_empty() || row.initiator.len() > ACCESS_KEY_ID_BYTES_MAX {
         return Err(malformed("the initiator id is empty or too long"));
     }
-    let in_bucket = rows.get::<BucketRow>(&bucket)?.ok_or(Refusal::NoSuchBucket)?;
-    if row.lock.is_some() && in_bucket.lock.is_none() {
-        return Err(Refusal::NoLock.into());
+    let bucket_row = rows.get::<BucketRow>(&bucket)?.ok_or(Rejection::NoSuchBucket)?;
+    if row.lock.is_some() && bucket_row.lock.is_none() {
+        return Err(Rejection::ObjectLockNotEnabled.into());
     }
-    if row.encryption.as_ref().is_some_and(|encryption| !encryption.is_sound()) {
+    if row.encryption.as_ref().is_some_and(|encryption| !encryption.is_valid()) {
         return Err(malformed("invalid object encryption"));
     }
     // This operation creates no version, so its version id can identify the upload.
@@ -62,7 +62,7 @@ pub(crate) fn create<S: RowSource + ?Sized>(
     rows.put(&upload, UploadLedgerRow::default())?;
     let ledger = rows.get::<BucketUploadsRow>(&bucket)?.map_or_else(BucketUploadsRow::default, |ledger| *ledger);
     let counted = BucketUploadsRow { uploads: ledger.uploads + 1, ..ledger };
-    quota::judge_uploads(rows, bucket, &ledger, &counted)?;
+    quota::check_uploads(rows, bucket, &ledger, &counted)?;
     rows.put(&bucket, counted)?;
     Ok(Outcome::UploadCreated(upload))
 }
@@ -91,34 +91,34 @@ pub(crate) fn put_part<S: RowSource + ?Sized>(
     if let NewContent::Shared { range: None, .. } = new {
         return Err(malformed("a copied part must specify a byte range"));
     }
-    let profile = open(rows, bucket, key, upload)?.profile;
-    alive(rows, session)?;
+    let profile = get_open(rows, bucket, key, upload)?.profile;
+    check_alive(rows, session)?;
     let owner = Owner { bucket, key, version: None, part: Some(number) };
-    let (content, bytes) = content::take_over(rows, context, profile, owner, new, None, session)?;
+    let (content, bytes) = content::acquire(rows, context, profile, owner, new, None, session)?;
     if bytes != size {
         return Err(malformed("the size does not match the content"));
     }
-    let mut ledger = *rows.must::<UploadLedgerRow>(&upload)?;
-    let mut of_bucket = *rows.must::<BucketUploadsRow>(&bucket)?;
-    let before = of_bucket;
-    let less = "invariant 11: an upload counts every part";
+    let mut ledger = *rows.require::<UploadLedgerRow>(&upload)?;
+    let mut bucket_uploads = *rows.require::<BucketUploadsRow>(&bucket)?;
+    let before = bucket_uploads;
+    let underflow = "invariant 11: an upload counts every part";
     if let Some(replaced) = rows.get::<PartRow>(&(upload, number))? {
         content::release(rows, context, &replaced.content)?;
-        ledger.parts = ledger.parts.checked_sub(1).expect(less);
+        ledger.parts = ledger.parts.checked_sub(1).expect(underflow);
         ledger.replaced = Some(ReplacingPart { number, version: context.version() });
-        ledger.bytes = ledger.bytes.checked_sub(replaced.size).expect(less);
-        of_bucket.parts = of_bucket.parts.checked_sub(1).expect(less);
-        of_bucket.bytes = of_bucket.bytes.checked_sub(replaced.size).expect(less);
+        ledger.bytes = ledger.bytes.checked_sub(replaced.size).expect(underflow);
+        bucket_uploads.parts = bucket_uploads.parts.checked_sub(1).expect(underflow);
+        bucket_uploads.bytes = bucket_uploads.bytes.checked_sub(replaced.size).expect(underflow);
     }
     ledger.parts += 1;
     ledger.bytes += size;
-    of_bucket.bytes += size;
-    of_bucket.parts += 1;
-    quota::judge_uploads(rows, bucket, &before, &of_bucket)?;
+    bucket_uploads.bytes += size;
+    bucket_uploads.parts += 1;
+    quota::check_uploads(rows, bucket, &before, &bucket_uploads)?;
     let (version, modified) = (context.version(), context.time);
     rows.put(&(upload, number), PartRow { version, modified, size, md5, checksum: checksum.cloned(), content })?;
     rows.put(&upload, ledger)?;
-    rows.put(&bucket, of_bucket)?;
+    rows.put(&bucket, bucket_uploads)?;
     Ok(Outcome::PartPut { modified })
 }
 
@@ -128,7 +128,7 @@ pub(crate) fn abort<S: RowSource + ?Sized>(
     key: &ObjectKey,
     upload: UploadId,
 ) -> Result<Outcome, Stop> {
-    open(rows, bucket, key, upload)?;
+    get_open(rows, bucket, key, upload)?;
     end(rows, bucket, key, upload)?;
     Ok(Outcome::Done)
 }
@@ -139,45 +139,47 @@ pub(crate) fn add_parts_page<S: RowSource + ?Sized>(
     id: ManifestId,
     page: u32,
     (bucket, key, upload): (BucketId, &ObjectKey, UploadId),
-    chosen: &[ChosenPart],
+    chosen: &[CompletedPart],
 ) -> Result<Outcome, Stop> {
-    context.manifest_stands(id)?;
+    context.check_manifest_not_rejected(id)?;
     if chosen.is_empty() || chosen.len() > MANIFEST_PAGE_PARTS_MAX {
         return Err(malformed("the page has no parts or too many"));
     }
-    judge_write(rows, id.0)?;
-    open(rows, bucket, key, upload)?;
+    check_write(rows, id.0)?;
+    get_open(rows, bucket, key, upload)?;
     let pending = ManifestState::Pending(id.0.session);
-    let (head, mut of) = match rows.get::<ManifestRow>(&id)? {
+    let (head, mut summary) = match rows.get::<ManifestRow>(&id)? {
         None if page == 0 => {
-            let of = PartsOf { upload, count: 0, last: 0, since: context.version() };
-            (ManifestRow { state: pending, pages: 0, bytes: 0, parts: Some(of) }, of)
+            let summary = PartsSummary { upload, count: 0, last: 0, since: context.version() };
+            (ManifestRow { state: pending, pages: 0, bytes: 0, parts: Some(summary) }, summary)
         }
         None => return Err(unknown("manifest")),
         Some(head) => match head.parts {
-            Some(of) if head.state == pending && head.pages == page && of.upload == upload => (*head, of),
-            _ => return Err(Refusal::Changed.into()),
+            Some(summary) if head.state == pending && head.pages == page && summary.upload == upload => {
+                (*head, summary)
+            }
+            _ => return Err(Rejection::Conflict.into()),
         },
     };
     let mut total = head.bytes;
     let mut parts = Vec::with_capacity(chosen.len());
-    for &ChosenPart { number, version } in chosen {
-        if number <= of.last {
+    for &CompletedPart { number, version } in chosen {
+        if number <= summary.last {
             return Err(malformed("part numbers must be ascending"));
         }
         let part = rows.get::<PartRow>(&(upload, number))?.filter(|part| part.version == version);
-        let part = part.ok_or(Refusal::PartChanged { number })?;
+        let part = part.ok_or(Rejection::PartChanged { number })?;
         content::share(rows, &part.content)?;
         total += part.size;
-        (of.count, of.last) = (of.count + 1, number);
+        (summary.count, summary.last) = (summary.count + 1, number);
         let PartRow { size, checksum, content, .. } = (*part).clone();
-        parts.push(PartOfObject { number, size, checksum, content });
+        parts.push(ManifestPart { number, size, checksum, content });
     }
     if total > OBJECT_BYTES_MAX {
         return Err(malformed("the maximum object size is exceeded"));
     }
     rows.put(&(id, page), ManifestPartsRow { offset: head.bytes, parts })?;
-    rows.put(&id, ManifestRow { pages: page + 1, bytes: total, parts: Some(of), ..head })?;
+    rows.put(&id, ManifestRow { pages: page + 1, bytes: total, parts: Some(summary), ..head })?;
     Ok(Outcome::Done)
 }
 
@@ -192,15 +194,15 @@ pub(crate) fn complete<S: RowSource + ?Sized>(
     conditions: &Conditions,
     session: SessionId,
 ) -> Result<Outcome, Stop> {
-    context.manifest_stands(id)?;
-    let row = open(rows, bucket, key, upload)?;
+    context.check_manifest_not_rejected(id)?;
+    let row = get_open(rows, bucket, key, upload)?;
     let head = rows.get::<ManifestRow>(&id)?.ok_or_else(|| unknown("manifest"))?;
-    let of = head.parts.filter(|of| of.upload == upload);
-    let of = of.ok_or_else(|| malformed("the manifest does not list this upload's parts"))?;
-    if let Some(replacing) = rows.must::<UploadLedgerRow>(&upload)?.replaced
-        && replacing.version > of.since
+    let summary = head.parts.filter(|summary| summary.upload == upload);
+    let summary = summary.ok_or_else(|| malformed("the manifest does not list this upload's parts"))?;
+    if let Some(replacing) = rows.require::<UploadLedgerRow>(&upload)?.replaced
+        && replacing.version > summary.since
     {
-        return Err(Refusal::PartChanged { number: replacing.number }.into());
+        return Err(Rejection::PartChanged { number: replacing.number }.into());
     }
     if checksum.is_some_and(|checksum| checksum.digest.len() > DIGEST_BYTES_MAX) {
         return Err(malformed("the checksum digest is too long"));
@@ -222,7 +224,7 @@ pub(crate) fn retire<S: RowSource + ?Sized>(
     let before = *rows.get::<UploadRetirementRow>(&upload)?.ok_or_else(|| unknown("retirement"))?;
     let (mut next, mut progress) = (before.next_part, false);
     let prefix = PartRow::upload_prefix(upload);
-    while extent::may_release(rows, PART_ROW_BYTES_MAX) {
+    while extent::can_release(rows, PART_ROW_BYTES_MAX) {
         let from = PartRow::key(&(upload, next));
         let Some((at, part)) = rows.first_from::<PartRow>(&prefix, &from, 1)?.pop() else {
             rows.remove::<UploadRetirementRow>(&upload)?;
@@ -256,19 +258,19 @@ pub(crate) fn add_shared_page<S: RowSource + ?Sized>(
     range: ByteRange,
 ) -> Result<Outcome, Stop> {
     let (source, bytes) = content::source(rows, bucket, key, version)?;
-    manifest::add_shared_page(rows, context, id, page, &source, content::inside(range, bytes)?)
+    manifest::add_shared_page(rows, context, id, page, &source, content::checked_range(range, bytes)?)
 }
 
 /// Reads an upload that is in progress.
-fn open<S: RowSource + ?Sized>(
+fn get_open<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     bucket: BucketId,
     key: &ObjectKey,
     upload: UploadId,
 ) -> Result<std::rc::Rc<UploadRow>, Stop> {
-    rows.get::<BucketRow>(&bucket)?.ok_or(Refusal::NoSuchBucket)?;
+    rows.get::<BucketRow>(&bucket)?.ok_or(Rejection::NoSuchBucket)?;
     let row = rows.get::<UploadRow>(&(bucket, key.clone(), upload))?;
-    row.ok_or_else(|| Refusal::NoSuchUpload.into())
+    row.ok_or_else(|| Rejection::NoSuchUpload.into())
 }
 
 /// Deletes the upload and queues its parts for retirement.
@@ -278,15 +280,15 @@ fn end<S: RowSource + ?Sized>(
     key: &ObjectKey,
     upload: UploadId,
 ) -> Result<(), Stop> {
-    let ledger = *rows.must::<UploadLedgerRow>(&upload)?;
-    let of_bucket = rows.must::<BucketUploadsRow>(&bucket)?.without(&ledger);
+    let ledger = *rows.require::<UploadLedgerRow>(&upload)?;
+    let bucket_uploads = rows.require::<BucketUploadsRow>(&bucket)?.without(&ledger);
     rows.remove::<UploadRow>(&(bucket, key.clone(), upload))?;
     rows.remove::<UploadLedgerRow>(&upload)?;
-    if of_bucket.uploads == 0 {
-        assert_eq!(of_bucket, BucketUploadsRow::default(), "invariant 11: a bucket counts every upload");
+    if bucket_uploads.uploads == 0 {
+        assert_eq!(bucket_uploads, BucketUploadsRow::default(), "invariant 11: a bucket counts every upload");
         rows.remove::<BucketUploadsRow>(&bucket)?;
     } else {
-        rows.put(&bucket, of_bucket)?;
+        rows.put(&bucket, bucket_uploads)?;
     }
     if ledger.parts > 0 { rows.put(&upload, UploadRetirementRow { next_part: 1 }) } else { Ok(()) }
 }

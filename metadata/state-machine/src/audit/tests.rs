@@ -3,11 +3,11 @@
 use cairn_core::{ExtentId, StripeId};
 
 use super::*;
-use crate::check::tests::{BUCKET, key, object, put, whole, write};
+use crate::check::tests::{BUCKET, consistent_rows, key, object, put, write};
 use crate::rows::object::ExtentRange;
 use crate::source::MapRows;
 
-pub(crate) fn audit(rows: &MapRows, step: usize) -> Balance {
+pub(crate) fn audit(rows: &MapRows, step: usize) -> AuditReport {
     let mut audit = Audit::default();
     while !audit.step(rows, step).unwrap() {}
     audit.finish()
@@ -15,9 +15,9 @@ pub(crate) fn audit(rows: &MapRows, step: usize) -> Balance {
 
 #[test]
 fn consistent_rows_pass_at_any_step_size() {
-    let rows = whole();
+    let rows = consistent_rows();
     let balance = audit(&rows, 1);
-    assert_eq!(balance.imbalances, []);
+    assert_eq!(balance.mismatches, []);
     assert_eq!(balance, audit(&rows, 3));
     assert_eq!(balance, audit(&rows, 1000));
     assert_eq!((balance.rows, balance.stripes, balance.extents), (rows.0.len() as u64, 1, 1));
@@ -25,7 +25,7 @@ fn consistent_rows_pass_at_any_step_size() {
     assert_eq!(name.as_ref().unwrap().as_str(), "bucket");
     assert_eq!(*ledger, BucketLedgerRow { objects: 1, versions: 1, bytes: 10 });
     assert_eq!(balance.drives[&DriveId(2)].bytes, 64);
-    assert_eq!(audit(&MapRows::default(), 5), Balance::default());
+    assert_eq!(audit(&MapRows::default(), 5), AuditReport::default());
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn each_wrong_count_is_reported() {
                 put(rows, &DriveId(1), ledger);
             }),
         ),
-        ("inline extents", Box::new(|rows| put(rows, &(), HereLedgerRow { extents: 1, bytes: 1 }))),
+        ("inline extents", Box::new(|rows| put(rows, &(), InlineLedgerRow { extents: 1, bytes: 1 }))),
         ("references to extent", Box::new(move |rows| put(rows, &extent, row(2)))),
         ("references to extent", Box::new(move |rows| rows.apply([(ExtentRow::key(&extent), None)]))),
         (
@@ -77,22 +77,22 @@ fn each_wrong_count_is_reported() {
             Box::new(|rows| put(rows, &BUCKET, BucketUploadsRow { uploads: 1, bytes: 0, parts: 0 })),
         ),
     ];
-    for (of, break_it) in breaks {
-        let mut rows = whole();
+    for (subject, break_it) in breaks {
+        let mut rows = consistent_rows();
         break_it(&mut rows);
         for step in [2, 1000] {
-            let found = audit(&rows, step).imbalances;
-            assert!(found.iter().any(|imbalance| imbalance.of.starts_with(of)), "{of}: {found:?}");
+            let found = audit(&rows, step).mismatches;
+            assert!(found.iter().any(|imbalance| imbalance.subject.starts_with(subject)), "{subject}: {found:?}");
         }
     }
 }
 
 #[test]
 fn only_the_wrong_count_among_thousands_is_reported() {
-    let mut rows = whole();
+    let mut rows = consistent_rows();
     let extent = |n: u64| ExtentId { write: write(100 + n), ordinal: 7 };
     for n in 0..3000 {
-        let place = ExtentPlace::Here { bytes: vec![1].into(), hash: *blake3::hash(&[1]).as_bytes() };
+        let place = ExtentPlace::Inline { bytes: vec![1].into(), hash: *blake3::hash(&[1]).as_bytes() };
         let references = if n == 1234 { 3 } else { 1 };
         let row = ExtentRow { place, length: 1, references, profile: crate::rows::profile::ProfileId::STANDARD };
         put(&mut rows, &extent(n), row);
@@ -100,9 +100,9 @@ fn only_the_wrong_count_among_thousands_is_reported() {
         put(&mut rows, &key(&format!("k{n}")), object(1000 + n, 1, Content::Ranges(ranges)));
     }
     put(&mut rows, &BUCKET, BucketLedgerRow { objects: 3001, versions: 3001, bytes: 3010 });
-    put(&mut rows, &(), HereLedgerRow { extents: 3000, bytes: 3000 });
-    let found = audit(&rows, 128).imbalances;
+    put(&mut rows, &(), InlineLedgerRow { extents: 3000, bytes: 3000 });
+    let found = audit(&rows, 128).mismatches;
     let [wrong] = &found[..] else { panic!("{found:?}") };
-    assert_eq!(wrong.of, format!("references to extent {}", extent(1234)));
-    assert_eq!((wrong.kept.as_str(), wrong.counted.as_str()), ("3", "1"));
+    assert_eq!(wrong.subject, format!("references to extent {}", extent(1234)));
+    assert_eq!((wrong.recorded.as_str(), wrong.counted.as_str()), ("3", "1"));
 }

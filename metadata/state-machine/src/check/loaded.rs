@@ -11,7 +11,7 @@ use crate::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow};
 use crate::rows::config::{BucketConfigRow, ConfigKind};
 use crate::rows::extent::ExtentRow;
 use crate::rows::garbage::{GarbageKey, GarbageRow};
-use crate::rows::here::{HereLedgerRow, HereRow};
+use crate::rows::inline::{InlineExtentRow, InlineLedgerRow};
 use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow, RetirementRow};
 use crate::rows::object::{Content, ObjectRow, OlderVersionRow};
 use crate::rows::owner::OwnerRow;
@@ -44,12 +44,12 @@ pub struct Loaded {
     pub(super) bucket_configs: BTreeMap<(BucketId, ConfigKind), BucketConfigRow>,
     pub(super) extents: BTreeMap<ExtentId, ExtentRow>,
     pub(super) stripes: BTreeMap<StripeId, StripeRow>,
-    pub(super) lives: BTreeMap<StripeId, StripeLiveRow>,
+    pub(super) stripe_live: BTreeMap<StripeId, StripeLiveRow>,
     pub(super) drives: BTreeMap<DriveId, DriveRow>,
     pub(super) node_drives: BTreeMap<(NodeId, DriveId), NodeDriveRow>,
     pub(super) drive_ledgers: BTreeMap<DriveId, DriveLedgerRow>,
-    pub(super) here: BTreeMap<ExtentId, HereRow>,
-    pub(super) inline_ledger: Option<HereLedgerRow>,
+    pub(super) inline: BTreeMap<ExtentId, InlineExtentRow>,
+    pub(super) inline_ledger: Option<InlineLedgerRow>,
     pub(super) garbage: BTreeMap<GarbageKey, GarbageRow>,
     pub(super) sessions: BTreeMap<SessionId, SessionRow>,
     pub(super) ended_sessions: BTreeMap<SessionId, EndedSessionRow>,
@@ -58,7 +58,7 @@ pub struct Loaded {
     pub(super) spent: BTreeMap<WriteId, SpentWriteRow>,
     pub(super) leases: Vec<LeaseRow>,
     /// The key and length of each row that exceeds the operation limit.
-    pub(super) overlong: Vec<(String, usize)>,
+    pub(super) oversized: Vec<(String, usize)>,
 }
 
 impl Loaded {
@@ -68,10 +68,10 @@ impl Loaded {
             leases.push(row);
             ControlFlow::Continue(())
         })?;
-        let mut overlong = Vec::new();
+        let mut oversized = Vec::new();
         rows.scan(&[], None, &mut |key, value| {
             if value.len() > OPERATION_BYTES_MAX {
-                overlong.push((crate::row::hex(key), value.len()));
+                oversized.push((crate::row::hex(key), value.len()));
             }
             ControlFlow::Continue(())
         })?;
@@ -94,12 +94,12 @@ impl Loaded {
             bucket_configs: table(rows)?,
             extents: table(rows)?,
             stripes: table(rows)?,
-            lives: table(rows)?,
+            stripe_live: table(rows)?,
             drives: table(rows)?,
             node_drives: table(rows)?,
             drive_ledgers: table(rows)?,
-            here: table(rows)?,
-            inline_ledger: HereLedgerRow::get(rows, &())?,
+            inline: table(rows)?,
+            inline_ledger: InlineLedgerRow::get(rows, &())?,
             garbage: table(rows)?,
             sessions: table(rows)?,
             ended_sessions: table(rows)?,
@@ -107,7 +107,7 @@ impl Loaded {
             slots: table(rows)?,
             spent: table(rows)?,
             leases,
-            overlong,
+            oversized,
         })
     }
 

@@ -5,22 +5,22 @@ use crate::rows::session::SESSION_SLOTS;
 
 /// Leases and slots belong to live sessions, slots hold numbers within the window, and no stripe consists entirely of a
 /// spent write.
-pub(super) fn only_the_living_hold(rows: &Loaded, found: &mut Vec<String>) {
+pub(super) fn session_state_is_consistent(rows: &Loaded, violations: &mut Vec<String>) {
     for lease in &rows.leases {
         if !rows.sessions.contains_key(&lease.holder) {
-            found.push(format!("a lease is held by {:?}, which has ended", lease.holder));
+            violations.push(format!("a lease is held by {:?}, which has ended", lease.holder));
         }
     }
     for ((session, slot), row) in &rows.slots {
         match rows.sessions.get(session) {
-            None => found.push(format!("{session:?} has ended but has a slot")),
-            Some(session) if row.number >= session.answered_below + SESSION_SLOTS => {
-                found.push(format!("slot {slot} holds request {}, above the window", row.number));
+            None => violations.push(format!("{session:?} has ended but has a slot")),
+            Some(session) if row.number >= session.completed_below + SESSION_SLOTS => {
+                violations.push(format!("slot {slot} holds request {}, above the window", row.number));
             }
             Some(_) => {}
         }
         if row.number % SESSION_SLOTS != u64::from(*slot) {
-            found.push(format!("slot {slot} of {session:?} holds request {}", row.number));
+            violations.push(format!("slot {slot} of {session:?} holds request {}", row.number));
         }
     }
     // Spent writes of ended sessions may remain, so only their stripes are checked.
@@ -28,21 +28,21 @@ pub(super) fn only_the_living_hold(rows: &Loaded, found: &mut Vec<String>) {
         if rows.stripes.contains_key(&cairn_core::StripeId(*write))
             && rows.stripes[&cairn_core::StripeId(*write)].positions.iter().all(|placed| placed.write == *write)
         {
-            found.push(format!("{write:?} is spent but its stripe still exists"));
+            violations.push(format!("{write:?} is spent but its stripe still exists"));
         }
     }
 }
 
 /// Each record of an ended session has exactly one slot in the ring, which bounds their number.
-pub(super) fn ended_sessions_are_bounded(rows: &Loaded, found: &mut Vec<String>) {
+pub(super) fn ended_sessions_are_bounded(rows: &Loaded, violations: &mut Vec<String>) {
     let mut in_slots: Vec<_> = rows.ended_session_slots.values().map(|slot| slot.session).collect();
     in_slots.sort_unstable();
     if !in_slots.iter().eq(rows.ended_sessions.keys()) {
-        found.push(format!("{} ended sessions do not match {} slots", rows.ended_sessions.len(), in_slots.len()));
+        violations.push(format!("{} ended sessions do not match {} slots", rows.ended_sessions.len(), in_slots.len()));
     }
 }
 
 /// No row is longer than what one operation may write.
-pub(super) fn rows_are_bounded(rows: &Loaded, found: &mut Vec<String>) {
-    found.extend(rows.overlong.iter().map(|(key, bytes)| format!("row {key} has {bytes} bytes")));
+pub(super) fn rows_are_bounded(rows: &Loaded, violations: &mut Vec<String>) {
+    violations.extend(rows.oversized.iter().map(|(key, bytes)| format!("row {key} has {bytes} bytes")));
 }

@@ -13,7 +13,7 @@ use crate::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow, Versioning}
 use crate::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use crate::rows::extent::{ExtentPlace, ExtentRow};
 use crate::rows::garbage::{GarbageKey, GarbageRow};
-use crate::rows::here::HereLedgerRow;
+use crate::rows::inline::InlineLedgerRow;
 use crate::rows::lock::{BucketLock, VersionLock};
 use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestRow, ManifestState};
 use crate::rows::object::{
@@ -65,7 +65,7 @@ pub(crate) fn object(index: u64, size: u64, content: Content) -> ObjectRow {
 }
 
 /// One bucket, one object of one extent in one stripe on three drives.
-pub(crate) fn whole() -> MapRows {
+pub(crate) fn consistent_rows() -> MapRows {
     let mut rows = MapRows::default();
     let name = BucketName::new("bucket").unwrap();
     put(&mut rows, &name, BucketNameRow { id: BUCKET });
@@ -107,13 +107,13 @@ pub(crate) fn whole() -> MapRows {
     rows
 }
 
-fn found(rows: &MapRows) -> BTreeSet<&'static str> {
+fn failed_checkers(rows: &MapRows) -> BTreeSet<&'static str> {
     check(rows).unwrap().into_iter().map(|violation| violation.checker).collect()
 }
 
 #[test]
 fn consistent_rows_pass() {
-    assert_eq!(check(&whole()).unwrap(), []);
+    assert_eq!(check(&consistent_rows()).unwrap(), []);
     assert_eq!(check(&MapRows::default()).unwrap(), []);
 }
 
@@ -207,7 +207,7 @@ fn every_checker_can_fail() {
             "bucket_ledgers_balance",
             Box::new(|rows| put(rows, &BUCKET, BucketLedgerRow { objects: 1, versions: 1, bytes: 11 })),
         ),
-        ("inline_ledger_balances", Box::new(|rows| put(rows, &(), HereLedgerRow { extents: 1, bytes: 5 }))),
+        ("inline_ledger_balances", Box::new(|rows| put(rows, &(), InlineLedgerRow { extents: 1, bytes: 5 }))),
         ("drive_ledgers_balance", Box::new(|rows| put(rows, &DriveId(2), DriveLedgerRow::default()))),
         (
             "manifests_are_complete",
@@ -267,9 +267,9 @@ fn every_checker_can_fail() {
     ];
     let mut covered = BTreeSet::new();
     for (checker, break_it) in breaks {
-        let mut rows = whole();
+        let mut rows = consistent_rows();
         break_it(&mut rows);
-        assert!(found(&rows).contains(checker), "{checker} missed the violation: {:?}", check(&rows));
+        assert!(failed_checkers(&rows).contains(checker), "{checker} missed the violation: {:?}", check(&rows));
         covered.insert(checker);
     }
     let all: BTreeSet<_> = CHECKERS.iter().map(|checker| checker.name).collect();

@@ -9,40 +9,41 @@ use super::Loaded;
 use crate::rows::upload::{BucketUploadsRow, UploadId, UploadLedgerRow};
 
 /// Each part belongs to an upload that is open or retiring, and no upload is both.
-pub(super) fn parts_have_an_upload(rows: &Loaded, found: &mut Vec<String>) {
+pub(super) fn parts_have_an_upload(rows: &Loaded, violations: &mut Vec<String>) {
     let mut open = BTreeSet::new();
     for (bucket, key, upload) in rows.uploads.keys() {
         if !rows.buckets.contains_key(bucket) {
-            found.push(format!("an upload of {key:?} is in nonexistent {bucket:?}"));
+            violations.push(format!("an upload of {key:?} is in nonexistent {bucket:?}"));
         }
         if !open.insert(*upload) {
-            found.push(format!("two uploads have the id {upload}"));
+            violations.push(format!("two uploads have the id {upload}"));
         }
     }
     for ((upload, number), part) in &rows.parts {
         if *number == 0 || *number > PARTS_MAX {
-            found.push(format!("upload {upload} has the invalid part number {number}"));
+            violations.push(format!("upload {upload} has the invalid part number {number}"));
         }
         if !open.contains(upload) && !rows.upload_retirements.contains_key(upload) {
-            found.push(format!("part {number} of upload {upload} is unreachable"));
+            violations.push(format!("part {number} of upload {upload} is unreachable"));
         }
         let bytes = rows.bytes_of(&part.content);
         if bytes != part.size {
-            found.push(format!("part {number} of upload {upload} has {} bytes and refers to {bytes}", part.size));
+            violations.push(format!("part {number} of upload {upload} has {} bytes and refers to {bytes}", part.size));
         }
     }
     for (upload, retirement) in &rows.upload_retirements {
         if open.contains(upload) {
-            found.push(format!("upload {upload} is open and retiring"));
+            violations.push(format!("upload {upload} is open and retiring"));
         }
         if rows.parts.range((*upload, 0)..(*upload, retirement.next_part)).next().is_some() {
-            found.push(format!("upload {upload} has parts below its retirement position {}", retirement.next_part));
+            violations
+                .push(format!("upload {upload} has parts below its retirement position {}", retirement.next_part));
         }
     }
 }
 
 /// Each upload counts its parts, each bucket its uploads.
-pub(super) fn upload_ledgers_balance(rows: &Loaded, found: &mut Vec<String>) {
+pub(super) fn upload_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>) {
     let mut uploads: BTreeMap<UploadId, UploadLedgerRow> =
         rows.uploads.keys().map(|(_, _, upload)| (*upload, UploadLedgerRow::default())).collect();
     for ((upload, _), part) in &rows.parts {
@@ -62,15 +63,15 @@ pub(super) fn upload_ledgers_balance(rows: &Loaded, found: &mut Vec<String>) {
     // `replaced` is not a counter.
     let counts =
         |(upload, ledger): (&UploadId, &UploadLedgerRow)| (*upload, UploadLedgerRow { replaced: None, ..*ledger });
-    super::ledgers::compare(&uploads, &rows.upload_ledgers.iter().map(counts).collect(), found);
-    super::ledgers::compare(&buckets, &rows.bucket_uploads, found);
+    super::ledgers::compare(&uploads, &rows.upload_ledgers.iter().map(counts).collect(), violations);
+    super::ledgers::compare(&buckets, &rows.bucket_uploads, violations);
 }
 
 /// Each configuration belongs to an existing bucket and is stored under its own kind.
-pub(super) fn configurations_have_a_bucket(rows: &Loaded, found: &mut Vec<String>) {
+pub(super) fn configurations_have_a_bucket(rows: &Loaded, violations: &mut Vec<String>) {
     for ((bucket, kind), row) in &rows.bucket_configs {
         if !rows.buckets.contains_key(bucket) || row.config.kind() != *kind {
-            found.push(format!("misplaced {kind:?} configuration of {bucket:?}: {:?}", row.config));
+            violations.push(format!("misplaced {kind:?} configuration of {bucket:?}: {:?}", row.config));
         }
     }
 }

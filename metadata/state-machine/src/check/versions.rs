@@ -6,75 +6,77 @@ use super::Loaded;
 use crate::rows::bucket::Versioning;
 
 /// Buckets, names and ledgers correspond one to one.
-pub(super) fn buckets_have_one_name(rows: &Loaded, found: &mut Vec<String>) {
+pub(super) fn buckets_have_one_name(rows: &Loaded, violations: &mut Vec<String>) {
     for (id, bucket) in &rows.buckets {
         if rows.names.get(&bucket.name).is_none_or(|name| name.id != *id) {
-            found.push(format!("{id:?} is named {}, but that name does not map to it", bucket.name));
+            violations.push(format!("{id:?} is named {}, but that name does not map to it", bucket.name));
         }
         if !rows.bucket_ledgers.contains_key(id) {
-            found.push(format!("{id:?} has no ledger"));
+            violations.push(format!("{id:?} has no ledger"));
         }
     }
     for (name, row) in &rows.names {
         if !rows.buckets.contains_key(&row.id) {
-            found.push(format!("the name {name} maps to nonexistent {:?}", row.id));
+            violations.push(format!("the name {name} maps to nonexistent {:?}", row.id));
         }
     }
     for id in rows.bucket_ledgers.keys() {
         if !rows.buckets.contains_key(id) {
-            found.push(format!("{id:?} has a ledger but does not exist"));
+            violations.push(format!("{id:?} has a ledger but does not exist"));
         }
     }
 }
 
 /// Each older version precedes an existing newest version in an existing bucket.
-pub(super) fn newest_is_newest(rows: &Loaded, found: &mut Vec<String>) {
+pub(super) fn newest_is_newest(rows: &Loaded, violations: &mut Vec<String>) {
     for (bucket, key) in rows.newest.keys() {
         if !rows.buckets.contains_key(bucket) {
-            found.push(format!("{key:?} is in nonexistent {bucket:?}"));
+            violations.push(format!("{key:?} is in nonexistent {bucket:?}"));
         }
     }
     for ((bucket, key, version), older) in &rows.older {
         match rows.newest.get(&(*bucket, key.clone())) {
-            None => found.push(format!("{key:?} in {bucket:?} has older versions and no newest one")),
+            None => violations.push(format!("{key:?} in {bucket:?} has older versions and no newest one")),
             Some(newest) if newest.version <= *version => {
-                found.push(format!("version {version} of {key:?} is not older than the newest, {}", newest.version));
+                violations
+                    .push(format!("version {version} of {key:?} is not older than the newest, {}", newest.version));
             }
             Some(_) => {}
         }
         if older.0.version != *version {
-            found.push(format!("version {version} of {key:?} contains the id {}", older.0.version));
+            violations.push(format!("version {version} of {key:?} contains the id {}", older.0.version));
         }
     }
 }
 
 /// A key has at most one null version, and the newest row points to it if it is an older one.
-pub(super) fn one_null_version_per_key(rows: &Loaded, found: &mut Vec<String>) {
+pub(super) fn one_null_version_per_key(rows: &Loaded, violations: &mut Vec<String>) {
     let mut older_nulls = BTreeMap::new();
     for ((bucket, key, version), older) in &rows.older {
         if older.0.older_null.is_some() {
-            found.push(format!("version {version} of {key:?} is old and points to a null version"));
+            violations.push(format!("version {version} of {key:?} is old and points to a null version"));
         }
         if older.0.null && older_nulls.insert((*bucket, key.clone()), *version).is_some() {
-            found.push(format!("{key:?} in {bucket:?} has two null versions among the older ones"));
+            violations.push(format!("{key:?} in {bucket:?} has two null versions among the older ones"));
         }
     }
     for (name, newest) in &rows.newest {
         let older = older_nulls.get(name).copied();
         if newest.older_null != older {
-            found.push(format!("{:?} records the null version {:?}, but it is {older:?}", name.1, newest.older_null));
+            violations
+                .push(format!("{:?} records the null version {:?}, but it is {older:?}", name.1, newest.older_null));
         }
         if newest.null && older.is_some() {
-            found.push(format!("{:?} is null in its newest version and in an older one", name.1));
+            violations.push(format!("{:?} is null in its newest version and in an older one", name.1));
         }
     }
 }
 
 /// A bucket with Object Lock is versioned, and only such a bucket has locked versions.
-pub(super) fn locks_stand_on_versions(rows: &Loaded, found: &mut Vec<String>) {
+pub(super) fn locks_require_versioning(rows: &Loaded, violations: &mut Vec<String>) {
     for (id, bucket) in &rows.buckets {
         if bucket.lock.is_some() && bucket.versioning != Versioning::Enabled {
-            found.push(format!("{id:?} has Object Lock, but versioning is {:?}", bucket.versioning));
+            violations.push(format!("{id:?} has Object Lock, but versioning is {:?}", bucket.versioning));
         }
     }
     let newest = rows.newest.iter().map(|((bucket, key), row)| (bucket, key, row));
@@ -82,7 +84,7 @@ pub(super) fn locks_stand_on_versions(rows: &Loaded, found: &mut Vec<String>) {
     for (bucket, key, row) in newest.chain(older) {
         let locked = row.object().is_some_and(|(attributes, _)| attributes.lock.is_some());
         if locked && rows.buckets.get(bucket).is_none_or(|bucket| bucket.lock.is_none()) {
-            found.push(format!("version {} of {key:?} is locked, but {bucket:?} has no Object Lock", row.version));
+            violations.push(format!("version {} of {key:?} is locked, but {bucket:?} has no Object Lock", row.version));
         }
     }
 }

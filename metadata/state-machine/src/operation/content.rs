@@ -24,7 +24,7 @@ pub struct NewExtent {
 pub enum NewPlace {
     /// In the operation itself, and afterwards in the extent's row.
     #[n(0)]
-    Here(#[n(0)] ByteVec),
+    Inline(#[n(0)] ByteVec),
     /// In a stripe created earlier in the same proposal.
     #[n(1)]
     Stripe {
@@ -73,7 +73,7 @@ pub struct ByteRange {
 
 /// A part selected for a multipart completion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub struct ChosenPart {
+pub struct CompletedPart {
     #[n(0)]
     pub number: u16,
     /// The part version that the proposer read. It changes if the part is uploaded again.

@@ -10,7 +10,7 @@ use crate::rows::upload::UploadId;
 /// The summary of one operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Description<'o> {
-    pub what: &'static str,
+    pub name: &'static str,
     pub bucket: Option<BucketId>,
     pub key: Option<&'o ObjectKey>,
     /// Further `name=value` pairs; may be empty.
@@ -20,30 +20,34 @@ pub struct Description<'o> {
 impl Operation {
     #[expect(clippy::too_many_lines, reason = "one short match arm per operation")]
     pub fn describe(&self) -> Description<'_> {
-        let plain = |what, detail: String| Description { what, bucket: None, key: None, detail };
-        let of =
-            |what, bucket: &BucketId, detail: String| Description { what, bucket: Some(*bucket), key: None, detail };
+        let plain = |what, detail: String| Description { name: what, bucket: None, key: None, detail };
+        let for_bucket = |what, bucket: &BucketId, detail: String| Description {
+            name: what,
+            bucket: Some(*bucket),
+            key: None,
+            detail,
+        };
         fn object<'o>(what: &'static str, bucket: BucketId, key: &'o ObjectKey, detail: String) -> Description<'o> {
-            Description { what, bucket: Some(bucket), key: Some(key), detail }
+            Description { name: what, bucket: Some(bucket), key: Some(key), detail }
         }
         match self {
-            Self::Form { cluster, node, drives, standard, .. } => {
+            Self::Bootstrap { cluster, node, drives, standard, .. } => {
                 plain("Bootstrap", format!("cluster={cluster} node={node} drives={} standard={standard}", drives.len()))
             }
             Self::Guarded(_, operation) => operation.describe(),
-            Self::RaiseFunction { to } => plain("UpgradeStateMachine", format!("to={to}")),
+            Self::UpgradeStateMachine { to } => plain("UpgradeStateMachine", format!("to={to}")),
             Self::MoveDrive(DriveMove { drive, from, to }) => {
                 plain("MoveDrive", format!("drive={drive} from={from} to={to}"))
             }
-            Self::OrderRepair(order) => plain("ControlRepair", format!("{order:?}")),
+            Self::ControlRepair(order) => plain("ControlRepair", format!("{order:?}")),
             Self::PutAccessKey { id, root, .. } => plain("PutAccessKey", format!("id={id} root={root}")),
             Self::RemoveAccessKey { id } => plain("RemoveAccessKey", format!("id={id}")),
             Self::RegisterSession { id, kind, node } => {
                 plain("RegisterSession", format!("session={id} kind={kind:?} node={node}"))
             }
-            Self::RenewSession { id, commits_from, reads_from } => plain(
+            Self::RenewSession { id, write_watermark, read_watermark } => plain(
                 "RenewSession",
-                format!("session={id} write_watermark={commits_from} read_watermark={reads_from}"),
+                format!("session={id} write_watermark={write_watermark} read_watermark={read_watermark}"),
             ),
             Self::EndSession { id, last_renewal } => plain(
                 "EndSession",
@@ -60,15 +64,19 @@ impl Operation {
             Self::SetDriveState { drive, from, to } => {
                 plain("SetDriveState", format!("drive={drive} from={from:?} to={to:?}"))
             }
-            Self::ReportRun { voter, index } => plain("ReportCheckpoint", format!("voter={voter} index={index}")),
+            Self::ReportCheckpoint { voter, index } => {
+                plain("ReportCheckpoint", format!("voter={voter} index={index}"))
+            }
             Self::RegisterNode { node, zone, drives } => {
                 plain("RegisterNode", format!("node={node} zone={zone:?} drives={}", drives.len()))
             }
-            Self::AdmitMember { node } => plain("AddMember", format!("node={node}")),
-            Self::SeatVoter { voter } => plain("PromoteToVoter", format!("member={voter}")),
+            Self::AddMember { node } => plain("AddMember", format!("node={node}")),
+            Self::PromoteToVoter { voter } => plain("PromoteToVoter", format!("member={voter}")),
             Self::SetZone(node, zone) => plain("SetZone", format!("node={node} zone={zone:?}")),
             Self::ReportFull(node, full) => plain("ReportFull", format!("node={node} full={full}")),
-            Self::LetVote(node, may) => plain("SetVoterEligibility", format!("node={node} eligible={may}")),
+            Self::SetVoterEligibility(node, eligible) => {
+                plain("SetVoterEligibility", format!("node={node} eligible={eligible}"))
+            }
             Self::SetLocation(Location { node, address, drives }) => {
                 let address = address.as_deref().unwrap_or("-");
                 plain("SetLocation", format!("node={node} address={address} drives={}", drives.len()))
@@ -76,23 +84,25 @@ impl Operation {
             Self::RemoveNode(node) => plain("RemoveNode", format!("node={node}")),
             Self::SetQuota(id, quota) => {
                 let most = |most: Option<u64>| most.map_or_else(|| "none".to_owned(), |most| most.to_string());
-                of("SetQuota", id, format!("bytes={} objects={}", most(quota.bytes), most(quota.objects)))
+                for_bucket("SetQuota", id, format!("bytes={} objects={}", most(quota.bytes), most(quota.objects)))
             }
-            Self::DismissMember { member } => plain("RemoveMember", format!("member={member}")),
+            Self::RemoveMember { member } => plain("RemoveMember", format!("member={member}")),
             Self::CreateBucket { name, owner, lock, .. } => {
                 plain("CreateBucket", format!("name={name} owner={owner} lock={}", lock.is_some()))
             }
-            Self::DeleteBucket { id } => of("DeleteBucket", id, String::new()),
-            Self::SetVersioning { id, versioning } => of("SetVersioning", id, format!("to={versioning:?}")),
-            Self::LockBucket { id, lock } => of("LockBucket", id, format!("{lock:?}")),
-            Self::PutBucketConfig { id, config } => of("PutBucketConfig", id, format!("kind={}", kind_of(config))),
-            Self::RemoveBucketConfig { id, kind } => of("RemoveBucketConfig", id, format!("kind={kind:?}")),
-            Self::MakeStripe { id, shape, positions } => {
+            Self::DeleteBucket { id } => for_bucket("DeleteBucket", id, String::new()),
+            Self::SetVersioning { id, versioning } => for_bucket("SetVersioning", id, format!("to={versioning:?}")),
+            Self::LockBucket { id, lock } => for_bucket("LockBucket", id, format!("{lock:?}")),
+            Self::PutBucketConfig { id, config } => {
+                for_bucket("PutBucketConfig", id, format!("kind={}", config_kind(config)))
+            }
+            Self::RemoveBucketConfig { id, kind } => for_bucket("RemoveBucketConfig", id, format!("kind={kind:?}")),
+            Self::CreateStripe { id, shape, positions } => {
                 let drives: Vec<String> = positions.iter().map(|placed| placed.drive.to_string()).collect();
                 let drives = drives.join(",");
                 plain("CreateStripe", format!("stripe={id} chunk_bytes={} drives={drives}", shape.chunk_bytes))
             }
-            Self::SettleStripe { id } => plain("FinalizeStripe", format!("stripe={id}")),
+            Self::FinalizeStripe { id } => plain("FinalizeStripe", format!("stripe={id}")),
             Self::MovePosition { stripe, position, from, to } => {
                 let (from, to) = (from.drive, to.drive);
                 plain("MovePosition", format!("stripe={stripe} position={position} from={from} to={to}"))
@@ -100,7 +110,7 @@ impl Operation {
             Self::MoveExtent { extent, stripe, .. } => plain("MoveExtent", format!("extent={extent} stripe={stripe}")),
             Self::PutObject { bucket, key, attributes, content, conditions, .. } => {
                 let etag = hex(&attributes.etag.md5);
-                let mut detail = format!("bytes={} etag={etag} content={}", attributes.size, content_of(content));
+                let mut detail = format!("bytes={} etag={etag} content={}", attributes.size, content_kind(content));
                 if *conditions != super::Conditions::default() {
                     detail.push_str(" conditional");
                 }
@@ -108,20 +118,20 @@ impl Operation {
             }
             Self::DeleteObject { bucket, key, version, bypass, .. } => {
                 let bypass = if bypass.is_some() { " bypass" } else { "" };
-                object("DeleteObject", *bucket, key, format!("{}{bypass}", version_of(*version)))
+                object("DeleteObject", *bucket, key, format!("{}{bypass}", format_version(*version)))
             }
             Self::SetObjectTags { bucket, key, version, tags } => {
                 let count = tags.as_ref().map_or(0, Vec::len);
-                object("SetObjectTags", *bucket, key, format!("{} tags={count}", version_of(*version)))
+                object("SetObjectTags", *bucket, key, format!("{} tags={count}", format_version(*version)))
             }
             Self::SetRetention { bucket, key, version, retention, .. } => {
-                object("SetRetention", *bucket, key, format!("{} {retention:?}", version_of(*version)))
+                object("SetRetention", *bucket, key, format!("{} {retention:?}", format_version(*version)))
             }
             Self::SetLegalHold { bucket, key, version, held } => {
-                object("SetLegalHold", *bucket, key, format!("{} held={held}", version_of(*version)))
+                object("SetLegalHold", *bucket, key, format!("{} held={held}", format_version(*version)))
             }
             Self::SetObjectAcl { bucket, key, version, .. } => {
-                object("SetObjectAcl", *bucket, key, version_of(*version))
+                object("SetObjectAcl", *bucket, key, format_version(*version))
             }
             Self::AddManifestPage { manifest: ManifestId(manifest), page, extents, .. } => {
                 plain("AddManifestPage", format!("manifest={manifest} page={page} extents={}", extents.len()))
@@ -160,14 +170,14 @@ impl Operation {
             Self::Profile(ProfileChange::Put { class, geometry, .. }) => {
                 plain("PutProfile", format!("class={class} geometry={geometry}"))
             }
-            Self::Profile(ProfileChange::OfStripe { stripe, profile }) => {
+            Self::Profile(ProfileChange::SetForStripe { stripe, profile }) => {
                 plain("SetStripeProfile", format!("stripe={stripe} profile={}", profile.0))
             }
-            Self::Profile(ProfileChange::OfExtent { extent, profile, .. }) => {
+            Self::Profile(ProfileChange::SetForExtent { extent, profile, .. }) => {
                 plain("SetExtentProfile", format!("extent={extent} profile={}", profile.0))
             }
-            Self::Profile(ProfileChange::Recoded { bucket, profile }) => {
-                of("BucketReencoded", bucket, format!("profile={}", profile.0))
+            Self::Profile(ProfileChange::Reencoded { bucket, profile }) => {
+                for_bucket("BucketReencoded", bucket, format!("profile={}", profile.0))
             }
             Self::Condemn { chunk, drive } => plain("Condemn", format!("chunk={chunk} drive={drive}")),
             Self::SetBucketLimit(owner, limit) => {
@@ -176,7 +186,7 @@ impl Operation {
             }
             Self::SuspectRollback => plain("SuspectRollback", String::new()),
             Self::PurgeQuarantine(last) => plain("PurgeQuarantine", format!("last_write={last}")),
-            Self::Collected { garbage } => plain("GarbageCollected", format!("chunks={}", garbage.len())),
+            Self::GarbageCollected { garbage } => plain("GarbageCollected", format!("chunks={}", garbage.len())),
         }
     }
 }
@@ -185,7 +195,7 @@ fn hex(bytes: &[u8]) -> String {
     crate::row::hex(bytes)
 }
 
-fn version_of(version: VersionChoice) -> String {
+fn format_version(version: VersionChoice) -> String {
     match version {
         VersionChoice::Newest => "version=newest".into(),
         VersionChoice::Null => "version=null".into(),
@@ -193,7 +203,7 @@ fn version_of(version: VersionChoice) -> String {
     }
 }
 
-fn content_of(content: &NewContent) -> &'static str {
+fn content_kind(content: &NewContent) -> &'static str {
     match content {
         NewContent::Extents(_) => "extents",
         NewContent::Manifest(_) => "manifest",
@@ -202,7 +212,7 @@ fn content_of(content: &NewContent) -> &'static str {
 }
 
 /// Only the kind is shown, because a configuration can be long.
-fn kind_of(config: &BucketConfig) -> String {
+fn config_kind(config: &BucketConfig) -> String {
     format!("{:?}", config.kind())
 }
 
@@ -212,10 +222,10 @@ mod tests {
 
     #[test]
     fn description_omits_secret() {
-        let sealed_secret = b"sealed".to_vec().into();
-        let key = Operation::PutAccessKey { id: "someone".into(), sealed_secret, root: false };
-        let said = key.describe();
-        assert_eq!((said.what, said.detail.as_str()), ("PutAccessKey", "id=someone root=false"));
+        let encrypted_secret = b"sealed".to_vec().into();
+        let key = Operation::PutAccessKey { id: "someone".into(), encrypted_secret, root: false };
+        let description = key.describe();
+        assert_eq!((description.name, description.detail.as_str()), ("PutAccessKey", "id=someone root=false"));
     }
 
     #[test]
@@ -228,7 +238,7 @@ mod tests {
         let detail = "version=null".to_owned();
         assert_eq!(
             delete.describe(),
-            Description { what: "DeleteObject", bucket: Some(bucket), key: Some(&key), detail }
+            Description { name: "DeleteObject", bucket: Some(bucket), key: Some(&key), detail }
         );
     }
 }

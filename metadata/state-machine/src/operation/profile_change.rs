@@ -21,11 +21,11 @@ pub enum ProfileChange {
         from: Option<Geometry>,
         /// Confirms that the new geometry may tolerate fewer failures. Without it, such a change is rejected.
         #[n(4)]
-        lowers: bool,
+        allow_lower_redundancy: bool,
     },
     /// Sets the profile of a stripe created earlier in the same proposal. The default is STANDARD.
     #[n(1)]
-    OfStripe {
+    SetForStripe {
         #[n(0)]
         stripe: StripeId,
         #[n(1)]
@@ -33,7 +33,7 @@ pub enum ProfileChange {
     },
     /// Sets the profile of an extent. A re-encode proposes this after `MoveExtent`.
     #[n(2)]
-    OfExtent {
+    SetForExtent {
         #[n(0)]
         extent: ExtentId,
         /// The target stripe of the move. The operation is rejected if the extent is elsewhere.
@@ -44,7 +44,7 @@ pub enum ProfileChange {
     },
     /// Records that all data in a bucket has been re-encoded to the bucket's profile.
     #[n(3)]
-    Recoded {
+    Reencoded {
         #[n(0)]
         bucket: BucketId,
         /// The bucket's expected current profile.

@@ -8,14 +8,14 @@ use crate::row::{Row, Table, cbor_row};
 
 pub const ACCESS_KEY_ID_BYTES_MAX: usize = 128;
 
-pub const SEALED_SECRET_BYTES_MAX: usize = 512;
+pub const ENCRYPTED_SECRET_BYTES_MAX: usize = 512;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct AccessKeyRow {
     /// Encrypted with a key derived from the cluster secret.
     #[n(0)]
-    pub sealed_secret: ByteVec,
+    pub encrypted_secret: ByteVec,
     /// A root key has all permissions.
     #[n(1)]
     pub root: bool,
@@ -39,7 +39,7 @@ impl Row for AccessKeyRow {
     }
 
     fn weight(&self) -> usize {
-        64 + self.sealed_secret.len()
+        64 + self.encrypted_secret.len()
     }
 
     cbor_row!();

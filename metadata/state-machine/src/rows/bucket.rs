@@ -15,13 +15,13 @@ const IMPLIED_OBJECTS_MIN: u64 = 20_000;
 
 /// The id of the bucket created by an operation: 48 bits of log index and 16 bits of the operation's ordinal. At a
 /// million entries per second, 48 bits last nine years.
-pub fn made_by(index: LogIndex, operation: u16) -> BucketId {
+pub fn bucket_id_at(index: LogIndex, operation: u16) -> BucketId {
     assert!(index.0 < 1 << 48, "the log index must fit in the 48 bits of a bucket id");
     BucketId(index.0 << 16 | u64::from(operation))
 }
 
 /// The inverse of [`bucket_id_at`]: the log position of the operation that created the bucket.
-pub fn made_at(bucket: BucketId) -> (LogIndex, u16) {
+pub fn creation_position(bucket: BucketId) -> (LogIndex, u16) {
     (LogIndex(bucket.0 >> 16), u16::try_from(bucket.0 & 0xFFFF).expect("masked to 16 bits"))
 }
 

@@ -12,12 +12,12 @@ pub struct ClusterRow {
     pub id: ClusterId,
     /// The state machine version of new entries.
     #[n(1)]
-    pub function: u8,
+    pub machine_version: u8,
     #[n(2)]
-    pub formed: WallTime,
+    pub bootstrapped: WallTime,
     /// The number of buckets ever created. While it is zero, the STANDARD profile adapts to the number of drives.
     #[n(3)]
-    pub buckets_made: u64,
+    pub buckets_created: u64,
     /// The nodes whose metadata drives are full, in ascending order; absent if there are none.
     #[n(4)]
     pub full: Option<Vec<NodeId>>,

@@ -99,10 +99,10 @@ pub struct BucketProfile {
     pub profile: ProfileId,
     /// Whether all existing data has been re-encoded to this profile.
     #[n(1)]
-    pub recoded: bool,
+    pub reencoded: bool,
     /// The operator confirmed that the profile may tolerate fewer failures than STANDARD.
     #[n(2)]
-    pub lowers: bool,
+    pub allow_lower_redundancy: bool,
 }
 
 /// One bucket configuration.

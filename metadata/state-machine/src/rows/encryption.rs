@@ -8,7 +8,7 @@ use minicbor::{Decode, Encode};
 
 pub const MASTER_KEY_NAME_BYTES_MAX: usize = 128;
 
-const SEALED_KEY_BYTES_MAX: usize = 128;
+const WRAPPED_KEY_BYTES_MAX: usize = 128;
 
 /// The limit for a key id in a bucket configuration, including any prefix that the client sends.
 const KEY_ID_BYTES_MAX: usize = 2048;
@@ -39,7 +39,7 @@ pub struct Encryption {
     pub master: Option<String>,
     /// The wrapped data key.
     #[n(2)]
-    pub sealed: ByteVec,
+    pub wrapped_key: ByteVec,
 }
 
 /// The encryption of new objects whose request specifies none.
@@ -60,14 +60,14 @@ pub struct DefaultEncryption {
 impl Encryption {
     /// The estimated encoded size.
     pub fn weight(&self) -> usize {
-        12 + self.master.as_ref().map_or(0, String::len) + self.sealed.len()
+        12 + self.master.as_ref().map_or(0, String::len) + self.wrapped_key.len()
     }
 
-    pub fn is_sound(&self) -> bool {
-        let named = self.master.as_ref().map_or(0, String::len);
+    pub fn is_valid(&self) -> bool {
+        let name_bytes = self.master.as_ref().map_or(0, String::len);
         (self.holder == KeyHolder::Customer) == self.master.is_none()
-            && named <= MASTER_KEY_NAME_BYTES_MAX
-            && self.sealed.len() <= SEALED_KEY_BYTES_MAX
+            && name_bytes <= MASTER_KEY_NAME_BYTES_MAX
+            && self.wrapped_key.len() <= WRAPPED_KEY_BYTES_MAX
     }
 }
 
@@ -77,8 +77,8 @@ impl DefaultEncryption {
         16 + self.key.as_ref().map_or(0, String::len)
     }
 
-    pub fn is_sound(&self) -> bool {
-        let named = self.key.as_ref().map_or(0, String::len);
-        self.holder != KeyHolder::Customer && named <= KEY_ID_BYTES_MAX
+    pub fn is_valid(&self) -> bool {
+        let name_bytes = self.key.as_ref().map_or(0, String::len);
+        self.holder != KeyHolder::Customer && name_bytes <= KEY_ID_BYTES_MAX
     }
 }

@@ -8,14 +8,14 @@ use crate::row::{Row, Table, cbor_row};
 use crate::rows::profile::ProfileId;
 
 /// Inline extents must be small, because they pass through the log and a row is always read whole.
-pub const HERE_BYTES_MAX: u32 = 64 * 1024;
+pub const INLINE_BYTES_MAX: u32 = 64 * 1024;
 
 /// Where the data of an extent is stored.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum ExtentPlace {
     /// In this row, and therefore as durable as the commit.
     #[n(0)]
-    Here {
+    Inline {
         #[n(0)]
         bytes: ByteVec,
         /// The BLAKE3 hash of `bytes`. Readers verify it, because no block checksum covers inline data.
@@ -63,7 +63,7 @@ impl Row for ExtentRow {
 
     fn weight(&self) -> usize {
         match &self.place {
-            ExtentPlace::Here { bytes, .. } => 128 + bytes.len(),
+            ExtentPlace::Inline { bytes, .. } => 128 + bytes.len(),
             ExtentPlace::Stripe { .. } => 96,
         }
     }

@@ -26,7 +26,7 @@ impl Default for Day {
 
 impl Day {
     /// A day of this many seconds, at least one.
-    pub fn of_seconds(seconds: u32) -> Self {
+    pub fn from_seconds(seconds: u32) -> Self {
         Self { millis: u64::from(seconds.max(1)) * 1000 }
     }
 
@@ -71,7 +71,7 @@ pub enum Expiration {
     Date(#[n(0)] WallTime),
     /// `ExpiredObjectDeleteMarker`: a delete marker expires as soon as it is the key's only version.
     #[n(2)]
-    LoneMarkers,
+    ExpiredDeleteMarkers,
     /// `ExpiredObjectDeleteMarker` set to false. It is stored because clients expect to read it back.
     #[n(3)]
     Never,
@@ -86,33 +86,33 @@ pub struct NoncurrentExpiration {
     pub days: Option<u32>,
     /// This many of the newest noncurrent versions are kept regardless of age.
     #[n(1)]
-    pub kept: Option<u32>,
+    pub newer_versions: Option<u32>,
 }
 
 /// The XML form in which the client sent a filter, so that it can be returned unchanged.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum FilterForm {
-    /// A `Filter` with at most one condition.
+    /// A `BloomFilter` with at most one condition.
     #[n(0)]
     #[default]
     One,
-    /// A `Filter` with an `And`.
+    /// A `BloomFilter` with an `And`.
     #[n(1)]
     And,
-    /// The deprecated `Prefix` element without a `Filter`.
+    /// The deprecated `Prefix` element without a `BloomFilter`.
     #[n(2)]
     Prefix,
 }
 
 /// The object attributes that filters test.
 #[derive(Debug, Clone, Copy)]
-pub struct Looks<'o> {
+pub struct FilterInput<'o> {
     bytes: u64,
     tags: &'o [(String, String)],
 }
 
-impl<'o> From<&'o Attributes> for Looks<'o> {
+impl<'o> From<&'o Attributes> for FilterInput<'o> {
     fn from(attributes: &'o Attributes) -> Self {
         Self { bytes: attributes.size, tags: attributes.tags.as_deref().unwrap_or_default() }
     }
@@ -120,8 +120,8 @@ impl<'o> From<&'o Attributes> for Looks<'o> {
 
 /// A version to evaluate rules against. `object` is `None` for a delete marker.
 #[derive(Debug, Clone, Copy)]
-pub struct Seen<'o> {
-    pub object: Option<Looks<'o>>,
+pub struct LifecycleVersion<'o> {
+    pub object: Option<FilterInput<'o>>,
     /// The start of its age: when it was created, or when it became noncurrent.
     pub since: WallTime,
 }
@@ -150,15 +150,15 @@ impl LifecycleFilter {
     }
 
     /// Whether it tests tags or size. Such a filter never matches delete markers or uploads.
-    pub fn is_of_objects(&self) -> bool {
+    pub fn requires_object(&self) -> bool {
         !self.tags.is_empty() || self.bytes_above.is_some() || self.bytes_below.is_some()
     }
 
-    fn fits(&self, key: &str, object: Option<Looks<'_>>) -> bool {
+    fn matches(&self, key: &str, object: Option<FilterInput<'_>>) -> bool {
         if !key.starts_with(self.prefix()) {
             return false;
         }
-        let Some(object) = object else { return !self.is_of_objects() };
+        let Some(object) = object else { return !self.requires_object() };
         self.tags.iter().all(|tag| object.tags.contains(tag))
             && self.bytes_above.is_none_or(|bytes| object.bytes > bytes)
             && self.bytes_below.is_none_or(|bytes| object.bytes < bytes)
@@ -172,48 +172,54 @@ impl LifecycleRule {
         96 + self.id.len() + self.filter.prefix().len() + tags
     }
 
-    fn newest_goes(&self, day: Day, key: &str, newest: Seen<'_>) -> Option<WallTime> {
-        match self.expiration.filter(|_| self.enabled && self.filter.fits(key, newest.object))? {
+    fn current_expiration(&self, day: Day, key: &str, newest: LifecycleVersion<'_>) -> Option<WallTime> {
+        match self.expiration.filter(|_| self.enabled && self.filter.matches(key, newest.object))? {
             Expiration::Days(days) => Some(day.after(newest.since, days)),
             Expiration::Date(date) => newest.object.map(|_| date),
-            Expiration::LoneMarkers if newest.object.is_none() => Some(newest.since),
-            Expiration::LoneMarkers | Expiration::Never => None,
+            Expiration::ExpiredDeleteMarkers if newest.object.is_none() => Some(newest.since),
+            Expiration::ExpiredDeleteMarkers | Expiration::Never => None,
         }
     }
 
-    fn older_goes(&self, day: Day, key: &str, older: Seen<'_>, newer: u32) -> Option<WallTime> {
-        let rule = self.noncurrent.filter(|_| self.enabled && self.filter.fits(key, older.object))?;
-        let exceeds = rule.kept.is_none_or(|kept| newer >= kept);
+    fn noncurrent_expiration(&self, day: Day, key: &str, older: LifecycleVersion<'_>, newer: u32) -> Option<WallTime> {
+        let rule = self.noncurrent.filter(|_| self.enabled && self.filter.matches(key, older.object))?;
+        let exceeds = rule.newer_versions.is_none_or(|newer_versions| newer >= newer_versions);
         exceeds.then(|| day.after(older.since, rule.days.unwrap_or(0)))
     }
 }
 
 /// The earliest expiration of a key's current version and its rule; the first rule wins if several are equal. For a
 /// delete marker, the result applies only if the key has no other version.
-pub fn newest_goes<'r>(
+pub fn current_expiration<'r>(
     rules: &'r [LifecycleRule],
     day: Day,
     key: &str,
-    newest: Seen<'_>,
+    newest: LifecycleVersion<'_>,
 ) -> Option<(WallTime, &'r LifecycleRule)> {
-    let due = rules.iter().filter_map(|rule| Some((rule.newest_goes(day, key, newest)?, rule)));
+    let due = rules.iter().filter_map(|rule| Some((rule.current_expiration(day, key, newest)?, rule)));
     due.min_by_key(|(time, _)| *time)
 }
 
 /// When a noncurrent version expires. `newer` is the number of newer noncurrent versions of its key.
-pub fn older_goes(rules: &[LifecycleRule], day: Day, key: &str, older: Seen<'_>, newer: u32) -> Option<WallTime> {
-    rules.iter().filter_map(|rule| rule.older_goes(day, key, older, newer)).min()
+pub fn noncurrent_expiration(
+    rules: &[LifecycleRule],
+    day: Day,
+    key: &str,
+    older: LifecycleVersion<'_>,
+    newer: u32,
+) -> Option<WallTime> {
+    rules.iter().filter_map(|rule| rule.noncurrent_expiration(day, key, older, newer)).min()
 }
 
 /// When an incomplete upload is aborted, and by which rule.
-pub fn upload_goes<'r>(
+pub fn upload_expiration<'r>(
     rules: &'r [LifecycleRule],
     day: Day,
     key: &str,
     initiated: WallTime,
 ) -> Option<(WallTime, &'r LifecycleRule)> {
-    let fitting = rules.iter().filter(|rule| rule.enabled && rule.filter.fits(key, None));
-    let due = fitting.filter_map(|rule| Some((day.after(initiated, rule.abort_uploads_days?), rule)));
+    let matching = rules.iter().filter(|rule| rule.enabled && rule.filter.matches(key, None));
+    let due = matching.filter_map(|rule| Some((day.after(initiated, rule.abort_uploads_days?), rule)));
     due.min_by_key(|(time, _)| *time)
 }
 
@@ -241,10 +247,10 @@ mod tests {
         }
     }
 
-    const MARKER: Seen<'static> = Seen { object: None, since: PUT };
+    const MARKER: LifecycleVersion<'static> = LifecycleVersion { object: None, since: PUT };
 
-    fn object(bytes: u64, tags: &[(String, String)]) -> Seen<'_> {
-        Seen { object: Some(Looks { bytes, tags }), since: PUT }
+    fn object(bytes: u64, tags: &[(String, String)]) -> LifecycleVersion<'_> {
+        LifecycleVersion { object: Some(FilterInput { bytes, tags }), since: PUT }
     }
 
     fn tags(tags: &[(&str, &str)]) -> Vec<(String, String)> {
@@ -258,7 +264,7 @@ mod tests {
         assert_eq!(day.after(midnight(0), 3), midnight(3), "midnight is not rounded up");
         assert_eq!(day.after(PUT, 0), midnight(1));
         assert_eq!(day.after(WallTime(u64::MAX), u32::MAX), WallTime(u64::MAX));
-        assert_eq!(Day::of_seconds(10).after(WallTime(10_001), 1), WallTime(30_000));
+        assert_eq!(Day::from_seconds(10).after(WallTime(10_001), 1), WallTime(30_000));
     }
 
     #[test]
@@ -267,17 +273,23 @@ mod tests {
         let with = |id, days| LifecycleRule { expiration: Some(Expiration::Days(days)), ..rule(id) };
         let rules =
             [with("late", 9), with("one", 3), with("other", 3), LifecycleRule { enabled: false, ..with("off", 1) }];
-        let due = newest_goes(&rules, day, "k", object(5, &[])).map(|(time, rule)| (time, rule.id.as_str()));
+        let due = current_expiration(&rules, day, "k", object(5, &[])).map(|(time, rule)| (time, rule.id.as_str()));
         assert_eq!(due, Some((midnight(4), "one")));
-        assert_eq!(newest_goes(&rules, day, "k", MARKER).unwrap().0, midnight(4), "a delete marker expires by age too");
+        assert_eq!(
+            current_expiration(&rules, day, "k", MARKER).unwrap().0,
+            midnight(4),
+            "a delete marker expires by age too"
+        );
         let dated = [LifecycleRule { expiration: Some(Expiration::Date(midnight(1))), ..rule("d") }];
-        assert_eq!(newest_goes(&dated, day, "k", object(5, &[])).unwrap().0, midnight(1));
-        assert_eq!(newest_goes(&dated, day, "k", MARKER), None);
-        let markers = [LifecycleRule { expiration: Some(Expiration::LoneMarkers), ..rule("m") }];
-        assert_eq!(newest_goes(&markers, day, "k", MARKER).unwrap().0, PUT);
-        assert_eq!(newest_goes(&markers, day, "k", object(5, &[])), None);
+        assert_eq!(current_expiration(&dated, day, "k", object(5, &[])).unwrap().0, midnight(1));
+        assert_eq!(current_expiration(&dated, day, "k", MARKER), None);
+        let markers = [LifecycleRule { expiration: Some(Expiration::ExpiredDeleteMarkers), ..rule("m") }];
+        assert_eq!(current_expiration(&markers, day, "k", MARKER).unwrap().0, PUT);
+        assert_eq!(current_expiration(&markers, day, "k", object(5, &[])), None);
         let never = [LifecycleRule { expiration: Some(Expiration::Never), ..rule("n") }];
-        assert!([MARKER, object(5, &[])].into_iter().all(|newest| newest_goes(&never, day, "k", newest).is_none()));
+        assert!(
+            [MARKER, object(5, &[])].into_iter().all(|newest| current_expiration(&never, day, "k", newest).is_none())
+        );
     }
 
     #[test]
@@ -289,34 +301,35 @@ mod tests {
             bytes_above: Some(4),
             bytes_below: Some(6),
         };
-        let fits = |key: &str, bytes, sent: &[(&str, &str)]| filter.fits(key, object(bytes, &tags(sent)).object);
-        assert!(fits("logs/x", 5, &[("a", "1"), ("b", "2")]));
-        assert!(!fits("log", 5, &[("a", "1")]));
-        assert!(!fits("logs/x", 5, &[("a", "2")]));
-        assert!(!fits("logs/x", 4, &[("a", "1")]));
-        assert!(!fits("logs/x", 6, &[("a", "1")]));
-        assert!(!filter.fits("logs/x", None));
-        assert!(LifecycleFilter::default().fits("logs/x", None));
+        let is_match = |key: &str, bytes, sent: &[(&str, &str)]| filter.matches(key, object(bytes, &tags(sent)).object);
+        assert!(is_match("logs/x", 5, &[("a", "1"), ("b", "2")]));
+        assert!(!is_match("log", 5, &[("a", "1")]));
+        assert!(!is_match("logs/x", 5, &[("a", "2")]));
+        assert!(!is_match("logs/x", 4, &[("a", "1")]));
+        assert!(!is_match("logs/x", 6, &[("a", "1")]));
+        assert!(!filter.matches("logs/x", None));
+        assert!(LifecycleFilter::default().matches("logs/x", None));
     }
 
     #[test]
     fn noncurrent_versions_expire_by_age_and_count() {
-        let goes = |days, kept, newer| {
-            let rules = [LifecycleRule { noncurrent: Some(NoncurrentExpiration { days, kept }), ..rule("n") }];
-            older_goes(&rules, Day::default(), "k", object(5, &[]), newer)
+        let expires = |days, newer_versions, newer| {
+            let rules =
+                [LifecycleRule { noncurrent: Some(NoncurrentExpiration { days, newer_versions }), ..rule("n") }];
+            noncurrent_expiration(&rules, Day::default(), "k", object(5, &[]), newer)
         };
-        assert_eq!(goes(Some(2), None, 0), Some(midnight(3)));
-        assert_eq!(goes(Some(2), Some(1), 0), None);
-        assert_eq!(goes(Some(2), Some(1), 1), Some(midnight(3)));
-        assert_eq!(goes(None, Some(1), 1), Some(midnight(1)));
+        assert_eq!(expires(Some(2), None, 0), Some(midnight(3)));
+        assert_eq!(expires(Some(2), Some(1), 0), None);
+        assert_eq!(expires(Some(2), Some(1), 1), Some(midnight(3)));
+        assert_eq!(expires(None, Some(1), 1), Some(midnight(1)));
     }
 
     #[test]
     fn incomplete_uploads_expire() {
         let rules = [LifecycleRule { abort_uploads_days: Some(7), ..rule("u") }];
-        assert_eq!(upload_goes(&rules, Day::default(), "k", PUT).unwrap().0, midnight(8));
+        assert_eq!(upload_expiration(&rules, Day::default(), "k", PUT).unwrap().0, midnight(8));
         let tagged = LifecycleFilter { tags: vec![("a".into(), "1".into())], ..LifecycleFilter::default() };
         let rules = [LifecycleRule { filter: tagged, ..rules[0].clone() }];
-        assert_eq!(upload_goes(&rules, Day::default(), "k", PUT), None);
+        assert_eq!(upload_expiration(&rules, Day::default(), "k", PUT), None);
     }
 }

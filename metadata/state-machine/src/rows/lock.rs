@@ -48,7 +48,7 @@ pub struct VersionLock {
 
 impl VersionLock {
     /// Whether the version is protected from deletion at `now`.
-    pub fn keeps(&self, now: WallTime, bypass: Option<Bypass>) -> bool {
+    pub fn prevents_delete(&self, now: WallTime, bypass: Option<Bypass>) -> bool {
         let retained = self.retention.filter(|retention| retention.until > now);
         let retained = match (retained.map(|retention| retention.mode), bypass) {
             (None, _) | (Some(RetentionMode::Governance), Some(Bypass::Governance)) => false,
@@ -58,10 +58,10 @@ impl VersionLock {
     }
 
     /// Whether the retention may be replaced with `next`. Extending it in the same mode is always allowed.
-    pub fn allows(&self, next: Option<Retention>, now: WallTime, bypass: Option<Bypass>) -> bool {
+    pub fn allows_change(&self, next: Option<Retention>, now: WallTime, bypass: Option<Bypass>) -> bool {
         let Some(held) = self.retention.filter(|retention| retention.until > now) else { return true };
-        let prolongs = next.is_some_and(|next| next.mode == held.mode && next.until >= held.until);
-        prolongs || (held.mode == RetentionMode::Governance && bypass == Some(Bypass::Governance))
+        let extends = next.is_some_and(|next| next.mode == held.mode && next.until >= held.until);
+        extends || (held.mode == RetentionMode::Governance && bypass == Some(Bypass::Governance))
     }
 }
 
@@ -103,7 +103,7 @@ impl DefaultRetention {
     }
 
     /// The retention of a version created at `now`.
-    pub fn from(&self, now: WallTime) -> Retention {
+    pub fn starting_at(&self, now: WallTime) -> Retention {
         let days = self.days().expect("the state machine rejects invalid periods");
         Retention { mode: self.mode, until: WallTime(now.0.saturating_add(u64::from(days) * DAY_MILLIS)) }
     }
@@ -141,7 +141,11 @@ mod tests {
             (lock(Governance, 1_001, Some(true)), true, true),
             (VersionLock { retention: None, legal_hold: Some(true) }, true, true),
         ] {
-            assert_eq!((lock.keeps(NOW, None), lock.keeps(NOW, BYPASS)), (plain, bypassing), "{lock:?}");
+            assert_eq!(
+                (lock.prevents_delete(NOW, None), lock.prevents_delete(NOW, BYPASS)),
+                (plain, bypassing),
+                "{lock:?}"
+            );
         }
     }
 
@@ -161,7 +165,7 @@ mod tests {
             (lock(Compliance, 1_000, None), None, true, true),
             (VersionLock::default(), next(Governance, 1), true, true),
         ] {
-            let allowed = (held.allows(next, NOW, None), held.allows(next, NOW, BYPASS));
+            let allowed = (held.allows_change(next, NOW, None), held.allows_change(next, NOW, BYPASS));
             assert_eq!(allowed, (plain, bypassing), "{held:?} to {next:?}");
         }
     }
@@ -173,6 +177,6 @@ mod tests {
         assert_eq!((days(Period::Days(36_500)), days(Period::Years(100))), (Some(36_500), Some(36_500)));
         assert_eq!((days(Period::Days(36_501)), days(Period::Years(u32::MAX))), (None, None));
         let year = DefaultRetention { mode: RetentionMode::Compliance, period: Period::Years(1) };
-        assert_eq!(year.from(NOW).until, WallTime(1_000 + 365 * DAY_MILLIS));
+        assert_eq!(year.starting_at(NOW).until, WallTime(1_000 + 365 * DAY_MILLIS));
     }
 }

@@ -42,12 +42,12 @@ pub struct ManifestRow {
     pub bytes: u64,
     /// Set if the pages list parts instead of extents.
     #[n(3)]
-    pub parts: Option<PartsOf>,
+    pub parts: Option<PartsSummary>,
 }
 
 /// The header fields of a manifest of parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub struct PartsOf {
+pub struct PartsSummary {
     #[n(0)]
     pub upload: UploadId,
     #[n(1)]
@@ -110,7 +110,7 @@ impl Row for ManifestPageRow {
 
 /// One part of a completed multipart object.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct PartOfObject {
+pub struct ManifestPart {
     #[n(0)]
     pub number: u16,
     #[n(1)]
@@ -129,7 +129,7 @@ pub struct ManifestPartsRow {
     pub offset: u64,
     /// At most [`MANIFEST_PAGE_PARTS_MAX`](cairn_core::units::MANIFEST_PAGE_PARTS_MAX).
     #[n(1)]
-    pub parts: Vec<PartOfObject>,
+    pub parts: Vec<ManifestPart>,
 }
 
 impl Row for ManifestPartsRow {
@@ -145,7 +145,7 @@ impl Row for ManifestPartsRow {
     }
 
     fn weight(&self) -> usize {
-        let part = |part: &PartOfObject| {
+        let part = |part: &ManifestPart| {
             32 + part.checksum.as_ref().map_or(0, |checksum| checksum.digest.len() + 8) + part.content.weight()
         };
         32 + self.parts.iter().map(part).sum::<usize>()

@@ -8,7 +8,7 @@ use crate::row::{Row, Table, cbor_row};
 /// An absent row means the defaults.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
-pub struct RepairWishesRow {
+pub struct RepairSettingsRow {
     /// No data is moved, even if redundancy is reduced.
     #[n(0)]
     pub paused: bool,
@@ -17,17 +17,17 @@ pub struct RepairWishesRow {
     pub bytes_per_second: Option<u64>,
     /// Disables the adaptive throttle that yields to client traffic.
     #[n(2)]
-    pub regardless: bool,
+    pub ignore_client_load: bool,
     /// The log index at which the current rebalance was requested, if any.
     #[n(3)]
     pub rebalance: Option<LogIndex>,
     /// The log index at which a repair scan was last requested.
     #[n(4)]
-    pub called: Option<LogIndex>,
+    pub scan_requested: Option<LogIndex>,
 }
 
-impl Row for RepairWishesRow {
-    const TABLE: Table = Table::RepairWishes;
+impl Row for RepairSettingsRow {
+    const TABLE: Table = Table::RepairSettings;
     type Key = ();
 
     fn write_key(_: &(), _: &mut Vec<u8>) {}

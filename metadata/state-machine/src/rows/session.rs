@@ -34,13 +34,13 @@ pub struct SessionRow {
     pub renewed: LogIndex,
     /// The session will commit no write with a lower counter.
     #[n(4)]
-    pub commits_from: u64,
+    pub write_watermark: u64,
     /// The session will read no view with a lower index.
     #[n(5)]
-    pub reads_from: LogIndex,
+    pub read_watermark: LogIndex,
     /// Requests with a lower number are no longer applied.
     #[n(6)]
-    pub answered_below: u64,
+    pub completed_below: u64,
 }
 
 impl Row for SessionRow {

@@ -167,7 +167,7 @@ impl Row for DriveLedgerRow {
 pub struct VoterRow {
     /// The latest checkpoint that it reported as a voter.
     #[n(0)]
-    pub run_index: LogIndex,
+    pub checkpoint_index: LogIndex,
     /// `None` for the bootstrap voter, which was not added by `AddMember`.
     #[n(1)]
     pub node: Option<NodeId>,

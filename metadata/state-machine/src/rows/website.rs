@@ -16,7 +16,7 @@ pub struct Website {
     pub error: Option<String>,
     /// Redirects every request. Excludes all other settings.
     #[n(2)]
-    pub all_to: Option<Elsewhere>,
+    pub redirect_all: Option<RedirectTarget>,
     /// The first matching rule applies.
     #[n(3)]
     pub rules: Vec<RoutingRule>,
@@ -24,7 +24,7 @@ pub struct Website {
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
-pub struct Elsewhere {
+pub struct RedirectTarget {
     #[n(0)]
     pub host: String,
     /// `http` or `https`; `None` keeps the protocol of the request.
@@ -41,7 +41,7 @@ pub struct RoutingRule {
     pub prefix: Option<String>,
     /// Condition: the request failed with this status. Without it, the rule is evaluated before the object is read.
     #[n(1)]
-    pub failed: Option<u16>,
+    pub error_status: Option<u16>,
     #[n(2)]
     pub host: Option<String>,
     #[n(3)]
@@ -50,9 +50,9 @@ pub struct RoutingRule {
     #[n(4)]
     pub status: Option<u16>,
     #[n(5)]
-    pub prefix_with: Option<String>,
+    pub replace_prefix_with: Option<String>,
     #[n(6)]
-    pub key_with: Option<String>,
+    pub replace_key_with: Option<String>,
 }
 
 impl Website {
@@ -63,12 +63,12 @@ impl Website {
             16 + text(&rule.prefix)
                 + text(&rule.host)
                 + text(&rule.protocol)
-                + text(&rule.prefix_with)
-                + text(&rule.key_with)
+                + text(&rule.replace_prefix_with)
+                + text(&rule.replace_key_with)
         };
         16 + text(&self.index)
             + text(&self.error)
-            + self.all_to.as_ref().map_or(1, |to| 8 + to.host.len() + text(&to.protocol))
+            + self.redirect_all.as_ref().map_or(1, |to| 8 + to.host.len() + text(&to.protocol))
             + self.rules.iter().map(rule).sum::<usize>()
     }
 }

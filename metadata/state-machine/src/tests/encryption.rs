@@ -13,7 +13,7 @@ const BUCKET: BucketId = BucketId(9 << 16);
 
 fn encryption(holder: KeyHolder) -> Encryption {
     let master = (holder != KeyHolder::Customer).then(|| "first".to_owned());
-    Encryption { holder, master, sealed: vec![7; 3].into() }
+    Encryption { holder, master, wrapped_key: vec![7; 3].into() }
 }
 
 fn default() -> BucketConfig {
@@ -71,15 +71,15 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
 #[test]
 fn invalid_encryption_metadata_is_detected() {
     for holder in [KeyHolder::Customer, KeyHolder::Server, KeyHolder::Named] {
-        let sound = encryption(holder);
-        assert!(sound.is_sound());
-        let master = if sound.master.is_some() { None } else { Some("first".to_owned()) };
-        assert!(!Encryption { master, ..sound.clone() }.is_sound(), "{holder:?}");
-        assert!(!Encryption { sealed: vec![0; 129].into(), ..sound }.is_sound(), "{holder:?}");
+        let valid = encryption(holder);
+        assert!(valid.is_valid());
+        let master = if valid.master.is_some() { None } else { Some("first".to_owned()) };
+        assert!(!Encryption { master, ..valid.clone() }.is_valid(), "{holder:?}");
+        assert!(!Encryption { wrapped_key: vec![0; 129].into(), ..valid }.is_valid(), "{holder:?}");
         let default = DefaultEncryption { holder, key: None, bucket_key: false };
-        assert_eq!(default.is_sound(), holder != KeyHolder::Customer);
-        assert!(!DefaultEncryption { key: Some("k".repeat(2049)), ..default }.is_sound());
+        assert_eq!(default.is_valid(), holder != KeyHolder::Customer);
+        assert!(!DefaultEncryption { key: Some("k".repeat(2049)), ..default }.is_valid());
     }
     let long = Encryption { master: Some("k".repeat(129)), ..encryption(KeyHolder::Server) };
-    assert!(!long.is_sound());
+    assert!(!long.is_valid());
 }

@@ -12,13 +12,19 @@ const COLD: ProfileId = ProfileId(7);
 
 pub(super) fn operations() -> Vec<(&'static str, Operation)> {
     let geometry = shape().geometry;
-    let put = ProfileChange::Put { id: COLD, class: "COLD".into(), geometry, from: Some(geometry), lowers: true };
+    let put = ProfileChange::Put {
+        id: COLD,
+        class: "COLD".into(),
+        geometry,
+        from: Some(geometry),
+        allow_lower_redundancy: true,
+    };
     let (stripe, extent) = (StripeId(write(9)), ExtentId { write: write(9), ordinal: 1 });
     let changes = [
         ("put_profile", put),
-        ("profile_of_stripe", ProfileChange::OfStripe { stripe, profile: COLD }),
-        ("profile_of_extent", ProfileChange::OfExtent { extent, stripe, profile: COLD }),
-        ("reencoded", ProfileChange::Recoded { bucket: BucketId(9 << 16), profile: COLD }),
+        ("profile_of_stripe", ProfileChange::SetForStripe { stripe, profile: COLD }),
+        ("profile_of_extent", ProfileChange::SetForExtent { extent, stripe, profile: COLD }),
+        ("reencoded", ProfileChange::Reencoded { bucket: BucketId(9 << 16), profile: COLD }),
     ];
     changes.map(|(name, change)| (name, Operation::Profile(change))).to_vec()
 }
@@ -26,6 +32,6 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
 pub(super) fn rows(on: &mut impl Examples) {
     let row = StripeRow { shape: shape(), positions: placed(), profile: Some(COLD) };
     on.row("stripe_of_profile", &StripeId(write(9)), row);
-    let config = BucketConfig::Profile(BucketProfile { profile: COLD, recoded: true, lowers: false });
+    let config = BucketConfig::Profile(BucketProfile { profile: COLD, reencoded: true, allow_lower_redundancy: false });
     on.row("bucket_config_profile", &(BucketId(9 << 16), config.kind()), BucketConfigRow { config });
 }

@@ -3,20 +3,20 @@
 use cairn_core::{LogIndex, SessionId};
 
 use super::{Examples, write};
-use crate::operation::{Operation, RepairOrder};
+use crate::operation::{Operation, RepairCommand};
 use crate::rows::quarantine::{EndedSessionRow, EndedSessionSlotRow, QuarantineRow};
-use crate::rows::repair::RepairWishesRow;
+use crate::rows::repair::RepairSettingsRow;
 
 pub(super) fn rows(on: &mut impl Examples) {
-    let wishes = RepairWishesRow {
+    let settings = RepairSettingsRow {
         paused: true,
         bytes_per_second: Some(50 << 20),
-        regardless: true,
+        ignore_client_load: true,
         rebalance: Some(LogIndex(70)),
-        called: Some(LogIndex(71)),
+        scan_requested: Some(LogIndex(71)),
     };
-    on.row("repair_settings", &(), wishes);
-    on.row("repair_default_settings", &(), RepairWishesRow::default());
+    on.row("repair_settings", &(), settings);
+    on.row("repair_default_settings", &(), RepairSettingsRow::default());
     let ended = EndedSessionRow { registered: LogIndex(4), settled_below: 12, unseen_from: 1 << 24 };
     on.row("ended_session", &SessionId(5), ended);
     on.row("ended_session_slot", &7, EndedSessionSlotRow { session: SessionId(5) });
@@ -24,17 +24,18 @@ pub(super) fn rows(on: &mut impl Examples) {
 }
 
 pub(super) fn operations() -> Vec<(&'static str, Operation)> {
-    let throttle = |bytes_per_second, regardless| RepairOrder::Throttle { bytes_per_second, regardless };
-    let orders = [
-        ("repair_pause", RepairOrder::Pause(true)),
+    let throttle =
+        |bytes_per_second, ignore_client_load| RepairCommand::Throttle { bytes_per_second, ignore_client_load };
+    let commands = [
+        ("repair_pause", RepairCommand::Pause(true)),
         ("repair_throttle", throttle(Some(50 << 20), false)),
         ("repair_unbounded", throttle(None, true)),
-        ("repair_run", RepairOrder::Run),
-        ("rebalance", RepairOrder::Rebalance),
-        ("rebalance_stop", RepairOrder::StopRebalancing(None)),
-        ("rebalance_done", RepairOrder::StopRebalancing(Some(LogIndex(70)))),
+        ("repair_run", RepairCommand::Run),
+        ("rebalance", RepairCommand::Rebalance),
+        ("rebalance_stop", RepairCommand::StopRebalancing(None)),
+        ("rebalance_done", RepairCommand::StopRebalancing(Some(LogIndex(70)))),
     ];
     let quarantine =
         [("suspect_rollback", Operation::SuspectRollback), ("purge_quarantine", Operation::PurgeQuarantine(write(3)))];
-    orders.into_iter().map(|(name, order)| (name, Operation::OrderRepair(order))).chain(quarantine).collect()
+    commands.into_iter().map(|(name, command)| (name, Operation::ControlRepair(command))).chain(quarantine).collect()
 }

@@ -13,10 +13,10 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use cairn_admin_api::api::node::{CanStop, CanStopRequest, Node, find_node};
-use cairn_cluster::Standing;
+use cairn_cluster::Liveness;
 use cairn_core::{DriveId, Drives, Geometry, NodeId};
 use cairn_metadata::View;
-use cairn_repair::census::drive_states;
+use cairn_repair::scan::drive_states;
 use cairn_state_machine::row::{Row, Table, table_end};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::stripe::StripeRow;
@@ -29,7 +29,7 @@ use crate::admin::status::StatusService;
 use crate::drives::names::Names;
 use crate::format::counted;
 use crate::peers::node_info;
-use crate::peers::view::Outlook;
+use crate::peers::view::ClusterView;
 
 /// The number of stripes that one blocking task examines, in a few milliseconds.
 const STEP_STRIPES: usize = 4096;
@@ -65,7 +65,7 @@ pub(in crate::admin) async fn check(service: Arc<StatusService>, request: CanSto
     let left: BTreeSet<DriveId> = left.map(|(id, _)| *id).collect();
     if let Some(standard) = ProfileRow::get(&view, &ProfileId::STANDARD)? {
         let names = Names::read(&view)?;
-        reasons.extend(writers(standard.geometry, &left, &present).iter().map(|reason| names.in_text(reason)));
+        reasons.extend(writers(standard.geometry, &left, &present).iter().map(|reason| names.replace_ids(reason)));
     }
     let unreadable = count_unreadable(view, unavailable).await?;
     if unreadable > 0 {
@@ -78,18 +78,18 @@ pub(in crate::admin) async fn check(service: Arc<StatusService>, request: CanSto
 }
 
 /// The other nodes that report being ready. A node that has just started is not ready until it has caught up.
-async fn ready_nodes(cluster: &Outlook, drives: &Drives, nodes: &[Node], stopping: NodeId) -> ReadyNodes {
+async fn ready_nodes(cluster: &ClusterView, drives: &Drives, nodes: &[Node], stopping: NodeId) -> ReadyNodes {
     let members = cluster.members.borrow().clone();
     let others = nodes.iter().filter_map(|node| node.id.parse::<NodeId>().ok()).filter(|node| *node != stopping);
     let probes = others.map(async |node| {
-        if node == cluster.me.node {
+        if node == cluster.local.node {
             return Some((node, Some(drives.writable())));
         }
-        if members.standing(node) != Standing::Alive {
+        if members.liveness(node) != Liveness::Alive {
             return None;
         }
-        let info = node_info::ask(&cluster.pool, node).await.ok()?;
-        info.ready.then_some((node, info.writes_to))
+        let info = node_info::request(&cluster.pool, node).await.ok()?;
+        info.ready.then_some((node, info.writable_drives))
     });
     join_all(probes).await.into_iter().flatten().collect()
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_admin_api::Empty;
 use cairn_admin_api::api::node::{Node, NodeCheck, PeerTls};
-use cairn_cluster::Privacy;
+use cairn_cluster::TransportSecurity;
 use cairn_core::{Clock, NodeId};
 use futures::future::join_all;
 use tokio::net::TcpStream;
@@ -16,7 +16,7 @@ use crate::admin::error::Result;
 use crate::admin::status::probe::ProbeError;
 use crate::peers::certificates::Certificates;
 use crate::peers::node_info;
-use crate::peers::view::Outlook;
+use crate::peers::view::ClusterView;
 
 /// The timeout for connecting to an S3 endpoint.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -29,12 +29,17 @@ pub(in crate::admin) async fn check_all(
     Ok(join_all(list.iter().map(|node| check(nodes.cluster.as_ref(), &certificates, node, &*clock))).await)
 }
 
-async fn check(cluster: Option<&Outlook>, certificates: &Certificates, node: &Node, clock: &dyn Clock) -> NodeCheck {
+async fn check(
+    cluster: Option<&ClusterView>,
+    certificates: &Certificates,
+    node: &Node,
+    clock: &dyn Clock,
+) -> NodeCheck {
     let mut check = NodeCheck { node: node.id.clone(), address: node.address.clone(), ..NodeCheck::default() };
-    let other = cluster.zip(node.id.parse::<NodeId>().ok()).filter(|(cluster, id)| *id != cluster.me.node);
+    let other = cluster.zip(node.id.parse::<NodeId>().ok()).filter(|(cluster, id)| *id != cluster.local.node);
     if let Some((cluster, id)) = other {
         let sent_ms = clock.wall().as_millis();
-        let info = match node_info::ask(&cluster.pool, id).await {
+        let info = match node_info::request(&cluster.pool, id).await {
             Ok(info) => info,
             Err(error) => return NodeCheck { problem: Some(ProbeError::from(error).to_string()), ..check },
         };
@@ -47,7 +52,7 @@ async fn check(cluster: Option<&Outlook>, certificates: &Certificates, node: &No
     } else {
         check.clock_offset_ms = Some(0);
         check.tls = cluster.map(|cluster| peer_tls(cluster.pool.privacy()));
-        check.certificates = certificates.ends().into();
+        check.certificates = certificates.expiry().into();
         check.version = Some(env!("CARGO_PKG_VERSION").to_owned());
     }
     if let Some(address) = cluster.and(node.s3.as_deref()).and_then(socket_address) {
@@ -64,10 +69,10 @@ fn socket_address(endpoint: &str) -> Option<SocketAddr> {
     endpoint.split_once("://")?.1.parse().ok()
 }
 
-fn peer_tls(privacy: Privacy) -> PeerTls {
+fn peer_tls(privacy: TransportSecurity) -> PeerTls {
     match privacy {
-        Privacy::Open => PeerTls::Never,
-        Privacy::Mixed => PeerTls::Mixed,
-        Privacy::Sealed => PeerTls::Always,
+        TransportSecurity::Plaintext => PeerTls::Never,
+        TransportSecurity::Mixed => PeerTls::Mixed,
+        TransportSecurity::Encrypted => PeerTls::Always,
     }
 }

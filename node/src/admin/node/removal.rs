@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use cairn_admin_api::api::node::{NodeRemoval, RemoveNodeRequest};
 use cairn_core::NodeId;
-use cairn_repair::census::drive_states;
+use cairn_repair::scan::drive_states;
 use cairn_state_machine::row::{Row, Table};
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveState, NodeRow, VoterRow};
 use cairn_state_machine::{Operation, RowError, RowSource};
@@ -50,7 +50,7 @@ pub(in crate::admin) async fn remove(nodes: Arc<NodeDirectory>, request: RemoveN
     }
     if chunks_left == 0 {
         for member in members(&view, id)? {
-            client.dismiss(member).await.map_err(unavailable)?;
+            client.remove_member(member).await.map_err(unavailable)?;
         }
         drop(view);
         commit(client, vec![Operation::RemoveNode(id)]).await.map_err(unavailable)?;

@@ -2,8 +2,8 @@
 
 use cairn_admin_api::api::status::{DegradedBucket, DegradedObjects, ObjectCount, RedundancyCounts, Usage};
 use cairn_core::WallTime;
-use cairn_repair::Meter;
-use cairn_repair::exposure::count::{Count, Tally};
+use cairn_repair::StatusTracker;
+use cairn_repair::status::health::count::{Count, Tally};
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::{Row, RowError, RowSource};
 
@@ -11,19 +11,23 @@ use cairn_state_machine::{Row, RowError, RowSource};
 const BUCKETS_MAX: usize = 1000;
 
 /// The repair daemon counts objects only while chunks are unavailable. Otherwise all objects in the ledgers are healthy.
-pub(super) fn objects(rows: &impl RowSource, meter: &Meter, usage: &Usage) -> Result<DegradedObjects, RowError> {
+pub(super) fn objects(
+    rows: &impl RowSource,
+    meter: &StatusTracker,
+    usage: &Usage,
+) -> Result<DegradedObjects, RowError> {
     let redundancy = meter.redundancy();
     let mut objects =
-        DegradedObjects { since_ms: redundancy.exposed_since.map(WallTime::as_millis), ..DegradedObjects::default() };
-    let Some(counted) = meter.exposure() else {
-        if let Some(index) = redundancy.as_of_index.filter(|_| meter.away().is_nothing()) {
+        DegradedObjects { since_ms: redundancy.degraded_since.map(WallTime::as_millis), ..DegradedObjects::default() };
+    let Some(counted) = meter.health_report() else {
+        if let Some(index) = redundancy.as_of_index.filter(|_| meter.unavailable().is_empty()) {
             objects.counted_at_index = Some(index.0);
             objects.total.healthy =
                 ObjectCount { objects: usage.objects, versions: usage.versions, bytes: usage.bytes };
         }
         return Ok(objects);
     };
-    let mut degraded: Vec<_> = counted.buckets.iter().filter(|(_, tally)| tally.is_exposed()).collect();
+    let mut degraded: Vec<_> = counted.buckets.iter().filter(|(_, tally)| tally.is_degraded()).collect();
     degraded.sort_by_key(|(_, tally)| core::cmp::Reverse((tally.lost.versions, tally.unreachable.versions)));
     for (id, tally) in degraded.iter().take(BUCKETS_MAX) {
         let name = BucketRow::get(rows, id)?.map_or_else(|| id.to_string(), |row| row.name.to_string());
@@ -31,7 +35,7 @@ pub(super) fn objects(rows: &impl RowSource, meter: &Meter, usage: &Usage) -> Re
     }
     Ok(DegradedObjects {
         counted_at_index: Some(counted.as_of_index.0),
-        truncated: counted.at_least,
+        truncated: counted.is_lower_bound,
         total: counts(&counted.total),
         more_buckets: degraded.len().saturating_sub(BUCKETS_MAX),
         ..objects
@@ -41,7 +45,7 @@ pub(super) fn objects(rows: &impl RowSource, meter: &Meter, usage: &Usage) -> Re
 fn counts(tally: &Tally) -> RedundancyCounts {
     let count = |Count { objects, versions, bytes }| ObjectCount { objects, versions, bytes };
     RedundancyCounts {
-        healthy: count(tally.whole),
+        healthy: count(tally.intact),
         by_margin: tally.by_margin.iter().map(|(margin, each)| (*margin, count(*each))).collect(),
         unreachable: count(tally.unreachable),
         lost: count(tally.lost),

@@ -5,7 +5,7 @@ use cairn_core::latency::Quantiles;
 use cairn_storage_node::{Drive, DriveStats};
 
 pub(in crate::admin) fn stats(drive: &Drive) -> EngineStats {
-    let DriveStats { chunks, accounts, load, latencies, scrub, errors: _ } = drive.stats();
+    let DriveStats { chunks, space: accounts, load, latencies, scrub, errors: _ } = drive.stats();
     let report = drive.report();
     let by_name = [
         ("put", latencies.put),
@@ -16,7 +16,7 @@ pub(in crate::admin) fn stats(drive: &Drive) -> EngineStats {
         ("list", latencies.list),
     ];
     let measured = by_name.into_iter().filter(|(_, quantiles)| quantiles.count > 0);
-    let warnings = report.fitness.map_or_else(Vec::new, |fitness| fitness.lacks());
+    let warnings = report.fitness.map_or_else(Vec::new, |fitness| fitness.warnings());
     EngineStats {
         chunks,
         live_bytes: accounts.live_bytes,
@@ -26,7 +26,7 @@ pub(in crate::admin) fn stats(drive: &Drive) -> EngineStats {
         load: DriveLoad {
             queued_bytes: load.queued_bytes,
             puts_waiting: load.puts_waiting as u64,
-            reads_in_flight: load.reads_under_way as u64,
+            reads_in_flight: load.reads_in_flight as u64,
             reads_waiting: load.reads_waiting as u64,
         },
         latencies: measured.map(|(name, quantiles)| (name.to_owned(), latency(quantiles))).collect(),
@@ -48,6 +48,6 @@ fn latency(quantiles: Quantiles) -> Latency {
 }
 
 fn progress(scrub: cairn_storage_node::ScrubProgress) -> ScrubProgress {
-    let cairn_storage_node::ScrubProgress { pass, began, finished, after: _, chunks, bytes, damaged } = scrub;
+    let cairn_storage_node::ScrubProgress { pass, started: began, finished, after: _, chunks, bytes, damaged } = scrub;
     ScrubProgress { pass, started_ms: began.map_or(0, |began| began.as_millis()), finished, chunks, bytes, damaged }
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use cairn_admin_api::api::node::{Liveness, Node};
 use cairn_admin_api::api::status::{ExcludedDrive, MetadataRedundancy};
-use cairn_cluster::{Members, Profile, Standing};
+use cairn_cluster::{Liveness, Members, NodeInfo};
 use cairn_core::NodeId;
 use cairn_metadata::{MemberStatus, MetadataStatus};
 use cairn_state_machine::row::Row;
@@ -15,33 +15,33 @@ use cairn_state_machine::{RowError, RowSource};
 
 use crate::config::tls;
 use crate::control::voters;
-use crate::drives::names::registered;
-use crate::peers::view::Outlook;
+use crate::drives::names::registered_nodes;
+use crate::peers::view::ClusterView;
 
 /// Combines the registered nodes with Raft membership and gossip.
 pub(in crate::admin) fn read(
     rows: &impl RowSource,
     log: &MetadataStatus,
-    cluster: Option<&Outlook>,
+    cluster: Option<&ClusterView>,
 ) -> Result<(MetadataRedundancy, Vec<Node>), RowError> {
     let gossip = cluster.map(|cluster| cluster.members.borrow().clone()).unwrap_or_default();
     let parity = ProfileRow::get(rows, &ProfileId::STANDARD)?.map_or(0, |row| row.geometry.m());
     let members = &log.members;
     let leader = members.iter().find(|member| Some(member.member) == log.leader).map(|member| member.node);
     let mut drives: BTreeMap<NodeId, usize> = BTreeMap::new();
-    for row in cairn_repair::census::drive_states(rows)?.values().filter(|row| row.state != DriveState::Removed) {
+    for row in cairn_repair::scan::drive_states(rows)?.values().filter(|row| row.state != DriveState::Removed) {
         *drives.entry(row.node).or_default() += 1;
     }
     let mut nodes = Vec::new();
-    let known = registered(rows)?;
-    let target = cluster.map_or(1, |cluster| voters::wanted(members, cluster.me, parity, &gossip, &known));
+    let known = registered_nodes(rows)?;
+    let target = cluster.map_or(1, |cluster| voters::target(members, cluster.local, parity, &gossip, &known));
     for (id, row) in known {
-        let me = cluster.filter(|cluster| cluster.me.node == id);
+        let me = cluster.filter(|cluster| cluster.local.node == id);
         // A standalone server is the only node.
-        let liveness = if cluster.is_none() || me.is_some() { Standing::Alive } else { gossip.standing(id) };
-        let profile = me.map(|cluster| &cluster.profile).or_else(|| gossip.0.get(&id)?.profile.as_ref());
+        let liveness = if cluster.is_none() || me.is_some() { Liveness::Alive } else { gossip.liveness(id) };
+        let profile = me.map(|cluster| &cluster.info).or_else(|| gossip.0.get(&id)?.info.as_ref());
         let member =
-            members.iter().filter(|member| member.node == id).max_by_key(|member| (member.votes, member.member));
+            members.iter().filter(|member| member.node == id).max_by_key(|member| (member.is_voter, member.member));
         nodes.push(node(id, row, liveness, profile, member, leader));
         if let Some(node) = nodes.last_mut() {
             node.drives = drives.get(&id).copied().unwrap_or(0);
@@ -83,24 +83,24 @@ pub(super) fn zones_survived(nodes: &[Node]) -> Option<u8> {
 fn metadata(
     log: &MetadataStatus,
     members: &[MemberStatus],
-    cluster: Option<&Outlook>,
+    cluster: Option<&ClusterView>,
     gossip: &Members,
     target: usize,
     leader: Option<NodeId>,
 ) -> MetadataRedundancy {
-    let voters: Vec<&MemberStatus> = members.iter().filter(|member| member.votes).collect();
-    let is_local = |node: NodeId| cluster.is_none_or(|cluster| cluster.me.node == node);
+    let voters: Vec<&MemberStatus> = members.iter().filter(|member| member.is_voter).collect();
+    let is_local = |node: NodeId| cluster.is_none_or(|cluster| cluster.local.node == node);
     let alive =
-        voters.iter().filter(|voter| is_local(voter.node) || gossip.standing(voter.node) == Standing::Alive).count();
+        voters.iter().filter(|voter| is_local(voter.node) || gossip.liveness(voter.node) == Liveness::Alive).count();
     let majority = voters.len() / 2 + 1;
     let survives_nodes = u8::try_from(alive.saturating_sub(majority)).unwrap_or(u8::MAX);
     let quorum = &log.log.epoch.quorum;
     // A restart tolerates `copies - 1` missing log drives, and drives that have already failed count against that.
-    let gone = quorum.roster.len().saturating_sub(log.log.healthy.len());
+    let gone = quorum.drive_set.len().saturating_sub(log.log.healthy.len());
     let own = quorum.copies.saturating_sub(1).saturating_sub(u8::try_from(gone).unwrap_or(u8::MAX));
     // Each further node must lose as many drives as its log has copies.
     let survives_drives = survives_nodes.saturating_mul(quorum.copies.max(1)).saturating_add(own);
-    let excluded = log.log.left.iter().map(|failure| {
+    let excluded = log.log.failures.iter().map(|failure| {
         (
             failure.drive.to_string(),
             ExcludedDrive { reason: failure.source.to_string(), out_of_space: failure.is_full() },
@@ -114,9 +114,9 @@ fn metadata(
         voters_target: target,
         leader: leader.map(|node| node.to_string()),
         copies: quorum.copies,
-        log_drives: quorum.roster.iter().map(ToString::to_string).collect(),
+        log_drives: quorum.drive_set.iter().map(ToString::to_string).collect(),
         excluded_drives: excluded.collect(),
-        under_replicated_parts: log.log.short as u64,
+        under_replicated_parts: log.log.under_replicated as u64,
         applied_index: log.applied_index.0,
         checkpoint_index: log.run_index.0,
     }
@@ -125,23 +125,23 @@ fn metadata(
 fn node(
     id: NodeId,
     row: NodeRow,
-    liveness: Standing,
-    profile: Option<&Profile>,
+    liveness: Liveness,
+    profile: Option<&NodeInfo>,
     member: Option<&MemberStatus>,
     leader: Option<NodeId>,
 ) -> Node {
     Node {
         id: id.to_string(),
         liveness: match liveness {
-            Standing::Alive => Liveness::Alive,
-            Standing::Suspect => Liveness::Suspect,
-            Standing::Dead => Liveness::Dead,
+            Liveness::Alive => Liveness::Alive,
+            Liveness::Suspect => Liveness::Suspect,
+            Liveness::Dead => Liveness::Dead,
         },
         address: profile.map(|profile| profile.address.to_string()).or(row.address),
         s3: profile.and_then(|profile| Some(tls::endpoint(profile.s3?, profile.tls))),
         zone: row.zone,
         member: member.map(|member| member.member),
-        is_voter: member.is_some_and(|member| member.votes),
+        is_voter: member.is_some_and(|member| member.is_voter),
         is_leader: leader == Some(id),
         matched_index: member.and_then(|member| member.matched).map(|index| index.0),
         drives: 0,

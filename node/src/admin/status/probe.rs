@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use cairn_admin_api::api::node::{Liveness, Node};
 use cairn_admin_api::api::status::ClusterStatus;
-use cairn_cluster::greeting::Refusal;
-use cairn_cluster::{CallError, Standing};
+use cairn_cluster::handshake::HandshakeRejection;
+use cairn_cluster::{CallError, Liveness};
 use cairn_core::{DriveId, NodeId};
 use futures::future::join_all;
 
-use crate::peers::node_info::{self, Introduction, Whom};
-use crate::peers::view::Outlook;
+use crate::peers::node_info::{self, Destination, NodeInfoResponse};
+use crate::peers::view::ClusterView;
 
 /// How long a node has to respond. Short enough for a report within three seconds.
 const TIMEOUT: Duration = Duration::from_millis(1500);
@@ -36,12 +36,12 @@ pub enum ProbeError {
 impl From<CallError> for ProbeError {
     fn from(error: CallError) -> Self {
         Self::Unreachable(match error {
-            CallError::Refused(_, Refusal::WrongNode(other)) => return Self::Replaced(other),
-            CallError::Refused(_, refusal) => refusal.to_string(),
-            CallError::Unreachable(_, reason) | CallError::Lost(_, reason) => reason.to_string(),
-            CallError::Resting(..) => "the last connection attempt failed".to_owned(),
-            CallError::Late(..) | CallError::Crowded(_) => "the request timed out".to_owned(),
-            CallError::Unknown(_) => "it has sent no heartbeat since the reporting node started".to_owned(),
+            CallError::Rejected(_, HandshakeRejection::WrongNode(other)) => return Self::Replaced(other),
+            CallError::Rejected(_, refusal) => refusal.to_string(),
+            CallError::Unreachable(_, reason) | CallError::ConnectionLost(_, reason) => reason.to_string(),
+            CallError::BackingOff(..) => "the last connection attempt failed".to_owned(),
+            CallError::TimedOut(..) | CallError::PoolExhausted(_) => "the request timed out".to_owned(),
+            CallError::UnknownAddress(_) => "it has sent no heartbeat since the reporting node started".to_owned(),
             error @ (CallError::Declined(..) | CallError::TooLong(_)) => error.to_string(),
         })
     }
@@ -49,21 +49,21 @@ impl From<CallError> for ProbeError {
 
 /// The responses of other nodes.
 #[derive(Debug, Default)]
-pub struct Probes(BTreeMap<NodeId, Result<Introduction, ProbeError>>);
+pub struct Probes(BTreeMap<NodeId, Result<NodeInfoResponse, ProbeError>>);
 
 impl Probes {
     /// Probes the nodes that gossip calls alive.
-    pub async fn of_alive(cluster: Option<&Outlook>) -> Self {
+    pub async fn of_alive(cluster: Option<&ClusterView>) -> Self {
         let Some(cluster) = cluster else { return Self::default() };
         let members = cluster.members.borrow().clone();
-        let probes = members.with(Standing::Alive).map(|member| probe(cluster, member.node, None));
+        let probes = members.with_liveness(Liveness::Alive).map(|member| probe(cluster, member.node, None));
         Self(join_all(probes).await.into_iter().collect())
     }
 
     /// Probes these nodes, at their last known address if gossip does not call them alive.
-    pub async fn of(cluster: &Outlook, nodes: &[Node]) -> Self {
+    pub async fn of(cluster: &ClusterView, nodes: &[Node]) -> Self {
         let probes = nodes.iter().filter_map(|node| {
-            let id = node.id.parse().ok().filter(|id| *id != cluster.me.node)?;
+            let id = node.id.parse().ok().filter(|id| *id != cluster.local.node)?;
             let address = node.address.as_ref().filter(|_| !node.is_alive()).and_then(|address| address.parse().ok());
             Some(probe(cluster, id, address))
         });
@@ -71,7 +71,7 @@ impl Probes {
     }
 
     /// The result for a node; `None` if it was not probed.
-    pub fn get(&self, node: &Node) -> Option<&Result<Introduction, ProbeError>> {
+    pub fn get(&self, node: &Node) -> Option<&Result<NodeInfoResponse, ProbeError>> {
         self.0.get(&node.id.parse().ok()?)
     }
 
@@ -116,12 +116,12 @@ pub(super) fn record_damage(status: &mut ClusterStatus, drive: DriveId, count: u
 }
 
 async fn probe(
-    cluster: &Outlook,
+    cluster: &ClusterView,
     node: NodeId,
     address: Option<SocketAddr>,
-) -> (NodeId, Result<Introduction, ProbeError>) {
-    let target = address.map_or(Whom::from(node), Whom::from);
-    let result = match node_info::ask_within(&cluster.pool, target, TIMEOUT).await {
+) -> (NodeId, Result<NodeInfoResponse, ProbeError>) {
+    let target = address.map_or(Destination::from(node), Destination::from);
+    let result = match node_info::request_with_timeout(&cluster.pool, target, TIMEOUT).await {
         // A node lists itself first.
         Ok(response) => match response.nodes.first().map(|first| first.node) {
             Some(other) if other != node => Err(ProbeError::Replaced(other)),

@@ -11,15 +11,15 @@ use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::{ApiError, ErrorCode};
 use cairn_core::{Clock, Drives};
 use cairn_metadata::MetadataNode;
-use cairn_repair::Meter;
+use cairn_repair::StatusTracker;
 use cairn_state_machine::RowError;
 
 use super::probe::{ProbeError, Probes};
 use super::report::{self, Sources};
 use super::{StatusService, nodes};
 use crate::admin::raft;
-use crate::drives::local::OwnDrives;
-use crate::peers::view::Outlook;
+use crate::drives::local::LocalDrives;
+use crate::peers::view::ClusterView;
 
 /// How long a read may take before the other voters are probed. With a quorum it takes milliseconds.
 const PROBE_AFTER: Duration = Duration::from_millis(250);
@@ -72,11 +72,11 @@ pub struct LocalState<'a> {
     /// Its log and rows.
     pub node: &'a MetadataNode,
     /// Its connections to the other nodes.
-    pub outlook: &'a Outlook,
+    pub outlook: &'a ClusterView,
     /// The drives that it has connected to so far.
     pub drives: &'a Drives,
     /// Its own drives.
-    pub own: &'a OwnDrives,
+    pub own: &'a LocalDrives,
     /// The clock.
     pub clock: &'a dyn Clock,
     /// Whether it has finished starting.
@@ -90,7 +90,7 @@ impl LocalState<'_> {
         let probes = Probes::of(self.outlook, &status.nodes).await;
         probes.apply(&mut status);
         let ClusterStatus { mut nodes, mut drives, metadata, .. } = status;
-        let me = self.outlook.me.node.to_string();
+        let me = self.outlook.local.node.to_string();
         for node in &mut nodes {
             node.is_leader = false;
             if node.id == me && !self.ready {
@@ -117,7 +117,7 @@ impl LocalState<'_> {
             required: metadata.voters / 2 + 1,
             down: down.iter().map(|(node, _)| node.name().to_owned()).collect(),
         };
-        let name = self.outlook.profile.address;
+        let name = self.outlook.info.address;
         let list = if down.is_empty() { String::new() } else { format!("; down: {}", quorum.down.join(", ")) };
         let without_log = down.iter().filter(|(_, error)| *error == ProbeError::NoLog);
         let mut advice: Vec<String> = without_log.map(|(node, _)| check_drives(node)).collect();
@@ -145,7 +145,7 @@ impl LocalState<'_> {
         let sources = Sources {
             drives: self.drives,
             open: &self.own.opened(),
-            meter: &Meter::default(),
+            meter: &StatusTracker::default(),
             throttle: Default::default(),
             now: self.clock.elapsed(),
             faults_waiting: 0,

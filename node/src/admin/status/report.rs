@@ -8,15 +8,16 @@ use cairn_admin_api::api::drive::{Drive, DriveState};
 use cairn_admin_api::api::node::Node;
 use cairn_admin_api::api::repair::{Job, JobKind, RepairStatus, Throttle};
 use cairn_admin_api::api::status::{Capacity, ClusterStatus, DataRedundancy, MetadataRedundancy, Usage};
-use cairn_core::{ChunkStore as _, DriveId, Drives, Elapsed, WallTime};
-use cairn_repair::meter::{Progress, Redundancy};
-use cairn_repair::{Meter, jobs};
+use cairn_core::{ChunkStore as _, DriveId, Drives, MonotonicTime, WallTime};
+use cairn_repair::StatusTracker;
+use cairn_repair::status::jobs;
+use cairn_repair::status::{Progress, Redundancy};
 use cairn_state_machine::row::{Row, Table};
 use cairn_state_machine::rows::bucket::{self, BucketLedgerRow, BucketRow};
 use cairn_state_machine::rows::cluster::ClusterRow;
-use cairn_state_machine::rows::here::HereLedgerRow;
+use cairn_state_machine::rows::inline::InlineLedgerRow;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
-use cairn_state_machine::rows::repair::RepairWishesRow;
+use cairn_state_machine::rows::repair::RepairSettingsRow;
 use cairn_state_machine::rows::topology::{self, DriveLedgerRow, DriveRow};
 use cairn_state_machine::rows::upload::BucketUploadsRow;
 use cairn_state_machine::{RowError, RowSource};
@@ -31,10 +32,10 @@ pub(super) struct Sources<'a> {
     pub drives: &'a Drives,
     /// The local drives that are open.
     pub open: &'a [Arc<cairn_storage_node::Drive>],
-    pub meter: &'a Meter,
-    pub throttle: cairn_repair::pace::Throttle,
+    pub meter: &'a StatusTracker,
+    pub throttle: cairn_repair::throttle::ThrottleStatus,
     /// The monotonic clock, by which the jobs measure their rates.
-    pub now: Elapsed,
+    pub now: MonotonicTime,
     /// Faults that readers have reported and repair has not examined yet.
     pub faults_waiting: usize,
     pub metadata: MetadataRedundancy,
@@ -57,7 +58,7 @@ pub(super) fn build(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Clus
         data.survives_nodes = data.survives_nodes.map(|nodes| nodes.min(metadata.survives_nodes));
     }
     let mut reasons = data_reasons(&redundancy, &drives, sources.faults_waiting);
-    reasons.extend(progress.held.clone());
+    reasons.extend(progress.hold_reason.clone());
     reasons.extend(log_reasons(&sources.metadata, &drives));
     if data.survives_drives.is_none() && reasons.is_empty() {
         reasons.push("the data has not been counted yet".to_owned());
@@ -71,7 +72,7 @@ pub(super) fn build(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Clus
         as_of_ms: sources.wall.as_millis(),
         cluster: cluster.map(|row| row.id.to_string()).unwrap_or_default(),
         fully_redundant: reasons.is_empty(),
-        reasons: reasons.iter().map(|reason| names.in_text(reason)).collect(),
+        reasons: reasons.iter().map(|reason| names.replace_ids(reason)).collect(),
         advice: Vec::new(),
         undecryptable_access_keys: 0,
         capacity: Capacity::default(),
@@ -98,7 +99,7 @@ fn data(scan: &Redundancy) -> DataRedundancy {
         survives_zones: scan.survives_zones.filter(|_| all_readable),
         stripes: scan.stripes,
         stripes_by_margin: scan.stripes_by_margin.clone(),
-        stripes_degraded: scan.stripes_exposed,
+        stripes_degraded: scan.stripes_degraded,
         stripes_lost: scan.stripes_lost,
         stripes_unreachable: scan.stripes_unreachable,
         stripes_narrow: scan.stripes_reshaped,
@@ -120,7 +121,7 @@ fn data_reasons(scan: &Redundancy, drives: &[Drive], faults_waiting: usize) -> V
     let counts = [
         (scan.stripes_lost, "stripes have too few chunks to be read"),
         (scan.stripes_unreachable, "stripes cannot be read, because drives are unreachable"),
-        (scan.stripes_exposed.saturating_sub(unreadable), "stripes are degraded"),
+        (scan.stripes_degraded.saturating_sub(unreadable), "stripes are degraded"),
         (scan.stripes_needing_a_drive, "stripes need a drive or free space before they can be repaired"),
         (scan.drives_unlisted, "drives could not list their chunks"),
         (faults_waiting as u64, "chunks were reported as damaged and have not been checked yet"),
@@ -161,7 +162,7 @@ pub(in crate::admin) fn drive_state(state: topology::DriveState) -> DriveState {
 
 fn drives(rows: &impl RowSource, sources: &Sources<'_>, names: &Names) -> Result<Vec<Drive>, RowError> {
     let mut drives = Vec::new();
-    for (id, row) in cairn_repair::census::drive_states(rows)? {
+    for (id, row) in cairn_repair::scan::drive_states(rows)? {
         if row.state != topology::DriveState::Removed {
             drives.push(drive(id, row, DriveLedgerRow::get(rows, &id)?.unwrap_or_default(), sources, names));
         }
@@ -189,7 +190,7 @@ fn drive(id: DriveId, row: DriveRow, ledger: DriveLedgerRow, sources: &Sources<'
         node: row.node.to_string(),
         state,
         out_of_space: problem.as_deref().is_some_and(capacity::is_out_of_space),
-        problem: problem.map(|problem| names.in_text(&problem)),
+        problem: problem.map(|problem| names.replace_ids(&problem)),
         chunks: ledger.chunks,
         bytes: ledger.bytes,
         garbage_bytes: ledger.garbage_bytes,
@@ -208,7 +209,7 @@ fn usage(rows: &impl RowSource) -> Result<Usage, RowError> {
         ledgers.push((id, ledger));
         ControlFlow::Continue(())
     })?;
-    let bytes_in_metadata = HereLedgerRow::get(rows, &())?.map_or(0, |ledger| ledger.bytes);
+    let bytes_in_metadata = InlineLedgerRow::get(rows, &())?.map_or(0, |ledger| ledger.bytes);
     let mut total = Usage { bytes_in_metadata, ..Usage::default() };
     for (id, ledger) in ledgers {
         total.buckets += 1;
@@ -227,8 +228,16 @@ fn usage(rows: &impl RowSource) -> Result<Usage, RowError> {
 
 /// Takes `paused` from the metadata, so that a pause or resume shows before the daemon has noticed it.
 fn job(job: jobs::Job, paused: bool) -> Job {
-    let jobs::Job { kind, chunks_done, bytes_done, chunks_left, bytes_left, bytes_per_second, seconds_left, waits } =
-        job;
+    let jobs::Job {
+        kind,
+        chunks_done,
+        bytes_done,
+        chunks_left,
+        bytes_left,
+        bytes_per_second,
+        seconds_left,
+        wait_reason: waits,
+    } = job;
     let kind = match kind {
         jobs::JobKind::Rebuild => JobKind::Rebuild,
         jobs::JobKind::Recode => JobKind::Recode,
@@ -249,12 +258,12 @@ fn job(job: jobs::Job, paused: bool) -> Job {
 }
 
 fn repair(rows: &impl RowSource, progress: Progress, sources: &Sources<'_>) -> Result<RepairStatus, RowError> {
-    let settings = RepairWishesRow::get(rows, &())?.unwrap_or_default();
+    let settings = RepairSettingsRow::get(rows, &())?.unwrap_or_default();
     Ok(RepairStatus {
         chunks_planned: progress.planned,
         stripes_planned: progress.reshapes_planned,
         stripes_reencoded: progress.stripes_reshaped,
-        hold_reason: progress.held,
+        hold_reason: progress.hold_reason,
         waiting_for_a_drive: progress.waiting_for_a_drive,
         chunks_rebuilt: progress.positions_moved,
         bytes_rebuilt: progress.bytes_moved,
@@ -271,9 +280,9 @@ fn repair(rows: &impl RowSource, progress: Progress, sources: &Sources<'_>) -> R
         rebalancing: settings.rebalance.is_some(),
         throttle: Throttle {
             bytes_per_second_max: settings.bytes_per_second,
-            automatic: !settings.regardless,
+            automatic: !settings.ignore_client_load,
             bytes_per_second_now: sources.throttle.bytes_per_second_now,
-            client_latency_percent: sources.throttle.clients_wait_percent,
+            client_latency_percent: sources.throttle.client_latency_percent,
         },
     })
 }

@@ -15,11 +15,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_cluster::{Members, Standing};
+use cairn_cluster::{Liveness, Members};
 use cairn_core::NodeId;
 use cairn_metadata::MemberStatus;
 
-use crate::peers::view::Me;
+use crate::peers::view::LocalNode;
 
 /// The zone of each node.
 type Zones = BTreeMap<NodeId, String>;
@@ -29,22 +29,22 @@ const VOTERS_MAX: usize = 5;
 
 /// The input of one decision.
 #[derive(Debug)]
-pub(super) struct Seen<'a> {
+pub(super) struct Snapshot<'a> {
     members: &'a [MemberStatus],
     /// The local node, which is the leader.
-    me: NodeId,
+    local: NodeId,
     /// The number of losses that the data survives.
     parity: usize,
     nodes: BTreeMap<NodeId, Node>,
     zones: Zones,
     /// Nodes that an operator has excluded from voting.
-    kept: BTreeSet<NodeId>,
+    excluded: BTreeSet<NodeId>,
 }
 
 /// What gossip reports about a node.
 #[derive(Debug, Clone, Copy)]
 struct Node {
-    standing: Standing,
+    liveness: Liveness,
     member: Option<u64>,
     may_vote: bool,
 }
@@ -53,31 +53,34 @@ struct Node {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
     /// Promote a learner to voter.
-    Seat(u64),
+    Promote(u64),
     /// Demote a voter to learner.
-    Unseat(u64),
+    Demote(u64),
     /// Remove a member.
-    Dismiss(u64),
+    Remove(u64),
     /// Transfer leadership to a voter.
-    Lead(u64),
+    TransferLeadership(u64),
 }
 
-fn voters_wanted(parity: usize, candidates: usize) -> usize {
-    let most = (2 * parity + 1).min(candidates).min(VOTERS_MAX);
-    if most.is_multiple_of(2) { most.saturating_sub(1) } else { most }.max(1)
+fn target_voters(parity: usize, candidates: usize) -> usize {
+    let limit = (2 * parity + 1).min(candidates).min(VOTERS_MAX);
+    if limit.is_multiple_of(2) { limit.saturating_sub(1) } else { limit }.max(1)
 }
 
-impl<'a> Seen<'a> {
+impl<'a> Snapshot<'a> {
     pub(super) fn new(
         members: &'a [MemberStatus],
-        me: Me,
+        local: LocalNode,
         parity: usize,
-        heard: &Members,
-        kept: BTreeSet<NodeId>,
+        gossip: &Members,
+        excluded: BTreeSet<NodeId>,
     ) -> Self {
-        let mut nodes: BTreeMap<NodeId, Node> = heard.0.values().map(known).collect();
-        nodes.insert(me.node, Node { standing: Standing::Alive, member: Some(me.member), may_vote: me.may_vote });
-        Self { members, me: me.node, parity, nodes, zones: BTreeMap::new(), kept }
+        let mut nodes: BTreeMap<NodeId, Node> = gossip.0.values().map(node_entry).collect();
+        nodes.insert(
+            local.node,
+            Node { liveness: Liveness::Alive, member: Some(local.member), may_vote: local.may_vote },
+        );
+        Self { members, local: local.node, parity, nodes, zones: BTreeMap::new(), excluded }
     }
 
     pub(super) fn with_zones(self, zones: Zones) -> Self {
@@ -85,120 +88,127 @@ impl<'a> Seen<'a> {
     }
 
     fn voters(&self) -> Vec<&MemberStatus> {
-        self.members.iter().filter(|status| status.votes).collect()
+        self.members.iter().filter(|status| status.is_voter).collect()
     }
 
     /// The number of voters in a node's zone.
-    fn voters_around(&self, node: &NodeId) -> usize {
-        let together = |voter: &&MemberStatus| voter.votes && self.zones.get(&voter.node) == self.zones.get(node);
-        self.members.iter().filter(together).count()
+    fn voters_in_zone(&self, node: &NodeId) -> usize {
+        let in_same_zone =
+            |voter: &&MemberStatus| voter.is_voter && self.zones.get(&voter.node) == self.zones.get(node);
+        self.members.iter().filter(in_same_zone).count()
     }
 
     /// The liveness of a node, or `None` if it is not eligible to vote.
-    fn standing(&self, node: &NodeId) -> Option<Standing> {
-        let known = self.nodes.get(node).filter(|known| known.may_vote && !self.kept.contains(node));
-        known.map(|known| known.standing)
+    fn liveness(&self, node: &NodeId) -> Option<Liveness> {
+        let state = self.nodes.get(node).filter(|state| state.may_vote && !self.excluded.contains(node));
+        state.map(|state| state.liveness)
     }
 
     /// Whether a node could be promoted now.
-    fn is_fit(&self, node: &NodeId) -> bool {
-        self.standing(node) == Some(Standing::Alive)
+    fn is_promotable(&self, node: &NodeId) -> bool {
+        self.liveness(node) == Some(Liveness::Alive)
     }
 
     /// The voter that should take over as leader, if the local node is excluded from voting.
-    fn heir(&self) -> Option<u64> {
-        let others =
-            self.members.iter().filter(|other| other.votes && other.node != self.me && self.is_fit(&other.node));
-        let next = others.max_by_key(|other| other.matched).filter(|_| self.kept.contains(&self.me));
-        next.map(|next| next.member)
+    fn successor(&self) -> Option<u64> {
+        let others = self
+            .members
+            .iter()
+            .filter(|other| other.is_voter && other.node != self.local && self.is_promotable(&other.node));
+        let best = others.max_by_key(|other| other.matched).filter(|_| self.excluded.contains(&self.local));
+        best.map(|best| best.member)
     }
 
-    pub(super) fn wanted(&self) -> usize {
+    pub(super) fn target(&self) -> usize {
         let mut voters = self.voters();
         let voting = voters.len();
-        voters.retain(|voter| !self.kept.contains(&voter.node));
-        let seated = |node: &NodeId| voters.iter().any(|voter| voter.node == *node);
-        let candidates = self.nodes.keys().filter(|node| self.is_fit(node) || seated(node)).count();
+        voters.retain(|voter| !self.excluded.contains(&voter.node));
+        let is_voter = |node: &NodeId| voters.iter().any(|voter| voter.node == *node);
+        let candidates = self.nodes.keys().filter(|node| self.is_promotable(node) || is_voter(node)).count();
         // An excluded voter keeps its vote while its replacement is only suspect.
-        let is_expected = |node: &NodeId| self.standing(node).is_some_and(|standing| standing != Standing::Dead);
-        let expected = self.nodes.keys().filter(|node| is_expected(node) || seated(node)).count();
-        voters_wanted(self.parity, candidates.max(voters.len()).max(expected.min(voting)))
+        let is_expected = |node: &NodeId| self.liveness(node).is_some_and(|liveness| liveness != Liveness::Dead);
+        let expected = self.nodes.keys().filter(|node| is_expected(node) || is_voter(node)).count();
+        target_voters(self.parity, candidates.max(voters.len()).max(expected.min(voting)))
     }
 
     /// The target number of voters now, and after `node` is excluded from voting.
-    pub(super) fn wanted_without(mut self, node: NodeId) -> (usize, usize) {
-        let now = self.wanted();
-        self.kept.insert(node);
+    pub(super) fn target_without(mut self, node: NodeId) -> (usize, usize) {
+        let now = self.target();
+        self.excluded.insert(node);
         // Do not count on a suspect node: it may not return.
-        for known in self.nodes.values_mut().filter(|known| known.standing == Standing::Suspect) {
-            known.standing = Standing::Dead;
+        for state in self.nodes.values_mut().filter(|state| state.liveness == Liveness::Suspect) {
+            state.liveness = Liveness::Dead;
         }
-        (now, self.wanted())
+        (now, self.target())
     }
 }
 
-pub(super) fn next(seen: &Seen<'_>) -> Option<Step> {
-    let standing = |node: &NodeId| seen.nodes.get(node).map_or(Standing::Suspect, |node| node.standing);
-    let announced =
-        |status: &&MemberStatus| seen.nodes.get(&status.node).is_some_and(|node| node.member == Some(status.member));
-    let forsaken = seen.members.iter().find(|status| {
-        let known = seen.nodes.get(&status.node).filter(|node| node.standing == Standing::Alive);
-        !status.votes && known.is_some_and(|node| node.member.is_some_and(|member| member > status.member))
+pub(super) fn next_step(snapshot: &Snapshot<'_>) -> Option<Step> {
+    let liveness = |node: &NodeId| snapshot.nodes.get(node).map_or(Liveness::Suspect, |node| node.liveness);
+    let announced = |status: &&MemberStatus| {
+        snapshot.nodes.get(&status.node).is_some_and(|node| node.member == Some(status.member))
+    };
+    let obsolete = snapshot.members.iter().find(|status| {
+        let state = snapshot.nodes.get(&status.node).filter(|node| node.liveness == Liveness::Alive);
+        !status.is_voter && state.is_some_and(|node| node.member.is_some_and(|member| member > status.member))
     });
-    if let Some(forsaken) = forsaken {
-        return Some(Step::Dismiss(forsaken.member));
+    if let Some(obsolete) = obsolete {
+        return Some(Step::Remove(obsolete.member));
     }
-    if let Some(heir) = seen.heir() {
-        return Some(Step::Lead(heir));
+    if let Some(successor) = snapshot.successor() {
+        return Some(Step::TransferLeadership(successor));
     }
-    let (voters, wanted) = (seen.voters(), seen.wanted());
-    let is_kept = |voter: &MemberStatus| seen.kept.contains(&voter.node);
-    let is_there = |voter: &MemberStatus| voter.node == seen.me || standing(&voter.node) == Standing::Alive;
-    let dead = voters.iter().filter(|voter| voter.node != seen.me && standing(&voter.node) == Standing::Dead);
-    let dead = dead.min_by_key(|voter| !is_kept(voter));
-    if let Some(dead) = dead.filter(|_| voters.len() > wanted) {
-        let staying = voters.iter().filter(|voter| !is_kept(voter)).count();
-        if staying > wanted || is_kept(dead) {
-            return Some(Step::Dismiss(dead.member));
+    let (voters, target) = (snapshot.voters(), snapshot.target());
+    let is_excluded = |voter: &MemberStatus| snapshot.excluded.contains(&voter.node);
+    let is_alive = |voter: &MemberStatus| voter.node == snapshot.local || liveness(&voter.node) == Liveness::Alive;
+    let dead = voters.iter().filter(|voter| voter.node != snapshot.local && liveness(&voter.node) == Liveness::Dead);
+    let dead = dead.min_by_key(|voter| !is_excluded(voter));
+    if let Some(dead) = dead.filter(|_| voters.len() > target) {
+        let staying = voters.iter().filter(|voter| !is_excluded(voter)).count();
+        if staying > target || is_excluded(dead) {
+            return Some(Step::Remove(dead.member));
         }
         // Removing the dead voter would lower the next target, so a failure would have reduced the number of voters.
         // Keep it, and demote the excluded voter instead, provided that a majority of the remaining voters is alive.
-        let there = voters.iter().filter(|voter| is_there(voter)).count();
-        let leaves = voters.iter().find(|voter| voter.node != seen.me && is_kept(voter) && is_there(voter));
-        if let Some(leaves) = leaves.filter(|_| 2 * (there - 1) > voters.len() - 1) {
-            return Some(Step::Unseat(leaves.member));
+        let alive_count = voters.iter().filter(|voter| is_alive(voter)).count();
+        let leaving = voters.iter().find(|voter| voter.node != snapshot.local && is_excluded(voter) && is_alive(voter));
+        if let Some(leaving) = leaving.filter(|_| 2 * (alive_count - 1) > voters.len() - 1) {
+            return Some(Step::Demote(leaving.member));
         }
     }
     // Demote only while every voter is alive: a failure never lowers the number of voters.
-    let all_there = voters.iter().all(|voter| is_there(voter));
-    if voters.len() > wanted && all_there {
-        let others = voters.iter().filter(|voter| voter.node != seen.me);
-        let last = others.max_by_key(|voter| (is_kept(voter), seen.voters_around(&voter.node), voter.member));
-        return last.map(|voter| Step::Unseat(voter.member));
+    let all_alive = voters.iter().all(|voter| is_alive(voter));
+    if voters.len() > target && all_alive {
+        let others = voters.iter().filter(|voter| voter.node != snapshot.local);
+        let last = others.max_by_key(|voter| (is_excluded(voter), snapshot.voters_in_zone(&voter.node), voter.member));
+        return last.map(|voter| Step::Demote(voter.member));
     }
-    let seated = |node: &NodeId| voters.iter().any(|voter| voter.node == *node);
-    let free = seen.members.iter().filter(|status| !status.votes && seen.is_fit(&status.node) && !seated(&status.node));
-    let free = free.filter(announced).min_by_key(|status| seen.voters_around(&status.node));
-    let one_goes = dead.is_some() || voters.iter().any(|voter| is_kept(voter));
-    if voters.len() < wanted || (one_goes && voters.len() == wanted) {
-        return free.map(|status| Step::Seat(status.member));
-    }
-    // A voter that rejoined under a new member id gets its vote back. Promoting the new id removes the old one.
-    let returned = seen
+    let is_voter = |node: &NodeId| voters.iter().any(|voter| voter.node == *node);
+    let learner = snapshot
         .members
         .iter()
-        .filter(|status| !status.votes && seen.is_fit(&status.node))
-        .find(|status| announced(status) && seated(&status.node));
+        .filter(|status| !status.is_voter && snapshot.is_promotable(&status.node) && !is_voter(&status.node));
+    let learner = learner.filter(announced).min_by_key(|status| snapshot.voters_in_zone(&status.node));
+    let needs_replacement = dead.is_some() || voters.iter().any(|voter| is_excluded(voter));
+    if voters.len() < target || (needs_replacement && voters.len() == target) {
+        return learner.map(|status| Step::Promote(status.member));
+    }
+    // A voter that rejoined under a new member id gets its vote back. Promoting the new id removes the old one.
+    let rejoined = snapshot
+        .members
+        .iter()
+        .filter(|status| !status.is_voter && snapshot.is_promotable(&status.node))
+        .find(|status| announced(status) && is_voter(&status.node));
     // This promotion leaves one voter too many, so the next step demotes one in the zone with the most voters.
-    let crowded = voters.iter().map(|voter| seen.voters_around(&voter.node)).max().unwrap_or(0);
-    let elsewhere = free.filter(|status| all_there && seen.voters_around(&status.node) + 1 < crowded);
-    returned.or(elsewhere).map(|status| Step::Seat(status.member))
+    let zone_max = voters.iter().map(|voter| snapshot.voters_in_zone(&voter.node)).max().unwrap_or(0);
+    let in_other_zone = learner.filter(|status| all_alive && snapshot.voters_in_zone(&status.node) + 1 < zone_max);
+    rejoined.or(in_other_zone).map(|status| Step::Promote(status.member))
 }
 
-fn known(member: &cairn_cluster::Member) -> (NodeId, Node) {
-    let profile = member.profile.as_ref();
+fn node_entry(member: &cairn_cluster::Member) -> (NodeId, Node) {
+    let profile = member.info.as_ref();
     let node = Node {
-        standing: member.standing,
+        liveness: member.liveness,
         member: profile.and_then(|profile| profile.member),
         may_vote: profile.is_some_and(|profile| profile.may_vote),
     };
@@ -211,12 +221,12 @@ mod tests {
 
     /// Nodes 1 to `count`, each with ten times its number as member id. The first `voting` are voters.
     fn members(count: u64, voting: u64) -> Vec<MemberStatus> {
-        let member = |n| MemberStatus { member: n * 10, node: NodeId(n), votes: n <= voting, matched: None };
+        let member = |n| MemberStatus { member: n * 10, node: NodeId(n), is_voter: n <= voting, matched: None };
         (1..=count).map(member).collect()
     }
 
     fn alive(count: u64) -> BTreeMap<NodeId, Node> {
-        let node = |n| (NodeId(n), Node { standing: Standing::Alive, member: Some(n * 10), may_vote: true });
+        let node = |n| (NodeId(n), Node { liveness: Liveness::Alive, member: Some(n * 10), may_vote: true });
         (1..=count).map(node).collect()
     }
 
@@ -226,65 +236,79 @@ mod tests {
 
     /// The next step when some nodes are excluded from voting.
     fn step_without(
-        kept: &[u64],
+        excluded: &[u64],
         members: &[MemberStatus],
         nodes: &BTreeMap<NodeId, Node>,
         parity: usize,
     ) -> Option<Step> {
-        let kept = kept.iter().copied().map(NodeId).collect();
-        next(&Seen { members, me: NodeId(1), parity, nodes: nodes.clone(), zones: BTreeMap::new(), kept })
+        let excluded = excluded.iter().copied().map(NodeId).collect();
+        next_step(&Snapshot {
+            members,
+            local: NodeId(1),
+            parity,
+            nodes: nodes.clone(),
+            zones: BTreeMap::new(),
+            excluded,
+        })
     }
 
     #[test]
     fn excluded_voter_is_demoted_after_its_replacement_is_promoted() {
         let (mut list, mut nodes) = (members(4, 3), alive(4));
-        assert_eq!(step_without(&[2], &list, &nodes, 1), Some(Step::Seat(40)));
-        list[3].votes = true;
-        nodes.get_mut(&NodeId(3)).unwrap().standing = Standing::Suspect;
+        assert_eq!(step_without(&[2], &list, &nodes, 1), Some(Step::Promote(40)));
+        list[3].is_voter = true;
+        nodes.get_mut(&NodeId(3)).unwrap().liveness = Liveness::Suspect;
         assert_eq!(step_without(&[2], &list, &nodes, 1), None, "no demotion while a voter is suspect");
-        assert_eq!(step_without(&[2], &list, &alive(4), 1), Some(Step::Unseat(20)));
-        list[1].votes = false;
+        assert_eq!(step_without(&[2], &list, &alive(4), 1), Some(Step::Demote(20)));
+        list[1].is_voter = false;
         assert_eq!(step_without(&[2], &list, &alive(4), 1), None, "an excluded node is not promoted again");
         // Without a replacement the number of voters drops, to the next odd number.
         let mut list = members(3, 3);
-        assert_eq!(step_without(&[2], &list, &alive(3), 1), Some(Step::Unseat(20)));
-        list[1].votes = false;
-        assert_eq!(step_without(&[2], &list, &alive(3), 1), Some(Step::Unseat(30)));
-        list[2].votes = false;
+        assert_eq!(step_without(&[2], &list, &alive(3), 1), Some(Step::Demote(20)));
+        list[1].is_voter = false;
+        assert_eq!(step_without(&[2], &list, &alive(3), 1), Some(Step::Demote(30)));
+        list[2].is_voter = false;
         assert_eq!(step_without(&[2], &list, &alive(3), 1), None);
         assert_eq!(
             step_without(&[], &list, &alive(3), 1),
-            Some(Step::Seat(20)),
+            Some(Step::Promote(20)),
             "it is promoted once the exclusion is lifted"
         );
     }
 
     #[test]
     fn failure_during_an_exclusion_does_not_lower_the_voter_count() {
-        let with = |node, standing| {
+        let with = |node, liveness| {
             let mut nodes = alive(4);
-            nodes.get_mut(&NodeId(node)).unwrap().standing = standing;
+            nodes.get_mut(&NodeId(node)).unwrap().liveness = liveness;
             nodes
         };
         // The replacement is already promoted, and a third voter dies before the demotion.
-        let (mut list, nodes) = (members(4, 4), with(3, Standing::Dead));
-        assert_eq!(step_without(&[2], &list, &nodes, 1), Some(Step::Unseat(20)));
-        list[1].votes = false;
+        let (mut list, nodes) = (members(4, 4), with(3, Liveness::Dead));
+        assert_eq!(step_without(&[2], &list, &nodes, 1), Some(Step::Demote(20)));
+        list[1].is_voter = false;
         assert_eq!(step_without(&[2], &list, &nodes, 1), None, "the dead voter keeps its vote");
         // The replacement is suspect.
-        let (list, nodes) = (members(4, 3), with(4, Standing::Suspect));
+        let (list, nodes) = (members(4, 3), with(4, Liveness::Suspect));
         assert_eq!(step_without(&[2], &list, &nodes, 1), None);
-        let seen =
-            Seen { members: &list, me: NodeId(1), parity: 1, nodes, zones: BTreeMap::new(), kept: BTreeSet::new() };
-        assert_eq!(seen.wanted_without(NodeId(2)), (3, 1), "the forecast does not count on a suspect node");
+        let snapshot = Snapshot {
+            members: &list,
+            local: NodeId(1),
+            parity: 1,
+            nodes,
+            zones: BTreeMap::new(),
+            excluded: BTreeSet::new(),
+        };
+        assert_eq!(snapshot.target_without(NodeId(2)), (3, 1), "the forecast does not count on a suspect node");
     }
 
     #[test]
     fn forecast_shows_whether_a_replacement_exists() {
         let without = |count, node| {
             let list = members(count, 3);
-            let (nodes, zones, kept) = (alive(count), BTreeMap::new(), BTreeSet::new());
-            Seen { members: &list, me: NodeId(1), parity: 1, nodes, zones, kept }.wanted_without(NodeId(node))
+            let (nodes, zones, excluded) = (alive(count), BTreeMap::new(), BTreeSet::new());
+            Snapshot { members: &list, local: NodeId(1), parity: 1, nodes, zones, excluded }
+                .target_without(NodeId(node))
         };
         assert_eq!([without(4, 2), without(4, 4), without(4, 1)], [(3, 3); 3]);
         assert_eq!([without(3, 2), without(3, 1)], [(3, 1); 2]);
@@ -293,19 +317,19 @@ mod tests {
     #[test]
     fn excluded_leader_transfers_leadership() {
         let list = members(3, 3);
-        assert!(matches!(step_without(&[1], &list, &alive(3), 1), Some(Step::Lead(20 | 30))));
-        assert_eq!(step_without(&[1, 2], &list, &alive(3), 1), Some(Step::Lead(30)));
+        assert!(matches!(step_without(&[1], &list, &alive(3), 1), Some(Step::TransferLeadership(20 | 30))));
+        assert_eq!(step_without(&[1, 2], &list, &alive(3), 1), Some(Step::TransferLeadership(30)));
         // A sole voter stays until another node can be promoted.
-        assert_eq!(step_without(&[1], &members(2, 1), &alive(2), 1), Some(Step::Seat(20)));
+        assert_eq!(step_without(&[1], &members(2, 1), &alive(2), 1), Some(Step::Promote(20)));
         assert_eq!(step_without(&[1], &members(1, 1), &alive(1), 1), None);
     }
 
     #[test]
     fn target_follows_parity_and_is_odd() {
-        for (parity, candidates, wanted) in
+        for (parity, candidates, target) in
             [(0, 6, 1), (1, 6, 3), (2, 6, 5), (2, 4, 3), (2, 2, 1), (4, 20, 5), (2, 1, 1)]
         {
-            assert_eq!(voters_wanted(parity, candidates), wanted, "{parity} {candidates}");
+            assert_eq!(target_voters(parity, candidates), target, "{parity} {candidates}");
         }
     }
 
@@ -313,8 +337,8 @@ mod tests {
     fn learners_are_promoted_up_to_the_target() {
         let mut list = members(6, 1);
         for expected in [20, 30, 40, 50] {
-            assert_eq!(step(&list, &alive(6), 2), Some(Step::Seat(expected)));
-            list.iter_mut().find(|status| status.member == expected).unwrap().votes = true;
+            assert_eq!(step(&list, &alive(6), 2), Some(Step::Promote(expected)));
+            list.iter_mut().find(|status| status.member == expected).unwrap().is_voter = true;
         }
         assert_eq!(step(&list, &alive(6), 2), None);
     }
@@ -322,12 +346,12 @@ mod tests {
     #[test]
     fn dead_voter_is_removed_after_its_replacement_is_promoted() {
         let (mut list, mut nodes) = (members(6, 5), alive(6));
-        nodes.get_mut(&NodeId(3)).unwrap().standing = Standing::Suspect;
+        nodes.get_mut(&NodeId(3)).unwrap().liveness = Liveness::Suspect;
         assert_eq!(step(&list, &nodes, 2), None, "a suspect voter is not replaced");
-        nodes.get_mut(&NodeId(3)).unwrap().standing = Standing::Dead;
-        assert_eq!(step(&list, &nodes, 2), Some(Step::Seat(60)));
-        list[5].votes = true;
-        assert_eq!(step(&list, &nodes, 2), Some(Step::Dismiss(30)));
+        nodes.get_mut(&NodeId(3)).unwrap().liveness = Liveness::Dead;
+        assert_eq!(step(&list, &nodes, 2), Some(Step::Promote(60)));
+        list[5].is_voter = true;
+        assert_eq!(step(&list, &nodes, 2), Some(Step::Remove(30)));
         list.remove(2);
         assert_eq!(step(&list, &nodes, 2), None);
     }
@@ -335,37 +359,37 @@ mod tests {
     #[test]
     fn dead_voter_that_returns_before_its_removal_keeps_its_vote() {
         let (list, mut nodes) = (members(6, 6), alive(6));
-        assert_eq!(step(&list, &nodes, 2), Some(Step::Unseat(60)), "six voters, all alive");
-        nodes.get_mut(&NodeId(3)).unwrap().standing = Standing::Suspect;
+        assert_eq!(step(&list, &nodes, 2), Some(Step::Demote(60)), "six voters, all alive");
+        nodes.get_mut(&NodeId(3)).unwrap().liveness = Liveness::Suspect;
         assert_eq!(step(&list, &nodes, 2), None, "no demotion while a voter is suspect");
-        nodes.get_mut(&NodeId(3)).unwrap().standing = Standing::Dead;
-        assert_eq!(step(&list, &nodes, 2), Some(Step::Dismiss(30)));
-        let led_by_the_last = Seen {
+        nodes.get_mut(&NodeId(3)).unwrap().liveness = Liveness::Dead;
+        assert_eq!(step(&list, &nodes, 2), Some(Step::Remove(30)));
+        let led_by_the_last = Snapshot {
             members: &list,
-            me: NodeId(6),
+            local: NodeId(6),
             parity: 2,
             nodes: alive(6),
             zones: BTreeMap::new(),
-            kept: BTreeSet::new(),
+            excluded: BTreeSet::new(),
         };
-        assert_eq!(next(&led_by_the_last), Some(Step::Unseat(50)), "the leader never demotes itself");
+        assert_eq!(next_step(&led_by_the_last), Some(Step::Demote(50)), "the leader never demotes itself");
     }
 
     #[test]
     fn dead_voter_without_a_replacement_keeps_its_vote() {
         let (list, mut nodes) = (members(5, 5), alive(5));
-        nodes.get_mut(&NodeId(2)).unwrap().standing = Standing::Dead;
+        nodes.get_mut(&NodeId(2)).unwrap().liveness = Liveness::Dead;
         assert_eq!(step(&list, &nodes, 2), None);
     }
 
     #[test]
     fn rejoined_node_regains_its_vote_and_obsolete_ids_are_removed() {
         let (mut list, mut nodes) = (members(5, 5), alive(5));
-        list.push(MemberStatus { member: 99, node: NodeId(4), votes: false, matched: None });
+        list.push(MemberStatus { member: 99, node: NodeId(4), is_voter: false, matched: None });
         nodes.get_mut(&NodeId(4)).unwrap().member = Some(99);
-        assert_eq!(step(&list, &nodes, 2), Some(Step::Seat(99)));
+        assert_eq!(step(&list, &nodes, 2), Some(Step::Promote(99)));
         nodes.get_mut(&NodeId(4)).unwrap().member = Some(120);
-        assert_eq!(step(&list, &nodes, 2), Some(Step::Dismiss(99)));
+        assert_eq!(step(&list, &nodes, 2), Some(Step::Remove(99)));
         nodes.get_mut(&NodeId(4)).unwrap().member = Some(40);
         assert_eq!(step(&list, &nodes, 2), None, "a newly assigned id is not removed");
     }
@@ -377,15 +401,15 @@ mod tests {
             (NodeId(n), name.to_owned())
         };
         let step = |members: &[MemberStatus]| {
-            let (zones, kept) = ((1..=6).map(zone).collect(), BTreeSet::new());
-            next(&Seen { members, me: NodeId(1), parity: 1, nodes: alive(6), zones, kept })
+            let (zones, excluded) = ((1..=6).map(zone).collect(), BTreeSet::new());
+            next_step(&Snapshot { members, local: NodeId(1), parity: 1, nodes: alive(6), zones, excluded })
         };
-        assert_eq!(step(&members(6, 2)), Some(Step::Seat(40)), "the east already has two voters");
+        assert_eq!(step(&members(6, 2)), Some(Step::Promote(40)), "the east already has two voters");
         let mut list = members(6, 3);
-        assert_eq!(step(&list), Some(Step::Seat(40)));
-        list[3].votes = true;
-        assert_eq!(step(&list), Some(Step::Unseat(30)));
-        list[2].votes = false;
+        assert_eq!(step(&list), Some(Step::Promote(40)));
+        list[3].is_voter = true;
+        assert_eq!(step(&list), Some(Step::Demote(30)));
+        list[2].is_voter = false;
         assert_eq!(step(&list), None);
     }
 
@@ -395,7 +419,7 @@ mod tests {
         nodes.get_mut(&NodeId(2)).unwrap().may_vote = false;
         assert_eq!(step(&members(3, 1), &nodes, 2), None, "two candidates make one voter");
         let mut nodes = alive(4);
-        nodes.get_mut(&NodeId(2)).unwrap().standing = Standing::Suspect;
-        assert_eq!(step(&members(4, 1), &nodes, 2), Some(Step::Seat(30)));
+        nodes.get_mut(&NodeId(2)).unwrap().liveness = Liveness::Suspect;
+        assert_eq!(step(&members(4, 1), &nodes, 2), Some(Step::Promote(30)));
     }
 }

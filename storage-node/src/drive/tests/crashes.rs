@@ -11,7 +11,7 @@ use crate::conformance::{assert_holds, name, record};
 
 /// What the model knows about a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum Expectation {
     /// The put was acknowledged, so the chunk must be intact.
     Stored,
     /// The delete was acknowledged. A power failure may bring the chunk back, intact.
@@ -22,13 +22,14 @@ enum Fate {
 
 struct World {
     random: StdRng,
-    chunks: BTreeMap<ChunkName, (usize, Fate)>,
+    chunks: BTreeMap<ChunkName, (usize, Expectation)>,
     next: u64,
 }
 
 impl World {
-    fn some_chunk(&mut self, fate: Fate) -> Option<(ChunkName, usize)> {
-        let found: Vec<_> = self.chunks.iter().filter(|(_, (_, f))| *f == fate).map(|(n, (l, _))| (*n, *l)).collect();
+    fn some_chunk(&mut self, expected_state: Expectation) -> Option<(ChunkName, usize)> {
+        let found: Vec<_> =
+            self.chunks.iter().filter(|(_, (_, f))| *f == expected_state).map(|(n, (l, _))| (*n, *l)).collect();
         (!found.is_empty()).then(|| found[self.random.random_range(0..found.len())])
     }
 
@@ -39,61 +40,67 @@ impl World {
             let length = self.random.random_range(0..length);
             let name = name(self.next, self.random.random_range(0..6));
             self.next += 1;
-            self.chunks.insert(name, (length, Fate::Unknown));
+            self.chunks.insert(name, (length, Expectation::Unknown));
             batch.push((name, length));
         }
         // Occasionally retry an earlier put.
-        for fate in [Fate::Stored, Fate::Unknown] {
-            batch.extend(self.some_chunk(fate).filter(|_| self.random.random_bool(0.2)));
+        for expected_state in [Expectation::Stored, Expectation::Unknown] {
+            batch.extend(self.some_chunk(expected_state).filter(|_| self.random.random_bool(0.2)));
         }
-        let answers = join_all(batch.iter().map(|(name, length)| drive.put(record(*name, *length)))).await;
-        for ((name, length), answer) in batch.into_iter().zip(answers) {
-            if answer.is_ok() {
-                self.chunks.insert(name, (length, Fate::Stored));
+        let results = join_all(batch.iter().map(|(name, length)| drive.put(record(*name, *length)))).await;
+        for ((name, length), result) in batch.into_iter().zip(results) {
+            if result.is_ok() {
+                self.chunks.insert(name, (length, Expectation::Stored));
             }
         }
     }
 
     async fn delete_one(&mut self, drive: &Drive) {
-        let Some((name, length)) = self.some_chunk(Fate::Stored) else { return };
-        let fate = match drive.delete(name).await {
+        let Some((name, length)) = self.some_chunk(Expectation::Stored) else { return };
+        let expected_state = match drive.delete(name).await {
             Ok(was_there) => {
                 assert!(was_there, "{name} was acknowledged");
-                Fate::Deleted
+                Expectation::Deleted
             }
-            Err(_) => Fate::Unknown,
+            Err(_) => Expectation::Unknown,
         };
-        self.chunks.insert(name, (length, fate));
+        self.chunks.insert(name, (length, expected_state));
     }
 
     async fn read_one(&mut self, drive: &Drive) {
-        if let Some((name, length)) = self.some_chunk(Fate::Stored)
+        if let Some((name, length)) = self.some_chunk(Expectation::Stored)
             && let Ok(slice) = drive.get(name, 0..length as u32).await
         {
-            assert_eq!(slice.verified(&name).unwrap(), bytes_of(&name, length));
+            assert_eq!(slice.verify(&name).unwrap(), bytes_of(&name, length));
         }
-        if let Some((name, _)) = self.some_chunk(Fate::Deleted) {
+        if let Some((name, _)) = self.some_chunk(Expectation::Deleted) {
             assert!(matches!(drive.get(name, 0..0).await, Err(ChunkError::NotFound(..))));
         }
     }
 
     /// Checks after recovery that all acknowledged chunks exist, that no unexpected ones do, and that all are intact.
     async fn check(&mut self, drive: &Drive, after_power_cut: bool) {
-        assert_balanced(drive).await;
+        assert_consistent(drive).await;
         let found: Vec<ChunkName> = listed(drive).await.into_iter().map(|stat| stat.name).collect();
         for name in &found {
-            let (length, fate) = self.chunks.get_mut(name).unwrap_or_else(|| panic!("{name} should not exist"));
-            if *fate == Fate::Deleted {
+            let (length, expected_state) =
+                self.chunks.get_mut(name).unwrap_or_else(|| panic!("{name} should not exist"));
+            if *expected_state == Expectation::Deleted {
                 assert!(after_power_cut, "{name} was deleted but reappeared without a power failure");
             }
-            *fate = Fate::Stored;
+            *expected_state = Expectation::Stored;
             assert_holds(drive, &record(*name, *length)).await;
         }
-        for (name, (_, fate)) in &self.chunks {
-            assert!(*fate != Fate::Stored || found.contains(name), "{name} was acknowledged and is lost");
+        for (name, (_, expected_state)) in &self.chunks {
+            assert!(
+                *expected_state != Expectation::Stored || found.contains(name),
+                "{name} was acknowledged and is lost"
+            );
         }
         // Until the next power failure, an unsynced delete may still be undone.
-        self.chunks.retain(|name, (_, fate)| found.contains(name) || (!after_power_cut && *fate == Fate::Deleted));
+        self.chunks.retain(|name, (_, expected_state)| {
+            found.contains(name) || (!after_power_cut && *expected_state == Expectation::Deleted)
+        });
     }
 }
 

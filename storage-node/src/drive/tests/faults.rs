@@ -1,6 +1,6 @@
 //! Tests with full disks, failed syncs, failed reads and corruption.
 
-use cairn_core::chunk::CHUNK_HEAD_VERSION;
+use cairn_core::chunk::CHUNK_HEADER_VERSION;
 use cairn_journal::files::faulty::Operation;
 use cairn_journal::{Append, Journal};
 
@@ -25,7 +25,7 @@ fn full_drive_accepts_writes_after_space_is_freed() {
         assert_eq!(drive.health().writable, Ok(()), "a full drive has not failed");
         assert_eq!(drive.health().errors, 0);
         assert!(matches!(drive.put(record(name(1000, 0), 20_000)).await, Err(ChunkError::Full(_))));
-        assert_balanced(&drive).await;
+        assert_consistent(&drive).await;
         for counter in 0..stored / 2 {
             assert!(drive.delete(name(counter, 0)).await.unwrap());
         }
@@ -35,7 +35,7 @@ fn full_drive_accepts_writes_after_space_is_freed() {
         for counter in stored / 2..stored {
             assert_holds(&*drive, &record(name(counter, 0), 20_000)).await;
         }
-        assert_balanced(&drive).await;
+        assert_consistent(&drive).await;
     });
 }
 
@@ -86,7 +86,7 @@ fn arrives_despite_a_failed_sync(seed: u64) -> bool {
         let drive = disk.open(4);
         drive.put(record(name(2, 0), 5000)).await.unwrap();
         assert_holds(&*drive, &record(name(2, 0), 5000)).await;
-        assert_balanced(&drive).await;
+        assert_consistent(&drive).await;
     });
     arrived
 }
@@ -102,8 +102,8 @@ fn read_errors_on_many_chunks_make_drive_read_only() {
         }
         let fails = async |counter: u64| {
             disk.files.fail_next(Operation::Read, ".segment");
-            let answer = drive.get(name(counter, 0), 0..5000).await;
-            assert!(matches!(answer, Err(ChunkError::Unavailable(..))), "{answer:?}");
+            let result = drive.get(name(counter, 0), 0..5000).await;
+            assert!(matches!(result, Err(ChunkError::Unavailable(..))), "{result:?}");
         };
         for failed in 1..=3 * faults_max {
             fails(0).await;
@@ -137,17 +137,17 @@ fn corruption_is_detected_and_spares_adjacent_chunks() {
         // Corrupt the second block of one chunk and the hashes of another.
         let (path, at) = disk.find(&body.body.concat()[4096..4200]);
         disk.files.flip_bit(&path, at + 10, 3).unwrap();
-        let (path, at) = disk.find(head.head.hashes());
+        let (path, at) = disk.find(head.header.hashes());
         disk.files.flip_bit(&path, at, 0).unwrap();
 
         let slice = drive.get(name(2, 0), 0..4096).await.unwrap();
-        assert_eq!(slice.verified(&name(2, 0)).unwrap(), bytes_of(&name(2, 0), 4096), "other blocks are intact");
+        assert_eq!(slice.verify(&name(2, 0)).unwrap(), bytes_of(&name(2, 0), 4096), "other blocks are intact");
         let slice = drive.get(name(2, 0), 4096..4097).await.unwrap();
-        assert_eq!(slice.verified(&name(2, 0)).unwrap_err().block, 1, "the reader detects the corruption");
-        for (rotten, what) in [(name(2, 0), "block 1"), (name(2, 1), "head")] {
-            match drive.read_back(rotten).await {
-                Err(ChunkError::Damaged { chunk, drive: DRIVE, what: found }) => {
-                    assert_eq!(chunk, rotten);
+        assert_eq!(slice.verify(&name(2, 0)).unwrap_err().block, 1, "the reader detects the corruption");
+        for (corrupt, what) in [(name(2, 0), "block 1"), (name(2, 1), "head")] {
+            match drive.read_back(corrupt).await {
+                Err(ChunkError::Damaged { chunk, drive: DRIVE, reason: found }) => {
+                    assert_eq!(chunk, corrupt);
                     assert!(found.contains(what), "{found}");
                 }
                 other => panic!("{other:?}"),
@@ -176,15 +176,15 @@ fn persistent_read_error_is_damage_but_transient_one_is_not() {
         drive.put(bad.clone()).await.unwrap();
         drive.put(neighbour.clone()).await.unwrap();
         disk.files.fail_next(Operation::Read, ".segment");
-        assert_eq!(drive.read_back(name(1, 0)).await.unwrap(), bad.head, "a transient error is retried");
+        assert_eq!(drive.read_back(name(1, 0)).await.unwrap(), bad.header, "a transient error is retried");
         let (path, at) = disk.find(&bad.body.concat()[4096..4200]);
         disk.files.set_unreadable(&path, at..at + 512).unwrap();
         // `get` reports the drive as unavailable, while `read_back` reports the chunk as damaged.
         assert!(matches!(drive.get(name(1, 0), 0..9000).await, Err(ChunkError::Unavailable(..))));
-        let judged = drive.read_back(name(1, 0)).await;
+        let verdict = drive.read_back(name(1, 0)).await;
         assert!(
-            matches!(&judged, Err(ChunkError::Damaged { what, .. }) if what.contains("cannot be read")),
-            "{judged:?}"
+            matches!(&verdict, Err(ChunkError::Damaged { reason: what, .. }) if what.contains("cannot be read")),
+            "{verdict:?}"
         );
         drive.read_back(name(2, 0)).await.unwrap();
         assert_holds(&*drive, &neighbour).await;
@@ -196,9 +196,9 @@ fn chunk_with_corrupt_head_can_be_deleted() {
     one_thread().block_on(async {
         let disk = Simulated::new(5, FaultPlan::default());
         let drive = disk.open(1);
-        let rotten = record(name(1, 0), 9000);
-        drive.put(rotten.clone()).await.unwrap();
-        let (path, at) = disk.find(rotten.head.hashes());
+        let corrupt = record(name(1, 0), 9000);
+        drive.put(corrupt.clone()).await.unwrap();
+        let (path, at) = disk.find(corrupt.header.hashes());
         disk.files.flip_bit(&path, at, 0).unwrap();
         assert!(drive.delete(name(1, 0)).await.unwrap());
         assert!(matches!(drive.get(name(1, 0), 0..1).await, Err(ChunkError::NotFound(..))));
@@ -214,19 +214,19 @@ fn failed_punch_keeps_chunk() {
         let drive = disk.open(1);
         drive.put(record(name(1, 0), 9000)).await.unwrap();
         disk.files.fail_next(Operation::Read, ".segment");
-        let answer = drive.delete(name(1, 0)).await;
-        assert!(matches!(answer, Err(ChunkError::Unavailable(..))), "{answer:?}");
+        let result = drive.delete(name(1, 0)).await;
+        assert!(matches!(result, Err(ChunkError::Unavailable(..))), "{result:?}");
         assert_eq!(drive.health().writable, Ok(()), "one fault does not make the drive read-only");
         assert_holds(&*drive, &record(name(1, 0), 9000)).await;
         assert!(drive.delete(name(1, 0)).await.unwrap());
-        assert_balanced(&drive).await;
+        assert_consistent(&drive).await;
     });
 }
 
 fn append_by_hand(disk: &Simulated, name: &ChunkName, head: Bytes, body: Bytes) {
     struct Ignore;
-    impl cairn_journal::Owner for Ignore {
-        fn verify(&mut self, _: &cairn_journal::RecordHead, _: &cairn_journal::BodyReader<'_>) -> bool {
+    impl cairn_journal::RecoveryHandler for Ignore {
+        fn verify(&mut self, _: &cairn_journal::RecordHeader, _: &cairn_journal::BodyReader<'_>) -> bool {
             true
         }
         fn found(&mut self, _: &cairn_journal::RecordInfo) {}
@@ -246,19 +246,19 @@ fn duplicate_records_are_removed_on_open() {
     let disk = Simulated::new(7, FaultPlan::default());
     let chunk = record(name(1, 0), 9000);
     for _ in 0..3 {
-        append_by_hand(&disk, &name(1, 0), chunk.head.encode(), Bytes::from(chunk.body.concat()));
+        append_by_hand(&disk, &name(1, 0), chunk.header.encode(), Bytes::from(chunk.body.concat()));
     }
     one_thread().block_on(async {
         let drive = disk.open(1);
-        assert_eq!(drive.report().twins, 2);
+        assert_eq!(drive.report().duplicates, 2);
         assert_holds(&*drive, &chunk).await;
-        assert_balanced(&drive).await;
+        assert_consistent(&drive).await;
         assert!(drive.delete(name(1, 0)).await.unwrap());
         drive.close().await.unwrap();
     });
     one_thread().block_on(async {
         let drive = disk.open(2);
-        assert_eq!(drive.report().twins, 0);
+        assert_eq!(drive.report().duplicates, 0);
         assert!(listed(&*drive).await.is_empty(), "no duplicate reappears");
     });
 }
@@ -279,18 +279,18 @@ fn different_chunk_with_existing_name_is_rejected() {
 fn chunks_of_newer_format_are_preserved_but_not_served() {
     let disk = Simulated::new(9, FaultPlan::default());
     let chunk = record(name(1, 0), 9000);
-    let mut head = chunk.head.encode().to_vec();
-    head[0] = CHUNK_HEAD_VERSION + 1;
+    let mut head = chunk.header.encode().to_vec();
+    head[0] = CHUNK_HEADER_VERSION + 1;
     append_by_hand(&disk, &name(1, 0), Bytes::from(head.clone()), Bytes::from(chunk.body.concat()));
     for seed in 0..2 {
         one_thread().block_on(async {
             match open(disk.dir(), &simulated(), seed) {
-                Err(OpenError::Newer { drive: DRIVE, found }) => assert_eq!(found, CHUNK_HEAD_VERSION + 1),
+                Err(OpenError::Newer { drive: DRIVE, found }) => assert_eq!(found, CHUNK_HEADER_VERSION + 1),
                 Ok(drive) => {
                     // The segment has been sealed, so the chunk is indexed from the footer and fails only when it is
                     // read.
-                    let answer = drive.get(name(1, 0), 0..1).await;
-                    assert!(matches!(answer, Err(ChunkError::Unavailable(..))), "{answer:?}");
+                    let result = drive.get(name(1, 0), 0..1).await;
+                    assert!(matches!(result, Err(ChunkError::Unavailable(..))), "{result:?}");
                 }
                 Err(other) => panic!("{other}"),
             }
@@ -304,10 +304,10 @@ fn record_with_mismatched_head_is_not_served() {
     let disk = Simulated::new(10, FaultPlan::default());
     let chunk = record(name(1, 0), 9000);
     // A record with a valid checksum, whose chunk head names a different chunk than the record does.
-    append_by_hand(&disk, &name(2, 0), chunk.head.encode(), Bytes::from(chunk.body.concat()));
+    append_by_hand(&disk, &name(2, 0), chunk.header.encode(), Bytes::from(chunk.body.concat()));
     one_thread().block_on(async {
         let drive = disk.open(1);
-        let answer = drive.get(name(2, 0), 0..1).await;
-        assert!(matches!(answer, Err(ChunkError::NotFound(..))), "{answer:?}");
+        let result = drive.get(name(2, 0), 0..1).await;
+        assert!(matches!(result, Err(ChunkError::NotFound(..))), "{result:?}");
     });
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use cairn_journal::files::real::RealFiles;
+use cairn_journal::files::real::RealFs;
 use tempfile::TempDir;
 
 use super::*;
@@ -12,11 +12,11 @@ use crate::index::SledIndex;
 const SLED: IndexKind = IndexKind::Sled { cache_bytes: 1 << 20 };
 
 /// Writes and deletes chunks, closes the drive, applies `damage` to the index, and checks the reopened drive.
-fn survives(befalls: impl FnOnce(&Path)) -> OpenReport {
+fn recover_after(damage: impl FnOnce(&Path)) -> OpenReport {
     let base = TempDir::new().unwrap();
     let path = base.path().join("drive");
     one_thread().block_on(async {
-        let drive = open(format(RealFiles::shared(), &path), &options(Shell::Thread, SLED), 1).unwrap();
+        let drive = open(format(RealFs::shared(), &path), &options(WriterMode::Thread, SLED), 1).unwrap();
         for counter in 0..40 {
             drive.put(record(name(counter, 0), 5000)).await.unwrap();
         }
@@ -25,22 +25,22 @@ fn survives(befalls: impl FnOnce(&Path)) -> OpenReport {
         }
         drive.close().await.unwrap();
     });
-    befalls(&path.join("index"));
+    damage(&path.join("index"));
     let report = one_thread().block_on(async {
-        let dir = Arc::new(DriveDir::open(RealFiles::shared(), &path).unwrap());
-        let drive = open(dir, &options(Shell::Thread, SLED), 2).unwrap();
+        let dir = Arc::new(DriveDir::open(RealFs::shared(), &path).unwrap());
+        let drive = open(dir, &options(WriterMode::Thread, SLED), 2).unwrap();
         for counter in 10..40 {
             assert_holds(&*drive, &record(name(counter, 0), 5000)).await;
         }
         assert_eq!(listed(&*drive).await.len(), 30);
-        assert_balanced(&drive).await;
+        assert_consistent(&drive).await;
         drive.put(record(name(100, 0), 5000)).await.unwrap();
         drive.report().clone()
     });
     // The repaired index is accepted at the next open.
     one_thread().block_on(async {
-        let dir = Arc::new(DriveDir::open(RealFiles::shared(), &path).unwrap());
-        let drive = open(dir, &options(Shell::Thread, SLED), 3).unwrap();
+        let dir = Arc::new(DriveDir::open(RealFs::shared(), &path).unwrap());
+        let drive = open(dir, &options(WriterMode::Thread, SLED), 3).unwrap();
         assert_eq!(drive.report().index_rebuilt, None);
         assert_eq!(listed(&*drive).await.len(), 31);
     });
@@ -66,23 +66,23 @@ fn with_database(index: &Path, change: impl FnOnce(&SledIndex)) {
     change(&opened);
 }
 
-fn chunk_place() -> Place {
-    Place { segment: 0, offset: 4096, length: 5000 }
+fn chunk_place() -> RecordLocation {
+    RecordLocation { segment: 0, offset: 4096, length: 5000 }
 }
 
 #[test]
 fn consistent_index_is_kept() {
-    assert_eq!(survives(|_| {}).index_rebuilt, None);
+    assert_eq!(recover_after(|_| {}).index_rebuilt, None);
 }
 
 #[test]
 fn missing_index_is_rebuilt() {
-    survives(|index| fs::remove_dir_all(index).unwrap());
+    recover_after(|index| fs::remove_dir_all(index).unwrap());
 }
 
 #[test]
 fn missing_entries_are_restored() {
-    let report = survives(|index| {
+    let report = recover_after(|index| {
         with_database(index, |index| {
             for counter in 15..25 {
                 index.remove(&name(counter, 0)).unwrap().unwrap();
@@ -94,7 +94,7 @@ fn missing_entries_are_restored() {
 
 #[test]
 fn index_with_extra_entries_is_rebuilt() {
-    let report = survives(|index| {
+    let report = recover_after(|index| {
         with_database(index, |index| assert_eq!(index.insert(&name(3, 0), chunk_place()).unwrap(), None));
     });
     assert!(report.index_rebuilt.unwrap().contains("31 chunks where the journal has 30"));
@@ -102,7 +102,7 @@ fn index_with_extra_entries_is_rebuilt() {
 
 #[test]
 fn index_with_wrong_locations_is_rebuilt() {
-    let report = survives(|index| {
+    let report = recover_after(|index| {
         with_database(index, |index| assert!(index.insert(&name(20, 0), chunk_place()).unwrap().is_some()));
     });
     assert!(report.index_rebuilt.is_some());
@@ -110,7 +110,7 @@ fn index_with_wrong_locations_is_rebuilt() {
 
 #[test]
 fn index_with_invalid_keys_is_rebuilt() {
-    let report = survives(|index| {
+    let report = recover_after(|index| {
         let db = sled::Config::new().path(database(index)).open().unwrap();
         db.insert(b"not a chunk", b"not a place").unwrap();
     });
@@ -120,16 +120,16 @@ fn index_with_invalid_keys_is_rebuilt() {
 /// sled may fail, panic or skip unreadable data. All three cases must be handled.
 #[test]
 fn corrupt_database_is_quarantined_or_refilled() {
-    survives(|index| fs::write(database(index).join("conf"), "rubbish").unwrap());
-    survives(|index| fs::write(database(index).join("db"), vec![0xA5; 1 << 20]).unwrap());
-    survives(|index| fs::write(database(index).join("db"), "").unwrap());
-    survives(|index| {
+    recover_after(|index| fs::write(database(index).join("conf"), "rubbish").unwrap());
+    recover_after(|index| fs::write(database(index).join("db"), vec![0xA5; 1 << 20]).unwrap());
+    recover_after(|index| fs::write(database(index).join("db"), "").unwrap());
+    recover_after(|index| {
         let db = database(index).join("db");
         let mut content = fs::read(&db).unwrap();
         (0..content.len()).step_by(97).for_each(|at| content[at] ^= 0x10);
         fs::write(db, content).unwrap();
     });
-    survives(|index| {
+    recover_after(|index| {
         let database = database(index);
         fs::remove_dir_all(&database).unwrap();
         fs::write(&database, "a file").unwrap();
@@ -140,7 +140,7 @@ fn corrupt_database_is_quarantined_or_refilled() {
 #[test]
 fn bit_flips_in_database_lose_no_chunks() {
     for part in 0..12 {
-        survives(|index| {
+        recover_after(|index| {
             let db = database(index).join("db");
             let mut content = fs::read(&db).unwrap();
             let used = content.iter().rposition(|&byte| byte != 0).unwrap_or(0);
@@ -156,10 +156,10 @@ fn unusable_index_directory_falls_back_to_memory() {
     let base = TempDir::new().unwrap();
     let path = base.path().join("drive");
     one_thread().block_on(async {
-        let dir = format(RealFiles::shared(), &path);
+        let dir = format(RealFs::shared(), &path);
         fs::remove_dir_all(dir.index()).unwrap();
         fs::write(dir.index(), "a file").unwrap();
-        let drive = open(dir, &options(Shell::Thread, SLED), 1).unwrap();
+        let drive = open(dir, &options(WriterMode::Thread, SLED), 1).unwrap();
         assert!(drive.report().index_rebuilt.is_some());
         drive.put(record(name(1, 0), 5000)).await.unwrap();
         assert_holds(&*drive, &record(name(1, 0), 5000)).await;

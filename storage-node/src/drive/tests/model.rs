@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_journal::files::faulty::{Lie, Operation};
+use cairn_journal::files::faulty::{Operation, SilentFault};
 use futures::future::join_all;
 use proptest::prelude::*;
 
@@ -41,7 +41,7 @@ enum Step {
     Full(bool),
     /// Flips a bit in a segment.
     Flip(u64),
-    Lie(Lie),
+    Lie(SilentFault),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -63,21 +63,21 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn step_of_a_liar() -> impl Strategy<Value = Step> {
+fn step_with_silent_faults() -> impl Strategy<Value = Step> {
     prop_oneof![
         8 => step(),
         2 => any::<u64>().prop_map(Step::Flip),
-        1 => prop_oneof![Just(Lie::Lost), Just(Lie::Misdirected)].prop_map(Step::Lie),
+        1 => prop_oneof![Just(SilentFault::Lost), Just(SilentFault::Misdirected)].prop_map(Step::Lie),
     ]
 }
 
-fn step_of_a_rotting_disk() -> impl Strategy<Value = Step> {
+fn step_with_bit_flips() -> impl Strategy<Value = Step> {
     prop_oneof![8 => step(), 2 => any::<u64>().prop_map(Step::Flip)]
 }
 
 /// What the model knows about a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum Expectation {
     /// The put was acknowledged, so the chunk is intact.
     Stored,
     /// The delete was acknowledged. Only a power failure may bring the chunk back.
@@ -85,7 +85,7 @@ enum Fate {
     /// The chunk is either intact or absent.
     Unknown,
     /// Absent after a power failure. A misdirected write may bring its name back, which only a read detects.
-    Settled,
+    DurablyAbsent,
     /// Lost to a silent fault. It may be in any state, but must not return wrong data.
     Lost,
 }
@@ -93,9 +93,9 @@ enum Fate {
 struct World {
     disk: Simulated,
     plan: FaultPlan,
-    chunks: BTreeMap<ChunkName, (usize, Fate)>,
+    chunks: BTreeMap<ChunkName, (usize, Expectation)>,
     /// Chunks for which a delete has started since they were last seen intact.
-    doomed: BTreeSet<ChunkName>,
+    delete_started: BTreeSet<ChunkName>,
     next: u64,
     opened: u64,
     /// Whether power has failed since the last check.
@@ -105,9 +105,9 @@ struct World {
     /// The number of chunks that bit flips may still destroy.
     flips: usize,
     /// Whether any bit has flipped.
-    rotten: bool,
+    bit_flipped: bool,
     /// Whether a write was lost or misdirected, after which any chunk may be lost.
-    lied: bool,
+    silent_fault: bool,
 }
 
 impl World {
@@ -117,39 +117,45 @@ impl World {
             disk: Simulated::new(seed, plan.clone()),
             plan,
             chunks: BTreeMap::new(),
-            doomed: BTreeSet::new(),
+            delete_started: BTreeSet::new(),
             next: 0,
             opened: seed.wrapping_mul(1000),
             power_cut: false,
             reads_failed: 0,
             flips: 0,
-            rotten: false,
-            lied: false,
+            bit_flipped: false,
+            silent_fault: false,
         }
     }
 
-    fn nth(&self, fate: Fate, index: usize) -> Option<(ChunkName, usize)> {
-        let found: Vec<_> = self.chunks.iter().filter(|(_, (_, f))| *f == fate).map(|(n, (l, _))| (*n, *l)).collect();
+    fn nth(&self, expected_state: Expectation, index: usize) -> Option<(ChunkName, usize)> {
+        let found: Vec<_> =
+            self.chunks.iter().filter(|(_, (_, f))| *f == expected_state).map(|(n, (l, _))| (*n, *l)).collect();
         found.get(index % found.len().max(1)).copied()
     }
 
     async fn delete_around(&mut self, drive: &Drive, index: usize, spared: u64) {
-        let Some((name, _)) = self.nth(Fate::Stored, index) else { return };
-        let stored = self.chunks.iter().filter(|(_, (_, fate))| *fate == Fate::Stored).map(|(name, _)| *name);
+        let Some((name, _)) = self.nth(Expectation::Stored, index) else { return };
+        let stored = self
+            .chunks
+            .iter()
+            .filter(|(_, (_, expected_state))| *expected_state == Expectation::Stored)
+            .map(|(name, _)| *name);
         let near = |other: &ChunkName| other.write.counter.abs_diff(name.write.counter) < 8;
-        let doomed: Vec<_> = stored.filter(near).filter(|other| !other.write.counter.is_multiple_of(spared)).collect();
-        let (others, fate) = match drive.delete_around(name, doomed.clone()).await {
-            Ok(others) => (others, Fate::Deleted),
-            Err(_) => (doomed.clone(), Fate::Unknown),
+        let candidates: Vec<_> =
+            stored.filter(near).filter(|other| !other.write.counter.is_multiple_of(spared)).collect();
+        let (others, expected_state) = match drive.delete_with_neighbors(name, candidates.clone()).await {
+            Ok(others) => (others, Expectation::Deleted),
+            Err(_) => (candidates.clone(), Expectation::Unknown),
         };
-        assert!(others.iter().all(|other| doomed.contains(other)), "{others:?} were not all candidates");
+        assert!(others.iter().all(|other| candidates.contains(other)), "{others:?} were not all candidates");
         for gone in others.iter().chain([&name]) {
-            self.chunks.get_mut(gone).unwrap().1 = fate;
-            self.doomed.insert(*gone);
+            self.chunks.get_mut(gone).unwrap().1 = expected_state;
+            self.delete_started.insert(*gone);
         }
     }
 
-    fn powerless(&self) -> bool {
+    fn is_powered_off(&self) -> bool {
         self.disk.files.list(Path::new("/")).is_err()
     }
 
@@ -157,18 +163,18 @@ impl World {
     async fn open(&mut self) -> Arc<Drive> {
         for attempt in 0.. {
             assert!(attempt < 100, "the drive does not open any more");
-            if self.powerless() {
+            if self.is_powered_off() {
                 self.disk.files.crash();
                 self.power_cut = true;
             }
             self.opened = self.opened.wrapping_add(1);
             let Ok(drive) = self.disk.try_open(self.opened) else { continue };
             // A read error during recovery hides records until the next open.
-            if self.powerless() || drive.report().recovery.unreadable > 0 {
+            if self.is_powered_off() || drive.report().recovery.unreadable > 0 {
                 continue;
             }
             self.check(&drive).await;
-            if !self.powerless() {
+            if !self.is_powered_off() {
                 return drive;
             }
         }
@@ -177,64 +183,69 @@ impl World {
 
     /// Reads and checks a whole chunk, retrying I/O errors.
     async fn read(&self, drive: &Drive, name: ChunkName, length: usize) -> Result<(), ChunkError> {
-        let mut answer = self.read_once(drive, name, length).await;
+        let mut result = self.read_once(drive, name, length).await;
         for _ in 0..3 {
-            if matches!(answer, Err(ChunkError::Unavailable(..))) && !self.powerless() {
-                answer = self.read_once(drive, name, length).await;
+            if matches!(result, Err(ChunkError::Unavailable(..))) && !self.is_powered_off() {
+                result = self.read_once(drive, name, length).await;
             }
         }
-        answer
+        result
     }
 
     async fn read_once(&self, drive: &Drive, name: ChunkName, length: usize) -> Result<(), ChunkError> {
         let slice = drive.get(name, 0..length as u32).await?;
-        let bytes = slice.verified(&name).map_err(|bad| ChunkError::damaged(DRIVE, bad))?;
+        let bytes = slice.verify(&name).map_err(|bad| ChunkError::damaged(DRIVE, bad))?;
         assert_eq!(bytes, bytes_of(&name, length), "{name}: wrong data passed verification");
         Ok(())
     }
 
     async fn check(&mut self, drive: &Drive) {
-        assert_balanced(drive).await;
+        assert_consistent(drive).await;
         let found: Vec<ChunkName> = listed(drive).await.into_iter().map(|stat| stat.name).collect();
         for name in &found {
-            let (length, fate) = *self.chunks.get(name).unwrap_or_else(|| panic!("{name} was never put"));
-            assert!(fate != Fate::Settled || self.lied, "{name} reappeared after a durable delete");
-            if fate == Fate::Deleted {
+            let (length, expected_state) = *self.chunks.get(name).unwrap_or_else(|| panic!("{name} was never put"));
+            assert!(
+                expected_state != Expectation::DurablyAbsent || self.silent_fault,
+                "{name} reappeared after a durable delete"
+            );
+            if expected_state == Expectation::Deleted {
                 assert!(
-                    self.power_cut || self.flips > 0 || self.lied,
+                    self.power_cut || self.flips > 0 || self.silent_fault,
                     "{name} was deleted but reappeared without a power failure"
                 );
             }
             match self.read(drive, name.to_owned(), length).await {
-                Err(_) if self.powerless() => return,
-                _ if fate == Fate::Lost => {}
-                Ok(()) if fate == Fate::Settled => panic!("{name} reappeared intact after a durable delete"),
+                Err(_) if self.is_powered_off() => return,
+                _ if expected_state == Expectation::Lost => {}
+                Ok(()) if expected_state == Expectation::DurablyAbsent => {
+                    panic!("{name} reappeared intact after a durable delete")
+                }
                 Ok(()) => {
-                    self.chunks.insert(*name, (length, Fate::Stored));
-                    self.doomed.remove(name);
+                    self.chunks.insert(*name, (length, Expectation::Stored));
+                    self.delete_started.remove(name);
                 }
-                Err(ChunkError::Damaged { .. }) if self.plan.tears_holes && self.doomed.contains(name) => {
-                    self.chunks.insert(*name, (length, Fate::Lost));
+                Err(ChunkError::Damaged { .. }) if self.plan.tears_holes && self.delete_started.contains(name) => {
+                    self.chunks.insert(*name, (length, Expectation::Lost));
                 }
-                Err(error) => self.lost(*name, length, fate, &error.to_string()),
+                Err(error) => self.lost(*name, length, expected_state, &error.to_string()),
             }
         }
         let missing: Vec<_> =
             self.chunks.iter().filter(|(name, _)| !found.contains(name)).map(|(n, v)| (*n, *v)).collect();
-        for (name, (length, fate)) in missing {
-            match fate {
-                Fate::Stored => self.lost(name, length, fate, "not found"),
+        for (name, (length, expected_state)) in missing {
+            match expected_state {
+                Expectation::Stored => self.lost(name, length, expected_state, "not found"),
                 // Only a power failure decides pending operations. A silent fault may surface later, and corruption may
                 // hide a record.
-                Fate::Deleted | Fate::Unknown
-                    if self.power_cut && (self.rotten || self.may_hide_half_deleted(&name)) =>
+                Expectation::Deleted | Expectation::Unknown
+                    if self.power_cut && (self.bit_flipped || self.may_hide_half_deleted(&name)) =>
                 {
-                    self.chunks.insert(name, (length, Fate::Unknown));
+                    self.chunks.insert(name, (length, Expectation::Unknown));
                 }
-                Fate::Deleted | Fate::Unknown if self.power_cut && !self.lied => {
-                    self.chunks.insert(name, (length, Fate::Settled));
+                Expectation::Deleted | Expectation::Unknown if self.power_cut && !self.silent_fault => {
+                    self.chunks.insert(name, (length, Expectation::DurablyAbsent));
                 }
-                Fate::Deleted | Fate::Unknown | Fate::Settled | Fate::Lost => {}
+                Expectation::Deleted | Expectation::Unknown | Expectation::DurablyAbsent | Expectation::Lost => {}
             }
         }
         self.power_cut = false;
@@ -242,34 +253,34 @@ impl World {
 
     /// A torn hole punch looks like corruption when recovery cannot read the footer.
     fn may_hide_half_deleted(&self, name: &ChunkName) -> bool {
-        self.plan.tears_holes && self.reads_failed > 0 && self.doomed.contains(name)
+        self.plan.tears_holes && self.reads_failed > 0 && self.delete_started.contains(name)
     }
 
     /// Records a lost chunk, which is allowed only after a silent fault.
-    fn lost(&mut self, name: ChunkName, length: usize, fate: Fate, why: &str) {
-        if fate == Fate::Stored {
-            assert!(self.lied || self.flips > 0, "{name} was acknowledged, and is lost: {why}");
+    fn lost(&mut self, name: ChunkName, length: usize, expected_state: Expectation, reason: &str) {
+        if expected_state == Expectation::Stored {
+            assert!(self.silent_fault || self.flips > 0, "{name} was acknowledged, and is lost: {reason}");
             self.flips = self.flips.saturating_sub(1);
         } else {
-            assert!(self.lied || self.flips > 0, "{name} exists but is not intact: {why}");
+            assert!(self.silent_fault || self.flips > 0, "{name} exists but is not intact: {reason}");
         }
-        self.chunks.insert(name, (length, Fate::Lost));
+        self.chunks.insert(name, (length, Expectation::Lost));
     }
 
     async fn put(&mut self, drive: &Drive, chunks: Vec<(ChunkName, usize)>) {
         for &(name, length) in &chunks {
-            self.chunks.entry(name).or_insert((length, Fate::Unknown));
+            self.chunks.entry(name).or_insert((length, Expectation::Unknown));
         }
-        let answers = join_all(chunks.iter().map(|(name, length)| drive.put(record(*name, *length)))).await;
-        for ((name, length), answer) in chunks.into_iter().zip(answers) {
-            if answer.is_ok() {
-                self.chunks.insert(name, (length, Fate::Stored));
+        let results = join_all(chunks.iter().map(|(name, length)| drive.put(record(*name, *length)))).await;
+        for ((name, length), result) in chunks.into_iter().zip(results) {
+            if result.is_ok() {
+                self.chunks.insert(name, (length, Expectation::Stored));
             }
         }
     }
 
     /// Executes one step. Returns `false` if the drive must be reopened.
-    async fn take(&mut self, drive: &Drive, step: &Step) -> bool {
+    async fn apply(&mut self, drive: &Drive, step: &Step) -> bool {
         match *step {
             Step::Put(ref lengths) => {
                 let first = self.next;
@@ -279,41 +290,41 @@ impl World {
             }
             Step::PutAgain(index) => {
                 // A retry may find the chunk damaged only after a silent fault.
-                if let Some(chunk) = self.nth(Fate::Stored, index) {
-                    let answer = drive.put(record(chunk.0, chunk.1)).await;
-                    let excuse = self.lied || self.flips > 0;
-                    assert!(excuse || !matches!(answer, Err(ChunkError::Damaged { .. })), "{answer:?}");
+                if let Some(chunk) = self.nth(Expectation::Stored, index) {
+                    let result = drive.put(record(chunk.0, chunk.1)).await;
+                    let excuse = self.silent_fault || self.flips > 0;
+                    assert!(excuse || !matches!(result, Err(ChunkError::Damaged { .. })), "{result:?}");
                 }
             }
             Step::DeleteAround(index, spared) => self.delete_around(drive, index, spared).await,
             Step::Delete(index) => {
-                if let Some((name, length)) = self.nth(Fate::Stored, index) {
-                    self.doomed.insert(name);
-                    let fate = match drive.delete(name).await {
+                if let Some((name, length)) = self.nth(Expectation::Stored, index) {
+                    self.delete_started.insert(name);
+                    let expected_state = match drive.delete(name).await {
                         Ok(was_there) => {
-                            assert!(was_there || self.lied || self.flips > 0, "{name} was acknowledged");
-                            Fate::Deleted
+                            assert!(was_there || self.silent_fault || self.flips > 0, "{name} was acknowledged");
+                            Expectation::Deleted
                         }
-                        Err(_) => Fate::Unknown,
+                        Err(_) => Expectation::Unknown,
                     };
-                    self.chunks.insert(name, (length, fate));
+                    self.chunks.insert(name, (length, expected_state));
                 }
             }
             Step::Get(index) => {
-                if let Some((name, length)) = self.nth(Fate::Stored, index)
+                if let Some((name, length)) = self.nth(Expectation::Stored, index)
                     && let Err(error) = self.read(drive, name, length).await
-                    && !self.powerless()
+                    && !self.is_powered_off()
                 {
-                    self.lost(name, length, Fate::Stored, &error.to_string());
+                    self.lost(name, length, Expectation::Stored, &error.to_string());
                 }
             }
             Step::ReadBack(index) => {
-                if let Some((name, _)) = self.nth(Fate::Stored, index)
-                    && let Err(ChunkError::Damaged { what, .. }) = drive.read_back(name).await
+                if let Some((name, _)) = self.nth(Expectation::Stored, index)
+                    && let Err(ChunkError::Damaged { reason: what, .. }) = drive.read_back(name).await
                 {
                     // Both read attempts may have hit injected errors, although the chunk is intact.
                     let failed = self.reads_failed >= 2 && what.starts_with("it cannot be read");
-                    assert!(self.lied || self.flips > 0 || failed, "{name} is damaged on the device: {what}");
+                    assert!(self.silent_fault || self.flips > 0 || failed, "{name} is damaged on the device: {what}");
                 }
             }
             // Ignore the result, since power may have failed.
@@ -334,11 +345,11 @@ impl World {
             }
             Step::Flip(salt) => self.flip(salt),
             Step::Lie(lie) => {
-                self.lied = true;
-                self.disk.files.lie_next(lie, ".segment");
+                self.silent_fault = true;
+                self.disk.files.corrupt_next(lie, ".segment");
             }
         }
-        drive.health().writable.is_ok() && !self.powerless()
+        drive.health().writable.is_ok() && !self.is_powered_off()
     }
 
     /// Flips a bit in allocated data, avoiding holes.
@@ -353,7 +364,7 @@ impl World {
             self.disk.files.flip_bit(&path, offset, salt as u8).ok()
         })();
         self.flips += usize::from(flipped.is_some());
-        self.rotten |= flipped.is_some();
+        self.bit_flipped |= flipped.is_some();
     }
 }
 
@@ -364,7 +375,7 @@ fn run(seed: u64, steps: &[Step]) -> Vec<(ChunkName, u64)> {
         one_thread().block_on(async {
             let drive = world.open().await;
             for step in steps.by_ref() {
-                if !world.take(&drive, step).await {
+                if !world.apply(&drive, step).await {
                     return;
                 }
             }
@@ -384,9 +395,9 @@ fn run(seed: u64, steps: &[Step]) -> Vec<(ChunkName, u64)> {
         for stat in listed(&*drive).await {
             assert!(drive.delete(stat.name).await.unwrap());
         }
-        if !world.lied {
+        if !world.silent_fault {
             // After a lost write, the journal's totals include the missing record until the next open.
-            assert_balanced(&drive).await;
+            assert_consistent(&drive).await;
         }
         assert_eq!((drive.health().chunks, drive.health().live_bytes), (0, 0));
         drive.close().await.unwrap();
@@ -406,14 +417,14 @@ proptest! {
 
     #[test]
     fn bit_flip_loses_at_most_one_chunk(
-        seed: u64, steps in proptest::collection::vec(step_of_a_rotting_disk(), 1..40),
+        seed: u64, steps in proptest::collection::vec(step_with_bit_flips(), 1..40),
     ) {
         run(seed, &steps);
     }
 
     #[test]
     fn silent_faults_never_yield_wrong_data(
-        seed: u64, steps in proptest::collection::vec(step_of_a_liar(), 1..40),
+        seed: u64, steps in proptest::collection::vec(step_with_silent_faults(), 1..40),
     ) {
         run(seed, &steps);
     }
@@ -425,7 +436,7 @@ fn regression_histories() {
     use Step::{Close, Delete, Fail, Flip, Get, PowerOff, Put, PutAgain};
     let read = || Fail(Operation::Read);
     // A corrupt, deleted chunk whose punch was lost, recovered once without the footer and once with it.
-    let hidden_by_rot = [
+    let hidden_by_corruption = [
         Fail(Operation::Write),
         Put(vec![0]),
         read(),
@@ -444,7 +455,7 @@ fn regression_histories() {
         Put(vec![36_544, 40_624]),
         Put(vec![0]),
     ];
-    run(0, &hidden_by_rot);
+    run(0, &hidden_by_corruption);
     // A segment with an unreadable header and a single torn group was treated as empty.
     run(2_998_844_814_601_719_330, &[read(), PowerOff(6), read(), Put(vec![0, 0]), Put(vec![0])]);
     // A footer survived a power failure, but a punch that it recorded did not.
@@ -497,7 +508,7 @@ fn regression_histories() {
         Get(0),
         Put(vec![0, 0, 0, 0, 0]),
         Put(vec![0]),
-        Step::Lie(Lie::Misdirected),
+        Step::Lie(SilentFault::Misdirected),
         PowerOff(1),
         Put(vec![7984, 0]),
     ];

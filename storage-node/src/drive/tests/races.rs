@@ -4,7 +4,7 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc;
 
-use cairn_journal::files::real::RealFiles;
+use cairn_journal::files::real::RealFs;
 use cairn_journal::files::{DirEntry, File, Space};
 use tempfile::TempDir;
 
@@ -17,10 +17,10 @@ fn concurrent_delete_is_not_reported_as_damage() {
     const CHUNKS: u64 = 6;
     let base = TempDir::new().unwrap();
     // A tiny head cache makes readers load and insert heads constantly.
-    let options = DriveOptions { head_cache_bytes: 40_000, ..options(Shell::Thread, IndexKind::Memory) };
+    let options = DriveOptions { head_cache_bytes: 40_000, ..options(WriterMode::Thread, IndexKind::Memory) };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(4).build().unwrap();
     runtime.block_on(async {
-        let drive = open(format(RealFiles::shared(), &base.path().join("drive")), &options, 1).unwrap();
+        let drive = open(format(RealFs::shared(), &base.path().join("drive")), &options, 1).unwrap();
         let writing = Arc::new(AtomicU64::new(WRITERS));
         // Each writer cycles through its own chunks, deleting the oldest and putting it again.
         let writers = (0..WRITERS).map(|writer| {
@@ -44,13 +44,13 @@ fn concurrent_delete_is_not_reported_as_damage() {
                         break;
                     }
                     let chunk = name((reader + round) % (WRITERS * CHUNKS), 0);
-                    let answer = match round % 50 {
+                    let result = match round % 50 {
                         0 => drive.read_back(chunk).await.map(drop),
                         _ => drive.get(chunk, 4000..9000).await.map(|slice| {
-                            assert_eq!(slice.verified(&chunk).unwrap(), bytes_of(&chunk, 9000).slice(4000..));
+                            assert_eq!(slice.verify(&chunk).unwrap(), bytes_of(&chunk, 9000).slice(4000..));
                         }),
                     };
-                    match answer {
+                    match result {
                         Ok(()) => found += 1,
                         Err(ChunkError::NotFound(..)) => gone += 1,
                         Err(other) => panic!("{other}"),
@@ -71,13 +71,13 @@ fn concurrent_delete_is_not_reported_as_damage() {
         }
         assert!(seen.0 > 0 && seen.1 > 0, "expected both found and deleted chunks: {seen:?}");
         assert_eq!(listed(&*drive).await.len() as u64, WRITERS * CHUNKS);
-        assert_balanced(&drive).await;
+        assert_consistent(&drive).await;
     });
 }
 
 /// The point at which a read is paused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Moment {
+enum PausePoint {
     BeforeReading,
     AfterReading,
 }
@@ -85,23 +85,23 @@ enum Moment {
 /// Pauses the next device read until it is released.
 #[derive(Debug)]
 struct Stop {
-    moment: Moment,
+    point: PausePoint,
     reached: tokio::sync::oneshot::Sender<()>,
-    go_on: mpsc::Receiver<()>,
+    resume: mpsc::Receiver<()>,
 }
 
 /// A file system without a page cache that can pause one read.
 #[derive(Debug, Clone)]
 struct Gated {
-    files: FaultyFiles,
+    files: FaultyFs,
     stop: Arc<Mutex<Option<Stop>>>,
 }
 
 impl Gated {
-    fn stop_next_read(&self, moment: Moment) -> (tokio::sync::oneshot::Receiver<()>, mpsc::Sender<()>) {
+    fn stop_next_read(&self, point: PausePoint) -> (tokio::sync::oneshot::Receiver<()>, mpsc::Sender<()>) {
         let (reached, is_reached) = tokio::sync::oneshot::channel();
-        let (release, go_on) = mpsc::channel();
-        *self.stop.lock().unwrap() = Some(Stop { moment, reached, go_on });
+        let (release, resume) = mpsc::channel();
+        *self.stop.lock().unwrap() = Some(Stop { point, reached, resume });
         (is_reached, release)
     }
 
@@ -111,7 +111,7 @@ impl Gated {
     }
 }
 
-impl Files for Gated {
+impl FileSystem for Gated {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         self.wrap(self.files.create(path))
     }
@@ -145,11 +145,11 @@ struct GatedFile {
 }
 
 impl GatedFile {
-    fn held_up(&self, mut read: impl FnMut() -> io::Result<()>) -> io::Result<()> {
-        let Some(Stop { moment, reached, go_on }) = self.stop.lock().unwrap().take() else { return read() };
-        let early = (moment == Moment::AfterReading).then(&mut read);
+    fn read_with_pause(&self, mut read: impl FnMut() -> io::Result<()>) -> io::Result<()> {
+        let Some(Stop { point, reached, resume }) = self.stop.lock().unwrap().take() else { return read() };
+        let early = (point == PausePoint::AfterReading).then(&mut read);
         reached.send(()).unwrap();
-        go_on.recv().unwrap();
+        resume.recv().unwrap();
         early.unwrap_or_else(read)
     }
 }
@@ -159,13 +159,13 @@ impl File for GatedFile {
         self.file.write_all_vectored_at(parts, offset)
     }
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.held_up(|| self.file.read_exact_at(buffer, offset))
+        self.read_with_pause(|| self.file.read_exact_at(buffer, offset))
     }
     fn read_exact_at_cached(&self, _: &mut [u8], _: u64) -> io::Result<bool> {
         Ok(false)
     }
-    fn read_exact_at_device(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.held_up(|| self.file.read_exact_at_device(buffer, offset))
+    fn read_exact_at_direct(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.read_with_pause(|| self.file.read_exact_at_direct(buffer, offset))
     }
     fn sync_data(&self) -> io::Result<()> {
         self.file.sync_data()
@@ -204,22 +204,20 @@ enum Call {
 #[test]
 fn delete_during_read_returns_not_found() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).build().unwrap();
-    for moment in [Moment::BeforeReading, Moment::AfterReading] {
+    for point in [PausePoint::BeforeReading, PausePoint::AfterReading] {
         for (call, head_cache_bytes) in [(Call::Get, 64 << 10), (Call::Get, 0), (Call::Head, 0), (Call::ReadBack, 0)] {
-            let files = Gated { files: FaultyFiles::new(1, FaultPlan::default()), stop: Arc::default() };
-            let options = DriveOptions { head_cache_bytes, ..options(Shell::Thread, IndexKind::Memory) };
+            let files = Gated { files: FaultyFs::new(1, FaultPlan::default()), stop: Arc::default() };
+            let options = DriveOptions { head_cache_bytes, ..options(WriterMode::Thread, IndexKind::Memory) };
             runtime.block_on(async {
                 let drive = open(format(Arc::new(files.clone()), Path::new("/drive")), &options, 1).unwrap();
                 let chunk = name(1, 0);
                 drive.put(record(chunk, 9000)).await.unwrap();
-                let (reached, release) = files.stop_next_read(moment);
+                let (reached, release) = files.stop_next_read(point);
                 let reader = drive.clone();
                 let read = tokio::spawn(async move {
                     match call {
-                        Call::Get => {
-                            reader.get(chunk, 0..9000).await.map(|slice| drop(slice.verified(&chunk).unwrap()))
-                        }
-                        Call::Head => reader.head(chunk).await.map(drop),
+                        Call::Get => reader.get(chunk, 0..9000).await.map(|slice| drop(slice.verify(&chunk).unwrap())),
+                        Call::Head => reader.header(chunk).await.map(drop),
                         Call::ReadBack => reader.read_back(chunk).await.map(drop),
                     }
                 });
@@ -229,10 +227,10 @@ fn delete_during_read_returns_not_found() {
                 match read.await.unwrap() {
                     Err(ChunkError::NotFound(..)) => {}
                     // The whole record was read before the delete, so success is also correct.
-                    Ok(()) if matches!((call, moment), (Call::ReadBack, Moment::AfterReading)) => {}
-                    other => panic!("{call:?} stopped {moment:?} with a cache of {head_cache_bytes}: {other:?}"),
+                    Ok(()) if matches!((call, point), (Call::ReadBack, PausePoint::AfterReading)) => {}
+                    other => panic!("{call:?} stopped {point:?} with a cache of {head_cache_bytes}: {other:?}"),
                 }
-                assert!(drive.core.heads.get(&chunk).is_none(), "the head of a deleted chunk is not cached");
+                assert!(drive.inner.heads.get(&chunk).is_none(), "the head of a deleted chunk is not cached");
                 assert!(matches!(drive.get(chunk, 0..1).await, Err(ChunkError::NotFound(..))));
             });
         }
@@ -242,20 +240,20 @@ fn delete_during_read_returns_not_found() {
 #[test]
 fn head_read_during_delete_is_not_cached() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).build().unwrap();
-    let files = Gated { files: FaultyFiles::new(1, FaultPlan::default()), stop: Arc::default() };
+    let files = Gated { files: FaultyFs::new(1, FaultPlan::default()), stop: Arc::default() };
     let chunk = name(1, 0);
     runtime.block_on(async {
-        let options = options(Shell::Thread, IndexKind::Memory);
+        let options = options(WriterMode::Thread, IndexKind::Memory);
         let drive = open(format(Arc::new(files.clone()), Path::new("/drive")), &options, 1).unwrap();
         drive.put(record(chunk, 9000)).await.unwrap();
-        drive.core.heads.remove(&chunk);
-        let (reached, release) = files.stop_next_read(Moment::AfterReading);
+        drive.inner.heads.remove(&chunk);
+        let (reached, release) = files.stop_next_read(PausePoint::AfterReading);
         let reader = drive.clone();
-        let read = tokio::spawn(async move { reader.head(chunk).await });
+        let read = tokio::spawn(async move { reader.header(chunk).await });
         reached.await.unwrap();
         assert!(drive.delete(chunk).await.unwrap());
         release.send(()).unwrap();
         assert!(matches!(read.await.unwrap(), Err(ChunkError::NotFound(..))));
-        assert!(drive.core.heads.get(&chunk).is_none());
+        assert!(drive.inner.heads.get(&chunk).is_none());
     });
 }

@@ -1,6 +1,6 @@
 //! Runs the conformance suite on each drive configuration.
 
-use cairn_journal::files::real::RealFiles;
+use cairn_journal::files::real::RealFs;
 use tempfile::TempDir;
 
 use super::*;
@@ -12,7 +12,7 @@ fn run_on_disk(options: DriveOptions, workers: usize) {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers).build().unwrap();
     runtime.block_on(conformance::all(|| async {
         made.set(made.get() + 1);
-        let dir = format(RealFiles::shared(), &base.path().join(made.get().to_string()));
+        let dir = format(RealFs::shared(), &base.path().join(made.get().to_string()));
         let store: Arc<dyn ChunkStore> = open(dir, &options, made.get()).unwrap();
         store
     }));
@@ -27,7 +27,7 @@ fn conforms_on_disk_with_memory_index() {
 #[test]
 fn conforms_on_disk_with_sled_index() {
     let index = IndexKind::Sled { cache_bytes: 1 << 20 };
-    run_on_disk(DriveOptions { segment_bytes: Some(8 << 20), ..options(Shell::Thread, index) }, 2);
+    run_on_disk(DriveOptions { segment_bytes: Some(8 << 20), ..options(WriterMode::Thread, index) }, 2);
 }
 
 #[test]
@@ -37,7 +37,7 @@ fn conforms_on_single_task() {
         one_thread().block_on(conformance::all(|| async {
             made.set(made.get() + 1);
             let plan = FaultPlan { cache_miss, ..FaultPlan::default() };
-            let files = FaultyFiles::new(made.get(), plan);
+            let files = FaultyFs::new(made.get(), plan);
             let options = DriveOptions { segment_bytes: Some(8 << 20), ..simulated() };
             let store: Arc<dyn ChunkStore> = open(format(files.shared(), Path::new("/drive")), &options, 1).unwrap();
             store

@@ -42,9 +42,9 @@ impl Outcome {
 /// One operation. All invocation and response times are distinct.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Step {
-    pub called: u64,
+    pub invoked: u64,
     /// `None` if the outcome is unknown.
-    pub answered: Option<u64>,
+    pub completed: Option<u64>,
     pub outcome: Outcome,
 }
 
@@ -81,11 +81,11 @@ impl Placed {
 
 /// A prefix of a linearization.
 #[derive(Debug, Clone)]
-struct Beginning {
+struct Prefix {
     placed: Placed,
     value: u32,
     /// The number of placed steps that have a response.
-    explained: usize,
+    linearized: usize,
     /// The last step, as an index into the [`Tree`].
     last: Option<usize>,
 }
@@ -95,10 +95,10 @@ struct Beginning {
 struct Tree(Vec<(Option<usize>, usize)>);
 
 impl Tree {
-    fn grow(&mut self, beginning: &mut Beginning, step: usize) {
-        self.0.push((beginning.last, step));
-        beginning.last = Some(self.0.len() - 1);
-        beginning.placed.add(step);
+    fn grow(&mut self, prefix: &mut Prefix, step: usize) {
+        self.0.push((prefix.last, step));
+        prefix.last = Some(self.0.len() - 1);
+        prefix.placed.add(step);
     }
 
     fn order(&self, mut last: Option<usize>) -> Vec<usize> {
@@ -114,100 +114,101 @@ impl Tree {
 }
 
 /// Searches for a linearization that starts from an absent key.
-pub(super) fn explain(steps: &[Step], states_max: usize) -> Result<(), Stuck> {
-    let wanted = steps.iter().filter(|step| step.answered.is_some()).count();
+pub(super) fn linearize(steps: &[Step], states_max: usize) -> Result<(), Stuck> {
+    let wanted = steps.iter().filter(|step| step.completed.is_some()).count();
     let mut tree = Tree::default();
-    let start = Beginning { placed: Placed::none(steps.len()), value: NOTHING, explained: 0, last: None };
+    let start = Prefix { placed: Placed::none(steps.len()), value: NOTHING, linearized: 0, last: None };
     let (mut best, mut seen, mut open) = (start.clone(), HashSet::new(), vec![start]);
-    while let Some(mut beginning) = open.pop() {
-        absorb(steps, &mut tree, &mut beginning);
-        if beginning.explained == wanted {
+    while let Some(mut prefix) = open.pop() {
+        place_reads(steps, &mut tree, &mut prefix);
+        if prefix.linearized == wanted {
             return Ok(());
         }
-        if beginning.explained > best.explained {
-            best = beginning.clone();
+        if prefix.linearized > best.linearized {
+            best = prefix.clone();
         }
-        if !seen.insert((beginning.placed.clone(), beginning.value)) {
+        if !seen.insert((prefix.placed.clone(), prefix.value)) {
             continue;
         }
         if seen.len() > states_max {
             return Err(stuck(steps, &tree, &best, true));
         }
-        branch(steps, &mut tree, &beginning, &mut open);
+        branch(steps, &mut tree, &prefix, &mut open);
     }
     Err(stuck(steps, &tree, &best, false))
 }
 
-fn stuck(steps: &[Step], tree: &Tree, best: &Beginning, undecided: bool) -> Stuck {
-    let next = next(steps, best).filter(|&step| steps[step].answered.is_some()).collect();
+fn stuck(steps: &[Step], tree: &Tree, best: &Prefix, undecided: bool) -> Stuck {
+    let next = next(steps, best).filter(|&step| steps[step].completed.is_some()).collect();
     Stuck { undecided, order: tree.order(best.last), value: best.value, next }
 }
 
 /// The candidates for the next step: those invoked before the earliest pending response.
-fn next(steps: &[Step], beginning: &Beginning) -> impl Iterator<Item = usize> {
-    let left = || (0..steps.len()).filter(|&step| !beginning.placed.has(step));
-    let first_answer = left().filter_map(|step| steps[step].answered).min().unwrap_or(u64::MAX);
-    left().filter(move |&step| steps[step].called < first_answer)
+fn next(steps: &[Step], prefix: &Prefix) -> impl Iterator<Item = usize> {
+    let left = || (0..steps.len()).filter(|&step| !prefix.placed.has(step));
+    let first_response = left().filter_map(|step| steps[step].completed).min().unwrap_or(u64::MAX);
+    left().filter(move |&step| steps[step].invoked < first_response)
 }
 
 /// Places all legal read-only steps.
-fn absorb(steps: &[Step], tree: &mut Tree, beginning: &mut Beginning) {
+fn place_reads(steps: &[Step], tree: &mut Tree, prefix: &mut Prefix) {
     loop {
         let fits = |&step: &usize| {
             let outcome = steps[step].outcome;
-            !outcome.sets() && outcome.apply(beginning.value).is_some()
+            !outcome.sets() && outcome.apply(prefix.value).is_some()
         };
-        let fitting: Vec<usize> = next(steps, beginning).filter(fits).collect();
+        let fitting: Vec<usize> = next(steps, prefix).filter(fits).collect();
         if fitting.is_empty() {
             return;
         }
         for step in fitting {
-            tree.grow(beginning, step);
-            beginning.explained += 1;
+            tree.grow(prefix, step);
+            prefix.linearized += 1;
         }
     }
 }
 
 /// Pushes every extension of a prefix. The step with the earliest response is pushed last, and so is tried first.
-fn branch(steps: &[Step], tree: &mut Tree, from: &Beginning, open: &mut Vec<Beginning>) {
-    let (mut answered, mut unknown): (Vec<usize>, Vec<usize>) =
-        next(steps, from).partition(|&step| steps[step].answered.is_some());
-    answered.sort_by_key(|&step| std::cmp::Reverse(steps[step].answered));
-    unknown.sort_by_key(|&step| (steps[step].outcome, steps[step].called));
+fn branch(steps: &[Step], tree: &mut Tree, from: &Prefix, open: &mut Vec<Prefix>) {
+    let (mut completed, mut unknown): (Vec<usize>, Vec<usize>) =
+        next(steps, from).partition(|&step| steps[step].completed.is_some());
+    completed.sort_by_key(|&step| std::cmp::Reverse(steps[step].completed));
+    unknown.sort_by_key(|&step| (steps[step].outcome, steps[step].invoked));
     unknown.dedup_by_key(|step| steps[*step].outcome);
     let direct = |step: &&usize| steps[**step].outcome.apply(from.value).is_some();
-    for &step in answered.iter().filter(|step| !direct(step)) {
-        explain_by_unknown(steps, tree, &unknown, from, step, &mut vec![from.value], open);
+    for &step in completed.iter().filter(|step| !direct(step)) {
+        place_unknown_chain(steps, tree, &unknown, from, step, &mut vec![from.value], open);
     }
-    for &step in answered.iter().filter(direct) {
+    for &step in completed.iter().filter(direct) {
         place(steps, tree, from.clone(), step, open);
     }
 }
 
-fn place(steps: &[Step], tree: &mut Tree, mut beginning: Beginning, step: usize, open: &mut Vec<Beginning>) {
-    beginning.value = steps[step].outcome.apply(beginning.value).expect("only legal steps are placed");
-    tree.grow(&mut beginning, step);
-    beginning.explained += usize::from(steps[step].answered.is_some());
-    open.push(beginning);
+fn place(steps: &[Step], tree: &mut Tree, mut prefix: Prefix, step: usize, open: &mut Vec<Prefix>) {
+    prefix.value = steps[step].outcome.apply(prefix.value).expect("only legal steps are placed");
+    tree.grow(&mut prefix, step);
+    prefix.linearized += usize::from(steps[step].completed.is_some());
+    open.push(prefix);
 }
 
 /// Places a chain of steps with unknown outcomes, each depending on the previous one, until `wanted` is legal.
-fn explain_by_unknown(
+fn place_unknown_chain(
     steps: &[Step],
     tree: &mut Tree,
     unknown: &[usize],
-    from: &Beginning,
+    from: &Prefix,
     wanted: usize,
     values: &mut Vec<u32>,
-    open: &mut Vec<Beginning>,
+    open: &mut Vec<Prefix>,
 ) {
     for &step in unknown.iter().filter(|step| !from.placed.has(**step)) {
         let Outcome::Sets { needs, .. } = steps[step].outcome else {
             unreachable!("a get without a response is omitted")
         };
         // After the first step, only conditional writes count. Any other write would make its predecessors unnecessary.
-        let leans = values.len() == 1 || needs.is_some();
-        let Some(value) = steps[step].outcome.apply(from.value).filter(|value| leans && !values.contains(value)) else {
+        let is_dependent = values.len() == 1 || needs.is_some();
+        let Some(value) = steps[step].outcome.apply(from.value).filter(|value| is_dependent && !values.contains(value))
+        else {
             continue;
         };
         let mut reached = from.clone();
@@ -218,7 +219,7 @@ fn explain_by_unknown(
             continue;
         }
         values.push(value);
-        explain_by_unknown(steps, tree, unknown, &reached, wanted, values, open);
+        place_unknown_chain(steps, tree, unknown, &reached, wanted, values, open);
         values.pop();
     }
 }

@@ -6,68 +6,73 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 
-fn put(value: &str) -> Ask {
-    Ask::Put(value.to_owned())
+fn put(value: &str) -> Request {
+    Request::Put(value.to_owned())
 }
 
-fn create(value: &str) -> Ask {
-    Ask::Create(value.to_owned())
+fn create(value: &str) -> Request {
+    Request::Create(value.to_owned())
 }
 
-fn replace(expected: &str, new: &str) -> Ask {
-    Ask::Replace { expected: expected.to_owned(), new: new.to_owned() }
+fn replace(expected: &str, new: &str) -> Request {
+    Request::Replace { expected: expected.to_owned(), new: new.to_owned() }
 }
 
-fn found(value: &str) -> Answer {
-    Answer::Found(Some(value.to_owned()))
+fn found(value: &str) -> OpResult {
+    OpResult::Found(Some(value.to_owned()))
 }
 
-const NOTHING: Answer = Answer::Found(None);
+const NOTHING: OpResult = OpResult::Found(None);
 
 /// Builds a one-key history from operations with their invocation and response times.
-fn history(events: &[(Ask, u64, u64, Answer)]) -> History {
-    let event = |(ask, called, answered, answer): &(Ask, u64, u64, Answer)| Event {
+fn history(events: &[(Request, u64, u64, OpResult)]) -> History {
+    let event = |(request, called, answered, response): &(Request, u64, u64, OpResult)| Event {
         client: *called,
         key: "key".to_owned(),
-        ask: ask.clone(),
-        called: *called,
-        answered: Some((*answered, answer.clone())),
+        request: request.clone(),
+        invoked: *called,
+        completed: Some((*answered, response.clone())),
     };
     let moments = events.iter().map(|event| event.2).max().unwrap_or(0);
-    History(Mutex::new(Recorded { events: events.iter().map(event).collect(), moments }))
+    History(Mutex::new(Recorded { events: events.iter().map(event).collect(), ticks: moments }))
 }
 
 #[test]
 fn linearizable_histories_pass() {
-    use Answer::{Differs, Done, Refused, Unknown};
+    use OpResult::{ConditionFailed, Done, Rejected, Unknown};
     let good: &[&[_]] = &[
         &[],
-        &[(put("a"), 0, 5, Done), (Ask::Get, 6, 7, found("a"))],
+        &[(put("a"), 0, 5, Done), (Request::Get, 6, 7, found("a"))],
         // A write takes effect between its invocation and its response.
-        &[(put("a"), 0, 9, Done), (Ask::Get, 2, 3, NOTHING), (Ask::Get, 4, 5, found("a"))],
+        &[(put("a"), 0, 9, Done), (Request::Get, 2, 3, NOTHING), (Request::Get, 4, 5, found("a"))],
         // A write with an unknown outcome takes effect late.
-        &[(put("a"), 0, 1, Unknown), (Ask::Get, 50, 51, NOTHING), (Ask::Get, 60, 61, found("a"))],
+        &[(put("a"), 0, 1, Unknown), (Request::Get, 50, 51, NOTHING), (Request::Get, 60, 61, found("a"))],
         // Or never.
-        &[(put("a"), 0, 1, Unknown), (Ask::Get, 50, 51, NOTHING)],
-        &[(create("a"), 0, 9, Done), (create("b"), 1, 8, Differs)],
-        &[(put("a"), 0, 1, Done), (replace("a", "b"), 2, 3, Unknown), (replace("a", "c"), 5, 6, Differs)],
-        &[(put("a"), 0, 1, Done), (Ask::Delete, 2, 9, Done), (Ask::Get, 3, 4, found("a")), (Ask::Get, 5, 6, NOTHING)],
+        &[(put("a"), 0, 1, Unknown), (Request::Get, 50, 51, NOTHING)],
+        &[(create("a"), 0, 9, Done), (create("b"), 1, 8, ConditionFailed)],
+        &[(put("a"), 0, 1, Done), (replace("a", "b"), 2, 3, Unknown), (replace("a", "c"), 5, 6, ConditionFailed)],
         &[
             (put("a"), 0, 1, Done),
-            (Ask::Delete, 2, 3, Unknown),
+            (Request::Delete, 2, 9, Done),
+            (Request::Get, 3, 4, found("a")),
+            (Request::Get, 5, 6, NOTHING),
+        ],
+        &[
+            (put("a"), 0, 1, Done),
+            (Request::Delete, 2, 3, Unknown),
             (create("b"), 4, 5, Done),
-            (Ask::Get, 6, 7, found("b")),
+            (Request::Get, 6, 7, found("b")),
         ],
         // A chain of unknown outcomes, each depending on the previous one.
         &[
             (put("a"), 0, 1, Unknown),
             (replace("b", "c"), 2, 3, Unknown),
             (replace("a", "b"), 4, 5, Unknown),
-            (Ask::Get, 6, 7, NOTHING),
-            (Ask::Get, 8, 9, found("c")),
+            (Request::Get, 6, 7, NOTHING),
+            (Request::Get, 8, 9, found("c")),
         ],
-        &[(create("a"), 0, 1, Refused), (Ask::Get, 2, 3, NOTHING)],
-        &[(replace("a", "b"), 0, 1, Differs), (create("a"), 2, 3, Done), (replace("a", "b"), 4, 5, Done)],
+        &[(create("a"), 0, 1, Rejected), (Request::Get, 2, 3, NOTHING)],
+        &[(replace("a", "b"), 0, 1, ConditionFailed), (create("a"), 2, 3, Done), (replace("a", "b"), 4, 5, Done)],
     ];
     for events in good {
         history(events).check().unwrap();
@@ -76,35 +81,35 @@ fn linearizable_histories_pass() {
 
 #[test]
 fn non_linearizable_histories_fail() {
-    use Answer::{Differs, Done, Refused, Unknown};
+    use OpResult::{ConditionFailed, Done, Rejected, Unknown};
     let bad: &[&[_]] = &[
         // A lost write.
-        &[(put("a"), 0, 5, Done), (Ask::Get, 6, 7, NOTHING)],
+        &[(put("a"), 0, 5, Done), (Request::Get, 6, 7, NOTHING)],
         // A stale read after a fresh one.
-        &[(put("a"), 0, 9, Done), (Ask::Get, 2, 3, found("a")), (Ask::Get, 4, 5, NOTHING)],
+        &[(put("a"), 0, 9, Done), (Request::Get, 2, 3, found("a")), (Request::Get, 4, 5, NOTHING)],
         // A write observed before its invocation.
-        &[(Ask::Get, 0, 4, found("a")), (put("a"), 5, 6, Unknown)],
+        &[(Request::Get, 0, 4, found("a")), (put("a"), 5, 6, Unknown)],
         // Two winners.
         &[(create("a"), 0, 9, Done), (create("b"), 1, 8, Done)],
         &[(put("a"), 0, 1, Done), (replace("a", "b"), 2, 8, Done), (replace("a", "c"), 3, 9, Done)],
         // Neither of two wins.
-        &[(create("a"), 0, 9, Differs), (create("b"), 1, 8, Differs)],
+        &[(create("a"), 0, 9, ConditionFailed), (create("b"), 1, 8, ConditionFailed)],
         // A value that was never written.
-        &[(put("a"), 0, 1, Unknown), (put("b"), 2, 3, Done), (Ask::Get, 4, 5, found("c"))],
+        &[(put("a"), 0, 1, Unknown), (put("b"), 2, 3, Done), (Request::Get, 4, 5, found("c"))],
         // One write takes effect twice.
         &[
             (create("a"), 0, 1, Unknown),
-            (Ask::Get, 2, 3, found("a")),
+            (Request::Get, 2, 3, found("a")),
             (put("b"), 4, 5, Done),
-            (Ask::Get, 6, 7, found("b")),
-            (Ask::Get, 8, 9, found("a")),
+            (Request::Get, 6, 7, found("b")),
+            (Request::Get, 8, 9, found("a")),
         ],
         // A rejected write is visible.
-        &[(put("a"), 0, 1, Refused), (Ask::Get, 2, 3, found("a"))],
+        &[(put("a"), 0, 1, Rejected), (Request::Get, 2, 3, found("a"))],
         // A deleted object comes back.
-        &[(put("a"), 0, 1, Done), (Ask::Delete, 2, 3, Done), (Ask::Get, 4, 5, found("a"))],
+        &[(put("a"), 0, 1, Done), (Request::Delete, 2, 3, Done), (Request::Get, 4, 5, found("a"))],
         // A condition fails without a concurrent write.
-        &[(put("a"), 0, 1, Done), (replace("a", "b"), 2, 3, Differs)],
+        &[(put("a"), 0, 1, Done), (replace("a", "b"), 2, 3, ConditionFailed)],
     ];
     for events in bad {
         let violation = history(events).check().unwrap_err();
@@ -116,24 +121,24 @@ fn non_linearizable_histories_fail() {
 #[test]
 fn violation_names_key_and_blocked_operations() {
     let history = History::new();
-    let seen = |client, key, ask, answer| history.end(history.begin(client, key, ask), answer);
-    seen(1, "good", put("a"), Answer::Done);
-    seen(1, "bad", put("b"), Answer::Done);
-    seen(2, "good", Ask::Get, found("a"));
+    let seen = |client, key, request, response| history.end(history.begin(client, key, request), response);
+    seen(1, "good", put("a"), OpResult::Done);
+    seen(1, "bad", put("b"), OpResult::Done);
+    seen(2, "good", Request::Get, found("a"));
     history.begin(2, "bad", replace("a", "c"));
-    seen(3, "bad", Ask::Get, found("c"));
+    seen(3, "bad", Request::Get, found("c"));
     let violation = history.check().unwrap_err();
     assert_eq!((violation.key.as_str(), history.len()), ("bad", 5));
-    let story = violation.to_string();
+    let report = violation.to_string();
     for part in ["1 of 3 operations", "client 1: put b -> done", "The value is then b,", "client 3: get -> c"] {
-        assert!(story.contains(part), "{part}: {story}");
+        assert!(report.contains(part), "{part}: {report}");
     }
 }
 
 #[test]
 fn state_limit_reports_undecided() {
-    let writes = (0..20).map(|n| (put(&format!("v{n}")), n, 100 + n, Answer::Done));
-    let events: Vec<_> = writes.chain([(Ask::Get, 200, 201, NOTHING)]).collect();
+    let writes = (0..20).map(|n| (put(&format!("v{n}")), n, 100 + n, OpResult::Done));
+    let events: Vec<_> = writes.chain([(Request::Get, 200, 201, NOTHING)]).collect();
     assert!(history(&events).check_within(1000).unwrap_err().undecided);
 }
 
@@ -148,11 +153,11 @@ fn long_history_with_unknown_outcomes_is_decided() {
 fn run(random: &mut StdRng, operations: usize, clients: u64, unknown_one_in: u32) -> History {
     struct Open {
         id: OperationId,
-        ask: Ask,
-        answer: Option<Answer>,
+        request: Request,
+        response: Option<OpResult>,
     }
     let (history, mut value, mut open) = (History::new(), None::<String>, BTreeMap::<u64, Open>::new());
-    let mut lost: Vec<Ask> = Vec::new();
+    let mut lost: Vec<Request> = Vec::new();
     let mut begun = 0;
     while begun < operations || !open.is_empty() {
         if random.random_ratio(1, 6) && !lost.is_empty() {
@@ -164,44 +169,44 @@ fn run(random: &mut StdRng, operations: usize, clients: u64, unknown_one_in: u32
             None if begun < operations => {
                 begun += 1;
                 let fresh = format!("v{begun}");
-                let ask = match random.random_range(0..5) {
+                let request = match random.random_range(0..5) {
                     0 => put(&fresh),
                     1 => create(&fresh),
-                    2 => Ask::Replace { expected: value.clone().unwrap_or_default(), new: fresh },
-                    3 => Ask::Delete,
-                    _ => Ask::Get,
+                    2 => Request::Replace { expected: value.clone().unwrap_or_default(), new: fresh },
+                    3 => Request::Delete,
+                    _ => Request::Get,
                 };
-                let id = history.begin(client, "key", ask.clone());
-                open.insert(client, Open { id, ask, answer: None });
+                let id = history.begin(client, "key", request.clone());
+                open.insert(client, Open { id, request, response: None });
             }
             None => {}
-            Some(known) if known.answer.is_none() => {
+            Some(known) if known.response.is_none() => {
                 if random.random_ratio(1, unknown_one_in) {
                     let gone = open.remove(&client).unwrap();
-                    lost.push(gone.ask);
+                    lost.push(gone.request);
                 } else {
-                    known.answer = Some(take_effect(&known.ask, &mut value));
+                    known.response = Some(take_effect(&known.request, &mut value));
                 }
             }
             Some(_) => {
                 let done = open.remove(&client).unwrap();
-                history.end(done.id, done.answer.unwrap());
+                history.end(done.id, done.response.unwrap());
             }
         }
     }
     history
 }
 
-fn take_effect(ask: &Ask, value: &mut Option<String>) -> Answer {
-    match ask {
-        Ask::Get => return Answer::Found(value.clone()),
-        Ask::Put(new) => *value = Some(new.clone()),
-        Ask::Create(new) if value.is_none() => *value = Some(new.clone()),
-        Ask::Replace { expected, new } if value.as_ref() == Some(expected) => *value = Some(new.clone()),
-        Ask::Create(_) | Ask::Replace { .. } => return Answer::Differs,
-        Ask::Delete => *value = None,
+fn take_effect(request: &Request, value: &mut Option<String>) -> OpResult {
+    match request {
+        Request::Get => return OpResult::Found(value.clone()),
+        Request::Put(new) => *value = Some(new.clone()),
+        Request::Create(new) if value.is_none() => *value = Some(new.clone()),
+        Request::Replace { expected, new } if value.as_ref() == Some(expected) => *value = Some(new.clone()),
+        Request::Create(_) | Request::Replace { .. } => return OpResult::ConditionFailed,
+        Request::Delete => *value = None,
     }
-    Answer::Done
+    OpResult::Done
 }
 
 #[test]
@@ -216,12 +221,12 @@ fn register_histories_pass() {
 /// Brute force: tries every order and every subset of the unknown outcomes.
 fn has_order(steps: &[Step], placed: u32, value: u32) -> bool {
     let left = || (0..steps.len()).filter(|step| placed & (1 << step) == 0);
-    if left().all(|step| steps[step].answered.is_none()) {
+    if left().all(|step| steps[step].completed.is_none()) {
         return true;
     }
-    let first_answer = left().filter_map(|step| steps[step].answered).min().unwrap_or(u64::MAX);
+    let first_answer = left().filter_map(|step| steps[step].completed).min().unwrap_or(u64::MAX);
     left()
-        .filter(|&step| steps[step].called < first_answer)
+        .filter(|&step| steps[step].invoked < first_answer)
         .any(|step| steps[step].outcome.apply(value).is_some_and(|value| has_order(steps, placed | 1 << step, value)))
 }
 
@@ -241,10 +246,10 @@ fn search_agrees_with_brute_force() {
                 let sets = Outcome::Sets { needs, value };
                 let outcome = *[Outcome::Sees(value), Outcome::Misses(value), sets, sets].choose(&mut random).unwrap();
                 let unknown = outcome == sets && random.random_ratio(1, 3);
-                Step { called: two[0], answered: (!unknown).then_some(two[1]), outcome }
+                Step { invoked: two[0], completed: (!unknown).then_some(two[1]), outcome }
             })
             .collect();
-        let found = search::explain(&steps, 100_000);
+        let found = search::linearize(&steps, 100_000);
         assert_eq!(found.is_ok(), has_order(&steps, 0, 0), "seed {seed}: {steps:?} {found:?}");
         *if found.is_ok() { &mut good } else { &mut bad } += 1;
     }

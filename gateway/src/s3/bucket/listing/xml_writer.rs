@@ -44,21 +44,21 @@ impl ListingWriter {
     /// Writes an escaped text element, unless `text` is `None`.
     pub fn text(&mut self, name: &str, text: Option<&str>) {
         if let Some(text) = text {
-            self.element(name, |within| within.xml.push_str(&quick_xml::escape::escape(text)));
+            self.element(name, |writer| writer.xml.push_str(&quick_xml::escape::escape(text)));
         }
     }
 
     /// Writes a key or prefix, URL-encoded if required, unless it is `None`.
     pub fn key(&mut self, name: &str, key: Option<&str>) {
         match key {
-            Some(key) if self.url => self.element(name, |within| url_encoding::append(key, &mut within.xml)),
+            Some(key) if self.url => self.element(name, |writer| url_encoding::append(key, &mut writer.xml)),
             plain => self.text(name, plain),
         }
     }
 
     /// Writes a value that needs no escaping.
     pub fn value(&mut self, name: &str, value: impl Display) {
-        self.element(name, |within| write!(within.xml, "{value}").expect("writing to a String cannot fail"));
+        self.element(name, |writer| write!(writer.xml, "{value}").expect("writing to a String cannot fail"));
     }
 
     /// Writes `EncodingType` if keys are URL-encoded.
@@ -67,29 +67,29 @@ impl ListingWriter {
     }
 
     pub fn common_prefix(&mut self, prefix: &str) {
-        self.element("CommonPrefixes", |within| within.key("Prefix", Some(prefix)));
+        self.element("CommonPrefixes", |writer| writer.key("Prefix", Some(prefix)));
     }
 
     pub fn object(&mut self, listed: &ListedObject<'_>) {
         let &ListedObject { key, modified, attributes, class, owner } = listed;
-        self.element("Contents", |within| {
+        self.element("Contents", |writer| {
             if let Some(checksum) = &attributes.checksum {
                 let name = checksum::name_and_length(checksum.kind).0.chars().map(|letter| letter.to_ascii_uppercase());
-                within.element("ChecksumAlgorithm", |within| within.xml.extend(name));
+                writer.element("ChecksumAlgorithm", |writer| writer.xml.extend(name));
                 let kind = names::checksum_type(checksum.parts.is_some());
-                within.element("ChecksumType", |within| within.xml.push_str(kind));
+                writer.element("ChecksumType", |writer| writer.xml.push_str(kind));
             }
-            within.value("ETag", format_args!("\"{}\"", attributes.etag));
-            within.key("Key", Some(key));
-            within.element("LastModified", |within| within.moment(modified));
+            writer.value("ETag", format_args!("\"{}\"", attributes.etag));
+            writer.key("Key", Some(key));
+            writer.element("LastModified", |writer| writer.timestamp(modified));
             if let Some(owner) = owner {
-                within.element("Owner", |within| {
-                    within.text("DisplayName", owner.display_name.as_deref());
-                    within.text("ID", owner.id.as_deref());
+                writer.element("Owner", |writer| {
+                    writer.text("DisplayName", owner.display_name.as_deref());
+                    writer.text("ID", owner.id.as_deref());
                 });
             }
-            within.value("Size", attributes.size);
-            within.text("StorageClass", Some(class));
+            writer.value("Size", attributes.size);
+            writer.text("StorageClass", Some(class));
         });
     }
 
@@ -109,21 +109,21 @@ impl ListingWriter {
         self.xml.push('>');
     }
 
-    fn moment(&mut self, moment: WallTime) {
-        let at = UtcDateTime::from(moment.to_system());
+    fn timestamp(&mut self, timestamp: WallTime) {
+        let at = UtcDateTime::from(timestamp.to_system());
         let ((year, month, day), (hour, minute, second, milli)) = (at.to_calendar_date(), at.as_hms_milli());
         self.digits::<4>(year.unsigned_abs(), '-');
-        for (number, behind) in [(month.into(), '-'), (day, 'T'), (hour, ':'), (minute, ':'), (second, '.')] {
-            self.digits::<2>(u32::from(number), behind);
+        for (number, separator) in [(month.into(), '-'), (day, 'T'), (hour, ':'), (minute, ':'), (second, '.')] {
+            self.digits::<2>(u32::from(number), separator);
         }
         self.digits::<3>(milli.into(), 'Z');
     }
 
-    fn digits<const COUNT: u32>(&mut self, number: u32, behind: char) {
+    fn digits<const COUNT: u32>(&mut self, number: u32, separator: char) {
         for place in (0..COUNT).rev() {
             self.xml.push(char::from(b'0' + (number / 10u32.pow(place) % 10) as u8));
         }
-        self.xml.push(behind);
+        self.xml.push(separator);
     }
 }
 

@@ -22,24 +22,24 @@ use crate::call::{Call, Target};
 use crate::class::Class;
 use crate::client::pool::Pool;
 use crate::message::Payload;
-use crate::service::{Declined, Failure, Method, Reply, Request, Service, ServiceId};
+use crate::service::{Declined, Method, Reply, Request, Service, ServiceError, ServiceId};
 
 /// The body is a chitchat message, and the head is the address of the sender's listener.
 const GOSSIP: Method = Method(1);
 
 /// The capacity of the receive queue. Further messages are dropped.
-const WAITING_MAX: usize = 256;
+const RECEIVE_QUEUE_MAX: usize = 256;
 
 /// The most sends in progress. Each waits for an empty response, or for a timeout if the peer is down.
-const SENDING_MAX: usize = 64;
+const SENDS_IN_FLIGHT_MAX: usize = 64;
 
 /// chitchat keeps its messages within the maximum UDP payload.
 const MESSAGE_BYTES_MAX: usize = 65_507;
 
-type Arrived = (SocketAddr, ChitchatMessage);
+type Received = (SocketAddr, ChitchatMessage);
 
 /// Receives gossip. Register it under [`ServiceId::MEMBERSHIP`].
-pub struct GossipService(mpsc::Sender<Arrived>);
+pub struct GossipService(mpsc::Sender<Received>);
 
 impl fmt::Debug for GossipService {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -48,7 +48,7 @@ impl fmt::Debug for GossipService {
 }
 
 /// The queue of messages received by a [`GossipService`].
-pub struct Inbox(mpsc::Receiver<Arrived>);
+pub struct Inbox(mpsc::Receiver<Received>);
 
 impl fmt::Debug for Inbox {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -59,29 +59,29 @@ impl fmt::Debug for Inbox {
 impl GossipService {
     /// The service is needed to start the listener, and the inbox to start gossip afterwards.
     pub fn new() -> (Arc<Self>, Inbox) {
-        let (sender, receiver) = mpsc::channel(WAITING_MAX);
+        let (sender, receiver) = mpsc::channel(RECEIVE_QUEUE_MAX);
         (Arc::new(Self(sender)), Inbox(receiver))
     }
 
-    fn take(&self, request: Request) -> Result<Reply, Failure> {
-        let Payload::Sealed(body) = request.body else { return Err(Declined::NotUnderstood.into()) };
+    fn enqueue(&self, request: Request) -> Result<Reply, ServiceError> {
+        let Payload::Authenticated(body) = request.body else { return Err(Declined::InvalidArguments.into()) };
         if request.method != GOSSIP {
             return Err(Declined::NoMethod.into());
         }
         if body.len() > MESSAGE_BYTES_MAX {
-            return Err(Declined::NotUnderstood.into());
+            return Err(Declined::InvalidArguments.into());
         }
         let from = std::str::from_utf8(&request.head).ok().and_then(|text| text.parse().ok());
-        let from: SocketAddr = from.ok_or(Declined::NotUnderstood)?;
-        let message = ChitchatMessage::deserialize(&mut &body[..]).map_err(|_| Declined::NotUnderstood)?;
+        let from: SocketAddr = from.ok_or(Declined::InvalidArguments)?;
+        let message = ChitchatMessage::deserialize(&mut &body[..]).map_err(|_| Declined::InvalidArguments)?;
         self.0.try_send((from, message)).map_err(|_| Declined::Busy)?;
         Ok(Reply::head(Bytes::new()))
     }
 }
 
 impl Service for GossipService {
-    fn answer(&self, request: Request) -> BoxFuture<'_, Result<Reply, Failure>> {
-        std::future::ready(self.take(request)).boxed()
+    fn handle(&self, request: Request) -> BoxFuture<'_, Result<Reply, ServiceError>> {
+        std::future::ready(self.enqueue(request)).boxed()
     }
 }
 
@@ -90,13 +90,13 @@ pub(super) struct PoolTransport {
     pool: Arc<Pool>,
     address: SocketAddr,
     inbox: Mutex<Option<Inbox>>,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl PoolTransport {
     /// Sends time out after a few gossip rounds, when a later message has superseded them.
     pub(super) fn new(pool: Arc<Pool>, address: SocketAddr, inbox: Inbox, interval: Duration) -> Self {
-        Self { pool, address, inbox: Mutex::new(Some(inbox)), patience: interval * 4 }
+        Self { pool, address, inbox: Mutex::new(Some(inbox)), timeout: interval * 4 }
     }
 }
 
@@ -108,8 +108,8 @@ impl Transport for PoolTransport {
             pool: self.pool.clone(),
             from: Bytes::from(self.address.to_string()),
             inbox: inbox.context("gossip is already running")?,
-            sending: Arc::new(Semaphore::new(SENDING_MAX)),
-            patience: self.patience,
+            sending: Arc::new(Semaphore::new(SENDS_IN_FLIGHT_MAX)),
+            timeout: self.timeout,
         }))
     }
 }
@@ -119,29 +119,29 @@ struct PoolSocket {
     from: Bytes,
     inbox: Inbox,
     sending: Arc<Semaphore>,
-    patience: Duration,
+    timeout: Duration,
 }
 
 #[async_trait]
 impl Socket for PoolSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
-        let Ok(place) = self.sending.clone().try_acquire_owned() else {
+        let Ok(permit) = self.sending.clone().try_acquire_owned() else {
             tracing::debug!(%to, "gossip message dropped: too many sends in progress");
             return Ok(());
         };
-        let body = Payload::Sealed(Bytes::from(message.serialize_to_vec()));
+        let body = Payload::Authenticated(Bytes::from(message.serialize_to_vec()));
         let call = Call::new(ServiceId::MEMBERSHIP, GOSSIP, self.from.clone()).with_body(body);
-        let (pool, patience) = (self.pool.clone(), self.patience);
+        let (pool, timeout) = (self.pool.clone(), self.timeout);
         tokio::spawn(async move {
-            if let Err(error) = pool.call(Target::At(to), Class::Control, call, patience).await {
+            if let Err(error) = pool.call(Target::Address(to), Class::Control, call, timeout).await {
                 tracing::debug!(%to, %error, "failed to send gossip");
             }
-            drop(place);
+            drop(permit);
         });
         Ok(())
     }
 
-    async fn recv(&mut self) -> anyhow::Result<Arrived> {
+    async fn recv(&mut self) -> anyhow::Result<Received> {
         self.inbox.0.recv().await.context("the gossip service has stopped")
     }
 }

@@ -75,7 +75,7 @@ impl Link {
     }
 
     /// Resets both directions and discards the data in flight.
-    pub(super) fn cut(&self) {
+    pub(super) fn reset(&self) {
         for index in [0, 1] {
             let mut pipe = self.pipe(index);
             pipe.broken = true;
@@ -115,7 +115,7 @@ impl AsyncRead for End {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let (from, to) = (this.link.machines[1 - this.out], this.link.machines[this.out]);
-        let blocked = this.link.world.blocked(from, to);
+        let blocked = this.link.world.is_blocked(from, to);
         let mut pipe = this.link.pipe(1 - this.out);
         if pipe.broken {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
@@ -176,7 +176,7 @@ impl AsyncWrite for End {
         if let Some(allowance) = &mut pipe.allowance {
             if *allowance == 0 {
                 drop(pipe);
-                self.link.cut();
+                self.link.reset();
                 return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
             }
             taken = taken.min(usize::try_from(*allowance).unwrap_or(usize::MAX));

@@ -24,7 +24,7 @@ async fn bytes_arrive_in_order_after_delay() {
     network.set_faults(Faults { delay, ..Faults::default() });
     let (mut ours, mut theirs) = pair(&network).await;
     let sent: Vec<u8> = (0..1_000_000u32).map(|i| (i % 251) as u8).collect();
-    let begun = Instant::now();
+    let started = Instant::now();
     let writing = async {
         for part in sent.chunks(7777) {
             ours.write_all(part).await.unwrap();
@@ -34,14 +34,14 @@ async fn bytes_arrive_in_order_after_delay() {
     let mut received = Vec::new();
     tokio::join!(writing, async { theirs.read_to_end(&mut received).await.unwrap() });
     assert_eq!(received, sent);
-    assert!(begun.elapsed() >= Duration::from_millis(5));
+    assert!(started.elapsed() >= Duration::from_millis(5));
 }
 
 #[tokio::test(start_paused = true)]
 async fn partition_delays_traffic_until_healed() {
     let network = SimulatedNetwork::new(2);
     let (mut ours, mut theirs) = pair(&network).await;
-    network.part(machine(1), machine(2));
+    network.partition(machine(1), machine(2));
     ours.write_all(b"hello").await.unwrap();
     let mut read = [0; 5];
     let minute = Duration::from_secs(60);
@@ -69,7 +69,7 @@ async fn crash_resets_streams_and_refuses_connections() {
 async fn resets_and_corruption_are_determined_by_seed() {
     let run = async |seed| {
         let network = SimulatedNetwork::new(seed);
-        network.set_faults(Faults { cut_one_in: 1, cut_bytes_max: 5000, flip_one_in: 10, ..Faults::default() });
+        network.set_faults(Faults { reset_one_in: 1, reset_bytes_max: 5000, flip_one_in: 10, ..Faults::default() });
         let (mut ours, mut theirs) = pair(&network).await;
         let writing = async {
             while ours.write_all(&[0; 100]).await.is_ok() {

@@ -11,7 +11,7 @@ use cairn_core::entropy::SeededEntropy;
 use rustix::io::Errno;
 
 use super::content::{Change, Content, PAGE_BYTES, pages};
-use super::plan::{FaultPlan, Lie, Operation};
+use super::plan::{FaultPlan, Operation, SilentFault};
 use super::ranges::Ranges;
 use crate::files::{DirEntry, Space};
 
@@ -31,7 +31,7 @@ pub struct Snapshot {
 
 #[derive(Debug, Default)]
 struct Inode {
-    shown: Content,
+    visible: Content,
     durable: Content,
     /// Unsynced changes, in order.
     pending: Vec<Change>,
@@ -51,23 +51,23 @@ enum NameChange {
 pub(super) struct Disk {
     pub plan: FaultPlan,
     pub fail_next: Vec<(Operation, String)>,
-    pub lie_next: Vec<(Lie, String)>,
+    pub corrupt_next: Vec<(SilentFault, String)>,
     pub power_off_after: Option<u64>,
     pub changes: u64,
     /// Incremented by each crash, which invalidates open files.
     pub boot: u64,
-    powerless: bool,
+    powered_off: bool,
     entropy: Arc<SeededEntropy>,
     next_id: FileId,
     files: BTreeMap<FileId, Inode>,
-    shown: BTreeMap<PathBuf, FileId>,
+    visible: BTreeMap<PathBuf, FileId>,
     durable: BTreeMap<PathBuf, FileId>,
     pending: Vec<NameChange>,
     dirs: BTreeSet<PathBuf>,
 }
 
 /// The injected outcome of a change.
-enum Fate {
+enum Outcome {
     Done,
     /// Returns an error, but may take effect.
     Fails,
@@ -76,19 +76,19 @@ enum Fate {
 impl Disk {
     pub fn new(seed: u64, plan: FaultPlan, snapshot: Snapshot) -> Self {
         let next_id = snapshot.files.keys().next_back().map_or(1, |last| last + 1);
-        let inode = |content: Content| Inode { shown: content.clone(), durable: content, ..Inode::default() };
+        let inode = |content: Content| Inode { visible: content.clone(), durable: content, ..Inode::default() };
         Self {
             plan,
             fail_next: Vec::new(),
-            lie_next: Vec::new(),
+            corrupt_next: Vec::new(),
             power_off_after: None,
             changes: 0,
             boot: 0,
-            powerless: false,
+            powered_off: false,
             entropy: SeededEntropy::new(seed),
             next_id,
             files: snapshot.files.into_iter().map(|(id, content)| (id, inode(content))).collect(),
-            shown: snapshot.names.clone(),
+            visible: snapshot.names.clone(),
             durable: snapshot.names,
             pending: Vec::new(),
             dirs: snapshot.dirs,
@@ -106,14 +106,14 @@ impl Disk {
 
     pub fn crash(&mut self) {
         self.boot += 1;
-        self.powerless = false;
+        self.powered_off = false;
         self.power_off_after = None;
         for change in std::mem::take(&mut self.pending) {
             if self.coin() {
                 apply_name(&mut self.durable, &change);
             }
         }
-        self.shown = self.durable.clone();
+        self.visible = self.durable.clone();
         let named: BTreeSet<FileId> = self.durable.values().copied().collect();
         self.files.retain(|id, _| named.contains(id));
         let ids: Vec<FileId> = self.files.keys().copied().collect();
@@ -122,7 +122,7 @@ impl Disk {
             let survivors: Vec<Change> = pending.into_iter().flat_map(|change| self.survivors(change)).collect();
             let inode = self.inode(id);
             survivors.iter().for_each(|change| inode.durable.apply(change));
-            inode.shown = inode.durable.clone();
+            inode.visible = inode.durable.clone();
             inode.locked = false;
         }
     }
@@ -131,23 +131,23 @@ impl Disk {
 
     pub fn create(&mut self, path: &Path) -> io::Result<FileId> {
         self.check_parent(path)?;
-        if self.shown.contains_key(path) || self.dirs.contains(path) {
+        if self.visible.contains_key(path) || self.dirs.contains(path) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         if self.plan.filled {
             return self.check_power().and(Err(io::ErrorKind::StorageFull.into()));
         }
-        let fate = self.change(Operation::Name, path)?;
+        let outcome = self.change(Operation::Name, path)?;
         let id = self.next_id;
         self.next_id += 1;
         self.files.insert(id, Inode::default());
         self.change_name(NameChange::Link(path.to_owned(), id));
-        fate.result().map(|()| id)
+        outcome.result().map(|()| id)
     }
 
     pub fn open(&mut self, path: &Path) -> io::Result<FileId> {
         self.check_power()?;
-        self.shown.get(path).copied().ok_or_else(|| io::ErrorKind::NotFound.into())
+        self.visible.get(path).copied().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     pub fn create_dir_all(&mut self, path: &Path) -> io::Result<()> {
@@ -167,7 +167,7 @@ impl Disk {
                 .flatten()
                 .map(|name| DirEntry { name: name.to_string_lossy().into_owned(), is_dir })
         };
-        let files = self.shown.keys().filter_map(|child| entry(child, false));
+        let files = self.visible.keys().filter_map(|child| entry(child, false));
         let mut entries: Vec<DirEntry> = files.chain(self.dirs.iter().filter_map(|child| entry(child, true))).collect();
         entries.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(entries)
@@ -175,21 +175,21 @@ impl Disk {
 
     pub fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         self.check_parent(to)?;
-        if !self.shown.contains_key(from) {
+        if !self.visible.contains_key(from) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let fate = self.change(Operation::Name, to)?;
+        let outcome = self.change(Operation::Name, to)?;
         self.change_name(NameChange::Rename(from.to_owned(), to.to_owned()));
-        fate.result()
+        outcome.result()
     }
 
     pub fn remove(&mut self, path: &Path) -> io::Result<()> {
-        if !self.shown.contains_key(path) {
+        if !self.visible.contains_key(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let fate = self.change(Operation::Name, path)?;
+        let outcome = self.change(Operation::Name, path)?;
         self.change_name(NameChange::Unlink(path.to_owned()));
-        fate.result()
+        outcome.result()
     }
 
     pub fn sync_dir(&mut self, path: &Path) -> io::Result<()> {
@@ -243,7 +243,7 @@ impl Disk {
 
     pub fn read(&mut self, id: FileId, path: &Path, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.check_read(id, path, offset, buffer.len())?;
-        self.inode(id).shown.read(buffer, offset);
+        self.inode(id).visible.read(buffer, offset);
         Ok(())
     }
 
@@ -265,16 +265,16 @@ impl Disk {
     }
 
     pub fn sync_data(&mut self, id: FileId, path: &Path) -> io::Result<()> {
-        let power = !self.powerless;
+        let power = !self.powered_off;
         match self.change(Operation::Sync, path) {
-            Ok(Fate::Done) => {
+            Ok(Outcome::Done) => {
                 let inode = self.inode(id);
                 let Inode { pending, durable, .. } = inode;
                 pending.drain(..).for_each(|change| durable.apply(&change));
                 Ok(())
             }
-            Ok(Fate::Fails) => {
-                if power && self.powerless {
+            Ok(Outcome::Fails) => {
+                if power && self.powered_off {
                     // The power failed during the sync. The changes stay pending until the crash resolves them.
                     return Err(no_power());
                 }
@@ -295,17 +295,17 @@ impl Disk {
 
     pub fn next_data(&mut self, id: FileId, offset: u64) -> io::Result<Option<u64>> {
         self.check_power()?;
-        Ok(self.inode(id).shown.next_data(offset))
+        Ok(self.inode(id).visible.next_data(offset))
     }
 
     pub fn len(&mut self, id: FileId) -> io::Result<u64> {
         self.check_power()?;
-        Ok(self.inode(id).shown.length)
+        Ok(self.inode(id).visible.length)
     }
 
     pub fn allocated_bytes(&mut self, id: FileId) -> io::Result<u64> {
         self.check_power()?;
-        Ok(self.inode(id).shown.allocated.total() * PAGE_BYTES)
+        Ok(self.inode(id).visible.allocated.total() * PAGE_BYTES)
     }
 
     pub fn try_lock(&mut self, id: FileId) -> bool {
@@ -327,10 +327,10 @@ impl Disk {
     pub fn flip_bit(&mut self, path: &Path, offset: u64, bit: u8) -> io::Result<()> {
         let id = self.open(path)?;
         let inode = self.inode(id);
-        if offset >= inode.shown.length {
+        if offset >= inode.visible.length {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        inode.shown.flip_bit(offset, bit);
+        inode.visible.flip_bit(offset, bit);
         if offset < inode.durable.length {
             inode.durable.flip_bit(offset, bit);
         }
@@ -348,13 +348,13 @@ impl Disk {
     // Faults.
 
     /// Decides the outcome of a mutation from the power state and the fault plan.
-    fn change(&mut self, operation: Operation, path: &Path) -> io::Result<Fate> {
+    fn change(&mut self, operation: Operation, path: &Path) -> io::Result<Outcome> {
         self.check_power()?;
         self.changes += 1;
         if let Some(left) = &mut self.power_off_after {
             if *left == 0 {
-                self.powerless = true;
-                return Ok(Fate::Fails);
+                self.powered_off = true;
+                return Ok(Outcome::Fails);
             }
             *left -= 1;
         }
@@ -363,34 +363,34 @@ impl Disk {
             Operation::Sync => self.plan.sync_error,
             Operation::Read | Operation::Name | Operation::SyncDir => 0.0,
         };
-        let fails = self.told_to_fail(operation, path) || self.chance(chance);
-        Ok(if fails { Fate::Fails } else { Fate::Done })
+        let fails = self.take_failure(operation, path) || self.chance(chance);
+        Ok(if fails { Outcome::Fails } else { Outcome::Done })
     }
 
     fn change_file(&mut self, id: FileId, path: &Path, change: Change) -> io::Result<()> {
         self.check_power()?;
-        let needed = self.inode(id).shown.pages_needed(&change) * PAGE_BYTES;
+        let needed = self.inode(id).visible.pages_needed(&change) * PAGE_BYTES;
         if needed > 0 && (self.plan.filled || self.used_bytes() + needed > self.plan.capacity_bytes) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let fate = self.change(Operation::Write, path)?;
+        let outcome = self.change(Operation::Write, path)?;
         // Any part of a failed write may have been applied.
-        let done = match fate {
-            Fate::Done => vec![change],
-            Fate::Fails => self.survivors(change),
+        let done = match outcome {
+            Outcome::Done => vec![change],
+            Outcome::Fails => self.survivors(change),
         };
-        let lie = self.told_to_lie(path);
+        let silent_fault = self.take_silent_fault(path);
         for change in done {
             let inode = self.inode(id);
-            inode.shown.apply(&change);
-            match (lie, change) {
+            inode.visible.apply(&change);
+            match (silent_fault, change) {
                 (None, change) => inode.pending.push(change),
-                (Some(Lie::Lost), _) => {}
-                (Some(Lie::Misdirected), Change::Write { bytes, .. }) => self.misdirect(bytes),
-                (Some(Lie::Misdirected), change) => inode.pending.push(change),
+                (Some(SilentFault::Lost), _) => {}
+                (Some(SilentFault::Misdirected), Change::Write { bytes, .. }) => self.misdirect(bytes),
+                (Some(SilentFault::Misdirected), change) => inode.pending.push(change),
             }
         }
-        fate.result()
+        outcome.result()
     }
 
     /// Overwrites a random page-aligned range of a random file, on the device only.
@@ -407,10 +407,10 @@ impl Disk {
         self.inode(victim).pending.push(Change::Write { offset, bytes });
     }
 
-    fn told_to_lie(&mut self, path: &Path) -> Option<Lie> {
+    fn take_silent_fault(&mut self, path: &Path) -> Option<SilentFault> {
         let path = path.to_string_lossy();
-        let hit = self.lie_next.iter().position(|(_, end)| path.ends_with(end.as_str()));
-        hit.map(|hit| self.lie_next.remove(hit).0)
+        let hit = self.corrupt_next.iter().position(|(_, end)| path.ends_with(end.as_str()));
+        hit.map(|hit| self.corrupt_next.remove(hit).0)
     }
 
     /// The part of an interrupted change that takes effect: all, nothing, or a part of a write or hole.
@@ -452,12 +452,12 @@ impl Disk {
     fn check_read(&mut self, id: FileId, path: &Path, offset: u64, length: usize) -> io::Result<()> {
         self.check_power()?;
         let chance = self.plan.read_error;
-        if self.told_to_fail(Operation::Read, path) || self.chance(chance) {
+        if self.take_failure(Operation::Read, path) || self.chance(chance) {
             return Err(failure());
         }
         let end = offset + length as u64;
         let inode = self.inode(id);
-        if end > inode.shown.length {
+        if end > inode.visible.length {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         if inode.unreadable.overlaps(pages(offset..end)) {
@@ -466,14 +466,14 @@ impl Disk {
         Ok(())
     }
 
-    fn told_to_fail(&mut self, operation: Operation, path: &Path) -> bool {
+    fn take_failure(&mut self, operation: Operation, path: &Path) -> bool {
         let path = path.to_string_lossy();
         let hit = self.fail_next.iter().position(|(op, end)| *op == operation && path.ends_with(end.as_str()));
         hit.map(|hit| self.fail_next.remove(hit)).is_some()
     }
 
     fn check_power(&self) -> io::Result<()> {
-        if self.powerless { Err(no_power()) } else { Ok(()) }
+        if self.powered_off { Err(no_power()) } else { Ok(()) }
     }
 
     fn chance(&mut self, chance: f64) -> bool {
@@ -507,13 +507,13 @@ impl Disk {
     }
 
     fn change_name(&mut self, change: NameChange) {
-        apply_name(&mut self.shown, &change);
+        apply_name(&mut self.visible, &change);
         self.pending.push(change);
     }
 
     fn used_bytes(&self) -> u64 {
-        let named: BTreeSet<&FileId> = self.shown.values().collect();
-        named.iter().filter_map(|id| self.files.get(id)).map(|inode| inode.shown.allocated.total() * PAGE_BYTES).sum()
+        let named: BTreeSet<&FileId> = self.visible.values().collect();
+        named.iter().filter_map(|id| self.files.get(id)).map(|inode| inode.visible.allocated.total() * PAGE_BYTES).sum()
     }
 }
 
@@ -526,7 +526,7 @@ impl NameChange {
     }
 }
 
-impl Fate {
+impl Outcome {
     fn result(self) -> io::Result<()> {
         match self {
             Self::Done => Ok(()),

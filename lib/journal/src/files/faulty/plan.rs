@@ -16,7 +16,7 @@ pub enum Operation {
 
 /// A write that is acknowledged but not stored correctly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lie {
+pub enum SilentFault {
     /// The old data remains on the device.
     Lost,
     /// The data overwrites another location, in this file or another.

@@ -10,8 +10,8 @@ use super::*;
 
 const DIR: &str = "/disk";
 
-fn disk(seed: u64, plan: FaultPlan) -> FaultyFiles {
-    let files = FaultyFiles::new(seed, plan);
+fn disk(seed: u64, plan: FaultPlan) -> FaultyFs {
+    let files = FaultyFs::new(seed, plan);
     files.create_dir_all(Path::new(DIR)).unwrap();
     files
 }
@@ -20,7 +20,7 @@ fn path(name: &str) -> PathBuf {
     Path::new(DIR).join(name)
 }
 
-fn durable_file(files: &FaultyFiles, name: &str, length: u64) -> Arc<dyn File> {
+fn durable_file(files: &FaultyFs, name: &str, length: u64) -> Arc<dyn File> {
     let file = files.create(&path(name)).unwrap();
     file.allocate(length).unwrap();
     file.sync_data().unwrap();
@@ -28,7 +28,7 @@ fn durable_file(files: &FaultyFiles, name: &str, length: u64) -> Arc<dyn File> {
     file
 }
 
-fn shown(file: &dyn File) -> Vec<u8> {
+fn visible(file: &dyn File) -> Vec<u8> {
     let mut buffer = vec![0; file.len().unwrap() as usize];
     file.read_exact_at(&mut buffer, 0).unwrap();
     buffer
@@ -44,7 +44,7 @@ fn after_crash(seed: u64) -> Vec<u8> {
     file.write_all_vectored_at(&[Bytes::from(vec![3; 4096])], 4096).unwrap();
     files.crash();
     assert!(file.len().is_err(), "a crash invalidates open files");
-    shown(&*files.open(&path("f")).unwrap())
+    visible(&*files.open(&path("f")).unwrap())
 }
 
 #[test]
@@ -95,14 +95,14 @@ fn failed_sync_leaves_data_only_in_page_cache() {
         files.fail_next(Operation::Sync, "f");
         assert!(file.sync_data().is_err());
         file.sync_data().unwrap();
-        assert_eq!(shown(&*file), [9; 4096], "the data stays visible");
+        assert_eq!(visible(&*file), [9; 4096], "the data stays visible");
         let mut device = [0; 4096];
-        file.read_exact_at_device(&mut device, 0).unwrap();
+        file.read_exact_at_direct(&mut device, 0).unwrap();
         let mut again = [0; 4096];
-        file.read_exact_at_device(&mut again, 0).unwrap();
+        file.read_exact_at_direct(&mut again, 0).unwrap();
         assert_eq!(again, device, "the second sync brought nothing more");
         files.crash();
-        assert_eq!(shown(&*files.open(&path("f")).unwrap()), device, "but what had arrived is durable");
+        assert_eq!(visible(&*files.open(&path("f")).unwrap()), device, "but what had arrived is durable");
         arrived += usize::from(device == [9; 4096]);
     }
     assert!(arrived < 20, "a failed sync loses something");
@@ -118,7 +118,7 @@ fn unsynced_punch_may_be_lost() {
         file.sync_data().unwrap();
         file.punch(0, 4096).unwrap();
         files.crash();
-        back += usize::from(shown(&*files.open(&path("f")).unwrap()) == [9; 4096]);
+        back += usize::from(visible(&*files.open(&path("f")).unwrap()) == [9; 4096]);
     }
     assert!(back > 0 && back < 20);
 }
@@ -171,10 +171,10 @@ fn snapshots_are_independent() {
     file.sync_data().unwrap();
     let snapshot = files.snapshot();
     file.write_all_vectored_at(&[Bytes::from_static(b"two")], 0).unwrap();
-    let other = FaultyFiles::from_snapshot(2, FaultPlan::default(), snapshot);
-    assert_eq!(shown(&*other.open(&path("f")).unwrap()), b"one");
+    let other = FaultyFs::from_snapshot(2, FaultPlan::default(), snapshot);
+    assert_eq!(visible(&*other.open(&path("f")).unwrap()), b"one");
     other.remove(&path("f")).unwrap();
-    assert_eq!(shown(&*file), b"two");
+    assert_eq!(visible(&*file), b"two");
 }
 
 #[test]
@@ -182,19 +182,19 @@ fn bit_flips_and_unreadable_ranges_are_localized() {
     let files = disk(1, FaultPlan::default());
     let file = durable_file(&files, "f", 8192);
     files.flip_bit(&path("f"), 5000, 3).unwrap();
-    assert_eq!(shown(&*file)[5000], 8);
+    assert_eq!(visible(&*file)[5000], 8);
     files.set_unreadable(&path("f"), 4096..8192).unwrap();
     let mut buffer = [0; 4096];
     file.read_exact_at(&mut buffer, 0).unwrap();
     assert!(file.read_exact_at(&mut buffer, 1).is_err());
-    assert!(file.read_exact_at_device(&mut buffer, 4096).is_err());
+    assert!(file.read_exact_at_direct(&mut buffer, 4096).is_err());
     file.write_all_vectored_at(&[Bytes::from(vec![0; 4096])], 4096).unwrap();
     file.read_exact_at(&mut buffer, 4096).unwrap();
 }
 
 #[test]
 fn silent_faults_lose_or_misdirect_writes() {
-    for lie in [Lie::Lost, Lie::Misdirected] {
+    for fault in [SilentFault::Lost, SilentFault::Misdirected] {
         let files = disk(1, FaultPlan::default());
         let file = durable_file(&files, "f", 0);
         let other = durable_file(&files, "other", 0);
@@ -202,18 +202,19 @@ fn silent_faults_lose_or_misdirect_writes() {
             file.write_all_vectored_at(&[Bytes::from(vec![1; 64 * 4096])], 0).unwrap();
             file.sync_data().unwrap();
         }
-        files.lie_next(lie, "f");
+        files.corrupt_next(fault, "f");
         file.write_all_vectored_at(&[Bytes::from(vec![2; 4096])], 0).unwrap();
         file.sync_data().unwrap();
         other.sync_data().unwrap();
-        assert_eq!(shown(&*file)[..4096], [2; 4096], "the write is visible at its offset");
+        assert_eq!(visible(&*file)[..4096], [2; 4096], "the write is visible at its offset");
         let mut device = [0; 4096];
-        file.read_exact_at_device(&mut device, 0).unwrap();
+        file.read_exact_at_direct(&mut device, 0).unwrap();
         assert_eq!(device, [1; 4096], "the device has what was there before");
         files.crash();
-        let both = [shown(&*files.open(&path("f")).unwrap()), shown(&*files.open(&path("other")).unwrap())].concat();
+        let both =
+            [visible(&*files.open(&path("f")).unwrap()), visible(&*files.open(&path("other")).unwrap())].concat();
         let strays = both.iter().filter(|&&byte| byte == 2).count();
-        assert_eq!(strays, if lie == Lie::Lost { 0 } else { 4096 }, "{lie:?}");
+        assert_eq!(strays, if fault == SilentFault::Lost { 0 } else { 4096 }, "{fault:?}");
     }
 }
 
@@ -221,10 +222,10 @@ fn silent_faults_lose_or_misdirect_writes() {
 fn hook_runs_before_each_operation() {
     let files = disk(1, FaultPlan::default());
     let seen = Arc::new(Mutex::new(Vec::new()));
-    let (noted, other) = (seen.clone(), files.clone());
+    let (recorded, other) = (seen.clone(), files.clone());
     files.before_each(move |operation, path| {
         assert!(other.list(Path::new(DIR)).is_ok(), "no lock is held during the hook");
-        noted.lock().unwrap().push((operation, path.to_owned()));
+        recorded.lock().unwrap().push((operation, path.to_owned()));
     });
     let file = durable_file(&files, "f", 4096);
     file.write_all_vectored_at(&[Bytes::from_static(b"x")], 0).unwrap();

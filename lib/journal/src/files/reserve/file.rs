@@ -20,7 +20,7 @@ pub(super) struct ReserveFile {
     stored: OnceLock<Arc<Stored>>,
 }
 
-enum Place<'a> {
+enum Location<'a> {
     Ordinary(&'a dyn File),
     Stored(&'a Stored),
 }
@@ -32,10 +32,10 @@ impl ReserveFile {
         Self { store, name: name.to_owned(), ordinary, length: AtomicU64::new(0), stored }
     }
 
-    fn place(&self) -> Place<'_> {
+    fn location(&self) -> Location<'_> {
         match self.stored.get() {
-            Some(stored) => Place::Stored(stored),
-            None => Place::Ordinary(self.ordinary()),
+            Some(stored) => Location::Stored(stored),
+            None => Location::Ordinary(self.ordinary()),
         }
     }
 
@@ -46,9 +46,9 @@ impl ReserveFile {
     /// Applies a change that ends at `end` to the ordinary file. Returns the file's part in the reserve if the change must be
     /// applied there instead.
     fn try_ordinary(&self, end: u64, change: impl FnOnce(&dyn File) -> io::Result<()>) -> io::Result<Option<&Stored>> {
-        let file = match self.place() {
-            Place::Ordinary(file) => file,
-            Place::Stored(stored) => return Ok(Some(stored)),
+        let file = match self.location() {
+            Location::Ordinary(file) => file,
+            Location::Stored(stored) => return Ok(Some(stored)),
         };
         let length = self.length.load(Ordering::SeqCst);
         match change(file) {
@@ -87,9 +87,9 @@ impl ReserveFile {
         offset: u64,
         read: impl Fn(&dyn File, &mut [u8], u64) -> io::Result<bool>,
     ) -> io::Result<bool> {
-        let stored = match self.place() {
-            Place::Ordinary(file) => return read(file, buffer, offset),
-            Place::Stored(stored) => stored,
+        let stored = match self.location() {
+            Location::Ordinary(file) => return read(file, buffer, offset),
+            Location::Stored(stored) => stored,
         };
         let in_prefix = stored.prefix_bytes.saturating_sub(offset).min(buffer.len() as u64);
         let (front, mut rest) = buffer.split_at_mut(in_prefix as usize);
@@ -110,8 +110,8 @@ impl File for ReserveFile {
         self.write(parts, offset, |file| file.write_all_vectored_at(parts, offset))
     }
 
-    fn write_all_vectored_at_device(&self, parts: &[Bytes], offset: u64) -> io::Result<()> {
-        self.write(parts, offset, |file| file.write_all_vectored_at_device(parts, offset))
+    fn write_all_vectored_at_direct(&self, parts: &[Bytes], offset: u64) -> io::Result<()> {
+        self.write(parts, offset, |file| file.write_all_vectored_at_direct(parts, offset))
     }
 
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
@@ -122,20 +122,20 @@ impl File for ReserveFile {
         self.read(buffer, offset, |file, part, at| file.read_exact_at_cached(part, at))
     }
 
-    fn read_exact_at_device(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.read(buffer, offset, |file, part, at| file.read_exact_at_device(part, at).map(|()| true)).map(drop)
+    fn read_exact_at_direct(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.read(buffer, offset, |file, part, at| file.read_exact_at_direct(part, at).map(|()| true)).map(drop)
     }
 
-    fn will_read(&self, offset: u64, length: u64) {
-        if let Place::Ordinary(file) = self.place() {
-            file.will_read(offset, length);
+    fn prefetch(&self, offset: u64, length: u64) {
+        if let Location::Ordinary(file) = self.location() {
+            file.prefetch(offset, length);
         }
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        match self.place() {
-            Place::Ordinary(file) => file.sync_data(),
-            Place::Stored(stored) => {
+        match self.location() {
+            Location::Ordinary(file) => file.sync_data(),
+            Location::Stored(stored) => {
                 if stored.prefix_bytes > 0 {
                     self.ordinary().sync_data()?;
                 }
@@ -152,23 +152,23 @@ impl File for ReserveFile {
     }
 
     fn punch(&self, offset: u64, length: u64) -> io::Result<()> {
-        match self.place() {
-            Place::Ordinary(file) => file.punch(offset, length),
-            Place::Stored(_) => Err(io::ErrorKind::Unsupported.into()),
+        match self.location() {
+            Location::Ordinary(file) => file.punch(offset, length),
+            Location::Stored(_) => Err(io::ErrorKind::Unsupported.into()),
         }
     }
 
     fn next_data(&self, offset: u64) -> io::Result<Option<u64>> {
-        match self.place() {
-            Place::Ordinary(file) => file.next_data(offset),
-            Place::Stored(_) => Err(io::ErrorKind::Unsupported.into()),
+        match self.location() {
+            Location::Ordinary(file) => file.next_data(offset),
+            Location::Stored(_) => Err(io::ErrorKind::Unsupported.into()),
         }
     }
 
     fn truncate(&self, length: u64) -> io::Result<()> {
-        match self.place() {
-            Place::Ordinary(file) => file.truncate(length).map(|()| self.length.store(length, Ordering::SeqCst)),
-            Place::Stored(stored) => match length.checked_sub(stored.prefix_bytes) {
+        match self.location() {
+            Location::Ordinary(file) => file.truncate(length).map(|()| self.length.store(length, Ordering::SeqCst)),
+            Location::Stored(stored) => match length.checked_sub(stored.prefix_bytes) {
                 Some(bytes) if bytes < stored.bytes() => self.store.truncate(stored, bytes),
                 Some(bytes) => self.store.write(stored, &Bytes::new(), bytes),
                 None => Err(io::ErrorKind::Unsupported.into()),
@@ -177,23 +177,23 @@ impl File for ReserveFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        match self.place() {
-            Place::Ordinary(file) => file.len(),
-            Place::Stored(stored) => Ok(stored.prefix_bytes + stored.bytes()),
+        match self.location() {
+            Location::Ordinary(file) => file.len(),
+            Location::Stored(stored) => Ok(stored.prefix_bytes + stored.bytes()),
         }
     }
 
     fn allocated_bytes(&self) -> io::Result<u64> {
-        match self.place() {
-            Place::Ordinary(file) => file.allocated_bytes(),
-            Place::Stored(_) => self.len(),
+        match self.location() {
+            Location::Ordinary(file) => file.allocated_bytes(),
+            Location::Stored(_) => self.len(),
         }
     }
 
     fn try_lock(&self) -> io::Result<bool> {
-        match self.place() {
-            Place::Ordinary(file) => file.try_lock(),
-            Place::Stored(_) => Err(io::ErrorKind::Unsupported.into()),
+        match self.location() {
+            Location::Ordinary(file) => file.try_lock(),
+            Location::Stored(_) => Err(io::ErrorKind::Unsupported.into()),
         }
     }
 }

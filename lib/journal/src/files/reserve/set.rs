@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use super::Reserve;
-use crate::files::{DirEntry, File, Files, Space};
+use crate::files::{DirEntry, File, FileSystem, Space};
 
 /// The reserves of a node. A path that is on none of their drives is not found.
 #[derive(Debug, Default)]
@@ -38,7 +38,7 @@ impl Reserves {
     }
 }
 
-impl Files for Reserves {
+impl FileSystem for Reserves {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         self.of(path)?.create(path)
     }

@@ -22,7 +22,7 @@ use cairn_core::units::MIB;
 use super::allocator::{Allocator, Class, UNIT_BYTES, first_bytes, locate, total_bytes};
 use super::table::{DATA_START, Entry, FILES_MAX, NAME_BYTES_MAX, SLOT_BYTES, Table};
 use super::{RESERVE_FILE, ReserveUsage};
-use crate::files::{File, Files};
+use crate::files::{File, FileSystem};
 
 /// The longest log segment that is stored here: the largest group fits. The journal falls back to a short segment, which is
 /// purged sooner.
@@ -32,7 +32,7 @@ static ZEROS: [u8; UNIT_BYTES as usize] = [0; UNIT_BYTES as usize];
 
 #[derive(Debug)]
 pub(super) struct Store {
-    files: Arc<dyn Files>,
+    files: Arc<dyn FileSystem>,
     root: PathBuf,
     backing: OnceLock<Arc<dyn File>>,
     /// Serializes all changes and is held during their I/O. Readers do not take it.
@@ -93,7 +93,7 @@ impl Drop for Stored {
 }
 
 impl Store {
-    pub fn open(files: Arc<dyn Files>, root: &Path) -> io::Result<Self> {
+    pub fn open(files: Arc<dyn FileSystem>, root: &Path) -> io::Result<Self> {
         let store = Self {
             files,
             root: root.to_owned(),

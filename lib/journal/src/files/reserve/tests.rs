@@ -8,7 +8,7 @@ use cairn_core::entropy::SeededEntropy;
 
 use super::table::{Entry, SLOT_BYTES, Table};
 use super::*;
-use crate::files::faulty::{FaultPlan, FaultyFiles};
+use crate::files::faulty::{FaultPlan, FaultyFs};
 
 const ROOT: &str = "/drive";
 const SIZE: u64 = LOG_SHARE_BYTES + 4 * MIB;
@@ -17,12 +17,12 @@ fn path(name: &str) -> PathBuf {
     Path::new(ROOT).join(name)
 }
 
-fn load(disk: &FaultyFiles) -> Arc<Reserve> {
+fn load(disk: &FaultyFs) -> Arc<Reserve> {
     Reserve::load(disk.shared(), Path::new(ROOT)).unwrap()
 }
 
-fn drive(seed: u64) -> (FaultyFiles, Arc<Reserve>) {
-    let disk = FaultyFiles::new(seed, FaultPlan::default());
+fn drive(seed: u64) -> (FaultyFs, Arc<Reserve>) {
+    let disk = FaultyFs::new(seed, FaultPlan::default());
     for directory in ["log", "runs"] {
         disk.create_dir_all(&path(directory)).unwrap();
     }
@@ -31,7 +31,7 @@ fn drive(seed: u64) -> (FaultyFiles, Arc<Reserve>) {
     (disk, reserve)
 }
 
-fn fill(disk: &FaultyFiles, filled: bool) {
+fn fill(disk: &FaultyFs, filled: bool) {
     disk.set_plan(FaultPlan { filled, ..FaultPlan::default() });
 }
 
@@ -113,10 +113,10 @@ fn table_has_the_documented_layout() {
 type Expected = BTreeMap<String, Option<Vec<Vec<u8>>>>;
 
 /// One random change. The disk fills and empties at random moments, also in the middle of a file.
-fn step(disk: &FaultyFiles, reserve: &Reserve, chance: &dyn Entropy, expected: &mut Expected) -> io::Result<()> {
-    let below = |bound: u64| chance.next_u64() % bound;
+fn step(disk: &FaultyFs, reserve: &Reserve, entropy: &dyn Entropy, expected: &mut Expected) -> io::Result<()> {
+    let below = |bound: u64| entropy.next_u64() % bound;
     let mut bytes = vec![0; 1 + below(150_000) as usize];
-    bytes.chunks_mut(1000).for_each(|chunk| chunk.fill(chance.next_u64() as u8));
+    bytes.chunks_mut(1000).for_each(|chunk| chunk.fill(entropy.next_u64() as u8));
     fill(disk, below(3) > 0);
     let name = ["log/1", "log/2", "runs/1", "runs/2", "member"][below(5) as usize];
     let replaces = name == "member";
@@ -156,10 +156,11 @@ fn synced_files_survive_a_power_cut_at_any_point() {
     let mut stored = 0;
     for seed in 0..40 {
         let (disk, mut reserve) = drive(seed);
-        let (chance, mut expected) = (SeededEntropy::new(seed), Expected::new());
+        let (entropy, mut expected) = (SeededEntropy::new(seed), Expected::new());
         for _ in 0..6 {
-            disk.power_off_after(chance.next_u64() % 80);
-            let error = std::iter::repeat_with(|| step(&disk, &reserve, &*chance, &mut expected)).find_map(Result::err);
+            disk.power_off_after(entropy.next_u64() % 80);
+            let error =
+                std::iter::repeat_with(|| step(&disk, &reserve, &*entropy, &mut expected)).find_map(Result::err);
             assert!(!is_full(&error.unwrap()), "seed {seed}");
             disk.crash();
             reserve = load(&disk);

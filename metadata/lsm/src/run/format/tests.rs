@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::filter::{FilterBuilder, KeyHash};
+use crate::bloom::{BloomFilterBuilder, KeyHash};
 
 fn header() -> Header {
     Header { id: RunId(7), after: LogIndex(3), index: LogIndex(9) }
@@ -14,7 +14,7 @@ fn footer(separators: &[&[u8]]) -> (Vec<u8>, u64) {
     for separator in separators {
         builder.add_block(&[1; 100], separator);
     }
-    let mut filter = FilterBuilder::for_keys(10);
+    let mut filter = BloomFilterBuilder::for_keys(10);
     filter.add(KeyHash::of(b"a"));
     (builder.finish(5, 2, &filter.finish()), HEADER_BYTES as u64 + 100 * separators.len() as u64)
 }
@@ -24,25 +24,25 @@ fn header_and_trailer_round_trip() {
     assert_eq!(Header::decode(&header().encode()).unwrap(), header());
     let trailer = Trailer { footer_at: 500, footer_bytes: 100, hash: RunHash([3; 32]) };
     assert_eq!(Trailer::decode(&trailer.encode(), 664).unwrap(), trailer);
-    assert!(matches!(Trailer::decode(&trailer.encode(), 663), Err(RunRefusal::Damaged(_))));
+    assert!(matches!(Trailer::decode(&trailer.encode(), 663), Err(RunFileError::Damaged(_))));
 }
 
 #[test]
 fn foreign_newer_and_corrupt_headers_are_distinguished() {
     let mut foreign = header().encode();
     foreign[0] = b'X';
-    assert!(matches!(Header::decode(&foreign), Err(RunRefusal::Foreign(_))));
+    assert!(matches!(Header::decode(&foreign), Err(RunFileError::NotARun(_))));
 
     let mut newer = header().encode();
     newer[9] = 2;
-    let refusal = Header::decode(&newer).unwrap_err();
-    assert!(matches!(refusal, RunRefusal::Newer { found: 2 }));
-    assert!(refusal.to_string().contains("version 2") && refusal.to_string().contains("up to 1"), "{refusal}");
+    let error = Header::decode(&newer).unwrap_err();
+    assert!(matches!(error, RunFileError::Newer { found: 2 }));
+    assert!(error.to_string().contains("version 2") && error.to_string().contains("up to 1"), "{error}");
 
     for bit in 80..HEADER_BYTES * 8 {
         let mut flipped = header().encode();
         flipped[bit / 8] ^= 1 << (bit % 8);
-        assert!(matches!(Header::decode(&flipped), Err(RunRefusal::Damaged(_))), "bit {bit}");
+        assert!(matches!(Header::decode(&flipped), Err(RunFileError::Damaged(_))), "bit {bit}");
     }
 }
 
@@ -50,11 +50,11 @@ fn foreign_newer_and_corrupt_headers_are_distinguished() {
 fn footer_finds_blocks_by_separator() {
     let (bytes, end) = footer(&[b"", b"c", b"mm"]);
     let footer = Footer::decode(Bytes::from(bytes), end).unwrap();
-    assert_eq!((footer.entries, footer.removals, footer.blocks()), (5, 2, 3));
+    assert_eq!((footer.entries, footer.tombstones, footer.blocks()), (5, 2, 3));
     for (key, block) in [("a", 0), ("bzz", 0), ("c", 1), ("m", 1), ("mm", 2), ("z", 2)] {
         assert_eq!(footer.block_for(key.as_bytes()), Some(block), "{key}");
     }
-    assert_eq!(footer.place(2), 264..364);
+    assert_eq!(footer.block_range(2), 264..364);
     assert_eq!(footer.hash(1), block_hash(&[1; 100]));
     assert_eq!(footer.checksum(1), block_checksum(&[1; 100]));
     assert!(footer.filter.may_contain(KeyHash::of(b"a")));
@@ -79,7 +79,7 @@ proptest! {
         let at = at % bytes.len();
         bytes[at] = byte;
         if let Ok(footer) = Footer::decode(Bytes::from(bytes), end) {
-            let _ = footer.block_for(b"d").map(|block| (footer.place(block), footer.hash(block).len()));
+            let _ = footer.block_for(b"d").map(|block| (footer.block_range(block), footer.hash(block).len()));
         }
     }
 

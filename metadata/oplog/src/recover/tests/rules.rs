@@ -6,34 +6,34 @@ use cairn_core::{ClusterId, DriveId, EpochId};
 
 use super::world::identity;
 use crate::epoch::{Ancestor, EpochRecord, LogIdentity};
-use crate::finding::{DriveFinding, GroupFound};
 use crate::group::{GroupDigest, GroupName, GroupNumber};
-use crate::recover::{Covered, Decision, Orders, Setting, StartPlan, decide};
-use crate::refusal::Refusal;
-use crate::roster::Quorum;
+use crate::quorum::Quorum;
+use crate::recover::{Decision, ReadOnlyLog, RecoveryDirectives, RecoveryParams, StartPlan, decide};
+use crate::rejection::RecoveryRejection;
+use crate::scan::{DriveScan, ScannedGroup};
 
 fn drives(ids: &[u64]) -> Vec<DriveId> {
     ids.iter().map(|&id| DriveId(id)).collect()
 }
 
-fn quorum(epoch: u64, copies: u8, roster: &[u64]) -> Quorum {
-    Quorum { epoch: EpochId(epoch), copies, roster: drives(roster) }
+fn quorum(epoch: u64, copies: u8, drive_set: &[u64]) -> Quorum {
+    Quorum { epoch: EpochId(epoch), copies, drive_set: drives(drive_set) }
 }
 
-fn root(id: u64, copies: u8, roster: &[u64]) -> EpochRecord {
+fn root(id: u64, copies: u8, drive_set: &[u64]) -> EpochRecord {
     EpochRecord {
         id: EpochId(id),
         identity: identity(),
         ancestors: Vec::new(),
         kept: GroupNumber(0),
         floor: GroupNumber(1),
-        quorum: quorum(id, copies, roster),
-        witnesses: Vec::new(),
+        quorum: quorum(id, copies, drive_set),
+        prior_quorums: Vec::new(),
         forced: false,
     }
 }
 
-fn child(id: u64, of: &EpochRecord, kept: u64, roster: &[u64]) -> EpochRecord {
+fn child(id: u64, of: &EpochRecord, kept: u64, drive_set: &[u64]) -> EpochRecord {
     let last = GroupNumber(kept);
     let mut ancestors = of.ancestors.clone();
     ancestors.push(Ancestor { epoch: of.id, first: of.kept.next(), last, forced: false });
@@ -41,8 +41,8 @@ fn child(id: u64, of: &EpochRecord, kept: u64, roster: &[u64]) -> EpochRecord {
         id: EpochId(id),
         ancestors,
         kept: last,
-        quorum: quorum(id, of.quorum.copies, roster),
-        witnesses: vec![of.quorum.clone()],
+        quorum: quorum(id, of.quorum.copies, drive_set),
+        prior_quorums: vec![of.quorum.clone()],
         ..of.clone()
     }
 }
@@ -51,8 +51,8 @@ fn name(epoch: u64, number: u64) -> GroupName {
     GroupName { epoch: EpochId(epoch), number: GroupNumber(number) }
 }
 
-fn group(epoch: u64, number: u64, acknowledged: u64) -> GroupFound {
-    GroupFound {
+fn group(epoch: u64, number: u64, acknowledged: u64) -> ScannedGroup {
+    ScannedGroup {
         name: name(epoch, number),
         acknowledged: GroupNumber(acknowledged),
         floor: GroupNumber(1),
@@ -60,42 +60,42 @@ fn group(epoch: u64, number: u64, acknowledged: u64) -> GroupFound {
     }
 }
 
-fn drive(id: u64, epochs: &[&EpochRecord], groups: &[GroupFound]) -> DriveFinding {
-    DriveFinding {
+fn drive(id: u64, epochs: &[&EpochRecord], groups: &[ScannedGroup]) -> DriveScan {
+    DriveScan {
         epochs: epochs.iter().map(|&epoch| epoch.clone()).collect(),
         groups: groups.to_vec(),
-        ..DriveFinding::empty(DriveId(id))
+        ..DriveScan::empty(DriveId(id))
     }
 }
 
-fn setting() -> Setting {
-    Setting {
+fn params() -> RecoveryParams {
+    RecoveryParams {
         identity: identity(),
-        formed: true,
+        initialized: true,
         failing: BTreeSet::new(),
         copies_wanted: 3,
         new_epoch: EpochId(99),
-        orders: Orders::default(),
+        directives: RecoveryDirectives::default(),
     }
 }
 
-fn start(found: &[DriveFinding], setting: &Setting) -> StartPlan {
-    match decide(found, setting) {
+fn start(found: &[DriveScan], params: &RecoveryParams) -> StartPlan {
+    match decide(found, params) {
         Decision::Start(plan) => *plan,
         other => panic!("{other:?}"),
     }
 }
 
-fn covered(found: &[DriveFinding], setting: &Setting) -> Covered {
-    match decide(found, setting) {
-        Decision::CoveredReadOnly(covered) => *covered,
+fn expect_read_only(found: &[DriveScan], params: &RecoveryParams) -> ReadOnlyLog {
+    match decide(found, params) {
+        Decision::ReadOnly(expect_read_only) => *expect_read_only,
         other => panic!("{other:?}"),
     }
 }
 
-fn refusal(found: &[DriveFinding], setting: &Setting) -> Refusal {
-    match decide(found, setting) {
-        Decision::Refuse(refusal) => refusal,
+fn expect_rejection(found: &[DriveScan], params: &RecoveryParams) -> RecoveryRejection {
+    match decide(found, params) {
+        Decision::Reject(expect_rejection) => expect_rejection,
         other => panic!("{other:?}"),
     }
 }
@@ -103,7 +103,7 @@ fn refusal(found: &[DriveFinding], setting: &Setting) -> Refusal {
 const SIX: [u64; 6] = [1, 2, 3, 4, 5, 6];
 
 /// Six drives, with groups 1 and 2 on the first three. Group 2 is not known to be acknowledged.
-fn six() -> (EpochRecord, Vec<DriveFinding>) {
+fn six() -> (EpochRecord, Vec<DriveScan>) {
     let epoch = root(10, 3, &SIX);
     let groups = [group(10, 1, 0), group(10, 2, 1)];
     let found = SIX.map(|id| drive(id, &[&epoch], if id <= 3 { &groups } else { &[] }));
@@ -112,45 +112,49 @@ fn six() -> (EpochRecord, Vec<DriveFinding>) {
 
 #[test]
 fn new_log_is_distinguished_from_lost_log() {
-    let found: Vec<_> = SIX.iter().map(|&id| DriveFinding::empty(DriveId(id))).collect();
-    let fresh = Setting { formed: false, ..setting() };
+    let found: Vec<_> = SIX.iter().map(|&id| DriveScan::empty(DriveId(id))).collect();
+    let fresh = RecoveryParams { initialized: false, ..params() };
     let plan = start(&found, &fresh);
     assert_eq!(plan.epoch.quorum, quorum(99, 3, &SIX));
     assert_eq!((plan.kept.groups.len(), plan.copies.len(), plan.base), (0, 0, None));
-    assert_eq!(refusal(&found, &setting()), Refusal::LogLost { drives: drives(&SIX) });
-    assert_eq!(refusal(&[], &fresh), Refusal::NoDrives);
+    assert_eq!(expect_rejection(&found, &params()), RecoveryRejection::LogLost { drives: drives(&SIX) });
+    assert_eq!(expect_rejection(&[], &fresh), RecoveryRejection::NoDrives);
 }
 
 #[test]
 fn interrupted_initialization_is_restarted() {
     let attempt = root(10, 3, &SIX);
-    let mut found: Vec<_> = SIX.iter().map(|&id| DriveFinding::empty(DriveId(id))).collect();
+    let mut found: Vec<_> = SIX.iter().map(|&id| DriveScan::empty(DriveId(id))).collect();
     found[2] = drive(3, &[&attempt], &[]);
-    let plan = start(&found, &Setting { formed: false, ..setting() });
+    let plan = start(&found, &RecoveryParams { initialized: false, ..params() });
     assert_eq!(plan.epoch.ancestors, [Ancestor::void(EpochId(10), false)]);
     assert!(
-        matches!(refusal(&found, &setting()), Refusal::TooManyMissing { .. }),
+        matches!(expect_rejection(&found, &params()), RecoveryRejection::TooManyMissing { .. }),
         "an initialized log is not recreated"
     );
 }
 
 #[test]
 fn failed_drives_do_not_reduce_copies() {
-    let two = [DriveFinding::empty(DriveId(1)), DriveFinding::empty(DriveId(2))];
-    let failing = |ids: &[u64]| Setting { formed: false, failing: drives(ids).into_iter().collect(), ..setting() };
-    assert_eq!(refusal(&two, &failing(&[3])), Refusal::NotFormed { missing: drives(&[3]), missing_max: 2 });
-    let six: Vec<_> = SIX.iter().map(|&id| DriveFinding::empty(DriveId(id))).collect();
+    let two = [DriveScan::empty(DriveId(1)), DriveScan::empty(DriveId(2))];
+    let failing =
+        |ids: &[u64]| RecoveryParams { initialized: false, failing: drives(ids).into_iter().collect(), ..params() };
+    assert_eq!(
+        expect_rejection(&two, &failing(&[3])),
+        RecoveryRejection::CannotInitialize { missing: drives(&[3]), missing_max: 2 }
+    );
+    let six: Vec<_> = SIX.iter().map(|&id| DriveScan::empty(DriveId(id))).collect();
     assert_eq!(start(&six, &failing(&[7, 8])).epoch.quorum, quorum(99, 3, &SIX));
-    let refused = refusal(&six, &failing(&[7, 8, 9]));
-    assert_eq!(refused, Refusal::NotFormed { missing: drives(&[7, 8, 9]), missing_max: 2 });
+    let rejection = expect_rejection(&six, &failing(&[7, 8, 9]));
+    assert_eq!(rejection, RecoveryRejection::CannotInitialize { missing: drives(&[7, 8, 9]), missing_max: 2 });
 }
 
 #[test]
 fn copies_are_capped_by_drive_count() {
-    let one = [DriveFinding::empty(DriveId(4))];
-    let fresh = Setting { formed: false, ..setting() };
+    let one = [DriveScan::empty(DriveId(4))];
+    let fresh = RecoveryParams { initialized: false, ..params() };
     assert_eq!(start(&one, &fresh).epoch.quorum, quorum(99, 1, &[4]));
-    let two = [DriveFinding::empty(DriveId(5)), DriveFinding::empty(DriveId(4))];
+    let two = [DriveScan::empty(DriveId(5)), DriveScan::empty(DriveId(4))];
     assert_eq!(start(&two, &fresh).epoch.quorum, quorum(99, 2, &[4, 5]));
 }
 
@@ -161,17 +165,17 @@ fn at_most_r_minus_one_drives_may_be_missing() {
         for second in first + 1..6 {
             let present: Vec<_> =
                 (0..6).filter(|position| ![first, second].contains(position)).map(|p| found[p].clone()).collect();
-            let plan = start(&present, &setting());
+            let plan = start(&present, &params());
             assert_eq!(plan.kept.last, GroupNumber(2));
-            assert_eq!(plan.epoch.quorum.roster, drives(&SIX), "unavailable drives stay in the drive set");
+            assert_eq!(plan.epoch.quorum.drive_set, drives(&SIX), "unavailable drives stay in the drive set");
             let held = plan.kept.groups[1].holders.len();
             let copies = plan.copies.iter().filter(|copy| copy.name == name(10, 2)).count();
             assert_eq!(held + copies, 3, "the tail is on three drives again");
         }
     }
     assert_eq!(
-        refusal(&found[..3], &setting()),
-        Refusal::TooManyMissing { epoch: EpochId(10), missing: drives(&[4, 5, 6]), missing_max: 2 }
+        expect_rejection(&found[..3], &params()),
+        RecoveryRejection::TooManyMissing { epoch: EpochId(10), missing: drives(&[4, 5, 6]), missing_max: 2 }
     );
 }
 
@@ -179,10 +183,10 @@ fn at_most_r_minus_one_drives_may_be_missing() {
 fn gap_after_durable_end_voids_later_groups() {
     let (epoch, mut found) = six();
     found[0].groups.extend([group(10, 4, 1), group(10, 5, 1)]);
-    let plan = start(&found, &setting());
+    let plan = start(&found, &params());
     assert_eq!(plan.kept.last, GroupNumber(2));
     let next = &plan.epoch;
-    assert!(next.counts(name(10, 2)) && !next.counts(name(10, 4)) && next.counts(name(99, 3)));
+    assert!(next.includes(name(10, 2)) && !next.includes(name(10, 4)) && next.includes(name(99, 3)));
     // The next recovery finds the discarded tail again and ignores it.
     let newer: Vec<_> = SIX
         .iter()
@@ -195,7 +199,7 @@ fn gap_after_durable_end_voids_later_groups() {
             both
         })
         .collect();
-    let plan = start(&newer, &Setting { new_epoch: EpochId(100), ..setting() });
+    let plan = start(&newer, &RecoveryParams { new_epoch: EpochId(100), ..params() });
     let names: Vec<_> = plan.kept.groups.iter().map(|group| group.name).collect();
     assert_eq!(names, [name(10, 1), name(10, 2), name(99, 3), name(99, 4)]);
     assert!(plan.epoch.descends_from(epoch.id));
@@ -204,13 +208,14 @@ fn gap_after_durable_end_voids_later_groups() {
 #[test]
 fn gap_before_durable_end_is_rejected() {
     let (_, mut found) = six();
-    for finding in &mut found[..3] {
-        finding.groups = vec![group(10, 1, 0), group(10, 3, 2)];
+    for scan in &mut found[..3] {
+        scan.groups = vec![group(10, 1, 0), group(10, 3, 2)];
     }
-    let hole = Refusal::Hole { number: GroupNumber(2), durable: GroupNumber(2), missing: vec![], damaged: vec![] };
-    assert_eq!(refusal(&found, &setting()), hole);
-    let accept = Orders { accept_loss: true, ..Orders::default() };
-    let plan = start(&found, &Setting { orders: accept, ..setting() });
+    let hole =
+        RecoveryRejection::Hole { number: GroupNumber(2), durable: GroupNumber(2), missing: vec![], damaged: vec![] };
+    assert_eq!(expect_rejection(&found, &params()), hole);
+    let accept = RecoveryDirectives { accept_loss: true, ..RecoveryDirectives::default() };
+    let plan = start(&found, &RecoveryParams { directives: accept, ..params() });
     assert_eq!((plan.kept.last, plan.epoch.forced), (GroupNumber(1), true));
 }
 
@@ -219,14 +224,14 @@ fn purged_prefix_is_not_a_gap() {
     let (_, mut found) = six();
     let mut last = group(10, 9, 8);
     last.floor = GroupNumber(9);
-    found.iter_mut().for_each(|finding| finding.groups.clear());
+    found.iter_mut().for_each(|scan| scan.groups.clear());
     found[5].groups = vec![last];
-    let plan = start(&found, &setting());
+    let plan = start(&found, &params());
     assert_eq!((plan.kept.floor, plan.kept.last), (GroupNumber(9), GroupNumber(9)));
     // A floor recorded after a gap has no effect, because that group was never acknowledged.
-    found[5].groups = vec![GroupFound { floor: GroupNumber(3), ..group(10, 9, 2) }];
+    found[5].groups = vec![ScannedGroup { floor: GroupNumber(3), ..group(10, 9, 2) }];
     found[4].groups = vec![group(10, 1, 0), group(10, 2, 1)];
-    let plan = start(&found, &setting());
+    let plan = start(&found, &params());
     assert_eq!((plan.kept.floor, plan.kept.last), (GroupNumber(1), GroupNumber(2)));
 }
 
@@ -235,32 +240,32 @@ fn corrupt_copy_is_replaced_from_another_drive() {
     let (_, mut found) = six();
     found[0].groups.remove(0);
     found[0].damaged = vec![name(10, 1)];
-    let plan = start(&found, &setting());
+    let plan = start(&found, &params());
     let copied: Vec<_> = plan.copies.iter().filter(|copy| copy.name == name(10, 1)).collect();
     assert_eq!(copied.len(), 1);
     assert!(!copied[0].from.contains(0));
     // The only available copy is corrupt, and the group may have been acknowledged with the two missing drives.
-    for finding in &mut found[..3] {
-        finding.groups.retain(|group| group.name != name(10, 2));
+    for scan in &mut found[..3] {
+        scan.groups.retain(|group| group.name != name(10, 2));
     }
     found[2].damaged = vec![name(10, 2)];
-    let refused = refusal(&found[2..], &setting());
-    let damaged = Refusal::Damaged { name: name(10, 2), damaged: drives(&[3]), missing: drives(&[1, 2]) };
-    assert_eq!(refused, damaged);
+    let rejection = expect_rejection(&found[2..], &params());
+    let damaged = RecoveryRejection::Damaged { name: name(10, 2), damaged: drives(&[3]), missing: drives(&[1, 2]) };
+    assert_eq!(rejection, damaged);
     // With all drives present, it had only one copy and so was never acknowledged.
-    assert_eq!(start(&found, &setting()).kept.last, GroupNumber(1));
+    assert_eq!(start(&found, &params()).kept.last, GroupNumber(1));
 }
 
 #[test]
 fn drive_that_lost_data_counts_as_missing() {
     let (_, mut found) = six();
-    found[0] = DriveFinding::empty(DriveId(1));
+    found[0] = DriveScan::empty(DriveId(1));
     found[1].incomplete = true;
-    let plan = start(&found, &setting());
+    let plan = start(&found, &params());
     let copied = plan.copies.iter().filter(|copy| copy.name == name(10, 1)).count();
     assert_eq!(copied, 1, "an acknowledged group with only two copies gets a third");
     found[5].incomplete = true;
-    assert!(matches!(refusal(&found, &setting()), Refusal::TooManyMissing { .. }));
+    assert!(matches!(expect_rejection(&found, &params()), RecoveryRejection::TooManyMissing { .. }));
 }
 
 #[test]
@@ -268,39 +273,43 @@ fn log_without_write_quorum_is_read_only() {
     let epoch = root(10, 3, &[1, 2, 3]);
     let groups = [group(10, 1, 0), group(10, 2, 1)];
     let found = [drive(1, &[&epoch], &groups)];
-    let reading = covered(&found, &setting());
+    let reading = expect_read_only(&found, &params());
     assert_eq!((reading.kept.last, reading.missing), (GroupNumber(2), drives(&[2, 3])));
     // Two new drives do not help, because the old quorum still needs three.
-    let with_fresh = [found[0].clone(), DriveFinding::empty(DriveId(7)), DriveFinding::empty(DriveId(8))];
-    let replaced = Orders { replaced: [DriveId(2), DriveId(3)].into(), ..Orders::default() };
-    covered(&with_fresh, &Setting { orders: replaced, ..setting() });
+    let with_fresh = [found[0].clone(), DriveScan::empty(DriveId(7)), DriveScan::empty(DriveId(8))];
+    let replaced = RecoveryDirectives { replaced: [DriveId(2), DriveId(3)].into(), ..RecoveryDirectives::default() };
+    expect_read_only(&with_fresh, &RecoveryParams { directives: replaced, ..params() });
     // An operator declares the missing drives lost.
-    let given_up = Orders { given_up: [DriveId(2), DriveId(3)].into(), ..Orders::default() };
-    let plan = start(&with_fresh, &Setting { orders: given_up.clone(), ..setting() });
+    let declared_lost =
+        RecoveryDirectives { declared_lost: [DriveId(2), DriveId(3)].into(), ..RecoveryDirectives::default() };
+    let plan = start(&with_fresh, &RecoveryParams { directives: declared_lost.clone(), ..params() });
     assert_eq!(plan.epoch.quorum, quorum(99, 3, &[1, 7, 8]));
-    assert_eq!(plan.epoch.witnesses, [quorum(10, 1, &[1])]);
+    assert_eq!(plan.epoch.prior_quorums, [quorum(10, 1, &[1])]);
     assert_eq!((plan.copies.len(), plan.epoch.forced), (4, true));
     // Without new drives, the number of copies drops to the number of registered drives.
-    assert_eq!(start(&found, &Setting { orders: given_up, ..setting() }).epoch.quorum, quorum(99, 1, &[1]));
+    assert_eq!(
+        start(&found, &RecoveryParams { directives: declared_lost, ..params() }).epoch.quorum,
+        quorum(99, 1, &[1])
+    );
 }
 
 #[test]
 fn replacing_drives_copies_all_groups() {
     let (_, found) = six();
-    let present = [&found[2..], &[DriveFinding::empty(DriveId(7)), DriveFinding::empty(DriveId(8))]].concat();
-    let orders = Orders { replaced: [DriveId(1), DriveId(2)].into(), ..Orders::default() };
-    let plan = start(&present, &Setting { orders, ..setting() });
+    let present = [&found[2..], &[DriveScan::empty(DriveId(7)), DriveScan::empty(DriveId(8))]].concat();
+    let directives = RecoveryDirectives { replaced: [DriveId(1), DriveId(2)].into(), ..RecoveryDirectives::default() };
+    let plan = start(&present, &RecoveryParams { directives, ..params() });
     assert_eq!(plan.epoch.quorum, quorum(99, 3, &[3, 4, 5, 6, 7, 8]));
     assert_eq!(plan.copies.len(), 4, "groups 1 and 2 are only on drive 3");
-    assert_eq!(plan.epoch.witnesses, [quorum(10, 3, &SIX)]);
+    assert_eq!(plan.epoch.prior_quorums, [quorum(10, 3, &SIX)]);
 }
 
 #[test]
 fn raising_copies_copies_all_groups() {
     let (_, found) = six();
-    let plan = start(&found, &Setting { copies_wanted: 4, ..setting() });
+    let plan = start(&found, &RecoveryParams { copies_wanted: 4, ..params() });
     assert_eq!((plan.epoch.quorum.copies, plan.copies.len()), (4, 2));
-    let fewer = start(&found, &Setting { copies_wanted: 2, ..setting() });
+    let fewer = start(&found, &RecoveryParams { copies_wanted: 2, ..params() });
     assert_eq!((fewer.epoch.quorum.copies, fewer.copies.len()), (2, 0));
 }
 
@@ -309,9 +318,9 @@ fn raising_copies_waits_for_unavailable_drives() {
     let epoch = root(10, 2, &[1, 2, 3]);
     let groups = [group(10, 1, 0), group(10, 2, 1)];
     let found = [drive(1, &[&epoch], &groups), drive(2, &[&epoch], &groups), drive(3, &[&epoch], &[])];
-    let plan = start(&found[..2], &setting());
+    let plan = start(&found[..2], &params());
     assert_eq!(plan.epoch.quorum, quorum(99, 2, &[1, 2, 3]), "the log stays writable with the old number of copies");
-    assert_eq!(start(&found, &setting()).epoch.quorum, quorum(99, 3, &[1, 2, 3]));
+    assert_eq!(start(&found, &params()).epoch.quorum, quorum(99, 3, &[1, 2, 3]));
 }
 
 #[test]
@@ -319,20 +328,23 @@ fn epoch_without_groups_is_dropped() {
     let (epoch, mut found) = six();
     let attempt = child(11, &epoch, 1, &[1, 2, 3, 4, 5, 7]);
     found[4].epochs.push(attempt.clone());
-    let plan = start(&found, &setting());
+    let plan = start(&found, &params());
     assert_eq!((plan.base, plan.kept.last), (Some(EpochId(10)), GroupNumber(2)));
-    assert!(plan.epoch.descends_from(EpochId(11)) && !plan.epoch.counts(name(11, 2)));
-    assert_eq!(plan.epoch.witnesses.len(), 1, "an epoch on one of six drives cannot have begun");
+    assert!(plan.epoch.descends_from(EpochId(11)) && !plan.epoch.includes(name(11, 2)));
+    assert_eq!(plan.epoch.prior_quorums.len(), 1, "an epoch on one of six drives cannot have begun");
     // If it may have begun, the next epoch must also be written to its drive set.
     found[2].epochs.push(attempt.clone());
-    let plan = start(&found[..5], &setting());
-    assert_eq!(plan.epoch.witnesses, [quorum(10, 3, &SIX), quorum(11, 3, &[1, 2, 3, 4, 5, 7])]);
+    let plan = start(&found[..5], &params());
+    assert_eq!(plan.epoch.prior_quorums, [quorum(10, 3, &SIX), quorum(11, 3, &[1, 2, 3, 4, 5, 7])]);
     // If too much of its drive set is missing, its outcome is unknown.
     let elsewhere = child(12, &epoch, 1, &[1, 2, 3, 21, 22, 23]);
     found[0].epochs.push(elsewhere.clone());
     found[1].epochs.push(elsewhere.clone());
     found[2].epochs.push(elsewhere);
-    assert!(matches!(refusal(&found, &setting()), Refusal::TooManyMissing { epoch: EpochId(12), .. }));
+    assert!(matches!(
+        expect_rejection(&found, &params()),
+        RecoveryRejection::TooManyMissing { epoch: EpochId(12), .. }
+    ));
 }
 
 #[test]
@@ -344,16 +356,17 @@ fn divergent_histories_are_rejected() {
     found[0].groups.push(group(11, 3, 2));
     found[5].epochs.push(other);
     // Without groups, it is an attempt that lost to the proven epoch.
-    assert_eq!(start(&found, &setting()).base, Some(EpochId(11)));
+    assert_eq!(start(&found, &params()).base, Some(EpochId(11)));
     found[5].groups.push(group(12, 3, 2));
     let epochs = vec![(EpochId(11), drives(&[1])), (EpochId(12), drives(&[6]))];
-    let refused = refusal(&found, &setting());
-    assert_eq!(refused, Refusal::TwoHistories { epochs });
-    assert!(refused.to_string().contains("000000000000000b"), "{refused}");
-    let orders = Orders { accept_loss: true, abandoned: [EpochId(12)].into(), ..Orders::default() };
-    let plan = start(&found, &Setting { orders, ..setting() });
+    let rejection = expect_rejection(&found, &params());
+    assert_eq!(rejection, RecoveryRejection::DivergentHistories { epochs });
+    assert!(rejection.to_string().contains("000000000000000b"), "{rejection}");
+    let directives =
+        RecoveryDirectives { accept_loss: true, abandoned: [EpochId(12)].into(), ..RecoveryDirectives::default() };
+    let plan = start(&found, &RecoveryParams { directives, ..params() });
     assert_eq!((plan.base, plan.kept.last), (Some(EpochId(11)), GroupNumber(3)));
-    assert!(!plan.epoch.counts(name(12, 3)) && plan.epoch.descends_from(EpochId(12)));
+    assert!(!plan.epoch.includes(name(12, 3)) && plan.epoch.descends_from(EpochId(12)));
 }
 
 #[test]
@@ -363,11 +376,11 @@ fn forced_epoch_does_not_rule_out_rival() {
     let rival = child(12, &epoch, 2, &[4, 5, 6, 7, 8, 9]);
     found[0].epochs.push(forced.clone());
     found[0].groups.push(group(11, 3, 2));
-    for finding in &mut found[3..] {
-        finding.epochs.push(rival.clone());
+    for scan in &mut found[3..] {
+        scan.epochs.push(rival.clone());
     }
-    let refused = refusal(&found, &setting());
-    assert!(matches!(refused, Refusal::TooManyMissing { epoch: EpochId(12), .. }), "{refused}");
+    let rejection = expect_rejection(&found, &params());
+    assert!(matches!(rejection, RecoveryRejection::TooManyMissing { epoch: EpochId(12), .. }), "{rejection}");
 }
 
 #[test]
@@ -375,22 +388,25 @@ fn foreign_log_is_ignored_and_unknown_epoch_is_rejected() {
     let (_, mut found) = six();
     let foreign = EpochRecord { identity: LogIdentity { cluster: ClusterId(77), ..identity() }, ..root(50, 1, &[9]) };
     found.push(drive(9, &[&foreign], &[group(50, 1, 0)]));
-    let plan = start(&found, &setting());
+    let plan = start(&found, &params());
     assert!(!plan.epoch.quorum.contains(DriveId(9)), "a drive with another log is not used");
     assert!(plan.copies.iter().all(|copy| copy.to != 6));
     found[3].groups.push(group(77, 5, 4));
-    assert_eq!(refusal(&found, &setting()), Refusal::UnknownEpoch { epoch: EpochId(77), drives: drives(&[4]) });
+    assert_eq!(
+        expect_rejection(&found, &params()),
+        RecoveryRejection::UnknownEpoch { epoch: EpochId(77), drives: drives(&[4]) }
+    );
 }
 
 #[test]
 fn conflicting_copies_are_rejected() {
     let (epoch, mut found) = six();
     found[1].groups[0].digest = GroupDigest([99; 16]);
-    assert!(matches!(refusal(&found, &setting()), Refusal::Conflict { .. }));
+    assert!(matches!(expect_rejection(&found, &params()), RecoveryRejection::Conflict { .. }));
     let (_, mut found) = six();
     found[1].epochs = vec![EpochRecord { kept: GroupNumber(5), ..epoch }];
-    assert!(matches!(refusal(&found, &setting()), Refusal::Conflict { .. }));
+    assert!(matches!(expect_rejection(&found, &params()), RecoveryRejection::Conflict { .. }));
     let (_, mut found) = six();
     found.push(found[0].clone());
-    assert_eq!(refusal(&found, &setting()), Refusal::SameDriveTwice { drive: DriveId(1) });
+    assert_eq!(expect_rejection(&found, &params()), RecoveryRejection::DuplicateDrive { drive: DriveId(1) });
 }

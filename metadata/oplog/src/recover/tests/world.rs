@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::{ClusterId, DriveId, EpochId, NodeId};
 
-use crate::drive_set::DriveSet;
+use crate::drive_mask::DriveMask;
 use crate::epoch::{EpochRecord, LogIdentity, VoterId};
-use crate::finding::{DriveFinding, GroupFound};
 use crate::group::{GroupDigest, GroupName, GroupNumber};
 use crate::lineage::{Dropped, Lineage};
-use crate::recover::{Decision, Kept, Orders, Setting, StartPlan, decide};
-use crate::roster::Choice;
+use crate::quorum::DriveSelection;
+use crate::recover::{Decision, Kept, RecoveryDirectives, RecoveryParams, StartPlan, decide};
+use crate::scan::{DriveScan, ScannedGroup};
 
 pub(super) fn identity() -> LogIdentity {
     LogIdentity { cluster: ClusterId(1), node: NodeId(2), voter: VoterId(3) }
@@ -45,29 +45,29 @@ impl Random {
 }
 
 /// The outcome of a reconfiguration.
-enum Changed {
-    Died,
-    Not,
+enum ChangeOutcome {
+    Crashed,
+    Unchanged,
     /// A new epoch began with this group.
-    To(GroupNumber),
+    NewEpoch(GroupNumber),
 }
 
 pub(super) struct World {
     random: Random,
-    drives: BTreeMap<DriveId, DriveFinding>,
+    drives: BTreeMap<DriveId, DriveScan>,
     /// Drives that are permanently gone and that the log has declared lost.
     lost: BTreeSet<DriveId>,
     /// Drives that lost data since their last successful recovery. The guarantees hold for at most r - 1 of them.
-    unhealed: BTreeSet<DriveId>,
+    damaged: BTreeSet<DriveId>,
     next_drive: u64,
     next_epoch: u64,
     copies: u8,
-    formed: bool,
+    initialized: bool,
     /// The acknowledged groups.
-    truth: BTreeMap<GroupNumber, (GroupName, GroupDigest)>,
+    acknowledged_groups: BTreeMap<GroupNumber, (GroupName, GroupDigest)>,
     floor: GroupNumber,
     starts: u64,
-    refusals: u64,
+    rejections: u64,
 }
 
 impl World {
@@ -75,29 +75,29 @@ impl World {
         let mut random = Random(seed);
         let copies = 1 + random.below(3) as u8;
         let count = 1 + random.below(2 * usize::from(copies) + 1) as u64;
-        let drives = (1..=count).map(|id| (DriveId(id), DriveFinding::empty(DriveId(id)))).collect();
+        let drives = (1..=count).map(|id| (DriveId(id), DriveScan::empty(DriveId(id)))).collect();
         Self {
             random,
             drives,
             lost: BTreeSet::new(),
-            unhealed: BTreeSet::new(),
+            damaged: BTreeSet::new(),
             next_drive: count + 1,
             next_epoch: 1,
             copies,
-            formed: false,
-            truth: BTreeMap::new(),
+            initialized: false,
+            acknowledged_groups: BTreeMap::new(),
             floor: GroupNumber(1),
             starts: 0,
-            refusals: 0,
+            rejections: 0,
         }
     }
 
     pub fn counts(&self) -> (u64, u64) {
-        (self.starts, self.refusals)
+        (self.starts, self.rejections)
     }
 
     pub fn fingerprint(&self) -> String {
-        format!("{:?} {:?} {:?}", self.drives, self.truth, self.lost)
+        format!("{:?} {:?} {:?}", self.drives, self.acknowledged_groups, self.lost)
     }
 
     /// Injects a drive fault, or runs a process until it crashes.
@@ -110,13 +110,13 @@ impl World {
             _ => {
                 let mut present: Vec<DriveId> = self.drives.keys().copied().collect();
                 self.random.shuffle(&mut present);
-                let away = self.random.below(present.len() + 1);
-                present.truncate((present.len() - away).max(1));
+                let unavailable = self.random.below(present.len() + 1);
+                present.truncate((present.len() - unavailable).max(1));
                 // Initialization requires all drives, since disjoint initializations could not detect each other.
-                if !self.formed || self.random.one_in(3) {
+                if !self.initialized || self.random.one_in(3) {
                     present = self.drives.keys().copied().collect();
                 }
-                self.live(&present);
+                self.run_process(&present);
             }
         }
     }
@@ -126,23 +126,23 @@ impl World {
         let present: Vec<DriveId> = self.drives.keys().copied().collect();
         match self.decide(&present) {
             Decision::Start(plan) => self.check(&plan.kept, &present),
-            Decision::CoveredReadOnly(covered) => {
-                self.check(&covered.kept, &present);
-                let living = covered.short_of.count(|drive| self.drives.contains_key(&drive));
-                assert!(living < covered.short_of.copies_len(), "{covered:?}");
+            Decision::ReadOnly(read_only_log) => {
+                self.check(&read_only_log.kept, &present);
+                let available = read_only_log.unmet_quorum.count(|drive| self.drives.contains_key(&drive));
+                assert!(available < read_only_log.unmet_quorum.copies_len(), "{read_only_log:?}");
             }
-            Decision::Refuse(refusal) => {
-                panic!("rejected although all drives are present: {refusal}\n{:?}", self.drives)
+            Decision::Reject(rejection) => {
+                panic!("rejected although all drives are present: {rejection}\n{:?}", self.drives)
             }
         }
     }
 
-    fn may_hurt(&self, drive: DriveId) -> bool {
-        let mut hurt = self.unhealed.clone();
-        hurt.insert(drive);
+    fn may_damage(&self, drive: DriveId) -> bool {
+        let mut affected = self.damaged.clone();
+        affected.insert(drive);
         // After initialization, tolerate one fewer fault than the smallest number of copies in any epoch.
         let copies = self.drives.values().flat_map(|d| &d.epochs).map(|epoch| epoch.quorum.copies).min();
-        self.formed && hurt.len() < usize::from(copies.unwrap_or(1))
+        self.initialized && affected.len() < usize::from(copies.unwrap_or(1))
     }
 
     fn any_drive(&mut self) -> DriveId {
@@ -152,73 +152,73 @@ impl World {
 
     fn lose_a_drive(&mut self) {
         let drive = self.any_drive();
-        if self.drives.len() > 1 && self.may_hurt(drive) {
+        if self.drives.len() > 1 && self.may_damage(drive) {
             self.drives.remove(&drive);
             self.lost.insert(drive);
-            self.unhealed.insert(drive);
+            self.damaged.insert(drive);
             self.add_a_drive();
         }
     }
 
     fn wipe_a_drive(&mut self) {
         let drive = self.any_drive();
-        if self.may_hurt(drive) {
-            self.drives.insert(drive, DriveFinding::empty(drive));
-            self.unhealed.insert(drive);
+        if self.may_damage(drive) {
+            self.drives.insert(drive, DriveScan::empty(drive));
+            self.damaged.insert(drive);
         }
     }
 
     fn damage_a_copy(&mut self) {
         let drive = self.any_drive();
-        if !self.may_hurt(drive) {
+        if !self.may_damage(drive) {
             return;
         }
         let unnamed = self.random.one_in(3);
         let which = self.random.next() as usize;
-        let finding = self.drives.get_mut(&drive).unwrap();
-        if finding.groups.is_empty() {
+        let scan = self.drives.get_mut(&drive).unwrap();
+        if scan.groups.is_empty() {
             return;
         }
-        let which = which % finding.groups.len();
-        let group = finding.groups.swap_remove(which);
+        let which = which % scan.groups.len();
+        let group = scan.groups.swap_remove(which);
         if unnamed {
-            finding.incomplete = true;
+            scan.incomplete = true;
         } else {
-            finding.damaged.push(group.name);
+            scan.damaged.push(group.name);
         }
-        self.unhealed.insert(drive);
+        self.damaged.insert(drive);
     }
 
     fn add_a_drive(&mut self) {
         let drive = DriveId(self.next_drive);
         self.next_drive += 1;
         if self.drives.len() < 10 {
-            self.drives.insert(drive, DriveFinding::empty(drive));
+            self.drives.insert(drive, DriveScan::empty(drive));
         }
     }
 
     fn decide(&mut self, present: &[DriveId]) -> Decision {
-        let found: Vec<DriveFinding> = present.iter().map(|drive| self.drives[drive].clone()).collect();
+        let found: Vec<DriveScan> = present.iter().map(|drive| self.drives[drive].clone()).collect();
         let new_epoch = EpochId(self.next_epoch);
         self.next_epoch += 1;
-        let orders = Orders { replaced: self.lost.clone(), ..Orders::default() };
-        let setting = Setting {
+        let directives = RecoveryDirectives { replaced: self.lost.clone(), ..RecoveryDirectives::default() };
+        let params = RecoveryParams {
             identity: identity(),
-            formed: self.formed,
+            initialized: self.initialized,
             failing: BTreeSet::new(),
             copies_wanted: self.copies,
             new_epoch,
-            orders,
+            directives,
         };
-        let decision = decide(&found, &setting);
-        assert_eq!(decision, decide(&found, &setting), "the decision is deterministic");
+        let decision = decide(&found, &params);
+        assert_eq!(decision, decide(&found, &params), "the decision is deterministic");
         decision
     }
 
     /// Asserts that every acknowledged group is kept unchanged and that no discarded group is mixed in.
     fn check(&self, kept: &Kept, present: &[DriveId]) {
         assert!(kept.floor <= self.floor.max(kept.last.next()), "a floor that was never acknowledged took effect");
-        for (&number, &(name, digest)) in self.truth.range(kept.floor..) {
+        for (&number, &(name, digest)) in self.acknowledged_groups.range(kept.floor..) {
             let group = kept.groups.get((number.0 - kept.floor.0) as usize);
             let group = group.unwrap_or_else(|| panic!("{name} was acknowledged and is not among {kept:?}"));
             assert_eq!(group.name, name, "a group from a different history was kept");
@@ -233,7 +233,7 @@ impl World {
         }
     }
 
-    fn live(&mut self, present: &[DriveId]) {
+    fn run_process(&mut self, present: &[DriveId]) {
         let decision = self.decide(present);
         if std::env::var("CAIRN_TRACE").is_ok() {
             eprintln!("{present:?} lost {:?}\n  {:?}\n  {decision:?}", self.lost, self.drives);
@@ -246,11 +246,11 @@ impl World {
                     self.write(present, &plan.epoch);
                 }
             }
-            Decision::CoveredReadOnly(covered) => {
-                self.check(&covered.kept, present);
-                self.refusals += 1;
+            Decision::ReadOnly(read_only_log) => {
+                self.check(&read_only_log.kept, present);
+                self.rejections += 1;
             }
-            Decision::Refuse(_) => self.refusals += 1,
+            Decision::Reject(_) => self.rejections += 1,
         }
     }
 
@@ -264,80 +264,84 @@ impl World {
             let group = *self.drives[&from].groups.iter().find(|group| group.name == copy.name).unwrap();
             self.drives.get_mut(&present[copy.to]).unwrap().groups.push(group);
         }
-        let mut takers: Vec<DriveId> = present
+        let mut targets: Vec<DriveId> = present
             .iter()
             .copied()
-            .filter(|&drive| plan.epoch.witnesses.iter().chain([&plan.epoch.quorum]).any(|q| q.contains(drive)))
+            .filter(|&drive| plan.epoch.prior_quorums.iter().chain([&plan.epoch.quorum]).any(|q| q.contains(drive)))
             .collect();
-        self.random.shuffle(&mut takers);
-        takers.sort_by_key(|taker| !plan.joining.contains(present.iter().position(|drive| drive == taker).unwrap()));
-        let mut took = BTreeSet::new();
-        let die_after = if self.random.one_in(3) { self.random.below(takers.len() + 1) } else { usize::MAX };
+        self.random.shuffle(&mut targets);
+        targets.sort_by_key(|taker| !plan.joining.contains(present.iter().position(|drive| drive == taker).unwrap()));
+        let mut synced_on = BTreeSet::new();
+        let crash_after = if self.random.one_in(3) { self.random.below(targets.len() + 1) } else { usize::MAX };
         let lazy = self.random.one_in(2);
-        for (position, drive) in takers.into_iter().enumerate() {
-            if position >= die_after {
+        for (position, drive) in targets.into_iter().enumerate() {
+            if position >= crash_after {
                 return None;
             }
             // The remaining drives may fail once the quorums are reached.
-            let enough =
-                plan.epoch.witnesses.iter().chain([&plan.epoch.quorum]).all(|q| q.holds(|d| took.contains(&d)));
+            let enough = plan
+                .epoch
+                .prior_quorums
+                .iter()
+                .chain([&plan.epoch.quorum])
+                .all(|q| q.is_met(|d| synced_on.contains(&d)));
             if enough && lazy && position >= plan.joining.len() {
                 continue;
             }
             self.drives.get_mut(&drive).unwrap().epochs.push(plan.epoch.clone());
-            took.insert(drive);
+            synced_on.insert(drive);
         }
-        let all = plan.epoch.witnesses.iter().chain([&plan.epoch.quorum]);
+        let all = plan.epoch.prior_quorums.iter().chain([&plan.epoch.quorum]);
         for quorum in all {
-            assert!(quorum.holds(|drive| took.contains(&drive)), "the plan is feasible");
+            assert!(quorum.is_met(|drive| synced_on.contains(&drive)), "the plan is feasible");
         }
-        self.first_group(&took, &plan.epoch)?;
+        self.first_group(&synced_on, &plan.epoch)?;
         // All kept groups are now durable and fully replicated.
         for group in &plan.kept.groups {
             let holder = present[group.holders.iter().next().unwrap()];
             let found = self.drives[&holder].groups.iter().find(|found| found.name == group.name).unwrap();
-            self.truth.insert(group.name.number, (group.name, found.digest));
+            self.acknowledged_groups.insert(group.name.number, (group.name, found.digest));
         }
-        self.truth = self.truth.split_off(&plan.kept.floor);
+        self.acknowledged_groups = self.acknowledged_groups.split_off(&plan.kept.floor);
         self.floor = self.floor.max(plan.kept.floor);
-        self.formed = true;
+        self.initialized = true;
         // Damaged drives that were present have been repaired, and lost drives have left the drive set.
         let healed = |drive: &DriveId| present.contains(drive) || !plan.epoch.quorum.contains(*drive);
-        self.unhealed.retain(|drive| !healed(drive));
+        self.damaged.retain(|drive| !healed(drive));
         for drive in present {
-            let finding = self.drives.get_mut(drive).unwrap();
-            finding.damaged.clear();
-            finding.incomplete = false;
+            let scan = self.drives.get_mut(drive).unwrap();
+            scan.damaged.clear();
+            scan.incomplete = false;
         }
         Some(())
     }
 
     /// Writes the empty group that proves the epoch and completes recovery.
     fn first_group(&mut self, ready: &BTreeSet<DriveId>, epoch: &EpochRecord) -> Option<()> {
-        let dies = self.random.one_in(5);
+        let crashes = self.random.one_in(5);
         let name = GroupName { epoch: epoch.id, number: epoch.kept.next() };
         let digest = GroupDigest(u128::from(self.random.next()).to_be_bytes());
-        let group = GroupFound { name, acknowledged: epoch.kept, floor: epoch.floor, digest };
+        let group = ScannedGroup { name, acknowledged: epoch.kept, floor: epoch.floor, digest };
         let mut targets: Vec<DriveId> = ready.iter().copied().filter(|&drive| epoch.quorum.contains(drive)).collect();
         self.random.shuffle(&mut targets);
         for drive in targets.into_iter().take(epoch.quorum.copies_len()) {
-            if dies && self.random.one_in(2) {
+            if crashes && self.random.one_in(2) {
                 continue;
             }
             self.drives.get_mut(&drive).unwrap().groups.push(group);
         }
-        let synced = self.drives.values().filter(|finding| finding.groups.contains(&group)).count();
+        let synced = self.drives.values().filter(|scan| scan.groups.contains(&group)).count();
         if synced < epoch.quorum.copies_len() {
             return None;
         }
-        self.truth.insert(name.number, (name, digest));
+        self.acknowledged_groups.insert(name.number, (name, digest));
         Some(())
     }
 
     /// Writes groups, several at a time, and then crashes.
     fn write(&mut self, present: &[DriveId], epoch: &EpochRecord) {
         let mut epoch = epoch.clone();
-        let mut given_up = Vec::new();
+        let mut abandoned = Vec::new();
         let mut ready: Vec<DriveId> = present
             .iter()
             .copied()
@@ -350,30 +354,30 @@ impl World {
             if self.random.one_in(4) {
                 // Reconfigure while no group is in flight.
                 let still = (acknowledged, floor);
-                match self.change(&mut ready, &mut epoch, &mut given_up, still) {
-                    Changed::Died => return,
-                    Changed::Not => {}
-                    Changed::To(first) => (number, acknowledged) = (first, first),
+                match self.change(&mut ready, &mut epoch, &mut abandoned, still) {
+                    ChangeOutcome::Crashed => return,
+                    ChangeOutcome::Unchanged => {}
+                    ChangeOutcome::NewEpoch(first) => (number, acknowledged) = (first, first),
                 }
             }
             let copies = epoch.quorum.copies_len();
-            let flight = 1 + self.random.below(3);
-            let dies = self.random.one_in(4);
+            let batch = 1 + self.random.below(3);
+            let crashes = self.random.one_in(4);
             let mut broken = false;
             let named = acknowledged;
-            for _ in 0..flight {
+            for _ in 0..batch {
                 number = number.next();
                 if self.random.one_in(6) {
                     floor = GroupNumber(floor.0 + self.random.below((named.0 + 2 - floor.0) as usize) as u64);
                 }
                 let digest = GroupDigest(u128::from(self.random.next()).to_be_bytes());
                 let name = GroupName { epoch: epoch.id, number };
-                let group = GroupFound { name, acknowledged: named, floor, digest };
+                let group = ScannedGroup { name, acknowledged: named, floor, digest };
                 let mut targets = ready.clone();
                 self.random.shuffle(&mut targets);
                 let mut synced = 0;
                 for drive in targets.into_iter().take(copies) {
-                    if !dies || self.random.one_in(2) {
+                    if !crashes || self.random.one_in(2) {
                         self.drives.get_mut(&drive).unwrap().groups.push(group);
                         synced += 1;
                     }
@@ -381,14 +385,14 @@ impl World {
                 broken |= synced < copies;
                 if !broken {
                     acknowledged = number;
-                    self.truth.insert(number, (name, digest));
+                    self.acknowledged_groups.insert(number, (name, digest));
                     self.floor = floor;
                 }
             }
             if broken {
                 return;
             }
-            self.truth = self.truth.split_off(&floor);
+            self.acknowledged_groups = self.acknowledged_groups.split_off(&floor);
             self.purge(&ready, &epoch, floor);
         }
     }
@@ -398,13 +402,13 @@ impl World {
         &mut self,
         ready: &mut Vec<DriveId>,
         epoch: &mut EpochRecord,
-        given_up: &mut Vec<EpochRecord>,
+        abandoned: &mut Vec<EpochRecord>,
         (kept, floor): (GroupNumber, GroupNumber),
-    ) -> Changed {
+    ) -> ChangeOutcome {
         let mut leaving: BTreeSet<DriveId> = self.lost.clone();
         if self.random.one_in(2) {
-            let roster = &epoch.quorum.roster;
-            let drive = roster[self.random.below(roster.len())];
+            let drive_set = &epoch.quorum.drive_set;
+            let drive = drive_set[self.random.below(drive_set.len())];
             // The drive is declared lost but still exists, and may reappear with its old contents.
             let others = self.drives.keys().filter(|other| **other != drive && !leaving.contains(other)).count();
             if (!ready.contains(&drive) || ready.len() > epoch.quorum.copies_len())
@@ -415,73 +419,79 @@ impl World {
             }
         }
         let outside = |drive: &&DriveId| !epoch.quorum.contains(**drive) && !leaving.contains(drive);
-        let mut here: Vec<DriveId> = self.drives.keys().filter(outside).copied().collect();
-        here.retain(|drive| {
-            let finding = &self.drives[drive];
+        let mut candidates: Vec<DriveId> = self.drives.keys().filter(outside).copied().collect();
+        candidates.retain(|drive| {
+            let scan = &self.drives[drive];
             let known = |found: &EpochRecord| found.id == epoch.id || epoch.descends_from(found.id);
-            finding.epochs.iter().all(known) && !finding.incomplete && finding.damaged.is_empty()
+            scan.epochs.iter().all(known) && !scan.incomplete && scan.damaged.is_empty()
         });
-        self.random.shuffle(&mut here);
-        let living: Vec<DriveId> = ready.iter().copied().chain(here).collect();
+        self.random.shuffle(&mut candidates);
+        let available: Vec<DriveId> = ready.iter().copied().chain(candidates).collect();
         let failing = BTreeSet::new();
-        let choice = Choice { living: &living, failing: &failing, leaving: &leaving, copies_wanted: self.copies };
+        let choice =
+            DriveSelection { available: &available, failing: &failing, leaving: &leaving, copies_wanted: self.copies };
         let id = EpochId(self.next_epoch);
         self.next_epoch += 1;
-        let Some(quorum) = choice.quorum(Some(&epoch.quorum), id) else { return Changed::Not };
-        let joining: Vec<DriveId> =
-            quorum.roster.iter().copied().filter(|drive| living.contains(drive) && !ready.contains(drive)).collect();
-        let members: BTreeSet<DriveId> = living.iter().copied().filter(|drive| quorum.contains(*drive)).collect();
-        if !epoch.quorum.holds(|drive| ready.contains(&drive)) || !quorum.holds(|drive| members.contains(&drive)) {
-            return Changed::Not;
+        let Some(quorum) = choice.quorum(Some(&epoch.quorum), id) else { return ChangeOutcome::Unchanged };
+        let joining: Vec<DriveId> = quorum
+            .drive_set
+            .iter()
+            .copied()
+            .filter(|drive| available.contains(drive) && !ready.contains(drive))
+            .collect();
+        let members: BTreeSet<DriveId> = available.iter().copied().filter(|drive| quorum.contains(*drive)).collect();
+        if !epoch.quorum.is_met(|drive| ready.contains(&drive)) || !quorum.is_met(|drive| members.contains(&drive)) {
+            return ChangeOutcome::Unchanged;
         }
         if !quorum.inherits(&epoch.quorum) {
             self.copy_to(&members, quorum.copies_len(), epoch, (kept, floor));
             if self.random.one_in(10) {
-                return Changed::Died;
+                return ChangeOutcome::Crashed;
             }
         }
         let lineage = Lineage {
             base: Some(epoch.clone()),
-            dropped: given_up.iter().map(|record| Dropped { record: record.clone(), may_have_begun: false }).collect(),
+            dropped: abandoned.iter().map(|record| Dropped { record: record.clone(), may_have_begun: false }).collect(),
         };
         let next = EpochRecord {
             id: quorum.epoch,
             ancestors: lineage.ancestors(kept),
             kept,
             floor,
-            witnesses: vec![epoch.quorum.clone()],
+            prior_quorums: vec![epoch.quorum.clone()],
             quorum,
             forced: false,
             ..epoch.clone()
         };
-        let mut takers: Vec<DriveId> = ready.iter().copied().filter(|drive| !joining.contains(drive)).collect();
-        self.random.shuffle(&mut takers);
-        let mut took = BTreeSet::new();
-        for drive in joining.iter().copied().chain(takers) {
-            let enough = next.quorum.holds(|d| took.contains(&d)) && epoch.quorum.holds(|d| took.contains(&d));
-            let all_joined = took.len() >= joining.len();
+        let mut targets: Vec<DriveId> = ready.iter().copied().filter(|drive| !joining.contains(drive)).collect();
+        self.random.shuffle(&mut targets);
+        let mut synced_on = BTreeSet::new();
+        for drive in joining.iter().copied().chain(targets) {
+            let enough =
+                next.quorum.is_met(|d| synced_on.contains(&d)) && epoch.quorum.is_met(|d| synced_on.contains(&d));
+            let all_joined = synced_on.len() >= joining.len();
             match self.random.below(14) {
-                0 => return Changed::Died,
+                0 => return ChangeOutcome::Crashed,
                 // The drive fails or times out, so the epoch is abandoned.
                 1 if !enough => {
-                    given_up.push(next);
-                    return Changed::Not;
+                    abandoned.push(next);
+                    return ChangeOutcome::Unchanged;
                 }
                 2 | 3 if enough && all_joined => continue,
                 _ => {}
             }
             self.drives.get_mut(&drive).unwrap().epochs.push(next.clone());
-            took.insert(drive);
+            synced_on.insert(drive);
         }
-        *ready = took.iter().copied().filter(|drive| next.quorum.contains(*drive)).collect();
+        *ready = synced_on.iter().copied().filter(|drive| next.quorum.contains(*drive)).collect();
         *epoch = next;
-        given_up.clear();
-        if self.first_group(&took, epoch).is_none() {
-            return Changed::Died;
+        abandoned.clear();
+        if self.first_group(&synced_on, epoch).is_none() {
+            return ChangeOutcome::Crashed;
         }
         // A damaged drive outside the drive set no longer matters.
-        self.unhealed.retain(|drive| epoch.quorum.contains(*drive));
-        Changed::To(kept.next())
+        self.damaged.retain(|drive| epoch.quorum.contains(*drive));
+        ChangeOutcome::NewEpoch(kept.next())
     }
 
     /// Copies acknowledged groups until each is on `copies` of `members`.
@@ -493,8 +503,8 @@ impl World {
         (kept, floor): (GroupNumber, GroupNumber),
     ) {
         for number in floor.0..=kept.0 {
-            let holds = |finding: &DriveFinding| {
-                let groups = finding.groups.iter().filter(|group| epoch.counts(group.name));
+            let holds = |scan: &DriveScan| {
+                let groups = scan.groups.iter().filter(|group| epoch.includes(group.name));
                 groups.copied().find(|group| group.name.number.0 == number)
             };
             let group = self.drives.values().find_map(holds).expect("an acknowledged group has a copy");
@@ -513,17 +523,17 @@ impl World {
     /// Only whole segments are removed, so some purged groups remain. The newest epoch record is never removed.
     fn purge(&mut self, ready: &[DriveId], epoch: &EpochRecord, floor: GroupNumber) {
         for drive in ready {
-            let mut keep = DriveSet::EMPTY;
+            let mut keep = DriveMask::EMPTY;
             let count = self.drives[drive].groups.len().min(120);
             (0..count).filter(|_| self.random.one_in(4)).for_each(|position| keep.insert(position));
             let forget = self.random.one_in(2);
-            let finding = self.drives.get_mut(drive).unwrap();
+            let scan = self.drives.get_mut(drive).unwrap();
             let mut position = 0;
-            finding.groups.retain(|group| {
+            scan.groups.retain(|group| {
                 position += 1;
-                !epoch.counts(group.name) || group.name.number >= floor || keep.contains(position - 1)
+                !epoch.includes(group.name) || group.name.number >= floor || keep.contains(position - 1)
             });
-            finding.epochs.retain(|record| record.id == epoch.id || !forget);
+            scan.epochs.retain(|record| record.id == epoch.id || !forget);
         }
     }
 }

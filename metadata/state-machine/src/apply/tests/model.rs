@@ -27,7 +27,7 @@ const KEYS: [&str; 4] = ["a", "a/b", "b", "\u{10FFFF}\0"];
 enum Client {
     /// Objects packed into one stripe: key, and the condition.
     Pack(Vec<(usize, Condition)>),
-    Here(usize),
+    Inline(usize),
     Empty(usize),
     /// An empty object whose request was authorized while the key had no object.
     Guarded(usize),
@@ -40,7 +40,7 @@ enum Client {
     Delete(usize),
     DeleteNull(usize),
     DeleteNth(usize, usize),
-    DeleteGhost(usize),
+    DeleteMissing(usize),
     Versioning(bool),
     Parts(uploads::Client),
 }
@@ -64,7 +64,7 @@ impl Condition {
 
 #[derive(Debug, Clone)]
 enum Background {
-    Pass,
+    MakeGarbageDue,
     Collect,
     Retire,
     Move {
@@ -106,7 +106,7 @@ fn client() -> impl Strategy<Value = Client> {
     let condition = condition();
     prop_oneof![
         6 => prop::collection::vec((key.clone(), condition), 0..4).prop_map(Client::Pack),
-        1 => key.clone().prop_map(Client::Here),
+        1 => key.clone().prop_map(Client::Inline),
         1 => key.clone().prop_map(Client::Empty),
         1 => key.clone().prop_map(Client::Guarded),
         2 => (key.clone(), 1u32..4).prop_map(|(key, pages)| Client::Long(key, pages)),
@@ -114,7 +114,7 @@ fn client() -> impl Strategy<Value = Client> {
         3 => key.clone().prop_map(Client::Delete),
         2 => key.clone().prop_map(Client::DeleteNull),
         3 => (key.clone(), 0usize..3).prop_map(|(key, nth)| Client::DeleteNth(key, nth)),
-        1 => key.prop_map(Client::DeleteGhost),
+        1 => key.prop_map(Client::DeleteMissing),
         2 => prop::bool::ANY.prop_map(Client::Versioning),
         24 => uploads::client().prop_map(Client::Parts),
     ]
@@ -124,7 +124,7 @@ fn background() -> impl Strategy<Value = Background> {
     let state =
         prop::sample::select(vec![DriveState::Active, DriveState::Draining, DriveState::Lost, DriveState::Removed]);
     prop_oneof![
-        2 => Just(Background::Pass),
+        2 => Just(Background::MakeGarbageDue),
         2 => Just(Background::Collect),
         3 => Just(Background::Retire),
         3 => (0usize..8, 0u8..3, 0..DRIVES)
@@ -186,7 +186,7 @@ fn whole(stripe: StripeId, ordinal: u16) -> ExtentRange {
 }
 
 struct Model {
-    lab: Lab,
+    harness: Harness,
     bucket: BucketId,
     versioning: Versioning,
     keys: BTreeMap<usize, Vec<Version>>,
@@ -196,9 +196,9 @@ struct Model {
 
 impl Model {
     fn new() -> Self {
-        let (lab, bucket) = Lab::formed();
+        let (harness, bucket) = Harness::bootstrapped();
         Self {
-            lab,
+            harness,
             bucket,
             versioning: Versioning::Off,
             keys: BTreeMap::new(),
@@ -208,7 +208,7 @@ impl Model {
     }
 
     fn active(&self) -> Vec<u64> {
-        let state = |drive: &u64| self.lab.get::<DriveRow>(&DriveId(*drive)).unwrap().state;
+        let state = |drive: &u64| self.harness.get::<DriveRow>(&DriveId(*drive)).unwrap().state;
         (0..DRIVES).filter(|drive| state(drive) == DriveState::Active).collect()
     }
 
@@ -216,11 +216,11 @@ impl Model {
         self.keys.get(&key)?.first()
     }
 
-    fn refused(&self, key: usize, condition: Condition) -> Option<Refusal> {
+    fn expected_rejection(&self, key: usize, condition: Condition) -> Option<Rejection> {
         let exists = self.newest(key).is_some_and(|version| version.object.is_some());
         match condition {
-            Condition::Absent if exists => Some(Refusal::PreconditionFailed),
-            Condition::Present if !exists => Some(Refusal::NoSuchKey),
+            Condition::Absent if exists => Some(Rejection::PreconditionFailed),
+            Condition::Present if !exists => Some(Rejection::NoSuchKey),
             _ => None,
         }
     }
@@ -239,44 +239,44 @@ impl Model {
         Outcome::Put { version: id, null, modified: WallTime(1_700_000_000_000 + id.index.0 * 1000) }
     }
 
-    fn remove(&mut self, key: usize, which: Option<usize>, null_asked: bool) -> Outcome {
-        let Some(which) = which else { return Outcome::Deleted { version: None, null: null_asked, marker: false } };
+    fn remove(&mut self, key: usize, which: Option<usize>, null_requested: bool) -> Outcome {
+        let Some(which) = which else { return Outcome::Deleted { version: None, null: null_requested, marker: false } };
         let versions = self.keys.get_mut(&key).unwrap();
-        let gone = versions.remove(which);
+        let removed = versions.remove(which);
         if versions.is_empty() {
             self.keys.remove(&key);
         }
-        Outcome::Deleted { version: Some(gone.id), null: gone.null, marker: gone.object.is_none() }
+        Outcome::Deleted { version: Some(removed.id), null: removed.null, marker: removed.object.is_none() }
     }
 
     /// Returns a client's operations and their expected outcomes. `ordinal` is the position of the first one in the
     /// entry.
-    fn ask(&mut self, client: &Client, ordinal: u16) -> (Vec<Operation>, Vec<Outcome>) {
-        let index = LogIndex(self.lab.index.0 + 1);
+    fn plan(&mut self, client: &Client, ordinal: u16) -> (Vec<Operation>, Vec<Outcome>) {
+        let index = LogIndex(self.harness.index.0 + 1);
         let id = |nth: usize| VersionId { index, ordinal: ordinal + nth as u16 };
         let bucket = self.bucket;
         match client {
             Client::Pack(objects) => {
-                let stripe = StripeId(self.lab.write(GATE));
+                let stripe = StripeId(self.harness.write(GATEWAY));
                 let mut between = Vec::new();
-                let mut answers = vec![Outcome::Done];
+                let mut expected_outcomes = vec![Outcome::Done];
                 for (nth, &(key, condition)) in objects.iter().enumerate() {
                     let content = NewContent::Extents(vec![in_stripe(stripe, nth as u16)]);
                     let range = whole(stripe, nth as u16);
                     between.push(put_with(bucket, KEYS[key], u64::from(LENGTH), content, condition.conditions()));
-                    answers.push(match self.refused(key, condition) {
-                        Some(refusal) => Outcome::Refused(refusal),
+                    expected_outcomes.push(match self.expected_rejection(key, condition) {
+                        Some(rejection) => Outcome::Rejected(rejection),
                         None => self.put(key, id(nth + 1), Object::of(vec![range])),
                     });
                 }
-                answers.push(Outcome::Done);
+                expected_outcomes.push(Outcome::Done);
                 let mut operations = packed(stripe, between);
-                operations[0] = make_on(stripe, &self.active()[..3]);
-                (operations, answers)
+                operations[0] = create_stripe_on(stripe, &self.active()[..3]);
+                (operations, expected_outcomes)
             }
-            Client::Here(key) => {
-                let extent = ExtentId { write: self.lab.write(GATE), ordinal: 7 };
-                let new = NewExtent { id: extent, length: 4, place: NewPlace::Here(vec![9; 4].into()) };
+            Client::Inline(key) => {
+                let extent = ExtentId { write: self.harness.write(GATEWAY), ordinal: 7 };
+                let new = NewExtent { id: extent, length: 4, place: NewPlace::Inline(vec![9; 4].into()) };
                 let put = put_with(bucket, KEYS[*key], 4, NewContent::Extents(vec![new]), Conditions::default());
                 let range = ExtentRange { extent, offset: 0, length: 4 };
                 (vec![put], vec![self.put(*key, id(0), Object::of(vec![range]))])
@@ -287,25 +287,26 @@ impl Model {
             }
             Client::Guarded(number) => {
                 let object = Some(Box::new(ObjectGuard::new(key(KEYS[*number]), VersionChoice::Newest, true, None)));
-                let guard = Guard { decided_at: self.lab.index, access_key: None, bucket: Some(bucket), object };
+                let guard = Guard { decided_at: self.harness.index, access_key: None, bucket: Some(bucket), object };
                 let put = put_with(bucket, KEYS[*number], 0, NewContent::Extents(vec![]), Conditions::default());
-                let answer = match self.refused(*number, Condition::Absent) {
-                    Some(_) => Outcome::Refused(Refusal::AuthorizationChanged),
+                let outcome = match self.expected_rejection(*number, Condition::Absent) {
+                    Some(_) => Outcome::Rejected(Rejection::AuthorizationChanged),
                     None => self.put(*number, id(0), Object::default()),
                 };
-                (vec![guard.protect(put)], vec![answer])
+                (vec![guard.protect(put)], vec![outcome])
             }
             Client::Long(key, pages) => {
-                let (manifest, stripe) = (ManifestId(self.lab.write(GATE)), StripeId(self.lab.write(GATE)));
+                let (manifest, stripe) =
+                    (ManifestId(self.harness.write(GATEWAY)), StripeId(self.harness.write(GATEWAY)));
                 let (mut between, bytes) = pages_of(manifest, stripe, *pages);
                 let content = NewContent::Manifest(manifest);
                 between.push(put_with(bucket, KEYS[*key], length(&bytes), content, Conditions::default()));
                 let mut operations = packed(stripe, between);
-                operations[0] = make_on(stripe, &self.active()[..3]);
-                let mut answers = vec![Outcome::Done; operations.len()];
+                operations[0] = create_stripe_on(stripe, &self.active()[..3]);
+                let mut expected_outcomes = vec![Outcome::Done; operations.len()];
                 let at = *pages as usize + 1;
-                answers[at] = self.put(*key, id(at), Object::of(bytes));
-                (operations, answers)
+                expected_outcomes[at] = self.put(*key, id(at), Object::of(bytes));
+                (operations, expected_outcomes)
             }
             Client::Copy { from, nth, to } => {
                 let Some(source) = self.keys.get(from).and_then(|versions| versions.get(*nth)).cloned() else {
@@ -314,17 +315,17 @@ impl Model {
                 let shared = NewContent::Shared { bucket, key: key(KEYS[*from]), version: source.id, range: None };
                 let size = source.object.as_ref().map_or(0, Object::size);
                 let put = put_with(bucket, KEYS[*to], size, shared, Conditions::default());
-                let answer = match source.object {
+                let outcome = match source.object {
                     Some(object) => self.put(*to, id(0), Object { tags: None, upload: None, ..object }),
-                    None => of_a_marker(),
+                    None => marker_copy_rejection(),
                 };
-                (vec![put], vec![answer])
+                (vec![put], vec![outcome])
             }
             Client::Delete(key) => {
-                let answer = match self.versioning {
+                let outcome = match self.versioning {
                     Versioning::Off => {
-                        let there = self.keys.contains_key(key).then_some(0);
-                        self.remove(*key, there, false)
+                        let existing = self.keys.contains_key(key).then_some(0);
+                        self.remove(*key, existing, false)
                     }
                     versioning => {
                         let (id, null) = (id(0), versioning == Versioning::Suspended);
@@ -332,7 +333,7 @@ impl Model {
                         Outcome::Deleted { version: Some(id), null, marker: true }
                     }
                 };
-                (vec![delete(bucket, KEYS[*key])], vec![answer])
+                (vec![delete(bucket, KEYS[*key])], vec![outcome])
             }
             Client::DeleteNull(key) => {
                 let which = self.keys.get(key).and_then(|versions| versions.iter().position(|version| version.null));
@@ -346,12 +347,12 @@ impl Model {
                 let operation = delete_version(bucket, KEYS[*key], VersionChoice::Exactly(version.id));
                 (vec![operation], vec![self.remove(*key, Some(*nth), false)])
             }
-            Client::DeleteGhost(key) => {
-                let ghost = VersionId { index: LogIndex(1), ordinal: 77 };
-                let operation = delete_version(bucket, KEYS[*key], VersionChoice::Exactly(ghost));
+            Client::DeleteMissing(key) => {
+                let missing = VersionId { index: LogIndex(1), ordinal: 77 };
+                let operation = delete_version(bucket, KEYS[*key], VersionChoice::Exactly(missing));
                 (vec![operation], vec![self.remove(*key, None, false)])
             }
-            Client::Parts(client) => self.ask_parts(client, ordinal),
+            Client::Parts(client) => self.plan_parts(client, ordinal),
             Client::Versioning(enabled) => {
                 self.versioning = if *enabled { Versioning::Enabled } else { Versioning::Suspended };
                 (vec![Operation::SetVersioning { id: bucket, versioning: self.versioning }], vec![Outcome::Done])
@@ -360,47 +361,47 @@ impl Model {
     }
 
     fn clients(&mut self, clients: &[Client]) {
-        let (mut proposals, mut answers, mut ordinal) = (Vec::new(), Vec::new(), 0);
+        let (mut proposals, mut expected_outcomes, mut ordinal) = (Vec::new(), Vec::new(), 0);
         for client in clients {
-            let (operations, expected) = self.ask(client, ordinal);
+            let (operations, expected) = self.plan(client, ordinal);
             ordinal += operations.len() as u16;
-            proposals.push(Proposal { request: Some(self.lab.request(GATE)), operations, authors: None });
-            answers.push(expected);
+            proposals.push(Proposal { request: Some(self.harness.request(GATEWAY)), operations, authors: None });
+            expected_outcomes.push(expected);
         }
         // The requests of one entry are concurrent, so all of them are still pending.
         let lowest = proposals[0].request.unwrap().number;
         for request in proposals.iter_mut().filter_map(|proposal| proposal.request.as_mut()) {
-            request.lowest_unanswered = lowest;
+            request.lowest_pending = lowest;
         }
-        let outcomes = self.lab.entry(proposals.clone());
-        assert_eq!(outcomes, answers);
+        let outcomes = self.harness.entry(proposals.clone());
+        assert_eq!(outcomes, expected_outcomes);
         self.last = proposals.pop().zip(outcomes.into_iter().next_back());
     }
 
     fn background(&mut self, background: &Background) {
         match background {
-            Background::Pass => self.lab.pass(),
+            Background::MakeGarbageDue => self.harness.make_garbage_due(),
             Background::Collect => {
-                let until = due_until(&self.lab.rows).unwrap();
-                let garbage: Vec<_> = self.lab.garbage().into_iter().filter(|key| key.index < until).collect();
-                assert_eq!(self.lab.one(REPAIR, Operation::Collected { garbage }), Outcome::Done);
+                let until = due_until(&self.harness.rows).unwrap();
+                let garbage: Vec<_> = self.harness.garbage().into_iter().filter(|key| key.index < until).collect();
+                assert_eq!(self.harness.one(REPAIR, Operation::GarbageCollected { garbage }), Outcome::Done);
             }
             Background::Retire => {
-                for (manifest, row) in all::<RetirementRow>(&self.lab.rows) {
+                for (manifest, row) in all::<RetirementRow>(&self.harness.rows) {
                     let retire = Operation::RetirePage { manifest, page: row.next_page };
-                    assert_eq!(self.lab.one(REPAIR, retire), Outcome::Done);
+                    assert_eq!(self.harness.one(REPAIR, retire), Outcome::Done);
                 }
-                for (upload, _) in all::<UploadRetirementRow>(&self.lab.rows) {
-                    assert_eq!(self.lab.one(REPAIR, Operation::RetireUpload { upload }), Outcome::Done);
+                for (upload, _) in all::<UploadRetirementRow>(&self.harness.rows) {
+                    assert_eq!(self.harness.one(REPAIR, Operation::RetireUpload { upload }), Outcome::Done);
                 }
             }
             Background::Move { stripe, position, drive } => {
-                let stripes = all::<StripeRow>(&self.lab.rows);
+                let stripes = all::<StripeRow>(&self.harness.rows);
                 let Some((id, row)) = stripes.get(stripe % stripes.len().max(1)) else { return };
-                let to = PlacedChunk { drive: DriveId(*drive), write: self.lab.write(REPAIR) };
+                let to = PlacedChunk { drive: DriveId(*drive), write: self.harness.write(REPAIR) };
                 let from = row.positions[*position as usize];
                 let moved =
-                    self.lab.one(REPAIR, Operation::MovePosition { stripe: *id, position: *position, from, to });
+                    self.harness.one(REPAIR, Operation::MovePosition { stripe: *id, position: *position, from, to });
                 let taken = row
                     .positions
                     .iter()
@@ -409,73 +410,77 @@ impl Model {
                 assert_eq!(moved == Outcome::Done, !taken && self.active().contains(drive), "{moved:?}");
             }
             Background::Rewrite { extents } => {
-                let there = all::<ExtentRow>(&self.lab.rows);
-                if there.is_empty() {
+                let existing = all::<ExtentRow>(&self.harness.rows);
+                if existing.is_empty() {
                     return;
                 }
-                let stripe = StripeId(self.lab.write(REPAIR));
+                let stripe = StripeId(self.harness.write(REPAIR));
                 let mut moves = BTreeMap::new();
                 for (at, nth) in (0u64..).zip(extents) {
-                    let (extent, row) = &there[nth % there.len()];
+                    let (extent, row) = &existing[nth % existing.len()];
                     let from = match row.place {
-                        ExtentPlace::Here { .. } => None,
+                        ExtentPlace::Inline { .. } => None,
                         ExtentPlace::Stripe { stripe, .. } => Some(stripe),
                     };
                     let offset = at * u64::from(LENGTH);
                     moves.insert(*extent, Operation::MoveExtent { extent: *extent, from, stripe, offset });
                 }
                 let mut operations = packed(stripe, moves.into_values().collect());
-                operations[0] = make_on(stripe, &self.active()[..3]);
-                let outcomes = self.lab.propose(REPAIR, operations);
+                operations[0] = create_stripe_on(stripe, &self.active()[..3]);
+                let outcomes = self.harness.propose(REPAIR, operations);
                 assert!(outcomes.iter().all(|outcome| *outcome == Outcome::Done), "{outcomes:?}");
             }
             Background::State { drive, to } => {
-                let from = self.lab.get::<DriveRow>(&DriveId(*drive)).unwrap().state;
+                let from = self.harness.get::<DriveRow>(&DriveId(*drive)).unwrap().state;
                 if from != DriveState::Active || self.active().len() > 3 {
-                    self.lab.set_state(*drive, from, *to);
+                    self.harness.set_state(*drive, from, *to);
                 }
             }
             Background::Full(key) => {
-                assert_eq!(self.lab.alone(Operation::ReportFull(NODE, true)), Outcome::Done);
-                let stripe = StripeId(self.lab.write(GATE));
+                assert_eq!(self.harness.without_session(Operation::ReportFull(NODE, true)), Outcome::Done);
+                let stripe = StripeId(self.harness.write(GATEWAY));
                 let mut operations = packed(stripe, vec![put_in(self.bucket, KEYS[*key], stripe, 0)]);
-                operations[0] = make_on(stripe, &self.active()[..3]);
-                assert_eq!(refusal(&self.lab.propose(GATE, operations)[1]), Some(&Refusal::InsufficientCapacity));
-                assert_eq!(self.lab.alone(Operation::ReportFull(NODE, false)), Outcome::Done);
+                operations[0] = create_stripe_on(stripe, &self.active()[..3]);
+                assert_eq!(
+                    rejection(&self.harness.propose(GATEWAY, operations)[1]),
+                    Some(&Rejection::InsufficientCapacity)
+                );
+                assert_eq!(self.harness.without_session(Operation::ReportFull(NODE, false)), Outcome::Done);
             }
             Background::HalfWritten => {
-                let (manifest, stripe) = (ManifestId(self.lab.write(GATE)), StripeId(self.lab.write(GATE)));
+                let (manifest, stripe) =
+                    (ManifestId(self.harness.write(GATEWAY)), StripeId(self.harness.write(GATEWAY)));
                 let mut operations = packed(stripe, vec![page(manifest, 0, vec![in_stripe(stripe, 0)])]);
-                operations[0] = make_on(stripe, &self.active()[..3]);
-                self.lab.propose(GATE, operations);
-                let abandon = Operation::AbandonManifest { manifest, session: GATE };
-                assert_eq!(self.lab.one(GATE, abandon), Outcome::Done);
+                operations[0] = create_stripe_on(stripe, &self.active()[..3]);
+                self.harness.propose(GATEWAY, operations);
+                let abandon = Operation::AbandonManifest { manifest, session: GATEWAY };
+                assert_eq!(self.harness.one(GATEWAY, abandon), Outcome::Done);
             }
             Background::Orphan { rolled_back } => {
-                let (session, lab) = (SessionId(1000 + self.lab.index.0), &mut self.lab);
+                let (session, harness) = (SessionId(1000 + self.harness.index.0), &mut self.harness);
                 if *rolled_back {
-                    assert!(quarantine::is_quarantined(lab, session, 1));
-                    assert_eq!(lab.one(REPAIR, Operation::SuspectRollback), Outcome::Done);
-                    assert_eq!(quarantine::purge(lab, session, 1), Outcome::Done);
+                    assert!(quarantine::is_quarantined(harness, session, 1));
+                    assert_eq!(harness.one(REPAIR, Operation::SuspectRollback), Outcome::Done);
+                    assert_eq!(quarantine::purge(harness, session, 1), Outcome::Done);
                 } else {
-                    quarantine::register(lab, session);
-                    quarantine::expire(lab, session);
+                    quarantine::register(harness, session);
+                    quarantine::expire(harness, session);
                 }
-                assert!(!quarantine::is_quarantined(lab, session, 1));
+                assert!(!quarantine::is_quarantined(harness, session, 1));
             }
             Background::Limits => self.try_limits(),
             Background::Repeat => {
                 let Some((proposal, answer)) = self.last.clone() else { return };
                 let number = proposal.request.unwrap().number;
-                if number + 1 < self.lab.numbers[&GATE] {
+                if number + 1 < self.harness.numbers[&GATEWAY] {
                     return;
                 }
                 // A retry within the window returns the stored outcomes and has no effect.
-                let before = self.lab.rows.clone();
-                let session = self.lab.get::<crate::rows::session::SessionRow>(&GATE).unwrap();
-                if session.answered_below <= number {
-                    assert_eq!(self.lab.entry(vec![proposal]), [answer]);
-                    assert_eq!(self.lab.rows, before);
+                let before = self.harness.rows.clone();
+                let session = self.harness.get::<crate::rows::session::SessionRow>(&GATEWAY).unwrap();
+                if session.completed_below <= number {
+                    assert_eq!(self.harness.entry(vec![proposal]), [answer]);
+                    assert_eq!(self.harness.rows, before);
                 }
             }
         }
@@ -484,28 +489,29 @@ impl Model {
     /// A quota admits exactly as many versions, markers, uploads and parts as the model has, and never rejects deleting
     /// an object.
     fn try_limits(&self) {
-        let (mut lab, bucket) = (self.lab.clone(), self.bucket);
-        let most = (self.keys.values().map(Vec::len).sum::<usize>() + self.uploads.count_with_parts() + 1) as u64;
-        let quota = Quota { bytes: None, objects: Some(most) };
-        assert_eq!(lab.one(GATE, Operation::SetQuota(bucket, quota)), Outcome::Done);
-        lab.upload(bucket, "last");
-        let exceeded = Outcome::Refused(Refusal::QuotaExceeded { most, unit: QuotaUnit::Objects });
-        assert_eq!(lab.one(GATE, create(bucket, "too many")), exceeded);
+        let (mut harness, bucket) = (self.harness.clone(), self.bucket);
+        let limit = (self.keys.values().map(Vec::len).sum::<usize>() + self.uploads.count_with_parts() + 1) as u64;
+        let quota = Quota { bytes: None, objects: Some(limit) };
+        assert_eq!(harness.one(GATEWAY, Operation::SetQuota(bucket, quota)), Outcome::Done);
+        harness.upload(bucket, "last");
+        let exceeded = Outcome::Rejected(Rejection::QuotaExceeded { limit, unit: QuotaUnit::Objects });
+        assert_eq!(harness.one(GATEWAY, create_upload(bucket, "too many")), exceeded);
         for (at, name) in KEYS.iter().enumerate() {
             if self.newest(at).is_some_and(|version| version.object.is_some()) {
-                assert!(matches!(lab.one(GATE, delete(bucket, name)), Outcome::Deleted { .. }));
+                assert!(matches!(harness.one(GATEWAY, delete(bucket, name)), Outcome::Deleted { .. }));
             }
         }
-        assert_eq!(lab.one(GATE, Operation::SetBucketLimit("root".into(), Some(1))), Outcome::Done);
+        assert_eq!(harness.one(GATEWAY, Operation::SetBucketLimit("root".into(), Some(1))), Outcome::Done);
         let name = BucketName::new("second").unwrap();
-        let second = lab.one(GATE, Operation::CreateBucket { name, owner: "root".into(), lock: None, acl: None });
-        assert_eq!(second, Outcome::Refused(Refusal::TooManyBuckets { limit: 1 }));
+        let second =
+            harness.one(GATEWAY, Operation::CreateBucket { name, owner: "root".into(), lock: None, acl: None });
+        assert_eq!(second, Outcome::Rejected(Rejection::TooManyBuckets { limit: 1 }));
     }
 
     /// Asserts that the rows contain exactly the model's versions.
     fn compare(&self) {
-        let mut shown: BTreeMap<usize, Vec<Version>> = BTreeMap::new();
-        let of = |row: &ObjectRow| Version {
+        let mut actual: BTreeMap<usize, Vec<Version>> = BTreeMap::new();
+        let to_version = |row: &ObjectRow| Version {
             id: row.version,
             null: row.null,
             object: row.object().map(|(attributes, content)| {
@@ -516,13 +522,13 @@ impl Model {
             }),
         };
         let place = |key: &ObjectKey| KEYS.iter().position(|known| *known == key.as_str()).unwrap();
-        for ((_, key), row) in all::<ObjectRow>(&self.lab.rows) {
-            shown.entry(place(&key)).or_default().push(of(&row));
+        for ((_, key), row) in all::<ObjectRow>(&self.harness.rows) {
+            actual.entry(place(&key)).or_default().push(to_version(&row));
         }
-        for ((_, key, _), row) in all::<OlderVersionRow>(&self.lab.rows) {
-            shown.entry(place(&key)).or_default().push(of(&row.0));
+        for ((_, key, _), row) in all::<OlderVersionRow>(&self.harness.rows) {
+            actual.entry(place(&key)).or_default().push(to_version(&row.0));
         }
-        assert_eq!(shown, self.keys);
+        assert_eq!(actual, self.keys);
         self.compare_uploads();
     }
 
@@ -532,11 +538,11 @@ impl Model {
             Content::Ranges(ranges) => return ranges.clone(),
             Content::Manifest(id) => *id,
         };
-        let head = self.lab.get::<ManifestRow>(&id).unwrap();
+        let head = self.harness.get::<ManifestRow>(&id).unwrap();
         let pages = (0..head.pages).map(|number| match head.parts {
-            None => self.lab.get::<ManifestPageRow>(&(id, number)).unwrap().ranges,
+            None => self.harness.get::<ManifestPageRow>(&(id, number)).unwrap().ranges,
             Some(_) => {
-                let page = self.lab.get::<ManifestPartsRow>(&(id, number)).unwrap();
+                let page = self.harness.get::<ManifestPartsRow>(&(id, number)).unwrap();
                 page.parts.iter().flat_map(|part| self.bytes_of(&part.content)).collect()
             }
         });
@@ -545,38 +551,38 @@ impl Model {
 
     fn parts_of(&self, content: &Content) -> Vec<(u16, u64)> {
         let Content::Manifest(id) = content else { return vec![] };
-        let head = self.lab.get::<ManifestRow>(id).unwrap();
-        let Some(of) = head.parts else { return vec![] };
-        let pages = (0..head.pages).map(|number| self.lab.get::<ManifestPartsRow>(&(*id, number)).unwrap());
+        let head = self.harness.get::<ManifestRow>(id).unwrap();
+        let Some(summary) = head.parts else { return vec![] };
+        let pages = (0..head.pages).map(|number| self.harness.get::<ManifestPartsRow>(&(*id, number)).unwrap());
         let parts: Vec<_> = pages.flat_map(|page| page.parts).map(|part| (part.number, part.size)).collect();
-        assert_eq!(parts.len(), usize::from(of.count));
+        assert_eq!(parts.len(), usize::from(summary.count));
         parts
     }
 
     /// Deletes everything and asserts that no rows remain.
-    fn empty(mut self) {
+    fn delete_all(mut self) {
         for (at, versions) in self.keys.clone() {
             for version in versions {
                 let choice = VersionChoice::Exactly(version.id);
-                self.lab.one(GATE, delete_version(self.bucket, KEYS[at], choice));
+                self.harness.one(GATEWAY, delete_version(self.bucket, KEYS[at], choice));
             }
         }
         self.end_uploads();
         let waiting = |rows: &MapRows| all::<RetirementRow>(rows).len() + all::<UploadRetirementRow>(rows).len();
-        while waiting(&self.lab.rows) > 0 {
+        while waiting(&self.harness.rows) > 0 {
             self.background(&Background::Retire);
         }
-        self.lab.pass();
+        self.harness.make_garbage_due();
         self.background(&Background::Collect);
-        assert_eq!(self.lab.get::<BucketLedgerRow>(&self.bucket), Some(BucketLedgerRow::default()));
+        assert_eq!(self.harness.get::<BucketLedgerRow>(&self.bucket), Some(BucketLedgerRow::default()));
         for drive in 0..DRIVES {
-            assert_eq!(self.lab.ledger(drive), DriveLedgerRow::default(), "drive {drive}");
+            assert_eq!(self.harness.ledger(drive), DriveLedgerRow::default(), "drive {drive}");
         }
-        let counter = self.lab.counter + 1;
-        self.lab.renew(GATE, counter);
-        self.lab.renew(REPAIR, counter);
-        assert_eq!(self.lab.one(GATE, Operation::DeleteBucket { id: self.bucket }), Outcome::Done);
-        let left: Vec<u8> = self.lab.rows.0.keys().map(|key| key[0]).filter(|&table| table >= 0x0A).collect();
+        let counter = self.harness.counter + 1;
+        self.harness.renew(GATEWAY, counter);
+        self.harness.renew(REPAIR, counter);
+        assert_eq!(self.harness.one(GATEWAY, Operation::DeleteBucket { id: self.bucket }), Outcome::Done);
+        let left: Vec<u8> = self.harness.rows.0.keys().map(|key| key[0]).filter(|&table| table >= 0x0A).collect();
         let permanent =
             [Table::DriveLedger, Table::NodeDrive, Table::EndedSession, Table::EndedSessionSlot, Table::Quarantine]
                 .map(|table| table as u8);
@@ -595,8 +601,8 @@ fn pages_of(manifest: ManifestId, stripe: StripeId, pages: u32) -> (Vec<Operatio
     ((0..pages).map(operation).collect(), ranges.collect())
 }
 
-fn of_a_marker() -> Outcome {
-    Outcome::Refused(Refusal::Malformed { reason: "a delete marker has no bytes".into() })
+fn marker_copy_rejection() -> Outcome {
+    Outcome::Rejected(Rejection::Malformed { reason: "a delete marker has no bytes".into() })
 }
 
 fn all<R: Row>(rows: &MapRows) -> Vec<(R::Key, R)> {
@@ -622,6 +628,6 @@ proptest! {
             }
             model.compare();
         }
-        model.empty();
+        model.delete_all();
     }
 }

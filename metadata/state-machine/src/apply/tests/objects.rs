@@ -6,11 +6,11 @@ use crate::rows::bucket::BucketLedgerRow;
 use crate::rows::extent::ExtentRow;
 use crate::rows::object::ObjectRow;
 
-fn put_if(lab: &mut Lab, bucket: BucketId, name: &str, conditions: Conditions) -> Outcome {
-    let stripe = StripeId(lab.write(GATE));
+fn put_if(harness: &mut Harness, bucket: BucketId, name: &str, conditions: Conditions) -> Outcome {
+    let stripe = StripeId(harness.write(GATEWAY));
     let content = NewContent::Extents(vec![in_stripe(stripe, 0)]);
     let put = put_with(bucket, name, u64::from(LENGTH), content, conditions);
-    lab.propose(GATE, packed(stripe, vec![put])).remove(1)
+    harness.propose(GATEWAY, packed(stripe, vec![put])).remove(1)
 }
 
 fn one_of(tag: u8) -> Option<EtagCondition> {
@@ -19,13 +19,13 @@ fn one_of(tag: u8) -> Option<EtagCondition> {
 
 #[test]
 fn conditions_are_evaluated_at_apply_time() {
-    let (mut lab, bucket) = Lab::formed();
+    let (mut harness, bucket) = Harness::bootstrapped();
     let absent = || Conditions { if_none_match: Some(EtagCondition::Any), ..Default::default() };
     let present = || Conditions { if_match: Some(EtagCondition::Any), ..Default::default() };
-    assert_eq!(refusal(&put_if(&mut lab, bucket, "a", present())), Some(&Refusal::NoSuchKey));
-    assert!(matches!(put_if(&mut lab, bucket, "a", absent()), Outcome::Put { .. }));
-    let modified = lab.get::<ObjectRow>(&(bucket, key("a"))).unwrap().modified;
-    assert_eq!(refusal(&put_if(&mut lab, bucket, "a", absent())), Some(&Refusal::PreconditionFailed));
+    assert_eq!(rejection(&put_if(&mut harness, bucket, "a", present())), Some(&Rejection::NoSuchKey));
+    assert!(matches!(put_if(&mut harness, bucket, "a", absent()), Outcome::Put { .. }));
+    let modified = harness.get::<ObjectRow>(&(bucket, key("a"))).unwrap().modified;
+    assert_eq!(rejection(&put_if(&mut harness, bucket, "a", absent())), Some(&Rejection::PreconditionFailed));
     let cases = [
         (Conditions { if_match: one_of(b'a'), ..Default::default() }, true),
         (Conditions { if_match: one_of(b'x'), ..Default::default() }, false),
@@ -37,62 +37,66 @@ fn conditions_are_evaluated_at_apply_time() {
         (Conditions { modified: Some(WallTime(modified.0 + 1000)), ..Default::default() }, false),
     ];
     for (conditions, holds) in cases {
-        let (mut lab, conditions) = (lab.clone(), conditions);
-        let put = put_if(&mut lab.clone(), bucket, "a", conditions.clone());
-        assert_eq!(refusal(&put).is_none(), holds, "{conditions:?}: {put:?}");
+        let (mut harness, conditions) = (harness.clone(), conditions);
+        let put = put_if(&mut harness.clone(), bucket, "a", conditions.clone());
+        assert_eq!(rejection(&put).is_none(), holds, "{conditions:?}: {put:?}");
         let delete =
             Operation::DeleteObject { bucket, key: key("a"), version: VersionChoice::Newest, conditions, bypass: None };
-        let deleted = lab.one(GATE, delete);
-        assert_eq!(refusal(&deleted).is_none(), holds, "{deleted:?}");
+        let deleted = harness.one(GATEWAY, delete);
+        assert_eq!(rejection(&deleted).is_none(), holds, "{deleted:?}");
     }
     // Within one entry, the second write sees the first.
-    let (one, two) = (StripeId(lab.write(GATE)), StripeId(lab.write(GATE)));
+    let (one, two) = (StripeId(harness.write(GATEWAY)), StripeId(harness.write(GATEWAY)));
     let proposals = [one, two].map(|stripe| {
         let content = NewContent::Extents(vec![in_stripe(stripe, 0)]);
         let operations = packed(stripe, vec![put_with(bucket, "b", 100, content, absent())]);
-        Proposal { request: Some(lab.request(GATE)), operations, authors: None }
+        Proposal { request: Some(harness.request(GATEWAY)), operations, authors: None }
     });
-    let outcomes = lab.entry(proposals.to_vec());
+    let outcomes = harness.entry(proposals.to_vec());
     assert!(matches!(outcomes[0][1], Outcome::Put { .. }));
-    assert_eq!(refusal(&outcomes[1][1]), Some(&Refusal::PreconditionFailed));
+    assert_eq!(rejection(&outcomes[1][1]), Some(&Rejection::PreconditionFailed));
 }
 
 #[test]
 fn copy_shares_extents_of_its_source_version() {
-    let (mut lab, bucket) = Lab::formed();
-    let (_, extent) = lab.put(bucket, "a");
-    let version = lab.get::<ObjectRow>(&(bucket, key("a"))).unwrap().version;
+    let (mut harness, bucket) = Harness::bootstrapped();
+    let (_, extent) = harness.put(bucket, "a");
+    let version = harness.get::<ObjectRow>(&(bucket, key("a"))).unwrap().version;
     let copy = |to: &str| {
         let source = NewContent::Shared { bucket, key: key("a"), version, range: None };
         put_with(bucket, to, 100, source, Conditions::default())
     };
-    assert!(matches!(lab.one(GATE, copy("b")), Outcome::Put { .. }));
-    assert_eq!(lab.get::<ExtentRow>(&extent).unwrap().references, 2);
+    assert!(matches!(harness.one(GATEWAY, copy("b")), Outcome::Put { .. }));
+    assert_eq!(harness.get::<ExtentRow>(&extent).unwrap().references, 2);
     // A copy onto itself, as used to change metadata, keeps the data.
-    assert!(matches!(lab.one(GATE, copy("a")), Outcome::Put { .. }));
-    assert_eq!(lab.get::<ExtentRow>(&extent).unwrap().references, 2);
-    assert_eq!(refusal(&lab.one(GATE, copy("c"))), Some(&Refusal::Changed), "the source version was replaced");
-    lab.one(GATE, delete(bucket, "a"));
-    assert_eq!(lab.get::<ExtentRow>(&extent).unwrap().references, 1);
-    lab.one(GATE, delete(bucket, "b"));
-    assert!(lab.get::<ExtentRow>(&extent).is_none());
-    assert_eq!(lab.get::<BucketLedgerRow>(&bucket).unwrap(), BucketLedgerRow::default());
+    assert!(matches!(harness.one(GATEWAY, copy("a")), Outcome::Put { .. }));
+    assert_eq!(harness.get::<ExtentRow>(&extent).unwrap().references, 2);
+    assert_eq!(
+        rejection(&harness.one(GATEWAY, copy("c"))),
+        Some(&Rejection::Conflict),
+        "the source version was replaced"
+    );
+    harness.one(GATEWAY, delete(bucket, "a"));
+    assert_eq!(harness.get::<ExtentRow>(&extent).unwrap().references, 1);
+    harness.one(GATEWAY, delete(bucket, "b"));
+    assert!(harness.get::<ExtentRow>(&extent).is_none());
+    assert_eq!(harness.get::<BucketLedgerRow>(&bucket).unwrap(), BucketLedgerRow::default());
 }
 
 #[test]
 fn malformed_put_is_rejected() {
-    let (mut lab, bucket) = Lab::formed();
-    let (_, taken) = lab.put(bucket, "a");
-    let stripe = StripeId(lab.write(GATE));
+    let (mut harness, bucket) = Harness::bootstrapped();
+    let (_, taken) = harness.put(bucket, "a");
+    let stripe = StripeId(harness.write(GATEWAY));
     let with = |size, extents| put_with(bucket, "b", size, NewContent::Extents(extents), Conditions::default());
     let at = |offset, length| NewExtent { length, place: NewPlace::Stripe { stripe, offset }, ..in_stripe(stripe, 9) };
-    let here = |length| NewExtent { length, place: NewPlace::Here(vec![0; 5].into()), ..in_stripe(stripe, 9) };
+    let inline = |length| NewExtent { length, place: NewPlace::Inline(vec![0; 5].into()), ..in_stripe(stripe, 9) };
     let wrong = vec![
         with(99, vec![in_stripe(stripe, 1)]),
         with(0, vec![at(0, 0)]),
         with(100, vec![at(12_701, 100)]),
         with(100, vec![at(u64::MAX, 100)]),
-        with(4, vec![here(4)]),
+        with(4, vec![inline(4)]),
         with(100, vec![NewExtent { id: taken, ..in_stripe(stripe, 1) }]),
         with(900, (0..9).map(|ordinal| in_stripe(stripe, ordinal)).collect()),
         with(200, vec![in_stripe(stripe, 1), in_stripe(stripe, 1)]),
@@ -100,7 +104,7 @@ fn malformed_put_is_rejected() {
     let count = wrong.len();
     let mut operations = wrong;
     operations.push(put_in(bucket, "right", stripe, 0));
-    let outcomes = lab.propose(GATE, packed(stripe, operations));
+    let outcomes = harness.propose(GATEWAY, packed(stripe, operations));
     for (at, outcome) in outcomes[1..=count].iter().enumerate() {
         assert!(is_malformed(outcome), "{at}: {outcome:?}");
     }
@@ -108,15 +112,15 @@ fn malformed_put_is_rejected() {
     let Operation::PutObject { mut attributes, .. } = put_in(bucket, "b", stripe, 0) else { unreachable!() };
     attributes.metadata = vec![("k".into(), "v".repeat(40_000))];
     attributes.size = 0;
-    let fat = Operation::PutObject {
+    let oversized = Operation::PutObject {
         bucket,
         key: key("b"),
         attributes,
         content: NewContent::Extents(vec![]),
         conditions: Conditions::default(),
-        session: GATE,
+        session: GATEWAY,
     };
-    assert!(is_malformed(&lab.one(GATE, fat)));
+    assert!(is_malformed(&harness.one(GATEWAY, oversized)));
     let empty = put_with(bucket, "empty", 0, NewContent::Extents(vec![]), Conditions::default());
-    assert!(matches!(lab.one(GATE, empty), Outcome::Put { .. }));
+    assert!(matches!(harness.one(GATEWAY, empty), Outcome::Put { .. }));
 }

@@ -1,42 +1,42 @@
 //! Repair commands and their effect on the repair settings.
 
 use super::*;
-use crate::operation::RepairOrder;
-use crate::rows::repair::RepairWishesRow;
+use crate::operation::RepairCommand;
+use crate::rows::repair::RepairSettingsRow;
 
-fn wishes(lab: &Lab) -> RepairWishesRow {
-    RepairWishesRow::get(&lab.rows, &()).unwrap().unwrap_or_default()
+fn settings(harness: &Harness) -> RepairSettingsRow {
+    RepairSettingsRow::get(&harness.rows, &()).unwrap().unwrap_or_default()
 }
 
 #[test]
 fn repair_commands_are_independent_and_idempotent() {
-    let mut lab = Lab::formed().0;
-    let send = |lab: &mut Lab, command| lab.one(REPAIR, Operation::OrderRepair(command));
-    assert_eq!(send(&mut lab, RepairOrder::Pause(true)), Outcome::Done);
-    let throttle = RepairOrder::Throttle { bytes_per_second: Some(9), regardless: false };
+    let mut harness = Harness::bootstrapped().0;
+    let send = |harness: &mut Harness, command| harness.one(REPAIR, Operation::ControlRepair(command));
+    assert_eq!(send(&mut harness, RepairCommand::Pause(true)), Outcome::Done);
+    let throttle = RepairCommand::Throttle { bytes_per_second: Some(9), ignore_client_load: false };
     for _ in 0..2 {
-        assert_eq!(send(&mut lab, throttle), Outcome::Done);
+        assert_eq!(send(&mut harness, throttle), Outcome::Done);
     }
-    let found = wishes(&lab);
+    let found = settings(&harness);
     assert_eq!((found.paused, found.bytes_per_second, found.rebalance), (true, Some(9), None));
-    let nothing = RepairOrder::Throttle { bytes_per_second: Some(0), regardless: false };
-    assert!(matches!(refusal(&send(&mut lab, nothing)), Some(Refusal::Malformed { .. })));
-    assert_eq!(send(&mut lab, RepairOrder::Pause(false)), Outcome::Done);
-    assert_eq!(wishes(&lab).bytes_per_second, Some(9), "resuming preserves the rate limit");
+    let zero = RepairCommand::Throttle { bytes_per_second: Some(0), ignore_client_load: false };
+    assert!(matches!(rejection(&send(&mut harness, zero)), Some(Rejection::Malformed { .. })));
+    assert_eq!(send(&mut harness, RepairCommand::Pause(false)), Outcome::Done);
+    assert_eq!(settings(&harness).bytes_per_second, Some(9), "resuming preserves the rate limit");
 }
 
 #[test]
 fn finishing_rebalance_does_not_cancel_newer_request() {
-    let mut lab = Lab::formed().0;
-    let send = |lab: &mut Lab, command| lab.one(REPAIR, Operation::OrderRepair(command));
-    send(&mut lab, RepairOrder::Rebalance);
-    let first = wishes(&lab).rebalance;
+    let mut harness = Harness::bootstrapped().0;
+    let send = |harness: &mut Harness, command| harness.one(REPAIR, Operation::ControlRepair(command));
+    send(&mut harness, RepairCommand::Rebalance);
+    let first = settings(&harness).rebalance;
     assert!(first.is_some());
-    send(&mut lab, RepairOrder::Rebalance);
-    assert_eq!(refusal(&send(&mut lab, RepairOrder::StopRebalancing(first))), Some(&Refusal::Changed));
-    let second = wishes(&lab).rebalance;
+    send(&mut harness, RepairCommand::Rebalance);
+    assert_eq!(rejection(&send(&mut harness, RepairCommand::StopRebalancing(first))), Some(&Rejection::Conflict));
+    let second = settings(&harness).rebalance;
     assert_ne!(second, first);
-    assert_eq!(send(&mut lab, RepairOrder::StopRebalancing(second)), Outcome::Done);
-    assert_eq!(wishes(&lab).rebalance, None);
-    assert_eq!(send(&mut lab, RepairOrder::StopRebalancing(None)), Outcome::Done);
+    assert_eq!(send(&mut harness, RepairCommand::StopRebalancing(second)), Outcome::Done);
+    assert_eq!(settings(&harness).rebalance, None);
+    assert_eq!(send(&mut harness, RepairCommand::StopRebalancing(None)), Outcome::Done);
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::operation::{ByteRange, ChosenPart};
+use crate::operation::{ByteRange, CompletedPart};
 use crate::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use crate::rows::upload::{PartRow, ReplacingPart, UploadLedgerRow, UploadRow};
 
@@ -27,7 +27,7 @@ pub(super) enum Client {
     Choose {
         upload: usize,
         numbers: u8,
-        a_page: usize,
+        per_page: usize,
         stale: bool,
     },
     /// Completes an upload with a manifest built earlier.
@@ -35,7 +35,7 @@ pub(super) enum Client {
         chosen: usize,
         condition: Condition,
     },
-    GiveUp(usize),
+    Abandon(usize),
     /// Copies up to `length` bytes from offset `at`.
     CopyRange {
         from: usize,
@@ -63,7 +63,7 @@ pub(super) enum Client {
 
 #[derive(Debug, Clone)]
 pub(super) enum Bytes {
-    Here,
+    Inline,
     Empty,
     Extents(u16),
     Pages(u32),
@@ -120,7 +120,7 @@ pub(super) fn client() -> impl Strategy<Value = Client> {
     let upload = || prop_oneof![5 => Just(0usize), 1 => 1usize..4];
     let number = prop_oneof![2 => 0usize..2, 1 => 0..NUMBERS.len()];
     let bytes = prop_oneof![
-        1 => Just(Bytes::Here),
+        1 => Just(Bytes::Inline),
         1 => Just(Bytes::Empty),
         3 => (1u16..4).prop_map(Bytes::Extents),
         2 => (1u32..4).prop_map(Bytes::Pages),
@@ -135,9 +135,9 @@ pub(super) fn client() -> impl Strategy<Value = Client> {
             .prop_map(|(upload, number, bytes)| Client::Part { upload, number, bytes }),
         1 => upload().prop_map(Client::Abort),
         5 => (upload(), 1u8..32, 1usize..4, prop::bool::weighted(0.1))
-            .prop_map(|(upload, numbers, a_page, stale)| Client::Choose { upload, numbers, a_page, stale }),
+            .prop_map(|(upload, numbers, per_page, stale)| Client::Choose { upload, numbers, per_page, stale }),
         5 => (upload(), condition()).prop_map(|(chosen, condition)| Client::Complete { chosen, condition }),
-        1 => upload().prop_map(Client::GiveUp),
+        1 => upload().prop_map(Client::Abandon),
         2 => (key.clone(), nth.clone(), at.clone(), length.clone(), key.clone())
             .prop_map(|(from, nth, at, length, to)| Client::CopyRange { from, nth, at, length, to }),
         2 => (key.clone(), nth, at, length, 50u64..700, key.clone())
@@ -182,49 +182,51 @@ impl Model {
     }
 
     /// Returns a client's operations and their expected outcomes.
-    pub(super) fn ask_parts(&mut self, client: &Client, ordinal: u16) -> (Vec<Operation>, Vec<Outcome>) {
-        let index = LogIndex(self.lab.index.0 + 1);
+    pub(super) fn plan_parts(&mut self, client: &Client, ordinal: u16) -> (Vec<Operation>, Vec<Outcome>) {
+        let index = LogIndex(self.harness.index.0 + 1);
         let id = |nth: usize| VersionId { index, ordinal: ordinal + nth as u16 };
         let bucket = self.bucket;
         match client {
             Client::Create(at) => {
                 let upload = UploadId(id(0));
                 self.uploads.open.insert(upload, Upload { key: *at, ..Default::default() });
-                (vec![create(bucket, KEYS[*at])], vec![Outcome::UploadCreated(upload)])
+                (vec![create_upload(bucket, KEYS[*at])], vec![Outcome::UploadCreated(upload)])
             }
-            Client::Part { upload, number, bytes } => self.ask_part(*upload, NUMBERS[*number], bytes, ordinal),
+            Client::Part { upload, number, bytes } => self.plan_part(*upload, NUMBERS[*number], bytes, ordinal),
             Client::Abort(nth) => {
-                let Some((upload, of)) = self.nth_upload(*nth) else { return (vec![], vec![]) };
+                let Some((upload, state)) = self.nth_upload(*nth) else { return (vec![], vec![]) };
                 self.uploads.open.remove(&upload);
-                let abort = Operation::AbortUpload { bucket, key: key(KEYS[of.key]), upload };
+                let abort = Operation::AbortUpload { bucket, key: key(KEYS[state.key]), upload };
                 // The second abort finds no upload.
-                (vec![abort.clone(), abort], vec![Outcome::Done, Outcome::Refused(Refusal::NoSuchUpload)])
+                (vec![abort.clone(), abort], vec![Outcome::Done, Outcome::Rejected(Rejection::NoSuchUpload)])
             }
-            Client::Choose { upload, numbers, a_page, stale } => {
-                let Some((upload, of)) = self.nth_upload(*upload) else { return (vec![], vec![]) };
-                let manifest = ManifestId(self.lab.write(GATE));
+            Client::Choose { upload, numbers, per_page, stale } => {
+                let Some((upload, state)) = self.nth_upload(*upload) else { return (vec![], vec![]) };
+                let manifest = ManifestId(self.harness.write(GATEWAY));
                 let wanted = |number: &u16| numbers & 1 << NUMBERS.iter().position(|at| at == number).unwrap() != 0;
-                let parts: Vec<(u16, Part)> = of.parts.into_iter().filter(|(number, _)| wanted(number)).collect();
+                let parts: Vec<(u16, Part)> = state.parts.into_iter().filter(|(number, _)| wanted(number)).collect();
                 let mut operations: Vec<Operation> = (0..)
-                    .zip(parts.chunks(*a_page))
+                    .zip(parts.chunks(*per_page))
                     .map(|(page, parts)| {
                         let choose =
-                            |(number, part): &(u16, Part)| ChosenPart { number: *number, version: part.version };
+                            |(number, part): &(u16, Part)| CompletedPart { number: *number, version: part.version };
                         let parts = parts.iter().map(choose).collect();
-                        Operation::AddPartsPage { manifest, page, bucket, key: key(KEYS[of.key]), upload, parts }
+                        Operation::AddPartsPage { manifest, page, bucket, key: key(KEYS[state.key]), upload, parts }
                     })
                     .collect();
-                let mut answers = vec![Outcome::Done; operations.len()];
+                let mut expected_outcomes = vec![Outcome::Done; operations.len()];
                 match operations.first_mut() {
                     Some(Operation::AddPartsPage { parts, .. }) if *stale => {
                         parts[0].version.ordinal ^= 0x4000;
-                        answers.fill(Outcome::Refused(Refusal::Depends));
-                        answers[0] = Outcome::Refused(Refusal::PartChanged { number: parts[0].number });
+                        expected_outcomes.fill(Outcome::Rejected(Rejection::DependencyRejected));
+                        expected_outcomes[0] = Outcome::Rejected(Rejection::PartChanged { number: parts[0].number });
                     }
-                    Some(_) => self.uploads.chosen.push(Chosen { upload, key: of.key, manifest, parts, since: id(0) }),
+                    Some(_) => {
+                        self.uploads.chosen.push(Chosen { upload, key: state.key, manifest, parts, since: id(0) })
+                    }
                     None => {}
                 }
-                (operations, answers)
+                (operations, expected_outcomes)
             }
             Client::Complete { chosen, condition } => {
                 let Some(chosen) = self.uploads.chosen.get(*chosen).cloned() else { return (vec![], vec![]) };
@@ -232,30 +234,30 @@ impl Model {
                     complete(bucket, KEYS[chosen.key], chosen.upload, chosen.manifest, condition.conditions());
                 (vec![complete], vec![self.completed(&chosen, *condition, id(0))])
             }
-            Client::GiveUp(nth) => {
+            Client::Abandon(nth) => {
                 if *nth >= self.uploads.chosen.len() {
                     return (vec![], vec![]);
                 }
                 let manifest = self.uploads.chosen.remove(*nth).manifest;
-                (vec![Operation::AbandonManifest { manifest, session: GATE }], vec![Outcome::Done])
+                (vec![Operation::AbandonManifest { manifest, session: GATEWAY }], vec![Outcome::Done])
             }
-            Client::CopyRange { from, nth, at, length: most, to } => {
-                let Some((version, range, bytes)) = self.source(*from, *nth, *at, *most) else {
+            Client::CopyRange { from, nth, at, length: limit, to } => {
+                let Some((version, range, bytes)) = self.source(*from, *nth, *at, *limit) else {
                     return (vec![], vec![]);
                 };
                 let shared = NewContent::Shared { bucket, key: key(KEYS[*from]), version, range: Some(range) };
                 let put = put_with(bucket, KEYS[*to], range.length, shared, Conditions::default());
-                let answer = match bytes.len() {
+                let outcome = match bytes.len() {
                     0..=8 => self.put(*to, id(0), Object::of(bytes)),
-                    _ => Outcome::Refused(Refusal::TooLarge),
+                    _ => Outcome::Rejected(Rejection::TooLarge),
                 };
-                (vec![put], vec![answer])
+                (vec![put], vec![outcome])
             }
-            Client::CopyLong { from, nth, at, length: most, step, to } => {
-                let Some((version, whole, bytes)) = self.source(*from, *nth, *at, *most) else {
+            Client::CopyLong { from, nth, at, length: limit, step, to } => {
+                let Some((version, whole, bytes)) = self.source(*from, *nth, *at, *limit) else {
                     return (vec![], vec![]);
                 };
-                let manifest = ManifestId(self.lab.write(GATE));
+                let manifest = ManifestId(self.harness.write(GATEWAY));
                 let begins = (0..whole.length).step_by(*step as usize);
                 let mut operations: Vec<Operation> = (0..)
                     .zip(begins)
@@ -266,11 +268,11 @@ impl Model {
                     .collect();
                 let content = NewContent::Manifest(manifest);
                 operations.push(put_with(bucket, KEYS[*to], whole.length, content, Conditions::default()));
-                let mut answers = vec![Outcome::Done; operations.len() - 1];
+                let mut expected_outcomes = vec![Outcome::Done; operations.len() - 1];
                 // Ranges are split at page boundaries.
                 let pieces = (0..whole.length).step_by(*step as usize).flat_map(|begin| slice(&bytes, begin, *step));
-                answers.push(self.put(*to, id(operations.len() - 1), Object::of(pieces.collect())));
-                (operations, answers)
+                expected_outcomes.push(self.put(*to, id(operations.len() - 1), Object::of(pieces.collect())));
+                (operations, expected_outcomes)
             }
             Client::Tag { key: at, choice, tags } => self.tag(*at, *choice, tags),
             Client::Configure(Some(tag)) => {
@@ -290,27 +292,27 @@ impl Model {
         Some((*id, upload.clone()))
     }
 
-    fn ask_part(&mut self, upload: usize, number: u16, bytes: &Bytes, ordinal: u16) -> (Vec<Operation>, Vec<Outcome>) {
-        let Some((upload, of)) = self.nth_upload(upload) else { return (vec![], vec![]) };
-        let (bucket, name) = (self.bucket, KEYS[of.key]);
-        let stripe = StripeId(self.lab.write(GATE));
+    fn plan_part(&mut self, upload: usize, number: u16, bytes: &Bytes, ordinal: u16) -> (Vec<Operation>, Vec<Outcome>) {
+        let Some((upload, state)) = self.nth_upload(upload) else { return (vec![], vec![]) };
+        let (bucket, name) = (self.bucket, KEYS[state.key]);
+        let stripe = StripeId(self.harness.write(GATEWAY));
         // The operations that precede `PutPart`, the part's content, and its expected ranges.
         let (mut before, content, bytes) = match bytes {
             Bytes::Empty => (vec![], NewContent::Extents(vec![]), vec![]),
-            Bytes::Here => {
+            Bytes::Inline => {
                 let extent = ExtentId { write: stripe.0, ordinal: 3 };
-                let here = NewExtent { id: extent, length: 4, place: NewPlace::Here(vec![9; 4].into()) };
-                (vec![], NewContent::Extents(vec![here]), vec![ExtentRange { extent, offset: 0, length: 4 }])
+                let inline = NewExtent { id: extent, length: 4, place: NewPlace::Inline(vec![9; 4].into()) };
+                (vec![], NewContent::Extents(vec![inline]), vec![ExtentRange { extent, offset: 0, length: 4 }])
             }
             Bytes::Extents(count) => {
                 let extents = (0..*count).map(|ordinal| in_stripe(stripe, ordinal)).collect();
                 let bytes = (0..*count).map(|ordinal| whole(stripe, ordinal)).collect();
-                (vec![make_on(stripe, &self.active()[..3])], NewContent::Extents(extents), bytes)
+                (vec![create_stripe_on(stripe, &self.active()[..3])], NewContent::Extents(extents), bytes)
             }
             Bytes::Pages(pages) => {
-                let manifest = ManifestId(self.lab.write(GATE));
+                let manifest = ManifestId(self.harness.write(GATEWAY));
                 let (pages, bytes) = pages_of(manifest, stripe, *pages);
-                let make = make_on(stripe, &self.active()[..3]);
+                let make = create_stripe_on(stripe, &self.active()[..3]);
                 ([vec![make], pages].concat(), NewContent::Manifest(manifest), bytes)
             }
             Bytes::Range { from, nth, at, length } => {
@@ -321,40 +323,40 @@ impl Model {
                 (vec![], NewContent::Shared { bucket, key, version, range: Some(range) }, bytes)
             }
         };
-        let mut answers = vec![Outcome::Done; before.len()];
-        let version = VersionId { index: LogIndex(self.lab.index.0 + 1), ordinal: ordinal + before.len() as u16 };
+        let mut expected_outcomes = vec![Outcome::Done; before.len()];
+        let version = VersionId { index: LogIndex(self.harness.index.0 + 1), ordinal: ordinal + before.len() as u16 };
         let is_range = matches!(content, NewContent::Shared { .. });
         if is_range && bytes.len() > 8 {
-            answers.push(Outcome::Refused(Refusal::TooLarge));
+            expected_outcomes.push(Outcome::Rejected(Rejection::TooLarge));
         } else {
             let modified = WallTime(1_700_000_000_000 + version.index.0 * 1000);
-            answers.push(Outcome::PartPut { modified });
+            expected_outcomes.push(Outcome::PartPut { modified });
             let upload = self.uploads.open.get_mut(&upload).unwrap();
             if upload.parts.insert(number, Part { version, bytes: bytes.clone() }).is_some() {
                 upload.replaced = Some(ReplacingPart { number, version });
             }
         }
-        let makes = !before.is_empty();
+        let creates_stripe = !before.is_empty();
         before.push(put_part(bucket, name, upload, number, length(&bytes), content));
-        if makes {
-            before.push(Operation::SettleStripe { id: stripe });
-            answers.push(Outcome::Done);
+        if creates_stripe {
+            before.push(Operation::FinalizeStripe { id: stripe });
+            expected_outcomes.push(Outcome::Done);
         }
-        (before, answers)
+        (before, expected_outcomes)
     }
 
     /// Applies a completion to the model and returns its expected outcome.
     fn completed(&mut self, chosen: &Chosen, condition: Condition, id: VersionId) -> Outcome {
         let Some(upload) = self.uploads.open.get(&chosen.upload) else {
-            return Outcome::Refused(Refusal::NoSuchUpload);
+            return Outcome::Rejected(Rejection::NoSuchUpload);
         };
         if let Some(ReplacingPart { number, version }) = upload.replaced
             && version > chosen.since
         {
-            return Outcome::Refused(Refusal::PartChanged { number });
+            return Outcome::Rejected(Rejection::PartChanged { number });
         }
-        if let Some(refusal) = self.refused(chosen.key, condition) {
-            return Outcome::Refused(refusal);
+        if let Some(rejection) = self.expected_rejection(chosen.key, condition) {
+            return Outcome::Rejected(rejection);
         }
         for (number, part) in &chosen.parts {
             assert_eq!(upload.parts.get(number), Some(part), "a completion uses the current parts");
@@ -364,7 +366,7 @@ impl Model {
         let object = Object {
             bytes: chosen.parts.iter().flat_map(|(_, part)| part.bytes.clone()).collect(),
             parts: chosen.parts.iter().map(|(number, part)| (*number, length(&part.bytes))).collect(),
-            tags: tags_of_uploads(),
+            tags: upload_tags(),
             upload: Some(chosen.upload),
         };
         self.put(chosen.key, id, object)
@@ -373,63 +375,64 @@ impl Model {
     fn tag(&mut self, at: usize, choice: Choice, tags: &Tags) -> (Vec<Operation>, Vec<Outcome>) {
         let versions = self.keys.get_mut(&at);
         let (version, absent, which) = match choice {
-            Choice::Newest => (VersionChoice::Newest, Refusal::NoSuchKey, Some(0)),
+            Choice::Newest => (VersionChoice::Newest, Rejection::NoSuchKey, Some(0)),
             Choice::Null => {
                 let null = versions.as_ref().and_then(|versions| versions.iter().position(|version| version.null));
-                (VersionChoice::Null, Refusal::NoSuchVersion, null)
+                (VersionChoice::Null, Rejection::NoSuchVersion, null)
             }
             Choice::Nth(nth) => {
-                let ghost = VersionId { index: LogIndex(1), ordinal: 77 };
-                let id = versions.as_ref().and_then(|versions| versions.get(nth)).map_or(ghost, |version| version.id);
-                (VersionChoice::Exactly(id), Refusal::NoSuchVersion, Some(nth))
+                let missing = VersionId { index: LogIndex(1), ordinal: 77 };
+                let id = versions.as_ref().and_then(|versions| versions.get(nth)).map_or(missing, |version| version.id);
+                (VersionChoice::Exactly(id), Rejection::NoSuchVersion, Some(nth))
             }
         };
         let set = Operation::SetObjectTags { bucket: self.bucket, key: key(KEYS[at]), version, tags: tags.clone() };
         let found = versions.zip(which).and_then(|(versions, which)| versions.get_mut(which));
-        let answer = match found {
-            None => Outcome::Refused(absent),
+        let outcome = match found {
+            None => Outcome::Rejected(absent),
             Some(Version { id, null, object: Some(object) }) => {
                 object.tags.clone_from(tags);
-                Outcome::Amended { version: *id, null: *null }
+                Outcome::AttributesUpdated { version: *id, null: *null }
             }
-            Some(_) if matches!(choice, Choice::Newest) => Outcome::Refused(Refusal::NoSuchKey),
-            Some(_) => Outcome::Refused(Refusal::Marker),
+            Some(_) if matches!(choice, Choice::Newest) => Outcome::Rejected(Rejection::NoSuchKey),
+            Some(_) => Outcome::Rejected(Rejection::IsDeleteMarker),
         };
-        (vec![set], vec![answer])
+        (vec![set], vec![outcome])
     }
 
     /// Asserts that the rows contain exactly the model's uploads and parts.
     pub(super) fn compare_uploads(&self) {
-        let rows = &self.lab.rows;
+        let rows = &self.harness.rows;
         let open: BTreeMap<UploadId, ObjectKey> =
             all::<UploadRow>(rows).into_iter().map(|((_, key, upload), _)| (upload, key)).collect();
         let known = self.uploads.open.iter().map(|(id, upload)| (*id, key(KEYS[upload.key])));
         assert_eq!(open, known.collect());
-        let mut shown: BTreeMap<UploadId, BTreeMap<u16, Part>> = open.keys().map(|id| (*id, BTreeMap::new())).collect();
+        let mut actual: BTreeMap<UploadId, BTreeMap<u16, Part>> =
+            open.keys().map(|id| (*id, BTreeMap::new())).collect();
         for ((upload, number), row) in all::<PartRow>(rows) {
-            if let Some(parts) = shown.get_mut(&upload) {
+            if let Some(parts) = actual.get_mut(&upload) {
                 parts.insert(number, Part { version: row.version, bytes: self.bytes_of(&row.content) });
             }
         }
-        assert_eq!(shown, self.uploads.open.iter().map(|(id, upload)| (*id, upload.parts.clone())).collect());
+        assert_eq!(actual, self.uploads.open.iter().map(|(id, upload)| (*id, upload.parts.clone())).collect());
         for (id, upload) in &self.uploads.open {
-            assert_eq!(self.lab.get::<UploadLedgerRow>(id).unwrap().replaced, upload.replaced);
+            assert_eq!(self.harness.get::<UploadLedgerRow>(id).unwrap().replaced, upload.replaced);
         }
-        let config = self.lab.get::<BucketConfigRow>(&(self.bucket, ConfigKind::Tags)).map(|row| row.config);
+        let config = self.harness.get::<BucketConfigRow>(&(self.bucket, ConfigKind::Tags)).map(|row| row.config);
         assert_eq!(config, self.uploads.config);
     }
 
     /// Aborts all uploads, checking that they block bucket deletion.
     pub(super) fn end_uploads(&mut self) {
         for chosen in core::mem::take(&mut self.uploads.chosen) {
-            let abandon = Operation::AbandonManifest { manifest: chosen.manifest, session: GATE };
-            assert_eq!(self.lab.one(GATE, abandon), Outcome::Done);
+            let abandon = Operation::AbandonManifest { manifest: chosen.manifest, session: GATEWAY };
+            assert_eq!(self.harness.one(GATEWAY, abandon), Outcome::Done);
         }
-        for (upload, of) in core::mem::take(&mut self.uploads.open) {
+        for (upload, state) in core::mem::take(&mut self.uploads.open) {
             let remove = Operation::DeleteBucket { id: self.bucket };
-            assert_eq!(self.lab.one(GATE, remove), Outcome::Refused(Refusal::BucketNotEmpty));
-            let abort = Operation::AbortUpload { bucket: self.bucket, key: key(KEYS[of.key]), upload };
-            assert_eq!(self.lab.one(GATE, abort), Outcome::Done);
+            assert_eq!(self.harness.one(GATEWAY, remove), Outcome::Rejected(Rejection::BucketNotEmpty));
+            let abort = Operation::AbortUpload { bucket: self.bucket, key: key(KEYS[state.key]), upload };
+            assert_eq!(self.harness.one(GATEWAY, abort), Outcome::Done);
         }
     }
 }

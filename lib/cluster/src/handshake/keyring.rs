@@ -1,0 +1,115 @@
+//! The keys that authenticate connections.
+//!
+//! There is normally one accepted key. During secret rotation there are two, so that no node is disconnected. Retired
+//! keys are kept only to report to a peer that its secret is out of date.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use cairn_core::watch;
+use tokio_util::sync::CancellationToken;
+use zeroize::{Zeroize, ZeroizeOnDrop};
+
+use super::ConnectionKey;
+
+/// How many consecutive inconclusive attempts mark this node's keys as outdated. An attempt is inconclusive if the peer
+/// rejects one key as retired and closes silently on the others. An overloaded peer drops handshakes regardless of the
+/// key, but is very unlikely to admit the old key and drop the new one this many times in a row.
+const INCONCLUSIVE_ATTEMPTS_MAX: u32 = 16;
+
+/// The subkey that authenticates handshake messages. It is not sufficient to complete a handshake.
+#[derive(Clone, Zeroize, ZeroizeOnDrop)]
+pub struct HandshakeKey(pub(super) [u8; 32]);
+
+impl HandshakeKey {
+    pub fn from_bytes(bytes: [u8; 32]) -> Self {
+        Self(bytes)
+    }
+
+    /// Returns the key material so that it can be persisted.
+    pub fn expose(&self) -> &[u8; 32] {
+        &self.0
+    }
+}
+
+impl PartialEq for HandshakeKey {
+    /// Compares in constant time.
+    fn eq(&self, other: &Self) -> bool {
+        blake3::Hash::from_bytes(self.0) == blake3::Hash::from_bytes(other.0)
+    }
+}
+
+impl Eq for HandshakeKey {}
+
+impl fmt::Debug for HandshakeKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("HandshakeKey(..)")
+    }
+}
+
+#[derive(Debug, Clone)]
+pub struct Keys {
+    /// Newest first, which is the order in which they are tried.
+    pub accepted: Vec<ConnectionKey>,
+    pub retired: Vec<HandshakeKey>,
+}
+
+/// The current keys of a process, shared by its client and its server.
+#[derive(Debug)]
+pub struct Keyring {
+    keys: watch::Sender<Arc<Keys>>,
+    outdated: CancellationToken,
+    /// Inconclusive attempts since a key was last accepted; see `INCONCLUSIVE_ATTEMPTS_MAX`.
+    inconclusive_attempts: AtomicU32,
+}
+
+impl Keyring {
+    pub fn new(keys: Keys) -> Arc<Self> {
+        assert!(!keys.accepted.is_empty(), "at least one key must be accepted");
+        let keys = watch::Sender::new(Arc::new(keys));
+        Arc::new(Self { keys, outdated: CancellationToken::new(), inconclusive_attempts: AtomicU32::new(0) })
+    }
+
+    /// Replaces the keys. Connections that use a removed key close after their current response.
+    pub fn replace(&self, keys: Keys) {
+        assert!(!keys.accepted.is_empty(), "at least one key must be accepted");
+        self.keys.replace(Arc::new(keys));
+        self.mark_accepted();
+    }
+
+    pub(crate) fn current(&self) -> Arc<Keys> {
+        self.keys.borrow().clone()
+    }
+
+    /// Waits until `key` is no longer accepted.
+    pub(crate) async fn wait_until_retired(&self, key: &HandshakeKey) {
+        let mut keys = self.keys.subscribe();
+        // `self` owns the sender, so the channel cannot close.
+        let waited = keys.wait_for(|keys| !keys.accepted.iter().any(|accepted| accepted.handshake_key == *key)).await;
+        waited.map(drop).expect("the keyring outlives this wait");
+    }
+
+    /// Records that a peer accepted one of the keys.
+    pub(crate) fn mark_accepted(&self) {
+        self.inconclusive_attempts.store(0, Ordering::Relaxed);
+    }
+
+    /// Records that a peer rejected keys as retired. Unless `all` is set, it closed silently on the remaining keys.
+    pub(crate) fn mark_retired(&self, all: bool) {
+        if all || self.inconclusive_attempts.fetch_add(1, Ordering::Relaxed) + 1 >= INCONCLUSIVE_ATTEMPTS_MAX {
+            self.outdated.cancel();
+        }
+    }
+
+    /// Completes when this process finds that it has missed a secret rotation.
+    pub async fn outdated(&self) {
+        self.outdated.cancelled().await;
+    }
+}
+
+impl From<ConnectionKey> for Arc<Keyring> {
+    fn from(key: ConnectionKey) -> Self {
+        Keyring::new(Keys { accepted: vec![key], retired: Vec::new() })
+    }
+}

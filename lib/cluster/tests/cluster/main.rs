@@ -1,0 +1,10 @@
+//! Tests of RPC, remote drives and membership between nodes.
+
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
+
+mod calls;
+mod chunk_stores;
+mod encrypted;
+mod membership;
+mod strangers;
+mod support;

@@ -1,0 +1,155 @@
+//! Computes and caches the decode matrix row that reconstructs a lost chunk from k others.
+//!
+//! Every chunk is a weighted sum of the k data chunks. The weights of a parity chunk are found by encoding unit
+//! vectors. Any k chunks determine the rest, so inverting a k by k matrix gives each lost chunk as a weighted sum of
+//! the survivors. Decoding thus needs no FFT and treats data and parity alike.
+//!
+//! The field is GF(2^16) as in reed-solomon-simd: addition is XOR and multiplication uses logarithms. In each 64-byte
+//! unit, element n has its low byte at n and its high byte at n + 32.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use cairn_core::Geometry;
+use reed_solomon_simd::engine::tables::{self, ExpLog};
+use reed_solomon_simd::engine::{GF_MODULUS, GfElement};
+
+const UNIT_BYTES: usize = 64;
+
+/// Cache size. A row takes about 100 bytes and microseconds to compute. One failed drive needs one row per geometry and
+/// position, so only many simultaneous losses reach the limit.
+const CACHED_ROWS_MAX: usize = 4096;
+
+/// A decode matrix row in Horner form: each step adds a survivor to the sum and then multiplies the sum.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct DecodeRow {
+    /// For each survivor with a nonzero weight: its position and the logarithm of the factor (0 means 1).
+    pub(super) steps: Vec<(u8, GfElement)>,
+}
+
+#[derive(PartialEq, Eq, Hash)]
+struct ErasurePattern {
+    geometry: Geometry,
+    survivors: u32,
+    wanted: u8,
+}
+
+static ROW_CACHE: Mutex<Option<HashMap<ErasurePattern, Arc<DecodeRow>>>> = Mutex::new(None);
+
+/// Returns the row that computes position `wanted` from exactly k distinct survivors, given in ascending order.
+pub(super) fn decode_row(geometry: Geometry, survivors: &[u8], wanted: u8) -> Arc<DecodeRow> {
+    let pattern = ErasurePattern { geometry, survivors: survivors.iter().fold(0, |set, at| set | 1 << at), wanted };
+    if let Some(found) = row_cache().get_or_insert_default().get(&pattern) {
+        return found.clone();
+    }
+    // Computed outside the lock. Concurrent misses produce the same result.
+    let computed = Arc::new(compute_row(geometry, survivors, wanted));
+    let mut recipes = row_cache();
+    let recipes = recipes.get_or_insert_default();
+    if recipes.len() >= CACHED_ROWS_MAX {
+        recipes.clear();
+    }
+    recipes.insert(pattern, computed.clone());
+    computed
+}
+
+fn row_cache() -> MutexGuard<'static, Option<HashMap<ErasurePattern, Arc<DecodeRow>>>> {
+    ROW_CACHE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn compute_row(geometry: Geometry, survivors: &[u8], wanted: u8) -> DecodeRow {
+    let field = Field::new();
+    let rows = generator_matrix(geometry);
+    let matrix: Vec<Vec<GfElement>> = survivors.iter().map(|&at| rows[at as usize].clone()).collect();
+    let inverse = field.inverse(matrix);
+    // The wanted chunk is `row * data`, and the data is `inverse * survivors`.
+    let weights = (0..survivors.len()).map(|column| {
+        let terms = rows[wanted as usize].iter().zip(&inverse);
+        terms.fold(0, |sum, (&element, row)| sum ^ field.product(element, row[column]))
+    });
+    let mut weighted: Vec<(u8, GfElement)> =
+        survivors.iter().zip(weights).filter(|(_, weight)| *weight != 0).map(|(&at, w)| (at, field.log(w))).collect();
+    // Adjacent survivors of equal weight need no multiplication between them.
+    weighted.sort_by_key(|&(at, log)| (log, at));
+    // a*w + b*v + c*u is ((a * w/v + b) * v/u + c) * u.
+    let following = weighted.iter().skip(1).map(|&(_, log)| log).chain([0]);
+    let steps = weighted.iter().zip(following).map(|(&(at, log), next)| (at, field.quotient_log(log, next))).collect();
+    DecodeRow { steps }
+}
+
+/// The generator matrix: k identity rows, followed by m parity rows obtained from the encoder.
+fn generator_matrix(geometry: Geometry) -> Vec<Vec<GfElement>> {
+    let (k, m) = (geometry.k(), geometry.m());
+    let mut rows = vec![vec![0; k]; k + m];
+    for data in 0..k {
+        rows[data][data] = 1;
+        let mut shards = vec![[0u8; UNIT_BYTES]; k];
+        shards[data][0] = 1;
+        let parity = reed_solomon_simd::encode(k, m, &shards).expect("every geometry is within the code's bounds");
+        for (row, shard) in rows[k..].iter_mut().zip(parity) {
+            row[data] = GfElement::from_le_bytes([shard[0], shard[UNIT_BYTES / 2]]);
+        }
+    }
+    rows
+}
+
+/// Scalar field arithmetic for matrices. Bulk data uses the SIMD engine.
+struct Field(&'static ExpLog);
+
+impl Field {
+    fn new() -> Self {
+        Self(tables::get_exp_log())
+    }
+
+    fn log(&self, element: GfElement) -> GfElement {
+        assert!(element != 0, "zero has no logarithm");
+        self.0.log[element as usize]
+    }
+
+    fn product(&self, a: GfElement, b: GfElement) -> GfElement {
+        if b == 0 { 0 } else { tables::mul(a, self.log(b), &self.0.exp, &self.0.log) }
+    }
+
+    /// The logarithm of a quotient, from logarithms.
+    fn quotient_log(&self, dividend: GfElement, divisor: GfElement) -> GfElement {
+        let modulus = u32::from(GF_MODULUS);
+        ((u32::from(dividend) + modulus - u32::from(divisor)) % modulus) as GfElement
+    }
+
+    fn reciprocal(&self, element: GfElement) -> GfElement {
+        self.0.exp[self.quotient_log(0, self.log(element)) as usize]
+    }
+
+    /// Inverts a square matrix by Gauss-Jordan elimination.
+    fn inverse(&self, mut matrix: Vec<Vec<GfElement>>) -> Vec<Vec<GfElement>> {
+        let size = matrix.len();
+        let mut inverse: Vec<Vec<GfElement>> =
+            (0..size).map(|at| (0..size).map(|column| GfElement::from(at == column)).collect()).collect();
+        for at in 0..size {
+            let pivot = (at..size)
+                .find(|&row| matrix[row][at] != 0)
+                .expect("any k rows of an MDS generator matrix are independent");
+            matrix.swap(at, pivot);
+            inverse.swap(at, pivot);
+            let scale = self.reciprocal(matrix[at][at]);
+            for element in matrix[at].iter_mut().chain(&mut inverse[at]) {
+                *element = self.product(*element, scale);
+            }
+            let (matrix_row, inverse_row) = (matrix[at].clone(), inverse[at].clone());
+            for row in (0..size).filter(|&row| row != at) {
+                let factor = matrix[row][at];
+                if factor != 0 {
+                    self.subtract(&mut matrix[row], &matrix_row, factor);
+                    self.subtract(&mut inverse[row], &inverse_row, factor);
+                }
+            }
+        }
+        inverse
+    }
+
+    fn subtract(&self, from: &mut [GfElement], row: &[GfElement], factor: GfElement) {
+        for (element, &other) in from.iter_mut().zip(row) {
+            *element ^= self.product(other, factor);
+        }
+    }
+}

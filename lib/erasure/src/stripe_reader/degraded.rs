@@ -1,0 +1,295 @@
+//! Degraded reads: decodes a range of a failed chunk from the same columns of k others.
+//!
+//! ```text
+//!              a     b
+//! chunk 0   |--#######------|     lost; [a, b) is requested
+//! chunk 1   |--=======------|  \
+//! chunk 2   |--=======------|   } the same columns of any k others
+//! parity 0  |--=======------|  /
+//! ```
+//!
+//! A failed chunk is not read again, with one exception: scattered corruption can leave fewer than k chunks intact over
+//! a long range although every row of blocks has k. The range is then decoded row by row.
+
+use std::ops::Range;
+use std::task::Poll;
+
+use bytes::{Bytes, BytesMut};
+use cairn_core::ChunkError;
+use cairn_core::stripe::{CHUNK_ALIGNMENT, ChunkRange};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+
+use super::hedge::Outcome;
+use super::read_state::{Held, ReadState, ReportedFaults};
+use super::{INLINE_VERIFY_BYTES_MAX, ReadStripeError, StripeReader};
+use crate::codec::{Survivor, reconstruct};
+use crate::stripe_placement::{PositionFault, StripePlacement};
+
+/// Lost chunks that are decoded together over the same columns.
+struct Group {
+    columns: Range<u32>,
+    positions: Vec<u8>,
+}
+
+impl StripeReader {
+    /// Completes a read in which some chunks failed or are slow.
+    pub(super) async fn read_degraded(
+        &self,
+        stripe: &StripePlacement,
+        outcomes: Vec<(ChunkRange, Outcome)>,
+        reported: ReportedFaults,
+    ) -> Result<Vec<Bytes>, ReadStripeError> {
+        let mut state = ReadState::with_reported(reported);
+        let (mut runs, mut lost) = (Vec::with_capacity(outcomes.len()), Vec::new());
+        for (run, outcome) in outcomes {
+            match outcome {
+                Outcome::Ready(bytes) => state.hold(run.position, run.range.clone(), bytes),
+                Outcome::Failed(error) => {
+                    self.record_fault(stripe, &mut state, run.position, error);
+                    lost.push(run.clone());
+                }
+                Outcome::Pending => {
+                    state.skip_slow(run.position);
+                    lost.push(run.clone());
+                }
+            }
+            runs.push(run);
+        }
+        for group in groups(lost) {
+            let decoded_columns =
+                self.decode_columns(stripe, &mut state, group.columns.clone(), &group.positions).await?;
+            for (position, bytes) in group.positions.into_iter().zip(decoded_columns) {
+                state.hold(position, group.columns.clone(), bytes);
+            }
+        }
+        let held = |run: ChunkRange| state.held(run.position).expect("read or decoded above").slice(run.range);
+        Ok(runs.into_iter().map(held).collect())
+    }
+
+    /// Decodes columns of the wanted chunks, falling back to row-by-row decoding.
+    pub(super) async fn decode_columns(
+        &self,
+        stripe: &StripePlacement,
+        state: &mut ReadState,
+        columns: Range<u32>,
+        wanted: &[u8],
+    ) -> Result<Vec<Bytes>, ReadStripeError> {
+        let block = stripe.shape.block_bytes;
+        match self.decode(stripe, state, columns.clone(), wanted).await {
+            Err(error) => {
+                let scattered = (0..stripe.positions.len() as u8).any(|position| state.is_corrupt(position));
+                if !scattered || columns.start / block == (columns.end - 1) / block {
+                    return Err(error);
+                }
+                self.decode_by_row(stripe, state, columns, wanted).await
+            }
+            decoded => decoded,
+        }
+    }
+
+    /// The last resort: handles each row of blocks separately, using every chunk that may have it intact.
+    async fn decode_by_row(
+        &self,
+        stripe: &StripePlacement,
+        state: &mut ReadState,
+        columns: Range<u32>,
+        wanted: &[u8],
+    ) -> Result<Vec<Bytes>, ReadStripeError> {
+        let block = stripe.shape.block_bytes;
+        let mut decoded_columns = vec![BytesMut::with_capacity(columns.len()); wanted.len()];
+        let mut at = columns.start;
+        while at < columns.end {
+            let row = at..columns.end.min((at / block + 1) * block);
+            at = row.end;
+            for (decoded_columns, bytes) in decoded_columns.iter_mut().zip(self.row(stripe, state, row, wanted).await?)
+            {
+                decoded_columns.extend_from_slice(&bytes);
+            }
+        }
+        Ok(decoded_columns.into_iter().map(BytesMut::freeze).collect())
+    }
+
+    /// Returns one row of blocks of the wanted chunks. A chunk that is corrupt elsewhere is read first, and decoded
+    /// only if that fails.
+    async fn row(
+        &self,
+        stripe: &StripePlacement,
+        state: &mut ReadState,
+        row: Range<u32>,
+        wanted: &[u8],
+    ) -> Result<Vec<Bytes>, ReadStripeError> {
+        let mut known = state.without_corruption();
+        let mut lost = Vec::with_capacity(wanted.len());
+        for &position in wanted {
+            if known.is_excluded(position) {
+                lost.push(position);
+                continue;
+            }
+            match self.fetch(stripe, position, row.clone()).await {
+                Ok(bytes) => known.hold(position, row.clone(), bytes),
+                Err(error) => {
+                    self.record_fault(stripe, &mut known, position, error);
+                    lost.push(position);
+                }
+            }
+        }
+        let decoded = match lost.is_empty() {
+            true => Ok(Vec::new()),
+            false => self.decode(stripe, &mut known, row.clone(), &lost).await,
+        };
+        state.merge(&known);
+        for (position, bytes) in lost.into_iter().zip(decoded?) {
+            known.hold(position, row.clone(), bytes);
+        }
+        let held = |position: &u8| known.held(*position).expect("read or decoded above").slice(row.clone());
+        Ok(wanted.iter().map(held).collect())
+    }
+
+    /// Decodes columns of the wanted chunks from any k others that have not failed.
+    async fn decode(
+        &self,
+        stripe: &StripePlacement,
+        state: &mut ReadState,
+        columns: Range<u32>,
+        wanted: &[u8],
+    ) -> Result<Vec<Bytes>, ReadStripeError> {
+        let geometry = stripe.shape.geometry;
+        let mut candidates: Vec<u8> = (0..geometry.positions() as u8)
+            .filter(|position| !wanted.contains(position) && !state.is_excluded(*position))
+            .collect();
+        // Prefer chunks that are already in memory, then drives that are not slow, then data over parity (an arbitrary
+        // choice).
+        let avoided = self.hedge_policy.avoided(stripe, 0);
+        candidates.sort_by_key(|&position| (state.held(position).is_none(), avoided >> position & 1, position));
+        let mut candidates = candidates.into_iter();
+        let mut survivors = Vec::with_capacity(geometry.k());
+        let mut reads = FuturesUnordered::new();
+        while survivors.len() < geometry.k() {
+            let missing_count = geometry.k().saturating_sub(survivors.len() + reads.len());
+            if candidates.len() < missing_count {
+                return Err(too_few(stripe, state));
+            }
+            for position in candidates.by_ref().take(missing_count) {
+                reads.push(self.survivor(stripe, position, columns.clone(), state.held(position).cloned()));
+            }
+            match self.next_or_hedge(&mut reads, columns.len(), candidates.len() > 0).await {
+                Some(Ok(survivor)) => survivors.push(survivor),
+                Some(Err((position, error))) => self.record_fault(stripe, state, position, error),
+                None => {
+                    let another = candidates.next().expect("a read times out only if a candidate remains");
+                    reads.push(self.survivor(stripe, another, columns.clone(), state.held(another).cloned()));
+                }
+            }
+        }
+        // Cancel the slow reads, so that they leave any queues.
+        drop(reads);
+        let (wanted, bytes) = (wanted.to_vec(), columns.len());
+        let decoding = move || reconstruct(geometry, &survivors, &wanted, bytes);
+        match bytes * geometry.k() {
+            ..=INLINE_VERIFY_BYTES_MAX => Ok(decoding()),
+            total_bytes => Ok(self.pool.run(total_bytes, decoding).await),
+        }
+    }
+
+    /// Waits for the next read to finish. Returns `None` after the hedge delay if another candidate exists.
+    async fn next_or_hedge<R: Future>(
+        &self,
+        reads: &mut FuturesUnordered<R>,
+        bytes: usize,
+        has_candidates: bool,
+    ) -> Option<R::Output> {
+        // An immediate result needs no timer.
+        if let Poll::Ready(read) = futures::poll!(reads.next()) {
+            return Some(read.expect("some are still being read"));
+        }
+        let read = if has_candidates {
+            tokio::time::timeout(self.hedge_policy.hedge_delay(bytes), reads.next()).await.ok()?
+        } else {
+            reads.next().await
+        };
+        Some(read.expect("some are still being read"))
+    }
+
+    /// Returns columns of one chunk, reading only the part that is not in memory.
+    async fn survivor(
+        &self,
+        stripe: &StripePlacement,
+        position: u8,
+        columns: Range<u32>,
+        held: Option<Held>,
+    ) -> Result<Survivor, (u8, ChunkError)> {
+        let overlap = held.as_ref().map_or(0..0, |held| {
+            held.range.start.clamp(columns.start, columns.end)..held.range.end.clamp(columns.start, columns.end)
+        });
+        let mut body = Vec::with_capacity(3);
+        let missing = match &held {
+            Some(held) if !overlap.is_empty() => {
+                body.push(held.slice(overlap.clone()));
+                [columns.start..overlap.start, overlap.end..columns.end]
+            }
+            _ => [columns.start..columns.start, columns.clone()],
+        };
+        let [before, after] = missing;
+        if !before.is_empty() {
+            body.insert(0, self.fetch(stripe, position, before).await.map_err(|error| (position, error))?);
+        }
+        if !after.is_empty() {
+            body.push(self.fetch(stripe, position, after).await.map_err(|error| (position, error))?);
+        }
+        Ok(Survivor { position, body })
+    }
+
+    /// Records a fault, and reports it if it is this read's first for the position.
+    pub(super) fn record_fault(
+        &self,
+        stripe: &StripePlacement,
+        state: &mut ReadState,
+        position: u8,
+        error: ChunkError,
+    ) {
+        let fault = fault(stripe, position, error);
+        if state.fail(fault.clone()) {
+            self.faults.report(stripe.id, position, fault.drive, &fault.error);
+        }
+    }
+
+    /// Like [`Self::record_fault`], for a fault that is not part of a [`ReadState`].
+    pub(super) fn report(&self, stripe: &StripePlacement, reported: &ReportedFaults, position: u8, error: &ChunkError) {
+        if reported.mark_reported(position) {
+            self.faults.report(stripe.id, position, stripe.positions[position as usize].drive, error);
+        }
+    }
+}
+
+fn fault(stripe: &StripePlacement, position: u8, error: ChunkError) -> PositionFault {
+    PositionFault { position, drive: stripe.positions[position as usize].drive, error }
+}
+
+fn too_few(stripe: &StripePlacement, state: &ReadState) -> ReadStripeError {
+    ReadStripeError::TooFewChunks {
+        stripe: stripe.id,
+        needed: stripe.shape.geometry.k(),
+        positions: stripe.positions.len(),
+        faults: state.faults(),
+    }
+}
+
+/// Groups overlapping lost ranges, so that their survivors are read once. Disjoint ranges, such as the end of one chunk
+/// and the start of the next, stay separate to avoid reading everything between them.
+fn groups(mut lost: Vec<ChunkRange>) -> Vec<Group> {
+    lost.sort_by_key(|run| run.range.start);
+    let mut groups: Vec<Group> = Vec::new();
+    for ChunkRange { position, range } in lost {
+        let start = range.start - range.start % CHUNK_ALIGNMENT;
+        let end = range.end.next_multiple_of(CHUNK_ALIGNMENT);
+        match groups.last_mut() {
+            Some(group) if start < group.columns.end => {
+                group.columns.end = group.columns.end.max(end);
+                group.positions.push(position);
+            }
+            _ => groups.push(Group { columns: start..end, positions: vec![position] }),
+        }
+    }
+    groups
+}

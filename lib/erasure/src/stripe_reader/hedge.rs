@@ -1,0 +1,143 @@
+//! Hedged reads: if a drive is slow, its data is also decoded from the other chunks, and the first result wins.
+//!
+//! ```text
+//! concurrent reads --all succeed-------------------------------------------> bytes
+//!        |--------- one fails -------> degraded read ----------------------> bytes
+//!        +--------- one is slow -----> degraded read in parallel --first---> bytes
+//!                                      (an avoided drive is read only if the degraded read fails)
+//! ```
+//!
+//! Slowness is not a fault and is not reported for repair.
+
+use std::pin::Pin;
+use std::task::Poll;
+
+use bytes::Bytes;
+use cairn_core::ChunkError;
+use cairn_core::stripe::ChunkRange;
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use tokio::time::{Instant, sleep_until};
+
+use super::read_state::ReportedFaults;
+use super::{ReadStripeError, StripeReader};
+use crate::stripe_placement::StripePlacement;
+
+/// The state of the read of one chunk range.
+#[derive(Debug, Clone)]
+pub(super) enum Outcome {
+    /// The data was read and verified.
+    Ready(Bytes),
+    Failed(ChunkError),
+    /// The read has not finished or was not started.
+    Pending,
+}
+
+impl From<Result<Bytes, ChunkError>> for Outcome {
+    fn from(fetched: Result<Bytes, ChunkError>) -> Self {
+        fetched.map_or_else(Self::Failed, Self::Ready)
+    }
+}
+
+/// A read in progress, which yields its index and result.
+type Fetch<'a> = BoxFuture<'a, (usize, Result<Bytes, ChunkError>)>;
+
+/// A degraded read that races the slow reads.
+type Hedge<'a> = Pin<Box<dyn Future<Output = Result<Vec<Bytes>, ReadStripeError>> + Send + 'a>>;
+
+impl StripeReader {
+    /// Reads all ranges, hedging if necessary. `first` is a read of the first range that has already started.
+    pub(super) async fn read_hedged<'a>(
+        &'a self,
+        stripe: &'a StripePlacement,
+        runs: Vec<ChunkRange>,
+        first: Option<BoxFuture<'a, Result<Bytes, ChunkError>>>,
+    ) -> Result<Vec<Bytes>, ReadStripeError> {
+        let (reported, started) = (ReportedFaults::default(), Instant::now());
+        let bytes = runs.iter().map(|run| run.range.len()).max().unwrap_or(0);
+        let mut outcomes = vec![Outcome::Pending; runs.len()];
+        let mut fetches: FuturesUnordered<Fetch<'a>> = FuturesUnordered::new();
+        let begun = usize::from(first.is_some());
+        if let Some(first) = first {
+            fetches.push(Box::pin(async move { (0, first.await) }));
+        }
+        let wanted = runs[begun..].iter().fold(0, |all, run| all | 1 << run.position);
+        let avoided = self.hedge_policy.avoided(stripe, wanted) & wanted;
+        let is_avoided = |run: &ChunkRange| avoided >> run.position & 1 == 1;
+        let mut skipped = Vec::new();
+        for (at, run) in runs.iter().enumerate().skip(begun) {
+            if is_avoided(run) {
+                skipped.push(at);
+            } else {
+                fetches.push(self.run(stripe, at, run.clone()));
+            }
+        }
+        let start_hedge = |outcomes: &[Outcome]| -> Option<Hedge<'a>> {
+            let outcomes = runs.iter().cloned().zip(outcomes.iter().cloned()).collect();
+            Some(Box::pin(self.read_degraded(stripe, outcomes, reported.clone())))
+        };
+        // A page cache hit completes immediately and needs no timer.
+        while let Poll::Ready(Some((at, fetched))) = futures::poll!(fetches.next()) {
+            outcomes[at] = fetched.into();
+        }
+        let mut hedge = if skipped.is_empty() { None } else { start_hedge(&outcomes) };
+        // If the hedge fails, it is not repeated, and the slow reads are awaited.
+        let (mut hedge_failed, mut hedge_at) = (false, started + self.hedge_policy.hedge_delay(bytes));
+        let mut recorded = false;
+        while fetches.len() + skipped.len() > 0 {
+            tokio::select! {
+                biased;
+                Some((at, fetched)) = fetches.next(), if !fetches.is_empty() => {
+                    if fetched.is_ok() {
+                        self.hedge_policy.record_response(drive_of(stripe, &runs[at]), runs[at].range.len(), started.elapsed());
+                    }
+                    outcomes[at] = fetched.into();
+                }
+                read = async { hedge.as_mut().expect("guarded by is_some").await }, if hedge.is_some() => {
+                    if read.is_ok() {
+                        // The hedge did not see faults that occurred after it started.
+                        for (run, outcome) in runs.iter().zip(outcomes) {
+                            if let Outcome::Failed(error) = outcome {
+                                self.report(stripe, &reported, run.position, &error);
+                            }
+                        }
+                        return read;
+                    }
+                    (hedge, hedge_failed) = (None, true);
+                    fetches.extend(skipped.drain(..).map(|at| self.run(stripe, at, runs[at].clone())));
+                }
+                () = sleep_until(hedge_at), if hedge.is_none() && !hedge_failed => {
+                    let late = || runs.iter().zip(&outcomes).filter(|(_, outcome)| matches!(outcome, Outcome::Pending));
+                    if !recorded {
+                        recorded = true;
+                        let elapsed = started.elapsed();
+                        late().for_each(|(run, _)| self.hedge_policy.record_late(drive_of(stripe, run), run.range.len(), elapsed));
+                    }
+                    let waiting = late().fold(0, |all, (run, _)| all | 1 << run.position);
+                    if self.hedge_policy.avoided(stripe, 0) & waiting == waiting || self.hedge_policy.try_take_token() {
+                        hedge = start_hedge(&outcomes);
+                    }
+                    hedge_at = Instant::now() + self.hedge_policy.hedge_delay(bytes);
+                }
+            }
+        }
+        drop(hedge);
+        if outcomes.iter().all(|outcome| matches!(outcome, Outcome::Ready(_))) {
+            let ready = outcomes.into_iter().filter_map(|outcome| match outcome {
+                Outcome::Ready(bytes) => Some(bytes),
+                _ => None,
+            });
+            return Ok(ready.collect());
+        }
+        self.read_degraded(stripe, runs.into_iter().zip(outcomes).collect(), reported).await
+    }
+
+    fn run<'a>(&'a self, stripe: &'a StripePlacement, at: usize, run: ChunkRange) -> Fetch<'a> {
+        Box::pin(async move { (at, self.fetch(stripe, run.position, run.range).await) })
+    }
+}
+
+fn drive_of(stripe: &StripePlacement, run: &ChunkRange) -> cairn_core::DriveId {
+    stripe.positions[run.position as usize].drive
+}

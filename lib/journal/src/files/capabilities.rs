@@ -1,0 +1,146 @@
+//! Probes the capabilities of a filesystem with a small temporary file.
+//!
+//! The filesystem type is not a reliable guide: hole punching, for example, depends on the kernel, container layers and
+//! network mounts. Cairn works without these capabilities, less efficiently, so a missing one is only reported.
+
+use std::io;
+use std::path::Path;
+
+use bytes::Bytes;
+
+use super::{File, FileSystem};
+
+/// The optional filesystem features that a journal uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FsCapabilities {
+    /// Preallocation reserves space.
+    pub preallocates: bool,
+    /// Hole punching frees space, and holes read as zeros.
+    pub punches: bool,
+    /// `SEEK_DATA` finds holes.
+    pub tells_holes: bool,
+    /// Direct reads work.
+    pub reads_device: bool,
+}
+
+impl FsCapabilities {
+    /// The name of the temporary file. A leftover from a crash is removed by the next probe.
+    pub const PROBE_FILE: &str = "fitness.probe";
+
+    /// At least the block size of any filesystem.
+    const STEP_BYTES: usize = 64 * 1024;
+
+    /// Probes an existing directory, blocking for a few milliseconds. Fails on I/O errors and on a full filesystem.
+    pub fn probe(files: &dyn FileSystem, dir: &Path) -> io::Result<Self> {
+        let path = dir.join(Self::PROBE_FILE);
+        match files.remove(&path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+        let file = files.create(&path)?;
+        let found = Self::probe_file(&*file);
+        files.remove(&path)?;
+        found
+    }
+
+    fn probe_file(file: &dyn File) -> io::Result<Self> {
+        let step = Self::STEP_BYTES as u64;
+        file.allocate(4 * step)?;
+        let preallocates = file.allocated_bytes()? >= 4 * step;
+        file.write_all_vectored_at(&[Bytes::from(vec![1; 3 * Self::STEP_BYTES])], 0)?;
+        file.sync_data()?;
+        let mut block = vec![0; Self::STEP_BYTES];
+        // Test this before punching, while the range still has data on the device.
+        let reads_device =
+            supported(file.read_exact_at_direct(&mut block, step))? && block.iter().all(|&byte| byte == 1);
+        let before = file.allocated_bytes()?;
+        let punches = if supported(file.punch(step, step))? {
+            file.sync_data()?;
+            file.read_exact_at(&mut block, step)?;
+            block.iter().all(|&byte| byte == 0) && file.allocated_bytes()? < before
+        } else {
+            false
+        };
+        let tells_holes = match file.next_data(step) {
+            Ok(data) => punches && data == Some(2 * step),
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => false,
+            Err(error) => return Err(error),
+        };
+        Ok(Self { preallocates, punches, tells_holes, reads_device })
+    }
+
+    /// One message for each missing capability and its consequence.
+    pub fn warnings(&self) -> Vec<&'static str> {
+        let mut warnings = Vec::new();
+        if !self.preallocates {
+            warnings.push("preallocation is not supported: writes may fail unexpectedly when the disk is nearly full");
+        }
+        if !self.punches {
+            warnings
+                .push("hole punching is not supported: space is reclaimed only when a whole segment has been deleted");
+        }
+        if self.punches && !self.tells_holes {
+            warnings.push("SEEK_DATA is not supported: startup is slower");
+        }
+        if !self.reads_device {
+            warnings.push("direct I/O is not supported: recovery after a failed write relies on the page cache");
+        }
+        warnings
+    }
+}
+
+/// Maps `Unsupported` to false and passes other errors on.
+fn supported(result: io::Result<()>) -> io::Result<bool> {
+    match result {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::files::faulty::{FaultPlan, FaultyFs, Operation};
+    use crate::files::real::RealFs;
+
+    fn probe(plan: FaultPlan) -> (FaultyFs, io::Result<FsCapabilities>) {
+        let files = FaultyFs::new(1, plan);
+        files.create_dir_all(Path::new("/drive")).unwrap();
+        let found = FsCapabilities::probe(&files, Path::new("/drive"));
+        (files, found)
+    }
+
+    #[test]
+    fn missing_capabilities_are_reported() {
+        let all = FsCapabilities { preallocates: true, punches: true, tells_holes: true, reads_device: true };
+        assert_eq!(probe(FaultPlan::default()).1.unwrap(), all);
+        assert_eq!(all.warnings(), [""; 0]);
+        let unpunched = probe(FaultPlan { punches: false, ..FaultPlan::default() }).1.unwrap();
+        assert_eq!(unpunched, FsCapabilities { punches: false, tells_holes: false, ..all });
+        assert_eq!(unpunched.warnings().len(), 1, "missing SEEK_DATA is implied by missing hole punching");
+        let (files, undirect) = probe(FaultPlan { device_reads: false, ..FaultPlan::default() });
+        assert_eq!(undirect.unwrap(), FsCapabilities { reads_device: false, ..all });
+        assert_eq!(files.list(Path::new("/drive")).unwrap(), [], "nothing is left behind");
+    }
+
+    #[test]
+    fn failed_probe_does_not_affect_the_next() {
+        let (files, full) = probe(FaultPlan { capacity_bytes: 4096, ..FaultPlan::default() });
+        assert_eq!(full.unwrap_err().kind(), io::ErrorKind::StorageFull);
+        files.set_plan(FaultPlan::default());
+        files.fail_next(Operation::Sync, FsCapabilities::PROBE_FILE);
+        assert!(FsCapabilities::probe(&files, Path::new("/drive")).is_err());
+        files.create(&Path::new("/drive").join(FsCapabilities::PROBE_FILE)).unwrap();
+        assert!(FsCapabilities::probe(&files, Path::new("/drive")).unwrap().punches);
+    }
+
+    #[test]
+    fn real_filesystem_can_be_probed() {
+        let dir = tempfile::tempdir().unwrap();
+        let found = FsCapabilities::probe(&RealFs, dir.path()).unwrap();
+        // On any filesystem, finding a hole requires punching one.
+        assert!(found.punches || !found.tells_holes, "{found:?}");
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+    }
+}

@@ -1,0 +1,238 @@
+//! A filesystem wrapper that turns hung calls into errors, for callers that write to several disks from one thread.
+//!
+//! ```text
+//! call --> new thread --in time--> result
+//!                      \--late----> TimedOut; further calls in that directory fail at once until it returns
+//! ```
+//!
+//! A call that timed out may still take effect, but no later call in its directory can overtake it. Each call spawns a
+//! thread, which suits few, long operations. Buffered reads are frequent and short, so they have no timeout.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::panic::resume_unwind;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::{DirEntry, File, FileSystem, Space};
+
+/// Wraps a filesystem with a timeout for each call.
+#[derive(Debug)]
+pub struct TimeoutFs {
+    files: Arc<dyn FileSystem>,
+    calls: Arc<Calls>,
+}
+
+#[derive(Debug)]
+struct TimeoutFile {
+    file: Arc<dyn File>,
+    dir: PathBuf,
+    calls: Arc<Calls>,
+}
+
+#[derive(Debug)]
+struct Calls {
+    timeout: Duration,
+    /// The threads of timed-out calls, by directory.
+    timed_out: Mutex<BTreeMap<PathBuf, Vec<JoinHandle<()>>>>,
+}
+
+impl Calls {
+    fn run<On, T>(
+        &self,
+        dir: &Path,
+        target: &Arc<On>,
+        call: impl FnOnce(&On) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T>
+    where
+        On: ?Sized + Send + Sync + 'static,
+        T: Send + 'static,
+    {
+        let timeout_error =
+            || io::Error::new(io::ErrorKind::TimedOut, format!("disk I/O timed out after {:?}", self.timeout));
+        if self.timed_out().contains_key(dir) {
+            return Err(timeout_error());
+        }
+        let ((done, result), target) = (sync_channel(1), Arc::clone(target));
+        let thread = thread::Builder::new().spawn(move || {
+            let result = call(&target);
+            // Drop this reference before sending the result, so that the owner's drop closes the file.
+            drop(target);
+            // The caller may have timed out.
+            drop(done.send(result));
+        })?;
+        match result.recv_timeout(self.timeout) {
+            Ok(result) => result,
+            Err(RecvTimeoutError::Timeout) => {
+                self.timed_out().entry(dir.to_owned()).or_default().push(thread);
+                Err(timeout_error())
+            }
+            Err(RecvTimeoutError::Disconnected) => resume_unwind(thread.join().expect_err("the thread panicked")),
+        }
+    }
+
+    fn timed_out(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Vec<JoinHandle<()>>>> {
+        let mut timed_out = self.timed_out.lock().unwrap_or_else(PoisonError::into_inner);
+        timed_out.retain(|_, threads| !threads.iter().all(JoinHandle::is_finished));
+        timed_out
+    }
+}
+
+impl TimeoutFs {
+    pub fn shared(files: Arc<dyn FileSystem>, timeout: Duration) -> Arc<dyn FileSystem> {
+        Arc::new(Self { files, calls: Arc::new(Calls { timeout, timed_out: Mutex::default() }) })
+    }
+
+    fn at<T: Send + 'static>(
+        &self,
+        dir: &Path,
+        path: &Path,
+        call: fn(&dyn FileSystem, &Path) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let path = path.to_owned();
+        self.calls.run(dir, &self.files, move |files| call(files, &path))
+    }
+
+    fn file(&self, path: &Path, file: Arc<dyn File>) -> Arc<dyn File> {
+        Arc::new(TimeoutFile { file, dir: dir_of(path).to_owned(), calls: Arc::clone(&self.calls) })
+    }
+}
+
+fn dir_of(file: &Path) -> &Path {
+    file.parent().unwrap_or(file)
+}
+
+impl FileSystem for TimeoutFs {
+    fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        Ok(self.file(path, self.at(dir_of(path), path, FileSystem::create)?))
+    }
+
+    fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        Ok(self.file(path, self.at(dir_of(path), path, FileSystem::open)?))
+    }
+
+    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+        self.at(path, path, FileSystem::create_dir_all)
+    }
+
+    fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
+        self.at(path, path, FileSystem::list)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let (old, new) = (from.to_owned(), to.to_owned());
+        self.calls.run(dir_of(to), &self.files, move |files| files.rename(&old, &new))
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.at(dir_of(path), path, FileSystem::remove)
+    }
+
+    fn sync_dir(&self, path: &Path) -> io::Result<()> {
+        self.at(path, path, FileSystem::sync_dir)
+    }
+
+    fn space(&self, path: &Path) -> io::Result<Space> {
+        self.at(path, path, FileSystem::space)
+    }
+}
+
+impl TimeoutFile {
+    fn call<T: Send + 'static>(&self, call: impl FnOnce(&dyn File) -> io::Result<T> + Send + 'static) -> io::Result<T> {
+        self.calls.run(&self.dir, &self.file, call)
+    }
+}
+
+impl File for TimeoutFile {
+    fn write_all_vectored_at(&self, parts: &[Bytes], offset: u64) -> io::Result<()> {
+        let parts = parts.to_vec();
+        self.call(move |file| file.write_all_vectored_at(&parts, offset))
+    }
+
+    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.file.read_exact_at(buffer, offset)
+    }
+
+    fn read_exact_at_cached(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
+        self.file.read_exact_at_cached(buffer, offset)
+    }
+
+    fn read_exact_at_direct(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        let mut read = vec![0; buffer.len()];
+        buffer.copy_from_slice(&self.call(move |file| file.read_exact_at_direct(&mut read, offset).map(|()| read))?);
+        Ok(())
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.call(File::sync_data)
+    }
+
+    fn allocate(&self, length: u64) -> io::Result<()> {
+        self.call(move |file| file.allocate(length))
+    }
+
+    fn punch(&self, offset: u64, length: u64) -> io::Result<()> {
+        self.call(move |file| file.punch(offset, length))
+    }
+
+    fn next_data(&self, offset: u64) -> io::Result<Option<u64>> {
+        self.call(move |file| file.next_data(offset))
+    }
+
+    fn truncate(&self, length: u64) -> io::Result<()> {
+        self.call(move |file| file.truncate(length))
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        self.file.len()
+    }
+
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        self.file.allocated_bytes()
+    }
+
+    fn try_lock(&self) -> io::Result<bool> {
+        self.file.try_lock()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use super::*;
+    use crate::files::faulty::{FaultPlan, FaultyFs, Operation};
+
+    #[test]
+    fn hung_directory_fails_fast_without_affecting_others() {
+        let disk = FaultyFs::new(1, FaultPlan::default());
+        let files = TimeoutFs::shared(disk.shared(), Duration::from_secs(2));
+        let [hung, healthy] = ["/sick", "/well"].map(|dir| {
+            files.create_dir_all(Path::new(dir)).unwrap();
+            files.create(&Path::new(dir).join("file")).unwrap()
+        });
+        let gate = Arc::new(Mutex::new(()));
+        let (closed, passing) = (gate.lock().unwrap(), Arc::clone(&gate));
+        disk.before_each(move |operation: Operation, path: &Path| {
+            if operation == Operation::Sync && path.starts_with("/sick") {
+                drop(passing.lock());
+            }
+        });
+        assert_eq!(hung.sync_data().unwrap_err().kind(), io::ErrorKind::TimedOut);
+        assert_eq!(files.remove(Path::new("/sick/file")).unwrap_err().kind(), io::ErrorKind::TimedOut);
+        healthy.sync_data().unwrap();
+
+        drop(closed);
+        let began = Instant::now();
+        while hung.sync_data().is_err() {
+            assert!(began.elapsed() < Duration::from_secs(60), "calls resume after the hung call returns");
+            thread::yield_now();
+        }
+        assert_eq!(files.list(Path::new("/sick")).unwrap().len(), 1, "the rejected removal had no effect");
+    }
+}

@@ -1,0 +1,129 @@
+//! Plans the recovery of a scanned segment: what to keep, report and truncate. No I/O.
+//!
+//! ```text
+//!          durable end                 last intact record
+//!               v                            v
+//! | A | B | bad | C | bad, torn | D | torn | |  torn  | zeros |
+//!   kept, bad is damage             kept       truncated
+//! ```
+//!
+//! Only data after both the durable end and the last intact record is truncated, so that a bit flip in the middle does
+//! not discard later acknowledged records. If any read failed, nothing is truncated, because the error may be
+//! transient.
+
+use super::scan::{Piece, Scan, State};
+use super::{Damage, DamageKind};
+use crate::format::{BLOCK_BYTES, Entry, EntryKind};
+use crate::record::RecordInfo;
+
+/// A result to report to the owner.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Finding {
+    Found(RecordInfo),
+    Gone,
+    Damaged(Damage),
+}
+
+#[derive(Debug)]
+pub(super) struct SegmentPlan {
+    pub findings: Vec<Finding>,
+    /// The entries of the new footer.
+    pub entries: Vec<Entry>,
+    /// The new end of the segment's records.
+    pub end: u64,
+    /// The bytes after `end` that are truncated.
+    pub truncated_bytes: u64,
+    /// The segment was closed cleanly and is unchanged, so appends can continue at `end`.
+    pub resumable: bool,
+    /// A read failed, so the segment must not be truncated or sealed.
+    pub unreadable: bool,
+    pub next_sequence: u64,
+}
+
+/// `cached` is a scan of the whole segment through the page cache; `on_device` is a direct scan after the durable end.
+/// In the `newest` segment, invalid data at the end is a torn write.
+pub(super) fn plan_segment(segment: u32, cached: &Scan, on_device: &Scan, newest: bool) -> SegmentPlan {
+    let durable = durable_end(cached);
+    let before = cached.pieces.iter().filter(|piece| piece.entry.offset < durable);
+    let mut plan = SegmentPlan {
+        findings: Vec::new(),
+        entries: Vec::new(),
+        end: durable,
+        truncated_bytes: 0,
+        resumable: false,
+        unreadable: false,
+        next_sequence: cached.next_sequence.max(on_device.next_sequence),
+    };
+    for piece in &on_device.pieces {
+        if piece.state == State::Intact {
+            plan.end = plan.end.max(piece.entry.end());
+        }
+    }
+    for piece in before {
+        plan.add_piece(segment, piece, DamageKind::Damaged);
+    }
+    let kind = if newest { DamageKind::Torn } else { DamageKind::Damaged };
+    for piece in &on_device.pieces {
+        plan.add_piece(segment, piece, kind);
+    }
+    if newest
+        && !plan.unreadable
+        && on_device.pieces.is_empty()
+        && let Some(clean_end) = on_device.clean_end
+    {
+        plan.end = clean_end;
+        plan.resumable = true;
+    }
+    let last = on_device.pieces.last().map_or(plan.end, |piece| piece.entry.end());
+    plan.truncated_bytes = last.saturating_sub(plan.end);
+    plan
+}
+
+/// The highest durable end recorded in the segment's own groups.
+pub(super) fn durable_end(cached: &Scan) -> u64 {
+    cached.durable.max(BLOCK_BYTES)
+}
+
+impl SegmentPlan {
+    fn add_piece(&mut self, segment: u32, piece: &Piece, bad: DamageKind) {
+        let entry = piece.entry;
+        let damage = |kind| {
+            let length = entry.stored_bytes();
+            Finding::Damaged(Damage { kind, name: entry.name, segment, offset: entry.offset, length })
+        };
+        let kept = entry.end() <= self.end;
+        match piece.state {
+            State::Intact => {
+                assert!(kept, "the segment ends after its last intact record");
+                let info = entry.info(segment).expect("an intact record has a name");
+                self.findings.push(Finding::Found(info));
+                self.entries.push(entry);
+            }
+            State::Gone => {
+                // A write that never reached the device also reads as zeros. A false report is better than silence
+                // about a record that may have been acknowledged.
+                self.findings.push(if bad == DamageKind::Torn { damage(bad) } else { Finding::Gone });
+                if kept {
+                    self.entries.push(Entry { kind: EntryKind::Gone, ..entry });
+                }
+            }
+            State::DeleteNotDurable => {
+                self.findings.push(Finding::Gone);
+                if kept {
+                    self.entries.push(Entry { kind: EntryKind::Gone, ..entry });
+                }
+            }
+            State::Corrupt => {
+                self.findings.push(damage(bad));
+                if kept && bad == DamageKind::Damaged {
+                    self.entries.push(Entry { kind: EntryKind::Damaged, ..entry });
+                }
+            }
+            State::Unreadable => {
+                self.unreadable = true;
+                self.findings.push(damage(DamageKind::Unreadable));
+                self.entries.push(Entry { kind: EntryKind::Damaged, ..entry });
+            }
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Removes obsolete run files and repairs missing or corrupt copies.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use cairn_journal::files::FileSystem;
+
+use crate::error::{BadCopy, LsmError};
+use crate::run::build::{ReadBack, copy_run};
+use crate::run::copies::RunCopy;
+use crate::run::format::RunFileError;
+use crate::run::reader::{Run, open_copy};
+use crate::run_set::{RunId, RunSet};
+use crate::scrub::check_readable;
+use crate::store::{LsmStore, lock};
+
+#[derive(Debug, Default)]
+pub struct RemovedRuns {
+    pub removed: usize,
+    /// Paths that could not be listed or removed. They only use space until the next attempt.
+    pub failed: Vec<(PathBuf, io::Error)>,
+}
+
+#[derive(Debug, Default)]
+pub struct RepairedRun {
+    /// The number of copies that were already intact.
+    pub intact: usize,
+    /// The copies that were rewritten.
+    pub written: Vec<PathBuf>,
+}
+
+impl LsmStore {
+    /// Removes run files that belong neither to `acknowledged` nor to the current set. `acknowledged` must be the set
+    /// of the latest durable checkpoint, which a restart would open.
+    ///
+    /// Existing views can still read removed runs. Other files are left alone.
+    pub fn remove_obsolete_runs(&self, acknowledged: &RunSet, directories: &[PathBuf]) -> RemovedRuns {
+        let mut result = RemovedRuns::default();
+        for directory in directories {
+            if let Err((path, error)) = self.remove_obsolete_in(acknowledged, directory, &mut result.removed) {
+                tracing::warn!(path = %path.display(), %error, "failed to remove an obsolete run; will retry");
+                result.failed.push((path, error));
+            }
+        }
+        result
+    }
+
+    fn remove_obsolete_in(
+        &self,
+        acknowledged: &RunSet,
+        directory: &Path,
+        removed: &mut usize,
+    ) -> Result<(), (PathBuf, io::Error)> {
+        let files = self.shared.options.files.as_ref();
+        let dir_error = |error| (directory.to_owned(), error);
+        // The order matters: a listed file was created earlier, so if it is no longer pending and was published, it is
+        // in the set that is read last.
+        let listed: Vec<RunId> = files
+            .list(directory)
+            .map_err(dir_error)?
+            .iter()
+            .filter_map(|entry| RunId::from_file_name(&entry.name))
+            .collect();
+        let pending_runs: BTreeSet<RunId> = lock(&self.shared.pending_runs).clone();
+        let current = self.run_set();
+        let before = *removed;
+        for id in listed {
+            if pending_runs.contains(&id) || current.contains(id) || acknowledged.contains(id) {
+                continue;
+            }
+            let path = directory.join(id.file_name());
+            files.remove(&path).map_err(|error| (path, error))?;
+            *removed += 1;
+        }
+        if *removed > before { files.sync_dir(directory).map_err(dir_error) } else { Ok(()) }
+    }
+
+    /// The runs with fewer than `copies` open copies, which need repair.
+    pub fn under_replicated_runs(&self, copies: usize) -> Vec<RunId> {
+        let levels = self.shared.levels();
+        levels.runs.iter().filter(|run| run.copies().all().len() < copies).map(|run| run.name().id).collect()
+    }
+
+    /// Verifies a run's copy in each directory and rewrites those that are missing or corrupt. Copies in other
+    /// directories are no longer used. Blocks.
+    ///
+    /// Does nothing if the run is no longer in the set.
+    pub fn repair_run(&self, run: RunId, directories: &[PathBuf]) -> Result<RepairedRun, LsmError> {
+        let _maintenance = lock(&self.shared.maintenance);
+        let levels = self.shared.levels();
+        let Some(run) = levels.runs.iter().find(|open| open.name().id == run) else {
+            return Ok(RepairedRun::default());
+        };
+        let files = &self.shared.options.files;
+        let mut repaired = RepairedRun::default();
+        let mut copies = Vec::with_capacity(directories.len());
+        // Remove a bad copy only if every block is readable from some copy.
+        let mut known_readable = false;
+        for directory in directories {
+            let path = directory.join(run.name().id.file_name());
+            match verify_copy(files.as_ref(), &path, run) {
+                Ok(copy) => {
+                    repaired.intact += 1;
+                    copies.push(copy);
+                }
+                Err(bad) => {
+                    if !known_readable {
+                        check_readable(run)?;
+                        known_readable = true;
+                    }
+                    tracing::info!(run = %run.name().id, copy = %bad, "rewriting a missing or corrupt copy of a run");
+                    copies.push(rewrite(files, directory, &bad, run)?);
+                    repaired.written.push(path);
+                }
+            }
+        }
+        run.copies().replace(copies);
+        Ok(repaired)
+    }
+}
+
+fn verify_copy(files: &dyn FileSystem, path: &Path, run: &Arc<Run>) -> Result<RunCopy, BadCopy> {
+    let bad = |reason| BadCopy { path: path.to_owned(), reason };
+    let (file, _) = open_copy(files, path, run.name()).map_err(bad)?;
+    let copy = RunCopy { path: path.to_owned(), file };
+    match ReadBack::new(*run.name(), vec![copy.clone()]).step(u64::MAX) {
+        Ok(_) => Ok(copy),
+        Err(LsmError::ReadBack(bad)) => Err(bad),
+        Err(_) => unreachable!("read-back returns only ReadBack errors"),
+    }
+}
+
+fn rewrite(files: &Arc<dyn FileSystem>, directory: &Path, bad: &BadCopy, run: &Arc<Run>) -> Result<RunCopy, LsmError> {
+    let failed = |source| LsmError::Write { path: bad.path.clone(), source };
+    if !matches!(bad.reason, RunFileError::Missing) {
+        files.remove(&bad.path).map_err(failed)?;
+    }
+    copy_run(files.as_ref(), directory, &bad.path, run)
+}

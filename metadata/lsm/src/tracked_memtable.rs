@@ -1,0 +1,87 @@
+//! A memtable together with its size, the digest of its expected contents and a Bloom filter.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use cairn_core::LogIndex;
+
+use crate::bloom::{ConcurrentBloomFilter, KeyHash};
+use crate::digest::EntryDigest;
+use crate::memtable::{Memtable, MemtableError, Row};
+
+/// More than a memtable holds at the flush threshold. The filter takes 1.25 MiB.
+const FILTER_KEYS: usize = 1024 * 1024;
+
+/// The approximate per-row overhead.
+const ROW_OVERHEAD_BYTES: u64 = 16;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct MemtableStats {
+    /// Covers all row versions.
+    pub digest: EntryDigest,
+    pub content_bytes: u64,
+}
+
+/// Memtables that are no longer read. Dropping one can close a database and remove files, which takes tens of
+/// milliseconds, so the last reader queues it here for the maintenance thread.
+#[derive(Debug, Default)]
+pub struct DropQueue {
+    queued: Mutex<Vec<Arc<dyn Memtable>>>,
+}
+
+impl DropQueue {
+    pub fn drain(&self) {
+        let queued = std::mem::take(&mut *self.queued.lock().unwrap_or_else(PoisonError::into_inner));
+        // Drop them after the lock is released.
+        drop(queued);
+    }
+}
+
+/// The memtable for the period between two flushes.
+#[derive(Debug)]
+pub struct TrackedMemtable {
+    inner: Arc<dyn Memtable>,
+    filter: ConcurrentBloomFilter,
+    stats: Mutex<MemtableStats>,
+    drop_queue: Arc<DropQueue>,
+}
+
+impl Drop for TrackedMemtable {
+    fn drop(&mut self) {
+        let mut queued = self.drop_queue.queued.lock().unwrap_or_else(PoisonError::into_inner);
+        queued.push(self.inner.clone());
+    }
+}
+
+impl TrackedMemtable {
+    pub fn new(inner: Arc<dyn Memtable>, drop_queue: Arc<DropQueue>) -> Self {
+        Self { inner, filter: ConcurrentBloomFilter::for_keys(FILTER_KEYS), stats: Mutex::default(), drop_queue }
+    }
+
+    /// Adds the changes of one log index. There is one writer, and the changes are invisible until the index is
+    /// published.
+    pub fn apply(&self, index: LogIndex, effects: &[Row]) -> Result<(), MemtableError> {
+        let mut stats = self.stats();
+        for (key, value) in effects {
+            self.filter.add(KeyHash::of(key));
+            stats.digest.add(key, index, value.as_ref());
+            stats.content_bytes += (key.len() + value.as_ref().map_or(0, Bytes::len)) as u64 + ROW_OVERHEAD_BYTES;
+        }
+        self.inner.write(index, effects)?;
+        *self.stats.lock().unwrap_or_else(PoisonError::into_inner) = stats;
+        Ok(())
+    }
+
+    pub fn stats(&self) -> MemtableStats {
+        *self.stats.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The newest version of a row at or before an index.
+    pub fn get(&self, key: &[u8], hash: KeyHash, at: LogIndex) -> Result<Option<Option<Bytes>>, MemtableError> {
+        if self.filter.may_contain(hash) { self.inner.get(key, at) } else { Ok(None) }
+    }
+
+    pub fn inner(&self) -> &dyn Memtable {
+        self.inner.as_ref()
+    }
+}

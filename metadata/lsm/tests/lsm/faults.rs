@@ -1,0 +1,459 @@
+//! Fault tests: corrupt, truncated, foreign and newer run files, power failures, I/O errors and corrupt memtables.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_core::LogIndex;
+use cairn_journal::files::faulty::{FaultPlan, FaultyFs, Operation};
+use cairn_lsm::memtable::{Memtable, MemtableError, Version};
+use cairn_lsm::run::format::RunFileError;
+use cairn_lsm::{BTreeMemtableFactory, LsmError, LsmStore, MemtableFactory, Row, RunSet};
+use crate::harness::*;
+
+/// A store with one multi-block run, reopened so that nothing is cached.
+fn with_a_run(seed: u64) -> (Machine, LsmStore, RunSet) {
+    let mut machine = Machine::new(seed);
+    let rows = machine.open(&RunSet::empty()).unwrap();
+    fill(&mut machine, &rows, "a", 300);
+    rows.flush(&directories()).unwrap().unwrap();
+    let set = rows.run_set();
+    let rows = machine.open(&set).unwrap();
+    (machine, rows, set)
+}
+
+fn path_of(set: &RunSet, drive: usize) -> std::path::PathBuf {
+    directories()[drive].join(set.runs()[0].id.file_name())
+}
+
+#[test]
+fn damaged_block_is_read_from_other_copy_and_repaired() {
+    let (machine, rows, set) = with_a_run(1);
+    machine.files.flip_bit(&path_of(&set, 0), 5000, 3).unwrap();
+    machine.files.set_unreadable(&path_of(&set, 1), 5000..5001).unwrap();
+    assert_exact(&machine, &rows.view());
+
+    let damage = rows.take_damage();
+    assert_eq!(damage.len(), 2, "{damage:?}");
+    assert_eq!(damage[0].copy.path, path_of(&set, 0));
+    assert!(matches!(damage[0].copy.reason, RunFileError::Damaged(_)));
+    assert!(matches!(damage[1].copy.reason, RunFileError::Io(_)));
+    assert!(damage.iter().all(|damage| damage.run == set.runs()[0].id && damage.block == Some(1)));
+    assert!(rows.take_damage().is_empty());
+
+    let repaired = rows.repair_run(set.runs()[0].id, &directories()).unwrap();
+    assert_eq!((repaired.intact, repaired.written), (1, vec![path_of(&set, 0), path_of(&set, 1)]));
+    // Remove the only copy that was originally intact.
+    machine.files.shared().remove(&path_of(&set, 2)).unwrap();
+    let rows = machine.open(&set).unwrap();
+    assert_exact(&machine, &rows.view());
+    assert!(rows.take_damage().is_empty());
+}
+
+#[test]
+fn block_damaged_in_all_copies_fails_only_that_block() {
+    let (machine, rows, set) = with_a_run(2);
+    for drive in 0..3 {
+        machine.files.flip_bit(&path_of(&set, drive), 5000 + drive as u64, 0).unwrap();
+    }
+    let error = read_all(&rows.view()).unwrap_err();
+    let LsmError::BlockUnavailable { run, block, tried } = &error else { panic!("{error}") };
+    assert_eq!((*run, *block, tried.len()), (set.runs()[0].id, 1, 3));
+    for directory in directories() {
+        assert!(error.to_string().contains(directory.to_str().unwrap()), "{error}");
+    }
+    assert_eq!(rows.view().get(b"a000000").unwrap().unwrap().len(), 101);
+}
+
+#[test]
+fn every_bit_of_a_run_is_covered_by_a_check() {
+    let (machine, _, set) = with_a_run(3);
+    for drive in [1, 2] {
+        machine.files.shared().remove(&path_of(&set, drive)).unwrap();
+    }
+    let path = path_of(&set, 0);
+    let expected = machine.map(set.index());
+    let length = set.runs()[0].file_bytes;
+    // Every 97th byte, and all of the first and last bytes.
+    for offset in (0..128).chain((128..length - 128).step_by(97)).chain(length - 128..length) {
+        machine.files.flip_bit(&path, offset, (offset % 8) as u8).unwrap();
+        let read = LsmStore::open(machine.options(), &set, &directories()).and_then(|rows| read_all(&rows.view()));
+        // Part of the trailer is redundant, so a flip there is either detected or harmless.
+        assert!(read.is_err() || read.is_ok_and(|found| found == expected && offset > length - 64), "byte {offset}");
+        machine.files.flip_bit(&path, offset, (offset % 8) as u8).unwrap();
+    }
+    assert_eq!(read_all(&machine.open(&set).unwrap().view()).unwrap(), expected);
+}
+
+fn open_error(machine: &Machine, set: &RunSet) -> RunFileError {
+    match LsmStore::open(machine.options(), set, &directories()[..1]) {
+        Err(LsmError::RunUnavailable { tried, .. }) => tried.into_iter().next().unwrap().reason,
+        other => panic!("opened: {other:?}"),
+    }
+}
+
+#[test]
+fn invalid_run_files_yield_specific_errors() {
+    let (mut machine, rows, set) = with_a_run(4);
+    let files = machine.files.shared();
+    let path = path_of(&set, 0);
+    let length = set.runs()[0].file_bytes;
+    let file = files.open(&path).unwrap();
+    let mut whole = vec![0; length as usize];
+    file.read_exact_at(&mut whole, 0).unwrap();
+    let whole = Bytes::from(whole);
+    let rewrite = |bytes: &Bytes| {
+        file.truncate(0).unwrap();
+        file.write_all_vectored_at(std::slice::from_ref(bytes), 0).unwrap();
+    };
+
+    for cut in [0, 1, 63, 64, 65, 128, length / 2, length - 1] {
+        rewrite(&whole.slice(..cut as usize));
+        assert!(matches!(open_error(&machine, &set), RunFileError::Damaged(_)), "cut at {cut}");
+    }
+    rewrite(&Bytes::from([whole.as_ref(), &[0; 100]].concat()));
+    assert!(matches!(open_error(&machine, &set), RunFileError::Damaged(_)));
+    rewrite(&Bytes::from(vec![b'x'; length as usize]));
+    assert!(matches!(open_error(&machine, &set), RunFileError::NotARun(_)));
+    let mut newer = whole.to_vec();
+    newer[9] = 2;
+    rewrite(&Bytes::from(newer));
+    let found = open_error(&machine, &set);
+    assert!(matches!(found, RunFileError::Newer { found: 2 }));
+    assert!(found.to_string().contains("version 2"), "{found}");
+
+    // An intact run under another run's file name.
+    machine.apply(&rows, vec![put("b", "1")]);
+    let other = rows.flush(&directories()).unwrap().unwrap();
+    files.rename(&directories()[0].join(other.id.file_name()), &path).unwrap();
+    assert!(matches!(open_error(&machine, &set), RunFileError::WrongRun));
+
+    files.remove(&path).unwrap();
+    assert!(matches!(open_error(&machine, &set), RunFileError::Missing));
+    // One intact copy is enough.
+    assert_exact(&machine, &machine.open(&set).unwrap().view());
+}
+
+/// Flushes, compacts and removes runs. `checkpointed` is updated at each durable checkpoint.
+fn run_workload(machine: &mut Machine, rows: &LsmStore, checkpointed: &mut RunSet) -> Result<(), LsmError> {
+    for round in 0..3 {
+        let effects: Vec<Row> = (0..40).map(|n| put(&format!("k{n:02}"), &format!("{round}"))).collect();
+        machine.apply(rows, effects);
+        rows.flush(&directories())?;
+        *checkpointed = rows.run_set();
+        rows.remove_obsolete_runs(checkpointed, &directories());
+    }
+    run_compaction(rows.begin_compaction(plan_of(&rows.run_set(), 0, 3), &directories())?, 500)?;
+    *checkpointed = rows.run_set();
+    rows.remove_obsolete_runs(checkpointed, &directories());
+    Ok(())
+}
+
+#[test]
+fn latest_checkpoint_survives_power_failure_at_any_point() {
+    let total = {
+        let mut machine = Machine::new(0);
+        let rows = machine.open(&RunSet::empty()).unwrap();
+        run_workload(&mut machine, &rows, &mut RunSet::empty()).unwrap();
+        machine.files.changes()
+    };
+    assert!(total > 40, "{total} changes");
+    for after in 0..total {
+        for seed in 0..3 {
+            let seed = after * 3 + seed;
+            let mut machine = Machine::new(seed);
+            let rows = machine.open(&RunSet::empty()).unwrap();
+            let mut checkpointed = RunSet::empty();
+            machine.files.power_off_after(after);
+            let _ = run_workload(&mut machine, &rows, &mut checkpointed);
+            machine.files.crash();
+            let rows =
+                machine.open(&checkpointed).unwrap_or_else(|error| panic!("seed {seed}, after {after}: {error}"));
+            assert_exact(&machine, &rows.view());
+            // Files left by the crash do not interfere with further work.
+            run_workload(&mut machine, &rows, &mut checkpointed).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+            assert_exact(&machine, &rows.view());
+            for directory in directories() {
+                assert_eq!(
+                    run_files(&machine, &directory).len(),
+                    checkpointed.runs().len(),
+                    "seed {seed}, after {after}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn failed_flush_or_compaction_can_be_retried() {
+    let operations = [Operation::Name, Operation::Write, Operation::Sync, Operation::SyncDir, Operation::Read];
+    for (seed, operation) in operations.into_iter().enumerate() {
+        let mut machine = Machine::new(seed as u64);
+        let rows = machine.open(&RunSet::empty()).unwrap();
+        fill(&mut machine, &rows, "a", 100);
+        let before = rows.run_set();
+        machine.files.set_plan(match operation {
+            Operation::Write => FaultPlan { write_error: 1.0, ..FaultPlan::default() },
+            Operation::Read => FaultPlan { read_error: 1.0, ..FaultPlan::default() },
+            Operation::Sync => FaultPlan { sync_error: 1.0, ..FaultPlan::default() },
+            _ => FaultPlan::default(),
+        });
+        if matches!(operation, Operation::Name | Operation::SyncDir) {
+            // Any path in this directory, or the directory itself.
+            machine.files.fail_next(operation, if operation == Operation::SyncDir { "drive1/rows" } else { "" });
+        }
+        let error = rows.flush(&directories()).unwrap_err();
+        assert!(matches!(error, LsmError::Write { .. } | LsmError::ReadBack(_)), "{operation:?}: {error}");
+        assert_eq!(rows.run_set(), before);
+        assert!(rows.stats().flush_pending);
+        machine.files.set_plan(FaultPlan::default());
+        // Applies and reads continue after the failure.
+        machine.apply(&rows, vec![put("a000001", "newer"), tombstone("a000002")]);
+        assert_exact(&machine, &rows.view());
+        rows.flush(&directories()).unwrap().unwrap();
+        assert_eq!(rows.run_set().index(), LogIndex(10), "the frozen memtable is flushed first");
+        rows.flush(&directories()).unwrap().unwrap();
+        assert_eq!(rows.run_set().index(), LogIndex(11));
+        assert_exact(&machine, &rows.view());
+
+        machine.files.set_plan(FaultPlan { read_error: 1.0, ..FaultPlan::default() });
+        let plan = plan_of(&rows.run_set(), 0, 2);
+        let failed =
+            rows.begin_compaction(plan.clone(), &directories()).and_then(|compaction| run_compaction(compaction, 100));
+        assert!(failed.is_err());
+        machine.files.set_plan(FaultPlan::default());
+        assert_exact(&machine, &rows.view());
+        run_compaction(rows.begin_compaction(plan, &directories()).unwrap(), 100).unwrap();
+        assert_exact(&machine, &rows.view());
+        let set = rows.run_set();
+        rows.remove_obsolete_runs(&set, &directories());
+        assert_exact(&machine, &machine.open(&set).unwrap().view());
+    }
+}
+
+#[test]
+fn full_disk_fails_flush_with_path() {
+    let mut machine = Machine::new(9);
+    let rows = machine.open(&RunSet::empty()).unwrap();
+    fill(&mut machine, &rows, "a", 1000);
+    machine.files.set_plan(FaultPlan { capacity_bytes: 100_000, ..FaultPlan::default() });
+    let error = rows.flush(&directories()).unwrap_err();
+    assert!(matches!(&error, LsmError::Write { .. }) && error.to_string().contains("/drive"), "{error}");
+    assert_exact(&machine, &rows.view());
+    // Remove the partial files and retry with more capacity.
+    rows.remove_obsolete_runs(&rows.run_set(), &directories());
+    machine.files.set_plan(FaultPlan::default());
+    rows.flush(&directories()).unwrap();
+    assert_exact(&machine, &machine.open(&rows.run_set()).unwrap().view());
+}
+
+/// A memtable that fails to write one key.
+#[derive(Debug)]
+struct FailingMemtable(Arc<dyn Memtable>);
+
+#[derive(Debug)]
+struct FailingFactory;
+
+impl MemtableFactory for FailingFactory {
+    fn create(&self) -> Result<Arc<dyn Memtable>, MemtableError> {
+        Ok(Arc::new(FailingMemtable(BTreeMemtableFactory.create()?)))
+    }
+}
+
+impl Memtable for FailingMemtable {
+    fn write(&self, index: LogIndex, effects: &[Row]) -> Result<(), MemtableError> {
+        let writable = effects.iter().position(|(key, _)| key == "fails").unwrap_or(effects.len());
+        self.0.write(index, &effects[..writable])?;
+        if writable < effects.len() { Err(MemtableError::Corrupt("a test")) } else { Ok(()) }
+    }
+
+    fn get(&self, key: &[u8], at: LogIndex) -> Result<Option<Option<Bytes>>, MemtableError> {
+        self.0.get(key, at)
+    }
+
+    fn page(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        at: LogIndex,
+        limit: usize,
+        out: &mut Vec<Row>,
+    ) -> Result<(), MemtableError> {
+        self.0.page(from, to, at, limit, out)
+    }
+
+    fn versions(
+        &self,
+        after: Option<(&[u8], LogIndex)>,
+        limit: usize,
+        out: &mut Vec<Version>,
+    ) -> Result<(), MemtableError> {
+        self.0.versions(after, limit, out)
+    }
+}
+
+#[test]
+fn partly_applied_index_is_invisible_and_stops_store() {
+    let mut machine = Machine::with_memtable_factory(8, Arc::new(FailingFactory));
+    let rows = machine.open(&RunSet::empty()).unwrap();
+    machine.apply(&rows, vec![put("a", "1"), put("b", "1")]);
+    let error = rows.apply(LogIndex(2), &[put("a", "2"), put("fails", "2")]).unwrap_err();
+    assert!(matches!(error, LsmError::Memtable(_)), "{error}");
+    assert!(matches!(rows.apply(LogIndex(2), &[put("b", "2")]), Err(LsmError::Stopped)));
+    assert_eq!(rows.applied(), LogIndex(1));
+    assert_exact(&machine, &rows.view());
+    assert!(matches!(rows.flush(&directories()), Err(LsmError::Stopped)));
+}
+
+/// A memtable whose iteration omits or alters one row.
+#[derive(Debug)]
+struct CorruptMemtable {
+    inner: Arc<dyn Memtable>,
+    omits_row: bool,
+}
+
+#[derive(Debug)]
+struct CorruptFactory(bool);
+
+impl MemtableFactory for CorruptFactory {
+    fn create(&self) -> Result<Arc<dyn Memtable>, MemtableError> {
+        Ok(Arc::new(CorruptMemtable { inner: BTreeMemtableFactory.create()?, omits_row: self.0 }))
+    }
+}
+
+impl Memtable for CorruptMemtable {
+    fn write(&self, index: LogIndex, effects: &[Row]) -> Result<(), MemtableError> {
+        self.inner.write(index, effects)
+    }
+
+    fn get(&self, key: &[u8], at: LogIndex) -> Result<Option<Option<Bytes>>, MemtableError> {
+        self.inner.get(key, at)
+    }
+
+    fn page(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        at: LogIndex,
+        limit: usize,
+        out: &mut Vec<Row>,
+    ) -> Result<(), MemtableError> {
+        self.inner.page(from, to, at, limit, out)
+    }
+
+    fn versions(
+        &self,
+        after: Option<(&[u8], LogIndex)>,
+        limit: usize,
+        out: &mut Vec<Version>,
+    ) -> Result<(), MemtableError> {
+        self.inner.versions(after, limit, out)?;
+        if self.omits_row {
+            out.retain(|version| version.key != "a000050");
+        } else if let Some(version) = out.iter_mut().find(|version| version.key == "a000050") {
+            version.value = Some(Bytes::from_static(b"something else"));
+        }
+        Ok(())
+    }
+}
+
+#[test]
+fn corrupt_memtable_is_not_flushed() {
+    for omits_row in [true, false] {
+        let mut machine = Machine::with_memtable_factory(5, Arc::new(CorruptFactory(omits_row)));
+        let rows = machine.open(&RunSet::empty()).unwrap();
+        fill(&mut machine, &rows, "a", 100);
+        let error = rows.flush(&directories()).unwrap_err();
+        assert!(matches!(error, LsmError::MemtableCorrupt { .. }), "{error}");
+        assert_eq!(rows.run_set(), RunSet::empty());
+        assert!(matches!(rows.apply(LogIndex(11), &[]), Err(LsmError::Stopped)));
+        assert!(matches!(rows.flush(&directories()), Err(LsmError::Stopped)));
+        // Replay the log into a working memtable.
+        machine.memtable_factory = Arc::new(BTreeMemtableFactory);
+        let rows = machine.open(&RunSet::empty()).unwrap();
+        rows.flush(&directories()).unwrap();
+        assert_exact(&machine, &rows.view());
+    }
+}
+
+#[test]
+fn compaction_is_exclusive_and_validates_its_plan() {
+    let mut machine = Machine::new(6);
+    let rows = machine.open(&RunSet::empty()).unwrap();
+    for n in 0..3 {
+        machine.apply(&rows, vec![put("k", &n.to_string())]);
+        rows.flush(&directories()).unwrap();
+    }
+    let plan = plan_of(&rows.run_set(), 0, 2);
+    let mut compaction = rows.begin_compaction(plan.clone(), &directories()).unwrap();
+    assert!(matches!(rows.begin_compaction(plan.clone(), &directories()), Err(LsmError::CompactionInProgress)));
+    // The files of an abandoned compaction are removed as obsolete.
+    compaction.step(1).unwrap();
+    assert_eq!(rows.remove_obsolete_runs(&rows.run_set(), &directories()).removed, 0);
+    drop(compaction);
+    assert_eq!(rows.remove_obsolete_runs(&rows.run_set(), &directories()).removed, 3);
+    run_compaction(rows.begin_compaction(plan.clone(), &directories()).unwrap(), 100).unwrap();
+    assert!(matches!(rows.begin_compaction(plan, &directories()), Err(LsmError::InvalidPlan(_))));
+    let mut over = rows.begin_compaction(plan_of(&rows.run_set(), 0, 2), &directories()).unwrap();
+    while !matches!(over.step(1000).unwrap(), cairn_lsm::CompactionProgress::Done(_)) {}
+    assert!(matches!(over.step(1), Err(LsmError::CompactionFinished)));
+}
+
+#[test]
+fn view_outlives_removed_run_files() {
+    let mut machine = Machine::new(7);
+    let rows = machine.open(&RunSet::empty()).unwrap();
+    fill(&mut machine, &rows, "a", 300);
+    rows.flush(&directories()).unwrap();
+    fill(&mut machine, &rows, "b", 300);
+    rows.flush(&directories()).unwrap();
+    let view = rows.view();
+    let mut cursor = view.cursor(b"a", None).unwrap();
+    cursor.next_row().unwrap();
+    machine.apply(&rows, vec![tombstone("a000005")]);
+    rows.flush(&directories()).unwrap();
+    run_compaction(rows.begin_compaction(plan_of(&rows.run_set(), 0, 3), &directories()).unwrap(), 10_000).unwrap();
+    assert_eq!(rows.remove_obsolete_runs(&rows.run_set(), &directories()).removed, 9);
+    assert_exact(&machine, &view);
+    let mut rest = 1;
+    while cursor.next_row().unwrap().is_some() {
+        rest += 1;
+    }
+    assert_eq!(rest, 600);
+    let _: &FaultyFs = &machine.files;
+}
+
+#[test]
+fn scrub_finds_corruption_in_unread_copy() {
+    let (machine, rows, set) = with_a_run(12);
+    let run = set.runs()[0].id;
+    let read_back = || {
+        let mut scrub = rows.begin_scrub(run).unwrap();
+        while !scrub.step(1)? {}
+        Ok::<(), LsmError>(())
+    };
+    read_back().unwrap();
+    machine.files.flip_bit(&path_of(&set, 2), 5000, 3).unwrap();
+    assert_exact(&machine, &rows.view());
+    assert!(rows.take_damage().is_empty(), "reads go to the first copy");
+    let error = read_back().unwrap_err();
+    assert!(matches!(&error, LsmError::ReadBack(bad) if bad.path == path_of(&set, 2)), "{error}");
+    rows.verify_readable().unwrap();
+    assert_eq!(rows.repair_run(run, &directories()).unwrap().written, [path_of(&set, 2)]);
+    read_back().unwrap();
+}
+
+#[test]
+fn bad_copy_is_kept_if_it_cannot_be_rebuilt() {
+    let (machine, rows, set) = with_a_run(13);
+    for drive in 0..3 {
+        machine.files.flip_bit(&path_of(&set, drive), 5000 + drive as u64, 0).unwrap();
+    }
+    assert!(matches!(rows.verify_readable(), Err(LsmError::BlockUnavailable { block: 1, .. })));
+    let error = rows.repair_run(set.runs()[0].id, &directories()).unwrap_err();
+    assert!(matches!(error, LsmError::BlockUnavailable { block: 1, .. }), "{error}");
+    let rows = machine.open(&set).unwrap();
+    assert_eq!(rows.view().get(b"a000000").unwrap().unwrap().len(), 101, "other blocks are served from all copies");
+    for directory in directories() {
+        assert_eq!(run_files(&machine, &directory).len(), 1);
+    }
+}

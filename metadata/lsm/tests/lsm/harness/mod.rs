@@ -1,0 +1,146 @@
+//! A store on a simulated disk, with a model of its expected contents.
+
+#![allow(dead_code, reason = "each test binary uses a part of it")]
+#![allow(clippy::unwrap_used, reason = "a failure here is a failed test")]
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_core::LogIndex;
+use cairn_core::entropy::SeededEntropy;
+use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_lsm::{
+    BTreeMemtableFactory, Compaction, CompactionPlan, CompactionProgress, LsmError, LsmOptions, LsmStore,
+    MemtableFactory, Row, RunSet,
+};
+use cairn_lsm::{RunRef, View};
+
+pub type Map = BTreeMap<Bytes, Bytes>;
+
+/// One directory for each of three drives.
+pub fn directories() -> Vec<PathBuf> {
+    (0..3).map(|drive| PathBuf::from(format!("/drive{drive}/rows"))).collect()
+}
+
+/// A simulated disk and log.
+pub struct Machine {
+    pub files: FaultyFs,
+    pub memtable_factory: Arc<dyn MemtableFactory>,
+    pub entropy: Arc<SeededEntropy>,
+    /// The changes of each log index, starting at 1.
+    pub log: Vec<Vec<Row>>,
+}
+
+impl Machine {
+    pub fn new(seed: u64) -> Self {
+        Self::with_memtable_factory(seed, Arc::new(BTreeMemtableFactory))
+    }
+
+    pub fn with_memtable_factory(seed: u64, memtable_factory: Arc<dyn MemtableFactory>) -> Self {
+        let files = FaultyFs::new(seed, FaultPlan::default());
+        for directory in directories() {
+            files.shared().create_dir_all(&directory).unwrap();
+        }
+        Self { files, memtable_factory, entropy: SeededEntropy::new(seed), log: Vec::new() }
+    }
+
+    pub fn options(&self) -> LsmOptions {
+        LsmOptions {
+            files: self.files.shared(),
+            memtable_factory: self.memtable_factory.clone(),
+            entropy: self.entropy.clone(),
+            cache_bytes: 256 * 1024,
+        }
+    }
+
+    /// Opens a run set and replays the rest of the log.
+    pub fn open(&self, set: &RunSet) -> Result<LsmStore, LsmError> {
+        let rows = LsmStore::open(self.options(), set, &directories())?;
+        for (position, effects) in self.log.iter().enumerate().skip(set.index().0 as usize) {
+            rows.apply(LogIndex(position as u64 + 1), effects)?;
+        }
+        Ok(rows)
+    }
+
+    pub fn apply(&mut self, rows: &LsmStore, effects: Vec<Row>) {
+        self.log.push(effects);
+        rows.apply(LogIndex(self.log.len() as u64), self.log.last().unwrap()).unwrap();
+    }
+
+    /// The expected rows at an index.
+    pub fn map(&self, index: LogIndex) -> Map {
+        let mut map = Map::new();
+        for (key, value) in self.log[..index.0 as usize].iter().flatten() {
+            match value {
+                Some(value) => map.insert(key.clone(), value.clone()),
+                None => map.remove(key),
+            };
+        }
+        map
+    }
+}
+
+pub fn put(key: &str, value: &str) -> Row {
+    (Bytes::copy_from_slice(key.as_bytes()), Some(Bytes::copy_from_slice(value.as_bytes())))
+}
+
+pub fn tombstone(key: &str) -> Row {
+    (Bytes::copy_from_slice(key.as_bytes()), None)
+}
+
+/// Applies `count` rows, ten per log entry.
+pub fn fill(machine: &mut Machine, rows: &LsmStore, prefix: &str, count: usize) {
+    let numbers: Vec<usize> = (0..count).collect();
+    for chunk in numbers.chunks(10) {
+        let value = "v".repeat(100);
+        let effects = chunk.iter().map(|n| put(&format!("{prefix}{n:06}"), &format!("{value}{n}"))).collect();
+        machine.apply(rows, effects);
+    }
+}
+
+pub fn read_all(view: &View) -> Result<Map, LsmError> {
+    let mut cursor = view.cursor(&[], None)?;
+    let mut found = Map::new();
+    while let Some((key, value)) = cursor.next_row()? {
+        assert!(found.last_key_value().is_none_or(|(last, _)| *last < key), "keys are increasing");
+        found.insert(key, value);
+    }
+    Ok(found)
+}
+
+/// Checks a view against the model, by scan and by lookup.
+pub fn assert_exact(machine: &Machine, view: &View) {
+    let expected = machine.map(view.index());
+    assert_eq!(read_all(view).unwrap(), expected, "rows at {}", view.index());
+    for key in machine.log.iter().flatten().map(|(key, _)| key) {
+        assert_eq!(view.get(key).unwrap().as_ref(), expected.get(key), "{key:?} at {}", view.index());
+    }
+}
+
+pub fn run_compaction(mut compaction: Compaction, step_bytes: u64) -> Result<RunRef, LsmError> {
+    loop {
+        if let CompactionProgress::Done(run) = compaction.step(step_bytes)? {
+            return Ok(run);
+        }
+    }
+}
+
+/// A plan that compacts these adjacent runs, regardless of policy.
+pub fn plan_of(set: &RunSet, start: usize, width: usize) -> CompactionPlan {
+    let runs = &set.runs()[start..start + width];
+    CompactionPlan {
+        inputs: runs.iter().map(|run| run.id).collect(),
+        after: runs[width - 1].after,
+        index: runs[0].index,
+        drops_tombstones: start + width == set.runs().len(),
+        input_bytes: runs.iter().map(|run| run.file_bytes).sum(),
+        input_entries: runs.iter().map(|run| run.entries).sum(),
+    }
+}
+
+/// The file names in a directory.
+pub fn run_files(machine: &Machine, directory: &Path) -> Vec<String> {
+    machine.files.shared().list(directory).unwrap().into_iter().map(|entry| entry.name).collect()
+}

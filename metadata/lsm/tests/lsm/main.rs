@@ -1,0 +1,8 @@
+//! Tests of the LSM store through its public interface.
+
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
+
+mod faults;
+mod harness;
+mod model;
+mod receiving;

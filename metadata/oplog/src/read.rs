@@ -1,0 +1,117 @@
+//! Reads entries from the entry cache, the page cache or a drive, in that order. Every group is verified, and a corrupt
+//! or unreadable copy is skipped in favor of the next one.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_journal::{Reader, RecordLocation, WriterMode};
+
+use crate::drive_log::{StoredGroup, check_group, read_group};
+use crate::error::OpLogError;
+use crate::group::{GroupName, StoredName};
+use crate::oplog::Shared;
+use crate::pipeline::EntryLocation;
+
+/// See [`crate::OpLog::read`].
+pub(crate) async fn read(shared: &Arc<Shared>, range: Range<u64>, bytes_max: usize) -> Result<Vec<Bytes>, OpLogError> {
+    let mut entries: Vec<Bytes> = Vec::new();
+    let mut bytes = 0;
+    let mut index = range.start;
+    while index < range.end && (entries.is_empty() || bytes < bytes_max) {
+        let found = look_up(shared, index, range.end)?;
+        let batch = match found {
+            Found::Cached(batch) => batch,
+            Found::Stored(located) => {
+                let group = read_stored(shared, located.name, &located.places).await?;
+                extract_entries(&group, &located, index, range.end)
+            }
+        };
+        for entry in batch {
+            if !entries.is_empty() && bytes + entry.len() > bytes_max {
+                return Ok(entries);
+            }
+            bytes += entry.len();
+            index += 1;
+            entries.push(entry);
+        }
+    }
+    Ok(entries)
+}
+
+enum Found {
+    Cached(Vec<Bytes>),
+    Stored(EntryLocation),
+}
+
+fn look_up(shared: &Shared, index: u64, end: u64) -> Result<Found, OpLogError> {
+    let pipeline = shared.pipeline();
+    if !pipeline.contains(index) {
+        return Err(OpLogError::NotFound { index });
+    }
+    let cached: Vec<Bytes> = (index..end)
+        .map_while(|index| pipeline.cache.get(index).cloned().filter(|_| pipeline.contains(index)))
+        .collect();
+    if !cached.is_empty() {
+        return Ok(Found::Cached(cached));
+    }
+    // Entries that are not yet durable are always cached, so this one is on disk.
+    pipeline.locate(index).map(Found::Stored).ok_or(OpLogError::NotFound { index })
+}
+
+fn extract_entries(group: &StoredGroup, located: &EntryLocation, index: u64, end: u64) -> Vec<Bytes> {
+    let entries = group.head.records[located.ordinal].entries(&group.body_of(located.ordinal));
+    let live_end = located.first_index + located.count;
+    let indexes = located.first_index..live_end.min(end);
+    indexes.zip(entries).filter(|(at, _)| *at >= index).map(|(_, entry)| entry).collect()
+}
+
+/// Reads a group that recovery kept.
+pub(crate) async fn read_kept(shared: &Arc<Shared>, name: GroupName) -> Result<StoredGroup, OpLogError> {
+    let places = {
+        let pipeline = shared.pipeline();
+        pipeline.stored.get(&name.number).map(|stored| pipeline.in_read_order(&stored.places))
+    };
+    read_stored(shared, name, &places.unwrap_or_default()).await
+}
+
+/// Reads the first intact copy of a group.
+pub(crate) async fn read_stored(
+    shared: &Arc<Shared>,
+    name: GroupName,
+    places: &[(usize, RecordLocation)],
+) -> Result<StoredGroup, OpLogError> {
+    let mut detail = String::new();
+    for &(drive, place) in places {
+        let open_drive = shared.drive(drive);
+        let Some(reader) = &open_drive.reader else { continue };
+        match read_from(shared.shell(), reader, place, name).await {
+            Ok(group) => return Ok(group),
+            Err(what) => {
+                tracing::warn!(drive = %open_drive.id, %name, what, "cannot read an operation log group from this drive");
+                detail.push_str(&format!("{}: {what}; ", open_drive.id));
+            }
+        }
+    }
+    Err(OpLogError::Unreadable { name, detail })
+}
+
+async fn read_from(
+    shell: WriterMode,
+    reader: &Reader,
+    place: RecordLocation,
+    name: GroupName,
+) -> Result<StoredGroup, String> {
+    let expected = StoredName::Group(name).encode();
+    if let Some(Ok(record)) = reader.read_record_cached(place, &expected) {
+        return check_group(record, name);
+    }
+    match shell {
+        WriterMode::Task => read_group(reader, place, name),
+        WriterMode::Thread => {
+            let reader = reader.clone();
+            let read = tokio::task::spawn_blocking(move || read_group(&reader, place, name)).await;
+            read.unwrap_or_else(|error| Err(error.to_string()))
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Plans the next epoch: its drive set, the copies to make before writing it, and the quorums that must sync it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_core::DriveId;
+
+use super::{Decision, GroupCopy, Kept, ReadOnlyLog, RecoveryParams, StartPlan};
+use crate::drive_mask::DriveMask;
+use crate::epoch::{EpochRecord, PRIOR_QUORUMS_MAX};
+use crate::group::GroupNumber;
+use crate::lineage::Lineage;
+use crate::quorum::{DriveSelection, Quorum};
+use crate::rejection::RecoveryRejection;
+use crate::scan::DriveScan;
+
+pub(super) fn plan_next_epoch(
+    found: &[DriveScan],
+    usable: DriveMask,
+    params: &RecoveryParams,
+    lineage: &Lineage,
+    kept: Kept,
+    durable: GroupNumber,
+) -> Result<Decision, RecoveryRejection> {
+    let directives = &params.directives;
+    let leaving: BTreeSet<DriveId> = directives.replaced.union(&directives.declared_lost).copied().collect();
+    let available: DriveMask = usable.iter().filter(|&position| !leaving.contains(&found[position].drive)).collect();
+    let position_of: BTreeMap<DriveId, usize> =
+        usable.iter().map(|position| (found[position].drive, position)).collect();
+    let is_available = |drive: DriveId| position_of.get(&drive).is_some_and(|&position| available.contains(position));
+    let base = lineage.base.as_ref();
+    let available_ids: Vec<DriveId> = available.iter().map(|position| found[position].drive).collect();
+    let choice = DriveSelection {
+        available: &available_ids,
+        failing: &params.failing,
+        leaving: &leaving,
+        copies_wanted: params.copies_wanted,
+    };
+    let quorum = choice.quorum(base.map(|base| &base.quorum), params.new_epoch).ok_or(RecoveryRejection::NoDrives)?;
+
+    // A drive that was declared lost but is present may still be written to satisfy the old quorum.
+    let present = |drive: DriveId| position_of.contains_key(&drive);
+    let mut forced = directives.accept_loss;
+    let mut prior_quorums = Vec::new();
+    let older = base.map(|base| &base.quorum).into_iter();
+    let attempts = lineage.dropped.iter().filter(|attempt| attempt.may_have_begun);
+    for old in older.chain(attempts.map(|attempt| &attempt.record.quorum)) {
+        let reduced = if old.is_met(present) { Some(old.clone()) } else { old.without(&directives.declared_lost) };
+        forced |= reduced.as_ref() != Some(old);
+        let is_listed = |quorum: &Quorum| {
+            prior_quorums.iter().any(|w: &Quorum| w.copies == quorum.copies && w.drive_set == quorum.drive_set)
+        };
+        if let Some(reduced) = reduced.filter(|reduced| !is_listed(reduced)) {
+            prior_quorums.push(reduced);
+        }
+    }
+    if prior_quorums.len() > PRIOR_QUORUMS_MAX {
+        return Err(RecoveryRejection::TooManyAttempts { found: prior_quorums.len(), max: PRIOR_QUORUMS_MAX });
+    }
+    let unmet = prior_quorums.iter().find(|prior_quorum| !prior_quorum.is_met(present));
+    let unmet = unmet.or_else(|| (!quorum.is_met(is_available)).then_some(&quorum));
+    if let (Some(unmet), Some(base)) = (unmet, base) {
+        let missing = unmet.drive_set.iter().copied().filter(|&drive| !is_available(drive)).collect();
+        let read_only_log = ReadOnlyLog { base: base.clone(), kept, unmet_quorum: unmet.clone(), missing };
+        return Ok(Decision::ReadOnly(Box::new(read_only_log)));
+    }
+    if let Some(unmet) = unmet {
+        let missing: Vec<_> = unmet.drive_set.iter().copied().filter(|&drive| !is_available(drive)).collect();
+        let missing = if missing.is_empty() { params.failing.iter().copied().collect() } else { missing };
+        return Err(RecoveryRejection::CannotInitialize { missing, missing_max: unmet.copies_len() - 1 });
+    }
+    if base.is_none() && params.failing.len() >= quorum.copies_len() {
+        let missing = params.failing.iter().copied().collect();
+        return Err(RecoveryRejection::CannotInitialize { missing, missing_max: quorum.copies_len() - 1 });
+    }
+
+    let everything = base.is_some_and(|base| must_copy_everything(found, base, &quorum, &position_of));
+    let copies = plan_copies(found, &kept, durable, everything, &quorum, &position_of);
+    let joins = |position: usize| quorum.contains(found[position].drive) && found[position].is_blank();
+    let joining = available.iter().filter(|&position| joins(position)).collect();
+    let epoch = EpochRecord {
+        id: params.new_epoch,
+        identity: params.identity,
+        ancestors: lineage.ancestors(kept.last),
+        kept: kept.last,
+        floor: kept.floor,
+        quorum,
+        prior_quorums,
+        forced,
+    };
+    Ok(Decision::Start(Box::new(StartPlan { base: base.map(|base| base.id), kept, copies, joining, epoch })))
+}
+
+/// Whether the old drive set's guarantee for acknowledged groups fails to carry over, so that each must be verified on
+/// r drives of the new set. This is the case if a drive leaves or has lost data, or if r grows.
+fn must_copy_everything(
+    found: &[DriveScan],
+    base: &EpochRecord,
+    quorum: &Quorum,
+    position_of: &BTreeMap<DriveId, usize>,
+) -> bool {
+    let lost_data = base
+        .quorum
+        .drive_set
+        .iter()
+        .filter_map(|drive| position_of.get(drive))
+        .any(|&position| !found[position].is_complete());
+    lost_data || !quorum.inherits(&base.quorum)
+}
+
+fn plan_copies(
+    found: &[DriveScan],
+    kept: &Kept,
+    durable: GroupNumber,
+    everything: bool,
+    quorum: &Quorum,
+    position_of: &BTreeMap<DriveId, usize>,
+) -> Vec<GroupCopy> {
+    let members: Vec<usize> = quorum.drive_set.iter().filter_map(|drive| position_of.get(drive)).copied().collect();
+    let member_set: DriveMask = members.iter().copied().collect();
+    let damaged: BTreeSet<_> = found.iter().flat_map(|scan| scan.damaged.iter().copied()).collect();
+    let mut copies = Vec::new();
+    for group in &kept.groups {
+        let needs_check = everything || group.name.number > durable || damaged.contains(&group.name);
+        if !needs_check {
+            continue;
+        }
+        let held = group.holders.intersection(member_set).len();
+        let targets = members.iter().copied().filter(|&member| !group.holders.contains(member));
+        let missing_copies = quorum.copies_len().saturating_sub(held);
+        copies.extend(targets.take(missing_copies).map(|to| GroupCopy { name: group.name, from: group.holders, to }));
+    }
+    copies
+}

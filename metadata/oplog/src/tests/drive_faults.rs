@@ -1,0 +1,195 @@
+//! Tests of a running log whose drives fail, hang, fill up or disappear.
+
+use std::path::Path;
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::{Duration, Instant};
+
+use cairn_core::DriveId;
+use cairn_core::clock::SystemClock;
+use cairn_journal::WriterMode;
+use cairn_journal::files::faulty::{FaultPlan, FaultyFs, Operation};
+use cairn_journal::files::real::RealFs;
+
+use super::fixture::{Fixture, entries, identity, vote};
+use crate::{LogDrive, OpLog, Options};
+
+/// Blocks a disk's syncs while it is closed.
+#[derive(Clone, Default)]
+struct Gate(Arc<(Mutex<bool>, Condvar)>);
+
+impl Gate {
+    fn on(disk: &FaultyFs) -> Self {
+        let gate = Self::default();
+        let hook_gate = gate.clone();
+        disk.before_each(move |operation, _| {
+            if operation == Operation::Sync {
+                let (closed, opened) = &*hook_gate.0;
+                let guard = closed.lock().unwrap();
+                drop(opened.wait_while(guard, |closed| *closed).unwrap());
+            }
+        });
+        gate
+    }
+
+    fn set_closed(&self, closed: bool) {
+        *self.0.0.lock().unwrap() = closed;
+        self.0.1.notify_all();
+    }
+}
+
+/// Opens a log on six drives with their own threads, so that one can hang independently.
+async fn threaded(seed: u64) -> (Fixture, OpLog, Vec<Gate>) {
+    let mut fixture = Fixture::new(seed, 6);
+    fixture.options.clock = SystemClock::start();
+    fixture.options.hedge_after = Duration::from_millis(100);
+    let gates = fixture.disks.iter().map(|(_, disk)| Gate::on(disk)).collect();
+    let drives =
+        fixture.disks.iter().map(|(id, disk)| LogDrive { id: *id, dir: "/drive".into(), files: disk.shared() });
+    let (log, _) =
+        OpLog::open(drives.collect(), identity(), fixture.options.clone(), fixture.entropy.clone(), WriterMode::Thread)
+            .await
+            .unwrap();
+    (fixture, log, gates)
+}
+
+async fn wait_until(what: &str, ready: impl Fn() -> bool) {
+    let started_at = Instant::now();
+    while !ready() {
+        assert!(started_at.elapsed() < Duration::from_secs(20), "timed out after 20 s: {what}");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hung_sync_is_hedged() {
+    let (_fleet, log, gates) = threaded(1).await;
+    for number in 0..20 {
+        log.append(vec![entries(number, &["before"])]).unwrap().await.unwrap();
+    }
+    // Block two of the three drives in use.
+    gates[0].set_closed(true);
+    gates[1].set_closed(true);
+    let started_at = Instant::now();
+    for number in 20..60 {
+        log.append(vec![entries(number, &["during"])]).unwrap().await.unwrap();
+    }
+    let took = started_at.elapsed();
+    assert!(took < Duration::from_secs(1), "appends took too long: {took:?}");
+    let stats = log.stats();
+    assert_eq!(stats.healthy[4..], [DriveId(1), DriveId(2)], "slow drives have the lowest priority");
+    assert!(stats.hedged > 0 && stats.failed.is_empty(), "a slow drive is not treated as failed");
+    gates.iter().for_each(|gate| gate.set_closed(false));
+    log.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unresponsive_drive_is_excluded_and_rereplicated() {
+    let mut fixture = Fixture::new(2, 6);
+    fixture.options.clock = SystemClock::start();
+    fixture.options.hedge_after = Duration::from_millis(20);
+    fixture.options.drive_timeout = Duration::from_millis(200);
+    let gates: Vec<Gate> = fixture.disks.iter().map(|(_, disk)| Gate::on(disk)).collect();
+    let drives =
+        fixture.disks.iter().map(|(id, disk)| LogDrive { id: *id, dir: "/drive".into(), files: disk.shared() });
+    let (log, _) =
+        OpLog::open(drives.collect(), identity(), fixture.options.clone(), fixture.entropy.clone(), WriterMode::Thread)
+            .await
+            .unwrap();
+    for number in 0..50 {
+        log.append(vec![entries(number, &["x"])]).unwrap().await.unwrap();
+    }
+    gates[0].set_closed(true);
+    log.append(vec![entries(50, &["x"])]).unwrap().await.unwrap();
+    wait_until("the drive is excluded", || log.stats().failed == [DriveId(1)]).await;
+    wait_until("all groups are fully replicated", || log.stats().under_replicated == 0).await;
+    assert!(log.stats().copied >= 50, "{:?}", log.stats());
+    gates[0].set_closed(false);
+    log.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stall_of_all_drives_causes_no_hedging() {
+    let (_fleet, log, gates) = threaded(3).await;
+    log.append(vec![entries(0, &["before"])]).unwrap().await.unwrap();
+    gates.iter().for_each(|gate| gate.set_closed(true));
+    let waiting = log.append(vec![entries(1, &["during"])]).unwrap();
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    gates.iter().for_each(|gate| gate.set_closed(false));
+    waiting.await.unwrap();
+    let stats = log.stats();
+    assert_eq!(stats.hedged, 0);
+    assert_eq!(stats.healthy, (1..=6).map(DriveId).collect::<Vec<_>>());
+    log.close().await.unwrap();
+}
+
+#[tokio::test]
+async fn rereplication_runs_concurrently_with_appends() {
+    let mut fixture = Fixture::new(4, 6);
+    let (log, _) = fixture.open().await.unwrap();
+    for number in 0..100 {
+        log.append(vec![entries(number, &[&"y".repeat(500)])]).unwrap().await.unwrap();
+    }
+    for failing in 1..=2_u64 {
+        fixture.disk(failing).fail_next(Operation::Sync, "");
+        for number in 0..50 {
+            log.append(vec![entries(50 + 50 * failing + number, &["more"])]).unwrap().await.unwrap();
+        }
+    }
+    wait_until("all groups are fully replicated", || log.stats().under_replicated == 0).await;
+    assert_eq!(log.stats().failed.len(), 2);
+    log.close().await.unwrap();
+    // Recovery with replacements for the two failed drives has nothing left to copy.
+    fixture.disks.drain(..2);
+    fixture.add();
+    fixture.add();
+    fixture.options.initialized = true;
+    fixture.options.directives.replaced = [DriveId(1), DriveId(2)].into();
+    let (log, recovered) = fixture.open().await.unwrap();
+    assert_eq!((recovered.report.copied, recovered.last_index), (0, Some(199)));
+    log.close().await.unwrap();
+}
+
+#[tokio::test]
+async fn full_drive_is_restored_when_space_is_freed() {
+    let mut fixture = Fixture::new(5, 3);
+    fixture.options.segment_bytes = 64 << 10;
+    fixture.options.copies_wanted = 2;
+    let (log, _) = fixture.open().await.unwrap();
+    fixture.disk(2).set_plan(FaultPlan { capacity_bytes: 1, ..FaultPlan::default() });
+    for number in 0..60 {
+        log.append(vec![entries(number, &[&"z".repeat(2000)])]).unwrap().await.unwrap();
+    }
+    assert_eq!(log.stats().failed, [DriveId(2)]);
+    fixture.disk(2).set_plan(FaultPlan::default());
+    wait_until("the drive is restored", || log.stats().healthy.contains(&DriveId(2))).await;
+    assert!(log.stats().failed.is_empty());
+    wait_until("all groups are fully replicated", || log.stats().under_replicated == 0).await;
+    // After another drive fails, the restored one is needed for the quorum.
+    fixture.disk(1).fail_next(Operation::Sync, "");
+    log.append(vec![vote("on two and three")]).unwrap().await.unwrap();
+    assert_eq!(log.stats().failed, [DriveId(1)]);
+    log.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleted_directory_is_detected_although_syncs_succeed() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = |id: u64| root.path().join(format!("d{id}"));
+    let drives =
+        (1..=4).map(|id| LogDrive { id: DriveId(id), dir: dir(id), files: RealFs::shared() }).collect::<Vec<_>>();
+    let mut options = Options::new(SystemClock::start());
+    options.copies_wanted = 2;
+    options.segment_bytes = 1 << 20;
+    let entropy = cairn_core::entropy::SystemEntropy::shared();
+    let (log, _) = OpLog::open(drives, identity(), options, entropy, WriterMode::Thread).await.unwrap();
+    for number in 0..20 {
+        log.append(vec![entries(number, &["kept"])]).unwrap().await.unwrap();
+    }
+    std::fs::remove_dir_all(dir(1)).unwrap();
+    log.append(vec![entries(20, &["synced to a file without a name"])]).unwrap().await.unwrap();
+    wait_until("the drive is excluded", || log.stats().failed == [DriveId(1)]).await;
+    wait_until("all groups are fully replicated", || log.stats().under_replicated == 0).await;
+    log.append(vec![entries(21, &["after"])]).unwrap().await.unwrap();
+    log.close().await.unwrap();
+    assert!(!Path::new(&dir(1)).exists(), "the directory is not recreated");
+}

@@ -1,0 +1,202 @@
+//! Tests of recovery on simulated disks.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use cairn_core::DriveId;
+use cairn_journal::files::FileSystem;
+use cairn_journal::files::faulty::FaultPlan;
+
+use super::fixture::{Fixture, bytes_of, entries, read_all, vote};
+use crate::{LogRecord, OpLogError, RecoveryDirectives, RecoveryRejection};
+
+async fn filled(seed: u64) -> Fixture {
+    let mut fixture = Fixture::new(seed, 6);
+    let (log, _) = fixture.open().await.unwrap();
+    for number in 0..40_u64 {
+        log.append(vec![entries(number, &[&format!("entry {number}")])]).unwrap().await.unwrap();
+    }
+    log.append(vec![vote("newest")]).unwrap().await.unwrap();
+    log.close().await.unwrap();
+    fixture.options.initialized = true;
+    fixture
+}
+
+#[tokio::test]
+async fn records_are_recovered_in_order() {
+    let fixture = filled(1).await;
+    let (log, mut recovered) = fixture.open().await.unwrap();
+    assert_eq!((recovered.first_index, recovered.last_index), (Some(0), Some(39)));
+    assert_eq!(recovered.vote.as_deref(), Some(b"newest".as_slice()));
+    assert_eq!(recovered.report.copied, 0);
+    let records = read_all(&mut recovered).await;
+    let expected: Vec<LogRecord> = (0..40_u64).map(|n| entries(n, &[&format!("entry {n}")])).collect();
+    assert_eq!(records[..40], expected);
+    assert_eq!(records[40..], [vote("newest")]);
+    assert_eq!(log.read(38..40, usize::MAX).await.unwrap()[1].as_ref(), b"entry 39");
+    log.append(vec![entries(40, &["more"])]).unwrap().await.unwrap();
+    log.close().await.unwrap();
+}
+
+#[tokio::test]
+async fn any_two_of_six_drives_may_be_lost() {
+    for first in 1..=6_u64 {
+        for second in first + 1..=6 {
+            let mut fixture = filled(first * 10 + second).await;
+            fixture.disks.retain(|(id, _)| ![first, second].contains(&id.0));
+            fixture.add();
+            fixture.add();
+            fixture.options.directives.replaced = [DriveId(first), DriveId(second)].into();
+            let (log, mut recovered) = fixture.open().await.unwrap();
+            assert_eq!(read_all(&mut recovered).await.len(), 41);
+            assert_eq!(log.stats().epoch.quorum.drive_set.len(), 6);
+            log.append(vec![entries(40, &["more"])]).unwrap().await.unwrap();
+            log.close().await.unwrap();
+            // Every group has three copies again, so two more drives may be lost.
+            fixture.disks.drain(..2);
+            let (_, mut recovered) = fixture.open().await.unwrap();
+            assert_eq!(read_all(&mut recovered).await.len(), 42, "without {first} and {second}, then two more");
+        }
+    }
+}
+
+#[tokio::test]
+async fn three_missing_drives_are_rejected_without_changes() {
+    let fixture = filled(3).await;
+    let before: Vec<_> = fixture.disks.iter().map(|(_, disk)| bytes_of(disk)).collect();
+    let error = fixture.open_with(|drive| drive.0 > 3).await.unwrap_err();
+    let OpLogError::Rejected { rejection: RecoveryRejection::TooManyMissing { missing, missing_max, .. }, .. } = &error
+    else {
+        panic!("{error}")
+    };
+    assert_eq!((missing.as_slice(), *missing_max), ([DriveId(1), DriveId(2), DriveId(3)].as_slice(), 2));
+    assert!(error.to_string().contains("0000000000000002"), "{error}");
+    let after: Vec<_> = fixture.disks.iter().map(|(_, disk)| bytes_of(disk)).collect();
+    assert!(before == after);
+    let (_, mut recovered) = fixture.open().await.unwrap();
+    assert_eq!(read_all(&mut recovered).await.len(), 41);
+}
+
+#[tokio::test]
+async fn operator_can_accept_data_loss() {
+    let mut fixture = filled(4).await;
+    fixture.disks.drain(..3);
+    fixture.options.directives = RecoveryDirectives {
+        declared_lost: [DriveId(1), DriveId(2), DriveId(3)].into(),
+        accept_loss: true,
+        ..RecoveryDirectives::default()
+    };
+    let (log, _) = fixture.open().await.unwrap();
+    assert!(log.stats().epoch.forced);
+    let next = log.stats().next_index.unwrap_or(0);
+    log.append(vec![entries(next, &["after the loss"])]).unwrap().await.unwrap();
+}
+
+#[tokio::test]
+async fn lost_log_is_not_recreated() {
+    let mut fixture = Fixture::new(5, 6);
+    fixture.options.initialized = true;
+    let error = fixture.open().await.unwrap_err();
+    assert!(matches!(error, OpLogError::Rejected { rejection: RecoveryRejection::LogLost { .. }, .. }), "{error}");
+    for (_, disk) in &fixture.disks {
+        assert!(disk.list(Path::new("/drive/log")).is_err(), "no directory was created");
+    }
+}
+
+#[tokio::test]
+async fn log_works_on_one_or_two_drives() {
+    for count in [1, 2] {
+        let mut fixture = Fixture::new(6, count);
+        fixture.options.copies_wanted = crate::copies_wanted(count as u8 - 1, 0, count as usize);
+        let (log, _) = fixture.open().await.unwrap();
+        assert_eq!(log.stats().epoch.quorum.copies_len(), count as usize);
+        log.append(vec![entries(0, &["a", "b"])]).unwrap().await.unwrap();
+        drop(log);
+        tokio::task::yield_now().await;
+        fixture.crash();
+        fixture.options.initialized = true;
+        let (log, mut recovered) = fixture.open().await.unwrap();
+        assert_eq!(read_all(&mut recovered).await, [entries(0, &["a", "b"])]);
+        log.close().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn log_without_write_quorum_opens_read_only() {
+    let mut fixture = Fixture::new(7, 2);
+    fixture.options.copies_wanted = 2;
+    let (log, _) = fixture.open().await.unwrap();
+    log.append(vec![entries(0, &["a"])]).unwrap().await.unwrap();
+    log.close().await.unwrap();
+    fixture.options.initialized = true;
+    let before = bytes_of(fixture.disk(1));
+    let (log, mut recovered) = fixture.open_with(|drive| drive.0 == 1).await.unwrap();
+    assert!(recovered.report.read_only);
+    assert_eq!(read_all(&mut recovered).await, [entries(0, &["a"])]);
+    assert_eq!(log.read(0..1, 10).await.unwrap(), ["a"]);
+    assert!(matches!(log.append(vec![vote("no")]), Err(OpLogError::ReadOnly)));
+    assert!(bytes_of(fixture.disk(1)) == before);
+    // An operator override lets one drive continue. The other is then stale and rejoins later.
+    fixture.options.directives.declared_lost = [DriveId(2)].into();
+    let (log, _) = fixture.open_with(|drive| drive.0 == 1).await.unwrap();
+    log.append(vec![entries(1, &["b"])]).unwrap().await.unwrap();
+    log.close().await.unwrap();
+    fixture.options.directives.declared_lost.clear();
+    let (log, mut recovered) = fixture.open().await.unwrap();
+    assert_eq!(read_all(&mut recovered).await, [entries(0, &["a"]), entries(1, &["b"])]);
+    assert_eq!(log.stats().epoch.quorum.copies, 2);
+}
+
+#[tokio::test]
+async fn foreign_log_is_not_modified() {
+    let fixture = filled(8).await;
+    let mut other = Fixture::new(9, 6);
+    other.disks.iter_mut().for_each(|(id, _)| id.0 += 100);
+    other.disks.push(fixture.disks[0].clone());
+    let before = bytes_of(&fixture.disks[0].1);
+    // Open the same drive as a different voter.
+    let drives =
+        other.disks.iter().map(|(id, disk)| crate::LogDrive { id: *id, dir: "/drive".into(), files: disk.shared() });
+    let other_identity = crate::LogIdentity { voter: crate::VoterId(77), ..super::fixture::identity() };
+    let shell = cairn_journal::WriterMode::Task;
+    let opened =
+        crate::OpLog::open(drives.collect(), other_identity, other.options.clone(), other.entropy.clone(), shell).await;
+    let (log, recovered) = opened.unwrap();
+    assert_eq!(recovered.report.foreign, [DriveId(1)]);
+    let drive_set: BTreeSet<u64> = log.stats().epoch.quorum.drive_set.iter().map(|drive| drive.0).collect();
+    assert_eq!(drive_set, (101..=106).collect());
+    assert!(bytes_of(&fixture.disks[0].1) == before);
+}
+
+#[tokio::test]
+async fn corrupt_group_is_read_from_another_drive() {
+    let fixture = filled(10).await;
+    // Corrupt all entries on one drive.
+    let path = Path::new("/drive/log");
+    let disk = fixture.disk(1);
+    for file in disk.list(path).unwrap() {
+        for block in 1..24 {
+            // This fails harmlessly beyond the written data.
+            let _ = disk.flip_bit(&path.join(&file.name), block * 4096 + 130, 3);
+        }
+    }
+    let (log, mut recovered) = fixture.open().await.unwrap();
+    assert_eq!(read_all(&mut recovered).await.len(), 41);
+    assert_eq!(log.read(0..40, usize::MAX).await.unwrap().len(), 40);
+}
+
+#[tokio::test]
+async fn full_drives_are_not_reported_as_missing() {
+    let fixture = filled(1).await;
+    // After a crash the log needs new segments.
+    let (log, _) = fixture.open().await.unwrap();
+    fixture.crash();
+    drop(log);
+    let fill =
+        |filled| fixture.disks.iter().for_each(|(_, disk)| disk.set_plan(FaultPlan { filled, ..FaultPlan::default() }));
+    fill(true);
+    let error = fixture.open().await.map(drop).unwrap_err();
+    assert!(matches!(error, OpLogError::Full { .. }), "{error}");
+    fill(false);
+    assert_eq!(read_all(&mut fixture.open().await.unwrap().1).await.len(), 41);
+}

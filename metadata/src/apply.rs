@@ -1,0 +1,122 @@
+//! Applies committed entries to the rows, one at a time and in log order.
+//!
+//! ```text
+//! entry -> evaluate against the previous index (now, or speculatively) -> effects -> rows -> publish the index
+//! ```
+//! An error leaves the rows unchanged and stops the node: skipping an entry would make this member diverge from the
+//! others.
+
+pub(crate) mod evaluate;
+pub(crate) mod hash_history;
+pub(crate) mod rejections;
+pub(crate) mod row_cache;
+pub(crate) mod speculate;
+pub(crate) mod state;
+
+use std::sync::Arc;
+
+use cairn_core::LogIndex;
+use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::{Outcome, Row, RowError, RowSource, Table};
+
+use crate::apply::evaluate::{Evaluation, Evaluator};
+use crate::apply::speculate::Speculator;
+use crate::apply::state::{Applied, AppliedEntry};
+use crate::client::view::RowsAt;
+use crate::config::NodeConfig;
+use crate::error::NodeFailure;
+use crate::raft::{ENTRY_HEADER_BYTES, MembershipRecord, Position};
+
+#[derive(Debug)]
+pub(crate) enum EntryContent<'a> {
+    Blank,
+    /// An encoded batch.
+    Batch(&'a [u8]),
+    Membership(MembershipRecord),
+}
+
+/// Reads the state machine version in effect from the rows. Before the cluster is bootstrapped, it is the newest that
+/// this node supports.
+pub(crate) fn active_version(rows: &dyn RowSource, config: &NodeConfig) -> Result<u8, RowError> {
+    let row = ClusterRow::get(rows, &())?;
+    Ok(row.map_or(config.version_max, |row| row.machine_version))
+}
+
+#[derive(Debug)]
+pub(crate) struct Applier {
+    evaluator: Evaluator,
+    speculator: Arc<Speculator>,
+}
+
+impl Applier {
+    /// `rows` must be at the index recorded in `applied`.
+    pub(crate) fn new(rows: cairn_lsm::LsmStore, applied: Arc<Applied>, config: Arc<NodeConfig>) -> Self {
+        let evaluator = Evaluator { rows, applied, config };
+        Self { speculator: Arc::new(Speculator::new(evaluator.clone())), evaluator }
+    }
+
+    pub(crate) fn applied(&self) -> &Applied {
+        &self.evaluator.applied
+    }
+
+    pub(crate) fn speculator(&self) -> &Arc<Speculator> {
+        &self.speculator
+    }
+
+    /// Applies the next entry. All of its effects are visible when this returns.
+    pub(crate) fn apply(
+        &mut self,
+        position: Position,
+        content: EntryContent<'_>,
+    ) -> Result<Vec<Vec<Outcome>>, NodeFailure> {
+        let Evaluator { rows, applied, config } = &self.evaluator;
+        let index = LogIndex(position.index);
+        let mut entry_bytes = ENTRY_HEADER_BYTES;
+        let (mut evaluation, mut membership) = (Evaluation::default(), None);
+        match content {
+            EntryContent::Blank => {}
+            EntryContent::Membership(members) => membership = Some(members),
+            EntryContent::Batch(bytes) => {
+                entry_bytes += bytes.len();
+                evaluation = match self.speculator.take(position) {
+                    Some(evaluation) => evaluation,
+                    None => self.evaluator.evaluate(rows.view(), index, bytes)?,
+                };
+            }
+        }
+        let Evaluation { effects, outcomes, times, hash_link } = evaluation;
+        applied.advance(|| {
+            // Index 0 holds the initial membership, and an empty store is already at that index.
+            if index > LogIndex(0) {
+                applied.row_cache().invalidate_changed(index, &effects);
+                rows.apply(index, &effects).map_err(|error| rows_failed(index, &error))?;
+            }
+            Ok(AppliedEntry {
+                position,
+                entry_bytes,
+                effects: &effects,
+                times,
+                membership,
+                outcomes: &outcomes,
+                hash_link,
+            })
+        })?;
+        if effects.iter().any(|(key, _)| key.first() == Some(&(Table::Cluster as u8))) {
+            let version = active_version(&RowsAt(rows.view()), config);
+            applied.set_version(version.map_err(|error| rows_failed(index, &error))?);
+        }
+        Ok(outcomes)
+    }
+}
+
+/// The failure for an entry that needs a newer state machine than this node supports.
+pub(crate) fn unsupported_version(index: LogIndex, found: u8, supported: u8) -> NodeFailure {
+    let reason = format!(
+        "it requires state machine version {found}, but this node supports only up to {supported}; upgrade this node"
+    );
+    NodeFailure::Entry { index: index.0, reason }
+}
+
+pub(crate) fn rows_failed(index: LogIndex, error: &dyn std::error::Error) -> NodeFailure {
+    NodeFailure::Rows { index: index.0, reason: error.to_string() }
+}

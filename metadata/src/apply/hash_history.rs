@@ -1,0 +1,76 @@
+//! A history of state hashes at regular log indexes, so that members at different indexes can be checked for
+//! divergence. Pure.
+
+use std::collections::VecDeque;
+
+use cairn_core::LogIndex;
+use minicbor::bytes::ByteArray;
+use minicbor::{Decode, Encode};
+
+/// The hash is sampled at every multiple of this index.
+const SAMPLE_INTERVAL: u64 = 64;
+
+/// Number of samples retained: enough to compare a member that lags by tens of thousands of entries.
+const SAMPLES_MAX: usize = 1024;
+
+/// The state hash after an entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct HashSample {
+    #[n(0)]
+    index: LogIndex,
+    #[n(1)]
+    effects: ByteArray<32>,
+}
+
+/// The most recent samples, oldest first.
+#[derive(Debug, Default)]
+pub(crate) struct HashHistory(VecDeque<HashSample>);
+
+impl HashHistory {
+    /// Called for each applied entry, in ascending order.
+    pub(crate) fn record(&mut self, index: LogIndex, effects: [u8; 32]) {
+        if !index.0.is_multiple_of(SAMPLE_INTERVAL) {
+            return;
+        }
+        if self.0.len() == SAMPLES_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back(HashSample { index, effects: effects.into() });
+    }
+
+    pub(crate) fn newest(&self) -> Option<HashSample> {
+        self.0.back().copied()
+    }
+
+    /// Compares another member's sample with ours. Returns `None` if there is no sample at that index.
+    pub(crate) fn matches(&self, other: &HashSample) -> Option<bool> {
+        let at = self.0.binary_search_by_key(&other.index, |sample| sample.index).ok()?;
+        Some(self.0[at] == *other)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_are_compared_at_common_samples() {
+        let (mut ahead, mut behind, mut diverged) =
+            (HashHistory::default(), HashHistory::default(), HashHistory::default());
+        assert_eq!(ahead.newest(), None);
+        let entries = SAMPLE_INTERVAL * (SAMPLES_MAX as u64 + 2);
+        for index in 1..=entries {
+            ahead.record(LogIndex(index), [7; 32]);
+        }
+        for index in 1..entries - SAMPLE_INTERVAL {
+            behind.record(LogIndex(index), [7; 32]);
+            diverged.record(LogIndex(index), [8; 32]);
+        }
+        assert_eq!(ahead.matches(&behind.newest().unwrap()), Some(true));
+        assert_eq!(ahead.matches(&diverged.newest().unwrap()), Some(false));
+        assert_eq!(behind.matches(&ahead.newest().unwrap()), None, "the lagging member has no such sample");
+        assert_eq!(ahead.0.len(), SAMPLES_MAX);
+        let first = HashSample { index: LogIndex(SAMPLE_INTERVAL), effects: [7; 32].into() };
+        assert_eq!(ahead.matches(&first), None, "forgotten");
+    }
+}

@@ -1,0 +1,194 @@
+//! Caches the rows that every request reads and that rarely change: access keys, buckets and bucket configuration.
+//!
+//! These rows are old, so a lookup has to search all newer runs first; a GET reads three of them and a PUT six. A
+//! change to any of them invalidates the whole cache.
+//!
+//! ```text
+//! an entry changes a cached table -> `changed` = its index -> the rows are updated -> new views ignore older cache entries
+//! ```
+//! A view older than the last change bypasses the cache. The state machine always does: a commit is never validated
+//! against cached data (invariant 8).
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{PoisonError, RwLock};
+
+use bytes::Bytes;
+use cairn_core::LogIndex;
+use cairn_state_machine::Table;
+
+use crate::apply::state::Effect;
+
+/// The cached tables.
+const CACHED_TABLES: [Table; 4] = [Table::AccessKey, Table::BucketName, Table::Bucket, Table::BucketConfig];
+
+/// The tables that determine placement. Callers read them in full and cache the result until one of them changes.
+const LAYOUT_TABLES: [Table; 3] = [Table::Profile, Table::Node, Table::Drive];
+
+/// Limits on the number of cached rows and the size of each value: about 4 MiB in total, since the keys are short.
+const ROWS_MAX: usize = 4096;
+const VALUE_BYTES_MAX: usize = 1024;
+
+#[derive(Debug, Default)]
+pub(crate) struct RowCache {
+    /// The index of the last change to a cached table.
+    changed: AtomicU64,
+    /// The index of the last change to a layout table.
+    layout_changed: AtomicU64,
+    cached: RwLock<CachedRows>,
+}
+
+#[derive(Debug, Default)]
+struct CachedRows {
+    /// The value of `changed` when these rows were read.
+    since: u64,
+    /// `None` records that the row does not exist.
+    rows: HashMap<Box<[u8]>, Option<Bytes>>,
+}
+
+fn is_in_tables(tables: &[Table], key: &[u8]) -> bool {
+    tables.iter().any(|table| key.first() == Some(&(*table as u8)))
+}
+
+impl RowCache {
+    /// Invalidates whatever an entry changes. Must be called before any view can include the entry.
+    pub(crate) fn invalidate_changed(&self, index: LogIndex, effects: &[Effect]) {
+        let changes = |tables: &[Table]| effects.iter().any(|(key, _)| is_in_tables(tables, key));
+        if changes(&CACHED_TABLES) {
+            self.changed.fetch_max(index.0, Ordering::Release);
+        }
+        if changes(&LAYOUT_TABLES) {
+            self.layout_changed.fetch_max(index.0, Ordering::Release);
+        }
+    }
+
+    /// Invalidates everything as of `index`. Must be called before any view is at that index.
+    pub(crate) fn invalidate_all(&self, index: LogIndex) {
+        self.changed.fetch_max(index.0, Ordering::Release);
+        self.layout_changed.fetch_max(index.0, Ordering::Release);
+    }
+
+    /// The index of the last layout change, or `None` if that is newer than a view at `at`.
+    pub(crate) fn layout_since(&self, at: LogIndex) -> Option<LogIndex> {
+        let changed = self.layout_changed.load(Ordering::Acquire);
+        (at.0 >= changed).then_some(LogIndex(changed))
+    }
+
+    /// Returns a row as of index `at`, calling `find` on a miss.
+    pub(crate) fn get<E>(
+        &self,
+        at: LogIndex,
+        key: &[u8],
+        find: impl FnOnce() -> Result<Option<Bytes>, E>,
+    ) -> Result<Option<Bytes>, E> {
+        // The view is already open, so `changed` covers every change that it contains. If `changed` is later, the view
+        // is too old for the cache.
+        let changed = self.changed.load(Ordering::Acquire);
+        if !is_in_tables(&CACHED_TABLES, key) || at.0 < changed {
+            return find();
+        }
+        if let Some(row) = self.lookup(changed, key) {
+            return Ok(row);
+        }
+        let row = find()?;
+        self.insert(changed, key, row.as_deref());
+        Ok(row)
+    }
+
+    fn lookup(&self, changed: u64, key: &[u8]) -> Option<Option<Bytes>> {
+        let cached = self.cached.read().unwrap_or_else(PoisonError::into_inner);
+        if cached.since == changed { cached.rows.get(key).cloned() } else { None }
+    }
+
+    fn insert(&self, changed: u64, key: &[u8], row: Option<&[u8]>) {
+        if row.is_some_and(|value| value.len() > VALUE_BYTES_MAX) {
+            return;
+        }
+        let mut cached = self.cached.write().unwrap_or_else(PoisonError::into_inner);
+        if cached.since > changed {
+            return;
+        }
+        if cached.since < changed || cached.rows.len() >= ROWS_MAX {
+            cached.rows.clear();
+            cached.since = changed;
+        }
+        // Copy the value: it may be a slice that would keep a whole block in memory.
+        cached.rows.insert(Box::from(key), row.map(Bytes::copy_from_slice));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use super::*;
+
+    const KEY: &[u8] = &[Table::Bucket as u8, 1];
+    const OTHER: &[u8] = &[Table::Object as u8, 1];
+    const DRIVE: &[u8] = &[Table::Drive as u8, 1];
+
+    fn row(value: &'static str) -> Option<Bytes> {
+        Some(Bytes::from_static(value.as_bytes()))
+    }
+
+    /// Reads through the cache from a store that holds `stored`. Also returns whether the store was read.
+    fn read(cache: &RowCache, at: u64, key: &[u8], stored: Option<Bytes>) -> (Option<Bytes>, bool) {
+        let mut missed = false;
+        let find = || {
+            missed = true;
+            Ok::<_, Infallible>(stored)
+        };
+        let cached = cache.get(LogIndex(at), key, find).unwrap();
+        (cached, missed)
+    }
+
+    #[test]
+    fn row_is_cached_until_it_changes() {
+        let cache = RowCache::default();
+        assert_eq!(read(&cache, 3, KEY, None), (None, true));
+        assert_eq!(read(&cache, 4, KEY, row("not read")), (None, false));
+        cache.invalidate_changed(LogIndex(5), &[(Bytes::from_static(OTHER), row("x"))]);
+        assert_eq!(read(&cache, 5, KEY, row("not read")), (None, false), "other tables do not invalidate the cache");
+        cache.invalidate_changed(LogIndex(6), &[(Bytes::from_static(KEY), row("new"))]);
+        assert_eq!(read(&cache, 5, KEY, None), (None, true), "an older view");
+        assert_eq!(read(&cache, 6, KEY, row("new")), (row("new"), true));
+        assert_eq!(read(&cache, 7, KEY, None), (row("new"), false));
+    }
+
+    #[test]
+    fn row_invalidated_during_lookup_is_not_cached() {
+        let cache = RowCache::default();
+        let find = || {
+            cache.invalidate_all(LogIndex(6));
+            Ok::<_, Infallible>(row("old"))
+        };
+        assert_eq!(cache.get(LogIndex(5), KEY, find).unwrap(), row("old"));
+        assert_eq!(read(&cache, 6, KEY, row("new")), (row("new"), true));
+        cache.insert(0, KEY, Some(b"old"));
+        assert_eq!(read(&cache, 6, KEY, None), (row("new"), false), "a late insert of a stale value is ignored");
+    }
+
+    #[test]
+    fn layout_index_changes_only_with_layout_tables() {
+        let cache = RowCache::default();
+        cache
+            .invalidate_changed(LogIndex(3), &[(Bytes::from_static(KEY), row("x")), (Bytes::from_static(OTHER), None)]);
+        assert_eq!(cache.layout_since(LogIndex(3)), Some(LogIndex(0)));
+        cache.invalidate_changed(LogIndex(4), &[(Bytes::from_static(DRIVE), row("x"))]);
+        assert_eq!(cache.layout_since(LogIndex(3)), None, "an older view");
+        assert_eq!(cache.layout_since(LogIndex(9)), Some(LogIndex(4)));
+        cache.invalidate_all(LogIndex(10));
+        assert_eq!(cache.layout_since(LogIndex(10)), Some(LogIndex(10)));
+    }
+
+    #[test]
+    fn other_tables_and_large_values_are_not_cached() {
+        let cache = RowCache::default();
+        let long = Some(Bytes::from(vec![0; VALUE_BYTES_MAX + 1]));
+        for (key, stored) in [(KEY, long), (OTHER, row("object")), (&[][..], None)] {
+            for _ in 0..2 {
+                assert_eq!(read(&cache, 3, key, stored.clone()), (stored.clone(), true), "{key:?}");
+            }
+        }
+    }
+}

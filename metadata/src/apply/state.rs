@@ -1,0 +1,374 @@
+//! The applied state: the metadata that a restart needs in addition to the rows, and the counters that trigger a flush.
+//! The rows and this state change under one lock, so a flush sees both at the same index.
+
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_core::LogIndex;
+use cairn_core::watch::{Receiver, Sender};
+use cairn_state_machine::{Outcome, Table};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::apply::hash_history::{HashHistory, HashSample};
+use crate::apply::rejections::{RejectedOperations, RejectionHistory};
+use crate::apply::row_cache::RowCache;
+use crate::checkpoint::space::{APPEND_OVERHEAD_BYTES, SpaceState};
+use crate::config::FlushPolicy;
+use crate::leader::clock::Timestamps;
+use crate::raft::{AppliedState, MembershipRecord, Position};
+
+/// Maximum time that garbage rows wait for a flush while drives are low on space, when users delete in order to write.
+const LOW_SPACE_GARBAGE_AGE_MAX: Duration = Duration::from_secs(10);
+
+/// While a drive is low on space, flush whenever the log has grown by this much on disk, so that it can be purged.
+const LOW_SPACE_LOG_BYTES: u64 = 4 << 20;
+
+/// The node's applied state. It has one writer task and any number of readers.
+#[derive(Debug)]
+pub(crate) struct Applied {
+    inner: Mutex<Inner>,
+    index: Sender<LogIndex>,
+    row_cache: Arc<RowCache>,
+    policy: FlushPolicy,
+    /// The state machine version in effect.
+    version: AtomicU8,
+    reclaim_urgent: AtomicBool,
+    /// The latest result of the space monitor.
+    pub(crate) space: SpaceState,
+    /// Notified when a flush becomes due or its deadline changes.
+    flush_wanted: Notify,
+}
+
+#[derive(Debug)]
+struct Inner {
+    state: AppliedState,
+    pressure: FlushPressure,
+    rejections: RejectionHistory,
+    hash_history: HashHistory,
+    /// Number of snapshots installed since startup.
+    snapshots_installed: u64,
+    /// Whether one of this node's drives is low on space.
+    low_space: bool,
+}
+
+/// What has accumulated since the last flush.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct FlushPressure {
+    pub(crate) memtable_bytes: u64,
+    /// Bytes of log entries that a restart would replay.
+    pub(crate) log_bytes: u64,
+    /// When the oldest unflushed garbage row was written. Garbage cannot be collected until its row is in a run.
+    pub(crate) garbage_since: Option<Instant>,
+    /// Number of entries. Each may have been a separate append.
+    entries: u64,
+    /// Whether a flush is due now because space is low.
+    urgent: bool,
+}
+
+/// A changed row: its key and new value, or `None` for a deletion.
+pub(crate) type Effect = (Bytes, Option<Bytes>);
+
+/// One link of the state hash chain: BLAKE3 over the previous hash, the entry's index and its effects.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct HashLink {
+    before: [u8; 32],
+    now: [u8; 32],
+}
+
+impl HashLink {
+    /// Extends the chain with an entry's effects.
+    pub(crate) fn extend(before: [u8; 32], index: LogIndex, effects: &[Effect]) -> Self {
+        let row_bytes = |(key, value): &Effect| 9 + key.len() + value.as_ref().map_or(0, Bytes::len);
+        // Hash one contiguous buffer: BLAKE3 is several times slower on many small updates.
+        let mut bytes = Vec::with_capacity(40 + effects.iter().map(row_bytes).sum::<usize>());
+        bytes.extend_from_slice(&before);
+        bytes.extend_from_slice(&index.0.to_be_bytes());
+        for (key, value) in effects {
+            let length = |bytes: &[u8]| u32::try_from(bytes.len()).expect("row sizes are bounded").to_be_bytes();
+            bytes.extend_from_slice(&length(key));
+            bytes.extend_from_slice(key);
+            match value {
+                Some(value) => {
+                    bytes.push(1);
+                    bytes.extend_from_slice(&length(value));
+                    bytes.extend_from_slice(value);
+                }
+                None => bytes.push(0),
+            }
+        }
+        Self { before, now: *blake3::hash(&bytes).as_bytes() }
+    }
+}
+
+/// The result of applying one entry.
+pub(crate) struct AppliedEntry<'a> {
+    pub(crate) position: Position,
+    pub(crate) entry_bytes: usize,
+    pub(crate) effects: &'a [Effect],
+    pub(crate) times: Option<Timestamps>,
+    pub(crate) membership: Option<MembershipRecord>,
+    pub(crate) outcomes: &'a [Vec<Outcome>],
+    /// The state hash after this entry, if it has already been computed.
+    pub(crate) hash_link: Option<HashLink>,
+}
+
+impl Applied {
+    /// Starts from the state in the latest checkpoint.
+    pub(crate) fn new(state: AppliedState, policy: FlushPolicy, version: u8) -> Self {
+        let index = state.last.map_or(LogIndex(0), |last| LogIndex(last.index));
+        let (pressure, rejections) = (FlushPressure::default(), RejectionHistory::starting_after(index));
+        let inner = Inner {
+            state,
+            pressure,
+            rejections,
+            hash_history: HashHistory::default(),
+            snapshots_installed: 0,
+            low_space: false,
+        };
+        let version = AtomicU8::new(version);
+        let (index, reclaim_urgent, flush_wanted) = (Sender::new(index), AtomicBool::new(false), Notify::new());
+        let row_cache = Arc::default();
+        Self {
+            inner: Mutex::new(inner),
+            index,
+            row_cache,
+            policy,
+            version,
+            reclaim_urgent,
+            space: SpaceState::default(),
+            flush_wanted,
+        }
+    }
+
+    fn inner(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn state(&self) -> AppliedState {
+        self.inner().state.clone()
+    }
+
+    /// The timestamps of the last applied batch.
+    pub(crate) fn times(&self) -> Timestamps {
+        let inner = self.inner();
+        Timestamps { date: inner.state.time, confirmed: inner.state.confirmed_time() }
+    }
+
+    pub(crate) fn effects_hash(&self) -> [u8; 32] {
+        self.inner().state.effects_hash
+    }
+
+    pub(crate) fn version(&self) -> u8 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    /// Records a state machine upgrade.
+    pub(crate) fn set_version(&self, version: u8) {
+        self.version.store(version, Ordering::Release);
+    }
+
+    pub(crate) fn index(&self) -> LogIndex {
+        *self.index.borrow()
+    }
+
+    pub(crate) fn row_cache(&self) -> &Arc<RowCache> {
+        &self.row_cache
+    }
+
+    /// The rejected operations of an entry, or `None` if they are no longer known.
+    pub(crate) fn rejected(&self, index: LogIndex) -> Option<RejectedOperations> {
+        self.inner().rejections.get(index)
+    }
+
+    /// The latest state hash sample.
+    pub(crate) fn latest_hash_sample(&self) -> Option<HashSample> {
+        self.inner().hash_history.newest()
+    }
+
+    /// Compares another member's sample with ours. Returns `None` if that entry is not applied yet or its sample was
+    /// evicted.
+    pub(crate) fn matches_hash_sample(&self, other: &HashSample) -> Option<bool> {
+        self.inner().hash_history.matches(other)
+    }
+
+    /// Corrupts the state hash to simulate a diverged member.
+    #[cfg(test)]
+    pub(crate) fn corrupt_state_hash(&self) {
+        self.inner().state.effects_hash[0] ^= 1;
+    }
+
+    pub(crate) fn watch(&self) -> Receiver<LogIndex> {
+        self.index.subscribe()
+    }
+
+    /// Runs `change`, which modifies the rows, and records its result. No flush can start in between.
+    pub(crate) fn advance<'a, E>(&self, change: impl FnOnce() -> Result<AppliedEntry<'a>, E>) -> Result<(), E> {
+        let mut inner = self.inner();
+        let step = change()?;
+        let index = LogIndex(step.position.index);
+        inner.state.record(&step);
+        let effects_hash = inner.state.effects_hash;
+        inner.hash_history.record(index, effects_hash);
+        inner.rejections.record(index, step.outcomes);
+        let was_due = self.policy.is_due(&inner.pressure);
+        let had_garbage = inner.pressure.garbage_since.is_some();
+        inner.pressure.record(&step);
+        if inner.low_space {
+            inner.pressure.limit_log();
+        }
+        if inner.low_space || self.reclaim_urgent.load(Ordering::Relaxed) {
+            inner.pressure.count_tombstones_as_garbage(&step);
+        }
+        if (!was_due && self.policy.is_due(&inner.pressure)) || (!had_garbage && inner.pressure.garbage_since.is_some())
+        {
+            self.flush_wanted.notify_one();
+        }
+        drop(inner);
+        self.index.replace(index);
+        Ok(())
+    }
+
+    /// Runs `install`, which replaces the rows with a snapshot, and adopts the snapshot's state. Work that started
+    /// earlier, such as a flush, still refers to the old rows.
+    pub(crate) fn replace<E>(&self, state: AppliedState, install: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
+        let mut inner = self.inner();
+        let index = LogIndex(state.last.map_or(0, |last| last.index));
+        self.row_cache.invalidate_all(index);
+        install()?;
+        assert!(inner.state.last < state.last, "a snapshot must be newer than the applied state");
+        inner.state = state;
+        inner.pressure = FlushPressure::default();
+        inner.rejections = RejectionHistory::starting_after(index);
+        inner.hash_history = HashHistory::default();
+        inner.snapshots_installed += 1;
+        drop(inner);
+        self.index.replace(index);
+        Ok(())
+    }
+
+    pub(crate) fn snapshots_installed(&self) -> u64 {
+        self.inner().snapshots_installed
+    }
+
+    /// Runs `begin` with applying paused, then resets the flush triggers.
+    pub(crate) fn begin_flush<T>(&self, begin: impl FnOnce(&AppliedState) -> T) -> T {
+        let mut inner = self.inner();
+        let begun = begin(&inner.state);
+        inner.pressure = FlushPressure::default();
+        begun
+    }
+
+    pub(crate) fn pressure(&self) -> FlushPressure {
+        self.inner().pressure
+    }
+
+    /// Sets whether data drives are low on space, which makes garbage collection urgent.
+    pub(crate) fn set_reclaim_urgent(&self, urgent: bool) {
+        if self.reclaim_urgent.swap(urgent, Ordering::Relaxed) != urgent {
+            // The flush also starts a compaction, which drops the tombstones that exist already.
+            self.inner().pressure.urgent |= urgent;
+            self.flush_wanted.notify_one();
+        }
+    }
+
+    /// Sets whether one of this node's drives is low on space. Entering that state triggers a flush, which purges the
+    /// log's history.
+    pub(crate) fn set_low_space(&self, low: bool) {
+        let mut inner = self.inner();
+        if !std::mem::replace(&mut inner.low_space, low) && low {
+            inner.pressure.urgent = true;
+            self.flush_wanted.notify_one();
+        }
+    }
+
+    pub(crate) fn is_low_on_space(&self) -> bool {
+        self.inner().low_space
+    }
+
+    pub(crate) fn is_reclaim_urgent(&self) -> bool {
+        self.reclaim_urgent.load(Ordering::Relaxed) || self.is_low_on_space()
+    }
+
+    fn garbage_age(&self) -> Duration {
+        let configured = self.policy.garbage_age;
+        if self.is_reclaim_urgent() { configured.min(LOW_SPACE_GARBAGE_AGE_MAX) } else { configured }
+    }
+
+    /// Waits until a flush is due.
+    pub(crate) async fn wait_flush_due(&self) {
+        loop {
+            let wanted = self.flush_wanted.notified();
+            let pressure = self.pressure();
+            if self.policy.is_due(&pressure) {
+                return;
+            }
+            match pressure.garbage_since.and_then(|since| since.checked_add(self.garbage_age())) {
+                Some(due) => {
+                    tokio::select! {
+                        biased;
+                        () = tokio::time::sleep_until(due) => return,
+                        () = wanted => {}
+                    }
+                }
+                None => wanted.await,
+            }
+        }
+    }
+}
+
+impl AppliedState {
+    fn record(&mut self, step: &AppliedEntry<'_>) {
+        let before = self.last.map_or(0, |last| last.index + 1);
+        assert!(
+            step.position.index >= before,
+            "entries must be applied in order: got {:?}, expected at least {before}",
+            step.position
+        );
+        self.last = Some(step.position);
+        let times = step.times.unwrap_or_default();
+        let sure = self.confirmed_time().max(times.confirmed);
+        self.time = self.time.max(times.date);
+        self.confirmed = (sure != self.time).then_some(sure);
+        self.log_bytes += step.entry_bytes as u64;
+        if let Some(membership) = &step.membership {
+            self.membership = Some((step.position, membership.clone()));
+        }
+        let before = self.effects_hash;
+        let hash_link = step.hash_link.filter(|hash_link| hash_link.before == before);
+        let hash_link =
+            hash_link.unwrap_or_else(|| HashLink::extend(before, LogIndex(step.position.index), step.effects));
+        self.effects_hash = hash_link.now;
+    }
+}
+
+impl FlushPressure {
+    pub(crate) fn is_urgent(&self) -> bool {
+        self.urgent
+    }
+
+    /// While space is low, the log must stay short enough to fit into the reserve.
+    fn limit_log(&mut self) {
+        self.urgent |= self.log_bytes + self.entries * APPEND_OVERHEAD_BYTES >= LOW_SPACE_LOG_BYTES;
+    }
+
+    /// A deleted row frees its space, and its share of the reserve, only after a flush and a compaction.
+    fn count_tombstones_as_garbage(&mut self, step: &AppliedEntry<'_>) {
+        if self.garbage_since.is_none() && step.effects.iter().any(|(_, value)| value.is_none()) {
+            self.garbage_since = Some(Instant::now());
+        }
+    }
+
+    fn record(&mut self, step: &AppliedEntry<'_>) {
+        self.entries += 1;
+        let row_bytes = |(key, value): &Effect| key.len() + value.as_ref().map_or(0, Bytes::len);
+        self.memtable_bytes += step.effects.iter().map(row_bytes).sum::<usize>() as u64;
+        self.log_bytes += step.entry_bytes as u64;
+        let garbage = |(key, value): &Effect| value.is_some() && key.first() == Some(&(Table::Garbage as u8));
+        if self.garbage_since.is_none() && step.effects.iter().any(garbage) {
+            self.garbage_since = Some(Instant::now());
+        }
+    }
+}

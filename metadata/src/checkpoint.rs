@@ -1,0 +1,237 @@
+//! The checkpointer: flushes the memtable, logs a checkpoint, and then deletes what the checkpoint makes obsolete.
+//!
+//! ```text
+//! freeze the memtable -> write the run to r drives, verify it -> log the checkpoint -> acknowledged
+//!                                                                                          |
+//!                 report the index to the cluster <- purge the log <- delete old runs <----+
+//! ```
+//! Nothing is deleted until the log has acknowledged the checkpoint that replaces it, so a crash at any point leaves a
+//! checkpoint whose runs and log entries exist. A run that no acknowledged checkpoint names is deleted by the next
+//! cleanup.
+//!
+//! Flushes and compactions run in separate tasks, [`Checkpointer`] and [`Compactor`], which share a [`RunStore`]. A
+//! flush waits for a compaction only when the set already has as many runs as a checkpoint can name.
+
+mod backoff;
+mod compactor;
+pub(crate) mod corruption_marker;
+pub(crate) mod retention;
+pub(crate) mod scrub;
+pub(crate) mod space;
+mod store;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use cairn_core::LogIndex;
+use cairn_lsm::LsmError;
+use cairn_state_machine::rows::topology::VoterRow;
+use cairn_state_machine::{Operation, Row};
+
+use crate::client::propose::Proposer;
+use crate::client::view::RowsAt;
+use crate::config::RetentionPolicy;
+use crate::raft::{AppliedState, Position, Raft};
+use crate::status::MaintenanceFailures;
+
+pub(crate) use compactor::Compactor;
+pub(crate) use store::RunStore;
+
+/// Delay before retrying. A full or failing drive does not recover quickly.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Why a flush or compaction failed.
+#[derive(Debug, thiserror::Error)]
+enum CheckpointError {
+    /// Retry, preferring other directories.
+    #[error(transparent)]
+    Retryable(LsmError),
+    /// The rows can no longer be trusted. The node stops, and the next startup rebuilds the memtable from the log.
+    #[error(transparent)]
+    Fatal(LsmError),
+    /// The node is shutting down or has failed.
+    #[error("the node is stopping")]
+    Closing,
+}
+
+impl From<LsmError> for CheckpointError {
+    fn from(error: LsmError) -> Self {
+        match error {
+            LsmError::Write { .. }
+            | LsmError::ReadBack(_)
+            | LsmError::FooterTooLarge { .. }
+            | LsmError::TooManyRuns
+            | LsmError::CompactionInProgress
+            | LsmError::CompactionFinished
+            | LsmError::InvalidPlan(_) => Self::Retryable(error),
+            LsmError::Memtable(_)
+            | LsmError::MemtableCorrupt { .. }
+            | LsmError::Stopped
+            | LsmError::RunUnavailable { .. }
+            | LsmError::BlockUnavailable { .. } => Self::Fatal(error),
+        }
+    }
+}
+
+/// Errors of background maintenance, for the node's status.
+#[derive(Debug, Default)]
+pub(crate) struct MaintenanceReport {
+    last_error: Mutex<Option<String>>,
+    /// Corruption that the scrubber found in every copy of a run.
+    damage: Mutex<Option<String>>,
+    failures: Mutex<MaintenanceFailures>,
+}
+
+impl MaintenanceReport {
+    /// The most recent error that has not been resolved.
+    pub(crate) fn last_error(&self) -> Option<String> {
+        let of = |error: &Mutex<Option<String>>| error.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        of(&self.damage).or_else(|| of(&self.last_error))
+    }
+
+    /// Records the unrepairable corruption found by the last scrub, if any.
+    pub(crate) fn set_damage(&self, damage: Option<String>) {
+        *self.damage.lock().unwrap_or_else(PoisonError::into_inner) = damage;
+    }
+
+    pub(crate) fn failures(&self) -> MutexGuard<'_, MaintenanceFailures> {
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn set(&self, error: Option<String>) {
+        *self.last_error.lock().unwrap_or_else(PoisonError::into_inner) = error;
+    }
+}
+
+/// Flushes the memtable, purges the log and reports the new run.
+pub(crate) struct Checkpointer {
+    pub(crate) store: Arc<RunStore>,
+    pub(crate) raft: Raft,
+    pub(crate) proposer: Proposer,
+    /// The state of a frozen memtable whose flush failed, with the number of snapshots installed at that time. A later
+    /// snapshot makes it obsolete.
+    pub(crate) frozen: Option<(u64, AppliedState)>,
+}
+
+impl Checkpointer {
+    /// Runs until the node is closed.
+    pub(crate) async fn run(mut self) {
+        let store = self.store.clone();
+        self.recover().await;
+        loop {
+            tokio::select! {
+                biased;
+                () = store.stopping.cancelled() => return,
+                () = store.applied.wait_flush_due() => {}
+            }
+            loop {
+                let result = self.flush().await;
+                store.report.set(result.as_ref().err().map(CheckpointError::to_string));
+                match result {
+                    Ok(()) => break,
+                    Err(CheckpointError::Retryable(error)) => {
+                        tracing::error!(%error, "metadata flush failed; retrying. Check the free space and health of the metadata drives");
+                        store.report.failures().flushes += 1;
+                        if store.clean_up_after(&error).await.is_err() || self.wait(RETRY_INTERVAL).await.is_err() {
+                            return;
+                        }
+                    }
+                    Err(CheckpointError::Fatal(error)) => return store.fail(&error),
+                    Err(CheckpointError::Closing) => return,
+                }
+            }
+        }
+    }
+
+    /// Finishes work that a crash may have interrupted: deletes unreferenced files, restores missing copies and reports
+    /// the last checkpoint.
+    async fn recover(&mut self) {
+        let store = self.store.clone();
+        if store.remove_unused().await.is_err() {
+            return;
+        }
+        store.repair().await;
+        let Some(checkpoint) = store.latest_checkpoint.get() else { return };
+        let Some(last) = checkpoint.applied.last else { return };
+        let reported = VoterRow::get(&RowsAt(store.rows.view()), &store.config.voter);
+        let behind = |row: VoterRow| row.checkpoint_index < LogIndex(last.index);
+        match reported {
+            Ok(row) if row.is_none_or(behind) => self.report_checkpoint(LogIndex(last.index)).await,
+            Ok(_) => {}
+            Err(error) => tracing::error!(%error, "cannot read the last reported checkpoint index"),
+        }
+    }
+
+    async fn flush(&mut self) -> Result<(), CheckpointError> {
+        let store = self.store.clone();
+        let guard = store.lock_checkpoint().await?;
+        let snapshots = store.applied.snapshots_installed();
+        let state = match self.frozen.take().filter(|(installed, _)| *installed == snapshots) {
+            Some((_, state)) => state,
+            None => {
+                let rows = &store.rows;
+                let frozen =
+                    store.applied.begin_flush(|state| rows.freeze().map(|at| at.map(|index| (index, state.clone()))));
+                let Some((index, state)) = frozen? else { return Ok(()) };
+                assert_eq!(
+                    state.last.map(|last| last.index),
+                    Some(index.0),
+                    "the memtable must be frozen at the applied index"
+                );
+                state
+            }
+        };
+        let (rows, directories) = (store.rows.clone(), store.target_directories());
+        if let Err(error) = store.blocking(move || rows.flush(&directories)).await {
+            self.frozen = Some((snapshots, state));
+            return Err(error.into());
+        }
+        let before = store.latest_checkpoint.get();
+        let purge_points = before.as_ref().map_or(&[][..], |checkpoint| &checkpoint.purge_points);
+        let policy = if store.applied.is_low_on_space() { RetentionPolicy::NONE } else { store.config.retention };
+        let plan = retention::plan(purge_points, &state, policy);
+        let purge_up_to = plan.purge_up_to();
+        store.write_checkpoint(&guard, &state, plan.purge_points).await?;
+        drop(guard);
+        store.flushed.notify_one();
+        self.purge(purge_up_to).await;
+        if let Some(last) = state.last {
+            self.report_checkpoint(LogIndex(last.index)).await;
+        }
+        store.repair().await;
+        Ok(())
+    }
+
+    async fn purge(&self, up_to: Option<Position>) {
+        if let Some(position) = up_to
+            && let Err(reason) = self.raft.purge(position).await
+        {
+            // Raft has stopped. The first flush after a restart purges the log.
+            tracing::warn!(%reason, "cannot purge the operation log");
+        }
+    }
+
+    /// Reports that this member's rows are in runs up to `index`, which lets older garbage be collected.
+    async fn report_checkpoint(&mut self, index: LogIndex) {
+        let report = Operation::ReportCheckpoint { voter: self.store.config.voter, index };
+        loop {
+            match self.proposer.without_session(std::slice::from_ref(&report)).await {
+                Ok(_) => return,
+                Err(error) => {
+                    tracing::warn!(%error, %index, "cannot report the checkpoint index; retrying");
+                    if self.wait(RETRY_INTERVAL).await.is_err() {
+                        return;
+                    }
+                }
+            }
+        }
+    }
+
+    async fn wait(&self, time: Duration) -> Result<(), CheckpointError> {
+        tokio::select! {
+            biased;
+            () = self.store.stopping.cancelled() => Err(CheckpointError::Closing),
+            () = tokio::time::sleep(time) => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Backoff after failed compactions, by size. A failure postpones compactions of more than half its size and no others, so
+//! the compactor falls back to smaller plans at once and keeps the number of runs down while a large one cannot succeed.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+const DELAY_MIN: Duration = Duration::from_secs(10);
+const DELAY_MAX: Duration = Duration::from_secs(300);
+
+/// The delay is at least this many times as long as the failed attempt took. A compaction that fails after an hour must
+/// leave most of the time to those that succeed.
+const DELAY_FACTOR: u32 = 4;
+
+/// The limits that failed compactions have set.
+#[derive(Debug, Default)]
+pub(super) struct Backoff {
+    /// Pairs of input size and expiry. Each size is at most half of the one before, so there are at most 64.
+    limits: Vec<(u64, Instant)>,
+    consecutive_failures: u32,
+}
+
+impl Backoff {
+    /// Records that a compaction of `input_bytes` ran from `began` until `now` and failed. Returns the delay.
+    pub(super) fn failed(&mut self, input_bytes: u64, began: Instant, now: Instant) -> Duration {
+        let doubled = DELAY_MIN.saturating_mul(2u32.saturating_pow(self.consecutive_failures));
+        let delay = doubled.min(DELAY_MAX).max((now - began) * DELAY_FACTOR);
+        self.consecutive_failures = self.consecutive_failures.saturating_add(1);
+        self.limits.push((input_bytes / 2, now + delay));
+        delay
+    }
+
+    /// The most bytes that a compaction may read now; `None` if there is no limit.
+    pub(super) fn limit(&mut self, now: Instant) -> Option<u64> {
+        self.limits.retain(|&(_, expiry)| expiry > now);
+        self.limits.iter().map(|&(bytes, _)| bytes).min()
+    }
+
+    /// When the next limit expires.
+    pub(super) fn next_expiry(&self) -> Option<Instant> {
+        self.limits.iter().map(|&(_, expiry)| expiry).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delay_doubles_up_to_its_maximum() {
+        let (mut backoff, now) = (Backoff::default(), Instant::now());
+        let delays: Vec<_> = (0..40).map(|_| backoff.failed(100, now, now).as_secs()).collect();
+        assert_eq!(delays[..7], [10, 20, 40, 80, 160, 300, 300]);
+        assert_eq!(delays[39], 300);
+    }
+
+    #[test]
+    fn small_compactions_resume_before_a_slow_large_one() {
+        let (mut backoff, began) = (Backoff::default(), Instant::now());
+        let after = |seconds| began + Duration::from_secs(seconds);
+        backoff.failed(1000, began, after(3600));
+        backoff.failed(100, after(3600), after(3600));
+        assert_eq!(backoff.limit(after(3601)), Some(50));
+        assert_eq!(backoff.limit(after(3620)), Some(500));
+        assert_eq!(backoff.next_expiry(), Some(after(5 * 3600)));
+        assert_eq!(backoff.limit(after(5 * 3600)), None);
+    }
+}

@@ -1,0 +1,101 @@
+//! Periodically reads every copy of every run at a limited rate, and repairs corrupt copies from intact ones.
+//!
+//! If all copies of a run are corrupt, a sole voter reports the error and continues. A voter in a larger group stops,
+//! so that it can be restored from the other members.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_core::watch::Receiver;
+use cairn_lsm::{LsmError, LsmStore, RunId};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::checkpoint::MaintenanceReport;
+use crate::config::{NodeConfig, RunLocations};
+use crate::error::NodeFailure;
+use crate::failure::FailureSignal;
+use crate::raft::Raft;
+
+/// Delay before the first scrub after startup.
+const INITIAL_DELAY: Duration = Duration::from_secs(60);
+
+/// Bytes read per step.
+const STEP_BYTES: u64 = 1 << 20;
+
+/// Pause after each step, which limits the rate to about 50 MiB/s.
+const STEP_INTERVAL: Duration = Duration::from_millis(20);
+
+pub(crate) struct Scrubber {
+    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) rows: LsmStore,
+    pub(crate) raft: Raft,
+    pub(crate) failure: FailureSignal,
+    pub(crate) report: Arc<MaintenanceReport>,
+    pub(crate) locations: Receiver<RunLocations>,
+    pub(crate) stopping: CancellationToken,
+}
+
+impl Scrubber {
+    /// Runs until the node is closed or fails.
+    pub(crate) async fn run(self) {
+        let stopping = self.stopping.clone();
+        tokio::select! {
+            biased;
+            () = stopping.cancelled() => {}
+            _ = self.failure.wait() => {}
+            () = self.scrub_forever() => {}
+        }
+    }
+
+    async fn scrub_forever(&self) {
+        tokio::time::sleep(INITIAL_DELAY.min(self.config.scrub_interval)).await;
+        loop {
+            let began = Instant::now();
+            let mut unreadable = None;
+            for run in self.rows.run_set().runs() {
+                if let Err(error) = self.scrub(run.id).await {
+                    unreadable = Some(error);
+                }
+            }
+            self.report.set_damage(unreadable.as_ref().map(LsmError::to_string));
+            if let Some(error) = unreadable
+                && self.raft.leadership().borrow().voters > 1
+            {
+                // Other voters have the rows, so stopping this node is safer than serving with missing data.
+                let index = self.rows.applied().0;
+                self.failure.fail(NodeFailure::Rows { index, reason: error.to_string() });
+            }
+            tokio::time::sleep_until(began + self.config.scrub_interval).await;
+        }
+    }
+
+    /// Scrubs one run and repairs it if necessary. An error means that the repair failed.
+    async fn scrub(&self, run: RunId) -> Result<(), LsmError> {
+        let Some(mut scrub) = self.rows.begin_scrub(run) else { return Ok(()) };
+        loop {
+            let (back, step) = self
+                .config
+                .blocking
+                .run(move || {
+                    let step = scrub.step(STEP_BYTES);
+                    (scrub, step)
+                })
+                .await;
+            scrub = back;
+            match step {
+                Ok(true) => return Ok(()),
+                Ok(false) => tokio::time::sleep(STEP_INTERVAL).await,
+                Err(error) => {
+                    tracing::warn!(%run, %error, "a copy of a metadata run is corrupt; repairing it");
+                    let rows = self.rows.clone();
+                    // Use the current locations, since drives can be added and removed at runtime.
+                    let RunLocations { directories, copies } = self.locations.borrow().clone();
+                    let directories: Vec<_> = directories.into_iter().take(copies).collect();
+                    self.config.blocking.run(move || rows.repair_run(run, &directories)).await?;
+                    return Ok(());
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,366 @@
+//! Batches concurrent proposals into log entries.
+//!
+//! ```text
+//! propose --+                                        +--> outcomes
+//! propose --+--> bounded queue --> one batch, one ---+--> outcomes      the next batch fills while one is in flight
+//! propose --+                      entry             +--> outcomes
+//! ```
+//! A follower forwards its batches to the leader, which batches them again. A proposal that gets no response is resent
+//! with the same request number, so it takes effect exactly once even if the leader changes.
+//!
+//! A single proposal is never delayed. The number of entries in flight is bounded ([`ENTRIES_IN_FLIGHT_MAX`]), so under
+//! load proposals form a few large entries instead of many small ones. See also [`BatchBuilder::fill`].
+
+mod batch;
+mod encoded;
+mod forward;
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_core::{Clock, LogIndex};
+use cairn_state_machine::{Operation, Outcome, Rejection, RequestId};
+use minicbor::{Decode, Encode};
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
+
+use crate::apply::state::Applied;
+use crate::client::session::Session;
+use crate::client::session::window::WindowFull;
+use crate::config::NodeConfig;
+use crate::error::{NoWriteQuorum, ProposeError};
+use crate::leader::clock::LeaderClock;
+use crate::leader::{LeaderBackoff, LeaderClient, LeaderLocation};
+use crate::peers::PeerError;
+use crate::raft::WriteError;
+use crate::tasks::Tasks;
+use batch::{BatchBuilder, Versions};
+use encoded::EncodedOperations;
+
+/// Maximum number of entries in flight. More would keep the device busy while the state machine runs, but would split
+/// the load into smaller entries, each with a fixed cost. Measured on a single voter, one entry commits 1.5 times as
+/// much as two with 64 clients, and the same with 512.
+const ENTRIES_IN_FLIGHT_MAX: u32 = 1;
+
+/// Maximum number of batches in flight to a remote leader. More than one, so that later proposals do not wait for an
+/// extra round trip.
+const FORWARDS_IN_FLIGHT_MAX: u32 = 4;
+
+/// Capacity of the proposal queue: several sessions' worth at 1,024 requests each. Together with the proposal size
+/// limit, it bounds memory use.
+const QUEUE_MAX: usize = 4096;
+
+type ProposalResult = Result<ProposalResponse, WriteError>;
+
+/// The outcomes of a proposal.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct ProposalResponse {
+    /// The entry that carried it.
+    #[n(0)]
+    pub(crate) index: LogIndex,
+    /// One per operation. A repeated request returns its original outcomes.
+    #[n(1)]
+    pub(crate) outcomes: Vec<Outcome>,
+}
+
+/// A queued proposal.
+#[derive(Debug)]
+struct QueuedProposal {
+    origin: Origin,
+    operations: Arc<EncodedOperations>,
+    reply: oneshot::Sender<ProposalResult>,
+}
+
+#[derive(Debug)]
+enum Origin {
+    /// A proposal that needs no session.
+    NoSession,
+    /// A local session and the request number.
+    Session(Arc<Session>, u64),
+    /// Forwarded by a follower. It is never forwarded again: this node either proposes it or responds that it is not
+    /// the leader.
+    Peer(Option<RequestId>),
+}
+
+impl Origin {
+    /// The request id, including the session's lowest outstanding request number.
+    fn request(&self) -> Option<RequestId> {
+        match self {
+            Self::NoSession => None,
+            Self::Session(session, number) => Some(request_id(session, *number)),
+            Self::Peer(request) => *request,
+        }
+    }
+}
+
+/// Submits proposals and waits for their outcomes. Cheap to clone.
+#[derive(Debug, Clone)]
+pub(crate) struct Proposer {
+    queue: mpsc::Sender<QueuedProposal>,
+    leader: LeaderClient,
+    read_only: Option<Arc<NoWriteQuorum>>,
+}
+
+/// Releases a request number when dropped.
+#[derive(Debug)]
+struct RequestNumberGuard<'a> {
+    session: &'a Arc<Session>,
+    number: u64,
+}
+
+impl Drop for RequestNumberGuard<'_> {
+    fn drop(&mut self) {
+        self.session.window().end(self.number);
+    }
+}
+
+impl Proposer {
+    /// Returns a proposer and the queue to pass to [`run_batcher`].
+    pub(crate) fn new(leader: LeaderClient, read_only: Option<Arc<NoWriteQuorum>>) -> (Self, Queue) {
+        let (queue, waiting) = mpsc::channel(QUEUE_MAX);
+        (Self { queue, leader, read_only }, Queue(waiting))
+    }
+
+    /// Proposes idempotent operations, which need no session.
+    pub(crate) async fn without_session(&self, operations: &[Operation]) -> Result<ProposalResponse, ProposeError> {
+        let operations = Arc::new(EncodedOperations::encode(operations)?);
+        self.propose_with_timeout(None, operations).await
+    }
+
+    /// Proposes operations as a session request, which takes effect exactly once.
+    pub(crate) async fn in_session(
+        &self,
+        session: &Arc<Session>,
+        operations: &[Operation],
+    ) -> Result<ProposalResponse, ProposeError> {
+        let operations = Arc::new(EncodedOperations::encode(operations)?);
+        self.propose_with_timeout(Some(session), operations).await
+    }
+
+    /// Proposes with a given request number, like a retry after a lost response.
+    #[cfg(test)]
+    pub(crate) async fn as_request(
+        &self,
+        session: &Arc<Session>,
+        number: u64,
+        operations: &[Operation],
+    ) -> Result<ProposalResponse, ProposeError> {
+        let operations = Arc::new(EncodedOperations::encode(operations)?);
+        let (reply, response) = oneshot::channel();
+        let waiting = QueuedProposal { origin: Origin::Session(session.clone(), number), operations, reply };
+        self.queue.send(waiting).await.expect("the node is running");
+        Ok(response.await.expect("the node is running").expect("the node is the leader"))
+    }
+
+    /// Handles proposals forwarded by a follower.
+    pub(crate) async fn handle_forwarded(&self, body: &Bytes) -> Result<Bytes, PeerError> {
+        forward::handle(self, body).await
+    }
+
+    async fn propose_with_timeout(
+        &self,
+        session: Option<&Arc<Session>>,
+        operations: Arc<EncodedOperations>,
+    ) -> Result<ProposalResponse, ProposeError> {
+        if let Some(read_only) = &self.read_only {
+            return Err(ProposeError::ReadOnly((**read_only).clone()));
+        }
+        // Once the proposal is queued it may commit, so a timeout then means that the outcome is unknown.
+        let mut submitted = false;
+        let attempt = self.attempt(session, operations, &mut submitted);
+        match tokio::time::timeout(self.leader.timeout, attempt).await {
+            Ok(result) => result,
+            Err(_) if submitted => Err(ProposeError::Unavailable(format!(
+                "no quorum confirmed it within {:?}; run `cairn status`",
+                self.leader.timeout
+            ))),
+            Err(_) => Err(ProposeError::Overloaded),
+        }
+    }
+
+    async fn attempt(
+        &self,
+        session: Option<&Arc<Session>>,
+        operations: Arc<EncodedOperations>,
+        submitted: &mut bool,
+    ) -> Result<ProposalResponse, ProposeError> {
+        let number = match session {
+            Some(session) => {
+                let number = session.window().begin().await.map_err(|WindowFull| ProposeError::Overloaded)?;
+                Some(RequestNumberGuard { session, number })
+            }
+            None => None,
+        };
+        let mut backoff = LeaderBackoff::new(&self.leader);
+        loop {
+            let origin = number
+                .as_ref()
+                .map_or(Origin::NoSession, |number| Origin::Session(number.session.clone(), number.number));
+            let (reply, response) = oneshot::channel();
+            let waiting = QueuedProposal { origin, operations: operations.clone(), reply };
+            // An earlier attempt may still commit, whatever happens to this one.
+            let is_retry = std::mem::replace(submitted, true);
+            match self.queue.try_send(waiting) {
+                Ok(()) => {}
+                Err(_) if is_retry => return Err(ProposeError::Unavailable("the leader has changed".into())),
+                Err(TrySendError::Full(_)) => return Err(ProposeError::Overloaded),
+                Err(TrySendError::Closed(_)) => return Err(ProposeError::Closed),
+            }
+            match response.await {
+                // The earlier attempt may have taken effect before the session ended.
+                Ok(Ok(response)) if is_retry && response.outcomes.iter().all(is_session_ended) => {
+                    return Err(ProposeError::Unavailable("the session ended while the request was in flight".into()));
+                }
+                Ok(Ok(response)) => return Ok(response),
+                // Retrying with the same number is safe even if the next leader commits the earlier attempt.
+                Ok(Err(WriteError::NotLeader)) => {
+                    if backoff.wait().await.is_none() {
+                        return Err(ProposeError::Unavailable("the metadata node has stopped".into()));
+                    }
+                }
+                Ok(Err(WriteError::Busy)) if !is_retry => return Err(ProposeError::Overloaded),
+                Ok(Err(WriteError::UnsupportedVersion(required))) => {
+                    return Err(ProposeError::UnsupportedVersion { required });
+                }
+                Ok(Err(WriteError::Busy)) => {
+                    return Err(ProposeError::Unavailable("the leader is overloaded".into()));
+                }
+                Err(_) => return Err(ProposeError::Unavailable("the metadata node has stopped".into())),
+            }
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Queue(mpsc::Receiver<QueuedProposal>);
+
+/// The dependencies of [`run_batcher`].
+pub(crate) struct Batcher {
+    pub(crate) leader: LeaderClient,
+    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) applied: Arc<Applied>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) leader_clock: Arc<Mutex<LeaderClock>>,
+    pub(crate) tasks: Tasks,
+}
+
+impl Batcher {
+    /// Waits until this leader has applied everything committed in earlier terms, and returns its term. Until then it
+    /// knows neither the last timestamp nor the state machine version.
+    async fn catch_up_as_leader(&self) -> Option<u64> {
+        let known = *self.leader.raft.leadership().borrow();
+        if known.leader != Some(self.leader.raft.id()) {
+            return None;
+        }
+        let index = self.leader.raft.read_index().await.ok()?;
+        self.applied.watch().wait_for(|applied| *applied >= index).await.ok()?;
+        Some(known.term)
+    }
+}
+
+/// Batches proposals until shutdown, then closes the queue and waits for the entries in flight.
+pub(crate) async fn run_batcher(Queue(mut queue): Queue, batcher: Batcher) {
+    let leader = batcher.leader.clone();
+    let Batcher { config, applied, clock, tasks, .. } = &batcher;
+    let stopping = tasks.stopping();
+    let writing = Arc::new(Semaphore::new(ENTRIES_IN_FLIGHT_MAX as usize));
+    let forwarding = Arc::new(Semaphore::new(FORWARDS_IN_FLIGHT_MAX as usize));
+    let mut caught_up_term = None;
+    let mut left_over = None;
+    let mut last_batch_len = 0;
+    loop {
+        let next = match left_over.take() {
+            Some(waiting) => Some(waiting),
+            None => tokio::select! {
+                biased;
+                next = queue.recv() => next,
+                () = stopping.cancelled(), if !queue.is_closed() => {
+                    queue.close();
+                    continue;
+                }
+            },
+        };
+        let Some(first) = next else { break };
+        let in_flight = if leader.locate() == LeaderLocation::Local { &writing } else { &forwarding };
+        // Leadership may change during this wait. The entry in flight then completes with an error.
+        let Some(permit) = acquire_permit(in_flight, &stopping, leader.timeout).await else {
+            tracing::warn!("shutting down with a log entry in flight; queued proposals are dropped");
+            return;
+        };
+        let mut batch = BatchBuilder::default();
+        batch.add(first);
+        left_over = batch.fill(&mut queue, last_batch_len).await;
+        last_batch_len = batch.count();
+        match leader.locate() {
+            LeaderLocation::Local => {
+                if caught_up_term != Some(leader.raft.leadership().borrow().term) {
+                    caught_up_term = tokio::select! {
+                        biased;
+                        () = stopping.cancelled() => None,
+                        known = tokio::time::timeout(leader.timeout, batcher.catch_up_as_leader()) => known.ok().flatten(),
+                    };
+                    if caught_up_term.is_none() {
+                        batch.fail_not_leader();
+                        continue;
+                    }
+                }
+                let times = {
+                    let sole_voter = leader.raft.leadership().borrow().voters <= 1;
+                    let mut leader_clock = batcher.leader_clock.lock().unwrap_or_else(PoisonError::into_inner);
+                    leader_clock.assign((clock.wall(), clock.elapsed()), applied.times(), sole_voter)
+                };
+                let versions = Versions { active: applied.version(), supported: config.version_max };
+                let Some((entry, replies)) = batch.finish(versions, times) else { continue };
+                let done = move |result| {
+                    replies.send(result);
+                    drop(permit);
+                };
+                leader.raft.write(entry, Box::new(done)).await;
+            }
+            LeaderLocation::Remote { member, node } => {
+                let Some((body, replies)) = batch.finish_for_forwarding(member) else { continue };
+                let leader = leader.clone();
+                tasks.spawn(async move {
+                    forward::send(&leader, member, node, body, replies).await;
+                    drop(permit);
+                });
+            }
+            LeaderLocation::Unknown => batch.fail_not_leader(),
+        }
+    }
+    // Without a quorum the entry does not complete until Raft stops. Callers have their own timeouts.
+    let all = writing.acquire_many(ENTRIES_IN_FLIGHT_MAX);
+    if tokio::time::timeout(leader.timeout, all).await.is_err() {
+        tracing::warn!("shutting down with a log entry in flight; its outcome is unknown");
+    }
+}
+
+/// Acquires an in-flight permit. Returns `None` if none becomes free within `timeout` after shutdown starts. This
+/// avoids a deadlock: without a quorum the entry in flight completes only when Raft stops, and Raft is stopped only
+/// after this task ends.
+async fn acquire_permit(
+    in_flight: &Arc<Semaphore>,
+    stopping: &CancellationToken,
+    timeout: Duration,
+) -> Option<OwnedSemaphorePermit> {
+    let timed_out = async {
+        stopping.cancelled().await;
+        tokio::time::sleep(timeout).await;
+    };
+    tokio::select! {
+        biased;
+        permit = in_flight.clone().acquire_owned() => Some(permit.expect("the semaphore is never closed")),
+        () = timed_out => None,
+    }
+}
+
+/// Whether an operation was rejected because its session has ended.
+pub(crate) fn is_session_ended(outcome: &Outcome) -> bool {
+    *outcome == Outcome::Rejected(Rejection::SessionEnded)
+}
+
+fn request_id(session: &Session, number: u64) -> RequestId {
+    RequestId { session: session.id(), number, lowest_pending: session.window().lowest_outstanding().min(number) }
+}

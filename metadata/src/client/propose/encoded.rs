@@ -1,0 +1,220 @@
+//! A proposal's operations in their log encoding. The caller encodes them, so the single batching task only copies
+//! bytes and an oversized proposal is rejected before it is queued.
+
+use bytes::Bytes;
+use cairn_state_machine::Operation;
+use cairn_state_machine::batch::PROPOSAL_OPERATIONS_MAX;
+use cairn_state_machine::{Author, RequestId};
+use minicbor::encode::Write as _;
+use minicbor::{Encode, Encoder};
+
+use crate::error::ProposeError;
+use crate::leader::clock::Timestamps;
+use crate::raft::begin_entry;
+
+/// Maximum size of one proposal, and of all proposals in one entry.
+pub(super) const PROPOSAL_BYTES_MAX: usize = 1024 * 1024;
+
+/// Upper bound on the per-proposal overhead in an entry.
+const PROPOSAL_FRAME_BYTES: usize = 40;
+
+/// Upper bound on the per-author overhead, excluding the key id.
+const AUTHOR_FRAME_BYTES: usize = 8;
+
+/// A proposal's CBOR-encoded operations and their authors.
+#[derive(Debug)]
+pub(super) struct EncodedOperations {
+    bytes: Bytes,
+    count: usize,
+    authors: Option<Vec<Author>>,
+    required_version: u8,
+    is_upgrade: bool,
+}
+
+impl EncodedOperations {
+    /// Fails if the proposal is too large.
+    pub(super) fn encode(operations: &[Operation]) -> Result<Self, ProposeError> {
+        let mut bytes = Vec::with_capacity(256);
+        minicbor::encode(operations, &mut bytes).expect("writing to a Vec cannot fail");
+        let (count, length) = (operations.len(), bytes.len());
+        if count > PROPOSAL_OPERATIONS_MAX || length > PROPOSAL_BYTES_MAX {
+            return Err(ProposeError::TooLarge { operations: count, bytes: length });
+        }
+        let authors = crate::principal::authors_of(operations);
+        let (required_version, is_upgrade) = version_requirement(operations);
+        Ok(Self { bytes: bytes.into(), count, authors, required_version, is_upgrade })
+    }
+
+    /// Validates operations encoded by another node, so that the log never contains an entry that cannot be applied.
+    pub(super) fn from_peer(bytes: Bytes, authors: Option<Vec<Author>>) -> Result<Self, String> {
+        if bytes.len() > PROPOSAL_BYTES_MAX {
+            return Err(format!("operations are too large: {} bytes", bytes.len()));
+        }
+        let mut decoder = minicbor::Decoder::new(&bytes);
+        let operations: Vec<Operation> = decoder.decode().map_err(|error| error.to_string())?;
+        if decoder.position() != bytes.len() {
+            return Err("trailing bytes after the operations".into());
+        }
+        match operations.len() {
+            count if authors.as_ref().is_some_and(|authors| !Author::is_valid_list(authors, count)) => {
+                Err("invalid authors".into())
+            }
+            count @ 1..=PROPOSAL_OPERATIONS_MAX => {
+                let (required_version, is_upgrade) = version_requirement(&operations);
+                Ok(Self { bytes, count, authors, required_version, is_upgrade })
+            }
+            count => Err(format!("invalid number of operations: {count}")),
+        }
+    }
+
+    pub(super) fn encoded(&self) -> &Bytes {
+        &self.bytes
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.count
+    }
+
+    /// The minimum state machine version that these operations require.
+    pub(super) fn required_version(&self) -> u8 {
+        self.required_version
+    }
+
+    /// Whether this proposal upgrades the cluster to that version.
+    pub(super) fn is_upgrade(&self) -> bool {
+        self.is_upgrade
+    }
+
+    pub(super) fn authors(&self) -> Option<&Vec<Author>> {
+        self.authors.as_ref()
+    }
+
+    /// Upper bound on the bytes that this proposal adds to an entry.
+    pub(super) fn bytes(&self) -> usize {
+        let of = |author: &Author| author.key.as_ref().map_or(0, String::len) + AUTHOR_FRAME_BYTES;
+        let authors: usize = self.authors.iter().flatten().map(of).sum();
+        self.bytes.len() + authors + PROPOSAL_FRAME_BYTES
+    }
+}
+
+/// Returns the required state machine version, and whether the operations are the upgrade to it.
+fn version_requirement(operations: &[Operation]) -> (u8, bool) {
+    let required_version = operations.iter().map(Operation::min_version).max().unwrap_or(1);
+    (required_version, matches!(operations, [Operation::UpgradeStateMachine { .. }]))
+}
+
+/// Builds an entry from encoded proposals without decoding them. The result is identical to an encoded
+/// [`cairn_state_machine::Batch`].
+pub(super) fn batch_entry<'a>(
+    version: u8,
+    times: Timestamps,
+    proposals: impl ExactSizeIterator<Item = (Option<RequestId>, &'a EncodedOperations)>,
+    bytes: usize,
+) -> Bytes {
+    let mut encoder = Encoder::new(begin_entry(bytes + 32));
+    let done: Result<(), minicbor::encode::Error<core::convert::Infallible>> = (|| {
+        let confirmed = (times.confirmed != times.date).then_some(times.confirmed);
+        encoder.array(if confirmed.is_some() { 4 } else { 3 })?.u8(version)?;
+        times.date.encode(&mut encoder, &mut ())?;
+        encoder.array(proposals.len() as u64)?;
+        for (request, operations) in proposals {
+            encoder.array(if operations.authors.is_some() { 3 } else { 2 })?;
+            request.encode(&mut encoder, &mut ())?;
+            encoder.writer_mut().write_all(&operations.bytes).map_err(minicbor::encode::Error::write)?;
+            if let Some(authors) = &operations.authors {
+                authors.encode(&mut encoder, &mut ())?;
+            }
+        }
+        if let Some(confirmed) = confirmed {
+            confirmed.encode(&mut encoder, &mut ())?;
+        }
+        Ok(())
+    })();
+    done.expect("writing to a Vec cannot fail");
+    encoder.into_writer().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::{LogIndex, SessionId, WallTime};
+    use cairn_state_machine::batch::AUTHOR_BYTES_MAX;
+    use cairn_state_machine::{Batch, Proposal, STATE_MACHINE_VERSION};
+
+    use super::*;
+    use crate::raft::ENTRY_HEADER_BYTES;
+
+    fn renewals(count: u64) -> Vec<Operation> {
+        let renewal =
+            |n| Operation::RenewSession { id: SessionId(n), write_watermark: n, read_watermark: LogIndex(n << 20) };
+        (0..count).map(renewal).collect()
+    }
+
+    #[test]
+    fn entry_matches_encoded_batch() {
+        let requests = [None, Some(RequestId { session: SessionId(7), number: 70_000, lowest_pending: 3 })];
+        let author = |n: usize| Author { first: 0, key: [None, Some("key".to_owned())][n % 2].clone() };
+        for count in [0, 1, 2, 30] {
+            let proposals: Vec<_> = (0..count)
+                .map(|n| Proposal {
+                    request: requests[n % 2],
+                    operations: renewals(n as u64 * 3),
+                    authors: (n % 3 == 1).then(|| vec![author(n)]),
+                })
+                .collect();
+            let encode = |p: &Proposal| {
+                let encoded = EncodedOperations::encode(&p.operations).unwrap();
+                EncodedOperations { authors: p.authors.clone(), ..encoded }
+            };
+            let encoded: Vec<_> = proposals.iter().map(encode).collect();
+            let date = WallTime(1_700_000_000_000);
+            let confirmed = [date, WallTime(1_600_000_000_000)][count % 2];
+            let pairs = proposals.iter().map(|p| p.request).zip(&encoded);
+            let entry = batch_entry(STATE_MACHINE_VERSION, Timestamps { date, confirmed }, pairs, 0);
+            let confirmed = (confirmed != date).then_some(confirmed);
+            let batch =
+                Batch { machine_version: STATE_MACHINE_VERSION, time: date, proposals, confirmed_time: confirmed };
+            assert_eq!(&entry[ENTRY_HEADER_BYTES..], minicbor::to_vec(&batch).unwrap());
+            assert_eq!(minicbor::decode::<Batch>(&entry[ENTRY_HEADER_BYTES..]).unwrap(), batch);
+        }
+    }
+
+    #[test]
+    fn forwarded_operations_are_validated() {
+        let sent = EncodedOperations::encode(&renewals(3)).unwrap();
+        let read = |bytes: Bytes| EncodedOperations::from_peer(bytes, None);
+        let decoded = read(sent.encoded().clone()).unwrap();
+        assert_eq!((decoded.bytes, decoded.count), (sent.bytes.clone(), 3));
+        for end in 0..sent.bytes.len() {
+            assert!(read(sent.bytes.slice(..end)).is_err(), "{end} bytes");
+        }
+        let more = [&sent.bytes[..], &[0]].concat();
+        assert!(read(more.into()).is_err());
+        assert!(read(Bytes::from_static(&[0x80])).is_err(), "no operations");
+        assert!(read(vec![0; PROPOSAL_BYTES_MAX + 1].into()).is_err());
+        let author = |first, length| Author { first, key: Some("k".repeat(length)) };
+        for (authors, valid) in [
+            (vec![author(0, 20)], true),
+            (vec![author(0, AUTHOR_BYTES_MAX), author(2, 0)], true),
+            (vec![], false),
+            (vec![author(3, 1)], false),
+            (vec![author(0, AUTHOR_BYTES_MAX + 1)], false),
+            (vec![author(1, 1), author(1, 1)], false),
+        ] {
+            let read = EncodedOperations::from_peer(sent.encoded().clone(), Some(authors.clone()));
+            assert_eq!(read.is_ok(), valid, "{authors:?}");
+        }
+    }
+
+    #[test]
+    fn oversized_proposal_is_rejected() {
+        let many = renewals(PROPOSAL_OPERATIONS_MAX as u64 + 1);
+        assert!(EncodedOperations::encode(&many[1..]).is_ok());
+        assert!(matches!(EncodedOperations::encode(&many), Err(ProposeError::TooLarge { .. })));
+        let long = Operation::PutAccessKey {
+            id: "x".repeat(PROPOSAL_BYTES_MAX),
+            encrypted_secret: vec![].into(),
+            root: false,
+        };
+        assert!(matches!(EncodedOperations::encode(&[long]), Err(ProposeError::TooLarge { .. })));
+    }
+}

@@ -1,0 +1,124 @@
+//! A consistent view of the rows at one log index. A view holds back its session's read watermark, so no chunk that it
+//! references is deleted while it exists (invariant 7).
+
+use core::ops::ControlFlow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_core::LogIndex;
+use cairn_state_machine::{RowCursor, RowError, RowSource};
+
+use crate::apply::row_cache::RowCache;
+use crate::client::session::Session;
+use crate::node::Inner as Node;
+
+/// The rows at one log index. Clones are cheap and share the index.
+#[derive(Debug, Clone)]
+pub struct View {
+    inner: Arc<Inner>,
+}
+
+#[derive(Debug)]
+struct Inner {
+    rows: RowsAt,
+    row_cache: Arc<RowCache>,
+    registration: Registration,
+}
+
+impl View {
+    /// Opens a view at the applied index and registers it with a session. Both happen under the watermark lock, so the
+    /// session cannot publish a watermark above a view that is being opened.
+    pub(crate) fn open(node: &Node, session: &Arc<Session>) -> Self {
+        let mut watermarks = session.watermarks();
+        let rows = RowsAt(node.rows.view());
+        let index = rows.0.index();
+        watermarks.open_view(index);
+        drop(watermarks);
+        let registration = Registration { session: session.clone(), index };
+        let row_cache = node.applied.row_cache().clone();
+        Self { inner: Arc::new(Inner { rows, row_cache, registration }) }
+    }
+
+    /// The last log index that the view includes.
+    pub fn index(&self) -> LogIndex {
+        self.inner.registration.index
+    }
+
+    /// The index at which drives, nodes or profiles last changed. Data derived from another view with the same value is
+    /// still valid. `None` if they have changed since this view was opened.
+    pub fn layout_since(&self) -> Option<LogIndex> {
+        self.inner.row_cache.layout_since(self.index())
+    }
+}
+
+impl RowSource for View {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RowError> {
+        self.inner.row_cache.get(self.index(), key, || self.inner.rows.get(key))
+    }
+
+    fn scan(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
+    ) -> Result<(), RowError> {
+        self.inner.rows.scan(from, to, visit)
+    }
+
+    fn cursor(&self, from: &[u8], to: Option<&[u8]>) -> Result<Box<dyn RowCursor + '_>, RowError> {
+        self.inner.rows.cursor(from, to)
+    }
+}
+
+/// Holds back a session's read watermark until dropped.
+#[derive(Debug)]
+struct Registration {
+    session: Arc<Session>,
+    index: LogIndex,
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.session.watermarks().close_view(self.index);
+    }
+}
+
+/// Adapts an LSM view to the state machine's [`RowSource`].
+#[derive(Debug)]
+pub(crate) struct RowsAt(pub(crate) cairn_lsm::View);
+
+impl RowSource for RowsAt {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RowError> {
+        self.0.get(key).map_err(unreadable)
+    }
+
+    fn scan(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
+    ) -> Result<(), RowError> {
+        self.0.scan(from, to, visit).map_err(unreadable)
+    }
+
+    fn cursor(&self, from: &[u8], to: Option<&[u8]>) -> Result<Box<dyn RowCursor + '_>, RowError> {
+        Ok(Box::new(RowsWalk(self.0.cursor(from, to).map_err(unreadable)?)))
+    }
+}
+
+/// Keeps its position in each run and in the memtable, so that a short seek needs no new lookup.
+struct RowsWalk(cairn_lsm::Cursor);
+
+impl RowCursor for RowsWalk {
+    fn next_row(&mut self) -> Result<Option<(Bytes, Bytes)>, RowError> {
+        self.0.next_row().map_err(unreadable)
+    }
+
+    fn seek(&mut self, key: &[u8]) -> Result<(), RowError> {
+        self.0.seek(key).map_err(unreadable)
+    }
+}
+
+fn unreadable(error: cairn_lsm::LsmError) -> RowError {
+    RowError::Storage(error.into())
+}

@@ -1,0 +1,178 @@
+//! The leader periodically probes every member for its supported state machine version, its clock and its state hash.
+//!
+//! ```text
+//! leader --Probe--> every member --(version, clock, hash)--> all support a newer version?  propose the upgrade
+//!                                                            a majority of clocks agree?   advance the confirmed time
+//!                                                            a hash differs?               report the divergence
+//! ```
+//! A member that runs an older release or is unreachable blocks an upgrade until it is upgraded, returns or is removed.
+//! Members are not consulted for each entry: an older release that joins later stops at the first entry that it does
+//! not support.
+
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_core::WallTime;
+use cairn_state_machine::Operation;
+use futures::future::join_all;
+use minicbor::{Decode, Encode};
+
+use crate::apply::hash_history::HashSample;
+use crate::leader::clock;
+use crate::node::Inner as Node;
+use crate::peers::{PeerCall, PeerError};
+use crate::raft::MemberStatus;
+use crate::wire::Message;
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Timeout for a probe. An older clock reading would be useless.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+struct ProbeRequest {
+    /// The target member.
+    #[n(0)]
+    to: u64,
+}
+
+impl Message for ProbeRequest {
+    const WHAT: &'static str = "probe request";
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+struct ProbeResponse {
+    /// The newest state machine version that the member supports.
+    #[n(0)]
+    version_max: u8,
+    #[n(1)]
+    wall: WallTime,
+    /// Its latest state hash sample. `None` if it has not reached a sample point since startup.
+    #[n(2)]
+    hash_sample: Option<HashSample>,
+}
+
+impl Message for ProbeResponse {
+    const WHAT: &'static str = "probe response";
+}
+
+impl ProbeResponse {
+    fn local(node: &Node) -> Self {
+        Self {
+            version_max: node.config.version_max,
+            wall: node.clock.wall(),
+            hash_sample: node.applied.latest_hash_sample(),
+        }
+    }
+}
+
+/// Handles a probe from the leader.
+pub(crate) fn handle_probe(node: &Node, body: &Bytes) -> Result<Bytes, PeerError> {
+    let request = ProbeRequest::from_body(body).map_err(|error| PeerError::Rejected(error.to_string()))?;
+    node.raft.check_target(request.to)?;
+    Ok(ProbeResponse::local(node).to_body())
+}
+
+/// Probes all members whenever this node is the leader.
+pub(crate) async fn probe_members(node: Arc<Node>) {
+    let stopping = node.tasks.stopping();
+    let mut leadership = node.raft.leadership();
+    loop {
+        let leads = |known: &crate::raft::Leadership| known.leader == Some(node.config.voter);
+        tokio::select! {
+            biased;
+            () = stopping.cancelled() => return,
+            known = leadership.wait_for(leads) => if known.is_err() { return },
+        }
+        while node.raft.is_leader() {
+            tokio::select! {
+                biased;
+                () = stopping.cancelled() => return,
+                () = probe_all(&node) => {}
+            }
+            tokio::select! {
+                biased;
+                () = stopping.cancelled() => return,
+                () = tokio::time::sleep(PROBE_INTERVAL) => {}
+                changed = leadership.changed() => if changed.is_err() { return },
+            }
+        }
+    }
+}
+
+async fn probe_all(node: &Node) {
+    let members = node.raft.members();
+    let responses = join_all(members.iter().map(|member| probe(node, member))).await;
+    check_divergence(node, &members, &responses);
+    let voters = members.iter().filter(|member| member.is_voter).count();
+    let pairs = members.iter().zip(&responses);
+    let clocks =
+        pairs.filter(|(member, _)| member.is_voter).filter_map(|(_, response)| Some(response.as_ref()?.wall)).collect();
+    // A sole voter's clock would confirm itself.
+    if let Some(time) = clock::quorum_time(clocks, voters).filter(|_| voters > 1) {
+        node.leader_clock.lock().unwrap_or_else(PoisonError::into_inner).confirm(time, node.clock.elapsed());
+    }
+    let known = responses.iter().map(|response| response.as_ref().map(|response| response.version_max)).min().flatten();
+    if let Some(to) = known.filter(|known| *known > node.applied.version()) {
+        match node.proposer.without_session(&[Operation::UpgradeStateMachine { to }]).await {
+            Ok(_) => {
+                tracing::info!(to, "upgraded the state machine to a version that all members support")
+            }
+            Err(error) => tracing::info!(%error, "cannot upgrade the state machine version; retrying"),
+        }
+    }
+}
+
+/// Updates the set of diverged members. A member leaves the set once its hash matches again, for example after a
+/// snapshot.
+fn check_divergence(node: &Node, members: &[MemberStatus], responses: &[Option<ProbeResponse>]) {
+    let mut diverged = node.diverged.lock().unwrap_or_else(PoisonError::into_inner);
+    diverged.retain(|known| members.iter().any(|member| member.member == *known));
+    for (MemberStatus { member, node: place, .. }, response) in members.iter().zip(responses) {
+        let hash_sample = response.as_ref().and_then(|response| response.hash_sample);
+        match hash_sample.and_then(|hash_sample| node.applied.matches_hash_sample(&hash_sample)) {
+            Some(true) => {
+                diverged.remove(member);
+            }
+            Some(false) if diverged.insert(*member) => {
+                tracing::error!(member, node = %place, "a member's metadata has diverged: its state hash differs from the leader's at the same log index");
+            }
+            Some(false) | None => {}
+        }
+    }
+}
+
+/// Probes one member. Returns `None` on a timeout or an invalid response.
+async fn probe(node: &Node, member: &MemberStatus) -> Option<ProbeResponse> {
+    if member.member == node.config.voter {
+        return Some(ProbeResponse::local(node));
+    }
+    let request = ProbeRequest { to: member.member }.to_body();
+    let call = node.config.peers.call(member.node, PeerCall::Probe, request, PROBE_TIMEOUT);
+    match tokio::time::timeout(PROBE_TIMEOUT, call).await {
+        Ok(Ok(body)) => ProbeResponse::from_body(&body).ok(),
+        Ok(Err(_)) | Err(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::LogIndex;
+
+    use super::*;
+    use crate::apply::hash_history::HashHistory;
+
+    #[test]
+    fn probe_messages_round_trip() {
+        let request = ProbeRequest { to: 7 };
+        assert_eq!(ProbeRequest::from_body(&request.to_body()).unwrap(), request);
+        let mut history = HashHistory::default();
+        history.record(LogIndex(0), [7; 32]);
+        for hash_sample in [None, history.newest()] {
+            let response = ProbeResponse { version_max: 5, wall: WallTime(1_700_000_000_000), hash_sample };
+            assert_eq!(ProbeResponse::from_body(&response.to_body()).unwrap(), response);
+        }
+        assert!(ProbeResponse::from_body(&request.to_body()).is_err());
+    }
+}

@@ -1,0 +1,66 @@
+//! Handlers for incoming Raft RPCs. Each request names its target member. A request for another id is rejected,
+//! including the id that this node had before it lost its log.
+
+use std::sync::PoisonError;
+
+use bytes::Bytes;
+use openraft::errors::RaftError;
+use tokio::time::Instant;
+
+use super::Raft;
+use super::message::{AppendReply, TransferMessage, TransferReply, VoteMessage, VoteReply, decode_append};
+use crate::peers::PeerError;
+use crate::wire::{Message, WireError};
+
+impl Raft {
+    /// Handles AppendEntries and heartbeats. Responds once the entries are durable.
+    pub(crate) async fn handle_append(&self, body: &Bytes) -> Result<Bytes, PeerError> {
+        let (to, request) = decode_append(body).map_err(rejected)?;
+        self.check_target(to)?;
+        let response = self.raft.append_entries(request).await.map_err(stopped)?;
+        let reply = AppendReply::from(response);
+        if !matches!(reply, AppendReply::HigherVote(_)) {
+            *self.last_leader_contact.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        }
+        Ok(reply.to_body())
+    }
+
+    /// Handles vote and pre-vote requests. A member with an empty log never votes, because it cannot be distinguished
+    /// from one that has lost its log.
+    pub(crate) async fn handle_vote(&self, body: &Bytes, is_pre_vote: bool) -> Result<Bytes, PeerError> {
+        let message = VoteMessage::from_body(body).map_err(rejected)?;
+        self.check_target(message.to)?;
+        if !self.is_initialized().await.map_err(PeerError::Rejected)? {
+            return Err(PeerError::Rejected("the member has no log yet and cannot vote".into()));
+        }
+        let request = message.request();
+        let response = if is_pre_vote { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
+        Ok(VoteReply::from(response.map_err(stopped)?).to_body())
+    }
+
+    /// Handles a leadership transfer.
+    pub(crate) async fn handle_transfer(&self, body: &Bytes) -> Result<Bytes, PeerError> {
+        let message = TransferMessage::from_body(body).map_err(rejected)?;
+        self.check_target(message.to)?;
+        let result = self.raft.handle_transfer_leader(message.request()).await;
+        let accepted = result.map_err(|error| PeerError::Rejected(error.to_string()))?.is_ok();
+        Ok(TransferReply { accepted }.to_body())
+    }
+
+    /// Rejects a request addressed to another member.
+    pub(crate) fn check_target(&self, to: u64) -> Result<(), PeerError> {
+        if to == self.id {
+            Ok(())
+        } else {
+            Err(PeerError::Rejected(format!("the request is for member {to}, but this is member {}", self.id)))
+        }
+    }
+}
+
+fn rejected(error: WireError) -> PeerError {
+    PeerError::Rejected(error.to_string())
+}
+
+fn stopped<E: std::error::Error>(error: RaftError<super::type_config::TypeConfig, E>) -> PeerError {
+    PeerError::Rejected(error.to_string())
+}

@@ -1,0 +1,72 @@
+//! Tracks whether this voter is the only member of its group, as on a single machine. If so, the local rows contain
+//! every write that was ever acknowledged or read, and a linearizable read needs no ReadIndex round.
+//!
+//! ```text
+//! proven       a read index was obtained and applied, this is the only member, and nothing was written since before that
+//! invalidated  a vote or a membership is about to be written
+//! ```
+//! Even a learner rules this out: it learns of a commit while this voter is still applying the entry, so its readers
+//! may see data that is not yet in the rows here.
+//!
+//! No other member can acknowledge anything until this voter writes a vote or a membership. While it is the only voter,
+//! another leader needs its vote, and new voters need a membership that it writes. The proof is invalidated before
+//! either record is passed to the log, and so before it can take effect. See ADR 0039.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The state of the proof. Clones share state.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SoleMember(Arc<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// Number of votes and memberships written or about to be written.
+    written: AtomicU64,
+    /// The value of `written` at the last proof, plus one. Zero if never proven.
+    proven: AtomicU64,
+}
+
+/// The value of `written` when a proof started.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Generation(u64);
+
+impl SoleMember {
+    /// Call before writing a vote or a membership.
+    pub(super) fn invalidate(&self) {
+        self.0.written.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Call before checking any condition of the proof.
+    pub(crate) fn generation(&self) -> Generation {
+        Generation(self.0.written.load(Ordering::SeqCst))
+    }
+
+    /// Records a proof. It is void if anything was written since `generation` was called.
+    pub(crate) fn prove(&self, Generation(written): Generation) {
+        self.0.proven.store(written + 1, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_proven(&self) -> bool {
+        self.0.proven.load(Ordering::SeqCst) == self.0.written.load(Ordering::SeqCst) + 1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn write_invalidates_current_and_pending_proof() {
+        let sole_member = SoleMember::default();
+        assert!(!sole_member.is_proven());
+        let begun = sole_member.generation();
+        sole_member.invalidate();
+        sole_member.prove(begun);
+        assert!(!sole_member.is_proven(), "a write happened during the proof");
+        sole_member.prove(sole_member.generation());
+        assert!(sole_member.is_proven());
+        sole_member.invalidate();
+        assert!(!sole_member.is_proven());
+    }
+}

@@ -1,0 +1,49 @@
+//! Maintains the index and the totals of inline extents.
+
+use cairn_core::{BucketId, ExtentId, ObjectKey, VersionId};
+
+use crate::apply::transaction::{Stop, Transaction};
+use crate::rows::inline::{InlineExtentRow, InlineLedgerRow};
+use crate::source::RowSource;
+
+/// The object that creates an extent.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Owner<'k> {
+    pub(crate) bucket: BucketId,
+    pub(crate) key: &'k ObjectKey,
+    /// `None` for a part of a multipart upload.
+    pub(crate) version: Option<VersionId>,
+    pub(crate) part: Option<u16>,
+}
+
+/// Records a new inline extent.
+pub(crate) fn add<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    extent: ExtentId,
+    length: u32,
+    owner: Owner<'_>,
+) -> Result<(), Stop> {
+    let Owner { bucket, key, version, part } = owner;
+    rows.put(&extent, InlineExtentRow { bucket, key: key.clone(), version, part })?;
+    let ledger = rows.get::<InlineLedgerRow>(&())?.map_or_else(InlineLedgerRow::default, |ledger| *ledger);
+    rows.put(&(), InlineLedgerRow { extents: ledger.extents + 1, bytes: ledger.bytes + u64::from(length) })
+}
+
+/// Removes an inline extent that was freed or moved into a stripe.
+pub(crate) fn remove<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    extent: ExtentId,
+    length: u32,
+) -> Result<(), Stop> {
+    let underflow = "invariant 11: the ledger counts every inline extent";
+    let ledger = *rows.require::<InlineLedgerRow>(&())?;
+    let extents = ledger.extents.checked_sub(1).expect(underflow);
+    let bytes = ledger.bytes.checked_sub(u64::from(length)).expect(underflow);
+    rows.remove::<InlineExtentRow>(&extent)?;
+    if extents == 0 {
+        assert_eq!(bytes, 0, "{underflow}");
+        rows.remove::<InlineLedgerRow>(&())
+    } else {
+        rows.put(&(), InlineLedgerRow { extents, bytes })
+    }
+}

@@ -1,0 +1,67 @@
+//! The index and total size of inline extents.
+//!
+//! A small write commits its data in the metadata, and a rewrite later packs it into full stripes. The index lets the
+//! rewrite find these extents without scanning all extents. The total lets writers limit how much data is inline.
+
+use cairn_core::{BucketId, ExtentId, ObjectKey, VersionId};
+use minicbor::{Decode, Encode};
+
+use crate::row::{Row, Table, cbor_row};
+use crate::rows::extent::ExtentRow;
+
+/// An inline extent and the object that created it, which the rewrite records in the stripe's table of contents.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct InlineExtentRow {
+    #[n(0)]
+    pub bucket: BucketId,
+    #[n(1)]
+    pub key: ObjectKey,
+    /// `None` if it was written as a part of a multipart upload.
+    #[n(2)]
+    pub version: Option<VersionId>,
+    /// The part number, if it was written as a part.
+    #[n(3)]
+    pub part: Option<u16>,
+}
+
+impl Row for InlineExtentRow {
+    const TABLE: Table = Table::InlineExtent;
+    type Key = ExtentId;
+
+    fn write_key(key: &ExtentId, out: &mut Vec<u8>) {
+        ExtentRow::write_key(key, out);
+    }
+
+    fn read_key(bytes: &[u8]) -> Option<ExtentId> {
+        ExtentRow::read_key(bytes)
+    }
+
+    fn weight(&self) -> usize {
+        48 + self.key.as_str().len()
+    }
+
+    cbor_row!();
+}
+
+/// The totals of all inline extents. The row is absent if there are none.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct InlineLedgerRow {
+    #[n(0)]
+    pub extents: u64,
+    #[n(1)]
+    pub bytes: u64,
+}
+
+impl Row for InlineLedgerRow {
+    const TABLE: Table = Table::InlineLedger;
+    type Key = ();
+
+    fn write_key(_: &(), _: &mut Vec<u8>) {}
+
+    fn read_key(bytes: &[u8]) -> Option<()> {
+        bytes.is_empty().then_some(())
+    }
+
+    cbor_row!();
+}

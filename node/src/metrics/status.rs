@@ -1,0 +1,180 @@
+//! The cluster status as metrics: redundancy of data and metadata, usage, drives, nodes and repair.
+
+use cairn_admin_api::api::drive::{Drive, DriveState};
+use cairn_admin_api::api::node::Node;
+use cairn_admin_api::api::status::ClusterStatus;
+use prometheus_client::registry::Registry;
+
+use crate::metrics::degraded;
+use crate::metrics::jobs;
+use crate::metrics::register::{Labels, counter, counters, gauge, gauges};
+
+pub fn register(registry: &mut Registry, status: &ClusterStatus) {
+    let version = vec![("version", status.version.clone())];
+    gauges(registry, "build", "Always 1; the label holds the version", [(version, 1)]);
+    let help = "Whether every stripe has the full redundancy of its profile";
+    gauge(registry, "fully_redundant", help, u64::from(status.fully_redundant));
+    gauge(
+        registry,
+        "redundancy_problems",
+        "Number of reasons why the cluster is not fully redundant",
+        status.reasons.len() as u64,
+    );
+    data(registry, status);
+    degraded::register(registry, status);
+    metadata(registry, status);
+    usage(registry, status);
+    drives(registry, &status.drives);
+    crate::metrics::capacity::register(registry, status);
+    nodes(registry, &status.nodes);
+    repair(registry, status);
+}
+
+fn data(registry: &mut Registry, status: &ClusterStatus) {
+    let data = &status.data;
+    // Omitted until the first scan has finished.
+    let survives = data.survives_drives.map(|drives| (Labels::new(), u64::from(drives)));
+    gauges(registry, "data_survives_drives", "Further drives that may be lost without losing data", survives);
+    let nodes = data.survives_nodes.map(|nodes| (Labels::new(), u64::from(nodes)));
+    gauges(registry, "data_survives_nodes", "Further nodes that may be lost without losing data", nodes);
+    let zones = data.survives_zones.map(|zones| (Labels::new(), u64::from(zones)));
+    gauges(registry, "data_survives_zones", "Further zones that may be lost without losing data", zones);
+    gauge(registry, "stripes", "Total number of stripes", data.stripes);
+    let by_margin = data.stripes_by_margin.iter();
+    let by_margin = by_margin.map(|(margin, &stripes)| (vec![("margin", margin.to_string())], stripes));
+    gauges(registry, "stripes_by_margin", "Stripes by the number of further drive losses that they survive", by_margin);
+    gauge(
+        registry,
+        "stripes_degraded",
+        "Stripes with less redundancy than their profile requires",
+        data.stripes_degraded,
+    );
+    gauge(registry, "stripes_lost", "Stripes that are permanently unreadable", data.stripes_lost);
+    let unreachable = "Stripes that are unreadable because drives are unreachable";
+    gauge(registry, "stripes_unreachable", unreachable, data.stripes_unreachable);
+    gauge(
+        registry,
+        "stripes_narrow",
+        "Stripes encoded for fewer drives than their profile requires",
+        data.stripes_narrow,
+    );
+    gauge(registry, "stripes_to_reencode", "Stripes waiting to be re-encoded", data.stripes_to_reencode);
+    let needing = "Stripes that cannot be repaired until a drive or space is added";
+    gauge(registry, "stripes_needing_a_drive", needing, data.stripes_needing_a_drive);
+    gauge(registry, "chunks_missing", "Missing chunks", data.chunks_missing);
+    gauge(registry, "chunks_unreachable", "Chunks on unreachable drives", data.chunks_unreachable);
+}
+
+fn metadata(registry: &mut Registry, status: &ClusterStatus) {
+    let metadata = &status.metadata;
+    let drives = "Further drives that may be lost without losing metadata";
+    gauge(registry, "metadata_survives_drives", drives, u64::from(metadata.survives_drives));
+    let nodes = "Further nodes that may be lost without losing quorum";
+    gauge(registry, "metadata_survives_nodes", nodes, u64::from(metadata.survives_nodes));
+    gauge(registry, "voters", "Raft voters", metadata.voters as u64);
+    gauge(registry, "voters_target", "Target number of Raft voters", metadata.voters_target as u64);
+    gauge(registry, "leader_known", "Whether a Raft leader is known", u64::from(metadata.leader.is_some()));
+    gauge(registry, "log_copies", "Drives that each log entry is synced to", u64::from(metadata.copies));
+    gauge(registry, "log_drives", "Drives that the log may use", metadata.log_drives.len() as u64);
+    gauge(
+        registry,
+        "log_drives_excluded",
+        "Drives that the log has stopped using because of errors",
+        metadata.excluded_drives.len() as u64,
+    );
+    gauge(
+        registry,
+        "log_parts_under_replicated",
+        "Parts of the log with too few copies",
+        metadata.under_replicated_parts,
+    );
+    gauge(registry, "log_applied_index", "Index of the last applied log entry", metadata.applied_index);
+    gauge(registry, "log_checkpoint_index", "Log index of the last checkpoint", metadata.checkpoint_index);
+}
+
+fn usage(registry: &mut Registry, status: &ClusterStatus) {
+    let usage = &status.stored;
+    gauge(registry, "buckets", "Buckets", usage.buckets);
+    gauge(registry, "objects", "Objects, without delete markers", usage.objects);
+    gauge(registry, "versions", "Object versions, including delete markers", usage.versions);
+    gauge(registry, "stored_bytes", "Total size of all object versions", usage.bytes);
+    gauge(registry, "quarantine_chunks", "Chunks kept after a suspected rollback", status.quarantine.chunks);
+    gauge(registry, "quarantine_bytes", "The size of the quarantined chunks", status.quarantine.bytes);
+    gauge(registry, "bucket_quotas", "Buckets that have a quota", usage.quotas);
+    gauge(registry, "bucket_quotas_nearly_full", "Buckets at 90% of their quota or more", usage.quotas_nearly_full);
+    let help = "Bytes of small objects stored inline in the metadata until they are packed into a stripe";
+    gauge(registry, "stored_in_metadata_bytes", help, usage.bytes_in_metadata);
+}
+
+fn drives(registry: &mut Registry, drives: &[Drive]) {
+    let labels = |drive: &Drive| -> Labels {
+        vec![("drive", drive.id.clone()), ("label", drive.label.clone()), ("node", drive.node.clone())]
+    };
+    let each = |of: fn(&Drive) -> u64| drives.iter().map(move |drive| (labels(drive), of(drive)));
+    let known =
+        |of: fn(&Drive) -> Option<u64>| drives.iter().filter_map(move |d| of(d).map(|value| (labels(d), value)));
+    let healthy = |drive: &Drive| u64::from(drive.state != DriveState::Lost && drive.problem.is_none());
+    gauges(registry, "drive_healthy", "Whether a drive is reachable and accepts writes", each(healthy));
+    let states = drives.iter().map(|drive| {
+        let mut labels = labels(drive);
+        labels.push(("state", drive.state.to_string()));
+        (labels, 1)
+    });
+    gauges(registry, "drive_state", "Always 1; the label holds the drive's state", states);
+    gauges(registry, "drive_chunks", "Chunks that the metadata references on a drive", each(|drive| drive.chunks));
+    gauges(
+        registry,
+        "drive_chunk_bytes",
+        "Bytes of the chunks that the metadata references on a drive",
+        each(|drive| drive.bytes),
+    );
+    gauges(registry, "drive_garbage_bytes", "Bytes awaiting garbage collection", each(|drive| drive.garbage_bytes));
+    gauges(registry, "drive_allocated_bytes", "Bytes allocated for chunks", known(|drive| drive.allocated_bytes));
+    gauges(
+        registry,
+        "drive_available_bytes",
+        "Bytes available for data, excluding reserves",
+        known(|drive| drive.available_bytes),
+    );
+    counters(registry, "drive_errors", "Failed reads and writes", each(|drive| drive.errors));
+}
+
+fn nodes(registry: &mut Registry, nodes: &[Node]) {
+    let each = |of: fn(&Node) -> bool| {
+        nodes
+            .iter()
+            .map(move |node| (vec![("node", node.id.clone()), ("zone", node.zone.clone())], u64::from(of(node))))
+    };
+    gauges(registry, "node_alive", "Whether a node is reachable", each(|node| node.is_alive()));
+    gauges(registry, "node_is_voter", "Whether a node is a Raft voter", each(|node| node.is_voter));
+    gauges(registry, "node_is_leader", "Whether a node is the Raft leader", each(|node| node.is_leader));
+}
+
+fn repair(registry: &mut Registry, status: &ClusterStatus) {
+    let repair = &status.repair;
+    gauge(registry, "repair_chunks_planned", "Chunks waiting to be rebuilt", repair.chunks_planned);
+    let waiting = "Chunks that cannot be rebuilt because no drive is available";
+    gauge(registry, "repair_chunks_waiting_for_a_drive", waiting, repair.waiting_for_a_drive);
+    gauge(registry, "repair_stripes_planned", "Stripes scheduled for re-encoding", repair.stripes_planned);
+    counter(registry, "repair_stripes_reencoded", "Stripes re-encoded", repair.stripes_reencoded);
+    counter(registry, "repair_chunks_rebuilt", "Chunks rebuilt", repair.chunks_rebuilt);
+    counter(registry, "repair_bytes_rebuilt", "Bytes rebuilt", repair.bytes_rebuilt);
+    counter(registry, "repair_objects_packed", "Small objects packed into stripes", repair.objects_packed);
+    counter(
+        registry,
+        "repair_stripes_compacted",
+        "Small or mostly deleted stripes that were compacted",
+        repair.stripes_compacted,
+    );
+    counter(registry, "repair_bytes_compacted", "Bytes reclaimed by compaction", repair.bytes_compacted);
+    counter(registry, "repair_chunks_collected", "Chunks deleted by garbage collection", repair.chunks_collected);
+    counter(registry, "repair_orphans_marked", "Orphaned chunks marked as garbage", repair.orphans_marked);
+    counter(registry, "repair_failures", "Repair steps that failed and will be retried", repair.failures);
+    gauge(
+        registry,
+        "repair_held",
+        "Whether declaring drives lost is suspended",
+        u64::from(repair.hold_reason.is_some()),
+    );
+    jobs::register(registry, repair);
+}

@@ -1,0 +1,69 @@
+//! Polls the local rows for changes to drive states and repair settings, so that they take effect without waiting for
+//! the next pass, whichever node the command was sent to. Also makes garbage collection urgent when drives are low on
+//! space.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_core::{DriveId, Drives};
+use cairn_metadata::Client;
+use cairn_state_machine::rows::repair::RepairSettingsRow;
+use cairn_state_machine::rows::topology::DriveState;
+use cairn_state_machine::{Row, RowError, RowSource};
+use tokio::sync::Notify;
+use tokio::time::MissedTickBehavior;
+use tokio_util::sync::CancellationToken;
+
+use crate::scan::drive_states;
+use crate::throttle::RateLimiter;
+use crate::throttle::headroom::Headroom;
+
+/// The operator-controlled inputs of a pass.
+#[derive(Debug, PartialEq, Eq)]
+struct Settings {
+    drives: BTreeMap<DriveId, DriveState>,
+    repair: RepairSettingsRow,
+}
+
+impl Settings {
+    fn read(rows: &impl RowSource) -> Result<Self, RowError> {
+        let drives = drive_states(rows)?.into_iter().map(|(drive, row)| (drive, row.state)).collect();
+        let repair = RepairSettingsRow::get(rows, &())?.unwrap_or_default();
+        Ok(Self { drives, repair })
+    }
+
+    /// Whether any active drive has used up its headroom.
+    fn is_low_on_space(&self, drives: &Drives) -> bool {
+        Headroom::measure(self.drives.iter().map(|(drive, state)| (*drive, *state)), drives).is_low()
+    }
+}
+
+/// Wakes the daemon whenever the settings change. Rate limits are applied immediately.
+pub(super) async fn watch(
+    client: Client,
+    drives: Arc<Drives>,
+    limiter: Arc<RateLimiter>,
+    wake: Arc<Notify>,
+    interval: Duration,
+    stop: CancellationToken,
+) {
+    let mut previous = None;
+    let mut ticker = tokio::time::interval(interval);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    while stop.run_until_cancelled(ticker.tick()).await.is_some() {
+        limiter.poll();
+        match Settings::read(&client.read_stale()) {
+            Ok(now) => {
+                client.set_reclaim_urgent(now.is_low_on_space(&drives));
+                let changed = previous.as_ref().is_some_and(|before| *before != now);
+                limiter.apply_settings(now.repair);
+                previous = Some(now);
+                if changed {
+                    wake.notify_one();
+                }
+            }
+            Err(error) => tracing::warn!(%error, "cannot read the repair settings"),
+        }
+    }
+}

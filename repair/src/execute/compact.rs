@@ -1,0 +1,398 @@
+//! Stripe compaction: rewrites intact stripes that are mostly dead, and merges small ones.
+//!
+//! An object deleted from a packed stripe occupies space until every other object in that stripe is deleted too.
+//! Compaction copies the live extents into new, full stripes by the same steps as re-encoding
+//! ([`crate::execute::reshape`]), with the same crash safety and validation. An old stripe is released with its last
+//! live extent.
+//!
+//! ```text
+//! stripe rows and live sizes -> much may be dead -> confirm by its table of contents -> sparse --\
+//!                            \-> little is live --------------------------------------> small ---> batches
+//! ```
+//!
+//! - **Sparse**: a third of the written bytes is dead. Space amplification then stays below 1.5, and reclaiming a byte
+//!   costs at most two written. A threshold of one half would allow an amplification of 2; one quarter would cost three
+//!   bytes written.
+//! - **Small**: at most 512 KiB is live, and at least sixteen such stripes are merged. Every stripe costs a row, plus a
+//!   record and an index entry on each drive, whatever its size. Merging reduces the stripe count each time, so it
+//!   terminates.
+//!
+//! Compaction waits while any data is degraded, because rebuilding has priority and degraded reads are expensive.
+//!
+//! While a drive is low on space, compaction is urgent: it runs whenever the rows or the free space have changed, takes
+//! the stripes with the least live data first, and may use the headroom that other jobs leave to clients.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_core::stripe::LARGE_BLOCK_BYTES;
+use cairn_core::units::KIB;
+use cairn_core::{Clock, LogIndex, StripeId};
+use cairn_erasure::{ChunkLocation, StripePlacement};
+use cairn_placement::{PlaceError, StripePlacer};
+use cairn_state_machine::rows::stripe::{StripeLiveRow, StripeRow};
+use cairn_state_machine::{Row, RowError, RowSource, Table};
+use tokio_util::sync::CancellationToken;
+
+use crate::config::RepairConfig;
+use crate::error::RepairError;
+use crate::execute::reshape;
+use crate::lease;
+use crate::plan::{PLAN_RESHAPES_MAX, Reshape, batches};
+use crate::scan::{drive_states, scan_table, stripe_page};
+use crate::status::StatusTracker;
+use crate::status::jobs::{Amount, JobKind};
+use crate::throttle::headroom::Headroom;
+use crate::throttle::{RateLimiter, Urgency};
+
+/// A stripe is sparse if at least one part in this many is dead.
+const DEAD_DIVISOR: u64 = 3;
+
+/// Maximum live bytes of a small stripe.
+const SMALL_BYTES_MAX: u64 = 512 * KIB;
+
+/// Minimum number of small stripes worth merging.
+const MERGED_MIN: usize = 16;
+
+/// After a pass that compacted nothing, the next urgent one waits this many times as long as it took.
+const IDLE_BACKOFF_FACTOR: u32 = 10;
+
+/// A smaller change of the drives' free space is no reason for another pass.
+const FREE_GRAIN_BYTES: u64 = 256 * KIB;
+
+const NO_SPACE: &str = "too few drives have free space for the rewritten stripes";
+
+/// Stripes that may be worth compacting. The lists are bounded; the next pass resumes at `after`.
+#[derive(Debug, Default)]
+pub struct Candidates {
+    /// Stripes that may be mostly dead. Only the table of contents shows how much was written.
+    pub sparse: Vec<Reshape>,
+    /// Stripes with little live data.
+    pub small: Vec<Reshape>,
+    /// Where the next scan resumes, or `None` if this one reached the end.
+    pub after: Option<StripeId>,
+}
+
+impl Candidates {
+    /// Scans the next page of stripes. Returns `false` at the end or when enough candidates were found.
+    pub fn scan_page(&mut self, rows: &impl RowSource) -> Result<bool, RowError> {
+        let page = stripe_page(rows, self.after)?;
+        self.after = page.last().map(|(id, _)| *id);
+        let lives = live_sizes(rows, &page)?;
+        for (id, row) in page {
+            if row.shape.block_bytes == LARGE_BLOCK_BYTES {
+                // A single large extent is either entirely live or entirely dead.
+                continue;
+            }
+            let live = lives.get(&id);
+            let live = live.ok_or_else(|| RowError::missing::<StripeLiveRow>(&StripeLiveRow::key(&id)))?;
+            let dead_at_most = row.shape.data_bytes().saturating_sub(live.bytes);
+            let list = if dead_at_most * DEAD_DIVISOR >= row.shape.data_bytes() {
+                &mut self.sparse
+            } else if live.bytes <= SMALL_BYTES_MAX {
+                &mut self.small
+            } else {
+                continue;
+            };
+            let (margin, to) = (row.shape.geometry.m() as u8, row.shape.geometry);
+            list.push(Reshape { stripe: id, row, margin, extents: live.extents, bytes: live.bytes, to });
+        }
+        Ok(self.after.is_some() && self.sparse.len() + self.small.len() < PLAN_RESHAPES_MAX)
+    }
+}
+
+/// Reads the live sizes of a page of stripes in one range scan. Point lookups would dominate the cost.
+fn live_sizes(
+    rows: &impl RowSource,
+    page: &[(StripeId, StripeRow)],
+) -> Result<BTreeMap<StripeId, StripeLiveRow>, RowError> {
+    let mut found = BTreeMap::new();
+    let (Some((first, _)), Some((last, _))) = (page.first(), page.last()) else { return Ok(found) };
+    scan_table::<StripeLiveRow>(rows, Table::StripeLive, &StripeLiveRow::key(first), &mut |key, row| {
+        let id = StripeLiveRow::parse_key(key)?;
+        found.insert(id, row);
+        Ok(if id < *last { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    })?;
+    Ok(found)
+}
+
+/// The amount that must be read to rewrite these stripes.
+fn amount(stripes: &[Reshape]) -> Amount {
+    let bytes = stripes.iter().map(|stripe| stripe.row.shape.data_bytes()).sum();
+    Amount { chunks: stripes.len() as u64, bytes }
+}
+
+fn is_sparse(written: u64, live: u64) -> bool {
+    written.saturating_sub(live) * DEAD_DIVISOR >= written
+}
+
+/// Takes the stripes that go into one new stripe when each drive has `space` bytes free. Together they use at most half of it,
+/// because the size is an estimate; a single stripe may use all of it.
+fn take_fitting(waiting: &mut Vec<Reshape>, space: u64) -> Vec<Reshape> {
+    let mut used = 0;
+    let fits = |stripe: &mut Reshape| {
+        let total = used + stripe.bytes.div_ceil(stripe.to.k() as u64);
+        let fits = total <= if used == 0 { space } else { space / 2 };
+        if fits {
+            used = total;
+        }
+        fits
+    };
+    waiting.extract_if(.., fits).collect()
+}
+
+/// Shared by the low-priority tasks that rewrite intact data.
+#[derive(Clone)]
+pub(crate) struct RewriteContext {
+    pub(crate) stripes: Arc<StripePlacer>,
+    pub(crate) status: StatusTracker,
+    pub(crate) limiter: Arc<RateLimiter>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) config: RepairConfig,
+    pub(crate) stop: CancellationToken,
+}
+
+impl RewriteContext {
+    /// Whether this daemon is the leader and no more urgent work is pending.
+    pub(crate) fn is_idle_leader(&self) -> Result<bool, RepairError> {
+        Ok(self.status.redundancy().stripes_to_reshape == 0 && self.is_leader_with_intact_data()?)
+    }
+
+    /// Whether this daemon is the leader and no chunk is missing or unreachable.
+    fn is_leader_with_intact_data(&self) -> Result<bool, RepairError> {
+        let intact = self.status.redundancy().as_of_index.is_some() && self.status.unavailable().is_empty();
+        Ok(intact && lease::is_held(&self.stripes.client)?)
+    }
+
+    /// Waits for the rate limiter. Returns `false` if repair is paused or stopping.
+    pub(crate) async fn admit(&self, bytes: u64) -> bool {
+        self.limiter.admit(bytes, Urgency::Normal).await.is_ok()
+    }
+
+    /// Sleeps. Returns `false` if the daemon is stopping.
+    pub(crate) async fn sleep(&self, duration: Duration) -> bool {
+        tokio::select! {
+            biased;
+            () = self.stop.cancelled() => false,
+            () = tokio::time::sleep(duration) => true,
+        }
+    }
+}
+
+/// The compaction task.
+pub(crate) struct Compaction(pub(crate) RewriteContext);
+
+/// The result of a pass.
+#[derive(Default)]
+struct PassResult {
+    /// Where the next scan resumes.
+    after: Option<StripeId>,
+    /// Whether stripes are left for lack of space.
+    lacks_space: bool,
+}
+
+impl Compaction {
+    /// Runs a pass at the regular interval, and promptly while drives are low on space, until the daemon stops.
+    pub(crate) async fn run(self) {
+        let RewriteContext { config, clock, status, .. } = &self.0;
+        let mut last = PassResult::default();
+        let mut last_regular = clock.elapsed();
+        let (mut last_ended, mut backoff) = (last_regular, Duration::ZERO);
+        // The state in which the last scan of all stripes began. Repeating it in the same state finds nothing new.
+        let mut scanned = None;
+        while self.0.sleep(config.gc_interval.min(config.compact_interval)).await {
+            let began = clock.elapsed();
+            let regular = began.since(last_regular) >= config.compact_interval;
+            // Rows that cannot be read are reported by the regular pass.
+            let state = self.urgent_state(last.lacks_space).ok().flatten();
+            let has_changed = state.is_some() && (state != scanned || last.after.is_some());
+            if !(regular || has_changed && began.since(last_ended) >= backoff) {
+                continue;
+            }
+            if last.after.is_none() {
+                scanned = state;
+            }
+            let compacted = status.progress().stripes_compacted;
+            last = self.pass(last.after, regular, state.is_some()).await.unwrap_or_else(|error| {
+                tracing::warn!(
+                    error = &error as &dyn std::error::Error,
+                    "stripe compaction failed; it will be retried"
+                );
+                status.record_failure(&error);
+                PassResult { after: last.after, lacks_space: false }
+            });
+            last_ended = clock.elapsed();
+            let gained = status.progress().stripes_compacted > compacted;
+            backoff = if gained { Duration::ZERO } else { last_ended.since(began) * IDLE_BACKOFF_FACTOR };
+            if regular {
+                last_regular = last_ended;
+            }
+            if last.lacks_space {
+                status.jobs().set_wait_reason(JobKind::Compact, NO_SPACE.to_owned());
+            } else {
+                // A later scan finds whatever was left undone.
+                status.jobs().set_remaining(JobKind::Compact, Amount::default(), last_ended);
+            }
+        }
+    }
+
+    /// If compaction is urgent and may run: what its outcome depends on, the rows and the free space.
+    fn urgent_state(&self, lacked_space: bool) -> Result<Option<(LogIndex, u64)>, RepairError> {
+        if !self.may_run(true)? {
+            return Ok(None);
+        }
+        let (index, headroom) = (self.0.stripes.client.read_stale().index(), self.headroom()?);
+        Ok((lacked_space || headroom.is_low()).then(|| (index, headroom.free_bytes() / FREE_GRAIN_BYTES)))
+    }
+
+    /// An urgent pass does not wait for intact stripes to be re-encoded: that needs the space that compaction frees.
+    fn may_run(&self, urgent: bool) -> Result<bool, RepairError> {
+        Ok(!self.0.stop.is_cancelled()
+            && if urgent { self.0.is_leader_with_intact_data()? } else { self.0.is_idle_leader()? })
+    }
+
+    fn headroom(&self) -> Result<Headroom, RowError> {
+        let states = drive_states(&self.0.stripes.client.read_stale())?;
+        Ok(Headroom::measure(states.into_iter().map(|(drive, row)| (drive, row.state)), &self.0.stripes.drives))
+    }
+
+    /// Scans for candidates and compacts them. Only a regular pass merges small stripes, which frees almost nothing.
+    async fn pass(&self, after: Option<StripeId>, regular: bool, urgent: bool) -> Result<PassResult, RepairError> {
+        let mut candidates = Candidates { after, ..Candidates::default() };
+        while self.may_run(urgent)? && candidates.scan_page(&self.0.stripes.client.read_stale())? {
+            tokio::task::yield_now().await;
+        }
+        let Candidates { sparse, mut small, after } = candidates;
+        let mut result = PassResult { after, lacks_space: false };
+        let mut dead = Vec::new();
+        for stripe in sparse {
+            if !self.may_run(urgent)? {
+                return Ok(result);
+            }
+            match self.written_bytes(&stripe).await {
+                Some(written_bytes) if is_sparse(written_bytes, stripe.bytes) => dead.push(stripe),
+                Some(_) if stripe.bytes <= SMALL_BYTES_MAX => small.push(stripe),
+                // The apparent dead space was a large table of contents, or the stripe is unreadable and left to the
+                // reconciliation scan.
+                Some(_) | None => {}
+            }
+        }
+        if urgent {
+            dead.sort_by_key(|stripe| stripe.bytes * 100 / stripe.row.shape.data_bytes().max(1));
+        }
+        small.sort_by_key(|stripe| stripe.stripe);
+        let merged = batches(small).into_iter().filter(|batch| regular && batch.len() >= MERGED_MIN);
+        let planned: Vec<Vec<Reshape>> = batches(dead).into_iter().chain(merged).collect();
+        let mut left = Amount::default();
+        planned.iter().for_each(|batch| left.add(amount(batch)));
+        self.0.status.jobs().set_remaining(JobKind::Compact, left, self.0.clock.elapsed());
+        for mut waiting in planned {
+            while let Some(first) = waiting.first() {
+                let space = if urgent { self.headroom()?.chunk_bytes_max(first.to.positions()) } else { u64::MAX };
+                let batch = take_fitting(&mut waiting, space);
+                if batch.is_empty() {
+                    result.lacks_space = true;
+                    break;
+                }
+                if !self.may_run(urgent)? || !self.0.admit(batch.iter().map(Reshape::peak_bytes).sum()).await {
+                    return Ok(result);
+                }
+                match self.rewrite(&batch).await {
+                    Err(RepairError::Place(PlaceError::Full)) => return Ok(PassResult { after, lacks_space: true }),
+                    other => other?,
+                }
+            }
+        }
+        Ok(result)
+    }
+
+    /// Rewrites one batch, then pauses.
+    async fn rewrite(&self, batch: &[Reshape]) -> Result<(), RepairError> {
+        let began = self.0.clock.elapsed();
+        let done = reshape::reshape(&self.0.stripes, batch).await;
+        if done.stripes > 0 || done.failures.is_empty() {
+            let read = amount(batch);
+            self.0.status.jobs().record_done(JobKind::Compact, read, self.0.clock.elapsed());
+            self.0.status.update(|progress| {
+                progress.stripes_compacted += done.stripes;
+                progress.bytes_compacted += read.bytes.saturating_sub(done.bytes);
+            });
+        }
+        if let Some(error) = done.failures.into_iter().next() {
+            return Err(error);
+        }
+        self.0.sleep(self.0.clock.elapsed().since(began) * self.0.config.compact_backoff_factor).await;
+        Ok(())
+    }
+
+    /// The bytes of extents originally written to a stripe, according to its table of contents.
+    async fn written_bytes(&self, planned: &Reshape) -> Option<u64> {
+        let row: &StripeRow = &planned.row;
+        let positions = row.positions.iter().map(|placed| ChunkLocation { drive: placed.drive, write: placed.write });
+        let places = StripePlacement { id: planned.stripe, shape: row.shape, positions: positions.collect() };
+        match self.0.stripes.reader.read_toc(&places).await {
+            Ok(toc) => Some(toc.iter().map(|entry| entry.length).sum()),
+            Err(error) => {
+                tracing::debug!(stripe = %planned.stripe, %error, "cannot read a stripe's table of contents");
+                None
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::units::MIB;
+    use cairn_core::{DriveId, SessionId, StripeShape, WriteId};
+    use cairn_state_machine::MapRows;
+    use cairn_state_machine::rows::stripe::PlacedChunk;
+
+    use super::*;
+
+    fn put(rows: &mut MapRows, counter: u64, block_bytes: u32, data: u64, live: u64) {
+        let write = WriteId { session: SessionId(1), counter };
+        let shape = StripeShape::for_data(data, "4+2".parse().unwrap(), block_bytes).unwrap();
+        let positions = (0..6).map(|drive| PlacedChunk { drive: DriveId(drive), write }).collect();
+        rows.0.insert(StripeRow::key(&StripeId(write)), StripeRow { shape, positions, profile: None }.encode());
+        let live = StripeLiveRow { extents: 1, bytes: live };
+        rows.0.insert(StripeLiveRow::key(&StripeId(write)), live.encode());
+    }
+
+    #[test]
+    fn sparse_and_small_stripes_are_candidates() {
+        let mut rows = MapRows::default();
+        put(&mut rows, 1, 4096, 6 * MIB, 5 * MIB);
+        put(&mut rows, 2, 4096, 6 * MIB, 4 * MIB);
+        put(&mut rows, 3, 4096, 500 * KIB, 450 * KIB);
+        put(&mut rows, 4, 4096, 4 * MIB, 100);
+        put(&mut rows, 5, LARGE_BLOCK_BYTES, 6 * MIB, MIB);
+        let mut candidates = Candidates::default();
+        while candidates.scan_page(&rows).unwrap() {}
+        let named = |list: &[Reshape]| list.iter().map(|found| found.stripe.0.counter).collect::<Vec<_>>();
+        assert_eq!((named(&candidates.sparse), named(&candidates.small)), (vec![2, 4], vec![3]));
+        assert_eq!(candidates.after, None, "the next scan starts from the beginning");
+    }
+
+    #[test]
+    fn stripe_is_sparse_when_a_third_is_dead() {
+        assert!(is_sparse(300, 200) && is_sparse(300, 0) && !is_sparse(300, 201));
+        assert!(!is_sparse(300, 300));
+    }
+
+    #[test]
+    fn candidate_scan_is_bounded_and_resumes() {
+        let mut rows = MapRows::default();
+        for counter in 0..PLAN_RESHAPES_MAX as u64 + 2000 {
+            put(&mut rows, counter, 4096, 400 * KIB, 390 * KIB);
+        }
+        let mut candidates = Candidates::default();
+        while candidates.scan_page(&rows).unwrap() {}
+        let (first, after) = (candidates.small.len(), candidates.after);
+        assert!(after.is_some() && first < PLAN_RESHAPES_MAX + 1024);
+        let mut rest = Candidates { after, ..Candidates::default() };
+        while rest.scan_page(&rows).unwrap() {}
+        assert_eq!(first + rest.small.len(), PLAN_RESHAPES_MAX + 2000);
+    }
+}

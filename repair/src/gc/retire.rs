@@ -1,0 +1,182 @@
+//! Retires unreferenced metadata in bounded steps: manifests page by page, and completed or aborted uploads a few parts
+//! at a time.
+//!
+//! ```text
+//! rows --plan--> steps --proposed a few at a time--> rejected steps are planned again from the current rows
+//! ```
+//!
+//! Steps are safe to repeat, even from two daemons: each either names the page that it expects or takes whatever comes
+//! next.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use cairn_metadata::Client;
+use cairn_state_machine::row::{Row, Table};
+use cairn_state_machine::rows::manifest::{ManifestId, ManifestRow, RetirementRow};
+use cairn_state_machine::rows::upload::{UploadId, UploadRetirementRow};
+use cairn_state_machine::{Operation, Outcome, RowError, RowSource};
+
+use crate::error::RepairError;
+use crate::scan::scan_table;
+
+/// Maximum number of steps per plan. Plans are long because each one must first skip the tombstones of its
+/// predecessors.
+const STEPS_MAX: usize = 256;
+
+/// Pages per proposal. Applying a page of 128 large extents blocks all writers for a few milliseconds: with eight pages
+/// per entry, the p99 latency of 64 small writers was seven times the baseline (`cargo bench -p cairn-metadata --bench
+/// long`). Upload steps are always proposed alone.
+const PAGES_PER_PROPOSAL: usize = 1;
+
+/// Steps per upload in one plan: enough for 10,000 short parts.
+const UPLOAD_STEPS: usize = 8;
+
+/// Executes one plan and returns the number of steps applied. Zero means that nothing is left.
+pub async fn retire(client: &Client) -> Result<u64, RepairError> {
+    let view = client.read().await?;
+    let steps = plan(&view)?;
+    drop(view);
+    let mut taken = 0;
+    // A page may need several operations. The following pages are then rejected and wait for the next plan.
+    let mut halted = BTreeSet::new();
+    let mut steps = steps.into_iter().peekable();
+    while let Some(step) = steps.next() {
+        let mut proposed = vec![step];
+        while !step.is_proposed_alone()
+            && proposed.len() < PAGES_PER_PROPOSAL
+            && let Some(next) = steps.next_if(|next| !next.is_proposed_alone())
+        {
+            proposed.push(next);
+        }
+        proposed.retain(|step| !halted.contains(&step.target()));
+        if proposed.is_empty() {
+            continue;
+        }
+        let outcomes = client.propose(proposed.iter().map(|step| step.operation()).collect()).await?;
+        for (step, outcome) in proposed.iter().zip(outcomes) {
+            if matches!(outcome, Outcome::Done) {
+                taken += 1;
+            } else {
+                halted.insert(step.target());
+            }
+        }
+    }
+    Ok(taken)
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Target {
+    Manifest(ManifestId),
+    Upload(UploadId),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Page { manifest: ManifestId, page: u32 },
+    Parts { upload: UploadId },
+}
+
+impl Step {
+    fn operation(self) -> Operation {
+        match self {
+            Self::Page { manifest, page } => Operation::RetirePage { manifest, page },
+            Self::Parts { upload } => Operation::RetireUpload { upload },
+        }
+    }
+
+    fn target(self) -> Target {
+        match self {
+            Self::Page { manifest, .. } => Target::Manifest(manifest),
+            Self::Parts { upload } => Target::Upload(upload),
+        }
+    }
+
+    fn is_proposed_alone(self) -> bool {
+        matches!(self, Self::Parts { .. })
+    }
+}
+
+/// Plans the next steps, oldest first. Uploads come before manifests, because retiring their parts may release
+/// manifests.
+fn plan(rows: &impl RowSource) -> Result<Vec<Step>, RowError> {
+    let mut steps = Vec::new();
+    let flow =
+        |steps: &[Step]| if steps.len() < STEPS_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) };
+    let uploads = &[Table::UploadRetirement as u8];
+    scan_table::<UploadRetirementRow>(rows, Table::UploadRetirement, uploads, &mut |key, _| {
+        let upload = UploadRetirementRow::parse_key(key)?;
+        steps.extend([Step::Parts { upload }; UPLOAD_STEPS]);
+        Ok(flow(&steps))
+    })?;
+    if flow(&steps).is_break() {
+        return Ok(steps);
+    }
+    scan_table::<RetirementRow>(rows, Table::Retirement, &[Table::Retirement as u8], &mut |key, row| {
+        let manifest = RetirementRow::parse_key(key)?;
+        let head = ManifestRow::get(rows, &manifest)?.ok_or_else(|| RowError::missing::<ManifestRow>(key))?;
+        let pages = (row.next_page..head.pages).take(STEPS_MAX - steps.len());
+        steps.extend(pages.map(|page| Step::Page { manifest, page }));
+        Ok(flow(&steps))
+    })?;
+    Ok(steps)
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::{LogIndex, SessionId, VersionId, WriteId};
+    use cairn_state_machine::MapRows;
+    use cairn_state_machine::rows::manifest::ManifestState;
+
+    use super::*;
+
+    fn manifest(counter: u64) -> ManifestId {
+        ManifestId(WriteId { session: SessionId(7), counter })
+    }
+
+    fn upload(index: u64) -> UploadId {
+        UploadId(VersionId { index: LogIndex(index), ordinal: 0 })
+    }
+
+    fn put<R: Row>(rows: &mut MapRows, key: &R::Key, row: R) {
+        rows.apply([(R::key(key), Some(row.encode()))]);
+    }
+
+    fn retiring(rows: &mut MapRows, id: ManifestId, next_page: u32, pages: u32) {
+        put(rows, &id, ManifestRow { state: ManifestState::Retiring, pages, bytes: 1, parts: None });
+        put(rows, &id, RetirementRow { next_page });
+    }
+
+    #[test]
+    fn plan_resumes_and_is_bounded() {
+        let mut rows = MapRows::default();
+        assert_eq!(plan(&rows).unwrap(), []);
+        retiring(&mut rows, manifest(1), 5, 8);
+        retiring(&mut rows, manifest(2), 0, 1);
+        put(
+            &mut rows,
+            &manifest(3),
+            ManifestRow { state: ManifestState::Referenced(1), pages: 9, bytes: 1, parts: None },
+        );
+        let page = |id, page| Step::Page { manifest: manifest(id), page };
+        assert_eq!(plan(&rows).unwrap(), [page(1, 5), page(1, 6), page(1, 7), page(2, 0)]);
+        retiring(&mut rows, manifest(4), 3, 100_000);
+        retiring(&mut rows, manifest(5), 0, 1);
+        let steps = plan(&rows).unwrap();
+        assert_eq!(steps.len(), STEPS_MAX);
+        assert_eq!(steps.last(), Some(&page(4, 3 + STEPS_MAX as u32 - 5)));
+        for index in 0..100 {
+            put(&mut rows, &upload(index), UploadRetirementRow { next_part: 1 });
+        }
+        let steps = plan(&rows).unwrap();
+        assert_eq!((steps.len(), steps[0]), (STEPS_MAX, Step::Parts { upload: upload(0) }));
+        assert_eq!(steps[UPLOAD_STEPS], Step::Parts { upload: upload(1) });
+    }
+
+    #[test]
+    fn retirement_without_manifest_is_corruption() {
+        let mut rows = MapRows::default();
+        put(&mut rows, &manifest(1), RetirementRow { next_page: 0 });
+        assert!(matches!(plan(&rows), Err(RowError::Corrupt { .. })));
+    }
+}

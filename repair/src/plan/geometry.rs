@@ -1,0 +1,177 @@
+//! Decides which stripes to re-encode so that their geometry fits the available drives. The number of parity chunks is
+//! never reduced.
+//!
+//! ```text
+//! a degraded stripe, and too few drives to rebuild it --after a delay--> a narrower geometry (4+2 -> 2+2)
+//! a narrow stripe, and enough drives for a wider one ---after a delay--> wider, up to the profile's geometry
+//! ```
+//!
+//! Delays are measured from the times in the drive rows, so they do not restart when another daemon takes over. Pure:
+//! it maps the drives and the time to an action for each stripe. The plan decides whether there is space to carry it
+//! out.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use cairn_core::{DriveId, Geometry, WallTime};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::rows::topology::{DriveRow, DriveState};
+
+use crate::config::RepairConfig;
+
+/// The geometries that the drives allow, and since when.
+#[derive(Debug, Clone)]
+pub struct GeometryPolicy {
+    /// The geometry of the STANDARD profile.
+    standard: Geometry,
+    /// The geometries of the other profiles.
+    others: BTreeMap<ProfileId, Geometry>,
+    /// Active drives that respond and accept writes.
+    usable: BTreeSet<DriveId>,
+    /// When each active drive became active, newest first.
+    activated: Vec<WallTime>,
+    /// When each other drive last changed state, newest first.
+    deactivated: Vec<WallTime>,
+    now: WallTime,
+    critical_delay: Duration,
+    normal_delay: Duration,
+}
+
+/// The action for a stripe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StripeAction {
+    /// None is needed, or none is possible until a drive responds.
+    Keep,
+    /// Every missing position has a target drive.
+    Rebuild,
+    /// Re-encode its live extents in this geometry.
+    Reshape(Geometry),
+    /// Re-encode it later, if the drives stay as they are.
+    Deferred {
+        /// The remaining delay.
+        after: Duration,
+        /// Whether some missing positions can be rebuilt in the meantime.
+        rebuild: bool,
+    },
+    /// It is degraded and cannot be fully repaired without another drive.
+    NeedsDrive {
+        /// Whether some missing positions can be rebuilt.
+        rebuild: bool,
+    },
+}
+
+impl GeometryPolicy {
+    /// `accepts_writes` reports whether an active drive responds and is writable.
+    pub fn new(
+        standard: Geometry,
+        drives: &BTreeMap<DriveId, DriveRow>,
+        accepts_writes: impl Fn(DriveId) -> bool,
+        now: WallTime,
+        config: &RepairConfig,
+    ) -> Self {
+        let changed = |active: bool| {
+            let rows = drives.values().filter(|row| (row.state == DriveState::Active) == active);
+            let mut changed: Vec<WallTime> = rows.map(|row| row.changed).collect();
+            changed.sort_unstable_by(|a, b| b.cmp(a));
+            changed
+        };
+        let active = drives.iter().filter(|(_, row)| row.state == DriveState::Active).map(|(&drive, _)| drive);
+        Self {
+            standard,
+            others: BTreeMap::new(),
+            usable: active.filter(|&drive| accepts_writes(drive)).collect(),
+            activated: changed(true),
+            deactivated: changed(false),
+            now,
+            critical_delay: config.critical_reshape_delay,
+            normal_delay: config.reshape_delay,
+        }
+    }
+
+    /// Adds the geometries of profiles other than STANDARD.
+    pub fn with_profiles(self, profiles: impl IntoIterator<Item = (ProfileId, Geometry)>) -> Self {
+        Self { others: profiles.into_iter().collect(), ..self }
+    }
+
+    /// The geometry of a stripe's profile.
+    fn profile_geometry(&self, row: &StripeRow) -> Geometry {
+        self.others.get(&row.profile()).copied().unwrap_or(self.standard)
+    }
+
+    /// Whether an intact stripe has full redundancy in a geometry other than its profile's.
+    pub fn is_reshaped(&self, row: &StripeRow) -> bool {
+        let (geometry, profile_geometry) = (row.shape.geometry, self.profile_geometry(row));
+        geometry.k() != profile_geometry.k() && geometry.m() >= profile_geometry.m()
+    }
+
+    /// The drives that new chunks may go to.
+    pub fn usable(&self) -> &BTreeSet<DriveId> {
+        &self.usable
+    }
+
+    /// Chooses the action for a stripe with the given missing positions and number of unreachable ones.
+    pub fn decide(&self, row: &StripeRow, missing: &[u8], unreachable: usize) -> StripeAction {
+        let geometry = row.shape.geometry;
+        let unavailable = missing.len() + unreachable;
+        if unavailable > geometry.m() {
+            return StripeAction::Keep;
+        }
+        // Never reduce m: another object that shares the data may require it.
+        let fits = self.profile_geometry(row).fit(self.usable.len()).filter(|to| to.m() >= geometry.m());
+        if missing.is_empty() {
+            return match fits {
+                Some(to) if to.k() > geometry.k() && unreachable == 0 => {
+                    self.reshape_after(self.sufficient_since(to.positions()), self.normal_delay, to, false)
+                }
+                _ => StripeAction::Keep,
+            };
+        }
+        let holders: BTreeSet<DriveId> = (0u8..)
+            .zip(&row.positions)
+            .filter(|(position, _)| !missing.contains(position))
+            .map(|(_, placed)| placed.drive)
+            .collect();
+        // Iterate over the holders, not the usable drives, of which there may be a thousand.
+        let free = self.usable.len() - holders.iter().filter(|&drive| self.usable.contains(drive)).count();
+        if free >= missing.len() {
+            return StripeAction::Rebuild;
+        }
+        let delay = if unavailable == geometry.m() { self.critical_delay } else { self.normal_delay };
+        match fits {
+            Some(to) if to.k() < geometry.k() => {
+                self.reshape_after(self.short_since(geometry.positions()), delay, to, free > 0)
+            }
+            _ => StripeAction::NeedsDrive { rebuild: free > 0 },
+        }
+    }
+
+    fn reshape_after(&self, since: Option<WallTime>, delay: Duration, to: Geometry, rebuild: bool) -> StripeAction {
+        let Some(since) = since else {
+            // The drive states do not justify a change; the obstacle is that some active drives accept no writes.
+            return StripeAction::NeedsDrive { rebuild };
+        };
+        let elapsed = Duration::from_millis(self.now.0.saturating_sub(since.0));
+        match delay.checked_sub(elapsed) {
+            None | Some(Duration::ZERO) => StripeAction::Reshape(to),
+            Some(after) => StripeAction::Deferred { after, rebuild },
+        }
+    }
+
+    /// Since when fewer than `positions` drives have been active, or `None` if there are enough. A shortfall of one
+    /// dates from the latest departure, a shortfall of two from the one before it, and so on.
+    fn short_since(&self, positions: usize) -> Option<WallTime> {
+        let short = positions.checked_sub(self.activated.len()).filter(|&short| short > 0)?;
+        Some(self.deactivated.get(short - 1).copied().unwrap_or_default())
+    }
+
+    /// Since when at least `positions` drives have been active, or `None` if there are fewer. Changes among additional
+    /// drives do not count.
+    fn sufficient_since(&self, positions: usize) -> Option<WallTime> {
+        let spare = self.activated.len().checked_sub(positions)?;
+        Some(self.activated.get(spare).copied().unwrap_or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests;

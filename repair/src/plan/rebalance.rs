@@ -1,0 +1,257 @@
+//! Plans rebalancing by comparing each stripe's placement with the ring's. Only positions on drives that the ring does
+//! not choose are moved, so adding one drive to N moves about 1/N of the data.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use cairn_core::{DriveId, Drives, NodeId, Ring, StripeId};
+use cairn_metadata::Client;
+use cairn_placement::Topology;
+use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::rows::topology::{DriveRow, DriveState};
+use cairn_state_machine::{RowError, RowSource};
+use serde::{Deserialize, Serialize};
+
+use crate::error::RepairError;
+use crate::plan::relocation::PositionMove;
+use crate::scan::{drive_states, stripe_page};
+use crate::status::jobs::Amount;
+use crate::throttle::headroom::spare_bytes;
+
+/// The moves that bring a stripe to the ring's placement. They are ordered so that no node ever holds more chunks than
+/// it does at the start or the end, and so no step reduces fault tolerance.
+pub fn moves(
+    ring: &Ring,
+    states: &BTreeMap<DriveId, DriveRow>,
+    usable: &dyn Fn(DriveId) -> bool,
+    stripe: StripeId,
+    row: &StripeRow,
+) -> Vec<PositionMove> {
+    // With fewer drives than positions, leave the stripe alone.
+    let Ok(wanted) = ring.place(stripe, row.positions.len(), usable) else { return Vec::new() };
+    let holds = |drive: &DriveId| row.positions.iter().any(|placed| placed.drive == *drive);
+    let mut leaving: Vec<u8> = (0u8..)
+        .zip(&row.positions)
+        .filter(|(_, placed)| !wanted.contains(&placed.drive))
+        .map(|(position, _)| position)
+        .collect();
+    if leaving.is_empty() {
+        return Vec::new();
+    }
+    let mut targets: Vec<DriveId> = wanted.into_iter().filter(|drive| !holds(drive)).collect();
+    assert_eq!(leaving.len(), targets.len(), "both placements have one distinct drive per position");
+    let node = |drive: &DriveId| states.get(drive).map(|row| row.node);
+    let mut load: BTreeMap<Option<NodeId>, usize> = BTreeMap::new();
+    for placed in &row.positions {
+        *load.entry(node(&placed.drive)).or_default() += 1;
+    }
+    let mut moves = Vec::with_capacity(leaving.len());
+    while !leaving.is_empty() {
+        // The number of chunks that the target's node would hold after the move.
+        let gains = |from: usize, to: usize| {
+            let (from, to) = (node(&row.positions[usize::from(leaving[from])].drive), node(&targets[to]));
+            load.get(&to).copied().unwrap_or(0) + usize::from(from != to)
+        };
+        let pairs = (0..leaving.len()).flat_map(|from| (0..targets.len()).map(move |to| (from, to)));
+        let (from, to) =
+            pairs.min_by_key(|&(from, to)| gains(from, to)).expect("there is one target per moving position");
+        let (position, target) = (leaving.remove(from), targets.remove(to));
+        *load.entry(node(&row.positions[usize::from(position)].drive)).or_default() -= 1;
+        *load.entry(node(&target)).or_default() += 1;
+        moves.push(PositionMove { position, to: Some(target) });
+    }
+    moves
+}
+
+/// Pages of stripes examined per call: few enough to respond quickly even with a thousand drives.
+const PAGES_MAX: usize = 128;
+
+/// A preview of rebalancing for a range of stripes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RebalancePlan {
+    /// All chunks in the range.
+    pub all: Amount,
+    /// Those that would move.
+    pub moving: Amount,
+    /// The effect on each drive.
+    pub drives: BTreeMap<DriveId, DriveDelta>,
+    /// The last stripe examined, if there may be more.
+    pub next: Option<StripeId>,
+}
+
+/// The effect of rebalancing on one drive.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DriveDelta {
+    /// The drive's label.
+    pub label: String,
+    /// Bytes on it now.
+    pub bytes: u64,
+    /// Bytes that it would receive.
+    pub gains: u64,
+    /// Bytes that would move off it.
+    pub loses: u64,
+    /// Its usable free space.
+    pub free_bytes: u64,
+}
+
+impl DriveDelta {
+    /// Whether all incoming data fits. If not, the drive receives as much as fits.
+    pub fn has_space(&self) -> bool {
+        self.gains <= self.free_bytes
+    }
+}
+
+/// Previews the next range of stripes after `after`. The preview is paginated so that no call takes long or holds a
+/// view for long.
+pub async fn plan(
+    client: &Client,
+    drives: &Arc<Drives>,
+    after: Option<StripeId>,
+) -> Result<RebalancePlan, RepairError> {
+    let view = client.read().await?;
+    let topology = Topology::new(client.clone(), drives.clone());
+    let layout = topology.layout()?;
+    let usable = topology.usable(&layout);
+    survey(&view, &layout.ring, &|drive| usable.contains(drive), drives, after).await.map_err(RepairError::from)
+}
+
+async fn survey(
+    rows: &(impl RowSource + Sync),
+    ring: &Ring,
+    usable: &(dyn Fn(DriveId) -> bool + Sync),
+    drives: &Drives,
+    mut after: Option<StripeId>,
+) -> Result<RebalancePlan, RowError> {
+    let states = drive_states(rows)?;
+    let mut plan = RebalancePlan::default();
+    for (&drive, row) in states.iter().filter(|(_, row)| row.state == DriveState::Active) {
+        let free_bytes = drives.get(drive).map_or(0, |store| spare_bytes(&store.health()));
+        plan.drives.insert(drive, DriveDelta { label: row.label.clone(), free_bytes, ..DriveDelta::default() });
+    }
+    for _ in 0..PAGES_MAX {
+        let page = stripe_page(rows, after)?;
+        let Some((last, _)) = page.last() else { return Ok(plan) };
+        after = Some(*last);
+        for (stripe, row) in &page {
+            plan.count(row, &moves(ring, &states, usable, *stripe, row));
+        }
+        // Let other tasks run.
+        tokio::task::yield_now().await;
+    }
+    Ok(RebalancePlan { next: after, ..plan })
+}
+
+impl RebalancePlan {
+    /// Merges in the preview of the following range.
+    pub fn add(&mut self, later: Self) {
+        let Self { all, moving, drives, next } = later;
+        self.all.add(all);
+        self.moving.add(moving);
+        for (drive, delta) in drives {
+            let known = self.drives.entry(drive).or_default();
+            known.bytes += delta.bytes;
+            known.gains += delta.gains;
+            known.loses += delta.loses;
+            (known.label, known.free_bytes) = (delta.label, delta.free_bytes);
+        }
+        self.next = next;
+    }
+
+    fn count(&mut self, row: &StripeRow, moves: &[PositionMove]) {
+        let bytes = u64::from(row.shape.chunk_bytes);
+        for placed in &row.positions {
+            (self.all.chunks, self.all.bytes) = (self.all.chunks + 1, self.all.bytes + bytes);
+            self.drives.entry(placed.drive).or_default().bytes += bytes;
+        }
+        for PositionMove { position, to } in moves {
+            (self.moving.chunks, self.moving.bytes) = (self.moving.chunks + 1, self.moving.bytes + bytes);
+            self.drives.entry(row.positions[usize::from(*position)].drive).or_default().loses += bytes;
+            if let Some(to) = to {
+                self.drives.entry(*to).or_default().gains += bytes;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::{Geometry, LogIndex, RingDrive, SessionId, StripeShape, WallTime, WriteId};
+    use cairn_state_machine::rows::stripe::PlacedChunk;
+
+    use super::*;
+
+    const STRIPES: u64 = 3000;
+
+    /// A cluster of `drives` drives with `on_each` per node.
+    fn cluster(drives: u64, on_each: u64) -> (Ring, BTreeMap<DriveId, DriveRow>) {
+        let row = |drive: u64| DriveRow {
+            node: NodeId(drive / on_each),
+            weight: 1,
+            state: DriveState::Active,
+            since: LogIndex(0),
+            changed: WallTime(0),
+            label: String::new(),
+        };
+        let states: BTreeMap<DriveId, DriveRow> = (0..drives).map(|drive| (DriveId(drive), row(drive))).collect();
+        let member = |(&drive, row): (&DriveId, &DriveRow)| RingDrive {
+            drive,
+            node: row.node,
+            zone: String::new(),
+            weight: row.weight,
+        };
+        (Ring::new(states.iter().map(member)), states)
+    }
+
+    fn placed(ring: &Ring, geometry: Geometry, counter: u64) -> (StripeId, StripeRow) {
+        let write = WriteId { session: SessionId(7), counter };
+        let drives = ring.place(StripeId(write), geometry.positions(), &|_| true).unwrap();
+        let positions = drives.into_iter().map(|drive| PlacedChunk { drive, write }).collect();
+        let shape = StripeShape { geometry, chunk_bytes: 4096, block_bytes: 4096 };
+        (StripeId(write), StripeRow { shape, positions, profile: None })
+    }
+
+    #[test]
+    fn adding_a_drive_moves_only_its_share() {
+        let geometry: Geometry = "4+2".parse().unwrap();
+        for (before, on_each) in [(7, 1), (12, 1), (23, 4)] {
+            let (old, _) = cluster(before, on_each);
+            let (new, states) = cluster(before + 1, on_each);
+            let (mut all, mut moved) = (0, 0);
+            for counter in 0..STRIPES {
+                let (stripe, row) = placed(&old, geometry, counter);
+                let found = moves(&new, &states, &|_| true, stripe, &row);
+                assert!(found.len() <= 1 || on_each > 1, "{found:?}");
+                (all, moved) = (all + row.positions.len(), moved + found.len());
+                let (again, unmoved) = placed(&new, geometry, counter);
+                assert!(moves(&new, &states, &|_| true, again, &unmoved).is_empty(), "a balanced stripe does not move");
+            }
+            let share = moved as f64 / all as f64 * (before + 1) as f64;
+            assert!((0.8..=1.2).contains(&share), "{share} times 1/{} moves", before + 1);
+        }
+    }
+
+    #[test]
+    fn no_move_exceeds_initial_or_final_node_load() {
+        let geometry: Geometry = "4+2".parse().unwrap();
+        let (old, _) = cluster(8, 2);
+        let (new, states) = cluster(12, 2);
+        let most = |row: &StripeRow| {
+            let mut load: BTreeMap<NodeId, usize> = BTreeMap::new();
+            row.positions.iter().for_each(|placed| *load.entry(states[&placed.drive].node).or_default() += 1);
+            load.into_values().max().unwrap()
+        };
+        let mut steps = 0;
+        for counter in 0..STRIPES {
+            let (stripe, mut row) = placed(&old, geometry, counter);
+            let found = moves(&new, &states, &|_| true, stripe, &row);
+            let bound = most(&row).max(most(&placed(&new, geometry, counter).1));
+            for PositionMove { position, to } in found {
+                row.positions[usize::from(position)].drive = to.unwrap();
+                assert!(most(&row) <= bound, "{counter}");
+                steps += 1;
+            }
+            assert!(moves(&new, &states, &|_| true, stripe, &row).is_empty());
+        }
+        assert!(steps > 1000);
+    }
+}

@@ -1,0 +1,99 @@
+//! Measures, on the monotonic clock, how long this daemon has seen each drive in its current state. Pure.
+//!
+//! A drive row's timestamp comes from the clock of the metadata leader at the time. If that clock was ahead, perhaps by
+//! years, delays measured from it would not start until real time caught up. A timestamp that is provably too late is
+//! therefore moved back to when this daemon first saw the state. A new daemon starts from zero, so it waits at most one
+//! more full delay.
+
+use std::collections::BTreeMap;
+
+use cairn_core::{DriveId, LogIndex, MonotonicTime, WallTime};
+use cairn_state_machine::rows::topology::DriveRow;
+
+/// When each drive was first seen in its current state.
+#[derive(Debug, Clone, Default)]
+pub struct DriveStateTimers {
+    /// For each drive, the log index of its last state change and when that was first seen.
+    seen: BTreeMap<DriveId, (LogIndex, MonotonicTime)>,
+    /// When `observe` was last called.
+    observed_at: MonotonicTime,
+}
+
+impl DriveStateTimers {
+    /// Records the current states of all drives.
+    pub fn observe(&mut self, drives: &BTreeMap<DriveId, DriveRow>, now: MonotonicTime) {
+        self.observed_at = now;
+        self.seen.retain(|drive, _| drives.contains_key(drive));
+        for (&drive, row) in drives {
+            let seen = self.seen.entry(drive).or_insert((row.since, now));
+            if seen.0 != row.since {
+                *seen = (row.since, now);
+            }
+        }
+    }
+
+    /// The wall-clock time of a drive's last state change, capped at when that state was first seen.
+    pub fn changed_at(&self, drive: DriveId, row: &DriveRow, now: WallTime) -> WallTime {
+        let Some((_, first)) = self.seen.get(&drive).filter(|(since, _)| *since == row.since) else {
+            return row.changed;
+        };
+        let elapsed = u64::try_from(self.observed_at.since(*first).as_millis()).unwrap_or(u64::MAX);
+        row.changed.min(WallTime(now.0.saturating_sub(elapsed)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use cairn_core::NodeId;
+    use cairn_state_machine::rows::topology::DriveState;
+
+    use super::*;
+
+    const DRIVE: DriveId = DriveId(3);
+
+    fn row(since: u64, changed: u64) -> DriveRow {
+        let (node, state) = (NodeId(1), DriveState::Lost);
+        DriveRow { node, weight: 1, state, since: LogIndex(since), changed: WallTime(changed), label: String::new() }
+    }
+
+    fn at(seconds: u64) -> MonotonicTime {
+        MonotonicTime(Duration::from_secs(seconds))
+    }
+
+    #[test]
+    fn future_timestamp_is_capped_at_first_observation() {
+        let (mut timers, ahead) = (DriveStateTimers::default(), row(7, 900_000));
+        assert_eq!(timers.changed_at(DRIVE, &ahead, WallTime(50_000)), WallTime(900_000), "not observed yet");
+        timers.observe(&BTreeMap::from([(DRIVE, ahead.clone())]), at(100));
+        assert_eq!(timers.changed_at(DRIVE, &ahead, WallTime(50_000)), WallTime(50_000));
+        timers.observe(&BTreeMap::from([(DRIVE, ahead.clone())]), at(108));
+        assert_eq!(timers.changed_at(DRIVE, &ahead, WallTime(58_000)), WallTime(50_000));
+        let again = row(9, 900_000);
+        timers.observe(&BTreeMap::from([(DRIVE, again.clone())]), at(110));
+        assert_eq!(timers.changed_at(DRIVE, &again, WallTime(60_000)), WallTime(60_000), "the state changed again");
+        assert_eq!(
+            timers.changed_at(DRIVE, &ahead, WallTime(60_000)),
+            WallTime(900_000),
+            "this state is not the one observed"
+        );
+    }
+
+    #[test]
+    fn plausible_timestamp_is_kept() {
+        let (mut timers, row) = (DriveStateTimers::default(), row(7, 20_000));
+        timers.observe(&BTreeMap::from([(DRIVE, row.clone())]), at(100));
+        assert_eq!(
+            timers.changed_at(DRIVE, &row, WallTime(50_000)),
+            WallTime(20_000),
+            "the change predates this daemon"
+        );
+        timers.observe(&BTreeMap::new(), at(101));
+        assert_eq!(
+            timers.changed_at(DRIVE, &row, WallTime(51_000)),
+            WallTime(20_000),
+            "the drive is no longer tracked"
+        );
+    }
+}

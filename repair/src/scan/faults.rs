@@ -1,0 +1,56 @@
+//! A queue of the chunk faults that readers hit, waiting to be verified.
+//!
+//! The queue is bounded, because a drive that fails every read would otherwise exhaust memory. A dropped report is
+//! repeated by a later read or scrub.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
+
+use cairn_core::{ChunkError, DriveId, StripeId};
+use cairn_erasure::FaultReporter;
+use tokio::sync::Notify;
+
+use crate::scan::damage::Position;
+
+/// Maximum number of queued reports: a few hundred KiB at about 40 bytes each.
+const WAITING_MAX: usize = 8 * 1024;
+
+/// Unverified fault reports, shared by all readers.
+#[derive(Debug, Default)]
+pub struct FaultQueue {
+    waiting: Mutex<BTreeSet<Position>>,
+    arrived: Notify,
+}
+
+impl FaultQueue {
+    /// Takes all queued reports.
+    pub fn take(&self) -> BTreeSet<Position> {
+        std::mem::take(&mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// The number of queued reports.
+    pub fn waiting(&self) -> usize {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).len()
+    }
+
+    /// Waits until a report has arrived since the last call.
+    pub async fn arrived(&self) {
+        self.arrived.notified().await;
+    }
+}
+
+impl FaultReporter for FaultQueue {
+    fn report(&self, stripe: StripeId, position: u8, drive: DriveId, error: &ChunkError) {
+        // A busy or unreachable drive has lost nothing until the log declares it lost.
+        let lasting = matches!(error, ChunkError::NotFound(..) | ChunkError::Damaged { .. });
+        tracing::debug!(%stripe, position, %drive, %error, lasting, "degraded read: a chunk was unreadable");
+        if !lasting {
+            return;
+        }
+        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        if waiting.len() < WAITING_MAX && waiting.insert((stripe, position)) {
+            drop(waiting);
+            self.arrived.notify_one();
+        }
+    }
+}

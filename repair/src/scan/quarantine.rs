@@ -1,0 +1,142 @@
+//! A summary, by session, of the quarantined chunks that a scan of the drives has found. The state machine decides which
+//! chunks are quarantined and refuses to condemn them; see [`cairn_state_machine::rows::quarantine`].
+
+use std::collections::BTreeMap;
+
+use cairn_core::{SessionId, WriteId};
+use cairn_metadata::Client;
+use cairn_state_machine::rows::quarantine::{QuarantineReason, QuarantineRow, quarantine_reason};
+use cairn_state_machine::rows::session::SessionRow;
+use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
+
+use crate::error::RepairError;
+
+/// The most sessions in a summary. Further ones appear when these have been purged.
+pub const SESSIONS_MAX: usize = 128;
+
+/// The quarantined chunks of one session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct QuarantinedSession {
+    /// The strongest reason among its chunks.
+    pub reason: QuarantineReason,
+    /// The number of chunks.
+    pub chunks: u64,
+    /// Their size.
+    pub bytes: u64,
+    /// The highest write counter among them.
+    pub last_counter: u64,
+}
+
+/// Quarantined chunks by session.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Quarantine {
+    /// At most [`SESSIONS_MAX`] sessions.
+    pub sessions: BTreeMap<SessionId, QuarantinedSession>,
+    /// Whether there may be more: the summary is full, or the scan did not see every chunk.
+    pub incomplete: bool,
+}
+
+impl Quarantine {
+    /// Counts an unreferenced chunk if it is quarantined, and returns whether it is.
+    pub fn count(&mut self, rows: &impl RowSource, write: WriteId, bytes: u64) -> Result<bool, RowError> {
+        let Some(reason) = quarantine_reason(rows, write)? else { return Ok(false) };
+        self.add(write.session, QuarantinedSession { reason, chunks: 1, bytes, last_counter: write.counter });
+        Ok(true)
+    }
+
+    /// Adds another summary to this one.
+    pub fn merge(&mut self, other: Self) {
+        self.incomplete |= other.incomplete;
+        other.sessions.into_iter().for_each(|(id, session)| self.add(id, session));
+    }
+
+    /// Keeps the sessions with the smallest ids, so that each one that stays is counted in full.
+    fn add(&mut self, id: SessionId, found: QuarantinedSession) {
+        let session = self.sessions.entry(id).or_insert(QuarantinedSession { chunks: 0, bytes: 0, ..found });
+        session.reason = session.reason.max(found.reason);
+        session.chunks += found.chunks;
+        session.bytes += found.bytes;
+        session.last_counter = session.last_counter.max(found.last_counter);
+        if self.sessions.len() > SESSIONS_MAX {
+            self.sessions.pop_last();
+            self.incomplete = true;
+        }
+    }
+
+    /// Drops the sessions that `newer` rows, read after the scan, do not quarantine. A session that was registered during
+    /// the scan looked unknown to it.
+    pub fn recheck(&mut self, newer: &impl RowSource) -> Result<(), RowError> {
+        for (session, found) in std::mem::take(&mut self.sessions) {
+            if quarantine_reason(newer, WriteId { session, counter: found.last_counter })?.is_some() {
+                self.sessions.insert(session, found);
+            }
+        }
+        Ok(())
+    }
+
+    /// The number of chunks.
+    pub fn chunks(&self) -> u64 {
+        self.sessions.values().map(|session| session.chunks).sum()
+    }
+
+    /// Rechecks the result of a scan, and records in the log if it shows a rollback. Returns whether that was new: more
+    /// chunks are quarantined then, and the scan must be repeated.
+    pub(crate) async fn detect_rollback(&mut self, client: &Client) -> Result<bool, RepairError> {
+        if self.sessions.is_empty() {
+            return Ok(false);
+        }
+        let view = client.read().await?;
+        self.recheck(&view)?;
+        let evident = self.sessions.values().any(|session| session.reason != QuarantineReason::NearRollback);
+        let recorded = QuarantineRow::get(&view, &())?.unwrap_or_default().rollback_before;
+        let own = SessionRow::get(&view, &client.session())?;
+        drop(view);
+        if !evident || own.is_some_and(|own| own.registered <= recorded) {
+            return Ok(false);
+        }
+        suspect_rollback(client).await?;
+        Ok(true)
+    }
+}
+
+/// Quarantines the last writes of all sessions that are older than the client's.
+pub async fn suspect_rollback(client: &Client) -> Result<(), RepairError> {
+    match client.propose(vec![Operation::SuspectRollback]).await?.pop() {
+        Some(Outcome::Rejected(rejection)) => Err(RepairError::Rejected(rejection)),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_state_machine::MapRows;
+    use cairn_state_machine::rows::quarantine::EndedSessionRow;
+
+    use super::*;
+
+    fn write(session: u64, counter: u64) -> WriteId {
+        WriteId { session: SessionId(session), counter }
+    }
+
+    #[test]
+    fn session_that_began_during_the_scan_is_not_reported() {
+        let (mut rows, mut found) = (MapRows::default(), Quarantine::default());
+        assert!(found.count(&rows, write(1, 1), 10).unwrap() && found.count(&rows, write(2, 1), 10).unwrap());
+        let ended = EndedSessionRow { settled_below: u64::MAX, ..EndedSessionRow::default() };
+        rows.0.insert(EndedSessionRow::key(&SessionId(1)), ended.encode());
+        found.recheck(&rows).unwrap();
+        assert!(found.sessions.keys().eq([&SessionId(2)]));
+    }
+
+    #[test]
+    fn full_summary_counts_its_sessions_completely() {
+        let (rows, mut found) = (MapRows::default(), Quarantine::default());
+        for counter in [7, 3] {
+            for session in (0..2 * SESSIONS_MAX as u64).rev() {
+                found.count(&rows, write(session, counter), 10).unwrap();
+            }
+        }
+        assert!(found.incomplete && found.sessions.len() == SESSIONS_MAX);
+        assert!(found.sessions.values().all(|one| (one.chunks, one.bytes, one.last_counter) == (2, 20, 7)));
+    }
+}

@@ -1,0 +1,78 @@
+//! Forwards locally confirmed damage to the repair leader, which is the only daemon that rebuilds.
+//!
+//! The leader keeps damage only in memory, so reports are repeated periodically and sent to a new leader immediately.
+//! An entry stays here until the log replaces its chunk.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_core::{Clock, MonotonicTime, SessionId};
+use cairn_metadata::Client;
+use tokio_util::sync::CancellationToken;
+
+use crate::error::RepairError;
+use crate::lease;
+use crate::scan::damage::{Damage, DamageRecord, Position};
+use crate::throttle::peers::RepairPeers;
+
+/// Interval after which unrepaired damage is reported again.
+const RESEND_INTERVAL: Duration = Duration::from_secs(600);
+
+/// Maximum entries per report.
+const BATCH_MAX: usize = 4096;
+
+/// The forwarding task.
+#[derive(Debug)]
+pub(super) struct DamageForwarder {
+    client: Client,
+    damage: Arc<Damage>,
+    peers: Arc<dyn RepairPeers>,
+    clock: Arc<dyn Clock>,
+    /// The leader's session, and when reporting to it last started over.
+    recipient: Option<(SessionId, MonotonicTime)>,
+    sent: BTreeSet<Position>,
+}
+
+impl DamageForwarder {
+    pub(super) fn new(client: Client, damage: Arc<Damage>, peers: Arc<dyn RepairPeers>, clock: Arc<dyn Clock>) -> Self {
+        Self { client, damage, peers, clock, recipient: None, sent: BTreeSet::new() }
+    }
+
+    pub(super) async fn run(mut self, interval: Duration, stop: CancellationToken) {
+        while stop.run_until_cancelled(tokio::time::sleep(interval)).await.is_some() {
+            if self.damage.page(None, 1).is_empty() {
+                continue;
+            }
+            match stop.run_until_cancelled(self.forward()).await {
+                Some(Ok(())) => {}
+                Some(Err(error)) => tracing::debug!(%error, "cannot determine the repair leader to report damage to"),
+                None => return,
+            }
+        }
+    }
+
+    /// Sends the leader the entries that it has not received yet.
+    async fn forward(&mut self) -> Result<(), RepairError> {
+        let view = self.client.read().await?;
+        let (leader, damaged) = (lease::leader(&view)?, self.damage.current(&view, view.index())?);
+        drop(view);
+        let Some(leader) = leader else { return Ok(()) };
+        let now = self.clock.elapsed();
+        let is_current = |(session, since): (SessionId, MonotonicTime)| {
+            session == leader.session && now.since(since) < RESEND_INTERVAL
+        };
+        if !self.recipient.is_some_and(is_current) {
+            (self.recipient, self.sent) = (Some((leader.session, now)), BTreeSet::new());
+        }
+        let unsent = damaged.into_iter().filter(|(position, _)| !self.sent.contains(position));
+        let unsent: Vec<(Position, DamageRecord)> = unsent.collect();
+        for batch in unsent.chunks(BATCH_MAX) {
+            if !self.peers.report_damage(leader.node, batch).await {
+                break;
+            }
+            self.sent.extend(batch.iter().map(|(position, _)| *position));
+        }
+        Ok(())
+    }
+}

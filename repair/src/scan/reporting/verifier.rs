@@ -1,0 +1,152 @@
+//! Verifies reported faults by reading the chunk back on its device. A bit flip in memory or an unresponsive drive is
+//! not data loss.
+//!
+//! This runs separately from the main loop, because a disk can take a minute to fail a read and may have thousands of
+//! bad sectors. Drives are checked concurrently, in time-limited rounds.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_core::{ChunkError, ChunkName, DriveId, LogIndex, MonotonicTime};
+use futures::future::join_all;
+use tokio_util::sync::CancellationToken;
+
+use super::ReportingDeps;
+use crate::error::RepairError;
+use crate::scan::damage::{DamageRecord, Position, chunk_at};
+
+/// Timeout for one chunk. A disk retries for a long time before it reports an error, and the read is attempted twice.
+const READ_TIMEOUT: Duration = Duration::from_secs(150);
+
+/// No more reports are taken from the queue while this many are pending.
+const WAITING_MAX: usize = 8 * 1024;
+
+/// Time limit per drive and round. The rest waits for the next round.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Interval at which some known damage is checked again, in case the disk has recovered.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
+
+/// Number of chunks checked again each time.
+const RECHECK_MAX: usize = 64;
+
+/// The verification task.
+pub(super) struct FaultVerifier {
+    deps: ReportingDeps,
+    /// The pause between rounds, which coalesces repeated reports.
+    interval: Duration,
+    stop: CancellationToken,
+}
+
+/// The reports that remain to be verified.
+#[derive(Debug, Default)]
+struct Pending {
+    /// Not attempted yet.
+    untried: BTreeSet<Position>,
+    /// The drive did not respond. These are tried last, so that they do not block the others.
+    deferred: BTreeSet<Position>,
+}
+
+impl FaultVerifier {
+    pub(super) fn new(deps: ReportingDeps, interval: Duration, stop: CancellationToken) -> Self {
+        Self { deps, interval, stop }
+    }
+
+    pub(super) async fn run(self) {
+        let (mut pending, mut last_recheck, mut after) = (Pending::default(), self.deps.clock.elapsed(), None);
+        loop {
+            let idle = pending.untried.is_empty() && pending.deferred.is_empty();
+            let due = if idle { RECHECK_INTERVAL } else { self.interval };
+            tokio::select! {
+                biased;
+                () = self.stop.cancelled() => return,
+                () = self.deps.faults.arrived() => {}
+                () = tokio::time::sleep(due) => {}
+            }
+            let mut known = Vec::new();
+            if self.deps.clock.elapsed().since(last_recheck) >= RECHECK_INTERVAL {
+                (known, last_recheck) = (self.deps.damage.page(after, RECHECK_MAX), self.deps.clock.elapsed());
+                after = known.last().copied();
+            }
+            let round = async {
+                if let Err(error) = self.round(&mut pending, known).await {
+                    tracing::debug!(%error, "cannot verify fault reports yet");
+                }
+                tokio::time::sleep(self.interval).await;
+            };
+            if self.stop.run_until_cancelled(round).await.is_none() {
+                return;
+            }
+        }
+    }
+
+    /// Verifies the pending reports, and checks the `known` damage again.
+    async fn round(&self, pending: &mut Pending, known: Vec<Position>) -> Result<(), RepairError> {
+        // Take the reports before the read, which may block while there is no metadata leader.
+        if pending.untried.len() + pending.deferred.len() < WAITING_MAX {
+            pending.untried.extend(self.deps.faults.take());
+        }
+        let view = self.deps.client.read().await?;
+        let mut by_drive: BTreeMap<DriveId, Vec<(Position, ChunkName)>> = BTreeMap::new();
+        let reported =
+            pending.untried.iter().chain(pending.deferred.difference(&pending.untried)).map(|at| (*at, false));
+        for (position, is_recheck) in reported.chain(known.into_iter().map(|position| (position, true))) {
+            // A chunk that is no longer referenced does not matter.
+            if let Some((drive, chunk)) = chunk_at(&view, position)?
+                && (is_recheck || !self.deps.damage.contains(&position, chunk.write))
+            {
+                by_drive.entry(drive).or_default().push((position, chunk));
+            }
+        }
+        let index = view.index();
+        // Holding the view would block garbage collection.
+        drop(view);
+        *pending = Pending::default();
+        for left in join_all(by_drive.into_iter().map(|(drive, chunks)| self.verify_drive(drive, chunks, index))).await
+        {
+            pending.untried.extend(left.untried);
+            pending.deferred.extend(left.deferred);
+        }
+        Ok(())
+    }
+
+    /// Verifies the chunks of one drive and returns those left undone.
+    async fn verify_drive(&self, drive: DriveId, chunks: Vec<(Position, ChunkName)>, index: LogIndex) -> Pending {
+        let (began, mut left) = (self.deps.clock.elapsed(), Pending::default());
+        let mut chunks = chunks.into_iter();
+        for (position, chunk) in chunks.by_ref() {
+            match self.read_back(drive, chunk).await {
+                Ok(()) => self.deps.damage.remove(&position),
+                Err(error @ (ChunkError::NotFound(..) | ChunkError::Damaged { .. })) => {
+                    tracing::warn!(%chunk, %drive, %error, "a reported chunk is damaged");
+                    if !self.deps.damage.record(position, DamageRecord { write: chunk.write, index }) {
+                        tracing::warn!(%chunk, "the damage table is full; this chunk will be found again by a later read or scrub");
+                    }
+                }
+                Err(error) => {
+                    // The log decides whether this drive is lost. Rebuilding now would move data only because a drive
+                    // was busy.
+                    tracing::debug!(%chunk, %drive, %error, "cannot verify a reported chunk");
+                    left.deferred.insert(position);
+                    break;
+                }
+            }
+            if self.is_round_over(began) {
+                break;
+            }
+        }
+        left.untried.extend(chunks.map(|(position, _)| position));
+        left
+    }
+
+    fn is_round_over(&self, began: MonotonicTime) -> bool {
+        self.deps.clock.elapsed().since(began) >= ROUND_TIMEOUT
+    }
+
+    async fn read_back(&self, drive: DriveId, chunk: ChunkName) -> Result<(), ChunkError> {
+        let timed_out = |_| Err(ChunkError::Unavailable(drive, Arc::from(format!("timed out after {READ_TIMEOUT:?}"))));
+        let store = self.deps.drives.get(drive)?;
+        tokio::time::timeout(READ_TIMEOUT, store.read_back(chunk)).await.unwrap_or_else(timed_out).map(drop)
+    }
+}

@@ -1,0 +1,284 @@
+//! The status that the repair daemon publishes: data redundancy and repair progress.
+
+pub mod health;
+pub mod jobs;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use cairn_core::{LogIndex, WallTime, watch};
+use serde::Serialize;
+
+use crate::error::RepairError;
+use crate::lease::Leadership;
+use crate::scan::quarantine::Quarantine;
+use crate::status::health::Unavailable;
+use crate::status::health::count::HealthReport;
+use crate::status::jobs::Jobs;
+
+/// The findings of the last completed scan.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct Redundancy {
+    /// The log index of the scan's view. `None` until the first scan has finished.
+    pub as_of_index: Option<LogIndex>,
+    /// When it finished.
+    pub as_of: Option<WallTime>,
+    /// Total number of stripes.
+    pub stripes: u64,
+    /// Stripes by the number of further losses that they tolerate.
+    pub stripes_by_margin: BTreeMap<u8, u64>,
+    /// Number of node failures that every stripe tolerates. `None` if there are no stripes.
+    pub survives_nodes: Option<u8>,
+    /// Number of zone failures that every stripe tolerates. `None` if there is only one zone.
+    pub survives_zones: Option<u8>,
+    /// Stripes with less redundancy than their geometry provides.
+    pub stripes_degraded: u64,
+    /// When the first of them became degraded. If the log has no timestamp, when this daemon first noticed.
+    pub degraded_since: Option<WallTime>,
+    /// Stripes with fewer than k chunks left.
+    pub stripes_lost: u64,
+    /// Stripes that are unreadable because drives do not respond, but are not lost.
+    pub stripes_unreachable: u64,
+    /// Stripes with full redundancy in a geometry other than their profile's, chosen to fit the available drives.
+    pub stripes_reshaped: u64,
+    /// Stripes to be re-encoded to fit the drives, now or after the stabilization delay.
+    pub stripes_to_reshape: u64,
+    /// Stripes that cannot be rebuilt or re-encoded without another drive or more space.
+    pub stripes_needing_a_drive: u64,
+    /// Positions that are missing, corrupt or on lost drives.
+    pub positions_missing: u64,
+    /// Positions on unresponsive drives. They do not count toward redundancy, but are not rebuilt until the drive is
+    /// declared lost.
+    pub positions_unreachable: u64,
+    /// Drives in use that could not be listed.
+    pub drives_unlisted: u64,
+    /// Unreferenced chunks: orphans or writes in flight. If there is a very large garbage backlog, only a partition of
+    /// the chunks is counted.
+    pub orphans_suspected: u64,
+    /// Unreferenced chunks that are kept until an operator purges them. They are not counted as suspected orphans.
+    #[serde(skip)]
+    pub quarantine: Quarantine,
+    /// Ranges of chunk names that were compared by hash.
+    pub ranges_compared: u64,
+    /// Ranges whose hash differed and that had to be listed.
+    pub ranges_listed: u64,
+}
+
+impl Redundancy {
+    /// Counts a stripe with `m` parity chunks and the given numbers of missing and unreachable positions.
+    pub fn count(&mut self, m: usize, missing: usize, unreachable: usize) {
+        self.stripes += 1;
+        self.positions_missing += missing as u64;
+        self.positions_unreachable += unreachable as u64;
+        match m.checked_sub(missing + unreachable) {
+            Some(margin) => *self.stripes_by_margin.entry(margin as u8).or_default() += 1,
+            None if missing > m => self.stripes_lost += 1,
+            None => self.stripes_unreachable += 1,
+        }
+        if missing + unreachable > 0 {
+            self.stripes_degraded += 1;
+        }
+    }
+}
+
+/// Counters of the daemon's work. Totals are since the daemon started.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct Progress {
+    /// Positions rebuilt.
+    pub positions_moved: u64,
+    /// Their total size.
+    pub bytes_moved: u64,
+    /// Failed steps, each of which was planned again.
+    pub failures: u64,
+    /// The error of the last failed step.
+    pub last_failure: Option<String>,
+    /// Garbage chunks deleted.
+    pub chunks_collected: u64,
+    /// Inline extents packed into stripes.
+    pub extents_packed: u64,
+    /// Orphans condemned.
+    pub orphans_condemned: u64,
+    /// Passes completed.
+    pub passes: u64,
+    /// Positions of the current plan that are still to be moved.
+    pub planned: u64,
+    /// Positions that currently have no eligible target drive.
+    pub waiting_for_a_drive: u64,
+    /// Stripes of the current plan that are still to be re-encoded.
+    pub reshapes_planned: u64,
+    /// Stripes re-encoded.
+    pub stripes_reshaped: u64,
+    /// Extents moved by re-encoding.
+    pub extents_reshaped: u64,
+    /// Their total size.
+    pub bytes_reshaped: u64,
+    /// Stripes compacted.
+    pub stripes_compacted: u64,
+    /// Bytes reclaimed by compaction.
+    pub bytes_compacted: u64,
+    /// Extents rewritten because their bucket's profile changed.
+    pub extents_recoded: u64,
+    /// Their total size.
+    pub bytes_recoded: u64,
+    /// Why the drives of dead nodes are not being declared lost, if that is the case.
+    pub hold_reason: Option<String>,
+}
+
+/// The daemon's published status. Clones share state.
+#[derive(Debug, Clone, Default)]
+pub struct StatusTracker {
+    inner: Arc<RwLock<State>>,
+    jobs: Jobs,
+    unavailable: watch::Sender<Arc<Unavailable>>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    leadership: Leadership,
+    redundancy: Redundancy,
+    health_report: Option<Arc<HealthReport>>,
+    progress: Progress,
+}
+
+impl StatusTracker {
+    /// Whether this daemon is the repair leader. If not, [`Self::redundancy`] is empty and the leader's node must be
+    /// queried.
+    pub fn leadership(&self) -> Leadership {
+        self.read().leadership
+    }
+
+    /// The findings of the last scan. Empty unless this daemon is the leader.
+    pub fn redundancy(&self) -> Redundancy {
+        self.read().redundancy.clone()
+    }
+
+    /// What the last scan found unavailable. Empty unless this daemon is the leader.
+    pub fn unavailable(&self) -> Arc<Unavailable> {
+        self.unavailable.borrow().clone()
+    }
+
+    /// Subscribes to what each scan finds unavailable.
+    pub(crate) fn watch_unavailable(&self) -> watch::Receiver<Arc<Unavailable>> {
+        self.unavailable.subscribe()
+    }
+
+    /// The last count of degraded objects. `None` if nothing is unavailable, no count has finished, or this daemon is
+    /// not the leader.
+    pub fn health_report(&self) -> Option<Arc<HealthReport>> {
+        self.read().health_report.clone()
+    }
+
+    /// The counters since startup.
+    pub fn progress(&self) -> Progress {
+        self.read().progress.clone()
+    }
+
+    /// The progress of each job.
+    pub fn jobs(&self) -> &Jobs {
+        &self.jobs
+    }
+
+    /// Sets the role. A daemon that is not the leader clears its findings, which would silently become stale.
+    pub(crate) fn set_leadership(&self, leadership: Leadership) {
+        let mut state = self.write();
+        if leadership != Leadership::Leading {
+            self.jobs.clear();
+            state.redundancy = Redundancy::default();
+            state.health_report = None;
+            self.unavailable.replace(Arc::default());
+            state.progress.hold_reason = None;
+            (state.progress.planned, state.progress.reshapes_planned) = (0, 0);
+            state.progress.waiting_for_a_drive = 0;
+        }
+        state.leadership = leadership;
+    }
+
+    pub(crate) fn publish(&self, mut redundancy: Redundancy, mut unavailable: Unavailable) {
+        unavailable.carry_over(&self.unavailable.borrow());
+        redundancy.degraded_since = unavailable.oldest();
+        let mut state = self.write();
+        state.redundancy = redundancy;
+        if unavailable.is_empty() {
+            state.health_report = None;
+        }
+        self.unavailable.replace(Arc::new(unavailable));
+    }
+
+    /// Publishes a count, unless a newer scan has found everything available again.
+    pub(crate) fn publish_health_report(&self, health_report: HealthReport) {
+        let mut state = self.write();
+        if !self.unavailable.borrow().is_empty() {
+            state.health_report = Some(Arc::new(health_report));
+        }
+    }
+
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Progress)) {
+        change(&mut self.write().progress);
+    }
+
+    /// Records a failed step.
+    pub(crate) fn record_failure(&self, error: &RepairError) {
+        self.update(|progress| {
+            progress.failures += 1;
+            progress.last_failure = Some(error.to_string());
+        });
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, State> {
+        self.inner.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, State> {
+        self.inner.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stripes_are_counted_by_remaining_redundancy() {
+        let mut found = Redundancy::default();
+        for missing in [0, 0, 1, 2, 3] {
+            found.count(2, missing, 0);
+        }
+        assert_eq!(found.stripes, 5);
+        assert_eq!(found.stripes_by_margin, BTreeMap::from([(2, 2), (1, 1), (0, 1)]));
+        assert_eq!((found.stripes_degraded, found.stripes_lost, found.positions_missing), (3, 1, 6));
+    }
+
+    #[test]
+    fn unreachable_positions_are_at_risk_but_not_lost() {
+        let mut found = Redundancy::default();
+        for (missing, unreachable) in [(0, 1), (1, 1), (1, 2), (0, 6), (3, 1)] {
+            found.count(2, missing, unreachable);
+        }
+        assert_eq!(found.stripes_by_margin, BTreeMap::from([(1, 1), (0, 1)]));
+        assert_eq!((found.stripes_unreachable, found.stripes_lost, found.stripes_degraded), (2, 1, 5));
+        assert_eq!((found.positions_missing, found.positions_unreachable), (5, 11));
+    }
+
+    #[test]
+    fn findings_are_cleared_when_leadership_is_lost() {
+        let status = StatusTracker::default();
+        status.set_leadership(Leadership::Leading);
+        let mut unavailable = Unavailable::default();
+        unavailable.add_unresponsive_drive(cairn_core::DriveId(1), WallTime(5));
+        let found = Redundancy { as_of_index: Some(LogIndex(9)), stripes: 3, ..Redundancy::default() };
+        status.publish(found.clone(), unavailable);
+        status.publish_health_report(HealthReport::default());
+        assert_eq!(status.redundancy().degraded_since, Some(WallTime(5)));
+        assert!(status.health_report().is_some());
+        status.publish(found, Unavailable::default());
+        status.publish_health_report(HealthReport::default());
+        assert!(status.health_report().is_none(), "a stale count is discarded");
+        status.update(|progress| progress.passes += 1);
+        status.set_leadership(Leadership::Leading);
+        assert_eq!(status.redundancy().stripes, 3);
+        status.set_leadership(Leadership::Unknown);
+        assert_eq!(status.redundancy(), Redundancy::default());
+        assert!(status.unavailable().is_empty());
+        assert_eq!(status.progress().passes, 1, "counters are kept");
+    }
+}

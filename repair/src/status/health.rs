@@ -1,0 +1,216 @@
+//! Tracks what is unavailable, and derives the health of each stripe and object from it.
+//!
+//! One lost drive degrades millions of stripes, so the scan records only the causes: unavailable drives, and individual
+//! chunks missing from drives that respond. The health of any stripe row, even one that has moved since, follows from
+//! these.
+//!
+//! ```text
+//! scan -> Unavailable { drives, chunks } --empty------> every object is intact; the totals come from the ledger
+//!                                        \-not empty--> walk all versions in steps -> HealthReport (count)
+//!                                                   \-> list the unreadable objects page by page
+//! ```
+
+pub mod count;
+pub mod domains;
+pub mod walk;
+
+use std::collections::BTreeMap;
+
+use cairn_core::{ChunkName, DriveId, StripeId, WallTime};
+use cairn_state_machine::rows::stripe::StripeRow;
+
+/// Maximum number of missing chunks recorded: a few MiB. Beyond that the set is marked as truncated.
+const CHUNKS_MAX: usize = 65_536;
+
+/// An unavailable drive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct UnavailableDrive {
+    since: WallTime,
+    /// Whether it is merely unresponsive, as opposed to declared lost.
+    unresponsive: bool,
+}
+
+/// The drives and chunks that stripes reference but that cannot be read.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Unavailable {
+    drives: BTreeMap<DriveId, UnavailableDrive>,
+    chunks: BTreeMap<ChunkName, WallTime>,
+    truncated: bool,
+}
+
+/// The health of a stripe, or of an object as given by its worst stripe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Health {
+    /// It has the full redundancy of its geometry.
+    Intact,
+    /// It has reduced redundancy and tolerates this many further losses.
+    Degraded(u8),
+    /// It is unreadable until drives respond again.
+    Unreachable,
+    /// It is unrecoverable.
+    Lost,
+}
+
+impl Health {
+    fn severity(self) -> u16 {
+        match self {
+            Self::Intact => 0,
+            Self::Degraded(margin) => 0x1FF - u16::from(margin),
+            Self::Unreachable => 0x200,
+            Self::Lost => 0x201,
+        }
+    }
+
+    /// The worse of the two values.
+    pub fn worse(self, other: Self) -> Self {
+        if other.severity() > self.severity() { other } else { self }
+    }
+
+    /// Whether the data can be read now.
+    pub fn is_readable(self) -> bool {
+        matches!(self, Self::Intact | Self::Degraded(_))
+    }
+}
+
+impl Unavailable {
+    /// Records an unresponsive drive that holds a referenced chunk.
+    pub fn add_unresponsive_drive(&mut self, drive: DriveId, now: WallTime) {
+        self.drives.entry(drive).or_insert(UnavailableDrive { since: now, unresponsive: true });
+    }
+
+    /// Records a lost drive that holds a referenced chunk.
+    pub fn add_lost_drive(&mut self, drive: DriveId, since: WallTime) {
+        self.drives.entry(drive).or_insert(UnavailableDrive { since, unresponsive: false });
+    }
+
+    /// Records a chunk that is missing or corrupt on a responsive drive.
+    pub fn add_missing_chunk(&mut self, chunk: ChunkName, now: WallTime) {
+        if self.chunks.len() < CHUNKS_MAX {
+            self.chunks.insert(chunk, now);
+        } else {
+            self.truncated = true;
+        }
+    }
+
+    /// Keeps the earlier timestamps of everything that was already unavailable.
+    pub fn carry_over(&mut self, before: &Self) {
+        for (drive, entry) in &mut self.drives {
+            if let Some(known) = before.drives.get(drive) {
+                entry.since = entry.since.min(known.since);
+            }
+        }
+        for (chunk, since) in &mut self.chunks {
+            if let Some(known) = before.chunks.get(chunk) {
+                *since = *known.min(since);
+            }
+        }
+    }
+
+    /// The earliest time at which any of it became unavailable.
+    pub fn oldest(&self) -> Option<WallTime> {
+        self.drives.values().map(|entry| entry.since).chain(self.chunks.values().copied()).min()
+    }
+
+    /// Whether every referenced chunk is readable.
+    pub fn is_empty(&self) -> bool {
+        self.drives.is_empty() && self.chunks.is_empty()
+    }
+
+    /// Whether more chunks are missing than were recorded, so that degraded objects are undercounted.
+    pub fn is_truncated(&self) -> bool {
+        self.truncated
+    }
+
+    /// The health of a stripe.
+    pub fn health(&self, id: StripeId, row: &StripeRow) -> Health {
+        let (mut missing, mut unresponsive) = (0, 0);
+        for (position, placed) in (0u8..).zip(&row.positions) {
+            match self.drives.get(&placed.drive) {
+                Some(entry) if entry.unresponsive => unresponsive += 1,
+                Some(_) => missing += 1,
+                None if self.chunks.is_empty() => {}
+                None => {
+                    let name = ChunkName { stripe: id, position, write: placed.write };
+                    missing += usize::from(self.chunks.contains_key(&name));
+                }
+            }
+        }
+        let m = row.shape.geometry.m();
+        match m.checked_sub(missing + unresponsive) {
+            Some(margin) if margin == m => Health::Intact,
+            Some(margin) => Health::Degraded(u8::try_from(margin).expect("a geometry has at most 255 positions")),
+            None if missing > m => Health::Lost,
+            None => Health::Unreachable,
+        }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use cairn_core::{SessionId, StripeShape, WriteId};
+    use cairn_state_machine::rows::stripe::PlacedChunk;
+
+    use crate::*;
+
+    pub(crate) fn stripe(counter: u64, drives: [u64; 4]) -> (StripeId, StripeRow) {
+        let write = WriteId { session: SessionId(1), counter };
+        let shape = StripeShape { geometry: "2+2".parse().unwrap(), chunk_bytes: 64, block_bytes: 4096 };
+        let positions = drives.iter().map(|&drive| PlacedChunk { drive: DriveId(drive), write }).collect();
+        (StripeId(write), StripeRow { shape, positions, profile: None })
+    }
+
+    #[test]
+    fn stripe_health_follows_from_unavailable_chunks() {
+        let (id, row) = stripe(1, [1, 2, 3, 4]);
+        let mut unavailable = Unavailable::default();
+        assert!(unavailable.is_empty() && unavailable.oldest().is_none());
+        assert_eq!(unavailable.health(id, &row), Health::Intact);
+        unavailable.add_unresponsive_drive(DriveId(1), WallTime(50));
+        unavailable.add_unresponsive_drive(DriveId(9), WallTime(40));
+        assert_eq!(unavailable.health(id, &row), Health::Degraded(1));
+        unavailable.add_lost_drive(DriveId(2), WallTime(30));
+        assert_eq!(unavailable.health(id, &row), Health::Degraded(0));
+        unavailable.add_missing_chunk(row.chunk(id, 2).unwrap(), WallTime(60));
+        assert_eq!(unavailable.health(id, &row), Health::Unreachable, "one of the three may return");
+        unavailable.add_missing_chunk(row.chunk(id, 3).unwrap(), WallTime(60));
+        assert_eq!(unavailable.health(id, &row), Health::Lost);
+        assert_eq!(unavailable.oldest(), Some(WallTime(30)));
+        // A rebuilt position is a different chunk.
+        let mut moved = row.clone();
+        moved.positions[3] = PlacedChunk { drive: DriveId(5), write: WriteId { session: SessionId(1), counter: 7 } };
+        assert_eq!(unavailable.health(id, &moved), Health::Unreachable);
+    }
+
+    #[test]
+    fn first_seen_time_carries_over_between_scans() {
+        let (id, row) = stripe(1, [1, 2, 3, 4]);
+        let chunk = row.chunk(id, 0).unwrap();
+        let mut first = Unavailable::default();
+        first.add_unresponsive_drive(DriveId(7), WallTime(10));
+        first.add_missing_chunk(chunk, WallTime(20));
+        let mut second = Unavailable::default();
+        second.add_missing_chunk(chunk, WallTime(90));
+        second.add_unresponsive_drive(DriveId(8), WallTime(90));
+        second.carry_over(&first);
+        assert_eq!(second.oldest(), Some(WallTime(20)), "drive 7 is back");
+        let mut third = Unavailable::default();
+        third.add_unresponsive_drive(DriveId(8), WallTime(99));
+        third.carry_over(&second);
+        assert_eq!(third.oldest(), Some(WallTime(90)));
+    }
+
+    #[test]
+    fn health_is_ordered_and_chunks_are_bounded() {
+        use Health::{Degraded, Intact, Lost, Unreachable};
+        for pair in [Intact, Degraded(9), Degraded(1), Degraded(0), Unreachable, Lost].windows(2) {
+            assert_eq!((pair[0].worse(pair[1]), pair[1].worse(pair[0])), (pair[1], pair[1]));
+        }
+        let mut unavailable = Unavailable::default();
+        for counter in 0..=CHUNKS_MAX as u64 {
+            assert!(!unavailable.is_truncated());
+            let (id, row) = stripe(counter, [1, 2, 3, 4]);
+            unavailable.add_missing_chunk(row.chunk(id, 0).unwrap(), WallTime(0));
+        }
+        assert!(unavailable.is_truncated() && unavailable.chunks.len() == CHUNKS_MAX);
+    }
+}

@@ -1,0 +1,158 @@
+//! Counts objects and bytes by health, per bucket and in total. The count runs after each scan that finds something
+//! unavailable; otherwise everything is intact and the ledger has the totals.
+//!
+//! A count uses a single view. It works in steps of a few milliseconds with equal pauses between them. A long-held view
+//! blocks garbage collection, so after each count the task pauses for several times its duration.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_core::{BucketId, Clock, LogIndex, WallTime};
+use cairn_metadata::Client;
+use serde::{Deserialize, Serialize};
+use tokio_util::sync::CancellationToken;
+
+use super::walk::{VersionWalk, VisitedVersion};
+use super::{Health, Unavailable};
+use crate::error::RepairError;
+use crate::status::StatusTracker;
+
+/// Row lookups per step: a few milliseconds.
+const STEP_LOOKUPS: usize = 512;
+
+/// Maximum pause after a step. On a busy machine, a step's duration overstates its cost.
+const STEP_PAUSE_MAX: Duration = Duration::from_millis(50);
+
+/// The pause between counts, as a multiple of the last count's duration.
+const BACKOFF_FACTOR: u32 = 4;
+
+/// Totals for a set of object versions.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Count {
+    /// Current versions that are objects.
+    pub objects: u64,
+    /// All versions, including delete markers.
+    pub versions: u64,
+    /// Their total size.
+    pub bytes: u64,
+}
+
+/// Versions grouped by health.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tally {
+    /// With full redundancy.
+    pub intact: Count,
+    /// Degraded, by the number of further losses tolerated.
+    pub by_margin: BTreeMap<u8, Count>,
+    /// Unreadable until drives respond again.
+    pub unreachable: Count,
+    /// Unrecoverable.
+    pub lost: Count,
+}
+
+impl Tally {
+    /// Counts one version.
+    pub fn add(&mut self, version: &VisitedVersion<'_>) {
+        let count = match version.health {
+            Health::Intact => &mut self.intact,
+            Health::Degraded(margin) => self.by_margin.entry(margin).or_default(),
+            Health::Unreachable => &mut self.unreachable,
+            Health::Lost => &mut self.lost,
+        };
+        count.objects += u64::from(version.newest && version.version.object().is_some());
+        count.versions += 1;
+        count.bytes += version.bytes;
+    }
+
+    /// Whether any version lacks full redundancy.
+    pub fn is_degraded(&self) -> bool {
+        !self.by_margin.is_empty() || self.unreachable.versions + self.lost.versions > 0
+    }
+}
+
+/// The health of all versions at one log index.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct HealthReport {
+    /// The log index.
+    pub as_of_index: LogIndex,
+    /// When the count finished.
+    pub as_of: WallTime,
+    /// Whether the degraded counts are lower bounds, because too many chunks were missing to record them all.
+    pub is_lower_bound: bool,
+    /// The totals over all buckets.
+    pub total: Tally,
+    /// The totals of each non-empty bucket.
+    pub buckets: BTreeMap<BucketId, Tally>,
+}
+
+/// Runs a count after each scan that finds something unavailable, until the daemon stops.
+pub(crate) async fn count_after_scans(
+    client: Client,
+    status: StatusTracker,
+    clock: Arc<dyn Clock>,
+    stop: CancellationToken,
+) {
+    let mut unavailable = status.watch_unavailable();
+    loop {
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => return,
+            changed = unavailable.changed() => if changed.is_err() { return },
+        }
+        let current = unavailable.borrow_and_update().clone();
+        if current.is_empty() {
+            continue;
+        }
+        let began = clock.elapsed();
+        match count(&client, &current, &*clock, &stop).await {
+            Ok(Some(report)) => status.publish_health_report(report),
+            Ok(None) => return,
+            Err(error) => {
+                // The next scan triggers another count.
+                tracing::warn!(error = &error as &dyn std::error::Error, "cannot count degraded objects");
+                status.record_failure(&error);
+            }
+        }
+        let pause = clock.elapsed().since(began) * BACKOFF_FACTOR;
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => return,
+            () = tokio::time::sleep(pause) => {}
+        }
+    }
+}
+
+/// Runs one count. Returns `None` if the daemon is stopping.
+async fn count(
+    client: &Client,
+    unavailable: &Unavailable,
+    clock: &dyn Clock,
+    stop: &CancellationToken,
+) -> Result<Option<HealthReport>, RepairError> {
+    let view = client.read().await?;
+    let mut report = HealthReport {
+        as_of_index: view.index(),
+        is_lower_bound: unavailable.is_truncated(),
+        ..HealthReport::default()
+    };
+    let mut walk = VersionWalk::new(None);
+    loop {
+        let step = clock.elapsed();
+        let finished = walk.step(&view, unavailable, STEP_LOOKUPS, &mut |seen| {
+            report.total.add(&seen);
+            report.buckets.entry(seen.bucket).or_default().add(&seen);
+            ControlFlow::Continue(())
+        })?;
+        if finished {
+            report.as_of = clock.wall();
+            return Ok(Some(report));
+        }
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => return Ok(None),
+            () = tokio::time::sleep(clock.elapsed().since(step).min(STEP_PAUSE_MAX)) => {}
+        }
+    }
+}

@@ -1,0 +1,301 @@
+//! Walks all object versions and determines the health of each, in steps with a bounded number of lookups.
+//!
+//! A step can end anywhere, even inside a large object. A [`VersionWalk`] can be serialized as a continuation token and
+//! resumed later on newer rows.
+
+use core::fmt;
+use core::ops::ControlFlow;
+use core::str::FromStr;
+use std::collections::HashMap;
+
+use cairn_core::{BucketId, ObjectKey, StripeId};
+use cairn_metadata::query::{self, LocatedPlace};
+use cairn_state_machine::row::{Row, Table, prefix_end};
+use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
+use cairn_state_machine::rows::object::{Content, ExtentRange, ObjectRow, OlderVersionRow};
+use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::{RowError, RowSource};
+
+use super::{Health, Unavailable};
+
+/// Number of extents of a large object located at a time.
+const LOCATE_BATCH_MAX: usize = 256;
+
+/// Capacity of the stripe cache. Objects that share a stripe usually have nearby keys.
+const STRIPES_MAX: usize = 16 * 1024;
+
+/// A version visited by the walk.
+#[derive(Debug)]
+pub struct VisitedVersion<'a> {
+    /// Its bucket.
+    pub bucket: BucketId,
+    /// Its key.
+    pub key: &'a ObjectKey,
+    /// Its row. A delete marker has no data and is always intact.
+    pub version: &'a ObjectRow,
+    /// Its size.
+    pub bytes: u64,
+    /// Whether it is the current version of its key.
+    pub newest: bool,
+    /// Its health.
+    pub health: Health,
+}
+
+/// Progress within a large object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct PartialObject {
+    at: u64,
+    health: Health,
+}
+
+/// The state of a walk.
+#[derive(Debug, Clone)]
+pub struct VersionWalk {
+    /// Restricts the walk to one bucket.
+    bucket: Option<BucketId>,
+    /// The lower bound of the next row's key.
+    next: Vec<u8>,
+    partial: Option<PartialObject>,
+    /// A cache of stripe health, valid for one view and one scan. A walk resumed from a token starts with it empty.
+    stripes: HashMap<StripeId, Health>,
+}
+
+impl VersionWalk {
+    /// Starts a walk over one bucket, or over all.
+    pub fn new(bucket: Option<BucketId>) -> Self {
+        Self { bucket, next: prefix(Table::Object, bucket), partial: None, stripes: HashMap::new() }
+    }
+
+    /// Continues until `lookups_max` rows were read or the visitor breaks. Returns `true` at the end.
+    pub fn step(
+        &mut self,
+        rows: &impl RowSource,
+        unavailable: &Unavailable,
+        lookups_max: usize,
+        visit: &mut dyn FnMut(VisitedVersion<'_>) -> ControlFlow<()>,
+    ) -> Result<bool, RowError> {
+        let mut left = lookups_max.max(1);
+        loop {
+            let older = self.next.first() == Some(&(Table::OlderVersion as u8));
+            let table = if older { Table::OlderVersion } else { Table::Object };
+            let end = prefix_end(&prefix(table, self.bucket));
+            let from = core::mem::take(&mut self.next);
+            let (mut failure, mut stopped) = (None, None);
+            rows.scan(&from, end.as_deref(), &mut |key, value| {
+                if key != &from[..] {
+                    // The partly visited object has been deleted.
+                    self.partial = None;
+                }
+                if left == 0 {
+                    stopped = Some(key.to_vec());
+                    return ControlFlow::Break(());
+                }
+                match self.visit_version(rows, unavailable, (key, value), !older, &mut left, visit) {
+                    Ok(Visit::Continue) => ControlFlow::Continue(()),
+                    Ok(Visit::Stopped) => {
+                        stopped = Some([key, &[0]].concat());
+                        ControlFlow::Break(())
+                    }
+                    Ok(Visit::Incomplete) => {
+                        stopped = Some(key.to_vec());
+                        ControlFlow::Break(())
+                    }
+                    Err(error) => {
+                        failure = Some(error);
+                        ControlFlow::Break(())
+                    }
+                }
+            })?;
+            if let Some(error) = failure {
+                return Err(error);
+            }
+            match stopped {
+                Some(next) => {
+                    self.next = next;
+                    return Ok(false);
+                }
+                None if older => {
+                    self.next = end.unwrap_or_default();
+                    return Ok(true);
+                }
+                None => self.next = prefix(Table::OlderVersion, self.bucket),
+            }
+        }
+    }
+
+    fn visit_version(
+        &mut self,
+        rows: &impl RowSource,
+        unavailable: &Unavailable,
+        (key, value): (&[u8], &bytes::Bytes),
+        newest: bool,
+        left: &mut usize,
+        visit: &mut dyn FnMut(VisitedVersion<'_>) -> ControlFlow<()>,
+    ) -> Result<Visit, RowError> {
+        let (bucket, name, version) = if newest {
+            let (bucket, name) = ObjectRow::parse_key(key)?;
+            (bucket, name, ObjectRow::decode(key, value)?)
+        } else {
+            let (bucket, name, _) = OlderVersionRow::parse_key(key)?;
+            (bucket, name, OlderVersionRow::decode(key, value)?.0)
+        };
+        *left = left.saturating_sub(1);
+        let object = version.object();
+        let bytes = object.map_or(0, |(attributes, _)| attributes.size);
+        let health = match object {
+            None => Some(Health::Intact),
+            Some((_, Content::Ranges(ranges))) => Some(self.ranges_health(rows, unavailable, ranges, left)?),
+            Some((_, content)) => self.manifest_health(rows, unavailable, content, bytes, left)?,
+        };
+        let Some(health) = health else { return Ok(Visit::Incomplete) };
+        let visited = VisitedVersion { bucket, key: &name, version: &version, bytes, newest, health };
+        Ok(if visit(visited).is_break() { Visit::Stopped } else { Visit::Continue })
+    }
+
+    /// The health of a version that lists its extents directly, of which there are at most eight.
+    fn ranges_health(
+        &mut self,
+        rows: &impl RowSource,
+        unavailable: &Unavailable,
+        ranges: &[ExtentRange],
+        left: &mut usize,
+    ) -> Result<Health, RowError> {
+        let mut health = Health::Intact;
+        for range in ranges {
+            *left = left.saturating_sub(1);
+            let extent = ExtentRow::get(rows, &range.extent)?;
+            let extent = extent.ok_or_else(|| RowError::missing::<ExtentRow>(&ExtentRow::key(&range.extent)))?;
+            // Inline extents are as durable as the metadata.
+            let ExtentPlace::Stripe { stripe, .. } = extent.place else { continue };
+            health = health.worse(self.stripe_health(rows, unavailable, stripe)?);
+        }
+        Ok(health)
+    }
+
+    /// The health of a version with a manifest, resuming from the previous step. Returns `None` if the lookups run out.
+    fn manifest_health(
+        &mut self,
+        rows: &impl RowSource,
+        unavailable: &Unavailable,
+        content: &Content,
+        bytes: u64,
+        left: &mut usize,
+    ) -> Result<Option<Health>, RowError> {
+        let PartialObject { mut at, mut health } =
+            self.partial.take().unwrap_or(PartialObject { at: 0, health: Health::Intact });
+        // Nothing is worse than lost, so the rest can be skipped.
+        while at < bytes && health != Health::Lost {
+            let places = query::locate(rows, content, at..bytes, LOCATE_BATCH_MAX)?;
+            *left = left.saturating_sub(places.len());
+            let Some(last) = places.last() else {
+                return Err(RowError::Corrupt { key: format!("{content:?}"), what: format!("no extent at byte {at}") });
+            };
+            at = last.object_offset + u64::from(last.length);
+            for place in &places {
+                if let LocatedPlace::Stripe { id, row, .. } = &place.place {
+                    health = health.worse(unavailable.health(*id, row));
+                }
+            }
+            // Check after the lookup, so that even the smallest step makes progress.
+            if *left == 0 && at < bytes && health != Health::Lost {
+                self.partial = Some(PartialObject { at, health });
+                return Ok(None);
+            }
+        }
+        Ok(Some(health))
+    }
+
+    fn stripe_health(
+        &mut self,
+        rows: &impl RowSource,
+        unavailable: &Unavailable,
+        id: StripeId,
+    ) -> Result<Health, RowError> {
+        if let Some(known) = self.stripes.get(&id) {
+            return Ok(*known);
+        }
+        let row = StripeRow::get(rows, &id)?;
+        let row = row.ok_or_else(|| RowError::missing::<StripeRow>(&StripeRow::key(&id)))?;
+        let health = unavailable.health(id, &row);
+        if self.stripes.len() == STRIPES_MAX {
+            self.stripes.clear();
+        }
+        self.stripes.insert(id, health);
+        Ok(health)
+    }
+}
+
+/// How the visit of a version ended.
+enum Visit {
+    Continue,
+    /// The visitor asked to stop.
+    Stopped,
+    /// The lookups ran out inside the version.
+    Incomplete,
+}
+
+fn prefix(table: Table, bucket: Option<BucketId>) -> Vec<u8> {
+    let mut prefix = vec![table as u8];
+    if let Some(bucket) = bucket {
+        prefix.extend_from_slice(&bucket.to_bytes());
+    }
+    prefix
+}
+
+/// Formats a URL-safe continuation token: `bucket.key.offset.health`, with the first three in hexadecimal.
+impl fmt::Display for VersionWalk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(bucket) = self.bucket {
+            write!(f, "{:x}", bucket.0)?;
+        }
+        f.write_str(".")?;
+        self.next.iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
+        let PartialObject { at, health } = self.partial.unwrap_or(PartialObject { at: 0, health: Health::Intact });
+        write!(f, ".{at:x}.")?;
+        match health {
+            Health::Intact => f.write_str("w"),
+            Health::Degraded(margin) => write!(f, "{margin}"),
+            Health::Unreachable => f.write_str("u"),
+            Health::Lost => f.write_str("l"),
+        }
+    }
+}
+
+/// A continuation token cannot be parsed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("invalid continuation token")]
+pub struct InvalidToken;
+
+impl FromStr for VersionWalk {
+    type Err = InvalidToken;
+
+    fn from_str(text: &str) -> Result<Self, InvalidToken> {
+        let parts: Vec<&str> = text.split('.').collect();
+        let [bucket, next, at, health] = parts[..] else { return Err(InvalidToken) };
+        let number = |text: &str| u64::from_str_radix(text, 16).map_err(|_| InvalidToken);
+        let bucket = if bucket.is_empty() { None } else { Some(BucketId(number(bucket)?)) };
+        if !next.is_ascii() || next.len() % 2 == 1 {
+            return Err(InvalidToken);
+        }
+        let pairs = (0..next.len()).step_by(2).map(|from| u8::from_str_radix(&next[from..from + 2], 16));
+        let next: Vec<u8> = pairs.collect::<Result<_, _>>().map_err(|_| InvalidToken)?;
+        let inside = |table| next.starts_with(&prefix(table, bucket));
+        if !inside(Table::Object) && !inside(Table::OlderVersion) {
+            return Err(InvalidToken);
+        }
+        let health = match health {
+            "w" => Health::Intact,
+            "u" => Health::Unreachable,
+            "l" => Health::Lost,
+            margin => Health::Degraded(margin.parse().map_err(|_| InvalidToken)?),
+        };
+        let partial = match number(at)? {
+            0 => None,
+            at => Some(PartialObject { at, health }),
+        };
+        Ok(Self { bucket, next, partial, stripes: HashMap::new() })
+    }
+}
+
+#[cfg(test)]
+mod tests;

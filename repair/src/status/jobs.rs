@@ -1,0 +1,321 @@
+//! Tracks the progress of each kind of repair job: the work done and remaining, the rate, and the estimated time left.
+//!
+//! Each scan counts the remaining work over all stripes, not only those in its plan; jobs that the scan does not cover
+//! report their own. Completed work is subtracted until the next count. The estimate uses the rate of the last minute,
+//! and is omitted if nothing has moved in that time.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use cairn_core::MonotonicTime;
+use serde::{Deserialize, Serialize};
+
+/// The window over which the rate is measured.
+const RATE_WINDOW: Duration = Duration::from_secs(60);
+
+/// Steps that finish within this time share one sample, which bounds the number of samples.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The wait reason shown while repair is paused.
+pub const PAUSED: &str = "repair is paused; run `cairn repair resume`";
+
+/// The kinds of jobs, the most urgent first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum JobKind {
+    /// Rebuilds missing chunks.
+    Rebuild,
+    /// Re-encodes stripes for fewer or more drives.
+    Recode,
+    /// Moves chunks off draining drives.
+    Drain,
+    /// Moves chunks to the drives that the ring assigns.
+    Rebalance,
+    /// Rewrites buckets whose profile has changed. The remaining work counts versions not yet examined.
+    Profile,
+    /// Rewrites mostly dead or small stripes into full ones.
+    Compact,
+    /// Packs inline extents into stripes.
+    Pack,
+    /// Deletes garbage chunks from the drives.
+    Collect,
+}
+
+impl JobKind {
+    /// Whether the scan counts this job's remaining work. The other jobs report it themselves.
+    fn is_counted_by_scan(self) -> bool {
+        !matches!(self, Self::Profile | Self::Compact | Self::Pack)
+    }
+}
+
+/// The current status of a job.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Job {
+    /// The kind of job.
+    pub kind: JobKind,
+    /// Chunks completed since this daemon became the leader.
+    pub chunks_done: u64,
+    /// Their total size.
+    pub bytes_done: u64,
+    /// Chunks remaining.
+    pub chunks_left: u64,
+    /// Their total size.
+    pub bytes_left: u64,
+    /// The rate over the last minute, or `None` if nothing moved.
+    pub bytes_per_second: Option<u64>,
+    /// The estimated time left at that rate.
+    pub seconds_left: Option<u64>,
+    /// Why the job is blocked, if it is.
+    pub wait_reason: Option<String>,
+}
+
+/// A number of chunks and their total size.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Amount {
+    /// Number of chunks.
+    pub chunks: u64,
+    /// Their total size.
+    pub bytes: u64,
+}
+
+impl Amount {
+    /// An amount of equally sized chunks.
+    pub fn of(chunks: usize, chunk_bytes: u32) -> Self {
+        Self { chunks: chunks as u64, bytes: chunks as u64 * u64::from(chunk_bytes) }
+    }
+
+    pub(crate) fn add(&mut self, other: Self) {
+        self.chunks += other.chunks;
+        self.bytes += other.bytes;
+    }
+
+    fn subtract(&mut self, other: Self) {
+        self.chunks = self.chunks.saturating_sub(other.chunks);
+        self.bytes = self.bytes.saturating_sub(other.bytes);
+    }
+}
+
+/// The outstanding work found by a scan.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Backlog(BTreeMap<JobKind, Amount>);
+
+impl Backlog {
+    /// Adds outstanding work.
+    pub fn count(&mut self, kind: JobKind, amount: Amount) {
+        self.0.entry(kind).or_default().add(amount);
+    }
+
+    /// The outstanding work of one kind.
+    pub fn of(&self, kind: JobKind) -> Amount {
+        self.0.get(&kind).copied().unwrap_or_default()
+    }
+}
+
+/// The progress of all jobs. Clones share state.
+#[derive(Debug, Clone, Default)]
+pub struct Jobs(Arc<Mutex<BTreeMap<JobKind, Progress>>>);
+
+#[derive(Debug, Default)]
+struct Progress {
+    done: Amount,
+    left: Amount,
+    rate: RateEstimator,
+    wait_reason: Option<String>,
+}
+
+impl Jobs {
+    /// The jobs that have completed or remaining work.
+    pub fn all(&self, now: MonotonicTime) -> Vec<Job> {
+        let job = |(&kind, progress): (&JobKind, &Progress)| {
+            let speed = progress.rate.bytes_per_second(now);
+            Job {
+                kind,
+                chunks_done: progress.done.chunks,
+                bytes_done: progress.done.bytes,
+                chunks_left: progress.left.chunks,
+                bytes_left: progress.left.bytes,
+                bytes_per_second: speed,
+                seconds_left: speed
+                    .filter(|_| progress.left.chunks > 0)
+                    .map(|speed| progress.left.bytes.div_ceil(speed)),
+                wait_reason: progress.wait_reason.clone().filter(|_| progress.left.chunks > 0),
+            }
+        };
+        self.lock().iter().filter(|(_, found)| found.done.chunks + found.left.chunks > 0).map(job).collect()
+    }
+
+    /// The rate at which chunks were moved or rebuilt in the last minute, if any were.
+    pub fn bytes_per_second(&self, now: MonotonicTime) -> Option<u64> {
+        let moving = |kind: &JobKind| kind.is_counted_by_scan() && *kind != JobKind::Collect;
+        self.lock().iter().filter(|(kind, _)| moving(kind)).filter_map(|(_, job)| job.rate.bytes_per_second(now)).max()
+    }
+
+    /// Replaces the remaining work with a scan's counts.
+    pub(crate) fn set_backlog(&self, backlog: &Backlog) {
+        let mut jobs = self.lock();
+        let counted = jobs.iter_mut().filter(|(kind, _)| kind.is_counted_by_scan());
+        counted.for_each(|(_, progress)| (progress.left, progress.wait_reason) = (Amount::default(), None));
+        for (&kind, &left) in &backlog.0 {
+            jobs.entry(kind).or_default().left = left;
+        }
+    }
+
+    /// Starts measuring a job's rate.
+    pub(crate) fn begin(&self, kind: JobKind, now: MonotonicTime) {
+        let mut jobs = self.lock();
+        let progress = jobs.entry(kind).or_default();
+        progress.wait_reason = None;
+        progress.rate.begin(now);
+    }
+
+    /// Sets the remaining work of a job that the scan does not count, and starts measuring its rate.
+    pub(crate) fn set_remaining(&self, kind: JobKind, left: Amount, now: MonotonicTime) {
+        self.begin(kind, now);
+        self.lock().entry(kind).or_default().left = left;
+    }
+
+    /// Records completed work.
+    pub(crate) fn record_done(&self, kind: JobKind, amount: Amount, now: MonotonicTime) {
+        self.record_examined(kind, amount, amount, now);
+    }
+
+    /// Records work that was examined, of which only `done` had to be rewritten. The estimate is based on the amount
+    /// examined.
+    pub(crate) fn record_examined(&self, kind: JobKind, examined: Amount, done: Amount, now: MonotonicTime) {
+        let mut jobs = self.lock();
+        let progress = jobs.entry(kind).or_default();
+        progress.done.add(done);
+        progress.left.subtract(examined);
+        progress.rate.add(examined.bytes, now);
+    }
+
+    /// Records why a job is blocked.
+    pub(crate) fn set_wait_reason(&self, kind: JobKind, reason: String) {
+        self.lock().entry(kind).or_default().wait_reason = Some(reason);
+    }
+
+    /// Records why all jobs that move data are blocked.
+    pub(crate) fn block_all(&self, reason: &str) {
+        let mut jobs = self.lock();
+        let moving = jobs.iter_mut().filter(|(kind, _)| **kind != JobKind::Collect);
+        moving.for_each(|(_, progress)| progress.wait_reason = Some(reason.to_owned()));
+    }
+
+    /// Clears all progress when another daemon becomes the leader.
+    pub(crate) fn clear(&self) {
+        self.lock().clear();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<JobKind, Progress>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Samples of bytes completed over time. The first sample only marks the start of the window.
+#[derive(Debug, Default)]
+struct RateEstimator(VecDeque<(MonotonicTime, u64)>);
+
+impl RateEstimator {
+    fn begin(&mut self, now: MonotonicTime) {
+        // Pauses shorter than the window count toward the rate.
+        if self.0.back().is_none_or(|(last, _)| now.since(*last) > RATE_WINDOW) {
+            self.0.clear();
+            self.0.push_back((now, 0));
+        }
+    }
+
+    fn add(&mut self, bytes: u64, now: MonotonicTime) {
+        self.begin(now);
+        match self.0.back_mut() {
+            Some((last, sum)) if *sum > 0 && now.since(*last) < SAMPLE_INTERVAL => *sum += bytes,
+            _ => self.0.push_back((now, bytes)),
+        }
+        while self.0.len() > 2 && self.0.front().is_some_and(|(first, _)| now.since(*first) > RATE_WINDOW) {
+            self.0.pop_front();
+        }
+    }
+
+    fn bytes_per_second(&self, now: MonotonicTime) -> Option<u64> {
+        let ((first, _), (last, _)) = (self.0.front()?, self.0.back()?);
+        if now.since(*last) > RATE_WINDOW {
+            return None;
+        }
+        let bytes: u64 = self.0.iter().skip(1).map(|(_, bytes)| bytes).sum();
+        let span = now.since(*first);
+        let millis = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
+        // A single step is too little to estimate a rate.
+        (span >= SAMPLE_INTERVAL).then(|| bytes.saturating_mul(1000) / millis).filter(|&speed| speed > 0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u32 = 1 << 20;
+
+    fn at(seconds: u64) -> MonotonicTime {
+        MonotonicTime(Duration::from_secs(seconds))
+    }
+
+    #[test]
+    fn time_left_is_estimated_only_from_recent_progress() {
+        let (jobs, mut backlog) = (Jobs::default(), Backlog::default());
+        backlog.count(JobKind::Drain, Amount::of(100, MIB));
+        jobs.set_backlog(&backlog);
+        let job_at = |now| jobs.all(at(now)).remove(0);
+        assert_eq!((job_at(0).chunks_left, job_at(0).seconds_left), (100, None), "nothing has moved yet");
+        jobs.begin(JobKind::Drain, at(10));
+        for second in 11..=20 {
+            jobs.record_done(JobKind::Drain, Amount::of(2, MIB), at(second));
+        }
+        let found = job_at(20);
+        assert_eq!((found.chunks_done, found.chunks_left), (20, 80));
+        assert_eq!((found.bytes_per_second, found.seconds_left), (Some(2 << 20), Some(40)));
+        let found = job_at(100);
+        assert_eq!((found.bytes_per_second, found.seconds_left), (None, None), "no progress within the window");
+        jobs.set_backlog(&Backlog::default());
+        assert_eq!(job_at(100).chunks_left, 0);
+        jobs.clear();
+        assert!(jobs.all(at(100)).is_empty());
+    }
+
+    #[test]
+    fn rate_uses_last_minute_with_bounded_samples() {
+        let jobs = Jobs::default();
+        jobs.begin(JobKind::Rebuild, at(0));
+        for second in 1..=600u64 {
+            for _ in 0..20 {
+                jobs.record_done(JobKind::Rebuild, Amount::of(if second < 500 { 1 } else { 3 }, MIB), at(second));
+            }
+        }
+        let speed = jobs.all(at(600))[0].bytes_per_second.unwrap() >> 20;
+        assert!((58..=62).contains(&speed), "{speed}");
+        assert!(jobs.lock()[&JobKind::Rebuild].rate.0.len() < 130);
+    }
+
+    #[test]
+    fn scan_does_not_reset_self_reported_jobs() {
+        let jobs = Jobs::default();
+        jobs.set_remaining(JobKind::Profile, Amount::of(100, MIB), at(0));
+        jobs.record_examined(JobKind::Profile, Amount::of(20, MIB), Amount::of(5, MIB), at(10));
+        jobs.set_backlog(&Backlog::default());
+        let found = jobs.all(at(10)).remove(0);
+        assert_eq!((found.chunks_done, found.chunks_left, found.seconds_left), (5, 80, Some(40)));
+        assert_eq!(jobs.bytes_per_second(at(10)), None, "examined data does not count toward the move rate");
+        jobs.set_remaining(JobKind::Profile, Amount::default(), at(11));
+        assert_eq!(jobs.all(at(11))[0].chunks_left, 0);
+    }
+
+    #[test]
+    fn wait_reason_is_shown_only_while_work_remains() {
+        let (jobs, mut backlog) = (Jobs::default(), Backlog::default());
+        backlog.count(JobKind::Drain, Amount::of(1, MIB));
+        jobs.set_backlog(&backlog);
+        jobs.set_wait_reason(JobKind::Drain, "no drive has free space".to_owned());
+        assert_eq!(jobs.all(at(0))[0].wait_reason.as_deref(), Some("no drive has free space"));
+        jobs.record_done(JobKind::Drain, Amount::of(1, MIB), at(1));
+        assert_eq!(jobs.all(at(1))[0].wait_reason, None);
+    }
+}

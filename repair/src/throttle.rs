@@ -1,0 +1,333 @@
+//! Limits the rate at which repair moves data. A job requests the bytes that it will write before it starts reading.
+//!
+//! A token bucket refills at the lower of two rates: the operator's limit, and an adaptive limit based on client
+//! latency on all nodes ([`adaptive`], [`peers`]). A request is admitted whenever the bucket is not empty and may
+//! overdraw it, so that a chunk need not fit; the next request waits until the debt is repaid.
+//!
+//! For stripes with no redundancy left, the adaptive limit has a higher floor. The operator's limit still applies.
+
+pub mod adaptive;
+pub mod headroom;
+pub mod memory;
+pub mod peers;
+
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use cairn_core::latency::{ClientLatency, ClientLatencyReport};
+use cairn_core::{Clock, MonotonicTime};
+use cairn_state_machine::rows::repair::RepairSettingsRow;
+use serde::{Deserialize, Serialize};
+
+use self::adaptive::{AdaptiveThrottle, CRITICAL_RATE_MIN, SAMPLE_REQUESTS_MIN, Sample};
+
+/// The bucket's capacity, as time at the current rate.
+const BURST: Duration = Duration::from_millis(250);
+
+/// How long a waiter sleeps before it checks the bucket again.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Interval between samples of client latency.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The priority of a data movement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Urgency {
+    /// One more failure would lose data.
+    Critical,
+    /// Everything else.
+    Normal,
+}
+
+/// The current limits.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ThrottleStatus {
+    /// The operator's limit, if any.
+    pub bytes_per_second_max: Option<u64>,
+    /// Whether the adaptive limit is enabled.
+    pub automatic: bool,
+    /// The adaptive limit, if any.
+    pub bytes_per_second_now: Option<u64>,
+    /// Recent client latency during repair, as a percentage of the baseline, if known.
+    pub client_latency_percent: Option<u64>,
+}
+
+/// The rate limiter shared by all jobs in this process.
+#[derive(Debug)]
+pub struct RateLimiter {
+    clock: Arc<dyn Clock>,
+    foreground: OnceLock<Arc<ClientLatency>>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    settings: RepairSettingsRow,
+    controller: AdaptiveThrottle,
+    /// The bytes available now. Negative when overdrawn.
+    tokens: i64,
+    refilled_at: MonotonicTime,
+    sampled_at: MonotonicTime,
+    /// The local clients' read and write counts after the last sample.
+    request_counts: [u64; 2],
+    moved: u64,
+    /// The local clients' latencies in the last sample, for the repair leader to fetch.
+    local: ClientLatencyReport,
+    /// The latencies reported by other nodes since the last sample.
+    remote: ClientLatencyReport,
+    stopped: bool,
+}
+
+/// Repair is paused or the daemon is stopping.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Halted;
+
+impl RateLimiter {
+    /// Creates a limiter with no limit.
+    pub fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
+        let now = clock.elapsed();
+        let (settings, controller) = (RepairSettingsRow::default(), AdaptiveThrottle::default());
+        let (local, remote) = (ClientLatencyReport::default(), ClientLatencyReport::default());
+        let state = State {
+            settings,
+            controller,
+            tokens: 0,
+            refilled_at: now,
+            sampled_at: now,
+            request_counts: [0; 2],
+            moved: 0,
+            local,
+            remote,
+            stopped: false,
+        };
+        Arc::new(Self { clock, foreground: OnceLock::new(), state: Mutex::new(state) })
+    }
+
+    /// Sets the source of client latencies. Must be called at most once.
+    pub fn set_latency_source(&self, foreground: Arc<ClientLatency>) {
+        assert!(self.foreground.set(foreground).is_ok(), "the latency source can be set only once");
+    }
+
+    /// Applies the operator's settings.
+    pub(crate) fn apply_settings(&self, settings: RepairSettingsRow) {
+        self.state().settings = settings;
+    }
+
+    /// Waits until `bytes` may be written. Fails if repair is paused or stopping; the work is then planned again.
+    pub async fn admit(&self, bytes: u64, urgency: Urgency) -> Result<(), Halted> {
+        loop {
+            match self.try_admit(bytes, urgency)? {
+                None => return Ok(()),
+                Some(delay) => tokio::time::sleep(delay).await,
+            }
+        }
+    }
+
+    /// Fails all current and future waiters, because the daemon is stopping.
+    pub(crate) fn stop(&self) {
+        self.state().stopped = true;
+    }
+
+    /// Takes the bytes, or returns how long to wait before trying again.
+    fn try_admit(&self, bytes: u64, urgency: Urgency) -> Result<Option<Duration>, Halted> {
+        let now = self.clock.elapsed();
+        let mut state = self.state();
+        if state.stopped || state.settings.paused {
+            return Err(Halted);
+        }
+        self.sample(&mut state, now);
+        let Some(rate) = state.rate(urgency) else {
+            (state.tokens, state.refilled_at) = (0, now);
+            state.moved += bytes;
+            return Ok(None);
+        };
+        let of = |time: Duration| i64::try_from(u128::from(rate) * time.as_millis() / 1000).unwrap_or(i64::MAX);
+        let gained = of(now.since(state.refilled_at));
+        if gained > 0 {
+            state.tokens = state.tokens.saturating_add(gained).min(of(BURST).max(1));
+            state.refilled_at = now;
+        }
+        if state.tokens <= 0 {
+            return Ok(Some(POLL_INTERVAL));
+        }
+        state.tokens = state.tokens.saturating_sub_unsigned(bytes);
+        state.moved += bytes;
+        Ok(None)
+    }
+
+    /// Samples client latency if a sample is due. Call this periodically, even when no data is moving.
+    pub(crate) fn poll(&self) {
+        let now = self.clock.elapsed();
+        self.sample(&mut self.state(), now);
+    }
+
+    fn sample(&self, state: &mut State, now: MonotonicTime) {
+        let Some(foreground) = self.foreground.get() else { return };
+        let request_counts = || [&foreground.reads, &foreground.writes].map(|answers| answers.quantiles().count);
+        // Sample early only once there are enough requests of one kind. The controller would discard a smaller sample.
+        let enough =
+            || request_counts().iter().zip(state.request_counts).any(|(&now, then)| now >= then + SAMPLE_REQUESTS_MIN);
+        let clients_arrived = || state.controller.no_clients() && enough();
+        if now.since(state.sampled_at) < SAMPLE_INTERVAL && !clients_arrived() {
+            return;
+        }
+        (state.sampled_at, state.request_counts) = (now, request_counts());
+        let (moved, mut latencies) = (std::mem::take(&mut state.moved), std::mem::take(&mut state.remote));
+        let includes_remote = latencies != ClientLatencyReport::default();
+        state.local = foreground.take();
+        latencies.add(&state.local);
+        let (reads, writes) = (latencies.reads.quantiles(), latencies.writes.quantiles());
+        state.controller.update(Sample { reads, writes, moved, includes_remote });
+    }
+
+    /// The local clients' latencies in the latest sample.
+    pub fn local_latencies(&self) -> ClientLatencyReport {
+        let now = self.clock.elapsed();
+        let mut state = self.state();
+        self.sample(&mut state, now);
+        state.local.clone()
+    }
+
+    /// Adds latencies reported by other nodes.
+    fn add_remote_latencies(&self, remote: &ClientLatencyReport) {
+        self.state().remote.add(remote);
+    }
+
+    /// The current limits, for status output.
+    pub fn status(&self) -> ThrottleStatus {
+        let state = self.state();
+        let automatic = !state.settings.ignore_client_load;
+        ThrottleStatus {
+            bytes_per_second_max: state.settings.bytes_per_second,
+            automatic,
+            bytes_per_second_now: state.controller.bytes_per_second().filter(|_| automatic),
+            client_latency_percent: state.controller.latency_percent(),
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    /// The effective limit in bytes per second, if any.
+    fn rate(&self, urgency: Urgency) -> Option<u64> {
+        let clients = self.controller.bytes_per_second().filter(|_| !self.settings.ignore_client_load);
+        let clients = match urgency {
+            Urgency::Critical => clients.map(|rate| rate.max(CRITICAL_RATE_MIN)),
+            Urgency::Normal => clients,
+        };
+        [clients, self.settings.bytes_per_second].into_iter().flatten().min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::WallTime;
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[derive(Debug)]
+    struct PausedClock(Instant);
+
+    impl Clock for PausedClock {
+        fn wall(&self) -> WallTime {
+            WallTime(0)
+        }
+
+        fn elapsed(&self) -> MonotonicTime {
+            MonotonicTime(self.0.elapsed())
+        }
+    }
+
+    const MIB: u64 = 1 << 20;
+
+    #[tokio::test(start_paused = true)]
+    async fn remote_client_latency_slows_repair() {
+        let limiter = RateLimiter::new(Arc::new(PausedClock(Instant::now())));
+        limiter.set_latency_source(Arc::default());
+        let clients = ClientLatency::default();
+        for (second, millis) in [5, 5, 500, 500, 500].into_iter().enumerate() {
+            (0..100).for_each(|_| clients.writes.record(Duration::from_millis(millis)));
+            limiter.add_remote_latencies(&clients.take());
+            if second > 1 {
+                limiter.admit(MIB, Urgency::Normal).await.unwrap();
+            }
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+            limiter.poll();
+        }
+        let throttle = limiter.status();
+        assert!(throttle.client_latency_percent > Some(1000), "{throttle:?}");
+        assert!(throttle.bytes_per_second_now.is_some_and(|now| now < 5 * MIB), "{throttle:?}");
+        assert_eq!(
+            limiter.local_latencies(),
+            ClientLatencyReport::default(),
+            "remote latencies are not reported as local"
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn few_clients_with_mixed_requests_are_detected() {
+        let limiter = RateLimiter::new(Arc::new(PausedClock(Instant::now())));
+        let clients = Arc::new(ClientLatency::default());
+        limiter.set_latency_source(clients.clone());
+        for _ in 0..60 {
+            for latencies in [&clients.reads, &clients.writes] {
+                (0..3).for_each(|_| latencies.record(Duration::from_millis(5)));
+            }
+            limiter.try_admit(1, Urgency::Normal).unwrap();
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        assert!(limiter.status().bytes_per_second_now.is_some(), "{:?}", limiter.status());
+    }
+
+    async fn time_to_admit(limiter: &RateLimiter, chunks: u64, urgency: Urgency) -> Duration {
+        let began = Instant::now();
+        for _ in 0..chunks {
+            limiter.admit(4 * MIB, urgency).await.unwrap();
+        }
+        began.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn operator_limit_is_enforced() {
+        let limiter = RateLimiter::new(Arc::new(PausedClock(Instant::now())));
+        assert_eq!(time_to_admit(&limiter, 1000, Urgency::Normal).await, Duration::ZERO, "no limit is set");
+        limiter.apply_settings(RepairSettingsRow { bytes_per_second: Some(40 * MIB), ..RepairSettingsRow::default() });
+        for urgency in [Urgency::Normal, Urgency::Critical] {
+            let took = time_to_admit(&limiter, 100, urgency).await.as_secs_f64();
+            assert!((9.0..=11.5).contains(&took), "400 MiB at 40 MiB/s took {took} s");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_clients_throttle_all_but_critical_repair() {
+        let limiter = RateLimiter::new(Arc::new(PausedClock(Instant::now())));
+        let clients = Arc::new(ClientLatency::default());
+        limiter.set_latency_source(clients.clone());
+        let record_reads = |millis| (0..100).for_each(|_| clients.reads.record(Duration::from_millis(millis)));
+        record_reads(5);
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
+        limiter.poll();
+        for _ in 0..20 {
+            limiter.admit(4 * MIB, Urgency::Critical).await.unwrap();
+            record_reads(500);
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+            limiter.poll();
+        }
+        let throttle = limiter.status();
+        assert!(throttle.automatic && throttle.client_latency_percent > Some(1000), "{throttle:?}");
+        assert!(throttle.bytes_per_second_now.is_some_and(|now| now < 5 * MIB), "{throttle:?}");
+        assert!(time_to_admit(&limiter, 16, Urgency::Critical).await < Duration::from_secs(3));
+        limiter.apply_settings(RepairSettingsRow { ignore_client_load: true, ..RepairSettingsRow::default() });
+        assert_eq!(
+            time_to_admit(&limiter, 100, Urgency::Normal).await,
+            Duration::ZERO,
+            "the adaptive limit is disabled"
+        );
+        limiter.apply_settings(RepairSettingsRow { paused: true, ..RepairSettingsRow::default() });
+        assert_eq!(limiter.admit(1, Urgency::Critical).await, Err(Halted));
+    }
+}

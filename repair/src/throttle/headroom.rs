@@ -1,0 +1,51 @@
+//! Limits how much of a drive background jobs may fill.
+//!
+//! They stop before client writes would be rejected. Otherwise moving data could use up the clients' space, and two
+//! machines switched off by accident would fill all the others.
+
+use cairn_core::chunk_store::DriveHealth;
+use cairn_core::units::{GIB, MIB};
+use cairn_core::{DriveId, Drives};
+use cairn_state_machine::rows::topology::DriveState;
+
+/// This fraction of each drive is left to clients, who need space while old chunks wait for garbage collection.
+const MARGIN_DIVISOR: u64 = 16;
+
+const MARGIN_BYTES_MIN: u64 = 48 * MIB;
+
+/// More than clients fill while garbage becomes due.
+const MARGIN_BYTES_MAX: u64 = 3 * GIB;
+
+/// The free space of a drive beyond that margin.
+pub fn spare_bytes(health: &DriveHealth) -> u64 {
+    let margin = (health.total_bytes / MARGIN_DIVISOR).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX);
+    health.available_bytes.saturating_sub(margin)
+}
+
+/// The space of the active drives that respond and accept writes.
+pub(crate) struct Headroom(Vec<DriveHealth>);
+
+impl Headroom {
+    pub(crate) fn measure(states: impl Iterator<Item = (DriveId, DriveState)>, drives: &Drives) -> Self {
+        let active = states.filter(|(_, state)| *state == DriveState::Active);
+        let healths = active.filter_map(|(drive, _)| Some(drives.get(drive).ok()?.health()));
+        Self(healths.filter(|health| health.writable.is_ok() && health.total_bytes > 0).collect())
+    }
+
+    /// Whether a drive has nothing free beyond the margin.
+    pub(crate) fn is_low(&self) -> bool {
+        self.0.iter().any(|health| spare_bytes(health) == 0)
+    }
+
+    /// The largest chunk that this many drives have space for, including the margin.
+    pub(crate) fn chunk_bytes_max(&self, drives: usize) -> u64 {
+        let mut free: Vec<u64> = self.0.iter().map(|health| health.available_bytes).collect();
+        free.sort_unstable();
+        free.len().checked_sub(drives).and_then(|at| free.get(at).copied()).unwrap_or(0)
+    }
+
+    /// The total free space of all drives.
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.0.iter().fold(0, |sum, health| sum.saturating_add(health.available_bytes))
+    }
+}

@@ -1,0 +1,48 @@
+//! A memory budget for the stripes being repaired, which admits many small stripes or a few large ones.
+//!
+//! High concurrency hides latency: while one chunk is read another is written, and the log and the drives batch
+//! requests that arrive together. A small fixed limit would leave them idle most of the time.
+
+use cairn_core::units::KIB;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+/// A memory budget. A task acquires all that it needs at once, and nothing more until it has released that (invariant
+/// 14).
+#[derive(Debug)]
+pub struct MemoryBudget {
+    kib: Semaphore,
+    total_kib: u32,
+}
+
+impl MemoryBudget {
+    /// Creates a budget of `bytes`.
+    pub fn new(bytes: u64) -> Self {
+        let total_kib = u32::try_from(bytes / KIB).unwrap_or(u32::MAX).max(1);
+        Self { kib: Semaphore::new(total_kib as usize), total_kib }
+    }
+
+    /// Acquires `bytes` in FIFO order. A request larger than the budget takes all of it and runs alone.
+    pub async fn acquire(&self, bytes: u64) -> SemaphorePermit<'_> {
+        let wanted = u32::try_from(bytes.div_ceil(KIB)).unwrap_or(u32::MAX).min(self.total_kib);
+        self.kib.acquire_many(wanted).await.expect("the semaphore is never closed")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn requests_are_admitted_while_they_fit() {
+        let memory = MemoryBudget::new(100 * KIB);
+        let (first, second) = (memory.acquire(60 * KIB).now_or_never(), memory.acquire(40 * KIB).now_or_never());
+        assert!(first.is_some() && second.is_some());
+        assert!(memory.acquire(1).now_or_never().is_none());
+        drop(first);
+        assert!(memory.acquire(1 << 40).now_or_never().is_none(), "an oversized request must run alone");
+        drop(second);
+        assert!(memory.acquire(1 << 40).now_or_never().is_some());
+    }
+}

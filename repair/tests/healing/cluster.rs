@@ -1,0 +1,372 @@
+//! The test cluster: six nodes with one in-memory drive each, of which only the first runs, on simulated time.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_core::entropy::SeededEntropy;
+use cairn_core::units::{KIB, MIB};
+use cairn_core::{
+    BucketId, BucketName, Clock, ClusterId, DriveId, Entropy, Geometry, MonotonicTime, NodeId, ObjectKey, StripeId,
+    WallTime, watch,
+};
+use cairn_erasure::testing::{DriveFault, MemoryDrive, MemoryDrives, seeded_bytes};
+use cairn_erasure::{ChunkLocation, CodingPool, StripePlacement, StripeReader};
+use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_metadata::query::{self, LocatedPlace};
+use cairn_metadata::{BlockingMode, Client, MetadataNode, NodeConfig, StartError};
+use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, WriterMode};
+use cairn_placement::{Packing, PendingExtent, StripePlacer};
+use cairn_repair::daemon::RepairDeps;
+use cairn_state_machine::operation::{NewContent, NewDrive, VersionChoice};
+use cairn_state_machine::rows::object::{Attributes, ContentHeaders, Etag};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::session::SessionKind;
+use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::rows::topology::DriveState;
+use cairn_state_machine::{Conditions, Operation, Outcome, Row, RowSource, Table};
+
+use cairn_lsm::{BTreeMemtableFactory, LsmOptions};
+use cairn_repair::{
+    FaultQueue, LivenessMap, NodeLiveness, RateLimiter, Redundancy, RepairConfig, RepairDaemon, StatusTracker,
+};
+use tokio::time::Instant;
+
+/// The node that runs.
+pub const NODE: NodeId = NodeId(1);
+
+/// Number of nodes. Each has one drive with the same number.
+const NODES: u64 = 6;
+
+const LOG_DRIVES: u64 = 4;
+
+/// Timeout for repair, in simulated time.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A clock that follows tokio's paused time.
+#[derive(Debug)]
+pub struct PausedClock(Instant);
+
+impl Clock for PausedClock {
+    fn wall(&self) -> WallTime {
+        WallTime(1_700_000_000_000 + u64::try_from(self.0.elapsed().as_millis()).unwrap())
+    }
+
+    fn elapsed(&self) -> MonotonicTime {
+        MonotonicTime(self.0.elapsed())
+    }
+}
+
+/// The test cluster.
+pub struct TestCluster {
+    pub drives: MemoryDrives,
+    pub client: Client,
+    pub stripes: StripePlacer,
+    pub clock: Arc<dyn Clock>,
+    pub bucket: BucketId,
+    /// The expected contents of the bucket.
+    pub objects: BTreeMap<String, Bytes>,
+    /// The node liveness that the daemons see.
+    pub liveness: watch::Sender<LivenessMap>,
+    written: u64,
+    pub node: MetadataNode,
+    _files: FaultyFs,
+}
+
+/// A daemon and its status.
+pub struct Daemon {
+    pub status: StatusTracker,
+    pub daemon: RepairDaemon,
+}
+
+/// Runs a test on one thread and paused time.
+pub fn run(body: impl AsyncFnOnce(&mut TestCluster)) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    runtime.block_on(async {
+        let mut cluster = TestCluster::new().await;
+        body(&mut cluster).await;
+        cluster.audit();
+    });
+}
+
+fn dir(drive: u64) -> PathBuf {
+    PathBuf::from(format!("/d{drive}"))
+}
+
+impl TestCluster {
+    async fn new() -> Self {
+        let clock: Arc<dyn Clock> = Arc::new(PausedClock(Instant::now()));
+        let drives = MemoryDrives::new(NODES as usize);
+        let (node, files) = voter(clock.clone()).await;
+        let client = node.client(SessionKind::Gateway).await.unwrap();
+        for other in 2..=NODES {
+            let joins = Operation::RegisterNode { node: NodeId(other), zone: String::new(), drives: drive_of(other) };
+            assert_eq!(client.propose(vec![joins]).await.unwrap(), [Outcome::Done]);
+        }
+        let made = Operation::CreateBucket {
+            name: BucketName::new("stones").unwrap(),
+            owner: "root".into(),
+            lock: None,
+            acl: None,
+        };
+        let outcomes = client.propose(vec![made]).await.unwrap();
+        let [Outcome::BucketCreated(bucket)] = outcomes[..] else { panic!("{outcomes:?}") };
+        let pool = CodingPool::inline();
+        let reader = StripeReader::new(drives.drives.clone(), pool.clone(), Arc::new(FaultQueue::default()));
+        let stripes = StripePlacer::new(client.clone(), drives.drives.clone(), pool, reader, clock.clone());
+        let alive = |node| (NodeId(node), NodeLiveness::Alive);
+        let liveness = watch::Sender::new((2..=NODES).map(alive).collect());
+        let objects = BTreeMap::new();
+        Self { drives, client, stripes, clock, bucket, objects, liveness, written: 0, node, _files: files }
+    }
+
+    /// Adds nodes with one drive each.
+    pub async fn add_nodes(&mut self, count: u64) {
+        for _ in 0..count {
+            let number = self.drives.each.len() as u64 + 1;
+            let drive = MemoryDrive::new(DriveId(number));
+            self.drives.drives.insert(drive.clone());
+            self.drives.each.push(drive);
+            let joins = Operation::RegisterNode { node: NodeId(number), zone: String::new(), drives: drive_of(number) };
+            assert_eq!(self.client.propose(vec![joins]).await.unwrap(), [Outcome::Done]);
+            self.set_liveness(&[number], NodeLiveness::Alive);
+        }
+    }
+
+    /// The dependencies for a daemon, with a new session.
+    pub async fn deps(&self) -> RepairDeps {
+        RepairDeps {
+            client: self.node.client(SessionKind::Repair).await.unwrap(),
+            drives: self.drives.drives.clone(),
+            pool: CodingPool::inline(),
+            faults: Arc::new(FaultQueue::default()),
+            damage: Arc::default(),
+            status: StatusTracker::default(),
+            limiter: RateLimiter::new(self.clock.clone()),
+            clock: self.clock.clone(),
+            liveness: Some(self.liveness.subscribe()),
+            peers: None,
+        }
+    }
+
+    /// Starts a daemon.
+    pub async fn daemon(&self) -> Daemon {
+        let deps = self.deps().await;
+        let status = deps.status.clone();
+        Daemon { status, daemon: RepairDaemon::start(deps, RepairConfig::for_dev()) }
+    }
+
+    /// Writes objects together in one stripe, as a gateway does.
+    pub async fn put(&mut self, packing: Packing, named: &[(&str, u64)]) {
+        let bodies: Vec<Bytes> = named.iter().map(|(_, length)| self.body(*length)).collect();
+        let pending: Vec<PendingExtent> = named
+            .iter()
+            .zip(&bodies)
+            .map(|((key, _), data)| PendingExtent {
+                id: None,
+                bucket: self.bucket,
+                key: ObjectKey::new(*key).unwrap(),
+                part: None,
+                offset: 0,
+                data: data.clone(),
+                cipher: None,
+            })
+            .collect();
+        let placed = self.stripes.place(ProfileId::STANDARD, packing, &pending).await.unwrap();
+        let puts = pending.iter().zip(placed.extents()).map(|(pending, extent)| Operation::PutObject {
+            bucket: self.bucket,
+            key: pending.key.clone(),
+            attributes: attributes(&pending.data),
+            content: NewContent::Extents(vec![extent]),
+            conditions: Conditions::default(),
+            session: placed.write().session,
+        });
+        let puts = puts.collect();
+        let outcomes = self.stripes.commit(&mut [placed], puts).await.unwrap();
+        assert!(outcomes.iter().all(|outcome| !matches!(outcome, Outcome::Rejected(_))), "{outcomes:?}");
+        self.objects.extend(named.iter().map(|(key, _)| (*key).to_owned()).zip(bodies));
+    }
+
+    /// Writes a mix of packed and large objects.
+    pub async fn fill(&mut self) {
+        let names: Vec<String> = (0..60).map(|n| format!("small-{n}")).collect();
+        for batch in names.chunks(5) {
+            let named: Vec<(&str, u64)> =
+                batch.iter().zip(1..).map(|(key, n)| (key.as_str(), n * 3 * KIB + 3)).collect();
+            self.put(Packing::Packed, &named).await;
+        }
+        for (key, length) in [("large-0", MIB), ("large-1", 700 * KIB + 1), ("large-2", 300 * KIB + 77)] {
+            self.put(Packing::Large, &[(key, length)]).await;
+        }
+    }
+
+    pub async fn delete(&mut self, key: &str) {
+        let delete = Operation::DeleteObject {
+            bucket: self.bucket,
+            key: ObjectKey::new(key).unwrap(),
+            version: VersionChoice::Newest,
+            conditions: Conditions::default(),
+            bypass: None,
+        };
+        let outcomes = self.client.propose(vec![delete]).await.unwrap();
+        assert!(!matches!(outcomes[0], Outcome::Rejected(_)), "{outcomes:?}");
+        self.objects.remove(key);
+    }
+
+    fn body(&mut self, length: u64) -> Bytes {
+        self.written += 1;
+        seeded_bytes(self.written, length as usize)
+    }
+
+    /// Reads every object and compares it with what was written.
+    pub async fn read_all(&self) {
+        let view = self.client.read().await.unwrap();
+        for (key, expected) in &self.objects {
+            let row = query::newest(&view, self.bucket, &ObjectKey::new(key.as_str()).unwrap()).unwrap().unwrap();
+            let (_, content) = row.object().unwrap();
+            let mut found = Vec::new();
+            for located in query::locate(&view, content, 0..expected.len() as u64, usize::MAX).unwrap() {
+                let LocatedPlace::Stripe { id, row, offset } = located.place else { panic!("{key} is inline") };
+                let range = offset..offset + u64::from(located.length);
+                for part in self.stripes.reader.read(&places(id, &row), range).await.unwrap() {
+                    found.extend_from_slice(&part);
+                }
+            }
+            assert!(found == *expected, "{key} differs from what was written");
+        }
+    }
+
+    /// All stripe rows.
+    pub fn rows(&self) -> BTreeMap<StripeId, StripeRow> {
+        let mut found = BTreeMap::new();
+        let view = self.client.read_stale();
+        view.scan(&[Table::Stripe as u8], Some(&[Table::Stripe as u8 + 1]), &mut |key, value| {
+            found.insert(StripeRow::parse_key(key).unwrap(), StripeRow::decode(key, value).unwrap());
+            core::ops::ControlFlow::Continue(())
+        })
+        .unwrap();
+        found
+    }
+
+    /// The number of stripes of each geometry.
+    pub fn geometries(&self) -> BTreeMap<String, usize> {
+        let mut found = BTreeMap::new();
+        for row in self.rows().values() {
+            *found.entry(row.shape.geometry.to_string()).or_default() += 1;
+        }
+        found
+    }
+
+    /// Sets or clears a fault on drives.
+    pub fn set_fault(&self, drives: &[u64], fault: Option<DriveFault>) {
+        for &drive in drives {
+            self.drives.drive(DriveId(drive)).set_fault(fault);
+        }
+    }
+
+    /// Sets the liveness of nodes.
+    pub fn set_liveness(&self, nodes: &[u64], state: NodeLiveness) {
+        self.liveness.send_if_modified(|liveness| {
+            liveness.extend(nodes.iter().map(|&node| (NodeId(node), state)));
+            true
+        });
+    }
+
+    /// Changes the state of drives, as an operator would.
+    pub async fn set_drive_state(&self, drives: &[u64], from: DriveState, to: DriveState) {
+        let change = |&drive: &u64| Operation::SetDriveState { drive: DriveId(drive), from, to };
+        let outcomes = self.client.propose(drives.iter().map(change).collect()).await.unwrap();
+        assert!(outcomes.iter().all(|outcome| *outcome == Outcome::Done), "{outcomes:?}");
+    }
+
+    pub fn state(&self, drive: u64) -> DriveState {
+        cairn_repair::scan::drive_states(&self.client.read_stale()).unwrap()[&DriveId(drive)].state
+    }
+
+    /// Waits until a daemon's redundancy status satisfies `holds`.
+    pub async fn until(&self, daemon: &Daemon, what: &str, holds: impl Fn(&Self, &Redundancy) -> bool) -> Redundancy {
+        let began = Instant::now();
+        while began.elapsed() < REPAIR_TIMEOUT {
+            let found = daemon.status.redundancy();
+            if found.as_of_index.is_some() && holds(self, &found) {
+                return found;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        panic!("{what}: {:#?} {:#?} {:?}", daemon.status.redundancy(), daemon.status.progress(), self.geometries());
+    }
+
+    /// Checks all row invariants.
+    pub fn audit(&self) {
+        let findings = cairn_state_machine::check::check(&self.client.read_stale()).unwrap();
+        assert!(findings.is_empty(), "{findings:#?}");
+    }
+}
+
+pub fn places(id: StripeId, row: &StripeRow) -> StripePlacement {
+    let positions = row.positions.iter().map(|placed| ChunkLocation { drive: placed.drive, write: placed.write });
+    StripePlacement { id, shape: row.shape, positions: positions.collect() }
+}
+
+pub fn attributes(data: &Bytes) -> Attributes {
+    Attributes {
+        size: data.len() as u64,
+        etag: Etag { md5: [0; 16], parts: None },
+        profile: ProfileId::STANDARD,
+        headers: ContentHeaders::default(),
+        metadata: Vec::new(),
+        checksum: None,
+        tags: None,
+        upload: None,
+        lock: None,
+        acl: None,
+        encryption: None,
+    }
+}
+
+fn drive_of(node: u64) -> Vec<NewDrive> {
+    vec![NewDrive { id: DriveId(node), weight: 1, label: String::new() }]
+}
+
+/// Starts a real metadata node, with its log on three of four simulated drives that hold no object data.
+async fn voter(clock: Arc<dyn Clock>) -> (MetadataNode, FaultyFs) {
+    let faulty = FaultyFs::new(1, FaultPlan::default());
+    let files = faulty.shared();
+    for drive in 0..LOG_DRIVES {
+        files.create_dir_all(&dir(drive).join("runs")).unwrap();
+    }
+    let entropy: Arc<dyn Entropy> = SeededEntropy::new(2);
+    let log_drives =
+        (0..LOG_DRIVES).map(|n| LogDrive { id: DriveId(100 + n), dir: dir(n), files: files.clone() }).collect();
+    let identity = LogIdentity { cluster: ClusterId(5), node: NODE, voter: VoterId(1) };
+    let mut options = Options::new(clock.clone());
+    options.copies_wanted = 3;
+    options.segment_bytes = 4 * MIB;
+    let (log, recovered) = OpLog::open(log_drives, identity, options, entropy.clone(), WriterMode::Task).await.unwrap();
+    let rows = LsmOptions {
+        files,
+        memtable_factory: Arc::new(BTreeMemtableFactory),
+        entropy: entropy.clone(),
+        cache_bytes: 1 << 20,
+    };
+    let runs = (0..LOG_DRIVES).map(|drive| dir(drive).join("runs")).collect();
+    let mut config = NodeConfig::new(NODE, 1, runs, 3);
+    config.blocking = BlockingMode::Inline;
+    let voter = MetadataNode::start(config, log, recovered, rows, clock, entropy).await.unwrap();
+    assert!(matches!(voter.ready().await, Err(StartError::NotInitialized)));
+    let form = Operation::Bootstrap {
+        cluster: ClusterId(5),
+        node: NODE,
+        zone: String::new(),
+        drives: drive_of(NODE.0),
+        standard: Geometry::standard_for(6),
+        access_key: "root".into(),
+        encrypted_secret: b"sealed".to_vec().into(),
+        voter: 1,
+    };
+    voter.bootstrap(form).await.unwrap();
+    voter.ready().await.unwrap();
+    (voter, faulty)
+}

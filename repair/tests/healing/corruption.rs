@@ -1,0 +1,201 @@
+//! Corrupt chunks are rebuilt whichever node finds them, and are tracked until then.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use cairn_core::latency::ClientLatencyReport;
+use cairn_core::{ChunkError, ChunkName, DriveId, NodeId, StripeId};
+use cairn_erasure::FaultReporter;
+use cairn_erasure::testing::DriveFault;
+use cairn_placement::Packing;
+use cairn_repair::scan::damage::{Damage, DamageRecord, Position};
+use cairn_repair::{DamageReporter, FaultQueue, Leadership, RepairConfig, RepairDaemon, RepairPeers, ReportingDeps};
+use cairn_state_machine::operation::RepairCommand;
+use cairn_state_machine::rows::stripe::PlacedChunk;
+use cairn_state_machine::rows::topology::DriveState;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+
+use crate::cluster::{Daemon, NODE, TestCluster, run};
+use crate::settings::order;
+
+/// Fake peers: the leader's damage table, if it is reachable, and the nodes that are unreachable.
+#[derive(Debug, Default)]
+struct FakePeers(Mutex<Option<Arc<Damage>>>, Vec<NodeId>);
+
+impl RepairPeers for FakePeers {
+    fn client_latencies(&self) -> BoxFuture<'_, ClientLatencyReport> {
+        async { ClientLatencyReport::default() }.boxed()
+    }
+
+    fn report_damage<'a>(&'a self, leader: NodeId, damaged: &'a [(Position, DamageRecord)]) -> BoxFuture<'a, bool> {
+        assert_eq!(leader, NODE);
+        let note = |leader: &Arc<Damage>| damaged.iter().all(|&(position, found)| leader.record(position, found));
+        async move { self.0.lock().unwrap().as_ref().is_some_and(note) }.boxed()
+    }
+
+    fn is_reachable(&self, node: NodeId) -> BoxFuture<'_, bool> {
+        let reached = !self.1.contains(&node);
+        async move { reached }.boxed()
+    }
+}
+
+/// Starts a daemon and returns it with its fault queue and damage table.
+async fn daemon(cluster: &TestCluster, peers: Option<Arc<FakePeers>>) -> (Daemon, Arc<FaultQueue>, Arc<Damage>) {
+    let mut deps = cluster.deps().await;
+    deps.peers = peers.map(|peers| peers as Arc<dyn RepairPeers>);
+    let (status, config) = (deps.status.clone(), RepairConfig::for_dev());
+    let reporting = ReportingDeps {
+        client: cluster.client.clone(),
+        drives: deps.drives.clone(),
+        faults: deps.faults.clone(),
+        damage: deps.damage.clone(),
+        clock: deps.clock.clone(),
+        peers: deps.peers.clone(),
+    };
+    let (faults, damage) = (deps.faults.clone(), deps.damage.clone());
+    // The tasks end with the runtime.
+    DamageReporter::start(reporting, config.retry_delay);
+    (Daemon { status, daemon: RepairDaemon::start(deps, config) }, faults, damage)
+}
+
+/// Corrupts a chunk and reports it to `faults`.
+fn corrupt_chunk(cluster: &TestCluster, faults: &FaultQueue) -> (StripeId, PlacedChunk) {
+    let (stripe, row) = cluster.rows().pop_first().unwrap();
+    let (chunk, drive) = (row.chunk(stripe, 0).unwrap(), row.positions[0].drive);
+    assert!(cluster.drives.drive(drive).damage(chunk, 0));
+    faults.report(stripe, 0, drive, &ChunkError::Damaged { chunk, drive, reason: "block 0".to_owned() });
+    (stripe, row.positions[0])
+}
+
+/// Whether the chunk is replaced within the given time.
+async fn rebuilt(cluster: &TestCluster, (stripe, corrupt): (StripeId, PlacedChunk), within: Duration) -> bool {
+    let other = async {
+        while cluster.rows()[&stripe].positions[0] == corrupt {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::time::timeout(within, other).await.is_ok()
+}
+
+const SOON: Duration = Duration::from_secs(30);
+
+#[test]
+fn damage_found_by_follower_is_rebuilt_by_leader() {
+    run(async |cluster| {
+        cluster.fill().await;
+        let (leader, _, damage) = daemon(cluster, None).await;
+        cluster.until(&leader, "the first scan", |_, found| found.stripes_degraded == 0).await;
+        let peers = Arc::new(FakePeers::default());
+        let (other, readers, _) = daemon(cluster, Some(peers.clone())).await;
+        let corrupt = corrupt_chunk(cluster, &readers);
+        assert!(!rebuilt(cluster, corrupt, SOON).await, "the leader is unreachable");
+        *peers.0.lock().unwrap() = Some(damage);
+        assert!(rebuilt(cluster, corrupt, SOON).await, "{:?}", leader.status);
+        assert!(matches!(other.status.leadership(), Leadership::Following(_)));
+        cluster.read_all().await;
+        other.daemon.stop().await;
+        leader.daemon.stop().await;
+    });
+}
+
+#[test]
+fn damage_survives_leader_change() {
+    run(async |cluster| {
+        cluster.fill().await;
+        // The leader records the damage but stops before repairing it.
+        order(cluster, RepairCommand::Pause(true)).await;
+        let (leader, _, damage) = daemon(cluster, None).await;
+        cluster.until(&leader, "the first scan", |_, found| found.stripes_degraded == 0).await;
+        let (other, readers, _) =
+            daemon(cluster, Some(Arc::new(FakePeers(Mutex::new(Some(damage)), Vec::new())))).await;
+        let corrupt = corrupt_chunk(cluster, &readers);
+        cluster.until(&leader, "the leader has the report", |_, found| found.stripes_degraded == 1).await;
+        leader.daemon.stop().await;
+        order(cluster, RepairCommand::Pause(false)).await;
+        assert!(rebuilt(cluster, corrupt, SOON).await, "{:?}", other.status);
+        cluster.read_all().await;
+        other.daemon.stop().await;
+    });
+}
+
+#[test]
+fn damage_found_while_paused_is_rebuilt_after_resume() {
+    run(async |cluster| {
+        cluster.fill().await;
+        order(cluster, RepairCommand::Pause(true)).await;
+        let (daemon, readers, _) = daemon(cluster, None).await;
+        let corrupt = corrupt_chunk(cluster, &readers);
+        assert!(!rebuilt(cluster, corrupt, 4 * SOON).await);
+        assert_eq!(daemon.status.redundancy().stripes_degraded, 1, "the stripe stays reported as degraded");
+        order(cluster, RepairCommand::Pause(false)).await;
+        assert!(rebuilt(cluster, corrupt, SOON).await, "{:?}", daemon.status);
+        cluster.read_all().await;
+        daemon.daemon.stop().await;
+    });
+}
+
+#[test]
+fn only_missing_or_corrupt_chunks_count_as_damage() {
+    run(async |cluster| {
+        cluster.put(Packing::Large, &[("large", 900_000)]).await;
+        order(cluster, RepairCommand::Pause(true)).await;
+        let (daemon, readers, damage) = daemon(cluster, None).await;
+        let (stripe, row) = cluster.rows().pop_first().unwrap();
+        let at = |position: u8| (row.positions[usize::from(position)].drive, row.chunk(stripe, position).unwrap());
+        assert!(cluster.drives.drive(at(0).0).damage(at(0).1, 0) && cluster.drives.drive(at(1).0).lose(at(1).1));
+        cluster.set_fault(&[at(2).0.0], Some(DriveFault::Unavailable));
+        cluster.set_fault(&[at(3).0.0], Some(DriveFault::Busy));
+        for position in 0..5 {
+            let (drive, chunk) = at(position);
+            readers.report(stripe, position, drive, &ChunkError::NotFound(chunk, drive));
+        }
+        let known = async |cluster: &TestCluster| {
+            let view = cluster.client.read().await.unwrap();
+            damage.current(&view, view.index()).unwrap().into_keys().map(|(_, position)| position).collect::<Vec<_>>()
+        };
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert_eq!(known(cluster).await, [0, 1]);
+        // Pending reports are verified when the drive responds again.
+        let (drive, chunk) = (cluster.drives.drive(at(2).0), at(2).1);
+        let hidden = ChunkName { position: 9, ..chunk };
+        assert!(drive.misdirect(chunk, hidden) && drive.lose(chunk));
+        cluster.set_fault(&[at(2).0.0, at(3).0.0], None);
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert_eq!(known(cluster).await, [0, 1, 2]);
+        // A chunk that reappears is cleared at the next recheck.
+        assert!(drive.misdirect(hidden, chunk));
+        tokio::time::sleep(Duration::from_secs(700)).await;
+        assert_eq!(known(cluster).await, [0, 1]);
+        order(cluster, RepairCommand::Pause(false)).await;
+        cluster.until(&daemon, "full redundancy", |_, found| found.stripes_degraded == 0).await;
+        assert!(known(cluster).await.is_empty());
+        cluster.read_all().await;
+        daemon.daemon.stop().await;
+    });
+}
+
+#[test]
+fn drive_unreachable_only_from_leader_is_not_lost() {
+    run(async |cluster| {
+        cluster.add_nodes(1).await;
+        cluster.fill().await;
+        let (first, ..) = daemon(cluster, Some(Arc::new(FakePeers(Mutex::default(), vec![NodeId(3)])))).await;
+        cluster.until(&first, "the first scan", |_, found| found.stripes_degraded == 0).await;
+        let removed = cluster.drives.drives.remove(DriveId(3)).unwrap();
+        tokio::time::sleep(4 * SOON).await;
+        assert_eq!(cluster.state(3), DriveState::Active, "the drive's health is unknown");
+        first.daemon.stop().await;
+        // Now the node is reachable but does not have the drive.
+        let (next, ..) = daemon(cluster, Some(Arc::default())).await;
+        cluster
+            .until(&next, "rebuilt", |cluster, found| {
+                found.stripes_degraded == 0 && cluster.state(3) != DriveState::Active
+            })
+            .await;
+        cluster.drives.drives.insert(removed);
+        cluster.until(&next, "back", |cluster, _| cluster.state(3) == DriveState::Active).await;
+        cluster.read_all().await;
+        next.daemon.stop().await;
+    });
+}

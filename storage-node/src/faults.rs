@@ -1,0 +1,102 @@
+//! Counts a drive's errors and makes the drive read-only when it can no longer be trusted.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use cairn_core::{ChunkName, DriveId};
+
+/// The number of damaged chunks whose names are kept so that each is counted once.
+const DAMAGED_NAMES_MAX: usize = 4096;
+
+/// The error state of a drive since it was opened.
+#[derive(Debug)]
+pub(crate) struct FaultTracker {
+    drive: DriveId,
+    errors: AtomicU64,
+    faults: Mutex<Faults>,
+    faults_max: u64,
+    /// The reason why the drive is read-only. It is never cleared: after a failed write the device's contents are
+    /// unknown until recovery has read them again.
+    read_only: OnceLock<Arc<str>>,
+}
+
+/// Errors other than failed writes.
+#[derive(Debug, Default)]
+struct Faults {
+    /// Chunks that could not be read or deleted. Each counts once, however often it is requested before it is repaired.
+    /// At most `faults_max` are kept.
+    chunks: BTreeSet<ChunkName>,
+    /// Errors that concern no particular chunk.
+    others: u64,
+    /// Chunks that failed verification, kept to avoid counting them twice.
+    damaged: BTreeSet<ChunkName>,
+    damaged_count: u64,
+}
+
+impl FaultTracker {
+    pub(crate) fn new(drive: DriveId, faults_max: u64) -> Self {
+        Self { drive, errors: AtomicU64::new(0), faults: Mutex::default(), faults_max, read_only: OnceLock::new() }
+    }
+
+    /// Returns the reason if the drive is read-only.
+    pub(crate) fn writable(&self) -> Result<(), Arc<str>> {
+        self.read_only.get().map_or(Ok(()), |reason| Err(reason.clone()))
+    }
+
+    pub(crate) fn errors(&self) -> u64 {
+        self.errors.load(Ordering::Relaxed)
+    }
+
+    /// Records a failed read or hole punch. A few bad sectors are normal, but many indicate a failing drive, which is
+    /// then made read-only.
+    pub(crate) fn record_fault(&self, chunk: Option<ChunkName>, error: &(dyn std::error::Error + 'static)) {
+        self.errors.fetch_add(1, Ordering::Relaxed);
+        let failed = self.count(chunk);
+        tracing::warn!(drive = %self.drive, failed, error, "drive I/O error");
+        if failed >= self.faults_max {
+            self.set_read_only(format!("I/O errors in {failed} locations, most recently: {error}"));
+        }
+    }
+
+    /// Records a fault and returns the number of distinct faults.
+    fn count(&self, chunk: Option<ChunkName>) -> u64 {
+        let mut faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner);
+        match chunk {
+            None => faults.others += 1,
+            Some(chunk) if (faults.chunks.len() as u64) < self.faults_max => {
+                faults.chunks.insert(chunk);
+            }
+            Some(_) => {}
+        }
+        faults.chunks.len() as u64 + faults.others
+    }
+
+    /// Counts a chunk that was read back from the device and found damaged.
+    pub(crate) fn record_damaged(&self, chunk: ChunkName) {
+        let mut faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner);
+        if faults.damaged.insert(chunk) {
+            faults.damaged_count += 1;
+        }
+        if faults.damaged.len() > DAMAGED_NAMES_MAX {
+            faults.damaged.pop_first();
+        }
+    }
+
+    pub(crate) fn damaged(&self) -> u64 {
+        self.faults.lock().unwrap_or_else(PoisonError::into_inner).damaged_count
+    }
+
+    /// Records a failed write, sync or index operation, which makes the drive read-only.
+    pub(crate) fn record_write_failure(&self, error: &(dyn std::error::Error + 'static)) {
+        self.errors.fetch_add(1, Ordering::Relaxed);
+        self.set_read_only(error.to_string());
+    }
+
+    fn set_read_only(&self, reason: String) {
+        // Keep the first reason. Later errors are probably its consequences.
+        if self.read_only.set(Arc::from(reason.as_str())).is_ok() {
+            tracing::error!(drive = %self.drive, reason, "the drive is now read-only; check the disk, then restart the node or replace the drive");
+        }
+    }
+}

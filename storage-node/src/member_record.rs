@@ -1,0 +1,164 @@
+//! The member record (`member.json`): the id under which this drive's node takes part in Raft.
+//!
+//! An id is assigned only once, and the votes cast under it are stored in the operation log. A node that has this file
+//! but has lost the log must never vote under that id again. See `docs/formats/drive.md`.
+
+use serde::{Deserialize, Serialize};
+
+/// The format version that this release writes, and the newest that it can read.
+pub const MEMBER_FORMAT_VERSION: u32 = 1;
+
+/// The stage of a node's membership, which determines whether an empty log means data loss.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum MemberStage {
+    /// The node is bootstrapping the cluster. Its log may be empty.
+    Founding,
+    /// The node has an id but may not have written anything yet. Its log may be empty.
+    Joining,
+    /// The node has written its log, so an empty log has been lost.
+    Member,
+}
+
+/// A node's Raft member id and its stage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RaftMember {
+    pub member: u64,
+    pub progress: MemberStage,
+}
+
+/// The contents of `member.json`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct MemberRecord {
+    /// Incremented each time the node starts. Peers trust the highest generation.
+    pub generation: u64,
+    /// `None` if the node has no member id.
+    pub membership: Option<RaftMember>,
+}
+
+/// Why `member.json` could not be decoded.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidMemberRecord {
+    /// The node's other drives have copies. If there is none, the node must join again.
+    #[error("{0}")]
+    Corrupt(String),
+    /// Written by a newer release.
+    #[error("format version {found}, but this release supports up to {MEMBER_FORMAT_VERSION}")]
+    Newer { found: u32 },
+}
+
+#[derive(Deserialize)]
+struct Versioned {
+    format: u32,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Version1 {
+    format: u32,
+    generation: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    member: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    progress: Option<MemberStage>,
+    checksum: String,
+}
+
+impl MemberRecord {
+    pub fn encode(&self) -> Vec<u8> {
+        let file = Version1 {
+            format: MEMBER_FORMAT_VERSION,
+            generation: self.generation,
+            member: self.membership.map(|membership| membership.member),
+            progress: self.membership.map(|membership| membership.progress),
+            checksum: self.checksum(),
+        };
+        let mut text = serde_json::to_vec_pretty(&file).expect("the struct is serializable");
+        text.push(b'\n');
+        text
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Self, InvalidMemberRecord> {
+        let corrupt = |what: &dyn std::fmt::Display| InvalidMemberRecord::Corrupt(what.to_string());
+        let Versioned { format } = serde_json::from_slice(bytes).map_err(|error| corrupt(&error))?;
+        match format {
+            0 => return Err(corrupt(&"invalid format version 0")),
+            MEMBER_FORMAT_VERSION => {}
+            found => return Err(InvalidMemberRecord::Newer { found }),
+        }
+        let file: Version1 = serde_json::from_slice(bytes).map_err(|error| corrupt(&error))?;
+        let membership = match (file.member, file.progress) {
+            (Some(member), Some(progress)) => Some(RaftMember { member, progress }),
+            (None, None) => None,
+            _ => return Err(corrupt(&"the member and progress fields must both be present or both be absent")),
+        };
+        let found = Self { generation: file.generation, membership };
+        if file.checksum != found.checksum() {
+            return Err(corrupt(&"checksum mismatch"));
+        }
+        Ok(found)
+    }
+
+    /// Without a checksum, a bit flip could make the node vote under another member's id.
+    fn checksum(&self) -> String {
+        let mut hasher = blake3::Hasher::new_derive_key("cairn 2026 enlistment checksum v1");
+        hasher.update(&MEMBER_FORMAT_VERSION.to_be_bytes());
+        hasher.update(&self.generation.to_be_bytes());
+        if let Some(membership) = self.membership {
+            hasher.update(&membership.member.to_be_bytes());
+            hasher.update(&[match membership.progress {
+                MemberStage::Founding => 1,
+                MemberStage::Joining => 2,
+                MemberStage::Member => 3,
+            }]);
+        }
+        hex::encode(&hasher.finalize().as_bytes()[..16])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn samples() -> [MemberRecord; 4] {
+        let of =
+            |generation, progress| MemberRecord { generation, membership: Some(RaftMember { member: 17, progress }) };
+        [
+            MemberRecord::default(),
+            of(1, MemberStage::Founding),
+            of(u64::MAX, MemberStage::Joining),
+            of(7, MemberStage::Member),
+        ]
+    }
+
+    #[test]
+    fn member_record_round_trips() {
+        for sample in samples() {
+            assert_eq!(MemberRecord::decode(&sample.encode()), Ok(sample));
+        }
+    }
+
+    #[test]
+    fn bit_flip_never_yields_different_record() {
+        for sample in samples() {
+            let bytes = sample.encode();
+            for bit in 0..bytes.len() * 8 {
+                let mut flipped = bytes.clone();
+                flipped[bit / 8] ^= 1 << (bit % 8);
+                // A flip may turn whitespace into other whitespace. Any other change is detected.
+                assert!(
+                    MemberRecord::decode(&flipped).is_ok_and(|found| found == sample)
+                        || MemberRecord::decode(&flipped).is_err()
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn newer_and_incomplete_files_are_rejected() {
+        assert_eq!(MemberRecord::decode(br#"{"format": 9, "new": 1}"#), Err(InvalidMemberRecord::Newer { found: 9 }));
+        for bytes in [&b""[..], b"{}", br#"{"format": 1, "generation": 3, "member": 4, "checksum": ""}"#] {
+            assert!(matches!(MemberRecord::decode(bytes), Err(InvalidMemberRecord::Corrupt(_))));
+        }
+    }
+}

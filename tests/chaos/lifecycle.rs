@@ -1,0 +1,160 @@
+//! The cluster lifecycle as documented in `docs/operations/cluster.md`: init, join, rejected joins and disaster
+//! recovery.
+
+use std::time::{Duration, Instant};
+
+use cairn_harness::s3::unsigned;
+use cairn_harness::{Response, S3, Testbed, page};
+use cairn_node::config::credentials::Credentials;
+
+use crate::CAIRN;
+
+/// Splits the page into normal operation and disaster recovery, which needs its own machines.
+fn cluster_page() -> (&'static str, &'static str) {
+    let page = include_str!("../../docs/operations/cluster.md");
+    page.split_once("\n## Disaster\n").expect("the page has a Disaster section")
+}
+
+#[test]
+fn cluster_page_matches_real_output() {
+    let home = tempfile::tempdir().unwrap();
+    // Long enough to observe an unreachable node before it is declared dead.
+    page::run(&mut Testbed::new(CAIRN, home.path()).with_grace(12), cluster_page().0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lost_majority_is_recovered_from_its_disks() {
+    let home = tempfile::tempdir().unwrap();
+    // No node may be declared dead while its disks are being moved.
+    let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);
+    let (life, disaster) = cluster_page();
+    page::run(&mut testbed, life.split("\n## Six machines\n").next().unwrap());
+    let key = Credentials::read(&testbed.path("one", "/etc/cairn")).unwrap().unwrap();
+    let (s3, body) = (S3::new(&testbed.address("http://10.0.0.1:9000"), key), bytes::Bytes::from(vec![7; 3_000_000]));
+    s3.make_bucket("films").await.ok();
+    s3.put("films", "title", body.clone()).await.ok();
+    // A graceful stop makes the departure known immediately. Only the disks remain.
+    for machine in ["two", "three"] {
+        testbed.stop(machine);
+        std::fs::remove_dir_all(testbed.path(machine, "/etc")).unwrap();
+    }
+    page::run(&mut testbed, disaster);
+    let began = Instant::now();
+    loop {
+        // Retry until the first node finds the disks at their new address.
+        match s3.get("films", "title").await {
+            Response::Received(status, read) if status.is_success() => {
+                assert!(read == body, "wrong content");
+                return;
+            }
+            response => assert!(began.elapsed() < Duration::from_secs(60), "{response:?}"),
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+#[test]
+fn invalid_init_and_join_fail_without_side_effects() {
+    let home = tempfile::tempdir().unwrap();
+    let mut testbed = Testbed::new(CAIRN, home.path());
+    let testbed = &mut testbed;
+    let made = testbed.run_ok("one", "cairn init /srv/disk-1 /srv/disk-2 --listen 10.0.0.1:7000 --json");
+    let made: serde_json::Value = serde_json::from_str(&made).unwrap();
+    assert_eq!((&made["config"], made["files"].as_array().map(Vec::len)), (&"/etc/cairn/node.toml".into(), Some(3)));
+    testbed.assert_fails("one", "cairn init /srv/disk-3 --listen 10.0.0.1:7000", &["node.toml", "already exists"]);
+    let word = testbed.run_ok("one", "cairn node token").trim().to_owned();
+    let reported: serde_json::Value = serde_json::from_str(&testbed.run_ok("one", "cairn node token --json")).unwrap();
+    assert_eq!(reported["token"], word);
+    let join = |drives: &str| format!("cairn join {drives} --listen 10.0.0.2:7000 --token {word}");
+    testbed.assert_fails("two", &join("/srv/disk-1"), &["10.0.0.1:7000", "refused"]);
+    testbed.start("one");
+
+    // A truncated token and an invalid one.
+    testbed.assert_fails("two", &join("/srv/disk-1").replace(&word, &word[..word.len() - 9]), &["incomplete"]);
+    testbed.assert_fails("two", &join("/srv/disk-1").replace(&word, "hunter2"), &["not a join token"]);
+    // The secret and the drives of another cluster.
+    testbed.run_ok("six", "cairn init /srv/disk-1 --listen 10.0.0.6:7000");
+    let foreign_flags = "--cluster /etc/cairn/cluster.json --seeds 10.0.0.1:7000";
+    let copy = testbed.path("two", "/etc/cairn/cluster.json");
+    std::fs::create_dir_all(copy.parent().unwrap()).unwrap();
+    std::fs::copy(testbed.path("six", "/etc/cairn/cluster.json"), &copy).unwrap();
+    testbed.assert_fails(
+        "two",
+        &format!("cairn join /srv/disk-1 --listen 10.0.0.2:7000 {foreign_flags}"),
+        &["another secret"],
+    );
+    std::fs::remove_file(copy).unwrap();
+    std::fs::rename(testbed.path("six", "/srv/disk-1"), testbed.path("two", "/srv/foreign")).unwrap();
+    testbed.assert_fails("two", &join("/srv/disk-1 /srv/foreign"), &["/srv/foreign", "belongs to"]);
+    testbed.assert_fails(
+        "two",
+        "cairn init /srv/foreign --listen 10.0.0.2:7000",
+        &["/srv/foreign", "an existing cluster"],
+    );
+    // One directory under two names, and a directory with foreign files.
+    std::os::unix::fs::symlink("disk-1", testbed.path("two", "/srv/link")).unwrap();
+    std::fs::create_dir(testbed.path("two", "/srv/disk-1")).unwrap();
+    testbed.assert_fails("two", &join("/srv/disk-1 /srv/link"), &["/srv/link", "the same directory"]);
+    std::fs::create_dir(testbed.path("two", "/srv/photos")).unwrap();
+    std::fs::write(testbed.path("two", "/srv/photos/holiday.jpg"), b"mine").unwrap();
+    testbed.assert_fails("two", &join("/srv/photos"), &["/srv/photos", "holiday.jpg"]);
+    testbed.assert_fails("two", &join("/srv/disk-1").replace("10.0.0.2:7000", "0.0.0.0:7000"), &["listen", "0.0.0.0"]);
+    assert!(!testbed.path("two", "/etc/cairn/node.toml").exists(), "a failed command must not create a node");
+    assert!(!testbed.path("two", "/srv/disk-1/drive.json").exists(), "a failed command must not format a drive");
+
+    // A valid join still works.
+    testbed.run_ok("two", &join("/srv/disk-1"));
+    testbed.start("two");
+    let nodes: serde_json::Value = serde_json::from_str(&testbed.run_ok("two", "cairn node ls --json")).unwrap();
+    assert_eq!(nodes.as_array().map(Vec::len), Some(2), "{nodes}");
+
+    // A copy of a live node's drive cannot join.
+    let copied = format!("cp -r /srv/disk-1 '{}'", testbed.path("three", "/srv").display());
+    std::fs::create_dir_all(testbed.path("three", "/srv")).unwrap();
+    testbed.run_ok("two", &copied);
+    let word = join("/srv/disk-1").replace("10.0.0.2", "10.0.0.3");
+    testbed.assert_fails("three", &word, &["/srv/disk-1", "10.0.0.2:7000", "alive"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn admin_api_requires_a_root_key() {
+    let home = tempfile::tempdir().unwrap();
+    let mut testbed = Testbed::new(CAIRN, home.path());
+    testbed.run_ok("one", "cairn init /srv/disk-1 --listen 10.0.0.1:7000");
+    testbed.start("one");
+    let root = Credentials::read(&testbed.path("one", "/etc/cairn")).unwrap().unwrap();
+    let endpoint = testbed.address("http://10.0.0.1:9000");
+    let made = S3::new(&endpoint, root).request("POST", "/.cairn/v1/users", "", &[], bytes::Bytes::new()).await.ok();
+    let user: serde_json::Value = serde_json::from_slice(&made).unwrap();
+    let as_user = |key: &str| {
+        let secret = user["secret_key"].as_str().unwrap();
+        format!("AWS_ACCESS_KEY_ID={key} AWS_SECRET_ACCESS_KEY={secret} cairn node ls --endpoint http://10.0.0.1:9000")
+    };
+    testbed.assert_fails("one", &as_user(user["access_key"].as_str().unwrap()), &["403", "root access key"]);
+    testbed.assert_fails("one", &as_user("nobody"), &["403"]);
+    testbed.assert_fails("one", "cairn node ls --endpoint http://10.0.0.1:9000", &["CAIRN_ROOT_ACCESS_KEY"]);
+
+    // Every endpoint rejects both a key that is not a root key and an unsigned request.
+    let key = |name: &str| user[name].as_str().unwrap().to_owned();
+    let user = Credentials { access_key: key("access_key"), secret_key: key("secret_key") };
+    let root = Credentials::read(&testbed.path("one", "/etc/cairn")).unwrap().unwrap();
+    let (user, root) = (S3::new(&endpoint, user), S3::new(&endpoint, root));
+    let mut checked = 0;
+    for route in cairn_admin_api::endpoints::ALL {
+        let (method, path) =
+            (route.method.as_str(), format!("/.cairn/v1/{}", route.path.replace("{access_key}", "KEY")));
+        let responses = [
+            user.request(method, &path, "", &[], bytes::Bytes::new()).await,
+            unsigned(method, &format!("{endpoint}{path}"), bytes::Bytes::new()).await,
+        ];
+        for response in responses {
+            assert_eq!(response.status(), Some(403), "{method} {path}: {response:?}");
+        }
+        if method == "GET" {
+            let response = root.request(method, &path, "", &[], bytes::Bytes::new()).await;
+            assert!(!format!("{response:?}").contains("unknown_route"), "{method} {path}: {response:?}");
+        }
+        checked += 1;
+    }
+    assert!(checked > 25, "{checked}");
+}

@@ -1,0 +1,441 @@
+//! `cairn server`: crashes, lost and renamed drives, a lost state directory, drive replacement, and invalid
+//! configurations.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_harness::server::{Launch, Server};
+use cairn_harness::{Response, S3, Seed};
+use rand::RngExt;
+use rand::seq::SliceRandom;
+
+use crate::workload::{BUCKET, Model};
+use crate::{CAIRN, destroy, long};
+
+/// Time allowed to restore full redundancy.
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+fn disks(home: &Path, numbers: std::ops::RangeInclusive<usize>) -> Vec<PathBuf> {
+    numbers.map(|number| home.join(format!("disk-{number}"))).collect()
+}
+
+/// The first page of the bucket's keys.
+async fn listed(s3: &S3) -> Vec<String> {
+    let query = "list-type=2&max-keys=1000";
+    let page = s3.request("GET", &format!("/{BUCKET}"), query, &[], Bytes::new()).await.ok();
+    let page = String::from_utf8(page.to_vec()).unwrap();
+    page.split("<Key>").skip(1).map(|rest| rest.split("</Key>").next().unwrap().to_owned()).collect()
+}
+
+/// Runs a command that must succeed, and returns its output.
+fn cli_ok(server: &Server, args: &[&str]) -> String {
+    let (cli_output, code) = server.cli(args);
+    assert_eq!(code, 0, "{args:?}: {cli_output}");
+    cli_output
+}
+
+/// Runs a command and ignores its exit code.
+fn cli_unchecked(server: &Server, args: &[&str]) -> String {
+    server.cli(args).0
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn server_survives_loss_of_two_disks_and_its_state_directory() {
+    let mut generator = Seed::take("two of six disks").generator();
+    let mut pairs: Vec<(usize, usize)> = (0..6).flat_map(|a| (a + 1..6).map(move |b| (a, b))).collect();
+    pairs.shuffle(&mut generator);
+    if !long() {
+        pairs.truncate(3);
+    }
+    let home = tempfile::tempdir().unwrap();
+    let state = home.path().join("state");
+    let mut drives = disks(home.path(), 1..=6);
+    let server = Launch::server(CAIRN, &state, &drives).args(&["--form"]).start();
+    server.s3().make_bucket(BUCKET).await.ok();
+    server.stop();
+    let mut model = Model::default();
+    let mut made = 6;
+    for (a, b) in pairs {
+        let server = Launch::server(CAIRN, &state, &drives).start();
+        let s3 = server.s3();
+        let time_limit = Duration::from_millis(generator.random_range(800..2000));
+        let killer = tokio::spawn(async move {
+            tokio::time::sleep(time_limit).await;
+            server.kill()
+        });
+        model.write(&s3, &mut generator, 8, 10_000).await;
+        killer.await.unwrap();
+
+        // Delete two drives and the state directory. Rename and shuffle the other drives.
+        fs::remove_dir_all(&state).unwrap();
+        let mut left = Vec::new();
+        for (position, path) in drives.drain(..).enumerate() {
+            if position == a || position == b {
+                fs::remove_dir_all(path).unwrap();
+            } else {
+                made += 1;
+                let moved = home.path().join(format!("moved-{made}"));
+                fs::rename(path, &moved).unwrap();
+                left.push(moved);
+            }
+        }
+        left.shuffle(&mut generator);
+        let server = Launch::server(CAIRN, &state, &left).start();
+        model.verify(&server.s3()).await;
+        assert_eq!(listed(&server.s3()).await, model.keys());
+        let (_, code) = server.cli(&["status"]);
+        assert_eq!(code, 3, "status must report the missing drives");
+
+        // The operator names the drive that each new one replaces.
+        let status: serde_json::Value = serde_json::from_str(&server.cli(&["status", "--json"]).0).unwrap();
+        let missing_drives = status["drives"].as_array().unwrap().iter().filter(|drive| drive["problem"].is_string());
+        let missing_drives: Vec<String> =
+            missing_drives.map(|drive| drive["id"].as_str().unwrap().to_owned()).collect();
+        assert_eq!(missing_drives.len(), 2, "{status}");
+        for old in &missing_drives {
+            made += 1;
+            let fresh = home.path().join(format!("fresh-{made}"));
+            fs::create_dir(&fresh).unwrap();
+            let cli_output = cli_ok(&server, &["drive", "replace", old, fresh.to_str().unwrap()]);
+            assert!(cli_output.contains(old.as_str()), "{cli_output}");
+            left.push(fresh);
+        }
+        // Data and log move to the new drives without a restart.
+        let took = server.wait_until_redundant(TIMEOUT);
+        eprintln!("places {a} and {b}: fully redundant after {took:?}, {} objects", model.acknowledged());
+        let status: serde_json::Value = serde_json::from_str(&server.cli(&["status", "--json"]).0).unwrap();
+        assert_eq!(status["metadata"]["survives_drives"], 2, "{status}");
+        let log_drives = status["metadata"]["log_drives"].as_array().unwrap();
+        assert!(
+            log_drives.len() == 6 && missing_drives.iter().all(|old| !log_drives.contains(&old.as_str().into())),
+            "{status}"
+        );
+        model.verify(&server.s3()).await;
+        server.kill();
+        drives = left;
+    }
+    assert!(model.acknowledged() > 20, "too few writes for a meaningful check");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn drive_is_replaced_under_load() {
+    let mut generator = Seed::take("a fresh disk").generator();
+    let home = tempfile::tempdir().unwrap();
+    let state = home.path().join("state");
+    let mut drives = disks(home.path(), 1..=6);
+    let server = Launch::server(CAIRN, &state, &drives).args(&["--form"]).start();
+    server.s3().make_bucket(BUCKET).await.ok();
+    let mut model = Model::default();
+    model.write(&server.s3(), &mut generator, 4, 30).await;
+    let fresh = home.path().join("disk-7");
+    let assert_start_fails = server.cli(&["drive", "replace", "disk-3", fresh.to_str().unwrap()]);
+    assert_ne!(assert_start_fails.1, 0, "a healthy drive must not be replaced");
+    server.stop();
+
+    // The server keeps syncing to unlinked files, and must detect that shortly.
+    let server = Launch::server(CAIRN, &state, &drives).start();
+    destroy(&drives[2]);
+    let begun = std::time::Instant::now();
+    while !cli_unchecked(&server, &["status"]).contains("disk-3: does not accept writes") {
+        assert!(begun.elapsed() < Duration::from_secs(20), "the missing drive was not detected");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    server.stop();
+    let server = Launch::server(CAIRN, &state, &drives).start();
+    let assert_start_fails = server.cli(&["drive", "replace", "disk-3", fresh.to_str().unwrap()]);
+    assert_ne!(assert_start_fails.1, 0, "a missing directory may be an unmounted disk");
+    fs::create_dir(&fresh).unwrap();
+    let s3 = server.s3();
+    let writes = model.write(&s3, &mut generator, 4, 30);
+    let replace = ["drive", "replace", "disk-3", fresh.to_str().unwrap()];
+    let (_, (cli_output, code)) = tokio::join!(writes, server.cli_async(&replace));
+    assert_eq!(code, 0, "{cli_output}");
+    assert!(cli_output.contains("disk-7") && cli_output.contains("disk-3"), "{cli_output}");
+    let drives_of = |server: &Server| {
+        let status: serde_json::Value = serde_json::from_str(&server.cli(&["status", "--json"]).0).unwrap();
+        status["drives"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|drive| drive["label"].as_str().is_some_and(|path| path.ends_with("disk-7")))
+            .cloned()
+            .unwrap()
+    };
+    assert_eq!(drives_of(&server)["state"], "active");
+    server.stop();
+    drives[2] = fresh;
+    let server = Launch::server(CAIRN, &state, &drives).start();
+    server.wait_until_redundant(TIMEOUT);
+    model.verify(&server.s3()).await;
+    let (cli_output, code) = server.cli(&["doctor"]);
+    assert_eq!(code, 0, "advice must not fail the command: {cli_output}");
+    assert!(cli_output.contains("share one device"), "{cli_output}");
+}
+
+/// Checks that startup fails with a one-line error containing `words`, and returns that line.
+fn assert_start_fails(launch: &Launch, words: &[&str]) -> String {
+    let (status, cli_output) = launch.start_expecting_failure();
+    assert!(!status.success(), "the server started");
+    for word in words {
+        assert!(cli_output.contains(word), "{word:?} is missing in: {cli_output}");
+    }
+    let lines: Vec<&str> = cli_output.lines().filter(|line| line.starts_with("cairn: ")).collect();
+    assert_eq!(lines.len(), 1, "expected one error line: {cli_output}");
+    lines[0].to_owned()
+}
+
+fn copy_dir(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-a").arg(from).arg(to).status().unwrap().success());
+}
+
+#[test]
+fn invalid_drives_fail_startup_with_one_line() {
+    let home = tempfile::tempdir().unwrap();
+    let at = |name: &str| home.path().join(name);
+    let drives = disks(home.path(), 1..=4);
+    let server = |drives: &[PathBuf]| Launch::server(CAIRN, &at("state"), drives);
+    assert_start_fails(&server(&drives), &["disk-1", "--form"]);
+    assert!(!drives[0].exists(), "a failed start must not create directories");
+    server(&drives).args(&["--form"]).start().stop();
+    assert_start_fails(&server(&drives).args(&["--form"]), &["without --form"]);
+
+    let other = disks(&at("other"), 1..=3);
+    Launch::server(CAIRN, &at("other-state"), &other).args(&["--form"]).start().stop();
+    let with = |more: PathBuf| server(&[&drives[..], &[more]].concat());
+    assert_start_fails(&with(other[0].clone()), &["disk-1", "different clusters"]);
+    copy_dir(&drives[1], &at("copy"));
+    assert_start_fails(&with(at("copy")), &["disk-2", "copy"]);
+    std::os::unix::fs::symlink(&drives[0], at("link")).unwrap();
+    assert_start_fails(&with(at("link")), &["link", "the same directory"]);
+    fs::create_dir(at("foreign")).unwrap();
+    fs::write(at("foreign").join("holiday.jpg"), b"mine").unwrap();
+    assert_start_fails(&with(at("foreign")), &["foreign", "holiday.jpg"]);
+    assert_eq!(fs::read(at("foreign").join("holiday.jpg")).unwrap(), b"mine");
+    fs::create_dir(at("empty")).unwrap();
+    assert_start_fails(&server(&[at("empty")]), &["empty", "mounted"]);
+
+    let running = server(&drives).start();
+    assert_start_fails(&Launch::server(CAIRN, &at("second"), &drives), &["in use"]);
+    running.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn starting_without_log_quorum_requires_accept_loss() {
+    let mut generator = Seed::take("three of six disks").generator();
+    let home = tempfile::tempdir().unwrap();
+    let state = home.path().join("state");
+    let drives = disks(home.path(), 1..=6);
+    let server = Launch::server(CAIRN, &state, &drives).args(&["--form"]).start();
+    server.s3().make_bucket(BUCKET).await.ok();
+    let mut model = Model::default();
+    model.write(&server.s3(), &mut generator, 4, 20).await;
+    server.stop();
+    let cli_output =
+        assert_start_fails(&Launch::server(CAIRN, &state, &drives[..3]), &["missing", "--accept-loss", "lost"]);
+    let names = cli_output.split("--without ").nth(1).unwrap().split(' ').next().unwrap().to_owned();
+    assert_eq!(names.split(',').count(), 3, "{cli_output}");
+    // The failed start changed nothing.
+    let server = Launch::server(CAIRN, &state, &drives).start();
+    model.verify(&server.s3()).await;
+    server.stop();
+    // With `--accept-loss` the server starts, and the excluded drives can never rejoin.
+    let server = Launch::server(CAIRN, &state, &drives[..3]).args(&["--without", &names, "--accept-loss"]).start();
+    let (text, _) = server.cli(&["status"]);
+    assert!(text.contains("disk-1"), "{text}");
+    let (log, _) = server.cli(&["log", "tail"]);
+    assert!(log.contains("SuspectRollback"), "{log}");
+    server.stop();
+    assert_start_fails(&Launch::server(CAIRN, &state, &drives), &["disk-"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_drive_server_is_read_only_until_missing_drive_is_excluded() {
+    let home = tempfile::tempdir().unwrap();
+    let state = home.path().join("state");
+    let drives = disks(home.path(), 1..=2);
+    let server = Launch::server(CAIRN, &state, &drives).args(&["--form"]).start();
+    let s3 = server.s3();
+    s3.make_bucket(BUCKET).await.ok();
+    s3.put(BUCKET, "kept", Bytes::from_static(b"on both")).await.ok();
+    server.stop();
+    // One of two drives has all the data, but writes need both.
+    let server = Launch::server(CAIRN, &state, &drives[..1]).start();
+    let s3 = server.s3();
+    assert_eq!(s3.get(BUCKET, "kept").await.ok(), Bytes::from_static(b"on both"));
+    assert_eq!(listed(&s3).await, ["kept"]);
+    let assert_start_fails = s3.put(BUCKET, "new", Bytes::from_static(b"on one")).await;
+    let Response::Received(status, why) = assert_start_fails else { panic!("{assert_start_fails:?}") };
+    let why = String::from_utf8(why.to_vec()).unwrap();
+    assert!(status == 503 && why.contains("metadata is read-only"), "the error must give the reason: {status} {why}");
+    let (status_text, code) = server.cli(&["status"]);
+    assert!(code == 3 && status_text.contains("metadata is read-only"), "{status_text}");
+    let fresh = home.path().join("disk-3");
+    fs::create_dir(&fresh).unwrap();
+    let (cli_output, code) = server.cli(&["drive", "replace", "disk-2", fresh.to_str().unwrap()]);
+    assert!(
+        code != 0 && fs::read_dir(&fresh).unwrap().next().is_none(),
+        "the new drive must stay unformatted: {cli_output}"
+    );
+    let missing = status_text.split("Missing drives: ").nth(1).unwrap();
+    let names: String = missing.chars().take_while(char::is_ascii_hexdigit).collect();
+    server.stop();
+    let server = Launch::server(CAIRN, &state, &drives[..1]).args(&["--without", &names]).start();
+    let s3 = server.s3();
+    assert_eq!(s3.get(BUCKET, "kept").await.ok(), Bytes::from_static(b"on both"));
+    cli_ok(&server, &["drive", "add", fresh.to_str().unwrap()]);
+    server.wait_until_redundant(TIMEOUT);
+    s3.put(BUCKET, "new", Bytes::from_static(b"on two again")).await.ok();
+    server.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_drive_server_serves_reads_after_a_drive_fails() {
+    let home = tempfile::tempdir().unwrap();
+    let drives = disks(home.path(), 1..=2);
+    let server = Launch::server(CAIRN, &home.path().join("state"), &drives).args(&["--form"]).start();
+    let s3 = server.s3();
+    s3.make_bucket(BUCKET).await.ok();
+    s3.put(BUCKET, "kept", Bytes::from_static(b"on both")).await.ok();
+    let address = server.dir().join("nodes.json");
+    let address_removed = tokio::spawn(async move {
+        while address.exists() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    });
+    destroy(&drives[1]);
+    // The server restarts in-process and keeps its address, so requests wait instead of failing.
+    let begun = std::time::Instant::now();
+    let why = loop {
+        match s3.put(BUCKET, "new", Bytes::from_static(b"on one")).await {
+            Response::Received(status, why) if status == 503 => {
+                let why = String::from_utf8(why.to_vec()).unwrap();
+                if why.contains("metadata is read-only") {
+                    break why;
+                }
+            }
+            _ => assert!(begun.elapsed() < TIMEOUT, "the failed drive was not detected"),
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    };
+    eprintln!("after {:?}: {why}", begun.elapsed());
+    assert_eq!(s3.get(BUCKET, "kept").await.ok(), Bytes::from_static(b"on both"));
+    let (cli_output, code) = server.cli(&["status"]);
+    assert!(code == 3 && cli_output.contains("metadata is read-only"), "{cli_output}");
+    assert!(!address_removed.is_finished(), "nodes.json must exist throughout");
+    assert!(server.stop().1.success());
+    tokio::time::timeout(TIMEOUT, address_removed).await.expect("nodes.json is removed on exit").unwrap();
+}
+
+/// A node process that is killed on drop.
+struct Node(std::process::Child);
+
+impl Node {
+    fn start(config: &Path) -> Self {
+        let command =
+            Command::new(CAIRN).arg("node").arg("--config").arg(config).stdout(std::process::Stdio::null()).spawn();
+        Self(command.expect("the program starts"))
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        // It may already have exited.
+        let _ = self.0.kill();
+        self.0.wait().expect("a killed child ends");
+    }
+}
+
+/// No other test binds or connects from this address, so a free port stays free.
+const OWN_HOST: &str = "127.0.0.77";
+
+fn free_ports(count: usize) -> Vec<u16> {
+    let taken: Vec<_> = (0..count).map(|_| std::net::TcpListener::bind((OWN_HOST, 0)).unwrap()).collect();
+    taken.iter().map(|listener| listener.local_addr().unwrap().port()).collect()
+}
+
+/// Polls until the condition holds.
+async fn until_node(what: &str, mut ready: impl AsyncFnMut() -> bool) {
+    let begun = std::time::Instant::now();
+    while !ready().await {
+        assert!(begun.elapsed() < TIMEOUT, "timed out after {TIMEOUT:?}: {what}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn standalone_server_converts_to_a_cluster_node() {
+    let mut generator = Seed::take("from one machine to a cluster").generator();
+    let home = tempfile::tempdir().unwrap();
+    let at = |name: &str| home.path().join(name);
+    let drives = disks(home.path(), 1..=3);
+    let server = Launch::server(CAIRN, &at("state"), &drives).args(&["--form"]).start();
+    server.s3().make_bucket(BUCKET).await.ok();
+    let mut model = Model::default();
+    model.write(&server.s3(), &mut generator, 4, 30).await;
+    let key = server.credentials();
+    let ports = free_ports(4);
+    let address = |port: u16| format!("{OWN_HOST}:{port}");
+    let init = || {
+        let mut command = Command::new(CAIRN);
+        command.args(["init", "--listen", &address(ports[0]), "--s3", &address(ports[1]), "--out"]).arg(at("etc"));
+        command.arg("--state").arg(at("state")).arg("--from-server").args(&drives).output().unwrap()
+    };
+    assert!(!init().status.success(), "conversion must fail while the server runs");
+    server.stop();
+    let made = init();
+    assert!(made.status.success(), "{made:?}");
+    assert_start_fails(&Launch::server(CAIRN, &at("state"), &drives), &["cairn node"]);
+
+    let first = Node::start(&at("etc/node.toml"));
+    let s3 = S3::new(&format!("http://{}", address(ports[1])), key.clone());
+    until_node("the first node serves", async || s3.get(BUCKET, &model.keys()[0]).await.is_success()).await;
+    model.verify(&s3).await;
+    assert_eq!(listed(&s3).await, model.keys());
+    model.write(&s3, &mut generator, 4, 20).await;
+
+    // Another machine joins it.
+    let text = format!(
+        "cluster = 'cluster.json'\ndrives = ['{}']\nlisten = '{}'\nseeds = ['{}']\ns3 = '{}'\n",
+        at("other-disk").display(),
+        address(ports[2]),
+        address(ports[0]),
+        address(ports[3])
+    );
+    fs::write(at("etc/other.toml"), text).unwrap();
+    let other = Node::start(&at("etc/other.toml"));
+    let there = S3::new(&format!("http://{}", address(ports[3])), key);
+    until_node("the second node serves", async || there.get(BUCKET, &model.keys()[0]).await.is_success()).await;
+    model.verify(&there).await;
+    assert_eq!(listed(&there).await, model.keys());
+    drop((other, first));
+    // The first node restarts alone. Its membership is stored on its drives.
+    let first = Node::start(&at("etc/node.toml"));
+    until_node("the first node serves again", async || s3.get(BUCKET, &model.keys()[0]).await.is_success()).await;
+    model.verify(&s3).await;
+    assert!(!init().status.success(), "the drives already belong to a node");
+    drop(first);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn chunk_index_switches_between_disk_and_memory() {
+    let mut generator = Seed::take("indexes").generator();
+    let home = tempfile::tempdir().unwrap();
+    let (state, drives) = (home.path().join("state"), disks(home.path(), 1..=3));
+    let server = Launch::server(CAIRN, &state, &drives).args(&["--form"]).start();
+    server.s3().make_bucket(BUCKET).await.ok();
+    server.stop();
+    let mut model = Model::default();
+    for args in [&["--index-cache-mib", "1"][..], &[], &["--index-cache-mib", "1"]] {
+        let server = Launch::server(CAIRN, &state, &drives).args(args).start();
+        let is_index =
+            |open: fs::DirEntry| fs::read_link(open.path()).is_ok_and(|path| path.starts_with(drives[0].join("index")));
+        let on_the_drive = fs::read_dir(format!("/proc/{}/fd", server.pid())).unwrap().flatten().any(is_index);
+        assert_eq!(on_the_drive, !args.is_empty());
+        model.write(&server.s3(), &mut generator, 4, 20).await;
+        model.verify(&server.s3()).await;
+        server.kill();
+    }
+}

@@ -1,0 +1,297 @@
+//! Emulates the machines that the documentation uses (`one`, `two`, ...), so that its commands run as printed. Each
+//! machine is a directory and a loopback address.
+//!
+//! ```text
+//! 10.0.0.2                127.x.y.2, where x and y are unique to the testbed
+//! /srv, /etc, /var/lib    HOME/two/srv and so on
+//! systemctl               starts and stops the machine's `cairn node`
+//! mount DEVICE /srv/disk-1    # disk-2 of three        moves that disk to this machine
+//! ```
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+/// Generous, because the test machine may be heavily loaded.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The network that the documentation uses.
+const DOCUMENTED: &str = "10.0.0.";
+
+/// Settings that are shortened for tests.
+const SHORTENED_SETTINGS: [(&str, u32); 3] =
+    [("session_seconds", 5), ("reencode_degraded_seconds", 5), ("reencode_all_seconds", 5)];
+
+/// The default time until the drives of an unreachable node are declared lost.
+const GRACE_SECONDS: u32 = 5;
+
+/// A set of machines. Dropping it kills all of their nodes.
+#[derive(Debug)]
+pub struct Testbed {
+    program: PathBuf,
+    home: PathBuf,
+    network: String,
+    running: BTreeMap<String, Child>,
+    grace_seconds: u32,
+}
+
+impl Testbed {
+    pub fn new(program: &str, home: &Path) -> Self {
+        static NEXT_NETWORK: AtomicU8 = AtomicU8::new(1);
+        let own = 1 + std::process::id() % 250;
+        let network = format!("127.{own}.{}.", NEXT_NETWORK.fetch_add(1, Ordering::Relaxed));
+        Self {
+            program: program.into(),
+            home: home.to_owned(),
+            network,
+            running: BTreeMap::new(),
+            grace_seconds: GRACE_SECONDS,
+        }
+    }
+
+    /// Overrides the grace period for unreachable nodes.
+    #[must_use]
+    pub fn with_grace(mut self, seconds: u32) -> Self {
+        self.grace_seconds = seconds;
+        self
+    }
+
+    /// Maps a path on a machine to the real path.
+    pub fn path(&self, machine: &str, path: &str) -> PathBuf {
+        self.home.join(machine).join(path.trim_start_matches('/'))
+    }
+
+    /// Maps a documented address to the real one.
+    pub fn address(&self, documented: &str) -> String {
+        documented.replace(DOCUMENTED, &self.network)
+    }
+
+    /// Maps real addresses and paths in output back to the documented ones.
+    fn documented(&self, text: &str) -> String {
+        let mut text = text.replace(&self.network, DOCUMENTED);
+        for machine in std::fs::read_dir(&self.home).expect("the machines' directory is there") {
+            let path = machine.expect("a directory can be listed").path();
+            text = text.replace(&*path.to_string_lossy(), "");
+        }
+        text
+    }
+
+    /// Runs a shell command on a machine. Returns stdout and stderr combined, and the exit code.
+    pub fn run(&mut self, machine: &str, command: &str) -> (String, i32) {
+        let home = self.home.join(machine);
+        std::fs::create_dir_all(home.join("srv")).expect("a machine's directory can be made");
+        if let Some(rest) = command.strip_prefix("systemctl ") {
+            self.service(machine, rest);
+            return (String::new(), 0);
+        }
+        if let Some(rest) = command.strip_prefix("mount ") {
+            self.move_disk(machine, rest);
+            return (String::new(), 0);
+        }
+        let here = |path: &str| format!("{}{path}", home.display());
+        let places = ["/srv/", "/etc/", "/var/lib/"];
+        let line = places.into_iter().fold(command.to_owned(), |line, place| line.replace(place, &here(place)));
+        let line = self.address(&line);
+        let programs = self.program.parent().expect("the program has a parent directory");
+        let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());
+        let mut shell = Command::new("sh");
+        shell.arg("-c").arg(format!("exec 2>&1; {line}")).env("PATH", path).env("CAIRN_DIR", here("/etc/cairn"));
+        shell.env_remove("CAIRN_ROOT_ACCESS_KEY").env_remove("CAIRN_ROOT_SECRET_KEY").current_dir(&home);
+        let output = shell.stdin(Stdio::null()).output().expect("a shell starts");
+        (self.documented(&String::from_utf8_lossy(&output.stdout)), output.status.code().unwrap_or(-1))
+    }
+
+    /// Runs a command that must succeed.
+    pub fn run_ok(&mut self, machine: &str, command: &str) -> String {
+        let (text, code) = self.run(machine, command);
+        assert_eq!(code, 0, "{machine}$ {command}\n{text}");
+        text
+    }
+
+    /// Repeats a command until it succeeds, for commands that need a node that is still starting.
+    pub fn run_until_ok(&mut self, machine: &str, command: &str) {
+        let began = Instant::now();
+        while let (text, code) = self.run(machine, command)
+            && code != 0
+        {
+            assert!(began.elapsed() < TIMEOUT, "{machine}$ {command}\n{text}");
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+
+    /// Runs a command that must fail with a one-line error containing all of `words`.
+    pub fn assert_fails(&mut self, machine: &str, command: &str, words: &[&str]) {
+        let (printed, code) = self.run(machine, command);
+        assert!(code == 1 && printed.trim_end().lines().count() == 1, "{machine}$ {command}\n{printed}");
+        for word in words {
+            assert!(printed.contains(word), "{word:?} is missing in: {printed}");
+        }
+    }
+
+    /// Forms and starts a cluster, and returns its join token. The first machine must be `one`. `init_args` go to
+    /// `cairn init` and `cairn join`, drives first; `more` goes to `cairn node`.
+    pub fn form(&mut self, machines: &[&str], init_args: &str, more: &[&str]) -> String {
+        let mut token = String::new();
+        for (machine, number) in machines.iter().zip(1..) {
+            let place = format!("{init_args} --listen 10.0.0.{number}:7000");
+            if token.is_empty() {
+                self.run_ok(machine, &format!("cairn init {place}"));
+            } else {
+                self.run_ok(machine, &format!("cairn join {place} --token {token}"));
+            }
+            self.start_with(machine, more);
+            token = self.run_ok("one", "cairn node token").trim().to_owned();
+        }
+        // Voters are promoted one at a time, and two voters tolerate no failure.
+        let began = Instant::now();
+        while machines.len() >= 3 && self.voters() < Some(3) {
+            assert!(began.elapsed() < TIMEOUT, "the cluster did not reach three voters");
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        token
+    }
+
+    fn voters(&mut self) -> Option<u64> {
+        let status: serde_json::Value = serde_json::from_str(&self.run("one", "cairn status --json").0).ok()?;
+        status["metadata"]["voters"].as_u64()
+    }
+
+    fn service(&mut self, machine: &str, arguments: &str) {
+        let verb = arguments.split(' ').find(|word| !word.starts_with('-'));
+        match verb.expect("systemctl needs a verb") {
+            "enable" | "start" => self.start(machine),
+            "disable" | "stop" => self.stop(machine),
+            "kill" => self.kill(machine),
+            "restart" => {
+                self.stop(machine);
+                self.start(machine);
+            }
+            other => panic!("systemctl {other} is not emulated"),
+        }
+    }
+
+    fn move_disk(&self, machine: &str, arguments: &str) {
+        let (place, disk) = arguments.split_once('#').expect("a comment names the disk");
+        let place = place.split_whitespace().nth(1).expect("mount needs a mount point");
+        let (disk, owner) = disk.trim().split_once(" of ").expect("the comment has the form DISK of MACHINE");
+        let from = self.path(owner, &format!("/srv/{disk}"));
+        std::fs::rename(from, self.path(machine, place)).expect("the disk is there, and its new place is free");
+    }
+
+    fn spawn(&self, machine: &str, more: &[&str], errors: Stdio) -> Child {
+        let config = self.path(machine, "/etc/cairn/node.toml");
+        let text = std::fs::read_to_string(&config).expect("node.toml exists");
+        let line = |line: &str| {
+            let grace = [("grace_seconds", self.grace_seconds)];
+            let shortened = SHORTENED_SETTINGS.iter().chain(&grace).find(|(name, _)| line.starts_with(name));
+            shortened.map_or_else(|| line.to_owned(), |(name, seconds)| format!("{name} = {seconds}"))
+        };
+        std::fs::write(&config, text.lines().map(|text| line(text) + "\n").collect::<String>())
+            .expect("node.toml is writable");
+        let mut command = Command::new(&self.program);
+        command
+            .arg("node")
+            .arg("--config")
+            .arg(config)
+            .args(more)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(errors);
+        command.env_remove("CAIRN_ROOT_ACCESS_KEY").env_remove("CAIRN_ROOT_SECRET_KEY");
+        command.spawn().expect("the program starts")
+    }
+
+    /// Starts the node of a machine and waits until it serves.
+    pub fn start(&mut self, machine: &str) {
+        self.start_with(machine, &[]);
+    }
+
+    pub fn start_with(&mut self, machine: &str, more: &[&str]) {
+        let mut child = self.spawn(machine, more, Stdio::inherit());
+        let lines = BufReader::new(child.stdout.take().expect("its output is piped")).lines();
+        let (sender, printed) = mpsc::channel();
+        // Drain the pipe so that the node never blocks on it.
+        std::thread::spawn(move || lines.map_while(Result::ok).for_each(|line| drop(sender.send(line))));
+        let first = printed.recv_timeout(TIMEOUT);
+        if first.is_err() {
+            drop(child.kill());
+            panic!("{machine} does not serve: {first:?}, {:?}", child.wait());
+        }
+        assert!(self.running.insert(machine.to_owned(), child).is_none(), "{machine} runs already");
+    }
+
+    /// Starts a node that cannot serve before other nodes are started.
+    pub fn start_without_waiting(&mut self, machine: &str) {
+        self.launch(machine, Stdio::inherit());
+    }
+
+    /// Starts the node of a machine without waiting until it serves. Its log goes to `errors`.
+    pub fn launch(&mut self, machine: &str, errors: Stdio) {
+        let child = self.spawn(machine, &[], errors);
+        assert!(self.running.insert(machine.to_owned(), child).is_none(), "{machine} runs already");
+    }
+
+    /// Runs a node that is expected to exit with an error. Returns its stderr.
+    pub fn start_expecting_failure(&mut self, machine: &str) -> String {
+        self.start_expecting_failure_with(machine, &[])
+    }
+
+    pub fn start_expecting_failure_with(&mut self, machine: &str, more: &[&str]) -> String {
+        let output = self.spawn(machine, more, Stdio::piped()).wait_with_output().expect("a child can be waited for");
+        assert!(!output.status.success(), "the node exited successfully");
+        self.documented(&String::from_utf8_lossy(&output.stderr))
+    }
+
+    pub fn signal(&self, machine: &str, signal: Signal) {
+        let pid = self.running[machine].id();
+        let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("a valid pid");
+        kill_process(pid, signal).expect("an unreaped child keeps its pid");
+    }
+
+    /// Sends SIGTERM and waits for the node to exit.
+    pub fn stop(&mut self, machine: &str) {
+        self.signal(machine, Signal::TERM);
+        let (mut child, started) = (self.running.remove(machine).expect("the node is running"), Instant::now());
+        while child.try_wait().expect("a child can be waited for").is_none() {
+            assert!(started.elapsed() < TIMEOUT, "{machine} did not exit");
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+
+    /// Waits for the node to exit on its own.
+    pub fn wait_for_exit(&mut self, machine: &str) -> ExitStatus {
+        let (mut child, started) = (self.running.remove(machine).expect("the node is running"), Instant::now());
+        loop {
+            if let Some(status) = child.try_wait().expect("a child can be waited for") {
+                return status;
+            }
+            if started.elapsed() > TIMEOUT {
+                self.running.insert(machine.to_owned(), child);
+                panic!("{machine} did not exit on its own");
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+
+    /// Sends SIGKILL and waits for the node to exit.
+    pub fn kill(&mut self, machine: &str) {
+        self.signal(machine, Signal::KILL);
+        self.running.remove(machine).expect("the node is running").wait().expect("a killed child ends");
+    }
+}
+
+impl Drop for Testbed {
+    fn drop(&mut self) {
+        for child in self.running.values_mut() {
+            // SIGKILL also ends paused processes.
+            drop(child.kill());
+            drop(child.wait());
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Tests of `cairn bench`.
+
+use std::process::Command;
+
+use cairn_harness::server::Server;
+use serde_json::Value;
+
+use crate::{CAIRN, fresh};
+
+/// Runs `cairn bench`. Returns its report, exit code and stderr.
+fn bench(server: &Server, line: &str) -> (Value, i32, String) {
+    let key = server.credentials();
+    let output = Command::new(CAIRN)
+        .args(["bench"])
+        .args(line.split(' '))
+        .args(["--endpoint", server.endpoint(), "--json"])
+        .env("AWS_ACCESS_KEY_ID", key.access_key)
+        .env("AWS_SECRET_ACCESS_KEY", &key.secret_key)
+        .output()
+        .unwrap();
+    let (out, printed) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(!out.contains(&key.secret_key) && !printed.contains(&key.secret_key), "the secret was printed");
+    (serde_json::from_str(&out).unwrap_or_default(), output.status.code().unwrap(), printed.into_owned())
+}
+
+async fn buckets(server: &Server) -> String {
+    let response = server.s3().request("GET", "/", "", &[], bytes::Bytes::new()).await;
+    String::from_utf8(response.ok().to_vec()).unwrap()
+}
+
+#[tokio::test]
+async fn every_workload_reports_results_and_cleans_up() {
+    let home = tempfile::tempdir().unwrap();
+    let server = fresh(&home).start();
+    for line in [
+        "put --size 4KiB --concurrency 8 --duration 500ms",
+        "put --size 0 --concurrency 2 --objects 50",
+        "put --size 100KiB --concurrency 2 --objects 20 --sign-body",
+        "get --size 300KiB --concurrency 4 --objects 20 --duration 500ms --verify",
+        "stat --size 1KiB --concurrency 4 --objects 20 --duration 300ms",
+        "list --size 1 --concurrency 2 --objects 1500 --duration 500ms",
+        "delete --size 1KiB --concurrency 4 --objects 200",
+        "mixed --size 20KiB --concurrency 6 --objects 60 --duration 4s --verify --threads 2",
+        "multipart --size 6MiB --concurrency 2 --objects 6",
+    ] {
+        let (report, code, printed) = bench(&server, line);
+        assert_eq!(code, 0, "{line}: {printed} {report}");
+        assert_eq!(report["errors"], 0, "{line}: {report}");
+        for figure in ["objects_per_second", "p50_ms", "p99_ms", "max_ms", "seconds"] {
+            assert!(report[figure].as_f64().unwrap() > 0.0, "{line}: {figure} in {report}");
+        }
+        let moves =
+            !line.contains("stat") && !line.contains("list") && !line.contains("delete") && !line.contains("--size 0");
+        assert_eq!(report["mib_per_second"].as_f64().unwrap() > 0.0, moves, "{line}: {report}");
+        if line.contains("--verify") {
+            assert_eq!(report["verified"], report["by_operation"]["get"]["operations"], "{line}: {report}");
+        }
+        match line.split(' ').next().unwrap() {
+            "delete" => assert_eq!(report["objects"], 200, "each object is deleted once"),
+            "multipart" => assert_eq!((&report["objects"], &report["bytes"]), (&6.into(), &(36 << 20).into())),
+            "mixed" => assert_eq!(report["by_operation"].as_object().unwrap().len(), 4, "{report}"),
+            _ => {}
+        }
+    }
+    let left = buckets(&server).await;
+    assert!(!left.contains("<Name>"), "{left}");
+}
+
+#[tokio::test]
+async fn cleanup_removes_only_benchmark_objects() {
+    let home = tempfile::tempdir().unwrap();
+    let server = fresh(&home).start();
+    let s3 = server.s3();
+    s3.make_bucket("mine").await.ok();
+    s3.put("mine", "precious", "p".into()).await.ok();
+    let (_, code, printed) = bench(&server, "put --size 10 --concurrency 2 --objects 10 --bucket mine");
+    assert_eq!(code, 0, "{printed}");
+    let listed = s3.request("GET", "/mine", "list-type=2", &[], bytes::Bytes::new()).await.ok();
+    let listed = String::from_utf8(listed.to_vec()).unwrap();
+    assert!(listed.contains("<Key>precious</Key>") && listed.matches("<Key>").count() == 1, "{listed}");
+
+    let (_, code, printed) = bench(&server, "put --size 10 --concurrency 2 --objects 10 --keep");
+    assert_eq!(code, 0, "{printed}");
+    assert!(printed.contains("keeping the objects in bucket cairn-bench-"), "{printed}");
+    assert!(buckets(&server).await.contains("<Name>cairn-bench-"));
+}
+
+#[tokio::test]
+async fn errors_are_reported_in_one_line() {
+    let home = tempfile::tempdir().unwrap();
+    let server = fresh(&home).start();
+    for (line, expected) in [
+        ("put --concurrency 0", "--concurrency must be"),
+        ("stat --verify", "--verify does not apply to the stat workload"),
+        ("multipart --size 0", "makes 0 parts"),
+    ] {
+        let (report, code, printed) = bench(&server, line);
+        assert_eq!((report, code), (Value::Null, 1), "{line}");
+        assert!(printed.contains(expected) && printed.lines().count() == 1, "{line}: {printed}");
+    }
+    let run = |endpoint: &str, secret: &str| {
+        let line =
+            ["bench", "put", "--objects", "1", "--concurrency", "1", "--endpoint", endpoint, "--access-key", "AKID"];
+        let output = Command::new(CAIRN).args(line).args(["--secret-key", secret]).output().unwrap();
+        assert_eq!(output.status.code(), Some(1));
+        String::from_utf8(output.stderr).unwrap()
+    };
+    let refused = run(server.endpoint(), "an unknown secret");
+    assert!(refused.contains("InvalidAccessKeyId") && !refused.contains("unknown secret"), "{refused}");
+    // A port with no listener.
+    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let silent = run(&format!("http://{free}"), "x");
+    assert!(silent.contains("refused"), "{silent}");
+    let plain = run(&server.endpoint().replace("http:", "https:"), "x");
+    assert!(plain.contains("the server does not use TLS"), "{plain}");
+}

@@ -1,0 +1,190 @@
+//! Scripted failure scenarios that random fault injection is unlikely to produce.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_journal::files::faulty::FaultPlan;
+use tokio::time::{Instant, sleep};
+
+use super::machine::{Machine, ip};
+use super::{BUCKET, POLL_INTERVAL, REPAIR_TIMEOUT, SERVE_TIMEOUT, World, formed, run, run_on};
+
+const TEN_YEARS_MS: i64 = 10 * 365 * 86_400_000;
+
+/// The leader's wall clock is briefly ten years ahead. When a machine is lost afterwards, re-encoding for the remaining
+/// machines must start within seconds, not ten years later.
+pub fn leader_clock_jump() {
+    let scenario = async |world: &World| {
+        let ahead = async {
+            write_permanent_objects(world).await;
+            let leader = leader(world).await;
+            world.note(&format!("the wall clock of machine {} is ten years ahead", leader.number));
+            leader.clock.jump(TEN_YEARS_MS);
+            sleep(Duration::from_secs(5)).await;
+            leader.clock.jump(-TEN_YEARS_MS);
+            let gone = &world.machines[(leader.number + 1) % world.machines.len()];
+            world.note(&format!("machine {} is gone", gone.number));
+            gone.cut_power();
+            let began = Instant::now();
+            world
+                .within(
+                    REPAIR_TIMEOUT,
+                    "the data is re-encoded for the remaining machines",
+                    wait_until_reencoded(world, gone),
+                )
+                .await;
+            world.note(&format!("re-encoded after {:?}", began.elapsed()));
+            gone.start();
+        };
+        world.run_with_workload(ahead).await;
+    };
+    run_scenario(6, scenario);
+}
+
+/// All nodes are isolated for two minutes. The leader sees no session renewals and does not learn that it is deposed.
+/// It must not expire the sessions.
+pub fn quorum_outage() {
+    let scenario = async |world: &World| {
+        let alone = async {
+            let before = sessions(world).await;
+            world.note("all nodes are isolated");
+            for one in 0..world.machines.len() {
+                for other in 0..one {
+                    world.env.network.partition(ip(one), ip(other));
+                }
+            }
+            sleep(Duration::from_secs(120)).await;
+            world.note("the network is healed");
+            world.env.network.heal();
+            world.within(SERVE_TIMEOUT, "all serve again", world.wait_until_serving()).await;
+            // Wait longer than a session term, so that any expiry would have happened.
+            sleep(Duration::from_secs(30)).await;
+            assert_eq!(before, sessions(world).await, "all sessions must survive");
+        };
+        world.run_with_workload(alone).await;
+    };
+    run_scenario(5, scenario);
+}
+
+/// Two of six machines are off for 50 minutes while every disk is 80% full. Their drives are declared lost after 15
+/// minutes, but re-encoding starts only after an hour. No data may move, no disk may fill up, and no repair is needed
+/// when they return.
+pub fn two_machine_outage() {
+    let scenario = async |world: &World| {
+        world.machines.iter().for_each(|machine| machine.start());
+        world.within(SERVE_TIMEOUT, "all serve at first", world.wait_until_serving()).await;
+        let s3 = world.machines[0].wait_until_running().await.s3;
+        let body = Bytes::from(vec![7; 2 << 20]);
+        for number in 0..24 {
+            assert_eq!(s3.send("PUT", &format!("/{BUCKET}/kept-{number}"), "", body.clone()).await.0, 200);
+        }
+        let index = async || world.machines[0].wait_until_running().await.metadata.status().applied_index.0;
+        world
+            .within(
+                REPAIR_TIMEOUT,
+                "initial full redundancy",
+                world.wait_until_redundant(index().await, &RefCell::default()),
+            )
+            .await;
+        for machine in &world.machines {
+            machine.plan(FaultPlan { capacity_bytes: machine.used_bytes() / 4 * 5, ..FaultPlan::default() });
+        }
+        let (left, off) = world.machines.split_at(4);
+        let used: Vec<u64> = left.iter().map(|machine| machine.used_bytes()).collect();
+        off[0].stop();
+        off[1].cut_power();
+        sleep(Duration::from_secs(50 * 60)).await;
+
+        let moved = |status: &serde_json::Value| {
+            let repair = &status["repair"];
+            ["bytes_rebuilt", "stripes_reencoded", "failures"].map(|name| repair[name].as_u64().unwrap())
+        };
+        let status = world.status(&left[0].wait_until_running().await).await.unwrap();
+        let lost = status["drives"].as_array().unwrap().iter().filter(|drive| drive["state"] == "lost");
+        assert_eq!((lost.count(), &status["fully_redundant"]), (2, &false.into()), "{status:#}");
+        assert_eq!(moved(&status), [0; 3], "{:#}", status["repair"]);
+        for (machine, before) in left.iter().zip(used) {
+            let now = machine.used_bytes();
+            assert!(now <= before / 20 * 21, "machine {} has filled up from {before} to {now}", machine.number);
+        }
+        let s3 = left[0].wait_until_running().await.s3;
+        assert_eq!(s3.send("PUT", &format!("/{BUCKET}/new"), "", body.slice(..300_000)).await.0, 200, "writes go on");
+
+        off.iter().for_each(|machine| machine.start());
+        let began = Instant::now();
+        world.within(SERVE_TIMEOUT, "all serve again", world.wait_until_serving()).await;
+        world
+            .within(
+                REPAIR_TIMEOUT,
+                "full redundancy is restored",
+                world.wait_until_redundant(index().await, &RefCell::default()),
+            )
+            .await;
+        world.note(&format!("fully redundant after {:?}", began.elapsed()));
+        assert_eq!(
+            moved(&world.status(&left[0].wait_until_running().await).await.unwrap()),
+            [0; 3],
+            "no data needed repair"
+        );
+        for number in 0..24 {
+            assert_eq!(
+                s3.send("GET", &format!("/{BUCKET}/kept-{number}"), "", Bytes::new()).await,
+                (200, body.clone())
+            );
+        }
+    };
+    run_on(6, (6, true), Some(formed(6)), scenario);
+}
+
+fn run_scenario(machines: usize, scenario: impl AsyncFnOnce(&World)) {
+    run(machines as u64, machines, Some(formed(machines)), scenario);
+}
+
+/// Writes objects that the workload never overwrites, so that their stripes stay live.
+async fn write_permanent_objects(world: &World) {
+    let body = Bytes::from(vec![7; 300_000]);
+    let s3 = world.machines[0].wait_until_running().await.s3;
+    for number in 0..4 {
+        let (status, _) = s3.send("PUT", &format!("/{BUCKET}/kept-{number}"), "", body.clone()).await;
+        assert_eq!(status, 200, "no fault was injected yet");
+    }
+}
+
+async fn leader(world: &World) -> Rc<Machine> {
+    loop {
+        for machine in &world.machines {
+            let status = machine.wait_until_running().await.metadata.status();
+            if status.leader == Some(status.voter) {
+                return machine.clone();
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn sessions(world: &World) -> Vec<cairn_core::SessionId> {
+    let mut sessions = Vec::new();
+    for machine in &world.machines {
+        sessions.push(machine.wait_until_running().await.log.session());
+    }
+    sessions
+}
+
+/// Waits until the repair leader reports full redundancy without the lost machine.
+async fn wait_until_reencoded(world: &World, gone: &Machine) {
+    let observer = &world.machines[(gone.number + 1) % world.machines.len()];
+    let before = observer.wait_until_running().await.metadata.status().applied_index.0;
+    loop {
+        let status = world.status(&observer.wait_until_running().await).await.unwrap_or_default();
+        let counted = status["data"]["as_of_index"].as_u64().is_some_and(|counted| counted > before);
+        let lost =
+            status["drives"].as_array().is_some_and(|drives| drives.iter().any(|drive| drive["state"] == "lost"));
+        if counted && lost && status["fully_redundant"] == true {
+            assert_ne!(status["data"]["stripes_narrow"], 0, "some stripes must have been narrowed");
+            return;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
