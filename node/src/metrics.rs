@@ -1,7 +1,7 @@
 //! Prometheus metrics: gateway traffic, the process, and the cluster status.
 //!
 //! Values are collected on each scrape. Cluster-wide metrics (stripes, objects, drives, nodes) come from the repair
-//! coordinator, so every node reports the same values: aggregate them with `max`, not `sum`. Traffic, drive engine and
+//! repair leader, so every node reports the same values: aggregate them with `max`, not `sum`. Traffic, drive engine and
 //! `process_*` metrics are per process. `docs/operations/metrics.md` lists every metric.
 
 mod capacity;

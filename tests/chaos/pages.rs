@@ -39,7 +39,7 @@ async fn drain_and_rebalance_page_matches_real_output() {
     // The testbed's commands look for the server in this directory.
     let server = machine(&testbed, 7, "/etc/cairn", 12, 3_000_000).await;
     let page = include_str!("../../docs/operations/repair.md");
-    for part in ["Take a drive out", "Give a new drive its share", "How fast it may go"] {
+    for part in ["Drain a drive", "Add a drive and rebalance", "Throttle or pause repair"] {
         page::run(&mut testbed, page::section(page, part));
     }
     server.stop();

@@ -254,7 +254,7 @@ def summary(names, results, groups):
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("checkout", type=Path, help="a checkout of ceph/s3-tests")
-    parser.add_argument("--cairn", type=Path, default=ROOT / "target/release/cairn", help="the program under test")
+    parser.add_argument("--cairn", type=Path, default=ROOT / "target/debug/cairn", help="the program under test")
     parser.add_argument("--endpoint", help="use this existing server instead of starting new ones")
     parser.add_argument("--jobs", type=int, default=2, help="number of servers to divide the tests among")
     parser.add_argument("--timeout", type=int, default=60, metavar="SECONDS", help="for each test")

@@ -138,7 +138,7 @@ fn every_name_is_documented(text: &str) {
         assert!(page.contains(&format!("`{base}`")), "the dashboard uses the undocumented metric {name}");
     }
     // Every metric with a recommended alert must be on the dashboard.
-    let section = page.split("\n## ").find(|section| section.starts_with("What to be woken for")).unwrap();
+    let section = page.split("\n## ").find(|section| section.starts_with("Recommended alerts")).unwrap();
     let alarms: BTreeSet<&str> = section.lines().filter(|line| line.starts_with('|')).flat_map(names).collect();
     assert!(alarms.len() > 10, "{alarms:?}");
     let missing: Vec<_> = alarms.difference(&shown).collect();

@@ -226,7 +226,8 @@ fn adr_index_is_complete_and_has_no_gaps() {
 /// The first segment of every `crate::` path in a file, including those inside `crate::{...}`.
 fn crate_imports(text: &str) -> Vec<String> {
     let code: String = text.lines().map(|line| line.split("//").next().unwrap()).collect();
-    let first_segment = |path: &str| path.trim_start().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
+    let first_segment =
+        |path: &str| path.trim_start().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
     let mut imports = Vec::new();
     for path in code.split("crate::").skip(1) {
         match path.strip_prefix('{') {
@@ -254,7 +255,8 @@ fn first_level_modules_have_no_import_cycle() {
         }
         assert!(imports.values().any(|modules| !modules.is_empty()), "no imports were found in {dir}");
         // Remove modules that import none of the remaining ones. Whatever is left is in a cycle or depends on one.
-        while let Some((leaf, _)) = imports.iter().find(|(_, used)| !used.iter().any(|name| imports.contains_key(name))) {
+        while let Some((leaf, _)) = imports.iter().find(|(_, used)| !used.iter().any(|name| imports.contains_key(name)))
+        {
             imports.remove(&leaf.clone());
         }
         assert!(imports.is_empty(), "import cycle in {dir} among {:?}", imports.keys());

@@ -153,7 +153,7 @@ fn compress_with<const L: usize>(
     // The compiler would add known constants last, which puts them on the critical path of every step.
     let sines = &std::hint::black_box(SINES);
     for at in 0..runs[0].len() {
-        let messages = words_of(runs.map(|run| &run[at]));
+        let messages = transpose(runs.map(|run| &run[at]));
         // The compiler vectorizes this loop.
         for lane in 0..L {
             let mut message = [0; 16];

@@ -12,7 +12,6 @@ use cairn_core::{Clock, Drives};
 use cairn_metadata::Client;
 use cairn_repair::scan::audit::{self, Comparison, inventory};
 use cairn_repair::scan::drive_states;
-use cairn_state_machine::audit::Mismatch;
 use tokio::sync::watch;
 
 use super::AdminParts;
@@ -117,10 +116,11 @@ impl Audits {
                 inventory: comparison.drives.get(id).cloned().map(to_api),
             }
         });
-        let ledgers = balance
-            .mismatches
-            .into_iter()
-            .map(|Mismatch { subject: of, recorded: kept, counted }| Mismatch { subject: of, recorded: kept, counted });
+        let ledgers = balance.mismatches.into_iter().map(|found| Mismatch {
+            subject: found.subject,
+            recorded: found.recorded,
+            counted: found.counted,
+        });
         let chunks = comparison.missing.iter().map(|(drive, name)| Mismatch {
             subject: format!("chunk {name}"),
             recorded: format!("on drive {drive}"),

@@ -1,25 +1,24 @@
-//! Commands for the repair daemon. They are written to the log, where the coordinator sees them within a second.
+//! Commands for the repair daemon. They are written to the log, where the repair leader sees them within a second.
 
 use cairn_admin_api::Empty;
 use cairn_admin_api::api::repair::RepairCommand;
 use cairn_metadata::Client;
-use cairn_state_machine::Operation;
-use cairn_state_machine::operation::RepairCommand;
+use cairn_state_machine::{Operation, operation};
 
 use super::error::{Result, commit};
 
 pub(super) async fn control(client: Client, command: RepairCommand) -> Result<Empty> {
-    let order = match command {
-        RepairCommand::Pause => RepairCommand::Pause(true),
-        RepairCommand::Resume => RepairCommand::Pause(false),
-        RepairCommand::Run => RepairCommand::Run,
-        RepairCommand::Throttle { bytes_per_second, automatic } => RepairCommand::Throttle {
+    let command = match command {
+        RepairCommand::Pause => operation::RepairCommand::Pause(true),
+        RepairCommand::Resume => operation::RepairCommand::Pause(false),
+        RepairCommand::Run => operation::RepairCommand::Run,
+        RepairCommand::Throttle { bytes_per_second, automatic } => operation::RepairCommand::Throttle {
             bytes_per_second: bytes_per_second.filter(|&limit| limit > 0),
             ignore_client_load: !automatic,
         },
-        RepairCommand::StartRebalance => RepairCommand::Rebalance,
-        RepairCommand::StopRebalance => RepairCommand::StopRebalancing(None),
+        RepairCommand::StartRebalance => operation::RepairCommand::Rebalance,
+        RepairCommand::StopRebalance => operation::RepairCommand::StopRebalancing(None),
     };
-    commit(&client, vec![Operation::ControlRepair(order)]).await?;
+    commit(&client, vec![Operation::ControlRepair(command)]).await?;
     Ok(Empty {})
 }

@@ -31,8 +31,8 @@ pub(super) enum RpcError {
     Remote(#[from] AdminError),
 }
 
-/// The repair coordinator, if it is another node. Only the coordinator knows the redundancy of the data.
-pub(super) fn remote_coordinator<'a>(
+/// The repair leader, if it is another node. Only the repair leader knows the redundancy of the data.
+pub(super) fn remote_repair_leader<'a>(
     meter: &StatusTracker,
     cluster: Option<&'a ClusterView>,
 ) -> Option<(&'a ClusterView, NodeId)> {

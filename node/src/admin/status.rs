@@ -1,7 +1,7 @@
 //! Produces the cluster status.
 //!
 //! Every figure is counted: stripes by the repair daemon's reconciliation scan, drives by the ledgers, and copies of the log by the
-//! log itself. Only the repair coordinator has the results of the scan, so other nodes fetch the status from it.
+//! log itself. Only the repair leader has the results of the scan, so other nodes fetch the status from it.
 
 mod capacity;
 mod degraded;
@@ -36,7 +36,7 @@ use crate::peers::certificates::Certificates;
 use crate::peers::rpc::STATUS;
 use crate::peers::view::ClusterView;
 
-/// The timeout for a request to the repair coordinator.
+/// The timeout for a request to the repair leader.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Produces the status, for the admin API and for metrics.
@@ -98,19 +98,19 @@ impl StatusService {
         }
     }
 
-    /// The repair coordinator's status. If it does not respond, the local status, marked as not fully redundant.
+    /// The repair leader's status. If it does not respond, the local status, marked as not fully redundant.
     pub async fn cluster(&self) -> Result<ClusterStatus> {
-        let Some((cluster, coordinator)) = rpc::remote_coordinator(&self.meter, self.outlook.as_ref()) else {
+        let Some((cluster, repair_leader)) = rpc::remote_repair_leader(&self.meter, self.outlook.as_ref()) else {
             return self.local().await;
         };
-        let liveness = cluster.members.borrow().liveness(coordinator);
+        let liveness = cluster.members.borrow().liveness(repair_leader);
         let response = match liveness {
-            Liveness::Alive => rpc::call(&cluster.pool, coordinator, STATUS, &Empty {}, RPC_TIMEOUT).await,
+            Liveness::Alive => rpc::call(&cluster.pool, repair_leader, STATUS, &Empty {}, RPC_TIMEOUT).await,
             Liveness::Suspect | Liveness::Dead => Err(RpcError::Unreachable),
         };
         let reason = match response {
             Ok(status) => return Ok(status),
-            Err(error) => format!("the repair coordinator {coordinator} does not respond: {error}"),
+            Err(error) => format!("the repair leader {repair_leader} does not respond: {error}"),
         };
         let mut status = self.local().await?;
         status.reasons.push(Names::read(&self.client.read_stale())?.replace_ids(&reason));

@@ -1,6 +1,6 @@
 //! Lists the object versions that cannot be read.
 //!
-//! Only the repair coordinator knows which chunks are unavailable, so other nodes forward the request to it. Each page is scanned
+//! Only the repair leader knows which chunks are unavailable, so other nodes forward the request to it. Each page is scanned
 //! from the current metadata; no state is kept between pages.
 
 use std::ops::ControlFlow;
@@ -31,7 +31,7 @@ const PAGE_TIME: Duration = Duration::from_secs(1);
 /// The number of row lookups between checks of the clock.
 const STEP_LOOKUPS: usize = 2048;
 
-/// The timeout for a request to the repair coordinator.
+/// The timeout for a request to the repair leader.
 const RPC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The dependencies of the listing.
@@ -44,12 +44,12 @@ pub(super) struct UnreadableScanner {
 }
 
 pub(super) async fn list(scanner: Arc<UnreadableScanner>, request: UnreadableRequest) -> Result<UnreadablePage> {
-    let Some((cluster, coordinator)) = rpc::remote_coordinator(&scanner.meter, scanner.cluster.as_ref()) else {
+    let Some((cluster, repair_leader)) = rpc::remote_repair_leader(&scanner.meter, scanner.cluster.as_ref()) else {
         return scanner.scan(request).await;
     };
-    rpc::call(&cluster.pool, coordinator, UNREADABLE, &request, RPC_TIMEOUT).await.map_err(|error| match error {
+    rpc::call(&cluster.pool, repair_leader, UNREADABLE, &request, RPC_TIMEOUT).await.map_err(|error| match error {
         RpcError::Remote(error) => error,
-        error => unavailable(format_args!("the repair coordinator does not respond: {error}")),
+        error => unavailable(format_args!("the repair leader does not respond: {error}")),
     })
 }
 

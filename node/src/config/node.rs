@@ -86,7 +86,7 @@ pub struct NodeConfig {
     #[serde(default = "all_roles")]
     pub roles: BTreeSet<Role>,
     /// Whether SigV2 requests are accepted.
-    #[serde(default = "yes")]
+    #[serde(default = "default_true")]
     pub signature_v2: bool,
     /// If set, memtables are kept in sled in this directory, which is emptied at each start. Otherwise they are in
     /// memory.

@@ -154,7 +154,7 @@ pub async fn reconcile_standalone(
     Ok(changes)
 }
 
-/// Reconciles a cluster node: registers new and moved drives, and reports missing ones. The repair coordinator decides
+/// Reconciles a cluster node: registers new and moved drives, and reports missing ones. The repair leader decides
 /// whether a drive is lost.
 pub async fn reconcile_member(
     client: &Client,

@@ -140,7 +140,7 @@ async fn register_node(client: &Client, registration: RegistrationRequest) -> Re
     if let Some(reason) = drives.iter().find_map(|drive| ownership_conflict(node, drive.id, known.get(&drive.id)?)) {
         return Ok(RegistrationResponse::Refused(reason));
     }
-    // Drives that were declared lost while the node was down are returned to service by the repair coordinator.
+    // Drives that were declared lost while the node was down are returned to service by the repair leader.
     let drives = drives.into_iter().filter(|drive| !known.contains_key(&drive.id)).collect();
     let register = Operation::RegisterNode { node, zone, drives };
     match client.propose(vec![register]).await.map_err(|error| error.to_string())?.first() {

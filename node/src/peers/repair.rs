@@ -1,7 +1,7 @@
-//! RPCs between the repair coordinator and the other nodes.
+//! RPCs between the repair leader and the other nodes.
 //!
-//! The coordinator polls every node for its client latency, so that repair yields to the clients of the whole cluster. Nodes
-//! report the damaged chunks that they find to the coordinator.
+//! The repair leader polls every node for its client latency, so that repair yields to the clients of the whole cluster. Nodes
+//! report the damaged chunks that they find to the repair leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,7 @@ type DamagedChunk = (StripeId, u8, WriteId, LogIndex);
 /// The server side.
 #[derive(Debug)]
 pub struct RepairService {
-    /// Reports whether this node is the repair coordinator.
+    /// Reports whether this node is the repair leader.
     pub meter: StatusTracker,
     /// Measures the latency of this node's clients.
     pub pace: Arc<RateLimiter>,
@@ -39,7 +39,7 @@ pub struct RepairService {
 }
 
 impl RepairService {
-    /// Records damage that the sender has confirmed by reading the device. Only the coordinator accepts a report.
+    /// Records damage that the sender has confirmed by reading the device. Only the repair leader accepts a report.
     fn record_damage(&self, request: &[u8]) -> Result<Reply, ServiceError> {
         let damaged: Vec<DamagedChunk> = minicbor::decode(request).map_err(|_| Declined::InvalidArguments)?;
         if self.meter.leadership() != Leadership::Leading {
@@ -102,7 +102,7 @@ impl RepairClient {
             Ok(_) => true,
             Err(error) => {
                 let chunks = damaged.len();
-                tracing::warn!(%node, %error, chunks, "cannot report damaged chunks to the repair coordinator; will retry");
+                tracing::warn!(%node, %error, chunks, "cannot report damaged chunks to the repair leader; will retry");
                 false
             }
         }
@@ -123,7 +123,7 @@ impl RepairPeers for RepairClient {
     }
 
     fn report_damage<'a>(&'a self, leader: NodeId, damaged: &'a [(Position, DamageRecord)]) -> BoxFuture<'a, bool> {
-        // A local coordinator shares the damage set and needs no report.
+        // A local repair leader shares the damage set and needs no report.
         async move { leader == self.local || self.report_damage(leader, damaged).await }.boxed()
     }
 

@@ -15,10 +15,10 @@ use crate::peers::secret_manager::PeerSecretManager;
 /// Registers a node and assigns its Raft member id.
 pub const REGISTER: Method = Method(1);
 
-/// Returns the cluster status, from the repair coordinator.
+/// Returns the cluster status, from the repair leader.
 pub const STATUS: Method = Method(2);
 
-/// Lists unreadable objects, from the repair coordinator.
+/// Lists unreadable objects, from the repair leader.
 pub const UNREADABLE: Method = Method(6);
 
 /// Runs a drive operation on the node that owns the drive.
@@ -30,13 +30,13 @@ pub const NODE_INFO: Method = Method(9);
 /// Announces the sender's shutdown.
 pub const LEAVE: Method = Method(10);
 
-/// Returns the latency of a node's clients to the repair coordinator.
+/// Returns the latency of a node's clients to the repair leader.
 pub const CLIENT_LATENCY: Method = Method(11);
 
 /// Reads or changes a node's peer secrets.
 pub const PEER_SECRETS: Method = Method(12);
 
-/// Reports damaged chunks to the repair coordinator.
+/// Reports damaged chunks to the repair leader.
 pub const REPORT_DAMAGE: Method = Method(13);
 
 /// A service that starts after the listener. Until then its requests are declined as not ready.

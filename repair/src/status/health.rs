@@ -150,7 +150,7 @@ pub(crate) mod tests {
     use cairn_core::{SessionId, StripeShape, WriteId};
     use cairn_state_machine::rows::stripe::PlacedChunk;
 
-    use crate::*;
+    use super::*;
 
     pub(crate) fn stripe(counter: u64, drives: [u64; 4]) -> (StripeId, StripeRow) {
         let write = WriteId { session: SessionId(1), counter };

@@ -28,8 +28,8 @@ use cairn_state_machine::rows::upload::UploadRow;
 use cairn_state_machine::{Outcome, Rejection};
 use http::{HeaderMap, header};
 use s3s::dto::{
-    ChecksumType, CompleteMultipartUploadInput, CompleteMultipartUploadOutput, CompletedMultipartUpload, CompletedPart,
-    PartNumber, ServerSideEncryption,
+    ChecksumType, CompleteMultipartUploadInput, CompleteMultipartUploadOutput, CompletedMultipartUpload, PartNumber,
+    ServerSideEncryption,
 };
 use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 
@@ -66,7 +66,7 @@ struct RequestedPart {
 }
 
 impl RequestedPart {
-    fn from_s3(part: &CompletedPart) -> S3Result<Self> {
+    fn from_s3(part: &s3s::dto::CompletedPart) -> S3Result<Self> {
         let (Some(number), Some(tag)) = (part.part_number, &part.e_tag) else { return Err(s3_error!(MalformedXML)) };
         let tag = preconditions::parse(tag.value()).filter(|tag| tag.parts.is_none());
         let checksum = checksum::claimed_for_part(part)?.map(|(kind, text)| (kind, text.to_owned()));
@@ -407,6 +407,8 @@ fn location(scheme: &str, headers: &HeaderMap, bucket: &str, key: &str) -> Strin
 
 #[cfg(test)]
 mod tests {
+    use s3s::dto::CompletedPart;
+
     use s3s::dto::ETag;
 
     use super::*;

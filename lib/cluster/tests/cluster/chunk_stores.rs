@@ -13,7 +13,7 @@ use cairn_cluster::network::Network;
 use cairn_cluster::network::simulated::{Faults, SimulatedNetwork};
 use cairn_cluster::network::tcp::TcpNetwork;
 use cairn_cluster::server::{Listener, ListenerOptions};
-use cairn_cluster::service::{Declined, Method, Reply, Request, Service, ServiceError, ServiceId, Services};
+use cairn_cluster::service::{Service, ServiceId, Services};
 use cairn_core::chunk_store::{ChunkStat, DriveHealth};
 use cairn_core::clock::ManualClock;
 use cairn_core::entropy::SeededEntropy;

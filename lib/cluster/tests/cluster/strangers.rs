@@ -285,7 +285,7 @@ async fn modified_protocol_version_fails_authentication() {
 
 /// The keys of a node during secret rotation.
 fn keys(accepted: &[u8], retired: &[u8]) -> Keys {
-    let of = |seed: &u8| support::key(&[*seed; 32]);
+    let of = |seed: &u8| crate::support::key(&[*seed; 32]);
     Keys {
         accepted: accepted.iter().map(of).collect(),
         retired: retired.iter().map(|seed| of(seed).handshake_key().clone()).collect(),

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use crate::harness::*;
 use bytes::Bytes;
 use cairn_core::LogIndex;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs, Operation};
 use cairn_lsm::memtable::{Memtable, MemtableError, Version};
 use cairn_lsm::run::format::RunFileError;
 use cairn_lsm::{BTreeMemtableFactory, LsmError, LsmStore, MemtableFactory, Row, RunSet};
-use crate::harness::*;
 
 /// A store with one multi-block run, reopened so that nothing is cached.
 fn with_a_run(seed: u64) -> (Machine, LsmStore, RunSet) {

@@ -4,10 +4,10 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use crate::harness::*;
 use bytes::Bytes;
 use cairn_core::LogIndex;
 use cairn_lsm::{LsmStore, Row, RunSet, SledMemtableFactory, View};
-use crate::harness::*;
 use proptest::prelude::*;
 
 #[derive(Debug, Clone)]

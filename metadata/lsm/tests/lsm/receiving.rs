@@ -1,9 +1,9 @@
 //! Tests of run transfer between stores.
 
+use crate::harness::*;
 use bytes::Bytes;
 use cairn_core::LogIndex;
 use cairn_lsm::{IncomingRun, LsmError, LsmStore, RunPiece, RunReceiver, RunRef, RunSet};
-use crate::harness::*;
 
 /// A store with two multi-block runs.
 fn sender() -> (Machine, LsmStore) {

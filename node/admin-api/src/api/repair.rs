@@ -36,7 +36,7 @@ pub struct RepairStatus {
     pub last_failure: Option<String>,
     /// The progress of each job.
     pub jobs: Vec<Job>,
-    /// The id of the repair coordinator, if there is one.
+    /// The id of the repair leader, if there is one.
     pub node: Option<String>,
     /// Whether an operator has paused repair.
     pub paused: bool,
@@ -76,7 +76,7 @@ display_as_json!(JobKind);
 pub struct Job {
     /// The job.
     pub kind: JobKind,
-    /// Chunks processed since this daemon became the coordinator.
+    /// Chunks processed since this daemon became the repair leader.
     pub chunks_done: u64,
     /// Their size.
     pub bytes_done: u64,

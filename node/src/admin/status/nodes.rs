@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use cairn_admin_api::api::node::{Liveness, Node};
+use cairn_admin_api::api::node::{self as api, Node};
 use cairn_admin_api::api::status::{ExcludedDrive, MetadataRedundancy};
 use cairn_cluster::{Liveness, Members, NodeInfo};
 use cairn_core::NodeId;
@@ -133,9 +133,9 @@ fn node(
     Node {
         id: id.to_string(),
         liveness: match liveness {
-            Liveness::Alive => Liveness::Alive,
-            Liveness::Suspect => Liveness::Suspect,
-            Liveness::Dead => Liveness::Dead,
+            Liveness::Alive => api::Liveness::Alive,
+            Liveness::Suspect => api::Liveness::Suspect,
+            Liveness::Dead => api::Liveness::Dead,
         },
         address: profile.map(|profile| profile.address.to_string()).or(row.address),
         s3: profile.and_then(|profile| Some(tls::endpoint(profile.s3?, profile.tls))),

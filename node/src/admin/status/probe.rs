@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use cairn_admin_api::api::node::{Liveness, Node};
 use cairn_admin_api::api::status::ClusterStatus;
+use cairn_cluster::CallError;
 use cairn_cluster::handshake::HandshakeRejection;
-use cairn_cluster::{CallError, Liveness};
 use cairn_core::{DriveId, NodeId};
 use futures::future::join_all;
 
@@ -56,7 +56,8 @@ impl Probes {
     pub async fn of_alive(cluster: Option<&ClusterView>) -> Self {
         let Some(cluster) = cluster else { return Self::default() };
         let members = cluster.members.borrow().clone();
-        let probes = members.with_liveness(Liveness::Alive).map(|member| probe(cluster, member.node, None));
+        let probes =
+            members.with_liveness(cairn_cluster::Liveness::Alive).map(|member| probe(cluster, member.node, None));
         Self(join_all(probes).await.into_iter().collect())
     }
 

@@ -1,7 +1,5 @@
 //! Test nodes, each with a pool, a listener and an echo service.
 
-#![allow(dead_code, reason = "each test file uses a subset")]
-
 pub mod proxy;
 
 use std::net::{IpAddr, SocketAddr};

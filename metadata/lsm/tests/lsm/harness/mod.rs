@@ -1,8 +1,5 @@
 //! A store on a simulated disk, with a model of its expected contents.
 
-#![allow(dead_code, reason = "each test binary uses a part of it")]
-#![allow(clippy::unwrap_used, reason = "a failure here is a failed test")]
-
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
