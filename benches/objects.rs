@@ -30,7 +30,7 @@ async fn start(dir: &Path) -> NodeRuntime {
     let plan = dev_layout::plan(&*files, dir, None).expect("an empty directory");
     let parts = Environment {
         files,
-        memtables: Arc::new(SledMemtableFactory::discard_and_open(dir.join("overlay")).expect("sled opens")),
+        memtables: Arc::new(SledMemtableFactory::discard_and_open(dir.join("memtables")).expect("sled opens")),
         index_cache_mib: None,
         clock: SystemClock::start(),
         entropy: SystemEntropy::shared(),
@@ -75,10 +75,10 @@ fn objects(criterion: &mut Criterion) {
         let body = Bytes::from(vec![7; length]);
         let mut group = criterion.benchmark_group(name);
         group.throughput(Throughput::Bytes(length as u64)).sample_size(10);
-        group.bench_function("put, alone", |bencher| {
+        group.bench_function("put, one client", |bencher| {
             bencher.iter(|| runtime.block_on(send(&assembly, &*clock, "PUT", "/bench/key", body.clone())));
         });
-        group.bench_function("get, alone", |bencher| {
+        group.bench_function("get, one client", |bencher| {
             bencher.iter(|| runtime.block_on(send(&assembly, &*clock, "GET", "/bench/key", Bytes::new())));
         });
         group.finish();

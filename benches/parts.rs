@@ -95,7 +95,6 @@ fn prefault_memory(dir: &Path) {
     (0..3 * OBJECTS).for_each(|_| file.write_all(&piece).expect("enough free space"));
 }
 
-/// Server CPU seconds per GiB.
 fn server_cpu_seconds(parent: &Path) -> f64 {
     let (_home, launch) = on_six_drives(CAIRN, parent);
     let server = launch.start();

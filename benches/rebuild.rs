@@ -169,7 +169,6 @@ fn lose(server: &Server, disk: &Path) {
     }
 }
 
-/// Replaces a lost disk with a new one.
 fn replace(server: &Server, disk: &Path, fresh: &Path) -> Rebuild {
     let bytes = rebuilt_bytes(&status(server));
     fs::create_dir(fresh).expect("a fresh disk");

@@ -103,7 +103,7 @@ async fn form(dir: &Path) -> (Vec<Voter>, Vec<Client>) {
         let node = start(&dir.join(format!("n{number}")), number, member, RaftClient::new(pool)).await;
         calls.serve(node.clone());
         if let Err(StartError::NotInitialized) = node.ready().await {
-            node.bootstrap(node::form(NodeId(number), member)).await.expect("it forms");
+            node.bootstrap(node::bootstrap(NodeId(number), member)).await.expect("it forms");
             node.ready().await.expect("it is ready");
         }
         if let Some(client) = clients.first() {

@@ -43,7 +43,6 @@ pub enum DevError {
     /// Its free space cannot be queried.
     #[error("{path}: {source}")]
     Directory { path: PathBuf, source: std::io::Error },
-    /// It has too little free space.
     #[error("{path} has {available} free, but {drives} drives need at least {needed} to start")]
     NoSpace { path: PathBuf, available: String, drives: u16, needed: String },
 }

@@ -45,7 +45,6 @@ where
     }
 }
 
-/// Installs the global subscriber.
 pub fn init() {
     let filter = std::env::var("CAIRN_LOG").ok().and_then(|filter| filter.parse::<Targets>().ok());
     let filter = filter.unwrap_or_else(|| DEFAULT_FILTER.parse().expect("the default filter is valid"));

@@ -47,7 +47,6 @@ pub fn escape(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() }).collect()
 }
 
-/// Builds multi-line text.
 #[derive(Debug, Default)]
 pub struct Text(String);
 
@@ -62,7 +61,6 @@ impl Text {
         self.line(format!("{label:<9} {}", value.as_ref()));
     }
 
-    /// Adds a bulleted list.
     pub fn list(&mut self, items: impl IntoIterator<Item = impl AsRef<str>>) {
         for item in items {
             self.line(format!("  - {}", item.as_ref()));

@@ -64,7 +64,6 @@ pub struct Authenticator {
     pub owner: String,
     /// The region that signatures must name. `None` accepts any region.
     pub region: Option<String>,
-    /// Whether SigV2 is accepted.
     pub allow_sigv2: bool,
     /// Finds the bucket of a virtual-hosted request, which SigV2 signs.
     pub hosts: Hosts,

@@ -31,13 +31,10 @@ use self::requirements::RequiredGrant;
 use crate::http::peer::Peer;
 use crate::protocol::error::GatewayError;
 
-/// The request to authorize.
 #[derive(Debug, Clone, Copy)]
 pub struct AccessRequest<'r> {
-    /// The name of the S3 operation.
     pub operation: &'r str,
     pub method: &'r Method,
-    /// The bucket and the key.
     pub path: &'r S3Path,
     pub uri: &'r Uri,
     pub headers: &'r HeaderMap,
@@ -49,9 +46,7 @@ pub struct AccessRequest<'r> {
 pub enum Authorization {
     /// ListBuckets and CreateBucket, which concern no existing bucket.
     Account(Principal),
-    /// A GET or HEAD request.
     Read(Decision),
-    /// Any other request.
     Write(AuthorizedWrite),
 }
 

@@ -10,9 +10,7 @@ use cairn_state_machine::rows::lifecycle::Day;
 /// The services and settings that are available to every S3 operation.
 #[derive(Debug)]
 pub struct Context {
-    /// Reads and writes object data.
     pub objects: ObjectStore,
-    /// Reads and changes metadata.
     pub client: Client,
     pub clock: Arc<dyn Clock>,
     pub cluster: ClusterId,

@@ -38,7 +38,6 @@ use crate::request::route::Routes;
 use crate::request::service::{RequestBody, Service};
 use crate::web::WebContext;
 
-/// Settings of a gateway.
 #[derive(Debug, Clone)]
 pub struct GatewayConfig {
     /// The region that signatures and CreateBucket must name. `None` accepts any region.
@@ -94,7 +93,6 @@ impl Default for GatewayConfig {
     }
 }
 
-/// The dependencies of a gateway.
 #[derive(Clone)]
 pub struct GatewayDeps {
     pub cluster: ClusterId,
@@ -103,11 +101,9 @@ pub struct GatewayDeps {
     pub secret: [u8; 32],
     pub client: Client,
     pub drives: Arc<Drives>,
-    /// Runs erasure coding.
     pub pool: CodingPool,
     /// Receives reports of chunks that could not be read.
     pub faults: Arc<dyn FaultReporter>,
-    /// Serves the admin API.
     pub admin: Arc<dyn AdminApi>,
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
@@ -121,7 +117,6 @@ impl core::fmt::Debug for GatewayDeps {
     }
 }
 
-/// The gateway's configuration is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     #[error("invalid region {0:?}: use only lower-case letters, digits and hyphens")]
@@ -187,7 +182,7 @@ impl Gateway {
         let verified = builder().build();
         let mut signed = builder();
         let diagnostics = Diagnostics { api: Arc::clone(&admin), cipher: SecretCipher::new(&secret) };
-        let admin = AdminRoute::new(admin, Arc::clone(&keys), hosts.clone());
+        let admin = AdminRoute { api: admin, authenticator: Arc::clone(&authenticator) };
         signed.set_route(Routes { admin, verified: verified.clone() });
         let s3 = signed.build();
         let service = Service {

@@ -8,7 +8,6 @@ use s3s::service::S3Service;
 
 use crate::http::host::Hosts;
 
-/// What CORS and websites need from the gateway.
 #[derive(Debug)]
 pub struct WebContext {
     /// Reads CORS rules and website configurations, which are public.

@@ -28,7 +28,6 @@ const EXTENTS: u32 = 128;
 
 const EXTENT_BYTES: u32 = 16 << 20;
 
-/// Parts on one page of the manifest of parts.
 const PAGE_PARTS: usize = 64;
 
 const CLIENTS: u64 = 64;

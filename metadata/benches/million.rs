@@ -142,7 +142,6 @@ fn sizes(view: &View, objects: u64) {
     }
 }
 
-/// Counts the rows that are read.
 struct Counted<'a>(&'a View, Cell<u64>);
 
 impl RowSource for Counted<'_> {

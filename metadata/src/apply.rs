@@ -30,7 +30,6 @@ use crate::raft::{ENTRY_HEADER_BYTES, MembershipRecord, Position};
 #[derive(Debug)]
 pub(crate) enum EntryContent<'a> {
     Blank,
-    /// An encoded batch.
     Batch(&'a [u8]),
     Membership(MembershipRecord),
 }

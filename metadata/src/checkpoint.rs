@@ -114,7 +114,6 @@ pub(crate) struct Checkpointer {
 }
 
 impl Checkpointer {
-    /// Runs until the node is closed.
     pub(crate) async fn run(mut self) {
         let store = self.store.clone();
         self.recover().await;

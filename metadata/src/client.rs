@@ -141,7 +141,6 @@ impl Client {
         self.inner.current().id()
     }
 
-    /// Starts a write attempt.
     pub fn begin_write(&self) -> WriteTicket {
         WriteTicket::begin(self.inner.current())
     }

@@ -12,16 +12,12 @@ use cairn_state_machine::STATE_MACHINE_VERSION;
 use crate::apply::state::FlushPressure;
 use crate::peers::{NoPeers, Peers};
 
-/// Configuration of a metadata node.
 #[derive(Debug, Clone)]
 pub struct NodeConfig {
-    /// The id of this node.
     pub node: NodeId,
-    /// Its Raft member id.
     pub voter: u64,
     /// Whether it has used that member id before.
     pub start_mode: StartMode,
-    /// The transport to other nodes.
     pub peers: Arc<dyn Peers>,
     /// Whether to serve reads from a log that has no write quorum. Safe only for a standalone server, which then elects
     /// itself without persisting its vote.
@@ -36,19 +32,13 @@ pub struct NodeConfig {
     /// Bytes of a run fetched per request during snapshot transfer. Each piece is buffered in memory and competes with
     /// log replication for the network.
     pub piece_bytes: usize,
-    /// When to flush the memtable.
     pub flush: FlushPolicy,
     /// How much of the log to retain before the latest checkpoint.
     pub retention: RetentionPolicy,
-    /// Interval between scrubs of all runs.
     pub scrub_interval: Duration,
-    /// Session timeouts.
     pub sessions: SessionPolicy,
-    /// Raft timeouts.
     pub timers: RaftTimers,
-    /// Timeout for proposals and reads.
     pub request_timeout: Duration,
-    /// Where blocking work runs.
     pub blocking: BlockingMode,
     /// The newest state machine version that this node supports. The cluster uses the minimum over all members, so
     /// lowering this holds back an upgrade or simulates an older release.
@@ -144,7 +134,6 @@ impl BlockingMode {
     }
 }
 
-/// When to flush the memtable to a run.
 #[derive(Debug, Clone, Copy)]
 pub struct FlushPolicy {
     /// Flush when the memtable reaches this size.
@@ -188,12 +177,10 @@ impl Default for RetentionPolicy {
     }
 }
 
-/// Session renewal and expiry.
 #[derive(Debug, Clone, Copy)]
 pub struct SessionPolicy {
     /// A session expires after this long without a renewal, measured on the leader's monotonic clock.
     pub timeout: Duration,
-    /// Maximum interval between renewals.
     pub renew_interval_max: Duration,
     /// Minimum interval between renewals, used when a watermark has advanced.
     pub renew_interval_min: Duration,
@@ -212,7 +199,6 @@ impl Default for SessionPolicy {
 /// Raft timeouts in milliseconds. A sole voter does not use them: it elects itself at startup.
 #[derive(Debug, Clone, Copy)]
 pub struct RaftTimers {
-    /// Interval between heartbeats.
     pub heartbeat_ms: u64,
     /// A voter starts an election after the leader has been silent for `election_ms_max` plus a random time between the
     /// two bounds. An election round, including making the votes durable, may take `election_ms_min`.

@@ -16,19 +16,11 @@ pub enum ProposeError {
     Overloaded,
     /// Not applied: the proposal exceeds the limit on operations or bytes. Split it.
     #[error("the proposal is too large: {operations} operations, {bytes} bytes")]
-    TooLarge {
-        /// Number of operations.
-        operations: usize,
-        /// Their encoded size.
-        bytes: usize,
-    },
+    TooLarge { operations: usize, bytes: usize },
     /// Not applied: some member does not support this operation. Retry once all members are upgraded; `cairn raft
     /// status` shows which are not. S3: 503.
     #[error("not all members support state machine version {required} yet; finish the upgrade")]
-    UnsupportedVersion {
-        /// The required state machine version.
-        required: u8,
-    },
+    UnsupportedVersion { required: u8 },
     /// Not applied: the session has ended and the client has started a new one. Data written under the old session can
     /// no longer be committed, so restart the whole write.
     #[error("metadata session {0} has ended")]
@@ -54,7 +46,6 @@ pub enum ProposeError {
 pub struct NoWriteQuorum {
     /// Number of drives that a write must reach.
     pub copies: usize,
-    /// The missing drives.
     pub missing: Vec<DriveId>,
 }
 
@@ -64,7 +55,6 @@ pub enum ReadError {
     /// No leader is reachable. Retry later. S3: 503.
     #[error("metadata cannot be read: {0}")]
     Unavailable(String),
-    /// The node is shutting down.
     #[error("the metadata node is shutting down")]
     Closed,
 }
@@ -83,25 +73,19 @@ pub enum MembershipError {
     Propose(#[from] ProposeError),
 }
 
-/// Why a node failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The log contains data that this release cannot decode.
     #[error(transparent)]
     Format(#[from] FormatError),
-    /// The operation log cannot be read.
     #[error("cannot read the operation log: {0}")]
     Log(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// Too few of the log's drives are present to acknowledge writes. Restore them.
     #[error("the operation log is read-only because {} of its drives are missing: {}", missing.len(), list(missing))]
-    ReadOnly {
-        /// The missing drives.
-        missing: Vec<DriveId>,
-    },
+    ReadOnly { missing: Vec<DriveId> },
     /// The runs of the latest checkpoint cannot be opened.
     #[error("cannot read the metadata store: {0}")]
     Rows(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// Raft failed to start.
     #[error("raft: {0}")]
     Raft(String),
     /// The log is empty. Bootstrap the cluster, or find the drives that hold its log.
@@ -110,11 +94,7 @@ pub enum StartError {
     /// The node has run under this member id but its log is gone. Its votes are lost, so it must never vote under that
     /// id again and has to be admitted under a new one.
     #[error("the log of member {member} is lost; the node must rejoin under a new member id")]
-    LogLost {
-        /// The member id.
-        member: u64,
-    },
-    /// The node failed during startup.
+    LogLost { member: u64 },
     #[error(transparent)]
     Stopped(#[from] NodeFailure),
 }
@@ -126,26 +106,14 @@ fn list(drives: &[DriveId]) -> String {
 /// Why a running node stopped. It acknowledges nothing further; fix the cause and restart it.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum NodeFailure {
-    /// The log cannot be written or read.
     #[error("the operation log failed: {0}")]
     Log(String),
     /// The LSM store cannot be read or written. Continuing would make the rows diverge from the log.
     #[error("the metadata store failed at log index {index}: {reason}")]
-    Rows {
-        /// The log index.
-        index: u64,
-        /// The underlying error.
-        reason: String,
-    },
+    Rows { index: u64, reason: String },
     /// The log has an entry that this release cannot apply. Start the release that wrote it, or a newer one.
     #[error("cannot apply the log entry at index {index}: {reason}")]
-    Entry {
-        /// The log index.
-        index: u64,
-        /// The underlying error.
-        reason: String,
-    },
-    /// Raft stopped with a fatal error.
+    Entry { index: u64, reason: String },
     #[error("raft stopped: {0}")]
     Raft(String),
 }

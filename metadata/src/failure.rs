@@ -41,7 +41,6 @@ impl FailureSignal {
         self.cause.get().is_some()
     }
 
-    /// Waits until the node fails.
     pub(crate) async fn wait(&self) -> NodeFailure {
         self.wait.cancelled().await;
         self.cause().expect("the cause is set before the token is cancelled")

@@ -38,19 +38,13 @@ pub(crate) struct LeaderClient {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LeaderLocation {
     Local,
-    /// Another node.
-    Remote {
-        member: u64,
-        node: NodeId,
-    },
-    /// No leader is known.
+    Remote { member: u64, node: NodeId },
     Unknown,
 }
 
 /// Requests an index that covers every write acknowledged before the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct ReadIndexRequest {
-    /// The target member.
     #[n(0)]
     pub(crate) to: u64,
 }
@@ -76,7 +70,6 @@ impl Message for ReadIndexResponse {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct MembershipRequest {
-    /// The target member.
     #[n(0)]
     pub(crate) to: u64,
     #[n(1)]
@@ -161,7 +154,6 @@ impl LeaderClient {
         }
     }
 
-    /// Makes one attempt to have the leader change the membership.
     pub(crate) async fn change_members(&self, change: MemberChange) -> Result<Result<(), ChangeFailure>, PeerError> {
         match self.locate() {
             LeaderLocation::Local => Ok(self.raft.change_members(change, self.timeout / 2).await),
@@ -176,7 +168,6 @@ impl LeaderClient {
         }
     }
 
-    /// Handles another node's read index request.
     pub(crate) async fn handle_read_index(&self, body: &Bytes) -> Result<Bytes, PeerError> {
         let request = ReadIndexRequest::from_body(body).map_err(|error| PeerError::Rejected(error.to_string()))?;
         self.raft.check_target(request.to)?;
@@ -189,7 +180,6 @@ impl LeaderClient {
         Ok(response.to_body())
     }
 
-    /// Handles another node's membership change request.
     pub(crate) async fn handle_membership_change(&self, body: &Bytes) -> Result<Bytes, PeerError> {
         let request = MembershipRequest::from_body(body).map_err(|error| PeerError::Rejected(error.to_string()))?;
         self.raft.check_target(request.to)?;

@@ -13,7 +13,7 @@
 //! [`MetadataNode::handle_rpc`].
 //!
 //! Modules:
-//! - `node`: [`MetadataNode`] starts and connects everything else; see also [`NodeConfig`] and [`MetadataStatus`]
+//! - `node`: [`MetadataNode`] starts and connects everything else; see also [`MetadataConfig`] and [`MetadataStatus`]
 //! - `client`: [`Client`], sessions and their watermarks, proposal batching, [`View`] and [`WriteTicket`]
 //! - `raft`: the only code that uses openraft: log storage, RPCs, membership, snapshot transfer and formats
 //! - `apply`: evaluates committed entries and applies them to the rows

@@ -44,7 +44,6 @@ pub struct MetadataNode {
     pub(crate) inner: Arc<Inner>,
 }
 
-/// State shared by a node and its clients.
 #[derive(Debug)]
 pub(crate) struct Inner {
     pub(crate) config: Arc<NodeConfig>,
@@ -68,7 +67,6 @@ pub(crate) struct Inner {
     /// Members whose state hash differs from ours. Updated only while this node is the leader.
     pub(crate) diverged: Mutex<BTreeSet<u64>>,
     swept: watch::Receiver<bool>,
-    /// Set if the node is read-only.
     pub(crate) read_only: Option<Arc<NoWriteQuorum>>,
 }
 
@@ -341,7 +339,6 @@ impl MetadataNode {
         RowsAt(self.inner.rows.view())
     }
 
-    /// The node's current status.
     pub fn status(&self) -> MetadataStatus {
         let inner = &self.inner;
         let leadership = *inner.raft.leadership().borrow();

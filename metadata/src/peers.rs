@@ -21,28 +21,22 @@ pub enum PeerCall {
     /// A leader's heartbeat. It must never queue behind entries: a late heartbeat causes an election, and reads wait
     /// for its responses.
     Heartbeat,
-    /// A candidate's vote request.
     Vote,
     /// A pre-vote request, which checks whether an election could succeed.
     PreVote,
-    /// Transfers leadership to another voter.
     Transfer,
     /// Offers the leader's latest checkpoint as a snapshot, whose runs the receiver then fetches.
     Install,
-    /// Forwards proposals to the leader.
     Propose,
-    /// Requests a read index from the leader.
     ReadIndex,
     /// Forwards a membership change to the leader.
     Members,
-    /// Fetches a piece of a run.
     Run,
     /// Probes a member for its supported version, clock and state hash.
     Probe,
 }
 
 impl PeerCall {
-    /// Every method.
     pub const ALL: [Self; 11] = [
         Self::Append,
         Self::Heartbeat,
@@ -57,7 +51,6 @@ impl PeerCall {
         Self::Probe,
     ];
 
-    /// The method's name on the wire.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Append => "append",
@@ -80,7 +73,6 @@ impl PeerCall {
     }
 }
 
-/// Why an RPC failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
     /// No response arrived in time. The request may still take effect.
@@ -92,7 +84,6 @@ pub enum PeerError {
     Rejected(String),
 }
 
-/// The transport to other nodes.
 pub trait Peers: Debug + Send + Sync + 'static {
     /// Calls a node and waits up to `timeout` for its response. Both bodies are limited to
     /// [`BODY_BYTES_MAX`](crate::BODY_BYTES_MAX). If the future is dropped, the request may or may not be delivered.

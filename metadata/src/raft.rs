@@ -103,12 +103,9 @@ pub(crate) enum ReadIndexError {
 /// The leader and the size of the group, as far as this member knows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Leadership {
-    /// The leader's member id.
     pub(crate) leader: Option<u64>,
-    /// The leader's node.
     pub(crate) node: Option<NodeId>,
     pub(crate) term: u64,
-    /// Number of voters.
     pub(crate) voters: usize,
     /// Number of voters and learners.
     pub(crate) members: usize,
@@ -141,11 +138,7 @@ pub(crate) struct Raft {
     last_leader_contact: Arc<Mutex<Option<Instant>>>,
 }
 
-impl std::fmt::Debug for Raft {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Raft").field("id", &self.id).finish_non_exhaustive()
-    }
-}
+cairn_core::opaque_debug!(Raft, id);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RaftStartError {
@@ -283,7 +276,6 @@ impl Raft {
         Some(reached)
     }
 
-    /// Subscribes to leadership changes.
     pub(crate) fn leadership(&self) -> Receiver<Leadership> {
         self.leadership.clone()
     }
@@ -313,12 +305,10 @@ impl Raft {
         trigger.purge_log(up_to.index).await.map_err(|error| error.to_string())
     }
 
-    /// The last log index, according to Raft's metrics.
     pub(crate) fn last_index(&self) -> Option<u64> {
         self.raft.data_metrics().borrow_watched().last_log.map(|id| id.index)
     }
 
-    /// The last purged index.
     pub(crate) fn purged_index(&self) -> Option<u64> {
         self.raft.data_metrics().borrow_watched().purged.map(|id| id.index)
     }

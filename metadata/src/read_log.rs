@@ -13,64 +13,45 @@ use crate::raft::{Position, StoredEntry, decode_entry};
 /// Maximum bytes of entries per page. A single larger entry is still returned in full.
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
-/// A page of consecutive log entries.
 #[derive(Debug)]
 pub struct LogPage {
-    /// The entries.
     pub entries: Vec<LogEntry>,
-    /// Where the next page begins.
     pub next: LogIndex,
     /// The first retained entry. Earlier entries have been purged.
     pub first: LogIndex,
-    /// The last entry that is applied.
     pub applied: LogIndex,
 }
 
-/// A log entry.
 #[derive(Debug)]
 pub struct LogEntry {
-    /// The entry's index.
     pub index: LogIndex,
-    /// The term of the leader that wrote it.
     pub term: u64,
-    /// The payload of an entry.
     pub content: LogContent,
     /// The rejected operations, or `None` if unknown. A node remembers them only for recent entries that it has applied
     /// since startup.
     pub rejected: Option<RejectedOperations>,
 }
 
-/// The payload of an entry.
 #[derive(Debug)]
 pub enum LogContent {
     /// A new leader's first entry.
     Blank,
-    /// Proposals.
     Batch(Batch),
     /// A new membership: each member's id, its node, and whether it votes.
     Members(Vec<(u64, NodeId, bool)>),
 }
 
-/// Why the log cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum LogReadError {
     /// The requested entries have been purged. Continue from `first`, and report the gap.
     #[error("the log starts at index {first}; older entries have been purged")]
-    Purged {
-        /// The first retained entry.
-        first: LogIndex,
-    },
+    Purged { first: LogIndex },
     /// The operation log cannot be read. Try another node.
     #[error("cannot read the operation log: {0}")]
     Log(#[source] OpLogError),
     /// An entry cannot be decoded: another release wrote it, or the log is corrupt.
     #[error("entry {index}: {reason}")]
-    Entry {
-        /// The entry's index.
-        index: LogIndex,
-        /// What is wrong with it.
-        reason: String,
-    },
+    Entry { index: LogIndex, reason: String },
 }
 
 impl MetadataNode {
@@ -109,7 +90,6 @@ impl MetadataNode {
         Ok(page)
     }
 
-    /// The index of the first retained entry.
     pub fn first_log_index(&self) -> LogIndex {
         let next = self.inner.applied.index().0 + 1;
         LogIndex(self.inner.log.stats().first_index.unwrap_or(next))

@@ -8,34 +8,23 @@ use cairn_core::LogIndex;
 use crate::error::NodeFailure;
 use crate::raft::MemberStatus;
 
-/// A point-in-time status of a metadata node.
 #[derive(Debug, Clone)]
 pub struct MetadataStatus {
-    /// This node's member id.
     pub voter: u64,
-    /// The leader, if known.
     pub leader: Option<u64>,
-    /// The current term.
     pub term: u64,
-    /// The last index in the log.
     pub last_index: LogIndex,
-    /// The last applied index.
     pub applied_index: LogIndex,
     /// The index of the latest checkpoint.
     pub run_index: LogIndex,
-    /// The last purged index.
     pub purged_index: LogIndex,
-    /// Statistics of the LSM store.
     pub rows: cairn_lsm::LsmStats,
-    /// The members, as far as this node knows.
     pub members: Vec<MemberStatus>,
     /// The time since each other member last responded. Empty unless this node is the leader.
     pub member_contact_ages: BTreeMap<u64, Duration>,
     /// The time since the last message from the leader. `None` on the leader, or if none has arrived since startup.
     pub leader_contact_age: Option<Duration>,
-    /// Statistics of the operation log and its drives.
     pub log: cairn_oplog::Stats,
-    /// The state machine version in effect.
     pub state_machine_version: u8,
     /// How far the quorum-confirmed time, by which object locks expire, lags behind the date.
     pub confirmed_time_lag: Duration,
@@ -47,7 +36,6 @@ pub struct MetadataStatus {
     pub run_error: Option<String>,
     /// Failed flushes and compactions.
     pub maintenance: MaintenanceFailures,
-    /// Why the node has stopped, if it has.
     pub failure: Option<NodeFailure>,
 }
 
@@ -62,12 +50,10 @@ pub struct MaintenanceFailures {
     pub compaction_error: Option<String>,
 }
 
-/// A member's role in the Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RaftRole {
     /// It believes that it is the leader.
     Leader,
-    /// A voter that is not the leader.
     Voter,
     /// It receives the log but does not vote.
     Learner,
@@ -76,7 +62,6 @@ pub enum RaftRole {
 }
 
 impl MetadataStatus {
-    /// This member's role.
     pub fn role(&self) -> RaftRole {
         match self.members.iter().find(|member| member.member == self.voter) {
             None => RaftRole::NonMember,

@@ -25,7 +25,6 @@ impl Tasks {
         self.tracker.spawn_on(task, &self.runtime);
     }
 
-    /// A token that is cancelled at shutdown.
     pub(crate) fn stopping(&self) -> CancellationToken {
         self.stopping.clone()
     }

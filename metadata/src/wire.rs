@@ -26,23 +26,12 @@ const FRAME_BYTES: usize = 5;
 pub(crate) enum WireError {
     /// A newer release sent it. Upgrade this node.
     #[error("{what} has wire version {found}, but this release reads only up to {VERSION}; upgrade this node")]
-    Newer {
-        /// The kind of message.
-        what: &'static str,
-        /// The version found.
-        found: u8,
-    },
+    Newer { what: &'static str, found: u8 },
     /// The message is invalid and is rejected without any effect.
     #[error("malformed {what}: {reason}")]
-    Malformed {
-        /// The kind of message.
-        what: &'static str,
-        /// What is wrong with it.
-        reason: String,
-    },
+    Malformed { what: &'static str, reason: String },
 }
 
-/// A message header.
 pub(crate) trait Message: Encode<()> + for<'b> Decode<'b, ()> {
     /// The name used in error messages.
     const WHAT: &'static str;
@@ -51,12 +40,10 @@ pub(crate) trait Message: Encode<()> + for<'b> Decode<'b, ()> {
         WireError::Malformed { what: Self::WHAT, reason: reason.to_string() }
     }
 
-    /// Encodes a message without a payload.
     fn to_body(&self) -> Bytes {
         self.to_body_with(&[])
     }
 
-    /// Encodes a message with a payload.
     fn to_body_with(&self, payload: &[Bytes]) -> Bytes {
         let header = minicbor::to_vec(self).expect("writing to a Vec cannot fail");
         let length: usize = payload.iter().map(Bytes::len).sum();
@@ -68,7 +55,6 @@ pub(crate) trait Message: Encode<()> + for<'b> Decode<'b, ()> {
         body.freeze()
     }
 
-    /// Decodes a message that has no payload.
     fn from_body(body: &Bytes) -> Result<Self, WireError> {
         let (header, payload) = Self::from_body_with(body)?;
         if payload.is_empty() { Ok(header) } else { Err(Self::malformed("trailing bytes")) }

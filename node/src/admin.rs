@@ -35,7 +35,6 @@ use cairn_metadata::{Client, MetadataNode};
 use cairn_repair::{FaultQueue, RateLimiter, StatusTracker};
 use futures::future::BoxFuture;
 
-pub use self::error::AdminError;
 use self::status::StatusService;
 use self::unreadable::UnreadableScanner;
 use crate::drives::local::LocalDrives;
@@ -47,17 +46,12 @@ use crate::peers::view::ClusterView;
 /// The components from which the handlers' dependencies are built.
 #[derive(Debug)]
 pub struct AdminParts {
-    /// The cluster id.
     pub cluster: ClusterId,
     /// The metadata client, with the gateway's session.
     pub client: Client,
-    /// The local Raft member.
     pub node: MetadataNode,
-    /// All drives, local and remote.
     pub drives: Arc<Drives>,
-    /// The local drives.
     pub own: Arc<LocalDrives>,
-    /// Encrypts and decrypts secret keys.
     pub sealer: SecretCipher,
     /// Adds drives; `None` if this node has no storage role.
     pub newcomers: Option<Arc<DriveAdder>>,
@@ -65,19 +59,14 @@ pub struct AdminParts {
     pub meter: StatusTracker,
     /// The repair rate limiter.
     pub pace: Arc<RateLimiter>,
-    /// The chunk faults that readers have reported.
     pub faults: Arc<FaultQueue>,
-    /// The clock.
     pub clock: Arc<dyn Clock>,
-    /// The source of new keys.
     pub entropy: Arc<dyn Entropy>,
     /// The other nodes; `None` on a standalone server.
     pub outlook: Option<ClusterView>,
-    /// The local TLS certificates.
     pub certificates: Certificates,
 }
 
-/// The admin API of one process.
 #[derive(Debug)]
 pub struct Admin {
     router: axum::Router,
@@ -86,18 +75,15 @@ pub struct Admin {
 }
 
 impl Admin {
-    /// Builds the router.
     pub fn new(parts: AdminParts) -> Self {
         let (status, unreadable) = (Arc::new(StatusService::new(&parts)), Arc::new(UnreadableScanner::new(&parts)));
         Self { router: router::build(&parts, &status, &unreadable), status, unreadable }
     }
 
-    /// All drives, local and remote.
     pub fn drives(&self) -> &Arc<Drives> {
         &self.status.drives
     }
 
-    /// The source of the cluster status.
     pub fn status(&self) -> &Arc<StatusService> {
         &self.status
     }

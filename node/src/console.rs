@@ -5,7 +5,6 @@
 use core::fmt::Display;
 use std::io::Write;
 
-/// Prints a line to standard output.
 pub fn print(text: impl Display) {
     writeln!(std::io::stdout(), "{text}").unwrap_or_default();
 }

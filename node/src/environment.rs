@@ -14,7 +14,6 @@ use crate::config::log_retention::LogRetention;
 #[derive(Debug, Clone)]
 pub struct Environment {
     pub files: Arc<dyn FileSystem>,
-    /// Creates memtables.
     pub memtables: Arc<dyn MemtableFactory>,
     /// If set, each drive keeps its chunk index in sled, with a cache of this size. Otherwise the index is in memory.
     pub index_cache_mib: Option<NonZeroU16>,
@@ -22,12 +21,10 @@ pub struct Environment {
     pub entropy: Arc<dyn Entropy>,
     /// Whether blocking work runs on threads or, in a simulation, on tasks.
     pub shell: WriterMode,
-    /// Retention limits for the operation log.
     pub log_retention: LogRetention,
 }
 
 impl Environment {
-    /// The pool that runs erasure coding.
     pub(crate) fn coding_pool(&self) -> CodingPool {
         match self.shell {
             WriterMode::Thread => CodingPool::per_core(),

@@ -1,6 +1,6 @@
 //! One running Cairn process. `README.md` describes the modules and their order.
 
-pub mod admin;
+mod admin;
 pub mod config;
 mod console;
 mod control;

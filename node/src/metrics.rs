@@ -33,7 +33,6 @@ use crate::admin::status::StatusService;
 /// when the status is slow.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Collects the metrics of this process.
 #[derive(Debug, Clone)]
 pub struct Metrics {
     source: Arc<StatusService>,

@@ -51,7 +51,6 @@ pub enum MembershipProtocol {
     Heartbeats,
 }
 
-/// The running membership protocol.
 #[derive(Debug)]
 enum RunningProtocol {
     Gossip(GossipMembership),
@@ -79,34 +78,25 @@ pub struct PeerOptions {
     pub listen: SocketAddr,
     /// Peer addresses of some other nodes.
     pub seeds: Vec<SocketAddr>,
-    /// The timeouts of the failure detector.
     pub detection: DetectorConfig,
     /// What this node announces. The address is set from the listener.
     pub info: NodeInfo,
-    /// The local drives, which are served to other nodes.
     pub local_drives: Arc<Drives>,
 }
 
 /// The listener, the connection pool and the membership protocol of a node.
 #[derive(Debug)]
 pub struct PeerNetwork {
-    /// Connections to other nodes.
     pub pool: Arc<Pool>,
-    /// Sends Raft messages.
     pub raft_client: Arc<RaftClient>,
-    /// Receives Raft messages.
     pub raft_server: Arc<RaftServer>,
-    /// Serves registration requests.
     pub registration: Arc<RegistrationService>,
     /// Serves the requests that the admin API forwards between nodes.
     pub admin: Arc<DeferredService>,
-    /// Serves the requests of repair.
     pub repair: Arc<DeferredService>,
-    /// Serves node info requests.
     pub node_info: Arc<NodeInfoService>,
     /// The configured seeds, without this node's own address.
     pub seeds: Vec<SocketAddr>,
-    /// Cancelled at shutdown.
     pub stop: CancellationToken,
     pub tasks: TaskTracker,
     listener: Listener,
@@ -206,12 +196,10 @@ impl PeerNetwork {
         })
     }
 
-    /// The counters of inbound requests.
     pub fn meter(&self) -> ListenerMetrics {
         self.listener.metrics()
     }
 
-    /// Watches the members and their liveness.
     pub fn members(&self) -> watch::Receiver<Arc<Members>> {
         self.members.clone()
     }
@@ -235,7 +223,6 @@ impl PeerNetwork {
         liveness
     }
 
-    /// What this node announces.
     pub fn info(&self) -> NodeInfo {
         self.info.clone()
     }
@@ -253,7 +240,6 @@ impl PeerNetwork {
         addresses
     }
 
-    /// Announces this node's Raft member id.
     pub fn announce_member(&mut self, member: u64) -> anyhow::Result<()> {
         self.info.member = Some(member);
         Ok(self.running.membership().announce(self.info.clone())?)
@@ -271,7 +257,6 @@ impl PeerNetwork {
     }
 }
 
-/// The liveness of all nodes, including the local one.
 fn liveness_of(members: &Members, local: NodeId) -> LivenessMap {
     let convert = |convert| match convert {
         Liveness::Alive => NodeLiveness::Alive,
@@ -282,7 +267,6 @@ fn liveness_of(members: &Members, local: NodeId) -> LivenessMap {
     others.chain([(local, NodeLiveness::Alive)]).collect()
 }
 
-/// The drive summaries that a node announces in gossip.
 pub fn drive_summaries(drives: &Drives) -> Vec<DriveSummary> {
     let summary = |drive| {
         let health = drives.get(drive).ok()?.health();

@@ -73,7 +73,6 @@ const SESSION_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a leader that is shutting down waits for the leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The running components of one process.
 #[derive(Debug)]
 pub struct NodeRuntime {
     store: MetadataStore,
@@ -93,7 +92,6 @@ pub struct NodeRuntime {
     registration: Option<RegistrationRequest>,
 }
 
-/// The task that reconciles the drives of the operation log.
 #[derive(Debug)]
 struct LogDriveTask {
     stop: CancellationToken,
@@ -119,7 +117,6 @@ struct Foundation {
     store: MetadataStore,
     local_drives: Arc<LocalDrives>,
     log_drives: Arc<LogDrives>,
-    /// All drives, local and remote.
     drives: Arc<Drives>,
     peers: Option<PeerNetwork>,
     drive_addition: DriveAddition,
@@ -355,7 +352,6 @@ impl NodeRuntime {
         })
     }
 
-    /// Serves S3 on `listener` in the background.
     pub fn serve(&self, listener: TcpListener) -> ServerHandle {
         let (gateway, stop) = (self.gateway.clone(), CancellationToken::new());
         let task = tokio::spawn(gateway.serve(listener, stop.clone().cancelled_owned()));
@@ -366,12 +362,10 @@ impl NodeRuntime {
         &self.gateway
     }
 
-    /// The metrics collector of this process.
     pub fn metrics(&self) -> Metrics {
         Metrics::new(self.admin.status().clone(), self.gateway.clone())
     }
 
-    /// The redundancy status and the progress of repair.
     pub fn meter(&self) -> &StatusTracker {
         &self.meter
     }
@@ -381,12 +375,10 @@ impl NodeRuntime {
         &self.client
     }
 
-    /// The local Raft member.
     pub fn metadata(&self) -> &MetadataNode {
         &self.store.node
     }
 
-    /// All drives, local and remote.
     pub fn drives(&self) -> &Drives {
         self.admin.drives()
     }
@@ -409,7 +401,6 @@ impl NodeRuntime {
         &self.notices
     }
 
-    /// The geometry of the STANDARD profile.
     pub fn standard_geometry(&self) -> Geometry {
         self.standard_geometry
     }

@@ -69,7 +69,6 @@ pub enum SetupError {
     File { path: PathBuf, source: std::io::Error },
 }
 
-/// The result of setting up a node.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct NodeSetup {
     pub cluster: String,
@@ -93,7 +92,6 @@ pub struct CreatedFile {
 /// The options that all ways of setting up a node share.
 #[derive(Debug, Clone)]
 pub struct SetupOptions {
-    /// The directory for the node's configuration files.
     pub dir: PathBuf,
     /// The address for connections from other nodes.
     pub listen: SocketAddr,
@@ -104,7 +102,6 @@ pub struct SetupOptions {
     pub node_tls: Option<NodeTlsConfig>,
 }
 
-/// Builds the node's configuration.
 pub fn config(options: &SetupOptions, drives: Vec<PathBuf>, seeds: Vec<SocketAddr>) -> Result<NodeConfig, SetupError> {
     let (tls, node_tls) = (options.tls.clone(), options.node_tls.clone());
     // Reject now what the node would reject when it starts.
@@ -157,7 +154,6 @@ impl NodeDir {
         Ok(ClusterFile::read_if_present(&self.0.join(CLUSTER_FILE))?)
     }
 
-    /// Creates the directory and the cluster file.
     pub fn write_cluster(&self, cluster: &ClusterFile) -> Result<PathBuf, SetupError> {
         let created = key_files::create_directory(&self.0, 0o750);
         created.map_err(|source| SetupError::File { path: self.0.clone(), source })?;
@@ -185,7 +181,6 @@ impl NodeDir {
         }
     }
 
-    /// Writes `node.toml`, which completes the setup.
     pub fn write_node(&self, config: &NodeConfig) -> Result<PathBuf, SetupError> {
         let path = self.0.join(NODE_FILE);
         let failed = |source| SetupError::File { path: path.clone(), source };

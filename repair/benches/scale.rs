@@ -35,7 +35,6 @@ const NODES: u64 = 100;
 const ZONES: u64 = 10;
 const GEOMETRY: Geometry = Geometry::standard_for(DRIVES as usize);
 
-/// The scan's page size.
 const PAGE: u64 = 1024;
 
 /// The drives that are lost, drained and added in the second scan.
@@ -181,7 +180,6 @@ impl ChunkStore for ConsistentDrive {
     }
 }
 
-/// The rows for all nodes and the given drives.
 fn topology(drives: &[(u64, DriveState)]) -> MapRows {
     let mut rows = MapRows::default();
     let profile = ProfileRow { class: "STANDARD".into(), geometry: GEOMETRY };

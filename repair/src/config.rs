@@ -5,10 +5,8 @@ use std::time::Duration;
 use cairn_core::units::MIB;
 use cairn_state_machine::rows::lifecycle::Day;
 
-/// Configuration of the repair daemon.
 #[derive(Debug, Clone)]
 pub struct RepairConfig {
-    /// Minimum interval between scheduled scans.
     pub scan_interval_min: Duration,
     /// The interval is at least this many times the duration of the last scan, which bounds the share of time spent
     /// scanning.

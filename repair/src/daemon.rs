@@ -60,7 +60,6 @@ const RETIRE_PLANS_MAX: usize = 16;
 /// prompt without spending most of the time scanning.
 const RETRY_BACKOFF_FACTOR: u32 = 4;
 
-/// A handle to this process's repair daemon.
 #[derive(Debug)]
 pub struct RepairDaemon {
     wake: Arc<Notify>,
@@ -70,24 +69,16 @@ pub struct RepairDaemon {
     limiter: Arc<RateLimiter>,
 }
 
-/// The dependencies of the daemon.
 #[derive(Debug)]
 pub struct RepairDeps {
     /// A metadata client with the daemon's own session.
     pub client: Client,
-    /// The chunk stores of all drives.
     pub drives: Arc<Drives>,
-    /// The pool for erasure coding.
     pub pool: CodingPool,
-    /// Faults reported by readers.
     pub faults: Arc<FaultQueue>,
-    /// Confirmed damage.
     pub damage: Arc<Damage>,
-    /// Where the daemon publishes its status.
     pub status: StatusTracker,
-    /// Limits the rate of data movement.
     pub limiter: Arc<RateLimiter>,
-    /// The clock.
     pub clock: Arc<dyn Clock>,
     /// Node liveness. `None` on a standalone server, where drives are never declared lost automatically.
     pub liveness: Option<watch::Receiver<LivenessMap>>,
@@ -96,7 +87,6 @@ pub struct RepairDeps {
 }
 
 impl RepairDaemon {
-    /// Starts the daemon's tasks.
     pub fn start(deps: RepairDeps, config: RepairConfig) -> Self {
         let (wake, stop) = (Arc::new(Notify::new()), CancellationToken::new());
         let RepairDeps { client, drives, pool, faults, clock, .. } = &deps;
@@ -199,7 +189,6 @@ struct MainLoop {
     scan_duration: Duration,
 }
 
-/// What to do after a pass.
 #[derive(Debug)]
 enum Next {
     /// Work was done, so scan again immediately.

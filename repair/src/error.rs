@@ -27,17 +27,11 @@ pub enum RepairError {
     Drive(#[from] ChunkError),
     /// Fewer than k chunks are readable. The data is unavailable until a drive returns.
     #[error("{stripe} cannot be decoded: {what}")]
-    Undecodable {
-        /// The stripe.
-        stripe: StripeId,
-        /// The decoding error.
-        what: String,
-    },
+    Undecodable { stripe: StripeId, what: String },
     /// A stripe's table of contents omits some of its live extents. The stripe is left in place, because its data may
     /// still be needed, and an operator must investigate.
     #[error("{stripe} has {counted} live extents, but its table of contents lists only {listed} of them")]
     IncompleteToc {
-        /// The stripe.
         stripe: StripeId,
         /// Number of live extents according to the rows.
         counted: usize,

@@ -5,23 +5,19 @@ use cairn_core::{LogIndex, NodeId, SessionId};
 use cairn_metadata::Client;
 use cairn_state_machine::rows::session::{Lease, LeaseRow, SessionRow};
 use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
-use serde::Serialize;
 
 use crate::error::RepairError;
 
-/// The daemon that holds the lease.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Leader {
-    /// Its session.
     pub session: SessionId,
-    /// Its node, which has the redundancy status.
     pub node: NodeId,
     /// The log index at which it took the lease.
     pub since: LogIndex,
 }
 
 /// The role of this process's daemon.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Leadership {
     /// The lease has not been checked yet, or the check failed.
     #[default]

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! - [`daemon`]: the main loop. It runs on every node, but only the holder of the [`lease`] acts
-//! - [`supervise`]: declares the drives of dead nodes lost, and reactivates those that return
+//! - `supervise`: declares the drives of dead nodes lost, and reactivates those that return
 //! - [`scan`]: finds missing, corrupt and orphaned chunks
 //! - [`plan`]: describes work as data and validates it; decides on geometries, drains and rebalancing
 //! - [`execute`]: rebuilds and moves chunks, re-encodes, packs and compacts stripes
@@ -17,12 +17,12 @@
 //! - `lifecycle`: applies the lifecycle rules of buckets
 //! - [`throttle`]: limits on data rate, memory and disk space
 //! - [`status`]: redundancy, degraded objects and job progress
-//! - [`config`]: intervals, timeouts and limits
+//! - `config`: intervals, timeouts and limits
 //!
 //! The daemon only proposes changes, including that a drive is lost; the log decides. Every change is a compare-and-set
 //! that the state machine validates, so two active daemons could at worst duplicate work.
 
-pub mod config;
+mod config;
 pub mod daemon;
 pub mod error;
 pub mod execute;
@@ -32,7 +32,7 @@ mod lifecycle;
 pub mod plan;
 pub mod scan;
 pub mod status;
-pub mod supervise;
+mod supervise;
 pub mod throttle;
 
 pub use config::RepairConfig;

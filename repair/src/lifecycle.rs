@@ -39,14 +39,12 @@ const PAGE: usize = 250;
 /// The pause after a page, as a multiple of its duration, to give clients priority.
 const BACKOFF_FACTOR: u32 = 1;
 
-/// The lifecycle task.
 #[derive(Debug)]
 pub(crate) struct LifecycleWorker {
     pub(crate) client: Client,
     pub(crate) clock: Arc<dyn Clock>,
     /// The length of a day in the rules.
     pub(crate) day: Day,
-    /// Interval between checks for work.
     pub(crate) interval: Duration,
     pub(crate) stop: CancellationToken,
 }
@@ -59,7 +57,6 @@ struct LastRun {
 }
 
 impl LifecycleWorker {
-    /// Runs until the daemon stops.
     pub(crate) async fn run(self) {
         let mut last_runs = BTreeMap::new();
         while self.sleep(self.interval).await {
@@ -122,7 +119,6 @@ impl LifecycleWorker {
     }
 }
 
-/// The lifecycle rules of every bucket that has any.
 fn rules_by_bucket(rows: &impl RowSource) -> Result<BTreeMap<BucketId, Vec<LifecycleRule>>, RowError> {
     let mut found = BTreeMap::new();
     BucketConfigRow::scan(rows, &[Table::BucketConfig as u8], |(bucket, _), row| {
@@ -134,7 +130,6 @@ fn rules_by_bucket(rows: &impl RowSource) -> Result<BTreeMap<BucketId, Vec<Lifec
     Ok(found)
 }
 
-/// The inputs that determine what has expired.
 #[derive(Debug, Clone, Copy)]
 struct ExpiryPolicy<'r> {
     rules: &'r [LifecycleRule],
@@ -180,7 +175,6 @@ impl BucketCursor {
         Self { bucket, versions: None, previous: None, uploads: None, versions_ended: false, ended: false }
     }
 
-    /// Returns the operations for the expired entries of the next page.
     fn page(&mut self, rows: &impl RowSource, policy: ExpiryPolicy<'_>) -> Result<Vec<Operation>, RowError> {
         let Some(bucket) = BucketRow::get(rows, &self.bucket)?.filter(|_| policy.rules.iter().any(|rule| rule.enabled))
         else {
@@ -292,7 +286,6 @@ fn version_info(row: &ObjectRow, since: WallTime) -> LifecycleVersion<'_> {
     LifecycleVersion { object: row.object().map(|(attributes, _)| FilterInput::from(attributes)), since }
 }
 
-/// Whether the current `version` is the key's only version.
 fn is_only_version(
     rows: &impl RowSource,
     bucket: BucketId,

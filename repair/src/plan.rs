@@ -19,7 +19,6 @@ pub use relocation::Relocation;
 /// drive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rebuild {
-    /// The stripe.
     pub stripe: StripeId,
     /// Its row at planning time, which is the expected value for the compare-and-set.
     pub row: StripeRow,
@@ -38,7 +37,6 @@ impl Rebuild {
         (self.margin(), self.stripe)
     }
 
-    /// The memory needed to execute it.
     pub fn memory_bytes(&self) -> u64 {
         decode_memory_bytes(&self.row)
     }
@@ -52,26 +50,20 @@ fn decode_memory_bytes(row: &StripeRow) -> u64 {
 /// A chunk that no stripe references.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Orphan {
-    /// The chunk.
     pub chunk: ChunkName,
-    /// The drive that holds it.
     pub drive: DriveId,
 }
 
 /// A stripe whose live extents are to be re-encoded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reshape {
-    /// The stripe.
     pub stripe: StripeId,
     /// Its row at planning time.
     pub row: StripeRow,
     /// How many further losses it tolerates.
     pub margin: u8,
-    /// Number of live extents.
     pub extents: u32,
-    /// Their total size.
     pub bytes: u64,
-    /// The target geometry.
     pub to: Geometry,
 }
 
@@ -97,7 +89,6 @@ impl Reshape {
     }
 }
 
-/// The work of one pass.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
     /// Stripes to rebuild, least redundancy first.
@@ -108,7 +99,6 @@ pub struct Plan {
     pub reshape_due: Option<Duration>,
     /// Intact stripes with positions to move. These run after all work that restores redundancy.
     pub relocations: Vec<Relocation>,
-    /// Orphans to be condemned.
     pub orphans: Vec<Orphan>,
     /// Whether more work was found than fits. The next pass plans the rest.
     pub truncated: bool,
@@ -117,7 +107,6 @@ pub struct Plan {
 /// Maximum rebuilds per plan. Plans take memory and become stale.
 pub const PLAN_REBUILDS_MAX: usize = 16 * 1024;
 
-/// Maximum re-encodings per plan.
 pub const PLAN_RESHAPES_MAX: usize = 16 * 1024;
 
 /// Maximum live bytes per batch, unless a single stripe has more.
@@ -126,7 +115,6 @@ const BATCH_BYTES_MAX: u64 = 8 * MIB;
 /// Maximum bytes read into memory per batch, including dead data.
 const BATCH_READ_BYTES_MAX: u64 = 16 * MIB;
 
-/// Maximum orphans per plan.
 pub const PLAN_ORPHANS_MAX: usize = 16 * 1024;
 
 impl Plan {
@@ -175,7 +163,6 @@ impl Plan {
         self.reshapes.split_off(fitting)
     }
 
-    /// Adds an orphan.
     pub fn condemn(&mut self, orphan: Orphan) {
         if self.orphans.len() == PLAN_ORPHANS_MAX {
             self.truncated = true;
@@ -192,7 +179,6 @@ impl Plan {
         self.reshapes.sort_unstable_by_key(Reshape::rank);
     }
 
-    /// How many positions are to be rebuilt.
     pub fn positions(&self) -> u64 {
         self.rebuilds.iter().map(|rebuild| rebuild.missing.len() as u64).sum()
     }
@@ -246,7 +232,6 @@ pub enum PlanError {
     /// More positions are missing than can be rebuilt.
     #[error("{0} is missing too many positions to rebuild: {1:?}")]
     Lost(StripeId, Vec<u8>),
-    /// A stripe is planned twice.
     #[error("{0} is planned twice")]
     Duplicate(StripeId),
     /// A re-encoding would keep the geometry or reduce the redundancy.

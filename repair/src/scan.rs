@@ -68,7 +68,6 @@ const DRIVES_PER_PAGE: usize = 16;
 /// Maximum pages per request. The expected chunk names stay in memory until all drives have responded.
 const PAGES_MAX: usize = 16;
 
-/// The rows of all drives.
 pub fn drive_states(rows: &impl RowSource) -> Result<BTreeMap<DriveId, DriveRow>, RowError> {
     let mut drives = BTreeMap::new();
     scan_table::<DriveRow>(rows, Table::Drive, &[Table::Drive as u8], &mut |key, row| {
@@ -79,29 +78,22 @@ pub fn drive_states(rows: &impl RowSource) -> Result<BTreeMap<DriveId, DriveRow>
     Ok(drives)
 }
 
-/// The result of a scan.
 #[derive(Debug, Default)]
 pub struct ScanResult {
-    /// Stripe counts by redundancy.
     pub redundancy: Redundancy,
-    /// The work to do next.
     pub plan: Plan,
     /// All outstanding work, including what did not fit into the plan.
     pub backlog: Backlog,
-    /// The unavailable drives and chunks.
     pub unavailable: Unavailable,
     /// Why pending re-encoding cannot start.
     pub recode_wait_reason: Option<String>,
 }
 
-/// The inputs of a scan.
 #[derive(Debug)]
 pub struct ScanInput<'a> {
-    /// The chunk stores of all drives.
     pub drives: &'a Drives,
     /// Positions known to be corrupt although their drives list them.
     pub damaged: &'a BTreeSet<(StripeId, u8)>,
-    /// The wall-clock time.
     pub now: WallTime,
     /// How long each drive has been observed in its current state.
     pub timers: &'a DriveStateTimers,
@@ -122,7 +114,6 @@ struct ScanState<'a> {
     now: WallTime,
 }
 
-/// Runs one full scan.
 pub async fn run(rows: &(impl RowSource + Sync), input: ScanInput<'_>) -> Result<ScanResult, RepairError> {
     let ScanInput { drives, damaged, now, timers, ring, config } = input;
     let standard = standard_geometry(rows)?;
@@ -208,7 +199,7 @@ pub async fn run(rows: &(impl RowSource + Sync), input: ScanInput<'_>) -> Result
     Ok(result)
 }
 
-/// Explains the deliberate delay between a change of the drives and recoding.
+/// Explains the deliberate delay between a change of the drives and re-encoding.
 fn recode_delay(left: std::time::Duration) -> String {
     let left = match left.as_secs() {
         seconds @ 0..7200 => format!("{} min", seconds.div_ceil(60).max(1)),
@@ -384,7 +375,6 @@ fn headroom(drives: &Drives, usable: &BTreeSet<DriveId>) -> u64 {
     usable.iter().filter_map(left).min().unwrap_or(0)
 }
 
-/// The geometry of the STANDARD profile.
 pub(crate) fn standard_geometry(rows: &impl RowSource) -> Result<Geometry, RowError> {
     let row = ProfileRow::get(rows, &ProfileId::STANDARD)?;
     let row = row.ok_or_else(|| RowError::missing::<ProfileRow>(&ProfileRow::key(&ProfileId::STANDARD)))?;

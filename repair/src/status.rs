@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use cairn_core::{LogIndex, WallTime, watch};
-use serde::Serialize;
 
 use crate::error::RepairError;
 use crate::lease::Leadership;
@@ -17,13 +16,11 @@ use crate::status::health::count::HealthReport;
 use crate::status::jobs::Jobs;
 
 /// The findings of the last completed scan.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Redundancy {
     /// The log index of the scan's view. `None` until the first scan has finished.
     pub as_of_index: Option<LogIndex>,
-    /// When it finished.
     pub as_of: Option<WallTime>,
-    /// Total number of stripes.
     pub stripes: u64,
     /// Stripes by the number of further losses that they tolerate.
     pub stripes_by_margin: BTreeMap<u8, u64>,
@@ -56,7 +53,6 @@ pub struct Redundancy {
     /// the chunks is counted.
     pub orphans_suspected: u64,
     /// Unreferenced chunks that are kept until an operator purges them. They are not counted as suspected orphans.
-    #[serde(skip)]
     pub quarantine: Quarantine,
     /// Ranges of chunk names that were compared by hash.
     pub ranges_compared: u64,
@@ -82,23 +78,17 @@ impl Redundancy {
 }
 
 /// Counters of the daemon's work. Totals are since the daemon started.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Progress {
     /// Positions rebuilt.
     pub positions_moved: u64,
-    /// Their total size.
     pub bytes_moved: u64,
     /// Failed steps, each of which was planned again.
     pub failures: u64,
-    /// The error of the last failed step.
     pub last_failure: Option<String>,
-    /// Garbage chunks deleted.
     pub chunks_collected: u64,
-    /// Inline extents packed into stripes.
     pub extents_packed: u64,
-    /// Orphans condemned.
     pub orphans_condemned: u64,
-    /// Passes completed.
     pub passes: u64,
     /// Positions of the current plan that are still to be moved.
     pub planned: u64,
@@ -110,15 +100,12 @@ pub struct Progress {
     pub stripes_reshaped: u64,
     /// Extents moved by re-encoding.
     pub extents_reshaped: u64,
-    /// Their total size.
     pub bytes_reshaped: u64,
-    /// Stripes compacted.
     pub stripes_compacted: u64,
     /// Bytes reclaimed by compaction.
     pub bytes_compacted: u64,
     /// Extents rewritten because their bucket's profile changed.
     pub extents_recoded: u64,
-    /// Their total size.
     pub bytes_recoded: u64,
     /// Why the drives of dead nodes are not being declared lost, if that is the case.
     pub hold_reason: Option<String>,
@@ -173,7 +160,6 @@ impl StatusTracker {
         self.read().progress.clone()
     }
 
-    /// The progress of each job.
     pub fn jobs(&self) -> &Jobs {
         &self.jobs
     }
@@ -216,7 +202,6 @@ impl StatusTracker {
         change(&mut self.write().progress);
     }
 
-    /// Records a failed step.
     pub(crate) fn record_failure(&self, error: &RepairError) {
         self.update(|progress| {
             progress.failures += 1;

@@ -38,10 +38,8 @@ use crate::scan::{drive_states, scan_table, standard_geometry};
 use crate::status::StatusTracker;
 use crate::throttle::peers::RepairPeers;
 
-/// The liveness of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeLiveness {
-    /// It is responding.
     Alive,
     /// It has not responded recently. Reads and writes avoid it, but no data is moved.
     Suspect,
@@ -52,14 +50,10 @@ pub enum NodeLiveness {
 /// The liveness of every node that has been seen. The local node may be absent.
 pub type LivenessMap = BTreeMap<NodeId, NodeLiveness>;
 
-/// A proposed change of a drive's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DriveStateChange {
-    /// The drive.
     pub drive: DriveId,
-    /// Its current state.
     pub from: DriveState,
-    /// Its new state.
     pub to: DriveState,
 }
 
@@ -68,7 +62,6 @@ pub struct DriveStateChange {
 pub enum HoldReason {
     /// More failure domains are down at once than a stripe tolerates.
     TooManyFailures {
-        /// The affected nodes.
         nodes: Vec<NodeId>,
         /// Number of affected failure domains.
         domains: usize,
@@ -111,20 +104,16 @@ impl fmt::Display for HoldReason {
 /// The changes to propose, and why others are withheld.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Decision {
-    /// The drive state changes.
     pub changes: Vec<DriveStateChange>,
     /// Why drives are not declared lost, if that applies.
     pub hold_reason: Option<HoldReason>,
 }
 
-/// The inputs of [`decide`].
 #[derive(Debug)]
 pub struct ClusterState<'a> {
     /// The liveness of every node that has a drive.
     pub liveness: &'a LivenessMap,
-    /// The zone of each node.
     pub zones: &'a BTreeMap<NodeId, String>,
-    /// The rows of all drives.
     pub drives: &'a BTreeMap<DriveId, DriveRow>,
     /// Unreadable drives on live nodes.
     pub failing: &'a BTreeSet<DriveId>,
@@ -136,7 +125,6 @@ pub struct ClusterState<'a> {
     pub standard: Geometry,
 }
 
-/// Decides which drive states to change.
 pub fn decide(cluster: &ClusterState<'_>) -> Decision {
     let liveness_of = |node: NodeId| cluster.liveness.get(&node).copied().unwrap_or(NodeLiveness::Suspect);
     let counted = |row: &DriveRow| matches!(row.state, DriveState::Active | DriveState::Draining);
@@ -227,7 +215,6 @@ pub(crate) struct Supervisor {
 }
 
 impl Supervisor {
-    /// Runs until the daemon stops.
     pub(crate) async fn run(mut self) {
         let began = self.clock.elapsed();
         let (mut alive, mut failing) = (BTreeSet::new(), FailingDrives::default());

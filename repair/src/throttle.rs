@@ -17,7 +17,6 @@ use std::time::Duration;
 use cairn_core::latency::{ClientLatency, ClientLatencyReport};
 use cairn_core::{Clock, MonotonicTime};
 use cairn_state_machine::rows::repair::RepairSettingsRow;
-use serde::{Deserialize, Serialize};
 
 use self::adaptive::{AdaptiveThrottle, CRITICAL_RATE_MIN, SAMPLE_REQUESTS_MIN, Sample};
 
@@ -30,7 +29,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between samples of client latency.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The priority of a data movement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Urgency {
     /// One more failure would lose data.
@@ -39,8 +37,7 @@ pub enum Urgency {
     Normal,
 }
 
-/// The current limits.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ThrottleStatus {
     /// The operator's limit, if any.
     pub bytes_per_second_max: Option<u64>,
@@ -83,7 +80,6 @@ struct State {
 pub struct Halted;
 
 impl RateLimiter {
-    /// Creates a limiter with no limit.
     pub fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
         let now = clock.elapsed();
         let (settings, controller) = (RepairSettingsRow::default(), AdaptiveThrottle::default());
@@ -108,7 +104,6 @@ impl RateLimiter {
         assert!(self.foreground.set(foreground).is_ok(), "the latency source can be set only once");
     }
 
-    /// Applies the operator's settings.
     pub(crate) fn apply_settings(&self, settings: RepairSettingsRow) {
         self.state().settings = settings;
     }
@@ -180,7 +175,6 @@ impl RateLimiter {
         state.controller.update(Sample { reads, writes, moved, includes_remote });
     }
 
-    /// The local clients' latencies in the latest sample.
     pub fn local_latencies(&self) -> ClientLatencyReport {
         let now = self.clock.elapsed();
         let mut state = self.state();
@@ -188,12 +182,10 @@ impl RateLimiter {
         state.local.clone()
     }
 
-    /// Adds latencies reported by other nodes.
     fn add_remote_latencies(&self, remote: &ClientLatencyReport) {
         self.state().remote.add(remote);
     }
 
-    /// The current limits, for status output.
     pub fn status(&self) -> ThrottleStatus {
         let state = self.state();
         let automatic = !state.settings.ignore_client_load;

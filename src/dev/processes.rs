@@ -47,10 +47,8 @@ const VOTERS_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a node may take to exit before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How often to check whether a process has exited.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A child process that runs a node.
 struct NodeProcess {
     number: u16,
     child: Child,
@@ -59,7 +57,6 @@ struct NodeProcess {
     lines: Lines<BufReader<ChildStdout>>,
 }
 
-/// Runs until a shutdown signal.
 pub async fn run(args: DevArgs, processes: u16) -> anyhow::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -146,7 +143,6 @@ async fn forward_output(mut node: NodeProcess) -> (u16, io::Result<ExitStatus>) 
     (node.number, node.child.wait().await)
 }
 
-/// Waits until the cluster has its target number of voters, and returns its status.
 async fn wait_for_voters(dir: &Path) -> anyhow::Result<ClusterStatus> {
     let clock = SystemClock::start();
     let credentials = Credentials::read(dir)?.context("credentials.json is missing")?;

@@ -10,7 +10,6 @@ pub fn elapsed(seconds: u64) -> String {
     }
 }
 
-/// An estimate, rounded up.
 pub fn estimate(seconds: u64) -> String {
     match seconds {
         0..=1 => "about a second".to_owned(),

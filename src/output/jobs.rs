@@ -5,12 +5,11 @@ use cairn_node::format::bytes;
 
 use super::duration;
 
-/// The jobs that have work left, except garbage collection, which normally waits for its grace period.
+/// The jobs that have work left, except garbage collection, which normally waits for the next checkpoint.
 pub fn active(jobs: &[Job]) -> impl Iterator<Item = &Job> {
     jobs.iter().filter(|job| job.chunks_left > 0 && job.kind != JobKind::Collect)
 }
 
-/// Whether there are active jobs and all of them are blocked.
 pub fn all_blocked(jobs: &[Job]) -> bool {
     active(jobs).next().is_some() && active(jobs).all(|job| job.blocked_by.is_some())
 }

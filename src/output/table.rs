@@ -31,7 +31,6 @@ impl Table {
     }
 }
 
-/// The value as text, or `-` if there is none.
 pub fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }

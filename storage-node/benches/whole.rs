@@ -90,7 +90,7 @@ fn rebuild(runtime: &Runtime) {
 }
 
 fn measure_open(runtime: &Runtime, path: &Path, chunks: u64) {
-    // Disable the head cache, so that only the index is measured.
+    // Disable the header cache, so that only the index is measured.
     let options = DriveOptions { head_cache_bytes: 0, ..DriveOptions::default() };
     let start = Instant::now();
     let drive = runtime.block_on(async { open(path, &options) });
@@ -137,7 +137,7 @@ fn space(runtime: &Runtime) {
             );
             assert!(
                 allocated.abs_diff(accounts.allocated_bytes()) <= MIB,
-                "space accounting matches the file system: {accounts:?}"
+                "space accounting matches the filesystem: {accounts:?}"
             );
         }
     });

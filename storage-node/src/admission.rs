@@ -14,7 +14,6 @@ pub(crate) struct AdmissionQueue {
     waiting_max: usize,
 }
 
-/// The limit on waiters has been reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct QueueFull;
 

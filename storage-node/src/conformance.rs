@@ -53,7 +53,6 @@ pub fn record(name: ChunkName, length: usize) -> ChunkRecord {
     record_with(name, length, 4096)
 }
 
-/// Like [`record`], with a given block size.
 pub fn record_with(name: ChunkName, length: usize, block_bytes: u32) -> ChunkRecord {
     let geometry = Geometry::new(4, 2).expect("4+2 is a geometry");
     let body = bytes(&name, length);
@@ -71,11 +70,11 @@ async fn put(store: &dyn ChunkStore, record: &ChunkRecord) {
 pub async fn assert_holds(store: &dyn ChunkStore, record: &ChunkRecord) {
     let (name, length) = (*record.header.name(), record.header.length());
     let slice = store.get(name, 0..length).await.unwrap_or_else(|error| panic!("{name} cannot be read: {error}"));
-    assert_eq!(slice.header(), &record.header, "{name}: the head");
+    assert_eq!(slice.header(), &record.header, "{name}: the header");
     let read = slice.verify(&name).unwrap_or_else(|bad| panic!("{bad}"));
     assert_eq!(read, record.body.concat(), "{name}: the bytes");
     let head = store.read_back(name).await.unwrap_or_else(|error| panic!("{name} cannot be read back: {error}"));
-    assert_eq!(head, record.header, "{name}: the head as the device has it");
+    assert_eq!(head, record.header, "{name}: the header read from the device");
 }
 
 /// Covers lengths and ranges around block boundaries, for both block sizes.
@@ -87,7 +86,7 @@ pub async fn get_returns_stored_data(store: &dyn ChunkStore) {
             put(store, &record).await;
             assert_holds(store, &record).await;
             let name = *record.header.name();
-            let head = store.header(name).await.unwrap_or_else(|error| panic!("{name} has no head: {error}"));
+            let head = store.header(name).await.unwrap_or_else(|error| panic!("{name} has no header: {error}"));
             assert_eq!(head, record.header);
             let (whole, end) = (bytes(&name, length), length as u32);
             for start in [0, 1, end / 3, end / 2, end.saturating_sub(1), end] {
@@ -149,7 +148,7 @@ pub async fn missing_chunk_is_not_found(store: &dyn ChunkStore) {
         put(store, &stored).await;
         assert_not_found(store.get(name(1, 1), 0..1).await, name(1, 1), store);
         assert_holds(store, &stored).await;
-        assert!(store.delete(chunk).await.unwrap_or_else(|e| panic!("{e}")), "round {round}: it was there");
+        assert!(store.delete(chunk).await.unwrap_or_else(|e| panic!("{e}")), "round {round}: the chunk existed");
     }
     assert_eq!(listed(store, None, 10).await, []);
 }
@@ -208,7 +207,7 @@ pub async fn writes_of_same_position_coexist(store: &dyn ChunkStore) {
 }
 
 async fn listed(store: &dyn ChunkStore, after: Option<ChunkName>, limit: usize) -> Vec<ChunkStat> {
-    let page = store.list(after, limit).await.unwrap_or_else(|error| panic!("a page of the listing: {error}"));
+    let page = store.list(after, limit).await.unwrap_or_else(|error| panic!("listing failed: {error}"));
     assert!(page.len() <= limit, "the page exceeds the limit");
     page
 }
@@ -241,7 +240,7 @@ pub async fn listing_is_ordered_and_paged(store: &dyn ChunkStore) {
         let after = from.checked_sub(1).map(|before| names[before]);
         let until = if to == 40 { None } else { Some(names[to - 1]) };
         let found = store.digest(after, until).await.unwrap_or_else(|error| panic!("{error}"));
-        assert_eq!(found, expected.finish(), "of {from}..{to}");
+        assert_eq!(found, expected.finish(), "digest of {from}..{to}");
     }
     // The cursor may be a chunk that no longer exists.
     assert!(store.delete(names[5]).await.unwrap_or_else(|error| panic!("{error}")));

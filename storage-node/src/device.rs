@@ -25,14 +25,11 @@ pub struct Location {
     pub problem: Option<String>,
     /// The filesystem that contains the directory.
     pub mount: Option<Mount>,
-    /// The disks below that filesystem.
     pub disks: Vec<Disk>,
 }
 
-/// A filesystem.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mount {
-    /// Where it is mounted.
     pub mount_point: PathBuf,
     /// Its type, such as `xfs`.
     pub filesystem: String,
@@ -40,16 +37,12 @@ pub struct Mount {
     pub device: String,
 }
 
-/// A disk.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Disk {
     /// Its kernel name, such as `sda`.
     pub name: String,
-    /// Its model.
     pub model: Option<String>,
-    /// Its serial number.
     pub serial: Option<String>,
-    /// Its size.
     pub bytes: Option<u64>,
 }
 

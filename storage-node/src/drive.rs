@@ -1,9 +1,9 @@
-//! [`Drive`]: a chunk store made of a journal, an index and a cache of chunk heads.
+//! [`Drive`]: a chunk store made of a journal, an index and a cache of chunk headers.
 //!
 //! ```text
-//! put     lock name -> reserve queue space -> journal (write, sync) -> index -> head cache -> acknowledge
-//! get     head cache or index -> page cache inline, or a blocking thread -> unverified blocks (the reader verifies)
-//! delete  lock name -> remove from index -> remove from head cache -> punch a hole in the journal
+//! put     lock name -> reserve queue space -> journal (write, sync) -> index -> header cache -> acknowledge
+//! get     header cache or index -> page cache inline, or a blocking thread -> unverified blocks (the reader verifies)
+//! delete  lock name -> remove from index -> remove from header cache -> punch a hole in the journal
 //! ```
 //!
 //! Once queued, a put or delete runs in its own task. A cancelled caller therefore cannot leave a durable record that
@@ -39,7 +39,6 @@ use crate::scrub::ScrubProgress;
 use crate::stats::{DriveStats, LatencyHistograms, Load};
 use read_ahead::SequentialDetector;
 
-/// The owner tag of the journal in `chunks/`.
 pub const CHUNK_JOURNAL_OWNER: OwnerKind = OwnerKind(*b"chunks\0\0");
 
 /// The most open segment files per drive. Several drives, their logs and many clients share one process, which often
@@ -57,7 +56,7 @@ struct DriveInner {
     id: DriveId,
     dir: Arc<DriveDir>,
     journal: JournalHandle,
-    /// The space that chunks must leave free in the file system.
+    /// The space that chunks must leave free in the filesystem.
     headroom_bytes: u64,
     index: Box<dyn ChunkIndex>,
     heads: HeadCache,
@@ -66,7 +65,7 @@ struct DriveInner {
     faults: FaultTracker,
     totals: Mutex<Totals>,
     /// Incremented by each delete, after the index entry is removed and before anything else. A reader that sees a
-    /// change checks the index again, so that it neither reports a punched record as damaged nor caches the head of a
+    /// change checks the index again, so that it neither reports a punched record as damaged nor caches the header of a
     /// deleted chunk.
     deletes: AtomicU64,
     shell: WriterMode,
@@ -141,7 +140,6 @@ impl Drive {
         Ok(Arc::new(Self { inner: Arc::new(inner), report }))
     }
 
-    /// The result of recovery when the drive was opened.
     pub fn report(&self) -> &OpenReport {
         &self.report
     }
@@ -185,7 +183,6 @@ impl Drive {
         self.inner.scrub_requests.subscribe()
     }
 
-    /// The slot in which the scrubber publishes its progress.
     pub(crate) fn scrub_progress(&self) -> Arc<Mutex<ScrubProgress>> {
         self.inner.scrub.clone()
     }

@@ -55,7 +55,6 @@ const KNOWN: &[&str] = &[
 /// The most file names listed in a message.
 const NAMES_REPORTED_MAX: usize = 16;
 
-/// The classification of a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DirState {
     /// The directory does not exist and may be created.
@@ -71,7 +70,6 @@ pub enum DirState {
     },
     /// A drive with a corrupt or missing identity. It must not be formatted, because its chunks may be intact.
     Corrupt(String),
-    /// A drive with a newer format version.
     Newer(u32),
 }
 
@@ -89,13 +87,7 @@ pub enum DirError {
         FREE_BYTES_MIN >> 20,
         path = path.display()
     )]
-    TooSmall {
-        path: PathBuf,
-        /// The size of the filesystem.
-        total_mib: u64,
-        /// Its free space.
-        free_mib: u64,
-    },
+    TooSmall { path: PathBuf, total_mib: u64, free_mib: u64 },
     #[error("{} is in use by another process", .0.display())]
     Locked(PathBuf),
     #[error("{} does not exist; check that the disk is mounted", .0.display())]
@@ -213,7 +205,6 @@ impl DriveDir {
         })
     }
 
-    /// Opens a drive and takes its lock.
     pub fn open(files: Arc<dyn FileSystem>, path: &Path) -> Result<Self, DirError> {
         // As in `format`, write nothing until the directory is known to be a drive.
         expect_drive(Self::inspect(&*files, path)?, path)?;
@@ -278,7 +269,6 @@ impl DriveDir {
         }
     }
 
-    /// Durably replaces the member record.
     pub fn set_member_record(&self, member_record: MemberRecord) -> Result<(), DirError> {
         write_atomically(&*self.reserve, &self.path, MEMBER, member_record.encode())
     }
@@ -305,7 +295,7 @@ impl DriveDir {
         &self.files
     }
 
-    /// The file system backed by the drive's metadata reserve. `log/`, `runs/`, `member.json` and `scrub.position` must
+    /// The filesystem backed by the drive's metadata reserve. `log/`, `runs/`, `member.json` and `scrub.position` must
     /// be accessed through this, because they may be stored in the reserve.
     pub fn reserve(&self) -> &Arc<Reserve> {
         &self.reserve
@@ -319,17 +309,14 @@ impl DriveDir {
         &self.unknown
     }
 
-    /// The directory of the chunk journal.
     pub fn chunks(&self) -> PathBuf {
         self.path.join(CHUNKS)
     }
 
-    /// The directory of the operation log.
     pub fn log(&self) -> PathBuf {
         self.path.join(LOG)
     }
 
-    /// The directory of the LSM tree's runs.
     pub fn runs(&self) -> PathBuf {
         self.path.join(RUNS)
     }
@@ -344,7 +331,6 @@ impl DriveDir {
         }
     }
 
-    /// Atomically replaces the scrub position.
     pub(crate) fn write_scrub_position(&self, bytes: Vec<u8>) -> io::Result<()> {
         match write_atomically(&*self.reserve, &self.path, SCRUB, bytes) {
             Err(DirError::Io { source, .. }) => Err(source),
@@ -353,7 +339,6 @@ impl DriveDir {
         }
     }
 
-    /// The directory of the chunk index generations.
     pub fn index(&self) -> PathBuf {
         self.path.join(INDEX)
     }

@@ -1,4 +1,4 @@
-//! A cache of recently used chunk heads, so that a small read of a hot chunk needs only one block read.
+//! A cache of recently used chunk headers, so that a small read of a hot chunk needs only one block read.
 //!
 //! It approximates LRU with two hash maps. A hit in the old generation moves the entry to the young one. When the young
 //! generation is full, it replaces the old one.
@@ -12,10 +12,9 @@ use cairn_journal::RecordLocation;
 /// Sharding reduces lock contention between readers.
 const SHARDS: usize = 16;
 
-/// The size of an entry without its hashes: name, location, fixed head fields and map overhead.
+/// The size of an entry without its hashes: name, location, fixed header fields and map overhead.
 const ENTRY_BYTES: usize = 256;
 
-/// A chunk's location and head.
 #[derive(Debug, Clone)]
 pub(crate) struct CachedHead {
     pub(crate) place: RecordLocation,

@@ -45,7 +45,6 @@ pub struct Slot {
     pub of: u16,
 }
 
-/// The contents of `drive.json`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
     pub cluster: ClusterId,

@@ -30,7 +30,6 @@ pub trait ChunkIndex: Send + Sync + Debug {
     /// Returns the previous location, if any.
     fn insert(&self, name: &ChunkName, place: RecordLocation) -> Result<Option<RecordLocation>, IndexError>;
 
-    /// Returns the removed location, if any.
     fn remove(&self, name: &ChunkName) -> Result<Option<RecordLocation>, IndexError>;
 
     /// Returns up to `limit` entries after `after`, in name order.

@@ -9,13 +9,13 @@
 //! ```
 //!
 //! Modules:
-//! - [`drive_dir`], [`identity`], [`member_record`]: the directory layout, `drive.json` and `member.json`
-//! - [`drive`]: the chunk store; `drive/write.rs` shows what happens before a put is acknowledged
-//! - [`reconcile`]: recovery when a drive is opened
+//! - `drive_dir`, [`identity`], [`member_record`]: the directory layout, `drive.json` and `member.json`
+//! - `drive`: the chunk store; `drive/write.rs` shows what happens before a put is acknowledged
+//! - `reconcile`: recovery when a drive is opened
 //! - [`index`]: maps chunk names to journal locations, in memory or in sled
 //! - [`scrub`]: periodic verification of all chunks
-//! - [`stats`]: space usage, load and latencies
-//! - [`failed_drive`]: the placeholder for a drive that could not be opened
+//! - `stats`: space usage, load and latencies
+//! - `failed_drive`: the placeholder for a drive that could not be opened
 //! - `head_cache`, `name_locks`, `faults`, `admission`, `verify`: internal parts of the drive
 //! - [`conformance`]: the test suite for every chunk store
 //!
@@ -28,22 +28,22 @@
 //! The scrubber only reports damage; repairing it is the job of the repair crate.
 
 mod admission;
-pub mod capacity;
+mod capacity;
 pub mod conformance;
 pub mod device;
-pub mod drive;
-pub mod drive_dir;
-pub mod failed_drive;
+mod drive;
+mod drive_dir;
+mod failed_drive;
 mod faults;
 mod head_cache;
 pub mod identity;
 pub mod index;
 pub mod member_record;
 mod name_locks;
-pub mod options;
-pub mod reconcile;
+mod options;
+mod reconcile;
 pub mod scrub;
-pub mod stats;
+mod stats;
 mod verify;
 
 pub use capacity::require_capacity;

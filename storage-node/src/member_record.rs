@@ -20,14 +20,12 @@ pub enum MemberStage {
     Member,
 }
 
-/// A node's Raft member id and its stage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RaftMember {
     pub member: u64,
     pub progress: MemberStage,
 }
 
-/// The contents of `member.json`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MemberRecord {
     /// Incremented each time the node starts. Peers trust the highest generation.

@@ -27,9 +27,8 @@ pub struct DriveOptions {
     /// The space that the chunk journal leaves free for metadata and its reserve. `None` means one segment plus 5% of
     /// the drive, with the latter capped at 1 GiB.
     pub reserve_bytes: Option<u64>,
-    /// The memory limit of the write queue.
     pub queue_bytes: u64,
-    /// The memory limit of the chunk head cache.
+    /// The memory limit of the chunk header cache.
     pub head_cache_bytes: usize,
     /// The most concurrent device reads. Each occupies a thread.
     pub reads_max: usize,
@@ -57,7 +56,7 @@ impl Default for DriveOptions {
 }
 
 impl DriveOptions {
-    /// The smallest default segment size, which fits the largest chunk and its head.
+    /// The smallest default segment size, which fits the largest chunk and its header.
     const SEGMENT_BYTES_MIN: u64 = 32 * MIB;
 
     pub(crate) fn segment_bytes(&self, drive_bytes: u64) -> u64 {

@@ -26,7 +26,6 @@ use crate::verify::{self, VerifyError};
 /// The most damaged chunks listed in the report. Further ones are only counted.
 const DAMAGED_LISTED_MAX: usize = 1024;
 
-/// The result of recovering a drive.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OpenReport {
     /// The journal's recovery statistics.
@@ -39,7 +38,7 @@ pub struct OpenReport {
     pub duplicates: u64,
     /// Why the index was rebuilt, if it was.
     pub index_rebuilt: Option<String>,
-    /// The file system's capabilities, or `None` if the probe failed, for example on a full disk.
+    /// The filesystem's capabilities, or `None` if the probe failed, for example on a full disk.
     pub fitness: Option<FsCapabilities>,
 }
 
@@ -94,21 +93,21 @@ pub(crate) fn open(dir: &DriveDir, kind: IndexKind, options: &Options) -> Result
     }
 }
 
-/// Probes the file system at each open, because the directory may have been moved. A failed probe is not fatal; the
+/// Probes the filesystem at each open, because the directory may have been moved. A failed probe is not fatal; the
 /// journal reports any real problem.
 fn probe_file_system(dir: &DriveDir) -> Option<FsCapabilities> {
     let drive = dir.identity().drive;
     match FsCapabilities::probe(&**dir.files(), dir.path()) {
         Ok(fitness) => {
             for lacks in fitness.warnings() {
-                tracing::warn!(%drive, path = %dir.path().display(), lacks, "the file system lacks a recommended capability");
+                tracing::warn!(%drive, path = %dir.path().display(), lacks, "the filesystem lacks a recommended capability");
             }
             Some(fitness)
         }
         Err(error) if cairn_journal::files::is_full(&error) => None,
         Err(error) => {
             let error = &error as &dyn std::error::Error;
-            tracing::warn!(%drive, error, "cannot probe the file system's capabilities");
+            tracing::warn!(%drive, error, "cannot probe the filesystem's capabilities");
             None
         }
     }

@@ -105,7 +105,6 @@ fn time_at_rate(bytes: u64, bytes_per_second: u64) -> Duration {
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
-/// The position and results of a scrub pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ScrubProgress {
     /// The current or last pass, counted from 1. It is 0 before the first pass.
@@ -114,9 +113,7 @@ pub struct ScrubProgress {
     pub finished: bool,
     /// The last chunk checked. `None` at the start and at the end of a pass.
     pub after: Option<ChunkName>,
-    /// The number of chunks checked in this pass.
     pub chunks: u64,
-    /// Their stored size.
     pub bytes: u64,
     /// The number of chunks in this pass that were corrupt or unreadable.
     pub damaged: u64,

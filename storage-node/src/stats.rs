@@ -9,7 +9,7 @@ use crate::scrub::ScrubProgress;
 /// system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SpaceUsage {
-    /// Stored chunks, including their heads and padding.
+    /// Stored chunks, including their headers and padding.
     pub live_bytes: u64,
     /// Segment headers and footers, damaged records, and deleted data that could not be reclaimed.
     pub dead_bytes: u64,
@@ -45,9 +45,7 @@ pub struct Load {
     pub queued_bytes: u64,
     /// Puts waiting for space in the write queue.
     pub puts_waiting: usize,
-    /// Reads in progress on the device.
     pub reads_in_flight: usize,
-    /// Reads waiting for admission.
     pub reads_waiting: usize,
 }
 
@@ -64,7 +62,6 @@ pub struct DriveStats {
     pub scrub: Option<ScrubProgress>,
 }
 
-/// Latency histograms by operation.
 #[derive(Debug, Default)]
 pub(crate) struct LatencyHistograms {
     pub(crate) put: Histogram,

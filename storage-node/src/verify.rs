@@ -1,4 +1,4 @@
-//! Verifies that a journal record is an intact chunk: its head, its length and every block.
+//! Verifies that a journal record is an intact chunk: its header, its length and every block.
 //!
 //! Recovery uses this for the unsealed tail of the journal, and repair uses it to read a chunk back before trusting it
 //! (invariant 10).
@@ -15,7 +15,6 @@ use cairn_journal::{RecordHeader, RecordName};
 /// The most body bytes held in memory during verification.
 const STEP_BYTES: u32 = 1024 * 1024;
 
-/// Why a record failed verification.
 #[derive(Debug)]
 pub(crate) enum VerifyError {
     /// Written by a newer release, so it cannot be verified.
@@ -23,11 +22,9 @@ pub(crate) enum VerifyError {
         found: u8,
     },
     Damaged(String),
-    /// The body could not be read.
     Read(io::Error),
 }
 
-/// The name of a chunk's record in the journal.
 pub(crate) fn record_name(name: &ChunkName) -> RecordName {
     RecordName::new(&name.to_bytes())
 }
@@ -37,7 +34,7 @@ pub(crate) fn chunk_name(name: &RecordName) -> Option<ChunkName> {
     ChunkName::from_slice(name.as_bytes())
 }
 
-/// Decodes a chunk head and checks it against the record's name and length. The journal has already verified its
+/// Decodes a chunk header and checks it against the record's name and length. The journal has already verified its
 /// checksum.
 pub(crate) fn chunk_head(record: &RecordHeader) -> Result<Arc<ChunkHeader>, VerifyError> {
     let head = match ChunkHeader::decode(&record.header) {
@@ -46,12 +43,12 @@ pub(crate) fn chunk_head(record: &RecordHeader) -> Result<Arc<ChunkHeader>, Veri
         Err(error @ InvalidHeader::Malformed(_)) => return Err(VerifyError::Damaged(error.to_string())),
     };
     if chunk_name(&record.info.name) != Some(*head.name()) {
-        return Err(VerifyError::Damaged(format!("the head belongs to {}", head.name())));
+        return Err(VerifyError::Damaged(format!("the header belongs to {}", head.name())));
     }
     if record.info.body_bytes() != u64::from(head.length()) {
         let found = record.info.body_bytes();
         return Err(VerifyError::Damaged(format!(
-            "the body has {found} bytes, but the head specifies {}",
+            "the body has {found} bytes, but the header specifies {}",
             head.length()
         )));
     }

@@ -67,7 +67,7 @@ async fn unreadable(s3: &S3, objects: &BTreeMap<String, Bytes>) -> BTreeSet<Stri
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_lost_drives_lose_only_affected_objects() {
-    let mut generator = Seed::take("exposure").generator();
+    let mut generator = Seed::take("degraded objects").generator();
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("data");
     // With six-chunk stripes on eight drives, losing three drives destroys some stripes but not all.

@@ -144,7 +144,7 @@ async fn added_drive_is_rebalanced_under_load() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn paused_repair_leader_does_not_corrupt_a_drain() {
-    let mut generator = Seed::take("a daemon that slept").generator();
+    let mut generator = Seed::take("paused repair leader").generator();
     let home = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(CAIRN, &home.path().join("data"), 5);
     let nodes = cluster.nodes();

@@ -23,12 +23,10 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 
 const MACHINES: [&str; 3] = ["one", "two", "three"];
 
-/// Object sizes.
 const LARGE: usize = 3 << 20;
 const SMALL: usize = 48 << 10;
 const EMPTY: usize = 0;
 
-/// One server or a cluster.
 enum Deployment {
     Standalone(Option<Server>),
     Cluster(Testbed),
@@ -185,7 +183,9 @@ async fn fill_and_recover(deployment: &mut Deployment, disks: &[PathBuf], order:
     let s3 = deployment.s3();
     assert_all_additions_are_refused(&s3, &key(written[0].0, written[0].1)).await;
     assert_reported_as_full(deployment);
-    let (kept, deleted): (Vec<_>, Vec<_>) = written.into_iter().partition(|(_, number)| number % 16 == 0);
+    // By position, not by number: a client that outlasts the others writes only numbers that are multiples of 16 apart.
+    let (kept, deleted): (Vec<_>, Vec<_>) = written.into_iter().enumerate().partition(|(at, _)| at % 16 == 0);
+    let [kept, deleted] = [kept, deleted].map(|objects| Vec::from_iter(objects.into_iter().map(|(_, object)| object)));
     read_back(&s3, &deleted).await;
     let delete = async |&(size, number): &(usize, usize)| drop(s3.delete(BUCKET, &key(size, number)).await.ok());
     stream::iter(&deleted).for_each_concurrent(32, delete).await;

@@ -60,7 +60,7 @@ async fn user_with_an_object(endpoint: &str, root: &Credentials) -> Credentials 
     credentials_of(&made)
 }
 
-/// The status with which this key is answered when it reads `films/title`.
+/// The HTTP status of a read of `films/title` with this key.
 async fn read_status(endpoint: &str, key: &Credentials) -> u16 {
     let response = S3::new(endpoint, key.clone()).get("films", "title").await;
     let status = response.status().unwrap();

@@ -43,7 +43,6 @@ impl Objects {
     }
 }
 
-/// The number of chunks that the metadata assigns to a disk.
 fn chunks(server: &Server, disk: &str) -> Option<u64> {
     let status: Value = serde_json::from_str(&server.cli(&["status", "--json"]).0).unwrap();
     status["drives"]

@@ -148,7 +148,7 @@ async fn three_node_cluster_is_linearizable() {
 async fn check_linearizability(nodes: usize) {
     let rounds = if long() { 60 } else { 4 };
     let home = tempfile::tempdir().unwrap();
-    let mut generator = Seed::take("history").generator();
+    let mut generator = Seed::take("log retention").generator();
     let mut cluster = Cluster::start(CAIRN, &home.path().join("data"), nodes);
     cluster.s3(&cluster.nodes()[0]).make_bucket(BUCKET).await.ok();
     let available = cluster.nodes().iter().map(|node| cluster.s3(node)).collect();

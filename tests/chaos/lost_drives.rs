@@ -140,7 +140,7 @@ async fn unopenable_chunk_store_affects_only_its_drive() {
 /// Covers both reads at startup: the drive's identity file and its lock file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unreadable_drive_is_skipped_but_not_declared_lost() {
-    let mut generator = Seed::take("a drive that does not answer").generator();
+    let mut generator = Seed::take("unresponsive drive").generator();
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("data");
     let mut launch = Launch::dev(CAIRN, &dir);

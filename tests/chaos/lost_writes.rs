@@ -36,7 +36,7 @@ fn assert_lost_write_detected(repair: &Value) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rebuild_detects_lost_writes() {
-    let mut generator = Seed::take("a drive that lies").generator();
+    let mut generator = Seed::take("drive that loses writes").generator();
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("data");
     let launch = Launch::dev(CAIRN, &dir).args(&["--drives", "8"]);
@@ -73,7 +73,7 @@ async fn rebuild_detects_lost_writes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn packing_detects_lost_writes() {
-    let mut generator = Seed::take("packing onto a drive that lies").generator();
+    let mut generator = Seed::take("packing onto a drive that loses writes").generator();
     let home = tempfile::tempdir().unwrap();
     let launch = Launch::dev(CAIRN, &home.path().join("data"));
     let server = launch.start();

@@ -37,7 +37,6 @@ mod workload;
 
 const CAIRN: &str = env!("CARGO_BIN_EXE_cairn");
 
-/// Whether `CAIRN_LONG=1` is set.
 fn long() -> bool {
     std::env::var_os("CAIRN_LONG").is_some_and(|value| value == "1")
 }

@@ -190,7 +190,6 @@ fn doctor_reports_clock_skew() {
     assert_eq!(cli_output.matches("the clock of node").count(), 1, "{cli_output}");
 }
 
-/// The cluster's state machine version.
 fn state_machine_version(testbed: &mut Testbed) -> u64 {
     let (text, _) = testbed.run("one", "cairn raft status --json");
     serde_json::from_str::<Value>(&text)

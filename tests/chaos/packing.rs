@@ -156,7 +156,6 @@ async fn small_objects_survive_kill_9_during_packing() {
     server.wait_until_redundant(TIMEOUT);
 }
 
-/// The oldest index in a node's log.
 fn first_log_index(cluster: &Cluster, node: &Node) -> Option<u64> {
     let (lines, _) = cluster.cli_on(node, &["log", "tail", "--from", "0", "--json"]);
     lines.lines().find_map(|line| serde_json::from_str::<Value>(line).ok()?["index"].as_u64())

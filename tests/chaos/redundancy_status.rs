@@ -107,7 +107,7 @@ async fn compare(server: &Server, s3: &S3) -> BTreeMap<String, u64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn status_matches_drives_during_rebuild() {
-    let mut generator = Seed::take("a meter").generator();
+    let mut generator = Seed::take("redundancy status").generator();
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("data");
     let launch = Launch::dev(CAIRN, &dir).args(&["--drives", "8"]);
@@ -176,7 +176,7 @@ async fn assert_fully_redundant(server: &Server, s3: &S3) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn status_matches_drives_during_drain() {
-    let mut generator = Seed::take("a meter of a drain").generator();
+    let mut generator = Seed::take("redundancy status during a drain").generator();
     let home = tempfile::tempdir().unwrap();
     let launch = Launch::dev(CAIRN, &home.path().join("data")).args(&["--drives", "8"]);
     let server = start_with_objects(&launch, &mut generator).await;
@@ -220,7 +220,7 @@ async fn status_matches_drives_during_drain() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn status_matches_drives_during_profile_change() {
-    let mut generator = Seed::take("a meter of another profile").generator();
+    let mut generator = Seed::take("redundancy status during a profile change").generator();
     let home = tempfile::tempdir().unwrap();
     let server = start_with_objects(&Launch::dev(CAIRN, &home.path().join("data")), &mut generator).await;
     let s3 = server.s3();

@@ -23,7 +23,6 @@ fn assert_aborted(status: std::process::ExitStatus, failpoint: Failpoint) {
     assert_eq!(status.signal(), Some(aborted), "{}: {status:?}", failpoint.name());
 }
 
-/// The same launch with a failpoint enabled.
 fn with_failpoint(launch: &Launch, failpoint: Failpoint) -> Launch {
     launch.clone().args(&["--crash-at", failpoint.name()])
 }
@@ -36,7 +35,7 @@ fn audit(server: &Server, when: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rebuild_resumes_after_crash_at_each_failpoint() {
-    let mut generator = Seed::take("rebuilds cut off").generator();
+    let mut generator = Seed::take("interrupted rebuilds").generator();
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("data");
     let launch = Launch::dev(CAIRN, &dir);
@@ -71,7 +70,7 @@ fn is_reencoded(server: &Server, class: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn profile_change_resumes_after_crash_at_each_failpoint() {
-    let mut generator = Seed::take("recoding cut off").generator();
+    let mut generator = Seed::take("interrupted profile change").generator();
     let home = tempfile::tempdir().unwrap();
     let launch = Launch::dev(CAIRN, &home.path().join("data"));
     let mut model = Model::default();
@@ -110,7 +109,7 @@ fn narrow_stripes(server: &Server) -> Option<u64> {
 /// Widening re-encodes stripes for more drives. Stripe compaction uses the same steps.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn widening_resumes_after_crash_at_each_failpoint() {
-    let mut generator = Seed::take("reshaping cut off").generator();
+    let mut generator = Seed::take("interrupted re-encoding").generator();
     let home = tempfile::tempdir().unwrap();
     let launch = Launch::dev(CAIRN, &home.path().join("data"));
     let server = launch.start();
@@ -147,7 +146,7 @@ async fn widening_resumes_after_crash_at_each_failpoint() {
 
 /// Small objects are stored inline until there are enough to pack into a stripe.
 async fn crash_while_packing(dir: &Path, failpoint: Failpoint) {
-    let mut generator = Seed::take("packing cut off").generator();
+    let mut generator = Seed::take("interrupted packing").generator();
     let launch = Launch::dev(CAIRN, dir);
     let server = with_failpoint(&launch, failpoint).start();
     let s3 = server.s3();

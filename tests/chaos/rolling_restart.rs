@@ -22,7 +22,6 @@ const CLIENTS: usize = 12;
 #[derive(Debug, Default)]
 struct Stats {
     requests: AtomicU64,
-    /// Requests that needed a retry.
     retries: AtomicU64,
     slowest_ms: AtomicU64,
     stop: AtomicBool,

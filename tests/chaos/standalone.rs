@@ -175,7 +175,7 @@ async fn drive_is_replaced_under_load() {
     assert!(cli_output.contains("share one device"), "{cli_output}");
 }
 
-/// Checks that startup fails with a one-line error containing `words`, and returns that line.
+/// Checks that startup fails with a one-line error containing `fragments`, and returns that line.
 fn assert_start_fails(launch: &Launch, words: &[&str]) -> String {
     let (status, cli_output) = launch.start_expecting_failure();
     assert!(!status.success(), "the server started");
@@ -356,7 +356,6 @@ fn free_ports(count: usize) -> Vec<u16> {
     taken.iter().map(|listener| listener.local_addr().unwrap().port()).collect()
 }
 
-/// Polls until the condition holds.
 async fn until_node(what: &str, mut ready: impl AsyncFnMut() -> bool) {
     let begun = std::time::Instant::now();
     while !ready().await {

@@ -9,7 +9,7 @@ use cairn_harness::server::Launch;
 use crate::CAIRN;
 use crate::workload::BUCKET;
 
-/// Checks that startup fails with a one-line error containing `words`.
+/// Checks that startup fails with a one-line error containing `fragments`.
 fn assert_start_fails(launch: &Launch, words: &[&str]) {
     let (status, cli_output) = launch.start_expecting_failure();
     assert!(!status.success(), "the server started");
@@ -124,7 +124,7 @@ fn status_has_text_and_json_output() {
     assert_eq!(status["fully_redundant"], true);
     let began = Instant::now();
     while server.cli(&["drive", "ls"]).0.matches("pass 1 done").count() < 6 {
-        assert!(began.elapsed() < Duration::from_secs(30), "empty drives are not scrubbed at once");
+        assert!(began.elapsed() < Duration::from_secs(30), "empty drives must be scrubbed immediately");
         std::thread::sleep(Duration::from_millis(50));
     }
     let (json, code) = server.cli(&["drive", "ls", "--json"]);
@@ -138,7 +138,7 @@ fn status_has_text_and_json_output() {
             engine["latencies"]["list"]["count"].as_u64().unwrap() > 0,
             "the reconciliation scan must have listed the drive: {engine}"
         );
-        assert_eq!(engine["scrub"]["pass"], 1, "an empty drive was scrubbed at once: {engine}");
+        assert_eq!(engine["scrub"]["pass"], 1, "an empty drive must be scrubbed immediately: {engine}");
     }
     let (text, _) = server.cli(&["drive", "ls"]);
     assert!(text.contains("SCRUB") && text.contains("pass 1 done"), "{text}");

@@ -17,7 +17,6 @@ use crate::{CAIRN, destroy};
 /// Time allowed for automatic recovery on a loaded machine.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A node's entry in the status report.
 fn node_status<'a>(status: &'a serde_json::Value, node: &Node) -> &'a serde_json::Value {
     let nodes = status["nodes"].as_array();
     nodes.and_then(|nodes| nodes.iter().find(|found| found["id"] == *node.id)).unwrap_or(&serde_json::Value::Null)
@@ -31,7 +30,6 @@ fn wait_for_vote(cluster: &Cluster, what: &str, node: &Node, voters: u64) -> u64
     member(cluster, node)
 }
 
-/// The node's Raft member id.
 fn member(cluster: &Cluster, node: &Node) -> u64 {
     let status = cluster.status();
     node_status(&status, node)["member"].as_u64().unwrap_or_else(|| panic!("{node:?} is not a member: {status:#}"))
@@ -119,7 +117,6 @@ fn corrupt_runs(runs: &Path) {
     }
 }
 
-/// Waits until the node has caught up and serves S3.
 async fn wait_until_serving(cluster: &Cluster, node: &Node, key: &str) -> S3 {
     let (s3, began) = (cluster.s3(node), Instant::now());
     while s3.get(BUCKET, key).await.status() == Some(503) {
@@ -220,7 +217,6 @@ async fn node_with_corrupt_log_resyncs_from_peers() {
     assert!(cluster.stop().success());
 }
 
-/// The members that an operator has excluded from voting.
 fn excluded_members(cluster: &Cluster) -> Vec<u64> {
     let (cli_output, code) = cluster.cli(&["raft", "status", "--json"]);
     assert_eq!(code, 0, "{cli_output}");
@@ -334,7 +330,6 @@ async fn moved_drive_is_served_by_its_new_node() {
     assert_eq!(code, 0, "{report}");
 }
 
-/// The sorted entries of a directory.
 fn names(dir: &Path) -> Vec<String> {
     let mut names: Vec<String> =
         fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().to_string_lossy().into_owned()).collect();

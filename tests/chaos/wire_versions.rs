@@ -20,7 +20,7 @@ const VERSION_MISMATCH: u8 = 1;
 
 type Handshake = [u8; HANDSHAKE_BYTES];
 
-/// Builds a handshake message. `before` is the hello being answered, if any.
+/// Builds a handshake message. `before` is the hello if the message is a response.
 fn handshake(cluster: &ClusterFile, version: u16, (kind, detail): (u8, u8), before: &[u8]) -> Handshake {
     let mut bytes = [0; HANDSHAKE_BYTES];
     bytes[..8].copy_from_slice(b"CairnNet");

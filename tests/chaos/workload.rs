@@ -22,7 +22,6 @@ struct Expected {
     maybe: Vec<Option<Bytes>>,
 }
 
-/// The expected contents of the bucket.
 #[derive(Debug, Default)]
 pub struct Model {
     keys: BTreeMap<String, Expected>,
@@ -115,7 +114,7 @@ impl Model {
         };
         let (done, ()) = tokio::join!(task, clients);
         assert!(rounds > 0, "the task finished before any load ran");
-        eprintln!("clients wrote and read everything {rounds} times meanwhile");
+        eprintln!("the background load completed {rounds} write and verify rounds");
         done
     }
 

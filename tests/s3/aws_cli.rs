@@ -32,7 +32,7 @@ fn sync_round_trips_a_thousand_files() {
     let Some(mut make) = aws(&server) else { return };
     let aws = || aws(&server).expect("the clients are installed");
     run(make.args(["s3", "mb", "s3://tree"]));
-    let mut generator = Seed::take("a tree goes up and comes down").generator();
+    let mut generator = Seed::take("directory round trip").generator();
     let (up, down) = (home.path().join("up"), home.path().join("down"));
     for number in 0..1000 {
         let dir = up.join(format!("dir {}/ü{}", number % 10, number % 3));
@@ -74,7 +74,7 @@ fn one_gib_round_trips_in_parts() {
     let aws = || aws(&server).expect("the clients are installed");
     run(make.args(["s3", "mb", "s3://large"]));
     let (up, down) = (home.path().join("up"), home.path().join("down"));
-    let mut generator = Seed::take("a gibibyte goes up and comes down").generator();
+    let mut generator = Seed::take("1 GiB round trip").generator();
     let mut file = BufWriter::new(fs::File::create(&up).unwrap());
     for _ in 0..1024 {
         file.write_all(&seed::bytes(&mut generator, 1 << 20)).unwrap();

@@ -18,17 +18,17 @@ WIDTH = 124
 
 HEAD = """# ceph/s3-tests
 
-What of the S3 tests of Ceph passes, and why the rest does not. `tests/s3/ceph_s3_tests.py` runs them (its head says how) against
-fresh `cairn dev`s, on users of their own, with the suite's own clean-up; nothing is done for any test. Counted are the tests
-without those of logging, lifecycle and cloud. This page is written by `tests/s3/ceph_s3_tests_doc.py` from the table of a run,
-`tests/s3/ceph_s3_tests.tsv`, which has a line for each test, and from `ceph_s3_tests.reasons.tsv`. With `--compare` the runner lists
-what passed there and does not pass now. Where a reason names AWS, it is what its documentation says or what is told of it; it was not
-tried.
+This page lists Cairn's results in Ceph's S3 test suite and the reason for each failure. `tests/s3/ceph_s3_tests.py` runs the
+suite against new `cairn dev` servers, with ordinary users and no per-test workarounds; its header explains the usage, and
+`--compare` lists regressions. Logging, lifecycle and cloud tests are not counted. Statements about AWS come from its
+documentation or from reports and were not tested.
+
+`tests/s3/ceph_s3_tests_doc.py` generates this page from `tests/s3/ceph_s3_tests.tsv` and `ceph_s3_tests.reasons.tsv`.
 """
 
 # Update this note together with the results table.
 NOTE = """
-This is one whole run, of 23 December 2026.
+The results are from one complete run on 23 December 2026.
 """
 
 

@@ -29,7 +29,6 @@ fn clients() -> Option<&'static Clients> {
     Clients::get(Path::new(env!("CARGO_TARGET_TMPDIR")))
 }
 
-/// A launcher for a new server in this directory.
 fn fresh(dir: &tempfile::TempDir) -> Launch {
     Launch::dev(CAIRN, &dir.path().join("data"))
 }

@@ -16,7 +16,6 @@ const UPLOADS: usize = 64;
 /// The `Content-Length` of each upload.
 const DECLARED_BYTES: u64 = 1 << 30;
 
-/// A memory figure from `/proc/PID/status`.
 fn bytes(pid: u32, figure: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status.lines().find(|line| line.starts_with(figure)).unwrap();

@@ -23,7 +23,6 @@ fn get(address: &str, method: &str, path: &str) -> (u16, String, String) {
     (status, of_type.to_owned(), body.to_owned())
 }
 
-/// The value of one series.
 fn value(text: &str, line: &str) -> f64 {
     let found = text.lines().find_map(|exported| exported.strip_prefix(line)?.strip_prefix(' '));
     found.unwrap_or_else(|| panic!("no {line} in\n{text}")).parse().unwrap()
@@ -145,7 +144,6 @@ fn every_name_is_documented(text: &str) {
     assert!(missing.is_empty(), "the dashboard does not show {missing:?}");
 }
 
-/// The metric names in a text.
 fn names(text: &str) -> BTreeSet<&str> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     words.filter(|word| word.starts_with("cairn_") || word.starts_with("process_")).collect()

@@ -35,27 +35,27 @@ for version in ["s3", "s3v4"]:
         put = s3.generate_presigned_url("put_object", Params=params, ExpiresIn=60)
         assert mark in put, put
         # SigV2 signs the content type, so override urllib's default with the empty one that was signed.
-        status, said, _ = fetch(put, data=key.encode(), method="PUT", headers={"Content-Type": ""})
-        assert status == 200, (version, key, said)
+        status, reply, _ = fetch(put, data=key.encode(), method="PUT", headers={"Content-Type": ""})
+        assert status == 200, (version, key, reply)
         get = s3.generate_presigned_url("get_object", Params={**params, "ResponseContentType": "text/x-asked"}, ExpiresIn=60)
         status, body, headers = fetch(get)
         assert (status, body) == (200, key.encode()), (version, key, body)
         assert headers["Content-Type"] == "text/x-asked", headers
         # Changing any signed element invalidates the URL.
         for other in [get.replace("x-asked", "x-other"), forged(get, mark), get.replace("/signed/", "/other/"), get.split("?")[0]]:
-            status, said, _ = fetch(other)
-            assert status == 403, (version, other, status, said)
+            status, reply, _ = fetch(other)
+            assert status == 403, (version, other, status, reply)
         assert fetch(get, method="DELETE")[0] == 403
     # Multipart uploads through presigned URLs.
     params = {"Bucket": "signed", "Key": f"parts-{version}"}
     upload = s3.create_multipart_upload(**params)["UploadId"]
     part = s3.generate_presigned_url("upload_part", Params={**params, "UploadId": upload, "PartNumber": 1}, ExpiresIn=60)
-    status, said, headers = fetch(part, data=b"a part", method="PUT", headers={"Content-Type": ""})
-    assert status == 200, said
+    status, reply, headers = fetch(part, data=b"a part", method="PUT", headers={"Content-Type": ""})
+    assert status == 200, reply
     s3.complete_multipart_upload(**params, UploadId=upload, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": headers["ETag"]}]})
     assert s3.get_object(**params)["Body"].read() == b"a part"
 # A SigV2 URL has an absolute expiry time.
 expired = client("s3").generate_presigned_url("get_object", Params={"Bucket": "signed", "Key": "plain"}, ExpiresIn=-1)
-status, said, _ = fetch(expired)
-assert status == 403 and b"AccessDenied" in said, said
+status, reply, _ = fetch(expired)
+assert status == 403 and b"AccessDenied" in reply, reply
 print("all checks passed")

@@ -43,7 +43,7 @@ use crate::panics;
 use clock::MachineClock;
 use faults::{FaultKind, FaultMix};
 use invariants::InvariantChecker;
-use machine::{Environment, Machine, RunningNode, ip};
+use machine::{Machine, RunningNode, SharedState, ip};
 use trace::Trace;
 use workload::{BUCKET, Workload};
 
@@ -66,7 +66,6 @@ const COOLDOWN: Duration = Duration::from_secs(5);
 /// Disks lost per run. Losing more is safe only if redundancy is restored in between.
 const LOST_DISKS_MAX: usize = 1;
 
-/// Runs the simulation for a seed and returns its trace.
 pub fn simulate(seed: u64) -> Vec<String> {
     init_logging();
     let machines = if seed.is_multiple_of(4) { 6 } else { 5 };
@@ -136,12 +135,11 @@ fn run_on(
 }
 
 struct World {
-    env: Rc<Environment>,
+    env: Rc<SharedState>,
     machines: Vec<Rc<Machine>>,
     rng: RefCell<StdRng>,
     workload: Workload,
     checker: RefCell<InvariantChecker>,
-    /// When the clients stop.
     until: Cell<Option<Instant>>,
     lost_disks: Cell<usize>,
     /// Machines that have had disk errors since their last start.
@@ -152,7 +150,7 @@ impl World {
     fn new(seed: u64, machines: usize, production_timeouts: bool, disks: Option<Vec<Snapshot>>) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let network = SimulatedNetwork::new(rng.random());
-        let env = Rc::new(Environment { seed, machines, production_timeouts, network, trace: Trace::begin() });
+        let env = Rc::new(SharedState { seed, machines, production_timeouts, network, trace: Trace::begin() });
         let mut disks: Vec<Option<Snapshot>> = match disks {
             Some(disks) => disks.into_iter().map(Some).collect(),
             None => vec![None; machines],

@@ -8,7 +8,6 @@ thread_local! {
     static SEEN: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Clears this thread's record and starts recording.
 pub fn start_recording() {
     static HOOKED: Once = Once::new();
     HOOKED.call_once(|| {
@@ -21,7 +20,6 @@ pub fn start_recording() {
     SEEN.with_borrow_mut(Vec::clear);
 }
 
-/// The message of the first panic, or an empty string.
 pub fn first() -> String {
     SEEN.with_borrow(|seen| seen.first().cloned().unwrap_or_default())
 }

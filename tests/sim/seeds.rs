@@ -12,7 +12,6 @@ const STACK_BYTES: usize = 64 << 20;
 pub struct Seeds {
     /// The test name, for the replay command.
     pub test: &'static str,
-    /// The number of seeds by default.
     pub default_count: u64,
     /// The number of seeds with `CAIRN_LONG=1`.
     pub long_count: u64,
@@ -59,7 +58,6 @@ impl Seeds {
     }
 }
 
-/// Runs a simulation on a thread with a large stack.
 pub fn with_large_stack(run: impl FnOnce() + Send) {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, run).unwrap();

@@ -46,7 +46,6 @@ const PART_BYTES: usize = 5 << 20;
 /// Simulated time allowed to restore full redundancy.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A clock that follows tokio's, which a simulation pauses.
 #[derive(Debug)]
 struct SimulatedClock {
     start: tokio::time::Instant,

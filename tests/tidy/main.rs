@@ -243,12 +243,12 @@ fn first_level_modules_have_no_import_cycle() {
     for dir in ["src", "node/src", "gateway/src"] {
         let mut imports: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for path in files(".rs") {
-            let Ok(relative) = path.strip_prefix(root().join(dir)) else { continue };
-            let module = relative.iter().next().unwrap().to_str().unwrap().trim_end_matches(".rs");
+            let Ok(inner) = path.strip_prefix(root().join(dir)) else { continue };
+            let module = inner.iter().next().unwrap().to_str().unwrap().trim_end_matches(".rs");
             let text = fs::read_to_string(&path).unwrap();
             // `super` would be a second way to name the crate root.
             let outside_tests = text.split("#[cfg(test)]").next().unwrap();
-            let to_root = "super::".repeat(relative.iter().count());
+            let to_root = "super::".repeat(inner.iter().count());
             assert!(!outside_tests.contains(&to_root), "{} must use `crate::`", relative(&path));
             let others = crate_imports(&text).into_iter().filter(|import| import != module);
             imports.entry(module.to_owned()).or_default().extend(others);

@@ -19,7 +19,6 @@ pub struct Bucket {
     bucket: String,
     /// The key prefix, unique to this run.
     prefix: String,
-    /// Whether this run created the bucket.
     created: bool,
 }
 

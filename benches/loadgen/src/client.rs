@@ -23,7 +23,6 @@ use crate::xml;
 /// The limit for a buffered response. A listing of 1,000 keys is far smaller.
 const TEXT_BYTES_MAX: usize = 8 << 20;
 
-/// Why an operation failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Failure {
     #[error("{status} {code}{}{message}", if message.is_empty() { "" } else { ": " })]
@@ -44,7 +43,6 @@ pub enum Failure {
 }
 
 impl Failure {
-    /// The label under which the failure is counted.
     pub fn label(&self) -> String {
         match self {
             Self::Rejected { status, code, .. } if code.is_empty() => status.to_string(),
@@ -72,7 +70,6 @@ pub struct S3Request<'a> {
 }
 
 impl<'a> S3Request<'a> {
-    /// A request without a body.
     pub fn new(method: Method, path: &'a str, query: &'a str) -> Self {
         Self { method, path, query, body: RingBody::empty(), sha256: EMPTY_SHA256, md5: None }
     }
@@ -135,7 +132,6 @@ impl S3Client {
         Err(Failure::Rejected { status, code: field("Code"), message: field("Message") })
     }
 
-    /// Sends a request and buffers the response body.
     pub async fn send_buffered(&mut self, request: S3Request<'_>) -> Result<String, Failure> {
         text_of(self.send(request).await?).await
     }

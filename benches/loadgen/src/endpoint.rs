@@ -32,7 +32,6 @@ impl Endpoint {
         self.scheme.as_str()
     }
 
-    /// The value of the `Host` header.
     pub fn host(&self) -> &str {
         &self.host
     }

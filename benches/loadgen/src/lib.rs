@@ -10,7 +10,7 @@ mod bucket;
 pub mod client;
 pub mod endpoint;
 mod histogram;
-pub mod payload;
+mod payload;
 mod plan;
 pub mod progress;
 pub mod quantity;

@@ -14,7 +14,6 @@ const TERMINAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between lines when standard error is not a terminal.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Whether progress is printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Progress {
     Silent,

@@ -36,7 +36,6 @@ pub struct Report {
     pub endpoint: String,
     pub size_bytes: u64,
     pub concurrency: usize,
-    /// Objects uploaded before the measurement.
     pub prepared_objects: u64,
     /// From the first request to the last response.
     pub seconds: f64,
@@ -45,7 +44,6 @@ pub struct Report {
     pub errors: u64,
     pub errors_by_code: BTreeMap<String, u64>,
     pub first_error: Option<String>,
-    /// Response bodies that were verified.
     pub verified: u64,
     pub interrupted: bool,
     pub by_operation: BTreeMap<&'static str, Summary>,

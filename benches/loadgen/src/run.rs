@@ -20,7 +20,6 @@ use crate::signature::Key;
 use crate::stats::Stats;
 use crate::worker::{Shared, Worker};
 
-/// The timeout for creating the bucket, and for cleaning it up.
 const BUCKET_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Debug, thiserror::Error)]

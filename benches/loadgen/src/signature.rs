@@ -4,7 +4,6 @@ use cairn_core::WallTime;
 use s3s_sigv4::{AmzDate, calculate_signature_with_key, create_string_to_sign, derive_signing_key};
 use time::OffsetDateTime;
 
-/// The SHA-256 of an empty payload.
 pub const EMPTY_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
 /// Replaces the hash of an unsigned payload.
@@ -17,13 +16,8 @@ pub struct Key {
     pub secret_key: String,
 }
 
-impl std::fmt::Debug for Key {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Key").field("access_key", &self.access_key).finish_non_exhaustive()
-    }
-}
+cairn_core::opaque_debug!(Key, access_key);
 
-/// The parts of a request that are signed.
 #[derive(Debug, Clone, Copy)]
 pub struct Signed<'a> {
     pub method: &'a str,
@@ -47,11 +41,7 @@ struct Stamp {
     signing_key: [u8; 32],
 }
 
-impl std::fmt::Debug for Signer {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Signer").field("key", &self.key).field("region", &self.region).finish_non_exhaustive()
-    }
-}
+cairn_core::opaque_debug!(Signer, key, region);
 
 impl Signer {
     pub fn new(key: Key, region: &str) -> Self {

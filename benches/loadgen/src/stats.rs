@@ -32,14 +32,12 @@ impl Kind {
     }
 }
 
-/// The result of a successful operation.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Sample {
     /// Time until the response headers arrived.
     pub first_byte: Option<Duration>,
     pub bytes: u64,
     pub objects: u64,
-    /// Whether the response body was verified.
     pub verified: bool,
 }
 

@@ -41,7 +41,6 @@ pub struct Shared {
     pub bucket: Bucket,
     pub clock: Arc<dyn Clock>,
     pub stats: Mutex<Stats>,
-    /// Ends the run early.
     pub stop: CancellationToken,
 }
 
@@ -52,7 +51,6 @@ pub struct Worker {
     rng: Rng,
     /// The existing objects that this worker owns. Only the mixed workload tracks them.
     own: Vec<u64>,
-    /// The next unused object number.
     next: u64,
     /// The next initial object to delete.
     oldest: u64,

@@ -9,21 +9,15 @@ use crate::principal::Identity;
 pub enum CannedAcl {
     /// No further grants.
     Private,
-    /// Everyone may read.
     PublicRead,
-    /// Everyone may read and write.
     PublicReadWrite,
-    /// Every authenticated user may read.
     AuthenticatedRead,
-    /// The bucket owner may read.
     BucketOwnerRead,
-    /// The bucket owner has full control.
     BucketOwnerFullControl,
     /// The log delivery group may write and read the ACL.
     LogDeliveryWrite,
 }
 
-/// Expands a canned ACL into its grants.
 pub fn canned_grants(canned: CannedAcl, owner: &str, bucket_owner: &str) -> Vec<Grant> {
     let user = |id: &str| Grantee::User(id.to_owned());
     let all = |id| Grant { grantee: user(id), permission: Permission::FullControl };

@@ -1,14 +1,11 @@
 //! The condition keys that bucket policies may use, and the interface through which a request provides their values.
 
-/// The value of a condition key for one request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ConditionValue {
-    /// The request has no value for the key.
     Absent,
     /// The value is in a request body that has not been read yet. `Allow` statements do not match it, and `Deny`
     /// statements do.
     Unknown,
-    /// One or more values.
     Values(Vec<String>),
 }
 
@@ -57,14 +54,12 @@ pub fn is_supported(key: &str) -> bool {
     }
 }
 
-/// Whether the key refers to a tag of the existing object.
 pub fn is_existing_object_tag(key: &str) -> bool {
     key.to_ascii_lowercase().starts_with("s3:existingobjecttag/")
 }
 
 /// A request, as policy conditions see it.
 pub trait ConditionContext {
-    /// Returns the value of a condition key.
     fn get(&self, key: &str) -> ConditionValue;
     /// The number of bytes that [`Self::get`] may have to parse for an `s3:` key. They count against the step budget.
     fn parsed_bytes(&self) -> usize;

@@ -21,10 +21,8 @@ pub const POLICY_BYTES_MAX: usize = 20 * 1024;
 
 const ARN_PREFIX: &str = "arn:aws:s3:::";
 
-/// The result of evaluating a policy for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
-    /// No statement applies.
     NoMatch,
     /// An `Allow` statement applies, and no `Deny` statement does.
     Allow,
@@ -67,7 +65,6 @@ struct Statement {
     conditions: Vec<Condition>,
 }
 
-/// A parsed and validated bucket policy.
 #[derive(Debug, Clone)]
 pub struct Policy {
     statements: Vec<Statement>,
@@ -97,7 +94,7 @@ fn parse_strings(value: &Value, field: &str) -> Result<Vec<String>, PolicyError>
     }
 }
 
-/// Removes the member `name` or `Unchanged{name}`, exactly one of which must exist. The flag is true for the negated form.
+/// Removes the member `name` or `Not{name}`, exactly one of which must exist. The flag is true for the negated form.
 fn take_either(members: &mut Map<String, Value>, name: &str) -> Result<(Value, bool), PolicyError> {
     match (members.remove(name), members.remove(&format!("Not{name}"))) {
         (Some(value), None) => Ok((value, false)),

@@ -11,16 +11,12 @@ pub use cairn_state_machine::rows::owner::cluster_owner;
 /// The key-derivation context for user ids. It must never change, because the ids are stored in metadata.
 const USER_ID_CONTEXT: &str = "cairn 2026-11-21 id of a user";
 
-/// The identity of a caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Identity {
-    /// The request is unsigned.
     Anonymous,
-    /// The holder of an access key.
     User {
         /// The canonical user id, as used in ACLs and policies.
         id: String,
-        /// The access key that signed the request.
         access_key: String,
         /// Whether the key has unrestricted access. All root keys belong to one user, the cluster owner.
         root: bool,
@@ -36,7 +32,6 @@ impl Identity {
         }
     }
 
-    /// The access key that signed the request.
     pub fn access_key(&self) -> Option<&str> {
         match self {
             Self::Anonymous => None,
@@ -50,7 +45,6 @@ impl Identity {
     }
 }
 
-/// Derives the user id of a non-root access key.
 pub fn user_id(cluster: ClusterId, access_key: &str) -> String {
     let input = format!("{cluster}/{access_key}");
     hex::encode(blake3::derive_key(USER_ID_CONTEXT, input.as_bytes()))
@@ -76,7 +70,6 @@ pub const ANONYMOUS: &str = "anonymous";
 #[derive(Debug, Clone)]
 pub struct Principal {
     pub identity: Identity,
-    /// The row of the access key that verified the signature.
     pub key: Option<Arc<AccessKeyRow>>,
 }
 
@@ -86,16 +79,13 @@ pub enum KeyCheckError {
     /// The key has been removed or has a different secret.
     #[error("the access key has been revoked")]
     Revoked,
-    /// The key's row is unreadable.
     #[error(transparent)]
     Rows(#[from] RowError),
 }
 
 impl Principal {
-    /// The caller of an unsigned request.
     pub const ANONYMOUS: Self = Self { identity: Identity::Anonymous, key: None };
 
-    /// Checks that the access key is unchanged in `rows`.
     pub fn check_key(&self, rows: &impl RowSource) -> Result<(), KeyCheckError> {
         let Some(id) = self.identity.access_key() else { return Ok(()) };
         match AccessKeyRow::get(rows, &id.to_owned())? {

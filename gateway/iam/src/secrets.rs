@@ -5,7 +5,6 @@
 //! authenticated as associated data, so a ciphertext cannot be moved to another id. The keys that wrap data keys are in
 //! `cairn-objects`. The format is described in `docs/formats/encrypted-secrets.md`.
 
-use core::fmt;
 use core::ops::ControlFlow;
 
 use cairn_core::Entropy;
@@ -15,7 +14,6 @@ use chacha20poly1305::aead::{Aead, Payload};
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
 use zeroize::Zeroizing;
 
-/// The current format version.
 const VERSION: u8 = 1;
 
 /// XChaCha20 nonces are long enough to be chosen at random without risk of collision.
@@ -38,19 +36,12 @@ pub enum DecryptSecretError {
         "the encrypted secret has format version {found}, but this release supports only up to {VERSION}; \
      upgrade this node"
     )]
-    Newer {
-        /// The stored format version.
-        found: u8,
-    },
+    Newer { found: u8 },
     /// The ciphertext is truncated or corrupt, or belongs to another id or cluster. The key needs a new secret.
     #[error("the secret of access key {id} cannot be decrypted with this cluster secret")]
-    Invalid {
-        /// The access key id.
-        id: String,
-    },
+    Invalid { id: String },
 }
 
-/// Why a ciphertext cannot be decrypted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DecryptError {
     /// A newer release wrote it, with this format version.
@@ -85,18 +76,15 @@ fn cipher(key: &[u8; 32]) -> XChaCha20Poly1305 {
     XChaCha20Poly1305::new(key.as_slice().into())
 }
 
-/// The secret is longer than [`SECRET_BYTES_MAX`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a secret must not be longer than {SECRET_BYTES_MAX} bytes")]
 pub struct SecretTooLong;
 
 impl SecretCipher {
-    /// Derives the encryption key from the cluster secret.
     pub fn new(cluster_secret: &[u8; 32]) -> Self {
         Self { key: Zeroizing::new(blake3::derive_key("cairn 2026 access key secrets v1", cluster_secret)) }
     }
 
-    /// Encrypts the secret of the access key `id`.
     pub fn encrypt(&self, id: &str, secret: &str, entropy: &dyn Entropy) -> Result<Vec<u8>, SecretTooLong> {
         if secret.len() > SECRET_BYTES_MAX {
             return Err(SecretTooLong);
@@ -126,11 +114,7 @@ impl SecretCipher {
     }
 }
 
-impl fmt::Debug for SecretCipher {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SecretCipher(..)")
-    }
-}
+cairn_core::opaque_debug!(SecretCipher);
 
 #[cfg(test)]
 mod tests {

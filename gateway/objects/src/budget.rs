@@ -127,7 +127,6 @@ impl MemoryBudget {
         lock(&self.state).usage.free
     }
 
-    /// The number of reserved bytes.
     pub fn reserved(&self) -> u64 {
         let usage = &lock(&self.state).usage;
         usage.total - usage.free

@@ -37,7 +37,6 @@ pub fn parse_kind(name: &str) -> Option<(ChecksumKind, usize)> {
     KINDS.iter().find(|(_, other, _)| other.eq_ignore_ascii_case(name)).map(|(kind, _, length)| (*kind, *length))
 }
 
-/// An incremental checksum.
 pub(crate) enum ChecksumHasher {
     Crc(crc_fast::Digest, usize),
     Md5(Md5),
@@ -97,12 +96,10 @@ pub struct BodyHasher {
     hasher: ChecksumHasher,
 }
 
-/// The computed digests of a body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Digests {
     /// The MD5, which becomes the ETag.
     pub md5: [u8; 16],
-    /// The additional checksum.
     pub checksum: (ChecksumKind, Vec<u8>),
 }
 
@@ -113,41 +110,31 @@ impl BodyHasher {
         Self { md5: Md5::default(), kind, hasher: ChecksumHasher::new(kind) }
     }
 
-    /// Hashes the next bytes.
     pub fn update(&mut self, bytes: &[u8]) {
         self.md5.update(bytes);
         self.hasher.update(bytes);
     }
 
-    /// Returns the digests.
     pub fn finish(self) -> Digests {
         Digests { md5: self.md5.finish(), checksum: (self.kind, self.hasher.finish()) }
     }
 }
 
-impl core::fmt::Debug for BodyHasher {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.write_str("BodyHasher")
-    }
-}
+cairn_core::opaque_debug!(BodyHasher);
 
 /// The algorithm used if the client requests none. It is AWS's default, so every object has a checksum that recent SDKs
 /// verify on download. It costs about a thirtieth of the MD5.
 pub const DEFAULT_KIND: ChecksumKind = ChecksumKind::Crc64Nvme;
 
-/// The checksum that a client declared for a body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ExpectedChecksum {
-    /// The value was sent in a header.
     Header(ChecksumKind, Vec<u8>),
-    /// The value will follow in a trailer.
     Trailer(ChecksumKind),
     /// The client only chose the algorithm, and the server computes the value.
     Computed(ChecksumKind),
 }
 
 impl ExpectedChecksum {
-    /// The algorithm.
     pub fn kind(&self) -> ChecksumKind {
         match self {
             Self::Header(kind, _) | Self::Trailer(kind) | Self::Computed(kind) => *kind,
@@ -158,9 +145,7 @@ impl ExpectedChecksum {
 /// The digests that a client declared before sending a body.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ExpectedDigests {
-    /// The expected MD5.
     pub md5: Option<[u8; 16]>,
-    /// The expected or requested checksum.
     pub checksum: Option<ExpectedChecksum>,
 }
 
@@ -171,17 +156,14 @@ impl ExpectedDigests {
         self
     }
 
-    /// The algorithm that the client requested.
     pub fn requested_kind(&self) -> Option<ChecksumKind> {
         self.checksum.as_ref().map(ExpectedChecksum::kind)
     }
 
-    /// The algorithm that is computed.
     pub fn kind(&self) -> ChecksumKind {
         self.requested_kind().unwrap_or(DEFAULT_KIND)
     }
 
-    /// Computes the checksum of a fully buffered body.
     pub fn checksum(&self, body: &[u8]) -> (ChecksumKind, Vec<u8>) {
         let kind = self.kind();
         let mut hasher = ChecksumHasher::new(kind);
@@ -221,16 +203,12 @@ pub type TrailingChecksum = Result<Vec<u8>, ChecksumError>;
 /// Why a body failed verification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ChecksumError {
-    /// The body's MD5 is not the expected one.
     #[error("the MD5 does not match")]
     Md5Mismatch,
-    /// The body's checksum is not the expected one.
     #[error("the {0:?} checksum does not match")]
     Mismatch(ChecksumKind),
-    /// A trailing checksum was announced and not sent.
     #[error("the trailing checksum is missing")]
     MissingTrailer,
-    /// The trailing checksum cannot be decoded.
     #[error("the trailing {0:?} checksum is malformed")]
     MalformedTrailer(ChecksumKind),
 }

@@ -15,19 +15,14 @@ use crate::error::ObjectError;
 /// The parameters of a write that are known before its body arrives.
 #[derive(Debug, Clone)]
 pub struct Destination {
-    /// The bucket.
     pub bucket: BucketId,
-    /// The key.
     pub key: ObjectKey,
-    /// The requested storage profile.
     pub profile: ProfileId,
-    /// The part number, for a multipart upload.
     pub part: Option<u16>,
     /// The data key, or `None` to store plaintext.
     pub cipher: Option<DataKey>,
     /// The approximate size of the operation in the log, excluding the key and the fixed overhead.
     pub weight: usize,
-    /// The precondition of the commit.
     pub guard: Guard,
     /// The new object's ACL, which depends on the same bucket configuration as the guard. Parts have none.
     pub acl: Option<Acl>,
@@ -54,30 +49,21 @@ pub type EntryBuilder = Arc<dyn Fn(u64, Etag, Option<Checksum>) -> NewEntry + Se
 )]
 #[derive(Debug, Clone)]
 pub enum NewEntry {
-    /// An object.
     Object {
-        /// The object's attributes.
         attributes: Attributes,
-        /// The client's preconditions.
         conditions: Conditions,
     },
-    /// A part of an upload.
     Part {
-        /// The upload.
         upload: UploadId,
-        /// The part's number.
         number: u16,
-        /// The size in bytes.
         size: u64,
         /// The part's ETag.
         md5: [u8; 16],
-        /// The checksum that was verified.
         checksum: Option<Checksum>,
     },
 }
 
 impl NewEntry {
-    /// Builds the operation that commits this entry.
     pub fn operation(self, to: Destination, content: NewContent, session: SessionId) -> Operation {
         let Destination { bucket, key, guard, acl, .. } = to;
         guard.protect(match self {

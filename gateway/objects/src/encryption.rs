@@ -20,12 +20,9 @@ use cairn_state_machine::{Row, RowError, RowSource};
 use self::keys::{MasterKey, MasterKeys, WrappingKey};
 use crate::error::ObjectError;
 
-/// A data key in plain and in wrapped form.
 #[derive(Debug, Clone)]
 pub struct WrappedDataKey {
-    /// The key that encrypts the extents.
     pub data: DataKey,
-    /// The wrapped key, as stored in metadata.
     pub encryption: Encryption,
     /// The values of the response headers.
     pub status: EncryptionStatus,
@@ -49,12 +46,10 @@ pub struct KeyManager {
 }
 
 impl KeyManager {
-    /// Creates a manager for this node's master keys.
     pub fn new(master_keys: MasterKeys, entropy: Arc<dyn Entropy>) -> Self {
         Self { master_keys, entropy }
     }
 
-    /// Generates a data key and wraps it according to `mode`.
     pub fn generate(&self, mode: &EncryptionMode) -> Result<WrappedDataKey, EncryptionError> {
         self.wrap(mode, DataKey::generate(&*self.entropy))
     }
@@ -143,11 +138,9 @@ pub const KMS: &str = "aws:kms";
 pub struct CustomerKey {
     /// The wrapping key derived from it.
     pub wrapping: WrappingKey,
-    /// The key's MD5, which the response echoes.
     pub md5: String,
 }
 
-/// How a new object is encrypted.
 #[derive(Debug, Clone)]
 pub enum EncryptionMode {
     /// SSE-C: with the customer's key.
@@ -204,19 +197,14 @@ impl EncryptionStatus {
 /// Why the encryption parameters of a request cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EncryptionError {
-    /// Server-managed encryption was requested, and no master key is configured.
     #[error("no master key is configured")]
     NoMasterKeys,
-    /// The request names a master key that is not configured.
     #[error("master key {0:?} is not configured")]
     UnknownMasterKey(String),
-    /// The object is encrypted with a customer key, and none was provided.
     #[error("the object requires a customer key")]
     CustomerKeyRequired,
-    /// The object is encrypted with a different customer key.
     #[error("the customer key does not match")]
     WrongCustomerKey,
-    /// A customer key was provided for an object that is not encrypted with one.
     #[error("the object is not encrypted with a customer key")]
     CustomerKeyNotApplicable,
 }

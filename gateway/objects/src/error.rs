@@ -12,30 +12,22 @@ use crate::budget::OutOfMemory;
 use crate::checksum::ChecksumError;
 use crate::encryption::EncryptionError;
 
-/// An error of the caller's own type.
 pub type BoxError = Box<dyn Error + Send + Sync>;
 
-/// Why an operation on an object failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ObjectError {
-    /// The bucket does not exist.
     #[error("no such bucket")]
     NoSuchBucket,
-    /// The key does not exist.
     #[error("no such key")]
     NoSuchKey,
-    /// The version does not exist.
     #[error("no such version")]
     NoSuchVersion,
-    /// The selected version is a delete marker.
     #[error("the version is a delete marker")]
     DeleteMarker {
-        /// The marker's version id.
         version_id: String,
         /// The marker's modification time, if the caller selected it by its version id.
         named: Option<WallTime>,
     },
-    /// A condition of the request is false.
     #[error("precondition failed")]
     PreconditionFailed,
     /// A concurrent write interfered with a conditional write whose conditions may still hold. It can be retried.
@@ -62,7 +54,6 @@ pub enum ObjectError {
     /// The operation may or may not have been committed.
     #[error("the outcome is unknown: {0}")]
     Unknown(String),
-    /// The metadata service is temporarily unavailable.
     #[error("metadata is not available: {0}")]
     Unavailable(String),
     /// Metadata is read-only until an operator intervenes. The message is meant for the client.
@@ -71,7 +62,6 @@ pub enum ObjectError {
     /// Too few drives accept writes for the redundancy of the profile (invariant 9).
     #[error("too few drives accept writes")]
     TooFewDrives(#[source] Option<WriteStripeError>),
-    /// The drives are full.
     #[error("drives are full")]
     Full,
     /// Stored data is temporarily unreadable, or lost.
@@ -79,11 +69,7 @@ pub enum ObjectError {
     Unreadable(#[from] ReadStripeError),
     /// This node lacks the master key that wraps the object's data key. No data is lost if the key is restored.
     #[error("master key {name:?} is missing, or a different key has that name")]
-    NoMasterKey {
-        /// The name of the master key.
-        name: String,
-    },
-    /// Metadata rows are unreadable or inconsistent.
+    NoMasterKey { name: String },
     #[error("metadata rows cannot be read")]
     Rows(#[from] RowError),
     /// The state machine rejected the operation. Unless the caller expects this rejection and retries, it is a bug.
@@ -97,13 +83,11 @@ pub enum UploadError {
     /// The body is shorter than its declared length.
     #[error("the body ended early")]
     Incomplete,
-    /// The body is longer than its declared length.
     #[error("the body is longer than declared")]
     Overlong,
     /// The declared length exceeds the limit for one upload.
     #[error("the body is too large")]
     TooLarge,
-    /// The caller's stream returned this error.
     #[error("{0}")]
     Stream(BoxError),
 }

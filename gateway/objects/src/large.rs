@@ -55,7 +55,6 @@ pub struct StreamedObject {
     /// Keeps the stream registered until the commit. On busy drives the commit takes half of the total time, and
     /// without this the scheduler would undercount concurrent uploads and hash them one at a time.
     _hash_stream: Arc<ScheduledStream>,
-    /// The size in bytes.
     pub size: u64,
 }
 
@@ -116,7 +115,6 @@ async fn join_task<T>(task: JoinHandle<Result<T, ObjectError>>) -> Result<T, Obj
     task.await.unwrap_or_else(|error| Err(ObjectError::Unavailable(format!("an extent write task failed: {error}"))))
 }
 
-/// The extents that are durable so far.
 struct DurableExtents<'a> {
     stripes: &'a StripePlacer,
     profile: ProfileId,

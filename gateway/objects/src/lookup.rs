@@ -14,17 +14,14 @@ use crate::read::ReadSource;
 /// A version that is not a delete marker. Its chunks are not garbage-collected while the view is held.
 #[derive(Debug)]
 pub struct ObjectVersion {
-    /// The metadata view in which it was found.
     pub view: View,
     pub bucket: BucketId,
     pub key: ObjectKey,
     pub version: VersionId,
     /// The version id for the response. `None` if the bucket was never versioned and the request named no version.
     pub version_id: Option<String>,
-    /// The modification time.
     pub modified: WallTime,
     pub attributes: Attributes,
-    /// The location of its data.
     pub content: Content,
 }
 
@@ -63,7 +60,6 @@ pub fn find(
     Ok(ObjectVersion { view: view.clone(), bucket, key, version, version_id, modified, attributes, content })
 }
 
-/// Formats a version id for S3 clients.
 pub fn format_version_id(version: VersionId, null: bool) -> String {
     if null { "null".to_owned() } else { version.to_string() }
 }

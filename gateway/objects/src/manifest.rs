@@ -17,7 +17,6 @@ pub struct PendingManifest {
 }
 
 impl PendingManifest {
-    /// Starts an empty manifest.
     pub fn begin(client: &Client) -> Self {
         Self { client: client.clone(), ticket: client.begin_write(), pages: 0, kept: false }
     }
@@ -31,17 +30,14 @@ impl PendingManifest {
         ManifestId(self.ticket.id())
     }
 
-    /// The content of an object or part that references this manifest.
     pub fn content(&self) -> NewContent {
         NewContent::Manifest(self.id())
     }
 
-    /// Returns the operation that appends a page of new extents.
     pub fn next_extents(&mut self, extents: Vec<NewExtent>, profile: ProfileId) -> Operation {
         Operation::AddManifestPage { manifest: self.id(), page: self.next(), extents, profile }
     }
 
-    /// Returns the operation that appends a page of uploaded parts.
     pub fn next_parts(&mut self, upload_ref: &UploadRef, parts: Vec<CompletedPart>) -> Operation {
         let UploadRef { bucket, key, upload } = upload_ref.clone();
         Operation::AddPartsPage { manifest: self.id(), page: self.next(), bucket, key, upload, parts }
@@ -89,7 +85,6 @@ impl Drop for PendingManifest {
     }
 }
 
-/// Identifies a multipart upload.
 #[derive(Debug, Clone)]
 pub struct UploadRef {
     pub bucket: BucketId,

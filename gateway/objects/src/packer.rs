@@ -79,19 +79,12 @@ pub struct SmallObject {
     /// Between 1 and [`PACKED_BYTES_MAX`] bytes.
     pub data: Bytes,
     pub checksum: (ChecksumKind, Vec<u8>),
-    /// The digests that the client declared.
     pub expected: FinishedUpload,
-    /// The reservation for the data and its parity.
     pub memory: Arc<Reservation>,
 }
 
-impl core::fmt::Debug for SmallObject {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.debug_struct("SmallObject").field("to", &self.to).finish_non_exhaustive()
-    }
-}
+cairn_core::opaque_debug!(SmallObject, to);
 
-/// An object whose digests have been verified.
 #[derive(Debug)]
 struct VerifiedObject {
     to: Destination,
@@ -155,7 +148,6 @@ impl Drop for WaitingWriter<'_> {
 }
 
 impl Packer {
-    /// Spawns the packer task.
     pub fn start(stripes: Arc<StripePlacer>) -> Self {
         let (queue, receiver) = mpsc::channel(QUEUE_MAX);
         let flush_permits = Arc::new(Semaphore::new(FLUSHES_MAX));
@@ -217,7 +209,6 @@ async fn pack(mut receiver: mpsc::Receiver<QueuedWrite>, shared: Arc<Shared>) {
     }
 }
 
-/// The objects of one flush.
 #[derive(Debug, Default)]
 struct Batch {
     writes: Vec<QueuedWrite>,

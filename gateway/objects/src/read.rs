@@ -21,15 +21,15 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use cairn_core::units::KIB;
-use cairn_core::{Buffers, DataKey, ExtentId, StripeId};
-use cairn_erasure::{ChunkLocation, CodingPool, ReadAhead, ReadStripeError, StripePlacement, StripeReader};
+use cairn_core::{Buffers, DataKey, ExtentId};
+use cairn_erasure::{CodingPool, ReadAhead, ReadStripeError, StripeReader};
 use cairn_metadata::principal::propagate;
 use cairn_metadata::query::{self, LocatedPlace, LocatedRange};
 use cairn_metadata::{Client, View};
+use cairn_placement::placement_of;
 use cairn_state_machine::rows::extent::ExtentRow;
 use cairn_state_machine::rows::manifest::{ManifestRow, ManifestState};
 use cairn_state_machine::rows::object::Content;
-use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::{Row, RowError, RowSource};
 use futures::Stream;
 use tokio::sync::mpsc;
@@ -54,10 +54,8 @@ const STEPS_HELD: u64 = 3;
 /// A step takes at most this fraction (1/n) of the free budget, so that no read takes all of it.
 const BUDGET_SHARES: u64 = 16;
 
-/// The number of locations per lookup.
 const LOCATIONS_MAX: usize = 16;
 
-/// The time limit for one download.
 const READ_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 /// How often a long read moves to a fresh view.
@@ -82,9 +80,7 @@ pub struct ObjectReader {
     /// Provides fresh metadata views.
     pub client: Client,
     pub stripes: StripeReader,
-    /// The pool for decryption.
     pub pool: CodingPool,
-    /// The memory budget for reads.
     pub budget: MemoryBudget,
 }
 
@@ -141,7 +137,6 @@ impl ObjectReader {
         Ok(ObjectBody::Streaming(stream))
     }
 
-    /// Reads a short range into one buffer.
     async fn read_buffered(&self, source: &ReadSource, range: Range<u64>) -> Result<Bytes, ObjectError> {
         let length = (range.end - range.start) as usize;
         let mut at = range.start;
@@ -191,7 +186,7 @@ impl ObjectReader {
         let parts = match &location.place {
             LocatedPlace::Inline(bytes) => vec![bytes.slice(within as usize..(within + length) as usize)],
             LocatedPlace::Stripe { id, row, offset } => {
-                self.stripes.read(&stripe_places(*id, row), offset + within..offset + within + length).await?
+                self.stripes.read(&placement_of(*id, row), offset + within..offset + within + length).await?
             }
         };
         Ok(self.decrypt_if_encrypted(cipher, location, within, parts).await)
@@ -246,7 +241,7 @@ impl ObjectReader {
         let LocatedPlace::Stripe { id, row, offset } = &location.place else {
             return self.try_read_part(cipher, location, &(left.start..left.end.min(left.start + step))).await;
         };
-        let stripe = stripe_places(*id, row);
+        let stripe = placement_of(*id, row);
         let within = left.start - location.object_offset;
         let first = offset + within;
         let range = first..first + (left.end - left.start);
@@ -288,11 +283,6 @@ impl ObjectReader {
         }
         Ok(parts)
     }
-}
-
-fn stripe_places(id: StripeId, row: &StripeRow) -> StripePlacement {
-    let positions = row.positions.iter().map(|placed| ChunkLocation { drive: placed.drive, write: placed.write });
-    StripePlacement { id, shape: row.shape, positions: positions.collect() }
 }
 
 /// Returns one or more contiguous locations, beginning at the start of the range.
@@ -338,7 +328,6 @@ struct ReservedReadAhead {
     _memory: Reservation,
 }
 
-/// The state of a long read.
 struct StreamingRead {
     reader: ObjectReader,
     source: ReadSource,
@@ -447,7 +436,6 @@ impl StreamingRead {
     }
 }
 
-/// The bytes that a read returns.
 #[derive(Debug)]
 pub enum ObjectBody {
     /// A short range, which is already in memory.

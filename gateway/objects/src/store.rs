@@ -28,12 +28,9 @@ use crate::read::{ObjectBody, ObjectReader, ReadSource};
 use crate::upload::UploadBody;
 use crate::write::{self, Stored};
 
-/// The settings of an [`ObjectStore`].
 #[derive(Debug)]
 pub struct StoreConfig {
-    /// The memory for data that is being read.
     pub read_budget: MemoryBudget,
-    /// The memory for data that is being written.
     pub write_budget: MemoryBudget,
     /// The largest extent of an object that is not packed.
     pub extent_bytes_max: u64,
@@ -123,7 +120,6 @@ impl ObjectStore {
         self.reader.read(source, range).await
     }
 
-    /// Reads a range and computes its checksum.
     pub async fn compute_checksum(
         &self,
         source: ReadSource,

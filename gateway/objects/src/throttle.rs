@@ -17,7 +17,6 @@ const CELLS: usize = 16_384;
 /// For how many rounds of the watchdog a source stays throttled: 30 seconds.
 const THROTTLED_ROUNDS: u64 = 120;
 
-/// The throttled sources of one listener.
 #[derive(Debug)]
 pub struct Throttle {
     round: AtomicU64,
@@ -27,7 +26,6 @@ pub struct Throttle {
     gate: tokio::sync::Mutex<()>,
 }
 
-/// One source's view of a [`Throttle`].
 #[derive(Debug)]
 pub struct SourceThrottle {
     throttle: Arc<Throttle>,
@@ -47,7 +45,6 @@ impl Throttle {
         self.round.fetch_add(1, Relaxed);
     }
 
-    /// The view of one source.
     pub fn of(self: &Arc<Self>, source: Source) -> SourceThrottle {
         SourceThrottle { throttle: Arc::clone(self), cell: self.hasher.hash_one(source) as usize % CELLS }
     }

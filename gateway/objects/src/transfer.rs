@@ -102,7 +102,6 @@ pub struct Transfer {
     waiting: AtomicBool,
     bytes: AtomicU64,
     cancelled: AtomicBool,
-    /// The reader of the request body.
     reader: AtomicWaker,
     sampled: Mutex<Sampled>,
 }
@@ -119,7 +118,6 @@ struct Sampled {
 /// What sampling a transfer has found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// Nothing to do.
     Continue,
     /// The request body timed out, and its reader gets an error.
     RequestTimedOut,
@@ -130,22 +128,18 @@ pub enum Verdict {
 }
 
 impl Transfer {
-    /// The transfer of a request from `source`, which is served by `task`.
     pub fn new(source: Source, task: AbortHandle, throttle: Arc<SourceThrottle>) -> Self {
         Self { source: Some(source), task: Some(task), throttle: Some(throttle), ..Self::default() }
     }
 
-    /// Where the request comes from.
     pub fn source(&self) -> Option<Source> {
         self.source
     }
 
-    /// Records whether the server is waiting for the client.
     pub fn set_waiting(&self, waiting: bool) {
         self.waiting.store(waiting, Relaxed);
     }
 
-    /// Whether the server is waiting for the client.
     pub fn is_waiting(&self) -> bool {
         self.waiting.load(Relaxed)
     }
@@ -157,7 +151,6 @@ impl Transfer {
         !self.is_cancelled()
     }
 
-    /// Counts bytes that were received or sent.
     pub fn advance(&self, bytes: usize) {
         self.bytes.fetch_add(bytes as u64, Relaxed);
     }
@@ -180,7 +173,6 @@ impl Transfer {
         self.cancel_locked(&self.sampled());
     }
 
-    /// Whether it has been cancelled.
     pub fn is_cancelled(&self) -> bool {
         self.cancelled.load(Relaxed)
     }

@@ -14,13 +14,11 @@ use crate::checksum::{Digests, ExpectedDigests, TrailingChecksum};
 use crate::error::{BoxError, ObjectError, UploadError};
 use crate::transfer::{self, UNRESERVED_BYTES};
 
-/// The bytes of an upload.
 pub type ByteStream = Pin<Box<dyn Stream<Item = Result<Bytes, BoxError>> + Send + Sync>>;
 
 /// Returns the trailing checksum of the given kind. It is called after the stream has ended.
 pub type TrailerSource = Box<dyn FnOnce(ChecksumKind) -> TrailingChecksum + Send + Sync>;
 
-/// The body of an object or part that is being received.
 pub struct UploadBody {
     stream: ByteStream,
     /// Bytes that have been received but not yet consumed.
@@ -207,11 +205,7 @@ impl UploadBody {
     }
 }
 
-impl core::fmt::Debug for UploadBody {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.debug_struct("UploadBody").field("left", &self.left).finish_non_exhaustive()
-    }
-}
+cairn_core::opaque_debug!(UploadBody, left);
 #[cfg(test)]
 mod tests {
 

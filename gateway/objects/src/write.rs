@@ -26,14 +26,11 @@ use crate::packer::{PACKED_BYTES_MAX, SmallObject};
 use crate::store::ObjectStore;
 use crate::upload::UploadBody;
 
-/// A body that was stored.
 #[derive(Debug)]
 pub struct Stored {
-    /// The outcome of the commit.
     pub outcome: Outcome,
     /// The ETag in its stored form, which is encrypted if the body is.
     pub etag: Etag,
-    /// The checksum in its stored form.
     pub checksum: Option<Checksum>,
 }
 

@@ -28,7 +28,6 @@ const CACHED_KEYS_MAX: usize = 1024;
 /// that elections cause no additional failures here.
 pub const KEY_CACHE_TTL: Duration = Duration::from_secs(10);
 
-/// Looks up access keys.
 pub struct AccessKeyCache {
     client: Client,
     cipher: SecretCipher,
@@ -100,7 +99,6 @@ impl AccessKeyCache {
         Ok(row.map(|row| self.insert(id, view.index(), row)))
     }
 
-    /// Whether the signature was made with the access key that it names.
     pub async fn verify_signature(&self, signature: &SigV4Signature<'_>) -> S3Result<bool> {
         let SigV4Signature { access_key: id, day, region, .. } = *signature;
         let Some(row) = self.row(id).await? else { return Ok(false) };
@@ -162,13 +160,8 @@ fn read_error(error: cairn_state_machine::RowError) -> s3s::S3Error {
     s3_error!(InternalError)
 }
 
-impl core::fmt::Debug for AccessKeyCache {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.write_str("AccessKeyCache(..)")
-    }
-}
+cairn_core::opaque_debug!(AccessKeyCache);
 
-/// Supplies secret keys to s3s.
 #[derive(Debug, Clone)]
 pub struct SecretProvider(pub Arc<AccessKeyCache>);
 

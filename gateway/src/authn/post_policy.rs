@@ -49,7 +49,6 @@ fn policy_violation(message: &str) -> S3Error {
     s3_error!(AccessDenied, "Invalid according to Policy: {}", names::xml_text(message.to_owned()))
 }
 
-/// Parses a base64-encoded policy.
 pub fn parse(encoded: &str) -> S3Result<PostPolicy> {
     let document = BASE64.decode(encoded.trim()).map_err(|_| invalid("The policy is not valid base64."))?;
     let document: Value = serde_json::from_slice(&document).map_err(|_| invalid("Invalid JSON."))?;

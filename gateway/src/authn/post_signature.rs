@@ -13,7 +13,6 @@ const SIGV4_ALGORITHM: &str = "AWS4-HMAC-SHA256";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PostSignature<'f> {
-    /// The signed text.
     pub policy: &'f str,
     key: Key<'f>,
     signature: &'f str,
@@ -65,7 +64,6 @@ fn is_day_of(date: &str, stamp: &str) -> bool {
 }
 
 impl PostSignature<'_> {
-    /// The access key that the form claims to be signed with.
     pub fn access_key(&self) -> &str {
         match self.key {
             Key::Version2 { access_key } | Key::Version4 { access_key, .. } => access_key,

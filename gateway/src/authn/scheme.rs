@@ -9,7 +9,6 @@ use s3s::{S3Result, s3_error};
 use crate::authn::sigv2;
 use crate::http::query_string::Pair;
 
-/// How a request is signed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AuthScheme {
     /// Handled by s3s.

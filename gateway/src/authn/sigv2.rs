@@ -22,7 +22,6 @@ use sha1::Sha1;
 use crate::http::query_string::{self, Pair, with_query};
 use crate::protocol::names;
 
-/// The allowed clock skew of a client.
 const SKEW_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// The parameters that are signed.
@@ -101,7 +100,6 @@ pub const SCHEME: &str = "AWS ";
 /// A signature that a request carries, and what it covers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SigV2Signature {
-    /// The access key that the request claims to be signed with.
     pub access_key: String,
     signature: Vec<u8>,
     /// The candidates: some clients append a slash to a path-style bucket name when they sign.

@@ -14,7 +14,6 @@ use time::{Date, OffsetDateTime, PrimitiveDateTime};
 use crate::http::query_string::Pair;
 use crate::protocol::names;
 
-/// The only supported algorithm.
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 
 /// The last two components of a credential scope.
@@ -24,7 +23,6 @@ const TERMINAL: &str = "aws4_request";
 /// The longest lifetime of a presigned URL, in seconds.
 const EXPIRES_MAX: i64 = 7 * 24 * 3600;
 
-/// The allowed clock skew of a client.
 pub const SKEW_SECONDS_MAX: u32 = 15 * 60;
 
 /// Replaces the payload hash if the signature does not cover the body.
@@ -176,7 +174,6 @@ fn xml_safe(text: &str) -> String {
     names::xml_text(text.to_owned())
 }
 
-/// Whether the request has a valid `x-amz-date` or `Date` header.
 fn has_valid_date(headers: &HeaderMap) -> bool {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     match text(DATE_HEADER) {

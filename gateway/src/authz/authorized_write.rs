@@ -20,7 +20,6 @@ use crate::protocol::error::{GatewayError, unexpected};
 /// the number of concurrent changes that are serialized without an error. After that the client gets SlowDown.
 const DECISIONS_MAX: usize = 64;
 
-/// The parts of a request that authorization reads.
 #[derive(Debug)]
 pub(crate) struct RequestHead {
     pub principal: Principal,
@@ -127,7 +126,6 @@ impl AuthorizedWrite {
         }
     }
 
-    /// Replaces one of the bucket's configurations.
     pub async fn put_config(&mut self, config: BucketConfig) -> Result<(), GatewayError> {
         self.change_bucket(|decision| Ok(Operation::PutBucketConfig { id: decision.bucket(), config: config.clone() }))
             .await

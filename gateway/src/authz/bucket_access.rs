@@ -18,7 +18,6 @@ use crate::authz::requirements::{self, RequiredGrant, Requirement};
 use crate::protocol::error::GatewayError;
 use crate::protocol::names;
 
-/// The access configuration of a bucket.
 #[derive(Debug)]
 pub struct BucketAccess {
     view: View,
@@ -32,11 +31,9 @@ pub struct BucketAccess {
     pub ownership: Option<Ownership>,
 }
 
-/// The object that a request names.
 #[derive(Debug, Clone, Copy)]
 pub struct ObjectRef<'a> {
     pub key: &'a str,
-    /// Its version, if one is named.
     pub version: Option<&'a str>,
     /// Its multipart upload, if one is named.
     pub upload: Option<&'a str>,

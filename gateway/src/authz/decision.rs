@@ -52,17 +52,14 @@ impl Target {
         Ok(names::key(self.key.clone().unwrap_or_default())?)
     }
 
-    /// The version id as the client sent it.
     pub fn version_id(&self) -> Option<&str> {
         self.version.as_deref()
     }
 
-    /// The version that the request selects.
     pub fn version(&self) -> Result<VersionChoice, GatewayError> {
         Ok(names::version(self.version_id())?)
     }
 
-    /// The upload id as the client sent it.
     pub fn upload_id(&self) -> &str {
         self.upload.as_deref().unwrap_or_default()
     }
@@ -238,7 +235,6 @@ impl Decision {
         &self.identity
     }
 
-    /// The view in which the request was authorized.
     pub fn view(&self) -> &View {
         &self.view
     }
@@ -248,17 +244,14 @@ impl Decision {
         &self.target
     }
 
-    /// The target bucket.
     pub fn bucket(&self) -> BucketId {
         self.target.bucket
     }
 
-    /// One of the target bucket's configurations.
     pub fn config(&self, kind: ConfigKind) -> Result<Option<BucketConfig>, GatewayError> {
         Ok(BucketConfigRow::get(&self.view, &(self.bucket(), kind))?.map(|row| row.config))
     }
 
-    /// The target bucket's access configuration.
     pub fn bucket_access(&self) -> Result<BucketAccess, GatewayError> {
         self.bucket_access_of(&self.target)
     }
@@ -267,12 +260,10 @@ impl Decision {
         BucketAccess::read(self.view.clone(), target.bucket, &target.row, &self.cluster_owner())
     }
 
-    /// The version of the target object that was authorized.
     pub fn object(&self) -> Result<ObjectVersion, GatewayError> {
         self.target.find(&self.view)
     }
 
-    /// The version of a copy's source that was authorized.
     pub fn source(&self) -> Result<ObjectVersion, GatewayError> {
         self.source.as_ref().ok_or_else(denied)?.find(&self.view)
     }

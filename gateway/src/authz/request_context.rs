@@ -19,7 +19,6 @@ pub struct RequestContext<'r> {
     pub identity: &'r Identity,
     pub peer: Option<Peer>,
     pub now: WallTime,
-    /// The tags of the existing object.
     pub tags: Option<Vec<(String, String)>>,
     /// Overrides `s3:prefix` for an implied listing check.
     pub list_prefix: Option<String>,
@@ -30,7 +29,6 @@ pub struct RequestContext<'r> {
 }
 
 impl<'r> RequestContext<'r> {
-    /// Creates a context from the request alone.
     pub fn new(
         operation: &'r str,
         uri: &'r Uri,

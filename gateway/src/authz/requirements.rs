@@ -22,11 +22,9 @@ pub enum RequiredGrant {
     UploadWriter,
     /// The bucket owner or the initiator of the upload.
     Initiator,
-    /// The bucket owner.
     Owner,
 }
 
-/// The authorization requirement of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Requirement {
     /// The action, without `s3:`.

@@ -32,7 +32,6 @@ use self::document::DocumentLimits;
 /// collects frames, as s3s does for a signed chunk.
 const SHARED_FRAME_BYTES_MIN: usize = 1024;
 
-/// Why a request body was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BodyError {
     /// The body or the connection ended before the declared length. The client should retry.
@@ -119,7 +118,6 @@ pub struct BodyMonitor {
     /// The memory of a body that is kept whole, for as long as its request lives.
     memory: OnceLock<Reservation>,
     received: AtomicU64,
-    /// The name of the S3 operation, once it is known.
     operation: OnceLock<&'static str>,
 }
 
@@ -163,7 +161,6 @@ impl BodyMonitor {
         self.received.load(Ordering::Relaxed)
     }
 
-    /// Marks the body as fully read.
     pub fn end(&self) {
         self.ended.store(true, Ordering::Release);
     }
@@ -173,13 +170,11 @@ impl BodyMonitor {
         self.ended.load(Ordering::Acquire)
     }
 
-    /// The first error of the body, if any.
     pub fn error(&self) -> Option<&BodyError> {
         self.body_error.get()
     }
 }
 
-/// Incremental digests of a short body.
 struct DigestCheck {
     expected: Expected,
     hasher: BodyHasher,

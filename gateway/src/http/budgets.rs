@@ -2,7 +2,6 @@
 
 use cairn_objects::budget::MemoryBudget;
 
-/// The budgets of a gateway.
 #[derive(Debug)]
 pub struct Budgets {
     /// For object data in response bodies.

@@ -25,18 +25,15 @@ impl Hosts {
         Self { domains }
     }
 
-    /// The bucket that the host of a request names.
     pub fn bucket_name(&self, headers: &HeaderMap, uri: &Uri) -> Option<String> {
         let header = headers.get(header::HOST).and_then(|host| host.to_str().ok());
         self.bucket(header.or_else(|| uri.authority().map(Authority::as_str))?)
     }
 
-    /// The bucket whose website a host names.
     pub fn website_bucket(&self, headers: &HeaderMap, uri: &Uri) -> Option<String> {
         self.bucket_name(headers, uri)?.strip_suffix(WEBSITE).filter(|bucket| !bucket.is_empty()).map(str::to_owned)
     }
 
-    /// The bucket that a host names.
     pub fn bucket(&self, host: &str) -> Option<String> {
         let name = without_port(host).trim_end_matches('.');
         let bucket = self.domains.iter().find_map(|domain| {

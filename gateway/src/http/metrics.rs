@@ -28,13 +28,11 @@ const LATENCY_BUCKETS: [f64; 14] =
 /// Operation label for requests that were rejected before their operation was known.
 const UNKNOWN_OPERATION: &str = "none";
 
-/// Operation label for health checks.
 pub const HEALTH: &str = "Health";
 
 /// Operation label for CORS preflight requests.
 pub const PREFLIGHT: &str = "Preflight";
 
-/// Operation label for website requests.
 pub const WEBSITE: &str = "Website";
 
 /// Operation label for admin API requests.
@@ -77,7 +75,6 @@ impl Default for RequestMetrics {
     }
 }
 
-/// The measurements of one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CompletedRequest {
     /// The S3 operation or one of the labels above. `None` if the request was rejected before that was known.
@@ -85,7 +82,6 @@ pub struct CompletedRequest {
     pub status: u16,
     /// Time until the response began.
     pub latency: Duration,
-    /// The bytes of the request's body that were read.
     pub received_bytes: u64,
     /// The declared length of the response body.
     pub sent_bytes: u64,

@@ -4,7 +4,6 @@ use std::net::IpAddr;
 
 use http::Extensions;
 
-/// The client end of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Peer {
     pub address: IpAddr,
@@ -12,7 +11,6 @@ pub struct Peer {
     pub secure: bool,
 }
 
-/// The URL scheme that the client used.
 pub fn scheme(extensions: &Extensions) -> &'static str {
     if extensions.get::<Peer>().is_some_and(|peer| peer.secure) { "https" } else { "http" }
 }

@@ -11,7 +11,6 @@ use crate::http::url_encoding;
 /// Initial capacity. A presigned URL has six parameters, and few requests have many more.
 const PAIRS_CAPACITY: usize = 8;
 
-/// One parameter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pair<'a> {
     /// The undecoded `name=value` text.
@@ -49,7 +48,6 @@ fn decode(text: &str) -> S3Result<Cow<'_, str>> {
     url_encoding::decode(text).ok_or_else(|| s3_error!(InvalidURI))
 }
 
-/// Returns `uri` with its query replaced.
 pub fn with_query(uri: &Uri, query: &str) -> Uri {
     let mark = if query.is_empty() { "" } else { "?" };
     let path = PathAndQuery::try_from([uri.path(), mark, query].concat())

@@ -8,7 +8,6 @@ use cairn_core::{Entropy, NodeId};
 use hex_simd::{AsOut as _, AsciiCase};
 use http::HeaderValue;
 
-/// Hex digits in a request id or a node id.
 const DIGITS: usize = 16;
 
 tokio::task_local! {

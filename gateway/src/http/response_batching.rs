@@ -21,7 +21,6 @@ pub struct ResponseBatcher {
     requests: Arc<AtomicU64>,
 }
 
-/// The batching state of one connection.
 #[derive(Debug)]
 pub struct BatchedConnection {
     requests: Arc<AtomicU64>,

@@ -79,9 +79,7 @@ pub struct Limits {
     pub shutdown_grace: Duration,
 }
 
-/// The application behind the server.
 pub trait Handler: Send + Sync + 'static {
-    /// Produces the response to one request.
     fn handle(&self, request: Request<Incoming>, transfer: Arc<Transfer>) -> BoxFuture<'_, s3s::HttpResponse>;
     /// The metrics to which the server reports connections, evictions and timeouts.
     fn metrics(&self) -> &RequestMetrics;
@@ -152,7 +150,6 @@ impl Server {
         }
     }
 
-    /// Counts the outcome of an admission.
     fn record_admission<T>(&self, slot: Option<Slot<T>>, resource: Resource) -> Option<Slot<T>> {
         let metrics = &self.service.metrics().limits;
         match &slot {
@@ -246,7 +243,7 @@ impl Server {
 
 async fn accept_all(listener: TcpListener, server: &Arc<Server>, mut shutdown: BoxFuture<'static, ()>) -> usize {
     if let Err(error) = SockRef::from(&listener).listen(BACKLOG) {
-        tracing::warn!(%error, "could not lengthen the accept queue");
+        tracing::warn!(%error, "cannot increase the listen backlog");
     }
     let graceful = GracefulShutdown::new();
     let mut running = JoinSet::new();

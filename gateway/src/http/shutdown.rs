@@ -17,7 +17,6 @@ use tokio_util::sync::CancellationToken;
 /// If the last readiness probe is older than this, assume that there is no load balancer.
 const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
-/// The shutdown state of a gateway.
 #[derive(Debug)]
 pub struct Shutdown {
     drain_delay: Duration,
@@ -34,7 +33,6 @@ impl Shutdown {
         Self { drain_delay, clock, last_probe: Mutex::default(), begun, delay_skipped }
     }
 
-    /// Records a readiness probe.
     pub fn record_probe(&self) {
         *self.last_probe.lock().unwrap_or_else(PoisonError::into_inner) = Some(self.clock.elapsed());
     }

@@ -31,12 +31,10 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The paths of a certificate and its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsFiles {
     /// The PEM certificate, followed by its chain.
     pub certificate: PathBuf,
-    /// The PEM private key.
     pub key: PathBuf,
 }
 
@@ -45,10 +43,8 @@ pub struct TlsFiles {
 pub enum TlsError {
     #[error("{path}: {source}", path = path.display())]
     File { path: PathBuf, source: io::Error },
-    /// The content of a file is invalid.
     #[error("{path}: {what}", path = path.display())]
     Malformed { path: PathBuf, what: String },
-    /// The key file is accessible to all users.
     #[error("{path} is readable by all users: run `chmod o-rwx {path}`", path = .0.display())]
     KeyWorldReadable(PathBuf),
 }
@@ -56,7 +52,6 @@ pub enum TlsError {
 /// A loaded certificate. The PEM text of the key is not kept.
 #[derive(Debug, Clone)]
 pub struct Certificate {
-    /// The certificate chain and its key.
     pub certified: Arc<CertifiedKey>,
     /// Hash of both files, to detect changes.
     pub hash: [u8; 32],
@@ -64,7 +59,6 @@ pub struct Certificate {
     pub valid_until: Option<WallTime>,
 }
 
-/// The certificate in use.
 #[derive(Debug)]
 struct Current(RwLock<Certificate>);
 
@@ -74,7 +68,6 @@ impl ResolvesServerCert for Current {
     }
 }
 
-/// The TLS acceptor of a gateway.
 pub struct Tls {
     files: TlsFiles,
     provider: Arc<CryptoProvider>,
@@ -82,12 +75,8 @@ pub struct Tls {
     acceptor: TlsAcceptor,
 }
 
-impl core::fmt::Debug for Tls {
-    /// Omits the key.
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.debug_struct("Tls").field("files", &self.files).finish_non_exhaustive()
-    }
-}
+// Omits the key.
+cairn_core::opaque_debug!(Tls, files);
 
 /// The cryptography provider for all TLS connections.
 #[expect(
@@ -198,7 +187,6 @@ impl TlsFiles {
     }
 }
 
-/// Loads the certificates in a file as trusted roots.
 pub fn load_roots(path: &Path) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(path)? {

@@ -8,12 +8,10 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 const ESCAPED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'*').remove(b'/');
 
-/// Encodes a key.
 pub fn encode(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).collect()
 }
 
-/// Appends an encoded key to `encoded`.
 pub fn append(text: &str, encoded: &mut String) {
     encoded.extend(utf8_percent_encode(text, ESCAPED));
 }

@@ -105,12 +105,10 @@ fn decode_md5(text: &[u8]) -> S3Result<[u8; 16]> {
     decode(text, 16).and_then(|digest| digest.try_into().ok()).ok_or_else(|| s3_error!(InvalidDigest))
 }
 
-/// Encodes a digest for a header.
 pub fn encode(digest: &[u8]) -> String {
     BASE64.encode(digest)
 }
 
-/// Extracts the checksum of this kind from the trailers of a body.
 pub fn from_trailers(trailers: &HeaderMap, kind: ChecksumKind) -> TrailingChecksum {
     let (name, length) = name_and_length(kind);
     let value = trailers.get(format!("x-amz-checksum-{name}")).ok_or(ChecksumError::MissingTrailer)?;

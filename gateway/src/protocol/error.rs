@@ -19,13 +19,10 @@ use s3s::{S3Error, S3ErrorCode, s3_error};
 use crate::http::body::BodyError;
 use crate::protocol::{form, names};
 
-/// Why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum GatewayError {
-    /// An error of the object store or the metadata service.
     #[error(transparent)]
     Object(ObjectError),
-    /// The request body is invalid or incomplete.
     #[error(transparent)]
     Body(#[from] BodyError),
     /// The client's cached copy is current.
@@ -34,7 +31,6 @@ pub enum GatewayError {
     /// The range starts beyond the end of the object.
     #[error("the range lies outside of {size} bytes")]
     InvalidRange { size: u64 },
-    /// The request violates the S3 protocol or is denied.
     #[error("{0}")]
     Request(S3Error),
 }
@@ -87,7 +83,6 @@ impl From<PolicyError> for GatewayError {
     }
 }
 
-/// The error for an outcome that its operation cannot have, which is a bug.
 pub fn unexpected(operation: &str, outcome: &Outcome) -> GatewayError {
     ObjectError::UnexpectedRejection(Rejection::Malformed {
         reason: format!("unexpected outcome of {operation}: {outcome:?}"),

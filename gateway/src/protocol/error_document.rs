@@ -20,7 +20,6 @@ use crate::http::{query_string, url_encoding};
 #[derive(Debug, Clone)]
 pub struct RequestSummary {
     pub method: Method,
-    /// The target, as it was sent.
     pub uri: Uri,
     host: Option<HeaderValue>,
     range: Option<HeaderValue>,
@@ -224,7 +223,6 @@ fn with_plain_quotes(text: &[u8]) -> String {
     String::from_utf8_lossy(text).replace("&apos;", "'").replace("&quot;", "\"")
 }
 
-/// Whether `message` is the default message of s3s for this code.
 fn is_default(code: &str, message: &[u8]) -> bool {
     let Ok(code) = code.parse::<S3ErrorCode>();
     let mut default = Vec::new();
@@ -287,7 +285,6 @@ fn element(name: &str, text: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(format!("</{name}>").as_bytes());
 }
 
-/// Appends XML-escaped text.
 pub fn escape(text: &str, out: &mut Vec<u8>) {
     for byte in text.bytes() {
         match byte {

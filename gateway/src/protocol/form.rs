@@ -68,7 +68,6 @@ impl Form {
 /// The result of parsing the bytes received so far.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// The file has not begun.
     Incomplete,
     /// All fields are parsed, and the file follows.
     File(Form),

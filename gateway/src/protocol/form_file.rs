@@ -17,15 +17,12 @@ use crate::protocol::form;
 /// How much is read after the file. If the client sends more, its connection is closed.
 const TAIL_BYTES_MAX: usize = 64 * 1024;
 
-/// Finds the delimiter that ends the file.
 struct DelimiterScanner {
     delimiter: Finder<'static>,
     kept: Bytes,
 }
 
-/// The result of scanning more input.
 enum Scanned {
-    /// File data, with more to follow.
     More(Bytes),
     /// The last file data, and the bytes after the delimiter.
     End(Bytes, Bytes),
@@ -90,7 +87,6 @@ impl<B> FileBody<B> {
         if self.length > *self.range.end() { Err(BodyError::TooLarge) } else { Ok(()) }
     }
 
-    /// Consumes input and returns the file data in it.
     fn on_data(&mut self, data: Bytes) -> Result<Bytes, BodyError> {
         match self.scanner.scan(data) {
             Scanned::More(data) => {

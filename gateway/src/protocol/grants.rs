@@ -11,7 +11,6 @@ const EVERYONE: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
 const AUTHENTICATED: &str = "http://acs.amazonaws.com/groups/global/AuthenticatedUsers";
 const LOG_DELIVERY: &str = "http://acs.amazonaws.com/groups/s3/LogDelivery";
 
-/// Each of these headers grants one permission.
 const GRANT_HEADERS: &[(&str, Permission)] = &[
     ("x-amz-grant-full-control", Permission::FullControl),
     ("x-amz-grant-read", Permission::Read),
@@ -20,11 +19,9 @@ const GRANT_HEADERS: &[(&str, Permission)] = &[
     ("x-amz-grant-write-acp", Permission::WriteAcl),
 ];
 
-/// The ACL that a request specifies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RequestedAcl {
     Canned(CannedAcl),
-    /// An explicit list of grants.
     Grants(Vec<Grant>),
 }
 
@@ -42,12 +39,10 @@ fn canned(name: &str) -> S3Result<CannedAcl> {
     })
 }
 
-/// Whether a request has any ACL header.
 pub fn is_in_headers(headers: &HeaderMap) -> bool {
     headers.contains_key("x-amz-acl") || GRANT_HEADERS.iter().any(|(name, _)| headers.contains_key(*name))
 }
 
-/// Parses the ACL headers of a request.
 pub fn from_headers(headers: &HeaderMap) -> S3Result<Option<RequestedAcl>> {
     if !is_in_headers(headers) {
         return Ok(None);
@@ -100,7 +95,6 @@ fn group(uri: &str) -> S3Result<Grantee> {
     }
 }
 
-/// Parses the grants of an `AccessControlPolicy` document.
 pub fn from_document(document: &AccessControlPolicy) -> S3Result<Vec<Grant>> {
     let grants = document.grants.as_deref().unwrap_or_default();
     if grants.len() > GRANTS_MAX {
@@ -133,7 +127,6 @@ pub fn owner_to_s3(id: &str, cluster_owner: &str) -> Owner {
     Owner { display_name: Some(display_name(id, cluster_owner)), id: Some(id.to_owned()) }
 }
 
-/// Converts an ACL to the owner and grants of an S3 response.
 pub fn acl_to_s3(acl: Option<&Acl>, bucket_owner: &str, cluster_owner: &str) -> (Owner, Vec<S3Grant>) {
     let owner = acl.and_then(|acl| acl.owner.as_deref()).unwrap_or(bucket_owner);
     let private;

@@ -23,7 +23,6 @@ pub fn key(key: String) -> Result<ObjectKey, S3Error> {
     })
 }
 
-/// Parses a `versionId` parameter.
 pub fn version(id: Option<&str>) -> Result<VersionChoice, S3Error> {
     match id {
         None => Ok(VersionChoice::Newest),

@@ -8,16 +8,17 @@ pub mod diagnostics;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_iam::Principal;
 use http::{Extensions, HeaderMap, Method, Request, Response, Uri};
+use s3s::auth::Credentials;
 use s3s::route::S3Route;
 use s3s::{Body, S3Request, S3Response, S3Result, s3_error};
 
-use crate::authn::access_keys::AccessKeyCache;
+use crate::authn::{Authenticator, VerifiedKey};
 use crate::http::body::{BodyError, BodyMonitor};
 use crate::http::host::Hosts;
 use crate::http::metrics;
 
-/// The path prefix of the admin API.
 pub const ADMIN_PREFIX: &str = "/.cairn/v1/";
 
 pub const ADMIN_BODY_BYTES_MAX: u64 = 1024 * 1024;
@@ -35,26 +36,20 @@ pub trait AdminApi: Send + Sync + 'static {
     }
 }
 
-/// The s3s route of the admin API.
 pub struct AdminRoute {
-    api: Arc<dyn AdminApi>,
-    keys: Arc<AccessKeyCache>,
-    pub hosts: Hosts,
+    pub api: Arc<dyn AdminApi>,
+    pub authenticator: Arc<Authenticator>,
 }
 
 impl AdminRoute {
-    pub fn new(api: Arc<dyn AdminApi>, keys: Arc<AccessKeyCache>, hosts: Hosts) -> Self {
-        Self { api, keys, hosts }
+    async fn authenticate(&self, credentials: Option<&Credentials>) -> S3Result<Principal> {
+        let key = credentials.map(|credentials| VerifiedKey { access_key: credentials.access_key.clone() });
+        self.authenticator.authenticate(key.as_ref()).await
     }
 }
 
-impl core::fmt::Debug for AdminRoute {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.write_str("AdminRoute(..)")
-    }
-}
+cairn_core::opaque_debug!(AdminRoute);
 
-/// Whether a request is for the admin API.
 pub fn is_match(hosts: &Hosts, uri: &Uri, headers: &HeaderMap) -> bool {
     // In a virtual-hosted request, the whole path is an object key.
     uri.path().starts_with(ADMIN_PREFIX) && hosts.bucket_name(headers, uri).is_none()
@@ -63,21 +58,19 @@ pub fn is_match(hosts: &Hosts, uri: &Uri, headers: &HeaderMap) -> bool {
 #[async_trait::async_trait]
 impl S3Route for AdminRoute {
     fn is_match(&self, _: &Method, uri: &Uri, headers: &HeaderMap, _: &mut Extensions) -> bool {
-        is_match(&self.hosts, uri, headers)
+        is_match(&self.authenticator.hosts, uri, headers)
     }
 
     async fn check_access(&self, request: &mut S3Request<Body>) -> S3Result<()> {
         if let Some(monitor) = request.extensions.get::<Arc<BodyMonitor>>() {
             monitor.set_operation(metrics::ADMINISTRATION);
         }
-        let denied = || s3_error!(AccessDenied);
-        let credentials = request.credentials.as_ref().ok_or_else(denied)?;
-        cairn_metadata::principal::set(&credentials.access_key);
-        let row = self.keys.row(&credentials.access_key).await?.ok_or_else(denied)?;
-        if !row.root {
+        let credentials = request.credentials.as_ref().ok_or_else(|| s3_error!(AccessDenied))?;
+        let principal = self.authenticate(Some(credentials)).await?;
+        if !principal.identity.is_root() {
             return Err(s3_error!(AccessDenied, "The admin API requires a root access key."));
         }
-        request.extensions.insert(row);
+        request.extensions.insert(principal);
         Ok(())
     }
 
@@ -85,8 +78,8 @@ impl S3Route for AdminRoute {
         let limit = usize::try_from(ADMIN_BODY_BYTES_MAX).expect("1 MiB fits in usize");
         let body = request.input.store_all_limited(limit).await.map_err(|error| BodyError::classify(&*error))?;
         // The key may have been removed or replaced while the body arrived.
-        let access_key = request.credentials.as_ref().map_or("", |credentials| &credentials.access_key);
-        if self.keys.row(access_key).await?.is_none_or(|row| request.extensions.get() != Some(&row)) {
+        let current = self.authenticate(request.credentials.as_ref()).await?;
+        if request.extensions.get::<Principal>().is_none_or(|admitted| admitted.key != current.key) {
             return Err(s3_error!(InvalidAccessKeyId));
         }
         let mut forwarded = Request::new(body);

@@ -22,7 +22,6 @@ use crate::request::validate::operations::{BodyKind, OperationSpec};
 /// The checks that every S3 operation passes, whichever route its request takes.
 #[derive(Debug, Clone)]
 pub struct Admission {
-    /// Determines the principal.
     pub authenticator: Arc<Authenticator>,
     /// Decides whether the principal may perform the operation.
     pub authorizer: Authorizer,

@@ -16,14 +16,12 @@ use crate::http::url_encoding;
 use crate::request::admission::Admission;
 use crate::s3::object::get::{self, ReadRequest};
 
-/// Serves simple reads.
 #[derive(Debug)]
 pub struct FastPath {
     pub admission: Admission,
     pub context: Arc<Context>,
 }
 
-/// A request that is eligible for the fast path.
 #[derive(Debug)]
 pub struct SimpleRead {
     operation: &'static str,

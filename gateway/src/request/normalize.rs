@@ -64,7 +64,6 @@ fn non_ascii_override(pair: &Pair<'_>) -> Option<HeaderName> {
     non_ascii.then_some(name)
 }
 
-/// Whether a request needs normalization.
 pub fn is_needed(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
     let read = matches!(*method, Method::GET | Method::HEAD);
     if read && READ_HEADERS.iter().any(|name| headers.contains_key(name) && !is_parsable(headers, name)) {

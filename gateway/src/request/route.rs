@@ -19,7 +19,6 @@ pub struct Routes {
     pub verified: S3Service,
 }
 
-/// Whether a request takes one of the [`Routes`].
 pub fn is_routed(hosts: &Hosts, method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
     admin_route::is_match(hosts, uri, headers) || control::is_match(uri, headers) || is_needed(method, uri, headers)
 }
@@ -27,7 +26,7 @@ pub fn is_routed(hosts: &Hosts, method: &Method, uri: &Uri, headers: &HeaderMap)
 #[async_trait::async_trait]
 impl S3Route for Routes {
     fn is_match(&self, method: &Method, uri: &Uri, headers: &HeaderMap, _: &mut Extensions) -> bool {
-        is_routed(&self.admin.hosts, method, uri, headers)
+        is_routed(&self.admin.authenticator.hosts, method, uri, headers)
     }
 
     async fn check_access(&self, request: &mut S3Request<Body>) -> S3Result<()> {

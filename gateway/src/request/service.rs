@@ -1,4 +1,4 @@
-//! The life of one request, from its head to its response.
+//! Handles one HTTP request: routing, panic recovery, memory accounting and metrics.
 //!
 //! ```text
 //! health, CORS preflight, website
@@ -44,13 +44,11 @@ use crate::s3::object::raw_headers::NonAsciiHeaders;
 use crate::s3::post_object;
 use crate::web::{WebContext, cors, website};
 
-/// Timeout of the readiness check.
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often a GET is executed again for lack of memory. More than once only if its result keeps growing.
+/// The maximum number of times that a GET is re-executed after its response did not fit in the memory budget.
 const REPEATS_MAX: usize = 3;
 
-/// Handles the requests of a gateway.
 #[derive(Debug)]
 pub struct Service {
     /// The s3s service that verifies SigV4 signatures and then dispatches.
@@ -61,7 +59,6 @@ pub struct Service {
     pub diagnostics: Diagnostics,
     pub fast_path: FastPath,
     pub authenticator: Arc<Authenticator>,
-    /// Serves CORS and websites.
     pub web: WebContext,
     pub ids: RequestIds,
     /// Used by the readiness check.
@@ -74,7 +71,6 @@ pub struct Service {
     pub shutdown: Shutdown,
 }
 
-/// The bounds on the type of a request body.
 pub trait RequestBody:
     http_body::Body<Data = Bytes, Error: std::error::Error + Send + Sync> + Send + Unpin + 'static
 {
@@ -85,13 +81,11 @@ impl<B: http_body::Body<Data = Bytes, Error: std::error::Error + Send + Sync> + 
 {
 }
 
-/// The declared length of a response body.
 fn declared_bytes(response: &HttpResponse) -> u64 {
     let declared = response.headers().get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
     declared.unwrap_or_else(|| http_body::Body::size_hint(response.body()).lower())
 }
 
-/// A plain-text response.
 fn text_response(status: StatusCode, text: String) -> HttpResponse {
     let mut response = HttpResponse::new(Body::from(text));
     *response.status_mut() = status;
@@ -137,7 +131,6 @@ impl Service {
         Box::pin(transfer::scope(transfer, responding))
     }
 
-    /// The finished response to a request.
     async fn respond(
         &self,
         request: Request<Body>,
@@ -202,7 +195,6 @@ impl Service {
         Err(OutOfMemory)
     }
 
-    /// Passes a request to its handler.
     async fn route(&self, request: Request<Body>, monitor: &BodyMonitor) -> HttpResponse {
         match self.health(&request).await {
             Some(response) => {
@@ -256,7 +248,7 @@ impl Service {
             received_bytes: monitor.received_bytes(),
             sent_bytes: declared_bytes(&http_response),
         });
-        // Neither the query nor a header: a presigned URL's signature must not reach a log.
+        // Do not log the query or the headers, which can contain a signature.
         tracing::debug!(
             method = %summary.method,
             path = summary.uri.path(),
@@ -268,7 +260,6 @@ impl Service {
         http_response
     }
 
-    /// The region that is reported to clients.
     fn region(&self) -> &str {
         self.authenticator.region.as_deref().unwrap_or(DEFAULT_REGION)
     }

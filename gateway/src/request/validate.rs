@@ -18,7 +18,6 @@ use s3s::S3Result;
 
 use self::operations::OperationSpec;
 
-/// Validates a request against the operation that s3s selected for it.
 pub fn validate(operation: &str, uri: &Uri, headers: &HeaderMap) -> S3Result<&'static OperationSpec> {
     let spec = operations::find(operation)?;
     query::validate(spec, uri.query().unwrap_or_default())?;

@@ -54,7 +54,6 @@ fn check_public_access_block(bucket_access: &BucketAccess, grants: &[Grant]) -> 
 }
 
 impl Context {
-    /// The ACL of a new bucket.
     pub async fn new_bucket_acl(&self, owner: &str, headers: &HeaderMap) -> Result<Option<Acl>, GatewayError> {
         let Some(requested_acl) = grants::from_headers(headers)? else { return Ok(None) };
         let grants = grants(&requested_acl, owner, owner);

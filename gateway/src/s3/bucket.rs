@@ -45,7 +45,6 @@ use crate::protocol::tags::{self, BUCKET_TAGS_MAX};
 /// The S3 limit for `max-buckets`.
 const BUCKETS_MAX: usize = 10_000;
 
-/// How many bucket rows are read at a time.
 const BUCKETS_PAGE: usize = 1000;
 
 impl Context {

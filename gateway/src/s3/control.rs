@@ -30,7 +30,6 @@ use crate::protocol::{error_document, names, response};
 /// The path prefix before the resource ARN.
 const TAGS: &str = "/v20180820/tags/";
 
-/// The XML namespace of S3 Control.
 const NAMESPACE: &str = "http://awss3control.amazonaws.com/doc/2018-08-20/";
 
 /// Present in every S3 Control request and in no S3 request.
@@ -114,7 +113,6 @@ fn bucket_name(uri: &Uri) -> S3Result<String> {
     }
 }
 
-/// Reads the tags in the body of a TagResource request.
 async fn read_tags(mut body: Body, headers: &HeaderMap) -> S3Result<TagSet> {
     let document = body.store_all_limited(DOCUMENT_BYTES_MAX).await.map_err(|error| BodyError::classify(&*error))?;
     let mut expected = [0; 32];
@@ -132,7 +130,6 @@ async fn read_tags(mut body: Body, headers: &HeaderMap) -> S3Result<TagSet> {
 struct BucketTags<'a> {
     verified: &'a S3Service,
     bucket: String,
-    /// The headers of the original request.
     headers: &'a HeaderMap,
     /// Carries the verified key and the peer address.
     extensions: Extensions,

@@ -29,7 +29,6 @@ use crate::authz::decision::Decision;
 use crate::protocol::error::GatewayError;
 use crate::protocol::grants;
 
-/// An upload in progress, and its row.
 #[derive(Debug)]
 struct FoundUpload {
     upload_ref: UploadRef,
@@ -51,7 +50,6 @@ fn upload_ref(decision: &Decision) -> Result<UploadRef, GatewayError> {
     Ok(UploadRef { bucket: target.bucket, key: target.key()?, upload: upload_id(target.upload_id())? })
 }
 
-/// Finds the upload that was authorized.
 fn find(decision: &Decision) -> Result<FoundUpload, GatewayError> {
     let named = upload_ref(decision)?;
     let row = query::upload(decision.view(), named.bucket, &named.key, named.upload)?.ok_or_else(no_such_upload)?;

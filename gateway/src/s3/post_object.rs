@@ -39,7 +39,6 @@ use crate::s3::object::request_body::UnknownLength;
 const HEADERS: &[&str] =
     &["cache-control", "content-disposition", "content-encoding", "content-language", "content-type", "expires"];
 
-/// Signature fields, which are not passed to the PUT.
 const SIGNATURE_FIELDS: &[&str] = &["x-amz-algorithm", "x-amz-credential", "x-amz-date", "x-amz-signature"];
 
 pub async fn post(
@@ -145,13 +144,11 @@ fn key_of(form: &Form) -> S3Result<String> {
     })
 }
 
-/// The URI of the PUT.
 fn target(uri: &Uri, key: &str) -> S3Result<Uri> {
     let path = format!("{}/{}", uri.path().trim_end_matches('/'), url_encoding::encode(key));
     path.parse().map_err(|_| s3_error!(KeyTooLongError))
 }
 
-/// The headers of the PUT.
 fn headers(form: &Form, sent: &HeaderMap) -> S3Result<HeaderMap> {
     let mut headers = HeaderMap::new();
     for name in ["host"].iter().chain(CLIENT_HEADERS) {

@@ -21,7 +21,6 @@ use crate::protocol::error::GatewayError;
 use crate::protocol::names;
 use crate::web::WebContext;
 
-/// The `Vary` header for caches.
 const VARY_VALUE: HeaderValue =
     HeaderValue::from_static("Origin, Access-Control-Request-Headers, Access-Control-Request-Method");
 
@@ -87,7 +86,6 @@ fn matches(pattern: &str, text: &str) -> bool {
     }
 }
 
-/// Handles a preflight request.
 pub async fn preflight(web: &WebContext, uri: &Uri, headers: &HeaderMap) -> S3Result<HttpResponse> {
     let bad = |message: &'static str| {
         let mut error = S3Error::with_message(S3ErrorCode::Custom("BadRequest".into()), message);

@@ -58,7 +58,6 @@ async fn configuration(client: &Client, bucket: &str) -> Result<Option<Website>,
     }
 }
 
-/// Decodes a path into a key.
 fn key_of(path: &str) -> Option<String> {
     let key = path.trim_start_matches('/').replace('+', "%2B");
     url_encoding::decode(&key).map(std::borrow::Cow::into_owned)
@@ -72,7 +71,6 @@ fn find_rule<'w>(rules: &'w [RoutingRule], key: &str, failed: Option<StatusCode>
     })
 }
 
-/// Applies a rule's key or prefix replacement.
 fn replace_key(rule: &RoutingRule, key: &str) -> String {
     match (&rule.replace_key_with, &rule.replace_prefix_with) {
         (Some(with), _) => with.clone(),

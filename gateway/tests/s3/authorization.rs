@@ -3,23 +3,16 @@
 use cairn_core::ClusterId;
 use cairn_iam::user_id;
 
-use crate::support::client::{HttpClient, RequestBuilder, TestResponse};
-use crate::support::signer::Signer;
-use crate::support::{OTHER_KEY, OTHER_SECRET, Server, md5};
+use crate::support::client::{HttpClient, RequestBuilder, TestResponse, as_user};
+use crate::support::{OTHER_KEY, Server, md5};
 
 const EVERYONE: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
 
 /// Starts a server with a bucket and an object that belong to root.
 async fn server() -> Server {
-    let server = Server::start().await;
-    server.http.put("/bucket", "").await.ok();
+    let server = Server::start().await.with_bucket().await;
     server.http.put("/bucket/k", "text").await.ok();
     server
-}
-
-/// Signs a request as a non-root user.
-fn as_user(request: RequestBuilder<'_>) -> RequestBuilder<'_> {
-    request.signer(Signer::new(OTHER_KEY, OTHER_SECRET))
 }
 
 fn other_id() -> String {

@@ -19,9 +19,8 @@ use cairn_state_machine::{Operation, Outcome, Row};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
 
-use crate::support::client::{RequestBuilder, TestResponse};
-use crate::support::signer::Signer;
-use crate::support::{ACCESS_KEY, OTHER_KEY, OTHER_SECRET, Server, md5};
+use crate::support::client::{TestResponse, as_user};
+use crate::support::{ACCESS_KEY, OTHER_KEY, Server, md5};
 
 /// One request for each operation: `name | method | target | headers | body`. `{b}` is the bucket, `{u}` an upload of the key
 /// `k`, and `{large}` a body that is too large to be packed.
@@ -189,10 +188,6 @@ impl Change {
     }
 }
 
-fn user(request: RequestBuilder<'_>) -> RequestBuilder<'_> {
-    request.signer(Signer::new(OTHER_KEY, OTHER_SECRET))
-}
-
 /// Allows the user everything, except on objects that are tagged as secret.
 fn policy(id: &str) -> String {
     let user = user_id(ClusterId(5), OTHER_KEY);
@@ -240,8 +235,9 @@ async fn prepare(server: &Server, name: &str, case: Case, change: Change) -> (St
     }
     let mut upload = String::new();
     if case.target.contains("{u}") {
-        upload = user(http.request("POST", &format!("/{name}/k?uploads="))).send().await.ok().xml("UploadId").unwrap();
-        user(http.request("PUT", &format!("/{name}/k?partNumber=1&uploadId={upload}"))).send().await.ok();
+        upload =
+            as_user(http.request("POST", &format!("/{name}/k?uploads="))).send().await.ok().xml("UploadId").unwrap();
+        as_user(http.request("PUT", &format!("/{name}/k?partNumber=1&uploadId={upload}"))).send().await.ok();
         emptying.push(Operation::AbortUpload { bucket, key: key("k"), upload: UploadId(upload.parse().unwrap()) });
     }
     let operations = match change {
@@ -280,7 +276,8 @@ async fn commit(metadata: Client, operations: Vec<Operation>) {
 async fn race(server: &Server, name: &str, case: Case, change: Change, timing: Timing) -> TestResponse {
     let (upload, operations) = prepare(server, name, case, change).await;
     let body = if case.body == "{large}" { "x".repeat((1 << 20) + 1) } else { case.body.to_owned() };
-    let mut request = user(server.http.request(case.method, &case.target.replace("{b}", name).replace("{u}", &upload)));
+    let mut request =
+        as_user(server.http.request(case.method, &case.target.replace("{b}", name).replace("{u}", &upload)));
     if let Some((header, value)) = case.header {
         request = request.header(header, &value.replace("{b}", name));
     }
@@ -307,7 +304,6 @@ async fn race(server: &Server, name: &str, case: Case, change: Change, timing: T
     TestResponse { status: parts.status, headers: parts.headers, body: body.collect().await.unwrap().to_bytes() }
 }
 
-/// Whether the response is correct for a request that raced with the change.
 fn is_correct(case: Case, change: Change, timing: Timing, response: &TestResponse) -> bool {
     // DeleteObjects reports the error of each key in the body of a 200 response.
     let code = response.xml("Code").unwrap_or_default();
@@ -468,8 +464,8 @@ async fn permission_to_list_never_reads_a_private_object() {
 async fn authorized_requests_succeed_while_the_object_is_overwritten() {
     let server = Server::start().await;
     let http = &server.http;
-    user(http.request("PUT", "/bucket")).send().await.ok();
-    let overwrite = || async { user(http.request("PUT", "/bucket/k")).body("text").send().await.ok() };
+    as_user(http.request("PUT", "/bucket")).send().await.ok();
+    let overwrite = || async { as_user(http.request("PUT", "/bucket/k")).body("text").send().await.ok() };
     overwrite().await;
     let overwriter = |_| async {
         for _ in 0..60 {
@@ -478,8 +474,8 @@ async fn authorized_requests_succeed_while_the_object_is_overwritten() {
     };
     let client = async {
         for _ in 0..30 {
-            user(http.request("GET", "/bucket/k")).send().await.ok();
-            user(http.request("PUT", "/bucket/k?acl=")).header("x-amz-acl", "public-read").send().await.ok();
+            as_user(http.request("GET", "/bucket/k")).send().await.ok();
+            as_user(http.request("PUT", "/bucket/k?acl=")).header("x-amz-acl", "public-read").send().await.ok();
         }
     };
     futures::join!(futures::future::join_all((0..4).map(overwriter)), client);

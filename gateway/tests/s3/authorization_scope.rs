@@ -3,15 +3,10 @@
 use cairn_core::ClusterId;
 use cairn_iam::user_id;
 
-use crate::support::client::{HttpClient, RequestBuilder, TestResponse};
-use crate::support::signer::Signer;
-use crate::support::{ACCESS_KEY, OTHER_KEY, OTHER_SECRET, SECRET_KEY, Server, md5, signer_v2};
+use crate::support::client::{HttpClient, RequestBuilder, TestResponse, as_user};
+use crate::support::{ACCESS_KEY, OTHER_KEY, SECRET_KEY, Server, md5, signer_v2};
 
 const ENABLE_VERSIONING: &str = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
-
-fn user(request: RequestBuilder<'_>) -> RequestBuilder<'_> {
-    request.signer(Signer::new(OTHER_KEY, OTHER_SECRET))
-}
 
 async fn send(request: RequestBuilder<'_>, body: &str) -> TestResponse {
     request.header("content-md5", &md5(body)).body(body.to_owned()).send().await
@@ -19,8 +14,7 @@ async fn send(request: RequestBuilder<'_>, body: &str) -> TestResponse {
 
 /// A versioned bucket that belongs to root, and the id of the only version of its key `k`.
 async fn versioned_bucket() -> (Server, String) {
-    let server = Server::start().await;
-    server.http.put("/bucket", "").await.ok();
+    let server = Server::start().await.with_bucket().await;
     send(server.http.request("PUT", "/bucket?versioning="), ENABLE_VERSIONING).await.ok();
     let put = server.http.request("PUT", "/bucket/k").header("x-amz-tagging", "level=high").body("text");
     let version = put.send().await.ok().header("x-amz-version-id").to_owned();
@@ -43,11 +37,11 @@ async fn deny_only(http: &HttpClient, action: &str, condition: &str) {
 
 async fn delete_objects(http: &HttpClient, version: &str) -> TestResponse {
     let body = format!("<Delete><Object><Key>k</Key><VersionId>{version}</VersionId></Object></Delete>");
-    send(user(http.request("POST", "/bucket?delete=")), &body).await
+    send(as_user(http.request("POST", "/bucket?delete=")), &body).await
 }
 
 fn copy<'a>(http: &'a HttpClient, source: &str) -> RequestBuilder<'a> {
-    user(http.request("PUT", "/bucket/copy")).header("x-amz-copy-source", source)
+    as_user(http.request("PUT", "/bucket/copy")).header("x-amz-copy-source", source)
 }
 
 #[tokio::test]
@@ -55,12 +49,12 @@ async fn write_grant_does_not_delete_versions() {
     let (server, version) = versioned_bucket().await;
     let http = &server.http;
     grant_write(http).await;
-    user(http.request("DELETE", &format!("/bucket/k?versionId={version}")))
+    as_user(http.request("DELETE", &format!("/bucket/k?versionId={version}")))
         .send()
         .await
         .assert_error(403, "AccessDenied");
     delete_objects(http, &version).await.assert_error(200, "AccessDenied");
-    user(http.request("DELETE", "/bucket/k")).send().await.ok();
+    as_user(http.request("DELETE", "/bucket/k")).send().await.ok();
     http.get(&format!("/bucket/k?versionId={version}")).await.ok();
 }
 
@@ -71,13 +65,13 @@ async fn write_grant_does_not_reach_uploads_of_others() {
     grant_write(http).await;
     let create = || http.request("POST", "/bucket/k?uploads=");
     let foreign = create().send().await.ok().xml("UploadId").unwrap();
-    let own = user(create()).send().await.ok().xml("UploadId").unwrap();
+    let own = as_user(create()).send().await.ok().xml("UploadId").unwrap();
     for (method, query) in [("PUT", "partNumber=1&"), ("GET", ""), ("DELETE", "")] {
-        let request = |upload| user(http.request(method, &format!("/bucket/k?{query}uploadId={upload}"))).send();
+        let request = |upload| as_user(http.request(method, &format!("/bucket/k?{query}uploadId={upload}"))).send();
         request(&foreign).await.assert_error(403, "AccessDenied");
         request(&own).await.ok();
     }
-    let complete = user(http.request("POST", &format!("/bucket/k?uploadId={foreign}")));
+    let complete = as_user(http.request("POST", &format!("/bucket/k?uploadId={foreign}")));
     send(complete, "<CompleteMultipartUpload></CompleteMultipartUpload>").await.assert_error(403, "AccessDenied");
 }
 

@@ -28,8 +28,7 @@ async fn put(server: &Server, key: u32) -> Duration {
 
 /// Starts a server that has just completed a large batch on slow drives.
 async fn server_after_large_batch() -> Server {
-    let server = Server::start().await;
-    server.http.put("/bucket", "").await.ok();
+    let server = Server::start().await.with_bucket().await;
     tokio::time::pause();
     server.set_drive_fault(1..=6, DriveFault::Holding);
     let release = async {

@@ -4,8 +4,7 @@ use crate::support::{Server, md5};
 use cairn_gateway::url_encoding;
 
 async fn server_with_keys(keys: &[&str]) -> Server {
-    let server = Server::start().await;
-    server.http.put("/bucket", "").await.ok();
+    let server = Server::start().await.with_bucket().await;
     for key in keys {
         server.http.put(&format!("/bucket/{}", url_encoding::encode(key)), "x").await.ok();
     }

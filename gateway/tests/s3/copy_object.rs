@@ -9,8 +9,7 @@ use cairn_gateway::GatewayConfig;
 use cairn_state_machine::rows::profile::ProfileId;
 
 async fn server() -> Server {
-    let server = Server::start().await;
-    server.http.put("/bucket", "").await.ok();
+    let server = Server::start().await.with_bucket().await;
     server.http.put("/other", "").await.ok();
     server
 }

@@ -9,8 +9,7 @@ const RULES: &str = "<CORSConfiguration><CORSRule><ID>one</ID><AllowedMethod>GET
     <AllowedOrigin>*</AllowedOrigin></CORSRule></CORSConfiguration>";
 
 async fn server() -> Server {
-    let server = Server::start().await;
-    server.http.put("/bucket", "").await.ok();
+    let server = Server::start().await.with_bucket().await;
     server.http.put("/bucket/k", "text").await.ok();
     server
 }

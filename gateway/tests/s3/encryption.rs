@@ -11,7 +11,6 @@ use cairn_state_machine::{RowSource, Table};
 use crate::support::Server;
 use crate::support::client::{RequestBuilder, TestResponse};
 
-/// The encryption headers of a request.
 pub type SseHeaders = &'static [(&'static str, &'static str)];
 
 pub const PLAIN: SseHeaders = &[];
@@ -36,9 +35,7 @@ const KEYS: &str = "key-1 AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=\n\
 pub async fn server() -> Server {
     let master_keys = MasterKeys::parse(KEYS).unwrap();
     let bounds = GatewayConfig { memory_bytes_max: 64 * MIB, extent_bytes_max: MIB, ..GatewayConfig::default() };
-    let server = Server::with_config(6, GatewayConfig { master_keys, ..bounds }).await;
-    server.http.put("/bucket", "").await.ok();
-    server
+    Server::with_config(6, GatewayConfig { master_keys, ..bounds }).await.with_bucket().await
 }
 
 pub fn with_sse(request: RequestBuilder<'_>, sse: SseHeaders) -> RequestBuilder<'_> {

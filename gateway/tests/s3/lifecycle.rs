@@ -2,12 +2,6 @@
 
 use crate::support::Server;
 
-async fn server() -> Server {
-    let server = Server::start().await;
-    server.http.put("/bucket", "").await.ok();
-    server
-}
-
 fn rules(rules: &str) -> String {
     format!("<LifecycleConfiguration>{rules}</LifecycleConfiguration>")
 }
@@ -23,7 +17,7 @@ const UPLOADS: &str = "<Rule><ID>u</ID><Prefix></Prefix><Status>Enabled</Status>
 
 #[tokio::test]
 async fn lifecycle_configuration_round_trips() {
-    let server = server().await;
+    let server = Server::start().await.with_bucket().await;
     let http = &server.http;
     let target = "/bucket?lifecycle=";
     http.get(target).await.assert_error(404, "NoSuchLifecycleConfiguration");
@@ -59,7 +53,7 @@ async fn lifecycle_configuration_round_trips() {
 
 #[tokio::test]
 async fn responses_report_expiration_date_and_rule() {
-    let server = server().await;
+    let server = Server::start().await.with_bucket().await;
     let http = &server.http;
     http.put("/bucket/logs/before", "x").await.ok();
     http.put("/bucket?lifecycle=", rules(&format!("{LOGS}{TAGGED}{UPLOADS}"))).await.ok();

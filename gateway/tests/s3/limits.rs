@@ -29,7 +29,6 @@ fn small_budget() -> GatewayConfig {
     GatewayConfig { memory_bytes_max: 32 * MIB, ..GatewayConfig::default() }
 }
 
-/// A client with the key of an ordinary user.
 fn user(server: &Server) -> HttpClient {
     HttpClient { signer: Signer::new(OTHER_KEY, OTHER_SECRET), ..HttpClient::new(server.address) }
 }
@@ -73,7 +72,6 @@ fn metric(server: &Server, prefix: &str) -> u64 {
     samples.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
 }
 
-/// The number of requests that the gateway has begun to process.
 fn requests_seen(server: &Server) -> u64 {
     metric(server, "requests_total") + metric(server, "requests_in_flight")
 }

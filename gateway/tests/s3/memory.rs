@@ -25,8 +25,10 @@ const OBJECT_BYTES: usize = 6 << 20;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_transfers_fit_in_32_mib() {
-    let server = Server::with_config(6, GatewayConfig { memory_bytes_max: 32 * MIB, ..GatewayConfig::default() }).await;
-    server.http.put("/bucket", "").await.ok();
+    let server = Server::with_config(6, GatewayConfig { memory_bytes_max: 32 * MIB, ..GatewayConfig::default() })
+        .await
+        .with_bucket()
+        .await;
     let bodies: Vec<Bytes> = (0..24).map(|seed| seeded_bytes(seed, OBJECT_BYTES)).collect();
     let puts = bodies.iter().zip(0..).map(|(body, number): (_, u64)| {
         let http = &server.http;
@@ -45,8 +47,10 @@ async fn concurrent_transfers_fit_in_32_mib() {
 #[tokio::test(flavor = "multi_thread")]
 async fn next_extent_is_received_while_previous_is_written() {
     const DRIVES: u64 = 6;
-    let server = Server::with_config(6, GatewayConfig { extent_bytes_max: MIB, ..GatewayConfig::default() }).await;
-    server.http.put("/bucket", "").await.ok();
+    let server = Server::with_config(6, GatewayConfig { extent_bytes_max: MIB, ..GatewayConfig::default() })
+        .await
+        .with_bucket()
+        .await;
     let body = seeded_bytes(1, 3 << 20);
     server.set_drive_fault(1..=DRIVES, DriveFault::Holding);
     let held = || (1..=DRIVES).map(|number| server.drives.drive(DriveId(number)).held()).sum::<usize>();
@@ -71,8 +75,10 @@ async fn next_extent_is_received_while_previous_is_written() {
 #[tokio::test]
 async fn read_ahead_is_charged_to_reader() {
     const TOTAL: u64 = 32 * MIB;
-    let server = Server::with_config(6, GatewayConfig { extent_bytes_max: 2 * MIB, ..GatewayConfig::default() }).await;
-    server.http.put("/bucket", "").await.ok();
+    let server = Server::with_config(6, GatewayConfig { extent_bytes_max: 2 * MIB, ..GatewayConfig::default() })
+        .await
+        .with_bucket()
+        .await;
     server.http.put("/bucket/k", seeded_bytes(1, 8 << 20)).await.ok();
     let view = server.metadata.read().await.unwrap();
     let (bucket, _) = query::bucket_by_name(&view, &BucketName::new("bucket").unwrap()).unwrap().unwrap();
@@ -104,8 +110,7 @@ async fn read_ahead_is_charged_to_reader() {
 /// Data sent to a hung drive stays in memory until it responds, so the drive gets no further writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn hung_drive_delays_one_upload_and_is_then_skipped() {
-    let server = Server::start().await;
-    server.http.put("/bucket", "").await.ok();
+    let server = Server::start().await.with_bucket().await;
     server.set_drive_fault([2], DriveFault::Holding);
     for (number, length) in [200_000, 2 << 20, 200_000].into_iter().enumerate() {
         let (target, body) = (format!("/bucket/{number}"), seeded_bytes(number as u64, length));
@@ -119,8 +124,7 @@ async fn hung_drive_delays_one_upload_and_is_then_skipped() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_disconnect_cancels_pending_drive_reads() {
-    let server = Server::start().await;
-    server.http.put("/bucket", "").await.ok();
+    let server = Server::start().await.with_bucket().await;
     // Larger than the socket buffers.
     server.http.put("/bucket/k", seeded_bytes(1, 60 << 20)).await.ok();
     let (request, _) = server.http.request("GET", "/bucket/k").signed();

@@ -23,7 +23,6 @@ fn etag_of(bytes: &[u8]) -> String {
     format!("\"{}\"", hex::encode(Md5::digest(bytes)))
 }
 
-/// The ETag of a multipart object with these parts.
 fn multipart_etag<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> String {
     let digests: Vec<_> = parts.into_iter().map(Md5::digest).collect();
     format!("\"{}-{}\"", hex::encode(Md5::digest(digests.concat())), digests.len())
@@ -39,12 +38,9 @@ async fn server_with_small_extents() -> Server {
 }
 
 async fn server_with(config: GatewayConfig) -> Server {
-    let server = Server::with_config(6, config).await;
-    server.http.put("/bucket", "").await.ok();
-    server
+    Server::with_config(6, config).await.with_bucket().await
 }
 
-/// A client's handle to a multipart upload.
 #[derive(Clone)]
 struct Upload {
     http: HttpClient,
@@ -73,7 +69,6 @@ impl Upload {
         self.request("PUT", &format!("partNumber={number}")).body(body).send().await
     }
 
-    /// Sends UploadPartCopy.
     async fn copy(&self, number: u16, source: &str, range: Option<(u64, u64)>) -> TestResponse {
         let query = format!("partNumber={number}");
         let mut request = self.request("PUT", &query).header("x-amz-copy-source", source);
@@ -110,7 +105,6 @@ impl Upload {
     }
 }
 
-/// Asserts a successful response with this body.
 #[track_caller]
 fn assert_body(response: &TestResponse, expected: &[u8]) {
     assert!(response.status.is_success(), "{response:?}");

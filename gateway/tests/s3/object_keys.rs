@@ -2,7 +2,6 @@
 
 use crate::support::Server;
 
-/// Percent-encodes a key for a URL path.
 fn encoded(key: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~/".contains(&byte);
     key.bytes().map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
@@ -67,8 +66,7 @@ fn keys() -> Vec<String> {
 }
 
 async fn server_with_keys() -> Server {
-    let server = Server::start().await;
-    server.http.put("/bucket", "").await.ok();
+    let server = Server::start().await.with_bucket().await;
     for key in keys() {
         server.http.put(&format!("/bucket/{}", encoded(&key)), key.clone()).await.ok();
     }
@@ -137,8 +135,7 @@ async fn listings_are_well_formed_xml() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn carriage_return_is_escaped_in_xml() {
-    let server = Server::start().await;
-    server.http.put("/bucket", "").await.ok();
+    let server = Server::start().await.with_bucket().await;
     server.http.put("/bucket/return%0Dkey", "x").await.ok();
     let listed = server.http.get("/bucket?list-type=2").await.ok();
     assert_eq!(listed.xml("Key").as_deref(), Some("return&#13;key"));
@@ -146,8 +143,7 @@ async fn carriage_return_is_escaped_in_xml() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn any_string_can_be_delimiter() {
-    let server = Server::start().await;
-    server.http.put("/bucket", "").await.ok();
+    let server = Server::start().await.with_bucket().await;
     for key in ["x--1", "x--2", "y-1", "z\u{20ac}1"] {
         server.http.put(&format!("/bucket/{}", encoded(key)), "x").await.ok();
     }

@@ -24,9 +24,7 @@ fn count(server: &Server, table: Table) -> usize {
 }
 
 async fn bucket(config: GatewayConfig) -> Server {
-    let server = Server::with_config(6, config).await;
-    server.http.put("/bucket", "").await.ok();
-    server
+    Server::with_config(6, config).await.with_bucket().await
 }
 
 fn small_memory() -> GatewayConfig {
@@ -340,8 +338,7 @@ async fn put_while_draining(server: &Server, body: &Bytes) -> (u16, DriveId) {
 #[tokio::test(flavor = "multi_thread")]
 async fn commit_excludes_drive_drained_during_write() {
     let config = GatewayConfig { extent_bytes_max: MIB, ..small_memory() };
-    let server = Server::with_config(7, config.clone()).await;
-    server.http.put("/bucket", "").await.ok();
+    let server = Server::with_config(7, config.clone()).await.with_bucket().await;
     let body = seeded_bytes(1, (6 * MIB) as usize);
     let (status, drained) = put_while_draining(&server, &body).await;
     assert_eq!(status, 200);

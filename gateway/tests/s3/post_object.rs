@@ -9,12 +9,6 @@ use crate::support::{ACCESS_KEY, SECRET_KEY, Server, signer_v2};
 
 const BOUNDARY: &str = "----boundary of a form";
 
-async fn server() -> Server {
-    let server = Server::start().await;
-    server.http.put("/bucket", "").await.ok();
-    server
-}
-
 /// Builds a form with these fields, then the file, then `suffix`.
 fn form(fields: &[(&str, &str)], name: &str, file: &[u8], suffix: &str) -> Vec<u8> {
     let mut body = Vec::new();
@@ -49,7 +43,7 @@ const CONDITIONS: &str = r#"[{"bucket": "bucket"}, ["starts-with", "$key", "user
 
 #[tokio::test]
 async fn signed_form_creates_object() {
-    let server = server().await;
+    let server = Server::start().await.with_bucket().await;
     let http = &server.http;
     let policy = policy(CONDITIONS);
     let signature = signer_v2::sign(SECRET_KEY, &policy);
@@ -87,7 +81,7 @@ async fn signed_form_creates_object() {
 
 #[tokio::test]
 async fn policy_applies_to_key_after_filename_substitution() {
-    let server = server().await;
+    let server = Server::start().await.with_bucket().await;
     let http = &server.http;
     let send = async |conditions: &str, key: &str, name: &str| {
         let policy =
@@ -108,7 +102,7 @@ async fn policy_applies_to_key_after_filename_substitution() {
 
 #[tokio::test]
 async fn form_encryption_without_key_is_rejected() {
-    let server = server().await;
+    let server = Server::start().await.with_bucket().await;
     let http = &server.http;
     // SSE-S3 without master keys, and SSE-C without the key.
     for (name, status, code) in [
@@ -127,7 +121,7 @@ async fn form_encryption_without_key_is_rejected() {
 
 #[tokio::test]
 async fn files_of_every_length_round_trip() {
-    let server = server().await;
+    let server = Server::start().await.with_bucket().await;
     let http = &server.http;
     let policy = policy(r#"[{"bucket": "bucket"}, ["starts-with", "$key", ""]]"#);
     let signature = signer_v2::sign(SECRET_KEY, &policy);
@@ -149,7 +143,7 @@ async fn files_of_every_length_round_trip() {
 
 #[tokio::test]
 async fn form_fields_accept_non_ascii() {
-    let server = server().await;
+    let server = Server::start().await.with_bucket().await;
     let http = &server.http;
     let policy = policy(
         r#"[{"bucket": "bucket"}, {"key": "k"}, ["starts-with", "$Content-Disposition", ""],
@@ -166,7 +160,7 @@ async fn form_fields_accept_non_ascii() {
 
 #[tokio::test]
 async fn form_accepts_sigv4() {
-    let server = server().await;
+    let server = Server::start().await.with_bucket().await;
     let http = &server.http;
     let credential = http.signer.credential();
     let (stamp, algorithm) = (http.signer.timestamp(), "AWS4-HMAC-SHA256");
@@ -193,7 +187,7 @@ async fn form_accepts_sigv4() {
 
 #[tokio::test]
 async fn unauthorized_or_malformed_form_creates_nothing() {
-    let server = server().await;
+    let server = Server::start().await.with_bucket().await;
     let http = &server.http;
     http.put("/other", "").await.ok();
     let policy = policy(CONDITIONS);

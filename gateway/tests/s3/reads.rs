@@ -7,8 +7,7 @@ const BODY: &str = "123456789";
 const TAG: &str = "25f9e794323b453885f5181f1b624d0b";
 
 async fn bucket() -> Server {
-    let server = Server::start().await;
-    server.http.put("/bucket", "").await.ok();
+    let server = Server::start().await.with_bucket().await;
     server.http.put("/bucket/k", BODY).await.ok();
     server.http.put("/bucket/empty", "").await.ok();
     server

@@ -5,15 +5,9 @@ use std::time::Duration;
 use crate::support::signer::{Signer, unsigned_chunks};
 use crate::support::{ACCESS_KEY, OTHER_KEY, OTHER_SECRET, SECRET_KEY, Server};
 
-async fn bucket() -> Server {
-    let server = Server::start().await;
-    server.http.put("/bucket", "").await.ok();
-    server
-}
-
 #[tokio::test]
 async fn only_valid_signatures_are_accepted() {
-    let server = bucket().await;
+    let server = Server::start().await.with_bucket().await;
     server.http.put("/bucket/k", "x").await.ok();
     let request = || server.http.request("GET", "/bucket/k");
     let anonymous = request().anonymous().send().await;
@@ -33,7 +27,7 @@ async fn only_valid_signatures_are_accepted() {
 
 #[tokio::test]
 async fn presigned_urls() {
-    let server = bucket().await;
+    let server = Server::start().await.with_bucket().await;
     let http = &server.http;
     let plain = |method: &'static str, target: String| http.request(method, &target).anonymous();
     let query = http.signer.presigned("PUT", &http.host, "/bucket/k", 60);
@@ -55,7 +49,7 @@ async fn presigned_urls() {
 
 #[tokio::test]
 async fn unimplemented_requests_return_501_without_effect() {
-    let server = bucket().await;
+    let server = Server::start().await.with_bucket().await;
     let http = &server.http;
     http.put("/bucket/k", "x").await.ok();
     for (method, target) in [
@@ -86,7 +80,7 @@ async fn unimplemented_requests_return_501_without_effect() {
 
 #[tokio::test]
 async fn errors_have_their_codes() {
-    let server = bucket().await;
+    let server = Server::start().await.with_bucket().await;
     let http = &server.http;
     http.get("/missing/k").await.assert_error(404, "NoSuchBucket");
     http.get("/bucket/k").await.assert_error(404, "NoSuchKey");
@@ -112,7 +106,7 @@ async fn errors_have_their_codes() {
 
 #[tokio::test]
 async fn object_body_digests_are_verified() {
-    let server = bucket().await;
+    let server = Server::start().await.with_bucket().await;
     let put = || server.http.request("PUT", "/bucket/k").body("123456789");
     put().header("content-md5", "JfnnlDI7RTiF9RgfG2JNCw==").send().await.ok();
     put().header("content-md5", "AAAAAAAAAAAAAAAAAAAAAA==").send().await.assert_error(400, "BadDigest");
@@ -134,7 +128,7 @@ async fn object_body_digests_are_verified() {
 
 #[tokio::test]
 async fn xml_body_digests_are_verified() {
-    let server = bucket().await;
+    let server = Server::start().await.with_bucket().await;
     server.http.put("/bucket/k", "x").await.ok();
     let document = "<Delete><Object><Key>k</Key></Object></Delete>";
     let delete = || server.http.request("POST", "/bucket?delete=").body(document);
@@ -148,7 +142,7 @@ async fn xml_body_digests_are_verified() {
 
 #[tokio::test]
 async fn aws_chunked_bodies_are_decoded_and_verified() {
-    let server = bucket().await;
+    let server = Server::start().await.with_bucket().await;
     let body: Vec<u8> = (0..200_000u32).map(|number| number as u8).collect();
     let length = body.len().to_string();
     let crc = {
@@ -195,7 +189,7 @@ async fn aws_chunked_bodies_are_decoded_and_verified() {
 
 #[tokio::test]
 async fn content_length_is_required() {
-    let server = bucket().await;
+    let server = Server::start().await.with_bucket().await;
     let (request, _) = server.http.request("PUT", "/bucket/k").payload_hash("UNSIGNED-PAYLOAD").signed();
     let frames =
         futures::stream::iter([Ok::<_, std::io::Error>(http_body::Frame::data(bytes::Bytes::from_static(b"x")))]);
@@ -208,7 +202,7 @@ async fn content_length_is_required() {
 
 #[tokio::test]
 async fn virtual_hosts_name_buckets() {
-    let server = bucket().await;
+    let server = Server::start().await.with_bucket().await;
     let port = server.address.port();
     let host = format!("bucket.localhost:{port}");
     let put = server.http.request("PUT", "/k").header("host", &host).body("x").send().await;

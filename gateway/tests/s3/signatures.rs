@@ -11,8 +11,7 @@ use crate::support::signer_v2::{authorization, query};
 use crate::support::{ACCESS_KEY, SECRET_KEY, Server};
 
 async fn bucket() -> Server {
-    let server = Server::start().await;
-    server.http.put("/bucket", "").await.ok();
+    let server = Server::start().await.with_bucket().await;
     server.http.put("/bucket/k", "hello").await.ok();
     server
 }

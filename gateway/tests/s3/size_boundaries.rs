@@ -20,8 +20,10 @@ fn near_a_boundary() -> impl Strategy<Value = u64> {
 }
 
 async fn check_round_trip(size: u64, ranges: &[(u64, u64)], lost: Vec<u64>, degraded_write: bool) {
-    let server = Server::with_config(6, GatewayConfig { extent_bytes_max: EXTENT, ..GatewayConfig::default() }).await;
-    server.http.put("/bucket", "").await.ok();
+    let server = Server::with_config(6, GatewayConfig { extent_bytes_max: EXTENT, ..GatewayConfig::default() })
+        .await
+        .with_bucket()
+        .await;
     server.set_drive_fault([1, 2], degraded_write.then_some(DriveFault::Unavailable));
     let body = seeded_bytes(size, size as usize);
     server.http.put("/bucket/k", body.clone()).await.ok();

@@ -3,12 +3,6 @@
 use crate::support::Server;
 use crate::support::client::{HttpClient, TestResponse};
 
-async fn server() -> Server {
-    let server = Server::start().await;
-    server.http.put("/bucket", "").await.ok();
-    server
-}
-
 fn set(tags: &[(&str, &str)]) -> String {
     let tags = tags.iter().map(|(name, value)| format!("<Tag><Key>{name}</Key><Value>{value}</Value></Tag>"));
     format!("<Tagging><TagSet>{}</TagSet></Tagging>", tags.collect::<String>())
@@ -31,7 +25,7 @@ fn pairs(tags: &[(&str, &str)]) -> Vec<(String, String)> {
 
 #[tokio::test]
 async fn object_tags_can_be_set_on_put_and_later() {
-    let server = server().await;
+    let server = Server::start().await.with_bucket().await;
     let http = &server.http;
     let created = http.request("PUT", "/bucket/k").header("x-amz-tagging", "foo=bar&bar&a+b=%C3%A4").body("text");
     let created = created.send().await.ok();
@@ -52,7 +46,7 @@ async fn object_tags_can_be_set_on_put_and_later() {
 
 #[tokio::test]
 async fn invalid_tags_are_rejected_without_effect() {
-    let server = server().await;
+    let server = Server::start().await.with_bucket().await;
     let http = &server.http;
     http.request("PUT", "/bucket/k").header("x-amz-tagging", "a=1").body("text").send().await.ok();
     let names: Vec<String> = (0..11).map(|number| number.to_string()).collect();
@@ -77,7 +71,7 @@ async fn invalid_tags_are_rejected_without_effect() {
 
 #[tokio::test]
 async fn each_version_has_its_own_tags() {
-    let server = server().await;
+    let server = Server::start().await.with_bucket().await;
     let http = &server.http;
     http.put("/bucket/k", "null").await.ok();
     http.put("/bucket?versioning=", "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>")
@@ -107,7 +101,7 @@ async fn each_version_has_its_own_tags() {
 
 #[tokio::test]
 async fn bucket_tags_round_trip() {
-    let server = server().await;
+    let server = Server::start().await.with_bucket().await;
     let http = &server.http;
     http.get("/bucket?tagging=").await.assert_error(404, "NoSuchTagSet");
     assert_eq!(put(http, "/bucket?tagging=", &[("team", "store"), ("cost", "")]).await.ok().status, 204);
@@ -130,7 +124,7 @@ async fn bucket_tags_round_trip() {
 
 #[tokio::test]
 async fn s3_control_manages_bucket_tags() {
-    let server = server().await;
+    let server = Server::start().await.with_bucket().await;
     let http = &server.http;
     let target = "/v20180820/tags/arn%3Aaws%3As3%3A%3A%3Abucket";
     let request = |method, target: &str| http.request(method, target).header("x-amz-account-id", "000000000000");

@@ -8,8 +8,7 @@ fn versioning_document(status: &str) -> String {
 }
 
 async fn versioned() -> Server {
-    let server = Server::start().await;
-    server.http.put("/bucket", "").await.ok();
+    let server = Server::start().await.with_bucket().await;
     set_versioning(&server.http, "Enabled").await;
     server
 }

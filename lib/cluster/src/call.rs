@@ -36,7 +36,6 @@ impl fmt::Display for Target {
     }
 }
 
-/// An outgoing request.
 #[derive(Debug)]
 pub struct Call {
     pub service: ServiceId,
@@ -77,7 +76,6 @@ pub enum CallError {
     /// A recent connection attempt failed. The next one is allowed after the given duration.
     #[error("{0} is unreachable: a recent connection attempt failed")]
     BackingOff(Target, Duration),
-    /// The peer rejected the handshake.
     #[error("{0} rejected the connection: {1}")]
     Rejected(Target, HandshakeRejection),
     #[error("{0} declined the request: {1}")]

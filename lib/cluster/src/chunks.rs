@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! RemoteDrive --- put, get, read back: bulk ----------> ChunkService --> Drives --> the drive
-//!     |       --- head, delete, list, digest, health: control --> |
-//!     +--- latest health report <---------------------------------+  (attached to responses that may change it)
+//!     |       --- header, delete, list, digest, health: control -> |
+//!     +--- latest health report <----------------------------------+  (attached to responses that may change it)
 //! ```
 //!
-//! Chunk data is not covered by the message MAC. The chunk head is, and it contains the hash of every block. The
+//! Chunk data is not covered by the message MAC. The chunk header is, and it contains the hash of every block. The
 //! receiving node verifies a put before passing it to the drive, and the reader verifies a get as it does for a local
 //! drive. This avoids hashing any byte twice.
 

@@ -8,7 +8,7 @@ use std::fmt;
 pub enum Class {
     /// Votes, heartbeats and log entries, which are small and latency-sensitive.
     Raft = 1,
-    /// Other small messages: gossip, chunk heads, deletes, listings and health reports.
+    /// Other small messages: gossip, chunk headers, deletes, listings and health reports.
     Control = 2,
     /// Chunks and snapshots.
     Bulk = 3,
@@ -26,7 +26,6 @@ impl Class {
         }
     }
 
-    /// The index into a per-class array.
     pub const fn index(self) -> usize {
         self as usize - 1
     }

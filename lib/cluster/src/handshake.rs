@@ -16,8 +16,6 @@
 mod exchange;
 pub mod keyring;
 
-use std::fmt;
-
 use blake3::Hasher;
 use cairn_core::{ClusterId, NodeId};
 use zeroize::{Zeroize, ZeroizeOnDrop};
@@ -28,7 +26,6 @@ pub use keyring::{HandshakeKey, Keyring};
 use crate::class::Class;
 use crate::mac::Keys as SessionKeys;
 
-/// The version of the inter-node protocol.
 pub const WIRE_VERSION: u16 = 1;
 
 /// The length of a handshake message. It is fixed for all versions, so that a node can authenticate a hello of a newer
@@ -80,11 +77,7 @@ impl ConnectionKey {
     }
 }
 
-impl fmt::Debug for ConnectionKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ConnectionKey(..)")
-    }
-}
+cairn_core::opaque_debug!(ConnectionKey);
 
 /// Why an authenticated peer rejected a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -106,7 +99,6 @@ pub enum HandshakeRejection {
     RetiredSecret,
 }
 
-/// Why a handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeError {
     #[error(
@@ -128,7 +120,6 @@ pub enum HandshakeError {
     Io(#[from] std::io::Error),
 }
 
-/// The result of a successful handshake.
 #[derive(Debug)]
 pub(crate) struct Authenticated {
     pub peer: NodeId,
@@ -150,7 +141,7 @@ struct Fields {
 }
 
 impl Fields {
-    /// Encodes the message with a MAC over `before` (the hello being answered, if any) and the fields.
+    /// Encodes the message with a MAC over `before` (the hello, in a response) and the fields.
     fn encode(&self, key: &HandshakeKey, before: &[u8]) -> [u8; HANDSHAKE_BYTES] {
         let mut bytes = [0; HANDSHAKE_BYTES];
         bytes[..8].copy_from_slice(&MAGIC);

@@ -7,7 +7,6 @@ use zeroize::{Zeroize, ZeroizeOnDrop};
 
 pub const TAG_BYTES: usize = 32;
 
-/// The keys of one connection.
 #[derive(Debug)]
 pub(crate) struct Keys {
     /// For messages from the side that opened the connection.
@@ -20,11 +19,7 @@ pub(crate) struct Keys {
 #[derive(Zeroize, ZeroizeOnDrop)]
 pub(crate) struct Key([u8; 32]);
 
-impl std::fmt::Debug for Key {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Key(..)")
-    }
-}
+cairn_core::opaque_debug!(Key);
 
 impl Keys {
     pub(crate) fn derive(session: &[u8; 32]) -> Self {
@@ -77,7 +72,6 @@ pub(crate) struct MessageMac {
 pub(crate) struct InvalidMac;
 
 impl MessageMac {
-    /// The state for the first message in a direction.
     pub(crate) fn first(key: Key) -> Self {
         Self { key: std::sync::Arc::new(key), number: 0 }
     }

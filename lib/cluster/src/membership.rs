@@ -40,7 +40,6 @@ pub struct NodeInfoTooLong {
 /// The information that a node publishes about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct NodeInfo {
-    /// The address for inter-node connections.
     #[n(0)]
     #[cbor(with = "text")]
     pub address: SocketAddr,
@@ -48,7 +47,6 @@ pub struct NodeInfo {
     #[n(1)]
     #[cbor(with = "optional_text")]
     pub s3: Option<SocketAddr>,
-    /// The node's failure domain.
     #[n(2)]
     pub zone: String,
     #[n(3)]
@@ -56,7 +54,6 @@ pub struct NodeInfo {
     /// The node's Raft member id, once it has one.
     #[n(4)]
     pub member: Option<u64>,
-    /// Whether the node may be promoted to voter.
     #[n(5)]
     #[cbor(default)]
     pub may_vote: bool,
@@ -72,13 +69,12 @@ pub struct DriveSummary {
     pub drive: DriveId,
     #[n(1)]
     pub writable: bool,
-    /// Free space in the drive's file system.
+    /// Free space in the drive's filesystem.
     #[n(2)]
     pub available_bytes: u64,
 }
 
 impl NodeInfo {
-    /// Node info that contains only an address.
     pub fn at(address: SocketAddr) -> Self {
         Self { address, s3: None, zone: String::new(), drives: Vec::new(), member: None, may_vote: false, tls: false }
     }
@@ -178,7 +174,6 @@ pub struct Member {
     pub info: Option<NodeInfo>,
 }
 
-/// All known nodes except this one.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Members(pub BTreeMap<NodeId, Member>);
 
@@ -200,10 +195,8 @@ pub trait Membership: Send + Sync + fmt::Debug {
     /// The current view. Does not block.
     fn members(&self) -> Arc<Members>;
 
-    /// Subscribes to changes of the view.
     fn watch(&self) -> watch::Receiver<Arc<Members>>;
 
-    /// Publishes new info about the local node.
     fn announce(&self, info: NodeInfo) -> Result<(), NodeInfoTooLong>;
 }
 

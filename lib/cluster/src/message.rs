@@ -1,7 +1,7 @@
 //! The format of requests and responses within an HTTP body. See `docs/formats/wire.md`.
 //!
 //! ```text
-//! preamble (16) | tag (32) | head | body
+//! preamble (16) | tag (32) | header | body
 //! ```
 
 use std::fmt;
@@ -18,7 +18,7 @@ pub(crate) const PREAMBLE_BYTES: usize = 16;
 /// The length of the preamble and the tag.
 pub(crate) const HEADER_BYTES: usize = PREAMBLE_BYTES + TAG_BYTES;
 
-/// Large enough for the head of the largest chunk with the smallest block size, and its prefix.
+/// Large enough for the header of the largest chunk with the smallest block size, and its prefix.
 pub const HEAD_BYTES_MAX: usize = MIB as usize;
 
 /// The largest body covered by a single MAC. Larger bodies must be streamed.
@@ -34,11 +34,10 @@ pub struct StreamError(pub String);
 /// A byte stream of any length, in individually authenticated frames.
 pub type Frames = BoxStream<'static, Result<Bytes, StreamError>>;
 
-/// The body of a message.
 pub enum Payload {
     /// Bytes covered by the message MAC.
     Authenticated(Bytes),
-    /// Chunk data. It is not covered by the MAC, but the head, which is, contains its hashes. The receiver must verify
+    /// Chunk data. It is not covered by the MAC, but the header, which is, contains its hashes. The receiver must verify
     /// it. The data stays in its original buffers to avoid copying.
     Unverified(Vec<Bytes>),
     Frames(Frames),
@@ -114,7 +113,7 @@ impl Preamble {
             _ => return Err(Malformed("unknown payload kind")),
         };
         if head_bytes as usize > HEAD_BYTES_MAX {
-            return Err(Malformed("the head exceeds the size limit"));
+            return Err(Malformed("the header exceeds the size limit"));
         }
         if body_bytes as usize > body_max {
             return Err(Malformed("the body exceeds the size limit"));

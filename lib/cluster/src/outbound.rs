@@ -16,7 +16,7 @@ use crate::message::{
     PayloadKind, Preamble, StreamError, encode_frame_length,
 };
 
-/// The preamble fields that are not derived from the head and payload.
+/// The preamble fields that are not derived from the header and payload.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Envelope {
     pub service: u8,
@@ -40,7 +40,7 @@ pub(crate) fn check_lengths(head: &Bytes, payload: &Payload) -> Result<(), TooLo
     let within = |what, bytes, bytes_max| {
         if bytes <= bytes_max { Ok(()) } else { Err(TooLong { what, bytes, bytes_max }) }
     };
-    within("head", head.len(), HEAD_BYTES_MAX)?;
+    within("header", head.len(), HEAD_BYTES_MAX)?;
     match payload {
         Payload::Authenticated(body) => within("body", body.len(), AUTHENTICATED_BYTES_MAX),
         Payload::Unverified(parts) => {
@@ -53,7 +53,6 @@ pub(crate) fn check_lengths(head: &Bytes, payload: &Payload) -> Result<(), TooLo
 
 pub(crate) struct Outbound {
     parts: VecDeque<Bytes>,
-    /// The total length of `parts`.
     bytes: u64,
     stream: Option<FrameEncoder>,
     /// Notified when the last byte has been passed to hyper.
@@ -91,7 +90,7 @@ impl Outbound {
         let mut header = Vec::with_capacity(HEADER_BYTES + head.len());
         header.extend_from_slice(&preamble);
         header.extend_from_slice(&tag);
-        // The head is small, so copying it is cheaper than writing another buffer.
+        // The header is small, so copying it is cheaper than writing another buffer.
         header.extend_from_slice(&head);
         let mut parts = VecDeque::with_capacity(1 + body.len());
         parts.push_back(Bytes::from(header));

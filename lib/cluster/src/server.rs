@@ -71,7 +71,6 @@ pub struct ListenerOptions {
     pub services: Services,
 }
 
-/// A snapshot of a listener's counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ListenerCounts {
     /// Authenticated requests.
@@ -142,7 +141,6 @@ impl Shared {
 }
 
 impl Listener {
-    /// Binds the address and starts serving.
     pub fn start(
         options: ListenerOptions,
         network: &dyn Network,
@@ -234,7 +232,6 @@ async fn accept(mut acceptor: Box<dyn Acceptor>, shared: Arc<Shared>, tasks: Tas
     }
 }
 
-/// Serves one connection until it closes.
 async fn connection(
     mut stream: BoxStream,
     from: SocketAddr,
@@ -296,7 +293,6 @@ async fn connection(
     }
 }
 
-/// The state of an authenticated connection.
 struct Connection {
     peer: NodeId,
     class: Class,

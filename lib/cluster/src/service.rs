@@ -26,7 +26,6 @@ impl ServiceId {
     pub const CONTROL: Self = Self(4);
 }
 
-/// Identifies a method within its service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Method(pub u8);
 

@@ -51,7 +51,6 @@ pub trait Occupant {
     fn evict(&self);
 }
 
-/// A bounded table of slots.
 #[derive(Debug)]
 pub struct Slots<T>(Arc<Mutex<Table<T>>>);
 
@@ -130,7 +129,6 @@ impl<T: Occupant> Slots<T> {
         Some(Slot { table: Arc::clone(&self.0), source, id, displaced })
     }
 
-    /// The current occupants.
     pub fn occupants(&self) -> Vec<T>
     where
         T: Clone,

@@ -15,7 +15,7 @@ pub enum Fullness {
     Normal,
     /// It takes writes, and more capacity should be planned.
     NearlyFull,
-    /// It takes no more data. It is not failed: reads and deletes work.
+    /// It accepts no more data, but has not failed: reads and deletes work.
     Full,
 }
 

@@ -91,7 +91,6 @@ pub enum Code {
     ReedSolomonSimd3 = 1,
 }
 
-/// A chunk header that cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidHeader {
     /// Truncated or inconsistent. The chunk must be rebuilt.
@@ -144,7 +143,6 @@ impl ChunkHeader {
         self.code
     }
 
-    /// The number of bytes covered by one checksum.
     pub fn block_bytes(&self) -> u32 {
         self.block_bytes
     }

@@ -42,7 +42,6 @@ impl ChunkError {
     }
 }
 
-/// One chunk in a listing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChunkStat {
     pub name: ChunkName,
@@ -121,7 +120,6 @@ pub struct DriveHealth {
     /// `Err` holds the reason why the drive rejects writes.
     pub writable: Result<(), Arc<str>>,
     pub chunks: u64,
-    /// Space used by live chunks.
     pub live_bytes: u64,
     /// Space allocated for chunks, live or deleted.
     pub allocated_bytes: u64,

@@ -7,8 +7,6 @@
 //! Extents are immutable and their ids are never reused, so no keystream is used twice. Encryption preserves length,
 //! and any range can be decrypted independently. Integrity is provided by block checksums, not here.
 
-use core::fmt;
-
 use aes::Aes256;
 use aes::cipher::{KeyIvInit, StreamCipher, StreamCipherSeek};
 use ctr::Ctr128BE;
@@ -23,7 +21,6 @@ pub const DATA_KEY_BYTES: usize = 32;
 pub struct DataKey(Zeroizing<[u8; DATA_KEY_BYTES]>);
 
 impl DataKey {
-    /// Generates a random key.
     pub fn generate(entropy: &dyn Entropy) -> Self {
         let mut key = Zeroizing::new([0u8; DATA_KEY_BYTES]);
         entropy.fill(&mut key[..]);
@@ -51,11 +48,7 @@ impl DataKey {
     }
 }
 
-impl fmt::Debug for DataKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("DataKey(..)")
-    }
-}
+crate::opaque_debug!(DataKey);
 
 #[cfg(test)]
 mod tests {

@@ -47,13 +47,10 @@ impl MonotonicTime {
 
 /// A source of time. Sleeping uses tokio's timer, which simulations pause.
 pub trait Clock: Send + Sync + fmt::Debug + 'static {
-    /// Reads the wall clock.
     fn wall(&self) -> WallTime;
-    /// Reads the monotonic clock.
     fn elapsed(&self) -> MonotonicTime;
 }
 
-/// The operating system's clocks.
 #[derive(Debug)]
 pub struct SystemClock {
     start: Instant,
@@ -85,7 +82,6 @@ pub struct ManualClock {
 }
 
 impl ManualClock {
-    /// Creates a clock that is stopped at `wall`.
     pub fn at(wall: WallTime) -> Arc<Self> {
         Arc::new(Self { wall_ms: AtomicU64::new(wall.0), elapsed_ms: AtomicU64::new(0) })
     }

@@ -7,7 +7,6 @@ use std::sync::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-/// A source of random bits.
 pub trait Entropy: Send + Sync + fmt::Debug + 'static {
     /// Fills a buffer with bits suitable for secrets and unique ids.
     fn fill(&self, buffer: &mut [u8]);
@@ -25,7 +24,6 @@ pub trait Entropy: Send + Sync + fmt::Debug + 'static {
     }
 }
 
-/// The operating system's generator.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemEntropy;
 
@@ -52,11 +50,7 @@ impl SeededEntropy {
     }
 }
 
-impl fmt::Debug for SeededEntropy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SeededEntropy")
-    }
-}
+crate::opaque_debug!(SeededEntropy);
 
 impl Entropy for SeededEntropy {
     fn fill(&self, buffer: &mut [u8]) {

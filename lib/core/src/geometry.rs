@@ -55,7 +55,6 @@ impl Geometry {
         self.k() + self.m()
     }
 
-    /// The geometry of the STANDARD profile for a new cluster with this many drives.
     pub const fn standard_for(drives: usize) -> Self {
         match drives {
             0 | 1 => Self::from_const(1, 0),

@@ -9,11 +9,9 @@ use core::str::FromStr;
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Input that cannot be parsed as an id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a {kind}")]
 pub struct InvalidId {
-    /// The expected kind of id.
     pub kind: &'static str,
     /// The input, truncated.
     pub text: String,

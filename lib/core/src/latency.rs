@@ -25,7 +25,6 @@ const COUNTERS: usize = STEPS as usize * (POWERS + 1);
 /// Counters are halved after this many samples.
 const WINDOW: u64 = 4096;
 
-/// Recent latency quantiles of one kind of operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Quantiles {
     /// The total number of samples, without decay.

@@ -4,29 +4,30 @@
 //! version (an object) -> extent (named bytes) -> stripe (k+m) -> chunk (one drive) -> block (one checksum)
 //! ```
 //!
-//! - [`ids`], [`names`]: identifiers; bucket names and object keys
+//! - `ids`, [`names`]: identifiers; bucket names and object keys
 //! - [`geometry`], [`stripe`]: k+m, and the mapping of stripe offsets to chunks
 //! - [`ring`]: placement of chunks on drives
 //! - [`chunk`]: chunk headers and block checksums
 //! - [`chunk_store`], [`capacity`]: the interface to a local or remote drive, and its fullness
-//! - [`cipher`]: encryption at rest
+//! - `cipher`: encryption at rest
 //! - [`clock`], [`entropy`]: the interfaces to time and randomness
 //! - [`watch`]: a deterministic watch channel
 //! - [`latency`]: latency histograms
-//! - [`buffers`]: a pool of large buffers
+//! - `buffers`: a pool of large buffers
 //! - [`admission`]: bounded slots, shared fairly between source addresses
 //! - [`units`]: shared sizes and limits
 
 pub mod admission;
-pub mod buffers;
+mod buffers;
 pub mod capacity;
 pub mod chunk;
 pub mod chunk_store;
-pub mod cipher;
+mod cipher;
 pub mod clock;
+mod debug;
 pub mod entropy;
 pub mod geometry;
-pub mod ids;
+mod ids;
 pub mod latency;
 pub mod names;
 pub mod ring;

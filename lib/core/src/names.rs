@@ -19,7 +19,6 @@ pub enum InvalidName {
     KeyTooLong,
 }
 
-/// The name of a bucket, by the rules of S3.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode)]
 #[cbor(transparent)]
 pub struct BucketName(#[n(0)] String);

@@ -8,14 +8,12 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use tokio::sync::Notify;
 
-/// Creates a channel with an initial value.
 pub fn channel<T>(current: T) -> (Sender<T>, Receiver<T>) {
     let sender = Sender::new(current);
     let receiver = sender.subscribe();
     (sender, receiver)
 }
 
-/// All senders were dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("watch channel closed")]
 pub struct Closed;
@@ -117,9 +115,9 @@ impl<T> Sender<T> {
     }
 
     /// Modifies the value in place, and notifies receivers if the closure returns true.
-    pub fn send_if_modified(&self, send_if_modified: impl FnOnce(&mut T) -> bool) -> bool {
+    pub fn send_if_modified(&self, modify: impl FnOnce(&mut T) -> bool) -> bool {
         let mut value = self.0.value.write().unwrap_or_else(PoisonError::into_inner);
-        let changed = send_if_modified(&mut value.current);
+        let changed = modify(&mut value.current);
         if changed {
             value.version += 1;
         }
@@ -193,7 +191,6 @@ impl<T> Receiver<T> {
         }
     }
 
-    /// Waits until the value satisfies the predicate.
     pub async fn wait_for(&mut self, predicate: impl Fn(&T) -> bool) -> Result<T, Closed>
     where
         T: Clone,

@@ -6,12 +6,12 @@
 //!                 ^ any k chunks of k+m
 //! ```
 //!
-//! - [`stripe_builder`]: lays out, encodes and checksums extents; no I/O
-//! - [`stripe_writer`]: stores all chunks durably on distinct drives, replacing drives that fail
-//! - [`stripe_reader`]: verified, degraded and hedged reads; chunk reconstruction for repair
+//! - `stripe_builder`: lays out, encodes and checksums extents; no I/O
+//! - `stripe_writer`: stores all chunks durably on distinct drives, replacing drives that fail
+//! - `stripe_reader`: verified, degraded and hedged reads; chunk reconstruction for repair
 //! - [`codec`]: parity computation and reconstruction; no I/O
-//! - [`toc`]: a stripe's table of contents
-//! - [`pool`]: runs CPU-heavy work off the async threads
+//! - `toc`: a stripe's table of contents
+//! - `pool`: runs CPU-heavy work off the async threads
 //! - [`testing`]: in-memory drives with fault injection
 //!
 //! The caller decides which drives are usable, condemns the chunks that a failed write leaves behind, and reserves
@@ -22,13 +22,13 @@
 //! chunk may exist on a drive.
 
 pub mod codec;
-pub mod pool;
-pub mod stripe_builder;
-pub mod stripe_placement;
-pub mod stripe_reader;
-pub mod stripe_writer;
+mod pool;
+mod stripe_builder;
+mod stripe_placement;
+mod stripe_reader;
+mod stripe_writer;
 pub mod testing;
-pub mod toc;
+mod toc;
 
 pub use pool::CodingPool;
 pub use stripe_builder::{EncodedStripe, ExtentRange, StripeBuilder, StripeExtent};

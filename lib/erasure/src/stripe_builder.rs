@@ -31,7 +31,6 @@ const PADDING_DIVISOR: u64 = 16;
 /// thread takes as long, and a whole batch of small objects waits for it.
 const INLINE_BUILD_BYTES_MAX: usize = 512 * 1024;
 
-/// An extent to be added to a stripe.
 #[derive(Debug, Clone)]
 pub struct StripeExtent {
     pub id: ExtentId,
@@ -64,7 +63,6 @@ pub struct StripeBuilder {
     toc: TocWriter,
 }
 
-/// The range of an extent within its stripe's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExtentRange {
     pub id: ExtentId,

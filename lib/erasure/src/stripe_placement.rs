@@ -34,7 +34,6 @@ impl StripePlacement {
     }
 }
 
-/// A failed read or write of one position.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("position {position}: {error}")]
 pub struct PositionFault {
@@ -44,7 +43,6 @@ pub struct PositionFault {
     pub error: ChunkError,
 }
 
-/// Formats faults on one line.
 pub(crate) fn format_faults(faults: &[PositionFault]) -> String {
     let messages: Vec<String> = faults.iter().map(PositionFault::to_string).collect();
     messages.join("; ")

@@ -188,7 +188,6 @@ impl StripeReader {
         Ok(decoded.pop().expect("one position was requested"))
     }
 
-    /// Reads and verifies a range of one chunk.
     async fn fetch(&self, stripe: &StripePlacement, position: u8, range: Range<u32>) -> Result<Bytes, ChunkError> {
         let (chunk, drive) = (stripe.chunk(position), stripe.positions[position as usize].drive);
         let wanted = range.len();

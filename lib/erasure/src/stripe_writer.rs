@@ -112,7 +112,6 @@ struct Put {
     place: ChunkLocation,
 }
 
-/// The state of one stripe write.
 struct WriteState<'a> {
     writer: &'a StripeWriter,
     encoded: &'a EncodedStripe,
@@ -125,7 +124,6 @@ struct WriteState<'a> {
     waiting: Vec<Put>,
     /// Puts in progress, with their start times.
     in_flight: Vec<(Put, Instant)>,
-    /// The duration of the slowest successful put.
     slowest: Option<Duration>,
     attempts: BTreeSet<Attempt>,
     faults: Vec<PositionFault>,
@@ -168,7 +166,6 @@ impl StripeWriter {
         self.drive_to_completion(state).await
     }
 
-    /// Writes one chunk to a given drive, with the maximum timeout.
     pub async fn write_one(&self, drive: DriveId, chunk: ChunkRecord) -> Result<(), ChunkError> {
         let (store, &ChunkName { position, write, .. }) = (self.drives.get(drive)?, chunk.header.name());
         let put = Put { position, place: ChunkLocation { drive, write } };

@@ -15,13 +15,11 @@ pub use memory_drive::{DriveFault, MemoryDrive};
 
 use crate::stripe_reader::FaultReporter;
 
-/// The drives of one node.
 #[derive(Debug)]
 pub struct MemoryDrives {
     pub drives: Arc<Drives>,
     /// The concrete drives, for injecting faults.
     pub each: Vec<Arc<MemoryDrive>>,
-    /// All drives, with equal weight.
     pub ring: Ring,
     next_write: AtomicU64,
 }
@@ -44,7 +42,6 @@ impl MemoryDrives {
         self.each.iter().find(|drive| drive.drive() == id).expect("the drive exists")
     }
 
-    /// Returns an unused write id.
     pub fn next_write_id(&self) -> WriteId {
         WriteId { session: SessionId(1), counter: self.next_write.fetch_add(1, Ordering::Relaxed) }
     }
@@ -69,7 +66,6 @@ impl FaultReporter for FaultLog {
     }
 }
 
-/// Deterministic pseudo-random bytes.
 pub fn seeded_bytes(seed: u64, length: usize) -> Bytes {
     let mut bytes = vec![0; length];
     blake3::Hasher::new().update(&seed.to_be_bytes()).finalize_xof().fill(&mut bytes);

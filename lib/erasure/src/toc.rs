@@ -81,7 +81,6 @@ pub enum InvalidToc {
     Malformed(&'static str),
 }
 
-/// Accumulates encoded entries.
 #[derive(Debug, Default)]
 pub(crate) struct TocWriter {
     entries: Vec<u8>,
@@ -97,7 +96,6 @@ impl TocWriter {
         self.count += 1;
     }
 
-    /// The size of the finished table.
     pub(crate) fn bytes(&self) -> usize {
         self.entries.len() + TRAILER_BYTES
     }
@@ -141,7 +139,7 @@ pub fn read_toc(stripe: StripeId, tail: &[u8]) -> Result<Vec<TocEntry>, InvalidT
     }
     let entries = &before[before.len() - length..];
     if checksum(entries, trailer) != trailer[CHECKSUM_AT..] {
-        return Err(InvalidToc::Malformed("checksum"));
+        return Err(InvalidToc::Malformed("checksum mismatch"));
     }
     if trailer[24..40] != stripe.0.to_bytes() {
         return Err(InvalidToc::Malformed("wrong stripe id"));

@@ -18,14 +18,12 @@ use cairn_journal::{
 };
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 
-/// The server's allocator.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 
-/// Accepts every record.
 struct AcceptAll;
 
 impl RecoveryHandler for AcceptAll {
@@ -80,7 +78,6 @@ impl RawFile {
         self.write_in_a_row(BUFFERED, bytes, 1);
     }
 
-    /// Writes the bytes `times` times and syncs once.
     fn write_in_a_row(&mut self, write_fn: WriteFn, bytes: &Bytes, times: u64) {
         let length = (bytes.len() as u64).next_multiple_of(4096);
         if self.at + times * length > Self::LENGTH {

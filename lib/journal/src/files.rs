@@ -28,12 +28,10 @@ pub fn is_full(error: &io::Error) -> bool {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DirEntry {
-    /// The file name, without its directory.
     pub name: String,
     pub is_dir: bool,
 }
 
-/// The capacity and free space of a filesystem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Space {
     /// Bytes available to this process.
@@ -45,7 +43,6 @@ pub struct Space {
 pub trait FileSystem: Send + Sync + Debug + 'static {
     /// Creates a file for reading and writing. Fails with `AlreadyExists` if it exists.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>>;
-    /// Opens a file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>>;
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
     /// Lists a directory, sorted by name.
@@ -55,7 +52,6 @@ pub trait FileSystem: Send + Sync + Debug + 'static {
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Makes creations, renames and removals in a directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
-    /// The space of the filesystem that holds `path`.
     fn space(&self, path: &Path) -> io::Result<Space>;
     /// Reserved bytes that new files can use in addition to [`Self::space`].
     fn reserved_bytes(&self) -> u64 {
@@ -65,7 +61,6 @@ pub trait FileSystem: Send + Sync + Debug + 'static {
 
 /// An open file. All I/O is positional, so it can be shared between threads.
 pub trait File: Send + Sync + Debug + 'static {
-    /// Writes the parts consecutively at an offset.
     fn write_all_vectored_at(&self, parts: &[Bytes], offset: u64) -> io::Result<()>;
     /// Like [`Self::write_all_vectored_at`], using direct I/O if the write is block-aligned and the filesystem supports
     /// it. A sync is still required.
@@ -100,10 +95,8 @@ pub trait File: Send + Sync + Debug + 'static {
         let _ = offset;
         Err(io::ErrorKind::Unsupported.into())
     }
-    /// Sets the file's length.
     fn truncate(&self, length: u64) -> io::Result<()>;
     fn len(&self) -> io::Result<u64>;
-    /// The disk space allocated to the file.
     fn allocated_bytes(&self) -> io::Result<u64>;
     fn is_empty(&self) -> io::Result<bool> {
         self.len().map(|length| length == 0)

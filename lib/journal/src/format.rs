@@ -33,11 +33,9 @@ pub(crate) const CHECKSUM_BYTES: usize = 16;
 /// A random value that distinguishes a segment's structures from those of every other segment on any drive.
 pub(crate) type Nonce = [u8; 16];
 
-/// The result of decoding a structure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Decoded<T> {
     Valid(T),
-    /// All bytes are zero.
     Zero,
     /// Corrupt, or a different structure.
     Invalid,
@@ -74,7 +72,6 @@ pub(crate) fn segment_file_name(ordinal: u32) -> String {
     format!("{ordinal:010}.segment")
 }
 
-/// Parses a segment file name.
 pub(crate) fn segment_ordinal(name: &str) -> Option<u32> {
     let digits = name.strip_suffix(".segment")?;
     let all_digits = digits.len() == 10 && digits.bytes().all(|byte| byte.is_ascii_digit());

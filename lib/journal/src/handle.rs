@@ -34,10 +34,8 @@ use worker::{Busy, Command, Worker};
 /// A result whose error is shared, because one failed sync fails every append of its group.
 pub type SharedResult<T> = Result<T, Arc<JournalError>>;
 
-/// Where the writer runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriterMode {
-    /// On a dedicated thread, for real disks.
     Thread,
     /// As a task on the current tokio runtime, for deterministic simulations with non-blocking disks.
     Task,

@@ -25,7 +25,7 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Opens and [recovers](crate::recovery) a journal, or creates one if the directory is missing or empty. Reads the
+    /// Opens and recovers a journal, or creates one if the directory is missing or empty. Reads the
     /// footers of sealed segments and scans the others.
     ///
     /// Fails with [`JournalError::Newer`] or [`JournalError::Foreign`] before changing anything, and with

@@ -16,7 +16,7 @@
 //!   [timeout](files::timeout) and [space reserve](files::reserve) implementations
 //! - `format`: the on-disk structures; see also `docs/formats/journal.md`
 //! - `writer`: the ordering of writes and syncs
-//! - [`recovery`]: what is kept and truncated after a crash
+//! - `recovery`: what is kept and truncated after a crash
 //! - [`Journal`]: the blocking API; [`JournalHandle`]: the async API with group commit
 //!
 //! Terms:
@@ -42,7 +42,7 @@ mod punch;
 mod punch_batch;
 mod reader;
 mod record;
-pub mod recovery;
+mod recovery;
 mod seal;
 mod sealed;
 mod segments;

@@ -4,7 +4,6 @@ use std::fmt;
 
 use crate::format::{round_up_to_block, stored_bytes};
 
-/// A record's segment, offset and length.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecordLocation {
     /// The segment's ordinal.

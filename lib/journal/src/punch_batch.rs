@@ -23,7 +23,6 @@ use crate::segments::Segments;
 /// Limits the hole, because appends wait while it is punched.
 const BATCH_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// Records to delete, by their expected location.
 pub type DeleteCandidates = BTreeMap<RecordLocation, RecordName>;
 
 /// Two or more adjacent records whose names were verified.
@@ -96,7 +95,6 @@ impl BatchFinder {
     }
 }
 
-/// Whether a record is eligible for a batch.
 pub(crate) fn is_eligible(segments: &Segments, location: RecordLocation) -> bool {
     let is_sealed = || segments.get(location.segment).is_some_and(|segment| segment.counts().sealed);
     !is_small(location.length) && location.length < BATCH_BYTES_MAX && is_sealed()

@@ -117,7 +117,7 @@ impl Reader {
         Some(self.split(&segment.key, location, expected, &bytes))
     }
 
-    /// Like [`Self::read_record`], with direct I/O, for scrub and repair. Fails with an [`JournalError::Io`] of kind
+    /// Like [`Self::read_record`], with direct I/O, for scrub and repair. Fails with a [`JournalError::Io`] of kind
     /// `Unsupported` if direct I/O is not available.
     pub fn read_record_direct(&self, location: RecordLocation, expected: &RecordName) -> Result<Record, JournalError> {
         let (segment, file) = self.segments.file(location)?;
@@ -127,7 +127,7 @@ impl Reader {
         self.split(&segment.key, location, expected, &buffer.into_bytes())
     }
 
-    /// Whether the device can read the first block of the location's segment, the oldest or the newest. Blocks.
+    /// Whether the first block of the location's segment, or of the oldest or newest segment, is readable. Blocks.
     pub fn is_device_readable(&self, location: RecordLocation) -> bool {
         let all = self.segments();
         let probes = [Some(location.segment), all.first().copied(), all.last().copied()];
@@ -219,7 +219,7 @@ impl Reader {
 }
 
 fn length_of(location: RecordLocation, range: &Range<u64>) -> usize {
-    assert!(range.start <= range.end && range.end <= location.length, "a range inside the record");
+    assert!(range.start <= range.end && range.end <= location.length, "the range must be inside the record");
     usize::try_from(range.end - range.start).expect("a record's length fits in memory")
 }
 

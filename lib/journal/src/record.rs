@@ -63,7 +63,6 @@ pub struct RecordInfo {
     pub location: RecordLocation,
     /// The position in append order, across all segments.
     pub sequence: u64,
-    /// The offset of the body within the record.
     pub body_start: u64,
 }
 

@@ -82,7 +82,6 @@ pub struct Damage {
 pub struct RecoveryReport {
     /// Whether the journal was closed cleanly or empty.
     pub clean: bool,
-    /// Segments that remain after recovery.
     pub segments: u64,
     /// Segments that were scanned because they had no valid footer.
     pub segments_scanned: u64,
@@ -92,7 +91,6 @@ pub struct RecoveryReport {
     pub segments_unsealed: u64,
     /// Files that are named like segments but contain no journal data. They are left unchanged.
     pub segments_unknown: u64,
-    /// Live records.
     pub records: u64,
     /// Punched records.
     pub records_deleted: u64,

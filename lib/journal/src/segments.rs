@@ -24,7 +24,6 @@ pub(crate) struct SegmentUsage {
 }
 
 impl SegmentUsage {
-    /// Reclassifies a live record as damaged.
     pub fn mark_damaged(&mut self, stored_bytes: u64) {
         if self.live_records > 0 && self.live_bytes >= stored_bytes {
             self.live_records -= 1;
@@ -131,7 +130,6 @@ impl Segments {
         Some((segment, file))
     }
 
-    /// Adds a file to the cache.
     pub fn keep_open(&self, ordinal: u32, file: Arc<dyn File>) {
         // Close the evicted file after the lock is released.
         let _closed = self.open_files().insert(ordinal, file);

@@ -41,7 +41,6 @@ pub(crate) fn name(number: u64) -> RecordName {
     RecordName::new(&number.to_be_bytes())
 }
 
-/// A deterministic body for a record number.
 pub(crate) fn body(number: u64, length: usize) -> Vec<u8> {
     (0..length as u64).map(|at| (number.wrapping_mul(31).wrapping_add(at * 7 + at / 251)) as u8).collect()
 }
@@ -54,7 +53,6 @@ pub(crate) fn append(number: u64, length: usize) -> Append {
     Append::new(name(number), header, vec![body.slice(..middle), body.slice(middle..)])
 }
 
-/// Records all recovery callbacks.
 #[derive(Debug, Default)]
 pub(crate) struct Recorder {
     pub found: BTreeMap<RecordName, RecordInfo>,

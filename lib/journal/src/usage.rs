@@ -4,7 +4,6 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Usage {
     pub segments: u64,
-    /// The total length of the segment files.
     pub length_bytes: u64,
     pub live_records: u64,
     /// Space used by live records, including padding.
@@ -20,7 +19,6 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// The disk space that the journal occupies.
     pub fn allocated_bytes(&self) -> u64 {
         self.length_bytes - self.punched_bytes
     }

@@ -57,18 +57,15 @@ const SMALL_GROUP_BYTES_MAX: u64 = 16 * 1024;
 
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 
-/// The segment that receives appends.
 #[derive(Debug)]
 pub(crate) struct ActiveSegment {
     pub segment: Arc<Segment>,
     pub file: Arc<dyn File>,
     /// The offset of the next group.
     pub end: u64,
-    /// The end of the zero-filled range.
     pub zeroed_end: u64,
     /// Whether the last group was small, which predicts the next.
     pub after_small: bool,
-    /// The entries for the footer.
     pub entries: Vec<Entry>,
     pub entries_bytes: usize,
     /// Whether the last group is a clean shutdown marker.
@@ -85,7 +82,6 @@ impl ActiveSegment {
         self.segment.counts().length
     }
 
-    /// Marks a record as deleted for the footer.
     fn mark_deleted(&mut self, location: RecordLocation) {
         // A record that recovery rejected is missing or damaged in the list, and stays so.
         if let Ok(at) = self.entries.binary_search_by_key(&location.offset, |entry| entry.offset)
@@ -363,7 +359,6 @@ impl Writer {
         self.remove_segments(&below)
     }
 
-    /// Writes a group with one vectored write and one sync.
     fn write_group(&mut self, appends: &[Append], clean: bool) -> Result<Vec<RecordLocation>, JournalError> {
         let written = self.options.clock.wall();
         let active = self.active.as_mut().expect("the caller ensured an active segment");

@@ -20,7 +20,6 @@ const LANES: usize = 4;
 /// The number of lanes with AVX2.
 const LANES_MAX: usize = 8;
 
-/// The size of an MD5 block.
 pub const BLOCK_BYTES: usize = 64;
 
 pub type Block = [u8; BLOCK_BYTES];
@@ -37,7 +36,6 @@ pub fn lanes() -> usize {
 /// The initial state, from RFC 1321.
 const INITIAL_STATE: [u32; 4] = [0x6745_2301, 0xEFCD_AB89, 0x98BA_DCFE, 0x1032_5476];
 
-/// An incremental MD5 hasher.
 #[derive(Debug, Clone)]
 pub struct Md5 {
     state: [u32; 4],
@@ -59,7 +57,6 @@ impl Md5 {
         Self { length: u64::MAX - 63, ..Self::default() }
     }
 
-    /// Hashes the next bytes.
     pub fn update(&mut self, bytes: &[u8]) {
         let (blocks, rest) = self.align(bytes).as_chunks();
         compress(&mut self.state, blocks);
@@ -67,7 +64,6 @@ impl Md5 {
         self.buffer_partial_block(rest);
     }
 
-    /// Returns the digest.
     pub fn finish(mut self) -> [u8; 16] {
         let (bits, buffered) = (self.length.wrapping_mul(8), self.buffered_bytes());
         // Padding: a one bit, zeros, and the length in the last eight bytes of a block.
@@ -103,7 +99,6 @@ impl Md5 {
         rest
     }
 
-    /// Buffers a partial block.
     fn buffer_partial_block(&mut self, rest: &[u8]) {
         if rest.is_empty() {
             return;
@@ -114,7 +109,6 @@ impl Md5 {
     }
 }
 
-/// Compresses blocks of a single stream.
 fn compress(state: &mut [u32; 4], blocks: &[Block]) {
     *state = compress_lanes(state.map(|word| Lanes([word])), [blocks]).map(|Lanes([word])| word);
 }
@@ -161,7 +155,6 @@ pub fn advance(streams: &mut [(&mut Md5, &[Block])]) {
     }
 }
 
-/// A compression function for `L` lanes.
 type CompressFn<const L: usize> = fn([Lanes<L>; 4], [&[Block]; L]) -> [Lanes<L>; 4];
 
 fn advance_in<const L: usize>(streams: &mut [(&mut Md5, &[Block])], compress_fn: CompressFn<L>) {

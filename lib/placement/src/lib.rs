@@ -3,24 +3,24 @@
 //!
 //! ```text
 //! rows (drives, nodes, profiles) -> layout, ring -> usable drives
-//! extents -> stripe -> chunks durable on their drives -> [MakeStripe .. SettleStripe] in the log
+//! extents -> stripe -> chunks durable on their drives -> [CreateStripe .. FinalizeStripe] in the log
 //! ```
 //!
-//! - [`topology`]: the drives that may receive data, according to the log and to local health information
-//! - [`stripes`]: the write protocol, which makes chunks durable before committing them
+//! - `topology`: the drives that may receive data, according to the log and to local health information
+//! - `stripes`: the write protocol, which makes chunks durable before committing them
 //! - `encrypt`: encryption of extents
 //!
 //! Memory budgets, objects and the decision that a drive is lost belong to other crates.
 
 mod encrypt;
-pub mod stripes;
-pub mod topology;
+mod stripes;
+mod topology;
 
 use cairn_erasure::{ReadStripeError, WriteStripeError};
 use cairn_metadata::ProposeError;
 use cairn_state_machine::{Rejection, RowError};
 
-pub use stripes::{Packing, PendingExtent, StripePlacer, UncommittedStripe};
+pub use stripes::{Packing, PendingExtent, StripePlacer, UncommittedStripe, placement_of};
 pub use topology::{Layout, Topology, UsableDrives};
 
 /// A stripe could not be placed or committed.

@@ -3,7 +3,7 @@
 //! This order makes an acknowledged write durable (invariant 4) and must not change:
 //!
 //! ```text
-//! ticket -> encrypt, encode -> every chunk synced on its drive -> [MakeStripe .. SettleStripe] committed -> ticket dropped -> 200
+//! ticket -> encrypt, encode -> every chunk synced on its drive -> [CreateStripe .. FinalizeStripe] committed -> ticket dropped -> 200
 //! ```
 //!
 //! The ticket holds the session's write watermark below the write's ids until the outcome is known, so that garbage
@@ -26,6 +26,7 @@ use cairn_metadata::{Client, WriteTicket};
 use cairn_state_machine::operation::{Guard, NewExtent, NewPlace, Operation, ProfileChange};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::stripe::PlacedChunk;
+use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::{Outcome, Rejection, RowError};
 
 use crate::PlaceError;
@@ -36,7 +37,6 @@ use crate::topology::{Layout, Topology, UsableDrives};
 /// the rest, so a few suffice.
 const ATTEMPTS_MAX: usize = 4;
 
-/// Data to be written as an extent.
 #[derive(Debug, Clone)]
 pub struct PendingExtent {
     /// The id of an existing extent that is being moved, or `None` for new data.
@@ -329,14 +329,12 @@ impl UncommittedStripe {
         self.places.id
     }
 
-    /// The drive and name of each chunk.
     pub fn chunks(&self) -> impl Iterator<Item = (DriveId, ChunkName)> + '_ {
         let positions = self.places.positions.iter().zip(0u8..);
         positions
             .map(|(place, position)| (place.drive, ChunkName { stripe: self.places.id, position, write: place.write }))
     }
 
-    /// Each extent with its offset in the stripe's data.
     pub fn offsets(&self) -> impl Iterator<Item = (ExtentId, u64)> + '_ {
         self.extents.iter().map(|extent| (extent.id, extent.offset))
     }
@@ -370,4 +368,10 @@ impl UncommittedStripe {
     fn settle_operation(&self) -> Operation {
         Operation::FinalizeStripe { id: self.places.id }
     }
+}
+
+/// Where the chunks of a committed stripe are, in the form that the stripe reader takes.
+pub fn placement_of(id: StripeId, row: &StripeRow) -> StripePlacement {
+    let positions = row.positions.iter().map(|placed| ChunkLocation { drive: placed.drive, write: placed.write });
+    StripePlacement { id, shape: row.shape, positions: positions.collect() }
 }

@@ -21,7 +21,6 @@ const TABLES: [Table; 3] = [Table::Profile, Table::Node, Table::Drive];
 #[derive(Debug)]
 pub struct Layout {
     pub ring: Ring,
-    /// The geometry of the STANDARD profile.
     pub standard: Geometry,
     profiles: BTreeMap<ProfileId, Geometry>,
     active: BTreeMap<DriveId, RingDrive>,
@@ -31,7 +30,6 @@ pub struct Layout {
 #[derive(Debug, Clone)]
 pub struct UsableDrives(BTreeSet<DriveId>);
 
-/// Caches the current [`Layout`].
 #[derive(Debug)]
 pub struct Topology {
     client: Client,

@@ -11,11 +11,9 @@ use cairn_lsm::{BTreeMemtableFactory, LsmOptions};
 use cairn_metadata::{Client, MetadataNode, NodeConfig, StartError};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, WriterMode};
 use cairn_state_machine::operation::{Conditions, NewContent, NewDrive, NewExtent};
-use cairn_state_machine::rows::object::{Attributes, ContentHeaders, Etag};
-use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::object::{Attributes, Etag};
 use cairn_state_machine::{Operation, Outcome};
 
-/// The same allocator as the server.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
@@ -85,24 +83,11 @@ pub async fn bucket(client: &Client, name: &str) -> BucketId {
     }
 }
 
-/// An object of one extent.
 pub fn put(bucket: BucketId, key: &str, extent: NewExtent, session: SessionId) -> Operation {
     Operation::PutObject {
         bucket,
         key: ObjectKey::new(key).expect("a key"),
-        attributes: Attributes {
-            size: u64::from(extent.length),
-            etag: Etag { md5: [7; 16], parts: None },
-            profile: ProfileId::STANDARD,
-            headers: ContentHeaders::default(),
-            metadata: Vec::new(),
-            checksum: None,
-            tags: None,
-            upload: None,
-            lock: None,
-            acl: None,
-            encryption: None,
-        },
+        attributes: Attributes::new(u64::from(extent.length), Etag { md5: [7; 16], parts: None }),
         content: NewContent::Extents(vec![extent]),
         conditions: Conditions::default(),
         session,

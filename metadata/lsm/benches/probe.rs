@@ -71,7 +71,6 @@ fn key(number: u64) -> Bytes {
     Bytes::from(key)
 }
 
-/// A unique 100-byte value.
 fn value(number: u64) -> Bytes {
     let mut value = vec![7; 100];
     value[..8].copy_from_slice(&number.to_be_bytes());

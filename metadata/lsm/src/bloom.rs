@@ -10,7 +10,6 @@ use bytes::Bytes;
 const LINE_BYTES: usize = 64;
 /// The number of bits that each key sets.
 const PROBES: usize = 6;
-/// The filter size per key.
 const BITS_PER_KEY: usize = 10;
 
 /// Enough for 50 million keys. Beyond that, the false positive rate rises.
@@ -46,7 +45,6 @@ impl KeyHash {
     }
 }
 
-/// The immutable filter in a run's footer.
 #[derive(Debug, Clone)]
 pub struct BloomFilter {
     lines: Bytes,
@@ -79,7 +77,6 @@ impl BloomFilterBuilder {
         Self { lines: vec![0; Self::bytes_for(keys)] }
     }
 
-    /// The length of a filter for this many keys.
     pub fn bytes_for(keys: u64) -> usize {
         let bits = keys.saturating_mul(BITS_PER_KEY as u64);
         usize::try_from(bits / 8).unwrap_or(usize::MAX).clamp(1, FILTER_BYTES_MAX).next_multiple_of(LINE_BYTES)

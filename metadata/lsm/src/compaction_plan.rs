@@ -21,7 +21,6 @@ pub struct CompactionPolicy {
     pub width_min: usize,
     /// Above this many runs, adjacent ones are compacted regardless of size, because a scan reads every run.
     pub runs_max: usize,
-    /// The maximum total size of a compaction's inputs.
     pub input_bytes_max: u64,
     /// The maximum estimated size of the output's footer.
     pub footer_bytes_max: u64,

@@ -20,7 +20,7 @@
 //! - [`Scrub`] (`scrub`): verifies all copies of a run
 //! - [`run`]: the file format, builder, reader and block cache
 //! - [`memtable`]: the trait and its in-memory and sled implementations
-//! - [`compaction_plan`]: chooses the runs to compact
+//! - `compaction_plan`: chooses the runs to compact
 //! - [`error`]: errors and how to handle them
 //!
 //! Terms:
@@ -31,8 +31,8 @@
 //!
 //! The crate starts no threads, does not access the log and supports only forward iteration.
 
-pub mod bounds;
-pub mod compaction_plan;
+mod bounds;
+mod compaction_plan;
 pub mod error;
 pub mod memtable;
 pub mod run;

@@ -25,9 +25,7 @@ pub struct RemovedRuns {
 
 #[derive(Debug, Default)]
 pub struct RepairedRun {
-    /// The number of copies that were already intact.
     pub intact: usize,
-    /// The copies that were rewritten.
     pub written: Vec<PathBuf>,
 }
 

@@ -157,7 +157,6 @@ impl RunSet {
         bytes
     }
 
-    /// Decodes and validates a set.
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidRunSet> {
         let malformed = |what: String| InvalidRunSet::Malformed(what);
         if bytes.len() > RUN_SET_BYTES_MAX {

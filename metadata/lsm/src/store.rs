@@ -23,7 +23,6 @@ pub struct LsmOptions {
     pub files: Arc<dyn FileSystem>,
     /// Creates memtables. Simulations use the in-memory implementation.
     pub memtable_factory: Arc<dyn MemtableFactory>,
-    /// Generates run ids.
     pub entropy: Arc<dyn Entropy>,
     /// The size of the block cache, shared by all runs.
     pub cache_bytes: usize,
@@ -43,7 +42,6 @@ pub struct LsmStats {
     /// The size of the keys and values in the active memtable.
     pub memtable_bytes: u64,
     pub memtable_versions: u64,
-    /// Whether a frozen memtable is waiting to be flushed.
     pub flush_pending: bool,
     /// The size of the keys and values in the frozen memtable.
     pub frozen_bytes: u64,
@@ -71,7 +69,6 @@ pub(crate) struct Shared {
     pub writer: Mutex<Writer>,
     /// Serializes flushes and repairs.
     pub maintenance: Mutex<()>,
-    /// Set while a compaction is in progress.
     pub compacting: AtomicBool,
     /// Set when a memtable is found to be corrupt. Further applies are rejected.
     memtable_corrupt: AtomicBool,
@@ -82,11 +79,7 @@ pub(crate) struct Shared {
     pub drop_queue: Arc<DropQueue>,
 }
 
-impl core::fmt::Debug for Shared {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.debug_struct("Shared").field("published", &self.published).finish_non_exhaustive()
-    }
-}
+cairn_core::opaque_debug!(Shared, published);
 
 /// Ignores poisoning, because the guarded data is consistent even after a panic.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -140,7 +133,6 @@ pub(crate) struct PendingRun {
 }
 
 impl PendingRun {
-    /// Allocates a new run id.
     pub fn begin(shared: &Arc<Shared>) -> Self {
         let id = RunId(shared.options.entropy.next_u64());
         assert!(lock(&shared.pending_runs).insert(id), "random run ids are unique");
@@ -231,12 +223,6 @@ impl LsmStore {
     /// Returns and clears the corruption that reads have encountered. [`Self::repair_run`] repairs it.
     pub fn take_damage(&self) -> Vec<RunDamage> {
         self.shared.reports.take()
-    }
-
-    /// The size of the active memtable, to compare with [`FLUSH_BYTES`](crate::FLUSH_BYTES).
-    pub fn memtable_bytes(&self) -> u64 {
-        let active = self.shared.levels().active.clone();
-        active.stats().content_bytes
     }
 
     pub fn stats(&self) -> LsmStats {

@@ -12,7 +12,6 @@ use crate::memtable::{Memtable, MemtableError, Row};
 /// More than a memtable holds at the flush threshold. The filter takes 1.25 MiB.
 const FILTER_KEYS: usize = 1024 * 1024;
 
-/// The approximate per-row overhead.
 const ROW_OVERHEAD_BYTES: u64 = 16;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

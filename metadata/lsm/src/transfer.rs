@@ -179,7 +179,6 @@ impl RunReceiver {
     }
 }
 
-/// A run that is being received.
 #[derive(Debug)]
 pub struct IncomingRun {
     files: Arc<dyn FileSystem>,

@@ -30,7 +30,6 @@ impl EntryCache {
         self.entries.get(&index)
     }
 
-    /// Removes entries from `from_index` on.
     pub fn truncate(&mut self, from_index: u64) {
         let removed = self.entries.split_off(&from_index);
         self.bytes -= removed.values().map(cost).sum::<usize>();

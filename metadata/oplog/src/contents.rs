@@ -11,7 +11,6 @@ use crate::record::{LogRecord, RecordHead};
 /// The entries of one append that have not been truncated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EntrySpan {
-    /// The index of the append's first entry.
     pub first_index: u64,
     /// The number of entries that remain, counted from `first_index`.
     pub count: u64,
@@ -40,7 +39,6 @@ pub struct NotConsecutive {
 }
 
 impl Contents {
-    /// Applies the record at position `ordinal` of `group`.
     pub fn apply(&mut self, record: &RecordHead, group: GroupNumber, ordinal: usize) -> Result<(), NotConsecutive> {
         match record {
             RecordHead::Append { first_index, lengths, .. } => {
@@ -113,7 +111,6 @@ impl Contents {
         }
     }
 
-    /// The index of the first live entry.
     pub fn first_index(&self) -> Option<u64> {
         let first = self.spans.first_key_value().map(|(&first, _)| first)?;
         Some(self.purged.as_ref().map_or(first, |(up_to, _)| first.max(up_to + 1)))
@@ -124,12 +121,10 @@ impl Contents {
         self.next_index
     }
 
-    /// The index of the last live entry.
     pub fn last_index(&self) -> Option<u64> {
         self.spans.last_key_value().map(|(_, span)| span.first_index + span.count - 1)
     }
 
-    /// Locates a live entry.
     pub fn find(&self, index: u64) -> Option<EntrySpan> {
         if self.purged.as_ref().is_some_and(|(up_to, _)| index <= *up_to) {
             return None;

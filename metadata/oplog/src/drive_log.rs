@@ -198,7 +198,6 @@ impl DriveLog {
         self.journal().map(|_| ())
     }
 
-    /// Writes and syncs records.
     pub fn append(&mut self, records: Vec<(StoredName, Append)>) -> Result<(), Arc<JournalError>> {
         let (names, appends): (Vec<_>, Vec<_>) = records.into_iter().unzip();
         let places = self.journal()?.append_group(appends).map_err(Arc::new)?;
@@ -211,7 +210,6 @@ impl DriveLog {
         Ok(())
     }
 
-    /// Reads and verifies a whole group.
     pub fn read_group(&self, name: GroupName) -> Result<StoredGroup, String> {
         let place = self.places.group(name).ok_or_else(|| "group not found".to_owned())?;
         let journal = self.journal.as_ref().ok_or_else(|| "the drive has no operation log".to_owned())?;
@@ -260,11 +258,9 @@ fn record_loss(name: Option<StoredName>, scan: &mut DriveScan) {
     }
 }
 
-/// A group that was read from a drive and verified.
 #[derive(Debug, Clone)]
 pub(crate) struct StoredGroup {
     pub head: GroupHead,
-    /// The encoded head.
     pub head_bytes: Bytes,
     pub body: Bytes,
 }
@@ -293,7 +289,6 @@ pub(crate) fn read_group(reader: &Reader, place: RecordLocation, name: GroupName
     check_group(record, name)
 }
 
-/// Verifies a journal record as the group `name`.
 pub(crate) fn check_group(record: cairn_journal::Record, name: GroupName) -> Result<StoredGroup, String> {
     let head = GroupHead::decode(&record.header.header).map_err(|e| e.to_string())?;
     if head.name() != name {

@@ -16,7 +16,7 @@ use crate::quorum::Quorum;
 pub const EPOCH_VERSION: u8 = 1;
 
 /// The most ancestors in a record; older ones are dropped. A drive that returns after more epochs than this is reported
-/// as unknown rather than stale. The limit allows 45 years of daily restarts and uses half of a record head.
+/// as unknown rather than stale. The limit allows 45 years of daily restarts and uses half of a record header.
 pub const ANCESTORS_MAX: usize = 16_384;
 
 /// The most drives in a drive set. At most twice the number of copies is ever selected.
@@ -76,7 +76,6 @@ impl Ancestor {
     }
 }
 
-/// The durable description of an epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct EpochRecord {
     /// Chosen at random.

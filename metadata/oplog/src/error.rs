@@ -55,7 +55,7 @@ pub enum OpLogError {
         /// Drives that could not be read and were treated as missing.
         failed: Vec<DriveFailure>,
     },
-    /// Drives are out of space, in the file system or in their reserve. No data is lost.
+    /// Drives are out of space, in the filesystem or in their reserve. No data is lost.
     #[error(
         "the operation log cannot start because disks are full; free some MiB on them and start again{}",
         Failures(failed)
@@ -65,7 +65,6 @@ pub enum OpLogError {
     /// release, or move the directory away.
     #[error("cannot open the operation log on drive {drive}: {source}")]
     Unusable { drive: DriveId, source: Arc<JournalError> },
-    /// An epoch record was written by a newer release.
     #[error("drive {drive}: {source}")]
     NewerEpoch { drive: DriveId, source: EpochDecodeError },
     /// A group was written by a newer release.
@@ -98,11 +97,7 @@ pub enum OpLogError {
     NotFound { index: u64 },
     /// The caller must fetch the entries from a peer or stop.
     #[error("operation log group {name} could not be read from any drive: {detail}")]
-    Unreadable {
-        name: GroupName,
-        /// The error from each drive.
-        detail: String,
-    },
+    Unreadable { name: GroupName, detail: String },
     /// The groups are intact but their entries are not consecutive. A crash cannot cause this.
     #[error("operation log group {name} is inconsistent with the preceding groups: {source}")]
     Inconsistent { name: GroupName, source: NotConsecutive },

@@ -4,10 +4,10 @@
 //! digest.
 //!
 //! ```text
-//! journal record   name = 'g', epoch, number     head = version, GroupHead (CBOR)     body = concatenated entries
+//! journal record   name = 'g', epoch, number     header = version, GroupHead (CBOR)     body = concatenated entries
 //! ```
 //!
-//! The journal's checksum covers the head. The head contains one hash per append, which together cover the body.
+//! The journal's checksum covers the header. The header contains one hash per append, which together cover the body.
 
 use core::fmt;
 
@@ -21,7 +21,7 @@ use crate::record::RecordHead;
 /// The format version that this release writes, and the newest that it can read.
 pub const GROUP_VERSION: u8 = 1;
 
-/// The journal's limit for a record head.
+/// The journal's limit for a record header.
 pub const GROUP_HEAD_BYTES_MAX: usize = 1 << 20;
 
 /// The journal allows 64 MiB per record. A lower limit bounds the latency of the following groups and is still large
@@ -63,7 +63,6 @@ impl fmt::Debug for GroupNumber {
     }
 }
 
-/// Identifies a group uniquely.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupName {
     pub epoch: EpochId,
@@ -124,12 +123,12 @@ impl StoredName {
     }
 }
 
-/// A 128-bit BLAKE3 hash of a group's head. It covers the body too, since the head contains the body's hashes.
+/// A 128-bit BLAKE3 hash of a group's header. It covers the body too, since the header contains the body's hashes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct GroupDigest(pub [u8; 16]);
 
 impl GroupDigest {
-    /// `head` is the encoded head.
+    /// `head` is the encoded header.
     pub fn of(head: &[u8]) -> Self {
         Self(hash128(head))
     }
@@ -154,7 +153,6 @@ pub(crate) fn finish128(hasher: &blake3::Hasher) -> [u8; 16] {
     hash
 }
 
-/// The header of a group.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct GroupHead {
     #[n(0)]
@@ -175,14 +173,14 @@ pub struct GroupHead {
     pub records: Vec<RecordHead>,
 }
 
-/// Why a group head could not be decoded.
+/// Why a group header could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GroupDecodeError {
     /// The group was written by a newer release.
     #[error("an operation log group has format version {found}, but this release supports up to {GROUP_VERSION}")]
     Newer { found: u8 },
     /// The group is corrupt. Another drive may have an intact copy.
-    #[error("malformed group head: {0}")]
+    #[error("malformed group header: {0}")]
     Malformed(String),
 }
 
@@ -232,7 +230,7 @@ impl GroupHead {
         Ok(head)
     }
 
-    /// Checks a body against the lengths and hashes in this head.
+    /// Checks a body against the lengths and hashes in this header.
     pub fn verify(&self, body: &[u8]) -> bool {
         let mut rest = body;
         for record in &self.records {

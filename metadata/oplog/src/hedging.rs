@@ -14,7 +14,6 @@ use crate::group::GroupNumber;
 /// If no drive has synced a group after this multiple of the hedge delay, one more drive is tried.
 const STALL_FACTOR: u32 = 4;
 
-/// Tracks the timing of outstanding writes.
 #[derive(Debug, Default)]
 pub(crate) struct WriteTimers {
     groups: BTreeMap<GroupNumber, Times>,
@@ -37,7 +36,6 @@ pub(crate) struct Timeouts {
     pub drive: Duration,
 }
 
-/// The timers that have expired.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Due {
     /// Groups that one drive has synced and another has not synced in time.

@@ -33,7 +33,6 @@ struct Pending {
     synced: DriveMask,
 }
 
-/// An instruction to write a group to a drive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GroupWrite {
     pub number: GroupNumber,
@@ -49,7 +48,6 @@ pub struct TooFewDrives {
 }
 
 impl InFlightGroups {
-    /// Starts with no groups in flight.
     pub fn new(copies: usize, healthy: Vec<usize>, acknowledged: GroupNumber) -> Self {
         assert!(copies > 0, "at least one copy is required");
         Self { copies, healthy, pending: VecDeque::new(), acknowledged }
@@ -60,16 +58,9 @@ impl InFlightGroups {
         self.acknowledged
     }
 
-    pub fn len(&self) -> usize {
-        self.pending.len()
-    }
-
+    #[cfg(test)]
     pub fn is_empty(&self) -> bool {
         self.pending.is_empty()
-    }
-
-    pub fn oldest(&self) -> Option<GroupNumber> {
-        self.pending.front().map(|pending| pending.number)
     }
 
     /// The drives that can be written, in order of preference.

@@ -15,10 +15,10 @@
 //!
 //! Where to start:
 //! - [`OpLog`]: the public interface
-//! - [`recover`]: the recovery decision, a pure function, with [`quorum`], [`scan`], [`rejection`] and `lineage`
-//! - [`epoch`], [`group`], [`record`]: the on-disk format, specified in `docs/formats/oplog.md`
-//! - `start`, `pipeline` and [`in_flight`]: the order of writes at startup and during operation
-//! - [`contents`]: the logical state that results from the records
+//! - `recover`: the recovery decision, a pure function, with `quorum`, `scan`, `rejection` and `lineage`
+//! - `epoch`, `group`, `record`: the on-disk format, specified in `docs/formats/oplog.md`
+//! - `start`, `pipeline` and `in_flight`: the order of writes at startup and during operation
+//! - `contents`: the logical state that results from the records
 //!
 //! Terms:
 //! - **drive set**: the drives that store the log
@@ -32,27 +32,27 @@
 //! - **blank** drive: one without any record of this log. A blank member of the drive set has lost its data
 
 mod cache;
-pub mod contents;
+mod contents;
 mod drive_log;
-pub mod drive_mask;
-pub mod epoch;
+mod drive_mask;
+mod epoch;
 mod error;
-pub mod group;
+mod group;
 mod hedging;
-pub mod in_flight;
+mod in_flight;
 mod lineage;
 mod oplog;
 mod options;
 mod pipeline;
-pub mod quorum;
+mod quorum;
 mod read;
 mod reconfigure;
-pub mod record;
-pub mod recover;
+mod record;
+mod recover;
 mod recovered;
-pub mod rejection;
+mod rejection;
 mod rereplication;
-pub mod scan;
+mod scan;
 mod segments;
 mod start;
 mod stats;

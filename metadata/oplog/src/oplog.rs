@@ -104,7 +104,7 @@ impl Future for Completion {
 
 impl OpLog {
     /// Recovers the log from its drives and starts a new epoch. Must be called within a tokio runtime. With
-    /// [`Shell::Task`] all I/O blocks that runtime; with [`Shell::Thread`] it runs on dedicated threads.
+    /// [`WriterMode::Task`] all I/O blocks that runtime; with [`WriterMode::Thread`] it runs on dedicated threads.
     ///
     /// If the available drives contain everything that was acknowledged but do not form a write quorum, the log is
     /// opened read-only ([`StartReport::read_only`]).
@@ -399,7 +399,6 @@ impl Shared {
         self.drives.read().unwrap_or_else(PoisonError::into_inner)[position].clone()
     }
 
-    /// Returns the position and state of the drive with the given id.
     pub fn find(&self, id: DriveId) -> Option<(usize, Arc<OpenDrive>)> {
         self.drives().into_iter().enumerate().find(|(_, drive)| drive.id == id)
     }
@@ -423,7 +422,6 @@ impl Shared {
         drives[position] = Arc::new(OpenDrive::new(id, None, None));
     }
 
-    /// Waits until `ready` returns true.
     pub async fn wait_until(&self, ready: impl Fn(&Pipeline) -> bool) {
         loop {
             let progress = self.progress.notified();
@@ -474,7 +472,6 @@ impl Drop for Shared {
     }
 }
 
-/// Closes a drive's journal, with a timeout.
 pub(crate) fn close_drive(id: DriveId, handle: &JournalHandle) -> impl Future<Output = ()> + Send + 'static {
     let handle = handle.clone();
     async move {
@@ -520,7 +517,6 @@ pub(crate) fn apply_effects(shared: &Arc<Shared>, effects: Effects) {
     }
 }
 
-/// Hedges slow writes for as long as the log exists.
 async fn hedge_slow_writes(log: Weak<Shared>, group_formed: Arc<Notify>) {
     loop {
         let wait = {

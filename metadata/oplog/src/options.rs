@@ -17,14 +17,12 @@ use crate::recover::RecoveryDirectives;
 /// Written to every segment, so that a chunk journal is never mistaken for a log.
 pub(crate) const OWNER: OwnerKind = OwnerKind(*b"oplog\0\0\0");
 
-/// The subdirectory of a drive that contains the log.
 pub(crate) const LOG_DIR: &str = "log";
 
 /// A drive that may store the log. The caller must hold its lock.
 #[derive(Clone)]
 pub struct LogDrive {
     pub id: DriveId,
-    /// The drive's root directory.
     pub dir: PathBuf,
     pub files: Arc<dyn FileSystem>,
 }
@@ -37,14 +35,14 @@ impl fmt::Debug for LogDrive {
 
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// See [`crate::recover::RecoveryParams::initialized`].
+    /// See `RecoveryParams::initialized`.
     pub initialized: bool,
     /// See [`crate::copies_wanted`].
     pub copies_wanted: u8,
     pub directives: RecoveryDirectives,
     /// The size of a journal segment. Space is reclaimed in whole segments.
     pub segment_bytes: u64,
-    /// The free space that must remain in the file system after a segment is allocated.
+    /// The free space that must remain in the filesystem after a segment is allocated.
     pub reserve_bytes: u64,
     /// The size of the entry cache. Entries that are not yet durable may exceed it.
     pub cache_bytes: usize,
@@ -97,8 +95,7 @@ impl Options {
 pub(crate) struct Limits {
     /// Total entry data.
     pub body: usize,
-    /// Encoded records in the head, excluding rewritten control records.
+    /// Encoded records in the header, excluding rewritten control records.
     pub head: usize,
-    /// The payload of one control record.
     pub control: usize,
 }

@@ -87,7 +87,6 @@ pub(crate) struct Effects {
     pub progressed: bool,
 }
 
-/// The locations of a group's copies.
 #[derive(Debug, Clone)]
 pub(crate) struct GroupLocations {
     pub epoch: EpochId,
@@ -530,7 +529,6 @@ impl Pipeline {
         self.stopped = Some(error);
     }
 
-    /// Finds the on-disk copies of an entry.
     pub fn locate(&self, index: u64) -> Option<EntryLocation> {
         let span = self.contents.find(index)?;
         let stored = self.stored.get(&span.group)?;

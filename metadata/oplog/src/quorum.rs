@@ -86,7 +86,6 @@ pub struct DriveSelection<'a> {
     pub failing: &'a BTreeSet<DriveId>,
     /// Drives that must not be in the next drive set.
     pub leaving: &'a BTreeSet<DriveId>,
-    /// See [`copies_wanted`].
     pub copies_wanted: u8,
 }
 

@@ -66,7 +66,6 @@ fn extract_entries(group: &StoredGroup, located: &EntryLocation, index: u64, end
     indexes.zip(entries).filter(|(at, _)| *at >= index).map(|(_, entry)| entry).collect()
 }
 
-/// Reads a group that recovery kept.
 pub(crate) async fn read_kept(shared: &Arc<Shared>, name: GroupName) -> Result<StoredGroup, OpLogError> {
     let places = {
         let pipeline = shared.pipeline();

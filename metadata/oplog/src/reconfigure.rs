@@ -37,10 +37,8 @@ const PAUSE_TIMEOUT_FACTOR: u32 = 3;
 /// The number of catch-up rounds before appends are paused.
 const CATCH_UP_ROUNDS: u32 = 4;
 
-/// The number of copy passes before reconfiguration fails.
 const COPY_PASSES_MAX: u32 = 8;
 
-/// The requested configuration.
 #[derive(Debug, Clone, Default)]
 pub struct Reconfiguration {
     /// Available drives, in order of preference. They may already be members.
@@ -259,7 +257,7 @@ async fn catch_up(shared: &Arc<Shared>, members: impl Fn() -> ReplicationGoal) -
     Ok(())
 }
 
-/// Copies until every acknowledged group is on enough of `members`.
+/// Copies until every acknowledged group is on enough of `goal`.
 async fn copy_all(shared: &Arc<Shared>, members: impl Fn() -> ReplicationGoal) -> Result<(), ReconfigureError> {
     for _ in 0..COPY_PASSES_MAX {
         let last = shared.pipeline().tracker.acknowledged();

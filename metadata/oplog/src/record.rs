@@ -21,14 +21,21 @@ pub enum LogRecord {
         /// Must not be empty.
         entries: Vec<Bytes>,
     },
-    /// Removes the entries from `from_index` on.
-    Truncate { from_index: u64 },
+    Truncate {
+        from_index: u64,
+    },
     /// The Raft vote. Supersedes the previous one.
-    Vote { payload: Bytes },
+    Vote {
+        payload: Bytes,
+    },
     /// The commit position. Supersedes the previous one.
-    Committed { payload: Bytes },
+    Committed {
+        payload: Bytes,
+    },
     /// The complete set of runs that make up the state at some index. Supersedes the previous checkpoint.
-    Checkpoint { payload: Bytes },
+    Checkpoint {
+        payload: Bytes,
+    },
     /// Removes the entries up to and including `up_to_index`. Supersedes the previous purge.
     Purge {
         up_to_index: u64,
@@ -37,7 +44,7 @@ pub enum LogRecord {
     },
 }
 
-/// The part of a record that is stored in the group's head.
+/// The part of a record that is stored in the group's header.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum RecordHead {
     /// The entry data is stored in the group's body.
@@ -86,7 +93,6 @@ pub enum RecordHead {
     },
 }
 
-/// The payload of a control record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Payload(pub Bytes);
 
@@ -110,7 +116,6 @@ impl<'b, C> Decode<'b, C> for Payload {
     }
 }
 
-/// A record exceeds a size limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{what} is {found}, which exceeds the operation log's limit of {max}")]
 pub struct TooLarge {
@@ -120,7 +125,7 @@ pub struct TooLarge {
 }
 
 impl LogRecord {
-    /// Splits the record into its head and body parts, and hashes the entries.
+    /// Splits the record into its header and body parts, and hashes the entries.
     pub fn split(self) -> Result<(RecordHead, Vec<Bytes>), TooLarge> {
         let bounded = |payload: Bytes| {
             let found = payload.len();
@@ -169,7 +174,7 @@ impl RecordHead {
         }
     }
 
-    /// An upper bound on the encoded size of this head.
+    /// An upper bound on the encoded size of this header.
     pub fn head_bytes_max(&self) -> usize {
         const FRAME: usize = 64;
         FRAME

@@ -60,12 +60,10 @@ pub struct RecoveryParams {
     pub failing: BTreeSet<DriveId>,
     /// See [`crate::copies_wanted`]. It is capped at the number of registered drives.
     pub copies_wanted: u8,
-    /// A random id for the new epoch.
     pub new_epoch: EpochId,
     pub directives: RecoveryDirectives,
 }
 
-/// A group that recovery keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeptGroup {
     pub name: GroupName,
@@ -114,7 +112,6 @@ pub struct StartPlan {
 pub struct ReadOnlyLog {
     pub base: EpochRecord,
     pub kept: Kept,
-    /// The quorum that cannot be reached.
     pub unmet_quorum: Quorum,
     /// The unavailable drives of that quorum.
     pub missing: Vec<DriveId>,
@@ -122,7 +119,6 @@ pub struct ReadOnlyLog {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// Open the log for writing.
     Start(Box<StartPlan>),
     /// All acknowledged groups are available, but there is no write quorum.
     ReadOnly(Box<ReadOnlyLog>),

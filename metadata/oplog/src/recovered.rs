@@ -13,7 +13,6 @@ use crate::record::LogRecord;
 use crate::recover::{Kept, KeptGroup};
 use crate::start::Started;
 
-/// A summary of recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StartReport {
     /// The new epoch, or the existing one if the log is read-only.
@@ -54,9 +53,7 @@ pub struct Recovered {
     groups: std::vec::IntoIter<KeptGroup>,
     records: VecDeque<LogRecord>,
     pub report: StartReport,
-    /// Drives that failed during recovery.
     pub failed: Vec<DriveFailure>,
-    /// The first live entry.
     pub first_index: Option<u64>,
     /// The last live entry. Use [`OpLog::read`] to read entries.
     pub last_index: Option<u64>,

@@ -38,7 +38,7 @@ pub enum RecoveryRejection {
     /// Initialization needs the drives that it was given, because logs initialized on disjoint drives could not detect
     /// each other.
     #[error(
-        "cannot initialize the operation log: drives {} have failed, and at most {missing_max} may; repair or \
+        "cannot initialize the operation log: drives {} have failed, but the limit is {missing_max}; repair or \
      replace them",
         DriveList(missing)
     )]
@@ -49,7 +49,6 @@ pub enum RecoveryRejection {
      be recovered"
     )]
     TooManyAttempts { found: usize, max: usize },
-    /// The log has diverged.
     #[error("the operation log has {} divergent histories, and an operator must choose which to keep: {}", epochs.len(), Histories(epochs))]
     DivergentHistories {
         /// The last epoch of each history, and the drives that store it.
@@ -77,7 +76,6 @@ pub enum RecoveryRejection {
         durable: GroupNumber,
         /// Unavailable members of the drive set.
         missing: Vec<DriveId>,
-        /// Drives with a corrupt copy.
         damaged: Vec<DriveId>,
     },
     /// A group that may have been acknowledged has only corrupt copies on the available drives.

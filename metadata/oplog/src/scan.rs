@@ -5,7 +5,6 @@ use cairn_core::DriveId;
 use crate::epoch::{EpochRecord, LogIdentity};
 use crate::group::{GroupDigest, GroupName, GroupNumber};
 
-/// An intact group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScannedGroup {
     pub name: GroupName,

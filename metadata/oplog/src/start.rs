@@ -137,7 +137,6 @@ impl Recovery {
         self.failed.push(DriveFailure { drive, source });
     }
 
-    /// Excludes drives from the next decision.
     fn exclude(&mut self, failures: Vec<(usize, Arc<JournalError>)>) {
         let positions: BTreeSet<usize> = failures.iter().map(|(position, _)| *position).collect();
         for (position, source) in failures {
@@ -324,7 +323,7 @@ impl Recovery {
     }
 }
 
-/// Stores the epoch record in the journal record's head, which the journal's checksum covers.
+/// Stores the epoch record in the journal record's header, which the journal's checksum covers.
 pub(crate) fn epoch_append(epoch: &EpochRecord) -> Append {
     Append::new(StoredName::Epoch(epoch.id).encode(), epoch.encode().into(), Vec::new())
 }

@@ -17,30 +17,25 @@ pub struct Stats {
     pub healthy: Vec<DriveId>,
     /// The members that were excluded after an error.
     pub failed: Vec<DriveId>,
-    /// The error of each excluded drive.
     pub failures: Vec<DriveFailure>,
     /// Whether the log no longer accepts appends.
     pub stopped: bool,
-    /// The number of groups that are waiting for re-replication.
     pub under_replicated: usize,
     /// Group copies made because of a drive failure or reconfiguration.
     pub copied: u64,
     pub acknowledged: GroupNumber,
     /// The first group that has not been purged.
     pub floor: GroupNumber,
-    /// The first live entry.
     pub first_index: Option<u64>,
     /// The index after the last entry.
     pub next_index: Option<u64>,
     /// The size of the records that are not yet in a group.
     pub queued_bytes: usize,
-    /// The size of the entry cache.
     pub cached_bytes: usize,
     pub groups: u64,
     pub records: u64,
     /// Groups that were also written to another drive because one was slow.
     pub hedged: u64,
-    /// The space usage of each drive's journal.
     pub usage: Vec<(DriveId, Usage)>,
 }
 

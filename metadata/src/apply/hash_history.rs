@@ -13,7 +13,6 @@ const SAMPLE_INTERVAL: u64 = 64;
 /// Number of samples retained: enough to compare a member that lags by tens of thousands of entries.
 const SAMPLES_MAX: usize = 1024;
 
-/// The state hash after an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct HashSample {
     #[n(0)]

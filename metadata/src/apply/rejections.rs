@@ -23,7 +23,6 @@ pub(crate) struct RejectionHistory {
 }
 
 impl RejectionHistory {
-    /// Starts an empty history for the entries after `index`.
     pub(crate) fn starting_after(index: LogIndex) -> Self {
         Self { known_from: LogIndex(index.0 + 1), entries: BTreeMap::new(), count: 0, capacity: REJECTIONS_MAX }
     }

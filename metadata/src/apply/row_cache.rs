@@ -19,7 +19,6 @@ use cairn_state_machine::Table;
 
 use crate::apply::state::Effect;
 
-/// The cached tables.
 const CACHED_TABLES: [Table; 4] = [Table::AccessKey, Table::BucketName, Table::Bucket, Table::BucketConfig];
 
 /// The tables that determine placement. Callers read them in full and cache the result until one of them changes.

@@ -33,10 +33,8 @@ pub(crate) struct Applied {
     index: Sender<LogIndex>,
     row_cache: Arc<RowCache>,
     policy: FlushPolicy,
-    /// The state machine version in effect.
     version: AtomicU8,
     reclaim_urgent: AtomicBool,
-    /// The latest result of the space monitor.
     pub(crate) space: SpaceState,
     /// Notified when a flush becomes due or its deadline changes.
     flush_wanted: Notify,
@@ -48,9 +46,7 @@ struct Inner {
     pressure: FlushPressure,
     rejections: RejectionHistory,
     hash_history: HashHistory,
-    /// Number of snapshots installed since startup.
     snapshots_installed: u64,
-    /// Whether one of this node's drives is low on space.
     low_space: bool,
 }
 
@@ -103,7 +99,6 @@ impl HashLink {
     }
 }
 
-/// The result of applying one entry.
 pub(crate) struct AppliedEntry<'a> {
     pub(crate) position: Position,
     pub(crate) entry_bytes: usize,
@@ -151,7 +146,6 @@ impl Applied {
         self.inner().state.clone()
     }
 
-    /// The timestamps of the last applied batch.
     pub(crate) fn times(&self) -> Timestamps {
         let inner = self.inner();
         Timestamps { date: inner.state.time, confirmed: inner.state.confirmed_time() }
@@ -183,7 +177,6 @@ impl Applied {
         self.inner().rejections.get(index)
     }
 
-    /// The latest state hash sample.
     pub(crate) fn latest_hash_sample(&self) -> Option<HashSample> {
         self.inner().hash_history.newest()
     }
@@ -297,7 +290,6 @@ impl Applied {
         if self.is_reclaim_urgent() { configured.min(LOW_SPACE_GARBAGE_AGE_MAX) } else { configured }
     }
 
-    /// Waits until a flush is due.
     pub(crate) async fn wait_flush_due(&self) {
         loop {
             let wanted = self.flush_wanted.notified();

@@ -21,7 +21,7 @@ pub(super) struct Backoff {
 }
 
 impl Backoff {
-    /// Records that a compaction of `input_bytes` ran from `began` until `now` and failed. Returns the delay.
+    /// Records that a compaction of `input_bytes` ran from `started` until `now` and failed. Returns the delay.
     pub(super) fn failed(&mut self, input_bytes: u64, began: Instant, now: Instant) -> Duration {
         let doubled = DELAY_MIN.saturating_mul(2u32.saturating_pow(self.consecutive_failures));
         let delay = doubled.min(DELAY_MAX).max((now - began) * DELAY_FACTOR);
@@ -36,7 +36,6 @@ impl Backoff {
         self.limits.iter().map(|&(bytes, _)| bytes).min()
     }
 
-    /// When the next limit expires.
     pub(super) fn next_expiry(&self) -> Option<Instant> {
         self.limits.iter().map(|&(_, expiry)| expiry).min()
     }

@@ -20,7 +20,6 @@ use crate::raft::Raft;
 /// Delay before the first scrub after startup.
 const INITIAL_DELAY: Duration = Duration::from_secs(60);
 
-/// Bytes read per step.
 const STEP_BYTES: u64 = 1 << 20;
 
 /// Pause after each step, which limits the rate to about 50 MiB/s.

@@ -75,14 +75,12 @@ pub(crate) fn append_delay(log_bytes: u64, bytes: u64) -> Option<Duration> {
     Some(Duration::from_millis((bytes + APPEND_OVERHEAD_BYTES) / bytes_per_ms).min(DELAY_MAX))
 }
 
-/// The latest result of the space monitor.
 #[derive(Debug, Default)]
 pub(crate) struct SpaceState {
     /// Whether this node has too few drives with space.
     node_full: AtomicBool,
     /// Whether this node or any other is full.
     cluster_full: AtomicBool,
-    /// The run directories on drives without space.
     full_directories: Mutex<BTreeSet<PathBuf>>,
 }
 
@@ -95,7 +93,6 @@ impl SpaceState {
         self.cluster_full.load(Ordering::Relaxed)
     }
 
-    /// Whether a run directory is on a drive without space.
     pub(crate) fn is_directory_full(&self, directory: &Path) -> bool {
         self.full_directories.lock().unwrap_or_else(PoisonError::into_inner).contains(directory)
     }

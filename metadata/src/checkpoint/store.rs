@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use cairn_core::watch::Receiver;
 use cairn_lsm::{LsmError, LsmStore, RunId, RunSet};
 use cairn_oplog::{LogRecord, OpLog};
-use tokio::sync::{Mutex as TurnMutex, MutexGuard as Turn, Notify};
+use tokio::sync::{Mutex as AsyncMutex, MutexGuard as AsyncMutexGuard, Notify};
 use tokio_util::sync::CancellationToken;
 
 use super::{CheckpointError, MaintenanceReport};
@@ -16,7 +16,6 @@ use crate::error::NodeFailure;
 use crate::failure::FailureSignal;
 use crate::raft::{AppliedState, CheckpointRecord, LatestCheckpoint, PurgePoint, StoredRecord};
 
-/// The runs of one node.
 pub(crate) struct RunStore {
     pub(crate) config: Arc<NodeConfig>,
     pub(crate) rows: LsmStore,
@@ -32,7 +31,7 @@ pub(crate) struct RunStore {
     pub(crate) locations: Receiver<RunLocations>,
     /// Held from the start of a flush or an installation until the log has acknowledged its checkpoint, and while a
     /// compaction logs its checkpoint. Never hold it while waiting for Raft, which may be waiting for this lock.
-    pub(crate) checkpoint_lock: Arc<TurnMutex<()>>,
+    pub(crate) checkpoint_lock: Arc<AsyncMutex<()>>,
     /// Wakes the compactor after a flush.
     pub(crate) flushed: Notify,
 }
@@ -40,7 +39,7 @@ pub(crate) struct RunStore {
 impl RunStore {
     /// Acquires the checkpoint lock. Fails once the node has failed, because it is then unknown which checkpoint the
     /// log holds.
-    pub(super) async fn lock_checkpoint(&self) -> Result<Turn<'_, ()>, CheckpointError> {
+    pub(super) async fn lock_checkpoint(&self) -> Result<AsyncMutexGuard<'_, ()>, CheckpointError> {
         let guard = self.checkpoint_lock.lock().await;
         if self.failure.has_failed() { Err(CheckpointError::Closing) } else { Ok(guard) }
     }
@@ -48,7 +47,7 @@ impl RunStore {
     /// Records the current run set in the log, and then removes the files that it replaces.
     pub(super) async fn write_checkpoint(
         &self,
-        _guard: &Turn<'_, ()>,
+        _guard: &AsyncMutexGuard<'_, ()>,
         state: &AppliedState,
         purge_points: Vec<PurgePoint>,
     ) -> Result<(), CheckpointError> {

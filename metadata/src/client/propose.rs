@@ -54,7 +54,6 @@ const QUEUE_MAX: usize = 4096;
 
 type ProposalResult = Result<ProposalResponse, WriteError>;
 
-/// The outcomes of a proposal.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct ProposalResponse {
     /// The entry that carried it.
@@ -65,7 +64,6 @@ pub(crate) struct ProposalResponse {
     pub(crate) outcomes: Vec<Outcome>,
 }
 
-/// A queued proposal.
 #[derive(Debug)]
 struct QueuedProposal {
     origin: Origin,
@@ -75,9 +73,7 @@ struct QueuedProposal {
 
 #[derive(Debug)]
 enum Origin {
-    /// A proposal that needs no session.
     NoSession,
-    /// A local session and the request number.
     Session(Arc<Session>, u64),
     /// Forwarded by a follower. It is never forwarded again: this node either proposes it or responds that it is not
     /// the leader.
@@ -154,7 +150,6 @@ impl Proposer {
         Ok(response.await.expect("the node is running").expect("the node is the leader"))
     }
 
-    /// Handles proposals forwarded by a follower.
     pub(crate) async fn handle_forwarded(&self, body: &Bytes) -> Result<Bytes, PeerError> {
         forward::handle(self, body).await
     }
@@ -236,7 +231,6 @@ impl Proposer {
 #[derive(Debug)]
 pub(crate) struct Queue(mpsc::Receiver<QueuedProposal>);
 
-/// The dependencies of [`run_batcher`].
 pub(crate) struct Batcher {
     pub(crate) leader: LeaderClient,
     pub(crate) config: Arc<NodeConfig>,
@@ -356,7 +350,6 @@ async fn acquire_permit(
     }
 }
 
-/// Whether an operation was rejected because its session has ended.
 pub(crate) fn is_session_ended(outcome: &Outcome) -> bool {
     *outcome == Outcome::Rejected(Rejection::SessionEnded)
 }

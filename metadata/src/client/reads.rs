@@ -16,7 +16,6 @@ const WAITING_MAX: usize = 65_536;
 
 type Reply = oneshot::Sender<Result<View, ReadError>>;
 
-/// The readers waiting for a view.
 #[derive(Debug, Default)]
 pub(super) struct ReadQueue {
     state: Mutex<State>,
@@ -34,7 +33,6 @@ impl ReadQueue {
     }
 }
 
-/// Waits for the next view.
 pub(super) async fn read(client: &Arc<Inner>) -> Result<View, ReadError> {
     let node = &client.node;
     if node.raft.is_sole_member() && !node.failure.has_failed() && !node.tasks.is_stopping() {

@@ -72,7 +72,6 @@ impl WriteTicket {
         Self { session, first }
     }
 
-    /// The id of the attempt.
     pub fn id(&self) -> WriteId {
         WriteId { session: self.session.id, counter: self.first }
     }

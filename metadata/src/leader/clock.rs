@@ -23,7 +23,6 @@ use cairn_core::{MonotonicTime, WallTime};
 /// quorum's readings.
 const SLACK: Duration = Duration::from_secs(5);
 
-/// The timestamps of a batch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Timestamps {
     /// The time shown to users.
@@ -42,7 +41,6 @@ impl Timestamps {
 /// A leader's estimate of the current time.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderClock {
-    /// The timestamps last assigned.
     last: Timestamps,
     /// A trusted wall-clock time and the monotonic reading at which it was valid.
     trusted: Option<(WallTime, MonotonicTime)>,

@@ -32,7 +32,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 struct ProbeRequest {
-    /// The target member.
     #[n(0)]
     to: u64,
 }
@@ -67,14 +66,12 @@ impl ProbeResponse {
     }
 }
 
-/// Handles a probe from the leader.
 pub(crate) fn handle_probe(node: &Node, body: &Bytes) -> Result<Bytes, PeerError> {
     let request = ProbeRequest::from_body(body).map_err(|error| PeerError::Rejected(error.to_string()))?;
     node.raft.check_target(request.to)?;
     Ok(ProbeResponse::local(node).to_body())
 }
 
-/// Probes all members whenever this node is the leader.
 pub(crate) async fn probe_members(node: Arc<Node>) {
     let stopping = node.tasks.stopping();
     let mut leadership = node.raft.leadership();

@@ -14,7 +14,6 @@ use cairn_core::{LogIndex, MonotonicTime, SessionId};
 #[derive(Debug, Default)]
 pub(crate) struct ExpiryTracker {
     seen: BTreeMap<SessionId, (LogIndex, MonotonicTime)>,
-    /// When `observe` was last called.
     last_poll: Option<MonotonicTime>,
 }
 

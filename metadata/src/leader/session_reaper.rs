@@ -19,16 +19,13 @@ use crate::client::view::RowsAt;
 use crate::leader::session_expiry::ExpiryTracker;
 use crate::node::Inner as Node;
 
-/// Number of expiry checks per session timeout.
 const CHECKS_PER_TIMEOUT: u32 = 6;
 
-/// Maximum number of sessions ended by one proposal.
 const END_BATCH_MAX: usize = 256;
 
 /// Delay before retrying to end the previous process's sessions.
 const SWEEP_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Ends expired sessions whenever this node is the leader.
 pub(crate) async fn reap_expired_sessions(node: Arc<Node>) {
     let stopping = node.tasks.stopping();
     let mut leadership = node.raft.leadership();

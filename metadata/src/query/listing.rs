@@ -13,7 +13,6 @@ pub struct ListRequest<'a> {
     pub prefix: &'a str,
     /// An empty delimiter is the same as none.
     pub delimiter: Option<&'a str>,
-    /// The continuation point.
     pub start_after: Option<ListStart>,
     pub limit: usize,
 }
@@ -22,7 +21,6 @@ pub struct ListRequest<'a> {
 pub enum ListStart {
     /// After this key, which need not exist or match the prefix.
     Key(String),
-    /// After all keys with this prefix.
     CommonPrefix(String),
 }
 

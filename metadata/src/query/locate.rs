@@ -160,7 +160,6 @@ impl<S: RowSource + ?Sized> Locator<'_, S> {
         Ok(at < self.range.end && self.found.len() < self.limit)
     }
 
-    /// Returns the extent's profile and the location of a piece of the range.
     fn place(&mut self, range: &ExtentRange, skipped: u32, length: u32) -> Result<(ProfileId, LocatedPlace), RowError> {
         let extent = require::<ExtentRow, S>(self.rows, &range.extent)?;
         let corrupt = |what: &str| RowError::Corrupt { key: format!("{:?}", range.extent), what: what.into() };

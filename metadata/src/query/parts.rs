@@ -15,10 +15,8 @@ pub struct ObjectPart {
     pub checksum: Option<Checksum>,
 }
 
-/// One page of an object's parts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObjectParts {
-    /// The total number of parts in the object.
     pub count: u16,
     pub parts: Vec<ObjectPart>,
     pub more: bool,

@@ -33,19 +33,7 @@ pub(super) fn at(index: u64) -> VersionId {
 }
 
 pub(super) fn object(index: u64, marker: bool) -> ObjectRow {
-    let attributes = Attributes {
-        size: 0,
-        etag: Etag { md5: [0; 16], parts: None },
-        profile: ProfileId::STANDARD,
-        headers: ContentHeaders::default(),
-        metadata: vec![],
-        checksum: None,
-        tags: None,
-        upload: None,
-        lock: None,
-        acl: None,
-        encryption: None,
-    };
+    let attributes = Attributes::new(0, Etag { md5: [0; 16], parts: None });
     let kind = match marker {
         true => VersionKind::DeleteMarker,
         false => VersionKind::Object { attributes, content: Content::Ranges(vec![]) },

@@ -62,7 +62,6 @@ pub struct UploadsRequest<'a> {
     pub prefix: &'a str,
     /// An empty delimiter is the same as none.
     pub delimiter: Option<&'a str>,
-    /// The continuation point.
     pub start_after: Option<UploadsStart>,
     pub limit: usize,
 }
@@ -77,7 +76,6 @@ pub enum UploadsStart {
         /// Need not exist.
         upload: UploadId,
     },
-    /// After all keys with this prefix.
     CommonPrefix(String),
 }
 
@@ -144,7 +142,6 @@ pub fn list_uploads<S: RowSource + ?Sized>(rows: &S, request: &UploadsRequest<'_
     Ok(page)
 }
 
-/// The row key prefix of the uploads of one object key.
 fn key_prefix(bucket: BucketId, key: &str) -> Vec<u8> {
     let mut bytes = bucket_key(Table::Upload, bucket, "");
     write_terminated(key.as_bytes(), &mut bytes);

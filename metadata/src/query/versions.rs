@@ -15,7 +15,6 @@ pub struct VersionRequest<'a> {
     pub prefix: &'a str,
     /// An empty delimiter is the same as none.
     pub delimiter: Option<&'a str>,
-    /// The continuation point.
     pub start_after: Option<VersionStart>,
     pub limit: usize,
 }
@@ -30,7 +29,6 @@ pub enum VersionStart {
         /// Need not exist.
         version: VersionId,
     },
-    /// After all keys with this prefix.
     CommonPrefix(String),
 }
 
@@ -45,12 +43,7 @@ pub struct VersionPage {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "nearly all entries are the large variant, so boxing would cost more")]
 pub enum VersionEntry {
-    /// A version, or a delete marker.
-    Version {
-        key: ObjectKey,
-        row: ObjectRow,
-        latest: bool,
-    },
+    Version { key: ObjectKey, row: ObjectRow, latest: bool },
     CommonPrefix(String),
 }
 
@@ -122,7 +115,6 @@ impl<'a, S: RowSource + ?Sized> Merged<'a, S> {
         merged
     }
 
-    /// Skips all keys that start with `prefix`.
     fn skip_prefix(&mut self, prefix: &str) {
         self.newest.seek(prefix_end(&bucket_key(Table::Object, self.bucket, prefix)).as_deref());
         self.older.seek(prefix_end(&older_prefix(self.bucket, prefix)).as_deref());

@@ -18,7 +18,6 @@ pub(crate) const ENTRY_HEADER_BYTES: usize = 18;
 /// Maximum number of voters and learners in a group.
 pub(crate) const MEMBERS_MAX: usize = 64;
 
-/// Maximum number of purge points in a checkpoint.
 pub(crate) const PURGE_POINTS_MAX: usize = 256;
 
 /// A log record cannot be decoded. Records are never skipped, so the node stops.
@@ -26,20 +25,10 @@ pub(crate) const PURGE_POINTS_MAX: usize = 256;
 pub enum FormatError {
     /// A newer release wrote it: start that release, or a newer one.
     #[error("{what} has format version {found}, but this release reads only up to {VERSION}; start a newer release")]
-    Newer {
-        /// The kind of record.
-        what: &'static str,
-        /// The version found.
-        found: u8,
-    },
+    Newer { what: &'static str, found: u8 },
     /// The record is invalid although it passed the log's checksums, which indicates a bug.
     #[error("malformed {what}: {reason}")]
-    Malformed {
-        /// The kind of record.
-        what: &'static str,
-        /// What is wrong with it.
-        reason: String,
-    },
+    Malformed { what: &'static str, reason: String },
 }
 
 fn malformed(what: &'static str, reason: impl ToString) -> FormatError {
@@ -92,7 +81,6 @@ pub(crate) fn finish_entry(frame: Bytes, kind: EntryKind, position: Position) ->
     frame.freeze()
 }
 
-/// Decodes an entry's header.
 pub(crate) fn read_entry_header(frame: &[u8]) -> Result<(EntryKind, Position), FormatError> {
     let what = "log entry";
     let head = frame.first_chunk::<ENTRY_HEADER_BYTES>().ok_or_else(|| malformed(what, "truncated header"))?;
@@ -122,7 +110,6 @@ fn check_version(what: &'static str, version: u8) -> Result<(), FormatError> {
     }
 }
 
-/// An entry's payload.
 #[derive(Debug)]
 pub(crate) enum StoredEntry<'a> {
     Blank,
@@ -177,7 +164,6 @@ pub(crate) trait StoredRecord: Encode<()> + for<'b> Decode<'b, ()> {
     }
 }
 
-/// This member's current vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct StoredVote {
     #[n(0)]
@@ -204,7 +190,6 @@ impl StoredRecord for StoredPosition {
     const WHAT: &'static str = "log position";
 }
 
-/// The voters and learners of the group.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct MembershipRecord {
     /// One set of voters, or two during joint consensus. A quorum is a majority of each.
@@ -223,7 +208,6 @@ impl MembershipRecord {
     }
 }
 
-/// A member id and the node that it runs on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Member {
     #[n(0)]
@@ -265,10 +249,8 @@ pub(crate) struct PurgePoint {
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub(crate) struct AppliedState {
-    /// The last applied entry, if any.
     #[n(0)]
     pub(crate) last: Option<Position>,
-    /// The latest applied membership and its position.
     #[n(1)]
     pub(crate) membership: Option<(Position, MembershipRecord)>,
     /// The state hash: a BLAKE3 chain over the index and effects of every entry. Compared between members, and between

@@ -38,7 +38,6 @@ impl Raft {
         Ok(VoteReply::from(response.map_err(stopped)?).to_body())
     }
 
-    /// Handles a leadership transfer.
     pub(crate) async fn handle_transfer(&self, body: &Bytes) -> Result<Bytes, PeerError> {
         let message = TransferMessage::from_body(body).map_err(rejected)?;
         self.check_target(message.to)?;

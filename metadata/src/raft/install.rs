@@ -31,10 +31,8 @@ use crate::wire::{Message, WireError};
 /// The leader's offer of its latest checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct SnapshotOffer {
-    /// The target member.
     #[n(0)]
     pub(crate) to: u64,
-    /// The leader's member id.
     #[n(1)]
     pub(crate) from: u64,
     /// The leader's node, from which the runs are fetched.
@@ -42,7 +40,6 @@ pub(crate) struct SnapshotOffer {
     pub(crate) node: NodeId,
     #[n(3)]
     pub(super) vote: StoredVote,
-    /// The encoded checkpoint.
     #[n(4)]
     checkpoint: ByteVec,
 }
@@ -56,7 +53,6 @@ impl SnapshotOffer {
         Self { to, from, node, vote, checkpoint: checkpoint.to_vec().into() }
     }
 
-    /// Decodes and validates the checkpoint.
     pub(crate) fn decode(&self) -> Result<(CheckpointRecord, RunSet), WireError> {
         let checkpoint = CheckpointRecord::from_bytes(&self.checkpoint).map_err(Self::malformed)?;
         let set = RunSet::decode(&checkpoint.run_set).map_err(Self::malformed)?;

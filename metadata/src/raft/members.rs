@@ -20,50 +20,39 @@ use openraft_rt::Instant as _;
 use super::type_config::Voter;
 use super::{MEMBERS_MAX, Raft};
 
-/// A membership change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum MemberChange {
     /// Adds a member that receives the log but does not vote.
     #[n(0)]
     AddLearner {
-        /// The member id.
         #[n(0)]
         member: u64,
-        /// The node that it runs on.
         #[n(1)]
         node: NodeId,
     },
     /// Makes a caught-up learner a voter, replacing any other voter on its node.
     #[n(1)]
     Promote {
-        /// The member id.
         #[n(0)]
         member: u64,
     },
-    /// Makes a voter a learner.
     #[n(3)]
     Demote {
-        /// The member id.
         #[n(0)]
         member: u64,
     },
     /// Removes a member. A leader that is removed transfers leadership.
     #[n(2)]
     Remove {
-        /// The member id.
         #[n(0)]
         member: u64,
     },
 }
 
-/// The status of a member, as seen by this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// The member id.
     pub member: u64,
-    /// The node that it runs on.
     pub node: NodeId,
-    /// Whether it votes.
     pub is_voter: bool,
     /// The last index known to be replicated to it. Only the leader knows this.
     pub matched: Option<LogIndex>,
@@ -83,7 +72,6 @@ pub(crate) enum ChangeFailure {
 }
 
 impl Raft {
-    /// The members in this node's latest membership.
     pub(crate) fn members(&self) -> Vec<MemberStatus> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();

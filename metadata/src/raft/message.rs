@@ -10,7 +10,6 @@ use super::log_store::{frame, read_entry};
 use super::type_config::{LogId, TypeConfig, Vote};
 use crate::wire::{Message, WireError, length, split_payload};
 
-/// Maximum number of entries per message.
 const ENTRIES_MAX: usize = 4096;
 
 impl From<&Vote> for StoredVote {
@@ -35,7 +34,6 @@ pub(super) struct AppendMessage {
     /// The target member. Ids are never reused, so a node that has rejoined under a new id rejects the request.
     #[n(0)]
     pub(super) to: u64,
-    /// The leader's vote.
     #[n(1)]
     vote: StoredVote,
     /// The entry before the first one.
@@ -44,7 +42,6 @@ pub(super) struct AppendMessage {
     /// The leader's commit position.
     #[n(3)]
     committed: Option<Position>,
-    /// The length of each entry.
     #[n(4)]
     lengths: Vec<u32>,
 }
@@ -104,7 +101,6 @@ pub(super) enum AppendReply {
     /// The follower does not have the previous entry.
     #[n(2)]
     Conflict,
-    /// The follower has seen a higher vote.
     #[n(3)]
     HigherVote(#[n(0)] StoredVote),
 }
@@ -140,10 +136,8 @@ pub(super) struct VoteMessage {
     /// See [`AppendMessage::to`].
     #[n(0)]
     pub(super) to: u64,
-    /// The vote being requested.
     #[n(1)]
     vote: StoredVote,
-    /// The candidate's last entry.
     #[n(2)]
     last: Option<Position>,
     /// Whether this election is part of a leadership transfer.
@@ -173,7 +167,6 @@ pub(super) struct VoteReply {
     /// The responder's vote after handling the request.
     #[n(0)]
     vote: StoredVote,
-    /// The responder's last entry.
     #[n(1)]
     last: Option<Position>,
     #[n(2)]
@@ -202,7 +195,6 @@ pub(super) struct TransferMessage {
     /// See [`AppendMessage::to`].
     #[n(0)]
     pub(super) to: u64,
-    /// The leader's vote.
     #[n(1)]
     from: StoredVote,
     /// The member that should become the leader.

@@ -42,7 +42,6 @@ const APPEND_TIMEOUT_PER_MIB: Duration = Duration::from_secs(1);
 /// Interval at which the leader polls the progress of a snapshot transfer.
 const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Creates a client for each member.
 #[derive(Debug, Clone)]
 pub(super) struct Network {
     pub(super) id: u64,

@@ -14,7 +14,6 @@ use openraft_rt_tokio::TokioRuntime;
 /// Tokio with inherited, seeded randomness.
 type Tokio = DeterministicRng<TokioRuntime>;
 
-/// The runtime type passed to openraft.
 #[derive(Debug)]
 pub struct Runtime(Tokio);
 

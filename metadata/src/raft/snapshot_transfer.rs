@@ -22,23 +22,18 @@ use crate::peers::{PeerCall, PeerError};
 use crate::raft::{SnapshotOffer, SnapshotOfferResponse};
 use crate::wire::{Message, PAYLOAD_BYTES_MAX};
 
-/// Timeout for fetching one piece.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Maximum number of attempts per piece.
 const PIECE_ATTEMPTS_MAX: u32 = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 struct PieceRequest {
-    /// The target member.
     #[n(0)]
     to: u64,
     #[n(1)]
     run: RunId,
-    /// The first block of the piece.
     #[n(2)]
     block: u32,
-    /// The approximate size of the piece.
     #[n(3)]
     bytes: u32,
 }
@@ -99,7 +94,6 @@ struct State {
     directories: Vec<PathBuf>,
 }
 
-/// The transfer of one snapshot.
 #[derive(Debug)]
 struct Fetch {
     set: RunSet,
@@ -120,13 +114,10 @@ enum Stage {
 struct Download {
     receiving: Arc<RunReceiver>,
     directories: Vec<PathBuf>,
-    /// Runs that are complete.
     complete: Vec<RunId>,
-    /// The run whose transfer was interrupted.
     partial: Option<PartialRun>,
 }
 
-/// A partially fetched run.
 #[derive(Debug)]
 struct PartialRun {
     name: RunRef,
@@ -359,7 +350,6 @@ async fn request_piece(
     }
 }
 
-/// Serves a piece of a run.
 pub(crate) async fn handle_piece_request(node: &Arc<Node>, body: &Bytes) -> Result<Bytes, PeerError> {
     let request = PieceRequest::from_body(body).map_err(rejected)?;
     node.raft.check_target(request.to)?;

@@ -87,10 +87,8 @@ impl fmt::Display for EncodedBatch {
 #[derive(Debug, Default)]
 pub struct EntryOutcomes(pub Vec<Vec<Outcome>>);
 
-/// A member of the Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Voter {
-    /// The node that it runs on.
     pub node: NodeId,
 }
 

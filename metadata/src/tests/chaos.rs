@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use cairn_core::{BucketId, BucketName, ObjectKey, SessionId};
 use cairn_state_machine::operation::{Conditions, EtagCondition, NewContent};
-use cairn_state_machine::rows::object::{Attributes, ContentHeaders, Etag};
-use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::object::{Attributes, Etag};
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::{Operation, Outcome, Rejection};
 use rand::rngs::StdRng;
@@ -24,7 +23,6 @@ const KEYS: u64 = 3;
 const CLIENTS_PER_NODE: u64 = 2;
 const FAULTS: usize = 6;
 
-/// The history of each key.
 type Histories = Arc<Mutex<BTreeMap<u64, Vec<Event>>>>;
 
 fn etag(value: u64) -> Etag {
@@ -42,19 +40,7 @@ fn value_of(view: &View, bucket: BucketId, number: u64) -> Option<u64> {
 }
 
 fn put(bucket: BucketId, number: u64, value: u64, conditions: Conditions, session: SessionId) -> Operation {
-    let attributes = Attributes {
-        size: 0,
-        etag: etag(value),
-        profile: ProfileId::STANDARD,
-        headers: ContentHeaders::default(),
-        metadata: vec![],
-        checksum: None,
-        tags: None,
-        upload: None,
-        lock: None,
-        acl: None,
-        encryption: None,
-    };
+    let attributes = Attributes::new(0, etag(value));
     let content = NewContent::Extents(vec![]);
     Operation::PutObject { bucket, key: key(number), attributes, content, conditions, session }
 }

@@ -19,6 +19,20 @@ async fn fill(client: &Client, from: u64, to: u64) {
     }
 }
 
+/// A stopped node that has flushed a run.
+fn world_with_run(seed: u64) -> World {
+    let mut world = World::new(seed);
+    world.run(async |world| {
+        let node = world.start().await.unwrap();
+        let client = gateway(&node).await;
+        fill(&client, 0, 200).await;
+        until(seed, &node, "a run", |status| status.run_index.0 > 0).await;
+        client.close().await;
+        node.close().await.unwrap();
+    });
+    world
+}
+
 #[test]
 fn restart_after_flush_and_purge_recovers_all_rows() {
     let mut world = World::new(40);
@@ -118,15 +132,7 @@ fn failing_run_directory_is_skipped() {
 
 #[test]
 fn lost_run_copy_is_restored() {
-    let mut world = World::new(44);
-    world.run(async |world| {
-        let node = world.start().await.unwrap();
-        let client = gateway(&node).await;
-        fill(&client, 0, 200).await;
-        until(44, &node, "a run", |status| status.run_index.0 > 0).await;
-        client.close().await;
-        node.close().await.unwrap();
-    });
+    let mut world = world_with_run(44);
     let files = world.files.shared();
     let runs = dir(0).join("runs");
     let names =
@@ -147,15 +153,7 @@ fn lost_run_copy_is_restored() {
 
 #[test]
 fn unreadable_rows_stop_the_node() {
-    let mut world = World::new(45);
-    world.run(async |world| {
-        let node = world.start().await.unwrap();
-        let client = gateway(&node).await;
-        fill(&client, 0, 200).await;
-        until(45, &node, "a run", |status| status.run_index.0 > 0).await;
-        client.close().await;
-        node.close().await.unwrap();
-    });
+    let mut world = world_with_run(45);
     // Corrupt the first blocks of every copy. The headers and footers are intact, so the runs still open.
     let files = world.files.shared();
     for drive in 0..DRIVES {

@@ -6,8 +6,7 @@ use std::time::Duration;
 use cairn_core::{BucketId, BucketName, ObjectKey, VersionId, WallTime};
 use cairn_state_machine::operation::{Conditions, NewContent, VersionChoice};
 use cairn_state_machine::rows::lock::{BucketLock, Retention, RetentionMode, VersionLock};
-use cairn_state_machine::rows::object::{Attributes, ContentHeaders, Etag};
-use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::object::{Attributes, Etag};
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::{Operation, Outcome, Rejection};
 
@@ -37,19 +36,7 @@ fn key() -> ObjectKey {
 
 /// Puts an empty object and returns its version and timestamp.
 async fn put(client: &Client, bucket: BucketId, lock: Option<VersionLock>) -> (VersionId, WallTime) {
-    let attributes = Attributes {
-        size: 0,
-        etag: Etag { md5: [7; 16], parts: None },
-        profile: ProfileId::STANDARD,
-        headers: ContentHeaders::default(),
-        metadata: Vec::new(),
-        checksum: None,
-        tags: None,
-        upload: None,
-        lock,
-        acl: None,
-        encryption: None,
-    };
+    let attributes = Attributes { lock, ..Attributes::new(0, Etag { md5: [7; 16], parts: None }) };
     let (content, conditions, session) = (NewContent::Extents(vec![]), Conditions::default(), client.session());
     let put = Operation::PutObject { bucket, key: key(), attributes, content, conditions, session };
     match one(client, put).await {

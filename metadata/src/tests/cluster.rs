@@ -34,7 +34,6 @@ pub(super) fn node_id(machine: usize) -> NodeId {
     NodeId(0xA0 + machine as u64)
 }
 
-/// The current behavior of the network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct NetworkFaults {
     pub(super) loss_per_mille: u32,
@@ -194,7 +193,6 @@ impl Cluster {
         runtime.block_on(body(&mut cluster))
     }
 
-    /// Adds a machine with empty drives.
     pub(super) fn add_machine(&mut self) -> usize {
         let files = blank_disk(self.seed + self.machines.len() as u64);
         let machine = Machine {

@@ -6,8 +6,7 @@ use bytes::Bytes;
 use cairn_core::{BucketId, BucketName, DriveId, ExtentId, Geometry, LogIndex, ObjectKey, StripeId, StripeShape};
 use cairn_state_machine::operation::{Conditions, EtagCondition, NewContent, NewExtent, NewPlace, VersionChoice};
 use cairn_state_machine::rows::bucket::Versioning;
-use cairn_state_machine::rows::object::{Attributes, ContentHeaders, Etag};
-use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::object::{Attributes, Etag};
 use cairn_state_machine::rows::stripe::PlacedChunk;
 use cairn_state_machine::{MapRows, Operation, Outcome, RowSource, apply};
 use rand::rngs::StdRng;
@@ -16,7 +15,6 @@ use rand::{RngExt, SeedableRng};
 use super::world::{World, gateway, write};
 use crate::{Client, LogContent, MetadataNode, RetentionPolicy};
 
-/// Generates random requests.
 struct Workload {
     random: StdRng,
     buckets: Vec<BucketId>,
@@ -49,19 +47,8 @@ impl Workload {
     }
 
     fn put(&mut self, client: &Client, extent: NewExtent) -> Operation {
-        let attributes = Attributes {
-            size: u64::from(extent.length),
-            etag: Etag { md5: [self.random.random_range(0..3); 16], parts: None },
-            profile: ProfileId::STANDARD,
-            headers: ContentHeaders::default(),
-            metadata: vec![],
-            checksum: None,
-            tags: None,
-            upload: None,
-            lock: None,
-            acl: None,
-            encryption: None,
-        };
+        let attributes =
+            Attributes::new(u64::from(extent.length), Etag { md5: [self.random.random_range(0..3); 16], parts: None });
         Operation::PutObject {
             bucket: self.bucket(),
             key: self.key(),
@@ -72,7 +59,6 @@ impl Workload {
         }
     }
 
-    /// Generates the operations of one request.
     fn request(&mut self, client: &Client) -> Vec<Operation> {
         let ticket = client.begin_write();
         let length = self.random.random_range(1..3000);
@@ -128,7 +114,6 @@ impl Workload {
     }
 }
 
-/// Applies the log from `next` onward to a map.
 async fn replay(node: &MetadataNode, rows: &mut MapRows, next: &mut LogIndex) {
     loop {
         let page = node.read_log(*next).await.unwrap();

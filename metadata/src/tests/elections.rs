@@ -15,7 +15,6 @@ async fn leader_and_term(cluster: &Cluster) -> (usize, u64) {
     (leader, cluster.node(leader).status().term)
 }
 
-/// Retries a write until it is acknowledged.
 async fn write_until_committed(cluster: &Cluster, client: &Client, register: &str, value: u64) {
     within(cluster.seed, "a write", async { while client.propose(vec![write(register, value)]).await.is_err() {} })
         .await;

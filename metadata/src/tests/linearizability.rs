@@ -23,7 +23,6 @@ pub(super) enum Response {
     Value(Option<u64>),
 }
 
-/// One operation of one client.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Event {
     pub(super) request: Request,

@@ -10,7 +10,6 @@ use super::cluster::Cluster;
 use super::world::{World, gateway, until, within, write};
 use crate::{LogContent, LogEntry, LogReadError, MetadataNode, RetentionPolicy, principal};
 
-/// Every entry from an index on.
 async fn read_all(node: &MetadataNode, from: LogIndex) -> Vec<LogEntry> {
     let (mut entries, mut next) = (Vec::new(), from);
     loop {

@@ -20,7 +20,6 @@ fn at(term: u64, index: u64) -> Position {
     Position { term, index }
 }
 
-/// Encodes a log entry.
 fn entry(position: Position, operation: Operation) -> Bytes {
     let proposals = vec![Proposal { request: None, operations: vec![operation], authors: None }];
     let batch = Batch {

@@ -13,7 +13,6 @@ use crate::{Client, LogContent, MetadataNode, NodeFailure, ProposeError, StartEr
 
 const OLD: u8 = STATE_MACHINE_VERSION - 1;
 
-/// The versions of the entries from an index on.
 async fn versions(node: &MetadataNode, from: LogIndex) -> Vec<u8> {
     let (mut found, mut next) = (Vec::new(), from);
     loop {
@@ -38,7 +37,6 @@ fn newer() -> Vec<Operation> {
     vec![Operation::UpgradeStateMachine { to: STATE_MACHINE_VERSION }, write("b", 1)]
 }
 
-/// Restarts a machine with the new release.
 async fn upgrade(cluster: &mut Cluster, machine: usize) -> MetadataNode {
     cluster.kill(machine).await;
     cluster.machines[machine].machine_version = STATE_MACHINE_VERSION;

@@ -48,7 +48,6 @@ pub(super) struct World {
     pub(super) files: FaultyFs,
     pub(super) config: NodeConfig,
     pub(super) clock_ahead: Arc<AtomicU64>,
-    /// The number of drives that are present.
     pub(super) drives: u64,
     entropy: Arc<SeededEntropy>,
     starts: u64,
@@ -82,7 +81,6 @@ impl World {
         }
     }
 
-    /// Starts a node, bootstrapping it on the first start.
     pub(super) async fn start(&mut self) -> Result<MetadataNode, StartError> {
         let files = self.files.shared();
         let (wall, ahead) = (1_000_000 + self.starts * 1_000_000_000, self.clock_ahead.clone());
@@ -171,7 +169,6 @@ pub(super) async fn within<T>(seed: u64, what: &str, future: impl Future<Output 
     }
 }
 
-/// Waits until the node's status satisfies `holds`.
 pub(super) async fn until(seed: u64, node: &MetadataNode, what: &str, holds: impl Fn(&crate::MetadataStatus) -> bool) {
     within(seed, what, async {
         while !holds(&node.status()) {

@@ -86,17 +86,8 @@ fn put(bucket: BucketId, key: u64, stripe: StripeId, ordinal: u16) -> Operation 
     let place = NewPlace::Stripe { stripe, offset: u64::from(ordinal) * 4096 };
     let extent = NewExtent { id: ExtentId { write: stripe.0, ordinal }, length: 4096, place };
     let attributes = Attributes {
-        size: 4096,
-        etag: Etag { md5: [7; 16], parts: None },
-        profile: ProfileId::STANDARD,
         headers: ContentHeaders { content_type: Some("application/octet-stream".into()), ..Default::default() },
-        metadata: vec![],
-        checksum: None,
-        tags: None,
-        upload: None,
-        lock: None,
-        acl: None,
-        encryption: None,
+        ..Attributes::new(4096, Etag { md5: [7; 16], parts: None })
     };
     // Scatter the keys so that they are not inserted in order.
     let key = format!("photos/{:016x}.jpg", key.wrapping_mul(0x9E37_79B9_7F4A_7C15));

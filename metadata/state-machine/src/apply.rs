@@ -49,7 +49,6 @@ use crate::source::{RowError, RowSource};
 
 pub use garbage::due_until;
 
-/// The result of applying one entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Applied {
     /// Each changed row once, in key order. `None` deletes the row.

@@ -44,15 +44,11 @@ const ITEMS_MAX: usize = 65_536;
 
 const MISMATCHES_MAX: usize = 1000;
 
-/// The result of an audit.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AuditReport {
     pub rows: u64,
-    /// The counted usage of each bucket.
     pub buckets: BTreeMap<BucketId, (Option<BucketName>, BucketLedgerRow)>,
-    /// The counted usage of each drive.
     pub drives: BTreeMap<DriveId, DriveLedgerRow>,
-    /// The counted inline extents.
     pub inline: InlineLedgerRow,
     pub stripes: u64,
     pub extents: u64,
@@ -79,13 +75,9 @@ impl fmt::Display for Mismatch {
 /// A count that is stored in the row of the counted entity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Item {
-    /// References to an extent.
     Extent(ExtentId),
-    /// References to a manifest.
     Manifest(ManifestId),
-    /// The live extents of a stripe.
     Extents(StripeId),
-    /// The live bytes of a stripe.
     Bytes(StripeId),
 }
 
@@ -150,7 +142,6 @@ pub struct Audit {
     truncated: bool,
 }
 
-/// The contents of all ledger tables.
 #[derive(Debug, Default)]
 struct Ledger {
     buckets: BTreeMap<BucketId, BucketLedgerRow>,

@@ -66,7 +66,6 @@ pub struct Author {
 }
 
 impl Author {
-    /// Whether `authors` is valid for a proposal with this number of operations.
     pub fn is_valid_list(authors: &[Self], operations: usize) -> bool {
         let ascending = authors.windows(2).all(|pair| pair[0].first < pair[1].first);
         let within = authors.iter().all(|author| usize::from(author.first) < operations);
@@ -84,7 +83,6 @@ impl Proposal {
     }
 }
 
-/// Identifies a request for deduplication.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct RequestId {
     #[n(0)]

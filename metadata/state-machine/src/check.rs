@@ -17,7 +17,6 @@ use crate::source::{RowError, RowSource};
 
 pub use loaded::Loaded;
 
-/// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     pub checker: &'static str,
@@ -65,7 +64,6 @@ pub const CHECKERS: &[Checker] = &[
     Checker { name: "rows_are_bounded", invariant: 13, run: sessions::rows_are_bounded },
 ];
 
-/// Runs all checkers and returns the violations.
 pub fn check(rows: &(impl RowSource + ?Sized)) -> Result<Vec<Violation>, RowError> {
     let loaded = Loaded::read(rows)?;
     let mut violations = Vec::new();

@@ -6,7 +6,6 @@ use bytes::Bytes;
 
 use crate::source::{RowError, RowSource};
 
-/// A position in a range of rows.
 pub trait RowCursor {
     /// Returns the next key and value, or `None` at the end of the range.
     fn next_row(&mut self) -> Result<Option<(Bytes, Bytes)>, RowError>;

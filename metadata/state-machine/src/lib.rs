@@ -8,7 +8,7 @@
 //! rows, and so does a simulation that keeps them in a map.
 //!
 //! Modules:
-//! - [`rows`]: the schema; [`row`]: key and value encoding; [`source`] and [`cursor`]: the interfaces for reading rows
+//! - [`rows`]: the schema; [`row`]: key and value encoding; `source` and `cursor`: the interfaces for reading rows
 //! - [`operation`]: the possible changes; [`batch`]: the log entry format; [`outcome`]: results and rejections
 //! - [`apply`](mod@apply): the implementation of the operations
 //! - [`check`]: invariant checkers that load all rows; [`audit`]: incremental verification of the ledgers
@@ -25,12 +25,12 @@ pub mod apply;
 pub mod audit;
 pub mod batch;
 pub mod check;
-pub mod cursor;
+mod cursor;
 pub mod operation;
 pub mod outcome;
 pub mod row;
 pub mod rows;
-pub mod source;
+mod source;
 
 pub use apply::{Applied, ApplyError, apply, due_until};
 pub use batch::{Author, Batch, InvalidBatch, Proposal, RequestId, STATE_MACHINE_VERSION};

@@ -54,7 +54,6 @@ pub const OPERATION_ROWS_MAX: usize = 4096;
 /// The maximum size of the rows that one operation may read or write (invariant 13).
 pub const OPERATION_BYTES_MAX: usize = 1024 * 1024;
 
-/// One atomic change of metadata.
 #[expect(
     clippy::large_enum_variant,
     reason = "the large variant is the common one; boxing it would cost each PUT an allocation"
@@ -73,10 +72,8 @@ pub enum Operation {
         zone: String,
         #[n(3)]
         drives: Vec<NewDrive>,
-        /// The geometry of the STANDARD profile.
         #[n(4)]
         standard: Geometry,
-        /// The id of the root access key.
         #[n(5)]
         access_key: String,
         #[n(6)]
@@ -169,7 +166,6 @@ pub enum Operation {
         #[n(1)]
         index: LogIndex,
     },
-    /// Creates a bucket.
     #[n(9)]
     CreateBucket {
         #[n(0)]
@@ -183,7 +179,6 @@ pub enum Operation {
         #[n(3)]
         acl: Option<Acl>,
     },
-    /// Deletes an empty bucket.
     #[n(10)]
     DeleteBucket {
         #[n(0)]
@@ -215,7 +210,6 @@ pub enum Operation {
         #[n(0)]
         id: StripeId,
     },
-    /// Adds a new version of an object.
     #[n(14)]
     PutObject {
         #[n(0)]
@@ -457,7 +451,6 @@ pub enum Operation {
         #[n(5)]
         range: ByteRange,
     },
-    /// Replaces the tags of a version.
     #[n(31)]
     SetObjectTags {
         #[n(0)]
@@ -470,7 +463,6 @@ pub enum Operation {
         #[n(3)]
         tags: Option<Vec<(String, String)>>,
     },
-    /// Sets or replaces one kind of bucket configuration.
     #[n(32)]
     PutBucketConfig {
         #[n(0)]
@@ -524,7 +516,6 @@ pub enum Operation {
         #[n(1)]
         lock: BucketLock,
     },
-    /// Replaces the retention of a version.
     #[n(41)]
     SetRetention {
         #[n(0)]
@@ -539,7 +530,6 @@ pub enum Operation {
         #[n(4)]
         bypass: Option<Bypass>,
     },
-    /// Sets or clears the legal hold of a version.
     #[n(42)]
     SetLegalHold {
         #[n(0)]
@@ -551,7 +541,6 @@ pub enum Operation {
         #[n(3)]
         held: bool,
     },
-    /// Replaces the ACL of a version.
     #[n(43)]
     SetObjectAcl {
         #[n(0)]
@@ -574,10 +563,8 @@ pub enum Operation {
     /// Applies a client's operation only if the decision that authorized it is still valid (invariant 15).
     #[n(62)]
     Guarded(#[n(0)] Guard, #[n(1)] Box<Operation>),
-    /// Changes the repair settings.
     #[n(45)]
     ControlRepair(#[n(0)] RepairCommand),
-    /// Changes a profile, or the profile of a stripe, extent or bucket.
     #[n(50)]
     Profile(#[n(0)] ProfileChange),
     /// Replaces a bucket's quota. Existing objects are kept even if they exceed it.
@@ -593,7 +580,6 @@ pub enum Operation {
     /// Changes a node's zone (failure domain).
     #[n(60)]
     SetZone(#[n(0)] NodeId, #[n(1)] String),
-    /// Sets whether a node may become a voter.
     #[n(61)]
     SetVoterEligibility(#[n(0)] NodeId, #[n(1)] bool),
     /// Records a node's address and the paths of its drives, by which operators name them.

@@ -5,7 +5,6 @@ use minicbor::{Decode, Encode};
 
 use crate::rows::upload::UploadId;
 
-/// The result of one operation.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum Outcome {
     #[n(0)]
@@ -150,7 +149,6 @@ pub enum Rejection {
     #[n(17)]
     #[error("the lease is held by another session")]
     LeaseHeld,
-    /// The request number is outside the session's deduplication window.
     #[n(18)]
     #[error("the request is outside the session's deduplication window")]
     OutsideWindow,

@@ -22,7 +22,6 @@ pub enum Table {
     Profile = 0x02,
     Node = 0x03,
     Drive = 0x04,
-    /// Live sessions.
     Session = 0x05,
     /// The outcomes of each session's latest requests, for deduplication.
     Slot = 0x06,
@@ -44,17 +43,13 @@ pub enum Table {
     BucketUploads = 0x15,
     /// The newest version of each key.
     Object = 0x20,
-    /// Noncurrent versions.
     OlderVersion = 0x21,
     Upload = 0x22,
     Part = 0x23,
-    /// Usage counters of one upload.
     UploadLedger = 0x24,
     /// Headers of manifests, the extent lists of large objects.
     Manifest = 0x30,
-    /// Manifest pages that list extents.
     ManifestPage = 0x31,
-    /// Manifest pages that list parts.
     ManifestParts = 0x32,
     Extent = 0x38,
     Stripe = 0x39,
@@ -83,7 +78,6 @@ pub enum Table {
 /// The schema and encoding of one table.
 pub trait Row: Sized {
     const TABLE: Table;
-    /// The version that this release writes.
     const VERSION: u8 = 1;
     type Key;
 

@@ -24,7 +24,6 @@ pub enum RowError {
 }
 
 impl RowError {
-    /// The error for a missing row that another row references.
     pub fn missing<R: Row>(key: &[u8]) -> Self {
         Self::Corrupt { key: hex(key), what: format!("referenced {:?} row is missing", R::TABLE) }
     }
@@ -53,7 +52,6 @@ pub trait RowSource {
 pub struct MapRows(pub BTreeMap<Bytes, Bytes>);
 
 impl MapRows {
-    /// Applies the effects of an entry.
     pub fn apply(&mut self, effects: impl IntoIterator<Item = (Bytes, Option<Bytes>)>) {
         for (key, value) in effects {
             match value {

@@ -42,11 +42,7 @@ pub struct Target {
     pub trust: Trust,
 }
 
-impl core::fmt::Debug for Target {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.debug_struct("Target").field("endpoint", &self.endpoint).finish_non_exhaustive()
-    }
-}
+cairn_core::opaque_debug!(Target, endpoint);
 
 /// Why a call failed.
 #[derive(Debug, thiserror::Error)]

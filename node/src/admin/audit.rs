@@ -19,7 +19,6 @@ use super::error::{Result, conflict, not_found};
 use super::status::drive_state;
 use crate::drives::names::Names;
 
-/// The dependencies of an audit, and the latest audit of this process.
 pub(super) struct Audits {
     client: Client,
     drives: Arc<Drives>,

@@ -15,7 +15,6 @@ use cairn_state_machine::{Operation, Rejection, Row};
 
 use super::error::{Result, commit, invalid, not_found};
 
-/// The number of buckets on a page.
 const PAGE_MAX: usize = 1000;
 
 pub(super) async fn list(client: Client, request: ListBucketsRequest) -> Result<BucketPage> {
@@ -57,7 +56,6 @@ pub(super) async fn set_limit(
     get_limit(client, BucketLimitRequest { user }).await
 }
 
-/// Looks up a bucket by name.
 pub(super) fn find(view: &View, name: &str) -> Result<(BucketId, BucketRow)> {
     let name = BucketName::new(name).map_err(invalid)?;
     query::bucket_by_name(view, &name)?.ok_or_else(|| not_found(format_args!("there is no bucket {name}")))

@@ -18,7 +18,6 @@ use super::node::NodeDirectory;
 use crate::drives::local::LocalDrives;
 use crate::drives::names::Names;
 
-/// The dependencies of the drain handlers.
 pub(super) struct Drainer {
     nodes: Arc<NodeDirectory>,
     drives: Arc<Drives>,
@@ -51,7 +50,6 @@ impl Drainer {
         }
     }
 
-    /// Returns the plan and the operations that start it.
     async fn prepare(&self, request: &DrainRequest) -> Result<(DrainPlan, Vec<Operation>)> {
         if request.name.is_empty() {
             return Err(invalid("name must not be empty"));

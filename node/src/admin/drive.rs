@@ -29,13 +29,10 @@ use crate::drives::replacement::{AddDriveError, DriveAdder};
 use crate::peers::rpc::DRIVE_OPERATION;
 use crate::peers::view::ClusterView;
 
-/// The timeout for a request to another node.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The metadata, the local drives, and the other nodes.
 type Owners = (Client, Arc<LocalDrives>, Option<Arc<ClusterView>>);
 
-/// A request to a node about its own drives.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum DriveCommand {

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::drives::names::FindDriveError;
 
-/// An [`ApiError`] to which the engine's errors convert.
 #[derive(Debug, Serialize, Deserialize, thiserror::Error)]
 #[error(transparent)]
 pub struct AdminError(pub ApiError);

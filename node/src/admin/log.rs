@@ -180,7 +180,6 @@ impl<'a> PageBuilder<'a> {
         }
     }
 
-    /// The kind and node of a session.
     fn role(&mut self, id: SessionId) -> Result<Option<String>, RowError> {
         if let Some(known) = self.sessions.get(&id) {
             return Ok(known.clone());

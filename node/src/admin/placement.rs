@@ -32,7 +32,6 @@ use crate::drives::names::Names;
 /// The most extents on a page. Each needs one request to a drive for every chunk of its stripe.
 const EXTENTS_MAX: usize = 16;
 
-/// The timeout for a drive's response.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The chunks of each extent, with their drives.
@@ -209,7 +208,6 @@ impl<R: RowSource> Locator<'_, R> {
         })
     }
 
-    /// A drive's name, state and node.
     fn drive(&self, drive: DriveId) -> Result<(String, DriveState, NodeId), RowError> {
         let row = DriveRow::get(self.rows, &drive)?;
         let row = row.ok_or_else(|| RowError::missing::<DriveRow>(&DriveRow::key(&drive)))?;

@@ -21,7 +21,6 @@ use cairn_state_machine::{Operation, Row};
 use super::bucket;
 use super::error::{Result, commit, invalid, not_found};
 
-/// The most buckets that are listed.
 const BUCKETS_MAX: usize = 1000;
 
 /// A conservative estimate of the write rate of re-encoding on idle drives, including parity. The job pauses for as long as it

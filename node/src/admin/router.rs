@@ -88,7 +88,6 @@ pub(super) fn build(parts: &AdminParts, status: &Arc<StatusService>, scanner: &A
     routes.finish()
 }
 
-/// Serves one request.
 pub(super) async fn call(mut router: Router, request: http::Request<Bytes>) -> http::Response<Bytes> {
     let Ok(response) = router.call(request.map(Body::from)).await;
     let (head, body) = response.into_parts();
@@ -167,7 +166,6 @@ fn decode<Q: DeserializeOwned>(route: &Route, uri: &Uri, body: &[u8]) -> Result<
     serde_json::from_slice(json).map_err(|error| invalid(format_args!("invalid JSON body: {error}")))
 }
 
-/// The path parameter as a JSON object.
 fn path_parameter(uri: &Uri, prefix: &str, name: &str) -> Vec<u8> {
     let value = percent_decode_str(&uri.path()[PREFIX.len() + prefix.len()..]).decode_utf8_lossy();
     serde_json::json!({ name: value }).to_string().into_bytes()

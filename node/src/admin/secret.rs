@@ -23,7 +23,6 @@ use crate::config::peer_secrets::Fingerprint;
 use crate::peers::secret_manager::{self, SecretRequest, SecretState};
 use crate::peers::view::ClusterView;
 
-/// A node and its reply.
 struct NodeReply<'a> {
     node: &'a Node,
     result: Result<SecretState, CallError>,

@@ -36,19 +36,14 @@ use crate::peers::certificates::Certificates;
 use crate::peers::rpc::STATUS;
 use crate::peers::view::ClusterView;
 
-/// The timeout for a request to the repair leader.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Produces the status, for the admin API and for metrics.
 #[derive(Debug)]
 pub struct StatusService {
-    /// The local Raft member.
     pub node: MetadataNode,
-    /// The local drives.
     pub own: Arc<LocalDrives>,
-    /// The clock.
     pub clock: Arc<dyn Clock>,
-    /// The local TLS certificates.
     pub certificates: Certificates,
     /// The other nodes; `None` on a standalone server.
     pub outlook: Option<ClusterView>,
@@ -118,7 +113,6 @@ impl StatusService {
         Ok(status)
     }
 
-    /// The status from this node's own knowledge.
     pub(super) async fn local(&self) -> Result<ClusterStatus> {
         let view = self.client.read().await?;
         let (metadata, nodes) = nodes::read(&view, &self.node.status(), self.outlook.as_ref())?;
@@ -142,7 +136,6 @@ impl StatusService {
         Ok(status)
     }
 
-    /// The engine statistics of the local drives.
     pub fn engines(&self) -> Vec<(DriveId, EngineStats)> {
         self.own.opened().iter().map(|drive| (drive.drive(), engine::stats(drive))).collect()
     }

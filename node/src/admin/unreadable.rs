@@ -22,19 +22,15 @@ use crate::format::timestamp;
 use crate::peers::rpc::UNREADABLE;
 use crate::peers::view::ClusterView;
 
-/// The most versions on a page.
 const PAGE_MAX: usize = 1000;
 
-/// The longest scan for one page.
 const PAGE_TIME: Duration = Duration::from_secs(1);
 
 /// The number of row lookups between checks of the clock.
 const STEP_LOOKUPS: usize = 2048;
 
-/// The timeout for a request to the repair leader.
 const RPC_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The dependencies of the listing.
 #[derive(Debug)]
 pub(super) struct UnreadableScanner {
     client: Client,
@@ -59,7 +55,6 @@ impl UnreadableScanner {
         Self { client: client.clone(), meter: meter.clone(), clock: clock.clone(), cluster: outlook.clone() }
     }
 
-    /// Scans one page on this node.
     pub(super) async fn scan(&self, request: UnreadableRequest) -> Result<UnreadablePage> {
         if self.meter.redundancy().as_of_index.is_none() {
             return Err(unavailable("the redundancy check has not finished: try again"));

@@ -19,10 +19,8 @@ use zeroize::Zeroizing;
 use super::AdminParts;
 use super::error::{AdminError, Result, commit, invalid, not_found, unavailable};
 
-/// The largest page of users.
 const PAGE_MAX: usize = 1000;
 
-/// The dependencies of the user handlers.
 pub(super) struct Users {
     cluster: ClusterId,
     client: Client,

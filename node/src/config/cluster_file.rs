@@ -22,23 +22,18 @@ const FORMAT_VERSION: u32 = 2;
 
 const BYTES_MAX: u64 = 4096;
 
-/// The contents of `cluster.json`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterFile {
     pub cluster: ClusterId,
     /// Encrypts the secrets of access keys. `cairn secret rotate` does not change it.
     pub secret: ClusterSecret,
-    /// The secrets that authenticate nodes to each other.
     pub peer_secrets: PeerSecrets,
 }
 
-/// The cluster file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterFileError {
-    /// An I/O error.
     #[error("{path}: {source}")]
     File { path: PathBuf, source: std::io::Error },
-    /// The contents are invalid.
     #[error("{path} is not a valid cluster file: {reason}")]
     Malformed { path: PathBuf, reason: String },
     /// A node cannot start without it.
@@ -59,7 +54,6 @@ pub enum ClusterFileError {
         /// The cluster of the drives.
         expected: ClusterId,
     },
-    /// The file's permissions are too broad.
     #[error("{path} can be read by others and holds the cluster secret: run `chmod 600 {path}`")]
     ReadableByOthers { path: PathBuf },
 }
@@ -89,14 +83,12 @@ impl Drop for Json {
     }
 }
 
-/// Decodes 32 bytes from hexadecimal.
 fn decode_hex(text: &str) -> Option<[u8; 32]> {
     let mut bytes = [0; 32];
     hex::decode_to_slice(text, &mut bytes).ok().map(|()| bytes)
 }
 
 impl ClusterFile {
-    /// Generates the id and the secret of a new cluster.
     pub fn generate(entropy: &dyn Entropy) -> Self {
         Self::new(ClusterId(entropy.next_u128()), ClusterSecret::generate(entropy))
     }
@@ -181,7 +173,6 @@ impl ClusterFile {
         linked.map_err(|source| ClusterFileError::File { path: path.to_owned(), source })
     }
 
-    /// Writes and syncs a temporary file next to `path`.
     fn write_temporary(&self, path: &Path) -> Result<PathBuf, ClusterFileError> {
         let failed = |source| ClusterFileError::File { path: path.to_owned(), source };
         let initial = self.peer_secrets == PeerSecrets::initial(&self.secret);

@@ -1,8 +1,6 @@
 //! The cluster secret: 32 random bytes that encrypt access keys and authenticate nodes. It is stored in the cluster file and
 //! never on a data drive.
 
-use core::fmt;
-
 use cairn_core::Entropy;
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
@@ -13,7 +11,6 @@ pub const SECRET_BYTES: usize = 32;
 pub struct ClusterSecret([u8; SECRET_BYTES]);
 
 impl ClusterSecret {
-    /// Generates a random secret.
     pub fn generate(entropy: &dyn Entropy) -> Self {
         let mut bytes = [0; SECRET_BYTES];
         entropy.fill(&mut bytes);
@@ -39,11 +36,7 @@ impl PartialEq for ClusterSecret {
 
 impl Eq for ClusterSecret {}
 
-impl fmt::Debug for ClusterSecret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ClusterSecret(..)")
-    }
-}
+cairn_core::opaque_debug!(ClusterSecret);
 
 #[cfg(test)]
 mod tests {

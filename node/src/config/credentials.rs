@@ -18,11 +18,7 @@ pub struct Credentials {
     pub secret_key: String,
 }
 
-impl std::fmt::Debug for Credentials {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Credentials").field("access_key", &self.access_key).finish_non_exhaustive()
-    }
-}
+cairn_core::opaque_debug!(Credentials, access_key);
 
 /// The root key cannot be loaded or saved.
 #[derive(Debug, thiserror::Error)]
@@ -30,17 +26,10 @@ pub enum CredentialsError {
     /// Only one of the two environment variables is set.
     #[error("set both CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY, or neither")]
     Incomplete,
-    /// A key has an invalid length or character.
     #[error("{name} must have {min_len} to 128 letters, digits or any of -_.+/=")]
-    Invalid {
-        name: &'static str,
-        /// The minimum length.
-        min_len: usize,
-    },
-    /// The file cannot be read or written.
+    Invalid { name: &'static str, min_len: usize },
     #[error("{path}: {source}")]
     File { path: PathBuf, source: io::Error },
-    /// The file's contents are invalid.
     #[error("{path} is not a credentials file: {reason}")]
     Malformed { path: PathBuf, reason: String },
 }
@@ -48,7 +37,6 @@ pub enum CredentialsError {
 const ALPHABET: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 
 impl Credentials {
-    /// The path of the file in a state directory.
     pub fn path_in(dir: &Path) -> PathBuf {
         dir.join("credentials.json")
     }

@@ -6,7 +6,6 @@ use serde::de::DeserializeOwned;
 
 const BYTES_MAX: u64 = 64 * 1024;
 
-/// A configuration file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
     #[error("{path}: {source}")]
@@ -16,7 +15,6 @@ pub enum FileError {
     Malformed { path: PathBuf, reason: String },
 }
 
-/// Returns the parsed file and its directory.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Result<(T, PathBuf), FileError> {
     let failed = |source| FileError::Unreadable { path: path.to_owned(), source };
     let malformed = |reason: String| FileError::Malformed { path: path.to_owned(), reason };

@@ -23,7 +23,6 @@ const PREFIX_V1: &str = "cairn-join-1-";
 
 const PREFIX_V2: &str = "cairn-join-2-";
 
-/// The prefix common to all versions.
 const PREFIX: &str = "cairn-join-";
 
 const CHECKSUM_BYTES: usize = 4;
@@ -41,13 +40,10 @@ pub struct JoinToken {
 /// A token cannot be decoded. The messages never quote it, because it may hold a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidToken {
-    /// The text is not a token.
     #[error("this is not a join token: run `cairn node token` on any node of the cluster to print one")]
     NotAToken,
-    /// The token is truncated or altered.
     #[error("the token is incomplete: copy the whole line that `cairn node token` prints")]
     Damaged,
-    /// The token has an unknown version.
     #[error("the token was created by a later release: upgrade this machine first")]
     Newer,
 }

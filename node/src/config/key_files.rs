@@ -23,9 +23,7 @@ use crate::config::state_dir::CLUSTER_FILE;
     drive = drive.display()
 )]
 pub struct InsideDrive {
-    /// The key file or directory.
     pub path: PathBuf,
-    /// The drive's directory.
     pub drive: PathBuf,
 }
 

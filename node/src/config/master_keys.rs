@@ -15,16 +15,12 @@ const BYTES_MAX: u64 = 1 << 20;
 const HEADER: &str = "# Cairn master keys: one name and 32 bytes in Base64 per line. The first key encrypts new objects; all keys decrypt.\n\
                     # Encrypted objects are lost without this file. Keep a backup, away from the data drives.\n";
 
-/// The master key file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyFileError {
-    /// An I/O error.
     #[error("{path}: {source}", path = path.display())]
     File { path: PathBuf, source: io::Error },
-    /// The contents are invalid.
     #[error("{path} is not a valid master key file: {source}", path = path.display())]
     Malformed { path: PathBuf, source: MasterKeysError },
-    /// The file is stored on a data drive.
     #[error(transparent)]
     OnDrive(#[from] InsideDrive),
 }

@@ -16,13 +16,10 @@ use crate::config::tls::TlsConfig;
 
 const DRIVES_MAX: usize = 64;
 
-/// A function that a node performs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Serves S3.
     Gateway,
-    /// Stores chunks on its drives.
     Storage,
     /// Can be promoted to Raft voter.
     Metadata,
@@ -63,11 +60,9 @@ impl Default for Timeouts {
     }
 }
 
-/// The contents of `node.toml`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeConfig {
-    /// The path of the cluster file.
     pub cluster: PathBuf,
     /// One directory on each drive.
     pub drives: Vec<PathBuf>,
@@ -80,12 +75,10 @@ pub struct NodeConfig {
     pub s3: Option<SocketAddr>,
     /// The address of the Prometheus endpoint. Off by default.
     pub metrics: Option<SocketAddr>,
-    /// The failure domain.
     #[serde(default)]
     pub zone: String,
     #[serde(default = "all_roles")]
     pub roles: BTreeSet<Role>,
-    /// Whether SigV2 requests are accepted.
     #[serde(default = "default_true")]
     pub signature_v2: bool,
     /// If set, memtables are kept in sled in this directory, which is emptied at each start. Otherwise they are in
@@ -116,7 +109,6 @@ fn default_true() -> bool {
 }
 
 impl NodeConfig {
-    /// Reads a file and makes its paths absolute.
     pub fn read(path: &Path) -> Result<Self, FileError> {
         let (mut config, dir): (Self, _) = file::read(path)?;
         config.validate().map_err(|reason| FileError::Malformed { path: path.to_owned(), reason })?;
@@ -175,7 +167,7 @@ impl NodeConfig {
     /// Serializes the configuration as TOML, with a header comment.
     pub fn to_toml(&self) -> Result<String, toml::ser::Error> {
         let header = "# A node of a Cairn cluster. Start it with: cairn node --config THIS_FILE\n\
-                    # Paths are relative to this file. docs/operations/node.md says what each line means.\n\n";
+                    # Paths are relative to this file. The settings are described in docs/operations/node.md.\n\n";
         Ok(format!("{header}{}", toml::to_string(self)?))
     }
 }

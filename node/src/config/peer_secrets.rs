@@ -43,7 +43,6 @@ impl fmt::Display for Fingerprint {
     }
 }
 
-/// The accepted and the retired peer secrets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerSecrets {
     accepted: Vec<ClusterSecret>,
@@ -62,7 +61,6 @@ impl PeerSecrets {
         fits.then_some(Self { accepted, retired })
     }
 
-    /// The accepted secrets, newest first.
     pub fn accepted(&self) -> &[ClusterSecret] {
         &self.accepted
     }
@@ -77,7 +75,6 @@ impl PeerSecrets {
         &self.accepted[0]
     }
 
-    /// The previous secret, during a rotation.
     pub fn previous(&self) -> Option<&ClusterSecret> {
         self.accepted.get(1)
     }
@@ -121,7 +118,6 @@ impl PeerSecrets {
         self.retired.truncate(RETIRED_MAX);
     }
 
-    /// The keys for connection handshakes.
     pub fn keys(&self, cluster: ClusterId) -> Keys {
         let accepted = self.accepted.iter().map(|secret| ConnectionKey::derive(secret.expose(), cluster)).collect();
         Keys { accepted, retired: self.retired.clone() }

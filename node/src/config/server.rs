@@ -14,13 +14,11 @@ use crate::config::tls::TlsConfig;
 
 const DRIVES_MAX: usize = 64;
 
-/// The default state directory.
 pub const DEFAULT_STATE_DIR: &str = "/var/lib/cairn";
 
 /// The default S3 address, reachable only from this machine.
 pub const DEFAULT_LISTEN: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 9000);
 
-/// The configuration file.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
@@ -40,7 +38,6 @@ struct File {
 /// Settings from flags and the environment. They take precedence over the configuration file.
 #[derive(Debug, Default)]
 pub struct ServerOverrides {
-    /// The configuration file.
     pub config: Option<PathBuf>,
     pub drives: Vec<PathBuf>,
     pub listen: Option<SocketAddr>,
@@ -52,7 +49,6 @@ pub struct ServerOverrides {
     pub log_retention: LogRetention,
 }
 
-/// The effective configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerConfig {
     /// One directory on each drive.
@@ -63,7 +59,6 @@ pub struct ServerConfig {
     pub metrics: Option<SocketAddr>,
     /// The state directory: the cluster file, the root key and the address of the process. It must be on no data drive.
     pub state: PathBuf,
-    /// Whether SigV2 requests are accepted.
     pub signature_v2: bool,
     /// How long S3 is still served after a shutdown signal, if a load balancer polls readiness.
     pub drain_delay: Duration,
@@ -74,10 +69,8 @@ pub struct ServerConfig {
     pub log_retention: LogRetention,
 }
 
-/// The configuration is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The configuration file cannot be used.
     #[error(transparent)]
     File(#[from] FileError),
     #[error(

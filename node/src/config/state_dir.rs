@@ -8,13 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::credentials::Credentials;
 
-/// The name of the cluster file.
 pub const CLUSTER_FILE: &str = "cluster.json";
 
-/// The name of a node's configuration file.
 pub const NODE_FILE: &str = "node.toml";
 
-/// A file in the state directory cannot be read.
 #[derive(Debug, thiserror::Error)]
 #[error("{path}: {source}")]
 pub struct StateFileError {
@@ -22,19 +19,16 @@ pub struct StateFileError {
     pub source: io::Error,
 }
 
-/// An entry of `nodes.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunningNode {
     pub id: String,
     pub pid: u32,
     /// The S3 endpoint. Empty if the node has no gateway role.
     pub s3: String,
-    /// The path of the S3 certificate, if TLS is on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<PathBuf>,
 }
 
-/// The path of `nodes.json`.
 pub fn nodes_path(dir: &Path) -> PathBuf {
     dir.join("nodes.json")
 }

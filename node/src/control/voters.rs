@@ -22,10 +22,8 @@ use crate::peers::view::LocalNode;
 
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Timeout for a leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The target number of voters, as seen from this node.
 pub fn target(
     members: &[MemberStatus],
     local: LocalNode,
@@ -48,7 +46,6 @@ pub fn target_without(
     Ok(Snapshot::new(members, local, parity, gossip, excluded_nodes(&nodes)).target_without(node))
 }
 
-/// The nodes that an operator has excluded from voting.
 pub fn excluded(rows: &impl cairn_state_machine::RowSource) -> Result<BTreeSet<NodeId>, RowError> {
     Ok(excluded_nodes(&registered_nodes(rows)?))
 }

@@ -24,16 +24,13 @@ const DEFAULT_DRIVE_COUNT: u16 = 6;
 /// The directories do not allow a start. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum DevLayoutError {
-    /// A drive directory is invalid.
     #[error(transparent)]
     Dir(#[from] DirError),
     /// The parent directory cannot be listed.
     #[error("{path}: {source}")]
     Unreadable { path: PathBuf, source: std::io::Error },
-    /// The drives belong to different clusters.
     #[error("{first} and {second} are drives of different clusters")]
     TwoClusters { first: PathBuf, second: PathBuf },
-    /// One directory is a copy of another.
     #[error("{first} and {second} hold the same drive: one of them is a copy; move it away")]
     Duplicate { first: PathBuf, second: PathBuf },
     /// More drives are missing than the data survives.
@@ -59,34 +56,24 @@ pub enum DevLayoutError {
     },
     /// `--drives` differs from the existing number of drives.
     #[error("{dir} was created with {total} drives; --drives {requested} cannot change that")]
-    DriveCountMismatch {
-        dir: PathBuf,
-        /// The existing number of drives.
-        total: u16,
-        requested: u16,
-    },
+    DriveCountMismatch { dir: PathBuf, total: u16, requested: u16 },
 }
 
 fn list(paths: &[PathBuf]) -> String {
     paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ")
 }
 
-/// What to do with each directory.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// The total number of drives.
     pub total: u16,
-    /// The numbers and identities of the existing drives.
     pub present: Vec<(u16, Identity)>,
-    /// The numbers of the drives to format.
     pub to_format: Vec<u16>,
-    /// The numbers of the unreadable drives, with their errors. Together with `fresh` there are at most m.
+    /// The numbers of the unreadable drives, with their errors. Together with `to_format` there are at most m.
     pub failing: Vec<(u16, String)>,
     /// Whether the cluster exists. If so, an empty log means that it was lost.
     pub bootstrapped: bool,
 }
 
-/// The directory of a drive.
 pub fn path(dir: &Path, number: u16) -> PathBuf {
     dir.join(format!("drive-{number}"))
 }
@@ -156,7 +143,6 @@ pub fn plan(files: &dyn FileSystem, dir: &Path, requested: Option<u16>) -> Resul
     Ok(Plan { total, present, to_format: missing, failing, bootstrapped })
 }
 
-/// Formats an error and its causes on one line.
 pub fn error_chain(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(error.source(), |cause| cause.source());
     causes.fold(error.to_string(), |line, cause| format!("{line}: {cause}"))

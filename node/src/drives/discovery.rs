@@ -29,13 +29,10 @@ pub enum DiscoveryError {
     /// A directory is listed twice, possibly under different paths.
     #[error("{first} and {second} are the same directory")]
     ListedTwice { first: PathBuf, second: PathBuf },
-    /// The drives belong to different clusters.
     #[error("{first} and {second} are drives of different clusters")]
     TwoClusters { first: PathBuf, second: PathBuf },
-    /// The drives belong to different nodes.
     #[error("{first} and {second} are drives of different machines of the same cluster")]
     TwoNodes { first: PathBuf, second: PathBuf },
-    /// One directory is a copy of another.
     #[error("{first} and {second} hold the same drive: one of them is a copy; move it away")]
     Duplicate { first: PathBuf, second: PathBuf },
     /// There is no drive, and `--form` was not given.
@@ -57,12 +54,9 @@ fn list(paths: &[PathBuf]) -> String {
     paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ")
 }
 
-/// What to do with each directory.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Discovery {
-    /// The existing drives.
     pub present: Vec<(PathBuf, Identity)>,
-    /// The directories to format for a new cluster.
     pub to_format: Vec<PathBuf>,
     /// The directories that the server starts without.
     pub skipped: Vec<SkippedDir>,

@@ -41,7 +41,6 @@ pub struct LocalDrives {
     notices: Vec<String>,
 }
 
-/// An open drive.
 #[derive(Debug)]
 struct OpenDrive {
     drive: Arc<Drive>,
@@ -130,17 +129,14 @@ impl LocalDrives {
         set
     }
 
-    /// The open drives.
     pub fn opened(&self) -> Vec<Arc<Drive>> {
         self.entries().iter().map(|entry| entry.drive.clone()).collect()
     }
 
-    /// The drives added since startup.
     pub fn added(&self) -> Vec<Arc<Drive>> {
         self.entries().iter().filter(|entry| entry.added).map(|entry| entry.drive.clone()).collect()
     }
 
-    /// The drives that could not be opened.
     pub fn failed(&self) -> Vec<(DriveId, PathBuf)> {
         self.failed.iter().map(|drive| (drive.drive(), drive.path().to_owned())).collect()
     }
@@ -178,7 +174,6 @@ impl LocalDrives {
         self.entries().push(OpenDrive { published: drive.clone(), drive, scrub, added: true, replaced: false });
     }
 
-    /// Substitutes a placeholder for a replaced drive.
     pub fn substitute(&self, store: Arc<FailedDrive>) {
         let mut entries = self.entries();
         if let Some(entry) = entries.iter_mut().find(|entry| entry.drive.drive() == store.drive()) {
@@ -187,7 +182,6 @@ impl LocalDrives {
         self.publish(store);
     }
 
-    /// Whether another drive has replaced this one.
     pub fn is_replaced(&self, drive: DriveId) -> bool {
         self.entries().iter().any(|entry| entry.drive.drive() == drive && entry.replaced)
     }

@@ -13,7 +13,6 @@ use crate::drives::dev_layout::{self, Plan};
 use crate::drives::discovery::Discovery;
 use crate::environment::Environment;
 
-/// The locked drive directories of one process.
 #[derive(Debug)]
 pub struct LockedDrives {
     dirs: Vec<Arc<DriveDir>>,
@@ -23,7 +22,6 @@ pub struct LockedDrives {
     total: u16,
 }
 
-/// A drive directory that cannot be used.
 #[derive(Debug, Clone)]
 pub struct UnusableDir {
     pub path: PathBuf,
@@ -196,7 +194,6 @@ impl LockedDrives {
         &self.moved
     }
 
-    /// The directories that cannot be used.
     pub fn unusable(&self) -> &[UnusableDir] {
         &self.unusable
     }

@@ -31,15 +31,12 @@ const RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
 /// A reconciliation failed and will be retried.
 #[derive(Debug, thiserror::Error)]
 pub enum ReconcileError {
-    /// The metadata cannot be read.
     #[error(transparent)]
     Rows(#[from] RowError),
-    /// The log refused the change.
     #[error("cannot change the drives of the operation log: {0}")]
     Change(#[from] ReconfigureError),
 }
 
-/// Where a drive stores the log and the runs.
 #[derive(Debug, Clone)]
 struct LogLocation {
     dir: PathBuf,
@@ -47,7 +44,6 @@ struct LogLocation {
     reserve: Arc<Reserve>,
 }
 
-/// The reconciler for the log's drives.
 #[derive(Debug)]
 pub struct LogDrives {
     log: OpLog,
@@ -70,7 +66,6 @@ struct Plan {
     copies: u8,
 }
 
-/// The input of one decision.
 #[derive(Debug, Clone, Copy)]
 struct Snapshot<'a> {
     node: NodeId,
@@ -134,7 +129,6 @@ impl LogDrives {
         self.local.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reconciles once.
     pub async fn reconcile(&self) -> Result<(), ReconcileError> {
         let local = self.local().clone();
         let ids: BTreeSet<DriveId> = local.keys().copied().collect();

@@ -12,10 +12,8 @@ use cairn_state_machine::row::{Table, table_end};
 use cairn_state_machine::rows::topology::{DriveRow, DriveState, NodeRow};
 use cairn_state_machine::{Row, RowError, RowSource};
 
-/// The length of a node id or a drive id in hexadecimal digits.
 const ID_DIGITS: usize = 16;
 
-/// The names of all nodes and drives in one view of the metadata.
 #[derive(Debug, Clone, Default)]
 pub struct Names {
     addresses: BTreeMap<NodeId, String>,
@@ -25,32 +23,22 @@ pub struct Names {
 /// An argument does not identify exactly one drive.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FindDriveError {
-    /// No drive matches.
     #[error("no drive matches {0:?}: `cairn drive ls` lists them")]
     Unknown(String),
-    /// More than one drive matches.
     #[error("{name:?} matches several drives; use the full name or the id of one: {}", matches.join(", "))]
-    Ambiguous {
-        /// The argument.
-        name: String,
-        /// The name and id of each match.
-        matches: Vec<String>,
-    },
+    Ambiguous { name: String, matches: Vec<String> },
 }
 
 impl Names {
-    /// Reads the names.
     pub fn read(rows: &impl RowSource) -> Result<Self, RowError> {
         let addresses = registered_nodes(rows)?.into_iter().filter_map(|(node, row)| Some((node, row.address?)));
         Ok(Self { addresses: addresses.collect(), drives: drive_states(rows)? })
     }
 
-    /// The address of a node, if it has recorded one.
     pub fn address(&self, node: NodeId) -> Option<&str> {
         self.addresses.get(&node).map(String::as_str)
     }
 
-    /// The address of a node, or else its id.
     pub fn node(&self, node: NodeId) -> String {
         self.address(node).map_or_else(|| node.to_string(), str::to_owned)
     }
@@ -108,7 +96,6 @@ impl Names {
     }
 }
 
-/// The nodes registered in the metadata.
 pub fn registered_nodes(rows: &impl RowSource) -> Result<Vec<(NodeId, NodeRow)>, RowError> {
     let table = Table::Node;
     let mut found = Vec::new();

@@ -12,7 +12,6 @@ use crate::drives::locked::LockedDrives;
 /// before the first entry.
 pub const FIRST_VOTER: u64 = 1;
 
-/// The member record of this node.
 #[derive(Debug)]
 pub struct RaftIdentity {
     record: MemberRecord,
@@ -41,7 +40,6 @@ impl RaftIdentity {
         self.record.generation
     }
 
-    /// The complete record, as stored on the drives.
     pub fn record(&self) -> MemberRecord {
         self.record
     }

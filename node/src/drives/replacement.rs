@@ -48,10 +48,8 @@ pub enum AddDriveError {
          wait for repair, or restore a drive"
     )]
     TooManyLost { lost: usize, tolerated: usize },
-    /// The directory does not exist, possibly because its disk is not mounted.
     #[error("{0} does not exist: mount the new disk first")]
     MissingDirectory(PathBuf),
-    /// The directory cannot be formatted.
     #[error(transparent)]
     Dir(#[from] DirError),
     /// The directory was formatted but cannot be opened.
@@ -65,7 +63,6 @@ pub enum AddDriveError {
     Unavailable(String),
 }
 
-/// Adds and replaces the drives of this node.
 #[derive(Debug)]
 pub struct DriveAdder {
     env: Environment,

@@ -33,18 +33,14 @@ pub enum TopologyError {
     /// The drive was declared lost, and its chunks are being rebuilt.
     #[error("{path} holds drive {drive}, which was declared lost and replaced: move it away")]
     Returned { path: String, drive: DriveId },
-    /// More drives are missing than the data survives.
     #[error("{} drives are missing, but the data survives the loss of only {tolerated}: {}", missing.len(), missing.join(", "))]
     TooManyMissing { missing: Vec<String>, tolerated: usize },
-    /// The state machine refused the change.
     #[error("cannot register the drive changes: {0}")]
     Refused(String),
 }
 
-/// What to do about registered drives that are missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MissingDrivePolicy {
-    /// Declare them lost.
     DeclareLost,
     /// Run without them until they return or an operator declares them lost.
     Skip,
@@ -58,12 +54,10 @@ pub struct MissingDrive {
     pub label: String,
 }
 
-/// The result of the reconciliation.
 #[derive(Debug, Default)]
 pub struct Changes {
     /// Drives that are missing but not declared lost.
     pub absent: Vec<MissingDrive>,
-    /// Messages for the operator.
     pub notices: Vec<String>,
 }
 
@@ -234,14 +228,12 @@ async fn adopt(
     Ok(format!("{path} holds drive {drive} of node {previous_node}: this node now serves its chunks"))
 }
 
-/// The geometry of the STANDARD profile.
 pub async fn standard_geometry(client: &Client) -> anyhow::Result<Geometry> {
     let view = client.read().await?;
     let row = ProfileRow::get(&view, &ProfileId::STANDARD)?;
     row.map(|row| row.geometry).ok_or_else(|| anyhow::anyhow!("the cluster has no STANDARD profile"))
 }
 
-/// The description with which a drive is registered.
 pub fn new_drive(dir: &DriveDir) -> NewDrive {
     NewDrive { id: dir.identity().drive, weight: weight(dir), label: label(dir) }
 }

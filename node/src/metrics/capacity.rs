@@ -11,7 +11,6 @@ use prometheus_client::registry::Registry;
 
 use crate::metrics::register::{Labels, gauge, gauges};
 
-/// Registers the capacity metrics of all drives.
 pub fn register(registry: &mut Registry, status: &ClusterStatus) {
     let capacity = &status.capacity;
     let labels = |id: &str| -> Option<Labels> {
@@ -30,7 +29,6 @@ pub fn register(registry: &mut Registry, status: &ClusterStatus) {
     gauge(registry, "capacity_exhausted", "Whether writes are refused for lack of space", refused);
 }
 
-/// Registers the metadata reserves of this node's drives.
 pub fn register_reserves(registry: &mut Registry, drives: &[Arc<Drive>]) {
     let each = |of: fn(ReserveUsage) -> u64| {
         drives.iter().map(move |drive| (vec![("drive", drive.drive().to_string())], of(drive.dir().reserve().usage())))

@@ -24,7 +24,6 @@ const CONNECTIONS_MAX: usize = 64;
 
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Timeout for one request and its response.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Delay after a failed accept, for example when file descriptors run out.

@@ -21,7 +21,6 @@ pub fn counter(registry: &mut Registry, name: &str, help: &str, value: u64) {
     registry.register(name, help, counter);
 }
 
-/// Registers one gauge for each set of labels.
 pub fn gauges(registry: &mut Registry, name: &str, help: &str, rows: impl IntoIterator<Item = (Labels, u64)>) {
     let family: Family<Labels, Gauge> = Family::default();
     for (labels, value) in rows {
@@ -30,7 +29,6 @@ pub fn gauges(registry: &mut Registry, name: &str, help: &str, rows: impl IntoIt
     registry.register(name, help, family);
 }
 
-/// Registers one counter for each set of labels.
 pub fn counters(registry: &mut Registry, name: &str, help: &str, rows: impl IntoIterator<Item = (Labels, u64)>) {
     let family: Family<Labels, Counter> = Family::default();
     for (labels, value) in rows {

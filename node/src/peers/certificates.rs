@@ -13,7 +13,6 @@ use minicbor::{Decode, Encode};
 pub struct Certificates {
     /// The certificate for S3 clients.
     pub s3: Option<Arc<Tls>>,
-    /// The connection pool, which holds the certificate for other nodes.
     pub nodes: Option<Arc<Pool>>,
 }
 

@@ -80,7 +80,6 @@ impl Departures {
     }
 }
 
-/// Returns the members with the departed ones marked as suspect.
 fn mark_departed(members: &Arc<Members>, departed: &BTreeMap<NodeId, u64>) -> Arc<Members> {
     let has_departed = |node: &NodeId, generation| departed.get(node).is_some_and(|departed| *departed >= generation);
     if !members

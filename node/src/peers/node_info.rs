@@ -23,10 +23,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// The most nodes listed in one response.
 const NODES_MAX: usize = 256;
 
-/// A node's description of itself.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct NodeInfoResponse {
-    /// The release that it runs.
     #[n(0)]
     pub version: String,
     /// Its wall clock, in milliseconds since the Unix epoch.
@@ -43,7 +41,6 @@ pub struct NodeInfoResponse {
     #[n(4)]
     #[cbor(default)]
     pub privacy: TransportSecurity,
-    /// When its certificates expire.
     #[n(5)]
     #[cbor(default)]
     pub certificates: ExpiryTimes,
@@ -60,15 +57,12 @@ pub struct NodeInfoResponse {
     pub without_log: bool,
 }
 
-/// A node in a response.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct KnownNode {
     #[n(0)]
     pub node: NodeId,
-    /// Its peer address.
     #[n(1)]
     pub address: String,
-    /// Whether it is reachable.
     #[n(2)]
     pub alive: bool,
 }
@@ -101,12 +95,10 @@ impl NodeInfoService {
         assert!(self.local.set((certificates, drives, local)).is_ok(), "the local state is already set");
     }
 
-    /// Sets whether the node reports itself as ready.
     pub fn set_ready(&self, ready: bool) {
         self.ready.store(ready, Ordering::Release);
     }
 
-    /// Records whether the node's log is open.
     pub fn set_has_log(&self, has_log: bool) {
         self.has_log.store(has_log, Ordering::Release);
     }
@@ -133,12 +125,10 @@ impl NodeInfoService {
     }
 }
 
-/// Requests the info of a node, given its id or its address.
 pub async fn request(pool: &Pool, destination: impl Into<Destination>) -> Result<NodeInfoResponse, CallError> {
     request_with_timeout(pool, destination.into(), TIMEOUT).await
 }
 
-/// Like `request`, with a custom timeout.
 pub async fn request_with_timeout(
     pool: &Pool,
     Destination(target): Destination,
@@ -149,7 +139,6 @@ pub async fn request_with_timeout(
     minicbor::decode(&response.head).map_err(|_| CallError::Declined(target, Declined::InvalidArguments))
 }
 
-/// A node id or a peer address.
 #[derive(Debug, Clone, Copy)]
 pub struct Destination(Target);
 

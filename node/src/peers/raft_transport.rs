@@ -18,13 +18,12 @@ use futures::future::BoxFuture;
 /// The only method. The request header holds the name of the Raft call.
 const CALL: Method = Method(1);
 
-/// The first byte of a response header. `REFUSED` is followed by the reason.
+/// The first byte of a response header. `REJECTED` is followed by the reason.
 const DONE: u8 = 0;
 const REFUSED: u8 = 1;
 
 const REASON_BYTES_MAX: usize = 1024;
 
-/// The client side.
 #[derive(Debug)]
 pub struct RaftClient {
     pool: Arc<Pool>,

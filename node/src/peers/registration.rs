@@ -2,7 +2,7 @@
 //! restarting node uses the same request to check that its id is still valid.
 //!
 //! ```text
-//! node (its id, if any, and its drives) --> any member --> RegisterNode, AdmitMember --> the id to use
+//! node (its id, if any, and its drives) --> any member --> RegisterNode, AddMember --> the id to use
 //! ```
 
 use std::net::SocketAddr;
@@ -27,7 +27,6 @@ const TIMEOUT: Duration = Duration::from_secs(12);
 /// Enough for a node with dozens of drives and their paths.
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
 
-/// A registration request.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct RegistrationRequest {
     #[n(0)]
@@ -35,7 +34,6 @@ pub struct RegistrationRequest {
     /// The current member id, if the node has one.
     #[n(1)]
     pub member: Option<u64>,
-    /// The failure domain.
     #[n(2)]
     pub zone: String,
     /// The node's drives. Empty if it has no storage role.
@@ -45,18 +43,14 @@ pub struct RegistrationRequest {
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 enum RegistrationResponse {
-    /// The member id to use.
     #[n(0)]
     Member(#[n(0)] u64),
-    /// The metadata is temporarily unavailable.
     #[n(1)]
     Unavailable(#[n(0)] String),
-    /// The node is not admitted.
     #[n(2)]
     Refused(#[n(0)] String),
 }
 
-/// A registration failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum RegistrationError {
     /// No member could process the request. Retry.

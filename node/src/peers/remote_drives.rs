@@ -16,13 +16,11 @@ use futures::future::join_all;
 use tokio::time::{MissedTickBehavior, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// How often the health of remote drives is polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long one poll waits for the slowest drive. The next poll tries it again.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The task that maintains the remote drives.
 #[derive(Debug)]
 pub struct RemoteDrives {
     pub pool: Arc<Pool>,
@@ -95,7 +93,6 @@ impl RemoteDrives {
     }
 }
 
-/// Updates the pool with the addresses of live members.
 fn update_addresses(pool: &Pool, members: &Members) {
     for member in members.with_liveness(Liveness::Alive) {
         if let Some(profile) = &member.info

@@ -27,14 +27,12 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A damaged chunk on the wire: its stripe and position, its write, and the log index at which it was referenced.
 type DamagedChunk = (StripeId, u8, WriteId, LogIndex);
 
-/// The server side.
 #[derive(Debug)]
 pub struct RepairService {
     /// Reports whether this node is the repair leader.
     pub meter: StatusTracker,
     /// Measures the latency of this node's clients.
     pub pace: Arc<RateLimiter>,
-    /// Receives reported damage.
     pub damage: Arc<Damage>,
 }
 
@@ -67,7 +65,6 @@ impl Service for RepairService {
     }
 }
 
-/// The client side.
 #[derive(Debug)]
 pub struct RepairClient {
     local: NodeId,
@@ -76,7 +73,6 @@ pub struct RepairClient {
 }
 
 impl RepairClient {
-    /// Creates a client for the nodes in `view`.
     pub fn new(view: &ClusterView) -> Arc<Self> {
         Arc::new(Self { local: view.local.node, members: view.members.clone(), pool: view.pool.clone() })
     }

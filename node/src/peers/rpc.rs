@@ -21,7 +21,6 @@ pub const STATUS: Method = Method(2);
 /// Lists unreadable objects, from the repair leader.
 pub const UNREADABLE: Method = Method(6);
 
-/// Runs a drive operation on the node that owns the drive.
 pub const DRIVE_OPERATION: Method = Method(7);
 
 /// Returns a node's version, clock and known peers.
@@ -30,10 +29,8 @@ pub const NODE_INFO: Method = Method(9);
 /// Announces the sender's shutdown.
 pub const LEAVE: Method = Method(10);
 
-/// Returns the latency of a node's clients to the repair leader.
 pub const CLIENT_LATENCY: Method = Method(11);
 
-/// Reads or changes a node's peer secrets.
 pub const PEER_SECRETS: Method = Method(12);
 
 /// Reports damaged chunks to the repair leader.
@@ -54,11 +51,7 @@ impl DeferredService {
     }
 }
 
-impl core::fmt::Debug for DeferredService {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.write_str("DeferredService(..)")
-    }
-}
+cairn_core::opaque_debug!(DeferredService);
 
 /// Dispatches each method to its handler.
 #[derive(Debug)]
@@ -66,7 +59,6 @@ pub struct ControlService {
     pub registration: Arc<RegistrationService>,
     /// Serves the requests that the admin API forwards between nodes.
     pub admin: Arc<DeferredService>,
-    /// Serves the requests of repair.
     pub repair: Arc<DeferredService>,
     pub node_info: Arc<NodeInfoService>,
     pub departures: Arc<Departures>,

@@ -24,7 +24,6 @@ const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 /// The associated data of an encrypted secret. Part of the wire format.
 const ASSOCIATED_DATA: &str = "the next secret between nodes";
 
-/// A request about a node's peer secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum SecretRequest {
     /// Change nothing.
@@ -38,7 +37,6 @@ pub enum SecretRequest {
     RetireOthers(#[n(0)] Fingerprint),
 }
 
-/// A node's secrets after a request.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct SecretState {
     /// The accepted secrets, newest first.
@@ -52,7 +50,6 @@ pub struct SecretState {
     pub error_message: Option<String>,
 }
 
-/// The peer secrets of this process.
 #[derive(Debug)]
 pub struct PeerSecretManager {
     cluster: ClusterId,
@@ -75,12 +72,10 @@ impl PeerSecretManager {
         })
     }
 
-    /// The keyring for connection handshakes.
     pub fn keys(&self) -> Arc<Keyring> {
         self.keys.clone()
     }
 
-    /// The current state.
     pub fn state(&self) -> SecretState {
         let secrets = self.secrets.lock().unwrap_or_else(PoisonError::into_inner);
         let newest = secrets.previous().map(|previous| {
@@ -145,7 +140,6 @@ impl PeerSecretManager {
         Some(ClusterSecret::from_bytes(bytes))
     }
 
-    /// Serves a request from another node.
     pub async fn handle(self: &Arc<Self>, header: &[u8]) -> Result<Reply, ServiceError> {
         let request = minicbor::decode(header).map_err(|_| Declined::InvalidArguments)?;
         let this = self.clone();
@@ -154,7 +148,6 @@ impl PeerSecretManager {
     }
 }
 
-/// Sends a request to another node.
 pub async fn request(pool: &Pool, node: NodeId, request: &SecretRequest) -> Result<SecretState, CallError> {
     let head = minicbor::to_vec(request).expect("encoding to memory cannot fail");
     let response = pool.call(node, Class::Control, Call::new(ServiceId::CONTROL, PEER_SECRETS, head), TIMEOUT).await?;

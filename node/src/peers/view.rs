@@ -11,15 +11,10 @@ use crate::peers::secret_manager::PeerSecretManager;
 #[derive(Debug, Clone)]
 pub struct ClusterView {
     pub local: LocalNode,
-    /// What this node announces in gossip.
     pub info: NodeInfo,
-    /// The other nodes and their liveness.
     pub members: watch::Receiver<Arc<Members>>,
-    /// Connections to the other nodes.
     pub pool: Arc<Pool>,
-    /// The secrets that authenticate peers.
     pub peer_secrets: Arc<PeerSecretManager>,
-    /// Counts the requests received from peers.
     pub listener_meter: ListenerMetrics,
 }
 
@@ -27,7 +22,6 @@ pub struct ClusterView {
 #[derive(Debug, Clone, Copy)]
 pub struct LocalNode {
     pub node: NodeId,
-    /// Its Raft member id.
     pub member: u64,
     /// Whether it has the metadata role and can be promoted to voter.
     pub may_vote: bool,

@@ -64,10 +64,8 @@ const READMISSION_TIMEOUT: Duration = Duration::from_secs(60);
 /// The minimum parity assumed when the log is laid out on a node's drives: that of STANDARD on six drives.
 const MIN_PARITY: u8 = 2;
 
-/// The roles of a node, apart from the gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Roles {
-    /// Stores chunks on its drives.
     pub storage: bool,
     /// Can be promoted to Raft voter.
     pub metadata: bool,
@@ -78,11 +76,9 @@ pub struct Roles {
 /// The options of `NodeRuntime::join`.
 #[derive(Debug)]
 pub struct MemberOptions {
-    /// The drive directories.
     pub dirs: Vec<PathBuf>,
     pub cluster: ClusterId,
     pub secret: ClusterSecret,
-    /// The secrets that authenticate peers.
     pub peer_secrets: Arc<PeerSecretManager>,
     /// Bootstraps the cluster if this node is not a member and no seed can register it.
     pub form: bool,
@@ -92,23 +88,16 @@ pub struct MemberOptions {
     pub seeds: Vec<SocketAddr>,
     /// The S3 address, which is announced in gossip.
     pub s3: Option<SocketAddr>,
-    /// Whether S3 is served over TLS.
     pub tls: bool,
-    /// The failure domain.
     pub zone: String,
     pub roles: Roles,
-    /// The timeouts of the failure detector.
     pub detection: DetectorConfig,
-    /// Session lifetime and renewal intervals.
     pub sessions: SessionPolicy,
     /// The highest supported state machine version. Only upgrade tests lower it.
     pub state_machine_version: u8,
     pub protocol: MembershipProtocol,
-    /// Receives the phase of the start.
     pub startup: Arc<Startup>,
-    /// The network to the other nodes.
     pub network: Arc<dyn Network>,
-    /// The root key from the environment, if it is set.
     pub env_root_key: Option<Credentials>,
     /// The key in `credentials.json`. It is used if the environment sets none and the log has no root key that can be
     /// decrypted.
@@ -207,7 +196,6 @@ impl NodeRuntime {
     }
 }
 
-/// The registration request of a node without a member id.
 fn registration_request(options: &MemberOptions, locked: &LockedDrives) -> RegistrationRequest {
     RegistrationRequest {
         node: locked.node(),
@@ -373,7 +361,6 @@ fn is_lsm_unusable(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| matches!(cause.downcast_ref(), Some(StartError::Rows(_))))
 }
 
-/// Determines the member id to start with.
 async fn resolve_member_id(
     identity: &mut RaftIdentity,
     locked: &LockedDrives,

@@ -30,10 +30,8 @@ const RUN_IO_TIMEOUT: Duration = Duration::from_secs(30);
 /// take less than a second.
 const MEMTABLE_BYTES_MAX: u64 = 16 << 20;
 
-/// How this process takes part in Raft.
 #[derive(Debug)]
 pub struct RaftMemberConfig {
-    /// The Raft member id.
     pub member: u64,
     /// Whether the member bootstraps the cluster, joins it or restarts.
     pub start_mode: StartMode,
@@ -41,13 +39,10 @@ pub struct RaftMemberConfig {
     pub formed: bool,
     /// The number of local drives whose loss the log must survive.
     pub parity: u8,
-    /// The transport to the other members.
     pub peers: Arc<dyn Peers>,
     /// Whether this is a standalone server. It serves reads from a log that is complete but has no write quorum.
     pub standalone: bool,
-    /// Session lifetime and renewal intervals.
     pub sessions: SessionPolicy,
-    /// The highest state machine version that this member supports.
     pub state_machine_version: u8,
 }
 

@@ -55,10 +55,8 @@ const BIND_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// A grace period shorter than this indicates a development cluster.
 const DEV_GRACE_MAX: Duration = Duration::from_secs(60);
 
-/// The options of `cairn node`.
 #[derive(Debug)]
 pub struct NodeOptions {
-    /// The configuration file.
     pub config: PathBuf,
     /// Overrides `master_keys` in the configuration file.
     pub master_keys: Option<PathBuf>,

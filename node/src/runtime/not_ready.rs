@@ -34,7 +34,6 @@ const CONNECTIONS_MAX: usize = 256;
 
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Delay after a failed accept.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// How long a connection may last, including a TLS handshake and a probe of the other nodes.

@@ -30,12 +30,9 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Why serving stopped.
 #[derive(Debug)]
 pub enum StopReason {
-    /// A shutdown signal arrived.
     Signal,
-    /// A failure requires a restart.
     Failed(Failed),
 }
 
@@ -47,7 +44,6 @@ pub struct Failed {
     pub added_drives: Vec<PathBuf>,
 }
 
-/// Decides whether to restart in process.
 #[derive(Debug, Default)]
 pub struct RestartPolicy {
     last: Option<Instant>,

@@ -29,7 +29,6 @@ use crate::runtime::metadata_store::MetadataStore;
 /// How often a node without a usable root key checks whether another node has set one.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The root keys that a process is started with.
 #[derive(Debug, Clone, Default)]
 pub struct RootKeySources {
     /// From the environment. It replaces the root key in the log.

@@ -120,7 +120,7 @@ fn warnings(runtime: &NodeRuntime, discovery: &Discovery) -> Vec<String> {
             Some(full) => format!("{full}; free some space there and start again"),
             None => format!(
                 "restore the drives and start again. If they are permanently lost, start with --without \
-                 {names}; no data is lost by that"
+                 {names}; this loses no data"
             ),
         });
     }

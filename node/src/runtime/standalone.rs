@@ -38,12 +38,10 @@ pub struct ShutdownSignal {
 }
 
 impl ShutdownSignal {
-    /// Installs the handlers.
     pub fn install() -> std::io::Result<Self> {
         Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
     }
 
-    /// Waits for the next signal.
     pub async fn received(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
@@ -165,7 +163,6 @@ pub async fn serve(
     Ok(failure.map_or(StopReason::Signal, |cause| StopReason::Failed(Failed { cause, added_drives })))
 }
 
-/// The locations shown in the startup banner.
 struct Banner<'a> {
     state: &'a Path,
     endpoint: &'a str,

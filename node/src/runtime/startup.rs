@@ -23,7 +23,6 @@ const REPEAT_CHECKS: u32 = 60;
 #[derive(Debug, Default)]
 pub struct Startup(Mutex<Phase>);
 
-/// What a starting node is waiting for.
 #[derive(Debug, Clone, Default)]
 pub enum Phase {
     /// Its own drives and log.
@@ -39,22 +38,15 @@ pub enum Phase {
 pub struct StartingNode {
     /// Its log and rows.
     pub node: MetadataNode,
-    /// Its connections to the other nodes.
     pub cluster_view: ClusterView,
     /// The drives that it has connected to so far.
     pub drives: Arc<Drives>,
-    /// Its own drives.
     pub local_drives: Arc<LocalDrives>,
-    /// Decrypts the secrets of access keys.
     pub sealer: SecretCipher,
     pub clock: Arc<dyn Clock>,
 }
 
-impl core::fmt::Debug for StartingNode {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.write_str("Opened(..)")
-    }
-}
+cairn_core::opaque_debug!(StartingNode);
 
 impl Phase {
     /// Describes the phase. Unauthenticated clients see this text, so it names no node and no path.
@@ -72,12 +64,10 @@ impl Phase {
 }
 
 impl Startup {
-    /// The current phase.
     pub fn phase(&self) -> Phase {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Enters a phase.
     pub fn enter(&self, phase: Phase) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = phase;
     }

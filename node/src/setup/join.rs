@@ -88,7 +88,6 @@ pub(super) async fn contact_cluster(
     Err(SetupError::Unreachable(errors.join("; ")))
 }
 
-/// Creates a join token from the files of the node in `dir`.
 pub fn token(dir: &Path) -> Result<String, TokenError> {
     if !dir.join(NODE_FILE).exists() {
         return Err(TokenError::NoNode(dir.to_owned()));

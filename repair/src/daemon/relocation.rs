@@ -13,7 +13,6 @@ use crate::execute::move_position::Mover;
 use crate::plan::Relocation;
 use crate::status::jobs::{Amount, JobKind};
 
-/// Minimum length of a time slice.
 const SLICE_MIN: Duration = Duration::from_secs(30);
 
 /// A slice lasts at least this many times the duration of the last scan, which bounds the scanning overhead.

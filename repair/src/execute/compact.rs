@@ -30,8 +30,7 @@ use std::time::Duration;
 use cairn_core::stripe::LARGE_BLOCK_BYTES;
 use cairn_core::units::KIB;
 use cairn_core::{Clock, LogIndex, StripeId};
-use cairn_erasure::{ChunkLocation, StripePlacement};
-use cairn_placement::{PlaceError, StripePlacer};
+use cairn_placement::{PlaceError, StripePlacer, placement_of};
 use cairn_state_machine::rows::stripe::{StripeLiveRow, StripeRow};
 use cairn_state_machine::{Row, RowError, RowSource, Table};
 use tokio_util::sync::CancellationToken;
@@ -50,7 +49,6 @@ use crate::throttle::{RateLimiter, Urgency};
 /// A stripe is sparse if at least one part in this many is dead.
 const DEAD_DIVISOR: u64 = 3;
 
-/// Maximum live bytes of a small stripe.
 const SMALL_BYTES_MAX: u64 = 512 * KIB;
 
 /// Minimum number of small stripes worth merging.
@@ -181,15 +179,12 @@ impl RewriteContext {
     }
 }
 
-/// The compaction task.
 pub(crate) struct Compaction(pub(crate) RewriteContext);
 
-/// The result of a pass.
 #[derive(Default)]
 struct PassResult {
     /// Where the next scan resumes.
     after: Option<StripeId>,
-    /// Whether stripes are left for lack of space.
     lacks_space: bool,
 }
 
@@ -308,7 +303,6 @@ impl Compaction {
         Ok(result)
     }
 
-    /// Rewrites one batch, then pauses.
     async fn rewrite(&self, batch: &[Reshape]) -> Result<(), RepairError> {
         let began = self.0.clock.elapsed();
         let done = reshape::reshape(&self.0.stripes, batch).await;
@@ -330,8 +324,7 @@ impl Compaction {
     /// The bytes of extents originally written to a stripe, according to its table of contents.
     async fn written_bytes(&self, planned: &Reshape) -> Option<u64> {
         let row: &StripeRow = &planned.row;
-        let positions = row.positions.iter().map(|placed| ChunkLocation { drive: placed.drive, write: placed.write });
-        let places = StripePlacement { id: planned.stripe, shape: row.shape, positions: positions.collect() };
+        let places = placement_of(planned.stripe, row);
         match self.0.stripes.reader.read_toc(&places).await {
             Ok(toc) => Some(toc.iter().map(|entry| entry.length).sum()),
             Err(error) => {

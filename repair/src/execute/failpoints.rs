@@ -50,7 +50,6 @@ impl Failpoint {
         Self::ExtentsMoved,
     ];
 
-    /// The name used on the command line.
     pub const fn name(self) -> &'static str {
         match self {
             Self::ChunkMade => "chunk-made",

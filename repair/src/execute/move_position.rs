@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use cairn_core::chunk::ChunkRecord;
 use cairn_core::{ChunkName, DriveId, StripeId};
-use cairn_erasure::{ChunkLocation, ChunkSource, StripePlacement};
-use cairn_placement::{Layout, StripePlacer};
+use cairn_erasure::ChunkSource;
+use cairn_placement::{Layout, StripePlacer, placement_of};
 use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
 use cairn_state_machine::{Operation, Outcome};
 use tokio_util::sync::CancellationToken;
@@ -48,7 +48,6 @@ enum MoveReason {
 }
 
 impl<'a> Mover<'a> {
-    /// Loads the current topology.
     pub async fn new(
         deps: &'a RepairDeps,
         stripes: &'a StripePlacer,
@@ -60,7 +59,6 @@ impl<'a> Mover<'a> {
         Ok(Self { deps, stripes, layout, read_timeout, failed, cancel })
     }
 
-    /// Sets the token that cancels the plan.
     pub fn with_cancellation(self, cancel: &CancellationToken) -> Self {
         Self { cancel: cancel.clone(), ..self }
     }
@@ -120,7 +118,6 @@ impl<'a> Mover<'a> {
         self.move_position(stripe, row, movement, reason).await
     }
 
-    /// Moves one position and returns its new location and size.
     async fn move_position(
         &self,
         stripe: StripeId,
@@ -176,8 +173,7 @@ impl<'a> Mover<'a> {
         to: PlacedChunk,
         reason: MoveReason,
     ) -> Result<ChunkRecord, RepairError> {
-        let positions = row.positions.iter().map(|placed| ChunkLocation { drive: placed.drive, write: placed.write });
-        let places = StripePlacement { id: stripe, shape: row.shape, positions: positions.collect() };
+        let places = placement_of(stripe, row);
         let (reader, now) = (&self.stripes.reader, self.deps.clock.wall());
         if reason == MoveReason::Relocate {
             // This falls back to decoding if the drive fails, but would wait forever if it hangs.

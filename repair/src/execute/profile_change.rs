@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! the bucket's versions -> extents with another profile or geometry -> read, encode, write, verify -> MoveExtent
-//! a full walk finds none, and no older write was in flight when it started -> Recoded: the change is complete
+//! a full walk finds none, and no older write was in flight when it started -> Reencoded: the change is complete
 //! ```
 //!
 //! An extent keeps its id, so nothing that references it changes, and concurrent readers find it in either location.
@@ -17,9 +17,8 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use cairn_core::units::{MIB, STRIPE_EXTENTS_MAX};
 use cairn_core::{BucketId, ExtentId, Geometry, ObjectKey, StripeId};
-use cairn_erasure::{ChunkLocation, StripePlacement};
 use cairn_metadata::query;
-use cairn_placement::{Packing, PendingExtent};
+use cairn_placement::{Packing, PendingExtent, placement_of};
 use cairn_state_machine::operation::ProfileChange;
 use cairn_state_machine::row::{Row, Table, prefix_end};
 use cairn_state_machine::rows::bucket::BucketLedgerRow;
@@ -60,7 +59,6 @@ const WAITING_FOR_UPLOADS: &str =
 /// The wait reason while more urgent work is pending.
 const WAITING_FOR_REPAIR: &str = "waiting for degraded data to be repaired first";
 
-/// The target profile and geometry of a bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Target {
     bucket: BucketId,
@@ -68,7 +66,6 @@ struct Target {
     geometry: Geometry,
 }
 
-/// An extent that must be rewritten.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct OutdatedExtent {
     extent: ExtentId,
@@ -97,14 +94,12 @@ fn prefix(table: Table, bucket: BucketId) -> Vec<u8> {
     [&[table as u8][..], &bucket.to_bytes()].concat()
 }
 
-/// A batch of extents to rewrite.
 #[derive(Debug, Default)]
 struct Batch {
     due: Vec<OutdatedExtent>,
     seen: BTreeSet<ExtentId>,
     bytes: u64,
     lookups: usize,
-    /// The versions and bytes examined for this batch.
     examined: Amount,
 }
 
@@ -223,7 +218,6 @@ pub fn unfinished(rows: &impl RowSource) -> Result<Vec<(BucketId, ProfileId)>, R
     Ok(found)
 }
 
-/// How a walk over a bucket ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum WalkResult {
     /// It reached the end and rewrote something.
@@ -234,11 +228,9 @@ enum WalkResult {
     Interrupted,
 }
 
-/// The profile change task.
 pub(crate) struct ProfileChangeWorker(pub(crate) RewriteContext);
 
 impl ProfileChangeWorker {
-    /// Runs until the daemon stops.
     pub(crate) async fn run(self) {
         let mut known = BTreeMap::new();
         while self.0.sleep(self.0.config.recode_interval).await {
@@ -323,7 +315,6 @@ impl ProfileChangeWorker {
         Ok(geometry.map(|geometry| Target { bucket, profile, geometry }))
     }
 
-    /// Walks one bucket.
     async fn bucket(&self, bucket: BucketId, profile: ProfileId) -> Result<WalkResult, RepairError> {
         let (mut cursor, mut found) = (Some(Cursor::beginning(bucket)), false);
         while let Some(from) = cursor {
@@ -369,9 +360,7 @@ impl ProfileChangeWorker {
                 Some((stripe, at)) => {
                     let row = StripeRow::get(rows, stripe)?;
                     let row = row.ok_or_else(|| RowError::missing::<StripeRow>(&StripeRow::key(stripe)))?;
-                    let positions = row.positions.iter();
-                    let positions = positions.map(|placed| ChunkLocation { drive: placed.drive, write: placed.write });
-                    let places = StripePlacement { id: *stripe, shape: row.shape, positions: positions.collect() };
+                    let places = placement_of(*stripe, &row);
                     let read = self.0.stripes.reader.read(&places, *at..*at + u64::from(*length)).await;
                     let read =
                         read.map_err(|error| RepairError::Undecodable { stripe: *stripe, what: error.to_string() })?;

@@ -2,9 +2,9 @@
 //! and only then moved by compare-and-set. An old stripe is released with its last live extent, like any other.
 //!
 //! ```text
-//! stripe 1 |a|b|x|  \                                          MakeStripe 3
+//! stripe 1 |a|b|x|  \                                          CreateStripe 3
 //! stripe 2 |c|x|     > stripe 3 |a|b|c|, durable, verified --> MoveExtent a, b (from 1), c (from 2)   one proposal
-//!                   /                                          SettleStripe 3
+//!                   /                                          FinalizeStripe 3
 //! ```
 //!
 //! The move of an extent that was overwritten or deleted in the meantime is rejected individually. A crash before the
@@ -13,8 +13,8 @@
 use bytes::Bytes;
 use cairn_core::StripeId;
 use cairn_core::stripe::LARGE_BLOCK_BYTES;
-use cairn_erasure::{ChunkLocation, StripePlacement, read_toc};
-use cairn_placement::{Packing, PendingExtent, StripePlacer, UncommittedStripe};
+use cairn_erasure::read_toc;
+use cairn_placement::{Packing, PendingExtent, StripePlacer, UncommittedStripe, placement_of};
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::stripe::{StripeLiveRow, StripeRow};
 use cairn_state_machine::{Operation, Outcome, Row, RowSource};
@@ -26,23 +26,18 @@ use crate::execute::failpoints::Failpoint;
 use crate::plan::Reshape;
 use crate::scan::damaged;
 
-/// Number of stripes of a batch read concurrently.
 const READ_CONCURRENCY_MAX: usize = 8;
 
-/// The result of re-encoding a batch.
 #[derive(Debug, Default)]
 pub struct ReshapeResult {
     /// Number of stripes whose live extents have moved.
     pub stripes: u64,
-    /// Number of extents moved.
     pub extents: u64,
-    /// Their total size.
     pub bytes: u64,
     /// Errors that kept stripes in place. Those stripes are planned again.
     pub failures: Vec<RepairError>,
 }
 
-/// Re-encodes a batch of stripes into one.
 pub async fn reshape(stripes: &StripePlacer, batch: &[Reshape]) -> ReshapeResult {
     let mut reshaped = ReshapeResult::default();
     if let Err(error) = try_reshape(stripes, batch, &mut reshaped).await {
@@ -151,9 +146,7 @@ async fn read_live_extents(
 ) -> Result<Vec<SourceExtent>, RepairError> {
     let Some(row) = StripeRow::get(rows, &stripe)? else { return Ok(Vec::new()) };
     let undecodable = |what: String| RepairError::Undecodable { stripe, what };
-    let places =
-        row.positions.iter().map(|placed| ChunkLocation { drive: placed.drive, write: placed.write }).collect();
-    let places = StripePlacement { id: stripe, shape: row.shape, positions: places };
+    let places = placement_of(stripe, &row);
     let parts = stripes.reader.read(&places, 0..row.shape.data_bytes()).await;
     let data = concat(parts.map_err(|error| undecodable(error.to_string()))?);
     let toc = read_toc(stripe, &data).map_err(|error| undecodable(error.to_string()))?;

@@ -40,7 +40,6 @@ impl ManifestSweeper {
         Ok(outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Done)).count() as u64)
     }
 
-    /// Scans the next headers and returns the operations to propose.
     fn scan_next(&mut self, rows: &impl RowSource) -> Result<Vec<Operation>, RowError> {
         let from = match self.after {
             // Appending a zero byte gives the smallest key after the last one scanned.

@@ -6,7 +6,6 @@ use cairn_state_machine::{Operation, Outcome};
 use crate::error::RepairError;
 use crate::plan::Orphan;
 
-/// Number of orphans per proposal.
 const BATCH_MAX: usize = 256;
 
 /// Proposes each orphan and returns how many were condemned. A rejection is not an error: the chunk belongs to a write

@@ -20,7 +20,6 @@ const SAMPLED_STRIPES: u64 = 256;
 /// Number of chunks read per drive to estimate its speed.
 const SAMPLED_CHUNKS: usize = 16;
 
-/// Time limit for that sample.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Each byte that moves is read, written and read back.
@@ -30,16 +29,11 @@ const IO_AMPLIFICATION: u64 = 3;
 /// listed is assumed to have its own device.
 pub type Devices = BTreeMap<DriveId, u64>;
 
-/// The effect of a drain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DrainPlan {
-    /// The drives to empty.
     pub drives: BTreeSet<DriveId>,
-    /// Number of chunks on them.
     pub chunks: u64,
-    /// Their total size.
     pub bytes: u64,
-    /// Number of active drives that remain.
     pub drives_left: usize,
     /// The usable free space on the remaining drives.
     pub free_bytes: u64,
@@ -51,7 +45,6 @@ pub struct DrainPlan {
     pub survives_nodes_then: usize,
 }
 
-/// Why drives cannot be drained.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DrainPlanError {
     /// Each position of a stripe needs a drive of its own.
@@ -60,28 +53,16 @@ pub enum DrainPlanError {
          drive add)",
         geometry.positions()
     )]
-    TooFewDrives {
-        /// The widest geometry in use.
-        geometry: Geometry,
-        /// Number of drives that would remain.
-        left: usize,
-    },
-    /// The remaining drives have too little free space.
+    TooFewDrives { geometry: Geometry, left: usize },
     #[error("{bytes} bytes must move, but the other drives have only {free_bytes} free; delete objects or add drives")]
     InsufficientSpace {
-        /// The bytes to move.
         bytes: u64,
         /// The free space on the other drives, excluding the headroom for clients.
         free_bytes: u64,
     },
     /// A lost drive is rebuilt automatically, and a removed one is empty.
     #[error("drive {drive} is {}: only a drive that is in use can be drained", format!("{state:?}").to_lowercase())]
-    NotInUse {
-        /// The drive.
-        drive: DriveId,
-        /// Its state.
-        state: DriveState,
-    },
+    NotInUse { drive: DriveId, state: DriveState },
 }
 
 /// Plans draining the `leaving` drives, which may include some that are already draining.

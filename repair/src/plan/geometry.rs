@@ -23,9 +23,7 @@ use crate::config::RepairConfig;
 /// The geometries that the drives allow, and since when.
 #[derive(Debug, Clone)]
 pub struct GeometryPolicy {
-    /// The geometry of the STANDARD profile.
     standard: Geometry,
-    /// The geometries of the other profiles.
     others: BTreeMap<ProfileId, Geometry>,
     /// Active drives that respond and accept writes.
     usable: BTreeSet<DriveId>,
@@ -38,7 +36,6 @@ pub struct GeometryPolicy {
     normal_delay: Duration,
 }
 
-/// The action for a stripe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StripeAction {
     /// None is needed, or none is possible until a drive responds.
@@ -94,7 +91,6 @@ impl GeometryPolicy {
         Self { others: profiles.into_iter().collect(), ..self }
     }
 
-    /// The geometry of a stripe's profile.
     fn profile_geometry(&self, row: &StripeRow) -> Geometry {
         self.others.get(&row.profile()).copied().unwrap_or(self.standard)
     }

@@ -10,7 +10,6 @@ use cairn_placement::Topology;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use cairn_state_machine::{RowError, RowSource};
-use serde::{Deserialize, Serialize};
 
 use crate::error::RepairError;
 use crate::plan::relocation::PositionMove;
@@ -73,24 +72,19 @@ pub struct RebalancePlan {
     pub all: Amount,
     /// Those that would move.
     pub moving: Amount,
-    /// The effect on each drive.
     pub drives: BTreeMap<DriveId, DriveDelta>,
     /// The last stripe examined, if there may be more.
     pub next: Option<StripeId>,
 }
 
-/// The effect of rebalancing on one drive.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DriveDelta {
-    /// The drive's label.
     pub label: String,
     /// Bytes on it now.
     pub bytes: u64,
-    /// Bytes that it would receive.
     pub gains: u64,
     /// Bytes that would move off it.
     pub loses: u64,
-    /// Its usable free space.
     pub free_bytes: u64,
 }
 
@@ -182,7 +176,6 @@ mod tests {
 
     const STRIPES: u64 = 3000;
 
-    /// A cluster of `drives` drives with `on_each` per node.
     fn cluster(drives: u64, on_each: u64) -> (Ring, BTreeMap<DriveId, DriveRow>) {
         let row = |drive: u64| DriveRow {
             node: NodeId(drive / on_each),

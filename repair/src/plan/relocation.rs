@@ -11,11 +11,9 @@ pub const PLAN_RELOCATIONS_MAX: usize = 4 * 1024;
 /// A stripe with positions to move to other drives.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Relocation {
-    /// The stripe.
     pub stripe: StripeId,
     /// Its row at planning time, which is the expected value for the compare-and-set.
     pub row: StripeRow,
-    /// The positions, in the order in which they move.
     pub positions: Vec<PositionMove>,
     /// The job that the work is counted toward.
     pub job: JobKind,
@@ -28,10 +26,8 @@ impl Relocation {
     }
 }
 
-/// The move of one position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PositionMove {
-    /// The position within the stripe.
     pub position: u8,
     /// The target drive, or `None` to let the ring choose.
     pub to: Option<DriveId>,

@@ -18,7 +18,6 @@ pub use self::inventory::Comparison;
 use crate::error::RepairError;
 use crate::scan::drive_states;
 
-/// The number of rows that one step reads.
 const STEP_ROWS: usize = 4096;
 
 /// The longest pause. On a busy machine, the duration of a step overstates its cost.

@@ -19,20 +19,16 @@ use tokio::sync::Notify;
 /// Maximum number of entries, at about 70 bytes each. Any excess is found again by a later read or scrub.
 const ENTRIES_MAX: usize = 64 * 1024;
 
-/// A position of a stripe.
 pub type Position = (StripeId, u8);
 
-/// The damage known to this process.
 #[derive(Debug, Default)]
 pub struct Damage {
     entries: Mutex<BTreeMap<Position, DamageRecord>>,
     changed: Notify,
 }
 
-/// A damaged chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DamageRecord {
-    /// The write that produced it.
     pub write: WriteId,
     /// A log index at which the stripe referenced it.
     pub index: LogIndex,
@@ -58,7 +54,6 @@ impl Damage {
         self.entries().remove(position);
     }
 
-    /// Whether this write is recorded as damaged.
     pub fn contains(&self, position: &Position, write: WriteId) -> bool {
         self.entries().get(position).is_some_and(|found| found.write == write)
     }
@@ -68,7 +63,6 @@ impl Damage {
         self.changed.notified().await;
     }
 
-    /// Up to `count` damaged positions, starting after `after`.
     pub(crate) fn page(&self, after: Option<Position>, count: usize) -> Vec<Position> {
         use std::ops::Bound::{Excluded, Unbounded};
         let range = (after.map_or(Unbounded, Excluded), Unbounded);

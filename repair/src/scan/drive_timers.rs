@@ -15,12 +15,10 @@ use cairn_state_machine::rows::topology::DriveRow;
 pub struct DriveStateTimers {
     /// For each drive, the log index of its last state change and when that was first seen.
     seen: BTreeMap<DriveId, (LogIndex, MonotonicTime)>,
-    /// When `observe` was last called.
     observed_at: MonotonicTime,
 }
 
 impl DriveStateTimers {
-    /// Records the current states of all drives.
     pub fn observe(&mut self, drives: &BTreeMap<DriveId, DriveRow>, now: MonotonicTime) {
         self.observed_at = now;
         self.seen.retain(|drive, _| drives.contains_key(drive));

@@ -23,12 +23,10 @@ pub struct FaultQueue {
 }
 
 impl FaultQueue {
-    /// Takes all queued reports.
     pub fn take(&self) -> BTreeSet<Position> {
         std::mem::take(&mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The number of queued reports.
     pub fn waiting(&self) -> usize {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner).len()
     }

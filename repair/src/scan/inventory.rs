@@ -23,7 +23,6 @@ pub(super) struct Range {
     pub until: Option<ChunkName>,
 }
 
-/// A drive's state during one scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DriveScanner {
     Responding,
@@ -33,7 +32,6 @@ pub(super) enum DriveScanner {
     Lost,
 }
 
-/// What a drive holds in one range.
 #[derive(Debug)]
 pub(super) enum RangeContents {
     /// Exactly the expected chunks.
@@ -42,9 +40,7 @@ pub(super) enum RangeContents {
     Unknown,
     /// The drive is lost, removed or unknown.
     Lost,
-    /// The drive's contents differ from the rows.
     Differing {
-        /// Expected chunks that are absent.
         missing: BTreeSet<ChunkName>,
         /// Number of chunks that are neither referenced nor garbage.
         suspected: u64,
@@ -175,7 +171,6 @@ pub(super) fn names_by_drive(page: &[(StripeId, StripeRow)], placed: &[usize], d
     named
 }
 
-/// The greatest possible chunk name in a stripe.
 pub(super) fn last_name(stripe: StripeId) -> ChunkName {
     ChunkName { stripe, position: u8::MAX, write: WriteId::from_bytes([u8::MAX; WriteId::BYTES]) }
 }

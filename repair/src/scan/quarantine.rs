@@ -14,20 +14,16 @@ use crate::error::RepairError;
 /// The most sessions in a summary. Further ones appear when these have been purged.
 pub const SESSIONS_MAX: usize = 128;
 
-/// The quarantined chunks of one session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct QuarantinedSession {
     /// The strongest reason among its chunks.
     pub reason: QuarantineReason,
-    /// The number of chunks.
     pub chunks: u64,
-    /// Their size.
     pub bytes: u64,
     /// The highest write counter among them.
     pub last_counter: u64,
 }
 
-/// Quarantined chunks by session.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Quarantine {
     /// At most [`SESSIONS_MAX`] sessions.
@@ -44,7 +40,6 @@ impl Quarantine {
         Ok(true)
     }
 
-    /// Adds another summary to this one.
     pub fn merge(&mut self, other: Self) {
         self.incomplete |= other.incomplete;
         other.sessions.into_iter().for_each(|(id, session)| self.add(id, session));
@@ -74,7 +69,6 @@ impl Quarantine {
         Ok(())
     }
 
-    /// The number of chunks.
     pub fn chunks(&self) -> u64 {
         self.sessions.values().map(|session| session.chunks).sum()
     }

@@ -17,24 +17,17 @@ use crate::scan::damage::Damage;
 use crate::scan::faults::FaultQueue;
 use crate::throttle::peers::RepairPeers;
 
-/// The dependencies of damage reporting.
 #[derive(Debug, Clone)]
 pub struct ReportingDeps {
-    /// A metadata client.
     pub client: Client,
-    /// The chunk stores of all drives.
     pub drives: Arc<Drives>,
-    /// Faults reported by readers.
     pub faults: Arc<FaultQueue>,
-    /// Confirmed damage.
     pub damage: Arc<Damage>,
-    /// The clock.
     pub clock: Arc<dyn Clock>,
     /// The other nodes, if any.
     pub peers: Option<Arc<dyn RepairPeers>>,
 }
 
-/// A handle to the reporting tasks.
 #[derive(Debug)]
 pub struct DamageReporter {
     stop: CancellationToken,

@@ -22,7 +22,6 @@ use cairn_state_machine::rows::stripe::StripeRow;
 /// Maximum number of missing chunks recorded: a few MiB. Beyond that the set is marked as truncated.
 const CHUNKS_MAX: usize = 65_536;
 
-/// An unavailable drive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct UnavailableDrive {
     since: WallTime,
@@ -47,7 +46,6 @@ pub enum Health {
     Degraded(u8),
     /// It is unreadable until drives respond again.
     Unreachable,
-    /// It is unrecoverable.
     Lost,
 }
 
@@ -61,7 +59,6 @@ impl Health {
         }
     }
 
-    /// The worse of the two values.
     pub fn worse(self, other: Self) -> Self {
         if other.severity() > self.severity() { other } else { self }
     }
@@ -121,7 +118,6 @@ impl Unavailable {
         self.truncated
     }
 
-    /// The health of a stripe.
     pub fn health(&self, id: StripeId, row: &StripeRow) -> Health {
         let (mut missing, mut unresponsive) = (0, 0);
         for (position, placed) in (0u8..).zip(&row.positions) {

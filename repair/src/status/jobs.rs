@@ -9,9 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_core::MonotonicTime;
-use serde::{Deserialize, Serialize};
 
-/// The window over which the rate is measured.
 const RATE_WINDOW: Duration = Duration::from_secs(60);
 
 /// Steps that finish within this time share one sample, which bounds the number of samples.
@@ -21,10 +19,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 pub const PAUSED: &str = "repair is paused; run `cairn repair resume`";
 
 /// The kinds of jobs, the most urgent first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum JobKind {
-    /// Rebuilds missing chunks.
     Rebuild,
     /// Re-encodes stripes for fewer or more drives.
     Recode,
@@ -49,38 +45,28 @@ impl JobKind {
     }
 }
 
-/// The current status of a job.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Job {
-    /// The kind of job.
     pub kind: JobKind,
     /// Chunks completed since this daemon became the leader.
     pub chunks_done: u64,
-    /// Their total size.
     pub bytes_done: u64,
-    /// Chunks remaining.
     pub chunks_left: u64,
-    /// Their total size.
     pub bytes_left: u64,
     /// The rate over the last minute, or `None` if nothing moved.
     pub bytes_per_second: Option<u64>,
-    /// The estimated time left at that rate.
     pub seconds_left: Option<u64>,
-    /// Why the job is blocked, if it is.
     pub wait_reason: Option<String>,
 }
 
 /// A number of chunks and their total size.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Amount {
-    /// Number of chunks.
     pub chunks: u64,
-    /// Their total size.
     pub bytes: u64,
 }
 
 impl Amount {
-    /// An amount of equally sized chunks.
     pub fn of(chunks: usize, chunk_bytes: u32) -> Self {
         Self { chunks: chunks as u64, bytes: chunks as u64 * u64::from(chunk_bytes) }
     }
@@ -101,12 +87,10 @@ impl Amount {
 pub struct Backlog(BTreeMap<JobKind, Amount>);
 
 impl Backlog {
-    /// Adds outstanding work.
     pub fn count(&mut self, kind: JobKind, amount: Amount) {
         self.0.entry(kind).or_default().add(amount);
     }
 
-    /// The outstanding work of one kind.
     pub fn of(&self, kind: JobKind) -> Amount {
         self.0.get(&kind).copied().unwrap_or_default()
     }
@@ -175,7 +159,6 @@ impl Jobs {
         self.lock().entry(kind).or_default().left = left;
     }
 
-    /// Records completed work.
     pub(crate) fn record_done(&self, kind: JobKind, amount: Amount, now: MonotonicTime) {
         self.record_examined(kind, amount, amount, now);
     }
@@ -190,7 +173,6 @@ impl Jobs {
         progress.rate.add(examined.bytes, now);
     }
 
-    /// Records why a job is blocked.
     pub(crate) fn set_wait_reason(&self, kind: JobKind, reason: String) {
         self.lock().entry(kind).or_default().wait_reason = Some(reason);
     }

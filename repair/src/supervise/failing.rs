@@ -20,7 +20,6 @@ use crate::throttle::peers::RepairPeers;
 const SAMPLE_CHUNKS: usize = 4;
 const SAMPLE_RANGE: usize = 1024;
 
-/// Number of probes per grace period.
 const PROBES_PER_GRACE: u32 = 10;
 
 /// Since when each failing drive has been unreadable.
@@ -85,7 +84,6 @@ impl FailingDrives {
         self.probed_at = Some(now);
     }
 
-    /// Restarts a drive's timer.
     pub(super) fn reset(&mut self, drive: DriveId) {
         self.since.remove(&drive);
         self.recovered.remove(&drive);
@@ -95,12 +93,10 @@ impl FailingDrives {
         &self.recovered
     }
 
-    /// All unreadable drives.
     pub(super) fn all(&self) -> BTreeSet<DriveId> {
         self.since.keys().copied().collect()
     }
 
-    /// The drives that have been unreadable for at least `grace`.
     pub(super) fn longer_than(&self, grace: Duration, now: MonotonicTime) -> BTreeSet<DriveId> {
         let long = |since: MonotonicTime| self.fresh && now.since(since) >= grace;
         self.since.iter().filter(|(_, since)| long(**since)).map(|(&drive, _)| drive).collect()

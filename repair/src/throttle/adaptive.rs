@@ -27,7 +27,6 @@ pub const RATE_MIN: u64 = 2 << 20;
 /// The minimum rate for stripes with no redundancy left.
 pub const CRITICAL_RATE_MIN: u64 = 64 << 20;
 
-/// Samples with fewer requests are ignored.
 pub const SAMPLE_REQUESTS_MIN: u64 = 10;
 
 /// The initial rate of slow start. Starting at full speed would make the first second the worst for clients.
@@ -48,12 +47,9 @@ const BASELINE_MIN: Duration = Duration::from_micros(1500);
 /// Seconds of repair between pauses to measure the baseline.
 const BASELINE_INTERVAL_SECONDS: u32 = 30;
 
-/// The measurements of one sampling interval.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Sample {
-    /// Client read latency.
     pub reads: Quantiles,
-    /// Client write latency.
     pub writes: Quantiles,
     /// Bytes moved by repair.
     pub moved: u64,
@@ -61,7 +57,6 @@ pub struct Sample {
     pub includes_remote: bool,
 }
 
-/// The state of the adaptive throttle.
 #[derive(Debug, Clone)]
 pub struct AdaptiveThrottle {
     rate: u64,

@@ -44,7 +44,6 @@ impl Headroom {
         free.len().checked_sub(drives).and_then(|at| free.get(at).copied()).unwrap_or(0)
     }
 
-    /// The total free space of all drives.
     pub(crate) fn free_bytes(&self) -> u64 {
         self.0.iter().fold(0, |sum, health| sum.saturating_add(health.available_bytes))
     }

@@ -15,7 +15,6 @@ pub struct MemoryBudget {
 }
 
 impl MemoryBudget {
-    /// Creates a budget of `bytes`.
     pub fn new(bytes: u64) -> Self {
         let total_kib = u32::try_from(bytes / KIB).unwrap_or(u32::MAX).max(1);
         Self { kib: Semaphore::new(total_kib as usize), total_kib }

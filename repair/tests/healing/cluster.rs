@@ -13,15 +13,15 @@ use cairn_core::{
     WallTime, watch,
 };
 use cairn_erasure::testing::{DriveFault, MemoryDrive, MemoryDrives, seeded_bytes};
-use cairn_erasure::{ChunkLocation, CodingPool, StripePlacement, StripeReader};
+use cairn_erasure::{CodingPool, StripeReader};
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
 use cairn_metadata::query::{self, LocatedPlace};
 use cairn_metadata::{BlockingMode, Client, MetadataNode, NodeConfig, StartError};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, WriterMode};
-use cairn_placement::{Packing, PendingExtent, StripePlacer};
+use cairn_placement::{Packing, PendingExtent, StripePlacer, placement_of};
 use cairn_repair::daemon::RepairDeps;
 use cairn_state_machine::operation::{NewContent, NewDrive, VersionChoice};
-use cairn_state_machine::rows::object::{Attributes, ContentHeaders, Etag};
+use cairn_state_machine::rows::object::{Attributes, Etag};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::rows::stripe::StripeRow;
@@ -34,7 +34,6 @@ use cairn_repair::{
 };
 use tokio::time::Instant;
 
-/// The node that runs.
 pub const NODE: NodeId = NodeId(1);
 
 /// Number of nodes. Each has one drive with the same number.
@@ -45,7 +44,6 @@ const LOG_DRIVES: u64 = 4;
 /// Timeout for repair, in simulated time.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A clock that follows tokio's paused time.
 #[derive(Debug)]
 pub struct PausedClock(Instant);
 
@@ -59,14 +57,12 @@ impl Clock for PausedClock {
     }
 }
 
-/// The test cluster.
 pub struct TestCluster {
     pub drives: MemoryDrives,
     pub client: Client,
     pub stripes: StripePlacer,
     pub clock: Arc<dyn Clock>,
     pub bucket: BucketId,
-    /// The expected contents of the bucket.
     pub objects: BTreeMap<String, Bytes>,
     /// The node liveness that the daemons see.
     pub liveness: watch::Sender<LivenessMap>,
@@ -75,7 +71,6 @@ pub struct TestCluster {
     _files: FaultyFs,
 }
 
-/// A daemon and its status.
 pub struct Daemon {
     pub status: StatusTracker,
     pub daemon: RepairDaemon,
@@ -122,7 +117,6 @@ impl TestCluster {
         Self { drives, client, stripes, clock, bucket, objects, liveness, written: 0, node, _files: files }
     }
 
-    /// Adds nodes with one drive each.
     pub async fn add_nodes(&mut self, count: u64) {
         for _ in 0..count {
             let number = self.drives.each.len() as u64 + 1;
@@ -151,7 +145,6 @@ impl TestCluster {
         }
     }
 
-    /// Starts a daemon.
     pub async fn daemon(&self) -> Daemon {
         let deps = self.deps().await;
         let status = deps.status.clone();
@@ -230,7 +223,7 @@ impl TestCluster {
             for located in query::locate(&view, content, 0..expected.len() as u64, usize::MAX).unwrap() {
                 let LocatedPlace::Stripe { id, row, offset } = located.place else { panic!("{key} is inline") };
                 let range = offset..offset + u64::from(located.length);
-                for part in self.stripes.reader.read(&places(id, &row), range).await.unwrap() {
+                for part in self.stripes.reader.read(&placement_of(id, &row), range).await.unwrap() {
                     found.extend_from_slice(&part);
                 }
             }
@@ -238,7 +231,6 @@ impl TestCluster {
         }
     }
 
-    /// All stripe rows.
     pub fn rows(&self) -> BTreeMap<StripeId, StripeRow> {
         let mut found = BTreeMap::new();
         let view = self.client.read_stale();
@@ -250,7 +242,6 @@ impl TestCluster {
         found
     }
 
-    /// The number of stripes of each geometry.
     pub fn geometries(&self) -> BTreeMap<String, usize> {
         let mut found = BTreeMap::new();
         for row in self.rows().values() {
@@ -259,14 +250,12 @@ impl TestCluster {
         found
     }
 
-    /// Sets or clears a fault on drives.
     pub fn set_fault(&self, drives: &[u64], fault: Option<DriveFault>) {
         for &drive in drives {
             self.drives.drive(DriveId(drive)).set_fault(fault);
         }
     }
 
-    /// Sets the liveness of nodes.
     pub fn set_liveness(&self, nodes: &[u64], state: NodeLiveness) {
         self.liveness.send_if_modified(|liveness| {
             liveness.extend(nodes.iter().map(|&node| (NodeId(node), state)));
@@ -274,7 +263,6 @@ impl TestCluster {
         });
     }
 
-    /// Changes the state of drives, as an operator would.
     pub async fn set_drive_state(&self, drives: &[u64], from: DriveState, to: DriveState) {
         let change = |&drive: &u64| Operation::SetDriveState { drive: DriveId(drive), from, to };
         let outcomes = self.client.propose(drives.iter().map(change).collect()).await.unwrap();
@@ -305,25 +293,8 @@ impl TestCluster {
     }
 }
 
-pub fn places(id: StripeId, row: &StripeRow) -> StripePlacement {
-    let positions = row.positions.iter().map(|placed| ChunkLocation { drive: placed.drive, write: placed.write });
-    StripePlacement { id, shape: row.shape, positions: positions.collect() }
-}
-
 pub fn attributes(data: &Bytes) -> Attributes {
-    Attributes {
-        size: data.len() as u64,
-        etag: Etag { md5: [0; 16], parts: None },
-        profile: ProfileId::STANDARD,
-        headers: ContentHeaders::default(),
-        metadata: Vec::new(),
-        checksum: None,
-        tags: None,
-        upload: None,
-        lock: None,
-        acl: None,
-        encryption: None,
-    }
+    Attributes::new(data.len() as u64, Etag { md5: [0; 16], parts: None })
 }
 
 fn drive_of(node: u64) -> Vec<NewDrive> {

@@ -24,7 +24,6 @@ use crate::races::{POLLS_MAX, advance, reshape_all};
 /// Reclaiming takes two flushes of ten-minute-old garbage: one for the deleted objects and one for the old stripes.
 const TIMEOUT: Duration = Duration::from_secs(40 * 60);
 
-/// The bytes stored on all drives.
 fn stored_bytes(cluster: &TestCluster) -> u64 {
     cluster.drives.each.iter().map(|drive| drive.health().live_bytes).sum()
 }

@@ -40,7 +40,6 @@ impl RepairPeers for FakePeers {
     }
 }
 
-/// Starts a daemon and returns it with its fault queue and damage table.
 async fn daemon(cluster: &TestCluster, peers: Option<Arc<FakePeers>>) -> (Daemon, Arc<FaultQueue>, Arc<Damage>) {
     let mut deps = cluster.deps().await;
     deps.peers = peers.map(|peers| peers as Arc<dyn RepairPeers>);
@@ -59,7 +58,6 @@ async fn daemon(cluster: &TestCluster, peers: Option<Arc<FakePeers>>) -> (Daemon
     (Daemon { status, daemon: RepairDaemon::start(deps, config) }, faults, damage)
 }
 
-/// Corrupts a chunk and reports it to `faults`.
 fn corrupt_chunk(cluster: &TestCluster, faults: &FaultQueue) -> (StripeId, PlacedChunk) {
     let (stripe, row) = cluster.rows().pop_first().unwrap();
     let (chunk, drive) = (row.chunk(stripe, 0).unwrap(), row.positions[0].drive);
@@ -68,7 +66,6 @@ fn corrupt_chunk(cluster: &TestCluster, faults: &FaultQueue) -> (StripeId, Place
     (stripe, row.positions[0])
 }
 
-/// Whether the chunk is replaced within the given time.
 async fn rebuilt(cluster: &TestCluster, (stripe, corrupt): (StripeId, PlacedChunk), within: Duration) -> bool {
     let other = async {
         while cluster.rows()[&stripe].positions[0] == corrupt {

@@ -23,7 +23,6 @@ async fn until_clean(cluster: &TestCluster) {
     }
 }
 
-/// A copy of all chunks on a drive.
 async fn records(drive: &MemoryDrive) -> BTreeMap<ChunkName, ChunkRecord> {
     let mut records = BTreeMap::new();
     for name in drive.names() {

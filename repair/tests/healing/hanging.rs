@@ -13,7 +13,6 @@ use futures::future::{BoxFuture, pending};
 
 use crate::cluster::run;
 
-/// A drive on which every call hangs.
 #[derive(Debug)]
 struct Hanging(DriveId);
 

@@ -63,7 +63,6 @@ fn shown(versions: &[(&str, Option<u64>)]) -> Vec<(String, Option<u64>)> {
     versions.iter().map(|(key, size)| ((*key).to_owned(), *size)).collect()
 }
 
-/// Sleeps for `count` lifecycle days.
 async fn days(count: u32) {
     tokio::time::sleep(Duration::from_secs(u64::from(DAY_SECONDS * count))).await;
 }

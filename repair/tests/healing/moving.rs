@@ -30,13 +30,11 @@ use futures::future::{BoxFuture, join_all};
 use crate::cluster::{TestCluster, run};
 use crate::races::{advance, second_writer};
 
-/// The timeout for a drive request.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Roughly the number of await points in a move.
 const POLLS_MAX: usize = 24;
 
-/// The relocations that would drain a drive.
 fn drain_relocations(cluster: &TestCluster, drive: u64) -> Vec<Relocation> {
     let of = |(stripe, row): (StripeId, StripeRow)| {
         let there = (0u8..).zip(&row.positions).find(|(_, placed)| placed.drive == DriveId(drive));
@@ -172,7 +170,6 @@ impl ChunkStore for FaultyDrive {
     }
 }
 
-/// The positions that the rows place on a drive.
 fn positions_on(cluster: &TestCluster, drive: u64) -> BTreeSet<(StripeId, u8)> {
     let of = |relocation: Relocation| (relocation.stripe, relocation.positions[0].position);
     drain_relocations(cluster, drive).into_iter().map(of).collect()

@@ -5,21 +5,17 @@ use std::time::Duration;
 use cairn_core::DriveId;
 use cairn_erasure::testing::DriveFault;
 use cairn_repair::plan::rebalance;
+use cairn_state_machine::Row;
 use cairn_state_machine::operation::RepairCommand;
 use cairn_state_machine::rows::repair::RepairSettingsRow;
-use cairn_state_machine::{Operation, Outcome, Row};
 
 use crate::cluster::{TestCluster, run};
-
-async fn order(cluster: &TestCluster, order: RepairCommand) {
-    assert_eq!(cluster.client.propose(vec![Operation::ControlRepair(order)]).await.unwrap(), [Outcome::Done]);
-}
+use crate::settings::order;
 
 fn is_rebalancing(cluster: &TestCluster) -> bool {
     RepairSettingsRow::get(&cluster.client.read_stale(), &()).unwrap().is_some_and(|row| row.rebalance.is_some())
 }
 
-/// Positions on a drive.
 fn positions_on(cluster: &TestCluster, drive: u64) -> usize {
     cluster.rows().values().flat_map(|row| &row.positions).filter(|placed| placed.drive == DriveId(drive)).count()
 }

@@ -14,7 +14,6 @@ use crate::cluster::{Daemon, TestCluster, run};
 
 const UNAVAILABLE: Option<DriveFault> = Some(DriveFault::Unavailable);
 
-/// Whether all stripes have full redundancy and the given geometry.
 fn all(geometry: &'static str) -> impl Fn(&TestCluster, &Redundancy) -> bool {
     move |cluster, found| {
         let safe = found.stripes_degraded == 0 && found.drives_unlisted == 0;
@@ -28,7 +27,6 @@ fn kill(cluster: &TestCluster, nodes: &[u64]) {
     cluster.set_liveness(nodes, NodeLiveness::Dead);
 }
 
-/// Restarts nodes.
 fn start(cluster: &TestCluster, nodes: &[u64]) {
     cluster.set_fault(nodes, None);
     cluster.set_liveness(nodes, NodeLiveness::Alive);
@@ -46,7 +44,7 @@ fn losing_two_of_six_narrows_stripes_until_they_return() {
         cluster.put(Packing::Packed, &[("meanwhile", 90_000)]).await;
         let found = cluster.until(&daemon, "all stripes are 2+2", all("2+2")).await;
         assert_eq!(found.stripes_by_margin, BTreeMap::from([(2, found.stripes)]), "it tolerates two again");
-        assert_eq!(found.stripes_reshaped, found.stripes, "the stripes are reported as reshaped");
+        assert_eq!(found.stripes_reshaped, found.stripes, "the stripes are reported as narrow");
         assert!(found.stripes < before.stripes, "small stripes were joined: {} of {}", found.stripes, before.stripes);
         assert_eq!((found.stripes_needing_a_drive, found.stripes_to_reshape), (0, 0));
         cluster.set_fault(&[1, 2], UNAVAILABLE);
@@ -196,7 +194,7 @@ fn delayed_reshape_reports_its_wait_reason() {
         cluster.set_fault(&[6], None);
         let deps = cluster.deps().await;
         let daemon = Daemon { status: deps.status.clone(), daemon: RepairDaemon::start(deps, RepairConfig::default()) };
-        cluster.until(&daemon, "a stripe to recode", |_, found| found.stripes_to_reshape == 1).await;
+        cluster.until(&daemon, "a stripe to re-encode", |_, found| found.stripes_to_reshape == 1).await;
         let jobs = daemon.status.jobs().all(cluster.clock.elapsed());
         let waits = jobs.iter().find(|job| job.kind == JobKind::Recode).unwrap().wait_reason.clone().unwrap();
         assert!(waits.contains("starts within 24 h"), "{waits}");

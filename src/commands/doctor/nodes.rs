@@ -5,7 +5,6 @@ use cairn_admin_api::api::node::{NodeCheck, PeerTls};
 /// Larger clock skew is reported. The log tolerates any skew, but S3 rejects signatures that are 15 minutes off.
 const CLOCK_SKEW_MS_MAX: i64 = 5_000;
 
-/// Returns the problems and the advice.
 pub fn check(nodes: &[NodeCheck]) -> (Vec<String>, Vec<String>) {
     let (mut problems, mut advice) = (Vec::new(), Vec::new());
     for node in nodes {

@@ -39,45 +39,34 @@ pub enum LayoutError {
     /// `--processes` differs from the existing number of nodes.
     #[error("{dir} was created for {existing} processes; --processes {requested} cannot change that")]
     ProcessCountMismatch { dir: PathBuf, existing: u16, requested: u16 },
-    /// A required port is not available.
     #[error("cannot serve S3 on {address}: {source}")]
     Port { address: SocketAddr, source: std::io::Error },
-    /// Another process is using the directory.
-    #[error("{0} is in use by another `cairn dev`: stop that first")]
+    #[error("{0} is in use by another `cairn dev`: stop that process first")]
     Locked(PathBuf),
-    /// A file cannot be read or written.
     #[error("{path}: {source}")]
     File { path: PathBuf, source: std::io::Error },
-    /// The cluster file cannot be used.
     #[error(transparent)]
     Cluster(#[from] ClusterFileError),
-    /// A drive has an unsupported format.
     #[error(transparent)]
     Drive(#[from] DirError),
-    /// A node's configuration file cannot be used.
     #[error(transparent)]
     Config(#[from] FileError),
     /// The root key cannot be used.
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
-    /// The master key file cannot be created.
     #[error(transparent)]
     MasterKeys(#[from] KeyFileError),
 }
 
-/// The configuration file and the address of one node.
 #[derive(Debug, Clone)]
 pub struct NodeSpec {
     /// Starts at 1.
     pub number: u16,
-    /// The path of `node.toml`.
     pub config: PathBuf,
-    /// The S3 address.
     pub s3: SocketAddr,
 }
 
 impl NodeSpec {
-    /// The command that starts this node.
     pub fn command(&self) -> String {
         let program = std::env::current_exe().map_or_else(|_| "cairn".to_owned(), |path| path.display().to_string());
         format!("{program} node --config {}", self.config.display())
@@ -103,7 +92,6 @@ fn cluster_path(dir: &Path) -> PathBuf {
     dir.join("cluster.json")
 }
 
-/// The number of nodes in an existing multi-process directory.
 pub fn existing_node_count(dir: &Path) -> Option<u16> {
     let exists = |number: &u16| node_dir(dir, *number).join("node.toml").exists() || drive_dir(dir, *number).exists();
     let existing = (1..=u16::MAX).take_while(exists).count();
@@ -186,7 +174,6 @@ impl Layout {
         &self.credentials
     }
 
-    /// Whether this node bootstraps the cluster.
     pub fn bootstraps(&self, spec: &NodeSpec) -> bool {
         !self.bootstrapped && spec.number == 1
     }

@@ -17,7 +17,6 @@ use crate::dev::processes::layout::LayoutError;
 /// node that is down.
 const PORTS: std::ops::Range<u16> = 10_000..32_000;
 
-/// How many random ports are tried.
 const ATTEMPTS: usize = 64;
 
 /// A free address, claimed until this is dropped.

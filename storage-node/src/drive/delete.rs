@@ -114,7 +114,7 @@ impl DriveInner {
         Ok(places.into_keys().filter(|other| *other != name).collect())
     }
 
-    /// Removes a chunk from the index and the head cache.
+    /// Removes a chunk from the index and the header cache.
     fn unindex(&self, name: &ChunkName, place: RecordLocation) -> Result<(), ChunkError> {
         let before = self.index.remove(name).map_err(|error| self.index_error(&error))?;
         assert_eq!(before, Some(place), "the name has been locked since the lookup");

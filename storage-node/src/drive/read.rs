@@ -111,7 +111,6 @@ impl DriveInner {
         .await
     }
 
-    /// Reads the blocks that cover a range.
     fn read_slice(&self, name: ChunkName, range: &Range<u32>, mode: ReadMode) -> Result<ChunkSlice, ReadMiss> {
         let deletes = self.deletes.load(Ordering::SeqCst);
         let CachedHead { place, head } = self.locate(name, mode)?;
@@ -155,7 +154,6 @@ impl DriveInner {
         Ok(ChunkSlice::new(head, range.clone(), blocks))
     }
 
-    /// Returns a chunk's location and head, from the cache or the journal.
     fn locate(&self, name: ChunkName, mode: ReadMode) -> Result<CachedHead, ReadMiss> {
         if let Some(entry) = self.heads.get(&name) {
             return Ok(entry);
@@ -193,7 +191,7 @@ impl DriveInner {
     fn verification_error(&self, name: ChunkName, unsound: VerifyError) -> ChunkError {
         match unsound {
             VerifyError::Damaged(what) => self.damaged(name, what),
-            VerifyError::Newer { found } => self.unavailable(format!("{name} has unsupported head version {found}")),
+            VerifyError::Newer { found } => self.unavailable(format!("{name} has unsupported header version {found}")),
             VerifyError::Read(error) => {
                 self.faults.record_fault(Some(name), &error);
                 self.unavailable(error.to_string())
@@ -201,7 +199,7 @@ impl DriveInner {
         }
     }
 
-    /// Reads the whole record with direct I/O, bypassing all caches, and verifies its head and every block.
+    /// Reads the whole record with direct I/O, bypassing all caches, and verifies its header and every block.
     fn verify_on_device(&self, name: ChunkName) -> Result<Arc<ChunkHeader>, ChunkError> {
         let place = self.lookup(&name)?.ok_or(ChunkError::NotFound(name, self.id))?;
         let mut attempt = 1;
@@ -236,7 +234,7 @@ impl DriveInner {
     fn read_on_device(&self, name: ChunkName, place: RecordLocation) -> Result<Record, JournalError> {
         match self.reader().read_record_direct(place, &record_name(&name)) {
             Err(JournalError::Io { source, .. }) if source.kind() == io::ErrorKind::Unsupported => {
-                // The file system does not support direct I/O, as in some containers. This was logged when the drive
+                // The filesystem does not support direct I/O, as in some containers. This was logged when the drive
                 // was opened.
                 self.reader().read_record(place, &record_name(&name))
             }
@@ -244,7 +242,6 @@ impl DriveInner {
         }
     }
 
-    /// Converts a journal read error to a chunk error.
     fn read_error(&self, name: ChunkName, place: RecordLocation, error: &JournalError) -> ChunkError {
         match error {
             JournalError::Gone(_) | JournalError::WrongName { .. } | JournalError::Damaged { .. } => {

@@ -28,7 +28,6 @@ impl Default for SequentialDetector {
 }
 
 impl SequentialDetector {
-    /// Records a read.
     pub(super) fn record_read(&self, name: &ChunkName, range: &Range<u32>) {
         let (slot, fingerprint) = self.slot(name);
         slot.store((fingerprint << 32) | u64::from(range.end), Ordering::Relaxed);

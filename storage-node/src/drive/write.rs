@@ -19,7 +19,7 @@ const WRITE_HANG_TIMEOUT: Duration = Duration::from_secs(30);
 impl DriveInner {
     pub(super) async fn put(self: &Arc<Self>, chunk: ChunkRecord) -> Result<(), ChunkError> {
         let body_bytes: usize = chunk.body.iter().map(bytes::Bytes::len).sum();
-        assert_eq!(body_bytes, chunk.header.length() as usize, "the chunk length matches its head");
+        assert_eq!(body_bytes, chunk.header.length() as usize, "the chunk length matches its header");
         self.ensure_writable()?;
         let name = *chunk.header.name();
         let held = self.names.lock(name).await;
@@ -28,8 +28,8 @@ impl DriveInner {
         }
         let head_bytes = chunk.header.encode();
         let append = Append::new(record_name(&name), head_bytes.clone(), chunk.body);
-        // Cache a copy of the head. The caller's may be a slice of a large buffer, which it would keep alive.
-        let head = ChunkHeader::decode(&head_bytes).expect("an encoded head can be decoded");
+        // Cache a copy of the header. The caller's may be a slice of a large buffer, which it would keep alive.
+        let head = ChunkHeader::decode(&head_bytes).expect("an encoded header can be decoded");
         let permit = self.reserve_queue_space(&append).await?;
         let inner = self.clone();
         self.join_result(tokio::spawn(inner.append(append, Arc::new(head), held, permit)).await)?
@@ -93,7 +93,6 @@ impl DriveInner {
         self.write_status().map_err(|reason| ChunkError::ReadOnly(self.id, reason))
     }
 
-    /// Converts a journal write error to a chunk error.
     pub(super) fn write_error(&self, error: &JournalError) -> ChunkError {
         if let (JournalError::Closed, Some(reason)) = (error, self.journal.poisoned()) {
             // The journal closed because its writer failed.

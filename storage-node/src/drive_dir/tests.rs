@@ -20,7 +20,7 @@ fn identity(cluster: u128, drive: u64) -> Identity {
     }
 }
 
-/// Runs a test on both the real and the simulated file system.
+/// Runs a test on both the real and the simulated filesystem.
 fn over_both(test: impl Fn(Arc<dyn FileSystem>, &Path)) {
     let dir = TempDir::new().unwrap();
     test(RealFs::shared(), dir.path());

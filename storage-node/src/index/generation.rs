@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A failed generation is renamed before `current` points to its successor. A crash can therefore leave at worst a
-//! dangling pointer, which yields an empty index. Like sled itself, this module uses the real file system directly;
+//! dangling pointer, which yields an empty index. Like sled itself, this module uses the real filesystem directly;
 //! everything in it can be rebuilt.
 
 use std::fs;
@@ -28,7 +28,6 @@ pub(crate) struct GenerationError {
     pub source: Box<dyn std::error::Error + Send + Sync>,
 }
 
-/// An open database and its generation number.
 #[derive(Debug)]
 pub(crate) struct Generation {
     pub index: SledIndex,

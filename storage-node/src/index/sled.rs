@@ -5,7 +5,6 @@
 //! sled's recovery may panic, so panics are caught ([`super::open_generation`]), and its contents are trusted only
 //! after reconciliation with the journal.
 
-use std::fmt;
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -19,12 +18,8 @@ pub struct SledIndex {
     db: ::sled::Db,
 }
 
-impl fmt::Debug for SledIndex {
-    /// sled's own `Debug` would print every page.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SledIndex(..)")
-    }
-}
+// sled's own `Debug` would print every page.
+cairn_core::opaque_debug!(SledIndex);
 
 impl SledIndex {
     /// Opens or creates a database. A panic during recovery is returned as an error.

@@ -11,7 +11,6 @@ use tokio::task::JoinHandle;
 use super::{DamageSink, Position, RateLimiter, ScrubConfig, ScrubProgress};
 use crate::drive::Drive;
 
-/// The number of chunks listed at a time.
 const PAGE: usize = 256;
 
 /// The delay before retrying a read that the drive rejected as busy.
@@ -40,22 +39,18 @@ struct ScrubTask {
     manual_rate: Option<u64>,
 }
 
-/// Why a wait ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Wakeup {
     Elapsed,
-    /// A manual pass was requested.
     Requested,
     Stopped,
 }
 
-/// Why a pass ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PassEnd {
     Done,
     /// The drive could not list its chunks.
     Failed,
-    /// A manual pass was requested.
     Requested,
     Stopped,
 }

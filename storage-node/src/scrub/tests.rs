@@ -18,7 +18,6 @@ use crate::{Drive, DriveDir, DriveOptions, Formation, Identity};
 
 const DRIVE: DriveId = DriveId(0xD);
 
-/// A clock that follows tokio's paused time.
 #[derive(Debug)]
 struct Paused(tokio::time::Instant);
 
@@ -79,7 +78,6 @@ fn open(files: &FaultyFs, seed: u64) -> Arc<Drive> {
     Drive::open(dir, &options, ManualClock::at(WallTime(5)), SeededEntropy::new(seed)).unwrap()
 }
 
-/// Flips a bit in the middle of a chunk.
 fn corrupt_chunk(files: &FaultyFs, chunk: &ChunkName, length: usize) {
     let body = crate::conformance::bytes(chunk, length);
     for entry in files.list(&path().join("chunks")).unwrap() {

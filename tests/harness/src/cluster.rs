@@ -31,7 +31,6 @@ pub struct Node {
     pub number: usize,
     pub id: String,
     pub pid: u32,
-    /// The S3 endpoint.
     pub s3: String,
 }
 
@@ -184,7 +183,6 @@ impl Cluster {
         std::fs::write(&path, config.to_toml().expect("the configuration serializes")).expect("node.toml is writable");
     }
 
-    /// Waits for a Raft leader and returns it.
     pub fn leader(&self) -> Node {
         let began = Instant::now();
         loop {

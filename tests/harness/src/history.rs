@@ -40,9 +40,7 @@ pub enum OpResult {
     Done,
     /// The condition failed: 412, or 404 for `If-Match`.
     ConditionFailed,
-    /// The result of a get.
     Found(Option<String>),
-    /// Rejected without any effect.
     Rejected,
     /// A timeout, a lost connection or a 5xx. The operation may still take effect.
     Unknown,
@@ -60,7 +58,6 @@ struct Event {
     completed: Option<(u64, OpResult)>,
 }
 
-/// The operations of all clients.
 #[derive(Debug, Default)]
 pub struct History(Mutex<Recorded>);
 
@@ -112,7 +109,6 @@ impl History {
         self.len() == 0
     }
 
-    /// All keys that occur in the history.
     pub fn keys(&self) -> BTreeSet<String> {
         self.recorded().events.iter().map(|event| event.key.clone()).collect()
     }

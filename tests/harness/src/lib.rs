@@ -2,7 +2,7 @@
 //!
 //! - [`server`]: one server process on a free loopback port
 //! - [`cluster`]: a cluster started by `cairn dev --processes N`
-//! - [`testbed`]: named machines as the documentation uses them; [`page`]: runs a documentation page on them
+//! - `testbed`: named machines as the documentation uses them; [`page`]: runs a documentation page on them
 //! - [`s3`]: an S3 client that never retries and distinguishes failures from unknown outcomes
 //! - [`clients`]: aws-cli and boto3
 //! - [`disks`]: small real filesystems for out-of-space tests
@@ -20,7 +20,7 @@ pub mod s3;
 pub mod seed;
 pub mod server;
 mod skip;
-pub mod testbed;
+mod testbed;
 
 pub use cluster::Cluster;
 pub use history::History;

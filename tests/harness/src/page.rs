@@ -16,7 +16,6 @@ use crate::testbed::Testbed;
 /// How long a read-only command is retried until its output matches.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Commands that are safe to retry.
 const READ_ONLY_COMMANDS: [&str; 13] = [
     "cairn status",
     "cairn doctor",
@@ -33,7 +32,6 @@ const READ_ONLY_COMMANDS: [&str; 13] = [
     "cairn repair status",
 ];
 
-/// A command and its expected output.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step {
     pub machine: String,
@@ -68,12 +66,10 @@ fn is_name(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_lowercase())
 }
 
-/// The values bound to placeholders.
 #[derive(Debug, Clone, Default)]
 pub struct Bindings(BTreeMap<String, String>);
 
 impl Bindings {
-    /// Substitutes bound placeholders in a command.
     pub fn substitute(&self, command: &str) -> String {
         let word = |word: &str| self.0.get(word).map_or(word, String::as_str).to_owned();
         command.split(' ').map(word).collect::<Vec<_>>().join(" ")

@@ -27,7 +27,6 @@ impl Response {
         }
     }
 
-    /// Whether a 2xx response arrived.
     pub fn is_success(&self) -> bool {
         matches!(self, Self::Received(status, _) if status.is_success())
     }

@@ -16,7 +16,6 @@ const START_TIMEOUT: Duration = Duration::from_secs(180);
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The command line and environment of a server.
 #[derive(Debug, Clone)]
 pub struct Launch {
     /// The program: `env!("CARGO_BIN_EXE_cairn")`.
@@ -30,13 +29,11 @@ pub struct Launch {
 }
 
 impl Launch {
-    /// `cairn dev` on a directory.
     pub fn dev(program: &str, dir: &Path) -> Self {
         let (program, dir, args, env) = (program.into(), dir.to_owned(), Vec::new(), Vec::new());
         Self { program, dir, drives: None, args, env }
     }
 
-    /// `cairn server` on some drives.
     pub fn server(program: &str, state: &Path, drives: &[PathBuf]) -> Self {
         Self { drives: Some(drives.to_vec()), ..Self::dev(program, state) }
     }
@@ -118,7 +115,6 @@ impl Launch {
     }
 }
 
-/// Returns stdout and the exit code.
 fn stdout_and_code(output: &Output) -> (String, i32) {
     if !output.status.success() {
         // The test runner shows this only if the test fails.
@@ -173,7 +169,6 @@ impl Server {
         self.child.id()
     }
 
-    /// Waits until the server has closed all files on a disk.
     pub fn wait_until_closed(&self, disk: &Path, time_limit: Duration) {
         let began = Instant::now();
         while self.open_below(disk) > 0 {
@@ -182,7 +177,6 @@ impl Server {
         }
     }
 
-    /// The number of open files below a directory.
     fn open_below(&self, directory: &Path) -> usize {
         let open = std::fs::read_dir(format!("/proc/{}/fd", self.pid())).expect("the server is running");
         let links = open.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok());
@@ -194,7 +188,6 @@ impl Server {
         self.took
     }
 
-    /// The root credentials.
     pub fn credentials(&self) -> Credentials {
         Credentials::read(self.dir()).expect("credentials.json is valid").expect("a server writes its credentials")
     }
@@ -231,7 +224,6 @@ impl Server {
         wait_timeout(&mut self.child, STOP_TIMEOUT).expect("the server exits on SIGTERM")
     }
 
-    /// Waits for the server to exit on its own.
     pub fn wait_for_exit(mut self, time_limit: Duration) -> ExitStatus {
         wait_timeout(&mut self.child, time_limit)
             .unwrap_or_else(|| panic!("the server did not exit within {time_limit:?}"))

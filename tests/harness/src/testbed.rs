@@ -24,7 +24,6 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// The network that the documentation uses.
 const DOCUMENTED: &str = "10.0.0.";
 
-/// Settings that are shortened for tests.
 const SHORTENED_SETTINGS: [(&str, u32); 3] =
     [("session_seconds", 5), ("reencode_degraded_seconds", 5), ("reencode_all_seconds", 5)];
 
@@ -107,7 +106,6 @@ impl Testbed {
         (self.documented(&String::from_utf8_lossy(&output.stdout)), output.status.code().unwrap_or(-1))
     }
 
-    /// Runs a command that must succeed.
     pub fn run_ok(&mut self, machine: &str, command: &str) -> String {
         let (text, code) = self.run(machine, command);
         assert_eq!(code, 0, "{machine}$ {command}\n{text}");
@@ -264,7 +262,6 @@ impl Testbed {
         }
     }
 
-    /// Waits for the node to exit on its own.
     pub fn wait_for_exit(&mut self, machine: &str) -> ExitStatus {
         let (mut child, started) = (self.running.remove(machine).expect("the node is running"), Instant::now());
         loop {

@@ -82,7 +82,6 @@ impl Bucket {
         Self { name, versioning: Versioning::Never, keys, uploads: Vec::new(), gone: Vec::new(), ids }
     }
 
-    /// The expected result of a GET.
     pub fn find(&self, key: &str, version: Option<&str>) -> Result<(&Version, &Object), ExpectedError> {
         let versions = self.keys.get(key).map(Vec::as_slice).unwrap_or_default();
         match version {
@@ -97,7 +96,6 @@ impl Bucket {
         }
     }
 
-    /// Evaluates a write precondition.
     pub fn check_condition(&self, key: &str, condition: &Condition) -> Result<(), ExpectedError> {
         match (condition, self.find(key, None)) {
             (Condition::None, _) | (Condition::Absent, Err(_)) => Ok(()),
@@ -163,7 +161,6 @@ impl Bucket {
     }
 }
 
-/// A write precondition.
 #[derive(Debug)]
 pub enum Condition {
     None,

@@ -73,7 +73,6 @@ impl Worker {
         self.buckets[bucket_index].put(&key, object, done.version_id());
     }
 
-    /// The source object of a copy.
     pub fn source(&self, bucket_index: usize, key: &str, version: Option<&str>) -> Result<Object, ExpectedError> {
         let found = self.buckets[bucket_index].find(key, version).map(|(_, object)| object.clone());
         // A delete marker as the source is an invalid request.

@@ -20,7 +20,6 @@ enum Query {
 }
 
 impl Query {
-    /// The expected body.
     fn expected_body(&self, object: &Object) -> Result<Bytes, ExpectedError> {
         let (body, length) = (&object.body, object.body.len());
         let range = match *self {

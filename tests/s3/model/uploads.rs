@@ -43,7 +43,6 @@ impl Worker {
         self.buckets[bucket_index].uploads.push(Upload { key, id, colour, parts: Default::default() });
     }
 
-    /// A random open upload and its index.
     fn upload(&mut self, bucket_index: usize) -> Option<(usize, Upload)> {
         let count = self.buckets[bucket_index].uploads.len();
         (count > 0)
@@ -216,7 +215,6 @@ impl Worker {
     }
 }
 
-/// The expected result of completing with these parts.
 fn validate_parts(end: End, parts: &[(i32, Bytes)]) -> Result<(), ExpectedError> {
     let (_, early) = parts.split_last().expect("there are parts");
     match end {

@@ -48,7 +48,6 @@ const KEYS: [&str; 30] = [
     "ends ",
 ];
 
-/// The operations and their weights.
 const STEPS: [(Step, u32); 15] = [
     (Step::Put, 22),
     (Step::Get, 18),
@@ -200,7 +199,6 @@ impl Worker {
         (*KEYS.choose(&mut self.rng).expect("there are keys")).to_owned()
     }
 
-    /// A key that probably exists.
     pub fn key_of(&mut self, bucket_index: usize) -> String {
         if self.rng.random_ratio(1, 5) || self.buckets[bucket_index].keys.is_empty() {
             return self.key();
@@ -252,7 +250,6 @@ impl Worker {
         }
     }
 
-    /// The key's current ETag, or a wrong one.
     pub fn tag(&mut self, bucket_index: usize, key: &str) -> String {
         match self.buckets[bucket_index].find(key, None) {
             Ok((_, object)) if self.rng.random_ratio(2, 3) => object.etag.clone(),

@@ -22,7 +22,6 @@ impl Disks {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Mounts an empty disk.
     pub fn mount(&self, at: &Path, seed: u64) {
         let files = FaultyFs::new(seed, FaultPlan::default());
         files.create_dir_all(at).unwrap();
@@ -46,7 +45,6 @@ impl Disks {
         self.lock().iter().find(|(at, _)| path.starts_with(at)).map(|(_, disk)| disk.files.clone())
     }
 
-    /// Cuts power to all working disks.
     pub fn cut_power(&self) {
         self.lock().values().filter(|disk| !disk.is_dead).for_each(|disk| disk.files.power_off_after(0));
     }

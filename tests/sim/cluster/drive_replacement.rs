@@ -15,10 +15,8 @@ use super::{BUCKET, POLL_INTERVAL, REPAIR_TIMEOUT, SERVE_TIMEOUT, World, formed,
 
 const MACHINES: usize = 5;
 
-/// The number of consecutive drive failures.
 const DRIVE_FAILURES: usize = 3;
 
-/// Runs the simulation for a seed and returns its trace.
 pub fn simulate(seed: u64) -> Vec<String> {
     init_logging();
     run(seed, MACHINES, Some(formed(MACHINES)), async |world| {

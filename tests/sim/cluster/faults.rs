@@ -18,12 +18,10 @@ pub enum FaultKind {
     PowerCut,
     /// All machines lose power.
     Blackout,
-    /// A graceful restart.
     Restart,
     /// Reads, writes and syncs fail at random.
     DiskErrors,
     FullDisk,
-    /// A step of the wall clock.
     ClockJump,
     /// A machine restarts with an empty disk.
     LostDisk,
@@ -47,9 +45,7 @@ const KINDS: [FaultKind; 10] = [
 #[derive(Debug, Clone)]
 pub struct FaultMix {
     pub kinds: Vec<FaultKind>,
-    /// The number of faults to inject.
     pub faults: usize,
-    /// The longest pause between faults.
     pub pause: Duration,
 }
 

@@ -18,7 +18,6 @@ use super::machine::RunningNode;
 pub struct InvariantChecker {
     /// The effects hash at each applied index. It must be the same on all replicas.
     effects: BTreeMap<u64, [u8; 32]>,
-    /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
     /// The latest index checked, and the chunks referenced at that index.
     index: u64,

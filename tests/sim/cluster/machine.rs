@@ -52,9 +52,8 @@ const PRODUCTION_GRACE: Duration = Duration::from_secs(15 * 60);
 /// The mount point of each machine's first drive.
 const DRIVE: &str = "/drive";
 
-/// State shared by all machines.
 #[derive(Debug)]
-pub struct Environment {
+pub struct SharedState {
     pub seed: u64,
     pub machines: usize,
     /// Use production timeouts instead of shortened ones.
@@ -63,7 +62,6 @@ pub struct Environment {
     pub trace: Trace,
 }
 
-/// Handles to a running node.
 #[derive(Debug, Clone)]
 pub struct RunningNode {
     pub s3: Client,
@@ -78,9 +76,8 @@ pub struct Machine {
     pub clock: Arc<MachineClock>,
     /// Disks other than the first.
     pub disks: Disks,
-    /// The drive directories in the node's configuration.
     drives: RefCell<Vec<PathBuf>>,
-    env: Rc<Environment>,
+    env: Rc<SharedState>,
     disk: RefCell<FaultyFs>,
     disks_made: Cell<u64>,
     boots: Cell<u64>,
@@ -104,7 +101,6 @@ fn address(number: usize) -> SocketAddr {
     SocketAddr::new(ip(number), 7000)
 }
 
-/// Derives an independent seed for one component.
 fn derive_seed(seed: u64, kind: &str, numbers: [u64; 2]) -> u64 {
     let digest = Sha256::digest(format!("{kind} {seed} {numbers:?}"));
     u64::from_be_bytes(digest[..8].try_into().expect("eight bytes"))
@@ -112,7 +108,7 @@ fn derive_seed(seed: u64, kind: &str, numbers: [u64; 2]) -> u64 {
 
 impl Machine {
     /// Creates a powered-off machine whose disk is empty or restored from a snapshot.
-    pub fn new(number: usize, env: Rc<Environment>, clock: Arc<MachineClock>, snapshot: Option<Snapshot>) -> Self {
+    pub fn new(number: usize, env: Rc<SharedState>, clock: Arc<MachineClock>, snapshot: Option<Snapshot>) -> Self {
         let (has_formed, off) = (snapshot.is_some(), Power::default());
         off.cut();
         let seed = derive_seed(env.seed, "disk", [number as u64, 0]);

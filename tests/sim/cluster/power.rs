@@ -17,7 +17,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::disks::Disks;
 
-/// The power supply for one boot.
 #[derive(Debug, Clone, Default)]
 pub struct Power(CancellationToken);
 

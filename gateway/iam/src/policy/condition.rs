@@ -21,7 +21,6 @@ use crate::policy::{PolicyError, malformed};
 /// The cost of the allocations that a lookup makes, and of those for each value that it finds.
 const LOOKUP_STEPS: usize = 16;
 
-/// How the request's value is compared with the policy's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Comparison {
     Equals,
@@ -61,7 +60,6 @@ enum Operator {
     },
 }
 
-/// One operator applied to one condition key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Condition {
     operator: Operator,
@@ -105,7 +103,6 @@ fn operator(name: &str) -> Option<Operator> {
     Some(Operator::Compare { comparison, negated, if_exists, quantifier })
 }
 
-/// Parses the `Condition` element of a statement.
 pub fn parse(value: &Value) -> Result<Vec<Condition>, PolicyError> {
     let Value::Object(operators) = value else { return Err(malformed("Condition must be an object.")) };
     let mut conditions = Vec::new();

@@ -71,7 +71,6 @@ struct Job {
 }
 
 impl Job {
-    /// The remaining whole blocks.
     fn blocks(&self) -> &[Block] {
         self.bytes[self.offset..].as_chunks().0
     }
@@ -85,23 +84,19 @@ impl Job {
 }
 
 impl LaneScheduler {
-    /// Creates a scheduler whose workers run on `pool`.
     pub fn new(pool: CodingPool) -> Self {
         Self { pool, shared: Arc::default() }
     }
 
-    /// The pool on which the workers run.
     pub fn pool(&self) -> &CodingPool {
         &self.pool
     }
 
-    /// Registers a stream.
     pub fn register(&self) -> ScheduledStream {
         lock(&self.shared).streams += 1;
         ScheduledStream(self.clone())
     }
 
-    /// Starts a worker if a batch is ready.
     fn start_worker_if_ready(&self) {
         {
             let mut queue = lock(&self.shared);
@@ -120,7 +115,6 @@ impl LaneScheduler {
 }
 
 impl ScheduledStream {
-    /// The pool on which the workers run.
     pub fn pool(&self) -> &CodingPool {
         self.0.pool()
     }

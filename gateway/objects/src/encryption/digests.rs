@@ -20,7 +20,7 @@ use crate::encryption::{CustomerKey, KeyManager};
 use crate::error::ObjectError;
 use crate::store::ObjectStore;
 
-/// As many Feistel rounds as FF1 (NIST SP 800-38G) has, which is designed for values as short as a CRC-32.
+/// The number of Feistel rounds, as in FF1 (NIST SP 800-38G), which is designed for values as short as a CRC-32.
 const ROUNDS: u8 = 10;
 
 /// A length-preserving permutation of digests. A stream cipher would reuse its keystream, because parts and copies share a
@@ -28,14 +28,9 @@ const ROUNDS: u8 = 10;
 #[derive(Clone)]
 pub struct DigestKey(Zeroizing<[u8; 32]>);
 
-impl core::fmt::Debug for DigestKey {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.write_str("DigestKey(..)")
-    }
-}
+cairn_core::opaque_debug!(DigestKey);
 
 impl DigestKey {
-    /// The key for the digests of an object or upload with this data key.
     pub fn derive(data: &DataKey) -> Self {
         Self(Zeroizing::new(blake3::derive_key("cairn 2026 digests of encrypted objects v1", data.as_bytes())))
     }
@@ -46,7 +41,6 @@ impl DigestKey {
         etag
     }
 
-    /// The stored form of a checksum.
     pub fn encrypt_checksum(&self, mut checksum: Checksum) -> Checksum {
         self.feistel(b'c', &mut checksum.digest, 0..ROUNDS);
         checksum
@@ -82,12 +76,10 @@ pub enum DigestView {
     Server(DigestKey),
     /// SSE-C, with the customer's key.
     Customer(DigestKey),
-    /// The data key is not available.
     KeyUnavailable,
 }
 
 impl DigestView {
-    /// The view of an object with this encryption, for a request that has this data key.
     pub fn new(encryption: Option<&Encryption>, data: Option<&DataKey>) -> Self {
         match (encryption, data) {
             (None, _) => Self::Plain,
@@ -105,7 +97,6 @@ impl DigestView {
         }
     }
 
-    /// The checksum that is shown for a stored one.
     pub fn checksum(&self, stored: Option<Checksum>) -> Option<Checksum> {
         match self {
             Self::Plain => stored,

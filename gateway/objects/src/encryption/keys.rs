@@ -18,11 +18,7 @@ use zeroize::Zeroizing;
 #[derive(Clone)]
 pub struct WrappingKey(Zeroizing<[u8; 32]>);
 
-impl fmt::Debug for WrappingKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("WrappingKey(..)")
-    }
-}
+cairn_core::opaque_debug!(WrappingKey);
 
 impl WrappingKey {
     fn from_master_key(key: &[u8; 32]) -> Self {
@@ -34,7 +30,6 @@ impl WrappingKey {
         Self(Zeroizing::new(blake3::derive_key("cairn 2026 data keys sealed by customers' keys v1", key)))
     }
 
-    /// Encrypts a data key.
     pub fn wrap(&self, data: &DataKey, entropy: &dyn Entropy) -> Vec<u8> {
         secrets::encrypt(&self.0, &[], data.as_bytes(), entropy)
     }
@@ -45,12 +40,10 @@ impl WrappingKey {
     }
 }
 
-/// A named key from the master key file.
 #[derive(Debug, Clone)]
 pub struct MasterKey {
     /// The name, which is also stored with every data key that it wraps.
     pub name: String,
-    /// The wrapping key derived from it.
     pub wrapping: WrappingKey,
 }
 
@@ -61,25 +54,20 @@ pub struct MasterKeys(Vec<MasterKey>);
 /// The master key file is invalid. Messages never quote its contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum MasterKeysError {
-    /// A line is neither a key nor a comment.
     #[error("line {0}: expected `NAME KEY`, where KEY is 32 bytes in base64")]
     Malformed(usize),
-    /// A key name is invalid.
     #[error(
         "line {0}: a key name must consist of at most {MASTER_KEY_NAME_BYTES_MAX} letters, digits, `-`, `_` \
          and `.`"
     )]
     Name(usize),
-    /// Two keys have the same name.
     #[error("line {0}: duplicate key name")]
     DuplicateName(usize),
-    /// The file is empty or has only comments.
     #[error("the file contains no key")]
     Empty,
 }
 
 impl MasterKeys {
-    /// Parses a master key file.
     pub fn parse(text: &str) -> Result<Self, MasterKeysError> {
         let mut keys: Vec<MasterKey> = Vec::new();
         for (number, line) in (1..).zip(text.lines()) {
@@ -116,7 +104,6 @@ impl MasterKeys {
         self.0.first()
     }
 
-    /// Looks up a key by name.
     pub fn named(&self, name: &str) -> Option<&MasterKey> {
         self.0.iter().find(|key| key.name == name)
     }
@@ -133,7 +120,6 @@ fn is_valid_name(name: &str) -> bool {
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
 
-/// Decodes a 32-byte key from base64.
 pub fn decode_key(text: &str) -> Option<Zeroizing<[u8; 32]>> {
     let bytes = Zeroizing::new(BASE64.decode(text).ok()?);
     let key: &[u8; 32] = bytes.as_slice().try_into().ok()?;

@@ -21,10 +21,8 @@ const LINGER_MAX: Duration = Duration::from_millis(16);
 /// Each unsuccessful linger doubles the number of flushes until the next attempt, up to this exponent.
 const BACKOFF_MAX: u32 = 6;
 
-/// The linger state of one packer.
 #[derive(Debug, Default)]
 pub struct AdaptiveLinger {
-    /// Writers that are waiting for a result.
     waiting: usize,
     batch: Option<ExpectedBatch>,
     /// The backoff exponent: raised by an unsuccessful linger and lowered by a successful one.
@@ -37,7 +35,6 @@ pub struct AdaptiveLinger {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ExpectedBatch {
     size: usize,
-    /// The end of the linger.
     pub until: Instant,
 }
 
@@ -81,7 +78,6 @@ impl AdaptiveLinger {
         self.batch.take().filter(|batch| now < batch.until)
     }
 
-    /// Records whether a linger filled its batch.
     pub fn record_wait(&mut self, filled: bool) {
         if filled {
             // Writers that were released during the linger are already in this batch.

@@ -23,7 +23,6 @@ use crate::http::query_string::Pair;
 
 const PAYLOAD: HeaderName = HeaderName::from_static("x-amz-content-sha256");
 
-/// SHA-256 of the empty string.
 const EMPTY_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
 /// The inputs to verification other than the request head.
@@ -39,17 +38,13 @@ pub struct SignatureContext<'a> {
 /// An eligible signature whose time and region are valid. It has not been verified yet.
 #[derive(Debug)]
 pub struct SigV4Signature<'r> {
-    /// The access key that the request claims to be signed with.
     pub access_key: &'r str,
-    /// The date in the credential scope.
     pub day: &'r str,
-    /// The region in the credential scope.
     pub region: &'r str,
     signed: Vec<u8>,
     signature: [u8; 32],
 }
 
-/// The signature fields, from the header or the query.
 struct SignatureFields<'r> {
     credential: &'r str,
     stamp: &'r str,
@@ -242,7 +237,6 @@ fn single_header(headers: &HeaderMap, name: impl header::AsHeaderName) -> Option
     single_header.to_str().ok()
 }
 
-/// Splits a text into exactly `N` pieces.
 fn pieces<const N: usize>(text: &str, between: char) -> Option<[&str; N]> {
     let (mut found, mut pieces) = (text.split(between), [""; N]);
     for piece in &mut pieces {

@@ -25,8 +25,4 @@ impl SigningKey {
     }
 }
 
-impl core::fmt::Debug for SigningKey {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.write_str("SigningKey(..)")
-    }
-}
+cairn_core::opaque_debug!(SigningKey);

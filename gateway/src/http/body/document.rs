@@ -21,7 +21,6 @@ use http_body_util::BodyExt;
 use crate::http::body::{BodyError, MonitoredBody};
 use crate::http::budgets::Budgets;
 
-/// Limits for a body that is parsed as a whole.
 #[derive(Debug, Clone, Copy)]
 pub struct DocumentLimits {
     pub bytes_max: u64,

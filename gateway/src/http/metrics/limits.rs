@@ -5,17 +5,13 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-/// Counters that are distinguished by one label.
 type Labelled = Family<[(&'static str, &'static str); 1], Counter>;
 
-/// Metrics of the limits on clients.
 #[derive(Debug, Clone)]
 pub struct LimitMetrics {
-    /// Open connections.
     pub connections: Gauge,
     /// Reserved memory, over all budgets.
     pub reserved_bytes: Gauge,
-    /// Panics while serving a client.
     pub panics: Counter,
     evictions: Labelled,
     rejections: Labelled,
@@ -25,11 +21,8 @@ pub struct LimitMetrics {
 /// What a client was evicted from or refused.
 #[derive(Debug, Clone, Copy)]
 pub enum Resource {
-    /// A connection slot.
     Connection,
-    /// A slot for an HTTP/2 stream.
     Stream,
-    /// Reserved memory.
     Memory,
 }
 
@@ -75,7 +68,6 @@ impl LimitMetrics {
         self.evictions.get_or_create(&resource.label()).clone()
     }
 
-    /// New connections or streams that were rejected at the limit.
     pub fn rejections(&self, resource: Resource) -> Counter {
         self.rejections.get_or_create(&resource.label()).clone()
     }

@@ -46,7 +46,6 @@ struct State {
 }
 
 impl Connection {
-    /// A connection from `source` that is served by `task`.
     pub fn new(source: Source, task: AbortHandle, throttle: &Arc<Throttle>) -> Self {
         let state = State { transfers: Vec::new(), activity: Activity::Idle(Duration::ZERO) };
         Self(Arc::new(Shared { source, task, throttle: Arc::new(throttle.of(source)), state: Mutex::new(state) }))

@@ -19,7 +19,6 @@ pub struct Metered<T> {
 }
 
 impl Metered<s3s::Body> {
-    /// Begins the response of `transfer`.
     pub fn new(body: s3s::Body, transfer: Arc<Transfer>, slot: Option<Slot<StreamOccupant>>) -> Self {
         transfer.begin_response();
         Self { inner: body, transfer, slot: slot.map(Arc::new) }

@@ -26,7 +26,6 @@ use crate::protocol::response;
 use crate::request::admin_route::{ADMIN_PREFIX, AdminApi};
 use crate::request::service::Service;
 
-/// An HTTP response of the gateway.
 pub type Response = HttpResponse;
 
 /// The paths below [`ADMIN_PREFIX`] that are served without a quorum.
@@ -37,17 +36,11 @@ const CURRENT_ROWS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the gateway needs to serve diagnostics without a quorum.
 pub struct Diagnostics {
-    /// Produces the report.
     pub api: Arc<dyn AdminApi>,
-    /// Decrypts the secrets of access keys.
     pub cipher: SecretCipher,
 }
 
-impl core::fmt::Debug for Diagnostics {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.write_str("Diagnostics(..)")
-    }
-}
+cairn_core::opaque_debug!(Diagnostics);
 
 /// The result of checking a request against the local rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,7 +53,6 @@ pub enum LocalCaller {
     Unverified,
 }
 
-/// Whether a request is one of the diagnostic requests.
 pub fn is_match(head: &request::Parts) -> bool {
     head.uri.path().strip_prefix(ADMIN_PREFIX).is_some_and(|path| PATHS.contains(&path)) && head.method == Method::GET
 }

@@ -17,7 +17,6 @@ const COMMON_HEADERS: &[&str] = &[
     "x-amz-user-agent",
 ];
 
-/// Checksum headers that are allowed on any request with a body.
 const BODY_HEADERS: &[&str] = &["x-amz-sdk-checksum-algorithm", "x-amz-trailer"];
 
 /// The values of ACL and expected-owner headers are checked during authorization.

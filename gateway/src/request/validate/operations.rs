@@ -9,20 +9,19 @@ use s3s::{S3Result, s3_error};
 use crate::protocol::checksum_headers;
 use crate::s3::bucket::unsupported;
 
-/// The kind of request body that an operation takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BodyKind {
     /// No body. If one is sent, it is not read.
     None,
     /// A short XML document, whose digests are verified as it is read.
-    Xml { bytes_max: u64 },
-    /// Streamed object data.
+    Xml {
+        bytes_max: u64,
+    },
     Object,
     /// Streamed data of one part. The object's attributes were set when the upload was created.
     Part,
 }
 
-/// A supported operation.
 #[derive(Debug)]
 pub struct OperationSpec {
     /// Its name in s3s.
@@ -112,7 +111,6 @@ const COPY_HEADERS: &[&str] = &[
     "x-amz-website-redirect-location",
 ];
 
-/// A short document.
 const DOCUMENT: BodyKind = BodyKind::Xml { bytes_max: 64 * KIB };
 
 /// 10,000 parts, each a number, a tag and a checksum, with the elements around them and room for spaces.
@@ -414,7 +412,6 @@ const OPERATIONS: &[OperationSpec] = &[
     },
 ];
 
-/// The names of all supported operations.
 pub fn names() -> impl Iterator<Item = &'static str> {
     OPERATIONS.iter().chain(UNSUPPORTED_CONFIGURATIONS).map(|spec| spec.name)
 }
@@ -430,7 +427,6 @@ pub fn find(name: &str) -> S3Result<&'static OperationSpec> {
 
 macro_rules! specs {
     ($($name:literal [$($query:literal),*] $body:expr, $method:ident($input:ident) -> $output:ident = $response:expr;)*) => {
-        /// The operations on bucket configurations that are not implemented.
         const UNSUPPORTED_CONFIGURATIONS: &[OperationSpec] =
             &[$(OperationSpec { name: $name, query: &[$($query),*], headers: &["x-amz-request-payer"], body: $body }),*];
     };

@@ -11,7 +11,6 @@ use crate::authz::decision::Decision;
 use crate::protocol::error::GatewayError;
 use crate::protocol::names;
 
-/// The methods that a rule may name.
 const METHODS: &[&str] = &["GET", "PUT", "POST", "DELETE", "HEAD"];
 
 /// The S3 limit for a rule id.

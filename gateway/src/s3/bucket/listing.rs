@@ -35,7 +35,6 @@ struct ListParams<'a> {
     owner: bool,
 }
 
-/// One page of results.
 struct Page {
     /// Whether keys are URL-encoded: on request, or because one of them is not valid in XML.
     url_encoded: bool,
@@ -115,7 +114,6 @@ fn name_of(entry: &ListEntry) -> &str {
     }
 }
 
-/// The checksum algorithm and type for a listing entry.
 pub(crate) fn checksum(attributes: &Attributes) -> (Option<Vec<ChecksumAlgorithm>>, Option<ChecksumType>) {
     let Some(checksum) = &attributes.checksum else { return (None, None) };
     let name = checksum::name_and_length(checksum.kind).0.to_ascii_uppercase();
@@ -164,12 +162,10 @@ pub(crate) fn is_encoded(encoding: Option<&EncodingType>, sent: &[Option<&str>])
     Ok(is_url(encoding)? || !sent.iter().flatten().all(|text| names::fits_xml(text)))
 }
 
-/// The `EncodingType` of the response.
 pub(crate) fn encoding(url_encoded: bool) -> Option<EncodingType> {
     url_encoded.then(|| EncodingType::from_static(EncodingType::URL))
 }
 
-/// The start position for a listing that resumes after `text`.
 fn start_after(text: &str, prefix: &str, delimiter: Option<&str>) -> ListStart {
     match common_prefix_of(text, prefix, delimiter) {
         Some(common) => ListStart::CommonPrefix(common.into()),

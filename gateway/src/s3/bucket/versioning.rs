@@ -12,7 +12,6 @@ use crate::authz::authorized_write::AuthorizedWrite;
 use crate::authz::decision::Decision;
 use crate::protocol::error::{GatewayError, unexpected};
 
-/// Enables or suspends versioning.
 pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketVersioningInput) -> Result<(), GatewayError> {
     let versioning = from_s3(&input.versioning_configuration)?;
     match authorized.propose(|decision| Ok(Operation::SetVersioning { id: decision.bucket(), versioning })).await? {

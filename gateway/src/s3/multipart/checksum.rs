@@ -59,7 +59,6 @@ pub fn for_part(
     }
 }
 
-/// Computes the object's checksum from the checksums and lengths of its parts.
 pub fn for_object(upload_checksum: Option<UploadChecksum>, parts: &[(Option<Checksum>, u64)]) -> Option<Checksum> {
     let kind = match upload_checksum {
         Some(upload_checksum) => upload_checksum.kind,
@@ -93,7 +92,6 @@ fn name(kind: ChecksumKind) -> String {
     checksum::name_and_length(kind).0.to_ascii_uppercase()
 }
 
-/// The algorithm and type of an upload's checksum, for responses.
 pub fn to_s3(upload_checksum: Option<UploadChecksum>) -> (Option<ChecksumAlgorithm>, Option<ChecksumType>) {
     let algorithm = upload_checksum.map(|upload_checksum| ChecksumAlgorithm::from(name(upload_checksum.kind)));
     (
@@ -131,9 +129,7 @@ macro_rules! claimed_checksums {
 }
 
 claimed_checksums! {
-    /// The object checksum in a CompleteMultipartUpload request.
     claimed_for_object(CompleteMultipartUploadInput);
-    /// The checksum of one part in a CompleteMultipartUpload request.
     claimed_for_part(CompletedPart);
 }
 

@@ -50,13 +50,11 @@ const PART_BYTES_MIN: u64 = 5 * MIB;
 /// Manifest pages per log entry. Other requests wait while an entry is applied.
 const PAGES_PER_ENTRY: usize = 4;
 
-/// How many part rows are read at a time.
 const PARTS_PAGE: usize = 1000;
 
 /// The maximum number of attempts when parts are replaced concurrently.
 const ATTEMPTS_MAX: usize = 8;
 
-/// A part as listed in the request.
 #[derive(Debug)]
 struct RequestedPart {
     number: u16,
@@ -107,7 +105,6 @@ fn invalid_part() -> S3Error {
     s3_error!(InvalidPart)
 }
 
-/// A parsed CompleteMultipartUpload request.
 #[derive(Debug)]
 struct Completion {
     bucket: String,
@@ -122,7 +119,6 @@ struct Completion {
     customer: Option<CustomerKey>,
 }
 
-/// The validated parts, and the ETag and checksum of the object.
 struct ValidatedParts {
     chosen: Vec<CompletedPart>,
     etag: Etag,
@@ -301,7 +297,6 @@ impl Completion {
         Ok(ValidatedParts { chosen, etag: Etag { md5: md5.finish(), parts: Some(parts) }, checksum })
     }
 
-    /// Validates the size and checksum that the client claims for the object.
     fn validate_object(&self, size: u64, checksum: Option<&Checksum>) -> S3Result<()> {
         if size > OBJECT_BYTES_MAX {
             return Err(s3_error!(EntityTooLarge));

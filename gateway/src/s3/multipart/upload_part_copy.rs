@@ -47,7 +47,6 @@ const RANGE_BYTES_MAX: u64 = PUT_BYTES_MAX;
 /// The maximum number of attempts when the source changes concurrently.
 const ATTEMPTS_MAX: usize = 8;
 
-/// A parsed UploadPartCopy request.
 struct Copy {
     source: Source,
     range: Option<Range<u64>>,

@@ -49,7 +49,6 @@ pub struct RawObjectHeaders {
 
 /// An s3s input that describes a new object. These types have the same field names but share no trait.
 pub trait HasObjectHeaders {
-    /// Moves the attributes out of the input.
     fn take(&mut self) -> RawObjectHeaders;
 
     /// The field for a content header, given its lower-case name.
@@ -138,7 +137,6 @@ impl ObjectHeaders {
     }
 }
 
-/// Validates `x-amz-website-redirect-location`.
 fn validate_redirect(location: Option<&str>) -> Result<(), S3Error> {
     if location.is_none_or(|to| ["/", "http://", "https://"].iter().any(|begin| to.starts_with(begin))) {
         return Ok(());

@@ -68,7 +68,6 @@ impl Source {
         Ok(context.objects.keys().unwrap_key(found.attributes.encryption.as_ref(), self.customer.as_ref())?)
     }
 
-    /// Finds the source version and checks its conditions.
     pub fn find(&self, context: &Context, decision: &Decision) -> Result<ObjectVersion, GatewayError> {
         let found = decision.source().map_err(|error| match error {
             GatewayError::Object(ObjectError::DeleteMarker { named: Some(_), .. }) => s3_error!(
@@ -89,7 +88,6 @@ impl Source {
     }
 }
 
-/// A parsed CopyObject request.
 struct Copy {
     source: Source,
     object_headers: ObjectHeaders,
@@ -100,7 +98,6 @@ struct Copy {
     encryption: Option<EncryptionMode>,
 }
 
-/// The source version and its data key.
 struct OpenedSource {
     found: ObjectVersion,
     cipher: Option<DataKey>,

@@ -26,18 +26,15 @@ const KEYS_MAX: usize = 1000;
 /// The most bytes of keys and guards in one proposal, well below what one may have.
 const PROPOSAL_BYTES_MAX: usize = 512 * 1024;
 
-/// The result of one deletion.
 #[derive(Debug, Default)]
 struct DeleteResult {
     version_id: Option<String>,
     marker: bool,
 }
 
-/// One object that is to be deleted.
 struct Deletion {
     bucket: BucketId,
     key: ObjectKey,
-    /// The version id as the client sent it.
     requested_version_id: Option<String>,
     version: VersionChoice,
     /// The client's conditions, and their translation for the state machine.
@@ -53,7 +50,6 @@ impl Deletion {
         Operation::DeleteObject { bucket: *bucket, key, version: *version, conditions, bypass: *bypass }
     }
 
-    /// Interprets the outcome of the operation.
     async fn interpret(&self, context: &Context, outcome: Outcome) -> Result<DeleteResult, GatewayError> {
         match outcome {
             Outcome::Deleted { version, null, marker } => {

@@ -19,7 +19,6 @@ use crate::s3::object::storage_class;
 use crate::s3::sse;
 use crate::s3::sse::request::CUSTOMER_KEY_HEADERS;
 
-/// The attributes that a request selects.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct RequestedAttributes {
     etag: bool,

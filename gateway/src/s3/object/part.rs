@@ -12,10 +12,8 @@ use crate::protocol::error::GatewayError;
 
 pub const PART_NUMBER_MAX: u16 = 10_000;
 
-/// One part of a version.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Part {
-    /// The part's byte range within the object.
     pub range: Range<u64>,
     pub checksum: Option<Checksum>,
     /// The number of parts in the object, or `None` if it was not a multipart upload.
@@ -47,7 +45,6 @@ pub fn find(found: &ObjectVersion, digests: &DigestView, number: u16) -> Result<
     })
 }
 
-/// The error for a request with both `partNumber` and `Range`.
 pub fn range_conflict() -> GatewayError {
     s3_error!(InvalidRequest, "Cannot specify both Range header and partNumber query parameter").into()
 }

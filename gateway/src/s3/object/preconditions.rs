@@ -25,7 +25,6 @@ pub static COPY_SOURCE_HEADERS: [HeaderName; 4] = [
     HeaderName::from_static("x-amz-copy-source-if-unmodified-since"),
 ];
 
-/// The preconditions of a read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReadConditions {
     pub if_match: Option<EtagCondition>,
@@ -173,7 +172,6 @@ fn condition(sent: &S3Condition) -> EtagCondition {
         S3Condition::ETag(tag) => EtagCondition::OneOf(parse(tag.value()).into_iter().collect()),
     }
 }
-/// The conditions of a PUT.
 pub fn for_put(if_match: Option<&S3Condition>, if_none_match: Option<&S3Condition>) -> S3Result<Conditions> {
     Ok(Conditions {
         if_match: if_match.map(condition),
@@ -182,7 +180,6 @@ pub fn for_put(if_match: Option<&S3Condition>, if_none_match: Option<&S3Conditio
     })
 }
 
-/// The conditions of a DELETE.
 pub fn for_delete(
     if_match: Option<&S3Condition>,
     size: Option<i64>,

@@ -27,7 +27,6 @@ pub fn resolve(sent: Option<&S3Range>, size: u64) -> Result<Range<u64>, GatewayE
     sent.check(size).map_err(|_| GatewayError::InvalidRange { size })
 }
 
-/// Formats `Content-Range`.
 pub fn content_range(range: &Range<u64>, size: u64) -> String {
     format!("bytes {}-{}/{size}", range.start, range.end - 1)
 }

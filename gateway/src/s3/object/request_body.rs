@@ -13,7 +13,6 @@ use crate::protocol::error::GatewayError;
 /// A request extension that marks a body whose length is not known in advance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UnknownLength {
-    /// An upper bound on the length.
     pub bytes_max: u64,
 }
 

@@ -56,7 +56,6 @@ fn profile<S: RowSource + ?Sized>(
     }
 }
 
-/// The bucket's default profile.
 fn bucket_default<S: RowSource + ?Sized>(rows: &S, bucket: BucketId) -> Result<ProfileId, RowError> {
     match BucketConfigRow::get(rows, &(bucket, ConfigKind::Profile))?.map(|row| row.config) {
         Some(BucketConfig::Profile(chosen)) => Ok(chosen.profile),
@@ -64,7 +63,6 @@ fn bucket_default<S: RowSource + ?Sized>(rows: &S, bucket: BucketId) -> Result<P
     }
 }
 
-/// The storage class name of a profile.
 fn name<S: RowSource + ?Sized>(rows: &S, profile: ProfileId) -> Result<String, RowError> {
     if profile == ProfileId::STANDARD {
         return Ok(StorageClass::STANDARD.to_owned());

@@ -12,7 +12,6 @@ use crate::protocol::{error_document, names};
 pub struct CreatedObject<'a> {
     pub bucket: &'a str,
     pub key: &'a str,
-    /// The object's URL.
     pub location: &'a str,
 }
 

@@ -14,8 +14,7 @@ async fn policy_exceeding_step_budget_denies() {
 
 #[tokio::test]
 async fn preflight_exceeding_step_budget_is_rejected() {
-    let server = Server::start().await;
-    server.http.put("/bucket", "").await.ok();
+    let server = Server::start().await.with_bucket().await;
     let headers: String = (0..1000).map(|number| format!("<AllowedHeader>h{number}</AllowedHeader>")).collect();
     let rules = format!(
         "<CORSConfiguration><CORSRule><AllowedOrigin>*</AllowedOrigin><AllowedMethod>GET</AllowedMethod>{headers}</CORSRule>\
@@ -44,8 +43,7 @@ async fn request_target_without_path_is_rejected() {
 
 #[tokio::test]
 async fn out_of_range_lifecycle_dates_are_rejected() {
-    let server = Server::start().await;
-    server.http.put("/bucket", "").await.ok();
+    let server = Server::start().await.with_bucket().await;
     let put = |action: &str| {
         let rules = format!(
             "<LifecycleConfiguration><Rule><Status>Enabled</Status><Filter/>{action}</Rule></LifecycleConfiguration>"

@@ -13,7 +13,6 @@ use hyper_util::rt::TokioExecutor;
 use super::signer::{Signer, hash};
 use super::{ACCESS_KEY, SECRET_KEY};
 
-/// A fully received response.
 #[derive(Debug)]
 pub struct TestResponse {
     pub status: StatusCode,
@@ -38,7 +37,6 @@ impl TestResponse {
         self.headers.get(name).unwrap_or_else(|| panic!("no {name} in {self:?}")).to_str().unwrap()
     }
 
-    /// Asserts the HTTP status and the S3 error code.
     #[track_caller]
     pub fn assert_error(&self, status: u16, code: &str) {
         assert_eq!((self.status.as_u16(), self.xml("Code").as_deref()), (status, Some(code)), "{self:?}");
@@ -51,7 +49,6 @@ impl TestResponse {
     }
 }
 
-/// A client for one server.
 #[derive(Debug, Clone)]
 pub struct HttpClient {
     pub host: String,
@@ -138,7 +135,6 @@ impl RequestBuilder<'_> {
         self
     }
 
-    /// Returns the signed request head and its signature.
     pub fn signed(&self) -> (http::request::Builder, String) {
         let mut headers = self.headers.clone();
         headers.entry("host".into()).or_insert_with(|| self.http.host.clone());
@@ -167,4 +163,9 @@ impl RequestBuilder<'_> {
         let body = chunks(self.signer.as_ref().unwrap(), &signature);
         self.http.send(request.body(Full::new(body.into())).unwrap()).await
     }
+}
+
+/// Signs a request as a non-root user.
+pub fn as_user(request: RequestBuilder<'_>) -> RequestBuilder<'_> {
+    request.signer(Signer::new(super::OTHER_KEY, super::OTHER_SECRET))
 }

@@ -15,7 +15,7 @@ use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, WriterMode};
 use cairn_state_machine::Operation;
 use cairn_state_machine::rows::session::SessionKind;
 
-/// The voter and its file system, which must outlive the client.
+/// The voter and its filesystem, which must outlive the client.
 pub struct TestVoter {
     node: MetadataNode,
     files: FaultyFs,

@@ -37,12 +37,10 @@ pub const OTHER_SECRET: &str = "the secret of a key that is not root";
 pub const CLUSTER_SECRET: [u8; 32] = [7; 32];
 const NODE: NodeId = NodeId(1);
 
-/// The `Content-MD5` value of a body.
 pub fn md5(body: &str) -> String {
     base64::engine::general_purpose::STANDARD.encode(Md5::digest(body))
 }
 
-/// A running gateway.
 pub struct Server {
     pub address: SocketAddr,
     pub gateway: Arc<Gateway>,
@@ -71,6 +69,12 @@ impl AdminApi for EchoAdminApi {
 impl Server {
     pub async fn start() -> Self {
         Self::with_config(6, GatewayConfig { memory_bytes_max: 64 * MIB, ..GatewayConfig::default() }).await
+    }
+
+    /// Creates the bucket `bucket`.
+    pub async fn with_bucket(self) -> Self {
+        self.http.put("/bucket", "").await.ok();
+        self
     }
 
     pub async fn with_config(drive_count: usize, config: GatewayConfig) -> Self {
@@ -135,7 +139,6 @@ impl Server {
         self.running.take().unwrap().await.unwrap()
     }
 
-    /// Runs the invariant checkers on the metadata.
     #[track_caller]
     pub fn check_invariants(&self) {
         let violations = cairn_state_machine::check::check(&self.metadata.read_stale()).unwrap();
@@ -154,7 +157,6 @@ impl Server {
         contents
     }
 
-    /// The number of rows in a table.
     pub fn count_rows(&self, table: Table) -> usize {
         let mut rows = 0;
         let counted = self.metadata.read_stale().scan(&[table as u8], Some(&[table as u8 + 1]), &mut |_, _| {
@@ -165,7 +167,6 @@ impl Server {
         rows
     }
 
-    /// The number of stripes with this geometry, packed or not.
     pub fn count_stripes(&self, geometry: &str) -> usize {
         let geometry: Geometry = geometry.parse().unwrap();
         let mut stripes = 0;

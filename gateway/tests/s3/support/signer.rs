@@ -9,7 +9,6 @@ use sha2::{Digest, Sha256};
 use time::OffsetDateTime;
 use time::macros::format_description;
 
-/// Credentials and a signing time.
 #[derive(Debug, Clone)]
 pub struct Signer {
     pub access_key: String,
@@ -43,7 +42,6 @@ impl Signer {
         format!("{}/{}", self.access_key, self.scope())
     }
 
-    /// Signs a string with the derived signing key.
     pub fn sign(&self, text: &str) -> String {
         let first = hmac(format!("AWS4{}", self.secret_key).as_bytes(), &self.timestamp()[..8]);
         let key = ["s3", "aws4_request"].iter().fold(hmac(&first, &self.region), |key, part| hmac(&key, part));
@@ -81,7 +79,6 @@ impl Signer {
         (headers, signature)
     }
 
-    /// The query of a presigned URL.
     pub fn presigned(&self, method: &str, host: &str, path: &str, expires: u32) -> String {
         self.presigned_with(method, host, path, expires, "")
     }
@@ -98,7 +95,6 @@ impl Signer {
         format!("{query}&X-Amz-Signature={}", self.sign(&self.string_to_sign(&canonical)))
     }
 
-    /// Encodes a body as signed chunks, with optional trailers.
     pub fn signed_chunks(&self, seed: &str, body: &[u8], chunk: usize, trailers: &[(&str, &str)]) -> Vec<u8> {
         let mut signed = Vec::new();
         let mut previous = seed.to_owned();
@@ -126,7 +122,6 @@ impl Signer {
     }
 }
 
-/// Encodes a body as unsigned chunks, with optional trailers.
 pub fn unsigned_chunks(body: &[u8], chunk: usize, trailers: &[(&str, &str)]) -> Vec<u8> {
     let mut chunked = Vec::new();
     for part in body.chunks(chunk) {

@@ -12,7 +12,6 @@ pub fn sign(secret: &str, text: &str) -> String {
     BASE64.encode(mac.finalize().into_bytes())
 }
 
-/// The value of `Authorization`.
 pub fn authorization(key: &str, secret: &str, text: &str) -> String {
     format!("AWS {key}:{}", sign(secret, text))
 }

@@ -98,11 +98,11 @@ fn verify_chunk(head: Bytes, body: Payload) -> Result<ChunkRecord, ServiceError>
     let head = ChunkHeader::decode(&head).map_err(|_| Declined::InvalidArguments)?;
     let length: usize = body.iter().map(Bytes::len).sum();
     if length != head.length() as usize {
-        return Err(ServiceError::Corrupt("chunk length does not match its head"));
+        return Err(ServiceError::Corrupt("chunk length does not match its header"));
     }
     let found = ChunkHeader::compute(*head.name(), head.geometry(), head.block_bytes(), head.written_at(), &body);
     if found != head {
-        return Err(ServiceError::Corrupt("chunk data does not match the hashes in its head"));
+        return Err(ServiceError::Corrupt("chunk data does not match the hashes in its header"));
     }
     Ok(ChunkRecord { header: Arc::new(head), body })
 }

@@ -32,7 +32,6 @@ const STAT_BYTES: usize = ChunkName::BYTES + 8;
 #[error("malformed {0}")]
 pub(super) struct Malformed(pub &'static str);
 
-/// Prefixes a request's arguments with the id of the drive.
 pub(super) fn encode_request(drive: DriveId, rest: &[&[u8]]) -> Bytes {
     let mut bytes = Vec::with_capacity(DriveId::BYTES + rest.iter().map(|part| part.len()).sum::<usize>());
     bytes.extend_from_slice(&drive.to_bytes());
@@ -203,14 +202,14 @@ enum ErrorWire {
     Busy,
 }
 
-/// The head of every response: the result, and the drive's health after the operation.
+/// The header of every response: the result, and the drive's health after the operation.
 #[derive(Encode, Decode)]
 struct ResponseWire {
     #[n(0)]
     error: Option<ErrorWire>,
     #[n(1)]
     health: Option<HealthWire>,
-    /// The return value, if it is small enough for the head, such as a chunk head or a flag.
+    /// The return value, if it is small enough for the header, such as a chunk header or a flag.
     #[n(2)]
     #[cbor(with = "minicbor::bytes")]
     value: Vec<u8>,

@@ -38,12 +38,10 @@ pub struct Pool {
 struct Peer {
     address: SocketAddr,
     backoff: Mutex<Backoff>,
-    /// Whether a protocol version mismatch has been logged for this peer.
     version_mismatch_logged: AtomicBool,
     classes: [Connections; 3],
 }
 
-/// A peer's connections of one class.
 #[derive(Debug)]
 struct Connections {
     permits: Arc<Semaphore>,
@@ -78,7 +76,6 @@ impl Pool {
         self.identity.node
     }
 
-    /// Whether connections are encrypted.
     pub fn privacy(&self) -> TransportSecurity {
         self.identity.network.transport_security()
     }

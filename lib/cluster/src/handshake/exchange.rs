@@ -32,7 +32,6 @@ async fn read_message<const N: usize>(stream: &mut BoxStream) -> Result<[u8; N],
     }
 }
 
-/// Runs the handshake as the initiator.
 pub(crate) async fn initiate(
     stream: &mut BoxStream,
     key: &ConnectionKey,

@@ -3,7 +3,6 @@
 //! There is normally one accepted key. During secret rotation there are two, so that no node is disconnected. Retired
 //! keys are kept only to report to a peer that its secret is out of date.
 
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -42,11 +41,7 @@ impl PartialEq for HandshakeKey {
 
 impl Eq for HandshakeKey {}
 
-impl fmt::Debug for HandshakeKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("HandshakeKey(..)")
-    }
-}
+cairn_core::opaque_debug!(HandshakeKey);
 
 #[derive(Debug, Clone)]
 pub struct Keys {

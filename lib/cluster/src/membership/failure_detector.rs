@@ -27,7 +27,6 @@ const MEAN_FACTOR_MAX: u32 = 2;
 /// Bounds memory use. Further nodes are ignored with a warning.
 const NODES_MAX: usize = 4096;
 
-/// The parameters of the failure detector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DetectorConfig {
     /// The expected time between heartbeats.

@@ -7,7 +7,6 @@
 
 mod transport;
 
-use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,11 +58,7 @@ pub struct GossipMembership {
     watcher_task: tokio::task::JoinHandle<()>,
 }
 
-impl fmt::Debug for GossipMembership {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("GossipMembership").field("node", &self.node).finish_non_exhaustive()
-    }
-}
+cairn_core::opaque_debug!(GossipMembership, node);
 
 impl GossipMembership {
     /// The [`GossipService`] that feeds `inbox` must be registered with the listener at `options.address`.

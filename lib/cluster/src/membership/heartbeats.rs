@@ -37,7 +37,6 @@ struct Heartbeat {
     number: u64,
     #[n(2)]
     info: NodeInfo,
-    /// Other nodes known to the sender.
     #[n(3)]
     others: Vec<PeerEntry>,
 }
@@ -57,7 +56,6 @@ pub struct HeartbeatOptions {
     pub node: NodeId,
     /// Must increase at each start.
     pub generation: u64,
-    /// Addresses of other nodes.
     pub seeds: Vec<SocketAddr>,
     /// Also determines the heartbeat interval.
     pub detection: DetectorConfig,

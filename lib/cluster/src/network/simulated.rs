@@ -28,7 +28,6 @@ const BACKLOG_MAX: usize = 128;
 /// The faults to inject. The default is none.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Faults {
-    /// The latency of each write.
     pub delay: RangeInclusive<Duration>,
     /// One in this many streams is reset partway; 0 disables resets.
     pub reset_one_in: u64,
@@ -91,7 +90,6 @@ impl World {
 }
 
 impl SimulatedNetwork {
-    /// Creates a network without faults.
     pub fn new(seed: u64) -> Self {
         let state = State {
             faults: Faults::default(),
@@ -103,7 +101,6 @@ impl SimulatedNetwork {
         Self(Arc::new(World { entropy: SeededEntropy::new(seed), state: Mutex::new(state), healed: Notify::new() }))
     }
 
-    /// The network interface of one machine.
     pub fn endpoint(&self, machine: IpAddr) -> Arc<dyn Network> {
         Arc::new(Endpoint { world: self.0.clone(), machine })
     }

@@ -43,12 +43,8 @@ pub struct TlsCredentials {
     valid_until: Option<WallTime>,
 }
 
-impl fmt::Debug for TlsCredentials {
-    /// Omits the private key.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("TlsCredentials(..)")
-    }
-}
+// Omits the private key.
+cairn_core::opaque_debug!(TlsCredentials);
 
 /// The certificate, key or CA files are invalid or do not match.
 #[derive(Debug, thiserror::Error)]
@@ -83,7 +79,6 @@ impl TlsCredentials {
         Ok(Self { client: Arc::new(client), server: Arc::new(server), valid_until: None })
     }
 
-    /// Records the certificate's expiry time.
     #[must_use]
     pub fn valid_until(self, valid_until: Option<WallTime>) -> Self {
         Self { valid_until, ..self }

@@ -28,7 +28,6 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// A certificate authority.
 struct Authority(Issuer<'static, KeyPair>, RootCertStore);
 
 impl Authority {

@@ -198,7 +198,6 @@ async fn truncated_connection_is_an_error_on_both_sides() {
     }
 }
 
-/// Splits a recording into its requests.
 fn requests(recorded: &[u8]) -> Vec<Vec<u8>> {
     let after_handshake = &recorded[HANDSHAKE_BYTES + 32..];
     let starts: Vec<usize> =

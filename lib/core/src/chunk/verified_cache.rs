@@ -91,7 +91,6 @@ impl CachedBlock {
         entry.block.load(Relaxed) == self.0 && tag != NO_FINGERPRINT && tag == self.tag(bytes)
     }
 
-    /// Records a successful verification.
     fn record(self, bytes: &[u8]) {
         let entry = self.entry();
         if entry.block.swap(self.0, Relaxed) == self.0 {

@@ -78,7 +78,7 @@ fn decode_column(row: &DecodeRow, survivors: &[Option<Cursor<'_>>], bytes: usize
         }
         if log != 0 {
             let (units, rest) = out[begin..].as_chunks_mut::<UNIT_BYTES>();
-            assert!(rest.is_empty(), "columns of whole units");
+            assert!(rest.is_empty(), "the column length must be a multiple of the unit size");
             ENGINE.mul(units, log);
         }
     }

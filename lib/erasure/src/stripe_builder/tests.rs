@@ -30,7 +30,6 @@ fn extent(ordinal: u16, data: Vec<Bytes>) -> StripeExtent {
     }
 }
 
-/// Concatenates the data chunks.
 fn data_of(encoded: &EncodedStripe) -> Vec<u8> {
     let chunks = &encoded.chunks[..encoded.shape.geometry.k()];
     chunks.iter().flat_map(|chunk| chunk.body.concat()).collect()

@@ -27,7 +27,6 @@ use crate::stripe_placement::StripePlacement;
 /// The state of the read of one chunk range.
 #[derive(Debug, Clone)]
 pub(super) enum Outcome {
-    /// The data was read and verified.
     Ready(Bytes),
     Failed(ChunkError),
     /// The read has not finished or was not started.

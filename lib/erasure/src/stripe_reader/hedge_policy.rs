@@ -39,7 +39,6 @@ const RESPONSES_PER_UPDATE: u64 = 64;
 /// This many responses earn one hedge token, so that general slowness is not amplified by reading everything k times.
 const RESPONSES_PER_TOKEN: u64 = 16;
 
-/// The capacity of the hedge token bucket.
 const TOKENS_MAX: u64 = 32;
 
 /// A drive is avoided after this many consecutive late reads.
@@ -135,7 +134,6 @@ impl HedgePolicy {
         if avoided.count_ones() as usize > stripe.shape.geometry.m() { 0 } else { avoided }
     }
 
-    /// Records a response that was not immediate.
     pub fn record_response(&self, drive: DriveId, bytes: usize, latency: Duration) {
         let stats = self.of(drive);
         stats.latency[size_class(bytes)].record(latency);
@@ -175,7 +173,6 @@ impl HedgePolicy {
         state.avoided = Some(Avoidance { until: Instant::now() + period, period });
     }
 
-    /// Takes a hedge token if one is available.
     pub fn try_take_token(&self) -> bool {
         let less = |tokens: u64| tokens.checked_sub(1);
         self.tokens.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()

@@ -19,7 +19,6 @@ struct Fixture {
     faults: Arc<FaultLog>,
     reader: StripeReader,
     places: StripePlacement,
-    /// The concatenated extents.
     data: Bytes,
 }
 

@@ -20,7 +20,6 @@ pub(super) struct UnavailableDrives {
 }
 
 impl UnavailableDrives {
-    /// Records the result of a read.
     pub(super) fn record(&self, drive: DriveId, error: Option<&ChunkError>) {
         let is_unavailable = matches!(error, Some(ChunkError::Unavailable(..)));
         if is_unavailable == self.contains(drive) {

@@ -18,15 +18,11 @@ const CAPACITY_BYTES: u64 = 1 << 40;
 /// A fault that lasts until it is cleared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DriveFault {
-    /// All operations fail.
     Unavailable,
     /// Writes take effect but return `Unavailable`.
     LosesReplies,
-    /// Writes fail with `Full`.
     Full,
-    /// Writes fail with `ReadOnly`.
     ReadOnly,
-    /// All operations fail with `Busy`.
     Busy,
     /// Writes block.
     Holding,
@@ -62,7 +58,6 @@ impl MemoryDrive {
         Arc::new(Self { drive, state: Mutex::default(), changed: Notify::new(), held: Arc::default() })
     }
 
-    /// Sets or clears the fault.
     pub fn set_fault(&self, fault: impl Into<Option<DriveFault>>) {
         self.state().fault = fault.into();
         self.changed.notify_waiters();

@@ -34,18 +34,14 @@ use file::ReserveFile;
 pub use set::Reserves;
 use store::Store;
 
-/// The name of the reserve in a drive's directory.
 pub const RESERVE_FILE: &str = "metadata.reserve";
 
 /// The part of a reserve that runs may not use, so that a compaction cannot stop the operation log.
 pub const LOG_SHARE_BYTES: u64 = 32 * MIB;
 
-/// The size of a reserve, and how much of it is in use.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ReserveUsage {
-    /// The length of the reserve file.
     pub size_bytes: u64,
-    /// The part of it that holds files.
     pub used_bytes: u64,
     /// The part of that which holds files other than runs: the operation log and a few small files.
     pub log_bytes: u64,
@@ -69,7 +65,6 @@ impl Reserve {
         Ok(Arc::new(Self { files, root: root.to_owned(), store, resizing: Mutex::default() }))
     }
 
-    /// The drive's directory.
     pub fn root(&self) -> &Path {
         &self.root
     }

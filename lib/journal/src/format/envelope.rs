@@ -27,7 +27,6 @@ pub(crate) struct Envelope {
 }
 
 impl Envelope {
-    /// Encodes the envelope, name and header.
     pub fn encode(&self, key: &SegmentKey, header: &[u8]) -> Bytes {
         assert_eq!(header.len(), self.header_bytes as usize);
         let name = self.name.as_bytes();

@@ -33,12 +33,10 @@ pub(crate) const fn record_offset(at: u64, length: u64) -> u64 {
     if is_small(length) && at + length <= block_end { at } else { block_end }
 }
 
-/// Rounds up to a block boundary.
 pub(crate) const fn round_up_to_block(bytes: u64) -> u64 {
     bytes.next_multiple_of(BLOCK_BYTES)
 }
 
-/// Rounds down to a block boundary.
 pub(crate) const fn block_start(offset: u64) -> u64 {
     offset - offset % BLOCK_BYTES
 }

@@ -19,7 +19,6 @@ pub(crate) struct SegmentHeader {
 }
 
 impl SegmentHeader {
-    /// Encodes the header as one block.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(BLOCK_BYTES as usize);
         bytes.extend_from_slice(&MAGIC);

@@ -1,7 +1,6 @@
 //! The writer loop: takes a batch from the queue, commits it as one group and completes its appends.
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -73,7 +72,6 @@ impl Drop for Completion {
 #[derive(Debug, Clone, Copy, Default)]
 struct PreviousGroup {
     size: usize,
-    /// The duration of its write and sync.
     duration: Duration,
 }
 
@@ -286,11 +284,7 @@ impl Worker {
     }
 }
 
-impl fmt::Debug for Worker {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Worker").field("journal", &self.journal).finish_non_exhaustive()
-    }
-}
+cairn_core::opaque_debug!(Worker, journal);
 
 #[cfg(test)]
 mod tests {

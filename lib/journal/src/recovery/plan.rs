@@ -27,9 +27,7 @@ pub(super) enum Finding {
 #[derive(Debug)]
 pub(super) struct SegmentPlan {
     pub findings: Vec<Finding>,
-    /// The entries of the new footer.
     pub entries: Vec<Entry>,
-    /// The new end of the segment's records.
     pub end: u64,
     /// The bytes after `end` that are truncated.
     pub truncated_bytes: u64,

@@ -33,7 +33,6 @@ pub(super) enum State {
     DeleteNotDurable,
     /// A corrupt record or byte range.
     Corrupt,
-    /// The read failed.
     Unreadable,
 }
 

@@ -23,11 +23,9 @@ enum Step {
     RemoveBelow(u32),
     /// The process is killed, but the page cache survives.
     Restart,
-    /// A clean shutdown and restart.
     Close,
     /// The power fails during a later mutation.
     PowerOff(u64),
-    /// The power fails now.
     Crash,
     FailSync,
     FailWrite,

@@ -24,7 +24,6 @@ fn check_small(journal: &Journal, locations: &[RecordLocation], gone: &[u64]) {
     }
 }
 
-/// The space allocated to the first segment.
 fn allocated_bytes(files: &FaultyFs) -> u64 {
     segment_file(files, 1).allocated_bytes().unwrap()
 }

@@ -40,7 +40,7 @@ pub struct SledMemtable {
 
 impl core::fmt::Debug for SledMemtable {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.debug_struct("SledOverlay").field("recovered", &self.db.was_recovered()).finish_non_exhaustive()
+        f.debug_struct("SledMemtable").field("recovered", &self.db.was_recovered()).finish_non_exhaustive()
     }
 }
 
@@ -202,7 +202,6 @@ impl Memtable for SledMemtable {
     }
 }
 
-/// Creates sled memtables in subdirectories of one directory.
 #[derive(Debug)]
 pub struct SledMemtableFactory {
     directory: PathBuf,

@@ -48,7 +48,6 @@ impl BlockBuilder {
         4 + 4 * self.offsets.len() + self.rows.len()
     }
 
-    /// Returns the block and resets the builder.
     pub fn finish(&mut self) -> Bytes {
         assert!(!self.is_empty(), "a block has at least one row");
         let mut block = Vec::with_capacity(self.block_bytes());
@@ -127,7 +126,6 @@ impl Block {
         &self.bytes[self.ranges(number).key]
     }
 
-    /// Returns a row without copying it.
     pub fn row(&self, number: usize) -> Row {
         let ranges = self.ranges(number);
         (self.bytes.slice(ranges.key), ranges.value.map(|value| self.bytes.slice(value)))

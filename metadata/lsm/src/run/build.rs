@@ -48,7 +48,6 @@ pub struct RunBuilder {
     header: Header,
     outputs: Vec<Output>,
     block: BlockBuilder,
-    /// The separator key of the current block.
     separator: Vec<u8>,
     footer: FooterBuilder,
     filter: BloomFilterBuilder,
@@ -63,14 +62,7 @@ pub struct RunBuilder {
     tombstones: u64,
 }
 
-impl core::fmt::Debug for RunBuilder {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.debug_struct("RunBuilder")
-            .field("header", &self.header)
-            .field("entries", &self.entries)
-            .finish_non_exhaustive()
-    }
-}
+cairn_core::opaque_debug!(RunBuilder, header, entries);
 
 impl RunBuilder {
     /// Creates the run's files. The directories exist; `keys_max` is at least the number of rows that will be added.

@@ -29,7 +29,6 @@ pub struct RunDamage {
     pub copy: BadCopy,
 }
 
-/// A bounded queue of damage reports.
 #[derive(Debug, Default)]
 pub struct DamageReports {
     reports: Mutex<VecDeque<RunDamage>>,
@@ -68,7 +67,6 @@ impl RunCopies {
         self.all.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Replaces the copies after a repair.
     pub fn replace(&self, all: Vec<RunCopy>) {
         assert!(!all.is_empty(), "a run that is open has a copy");
         *self.all.write().unwrap_or_else(PoisonError::into_inner) = all.into();

@@ -7,7 +7,6 @@ use super::reader::Run;
 use crate::error::LsmError;
 use crate::memtable::Row;
 
-/// Whether a cursor uses the block cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CacheMode {
     Cached,

@@ -293,7 +293,6 @@ impl Footer {
         self.bytes.len() + self.blocks() * (size_of::<u32>() + size_of::<u64>())
     }
 
-    /// A block's byte range in the file.
     pub fn block_range(&self, number: usize) -> Range<u64> {
         let offset = self.offsets[number];
         offset..offset + u64::from(self.entry(number).get_u32())

@@ -166,13 +166,11 @@ impl Run {
         Ok(block)
     }
 
-    /// The encoded header.
     pub fn header_bytes(&self) -> Bytes {
         let header = Header { id: self.name.id, after: self.name.after, index: self.name.index };
         Bytes::copy_from_slice(&header.encode())
     }
 
-    /// The encoded footer and trailer.
     pub fn end_bytes(&self) -> [Bytes; 2] {
         let footer = self.footer.bytes();
         let footer_bytes = footer.len() as u64;

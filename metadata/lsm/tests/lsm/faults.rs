@@ -246,7 +246,6 @@ fn full_disk_fails_flush_with_path() {
     assert_exact(&machine, &machine.open(&rows.run_set()).unwrap().view());
 }
 
-/// A memtable that fails to write one key.
 #[derive(Debug)]
 struct FailingMemtable(Arc<dyn Memtable>);
 

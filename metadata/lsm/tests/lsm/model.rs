@@ -23,7 +23,6 @@ enum Step {
         width: usize,
         step_bytes: u64,
     },
-    /// A flush during a compaction.
     FlushDuringCompaction,
     Checkpoint,
     RemoveObsolete,

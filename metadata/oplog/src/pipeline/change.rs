@@ -29,7 +29,6 @@ pub(super) struct Attempt {
     failed: BTreeSet<usize>,
 }
 
-/// The progress of writing an epoch record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EpochProgress {
     /// Enough drives have synced it, and no write is outstanding.
@@ -60,7 +59,6 @@ impl Pipeline {
         self.drives.iter().position(|drive| *drive == id)
     }
 
-    /// The members of `quorum` that are healthy or joining.
     pub fn members_of(&self, quorum: &Quorum, joining: DriveMask) -> DriveMask {
         let healthy = self.tracker.healthy().iter().copied();
         healthy.chain(joining.iter()).filter(|&drive| quorum.contains(self.drives[drive])).collect()
@@ -76,7 +74,6 @@ impl Pipeline {
         self.paused = true;
     }
 
-    /// Whether no group is in flight.
     pub fn is_drained(&self) -> bool {
         self.in_flight.is_empty()
     }

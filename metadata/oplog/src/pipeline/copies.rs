@@ -49,7 +49,7 @@ impl Pipeline {
         }
     }
 
-    /// Returns, in order, up to `limit` acknowledged groups after `after` that have too few copies on `members`. Groups
+    /// Returns, in order, up to `limit` acknowledged groups after `after` that have too few copies on `goal`. Groups
     /// without a possible target drive are skipped.
     pub fn under_replicated_on(
         &self,
@@ -72,14 +72,13 @@ impl Pipeline {
         tasks.take(limit).collect()
     }
 
-    /// Whether every acknowledged group has enough copies on `members`. Scans all groups.
+    /// Whether every acknowledged group has enough copies on `goal`. Scans all groups.
     pub fn is_replicated_on(&self, members: ReplicationGoal) -> bool {
         let acknowledged = self.floor_acknowledged..=self.tracker.acknowledged();
         let lacks = |stored: &GroupLocations| members.holders(stored) < members.copies;
         acknowledged.is_empty() || !self.stored.range(acknowledged).any(|(_, stored)| lacks(stored))
     }
 
-    /// Handles the completion of a copy.
     pub fn on_copied(
         &mut self,
         drive: usize,

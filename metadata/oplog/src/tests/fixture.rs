@@ -1,4 +1,4 @@
-//! A test fixture: a set of drives, each with its own simulated file system.
+//! A test fixture: a set of drives, each with its own simulated filesystem.
 
 use std::path::Path;
 use std::sync::Arc;

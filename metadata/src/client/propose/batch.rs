@@ -18,7 +18,6 @@ const LINGER_BATCH_MIN: usize = 16;
 /// Maximum number of yields per batch: enough for a session's 1,024 outstanding requests.
 const YIELDS_MAX: usize = 16;
 
-/// State machine versions.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Versions {
     /// The version in effect.
@@ -117,7 +116,6 @@ impl BatchBuilder {
         Some((body, self.into_replies()))
     }
 
-    /// Fails every proposal with `NotLeader`.
     pub(super) fn fail_not_leader(self) {
         self.into_replies().fail(&WriteError::NotLeader);
     }

@@ -80,7 +80,6 @@ impl EncodedOperations {
         self.required_version
     }
 
-    /// Whether this proposal upgrades the cluster to that version.
     pub(super) fn is_upgrade(&self) -> bool {
         self.is_upgrade
     }

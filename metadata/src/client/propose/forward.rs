@@ -27,7 +27,6 @@ use crate::wire::{Message, length, split_payload};
 /// Forwarded proposals. The payload holds their operations in the log encoding.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 struct ForwardRequest {
-    /// The target member.
     #[n(0)]
     to: u64,
     #[n(1)]
@@ -39,7 +38,6 @@ struct ForwardedProposal {
     /// `None` for a proposal without a session.
     #[n(0)]
     request: Option<RequestId>,
-    /// Length of the encoded operations.
     #[n(1)]
     bytes: u32,
     #[n(2)]

@@ -13,7 +13,6 @@ use cairn_state_machine::rows::quarantine::first_counter_after_renewal;
 /// The counter bits that are preserved across a jump, so that the low bits stay evenly distributed.
 const PRESERVED_BITS: u64 = 0xFFFF;
 
-/// The watermarks that a session publishes in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Watermarks {
     /// The session will commit no write with a lower counter.

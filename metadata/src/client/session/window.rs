@@ -97,7 +97,6 @@ impl Window {
         self.free.add_permits(freed);
     }
 
-    /// The lowest outstanding number.
     pub(crate) fn lowest_outstanding(&self) -> u64 {
         self.numbers().lowest
     }

@@ -9,7 +9,6 @@ use cairn_state_machine::RowSource;
 use super::uploads::{id, row};
 use super::*;
 
-/// Counts the rows that are read.
 struct Counted {
     rows: MapRows,
     rows_read: Cell<usize>,

@@ -53,7 +53,6 @@ pub(super) fn manifest_with_id(id: ManifestId, rows: &mut MapRows, ranges: &[Ext
     Content::Manifest(id)
 }
 
-/// The extent and offset of each byte in the range.
 fn bytes_of(ranges: &[ExtentRange], range: core::ops::Range<u64>) -> Vec<(u64, u64)> {
     let all = ranges.iter().flat_map(|range| {
         let bytes = range.offset..range.offset + range.length;

@@ -1,4 +1,4 @@
-//! Stores bucket configurations. Their readers interpret them.
+//! Stores bucket configurations. The gateway and the repair daemon interpret them.
 
 use cairn_core::BucketId;
 

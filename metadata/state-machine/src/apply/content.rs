@@ -82,7 +82,6 @@ pub(crate) fn checked_range(range: ByteRange, bytes: u64) -> Result<core::ops::R
     }
 }
 
-/// Adds a reference to the content.
 pub(crate) fn share<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, content: &Content) -> Result<(), Stop> {
     match content {
         Content::Ranges(ranges) => extent::share(rows, ranges),
@@ -115,7 +114,6 @@ pub(crate) fn bytes_left(content: &Content, bytes: u64) -> u64 {
     }
 }
 
-/// Releases one reference to all of the content.
 pub(crate) fn release<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,

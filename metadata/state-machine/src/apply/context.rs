@@ -65,12 +65,10 @@ impl<'a> Context<'a> {
             .expect("proposals beyond the entry limit are rejected earlier")
     }
 
-    /// The id of a version created by this operation.
     pub(crate) fn version(&self) -> VersionId {
         VersionId { index: self.index, ordinal: self.ordinal() }
     }
 
-    /// The id of a bucket created by this operation.
     pub(crate) fn bucket(&self) -> BucketId {
         bucket_id_at(self.index, self.ordinal())
     }
@@ -100,7 +98,6 @@ impl<'a> Context<'a> {
         if self.rejected_manifests.contains(&manifest) { Err(Rejection::DependencyRejected.into()) } else { Ok(()) }
     }
 
-    /// Whether a later operation of the proposal finalizes the stripe.
     pub(crate) fn is_finalized_later(&self, stripe: StripeId) -> bool {
         // Packed writes finalize at the end of the proposal, so search backward.
         let later = &self.proposal.operations[self.position + 1..];

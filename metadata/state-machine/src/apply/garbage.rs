@@ -135,7 +135,6 @@ fn due_in_transaction<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>) -> R
     Ok(due.until())
 }
 
-/// The inputs of [`due_until`].
 #[derive(Debug, Default)]
 struct Due {
     read_watermark: Option<LogIndex>,

@@ -16,7 +16,6 @@ pub(crate) struct Owner<'k> {
     pub(crate) part: Option<u16>,
 }
 
-/// Records a new inline extent.
 pub(crate) fn add<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     extent: ExtentId,

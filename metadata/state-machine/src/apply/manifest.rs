@@ -119,7 +119,6 @@ pub(crate) fn adopt<S: RowSource + ?Sized>(
     Ok(head.bytes)
 }
 
-/// Adds a reference.
 pub(crate) fn share<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: ManifestId) -> Result<(), Stop> {
     let head = rows.require::<ManifestRow>(&id)?;
     let ManifestState::Referenced(references) = head.state else {

@@ -289,7 +289,6 @@ impl<'k> ObjectUpdate<'k> {
         if self.ledger == self.before { Ok(()) } else { rows.put(&self.bucket, self.ledger) }
     }
 
-    /// Adds a version as the newest one.
     fn add<S: RowSource + ?Sized>(
         &mut self,
         rows: &mut Transaction<'_, S>,
@@ -425,7 +424,6 @@ fn older_key(bucket: BucketId, key: &ObjectKey, version: VersionId) -> Bytes {
     OlderVersionRow::key(&(bucket, key.clone(), version))
 }
 
-/// The common key prefix of one object's older versions.
 fn older_prefix(bucket: BucketId, key: &ObjectKey) -> Vec<u8> {
     let mut prefix = vec![Table::OlderVersion as u8];
     prefix.extend_from_slice(&bucket.to_bytes());

@@ -85,7 +85,6 @@ pub(crate) fn set_bucket_limit<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-/// Counts a new bucket of an owner, or rejects it.
 pub(crate) fn add_bucket<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, owner: &str) -> Result<(), Stop> {
     let row = owner_row(rows, owner)?;
     let limit = row.effective_limit(&owner_row(rows, EVERY_OWNER)?);
@@ -95,7 +94,6 @@ pub(crate) fn add_bucket<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, o
     put_owner_row(rows, owner, OwnerRow { buckets: row.buckets + 1, ..row })
 }
 
-/// Counts a deleted bucket of an owner.
 pub(crate) fn remove_bucket<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, owner: &str) -> Result<(), Stop> {
     let row = owner_row(rows, owner)?;
     let buckets = row.buckets.checked_sub(1).expect("invariant 11: an owner counts every bucket");

@@ -11,7 +11,6 @@ use bytes::Bytes;
 
 use crate::row::Row;
 
-/// One cached row.
 #[derive(Debug)]
 pub(crate) struct Entry<R> {
     /// The current value; `None` if the row does not exist.

@@ -137,7 +137,6 @@ impl Harness {
         CompletedPart { number, version: VersionId { index: self.index, ordinal: 1 } }
     }
 
-    /// Puts an inline part.
     pub(super) fn inline_part(
         &mut self,
         bucket: BucketId,
@@ -154,7 +153,6 @@ impl Harness {
         CompletedPart { number, version: VersionId { index: self.index, ordinal: 0 } }
     }
 
-    /// Applies an operation without a session.
     pub(super) fn without_session(&mut self, operation: Operation) -> Outcome {
         self.entry(vec![Proposal { request: None, operations: vec![operation], authors: None }]).remove(0).remove(0)
     }
@@ -252,7 +250,6 @@ pub(super) fn key(key: &str) -> ObjectKey {
     ObjectKey::new(key).unwrap()
 }
 
-/// The length of each test extent.
 pub(super) const LENGTH: u32 = 100;
 
 pub(super) fn shape() -> StripeShape {
@@ -269,7 +266,6 @@ pub(super) fn create_stripe_on(stripe: StripeId, drives: &[u64]) -> Operation {
     Operation::CreateStripe { id: stripe, shape: shape(), positions }
 }
 
-/// Wraps operations in `CreateStripe` and `FinalizeStripe`.
 pub(super) fn packed(stripe: StripeId, between: Vec<Operation>) -> Vec<Operation> {
     let mut operations = vec![create_stripe(stripe)];
     operations.extend(between);
@@ -285,17 +281,9 @@ pub(super) fn in_stripe(stripe: StripeId, ordinal: u16) -> NewExtent {
 
 pub(super) fn attributes(size: u64, tag: u8) -> Attributes {
     Attributes {
-        size,
-        etag: Etag { md5: [tag; 16], parts: None },
-        profile: ProfileId::STANDARD,
         headers: ContentHeaders { content_type: Some("text/plain".into()), ..Default::default() },
         metadata: vec![("a".into(), "b".into())],
-        checksum: None,
-        tags: None,
-        upload: None,
-        lock: None,
-        acl: None,
-        encryption: None,
+        ..Attributes::new(size, Etag { md5: [tag; 16], parts: None })
     }
 }
 
@@ -317,7 +305,6 @@ pub(super) fn put_with(
     }
 }
 
-/// Puts an object of one extent of a stripe.
 pub(super) fn put_in(bucket: BucketId, name: &str, stripe: StripeId, ordinal: u16) -> Operation {
     let content = NewContent::Extents(vec![in_stripe(stripe, ordinal)]);
     put_with(bucket, name, u64::from(LENGTH), content, Conditions::default())

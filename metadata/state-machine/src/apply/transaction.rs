@@ -60,7 +60,6 @@ impl From<RowError> for Stop {
     }
 }
 
-/// Rejects an invalid operation.
 pub(crate) fn malformed(reason: &'static str) -> Stop {
     Stop::Rejected(Rejection::Malformed { reason: reason.into() })
 }
@@ -70,7 +69,6 @@ pub(crate) fn unknown(what: &'static str) -> Stop {
     Stop::Rejected(Rejection::Unknown { what: what.into() })
 }
 
-/// Maps a row type to its table in a transaction.
 pub(crate) trait Tabled: Row {
     fn of(tables: &Tables) -> &TableRows<Self>;
     fn of_mut(tables: &mut Tables) -> &mut TableRows<Self>;
@@ -179,12 +177,10 @@ impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
         self.bytes = 0;
     }
 
-    /// Commits the current operation.
     pub(crate) fn commit(&mut self) {
         self.tables.commit();
     }
 
-    /// Undoes the current operation.
     pub(crate) fn roll_back(&mut self) {
         self.tables.roll_back();
     }
@@ -194,7 +190,6 @@ impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
         self.rows + rows <= OPERATION_ROWS_MAX && self.bytes + bytes <= OPERATION_BYTES_MAX
     }
 
-    /// The rows and bytes that the operation touched.
     #[cfg(test)]
     pub(crate) fn touched(&self) -> (usize, usize) {
         (self.rows, self.bytes)
@@ -229,7 +224,6 @@ impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
         self.with_key::<R, _>(key, |rows, key| rows.get_at(key)?.ok_or_else(|| Stop::Rows(RowError::missing::<R>(key))))
     }
 
-    /// Reads a row by its encoded key.
     pub(crate) fn get_at<R: Tabled>(&mut self, key: &[u8]) -> Result<Option<Rc<R>>, Stop> {
         if let Some((row, first)) = R::of_mut(&mut self.tables).touch(key, self.operation) {
             if first {
@@ -249,7 +243,6 @@ impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
         self.with_key::<R, _>(key, |rows, key| rows.put_at(key, row))
     }
 
-    /// Writes a row by its encoded key.
     pub(crate) fn put_at<R: Tabled>(&mut self, key: &[u8], row: R) -> Result<(), Stop> {
         let bytes = key.len() + row.weight();
         let first = R::of_mut(&mut self.tables).write(key, Some(Rc::new(row)), self.operation);
@@ -260,7 +253,6 @@ impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
         self.with_key::<R, _>(key, |rows, key| rows.remove_at::<R>(key))
     }
 
-    /// Removes a row by its encoded key.
     pub(crate) fn remove_at<R: Tabled>(&mut self, key: &[u8]) -> Result<(), Stop> {
         let first = R::of_mut(&mut self.tables).write(key, None, self.operation);
         self.count(usize::from(first), key.len())

@@ -261,7 +261,6 @@ pub(crate) fn add_shared_page<S: RowSource + ?Sized>(
     manifest::add_shared_page(rows, context, id, page, &source, content::checked_range(range, bytes)?)
 }
 
-/// Reads an upload that is in progress.
 fn get_open<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     bucket: BucketId,

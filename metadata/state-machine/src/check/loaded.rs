@@ -111,7 +111,6 @@ impl Loaded {
         })
     }
 
-    /// All current and noncurrent versions.
     pub(super) fn versions(&self) -> impl Iterator<Item = (BucketId, &ObjectRow)> {
         let newest = self.newest.iter().map(|((bucket, _), row)| (*bucket, row));
         newest.chain(self.older.iter().map(|((bucket, _, _), row)| (*bucket, &row.0)))
@@ -125,7 +124,6 @@ impl Loaded {
         versions.chain(parts).chain(pages)
     }
 
-    /// The size of the content.
     pub(super) fn bytes_of(&self, content: &Content) -> u64 {
         match content {
             Content::Ranges(ranges) => ranges.iter().map(|range| u64::from(range.length)).sum(),

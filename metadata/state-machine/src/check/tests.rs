@@ -16,9 +16,7 @@ use crate::rows::garbage::{GarbageKey, GarbageRow};
 use crate::rows::inline::InlineLedgerRow;
 use crate::rows::lock::{BucketLock, VersionLock};
 use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestRow, ManifestState};
-use crate::rows::object::{
-    Attributes, Content, ContentHeaders, Etag, ExtentRange, ObjectRow, OlderVersionRow, VersionKind,
-};
+use crate::rows::object::{Attributes, Content, Etag, ExtentRange, ObjectRow, OlderVersionRow, VersionKind};
 use crate::rows::owner::OwnerRow;
 use crate::rows::profile::ProfileId;
 use crate::rows::quarantine::EndedSessionRow;
@@ -47,19 +45,7 @@ fn version(index: u64) -> VersionId {
 }
 
 pub(crate) fn object(index: u64, size: u64, content: Content) -> ObjectRow {
-    let attributes = Attributes {
-        size,
-        etag: Etag { md5: [0; 16], parts: None },
-        profile: ProfileId::STANDARD,
-        headers: ContentHeaders::default(),
-        metadata: vec![],
-        checksum: None,
-        tags: None,
-        upload: None,
-        lock: None,
-        acl: None,
-        encryption: None,
-    };
+    let attributes = Attributes::new(size, Etag { md5: [0; 16], parts: None });
     let kind = VersionKind::Object { attributes, content };
     ObjectRow { version: version(index), null: true, modified: WallTime(0), kind, older_null: None }
 }

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use super::Loaded;
 use crate::rows::bucket::Versioning;
 
-/// Buckets, names and ledgers correspond one to one.
 pub(super) fn buckets_have_one_name(rows: &Loaded, violations: &mut Vec<String>) {
     for (id, bucket) in &rows.buckets {
         if rows.names.get(&bucket.name).is_none_or(|name| name.id != *id) {

@@ -39,7 +39,6 @@ pub enum EtagCondition {
     OneOf(#[n(0)] Vec<Etag>),
 }
 
-/// Selects one version of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum VersionChoice {
     /// In a versioned bucket, deleting `Newest` adds a delete marker.

@@ -8,7 +8,6 @@ use minicbor::{Decode, Encode};
 use super::Operation;
 use crate::rows::manifest::ManifestId;
 
-/// An extent created by a write.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct NewExtent {
     #[n(0)]
@@ -36,7 +35,6 @@ pub enum NewPlace {
     },
 }
 
-/// The content of a new version or part.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum NewContent {
     /// New extents in object order, each used in full. Empty for an empty object.
@@ -71,7 +69,6 @@ pub struct ByteRange {
     pub length: u64,
 }
 
-/// A part selected for a multipart completion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct CompletedPart {
     #[n(0)]

@@ -7,7 +7,6 @@ use crate::rows::config::BucketConfig;
 use crate::rows::manifest::ManifestId;
 use crate::rows::upload::UploadId;
 
-/// The summary of one operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Description<'o> {
     pub name: &'static str,

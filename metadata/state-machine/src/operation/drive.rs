@@ -3,7 +3,6 @@
 use cairn_core::{DriveId, NodeId};
 use minicbor::{Decode, Encode};
 
-/// A drive to be registered.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct NewDrive {
     #[n(0)]
@@ -27,7 +26,6 @@ pub struct DriveMove {
     pub to: NodeId,
 }
 
-/// Where a node and its drives are.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Location {
     #[n(0)]

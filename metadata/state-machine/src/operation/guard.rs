@@ -32,7 +32,6 @@ pub struct Guard {
 pub struct ObjectGuard {
     #[n(0)]
     pub key: ObjectKey,
-    /// The version that the request names.
     #[n(1)]
     pub version: VersionChoice,
     /// Whether the decision depended on the tags, in addition to the ACL.
@@ -43,7 +42,6 @@ pub struct ObjectGuard {
 }
 
 impl ObjectGuard {
-    /// Records the state of `row`, which is the version that `key` and `version` select.
     pub fn new(key: ObjectKey, version: VersionChoice, with_tags: bool, row: Option<&ObjectRow>) -> Self {
         Self { key, version, with_tags, digest: digest(row, with_tags) }
     }
@@ -64,7 +62,6 @@ fn digest(row: Option<&ObjectRow>, with_tags: bool) -> [u8; 32] {
 }
 
 impl Guard {
-    /// Makes an operation conditional on this guard.
     pub fn protect(self, operation: Operation) -> Operation {
         Operation::Guarded(self, Box::new(operation))
     }
@@ -77,7 +74,6 @@ impl Guard {
 }
 
 impl Operation {
-    /// The operation inside a guard, or the operation itself.
     pub fn unguarded(&self) -> &Self {
         match self {
             Self::Guarded(_, operation) => operation,

@@ -14,10 +14,8 @@ pub enum Grantee {
     /// The S3 `AllUsers` group, which includes anonymous clients.
     #[n(1)]
     Everyone,
-    /// The S3 `AuthenticatedUsers` group.
     #[n(2)]
     Authenticated,
-    /// The S3 `LogDelivery` group.
     #[n(3)]
     LogDelivery,
 }

@@ -59,7 +59,6 @@ impl Quota {
     }
 }
 
-/// What a bucket's quota counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Usage {
     /// The sizes of all versions, and of the parts of uploads in progress.
@@ -116,7 +115,6 @@ impl Row for BucketRow {
     cbor_row!();
 }
 
-/// Maps a bucket name to its id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct BucketNameRow {
     #[n(0)]
@@ -147,7 +145,6 @@ pub struct BucketLedgerRow {
     /// Versions of all kinds, delete markers included.
     #[n(1)]
     pub versions: u64,
-    /// The sizes of all versions.
     #[n(2)]
     pub bytes: u64,
 }

@@ -59,7 +59,6 @@ impl ConfigKind {
     }
 }
 
-/// The S3 Block Public Access settings.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct PublicAccessBlock {
     /// `BlockPublicAcls`.
@@ -76,7 +75,6 @@ pub struct PublicAccessBlock {
     pub restrict: bool,
 }
 
-/// The S3 Object Ownership setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Ownership {
@@ -91,7 +89,6 @@ pub enum Ownership {
     Writer,
 }
 
-/// A bucket's default profile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct BucketProfile {
     /// Applies to objects written without a storage class.
@@ -105,7 +102,6 @@ pub struct BucketProfile {
     pub allow_lower_redundancy: bool,
 }
 
-/// One bucket configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum BucketConfig {
     /// Names and values, sorted by name; at most 50.

@@ -28,7 +28,6 @@ pub enum KeyHolder {
     Named,
 }
 
-/// How a version is encrypted.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct Encryption {
@@ -37,7 +36,6 @@ pub struct Encryption {
     /// The name of the master key; `None` for SSE-C.
     #[n(1)]
     pub master: Option<String>,
-    /// The wrapped data key.
     #[n(2)]
     pub wrapped_key: ByteVec,
 }

@@ -10,7 +10,6 @@ use crate::rows::profile::ProfileId;
 /// Inline extents must be small, because they pass through the log and a row is always read whole.
 pub const INLINE_BYTES_MAX: u32 = 64 * 1024;
 
-/// Where the data of an extent is stored.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum ExtentPlace {
     /// In this row, and therefore as durable as the commit.

@@ -22,7 +22,6 @@ impl GarbageKey {
     }
 }
 
-/// The location and size of a garbage chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct GarbageRow {
     #[n(0)]

@@ -77,7 +77,6 @@ pub enum Expiration {
     Never,
 }
 
-/// When noncurrent versions expire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct NoncurrentExpiration {
@@ -93,14 +92,13 @@ pub struct NoncurrentExpiration {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum FilterForm {
-    /// A `BloomFilter` with at most one condition.
+    /// A `Filter` with at most one condition.
     #[n(0)]
     #[default]
     One,
-    /// A `BloomFilter` with an `And`.
     #[n(1)]
     And,
-    /// The deprecated `Prefix` element without a `BloomFilter`.
+    /// The deprecated `Prefix` element without a `Filter`.
     #[n(2)]
     Prefix,
 }

@@ -35,7 +35,6 @@ pub struct Retention {
     pub until: WallTime,
 }
 
-/// The Object Lock state of one version.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct VersionLock {
@@ -47,7 +46,6 @@ pub struct VersionLock {
 }
 
 impl VersionLock {
-    /// Whether the version is protected from deletion at `now`.
     pub fn prevents_delete(&self, now: WallTime, bypass: Option<Bypass>) -> bool {
         let retained = self.retention.filter(|retention| retention.until > now);
         let retained = match (retained.map(|retention| retention.mode), bypass) {
@@ -73,7 +71,6 @@ pub enum Bypass {
     Governance,
 }
 
-/// The length of a default retention.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum Period {
     #[n(0)]
@@ -102,7 +99,6 @@ impl DefaultRetention {
         (1..=RETENTION_DAYS_MAX).contains(&days).then_some(days)
     }
 
-    /// The retention of a version created at `now`.
     pub fn starting_at(&self, now: WallTime) -> Retention {
         let days = self.days().expect("the state machine rejects invalid periods");
         Retention { mode: self.mode, until: WallTime(now.0.saturating_add(u64::from(days) * DAY_MILLIS)) }

@@ -11,14 +11,13 @@ use crate::row::{Row, Table, cbor_row};
 use crate::rows::object::{Checksum, Content, ExtentRange};
 use crate::rows::upload::UploadId;
 
-/// Identifies a manifest by the write that created it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct ManifestId(#[n(0)] pub WriteId);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum ManifestState {
-    /// This session is adding pages. If it ends first, the manifest is retired.
+    /// This session is adding pages. If it ends before the manifest is referenced, the manifest is retired.
     #[n(0)]
     Pending(#[n(0)] SessionId),
     /// The number of versions, parts and pages of parts that reference it.
@@ -29,7 +28,6 @@ pub enum ManifestState {
     Retiring,
 }
 
-/// The header of a manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct ManifestRow {
@@ -45,7 +43,6 @@ pub struct ManifestRow {
     pub parts: Option<PartsSummary>,
 }
 
-/// The header fields of a manifest of parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct PartsSummary {
     #[n(0)]
@@ -121,7 +118,6 @@ pub struct ManifestPart {
     pub content: Content,
 }
 
-/// A page of parts, in ascending part number.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ManifestPartsRow {
     /// The object offset at which the page starts.

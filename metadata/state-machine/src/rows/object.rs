@@ -36,7 +36,6 @@ impl fmt::Display for Etag {
     }
 }
 
-/// The part of an extent that an object references.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct ExtentRange {
     #[n(0)]
@@ -59,7 +58,6 @@ pub enum Content {
     Manifest(#[n(0)] ManifestId),
 }
 
-/// An S3 checksum algorithm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(index_only)]
 pub enum ChecksumKind {
@@ -67,7 +65,6 @@ pub enum ChecksumKind {
     Crc32,
     #[n(1)]
     Crc32c,
-    /// CRC-64/NVME.
     #[n(2)]
     Crc64Nvme,
     #[n(3)]
@@ -78,13 +75,10 @@ pub enum ChecksumKind {
     Md5,
     #[n(6)]
     Sha512,
-    /// XXH64.
     #[n(7)]
     XxHash64,
-    /// XXH3 with 64 bits.
     #[n(8)]
     XxHash3,
-    /// XXH3 with 128 bits.
     #[n(9)]
     XxHash128,
 }
@@ -122,7 +116,6 @@ pub struct ContentHeaders {
     /// `Expires`, as it was sent.
     #[n(5)]
     pub expires: Option<String>,
-    /// `x-amz-website-redirect-location`.
     #[n(6)]
     pub website_redirect: Option<String>,
     /// `x-amz-storage-class`, if that class has no profile.
@@ -130,7 +123,6 @@ pub struct ContentHeaders {
     pub class: Option<String>,
 }
 
-/// The attributes of an object version.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct Attributes {
@@ -194,6 +186,13 @@ impl ContentHeaders {
 }
 
 impl Attributes {
+    /// The attributes of a version in the STANDARD profile, with no headers, metadata or optional features.
+    pub fn new(size: u64, etag: Etag) -> Self {
+        let (profile, headers, metadata) = (ProfileId::STANDARD, ContentHeaders::default(), Vec::new());
+        let (checksum, tags, upload, lock, acl, encryption) = (None, None, None, None, None, None);
+        Self { size, etag, profile, headers, metadata, checksum, tags, upload, lock, acl, encryption }
+    }
+
     /// The estimated encoded size.
     pub fn weight(&self) -> usize {
         let pairs = |pairs: &[(String, String)]| -> usize {
@@ -233,7 +232,6 @@ pub enum VersionKind {
     DeleteMarker,
 }
 
-/// One version of an object.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ObjectRow {
     /// The log position of the operation that created it.

@@ -10,7 +10,6 @@ use crate::row::{Row, Table, cbor_row};
 pub struct ProfileId(#[n(0)] pub u16);
 
 impl ProfileId {
-    /// The default profile.
     pub const STANDARD: Self = Self(0);
 }
 

@@ -31,14 +31,12 @@ pub fn first_counter_after_renewal(registered: LogIndex, index: LogIndex) -> Opt
     (distance < 1 << (63 - COUNTER_SEQUENCE_BITS)).then_some(distance << COUNTER_SEQUENCE_BITS)
 }
 
-/// Why a chunk is quarantined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum QuarantineReason {
     /// Its session may have been alive at a rollback point, and may have committed it afterwards.
     NearRollback,
     /// It was written after a renewal of its session that the metadata does not have.
     LostRenewal,
-    /// The metadata has no record of its session.
     UnknownSession,
 }
 
@@ -97,7 +95,6 @@ impl Row for EndedSessionSlotRow {
 /// The state of the quarantine. An absent row means the default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct QuarantineRow {
-    /// The slot of the next session that ends.
     #[n(0)]
     pub next_slot: u32,
     /// Sessions registered before this index may have been alive at a rollback point.

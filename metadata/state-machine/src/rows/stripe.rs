@@ -7,7 +7,6 @@ use minicbor::{Decode, Encode};
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::profile::ProfileId;
 
-/// The location of the chunk at one stripe position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct PlacedChunk {
     #[n(0)]

@@ -109,7 +109,6 @@ impl Row for DriveRow {
 pub struct NodeDriveRow {}
 
 impl NodeDriveRow {
-    /// The common prefix of the keys of one node's drives.
     pub fn node_prefix(node: NodeId) -> Vec<u8> {
         [&[Table::NodeDrive as u8][..], &node.to_bytes()].concat()
     }
@@ -135,12 +134,10 @@ impl Row for NodeDriveRow {
 /// A drive's usage counters, updated atomically with the rows that they count (invariant 11).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct DriveLedgerRow {
-    /// Chunks that stripes reference.
     #[n(0)]
     pub chunks: u64,
     #[n(1)]
     pub bytes: u64,
-    /// Chunks that await garbage collection.
     #[n(2)]
     pub garbage_chunks: u64,
     #[n(3)]

@@ -51,7 +51,6 @@ impl core::fmt::Display for UploadId {
     }
 }
 
-/// The checksum requested for the completed object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct UploadChecksum {
     #[n(0)]
@@ -91,7 +90,6 @@ pub struct UploadRow {
 }
 
 impl UploadRow {
-    /// The common key prefix of a bucket's uploads.
     pub fn bucket_prefix(bucket: BucketId) -> Vec<u8> {
         let mut prefix = vec![Table::Upload as u8];
         prefix.extend_from_slice(&bucket.to_bytes());
@@ -130,7 +128,6 @@ impl Row for UploadRow {
     cbor_row!();
 }
 
-/// The current data of one part number.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct PartRow {
@@ -150,7 +147,6 @@ pub struct PartRow {
 }
 
 impl PartRow {
-    /// The common key prefix of an upload's parts.
     pub fn upload_prefix(upload: UploadId) -> Vec<u8> {
         let mut prefix = vec![Table::Part as u8];
         prefix.extend_from_slice(&upload.to_bytes());
@@ -180,7 +176,6 @@ impl Row for PartRow {
     cbor_row!();
 }
 
-/// The usage counters of one upload.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct UploadLedgerRow {
     #[n(0)]
@@ -193,7 +188,6 @@ pub struct UploadLedgerRow {
     pub replaced: Option<ReplacingPart>,
 }
 
-/// A part that replaced an earlier part with the same number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct ReplacingPart {
     #[n(0)]
@@ -229,7 +223,6 @@ pub struct BucketUploadsRow {
 }
 
 impl BucketUploadsRow {
-    /// The counts without one of the uploads.
     pub(crate) fn without(self, upload: &UploadLedgerRow) -> Self {
         let less = |count: u64, by: u64| count.checked_sub(by).expect("invariant 11: a bucket counts every upload");
         Self {

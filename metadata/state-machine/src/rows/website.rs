@@ -32,7 +32,6 @@ pub struct RedirectTarget {
     pub protocol: Option<String>,
 }
 
-/// A conditional redirect.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct RoutingRule {
@@ -46,7 +45,6 @@ pub struct RoutingRule {
     pub host: Option<String>,
     #[n(3)]
     pub protocol: Option<String>,
-    /// The status code of the redirect.
     #[n(4)]
     pub status: Option<u16>,
     #[n(5)]

@@ -51,11 +51,7 @@ pub struct UserCredentials {
     pub secret_key: String,
 }
 
-impl core::fmt::Debug for UserCredentials {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.debug_struct("UserCredentials").field("access_key", &self.access_key).finish_non_exhaustive()
-    }
-}
+cairn_core::opaque_debug!(UserCredentials, access_key);
 
 impl Drop for UserCredentials {
     fn drop(&mut self) {

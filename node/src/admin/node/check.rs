@@ -18,7 +18,6 @@ use crate::peers::certificates::Certificates;
 use crate::peers::node_info;
 use crate::peers::view::ClusterView;
 
-/// The timeout for connecting to an S3 endpoint.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(in crate::admin) async fn check_all(

@@ -58,7 +58,6 @@ pub(in crate::admin) async fn remove(nodes: Arc<NodeDirectory>, request: RemoveN
     Ok(NodeRemoval { node: node.id, name, removed: chunks_left == 0, chunks_left })
 }
 
-/// The Raft member ids of a node.
 fn members(rows: &impl RowSource, node: NodeId) -> Result<Vec<u64>, RowError> {
     let mut members = Vec::new();
     VoterRow::scan(rows, &[Table::Voter as u8], |member, row| {
@@ -67,7 +66,7 @@ fn members(rows: &impl RowSource, node: NodeId) -> Result<Vec<u64>, RowError> {
         }
         ControlFlow::Continue(())
     })?;
-    // The founding voter was never admitted, so only its node's row records it.
+    // The bootstrap voter was not added by `AddMember`, so only its node's row records it.
     let founder = NodeRow::get(rows, &node)?.and_then(|row| row.voter);
     members.extend(founder.filter(|member| !members.contains(member)));
     Ok(members)

@@ -7,7 +7,6 @@ use cairn_repair::status::health::count::{Count, Tally};
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::{Row, RowError, RowSource};
 
-/// The most buckets that are listed.
 const BUCKETS_MAX: usize = 1000;
 
 /// The repair daemon counts objects only while chunks are unavailable. Otherwise all objects in the ledgers are healthy.

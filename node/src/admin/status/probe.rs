@@ -19,10 +19,8 @@ use crate::peers::view::ClusterView;
 /// How long a node has to respond. Short enough for a report within three seconds.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Why a node counts as down.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProbeError {
-    /// Nothing responds at its address.
     #[error("{0}")]
     Unreachable(String),
     /// A node with a different id responds at its address.
@@ -47,12 +45,10 @@ impl From<CallError> for ProbeError {
     }
 }
 
-/// The responses of other nodes.
 #[derive(Debug, Default)]
 pub struct Probes(BTreeMap<NodeId, Result<NodeInfoResponse, ProbeError>>);
 
 impl Probes {
-    /// Probes the nodes that gossip calls alive.
     pub async fn of_alive(cluster: Option<&ClusterView>) -> Self {
         let Some(cluster) = cluster else { return Self::default() };
         let members = cluster.members.borrow().clone();
@@ -108,7 +104,6 @@ impl Probes {
     }
 }
 
-/// Records how many damaged chunks a drive's node reports for it.
 pub(super) fn record_damage(status: &mut ClusterStatus, drive: DriveId, count: u64) {
     let id = drive.to_string();
     if let Some(drive) = status.drives.iter_mut().find(|drive| drive.id == id) {

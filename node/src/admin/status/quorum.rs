@@ -37,7 +37,7 @@ pub(in crate::admin) async fn report_if_lost(service: &StatusService) -> Option<
         let report = local.report().await;
         earliest.await;
         match report {
-            // A majority is reachable, so an election is probably in progress: the read decides.
+            // A majority is reachable, so an election is probably in progress. Wait for the read.
             Ok(report) if !report.quorum.is_lost() => std::future::pending().await,
             report => report,
         }
@@ -75,16 +75,13 @@ pub struct LocalState<'a> {
     pub outlook: &'a ClusterView,
     /// The drives that it has connected to so far.
     pub drives: &'a Drives,
-    /// Its own drives.
     pub own: &'a LocalDrives,
-    /// The clock.
     pub clock: &'a dyn Clock,
-    /// Whether it has finished starting.
     pub ready: bool,
 }
 
 impl LocalState<'_> {
-    /// Probes the other nodes and reports. The caller decides whether there is a quorum after all.
+    /// Probes the other nodes and reports. The caller decides whether the quorum is really lost.
     pub async fn report(self) -> Result<NoQuorumReport, RowError> {
         let mut status = self.stale_status()?;
         let probes = Probes::of(self.outlook, &status.nodes).await;
@@ -96,7 +93,7 @@ impl LocalState<'_> {
             if node.id == me && !self.ready {
                 node.liveness = Liveness::NotReady;
             }
-            // What is known about the drives of other nodes is only whether their node responds.
+            // The state of a remote drive is unknown; only the reachability of its node is reported.
             for drive in drives.iter_mut().filter(|drive| drive.node == node.id && node.id != me) {
                 let is_down = probes.get(node).is_some_and(Result::is_err);
                 drive.problem = is_down.then(|| format!("node {} is unreachable", node.name()));
@@ -138,7 +135,7 @@ impl LocalState<'_> {
         })
     }
 
-    /// A status from the local rows. Only its nodes, drives and metadata mean anything.
+    /// A status from the local rows. Only its nodes, drives and metadata are valid.
     fn stale_status(&self) -> Result<ClusterStatus, RowError> {
         let rows = self.node.local_rows();
         let (metadata, nodes) = nodes::read(&rows, &self.node.status(), Some(self.outlook))?;
@@ -157,7 +154,7 @@ impl LocalState<'_> {
     }
 }
 
-/// A node keeps naming the last leader after the quorum is lost.
+/// Clears the leader, because Raft still reports the last one after the quorum is lost.
 fn without_leader(mut status: RaftStatus) -> RaftStatus {
     status.leader = None;
     for member in status.members.iter_mut().filter(|member| member.role == RaftRole::Leader) {
@@ -176,7 +173,7 @@ fn check_drives(node: &Node) -> String {
 fn remedies(quorum: &Quorum, any_wiped: bool) -> Vec<String> {
     let mut remedies = vec![match quorum.is_lost() {
         true => format!(
-            "Start at least {} of the voters that are down, or restore the network to them. Service then resumes by itself.",
+            "Start at least {} of the voters that are down, or restore the network to them. Service then resumes automatically.",
             quorum.required - quorum.reachable
         ),
         false => "Read the logs of the voters: they may be unable to reach each other or to write to their drives."
@@ -189,7 +186,8 @@ fn remedies(quorum: &Quorum, any_wiped: bool) -> Vec<String> {
         );
     }
     remedies.push(
-        "If machines or disks are gone for good, see \"No quorum\" in docs/operations/troubleshooting.md.".to_owned(),
+        "If machines or disks are permanently lost, see \"No quorum\" in docs/operations/troubleshooting.md."
+            .to_owned(),
     );
     remedies
 }

@@ -28,9 +28,7 @@ use crate::drives::names::Names;
 
 /// The inputs of the status other than the rows.
 pub(super) struct Sources<'a> {
-    /// All drives, local and remote.
     pub drives: &'a Drives,
-    /// The local drives that are open.
     pub open: &'a [Arc<cairn_storage_node::Drive>],
     pub meter: &'a StatusTracker,
     pub throttle: cairn_repair::throttle::ThrottleStatus,

@@ -21,23 +21,19 @@ use cairn_metadata::MemberStatus;
 
 use crate::peers::view::LocalNode;
 
-/// The zone of each node.
 type Zones = BTreeMap<NodeId, String>;
 
 /// More voters would only slow down each write.
 const VOTERS_MAX: usize = 5;
 
-/// The input of one decision.
 #[derive(Debug)]
 pub(super) struct Snapshot<'a> {
     members: &'a [MemberStatus],
-    /// The local node, which is the leader.
     local: NodeId,
     /// The number of losses that the data survives.
     parity: usize,
     nodes: BTreeMap<NodeId, Node>,
     zones: Zones,
-    /// Nodes that an operator has excluded from voting.
     excluded: BTreeSet<NodeId>,
 }
 
@@ -49,16 +45,11 @@ struct Node {
     may_vote: bool,
 }
 
-/// One membership change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Promote a learner to voter.
     Promote(u64),
-    /// Demote a voter to learner.
     Demote(u64),
-    /// Remove a member.
     Remove(u64),
-    /// Transfer leadership to a voter.
     TransferLeadership(u64),
 }
 
@@ -91,7 +82,6 @@ impl<'a> Snapshot<'a> {
         self.members.iter().filter(|status| status.is_voter).collect()
     }
 
-    /// The number of voters in a node's zone.
     fn voters_in_zone(&self, node: &NodeId) -> usize {
         let in_same_zone =
             |voter: &&MemberStatus| voter.is_voter && self.zones.get(&voter.node) == self.zones.get(node);
@@ -104,7 +94,6 @@ impl<'a> Snapshot<'a> {
         state.map(|state| state.liveness)
     }
 
-    /// Whether a node could be promoted now.
     fn is_promotable(&self, node: &NodeId) -> bool {
         self.liveness(node) == Some(Liveness::Alive)
     }

@@ -28,7 +28,6 @@ fn stripe(rows: &mut MapRows, counter: u64, geometry: &str) -> StripeId {
     StripeId(write(counter))
 }
 
-/// An object of one extent.
 fn object(rows: &mut MapRows, key: &str, counter: u64, stripe: Option<StripeId>, references: u32, length: u32) {
     let extent = ExtentId { write: write(counter), ordinal: 0 };
     let place = match stripe {
@@ -39,19 +38,7 @@ fn object(rows: &mut MapRows, key: &str, counter: u64, stripe: Option<StripeId>,
         }
     };
     put(rows, &extent, &ExtentRow { place, length, references, profile: ProfileId::STANDARD });
-    let attributes = Attributes {
-        size: u64::from(length),
-        etag: Etag { md5: [0; 16], parts: None },
-        profile: ProfileId::STANDARD,
-        headers: ContentHeaders::default(),
-        metadata: Vec::new(),
-        checksum: None,
-        tags: None,
-        upload: None,
-        lock: None,
-        acl: None,
-        encryption: None,
-    };
+    let attributes = Attributes::new(u64::from(length), Etag { md5: [0; 16], parts: None });
     let content = Content::Ranges(vec![ExtentRange { extent, offset: 0, length }]);
     let version = VersionId { index: LogIndex(counter), ordinal: 0 };
     let kind = VersionKind::Object { attributes, content };
@@ -59,7 +46,6 @@ fn object(rows: &mut MapRows, key: &str, counter: u64, stripe: Option<StripeId>,
     put(rows, &(BUCKET, ObjectKey::new(key).unwrap()), &row);
 }
 
-/// The keys of each batch.
 fn batches(rows: &MapRows, profile: u16, geometry: &str) -> Vec<Vec<String>> {
     let target = Target { bucket: BUCKET, profile: ProfileId(profile), geometry: geometry.parse().unwrap() };
     let (mut found, mut cursor) = (Vec::new(), Some(Cursor::beginning(BUCKET)));
@@ -102,7 +88,6 @@ fn batches_are_bounded_and_large_extents_are_alone() {
     assert_eq!(found, [5, 1, 8, 6]);
 }
 
-/// An upload that began at an index.
 fn upload(rows: &mut MapRows, index: u64, profile: u16) -> UploadId {
     let id = UploadId(VersionId { index: LogIndex(index), ordinal: 0 });
     let row = UploadRow {

@@ -37,7 +37,6 @@ fn policy_with(
     )
 }
 
-/// A stripe on the first drives.
 fn stripe(geometry: &str) -> StripeRow {
     stripe_on(geometry, &(0..32).collect::<Vec<_>>())
 }

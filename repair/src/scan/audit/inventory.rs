@@ -9,19 +9,19 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use cairn_core::chunk_store::RangeDigester;
-use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, StripeId, WriteId};
+use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, StripeId};
 use cairn_state_machine::row::{Row, Table, table_end};
 use cairn_state_machine::rows::garbage::GarbageRow;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::{RowError, RowSource};
 use futures::future::join_all;
 
+use crate::scan::inventory::last_name;
 use crate::scan::quarantine::Quarantine;
 
 /// The number of stripes compared, and of chunks listed, at a time.
 const PAGE: usize = 1024;
 
-/// The timeout for a drive's response.
 const DRIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The most unreferenced chunks that are checked again, and the most missing chunks that are reported by name.
@@ -34,26 +34,20 @@ pub struct Inventory {
     pub present: u64,
     /// Referenced chunks that the drive lacks.
     pub missing: u64,
-    /// Chunks that await garbage collection.
     pub garbage: u64,
     /// Chunks of writes that are in progress or have failed.
     pub unreferenced: u64,
-    /// Unreferenced chunks that are quarantined.
     pub quarantined: u64,
     /// Why the comparison could not be completed.
     pub problem: Option<String>,
 }
 
-/// The result of a comparison.
 #[derive(Debug, Default)]
 pub struct Comparison {
-    /// The counts for each drive.
     pub drives: BTreeMap<DriveId, Inventory>,
-    /// The first missing chunks.
     pub missing: Vec<(DriveId, ChunkName)>,
 }
 
-/// A comparison in progress.
 #[derive(Debug)]
 pub(super) struct Comparer<'a> {
     drives: &'a Drives,
@@ -215,9 +209,4 @@ fn garbage(rows: &impl RowSource) -> Result<BTreeSet<(DriveId, ChunkName)>, RowE
         ControlFlow::Continue(())
     })?;
     Ok(names)
-}
-
-/// The greatest name that a chunk of a stripe could have.
-fn last_name(stripe: StripeId) -> ChunkName {
-    ChunkName { stripe, position: u8::MAX, write: WriteId::from_bytes([u8::MAX; WriteId::BYTES]) }
 }

@@ -19,10 +19,8 @@ use crate::throttle::peers::RepairPeers;
 /// Interval after which unrepaired damage is reported again.
 const RESEND_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Maximum entries per report.
 const BATCH_MAX: usize = 4096;
 
-/// The forwarding task.
 #[derive(Debug)]
 pub(super) struct DamageForwarder {
     client: Client,

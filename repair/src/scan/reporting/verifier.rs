@@ -31,7 +31,6 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// Number of chunks checked again each time.
 const RECHECK_MAX: usize = 64;
 
-/// The verification task.
 pub(super) struct FaultVerifier {
     deps: ReportingDeps,
     /// The pause between rounds, which coalesces repeated reports.
@@ -39,10 +38,8 @@ pub(super) struct FaultVerifier {
     stop: CancellationToken,
 }
 
-/// The reports that remain to be verified.
 #[derive(Debug, Default)]
 struct Pending {
-    /// Not attempted yet.
     untried: BTreeSet<Position>,
     /// The drive did not respond. These are tried last, so that they do not block the others.
     deferred: BTreeSet<Position>,

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use cairn_core::{BucketId, Clock, LogIndex, WallTime};
 use cairn_metadata::Client;
-use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 use super::walk::{VersionWalk, VisitedVersion};
@@ -29,18 +28,16 @@ const STEP_PAUSE_MAX: Duration = Duration::from_millis(50);
 const BACKOFF_FACTOR: u32 = 4;
 
 /// Totals for a set of object versions.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Count {
     /// Current versions that are objects.
     pub objects: u64,
     /// All versions, including delete markers.
     pub versions: u64,
-    /// Their total size.
     pub bytes: u64,
 }
 
-/// Versions grouped by health.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tally {
     /// With full redundancy.
     pub intact: Count,
@@ -48,12 +45,10 @@ pub struct Tally {
     pub by_margin: BTreeMap<u8, Count>,
     /// Unreadable until drives respond again.
     pub unreachable: Count,
-    /// Unrecoverable.
     pub lost: Count,
 }
 
 impl Tally {
-    /// Counts one version.
     pub fn add(&mut self, version: &VisitedVersion<'_>) {
         let count = match version.health {
             Health::Intact => &mut self.intact,
@@ -75,13 +70,10 @@ impl Tally {
 /// The health of all versions at one log index.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HealthReport {
-    /// The log index.
     pub as_of_index: LogIndex,
-    /// When the count finished.
     pub as_of: WallTime,
     /// Whether the degraded counts are lower bounds, because too many chunks were missing to record them all.
     pub is_lower_bound: bool,
-    /// The totals over all buckets.
     pub total: Tally,
     /// The totals of each non-empty bucket.
     pub buckets: BTreeMap<BucketId, Tally>,

@@ -12,7 +12,6 @@ use cairn_state_machine::{RowError, RowSource};
 pub struct FailureDomains {
     /// The node and zone number of each drive, indexed by drive number. The last slot is for unknown drives.
     places: Vec<[u32; 2]>,
-    /// Whether there is more than one zone.
     zoned: bool,
     /// Scratch space: the current stripe's chunks per domain.
     counts: Vec<(u32, u8)>,
@@ -21,7 +20,6 @@ pub struct FailureDomains {
 }
 
 impl FailureDomains {
-    /// Loads the failure domains of these drives.
     pub fn new(rows: &impl RowSource, drives: &BTreeMap<DriveId, DriveRow>) -> Result<Self, RowError> {
         let mut zones: BTreeMap<NodeId, String> = BTreeMap::new();
         NodeRow::scan(rows, &[Table::Node as u8], |node, row| {

@@ -24,20 +24,15 @@ const LOCATE_BATCH_MAX: usize = 256;
 /// Capacity of the stripe cache. Objects that share a stripe usually have nearby keys.
 const STRIPES_MAX: usize = 16 * 1024;
 
-/// A version visited by the walk.
 #[derive(Debug)]
 pub struct VisitedVersion<'a> {
-    /// Its bucket.
     pub bucket: BucketId,
-    /// Its key.
     pub key: &'a ObjectKey,
     /// Its row. A delete marker has no data and is always intact.
     pub version: &'a ObjectRow,
-    /// Its size.
     pub bytes: u64,
     /// Whether it is the current version of its key.
     pub newest: bool,
-    /// Its health.
     pub health: Health,
 }
 
@@ -48,10 +43,8 @@ struct PartialObject {
     health: Health,
 }
 
-/// The state of a walk.
 #[derive(Debug, Clone)]
 pub struct VersionWalk {
-    /// Restricts the walk to one bucket.
     bucket: Option<BucketId>,
     /// The lower bound of the next row's key.
     next: Vec<u8>,
@@ -61,7 +54,6 @@ pub struct VersionWalk {
 }
 
 impl VersionWalk {
-    /// Starts a walk over one bucket, or over all.
     pub fn new(bucket: Option<BucketId>) -> Self {
         Self { bucket, next: prefix(Table::Object, bucket), partial: None, stripes: HashMap::new() }
     }
@@ -225,10 +217,8 @@ impl VersionWalk {
     }
 }
 
-/// How the visit of a version ended.
 enum Visit {
     Continue,
-    /// The visitor asked to stop.
     Stopped,
     /// The lookups ran out inside the version.
     Incomplete,
@@ -261,7 +251,6 @@ impl fmt::Display for VersionWalk {
     }
 }
 
-/// A continuation token cannot be parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid continuation token")]
 pub struct InvalidToken;

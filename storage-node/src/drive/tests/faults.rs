@@ -160,7 +160,7 @@ fn corruption_is_detected_and_spares_adjacent_chunks() {
             assert_holds(&*drive, record).await;
         }
         assert!(matches!(drive.get(name(2, 1), 0..1).await, Err(ChunkError::NotFound(..))));
-        assert_eq!(drive.report().damaged, [name(2, 1)], "the chunk is identified despite its corrupt head");
+        assert_eq!(drive.report().damaged, [name(2, 1)], "the chunk is identified despite its corrupt header");
         // Deleting a damaged or missing chunk succeeds.
         assert!(drive.delete(name(2, 0)).await.unwrap());
         assert!(!drive.delete(name(2, 1)).await.unwrap());
@@ -303,7 +303,7 @@ fn chunks_of_newer_format_are_preserved_but_not_served() {
 fn record_with_mismatched_head_is_not_served() {
     let disk = Simulated::new(10, FaultPlan::default());
     let chunk = record(name(1, 0), 9000);
-    // A record with a valid checksum, whose chunk head names a different chunk than the record does.
+    // A record with a valid checksum, whose chunk header names a different chunk than the record does.
     append_by_hand(&disk, &name(2, 0), chunk.header.encode(), Bytes::from(chunk.body.concat()));
     one_thread().block_on(async {
         let drive = disk.open(1);

@@ -30,16 +30,14 @@ enum Step {
     Get(usize),
     ReadBack(usize),
     Sync,
-    /// Closes and reopens the drive.
     Close,
     /// Kills the process without a power failure.
     Kill,
-    /// Cuts the power after this many file system operations.
+    /// Cuts the power after this many filesystem operations.
     PowerOff(u64),
     Fail(Operation),
     /// Fills the disk from outside, or frees it again.
     Full(bool),
-    /// Flips a bit in a segment.
     Flip(u64),
     Lie(SilentFault),
 }
@@ -100,11 +98,9 @@ struct World {
     opened: u64,
     /// Whether power has failed since the last check.
     power_cut: bool,
-    /// The number of injected read errors.
     reads_failed: usize,
     /// The number of chunks that bit flips may still destroy.
     flips: usize,
-    /// Whether any bit has flipped.
     bit_flipped: bool,
     /// Whether a write was lost or misdirected, after which any chunk may be lost.
     silent_fault: bool,

@@ -16,7 +16,7 @@ fn concurrent_delete_is_not_reported_as_damage() {
     const WRITERS: u64 = 4;
     const CHUNKS: u64 = 6;
     let base = TempDir::new().unwrap();
-    // A tiny head cache makes readers load and insert heads constantly.
+    // A tiny header cache makes readers load and insert headers constantly.
     let options = DriveOptions { head_cache_bytes: 40_000, ..options(WriterMode::Thread, IndexKind::Memory) };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(4).build().unwrap();
     runtime.block_on(async {
@@ -75,7 +75,6 @@ fn concurrent_delete_is_not_reported_as_damage() {
     });
 }
 
-/// The point at which a read is paused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PausePoint {
     BeforeReading,
@@ -90,7 +89,7 @@ struct Stop {
     resume: mpsc::Receiver<()>,
 }
 
-/// A file system without a page cache that can pause one read.
+/// A filesystem without a page cache that can pause one read.
 #[derive(Debug, Clone)]
 struct Gated {
     files: FaultyFs,
@@ -200,7 +199,7 @@ enum Call {
     ReadBack,
 }
 
-/// Deletes the chunk while a read is paused, with and without a cached head.
+/// Deletes the chunk while a read is paused, with and without a cached header.
 #[test]
 fn delete_during_read_returns_not_found() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).build().unwrap();
@@ -230,7 +229,7 @@ fn delete_during_read_returns_not_found() {
                     Ok(()) if matches!((call, point), (Call::ReadBack, PausePoint::AfterReading)) => {}
                     other => panic!("{call:?} stopped {point:?} with a cache of {head_cache_bytes}: {other:?}"),
                 }
-                assert!(drive.inner.heads.get(&chunk).is_none(), "the head of a deleted chunk is not cached");
+                assert!(drive.inner.heads.get(&chunk).is_none(), "the header of a deleted chunk is not cached");
                 assert!(matches!(drive.get(chunk, 0..1).await, Err(ChunkError::NotFound(..))));
             });
         }

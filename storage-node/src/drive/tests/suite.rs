@@ -45,7 +45,7 @@ fn conforms_on_single_task() {
     }
 }
 
-/// Chunks are larger than the write queue, the head cache is disabled, and only one read runs at a time.
+/// Chunks are larger than the write queue, the header cache is disabled, and only one read runs at a time.
 #[test]
 fn conforms_with_minimal_resources() {
     let tight = DriveOptions { queue_bytes: 8192, head_cache_bytes: 0, reads_max: 1, ..DriveOptions::default() };

@@ -55,7 +55,6 @@ pub(super) struct Stuck {
     pub undecided: bool,
     /// The longest legal prefix, as step indexes.
     pub order: Vec<usize>,
-    /// The value after that prefix.
     pub value: u32,
     /// The steps of which one would have to come next.
     pub next: Vec<usize>,
@@ -79,7 +78,6 @@ impl Placed {
     }
 }
 
-/// A prefix of a linearization.
 #[derive(Debug, Clone)]
 struct Prefix {
     placed: Placed,
@@ -150,7 +148,6 @@ fn next(steps: &[Step], prefix: &Prefix) -> impl Iterator<Item = usize> {
     left().filter(move |&step| steps[step].invoked < first_response)
 }
 
-/// Places all legal read-only steps.
 fn place_reads(steps: &[Step], tree: &mut Tree, prefix: &mut Prefix) {
     loop {
         let fits = |&step: &usize| {

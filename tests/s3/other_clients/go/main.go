@@ -36,7 +36,7 @@ func must[T any](value T, err error) T {
 // check exits unless the condition holds.
 func check(is bool, what string) {
 	if !is {
-		log.Fatalf("it does not hold: %s", what)
+		log.Fatalf("check failed: %s", what)
 	}
 }
 
@@ -44,7 +44,7 @@ func check(is bool, what string) {
 func expectError(err error, code string) {
 	var api smithy.APIError
 	if !errors.As(err, &api) || api.ErrorCode() != code {
-		log.Fatalf("%s was expected, and this came: %v", code, err)
+		log.Fatalf("expected %s, got: %v", code, err)
 	}
 }
 
@@ -58,7 +58,7 @@ func main() {
 
 	// Objects with unusual keys round-trip.
 	for _, key := range []string{"plain", "with space", "a//b", "./y", "ü/漢", "plus+and=more&", "%41", strings.Repeat("k", 1024)} {
-		text := []byte("what is under " + key)
+		text := []byte("content of " + key)
 		must(client.PutObject(ctx, &s3.PutObjectInput{
 			Bucket: aws.String(bucket), Key: aws.String(key), Body: bytes.NewReader(text),
 			ContentType: aws.String("text/plain"), Metadata: map[string]string{"colour": "green"},
@@ -90,9 +90,9 @@ func main() {
 	must(uploader.Upload(ctx, &s3.PutObjectInput{Bucket: aws.String(bucket), Key: aws.String("large"), Body: io.MultiReader(bytes.NewReader(large))}))
 	down := manager.NewWriteAtBuffer(nil)
 	must(manager.NewDownloader(client).Download(ctx, down, &s3.GetObjectInput{Bucket: aws.String(bucket), Key: aws.String("large")}))
-	check(sha256.Sum256(down.Bytes()) == sha256.Sum256(large), "what came down is what went up")
+	check(sha256.Sum256(down.Bytes()) == sha256.Sum256(large), "the download matches the upload")
 	ranged := must(client.GetObject(ctx, &s3.GetObjectInput{Bucket: aws.String(bucket), Key: aws.String("large"), Range: aws.String("bytes=8388600-8388619")}))
-	check(bytes.Equal(must(io.ReadAll(ranged.Body)), large[8388600:8388620]), "a range over the end of a part")
+	check(bytes.Equal(must(io.ReadAll(ranged.Body)), large[8388600:8388620]), "a range across a part boundary")
 
 	// Copies, versions, deletes.
 	must(client.PutBucketVersioning(ctx, &s3.PutBucketVersioningInput{Bucket: aws.String(bucket), VersioningConfiguration: &types.VersioningConfiguration{Status: types.BucketVersioningStatusEnabled}}))
@@ -101,12 +101,12 @@ func main() {
 	_, err = client.GetObject(ctx, &s3.GetObjectInput{Bucket: aws.String(bucket), Key: aws.String("copy")})
 	expectError(err, "NoSuchKey")
 	old := must(client.GetObject(ctx, &s3.GetObjectInput{Bucket: aws.String(bucket), Key: aws.String("copy"), VersionId: copied.VersionId}))
-	check(string(must(io.ReadAll(old.Body))) == "what is under with space", "a version by its id")
+	check(string(must(io.ReadAll(old.Body))) == "content of with space", "a version by its id")
 
 	// A presigned URL.
 	presigned := must(s3.NewPresignClient(client).PresignGetObject(ctx, &s3.GetObjectInput{Bucket: aws.String(bucket), Key: aws.String("ü/漢")}, s3.WithPresignExpires(time.Minute)))
-	answer := must(http.Get(presigned.URL))
-	check(answer.StatusCode == 200 && string(must(io.ReadAll(answer.Body))) == "what is under ü/漢", "a signed address")
+	response := must(http.Get(presigned.URL))
+	check(response.StatusCode == 200 && string(must(io.ReadAll(response.Body))) == "content of ü/漢", "a presigned URL")
 
 	// Delete everything, with one request per page.
 	versions := s3.NewListObjectVersionsPaginator(client, &s3.ListObjectVersionsInput{Bucket: aws.String(bucket)})
@@ -119,7 +119,7 @@ func main() {
 			listed = append(listed, types.ObjectIdentifier{Key: marker.Key, VersionId: marker.VersionId})
 		}
 		done := must(client.DeleteObjects(ctx, &s3.DeleteObjectsInput{Bucket: aws.String(bucket), Delete: &types.Delete{Objects: listed}}))
-		check(len(done.Errors) == 0 && len(done.Deleted) == len(listed), "all of a page goes")
+		check(len(done.Errors) == 0 && len(done.Deleted) == len(listed), "every object of a page is deleted")
 	}
 	must(client.DeleteBucket(ctx, &s3.DeleteBucketInput{Bucket: aws.String(bucket)}))
 	fmt.Println("all checks passed")

@@ -19,7 +19,6 @@ const BEGIN: &str =
 /// The approximate XML size of an entry with a short key.
 const ENTRY_BYTES: usize = 320;
 
-/// Builds a `ListBucketResult` document.
 pub struct ListingWriter {
     xml: String,
     url: bool,

@@ -4,7 +4,6 @@
 //! both nonces, both node ids and the cluster secret, so messages cannot be forged, modified or replayed. As with UDP,
 //! sending never blocks: a message that cannot be sent immediately is dropped.
 
-use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -24,7 +23,7 @@ use crate::client::pool::Pool;
 use crate::message::Payload;
 use crate::service::{Declined, Method, Reply, Request, Service, ServiceError, ServiceId};
 
-/// The body is a chitchat message, and the head is the address of the sender's listener.
+/// The body is a chitchat message, and the header is the address of the sender's listener.
 const GOSSIP: Method = Method(1);
 
 /// The capacity of the receive queue. Further messages are dropped.
@@ -41,20 +40,11 @@ type Received = (SocketAddr, ChitchatMessage);
 /// Receives gossip. Register it under [`ServiceId::MEMBERSHIP`].
 pub struct GossipService(mpsc::Sender<Received>);
 
-impl fmt::Debug for GossipService {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("GossipService")
-    }
-}
+cairn_core::opaque_debug!(GossipService);
 
-/// The queue of messages received by a [`GossipService`].
 pub struct Inbox(mpsc::Receiver<Received>);
 
-impl fmt::Debug for Inbox {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Inbox")
-    }
-}
+cairn_core::opaque_debug!(Inbox);
 
 impl GossipService {
     /// The service is needed to start the listener, and the inbox to start gossip afterwards.

@@ -43,11 +43,11 @@ pub struct Echo {
 }
 
 impl Echo {
-    /// Returns the head and body unchanged.
+    /// Returns the header and body unchanged.
     pub const ECHO: u8 = 1;
     /// Never responds.
     pub const HANG: u8 = 2;
-    /// Records the first byte of the head.
+    /// Records the first byte of the header.
     pub const NOTE: u8 = 3;
     /// Sums the bytes of a stream.
     pub const SUM: u8 = 4;
@@ -142,7 +142,6 @@ impl Node {
         (a, b)
     }
 
-    /// A node on a machine of a simulated network.
     pub async fn simulated(network: &SimulatedNetwork, number: u8) -> Self {
         let (id, entropy) = (NodeId(u64::from(number)), SeededEntropy::new(u64::from(number)));
         let address = SocketAddr::new(machine(number), 9);

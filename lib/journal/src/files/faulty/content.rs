@@ -12,7 +12,6 @@ pub(super) const PAGE_BYTES: u64 = 4096;
 
 type Page = [u8; PAGE_BYTES as usize];
 
-/// A mutation of a file.
 #[derive(Debug, Clone)]
 pub(super) enum Change {
     Write { offset: u64, bytes: Bytes },
@@ -123,7 +122,6 @@ impl Content {
     }
 }
 
-/// The pages that a range of bytes touches.
 pub(super) fn pages(range: Range<u64>) -> Range<u64> {
     if range.is_empty() { 0..0 } else { range.start / PAGE_BYTES..range.end.div_ceil(PAGE_BYTES) }
 }

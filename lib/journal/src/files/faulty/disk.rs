@@ -66,7 +66,6 @@ pub(super) struct Disk {
     dirs: BTreeSet<PathBuf>,
 }
 
-/// The injected outcome of a change.
 enum Outcome {
     Done,
     /// Returns an error, but may take effect.

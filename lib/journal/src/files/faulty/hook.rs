@@ -2,7 +2,6 @@
 //!
 //! The hook may advance a simulated clock, block or count calls. No disk lock is held while it runs.
 
-use std::fmt;
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -32,8 +31,4 @@ impl Hook {
     }
 }
 
-impl fmt::Debug for Hook {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Hook(..)")
-    }
-}
+cairn_core::opaque_debug!(Hook);

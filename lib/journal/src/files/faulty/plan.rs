@@ -1,9 +1,7 @@
 //! The kinds and probabilities of injected faults.
 
-/// An operation that can be made to fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Operation {
-    /// A buffered or direct read.
     Read,
     /// Writing, allocating, punching, truncating.
     Write,
@@ -35,9 +33,7 @@ pub struct FaultPlan {
     pub capacity_bytes: u64,
     /// Whether another program has taken every free block, and takes each one that is freed. No file can be created or grow.
     pub filled: bool,
-    /// Whether direct reads are supported.
     pub device_reads: bool,
-    /// Whether holes can be punched.
     pub punches: bool,
     /// Whether a power failure can leave a hole partly punched. Filesystems punch large holes in several steps.
     pub tears_holes: bool,

@@ -9,7 +9,6 @@ use super::{LOG_SHARE_BYTES, ReserveUsage};
 /// Extents begin and end at multiples of this.
 pub(super) const UNIT_BYTES: u64 = 64 * 1024;
 
-/// What a file in the reserve is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Class {
     /// The operation log and small files: may use any free range.

@@ -24,7 +24,6 @@ impl Reserves {
         self.0.write().unwrap_or_else(PoisonError::into_inner).retain(|known| !Arc::ptr_eq(known, reserve));
     }
 
-    /// The reserve of the drive that a path is on.
     pub fn of(&self, path: &Path) -> io::Result<Arc<Reserve>> {
         let all = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let above = all.iter().filter(|reserve| path.starts_with(reserve.root()));

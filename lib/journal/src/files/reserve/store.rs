@@ -157,7 +157,6 @@ impl Store {
         lock(&self.names).get(name).cloned()
     }
 
-    /// The names of the files in a directory, which is relative to the drive's.
     pub fn names_in(&self, directory: &Path) -> Vec<String> {
         let names = lock(&self.names);
         let inside = names.keys().map(Path::new).filter(|name| name.parent() == Some(directory));
@@ -284,7 +283,6 @@ impl Store {
         Ok((self.backing()?, locate(&layout.extents, range)))
     }
 
-    /// Makes all files in the reserve durable.
     pub fn sync(&self) -> io::Result<()> {
         self.change(|writer| match self.dirty.load(Ordering::SeqCst) {
             true => self.commit(writer),

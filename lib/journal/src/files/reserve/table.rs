@@ -15,7 +15,6 @@ const HASH_BYTES: usize = 32;
 /// The space for each of the two copies.
 pub(super) const SLOT_BYTES: u64 = 256 * 1024;
 
-/// Where extents begin.
 pub(super) const DATA_START: u64 = 2 * SLOT_BYTES;
 
 /// These three bounds together keep the table within a slot.
@@ -26,7 +25,6 @@ pub(super) const EXTENTS_MAX: usize = 12_000;
 const _: () =
     assert!(HEADER_BYTES + FILES_MAX * (32 + NAME_BYTES_MAX) + EXTENTS_MAX * 16 + HASH_BYTES <= SLOT_BYTES as usize);
 
-/// One file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Entry {
     pub name: String,

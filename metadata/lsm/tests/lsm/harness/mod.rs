@@ -66,7 +66,6 @@ impl Machine {
         rows.apply(LogIndex(self.log.len() as u64), self.log.last().unwrap()).unwrap();
     }
 
-    /// The expected rows at an index.
     pub fn map(&self, index: LogIndex) -> Map {
         let mut map = Map::new();
         for (key, value) in self.log[..index.0 as usize].iter().flatten() {
@@ -137,7 +136,6 @@ pub fn plan_of(set: &RunSet, start: usize, width: usize) -> CompactionPlan {
     }
 }
 
-/// The file names in a directory.
 pub fn run_files(machine: &Machine, directory: &Path) -> Vec<String> {
     machine.files.shared().list(directory).unwrap().into_iter().map(|entry| entry.name).collect()
 }

@@ -44,11 +44,9 @@ impl Random {
     }
 }
 
-/// The outcome of a reconfiguration.
 enum ChangeOutcome {
     Crashed,
     Unchanged,
-    /// A new epoch began with this group.
     NewEpoch(GroupNumber),
 }
 
@@ -63,7 +61,6 @@ pub(super) struct World {
     next_epoch: u64,
     copies: u8,
     initialized: bool,
-    /// The acknowledged groups.
     acknowledged_groups: BTreeMap<GroupNumber, (GroupName, GroupDigest)>,
     floor: GroupNumber,
     starts: u64,

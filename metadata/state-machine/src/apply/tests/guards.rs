@@ -15,7 +15,6 @@ fn put_empty(bucket: BucketId) -> Operation {
     put_with(bucket, "k", 0, NewContent::Extents(Vec::new()), Conditions::default())
 }
 
-/// Whether an operation with this guard is applied.
 fn passes(harness: &mut Harness, guard: &Guard) -> bool {
     let operation = Operation::RemoveBucketConfig { id: guard.bucket.unwrap(), kind: ConfigKind::Cors };
     let outcome = harness.one(GATEWAY, guard.clone().protect(operation));

@@ -17,7 +17,6 @@ fn locked_bucket(harness: &mut Harness, default: Option<DefaultRetention>) -> Bu
     }
 }
 
-/// Puts an empty object with this lock and returns its version.
 fn put_locked(harness: &mut Harness, bucket: BucketId, name: &str, lock: Option<VersionLock>) -> VersionId {
     match harness.one(GATEWAY, put_empty(bucket, name, lock)) {
         Outcome::Put { version, .. } => version,

@@ -148,7 +148,6 @@ fn step() -> impl Strategy<Value = Step> {
 
 type Tags = Option<Vec<(String, String)>>;
 
-/// One version, as visible to a client.
 #[derive(Debug, Clone, PartialEq)]
 struct Version {
     id: VersionId,
@@ -532,7 +531,6 @@ impl Model {
         self.compare_uploads();
     }
 
-    /// Flattens content into extent ranges.
     fn bytes_of(&self, content: &Content) -> Vec<ExtentRange> {
         let id = match content {
             Content::Ranges(ranges) => return ranges.clone(),
@@ -590,7 +588,6 @@ impl Model {
     }
 }
 
-/// Returns the operations for a manifest with four extents per page, and its ranges.
 fn pages_of(manifest: ManifestId, stripe: StripeId, pages: u32) -> (Vec<Operation>, Vec<ExtentRange>) {
     let of_page = |number: u32| (number as u16 * 4)..(number as u16 * 4 + 4);
     let operation = |number| {

@@ -13,10 +13,6 @@ fn profile(id: ProfileId, class: &str, geometry: &str, from: Option<&str>, allow
     Operation::Profile(ProfileChange::Put { id, class: class.into(), geometry, from, allow_lower_redundancy })
 }
 
-fn is_malformed(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::Rejected(Rejection::Malformed { .. }))
-}
-
 #[test]
 fn profiles_are_added_and_changed_by_compare_and_set() {
     let (mut harness, _) = Harness::bootstrapped();

@@ -86,7 +86,6 @@ fn a_quota_needs_a_bucket() {
     assert_eq!(rejection(&harness.one(GATEWAY, set)), Some(&Rejection::NoSuchBucket));
 }
 
-/// A versioned bucket with an object quota.
 fn versioned(objects: u64) -> (Harness, BucketId) {
     let (mut harness, bucket) = Harness::bootstrapped();
     assert_eq!(

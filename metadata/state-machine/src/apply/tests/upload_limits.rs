@@ -271,7 +271,6 @@ fn shared_inline_extents_are_retired_in_steps() {
     assert!(!harness.rows.0.keys().any(|key| key[0] == Table::Extent as u8), "{cost:?}");
 }
 
-/// Counts the rows that scans visit.
 struct Counting<'a>(&'a MapRows, Cell<usize>);
 
 impl RowSource for Counting<'_> {

@@ -35,7 +35,6 @@ fn choose(
     manifest
 }
 
-/// Runs all retirements to completion.
 fn retire_all(harness: &mut Harness) {
     for _ in 0..1000 {
         let uploads = table::<UploadRetirementRow>(harness);

@@ -3,7 +3,7 @@
 use cairn_core::{DriveId, ExtentId, LogIndex, SessionId, VersionId, WallTime, WriteId};
 use cairn_state_machine::MapRows;
 use cairn_state_machine::rows::manifest::{ManifestId, ManifestPageRow, ManifestRow, ManifestState};
-use cairn_state_machine::rows::object::{Attributes, ContentHeaders, Etag, VersionKind};
+use cairn_state_machine::rows::object::{Attributes, Etag, VersionKind};
 use cairn_state_machine::rows::profile::ProfileId;
 
 use super::super::tests::stripe;
@@ -31,19 +31,7 @@ fn extent(rows: &mut MapRows, counter: u64, stripe: Option<StripeId>) -> ExtentR
 
 fn version(index: u64, content: Option<(u64, Content)>) -> ObjectRow {
     let kind = content.map_or(VersionKind::DeleteMarker, |(size, content)| VersionKind::Object {
-        attributes: Attributes {
-            size,
-            etag: Etag { md5: [0; 16], parts: None },
-            profile: ProfileId::STANDARD,
-            headers: ContentHeaders::default(),
-            metadata: Vec::new(),
-            checksum: None,
-            tags: None,
-            upload: None,
-            lock: None,
-            acl: None,
-            encryption: None,
-        },
+        attributes: Attributes::new(size, Etag { md5: [0; 16], parts: None }),
         content,
     });
     let version = VersionId { index: LogIndex(index), ordinal: 0 };

@@ -85,7 +85,6 @@ pub(super) struct Uploads {
 }
 
 impl Uploads {
-    /// The open uploads and their parts.
     pub(super) fn count_with_parts(&self) -> usize {
         self.open.values().map(|upload| 1 + upload.parts.len()).sum()
     }
@@ -181,7 +180,6 @@ impl Model {
         (length > 0).then(|| (version.id, range, slice(&object.bytes, from, length)))
     }
 
-    /// Returns a client's operations and their expected outcomes.
     pub(super) fn plan_parts(&mut self, client: &Client, ordinal: u16) -> (Vec<Operation>, Vec<Outcome>) {
         let index = LogIndex(self.harness.index.0 + 1);
         let id = |nth: usize| VersionId { index, ordinal: ordinal + nth as u16 };
@@ -345,7 +343,6 @@ impl Model {
         (before, expected_outcomes)
     }
 
-    /// Applies a completion to the model and returns its expected outcome.
     fn completed(&mut self, chosen: &Chosen, condition: Condition, id: VersionId) -> Outcome {
         let Some(upload) = self.uploads.open.get(&chosen.upload) else {
             return Outcome::Rejected(Rejection::NoSuchUpload);
