@@ -34,10 +34,10 @@ const CLIENTS: usize = 8;
 const LOST: usize = 2;
 
 /// Measurements per server.
-const TURNS: usize = 5;
+const ROUNDS: usize = 5;
 
 /// The duration of the warm-up, and of the measurement.
-const ROUND: Duration = Duration::from_secs(2);
+const ROUND_DURATION: Duration = Duration::from_secs(2);
 
 const PUT: &str = "put --size 16MiB --concurrency 8 --objects 40 --duration 1h --keep";
 
@@ -45,12 +45,12 @@ fn main() {
     let servers = [0, LOST].map(start_degraded);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let compare = |what: &str, target: u32, speed: &dyn Fn(&Server) -> f64| {
-        let turns: [[f64; 2]; TURNS] = std::array::from_fn(|_| servers.each_ref().map(|(server, _)| speed(server)));
-        let [healthy, degraded] = [0, 1].map(|which| spread(turns.map(|turn| turn[which]), 0));
-        let share = spread(turns.map(|[healthy, degraded]| degraded / healthy * 100.0), 0);
+        let rounds: [[f64; 2]; ROUNDS] = std::array::from_fn(|_| servers.each_ref().map(|(server, _)| speed(server)));
+        let [healthy, degraded] = [0, 1].map(|which| spread(rounds.map(|round| round[which]), 0));
+        let share = spread(rounds.map(|[healthy, degraded]| degraded / healthy * 100.0), 0);
         println!("{what}: {healthy} MiB/s healthy, {degraded} degraded: {share} % (target {target} %)");
     };
-    println!("16 MiB, {CLIENTS} clients, six directories, {LOST} of them lost, {TURNS} turns");
+    println!("16 MiB, {CLIENTS} clients, six directories, {LOST} of them lost, {ROUNDS} turns");
     // Warm the page cache equally for both servers.
     for (server, _) in &servers {
         runtime.block_on(reads(server));
@@ -95,7 +95,7 @@ async fn read_round(clients: &mut [S3Client], paths: &[String]) -> f64 {
     let start = Instant::now();
     let readers = clients.iter_mut().enumerate().map(|(number, client)| async move {
         let (mut bytes, mut next) = (0, number * paths.len() / CLIENTS);
-        while start.elapsed() < ROUND {
+        while start.elapsed() < ROUND_DURATION {
             bytes += read(client, &paths[next % paths.len()]).await;
             next += 1;
         }

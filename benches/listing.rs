@@ -29,7 +29,7 @@ async fn main() {
         s3.put("listed", &format!("{:03}/{number:05}", number % PREFIXES), Bytes::from_static(&[7; 100])).await.ok();
     };
     stream::iter(0..KEYS).for_each_concurrent(64, put).await;
-    let page = latencies(s3, ("<Key>", 1000), |turn| format!("list-type=2&start-after={:03}", turn % 20 * 25)).await;
+    let page = latencies(s3, ("<Key>", 1000), |round| format!("list-type=2&start-after={:03}", round % 20 * 25)).await;
     println!("a page of 1,000 of {KEYS} keys: {page} ms (target 3)");
     let folded = latencies(s3, ("<CommonPrefixes>", PREFIXES), |_| "delimiter=%2F&list-type=2".to_owned()).await;
     println!("{PREFIXES} prefixes: {folded} ms (target 2.5)");
@@ -38,10 +38,10 @@ async fn main() {
 /// Latency in milliseconds. Each response must contain `element` exactly `count` times.
 async fn latencies(s3: &S3, (element, count): (&str, usize), query: impl Fn(usize) -> String) -> String {
     let mut latencies = Vec::new();
-    for turn in 0..REQUESTS {
-        let began = Instant::now();
-        let page = s3.request("GET", "/listed", &query(turn), &[], Bytes::new()).await.ok();
-        latencies.push(began.elapsed().as_secs_f64() * 1000.0);
+    for round in 0..REQUESTS {
+        let started = Instant::now();
+        let page = s3.request("GET", "/listed", &query(round), &[], Bytes::new()).await.ok();
+        latencies.push(started.elapsed().as_secs_f64() * 1000.0);
         assert_eq!(memmem::find_iter(&page, element).count(), count);
     }
     spread(latencies, 2)

@@ -28,18 +28,18 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 async fn start(dir: &Path) -> NodeRuntime {
     let files = Arc::new(RealFs);
     let plan = dev_layout::plan(&*files, dir, None).expect("an empty directory");
-    let parts = Environment {
+    let env = Environment {
         files,
         memtables: Arc::new(SledMemtableFactory::discard_and_open(dir.join("memtables")).expect("sled opens")),
         index_cache_mib: None,
         clock: SystemClock::start(),
         entropy: SystemEntropy::shared(),
-        shell: WriterMode::Thread,
+        writer_mode: WriterMode::Thread,
         log_retention: cairn_node::config::log_retention::LogRetention::default(),
     };
     let cluster = ClusterFile::generate(&SystemEntropy);
     NodeRuntime::start_dev(
-        parts,
+        env,
         dir,
         &plan,
         &cluster,
@@ -51,16 +51,16 @@ async fn start(dir: &Path) -> NodeRuntime {
     .expect("the server starts")
 }
 
-async fn send(assembly: &NodeRuntime, clock: &dyn Clock, method: &str, path: &str, body: Bytes) -> usize {
+async fn send(node: &NodeRuntime, clock: &dyn Clock, method: &str, path: &str, body: Bytes) -> usize {
     let host = "127.0.0.1:9000";
     let to_sign = Request { method, host, path, query: "", body: body.is_empty().then_some(&[]) };
     let mut request = http::Request::builder().method(method).uri(path).header("content-length", body.len());
-    let key = assembly.credentials();
+    let key = node.credentials();
     for (name, value) in signature::sign(to_sign, &key.access_key, &key.secret_key, clock.wall()) {
         request = request.header(name, value);
     }
     let request = request.body(Full::new(body)).expect("a well-formed request");
-    let response = assembly.gateway().handle(request).await;
+    let response = node.gateway().handle(request).await;
     assert!(response.status().is_success(), "{method} {path}: {}", response.status());
     response.into_body().collect().await.expect("a complete response").to_bytes().len()
 }
@@ -69,21 +69,21 @@ fn objects(criterion: &mut Criterion) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let dir = tempfile::tempdir().expect("a directory");
     let clock = SystemClock::start();
-    let assembly = runtime.block_on(start(dir.path()));
-    runtime.block_on(send(&assembly, &*clock, "PUT", "/bench", Bytes::new()));
+    let node = runtime.block_on(start(dir.path()));
+    runtime.block_on(send(&node, &*clock, "PUT", "/bench", Bytes::new()));
     for (name, length) in [("4 KiB", 4 << 10), ("1 MiB", 1 << 20), ("16 MiB", 16 << 20)] {
         let body = Bytes::from(vec![7; length]);
         let mut group = criterion.benchmark_group(name);
         group.throughput(Throughput::Bytes(length as u64)).sample_size(10);
         group.bench_function("put, one client", |bencher| {
-            bencher.iter(|| runtime.block_on(send(&assembly, &*clock, "PUT", "/bench/key", body.clone())));
+            bencher.iter(|| runtime.block_on(send(&node, &*clock, "PUT", "/bench/key", body.clone())));
         });
         group.bench_function("get, one client", |bencher| {
-            bencher.iter(|| runtime.block_on(send(&assembly, &*clock, "GET", "/bench/key", Bytes::new())));
+            bencher.iter(|| runtime.block_on(send(&node, &*clock, "GET", "/bench/key", Bytes::new())));
         });
         group.finish();
     }
-    runtime.block_on(assembly.stop()).expect("a clean stop");
+    runtime.block_on(node.stop()).expect("a clean stop");
 }
 
 criterion_group!(benches, objects);

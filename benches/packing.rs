@@ -48,12 +48,12 @@ fn main() {
 
 /// Waits until less than a stripe remains inline. Returns the elapsed time.
 fn wait_until_packed(server: &Server) -> Duration {
-    let began = Instant::now();
+    let started = Instant::now();
     while number(&cli_json(server, &["status", "--json"])["stored"]["bytes_in_metadata"]) >= STRIPE_BYTES as f64 {
-        assert!(began.elapsed() < TIMEOUT, "packing did not finish");
+        assert!(started.elapsed() < TIMEOUT, "packing did not finish");
         std::thread::sleep(Duration::from_millis(100));
     }
-    began.elapsed()
+    started.elapsed()
 }
 
 fn chunks(audit: &Value) -> f64 {

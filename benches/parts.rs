@@ -42,7 +42,7 @@ const OBJECT_BYTES: usize = 16 << 20;
 /// Four data chunks, as on six drives.
 const CHUNK_BYTES: usize = OBJECT_BYTES / 4;
 
-const TURNS: usize = 7;
+const ROUNDS: usize = 7;
 
 /// The target ratio of server CPU time to the sum of the parts.
 const TARGET_RATIO: f64 = 1.3;
@@ -59,11 +59,11 @@ fn main() {
     let parent = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
     let geometry = Geometry::new(4, 2).expect("a geometry");
     let objects: Vec<Bytes> = (0..CLIENTS).map(|number| seeded_bytes(number as u64, OBJECT_BYTES)).collect();
-    let data: Vec<Chunks> = objects.iter().map(cut).collect();
+    let data: Vec<Chunks> = objects.iter().map(split_into_chunks).collect();
     let coded: Vec<Chunks> =
         data.iter().map(|data| data.iter().cloned().chain(encode(geometry, CHUNK_BYTES, data)).collect()).collect();
     let each = || (0..OBJECTS).map(|number| number % CLIENTS);
-    let turn = |_| {
+    let round = |_| {
         let whole = server_cpu_seconds(&parent);
         let home = tempfile::tempdir_in(&parent).expect("a directory to work in");
         prefault_memory(&parent);
@@ -79,13 +79,13 @@ fn main() {
         ];
         (whole, parts.iter().map(|(_, seconds)| seconds).sum::<f64>(), parts)
     };
-    let turns: [_; TURNS] = std::array::from_fn(turn);
-    for (at, (name, _)) in turns[0].2.iter().enumerate() {
-        println!("{name}: {} s a GiB", spread(turns.map(|(.., parts)| parts[at].1), 2));
+    let rounds: [_; ROUNDS] = std::array::from_fn(round);
+    for (at, (name, _)) in rounds[0].2.iter().enumerate() {
+        println!("{name}: {} s a GiB", spread(rounds.map(|(.., parts)| parts[at].1), 2));
     }
-    println!("the parts together: {} s a GiB", spread(turns.map(|(_, sum, _)| sum), 2));
-    println!("PUT of 16 MiB, {CLIENTS} clients: {} s a GiB", spread(turns.map(|(whole, ..)| whole), 2));
-    println!("{} times the parts (target {TARGET_RATIO})", spread(turns.map(|(whole, sum, _)| whole / sum), 2));
+    println!("the parts together: {} s a GiB", spread(rounds.map(|(_, sum, _)| sum), 2));
+    println!("PUT of 16 MiB, {CLIENTS} clients: {} s a GiB", spread(rounds.map(|(whole, ..)| whole), 2));
+    println!("{} times the parts (target {TARGET_RATIO})", spread(rounds.map(|(whole, sum, _)| whole / sum), 2));
 }
 
 /// Touches and frees more memory than the measurement needs. In a virtual machine, the first touch of a page costs more
@@ -116,7 +116,7 @@ fn part(stat: &str, work: impl FnOnce()) -> f64 {
     cpu_seconds(stat) - before
 }
 
-fn cut(object: &Bytes) -> Chunks {
+fn split_into_chunks(object: &Bytes) -> Chunks {
     (0..OBJECT_BYTES).step_by(CHUNK_BYTES).map(|at| vec![object.slice(at..at + CHUNK_BYTES)]).collect()
 }
 

@@ -96,15 +96,15 @@ fn reads(server: &Server, when: &str) {
                 // Vary the offset so that every chunk is read.
                 let from = (number * 1_300_021) % ((16 << 20) - bytes + 1);
                 let range = format!("bytes={from}-{}", from + bytes - 1);
-                let began = Instant::now();
+                let started = Instant::now();
                 let path = format!("/kept/{}", keys[number % keys.len()]);
                 let body = s3.request("GET", &path, "", &[("range", &range)], Bytes::new()).await.ok();
                 assert_eq!(body.len(), bytes);
-                began.elapsed()
+                started.elapsed()
             };
-            let mut took: Vec<Duration> = stream::iter(0..times).map(read).buffer_unordered(READERS).collect().await;
-            took.sort_unstable();
-            let of = |hundredth: usize| took[took.len() * hundredth / 100].as_secs_f64() * 1e3;
+            let mut elapsed: Vec<Duration> = stream::iter(0..times).map(read).buffer_unordered(READERS).collect().await;
+            elapsed.sort_unstable();
+            let of = |hundredth: usize| elapsed[elapsed.len() * hundredth / 100].as_secs_f64() * 1e3;
             println!("reads of {what} {when}: p50 {:.2} p99 {:.2} ms", of(50), of(99));
         }
     });
@@ -124,7 +124,7 @@ fn clients(server: &Server, when: &str) {
 /// Copies and syncs one drive's files, as a baseline.
 fn copy(from: &Path, to: &Path) {
     fs::create_dir(to).expect("a directory beside the disks");
-    let (began, mut bytes, mut buffer) = (Instant::now(), 0u64, vec![0; 1 << 20]);
+    let (started, mut bytes, mut buffer) = (Instant::now(), 0u64, vec![0; 1 << 20]);
     for entry in fs::read_dir(from).expect("a drive has chunks") {
         let entry = entry.expect("an entry");
         if !entry.file_type().expect("its kind").is_file() {
@@ -142,7 +142,7 @@ fn copy(from: &Path, to: &Path) {
         }
         target.sync_all().expect("sync succeeds");
     }
-    let seconds = began.elapsed().as_secs_f64();
+    let seconds = started.elapsed().as_secs_f64();
     println!(
         "copied as files: {:.2} GiB/min ({:.0} MiB)",
         bytes as f64 / MIB / 1024.0 / seconds * 60.0,
@@ -152,7 +152,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 struct Rebuild {
-    began: Instant,
+    started: Instant,
     bytes: u64,
     cpu: f64,
 }
@@ -172,17 +172,17 @@ fn lose(server: &Server, disk: &Path) {
 fn replace(server: &Server, disk: &Path, fresh: &Path) -> Rebuild {
     let bytes = rebuilt_bytes(&status(server));
     fs::create_dir(fresh).expect("a fresh disk");
-    let (began, cpu) = (Instant::now(), server.cpu_seconds());
+    let (started, cpu) = (Instant::now(), server.cpu_seconds());
     let (output, code) = server.cli(&["drive", "replace", name(disk), fresh.to_str().expect("a path")]);
     assert_eq!(code, 0, "{output}");
-    Rebuild { began, bytes, cpu }
+    Rebuild { started, bytes, cpu }
 }
 
 impl Rebuild {
     /// Waits for full redundancy and formats the rebuild rate.
     fn wait(self, server: &Server) -> String {
         server.wait_until_redundant(Duration::from_secs(1800));
-        let (seconds, cpu) = (self.began.elapsed().as_secs_f64(), server.cpu_seconds() - self.cpu);
+        let (seconds, cpu) = (self.started.elapsed().as_secs_f64(), server.cpu_seconds() - self.cpu);
         let gib = (rebuilt_bytes(&status(server)) - self.bytes) as f64 / MIB / 1024.0;
         format!("{:.2} GiB/min ({gib:.2} GiB in {seconds:.1} s), {:.1} s of CPU a GiB", gib / seconds * 60.0, cpu / gib)
     }

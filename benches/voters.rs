@@ -23,7 +23,7 @@ use cairn_core::entropy::SystemEntropy;
 use cairn_core::{BucketId, ClusterId, DriveId, ExtentId, NodeId};
 use cairn_journal::files::real::RealFs;
 use cairn_lsm::{BTreeMemtableFactory, LsmOptions};
-use cairn_metadata::{Client, MetadataNode, NodeConfig, StartError, StartMode};
+use cairn_metadata::{Client, MetadataConfig, MetadataNode, StartError, StartMode};
 use cairn_node::peers::raft_transport::{RaftClient, RaftServer};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, WriterMode};
 use cairn_state_machine::operation::{NewDrive, NewExtent, NewPlace};
@@ -102,7 +102,7 @@ async fn form(dir: &Path) -> (Vec<Voter>, Vec<Client>) {
         };
         let node = start(&dir.join(format!("n{number}")), number, member, RaftClient::new(pool)).await;
         calls.serve(node.clone());
-        if let Err(StartError::NotInitialized) = node.ready().await {
+        if let Err(StartError::NotBootstrapped) = node.ready().await {
             node.bootstrap(node::bootstrap(NodeId(number), member)).await.expect("it forms");
             node.ready().await.expect("it is ready");
         }
@@ -129,10 +129,10 @@ async fn start(dir: &Path, number: u64, member: u64, peers: Arc<RaftClient>) -> 
     options.copies_wanted = COPIES as u8;
     let opened = OpLog::open(drives, identity, options, entropy.clone(), WriterMode::Thread).await;
     let (log, recovered) = opened.expect("the log opens");
-    let overlays = Arc::new(BTreeMemtableFactory);
-    let rows = LsmOptions { files, memtable_factory: overlays, entropy: entropy.clone(), cache_bytes: 16 << 20 };
+    let memtables = Arc::new(BTreeMemtableFactory);
+    let rows = LsmOptions { files, memtable_factory: memtables, entropy: entropy.clone(), cache_bytes: 16 << 20 };
     let runs = dirs.iter().map(|dir| dir.join("runs")).collect();
-    let mut config = NodeConfig::new(NodeId(number), member, runs, COPIES);
+    let mut config = MetadataConfig::new(NodeId(number), member, runs, COPIES);
     config.flush.memtable_bytes = node::MEMTABLE_BYTES;
     config.peers = peers;
     config.start_mode = if number == 1 { StartMode::Bootstrap } else { StartMode::Join };
@@ -151,7 +151,7 @@ async fn put(client: &Client, bucket: BucketId, key: &str) {
 async fn run_clients(voters: &[Voter], clients: &[Client], bucket: BucketId, count: u64, what: &str) {
     let stop = Arc::new(AtomicBool::new(false));
     let before: Vec<_> = voters.iter().map(|voter| voter.node.status()).collect();
-    let began = Instant::now();
+    let started = Instant::now();
     let tasks: Vec<_> = (0..count)
         .map(|n| {
             let client = clients[n as usize % clients.len()].clone();
@@ -159,9 +159,9 @@ async fn run_clients(voters: &[Voter], clients: &[Client], bucket: BucketId, cou
             tokio::spawn(async move {
                 let mut times = Vec::new();
                 while !stop.load(Ordering::Relaxed) {
-                    let began = Instant::now();
+                    let started = Instant::now();
                     put(&client, bucket, &format!("{what}/{count}/{n}/{}", times.len())).await;
-                    times.push(began.elapsed());
+                    times.push(started.elapsed());
                 }
                 times
             })
@@ -173,7 +173,7 @@ async fn run_clients(voters: &[Voter], clients: &[Client], bucket: BucketId, cou
     for task in tasks {
         times.extend(task.await.expect("a client"));
     }
-    let took = began.elapsed().as_secs_f64();
+    let elapsed = started.elapsed().as_secs_f64();
     times.sort_unstable();
     let at = |share: f64| times[((times.len() - 1) as f64 * share) as usize];
     let groups: Vec<String> = voters
@@ -182,7 +182,7 @@ async fn run_clients(voters: &[Voter], clients: &[Client], bucket: BucketId, cou
         .map(|(voter, before)| (voter.node.status().log.groups - before.log.groups) as f64 / times.len() as f64)
         .map(|groups| format!("{groups:.4}"))
         .collect();
-    let (rate, entries) = (times.len() as f64 / took, voters[0].node.status().last_index.0 - before[0].last_index.0);
+    let (rate, entries) = (times.len() as f64 / elapsed, voters[0].node.status().last_index.0 - before[0].last_index.0);
     println!(
         "{count:>4} clients {what}: {rate:>8.0} commits/s, {:.1} an entry, syncs of each copy a commit {}, p50 {:.2?}, p99 {:.2?}",
         times.len() as f64 / entries as f64,

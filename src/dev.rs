@@ -76,7 +76,7 @@ async fn run_single_process(args: DevArgs) -> anyhow::Result<()> {
         index_cache_mib: None,
         clock: SystemClock::start(),
         entropy: SystemEntropy::shared(),
-        shell: WriterMode::Thread,
+        writer_mode: WriterMode::Thread,
         log_retention: args.log_retention,
     };
     let tls = args.tls.config()?.as_ref().map(TlsConfig::open).transpose()?;

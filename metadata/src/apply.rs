@@ -23,7 +23,7 @@ use crate::apply::evaluate::{Evaluation, Evaluator};
 use crate::apply::speculate::Speculator;
 use crate::apply::state::{Applied, AppliedEntry};
 use crate::client::view::RowsAt;
-use crate::config::NodeConfig;
+use crate::config::MetadataConfig;
 use crate::error::NodeFailure;
 use crate::raft::{ENTRY_HEADER_BYTES, MembershipRecord, Position};
 
@@ -36,7 +36,7 @@ pub(crate) enum EntryContent<'a> {
 
 /// Reads the state machine version in effect from the rows. Before the cluster is bootstrapped, it is the newest that
 /// this node supports.
-pub(crate) fn active_version(rows: &dyn RowSource, config: &NodeConfig) -> Result<u8, RowError> {
+pub(crate) fn active_version(rows: &dyn RowSource, config: &MetadataConfig) -> Result<u8, RowError> {
     let row = ClusterRow::get(rows, &())?;
     Ok(row.map_or(config.version_max, |row| row.machine_version))
 }
@@ -49,7 +49,7 @@ pub(crate) struct Applier {
 
 impl Applier {
     /// `rows` must be at the index recorded in `applied`.
-    pub(crate) fn new(rows: cairn_lsm::LsmStore, applied: Arc<Applied>, config: Arc<NodeConfig>) -> Self {
+    pub(crate) fn new(rows: cairn_lsm::LsmStore, applied: Arc<Applied>, config: Arc<MetadataConfig>) -> Self {
         let evaluator = Evaluator { rows, applied, config };
         Self { speculator: Arc::new(Speculator::new(evaluator.clone())), evaluator }
     }

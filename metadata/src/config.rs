@@ -13,7 +13,7 @@ use crate::apply::state::FlushPressure;
 use crate::peers::{NoPeers, Peers};
 
 #[derive(Debug, Clone)]
-pub struct NodeConfig {
+pub struct MetadataConfig {
     pub node: NodeId,
     pub voter: u64,
     /// Whether it has used that member id before.
@@ -45,7 +45,7 @@ pub struct NodeConfig {
     pub version_max: u8,
 }
 
-impl NodeConfig {
+impl MetadataConfig {
     /// The production defaults, for a node that bootstraps a cluster or runs standalone.
     pub fn new(node: NodeId, voter: u64, run_directories: Vec<PathBuf>, run_copies: usize) -> Self {
         Self {

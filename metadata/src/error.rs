@@ -90,7 +90,7 @@ pub enum StartError {
     Raft(String),
     /// The log is empty. Bootstrap the cluster, or find the drives that hold its log.
     #[error("the cluster is not initialized")]
-    NotInitialized,
+    NotBootstrapped,
     /// The node has run under this member id but its log is gone. Its votes are lost, so it must never vote under that
     /// id again and has to be admitted under a new one.
     #[error("the log of member {member} is lost; the node must rejoin under a new member id")]

@@ -184,11 +184,11 @@ impl LeaderClient {
         let request = MembershipRequest::from_body(body).map_err(|error| PeerError::Rejected(error.to_string()))?;
         self.raft.check_target(request.to)?;
         let change = self.raft.change_members(request.change, self.timeout / 2);
-        let refused = match tokio::time::timeout(self.timeout, change).await {
+        let failure = match tokio::time::timeout(self.timeout, change).await {
             Ok(result) => result.err(),
             Err(_) => return Err(PeerError::Unreachable(format!("no quorum within {:?}", self.timeout))),
         };
-        Ok(MembershipResponse { error: refused }.to_body())
+        Ok(MembershipResponse { error: failure }.to_body())
     }
 }
 
@@ -228,8 +228,8 @@ mod tests {
 
     #[test]
     fn messages_round_trip() {
-        let question = ReadIndexRequest { to: 7 };
-        assert_eq!(ReadIndexRequest::from_body(&question.to_body()).unwrap(), question);
+        let read_index_request = ReadIndexRequest { to: 7 };
+        assert_eq!(ReadIndexRequest::from_body(&read_index_request.to_body()).unwrap(), read_index_request);
         for response in [
             ReadIndexResponse::Index(LogIndex(1 << 40)),
             ReadIndexResponse::NotLeader,

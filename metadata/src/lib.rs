@@ -62,7 +62,7 @@ pub use client::Client;
 pub use client::session::WriteTicket;
 pub use client::view::View;
 pub use config::{
-    BlockingMode, FlushPolicy, NodeConfig, RaftTimers, RetentionPolicy, RunLocations, SessionPolicy, StartMode,
+    BlockingMode, FlushPolicy, MetadataConfig, RaftTimers, RetentionPolicy, RunLocations, SessionPolicy, StartMode,
 };
 pub use error::{MembershipError, NoWriteQuorum, NodeFailure, ProposeError, ReadError, StartError};
 pub use node::MetadataNode;

@@ -22,7 +22,7 @@ use crate::checkpoint::{Checkpointer, Compactor, MaintenanceReport, RunStore};
 use crate::client::Client;
 use crate::client::propose::{Batcher, Proposer, run_batcher};
 use crate::client::view::RowsAt;
-use crate::config::{NodeConfig, RunLocations, StartMode};
+use crate::config::{MetadataConfig, RunLocations, StartMode};
 use crate::error::{MembershipError, NoWriteQuorum, NodeFailure, ProposeError, StartError};
 use crate::failure::FailureSignal;
 use crate::leader::LeaderClient;
@@ -46,7 +46,7 @@ pub struct MetadataNode {
 
 #[derive(Debug)]
 pub(crate) struct Inner {
-    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) config: Arc<MetadataConfig>,
     pub(crate) raft: Raft,
     pub(crate) leader: LeaderClient,
     pub(crate) rows: LsmStore,
@@ -98,7 +98,7 @@ impl MetadataNode {
     /// and starts Raft. Must be called inside a tokio runtime; then wait for [`Self::ready`]. The log must accept
     /// entries slightly larger than 1 MiB, which it does with 4 MiB segments.
     pub fn start(
-        config: NodeConfig,
+        config: MetadataConfig,
         log: OpLog,
         recovered: Recovered,
         rows: LsmOptions,
@@ -109,7 +109,7 @@ impl MetadataNode {
     }
 
     async fn start_inner(
-        config: NodeConfig,
+        config: MetadataConfig,
         log: OpLog,
         recovered: Recovered,
         rows: LsmOptions,
@@ -287,7 +287,7 @@ impl MetadataNode {
     }
 
     /// Waits until there is a leader, all committed entries are applied, and the sessions of this node's previous
-    /// process are ended. Fails with [`StartError::NotInitialized`] if the bootstrap is missing or incomplete. Waits
+    /// process are ended. Fails with [`StartError::NotBootstrapped`] if the bootstrap is missing or incomplete. Waits
     /// indefinitely without a quorum, or if this is a new member that receives no log.
     pub fn ready(&self) -> BoxFuture<'_, Result<(), StartError>> {
         Box::pin(async move {
@@ -295,15 +295,15 @@ impl MetadataNode {
             let ready = async {
                 let joining = inner.config.start_mode == StartMode::Join;
                 if !joining && !inner.raft.is_initialized().await.map_err(StartError::Raft)? {
-                    return Err(StartError::NotInitialized);
+                    return Err(StartError::NotBootstrapped);
                 }
                 let index = inner.leader.read_index_with_retry().await.ok_or_else(raft_stopped)?;
                 inner.applied.watch().wait_for(|applied| *applied >= index).await.map_err(|_| raft_stopped())?;
                 inner.swept.clone().wait_for(|swept| *swept).await.map_err(|_| raft_stopped())?;
                 // The bootstrap may have been interrupted between the initial membership and the first operation.
-                let formed = ClusterRow::get(&RowsAt(inner.rows.view()), &());
-                let formed = formed.map_err(|error| StartError::Rows(error.into()))?;
-                formed.map(|_| ()).ok_or(StartError::NotInitialized)
+                let cluster_row = ClusterRow::get(&RowsAt(inner.rows.view()), &());
+                let cluster_row = cluster_row.map_err(|error| StartError::Rows(error.into()))?;
+                cluster_row.map(|_| ()).ok_or(StartError::NotBootstrapped)
             };
             tokio::select! {
                 biased;
@@ -472,7 +472,7 @@ fn raft_stopped() -> StartError {
 fn open_rows(
     options: LsmOptions,
     checkpoint: Option<&CheckpointRecord>,
-    config: &NodeConfig,
+    config: &MetadataConfig,
 ) -> Result<LsmStore, StartError> {
     let set = match checkpoint {
         Some(checkpoint) => RunSet::decode(&checkpoint.run_set).map_err(|error| StartError::Rows(error.into()))?,

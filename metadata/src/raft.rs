@@ -53,7 +53,7 @@ pub(crate) use snapshot::LatestCheckpoint;
 pub(crate) use sole_member::SoleMember;
 
 use crate::apply::Applier;
-use crate::config::NodeConfig;
+use crate::config::MetadataConfig;
 use crate::error::NodeFailure;
 use crate::failure::FailureSignal;
 use crate::tasks::Tasks;
@@ -113,7 +113,7 @@ pub(crate) struct Leadership {
 
 /// The arguments of [`Raft::start`].
 pub(crate) struct RaftArgs<'a> {
-    pub(crate) config: &'a NodeConfig,
+    pub(crate) config: &'a MetadataConfig,
     pub(crate) log: OpLog,
     pub(crate) recovered: &'a Recovered,
     pub(crate) applier: Applier,
@@ -297,8 +297,8 @@ impl Raft {
         loop {
             trigger.snapshot().await.map_err(|error| error.to_string())?;
             // Raft ignores the trigger while it is building an older snapshot.
-            if let Ok(made) = tokio::time::timeout(SNAPSHOT_TRIGGER_TIMEOUT, snapshot.wait_until_ge(&enough)).await {
-                made.map_err(|error| error.to_string())?;
+            if let Ok(built) = tokio::time::timeout(SNAPSHOT_TRIGGER_TIMEOUT, snapshot.wait_until_ge(&enough)).await {
+                built.map_err(|error| error.to_string())?;
                 break;
             }
         }
@@ -319,7 +319,7 @@ impl Raft {
     }
 }
 
-fn raft_config(config: &NodeConfig) -> Result<Config, openraft::ConfigError> {
+fn raft_config(config: &MetadataConfig) -> Result<Config, openraft::ConfigError> {
     let timers = config.timers;
     Config {
         cluster_name: "cairn".into(),

@@ -45,25 +45,25 @@ use crate::peers::view::ClusterView;
 
 /// The components from which the handlers' dependencies are built.
 #[derive(Debug)]
-pub struct AdminParts {
+pub struct AdminDeps {
     pub cluster: ClusterId,
     /// The metadata client, with the gateway's session.
     pub client: Client,
     pub node: MetadataNode,
     pub drives: Arc<Drives>,
-    pub own: Arc<LocalDrives>,
-    pub sealer: SecretCipher,
+    pub local_drives: Arc<LocalDrives>,
+    pub secret_cipher: SecretCipher,
     /// Adds drives; `None` if this node has no storage role.
-    pub newcomers: Option<Arc<DriveAdder>>,
+    pub drive_adder: Option<Arc<DriveAdder>>,
     /// The findings and progress of the repair daemon.
-    pub meter: StatusTracker,
+    pub repair_status: StatusTracker,
     /// The repair rate limiter.
-    pub pace: Arc<RateLimiter>,
+    pub repair_limiter: Arc<RateLimiter>,
     pub faults: Arc<FaultQueue>,
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
     /// The other nodes; `None` on a standalone server.
-    pub outlook: Option<ClusterView>,
+    pub cluster_view: Option<ClusterView>,
     pub certificates: Certificates,
 }
 
@@ -75,9 +75,9 @@ pub struct Admin {
 }
 
 impl Admin {
-    pub fn new(parts: AdminParts) -> Self {
-        let (status, unreadable) = (Arc::new(StatusService::new(&parts)), Arc::new(UnreadableScanner::new(&parts)));
-        Self { router: router::build(&parts, &status, &unreadable), status, unreadable }
+    pub fn new(deps: AdminDeps) -> Self {
+        let (status, unreadable) = (Arc::new(StatusService::new(&deps)), Arc::new(UnreadableScanner::new(&deps)));
+        Self { router: router::build(&deps, &status, &unreadable), status, unreadable }
     }
 
     pub fn drives(&self) -> &Arc<Drives> {
@@ -107,7 +107,7 @@ impl Service for Admin {
                 STATUS => rpc::reply(&self.status.local().await),
                 UNREADABLE => rpc::reply(&self.unreadable.scan(rpc::decode(&request.head)?).await),
                 DRIVE_OPERATION => {
-                    rpc::reply(&Ok(drive::run_locally(&self.status.own, &rpc::decode(&request.head)?).await))
+                    rpc::reply(&Ok(drive::run_locally(&self.status.local_drives, &rpc::decode(&request.head)?).await))
                 }
                 _ => Err(Declined::NoMethod.into()),
             }

@@ -20,13 +20,13 @@ pub struct Environment {
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
     /// Whether blocking work runs on threads or, in a simulation, on tasks.
-    pub shell: WriterMode,
+    pub writer_mode: WriterMode,
     pub log_retention: LogRetention,
 }
 
 impl Environment {
     pub(crate) fn coding_pool(&self) -> CodingPool {
-        match self.shell {
+        match self.writer_mode {
             WriterMode::Thread => CodingPool::per_core(),
             WriterMode::Task => CodingPool::inline(),
         }

@@ -69,13 +69,13 @@ impl Metrics {
             Err(error) => tracing::debug!(error, "omitting the cluster status from the metrics"),
         }
         engines::register(cairn, &self.source.engines());
-        capacity::register_reserves(cairn, &self.source.own.opened());
+        capacity::register_reserves(cairn, &self.source.local_drives.opened());
         register::counter(cairn, "disk_syncs", "Syncs of files and directories", real::syncs());
         lsm::register(cairn, &self.source.node.status());
         members::register(cairn, &raft::status(&self.source.node).members);
         certificates::register(cairn, self.source.certificates.expiry(), self.source.clock.wall());
-        if let Some(outlook) = &self.source.outlook {
-            peers::register(cairn, outlook.listener_meter.counts());
+        if let Some(cluster_view) = &self.source.cluster_view {
+            peers::register(cairn, cluster_view.listener_metrics.counts());
         }
         let mut text = String::new();
         encode(&mut text, &registry).expect("writing to a string cannot fail");

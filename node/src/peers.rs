@@ -78,7 +78,7 @@ pub struct PeerOptions {
     pub listen: SocketAddr,
     /// Peer addresses of some other nodes.
     pub seeds: Vec<SocketAddr>,
-    pub detection: DetectorConfig,
+    pub detector_config: DetectorConfig,
     /// What this node announces. The address is set from the listener.
     pub info: NodeInfo,
     pub local_drives: Arc<Drives>,
@@ -149,7 +149,7 @@ impl PeerNetwork {
                     generation: options.generation,
                     address: listener.address(),
                     seeds: options.seeds.clone(),
-                    detection: options.detection,
+                    detector_config: options.detector_config,
                     info: info.clone(),
                 };
                 let membership = GossipMembership::start(gossip, pool.clone(), inbox, clock).await?;
@@ -161,7 +161,7 @@ impl PeerNetwork {
                     node: options.node,
                     generation: options.generation,
                     seeds: options.seeds.clone(),
-                    detection: options.detection,
+                    detector_config: options.detector_config,
                     info: info.clone(),
                 };
                 let heartbeats = Heartbeats::new(heartbeat_options, clock)?;
@@ -196,7 +196,7 @@ impl PeerNetwork {
         })
     }
 
-    pub fn meter(&self) -> ListenerMetrics {
+    pub fn listener_metrics(&self) -> ListenerMetrics {
         self.listener.metrics()
     }
 

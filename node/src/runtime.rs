@@ -36,7 +36,7 @@ use cairn_iam::SecretCipher;
 use cairn_metadata::{Client, MemberStatus, MetadataNode, NodeFailure};
 use cairn_oplog::RecoveryDirectives;
 use cairn_repair::daemon::RepairDeps;
-use cairn_repair::scan::damage::Damage;
+use cairn_repair::scan::damage::DamageSet;
 use cairn_repair::{
     DamageReporter, FaultQueue, RateLimiter, RepairConfig, RepairDaemon, RepairPeers, ReportingDeps, StatusTracker,
 };
@@ -47,7 +47,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::admin::{Admin, AdminParts};
+use crate::admin::{Admin, AdminDeps};
 use crate::config::cluster_file::ClusterFile;
 use crate::config::credentials::Credentials;
 use crate::drives::dev_layout::Plan;
@@ -79,12 +79,12 @@ pub struct NodeRuntime {
     local_drives: Arc<LocalDrives>,
     log_drive_task: Option<LogDriveTask>,
     peers: Option<PeerNetwork>,
-    reporting: Option<DamageReporter>,
+    damage_reporter: Option<DamageReporter>,
     repair: Option<RepairDaemon>,
     client: Client,
     gateway: Gateway,
     admin: Arc<Admin>,
-    meter: StatusTracker,
+    repair_status: StatusTracker,
     credentials: Credentials,
     notices: Vec<String>,
     standard_geometry: Geometry,
@@ -113,7 +113,7 @@ impl LogDriveTask {
 }
 
 /// What repair and the gateway are built on, available once the metadata is ready.
-struct Foundation {
+struct CoreComponents {
     store: MetadataStore,
     local_drives: Arc<LocalDrives>,
     log_drives: Arc<LogDrives>,
@@ -163,7 +163,7 @@ impl NodeRuntime {
         let policy = StartPolicy {
             bootstrapped: plan.bootstrapped,
             missing_drives: MissingDrivePolicy::DeclareLost,
-            orders: RecoveryDirectives::default(),
+            directives: RecoveryDirectives::default(),
         };
         Self::start_standalone(env, locked, policy, root_key, repair, gateway).await
     }
@@ -178,14 +178,14 @@ impl NodeRuntime {
         gateway: GatewayConfig,
     ) -> anyhow::Result<Self> {
         let member = RaftMemberConfig::standalone(&locked, policy.bootstrapped);
-        let store = MetadataStore::start(&env, &locked, member, policy.orders.clone()).await?;
+        let store = MetadataStore::start(&env, &locked, member, policy.directives.clone()).await?;
         // No other node could set a root key. A new cluster does not inherit the key of an earlier one.
         let saved =
             root_key.saved.filter(|_| policy.bootstrapped).unwrap_or_else(|| Credentials::generate(&*env.entropy));
         let root_key = RootKeySources { from_env: root_key.from_env, saved: Some(saved) };
         let credentials = root_key::resolve(&env, &store, &locked, root_key, String::new()).await?;
         let client = store.node.client(SessionKind::Gateway).await?;
-        if policy.orders.accept_loss && store.node.read_only().is_none() {
+        if policy.directives.accept_loss && store.node.read_only().is_none() {
             cairn_repair::scan::quarantine::suspect_rollback(&client).await?;
         }
         let changes = topology::reconcile_standalone(&client, &locked, &policy).await?;
@@ -197,7 +197,7 @@ impl NodeRuntime {
             Some(read_only) => notices.push(format!("serving reads only: {read_only}")),
             None => notices.extend(log_drives.reconcile().await.err().map(|error| error.to_string())),
         }
-        let tolerated = if policy.orders.accept_loss {
+        let tolerated = if policy.directives.accept_loss {
             usize::from(locked.total())
         } else {
             Geometry::standard_for(usize::from(locked.total())).m()
@@ -205,7 +205,7 @@ impl NodeRuntime {
         let local_drives = Arc::new(LocalDrives::open(&env, &locked, &changes.absent, tolerated)?);
         let drives = local_drives.stores();
         let drive_addition = DriveAddition::Standalone;
-        let foundation = Foundation {
+        let components = CoreComponents {
             store,
             local_drives,
             log_drives,
@@ -217,18 +217,18 @@ impl NodeRuntime {
             credentials,
             notices,
         };
-        Self::start_services(&env, &locked, foundation, Some(repair), gateway).await
+        Self::start_services(&env, &locked, components, Some(repair), gateway).await
     }
 
     /// Starts repair, if it is configured, the admin API and the gateway.
     async fn start_services(
         env: &Environment,
         locked: &LockedDrives,
-        foundation: Foundation,
+        components: CoreComponents,
         repair: Option<RepairConfig>,
         gateway: GatewayConfig,
     ) -> anyhow::Result<Self> {
-        let Foundation {
+        let CoreComponents {
             store,
             local_drives,
             log_drives,
@@ -239,18 +239,18 @@ impl NodeRuntime {
             client,
             credentials,
             mut notices,
-        } = foundation;
+        } = components;
         notices.extend(local_drives.notices().iter().cloned());
-        let (faults, damage, meter) =
-            (Arc::new(FaultQueue::default()), Arc::new(Damage::default()), StatusTracker::default());
-        let pace = RateLimiter::new(env.clock.clone());
+        let (faults, damage, repair_status) =
+            (Arc::new(FaultQueue::default()), Arc::new(DamageSet::default()), StatusTracker::default());
+        let repair_limiter = RateLimiter::new(env.clock.clone());
         local_drives.start_scrubs(env, &damage);
         let liveness = peers.as_ref().map(PeerNetwork::liveness);
         // Repair cannot run while the metadata is read-only.
         let writable = store.node.read_only().is_none();
         let repair_client =
             cluster_view.as_ref().map(|cluster_view| RepairClient::new(cluster_view) as Arc<dyn RepairPeers>);
-        let reporting = ReportingDeps {
+        let damage_reporter = ReportingDeps {
             client: client.clone(),
             drives: drives.clone(),
             faults: faults.clone(),
@@ -260,22 +260,22 @@ impl NodeRuntime {
         };
         let retry_delay =
             repair.as_ref().map_or_else(|| RepairConfig::default().retry_delay, |config| config.retry_delay);
-        let reporting = writable.then(|| DamageReporter::start(reporting, retry_delay));
+        let damage_reporter = writable.then(|| DamageReporter::start(damage_reporter, retry_delay));
         let daemon = match repair.filter(|_| writable) {
             Some(config) => {
-                let repair_parts = RepairDeps {
+                let repair_deps = RepairDeps {
                     client: store.node.client(SessionKind::Repair).await?,
                     drives: drives.clone(),
                     pool: env.coding_pool(),
                     faults: faults.clone(),
                     damage: damage.clone(),
-                    status: meter.clone(),
-                    limiter: pace.clone(),
+                    status: repair_status.clone(),
+                    limiter: repair_limiter.clone(),
                     clock: env.clock.clone(),
                     liveness,
                     peers: repair_client,
                 };
-                Some(RepairDaemon::start(repair_parts, config))
+                Some(RepairDaemon::start(repair_deps, config))
             }
             None => None,
         };
@@ -292,24 +292,28 @@ impl NodeRuntime {
             s3: gateway.tls.clone(),
             nodes: cluster_view.as_ref().map(|cluster_view| cluster_view.pool.clone()),
         };
-        let sealer = SecretCipher::new(locked.secret().expose());
-        notices.extend(undecryptable_keys_advice(sealer.count_undecryptable(&client.read_stale())?));
-        let repair_service = RepairService { meter: meter.clone(), pace: pace.clone(), damage: damage.clone() };
-        let admin = Arc::new(Admin::new(AdminParts {
+        let secret_cipher = SecretCipher::new(locked.secret().expose());
+        notices.extend(undecryptable_keys_advice(secret_cipher.count_undecryptable(&client.read_stale())?));
+        let repair_service = RepairService {
+            repair_status: repair_status.clone(),
+            repair_limiter: repair_limiter.clone(),
+            damage: damage.clone(),
+        };
+        let admin = Arc::new(Admin::new(AdminDeps {
             cluster: locked.cluster(),
             entropy: env.entropy.clone(),
             certificates: certificates.clone(),
-            newcomers: drive_adder,
+            drive_adder,
             client: client.clone(),
             node: store.node.clone(),
             drives: drives.clone(),
-            own: local_drives.clone(),
-            meter: meter.clone(),
-            pace: pace.clone(),
+            local_drives: local_drives.clone(),
+            repair_status: repair_status.clone(),
+            repair_limiter: repair_limiter.clone(),
             faults: faults.clone(),
             clock: env.clock.clone(),
-            sealer,
-            outlook: cluster_view,
+            secret_cipher,
+            cluster_view,
         }));
         if let Some(peers) = &peers {
             peers.admin.set(admin.clone());
@@ -331,7 +335,7 @@ impl NodeRuntime {
         };
         let connections_max = file_limit::connections_max(gateway.connections_max);
         let gateway = Gateway::new(GatewayConfig { connections_max, ..gateway }, dependencies)?;
-        pace.set_latency_source(gateway.metrics().foreground().clone());
+        repair_limiter.set_latency_source(gateway.metrics().client_latency().clone());
         let standard_geometry = topology::standard_geometry(&client).await?;
         let log_drive_task = writable.then(|| LogDriveTask::start(log_drives, local_drives.clone()));
         Ok(Self {
@@ -339,12 +343,12 @@ impl NodeRuntime {
             local_drives,
             log_drive_task,
             peers,
-            reporting,
+            damage_reporter,
             repair: daemon,
             client,
             gateway,
             admin,
-            meter,
+            repair_status,
             credentials,
             notices,
             standard_geometry,
@@ -366,8 +370,8 @@ impl NodeRuntime {
         Metrics::new(self.admin.status().clone(), self.gateway.clone())
     }
 
-    pub fn meter(&self) -> &StatusTracker {
-        &self.meter
+    pub fn repair_status(&self) -> &StatusTracker {
+        &self.repair_status
     }
 
     /// The metadata client, with the gateway's session.
@@ -464,7 +468,9 @@ impl NodeRuntime {
     /// Stops the components in reverse order, letting each finish its work. A component that exceeds its timeout is
     /// abandoned.
     pub async fn stop(self) -> anyhow::Result<()> {
-        let Self { store, local_drives, log_drive_task, peers, reporting, repair, client, gateway, admin, .. } = self;
+        let Self {
+            store, local_drives, log_drive_task, peers, damage_reporter, repair, client, gateway, admin, ..
+        } = self;
         let mut shutdown = ShutdownTimeouts::none();
         if let Some(peers) = &peers {
             peers.announce_shutdown().await;
@@ -474,8 +480,8 @@ impl NodeRuntime {
             shutdown.wait_for("the log drive reconciler", log_drive_task.stop()).await;
         }
         let close_sessions = async {
-            if let Some(reporting) = reporting {
-                shutdown.wait_for("the damage reporter", reporting.stop()).await;
+            if let Some(damage_reporter) = damage_reporter {
+                shutdown.wait_for("the damage reporter", damage_reporter.stop()).await;
             }
             if let Some(repair) = repair {
                 shutdown.wait_for("the repair daemon", repair.stop()).await;

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use cairn_core::ClusterId;
 use cairn_gateway::tls::TlsError;
 use cairn_journal::files::FileSystem;
-use cairn_storage_node::{DirError, DirState, DriveDir, Identity};
+use cairn_storage_node::{DirError, DirState, DriveDir, DriveIdentity};
 use serde::Serialize;
 
 use crate::config::cluster_file::{ClusterFile, ClusterFileError};
@@ -205,7 +205,7 @@ pub fn inspect_drives(
     files: &dyn FileSystem,
     paths: &[PathBuf],
     cluster: Option<ClusterId>,
-) -> Result<Vec<(PathBuf, Identity)>, SetupError> {
+) -> Result<Vec<(PathBuf, DriveIdentity)>, SetupError> {
     discovery::require_distinct(paths)?;
     let mut present = Vec::new();
     for path in paths {
@@ -218,7 +218,7 @@ pub fn inspect_drives(
                 None => return Err(SetupError::Formed(path)),
             },
             DirState::Foreign(names) => return Err(DirError::Foreign { path, names }.into()),
-            DirState::Corrupt(what) => return Err(DirError::Corrupt { file: path, what }.into()),
+            DirState::Corrupt(reason) => return Err(DirError::Corrupt { file: path, reason }.into()),
             DirState::Newer(found) => return Err(DirError::Newer { path, found }.into()),
         }
     }

@@ -228,10 +228,10 @@ fn memory_mib() -> u64 {
 fn phase<T>(name: &str, count: u64, run: impl FnOnce() -> T) -> T {
     // If the kernel cannot reset the peak, it covers all phases so far.
     drop(std::fs::write("/proc/self/clear_refs", "5"));
-    let began = Instant::now();
+    let started = Instant::now();
     let done = run();
-    let took = began.elapsed().as_secs_f64();
-    println!("{name}: {took:.1} s, {:.2} us each, peak {} MiB", took * 1e6 / count as f64, memory_mib());
+    let elapsed = started.elapsed().as_secs_f64();
+    println!("{name}: {elapsed:.1} s, {:.2} us each, peak {} MiB", elapsed * 1e6 / count as f64, memory_mib());
     done
 }
 

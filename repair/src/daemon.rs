@@ -39,7 +39,7 @@ use crate::gc::retire;
 use crate::lease::{self, Leadership};
 use crate::lifecycle::LifecycleWorker;
 use crate::plan::{self, Plan, Rebuild, Reshape};
-use crate::scan::damage::Damage;
+use crate::scan::damage::DamageSet;
 use crate::scan::drive_timers::DriveStateTimers;
 use crate::scan::faults::FaultQueue;
 use crate::scan::{self, ScanInput};
@@ -76,7 +76,7 @@ pub struct RepairDeps {
     pub drives: Arc<Drives>,
     pub pool: CodingPool,
     pub faults: Arc<FaultQueue>,
-    pub damage: Arc<Damage>,
+    pub damage: Arc<DamageSet>,
     pub status: StatusTracker,
     pub limiter: Arc<RateLimiter>,
     pub clock: Arc<dyn Clock>,
@@ -106,10 +106,19 @@ impl RepairDaemon {
             let (client, drives, clock) = (client.clone(), deps.drives.clone(), deps.clock.clone());
             let (config, wake, stop) = (config.clone(), wake.clone(), stop.clone());
             let status = status.clone();
-            let elsewhere = deps.peers.clone();
-            let supervision =
-                Supervisor { client, drives, observed: liveness, peers: elsewhere, clock, status, config, wake, stop };
-            tasks.push(tokio::spawn(supervision.run()));
+            let repair_peers = deps.peers.clone();
+            let supervisor = Supervisor {
+                client,
+                drives,
+                observed: liveness,
+                peers: repair_peers,
+                clock,
+                status,
+                config,
+                wake,
+                stop,
+            };
+            tasks.push(tokio::spawn(supervisor.run()));
         }
         tasks.push(tokio::spawn(settings_watcher::watch(
             client.clone(),
@@ -277,9 +286,9 @@ impl MainLoop {
         let layout = settings.rebalance.map(|_| self.stripes.topology.layout()).transpose()?;
         let ring = layout.as_ref().map(|layout| &layout.ring);
         let input = ScanInput { drives, damaged: &damaged, now, timers: drive_timers, ring, config };
-        let began = deps.clock.elapsed();
+        let started = deps.clock.elapsed();
         let scan = scan::run(&view, input).await;
-        self.scan_duration = deps.clock.elapsed().since(began);
+        self.scan_duration = deps.clock.elapsed().since(started);
         let mut scan = scan?;
         let mut redundancy = scan.redundancy.clone();
         redundancy.as_of_index = Some(view.index());
@@ -308,7 +317,7 @@ impl MainLoop {
         let (unlisted, due) = (scan.redundancy.drives_unlisted, scan.plan.reshape_due);
         let done = if settings.paused { self.pause(&scan.plan) } else { self.execute(scan.plan).await? };
         // Give garbage collection as much time as the plan took, or garbage would accumulate during consecutive plans.
-        let granted = if done.interrupted { Duration::ZERO } else { deps.clock.elapsed().since(began) };
+        let granted = if done.interrupted { Duration::ZERO } else { deps.clock.elapsed().since(started) };
         self.clean_up(granted).await?;
         if let Some(requested_at) = settings.rebalance.filter(|_| balanced) {
             let done = Operation::ControlRepair(RepairCommand::StopRebalancing(Some(requested_at)));
@@ -453,11 +462,11 @@ impl MainLoop {
                 break;
             }
         }
-        let (timeout, began) = (self.config.drive_timeout, tokio::time::Instant::now());
+        let (timeout, started) = (self.config.drive_timeout, tokio::time::Instant::now());
         while let Some(collected) = gc::collect(client, &self.deps.drives, timeout, &mut self.gc_round).await? {
             self.deps.status.update(|progress| progress.chunks_collected += collected.chunks);
             self.deps.status.jobs().record_done(JobKind::Collect, collected, self.deps.clock.elapsed());
-            let spent = began.elapsed();
+            let spent = started.elapsed();
             if self.stop.is_cancelled() || (spent >= self.config.gc_interval && (spent >= granted || self.is_woken())) {
                 break;
             }

@@ -26,8 +26,8 @@ pub enum RepairError {
     #[error("a drive failed")]
     Drive(#[from] ChunkError),
     /// Fewer than k chunks are readable. The data is unavailable until a drive returns.
-    #[error("{stripe} cannot be decoded: {what}")]
-    Undecodable { stripe: StripeId, what: String },
+    #[error("{stripe} cannot be decoded: {reason}")]
+    Undecodable { stripe: StripeId, reason: String },
     /// A stripe's table of contents omits some of its live extents. The stripe is left in place, because its data may
     /// still be needed, and an operator must investigate.
     #[error("{stripe} has {counted} live extents, but its table of contents lists only {listed} of them")]

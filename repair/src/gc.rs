@@ -90,10 +90,10 @@ async fn delete(
         return keys.to_vec();
     }
     let mut gone = Vec::with_capacity(keys.len());
-    let began = Instant::now();
+    let started = Instant::now();
     // Chunks that were deleted together were often written together and are adjacent on the drive.
     let mut left = keys.to_vec();
-    while began.elapsed() < timeout
+    while started.elapsed() < timeout
         && let Some((&key, later)) = left.split_first()
     {
         let following = later.iter().take(DELETE_CANDIDATES_MAX).map(|key| key.chunk).collect();

@@ -100,7 +100,7 @@ impl LifecycleWorker {
     async fn process_bucket(&self, bucket: BucketId, policy: ExpiryPolicy<'_>) -> Result<bool, RepairError> {
         let (mut cursor, mut gone) = (BucketCursor::new(bucket), 0);
         while !cursor.ended {
-            let began = self.clock.elapsed();
+            let started = self.clock.elapsed();
             let view = self.client.read().await?;
             let operations = cursor.page(&view, policy)?;
             drop(view);
@@ -108,7 +108,8 @@ impl LifecycleWorker {
                 let outcomes = self.client.propose(operations).await?;
                 gone += outcomes.iter().filter(|outcome| !matches!(outcome, Outcome::Rejected(_))).count();
             }
-            if !self.sleep(self.clock.elapsed().since(began) * BACKOFF_FACTOR).await || !lease::is_held(&self.client)? {
+            if !self.sleep(self.clock.elapsed().since(started) * BACKOFF_FACTOR).await || !lease::is_held(&self.client)?
+            {
                 return Ok(false);
             }
         }

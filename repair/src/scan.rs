@@ -187,8 +187,8 @@ pub async fn run(rows: &(impl RowSource + Sync), input: ScanInput<'_>) -> Result
         result.plan.relocations.retain(|relocation| relocation.job != JobKind::Rebalance);
     }
     load_live_sizes(rows, &mut result.plan.reshapes).await?;
-    let room = policy.map_or(0, |policy| headroom(drives, policy.usable()));
-    let left = result.plan.truncate_reshapes(room);
+    let spare = policy.map_or(0, |policy| headroom(drives, policy.usable()));
+    let left = result.plan.truncate_reshapes(spare);
     result.redundancy.stripes_needing_a_drive += left.iter().filter(|reshape| reshape.is_degraded()).count() as u64;
     result.recode_wait_reason = match (any_due, result.plan.reshapes.is_empty()) {
         (false, _) => result.plan.reshape_due.map(recode_delay),
@@ -445,7 +445,7 @@ pub(crate) fn scan_table<R: Row>(
 }
 
 pub(crate) fn damaged(key: &[u8], what: &str) -> RowError {
-    RowError::Corrupt { key: format!("{key:02x?}"), what: format!("malformed {what}") }
+    RowError::Corrupt { key: format!("{key:02x?}"), reason: format!("malformed {what}") }
 }
 
 #[cfg(test)]

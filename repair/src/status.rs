@@ -79,7 +79,7 @@ impl Redundancy {
 
 /// Counters of the daemon's work. Totals are since the daemon started.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct RepairProgress {
     /// Positions rebuilt.
     pub positions_moved: u64,
     pub bytes_moved: u64,
@@ -124,7 +124,7 @@ struct State {
     leadership: Leadership,
     redundancy: Redundancy,
     health_report: Option<Arc<HealthReport>>,
-    progress: Progress,
+    progress: RepairProgress,
 }
 
 impl StatusTracker {
@@ -156,7 +156,7 @@ impl StatusTracker {
     }
 
     /// The counters since startup.
-    pub fn progress(&self) -> Progress {
+    pub fn progress(&self) -> RepairProgress {
         self.read().progress.clone()
     }
 
@@ -198,7 +198,7 @@ impl StatusTracker {
         }
     }
 
-    pub(crate) fn update(&self, change: impl FnOnce(&mut Progress)) {
+    pub(crate) fn update(&self, change: impl FnOnce(&mut RepairProgress)) {
         change(&mut self.write().progress);
     }
 

@@ -216,7 +216,7 @@ pub(crate) struct Supervisor {
 
 impl Supervisor {
     pub(crate) async fn run(mut self) {
-        let began = self.clock.elapsed();
+        let started = self.clock.elapsed();
         let (mut alive, mut failing) = (BTreeSet::new(), FailingDrives::default());
         let mut ticker = tokio::time::interval(self.config.supervise_interval);
         ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -237,7 +237,7 @@ impl Supervisor {
                 // The drives of a returning node can be scanned again.
                 self.wake.notify_one();
             }
-            if let Err(error) = self.check(&observed, &mut failing, began).await {
+            if let Err(error) = self.check(&observed, &mut failing, started).await {
                 tracing::warn!(
                     error = &error as &dyn std::error::Error,
                     "cannot check node and drive health; retrying"
@@ -252,7 +252,7 @@ impl Supervisor {
         &self,
         observed: &LivenessMap,
         failing: &mut FailingDrives,
-        began: MonotonicTime,
+        started: MonotonicTime,
     ) -> Result<(), RepairError> {
         // Use the local rows first, and do a linearizable read only if there is something to change.
         let view = self.client.read_stale();
@@ -262,18 +262,18 @@ impl Supervisor {
             return Ok(());
         };
         let rows = drive_states(&view)?;
-        let liveness = self.fill_liveness(&rows, observed, own, began);
+        let liveness = self.fill_liveness(&rows, observed, own, started);
         let times = (self.config.drive_timeout, self.config.unseen_node_grace);
         let routes = (own, self.peers.as_deref());
         failing.probe(&self.drives, &rows, &liveness, routes, times, self.clock.elapsed()).await;
-        let (_, decision) = self.decide_from_rows(&view, observed, failing, began)?;
+        let (_, decision) = self.decide_from_rows(&view, observed, failing, started)?;
         drop(view);
         self.status.update(|progress| progress.hold_reason = decision.hold_reason.as_ref().map(HoldReason::to_string));
         if decision.changes.is_empty() {
             return Ok(());
         }
         let view = self.client.read().await?;
-        let (is_leader, decision) = self.decide_from_rows(&view, observed, failing, began)?;
+        let (is_leader, decision) = self.decide_from_rows(&view, observed, failing, started)?;
         drop(view);
         if !is_leader || decision.changes.is_empty() {
             return Ok(());
@@ -306,11 +306,11 @@ impl Supervisor {
         rows: &(impl RowSource + Sync),
         observed: &LivenessMap,
         failing: &FailingDrives,
-        began: MonotonicTime,
+        started: MonotonicTime,
     ) -> Result<(bool, Decision), RepairError> {
         let Some(own) = self.local_leader(rows)? else { return Ok((false, Decision::default())) };
         let drives = drive_states(rows)?;
-        let liveness = self.fill_liveness(&drives, observed, own, began);
+        let liveness = self.fill_liveness(&drives, observed, own, started);
         let standard = standard_geometry(rows)?;
         let zones = zones(rows)?;
         let (all, failed) = (failing.all(), failing.longer_than(self.config.unseen_node_grace, self.clock.elapsed()));
@@ -337,9 +337,9 @@ impl Supervisor {
         drives: &BTreeMap<DriveId, DriveRow>,
         observed: &LivenessMap,
         own: NodeId,
-        began: MonotonicTime,
+        started: MonotonicTime,
     ) -> LivenessMap {
-        let watched = self.clock.elapsed().since(began);
+        let watched = self.clock.elapsed().since(started);
         fill_liveness(observed, drives, own, watched, self.config.unseen_node_grace)
     }
 }

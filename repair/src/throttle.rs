@@ -53,7 +53,7 @@ pub struct ThrottleStatus {
 #[derive(Debug)]
 pub struct RateLimiter {
     clock: Arc<dyn Clock>,
-    foreground: OnceLock<Arc<ClientLatency>>,
+    client_latency: OnceLock<Arc<ClientLatency>>,
     state: Mutex<State>,
 }
 
@@ -96,12 +96,12 @@ impl RateLimiter {
             remote,
             stopped: false,
         };
-        Arc::new(Self { clock, foreground: OnceLock::new(), state: Mutex::new(state) })
+        Arc::new(Self { clock, client_latency: OnceLock::new(), state: Mutex::new(state) })
     }
 
     /// Sets the source of client latencies. Must be called at most once.
-    pub fn set_latency_source(&self, foreground: Arc<ClientLatency>) {
-        assert!(self.foreground.set(foreground).is_ok(), "the latency source can be set only once");
+    pub fn set_latency_source(&self, client_latency: Arc<ClientLatency>) {
+        assert!(self.client_latency.set(client_latency).is_ok(), "the latency source can be set only once");
     }
 
     pub(crate) fn apply_settings(&self, settings: RepairSettingsRow) {
@@ -157,8 +157,9 @@ impl RateLimiter {
     }
 
     fn sample(&self, state: &mut State, now: MonotonicTime) {
-        let Some(foreground) = self.foreground.get() else { return };
-        let request_counts = || [&foreground.reads, &foreground.writes].map(|answers| answers.quantiles().count);
+        let Some(client_latency) = self.client_latency.get() else { return };
+        let request_counts =
+            || [&client_latency.reads, &client_latency.writes].map(|histogram| histogram.quantiles().count);
         // Sample early only once there are enough requests of one kind. The controller would discard a smaller sample.
         let enough =
             || request_counts().iter().zip(state.request_counts).any(|(&now, then)| now >= then + SAMPLE_REQUESTS_MIN);
@@ -169,7 +170,7 @@ impl RateLimiter {
         (state.sampled_at, state.request_counts) = (now, request_counts());
         let (moved, mut latencies) = (std::mem::take(&mut state.moved), std::mem::take(&mut state.remote));
         let includes_remote = latencies != ClientLatencyReport::default();
-        state.local = foreground.take();
+        state.local = client_latency.take();
         latencies.add(&state.local);
         let (reads, writes) = (latencies.reads.quantiles(), latencies.writes.quantiles());
         state.controller.update(Sample { reads, writes, moved, includes_remote });
@@ -276,11 +277,11 @@ mod tests {
     }
 
     async fn time_to_admit(limiter: &RateLimiter, chunks: u64, urgency: Urgency) -> Duration {
-        let began = Instant::now();
+        let started = Instant::now();
         for _ in 0..chunks {
             limiter.admit(4 * MIB, urgency).await.unwrap();
         }
-        began.elapsed()
+        started.elapsed()
     }
 
     #[tokio::test(start_paused = true)]
@@ -289,8 +290,8 @@ mod tests {
         assert_eq!(time_to_admit(&limiter, 1000, Urgency::Normal).await, Duration::ZERO, "no limit is set");
         limiter.apply_settings(RepairSettingsRow { bytes_per_second: Some(40 * MIB), ..RepairSettingsRow::default() });
         for urgency in [Urgency::Normal, Urgency::Critical] {
-            let took = time_to_admit(&limiter, 100, urgency).await.as_secs_f64();
-            assert!((9.0..=11.5).contains(&took), "400 MiB at 40 MiB/s took {took} s");
+            let elapsed = time_to_admit(&limiter, 100, urgency).await.as_secs_f64();
+            assert!((9.0..=11.5).contains(&elapsed), "400 MiB at 40 MiB/s took {elapsed} s");
         }
     }
 

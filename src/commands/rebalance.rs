@@ -124,7 +124,7 @@ fn render(plan: &RebalancePlan) -> String {
             &bytes(drive.incoming_bytes),
             &bytes(drive.outgoing_bytes),
             &bytes(after),
-            if drive.has_room() { "" } else { "not enough space" },
+            if drive.has_space() { "" } else { "not enough space" },
         ]);
     }
     let time =

@@ -22,12 +22,12 @@ pub fn summary(job: &Job) -> String {
         JobKind::Profile => "objects",
         JobKind::Pack => "small objects",
     };
-    let outlook = match (&job.blocked_by, job.bytes_per_second, job.seconds_left) {
+    let estimate_text = match (&job.blocked_by, job.bytes_per_second, job.seconds_left) {
         (Some(reason), ..) => format!(", waiting: {reason}"),
         (None, Some(rate), Some(seconds)) => format!(", {}/s, {}", bytes(rate), duration::estimate(seconds)),
         _ => String::new(),
     };
-    format!("{}: {} {unit} left ({}){outlook}", job.kind, job.chunks_left, bytes(job.bytes_left))
+    format!("{}: {} {unit} left ({}){estimate_text}", job.kind, job.chunks_left, bytes(job.bytes_left))
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use cairn_core::entropy::SystemEntropy;
 use cairn_core::{ChunkStore as _, Clock as _, ClusterId, DriveId, NodeId};
 use cairn_journal::files::real::RealFs;
 use cairn_storage_node::conformance::{name, record, record_with};
-use cairn_storage_node::{Drive, DriveDir, DriveOptions, Formation, Identity};
+use cairn_storage_node::{Drive, DriveDir, DriveIdentity, DriveOptions, Formation};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use futures::future::join_all;
 use tokio::runtime::Runtime;
@@ -23,7 +23,7 @@ fn drive() -> (tempfile::TempDir, Arc<Drive>) {
     let base = std::env::var_os("CAIRN_BENCH_DIR").map_or_else(std::env::temp_dir, Into::into);
     let dir = tempfile::tempdir_in(base).expect("a directory for the bench");
     let clock = SystemClock::start();
-    let identity = Identity {
+    let identity = DriveIdentity {
         cluster: ClusterId(1),
         node: NodeId(2),
         drive: DriveId(3),
@@ -124,17 +124,17 @@ fn min_cpu_time(mut call: impl FnMut()) -> Duration {
     const BATCHES: u32 = 15;
     let mut calls = 1;
     loop {
-        let began = cpu_time();
+        let started = cpu_time();
         (0..calls).for_each(|_| call());
-        if cpu_time() - began > Duration::from_millis(20) {
+        if cpu_time() - started > Duration::from_millis(20) {
             break;
         }
         calls *= 2;
     }
     let batch = |_| {
-        let began = cpu_time();
+        let started = cpu_time();
         (0..calls).for_each(|_| call());
-        (cpu_time() - began) / calls
+        (cpu_time() - started) / calls
     };
     (0..BATCHES).map(batch).min().expect("there are some batches")
 }

@@ -20,7 +20,7 @@ fn name(counter: u64) -> ChunkName {
     ChunkName { stripe: StripeId(write), position: (counter % 6) as u8, write }
 }
 
-fn place(counter: u64) -> RecordLocation {
+fn location(counter: u64) -> RecordLocation {
     RecordLocation { segment: (counter / 1000) as u32, offset: counter % 1000 * 262_144, length: 262_000 }
 }
 
@@ -40,23 +40,23 @@ fn timed(what: &str, run: impl FnOnce()) {
 }
 
 fn fill(index: &dyn ChunkIndex) {
-    (0..CHUNKS).for_each(|i| assert_eq!(index.insert(&name(i), place(i)).expect("inserted"), None));
+    (0..CHUNKS).for_each(|i| assert_eq!(index.insert(&name(i), location(i)).expect("inserted"), None));
 }
 
-fn look_up(index: &dyn ChunkIndex, among: u64) {
+fn lookup(index: &dyn ChunkIndex, among: u64) {
     let mut state = 1u64;
     for _ in 0..CHUNKS {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let counter = (state >> 33) % among;
-        assert_eq!(index.get(&name(counter)).expect("asked"), Some(place(counter)));
+        assert_eq!(index.get(&name(counter)).expect("asked"), Some(location(counter)));
     }
 }
 
 fn measure(index: &dyn ChunkIndex, before: i64) {
     timed("insert, in order of writing", || fill(index));
     println!("  resident: {} MiB", (resident_bytes() - before) >> 20);
-    timed("look up, any of a million", || look_up(index, CHUNKS));
-    timed("look up, any of ten thousand", || look_up(index, 10_000));
+    timed("look up, any of a million", || lookup(index, CHUNKS));
+    timed("look up, any of ten thousand", || lookup(index, 10_000));
     timed("count", || assert_eq!(index.count().expect("counted"), CHUNKS));
     println!("  resident: {} MiB", (resident_bytes() - before) >> 20);
 }
@@ -74,7 +74,7 @@ fn sled(dir: &Path) {
     timed("open again", || drop(open()));
     let index = open();
     timed("reconcile with the journal", || {
-        (0..CHUNKS).for_each(|i| assert_eq!(index.get(&name(i)).expect("asked"), Some(place(i))));
+        (0..CHUNKS).for_each(|i| assert_eq!(index.get(&name(i)).expect("asked"), Some(location(i))));
     });
 }
 

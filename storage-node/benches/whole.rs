@@ -16,7 +16,7 @@ use cairn_core::units::MIB;
 use cairn_core::{ChunkStore as _, Clock as _, ClusterId, DriveId, NodeId};
 use cairn_journal::files::real::RealFs;
 use cairn_storage_node::conformance::{name, record};
-use cairn_storage_node::{Drive, DriveDir, DriveOptions, Formation, Identity};
+use cairn_storage_node::{Drive, DriveDir, DriveIdentity, DriveOptions, Formation};
 use futures::future::join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -31,7 +31,7 @@ fn home() -> tempfile::TempDir {
 }
 
 fn format(path: &Path) {
-    let identity = Identity {
+    let identity = DriveIdentity {
         cluster: ClusterId(1),
         node: NodeId(2),
         drive: DriveId(3),
@@ -94,11 +94,11 @@ fn measure_open(runtime: &Runtime, path: &Path, chunks: u64) {
     let options = DriveOptions { head_cache_bytes: 0, ..DriveOptions::default() };
     let start = Instant::now();
     let drive = runtime.block_on(async { open(path, &options) });
-    let took = start.elapsed();
+    let elapsed = start.elapsed();
     assert_eq!(drive.health().chunks, chunks);
-    let million = took.as_secs_f64() * 1e6 / chunks as f64;
+    let million = elapsed.as_secs_f64() * 1e6 / chunks as f64;
     println!(
-        "index of {chunks} chunks from footers: {took:.2?} ({million:.2} s for a million; aim: under 10 s), {} MiB resident in \
+        "index of {chunks} chunks from footers: {elapsed:.2?} ({million:.2} s for a million; aim: under 10 s), {} MiB resident in \
          all (aim at a million: under 200 MiB)",
         resident_bytes() / MIB,
     );

@@ -23,7 +23,8 @@ pub fn require_capacity(files: &dyn FileSystem, path: &Path) -> Result<(), DirEr
         path.ancestors().map(|dir| files.space(if dir.as_os_str().is_empty() { Path::new(".") } else { dir }));
     let space = spaces.find(|space| !space.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound));
     let space = space.unwrap_or_else(|| Err(io::ErrorKind::NotFound.into()));
-    let space = space.map_err(|source| DirError::Io { doing: "get its free space", path: path.to_owned(), source })?;
+    let space =
+        space.map_err(|source| DirError::Io { operation: "get its free space", path: path.to_owned(), source })?;
     if space.total_bytes < DRIVE_BYTES_MIN || space.available_bytes < FREE_BYTES_MIN {
         let (total_mib, free_mib) = (space.total_bytes / MIB, space.available_bytes / MIB);
         return Err(DirError::TooSmall { path: path.to_owned(), total_mib, free_mib });

@@ -20,7 +20,7 @@ const LAYERS_MAX: usize = 8;
 
 /// The filesystem and disks that store a drive.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Location {
+pub struct DeviceLocation {
     /// Why the directory cannot be inspected.
     pub problem: Option<String>,
     /// The filesystem that contains the directory.
@@ -63,8 +63,8 @@ fn absence_reason(drive: DriveId, directory: &Path) -> Option<String> {
 }
 
 /// Locates a drive. This blocks, possibly for long if the disk hangs.
-pub fn locate(drive: DriveId, directory: &Path) -> Location {
-    let mut location = Location { problem: absence_reason(drive, directory), ..Location::default() };
+pub fn locate(drive: DriveId, directory: &Path) -> DeviceLocation {
+    let mut location = DeviceLocation { problem: absence_reason(drive, directory), ..DeviceLocation::default() };
     if location.problem.is_some() {
         // Naming the disk at this path could make an operator pull a healthy one.
         return location;

@@ -68,7 +68,7 @@ struct DriveInner {
     /// change checks the index again, so that it neither reports a punched record as damaged nor caches the header of a
     /// deleted chunk.
     deletes: AtomicU64,
-    shell: WriterMode,
+    writer_mode: WriterMode,
     reads: AdmissionQueue,
     reads_max: usize,
     /// Limits the journal blocks that are queued or being written.
@@ -112,7 +112,7 @@ impl Drive {
         // An on-disk index needs free space even for deletes, so use memory if the disk is nearly full.
         let index = if space.available_bytes < headroom_bytes / 2 { IndexKind::Memory } else { options.index };
         let Reconciled { journal, index, chunks, live_bytes, report } = reconcile::open(&dir, index, &journal_options)?;
-        let journal = JournalHandle::start(journal, options.shell, &format!("drive-{id}"), options.queue_bytes)
+        let journal = JournalHandle::start(journal, options.writer_mode, &format!("drive-{id}"), options.queue_bytes)
             .map_err(failed)?;
         let write_queue_blocks = blocks(options.queue_bytes).max(1);
         let inner = DriveInner {
@@ -127,7 +127,7 @@ impl Drive {
             faults: FaultTracker::new(id, options.faults_max),
             totals: Mutex::new(Totals { chunks, live_bytes }),
             deletes: AtomicU64::new(0),
-            shell: options.shell,
+            writer_mode: options.writer_mode,
             reads: AdmissionQueue::new(options.reads_max.max(1), options.waiting_max),
             reads_max: options.reads_max.max(1),
             write_queue: AdmissionQueue::new(write_queue_blocks as usize, options.waiting_max),
@@ -247,8 +247,8 @@ impl DriveInner {
         ChunkError::Unavailable(self.id, Arc::from(reason))
     }
 
-    fn damaged(&self, chunk: ChunkName, what: String) -> ChunkError {
-        ChunkError::Damaged { chunk, drive: self.id, reason: what }
+    fn damaged(&self, chunk: ChunkName, reason: String) -> ChunkError {
+        ChunkError::Damaged { chunk, drive: self.id, reason }
     }
 
     /// Returns the result of a task that is never cancelled, and propagates its panic.

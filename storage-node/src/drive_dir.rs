@@ -21,7 +21,7 @@ use cairn_journal::files::reserve::{RESERVE_FILE, Reserve};
 use cairn_journal::files::{File, FileSystem};
 
 use crate::capacity::{DRIVE_BYTES_MIN, FREE_BYTES_MIN};
-use crate::identity::{DRIVE_FORMAT_VERSION, DRIVE_JSON_BYTES_MAX, Formation, Identity, InvalidIdentity};
+use crate::identity::{DRIVE_FORMAT_VERSION, DRIVE_JSON_BYTES_MAX, DriveIdentity, Formation, InvalidIdentity};
 use crate::member_record::MemberRecord;
 
 const IDENTITY: &str = "drive.json";
@@ -64,7 +64,7 @@ pub enum DirState {
     /// The directory contains other files and must not be formatted.
     Foreign(Vec<String>),
     Drive {
-        identity: Identity,
+        identity: DriveIdentity,
         /// Files that this release does not know. They are ignored.
         unknown: Vec<String>,
     },
@@ -77,8 +77,8 @@ pub enum DirState {
 #[derive(Debug, thiserror::Error)]
 pub enum DirError {
     /// An I/O error. The state of the drive is unknown.
-    #[error("{path}: cannot {doing}", path = path.display())]
-    Io { doing: &'static str, path: PathBuf, source: io::Error },
+    #[error("{path}: cannot {operation}", path = path.display())]
+    Io { operation: &'static str, path: PathBuf, source: io::Error },
     /// The filesystem is too small or too full for a new drive. Use a larger one.
     #[error(
         "{path} is too small for a drive: its filesystem has {total_mib} MiB, of which {free_mib} MiB are free; \
@@ -99,11 +99,11 @@ pub enum DirError {
     #[error("{path} already holds {drive:?} of {cluster:?}", path = path.display())]
     AlreadyADrive { path: PathBuf, drive: DriveId, cluster: ClusterId },
     /// Restore the file or replace the drive.
-    #[error("{file} is damaged: {what}", file = file.display())]
+    #[error("{file} is damaged: {reason}", file = file.display())]
     Corrupt {
         /// The corrupt file, or its directory if the file is missing.
         file: PathBuf,
-        what: String,
+        reason: String,
     },
     #[error("{path} has drive format {found}, but this release supports up to {DRIVE_FORMAT_VERSION}; run a newer release", path = path.display())]
     Newer { path: PathBuf, found: u32 },
@@ -122,9 +122,9 @@ pub enum DirError {
 }
 
 fn list(names: &[String]) -> String {
-    let shown: Vec<&str> = names.iter().take(NAMES_REPORTED_MAX).map(String::as_str).collect();
-    let rest = names.len() - shown.len();
-    if rest == 0 { shown.join(", ") } else { format!("{} and {rest} more", shown.join(", ")) }
+    let listed: Vec<&str> = names.iter().take(NAMES_REPORTED_MAX).map(String::as_str).collect();
+    let rest = names.len() - listed.len();
+    if rest == 0 { listed.join(", ") } else { format!("{} and {rest} more", listed.join(", ")) }
 }
 
 /// A drive's directory, locked by this process until it is dropped.
@@ -133,7 +133,7 @@ pub struct DriveDir {
     files: Arc<dyn FileSystem>,
     reserve: Arc<Reserve>,
     path: PathBuf,
-    identity: Mutex<Identity>,
+    identity: Mutex<DriveIdentity>,
     unknown: Vec<String>,
     /// Closing this file releases the lock.
     _lock: Arc<dyn File>,
@@ -158,9 +158,9 @@ impl DriveDir {
             let file = path.join(IDENTITY);
             return Ok(match read_small(files, &file, DRIVE_JSON_BYTES_MAX)? {
                 None => DirState::Corrupt(format!("{IDENTITY} is longer than {DRIVE_JSON_BYTES_MAX} bytes")),
-                Some(bytes) => match Identity::decode(&bytes) {
+                Some(bytes) => match DriveIdentity::decode(&bytes) {
                     Ok(identity) => DirState::Drive { identity, unknown },
-                    Err(InvalidIdentity::Corrupt(what)) => DirState::Corrupt(format!("{IDENTITY}: {what}")),
+                    Err(InvalidIdentity::Corrupt(reason)) => DirState::Corrupt(format!("{IDENTITY}: {reason}")),
                     Err(InvalidIdentity::Newer { found }) => DirState::Newer(found),
                     Err(InvalidIdentity::Older { found }) => {
                         return Err(DirError::Older { path: path.to_owned(), found });
@@ -185,7 +185,7 @@ impl DriveDir {
     }
 
     /// Formats a missing or empty directory. Any other directory is left unchanged.
-    pub fn format(files: Arc<dyn FileSystem>, path: &Path, identity: Identity) -> Result<Self, DirError> {
+    pub fn format(files: Arc<dyn FileSystem>, path: &Path, identity: DriveIdentity) -> Result<Self, DirError> {
         // Check before the first write, so that a rejected directory does not even get a lock file. Check again under
         // the lock, since another process may have been formatting it.
         ensure_formattable(Self::inspect(&*files, path)?, path)?;
@@ -239,7 +239,7 @@ impl DriveDir {
         if identity.state == Formation::Formed {
             return Ok(());
         }
-        let formed = Identity { state: Formation::Formed, ..*identity };
+        let formed = DriveIdentity { state: Formation::Formed, ..*identity };
         write_atomically(&*self.files, &self.path, IDENTITY, formed.encode())?;
         *identity = formed;
         Ok(())
@@ -251,7 +251,7 @@ impl DriveDir {
         // Write this first, so that the new node can never adopt the old node's member id.
         self.set_member_record(member_record)?;
         let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
-        let moved = Identity { node, ..*identity };
+        let moved = DriveIdentity { node, ..*identity };
         write_atomically(&*self.files, &self.path, IDENTITY, moved.encode())?;
         *identity = moved;
         Ok(())
@@ -260,7 +260,7 @@ impl DriveDir {
     /// Reads the member record, or returns the default if the drive has none.
     pub fn member_record(&self) -> Result<MemberRecord, DirError> {
         let file = self.path.join(MEMBER);
-        let corrupt = |what: String| DirError::Corrupt { file: file.clone(), what };
+        let corrupt = |reason: String| DirError::Corrupt { file: file.clone(), reason };
         match read_small(&*self.reserve, &file, DRIVE_JSON_BYTES_MAX) {
             Ok(Some(text)) => MemberRecord::decode(&text).map_err(|error| corrupt(error.to_string())),
             Ok(None) => Err(corrupt("too long".to_owned())),
@@ -287,7 +287,7 @@ impl DriveDir {
         Ok(())
     }
 
-    pub fn identity(&self) -> Identity {
+    pub fn identity(&self) -> DriveIdentity {
         *self.identity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -344,8 +344,8 @@ impl DriveDir {
     }
 }
 
-fn io(doing: &'static str, path: &Path, source: io::Error) -> DirError {
-    DirError::Io { doing, path: path.to_owned(), source }
+fn io(operation: &'static str, path: &Path, source: io::Error) -> DirError {
+    DirError::Io { operation, path: path.to_owned(), source }
 }
 
 fn load_reserve(files: &Arc<dyn FileSystem>, path: &Path) -> Result<Arc<Reserve>, DirError> {
@@ -360,19 +360,19 @@ fn ensure_formattable(found: DirState, path: &Path) -> Result<(), DirError> {
             Err(DirError::AlreadyADrive { path, drive: identity.drive, cluster: identity.cluster })
         }
         DirState::Foreign(names) => Err(DirError::Foreign { path, names }),
-        DirState::Corrupt(what) => Err(DirError::Corrupt { file: path, what }),
+        DirState::Corrupt(reason) => Err(DirError::Corrupt { file: path, reason }),
         DirState::Newer(found) => Err(DirError::Newer { path, found }),
     }
 }
 
-fn expect_drive(found: DirState, path: &Path) -> Result<(Identity, Vec<String>), DirError> {
+fn expect_drive(found: DirState, path: &Path) -> Result<(DriveIdentity, Vec<String>), DirError> {
     let path = path.to_owned();
     match found {
         DirState::Drive { identity, unknown } => Ok((identity, unknown)),
         DirState::Missing => Err(DirError::Missing(path)),
         DirState::Empty => Err(DirError::NotADrive(path)),
         DirState::Foreign(names) => Err(DirError::Foreign { path, names }),
-        DirState::Corrupt(what) => Err(DirError::Corrupt { file: path, what }),
+        DirState::Corrupt(reason) => Err(DirError::Corrupt { file: path, reason }),
         DirState::Newer(found) => Err(DirError::Newer { path, found }),
     }
 }

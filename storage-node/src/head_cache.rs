@@ -17,7 +17,7 @@ const ENTRY_BYTES: usize = 256;
 
 #[derive(Debug, Clone)]
 pub(crate) struct CachedHead {
-    pub(crate) place: RecordLocation,
+    pub(crate) location: RecordLocation,
     pub(crate) head: Arc<ChunkHeader>,
 }
 
@@ -111,8 +111,8 @@ mod tests {
         let name = ChunkName { stripe: StripeId(write), position: 0, write };
         let geometry = Geometry::new(1, 0).unwrap();
         let head = ChunkHeader::compute(name, geometry, 4096, WallTime(1), &[Bytes::from(vec![0; body_bytes])]);
-        let place = RecordLocation { segment: 1, offset: counter * 4096, length: 4096 };
-        (name, CachedHead { place, head: Arc::new(head) })
+        let location = RecordLocation { segment: 1, offset: counter * 4096, length: 4096 };
+        (name, CachedHead { location, head: Arc::new(head) })
     }
 
     #[test]
@@ -123,7 +123,7 @@ mod tests {
         for counter in 1..10_000 {
             let (name, cached) = entry(counter, 9_000);
             cache.insert(name, cached);
-            assert_eq!(cache.get(&hot).unwrap().place.offset, 0, "the hot entry stays cached");
+            assert_eq!(cache.get(&hot).unwrap().location.offset, 0, "the hot entry stays cached");
         }
         let bytes: usize = cache
             .shards

@@ -46,7 +46,7 @@ pub struct Slot {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Identity {
+pub struct DriveIdentity {
     pub cluster: ClusterId,
     /// The node that owns the drive's operation log. Any node may serve its chunks.
     pub node: NodeId,
@@ -93,7 +93,7 @@ struct IdentityFile {
     checksum: String,
 }
 
-impl Identity {
+impl DriveIdentity {
     pub fn encode(&self) -> Vec<u8> {
         assert!(self.slot.is_none_or(|slot| (1..=slot.of).contains(&slot.number)), "slots are counted from 1");
         let file = IdentityFile {
@@ -165,9 +165,9 @@ mod tests {
 
     use super::*;
 
-    fn identity(cluster: u128, ids: (u64, u64), formed: bool, created: u64) -> Identity {
+    fn identity(cluster: u128, ids: (u64, u64), formed: bool, created: u64) -> DriveIdentity {
         let state = if formed { Formation::Formed } else { Formation::Forming };
-        Identity {
+        DriveIdentity {
             cluster: ClusterId(cluster),
             node: NodeId(ids.0),
             drive: DriveId(ids.1),
@@ -181,7 +181,7 @@ mod tests {
         #[test]
         fn identity_round_trips(cluster: u128, ids: (u64, u64), formed: bool, created: u64) {
             let identity = identity(cluster, ids, formed, created);
-            prop_assert_eq!(Identity::decode(&identity.encode()).unwrap(), identity);
+            prop_assert_eq!(DriveIdentity::decode(&identity.encode()).unwrap(), identity);
         }
 
         #[test]
@@ -191,7 +191,7 @@ mod tests {
             let bit = bit % (bytes.len() * 8);
             bytes[bit / 8] ^= 1 << (bit % 8);
             // A flip may turn whitespace into other whitespace. Any other change is detected.
-            if let Ok(found) = Identity::decode(&bytes) {
+            if let Ok(found) = DriveIdentity::decode(&bytes) {
                 prop_assert_eq!(found, right);
             }
         }
@@ -200,21 +200,21 @@ mod tests {
         fn truncated_file_is_rejected(keep in 0usize..250) {
             let bytes = identity(1, (2, 3), true, 4).encode();
             let keep = keep.min(bytes.len() - 2);
-            prop_assert!(matches!(Identity::decode(&bytes[..keep]), Err(InvalidIdentity::Corrupt(_))));
+            prop_assert!(matches!(DriveIdentity::decode(&bytes[..keep]), Err(InvalidIdentity::Corrupt(_))));
         }
     }
 
     #[test]
     fn newer_version_is_rejected() {
         let text = br#"{"format": 7, "things": "that this release has never heard of"}"#;
-        assert_eq!(Identity::decode(text), Err(InvalidIdentity::Newer { found: 7 }));
+        assert_eq!(DriveIdentity::decode(text), Err(InvalidIdentity::Newer { found: 7 }));
     }
 
     #[test]
     fn invalid_and_oversized_files_are_rejected() {
         let long = vec![b' '; DRIVE_JSON_BYTES_MAX as usize + 1];
         for bytes in [&b"not json"[..], b"{}", b"{\"format\": 0}", b"{\"format\": 2}", b"[]", &long] {
-            assert!(matches!(Identity::decode(bytes), Err(InvalidIdentity::Corrupt(_))));
+            assert!(matches!(DriveIdentity::decode(bytes), Err(InvalidIdentity::Corrupt(_))));
         }
     }
 }

@@ -18,9 +18,9 @@ pub use self::sled::SledIndex;
 
 /// The index must be discarded and rebuilt from the journal.
 #[derive(Debug, thiserror::Error)]
-#[error("the chunk index failed: {what}")]
+#[error("the chunk index failed: {reason}")]
 pub struct IndexError {
-    pub what: String,
+    pub reason: String,
 }
 
 /// Maps chunk names to locations. Calls take microseconds and may be made from async tasks.
@@ -28,7 +28,7 @@ pub trait ChunkIndex: Send + Sync + Debug {
     fn get(&self, name: &ChunkName) -> Result<Option<RecordLocation>, IndexError>;
 
     /// Returns the previous location, if any.
-    fn insert(&self, name: &ChunkName, place: RecordLocation) -> Result<Option<RecordLocation>, IndexError>;
+    fn insert(&self, name: &ChunkName, location: RecordLocation) -> Result<Option<RecordLocation>, IndexError>;
 
     fn remove(&self, name: &ChunkName) -> Result<Option<RecordLocation>, IndexError>;
 

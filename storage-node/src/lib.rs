@@ -50,7 +50,7 @@ pub use capacity::require_capacity;
 pub use drive::Drive;
 pub use drive_dir::{DirError, DirState, DriveDir};
 pub use failed_drive::FailedDrive;
-pub use identity::{Formation, Identity, Slot};
+pub use identity::{DriveIdentity, Formation, Slot};
 pub use member_record::{MemberRecord, RaftMember};
 pub use options::{DriveOptions, IndexKind};
 pub use reconcile::{OpenError, OpenReport};

@@ -23,7 +23,7 @@ pub enum MemberStage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RaftMember {
     pub member: u64,
-    pub progress: MemberStage,
+    pub stage: MemberStage,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -68,7 +68,7 @@ impl MemberRecord {
             format: MEMBER_FORMAT_VERSION,
             generation: self.generation,
             member: self.membership.map(|membership| membership.member),
-            progress: self.membership.map(|membership| membership.progress),
+            progress: self.membership.map(|membership| membership.stage),
             checksum: self.checksum(),
         };
         let mut text = serde_json::to_vec_pretty(&file).expect("the struct is serializable");
@@ -77,7 +77,7 @@ impl MemberRecord {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidMemberRecord> {
-        let corrupt = |what: &dyn std::fmt::Display| InvalidMemberRecord::Corrupt(what.to_string());
+        let corrupt = |reason: &dyn std::fmt::Display| InvalidMemberRecord::Corrupt(reason.to_string());
         let Versioned { format } = serde_json::from_slice(bytes).map_err(|error| corrupt(&error))?;
         match format {
             0 => return Err(corrupt(&"invalid format version 0")),
@@ -86,7 +86,7 @@ impl MemberRecord {
         }
         let file: Version1 = serde_json::from_slice(bytes).map_err(|error| corrupt(&error))?;
         let membership = match (file.member, file.progress) {
-            (Some(member), Some(progress)) => Some(RaftMember { member, progress }),
+            (Some(member), Some(progress)) => Some(RaftMember { member, stage: progress }),
             (None, None) => None,
             _ => return Err(corrupt(&"the member and progress fields must both be present or both be absent")),
         };
@@ -104,7 +104,7 @@ impl MemberRecord {
         hasher.update(&self.generation.to_be_bytes());
         if let Some(membership) = self.membership {
             hasher.update(&membership.member.to_be_bytes());
-            hasher.update(&[match membership.progress {
+            hasher.update(&[match membership.stage {
                 MemberStage::Founding => 1,
                 MemberStage::Joining => 2,
                 MemberStage::Member => 3,
@@ -119,8 +119,10 @@ mod tests {
     use super::*;
 
     fn samples() -> [MemberRecord; 4] {
-        let of =
-            |generation, progress| MemberRecord { generation, membership: Some(RaftMember { member: 17, progress }) };
+        let of = |generation, progress| MemberRecord {
+            generation,
+            membership: Some(RaftMember { member: 17, stage: progress }),
+        };
         [
             MemberRecord::default(),
             of(1, MemberStage::Founding),

@@ -19,7 +19,7 @@ pub enum IndexKind {
 #[derive(Debug, Clone)]
 pub struct DriveOptions {
     /// Whether I/O runs on dedicated threads or, for simulation, on the current task.
-    pub shell: WriterMode,
+    pub writer_mode: WriterMode,
     pub index: IndexKind,
     /// The segment size. `None` derives it from the drive's size, with smaller segments while the drive is nearly
     /// empty.
@@ -42,7 +42,7 @@ pub struct DriveOptions {
 impl Default for DriveOptions {
     fn default() -> Self {
         Self {
-            shell: WriterMode::Thread,
+            writer_mode: WriterMode::Thread,
             index: IndexKind::Memory,
             segment_bytes: None,
             reserve_bytes: None,

@@ -39,7 +39,7 @@ pub struct OpenReport {
     /// Why the index was rebuilt, if it was.
     pub index_rebuilt: Option<String>,
     /// The filesystem's capabilities, or `None` if the probe failed, for example on a full disk.
-    pub fitness: Option<FsCapabilities>,
+    pub capabilities: Option<FsCapabilities>,
 }
 
 /// Why a drive could not be opened. Nothing was modified except by journal recovery.
@@ -48,8 +48,8 @@ pub enum OpenError {
     #[error("cannot open the chunk journal of drive {drive}")]
     Journal { drive: DriveId, source: Box<JournalError> },
     /// The drive has failed or is not mounted.
-    #[error("the directory of drive {drive} cannot be used: {why}")]
-    Directory { drive: DriveId, why: String },
+    #[error("the directory of drive {drive} cannot be used: {reason}")]
+    Directory { drive: DriveId, reason: String },
     /// The drive has failed or is not mounted.
     #[error("cannot get the free space of drive {drive}")]
     Space { drive: DriveId, source: std::io::Error },
@@ -74,14 +74,14 @@ pub(crate) struct Reconciled {
 /// Opens the journal and reconciles the index. Blocks.
 pub(crate) fn open(dir: &DriveDir, kind: IndexKind, options: &Options) -> Result<Reconciled, OpenError> {
     let drive = dir.identity().drive;
-    let fitness = probe_file_system(dir);
+    let capabilities = probe_file_system(dir);
     let mut rebuilt = None;
     let mut candidate = Candidate::first(dir, kind, &mut rebuilt);
     loop {
         match try_reconcile(drive, dir.files(), dir, options, candidate)? {
             Ok(mut reconciled) => {
                 reconciled.report.index_rebuilt = rebuilt;
-                reconciled.report.fitness = fitness;
+                reconciled.report.capabilities = capabilities;
                 return Ok(reconciled);
             }
             Err(failed) => {
@@ -98,11 +98,11 @@ pub(crate) fn open(dir: &DriveDir, kind: IndexKind, options: &Options) -> Result
 fn probe_file_system(dir: &DriveDir) -> Option<FsCapabilities> {
     let drive = dir.identity().drive;
     match FsCapabilities::probe(&**dir.files(), dir.path()) {
-        Ok(fitness) => {
-            for lacks in fitness.warnings() {
+        Ok(capabilities) => {
+            for lacks in capabilities.warnings() {
                 tracing::warn!(%drive, path = %dir.path().display(), lacks, "the filesystem lacks a recommended capability");
             }
-            Some(fitness)
+            Some(capabilities)
         }
         Err(error) if cairn_journal::files::is_full(&error) => None,
         Err(error) => {
@@ -188,8 +188,8 @@ fn try_reconcile(
         let number = (!reconciler.candidate.empty).then_some(reconciler.candidate.number);
         return Ok(Err(Mismatch { reason, number }));
     }
-    for (name, place) in &reconciler.duplicates {
-        journal.punch(*place, &verify::record_name(name)).map_err(failed)?;
+    for (name, location) in &reconciler.duplicates {
+        journal.punch(*location, &verify::record_name(name)).map_err(failed)?;
     }
     let report = OpenReport {
         recovery,
@@ -197,7 +197,7 @@ fn try_reconcile(
         foreign_records: reconciler.foreign_records,
         duplicates: reconciler.duplicates.len() as u64,
         index_rebuilt: None,
-        fitness: None,
+        capabilities: None,
     };
     let (chunks, live_bytes) = (reconciler.chunks, reconciler.live_bytes);
     Ok(Ok(Reconciled { journal, index: reconciler.candidate.index, chunks, live_bytes, report }))
@@ -245,27 +245,27 @@ impl Reconciler {
         }
     }
 
-    fn index_record(&mut self, name: ChunkName, place: RecordLocation) -> Result<(), IndexError> {
+    fn index_record(&mut self, name: ChunkName, location: RecordLocation) -> Result<(), IndexError> {
         let index = &*self.candidate.index;
         // A lookup is several times cheaper than an insert, and most existing entries are correct.
-        if !self.candidate.empty && index.get(&name)? == Some(place) {
+        if !self.candidate.empty && index.get(&name)? == Some(location) {
             self.chunks += 1;
-            self.live_bytes += place.stored_bytes();
+            self.live_bytes += location.stored_bytes();
             return Ok(());
         }
-        match index.insert(&name, place)? {
+        match index.insert(&name, location)? {
             None => {
                 self.chunks += 1;
-                self.live_bytes += place.stored_bytes();
+                self.live_bytes += location.stored_bytes();
             }
             Some(earlier) if self.candidate.empty => {
-                assert_ne!(earlier, place, "the journal reports each record once");
-                self.live_bytes += place.stored_bytes();
+                assert_ne!(earlier, location, "the journal reports each record once");
+                self.live_bytes += location.stored_bytes();
                 self.live_bytes -= earlier.stored_bytes();
                 self.duplicates.push((name, earlier));
             }
             // Either a stale entry or a duplicate record. Only an empty index can distinguish them.
-            Some(earlier) => self.mismatch = Some(format!("it has {name} at {earlier}, the journal at {place}")),
+            Some(earlier) => self.mismatch = Some(format!("it has {name} at {earlier}, the journal at {location}")),
         }
         Ok(())
     }
@@ -281,8 +281,8 @@ impl RecoveryHandler for Reconciler {
                 self.newer = Some(found);
                 true
             }
-            Err(VerifyError::Damaged(what)) => {
-                tracing::warn!(drive = %self.drive, record = ?record.info.location, what,
+            Err(VerifyError::Damaged(reason)) => {
+                tracing::warn!(drive = %self.drive, record = ?record.info.location, reason,
                     "discarding an incomplete chunk at the end of the journal");
                 false
             }

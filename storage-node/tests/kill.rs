@@ -17,7 +17,7 @@ use cairn_core::entropy::SystemEntropy;
 use cairn_core::{ChunkName, ChunkStore as _, Clock as _, ClusterId, DriveId, NodeId};
 use cairn_journal::files::real::RealFs;
 use cairn_storage_node::conformance::{assert_holds, name, record};
-use cairn_storage_node::{Drive, DriveDir, DriveOptions, Formation, Identity};
+use cairn_storage_node::{Drive, DriveDir, DriveIdentity, DriveOptions, Formation};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -146,7 +146,7 @@ fn acknowledged_operations_survive_sigkill() {
     let mut random = StdRng::seed_from_u64(seed);
     let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let path = home.path().join("drive");
-    let identity = Identity {
+    let identity = DriveIdentity {
         cluster: ClusterId(1),
         node: NodeId(2),
         drive: DriveId(3),

@@ -33,13 +33,13 @@ fn pair(cluster: &Cluster, generator: &mut StdRng) -> (Vec<Node>, Vec<Node>) {
 
 /// Retries a write through each gateway until it succeeds. Returns the total time.
 async fn wait_for_writes(gateways: &[S3]) -> Duration {
-    let began = Instant::now();
+    let started = Instant::now();
     for (number, s3) in gateways.iter().enumerate() {
         while !s3.put(BUCKET, &format!("again/{number}"), Bytes::from_static(b"on")).await.is_success() {
-            assert!(began.elapsed() < STALL_MAX * 6, "writes through surviving node {number} keep failing");
+            assert!(started.elapsed() < STALL_MAX * 6, "writes through surviving node {number} keep failing");
         }
     }
-    began.elapsed()
+    started.elapsed()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -66,15 +66,15 @@ async fn cluster_survives_two_killed_nodes_under_load() {
         println!("killed {killed:?}: writes stalled for {stall:?}, {acknowledged} were acknowledged");
         assert!(stall < STALL_MAX, "writes stalled for {stall:?}");
         model.verify(gateways.choose(&mut generator).unwrap()).await;
-        let took = cluster.wait_until("fully redundant", REPAIR_TIMEOUT, |status| status["fully_redundant"] == true);
-        println!("fully redundant without them after {took:?}: {}", cluster.status()["data"]);
+        let elapsed = cluster.wait_until("fully redundant", REPAIR_TIMEOUT, |status| status["fully_redundant"] == true);
+        println!("fully redundant without them after {elapsed:?}: {}", cluster.status()["data"]);
         for s3 in &gateways {
             model.verify(s3).await;
         }
         for node in &killed {
             cluster.restart(node);
         }
-        let took = cluster.wait_until("the original geometry is restored", REPAIR_TIMEOUT, |status| {
+        let elapsed = cluster.wait_until("the original geometry is restored", REPAIR_TIMEOUT, |status| {
             status["fully_redundant"] == true
                 && status["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(|node| node["liveness"] == "alive"))
                 && status["drives"]
@@ -82,7 +82,7 @@ async fn cluster_survives_two_killed_nodes_under_load() {
                     .is_some_and(|drives| drives.iter().all(|drive| drive["state"] == "active"))
                 && status["data"]["stripes_narrow"] == 0
         });
-        println!("fully restored after {took:?}");
+        println!("fully restored after {elapsed:?}");
         for node in cluster.nodes() {
             model.verify(&cluster.s3(&node)).await;
         }

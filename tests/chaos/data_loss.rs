@@ -20,13 +20,13 @@ fn status(server: &Server) -> Value {
 }
 
 fn until(server: &Server, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         let status = status(server);
         if holds(&status) {
             return status;
         }
-        assert!(began.elapsed() < TIMEOUT, "timed out after {TIMEOUT:?}: {what}: {status:#}");
+        assert!(started.elapsed() < TIMEOUT, "timed out after {TIMEOUT:?}: {what}: {status:#}");
         std::thread::sleep(Duration::from_millis(200));
     }
 }
@@ -59,7 +59,7 @@ async fn unreadable(s3: &S3, objects: &BTreeMap<String, Bytes>) -> BTreeSet<Stri
                 );
                 unreadable.insert(key.clone());
             }
-            Response::Unknown(why) => panic!("{key}: {why}"),
+            Response::Unknown(reason) => panic!("{key}: {reason}"),
         }
     }
     unreadable

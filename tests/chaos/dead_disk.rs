@@ -42,19 +42,19 @@ async fn failed_disk_is_rebuilt_automatically() {
     });
 
     cluster.kill(node);
-    let away = home.path().join("pulled");
-    fs::rename(&second, &away).unwrap();
+    let pulled_path = home.path().join("pulled");
+    fs::rename(&second, &pulled_path).unwrap();
     let node = cluster.restart(node);
-    let took = cluster.wait_until("rebuilt", TIMEOUT, |status| {
+    let elapsed = cluster.wait_until("rebuilt", TIMEOUT, |status| {
         let dead = drive(status, "second");
         status["fully_redundant"] == true && dead["state"] != "active" && dead["chunks"].as_u64().unwrap_or(0) == 0
     });
-    println!("the disk was lost and rebuilt after {took:?}");
+    println!("the disk was lost and rebuilt after {elapsed:?}");
     model.verify(&cluster.s3(&nodes[0])).await;
 
     // The disk is reconnected and must be used again.
     cluster.kill(&node);
-    fs::rename(&away, &second).unwrap();
+    fs::rename(&pulled_path, &second).unwrap();
     cluster.restart(&node);
     cluster.wait_until("the disk is active again", TIMEOUT, |status| {
         status["fully_redundant"] == true && drive(status, "second")["state"] == "active"
@@ -66,11 +66,11 @@ async fn failed_disk_is_rebuilt_automatically() {
         fs::File::options().write(true).open(chunks.unwrap().path()).unwrap().set_len(0).unwrap();
     }
     destroy(&second);
-    let took = cluster.wait_until("rebuilt without a restart", TIMEOUT, |status| {
+    let elapsed = cluster.wait_until("rebuilt without a restart", TIMEOUT, |status| {
         let dead = drive(status, "second");
         status["fully_redundant"] == true && dead["state"] != "active" && dead["chunks"].as_u64().unwrap_or(0) == 0
     });
-    println!("the disk failed at run time and was rebuilt after {took:?}");
+    println!("the disk failed at run time and was rebuilt after {elapsed:?}");
     model.verify(&cluster.s3(&nodes[0])).await;
     let (audit, code) = cluster.cli(&["audit", "--physical"]);
     assert_eq!(code, 0, "{audit}");

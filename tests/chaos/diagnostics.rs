@@ -22,13 +22,13 @@ const TROUBLESHOOTING: &str = include_str!("../../docs/operations/troubleshootin
 
 /// Repeats a command until its output contains `text`, and returns that output.
 fn wait_for(mut run: impl FnMut() -> String, text: &str) -> String {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         let output = run();
         if output.contains(text) {
             return output;
         }
-        assert!(began.elapsed() < TIMEOUT, "{text:?} is missing in: {output}");
+        assert!(started.elapsed() < TIMEOUT, "{text:?} is missing in: {output}");
         std::thread::sleep(Duration::from_millis(100));
     }
 }
@@ -48,9 +48,9 @@ fn three_nodes(home: &tempfile::TempDir) -> Testbed {
 /// Every diagnostic command on `machine` reports the lost quorum, as text and as JSON.
 fn assert_no_quorum(testbed: &mut Testbed, machine: &str, down: [&str; 2]) {
     for command in ["status", "doctor", "node ls", "raft status", "drive ls"] {
-        let began = Instant::now();
+        let started = Instant::now();
         let (text, code) = testbed.run(machine, &format!("cairn {command}"));
-        println!("{machine}$ cairn {command}: {:?}\n{text}", began.elapsed());
+        println!("{machine}$ cairn {command}: {:?}\n{text}", started.elapsed());
         assert_eq!(code, 3, "{command}: {text}");
         for expected in ["1 of 3 voters is reachable, 2 are required", down[0], down[1], "may be stale", "Start "] {
             assert!(text.contains(expected), "{command}: {expected:?} is missing in: {text}");
@@ -63,10 +63,10 @@ fn assert_no_quorum(testbed: &mut Testbed, machine: &str, down: [&str; 2]) {
 }
 
 /// Only a valid signature of a root key gets a report.
-async fn assert_only_root_is_answered(endpoint: &str, root: &Credentials, user: &Credentials) {
+async fn assert_only_root_is_served(endpoint: &str, root: &Credentials, user: &Credentials) {
     let forged = Credentials { secret_key: user.secret_key.clone(), ..root.clone() };
     let (user, forged) = (S3::new(endpoint, user.clone()), S3::new(endpoint, forged));
-    let refusals = ["status", "nodes", "raft"].map(async |path| {
+    let rejections = ["status", "nodes", "raft"].map(async |path| {
         let path = format!("/.cairn/v1/{path}");
         let url = format!("{endpoint}{path}");
         let responses = tokio::join!(
@@ -78,7 +78,7 @@ async fn assert_only_root_is_answered(endpoint: &str, root: &Credentials, user: 
             assert_eq!(response.status(), Some(403), "{path}: {response:?}");
         }
     });
-    futures::future::join_all(refusals).await;
+    futures::future::join_all(rejections).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -105,13 +105,13 @@ async fn a_surviving_leader_reports_the_lost_quorum_before_and_after_its_restart
     let down = ["10.0.0.2:7000", "10.0.0.3:7000"];
     assert_no_quorum(testbed, "one", down);
     page::run(testbed, page::section(TROUBLESHOOTING, "No quorum"));
-    assert_only_root_is_answered(&endpoint, &root, &user).await;
+    assert_only_root_is_served(&endpoint, &root, &user).await;
 
     testbed.kill("one");
     testbed.launch("one", Stdio::inherit());
     wait_for(|| testbed.run("one", "cairn status").0, "NO QUORUM");
     assert_no_quorum(testbed, "one", down);
-    assert_only_root_is_answered(&endpoint, &root, &user).await;
+    assert_only_root_is_served(&endpoint, &root, &user).await;
     for (method, path) in [("GET", "/films"), ("GET", "/.cairn/v1/users"), ("POST", "/.cairn/v1/raft")] {
         let response = s3.request(method, path, "", &[], Bytes::new()).await;
         assert_eq!(response.status(), Some(503), "{method} {path}: {response:?}");

@@ -64,15 +64,15 @@ impl Deployment {
     }
 
     async fn wait_for(&mut self, what: &str, holds: impl Fn(&serde_json::Value) -> bool) -> serde_json::Value {
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
             let text = self.cli("status --json").0;
             match serde_json::from_str(&text) {
                 Ok(status) if holds(&status) => {
-                    eprintln!("{what}: after {:?}", began.elapsed());
+                    eprintln!("{what}: after {:?}", started.elapsed());
                     return status;
                 }
-                _ => assert!(began.elapsed() < TIMEOUT, "timed out: {what}\n{text}"),
+                _ => assert!(started.elapsed() < TIMEOUT, "timed out: {what}\n{text}"),
             }
             tokio::time::sleep(Duration::from_millis(300)).await;
         }
@@ -137,10 +137,10 @@ async fn assert_all_additions_are_refused(s3: &S3, existing: &str) {
         ("PUT", &object, "tagging=", tags.clone()),
         ("PUT", &bucket, "tagging=", tags),
     ];
-    let began = Instant::now();
+    let started = Instant::now();
     for (method, path, query, body) in objects.into_iter().chain(others) {
         let mut response = s3.request(method, path, query, &[], body.clone()).await;
-        while (response.is_success() || response.status() == Some(409)) && began.elapsed() < TIMEOUT {
+        while (response.is_success() || response.status() == Some(409)) && started.elapsed() < TIMEOUT {
             tokio::time::sleep(Duration::from_millis(250)).await;
             response = s3.request(method, path, query, &[], body.clone()).await;
         }
@@ -213,7 +213,7 @@ async fn fill_and_recover(deployment: &mut Deployment, disks: &[PathBuf], order:
 
 /// The gateway sees freed space shortly after it is recorded in the rows.
 async fn put_when_admitted(s3: &S3, size: usize, number: usize) {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         let response =
             s3.request("PUT", &format!("/{BUCKET}/{}", key(size, number)), "", &[], body(size, number)).await;
@@ -221,7 +221,7 @@ async fn put_when_admitted(s3: &S3, size: usize, number: usize) {
             return;
         }
         assert_refused("an object", &response);
-        assert!(began.elapsed() < TIMEOUT, "writes are still refused");
+        assert!(started.elapsed() < TIMEOUT, "writes are still refused");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

@@ -53,11 +53,11 @@ fn credentials_of(response: &[u8]) -> Credentials {
 
 /// Creates a user who owns the object `films/title`.
 async fn user_with_an_object(endpoint: &str, root: &Credentials) -> Credentials {
-    let made = S3::new(endpoint, root.clone()).request("POST", USERS, "", &[], Bytes::new()).await.ok();
-    let s3 = S3::new(endpoint, credentials_of(&made));
+    let created = S3::new(endpoint, root.clone()).request("POST", USERS, "", &[], Bytes::new()).await.ok();
+    let s3 = S3::new(endpoint, credentials_of(&created));
     s3.make_bucket("films").await.ok();
     s3.put("films", "title", "content".into()).await.ok();
-    credentials_of(&made)
+    credentials_of(&created)
 }
 
 /// The HTTP status of a read of `films/title` with this key.

@@ -54,14 +54,14 @@ fn chunks(server: &Server, disk: &str) -> Option<u64> {
 
 /// Waits, without blocking the task, until data and log are fully redundant.
 async fn until_redundant(server: &Server) {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         let (text, _) = server.cli_async(&["status", "--json"]).await;
         let status: Value = serde_json::from_str(&text).unwrap_or_default();
         if status["fully_redundant"] == true && status["metadata"]["survives_drives"] == 2 {
             return;
         }
-        assert!(began.elapsed() < TIMEOUT, "{text}");
+        assert!(started.elapsed() < TIMEOUT, "{text}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
@@ -90,16 +90,16 @@ async fn large_rebuild_is_byte_exact() {
     }
     let fresh = home.path().join("disk-7");
     fs::create_dir(&fresh).unwrap();
-    let began = Instant::now();
+    let started = Instant::now();
     let rebuilt = async {
         let replace = ["drive", "replace", "disk-3", fresh.to_str().unwrap()];
         let (cli_output, code) = server.cli_async(&replace).await;
         assert_eq!(code, 0, "{cli_output}");
         until_redundant(&server).await;
-        began.elapsed()
+        started.elapsed()
     };
-    let (took, ()) = tokio::join!(rebuilt, objects.verify(&s3, "while it is rebuilt"));
-    eprintln!("{count} chunks were rebuilt in {took:?} with {READERS} readers");
+    let (elapsed, ()) = tokio::join!(rebuilt, objects.verify(&s3, "while it is rebuilt"));
+    eprintln!("{count} chunks were rebuilt in {elapsed:?} with {READERS} readers");
     assert_eq!(chunks(&server, "disk-7"), Some(count as u64));
     server.wait_until_closed(&disks[2], TIMEOUT);
     let (audit, code) = server.cli(&["audit", "--physical"]);

@@ -27,8 +27,8 @@ async fn lost_majority_is_recovered_from_its_disks() {
     let home = tempfile::tempdir().unwrap();
     // No node may be declared dead while its disks are being moved.
     let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);
-    let (life, disaster) = cluster_page();
-    page::run(&mut testbed, life.split("\n## Six machines\n").next().unwrap());
+    let (lifecycle, disaster) = cluster_page();
+    page::run(&mut testbed, lifecycle.split("\n## Six machines\n").next().unwrap());
     let key = Credentials::read(&testbed.path("one", "/etc/cairn")).unwrap().unwrap();
     let (s3, body) = (S3::new(&testbed.address("http://10.0.0.1:9000"), key), bytes::Bytes::from(vec![7; 3_000_000]));
     s3.make_bucket("films").await.ok();
@@ -39,7 +39,7 @@ async fn lost_majority_is_recovered_from_its_disks() {
         std::fs::remove_dir_all(testbed.path(machine, "/etc")).unwrap();
     }
     page::run(&mut testbed, disaster);
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         // Retry until the first node finds the disks at their new address.
         match s3.get("films", "title").await {
@@ -47,7 +47,7 @@ async fn lost_majority_is_recovered_from_its_disks() {
                 assert!(read == body, "wrong content");
                 return;
             }
-            response => assert!(began.elapsed() < Duration::from_secs(60), "{response:?}"),
+            response => assert!(started.elapsed() < Duration::from_secs(60), "{response:?}"),
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
@@ -58,20 +58,23 @@ fn invalid_init_and_join_fail_without_side_effects() {
     let home = tempfile::tempdir().unwrap();
     let mut testbed = Testbed::new(CAIRN, home.path());
     let testbed = &mut testbed;
-    let made = testbed.run_ok("one", "cairn init /srv/disk-1 /srv/disk-2 --listen 10.0.0.1:7000 --json");
-    let made: serde_json::Value = serde_json::from_str(&made).unwrap();
-    assert_eq!((&made["config"], made["files"].as_array().map(Vec::len)), (&"/etc/cairn/node.toml".into(), Some(3)));
+    let created = testbed.run_ok("one", "cairn init /srv/disk-1 /srv/disk-2 --listen 10.0.0.1:7000 --json");
+    let created: serde_json::Value = serde_json::from_str(&created).unwrap();
+    assert_eq!(
+        (&created["config"], created["files"].as_array().map(Vec::len)),
+        (&"/etc/cairn/node.toml".into(), Some(3))
+    );
     testbed.assert_fails("one", "cairn init /srv/disk-3 --listen 10.0.0.1:7000", &["node.toml", "already exists"]);
-    let word = testbed.run_ok("one", "cairn node token").trim().to_owned();
+    let token = testbed.run_ok("one", "cairn node token").trim().to_owned();
     let reported: serde_json::Value = serde_json::from_str(&testbed.run_ok("one", "cairn node token --json")).unwrap();
-    assert_eq!(reported["token"], word);
-    let join = |drives: &str| format!("cairn join {drives} --listen 10.0.0.2:7000 --token {word}");
+    assert_eq!(reported["token"], token);
+    let join = |drives: &str| format!("cairn join {drives} --listen 10.0.0.2:7000 --token {token}");
     testbed.assert_fails("two", &join("/srv/disk-1"), &["10.0.0.1:7000", "refused"]);
     testbed.start("one");
 
     // A truncated token and an invalid one.
-    testbed.assert_fails("two", &join("/srv/disk-1").replace(&word, &word[..word.len() - 9]), &["incomplete"]);
-    testbed.assert_fails("two", &join("/srv/disk-1").replace(&word, "hunter2"), &["not a join token"]);
+    testbed.assert_fails("two", &join("/srv/disk-1").replace(&token, &token[..token.len() - 9]), &["incomplete"]);
+    testbed.assert_fails("two", &join("/srv/disk-1").replace(&token, "hunter2"), &["not a join token"]);
     // The secret and the drives of another cluster.
     testbed.run_ok("six", "cairn init /srv/disk-1 --listen 10.0.0.6:7000");
     let foreign_flags = "--cluster /etc/cairn/cluster.json --seeds 10.0.0.1:7000";
@@ -112,8 +115,8 @@ fn invalid_init_and_join_fail_without_side_effects() {
     let copied = format!("cp -r /srv/disk-1 '{}'", testbed.path("three", "/srv").display());
     std::fs::create_dir_all(testbed.path("three", "/srv")).unwrap();
     testbed.run_ok("two", &copied);
-    let word = join("/srv/disk-1").replace("10.0.0.2", "10.0.0.3");
-    testbed.assert_fails("three", &word, &["/srv/disk-1", "10.0.0.2:7000", "alive"]);
+    let token = join("/srv/disk-1").replace("10.0.0.2", "10.0.0.3");
+    testbed.assert_fails("three", &token, &["/srv/disk-1", "10.0.0.2:7000", "alive"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -124,8 +127,8 @@ async fn admin_api_requires_a_root_key() {
     testbed.start("one");
     let root = Credentials::read(&testbed.path("one", "/etc/cairn")).unwrap().unwrap();
     let endpoint = testbed.address("http://10.0.0.1:9000");
-    let made = S3::new(&endpoint, root).request("POST", "/.cairn/v1/users", "", &[], bytes::Bytes::new()).await.ok();
-    let user: serde_json::Value = serde_json::from_slice(&made).unwrap();
+    let created = S3::new(&endpoint, root).request("POST", "/.cairn/v1/users", "", &[], bytes::Bytes::new()).await.ok();
+    let user: serde_json::Value = serde_json::from_slice(&created).unwrap();
     let as_user = |key: &str| {
         let secret = user["secret_key"].as_str().unwrap();
         format!("AWS_ACCESS_KEY_ID={key} AWS_SECRET_ACCESS_KEY={secret} cairn node ls --endpoint http://10.0.0.1:9000")

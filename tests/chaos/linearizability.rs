@@ -63,12 +63,12 @@ async fn client(shared: &Shared, number: u64, mut generator: StdRng) {
             _ => Request::Delete,
         };
         let s3 = shared.any(&mut generator);
-        let begun = shared.history.begin(number, &key, request.clone());
+        let operation_id = shared.history.begin(number, &key, request.clone());
         let response = send(&s3, &key, &request, body).await;
         if let Seen::Found(found) = &response {
             known.clone_from(found);
         }
-        shared.history.end(begun, response);
+        shared.history.end(operation_id, response);
         tokio::time::sleep(Duration::from_millis(generator.random_range(0..30))).await;
     }
 }

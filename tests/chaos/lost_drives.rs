@@ -42,8 +42,8 @@ async fn any_two_of_six_drives_can_be_lost() {
         fs::remove_dir_all(drive(&dir, b)).unwrap();
         let server = launch.start();
         model.verify(&server.s3()).await;
-        let took = server.wait_until_redundant(TIMEOUT);
-        eprintln!("drives {a} and {b}: fully redundant after {took:?}");
+        let elapsed = server.wait_until_redundant(TIMEOUT);
+        eprintln!("drives {a} and {b}: fully redundant after {elapsed:?}");
         model.verify(&server.s3()).await;
         launch = server.stop().0;
     }

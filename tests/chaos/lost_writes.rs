@@ -30,7 +30,7 @@ async fn verify(s3: &S3, objects: &BTreeMap<String, Bytes>) {
 
 /// Checks that repair reported a failed read-back.
 fn assert_lost_write_detected(repair: &Value) {
-    let detected = repair["last_failure"].as_str().is_some_and(|why| why.contains("does not read back"));
+    let detected = repair["last_failure"].as_str().is_some_and(|reason| reason.contains("does not read back"));
     assert!(detected && repair["failures"].as_u64() > Some(0), "{repair:#}");
 }
 
@@ -89,14 +89,14 @@ async fn packing_detects_lost_writes() {
         s3.put(BUCKET, &key, body.clone()).await.ok();
         objects.insert(key, body);
     }
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         let status: Value = serde_json::from_str(&server.cli(&["status", "--json"]).0).unwrap_or_default();
         if status["repair"]["objects_packed"].as_u64() > Some(0) {
             assert_lost_write_detected(&status["repair"]);
             break;
         }
-        assert!(began.elapsed() < TIMEOUT, "nothing is packed: {status:#}");
+        assert!(started.elapsed() < TIMEOUT, "nothing is packed: {status:#}");
         std::thread::sleep(Duration::from_millis(200));
     }
     // A chunk assigned to the faulty drive could not be rebuilt elsewhere, and would keep the stripe degraded.

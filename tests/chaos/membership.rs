@@ -21,13 +21,13 @@ fn nodes(testbed: &mut Testbed) -> Vec<Value> {
 
 /// Waits until the node at `address` satisfies the condition.
 fn wait_for(testbed: &mut Testbed, address: &str, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         let nodes = nodes(testbed);
         if let Some(node) = nodes.iter().find(|node| node["address"] == address && condition(node)) {
             return node.clone();
         }
-        assert!(began.elapsed() < TIMEOUT, "{address} is not {what}: {nodes:#?}");
+        assert!(started.elapsed() < TIMEOUT, "{address} is not {what}: {nodes:#?}");
         std::thread::sleep(Duration::from_millis(200));
     }
 }
@@ -47,10 +47,10 @@ fn removed_node_cannot_rejoin_with_its_old_drives() {
         code == 1 && (cli_output.contains("--yes") || cli_output.contains("is alive")),
         "removal requires confirmation: {cli_output}"
     );
-    let began = Instant::now();
+    let started = Instant::now();
     // Retry until the failure is detected.
     while testbed.run("one", "cairn node remove 10.0.0.4:7000 --gone --wait --yes").1 != 0 {
-        assert!(began.elapsed() < TIMEOUT, "the node was not removed");
+        assert!(started.elapsed() < TIMEOUT, "the node was not removed");
         std::thread::sleep(Duration::from_millis(500));
     }
     assert_eq!(nodes(testbed).len(), 3);
@@ -123,20 +123,20 @@ async fn replaced_voter_serves_no_stale_reads_and_rejoins() {
     running.make_bucket("films").await.ok();
     running.put("films", "title", "before".into()).await.ok();
     // Make it the leader, so that it still believes it leads when it resumes.
-    let (lead, began) = (format!("cairn raft transfer {}", before["member"]), Instant::now());
+    let (lead, started) = (format!("cairn raft transfer {}", before["member"]), Instant::now());
     while !["one", "two", "three", "four"].iter().any(|machine| testbed.run(machine, &lead).1 == 0) {
-        assert!(began.elapsed() < TIMEOUT, "the leadership transfer failed");
+        assert!(started.elapsed() < TIMEOUT, "the leadership transfer failed");
     }
     testbed.signal("two", Signal::STOP);
     wait_for(testbed, "10.0.0.4:7000", "the replacement voter", |node| node["is_voter"] == true);
     // Wait until it is removed from the Raft membership.
-    let began = Instant::now();
+    let started = Instant::now();
     while !nodes(testbed).iter().any(|node| node["id"] == before["id"] && !node["member"].is_u64()) {
-        assert!(began.elapsed() < TIMEOUT, "it is still a member: {:#?}", nodes(testbed));
+        assert!(started.elapsed() < TIMEOUT, "it is still a member: {:#?}", nodes(testbed));
         std::thread::sleep(Duration::from_millis(200));
     }
     while !running.put("films", "title", "after".into()).await.is_success() {
-        assert!(began.elapsed() < TIMEOUT, "writes fail without the paused node");
+        assert!(started.elapsed() < TIMEOUT, "writes fail without the paused node");
     }
     // Queue reads while it is paused, so that it handles them first on resuming.
     let spawn_read = |_| {
@@ -149,18 +149,18 @@ async fn replaced_voter_serves_no_stale_reads_and_rejoins() {
     for response in pending {
         read_succeeded(&response.await.unwrap(), "after");
     }
-    let began = Instant::now();
+    let started = Instant::now();
     while !read_succeeded(&paused.get("films", "title").await, "after") {
-        assert!(began.elapsed() < TIMEOUT, "the node does not serve");
+        assert!(started.elapsed() < TIMEOUT, "the node does not serve");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let after = wait_for(testbed, "10.0.0.2:7000", "another member", |node| {
         node["liveness"] == "alive" && node["member"].as_u64() > before["member"].as_u64()
     });
     // It appears alive before it has caught up with the log.
-    let began = Instant::now();
+    let started = Instant::now();
     while testbed.run("two", "cairn bucket ls").1 != 0 {
-        assert!(began.elapsed() < TIMEOUT, "the node does not serve");
+        assert!(started.elapsed() < TIMEOUT, "the node does not serve");
         std::thread::sleep(Duration::from_millis(200));
     }
     assert_eq!(after["id"], before["id"], "the node id must not change");
@@ -224,9 +224,9 @@ fn old_release_blocks_new_features_and_cannot_rejoin_after_upgrade() {
         testbed.stop(machine);
         testbed.start(machine);
     }
-    let began = Instant::now();
+    let started = Instant::now();
     while state_machine_version(testbed) != now {
-        assert!(began.elapsed() < TIMEOUT, "entries are still of version {}", state_machine_version(testbed));
+        assert!(started.elapsed() < TIMEOUT, "entries are still of version {}", state_machine_version(testbed));
         std::thread::sleep(Duration::from_millis(200));
     }
     testbed.run_ok("one", ZONE);

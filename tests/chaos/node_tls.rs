@@ -109,13 +109,13 @@ fn try_join(testbed: &mut Testbed, machine: &str, at: usize) -> (String, bool) {
 
 /// Retries [`try_join`] until it succeeds.
 fn join_eventually(testbed: &mut Testbed, machine: &str, at: usize) {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         let (cli_output, succeeded) = try_join(testbed, machine, at);
         if succeeded {
             return;
         }
-        assert!(began.elapsed() < TIMEOUT, "node {at} did not reload its certificates: {cli_output}");
+        assert!(started.elapsed() < TIMEOUT, "node {at} did not reload its certificates: {cli_output}");
         std::thread::sleep(Duration::from_millis(500));
     }
 }
@@ -160,13 +160,13 @@ async fn ca_and_certificates_are_rotated_without_restart() {
     // A restarted node must complete new handshakes with all peers.
     testbed.stop("two");
     testbed.start("two");
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         let nodes: serde_json::Value = serde_json::from_str(&testbed.run_ok("two", "cairn node ls --json")).unwrap();
         if nodes.as_array().unwrap().iter().filter(|node| node["liveness"] == "alive").count() == 3 {
             return;
         }
-        assert!(began.elapsed() < TIMEOUT, "{nodes}");
+        assert!(started.elapsed() < TIMEOUT, "{nodes}");
         std::thread::sleep(Duration::from_millis(200));
     }
 }
@@ -180,7 +180,7 @@ fn every_node_reports_expiring_certificates() {
     certify_until(testbed, &["one", "two"], today + 9);
     testbed.form(&["one", "two"], &format!("/srv/disk-1 {CERT_FLAGS}"), &[]);
     for machine in ["one", "two"] {
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
             // Retry until each node sees the other as alive.
             let (cli_output, _) = testbed.run(machine, "cairn status");
@@ -188,7 +188,7 @@ fn every_node_reports_expiring_certificates() {
             {
                 break;
             }
-            assert!(began.elapsed() < TIMEOUT, "{cli_output}");
+            assert!(started.elapsed() < TIMEOUT, "{cli_output}");
             std::thread::sleep(Duration::from_millis(200));
         }
         let (cli_output, _) = testbed.run(machine, "cairn doctor");

@@ -88,9 +88,9 @@ fn last_written(dir: &Path) -> Option<SystemTime> {
 
 /// Waits for the next chunk write.
 async fn packing_begins(dir: &Path) {
-    let (began, before) = (Instant::now(), last_written(dir));
+    let (started, before) = (Instant::now(), last_written(dir));
     while last_written(dir) == before {
-        assert!(began.elapsed() < TIMEOUT, "nothing is packed");
+        assert!(started.elapsed() < TIMEOUT, "nothing is packed");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
@@ -106,14 +106,14 @@ async fn kill(server: Server, packing: bool, after: Duration) -> Launch {
 
 /// The audit report once less than a stripe remains inline, when no chunk write is in flight.
 fn audit_when_idle(cli: impl Fn(&[&str]) -> (String, i32)) -> Value {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         let (text, code) = cli(&["audit", "--physical", "--json"]);
         let report: Value = serde_json::from_str(&text).unwrap_or_default();
         if code == 0 && report["bytes_in_metadata"].as_u64().is_some_and(|bytes| bytes < STRIPE_BYTES) {
             return report;
         }
-        assert!(began.elapsed() < TIMEOUT, "the audit fails or packing does not finish: {text}");
+        assert!(started.elapsed() < TIMEOUT, "the audit fails or packing does not finish: {text}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -175,9 +175,9 @@ async fn packing_survives_leader_change_and_snapshot_catch_up() {
 
     let (mut written, mut rounds, killed) = (Vec::new(), 0.., Cell::new(false));
     let mut write_until = async |done: &dyn Fn() -> bool| {
-        let began = Instant::now();
+        let started = Instant::now();
         while !done() {
-            assert!(began.elapsed() < 2 * TIMEOUT, "the condition was not reached");
+            assert!(started.elapsed() < 2 * TIMEOUT, "the condition was not reached");
             written.extend(write(&s3, &mut generator, rounds.next().unwrap(), 50).await);
         }
     };

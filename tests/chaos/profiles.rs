@@ -46,12 +46,12 @@ async fn is_reencoded(server: &Server, class: &str) -> bool {
 }
 
 async fn wait_until_reencoded(server: &Server, class: &str) -> Duration {
-    let began = Instant::now();
+    let started = Instant::now();
     while !is_reencoded(server, class).await {
-        assert!(began.elapsed() < TIMEOUT, "the bucket was not re-encoded to {class}");
+        assert!(started.elapsed() < TIMEOUT, "the bucket was not re-encoded to {class}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    began.elapsed()
+    started.elapsed()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -68,7 +68,7 @@ async fn bucket_is_reencoded_under_load_and_back() {
     assert_ne!(server.cli(&["profile", "apply", BUCKET, "NOWHERE", "--yes"]).1, 0);
 
     for (class, geometry) in [("NARROW", "2+2"), ("STANDARD", "4+2")] {
-        let took = model.with_load(std::slice::from_ref(&s3), &mut generator, apply(&server, class)).await;
+        let elapsed = model.with_load(std::slice::from_ref(&s3), &mut generator, apply(&server, class)).await;
         model.verify(&s3).await;
         let mut coded = 0;
         for key in model.keys() {
@@ -77,7 +77,7 @@ async fn bucket_is_reencoded_under_load_and_back() {
             coded += found.len();
         }
         assert!(coded > 0, "all objects are inline, so nothing was tested");
-        eprintln!("{class}: {coded} objects in stripes, re-encoded in {took:?} under load");
+        eprintln!("{class}: {coded} objects in stripes, re-encoded in {elapsed:?} under load");
     }
     let report = json(&server, &["audit", "--physical"]).await;
     assert_eq!(report["consistent"], true, "{report:#}");
@@ -91,24 +91,24 @@ async fn reencoding_waits_for_earlier_multipart_uploads() {
     s3.make_bucket(BUCKET).await.ok();
     json(&server, &["profile", "add", "NARROW", "2+2"]).await;
     let (path, part) = (format!("/{BUCKET}/late"), Bytes::from(vec![7; 300_000]));
-    let begun = s3.request("POST", &path, "uploads=", &[], Bytes::new()).await.ok();
-    let begun = String::from_utf8(begun.to_vec()).unwrap();
-    let (_, rest) = begun.split_once("<UploadId>").unwrap();
+    let created = s3.request("POST", &path, "uploads=", &[], Bytes::new()).await.ok();
+    let created = String::from_utf8(created.to_vec()).unwrap();
+    let (_, rest) = created.split_once("<UploadId>").unwrap();
     let (upload, _) = rest.split_once("</UploadId>").unwrap();
     s3.request("PUT", &path, &format!("partNumber=1&uploadId={upload}"), &[], part.clone()).await.ok();
 
     json(&server, &["profile", "apply", BUCKET, "NARROW", "--yes"]).await;
     // The job must report what blocks it.
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         let status: Value = serde_json::from_str(&server.cli_async(&["status", "--json"]).await.0).unwrap();
         let jobs = status["repair"]["jobs"].as_array().unwrap();
         let waits =
-            |job: &Value| job["blocked_by"].as_str().is_some_and(|why| why.contains("uploads that began before"));
+            |job: &Value| job["blocked_by"].as_str().is_some_and(|reason| reason.contains("uploads that began before"));
         if jobs.iter().any(|job| job["kind"] == "profile" && waits(job)) {
             break;
         }
-        assert!(began.elapsed() < TIMEOUT, "{jobs:#?}");
+        assert!(started.elapsed() < TIMEOUT, "{jobs:#?}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert!(!is_reencoded(&server, "NARROW").await, "the open upload still has the old profile");

@@ -28,16 +28,16 @@ async fn quota_is_exact_with_concurrent_writers() {
     let keys: Vec<String> = (0..FIT * 2).map(|number| format!("k{number}")).collect();
     let puts = keys.iter().enumerate().map(|(number, key)| gateways[number % 3].put(BUCKET, key, body.clone()));
     let responses = join_all(puts).await;
-    let refused: Vec<_> = responses.iter().filter(|response| !response.is_success()).collect();
-    assert_eq!(refused.len(), FIT, "exactly the objects over the quota must be rejected");
-    for response in refused {
+    let rejected: Vec<_> = responses.iter().filter(|response| !response.is_success()).collect();
+    assert_eq!(rejected.len(), FIT, "exactly the objects over the quota must be rejected");
+    for response in rejected {
         let text = format!("{response:?}");
         assert!(response.status() == Some(403) && text.contains("<Code>QuotaExceeded</Code>"), "{text}");
     }
     // A delete is accepted and frees quota immediately.
-    let there = keys.iter().zip(&responses).find(|(_, response)| response.is_success()).unwrap().0;
+    let stored = keys.iter().zip(&responses).find(|(_, response)| response.is_success()).unwrap().0;
     assert_eq!(gateways[1].put(BUCKET, "late", body.clone()).await.status(), Some(403));
-    gateways[2].delete(BUCKET, there).await.ok();
+    gateways[2].delete(BUCKET, stored).await.ok();
     gateways[1].put(BUCKET, "late", body.clone()).await.ok();
     let usage: serde_json::Value =
         serde_json::from_str(&cluster.cli(&["bucket", "usage", BUCKET, "--json"]).0).unwrap();
@@ -53,17 +53,17 @@ async fn quota_is_exact_with_concurrent_writers() {
 async fn bucket_limit_is_set_by_the_administrator_and_exempts_root() {
     let home = tempfile::tempdir().unwrap();
     let server = Launch::dev(CAIRN, &home.path().join("data")).start();
-    let made = server.s3().request("POST", "/.cairn/v1/users", "", &[], Bytes::new()).await.ok();
-    let made: serde_json::Value = serde_json::from_slice(&made).unwrap();
-    let field = |name: &str| made[name].as_str().unwrap().to_owned();
+    let created = server.s3().request("POST", "/.cairn/v1/users", "", &[], Bytes::new()).await.ok();
+    let created: serde_json::Value = serde_json::from_slice(&created).unwrap();
+    let field = |name: &str| created[name].as_str().unwrap().to_owned();
     let key = field("access_key");
     let user = S3::new(server.endpoint(), Credentials { access_key: key.clone(), secret_key: field("secret_key") });
     let limit = |args: &[&str]| server.cli(&[&["bucket", "limit"], args].concat());
     assert!(limit(&[]).0.contains("10000 buckets (the default)"));
     assert_eq!(limit(&["--max", "1"]).1, 0);
     user.make_bucket("first").await.ok();
-    let refused = user.make_bucket("second").await;
-    assert!(refused.status() == Some(400) && format!("{refused:?}").contains("TooManyBuckets"), "{refused:?}");
+    let rejected = user.make_bucket("second").await;
+    assert!(rejected.status() == Some(400) && format!("{rejected:?}").contains("TooManyBuckets"), "{rejected:?}");
     for name in ["root-one", "root-two"] {
         server.s3().make_bucket(name).await.ok();
     }

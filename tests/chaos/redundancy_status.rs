@@ -74,13 +74,13 @@ fn counted(margins: &BTreeMap<String, usize>) -> BTreeMap<String, u64> {
 async fn status_after_scan(server: &Server, s3: &S3) -> Value {
     assert_eq!(server.cli(&["repair", "run"]).1, 0);
     let audit: Value = serde_json::from_str(&server.cli(&["audit", "--json"]).0).unwrap();
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         let status = get_json(s3, STATUS_PATH, "").await;
         if status["data"]["as_of_index"].as_u64() >= audit["index"].as_u64() {
             return status;
         }
-        assert!(began.elapsed() < TIMEOUT, "no scan completed: {status:#}");
+        assert!(started.elapsed() < TIMEOUT, "no scan completed: {status:#}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -131,7 +131,7 @@ async fn status_matches_drives_during_rebuild() {
     assert_eq!(lost, 2);
     let server = launch.start();
     let s3 = server.s3();
-    let (began, mut steps) = (Instant::now(), 0);
+    let (started, mut steps) = (Instant::now(), 0);
     loop {
         let found = compare(&server, &s3).await;
         eprintln!("step {steps}: stripes by margin: {found:?}");
@@ -142,12 +142,12 @@ async fn status_matches_drives_during_rebuild() {
             break;
         }
         steps += 1;
-        assert!(began.elapsed() < TIMEOUT * 2, "the rebuild did not finish");
+        assert!(started.elapsed() < TIMEOUT * 2, "the rebuild did not finish");
         let rebuilt = async || get_json(&s3, STATUS_PATH, "").await["repair"]["chunks_rebuilt"].as_u64().unwrap();
         let before = rebuilt().await;
         assert_eq!(server.cli(&["repair", "resume"]).1, 0);
         while rebuilt().await == before && get_json(&s3, STATUS_PATH, "").await["fully_redundant"] == false {
-            assert!(began.elapsed() < TIMEOUT * 2, "nothing is rebuilt");
+            assert!(started.elapsed() < TIMEOUT * 2, "nothing is rebuilt");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         assert_eq!(server.cli(&["repair", "pause"]).1, 0);
@@ -160,9 +160,9 @@ async fn status_matches_drives_during_rebuild() {
 /// Resumes repair until the condition holds, then pauses it.
 async fn repair_until(server: &Server, s3: &S3, holds: impl AsyncFn() -> bool) {
     assert_eq!(server.cli(&["repair", "resume"]).1, 0);
-    let began = Instant::now();
+    let started = Instant::now();
     while !holds().await {
-        assert!(began.elapsed() < TIMEOUT, "no progress: {}", server.cli(&["repair", "status"]).0);
+        assert!(started.elapsed() < TIMEOUT, "no progress: {}", server.cli(&["repair", "status"]).0);
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     assert_eq!(server.cli(&["repair", "pause"]).1, 0);
@@ -202,7 +202,7 @@ async fn status_matches_drives_during_drain() {
         repair_until(&server, &s3, async || left().await <= now.saturating_sub(6)).await;
     }
     assert!(steps > 1, "the drain finished in one step");
-    let began = Instant::now();
+    let started = Instant::now();
     let is_drive = |status: &Value| {
         status["drives"]
             .as_array()
@@ -211,7 +211,7 @@ async fn status_matches_drives_during_drain() {
             .any(|of| of["label"].as_str().is_some_and(|path| path.ends_with("drive-3")))
     };
     while is_drive(&get_json(&s3, STATUS_PATH, "").await) {
-        assert!(began.elapsed() < TIMEOUT, "an empty drive is still in use");
+        assert!(started.elapsed() < TIMEOUT, "an empty drive is still in use");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     server.wait_until_redundant(TIMEOUT);

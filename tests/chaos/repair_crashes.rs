@@ -51,8 +51,8 @@ async fn rebuild_resumes_after_crash_at_each_failpoint() {
         assert_aborted(with_failpoint(&launch, failpoint).run_until_exit(TIMEOUT), failpoint);
         let server = launch.start();
         model.verify(&server.s3()).await;
-        let took = server.wait_until_redundant(TIMEOUT);
-        eprintln!("{}: fully redundant after {took:?}", failpoint.name());
+        let elapsed = server.wait_until_redundant(TIMEOUT);
+        eprintln!("{}: fully redundant after {elapsed:?}", failpoint.name());
         audit(&server, failpoint.name());
         server.stop();
     }
@@ -88,9 +88,9 @@ async fn profile_change_resumes_after_crash_at_each_failpoint() {
         assert_aborted(server.wait_for_exit(TIMEOUT), failpoint);
         let server = launch.start();
         model.verify(&server.s3()).await;
-        let began = Instant::now();
+        let started = Instant::now();
         while !is_reencoded(&server, class) {
-            assert!(began.elapsed() < TIMEOUT, "{}: {}", failpoint.name(), server.cli(&["profile", "ls"]).0);
+            assert!(started.elapsed() < TIMEOUT, "{}: {}", failpoint.name(), server.cli(&["profile", "ls"]).0);
             std::thread::sleep(Duration::from_millis(100));
         }
         model.verify(&server.s3()).await;
@@ -132,9 +132,9 @@ async fn widening_resumes_after_crash_at_each_failpoint() {
     }
     let server = launch.start();
     let s3 = server.s3();
-    let began = Instant::now();
+    let started = Instant::now();
     while narrow_stripes(&server) != Some(0) {
-        assert!(began.elapsed() < TIMEOUT, "{:?} stripes are still narrow", narrow_stripes(&server));
+        assert!(started.elapsed() < TIMEOUT, "{:?} stripes are still narrow", narrow_stripes(&server));
         std::thread::sleep(Duration::from_millis(200));
     }
     for (key, body) in &written {

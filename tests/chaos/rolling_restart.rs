@@ -42,7 +42,7 @@ async fn client(gateways: Arc<[S3]>, number: usize, mut generator: StdRng, stats
             generator.random_range(0..20_000)
         };
         let body = seed::bytes(&mut generator, length);
-        let began = Instant::now();
+        let started = Instant::now();
         let mut tries = Vec::new();
         for attempt in 0..2 {
             let s3 = &gateways[(at + attempt) % gateways.len()];
@@ -67,7 +67,7 @@ async fn client(gateways: Arc<[S3]>, number: usize, mut generator: StdRng, stats
         }
         let last = tries.last().expect("at least one attempt");
         let succeeded = last.is_success() || (choice >= 5 && last.status() == Some(404));
-        assert!(succeeded, "{key} failed on two nodes after {:?}: {tries:?}", began.elapsed());
+        assert!(succeeded, "{key} failed on two nodes after {:?}: {tries:?}", started.elapsed());
         match choice {
             0..4 => held[slot] = Some(body),
             4 => held[slot] = None,
@@ -75,7 +75,7 @@ async fn client(gateways: Arc<[S3]>, number: usize, mut generator: StdRng, stats
         }
         stats.requests.fetch_add(1, Ordering::Relaxed);
         stats.retries.fetch_add(tries.len() as u64 - 1, Ordering::Relaxed);
-        stats.slowest_ms.fetch_max(began.elapsed().as_millis() as u64, Ordering::Relaxed);
+        stats.slowest_ms.fetch_max(started.elapsed().as_millis() as u64, Ordering::Relaxed);
     }
 }
 
@@ -86,12 +86,12 @@ fn restart_all(cluster: &mut Cluster) {
         let node: Node = nodes.iter().find(|node| node.number == number).expect("six nodes are listed").clone();
         let (cli_output, code) = cluster.cli(&["node", "can-stop", &node.id, "--wait"]);
         assert_eq!(code, 0, "{cli_output}");
-        let began = Instant::now();
+        let started = Instant::now();
         cluster.terminate(&node);
-        let ended = began.elapsed();
+        let ended = started.elapsed();
         let back = cluster.restart(&node);
         assert_eq!(back.id, node.id);
-        println!("node {number}: ended after {ended:?}, served again after {:?}", began.elapsed());
+        println!("node {number}: ended after {ended:?}, served again after {:?}", started.elapsed());
     }
 }
 

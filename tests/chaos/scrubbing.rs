@@ -50,7 +50,7 @@ fn passes(scrubs: &Value) -> Vec<(String, u64)> {
 
 /// Waits until these drives finish a later pass. Returns the number of damaged chunks found.
 fn wait_for_passes(cluster: &Cluster, before: &[(String, u64)]) -> u64 {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         let scrubs = cli_json(cluster, &["scrub", "status"]);
         let entry = scrubs["drives"].as_array().unwrap();
@@ -65,7 +65,7 @@ fn wait_for_passes(cluster: &Cluster, before: &[(String, u64)]) -> u64 {
         if ended.len() == before.len() {
             return ended.into_iter().map(|damaged| damaged.as_u64().unwrap()).sum();
         }
-        assert!(began.elapsed() < TIMEOUT, "no new pass has ended: {scrubs:#}");
+        assert!(started.elapsed() < TIMEOUT, "no new pass has ended: {scrubs:#}");
         std::thread::sleep(Duration::from_millis(100));
     }
 }
@@ -102,8 +102,8 @@ async fn scrub_finds_corruption_and_repair_rebuilds_it() {
     assert_eq!(cluster.cli(&["drive", "identify", "no-such-drive"]).1, 1);
 
     // Scrubbing one drive does not affect the others.
-    let begun = cli_json(&cluster, &["scrub", "start", drive, "--bytes-per-second", "1GiB"]);
-    assert_eq!(begun["drives"].as_array().map(Vec::len), Some(1), "{begun}");
+    let start_reply = cli_json(&cluster, &["scrub", "start", drive, "--bytes-per-second", "1GiB"]);
+    assert_eq!(start_reply["drives"].as_array().map(Vec::len), Some(1), "{start_reply}");
     assert_eq!(wait_for_passes(&cluster, &on), 1, "exactly one chunk is corrupt");
     let others = |passes: &[(String, u64)]| passes.iter().filter(|(id, _)| id != drive).cloned().collect::<Vec<_>>();
     assert_eq!(others(&passes(&cli_json(&cluster, &["scrub", "status"]))), others(&before));

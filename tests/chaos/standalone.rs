@@ -57,7 +57,7 @@ async fn server_survives_loss_of_two_disks_and_its_state_directory() {
     server.s3().make_bucket(BUCKET).await.ok();
     server.stop();
     let mut model = Model::default();
-    let mut made = 6;
+    let mut created = 6;
     for (a, b) in pairs {
         let server = Launch::server(CAIRN, &state, &drives).start();
         let s3 = server.s3();
@@ -76,8 +76,8 @@ async fn server_survives_loss_of_two_disks_and_its_state_directory() {
             if position == a || position == b {
                 fs::remove_dir_all(path).unwrap();
             } else {
-                made += 1;
-                let moved = home.path().join(format!("moved-{made}"));
+                created += 1;
+                let moved = home.path().join(format!("moved-{created}"));
                 fs::rename(path, &moved).unwrap();
                 left.push(moved);
             }
@@ -96,16 +96,16 @@ async fn server_survives_loss_of_two_disks_and_its_state_directory() {
             missing_drives.map(|drive| drive["id"].as_str().unwrap().to_owned()).collect();
         assert_eq!(missing_drives.len(), 2, "{status}");
         for old in &missing_drives {
-            made += 1;
-            let fresh = home.path().join(format!("fresh-{made}"));
+            created += 1;
+            let fresh = home.path().join(format!("fresh-{created}"));
             fs::create_dir(&fresh).unwrap();
             let cli_output = cli_ok(&server, &["drive", "replace", old, fresh.to_str().unwrap()]);
             assert!(cli_output.contains(old.as_str()), "{cli_output}");
             left.push(fresh);
         }
         // Data and log move to the new drives without a restart.
-        let took = server.wait_until_redundant(TIMEOUT);
-        eprintln!("places {a} and {b}: fully redundant after {took:?}, {} objects", model.acknowledged());
+        let elapsed = server.wait_until_redundant(TIMEOUT);
+        eprintln!("places {a} and {b}: fully redundant after {elapsed:?}, {} objects", model.acknowledged());
         let status: serde_json::Value = serde_json::from_str(&server.cli(&["status", "--json"]).0).unwrap();
         assert_eq!(status["metadata"]["survives_drives"], 2, "{status}");
         let log_drives = status["metadata"]["log_drives"].as_array().unwrap();
@@ -138,9 +138,9 @@ async fn drive_is_replaced_under_load() {
     // The server keeps syncing to unlinked files, and must detect that shortly.
     let server = Launch::server(CAIRN, &state, &drives).start();
     destroy(&drives[2]);
-    let begun = std::time::Instant::now();
+    let started = std::time::Instant::now();
     while !cli_unchecked(&server, &["status"]).contains("disk-3: does not accept writes") {
-        assert!(begun.elapsed() < Duration::from_secs(20), "the missing drive was not detected");
+        assert!(started.elapsed() < Duration::from_secs(20), "the missing drive was not detected");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     server.stop();
@@ -176,11 +176,11 @@ async fn drive_is_replaced_under_load() {
 }
 
 /// Checks that startup fails with a one-line error containing `fragments`, and returns that line.
-fn assert_start_fails(launch: &Launch, words: &[&str]) -> String {
+fn assert_start_fails(launch: &Launch, fragments: &[&str]) -> String {
     let (status, cli_output) = launch.start_expecting_failure();
     assert!(!status.success(), "the server started");
-    for word in words {
-        assert!(cli_output.contains(word), "{word:?} is missing in: {cli_output}");
+    for fragment in fragments {
+        assert!(cli_output.contains(fragment), "{fragment:?} is missing in: {cli_output}");
     }
     let lines: Vec<&str> = cli_output.lines().filter(|line| line.starts_with("cairn: ")).collect();
     assert_eq!(lines.len(), 1, "expected one error line: {cli_output}");
@@ -267,9 +267,12 @@ async fn two_drive_server_is_read_only_until_missing_drive_is_excluded() {
     assert_eq!(s3.get(BUCKET, "kept").await.ok(), Bytes::from_static(b"on both"));
     assert_eq!(listed(&s3).await, ["kept"]);
     let assert_start_fails = s3.put(BUCKET, "new", Bytes::from_static(b"on one")).await;
-    let Response::Received(status, why) = assert_start_fails else { panic!("{assert_start_fails:?}") };
-    let why = String::from_utf8(why.to_vec()).unwrap();
-    assert!(status == 503 && why.contains("metadata is read-only"), "the error must give the reason: {status} {why}");
+    let Response::Received(status, reason) = assert_start_fails else { panic!("{assert_start_fails:?}") };
+    let reason = String::from_utf8(reason.to_vec()).unwrap();
+    assert!(
+        status == 503 && reason.contains("metadata is read-only"),
+        "the error must give the reason: {status} {reason}"
+    );
     let (status_text, code) = server.cli(&["status"]);
     assert!(code == 3 && status_text.contains("metadata is read-only"), "{status_text}");
     let fresh = home.path().join("disk-3");
@@ -307,20 +310,20 @@ async fn two_drive_server_serves_reads_after_a_drive_fails() {
     });
     destroy(&drives[1]);
     // The server restarts in-process and keeps its address, so requests wait instead of failing.
-    let begun = std::time::Instant::now();
-    let why = loop {
+    let started = std::time::Instant::now();
+    let reason = loop {
         match s3.put(BUCKET, "new", Bytes::from_static(b"on one")).await {
-            Response::Received(status, why) if status == 503 => {
-                let why = String::from_utf8(why.to_vec()).unwrap();
-                if why.contains("metadata is read-only") {
-                    break why;
+            Response::Received(status, reason) if status == 503 => {
+                let reason = String::from_utf8(reason.to_vec()).unwrap();
+                if reason.contains("metadata is read-only") {
+                    break reason;
                 }
             }
-            _ => assert!(begun.elapsed() < TIMEOUT, "the failed drive was not detected"),
+            _ => assert!(started.elapsed() < TIMEOUT, "the failed drive was not detected"),
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
-    eprintln!("after {:?}: {why}", begun.elapsed());
+    eprintln!("after {:?}: {reason}", started.elapsed());
     assert_eq!(s3.get(BUCKET, "kept").await.ok(), Bytes::from_static(b"on both"));
     let (cli_output, code) = server.cli(&["status"]);
     assert!(code == 3 && cli_output.contains("metadata is read-only"), "{cli_output}");
@@ -357,9 +360,9 @@ fn free_ports(count: usize) -> Vec<u16> {
 }
 
 async fn until_node(what: &str, mut ready: impl AsyncFnMut() -> bool) {
-    let begun = std::time::Instant::now();
+    let started = std::time::Instant::now();
     while !ready().await {
-        assert!(begun.elapsed() < TIMEOUT, "timed out after {TIMEOUT:?}: {what}");
+        assert!(started.elapsed() < TIMEOUT, "timed out after {TIMEOUT:?}: {what}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
@@ -384,8 +387,8 @@ async fn standalone_server_converts_to_a_cluster_node() {
     };
     assert!(!init().status.success(), "conversion must fail while the server runs");
     server.stop();
-    let made = init();
-    assert!(made.status.success(), "{made:?}");
+    let created = init();
+    assert!(created.status.success(), "{created:?}");
     assert_start_fails(&Launch::server(CAIRN, &at("state"), &drives), &["cairn node"]);
 
     let first = Node::start(&at("etc/node.toml"));
@@ -405,10 +408,10 @@ async fn standalone_server_converts_to_a_cluster_node() {
     );
     fs::write(at("etc/other.toml"), text).unwrap();
     let other = Node::start(&at("etc/other.toml"));
-    let there = S3::new(&format!("http://{}", address(ports[3])), key);
-    until_node("the second node serves", async || there.get(BUCKET, &model.keys()[0]).await.is_success()).await;
-    model.verify(&there).await;
-    assert_eq!(listed(&there).await, model.keys());
+    let second_s3 = S3::new(&format!("http://{}", address(ports[3])), key);
+    until_node("the second node serves", async || second_s3.get(BUCKET, &model.keys()[0]).await.is_success()).await;
+    model.verify(&second_s3).await;
+    assert_eq!(listed(&second_s3).await, model.keys());
     drop((other, first));
     // The first node restarts alone. Its membership is stored on its drives.
     let first = Node::start(&at("etc/node.toml"));

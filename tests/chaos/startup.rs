@@ -10,11 +10,11 @@ use crate::CAIRN;
 use crate::workload::BUCKET;
 
 /// Checks that startup fails with a one-line error containing `fragments`.
-fn assert_start_fails(launch: &Launch, words: &[&str]) {
+fn assert_start_fails(launch: &Launch, fragments: &[&str]) {
     let (status, cli_output) = launch.start_expecting_failure();
     assert!(!status.success(), "the server started");
-    for word in words {
-        assert!(cli_output.contains(word), "{word:?} is missing in: {cli_output}");
+    for fragment in fragments {
+        assert!(cli_output.contains(fragment), "{fragment:?} is missing in: {cli_output}");
     }
     assert_eq!(cli_output.trim_end().lines().count(), 1, "more than one line: {cli_output}");
 }
@@ -26,11 +26,11 @@ fn startup_takes_under_a_second() {
     // Take the best of many attempts, because the machine may be loaded.
     let quick = (0..20).any(|_| {
         let server = launch.start();
-        let took = server.startup_time();
+        let elapsed = server.startup_time();
         let (_, status) = server.stop();
         assert!(status.success(), "a graceful stop must succeed: {status}");
-        eprintln!("ready after {took:?}");
-        took < Duration::from_secs(1)
+        eprintln!("ready after {elapsed:?}");
+        elapsed < Duration::from_secs(1)
     });
     assert!(quick);
 }
@@ -73,14 +73,14 @@ fn foreign_and_damaged_directories_are_rejected() {
     let launch = Launch::dev(CAIRN, &dir);
     launch.start().stop();
     let json = dir.join("drive-3/drive.json");
-    let kept = fs::read(&json).unwrap();
+    let original = fs::read(&json).unwrap();
     fs::write(&json, b"{\"format\": ").unwrap();
     assert_start_fails(&launch, &["drive-3"]);
-    let newer = String::from_utf8(kept.clone()).unwrap().replacen("\"format\": 2", "\"format\": 999", 1);
-    assert_ne!(newer.as_bytes(), kept, "drive.json must contain the format");
+    let newer = String::from_utf8(original.clone()).unwrap().replacen("\"format\": 2", "\"format\": 999", 1);
+    assert_ne!(newer.as_bytes(), original, "drive.json must contain the format");
     fs::write(&json, newer).unwrap();
     assert_start_fails(&launch, &["drive-3", "999"]);
-    fs::write(&json, &kept).unwrap();
+    fs::write(&json, &original).unwrap();
     launch.start().stop();
 }
 
@@ -122,9 +122,9 @@ fn status_has_text_and_json_output() {
     let (json, _) = server.cli(&["status", "--json"]);
     let status: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!(status["fully_redundant"], true);
-    let began = Instant::now();
+    let started = Instant::now();
     while server.cli(&["drive", "ls"]).0.matches("pass 1 done").count() < 6 {
-        assert!(began.elapsed() < Duration::from_secs(30), "empty drives must be scrubbed immediately");
+        assert!(started.elapsed() < Duration::from_secs(30), "empty drives must be scrubbed immediately");
         std::thread::sleep(Duration::from_millis(50));
     }
     let (json, code) = server.cli(&["drive", "ls", "--json"]);

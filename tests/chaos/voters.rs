@@ -88,12 +88,12 @@ async fn voter_survives_the_loss_of_one_drive() {
     let drive = format!("drive-{}", of_two.number);
     let gateways: Vec<S3> = cluster.nodes().iter().map(|node| cluster.s3(node)).collect();
     destroy(cluster.dir(of_two).join(&drive));
-    let begun = Instant::now();
+    let started = Instant::now();
     cluster.wait_until("the node votes under a new member id", TIMEOUT, |status| {
         let now = node_status(status, of_two);
         status["metadata"]["voters"] == 3 && now["is_voter"] == true && now["member"].as_u64() > Some(before)
     });
-    println!("of two drives one was lost: the node votes again after {:?}", begun.elapsed());
+    println!("of two drives one was lost: the node votes again after {:?}", started.elapsed());
     assert!(cluster.nodes().contains(of_two), "the process must not have restarted");
     model.write_through(&gateways, &mut generator, 6, 20).await;
     add_drive(&cluster, of_two, Some(&drive), "third");
@@ -118,9 +118,9 @@ fn corrupt_runs(runs: &Path) {
 }
 
 async fn wait_until_serving(cluster: &Cluster, node: &Node, key: &str) -> S3 {
-    let (s3, began) = (cluster.s3(node), Instant::now());
+    let (s3, started) = (cluster.s3(node), Instant::now());
     while s3.get(BUCKET, key).await.status() == Some(503) {
-        assert!(began.elapsed() < TIMEOUT, "the node votes but does not serve");
+        assert!(started.elapsed() < TIMEOUT, "the node votes but does not serve");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     s3
@@ -151,22 +151,22 @@ async fn node_with_corrupt_runs_resyncs_from_peers() {
     }
     corrupt_runs(&cluster.dir(&victim).join(format!("drive-{}/runs", victim.number)));
     // Overwrites make the node read its rows. It detects the corruption and restarts as a new member.
-    let begun = Instant::now();
+    let started = Instant::now();
     let other = |cluster: &Cluster| node_status(&cluster.status(), &victim)["member"].as_u64() > Some(before);
     let mut again = 0;
     while !other(&cluster) {
-        assert!(begun.elapsed() < TIMEOUT, "the corruption was not detected");
+        assert!(started.elapsed() < TIMEOUT, "the corruption was not detected");
         for _ in 0..50 {
             s3.put(BUCKET, &format!("{:05}", again % written), body(again % written)).await.ok();
             again += 1;
         }
     }
-    println!("corrupt rows: new member id after {:?}", begun.elapsed());
+    println!("corrupt rows: new member id after {:?}", started.elapsed());
     wait_for_vote(&cluster, "the new member votes", &victim, 3);
     assert!(cluster.nodes().contains(&victim), "the process must not have restarted");
-    let there = wait_until_serving(&cluster, &victim, "00000").await;
+    let target = wait_until_serving(&cluster, &victim, "00000").await;
     for number in 0..written {
-        assert_eq!(there.get(BUCKET, &format!("{number:05}")).await.ok(), body(number), "{number}");
+        assert_eq!(target.get(BUCKET, &format!("{number:05}")).await.ok(), body(number), "{number}");
     }
     let (report, code) = cluster.cli(&["audit", "--json"]);
     assert_eq!(code, 0, "{report}");
@@ -174,15 +174,15 @@ async fn node_with_corrupt_runs_resyncs_from_peers() {
 }
 
 /// Flips bits in a logged object body that consists of one repeated byte.
-fn corrupt_body(log: &Path, made_of: u8) {
+fn corrupt_body(log: &Path, fill_byte: u8) {
     let mut flipped = 0;
     for segment in fs::read_dir(log).unwrap() {
         let path = segment.unwrap().path();
         let bytes = fs::read(&path).unwrap();
         let file = OpenOptions::new().write(true).open(&path).unwrap();
         for (block, at) in bytes.chunks(4096).zip((0..).step_by(4096)) {
-            if block.iter().all(|byte| *byte == made_of) {
-                file.write_all_at(&[made_of ^ 4], at).unwrap();
+            if block.iter().all(|byte| *byte == fill_byte) {
+                file.write_all_at(&[fill_byte ^ 4], at).unwrap();
                 flipped += 1;
             }
         }
@@ -247,7 +247,7 @@ async fn removed_voter_stays_excluded_until_added() {
         }
     };
     let removing = async {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             let (cli_output, code) = cluster.cli_on_async(&victim, &["raft", "remove", &id.to_string()]).await;
             if code == 0 {
@@ -255,7 +255,7 @@ async fn removed_voter_stays_excluded_until_added() {
                 return;
             }
             // Retry until the fourth node is known as a replacement.
-            assert!(begun.elapsed() < TIMEOUT, "{cli_output}");
+            assert!(started.elapsed() < TIMEOUT, "{cli_output}");
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     };
@@ -308,18 +308,18 @@ async fn moved_drive_is_served_by_its_new_node() {
     let before = drives(&cluster.status(), gone);
     assert!(before[0].1 > 0, "the drive must hold chunks: {before:?}");
     cluster.kill(gone);
-    let there = cluster.dir(recipient).join("moved");
-    fs::rename(cluster.dir(gone).join(format!("drive-{}", gone.number)), &there).unwrap();
-    let log = names(&there.join("log"));
+    let target = cluster.dir(recipient).join("moved");
+    fs::rename(cluster.dir(gone).join(format!("drive-{}", gone.number)), &target).unwrap();
+    let log = names(&target.join("log"));
     cluster.kill(recipient);
-    cluster.configure(recipient, |config| config.drives.push(there.clone()));
+    cluster.configure(recipient, |config| config.drives.push(target.clone()));
     let back = cluster.restart(recipient);
     assert_eq!(back.id, recipient.id, "the node id must not change");
     cluster.wait_until("its chunks are served", TIMEOUT, |status| {
         let now = drives(status, recipient);
         status["fully_redundant"] == true && now.len() == 2 && now.iter().any(|(id, _)| *id == before[0].0)
     });
-    assert_eq!(names(&there.join("log")), log, "another member's log must not be modified");
+    assert_eq!(names(&target.join("log")), log, "another member's log must not be modified");
     // The new ownership survives a restart.
     cluster.kill(&back);
     cluster.restart(recipient);

@@ -98,9 +98,9 @@ fn wrong_and_missing_keys_are_rejected() {
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).start();
     let Some(mut wrong) = aws(&server) else { return };
-    let refused = wrong.env("AWS_SECRET_ACCESS_KEY", "wrong").args(["s3", "ls"]).output().unwrap();
-    assert!(!refused.status.success());
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("SignatureDoesNotMatch"));
+    let rejected = wrong.env("AWS_SECRET_ACCESS_KEY", "wrong").args(["s3", "ls"]).output().unwrap();
+    assert!(!rejected.status.success());
+    assert!(String::from_utf8_lossy(&rejected.stderr).contains("SignatureDoesNotMatch"));
     let anonymous = aws(&server).unwrap().args(["--no-sign-request", "s3", "ls"]).output().unwrap();
     assert!(String::from_utf8_lossy(&anonymous.stderr).contains("AccessDenied"));
 }

@@ -105,12 +105,12 @@ async fn errors_are_reported_in_one_line() {
         assert_eq!(output.status.code(), Some(1));
         String::from_utf8(output.stderr).unwrap()
     };
-    let refused = run(server.endpoint(), "an unknown secret");
-    assert!(refused.contains("InvalidAccessKeyId") && !refused.contains("unknown secret"), "{refused}");
+    let rejected = run(server.endpoint(), "an unknown secret");
+    assert!(rejected.contains("InvalidAccessKeyId") && !rejected.contains("unknown secret"), "{rejected}");
     // A port with no listener.
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let silent = run(&format!("http://{free}"), "x");
-    assert!(silent.contains("refused"), "{silent}");
+    let unreachable = run(&format!("http://{free}"), "x");
+    assert!(unreachable.contains("refused"), "{unreachable}");
     let plain = run(&server.endpoint().replace("http:", "https:"), "x");
     assert!(plain.contains("the server does not use TLS"), "{plain}");
 }

@@ -34,15 +34,15 @@ async fn idle_connections_do_not_block_a_scraper() {
     let server = fresh(&home).args(&["--metrics", "127.0.0.1:0"]).start();
     let address = server.metrics();
     let host = address.trim_start_matches("http://").split('/').next().unwrap();
-    let mut silent = Vec::new();
+    let mut idle = Vec::new();
     for number in 0..100 {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, number + 2], 0).into()).unwrap();
-        silent.push(socket.connect(host.parse().unwrap()).await.unwrap().into_std().unwrap());
+        idle.push(socket.connect(host.parse().unwrap()).await.unwrap().into_std().unwrap());
     }
     assert_eq!(get(&address, "GET", "/health/live").0, 200);
     // The scraper did not have to wait until the connections ahead of it had timed out.
-    let still_open = silent.pop().unwrap().read(&mut [0]).unwrap_err();
+    let still_open = idle.pop().unwrap().read(&mut [0]).unwrap_err();
     assert_eq!(still_open.kind(), std::io::ErrorKind::WouldBlock);
 }
 
@@ -122,10 +122,10 @@ fn every_name_is_documented(text: &str) {
         text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
     let missing: Vec<_> = exported.iter().filter(|name| !page.contains(&format!("`{name}`"))).collect();
     assert!(missing.is_empty(), "docs/operations/metrics.md does not describe: {missing:?}");
-    let board = fs::read_to_string(docs.join("dashboard.json")).unwrap();
-    let board: serde_json::Value = serde_json::from_str(&board).unwrap();
+    let dashboard = fs::read_to_string(docs.join("dashboard.json")).unwrap();
+    let dashboard: serde_json::Value = serde_json::from_str(&dashboard).unwrap();
     let mut shown = BTreeSet::new();
-    for panel in board["panels"].as_array().unwrap() {
+    for panel in dashboard["panels"].as_array().unwrap() {
         for target in panel["targets"].as_array().unwrap() {
             shown.extend(names(target["expr"].as_str().unwrap()));
         }

@@ -32,7 +32,7 @@ async fn random_operations_match_the_model() {
     let operations = if long { 10 * OPERATIONS } else { OPERATIONS };
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).start();
-    let began = Instant::now();
+    let started = Instant::now();
     let workers: Vec<_> = (0..WORKERS)
         .map(|number| {
             let generator = Seed(seed.0.wrapping_add(number as u64)).generator();
@@ -45,5 +45,5 @@ async fn random_operations_match_the_model() {
         // Propagate a worker's panic.
         done.add(&worker.await.expect("the server matches the model"));
     }
-    eprintln!("{operations} operations in {:.1?}: {done}", began.elapsed());
+    eprintln!("{operations} operations in {:.1?}: {done}", started.elapsed());
 }

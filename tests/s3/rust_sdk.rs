@@ -110,7 +110,7 @@ async fn exactly_one_concurrent_create_succeeds() {
             for writer in writers {
                 match writer.await.unwrap() {
                     Ok(body) => won.push(body),
-                    Err(refused) => assert_eq!(refused, (412, "PreconditionFailed".into())),
+                    Err(rejected) => assert_eq!(rejected, (412, "PreconditionFailed".into())),
                 }
             }
             assert_eq!(won.len(), 1, "exactly one may win");
@@ -246,8 +246,8 @@ async fn multipart_upload_round_trips() {
             let parts = CompletedMultipartUpload::builder().set_parts(Some(parts)).build();
             s3.complete_multipart_upload().bucket("daily").key("parts").upload_id(id).multipart_upload(parts).send()
         };
-        let disorder = complete(parts.clone()).await.unwrap_err();
-        assert_eq!(status_and_code(disorder), (400, "InvalidPartOrder".into()));
+        let wrong_order = complete(parts.clone()).await.unwrap_err();
+        assert_eq!(status_and_code(wrong_order), (400, "InvalidPartOrder".into()));
         parts.sort_by_key(|part| part.part_number());
         let done = complete(parts).await.unwrap();
         assert_eq!(done.e_tag(), Some(format!("\"{}-3\"", hex::encode(tags.finalize())).as_str()));

@@ -92,9 +92,9 @@ fn certificate_is_verified_and_reloaded() {
     assert!(!succeeded && printed.contains("certificate"), "{printed}");
 
     certify(home.path(), "second.pem");
-    let began = Instant::now();
+    let started = Instant::now();
     while !list_buckets(&server, server.endpoint(), Some(&at("second.pem"))).1 {
-        assert!(began.elapsed() < TIMEOUT, "the certificate was not renewed");
+        assert!(started.elapsed() < TIMEOUT, "the certificate was not renewed");
         std::thread::sleep(Duration::from_millis(250));
     }
     assert!(

@@ -25,9 +25,9 @@ impl Client {
     /// Runs a multipart upload. Returns the status of the last step attempted, and whether completion was requested. If
     /// it was not, the key must be unchanged.
     pub async fn upload(&self, path: &str, parts: &[Bytes], ending: Ending) -> (u16, bool) {
-        let (status, _, begun) = self.exchange("POST", path, "uploads=", Bytes::new()).await;
-        let begun = String::from_utf8_lossy(&begun).into_owned();
-        let upload = begun.split_once("<UploadId>").and_then(|(_, rest)| rest.split_once("</UploadId>"));
+        let (status, _, created) = self.exchange("POST", path, "uploads=", Bytes::new()).await;
+        let created = String::from_utf8_lossy(&created).into_owned();
+        let upload = created.split_once("<UploadId>").and_then(|(_, rest)| rest.split_once("</UploadId>"));
         let Some((upload, _)) = upload else { return (status, false) };
         let mut listed = String::new();
         for (number, part) in (1..).zip(parts) {
@@ -67,12 +67,12 @@ impl Client {
         body: Bytes,
     ) -> (u16, http::HeaderMap, Bytes) {
         let host = "127.0.0.1:9000";
-        let asked = Request { method, host, path, query, body: body.is_empty().then_some(&[]) };
+        let to_sign = Request { method, host, path, query, body: body.is_empty().then_some(&[]) };
         // Signatures are validated against the real wall clock. They are not stored, so the run stays deterministic.
         let key = &self.credentials;
-        let signed = signature::sign(asked, &key.access_key, &key.secret_key, SystemClock::start().wall());
-        let mark = if query.is_empty() { "" } else { "?" };
-        let mut request = http::Request::builder().method(method).uri(format!("{path}{mark}{query}"));
+        let signed = signature::sign(to_sign, &key.access_key, &key.secret_key, SystemClock::start().wall());
+        let separator = if query.is_empty() { "" } else { "?" };
+        let mut request = http::Request::builder().method(method).uri(format!("{path}{separator}{query}"));
         for (name, value) in signed {
             request = request.header(name, value);
         }

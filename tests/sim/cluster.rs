@@ -50,7 +50,7 @@ use workload::{BUCKET, Workload};
 const CLIENTS: u64 = 4;
 
 /// Time allowed to form a cluster with the target number of voters, on a slow but reliable network.
-const FORM_TIMEOUT: Duration = Duration::from_secs(120);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Time allowed after the last fault until all nodes serve.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -69,18 +69,18 @@ const LOST_DISKS_MAX: usize = 1;
 pub fn simulate(seed: u64) -> Vec<String> {
     init_logging();
     let machines = if seed.is_multiple_of(4) { 6 } else { 5 };
-    let formed = (!seed.is_multiple_of(10)).then(|| formed(machines));
+    let formed = (!seed.is_multiple_of(10)).then(|| bootstrapped(machines));
     run(seed, machines, formed, async |world| world.run_random_faults().await).0
 }
 
 /// Disk snapshots of a freshly formed, cleanly stopped cluster. Computed once and shared by all seeds.
-fn formed(machines: usize) -> Vec<Snapshot> {
-    static FORMED: [OnceLock<Mutex<Vec<Snapshot>>>; 2] = [const { OnceLock::new() }; 2];
-    let formed = FORMED[usize::from(machines == 6)].get_or_init(|| {
-        let (_, disks) = run(0, machines, None, async |world| world.only_form().await);
+fn bootstrapped(machines: usize) -> Vec<Snapshot> {
+    static BOOTSTRAPPED: [OnceLock<Mutex<Vec<Snapshot>>>; 2] = [const { OnceLock::new() }; 2];
+    let bootstrapped = BOOTSTRAPPED[usize::from(machines == 6)].get_or_init(|| {
+        let (_, disks) = run(0, machines, None, async |world| world.bootstrap_only().await);
         Mutex::new(disks)
     });
-    formed.lock().unwrap().clone()
+    bootstrapped.lock().unwrap().clone()
 }
 
 /// Prints the nodes' logs if `RUST_LOG` is set.
@@ -181,7 +181,7 @@ impl World {
         }
     }
 
-    async fn only_form(&self) {
+    async fn bootstrap_only(&self) {
         self.form().await;
         self.machines.iter().for_each(|machine| machine.stop());
         while self.machines.iter().any(|machine| machine.running().is_some()) {
@@ -194,7 +194,7 @@ impl World {
     /// Starts all machines, waits until they form a cluster, and creates the bucket.
     async fn form(&self) {
         self.machines.iter().for_each(|machine| machine.start());
-        self.within(FORM_TIMEOUT, "a cluster forms", async {
+        self.within(BOOTSTRAP_TIMEOUT, "a cluster forms", async {
             let geometry = if self.machines.len() == 6 { "4+2" } else { "2+2" };
             loop {
                 let running = join_all(self.machines.iter().map(|machine| machine.wait_until_running())).await;
@@ -254,9 +254,9 @@ impl World {
         let scenario = async {
             self.within(SERVE_TIMEOUT, "all serve at first", self.wait_until_serving()).await;
             scenario_steps.await;
-            let began = Instant::now();
+            let started = Instant::now();
             self.within(SERVE_TIMEOUT, "all serve after the faults", self.wait_until_serving()).await;
-            self.note(&format!("all serve after {:?}", began.elapsed()));
+            self.note(&format!("all serve after {:?}", started.elapsed()));
             self.until.set(Some(Instant::now() + COOLDOWN));
         };
         let watching = Box::pin(self.check_continuously());
@@ -385,14 +385,14 @@ impl World {
                 network.block(ip(from), ip(to));
             }
             _ => {
-                let apart: Vec<usize> = self.draw(|rng| {
+                let isolated: Vec<usize> = self.draw(|rng| {
                     let some = rng.random_range(1..=count / 2);
                     let all: Vec<usize> = (0..count).collect();
                     all.sample(rng, some).copied().collect()
                 });
-                self.note(&format!("machines {apart:?} are partitioned from the rest"));
-                for &one in &apart {
-                    for other in (0..count).filter(|other| !apart.contains(other)) {
+                self.note(&format!("machines {isolated:?} are partitioned from the rest"));
+                for &one in &isolated {
+                    for other in (0..count).filter(|other| !isolated.contains(other)) {
                         network.partition(ip(one), ip(other));
                     }
                 }
@@ -427,8 +427,8 @@ impl World {
             DriveState::Lost | DriveState::Removed => return,
         };
         let change = Operation::SetDriveState { drive, from: row.state, to };
-        let answered = timeout(Duration::from_secs(2), running.log.propose(vec![change])).await;
-        self.note(&format!("set drive {drive} to {to:?}: {}", matches!(answered, Ok(Ok(_)))));
+        let responded = timeout(Duration::from_secs(2), running.log.propose(vec![change])).await;
+        self.note(&format!("set drive {drive} to {to:?}: {}", matches!(responded, Ok(Ok(_)))));
     }
 
     async fn stop_faults(&self) {
@@ -449,8 +449,8 @@ impl World {
 
     /// Checks linearizability, redundancy and replica convergence.
     async fn check_final_state(&self) {
-        let answered = self.workload.answered();
-        self.note(&format!("{answered} of {} requests got a response", self.workload.history.len()));
+        let responded = self.workload.responses();
+        self.note(&format!("{responded} of {} requests got a response", self.workload.history.len()));
         self.within(SERVE_TIMEOUT, "all drives are active again", self.reactivate_drives()).await;
         for machine in &self.machines {
             let running = machine.wait_until_running().await;
@@ -460,12 +460,12 @@ impl World {
         if let Err(violation) = self.workload.history.check() {
             panic!("invariant 3 (per key the history is linearizable): {violation}");
         }
-        let began = Instant::now();
+        let started = Instant::now();
         let last = RefCell::new(String::new());
         let now = self.machines[0].wait_until_running().await.metadata.status().applied_index.0;
         let redundant = timeout(REPAIR_TIMEOUT, self.wait_until_redundant(now, &last)).await;
         assert!(redundant.is_ok(), "not fully redundant within {REPAIR_TIMEOUT:?}: {}", last.borrow());
-        self.note(&format!("fully redundant after {:?}", began.elapsed()));
+        self.note(&format!("fully redundant after {:?}", started.elapsed()));
         self.within(SERVE_TIMEOUT, "all have the same rows", self.wait_until_converged()).await;
         (0..self.machines.len()).for_each(|turn| self.check_invariants(turn));
         assert!(

@@ -107,7 +107,7 @@ impl World {
         runtime.block_on(async {
             let clock = Arc::new(SimulatedClock { start: tokio::time::Instant::now(), wall: self.wall });
             match self.start(clock.clone()).await {
-                Ok(assembly) => self.run_workload(assembly, faults).await,
+                Ok(node_runtime) => self.run_workload(node_runtime, faults).await,
                 // Power was cut during startup. The next start must recover from that.
                 Err(error) if faults => self.note(format!("start failed: {error:#}")),
                 Err(error) => panic!("the server does not start on a healthy disk: {error:#}"),
@@ -119,19 +119,19 @@ impl World {
 
     async fn start(&self, clock: Arc<dyn Clock>) -> anyhow::Result<NodeRuntime> {
         let plan = dev_layout::plan(&self.files, Self::dir(), Some(6))?;
-        let parts = Environment {
+        let env = Environment {
             files: self.files.shared(),
             memtables: Arc::new(BTreeMemtableFactory),
             index_cache_mib: None,
             clock,
             entropy: self.entropy.clone(),
-            shell: WriterMode::Task,
+            writer_mode: WriterMode::Task,
             log_retention: LogRetention::default(),
         };
         // The cluster file is on the system disk, which the simulation does not fail.
         let (cluster, root_key) = (ClusterFile::generate(&*SeededEntropy::new(1)), RootKeySources::default());
         NodeRuntime::start_dev(
-            parts,
+            env,
             Self::dir(),
             &plan,
             &cluster,
@@ -142,8 +142,9 @@ impl World {
         .await
     }
 
-    async fn run_workload(&mut self, assembly: NodeRuntime, faults: bool) {
-        let client = Client { gateway: assembly.gateway().clone(), credentials: assembly.credentials().clone() };
+    async fn run_workload(&mut self, node_runtime: NodeRuntime, faults: bool) {
+        let client =
+            Client { gateway: node_runtime.gateway().clone(), credentials: node_runtime.credentials().clone() };
         if !self.has_bucket {
             let (status, _) = client.send("PUT", &format!("/{BUCKET}"), "", Bytes::new()).await;
             self.note(format!("bucket: {status}"));
@@ -158,20 +159,24 @@ impl World {
             return;
         }
         self.write(&client).await;
-        self.redundant = self.wait_for_repair(&assembly).await;
+        self.redundant = self.wait_for_repair(&node_runtime).await;
         if faults {
             drop(client);
             if self.rng.random_ratio(1, 2) {
-                let stopped = assembly.stop().await;
+                let stopped = node_runtime.stop().await;
                 self.note(format!("stopped: {}", stopped.is_ok()));
             }
             return;
         }
-        assert!(self.redundant, "not repaired within {REPAIR_TIMEOUT:?} on a healthy disk: {:?}", assembly.meter());
+        assert!(
+            self.redundant,
+            "not repaired within {REPAIR_TIMEOUT:?} on a healthy disk: {:?}",
+            node_runtime.repair_status()
+        );
         assert!(self.check(&client).await, "reads fail after repair");
-        self.audit(&assembly).await;
+        self.audit(&node_runtime).await;
         drop(client);
-        assembly.stop().await.unwrap();
+        node_runtime.stop().await.unwrap();
     }
 
     /// Checks every key and a listing against the model. Returns false if the server fails a request.
@@ -244,23 +249,23 @@ impl World {
     }
 
     /// Liveness: returns whether redundancy is restored in time. This is guaranteed only after faults have stopped.
-    async fn wait_for_repair(&mut self, assembly: &NodeRuntime) -> bool {
-        let began = tokio::time::Instant::now();
-        while began.elapsed() < REPAIR_TIMEOUT {
-            let found = assembly.meter().redundancy();
+    async fn wait_for_repair(&mut self, node_runtime: &NodeRuntime) -> bool {
+        let started = tokio::time::Instant::now();
+        while started.elapsed() < REPAIR_TIMEOUT {
+            let found = node_runtime.repair_status().redundancy();
             if found.as_of_index.is_some() && found.stripes_degraded == 0 && found.drives_unlisted == 0 {
                 self.note(format!("{} stripes are fully redundant", found.stripes));
                 return true;
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        self.note(format!("not repaired: {:?}", assembly.meter().redundancy()));
+        self.note(format!("not repaired: {:?}", node_runtime.repair_status().redundancy()));
         false
     }
 
     /// Checks every invariant that depends only on the rows.
-    async fn audit(&mut self, assembly: &NodeRuntime) {
-        let view = assembly.client().read().await.unwrap();
+    async fn audit(&mut self, node_runtime: &NodeRuntime) {
+        let view = node_runtime.client().read().await.unwrap();
         let quarantine = QuarantineRow::get(&view, &()).unwrap().unwrap_or_default();
         assert_eq!(quarantine.rollback_before.0, 0, "a crash or a partition was mistaken for a rollback");
         let findings = cairn_state_machine::check::check(&view).unwrap();

@@ -184,11 +184,11 @@ mod tests {
 
     #[test]
     fn failures_have_labels() {
-        let refused = |status, code: &str| Failure::Rejected { status, code: code.into(), message: "m".into() };
-        assert_eq!(refused(503, "SlowDown").label(), "503 SlowDown");
-        assert_eq!(refused(404, "").label(), "404");
+        let rejected = |status, code: &str| Failure::Rejected { status, code: code.into(), message: "m".into() };
+        assert_eq!(rejected(503, "SlowDown").label(), "503 SlowDown");
+        assert_eq!(rejected(404, "").label(), "404");
         assert_eq!(Failure::Connection("reset".into()).label(), "connection");
-        assert_eq!(refused(503, "SlowDown").to_string(), "503 SlowDown: m");
+        assert_eq!(rejected(503, "SlowDown").to_string(), "503 SlowDown: m");
     }
 
     #[test]

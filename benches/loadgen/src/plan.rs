@@ -197,8 +197,8 @@ impl Plan {
         if !self.workload.needs_objects() {
             return 0;
         }
-        let fitting = (PREPARED_BYTES / self.size.max(1)).clamp(1, PREPARED_OBJECTS);
-        self.objects.unwrap_or(fitting.max(self.concurrency as u64))
+        let count_max = (PREPARED_BYTES / self.size.max(1)).clamp(1, PREPARED_OBJECTS);
+        self.objects.unwrap_or(count_max.max(self.concurrency as u64))
     }
 
     pub fn part_size(&self) -> u64 {

@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn empty_run_reports_zeros() {
-        let nothing = Report::of(&plan(Workload::Put), "http://x", &Stats::default(), Duration::ZERO, true);
-        assert_eq!((nothing.total.objects_per_second, nothing.total.p99_ms), (0.0, 0.0));
+        let empty_report = Report::of(&plan(Workload::Put), "http://x", &Stats::default(), Duration::ZERO, true);
+        assert_eq!((empty_report.total.objects_per_second, empty_report.total.p99_ms), (0.0, 0.0));
     }
 }

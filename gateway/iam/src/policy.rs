@@ -219,7 +219,7 @@ impl Policy {
         }
         let statements = match members.remove("Statement") {
             Some(Value::Array(statements)) if !statements.is_empty() => statements,
-            Some(one @ Value::Object(_)) => vec![one],
+            Some(single @ Value::Object(_)) => vec![single],
             _ => return Err(malformed("Missing required field Statement")),
         };
         if let Some(name) = members.keys().next() {

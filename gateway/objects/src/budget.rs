@@ -21,7 +21,7 @@ use cairn_metadata::principal;
 use tokio::sync::oneshot;
 
 use self::state::{Claim, State};
-use self::usage::Client;
+use self::usage::BudgetClient;
 use crate::transfer;
 
 /// A budget of bytes. Cheap to clone.
@@ -65,7 +65,8 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 /// A claim on behalf of the request that this task is handling.
 fn claim(bytes: u64) -> Claim {
     let transfer = transfer::current();
-    let client = Client { key: principal::current(), source: transfer.as_ref().and_then(|transfer| transfer.source()) };
+    let client =
+        BudgetClient { key: principal::current(), source: transfer.as_ref().and_then(|transfer| transfer.source()) };
     Claim { client, bytes, transfer: transfer.as_ref().map(Arc::downgrade).unwrap_or_default() }
 }
 

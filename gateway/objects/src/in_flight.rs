@@ -16,7 +16,7 @@ pub struct InFlight(Mutex<BTreeMap<BucketId, u64>>);
 
 /// Counts one upload until it is dropped.
 #[derive(Debug)]
-pub struct Claim<'a> {
+pub struct InFlightClaim<'a> {
     in_flight: &'a InFlight,
     bucket: BucketId,
     bytes: u64,
@@ -29,18 +29,18 @@ impl InFlight {
 
     /// Counts an upload, unless the uploads in progress alone would exceed the quota. Stored bytes are not added, because an
     /// upload may replace them.
-    pub fn claim(&self, bucket: BucketId, bytes: u64, quota: u64) -> Result<Claim<'_>, Rejection> {
+    pub fn claim(&self, bucket: BucketId, bytes: u64, quota: u64) -> Result<InFlightClaim<'_>, Rejection> {
         let mut buckets = self.lock();
         let total = buckets.get(&bucket).unwrap_or(&0).saturating_add(bytes);
         if total > quota {
             return Err(Rejection::QuotaExceeded { limit: quota, unit: QuotaUnit::Bytes });
         }
         buckets.insert(bucket, total);
-        Ok(Claim { in_flight: self, bucket, bytes })
+        Ok(InFlightClaim { in_flight: self, bucket, bytes })
     }
 }
 
-impl Drop for Claim<'_> {
+impl Drop for InFlightClaim<'_> {
     fn drop(&mut self) {
         let mut buckets = self.in_flight.lock();
         match buckets.get(&self.bucket).unwrap_or(&0) - self.bytes {

@@ -318,8 +318,8 @@ fn is_referenced(view: &View, content: &Content) -> Result<bool, RowError> {
     }
 }
 
-fn inconsistency(what: &str) -> RowError {
-    RowError::Corrupt { key: String::new(), what: what.to_owned() }
+fn inconsistency(detail: &str) -> RowError {
+    RowError::Corrupt { key: String::new(), reason: detail.to_owned() }
 }
 
 /// Data that a degraded read fetched early, with its reservation.

@@ -118,8 +118,8 @@ mod tests {
             ("/b/k", &[("authorization", "AWS")], Err("InvalidArgument")),
             ("/b/k", &[("authorization", "")], Err("InvalidArgument")),
         ] {
-            let judged = detect_scheme(Method::GET, target, headers);
-            assert_eq!(judged, expected.map_err(str::to_owned), "{target} {headers:?}");
+            let result = detect_scheme(Method::GET, target, headers);
+            assert_eq!(result, expected.map_err(str::to_owned), "{target} {headers:?}");
         }
     }
 

@@ -117,7 +117,7 @@ impl SigV2Signature {
         let pairs = query_string::pairs(head.uri.query().unwrap_or_default())?;
         let presigned = pairs.iter().any(|pair| pair.name == SIGNATURE);
         validate_headers(&head.headers)?;
-        let mut kept: BTreeMap<&str, &Pair<'_>> = BTreeMap::new();
+        let mut by_name: BTreeMap<&str, &Pair<'_>> = BTreeMap::new();
         let (mut hoisted, mut hoisted_names) = (Vec::new(), BTreeSet::new());
         for pair in &pairs {
             let repeated = if presigned && is_hoisted(&pair.name) {
@@ -126,14 +126,14 @@ impl SigV2Signature {
                 hoisted.push((name, value));
                 repeated
             } else {
-                kept.insert(&pair.name, pair).is_some()
+                by_name.insert(&pair.name, pair).is_some()
             };
             if repeated {
                 let name = names::xml_text(pair.name.to_string());
                 return Err(s3_error!(InvalidArgument, "The parameter {name} was sent more than once."));
             }
         }
-        let mut take = |name| kept.remove(name).map(|pair| pair.value.as_ref());
+        let mut take = |name| by_name.remove(name).map(|pair| pair.value.as_ref());
         let (access_key, signature, date) = if presigned {
             let incomplete =
                 || denied("Query-string authentication requires the Signature, Expires and AWSAccessKeyId parameters");
@@ -144,7 +144,7 @@ impl SigV2Signature {
             let (access_key, signature) = credentials(&head.headers)?;
             (access_key, signature, validate_date(&head.headers, now)?)
         };
-        if let Some(name) = kept.keys().find(|name| !SIGNED.contains(name) && !UNSIGNED_ALLOWED.contains(name)) {
+        if let Some(name) = by_name.keys().find(|name| !SIGNED.contains(name) && !UNSIGNED_ALLOWED.contains(name)) {
             return Err(denied(&format!(
                 "Signature Version 2 does not cover the parameter {name}. Use Signature Version 4."
             )));
@@ -169,7 +169,7 @@ impl SigV2Signature {
         signed.push_str(path);
         let mut resources = String::new();
         // The map iterates in signing order.
-        for (number, (name, pair)) in kept.iter().filter(|(name, _)| SIGNED.contains(name)).enumerate() {
+        for (number, (name, pair)) in by_name.iter().filter(|(name, _)| SIGNED.contains(name)).enumerate() {
             resources.push(if number == 0 { '?' } else { '&' });
             resources.push_str(name);
             if !pair.value.is_empty() {
@@ -181,7 +181,7 @@ impl SigV2Signature {
         if bucket.is_none() && path.len() > 1 && !path[1..].contains('/') {
             strings_to_sign.push(format!("{signed}/{resources}"));
         }
-        let query: Vec<_> = kept.values().map(|pair| pair.raw).collect();
+        let query: Vec<_> = by_name.values().map(|pair| pair.raw).collect();
         Ok(Self {
             access_key: access_key.to_owned(),
             signature: BASE64.decode(signature).map_err(|_| s3_error!(SignatureDoesNotMatch))?,

@@ -197,7 +197,7 @@ pub struct MonitoredBody<B> {
     monitor: Arc<BodyMonitor>,
     declared: Option<u64>,
     received: u64,
-    begun: bool,
+    has_started: bool,
     digest_check: Option<Box<DigestCheck>>,
     transfer: Arc<Transfer>,
 }
@@ -212,11 +212,11 @@ impl<B: Body<Data = Bytes>> MonitoredBody<B> {
     /// Progress is reported to `transfer`, and the body fails when that is cancelled.
     pub fn new(inner: B, monitor: Arc<BodyMonitor>, transfer: Arc<Transfer>) -> Self {
         let declared = inner.size_hint().exact();
-        Self { inner, monitor, declared, received: 0, begun: false, digest_check: None, transfer }
+        Self { inner, monitor, declared, received: 0, has_started: false, digest_check: None, transfer }
     }
 
     fn begin(&mut self) -> Result<(), BodyError> {
-        self.begun = true;
+        self.has_started = true;
         let expected = self.monitor.expected.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some(expected) = expected else { return Ok(()) };
         if self.declared.is_some_and(|declared| declared > expected.length_max) {
@@ -278,7 +278,7 @@ where
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = &mut *self;
-        if !this.begun
+        if !this.has_started
             && let Err(body_error) = this.begin()
         {
             return this.fail(body_error);
@@ -309,7 +309,7 @@ where
     }
 
     fn is_end_stream(&self) -> bool {
-        self.begun && self.digest_check.is_none() && self.inner.is_end_stream()
+        self.has_started && self.digest_check.is_none() && self.inner.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {

@@ -57,7 +57,7 @@ pub struct RequestMetrics {
     in_flight: Gauge,
     received_bytes: Counter,
     sent_bytes: Counter,
-    foreground: Arc<ClientLatency>,
+    client_latency: Arc<ClientLatency>,
     pub limits: LimitMetrics,
 }
 
@@ -69,7 +69,7 @@ impl Default for RequestMetrics {
             in_flight: Gauge::default(),
             received_bytes: Counter::default(),
             sent_bytes: Counter::default(),
-            foreground: Arc::default(),
+            client_latency: Arc::default(),
             limits: LimitMetrics::default(),
         }
     }
@@ -111,17 +111,17 @@ impl RequestMetrics {
         self.sent_bytes.inc_by(completed.sent_bytes);
         match completed.operation {
             _ if !(200..300).contains(&completed.status) => {}
-            Some("GetObject" | "HeadObject") => self.foreground.reads.record(completed.latency),
+            Some("GetObject" | "HeadObject") => self.client_latency.reads.record(completed.latency),
             Some("PutObject") if completed.received_bytes <= SMALL_WRITE_BYTES_MAX => {
-                self.foreground.writes.record(completed.latency);
+                self.client_latency.writes.record(completed.latency);
             }
             _ => {}
         }
     }
 
     /// Client latencies, by which background work is throttled.
-    pub fn foreground(&self) -> &Arc<ClientLatency> {
-        &self.foreground
+    pub fn client_latency(&self) -> &Arc<ClientLatency> {
+        &self.client_latency
     }
 
     pub fn register(&self, registry: &mut Registry) {
@@ -166,7 +166,7 @@ mod tests {
         request_metrics.record(CompletedRequest { received_bytes: 2 << 20, ..completed });
         request_metrics.record(CompletedRequest { status: 503, received_bytes: 0, ..completed });
         assert_eq!(
-            request_metrics.foreground().writes.take().quantiles().count,
+            request_metrics.client_latency().writes.take().quantiles().count,
             2,
             "large writes are excluded from client latency"
         );
@@ -179,7 +179,7 @@ mod tests {
             "cairn_received_bytes_total 2097167",
             "cairn_sent_bytes_total 7",
         ] {
-            assert!(text.lines().any(|told| told == line), "{line} in\n{text}");
+            assert!(text.lines().any(|actual| actual == line), "{line} in\n{text}");
         }
     }
 

@@ -49,8 +49,8 @@ fn decode(text: &str) -> S3Result<Cow<'_, str>> {
 }
 
 pub fn with_query(uri: &Uri, query: &str) -> Uri {
-    let mark = if query.is_empty() { "" } else { "?" };
-    let path = PathAndQuery::try_from([uri.path(), mark, query].concat())
+    let separator = if query.is_empty() { "" } else { "?" };
+    let path = PathAndQuery::try_from([uri.path(), separator, query].concat())
         .expect("the path and the query come from a valid URI");
     let mut parts = uri.clone().into_parts();
     parts.path_and_query = Some(path);

@@ -22,15 +22,15 @@ pub struct Shutdown {
     drain_delay: Duration,
     clock: Arc<dyn Clock>,
     last_probe: Mutex<Option<MonotonicTime>>,
-    begun: CancellationToken,
+    initiated: CancellationToken,
     delay_skipped: CancellationToken,
 }
 
 impl Shutdown {
     /// `drain_delay` is the time that load balancers get to notice a shutdown.
     pub fn new(drain_delay: Duration, clock: Arc<dyn Clock>) -> Self {
-        let (begun, delay_skipped) = (CancellationToken::new(), CancellationToken::new());
-        Self { drain_delay, clock, last_probe: Mutex::default(), begun, delay_skipped }
+        let (initiated, delay_skipped) = (CancellationToken::new(), CancellationToken::new());
+        Self { drain_delay, clock, last_probe: Mutex::default(), initiated, delay_skipped }
     }
 
     pub fn record_probe(&self) {
@@ -39,11 +39,11 @@ impl Shutdown {
 
     /// Makes readiness probes fail from now on.
     pub fn begin(&self) {
-        self.begun.cancel();
+        self.initiated.cancel();
     }
 
     pub fn is_draining(&self) -> bool {
-        self.begun.is_cancelled()
+        self.initiated.is_cancelled()
     }
 
     /// Ends the drain delay early.
@@ -73,10 +73,10 @@ mod tests {
     const DRAIN_DELAY: Duration = Duration::from_secs(10);
 
     async fn waited(shutdown: &Shutdown) -> Duration {
-        let began = Instant::now();
+        let started = Instant::now();
         shutdown.drained().await;
         assert!(shutdown.is_draining());
-        began.elapsed()
+        started.elapsed()
     }
 
     #[tokio::test(start_paused = true)]

@@ -43,8 +43,8 @@ pub struct TlsFiles {
 pub enum TlsError {
     #[error("{path}: {source}", path = path.display())]
     File { path: PathBuf, source: io::Error },
-    #[error("{path}: {what}", path = path.display())]
-    Malformed { path: PathBuf, what: String },
+    #[error("{path}: {reason}", path = path.display())]
+    Malformed { path: PathBuf, reason: String },
     #[error("{path} is readable by all users: run `chmod o-rwx {path}`", path = .0.display())]
     KeyWorldReadable(PathBuf),
 }
@@ -159,7 +159,7 @@ pub async fn reload_periodically(certificate: &Path, reload: impl Fn() -> Result
 fn read_bounded(path: &Path) -> Result<Zeroizing<Vec<u8>>, TlsError> {
     let failed = |source| TlsError::File { path: path.to_owned(), source };
     if fs::metadata(path).map_err(failed)?.len() > FILE_BYTES_MAX {
-        return Err(TlsError::Malformed { path: path.to_owned(), what: "file is too large".to_owned() });
+        return Err(TlsError::Malformed { path: path.to_owned(), reason: "file is too large".to_owned() });
     }
     fs::read(path).map(Zeroizing::new).map_err(failed)
 }
@@ -167,7 +167,7 @@ fn read_bounded(path: &Path) -> Result<Zeroizing<Vec<u8>>, TlsError> {
 impl TlsFiles {
     /// Loads both files and checks that the key matches the certificate.
     pub fn read(&self, provider: &CryptoProvider) -> Result<Certificate, TlsError> {
-        let malformed = |path: &Path, what: String| TlsError::Malformed { path: path.to_owned(), what };
+        let malformed = |path: &Path, reason: String| TlsError::Malformed { path: path.to_owned(), reason };
         let (chain, key) = (read_bounded(&self.certificate)?, read_bounded(&self.key)?);
         let mode = fs::metadata(&self.key).map_err(|source| TlsError::File { path: self.key.clone(), source })?;
         if mode.permissions().mode() & 0o007 != 0 {
@@ -191,7 +191,7 @@ pub fn load_roots(path: &Path) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(path)? {
         let added = roots.add(certificate);
-        added.map_err(|error| TlsError::Malformed { path: path.to_owned(), what: error.to_string() })?;
+        added.map_err(|error| TlsError::Malformed { path: path.to_owned(), reason: error.to_string() })?;
     }
     Ok(roots)
 }
@@ -202,7 +202,7 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsErro
 }
 
 fn parse(path: &Path, text: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let malformed = |what: String| TlsError::Malformed { path: path.to_owned(), what };
+    let malformed = |reason: String| TlsError::Malformed { path: path.to_owned(), reason };
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
     let found = found.map_err(|error| malformed(error.to_string()))?;
     if found.is_empty() { Err(malformed("file contains no certificate".to_owned())) } else { Ok(found) }

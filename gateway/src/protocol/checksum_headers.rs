@@ -168,8 +168,8 @@ mod tests {
             let header = http::HeaderName::from_bytes(format!("x-amz-checksum-{name}").as_bytes()).unwrap();
             let sent = HeaderMap::from_iter([(header, encode(&digest).parse().unwrap())]);
             let expected_digests = from_headers(&sent).unwrap();
-            let kept = verify(&expected_digests, &digests(&expected_digests, b"123456789"), None).unwrap();
-            assert_eq!((kept.kind, kept.digest), (kind, digest));
+            let stored = verify(&expected_digests, &digests(&expected_digests, b"123456789"), None).unwrap();
+            assert_eq!((stored.kind, stored.digest), (kind, digest));
             assert_eq!(code(verify(&expected_digests, &digests(&expected_digests, b"12345678"), None)), "BadDigest");
         }
     }
@@ -208,8 +208,8 @@ mod tests {
             ),
         ] {
             let expected_digests = from_headers(&headers(sent)).unwrap();
-            let kept = verify(&expected_digests, &digests(&expected_digests, b"123456789"), None).unwrap();
-            assert_eq!((kept.kind, encode(&kept.digest)), (kind, digest.to_owned()), "{sent:?}");
+            let stored = verify(&expected_digests, &digests(&expected_digests, b"123456789"), None).unwrap();
+            assert_eq!((stored.kind, encode(&stored.digest)), (kind, digest.to_owned()), "{sent:?}");
         }
         let part = ExpectedDigests::default().with_default_kind(ChecksumKind::Crc32c);
         assert_eq!((part.kind(), part.requested_kind()), (ChecksumKind::Crc32c, Some(ChecksumKind::Crc32c)));

@@ -166,9 +166,9 @@ pub(super) fn complete(text: &Bytes, response_headers: &HeaderMap, context: Resp
     let code = std::str::from_utf8(between(unclosed, b"<Code>", b"</Code>")?.1).ok()?;
     let mut written = Vec::with_capacity(unclosed.len() + context.request.uri.path().len() + 320);
     match (between(unclosed, b"<Message>", b"</Message>"), aws_message(code)) {
-        (Some((at, message)), Some(words)) if is_default(code, message) => {
+        (Some((at, message)), Some(aws_text)) if is_default(code, message) => {
             written.extend_from_slice(&unclosed[..at]);
-            escape(words, &mut written);
+            escape(aws_text, &mut written);
             written.extend_from_slice(&unclosed[at + message.len()..]);
         }
         (Some((at, message)), _) => {
@@ -176,9 +176,9 @@ pub(super) fn complete(text: &Bytes, response_headers: &HeaderMap, context: Resp
             written.extend_from_slice(with_plain_quotes(message).as_bytes());
             written.extend_from_slice(&unclosed[at + message.len()..]);
         }
-        (None, Some(words)) => {
+        (None, Some(aws_text)) => {
             written.extend_from_slice(unclosed);
-            element("Message", words, &mut written);
+            element("Message", aws_text, &mut written);
         }
         (None, None) => written.extend_from_slice(unclosed),
     }

@@ -19,7 +19,7 @@ const TAIL_BYTES_MAX: usize = 64 * 1024;
 
 struct DelimiterScanner {
     delimiter: Finder<'static>,
-    kept: Bytes,
+    carry: Bytes,
 }
 
 enum Scanned {
@@ -30,11 +30,11 @@ enum Scanned {
 
 impl DelimiterScanner {
     fn scan(&mut self, data: Bytes) -> Scanned {
-        let mut data = if self.kept.is_empty() {
+        let mut data = if self.carry.is_empty() {
             data
         } else {
-            let mut joined = BytesMut::with_capacity(self.kept.len() + data.len());
-            joined.extend_from_slice(&std::mem::take(&mut self.kept));
+            let mut joined = BytesMut::with_capacity(self.carry.len() + data.len());
+            joined.extend_from_slice(&std::mem::take(&mut self.carry));
             joined.extend_from_slice(&data);
             joined.freeze()
         };
@@ -45,8 +45,8 @@ impl DelimiterScanner {
             return Scanned::End(data, after);
         }
         let longest = data.len().min(delimiter.len() - 1);
-        let kept = (1..=longest).rev().find(|&length| data.ends_with(&delimiter[..length])).unwrap_or(0);
-        self.kept = data.split_off(data.len() - kept);
+        let carry = (1..=longest).rev().find(|&length| data.ends_with(&delimiter[..length])).unwrap_or(0);
+        self.carry = data.split_off(data.len() - carry);
         Scanned::More(data)
     }
 }
@@ -78,7 +78,7 @@ impl<B> FileBody<B> {
     /// `rest` is the part of the file that has already been read. The file's length must be within `range`.
     pub fn new(inner: B, rest: Bytes, boundary: &str, range: RangeInclusive<u64>) -> Self {
         let delimiter = Finder::new(&form::delimiter(boundary)).into_owned();
-        let scanner = DelimiterScanner { delimiter, kept: Bytes::new() };
+        let scanner = DelimiterScanner { delimiter, carry: Bytes::new() };
         Self { inner, scanner, state: State::File(Some(rest)), length: 0, range }
     }
 

@@ -68,8 +68,8 @@ pub fn finish(mut response: HttpResponse, context: ResponseContext<'_>) -> HttpR
     {
         let failed = response.status().is_client_error() || response.status().is_server_error();
         let completed = if failed { error_document::complete(&text, response.headers(), context) } else { None };
-        let faithful = sanitize_xml(completed.as_ref().unwrap_or(&text));
-        if let Some(text) = faithful.or(completed) {
+        let sanitized = sanitize_xml(completed.as_ref().unwrap_or(&text));
+        if let Some(text) = sanitized.or(completed) {
             response.headers_mut().remove(CONTENT_LENGTH);
             *response.body_mut() = Body::from(text);
         }
@@ -178,8 +178,8 @@ mod tests {
             ("<a>b\rc</a>", Some("<a>b&#13;c</a>")),
             ("<a>\u{FFFF}ä\u{FFFE}\u{FFFD}\r\n</a>", Some("<a>\u{FFFD}ä\u{FFFD}\u{FFFD}&#13;\n</a>")),
         ] {
-            let faithful = sanitize_xml(&Bytes::from_static(written.as_bytes()));
-            assert_eq!(faithful.as_deref(), expected.map(str::as_bytes), "{written:?}");
+            let sanitized = sanitize_xml(&Bytes::from_static(written.as_bytes()));
+            assert_eq!(sanitized.as_deref(), expected.map(str::as_bytes), "{written:?}");
         }
     }
 }

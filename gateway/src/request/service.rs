@@ -223,7 +223,7 @@ impl Service {
         monitor: Arc<BodyMonitor>,
         id: RequestId,
     ) -> HttpResponse {
-        let begun = self.clock.elapsed();
+        let started = self.clock.elapsed();
         let _in_flight = self.request_metrics.begin();
         let summary = RequestSummary::from_request(&request);
         let is_http1 = request.version() < Version::HTTP_2;
@@ -240,7 +240,7 @@ impl Service {
             // header, the client would send its next request on a closing connection.
             http_response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
-        let latency = self.clock.elapsed().since(begun);
+        let latency = self.clock.elapsed().since(started);
         self.request_metrics.record(CompletedRequest {
             operation: monitor.operation(),
             status: http_response.status().as_u16(),
@@ -315,7 +315,7 @@ impl Service {
             "live" => Some(text_response(StatusCode::OK, "live\n".to_owned())),
             "ready" => Some(match self.probe_ready().await {
                 Ok(()) => text_response(StatusCode::OK, "ready\n".to_owned()),
-                Err(why) => text_response(StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")),
+                Err(reason) => text_response(StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")),
             }),
             _ => None,
         }

@@ -88,16 +88,16 @@ impl Decision {
             };
         }
         let requested_acl = from_headers.unwrap_or(RequestedAcl::Canned(CannedAcl::Private));
-        let given = grants(&requested_acl, &writer, &bucket_owner);
-        check_public_access_block(&bucket_access, &given)?;
-        validate_grantees(self.cluster(), self.view(), &given)?;
+        let granted = grants(&requested_acl, &writer, &bucket_owner);
+        check_public_access_block(&bucket_access, &granted)?;
+        validate_grantees(self.cluster(), self.view(), &granted)?;
         match bucket_access.ownership {
             Some(Ownership::OwnerPreferred)
                 if requested_acl == RequestedAcl::Canned(CannedAcl::BucketOwnerFullControl) =>
             {
                 Ok(None)
             }
-            _ => Ok(acl::to_stored(&writer, &bucket_owner, given)),
+            _ => Ok(acl::to_stored(&writer, &bucket_owner, granted)),
         }
     }
 }

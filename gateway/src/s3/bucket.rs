@@ -208,8 +208,8 @@ pub async fn list(
     let view = context.client.read().await?;
     let is_visible = |row: &BucketRow| identity.is_root() || owner_of(row, &context.owner) == caller;
     // All buckets are in the gateway's region.
-    let elsewhere = input.bucket_region.as_ref().is_some_and(|region| region != context.region_name());
-    let mut rows = if elsewhere { Vec::new() } else { named(&view, prefix, after, max + 1, is_visible)? };
+    let is_other_region = input.bucket_region.as_ref().is_some_and(|region| region != context.region_name());
+    let mut rows = if is_other_region { Vec::new() } else { named(&view, prefix, after, max + 1, is_visible)? };
     let more = rows.len() > max;
     rows.truncate(max);
     let continuation_token = rows.last().filter(|_| more).map(|(name, ..)| continuation_token::encode_bucket(name));

@@ -80,14 +80,14 @@ async fn handle(verified: &S3Service, request: S3Request<Body>) -> S3Result<S3Re
             // The first read authorized receiving the body. The bucket may have changed while it arrived.
             tags = bucket.get().await?;
             for tag in added {
-                tags.retain(|kept| kept.key != tag.key);
+                tags.retain(|existing| existing.key != tag.key);
                 tags.push(tag);
             }
         }
         _ => {
             let pairs = query_string::pairs(uri.query().unwrap_or_default())?;
             let is_removed = |key: &str| pairs.iter().any(|pair| pair.name == "tagKeys" && pair.value == key);
-            tags.retain(|kept| !kept.key.as_deref().is_some_and(is_removed));
+            tags.retain(|existing| !existing.key.as_deref().is_some_and(is_removed));
         }
     }
     bucket.put(&tags).await?;

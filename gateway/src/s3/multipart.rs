@@ -51,9 +51,10 @@ fn upload_ref(decision: &Decision) -> Result<UploadRef, GatewayError> {
 }
 
 fn find(decision: &Decision) -> Result<FoundUpload, GatewayError> {
-    let named = upload_ref(decision)?;
-    let row = query::upload(decision.view(), named.bucket, &named.key, named.upload)?.ok_or_else(no_such_upload)?;
-    Ok(FoundUpload { upload_ref: named, row })
+    let reference = upload_ref(decision)?;
+    let row = query::upload(decision.view(), reference.bucket, &reference.key, reference.upload)?
+        .ok_or_else(no_such_upload)?;
+    Ok(FoundUpload { upload_ref: reference, row })
 }
 
 /// The initiator of an upload. Rows written before users existed hold an access key instead of a user id.

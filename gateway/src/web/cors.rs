@@ -102,7 +102,7 @@ pub async fn preflight(web: &WebContext, uri: &Uri, headers: &HeaderMap) -> S3Re
         Err(GatewayError::Object(ObjectError::NoSuchBucket)) => {
             return Err(forbidden("CORSResponse: Bucket not found"));
         }
-        Err(fault) => return Err(fault.into()),
+        Err(gateway_error) => return Err(gateway_error.into()),
     };
     if rules.is_empty() {
         return Err(forbidden("CORSResponse: CORS is not enabled for this bucket."));
@@ -205,7 +205,7 @@ mod tests {
             rule(&["http://a", "*.example.org"], &["GET"], &[]),
             rule(&["*"], &["GET", "PUT"], &["X-Amz-*", "content-type"]),
         ];
-        for (asked, expected) in [
+        for (input, expected) in [
             (request("http://a", "GET", &[]), Some((0, "http://a"))),
             (request("x.example.org", "GET", &[]), Some((0, "x.example.org"))),
             (request("http://a", "GET", &["x-amz-date", "content-type"]), Some((1, "*"))),
@@ -213,9 +213,9 @@ mod tests {
             (request("http://a", "PUT", &["authorization"]), None),
             (request("http://a", "DELETE", &[]), None),
         ] {
-            let found = asked.allowed_by(&rules);
+            let found = input.allowed_by(&rules);
             let found = found.map(|(found, origin)| (usize::from(found == &rules[1]), origin));
-            assert_eq!(found, expected, "{asked:?}");
+            assert_eq!(found, expected, "{input:?}");
         }
         assert_eq!(request("http://a", "GET", &[]).allowed_by(&[]), None);
     }

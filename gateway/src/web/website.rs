@@ -168,8 +168,8 @@ impl WebsiteRequest<'_> {
         redirection(status, website::location(&to))
     }
 
-    fn error_response(&self, fault: GatewayError) -> HttpResponse {
-        let error = S3Error::from(fault);
+    fn error_response(&self, gateway_error: GatewayError) -> HttpResponse {
+        let error = S3Error::from(gateway_error);
         let status = error.status_code().unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         self.error_page(status, error.code().as_str())
     }

@@ -91,7 +91,8 @@ async fn private_bucket_is_accessible_only_to_owner_and_root() {
 async fn acls_grant_access() {
     let server = server().await;
     let http = &server.http;
-    let canned = |target: &'static str, list: &'static str| http.request("PUT", target).header("x-amz-acl", list);
+    let canned =
+        |target: &'static str, canned_acl: &'static str| http.request("PUT", target).header("x-amz-acl", canned_acl);
     canned("/bucket?acl=", "public-read").send().await.ok();
     assert_eq!(as_anonymous(http, "GET", "/bucket").await.ok().xml_all("Key"), ["k"]);
     as_anonymous(http, "GET", "/bucket/k").await.assert_error(403, "AccessDenied");

@@ -339,9 +339,8 @@ async fn cross_all_operations_with(change: Change) {
                 failures.push(format!("{} {timing:?}: {} {:?}", case.operation, response.status, response.xml("Code")));
             }
             if matches!(change, Change::KeyRevoked | Change::SecretReplaced) {
-                let sealed_secret = access_key.encrypted_secret.clone();
-                let restore =
-                    Operation::PutAccessKey { id: OTHER_KEY.into(), encrypted_secret: sealed_secret, root: false };
+                let encrypted_secret = access_key.encrypted_secret.clone();
+                let restore = Operation::PutAccessKey { id: OTHER_KEY.into(), encrypted_secret, root: false };
                 commit(server.metadata.clone(), vec![restore]).await;
             }
         }

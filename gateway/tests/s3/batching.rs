@@ -20,8 +20,9 @@ const COMMIT: Duration = MS;
 /// Puts a small object and returns the latency.
 async fn put(server: &Server, key: u32) -> Duration {
     let body = Bytes::from(vec![key as u8; 4096]);
-    let ask = server.http.request("PUT", &format!("/bucket/{key}")).header("content-length", "4096").body(body.clone());
-    let (request, started) = (ask.signed().0.body(Full::new(body)).unwrap(), Instant::now());
+    let builder =
+        server.http.request("PUT", &format!("/bucket/{key}")).header("content-length", "4096").body(body.clone());
+    let (request, started) = (builder.signed().0.body(Full::new(body)).unwrap(), Instant::now());
     assert_eq!(server.gateway.handle(request).await.status(), 200);
     started.elapsed()
 }

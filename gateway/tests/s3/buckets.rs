@@ -69,17 +69,17 @@ async fn listings_page_through_keys_and_common_prefixes() {
         );
     }
     let mut marker = String::new();
-    let mut shown = Vec::new();
+    let mut listed = Vec::new();
     loop {
         let page = http.get(&format!("/bucket?delimiter=%2F&{marker}max-keys=1")).await.ok();
-        shown.extend(page.xml_all("Key"));
-        shown.extend(page.xml_all("CommonPrefixes"));
+        listed.extend(page.xml_all("Key"));
+        listed.extend(page.xml_all("CommonPrefixes"));
         match page.xml("NextMarker") {
             Some(next) => marker = format!("marker={}&", next.replace('/', "%2F").replace('ä', "%C3%A4")),
             None => break,
         }
     }
-    assert_eq!(shown.len(), 6, "{shown:?}");
+    assert_eq!(listed.len(), 6, "{listed:?}");
     let below = http.get("/bucket?delimiter=%2F&list-type=2&prefix=b%2F").await.ok();
     assert_eq!(
         (below.xml_all("Key"), below.xml_all("CommonPrefixes").len()),

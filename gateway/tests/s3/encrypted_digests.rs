@@ -130,8 +130,8 @@ async fn digests_of_encrypted_parts_are_not_stored() {
         assert_eq!(head.header("x-amz-checksum-mode", "ENABLED").send().await.ok().header(SHA256), encoded[1]);
         let attributes = with_sse(http.request("GET", "/bucket/k?attributes="), read_headers(sse));
         let attributes = attributes.header("x-amz-object-attributes", "Checksum,ObjectParts").send().await.ok();
-        let shown = attributes.xml_all("ChecksumSHA256");
-        assert!(shown[0].starts_with(&BASE64.encode(&whole_sum)) && shown[1..] == encoded, "{shown:?}");
+        let reported = attributes.xml_all("ChecksumSHA256");
+        assert!(reported[0].starts_with(&BASE64.encode(&whole_sum)) && reported[1..] == encoded, "{reported:?}");
 
         let digests = [md5s, sums, [whole_md5, whole_sum]].concat();
         assert_eq!(found_on_drives(&server, &digests).await, if sse == PLAIN { digests.len() } else { 0 }, "{sse:?}");

@@ -117,15 +117,17 @@ async fn headers_and_metadata_round_trip() {
 async fn stored_headers_accept_non_ascii() {
     let server = bucket(small_memory()).await;
     let http = &server.http;
-    let shown = "attachment; filename=\"é—.pdf\"";
-    let put =
-        http.request("PUT", "/bucket/k").header("content-disposition", shown).header("content-type", "text/plain");
+    let disposition = "attachment; filename=\"é—.pdf\"";
+    let put = http
+        .request("PUT", "/bucket/k")
+        .header("content-disposition", disposition)
+        .header("content-type", "text/plain");
     put.body("text").send().await.ok();
     let copy = http.request("PUT", "/bucket/copy").header("x-amz-copy-source", "/bucket/k");
     copy.header("x-amz-metadata-directive", "REPLACE").header("cache-control", "ä").send().await.ok();
     for method in ["GET", "HEAD"] {
         let got = http.request(method, "/bucket/k").send().await.ok();
-        assert_eq!(got.headers["content-disposition"].as_bytes(), shown.as_bytes(), "{method}");
+        assert_eq!(got.headers["content-disposition"].as_bytes(), disposition.as_bytes(), "{method}");
         assert_eq!(got.header("content-type"), "text/plain");
         let got = http.request(method, "/bucket/copy").send().await.ok();
         assert_eq!(got.headers["cache-control"].as_bytes(), "ä".as_bytes(), "{method}");
@@ -306,9 +308,9 @@ async fn new_data_avoids_draining_drives() {
 /// status and the drive.
 async fn put_while_draining(server: &Server, body: &Bytes) -> (u16, DriveId) {
     let length = body.len().to_string();
-    let ask =
+    let builder =
         server.http.request("PUT", "/bucket/k").payload_hash("UNSIGNED-PAYLOAD").header("content-length", &length);
-    let (request, _) = ask.signed();
+    let (request, _) = builder.signed();
     let (sender, frames) = tokio::sync::mpsc::channel::<Bytes>(1);
     let frames = futures::stream::unfold(frames, |mut frames| async {
         let frame = frames.recv().await?;

@@ -150,11 +150,11 @@ async fn form_fields_accept_non_ascii() {
             ["starts-with", "$x-amz-meta-name", ""]]"#,
     );
     let signature = signer_v2::sign(SECRET_KEY, &policy);
-    let shown = "attachment; filename=\"é—.pdf\"";
-    let fields = [("key", "k"), ("Content-Disposition", shown), ("x-amz-meta-name", "é")];
+    let disposition = "attachment; filename=\"é—.pdf\"";
+    let fields = [("key", "k"), ("Content-Disposition", disposition), ("x-amz-meta-name", "é")];
     post(http, "/bucket", form(&signed(&fields, &policy, &signature), "f", b"x", "--")).await.ok();
     let read = http.get("/bucket/k").await.ok();
-    assert_eq!(read.headers["content-disposition"].as_bytes(), shown.as_bytes());
+    assert_eq!(read.headers["content-disposition"].as_bytes(), disposition.as_bytes());
     assert_eq!(read.header("x-amz-meta-name"), "=?UTF-8?B?w6k=?=");
 }
 

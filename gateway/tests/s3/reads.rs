@@ -113,8 +113,8 @@ async fn full_reads_return_checksum() {
     let whole = send(&server, "GET", "/bucket/k", &mode).await.ok();
     assert_eq!(whole.header("x-amz-checksum-crc64nvme"), "rosUhgp5mIg=");
     assert_eq!(whole.header("x-amz-checksum-type"), "FULL_OBJECT");
-    let silent = send(&server, "GET", "/bucket/k", &[]).await.ok();
-    assert!(!has_header(&silent, "x-amz-checksum-crc64nvme"));
+    let without_checksum = send(&server, "GET", "/bucket/k", &[]).await.ok();
+    assert!(!has_header(&without_checksum, "x-amz-checksum-crc64nvme"));
     let part = send(&server, "GET", "/bucket/k", &[mode[0], ("range", "bytes=0-3")]).await.ok();
     assert!(!has_header(&part, "x-amz-checksum-crc64nvme"), "a partial range has no checksum");
     let all = send(&server, "GET", "/bucket/k", &[mode[0], ("range", "bytes=0-99")]).await.ok();

@@ -112,16 +112,16 @@ async fn object_body_digests_are_verified() {
     put().header("content-md5", "AAAAAAAAAAAAAAAAAAAAAA==").send().await.assert_error(400, "BadDigest");
     put().header("content-md5", "AAAA").send().await.assert_error(400, "InvalidDigest");
     put().header("x-amz-checksum-crc32", "AAAAAA==").send().await.assert_error(400, "BadDigest");
-    let kept = put().header("x-amz-checksum-crc32", "y/Q5Jg==").send().await.ok();
-    assert_eq!(kept.header("x-amz-checksum-crc32"), "y/Q5Jg==");
+    let with_checksum = put().header("x-amz-checksum-crc32", "y/Q5Jg==").send().await.ok();
+    assert_eq!(with_checksum.header("x-amz-checksum-crc32"), "y/Q5Jg==");
     let typed = put().header("x-amz-checksum-algorithm", "CRC32").header("x-amz-checksum-type", "FULL_OBJECT");
     assert_eq!(typed.send().await.ok().header("x-amz-checksum-crc32"), "y/Q5Jg==");
     let wrong = put().payload_hash(&crate::support::signer::hash(b"else")).send().await;
     wrong.assert_error(400, "XAmzContentSHA256Mismatch");
     let got = server.http.request("GET", "/bucket/k").header("x-amz-checksum-mode", "ENABLED").send().await.ok();
     assert_eq!((got.header("x-amz-checksum-crc32"), got.header("x-amz-checksum-type")), ("y/Q5Jg==", "FULL_OBJECT"));
-    let silent = server.http.get("/bucket/k").await.ok();
-    assert!(!silent.headers.contains_key("x-amz-checksum-crc32"));
+    let without_checksum = server.http.get("/bucket/k").await.ok();
+    assert!(!without_checksum.headers.contains_key("x-amz-checksum-crc32"));
     let listed = server.http.get("/bucket?list-type=2").await.ok();
     assert_eq!(listed.xml("ChecksumAlgorithm").as_deref(), Some("CRC32"));
 }

@@ -157,16 +157,16 @@ async fn version_listing_is_paginated() {
         (12, 12, "1")
     );
     for limit in 1..=13 {
-        let (mut shown, mut next, mut pages) = (Vec::new(), String::new(), 0);
+        let (mut listed, mut next, mut pages) = (Vec::new(), String::new(), 0);
         loop {
             let page = http.get(&format!("/bucket?{next}max-keys={limit}&versions=")).await.ok();
-            shown.extend(versions(&page, "Version"));
+            listed.extend(versions(&page, "Version"));
             pages += 1;
             let Some(key) = page.xml("NextKeyMarker") else { break };
             let version = page.xml("NextVersionIdMarker").unwrap();
             next = format!("key-marker={}&version-id-marker={version}&", key.replace('/', "%2F"));
         }
-        assert_eq!(shown, expected, "{limit}");
+        assert_eq!(listed, expected, "{limit}");
         assert_eq!(pages, 12usize.div_ceil(limit));
     }
     let folded = http.get("/bucket?delimiter=%2F&max-keys=4&versions=").await.ok();

@@ -83,10 +83,10 @@ cairn_core::opaque_debug!(ConnectionKey);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum HandshakeRejection {
     #[error(
-        "it uses inter-node protocol version {responder} and the caller uses version {caller}; upgrade the \
+        "it uses inter-node protocol version {responder} and the caller uses version {initiator}; upgrade the \
          older node"
     )]
-    Version { responder: u16, caller: u16 },
+    Version { responder: u16, initiator: u16 },
     /// The caller should look up the node's address again.
     #[error("the caller expected a different node at this address, which now belongs to node {0}")]
     WrongNode(NodeId),
@@ -234,7 +234,7 @@ impl Initiator {
         let refused = |refusal| Err(HandshakeError::Rejected { from: answer.sender, rejection: refusal });
         if answer.kind == REJECTION {
             return match answer.detail {
-                1 => refused(HandshakeRejection::Version { responder: answer.version, caller: self.version }),
+                1 => refused(HandshakeRejection::Version { responder: answer.version, initiator: self.version }),
                 2 => refused(HandshakeRejection::WrongNode(answer.sender)),
                 3 => refused(HandshakeRejection::TooManyConnections),
                 4 => Err(HandshakeError::SelfConnection),
@@ -250,7 +250,7 @@ impl Initiator {
             ));
         }
         if answer.version != self.version {
-            return refused(HandshakeRejection::Version { responder: answer.version, caller: self.version });
+            return refused(HandshakeRejection::Version { responder: answer.version, initiator: self.version });
         }
         if self.expected.is_some_and(|expected| expected != answer.sender) {
             return refused(HandshakeRejection::WrongNode(answer.sender));
@@ -306,7 +306,7 @@ impl Responder {
             Ok(HelloOutcome::Reject(encode_response(REJECTION, reason), error))
         };
         if hello.version != WIRE_VERSION {
-            return reject(1, HandshakeRejection::Version { responder: WIRE_VERSION, caller: hello.version });
+            return reject(1, HandshakeRejection::Version { responder: WIRE_VERSION, initiator: hello.version });
         }
         if hello.sender == local_node {
             return Ok(HelloOutcome::Reject(encode_response(REJECTION, 4), HandshakeError::SelfConnection));

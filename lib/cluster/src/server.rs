@@ -325,9 +325,9 @@ impl Connection {
         request: hyper::Request<Incoming>,
     ) -> Result<hyper::Response<Outbound>, RequestError> {
         let result = self.try_handle(request).await;
-        if let Err(unfit) = &result {
+        if let Err(request_error) = &result {
             self.shared.metrics.0.protocol_errors.fetch_add(1, Ordering::Relaxed);
-            tracing::warn!(peer = %self.peer, class = %self.class, error = %unfit, "closing a peer connection after an error");
+            tracing::warn!(peer = %self.peer, class = %self.class, error = %request_error, "closing a peer connection after an error");
         }
         result
     }
@@ -367,7 +367,7 @@ impl Connection {
         let (status, reply) = match result {
             Ok(reply) => (0, reply),
             Err(ServiceError::Declined(declined)) => (declined as u8, Reply::head(&[][..])),
-            Err(ServiceError::Corrupt(what)) => return Err(RequestError::Corrupt(what)),
+            Err(ServiceError::Corrupt(reason)) => return Err(RequestError::Corrupt(reason)),
         };
         check_lengths(&reply.head, &reply.body)?;
         self.write_gate.begin_response();

@@ -88,15 +88,15 @@ impl<T> Table<T> {
 }
 
 impl<T: Occupant> Table<T> {
-    fn victim(&self, newcomer: Source) -> Option<(Source, u64)> {
-        let newcomer_holds = self.sources.get(&newcomer).map_or(0, BTreeMap::len);
+    fn victim(&self, incoming: Source) -> Option<(Source, u64)> {
+        let incoming_slots = self.sources.get(&incoming).map_or(0, BTreeMap::len);
         let ranked = self.sources.iter().flat_map(|(&source, occupants)| {
             let holds = occupants.len();
             occupants.iter().filter_map(move |(&id, occupant)| {
-                let (activity, larger) = (occupant.activity(), holds > newcomer_holds);
+                let (activity, larger) = (occupant.activity(), holds > incoming_slots);
                 let stale_for = match activity {
                     Activity::Idle(time) if time >= IDLE_MIN => Some(time),
-                    Activity::Slow(time) if larger || source == newcomer => Some(time),
+                    Activity::Slow(time) if larger || source == incoming => Some(time),
                     _ if larger => None,
                     _ => return None,
                 };
@@ -195,14 +195,14 @@ mod tests {
     }
 
     /// Fills a table and returns the position of the occupant that a newcomer from this host displaces.
-    fn displaced(occupants: &[(u8, Activity)], newcomer: u8) -> Option<usize> {
+    fn displaced(occupants: &[(u8, Activity)], incoming: u8) -> Option<usize> {
         let slots = Slots::new(occupants.len());
         let admit = |&(number, activity): &(u8, Activity)| {
             let handle = AbortHandle::new_pair().0;
             (slots.admit(host(number), (activity, handle.clone())), handle)
         };
         let held: Vec<_> = occupants.iter().map(admit).collect();
-        let (slot, _) = admit(&(newcomer, Busy));
+        let (slot, _) = admit(&(incoming, Busy));
         let evicted = held.iter().position(|(_, handle)| handle.is_aborted());
         assert_eq!(slot.is_some(), evicted.is_some());
         assert_eq!(slots.occupants().len(), occupants.len());

@@ -219,8 +219,8 @@ mod tests {
     #[test]
     fn size_class_wastes_at_most_a_quarter() {
         for length in (LENGTH_MIN..4 * 1024 * 1024).step_by(977).chain([LENGTH_MIN, 1 << 20, LENGTH_MAX]) {
-            let whole = size_class(length);
-            assert!(whole >= length && whole <= length + length / 4, "{length} in {whole}");
+            let class_bytes = size_class(length);
+            assert!(class_bytes >= length && class_bytes <= length + length / 4, "{length} in {class_bytes}");
         }
         assert_eq!((size_class(1 << 20), size_class(LENGTH_MAX)), (1 << 20, LENGTH_MAX));
     }

@@ -178,10 +178,10 @@ impl ChunkHeader {
 
     /// Like [`Self::verify`], using the verified-block cache. For client reads, which often repeat.
     fn verify_cached(&self, offset: u32, bytes: &[u8]) -> Result<(), CorruptBlock> {
-        let bound = binding(&self.name, self.geometry, self.block_bytes, self.length);
-        let (place, mut key) = (XxHash3_64::oneshot(&bound), None);
+        let binding_bytes = binding(&self.name, self.geometry, self.block_bytes, self.length);
+        let (place, mut key) = (XxHash3_64::oneshot(&binding_bytes), None);
         self.verify_blocks(offset, bytes, |number, block, checksum| {
-            let prove = || key.get_or_insert_with(|| BlockKey::new(&bound)).hash(number, block) == *checksum;
+            let prove = || key.get_or_insert_with(|| BlockKey::new(&binding_bytes)).hash(number, block) == *checksum;
             CachedBlock::new(place, number, checksum).check(block, prove)
         })
     }

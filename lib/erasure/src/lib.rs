@@ -31,7 +31,7 @@ pub mod testing;
 mod toc;
 
 pub use pool::CodingPool;
-pub use stripe_builder::{EncodedStripe, ExtentRange, StripeBuilder, StripeExtent};
+pub use stripe_builder::{EncodedStripe, ExtentSpan, StripeBuilder, StripeExtent};
 pub use stripe_placement::{ChunkLocation, PositionFault, StripePlacement};
 pub use stripe_reader::{ChunkSource, FaultReporter, ReadAhead, ReadStripeError, ReadTocError, StripeReader};
 pub use stripe_writer::{Attempt, Stragglers, StripeWriter, Targets, WriteStripeError, WrittenStripe};

@@ -129,11 +129,11 @@ mod tests {
 
     #[tokio::test]
     async fn small_jobs_and_inline_pool_run_on_caller_thread() {
-        let here = std::thread::current().id();
-        let there = || std::thread::current().id();
-        assert_eq!(CodingPool::per_core().run(INLINE_BYTES_MAX, there).await, here);
-        assert_eq!(CodingPool::inline().run(usize::MAX, there).await, here);
-        assert_ne!(CodingPool::per_core().run(INLINE_BYTES_MAX + 1, there).await, here);
+        let calling_thread = std::thread::current().id();
+        let current_thread = || std::thread::current().id();
+        assert_eq!(CodingPool::per_core().run(INLINE_BYTES_MAX, current_thread).await, calling_thread);
+        assert_eq!(CodingPool::inline().run(usize::MAX, current_thread).await, calling_thread);
+        assert_ne!(CodingPool::per_core().run(INLINE_BYTES_MAX + 1, current_thread).await, calling_thread);
     }
 
     #[tokio::test]

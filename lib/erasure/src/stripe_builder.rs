@@ -57,14 +57,14 @@ pub struct StripeBuilder {
     geometry: Geometry,
     block_bytes: u32,
     written: WallTime,
-    extents: Vec<ExtentRange>,
+    extents: Vec<ExtentSpan>,
     parts: Vec<Bytes>,
     used: u64,
     toc: TocWriter,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ExtentRange {
+pub struct ExtentSpan {
     pub id: ExtentId,
     pub offset: u64,
     pub length: u64,
@@ -78,7 +78,7 @@ pub struct EncodedStripe {
     /// In position order. All use the stripe's id as their write id.
     pub chunks: Vec<ChunkRecord>,
     /// In the order in which they were pushed.
-    pub extents: Vec<ExtentRange>,
+    pub extents: Vec<ExtentSpan>,
 }
 
 impl StripeBuilder {
@@ -116,7 +116,7 @@ impl StripeBuilder {
         self.toc.push(&TocEntry { extent: id, bucket, key, version, part, object_offset, offset, length });
         self.parts.extend(data.into_iter().filter(|part| !part.is_empty()));
         self.used += length;
-        self.extents.push(ExtentRange { id, offset, length });
+        self.extents.push(ExtentSpan { id, offset, length });
     }
 
     /// Lays out, encodes and checksums the stripe. Takes about a millisecond per four MiB; see [`Self::build_on`].

@@ -308,7 +308,7 @@ impl<'a> WriteState<'a> {
             |drive| pending.contains(&drive) || self.in_flight.iter().any(|(put, _)| put.place.drive == drive);
         let is_remaining = |drive| (self.targets.usable)(drive) && !self.failed.contains(&drive) && !is_late(drive);
         match geometry.fit(self.targets.ring.count(&is_remaining)) {
-            Some(fitting) if fitting == geometry || self.writer.may_narrow => {
+            Some(fitted) if fitted == geometry || self.writer.may_narrow => {
                 (PUT_TIMEOUT_FACTOR * slowest).clamp(PUT_TIMEOUT_MIN, PUT_TIMEOUT_MAX)
             }
             _ => PUT_TIMEOUT_MAX,

@@ -173,9 +173,9 @@ pub(crate) fn read_toc_parts(stripe: StripeId, tail: &[Bytes]) -> Result<Vec<Toc
 fn checksum(entries: &[u8], trailer: &[u8; TRAILER_BYTES]) -> [u8; CHECKSUM_BYTES] {
     let mut hasher = blake3::Hasher::new_derive_key("cairn 2026 stripe table of contents v1");
     hasher.update(entries).update(&trailer[..CHECKSUM_AT]);
-    let mut kept = [0; CHECKSUM_BYTES];
-    kept.copy_from_slice(&hasher.finalize().as_bytes()[..CHECKSUM_BYTES]);
-    kept
+    let mut truncated = [0; CHECKSUM_BYTES];
+    truncated.copy_from_slice(&hasher.finalize().as_bytes()[..CHECKSUM_BYTES]);
+    truncated
 }
 
 #[cfg(test)]

@@ -183,13 +183,13 @@ enum Ratio {
 }
 
 /// Interleaves a variant and its baseline, and prints their medians and ratio.
-fn compare<'a>(what: &str, aim: &str, ratio: Ratio, ours: &'a mut dyn FnMut(), baseline: &'a mut dyn FnMut()) {
+fn compare<'a>(what: &str, target: &str, ratio: Ratio, ours: &'a mut dyn FnMut(), baseline: &'a mut dyn FnMut()) {
     let mut times = [const { Vec::new() }; 2];
     for _ in 0..ROUNDS {
         for (times, act) in times.iter_mut().zip([&mut *ours, &mut *baseline]) {
-            let began = Instant::now();
+            let started = Instant::now();
             act();
-            times.push(began.elapsed());
+            times.push(started.elapsed());
         }
     }
     times.iter_mut().for_each(|times| times.sort_unstable());
@@ -198,7 +198,7 @@ fn compare<'a>(what: &str, aim: &str, ratio: Ratio, ours: &'a mut dyn FnMut(), b
         Ratio::Speed => (baseline / ours, "as fast"),
         Ratio::Time => (ours / baseline, "as long"),
     };
-    println!("{what}: {:.2} ms against {:.2} ms, {ratio:.2} times {word} (aim: {aim})", ours * 1e3, baseline * 1e3);
+    println!("{what}: {:.2} ms against {:.2} ms, {ratio:.2} times {word} (aim: {target})", ours * 1e3, baseline * 1e3);
 }
 
 /// Compares each performance target with its baseline.
@@ -314,12 +314,12 @@ fn deleting(_: &mut Criterion) {
         drop(writing);
         (journal(dir.path()), candidates, dir)
     };
-    let deleter = |together: bool| {
+    let deleter = |batched: bool| {
         let mut journals: Vec<_> = (0..ROUNDS).map(filled).collect();
         move || {
             let (mut journal, mut candidates, _dir) = journals.pop().expect("there is one for each turn");
             while let Some((&location, name)) = candidates.first_key_value() {
-                if together && let Some(batch) = journal.find_punch_batch(location, &candidates) {
+                if batched && let Some(batch) = journal.find_punch_batch(location, &candidates) {
                     candidates.retain(|location, _| !batch.locations().contains(location));
                     journal.punch_batch(batch).expect("the disk makes holes");
                 } else {

@@ -43,8 +43,8 @@ pub enum JournalError {
     #[error("{0} was deleted")]
     Gone(RecordLocation),
     /// The record's envelope or header is corrupt. Use another copy and report the fault.
-    #[error("{location} is damaged: {what}")]
-    Damaged { location: RecordLocation, what: &'static str },
+    #[error("{location} is damaged: {reason}")]
+    Damaged { location: RecordLocation, reason: &'static str },
     /// The location holds a different, intact record. Look up the location again.
     #[error("{location} holds {found:?}, not {expected:?}")]
     WrongName {

@@ -34,10 +34,10 @@ impl Journal {
         files: Arc<dyn FileSystem>,
         dir: &Path,
         options: Options,
-        owner: &mut dyn RecoveryHandler,
+        handler: &mut dyn RecoveryHandler,
     ) -> Result<(Self, RecoveryReport), JournalError> {
         options.assert_valid();
-        crate::recovery::open::open(files, dir, options, owner)
+        crate::recovery::open::open(files, dir, options, handler)
     }
 
     pub(crate) fn new(segments: Arc<Segments>, writer: Writer) -> Self {

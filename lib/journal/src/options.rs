@@ -14,8 +14,8 @@ pub struct OwnerKind(pub [u8; 8]);
 
 impl fmt::Display for OwnerKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let shown = self.0.iter().copied().take_while(|&byte| byte != 0);
-        shown.flat_map(std::ascii::escape_default).try_for_each(|byte| write!(f, "{}", char::from(byte)))
+        let printable = self.0.iter().copied().take_while(|&byte| byte != 0);
+        printable.flat_map(std::ascii::escape_default).try_for_each(|byte| write!(f, "{}", char::from(byte)))
     }
 }
 

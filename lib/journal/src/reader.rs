@@ -204,7 +204,7 @@ impl Reader {
         let header = match decode_header(key, at.offset, front) {
             Decoded::Valid(header) => header,
             Decoded::Zero => return Err(JournalError::Gone(at)),
-            Decoded::Invalid => return Err(JournalError::Damaged { location: at, what: "envelope or header" }),
+            Decoded::Invalid => return Err(JournalError::Damaged { location: at, reason: "envelope or header" }),
             Decoded::Newer(newer) => return Err(JournalError::newer(&self.segments.path(at.segment), newer)),
         };
         if header.info.name != *name {
@@ -212,7 +212,7 @@ impl Reader {
             return Err(JournalError::WrongName { location: at, expected, found });
         }
         if header.info.location != at {
-            return Err(JournalError::Damaged { location: at, what: "length" });
+            return Err(JournalError::Damaged { location: at, reason: "length" });
         }
         Ok(header)
     }

@@ -317,15 +317,15 @@ impl Writer {
 
     /// Whether the active entry list or the footer has this record at this location.
     fn is_listed(&self, file: &Arc<dyn File>, location: RecordLocation, expected: &RecordName) -> bool {
-        let is_it = |entry: &Entry| {
+        let is_match = |entry: &Entry| {
             entry.kind == EntryKind::Record
                 && entry.name == Some(*expected)
                 && (entry.offset, entry.length) == (location.offset, location.length)
         };
         match self.active.as_ref().filter(|active| active.segment.key.ordinal == location.segment) {
-            Some(active) => active.entries.iter().any(is_it),
+            Some(active) => active.entries.iter().any(is_match),
             None => match file.len().and_then(|length| read_footer(&**file, location.segment, length)) {
-                Ok(Decoded::Valid(footer)) => footer.entries.iter().any(is_it),
+                Ok(Decoded::Valid(footer)) => footer.entries.iter().any(is_match),
                 Ok(Decoded::Zero | Decoded::Invalid | Decoded::Newer(_)) | Err(_) => false,
             },
         }

@@ -19,7 +19,7 @@ use cairn_core::{
     BucketId, ChunkName, Clock, DataKey, DriveId, Drives, ExtentId, Geometry, ObjectKey, StripeId, WriteId,
 };
 use cairn_erasure::{
-    ChunkLocation, ChunkSource, CodingPool, ExtentRange, StripeBuilder, StripeExtent, StripePlacement, StripeReader,
+    ChunkLocation, ChunkSource, CodingPool, ExtentSpan, StripeBuilder, StripeExtent, StripePlacement, StripeReader,
     StripeWriter, Targets, WriteStripeError,
 };
 use cairn_metadata::{Client, WriteTicket};
@@ -65,7 +65,7 @@ pub enum Packing {
 pub struct UncommittedStripe {
     ticket: WriteTicket,
     places: StripePlacement,
-    extents: Vec<ExtentRange>,
+    extents: Vec<ExtentSpan>,
     profile: ProfileId,
 }
 

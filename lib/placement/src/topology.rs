@@ -176,7 +176,7 @@ fn scan_layout_rows(rows: &impl RowSource) -> Result<Vec<(Bytes, Bytes)>, RowErr
 }
 
 fn invalid_row(key: &[u8]) -> RowError {
-    RowError::Corrupt { key: hex::encode(key), what: "the row is missing or its key has the wrong length".into() }
+    RowError::Corrupt { key: hex::encode(key), reason: "the row is missing or its key has the wrong length".into() }
 }
 
 #[cfg(test)]

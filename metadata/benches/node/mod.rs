@@ -8,7 +8,7 @@ use cairn_core::entropy::SystemEntropy;
 use cairn_core::{BucketId, BucketName, ClusterId, DriveId, Geometry, NodeId, ObjectKey, SessionId};
 use cairn_journal::files::real::RealFs;
 use cairn_lsm::{BTreeMemtableFactory, LsmOptions};
-use cairn_metadata::{Client, MetadataNode, NodeConfig, StartError};
+use cairn_metadata::{Client, MetadataConfig, MetadataNode, StartError};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, WriterMode};
 use cairn_state_machine::operation::{Conditions, NewContent, NewDrive, NewExtent};
 use cairn_state_machine::rows::object::{Attributes, Etag};
@@ -49,11 +49,11 @@ pub async fn start(dir: &Path, memtable_bytes: u64, copies: usize) -> (MetadataN
         entropy: entropy.clone(),
         cache_bytes: 16 << 20,
     };
-    let mut config = NodeConfig::new(node, 1, run_directories, copies);
+    let mut config = MetadataConfig::new(node, 1, run_directories, copies);
     config.flush.memtable_bytes = memtable_bytes;
     let metadata =
         MetadataNode::start(config, log.clone(), recovered, rows, clock, entropy).await.expect("the node starts");
-    if let Err(StartError::NotInitialized) = metadata.ready().await {
+    if let Err(StartError::NotBootstrapped) = metadata.ready().await {
         metadata.bootstrap(bootstrap(node, 1)).await.expect("bootstrap succeeds");
         metadata.ready().await.expect("the node is ready");
     }

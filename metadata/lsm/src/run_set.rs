@@ -107,7 +107,7 @@ pub enum InvalidRunSet {
 impl RunSet {
     /// Validates that the runs, newest first, cover the log from its start to `index` without gaps.
     pub fn new(index: LogIndex, runs: Vec<RunRef>) -> Result<Self, InvalidRunSet> {
-        let malformed = |what: &str| InvalidRunSet::Malformed(what.to_owned());
+        let malformed = |reason: &str| InvalidRunSet::Malformed(reason.to_owned());
         if runs.len() > RUNS_MAX {
             return Err(malformed("too many runs"));
         }
@@ -158,7 +158,7 @@ impl RunSet {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidRunSet> {
-        let malformed = |what: String| InvalidRunSet::Malformed(what);
+        let malformed = |reason: String| InvalidRunSet::Malformed(reason);
         if bytes.len() > RUN_SET_BYTES_MAX {
             return Err(malformed("too long".to_owned()));
         }

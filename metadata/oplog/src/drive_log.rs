@@ -25,19 +25,19 @@ const FIRST_SEGMENT_BYTES: u64 = 16 << 20;
 #[derive(Debug)]
 pub(crate) struct DriveLog {
     pub drive: LogDrive,
-    pub places: Places,
+    pub locations: RecordLocations,
     journal: Option<Journal>,
     options: JournalOptions,
 }
 
 /// The location of each record in a drive's journal.
 #[derive(Debug, Default)]
-pub(crate) struct Places {
+pub(crate) struct RecordLocations {
     groups: HashMap<GroupName, RecordLocation>,
     epochs: HashMap<EpochId, RecordLocation>,
 }
 
-impl Places {
+impl RecordLocations {
     pub fn group(&self, name: GroupName) -> Option<RecordLocation> {
         self.groups.get(&name).copied()
     }
@@ -49,8 +49,8 @@ impl Places {
     /// Maps each segment to the highest group number in it that satisfies `counts`.
     pub fn highest(&self, counts: impl Fn(GroupName) -> bool) -> BTreeMap<u32, GroupNumber> {
         let mut highest: BTreeMap<u32, GroupNumber> = BTreeMap::new();
-        for (&name, place) in self.groups.iter().filter(|(name, _)| counts(**name)) {
-            let segment = highest.entry(place.segment).or_default();
+        for (&name, location) in self.groups.iter().filter(|(name, _)| counts(**name)) {
+            let segment = highest.entry(location.segment).or_default();
             *segment = name.number.max(*segment);
         }
         highest
@@ -112,7 +112,7 @@ impl DriveLog {
         // The log has its own entry cache, so the page cache would only hold r more copies.
         journal_options.cached_bytes_max = 0;
         let mut scan = DriveScan::empty(drive.id);
-        let mut log = Self { drive, places: Places::default(), journal: None, options: journal_options };
+        let mut log = Self { drive, locations: RecordLocations::default(), journal: None, options: journal_options };
         match log.drive.files.list(&log.dir()) {
             Ok(_) => {}
             Err(source) if source.kind() == io::ErrorKind::NotFound => return Ok((log, scan)),
@@ -162,7 +162,7 @@ impl DriveLog {
         match StoredName::decode(&record.name) {
             Some(StoredName::Epoch(id)) => match EpochRecord::decode(&head) {
                 Ok(epoch) if epoch.id == id => {
-                    self.places.epochs.insert(id, record.location);
+                    self.locations.epochs.insert(id, record.location);
                     scan.epochs.push(epoch);
                 }
                 Err(source @ EpochDecodeError::Newer { .. }) => return fatal(OpLogError::NewerEpoch { drive, source }),
@@ -170,7 +170,7 @@ impl DriveLog {
             },
             Some(StoredName::Group(name)) => match GroupHead::decode(&head) {
                 Ok(group) if group.name() == name && group.body_bytes() == record.body_bytes() => {
-                    self.places.groups.insert(name, record.location);
+                    self.locations.groups.insert(name, record.location);
                     scan.groups.push(found(&group, &head));
                 }
                 Err(source @ GroupDecodeError::Newer { .. }) => return fatal(OpLogError::NewerGroup { drive, source }),
@@ -200,33 +200,33 @@ impl DriveLog {
 
     pub fn append(&mut self, records: Vec<(StoredName, Append)>) -> Result<(), Arc<JournalError>> {
         let (names, appends): (Vec<_>, Vec<_>) = records.into_iter().unzip();
-        let places = self.journal()?.append_group(appends).map_err(Arc::new)?;
-        for (name, place) in names.into_iter().zip(places) {
+        let locations = self.journal()?.append_group(appends).map_err(Arc::new)?;
+        for (name, location) in names.into_iter().zip(locations) {
             match name {
-                StoredName::Epoch(epoch) => drop(self.places.epochs.insert(epoch, place)),
-                StoredName::Group(name) => drop(self.places.groups.insert(name, place)),
+                StoredName::Epoch(epoch) => drop(self.locations.epochs.insert(epoch, location)),
+                StoredName::Group(name) => drop(self.locations.groups.insert(name, location)),
             }
         }
         Ok(())
     }
 
     pub fn read_group(&self, name: GroupName) -> Result<StoredGroup, String> {
-        let place = self.places.group(name).ok_or_else(|| "group not found".to_owned())?;
+        let location = self.locations.group(name).ok_or_else(|| "group not found".to_owned())?;
         let journal = self.journal.as_ref().ok_or_else(|| "the drive has no operation log".to_owned())?;
-        read_group(journal.reader(), place, name)
+        read_group(journal.reader(), location, name)
     }
 
     pub fn read_head(&self, name: GroupName) -> Result<GroupHead, String> {
-        let place = self.places.group(name).ok_or_else(|| "group not found".to_owned())?;
+        let location = self.locations.group(name).ok_or_else(|| "group not found".to_owned())?;
         let journal = self.journal.as_ref().ok_or_else(|| "the drive has no operation log".to_owned())?;
         let record =
-            journal.reader().read_header(place, &StoredName::Group(name).encode()).map_err(|e| e.to_string())?;
+            journal.reader().read_header(location, &StoredName::Group(name).encode()).map_err(|e| e.to_string())?;
         GroupHead::decode(&record.header).map_err(|e| e.to_string())
     }
 
     /// The journal is `None` if the drive has none.
-    pub fn into_parts(self) -> (DriveId, Option<Journal>, Places) {
-        (self.drive.id, self.journal, self.places)
+    pub fn into_parts(self) -> (DriveId, Option<Journal>, RecordLocations) {
+        (self.drive.id, self.journal, self.locations)
     }
 }
 
@@ -284,8 +284,8 @@ impl StoredGroup {
 }
 
 /// Reads and verifies a whole group. Blocks.
-pub(crate) fn read_group(reader: &Reader, place: RecordLocation, name: GroupName) -> Result<StoredGroup, String> {
-    let record = reader.read_record(place, &StoredName::Group(name).encode()).map_err(|e| e.to_string())?;
+pub(crate) fn read_group(reader: &Reader, location: RecordLocation, name: GroupName) -> Result<StoredGroup, String> {
+    let record = reader.read_record(location, &StoredName::Group(name).encode()).map_err(|e| e.to_string())?;
     check_group(record, name)
 }
 

@@ -127,7 +127,7 @@ impl EpochRecord {
 
     /// Rejects a newer version, truncated input, trailing bytes and inconsistent fields.
     pub fn decode(bytes: &[u8]) -> Result<Self, EpochDecodeError> {
-        let malformed = |what: &dyn fmt::Display| EpochDecodeError::Malformed(what.to_string());
+        let malformed = |reason: &dyn fmt::Display| EpochDecodeError::Malformed(reason.to_string());
         let (&version, body) = bytes.split_first().ok_or_else(|| malformed(&"empty"))?;
         if version > EPOCH_VERSION {
             return Err(EpochDecodeError::Newer { found: version });
@@ -140,7 +140,7 @@ impl EpochRecord {
         if decoder.position() != body.len() {
             return Err(malformed(&"trailing bytes"));
         }
-        record.validate().map_err(|what| malformed(&what))?;
+        record.validate().map_err(|reason| malformed(&reason))?;
         Ok(record)
     }
 

@@ -202,7 +202,7 @@ impl GroupHead {
 
     /// Rejects a newer version, truncated or oversized input, trailing bytes and inconsistent fields.
     pub fn decode(bytes: &[u8]) -> Result<Self, GroupDecodeError> {
-        let malformed = |what: &dyn fmt::Display| GroupDecodeError::Malformed(what.to_string());
+        let malformed = |reason: &dyn fmt::Display| GroupDecodeError::Malformed(reason.to_string());
         if bytes.len() > GROUP_HEAD_BYTES_MAX {
             return Err(malformed(&"too long"));
         }

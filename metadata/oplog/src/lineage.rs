@@ -137,7 +137,7 @@ fn collect_candidates(found: &[DriveScan]) -> Result<BTreeMap<EpochId, Candidate
             candidate.holders.insert(position);
             if candidate.record != record {
                 let drives = candidate.holders.iter().map(|holder| found[holder].drive).collect();
-                return Err(RecoveryRejection::Conflict { what: format!("the record of {:?}", record.id), drives });
+                return Err(RecoveryRejection::Conflict { reason: format!("the record of {:?}", record.id), drives });
             }
         }
     }

@@ -26,7 +26,7 @@ use crate::options::{LogDrive, Options};
 use crate::pipeline::{AppendRequest, Callback, Effects, GroupLocations, Pipeline, PipelineInit};
 use crate::reconfigure::{Reconfiguration, ReconfigureError};
 use crate::record::LogRecord;
-use crate::recover::Kept;
+use crate::recover::KeptGroups;
 use crate::recovered::{Recovered, StartReport};
 use crate::rereplication::{monitor_drive, rereplicate};
 use crate::segments::{Reclaim, SegmentUsage};
@@ -48,7 +48,7 @@ pub(crate) struct Shared {
     drives: RwLock<Vec<Arc<OpenDrive>>>,
     options: Options,
     entropy: Arc<dyn Entropy>,
-    shell: WriterMode,
+    writer_mode: WriterMode,
     /// Wakes the re-replication task.
     under_replicated: Arc<Notify>,
     /// Wakes tasks that wait for queue capacity or for a change in the pipeline's state.
@@ -116,17 +116,17 @@ impl OpLog {
         identity: LogIdentity,
         options: Options,
         entropy: Arc<dyn Entropy>,
-        shell: WriterMode,
+        writer_mode: WriterMode,
     ) -> Result<(Self, Recovered), OpLogError> {
         let begin = {
             let (options, entropy) = (options.clone(), entropy.clone());
             move || {
-                let started = start(drives, identity, &options, &entropy, shell)?;
+                let started = start(drives, identity, &options, &entropy, writer_mode)?;
                 let contents = read_contents(&started)?;
                 Ok((started, contents))
             }
         };
-        let (started, contents) = match shell {
+        let (started, contents) = match writer_mode {
             WriterMode::Task => begin(),
             WriterMode::Thread => match tokio::task::spawn_blocking(begin).await {
                 Ok(result) => result,
@@ -137,7 +137,7 @@ impl OpLog {
                 },
             },
         }?;
-        Self::run(started, contents, options, entropy, shell)
+        Self::run(started, contents, options, entropy, writer_mode)
     }
 
     fn run(
@@ -145,7 +145,7 @@ impl OpLog {
         contents: Contents,
         options: Options,
         entropy: Arc<dyn Entropy>,
-        shell: WriterMode,
+        writer_mode: WriterMode,
     ) -> Result<(Self, Recovered), OpLogError> {
         let present: Vec<DriveId> = started.drives.iter().map(|log| log.drive.id).collect();
         let report = StartReport::of(&started, &present);
@@ -155,17 +155,18 @@ impl OpLog {
         let names = kept.groups.iter().map(|group| group.name);
         let own = (!read_only).then_some(crate::group::GroupName { epoch: epoch.id, number: first });
         for name in names.chain(own) {
-            let places = logs.iter().enumerate().filter_map(|(drive, log)| Some((drive, log.places.group(name)?)));
-            stored.insert(name.number, GroupLocations { epoch: name.epoch, places: places.collect() });
+            let locations =
+                logs.iter().enumerate().filter_map(|(drive, log)| Some((drive, log.locations.group(name)?)));
+            stored.insert(name.number, GroupLocations { epoch: name.epoch, locations: locations.collect() });
         }
         let mut drives = Vec::new();
         let dirs = logs.iter().map(DriveLog::dir).collect();
         let mut segments = Vec::new();
         let mut healthy = Vec::new();
         for (position, log) in logs.into_iter().enumerate() {
-            let (id, journal, places) = log.into_parts();
-            let highest = places.highest(|name| epoch.includes(name));
-            let epoch_segment = places.epoch(epoch.id).map(|place| place.segment);
+            let (id, journal, locations) = log.into_parts();
+            let highest = locations.highest(|name| epoch.includes(name));
+            let epoch_segment = locations.epoch(epoch.id).map(|location| location.segment);
             // No writes are in flight, so the contents of all segments up to the last one are known.
             let newest = highest.keys().copied().chain(epoch_segment).max().unwrap_or(0);
             segments.push(SegmentUsage { highest, newest, epoch: epoch_segment });
@@ -174,7 +175,7 @@ impl OpLog {
                 Some(journal) if has_epoch.contains(position) && epoch.quorum.contains(id) => {
                     healthy.push(position);
                     let name = format!("log-{id}");
-                    let handle = JournalHandle::start(journal, shell, &name, JournalHandle::QUEUE_BYTES);
+                    let handle = JournalHandle::start(journal, writer_mode, &name, JournalHandle::QUEUE_BYTES);
                     Some(handle.map_err(|error| OpLogError::Unusable { drive: id, source: Arc::new(error) })?)
                 }
                 _ => None,
@@ -204,7 +205,7 @@ impl OpLog {
             drives: RwLock::new(drives),
             options,
             entropy,
-            shell,
+            writer_mode,
             under_replicated: Arc::new(Notify::new()),
             progress: Notify::new(),
             group_formed: Arc::new(Notify::new()),
@@ -293,7 +294,7 @@ impl OpLog {
         if removable.contains(&reclaim.epoch_segment) {
             let epoch = self.shared.pipeline().epoch.clone();
             match handle.append(epoch_append(&epoch)).await {
-                Ok(place) => self.shared.pipeline().segments[reclaim.drive].record_epoch(place.segment),
+                Ok(location) => self.shared.pipeline().segments[reclaim.drive].record_epoch(location.segment),
                 Err(source) => {
                     let mut effects = Effects::default();
                     let now = self.shared.clock().elapsed();
@@ -452,8 +453,8 @@ impl Shared {
         &self.entropy
     }
 
-    pub const fn shell(&self) -> WriterMode {
-        self.shell
+    pub const fn writer_mode(&self) -> WriterMode {
+        self.writer_mode
     }
 
     pub fn clock(&self) -> &dyn Clock {
@@ -551,13 +552,15 @@ fn to_request(records: Vec<LogRecord>, callback: Callback) -> Result<AppendReque
 
 /// Replays the kept groups.
 fn read_contents(started: &Started) -> Result<Contents, OpLogError> {
-    let Kept { groups, .. } = &started.kept;
+    let KeptGroups { groups, .. } = &started.kept;
     let mut contents = Contents::default();
     for group in groups {
         let mut detail = String::new();
         let head = group.holders.iter().find_map(|drive| {
             let log = &started.drives[drive];
-            log.read_head(group.name).inspect_err(|what| detail.push_str(&format!("{}: {what}; ", log.drive.id))).ok()
+            log.read_head(group.name)
+                .inspect_err(|reason| detail.push_str(&format!("{}: {reason}; ", log.drive.id)))
+                .ok()
         });
         let head = head.ok_or(OpLogError::Unreadable { name: group.name, detail })?;
         for (ordinal, record) in head.records.iter().enumerate() {

@@ -90,7 +90,7 @@ pub(crate) struct Effects {
 #[derive(Debug, Clone)]
 pub(crate) struct GroupLocations {
     pub epoch: EpochId,
-    pub places: Vec<(usize, RecordLocation)>,
+    pub locations: Vec<(usize, RecordLocation)>,
 }
 
 /// Counted since the log was opened.
@@ -379,7 +379,7 @@ impl Pipeline {
         effects.group_formed = true;
         match self.tracker.launch(number) {
             Ok(targets) => {
-                self.stored.insert(number, GroupLocations { epoch, places: Vec::new() });
+                self.stored.insert(number, GroupLocations { epoch, locations: Vec::new() });
                 targets.iter().for_each(|drive| self.timers.on_sent(drive, number, now));
                 let writes = targets.iter().map(|drive| (GroupWrite { number, drive }, append.clone()));
                 effects.writes.extend(writes);
@@ -416,10 +416,10 @@ impl Pipeline {
     ) {
         self.timers.on_completed(write.drive, write.number, result.is_ok(), now);
         match result {
-            Ok(place) => {
-                self.segments[write.drive].record_group(place.segment, write.number);
+            Ok(location) => {
+                self.segments[write.drive].record_group(location.segment, write.number);
                 if let Some(stored) = self.stored.get_mut(&write.number) {
-                    stored.places.push((write.drive, place));
+                    stored.locations.push((write.drive, location));
                 }
                 if self.stopped.is_none() {
                     self.tracker.on_synced(write.drive, write.number);
@@ -537,7 +537,7 @@ impl Pipeline {
             ordinal: span.ordinal,
             first_index: span.first_index,
             count: span.count,
-            places: self.in_read_order(&stored.places),
+            locations: self.in_read_order(&stored.locations),
         })
     }
 
@@ -560,7 +560,7 @@ pub(crate) struct EntryLocation {
     pub ordinal: usize,
     pub first_index: u64,
     pub count: u64,
-    pub places: Vec<(usize, RecordLocation)>,
+    pub locations: Vec<(usize, RecordLocation)>,
 }
 
 fn coalesce(parts: Vec<Bytes>) -> Vec<Bytes> {

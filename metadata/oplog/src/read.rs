@@ -19,11 +19,11 @@ pub(crate) async fn read(shared: &Arc<Shared>, range: Range<u64>, bytes_max: usi
     let mut bytes = 0;
     let mut index = range.start;
     while index < range.end && (entries.is_empty() || bytes < bytes_max) {
-        let found = look_up(shared, index, range.end)?;
+        let found = lookup(shared, index, range.end)?;
         let batch = match found {
             Found::Cached(batch) => batch,
             Found::Stored(located) => {
-                let group = read_stored(shared, located.name, &located.places).await?;
+                let group = read_stored(shared, located.name, &located.locations).await?;
                 extract_entries(&group, &located, index, range.end)
             }
         };
@@ -44,7 +44,7 @@ enum Found {
     Stored(EntryLocation),
 }
 
-fn look_up(shared: &Shared, index: u64, end: u64) -> Result<Found, OpLogError> {
+fn lookup(shared: &Shared, index: u64, end: u64) -> Result<Found, OpLogError> {
     let pipeline = shared.pipeline();
     if !pipeline.contains(index) {
         return Err(OpLogError::NotFound { index });
@@ -67,28 +67,28 @@ fn extract_entries(group: &StoredGroup, located: &EntryLocation, index: u64, end
 }
 
 pub(crate) async fn read_kept(shared: &Arc<Shared>, name: GroupName) -> Result<StoredGroup, OpLogError> {
-    let places = {
+    let locations = {
         let pipeline = shared.pipeline();
-        pipeline.stored.get(&name.number).map(|stored| pipeline.in_read_order(&stored.places))
+        pipeline.stored.get(&name.number).map(|stored| pipeline.in_read_order(&stored.locations))
     };
-    read_stored(shared, name, &places.unwrap_or_default()).await
+    read_stored(shared, name, &locations.unwrap_or_default()).await
 }
 
 /// Reads the first intact copy of a group.
 pub(crate) async fn read_stored(
     shared: &Arc<Shared>,
     name: GroupName,
-    places: &[(usize, RecordLocation)],
+    locations: &[(usize, RecordLocation)],
 ) -> Result<StoredGroup, OpLogError> {
     let mut detail = String::new();
-    for &(drive, place) in places {
+    for &(drive, location) in locations {
         let open_drive = shared.drive(drive);
         let Some(reader) = &open_drive.reader else { continue };
-        match read_from(shared.shell(), reader, place, name).await {
+        match read_from(shared.writer_mode(), reader, location, name).await {
             Ok(group) => return Ok(group),
-            Err(what) => {
-                tracing::warn!(drive = %open_drive.id, %name, what, "cannot read an operation log group from this drive");
-                detail.push_str(&format!("{}: {what}; ", open_drive.id));
+            Err(reason) => {
+                tracing::warn!(drive = %open_drive.id, %name, reason, "cannot read an operation log group from this drive");
+                detail.push_str(&format!("{}: {reason}; ", open_drive.id));
             }
         }
     }
@@ -96,20 +96,20 @@ pub(crate) async fn read_stored(
 }
 
 async fn read_from(
-    shell: WriterMode,
+    writer_mode: WriterMode,
     reader: &Reader,
-    place: RecordLocation,
+    location: RecordLocation,
     name: GroupName,
 ) -> Result<StoredGroup, String> {
     let expected = StoredName::Group(name).encode();
-    if let Some(Ok(record)) = reader.read_record_cached(place, &expected) {
+    if let Some(Ok(record)) = reader.read_record_cached(location, &expected) {
         return check_group(record, name);
     }
-    match shell {
-        WriterMode::Task => read_group(reader, place, name),
+    match writer_mode {
+        WriterMode::Task => read_group(reader, location, name),
         WriterMode::Thread => {
             let reader = reader.clone();
-            let read = tokio::task::spawn_blocking(move || read_group(&reader, place, name)).await;
+            let read = tokio::task::spawn_blocking(move || read_group(&reader, location, name)).await;
             read.unwrap_or_else(|error| Err(error.to_string()))
         }
     }

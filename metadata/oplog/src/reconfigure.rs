@@ -99,12 +99,12 @@ pub(crate) async fn reconfigure(
     for drive in plan.joining {
         joining.insert(open_joining_drive(shared, drive).await?);
     }
-    let members = |shared: &Shared| ReplicationGoal {
+    let goal = |shared: &Shared| ReplicationGoal {
         drives: shared.pipeline().members_of(&plan.quorum, joining),
         copies: plan.quorum.copies_len(),
     };
     if plan.copy_required {
-        catch_up(shared, || members(shared)).await?;
+        catch_up(shared, || goal(shared)).await?;
     }
     // Block segment reclamation, which could rewrite the record of the old epoch.
     let _reclaims = shared.reclaim_lock().lock().await;
@@ -112,7 +112,7 @@ pub(crate) async fn reconfigure(
     shared.wait_until(|pipeline| pipeline.is_drained() || pipeline.stopped().is_some()).await;
     if plan.copy_required {
         // Copy the groups written since the last round.
-        copy_all(shared, || members(shared)).await?;
+        copy_all(shared, || goal(shared)).await?;
     }
     ensure_quorums(shared, &plan.quorum, joining)?;
     let attempt = shared.pipeline().begin_attempt(plan.quorum.clone());
@@ -158,14 +158,14 @@ fn plan(shared: &Shared, request: &Reconfiguration) -> Result<Option<Plan>, Reco
     let fresh = |drive: &&LogDrive| !base.contains(drive.id) && !has_failed(drive.id);
     let available: Vec<DriveId> = healthy.chain(request.available.iter().filter(fresh).map(|drive| drive.id)).collect();
     let none = BTreeSet::new();
-    let choice = DriveSelection {
+    let selection = DriveSelection {
         available: &available,
         failing: &none,
         leaving: &request.leaving,
         copies_wanted: request.copies_wanted,
     };
     let too_few = ReconfigureError::TooFewDrives { what: "new drive set", healthy: 0, copies: 1 };
-    let quorum = choice.quorum(Some(&base), EpochId(shared.entropy().next_u64())).ok_or(too_few)?;
+    let quorum = selection.quorum(Some(&base), EpochId(shared.entropy().next_u64())).ok_or(too_few)?;
     if quorum.drive_set == base.drive_set && quorum.copies == base.copies {
         return Ok(None);
     }
@@ -215,7 +215,7 @@ async fn open_joining_drive(shared: &Arc<Shared>, drive: LogDrive) -> Result<usi
         log.ensure_journal().map_err(ScanError::Failed)?;
         Ok((log, scan))
     };
-    let opened = match shared.shell() {
+    let opened = match shared.writer_mode() {
         WriterMode::Task => open_journal(),
         WriterMode::Thread => match tokio::task::spawn_blocking(open_journal).await {
             Ok(opened) => opened,
@@ -232,13 +232,13 @@ async fn open_joining_drive(shared: &Arc<Shared>, drive: LogDrive) -> Result<usi
     if scan.is_foreign(&epoch.identity) || !scan.epochs.iter().all(known) {
         return Err(ReconfigureError::Foreign { drive: id });
     }
-    let (dir, (_, journal, places)) = (log.dir(), log.into_parts());
+    let (dir, (_, journal, locations)) = (log.dir(), log.into_parts());
     let journal = journal.expect("the journal was just created");
     // The drive's old groups are void or have enough copies elsewhere, so its segments may be reclaimed.
-    let highest = places.highest(|name| epoch.includes(name));
+    let highest = locations.highest(|name| epoch.includes(name));
     let newest = highest.keys().copied().max().unwrap_or(0);
     let reader = Some(journal.reader().clone());
-    let handle = JournalHandle::start(journal, shared.shell(), &format!("log-{id}"), JournalHandle::QUEUE_BYTES);
+    let handle = JournalHandle::start(journal, shared.writer_mode(), &format!("log-{id}"), JournalHandle::QUEUE_BYTES);
     let handle =
         handle.map_err(|source| ReconfigureError::Drive(DriveFailure { drive: id, source: Arc::new(source) }))?;
     let position =
@@ -249,21 +249,21 @@ async fn open_joining_drive(shared: &Arc<Shared>, drive: LogDrive) -> Result<usi
 
 /// Copies acknowledged groups while appends continue. Each round covers the groups written during the previous one and
 /// so is shorter. The remainder is copied during the pause.
-async fn catch_up(shared: &Arc<Shared>, members: impl Fn() -> ReplicationGoal) -> Result<(), ReconfigureError> {
+async fn catch_up(shared: &Arc<Shared>, goal: impl Fn() -> ReplicationGoal) -> Result<(), ReconfigureError> {
     for _ in 0..CATCH_UP_ROUNDS {
         let last = shared.pipeline().tracker.acknowledged();
-        copy_up_to(shared, last, &members).await?;
+        copy_up_to(shared, last, &goal).await?;
     }
     Ok(())
 }
 
 /// Copies until every acknowledged group is on enough of `goal`.
-async fn copy_all(shared: &Arc<Shared>, members: impl Fn() -> ReplicationGoal) -> Result<(), ReconfigureError> {
+async fn copy_all(shared: &Arc<Shared>, goal: impl Fn() -> ReplicationGoal) -> Result<(), ReconfigureError> {
     for _ in 0..COPY_PASSES_MAX {
         let last = shared.pipeline().tracker.acknowledged();
-        copy_up_to(shared, last, &members).await?;
-        let members = members();
-        if shared.pipeline().is_replicated_on(members) {
+        copy_up_to(shared, last, &goal).await?;
+        let goal = goal();
+        if shared.pipeline().is_replicated_on(goal) {
             return Ok(());
         }
     }
@@ -274,18 +274,19 @@ async fn copy_all(shared: &Arc<Shared>, members: impl Fn() -> ReplicationGoal) -
 async fn copy_up_to(
     shared: &Arc<Shared>,
     last: GroupNumber,
-    members: &impl Fn() -> ReplicationGoal,
+    goal: &impl Fn() -> ReplicationGoal,
 ) -> Result<(), ReconfigureError> {
     let mut after = GroupNumber::ZERO;
     while after < last {
         ensure_running(shared)?;
-        let members = members();
-        let mut lacking = shared.pipeline().under_replicated_on(members, after, BATCH_GROUPS, shared.clock().elapsed());
-        lacking.retain(|group| group.name.number <= last);
-        if lacking.is_empty() {
+        let goal = goal();
+        let mut under_replicated =
+            shared.pipeline().under_replicated_on(goal, after, BATCH_GROUPS, shared.clock().elapsed());
+        under_replicated.retain(|group| group.name.number <= last);
+        if under_replicated.is_empty() {
             break;
         }
-        after = copy(shared, lacking).await;
+        after = copy(shared, under_replicated).await;
     }
     Ok(())
 }

@@ -83,7 +83,7 @@ pub struct GroupCopy {
 
 /// The consecutive groups that recovery keeps.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Kept {
+pub struct KeptGroups {
     /// The first group that has not been purged. Earlier ones may still exist on disk.
     pub floor: GroupNumber,
     /// All later groups are void.
@@ -97,7 +97,7 @@ pub struct Kept {
 pub struct StartPlan {
     /// The epoch that the new one continues.
     pub base: Option<EpochId>,
-    pub kept: Kept,
+    pub kept: KeptGroups,
     pub copies: Vec<GroupCopy>,
     /// Members of the drive set that have no record of this log yet, as positions in the scans. All of them must sync
     /// the new epoch before any other drive does; if one fails, a new plan excludes it. Consequently a blank member is
@@ -111,7 +111,7 @@ pub struct StartPlan {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadOnlyLog {
     pub base: EpochRecord,
-    pub kept: Kept,
+    pub kept: KeptGroups,
     pub unmet_quorum: Quorum,
     /// The unavailable drives of that quorum.
     pub missing: Vec<DriveId>,
@@ -162,7 +162,7 @@ fn try_decide(found: &[DriveScan], params: &RecoveryParams) -> Result<Decision, 
         if params.initialized && !directives.accept_loss {
             return Err(RecoveryRejection::LogLost { drives });
         }
-        let kept = Kept { floor: GroupNumber(1), last: GroupNumber::ZERO, groups: Vec::new() };
+        let kept = KeptGroups { floor: GroupNumber(1), last: GroupNumber::ZERO, groups: Vec::new() };
         return next_epoch::plan_next_epoch(&own, usable, params, &lineage, kept, GroupNumber::ZERO);
     };
     let declared_lost = |drive| directives.accept_loss && directives.declared_lost.contains(&drive);

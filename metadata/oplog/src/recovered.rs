@@ -10,7 +10,7 @@ use crate::error::{DriveFailure, OpLogError};
 use crate::group::GroupNumber;
 use crate::oplog::OpLog;
 use crate::record::LogRecord;
-use crate::recover::{Kept, KeptGroup};
+use crate::recover::{KeptGroup, KeptGroups};
 use crate::start::Started;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,7 +67,7 @@ pub struct Recovered {
 }
 
 impl Recovered {
-    pub(crate) fn new(log: &OpLog, kept: Kept, report: StartReport, failed: Vec<DriveFailure>) -> Self {
+    pub(crate) fn new(log: &OpLog, kept: KeptGroups, report: StartReport, failed: Vec<DriveFailure>) -> Self {
         let pipeline = log.shared.pipeline();
         let contents = &pipeline.contents;
         let recovered = Self {

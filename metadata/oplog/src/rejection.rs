@@ -61,8 +61,8 @@ pub enum RecoveryRejection {
     )]
     UnknownEpoch { epoch: EpochId, drives: Vec<DriveId> },
     /// Two drives store different content under the same name. A crash cannot cause this; one of the drives is faulty.
-    #[error("{what} differs between drives: {}", DriveList(drives))]
-    Conflict { what: String, drives: Vec<DriveId> },
+    #[error("{reason} differs between drives: {}", DriveList(drives))]
+    Conflict { reason: String, drives: Vec<DriveId> },
     /// An acknowledged group has no intact copy on the available drives.
     #[error(
         "group {number} of the operation log is missing, although all groups up to {durable} were \

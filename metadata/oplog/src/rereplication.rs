@@ -46,10 +46,10 @@ pub(crate) async fn copy(shared: &Arc<Shared>, batch: Vec<CopyTask>) -> GroupNum
         if bytes >= BATCH_BYTES_MAX {
             break;
         }
-        let CopyTask { name, places, target } = task;
+        let CopyTask { name, locations, target } = task;
         // Advance even if the copy fails, so that the next round makes progress.
         last = name.number;
-        let group = match read_stored(shared, name, &places).await {
+        let group = match read_stored(shared, name, &locations).await {
             Ok(group) => group,
             Err(error) => {
                 tracing::error!(%error, "cannot re-replicate an operation log group: no readable copy");
@@ -125,7 +125,7 @@ async fn restore_if_writable(shared: &Arc<Shared>, drive: usize, handle: &Journa
     };
     let mut effects = Effects::default();
     match handle.append(epoch_append(&epoch)).await {
-        Ok(place) => shared.pipeline().restore_full_drive(drive, epoch.id, place, &mut effects),
+        Ok(location) => shared.pipeline().restore_full_drive(drive, epoch.id, location, &mut effects),
         Err(error) => tracing::debug!(drive, %error, "the drive is still not writable"),
     }
     apply_effects(shared, effects);

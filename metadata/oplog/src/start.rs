@@ -22,7 +22,7 @@ use crate::epoch::{EpochRecord, LogIdentity};
 use crate::error::{DriveFailure, OpLogError};
 use crate::group::{GroupDigest, GroupHead, GroupName, StoredName};
 use crate::options::{LogDrive, Options};
-use crate::recover::{Decision, GroupCopy, Kept, RecoveryParams, StartPlan, decide};
+use crate::recover::{Decision, GroupCopy, KeptGroups, RecoveryParams, StartPlan, decide};
 use crate::scan::{DriveScan, ScannedGroup};
 
 /// The most bytes of copied groups in one write.
@@ -32,7 +32,7 @@ const COPY_BYTES_MAX: usize = 8 << 20;
 #[derive(Debug)]
 pub(crate) struct Started {
     pub drives: Vec<DriveLog>,
-    pub kept: Kept,
+    pub kept: KeptGroups,
     /// The new epoch, or the existing one if the log is read-only.
     pub epoch: EpochRecord,
     /// The drives that synced the new epoch. Empty if the log is read-only.
@@ -49,9 +49,9 @@ pub(crate) fn start(
     identity: LogIdentity,
     options: &Options,
     entropy: &Arc<dyn Entropy>,
-    shell: WriterMode,
+    writer_mode: WriterMode,
 ) -> Result<Started, OpLogError> {
-    let recovery = Recovery::scan_drives(drives, options, entropy, shell)?;
+    let recovery = Recovery::scan_drives(drives, options, entropy, writer_mode)?;
     // A full drive is excluded like a failed one, but must not be reported as missing, because the remedy for a missing
     // drive loses data.
     decide_and_start(recovery, identity, options, entropy).map_err(|error| match error {
@@ -113,9 +113,9 @@ impl Recovery {
         drives: Vec<LogDrive>,
         options: &Options,
         entropy: &Arc<dyn Entropy>,
-        shell: WriterMode,
+        writer_mode: WriterMode,
     ) -> Result<Self, OpLogError> {
-        let parallel = shell == WriterMode::Thread;
+        let parallel = writer_mode == WriterMode::Thread;
         let ids: Vec<DriveId> = drives.iter().map(|drive| drive.id).collect();
         let scanned = map_drives(drives, parallel, |drive| DriveLog::scan(drive, options, entropy));
         let mut recovery = Self { logs: Vec::new(), scans: Vec::new(), failed: Vec::new(), copied: 0, parallel };
@@ -306,7 +306,7 @@ impl Recovery {
         Ok(())
     }
 
-    fn finish(self, identity: &LogIdentity, kept: Kept, epoch: EpochRecord, has_epoch: DriveMask) -> Started {
+    fn finish(self, identity: &LogIdentity, kept: KeptGroups, epoch: EpochRecord, has_epoch: DriveMask) -> Started {
         let foreign = self.scans.iter().filter(|scan| scan.is_foreign(identity)).map(|scan| scan.drive).collect();
         let failing = |position: usize| self.failed.iter().any(|f| f.drive == self.scans[position].drive);
         let writable = has_epoch.iter().filter(|&position| !failing(position)).collect();

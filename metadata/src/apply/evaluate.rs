@@ -10,7 +10,7 @@ use cairn_state_machine::{ApplyError, Batch, Outcome, apply};
 use crate::apply::state::{Applied, Effect, HashLink};
 use crate::apply::{rows_failed, unsupported_version};
 use crate::client::view::RowsAt;
-use crate::config::NodeConfig;
+use crate::config::MetadataConfig;
 use crate::error::NodeFailure;
 use crate::leader::clock::Timestamps;
 
@@ -29,7 +29,7 @@ pub(crate) struct Evaluation {
 pub(crate) struct Evaluator {
     pub(crate) rows: LsmStore,
     pub(crate) applied: Arc<Applied>,
-    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) config: Arc<MetadataConfig>,
 }
 
 impl Evaluator {

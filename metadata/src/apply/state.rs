@@ -321,9 +321,9 @@ impl AppliedState {
         );
         self.last = Some(step.position);
         let times = step.times.unwrap_or_default();
-        let sure = self.confirmed_time().max(times.confirmed);
+        let confirmed = self.confirmed_time().max(times.confirmed);
         self.time = self.time.max(times.date);
-        self.confirmed = (sure != self.time).then_some(sure);
+        self.confirmed = (confirmed != self.time).then_some(confirmed);
         self.log_bytes += step.entry_bytes as u64;
         if let Some(membership) = &step.membership {
             self.membership = Some((step.position, membership.clone()));

@@ -22,9 +22,9 @@ pub(super) struct Backoff {
 
 impl Backoff {
     /// Records that a compaction of `input_bytes` ran from `started` until `now` and failed. Returns the delay.
-    pub(super) fn failed(&mut self, input_bytes: u64, began: Instant, now: Instant) -> Duration {
+    pub(super) fn failed(&mut self, input_bytes: u64, started: Instant, now: Instant) -> Duration {
         let doubled = DELAY_MIN.saturating_mul(2u32.saturating_pow(self.consecutive_failures));
-        let delay = doubled.min(DELAY_MAX).max((now - began) * DELAY_FACTOR);
+        let delay = doubled.min(DELAY_MAX).max((now - started) * DELAY_FACTOR);
         self.consecutive_failures = self.consecutive_failures.saturating_add(1);
         self.limits.push((input_bytes / 2, now + delay));
         delay
@@ -55,9 +55,9 @@ mod tests {
 
     #[test]
     fn small_compactions_resume_before_a_slow_large_one() {
-        let (mut backoff, began) = (Backoff::default(), Instant::now());
-        let after = |seconds| began + Duration::from_secs(seconds);
-        backoff.failed(1000, began, after(3600));
+        let (mut backoff, started) = (Backoff::default(), Instant::now());
+        let after = |seconds| started + Duration::from_secs(seconds);
+        backoff.failed(1000, started, after(3600));
         backoff.failed(100, after(3600), after(3600));
         assert_eq!(backoff.limit(after(3601)), Some(50));
         assert_eq!(backoff.limit(after(3620)), Some(500));

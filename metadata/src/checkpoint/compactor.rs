@@ -68,8 +68,8 @@ impl Compactor {
     async fn attempt(&mut self) -> Result<bool, CheckpointError> {
         let (store, compaction_lock) = (self.store.clone(), self.compaction_lock.clone());
         let _guard = compaction_lock.lock().await;
-        let began = Instant::now();
-        let limit = self.backoff.limit(began);
+        let started = Instant::now();
+        let limit = self.backoff.limit(started);
         let reclaims = store.applied.is_reclaim_urgent();
         let policy = CompactionPolicy {
             input_bytes_max: limit.unwrap_or(u64::MAX),
@@ -81,7 +81,7 @@ impl Compactor {
             match self.compact(plan.clone()).await {
                 Ok(()) => {}
                 Err(CheckpointError::Retryable(error)) => {
-                    let delay = self.backoff.failed(plan.input_bytes, began, Instant::now());
+                    let delay = self.backoff.failed(plan.input_bytes, started, Instant::now());
                     tracing::error!(
                         %error,
                         input_runs = plan.inputs.len(),

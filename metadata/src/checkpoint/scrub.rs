@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::checkpoint::MaintenanceReport;
-use crate::config::{NodeConfig, RunLocations};
+use crate::config::{MetadataConfig, RunLocations};
 use crate::error::NodeFailure;
 use crate::failure::FailureSignal;
 use crate::raft::Raft;
@@ -26,7 +26,7 @@ const STEP_BYTES: u64 = 1 << 20;
 const STEP_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(crate) struct Scrubber {
-    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) config: Arc<MetadataConfig>,
     pub(crate) rows: LsmStore,
     pub(crate) raft: Raft,
     pub(crate) failure: FailureSignal,
@@ -50,7 +50,7 @@ impl Scrubber {
     async fn scrub_forever(&self) {
         tokio::time::sleep(INITIAL_DELAY.min(self.config.scrub_interval)).await;
         loop {
-            let began = Instant::now();
+            let started = Instant::now();
             let mut unreadable = None;
             for run in self.rows.run_set().runs() {
                 if let Err(error) = self.scrub(run.id).await {
@@ -65,7 +65,7 @@ impl Scrubber {
                 let index = self.rows.applied().0;
                 self.failure.fail(NodeFailure::Rows { index, reason: error.to_string() });
             }
-            tokio::time::sleep_until(began + self.config.scrub_interval).await;
+            tokio::time::sleep_until(started + self.config.scrub_interval).await;
         }
     }
 

@@ -11,13 +11,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::{CheckpointError, MaintenanceReport};
 use crate::apply::state::Applied;
-use crate::config::{NodeConfig, RunLocations};
+use crate::config::{MetadataConfig, RunLocations};
 use crate::error::NodeFailure;
 use crate::failure::FailureSignal;
 use crate::raft::{AppliedState, CheckpointRecord, LatestCheckpoint, PurgePoint, StoredRecord};
 
 pub(crate) struct RunStore {
-    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) config: Arc<MetadataConfig>,
     pub(crate) rows: LsmStore,
     pub(crate) applied: Arc<Applied>,
     pub(crate) log: OpLog,

@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 use crate::apply::state::Applied;
 use crate::client::session::Session;
 use crate::client::session::window::WindowFull;
-use crate::config::NodeConfig;
+use crate::config::MetadataConfig;
 use crate::error::{NoWriteQuorum, ProposeError};
 use crate::leader::clock::LeaderClock;
 use crate::leader::{LeaderBackoff, LeaderClient, LeaderLocation};
@@ -233,7 +233,7 @@ pub(crate) struct Queue(mpsc::Receiver<QueuedProposal>);
 
 pub(crate) struct Batcher {
     pub(crate) leader: LeaderClient,
-    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) config: Arc<MetadataConfig>,
     pub(crate) applied: Arc<Applied>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) leader_clock: Arc<Mutex<LeaderClock>>,

@@ -156,7 +156,7 @@ fn sessions(rows: &dyn RowSource) -> Result<Vec<(SessionId, SessionRow)>, RowErr
                 ControlFlow::Continue(())
             }
             (Err(_), _) => {
-                damaged = Some(RowError::Corrupt { key: format!("{key:02x?}"), what: "invalid session key".into() });
+                damaged = Some(RowError::Corrupt { key: format!("{key:02x?}"), reason: "invalid session key".into() });
                 ControlFlow::Break(())
             }
             (_, Err(error)) => {

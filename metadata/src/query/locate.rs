@@ -162,7 +162,7 @@ impl<S: RowSource + ?Sized> Locator<'_, S> {
 
     fn place(&mut self, range: &ExtentRange, skipped: u32, length: u32) -> Result<(ProfileId, LocatedPlace), RowError> {
         let extent = require::<ExtentRow, S>(self.rows, &range.extent)?;
-        let corrupt = |what: &str| RowError::Corrupt { key: format!("{:?}", range.extent), what: what.into() };
+        let corrupt = |reason: &str| RowError::Corrupt { key: format!("{:?}", range.extent), reason: reason.into() };
         let start = range.offset.checked_add(skipped).ok_or_else(|| corrupt("the range offset overflows"))?;
         if start.checked_add(length).is_none_or(|end| end > extent.length) {
             return Err(corrupt("the range is outside its extent"));

@@ -23,7 +23,7 @@ use super::type_config::{LogId, Snapshot, SnapshotMeta};
 use crate::apply::active_version;
 use crate::apply::state::Applied;
 use crate::client::view::RowsAt;
-use crate::config::NodeConfig;
+use crate::config::MetadataConfig;
 use crate::error::NodeFailure;
 use crate::peers::PeerError;
 use crate::wire::{Message, WireError};
@@ -102,7 +102,7 @@ impl Raft {
 #[derive(Debug, Clone)]
 pub(crate) struct SnapshotInstaller {
     pub(crate) locations: cairn_core::watch::Receiver<crate::config::RunLocations>,
-    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) config: Arc<MetadataConfig>,
     pub(crate) rows: LsmStore,
     pub(crate) applied: Arc<Applied>,
     pub(crate) log: cairn_oplog::OpLog,
@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn offer_round_trips_and_is_validated() {
         let vote = StoredVote { term: 2, voted_for: 1, committed: true };
-        let offer = |mark: &CheckpointRecord| SnapshotOffer::new(9, (1, NodeId(4)), vote, &mark.to_bytes());
+        let offer = |record: &CheckpointRecord| SnapshotOffer::new(9, (1, NodeId(4)), vote, &record.to_bytes());
         let decoded = SnapshotOffer::from_body(&offer(&checkpoint(7)).to_body()).unwrap();
         assert_eq!(decoded, offer(&checkpoint(7)));
         // The run set is at index 0, but the checkpoint is at 7.

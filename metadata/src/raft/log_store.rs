@@ -183,10 +183,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut proposed_here = false;
+        let mut proposed_locally = false;
         let note = |entry: &Entry| match &entry.payload {
             EntryPayload::Blank => {}
-            EntryPayload::Normal(EncodedBatch(frame)) => proposed_here = !has_header(frame),
+            EntryPayload::Normal(EncodedBatch(frame)) => proposed_locally = !has_header(frame),
             EntryPayload::Membership(_) => self.hooks.sole_member.invalidate(),
         };
         let framed: Vec<(Position, Bytes)> = entries.into_iter().inspect(note).map(frame).collect();
@@ -200,7 +200,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.last = Some(last.0);
         // Do not speculate on replicated entries: no local caller waits for their outcomes, and the leader is waiting
         // for this write.
-        let own = (proposed_here && framed.len() == 1).then(|| first.1.clone());
+        let own = (proposed_locally && framed.len() == 1).then(|| first.1.clone());
         let mut records = Vec::with_capacity(2);
         if let Some(last) = self.committed_unlogged.take() {
             records.push(LogRecord::Committed { payload: StoredPosition { last }.to_bytes() });

@@ -60,9 +60,9 @@ mod tests {
     fn write_invalidates_current_and_pending_proof() {
         let sole_member = SoleMember::default();
         assert!(!sole_member.is_proven());
-        let begun = sole_member.generation();
+        let generation = sole_member.generation();
         sole_member.invalidate();
-        sole_member.prove(begun);
+        sole_member.prove(generation);
         assert!(!sole_member.is_proven(), "a write happened during the proof");
         sole_member.prove(sole_member.generation());
         assert!(sole_member.is_proven());

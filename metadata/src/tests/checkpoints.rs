@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cairn_core::{DriveId, Geometry, StripeId, StripeShape};
 use cairn_journal::files::FileSystem;
-use cairn_journal::files::faulty::Operation as Disk;
+use cairn_journal::files::faulty::FileOperation as Disk;
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::rows::stripe::PlacedChunk;
 use cairn_state_machine::{Operation, Outcome, due_until};
@@ -93,8 +93,8 @@ fn garbage_triggers_flush_on_idle_node() {
         let shape = StripeShape::for_data(100_000, geometry, 64 * 1024).unwrap();
         let positions = (0..4).map(|n| PlacedChunk { drive: DriveId(n), write: ticket.next_id() }).collect();
         let stripe = StripeId(ticket.id());
-        let made = Operation::CreateStripe { id: stripe, shape, positions };
-        let outcomes = client.propose(vec![made, Operation::FinalizeStripe { id: stripe }]).await.unwrap();
+        let create_stripe = Operation::CreateStripe { id: stripe, shape, positions };
+        let outcomes = client.propose(vec![create_stripe, Operation::FinalizeStripe { id: stripe }]).await.unwrap();
         assert_eq!(outcomes, [Outcome::Done, Outcome::Done]);
         let garbage_at = node.status().applied_index;
         drop(ticket);

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use super::world::{PausedClock, bootstrap, dir};
 use crate::{
-    BlockingMode, Client, FlushPolicy, MetadataNode, NodeConfig, PeerCall, PeerError, Peers, RetentionPolicy,
+    BlockingMode, Client, FlushPolicy, MetadataConfig, MetadataNode, PeerCall, PeerError, Peers, RetentionPolicy,
     StartError, StartMode,
 };
 
@@ -236,7 +236,7 @@ impl Cluster {
             cache_bytes: 1 << 20,
         };
         let directories = (0..DRIVES).map(|drive| dir(drive).join("runs")).collect();
-        let mut config = NodeConfig::new(node, machine.member, directories, COPIES);
+        let mut config = MetadataConfig::new(node, machine.member, directories, COPIES);
         config.blocking = BlockingMode::Inline;
         config.start_mode = machine.start_mode;
         config.peers = Arc::new(Endpoint { from: node, net: self.net.clone() });
@@ -271,7 +271,7 @@ impl Cluster {
         let first = self.add_machine();
         self.machines[first].member = super::world::VOTER;
         let node = self.start(first).await.unwrap();
-        assert!(matches!(node.ready().await, Err(StartError::NotInitialized)));
+        assert!(matches!(node.ready().await, Err(StartError::NotBootstrapped)));
         node.bootstrap(bootstrap()).await.unwrap();
         node.ready().await.unwrap();
         self.machines[first].start_mode = StartMode::Restart;

@@ -14,7 +14,7 @@ use super::world::{bootstrap, write};
 use crate::apply::state::Applied;
 use crate::apply::{Applier, EntryContent};
 use crate::raft::{AppliedState, ENTRY_HEADER_BYTES, MembershipRecord, Position, SoleMember, begin_entry};
-use crate::{FlushPolicy, NodeConfig};
+use crate::{FlushPolicy, MetadataConfig};
 
 fn at(term: u64, index: u64) -> Position {
     Position { term, index }
@@ -43,7 +43,7 @@ fn applier() -> Applier {
     let options = LsmOptions { files, memtable_factory: memtables, entropy, cache_bytes: 1 << 20 };
     let rows = LsmStore::open(options, &RunSet::empty(), &[]).unwrap();
     let applied = Applied::new(AppliedState::default(), FlushPolicy::default(), STATE_MACHINE_VERSION);
-    let config = NodeConfig::new(NodeId(1), 1, Vec::new(), 1);
+    let config = MetadataConfig::new(NodeId(1), 1, Vec::new(), 1);
     let mut applier = Applier::new(rows, Arc::new(applied), Arc::new(config));
     applier.apply(at(0, 0), EntryContent::Membership(MembershipRecord::default())).unwrap();
     applier

@@ -17,7 +17,7 @@ use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::{Operation, Row};
 use tokio::time::Instant;
 
-use crate::{BlockingMode, Client, FlushPolicy, MetadataNode, NodeConfig, RetentionPolicy, StartError, View};
+use crate::{BlockingMode, Client, FlushPolicy, MetadataConfig, MetadataNode, RetentionPolicy, StartError, View};
 
 pub(super) const NODE: NodeId = NodeId(0xA0);
 pub(super) const VOTER: u64 = 1;
@@ -46,7 +46,7 @@ impl Clock for PausedClock {
 
 pub(super) struct World {
     pub(super) files: FaultyFs,
-    pub(super) config: NodeConfig,
+    pub(super) config: MetadataConfig,
     pub(super) clock_ahead: Arc<AtomicU64>,
     pub(super) drives: u64,
     entropy: Arc<SeededEntropy>,
@@ -63,7 +63,7 @@ impl World {
             files.shared().sync_dir(&PathBuf::from("/")).unwrap();
         }
         let directories = (0..DRIVES).map(|drive| dir(drive).join("runs")).collect();
-        let mut config = NodeConfig::new(NODE, VOTER, directories, 3);
+        let mut config = MetadataConfig::new(NODE, VOTER, directories, 3);
         config.blocking = BlockingMode::Inline;
         // Small enough that a few dozen proposals cause a flush, and a few flushes cause a log purge.
         config.flush =
@@ -102,7 +102,7 @@ impl World {
             cache_bytes: 1 << 20,
         };
         let node = MetadataNode::start(self.config.clone(), log, recovered, rows, clock, entropy).await?;
-        if let Err(StartError::NotInitialized) = node.ready().await {
+        if let Err(StartError::NotBootstrapped) = node.ready().await {
             node.bootstrap(bootstrap()).await.map_err(|error| StartError::Raft(error.to_string()))?;
             self.bootstrapped = true;
         }

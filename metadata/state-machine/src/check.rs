@@ -22,12 +22,12 @@ pub struct Violation {
     pub checker: &'static str,
     /// The number of the invariant, as in `docs/invariants.md`.
     pub invariant: u8,
-    pub what: String,
+    pub detail: String,
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "invariant {} ({}): {}", self.invariant, self.checker, self.what)
+        write!(f, "invariant {} ({}): {}", self.invariant, self.checker, self.detail)
     }
 }
 
@@ -70,7 +70,7 @@ pub fn check(rows: &(impl RowSource + ?Sized)) -> Result<Vec<Violation>, RowErro
     for checker in CHECKERS {
         let mut messages = Vec::new();
         (checker.run)(&loaded, &mut messages);
-        let violation = |what| Violation { checker: checker.name, invariant: checker.invariant, what };
+        let violation = |detail| Violation { checker: checker.name, invariant: checker.invariant, detail };
         violations.extend(messages.into_iter().map(violation));
     }
     Ok(violations)

@@ -98,7 +98,8 @@ pub trait Row: Sized {
 
     /// The inverse of [`Self::key`].
     fn parse_key(key: &[u8]) -> Result<Self::Key, RowError> {
-        let invalid = || RowError::Corrupt { key: hex(key), what: format!("invalid key for table {:?}", Self::TABLE) };
+        let invalid =
+            || RowError::Corrupt { key: hex(key), reason: format!("invalid key for table {:?}", Self::TABLE) };
         let (&table, rest) = key.split_first().ok_or_else(invalid)?;
         if table != Self::TABLE as u8 {
             return Err(invalid());
@@ -133,7 +134,7 @@ pub trait Row: Sized {
 
     /// The inverse of [`Self::encode`]. `key` is used only in the error.
     fn decode(key: &[u8], bytes: &[u8]) -> Result<Self, RowError> {
-        let corrupt = |what: String| RowError::Corrupt { key: hex(key), what };
+        let corrupt = |reason: String| RowError::Corrupt { key: hex(key), reason };
         let (&version, rest) = bytes.split_first().ok_or_else(|| corrupt("empty".into()))?;
         if version == 0 || version > Self::VERSION {
             return Err(corrupt(format!(

@@ -15,17 +15,17 @@ pub enum RowError {
     #[error("cannot read metadata rows: {0}")]
     Storage(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// A row cannot be decoded, or a referenced row is missing.
-    #[error("metadata row {key} is corrupt: {what}")]
+    #[error("metadata row {key} is corrupt: {reason}")]
     Corrupt {
         /// The row's key in hexadecimal.
         key: String,
-        what: String,
+        reason: String,
     },
 }
 
 impl RowError {
     pub fn missing<R: Row>(key: &[u8]) -> Self {
-        Self::Corrupt { key: hex(key), what: format!("referenced {:?} row is missing", R::TABLE) }
+        Self::Corrupt { key: hex(key), reason: format!("referenced {:?} row is missing", R::TABLE) }
     }
 }
 

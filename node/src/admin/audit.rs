@@ -14,7 +14,7 @@ use cairn_repair::scan::audit::{self, Comparison, inventory};
 use cairn_repair::scan::drive_states;
 use tokio::sync::watch;
 
-use super::AdminParts;
+use super::AdminDeps;
 use super::error::{Result, conflict, not_found};
 use super::status::drive_state;
 use crate::drives::names::Names;
@@ -76,11 +76,11 @@ pub(super) async fn get(audits: Arc<Audits>, AuditRequest { id, wait }: AuditReq
 }
 
 impl Audits {
-    pub(super) fn new(parts: &AdminParts) -> Self {
+    pub(super) fn new(deps: &AdminDeps) -> Self {
         Self {
-            client: parts.client.clone(),
-            drives: parts.drives.clone(),
-            clock: parts.clock.clone(),
+            client: deps.client.clone(),
+            drives: deps.drives.clone(),
+            clock: deps.clock.clone(),
             latest: Mutex::default(),
         }
     }

@@ -12,7 +12,7 @@ use cairn_repair::scan::drive_states;
 use cairn_state_machine::Operation;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 
-use super::AdminParts;
+use super::AdminDeps;
 use super::error::{Result, commit, conflict, invalid, not_found};
 use super::node::NodeDirectory;
 use crate::drives::local::LocalDrives;
@@ -22,7 +22,7 @@ pub(super) struct Drainer {
     nodes: Arc<NodeDirectory>,
     drives: Arc<Drives>,
     local: Arc<LocalDrives>,
-    meter: StatusTracker,
+    repair_status: StatusTracker,
     clock: Arc<dyn Clock>,
 }
 
@@ -39,13 +39,13 @@ pub(super) async fn apply(drainer: Arc<Drainer>, request: DrainRequest) -> Resul
 }
 
 impl Drainer {
-    pub(super) fn new(parts: &AdminParts, nodes: &Arc<NodeDirectory>) -> Self {
-        let AdminParts { drives, own, meter, clock, .. } = parts;
+    pub(super) fn new(deps: &AdminDeps, nodes: &Arc<NodeDirectory>) -> Self {
+        let AdminDeps { drives, local_drives, repair_status, clock, .. } = deps;
         Self {
             nodes: nodes.clone(),
             drives: drives.clone(),
-            local: own.clone(),
-            meter: meter.clone(),
+            local: local_drives.clone(),
+            repair_status: repair_status.clone(),
             clock: clock.clone(),
         }
     }
@@ -75,7 +75,7 @@ impl Drainer {
             drain::plan(&view, &self.drives, &self.devices(), &selected).await?.map_err(conflict)?
         };
         drop(view);
-        let rate = match self.meter.jobs().bytes_per_second(self.clock.elapsed()) {
+        let rate = match self.repair_status.jobs().bytes_per_second(self.clock.elapsed()) {
             Some(rate) => Some(rate),
             None => drain::estimate_rate(&self.drives, &selected, &*self.clock).await,
         };
@@ -93,7 +93,7 @@ impl Drainer {
             seconds: rate.map(|rate| plan.bytes.div_ceil(rate)),
             survives_drives: plan.survives_drives,
             survives_nodes_now: plan.survives_nodes_now,
-            survives_nodes_after: plan.survives_nodes_then,
+            survives_nodes_after: plan.survives_nodes_after,
         };
         Ok((plan, operations))
     }

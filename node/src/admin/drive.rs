@@ -160,8 +160,8 @@ pub(super) async fn run_locally(local: &LocalDrives, command: &DriveCommand) -> 
 async fn locate(drive: DriveId, directory: PathBuf) -> DriveLocation {
     let path = directory.clone();
     let location = tokio::task::spawn_blocking(move || device::locate(drive, &path)).await;
-    let device::Location { problem, mount, disks } =
-        location.unwrap_or_else(|error| device::Location { problem: Some(error.to_string()), ..Default::default() });
+    let device::DeviceLocation { problem, mount, disks } = location
+        .unwrap_or_else(|error| device::DeviceLocation { problem: Some(error.to_string()), ..Default::default() });
     let mount =
         mount.map(|device::Mount { mount_point, filesystem, device }| Mount { mount_point, filesystem, device });
     let disks = disks.into_iter().map(|device::Disk { name, model, serial, bytes }| PhysicalDisk {

@@ -72,8 +72,8 @@ impl From<MembershipError> for AdminError {
 /// Proposes operations. If the state machine refuses any, the first refusal becomes a conflict error.
 pub(super) async fn commit(client: &Client, operations: Vec<Operation>) -> Result<()> {
     for outcome in client.propose(operations).await? {
-        if let Outcome::Rejected(refusal) = outcome {
-            return Err(refusal.into());
+        if let Outcome::Rejected(rejection) = outcome {
+            return Err(rejection.into());
         }
     }
     Ok(())

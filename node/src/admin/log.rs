@@ -120,13 +120,13 @@ impl<'a> PageBuilder<'a> {
                 if filter.is_some_and(|filter| Some(filter) != bucket.as_deref() && Some(filter) != id.as_deref()) {
                     continue;
                 }
-                let (outcome, refusal) = match &entry.rejected {
+                let (outcome, rejection) = match &entry.rejected {
                     None => (LogOutcome::Unknown, None),
-                    Some(refused) => match refused
+                    Some(rejected) => match rejected
                         .iter()
                         .find(|(proposal, operation, _)| (*proposal, *operation) == (proposal_index, operation_index))
                     {
-                        Some((_, _, refusal)) => (LogOutcome::Refused, Some(refusal.to_string())),
+                        Some((_, _, rejection)) => (LogOutcome::Refused, Some(rejection.to_string())),
                         None => (LogOutcome::Done, None),
                     },
                 };
@@ -144,7 +144,7 @@ impl<'a> PageBuilder<'a> {
                     object: described.key.map(|key| key.as_str().to_owned()),
                     detail: described.detail,
                     outcome,
-                    refusal,
+                    refusal: rejection,
                 });
             }
         }

@@ -12,7 +12,7 @@ use cairn_metadata::{Client, MetadataNode};
 use cairn_state_machine::Operation;
 
 use super::error::{Result, commit, invalid, unavailable};
-use super::{AdminParts, status};
+use super::{AdminDeps, status};
 use crate::peers::view::ClusterView;
 
 /// The longest zone name. Node configuration files have the same limit.
@@ -27,8 +27,8 @@ pub(super) struct NodeDirectory {
 }
 
 impl NodeDirectory {
-    pub(super) fn new(parts: &AdminParts) -> Self {
-        Self { client: parts.client.clone(), raft: parts.node.clone(), cluster: parts.outlook.clone() }
+    pub(super) fn new(deps: &AdminDeps) -> Self {
+        Self { client: deps.client.clone(), raft: deps.node.clone(), cluster: deps.cluster_view.clone() }
     }
 
     pub(super) async fn list(&self) -> Result<Vec<Node>> {

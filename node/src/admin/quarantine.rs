@@ -29,8 +29,8 @@ pub(super) async fn purge(client: Client, request: PurgeRequest) -> Result<Empty
     let purges = writes.iter().copied().map(Operation::PurgeQuarantine);
     let outcomes = client.propose(purges.chain([Operation::ControlRepair(RepairCommand::Run)]).collect()).await?;
     for (write, outcome) in writes.iter().zip(outcomes) {
-        if let Outcome::Rejected(refusal) = outcome {
-            return Err(conflict(format_args!("session {} was not purged: {refusal}", write.session)));
+        if let Outcome::Rejected(rejection) = outcome {
+            return Err(conflict(format_args!("session {} was not purged: {rejection}", write.session)));
         }
     }
     Ok(Empty {})

@@ -12,7 +12,7 @@ use super::error::{Result, invalid};
 use crate::drives::names::Names;
 
 pub(super) async fn plan(
-    (client, drives, meter, clock): (Client, Arc<Drives>, StatusTracker, Arc<dyn Clock>),
+    (client, drives, repair_status, clock): (Client, Arc<Drives>, StatusTracker, Arc<dyn Clock>),
     request: RebalanceRequest,
 ) -> Result<RebalancePlan> {
     let after = request.after.filter(|after| !after.is_empty()).map(|after| after.parse().map(StripeId));
@@ -32,7 +32,7 @@ pub(super) async fn plan(
         chunks: page.all.chunks,
         chunks_moving: page.moving.chunks,
         bytes_moving: page.moving.bytes,
-        bytes_per_second: meter.jobs().bytes_per_second(clock.elapsed()),
+        bytes_per_second: repair_status.jobs().bytes_per_second(clock.elapsed()),
         drives,
         next: page.next.map(|next| next.to_string()),
     })

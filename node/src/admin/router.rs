@@ -23,25 +23,25 @@ use super::node::NodeDirectory;
 use super::status::StatusService;
 use super::unreadable::UnreadableScanner;
 use super::{
-    AdminParts, audit, bucket, drain, drive, log, node, placement, profile, quarantine, raft, rebalance, repair,
-    secret, status, unreadable, user,
+    AdminDeps, audit, bucket, drain, drive, log, node, placement, profile, quarantine, raft, rebalance, repair, secret,
+    status, unreadable, user,
 };
 
 /// Builds the router. The second argument of each line is all that the handler can access.
-pub(super) fn build(parts: &AdminParts, status: &Arc<StatusService>, scanner: &Arc<UnreadableScanner>) -> Router {
-    let client = &parts.client;
-    let nodes = Arc::new(NodeDirectory::new(parts));
-    let storage = (client.clone(), parts.drives.clone());
-    let owners = (client.clone(), parts.own.clone(), parts.outlook.clone().map(Arc::new));
-    let drainer = Arc::new(drain::Drainer::new(parts, &nodes));
-    let audits = Arc::new(audit::Audits::new(parts));
-    let users = Arc::new(user::Users::new(parts));
+pub(super) fn build(deps: &AdminDeps, status: &Arc<StatusService>, scanner: &Arc<UnreadableScanner>) -> Router {
+    let client = &deps.client;
+    let nodes = Arc::new(NodeDirectory::new(deps));
+    let storage = (client.clone(), deps.drives.clone());
+    let owners = (client.clone(), deps.local_drives.clone(), deps.cluster_view.clone().map(Arc::new));
+    let drainer = Arc::new(drain::Drainer::new(deps, &nodes));
+    let audits = Arc::new(audit::Audits::new(deps));
+    let users = Arc::new(user::Users::new(deps));
 
     let mut routes = Routes::default();
     routes.add(api::GET_STATUS, status, status::get);
     routes.add(
         api::CHECK_NODES,
-        &(nodes.clone(), parts.certificates.clone(), parts.clock.clone()),
+        &(nodes.clone(), deps.certificates.clone(), deps.clock.clone()),
         node::check::check_all,
     );
     routes.add(api::CAN_STOP_NODE, status, node::can_stop::check);
@@ -49,7 +49,7 @@ pub(super) fn build(parts: &AdminParts, status: &Arc<StatusService>, scanner: &A
     routes.add(api::SET_ZONE, &nodes, node::set_zone);
     routes.add(api::GET_SECRET, &nodes, secret::get);
     routes.add(api::ROTATE_SECRET, &nodes, secret::rotate);
-    routes.add(api::ADD_DRIVE, &parts.newcomers, drive::add);
+    routes.add(api::ADD_DRIVE, &deps.drive_adder, drive::add);
     routes.add(api::IDENTIFY_DRIVE, &owners, drive::identify);
     routes.add(api::GET_SCRUB, &owners, drive::scrub_status);
     routes.add(api::START_SCRUB, &owners, drive::start_scrub);
@@ -57,7 +57,7 @@ pub(super) fn build(parts: &AdminParts, status: &Arc<StatusService>, scanner: &A
     routes.add(api::DRAIN, &drainer, drain::apply);
     routes.add(
         api::PLAN_REBALANCE,
-        &(client.clone(), parts.drives.clone(), parts.meter.clone(), parts.clock.clone()),
+        &(client.clone(), deps.drives.clone(), deps.repair_status.clone(), deps.clock.clone()),
         rebalance::plan,
     );
     routes.add(api::CONTROL_REPAIR, client, repair::control);
@@ -73,10 +73,10 @@ pub(super) fn build(parts: &AdminParts, status: &Arc<StatusService>, scanner: &A
     routes.add(api::APPLY_PROFILE, &storage, profile::apply);
     routes.add(api::GET_PLACEMENT, &storage, placement::get);
     routes.add(api::LIST_UNREADABLE, scanner, unreadable::list);
-    routes.add(api::READ_LOG, &(parts.node.clone(), client.clone()), log::read);
+    routes.add(api::READ_LOG, &(deps.node.clone(), client.clone()), log::read);
     routes.add(api::GET_AUDIT, &audits, audit::get);
     routes.add(api::START_AUDIT, &audits, audit::start);
-    routes.add(api::GET_RAFT, &parts.node, raft::get);
+    routes.add(api::GET_RAFT, &deps.node, raft::get);
     routes.add(api::CHANGE_RAFT, &nodes, raft::change);
     routes.add(api::LIST_USERS, &users, user::list);
     routes.add(api::CREATE_USER, &users, user::create);

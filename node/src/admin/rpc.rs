@@ -33,10 +33,10 @@ pub(super) enum RpcError {
 
 /// The repair leader, if it is another node. Only the repair leader knows the redundancy of the data.
 pub(super) fn remote_repair_leader<'a>(
-    meter: &StatusTracker,
+    repair_status: &StatusTracker,
     cluster: Option<&'a ClusterView>,
 ) -> Option<(&'a ClusterView, NodeId)> {
-    let Leadership::Following(leader) = meter.leadership() else { return None };
+    let Leadership::Following(leader) = repair_status.leadership() else { return None };
     cluster.filter(|cluster| cluster.local.node != leader.node).map(|cluster| (cluster, leader.node))
 }
 

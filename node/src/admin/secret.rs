@@ -172,7 +172,7 @@ fn first_failure(replies: &[NodeReply<'_>]) -> Option<String> {
             Err(CallError::Declined(_, Declined::NoMethod)) => {
                 "its release does not support rotation: upgrade it first".to_owned()
             }
-            Err(CallError::Rejected(_, refusal)) => refusal.to_string(),
+            Err(CallError::Rejected(_, rejection)) => rejection.to_string(),
             Err(_) => "it does not respond".to_owned(),
         };
         Some(format!("node {} ({}): {reason}", node.id, node.address.as_deref().unwrap_or("address unknown")))

@@ -27,7 +27,7 @@ use cairn_repair::{FaultQueue, RateLimiter, StatusTracker};
 use self::probe::Probes;
 use self::report::Sources;
 pub(super) use self::report::drive_state;
-use super::AdminParts;
+use super::AdminDeps;
 use super::error::Result;
 use super::rpc::{self, RpcError};
 use crate::drives::local::LocalDrives;
@@ -42,26 +42,26 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct StatusService {
     pub node: MetadataNode,
-    pub own: Arc<LocalDrives>,
+    pub local_drives: Arc<LocalDrives>,
     pub clock: Arc<dyn Clock>,
     pub certificates: Certificates,
     /// The other nodes; `None` on a standalone server.
-    pub outlook: Option<ClusterView>,
+    pub cluster_view: Option<ClusterView>,
     pub(super) client: Client,
     pub(super) drives: Arc<Drives>,
-    sealer: SecretCipher,
-    meter: StatusTracker,
-    pace: Arc<RateLimiter>,
+    secret_cipher: SecretCipher,
+    repair_status: StatusTracker,
+    repair_limiter: Arc<RateLimiter>,
     faults: Arc<FaultQueue>,
 }
 
 /// The status for an operator: corrected by probing the nodes, and with advice.
 pub(super) async fn get(service: Arc<StatusService>, _: Empty) -> Result<ClusterStatus> {
-    let cluster = service.outlook.as_ref();
+    let cluster = service.cluster_view.as_ref();
     let (status, probes) = futures::join!(service.cluster(), Probes::of_alive(cluster));
     let mut status = status?;
     probes.apply(&mut status);
-    for (drive, count) in service.own.damaged() {
+    for (drive, count) in service.local_drives.damaged() {
         probe::record_damage(&mut status, drive, count);
     }
     let certificates = status.nodes.iter().filter_map(|node| {
@@ -77,25 +77,26 @@ pub(super) async fn get(service: Arc<StatusService>, _: Empty) -> Result<Cluster
 }
 
 impl StatusService {
-    pub(super) fn new(parts: &AdminParts) -> Self {
+    pub(super) fn new(deps: &AdminDeps) -> Self {
         Self {
-            node: parts.node.clone(),
-            own: parts.own.clone(),
-            clock: parts.clock.clone(),
-            certificates: parts.certificates.clone(),
-            outlook: parts.outlook.clone(),
-            client: parts.client.clone(),
-            drives: parts.drives.clone(),
-            sealer: parts.sealer.clone(),
-            meter: parts.meter.clone(),
-            pace: parts.pace.clone(),
-            faults: parts.faults.clone(),
+            node: deps.node.clone(),
+            local_drives: deps.local_drives.clone(),
+            clock: deps.clock.clone(),
+            certificates: deps.certificates.clone(),
+            cluster_view: deps.cluster_view.clone(),
+            client: deps.client.clone(),
+            drives: deps.drives.clone(),
+            secret_cipher: deps.secret_cipher.clone(),
+            repair_status: deps.repair_status.clone(),
+            repair_limiter: deps.repair_limiter.clone(),
+            faults: deps.faults.clone(),
         }
     }
 
     /// The repair leader's status. If it does not respond, the local status, marked as not fully redundant.
     pub async fn cluster(&self) -> Result<ClusterStatus> {
-        let Some((cluster, repair_leader)) = rpc::remote_repair_leader(&self.meter, self.outlook.as_ref()) else {
+        let Some((cluster, repair_leader)) = rpc::remote_repair_leader(&self.repair_status, self.cluster_view.as_ref())
+        else {
             return self.local().await;
         };
         let liveness = cluster.members.borrow().liveness(repair_leader);
@@ -115,12 +116,12 @@ impl StatusService {
 
     pub(super) async fn local(&self) -> Result<ClusterStatus> {
         let view = self.client.read().await?;
-        let (metadata, nodes) = nodes::read(&view, &self.node.status(), self.outlook.as_ref())?;
+        let (metadata, nodes) = nodes::read(&view, &self.node.status(), self.cluster_view.as_ref())?;
         let sources = Sources {
             drives: &self.drives,
-            open: &self.own.opened(),
-            meter: &self.meter,
-            throttle: self.pace.status(),
+            open: &self.local_drives.opened(),
+            repair_status: &self.repair_status,
+            throttle: self.repair_limiter.status(),
             now: self.clock.elapsed(),
             faults_waiting: self.faults.waiting(),
             metadata,
@@ -128,7 +129,7 @@ impl StatusService {
             wall: self.clock.wall(),
         };
         let mut status = report::build(&view, &sources)?;
-        status.undecryptable_access_keys = self.sealer.count_undecryptable(&view)?;
+        status.undecryptable_access_keys = self.secret_cipher.count_undecryptable(&view)?;
         if let Some(read_only) = self.client.read_only() {
             status.fully_redundant = false;
             status.reasons.insert(0, read_only.to_string());
@@ -137,6 +138,6 @@ impl StatusService {
     }
 
     pub fn engines(&self) -> Vec<(DriveId, EngineStats)> {
-        self.own.opened().iter().map(|drive| (drive.drive(), engine::stats(drive))).collect()
+        self.local_drives.opened().iter().map(|drive| (drive.drive(), engine::stats(drive))).collect()
     }
 }

@@ -17,7 +17,7 @@ use cairn_state_machine::{Row, RowError};
 
 use super::error::{Result, invalid, unavailable};
 use super::rpc::{self, RpcError};
-use super::{AdminParts, bucket};
+use super::{AdminDeps, bucket};
 use crate::format::timestamp;
 use crate::peers::rpc::UNREADABLE;
 use crate::peers::view::ClusterView;
@@ -34,13 +34,14 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(super) struct UnreadableScanner {
     client: Client,
-    meter: StatusTracker,
+    repair_status: StatusTracker,
     clock: Arc<dyn Clock>,
     cluster: Option<ClusterView>,
 }
 
 pub(super) async fn list(scanner: Arc<UnreadableScanner>, request: UnreadableRequest) -> Result<UnreadablePage> {
-    let Some((cluster, repair_leader)) = rpc::remote_repair_leader(&scanner.meter, scanner.cluster.as_ref()) else {
+    let Some((cluster, repair_leader)) = rpc::remote_repair_leader(&scanner.repair_status, scanner.cluster.as_ref())
+    else {
         return scanner.scan(request).await;
     };
     rpc::call(&cluster.pool, repair_leader, UNREADABLE, &request, RPC_TIMEOUT).await.map_err(|error| match error {
@@ -50,13 +51,18 @@ pub(super) async fn list(scanner: Arc<UnreadableScanner>, request: UnreadableReq
 }
 
 impl UnreadableScanner {
-    pub(super) fn new(parts: &AdminParts) -> Self {
-        let AdminParts { client, meter, clock, outlook, .. } = parts;
-        Self { client: client.clone(), meter: meter.clone(), clock: clock.clone(), cluster: outlook.clone() }
+    pub(super) fn new(deps: &AdminDeps) -> Self {
+        let AdminDeps { client, repair_status, clock, cluster_view, .. } = deps;
+        Self {
+            client: client.clone(),
+            repair_status: repair_status.clone(),
+            clock: clock.clone(),
+            cluster: cluster_view.clone(),
+        }
     }
 
     pub(super) async fn scan(&self, request: UnreadableRequest) -> Result<UnreadablePage> {
-        if self.meter.redundancy().as_of_index.is_none() {
+        if self.repair_status.redundancy().as_of_index.is_none() {
             return Err(unavailable("the redundancy check has not finished: try again"));
         }
         let view = self.client.read().await?;
@@ -66,7 +72,7 @@ impl UnreadableScanner {
             (None, Some(name)) => VersionWalk::new(Some(bucket::find(&view, &name)?.0)),
             (None, None) => VersionWalk::new(None),
         };
-        let (unavailable, clock) = (self.meter.unavailable(), self.clock.clone());
+        let (unavailable, clock) = (self.repair_status.unavailable(), self.clock.clone());
         // Reading rows may block on files.
         Ok(tokio::task::spawn_blocking(move || page(&view, &unavailable, walk, &*clock)).await??)
     }

@@ -16,7 +16,7 @@ use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::{Operation, Outcome, Rejection, Row, RowError, RowSource};
 use zeroize::Zeroizing;
 
-use super::AdminParts;
+use super::AdminDeps;
 use super::error::{AdminError, Result, commit, invalid, not_found, unavailable};
 
 const PAGE_MAX: usize = 1000;
@@ -24,7 +24,7 @@ const PAGE_MAX: usize = 1000;
 pub(super) struct Users {
     cluster: ClusterId,
     client: Client,
-    sealer: SecretCipher,
+    secret_cipher: SecretCipher,
     entropy: Arc<dyn Entropy>,
 }
 
@@ -71,9 +71,14 @@ fn no_such_user() -> AdminError {
 }
 
 impl Users {
-    pub(super) fn new(parts: &AdminParts) -> Self {
-        let AdminParts { cluster, client, sealer, entropy, .. } = parts;
-        Self { cluster: *cluster, client: client.clone(), sealer: sealer.clone(), entropy: entropy.clone() }
+    pub(super) fn new(deps: &AdminDeps) -> Self {
+        let AdminDeps { cluster, client, secret_cipher, entropy, .. } = deps;
+        Self {
+            cluster: *cluster,
+            client: client.clone(),
+            secret_cipher: secret_cipher.clone(),
+            entropy: entropy.clone(),
+        }
     }
 
     async fn find(&self, access_key: &str) -> Result<Option<AccessKeyRow>> {
@@ -82,7 +87,7 @@ impl Users {
 
     /// `None` for a usable root key, which can be neither listed nor deleted.
     fn describe(&self, access_key: &str, row: &AccessKeyRow) -> Option<User> {
-        let undecryptable = self.sealer.decrypt(access_key, &row.encrypted_secret).is_err();
+        let undecryptable = self.secret_cipher.decrypt(access_key, &row.encrypted_secret).is_err();
         (!row.root || undecryptable).then(|| User {
             id: user_id(self.cluster, access_key),
             access_key: access_key.to_owned(),
@@ -99,7 +104,8 @@ impl Users {
             access_key,
             secret_key: BASE64.encode(&random[..]),
         };
-        let encrypted = self.sealer.encrypt(&user.access_key, &user.secret_key, &*self.entropy).map_err(unavailable)?;
+        let encrypted =
+            self.secret_cipher.encrypt(&user.access_key, &user.secret_key, &*self.entropy).map_err(unavailable)?;
         let put =
             Operation::PutAccessKey { id: user.access_key.clone(), encrypted_secret: encrypted.into(), root: false };
         match &self.client.propose(vec![put]).await?[..] {

@@ -73,8 +73,8 @@ impl JoinToken {
             }
             bytes.extend(seed.port().to_be_bytes());
         }
-        let check = checksum(&bytes);
-        bytes.extend(check);
+        let sum = checksum(&bytes);
+        bytes.extend(sum);
         Zeroizing::new(format!("{prefix}{}", *Zeroizing::new(hex::encode(&*bytes))))
     }
 

@@ -8,7 +8,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Component, Path, PathBuf};
 
 use cairn_core::{ClusterId, Entropy};
-use cairn_storage_node::{DriveDir, Formation, Identity};
+use cairn_storage_node::{DriveDir, DriveIdentity, Formation};
 
 use crate::config::cluster_file::{ClusterFile, ClusterFileError};
 use crate::config::cluster_secret::ClusterSecret;
@@ -89,7 +89,7 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
 /// still exist.
 pub fn load_or_create_cluster_file(
     dir: &Path,
-    drives: impl IntoIterator<Item = Identity>,
+    drives: impl IntoIterator<Item = DriveIdentity>,
     entropy: &dyn Entropy,
 ) -> Result<ClusterFile, ClusterFileError> {
     let path = dir.join(CLUSTER_FILE);

@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn invalid_settings_are_refused_by_key() {
-        for (more, word) in [
+        for (more, expected) in [
             ("colour = 'red'", "colour"),
             ("roles = []", "roles"),
             ("roles = ['king']", "king"),
@@ -212,9 +212,9 @@ mod tests {
             ("zone = 7", "zone"),
         ] {
             let error = read(&format!("{MINIMAL}{more}\n")).unwrap_err().to_string();
-            assert!(error.contains(word), "{more}: {error}");
+            assert!(error.contains(expected), "{more}: {error}");
         }
-        for (from, to, word) in [
+        for (from, to, expected) in [
             ("['drive-1']", "[]", "drives"),
             ("['drive-1']", "['a', 'a']", "twice"),
             ("s3 = '127.0.0.1:9000'", "", "s3"),
@@ -222,7 +222,7 @@ mod tests {
             ("127.0.0.1:7001", "0.0.0.0:7001", "listen"),
         ] {
             let error = read(&MINIMAL.replace(from, to)).unwrap_err().to_string();
-            assert!(error.contains(word), "{to}: {error}");
+            assert!(error.contains(expected), "{to}: {error}");
         }
     }
 }

@@ -80,7 +80,7 @@ impl NodeTlsConfig {
         let identity = TlsCredentials::new(certificate.certified, Arc::new(roots.clone()), provider);
         let identity = identity.map_err(|error| TlsError::Malformed {
             path: self.certificate.clone(),
-            what: format!("other nodes would reject this certificate: {error}"),
+            reason: format!("other nodes would reject this certificate: {error}"),
         })?;
         let identity = identity.valid_until(certificate.valid_until);
         Ok((identity, Loaded { certificate: certificate.hash, roots }))

@@ -101,10 +101,10 @@ impl PeerSecrets {
 
     /// Retires every secret but this one. Returns false, and changes nothing, if it is not an accepted secret.
     pub fn retire_others(&mut self, only: Fingerprint, cluster: ClusterId) -> bool {
-        let Some(kept) = self.accepted.iter().find(|secret| Fingerprint::of(secret) == only).cloned() else {
+        let Some(accepted_secret) = self.accepted.iter().find(|secret| Fingerprint::of(secret) == only).cloned() else {
             return false;
         };
-        self.replace_all(kept, cluster);
+        self.replace_all(accepted_secret, cluster);
         true
     }
 
@@ -151,7 +151,7 @@ mod tests {
         let mut nodes =
             [PeerSecrets::initial(&secret(1)), PeerSecrets::initial(&secret(1)), PeerSecrets::initial(&secret(1))];
         let share_a_secret = |nodes: &[PeerSecrets]| {
-            nodes.iter().all(|a| nodes.iter().all(|b| a.accepted.iter().any(|pass| b.accepted.contains(pass))))
+            nodes.iter().all(|a| nodes.iter().all(|b| a.accepted.iter().any(|shared| b.accepted.contains(shared))))
         };
         for at in 0..3 {
             nodes[at].accept(secret(2));

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use cairn_core::{ClusterId, DriveId, Geometry};
 use cairn_journal::files::FileSystem;
-use cairn_storage_node::{DirError, DirState, DriveDir, Formation, Identity};
+use cairn_storage_node::{DirError, DirState, DriveDir, DriveIdentity, Formation};
 
 use crate::config::credentials::Credentials;
 
@@ -66,7 +66,7 @@ fn list(paths: &[PathBuf]) -> String {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Plan {
     pub total: u16,
-    pub present: Vec<(u16, Identity)>,
+    pub present: Vec<(u16, DriveIdentity)>,
     pub to_format: Vec<u16>,
     /// The numbers of the unreadable drives, with their errors. Together with `to_format` there are at most m.
     pub failing: Vec<(u16, String)>,
@@ -105,7 +105,7 @@ pub fn plan(files: &dyn FileSystem, dir: &Path, requested: Option<u16>) -> Resul
                 drives.insert(number, identity);
             }
             DirState::Foreign(names) => return Err(DirError::Foreign { path, names }.into()),
-            DirState::Corrupt(what) => return Err(DirError::Corrupt { file: path, what }.into()),
+            DirState::Corrupt(reason) => return Err(DirError::Corrupt { file: path, reason }.into()),
             DirState::Newer(found) => return Err(DirError::Newer { path, found }.into()),
         }
     }
@@ -148,7 +148,7 @@ pub fn error_chain(error: &dyn std::error::Error) -> String {
     causes.fold(error.to_string(), |line, cause| format!("{line}: {cause}"))
 }
 
-fn require_one_cluster(dir: &Path, drives: &BTreeMap<u16, Identity>) -> Result<(), DevLayoutError> {
+fn require_one_cluster(dir: &Path, drives: &BTreeMap<u16, DriveIdentity>) -> Result<(), DevLayoutError> {
     let mut first: Option<(u16, ClusterId)> = None;
     let mut seen: BTreeMap<DriveId, u16> = BTreeMap::new();
     for (&number, identity) in drives {
@@ -174,8 +174,8 @@ mod tests {
 
     use super::*;
 
-    fn identity(cluster: u128, number: u16, total: u16, state: Formation) -> Identity {
-        Identity {
+    fn identity(cluster: u128, number: u16, total: u16, state: Formation) -> DriveIdentity {
+        DriveIdentity {
             cluster: ClusterId(cluster),
             node: NodeId(1),
             drive: DriveId(u64::from(number)),
@@ -185,7 +185,7 @@ mod tests {
         }
     }
 
-    fn format_drive(dir: &Path, number: u16, identity: Identity) {
+    fn format_drive(dir: &Path, number: u16, identity: DriveIdentity) {
         let files: Arc<dyn FileSystem> = Arc::new(RealFs);
         DriveDir::format(files, &path(dir, number), identity).unwrap();
     }
@@ -219,9 +219,9 @@ mod tests {
             assert_eq!(plan.present.len(), 6 - missing.len());
         }
         let dir = layout_with(6, &[1, 4, 6], Formation::Formed);
-        let refused = plan(&RealFs, dir.path(), None).unwrap_err().to_string();
+        let message = plan(&RealFs, dir.path(), None).unwrap_err().to_string();
         for number in [1, 4, 6] {
-            assert!(refused.contains(&path(dir.path(), number).display().to_string()), "{refused}");
+            assert!(message.contains(&path(dir.path(), number).display().to_string()), "{message}");
         }
     }
 
@@ -236,10 +236,10 @@ mod tests {
         fail(dir.path(), 2);
         let found = plan(&RealFs, dir.path(), None).unwrap();
         assert_eq!((numbers(&found), found.to_format), (vec![1, 3, 4, 6], vec![5]));
-        assert!(matches!(&found.failing[..], [(2, why)] if why.contains("drive-2")), "{:?}", found.failing);
+        assert!(matches!(&found.failing[..], [(2, reason)] if reason.contains("drive-2")), "{:?}", found.failing);
         fail(dir.path(), 6);
-        let refused = plan(&RealFs, dir.path(), None).unwrap_err().to_string();
-        assert!(refused.contains("drive-2"), "three unavailable drives exceed m = 2: {refused}");
+        let message = plan(&RealFs, dir.path(), None).unwrap_err().to_string();
+        assert!(message.contains("drive-2"), "three unavailable drives exceed m = 2: {message}");
         let dir = layout_with(6, &[], Formation::Forming);
         fail(dir.path(), 2);
         assert!(plan(&RealFs, dir.path(), None).is_err(), "no bootstrap on a failing disk");

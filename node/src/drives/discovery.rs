@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use cairn_core::DriveId;
 use cairn_journal::files::FileSystem;
-use cairn_storage_node::{DirError, DirState, DriveDir, Formation, Identity};
+use cairn_storage_node::{DirError, DirState, DriveDir, DriveIdentity, Formation};
 
 use crate::drives::dev_layout::error_chain;
 
@@ -56,7 +56,7 @@ fn list(paths: &[PathBuf]) -> String {
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Discovery {
-    pub present: Vec<(PathBuf, Identity)>,
+    pub present: Vec<(PathBuf, DriveIdentity)>,
     pub to_format: Vec<PathBuf>,
     /// The directories that the server starts without.
     pub skipped: Vec<SkippedDir>,
@@ -86,7 +86,9 @@ pub fn discover(files: &dyn FileSystem, paths: &[PathBuf], form: bool) -> Result
             Ok(DirState::Missing) => discovery.skipped.push(skipped("does not exist", false)),
             Ok(DirState::Empty) => discovery.skipped.push(skipped("is empty", false)),
             Ok(DirState::Foreign(names)) => return Err(DirError::Foreign { path: path.clone(), names }.into()),
-            Ok(DirState::Corrupt(what)) => return Err(DirError::Corrupt { file: path.clone(), what }.into()),
+            Ok(DirState::Corrupt(detail)) => {
+                return Err(DirError::Corrupt { file: path.clone(), reason: detail }.into());
+            }
             Ok(DirState::Newer(version)) => {
                 return Err(DirError::Newer { path: path.clone(), found: version }.into());
             }
@@ -122,7 +124,7 @@ pub fn require_distinct(paths: &[PathBuf]) -> Result<(), DiscoveryError> {
 }
 
 /// Refuses drives of different clusters or nodes, and copies of a drive.
-pub fn require_one_node(drives: &[(PathBuf, Identity)]) -> Result<(), DiscoveryError> {
+pub fn require_one_node(drives: &[(PathBuf, DriveIdentity)]) -> Result<(), DiscoveryError> {
     let mut seen: BTreeMap<DriveId, &Path> = BTreeMap::new();
     let Some((first_path, first)) = drives.first() else { return Ok(()) };
     for (path, identity) in drives {
@@ -152,7 +154,7 @@ mod tests {
     use super::*;
 
     fn format_drive(path: &Path, cluster: u128, node: u64, drive: u64, state: Formation) {
-        let identity = Identity {
+        let identity = DriveIdentity {
             cluster: ClusterId(cluster),
             node: NodeId(node),
             drive: DriveId(drive),

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, LogIndex};
 use cairn_journal::WriterMode;
-use cairn_repair::scan::damage::{Damage, DamageRecord};
+use cairn_repair::scan::damage::{DamageRecord, DamageSet};
 use cairn_storage_node::{DamageSink, Drive, DriveOptions, FailedDrive, IndexKind, OpenError, Scrub, ScrubConfig};
 use futures::future::join_all;
 
@@ -75,18 +75,19 @@ impl LocalDrives {
         for UnusableDir { path, drive, reason } in locked.unusable() {
             failed.push(format!("{}: {reason}", path.display()));
             let Some(drive) = *drive else { continue };
-            let error = OpenError::Directory { drive, why: reason.clone() };
+            let error = OpenError::Directory { drive, reason: reason.clone() };
             placeholders.push(Arc::new(FailedDrive::new(drive, path, error)));
         }
         for MissingDrive { drive, label } in missing {
             failed.push(format!("{label} (drive {drive}) is missing"));
-            let error = OpenError::Directory { drive: *drive, why: "the drive is missing".to_owned() };
+            let error = OpenError::Directory { drive: *drive, reason: "the drive is missing".to_owned() };
             placeholders.push(Arc::new(FailedDrive::new(*drive, Path::new(label), error)));
         }
         for dir in locked.dirs().iter().chain(locked.moved()) {
             match Drive::open(dir.clone(), &options, env.clock.clone(), env.entropy.clone()) {
                 Ok(drive) => {
-                    let warnings = drive.report().fitness.map_or_else(Vec::new, |fitness| fitness.warnings());
+                    let warnings =
+                        drive.report().capabilities.map_or_else(Vec::new, |capabilities| capabilities.warnings());
                     let path = dir.path().display();
                     notices
                         .extend(warnings.into_iter().map(|warnings| format!("the filesystem of {path}: {warnings}")));
@@ -158,7 +159,7 @@ impl LocalDrives {
     }
 
     /// Starts the periodic scrub and the health monitor of every drive. Damage is reported to repair.
-    pub fn start_scrubs(&self, env: &Environment, damage: &Arc<Damage>) {
+    pub fn start_scrubs(&self, env: &Environment, damage: &Arc<DamageSet>) {
         for entry in &mut *self.entries() {
             assert!(entry.scrub.is_none(), "the scrub is already running");
             entry.scrub = Some(start_scrub(&entry.drive, env, damage));
@@ -167,7 +168,7 @@ impl LocalDrives {
     }
 
     /// Adds a drive while the process runs.
-    pub fn add(&self, drive: Arc<Drive>, env: &Environment, damage: &Arc<Damage>) {
+    pub fn add(&self, drive: Arc<Drive>, env: &Environment, damage: &Arc<DamageSet>) {
         self.publish(drive.clone());
         let scrub = Some(start_scrub(&drive, env, damage));
         monitor(&drive, env);
@@ -235,17 +236,17 @@ pub fn drive_options(env: &Environment) -> DriveOptions {
     let index = env
         .index_cache_mib
         .map_or(IndexKind::Memory, |mib| IndexKind::Sled { cache_bytes: u64::from(mib.get()) << 20 });
-    DriveOptions { shell: env.shell, index, head_cache_bytes: HEAD_CACHE_BYTES, ..DriveOptions::default() }
+    DriveOptions { writer_mode: env.writer_mode, index, head_cache_bytes: HEAD_CACHE_BYTES, ..DriveOptions::default() }
 }
 
-fn start_scrub(drive: &Arc<Drive>, env: &Environment, damage: &Arc<Damage>) -> Scrub {
+fn start_scrub(drive: &Arc<Drive>, env: &Environment, damage: &Arc<DamageSet>) -> Scrub {
     let sink = Arc::new(RepairSink(damage.clone()));
     Scrub::start(drive.clone(), ScrubConfig::default(), sink, env.clock.clone())
 }
 
 /// Monitors a drive's files and free space while it is open. Skipped in simulations, where files do not disappear.
 fn monitor(drive: &Arc<Drive>, env: &Environment) {
-    if env.shell == WriterMode::Thread {
+    if env.writer_mode == WriterMode::Thread {
         let drive = Arc::downgrade(drive);
         tokio::spawn(async move {
             let mut fullness = FullnessLog::default();
@@ -263,7 +264,7 @@ fn monitor(drive: &Arc<Drive>, env: &Environment) {
 
 /// Forwards damage from a scrub to repair. The scrub read the device, so no second check is needed.
 #[derive(Debug)]
-struct RepairSink(Arc<Damage>);
+struct RepairSink(Arc<DamageSet>);
 
 impl DamageSink for RepairSink {
     fn damaged(&self, chunk: ChunkName, drive: DriveId, error: &ChunkError) {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cairn_core::{ClusterId, DriveId, Geometry, NodeId};
-use cairn_storage_node::{DirError, DirState, DriveDir, Formation, Identity, Slot, require_capacity};
+use cairn_storage_node::{DirError, DirState, DriveDir, DriveIdentity, Formation, Slot, require_capacity};
 
 use crate::config::cluster_file::ClusterFile;
 use crate::config::cluster_secret::ClusterSecret;
@@ -59,7 +59,7 @@ impl LockedDrives {
         let (cluster, node) = (file.cluster, standalone_node(env, &dirs, file.cluster)?);
         plan.to_format.iter().try_for_each(|&number| require_capacity(&*env.files, &dev_layout::path(dir, number)))?;
         for &number in &plan.to_format {
-            let identity = Identity {
+            let identity = DriveIdentity {
                 cluster,
                 node,
                 drive: DriveId(env.entropy.next_u64()),
@@ -102,7 +102,7 @@ impl LockedDrives {
         let (cluster, node) = (file.cluster, standalone_node(env, &dirs, file.cluster)?);
         let count = u16::try_from(discovery.present.len() + discovery.to_format.len()).unwrap_or(u16::MAX);
         for (number, path) in (1..).zip(&discovery.to_format) {
-            let identity = Identity {
+            let identity = DriveIdentity {
                 cluster,
                 node,
                 drive: DriveId(env.entropy.next_u64()),
@@ -153,7 +153,7 @@ impl LockedDrives {
         let node = node.unwrap_or_else(|| NodeId(env.entropy.next_u64().max(1)));
         blank.iter().try_for_each(|(path, _)| require_capacity(&*env.files, path))?;
         for (path, _) in blank {
-            let identity = Identity {
+            let identity = DriveIdentity {
                 cluster,
                 node,
                 drive: DriveId(env.entropy.next_u64()),

@@ -51,20 +51,20 @@ impl RaftIdentity {
 
     /// Becomes the first voter of a new cluster.
     pub fn bootstrap(&mut self, locked: &LockedDrives) -> anyhow::Result<RaftMember> {
-        self.set_membership(locked, RaftMember { member: FIRST_VOTER, progress: MemberStage::Founding })
+        self.set_membership(locked, RaftMember { member: FIRST_VOTER, stage: MemberStage::Founding })
     }
 
     /// Adopts a newly assigned id. The old log is deleted first, so that it can never be mistaken for the log of the
     /// new id.
     pub fn join(&mut self, locked: &LockedDrives, member: u64) -> anyhow::Result<RaftMember> {
         on_working_drives(locked, DriveDir::delete_log)?;
-        self.set_membership(locked, RaftMember { member, progress: MemberStage::Joining })
+        self.set_membership(locked, RaftMember { member, stage: MemberStage::Joining })
     }
 
     /// Records that the node has caught up. From now on an empty log means that it was lost.
     pub fn mark_joined(&mut self, locked: &LockedDrives) -> anyhow::Result<()> {
-        if let Some(membership) = self.record.membership.filter(|part| part.progress != MemberStage::Member) {
-            self.set_membership(locked, RaftMember { progress: MemberStage::Member, ..membership })?;
+        if let Some(membership) = self.record.membership.filter(|member| member.stage != MemberStage::Member) {
+            self.set_membership(locked, RaftMember { stage: MemberStage::Member, ..membership })?;
         }
         Ok(())
     }

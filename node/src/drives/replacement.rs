@@ -14,14 +14,14 @@ use std::sync::Arc;
 use cairn_admin_api::api::drive::AddedDrive;
 use cairn_core::{ClusterId, DriveId, Drives, Geometry, NodeId};
 use cairn_metadata::Client;
-use cairn_repair::scan::damage::Damage;
+use cairn_repair::scan::damage::DamageSet;
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveState};
 use cairn_state_machine::{Operation, Outcome};
 use cairn_storage_node::{
-    DirError, DirState, Drive, DriveDir, FailedDrive, Formation, Identity, MemberRecord, OpenError,
+    DirError, DirState, Drive, DriveDir, DriveIdentity, FailedDrive, Formation, MemberRecord, OpenError,
 };
 
 use crate::drives::local::{LocalDrives, drive_options};
@@ -57,7 +57,7 @@ pub enum AddDriveError {
     Open(#[from] OpenError),
     /// The state machine refused the drive. The directory stays formatted: empty it, or restart with it.
     #[error("the drive was refused: {0}")]
-    Refused(String),
+    Rejected(String),
     /// The outcome is unknown. `cairn drive ls` shows whether the drive was added.
     #[error("the metadata is unavailable: {0}")]
     Unavailable(String),
@@ -73,7 +73,7 @@ pub struct DriveAdder {
     drives: Arc<Drives>,
     /// The member record to store on each new drive. `None` on a standalone server.
     member_record: Option<MemberRecord>,
-    damage: Arc<Damage>,
+    damage: Arc<DamageSet>,
     log_drives: Arc<LogDrives>,
     /// Serializes replacements, because each one counts the lost drives before it declares another one lost.
     lock: tokio::sync::Mutex<()>,
@@ -86,7 +86,7 @@ impl DriveAdder {
         client: Client,
         (local, drives): (Arc<LocalDrives>, Arc<Drives>),
         member_record: Option<MemberRecord>,
-        damage: Arc<Damage>,
+        damage: Arc<DamageSet>,
         log_drives: Arc<LogDrives>,
     ) -> Self {
         Self {
@@ -107,7 +107,7 @@ impl DriveAdder {
     pub async fn add(&self, old: Option<&str>, new: &Path) -> Result<AddedDrive, AddDriveError> {
         let _guard = self.lock.lock().await;
         if let Some(read_only) = self.client.read_only() {
-            return Err(AddDriveError::Refused(read_only.to_string()));
+            return Err(AddDriveError::Rejected(read_only.to_string()));
         }
         let unavailable = |error: &dyn std::fmt::Display| AddDriveError::Unavailable(error.to_string());
         let view = self.client.read().await.map_err(|error| unavailable(&error))?;
@@ -139,14 +139,14 @@ impl DriveAdder {
             .map(|(drive, row)| Operation::SetDriveState { drive, from: row.state, to: DriveState::Lost });
         let operations = std::iter::once(register).chain(declare_lost).collect();
         for outcome in self.client.propose(operations).await.map_err(|error| unavailable(&error))? {
-            if let Outcome::Rejected(refusal) = outcome {
-                return Err(AddDriveError::Refused(refusal.to_string()));
+            if let Outcome::Rejected(rejection) = outcome {
+                return Err(AddDriveError::Rejected(rejection.to_string()));
             }
         }
         self.local.add(drive, &self.env, &self.damage);
         if let Some((old, row)) = old.filter(|_| self.member_record.is_some()) {
             // The old drive may still respond, and in a cluster a lost drive that responds would return to service.
-            let error = OpenError::Directory { drive: old, why: "the drive has been replaced".to_owned() };
+            let error = OpenError::Directory { drive: old, reason: "the drive has been replaced".to_owned() };
             self.local.substitute(Arc::new(FailedDrive::new(old, Path::new(&row.label), error)));
         }
         self.log_drives.add(&dir);
@@ -176,7 +176,7 @@ impl DriveAdder {
             return Err(AddDriveError::MissingDirectory(path.to_owned()));
         }
         cairn_storage_node::require_capacity(&*self.env.files, path)?;
-        let identity = Identity {
+        let identity = DriveIdentity {
             cluster: self.cluster,
             node: self.node,
             drive: DriveId(self.env.entropy.next_u64()),

@@ -36,7 +36,7 @@ pub enum TopologyError {
     #[error("{} drives are missing, but the data survives the loss of only {tolerated}: {}", missing.len(), missing.join(", "))]
     TooManyMissing { missing: Vec<String>, tolerated: usize },
     #[error("cannot register the drive changes: {0}")]
-    Refused(String),
+    Rejected(String),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,7 +101,7 @@ pub async fn reconcile_standalone(
     // Lost drives that are still being rebuilt count too. Declaring more drives lost than the data survives would
     // discard data that the missing drives still hold.
     let failing = registered.keys().filter(|drive| is_unusable(drive)).count();
-    let too_many = missing.len() + rebuilding.len() + failing > tolerated && !policy.orders.accept_loss;
+    let too_many = missing.len() + rebuilding.len() + failing > tolerated && !policy.directives.accept_loss;
     if !missing.is_empty() && too_many {
         let missing = missing.iter().map(|(_, row)| row.label.clone()).chain(rebuilding).collect();
         return Err(TopologyError::TooManyMissing { missing, tolerated }.into());
@@ -114,7 +114,7 @@ pub async fn reconcile_standalone(
     }
     if policy.missing_drives == MissingDrivePolicy::Skip {
         let (lost, gone): (Vec<_>, Vec<_>) =
-            missing.into_iter().partition(|(drive, _)| policy.orders.declared_lost.contains(drive));
+            missing.into_iter().partition(|(drive, _)| policy.directives.declared_lost.contains(drive));
         missing = lost;
         absent.extend(gone.into_iter().map(missing_drive));
     } else if locked.unusable().iter().any(|failing| failing.drive.is_none()) {
@@ -134,8 +134,8 @@ pub async fn reconcile_standalone(
         });
     }
     for outcome in client.propose(operations).await? {
-        if let Outcome::Rejected(refusal) = outcome {
-            return Err(TopologyError::Refused(refusal.to_string()).into());
+        if let Outcome::Rejected(rejection) = outcome {
+            return Err(TopologyError::Rejected(rejection.to_string()).into());
         }
     }
     let mut changes = Changes { absent, notices: unused };
@@ -171,8 +171,8 @@ pub async fn reconcile_member(
     if !added.is_empty() {
         let register = Operation::RegisterDrives { node: locked.node(), drives: added };
         for outcome in client.propose(vec![register]).await? {
-            if let Outcome::Rejected(refusal) = outcome {
-                return Err(TopologyError::Refused(refusal.to_string()).into());
+            if let Outcome::Rejected(rejection) = outcome {
+                return Err(TopologyError::Rejected(rejection.to_string()).into());
             }
         }
     }
@@ -216,8 +216,8 @@ async fn adopt(
     };
     if let Some(operation) = operation {
         for outcome in client.propose(vec![operation]).await? {
-            if let Outcome::Rejected(refusal) = outcome {
-                return Err(TopologyError::Refused(refusal.to_string()).into());
+            if let Outcome::Rejected(rejection) = outcome {
+                return Err(TopologyError::Rejected(rejection.to_string()).into());
             }
         }
         // Wait until the move is applied locally, so that the drive is not looked up on its old node.
@@ -263,7 +263,7 @@ pub async fn record_location(client: &Client, locked: &LockedDrives, address: Op
             return Ok(());
         }
         match client.propose(vec![Operation::SetLocation(Location { node, address, drives })]).await?.pop() {
-            Some(Outcome::Rejected(refusal)) => Err(anyhow::anyhow!("{refusal}")),
+            Some(Outcome::Rejected(rejection)) => Err(anyhow::anyhow!("{rejection}")),
             _ => Ok(()),
         }
     };
@@ -285,5 +285,5 @@ pub struct StartPolicy {
     pub bootstrapped: bool,
     pub missing_drives: MissingDrivePolicy,
     /// The operator's instructions about permanently lost drives.
-    pub orders: RecoveryDirectives,
+    pub directives: RecoveryDirectives,
 }

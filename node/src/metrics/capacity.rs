@@ -25,8 +25,8 @@ pub fn register(registry: &mut Registry, status: &ClusterStatus) {
     let nearly = "Whether a drive is nearly full or full";
     gauges(registry, "drive_nearly_full", nearly, each(|drive| u64::from(drive.state >= Fullness::NearlyFull)));
     gauges(registry, "drive_full", "Whether a drive is full", each(|drive| u64::from(drive.state == Fullness::Full)));
-    let refused = u64::from(capacity.data_refused || !capacity.full_nodes.is_empty());
-    gauge(registry, "capacity_exhausted", "Whether writes are refused for lack of space", refused);
+    let writes_rejected = u64::from(capacity.data_refused || !capacity.full_nodes.is_empty());
+    gauge(registry, "capacity_exhausted", "Whether writes are refused for lack of space", writes_rejected);
 }
 
 pub fn register_reserves(registry: &mut Registry, drives: &[Arc<Drive>]) {

@@ -66,9 +66,9 @@ impl Departures {
         loop {
             let members = mark_departed(&gossip.borrow_and_update().clone(), &departed.borrow_and_update());
             merged.send_if_modified(|before| {
-                let news = *before != members;
+                let has_changed = *before != members;
                 *before = members;
-                news
+                has_changed
             });
             tokio::select! {
                 biased;
@@ -120,9 +120,9 @@ mod tests {
 
     use super::*;
 
-    fn members(generation: u64, standing: Liveness) -> Arc<Members> {
+    fn members(generation: u64, liveness: Liveness) -> Arc<Members> {
         let node = NodeId(7);
-        let member = Member { node, generation, liveness: standing, since: MonotonicTime(Duration::ZERO), info: None };
+        let member = Member { node, generation, liveness, since: MonotonicTime(Duration::ZERO), info: None };
         Arc::new(Members([(node, member)].into()))
     }
 

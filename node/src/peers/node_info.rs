@@ -40,7 +40,7 @@ pub struct NodeInfoResponse {
     /// Whether it encrypts connections to other nodes.
     #[n(4)]
     #[cbor(default)]
-    pub privacy: TransportSecurity,
+    pub transport_security: TransportSecurity,
     #[n(5)]
     #[cbor(default)]
     pub certificates: ExpiryTimes,
@@ -74,14 +74,21 @@ pub struct NodeInfoService {
     nodes: OnceLock<(KnownNode, watch::Receiver<Arc<Members>>)>,
     ready: AtomicBool,
     has_log: AtomicBool,
-    privacy: TransportSecurity,
+    transport_security: TransportSecurity,
     local: OnceLock<(Certificates, Arc<Drives>, Arc<LocalDrives>)>,
 }
 
 impl NodeInfoService {
-    pub fn new(clock: Arc<dyn Clock>, privacy: TransportSecurity) -> Arc<Self> {
+    pub fn new(clock: Arc<dyn Clock>, transport_security: TransportSecurity) -> Arc<Self> {
         let (nodes, local) = (OnceLock::new(), OnceLock::new());
-        Arc::new(Self { clock, nodes, ready: AtomicBool::new(false), has_log: AtomicBool::new(false), privacy, local })
+        Arc::new(Self {
+            clock,
+            nodes,
+            ready: AtomicBool::new(false),
+            has_log: AtomicBool::new(false),
+            transport_security,
+            local,
+        })
     }
 
     /// Starts responding, with these members.
@@ -115,7 +122,7 @@ impl NodeInfoService {
             wall_ms: self.clock.wall().as_millis(),
             nodes: std::iter::once(local_node.clone()).chain(others).take(NODES_MAX).collect(),
             ready: self.ready.load(Ordering::Acquire),
-            privacy: self.privacy,
+            transport_security: self.transport_security,
             certificates: self.local.get().map(|(certificates, ..)| certificates.expiry()).unwrap_or_default(),
             writable_drives: self.local.get().map(|(_, drives, _)| drives.writable()),
             damaged: self.local.get().map(|(.., local)| local.damaged()).unwrap_or_default(),

@@ -20,7 +20,7 @@ const CALL: Method = Method(1);
 
 /// The first byte of a response header. `REJECTED` is followed by the reason.
 const DONE: u8 = 0;
-const REFUSED: u8 = 1;
+const REJECTED: u8 = 1;
 
 const REASON_BYTES_MAX: usize = 1024;
 
@@ -75,7 +75,7 @@ impl Peers for RaftClient {
             };
             match response.head.split_first() {
                 Some((&DONE, [])) => Ok(body),
-                Some((&REFUSED, reason)) => Err(PeerError::Rejected(String::from_utf8_lossy(reason).into_owned())),
+                Some((&REJECTED, reason)) => Err(PeerError::Rejected(String::from_utf8_lossy(reason).into_owned())),
                 _ => Err(PeerError::Unreachable(format!("node {to} sent an invalid response header"))),
             }
         }
@@ -102,7 +102,7 @@ impl RaftServer {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone().ok_or(Declined::NotReady)
     }
 
-    async fn answer(&self, request: Request) -> Result<Reply, ServiceError> {
+    async fn respond(&self, request: Request) -> Result<Reply, ServiceError> {
         let node = self.node()?;
         if request.method != CALL {
             return Err(Declined::NoMethod.into());
@@ -112,7 +112,7 @@ impl RaftServer {
         match node.handle_rpc(call, body).await {
             Ok(body) => Ok(Reply { head: Bytes::from_static(&[DONE]), body: Payload::Authenticated(body) }),
             Err(PeerError::Rejected(reason)) => {
-                let mut head = vec![REFUSED];
+                let mut head = vec![REJECTED];
                 head.extend(reason.bytes().take(REASON_BYTES_MAX));
                 Ok(Reply::head(head))
             }
@@ -123,6 +123,6 @@ impl RaftServer {
 
 impl Service for RaftServer {
     fn handle(&self, request: Request) -> BoxFuture<'_, Result<Reply, ServiceError>> {
-        self.answer(request).boxed()
+        self.respond(request).boxed()
     }
 }

@@ -48,7 +48,7 @@ enum RegistrationResponse {
     #[n(1)]
     Unavailable(#[n(0)] String),
     #[n(2)]
-    Refused(#[n(0)] String),
+    Rejected(#[n(0)] String),
 }
 
 #[derive(Debug, Clone, thiserror::Error)]
@@ -58,7 +58,7 @@ pub enum RegistrationError {
     Unavailable(String),
     /// The cluster refused the node. An operator must intervene.
     #[error("the cluster refused to admit this node: {0}")]
-    Refused(String),
+    Rejected(String),
 }
 
 /// Tries each address once, until one member decides. The returned id is committed in the log.
@@ -77,7 +77,7 @@ pub async fn request(
         };
         last = match response {
             Ok(RegistrationResponse::Member(member)) => return Ok(member),
-            Ok(RegistrationResponse::Refused(reason)) => return Err(RegistrationError::Refused(reason)),
+            Ok(RegistrationResponse::Rejected(reason)) => return Err(RegistrationError::Rejected(reason)),
             Ok(RegistrationResponse::Unavailable(reason)) | Err(reason) => {
                 RegistrationError::Unavailable(format!("{address}: {reason}"))
             }
@@ -127,19 +127,19 @@ async fn register_node(client: &Client, registration: RegistrationRequest) -> Re
     let registered = NodeRow::get(&view, &node).map_err(|error| error.to_string())?.is_some();
     drop(view);
     if !registered && drives.iter().any(|drive| known.contains_key(&drive.id)) {
-        return Ok(RegistrationResponse::Refused(
+        return Ok(RegistrationResponse::Rejected(
             "it was removed from the cluster: to add it again, give it empty drives".to_owned(),
         ));
     }
     if let Some(reason) = drives.iter().find_map(|drive| ownership_conflict(node, drive.id, known.get(&drive.id)?)) {
-        return Ok(RegistrationResponse::Refused(reason));
+        return Ok(RegistrationResponse::Rejected(reason));
     }
     // Drives that were declared lost while the node was down are returned to service by the repair leader.
     let drives = drives.into_iter().filter(|drive| !known.contains_key(&drive.id)).collect();
     let register = Operation::RegisterNode { node, zone, drives };
     match client.propose(vec![register]).await.map_err(|error| error.to_string())?.first() {
         Some(Outcome::Done) => {}
-        Some(Outcome::Rejected(refusal)) => return Ok(RegistrationResponse::Refused(refusal.to_string())),
+        Some(Outcome::Rejected(rejection)) => return Ok(RegistrationResponse::Rejected(rejection.to_string())),
         other => return Err(format!("unexpected outcome of the node registration: {other:?}")),
     }
     match member.filter(|_| is_valid) {

@@ -11,7 +11,7 @@ use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_cluster::{Call, Class, Liveness, Members, Pool, Service, ServiceId};
 use cairn_core::latency::ClientLatencyReport;
 use cairn_core::{LogIndex, NodeId, StripeId, WriteId, watch};
-use cairn_repair::scan::damage::{Damage, DamageRecord, Position};
+use cairn_repair::scan::damage::{DamageRecord, DamageSet, Position};
 use cairn_repair::{Leadership, RateLimiter, RepairPeers, StatusTracker};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
@@ -30,17 +30,17 @@ type DamagedChunk = (StripeId, u8, WriteId, LogIndex);
 #[derive(Debug)]
 pub struct RepairService {
     /// Reports whether this node is the repair leader.
-    pub meter: StatusTracker,
+    pub repair_status: StatusTracker,
     /// Measures the latency of this node's clients.
-    pub pace: Arc<RateLimiter>,
-    pub damage: Arc<Damage>,
+    pub repair_limiter: Arc<RateLimiter>,
+    pub damage: Arc<DamageSet>,
 }
 
 impl RepairService {
     /// Records damage that the sender has confirmed by reading the device. Only the repair leader accepts a report.
     fn record_damage(&self, request: &[u8]) -> Result<Reply, ServiceError> {
         let damaged: Vec<DamagedChunk> = minicbor::decode(request).map_err(|_| Declined::InvalidArguments)?;
-        if self.meter.leadership() != Leadership::Leading {
+        if self.repair_status.leadership() != Leadership::Leading {
             return Err(Declined::NotReady.into());
         }
         for (stripe, position, write, index) in damaged {
@@ -55,9 +55,9 @@ impl RepairService {
 impl Service for RepairService {
     fn handle(&self, request: Request) -> BoxFuture<'_, Result<Reply, ServiceError>> {
         let response = match request.method {
-            CLIENT_LATENCY => {
-                Ok(Reply::head(minicbor::to_vec(self.pace.local_latencies()).expect("encoding to memory cannot fail")))
-            }
+            CLIENT_LATENCY => Ok(Reply::head(
+                minicbor::to_vec(self.repair_limiter.local_latencies()).expect("encoding to memory cannot fail"),
+            )),
             REPORT_DAMAGE => self.record_damage(&request.head),
             _ => Err(Declined::NoMethod.into()),
         };

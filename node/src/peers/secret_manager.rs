@@ -177,8 +177,8 @@ mod tests {
         let encrypted = started.newest.unwrap();
         assert_eq!(two.execute(SecretRequest::Accept(encrypted.clone())).secrets, started.secrets);
         // Once both have retired the old secret, nothing encrypted with it is accepted.
-        for keeper in [&one, &two] {
-            let kept = keeper.execute(SecretRequest::RetireOthers(started.secrets[0]));
+        for secret_manager in [&one, &two] {
+            let kept = secret_manager.execute(SecretRequest::RetireOthers(started.secrets[0]));
             assert_eq!((kept.secrets, kept.error_message), (vec![started.secrets[0]], None));
         }
         one.start_rotation(first.secrets[0]).unwrap();

@@ -15,7 +15,7 @@ pub struct ClusterView {
     pub members: watch::Receiver<Arc<Members>>,
     pub pool: Arc<Pool>,
     pub peer_secrets: Arc<PeerSecretManager>,
-    pub listener_meter: ListenerMetrics,
+    pub listener_metrics: ListenerMetrics,
 }
 
 /// The local node's Raft identity. Gossip reports only the other nodes.

@@ -46,7 +46,7 @@ use crate::runtime::restart;
 use crate::runtime::root_key;
 use crate::runtime::root_key::RootKeySources;
 use crate::runtime::startup::{Phase, StartingNode, Startup};
-use crate::runtime::{DriveAddition, Foundation, NodeRuntime};
+use crate::runtime::{CoreComponents, DriveAddition, NodeRuntime};
 
 /// The delay between attempts to register or to open a session.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -91,7 +91,7 @@ pub struct MemberOptions {
     pub tls: bool,
     pub zone: String,
     pub roles: Roles,
-    pub detection: DetectorConfig,
+    pub detector_config: DetectorConfig,
     pub sessions: SessionPolicy,
     /// The highest supported state machine version. Only upgrade tests lower it.
     pub state_machine_version: u8,
@@ -145,9 +145,9 @@ impl NodeRuntime {
         topology::record_location(&client, &locked, Some(peers.info().address)).await;
         peers.registration.serve(client.clone());
         start_peer_tasks(&peers, &store, &client, &drives, options.roles.metadata).await?;
-        let outlook = cluster_view(&options, &peers, &store);
+        let view = cluster_view(&options, &peers, &store);
         let log_drives = super::log_drives(&locked, &store, &client, Some(MIN_PARITY));
-        let foundation = Foundation {
+        let components = CoreComponents {
             store,
             local_drives,
             log_drives,
@@ -158,13 +158,13 @@ impl NodeRuntime {
             } else {
                 DriveAddition::Disabled
             },
-            cluster_view: Some(outlook),
+            cluster_view: Some(view),
             client,
             credentials,
             notices,
         };
         let mut runtime =
-            Self::start_services(&env, &locked, foundation, options.roles.repair.then_some(repair), gateway).await?;
+            Self::start_services(&env, &locked, components, options.roles.repair.then_some(repair), gateway).await?;
         let member = Some(runtime.store.identity.voter.0);
         runtime.registration = Some(RegistrationRequest { member, ..registration_request(&options, &locked) });
         Ok(runtime)
@@ -232,7 +232,7 @@ async fn start_peer_network(
         generation: identity.generation(),
         listen: options.listen,
         seeds: options.seeds.clone(),
-        detection: options.detection,
+        detector_config: options.detector_config,
         info,
         local_drives: served_drives,
     };
@@ -249,21 +249,21 @@ async fn start_raft(
     peers: &mut PeerNetwork,
     (local_drives, drives): (&Arc<LocalDrives>, &Arc<cairn_core::Drives>),
 ) -> anyhow::Result<MetadataStore> {
-    let question = registration_request(options, locked);
+    let request = registration_request(options, locked);
     if identity.membership().is_none() && !options.form {
         options.startup.enter(Phase::Admission);
     }
-    let mut membership = resolve_member_id(identity, locked, peers, &question, options.form).await?;
+    let mut membership = resolve_member_id(identity, locked, peers, &request, options.form).await?;
     loop {
         peers.announce_member(membership.member)?;
         let member_config = RaftMemberConfig {
             member: membership.member,
-            start_mode: match membership.progress {
+            start_mode: match membership.stage {
                 MemberStage::Founding => StartMode::Bootstrap,
                 MemberStage::Joining => StartMode::Join,
                 MemberStage::Member => StartMode::Restart,
             },
-            formed: membership.progress == MemberStage::Member,
+            bootstrapped: membership.stage == MemberStage::Member,
             parity: MIN_PARITY,
             peers: peers.raft_client.clone(),
             standalone: false,
@@ -283,7 +283,7 @@ async fn start_raft(
                 options.startup.enter(Phase::Admission);
                 // Without a quorum, exit: the next start inspects the drives again, and the missing ones may have
                 // returned.
-                let response = tokio::time::timeout(READMISSION_TIMEOUT, register(peers, &question)).await;
+                let response = tokio::time::timeout(READMISSION_TIMEOUT, register(peers, &request)).await;
                 let member = response.map_err(|_| error.context(unusable_log_advice(&options.dirs)))??;
                 membership = identity.join(locked, member)?;
                 continue;
@@ -297,19 +297,19 @@ async fn start_raft(
             cluster_view: cluster_view(options, peers, &store),
             drives: drives.clone(),
             local_drives: local_drives.clone(),
-            sealer: SecretCipher::new(locked.secret().expose()),
+            secret_cipher: SecretCipher::new(locked.secret().expose()),
             clock: env.clock.clone(),
         })));
-        let given_up = wait_for_new_id(peers, &question, membership);
+        let new_id = wait_for_new_id(peers, &request, membership);
         tokio::select! {
             biased;
             ready = store.node.ready() => match ready {
                 Ok(()) => return Ok(store),
                 // The first node bootstraps the cluster next. For any other node this is an error.
-                Err(StartError::NotInitialized) if membership.progress == MemberStage::Founding => return Ok(store),
+                Err(StartError::NotBootstrapped) if membership.stage == MemberStage::Founding => return Ok(store),
                 Err(error) => return Err(error.into()),
             },
-            member = given_up => {
+            member = new_id => {
                 let member = member?;
                 tracing::warn!(old = membership.member, new = member, "this node was removed from Raft while it was down; rejoining under a new member id");
                 options.startup.enter(Phase::Opening);
@@ -336,7 +336,7 @@ fn unusable_log_advice(dirs: &[PathBuf]) -> String {
 /// longer honor its votes and acknowledgments, so its id must not be used again.
 fn is_log_unusable(error: &anyhow::Error) -> bool {
     let lost = |cause: &(dyn std::error::Error + 'static)| match cause.downcast_ref() {
-        Some(OpLogError::Rejected { rejection: refusal, .. }) => is_log_lost(refusal),
+        Some(OpLogError::Rejected { rejection, .. }) => is_log_lost(rejection),
         Some(OpLogError::Unreadable { .. }) => true,
         _ => matches!(
             cause.downcast_ref(),
@@ -348,8 +348,8 @@ fn is_log_unusable(error: &anyhow::Error) -> bool {
 
 /// Whether the log is missing, damaged on all drives, or possibly newest on drives that are missing. Those drives may
 /// return, but the other nodes have the entries now.
-fn is_log_lost(refusal: &RecoveryRejection) -> bool {
-    match refusal {
+fn is_log_lost(rejection: &RecoveryRejection) -> bool {
+    match rejection {
         RecoveryRejection::LogLost { .. } | RecoveryRejection::TooManyMissing { .. } => true,
         RecoveryRejection::Hole { missing, .. } | RecoveryRejection::Damaged { missing, .. } => missing.is_empty(),
         _ => false,
@@ -375,14 +375,14 @@ async fn resolve_member_id(
             match registration::request(&peers.pool, &peers.addresses(), registration_request).await {
                 Ok(member) => identity.join(locked, member),
                 Err(RegistrationError::Unavailable(_)) => identity.bootstrap(locked),
-                Err(error @ RegistrationError::Refused(_)) => Err(error.into()),
+                Err(error @ RegistrationError::Rejected(_)) => Err(error.into()),
             }
         }
         None => {
             let member = register(peers, registration_request).await?;
             identity.join(locked, member)
         }
-        Some(known) if known.progress == MemberStage::Founding => Ok(known),
+        Some(known) if known.stage == MemberStage::Founding => Ok(known),
         Some(known) => {
             let check = RegistrationRequest { member: Some(known.member), ..registration_request.clone() };
             let addresses = peers.addresses();
@@ -393,7 +393,7 @@ async fn resolve_member_id(
                 Ok(Ok(member)) => identity.join(locked, member),
                 // If all nodes are starting at once, none can respond yet.
                 Ok(Err(RegistrationError::Unavailable(_))) | Err(_) => Ok(known),
-                Ok(Err(error @ RegistrationError::Refused(_))) => Err(error.into()),
+                Ok(Err(error @ RegistrationError::Rejected(_))) => Err(error.into()),
             }
         }
     }
@@ -452,8 +452,14 @@ async fn start_peer_tasks(
     let (polled, mut first_poll) = watch::channel(false);
     peers.tasks.spawn(remote.run(polled, peers.stop.clone()));
     first_poll.wait_for(|polled| *polled).await.context("the remote drive task stopped")?;
-    let me = local_node(store, may_vote);
-    peers.tasks.spawn(voters::reconcile(store.node.clone(), client.clone(), me, peers.members(), peers.stop.clone()));
+    let local = local_node(store, may_vote);
+    peers.tasks.spawn(voters::reconcile(
+        store.node.clone(),
+        client.clone(),
+        local,
+        peers.members(),
+        peers.stop.clone(),
+    ));
     Ok(())
 }
 
@@ -464,7 +470,7 @@ fn cluster_view(options: &MemberOptions, peers: &PeerNetwork, store: &MetadataSt
         members: peers.members(),
         pool: peers.pool.clone(),
         peer_secrets: options.peer_secrets.clone(),
-        listener_meter: peers.meter(),
+        listener_metrics: peers.listener_metrics(),
     }
 }
 

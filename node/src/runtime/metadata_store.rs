@@ -10,7 +10,7 @@ use cairn_journal::WriterMode;
 use cairn_journal::files::reserve::Reserves;
 use cairn_journal::files::timeout::TimeoutFs;
 use cairn_lsm::LsmOptions;
-use cairn_metadata::{BlockingMode, MetadataNode, NoPeers, NodeConfig, Peers, SessionPolicy, StartMode};
+use cairn_metadata::{BlockingMode, MetadataConfig, MetadataNode, NoPeers, Peers, SessionPolicy, StartMode};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, RecoveryDirectives, VoterId, copies_wanted};
 use cairn_state_machine::STATE_MACHINE_VERSION;
 use cairn_storage_node::DriveDir;
@@ -36,7 +36,7 @@ pub struct RaftMemberConfig {
     /// Whether the member bootstraps the cluster, joins it or restarts.
     pub start_mode: StartMode,
     /// Whether the drives record that the log was created. If so, an empty log means that it was lost.
-    pub formed: bool,
+    pub bootstrapped: bool,
     /// The number of local drives whose loss the log must survive.
     pub parity: u8,
     pub peers: Arc<dyn Peers>,
@@ -48,11 +48,11 @@ pub struct RaftMemberConfig {
 
 impl RaftMemberConfig {
     /// The only voter of a standalone server.
-    pub fn standalone(locked: &LockedDrives, formed: bool) -> Self {
+    pub fn standalone(locked: &LockedDrives, bootstrapped: bool) -> Self {
         Self {
             member: FIRST_VOTER,
             start_mode: StartMode::Bootstrap,
-            formed,
+            bootstrapped,
             parity: u8::try_from(Geometry::standard_for(usize::from(locked.total())).m()).unwrap_or(u8::MAX),
             peers: Arc::new(NoPeers),
             standalone: true,
@@ -81,16 +81,16 @@ impl MetadataStore {
         env: &Environment,
         locked: &LockedDrives,
         member: RaftMemberConfig,
-        orders: RecoveryDirectives,
+        directives: RecoveryDirectives,
     ) -> anyhow::Result<Self> {
         let voter = VoterId(member.member);
         let identity = LogIdentity { cluster: locked.cluster(), node: locked.node(), voter };
         let dirs = locked.dirs();
         let copies = copies_wanted(member.parity, 0, dirs.len());
         let options = Options {
-            initialized: member.formed,
+            initialized: member.bootstrapped,
             copies_wanted: copies,
-            directives: orders,
+            directives,
             ..Options::new(env.clock.clone())
         };
         let drives = dirs.iter().map(|dir| LogDrive {
@@ -98,12 +98,13 @@ impl MetadataStore {
             dir: dir.path().to_owned(),
             files: dir.reserve().clone(),
         });
-        let (log, recovered) = OpLog::open(drives.collect(), identity, options, env.entropy.clone(), env.shell).await?;
+        let (log, recovered) =
+            OpLog::open(drives.collect(), identity, options, env.entropy.clone(), env.writer_mode).await?;
         let foreign: BTreeSet<DriveId> = recovered.report.foreign.iter().copied().collect();
         let holds_own_log = |dir: &&Arc<DriveDir>| !foreign.contains(&dir.identity().drive);
         let run_directories: Vec<PathBuf> = dirs.iter().filter(holds_own_log).map(|dir| dir.runs()).collect();
         let run_copies = usize::from(copies).min(run_directories.len());
-        let mut config = NodeConfig::new(locked.node(), member.member, run_directories, run_copies);
+        let mut config = MetadataConfig::new(locked.node(), member.member, run_directories, run_copies);
         (config.start_mode, config.peers, config.sessions) = (member.start_mode, member.peers, member.sessions);
         let reserves = Arc::new(Reserves::default());
         dirs.iter().filter(holds_own_log).for_each(|dir| reserves.insert(dir.reserve().clone()));
@@ -112,11 +113,11 @@ impl MetadataStore {
         config.version_max = member.state_machine_version;
         config.flush.memtable_bytes = MEMTABLE_BYTES_MAX;
         config.retention = env.log_retention.policy(smallest_drive_bytes(locked));
-        if env.shell == WriterMode::Task {
+        if env.writer_mode == WriterMode::Task {
             config.blocking = BlockingMode::Inline;
         }
         let rows = LsmOptions {
-            files: match env.shell {
+            files: match env.writer_mode {
                 WriterMode::Thread => TimeoutFs::shared(reserves.clone(), RUN_IO_TIMEOUT),
                 WriterMode::Task => reserves.clone(),
             },

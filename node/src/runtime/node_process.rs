@@ -97,7 +97,7 @@ pub async fn run(args: NodeOptions) -> anyhow::Result<()> {
         index_cache_mib: config.index_cache_mib,
         clock: SkewedClock::wrap(SystemClock::start(), Duration::from_secs(args.clock_ahead)),
         entropy: SystemEntropy::shared(),
-        shell: WriterMode::Thread,
+        writer_mode: WriterMode::Thread,
         log_retention: config.log_retention,
     };
     let tls = config.tls.as_ref().map(TlsConfig::open).transpose()?;
@@ -250,7 +250,7 @@ fn member_options(
         tls: config.tls.is_some(),
         zone: config.zone.clone(),
         roles,
-        detection: DetectorConfig::new(GOSSIP_INTERVAL, config.timeouts.grace()),
+        detector_config: DetectorConfig::new(GOSSIP_INTERVAL, config.timeouts.grace()),
         sessions: session_policy(&config.timeouts),
         state_machine_version: cairn_state_machine::STATE_MACHINE_VERSION,
         protocol: MembershipProtocol::Gossip,

@@ -75,7 +75,9 @@ async fn serve_connection(
         let bodiless = body.is_end_stream();
         async move {
             let diagnosis = match &phase {
-                Phase::Quorum(opened) if diagnostics::is_match(&head) => diagnose(opened, &head, bodiless).await,
+                Phase::Quorum(starting_node) if diagnostics::is_match(&head) => {
+                    diagnose(starting_node, &head, bodiless).await
+                }
                 _ => None,
             };
             let response = diagnosis.map(|response| response.map(Either::Left));
@@ -95,10 +97,14 @@ async fn serve_connection(
 }
 
 /// The response to a diagnostic request; none if the cluster probably has a leader, because then other nodes know more.
-async fn diagnose(opened: &StartingNode, head: &request::Parts, bodiless: bool) -> Option<diagnostics::Response> {
-    let StartingNode { node, cluster_view, drives, local_drives, sealer, clock } = opened;
+async fn diagnose(
+    starting_node: &StartingNode,
+    head: &request::Parts,
+    bodiless: bool,
+) -> Option<diagnostics::Response> {
+    let StartingNode { node, cluster_view, drives, local_drives, secret_cipher, clock } = starting_node;
     let context = SignatureContext { bodiless, region: None, now: clock.wall() };
-    let caller = diagnostics::authenticate(head, context, &node.local_rows(), sealer);
+    let caller = diagnostics::authenticate(head, context, &node.local_rows(), secret_cipher);
     match caller {
         LocalCaller::Root => {}
         _ if !is_bootstrapped(node) => return None,
@@ -106,10 +112,7 @@ async fn diagnose(opened: &StartingNode, head: &request::Parts, bodiless: bool) 
         LocalCaller::Rejected | LocalCaller::Unverified => return Some(diagnostics::denied()),
     }
     let has_leader = |nodes: &[Node]| node.status().leader.is_some() || nodes.iter().any(Node::is_alive);
-    match (LocalState { node, outlook: cluster_view, drives, own: local_drives, clock: &**clock, ready: false })
-        .report()
-        .await
-    {
+    match (LocalState { node, cluster_view, drives, local_drives, clock: &**clock, ready: false }).report().await {
         Ok(report) if !report.quorum.is_lost() && has_leader(&report.nodes) => None,
         report => Some(diagnostics::reported(report_body(report))),
     }

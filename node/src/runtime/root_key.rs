@@ -46,23 +46,23 @@ pub async fn resolve(
     RootKeySources { from_env, saved }: RootKeySources,
     zone: String,
 ) -> anyhow::Result<Credentials> {
-    let sealer = SecretCipher::new(locked.secret().expose());
+    let secret_cipher = SecretCipher::new(locked.secret().expose());
     match store.node.ready().await {
         Ok(()) => {}
-        Err(StartError::NotInitialized) => {
+        Err(StartError::NotBootstrapped) => {
             let key = from_env.clone().or(saved.clone()).unwrap_or_else(|| Credentials::generate(&*env.entropy));
-            store.node.bootstrap(bootstrap_operation(env, locked, (&sealer, &key), zone)?).await?;
+            store.node.bootstrap(bootstrap_operation(env, locked, (&secret_cipher, &key), zone)?).await?;
             store.node.ready().await?;
         }
         Err(error) => return Err(error.into()),
     }
     let client = store.node.client(SessionKind::Gateway).await?;
-    let known = decryptable_root_keys(&client.read().await?, &sealer)?;
+    let known = decryptable_root_keys(&client.read().await?, &secret_cipher)?;
     let credentials = match (from_env, known.first(), saved) {
         (Some(key), ..) if known == [key.clone()] => key,
-        (Some(key), ..) | (None, None, Some(key)) => replace(env, &client, &sealer, key, known).await?,
+        (Some(key), ..) | (None, None, Some(key)) => replace(env, &client, &secret_cipher, key, known).await?,
         (None, Some(key), _) => key.clone(),
-        (None, None, None) => wait_for_root_key(&client, &sealer).await?,
+        (None, None, None) => wait_for_root_key(&client, &secret_cipher).await?,
     };
     client.close().await;
     Ok(credentials)
@@ -72,7 +72,7 @@ pub async fn resolve(
 async fn replace(
     env: &Environment,
     client: &Client,
-    sealer: &SecretCipher,
+    secret_cipher: &SecretCipher,
     key: Credentials,
     known: Vec<Credentials>,
 ) -> anyhow::Result<Credentials> {
@@ -85,27 +85,27 @@ async fn replace(
              the original cluster.json and root key, or continue with --without"
         );
     }
-    let encrypted = sealer.encrypt(&key.access_key, &key.secret_key, &*env.entropy)?;
+    let encrypted = secret_cipher.encrypt(&key.access_key, &key.secret_key, &*env.entropy)?;
     let put =
         Operation::PutAccessKey { id: key.access_key.clone(), encrypted_secret: ByteVec::from(encrypted), root: true };
     let others = known.into_iter().filter(|other| other.access_key != key.access_key);
     let removals = others.map(|other| Operation::RemoveAccessKey { id: other.access_key });
     for outcome in client.propose(std::iter::once(put).chain(removals).collect()).await? {
-        if let Outcome::Rejected(refusal) = outcome {
-            anyhow::bail!("the root key cannot be replaced: {refusal}");
+        if let Outcome::Rejected(rejection) = outcome {
+            anyhow::bail!("the root key cannot be replaced: {rejection}");
         }
     }
     Ok(key)
 }
 
 /// Waits until another node has set a root key. This node keeps voting meanwhile, because that node needs a quorum.
-async fn wait_for_root_key(client: &Client, sealer: &SecretCipher) -> anyhow::Result<Credentials> {
+async fn wait_for_root_key(client: &Client, secret_cipher: &SecretCipher) -> anyhow::Result<Credentials> {
     tracing::warn!(
         "no root key can be decrypted with this cluster file: waiting until one is set. Start any node with \
          CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY, or restore the old cluster.json on every node"
     );
     loop {
-        if let Some(key) = decryptable_root_keys(&client.read_stale(), sealer)?.into_iter().next() {
+        if let Some(key) = decryptable_root_keys(&client.read_stale(), secret_cipher)?.into_iter().next() {
             return Ok(key);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -115,7 +115,7 @@ async fn wait_for_root_key(client: &Client, sealer: &SecretCipher) -> anyhow::Re
 fn bootstrap_operation(
     env: &Environment,
     locked: &LockedDrives,
-    (sealer, key): (&SecretCipher, &Credentials),
+    (secret_cipher, key): (&SecretCipher, &Credentials),
     zone: String,
 ) -> anyhow::Result<Operation> {
     Ok(Operation::Bootstrap {
@@ -125,12 +125,12 @@ fn bootstrap_operation(
         drives: locked.dirs().iter().map(|dir| new_drive(dir)).collect(),
         standard: Geometry::standard_for(locked.dirs().len()),
         access_key: key.access_key.clone(),
-        encrypted_secret: ByteVec::from(sealer.encrypt(&key.access_key, &key.secret_key, &*env.entropy)?),
+        encrypted_secret: ByteVec::from(secret_cipher.encrypt(&key.access_key, &key.secret_key, &*env.entropy)?),
         voter: FIRST_VOTER,
     })
 }
 
-fn decryptable_root_keys(rows: &impl RowSource, sealer: &SecretCipher) -> anyhow::Result<Vec<Credentials>> {
+fn decryptable_root_keys(rows: &impl RowSource, secret_cipher: &SecretCipher) -> anyhow::Result<Vec<Credentials>> {
     let mut roots = Vec::new();
     AccessKeyRow::scan(rows, &[Table::AccessKey as u8], |id, row| {
         roots.extend(row.root.then_some((id, row)));
@@ -138,7 +138,7 @@ fn decryptable_root_keys(rows: &impl RowSource, sealer: &SecretCipher) -> anyhow
     })?;
     let mut known = Vec::new();
     for (access_key, row) in roots {
-        match sealer.decrypt(&access_key, &row.encrypted_secret) {
+        match secret_cipher.decrypt(&access_key, &row.encrypted_secret) {
             Ok(secret) => known.push(Credentials { access_key, secret_key: secret.to_string() }),
             Err(DecryptSecretError::Invalid { .. }) => {}
             Err(error @ DecryptSecretError::Newer { .. }) => return Err(error.into()),

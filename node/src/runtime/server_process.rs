@@ -62,13 +62,13 @@ pub async fn run(mut config: ServerConfig, args: ServerOptions) -> anyhow::Resul
         index_cache_mib: args.index_cache_mib,
         clock: SystemClock::start(),
         entropy: SystemEntropy::shared(),
-        shell: WriterMode::Thread,
+        writer_mode: WriterMode::Thread,
         log_retention: config.log_retention,
     };
     let tls = config.tls.as_ref().map(TlsConfig::open).transpose()?;
     let (signature_v2, drain_delay) = (config.signature_v2, config.drain_delay);
     let gateway = GatewayConfig { signature_v2, tls, drain_delay, master_keys, ..GatewayConfig::default() };
-    let mut orders = RecoveryDirectives {
+    let mut directives = RecoveryDirectives {
         declared_lost: args.without.iter().copied().collect(),
         accept_loss: args.accept_loss,
         ..RecoveryDirectives::default()
@@ -81,7 +81,7 @@ pub async fn run(mut config: ServerConfig, args: ServerOptions) -> anyhow::Resul
         let policy = StartPolicy {
             bootstrapped: discovery.bootstrapped,
             missing_drives: MissingDrivePolicy::Skip,
-            orders: std::mem::take(&mut orders),
+            directives: std::mem::take(&mut directives),
         };
         let root_key = RootKeySources { from_env: env_root_key.clone(), saved: Credentials::saved_in(&config.state) };
         let slow = standalone::print_if_slow();
@@ -115,12 +115,12 @@ pub async fn run(mut config: ServerConfig, args: ServerOptions) -> anyhow::Resul
 fn warnings(runtime: &NodeRuntime, discovery: &Discovery) -> Vec<String> {
     let mut warnings: Vec<String> = discovery.skipped.iter().map(describe).collect();
     if let Some(read_only) = runtime.metadata().read_only() {
-        let names = id_list(&read_only.missing);
+        let missing_ids = id_list(&read_only.missing);
         warnings.push(match runtime.metadata().status().log.failures.iter().find(|left| left.is_full()) {
             Some(full) => format!("{full}; free some space there and start again"),
             None => format!(
                 "restore the drives and start again. If they are permanently lost, start with --without \
-                 {names}; this loses no data"
+                 {missing_ids}; this loses no data"
             ),
         });
     }

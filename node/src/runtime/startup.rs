@@ -42,7 +42,7 @@ pub struct StartingNode {
     /// The drives that it has connected to so far.
     pub drives: Arc<Drives>,
     pub local_drives: Arc<LocalDrives>,
-    pub sealer: SecretCipher,
+    pub secret_cipher: SecretCipher,
     pub clock: Arc<dyn Clock>,
 }
 

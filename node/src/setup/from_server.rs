@@ -28,8 +28,8 @@ pub enum ConversionError {
     #[error(transparent)]
     Dir(#[from] DirError),
     /// All drives are required; one left out could later start as the old standalone server.
-    #[error("{} cannot be used ({why}): the conversion needs all of the server's drives", path.display())]
-    Unusable { path: PathBuf, why: String },
+    #[error("{} cannot be used ({reason}): the conversion needs all of the server's drives", path.display())]
+    Unusable { path: PathBuf, reason: String },
     #[error("{} already belongs to a cluster node: start it with `cairn node --config FILE`", path.display())]
     Node { path: PathBuf },
     #[error(transparent)]
@@ -61,7 +61,7 @@ pub fn run(options: &SetupOptions, paths: &[PathBuf], state: &Path) -> Result<No
     }
     let found = discovery::discover(&*files, &drives, false)?;
     if let Some(without) = found.skipped.into_iter().next() {
-        return Err(ConversionError::Unusable { path: without.path, why: without.reason });
+        return Err(ConversionError::Unusable { path: without.path, reason: without.reason });
     }
     let dirs = open(&files, &drives)?;
     let failed = |path: &Path| {
@@ -85,7 +85,7 @@ pub fn run(options: &SetupOptions, paths: &[PathBuf], state: &Path) -> Result<No
     // Validate the configuration before the irreversible step.
     NodeConfig::read(&node)?;
     // From here on, the drives cannot be started as a standalone server.
-    let membership = Some(RaftMember { member: FIRST_VOTER, progress: MemberStage::Member });
+    let membership = Some(RaftMember { member: FIRST_VOTER, stage: MemberStage::Member });
     for dir in &dirs {
         dir.set_member_record(MemberRecord { generation: 1, membership })?;
     }

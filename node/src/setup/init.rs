@@ -24,13 +24,13 @@ use crate::setup::{self, CreatedFile, NodeDir, NodeSetup, SetupError, SetupOptio
 
 /// Creates the node. It can be repeated after an interruption.
 pub fn run(options: &SetupOptions, drives: &[PathBuf]) -> Result<NodeSetup, SetupError> {
-    let parts = Environment {
+    let env = Environment {
         files: RealFs::shared(),
         memtables: Arc::new(BTreeMemtableFactory),
         index_cache_mib: None,
         clock: SystemClock::start(),
         entropy: SystemEntropy::shared(),
-        shell: WriterMode::Thread,
+        writer_mode: WriterMode::Thread,
         log_retention: LogRetention::default(),
     };
     let node_dir = NodeDir::new(&options.dir)?;
@@ -38,32 +38,32 @@ pub fn run(options: &SetupOptions, drives: &[PathBuf]) -> Result<NodeSetup, Setu
     let config = setup::config(options, drives.clone(), vec![options.listen])?;
     config.validate().map_err(SetupError::InvalidConfig)?;
     let existing = node_dir.cluster()?;
-    let known = setup::inspect_drives(&*parts.files, &drives, existing.as_ref().map(|cluster| cluster.cluster))?;
+    let known = setup::inspect_drives(&*env.files, &drives, existing.as_ref().map(|cluster| cluster.cluster))?;
     if let Some((path, _)) = known.into_iter().find(|(_, identity)| identity.state == Formation::Formed) {
         return Err(SetupError::Formed(path));
     }
     let key = match (Credentials::from_environment()?, Credentials::read(node_dir.path())?) {
         (Some(from_environment), _) => from_environment,
         (None, Some(known)) => known,
-        (None, None) => Credentials::generate(&*parts.entropy),
+        (None, None) => Credentials::generate(&*env.entropy),
     };
-    let cluster = existing.unwrap_or_else(|| ClusterFile::generate(&*parts.entropy));
+    let cluster = existing.unwrap_or_else(|| ClusterFile::generate(&*env.entropy));
     let cluster_path = node_dir.write_cluster(&cluster)?;
     // Save the root key first: a key that exists only in the log would lock the operator out.
     key.write(node_dir.path())?;
-    let rooms = LockedDrives::open_node(&parts, &drives, cluster.cluster, &cluster.secret);
-    let rooms = rooms.map_err(|error| SetupError::Drives(format!("{error:#}")))?;
-    let membership = Some(RaftMember { member: FIRST_VOTER, progress: MemberStage::Founding });
-    for dir in rooms.dirs() {
+    let locked = LockedDrives::open_node(&env, &drives, cluster.cluster, &cluster.secret);
+    let locked = locked.map_err(|error| SetupError::Drives(format!("{error:#}")))?;
+    let membership = Some(RaftMember { member: FIRST_VOTER, stage: MemberStage::Founding });
+    for dir in locked.dirs() {
         dir.set_member_record(MemberRecord { generation: 1, membership })?;
     }
     let path = node_dir.write_node(&config)?;
     Ok(NodeSetup {
         cluster: cluster.cluster.to_string(),
-        node: Some(rooms.node().to_string()),
+        node: Some(locked.node().to_string()),
         summary: format!(
             "created node {}, the first node of cluster {}, with {} drives",
-            rooms.node(),
+            locked.node(),
             cluster.cluster,
             drives.len()
         ),

@@ -110,8 +110,8 @@ mod tests {
         };
         repeat_until_idle(&stop, step, |done| reported.push(done)).await.unwrap();
         assert_eq!(reported, [3, 2, 1]);
-        let nowhere = || RepairError::NoDrive(StripeId(WriteId::from_bytes([0; 16])));
-        let failing = repeat_until_idle(&stop, || std::future::ready(Err(nowhere())), |_| panic!("nothing was done"));
+        let no_drive = || RepairError::NoDrive(StripeId(WriteId::from_bytes([0; 16])));
+        let failing = repeat_until_idle(&stop, || std::future::ready(Err(no_drive())), |_| panic!("nothing was done"));
         assert!(matches!(failing.await, Err(RepairError::NoDrive(_))));
     }
 }

@@ -78,13 +78,13 @@ impl Candidates {
     pub fn scan_page(&mut self, rows: &impl RowSource) -> Result<bool, RowError> {
         let page = stripe_page(rows, self.after)?;
         self.after = page.last().map(|(id, _)| *id);
-        let lives = live_sizes(rows, &page)?;
+        let sizes = live_sizes(rows, &page)?;
         for (id, row) in page {
             if row.shape.block_bytes == LARGE_BLOCK_BYTES {
                 // A single large extent is either entirely live or entirely dead.
                 continue;
             }
-            let live = lives.get(&id);
+            let live = sizes.get(&id);
             let live = live.ok_or_else(|| RowError::missing::<StripeLiveRow>(&StripeLiveRow::key(&id)))?;
             let dead_at_most = row.shape.data_bytes().saturating_sub(live.bytes);
             let list = if dead_at_most * DEAD_DIVISOR >= row.shape.data_bytes() {
@@ -198,12 +198,12 @@ impl Compaction {
         // The state in which the last scan of all stripes began. Repeating it in the same state finds nothing new.
         let mut scanned = None;
         while self.0.sleep(config.gc_interval.min(config.compact_interval)).await {
-            let began = clock.elapsed();
-            let regular = began.since(last_regular) >= config.compact_interval;
+            let started = clock.elapsed();
+            let regular = started.since(last_regular) >= config.compact_interval;
             // Rows that cannot be read are reported by the regular pass.
             let state = self.urgent_state(last.lacks_space).ok().flatten();
             let has_changed = state.is_some() && (state != scanned || last.after.is_some());
-            if !(regular || has_changed && began.since(last_ended) >= backoff) {
+            if !(regular || has_changed && started.since(last_ended) >= backoff) {
                 continue;
             }
             if last.after.is_none() {
@@ -220,7 +220,7 @@ impl Compaction {
             });
             last_ended = clock.elapsed();
             let gained = status.progress().stripes_compacted > compacted;
-            backoff = if gained { Duration::ZERO } else { last_ended.since(began) * IDLE_BACKOFF_FACTOR };
+            backoff = if gained { Duration::ZERO } else { last_ended.since(started) * IDLE_BACKOFF_FACTOR };
             if regular {
                 last_regular = last_ended;
             }
@@ -304,7 +304,7 @@ impl Compaction {
     }
 
     async fn rewrite(&self, batch: &[Reshape]) -> Result<(), RepairError> {
-        let began = self.0.clock.elapsed();
+        let started = self.0.clock.elapsed();
         let done = reshape::reshape(&self.0.stripes, batch).await;
         if done.stripes > 0 || done.failures.is_empty() {
             let read = amount(batch);
@@ -317,7 +317,7 @@ impl Compaction {
         if let Some(error) = done.failures.into_iter().next() {
             return Err(error);
         }
-        self.0.sleep(self.0.clock.elapsed().since(began) * self.0.config.compact_backoff_factor).await;
+        self.0.sleep(self.0.clock.elapsed().since(started) * self.0.config.compact_backoff_factor).await;
         Ok(())
     }
 

@@ -183,7 +183,7 @@ impl<'a> Mover<'a> {
             }
         }
         let others = reader.rebuild_chunk(&places, position, ChunkSource::Decode, to.write, now).await;
-        others.map_err(|error| RepairError::Undecodable { stripe, what: error.to_string() })
+        others.map_err(|error| RepairError::Undecodable { stripe, reason: error.to_string() })
     }
 
     /// Chooses a target by the ring, among drives that hold no other position of the stripe. The position's own drive

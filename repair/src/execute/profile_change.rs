@@ -321,7 +321,7 @@ impl ProfileChangeWorker {
             if self.0.stop.is_cancelled() || !self.0.is_idle_leader()? {
                 return Ok(WalkResult::Interrupted);
             }
-            let began = self.0.clock.elapsed();
+            let started = self.0.clock.elapsed();
             // Hold the view until the data is read, so that it is not garbage-collected.
             let view = self.0.stripes.client.read().await?;
             let Some(target) = self.target(&view, bucket, profile)? else { return Ok(WalkResult::Interrupted) };
@@ -340,7 +340,7 @@ impl ProfileChangeWorker {
             }
             self.0.status.jobs().record_examined(JobKind::Profile, batch.examined, moved, self.0.clock.elapsed());
             cursor = next;
-            if !self.0.sleep(self.0.clock.elapsed().since(began) * BACKOFF_FACTOR).await {
+            if !self.0.sleep(self.0.clock.elapsed().since(started) * BACKOFF_FACTOR).await {
                 return Ok(WalkResult::Interrupted);
             }
         }
@@ -363,7 +363,7 @@ impl ProfileChangeWorker {
                     let places = placement_of(*stripe, &row);
                     let read = self.0.stripes.reader.read(&places, *at..*at + u64::from(*length)).await;
                     let read =
-                        read.map_err(|error| RepairError::Undecodable { stripe: *stripe, what: error.to_string() })?;
+                        read.map_err(|error| RepairError::Undecodable { stripe: *stripe, reason: error.to_string() })?;
                     Bytes::from(read.concat())
                 }
             };

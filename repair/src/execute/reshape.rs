@@ -145,12 +145,12 @@ async fn read_live_extents(
     stripe: StripeId,
 ) -> Result<Vec<SourceExtent>, RepairError> {
     let Some(row) = StripeRow::get(rows, &stripe)? else { return Ok(Vec::new()) };
-    let undecodable = |what: String| RepairError::Undecodable { stripe, what };
+    let undecodable = |reason: String| RepairError::Undecodable { stripe, reason };
     let places = placement_of(stripe, &row);
     let parts = stripes.reader.read(&places, 0..row.shape.data_bytes()).await;
     let data = concat(parts.map_err(|error| undecodable(error.to_string()))?);
     let toc = read_toc(stripe, &data).map_err(|error| undecodable(error.to_string()))?;
-    let mut living = Vec::with_capacity(toc.len());
+    let mut live_extents = Vec::with_capacity(toc.len());
     for entry in toc {
         let Some(extent) = ExtentRow::get(rows, &entry.extent)? else { continue };
         let ExtentPlace::Stripe { stripe: now, offset } = extent.place else { continue };
@@ -167,7 +167,7 @@ async fn read_live_extents(
         let Some(bytes) = bytes else {
             return Err(undecodable(format!("its table of contents places {:?} outside the stripe", entry.extent)));
         };
-        living.push(SourceExtent {
+        live_extents.push(SourceExtent {
             from: stripe,
             extent: PendingExtent {
                 id: Some(entry.extent),
@@ -181,10 +181,10 @@ async fn read_live_extents(
         });
     }
     let counted = StripeLiveRow::get(rows, &stripe)?.map_or(0, |live| live.extents as usize);
-    if counted != living.len() {
-        return Err(RepairError::IncompleteToc { stripe, counted, listed: living.len() });
+    if counted != live_extents.len() {
+        return Err(RepairError::IncompleteToc { stripe, counted, listed: live_extents.len() });
     }
-    Ok(living)
+    Ok(live_extents)
 }
 
 fn concat(parts: Vec<Bytes>) -> Bytes {

@@ -42,7 +42,7 @@ pub struct DrainPlan {
     /// Number of node failures tolerated now.
     pub survives_nodes_now: usize,
     /// Number of node failures tolerated afterwards.
-    pub survives_nodes_then: usize,
+    pub survives_nodes_after: usize,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -116,7 +116,7 @@ pub async fn plan(
         free_bytes,
         survives_drives: standard.m(),
         survives_nodes_now: survives_nodes(&now, &nodes, standard),
-        survives_nodes_then: survives_nodes(&then, &nodes, standard),
+        survives_nodes_after: survives_nodes(&then, &nodes, standard),
     }))
 }
 
@@ -136,7 +136,7 @@ pub fn describe(rows: &impl RowSource, drives: &BTreeSet<DriveId>) -> Result<Dra
         free_bytes: 0,
         survives_drives: standard_geometry(rows)?.m(),
         survives_nodes_now: 0,
-        survives_nodes_then: 0,
+        survives_nodes_after: 0,
     })
 }
 
@@ -205,7 +205,7 @@ fn survives_nodes(ring: &Ring, nodes: &BTreeMap<DriveId, NodeId>, geometry: Geom
 /// Estimates the drain rate in bytes per second by reading a sample of chunks. Returns `None` if nothing could be read
 /// in time.
 pub async fn estimate_rate(drives: &Drives, leaving: &BTreeSet<DriveId>, clock: &dyn Clock) -> Option<u64> {
-    let began = clock.elapsed();
+    let started = clock.elapsed();
     let mut read = 0u64;
     let sampling = async {
         for drive in leaving {
@@ -220,6 +220,6 @@ pub async fn estimate_rate(drives: &Drives, leaving: &BTreeSet<DriveId>, clock: 
     };
     // On a timeout, use what was read so far.
     drop(tokio::time::timeout(SAMPLE_TIMEOUT, sampling).await);
-    let millis = u64::try_from(clock.elapsed().since(began).as_millis()).unwrap_or(u64::MAX).max(1);
+    let millis = u64::try_from(clock.elapsed().since(started).as_millis()).unwrap_or(u64::MAX).max(1);
     Some(read.saturating_mul(1000) / millis / IO_AMPLIFICATION).filter(|&rate| rate > 0)
 }

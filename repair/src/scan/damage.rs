@@ -22,7 +22,7 @@ const ENTRIES_MAX: usize = 64 * 1024;
 pub type Position = (StripeId, u8);
 
 #[derive(Debug, Default)]
-pub struct Damage {
+pub struct DamageSet {
     entries: Mutex<BTreeMap<Position, DamageRecord>>,
     changed: Notify,
 }
@@ -34,7 +34,7 @@ pub struct DamageRecord {
     pub index: LogIndex,
 }
 
-impl Damage {
+impl DamageSet {
     /// Records a missing or corrupt chunk. Returns `false` if the table is full.
     pub fn record(&self, position: Position, found: DamageRecord) -> bool {
         let mut entries = self.entries();
@@ -127,7 +127,7 @@ mod tests {
         };
         put(&mut rows, &positions);
         let (damage, found) =
-            (Damage::default(), |counter, index| DamageRecord { write: write(counter), index: LogIndex(index) });
+            (DamageSet::default(), |counter, index| DamageRecord { write: write(counter), index: LogIndex(index) });
         assert!(damage.record((stripe, 0), found(1, 5)) && damage.record((stripe, 2), found(3, 5)));
         assert!(damage.record((StripeId(write(9)), 0), found(9, 5)), "the stripe no longer exists");
         let damaged =
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn damage_table_is_bounded() {
-        let damage = Damage::default();
+        let damage = DamageSet::default();
         let found = DamageRecord { write: WriteId { session: SessionId(1), counter: 1 }, index: LogIndex(1) };
         let position = |counter| (StripeId(WriteId { session: SessionId(2), counter }), 0);
         assert!((0..ENTRIES_MAX as u64).all(|counter| damage.record(position(counter), found)));

@@ -40,9 +40,9 @@ impl FaultQueue {
 impl FaultReporter for FaultQueue {
     fn report(&self, stripe: StripeId, position: u8, drive: DriveId, error: &ChunkError) {
         // A busy or unreachable drive has lost nothing until the log declares it lost.
-        let lasting = matches!(error, ChunkError::NotFound(..) | ChunkError::Damaged { .. });
-        tracing::debug!(%stripe, position, %drive, %error, lasting, "degraded read: a chunk was unreadable");
-        if !lasting {
+        let permanent = matches!(error, ChunkError::NotFound(..) | ChunkError::Damaged { .. });
+        tracing::debug!(%stripe, position, %drive, %error, permanent, "degraded read: a chunk was unreadable");
+        if !permanent {
             return;
         }
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);

@@ -81,11 +81,11 @@ impl Quarantine {
         }
         let view = client.read().await?;
         self.recheck(&view)?;
-        let evident = self.sessions.values().any(|session| session.reason != QuarantineReason::NearRollback);
+        let has_evidence = self.sessions.values().any(|session| session.reason != QuarantineReason::NearRollback);
         let recorded = QuarantineRow::get(&view, &())?.unwrap_or_default().rollback_before;
         let own = SessionRow::get(&view, &client.session())?;
         drop(view);
-        if !evident || own.is_some_and(|own| own.registered <= recorded) {
+        if !has_evidence || own.is_some_and(|own| own.registered <= recorded) {
             return Ok(false);
         }
         suspect_rollback(client).await?;

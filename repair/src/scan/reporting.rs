@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::forwarder::DamageForwarder;
 use self::verifier::FaultVerifier;
-use crate::scan::damage::Damage;
+use crate::scan::damage::DamageSet;
 use crate::scan::faults::FaultQueue;
 use crate::throttle::peers::RepairPeers;
 
@@ -22,7 +22,7 @@ pub struct ReportingDeps {
     pub client: Client,
     pub drives: Arc<Drives>,
     pub faults: Arc<FaultQueue>,
-    pub damage: Arc<Damage>,
+    pub damage: Arc<DamageSet>,
     pub clock: Arc<dyn Clock>,
     /// The other nodes, if any.
     pub peers: Option<Arc<dyn RepairPeers>>,

@@ -16,7 +16,7 @@ use cairn_erasure::testing::{DriveFault, MemoryDrive, MemoryDrives, seeded_bytes
 use cairn_erasure::{CodingPool, StripeReader};
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
 use cairn_metadata::query::{self, LocatedPlace};
-use cairn_metadata::{BlockingMode, Client, MetadataNode, NodeConfig, StartError};
+use cairn_metadata::{BlockingMode, Client, MetadataConfig, MetadataNode, StartError};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, WriterMode};
 use cairn_placement::{Packing, PendingExtent, StripePlacer, placement_of};
 use cairn_repair::daemon::RepairDeps;
@@ -100,13 +100,13 @@ impl TestCluster {
             let joins = Operation::RegisterNode { node: NodeId(other), zone: String::new(), drives: drive_of(other) };
             assert_eq!(client.propose(vec![joins]).await.unwrap(), [Outcome::Done]);
         }
-        let made = Operation::CreateBucket {
+        let create_bucket = Operation::CreateBucket {
             name: BucketName::new("stones").unwrap(),
             owner: "root".into(),
             lock: None,
             acl: None,
         };
-        let outcomes = client.propose(vec![made]).await.unwrap();
+        let outcomes = client.propose(vec![create_bucket]).await.unwrap();
         let [Outcome::BucketCreated(bucket)] = outcomes[..] else { panic!("{outcomes:?}") };
         let pool = CodingPool::inline();
         let reader = StripeReader::new(drives.drives.clone(), pool.clone(), Arc::new(FaultQueue::default()));
@@ -275,8 +275,8 @@ impl TestCluster {
 
     /// Waits until a daemon's redundancy status satisfies `holds`.
     pub async fn until(&self, daemon: &Daemon, what: &str, holds: impl Fn(&Self, &Redundancy) -> bool) -> Redundancy {
-        let began = Instant::now();
-        while began.elapsed() < REPAIR_TIMEOUT {
+        let started = Instant::now();
+        while started.elapsed() < REPAIR_TIMEOUT {
             let found = daemon.status.redundancy();
             if found.as_of_index.is_some() && holds(self, &found) {
                 return found;
@@ -323,10 +323,10 @@ async fn voter(clock: Arc<dyn Clock>) -> (MetadataNode, FaultyFs) {
         cache_bytes: 1 << 20,
     };
     let runs = (0..LOG_DRIVES).map(|drive| dir(drive).join("runs")).collect();
-    let mut config = NodeConfig::new(NODE, 1, runs, 3);
+    let mut config = MetadataConfig::new(NODE, 1, runs, 3);
     config.blocking = BlockingMode::Inline;
     let voter = MetadataNode::start(config, log, recovered, rows, clock, entropy).await.unwrap();
-    assert!(matches!(voter.ready().await, Err(StartError::NotInitialized)));
+    assert!(matches!(voter.ready().await, Err(StartError::NotBootstrapped)));
     let form = Operation::Bootstrap {
         cluster: ClusterId(5),
         node: NODE,

@@ -29,9 +29,9 @@ fn stored_bytes(cluster: &TestCluster) -> u64 {
 }
 
 async fn until_stored_at_most(cluster: &TestCluster, most: u64) {
-    let began = Instant::now();
+    let started = Instant::now();
     while stored_bytes(cluster) > most {
-        assert!(began.elapsed() < TIMEOUT, "{} bytes are stored, expected at most {most}", stored_bytes(cluster));
+        assert!(started.elapsed() < TIMEOUT, "{} bytes are stored, expected at most {most}", stored_bytes(cluster));
         tokio::time::sleep(Duration::from_secs(5)).await;
     }
 }
@@ -118,9 +118,9 @@ fn small_stripes_are_merged() {
             cluster.put(Packing::Packed, &[(&name, 70 * KIB)]).await;
         }
         let daemon = cluster.daemon().await;
-        let began = Instant::now();
+        let started = Instant::now();
         while cluster.rows().len() > 10 {
-            assert!(began.elapsed() < TIMEOUT, "{} stripes", cluster.rows().len());
+            assert!(started.elapsed() < TIMEOUT, "{} stripes", cluster.rows().len());
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         cluster.read_all().await;

@@ -8,7 +8,7 @@ use cairn_core::{ChunkError, ChunkName, DriveId, NodeId, StripeId};
 use cairn_erasure::FaultReporter;
 use cairn_erasure::testing::DriveFault;
 use cairn_placement::Packing;
-use cairn_repair::scan::damage::{Damage, DamageRecord, Position};
+use cairn_repair::scan::damage::{DamageRecord, DamageSet, Position};
 use cairn_repair::{DamageReporter, FaultQueue, Leadership, RepairConfig, RepairDaemon, RepairPeers, ReportingDeps};
 use cairn_state_machine::operation::RepairCommand;
 use cairn_state_machine::rows::stripe::PlacedChunk;
@@ -21,7 +21,7 @@ use crate::settings::order;
 
 /// Fake peers: the leader's damage table, if it is reachable, and the nodes that are unreachable.
 #[derive(Debug, Default)]
-struct FakePeers(Mutex<Option<Arc<Damage>>>, Vec<NodeId>);
+struct FakePeers(Mutex<Option<Arc<DamageSet>>>, Vec<NodeId>);
 
 impl RepairPeers for FakePeers {
     fn client_latencies(&self) -> BoxFuture<'_, ClientLatencyReport> {
@@ -30,7 +30,7 @@ impl RepairPeers for FakePeers {
 
     fn report_damage<'a>(&'a self, leader: NodeId, damaged: &'a [(Position, DamageRecord)]) -> BoxFuture<'a, bool> {
         assert_eq!(leader, NODE);
-        let note = |leader: &Arc<Damage>| damaged.iter().all(|&(position, found)| leader.record(position, found));
+        let note = |leader: &Arc<DamageSet>| damaged.iter().all(|&(position, found)| leader.record(position, found));
         async move { self.0.lock().unwrap().as_ref().is_some_and(note) }.boxed()
     }
 
@@ -40,7 +40,7 @@ impl RepairPeers for FakePeers {
     }
 }
 
-async fn daemon(cluster: &TestCluster, peers: Option<Arc<FakePeers>>) -> (Daemon, Arc<FaultQueue>, Arc<Damage>) {
+async fn daemon(cluster: &TestCluster, peers: Option<Arc<FakePeers>>) -> (Daemon, Arc<FaultQueue>, Arc<DamageSet>) {
     let mut deps = cluster.deps().await;
     deps.peers = peers.map(|peers| peers as Arc<dyn RepairPeers>);
     let (status, config) = (deps.status.clone(), RepairConfig::for_dev());

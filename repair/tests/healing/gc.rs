@@ -16,9 +16,9 @@ const GC_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Waits until each drive holds a chunk of every stripe, and nothing else.
 async fn until_clean(cluster: &TestCluster) {
-    let began = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     while !cluster.drives.each.iter().all(|drive| drive.names().len() == cluster.rows().len()) {
-        assert!(began.elapsed() < GC_TIMEOUT, "garbage was not collected in time");
+        assert!(started.elapsed() < GC_TIMEOUT, "garbage was not collected in time");
         tokio::time::sleep(Duration::from_secs(10)).await;
     }
 }

@@ -52,12 +52,12 @@ fn new_leader_does_not_restart_reshape_delay() {
         assert_eq!(cluster.geometries()["4+2"], 15);
         first.daemon.stop().await;
         // The ten-second delay is measured from the log's timestamp, so it does not restart.
-        let began = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         let found = cluster.until(&second, "all stripes are 2+2", |cluster, found| {
             found.stripes_degraded == 0 && cluster.geometries().keys().eq(["2+2"])
         });
         let found = found.await;
-        assert!(began.elapsed() < Duration::from_secs(9), "{:?}", began.elapsed());
+        assert!(started.elapsed() < Duration::from_secs(9), "{:?}", started.elapsed());
         assert_eq!(found.stripes_reshaped, found.stripes);
         cluster.read_all().await;
         second.daemon.stop().await;

@@ -50,16 +50,16 @@ async fn versions(cluster: &TestCluster) -> Vec<(String, Option<u64>)> {
     let view = cluster.client.read().await.unwrap();
     let (bucket, limit) = (cluster.bucket, usize::MAX);
     let request = VersionRequest { bucket, prefix: "", delimiter: None, start_after: None, limit };
-    let shown = |entry| match entry {
+    let listed = |entry| match entry {
         VersionEntry::Version { key, row, .. } => {
             (key.as_str().to_owned(), row.object().map(|(attributes, _)| attributes.size))
         }
         other => panic!("{other:?}"),
     };
-    query::list_versions(&view, &request).unwrap().entries.into_iter().map(shown).collect()
+    query::list_versions(&view, &request).unwrap().entries.into_iter().map(listed).collect()
 }
 
-fn shown(versions: &[(&str, Option<u64>)]) -> Vec<(String, Option<u64>)> {
+fn listed(versions: &[(&str, Option<u64>)]) -> Vec<(String, Option<u64>)> {
     versions.iter().map(|(key, size)| ((*key).to_owned(), *size)).collect()
 }
 
@@ -77,9 +77,9 @@ fn objects_expire_after_their_days() {
         cluster.put(Packing::Packed, &[("logs/young", 2 * KIB)]).await;
         assert_eq!(versions(cluster).await.len(), 3, "nothing expires early");
         days(2).await;
-        assert_eq!(versions(cluster).await, shown(&[("kept", Some(KIB)), ("logs/young", Some(2 * KIB))]));
+        assert_eq!(versions(cluster).await, listed(&[("kept", Some(KIB)), ("logs/young", Some(2 * KIB))]));
         days(3).await;
-        assert_eq!(versions(cluster).await, shown(&[("kept", Some(KIB))]));
+        assert_eq!(versions(cluster).await, listed(&[("kept", Some(KIB))]));
         cluster.objects.retain(|key, _| key == "kept");
         cluster.read_all().await;
         daemon.stop().await;
@@ -99,10 +99,10 @@ fn versions_expire_in_stages() {
         let daemon = daemon(cluster).await;
         days(3).await;
         let marked = [("a", None), ("a", Some(3)), ("a", Some(2)), ("a", Some(1))];
-        assert_eq!(versions(cluster).await, shown(&marked), "a delete marker was added");
+        assert_eq!(versions(cluster).await, listed(&marked), "a delete marker was added");
         days(4).await;
         // The newest noncurrent version is retained regardless of age, so the delete marker stays too.
-        assert_eq!(versions(cluster).await, shown(&marked[..2]));
+        assert_eq!(versions(cluster).await, listed(&marked[..2]));
         configure(
             cluster,
             vec![LifecycleRule {
@@ -112,7 +112,7 @@ fn versions_expire_in_stages() {
         )
         .await;
         days(2).await;
-        assert_eq!(versions(cluster).await, shown(&marked[..1]));
+        assert_eq!(versions(cluster).await, listed(&marked[..1]));
         configure(cluster, vec![LifecycleRule { expiration: Some(Expiration::ExpiredDeleteMarkers), ..rule("") }])
             .await;
         days(2).await;

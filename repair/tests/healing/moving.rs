@@ -37,8 +37,8 @@ const POLLS_MAX: usize = 24;
 
 fn drain_relocations(cluster: &TestCluster, drive: u64) -> Vec<Relocation> {
     let of = |(stripe, row): (StripeId, StripeRow)| {
-        let there = (0u8..).zip(&row.positions).find(|(_, placed)| placed.drive == DriveId(drive));
-        let positions = vec![PositionMove { position: there?.0, to: None }];
+        let on_drive = (0u8..).zip(&row.positions).find(|(_, placed)| placed.drive == DriveId(drive));
+        let positions = vec![PositionMove { position: on_drive?.0, to: None }];
         Some(Relocation { stripe, row, positions, job: JobKind::Drain })
     };
     cluster.rows().into_iter().filter_map(of).collect()

@@ -175,9 +175,9 @@ fn obsolete_chunks_on_returning_drive_are_collected() {
             let named = cluster.rows().len();
             cluster.drives.each.iter().all(|drive| drive.names().len() == named)
         };
-        let began = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         while !clean(cluster) {
-            assert!(began.elapsed() < Duration::from_secs(3600), "garbage was not collected in time");
+            assert!(started.elapsed() < Duration::from_secs(3600), "garbage was not collected in time");
             // Garbage rows are flushed when they are ten minutes old.
             tokio::time::sleep(Duration::from_secs(10)).await;
         }

@@ -79,7 +79,7 @@ fn rate_limit_applies_to_drain_and_does_not_delay_shutdown() {
         let daemon = cluster.daemon().await;
         cluster.until(&daemon, "the first scan", |_, found| found.stripes_degraded == 0).await;
         cluster.set_drive_state(&[1], Active, Draining).await;
-        let began = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         while cluster.state(1) != Removed {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -87,14 +87,14 @@ fn rate_limit_applies_to_drain_and_does_not_delay_shutdown() {
         let moved = jobs.iter().find(|job| job.kind == JobKind::Drain).unwrap().bytes_done;
         // Two stripes move at once, and each may overdraw the last chunk.
         let least = moved.saturating_sub(2 << 18) / (8 << 10);
-        assert!(began.elapsed().as_secs() >= least, "{moved} bytes within {:?}", began.elapsed());
+        assert!(started.elapsed().as_secs() >= least, "{moved} bytes within {:?}", started.elapsed());
 
         order(cluster, RepairCommand::Throttle { bytes_per_second: Some(1), ignore_client_load: false }).await;
         cluster.add_nodes(1).await;
         cluster.set_drive_state(&[3], Active, Draining).await;
         tokio::time::sleep(Duration::from_secs(20)).await;
-        let began = tokio::time::Instant::now();
+        let started = tokio::time::Instant::now();
         daemon.daemon.stop().await;
-        assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
+        assert!(started.elapsed() < Duration::from_secs(2), "{:?}", started.elapsed());
     });
 }

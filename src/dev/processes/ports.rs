@@ -48,7 +48,7 @@ impl Port {
     /// Claims the previous address if it is free, and otherwise a random port.
     pub fn reuse(previous: Option<SocketAddr>, ip: IpAddr) -> Result<Self, LayoutError> {
         match previous.filter(|previous| previous.ip() == ip).map(Self::claim) {
-            Some(Ok(kept)) => Ok(kept),
+            Some(Ok(reused)) => Ok(reused),
             Some(Err(_)) | None => at_random(|port| Self::claim(SocketAddr::new(ip, port))),
         }
     }
@@ -77,8 +77,8 @@ mod tests {
     fn error_names_the_port_in_use() {
         let taken = TcpListener::bind(ANY).unwrap();
         let address = taken.local_addr().unwrap();
-        let refused = Port::consecutive(address, 1);
-        assert!(matches!(refused, Err(LayoutError::Port { address: named, .. }) if named == address));
+        let result = Port::consecutive(address, 1);
+        assert!(matches!(result, Err(LayoutError::Port { address: named, .. }) if named == address));
     }
 
     #[test]

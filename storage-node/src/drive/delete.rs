@@ -14,8 +14,8 @@ use crate::verify::record_name;
 
 /// Adjacent chunks that are deleted with one hole punch, and their locks.
 struct AdjacentChunks {
-    stretch: PunchBatch,
-    places: BTreeMap<ChunkName, RecordLocation>,
+    batch: PunchBatch,
+    locations: BTreeMap<ChunkName, RecordLocation>,
     _held: Vec<NameGuard>,
 }
 
@@ -23,23 +23,23 @@ impl DriveInner {
     pub(super) async fn delete(self: &Arc<Self>, name: ChunkName) -> Result<bool, ChunkError> {
         self.ensure_writable()?;
         let held = self.names.lock(name).await;
-        let Some(place) = self.lookup(&name)? else { return Ok(false) };
+        let Some(location) = self.lookup(&name)? else { return Ok(false) };
         let inner = self.clone();
-        self.join_result(tokio::spawn(inner.punch(name, place, held)).await)?
+        self.join_result(tokio::spawn(inner.punch(name, location, held)).await)?
     }
 
     async fn punch(
         self: Arc<Self>,
         name: ChunkName,
-        place: RecordLocation,
+        location: RecordLocation,
         held: NameGuard,
     ) -> Result<bool, ChunkError> {
-        self.unindex(&name, place)?;
-        let punched = self.journal.punch(place, record_name(&name)).await;
+        self.unindex(&name, location)?;
+        let punched = self.journal.punch(location, record_name(&name)).await;
         let deleted = match punched {
             Ok(true) => Ok(true),
             Ok(false) => {
-                tracing::warn!(drive = %self.id, %name, %place, "the chunk to delete was already missing from the journal");
+                tracing::warn!(drive = %self.id, %name, %location, "the chunk to delete was already missing from the journal");
                 Ok(true)
             }
             Err(error) => match &*error {
@@ -50,7 +50,7 @@ impl DriveInner {
                     Ok(true)
                 }
                 _ => {
-                    self.reindex(&name, place)?;
+                    self.reindex(&name, location)?;
                     Err(self.punch_error(name, &error))
                 }
             },
@@ -66,7 +66,7 @@ impl DriveInner {
     ) -> Result<Vec<ChunkName>, ChunkError> {
         self.ensure_writable()?;
         match self.lock_adjacent(name, candidates).await? {
-            Some(adjacent) => self.join_result(tokio::spawn(self.clone().punch_together(name, adjacent)).await)?,
+            Some(adjacent) => self.join_result(tokio::spawn(self.clone().punch_adjacent(name, adjacent)).await)?,
             None => self.delete(name).await.map(|_| Vec::new()),
         }
     }
@@ -77,60 +77,60 @@ impl DriveInner {
         name: ChunkName,
         candidates: Vec<ChunkName>,
     ) -> Result<Option<AdjacentChunks>, ChunkError> {
-        let place = self.lookup(&name)?.filter(|place| self.journal.reader().can_batch_punch(*place));
-        let Some(place) = place else { return Ok(None) };
+        let location = self.lookup(&name)?.filter(|location| self.journal.reader().can_batch_punch(*location));
+        let Some(location) = location else { return Ok(None) };
         let mut names = BTreeMap::new();
         for other in candidates {
-            names.extend(self.lookup(&other)?.map(|place| (place, other)));
+            names.extend(self.lookup(&other)?.map(|location| (location, other)));
         }
-        names.insert(place, name);
-        let records = names.iter().map(|(place, name)| (*place, record_name(name))).collect();
-        let stretch = self.journal.find_punch_batch(place, records).await.map_err(|error| self.write_error(&error))?;
-        let Some(stretch) = stretch else { return Ok(None) };
-        let places: BTreeMap<ChunkName, RecordLocation> =
-            stretch.locations().iter().map(|place| (names[place], *place)).collect();
-        let mut held = Vec::with_capacity(places.len());
-        for (name, place) in &places {
+        names.insert(location, name);
+        let records = names.iter().map(|(location, name)| (*location, record_name(name))).collect();
+        let batch = self.journal.find_punch_batch(location, records).await.map_err(|error| self.write_error(&error))?;
+        let Some(batch) = batch else { return Ok(None) };
+        let locations: BTreeMap<ChunkName, RecordLocation> =
+            batch.locations().iter().map(|location| (names[location], *location)).collect();
+        let mut held = Vec::with_capacity(locations.len());
+        for (name, location) in &locations {
             match self.names.try_lock(*name) {
-                Some(guard) if self.lookup(name)? == Some(*place) => held.push(guard),
+                Some(guard) if self.lookup(name)? == Some(*location) => held.push(guard),
                 _ => return Ok(None),
             }
         }
-        Ok(Some(AdjacentChunks { stretch, places, _held: held }))
+        Ok(Some(AdjacentChunks { batch, locations, _held: held }))
     }
 
     /// Returns the deleted chunks other than `name`.
-    async fn punch_together(
+    async fn punch_adjacent(
         self: Arc<Self>,
         name: ChunkName,
         all: AdjacentChunks,
     ) -> Result<Vec<ChunkName>, ChunkError> {
-        let AdjacentChunks { stretch, places, _held } = all;
-        places.iter().try_for_each(|(name, place)| self.unindex(name, *place))?;
-        if let Err(error) = self.journal.punch_batch(stretch).await {
-            places.iter().try_for_each(|(name, place)| self.reindex(name, *place))?;
+        let AdjacentChunks { batch, locations, _held } = all;
+        locations.iter().try_for_each(|(name, location)| self.unindex(name, *location))?;
+        if let Err(error) = self.journal.punch_batch(batch).await {
+            locations.iter().try_for_each(|(name, location)| self.reindex(name, *location))?;
             return Err(self.punch_error(name, &error));
         }
-        Ok(places.into_keys().filter(|other| *other != name).collect())
+        Ok(locations.into_keys().filter(|other| *other != name).collect())
     }
 
     /// Removes a chunk from the index and the header cache.
-    fn unindex(&self, name: &ChunkName, place: RecordLocation) -> Result<(), ChunkError> {
+    fn unindex(&self, name: &ChunkName, location: RecordLocation) -> Result<(), ChunkError> {
         let before = self.index.remove(name).map_err(|error| self.index_error(&error))?;
-        assert_eq!(before, Some(place), "the name has been locked since the lookup");
+        assert_eq!(before, Some(location), "the name has been locked since the lookup");
         // The order matters; see `DriveInner::deletes`.
         self.deletes.fetch_add(1, Ordering::SeqCst);
         self.heads.remove(name);
         let mut totals = self.totals();
         totals.chunks -= 1;
-        totals.live_bytes -= place.stored_bytes();
+        totals.live_bytes -= location.stored_bytes();
         Ok(())
     }
 
     /// Restores the index entry after a failed punch, so that the delete can be retried. The name is still locked.
-    fn reindex(&self, name: &ChunkName, place: RecordLocation) -> Result<(), ChunkError> {
-        self.index.insert(name, place).map_err(|error| self.index_error(&error))?;
-        self.add_to_totals(place);
+    fn reindex(&self, name: &ChunkName, location: RecordLocation) -> Result<(), ChunkError> {
+        self.index.insert(name, location).map_err(|error| self.index_error(&error))?;
+        self.add_to_totals(location);
         Ok(())
     }
 

@@ -104,8 +104,10 @@ impl DriveInner {
     ) -> Result<Vec<ChunkStat>, ChunkError> {
         self.run_blocking(move |inner| {
             let page = inner.index.page(after.as_ref(), limit).map_err(|error| inner.index_error(&error))?;
-            let stat =
-                |(name, place): (ChunkName, RecordLocation)| ChunkStat { name, stored_bytes: place.stored_bytes() };
+            let stat = |(name, location): (ChunkName, RecordLocation)| ChunkStat {
+                name,
+                stored_bytes: location.stored_bytes(),
+            };
             Ok(page.into_iter().map(stat).collect())
         })
         .await
@@ -113,23 +115,24 @@ impl DriveInner {
 
     fn read_slice(&self, name: ChunkName, range: &Range<u32>, mode: ReadMode) -> Result<ChunkSlice, ReadMiss> {
         let deletes = self.deletes.load(Ordering::SeqCst);
-        let CachedHead { place, head } = self.locate(name, mode)?;
+        let CachedHead { location, head } = self.locate(name, mode)?;
         if range.start > range.end || range.end > head.length() {
-            let what = format!("requested bytes {} to {}, but the chunk has {}", range.start, range.end, head.length());
-            return Err(ReadMiss::Failed(self.damaged(name, what)));
+            let reason =
+                format!("requested bytes {} to {}, but the chunk has {}", range.start, range.end, head.length());
+            return Err(ReadMiss::Failed(self.damaged(name, reason)));
         }
         let wanted = head.aligned(range.clone());
         let blocks = if wanted.is_empty() {
             Bytes::new()
         } else {
-            let body_start = place.length - u64::from(head.length());
+            let body_start = location.length - u64::from(head.length());
             let within = body_start + u64::from(wanted.start)..body_start + u64::from(wanted.end);
             let length = wanted.end - wanted.start;
             let is_step = length >= STEP_BYTES_MIN;
             match mode {
                 ReadMode::CacheOnly if length > INLINE_BYTES_MAX => return Err(ReadMiss::NotCached),
                 ReadMode::CacheOnly => {
-                    let blocks = self.reader().read_cached(place, within).ok_or(ReadMiss::NotCached)?;
+                    let blocks = self.reader().read_cached(location, within).ok_or(ReadMiss::NotCached)?;
                     if is_step {
                         self.streams.record_read(&name, range);
                     }
@@ -139,17 +142,18 @@ impl DriveInner {
                     let ahead =
                         if is_step && self.streams.record_and_detect(&name, range) { READ_AHEAD_BYTES } else { 0 };
                     if ahead > 0 || length >= LONG_BYTES_MIN {
-                        self.reader().prefetch(place, within.start..(within.end + ahead).min(place.length));
+                        self.reader().prefetch(location, within.start..(within.end + ahead).min(location.length));
                     }
-                    self.reader().read(place, within).map_err(|error| self.read_error(name, place, &error))?
+                    self.reader().read(location, within).map_err(|error| self.read_error(name, location, &error))?
                 }
-                ReadMode::Uncached => {
-                    self.reader().read_uncached(place, within).map_err(|error| self.read_error(name, place, &error))?
-                }
+                ReadMode::Uncached => self
+                    .reader()
+                    .read_uncached(location, within)
+                    .map_err(|error| self.read_error(name, location, &error))?,
             }
         };
         if self.deletes.load(Ordering::SeqCst) != deletes {
-            self.ensure_not_deleted(name, place)?;
+            self.ensure_not_deleted(name, location)?;
         }
         Ok(ChunkSlice::new(head, range.clone(), blocks))
     }
@@ -159,25 +163,25 @@ impl DriveInner {
             return Ok(entry);
         }
         let deletes = self.deletes.load(Ordering::SeqCst);
-        let place = self.lookup(&name)?.ok_or(ChunkError::NotFound(name, self.id))?;
+        let location = self.lookup(&name)?.ok_or(ChunkError::NotFound(name, self.id))?;
         let read = match mode {
             ReadMode::CacheOnly => {
-                self.reader().read_header_cached(place, &record_name(&name)).ok_or(ReadMiss::NotCached)?
+                self.reader().read_header_cached(location, &record_name(&name)).ok_or(ReadMiss::NotCached)?
             }
-            ReadMode::Blocking | ReadMode::Uncached => self.reader().read_header(place, &record_name(&name)),
+            ReadMode::Blocking | ReadMode::Uncached => self.reader().read_header(location, &record_name(&name)),
         };
-        let record = read.map_err(|error| self.read_error(name, place, &error))?;
-        let entry = CachedHead { place, head: self.verified_head(name, &record)? };
+        let record = read.map_err(|error| self.read_error(name, location, &error))?;
+        let entry = CachedHead { location, head: self.verified_head(name, &record)? };
         self.heads.insert(name, entry.clone());
         if self.deletes.load(Ordering::SeqCst) != deletes {
-            self.ensure_not_deleted(name, place)?;
+            self.ensure_not_deleted(name, location)?;
         }
         Ok(entry)
     }
 
     /// Returns `NotFound` if the chunk was deleted during a read.
-    fn ensure_not_deleted(&self, name: ChunkName, place: RecordLocation) -> Result<(), ChunkError> {
-        if self.lookup(&name)? == Some(place) {
+    fn ensure_not_deleted(&self, name: ChunkName, location: RecordLocation) -> Result<(), ChunkError> {
+        if self.lookup(&name)? == Some(location) {
             return Ok(());
         }
         self.heads.remove(&name);
@@ -188,9 +192,9 @@ impl DriveInner {
         verify::chunk_head(record).map_err(|error| self.verification_error(name, error))
     }
 
-    fn verification_error(&self, name: ChunkName, unsound: VerifyError) -> ChunkError {
-        match unsound {
-            VerifyError::Damaged(what) => self.damaged(name, what),
+    fn verification_error(&self, name: ChunkName, verify_error: VerifyError) -> ChunkError {
+        match verify_error {
+            VerifyError::Damaged(reason) => self.damaged(name, reason),
             VerifyError::Newer { found } => self.unavailable(format!("{name} has unsupported header version {found}")),
             VerifyError::Read(error) => {
                 self.faults.record_fault(Some(name), &error);
@@ -201,20 +205,20 @@ impl DriveInner {
 
     /// Reads the whole record with direct I/O, bypassing all caches, and verifies its header and every block.
     fn verify_on_device(&self, name: ChunkName) -> Result<Arc<ChunkHeader>, ChunkError> {
-        let place = self.lookup(&name)?.ok_or(ChunkError::NotFound(name, self.id))?;
+        let location = self.lookup(&name)?.ok_or(ChunkError::NotFound(name, self.id))?;
         let mut attempt = 1;
         let record = loop {
-            match self.read_on_device(name, place) {
+            match self.read_on_device(name, location) {
                 Ok(record) => break record,
                 Err(error) if error.is_media_error() && attempt < READ_ATTEMPTS_MAX => attempt += 1,
                 Err(error) => {
-                    let chunk_error = self.read_error(name, place, &error);
+                    let chunk_error = self.read_error(name, location, &error);
                     // If the whole device is unresponsive, the error may be transient. If other reads succeed, the
                     // chunk is lost.
-                    if !error.is_media_error() || !self.reader().is_device_readable(place) {
+                    if !error.is_media_error() || !self.reader().is_device_readable(location) {
                         return Err(chunk_error);
                     }
-                    self.ensure_not_deleted(name, place)?;
+                    self.ensure_not_deleted(name, location)?;
                     return Err(self.damaged(name, format!("it cannot be read: {error}")));
                 }
             }
@@ -223,30 +227,30 @@ impl DriveInner {
         let verdict = verify::body(&head, |range| Ok(record.body.slice(range.start as usize..range.end as usize)));
         match verdict {
             Ok(()) => Ok(head),
-            Err(unsound) => {
+            Err(verify_error) => {
                 // A concurrent delete leaves zeros, which are not damage.
-                self.ensure_not_deleted(name, place)?;
-                Err(self.verification_error(name, unsound))
+                self.ensure_not_deleted(name, location)?;
+                Err(self.verification_error(name, verify_error))
             }
         }
     }
 
-    fn read_on_device(&self, name: ChunkName, place: RecordLocation) -> Result<Record, JournalError> {
-        match self.reader().read_record_direct(place, &record_name(&name)) {
+    fn read_on_device(&self, name: ChunkName, location: RecordLocation) -> Result<Record, JournalError> {
+        match self.reader().read_record_direct(location, &record_name(&name)) {
             Err(JournalError::Io { source, .. }) if source.kind() == io::ErrorKind::Unsupported => {
                 // The filesystem does not support direct I/O, as in some containers. This was logged when the drive
                 // was opened.
-                self.reader().read_record(place, &record_name(&name))
+                self.reader().read_record(location, &record_name(&name))
             }
             read => read,
         }
     }
 
-    fn read_error(&self, name: ChunkName, place: RecordLocation, error: &JournalError) -> ChunkError {
+    fn read_error(&self, name: ChunkName, location: RecordLocation, error: &JournalError) -> ChunkError {
         match error {
             JournalError::Gone(_) | JournalError::WrongName { .. } | JournalError::Damaged { .. } => {
                 // The index shows whether the chunk was deleted concurrently or is damaged.
-                match self.ensure_not_deleted(name, place) {
+                match self.ensure_not_deleted(name, location) {
                     Ok(()) => {
                         tracing::warn!(drive = %self.id, %name, %error, "chunk is corrupt");
                         self.damaged(name, error.to_string())
@@ -273,7 +277,7 @@ impl DriveInner {
         self: &Arc<Self>,
         read: impl FnOnce(&Self) -> Result<T, ChunkError> + Send + 'static,
     ) -> Result<T, ChunkError> {
-        if self.shell == WriterMode::Task {
+        if self.writer_mode == WriterMode::Task {
             return read(self);
         }
         let inner = self.clone();

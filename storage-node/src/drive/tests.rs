@@ -20,15 +20,15 @@ use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
 use tokio::runtime::Runtime;
 
 use super::*;
-use crate::identity::{Formation, Identity};
+use crate::identity::{DriveIdentity, Formation};
 use crate::options::IndexKind;
 
 const DRIVE: DriveId = DriveId(0xD);
 
 /// Uses small segments, so that a few chunks fill one.
-fn options(shell: WriterMode, index: IndexKind) -> DriveOptions {
+fn options(writer_mode: WriterMode, index: IndexKind) -> DriveOptions {
     DriveOptions {
-        shell,
+        writer_mode,
         index,
         segment_bytes: Some(128 * 1024),
         reserve_bytes: Some(0),
@@ -42,7 +42,7 @@ fn simulated() -> DriveOptions {
 }
 
 fn format(files: Arc<dyn FileSystem>, path: &Path) -> Arc<DriveDir> {
-    let identity = Identity {
+    let identity = DriveIdentity {
         cluster: ClusterId(1),
         node: NodeId(2),
         drive: DRIVE,

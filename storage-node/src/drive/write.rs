@@ -42,14 +42,14 @@ impl DriveInner {
         held: NameGuard,
         permit: OwnedSemaphorePermit,
     ) -> Result<(), ChunkError> {
-        let place = self.journal.append(append).await.map_err(|error| self.write_error(&error))?;
+        let location = self.journal.append(append).await.map_err(|error| self.write_error(&error))?;
         drop(permit);
         let name = *head.name();
         // The record is already durable, so an index error means an unknown outcome for the caller.
-        let before = self.index.insert(&name, place).map_err(|error| self.index_error(&error))?;
+        let before = self.index.insert(&name, location).map_err(|error| self.index_error(&error))?;
         assert_eq!(before, None, "the name has been locked since the lookup");
-        self.add_to_totals(place);
-        self.heads.insert(name, CachedHead { place, head });
+        self.add_to_totals(location);
+        self.heads.insert(name, CachedHead { location, head });
         drop(held);
         Ok(())
     }
@@ -71,10 +71,10 @@ impl DriveInner {
         Err(self.damaged(name, "a different chunk with this name already exists".to_owned()))
     }
 
-    pub(super) fn add_to_totals(&self, place: RecordLocation) {
+    pub(super) fn add_to_totals(&self, location: RecordLocation) {
         let mut totals = self.totals();
         totals.chunks += 1;
-        totals.live_bytes += place.stored_bytes();
+        totals.live_bytes += location.stored_bytes();
     }
 
     /// Returns the reason if the drive is not writable. A failure is permanent, but a hung write counts only until it

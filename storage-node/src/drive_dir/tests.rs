@@ -3,14 +3,14 @@
 use std::os::unix::fs::PermissionsExt as _;
 
 use cairn_core::{NodeId, WallTime};
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs, Operation};
+use cairn_journal::files::faulty::{FaultPlan, FaultyFs, FileOperation};
 use cairn_journal::files::real::RealFs;
 use tempfile::TempDir;
 
 use super::*;
 
-fn identity(cluster: u128, drive: u64) -> Identity {
-    Identity {
+fn identity(cluster: u128, drive: u64) -> DriveIdentity {
+    DriveIdentity {
         cluster: ClusterId(cluster),
         node: NodeId(2),
         drive: DriveId(drive),
@@ -53,7 +53,7 @@ fn formatted_drive_can_be_marked_formed_and_reopened() {
         dir.mark_formed().unwrap();
         dir.mark_formed().unwrap();
         drop(dir);
-        let formed = Identity { state: Formation::Formed, ..identity(1, 7) };
+        let formed = DriveIdentity { state: Formation::Formed, ..identity(1, 7) };
         let found = DriveDir::inspect(&*files, &path).unwrap();
         assert_eq!(found, DirState::Drive { identity: formed, unknown: vec![] });
         let dir = DriveDir::open(files.clone(), &path).unwrap();
@@ -80,8 +80,8 @@ fn only_missing_and_empty_directories_are_formatted() {
         files.create_dir_all(&path).unwrap();
         put_file(&*files, &path.join("thesis.txt"), b"the only copy");
         assert_eq!(DriveDir::inspect(&*files, &path).unwrap(), DirState::Foreign(vec!["thesis.txt".to_owned()]));
-        for refused in [DriveDir::format(files.clone(), &path, identity(1, 3)), DriveDir::open(files.clone(), &path)] {
-            let error = refused.unwrap_err();
+        for result in [DriveDir::format(files.clone(), &path, identity(1, 3)), DriveDir::open(files.clone(), &path)] {
+            let error = result.unwrap_err();
             assert!(matches!(error, DirError::Foreign { .. }), "{error}");
             assert!(error.to_string().contains("thesis.txt"), "{error}");
         }
@@ -101,8 +101,8 @@ fn data_without_identity_is_not_formatted() {
         put_file(&*files, &path.join("chunks").join("0000000001.segment"), b"precious");
         files.remove(&path.join("drive.json")).unwrap();
         assert!(matches!(DriveDir::inspect(&*files, &path).unwrap(), DirState::Corrupt(_)));
-        let refused = DriveDir::format(files.clone(), &path, identity(1, 2));
-        assert!(matches!(refused, Err(DirError::Corrupt { .. })));
+        let result = DriveDir::format(files.clone(), &path, identity(1, 2));
+        assert!(matches!(result, Err(DirError::Corrupt { .. })));
     });
 }
 
@@ -231,7 +231,7 @@ fn mark_formed_is_atomic_across_power_failure() {
         },
         |files| {
             let found = DriveDir::open(files.shared(), path).unwrap().identity();
-            assert_eq!(Identity { state: Formation::Forming, ..found }, identity(1, 1));
+            assert_eq!(DriveIdentity { state: Formation::Forming, ..found }, identity(1, 1));
         },
     );
     assert!(steps >= 4, "{steps} steps");
@@ -242,10 +242,10 @@ fn created_directories_are_synced_in_their_parents() {
     for above in ["/base", "/base/some", "/base/some/more"] {
         let files = FaultyFs::new(1, FaultPlan::default());
         files.create_dir_all(Path::new("/base")).unwrap();
-        files.fail_next(Operation::SyncDir, above);
+        files.fail_next(FileOperation::SyncDir, above);
         let path = Path::new("/base/some/more/drive");
-        let refused = DriveDir::format(files.shared(), path, identity(1, 1));
-        assert!(matches!(refused, Err(DirError::Io { path, .. }) if path == Path::new(above)), "{above}");
+        let result = DriveDir::format(files.shared(), path, identity(1, 1));
+        assert!(matches!(result, Err(DirError::Io { path, .. }) if path == Path::new(above)), "{above}");
         DriveDir::format(files.shared(), path, identity(1, 1)).unwrap();
     }
 }

@@ -32,30 +32,30 @@ impl MemoryIndex {
     }
 }
 
-fn place(bytes: &[u8; RecordLocation::BYTES]) -> RecordLocation {
+fn decode_location(bytes: &[u8; RecordLocation::BYTES]) -> RecordLocation {
     RecordLocation::from_slice(bytes).expect("every entry was made by Place::to_bytes")
 }
 
 impl ChunkIndex for MemoryIndex {
     fn get(&self, name: &ChunkName) -> Result<Option<RecordLocation>, IndexError> {
-        Ok(self.read().get(&name.to_bytes()).map(place))
+        Ok(self.read().get(&name.to_bytes()).map(decode_location))
     }
 
     fn insert(&self, name: &ChunkName, at: RecordLocation) -> Result<Option<RecordLocation>, IndexError> {
         let mut entries = self.entries.write().unwrap_or_else(PoisonError::into_inner);
-        Ok(entries.insert(name.to_bytes(), at.to_bytes()).as_ref().map(place))
+        Ok(entries.insert(name.to_bytes(), at.to_bytes()).as_ref().map(decode_location))
     }
 
     fn remove(&self, name: &ChunkName) -> Result<Option<RecordLocation>, IndexError> {
         let mut entries = self.entries.write().unwrap_or_else(PoisonError::into_inner);
-        Ok(entries.remove(&name.to_bytes()).as_ref().map(place))
+        Ok(entries.remove(&name.to_bytes()).as_ref().map(decode_location))
     }
 
     fn page(&self, after: Option<&ChunkName>, limit: usize) -> Result<Vec<(ChunkName, RecordLocation)>, IndexError> {
         let start = after.map_or(Bound::Unbounded, |name| Bound::Excluded(name.to_bytes()));
         let entries = self.read();
         let page = entries.range((start, Bound::Unbounded)).take(limit).map(|(name, at)| {
-            (ChunkName::from_slice(name).expect("every key was made by ChunkName::to_bytes"), place(at))
+            (ChunkName::from_slice(name).expect("every key was made by ChunkName::to_bytes"), decode_location(at))
         });
         Ok(page.collect())
     }

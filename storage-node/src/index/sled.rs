@@ -36,31 +36,31 @@ impl SledIndex {
 fn catch_failures<T>(call: impl FnOnce() -> ::sled::Result<T>) -> Result<T, IndexError> {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(value)) => Ok(value),
-        Ok(Err(error)) => Err(IndexError { what: error.to_string() }),
+        Ok(Err(error)) => Err(IndexError { reason: error.to_string() }),
         Err(panic) => {
             let text = panic.downcast_ref::<String>().map(String::as_str);
             let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
-            Err(IndexError { what: format!("sled panicked: {text}") })
+            Err(IndexError { reason: format!("sled panicked: {text}") })
         }
     }
 }
 
-fn place(bytes: &[u8]) -> Result<RecordLocation, IndexError> {
+fn decode_location(bytes: &[u8]) -> Result<RecordLocation, IndexError> {
     RecordLocation::from_slice(bytes)
-        .ok_or_else(|| IndexError { what: format!("invalid location of {} bytes", bytes.len()) })
+        .ok_or_else(|| IndexError { reason: format!("invalid location of {} bytes", bytes.len()) })
 }
 
 impl ChunkIndex for SledIndex {
     fn get(&self, name: &ChunkName) -> Result<Option<RecordLocation>, IndexError> {
-        catch_failures(|| self.db.get(name.to_bytes()))?.as_deref().map(place).transpose()
+        catch_failures(|| self.db.get(name.to_bytes()))?.as_deref().map(decode_location).transpose()
     }
 
     fn insert(&self, name: &ChunkName, at: RecordLocation) -> Result<Option<RecordLocation>, IndexError> {
-        catch_failures(|| self.db.insert(name.to_bytes(), &at.to_bytes()))?.as_deref().map(place).transpose()
+        catch_failures(|| self.db.insert(name.to_bytes(), &at.to_bytes()))?.as_deref().map(decode_location).transpose()
     }
 
     fn remove(&self, name: &ChunkName) -> Result<Option<RecordLocation>, IndexError> {
-        catch_failures(|| self.db.remove(name.to_bytes()))?.as_deref().map(place).transpose()
+        catch_failures(|| self.db.remove(name.to_bytes()))?.as_deref().map(decode_location).transpose()
     }
 
     fn page(&self, after: Option<&ChunkName>, limit: usize) -> Result<Vec<(ChunkName, RecordLocation)>, IndexError> {
@@ -73,8 +73,8 @@ impl ChunkIndex for SledIndex {
             .iter()
             .map(|(key, value)| {
                 let name = ChunkName::from_slice(key)
-                    .ok_or_else(|| IndexError { what: format!("invalid chunk name of {} bytes", key.len()) })?;
-                Ok((name, place(value)?))
+                    .ok_or_else(|| IndexError { reason: format!("invalid chunk name of {} bytes", key.len()) })?;
+                Ok((name, decode_location(value)?))
             })
             .collect()
     }

@@ -17,7 +17,7 @@ fn name(counter: u64) -> ChunkName {
     ChunkName { stripe: StripeId(write), position: (counter % 5) as u8, write }
 }
 
-fn place(number: u64) -> RecordLocation {
+fn location(number: u64) -> RecordLocation {
     RecordLocation { segment: number as u32, offset: number * 4096, length: 5000 + number }
 }
 
@@ -31,7 +31,7 @@ enum Step {
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        (0u64..50, 0u64..1000).prop_map(|(name, place)| Step::Insert(name, place)),
+        (0u64..50, 0u64..1000).prop_map(|(name, location)| Step::Insert(name, location)),
         (0u64..50).prop_map(Step::Remove),
         (0u64..50).prop_map(Step::Get),
         (prop::option::of(0u64..50), 0usize..20).prop_map(|(after, limit)| Step::Page(after, limit)),
@@ -43,7 +43,7 @@ fn assert_matches_model(index: &dyn ChunkIndex, steps: &[Step]) {
     for step in steps {
         match *step {
             Step::Insert(n, p) => {
-                assert_eq!(index.insert(&name(n), place(p)).unwrap(), model.insert(name(n), place(p)));
+                assert_eq!(index.insert(&name(n), location(p)).unwrap(), model.insert(name(n), location(p)));
             }
             Step::Remove(n) => assert_eq!(index.remove(&name(n)).unwrap(), model.remove(&name(n))),
             Step::Get(n) => assert_eq!(index.get(&name(n)).unwrap(), model.get(&name(n)).copied()),
@@ -78,11 +78,11 @@ fn generation_can_be_reopened() {
     let dir = TempDir::new().unwrap();
     let first = open_generation(dir.path(), CACHE_BYTES).unwrap();
     assert_eq!((first.number, first.quarantined), (1, None));
-    first.index.insert(&name(1), place(1)).unwrap();
+    first.index.insert(&name(1), location(1)).unwrap();
     drop(first.index);
     let again = open_generation(dir.path(), CACHE_BYTES).unwrap();
     assert_eq!(again.number, 1);
-    assert_eq!(again.index.get(&name(1)).unwrap(), Some(place(1)));
+    assert_eq!(again.index.get(&name(1)).unwrap(), Some(location(1)));
 }
 
 /// Any damage to the database results in an empty index.
@@ -126,11 +126,11 @@ fn corrupt_generation_is_quarantined() {
 fn unreadable_pointer_yields_empty_index() {
     let dir = TempDir::new().unwrap();
     let first = open_generation(dir.path(), CACHE_BYTES).unwrap();
-    first.index.insert(&name(1), place(1)).unwrap();
+    first.index.insert(&name(1), location(1)).unwrap();
     drop(first.index);
-    for rubbish in ["", "-1", "99999999999999999999999", "x\n"] {
-        fs::write(dir.path().join("current"), rubbish).unwrap();
+    for invalid in ["", "-1", "99999999999999999999999", "x\n"] {
+        fs::write(dir.path().join("current"), invalid).unwrap();
         let next = open_generation(dir.path(), CACHE_BYTES).unwrap();
-        assert_eq!(next.index.count().unwrap(), 0, "{rubbish:?}");
+        assert_eq!(next.index.count().unwrap(), 0, "{invalid:?}");
     }
 }

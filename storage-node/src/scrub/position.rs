@@ -72,7 +72,7 @@ impl Position {
 }
 
 fn checksum(covered: &[u8]) -> [u8; 16] {
-    let mut kept = [0; 16];
-    kept.copy_from_slice(&blake3::derive_key(CONTEXT, covered)[..16]);
-    kept
+    let mut truncated = [0; 16];
+    truncated.copy_from_slice(&blake3::derive_key(CONTEXT, covered)[..16]);
+    truncated
 }

@@ -8,13 +8,13 @@ use cairn_core::entropy::SeededEntropy;
 use cairn_core::{ChunkStore as _, ClusterId, MonotonicTime, NodeId};
 use cairn_journal::WriterMode;
 use cairn_journal::files::FileSystem as _;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs, Operation};
+use cairn_journal::files::faulty::{FaultPlan, FaultyFs, FileOperation};
 use proptest::prelude::*;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::*;
 use crate::conformance::{name, record};
-use crate::{Drive, DriveDir, DriveOptions, Formation, Identity};
+use crate::{Drive, DriveDir, DriveIdentity, DriveOptions, Formation};
 
 const DRIVE: DriveId = DriveId(0xD);
 
@@ -43,15 +43,15 @@ impl RecordingSink {
 impl DamageSink for RecordingSink {
     fn damaged(&self, chunk: ChunkName, drive: DriveId, error: &ChunkError) {
         assert_eq!(drive, DRIVE);
-        let ChunkError::Damaged { reason: what, .. } = error else { panic!("{error}") };
+        let ChunkError::Damaged { reason, .. } = error else { panic!("{error}") };
         self.1.lock().unwrap().push(chunk);
-        self.0.send((chunk, what.clone())).unwrap();
+        self.0.send((chunk, reason.clone())).unwrap();
     }
 }
 
 fn disk() -> FaultyFs {
     let files = FaultyFs::new(1, FaultPlan::default());
-    let identity = Identity {
+    let identity = DriveIdentity {
         cluster: ClusterId(1),
         node: NodeId(2),
         drive: DRIVE,
@@ -69,7 +69,7 @@ fn path() -> PathBuf {
 
 fn open(files: &FaultyFs, seed: u64) -> Arc<Drive> {
     let options = DriveOptions {
-        shell: WriterMode::Task,
+        writer_mode: WriterMode::Task,
         segment_bytes: Some(1 << 20),
         reserve_bytes: Some(0),
         ..DriveOptions::default()
@@ -128,21 +128,21 @@ fn each_pass_reports_damage_at_configured_rate() {
         let (sink, mut reports) = RecordingSink::new();
         let clock = Arc::new(Paused(tokio::time::Instant::now()));
         let scrub = Scrub::start(drive.clone(), config(), sink, clock.clone());
-        let (chunk, what) = reports.recv().await.unwrap();
-        assert_eq!((chunk, what.as_str()), (name(7, 0), "block 1"));
+        let (chunk, reason) = reports.recv().await.unwrap();
+        assert_eq!((chunk, reason.as_str()), (name(7, 0), "block 1"));
         let first = wait_until(&drive, |progress| progress.finished).await;
         assert_eq!((first.pass, first.chunks, first.damaged), (1, 20, 1));
-        let took = cairn_core::Clock::elapsed(&*clock).0;
+        let elapsed = cairn_core::Clock::elapsed(&*clock).0;
         assert!(
-            took >= Duration::from_secs(19) && took < Duration::from_secs(22),
-            "expected one chunk per second: {took:?}"
+            elapsed >= Duration::from_secs(19) && elapsed < Duration::from_secs(22),
+            "expected one chunk per second: {elapsed:?}"
         );
 
         // An unreadable sector also counts as damage.
         let segment = path().join("chunks/0000000001.segment");
         files.set_unreadable(&segment, 8192..12288).unwrap();
-        let (chunk, what) = reports.recv().await.unwrap();
-        assert!(chunk == name(0, 0) && what.contains("cannot be read"), "{chunk}: {what}");
+        let (chunk, reason) = reports.recv().await.unwrap();
+        assert!(chunk == name(0, 0) && reason.contains("cannot be read"), "{chunk}: {reason}");
         assert!(cairn_core::Clock::elapsed(&*clock).0 >= Duration::from_secs(1000), "not before the next pass is due");
         assert_eq!(reports.recv().await.unwrap().0, name(7, 0), "damage is reported in every pass");
         assert!(drive.delete(name(7, 0)).await.unwrap());
@@ -210,10 +210,10 @@ fn scrub_until(
         let (sink, _reports) = RecordingSink::new();
         let scrub = Scrub::start(drive.clone(), config(), sink.clone(), clock.clone());
         let found = wait_until(&drive, reached).await;
-        let took = cairn_core::Clock::elapsed(&*clock).0;
+        let elapsed = cairn_core::Clock::elapsed(&*clock).0;
         scrub.stop().await;
         drive.close().await.unwrap();
-        (found, took, sink.1.lock().unwrap().len())
+        (found, elapsed, sink.1.lock().unwrap().len())
     })
 }
 
@@ -230,13 +230,13 @@ fn damage_found_before_restart_triggers_another_pass() {
     let (found, _, reports) = scrub_until(&files, 2, |progress| progress.chunks >= 12);
     assert_eq!((found.pass, found.damaged, reports), (1, 1, 1));
     // The current pass finishes first, so that a drive that restarts often is still read to the end.
-    let (found, took, reports) = scrub_until(&files, 3, |progress| progress.pass == 2 && progress.finished);
+    let (found, elapsed, reports) = scrub_until(&files, 3, |progress| progress.pass == 2 && progress.finished);
     assert_eq!((found.chunks, found.damaged, reports), (20, 1, 1));
-    assert!(took < Duration::from_secs(40), "the pass starts before it is scheduled: {took:?}");
+    assert!(elapsed < Duration::from_secs(40), "the pass starts before it is scheduled: {elapsed:?}");
     with_drive(&files, 4, async |drive| assert!(drive.delete(name(7, 0)).await.unwrap()));
-    let (found, took, reports) = scrub_until(&files, 5, |progress| progress.pass == 3 && progress.finished);
+    let (found, elapsed, reports) = scrub_until(&files, 5, |progress| progress.pass == 3 && progress.finished);
     assert_eq!((found.damaged, reports), (0, 0));
-    assert!(took < Duration::from_secs(40), "{took:?}");
+    assert!(elapsed < Duration::from_secs(40), "{elapsed:?}");
     let (found, ..) = scrub_until(&files, 6, |progress| progress.pass > 0);
     assert_eq!((found.pass, found.finished), (3, true), "without damage, the next pass follows the schedule");
 }
@@ -276,10 +276,10 @@ fn manual_pass_starts_immediately_at_requested_rate() {
         assert!(now() - requested_at < Duration::from_secs(4), "the pass starts before it is scheduled");
         // The next pass follows the schedule.
         wait_until(&drive, |progress| progress.pass == 4).await;
-        let began = now();
-        assert!(began - requested_at > Duration::from_secs(900));
+        let started = now();
+        assert!(started - requested_at > Duration::from_secs(900));
         wait_until(&drive, |progress| progress.pass == 4 && progress.finished).await;
-        assert!(now() - began > Duration::from_secs(18));
+        assert!(now() - started > Duration::from_secs(18));
         scrub.stop().await;
     });
 }
@@ -309,7 +309,7 @@ fn scrub_retries_while_drive_is_busy() {
         let (release, held) = std::sync::mpsc::channel::<()>();
         let held = Mutex::new(held);
         files.before_each(move |operation, _| {
-            if operation == Operation::Read {
+            if operation == FileOperation::Read {
                 held.lock().unwrap().recv().unwrap_err();
             }
         });
@@ -367,11 +367,11 @@ fn rate_limiter_allows_only_a_bounded_burst() {
 proptest! {
     #[test]
     fn position_round_trips_and_rejects_corruption(
-        pass: u64, began: Option<u64>, finished: bool, after: Option<u64>, figures: [u64; 3], cut in 0usize..104, bit in 0usize..832,
+        pass: u64, started: Option<u64>, finished: bool, after: Option<u64>, figures: [u64; 3], cut in 0usize..104, bit in 0usize..832,
     ) {
         let [chunks, bytes, damaged] = figures;
         let after = after.map(|counter| name(counter, 3));
-        let position = Position { pass, started: began.map(WallTime), finished, after, chunks, bytes, damaged };
+        let position = Position { pass, started: started.map(WallTime), finished, after, chunks, bytes, damaged };
         let mut encoded = position.encode();
         prop_assert_eq!(Position::decode(&encoded), Some(position));
         prop_assert_eq!(Position::decode(&encoded[..cut]), None);

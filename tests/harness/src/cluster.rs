@@ -75,9 +75,9 @@ impl Cluster {
     fn end(&mut self, node: &Node, signal: Signal) {
         self.signal(node, signal);
         // The original nodes are reaped by their parent, `cairn dev`.
-        let began = Instant::now();
+        let started = Instant::now();
         while !has_exited(node.pid) {
-            assert!(began.elapsed() < RESTART_TIMEOUT, "{node:?} did not exit");
+            assert!(started.elapsed() < RESTART_TIMEOUT, "{node:?} did not exit");
             std::thread::sleep(Duration::from_millis(5));
         }
         // Restarted nodes are our children and must be reaped here.
@@ -96,9 +96,9 @@ impl Cluster {
     /// Restarts several nodes at once. None of them serves until there is a quorum.
     pub fn restart_all(&mut self, nodes: &[Node]) -> Vec<Node> {
         let pids: Vec<u32> = nodes.iter().map(|node| self.launch(node)).collect();
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
-            if let Some(found) = self.serving(&pids, began) {
+            if let Some(found) = self.serving(&pids, started) {
                 return found;
             }
             std::thread::sleep(POLL_INTERVAL);
@@ -108,9 +108,9 @@ impl Cluster {
     /// Non-blocking variant of [`Self::restart_all`].
     pub async fn restart_all_async(&mut self, nodes: &[Node]) -> Vec<Node> {
         let pids: Vec<u32> = nodes.iter().map(|node| self.launch(node)).collect();
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
-            if let Some(found) = self.serving(&pids, began) {
+            if let Some(found) = self.serving(&pids, started) {
                 return found;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -118,9 +118,9 @@ impl Cluster {
     }
 
     /// The nodes with these pids, once all of them have published their endpoints.
-    fn serving(&self, pids: &[u32], began: Instant) -> Option<Vec<Node>> {
+    fn serving(&self, pids: &[u32], started: Instant) -> Option<Vec<Node>> {
         let running = self.nodes();
-        assert!(began.elapsed() < RESTART_TIMEOUT, "not all of {pids:?} serve again: {running:?}");
+        assert!(started.elapsed() < RESTART_TIMEOUT, "not all of {pids:?} serve again: {running:?}");
         pids.iter().map(|pid| running.iter().find(|found| found.pid == *pid).cloned()).collect()
     }
 
@@ -184,7 +184,7 @@ impl Cluster {
     }
 
     pub fn leader(&self) -> Node {
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
             let status = self.status();
             let leads =
@@ -194,7 +194,7 @@ impl Cluster {
             {
                 return found;
             }
-            assert!(began.elapsed() < RESTART_TIMEOUT, "no leader: {status}");
+            assert!(started.elapsed() < RESTART_TIMEOUT, "no leader: {status}");
             std::thread::sleep(POLL_INTERVAL);
         }
     }
@@ -206,13 +206,13 @@ impl Cluster {
         time_limit: Duration,
         condition: impl Fn(&serde_json::Value) -> bool,
     ) -> Duration {
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
             let status = self.status();
             if condition(&status) {
-                return began.elapsed();
+                return started.elapsed();
             }
-            assert!(began.elapsed() < time_limit, "timed out after {time_limit:?} waiting for: {what}: {status:#}");
+            assert!(started.elapsed() < time_limit, "timed out after {time_limit:?} waiting for: {what}: {status:#}");
             std::thread::sleep(POLL_INTERVAL);
         }
     }

@@ -220,12 +220,12 @@ impl fmt::Display for Violation {
         }
         writeln!(f, "The longest linearization has {linearized} of {operations} operations, and ends with")?;
         self.order.iter().try_for_each(|line| writeln!(f, "    {line}"))?;
-        writeln!(f, "The value is then {}, and one of these must come next:", shown(self.value.as_deref()))?;
+        writeln!(f, "The value is then {}, and one of these must come next:", display_value(self.value.as_deref()))?;
         self.next.iter().try_for_each(|line| writeln!(f, "    {line}"))
     }
 }
 
-fn shown(value: Option<&str>) -> &str {
+fn display_value(value: Option<&str>) -> &str {
     value.unwrap_or("nothing")
 }
 
@@ -247,7 +247,7 @@ impl fmt::Display for Event {
         match self.completed.as_ref().map(|(_, response)| response) {
             Some(OpResult::Done) => f.write_str(" -> done"),
             Some(OpResult::ConditionFailed) => f.write_str(" -> condition failed"),
-            Some(OpResult::Found(found)) => write!(f, " -> {}", shown(found.as_deref())),
+            Some(OpResult::Found(found)) => write!(f, " -> {}", display_value(found.as_deref())),
             Some(OpResult::Rejected) => f.write_str(" -> refused"),
             Some(OpResult::Unknown) | None => f.write_str(" -> unknown"),
         }

@@ -130,7 +130,7 @@ fn word_matches(bindings: &mut Bindings, pattern: &str, word: &str) -> bool {
 }
 
 /// Runs a page. Read-only commands are retried until they match; all others must match at once.
-pub fn run(site: &mut Testbed, page: &str) {
+pub fn run(testbed: &mut Testbed, page: &str) {
     let mut bindings = Bindings::default();
     let steps = steps(page);
     assert!(!steps.is_empty(), "the page has no commands");
@@ -138,18 +138,18 @@ pub fn run(site: &mut Testbed, page: &str) {
         let typed = bindings.substitute(&command);
         let read_only = READ_ONLY_COMMANDS.iter().any(|prefix| typed.starts_with(prefix));
         let expects_error = printed.iter().any(|line| line.starts_with("cairn: "));
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
-            let (found, code) = site.run(&machine, &typed);
+            let (found, code) = testbed.run(&machine, &typed);
             assert!(read_only || (code != 0) == expects_error, "{machine}$ {typed} ended with {code}:\n{found}");
             if bindings.matches(&printed, &found) {
                 break;
             }
-            let late = !read_only || began.elapsed() > TIMEOUT;
+            let late = !read_only || started.elapsed() > TIMEOUT;
             assert!(!late, "{machine}$ {typed}\nexpected:\n{}\n\nactual:\n{found}", printed.join("\n"));
             std::thread::sleep(Duration::from_millis(200));
         }
-        println!("{machine}$ {command}: {:?}", began.elapsed());
+        println!("{machine}$ {command}: {:?}", started.elapsed());
     }
 }
 

@@ -68,8 +68,9 @@ impl S3 {
         let to_sign = Request { method, host, path: &path, query, body: body.is_empty().then_some(&[]) };
         let key = &self.credentials;
         let signed = signature::sign(to_sign, &key.access_key, &key.secret_key, SystemClock::start().wall());
-        let mark = if query.is_empty() { "" } else { "?" };
-        let mut request = hyper::Request::builder().method(method).uri(format!("{}{path}{mark}{query}", self.endpoint));
+        let separator = if query.is_empty() { "" } else { "?" };
+        let mut request =
+            hyper::Request::builder().method(method).uri(format!("{}{path}{separator}{query}", self.endpoint));
         for (name, value) in signed.iter().map(|(name, value)| (*name, value.as_str())).chain(headers.iter().copied()) {
             request = request.header(name, value);
         }
@@ -109,7 +110,7 @@ async fn send(http: &Client<HttpConnector, Full<Bytes>>, request: hyper::Request
     };
     match exchange.await {
         Ok((status, body)) => Response::Received(status, body),
-        Err(what) => Response::Unknown(what),
+        Err(reason) => Response::Unknown(reason),
     }
 }
 

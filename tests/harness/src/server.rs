@@ -87,14 +87,14 @@ impl Launch {
             addresses: Mutex::new(receiver),
             launch: self.clone(),
             started: Instant::now(),
-            took: Duration::ZERO,
+            startup_time: Duration::ZERO,
         };
         let first = server.next_address(START_TIMEOUT);
         match first {
             Ok(endpoint) => server.endpoint = endpoint,
             Err(error) => panic!("the server did not come up: {error}; it ended with {:?}", server.child.try_wait()),
         }
-        server.took = server.started.elapsed();
+        server.startup_time = server.started.elapsed();
         server
     }
 
@@ -125,10 +125,10 @@ fn stdout_and_code(output: &Output) -> (String, i32) {
 
 /// Waits for a child to exit. `None` on timeout.
 fn wait_timeout(child: &mut Child, time_limit: Duration) -> Option<ExitStatus> {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         let status = child.try_wait().expect("a child can be waited for");
-        if status.is_some() || began.elapsed() >= time_limit {
+        if status.is_some() || started.elapsed() >= time_limit {
             return status;
         }
         std::thread::sleep(Duration::from_millis(10));
@@ -144,7 +144,7 @@ pub struct Server {
     addresses: Mutex<mpsc::Receiver<String>>,
     launch: Launch,
     started: Instant,
-    took: Duration,
+    startup_time: Duration,
 }
 
 impl Server {
@@ -170,9 +170,9 @@ impl Server {
     }
 
     pub fn wait_until_closed(&self, disk: &Path, time_limit: Duration) {
-        let began = Instant::now();
+        let started = Instant::now();
         while self.open_below(disk) > 0 {
-            assert!(began.elapsed() < time_limit, "{} is still open", disk.display());
+            assert!(started.elapsed() < time_limit, "{} is still open", disk.display());
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -185,7 +185,7 @@ impl Server {
 
     /// The time from process start until the endpoint was printed.
     pub fn startup_time(&self) -> Duration {
-        self.took
+        self.startup_time
     }
 
     pub fn credentials(&self) -> Credentials {
@@ -249,14 +249,14 @@ impl Server {
 
     /// Polls `cairn status` until it reports full redundancy. Returns the elapsed time.
     pub fn wait_until_redundant(&self, time_limit: Duration) -> Duration {
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
             let (text, _) = self.cli(&["status", "--json"]);
             let status: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
             if status["fully_redundant"] == serde_json::Value::Bool(true) {
-                return began.elapsed();
+                return started.elapsed();
             }
-            assert!(began.elapsed() < time_limit, "not fully redundant within {time_limit:?}: {text}");
+            assert!(started.elapsed() < time_limit, "not fully redundant within {time_limit:?}: {text}");
             std::thread::sleep(Duration::from_millis(200));
         }
     }

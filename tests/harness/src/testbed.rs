@@ -93,14 +93,14 @@ impl Testbed {
             self.move_disk(machine, rest);
             return (String::new(), 0);
         }
-        let here = |path: &str| format!("{}{path}", home.display());
+        let host_path = |path: &str| format!("{}{path}", home.display());
         let places = ["/srv/", "/etc/", "/var/lib/"];
-        let line = places.into_iter().fold(command.to_owned(), |line, place| line.replace(place, &here(place)));
+        let line = places.into_iter().fold(command.to_owned(), |line, place| line.replace(place, &host_path(place)));
         let line = self.address(&line);
         let programs = self.program.parent().expect("the program has a parent directory");
         let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());
         let mut shell = Command::new("sh");
-        shell.arg("-c").arg(format!("exec 2>&1; {line}")).env("PATH", path).env("CAIRN_DIR", here("/etc/cairn"));
+        shell.arg("-c").arg(format!("exec 2>&1; {line}")).env("PATH", path).env("CAIRN_DIR", host_path("/etc/cairn"));
         shell.env_remove("CAIRN_ROOT_ACCESS_KEY").env_remove("CAIRN_ROOT_SECRET_KEY").current_dir(&home);
         let output = shell.stdin(Stdio::null()).output().expect("a shell starts");
         (self.documented(&String::from_utf8_lossy(&output.stdout)), output.status.code().unwrap_or(-1))
@@ -114,11 +114,11 @@ impl Testbed {
 
     /// Repeats a command until it succeeds, for commands that need a node that is still starting.
     pub fn run_until_ok(&mut self, machine: &str, command: &str) {
-        let began = Instant::now();
+        let started = Instant::now();
         while let (text, code) = self.run(machine, command)
             && code != 0
         {
-            assert!(began.elapsed() < TIMEOUT, "{machine}$ {command}\n{text}");
+            assert!(started.elapsed() < TIMEOUT, "{machine}$ {command}\n{text}");
             std::thread::sleep(Duration::from_millis(100));
         }
     }
@@ -147,9 +147,9 @@ impl Testbed {
             token = self.run_ok("one", "cairn node token").trim().to_owned();
         }
         // Voters are promoted one at a time, and two voters tolerate no failure.
-        let began = Instant::now();
+        let started = Instant::now();
         while machines.len() >= 3 && self.voters() < Some(3) {
-            assert!(began.elapsed() < TIMEOUT, "the cluster did not reach three voters");
+            assert!(started.elapsed() < TIMEOUT, "the cluster did not reach three voters");
             std::thread::sleep(Duration::from_millis(100));
         }
         token

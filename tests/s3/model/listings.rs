@@ -31,15 +31,15 @@ impl Query {
 
     /// Splits items into those listed directly and the common prefixes.
     fn split<'a, T>(&self, all: impl Iterator<Item = (&'a str, T)>) -> (Vec<T>, Vec<String>) {
-        let (mut shown, mut prefixes) = (Vec::new(), Vec::new());
+        let (mut listed, mut prefixes) = (Vec::new(), Vec::new());
         for (key, item) in all.filter(|(key, _)| key.starts_with(self.prefix)) {
             match self.common_prefix(key) {
-                None => shown.push(item),
+                None => listed.push(item),
                 Some(prefix) if prefixes.last().is_none_or(|last| last != prefix) => prefixes.push(prefix.to_owned()),
                 Some(_) => {}
             }
         }
-        (shown, prefixes)
+        (listed, prefixes)
     }
 
     /// Checks that a page respects the limit, and is not empty if it is truncated.
@@ -50,7 +50,7 @@ impl Query {
 }
 
 /// A listed version: key, id, is-latest flag, ETag and size.
-type Shown = (String, String, bool, String, i64);
+type Listed = (String, String, bool, String, i64);
 
 fn objects(bucket: &Bucket) -> impl Iterator<Item = (&str, (String, String, i64))> {
     bucket.keys.iter().filter_map(|(key, versions)| {
@@ -63,7 +63,7 @@ fn common(prefixes: &[aws_sdk_s3::types::CommonPrefix]) -> impl Iterator<Item = 
     prefixes.iter().map(|prefix| prefix.prefix().unwrap().to_owned())
 }
 
-fn shown(object: &aws_sdk_s3::types::Object) -> (String, String, i64) {
+fn listed(object: &aws_sdk_s3::types::Object) -> (String, String, i64) {
     (object.key().unwrap().to_owned(), object.e_tag().unwrap().to_owned(), object.size().unwrap())
 }
 
@@ -93,7 +93,7 @@ impl Worker {
             let response = list.set_delimiter(query.delimiter()).set_marker(marker).send().await;
             let page = self.check_result(Ok(()), response).expect("the request succeeds");
             query.check_page(page.contents().len() + page.common_prefixes().len(), page.is_truncated());
-            found.0.extend(page.contents().iter().map(shown));
+            found.0.extend(page.contents().iter().map(listed));
             found.1.extend(common(page.common_prefixes()));
             if page.is_truncated() != Some(true) {
                 break;
@@ -128,7 +128,7 @@ impl Worker {
             let count = page.contents().len() + page.common_prefixes().len();
             query.check_page(count, page.is_truncated());
             self.assert_same(Some(count as i32), page.key_count());
-            found.0.extend(page.contents().iter().map(shown));
+            found.0.extend(page.contents().iter().map(listed));
             found.1.extend(common(page.common_prefixes()));
             if page.is_truncated() != Some(true) {
                 break;
@@ -144,7 +144,7 @@ impl Worker {
             versions.iter().rev().enumerate().map(move |(at, version)| (key.as_str(), (key, at == 0, version)))
         });
         let (each, prefixes) = query.split(all);
-        let (mut expected, mut markers) = (Vec::<Shown>::new(), Vec::new());
+        let (mut expected, mut markers) = (Vec::<Listed>::new(), Vec::new());
         for (key, latest, version) in each {
             match &version.object {
                 None => markers.push((key.clone(), version.id.clone(), latest)),
@@ -154,7 +154,7 @@ impl Worker {
                 }
             }
         }
-        let mut found = (Vec::<Shown>::new(), Vec::new(), Vec::new());
+        let mut found = (Vec::<Listed>::new(), Vec::new(), Vec::new());
         let (mut key, mut id) = (None, None);
         loop {
             let name = &self.buckets[bucket_index].name;

@@ -91,16 +91,16 @@ pub struct Tally(BTreeMap<Step, (u32, u32)>);
 
 impl Tally {
     pub fn add(&mut self, other: &Self) {
-        for (step, (done, refused)) in &other.0 {
+        for (step, (done, rejected)) in &other.0 {
             let own = self.0.entry(*step).or_default();
-            *own = (own.0 + done, own.1 + refused);
+            *own = (own.0 + done, own.1 + rejected);
         }
     }
 }
 
 impl fmt::Display for Tally {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let each = self.0.iter().map(|(step, (done, refused))| format!("{step:?} {done}, {refused} refused"));
+        let each = self.0.iter().map(|(step, (done, rejected))| format!("{step:?} {done}, {rejected} refused"));
         f.write_str(&each.collect::<Vec<_>>().join("; "))
     }
 }

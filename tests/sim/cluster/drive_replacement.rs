@@ -11,7 +11,7 @@ use rand::RngExt;
 use tokio::time::sleep;
 
 use super::machine::Machine;
-use super::{BUCKET, POLL_INTERVAL, REPAIR_TIMEOUT, SERVE_TIMEOUT, World, formed, init_logging, run};
+use super::{BUCKET, POLL_INTERVAL, REPAIR_TIMEOUT, SERVE_TIMEOUT, World, bootstrapped, init_logging, run};
 
 const MACHINES: usize = 5;
 
@@ -19,7 +19,7 @@ const DRIVE_FAILURES: usize = 3;
 
 pub fn simulate(seed: u64) -> Vec<String> {
     init_logging();
-    run(seed, MACHINES, Some(formed(MACHINES)), async |world| {
+    run(seed, MACHINES, Some(bootstrapped(MACHINES)), async |world| {
         world.run_with_workload(fail_and_replace_drives(world)).await
     })
     .0

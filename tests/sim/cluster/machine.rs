@@ -15,7 +15,7 @@ use cairn_core::entropy::SeededEntropy;
 use cairn_core::watch;
 use cairn_gateway::GatewayConfig;
 use cairn_journal::WriterMode;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs, Operation, Snapshot};
+use cairn_journal::files::faulty::{FaultPlan, FaultyFs, FileOperation, Snapshot};
 use cairn_lsm::BTreeMemtableFactory;
 use cairn_metadata::{MetadataNode, SessionPolicy};
 use cairn_node::config::cluster_file::ClusterFile;
@@ -79,9 +79,9 @@ pub struct Machine {
     drives: RefCell<Vec<PathBuf>>,
     env: Rc<SharedState>,
     disk: RefCell<FaultyFs>,
-    disks_made: Cell<u64>,
+    disks_created: Cell<u64>,
     boots: Cell<u64>,
-    has_formed: Cell<bool>,
+    is_bootstrapped: Cell<bool>,
     power: RefCell<Power>,
     switched_on: watch::Sender<bool>,
     running: watch::Sender<Option<RunningNode>>,
@@ -109,7 +109,7 @@ fn derive_seed(seed: u64, kind: &str, numbers: [u64; 2]) -> u64 {
 impl Machine {
     /// Creates a powered-off machine whose disk is empty or restored from a snapshot.
     pub fn new(number: usize, env: Rc<SharedState>, clock: Arc<MachineClock>, snapshot: Option<Snapshot>) -> Self {
-        let (has_formed, off) = (snapshot.is_some(), Power::default());
+        let (is_bootstrapped, off) = (snapshot.is_some(), Power::default());
         off.cut();
         let seed = derive_seed(env.seed, "disk", [number as u64, 0]);
         let disk = FaultyFs::from_snapshot(seed, FaultPlan::default(), snapshot.unwrap_or_default());
@@ -120,9 +120,9 @@ impl Machine {
             drives: RefCell::new(vec![PathBuf::from(DRIVE)]),
             env,
             disk: RefCell::new(disk),
-            disks_made: Cell::new(1),
+            disks_created: Cell::new(1),
             boots: Cell::new(0),
-            has_formed: Cell::new(has_formed),
+            is_bootstrapped: Cell::new(is_bootstrapped),
             power: RefCell::new(off),
             switched_on: watch::Sender::default(),
             running: watch::Sender::default(),
@@ -175,7 +175,7 @@ impl Machine {
             (self.disk(), self.power.borrow().clone(), self.env.network.clone(), ip(self.number));
         let switched_on = self.switched_on.clone();
         self.disk().before_each(move |operation, _| {
-            if operation == Operation::Read || power.is_off() {
+            if operation == FileOperation::Read || power.is_off() {
                 return;
             }
             if left.load(Ordering::Relaxed) > 0 {
@@ -197,13 +197,13 @@ impl Machine {
     }
 
     fn disk_seed(&self) -> u64 {
-        let number = self.disks_made.replace(self.disks_made.get() + 1);
+        let number = self.disks_created.replace(self.disks_created.get() + 1);
         derive_seed(self.env.seed, "disk", [self.number as u64, number])
     }
 
     /// Adds an empty disk and returns its mount point.
     pub fn add_disk(&self) -> PathBuf {
-        let at = PathBuf::from(format!("/disk-{}", self.disks_made.get()));
+        let at = PathBuf::from(format!("/disk-{}", self.disks_created.get()));
         self.disks.mount(&at, self.disk_seed());
         at
     }
@@ -227,7 +227,7 @@ impl Machine {
             self.running.replace(None);
             let description = match &end {
                 ExitReason::PowerCut => "loses its power".to_owned(),
-                ExitReason::Failed(why) => format!("fails: {why}"),
+                ExitReason::Failed(reason) => format!("fails: {reason}"),
                 ExitReason::Stopped => "has stopped".to_owned(),
             };
             self.env.trace.note(&format!("machine {} {description}", self.number));
@@ -246,40 +246,40 @@ impl Machine {
 
     async fn run_once(&self, boot: u64, power: &Power) -> ExitReason {
         let joining = Box::pin(NodeRuntime::join(
-            self.parts(boot, power),
+            self.environment(boot, power),
             self.options(power),
             self.repair_config(),
             GatewayConfig::default(),
         ));
-        let assembly = tokio::select! {
+        let node_runtime = tokio::select! {
             biased;
             () = power.wait_until_off() => return ExitReason::PowerCut,
             () = self.wait_until_switched_off() => return ExitReason::PowerCut,
             joined = joining => match joined {
-                Ok(assembly) => assembly,
+                Ok(node_runtime) => node_runtime,
                 Err(error) => return ExitReason::Failed(format!("{error:#}")),
             }
         };
-        self.has_formed.set(true);
+        self.is_bootstrapped.set(true);
         self.env.trace.note(&format!("machine {} serves", self.number));
-        let s3 = Client { gateway: assembly.gateway().clone(), credentials: assembly.credentials().clone() };
-        let (log, metadata) = (assembly.client().clone(), assembly.metadata().clone());
+        let s3 = Client { gateway: node_runtime.gateway().clone(), credentials: node_runtime.credentials().clone() };
+        let (log, metadata) = (node_runtime.client().clone(), node_runtime.metadata().clone());
         self.running.replace(Some(RunningNode { s3, log, metadata, power: power.clone() }));
         let end = tokio::select! {
             biased;
             () = power.wait_until_off() => ExitReason::PowerCut,
-            failure = assembly.failed() => ExitReason::Failed(failure.to_string()),
+            failure = node_runtime.failed() => ExitReason::Failed(failure.to_string()),
             // The node was removed as a voter while it was unreachable.
-            dismissed = assembly.removed() => ExitReason::Failed(dismissed.to_string()),
+            dismissed = node_runtime.removed() => ExitReason::Failed(dismissed.to_string()),
             () = self.wait_until_switched_off() => ExitReason::Stopped,
         };
         self.running.replace(None);
         if !matches!(end, ExitReason::Stopped) {
             power.cut();
-            self.abandon(assembly);
+            self.abandon(node_runtime);
             return end;
         }
-        let stopping = Box::pin(assembly.stop());
+        let stopping = Box::pin(node_runtime.stop());
         tokio::select! {
             biased;
             () = power.wait_until_off() => ExitReason::PowerCut,
@@ -302,11 +302,11 @@ impl Machine {
     }
 
     /// Stops the tasks of a powered-off node in the background, so that they no longer use CPU time.
-    fn abandon(&self, assembly: NodeRuntime) {
-        tokio::spawn(async move { drop(tokio::time::timeout(ABANDON_TIMEOUT, Box::pin(assembly.stop())).await) });
+    fn abandon(&self, node_runtime: NodeRuntime) {
+        tokio::spawn(async move { drop(tokio::time::timeout(ABANDON_TIMEOUT, Box::pin(node_runtime.stop())).await) });
     }
 
-    fn parts(&self, boot: u64, power: &Power) -> Environment {
+    fn environment(&self, boot: u64, power: &Power) -> Environment {
         let seed = derive_seed(self.env.seed, "life", [self.number as u64, boot]);
         Environment {
             files: Arc::new(PoweredFiles { files: self.disk(), disks: self.disks.clone(), power: power.clone() }),
@@ -314,7 +314,7 @@ impl Machine {
             index_cache_mib: None,
             clock: self.clock.clone(),
             entropy: SeededEntropy::new(seed),
-            shell: WriterMode::Task,
+            writer_mode: WriterMode::Task,
             log_retention: LogRetention::default(),
         }
     }
@@ -331,13 +331,13 @@ impl Machine {
                 SeededEntropy::new(derive_seed(self.env.seed, "door", [self.number as u64, 0])),
             ),
             // A node that has lost its disk must not bootstrap a second cluster.
-            form: self.number == 0 && !self.has_formed.get(),
+            form: self.number == 0 && !self.is_bootstrapped.get(),
             listen: address(self.number),
             seeds: (0..self.env.machines).map(address).collect(),
             s3: None,
             zone: String::new(),
             roles: Roles { storage: true, metadata: true, repair: true },
-            detection: DetectorConfig::new(
+            detector_config: DetectorConfig::new(
                 Duration::from_millis(500),
                 if self.env.production_timeouts { PRODUCTION_GRACE } else { GRACE },
             ),

@@ -9,7 +9,7 @@ use cairn_journal::files::faulty::FaultPlan;
 use tokio::time::{Instant, sleep};
 
 use super::machine::{Machine, ip};
-use super::{BUCKET, POLL_INTERVAL, REPAIR_TIMEOUT, SERVE_TIMEOUT, World, formed, run, run_on};
+use super::{BUCKET, POLL_INTERVAL, REPAIR_TIMEOUT, SERVE_TIMEOUT, World, bootstrapped, run, run_on};
 
 const TEN_YEARS_MS: i64 = 10 * 365 * 86_400_000;
 
@@ -27,7 +27,7 @@ pub fn leader_clock_jump() {
             let gone = &world.machines[(leader.number + 1) % world.machines.len()];
             world.note(&format!("machine {} is gone", gone.number));
             gone.cut_power();
-            let began = Instant::now();
+            let started = Instant::now();
             world
                 .within(
                     REPAIR_TIMEOUT,
@@ -35,7 +35,7 @@ pub fn leader_clock_jump() {
                     wait_until_reencoded(world, gone),
                 )
                 .await;
-            world.note(&format!("re-encoded after {:?}", began.elapsed()));
+            world.note(&format!("re-encoded after {:?}", started.elapsed()));
             gone.start();
         };
         world.run_with_workload(ahead).await;
@@ -113,7 +113,7 @@ pub fn two_machine_outage() {
         assert_eq!(s3.send("PUT", &format!("/{BUCKET}/new"), "", body.slice(..300_000)).await.0, 200, "writes go on");
 
         off.iter().for_each(|machine| machine.start());
-        let began = Instant::now();
+        let started = Instant::now();
         world.within(SERVE_TIMEOUT, "all serve again", world.wait_until_serving()).await;
         world
             .within(
@@ -122,7 +122,7 @@ pub fn two_machine_outage() {
                 world.wait_until_redundant(index().await, &RefCell::default()),
             )
             .await;
-        world.note(&format!("fully redundant after {:?}", began.elapsed()));
+        world.note(&format!("fully redundant after {:?}", started.elapsed()));
         assert_eq!(
             moved(&world.status(&left[0].wait_until_running().await).await.unwrap()),
             [0; 3],
@@ -135,11 +135,11 @@ pub fn two_machine_outage() {
             );
         }
     };
-    run_on(6, (6, true), Some(formed(6)), scenario);
+    run_on(6, (6, true), Some(bootstrapped(6)), scenario);
 }
 
 fn run_scenario(machines: usize, scenario: impl AsyncFnOnce(&World)) {
-    run(machines as u64, machines, Some(formed(machines)), scenario);
+    run(machines as u64, machines, Some(bootstrapped(machines)), scenario);
 }
 
 /// Writes objects that the workload never overwrites, so that their stripes stay live.

@@ -33,7 +33,7 @@ pub struct Workload {
     /// Every body ever sent, by ETag.
     contents: RefCell<BTreeMap<String, Bytes>>,
     sent: Cell<u64>,
-    answered: Cell<u64>,
+    responses: Cell<u64>,
 }
 
 /// `None` if the outcome is unknown.
@@ -64,8 +64,8 @@ fn etag(head: &http::HeaderMap) -> String {
 }
 
 impl Workload {
-    pub fn answered(&self) -> u64 {
-        self.answered.get()
+    pub fn responses(&self) -> u64 {
+        self.responses.get()
     }
 
     /// Generates a unique body and its ETag.
@@ -121,41 +121,41 @@ impl Workload {
 
     fn record(&self, operation: OperationId, response: OpResult) -> String {
         if response != OpResult::Unknown {
-            self.answered.set(self.answered.get() + 1);
+            self.responses.set(self.responses.get() + 1);
         }
         let summary = format!("{response:?}");
         self.history.end(operation, response);
         summary
     }
 
-    async fn write(&self, client: u64, running: &RunningNode, key: &str, what: Request, body: Bytes) -> String {
-        let summary = match &what {
+    async fn write(&self, client: u64, running: &RunningNode, key: &str, kind: Request, body: Bytes) -> String {
+        let summary = match &kind {
             Request::Put(_) => format!("put {}", body.len()),
             Request::Create(_) => format!("create {}", body.len()),
             Request::Replace { .. } => format!("replace {}", body.len()),
             Request::Delete | Request::Get => "delete".to_owned(),
         };
-        let expected = match &what {
+        let expected = match &kind {
             Request::Replace { expected, .. } => format!("\"{expected}\""),
             _ => "*".to_owned(),
         };
-        let condition = match &what {
+        let condition = match &kind {
             Request::Create(_) => Some(("if-none-match", expected.as_str())),
             Request::Replace { .. } => Some(("if-match", expected.as_str())),
             _ => None,
         };
-        let method = if what == Request::Delete { "DELETE" } else { "PUT" };
-        let operation = self.history.begin(client, key, what.clone());
+        let method = if kind == Request::Delete { "DELETE" } else { "PUT" };
+        let operation = self.history.begin(client, key, kind.clone());
         let response = match send(running, method, key, condition, body).await {
             None => OpResult::Unknown,
             Some((200 | 204, head, _)) => {
-                if let Request::Put(sent) | Request::Create(sent) | Request::Replace { new: sent, .. } = &what {
+                if let Request::Put(sent) | Request::Create(sent) | Request::Replace { new: sent, .. } = &kind {
                     assert_eq!(etag(&head), *sent, "the ETag must match the body");
                 }
                 OpResult::Done
             }
             Some((412, ..)) => OpResult::ConditionFailed,
-            Some((404, ..)) if matches!(what, Request::Replace { .. }) => OpResult::ConditionFailed,
+            Some((404, ..)) if matches!(kind, Request::Replace { .. }) => OpResult::ConditionFailed,
             Some((409, ..)) => OpResult::Unknown,
             Some((other, _, body)) => panic!("{method} {key}: {other} {}", String::from_utf8_lossy(&body)),
         };

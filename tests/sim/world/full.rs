@@ -30,8 +30,8 @@ fn path(size: usize, number: usize) -> String {
     format!("/{BUCKET}/{size}-{number}-{}", "k".repeat(950))
 }
 
-fn client(assembly: &NodeRuntime) -> Client {
-    Client { gateway: assembly.gateway().clone(), credentials: assembly.credentials().clone() }
+fn client(node_runtime: &NodeRuntime) -> Client {
+    Client { gateway: node_runtime.gateway().clone(), credentials: node_runtime.credentials().clone() }
 }
 
 impl World {
@@ -40,8 +40,8 @@ impl World {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let done = runtime.block_on(async {
             let clock = Arc::new(SimulatedClock { start: Instant::now(), wall: self.wall });
-            let assembly = self.start(clock).await.expect("the server starts on a full disk");
-            work(self, &assembly).await
+            let node_runtime = self.start(clock).await.expect("the server starts on a full disk");
+            work(self, &node_runtime).await
         });
         drop(runtime);
         self.files.crash();
@@ -56,8 +56,8 @@ impl World {
         let bytes = seed::bytes(&mut self.rng, sizes.into_iter().max().unwrap() + 256);
         let body = |size: usize, number: usize| bytes.slice(number % 256..number % 256 + size);
 
-        let mut written = self.until_power_cut(async |world, assembly| {
-            let client = client(assembly);
+        let mut written = self.until_power_cut(async |world, node_runtime| {
+            let client = client(node_runtime);
             assert_eq!(client.send("PUT", &format!("/{BUCKET}"), "", Bytes::new()).await.0, 200);
             assert_eq!(client.send("PUT", &path(sizes[0], 0), "", body(sizes[0], 0)).await.0, 200);
             sleep(Duration::from_secs(1)).await;
@@ -87,8 +87,8 @@ impl World {
 
         self.files.set_plan(plan(CAPACITY, true));
         let deleted = written.split_off(3);
-        self.until_power_cut(async |_, assembly| {
-            let client = client(assembly);
+        self.until_power_cut(async |_, node_runtime| {
+            let client = client(node_runtime);
             for &(size, number) in &deleted {
                 assert!(client.send("GET", &path(size, number), "", Bytes::new()).await == (200, body(size, number)));
                 assert_eq!(client.send("DELETE", &path(size, number), "", Bytes::new()).await.0, 204);
@@ -103,11 +103,14 @@ impl World {
         let first = cairn_node::drives::dev_layout::path(Self::dir(), 1);
         assert!(Reserve::load(self.files.shared(), &first).unwrap().usage().log_bytes > 0, "{RESERVE_FILE} is unused");
 
-        self.until_power_cut(async |world, assembly| {
-            let client = client(assembly);
+        self.until_power_cut(async |world, node_runtime| {
+            let client = client(node_runtime);
             sleep(TIMEOUT).await;
-            assert!(world.wait_for_repair(assembly).await);
-            assert!(assembly.metadata().status().log.failed.is_empty(), "a full drive must not be marked as failed");
+            assert!(world.wait_for_repair(node_runtime).await);
+            assert!(
+                node_runtime.metadata().status().log.failed.is_empty(),
+                "a full drive must not be marked as failed"
+            );
             // The other program returns only what the deletes have freed.
             world.files.set_plan(plan(CAPACITY, false));
             sleep(Duration::from_secs(1)).await;
@@ -118,7 +121,7 @@ impl World {
             for &(size, number) in &written {
                 assert!(client.send("GET", &path(size, number), "", Bytes::new()).await == (200, body(size, number)));
             }
-            world.audit(assembly).await;
+            world.audit(node_runtime).await;
         });
     }
 }

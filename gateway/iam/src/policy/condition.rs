@@ -228,17 +228,17 @@ impl Condition {
         if steps.is_exhausted() {
             return None;
         }
-        let fact = context.get(&self.key);
-        steps.spend(lookup_steps(&self.key, context, &fact));
+        let context_value = context.get(&self.key);
+        steps.spend(lookup_steps(&self.key, context, &context_value));
         let Operator::Compare { comparison, negated, if_exists, quantifier } = self.operator else {
-            let absent = match fact {
+            let absent = match context_value {
                 ConditionValue::Absent => "true",
                 ConditionValue::Values(_) => "false",
                 ConditionValue::Unknown => return None,
             };
             return Some(self.values.iter().any(|value| value == absent));
         };
-        let actual = match fact {
+        let actual = match context_value {
             ConditionValue::Unknown => return None,
             // An absent key matches no value.
             ConditionValue::Absent => return Some(negated || if_exists || quantifier == Quantifier::All),

@@ -6,12 +6,12 @@
 
 use std::cmp::Reverse;
 
-use crate::budget::usage::{Client, Usage};
+use crate::budget::usage::{BudgetClient, Usage};
 
 /// A reservation whose request is waiting for its client.
 #[derive(Debug)]
 pub struct Candidate {
-    pub client: Client,
+    pub client: BudgetClient,
     pub bytes: u64,
     pub slow: bool,
 }
@@ -19,7 +19,7 @@ pub struct Candidate {
 /// The first waiting request of a client.
 #[derive(Debug)]
 pub struct Demand {
-    pub client: Client,
+    pub client: BudgetClient,
     pub bytes: u64,
     /// It has waited long enough to evict requests that are not slow.
     pub urgent: bool,
@@ -79,12 +79,12 @@ mod tests {
 
     use super::*;
 
-    fn client(key: &str, host: u8) -> Client {
-        Client { key: Some(key.into()), source: Some(IpAddr::from([10, 0, 0, host]).into()) }
+    fn client(key: &str, host: u8) -> BudgetClient {
+        BudgetClient { key: Some(key.into()), source: Some(IpAddr::from([10, 0, 0, host]).into()) }
     }
 
     /// The victims, in a budget of 80 bytes, for one demand of 10.
-    fn victims(holders: &[(&str, u8, u64, bool)], waiter: Client, urgent: bool) -> Vec<usize> {
+    fn victims(holders: &[(&str, u8, u64, bool)], waiter: BudgetClient, urgent: bool) -> Vec<usize> {
         let candidate =
             |&(key, host, bytes, slow): &(&str, u8, u64, bool)| Candidate { client: client(key, host), bytes, slow };
         let (candidates, mut usage): (Vec<_>, _) = (holders.iter().map(candidate).collect(), Usage::new(80));

@@ -8,7 +8,7 @@ use cairn_core::admission::Source;
 use tokio::sync::oneshot;
 
 use crate::budget::eviction::{self, Candidate, Demand};
-use crate::budget::usage::{Client, Key, Usage};
+use crate::budget::usage::{BudgetClient, Key, Usage};
 use crate::transfer::Transfer;
 
 /// The most clients for which memory is reclaimed in one round. Bounds the time for which the budget is locked.
@@ -17,7 +17,7 @@ const DEMANDS_MAX: usize = 128;
 /// A reservation, granted or requested.
 #[derive(Debug)]
 pub struct Claim {
-    pub client: Client,
+    pub client: BudgetClient,
     pub bytes: u64,
     pub transfer: Weak<Transfer>,
 }
@@ -73,7 +73,7 @@ impl State {
 
     /// Queues a claim and returns its id.
     pub fn enqueue(&mut self, claim: Claim, granted: oneshot::Sender<()>) -> u64 {
-        let Client { key, source } = claim.client.clone();
+        let BudgetClient { key, source } = claim.client.clone();
         let id = self.insert(claim, Some(granted));
         let queues = self.waiting.entry(key).or_default();
         queues.entry(source).or_insert(Queue { turn: id, ids: [].into() }).ids.insert(id);
@@ -101,7 +101,7 @@ impl State {
         self.sequence
     }
 
-    fn dequeue(&mut self, client: &Client, id: u64, next_turn: Option<u64>) {
+    fn dequeue(&mut self, client: &BudgetClient, id: u64, next_turn: Option<u64>) {
         let queues = self.waiting.get_mut(&client.key).expect("a waiting claim is queued");
         let queue = queues.get_mut(&client.source).expect("a waiting claim is queued");
         queue.ids.remove(&id);
@@ -116,7 +116,7 @@ impl State {
 
     /// The first waiting request of each client of a key.
     fn heads(&self, key: &Key) -> impl Iterator<Item = Rank> {
-        let (of_key, mut client) = (self.usage.of_key(key), Client { key: key.clone(), source: None });
+        let (of_key, mut client) = (self.usage.of_key(key), BudgetClient { key: key.clone(), source: None });
         self.waiting[key].iter().filter_map(move |(&source, queue)| {
             client.source = source;
             Some((of_key, self.usage.of_client(&client), queue.turn, *queue.ids.first()?))

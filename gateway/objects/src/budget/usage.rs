@@ -10,7 +10,7 @@ pub type Key = Option<Arc<str>>;
 
 /// An access key at a source address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Client {
+pub struct BudgetClient {
     pub key: Key,
     pub source: Option<Source>,
 }
@@ -25,7 +25,7 @@ pub struct Usage {
     pub total: u64,
     pub free: u64,
     keys: BTreeMap<Key, u64>,
-    clients: BTreeMap<Client, u64>,
+    clients: BTreeMap<BudgetClient, u64>,
 }
 
 impl Usage {
@@ -53,17 +53,17 @@ impl Usage {
         self.keys.get(key).copied().unwrap_or(0)
     }
 
-    pub fn of_client(&self, client: &Client) -> u64 {
+    pub fn of_client(&self, client: &BudgetClient) -> u64 {
         self.clients.get(client).copied().unwrap_or(0)
     }
 
-    pub fn take(&mut self, client: &Client, bytes: u64) {
+    pub fn take(&mut self, client: &BudgetClient, bytes: u64) {
         self.free -= bytes;
         *self.keys.entry(client.key.clone()).or_default() += bytes;
         *self.clients.entry(client.clone()).or_default() += bytes;
     }
 
-    pub fn release(&mut self, client: &Client, bytes: u64) {
+    pub fn release(&mut self, client: &BudgetClient, bytes: u64) {
         self.free += bytes;
         subtract(&mut self.keys, &client.key, bytes);
         subtract(&mut self.clients, client, bytes);

@@ -97,11 +97,16 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     /// Simulates a flush with this many writers and this duration, and returns the expected batch.
-    fn after_flush(linger: &mut AdaptiveLinger, clients: usize, took: Duration, now: Instant) -> Option<ExpectedBatch> {
+    fn after_flush(
+        linger: &mut AdaptiveLinger,
+        clients: usize,
+        elapsed: Duration,
+        now: Instant,
+    ) -> Option<ExpectedBatch> {
         (0..clients).for_each(|_| linger.writer_arrived());
-        linger.record_flush(now - took, now);
+        linger.record_flush(now - elapsed, now);
         (0..clients).for_each(|_| linger.writer_left());
-        assert!(!linger.expects_more(now + took));
+        assert!(!linger.expects_more(now + elapsed));
         linger.take(now)
     }
 

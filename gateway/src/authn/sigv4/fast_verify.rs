@@ -62,24 +62,26 @@ impl<'r> SigV4Signature<'r> {
         pairs: &'r [Pair<'r>],
         context: SignatureContext<'_>,
     ) -> Option<Self> {
-        let claim = match head.headers.contains_key(header::AUTHORIZATION) {
+        let signature_fields = match head.headers.contains_key(header::AUTHORIZATION) {
             true => SignatureFields::by_header(&head.headers, pairs, context.bodiless)?,
             false => SignatureFields::by_query(&head.headers, pairs)?,
         };
-        let (access_key, scope) = claim.credential.split_once('/')?;
+        let (access_key, scope) = signature_fields.credential.split_once('/')?;
         let [day, region, SERVICE, TERMINAL] = pieces(scope, '/')? else { return None };
         let region_matches =
             context.region.map_or_else(|| Region::new(region.into()).is_ok(), |expected| expected == region);
-        let age_ms = i64::try_from(context.now.as_millis()).ok()?.checked_sub(1000 * unix_seconds(claim.stamp)?)?;
-        let is_current = (-1000 * i64::from(SKEW_SECONDS_MAX)..1000 * claim.valid_for_seconds).contains(&age_ms);
-        if !region_matches || !is_current || claim.stamp.get(..8) != Some(day) {
+        let age_ms =
+            i64::try_from(context.now.as_millis()).ok()?.checked_sub(1000 * unix_seconds(signature_fields.stamp)?)?;
+        let is_current =
+            (-1000 * i64::from(SKEW_SECONDS_MAX)..1000 * signature_fields.valid_for_seconds).contains(&age_ms);
+        if !region_matches || !is_current || signature_fields.stamp.get(..8) != Some(day) {
             return None;
         }
-        let signature = signature(claim.signature)?;
-        let mut text = canonical_request(head, pairs, &claim)?;
+        let signature = signature(signature_fields.signature)?;
+        let mut text = canonical_request(head, pairs, &signature_fields)?;
         let hash = Sha256::digest(&text);
         text.clear();
-        [ALGORITHM, claim.stamp, scope].into_iter().for_each(|part| line(&mut text, part));
+        [ALGORITHM, signature_fields.stamp, scope].into_iter().for_each(|part| line(&mut text, part));
         hex_simd::encode_append(hash, &mut text, AsciiCase::Lower);
         Some(Self { access_key, day, region, signed: text, signature })
     }
@@ -91,8 +93,9 @@ impl<'r> SigV4Signature<'r> {
 
 /// The query without its signature parameters, or `None` if the signature is in a header.
 pub fn query_without_signature(pairs: &[Pair<'_>]) -> Option<String> {
-    let kept: Vec<&str> = pairs.iter().filter(|pair| !is_amz_parameter(pair)).map(|pair| pair.raw).collect();
-    (kept.len() < pairs.len()).then(|| kept.join("&"))
+    let other_parameters: Vec<&str> =
+        pairs.iter().filter(|pair| !is_amz_parameter(pair)).map(|pair| pair.raw).collect();
+    (other_parameters.len() < pairs.len()).then(|| other_parameters.join("&"))
 }
 
 impl<'r> SignatureFields<'r> {
@@ -140,7 +143,11 @@ impl<'r> SignatureFields<'r> {
 }
 
 /// Builds the canonical request from the request's bytes, without re-encoding them.
-fn canonical_request(head: &request::Parts, pairs: &[Pair<'_>], claim: &SignatureFields<'_>) -> Option<Vec<u8>> {
+fn canonical_request(
+    head: &request::Parts,
+    pairs: &[Pair<'_>],
+    signature_fields: &SignatureFields<'_>,
+) -> Option<Vec<u8>> {
     let mut text = Vec::with_capacity(512);
     line(&mut text, head.method.as_str());
     line(
@@ -148,9 +155,9 @@ fn canonical_request(head: &request::Parts, pairs: &[Pair<'_>], claim: &Signatur
         Some(head.uri.path()).filter(|path| is_canonical(path, |byte| byte == b'/' || is_unreserved(byte)))?,
     );
     canonical_query(&mut text, pairs)?;
-    canonical_headers(&mut text, &head.headers, claim.header_names)?;
-    line(&mut text, claim.header_names);
-    text.extend_from_slice(claim.payload.as_bytes());
+    canonical_headers(&mut text, &head.headers, signature_fields.header_names)?;
+    line(&mut text, signature_fields.header_names);
+    text.extend_from_slice(signature_fields.payload.as_bytes());
     Some(text)
 }
 

@@ -102,7 +102,7 @@ fn condition_operators_evaluate_correctly() {
     headers.insert("x-amz-acl", "public-read".parse().unwrap());
     headers.insert("x-amz-tagging", "one=1&two=2".parse().unwrap());
     let identity = user("a");
-    let facts = request_context(&uri, &headers, &identity);
+    let context = request_context(&uri, &headers, &identity);
     for (condition, expected) in [
         (r#"{"StringEquals": {"s3:prefix": ["x", "a/b"]}}"#, true),
         (r#"{"StringEquals": {"s3:PREFIX": "a/B"}}"#, false),
@@ -136,7 +136,7 @@ fn condition_operators_evaluate_correctly() {
         for (allows, effect) in [(true, Effect::Allow), (false, Effect::Deny)] {
             let statement = ALLOW.replace(r#"a*""#, &format!(r#"a*", "Condition": {condition}"#));
             let statement = if allows { statement } else { statement.replace("Allow", "Deny") };
-            let found = policy(&statement).unwrap().effect(&identity, "GetObject", "bucket/a", &facts);
+            let found = policy(&statement).unwrap().effect(&identity, "GetObject", "bucket/a", &context);
             assert_eq!(found, if expected { effect } else { Effect::NoMatch }, "{condition}");
         }
     }
@@ -170,16 +170,16 @@ fn unknown_condition_value_fails_closed() {
 #[test]
 fn service_principal_never_matches() {
     let (uri, headers, identity) = (Uri::from_static("/"), HeaderMap::new(), user("a"));
-    let facts = request_context(&uri, &headers, &identity);
+    let context = request_context(&uri, &headers, &identity);
     let conditions = r#""StringEquals": {"aws:SourceAccount": "1"}, "ArnLike": {"aws:SourceArn": "arn:aws:s3:::*"}"#;
     let bare = ALLOW.replace(r#""*""#, r#"{"Service": "logging.s3.amazonaws.com"}"#);
     let full = bare.replace(r#"a*""#, &format!(r#"a*", "Condition": {{{conditions}}}"#));
     for statement in [&bare, &full, &full.replace("logging.s3.amazonaws.com", "*")] {
         let policy = policy(&statement.replace(r#""Service": "*""#, r#""AWS": "*""#)).unwrap();
-        assert_eq!(policy.effect(&identity, "GetObject", "bucket/a", &facts), Effect::NoMatch, "{statement}");
+        assert_eq!(policy.effect(&identity, "GetObject", "bucket/a", &context), Effect::NoMatch, "{statement}");
     }
     let others = bare.replace("Allow", "Deny").replace("Principal", "NotPrincipal");
-    assert_eq!(policy(&others).unwrap().effect(&identity, "GetObject", "bucket/a", &facts), Effect::Deny);
+    assert_eq!(policy(&others).unwrap().effect(&identity, "GetObject", "bucket/a", &context), Effect::Deny);
 }
 
 #[test]

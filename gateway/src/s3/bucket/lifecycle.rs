@@ -261,7 +261,7 @@ fn parse_noncurrent(sent: NoncurrentVersionExpiration) -> S3Result<NoncurrentExp
     Ok(NoncurrentExpiration {
         days: noncurrent_days.map(|days| period(days, what)).transpose()?,
         newer_versions: newer_noncurrent_versions
-            .map(|kept| positive(kept, "'NewerNoncurrentVersions'"))
+            .map(|count| positive(count, "'NewerNoncurrentVersions'"))
             .transpose()?,
     })
 }
@@ -432,12 +432,12 @@ mod tests {
     fn invalid_rules_are_rejected() {
         let noon = names::timestamp(WallTime(20_000 * DAY_MILLIS + DAY_MILLIS / 2));
         let both = LifecycleRuleFilter { prefix: Some(String::new()), ..and(vec![]).unwrap() };
-        let nothing = NoncurrentVersionExpiration::default();
+        let empty = NoncurrentVersionExpiration::default();
         let transition = s3s::dto::Transition::default();
         for (rule, code) in [
             (S3Rule { filter: None, ..sent() }, "MalformedXML"),
             (S3Rule { filter: Some(both), ..sent() }, "MalformedXML"),
-            (S3Rule { noncurrent_version_expiration: Some(nothing), ..sent() }, "MalformedXML"),
+            (S3Rule { noncurrent_version_expiration: Some(empty), ..sent() }, "MalformedXML"),
             (S3Rule { status: ExpirationStatus::from("on".to_owned()), ..sent() }, "MalformedXML"),
             (expiring(LifecycleExpiration::default()), "MalformedXML"),
             (

@@ -210,7 +210,7 @@ mod tests {
         WebsiteConfiguration { routing_rules: Some(vec![S3Rule { condition, redirect }]), ..sent() }
     }
 
-    fn elsewhere(host: &str, protocol: Option<&'static str>) -> WebsiteConfiguration {
+    fn redirect_all_config(host: &str, protocol: Option<&'static str>) -> WebsiteConfiguration {
         let to = RedirectAllRequestsTo { host_name: host.into(), protocol: protocol.map(Protocol::from_static) };
         WebsiteConfiguration {
             error_document: None,
@@ -238,7 +238,7 @@ mod tests {
         for valid in [
             sent(),
             WebsiteConfiguration { error_document: None, ..sent() },
-            elsewhere("example.org:8080", Some("https")),
+            redirect_all_config("example.org:8080", Some("https")),
             routed(None, to("example.org")),
             routed(failed("404"), full),
         ] {
@@ -249,7 +249,8 @@ mod tests {
     /// The expected codes were recorded from AWS.
     #[test]
     fn invalid_configurations_are_rejected() {
-        let both = WebsiteConfiguration { index_document: sent().index_document, ..elsewhere("example.org", None) };
+        let both =
+            WebsiteConfiguration { index_document: sent().index_document, ..redirect_all_config("example.org", None) };
         let index = |suffix: &str| WebsiteConfiguration {
             index_document: Some(IndexDocument { suffix: suffix.into() }),
             ..sent()
@@ -267,8 +268,8 @@ mod tests {
             (WebsiteConfiguration { index_document: None, ..sent() }, "InvalidArgument"),
             (index(""), "InvalidArgument"),
             (index("a/b"), "InvalidArgument"),
-            (elsewhere("example.org", Some("ftp")), "InvalidRequest"),
-            (elsewhere("exa mple", None), "InvalidArgument"),
+            (redirect_all_config("example.org", Some("ftp")), "InvalidRequest"),
+            (redirect_all_config("exa mple", None), "InvalidArgument"),
             (routed(None, replaces_twice), "InvalidRequest"),
             (routed(None, Redirect::default()), "MalformedXML"),
             (routed(Some(Condition::default()), to("x")), "InvalidRequest"),

@@ -186,21 +186,21 @@ impl Completion {
         authorized: &mut AuthorizedWrite,
     ) -> Result<CompleteMultipartUploadOutput, GatewayError> {
         let decision = authorized.decide().await?;
-        let (view, bucket, named, guard) =
+        let (view, bucket, reference, guard) =
             (decision.view(), decision.bucket(), upload_ref(&decision)?, decision.guard()?);
-        let Some(row) = query::upload(view, bucket, &named.key, named.upload)? else {
-            return self.replay_completed(context, view, &named);
+        let Some(row) = query::upload(view, bucket, &reference.key, reference.upload)? else {
+            return self.replay_completed(context, view, &reference);
         };
         let digests = self.validate_encryption(context, &row)?;
-        let mut validated = self.validate_parts(view, &named, &row, &digests)?;
+        let mut validated = self.validate_parts(view, &reference, &row, &digests)?;
         drop(decision);
         let (etag, checksum) = (validated.etag, validated.checksum.take());
         (validated.etag, validated.checksum) = digests.stored(etag, checksum.clone());
-        let target = (bucket, &named.key, VersionChoice::Newest);
+        let target = (bucket, &reference.key, VersionChoice::Newest);
         let conditions =
             context.objects.stored_conditions(self.conditions.clone(), target, row.encryption.is_some()).await?;
-        let key = named.key.clone();
-        match self.commit(context, guard, named, validated, &conditions).await? {
+        let key = reference.key.clone();
+        match self.commit(context, guard, reference, validated, &conditions).await? {
             Outcome::Put { version, null, .. } => Ok(CompleteMultipartUploadOutput {
                 expiration: context.new_object_expiration(bucket, &key, version).await,
                 ..self.output((version, null), &etag, checksum.as_ref(), row.encryption.as_ref())
@@ -419,12 +419,12 @@ mod tests {
     #[test]
     fn part_list_is_validated() {
         let tag = "25f9e794323b453885f5181f1b624d0b";
-        let asked = |parts| parse_parts(Some(CompletedMultipartUpload { parts }));
+        let parse = |parts| parse_parts(Some(CompletedMultipartUpload { parts }));
         assert_eq!(super::parse_parts(None).unwrap_err().code().as_str(), "MalformedXML");
-        let list = asked(Some(vec![part(1, tag), part(10_000, "not one of ours")])).unwrap();
+        let list = parse(Some(vec![part(1, tag), part(10_000, "not one of ours")])).unwrap();
         assert_eq!((list[0].number, list[0].md5.is_some()), (1, true));
         assert_eq!((list[1].number, list[1].md5.is_some()), (10_000, false));
-        let twice = asked(Some(vec![part(1, "one"), part(2, "other"), part(2, tag), part(3, tag)])).unwrap();
+        let twice = parse(Some(vec![part(1, "one"), part(2, "other"), part(2, tag), part(3, tag)])).unwrap();
         assert_eq!(twice.iter().map(|part| part.number).collect::<Vec<_>>(), [1, 2, 3]);
         assert!(twice[1].md5.is_some(), "the later entry wins");
         let nameless = CompletedPart { e_tag: None, ..part(1, tag) };
@@ -439,7 +439,7 @@ mod tests {
             (Some(vec![part(0, tag)]), "InvalidArgument"),
             (Some(vec![part(10_001, tag)]), "InvalidArgument"),
         ] {
-            assert_eq!(asked(list).unwrap_err().code().as_str(), code);
+            assert_eq!(parse(list).unwrap_err().code().as_str(), code);
         }
     }
 

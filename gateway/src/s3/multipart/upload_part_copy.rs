@@ -165,17 +165,17 @@ impl Copy {
         kind: ChecksumKind,
     ) -> Result<Stored, GatewayError> {
         let (md5, checksum) = match stored_digests(&found.attributes, &range, kind) {
-            Some(known) => known,
+            Some(stored) => stored,
             None => compute_digests(context, &found, range.clone(), kind).await?,
         };
-        let (etag, kept) = (Etag { md5, parts: None }, Some(checksum.clone()));
+        let (etag, stored_checksum) = (Etag { md5, parts: None }, Some(checksum.clone()));
         let ObjectVersion { view, bucket, key, version, content, .. } = found;
         let part = Part { to, guard, number: self.number, view, bucket, key, version, content, range, md5, checksum };
         let context = Arc::clone(context);
         // Run in a separate task, so that a client disconnect cannot cancel it halfway.
         let committed = tokio::spawn(propagate(async move { part.commit(&context).await }));
         let outcome = committed.await.map_err(|error| ObjectError::Unknown(error.to_string()))??;
-        Ok(Stored { outcome, etag, checksum: kept })
+        Ok(Stored { outcome, etag, checksum: stored_checksum })
     }
 
     /// Resolves the requested range against the size of the source.
@@ -288,7 +288,7 @@ impl Part {
         let places = query::locate(&self.view, &self.content, from..self.range.end, max)?;
         let end = places.last().map(|place| place.object_offset + u64::from(place.length));
         let end =
-            end.ok_or_else(|| RowError::Corrupt { key: String::new(), what: "no extent covers the range".into() })?;
+            end.ok_or_else(|| RowError::Corrupt { key: String::new(), reason: "no extent covers the range".into() })?;
         Ok((places.len(), end))
     }
 }

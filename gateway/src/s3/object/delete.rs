@@ -123,9 +123,9 @@ pub async fn delete_many(
     authorized.peek().await?;
     // Keys whose guard was rejected are authorized again in the next round.
     while !pending.is_empty() {
-        if let Err(fault) = authorized.peek().await {
+        if let Err(denial) = authorized.peek().await {
             // Other keys may have been deleted already, so the error belongs to the remaining keys and not to the request.
-            let error = S3Error::from(fault);
+            let error = S3Error::from(denial);
             pending.iter().for_each(|object| report.record_error(object, &error));
             break;
         }

@@ -32,8 +32,8 @@ impl NonAsciiHeaders {
     /// Puts the values into the input fields that s3s would have filled.
     pub fn restore<T: HasObjectHeaders>(request: &mut S3Request<T>) {
         for (name, text) in request.extensions.remove::<Self>().map(|texts| texts.0).unwrap_or_default() {
-            if let Some(kept) = request.input.content_header_mut(name.as_str()) {
-                *kept = Some(text);
+            if let Some(field) = request.input.content_header_mut(name.as_str()) {
+                *field = Some(text);
             }
         }
     }

@@ -126,15 +126,15 @@ mod tests {
         let unnamed = ContentHeaders::default();
         assert_eq!(header_value(&rows, cold, &unnamed).unwrap(), Some(class("COLD")));
         assert_eq!(header_value(&rows, ProfileId::STANDARD, &unnamed).unwrap(), None);
-        for (named, kept, seen) in [
+        for (requested, stored, reported) in [
             ("COLD", None, "COLD"),
             ("STANDARD", None, "STANDARD"),
             ("STANDARD_IA", Some("STANDARD_IA"), "STANDARD_IA"),
         ] {
-            let mut object_headers = ObjectHeaders { class: Some(class(named)), ..ObjectHeaders::default() };
+            let mut object_headers = ObjectHeaders { class: Some(class(requested)), ..ObjectHeaders::default() };
             let chosen = choose(&rows, bucket, &mut object_headers).unwrap();
-            assert_eq!(object_headers.headers.class.as_deref(), kept, "{named}");
-            assert_eq!(display_name(&rows, chosen, &object_headers.headers).unwrap(), seen);
+            assert_eq!(object_headers.headers.class.as_deref(), stored, "{requested}");
+            assert_eq!(display_name(&rows, chosen, &object_headers.headers).unwrap(), reported);
         }
         assert!(name(&rows, ProfileId(8)).is_err(), "a missing profile is an error");
     }

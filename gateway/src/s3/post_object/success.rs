@@ -47,9 +47,9 @@ fn redirect(form: &Form, created: &CreatedObject<'_>, etag: &str) -> Option<Head
     let page = form.field("success_action_redirect").or_else(|| form.field("redirect"))?;
     let uri: Uri = page.parse().ok()?;
     uri.scheme_str().filter(|scheme| matches!(*scheme, "http" | "https"))?;
-    let mark = if uri.query().is_some() { '&' } else { '?' };
+    let separator = if uri.query().is_some() { '&' } else { '?' };
     let [bucket, key, etag] = [created.bucket, created.key, etag].map(url_encoding::encode);
-    HeaderValue::try_from(format!("{page}{mark}bucket={bucket}&key={key}&etag={etag}")).ok()
+    HeaderValue::try_from(format!("{page}{separator}bucket={bucket}&key={key}&etag={etag}")).ok()
 }
 
 fn document(created: &CreatedObject<'_>, etag: &str) -> Vec<u8> {

@@ -19,14 +19,14 @@ fn short_transfers() -> GatewayConfig {
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_without_a_request_are_closed() {
     let server = start(GatewayConfig { idle_timeout: TIMEOUT, ..small_budget() }).await;
-    let mut silent = hostile::connect(&server, 0).await;
+    let mut idle = hostile::connect(&server, 0).await;
     let mut kept_alive = hostile::send(&server, 0, b"GET /health/live HTTP/1.1\r\nhost: x\r\n\r\n").await;
     let endless_head = hostile::send(&server, 0, b"GET /open/small HTTP/1.1\r\nx-long: ").await;
     let mut http2 = Http2::over(hostile::connect(&server, 0).await, 65_535).await.unwrap();
     assert_eq!(http2.send(server.http.request("HEAD", "/open/small")).await.unwrap().status(), 200);
 
     assert_eq!(within("the head times out", hostile::drip(endless_head, TIMEOUT / 10)).await, "");
-    assert!(hostile::read_until_closed(&mut silent).await.is_empty());
+    assert!(hostile::read_until_closed(&mut idle).await.is_empty());
     assert!(hostile::read_until_closed(&mut kept_alive).await.starts_with(b"HTTP/1.1 200"));
     until("the HTTP/2 connection is closed", || http2.0.is_closed()).await;
     assert!(metric(&server, "timeouts_total{phase=\"idle\"}") >= 4);

@@ -10,7 +10,7 @@ use cairn_core::{ClusterId, DriveId, Entropy, NodeId};
 use cairn_journal::FileSystem as _;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
 use cairn_lsm::{BTreeMemtableFactory, LsmOptions};
-use cairn_metadata::{BlockingMode, Client, MetadataNode, NodeConfig, StartError};
+use cairn_metadata::{BlockingMode, Client, MetadataConfig, MetadataNode, StartError};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, WriterMode};
 use cairn_state_machine::Operation;
 use cairn_state_machine::rows::session::SessionKind;
@@ -77,10 +77,10 @@ pub async fn start(node: NodeId, form: Operation) -> (Client, TestVoter) {
         cache_bytes: 1 << 20,
     };
     let runs = (0..LOG_DRIVES).map(|drive| dir(drive).join("runs")).collect();
-    let mut config = NodeConfig::new(node, 1, runs, 3);
+    let mut config = MetadataConfig::new(node, 1, runs, 3);
     config.blocking = BlockingMode::Inline;
     let voter = MetadataNode::start(config, log, recovered, rows, clock, entropy).await.unwrap();
-    assert!(matches!(voter.ready().await, Err(StartError::NotInitialized)));
+    assert!(matches!(voter.ready().await, Err(StartError::NotBootstrapped)));
     voter.bootstrap(form).await.unwrap();
     voter.ready().await.unwrap();
     let client = voter.client(SessionKind::Gateway).await.unwrap();

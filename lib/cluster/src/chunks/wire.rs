@@ -254,7 +254,7 @@ impl ErrorWire {
         let name = |name: &ChunkName| name.to_bytes().to_vec().into();
         match error {
             ChunkError::NotFound(chunk, _) => Self::NotFound(name(chunk)),
-            ChunkError::Damaged { chunk, reason: what, .. } => Self::Damaged(name(chunk), truncate_text(what)),
+            ChunkError::Damaged { chunk, reason: detail, .. } => Self::Damaged(name(chunk), truncate_text(detail)),
             ChunkError::Full(_) => Self::Full,
             ChunkError::ReadOnly(_, reason) => Self::ReadOnly(truncate_text(reason)),
             ChunkError::Unavailable(_, reason) => Self::Unavailable(truncate_text(reason)),
@@ -266,7 +266,7 @@ impl ErrorWire {
     fn error(self, drive: DriveId) -> Result<ChunkError, Malformed> {
         Ok(match self {
             Self::NotFound(name) => ChunkError::NotFound(decode_name(&name)?, drive),
-            Self::Damaged(name, what) => ChunkError::Damaged { chunk: decode_name(&name)?, drive, reason: what },
+            Self::Damaged(name, detail) => ChunkError::Damaged { chunk: decode_name(&name)?, drive, reason: detail },
             Self::Full => ChunkError::Full(drive),
             Self::ReadOnly(reason) => ChunkError::ReadOnly(drive, Arc::from(reason)),
             Self::Unavailable(reason) => ChunkError::Unavailable(drive, Arc::from(reason)),

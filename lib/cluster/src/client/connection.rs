@@ -83,8 +83,8 @@ impl Connection {
                         retired_count += 1;
                         CallError::Rejected(target, HandshakeRejection::RetiredSecret)
                     }
-                    Err(HandshakeError::Rejected { rejection: refusal, .. }) => {
-                        return Err(CallError::Rejected(target, refusal));
+                    Err(HandshakeError::Rejected { rejection, .. }) => {
+                        return Err(CallError::Rejected(target, rejection));
                     }
                     Err(error @ HandshakeError::Closed) => CallError::Unreachable(target, Arc::from(error.to_string())),
                     Err(error) => return Err(CallError::Unreachable(target, Arc::from(error.to_string()))),

@@ -76,7 +76,7 @@ impl Pool {
         self.identity.node
     }
 
-    pub fn privacy(&self) -> TransportSecurity {
+    pub fn transport_security(&self) -> TransportSecurity {
         self.identity.network.transport_security()
     }
 

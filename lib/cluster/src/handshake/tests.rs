@@ -43,10 +43,10 @@ fn expect_rejection(on_hello: Result<HelloOutcome, HandshakeError>, initiator: I
 #[test]
 fn nodes_with_same_secret_derive_same_keys() {
     for expected in [Some(B), None] {
-        let caller = initiator(expected, WIRE_VERSION);
-        let responder = expect_welcome(receive_hello(B, 2, caller.hello()));
+        let client = initiator(expected, WIRE_VERSION);
+        let responder = expect_welcome(receive_hello(B, 2, client.hello()));
         let welcome = *responder.welcome();
-        let (ours, proof) = caller.on_response(&key(1, 1), &welcome).unwrap();
+        let (ours, proof) = client.on_response(&key(1, 1), &welcome).unwrap();
         let theirs = responder.on_proof(&proof).unwrap();
         assert_eq!((ours.peer, theirs.peer), (B, A));
         assert_eq!((ours.class, theirs.class), (Class::Raft, Class::Raft));
@@ -57,12 +57,12 @@ fn nodes_with_same_secret_derive_same_keys() {
 #[test]
 fn different_secret_or_cluster_gets_no_reply() {
     for other in [key(2, 1), key(1, 2)] {
-        let caller = Initiator::new(&other, A, None, Class::Raft, WIRE_VERSION, nonce(1));
-        assert!(matches!(receive_hello(B, 2, caller.hello()), Err(HandshakeError::Unauthenticated(_))));
+        let client = Initiator::new(&other, A, None, Class::Raft, WIRE_VERSION, nonce(1));
+        assert!(matches!(receive_hello(B, 2, client.hello()), Err(HandshakeError::Unauthenticated(_))));
     }
-    let caller = initiator(Some(B), WIRE_VERSION);
-    let responder = expect_welcome(receive_hello(B, 2, caller.hello()));
-    assert!(matches!(caller.on_response(&key(2, 1), responder.welcome()), Err(HandshakeError::Unauthenticated(_))));
+    let client = initiator(Some(B), WIRE_VERSION);
+    let responder = expect_welcome(receive_hello(B, 2, client.hello()));
+    assert!(matches!(client.on_response(&key(2, 1), responder.welcome()), Err(HandshakeError::Unauthenticated(_))));
 }
 
 #[test]
@@ -100,9 +100,9 @@ fn replayed_handshake_is_rejected() {
 #[test]
 fn reflected_handshake_is_rejected() {
     for expected in [Some(B), None] {
-        let caller = initiator(expected, WIRE_VERSION);
-        let hello = *caller.hello();
-        assert!(matches!(expect_rejection(receive_hello(A, 2, &hello), caller), HandshakeError::SelfConnection));
+        let client = initiator(expected, WIRE_VERSION);
+        let hello = *client.hello();
+        assert!(matches!(expect_rejection(receive_hello(A, 2, &hello), client), HandshakeError::SelfConnection));
         assert!(matches!(
             self::initiator(expected, WIRE_VERSION).on_response(&key(1, 1), &hello),
             Err(HandshakeError::Unauthenticated(_))
@@ -119,7 +119,7 @@ fn reflected_handshake_is_rejected() {
 fn authenticated_peer_receives_rejection_reason() {
     let newer = initiator(Some(B), WIRE_VERSION + 1);
     let error = expect_rejection(receive_hello(B, 2, newer.hello()), newer);
-    let version = HandshakeRejection::Version { responder: WIRE_VERSION, caller: WIRE_VERSION + 1 };
+    let version = HandshakeRejection::Version { responder: WIRE_VERSION, initiator: WIRE_VERSION + 1 };
     assert!(matches!(error, HandshakeError::Rejected { from: B, rejection } if rejection == version), "{error}");
     let message = error.to_string();
     assert!(
@@ -127,8 +127,8 @@ fn authenticated_peer_receives_rejection_reason() {
         "{message}"
     );
 
-    let elsewhere = initiator(Some(NodeId(0xC)), WIRE_VERSION);
-    let error = expect_rejection(receive_hello(B, 2, elsewhere.hello()), elsewhere);
+    let misdirected = initiator(Some(NodeId(0xC)), WIRE_VERSION);
+    let error = expect_rejection(receive_hello(B, 2, misdirected.hello()), misdirected);
     assert!(matches!(error, HandshakeError::Rejected { rejection: HandshakeRejection::WrongNode(B), .. }), "{error}");
 
     let over_limit = initiator(Some(B), WIRE_VERSION);

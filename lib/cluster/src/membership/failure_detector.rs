@@ -73,15 +73,15 @@ struct Peer {
 #[derive(Debug)]
 pub struct FailureDetector {
     local_node: NodeId,
-    detection: DetectorConfig,
+    detector_config: DetectorConfig,
     peers: BTreeMap<NodeId, Peer>,
     last_tick: Option<MonotonicTime>,
     changed: bool,
 }
 
 impl FailureDetector {
-    pub fn new(local_node: NodeId, detection: DetectorConfig) -> Self {
-        Self { local_node, detection, peers: BTreeMap::new(), last_tick: None, changed: false }
+    pub fn new(local_node: NodeId, detector_config: DetectorConfig) -> Self {
+        Self { local_node, detector_config, peers: BTreeMap::new(), last_tick: None, changed: false }
     }
 
     /// Records a heartbeat, received directly or relayed. It is evidence of liveness only if its generation and number
@@ -125,7 +125,7 @@ impl FailureDetector {
             // The node restarted, so the old intervals no longer apply.
             peer.samples.clear();
             self.changed = true;
-        } else if silence <= self.detection.silence_max() {
+        } else if silence <= self.detector_config.silence_max() {
             peer.samples.push_back(silence);
             if peer.samples.len() > SAMPLES_MAX {
                 peer.samples.pop_front();
@@ -145,7 +145,7 @@ impl FailureDetector {
     /// Advances time. Returns the member list if it has changed.
     pub fn tick(&mut self, now: MonotonicTime) -> Option<Members> {
         let pause = self.last_tick.replace(now).map_or(Duration::ZERO, |last_tick| now.since(last_tick));
-        if pause > self.detection.local_pause_max() {
+        if pause > self.detector_config.local_pause_max() {
             tracing::debug!(?pause, "this node was paused; extending the heartbeat deadlines of other nodes");
             for peer in self.peers.values_mut() {
                 peer.last_heartbeat = MonotonicTime(peer.last_heartbeat.0 + pause).min(now);
@@ -155,15 +155,15 @@ impl FailureDetector {
             }
         }
         let before = self.peers.len();
-        let detection = self.detection;
-        self.peers.retain(|_, peer| peer.liveness != Liveness::Dead || now.since(peer.since) <= detection.forget);
+        let detector_config = self.detector_config;
+        self.peers.retain(|_, peer| peer.liveness != Liveness::Dead || now.since(peer.since) <= detector_config.forget);
         self.changed |= self.peers.len() != before;
         for peer in self.peers.values_mut() {
             let next = match peer.liveness {
-                Liveness::Alive if now.since(peer.last_heartbeat) > peer.silence_allowed(&detection) => {
+                Liveness::Alive if now.since(peer.last_heartbeat) > peer.silence_allowed(&detector_config) => {
                     Liveness::Suspect
                 }
-                Liveness::Suspect if now.since(peer.since) > detection.grace => Liveness::Dead,
+                Liveness::Suspect if now.since(peer.since) > detector_config.grace => Liveness::Dead,
                 _ => continue,
             };
             (peer.liveness, peer.since) = (next, now);
@@ -183,11 +183,11 @@ impl FailureDetector {
 
 impl Peer {
     /// Phi times the mean interval, with the mean clamped to between one and two configured intervals.
-    fn silence_allowed(&self, detection: &DetectorConfig) -> Duration {
+    fn silence_allowed(&self, detector_config: &DetectorConfig) -> Duration {
         let count = self.samples.len() as u32 + PRIOR_WEIGHT;
-        let sum: Duration = self.samples.iter().sum::<Duration>() + detection.interval * PRIOR_WEIGHT;
-        let mean = (sum / count).clamp(detection.interval, detection.interval * MEAN_FACTOR_MAX);
-        mean * detection.phi
+        let sum: Duration = self.samples.iter().sum::<Duration>() + detector_config.interval * PRIOR_WEIGHT;
+        let mean = (sum / count).clamp(detector_config.interval, detector_config.interval * MEAN_FACTOR_MAX);
+        mean * detector_config.phi
     }
 }
 

@@ -45,7 +45,7 @@ pub struct GossipOptions {
     /// Addresses of other nodes. One reachable seed is sufficient.
     pub seeds: Vec<SocketAddr>,
     /// Also determines the gossip interval.
-    pub detection: DetectorConfig,
+    pub detector_config: DetectorConfig,
     pub info: NodeInfo,
 }
 
@@ -70,25 +70,25 @@ impl GossipMembership {
     ) -> Result<Self, GossipError> {
         let node = pool.node();
         let info = encode_hex(&options.info)?;
-        let GossipOptions { cluster, generation, address, seeds, detection, .. } = options;
+        let GossipOptions { cluster, generation, address, seeds, detector_config, .. } = options;
         let config = ChitchatConfig {
             chitchat_id: ChitchatId::new(node.to_string(), generation, address),
             cluster_id: cluster.to_string(),
-            gossip_interval: detection.interval,
+            gossip_interval: detector_config.interval,
             listen_addr: address,
             seed_nodes: seeds.iter().filter(|seed| **seed != address).map(ToString::to_string).collect(),
             failure_detector_config: FailureDetectorConfig {
-                phi_threshold: f64::from(detection.phi),
+                phi_threshold: f64::from(detector_config.phi),
                 sampling_window_size: 100,
-                max_interval: detection.silence_max(),
-                initial_interval: detection.interval,
-                dead_node_grace_period: detection.forget,
+                max_interval: detector_config.silence_max(),
+                initial_interval: detector_config.interval,
+                dead_node_grace_period: detector_config.forget,
             },
-            marked_for_deletion_grace_period: detection.forget,
+            marked_for_deletion_grace_period: detector_config.forget,
             catchup_callback: None,
             extra_liveness_predicate: None,
         };
-        let transport = PoolTransport::new(pool, address, inbox, detection.interval);
+        let transport = PoolTransport::new(pool, address, inbox, detector_config.interval);
         let initial = vec![(NODE_INFO_KEY.to_owned(), info)];
         let chitchat = spawn_chitchat(config, initial, &transport).await;
         let chitchat = chitchat.map_err(|error| GossipError::Start(error.to_string()))?;
@@ -96,8 +96,8 @@ impl GossipMembership {
         let (info, announced) = watch::channel(options.info);
         let stopping = CancellationToken::new();
         let watcher =
-            Watcher { chitchat, detector: FailureDetector::new(node, detection), announced, published, clock };
-        let watcher_task = tokio::spawn(watcher.run(detection.interval / 2, stopping.clone()));
+            Watcher { chitchat, detector: FailureDetector::new(node, detector_config), announced, published, clock };
+        let watcher_task = tokio::spawn(watcher.run(detector_config.interval / 2, stopping.clone()));
         Ok(Self { node, members, info, stopping, watcher_task })
     }
 

@@ -58,7 +58,7 @@ pub struct HeartbeatOptions {
     pub generation: u64,
     pub seeds: Vec<SocketAddr>,
     /// Also determines the heartbeat interval.
-    pub detection: DetectorConfig,
+    pub detector_config: DetectorConfig,
     pub info: NodeInfo,
 }
 
@@ -131,14 +131,14 @@ impl Shared {
 
 impl Service for HeartbeatService {
     fn handle(&self, request: Request) -> BoxFuture<'_, Result<Reply, ServiceError>> {
-        let answer = || {
+        let response = || {
             if request.method != HEARTBEAT {
                 return Err(Declined::NoMethod);
             }
             self.0.receive(request.from, &request.head).map_err(|_| Declined::InvalidArguments)?;
             Ok(Reply::head(self.0.next_heartbeat()))
         };
-        std::future::ready(answer().map_err(ServiceError::from)).boxed()
+        std::future::ready(response().map_err(ServiceError::from)).boxed()
     }
 }
 
@@ -165,7 +165,7 @@ impl Heartbeats {
     /// Construction is separate from [`Self::start`] because the listener needs the service first.
     pub fn new(options: HeartbeatOptions, clock: Arc<dyn Clock>) -> Result<Self, NodeInfoTooLong> {
         options.info.encode()?;
-        let detector = FailureDetector::new(options.node, options.detection);
+        let detector = FailureDetector::new(options.node, options.detector_config);
         let state = Mutex::new(State { detector, number: 0, info: options.info.clone() });
         let published = watch::Sender::default();
         let shared = Shared { node: options.node, generation: options.generation, state, published, clock };
@@ -179,7 +179,7 @@ impl Heartbeats {
     pub fn start(self, pool: Arc<Pool>) -> HeartbeatMembership {
         let shared = self.service.0.clone();
         let stopping = CancellationToken::new();
-        let sending = beat(shared.clone(), pool, self.options.seeds, self.options.detection.interval);
+        let sending = beat(shared.clone(), pool, self.options.seeds, self.options.detector_config.interval);
         let stop = stopping.clone();
         tokio::spawn(async move { stop.run_until_cancelled(sending).await });
         HeartbeatMembership { shared, stopping }
@@ -205,12 +205,12 @@ async fn beat(shared: Arc<Shared>, pool: Arc<Pool>, seeds: Vec<SocketAddr>, peri
                 async move {
                     let call = Call::new(ServiceId::MEMBERSHIP, HEARTBEAT, shared.next_heartbeat());
                     match pool.call(Target::Address(address), Class::Control, call, period).await {
-                        Ok(answer) if node.is_none_or(|node| node == answer.from) => {
-                            if let Err(error) = shared.receive(answer.from, &answer.head) {
-                                tracing::warn!(from = %answer.from, %error, "received a malformed heartbeat");
+                        Ok(response) if node.is_none_or(|node| node == response.from) => {
+                            if let Err(error) = shared.receive(response.from, &response.head) {
+                                tracing::warn!(from = %response.from, %error, "received a malformed heartbeat");
                             }
                         }
-                        Ok(answer) => tracing::debug!(%address, found = %answer.from, "the address now belongs to a different node"),
+                        Ok(response) => tracing::debug!(%address, found = %response.from, "the address now belongs to a different node"),
                         Err(error) => tracing::debug!(%address, %error, "failed to send heartbeat"),
                     }
                 }

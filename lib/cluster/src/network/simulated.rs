@@ -170,8 +170,8 @@ impl Endpoint {
         }
         sleep(self.world.delay()).await;
         let faults = self.world.state().faults.clone();
-        let cut = self.world.one_in(faults.reset_one_in);
-        let allowance = || cut.then(|| self.world.entropy.next_u64() % faults.reset_bytes_max.max(1));
+        let should_reset = self.world.one_in(faults.reset_one_in);
+        let allowance = || should_reset.then(|| self.world.entropy.next_u64() % faults.reset_bytes_max.max(1));
         let link = Link::new(self.world.clone(), self.machine, to.ip(), [allowance(), allowance()]);
         let mut state = self.world.state();
         let from = SocketAddr::new(self.machine, state.next_port);

@@ -24,7 +24,7 @@ use cairn_core::{
 use cairn_journal::WriterMode;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
 use cairn_storage_node::conformance::{self, assert_holds, name, record};
-use cairn_storage_node::{Drive, DriveDir, DriveOptions, Formation, Identity};
+use cairn_storage_node::{Drive, DriveDir, DriveIdentity, DriveOptions, Formation};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 
@@ -35,7 +35,7 @@ const OWNER: NodeId = NodeId(2);
 
 fn options() -> DriveOptions {
     DriveOptions {
-        shell: WriterMode::Task,
+        writer_mode: WriterMode::Task,
         segment_bytes: Some(8 << 20),
         reserve_bytes: Some(0),
         ..DriveOptions::default()
@@ -43,7 +43,7 @@ fn options() -> DriveOptions {
 }
 
 fn format(files: &FaultyFs) -> Arc<DriveDir> {
-    let identity = Identity {
+    let identity = DriveIdentity {
         cluster: ClusterId(1),
         node: OWNER,
         drive: DRIVE,
@@ -186,20 +186,20 @@ impl ChunkStore for RemoteFixture {
 
 #[tokio::test]
 async fn local_drive_conforms() {
-    let made = Cell::new(0);
+    let counter = Cell::new(0);
     conformance::all(|| async {
-        made.set(made.get() + 1);
-        local(made.get()) as Arc<dyn ChunkStore>
+        counter.set(counter.get() + 1);
+        local(counter.get()) as Arc<dyn ChunkStore>
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn remote_drive_conforms_over_loopback() {
-    let made = Cell::new(0);
+    let counter = Cell::new(0);
     conformance::all(|| async {
-        made.set(made.get() + 1);
-        Arc::new(RemoteFixture::over_tcp(local(made.get())).await) as Arc<dyn ChunkStore>
+        counter.set(counter.get() + 1);
+        Arc::new(RemoteFixture::over_tcp(local(counter.get())).await) as Arc<dyn ChunkStore>
     })
     .await;
 }
@@ -208,13 +208,13 @@ async fn remote_drive_conforms_over_loopback() {
 async fn remote_drive_conforms_over_faulty_network() {
     let seed: u64 = std::env::var("CAIRN_SEED").map_or(11, |seed| seed.parse().unwrap());
     eprintln!("replay with CAIRN_SEED={seed}");
-    let made = Cell::new(seed);
+    let counter = Cell::new(seed);
     conformance::all(|| async {
-        made.set(made.get() + 1);
-        let network = SimulatedNetwork::new(made.get());
+        counter.set(counter.get() + 1);
+        let network = SimulatedNetwork::new(counter.get());
         let delay = Duration::ZERO..=Duration::from_millis(2);
         network.set_faults(Faults { delay, reset_one_in: 4, reset_bytes_max: 2_000_000, flip_one_in: 300 });
-        Arc::new(RemoteFixture::over(&network, local(made.get()), true, made.get()).await) as Arc<dyn ChunkStore>
+        Arc::new(RemoteFixture::over(&network, local(counter.get()), true, counter.get()).await) as Arc<dyn ChunkStore>
     })
     .await;
 }
@@ -311,8 +311,8 @@ async fn chunk_corrupted_in_transit_is_not_stored() {
 async fn health_reflects_unreachable_node_and_missing_drive() {
     let network = SimulatedNetwork::new(4);
     let fixture = RemoteFixture::over(&network, local(4), false, 4).await;
-    let here = record(name(1, 0), 5000);
-    fixture.put(here.clone()).await.unwrap();
+    let chunk = record(name(1, 0), 5000);
+    fixture.put(chunk.clone()).await.unwrap();
     assert_eq!(fixture.health().writable, Ok(()));
     network.partition(machine(1), machine(2));
     assert!(matches!(fixture.put(record(name(2, 0), 10)).await, Err(ChunkError::Unavailable(..))));
@@ -322,7 +322,7 @@ async fn health_reflects_unreachable_node_and_missing_drive() {
     network.heal();
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert_eq!(fixture.remote.refresh().await.unwrap().writable, Ok(()));
-    assert_holds(&fixture, &here).await;
+    assert_holds(&fixture, &chunk).await;
     // The node is alive but started without the drive.
     let drive = fixture.theirs.remove(DRIVE).unwrap();
     assert!(matches!(fixture.remote.refresh().await, Err(ChunkError::Unavailable(DRIVE, _))));

@@ -98,7 +98,7 @@ async fn traffic_is_encrypted() {
         for direction in [0, 1] {
             let seen = proxy.recorded(direction);
             assert!(seen.len() > PLAINTEXT.len());
-            let found = |words: &[u8]| seen.windows(words.len()).any(|window| window == words);
+            let found = |needle: &[u8]| seen.windows(needle.len()).any(|window| window == needle);
             assert_eq!((found(&PLAINTEXT[..64]), found(b"CairnNet")), (readable, readable), "direction {direction}");
         }
     }

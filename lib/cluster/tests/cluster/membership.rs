@@ -57,7 +57,7 @@ impl Member {
         generation: u64,
         secret: &[u8; 32],
         seeds: &[SocketAddr],
-        detection: DetectorConfig,
+        detector_config: DetectorConfig,
     ) -> Self {
         let id = NodeId(number);
         let (service, inbox) = GossipService::new();
@@ -69,7 +69,7 @@ impl Member {
             generation,
             address,
             seeds: seeds.to_vec(),
-            detection,
+            detector_config,
             info: NodeInfo::at(address),
         };
         let membership = GossipMembership::start(options, pool, inbox, SystemClock::start()).await.unwrap();
@@ -80,7 +80,7 @@ impl Member {
         network: &SimulatedNetwork,
         number: u8,
         generation: u64,
-        detection: DetectorConfig,
+        detector_config: DetectorConfig,
     ) -> Self {
         let id = NodeId(u64::from(number));
         let address = SocketAddr::new(machine(number), 9);
@@ -88,7 +88,7 @@ impl Member {
             node: id,
             generation,
             seeds: vec![SocketAddr::new(machine(1), 9)],
-            detection,
+            detector_config,
             info: NodeInfo::at(address),
         };
         let clock = Arc::new(SkewedClock { started: Instant::now(), skew: u64::MAX / u64::from(number) });
@@ -120,14 +120,14 @@ fn all_alive(others: usize) -> impl Fn(&Members) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gossip_detects_failure_and_excludes_unauthenticated_node() {
-    let detection = DetectorConfig::new(Duration::from_millis(200), Duration::from_secs(3));
-    let first = Member::gossip(1, 1, &SECRET, &[], detection).await;
+    let detector_config = DetectorConfig::new(Duration::from_millis(200), Duration::from_secs(3));
+    let first = Member::gossip(1, 1, &SECRET, &[], detector_config).await;
     let seeds = [first.address];
     let mut members = vec![first];
     for number in 2..=5 {
-        members.push(Member::gossip(number, 1, &SECRET, &seeds, detection).await);
+        members.push(Member::gossip(number, 1, &SECRET, &seeds, detector_config).await);
     }
-    let outsider = Member::gossip(66, 1, &[8; 32], &seeds, detection).await;
+    let outsider = Member::gossip(66, 1, &[8; 32], &seeds, detector_config).await;
     let bound = Duration::from_secs(30);
     for member in &members {
         member.wait_until("all nodes are discovered", bound, all_alive(4)).await;
@@ -148,13 +148,13 @@ async fn gossip_detects_failure_and_excludes_unauthenticated_node() {
         member.wait_until("it is suspect", bound, |list| list.liveness(gone) != Liveness::Alive).await;
     }
     // Allow twice the detection time, since the machine may be busy.
-    assert!(started.elapsed() < 2 * detection.silence_max() + Duration::from_secs(3), "{:?}", started.elapsed());
+    assert!(started.elapsed() < 2 * detector_config.silence_max() + Duration::from_secs(3), "{:?}", started.elapsed());
     for member in &members {
         member.wait_until("it is dead", bound, |list| list.liveness(gone) == Liveness::Dead).await;
         member.wait_until("the other nodes are alive", bound, all_alive(3)).await;
     }
     // Restart the node at a different address.
-    let again = Member::gossip(gone.0, 2, &SECRET, &seeds, detection).await;
+    let again = Member::gossip(gone.0, 2, &SECRET, &seeds, detector_config).await;
     for member in &members {
         member
             .wait_until("it is back", bound, |list| {
@@ -270,6 +270,6 @@ fn heartbeats_are_deterministic_for_seed() {
         runtime.block_on(trace(seed))
     };
     let traces: Vec<String> = (1..=4).map(run).collect();
-    assert!(traces.iter().enumerate().all(|(at, story)| *story == run(at as u64 + 1)));
+    assert!(traces.iter().enumerate().all(|(at, recorded)| *recorded == run(at as u64 + 1)));
     assert_ne!(traces[0], traces[1]);
 }

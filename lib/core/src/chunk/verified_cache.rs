@@ -123,21 +123,21 @@ mod tests {
     #[test]
     fn default_secret_collisions_are_rejected() {
         // With a known secret, an attacker can zero one factor of a product and choose the other freely.
-        let made = |other: u8| {
+        let build = |other: u8| {
             let mut bytes = [0; 32];
             bytes[..8].copy_from_slice(&0xbe4b_a423_396c_feb8_u64.to_le_bytes());
             bytes[8..16].fill(other);
             bytes
         };
         assert_eq!(
-            XxHash3_64::oneshot(&made(1)),
-            XxHash3_64::oneshot(&made(2)),
+            XxHash3_64::oneshot(&build(1)),
+            XxHash3_64::oneshot(&build(2)),
             "the inputs collide under the default secret"
         );
-        let hash = *blake3::hash(&made(1)).as_bytes();
+        let hash = *blake3::hash(&build(1)).as_bytes();
         for reading in 0..4 {
-            assert!(has_hash(&made(1), &hash));
-            assert!(!has_hash(&made(2), &hash), "reading {reading}");
+            assert!(has_hash(&build(1), &hash));
+            assert!(!has_hash(&build(2), &hash), "reading {reading}");
         }
     }
 

@@ -44,12 +44,12 @@ pub(super) fn decode_row(geometry: Geometry, survivors: &[u8], wanted: u8) -> Ar
     }
     // Computed outside the lock. Concurrent misses produce the same result.
     let computed = Arc::new(compute_row(geometry, survivors, wanted));
-    let mut recipes = row_cache();
-    let recipes = recipes.get_or_insert_default();
-    if recipes.len() >= CACHED_ROWS_MAX {
-        recipes.clear();
+    let mut cache = row_cache();
+    let cache = cache.get_or_insert_default();
+    if cache.len() >= CACHED_ROWS_MAX {
+        cache.clear();
     }
-    recipes.insert(pattern, computed.clone());
+    cache.insert(pattern, computed.clone());
     computed
 }
 

@@ -52,13 +52,13 @@ proptest! {
         prop_assert_eq!(all.len(), geometry.positions());
         let mut positions: Vec<u8> = (0..geometry.positions() as u8).collect();
         positions.sort_by_key(|&position| order[position as usize]);
-        let (kept, lost) = positions.split_at(geometry.k());
+        let (surviving, lost) = positions.split_at(geometry.k());
         let survivors: Vec<Survivor> =
-            kept.iter().map(|&position| Survivor { position, body: all[position as usize].clone() }).collect();
-        let made = reconstruct(geometry, &survivors, lost, bytes);
-        prop_assert_eq!(made.len(), lost.len());
-        for (position, made) in lost.iter().zip(made) {
-            prop_assert!(whole(&all[*position as usize]) == made, "{} of {}", position, geometry);
+            surviving.iter().map(|&position| Survivor { position, body: all[position as usize].clone() }).collect();
+        let rebuilt = reconstruct(geometry, &survivors, lost, bytes);
+        prop_assert_eq!(rebuilt.len(), lost.len());
+        for (position, rebuilt) in lost.iter().zip(rebuilt) {
+            prop_assert!(whole(&all[*position as usize]) == rebuilt, "{} of {}", position, geometry);
         }
     }
 
@@ -103,8 +103,8 @@ proptest! {
             .take(geometry.k())
             .map(|at| Survivor { position: at as u8, body: vec![Bytes::from(whole(&all[at])).slice(run.clone())] })
             .collect();
-        let made = reconstruct(geometry, &survivors, &[lost as u8], run.len());
-        prop_assert!(made[0] == whole(&all[lost])[run]);
+        let rebuilt = reconstruct(geometry, &survivors, &[lost as u8], run.len());
+        prop_assert!(rebuilt[0] == whole(&all[lost])[run]);
     }
 }
 
@@ -142,7 +142,7 @@ fn one_data_chunk_is_mirrored_without_a_copy() {
 #[test]
 fn parity_matches_known_vectors() {
     let bytes = 64 * 1024 + 192;
-    let made: Vec<(usize, usize, String)> = KNOWN
+    let rebuilt: Vec<(usize, usize, String)> = KNOWN
         .iter()
         .map(|&(k, m, _)| {
             let mut hasher = blake3::Hasher::new();
@@ -153,7 +153,7 @@ fn parity_matches_known_vectors() {
         })
         .collect();
     let known: Vec<(usize, usize, String)> = KNOWN.iter().map(|&(k, m, hash)| (k, m, hash.to_owned())).collect();
-    assert_eq!(made, known);
+    assert_eq!(rebuilt, known);
     let first = encode(geometry(4, 2), 64, &data(2026, 4, 64));
     assert_eq!(first[0][0][..8], FIRST_BYTES);
 }

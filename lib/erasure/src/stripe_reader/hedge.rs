@@ -57,15 +57,15 @@ impl StripeReader {
         let bytes = runs.iter().map(|run| run.range.len()).max().unwrap_or(0);
         let mut outcomes = vec![Outcome::Pending; runs.len()];
         let mut fetches: FuturesUnordered<Fetch<'a>> = FuturesUnordered::new();
-        let begun = usize::from(first.is_some());
+        let started_count = usize::from(first.is_some());
         if let Some(first) = first {
             fetches.push(Box::pin(async move { (0, first.await) }));
         }
-        let wanted = runs[begun..].iter().fold(0, |all, run| all | 1 << run.position);
+        let wanted = runs[started_count..].iter().fold(0, |all, run| all | 1 << run.position);
         let avoided = self.hedge_policy.avoided(stripe, wanted) & wanted;
         let is_avoided = |run: &ChunkRange| avoided >> run.position & 1 == 1;
         let mut skipped = Vec::new();
-        for (at, run) in runs.iter().enumerate().skip(begun) {
+        for (at, run) in runs.iter().enumerate().skip(started_count) {
             if is_avoided(run) {
                 skipped.push(at);
             } else {

@@ -138,8 +138,8 @@ impl HedgePolicy {
         let stats = self.of(drive);
         stats.latency[size_class(bytes)].record(latency);
         if latency <= self.hedge_delay(bytes) {
-            let was = std::mem::take(&mut *stats.state());
-            if was.avoided.is_some() {
+            let previous = std::mem::take(&mut *stats.state());
+            if previous.avoided.is_some() {
                 self.avoided.fetch_sub(1, Ordering::Relaxed);
                 tracing::info!(%drive, "drive is no longer slow; reads use it again");
             }

@@ -67,10 +67,10 @@ impl Fixture {
         assert!(self.drive_of(position).damage(self.places.chunk(position), block));
     }
 
-    fn fail(&self, position: u8, how: FaultKind) {
+    fn fail(&self, position: u8, kind: FaultKind) {
         let chunk = self.places.chunk(position);
         let last_block = (self.places.shape.chunk_bytes - 1) / self.places.shape.block_bytes;
-        match how {
+        match kind {
             FaultKind::Missing => assert!(self.drive_of(position).lose(chunk)),
             FaultKind::FirstBlock => self.damage(position, 0),
             FaultKind::LastBlock => self.damage(position, last_block),

@@ -59,11 +59,11 @@ async fn check_readable(memory: &MemoryDrives, written: &WrittenStripe, length: 
 #[tokio::test]
 async fn chunks_go_to_drives_chosen_by_ring() {
     let memory = MemoryDrives::new(9);
-    let sealed = encoded(&memory, "4+2", 50_000);
-    let written = write(&memory, &sealed).await.unwrap();
+    let encoded_stripe = encoded(&memory, "4+2", 50_000);
+    let written = write(&memory, &encoded_stripe).await.unwrap();
     let drives: Vec<DriveId> = written.places.positions.iter().map(|place| place.drive).collect();
-    assert_eq!(drives, memory.ring.place(sealed.id, 6, &|_| true).unwrap());
-    assert!(written.places.positions.iter().all(|place| place.write == sealed.id.0));
+    assert_eq!(drives, memory.ring.place(encoded_stripe.id, 6, &|_| true).unwrap());
+    assert!(written.places.positions.iter().all(|place| place.write == encoded_stripe.id.0));
     assert!(written.orphans.is_empty() && written.faults.is_empty());
     assert_all_chunks_accounted_for(&memory, &written);
     check_readable(&memory, &written, 50_000).await;
@@ -74,18 +74,18 @@ async fn failed_drives_are_replaced_with_new_write_ids() {
     use DriveFault::{Busy, Full, LosesReplies, ReadOnly, Unavailable};
     for fault in [Unavailable, LosesReplies, Full, ReadOnly, Busy] {
         let memory = MemoryDrives::new(8);
-        let sealed = encoded(&memory, "4+2", 70_000);
-        let chosen = memory.ring.place(sealed.id, 6, &|_| true).unwrap();
+        let encoded_stripe = encoded(&memory, "4+2", 70_000);
+        let chosen = memory.ring.place(encoded_stripe.id, 6, &|_| true).unwrap();
         memory.drive(chosen[1]).set_fault(fault);
         memory.drive(chosen[5]).set_fault(fault);
-        let written = write(&memory, &sealed).await.unwrap();
+        let written = write(&memory, &encoded_stripe).await.unwrap();
         let places = &written.places.positions;
         let drives: BTreeSet<DriveId> = places.iter().map(|place| place.drive).collect();
         assert_eq!(drives.len(), 6, "{fault:?}: distinct drives");
         assert!(!drives.contains(&chosen[1]) && !drives.contains(&chosen[5]), "{fault:?}");
         for (position, place) in places.iter().enumerate() {
             assert_eq!(
-                place.write != sealed.id.0,
+                place.write != encoded_stripe.id.0,
                 position == 1 || position == 5,
                 "{fault:?}: a name for each attempt"
             );
@@ -101,10 +101,10 @@ async fn failed_drives_are_replaced_with_new_write_ids() {
 #[tokio::test]
 async fn disconnected_drive_leaves_no_orphan() {
     let memory = MemoryDrives::new(4);
-    let sealed = encoded(&memory, "2+1", 1_000);
-    let chosen = memory.ring.place(sealed.id, 3, &|_| true).unwrap();
+    let encoded_stripe = encoded(&memory, "2+1", 1_000);
+    let chosen = memory.ring.place(encoded_stripe.id, 3, &|_| true).unwrap();
     memory.drives.remove(chosen[0]);
-    let written = write(&memory, &sealed).await.unwrap();
+    let written = write(&memory, &encoded_stripe).await.unwrap();
     assert_eq!((written.orphans.len(), written.faults.len()), (0, 1));
     check_readable(&memory, &written, 1_000).await;
 }
@@ -112,10 +112,10 @@ async fn disconnected_drive_leaves_no_orphan() {
 #[tokio::test]
 async fn too_few_drives_error_lists_attempts() {
     let memory = MemoryDrives::new(7);
-    let sealed = encoded(&memory, "4+2", 30_000);
+    let encoded_stripe = encoded(&memory, "4+2", 30_000);
     memory.each[0].set_fault(DriveFault::Full);
     memory.each[1].set_fault(DriveFault::LosesReplies);
-    let error = write(&memory, &sealed).await.unwrap_err();
+    let error = write(&memory, &encoded_stripe).await.unwrap_err();
     let text = error.to_string();
     let WriteStripeError::TooFewDrives { wanted, usable, attempts, faults, .. } = error;
     assert_eq!((wanted, usable, faults.len()), (6, 5, 2));
@@ -127,7 +127,7 @@ async fn too_few_drives_error_lists_attempts() {
         }
     }
     // A narrower stripe can be written.
-    let geometry = sealed.shape.geometry.fit(usable).unwrap();
+    let geometry = encoded_stripe.shape.geometry.fit(usable).unwrap();
     assert_eq!(geometry.to_string(), "3+2");
     let smaller = self::encoded(&memory, "3+2", 30_000);
     let written = write(&memory, &smaller).await.unwrap();
@@ -137,15 +137,15 @@ async fn too_few_drives_error_lists_attempts() {
 #[tokio::test]
 async fn only_usable_drives_are_written_to() {
     let memory = MemoryDrives::new(5);
-    let sealed = encoded(&memory, "2+1", 100);
-    let avoid = memory.ring.place(sealed.id, 3, &|_| true).unwrap()[2];
+    let encoded_stripe = encoded(&memory, "2+1", 100);
+    let avoid = memory.ring.place(encoded_stripe.id, 3, &|_| true).unwrap()[2];
     let writer = writer(&memory);
     let targets = Targets { ring: &memory.ring, usable: &|drive| drive != avoid };
-    let written = writer.write(&sealed, targets, &mut || memory.next_write_id()).await.unwrap();
+    let written = writer.write(&encoded_stripe, targets, &mut || memory.next_write_id()).await.unwrap();
     assert!(memory.drive(avoid).names().is_empty());
     assert!(written.orphans.is_empty() && written.faults.is_empty());
     let targets = Targets { ring: &memory.ring, usable: &|drive| drive.0 < 3 };
-    let error = writer.write(&sealed, targets, &mut || memory.next_write_id()).await.unwrap_err();
+    let error = writer.write(&encoded_stripe, targets, &mut || memory.next_write_id()).await.unwrap_err();
     assert!(matches!(error, WriteStripeError::TooFewDrives { wanted: 3, usable: 2, .. }));
 }
 
@@ -156,13 +156,16 @@ async fn write_with_hanging_drives(
     geometry: &str,
     hanging: usize,
 ) -> (Result<WrittenStripe, WriteStripeError>, Duration, BTreeSet<DriveId>) {
-    let sealed = encoded(memory, geometry, 30_000);
-    let chosen = memory.ring.place(sealed.id, sealed.shape.geometry.positions(), &|_| true).unwrap();
+    let encoded_stripe = encoded(memory, geometry, 30_000);
+    let chosen = memory.ring.place(encoded_stripe.id, encoded_stripe.shape.geometry.positions(), &|_| true).unwrap();
     let hanging: BTreeSet<DriveId> = chosen.into_iter().take(hanging).collect();
     hanging.iter().for_each(|drive| memory.drive(*drive).set_fault(DriveFault::Holding));
     let (targets, started) = (Targets { ring: &memory.ring, usable: &|_| true }, Instant::now());
-    let written =
-        timeout_at(started + 2 * PUT_TIMEOUT_MAX, writer.write(&sealed, targets, &mut || memory.next_write_id())).await;
+    let written = timeout_at(
+        started + 2 * PUT_TIMEOUT_MAX,
+        writer.write(&encoded_stripe, targets, &mut || memory.next_write_id()),
+    )
+    .await;
     (written.expect("the write times out"), started.elapsed(), hanging)
 }
 
@@ -235,11 +238,11 @@ async fn fixed_geometry_waits_unless_a_spare_exists() {
 fn write_future_is_send() {
     fn assert_send<T: Send>(_: &T) {}
     let memory = MemoryDrives::new(3);
-    let sealed = encoded(&memory, "2+1", 100);
+    let encoded_stripe = encoded(&memory, "2+1", 100);
     let (writer, usable) = (writer(&memory), |_| true);
     let targets = Targets { ring: &memory.ring, usable: &usable };
     let mut fresh = || memory.next_write_id();
-    assert_send(&writer.write(&sealed, targets, &mut fresh));
+    assert_send(&writer.write(&encoded_stripe, targets, &mut fresh));
 }
 
 #[tokio::test(start_paused = true)]

@@ -171,8 +171,8 @@ impl MemoryDrive {
         state.gets += 1;
         let (head, body) = state.chunks.get(&name).cloned().ok_or(ChunkError::NotFound(name, self.drive))?;
         if range.end > head.length() {
-            let what = format!("range {range:?} exceeds the chunk's {} bytes", head.length());
-            return Err(ChunkError::Damaged { chunk: name, drive: self.drive, reason: what });
+            let reason = format!("range {range:?} exceeds the chunk's {} bytes", head.length());
+            return Err(ChunkError::Damaged { chunk: name, drive: self.drive, reason });
         }
         let aligned = head.aligned(range.clone());
         state.got_bytes += aligned.len() as u64;

@@ -18,7 +18,7 @@ pub struct FsCapabilities {
     /// Hole punching frees space, and holes read as zeros.
     pub punches: bool,
     /// `SEEK_DATA` finds holes.
-    pub tells_holes: bool,
+    pub reports_holes: bool,
     /// Direct reads work.
     pub reads_device: bool,
 }
@@ -61,12 +61,12 @@ impl FsCapabilities {
         } else {
             false
         };
-        let tells_holes = match file.next_data(step) {
+        let reports_holes = match file.next_data(step) {
             Ok(data) => punches && data == Some(2 * step),
             Err(error) if error.kind() == io::ErrorKind::Unsupported => false,
             Err(error) => return Err(error),
         };
-        Ok(Self { preallocates, punches, tells_holes, reads_device })
+        Ok(Self { preallocates, punches, reports_holes, reads_device })
     }
 
     /// One message for each missing capability and its consequence.
@@ -79,7 +79,7 @@ impl FsCapabilities {
             warnings
                 .push("hole punching is not supported: space is reclaimed only when a whole segment has been deleted");
         }
-        if self.punches && !self.tells_holes {
+        if self.punches && !self.reports_holes {
             warnings.push("SEEK_DATA is not supported: startup is slower");
         }
         if !self.reads_device {
@@ -101,7 +101,7 @@ fn supported(result: io::Result<()>) -> io::Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::files::faulty::{FaultPlan, FaultyFs, Operation};
+    use crate::files::faulty::{FaultPlan, FaultyFs, FileOperation};
     use crate::files::real::RealFs;
 
     fn probe(plan: FaultPlan) -> (FaultyFs, io::Result<FsCapabilities>) {
@@ -113,11 +113,11 @@ mod tests {
 
     #[test]
     fn missing_capabilities_are_reported() {
-        let all = FsCapabilities { preallocates: true, punches: true, tells_holes: true, reads_device: true };
+        let all = FsCapabilities { preallocates: true, punches: true, reports_holes: true, reads_device: true };
         assert_eq!(probe(FaultPlan::default()).1.unwrap(), all);
         assert_eq!(all.warnings(), [""; 0]);
         let unpunched = probe(FaultPlan { punches: false, ..FaultPlan::default() }).1.unwrap();
-        assert_eq!(unpunched, FsCapabilities { punches: false, tells_holes: false, ..all });
+        assert_eq!(unpunched, FsCapabilities { punches: false, reports_holes: false, ..all });
         assert_eq!(unpunched.warnings().len(), 1, "missing SEEK_DATA is implied by missing hole punching");
         let (files, undirect) = probe(FaultPlan { device_reads: false, ..FaultPlan::default() });
         assert_eq!(undirect.unwrap(), FsCapabilities { reads_device: false, ..all });
@@ -129,7 +129,7 @@ mod tests {
         let (files, full) = probe(FaultPlan { capacity_bytes: 4096, ..FaultPlan::default() });
         assert_eq!(full.unwrap_err().kind(), io::ErrorKind::StorageFull);
         files.set_plan(FaultPlan::default());
-        files.fail_next(Operation::Sync, FsCapabilities::PROBE_FILE);
+        files.fail_next(FileOperation::Sync, FsCapabilities::PROBE_FILE);
         assert!(FsCapabilities::probe(&files, Path::new("/drive")).is_err());
         files.create(&Path::new("/drive").join(FsCapabilities::PROBE_FILE)).unwrap();
         assert!(FsCapabilities::probe(&files, Path::new("/drive")).unwrap().punches);
@@ -140,7 +140,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let found = FsCapabilities::probe(&RealFs, dir.path()).unwrap();
         // On any filesystem, finding a hole requires punching one.
-        assert!(found.punches || !found.tells_holes, "{found:?}");
+        assert!(found.punches || !found.reports_holes, "{found:?}");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }

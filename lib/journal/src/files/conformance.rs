@@ -175,9 +175,9 @@ fn holes(files: &dyn FileSystem, dir: &Path) {
     }
     assert_eq!(file.len().unwrap(), 8 * block as u64, "a punched file is as long as before");
     assert!(file.allocated_bytes().unwrap() <= before - block as u64);
-    let shown = contents(&*file);
-    assert!(shown[..block].iter().chain(&shown[3 * block..4 * block]).all(|&byte| byte == 7));
-    assert!(shown[block..3 * block].iter().chain(&shown[4 * block..]).all(|&byte| byte == 0));
+    let visible = contents(&*file);
+    assert!(visible[..block].iter().chain(&visible[3 * block..4 * block]).all(|&byte| byte == 7));
+    assert!(visible[block..3 * block].iter().chain(&visible[4 * block..]).all(|&byte| byte == 0));
     let next = |offset: usize| match file.next_data(offset as u64) {
         Ok(data) => data,
         Err(error) => panic!("a filesystem that punches holes must support SEEK_DATA: {error}"),

@@ -35,7 +35,7 @@ mod ranges;
 pub use disk::Snapshot;
 use disk::{Disk, FileId};
 use hook::Hook;
-pub use plan::{FaultPlan, Operation, SilentFault};
+pub use plan::{FaultPlan, FileOperation, SilentFault};
 
 /// Clones share the same filesystem.
 #[derive(Debug, Clone)]
@@ -74,7 +74,7 @@ impl FaultyFs {
     }
 
     /// Fails the next such operation on a path that ends in `path_end` with an I/O error. Each call queues one failure.
-    pub fn fail_next(&self, operation: Operation, path_end: &str) {
+    pub fn fail_next(&self, operation: FileOperation, path_end: &str) {
         self.disk().fail_next.push((operation, path_end.to_owned()));
     }
 
@@ -86,7 +86,7 @@ impl FaultyFs {
 
     /// Runs a hook before each file operation except cached reads, on the calling thread and without locks. A hook that
     /// blocks simulates a slow or hung disk.
-    pub fn before_each(&self, before: impl Fn(Operation, &Path) + Send + Sync + 'static) {
+    pub fn before_each(&self, before: impl Fn(FileOperation, &Path) + Send + Sync + 'static) {
         self.hook.set(Arc::new(before));
     }
 
@@ -188,7 +188,7 @@ impl FaultyFile {
     }
 
     /// Like [`Self::disk`], after running the hook.
-    fn disk_for(&self, operation: Operation) -> io::Result<MutexGuard<'_, Disk>> {
+    fn disk_for(&self, operation: FileOperation) -> io::Result<MutexGuard<'_, Disk>> {
         self.files.hook.run(operation, &self.path);
         self.disk()
     }
@@ -200,11 +200,11 @@ impl FaultyFile {
 
 impl File for FaultyFile {
     fn write_all_vectored_at(&self, parts: &[Bytes], offset: u64) -> io::Result<()> {
-        self.disk_for(Operation::Write)?.write(self.id, &self.path, parts, offset)
+        self.disk_for(FileOperation::Write)?.write(self.id, &self.path, parts, offset)
     }
 
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.disk_for(Operation::Read)?.read(self.id, &self.path, buffer, offset)
+        self.disk_for(FileOperation::Read)?.read(self.id, &self.path, buffer, offset)
     }
 
     fn read_exact_at_cached(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
@@ -216,19 +216,19 @@ impl File for FaultyFile {
     }
 
     fn read_exact_at_direct(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.disk_for(Operation::Read)?.read_device(self.id, &self.path, buffer, offset)
+        self.disk_for(FileOperation::Read)?.read_device(self.id, &self.path, buffer, offset)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.disk_for(Operation::Sync)?.sync_data(self.id, &self.path)
+        self.disk_for(FileOperation::Sync)?.sync_data(self.id, &self.path)
     }
 
     fn allocate(&self, length: u64) -> io::Result<()> {
-        self.disk_for(Operation::Write)?.allocate(self.id, &self.path, length)
+        self.disk_for(FileOperation::Write)?.allocate(self.id, &self.path, length)
     }
 
     fn punch(&self, offset: u64, length: u64) -> io::Result<()> {
-        self.disk_for(Operation::Write)?.punch(self.id, &self.path, offset, length)
+        self.disk_for(FileOperation::Write)?.punch(self.id, &self.path, offset, length)
     }
 
     fn next_data(&self, offset: u64) -> io::Result<Option<u64>> {
@@ -236,7 +236,7 @@ impl File for FaultyFile {
     }
 
     fn truncate(&self, length: u64) -> io::Result<()> {
-        self.disk_for(Operation::Write)?.truncate(self.id, &self.path, length)
+        self.disk_for(FileOperation::Write)?.truncate(self.id, &self.path, length)
     }
 
     fn len(&self) -> io::Result<u64> {

@@ -206,7 +206,7 @@ mod tests {
     use std::time::Instant;
 
     use super::*;
-    use crate::files::faulty::{FaultPlan, FaultyFs, Operation};
+    use crate::files::faulty::{FaultPlan, FaultyFs, FileOperation};
 
     #[test]
     fn hung_directory_fails_fast_without_affecting_others() {
@@ -218,8 +218,8 @@ mod tests {
         });
         let gate = Arc::new(Mutex::new(()));
         let (closed, passing) = (gate.lock().unwrap(), Arc::clone(&gate));
-        disk.before_each(move |operation: Operation, path: &Path| {
-            if operation == Operation::Sync && path.starts_with("/sick") {
+        disk.before_each(move |operation: FileOperation, path: &Path| {
+            if operation == FileOperation::Sync && path.starts_with("/sick") {
                 drop(passing.lock());
             }
         });
@@ -228,9 +228,9 @@ mod tests {
         healthy.sync_data().unwrap();
 
         drop(closed);
-        let began = Instant::now();
+        let started = Instant::now();
         while hung.sync_data().is_err() {
-            assert!(began.elapsed() < Duration::from_secs(60), "calls resume after the hung call returns");
+            assert!(started.elapsed() < Duration::from_secs(60), "calls resume after the hung call returns");
             thread::yield_now();
         }
         assert_eq!(files.list(Path::new("/sick")).unwrap().len(), 1, "the rejected removal had no effect");

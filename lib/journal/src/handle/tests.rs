@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
-use crate::files::faulty::{FaultyFs, Operation};
+use crate::files::faulty::{FaultyFs, FileOperation};
 use crate::files::real::RealFs;
 use crate::tests::{Recorder, append, body, disk, name, open, options};
 use crate::{FileSystem, RecoveryReport};
@@ -76,7 +76,7 @@ fn failed_sync_fails_every_append_in_group() {
             let files = disk(1);
             let handle = start(&files, mode);
             handle.append(append(1000, 10)).await.unwrap();
-            files.fail_next(Operation::Sync, ".segment");
+            files.fail_next(FileOperation::Sync, ".segment");
             let results = append_all(&handle, 0..20).await;
             for result in results {
                 let error = result.unwrap_err();

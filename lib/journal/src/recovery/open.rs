@@ -53,7 +53,7 @@ enum FooterState {
 struct Opener<'a> {
     segments: Arc<Segments>,
     options: Options,
-    owner: &'a mut dyn RecoveryHandler,
+    handler: &'a mut dyn RecoveryHandler,
     recovery: RecoveryReport,
     next_sequence: u64,
     /// The highest ordinal in any file name.
@@ -67,13 +67,21 @@ pub(crate) fn open(
     files: Arc<dyn FileSystem>,
     dir: &Path,
     options: Options,
-    owner: &mut dyn RecoveryHandler,
+    handler: &mut dyn RecoveryHandler,
 ) -> Result<(Journal, RecoveryReport), JournalError> {
     let names = prepare(&*files, dir)?;
     let segments = Arc::new(Segments::new(files, dir.to_owned(), options.open_files_max));
     let recovery = RecoveryReport { clean: true, ..RecoveryReport::default() };
-    let mut opener =
-        Opener { segments, options, owner, recovery, next_sequence: 0, last_ordinal: None, active: None, holes: None };
+    let mut opener = Opener {
+        segments,
+        options,
+        handler,
+        recovery,
+        next_sequence: 0,
+        last_ordinal: None,
+        active: None,
+        holes: None,
+    };
     let ordinals = opener.sort_names(names);
 
     // Inspect and plan.
@@ -213,11 +221,11 @@ impl Opener<'_> {
         let source = Source::new(&*file, ReadMode::Cached, length);
         let cached = scan(&source, key, BLOCK_BYTES, None).map_err(|stop| scan_error(&path, stop))?;
         let source = Source::new(&*file, ReadMode::Direct, length);
-        let owner: &mut dyn RecoveryHandler = self.owner;
+        let handler: &mut dyn RecoveryHandler = self.handler;
         let mut on_device =
-            scan(&source, key, durable_end(&cached), Some(owner)).map_err(|stop| scan_error(&path, stop))?;
+            scan(&source, key, durable_end(&cached), Some(handler)).map_err(|stop| scan_error(&path, stop))?;
         self.recovery.used_page_cache |= source.used_page_cache.get();
-        redo_deletes::mark(&*file, &mut on_device);
+        redo_deletes::mark_deleted(&*file, &mut on_device);
         Ok(plan_segment(key.ordinal, &cached, &on_device, newest))
     }
 
@@ -330,7 +338,7 @@ impl Opener<'_> {
             match findings {
                 Finding::Found(info) => {
                     self.recovery.records += 1;
-                    self.owner.found(info);
+                    self.handler.found(info);
                 }
                 Finding::Gone => self.recovery.records_deleted += 1,
                 Finding::Damaged(damage) => {
@@ -339,7 +347,7 @@ impl Opener<'_> {
                         DamageKind::Damaged => self.recovery.damaged += 1,
                         DamageKind::Unreadable => self.recovery.unreadable += 1,
                     }
-                    self.owner.damaged(damage);
+                    self.handler.damaged(damage);
                 }
             }
         }

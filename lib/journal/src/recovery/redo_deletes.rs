@@ -17,7 +17,7 @@ use crate::location::RecordLocation;
 use crate::punch::punch;
 
 /// Marks the records that are intact on the device but deleted in the page cache.
-pub(super) fn mark(file: &dyn File, on_device: &mut Scan) {
+pub(super) fn mark_deleted(file: &dyn File, on_device: &mut Scan) {
     for piece in on_device.pieces.iter_mut().filter(|piece| piece.state == State::Intact) {
         match was_deleted(file, &piece.entry) {
             Ok(true) => piece.state = State::DeleteNotDurable,

@@ -64,7 +64,7 @@ pub(super) struct Scanner<'a> {
     source: &'a Source<'a>,
     key: SegmentKey,
     /// Verifies record bodies. `None` if they are known to be durable.
-    owner: Option<&'a mut dyn RecoveryHandler>,
+    handler: Option<&'a mut dyn RecoveryHandler>,
     scan: Scan,
     window: Option<(u64, Bytes)>,
     /// The last block read for a record, or `None` for its data if the read failed. Small records share it.
@@ -79,9 +79,9 @@ pub(super) fn scan<'a>(
     source: &'a Source<'a>,
     key: SegmentKey,
     from: u64,
-    owner: Option<&'a mut dyn RecoveryHandler>,
+    handler: Option<&'a mut dyn RecoveryHandler>,
 ) -> Result<Scan, ScanError> {
-    let mut scanner = Scanner::new(source, key, owner);
+    let mut scanner = Scanner::new(source, key, handler);
     scanner.run(from)?;
     Ok(scanner.scan)
 }
@@ -113,11 +113,11 @@ pub(super) fn find_key(source: &Source<'_>, ordinal: u32) -> Result<KeySearch, S
 }
 
 impl<'a> Scanner<'a> {
-    fn new(source: &'a Source<'a>, key: SegmentKey, owner: Option<&'a mut dyn RecoveryHandler>) -> Self {
+    fn new(source: &'a Source<'a>, key: SegmentKey, handler: Option<&'a mut dyn RecoveryHandler>) -> Self {
         Self {
             source,
             key,
-            owner,
+            handler,
             scan: Scan::default(),
             window: None,
             last_block: None,
@@ -266,11 +266,11 @@ impl<'a> Scanner<'a> {
 
     /// Asks the owner to verify the body, if required.
     fn verify(&mut self, header: &RecordHeader) -> Result<State, ScanError> {
-        let Some(owner) = &mut self.owner else { return Ok(State::Intact) };
+        let Some(handler) = &mut self.handler else { return Ok(State::Intact) };
         let (source, body_at) = (self.source, header.info.location.offset + header.info.body_start);
         let read = move |range: Range<u64>| source.read(body_at + range.start, range.end - range.start);
         let body = BodyReader { bytes: header.info.body_bytes(), failed: Cell::new(false), read: &read };
-        let intact = owner.verify(header, &body);
+        let intact = handler.verify(header, &body);
         if body.failed.get() {
             self.count_unreadable(io::Error::other("a record's body cannot be read"))?;
             return Ok(State::Unreadable);

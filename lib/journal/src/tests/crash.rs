@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 
 use super::*;
-use crate::files::faulty::Operation;
+use crate::files::faulty::FileOperation;
 use crate::format::is_small;
 use crate::{DamageKind, FileSystem as _};
 
@@ -227,8 +227,8 @@ impl Run {
                 self.files.crash();
                 self.start();
             }
-            Step::FailSync => self.files.fail_next(Operation::Sync, ".segment"),
-            Step::FailWrite => self.files.fail_next(Operation::Write, ".segment"),
+            Step::FailSync => self.files.fail_next(FileOperation::Sync, ".segment"),
+            Step::FailWrite => self.files.fail_next(FileOperation::Write, ".segment"),
             Step::FailRead => self.start_with_a_failing_read(),
             Step::Full(full) => self.files.set_plan(FaultPlan {
                 capacity_bytes: if *full { 0 } else { FaultPlan::default().capacity_bytes },
@@ -278,7 +278,7 @@ impl Run {
             return;
         };
         self.journal = None;
-        self.files.fail_next(Operation::Read, ".segment");
+        self.files.fail_next(FileOperation::Read, ".segment");
         self.opened += 1;
         drop(try_open(&self.files, options(self.seed.wrapping_mul(1000) + self.opened, 64 * 1024)));
         // Consume the injected fault if recovery did not.

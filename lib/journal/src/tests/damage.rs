@@ -1,7 +1,7 @@
 //! Tests of recovery from corruption and I/O errors.
 
 use super::*;
-use crate::files::faulty::Operation;
+use crate::files::faulty::FileOperation;
 use crate::{BLOCK_BYTES, DamageKind, FileSystem as _};
 
 /// Appends three records and drops the journal without closing it.
@@ -21,7 +21,7 @@ fn failed_sync_poisons_and_recovery_keeps_only_durable_data() {
         let files = disk(seed);
         let (mut journal, ..) = open(&files);
         let first = journal.append_group(vec![append(0, 6000)]).unwrap()[0];
-        files.fail_next(Operation::Sync, ".segment");
+        files.fail_next(FileOperation::Sync, ".segment");
         let error = journal.append_group(vec![append(1, 6000)]).unwrap_err();
         assert!(matches!(error, JournalError::Io { operation: "sync", .. }), "{error}");
         assert!(journal.poisoned().is_some());
@@ -89,8 +89,8 @@ fn bit_flip_loses_at_most_one_record() {
         let (_, again, second) = open(&files);
         assert_eq!(again.records, kept, "nothing more is lost by opening twice");
         let reported = |recorder: &Recorder| -> Vec<Damage> {
-            let lasting = recorder.damage.iter().filter(|d| d.kind == DamageKind::Damaged && d.name.is_some());
-            lasting.copied().collect()
+            let permanent = recorder.damage.iter().filter(|d| d.kind == DamageKind::Damaged && d.name.is_some());
+            permanent.copied().collect()
         };
         assert_eq!(reported(&second), reported(&recorder), "damage is reported at every start");
     }
@@ -153,8 +153,8 @@ fn unreadable_record_is_recovered_at_later_start() {
 /// If neither the segment header nor the only group header is usable, the segment must not be treated as empty.
 #[test]
 fn unidentifiable_segment_is_reported_and_preserved() {
-    let failures: [(&str, &[Operation]); 2] =
-        [("the header", &[Operation::Read, Operation::Read]), ("the footer's place", &[Operation::Read])];
+    let failures: [(&str, &[FileOperation]); 2] =
+        [("the header", &[FileOperation::Read, FileOperation::Read]), ("the footer's place", &[FileOperation::Read])];
     for (what, reads) in failures {
         let files = disk(1);
         let (mut journal, ..) = open(&files);
@@ -200,7 +200,7 @@ fn reading_damaged_record_fails() {
     files.flip_bit(&segment_path(1), location.offset + 90, 1).unwrap();
     let error = journal.reader().read_record(location, &name(1)).unwrap_err();
     assert!(matches!(error, JournalError::Damaged { .. }), "{error}");
-    files.fail_next(Operation::Read, ".segment");
+    files.fail_next(FileOperation::Read, ".segment");
     assert!(matches!(journal.reader().read(location, 0..1), Err(JournalError::Io { .. })));
     // The record can still be punched, but only with the name and length in the segment's index.
     assert!(matches!(journal.punch(location, &name(2)), Err(JournalError::Damaged { .. })));
@@ -214,10 +214,10 @@ fn reading_damaged_record_fails() {
 #[test]
 fn failed_segment_creation_poisons_and_is_cleaned_up() {
     for (operation, path) in [
-        (Operation::Write, ".segment"),
-        (Operation::Sync, ".segment"),
-        (Operation::Name, ".segment"),
-        (Operation::SyncDir, "journal"),
+        (FileOperation::Write, ".segment"),
+        (FileOperation::Sync, ".segment"),
+        (FileOperation::Name, ".segment"),
+        (FileOperation::SyncDir, "journal"),
     ] {
         let files = disk(3);
         let (mut journal, ..) = open(&files);

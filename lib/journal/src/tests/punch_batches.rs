@@ -1,7 +1,7 @@
 //! Tests of deleting adjacent records with one hole.
 
 use super::*;
-use crate::files::faulty::Operation;
+use crate::files::faulty::FileOperation;
 use crate::{BLOCK_BYTES, DeleteCandidates};
 
 const LONG: usize = 10_000;
@@ -96,12 +96,12 @@ fn footer_is_read_once_even_on_failure() {
     let files = disk(1);
     let (mut journal, locations) = sealed(&files, &[LONG; 3]);
     assert_eq!(find_batch(&mut journal, locations[1], &all(&locations)), locations);
-    files.fail_next(Operation::Read, ".segment");
+    files.fail_next(FileOperation::Read, ".segment");
     assert_eq!(find_batch(&mut journal, locations[1], &all(&locations)), locations);
 
     let files = disk(1);
     let (mut journal, locations) = sealed(&files, &[LONG; 3]);
-    files.fail_next(Operation::Read, ".segment");
+    files.fail_next(FileOperation::Read, ".segment");
     (0..2).for_each(|_| assert_eq!(find_batch(&mut journal, locations[1], &all(&locations)), []));
     assert!(journal.punch(locations[1], &name(1)).unwrap());
 }

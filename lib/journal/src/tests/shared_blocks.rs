@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
-use crate::files::faulty::Operation;
+use crate::files::faulty::FileOperation;
 use crate::{BLOCK_BYTES, DamageKind};
 
 /// The envelope, name and header of a test record.
@@ -215,8 +215,8 @@ fn failed_delete_redo_leaves_segment_unsealed() {
     // Recovery's first write is the hole punching probe.
     let (failing, writes) = (files.clone(), AtomicUsize::new(0));
     files.before_each(move |operation, _| {
-        if operation == Operation::Write && writes.fetch_add(1, Ordering::Relaxed) == 1 {
-            failing.fail_next(Operation::Write, ".segment");
+        if operation == FileOperation::Write && writes.fetch_add(1, Ordering::Relaxed) == 1 {
+            failing.fail_next(FileOperation::Write, ".segment");
         }
     });
     for unsealed in [1, 0] {

@@ -70,7 +70,7 @@ impl MemtableCursor {
 
     /// Advances to the first key that is at least `key`. Never moves backward.
     pub fn seek(&mut self, key: &[u8]) -> Result<(), MemtableError> {
-        let ahead = self.page[self.row.min(self.page.len())..].partition_point(|(there, _)| there < key);
+        let ahead = self.page[self.row.min(self.page.len())..].partition_point(|(row_key, _)| row_key < key);
         self.row += ahead;
         if self.row >= self.page.len() && self.more {
             self.page_rows = PAGE_ROWS_MIN;

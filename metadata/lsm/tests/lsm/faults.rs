@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::harness::*;
 use bytes::Bytes;
 use cairn_core::LogIndex;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs, Operation};
+use cairn_journal::files::faulty::{FaultPlan, FaultyFs, FileOperation};
 use cairn_lsm::memtable::{Memtable, MemtableError, Version};
 use cairn_lsm::run::format::RunFileError;
 use cairn_lsm::{BTreeMemtableFactory, LsmError, LsmStore, MemtableFactory, Row, RunSet};
@@ -185,21 +185,22 @@ fn latest_checkpoint_survives_power_failure_at_any_point() {
 
 #[test]
 fn failed_flush_or_compaction_can_be_retried() {
-    let operations = [Operation::Name, Operation::Write, Operation::Sync, Operation::SyncDir, Operation::Read];
+    let operations =
+        [FileOperation::Name, FileOperation::Write, FileOperation::Sync, FileOperation::SyncDir, FileOperation::Read];
     for (seed, operation) in operations.into_iter().enumerate() {
         let mut machine = Machine::new(seed as u64);
         let rows = machine.open(&RunSet::empty()).unwrap();
         fill(&mut machine, &rows, "a", 100);
         let before = rows.run_set();
         machine.files.set_plan(match operation {
-            Operation::Write => FaultPlan { write_error: 1.0, ..FaultPlan::default() },
-            Operation::Read => FaultPlan { read_error: 1.0, ..FaultPlan::default() },
-            Operation::Sync => FaultPlan { sync_error: 1.0, ..FaultPlan::default() },
+            FileOperation::Write => FaultPlan { write_error: 1.0, ..FaultPlan::default() },
+            FileOperation::Read => FaultPlan { read_error: 1.0, ..FaultPlan::default() },
+            FileOperation::Sync => FaultPlan { sync_error: 1.0, ..FaultPlan::default() },
             _ => FaultPlan::default(),
         });
-        if matches!(operation, Operation::Name | Operation::SyncDir) {
+        if matches!(operation, FileOperation::Name | FileOperation::SyncDir) {
             // Any path in this directory, or the directory itself.
-            machine.files.fail_next(operation, if operation == Operation::SyncDir { "drive1/rows" } else { "" });
+            machine.files.fail_next(operation, if operation == FileOperation::SyncDir { "drive1/rows" } else { "" });
         }
         let error = rows.flush(&directories()).unwrap_err();
         assert!(matches!(error, LsmError::Write { .. } | LsmError::ReadBack(_)), "{operation:?}: {error}");

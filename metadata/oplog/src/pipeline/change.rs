@@ -120,11 +120,11 @@ impl Pipeline {
         effects: &mut Effects,
     ) {
         match result {
-            Ok(place) => {
+            Ok(location) => {
                 if let Some(pending) = self.attempt.as_mut().filter(|pending| pending.epoch.id == epoch) {
-                    pending.synced.insert(drive, place);
+                    pending.synced.insert(drive, location);
                 } else if self.epoch.id == epoch {
-                    self.segments[drive].record_epoch(place.segment);
+                    self.segments[drive].record_epoch(location.segment);
                     let id = self.drives[drive];
                     let excluded = self.failed.iter().any(|failure| failure.drive == id);
                     if self.epoch.quorum.contains(id) && !excluded && !self.tracker.healthy().contains(&drive) {
@@ -171,8 +171,8 @@ impl Pipeline {
         let acknowledged = self.tracker.acknowledged();
         assert_eq!(acknowledged, epoch.kept, "all groups of the previous epoch are kept");
         assert_eq!(acknowledged, self.last_formed, "no further group was formed");
-        for (&drive, place) in &synced {
-            self.segments[drive].record_epoch(place.segment);
+        for (&drive, location) in &synced {
+            self.segments[drive].record_epoch(location.segment);
         }
         let drives = &self.drives;
         let member = |drive: &usize| epoch.quorum.contains(drives[*drive]);

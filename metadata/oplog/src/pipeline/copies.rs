@@ -15,7 +15,7 @@ use crate::group::{GroupName, GroupNumber};
 pub(crate) struct CopyTask {
     pub name: GroupName,
     /// Existing copies, in order of preference for reading.
-    pub places: Vec<(usize, RecordLocation)>,
+    pub locations: Vec<(usize, RecordLocation)>,
     pub target: usize,
 }
 
@@ -29,31 +29,27 @@ pub(crate) struct ReplicationGoal {
 impl ReplicationGoal {
     /// The number of these drives that store the group.
     fn holders(self, stored: &GroupLocations) -> usize {
-        let holders: DriveMask = stored.places.iter().map(|(drive, _)| *drive).collect();
+        let holders: DriveMask = stored.locations.iter().map(|(drive, _)| *drive).collect();
         holders.intersection(self.drives).len()
     }
 }
 
 impl Pipeline {
     /// The healthy drives and the current number of copies.
-    pub fn members(&self) -> ReplicationGoal {
+    pub fn goal(&self) -> ReplicationGoal {
         ReplicationGoal { drives: self.tracker.healthy().iter().copied().collect(), copies: self.copies }
     }
 
     /// Like [`Self::under_replicated_on`], for the current healthy drives.
     pub fn next_under_replicated(&self, after: GroupNumber, limit: usize, now: MonotonicTime) -> Vec<CopyTask> {
-        if self.under_replicated == 0 {
-            Vec::new()
-        } else {
-            self.under_replicated_on(self.members(), after, limit, now)
-        }
+        if self.under_replicated == 0 { Vec::new() } else { self.under_replicated_on(self.goal(), after, limit, now) }
     }
 
     /// Returns, in order, up to `limit` acknowledged groups after `after` that have too few copies on `goal`. Groups
     /// without a possible target drive are skipped.
     pub fn under_replicated_on(
         &self,
-        members: ReplicationGoal,
+        goal: ReplicationGoal,
         after: GroupNumber,
         limit: usize,
         now: MonotonicTime,
@@ -63,19 +59,19 @@ impl Pipeline {
         if self.stopped.is_some() || first > last {
             return Vec::new();
         }
-        let groups = self.stored.range(first..=last).filter(|(_, stored)| members.holders(stored) < members.copies);
+        let groups = self.stored.range(first..=last).filter(|(_, stored)| goal.holders(stored) < goal.copies);
         let tasks = groups.filter_map(|(&number, stored)| {
-            let target = self.target_for(members, number, stored, now)?;
+            let target = self.target_for(goal, number, stored, now)?;
             let name = GroupName { epoch: stored.epoch, number };
-            Some(CopyTask { name, places: self.in_read_order(&stored.places), target })
+            Some(CopyTask { name, locations: self.in_read_order(&stored.locations), target })
         });
         tasks.take(limit).collect()
     }
 
     /// Whether every acknowledged group has enough copies on `goal`. Scans all groups.
-    pub fn is_replicated_on(&self, members: ReplicationGoal) -> bool {
+    pub fn is_replicated_on(&self, goal: ReplicationGoal) -> bool {
         let acknowledged = self.floor_acknowledged..=self.tracker.acknowledged();
-        let lacks = |stored: &GroupLocations| members.holders(stored) < members.copies;
+        let lacks = |stored: &GroupLocations| goal.holders(stored) < goal.copies;
         acknowledged.is_empty() || !self.stored.range(acknowledged).any(|(_, stored)| lacks(stored))
     }
 
@@ -89,15 +85,15 @@ impl Pipeline {
     ) {
         self.timers.on_completed(drive, name.number, false, now);
         match result {
-            Ok(place) => {
-                self.segments[drive].record_group(place.segment, name.number);
+            Ok(location) => {
+                self.segments[drive].record_group(location.segment, name.number);
                 // The group may have been purged in the meantime.
-                let members = self.members();
+                let goal = self.goal();
                 if let Some(stored) = self.stored.get_mut(&name.number).filter(|stored| stored.epoch == name.epoch) {
-                    let was_under_replicated = members.holders(stored) < members.copies;
-                    stored.places.push((drive, place));
+                    let was_under_replicated = goal.holders(stored) < goal.copies;
+                    stored.locations.push((drive, location));
                     self.counters.copied += 1;
-                    if was_under_replicated && members.holders(stored) == members.copies {
+                    if was_under_replicated && goal.holders(stored) == goal.copies {
                         self.under_replicated = self.under_replicated.saturating_sub(1);
                     }
                 }
@@ -111,10 +107,16 @@ impl Pipeline {
     }
 
     /// Restores a drive that was full and has now stored the record of `epoch`.
-    pub fn restore_full_drive(&mut self, drive: usize, epoch: EpochId, place: RecordLocation, effects: &mut Effects) {
+    pub fn restore_full_drive(
+        &mut self,
+        drive: usize,
+        epoch: EpochId,
+        location: RecordLocation,
+        effects: &mut Effects,
+    ) {
         // If the epoch has changed in the meantime, the next check writes the new record.
         if epoch == self.epoch.id && self.stopped.is_none() && self.full.remove(&drive) {
-            self.segments[drive].record_epoch(place.segment);
+            self.segments[drive].record_epoch(location.segment);
             let name = self.drives[drive];
             tracing::info!(drive = %name, "the operation log resumed using a drive that was full");
             self.failed.retain(|failure| failure.drive != name);
@@ -127,39 +129,39 @@ impl Pipeline {
     /// Recounts the under-replicated groups. This scans all groups, so call it only when a drive fails or returns.
     pub fn count_under_replicated(&mut self) {
         let acknowledged = self.floor_acknowledged..=self.tracker.acknowledged();
-        let members = self.members();
-        let is_lacking = |stored: &&GroupLocations| members.holders(stored) < members.copies;
+        let goal = self.goal();
+        let needs_copy = |stored: &&GroupLocations| goal.holders(stored) < goal.copies;
         self.under_replicated = if acknowledged.is_empty() {
             0
         } else {
-            self.stored.range(acknowledged).map(|(_, stored)| stored).filter(is_lacking).count()
+            self.stored.range(acknowledged).map(|(_, stored)| stored).filter(needs_copy).count()
         };
     }
 
     pub fn is_under_replicated(&self, number: GroupNumber) -> bool {
-        let members = self.members();
-        self.stored.get(&number).is_some_and(|stored| members.holders(stored) < members.copies)
+        let goal = self.goal();
+        self.stored.get(&number).is_some_and(|stored| goal.holders(stored) < goal.copies)
     }
 
     /// Sorts copies for reading: healthy drives first, excluded drives last.
-    pub fn in_read_order(&self, places: &[(usize, RecordLocation)]) -> Vec<(usize, RecordLocation)> {
+    pub fn in_read_order(&self, locations: &[(usize, RecordLocation)]) -> Vec<(usize, RecordLocation)> {
         let healthy = self.tracker.healthy();
-        let mut places = places.to_vec();
-        places.sort_by_key(|(drive, _)| healthy.iter().position(|other| other == drive).unwrap_or(usize::MAX));
-        places
+        let mut locations = locations.to_vec();
+        locations.sort_by_key(|(drive, _)| healthy.iter().position(|other| other == drive).unwrap_or(usize::MAX));
+        locations
     }
 
     /// Selects a drive that is not slow and lacks the group. The choice rotates by group number to spread the copies.
     fn target_for(
         &self,
-        members: ReplicationGoal,
+        goal: ReplicationGoal,
         number: GroupNumber,
         stored: &GroupLocations,
         now: MonotonicTime,
     ) -> Option<usize> {
-        let holds = |drive: usize| stored.places.iter().any(|(holder, _)| *holder == drive);
+        let holds = |drive: usize| stored.locations.iter().any(|(holder, _)| *holder == drive);
         let fits = |drive: &usize| !holds(*drive) && !self.timers.is_slow(*drive, self.timeouts, now);
-        let targets: Vec<usize> = members.drives.iter().filter(fits).collect();
+        let targets: Vec<usize> = goal.drives.iter().filter(fits).collect();
         let at = usize::try_from(number.0).unwrap_or(0).checked_rem(targets.len())?;
         Some(targets[at])
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use cairn_core::{DriveId, EpochId};
 
-use super::{Kept, KeptGroup, RecoveryDirectives};
+use super::{KeptGroup, KeptGroups, RecoveryDirectives};
 use crate::drive_mask::DriveMask;
 use crate::epoch::EpochRecord;
 use crate::group::{GroupDigest, GroupName, GroupNumber};
@@ -27,7 +27,7 @@ pub(super) fn select_groups(
     found: &[DriveScan],
     base: &EpochRecord,
     directives: &RecoveryDirectives,
-) -> Result<(Kept, GroupNumber), RecoveryRejection> {
+) -> Result<(KeptGroups, GroupNumber), RecoveryRejection> {
     let (slots, recorded_end) = collect_slots(found, base)?;
     let durable = recorded_end.max(base.kept);
     let is_intact = |number: GroupNumber| slots.get(&number).is_some_and(|slot| !slot.holders.is_empty());
@@ -61,7 +61,7 @@ pub(super) fn select_groups(
         .map(|(&number, slot)| KeptGroup { name: GroupName { epoch: slot.epoch, number }, holders: slot.holders })
         .collect::<Vec<_>>();
     assert_eq!(groups.len() as u64, (last.0 + 1).saturating_sub(floor.0), "the kept groups are consecutive");
-    Ok((Kept { floor, last, groups }, durable.min(last)))
+    Ok((KeptGroups { floor, last, groups }, durable.min(last)))
 }
 
 fn collect_slots(
@@ -85,7 +85,7 @@ fn collect_slots(
             slot.floor = group.floor;
             if slot.digest.replace(group.digest).is_some_and(|digest| digest != group.digest) {
                 let drives = slot.holders.iter().map(|holder| found[holder].drive).collect();
-                return Err(RecoveryRejection::Conflict { what: group.name.to_string(), drives });
+                return Err(RecoveryRejection::Conflict { reason: group.name.to_string(), drives });
             }
             durable = durable.max(group.acknowledged);
         }

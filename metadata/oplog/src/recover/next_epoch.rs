@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_core::DriveId;
 
-use super::{Decision, GroupCopy, Kept, ReadOnlyLog, RecoveryParams, StartPlan};
+use super::{Decision, GroupCopy, KeptGroups, ReadOnlyLog, RecoveryParams, StartPlan};
 use crate::drive_mask::DriveMask;
 use crate::epoch::{EpochRecord, PRIOR_QUORUMS_MAX};
 use crate::group::GroupNumber;
@@ -18,7 +18,7 @@ pub(super) fn plan_next_epoch(
     usable: DriveMask,
     params: &RecoveryParams,
     lineage: &Lineage,
-    kept: Kept,
+    kept: KeptGroups,
     durable: GroupNumber,
 ) -> Result<Decision, RecoveryRejection> {
     let directives = &params.directives;
@@ -29,13 +29,14 @@ pub(super) fn plan_next_epoch(
     let is_available = |drive: DriveId| position_of.get(&drive).is_some_and(|&position| available.contains(position));
     let base = lineage.base.as_ref();
     let available_ids: Vec<DriveId> = available.iter().map(|position| found[position].drive).collect();
-    let choice = DriveSelection {
+    let selection = DriveSelection {
         available: &available_ids,
         failing: &params.failing,
         leaving: &leaving,
         copies_wanted: params.copies_wanted,
     };
-    let quorum = choice.quorum(base.map(|base| &base.quorum), params.new_epoch).ok_or(RecoveryRejection::NoDrives)?;
+    let quorum =
+        selection.quorum(base.map(|base| &base.quorum), params.new_epoch).ok_or(RecoveryRejection::NoDrives)?;
 
     // A drive that was declared lost but is present may still be written to satisfy the old quorum.
     let present = |drive: DriveId| position_of.contains_key(&drive);
@@ -73,8 +74,8 @@ pub(super) fn plan_next_epoch(
         return Err(RecoveryRejection::CannotInitialize { missing, missing_max: quorum.copies_len() - 1 });
     }
 
-    let everything = base.is_some_and(|base| must_copy_everything(found, base, &quorum, &position_of));
-    let copies = plan_copies(found, &kept, durable, everything, &quorum, &position_of);
+    let copy_all = base.is_some_and(|base| must_copy_everything(found, base, &quorum, &position_of));
+    let copies = plan_copies(found, &kept, durable, copy_all, &quorum, &position_of);
     let joins = |position: usize| quorum.contains(found[position].drive) && found[position].is_blank();
     let joining = available.iter().filter(|&position| joins(position)).collect();
     let epoch = EpochRecord {
@@ -109,9 +110,9 @@ fn must_copy_everything(
 
 fn plan_copies(
     found: &[DriveScan],
-    kept: &Kept,
+    kept: &KeptGroups,
     durable: GroupNumber,
-    everything: bool,
+    copy_all: bool,
     quorum: &Quorum,
     position_of: &BTreeMap<DriveId, usize>,
 ) -> Vec<GroupCopy> {
@@ -120,7 +121,7 @@ fn plan_copies(
     let damaged: BTreeSet<_> = found.iter().flat_map(|scan| scan.damaged.iter().copied()).collect();
     let mut copies = Vec::new();
     for group in &kept.groups {
-        let needs_check = everything || group.name.number > durable || damaged.contains(&group.name);
+        let needs_check = copy_all || group.name.number > durable || damaged.contains(&group.name);
         if !needs_check {
             continue;
         }

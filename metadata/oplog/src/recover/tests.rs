@@ -27,9 +27,9 @@ fn acknowledged_groups_are_never_lost() {
             world.counts()
         });
         match result {
-            Ok((started, refused)) => {
+            Ok((started, rejected)) => {
                 starts += started;
-                rejections += refused;
+                rejections += rejected;
             }
             Err(panic) => {
                 eprintln!("replay with CAIRN_SEED={seed}");

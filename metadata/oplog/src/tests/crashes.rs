@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::DriveId;
-use cairn_journal::files::faulty::{FaultPlan, Operation};
+use cairn_journal::files::faulty::{FaultPlan, FileOperation};
 
 use super::fixture::Fixture;
 use crate::{LogRecord, OpLog, OpLogError, Reconfiguration, Recovered};
@@ -135,14 +135,14 @@ fn inject_fault(fixture: &Fixture) {
     let disk = &fixture.disks[fixture.below(fixture.disks.len() as u64) as usize].1;
     match fixture.below(4) {
         // Another drive takes over, and re-replication runs concurrently with later appends.
-        0 => disk.fail_next(Operation::Sync, ""),
-        1 => disk.fail_next(Operation::Write, ""),
+        0 => disk.fail_next(FileOperation::Sync, ""),
+        1 => disk.fail_next(FileOperation::Write, ""),
         2 => disk.set_plan(FaultPlan { capacity_bytes: 1, ..FaultPlan::default() }),
         // Make every sync slower than the hedge delay.
         _ => {
             let clock = fixture.clock.clone();
             disk.before_each(move |operation, _| {
-                if operation == Operation::Sync {
+                if operation == FileOperation::Sync {
                     clock.advance(Duration::from_millis(600));
                 }
             });
@@ -166,9 +166,9 @@ fn change(fixture: &mut Fixture, log: &OpLog, changed: &Arc<Mutex<u64>>) {
         fixture.add();
     }
     let leaving = fixture.options.directives.replaced.clone();
-    let mut here = fixture.log_drives();
-    here.retain(|drive| !leaving.contains(&drive.id));
-    let wanted = Reconfiguration { available: here, leaving, copies_wanted: fixture.options.copies_wanted };
+    let mut present = fixture.log_drives();
+    present.retain(|drive| !leaving.contains(&drive.id));
+    let wanted = Reconfiguration { available: present, leaving, copies_wanted: fixture.options.copies_wanted };
     let (log, changed) = (log.clone(), changed.clone());
     tokio::spawn(async move {
         // Injected faults may make this fail. The next recovery checks that nothing was lost.

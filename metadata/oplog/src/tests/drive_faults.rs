@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use cairn_core::DriveId;
 use cairn_core::clock::SystemClock;
 use cairn_journal::WriterMode;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs, Operation};
+use cairn_journal::files::faulty::{FaultPlan, FaultyFs, FileOperation};
 use cairn_journal::files::real::RealFs;
 
 use super::fixture::{Fixture, entries, identity, vote};
@@ -22,7 +22,7 @@ impl Gate {
         let gate = Self::default();
         let hook_gate = gate.clone();
         disk.before_each(move |operation, _| {
-            if operation == Operation::Sync {
+            if operation == FileOperation::Sync {
                 let (closed, opened) = &*hook_gate.0;
                 let guard = closed.lock().unwrap();
                 drop(opened.wait_while(guard, |closed| *closed).unwrap());
@@ -73,8 +73,8 @@ async fn hung_sync_is_hedged() {
     for number in 20..60 {
         log.append(vec![entries(number, &["during"])]).unwrap().await.unwrap();
     }
-    let took = started_at.elapsed();
-    assert!(took < Duration::from_secs(1), "appends took too long: {took:?}");
+    let elapsed = started_at.elapsed();
+    assert!(elapsed < Duration::from_secs(1), "appends took too long: {elapsed:?}");
     let stats = log.stats();
     assert_eq!(stats.healthy[4..], [DriveId(1), DriveId(2)], "slow drives have the lowest priority");
     assert!(stats.hedged > 0 && stats.failed.is_empty(), "a slow drive is not treated as failed");
@@ -130,7 +130,7 @@ async fn rereplication_runs_concurrently_with_appends() {
         log.append(vec![entries(number, &[&"y".repeat(500)])]).unwrap().await.unwrap();
     }
     for failing in 1..=2_u64 {
-        fixture.disk(failing).fail_next(Operation::Sync, "");
+        fixture.disk(failing).fail_next(FileOperation::Sync, "");
         for number in 0..50 {
             log.append(vec![entries(50 + 50 * failing + number, &["more"])]).unwrap().await.unwrap();
         }
@@ -165,7 +165,7 @@ async fn full_drive_is_restored_when_space_is_freed() {
     assert!(log.stats().failed.is_empty());
     wait_until("all groups are fully replicated", || log.stats().under_replicated == 0).await;
     // After another drive fails, the restored one is needed for the quorum.
-    fixture.disk(1).fail_next(Operation::Sync, "");
+    fixture.disk(1).fail_next(FileOperation::Sync, "");
     log.append(vec![vote("on two and three")]).unwrap().await.unwrap();
     assert_eq!(log.stats().failed, [DriveId(1)]);
     log.close().await.unwrap();

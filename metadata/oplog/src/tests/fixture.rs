@@ -31,7 +31,7 @@ pub(super) struct Fixture {
     pub options: Options,
     pub clock: Arc<ManualClock>,
     seed: u64,
-    drives_made: u64,
+    drives_created: u64,
 }
 
 pub(super) struct ForeignDrive {
@@ -55,14 +55,14 @@ impl Fixture {
     pub fn new(seed: u64, count: u64) -> Self {
         let (clock, entropy) = (ManualClock::at(WallTime(1)), SeededEntropy::new(seed));
         let options = options(clock.clone());
-        let mut fixture = Self { disks: Vec::new(), foreign: None, entropy, options, clock, seed, drives_made: 0 };
+        let mut fixture = Self { disks: Vec::new(), foreign: None, entropy, options, clock, seed, drives_created: 0 };
         (0..count).for_each(|_| fixture.add());
         fixture
     }
 
     pub fn add(&mut self) {
-        self.drives_made += 1;
-        let id = DriveId(self.drives_made);
+        self.drives_created += 1;
+        let id = DriveId(self.drives_created);
         self.disks.push((id, FaultyFs::new(self.seed ^ (id.0 << 32), FaultPlan::default())));
     }
 
@@ -75,10 +75,11 @@ impl Fixture {
         let id = DriveId(900);
         let disk = FaultyFs::new(self.seed ^ id.0, FaultPlan::default());
         let mut foreign = ForeignDrive { id, disk, log: Vec::new() };
-        let elsewhere = LogIdentity { node: NodeId(20), voter: VoterId(30), ..identity() };
+        let other_identity = LogIdentity { node: NodeId(20), voter: VoterId(30), ..identity() };
         let options = Options { initialized: false, copies_wanted: 1, ..self.options.clone() };
         let drives = vec![foreign.drive()];
-        let (log, _) = OpLog::open(drives, elsewhere, options, self.entropy.clone(), WriterMode::Task).await.unwrap();
+        let (log, _) =
+            OpLog::open(drives, other_identity, options, self.entropy.clone(), WriterMode::Task).await.unwrap();
         log.append(vec![entries(0, &["of another node"])]).unwrap().await.unwrap();
         log.close().await.unwrap();
         foreign.log = bytes_of(&foreign.disk);

@@ -14,13 +14,13 @@ use cairn_journal::files::real::RealFs;
 use super::fixture::{entries, identity, read_all};
 use crate::{LogDrive, LogIdentity, OpLog, OpLogError, Options, Reconfiguration, Recovered, RecoveryRejection};
 
-async fn open(root: &Path, drives: &[u64], formed: bool) -> Result<(OpLog, Recovered), OpLogError> {
+async fn open(root: &Path, drives: &[u64], initialized: bool) -> Result<(OpLog, Recovered), OpLogError> {
     let files = RealFs::shared();
     let drives =
         drives.iter().map(|id| LogDrive { id: DriveId(*id), dir: root.join(format!("d{id}")), files: files.clone() });
     let mut options = Options::new(SystemClock::start());
     options.copies_wanted = 3;
-    options.initialized = formed;
+    options.initialized = initialized;
     options.segment_bytes = 1 << 20;
     let owner = LogIdentity { node: NodeId(9), ..identity() };
     OpLog::open(drives.collect(), owner, options, SystemEntropy::shared(), WriterMode::Thread).await

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairn_core::DriveId;
-use cairn_journal::files::faulty::Operation;
+use cairn_journal::files::faulty::FileOperation;
 
 use super::fixture::{Fixture, entries, read_all};
 use crate::{OpLog, Reconfiguration, ReconfigureError};
@@ -33,7 +33,7 @@ async fn any_two_drives_can_be_replaced_online() {
             let (log, _) = fixture.open().await.unwrap();
             fill(&log, 0..30).await;
             // One of the drives fails before it is replaced.
-            fixture.disk(first).fail_next(Operation::Sync, "");
+            fixture.disk(first).fail_next(FileOperation::Sync, "");
             fill(&log, 30..40).await;
             fixture.add();
             fixture.add();
@@ -92,7 +92,7 @@ async fn failed_join_leaves_log_unchanged() {
     fill(&log, 0..10).await;
     let before = log.stats().epoch.id;
     fixture.add();
-    fixture.disk(5).fail_next(Operation::Sync, ".segment");
+    fixture.disk(5).fail_next(FileOperation::Sync, ".segment");
     let error = log.reconfigure(change(&fixture, &[])).await.unwrap_err();
     assert!(matches!(error, ReconfigureError::Drive(_)), "{error}");
     assert_eq!((log.stats().epoch.id, drive_set(&log)), (before, vec![1, 2, 3, 4]));
@@ -131,7 +131,7 @@ async fn reconfiguration_fails_with_foreign_drive_or_without_quorum() {
         log.reconfigure(Reconfiguration { available: other.log_drives(), ..change(&fixture, &[]) }).await.unwrap_err();
     assert!(matches!(error, ReconfigureError::Foreign { drive: DriveId(11) }), "{error}");
     assert_eq!(log.stats().epoch.id, before);
-    fixture.disk(2).fail_next(Operation::Sync, "");
+    fixture.disk(2).fail_next(FileOperation::Sync, "");
     drop(log.append(vec![entries(10, &["never acknowledged"])]).unwrap().await.unwrap_err());
     let error = log.reconfigure(change(&fixture, &[2])).await.unwrap_err();
     assert!(matches!(error, ReconfigureError::Log(_)), "the write quorum is lost: {error}");

@@ -158,9 +158,10 @@ async fn foreign_log_is_not_modified() {
     let drives =
         other.disks.iter().map(|(id, disk)| crate::LogDrive { id: *id, dir: "/drive".into(), files: disk.shared() });
     let other_identity = crate::LogIdentity { voter: crate::VoterId(77), ..super::fixture::identity() };
-    let shell = cairn_journal::WriterMode::Task;
+    let writer_mode = cairn_journal::WriterMode::Task;
     let opened =
-        crate::OpLog::open(drives.collect(), other_identity, other.options.clone(), other.entropy.clone(), shell).await;
+        crate::OpLog::open(drives.collect(), other_identity, other.options.clone(), other.entropy.clone(), writer_mode)
+            .await;
     let (log, recovered) = opened.unwrap();
     assert_eq!(recovered.report.foreign, [DriveId(1)]);
     let drive_set: BTreeSet<u64> = log.stats().epoch.quorum.drive_set.iter().map(|drive| drive.0).collect();

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use cairn_core::DriveId;
-use cairn_journal::files::faulty::Operation;
+use cairn_journal::files::faulty::FileOperation;
 
 use super::fixture::{Fixture, entries, read_all, vote};
 use crate::{LogRecord, OpLogError};
@@ -37,13 +37,13 @@ async fn failed_drives_are_excluded_until_quorum_is_lost() {
     let (log, _) = fixture.open().await.unwrap();
     let mut acknowledged = 0;
     for failing in [1_u64, 2, 3] {
-        fixture.disk(failing).fail_next(Operation::Sync, "");
+        fixture.disk(failing).fail_next(FileOperation::Sync, "");
         log.append(vec![entries(acknowledged, &["x"])]).unwrap().await.unwrap();
         acknowledged += 1;
         assert!(log.stats().failed.contains(&DriveId(failing)));
     }
     assert_eq!(log.stats().healthy, [DriveId(4), DriveId(5), DriveId(6)]);
-    fixture.disk(5).fail_next(Operation::Sync, "");
+    fixture.disk(5).fail_next(FileOperation::Sync, "");
     let first = log.append(vec![entries(acknowledged, &["never acknowledged"])]).unwrap();
     let second = log.append(vec![vote("neither")]).unwrap();
     for result in [first.await, second.await] {
@@ -102,8 +102,8 @@ async fn purge_reclaims_space_and_keeps_control_records() {
     fixture.options.initialized = true;
     // Any two drives may be unavailable, because reclamation preserved the epoch record.
     for unavailable in 1..=5_u64 {
-        let here = |drive: DriveId| ![unavailable, unavailable + 1].contains(&drive.0);
-        let (log, recovered) = fixture.open_with(here).await.unwrap();
+        let is_available = |drive: DriveId| ![unavailable, unavailable + 1].contains(&drive.0);
+        let (log, recovered) = fixture.open_with(is_available).await.unwrap();
         assert_eq!((recovered.first_index, recovered.last_index), (Some(390), Some(399)));
         assert_eq!(recovered.vote.as_deref(), Some(b"kept".as_slice()));
         assert_eq!(recovered.checkpoint.as_deref(), Some(b"runs".as_slice()));
@@ -157,14 +157,14 @@ async fn full_queue_rejects_appends() {
     let (log, _) = fixture.open().await.unwrap();
     let mut completions = Vec::new();
     let mut next = 0;
-    let refused = loop {
+    let rejected = loop {
         match log.append(vec![entries(next, &["x"])]) {
             Ok(completion) => completions.push(completion),
             Err(error) => break error,
         }
         next += 1;
     };
-    assert!(matches!(refused, OpLogError::Busy), "{refused}");
+    assert!(matches!(rejected, OpLogError::Busy), "{rejected}");
     log.wait_for_capacity().await;
     log.append(vec![entries(next, &["x"])]).unwrap().await.unwrap();
     for completion in completions {

@@ -121,7 +121,7 @@ fn store<S: RowSource + ?Sized>(
 }
 
 fn read_outcomes(key: &[u8], row: &SlotRow) -> Result<Vec<Outcome>, RowError> {
-    read_cbor(&row.outcomes).map_err(|what| RowError::Corrupt { key: crate::row::hex(key), what })
+    read_cbor(&row.outcomes).map_err(|reason| RowError::Corrupt { key: crate::row::hex(key), reason })
 }
 
 fn slot(number: u64) -> u16 {

@@ -19,15 +19,21 @@ pub struct Description<'o> {
 impl Operation {
     #[expect(clippy::too_many_lines, reason = "one short match arm per operation")]
     pub fn describe(&self) -> Description<'_> {
-        let plain = |what, detail: String| Description { name: what, bucket: None, key: None, detail };
-        let for_bucket = |what, bucket: &BucketId, detail: String| Description {
-            name: what,
+        let plain =
+            |operation_name, detail: String| Description { name: operation_name, bucket: None, key: None, detail };
+        let for_bucket = |operation_name, bucket: &BucketId, detail: String| Description {
+            name: operation_name,
             bucket: Some(*bucket),
             key: None,
             detail,
         };
-        fn object<'o>(what: &'static str, bucket: BucketId, key: &'o ObjectKey, detail: String) -> Description<'o> {
-            Description { name: what, bucket: Some(bucket), key: Some(key), detail }
+        fn object<'o>(
+            operation_name: &'static str,
+            bucket: BucketId,
+            key: &'o ObjectKey,
+            detail: String,
+        ) -> Description<'o> {
+            Description { name: operation_name, bucket: Some(bucket), key: Some(key), detail }
         }
         match self {
             Self::Bootstrap { cluster, node, drives, standard, .. } => {
@@ -82,8 +88,14 @@ impl Operation {
             }
             Self::RemoveNode(node) => plain("RemoveNode", format!("node={node}")),
             Self::SetQuota(id, quota) => {
-                let most = |most: Option<u64>| most.map_or_else(|| "none".to_owned(), |most| most.to_string());
-                for_bucket("SetQuota", id, format!("bytes={} objects={}", most(quota.bytes), most(quota.objects)))
+                let format_limit = |format_limit: Option<u64>| {
+                    format_limit.map_or_else(|| "none".to_owned(), |format_limit| format_limit.to_string())
+                };
+                for_bucket(
+                    "SetQuota",
+                    id,
+                    format!("bytes={} objects={}", format_limit(quota.bytes), format_limit(quota.objects)),
+                )
             }
             Self::RemoveMember { member } => plain("RemoveMember", format!("member={member}")),
             Self::CreateBucket { name, owner, lock, .. } => {

@@ -46,7 +46,7 @@ pub struct DriveShare {
 
 impl DriveShare {
     /// Whether all incoming chunks fit. If not, a rebalance moves as many as fit.
-    pub fn has_room(&self) -> bool {
+    pub fn has_space(&self) -> bool {
         self.incoming_bytes <= self.headroom_bytes
     }
 }

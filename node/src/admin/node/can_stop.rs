@@ -46,7 +46,7 @@ pub(in crate::admin) async fn check(service: Arc<StatusService>, request: CanSto
         safe: reasons.is_empty(),
         reasons,
     };
-    let Some(cluster) = &service.outlook else {
+    let Some(cluster) = &service.cluster_view else {
         return Ok(verdict(vec!["it is the only node: nothing is served while it is stopped".to_owned()]));
     };
     let id = super::id_of(node)?;
@@ -121,9 +121,9 @@ fn voters(nodes: &[Node], ready: &BTreeSet<NodeId>, stopping: &Node) -> Vec<Stri
     }
     let down: Vec<&str> =
         nodes.iter().filter(|node| node.id != stopping.id && !is_ready(&node)).map(Node::name).collect();
-    let because =
+    let down_note =
         if down.is_empty() { String::new() } else { format!("; down or still starting: {}", down.join(", ")) };
-    vec![format!("{left} of {} voters would be left, and a quorum needs {majority}{because}", voters.len())]
+    vec![format!("{left} of {} voters would be left, and a quorum needs {majority}{down_note}", voters.len())]
 }
 
 /// Counts the stripes that would have more than m chunks unavailable without these drives.

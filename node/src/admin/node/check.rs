@@ -45,12 +45,12 @@ async fn check(
         // The node read its clock at some point between the request and the response.
         let local_ms = sent_ms.midpoint(clock.wall().as_millis());
         check.clock_offset_ms = (info.wall_ms > 0).then(|| info.wall_ms.cast_signed() - local_ms.cast_signed());
-        check.tls = Some(peer_tls(info.privacy));
+        check.tls = Some(peer_tls(info.transport_security));
         check.certificates = info.certificates.into();
         check.version = Some(info.version).filter(|version| !version.is_empty());
     } else {
         check.clock_offset_ms = Some(0);
-        check.tls = cluster.map(|cluster| peer_tls(cluster.pool.privacy()));
+        check.tls = cluster.map(|cluster| peer_tls(cluster.pool.transport_security()));
         check.certificates = certificates.expiry().into();
         check.version = Some(env!("CARGO_PKG_VERSION").to_owned());
     }
@@ -68,8 +68,8 @@ fn socket_address(endpoint: &str) -> Option<SocketAddr> {
     endpoint.split_once("://")?.1.parse().ok()
 }
 
-fn peer_tls(privacy: TransportSecurity) -> PeerTls {
-    match privacy {
+fn peer_tls(transport_security: TransportSecurity) -> PeerTls {
+    match transport_security {
         TransportSecurity::Plaintext => PeerTls::Never,
         TransportSecurity::Mixed => PeerTls::Mixed,
         TransportSecurity::Encrypted => PeerTls::Always,

@@ -67,7 +67,7 @@ fn members(rows: &impl RowSource, node: NodeId) -> Result<Vec<u64>, RowError> {
         ControlFlow::Continue(())
     })?;
     // The bootstrap voter was not added by `AddMember`, so only its node's row records it.
-    let founder = NodeRow::get(rows, &node)?.and_then(|row| row.voter);
-    members.extend(founder.filter(|member| !members.contains(member)));
+    let initial_voter = NodeRow::get(rows, &node)?.and_then(|row| row.voter);
+    members.extend(initial_voter.filter(|member| !members.contains(member)));
     Ok(members)
 }

@@ -12,14 +12,14 @@ const BUCKETS_MAX: usize = 1000;
 /// The repair daemon counts objects only while chunks are unavailable. Otherwise all objects in the ledgers are healthy.
 pub(super) fn objects(
     rows: &impl RowSource,
-    meter: &StatusTracker,
+    repair_status: &StatusTracker,
     usage: &Usage,
 ) -> Result<DegradedObjects, RowError> {
-    let redundancy = meter.redundancy();
+    let redundancy = repair_status.redundancy();
     let mut objects =
         DegradedObjects { since_ms: redundancy.degraded_since.map(WallTime::as_millis), ..DegradedObjects::default() };
-    let Some(counted) = meter.health_report() else {
-        if let Some(index) = redundancy.as_of_index.filter(|_| meter.unavailable().is_empty()) {
+    let Some(counted) = repair_status.health_report() else {
+        if let Some(index) = redundancy.as_of_index.filter(|_| repair_status.unavailable().is_empty()) {
             objects.counted_at_index = Some(index.0);
             objects.total.healthy =
                 ObjectCount { objects: usage.objects, versions: usage.versions, bytes: usage.bytes };

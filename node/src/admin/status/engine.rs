@@ -16,7 +16,7 @@ pub(in crate::admin) fn stats(drive: &Drive) -> EngineStats {
         ("list", latencies.list),
     ];
     let measured = by_name.into_iter().filter(|(_, quantiles)| quantiles.count > 0);
-    let warnings = report.fitness.map_or_else(Vec::new, |fitness| fitness.warnings());
+    let warnings = report.capabilities.map_or_else(Vec::new, |capabilities| capabilities.warnings());
     EngineStats {
         chunks,
         live_bytes: accounts.live_bytes,
@@ -48,6 +48,14 @@ fn latency(quantiles: Quantiles) -> Latency {
 }
 
 fn progress(scrub: cairn_storage_node::ScrubProgress) -> ScrubProgress {
-    let cairn_storage_node::ScrubProgress { pass, started: began, finished, after: _, chunks, bytes, damaged } = scrub;
-    ScrubProgress { pass, started_ms: began.map_or(0, |began| began.as_millis()), finished, chunks, bytes, damaged }
+    let cairn_storage_node::ScrubProgress { pass, started: start_time, finished, after: _, chunks, bytes, damaged } =
+        scrub;
+    ScrubProgress {
+        pass,
+        started_ms: start_time.map_or(0, |start_time| start_time.as_millis()),
+        finished,
+        chunks,
+        bytes,
+        damaged,
+    }
 }

@@ -36,13 +36,13 @@ pub(in crate::admin) fn read(
     let known = registered_nodes(rows)?;
     let target = cluster.map_or(1, |cluster| voters::target(members, cluster.local, parity, &gossip, &known));
     for (id, row) in known {
-        let me = cluster.filter(|cluster| cluster.local.node == id);
+        let local_view = cluster.filter(|cluster| cluster.local.node == id);
         // A standalone server is the only node.
-        let liveness = if cluster.is_none() || me.is_some() { Liveness::Alive } else { gossip.liveness(id) };
-        let profile = me.map(|cluster| &cluster.info).or_else(|| gossip.0.get(&id)?.info.as_ref());
+        let liveness = if cluster.is_none() || local_view.is_some() { Liveness::Alive } else { gossip.liveness(id) };
+        let info = local_view.map(|cluster| &cluster.info).or_else(|| gossip.0.get(&id)?.info.as_ref());
         let member =
             members.iter().filter(|member| member.node == id).max_by_key(|member| (member.is_voter, member.member));
-        nodes.push(node(id, row, liveness, profile, member, leader));
+        nodes.push(node(id, row, liveness, info, member, leader));
         if let Some(node) = nodes.last_mut() {
             node.drives = drives.get(&id).copied().unwrap_or(0);
         }
@@ -126,7 +126,7 @@ fn node(
     id: NodeId,
     row: NodeRow,
     liveness: Liveness,
-    profile: Option<&NodeInfo>,
+    info: Option<&NodeInfo>,
     member: Option<&MemberStatus>,
     leader: Option<NodeId>,
 ) -> Node {
@@ -137,8 +137,8 @@ fn node(
             Liveness::Suspect => api::Liveness::Suspect,
             Liveness::Dead => api::Liveness::Dead,
         },
-        address: profile.map(|profile| profile.address.to_string()).or(row.address),
-        s3: profile.and_then(|profile| Some(tls::endpoint(profile.s3?, profile.tls))),
+        address: info.map(|info| info.address.to_string()).or(row.address),
+        s3: info.and_then(|info| Some(tls::endpoint(info.s3?, info.tls))),
         zone: row.zone,
         member: member.map(|member| member.member),
         is_voter: member.is_some_and(|member| member.is_voter),

@@ -35,7 +35,7 @@ impl From<CallError> for ProbeError {
     fn from(error: CallError) -> Self {
         Self::Unreachable(match error {
             CallError::Rejected(_, HandshakeRejection::WrongNode(other)) => return Self::Replaced(other),
-            CallError::Rejected(_, refusal) => refusal.to_string(),
+            CallError::Rejected(_, rejection) => rejection.to_string(),
             CallError::Unreachable(_, reason) | CallError::ConnectionLost(_, reason) => reason.to_string(),
             CallError::BackingOff(..) => "the last connection attempt failed".to_owned(),
             CallError::TimedOut(..) | CallError::PoolExhausted(_) => "the request timed out".to_owned(),

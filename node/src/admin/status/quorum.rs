@@ -29,8 +29,9 @@ const REPORT_AFTER: Duration = Duration::from_secs(1);
 
 /// The body of the no-quorum report, or `None` if this node has a quorum.
 pub(in crate::admin) async fn report_if_lost(service: &StatusService) -> Option<Bytes> {
-    let StatusService { node, outlook, drives, own, clock, client, .. } = service;
-    let local = LocalState { node, outlook: outlook.as_ref()?, drives, own, clock: &**clock, ready: true };
+    let StatusService { node, cluster_view, drives, local_drives, clock, client, .. } = service;
+    let local =
+        LocalState { node, cluster_view: cluster_view.as_ref()?, drives, local_drives, clock: &**clock, ready: true };
     let lost = async {
         let earliest = tokio::time::sleep(REPORT_AFTER);
         tokio::time::sleep(PROBE_AFTER).await;
@@ -72,10 +73,10 @@ pub struct LocalState<'a> {
     /// Its log and rows.
     pub node: &'a MetadataNode,
     /// Its connections to the other nodes.
-    pub outlook: &'a ClusterView,
+    pub cluster_view: &'a ClusterView,
     /// The drives that it has connected to so far.
     pub drives: &'a Drives,
-    pub own: &'a LocalDrives,
+    pub local_drives: &'a LocalDrives,
     pub clock: &'a dyn Clock,
     pub ready: bool,
 }
@@ -84,17 +85,17 @@ impl LocalState<'_> {
     /// Probes the other nodes and reports. The caller decides whether the quorum is really lost.
     pub async fn report(self) -> Result<NoQuorumReport, RowError> {
         let mut status = self.stale_status()?;
-        let probes = Probes::of(self.outlook, &status.nodes).await;
+        let probes = Probes::of(self.cluster_view, &status.nodes).await;
         probes.apply(&mut status);
         let ClusterStatus { mut nodes, mut drives, metadata, .. } = status;
-        let me = self.outlook.local.node.to_string();
+        let local_id = self.cluster_view.local.node.to_string();
         for node in &mut nodes {
             node.is_leader = false;
-            if node.id == me && !self.ready {
+            if node.id == local_id && !self.ready {
                 node.liveness = Liveness::NotReady;
             }
             // The state of a remote drive is unknown; only the reachability of its node is reported.
-            for drive in drives.iter_mut().filter(|drive| drive.node == node.id && node.id != me) {
+            for drive in drives.iter_mut().filter(|drive| drive.node == node.id && node.id != local_id) {
                 let is_down = probes.get(node).is_some_and(Result::is_err);
                 drive.problem = is_down.then(|| format!("node {} is unreachable", node.name()));
                 drive.available_bytes = None;
@@ -114,7 +115,7 @@ impl LocalState<'_> {
             required: metadata.voters / 2 + 1,
             down: down.iter().map(|(node, _)| node.name().to_owned()).collect(),
         };
-        let name = self.outlook.info.address;
+        let name = self.cluster_view.info.address;
         let list = if down.is_empty() { String::new() } else { format!("; down: {}", quorum.down.join(", ")) };
         let without_log = down.iter().filter(|(_, error)| *error == ProbeError::NoLog);
         let mut advice: Vec<String> = without_log.map(|(node, _)| check_drives(node)).collect();
@@ -138,11 +139,11 @@ impl LocalState<'_> {
     /// A status from the local rows. Only its nodes, drives and metadata are valid.
     fn stale_status(&self) -> Result<ClusterStatus, RowError> {
         let rows = self.node.local_rows();
-        let (metadata, nodes) = nodes::read(&rows, &self.node.status(), Some(self.outlook))?;
+        let (metadata, nodes) = nodes::read(&rows, &self.node.status(), Some(self.cluster_view))?;
         let sources = Sources {
             drives: self.drives,
-            open: &self.own.opened(),
-            meter: &StatusTracker::default(),
+            open: &self.local_drives.opened(),
+            repair_status: &StatusTracker::default(),
             throttle: Default::default(),
             now: self.clock.elapsed(),
             faults_waiting: 0,

@@ -11,7 +11,7 @@ use cairn_admin_api::api::status::{Capacity, ClusterStatus, DataRedundancy, Meta
 use cairn_core::{ChunkStore as _, DriveId, Drives, MonotonicTime, WallTime};
 use cairn_repair::StatusTracker;
 use cairn_repair::status::jobs;
-use cairn_repair::status::{Progress, Redundancy};
+use cairn_repair::status::{Redundancy, RepairProgress};
 use cairn_state_machine::row::{Row, Table};
 use cairn_state_machine::rows::bucket::{self, BucketLedgerRow, BucketRow};
 use cairn_state_machine::rows::cluster::ClusterRow;
@@ -30,7 +30,7 @@ use crate::drives::names::Names;
 pub(super) struct Sources<'a> {
     pub drives: &'a Drives,
     pub open: &'a [Arc<cairn_storage_node::Drive>],
-    pub meter: &'a StatusTracker,
+    pub repair_status: &'a StatusTracker,
     pub throttle: cairn_repair::throttle::ThrottleStatus,
     /// The monotonic clock, by which the jobs measure their rates.
     pub now: MonotonicTime,
@@ -42,7 +42,7 @@ pub(super) struct Sources<'a> {
 }
 
 pub(super) fn build(rows: &impl RowSource, sources: &Sources<'_>) -> Result<ClusterStatus, RowError> {
-    let (redundancy, progress) = (sources.meter.redundancy(), sources.meter.progress());
+    let (redundancy, progress) = (sources.repair_status.redundancy(), sources.repair_status.progress());
     let cluster = ClusterRow::get(rows, &())?;
     let standard = ProfileRow::get(rows, &ProfileId::STANDARD)?;
     let names = Names::read(rows)?;
@@ -76,7 +76,7 @@ pub(super) fn build(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Clus
         capacity: Capacity::default(),
         standard: standard.map(|row| row.geometry.to_string()).unwrap_or_default(),
         data,
-        degraded: degraded::objects(rows, sources.meter, &stored)?,
+        degraded: degraded::objects(rows, sources.repair_status, &stored)?,
         metadata: sources.metadata.clone(),
         stored,
         nodes: sources.nodes.clone(),
@@ -255,7 +255,7 @@ fn job(job: jobs::Job, paused: bool) -> Job {
     Job { kind, chunks_done, bytes_done, chunks_left, bytes_left, bytes_per_second, seconds_left, blocked_by }
 }
 
-fn repair(rows: &impl RowSource, progress: Progress, sources: &Sources<'_>) -> Result<RepairStatus, RowError> {
+fn repair(rows: &impl RowSource, progress: RepairProgress, sources: &Sources<'_>) -> Result<RepairStatus, RowError> {
     let settings = RepairSettingsRow::get(rows, &())?.unwrap_or_default();
     Ok(RepairStatus {
         chunks_planned: progress.planned,
@@ -272,7 +272,13 @@ fn repair(rows: &impl RowSource, progress: Progress, sources: &Sources<'_>) -> R
         orphans_marked: progress.orphans_condemned,
         failures: progress.failures,
         last_failure: progress.last_failure,
-        jobs: sources.meter.jobs().all(sources.now).into_iter().map(|each| job(each, settings.paused)).collect(),
+        jobs: sources
+            .repair_status
+            .jobs()
+            .all(sources.now)
+            .into_iter()
+            .map(|each| job(each, settings.paused))
+            .collect(),
         node: cairn_repair::lease::leader(rows)?.map(|leader| leader.node.to_string()),
         paused: settings.paused,
         rebalancing: settings.rebalance.is_some(),

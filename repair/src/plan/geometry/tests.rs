@@ -153,10 +153,10 @@ fn clock_moving_back_only_delays_reshape() {
 fn stripe_is_evaluated_against_its_own_profile() {
     let six = [(Active, 0); 6];
     let narrow = ProfileId(1);
-    let fitting = policy("4+2", &six, DAY).with_profiles([(narrow, "2+2".parse().unwrap())]);
+    let narrow_policy = policy("4+2", &six, DAY).with_profiles([(narrow, "2+2".parse().unwrap())]);
     let mut row = stripe("2+2");
-    assert_eq!(fitting.decide(&row, &[], 0), to("4+2"), "the STANDARD profile");
+    assert_eq!(narrow_policy.decide(&row, &[], 0), to("4+2"), "the STANDARD profile");
     row.profile = Some(narrow);
-    assert_eq!(fitting.decide(&row, &[], 0), StripeAction::Keep);
-    assert!(!fitting.is_reshaped(&row) && fitting.is_reshaped(&stripe("2+2")));
+    assert_eq!(narrow_policy.decide(&row, &[], 0), StripeAction::Keep);
+    assert!(!narrow_policy.is_reshaped(&row) && narrow_policy.is_reshaped(&stripe("2+2")));
 }

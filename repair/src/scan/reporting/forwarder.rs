@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::error::RepairError;
 use crate::lease;
-use crate::scan::damage::{Damage, DamageRecord, Position};
+use crate::scan::damage::{DamageRecord, DamageSet, Position};
 use crate::throttle::peers::RepairPeers;
 
 /// Interval after which unrepaired damage is reported again.
@@ -24,7 +24,7 @@ const BATCH_MAX: usize = 4096;
 #[derive(Debug)]
 pub(super) struct DamageForwarder {
     client: Client,
-    damage: Arc<Damage>,
+    damage: Arc<DamageSet>,
     peers: Arc<dyn RepairPeers>,
     clock: Arc<dyn Clock>,
     /// The leader's session, and when reporting to it last started over.
@@ -33,7 +33,12 @@ pub(super) struct DamageForwarder {
 }
 
 impl DamageForwarder {
-    pub(super) fn new(client: Client, damage: Arc<Damage>, peers: Arc<dyn RepairPeers>, clock: Arc<dyn Clock>) -> Self {
+    pub(super) fn new(
+        client: Client,
+        damage: Arc<DamageSet>,
+        peers: Arc<dyn RepairPeers>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
         Self { client, damage, peers, clock, recipient: None, sent: BTreeSet::new() }
     }
 

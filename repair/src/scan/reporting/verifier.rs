@@ -110,7 +110,7 @@ impl FaultVerifier {
 
     /// Verifies the chunks of one drive and returns those left undone.
     async fn verify_drive(&self, drive: DriveId, chunks: Vec<(Position, ChunkName)>, index: LogIndex) -> Pending {
-        let (began, mut left) = (self.deps.clock.elapsed(), Pending::default());
+        let (started, mut left) = (self.deps.clock.elapsed(), Pending::default());
         let mut chunks = chunks.into_iter();
         for (position, chunk) in chunks.by_ref() {
             match self.read_back(drive, chunk).await {
@@ -129,7 +129,7 @@ impl FaultVerifier {
                     break;
                 }
             }
-            if self.is_round_over(began) {
+            if self.is_round_over(started) {
                 break;
             }
         }
@@ -137,8 +137,8 @@ impl FaultVerifier {
         left
     }
 
-    fn is_round_over(&self, began: MonotonicTime) -> bool {
-        self.deps.clock.elapsed().since(began) >= ROUND_TIMEOUT
+    fn is_round_over(&self, started: MonotonicTime) -> bool {
+        self.deps.clock.elapsed().since(started) >= ROUND_TIMEOUT
     }
 
     async fn read_back(&self, drive: DriveId, chunk: ChunkName) -> Result<(), ChunkError> {

@@ -97,7 +97,7 @@ pub(crate) async fn count_after_scans(
         if current.is_empty() {
             continue;
         }
-        let began = clock.elapsed();
+        let started = clock.elapsed();
         match count(&client, &current, &*clock, &stop).await {
             Ok(Some(report)) => status.publish_health_report(report),
             Ok(None) => return,
@@ -107,7 +107,7 @@ pub(crate) async fn count_after_scans(
                 status.record_failure(&error);
             }
         }
-        let pause = clock.elapsed().since(began) * BACKOFF_FACTOR;
+        let pause = clock.elapsed().since(started) * BACKOFF_FACTOR;
         tokio::select! {
             biased;
             () = stop.cancelled() => return,

@@ -50,9 +50,9 @@ impl FailureDomains {
                     None => self.counts.push((domain, 1)),
                 }
             }
-            let survived = tolerated(&mut self.counts, k);
+            let losses = tolerated(&mut self.counts, k);
             let least = if level == 0 { &mut self.nodes } else { &mut self.zones };
-            *least = Some(least.map_or(survived, |least| least.min(survived)));
+            *least = Some(least.map_or(losses, |least| least.min(losses)));
         }
     }
 

@@ -180,7 +180,10 @@ impl VersionWalk {
             let places = query::locate(rows, content, at..bytes, LOCATE_BATCH_MAX)?;
             *left = left.saturating_sub(places.len());
             let Some(last) = places.last() else {
-                return Err(RowError::Corrupt { key: format!("{content:?}"), what: format!("no extent at byte {at}") });
+                return Err(RowError::Corrupt {
+                    key: format!("{content:?}"),
+                    reason: format!("no extent at byte {at}"),
+                });
             };
             at = last.object_offset + u64::from(last.length);
             for place in &places {

@@ -1,7 +1,7 @@
 //! Tests with full disks, failed syncs, failed reads and corruption.
 
 use cairn_core::chunk::CHUNK_HEADER_VERSION;
-use cairn_journal::files::faulty::Operation;
+use cairn_journal::files::faulty::FileOperation;
 use cairn_journal::{Append, Journal};
 
 use super::*;
@@ -52,12 +52,12 @@ fn arrives_despite_a_failed_sync(seed: u64) -> bool {
     one_thread().block_on(async {
         let drive = disk.open(1);
         drive.put(record(name(1, 0), 5000)).await.unwrap();
-        disk.files.fail_next(Operation::Sync, ".segment");
+        disk.files.fail_next(FileOperation::Sync, ".segment");
         let failed = drive.put(record(name(2, 0), 5000)).await;
         assert!(matches!(failed, Err(ChunkError::Unavailable(..))), "the outcome is unknown: {failed:?}");
         for _ in 0..2 {
-            let refused = drive.put(record(name(3, 0), 5000)).await;
-            assert!(matches!(refused, Err(ChunkError::ReadOnly(..))), "{refused:?}");
+            let result = drive.put(record(name(3, 0), 5000)).await;
+            assert!(matches!(result, Err(ChunkError::ReadOnly(..))), "{result:?}");
         }
         assert!(matches!(drive.delete(name(1, 0)).await, Err(ChunkError::ReadOnly(..))));
         let health = drive.health();
@@ -101,7 +101,7 @@ fn read_errors_on_many_chunks_make_drive_read_only() {
             drive.put(record(name(counter, 0), 5000)).await.unwrap();
         }
         let fails = async |counter: u64| {
-            disk.files.fail_next(Operation::Read, ".segment");
+            disk.files.fail_next(FileOperation::Read, ".segment");
             let result = drive.get(name(counter, 0), 0..5000).await;
             assert!(matches!(result, Err(ChunkError::Unavailable(..))), "{result:?}");
         };
@@ -144,11 +144,11 @@ fn corruption_is_detected_and_spares_adjacent_chunks() {
         assert_eq!(slice.verify(&name(2, 0)).unwrap(), bytes_of(&name(2, 0), 4096), "other blocks are intact");
         let slice = drive.get(name(2, 0), 4096..4097).await.unwrap();
         assert_eq!(slice.verify(&name(2, 0)).unwrap_err().block, 1, "the reader detects the corruption");
-        for (corrupt, what) in [(name(2, 0), "block 1"), (name(2, 1), "head")] {
+        for (corrupt, reason) in [(name(2, 0), "block 1"), (name(2, 1), "head")] {
             match drive.read_back(corrupt).await {
                 Err(ChunkError::Damaged { chunk, drive: DRIVE, reason: found }) => {
                     assert_eq!(chunk, corrupt);
-                    assert!(found.contains(what), "{found}");
+                    assert!(found.contains(reason), "{found}");
                 }
                 other => panic!("{other:?}"),
             }
@@ -175,7 +175,7 @@ fn persistent_read_error_is_damage_but_transient_one_is_not() {
         let (bad, neighbour) = (record(name(1, 0), 9000), record(name(2, 0), 9000));
         drive.put(bad.clone()).await.unwrap();
         drive.put(neighbour.clone()).await.unwrap();
-        disk.files.fail_next(Operation::Read, ".segment");
+        disk.files.fail_next(FileOperation::Read, ".segment");
         assert_eq!(drive.read_back(name(1, 0)).await.unwrap(), bad.header, "a transient error is retried");
         let (path, at) = disk.find(&bad.body.concat()[4096..4200]);
         disk.files.set_unreadable(&path, at..at + 512).unwrap();
@@ -183,7 +183,7 @@ fn persistent_read_error_is_damage_but_transient_one_is_not() {
         assert!(matches!(drive.get(name(1, 0), 0..9000).await, Err(ChunkError::Unavailable(..))));
         let verdict = drive.read_back(name(1, 0)).await;
         assert!(
-            matches!(&verdict, Err(ChunkError::Damaged { reason: what, .. }) if what.contains("cannot be read")),
+            matches!(&verdict, Err(ChunkError::Damaged { reason, .. }) if reason.contains("cannot be read")),
             "{verdict:?}"
         );
         drive.read_back(name(2, 0)).await.unwrap();
@@ -213,7 +213,7 @@ fn failed_punch_keeps_chunk() {
         let disk = Simulated::new(6, FaultPlan::default());
         let drive = disk.open(1);
         drive.put(record(name(1, 0), 9000)).await.unwrap();
-        disk.files.fail_next(Operation::Read, ".segment");
+        disk.files.fail_next(FileOperation::Read, ".segment");
         let result = drive.delete(name(1, 0)).await;
         assert!(matches!(result, Err(ChunkError::Unavailable(..))), "{result:?}");
         assert_eq!(drive.health().writable, Ok(()), "one fault does not make the drive read-only");

@@ -54,10 +54,10 @@ fn database(index: &Path) -> PathBuf {
 
 fn with_database(index: &Path, change: impl FnOnce(&SledIndex)) {
     // The drive's thread releases the database shortly after the drive is dropped.
-    let began = std::time::Instant::now();
+    let started = std::time::Instant::now();
     let opened = loop {
         match SledIndex::open(&database(index), 1 << 20) {
-            Err(error) if error.to_string().contains("lock") && began.elapsed().as_secs() < 20 => {
+            Err(error) if error.to_string().contains("lock") && started.elapsed().as_secs() < 20 => {
                 std::thread::yield_now();
             }
             opened => break opened.unwrap(),
@@ -66,7 +66,7 @@ fn with_database(index: &Path, change: impl FnOnce(&SledIndex)) {
     change(&opened);
 }
 
-fn chunk_place() -> RecordLocation {
+fn chunk_location() -> RecordLocation {
     RecordLocation { segment: 0, offset: 4096, length: 5000 }
 }
 
@@ -95,7 +95,7 @@ fn missing_entries_are_restored() {
 #[test]
 fn index_with_extra_entries_is_rebuilt() {
     let report = recover_after(|index| {
-        with_database(index, |index| assert_eq!(index.insert(&name(3, 0), chunk_place()).unwrap(), None));
+        with_database(index, |index| assert_eq!(index.insert(&name(3, 0), chunk_location()).unwrap(), None));
     });
     assert!(report.index_rebuilt.unwrap().contains("31 chunks where the journal has 30"));
 }
@@ -103,7 +103,7 @@ fn index_with_extra_entries_is_rebuilt() {
 #[test]
 fn index_with_wrong_locations_is_rebuilt() {
     let report = recover_after(|index| {
-        with_database(index, |index| assert!(index.insert(&name(20, 0), chunk_place()).unwrap().is_some()));
+        with_database(index, |index| assert!(index.insert(&name(20, 0), chunk_location()).unwrap().is_some()));
     });
     assert!(report.index_rebuilt.is_some());
 }

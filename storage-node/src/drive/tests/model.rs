@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_journal::files::faulty::{Operation, SilentFault};
+use cairn_journal::files::faulty::{FileOperation, SilentFault};
 use futures::future::join_all;
 use proptest::prelude::*;
 
@@ -35,16 +35,16 @@ enum Step {
     Kill,
     /// Cuts the power after this many filesystem operations.
     PowerOff(u64),
-    Fail(Operation),
+    Fail(FileOperation),
     /// Fills the disk from outside, or frees it again.
     Full(bool),
     Flip(u64),
-    Lie(SilentFault),
+    SilentFault(SilentFault),
 }
 
 fn step() -> impl Strategy<Value = Step> {
     let length = prop_oneof![6 => 0usize..9_000, 1 => 0usize..60_000, 1 => Just(4096usize)];
-    let failing = prop_oneof![Just(Operation::Read), Just(Operation::Write), Just(Operation::Sync)];
+    let failing = prop_oneof![Just(FileOperation::Read), Just(FileOperation::Write), Just(FileOperation::Sync)];
     prop_oneof![
         12 => proptest::collection::vec(length, 1..8).prop_map(Step::Put),
         2 => any::<usize>().prop_map(Step::PutAgain),
@@ -65,7 +65,7 @@ fn step_with_silent_faults() -> impl Strategy<Value = Step> {
     prop_oneof![
         8 => step(),
         2 => any::<u64>().prop_map(Step::Flip),
-        1 => prop_oneof![Just(SilentFault::Lost), Just(SilentFault::Misdirected)].prop_map(Step::Lie),
+        1 => prop_oneof![Just(SilentFault::Lost), Just(SilentFault::Misdirected)].prop_map(Step::SilentFault),
     ]
 }
 
@@ -288,8 +288,8 @@ impl World {
                 // A retry may find the chunk damaged only after a silent fault.
                 if let Some(chunk) = self.nth(Expectation::Stored, index) {
                     let result = drive.put(record(chunk.0, chunk.1)).await;
-                    let excuse = self.silent_fault || self.flips > 0;
-                    assert!(excuse || !matches!(result, Err(ChunkError::Damaged { .. })), "{result:?}");
+                    let damage_possible = self.silent_fault || self.flips > 0;
+                    assert!(damage_possible || !matches!(result, Err(ChunkError::Damaged { .. })), "{result:?}");
                 }
             }
             Step::DeleteAround(index, spared) => self.delete_around(drive, index, spared).await,
@@ -316,11 +316,11 @@ impl World {
             }
             Step::ReadBack(index) => {
                 if let Some((name, _)) = self.nth(Expectation::Stored, index)
-                    && let Err(ChunkError::Damaged { reason: what, .. }) = drive.read_back(name).await
+                    && let Err(ChunkError::Damaged { reason, .. }) = drive.read_back(name).await
                 {
                     // Both read attempts may have hit injected errors, although the chunk is intact.
-                    let failed = self.reads_failed >= 2 && what.starts_with("it cannot be read");
-                    assert!(self.silent_fault || self.flips > 0 || failed, "{name} is damaged on the device: {what}");
+                    let failed = self.reads_failed >= 2 && reason.starts_with("it cannot be read");
+                    assert!(self.silent_fault || self.flips > 0 || failed, "{name} is damaged on the device: {reason}");
                 }
             }
             // Ignore the result, since power may have failed.
@@ -332,7 +332,7 @@ impl World {
             Step::Kill => return false,
             Step::PowerOff(after) => self.disk.files.power_off_after(after),
             Step::Fail(operation) => {
-                self.reads_failed += usize::from(operation == Operation::Read);
+                self.reads_failed += usize::from(operation == FileOperation::Read);
                 self.disk.files.fail_next(operation, ".segment");
             }
             Step::Full(full) => {
@@ -340,9 +340,9 @@ impl World {
                 self.disk.files.set_plan(FaultPlan { capacity_bytes, ..self.plan.clone() });
             }
             Step::Flip(salt) => self.flip(salt),
-            Step::Lie(lie) => {
+            Step::SilentFault(fault) => {
                 self.silent_fault = true;
-                self.disk.files.corrupt_next(lie, ".segment");
+                self.disk.files.corrupt_next(fault, ".segment");
             }
         }
         drive.health().writable.is_ok() && !self.is_powered_off()
@@ -430,10 +430,10 @@ proptest! {
 #[test]
 fn regression_histories() {
     use Step::{Close, Delete, Fail, Flip, Get, PowerOff, Put, PutAgain};
-    let read = || Fail(Operation::Read);
+    let read = || Fail(FileOperation::Read);
     // A corrupt, deleted chunk whose punch was lost, recovered once without the footer and once with it.
     let hidden_by_corruption = [
-        Fail(Operation::Write),
+        Fail(FileOperation::Write),
         Put(vec![0]),
         read(),
         read(),
@@ -474,18 +474,23 @@ fn regression_histories() {
     run(11_155_883_217_266_810_346, &footer_before_punch);
     // After a failed sync, a punch existed only in the page cache, so recovery listed an unreadable chunk.
     let unsynced_punch = [
-        vec![Put(vec![0, 1856, 0, 0, 0, 0, 0]), PutAgain(0), Fail(Operation::Sync), Delete(613_519_812_894_603_050)],
+        vec![
+            Put(vec![0, 1856, 0, 0, 0, 0, 0]),
+            PutAgain(0),
+            Fail(FileOperation::Sync),
+            Delete(613_519_812_894_603_050),
+        ],
         vec![Put(vec![0]); 22],
-        vec![read(), Fail(Operation::Write), Put(vec![0]), Put(vec![0])],
+        vec![read(), Fail(FileOperation::Write), Put(vec![0]), Put(vec![0])],
     ];
     run(1_879_848_637_668_601_791, &unsynced_punch.concat());
     // The same, followed by a transient footer read error: the deleted chunk reappeared and vanished again.
-    let came_and_went = [
-        vec![Put(vec![0; 6]), Fail(Operation::Sync), Delete(0), Fail(Operation::Sync), Put(vec![0])],
-        vec![Put(vec![3904, 0, 1856, 3904, 0]), PowerOff(0), Fail(Operation::Read)],
+    let transient = [
+        vec![Put(vec![0; 6]), Fail(FileOperation::Sync), Delete(0), Fail(FileOperation::Sync), Put(vec![0])],
+        vec![Put(vec![3904, 0, 1856, 3904, 0]), PowerOff(0), Fail(FileOperation::Read)],
         vec![Put(vec![0]); 3],
     ];
-    run(2_977_472_065_146_606_635, &came_and_went.concat());
+    run(2_977_472_065_146_606_635, &transient.concat());
     // A misdirected write filled a deleted chunk's hole and brought its name back.
     let filled_hole = [
         Put(vec![7984, 3904, 44_704]),
@@ -504,7 +509,7 @@ fn regression_histories() {
         Get(0),
         Put(vec![0, 0, 0, 0, 0]),
         Put(vec![0]),
-        Step::Lie(SilentFault::Misdirected),
+        Step::SilentFault(SilentFault::Misdirected),
         PowerOff(1),
         Put(vec![7984, 0]),
     ];
@@ -517,7 +522,7 @@ fn history_is_deterministic() {
         .map(|n| match n % 8 {
             0 => Step::PowerOff(n % 7),
             1 => Step::Delete(n as usize),
-            2 => Step::Fail(Operation::Sync),
+            2 => Step::Fail(FileOperation::Sync),
             _ => Step::Put(vec![(n as usize * 997) % 9000, 10]),
         })
         .collect();

@@ -3,7 +3,7 @@
 use std::sync::Condvar;
 use std::time::Duration;
 
-use cairn_journal::files::faulty::Operation;
+use cairn_journal::files::faulty::FileOperation;
 use futures::future::join_all;
 
 use super::*;
@@ -33,7 +33,7 @@ fn drive_on_hold(options: &DriveOptions) -> (Arc<Drive>, Arc<Hold>) {
     let drive = open(format(files.shared(), Path::new("/drive")), options, 1).unwrap();
     let hold = Arc::new(Hold::default());
     let holding = hold.clone();
-    files.before_each(move |_: Operation, _: &Path| holding.pass());
+    files.before_each(move |_: FileOperation, _: &Path| holding.pass());
     (drive, hold)
 }
 
@@ -120,7 +120,7 @@ fn writer_panic_makes_drive_read_only() {
         let disk = Simulated::new(1, FaultPlan::default());
         let drive = disk.open(1);
         drive.put(record(name(1, 0), 5000)).await.unwrap();
-        disk.files.before_each(|operation, _| assert_ne!(operation, Operation::Sync, "injected panic"));
+        disk.files.before_each(|operation, _| assert_ne!(operation, FileOperation::Sync, "injected panic"));
         assert!(drive.put(record(name(2, 0), 5000)).await.is_err());
         disk.files.stop_faults();
         assert!(!drive.check_files().await, "no further checks are needed");
@@ -139,8 +139,8 @@ fn latencies_are_recorded_per_operation() {
         let drive = Drive::open(dir, &simulated(), clock.clone(), SeededEntropy::new(1)).unwrap();
         files.before_each(move |operation, _| {
             clock.advance(match operation {
-                Operation::Sync => Duration::from_millis(10),
-                Operation::Read => Duration::from_millis(2),
+                FileOperation::Sync => Duration::from_millis(10),
+                FileOperation::Read => Duration::from_millis(2),
                 _ => Duration::ZERO,
             });
         });
@@ -210,7 +210,7 @@ fn writes_resume_after_full_disk_is_freed() {
         one_thread().block_on(async {
             // A full drive can be opened, read and deleted from.
             let drive = disk.open(seed + 10);
-            assert_eq!(drive.report().fitness, None, "a full filesystem cannot be probed");
+            assert_eq!(drive.report().capabilities, None, "a full filesystem cannot be probed");
             assert_holds(&*drive, &record(name(seed * 1000, 0), 5000)).await;
             assert!(drive.delete(name(seed * 1000, 0)).await.unwrap());
             assert_eq!(drive.health().writable, Ok(()));
@@ -230,8 +230,8 @@ async fn hung_write_makes_drive_temporarily_read_only() {
     let (hold, syncing) = (Arc::new(Hold::default()), Arc::new(tokio::sync::Notify::new()));
     let (holding, notify) = (hold.clone(), syncing.clone());
     hold.set(true);
-    files.before_each(move |operation: Operation, _: &Path| {
-        if operation == Operation::Sync {
+    files.before_each(move |operation: FileOperation, _: &Path| {
+        if operation == FileOperation::Sync {
             notify.notify_one();
             holding.pass();
         }

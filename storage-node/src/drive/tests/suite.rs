@@ -8,12 +8,12 @@ use crate::conformance;
 
 fn run_on_disk(options: DriveOptions, workers: usize) {
     let base = TempDir::new().unwrap();
-    let made = std::cell::Cell::new(0);
+    let counter = std::cell::Cell::new(0);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers).build().unwrap();
     runtime.block_on(conformance::all(|| async {
-        made.set(made.get() + 1);
-        let dir = format(RealFs::shared(), &base.path().join(made.get().to_string()));
-        let store: Arc<dyn ChunkStore> = open(dir, &options, made.get()).unwrap();
+        counter.set(counter.get() + 1);
+        let dir = format(RealFs::shared(), &base.path().join(counter.get().to_string()));
+        let store: Arc<dyn ChunkStore> = open(dir, &options, counter.get()).unwrap();
         store
     }));
 }
@@ -33,11 +33,11 @@ fn conforms_on_disk_with_sled_index() {
 #[test]
 fn conforms_on_single_task() {
     for cache_miss in [0.0, 0.5, 1.0] {
-        let made = std::cell::Cell::new(0);
+        let counter = std::cell::Cell::new(0);
         one_thread().block_on(conformance::all(|| async {
-            made.set(made.get() + 1);
+            counter.set(counter.get() + 1);
             let plan = FaultPlan { cache_miss, ..FaultPlan::default() };
-            let files = FaultyFs::new(made.get(), plan);
+            let files = FaultyFs::new(counter.get(), plan);
             let options = DriveOptions { segment_bytes: Some(8 << 20), ..simulated() };
             let store: Arc<dyn ChunkStore> = open(format(files.shared(), Path::new("/drive")), &options, 1).unwrap();
             store

@@ -26,15 +26,15 @@ const NOTHING: OpResult = OpResult::Found(None);
 
 /// Builds a one-key history from operations with their invocation and response times.
 fn history(events: &[(Request, u64, u64, OpResult)]) -> History {
-    let event = |(request, called, answered, response): &(Request, u64, u64, OpResult)| Event {
-        client: *called,
+    let event = |(request, invoked, completed, response): &(Request, u64, u64, OpResult)| Event {
+        client: *invoked,
         key: "key".to_owned(),
         request: request.clone(),
-        invoked: *called,
-        completed: Some((*answered, response.clone())),
+        invoked: *invoked,
+        completed: Some((*completed, response.clone())),
     };
-    let moments = events.iter().map(|event| event.2).max().unwrap_or(0);
-    History(Mutex::new(Recorded { events: events.iter().map(event).collect(), ticks: moments }))
+    let times = events.iter().map(|event| event.2).max().unwrap_or(0);
+    History(Mutex::new(Recorded { events: events.iter().map(event).collect(), ticks: times }))
 }
 
 #[test]
@@ -224,9 +224,9 @@ fn has_order(steps: &[Step], placed: u32, value: u32) -> bool {
     if left().all(|step| steps[step].completed.is_none()) {
         return true;
     }
-    let first_answer = left().filter_map(|step| steps[step].completed).min().unwrap_or(u64::MAX);
+    let first_completion = left().filter_map(|step| steps[step].completed).min().unwrap_or(u64::MAX);
     left()
-        .filter(|&step| steps[step].invoked < first_answer)
+        .filter(|&step| steps[step].invoked < first_completion)
         .any(|step| steps[step].outcome.apply(value).is_some_and(|value| has_order(steps, placed | 1 << step, value)))
 }
 
@@ -236,10 +236,10 @@ fn search_agrees_with_brute_force() {
     for seed in 0..20_000 {
         let mut random = StdRng::seed_from_u64(seed);
         let length = random.random_range(1..8);
-        let mut moments: Vec<u64> = (0..2 * length).collect();
+        let mut times: Vec<u64> = (0..2 * length).collect();
         let steps: Vec<Step> = (0..length)
             .map(|_| {
-                let mut two = [0; 2].map(|_| moments.swap_remove(random.random_range(0..moments.len())));
+                let mut two = [0; 2].map(|_| times.swap_remove(random.random_range(0..times.len())));
                 two.sort_unstable();
                 let value = random.random_range(0..3);
                 let needs = [None, Some(0), Some(1), Some(2)].choose(&mut random).copied().unwrap();

@@ -146,8 +146,8 @@ async fn s3s_accepts_whatever_the_fast_path_accepts() {
             let response = response::call(&s3s, Request::from_parts(head(&text).unwrap(), Body::empty())).await;
             let body = String::from_utf8_lossy(&response.body().bytes().unwrap_or_default()).into_owned();
             // Both paths reject a path that is not UTF-8. Also, s3s reads its own clock, which may have advanced.
-            let excused = body.contains("InvalidURI") || !is_accepted(&text, at(WallTime(clock.wall().0 + 1000)));
-            assert!(response.status() == StatusCode::NOT_MODIFIED || excused, "{text}\n{body}");
+            let is_exempt = body.contains("InvalidURI") || !is_accepted(&text, at(WallTime(clock.wall().0 + 1000)));
+            assert!(response.status() == StatusCode::NOT_MODIFIED || is_exempt, "{text}\n{body}");
             accepted += 1;
         }
         assert!(accepted > 500, "only {accepted} were compared");

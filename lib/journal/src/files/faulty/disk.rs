@@ -11,7 +11,7 @@ use cairn_core::entropy::SeededEntropy;
 use rustix::io::Errno;
 
 use super::content::{Change, Content, PAGE_BYTES, pages};
-use super::plan::{FaultPlan, Operation, SilentFault};
+use super::plan::{FaultPlan, FileOperation, SilentFault};
 use super::ranges::Ranges;
 use crate::files::{DirEntry, Space};
 
@@ -50,7 +50,7 @@ enum NameChange {
 #[derive(Debug)]
 pub(super) struct Disk {
     pub plan: FaultPlan,
-    pub fail_next: Vec<(Operation, String)>,
+    pub fail_next: Vec<(FileOperation, String)>,
     pub corrupt_next: Vec<(SilentFault, String)>,
     pub power_off_after: Option<u64>,
     pub changes: u64,
@@ -136,7 +136,7 @@ impl Disk {
         if self.plan.filled {
             return self.check_power().and(Err(io::ErrorKind::StorageFull.into()));
         }
-        let outcome = self.change(Operation::Name, path)?;
+        let outcome = self.change(FileOperation::Name, path)?;
         let id = self.next_id;
         self.next_id += 1;
         self.files.insert(id, Inode::default());
@@ -177,7 +177,7 @@ impl Disk {
         if !self.visible.contains_key(from) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let outcome = self.change(Operation::Name, to)?;
+        let outcome = self.change(FileOperation::Name, to)?;
         self.change_name(NameChange::Rename(from.to_owned(), to.to_owned()));
         outcome.result()
     }
@@ -186,7 +186,7 @@ impl Disk {
         if !self.visible.contains_key(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let outcome = self.change(Operation::Name, path)?;
+        let outcome = self.change(FileOperation::Name, path)?;
         self.change_name(NameChange::Unlink(path.to_owned()));
         outcome.result()
     }
@@ -196,7 +196,7 @@ impl Disk {
             return Err(io::ErrorKind::NotFound.into());
         }
         // A failed directory sync leaves the changes pending, because they remain in the filesystem's journal.
-        self.change(Operation::SyncDir, path)?.result()?;
+        self.change(FileOperation::SyncDir, path)?.result()?;
         for change in std::mem::take(&mut self.pending) {
             if change.touches(path) {
                 apply_name(&mut self.durable, &change);
@@ -265,7 +265,7 @@ impl Disk {
 
     pub fn sync_data(&mut self, id: FileId, path: &Path) -> io::Result<()> {
         let power = !self.powered_off;
-        match self.change(Operation::Sync, path) {
+        match self.change(FileOperation::Sync, path) {
             Ok(Outcome::Done) => {
                 let inode = self.inode(id);
                 let Inode { pending, durable, .. } = inode;
@@ -347,7 +347,7 @@ impl Disk {
     // Faults.
 
     /// Decides the outcome of a mutation from the power state and the fault plan.
-    fn change(&mut self, operation: Operation, path: &Path) -> io::Result<Outcome> {
+    fn change(&mut self, operation: FileOperation, path: &Path) -> io::Result<Outcome> {
         self.check_power()?;
         self.changes += 1;
         if let Some(left) = &mut self.power_off_after {
@@ -358,9 +358,9 @@ impl Disk {
             *left -= 1;
         }
         let chance = match operation {
-            Operation::Write => self.plan.write_error,
-            Operation::Sync => self.plan.sync_error,
-            Operation::Read | Operation::Name | Operation::SyncDir => 0.0,
+            FileOperation::Write => self.plan.write_error,
+            FileOperation::Sync => self.plan.sync_error,
+            FileOperation::Read | FileOperation::Name | FileOperation::SyncDir => 0.0,
         };
         let fails = self.take_failure(operation, path) || self.chance(chance);
         Ok(if fails { Outcome::Fails } else { Outcome::Done })
@@ -372,7 +372,7 @@ impl Disk {
         if needed > 0 && (self.plan.filled || self.used_bytes() + needed > self.plan.capacity_bytes) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let outcome = self.change(Operation::Write, path)?;
+        let outcome = self.change(FileOperation::Write, path)?;
         // Any part of a failed write may have been applied.
         let done = match outcome {
             Outcome::Done => vec![change],
@@ -420,8 +420,8 @@ impl Disk {
         {
             let end = offset.saturating_add(length);
             let cut = (offset + self.below(end - offset + 1)).next_multiple_of(PAGE_BYTES).min(end);
-            let made = if self.coin() { offset..cut } else { cut..end };
-            return vec![Change::Punch { offset: made.start, length: made.end - made.start }];
+            let punched = if self.coin() { offset..cut } else { cut..end };
+            return vec![Change::Punch { offset: punched.start, length: punched.end - punched.start }];
         }
         let Change::Write { offset, bytes } = change else {
             return if self.coin() { vec![change] } else { Vec::new() };
@@ -451,7 +451,7 @@ impl Disk {
     fn check_read(&mut self, id: FileId, path: &Path, offset: u64, length: usize) -> io::Result<()> {
         self.check_power()?;
         let chance = self.plan.read_error;
-        if self.take_failure(Operation::Read, path) || self.chance(chance) {
+        if self.take_failure(FileOperation::Read, path) || self.chance(chance) {
             return Err(failure());
         }
         let end = offset + length as u64;
@@ -465,7 +465,7 @@ impl Disk {
         Ok(())
     }
 
-    fn take_failure(&mut self, operation: Operation, path: &Path) -> bool {
+    fn take_failure(&mut self, operation: FileOperation, path: &Path) -> bool {
         let path = path.to_string_lossy();
         let hit = self.fail_next.iter().position(|(op, end)| *op == operation && path.ends_with(end.as_str()));
         hit.map(|hit| self.fail_next.remove(hit)).is_some()

@@ -5,9 +5,9 @@
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use super::Operation;
+use super::FileOperation;
 
-type Before = dyn Fn(Operation, &Path) + Send + Sync;
+type Before = dyn Fn(FileOperation, &Path) + Send + Sync;
 
 /// Shared by all clones of one filesystem.
 #[derive(Clone, Default)]
@@ -22,7 +22,7 @@ impl Hook {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    pub fn run(&self, operation: Operation, path: &Path) {
+    pub fn run(&self, operation: FileOperation, path: &Path) {
         // Release the lock first, because the hook may block indefinitely.
         let before = self.0.read().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some(before) = before {

@@ -1,7 +1,7 @@
 //! The kinds and probabilities of injected faults.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Operation {
+pub enum FileOperation {
     Read,
     /// Writing, allocating, punching, truncating.
     Write,

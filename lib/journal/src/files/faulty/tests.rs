@@ -92,7 +92,7 @@ fn failed_sync_leaves_data_only_in_page_cache() {
         let files = disk(seed, FaultPlan::default());
         let file = durable_file(&files, "f", 4096);
         file.write_all_vectored_at(&[Bytes::from(vec![9; 4096])], 0).unwrap();
-        files.fail_next(Operation::Sync, "f");
+        files.fail_next(FileOperation::Sync, "f");
         assert!(file.sync_data().is_err());
         file.sync_data().unwrap();
         assert_eq!(visible(&*file), [9; 4096], "the data stays visible");
@@ -231,6 +231,6 @@ fn hook_runs_before_each_operation() {
     file.write_all_vectored_at(&[Bytes::from_static(b"x")], 0).unwrap();
     file.read_exact_at(&mut [0], 0).unwrap();
     assert!(file.read_exact_at_cached(&mut [0], 0).unwrap());
-    let operations: Vec<Operation> = seen.lock().unwrap().iter().map(|(operation, _)| *operation).collect();
-    assert_eq!(operations, [Operation::Write, Operation::Sync, Operation::Write, Operation::Read]);
+    let operations: Vec<FileOperation> = seen.lock().unwrap().iter().map(|(operation, _)| *operation).collect();
+    assert_eq!(operations, [FileOperation::Write, FileOperation::Sync, FileOperation::Write, FileOperation::Read]);
 }

@@ -70,8 +70,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn damaged(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("{RESERVE_FILE} is damaged: {what}"))
+fn damaged(reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("{RESERVE_FILE} is damaged: {reason}"))
 }
 
 fn exhausted() -> io::Error {
@@ -302,7 +302,7 @@ impl Store {
     fn change<T>(&self, change: impl FnOnce(&mut Writer) -> io::Result<T>) -> io::Result<T> {
         let mut writer = lock(&self.writer);
         match &writer.failure {
-            Some(why) => Err(io::Error::other(format!("an earlier write to {RESERVE_FILE} failed: {why}"))),
+            Some(reason) => Err(io::Error::other(format!("an earlier write to {RESERVE_FILE} failed: {reason}"))),
             None => change(&mut writer),
         }
     }

@@ -77,8 +77,9 @@ impl Table {
             return Ok(None);
         }
         if version != VERSION {
-            let why = format!("the metadata reserve has format version {version}, but this release supports {VERSION}");
-            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+            let reason =
+                format!("the metadata reserve has format version {version}, but this release supports {VERSION}");
+            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
         Ok(entries(&covered[HEADER_BYTES..]).map(|entries| Self { sequence, entries }))
     }

@@ -9,7 +9,7 @@ use crate::epoch::{EpochRecord, LogIdentity, VoterId};
 use crate::group::{GroupDigest, GroupName, GroupNumber};
 use crate::lineage::{Dropped, Lineage};
 use crate::quorum::DriveSelection;
-use crate::recover::{Decision, Kept, RecoveryDirectives, RecoveryParams, StartPlan, decide};
+use crate::recover::{Decision, KeptGroups, RecoveryDirectives, RecoveryParams, StartPlan, decide};
 use crate::scan::{DriveScan, ScannedGroup};
 
 pub(super) fn identity() -> LogIdentity {
@@ -213,7 +213,7 @@ impl World {
     }
 
     /// Asserts that every acknowledged group is kept unchanged and that no discarded group is mixed in.
-    fn check(&self, kept: &Kept, present: &[DriveId]) {
+    fn check(&self, kept: &KeptGroups, present: &[DriveId]) {
         assert!(kept.floor <= self.floor.max(kept.last.next()), "a floor that was never acknowledged took effect");
         for (&number, &(name, digest)) in self.acknowledged_groups.range(kept.floor..) {
             let group = kept.groups.get((number.0 - kept.floor.0) as usize);

@@ -469,7 +469,7 @@ impl Model {
             }
             Background::Limits => self.try_limits(),
             Background::Repeat => {
-                let Some((proposal, answer)) = self.last.clone() else { return };
+                let Some((proposal, previous_outcome)) = self.last.clone() else { return };
                 let number = proposal.request.unwrap().number;
                 if number + 1 < self.harness.numbers[&GATEWAY] {
                     return;
@@ -478,7 +478,7 @@ impl Model {
                 let before = self.harness.rows.clone();
                 let session = self.harness.get::<crate::rows::session::SessionRow>(&GATEWAY).unwrap();
                 if session.completed_below <= number {
-                    assert_eq!(self.harness.entry(vec![proposal]), [answer]);
+                    assert_eq!(self.harness.entry(vec![proposal]), [previous_outcome]);
                     assert_eq!(self.harness.rows, before);
                 }
             }

@@ -46,7 +46,7 @@ fn rejected_stripe_leaves_other_stripes_retryable() {
     let outcomes = harness.propose(GATEWAY, proposal(&[3, 4, 5]));
     let rejections: Vec<_> = outcomes.iter().map(|outcome| rejection(outcome).cloned().unwrap()).collect();
     assert_eq!(rejections[..2], [Rejection::DependencyRejected, Rejection::DriveNotActive { positions: vec![2] }]);
-    assert!(rejections[2..].iter().all(|refusal| *refusal == Rejection::DependencyRejected));
+    assert!(rejections[2..].iter().all(|other| *other == Rejection::DependencyRejected));
     assert!(harness.garbage().is_empty());
     assert!(harness.propose(GATEWAY, proposal(&[3, 4, 0])).iter().all(|outcome| rejection(outcome).is_none()));
 }
