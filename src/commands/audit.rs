@@ -57,7 +57,7 @@ fn render(report: &AuditReport) -> String {
     text.list(report.drives.iter().filter_map(drive_problem));
     let quarantined: u64 = report.drives.iter().filter_map(|drive| Some(drive.inventory.as_ref()?.quarantined)).sum();
     if quarantined > 0 {
-        text.list([format!("{quarantined} unreferenced chunks are quarantined; see `cairn repair quarantine ls`")]);
+        text.list([format!("{quarantined} chunks are quarantined; see `cairn repair quarantine ls`")]);
     }
     text.line("");
     text.line(format!(

@@ -155,7 +155,8 @@ async fn admin_api_requires_a_root_key() {
         }
         if method == "GET" {
             let response = root.request(method, &path, "", &[], bytes::Bytes::new()).await;
-            assert!(!format!("{response:?}").contains("unknown_route"), "{method} {path}: {response:?}");
+            let unknown = response.status() == Some(404) && format!("{response:?}").contains("unknown_route");
+            assert!(!unknown, "{method} {path}: {response:?}");
         }
         checked += 1;
     }

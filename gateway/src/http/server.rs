@@ -24,6 +24,7 @@ use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 
 use self::connection::{Connection, StreamExecutor};
 use self::linger::{LingeringStream, UnreadBody};
@@ -97,6 +98,7 @@ struct Server {
     throttle: Arc<Throttle>,
     connections: Slots<Connection>,
     streams: Slots<StreamOccupant>,
+    stopping: CancellationToken,
 }
 
 /// Serves connections until `shutdown` completes, then lets running requests finish within the grace period. Returns
@@ -117,6 +119,7 @@ pub fn serve(
         throttle: Arc::default(),
         connections,
         streams,
+        stopping: CancellationToken::new(),
     });
     Box::pin(async move {
         let renewal = async {
@@ -184,7 +187,7 @@ impl Server {
     ) {
         let (server, batching) = (Arc::clone(&self), self.batcher.register());
         let unread_body = UnreadBody::default();
-        let stream = LingeringStream::new(stream, unread_body.clone());
+        let stream = LingeringStream::new(stream, unread_body.clone(), self.stopping.clone());
         let hyper_service = service_fn(move |request: Request<Incoming>| {
             // HTTP/2 resets only the stream of a rejected request.
             let has_body = request.version() != Version::HTTP_2 && !request.body().is_end_stream();
@@ -264,6 +267,7 @@ async fn accept_all(listener: TcpListener, server: &Arc<Server>, mut shutdown: B
         }
     }
     drop(listener);
+    server.stopping.cancel();
     let last = tokio::time::timeout(LAST_REQUEST_TIMEOUT, join_all(&mut running)).await;
     last.unwrap_or_default();
     let finished = async {

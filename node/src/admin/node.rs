@@ -48,8 +48,8 @@ pub(super) fn id_of(node: &Node) -> Result<NodeId> {
 
 /// The zone in a node's configuration file applies only when the node joins. A change made here applies to new writes at once.
 pub(super) async fn set_zone(nodes: Arc<NodeDirectory>, SetZoneRequest { node, zone }: SetZoneRequest) -> Result<Node> {
-    if zone.len() > ZONE_BYTES_MAX {
-        return Err(invalid(format_args!("zone: at most {ZONE_BYTES_MAX} bytes")));
+    if zone.len() > ZONE_BYTES_MAX || zone.contains(char::is_control) {
+        return Err(invalid(format_args!("zone: at most {ZONE_BYTES_MAX} bytes, without control characters")));
     }
     let (id, node) = nodes.find(&node).await?;
     commit(&nodes.client, vec![Operation::SetZone(id, zone.clone())]).await?;

@@ -16,6 +16,7 @@ use http_body_util::BodyExt as _;
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
 use tower::Service as _;
 
 use super::error::{AdminError, Result, invalid};
@@ -111,7 +112,7 @@ impl Routes {
     fn add<S, Q, R, F>(&mut self, endpoint: Endpoint<Q, R>, state: &S, handler: fn(S, Q) -> F)
     where
         S: Clone + Send + Sync + 'static,
-        Q: DeserializeOwned + 'static,
+        Q: Serialize + DeserializeOwned + 'static,
         R: Serialize,
         F: Future<Output = Result<R>> + Send + 'static,
     {
@@ -152,23 +153,37 @@ impl Routes {
     }
 }
 
-fn decode<Q: DeserializeOwned>(route: &Route, uri: &Uri, body: &[u8]) -> Result<Q> {
-    let query = uri.query().unwrap_or_default();
-    let json = match route.input() {
-        Input::Query => {
-            return serde_urlencoded::from_str(query)
-                .map_err(|error| invalid(format_args!("invalid query string: {error}")));
+/// Rejects every parameter that the endpoint would ignore, so that a misspelled or misplaced option, such as a dry run,
+/// cannot turn into a different change.
+fn decode<Q: Serialize + DeserializeOwned>(route: &Route, uri: &Uri, body: &[u8]) -> Result<Q> {
+    let bad_query = |error| invalid(format_args!("invalid query string: {error}"));
+    let bad_body = |error| invalid(format_args!("invalid JSON body: {error}"));
+    let (input, query) = (route.input(), uri.query().unwrap_or_default());
+    let mut in_query: Vec<(String, String)> = serde_urlencoded::from_str(query).map_err(bad_query)?;
+    // These belong to the signature of a presigned URL.
+    in_query.retain(|(name, _)| !name.starts_with("X-Amz-"));
+    let in_body: Map<String, Value> =
+        if body.is_empty() { Map::new() } else { serde_json::from_slice(body).map_err(bad_body)? };
+    if let Some((name, _)) = in_query.first().filter(|_| input != Input::Query) {
+        return Err(invalid(format_args!("unexpected query parameter `{name}`: this endpoint has no query string")));
+    }
+    if let Some(name) = in_body.keys().next().filter(|_| input != Input::Body) {
+        return Err(invalid(format_args!("unexpected field `{name}`: this endpoint has no body")));
+    }
+    let request: Q = match input {
+        Input::Query => serde_urlencoded::from_str(query).map_err(bad_query)?,
+        Input::Path { prefix, name } => {
+            let value = percent_decode_str(&uri.path()[PREFIX.len() + prefix.len()..]).decode_utf8_lossy();
+            serde_json::from_value(serde_json::json!({ name: value })).map_err(bad_body)?
         }
-        Input::Path { prefix, name } => &path_parameter(uri, prefix, name),
-        Input::Body if body.is_empty() => &b"{}"[..],
-        Input::Body => body,
+        Input::Body => serde_json::from_slice(if body.is_empty() { b"{}" } else { body }).map_err(bad_body)?,
     };
-    serde_json::from_slice(json).map_err(|error| invalid(format_args!("invalid JSON body: {error}")))
-}
-
-fn path_parameter(uri: &Uri, prefix: &str, name: &str) -> Vec<u8> {
-    let value = percent_decode_str(&uri.path()[PREFIX.len() + prefix.len()..]).decode_utf8_lossy();
-    serde_json::json!({ name: value }).to_string().into_bytes()
+    // `deny_unknown_fields` does not cover enum variants without fields, so compare with what was decoded.
+    let decoded = serde_json::to_value(&request).map_err(bad_body)?;
+    match in_query.iter().map(|(name, _)| name).chain(in_body.keys()).find(|name| decoded.get(name).is_none()) {
+        Some(name) => Err(invalid(format_args!("unknown parameter `{name}`"))),
+        None => Ok(request),
+    }
 }
 
 fn encode(value: &impl Serialize) -> Result<Vec<u8>> {
@@ -230,6 +245,25 @@ mod tests {
             ("audit", r#"{"phisical": true}"#),
         ] {
             assert!(matches!(error("POST", path, body).await, (400, ErrorCode::InvalidRequest, _)), "{body}");
+        }
+    }
+
+    #[tokio::test]
+    async fn parameters_that_would_be_ignored_are_invalid_requests() {
+        for (method, target, body) in [
+            ("POST", "audit?physical=true", ""),
+            ("POST", "audit", "[true]"),
+            ("POST", "repair", r#"{"action": "pause", "dry_run": true}"#),
+            ("POST", "raft", r#"{"action": "confirm_clock", "member": 99}"#),
+            ("DELETE", "users/KEY?dry_run=true", ""),
+            ("DELETE", "users/KEY", r#"{"dry_run": true}"#),
+            ("DELETE", "users/KEY", "garbage"),
+            ("GET", "log", r#"{"from": 1}"#),
+        ] {
+            assert!(
+                matches!(error(method, target, body).await, (400, ErrorCode::InvalidRequest, _)),
+                "{target} {body}"
+            );
         }
     }
 

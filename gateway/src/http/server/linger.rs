@@ -13,6 +13,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
+use tokio_util::sync::CancellationToken;
 
 /// The longest time for which input is discarded. The connection counts as idle meanwhile, so it can be evicted earlier.
 const LINGER_MAX: Duration = Duration::from_secs(30);
@@ -35,13 +36,15 @@ impl UnreadBody {
 pub struct LingeringStream {
     socket: TcpStream,
     unread_body: UnreadBody,
+    /// Cancelled at shutdown, which a client must not be able to delay by sending more.
+    stopping: CancellationToken,
     /// Set once the write half is closed: the silence timer, and the overall deadline.
     closing: Option<(Pin<Box<Sleep>>, Instant)>,
 }
 
 impl LingeringStream {
-    pub fn new(socket: TcpStream, unread_body: UnreadBody) -> Self {
-        Self { socket, unread_body, closing: None }
+    pub fn new(socket: TcpStream, unread_body: UnreadBody, stopping: CancellationToken) -> Self {
+        Self { socket, unread_body, stopping, closing: None }
     }
 }
 
@@ -73,7 +76,7 @@ impl AsyncWrite for LingeringStream {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Self { socket, unread_body, closing } = self.get_mut();
+        let Self { socket, unread_body, stopping, closing } = self.get_mut();
         if closing.is_none() {
             ready!(Pin::new(&mut *socket).poll_shutdown(cx))?;
             if !unread_body.0.load(Ordering::Relaxed) {
@@ -89,7 +92,7 @@ impl AsyncWrite for LingeringStream {
                 return timer.as_mut().poll(cx).map(Ok);
             }
             let now = Instant::now();
-            if buffer.filled().is_empty() || now >= *deadline {
+            if buffer.filled().is_empty() || now >= *deadline || stopping.is_cancelled() {
                 return Poll::Ready(Ok(()));
             }
             timer.as_mut().reset((now + SILENCE_MAX).min(*deadline));

@@ -44,7 +44,7 @@ impl Operation {
             Self::MoveDrive(DriveMove { drive, from, to }) => {
                 plain("MoveDrive", format!("drive={drive} from={from} to={to}"))
             }
-            Self::ControlRepair(order) => plain("ControlRepair", format!("{order:?}")),
+            Self::ControlRepair(command) => plain("ControlRepair", command.to_string()),
             Self::PutAccessKey { id, root, .. } => plain("PutAccessKey", format!("id={id} root={root}")),
             Self::RemoveAccessKey { id } => plain("RemoveAccessKey", format!("id={id}")),
             Self::RegisterSession { id, kind, node } => {

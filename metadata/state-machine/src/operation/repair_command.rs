@@ -28,3 +28,18 @@ pub enum RepairCommand {
     #[n(4)]
     StopRebalancing(#[n(0)] Option<LogIndex>),
 }
+
+impl core::fmt::Display for RepairCommand {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        match self {
+            Self::Pause(paused) => f.write_str(if *paused { "pause" } else { "resume" }),
+            Self::Throttle { bytes_per_second, ignore_client_load } => {
+                let limit = bytes_per_second.map_or("unlimited".to_owned(), |limit| limit.to_string());
+                write!(f, "throttle bytes_per_second={limit} automatic={}", !ignore_client_load)
+            }
+            Self::Run => f.write_str("scan"),
+            Self::Rebalance => f.write_str("start rebalance"),
+            Self::StopRebalancing(_) => f.write_str("stop rebalance"),
+        }
+    }
+}
