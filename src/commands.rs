@@ -78,6 +78,8 @@ enum Command {
     ///
     /// Verifies the secret against the cluster, then writes node.toml and cluster.json. Rejects directories that contain other files,
     /// drives of another cluster, and drives of a node that is running elsewhere.
+    ///
+    /// A join token starts with `cairn-join-1-`, or with `cairn-join-2-` once the secret has been rotated.
     #[command(
         after_help = "Examples:\n  cairn node token                      # on an existing node\n  cairn join /srv/disk-1 /srv/disk-2 --listen 10.0.0.2:7000 --token cairn-join-1-...\n  cairn join /srv/disk-* --listen 10.0.0.2:7000 --cluster ./cluster.json --seeds 10.0.0.1:7000 --run"
     )]

@@ -25,6 +25,11 @@ pub fn counted(count: impl ToString, one: &str) -> String {
     }
 }
 
+/// Formats a count with a phrase that must agree with it: `1 stripe is`, `2 stripes are`.
+pub fn counted_phrase(count: u64, one: &str, many: &str) -> String {
+    format!("{count} {}", if count == 1 { one } else { many })
+}
+
 /// Formats a time as RFC 3339 with milliseconds, such as `2026-11-21T12:00:00.000Z`.
 pub fn timestamp(time: WallTime) -> String {
     let format = format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use cairn_admin_api::api::audit::{AuditProgress, AuditReport, AuditRequest, AuditedDrive, StartAuditRequest};
 use cairn_admin_api::endpoints;
-use cairn_node::format::bytes;
+use cairn_node::format::{bytes, counted, counted_phrase};
 use clap::Args;
 
 use crate::connection::ConnectionArgs;
@@ -31,9 +31,10 @@ pub async fn run(AuditArgs { physical, connection }: AuditArgs) -> anyhow::Resul
         match audit.progress {
             AuditProgress::Done(report) => break report,
             AuditProgress::Failed { reason } => anyhow::bail!("the audit failed: {reason}"),
-            AuditProgress::Counting { rows } => progress.message(&format!("{rows} rows counted")),
+            AuditProgress::Counting { rows: 0 } => {}
+            AuditProgress::Counting { rows } => progress.message(&format!("{} counted", counted(rows, "row"))),
             AuditProgress::Comparing { stripes } => {
-                progress.message(&format!("{stripes} stripes compared with the drives"))
+                progress.message(&format!("{} compared with the drives", counted(stripes, "stripe")))
             }
         }
         audit = client
@@ -45,9 +46,22 @@ pub async fn run(AuditArgs { physical, connection }: AuditArgs) -> anyhow::Resul
     Ok(output::exit_code(report.consistent))
 }
 
+/// A drive that could not be checked is not evidence of an inconsistency.
+fn headline(report: &AuditReport) -> String {
+    if report.consistent {
+        return "CONSISTENT".to_owned();
+    }
+    let inventories = || report.drives.iter().filter_map(|drive| drive.inventory.as_ref());
+    if !report.mismatches.is_empty() || report.truncated || inventories().any(|found| found.missing > 0) {
+        return "NOT CONSISTENT".to_owned();
+    }
+    let unchecked = inventories().filter(|found| found.problem.is_some()).count();
+    format!("INCOMPLETE: {} could not be checked; no mismatch was found elsewhere", counted(unchecked, "drive"))
+}
+
 fn render(report: &AuditReport) -> String {
     let mut text = Text::default();
-    text.line(if report.consistent { "CONSISTENT" } else { "NOT CONSISTENT" });
+    text.line(headline(report));
     text.list(
         report.mismatches.iter().map(|mismatch| {
             format!("{}: recorded {}, found {}", mismatch.subject, mismatch.recorded, mismatch.counted)
@@ -57,25 +71,28 @@ fn render(report: &AuditReport) -> String {
     text.list(report.drives.iter().filter_map(drive_problem));
     let quarantined: u64 = report.drives.iter().filter_map(|drive| Some(drive.inventory.as_ref()?.quarantined)).sum();
     if quarantined > 0 {
-        text.list([format!("{quarantined} chunks are quarantined; see `cairn repair quarantine ls`")]);
+        let chunks = counted_phrase(quarantined, "chunk is", "chunks are");
+        text.list([format!("{chunks} quarantined; see `cairn repair quarantine ls`")]);
     }
     text.line("");
     text.line(format!(
-        "{} rows at index {} in {:.1} s: {} stripes, {} extents, of which {} are inline ({})",
-        report.rows,
+        "{} at index {} in {:.1} s: {}, {}, of which {} inline ({})",
+        counted(report.rows, "row"),
         report.index,
         report.took_ms as f64 / 1000.0,
-        report.stripes,
-        report.extents,
-        report.extents_in_metadata,
+        counted(report.stripes, "stripe"),
+        counted(report.extents, "extent"),
+        counted_phrase(report.extents_in_metadata, "is", "are"),
         bytes(report.bytes_in_metadata)
     ));
     for bucket in &report.buckets {
         let (name, size) = (&bucket.name, bytes(bucket.bytes));
-        text.line(format!("  bucket {name}: {} objects, {} versions, {size}", bucket.objects, bucket.versions));
+        let (objects, versions) = (counted(bucket.objects, "object"), counted(bucket.versions, "version"));
+        text.line(format!("  bucket {name}: {objects}, {versions}, {size}"));
     }
     for drive in &report.drives {
         let AuditedDrive { id, label, state, chunks, garbage_chunks, .. } = drive;
+        let (chunks, garbage_chunks) = (counted(chunks, "chunk"), counted(garbage_chunks, "chunk"));
         let (size, garbage) = (bytes(drive.bytes), bytes(drive.garbage_bytes));
         let on_disk = drive.inventory.as_ref().map_or_else(String::new, |found| {
             format!(
@@ -83,7 +100,9 @@ fn render(report: &AuditReport) -> String {
                 found.present, found.garbage, found.unreferenced
             )
         });
-        text.line(format!("  drive {label} ({id}, {state}): {chunks} chunks, {size}; garbage: {garbage_chunks} chunks, {garbage}{on_disk}"));
+        text.line(format!(
+            "  drive {label} ({id}, {state}): {chunks}, {size}; garbage: {garbage_chunks}, {garbage}{on_disk}"
+        ));
     }
     text.into()
 }
@@ -93,7 +112,7 @@ fn drive_problem(drive: &AuditedDrive) -> Option<String> {
     let problem = match (&inventory.problem, inventory.missing) {
         (Some(problem), _) => format!("could not be checked: {problem}"),
         (None, 0) => return None,
-        (None, missing) => format!("{missing} chunks are missing"),
+        (None, missing) => format!("{} missing", counted_phrase(missing, "chunk is", "chunks are")),
     };
     Some(format!("drive {} ({}): {problem}", drive.label, drive.id))
 }

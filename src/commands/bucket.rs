@@ -9,7 +9,7 @@ use cairn_admin_api::api::bucket::{
 use cairn_admin_api::endpoints;
 use cairn_core::WallTime;
 use cairn_loadgen::quantity::parse_size;
-use cairn_node::format::{bytes, timestamp};
+use cairn_node::format::{bytes, counted, timestamp};
 use clap::{Args, Subcommand};
 
 use crate::connection::ConnectionArgs;
@@ -126,7 +126,8 @@ async fn limit(LimitArgs { user, max, reset, connection }: LimitArgs) -> anyhow:
     } else {
         client.call(endpoints::GET_BUCKET_LIMIT, &BucketLimitRequest { user }).await?
     };
-    let limit = format!("{} buckets{}", response.limit, if response.inherited { " (the default)" } else { "" });
+    let limit =
+        format!("{}{}", counted(response.limit, "bucket"), if response.inherited { " (the default)" } else { "" });
     let text = match response.user.as_ref().zip(response.buckets) {
         Some((user, buckets)) => format!("{user} may own {limit} and owns {buckets}\n"),
         None => format!("Users without their own limit may own {limit}\n"),
@@ -144,7 +145,7 @@ fn render(buckets: &[Bucket]) -> String {
     }
     let mut table = Table::new(&["BUCKET", "OBJECTS", "VERSIONS", "SIZE", "QUOTA", "VERSIONING", "CREATED"]);
     for bucket in buckets {
-        let objects = bucket.quota_objects.map(|objects| format!("{objects} objects"));
+        let objects = bucket.quota_objects.map(|objects| counted(objects, "object"));
         let quotas: Vec<String> = bucket.quota_bytes.map(bytes).into_iter().chain(objects).collect();
         let quota = if quotas.is_empty() { "-".to_owned() } else { quotas.join(", ") };
         let versioning = format!("{}{}", bucket.versioning, if bucket.object_lock { ", object lock" } else { "" });

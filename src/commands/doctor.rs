@@ -19,6 +19,7 @@ use cairn_core::Clock as _;
 use cairn_core::clock::SystemClock;
 use cairn_node::config::permissions;
 use cairn_node::config::state_dir::read_nodes;
+use cairn_node::format::counted;
 use serde::Serialize;
 
 use super::quarantine;
@@ -121,7 +122,8 @@ fn drive_advice(status: &ClusterStatus) -> Vec<String> {
         advice.extend(warnings.map(|warning| format!("the filesystem of {}: {warning}", drive.label)));
     }
     if status.nodes.len() == 1 && drives.len() < 3 {
-        advice.push(format!("only {} drives: three drives tolerate one failure, and six tolerate two", drives.len()));
+        let drives = counted(drives.len(), "drive");
+        advice.push(format!("only {drives}: three drives tolerate one failure, and six tolerate two"));
     }
     advice
 }

@@ -17,8 +17,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub struct DrainArgs {
-    /// A drive's path (ADDRESS:PATH in a cluster) or id, or a node's address or id
-    name: String,
     /// Cancel the drain; data that has not moved stays in place
     #[arg(long)]
     undo: bool,
@@ -32,16 +30,16 @@ pub struct DrainArgs {
     connection: ConnectionArgs,
 }
 
-/// What [`DrainArgs::name`] refers to.
+/// What is drained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
     Drive,
     Node,
 }
 
-pub async fn run(args: DrainArgs, scope: Scope) -> anyhow::Result<()> {
+pub async fn run(name: String, args: DrainArgs, scope: Scope) -> anyhow::Result<()> {
     let client = args.connection.client()?;
-    let request = DrainRequest { name: args.name, node: scope == Scope::Node, undo: args.undo };
+    let request = DrainRequest { name, node: scope == Scope::Node, undo: args.undo };
     let plan = client.call(endpoints::PLAN_DRAIN, &request).await?;
     output::print(args.connection.json, &plan, render_plan(&plan))?;
     output::confirm(args.yes || args.undo, "Continue?")?;

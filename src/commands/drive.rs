@@ -21,6 +21,9 @@ use crate::output::{self, Table, Text, or_dash};
 pub enum DriveCommand {
     /// List drives with their state, usage, latency and scrub progress
     ///
+    /// DATA: chunks in use. GARBAGE: deleted chunks that await garbage collection. LIVE: all chunks on the disk, with headers and
+    /// padding. DEAD: unused space that cannot be reclaimed yet.
+    ///
     /// Exit code: 0 on success, 3 if there is no quorum and the list may be stale, 1 if no node responds.
     #[command(after_help = "Example:\n  cairn drive ls")]
     Ls(ConnectionArgs),
@@ -55,7 +58,12 @@ pub enum DriveCommand {
     #[command(
         after_help = "Examples:\n  cairn drive drain disk-3 --wait\n  cairn drive drain disk-3 --undo\n  cairn drive drain disk-3 --yes --json    # for scripts"
     )]
-    Drain(DrainArgs),
+    Drain {
+        /// The drive: its path (ADDRESS:PATH in a cluster), a unique suffix of the path, or its id
+        drive: String,
+        #[command(flatten)]
+        args: DrainArgs,
+    },
     /// Show a drive's filesystem, device, model and serial number
     #[command(after_help = "Example:\n  cairn drive identify /srv/disk-3")]
     Identify {
@@ -74,7 +82,7 @@ pub async fn run(command: DriveCommand) -> anyhow::Result<ExitCode> {
         },
         DriveCommand::Add { new, connection } => add(&connection, &new, None).await?,
         DriveCommand::Replace { old, new, connection } => add(&connection, &new, Some(old)).await?,
-        DriveCommand::Drain(args) => drain::run(args, drain::Scope::Drive).await?,
+        DriveCommand::Drain { drive, args } => drain::run(drive, args, drain::Scope::Drive).await?,
         DriveCommand::Identify { drive, connection } => {
             let reports =
                 connection.client()?.call(endpoints::IDENTIFY_DRIVE, &IdentifyRequest { drive: drive.clone() }).await?;

@@ -10,7 +10,7 @@ use cairn_admin_api::api::node::find_node;
 use cairn_admin_api::api::node::{CanStop, CanStopRequest, Node, NodeRemoval, RemoveNodeRequest};
 use cairn_admin_api::client::{Client, ClientError};
 use cairn_admin_api::{Empty, endpoints};
-use cairn_node::format::bytes;
+use cairn_node::format::{bytes, counted};
 use cairn_node::runtime::node_process::{self, NodeOptions};
 use cairn_state_machine::STATE_MACHINE_VERSION;
 use clap::{Args, Subcommand};
@@ -102,7 +102,12 @@ pub enum NodeCommand {
     #[command(
         after_help = "Examples:\n  cairn node drain 10.0.0.2:7000 --wait\n  cairn node drain 10.0.0.2:7000 --undo"
     )]
-    Drain(DrainArgs),
+    Drain {
+        /// The node: one of its addresses, its id or a prefix of its id
+        node: String,
+        #[command(flatten)]
+        args: DrainArgs,
+    },
     /// Remove a node from the cluster permanently
     ///
     /// The node must be down, and its data must be rebuilt on other nodes first. Its drives can rejoin only after they are erased.
@@ -187,7 +192,7 @@ pub async fn run(command: NodeCommand) -> anyhow::Result<ExitCode> {
             output::print(connection.json, &result, render_can_stop(&result))?;
             return Ok(output::exit_code(result.safe));
         }
-        NodeCommand::Drain(args) => drain::run(args, drain::Scope::Node).await?,
+        NodeCommand::Drain { node, args } => drain::run(node, args, drain::Scope::Node).await?,
         NodeCommand::Remove(args) => {
             let removal = remove(&args).await?;
             output::print(args.connection.json, &removal, render_removal(&removal))?;
@@ -234,7 +239,9 @@ async fn remove(args: &RemoveArgs) -> anyhow::Result<NodeRemoval> {
     if args.gone && chunks > 0 {
         let (name, size) = (node.name(), bytes(drives.iter().map(|drive| drive.bytes).sum()));
         eprintln!(
-            "node {name} stores {chunks} chunks ({size}), which will be rebuilt on other nodes. Its drives can rejoin only after they are erased."
+            "node {name} stores {} ({size}), which will be rebuilt on other nodes if enough drives remain; otherwise add drives. \
+             Its drives can rejoin only after they are erased.",
+            counted(chunks, "chunk")
         );
         output::confirm(args.yes, "Declare its drives lost?")?;
     }
@@ -246,7 +253,7 @@ async fn remove(args: &RemoveArgs) -> anyhow::Result<NodeRemoval> {
         if removal.removed || !args.wait {
             return Ok(removal);
         }
-        progress.remaining(removal.chunks_left, &format!("{} chunks left to rebuild", removal.chunks_left));
+        progress.remaining(removal.chunks_left, &format!("{} left to rebuild", counted(removal.chunks_left, "chunk")));
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -279,7 +286,8 @@ fn render_removal(NodeRemoval { name, removed, chunks_left, .. }: &NodeRemoval) 
     if *removed {
         return format!("node {name} was removed from the cluster\n");
     }
-    format!("{chunks_left} chunks of node {name} must be rebuilt first: run this command again later, or use --wait\n")
+    let chunks = counted(chunks_left, "chunk");
+    format!("{chunks} of node {name} must be rebuilt first: run this command again later, or use --wait\n")
 }
 
 #[cfg(test)]

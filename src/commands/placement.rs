@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use cairn_admin_api::api::placement::{Extent, Placement, PlacementRequest};
 use cairn_admin_api::endpoints;
-use cairn_node::format::bytes;
+use cairn_node::format::{bytes, counted};
 use clap::Subcommand;
 
 use crate::connection::ConnectionArgs;
@@ -18,7 +18,7 @@ pub enum PlacementCommand {
     )]
     #[command(disable_version_flag = true)]
     Explain {
-        /// An object or an extent id
+        /// An object, with or without the s3:// prefix, or an extent id
         #[arg(value_name = "BUCKET/KEY|EXTENT")]
         subject: String,
         /// Object version [default: the latest]
@@ -34,6 +34,7 @@ pub enum PlacementCommand {
 
 pub async fn run(command: PlacementCommand) -> anyhow::Result<ExitCode> {
     let PlacementCommand::Explain { subject, version, from, connection } = command;
+    let subject = subject.strip_prefix("s3://").unwrap_or(&subject).to_owned();
     let placement =
         connection.client()?.call(endpoints::GET_PLACEMENT, &PlacementRequest { subject, version, from }).await?;
     output::print(connection.json, &placement, render(&placement))?;
@@ -68,14 +69,14 @@ fn add_extent(text: &mut Text, Extent { id, offset, length, references, stripe }
     };
     let redundancy = match stripe.survives {
         None => "currently unreadable".to_owned(),
-        Some(losses) => format!("survives the loss of {losses} chunks"),
+        Some(losses) => format!("survives the loss of {}", counted(losses, "chunk")),
     };
     text.line(format!(
-        "  stripe {}: {} chunks of {}, {} live extents ({}); {redundancy}",
+        "  stripe {}: {} chunks of {}, {} ({}); {redundancy}",
         stripe.id,
         stripe.geometry,
         bytes(stripe.chunk_bytes),
-        stripe.live_extents,
+        counted(stripe.live_extents, "live extent"),
         bytes(stripe.live_bytes)
     ));
     let mut table = Table::new(&["  CHUNK", "DRIVE", "STATE", "NODE", "ZONE", "PRESENCE", "PREFERRED DRIVE"]);

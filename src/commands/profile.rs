@@ -2,11 +2,14 @@
 
 use std::process::ExitCode;
 
+use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::profile::{
     ApplyProfileRequest, ProfilePlan, ProfilePlanRequest, Profiles, PutProfileRequest,
 };
+use cairn_admin_api::client::Client;
 use cairn_admin_api::{Empty, endpoints};
-use cairn_node::format::bytes;
+use cairn_core::Geometry;
+use cairn_node::format::{bytes, counted};
 use clap::{Args, Subcommand};
 
 use crate::connection::ConnectionArgs;
@@ -76,6 +79,9 @@ pub async fn run(command: ProfileCommand) -> anyhow::Result<ExitCode> {
 async fn put(class: String, GeometryArgs { geometry, yes, connection }: GeometryArgs) -> anyhow::Result<()> {
     let client = connection.client()?;
     let existing = client.call(endpoints::LIST_PROFILES, &Empty {}).await?.profiles;
+    if let Some(warning) = too_few_drives_warning(&client, &geometry).await {
+        output::notice(warning);
+    }
     if let Some(current) = existing.iter().find(|profile| profile.class == class && profile.geometry != geometry) {
         eprintln!("{class} will change from {} to {geometry}. This applies to new writes.", current.geometry);
         eprintln!(
@@ -86,6 +92,19 @@ async fn put(class: String, GeometryArgs { geometry, yes, connection }: Geometry
     let request = PutProfileRequest { class, geometry, allow_lower_redundancy: true };
     let profiles = client.call(endpoints::PUT_PROFILE, &request).await?;
     Ok(output::print(connection.json, &profiles, render(&profiles))?)
+}
+
+/// A warning if stripes would be narrower than `geometry`. The server rejects a geometry that cannot be written at all.
+async fn too_few_drives_warning(client: &Client, geometry: &str) -> Option<String> {
+    let geometry: Geometry = geometry.parse().ok()?;
+    let drives = client.call(endpoints::GET_STATUS, &Empty {}).await.ok()?.drives;
+    let active = drives.iter().filter(|drive| drive.state == DriveState::Active).count();
+    let written = geometry.fit(active).filter(|written| *written != geometry)?;
+    Some(format!(
+        "warning: {geometry} needs {} drives, but the cluster has {}. Until drives are added, new data is written as {written}.",
+        geometry.positions(),
+        counted(active, "active drive")
+    ))
 }
 
 async fn apply(connection: &ConnectionArgs, bucket: String, class: String, yes: bool) -> anyhow::Result<()> {
@@ -113,7 +132,7 @@ fn render_plan(plan: &ProfilePlan) -> String {
         "  up to {read} will be re-encoded into {written}; {free} is free, and the old data is reclaimed afterwards"
     ));
     text.line(format!("  this takes about {} on idle drives", duration::elapsed(plan.seconds)));
-    text.line(format!("  once re-encoded, an object survives {survives} drive failures{warning}"));
+    text.line(format!("  once re-encoded, an object survives {}{warning}", counted(survives, "drive failure")));
     text.into()
 }
 
@@ -123,7 +142,7 @@ fn render(profiles: &Profiles) -> String {
         table.row(&[
             &profile.class,
             &profile.geometry,
-            &format!("{} drives", profile.survives),
+            &counted(profile.survives, "drive"),
             &format!("{:.2}", profile.overhead),
         ]);
     }

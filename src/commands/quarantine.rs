@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use cairn_admin_api::api::quarantine::{PurgeRequest, Quarantine};
 use cairn_admin_api::{Empty, endpoints};
-use cairn_node::format::bytes;
+use cairn_node::format::{bytes, counted};
 use clap::Subcommand;
 
 use crate::connection::ConnectionArgs;
@@ -50,7 +50,10 @@ pub async fn run(command: QuarantineCommand) -> anyhow::Result<ExitCode> {
             "Delete these chunks? Newer metadata that references them will be unable to read its objects.",
         )?;
         client.call(endpoints::PURGE_QUARANTINE, &PurgeRequest { token: listing.token }).await?;
-        output::notice(format_args!("purged {} chunks; garbage collection will free their space", listing.chunks));
+        output::notice(format_args!(
+            "purged {}; garbage collection will free the space",
+            counted(listing.chunks, "chunk")
+        ));
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -61,8 +64,9 @@ pub fn warning(quarantine: &Quarantine) -> Option<String> {
 }
 
 fn summary(quarantine: &Quarantine) -> String {
-    let (chunks, size) = (quarantine.chunks, bytes(quarantine.bytes));
-    format!("{chunks} chunks ({size}) are quarantined because the metadata may have been rolled back")
+    let (chunks, size) = (counted(quarantine.chunks, "chunk"), bytes(quarantine.bytes));
+    let verb = if quarantine.chunks == 1 { "is" } else { "are" };
+    format!("{chunks} ({size}) {verb} quarantined because the metadata may have been rolled back")
 }
 
 fn render(quarantine: &Quarantine) -> String {

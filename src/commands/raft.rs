@@ -90,7 +90,8 @@ pub async fn run(command: RaftCommand) -> anyhow::Result<ExitCode> {
     if let Some(request) = request {
         status = client.call_target(target, endpoints::CHANGE_RAFT, &request).await?;
     }
-    output::print(connection.json, &status, render(&status))?;
+    let confirmation = if matches!(command, RaftCommand::ConfirmClock(_)) { "Clock confirmed.\n" } else { "" };
+    output::print(connection.json, &status, format!("{confirmation}{}", render(&status)))?;
     Ok(ExitCode::SUCCESS)
 }
 

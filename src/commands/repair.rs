@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use cairn_admin_api::api::repair::{self, Job, RepairStatus, Throttle};
 use cairn_admin_api::{Empty, endpoints};
 use cairn_loadgen::quantity::parse_size;
-use cairn_node::format::bytes;
+use cairn_node::format::{bytes, counted_phrase};
 use clap::{Args, Subcommand};
 
 use super::quarantine::{self, QuarantineCommand};
@@ -113,7 +113,8 @@ fn render(repair: &RepairStatus) -> String {
     }
     text.line(render_throttle(&repair.throttle));
     if let Some(failure) = repair.last_failure.as_ref().filter(|_| repair.failures > 0) {
-        text.line(format!("{} steps failed and were rescheduled; last error: {failure}", repair.failures));
+        let steps = counted_phrase(repair.failures, "step failed and was", "steps failed and were");
+        text.line(format!("{steps} rescheduled; last error: {failure}"));
     }
     if repair.jobs.is_empty() {
         text.line("Nothing to do");
@@ -151,7 +152,7 @@ fn job_table(jobs: &[Job]) -> String {
             None => or_dash(job.seconds_left.map(duration::estimate)),
         };
         table.row(&[
-            &job.kind.to_string(),
+            &jobs::name(job.kind),
             &job.chunks_done.to_string(),
             &bytes(job.bytes_done),
             &job.chunks_left.to_string(),

@@ -6,7 +6,7 @@ use cairn_admin_api::api::drive::{DriveReports, StartScrubRequest};
 use cairn_admin_api::{Empty, endpoints};
 use cairn_core::WallTime;
 use cairn_loadgen::quantity::parse_size;
-use cairn_node::format::{bytes, timestamp};
+use cairn_node::format::{bytes, counted_phrase, timestamp};
 use clap::Subcommand;
 
 use super::drive::report_name;
@@ -42,7 +42,8 @@ pub async fn run(command: ScrubCommand) -> anyhow::Result<ExitCode> {
         ScrubCommand::Start { drive, bytes_per_second, connection } => {
             let request = StartScrubRequest { bytes_per_second, drive };
             let reports = connection.client()?.call(endpoints::START_SCRUB, &request).await?;
-            let text = format!("{} drives are being scrubbed: see `cairn scrub status`\n", reports.drives.len());
+            let drives = counted_phrase(reports.drives.len() as u64, "drive is", "drives are");
+            let text = format!("{drives} being scrubbed: see `cairn scrub status`\n");
             output::print(connection.json, &reports, text)?;
         }
     }

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::{Empty, endpoints};
-use cairn_node::format::{bytes, counted};
+use cairn_node::format::{bytes, counted, counted_phrase};
 
 use super::quarantine;
 use crate::connection::ConnectionArgs;
@@ -80,7 +80,7 @@ fn add_data(text: &mut Text, status: &ClusterStatus) {
     let redundancy = match data.survives_drives {
         None if data.stripes_lost > 0 => "some data is lost".to_owned(),
         None if data.stripes_unreachable > 0 => "some data is unreadable until its drives return".to_owned(),
-        None if data.as_of_index.is_some() => "was written after the last redundancy check".to_owned(),
+        None if data.as_of_index.is_some() => "redundancy is being checked".to_owned(),
         None => "is waiting for the redundancy check".to_owned(),
         Some(u8::MAX) if status.stored.versions > 0 => "no object has data on the drives".to_owned(),
         Some(u8::MAX) => "nothing is stored yet".to_owned(),
@@ -96,7 +96,8 @@ fn add_data(text: &mut Text, status: &ClusterStatus) {
     text.field("Data", format!("{redundancy} ({stripes}STANDARD is {})", status.standard));
     let (narrow, to_reencode) = (data.stripes_narrow, data.stripes_to_reencode);
     if narrow + to_reencode > 0 {
-        text.field("", format!("{narrow} stripes use fewer drives than that; {to_reencode} will be re-encoded"));
+        let narrow = counted_phrase(narrow, "stripe is", "stripes are");
+        text.field("", format!("{narrow} narrower than {}; {to_reencode} will be re-encoded", status.standard));
     }
 }
 
@@ -116,7 +117,7 @@ fn add_metadata(text: &mut Text, status: &ClusterStatus) {
     text.field("Metadata", line);
     let parts = metadata.under_replicated_parts;
     if parts > 0 {
-        text.field("", format!("{parts} parts of the log are being copied to other drives"));
+        text.field("", format!("copying {} of the log to other drives", counted(parts, "part")));
     }
 }
 

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use cairn_core::clock::SystemClock;
+use cairn_node::format::counted;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -169,11 +170,11 @@ async fn wait_for_voters(dir: &Path) -> anyhow::Result<ClusterStatus> {
 
 fn banner(dir: &Path, layout: &Layout, nodes: &[RunningNode], status: &ClusterStatus) -> String {
     let mut lines = vec![format!(
-        "Cairn {}: {} node processes serve S3 (erasure coding {}, {} voters)",
+        "Cairn {}: {} node processes serve S3 (erasure coding {}, {})",
         env!("CARGO_PKG_VERSION"),
         nodes.len(),
         status.standard,
-        status.metadata.voters
+        counted(status.metadata.voters, "voter")
     )];
     lines.push(format!("{:<9}{:<18}{:>9}   {:<24}START IT AGAIN WITH", "NODE", "ID", "PID", "S3"));
     for spec in layout.nodes() {

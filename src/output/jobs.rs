@@ -1,7 +1,7 @@
 //! Describes repair jobs.
 
 use cairn_admin_api::api::repair::{Job, JobKind};
-use cairn_node::format::bytes;
+use cairn_node::format::{bytes, counted};
 
 use super::duration;
 
@@ -14,20 +14,29 @@ pub fn all_blocked(jobs: &[Job]) -> bool {
     active(jobs).next().is_some() && active(jobs).all(|job| job.blocked_by.is_some())
 }
 
+/// The name of a job in text output. JSON and metrics use the identifier of the [`JobKind`].
+pub fn name(kind: JobKind) -> String {
+    match kind {
+        JobKind::Collect => "delete garbage".to_owned(),
+        JobKind::Recode => "re-encode".to_owned(),
+        _ => kind.to_string(),
+    }
+}
+
 /// For example, `drain: 120 chunks left (1.2 GiB), 80.0 MiB/s, about 15 s`.
 pub fn summary(job: &Job) -> String {
     let unit = match job.kind {
-        JobKind::Rebuild | JobKind::Drain | JobKind::Rebalance | JobKind::Collect => "chunks",
-        JobKind::Recode | JobKind::Compact => "stripes",
-        JobKind::Profile => "objects",
-        JobKind::Pack => "small objects",
+        JobKind::Rebuild | JobKind::Drain | JobKind::Rebalance | JobKind::Collect => "chunk",
+        JobKind::Recode | JobKind::Compact => "stripe",
+        JobKind::Profile => "object",
+        JobKind::Pack => "small object",
     };
     let estimate_text = match (&job.blocked_by, job.bytes_per_second, job.seconds_left) {
         (Some(reason), ..) => format!(", waiting: {reason}"),
         (None, Some(rate), Some(seconds)) => format!(", {}/s, {}", bytes(rate), duration::estimate(seconds)),
         _ => String::new(),
     };
-    format!("{}: {} {unit} left ({}){estimate_text}", job.kind, job.chunks_left, bytes(job.bytes_left))
+    format!("{}: {} left ({}){estimate_text}", name(job.kind), counted(job.chunks_left, unit), bytes(job.bytes_left))
 }
 
 #[cfg(test)]

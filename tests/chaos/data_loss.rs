@@ -130,7 +130,8 @@ async fn three_lost_drives_lose_only_affected_objects() {
     assert_eq!(server.cli(&["unreadable", "untouched"]).1, 0);
     assert_eq!(server.cli(&["unreadable", "no-such-bucket"]).1, 1);
     let (text, code) = server.cli(&["status"]);
-    assert!(code == 3 && text.contains(&format!("{} versions are lost", lost.len())), "{text}");
+    let versions = if lost.len() == 1 { "version is" } else { "versions are" };
+    assert!(code == 3 && text.contains(&format!("{} {versions} lost", lost.len())), "{text}");
 
     // Writes still work, and deleting the lost objects restores a healthy status.
     s3.put(BUCKET, "new", seed::bytes(&mut generator, 200_000)).await.ok();

@@ -20,6 +20,7 @@ use cairn_state_machine::{Operation, Row};
 
 use super::bucket;
 use super::error::{Result, commit, invalid, not_found};
+use crate::format::counted;
 
 const BUCKETS_MAX: usize = 1000;
 
@@ -69,8 +70,8 @@ pub(super) async fn put(client: Client, request: PutProfileRequest) -> Result<Pr
         all.iter().find(|(_, row)| row.class == class).map_or((next, None), |(id, row)| (*id, Some(row.geometry)));
     let drives = active_drives(&view)?;
     if geometry.fit(drives).is_none() {
-        let required = geometry.m() + 1;
-        return Err(invalid(format_args!("{geometry} needs at least {required} drives, and {drives} are active")));
+        let (required, active) = (counted(geometry.m() + 1, "drive"), counted(drives, "active drive"));
+        return Err(invalid(format_args!("{geometry} needs at least {required}, and the cluster has {active}")));
     }
     commit(
         &client,

@@ -17,6 +17,7 @@ use super::error::{Result, conflict, unavailable};
 use super::node::NodeDirectory;
 use crate::control::voters;
 use crate::drives::names::Names;
+use crate::format::counted;
 use crate::peers::view::ClusterView;
 
 /// The timeout of a leadership transfer: several elections.
@@ -120,8 +121,11 @@ async fn remove_voter(
     if after < before && !allow_fewer {
         let name = Names::read(&client.read_stale())?.node(known.node);
         return Err(conflict(format_args!(
-            "no other node can replace node {name}: there would be {after} voters instead of {before}, which tolerate fewer \
-             failures; use --allow-fewer-voters to proceed"
+            "no other node can replace node {name}: there would be {} instead of {before}, so fewer failures would \
+             be tolerated. The number of voters is kept odd, because {} voters tolerate no more failures than {after}. \
+             Use --allow-fewer-voters to proceed",
+            counted(after, "voter"),
+            after + 1
         )));
     }
     match client.set_voter_eligibility(known.node, false).await {

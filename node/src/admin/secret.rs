@@ -83,7 +83,7 @@ async fn next_secret(cluster: &ClusterView, nodes: &[&Node]) -> Result<(Fingerpr
     let replies = broadcast(cluster, nodes, &SecretRequest::Get).await;
     if let Some(failure) = first_failure(&replies) {
         return Err(conflict(format_args!(
-            "nothing was changed, because a node is unavailable: {failure}. Start it, or skip it with --without and give it the new secret manually"
+            "nothing was changed, because a node is unavailable: {failure}. Start it, or skip it with --without and run `cairn secret renew` there afterwards"
         )));
     }
     if let Some(rotation) = rotation_in_progress(&replies) {

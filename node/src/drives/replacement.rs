@@ -34,7 +34,12 @@ use crate::environment::Environment;
 /// A drive was not added. Nothing was changed unless the variant says so.
 #[derive(Debug, thiserror::Error)]
 pub enum AddDriveError {
-    /// The name of the old drive does not identify one drive of this machine.
+    /// The old drive does not exist, or belongs to another node.
+    #[error(
+        "no drive matches {0:?} on this node: run the command on the node that owns the drive (see `cairn drive ls`)"
+    )]
+    NotOnThisNode(String),
+    /// The name of the old drive matches several drives of this node.
     #[error("on this machine, {0}")]
     Find(FindDriveError),
     /// The old drive is healthy and may hold the only copy of some data.
@@ -113,7 +118,10 @@ impl DriveAdder {
         let view = self.client.read().await.map_err(|error| unavailable(&error))?;
         let rows = drive_states(&view).map_err(|error| unavailable(&error))?;
         let names = Names::read(&view).map_err(|error| unavailable(&error))?;
-        let old = old.map(|name| names.find_drive(name, Some(self.node))).transpose().map_err(AddDriveError::Find)?;
+        let old = old.map(|name| names.find_drive(name, Some(self.node))).transpose().map_err(|error| match error {
+            FindDriveError::Unknown(name) => AddDriveError::NotOnThisNode(name),
+            FindDriveError::Ambiguous { .. } => AddDriveError::Find(error),
+        })?;
         if let Some((old, row)) = old.filter(|(_, row)| row.state != DriveState::Lost) {
             let mut lost = 1;
             for (drive, _) in rows.iter().filter(|(drive, row)| **drive != old && row.state == DriveState::Lost) {
@@ -154,8 +162,14 @@ impl DriveAdder {
         if let Err(error) = self.log_drives.reconcile().await {
             notes.push(format!("{error}; will retry"));
         }
-        let place = if old.is_some() { "instead of the old directory" } else { "with the other drives" };
-        notes.push(format!("list {} {place} at the next start", new.display()));
+        let change = match old {
+            Some((_, row)) if row.label == label(&dir) => None,
+            Some((_, row)) => Some(format!("replace {} with {}", row.label, new.display())),
+            None => Some(format!("list {} with the other drives", new.display())),
+        };
+        notes.extend(
+            change.map(|change| format!("Before the next start, {change} in the configuration or on the command line")),
+        );
         let is_other_in_service = |drive: DriveId| {
             old.is_none_or(|(old, _)| old != drive)
                 && rows.get(&drive).is_some_and(|row| matches!(row.state, DriveState::Active | DriveState::Draining))

@@ -19,6 +19,7 @@ use crate::config::node::NodeConfig;
 use crate::config::state_dir::{CLUSTER_FILE, NODE_FILE};
 use crate::drives::discovery::{self, DiscoveryError};
 use crate::drives::raft_identity::FIRST_VOTER;
+use crate::format::counted;
 use crate::setup::{self, CreatedFile, NodeSetup, SetupOptions};
 
 #[derive(Debug, thiserror::Error)]
@@ -93,7 +94,10 @@ pub fn run(options: &SetupOptions, paths: &[PathBuf], state: &Path) -> Result<No
     Ok(NodeSetup {
         cluster: identity.cluster.to_string(),
         node: Some(identity.node.to_string()),
-        summary: format!("converted the server and its {} drives into the first node of a cluster", dirs.len()),
+        summary: format!(
+            "converted the server and its {} into the first node of a cluster",
+            counted(dirs.len(), "drive")
+        ),
         files: vec![
             CreatedFile { path: cluster, purpose: "cluster id and secret (keep private)" },
             CreatedFile { path: node.clone(), purpose: "node configuration" },

@@ -20,6 +20,7 @@ use crate::config::log_retention::LogRetention;
 use crate::drives::locked::LockedDrives;
 use crate::drives::raft_identity::FIRST_VOTER;
 use crate::environment::Environment;
+use crate::format::counted;
 use crate::setup::{self, CreatedFile, NodeDir, NodeSetup, SetupError, SetupOptions};
 
 /// Creates the node. It can be repeated after an interruption.
@@ -62,10 +63,10 @@ pub fn run(options: &SetupOptions, drives: &[PathBuf]) -> Result<NodeSetup, Setu
         cluster: cluster.cluster.to_string(),
         node: Some(locked.node().to_string()),
         summary: format!(
-            "created node {}, the first node of cluster {}, with {} drives",
+            "created node {}, the first node of cluster {}, with {}",
             locked.node(),
             cluster.cluster,
-            drives.len()
+            counted(drives.len(), "drive")
         ),
         files: vec![
             CreatedFile { path: path.clone(), purpose: "node configuration" },

@@ -17,6 +17,7 @@ use crate::config::join_token::{JoinToken, SEEDS_MAX};
 use crate::config::node::NodeConfig;
 use crate::config::node_tls;
 use crate::config::state_dir::NODE_FILE;
+use crate::format::counted;
 use crate::peers::node_info::{self, NodeInfoResponse};
 use crate::setup::{self, CreatedFile, NodeDir, NodeSetup, SetupError, SetupOptions};
 
@@ -57,7 +58,11 @@ pub async fn run(options: &SetupOptions, drives: &[PathBuf], token: JoinToken) -
     Ok(NodeSetup {
         cluster: cluster.cluster.to_string(),
         node: known.first().map(|(_, identity)| identity.node.to_string()),
-        summary: format!("this machine will join cluster {}{as_node}, with {} drives", cluster.cluster, drives.len()),
+        summary: format!(
+            "this machine will join cluster {}{as_node}, with {}",
+            cluster.cluster,
+            counted(drives.len(), "drive")
+        ),
         files: vec![
             CreatedFile { path: path.clone(), purpose: "node configuration" },
             CreatedFile { path: cluster_path, purpose: "cluster id and secret (keep private)" },

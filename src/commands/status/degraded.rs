@@ -1,6 +1,7 @@
 //! The lines of `cairn status` that count degraded objects. They are omitted while nothing is degraded.
 
 use cairn_admin_api::api::status::DegradedObjects;
+use cairn_node::format::counted_phrase;
 
 use crate::output::{Text, duration};
 
@@ -15,18 +16,19 @@ pub fn render(degraded: &DegradedObjects, now_ms: u64) -> String {
     let total = &degraded.total;
     let mut counts = vec![format!("{} fully redundant", total.healthy.objects)];
     counts.extend(total.by_margin.iter().rev().map(|(margin, count)| match margin {
-        0 => format!("{} have no redundancy left", count.objects),
-        1 => format!("{} survive 1 more loss", count.objects),
-        _ => format!("{} survive {margin} more losses", count.objects),
+        0 => format!("{} no redundancy left", counted_phrase(count.objects, "has", "have")),
+        1 => format!("{} 1 more loss", counted_phrase(count.objects, "survives", "survive")),
+        _ => format!("{} {margin} more losses", counted_phrase(count.objects, "survives", "survive")),
     }));
     let truncated = if degraded.truncated { " (incomplete count)" } else { "" };
     text.field("Objects", format!("{}{truncated}; degraded for {age}", counts.join(", ")));
+    let versions = |count| counted_phrase(count, "version is", "versions are");
     let unreadable = match (total.lost.versions, total.unreachable.versions) {
         (0, 0) => return text.into(),
-        (0, unreachable) => format!("{unreachable} versions are unreadable until their drives return"),
-        (lost, 0) => format!("{lost} versions are lost"),
+        (0, unreachable) => format!("{} unreadable until the drives return", versions(unreachable)),
+        (lost, 0) => format!("{} lost", versions(lost)),
         (lost, unreachable) => {
-            format!("{lost} versions are lost, {unreachable} are unreadable until their drives return")
+            format!("{} lost, {} unreadable until the drives return", versions(lost), versions(unreachable))
         }
     };
     text.field("", format!("{unreadable}: `cairn unreadable` lists them"));

@@ -27,7 +27,7 @@ use futures::future::join_all;
 use crate::admin::error::Result;
 use crate::admin::status::StatusService;
 use crate::drives::names::Names;
-use crate::format::counted;
+use crate::format::{counted, counted_phrase};
 use crate::peers::node_info;
 use crate::peers::view::ClusterView;
 
@@ -69,10 +69,11 @@ pub(in crate::admin) async fn check(service: Arc<StatusService>, request: CanSto
     }
     let unreadable = count_unreadable(view, unavailable).await?;
     if unreadable > 0 {
-        reasons.push(format!("{unreadable} stripes could not be read without its drives"));
+        reasons.push(format!("{} could not be read without its drives", counted(unreadable, "stripe")));
     }
     if status.data.chunks_missing > 0 {
-        reasons.push(format!("{} chunks are missing and not rebuilt yet", status.data.chunks_missing));
+        let chunks = counted_phrase(status.data.chunks_missing, "chunk is", "chunks are");
+        reasons.push(format!("{chunks} missing and not rebuilt yet"));
     }
     Ok(verdict(reasons))
 }
@@ -97,7 +98,8 @@ async fn ready_nodes(cluster: &ClusterView, drives: &Drives, nodes: &[Node], sto
 /// The reasons why a remaining node could not write.
 fn writers(geometry: Geometry, left: &BTreeSet<DriveId>, present: &ReadyNodes) -> Vec<String> {
     if geometry.fit(left.len()).is_none() {
-        return vec![format!("{} would be left, and data of {geometry} needs more", counted(left.len(), "drive"))];
+        let (left, required) = (counted(left.len(), "drive"), geometry.m() + 1);
+        return vec![format!("{left} would be left, and writes with {geometry} need at least {required}")];
     }
     let short = present.iter().filter_map(|(node, writes_to)| {
         let reached = writes_to.as_ref()?.intersection(left).count();
@@ -123,7 +125,10 @@ fn voters(nodes: &[Node], ready: &BTreeSet<NodeId>, stopping: &Node) -> Vec<Stri
         nodes.iter().filter(|node| node.id != stopping.id && !is_ready(&node)).map(Node::name).collect();
     let down_note =
         if down.is_empty() { String::new() } else { format!("; down or still starting: {}", down.join(", ")) };
-    vec![format!("{left} of {} voters would be left, and a quorum needs {majority}{down_note}", voters.len())]
+    vec![format!(
+        "{left} of {} would be left, and a quorum needs {majority}{down_note}",
+        counted(voters.len(), "voter")
+    )]
 }
 
 /// Counts the stripes that would have more than m chunks unavailable without these drives.

@@ -25,6 +25,7 @@ use cairn_state_machine::{RowError, RowSource};
 use super::{capacity, degraded, engine};
 use crate::admin::quarantine;
 use crate::drives::names::Names;
+use crate::format::{counted, counted_phrase};
 
 /// The inputs of the status other than the rows.
 pub(super) struct Sources<'a> {
@@ -117,17 +118,19 @@ fn data_reasons(scan: &Redundancy, drives: &[Drive], faults_waiting: usize) -> V
     }
     let unreadable = scan.stripes_lost + scan.stripes_unreachable;
     let counts = [
-        (scan.stripes_lost, "stripes have too few chunks to be read"),
-        (scan.stripes_unreachable, "stripes cannot be read, because drives are unreachable"),
-        (scan.stripes_degraded.saturating_sub(unreadable), "stripes are degraded"),
-        (scan.stripes_needing_a_drive, "stripes need a drive or free space before they can be repaired"),
-        (scan.drives_unlisted, "drives could not list their chunks"),
-        (faults_waiting as u64, "chunks were reported as damaged and have not been checked yet"),
+        (scan.stripes_lost, "stripe has", "stripes have", "too few chunks to be read"),
+        (scan.stripes_unreachable, "stripe", "stripes", "cannot be read, because drives are unreachable"),
+        (scan.stripes_degraded.saturating_sub(unreadable), "stripe is", "stripes are", "degraded"),
+        (scan.stripes_needing_a_drive, "stripe needs", "stripes need", "a drive or free space to be repaired"),
+        (scan.drives_unlisted, "drive could not list its", "drives could not list their", "chunks"),
+        (faults_waiting as u64, "chunk was", "chunks were", "reported as damaged and not checked yet"),
     ];
-    reasons.extend(counts.iter().filter(|(count, _)| *count > 0).map(|(count, text)| format!("{count} {text}")));
+    for (count, one, many, rest) in counts.into_iter().filter(|(count, ..)| *count > 0) {
+        reasons.push(format!("{} {rest}", counted_phrase(count, one, many)));
+    }
     for drive in drives {
         if drive.state == DriveState::Lost && drive.chunks > 0 {
-            reasons.push(format!("{} chunks of {} are still to be rebuilt", drive.chunks, drive.label));
+            reasons.push(format!("{} of {} must still be rebuilt", counted(drive.chunks, "chunk"), drive.label));
         }
         if let Some(problem) = drive.problem.as_ref().filter(|_| drive.state == DriveState::Active) {
             reasons.push(format!("{}: {problem}", drive.label));
@@ -144,7 +147,11 @@ fn log_reasons(metadata: &MetadataRedundancy, drives: &[Drive]) -> Vec<String> {
         excluded.map(|(id, drive)| format!("the operation log does not use {}: {}", label(id), drive.reason)).collect();
     if metadata.under_replicated_parts > 0 {
         let (parts, copies) = (metadata.under_replicated_parts, metadata.copies);
-        reasons.push(format!("{parts} parts of the operation log are stored on fewer than {copies} drives"));
+        reasons.push(format!(
+            "the operation log has {} on fewer than {}",
+            counted(parts, "part"),
+            counted(copies, "drive")
+        ));
     }
     reasons
 }
