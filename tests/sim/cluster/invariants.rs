@@ -10,7 +10,7 @@ use cairn_state_machine::row::table_end;
 use cairn_state_machine::rows::quarantine::QuarantineRow;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::DriveState;
-use cairn_state_machine::{Row, RowSource, Table};
+use cairn_state_machine::{Row, RowError, RowSource, Table};
 
 use super::machine::RunningNode;
 
@@ -42,16 +42,25 @@ impl InvariantChecker {
     }
 
     /// Checks the row invariants, and that new chunks were committed only to active drives.
+    ///
+    /// The checker reads runs from the simulated disk, so it meets injected read errors too, and then skips this round.
+    /// Any other error, such as a checksum mismatch, fails the test.
     pub fn check_rows(&mut self, view: &View) {
-        let quarantine = QuarantineRow::get(view, &()).unwrap().unwrap_or_default();
+        if let Err(error) = self.try_check_rows(view) {
+            assert!(format!("{error:?}").contains("reason: Io(Os { code: 5,"), "cannot read the rows: {error:?}");
+        }
+    }
+
+    fn try_check_rows(&mut self, view: &View) -> Result<(), RowError> {
+        let quarantine = QuarantineRow::get(view, &())?.unwrap_or_default();
         assert_eq!(quarantine.rollback_before.0, 0, "a crash or a partition was mistaken for a rollback");
-        let found = cairn_state_machine::check::check(view).unwrap();
+        let found = cairn_state_machine::check::check(view)?;
         assert!(found.is_empty(), "at {:?}: {found:#?}", view.index());
         let index = view.index().0;
         if index <= self.index {
-            return;
+            return Ok(());
         }
-        let (drives, chunks) = (drive_states(view).unwrap(), chunks(view));
+        let (drives, chunks) = (drive_states(view)?, chunks(view)?);
         for (drive, chunk) in chunks.difference(&self.chunks) {
             let row = &drives[drive];
             let closed = row.state != DriveState::Active && row.since.0 <= self.index;
@@ -64,10 +73,11 @@ impl InvariantChecker {
         }
         (self.index, self.chunks) = (index, chunks);
         self.checks += 1;
+        Ok(())
     }
 }
 
-fn chunks(view: &View) -> BTreeSet<(DriveId, ChunkName)> {
+fn chunks(view: &View) -> Result<BTreeSet<(DriveId, ChunkName)>, RowError> {
     let (table, mut found) = (Table::Stripe, BTreeSet::new());
     view.scan(&[table as u8], Some(&table_end(table)), &mut |key, value| {
         let row = StripeRow::decode(key, value).unwrap();
@@ -76,7 +86,6 @@ fn chunks(view: &View) -> BTreeSet<(DriveId, ChunkName)> {
             found.insert((placed.drive, ChunkName { stripe, position, write: placed.write }));
         }
         ControlFlow::Continue(())
-    })
-    .unwrap();
-    found
+    })?;
+    Ok(found)
 }

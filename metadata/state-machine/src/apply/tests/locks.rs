@@ -188,20 +188,21 @@ fn lock_expires_by_confirmed_time_not_wall_clock() {
     let until = later(&harness, 60_000);
     let lock = VersionLock { retention: Some(Retention { mode: RetentionMode::Compliance, until }), legal_hold: None };
     let version = put_locked(&mut harness, bucket, "k", Some(lock));
-    let mut at = |machine_version, confirmed, operation| {
+    let mut at = |confirmed, operation| {
         harness.index.0 += 1;
         let request = Some(harness.request(GATEWAY));
         let proposals = vec![Proposal { request, operations: vec![operation], authors: None }];
+        let machine_version = crate::STATE_MACHINE_VERSION;
         let batch =
             Batch { machine_version, time: WallTime(until.0 + 10 * 365 * DAY), proposals, confirmed_time: confirmed };
         let mut applied = apply(&harness.rows, harness.index, &batch).unwrap();
         (applied.outcomes.remove(0).remove(0), applied.effects)
     };
     let before = Some(WallTime(until.0 - 1));
-    assert_eq!(at(5, before, delete_exactly(bucket, "k", version, BYPASS)).0, LOCKED);
-    assert_eq!(at(5, before, retain(bucket, version, None, BYPASS)).0, LOCKED);
-    for (machine_version, confirmed) in [(5, Some(until)), (5, None), (4, before)] {
-        let (outcome, _) = at(machine_version, confirmed, delete_exactly(bucket, "k", version, None));
-        assert!(matches!(outcome, Outcome::Deleted { .. }), "{machine_version} {confirmed:?} {outcome:?}");
+    assert_eq!(at(before, delete_exactly(bucket, "k", version, BYPASS)).0, LOCKED);
+    assert_eq!(at(before, retain(bucket, version, None, BYPASS)).0, LOCKED);
+    for confirmed in [Some(until), None] {
+        let (outcome, _) = at(confirmed, delete_exactly(bucket, "k", version, None));
+        assert!(matches!(outcome, Outcome::Deleted { .. }), "{confirmed:?} {outcome:?}");
     }
 }
