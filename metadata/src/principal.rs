@@ -109,6 +109,7 @@ fn authors_per_operation(operations: &[Operation], each: &[Option<Arc<str>>]) ->
 #[cfg(test)]
 mod tests {
     use cairn_core::{SessionId, StripeId, WriteId};
+    use cairn_state_machine::operation::IdentityChange;
     use cairn_state_machine::rows::profile::ProfileId;
 
     use super::*;
@@ -118,7 +119,7 @@ mod tests {
     }
 
     fn remove(id: &str) -> Operation {
-        Operation::RemoveAccessKey { id: id.into() }
+        Operation::from(IdentityChange::RemoveKey(id.into()))
     }
 
     fn from(first: u16, key: Option<&str>) -> Author {

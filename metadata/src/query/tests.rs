@@ -38,7 +38,7 @@ pub(super) fn object(index: u64, marker: bool) -> ObjectRow {
         true => VersionKind::DeleteMarker,
         false => VersionKind::Object { attributes, content: Content::Ranges(vec![]) },
     };
-    ObjectRow { version: at(index), null: false, modified: WallTime(index), kind, older_null: None }
+    ObjectRow { version: at(index), null: false, modified: WallTime(index), kind, older_null: None, writer: None }
 }
 
 pub(super) fn key(text: &str) -> ObjectKey {
@@ -84,6 +84,7 @@ fn buckets_are_found_and_listed_by_name() {
             lock: None,
             quota: None,
             access_changed: None,
+            rate_limit: None,
         };
         put(&mut rows, &id, &row);
     }

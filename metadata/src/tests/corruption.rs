@@ -38,7 +38,7 @@ fn entry_corrupt_on_all_drives_prevents_start() {
         let node = world.start().await.unwrap();
         let client = gateway(&node).await;
         let encrypted_secret = vec![FILL_BYTE; 20_000].into();
-        client.propose(vec![Operation::PutAccessKey { id: "x".into(), encrypted_secret, root: false }]).await.unwrap();
+        client.propose(vec![Operation::PutRootKey { id: "x".into(), encrypted_secret }]).await.unwrap();
         for value in 0..40 {
             client.propose(vec![write("a", value)]).await.unwrap();
         }

@@ -30,7 +30,7 @@ fn writers(entries: &[LogEntry]) -> Vec<(u64, Option<String>)> {
         let LogContent::Batch(batch) = &entry.content else { continue };
         for proposal in &batch.proposals {
             for (place, operation) in proposal.operations.iter().enumerate() {
-                let Operation::PutAccessKey { encrypted_secret, .. } = operation else { continue };
+                let Operation::PutRootKey { encrypted_secret, .. } = operation else { continue };
                 let value = u64::from_be_bytes(encrypted_secret.as_slice().try_into().unwrap());
                 found.push((value, proposal.author(place).map(str::to_owned)));
             }

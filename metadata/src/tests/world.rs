@@ -149,11 +149,7 @@ pub(super) async fn gateway(node: &MetadataNode) -> Client {
 
 /// Access keys serve as registers: any id and any short secret are accepted, and the last write wins.
 pub(super) fn write(register: &str, value: u64) -> Operation {
-    Operation::PutAccessKey {
-        id: register.to_owned(),
-        encrypted_secret: value.to_be_bytes().to_vec().into(),
-        root: false,
-    }
+    Operation::PutRootKey { id: register.to_owned(), encrypted_secret: value.to_be_bytes().to_vec().into() }
 }
 
 pub(super) fn value_of(view: &View, register: &str) -> Option<u64> {

@@ -18,7 +18,9 @@ mod context;
 mod extent;
 mod garbage;
 mod guard;
+mod identity;
 mod inline;
+mod limit;
 mod manifest;
 mod member;
 mod object;
@@ -27,6 +29,7 @@ mod quarantine;
 mod quota;
 mod repair;
 mod request;
+mod rewrap;
 mod session;
 mod slice;
 mod stripe;
@@ -107,7 +110,7 @@ fn apply_operation<S: RowSource + ?Sized>(
     operation: &Operation,
 ) -> Result<Outcome, RowError> {
     rows.begin();
-    match guard::check(rows, operation).and_then(|operation| dispatch(rows, context, operation)) {
+    match guard::check(rows, context, operation).and_then(|operation| dispatch(rows, context, operation)) {
         Ok(outcome) => {
             rows.commit();
             context.record_success(operation.unguarded());
@@ -131,16 +134,14 @@ fn dispatch<S: RowSource + ?Sized>(
         return cluster::bootstrap(rows, context, operation);
     }
     if rows.get::<ClusterRow>(&())?.ok_or(Rejection::NotBootstrapped)?.full.is_some() {
-        capacity::admit(rows, operation)?;
+        capacity::admit(operation)?;
     }
     match operation {
         Operation::Bootstrap { .. } => unreachable!("handled above"),
         Operation::Guarded(..) => Err(malformed("guards cannot be nested")),
         Operation::UpgradeStateMachine { to } => cluster::upgrade(rows, context, *to),
-        Operation::PutAccessKey { id, encrypted_secret, root } => {
-            cluster::put_access_key(rows, context, id, encrypted_secret, *root)
-        }
-        Operation::RemoveAccessKey { id } => cluster::remove_access_key(rows, id),
+        Operation::PutRootKey { id, encrypted_secret } => identity::put_root_key(rows, context, id, encrypted_secret),
+        Operation::Identity(changes) => identity::apply(rows, context, changes),
         Operation::RegisterSession { id, kind, node } => session::register(rows, context, *id, *kind, *node),
         Operation::RenewSession { id, write_watermark, read_watermark } => {
             session::renew(rows, context, *id, *write_watermark, *read_watermark)
@@ -160,6 +161,7 @@ fn dispatch<S: RowSource + ?Sized>(
         Operation::ReportFull(node, full) => capacity::report(rows, *node, *full),
         Operation::SetVoterEligibility(node, may) => member::set_voter_eligibility(rows, context, *node, *may),
         Operation::SetQuota(id, quota) => quota::set(rows, *id, *quota),
+        Operation::SetLimits(scope, limits) => limit::set(rows, context, *scope, *limits),
         Operation::SetBucketLimit(owner, limit) => quota::set_bucket_limit(rows, owner, *limit),
         Operation::CreateBucket { name, owner, lock, acl } => {
             bucket::create(rows, context, name, owner, *lock, acl.as_ref())
@@ -209,6 +211,7 @@ fn dispatch<S: RowSource + ?Sized>(
                 lock: *lock,
                 acl: acl.clone(),
                 encryption: encryption.clone(),
+                writer: context.writer,
             };
             upload::create(rows, context, *bucket, key, row)
         }
@@ -243,6 +246,7 @@ fn dispatch<S: RowSource + ?Sized>(
         Operation::SetObjectAcl { bucket, key, version, acl } => {
             object::set_acl(rows, (*bucket, key, *version), acl.as_ref())
         }
+        Operation::RewrapKey(rewrap) => rewrap::apply(rows, rewrap),
         Operation::MoveDrive(moved) => topology::move_drive(rows, *moved),
         Operation::ControlRepair(command) => repair::apply_command(rows, context, *command),
         Operation::Profile(change) => profile::change(rows, context, change),

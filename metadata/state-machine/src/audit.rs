@@ -1,11 +1,11 @@
 //! Verifies the ledgers and reference counts against the rows at one log index (invariant 11).
 //!
-//! The audit runs in bounded steps. Its memory grows with the number of buckets, drives and open uploads, but not with
+//! The audit runs in bounded steps. Its memory grows with the number of buckets, users, drives and open uploads, but not with
 //! the number of objects.
 //!
 //! ```text
 //! pass 1, all rows in key order
-//!   usage per bucket, drive and upload   -> counted, and compared with the ledger rows at the end
+//!   usage per owner, drive and upload    -> counted, and compared with the ledger rows at the end
 //!   each reference, each live extent     -> its target's hash is added to one of 4,096 sums
 //!   each recorded reference count        -> subtracted from the same sum
 //! pass 2, only if a sum is not zero
@@ -24,9 +24,10 @@ use std::collections::BTreeMap;
 use cairn_core::{BucketId, BucketName, DriveId, ExtentId, StripeId, WriteId};
 
 use crate::row::{Row, Table};
-use crate::rows::bucket::{BucketLedgerRow, BucketRow};
+use crate::rows::bucket::{BucketLedgerRow, BucketRow, Usage};
 use crate::rows::extent::{ExtentPlace, ExtentRow};
 use crate::rows::garbage::GarbageRow;
+use crate::rows::identity::{EntityId, EntityRow};
 use crate::rows::inline::InlineLedgerRow;
 use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow, ManifestState};
 use crate::rows::object::{Content, ObjectRow, OlderVersionRow};
@@ -135,7 +136,9 @@ pub struct Audit {
     counted: Ledger,
     recorded: Ledger,
     bucket_names: BTreeMap<BucketId, BucketName>,
-    buckets_of_uploads: BTreeMap<UploadId, BucketId>,
+    accounts_of_buckets: BTreeMap<BucketId, EntityId>,
+    /// The bucket and the writer of each upload.
+    uploads: BTreeMap<UploadId, (BucketId, Option<EntityId>)>,
     stripes: u64,
     extents: u64,
     mismatches: Vec<Mismatch>,
@@ -149,6 +152,9 @@ struct Ledger {
     uploads: BTreeMap<UploadId, UploadLedgerRow>,
     bucket_uploads: BTreeMap<BucketId, BucketUploadsRow>,
     buckets_of_owners: BTreeMap<String, u64>,
+    usage: BTreeMap<EntityId, Usage>,
+    /// The entities of each account, by kind.
+    entities: BTreeMap<EntityId, [u64; 6]>,
     inline: InlineLedgerRow,
 }
 
@@ -163,7 +169,8 @@ impl Default for Audit {
             counted: Ledger::default(),
             recorded: Ledger::default(),
             bucket_names: BTreeMap::new(),
-            buckets_of_uploads: BTreeMap::new(),
+            accounts_of_buckets: BTreeMap::new(),
+            uploads: BTreeMap::new(),
             stripes: 0,
             extents: 0,
             mismatches: Vec::new(),
@@ -290,6 +297,7 @@ impl Audit {
             let id = BucketRow::parse_key(key)?;
             self.counted.buckets.entry(id).or_default();
             let row = BucketRow::decode(key, value)?;
+            self.accounts_of_buckets.extend(row.charged_account().map(|account| (id, account)));
             *self.counted.buckets_of_owners.entry(row.owner).or_default() += 1;
             self.bucket_names.insert(id, row.name);
         } else if is(Table::Owner) {
@@ -297,11 +305,20 @@ impl Audit {
             if buckets > 0 {
                 self.recorded.buckets_of_owners.insert(OwnerRow::parse_key(key)?, buckets);
             }
+        } else if is(Table::Entity) {
+            let (id, row) = (EntityRow::parse_key(key)?, EntityRow::decode(key, value)?);
+            self.recorded.entities.extend(row.counts.filter(|counts| *counts != [0; 6]).map(|counts| (id, counts)));
+            if id != EntityId::DEFAULT_ACCOUNT {
+                self.counted.entities.entry(row.entity.name_key().account).or_default()[row.entity.kind() as usize] +=
+                    1;
+            }
         } else if is(Table::Upload) {
             let (bucket, _, upload) = UploadRow::parse_key(key)?;
             self.counted.uploads.insert(upload, UploadLedgerRow::default());
             self.counted.bucket_uploads.entry(bucket).or_default().uploads += 1;
-            self.buckets_of_uploads.insert(upload, bucket);
+            self.uploads.insert(upload, (bucket, UploadRow::decode(key, value)?.writer));
+        } else if is(Table::Usage) {
+            self.recorded.usage.insert(Usage::parse_key(key)?, Usage::decode(key, value)?);
         } else if is(Table::Stripe) {
             self.stripes += 1;
             let row = StripeRow::decode(key, value)?;
@@ -333,6 +350,12 @@ impl Audit {
         Ok(())
     }
 
+    fn count_usage(&mut self, bucket: BucketId, writer: Option<EntityId>, usage: Usage) {
+        for payer in self.accounts_of_buckets.get(&bucket).copied().into_iter().chain(writer) {
+            *self.counted.usage.entry(payer).or_default() += usage;
+        }
+    }
+
     fn is_summing(&self) -> bool {
         matches!(self.pass, Pass::Sums)
     }
@@ -346,6 +369,7 @@ impl Audit {
     ) -> Result<(), RowError> {
         let object = row.object();
         if self.is_summing() {
+            self.count_usage(bucket, row.writer, row.usage());
             let ledger = self.counted.buckets.entry(bucket).or_default();
             ledger.objects += u64::from(newest && object.is_some());
             ledger.versions += 1;
@@ -436,9 +460,10 @@ impl Audit {
                 self.report(item.to_string(), count.recorded.to_string(), count.counted.to_string());
             }
         }
-        for (upload, bucket) in &self.buckets_of_uploads {
-            let of_upload = self.counted.uploads.get(upload).copied().unwrap_or_default();
-            let of_bucket = self.counted.bucket_uploads.entry(*bucket).or_default();
+        for (upload, (bucket, writer)) in core::mem::take(&mut self.uploads) {
+            let of_upload = self.counted.uploads.get(&upload).copied().unwrap_or_default();
+            self.count_usage(bucket, writer, of_upload.usage());
+            let of_bucket = self.counted.bucket_uploads.entry(bucket).or_default();
             of_bucket.bytes += of_upload.bytes;
             of_bucket.parts += u64::from(of_upload.parts);
         }
@@ -451,6 +476,12 @@ impl Audit {
         found.extend(differences(counted, recorded, |id| format!("uploads to bucket {}", name(id))));
         let (counted, recorded) = (&self.counted.buckets_of_owners, &self.recorded.buckets_of_owners);
         found.extend(differences(counted, recorded, |owner| format!("buckets of owner {owner}")));
+        found.extend(differences(&self.counted.entities, &self.recorded.entities, |id| {
+            format!("entities of account {id}")
+        }));
+        found.extend(differences(&self.counted.usage, &self.recorded.usage, |id| {
+            format!("usage of account or user {id}")
+        }));
         if self.counted.inline != self.recorded.inline {
             let (recorded, counted) = (format!("{:?}", self.recorded.inline), format!("{:?}", self.counted.inline));
             found.push(("inline extents".into(), recorded, counted));

@@ -4,6 +4,7 @@
 //! per row. They recompute everything and share only the row types with the code that maintains the rows.
 
 mod contents;
+mod identity;
 mod ledgers;
 mod loaded;
 mod sessions;
@@ -55,6 +56,7 @@ pub const CHECKERS: &[Checker] = &[
     Checker { name: "stripe_live_counts_balance", invariant: 11, run: contents::stripe_live_counts_balance },
     Checker { name: "bucket_ledgers_balance", invariant: 11, run: ledgers::bucket_ledgers_balance },
     Checker { name: "owner_ledgers_balance", invariant: 11, run: ledgers::owner_ledgers_balance },
+    Checker { name: "usage_ledgers_balance", invariant: 11, run: ledgers::usage_ledgers_balance },
     Checker { name: "inline_ledger_balances", invariant: 11, run: ledgers::inline_ledger_balances },
     Checker { name: "drive_ledgers_balance", invariant: 11, run: ledgers::drive_ledgers_balance },
     Checker { name: "upload_ledgers_balance", invariant: 11, run: uploads::upload_ledgers_balance },
@@ -62,6 +64,8 @@ pub const CHECKERS: &[Checker] = &[
     Checker { name: "locks_require_versioning", invariant: 12, run: versions::locks_require_versioning },
     Checker { name: "manifests_are_complete", invariant: 13, run: contents::manifests_are_complete },
     Checker { name: "rows_are_bounded", invariant: 13, run: sessions::rows_are_bounded },
+    Checker { name: "identity_indexes_match", invariant: 18, run: identity::identity_indexes_match },
+    Checker { name: "identity_references_exist", invariant: 18, run: identity::identity_references_exist },
 ];
 
 pub fn check(rows: &(impl RowSource + ?Sized)) -> Result<Vec<Violation>, RowError> {

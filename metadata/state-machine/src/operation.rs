@@ -14,9 +14,11 @@ mod content;
 mod description;
 mod drive;
 mod guard;
+mod identity_change;
 mod profile_change;
 mod repair_command;
 mod requirements;
+mod rewrap;
 
 use cairn_core::{
     BucketId, BucketName, ChunkName, ClusterId, DriveId, ExtentId, Geometry, LogIndex, NodeId, ObjectKey, SessionId,
@@ -30,6 +32,7 @@ use crate::rows::bucket::{Quota, Versioning};
 use crate::rows::config::{BucketConfig, ConfigKind};
 use crate::rows::encryption::Encryption;
 use crate::rows::garbage::{GarbageKey, chunk_name};
+use crate::rows::limit::{LimitRow, LimitScope};
 use crate::rows::lock::{BucketLock, Bypass, Retention, VersionLock};
 use crate::rows::manifest::ManifestId;
 use crate::rows::object::{Attributes, Checksum, ContentHeaders, Etag};
@@ -45,8 +48,10 @@ pub use content::{ByteRange, CompletedPart, NewContent, NewExtent, NewPlace};
 pub use description::Description;
 pub use drive::{DriveMove, Location, NewDrive};
 pub use guard::{Guard, ObjectGuard};
+pub use identity_change::IdentityChange;
 pub use profile_change::ProfileChange;
 pub use repair_command::RepairCommand;
+pub use rewrap::{Rewrap, RewrapTarget};
 
 /// The maximum number of rows that one operation may read or write (invariant 13).
 pub const OPERATION_ROWS_MAX: usize = 4096;
@@ -82,15 +87,13 @@ pub enum Operation {
         #[n(7)]
         voter: u64,
     },
-    /// Adds an access key or replaces its secret. The `root` flag of an existing key is not changed.
+    /// Adds a root key or replaces its secret.
     #[n(1)]
-    PutAccessKey {
+    PutRootKey {
         #[n(0)]
         id: String,
         #[n(1)]
         encrypted_secret: ByteVec,
-        #[n(2)]
-        root: bool,
     },
     /// Registers a session. Idempotent while the session is alive.
     ///
@@ -315,12 +318,6 @@ pub enum Operation {
     GarbageCollected {
         #[n(0)]
         garbage: Vec<GarbageKey>,
-    },
-    /// Removes an access key, unless it is the last root key.
-    #[n(23)]
-    RemoveAccessKey {
-        #[n(0)]
-        id: String,
     },
     /// Starts a multipart upload. The fields become the attributes of the completed object.
     #[n(24)]
@@ -598,4 +595,13 @@ pub enum Operation {
     /// Sets or removes the bucket limit of an owner; with the empty id, of every owner that has none.
     #[n(92)]
     SetBucketLimit(#[n(0)] String, #[n(1)] Option<u64>),
+    /// Changes users, groups, roles, policies, accounts and access keys, all or nothing.
+    #[n(100)]
+    Identity(#[n(0)] Vec<IdentityChange>),
+    /// Replaces the rate limit and the quota of a bucket, account, user or role. Existing objects are kept.
+    #[n(110)]
+    SetLimits(#[n(0)] LimitScope, #[n(1)] LimitRow),
+    /// Wraps the data key of a version or an upload with another master key. Compare-and-set.
+    #[n(120)]
+    RewrapKey(#[n(0)] Rewrap),
 }

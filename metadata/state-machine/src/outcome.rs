@@ -3,6 +3,7 @@
 use cairn_core::{BucketId, LogIndex, VersionId, WallTime};
 use minicbor::{Decode, Encode};
 
+use crate::rows::limit::LimitScope;
 use crate::rows::upload::UploadId;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -181,7 +182,7 @@ pub enum Rejection {
     #[n(32)]
     #[error("Object Lock requires versioning to be enabled on the bucket")]
     VersioningRequired,
-    /// The access key, bucket configuration or object that authorized the request has changed. Authorize it again.
+    /// A credential, policy, bucket configuration or object that authorized the request has changed. Authorize it again.
     #[n(33)]
     #[error("the authorization is no longer valid")]
     AuthorizationChanged,
@@ -209,11 +210,56 @@ pub enum Rejection {
     #[error("the chunk is quarantined")]
     Quarantined,
     #[n(91)]
-    #[error("the limit of {limit} buckets for this user is reached")]
+    #[error("the limit of {limit} buckets for this account is reached")]
     TooManyBuckets {
         #[n(0)]
         limit: u64,
     },
+    /// Another entity of the same kind, or another access key, has this name.
+    #[n(100)]
+    #[error("the name is already in use")]
+    NameTaken,
+    #[n(101)]
+    #[error("it is still in use by {by}")]
+    EntityInUse {
+        #[n(0)]
+        by: String,
+    },
+    #[n(102)]
+    #[error("the limit of {limit} {what} is reached")]
+    LimitExceeded {
+        #[n(0)]
+        what: String,
+        #[n(1)]
+        limit: u64,
+    },
+    #[n(103)]
+    #[error("the last enabled root key cannot be disabled or removed")]
+    LastRootKey,
+    #[n(110)]
+    #[error("the {}'s quota of {limit} {unit} would be exceeded", if *account { "account" } else { "user" })]
+    EntityQuotaExceeded {
+        /// Whether it is the quota of the bucket's account, as opposed to that of the writing user.
+        #[n(0)]
+        account: bool,
+        #[n(1)]
+        limit: u64,
+        #[n(2)]
+        unit: QuotaUnit,
+    },
+    /// The part would count against another user, or against none.
+    #[n(111)]
+    #[error("a user with a storage quota can add parts only to uploads that this user started")]
+    ForeignUpload,
+}
+
+impl Rejection {
+    pub fn quota_exceeded(scope: LimitScope, limit: u64, unit: QuotaUnit) -> Self {
+        match scope {
+            LimitScope::Bucket(_) => Self::QuotaExceeded { limit, unit },
+            LimitScope::Entity(id) => Self::EntityQuotaExceeded { account: id.is_account(), limit, unit },
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]

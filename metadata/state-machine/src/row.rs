@@ -71,8 +71,17 @@ pub enum Table {
     /// The order in which ended sessions are forgotten.
     EndedSessionSlot = 0x5C,
     Quarantine = 0x5D,
-    /// How many buckets each user owns and may own.
+    /// How many buckets each account owns and may own.
     Owner = 0x5E,
+    /// Accounts, users, groups, roles, managed policies and identity providers.
+    Entity = 0x60,
+    EntityName = 0x61,
+    /// What refers to each entity.
+    Link = 0x62,
+    /// Rate limits and quotas of accounts, users and roles.
+    Limit = 0x63,
+    /// Usage counters of accounts and users.
+    Usage = 0x64,
 }
 
 /// The schema and encoding of one table.

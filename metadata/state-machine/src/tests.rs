@@ -6,10 +6,14 @@
 
 mod administration;
 mod encryption;
+mod identity;
 mod keys;
+mod limits;
+mod logging;
 mod outcomes;
 mod profiles;
 mod repair;
+mod website;
 
 use core::fmt::{Debug, Write};
 
@@ -18,6 +22,7 @@ use cairn_core::{
     StripeId, StripeShape, VersionId, WallTime, WriteId,
 };
 
+use self::website::website;
 use crate::batch::{Batch, InvalidBatch, Proposal, RequestId, STATE_MACHINE_VERSION};
 use crate::operation::{
     ByteRange, CompletedPart, Conditions, DriveMove, EtagCondition, NewContent, NewDrive, NewExtent, NewPlace,
@@ -25,7 +30,6 @@ use crate::operation::{
 };
 use crate::outcome::Outcome;
 use crate::row::{Row, read_cbor, write_cbor};
-use crate::rows::access_key::AccessKeyRow;
 use crate::rows::acl::{Acl, Grant, Grantee, Permission};
 use crate::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow, Versioning};
 use crate::rows::cluster::ClusterRow;
@@ -52,7 +56,6 @@ use crate::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeDriveRow, 
 use crate::rows::upload::{
     BucketUploadsRow, PartRow, ReplacingPart, UploadChecksum, UploadId, UploadLedgerRow, UploadRetirementRow, UploadRow,
 };
-use crate::rows::website::{RedirectTarget, RoutingRule, Website};
 use crate::source::RowError;
 
 fn write(counter: u64) -> WriteId {
@@ -69,21 +72,6 @@ fn version() -> VersionId {
 
 fn key() -> ObjectKey {
     ObjectKey::new("a/ä\0b").unwrap()
-}
-
-fn website() -> Website {
-    let rule = RoutingRule {
-        prefix: Some("old/".into()),
-        error_status: Some(404),
-        host: Some("example.org".into()),
-        protocol: Some("https".into()),
-        status: Some(307),
-        replace_prefix_with: Some("new/".into()),
-        replace_key_with: None,
-    };
-    let all_to = Some(RedirectTarget { host: "example.org".into(), protocol: None });
-    let (index, error) = (Some("index.html".into()), Some("error.html".into()));
-    Website { index, error, redirect_all: all_to, rules: vec![rule, RoutingRule::default()] }
 }
 
 fn lifecycle() -> Vec<LifecycleRule> {
@@ -162,7 +150,14 @@ fn create_bucket(lock: Option<BucketLock>, acl: Option<Acl>) -> Operation {
 fn object() -> ObjectRow {
     let range = ExtentRange { extent: extent(), offset: 1, length: 70_000 };
     let kind = VersionKind::Object { attributes: attributes(), content: Content::Ranges(vec![range]) };
-    ObjectRow { version: version(), null: false, modified: WallTime(1_700_000_000_123), kind, older_null: None }
+    ObjectRow {
+        version: version(),
+        null: false,
+        modified: WallTime(1_700_000_000_123),
+        kind,
+        older_null: None,
+        writer: None,
+    }
 }
 
 fn upload() -> UploadId {
@@ -181,6 +176,7 @@ fn upload_row() -> UploadRow {
         lock: None,
         acl: None,
         encryption: None,
+        writer: None,
     }
 }
 
@@ -252,9 +248,6 @@ fn every_row(on: &mut impl Examples) {
     on.row("session", &SessionId(5), session);
     on.row("slot", &(SessionId(5), 1023), SlotRow { number: 2047, outcomes: vec![1, 2, 3].into() });
     on.row("lease", &Lease::Repair, LeaseRow { holder: SessionId(5), since: LogIndex(6) });
-    let key_row =
-        AccessKeyRow { encrypted_secret: vec![9; 5].into(), root: true, created: WallTime(4), replaced: None };
-    on.row("access_key", &"AKIA".to_owned(), key_row);
     on.row("voter", &1, VoterRow { checkpoint_index: LogIndex(60), node: None });
     on.row("member", &61, VoterRow { checkpoint_index: LogIndex(0), node: Some(NodeId(10)) });
     on.row("spent_write", &write(9), SpentWriteRow {});
@@ -268,6 +261,7 @@ fn every_row(on: &mut impl Examples) {
         lock: None,
         quota: None,
         access_changed: None,
+        rate_limit: None,
     };
     on.row("bucket", &BucketId(9 << 16), bucket);
     on.row("bucket_ledger", &BucketId(9 << 16), BucketLedgerRow { objects: 1, versions: 2, bytes: 1 << 40 });
@@ -353,11 +347,13 @@ fn every_row(on: &mut impl Examples) {
         lock,
         quota: None,
         access_changed: None,
+        rate_limit: None,
     };
     on.row("bucket_locked", &BucketId(9 << 16), bucket);
     for (name, config) in [
         ("bucket_config_lifecycle", BucketConfig::Lifecycle(lifecycle())),
         ("bucket_config_website", BucketConfig::Website(website())),
+        ("bucket_config_logging", logging::config()),
     ] {
         on.row(name, &(BucketId(9 << 16), config.kind()), BucketConfigRow { config });
     }
@@ -368,6 +364,7 @@ fn every_row(on: &mut impl Examples) {
     on.row("upload_locked", &(BucketId(9 << 16), key(), upload()), UploadRow { lock, acl, ..upload_row() });
     repair::rows(on);
     administration::rows(on);
+    identity::rows(on);
     profiles::rows(on);
     encryption::rows(on);
 }
@@ -414,7 +411,7 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
     let (from, to) = (placed()[0], PlacedChunk { drive: DriveId(4), write: write(12) });
     let mut all = vec![
         ("bootstrap", form),
-        ("put_access_key", Operation::PutAccessKey { id: "AKIA".into(), encrypted_secret: vec![9].into(), root: true }),
+        ("put_root_key", Operation::PutRootKey { id: "AKIA".into(), encrypted_secret: vec![9].into() }),
         ("register_session", Operation::RegisterSession { id: session, kind: SessionKind::Gateway, node: NodeId(10) }),
         ("renew_session", Operation::RenewSession { id: session, write_watermark: 12, read_watermark: LogIndex(40) }),
         ("end_session", Operation::EndSession { id: session, last_renewal: None }),
@@ -451,7 +448,6 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
         ("move_extent", Operation::MoveExtent { extent: extent(), from: None, stripe, offset: 64 }),
         ("condemn", Operation::Condemn { chunk: garbage().chunk, drive: DriveId(2) }),
         ("garbage_collected", Operation::GarbageCollected { garbage: vec![garbage()] }),
-        ("remove_access_key", Operation::RemoveAccessKey { id: "AKIA".into() }),
         (
             "create_upload",
             Operation::CreateUpload {
@@ -557,7 +553,7 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
     ];
     all.extend(repair::operations());
     all.extend(profiles::operations());
-    all.extend(administration::operations());
+    all.extend(administration::operations().into_iter().chain(identity::operations()));
     all.extend(encryption::operations());
     all.push(("move_drive", Operation::MoveDrive(DriveMove { drive: DriveId(4), from: NodeId(10), to: NodeId(11) })));
     all

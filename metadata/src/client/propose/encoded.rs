@@ -209,11 +209,7 @@ mod tests {
         let many = renewals(PROPOSAL_OPERATIONS_MAX as u64 + 1);
         assert!(EncodedOperations::encode(&many[1..]).is_ok());
         assert!(matches!(EncodedOperations::encode(&many), Err(ProposeError::TooLarge { .. })));
-        let long = Operation::PutAccessKey {
-            id: "x".repeat(PROPOSAL_BYTES_MAX),
-            encrypted_secret: vec![].into(),
-            root: false,
-        };
+        let long = Operation::PutRootKey { id: "x".repeat(PROPOSAL_BYTES_MAX), encrypted_secret: vec![].into() };
         assert!(matches!(EncodedOperations::encode(&[long]), Err(ProposeError::TooLarge { .. })));
     }
 }

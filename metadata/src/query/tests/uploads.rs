@@ -18,6 +18,7 @@ pub(super) fn row(initiated: u64) -> UploadRow {
         lock: None,
         acl: None,
         encryption: None,
+        writer: None,
     }
 }
 

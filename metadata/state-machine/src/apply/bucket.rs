@@ -48,6 +48,7 @@ pub(crate) fn create<S: RowSource + ?Sized>(
         lock,
         quota: None,
         access_changed: None,
+        rate_limit: None,
     };
     rows.put(name, BucketNameRow { id })?;
     rows.put(&id, row)?;

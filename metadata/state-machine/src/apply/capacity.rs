@@ -5,9 +5,8 @@
 use cairn_core::NodeId;
 
 use crate::apply::transaction::{Stop, Transaction, unknown};
-use crate::operation::Operation;
+use crate::operation::{IdentityChange, Operation};
 use crate::outcome::{Outcome, Rejection};
-use crate::rows::access_key::AccessKeyRow;
 use crate::rows::cluster::ClusterRow;
 use crate::rows::topology::NodeRow;
 use crate::source::RowSource;
@@ -43,10 +42,10 @@ pub(crate) fn set_full<S: RowSource + ?Sized>(
 /// Rejects an operation that adds or enlarges rows. Called only while a node is full.
 ///
 /// Stripes are allowed: repair needs them, and one that receives no extent is dropped when it is finalized. So are
-/// retention, legal holds and a new secret for a key: they protect data and add at most a few bytes to an existing row.
-pub(crate) fn admit<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, operation: &Operation) -> Result<(), Stop> {
+/// retention, legal holds, and changes of existing users and their keys: they protect data, and their size is bounded.
+pub(crate) fn admit(operation: &Operation) -> Result<(), Stop> {
     let adds = match operation {
-        Operation::PutAccessKey { id, root: false, .. } => rows.get::<AccessKeyRow>(id)?.is_none(),
+        Operation::Identity(changes) => changes.iter().any(|change| matches!(change, IdentityChange::Create(..))),
         Operation::CreateBucket { .. }
         | Operation::PutBucketConfig { .. }
         | Operation::PutObject { .. }
@@ -56,6 +55,7 @@ pub(crate) fn admit<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, operat
         | Operation::PutPart { .. }
         | Operation::AddPartsPage { .. }
         | Operation::CompleteUpload { .. }
+        | Operation::RewrapKey(_)
         | Operation::SetObjectTags { tags: Some(_), .. }
         | Operation::SetObjectAcl { acl: Some(_), .. } => true,
         _ => false,

@@ -70,7 +70,7 @@ fn record_change<S: RowSource + ?Sized>(
     context: &Context<'_>,
     (bucket, kind): (BucketId, ConfigKind),
 ) -> Result<(), Stop> {
-    if !matches!(kind, ConfigKind::Acl | ConfigKind::Policy | ConfigKind::PublicAccess | ConfigKind::Ownership) {
+    if !ConfigKind::ACCESS.contains(&kind) {
         return Ok(());
     }
     let row = rows.require::<BucketRow>(&bucket)?;

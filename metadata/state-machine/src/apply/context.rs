@@ -9,6 +9,7 @@ use crate::batch::{Batch, Proposal};
 use crate::operation::Operation;
 use crate::outcome::Rejection;
 use crate::rows::bucket::bucket_id_at;
+use crate::rows::identity::EntityId;
 use crate::rows::manifest::ManifestId;
 
 /// The state of a stripe within the proposal that creates it.
@@ -37,6 +38,8 @@ pub(crate) struct Context<'a> {
     first_ordinal: usize,
     /// The position of the current operation within the proposal.
     pub(crate) position: usize,
+    /// The user who owns the access key in the current operation's guard.
+    pub(crate) writer: Option<EntityId>,
     stripes: BTreeMap<StripeId, StripeState>,
     rejected_manifests: BTreeSet<ManifestId>,
     /// Whether all stripes of the proposal are valid; `None` until they have been checked.
@@ -54,6 +57,7 @@ impl<'a> Context<'a> {
             proposal,
             first_ordinal,
             position: 0,
+            writer: None,
             stripes: BTreeMap::new(),
             rejected_manifests: BTreeSet::new(),
             stripes_valid: None,

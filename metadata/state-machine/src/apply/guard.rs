@@ -1,27 +1,41 @@
 //! Checks that an authorization decision is still valid when its operation is applied (invariant 15).
 
+use crate::apply::context::Context;
 use crate::apply::object;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::operation::{Guard, Operation};
 use crate::outcome::Rejection;
 use crate::rows::access_key::AccessKeyRow;
 use crate::rows::bucket::BucketRow;
+use crate::rows::identity::EntityRow;
 use crate::source::RowSource;
 
-/// Checks the operation's guard, if it has one, and returns the operation to apply.
+/// Checks the operation's guard, if it has one, records its writer in `context`, and returns the operation to apply.
 pub(crate) fn check<'o, S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
+    context: &mut Context<'_>,
     operation: &'o Operation,
 ) -> Result<&'o Operation, Stop> {
+    context.writer = None;
     let Operation::Guarded(guard, inner) = operation else { return Ok(operation) };
-    if holds(rows, guard)? { Ok(inner) } else { Err(Rejection::AuthorizationChanged.into()) }
+    if holds(rows, context, guard)? { Ok(inner) } else { Err(Rejection::AuthorizationChanged.into()) }
 }
 
-fn holds<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, guard: &Guard) -> Result<bool, Stop> {
-    if let Some(access_key) = &guard.access_key
-        && rows.get::<AccessKeyRow>(access_key)?.is_none_or(|key| key.replaced.is_some_and(|at| at > guard.decided_at))
-    {
-        return Ok(false);
+fn holds<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &mut Context<'_>,
+    guard: &Guard,
+) -> Result<bool, Stop> {
+    if let Some(access_key) = &guard.access_key {
+        let Some(key) = rows.get::<AccessKeyRow>(access_key)?.filter(|key| key.changed <= guard.decided_at) else {
+            return Ok(false);
+        };
+        context.writer = Some(key.owner).filter(|owner| !owner.is_account());
+    }
+    for id in &guard.entities {
+        if rows.get::<EntityRow>(id)?.is_none_or(|entity| entity.changed > guard.decided_at) {
+            return Ok(false);
+        }
     }
     let Some(bucket) = guard.bucket else {
         return if guard.object.is_some() { Err(malformed("an object guard without a bucket")) } else { Ok(true) };

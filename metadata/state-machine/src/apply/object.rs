@@ -24,6 +24,7 @@ use crate::apply::condition::check_conditions;
 use crate::apply::content;
 use crate::apply::context::Context;
 use crate::apply::inline::Owner;
+use crate::apply::limit::Charges;
 use crate::apply::quota;
 use crate::apply::session::check_alive;
 use crate::apply::transaction::{Stop, Transaction, malformed};
@@ -32,9 +33,10 @@ use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table, write_terminated};
 use crate::rows::acl::Acl;
 use crate::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Versioning};
+use crate::rows::identity::EntityId;
 use crate::rows::lock::{BucketLock, Bypass, Retention, VersionLock};
 use crate::rows::object::{Attributes, ObjectRow, OlderVersionRow, VersionKind};
-use crate::rows::upload::UploadId;
+use crate::rows::upload::{UploadId, UploadRow};
 use crate::source::RowSource;
 
 /// The limit for the headers, metadata and tags of one version; well above the S3 request limits.
@@ -67,8 +69,16 @@ pub(crate) fn put<S: RowSource + ?Sized>(
     let mut attributes = attributes.clone();
     attributes.lock = object.lock_for_new_version(attributes.lock, context)?;
     let kind = VersionKind::Object { attributes, content };
-    let version = object.add(rows, context, kind, null)?;
+    let writer = match upload {
+        Some(upload) => rows.require::<UploadRow>(&(bucket, key.clone(), upload))?.writer,
+        None => context.writer,
+    };
+    let version = object.add(rows, context, kind, null, writer)?;
     quota::check_version(rows, bucket, object.quota, (&object.before, &object.ledger), upload)?;
+    // Completing an upload releases at least as much as it adds.
+    if upload.is_none() {
+        object.charges.check(rows)?;
+    }
     object.close(rows)?;
     Ok(Outcome::Put { version, null, modified: context.time })
 }
@@ -116,11 +126,12 @@ pub(crate) fn delete<S: RowSource + ?Sized>(
             check_conditions(conditions, object.newest.as_deref())?;
             super::capacity::admit_marker(rows)?;
             let null = object.versioning == Versioning::Suspended;
-            let version = object.add(rows, context, VersionKind::DeleteMarker, null)?;
+            let version = object.add(rows, context, VersionKind::DeleteMarker, null, context.writer)?;
             // Deleting an object must work in a full bucket. Such a marker needs an object below it, which the quota
             // admitted, so these markers at most double the count.
             if object.ledger.objects == object.before.objects {
                 quota::check_version(rows, bucket, object.quota, (&object.before, &object.ledger), None)?;
+                object.charges.check(rows)?;
             }
             (Some(version), null, true)
         }
@@ -160,7 +171,7 @@ fn validate_attributes(attributes: &Attributes) -> Result<(), Stop> {
 type VersionRef<'k> = (BucketId, &'k ObjectKey, VersionChoice);
 
 /// Changes the attributes of a version. Its content, id and `Last-Modified` are preserved.
-fn update_attributes<S: RowSource + ?Sized>(
+pub(crate) fn update_attributes<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     (bucket, key, choice): VersionRef<'_>,
     change: impl FnOnce(&mut Attributes, Option<BucketLock>) -> Result<(), Stop>,
@@ -253,6 +264,8 @@ struct ObjectUpdate<'k> {
     quota: Option<Quota>,
     before: BucketLedgerRow,
     ledger: BucketLedgerRow,
+    account: Option<EntityId>,
+    charges: Charges,
 }
 
 impl<'k> ObjectUpdate<'k> {
@@ -266,7 +279,8 @@ impl<'k> ObjectUpdate<'k> {
         let newest_key = newest_key(bucket, key);
         let newest = rows.get_at::<ObjectRow>(&newest_key)?;
         let (versioning, lock, quota) = (row.versioning, row.lock, row.quota);
-        Ok(Self { bucket, key, newest_key, newest, versioning, lock, quota, before: ledger, ledger })
+        let (account, charges) = (row.charged_account(), Charges::default());
+        Ok(Self { bucket, key, newest_key, newest, versioning, lock, quota, before: ledger, ledger, account, charges })
     }
 
     /// The lock of a new version: the requested one, with the bucket's default retention if none was requested.
@@ -286,6 +300,7 @@ impl<'k> ObjectUpdate<'k> {
     }
 
     fn close<S: RowSource + ?Sized>(self, rows: &mut Transaction<'_, S>) -> Result<(), Stop> {
+        self.charges.record(rows)?;
         if self.ledger == self.before { Ok(()) } else { rows.put(&self.bucket, self.ledger) }
     }
 
@@ -295,6 +310,7 @@ impl<'k> ObjectUpdate<'k> {
         context: &Context<'_>,
         kind: VersionKind,
         null: bool,
+        writer: Option<EntityId>,
     ) -> Result<VersionId, Stop> {
         let version = context.version();
         let mut older_null = None;
@@ -324,7 +340,9 @@ impl<'k> ObjectUpdate<'k> {
             self.ledger.bytes += attributes.size;
         }
         self.ledger.versions += 1;
-        rows.put_at(&self.newest_key, ObjectRow { version, null, modified: context.time, kind, older_null })?;
+        let row = ObjectRow { version, null, modified: context.time, kind, older_null, writer };
+        self.charges.add([self.account, writer], row.usage());
+        rows.put_at(&self.newest_key, row)?;
         Ok(version)
     }
 
@@ -346,6 +364,7 @@ impl<'k> ObjectUpdate<'k> {
         if lock.is_some_and(|lock| lock.prevents_delete(context.lock_time, bypass)) {
             return Err(Rejection::Locked.into());
         }
+        self.charges.remove([self.account, row.writer], row.usage());
         let underflow = "invariant 11: a bucket counts every version";
         self.ledger.versions = self.ledger.versions.checked_sub(1).expect(underflow);
         let Some((attributes, content)) = row.object() else { return Ok(()) };

@@ -9,16 +9,15 @@
 //! A bucket that is over a lowered quota therefore still accepts deletes and smaller replacements. Completing an upload
 //! only moves its parts from one term to the other, so it is never rejected.
 //!
-//! The number of buckets that a user owns is limited in the same way.
+//! The number of buckets that an account owns is limited in the same way.
 
 use cairn_core::BucketId;
 
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::outcome::{Outcome, QuotaUnit, Rejection};
+use crate::outcome::{Outcome, Rejection};
 use crate::rows::access_key::ACCESS_KEY_ID_BYTES_MAX;
 use crate::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Usage};
-use crate::rows::cluster::ClusterRow;
-use crate::rows::owner::{EVERY_OWNER, OwnerRow, cluster_owner};
+use crate::rows::owner::{DEFAULT_OWNER, EVERY_OWNER, OwnerRow};
 use crate::rows::upload::{BucketUploadsRow, UploadId, UploadLedgerRow};
 use crate::source::RowSource;
 
@@ -34,12 +33,7 @@ pub(crate) fn set<S: RowSource + ?Sized>(
 }
 
 fn check(quota: Quota, before: Usage, after: Usage) -> Result<(), Stop> {
-    let within = |limit: Option<u64>, before: u64, after: u64, unit: QuotaUnit| match limit {
-        Some(limit) if after > limit && after > before => Err(Stop::from(Rejection::QuotaExceeded { limit, unit })),
-        _ => Ok(()),
-    };
-    within(quota.object_limit(), before.objects, after.objects, QuotaUnit::Objects)?;
-    within(quota.bytes, before.bytes, after.bytes, QuotaUnit::Bytes)
+    quota.exceeded(before, after).map_or(Ok(()), |(limit, unit)| Err(Rejection::QuotaExceeded { limit, unit }.into()))
 }
 
 /// Checks the quota after a version or delete marker was counted. `upload_id` is the upload that it completes, if any.
@@ -88,7 +82,7 @@ pub(crate) fn set_bucket_limit<S: RowSource + ?Sized>(
 pub(crate) fn add_bucket<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, owner: &str) -> Result<(), Stop> {
     let row = owner_row(rows, owner)?;
     let limit = row.effective_limit(&owner_row(rows, EVERY_OWNER)?);
-    if row.buckets >= limit && owner != cluster_owner(rows.require::<ClusterRow>(&())?.id) {
+    if row.buckets >= limit && owner != DEFAULT_OWNER {
         return Err(Rejection::TooManyBuckets { limit }.into());
     }
     put_owner_row(rows, owner, OwnerRow { buckets: row.buckets + 1, ..row })

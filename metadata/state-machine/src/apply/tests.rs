@@ -2,6 +2,8 @@
 
 mod capacity;
 mod guards;
+mod identity;
+mod limits;
 mod locks;
 mod member;
 mod model;
@@ -11,6 +13,7 @@ mod quarantine;
 mod quotas;
 mod repair;
 mod requests;
+mod rewrap;
 mod safety;
 mod topology;
 mod upload_limits;

@@ -20,12 +20,14 @@ use crate::operation::{OPERATION_BYTES_MAX, OPERATION_ROWS_MAX};
 use crate::outcome::Rejection;
 use crate::row::{Row, prefix_end};
 use crate::rows::access_key::AccessKeyRow;
-use crate::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow};
+use crate::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow, Usage};
 use crate::rows::cluster::ClusterRow;
 use crate::rows::config::BucketConfigRow;
 use crate::rows::extent::ExtentRow;
 use crate::rows::garbage::GarbageRow;
+use crate::rows::identity::{EntityNameRow, EntityRow, LinkRow};
 use crate::rows::inline::{InlineExtentRow, InlineLedgerRow};
+use crate::rows::limit::LimitRow;
 use crate::rows::manifest::{ManifestPageRow, ManifestPartsRow, ManifestRow, RetirementRow};
 use crate::rows::object::{ObjectRow, OlderVersionRow};
 use crate::rows::owner::OwnerRow;
@@ -153,6 +155,11 @@ tables! {
     ended_session_slots: EndedSessionSlotRow,
     quarantine: QuarantineRow,
     owners: OwnerRow,
+    entities: EntityRow,
+    entity_names: EntityNameRow,
+    links: LinkRow,
+    limits: LimitRow,
+    usage: Usage,
 }
 
 pub(crate) struct Transaction<'a, S: RowSource + ?Sized> {

@@ -14,6 +14,7 @@ use cairn_core::{BucketId, ObjectKey, SessionId};
 
 use crate::apply::context::Context;
 use crate::apply::inline::Owner;
+use crate::apply::limit::{self, Charges};
 use crate::apply::manifest;
 use crate::apply::session::{check_alive, check_write};
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
@@ -22,7 +23,7 @@ use crate::operation::{ByteRange, CompletedPart, Conditions, NewContent};
 use crate::outcome::{Outcome, Rejection};
 use crate::row::Row;
 use crate::rows::access_key::ACCESS_KEY_ID_BYTES_MAX;
-use crate::rows::bucket::BucketRow;
+use crate::rows::bucket::{BucketRow, Usage};
 use crate::rows::manifest::{ManifestId, ManifestPart, ManifestPartsRow, ManifestRow, ManifestState, PartsSummary};
 use crate::rows::object::{Attributes, Checksum, ChecksumKind, DIGEST_BYTES_MAX, Etag};
 use crate::rows::upload::{
@@ -52,12 +53,7 @@ pub(crate) fn create<S: RowSource + ?Sized>(
     }
     // This operation creates no version, so its version id can identify the upload.
     let upload = UploadId(context.version());
-    // Check the size of the final attributes now, so that every accepted upload can be completed.
-    let longest = Checksum { kind: ChecksumKind::Sha256, digest: vec![0; DIGEST_BYTES_MAX], parts: Some(PARTS_MAX) };
-    let etag = Etag { md5: [0; 16], parts: Some(PARTS_MAX) };
-    if attributes(&row, 0, etag, Some(longest), upload).weight() > object::ATTRIBUTES_BYTES_MAX {
-        return Err(malformed("the object attributes are too large"));
-    }
+    check_completable(&row, upload)?;
     rows.put(&(bucket, key.clone(), upload), row)?;
     rows.put(&upload, UploadLedgerRow::default())?;
     let ledger = rows.get::<BucketUploadsRow>(&bucket)?.map_or_else(BucketUploadsRow::default, |ledger| *ledger);
@@ -65,6 +61,16 @@ pub(crate) fn create<S: RowSource + ?Sized>(
     quota::check_uploads(rows, bucket, &ledger, &counted)?;
     rows.put(&bucket, counted)?;
     Ok(Outcome::UploadCreated(upload))
+}
+
+/// Checks the size of the final attributes in advance, so that every accepted upload can be completed.
+pub(crate) fn check_completable(row: &UploadRow, upload: UploadId) -> Result<(), Stop> {
+    let longest = Checksum { kind: ChecksumKind::Sha256, digest: vec![0; DIGEST_BYTES_MAX], parts: Some(PARTS_MAX) };
+    let etag = Etag { md5: [0; 16], parts: Some(PARTS_MAX) };
+    if attributes(row, 0, etag, Some(longest), upload).weight() > object::ATTRIBUTES_BYTES_MAX {
+        return Err(malformed("the object attributes are too large"));
+    }
+    Ok(())
 }
 
 #[expect(clippy::too_many_arguments, reason = "the fields of one operation, all of distinct types")]
@@ -91,7 +97,8 @@ pub(crate) fn put_part<S: RowSource + ?Sized>(
     if let NewContent::Shared { range: None, .. } = new {
         return Err(malformed("a copied part must specify a byte range"));
     }
-    let profile = get_open(rows, bucket, key, upload)?.profile;
+    let UploadRow { profile, writer, .. } = *get_open(rows, bucket, key, upload)?;
+    limit::check_part_writer(rows, context, writer)?;
     check_alive(rows, session)?;
     let owner = Owner { bucket, key, version: None, part: Some(number) };
     let (content, bytes) = content::acquire(rows, context, profile, owner, new, None, session)?;
@@ -101,9 +108,12 @@ pub(crate) fn put_part<S: RowSource + ?Sized>(
     let mut ledger = *rows.require::<UploadLedgerRow>(&upload)?;
     let mut bucket_uploads = *rows.require::<BucketUploadsRow>(&bucket)?;
     let before = bucket_uploads;
+    let (payers, mut charges) = ([rows.require::<BucketRow>(&bucket)?.charged_account(), writer], Charges::default());
+    charges.add(payers, Usage { bytes: size, objects: 1 });
     let underflow = "invariant 11: an upload counts every part";
     if let Some(replaced) = rows.get::<PartRow>(&(upload, number))? {
         content::release(rows, context, &replaced.content)?;
+        charges.remove(payers, Usage { bytes: replaced.size, objects: 1 });
         ledger.parts = ledger.parts.checked_sub(1).expect(underflow);
         ledger.replaced = Some(ReplacingPart { number, version: context.version() });
         ledger.bytes = ledger.bytes.checked_sub(replaced.size).expect(underflow);
@@ -115,6 +125,8 @@ pub(crate) fn put_part<S: RowSource + ?Sized>(
     bucket_uploads.bytes += size;
     bucket_uploads.parts += 1;
     quota::check_uploads(rows, bucket, &before, &bucket_uploads)?;
+    charges.check(rows)?;
+    charges.record(rows)?;
     let (version, modified) = (context.version(), context.time);
     rows.put(&(upload, number), PartRow { version, modified, size, md5, checksum: checksum.cloned(), content })?;
     rows.put(&upload, ledger)?;
@@ -261,7 +273,7 @@ pub(crate) fn add_shared_page<S: RowSource + ?Sized>(
     manifest::add_shared_page(rows, context, id, page, &source, content::checked_range(range, bytes)?)
 }
 
-fn get_open<S: RowSource + ?Sized>(
+pub(crate) fn get_open<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     bucket: BucketId,
     key: &ObjectKey,
@@ -281,7 +293,12 @@ fn end<S: RowSource + ?Sized>(
 ) -> Result<(), Stop> {
     let ledger = *rows.require::<UploadLedgerRow>(&upload)?;
     let bucket_uploads = rows.require::<BucketUploadsRow>(&bucket)?.without(&ledger);
-    rows.remove::<UploadRow>(&(bucket, key.clone(), upload))?;
+    let name = (bucket, key.clone(), upload);
+    let payers = [rows.require::<BucketRow>(&bucket)?.charged_account(), rows.require::<UploadRow>(&name)?.writer];
+    let mut charges = Charges::default();
+    charges.remove(payers, ledger.usage());
+    charges.record(rows)?;
+    rows.remove::<UploadRow>(&name)?;
     rows.remove::<UploadLedgerRow>(&upload)?;
     if bucket_uploads.uploads == 0 {
         assert_eq!(bucket_uploads, BucketUploadsRow::default(), "invariant 11: a bucket counts every upload");

@@ -52,6 +52,7 @@ fn each_wrong_count_is_reported() {
                 put(rows, &DriveId(1), ledger);
             }),
         ),
+        ("usage of account or user", Box::new(|rows| put(rows, &EntityId(1 << 63), Usage { bytes: 1, objects: 1 }))),
         ("inline extents", Box::new(|rows| put(rows, &(), InlineLedgerRow { extents: 1, bytes: 1 }))),
         ("references to extent", Box::new(move |rows| put(rows, &extent, row(2)))),
         ("references to extent", Box::new(move |rows| rows.apply([(ExtentRow::key(&extent), None)]))),

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use cairn_core::{BucketId, DriveId};
 
 use super::Loaded;
-use crate::rows::bucket::BucketLedgerRow;
+use crate::rows::bucket::{BucketLedgerRow, BucketRow, Usage};
 use crate::rows::extent::ExtentPlace;
+use crate::rows::identity::EntityId;
 use crate::rows::inline::InlineLedgerRow;
 use crate::rows::topology::DriveLedgerRow;
 
@@ -33,6 +34,26 @@ pub(super) fn owner_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>)
     }
     let recorded = rows.owners.iter().map(|(owner, row)| (owner, row.buckets)).filter(|(_, buckets)| *buckets > 0);
     compare(&counted, &recorded.collect(), violations);
+}
+
+/// Each account counts what its buckets hold, and each user what it wrote.
+pub(super) fn usage_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>) {
+    let mut counted: BTreeMap<EntityId, Usage> = BTreeMap::new();
+    let mut count = |bucket: BucketId, writer: Option<EntityId>, bytes: u64| {
+        for payer in rows.buckets.get(&bucket).and_then(BucketRow::charged_account).into_iter().chain(writer) {
+            *counted.entry(payer).or_default() += Usage { bytes, objects: 1 };
+        }
+    };
+    for (bucket, row) in rows.versions() {
+        count(bucket, row.writer, row.object().map_or(0, |(attributes, _)| attributes.size));
+    }
+    for ((bucket, _, upload), row) in &rows.uploads {
+        count(*bucket, row.writer, 0);
+        for (_, part) in rows.parts.range((*upload, 0)..=(*upload, u16::MAX)) {
+            count(*bucket, row.writer, part.size);
+        }
+    }
+    compare(&counted, &rows.usage, violations);
 }
 
 /// Each drive's ledger counts the chunks that stripes have on it, and its garbage.

@@ -7,11 +7,14 @@ use cairn_core::{BucketId, BucketName, DriveId, ExtentId, NodeId, ObjectKey, Ses
 
 use crate::operation::OPERATION_BYTES_MAX;
 use crate::row::Row;
-use crate::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow};
+use crate::rows::access_key::AccessKeyRow;
+use crate::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow, Usage};
 use crate::rows::config::{BucketConfigRow, ConfigKind};
 use crate::rows::extent::ExtentRow;
 use crate::rows::garbage::{GarbageKey, GarbageRow};
+use crate::rows::identity::{EntityId, EntityName, EntityNameRow, EntityRow, Link, LinkRow};
 use crate::rows::inline::{InlineExtentRow, InlineLedgerRow};
+use crate::rows::limit::LimitRow;
 use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow, RetirementRow};
 use crate::rows::object::{Content, ObjectRow, OlderVersionRow};
 use crate::rows::owner::OwnerRow;
@@ -30,6 +33,12 @@ pub struct Loaded {
     pub(super) buckets: BTreeMap<BucketId, BucketRow>,
     pub(super) bucket_ledgers: BTreeMap<BucketId, BucketLedgerRow>,
     pub(super) owners: BTreeMap<String, OwnerRow>,
+    pub(super) access_keys: BTreeMap<String, AccessKeyRow>,
+    pub(super) entities: BTreeMap<EntityId, EntityRow>,
+    pub(super) entity_names: BTreeMap<EntityName, EntityNameRow>,
+    pub(super) links: BTreeMap<Link, LinkRow>,
+    pub(super) limits: BTreeMap<EntityId, LimitRow>,
+    pub(super) usage: BTreeMap<EntityId, Usage>,
     pub(super) newest: BTreeMap<(BucketId, ObjectKey), ObjectRow>,
     pub(super) older: BTreeMap<(BucketId, ObjectKey, VersionId), OlderVersionRow>,
     pub(super) manifests: BTreeMap<ManifestId, ManifestRow>,
@@ -80,6 +89,12 @@ impl Loaded {
             buckets: table(rows)?,
             bucket_ledgers: table(rows)?,
             owners: table(rows)?,
+            access_keys: table(rows)?,
+            entities: table(rows)?,
+            entity_names: table(rows)?,
+            links: table(rows)?,
+            limits: table(rows)?,
+            usage: table(rows)?,
             newest: table(rows)?,
             older: table(rows)?,
             manifests: table(rows)?,

@@ -13,6 +13,7 @@ use crate::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow, Versioning}
 use crate::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use crate::rows::extent::{ExtentPlace, ExtentRow};
 use crate::rows::garbage::{GarbageKey, GarbageRow};
+use crate::rows::identity::{Detail, Entity, EntityId, EntityNameRow, EntityRow};
 use crate::rows::inline::InlineLedgerRow;
 use crate::rows::lock::{BucketLock, VersionLock};
 use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestRow, ManifestState};
@@ -47,7 +48,13 @@ fn version(index: u64) -> VersionId {
 pub(crate) fn object(index: u64, size: u64, content: Content) -> ObjectRow {
     let attributes = Attributes::new(size, Etag { md5: [0; 16], parts: None });
     let kind = VersionKind::Object { attributes, content };
-    ObjectRow { version: version(index), null: true, modified: WallTime(0), kind, older_null: None }
+    ObjectRow { version: version(index), null: true, modified: WallTime(0), kind, older_null: None, writer: None }
+}
+
+/// A member of a group that does not exist.
+pub(crate) fn orphan() -> EntityRow {
+    let entity = Entity { groups: vec![EntityId(5000)], ..Entity::new(EntityId::DEFAULT_ACCOUNT, "app", Detail::User) };
+    EntityRow { entity, created: WallTime(0), changed: LogIndex(0), sessions_revoked: None, counts: None }
 }
 
 /// One bucket, one object of one extent in one stripe on three drives.
@@ -63,6 +70,7 @@ pub(crate) fn consistent_rows() -> MapRows {
         lock: None,
         quota: None,
         access_changed: None,
+        rate_limit: None,
     };
     put(&mut rows, &BUCKET, row);
     put(&mut rows, &"me".to_owned(), OwnerRow { buckets: 1, bucket_limit: None });
@@ -193,6 +201,14 @@ fn every_checker_can_fail() {
             "bucket_ledgers_balance",
             Box::new(|rows| put(rows, &BUCKET, BucketLedgerRow { objects: 1, versions: 1, bytes: 11 })),
         ),
+        (
+            "usage_ledgers_balance",
+            Box::new(|rows| {
+                let writer = Some(crate::rows::identity::EntityId(1 << 63));
+                let row = ObjectRow::get(rows, &key("a")).unwrap().unwrap();
+                put(rows, &key("a"), ObjectRow { writer, ..row });
+            }),
+        ),
         ("inline_ledger_balances", Box::new(|rows| put(rows, &(), InlineLedgerRow { extents: 1, bytes: 5 }))),
         ("drive_ledgers_balance", Box::new(|rows| put(rows, &DriveId(2), DriveLedgerRow::default()))),
         (
@@ -244,6 +260,11 @@ fn every_checker_can_fail() {
             "upload_ledgers_balance",
             Box::new(|rows| put(rows, &BUCKET, BucketUploadsRow { uploads: 1, bytes: 0, parts: 0 })),
         ),
+        (
+            "identity_indexes_match",
+            Box::new(|rows| put(rows, &orphan().entity.name_key(), EntityNameRow { id: EntityId(5) })),
+        ),
+        ("identity_references_exist", Box::new(|rows| put(rows, &EntityId(1 << 63), orphan()))),
         (
             "rows_are_bounded",
             Box::new(|rows| {

@@ -45,8 +45,10 @@ impl Operation {
                 plain("MoveDrive", format!("drive={drive} from={from} to={to}"))
             }
             Self::ControlRepair(command) => plain("ControlRepair", command.to_string()),
-            Self::PutAccessKey { id, root, .. } => plain("PutAccessKey", format!("id={id} root={root}")),
-            Self::RemoveAccessKey { id } => plain("RemoveAccessKey", format!("id={id}")),
+            Self::PutRootKey { id, .. } => plain("PutRootKey", format!("id={id}")),
+            Self::Identity(changes) => {
+                plain("Identity", changes.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
+            }
             Self::RegisterSession { id, kind, node } => {
                 plain("RegisterSession", format!("session={id} kind={kind:?} node={node}"))
             }
@@ -141,6 +143,14 @@ impl Operation {
             Self::SetLegalHold { bucket, key, version, held } => {
                 object("SetLegalHold", *bucket, key, format!("{} held={held}", format_version(*version)))
             }
+            Self::RewrapKey(super::Rewrap { bucket, key, target, to, .. }) => {
+                let target = match *target {
+                    super::RewrapTarget::Version(version) => format_version(super::VersionChoice::Exactly(version)),
+                    super::RewrapTarget::Upload(upload) => format!("upload={upload}"),
+                };
+                let master = to.master.as_deref().unwrap_or_default();
+                object("RewrapKey", *bucket, key, format!("{target} master={master}"))
+            }
             Self::SetObjectAcl { bucket, key, version, .. } => {
                 object("SetObjectAcl", *bucket, key, format_version(*version))
             }
@@ -191,6 +201,16 @@ impl Operation {
                 for_bucket("BucketReencoded", bucket, format!("profile={}", profile.0))
             }
             Self::Condemn { chunk, drive } => plain("Condemn", format!("chunk={chunk} drive={drive}")),
+            Self::SetLimits(scope, limits) => {
+                let text = |limit: Option<u64>| limit.map_or_else(|| "none".to_owned(), |limit| limit.to_string());
+                let [requests, bandwidth] =
+                    [limits.rate.requests, limits.rate.bytes].map(|rate| text(rate.map(u64::from)));
+                let (bytes, objects) = (text(limits.quota.bytes), text(limits.quota.objects));
+                plain(
+                    "SetLimits",
+                    format!("{scope} requests={requests} bandwidth={bandwidth} bytes={bytes} objects={objects}"),
+                )
+            }
             Self::SetBucketLimit(owner, limit) => {
                 let limit = limit.map_or_else(|| "default".to_owned(), |limit| limit.to_string());
                 plain("SetBucketLimit", format!("owner={} limit={limit}", if owner.is_empty() { "*" } else { owner }))
@@ -234,9 +254,9 @@ mod tests {
     #[test]
     fn description_omits_secret() {
         let encrypted_secret = b"sealed".to_vec().into();
-        let key = Operation::PutAccessKey { id: "someone".into(), encrypted_secret, root: false };
+        let key = Operation::PutRootKey { id: "someone".into(), encrypted_secret };
         let description = key.describe();
-        assert_eq!((description.name, description.detail.as_str()), ("PutAccessKey", "id=someone root=false"));
+        assert_eq!((description.name, description.detail.as_str()), ("PutRootKey", "id=someone"));
     }
 
     #[test]

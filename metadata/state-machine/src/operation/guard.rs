@@ -5,6 +5,7 @@ use minicbor::{Decode, Encode};
 
 use super::{Operation, VersionChoice};
 use crate::row::write_cbor;
+use crate::rows::identity::EntityId;
 use crate::rows::object::ObjectRow;
 
 /// Everything in the metadata that an authorization decision depended on.
@@ -13,7 +14,8 @@ pub struct Guard {
     /// The index of the rows from which the decision was made.
     #[n(0)]
     pub decided_at: LogIndex,
-    /// The access key that signed the request. It must still exist, with the secret that it had at `decided_at`.
+    /// The access key that signed the request, or from which its temporary credentials derive. It must still exist, and
+    /// neither it nor its user may have changed after `decided_at`.
     #[n(1)]
     pub access_key: Option<String>,
     /// The bucket. It must still exist, and its access configuration must not have changed after `decided_at`.
@@ -22,6 +24,10 @@ pub struct Guard {
     /// The object in that bucket, if the decision read one.
     #[n(3)]
     pub object: Option<Box<ObjectGuard>>,
+    /// The accounts whose policies the decision read, and the entities that the operation was derived from. They must still
+    /// exist, and must not have changed after `decided_at`.
+    #[n(4)]
+    pub entities: Vec<EntityId>,
 }
 
 /// The attributes of an object version that an authorization decision depended on.
@@ -69,7 +75,7 @@ impl Guard {
     /// An upper bound of its encoded size.
     pub fn weight(&self) -> usize {
         let object = self.object.as_ref().map_or(0, |object| 64 + object.key.as_str().len());
-        32 + self.access_key.as_ref().map_or(0, String::len) + object
+        32 + self.access_key.as_ref().map_or(0, String::len) + object + 9 * self.entities.len()
     }
 }
 

@@ -18,7 +18,7 @@ impl Operation {
         matches!(
             self,
             Self::Bootstrap { .. }
-                | Self::PutAccessKey { .. }
+                | Self::PutRootKey { .. }
                 | Self::RegisterSession { .. }
                 | Self::EndSession { last_renewal: Some(_), .. }
                 | Self::ReportCheckpoint { .. }

@@ -5,6 +5,7 @@ use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
+use crate::rows::identity::EntityId;
 
 pub const ACCESS_KEY_ID_BYTES_MAX: usize = 128;
 
@@ -16,14 +17,36 @@ pub struct AccessKeyRow {
     /// Encrypted with a key derived from the cluster secret.
     #[n(0)]
     pub encrypted_secret: ByteVec,
-    /// A root key has all permissions.
-    #[n(1)]
-    pub root: bool,
+    /// A user or an account.
+    #[n(4)]
+    pub owner: EntityId,
     #[n(2)]
     pub created: WallTime,
-    /// The index at which its secret was last replaced.
-    #[n(3)]
-    pub replaced: Option<LogIndex>,
+    /// The index at which its secret was set, or it was last enabled or disabled. Requests and temporary credentials from
+    /// before that index are invalid.
+    #[n(5)]
+    pub generation: LogIndex,
+    /// The index at which the key or its user last changed. Decisions from before that index must be made again.
+    #[n(6)]
+    pub changed: LogIndex,
+    #[n(7)]
+    pub active: bool,
+    #[n(8)]
+    pub expires: Option<WallTime>,
+    /// Updated at most once an hour.
+    #[n(9)]
+    pub last_used: Option<WallTime>,
+    /// A tombstone of a removed root key: disabled, without a link, and not listed. A server that still has the key in its
+    /// environment would otherwise take it for a new one and put it back.
+    #[n(10)]
+    pub retired: bool,
+}
+
+impl AccessKeyRow {
+    /// Whether it is a root key of the cluster, which no policy restricts.
+    pub fn is_root(&self) -> bool {
+        self.owner == EntityId::DEFAULT_ACCOUNT
+    }
 }
 
 impl Row for AccessKeyRow {
@@ -39,7 +62,7 @@ impl Row for AccessKeyRow {
     }
 
     fn weight(&self) -> usize {
-        64 + self.encrypted_secret.len()
+        96 + self.encrypted_secret.len()
     }
 
     cbor_row!();

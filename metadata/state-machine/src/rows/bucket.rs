@@ -3,7 +3,10 @@
 use cairn_core::{BucketId, BucketName, LogIndex, WallTime};
 use minicbor::{Decode, Encode};
 
+use crate::outcome::QuotaUnit;
 use crate::row::{Row, Table, cbor_row};
+use crate::rows::identity::EntityId;
+use crate::rows::limit::RateLimit;
 use crate::rows::lock::BucketLock;
 use crate::rows::upload::BucketUploadsRow;
 
@@ -40,7 +43,7 @@ pub enum Versioning {
     Suspended,
 }
 
-/// The limits of a bucket. `None` means unlimited.
+/// The storage limits of a bucket, an account or a user. `None` means unlimited.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct Quota {
@@ -57,14 +60,36 @@ impl Quota {
     pub fn object_limit(&self) -> Option<u64> {
         self.objects.or(self.bytes.map(|bytes| (bytes / BYTES_PER_IMPLIED_OBJECT).max(IMPLIED_OBJECTS_MIN)))
     }
+
+    /// The limit that a change of usage violates: the new usage exceeds both the limit and the old usage.
+    pub(crate) fn exceeded(&self, before: Usage, after: Usage) -> Option<(u64, QuotaUnit)> {
+        let over = |limit: Option<u64>, before, after, unit| {
+            limit.filter(|limit| after > *limit && after > before).map(|limit| (limit, unit))
+        };
+        over(self.object_limit(), before.objects, after.objects, QuotaUnit::Objects).or(over(
+            self.bytes,
+            before.bytes,
+            after.bytes,
+            QuotaUnit::Bytes,
+        ))
+    }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Usage {
     /// The sizes of all versions, and of the parts of uploads in progress.
+    #[n(0)]
     pub bytes: u64,
     /// Versions, delete markers, uploads in progress and their parts: each is a row on every node.
+    #[n(1)]
     pub objects: u64,
+}
+
+impl core::ops::AddAssign for Usage {
+    fn add_assign(&mut self, other: Self) {
+        self.bytes += other.bytes;
+        self.objects += other.objects;
+    }
 }
 
 impl Usage {
@@ -80,7 +105,7 @@ pub struct BucketRow {
     pub name: BucketName,
     #[n(1)]
     pub created: WallTime,
-    /// The owner's user id. In old rows, the access key that created the bucket.
+    /// The id of the account that owns it.
     #[n(2)]
     pub owner: String,
     #[n(3)]
@@ -91,9 +116,19 @@ pub struct BucketRow {
     /// Stored here because every write needs it.
     #[n(5)]
     pub quota: Option<Quota>,
-    /// The index at which its ACL, policy, public access block or ownership controls last changed.
+    /// The index at which its ACL, policy, public access block, ownership controls or logging last changed.
     #[n(6)]
     pub access_changed: Option<LogIndex>,
+    /// Stored here because every request needs it.
+    #[n(7)]
+    pub rate_limit: Option<RateLimit>,
+}
+
+impl BucketRow {
+    /// The account whose ledger counts this bucket. The default account has none.
+    pub fn charged_account(&self) -> Option<EntityId> {
+        self.owner.parse().ok().filter(|account| *account != EntityId::DEFAULT_ACCOUNT)
+    }
 }
 
 impl Row for BucketRow {
@@ -109,7 +144,7 @@ impl Row for BucketRow {
     }
 
     fn weight(&self) -> usize {
-        112 + self.name.as_str().len() + self.owner.len()
+        136 + self.name.as_str().len() + self.owner.len()
     }
 
     cbor_row!();

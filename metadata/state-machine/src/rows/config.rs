@@ -8,6 +8,7 @@ use crate::rows::acl::Acl;
 use crate::rows::cors::CorsRule;
 use crate::rows::encryption::DefaultEncryption;
 use crate::rows::lifecycle::LifecycleRule;
+use crate::rows::logging::BucketLogging;
 use crate::rows::profile::ProfileId;
 use crate::rows::website::Website;
 
@@ -38,6 +39,8 @@ pub enum ConfigKind {
     Profile = 10,
     #[n(11)]
     Encryption = 11,
+    #[n(12)]
+    Logging = 12,
 }
 
 impl ConfigKind {
@@ -52,7 +55,14 @@ impl ConfigKind {
         Self::Website,
         Self::Profile,
         Self::Encryption,
+        Self::Logging,
     ];
+
+    /// The kinds that the gateway reads when it admits a request. It caches them until [`BucketRow::access_changed`]
+    /// changes.
+    ///
+    /// [`BucketRow::access_changed`]: crate::rows::bucket::BucketRow::access_changed
+    pub const ACCESS: [Self; 5] = [Self::Acl, Self::Policy, Self::PublicAccess, Self::Ownership, Self::Logging];
 
     fn from_byte(byte: u8) -> Option<Self> {
         Self::ALL.iter().copied().find(|kind| *kind as u8 == byte)
@@ -128,6 +138,8 @@ pub enum BucketConfig {
     Profile(#[n(0)] BucketProfile),
     #[n(11)]
     Encryption(#[n(0)] DefaultEncryption),
+    #[n(12)]
+    Logging(#[n(0)] BucketLogging),
 }
 
 impl BucketConfig {
@@ -143,6 +155,7 @@ impl BucketConfig {
             Self::Website(_) => ConfigKind::Website,
             Self::Profile(_) => ConfigKind::Profile,
             Self::Encryption(_) => ConfigKind::Encryption,
+            Self::Logging(_) => ConfigKind::Logging,
         }
     }
 }
@@ -179,6 +192,7 @@ impl Row for BucketConfigRow {
             BucketConfig::Lifecycle(rules) => 16 + rules.iter().map(LifecycleRule::weight).sum::<usize>(),
             BucketConfig::Website(website) => 16 + website.weight(),
             BucketConfig::Encryption(encryption) => 16 + encryption.weight(),
+            BucketConfig::Logging(logging) => 16 + logging.weight(),
             BucketConfig::PublicAccess(_) | BucketConfig::Ownership(_) | BucketConfig::Profile(_) => 32,
         }
     }

@@ -8,7 +8,8 @@ use minicbor::{Decode, Encode};
 
 pub const MASTER_KEY_NAME_BYTES_MAX: usize = 128;
 
-const WRAPPED_KEY_BYTES_MAX: usize = 128;
+/// Large enough for the ciphertext of an external key service with a 4096-bit RSA key.
+pub const WRAPPED_KEY_BYTES_MAX: usize = 1024;
 
 /// The limit for a key id in a bucket configuration, including any prefix that the client sends.
 const KEY_ID_BYTES_MAX: usize = 2048;
@@ -50,7 +51,7 @@ pub struct DefaultEncryption {
     /// The key id as the client sent it.
     #[n(1)]
     pub key: Option<String>,
-    /// `BucketKeyEnabled`. It is only echoed back, because there is no external key service.
+    /// `BucketKeyEnabled`. It is only echoed back: requests to a key service are always shared between objects.
     #[n(2)]
     pub bucket_key: bool,
 }

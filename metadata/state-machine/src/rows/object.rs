@@ -8,7 +8,9 @@ use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row, read_terminated, write_terminated};
 use crate::rows::acl::Acl;
+use crate::rows::bucket::Usage;
 use crate::rows::encryption::Encryption;
+use crate::rows::identity::EntityId;
 use crate::rows::lock::VersionLock;
 use crate::rows::manifest::ManifestId;
 use crate::rows::profile::ProfileId;
@@ -249,9 +251,16 @@ pub struct ObjectRow {
     /// for it (invariant 13).
     #[n(4)]
     pub older_null: Option<VersionId>,
+    /// The user whose quota it counts against. `None` if no user's access key was involved.
+    #[n(5)]
+    pub writer: Option<EntityId>,
 }
 
 impl ObjectRow {
+    pub fn usage(&self) -> Usage {
+        Usage { bytes: self.object().map_or(0, |(attributes, _)| attributes.size), objects: 1 }
+    }
+
     /// The attributes and content, or `None` for a delete marker.
     pub fn object(&self) -> Option<(&Attributes, &Content)> {
         match &self.kind {

@@ -1,22 +1,19 @@
 //! Bucket owners: how many buckets each one has, and how many it may have.
 
-use cairn_core::ClusterId;
 use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
 
-/// How many buckets a user may own unless an administrator has set a limit. The same as the default of Amazon S3.
+/// How many buckets an account may own unless an administrator has set a limit. The same as the default of Amazon S3.
 pub const BUCKET_LIMIT_DEFAULT: u64 = 10_000;
 
-/// The key of the row whose limit applies to every user without one. No owner has an empty id.
+/// The key of the row whose limit applies to every account without one. No owner has an empty id.
 pub const EVERY_OWNER: &str = "";
 
-/// The id that all root keys share, in the form that S3 gives to owners: 64 hexadecimal digits. It has no bucket limit.
-pub fn cluster_owner(cluster: ClusterId) -> String {
-    format!("{:0>64}", cluster.to_string())
-}
+/// The owner id of the default account, which has no bucket limit.
+pub const DEFAULT_OWNER: &str = "000000000000";
 
-/// An owner, by its id. An absent row means the default.
+/// An account as an owner of buckets, by its id. An absent row means the default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct OwnerRow {

@@ -17,7 +17,9 @@ use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row, read_terminated, write_terminated};
 use crate::rows::acl::Acl;
+use crate::rows::bucket::Usage;
 use crate::rows::encryption::Encryption;
+use crate::rows::identity::EntityId;
 use crate::rows::lock::VersionLock;
 use crate::rows::object::{Checksum, ChecksumKind, Content, ContentHeaders};
 use crate::rows::profile::ProfileId;
@@ -87,6 +89,9 @@ pub struct UploadRow {
     /// All parts use one data key, which the completed object keeps.
     #[n(9)]
     pub encryption: Option<Encryption>,
+    /// The user who started it. The upload, its parts and the completed object count against that user's quota.
+    #[n(10)]
+    pub writer: Option<EntityId>,
 }
 
 impl UploadRow {
@@ -118,7 +123,7 @@ impl Row for UploadRow {
         let pairs = |pairs: &[(String, String)]| -> usize {
             pairs.iter().map(|(name, value)| name.len() + value.len() + 7).sum()
         };
-        112 + self.initiator.len()
+        122 + self.initiator.len()
             + self.headers.weight()
             + pairs(&self.metadata)
             + self.tags.as_deref().map_or(0, pairs)
@@ -194,6 +199,13 @@ pub struct ReplacingPart {
     pub number: u16,
     #[n(1)]
     pub version: VersionId,
+}
+
+impl UploadLedgerRow {
+    /// The usage of the upload and its parts.
+    pub fn usage(&self) -> Usage {
+        Usage { bytes: self.bytes, objects: 1 + u64::from(self.parts) }
+    }
 }
 
 impl Row for UploadLedgerRow {

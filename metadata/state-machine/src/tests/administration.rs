@@ -2,20 +2,26 @@
 
 use cairn_core::{BucketId, DriveId, LogIndex, NodeId, ObjectKey};
 
-use super::Examples;
+use super::{Examples, limits};
 use crate::operation::{Guard, Location, ObjectGuard, Operation, VersionChoice};
 use crate::rows::bucket::Quota;
 use crate::rows::owner::OwnerRow;
 
 pub(super) fn rows(on: &mut impl Examples) {
     on.row("owner", &"AKIA".to_owned(), OwnerRow { buckets: 3, bucket_limit: Some(100) });
+    limits::rows(on);
 }
 
 pub(super) fn operations() -> Vec<(&'static str, Operation)> {
     let object = Some(Box::new(ObjectGuard::new(ObjectKey::new("k").unwrap(), VersionChoice::Newest, true, None)));
-    let guard =
-        Guard { decided_at: LogIndex(40), access_key: Some("AKIA".into()), bucket: Some(BucketId(9 << 16)), object };
-    vec![
+    let guard = Guard {
+        decided_at: LogIndex(40),
+        access_key: Some("AKIA".into()),
+        bucket: Some(BucketId(9 << 16)),
+        object,
+        entities: vec![crate::rows::identity::EntityId(0)],
+    };
+    let mut operations = vec![
         ("guarded", guard.protect(Operation::DeleteBucket { id: BucketId(9 << 16) })),
         ("set_quota", Operation::SetQuota(BucketId(9 << 16), Quota { bytes: Some(1 << 40), objects: None })),
         ("set_bucket_limit", Operation::SetBucketLimit("AKIA".into(), Some(100))),
@@ -31,5 +37,7 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
                 drives: vec![(DriveId(1), "/mnt/a".into())],
             }),
         ),
-    ]
+    ];
+    operations.extend(limits::operations());
+    operations
 }

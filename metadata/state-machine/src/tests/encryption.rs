@@ -3,7 +3,7 @@
 use cairn_core::BucketId;
 
 use super::{Examples, attributes, key, object, upload, upload_row};
-use crate::operation::{Conditions, NewContent, Operation};
+use crate::operation::{Conditions, NewContent, Operation, Rewrap, RewrapTarget};
 use crate::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use crate::rows::encryption::{DefaultEncryption, Encryption, KeyHolder};
 use crate::rows::object::{Attributes, Content, ObjectRow, VersionKind};
@@ -60,11 +60,18 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
     };
     let configure = Operation::PutBucketConfig { id: BUCKET, config: default() };
     let remove = Operation::RemoveBucketConfig { id: BUCKET, kind: ConfigKind::Encryption };
+    let rewrap = |target| {
+        let from = self::encryption(KeyHolder::Server);
+        let to = Encryption { master: Some("second".into()), ..from.clone() };
+        Operation::RewrapKey(Rewrap { bucket, key: super::key(), target, from, to })
+    };
     vec![
         ("put_encrypted", put),
         ("create_encrypted_upload", create),
         ("put_bucket_encryption", configure),
         ("remove_bucket_encryption", remove),
+        ("rewrap_version", rewrap(RewrapTarget::Version(upload().0))),
+        ("rewrap_upload", rewrap(RewrapTarget::Upload(upload()))),
     ]
 }
 
@@ -75,7 +82,7 @@ fn invalid_encryption_metadata_is_detected() {
         assert!(valid.is_valid());
         let master = if valid.master.is_some() { None } else { Some("first".to_owned()) };
         assert!(!Encryption { master, ..valid.clone() }.is_valid(), "{holder:?}");
-        assert!(!Encryption { wrapped_key: vec![0; 129].into(), ..valid }.is_valid(), "{holder:?}");
+        assert!(!Encryption { wrapped_key: vec![0; 1025].into(), ..valid }.is_valid(), "{holder:?}");
         let default = DefaultEncryption { holder, key: None, bucket_key: false };
         assert_eq!(default.is_valid(), holder != KeyHolder::Customer);
         assert!(!DefaultEncryption { key: Some("k".repeat(2049)), ..default }.is_valid());

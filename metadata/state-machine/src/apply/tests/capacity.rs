@@ -30,7 +30,7 @@ fn additions_are_rejected_while_a_node_is_full() {
         create_upload(bucket, "c"),
         tag(upload_tags()),
         delete(versioned, "marker"),
-        Operation::PutAccessKey { id: "new".into(), encrypted_secret: vec![1].into(), root: false },
+        super::identity::create_user("new").into(),
     ];
     for operation in additions.clone() {
         assert_eq!(rejection(&harness.one(GATEWAY, operation)), Some(&Rejection::InsufficientCapacity));

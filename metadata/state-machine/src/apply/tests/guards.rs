@@ -8,7 +8,7 @@ use crate::rows::object::ObjectRow;
 const STALE: Outcome = Outcome::Rejected(Rejection::AuthorizationChanged);
 
 fn guard(harness: &Harness, bucket: BucketId) -> Guard {
-    Guard { decided_at: harness.index, access_key: None, bucket: Some(bucket), object: None }
+    Guard { decided_at: harness.index, access_key: None, bucket: Some(bucket), object: None, entities: Vec::new() }
 }
 
 fn put_empty(bucket: BucketId) -> Operation {
@@ -41,16 +41,6 @@ fn only_a_changed_access_configuration_invalidates_a_guard() {
         assert_eq!(passes(&mut harness, &before), valid, "{change:?}");
         assert!(passes(&mut harness, &after));
     }
-}
-
-#[test]
-fn guard_requires_its_access_key() {
-    let (mut harness, bucket) = Harness::bootstrapped();
-    harness.one(GATEWAY, Operation::PutAccessKey { id: "user".into(), encrypted_secret: vec![1].into(), root: false });
-    let guard = Guard { access_key: Some("user".into()), ..guard(&harness, bucket) };
-    assert!(passes(&mut harness, &guard));
-    harness.one(GATEWAY, Operation::RemoveAccessKey { id: "user".into() });
-    assert!(!passes(&mut harness, &guard));
 }
 
 #[test]

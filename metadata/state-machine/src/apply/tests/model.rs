@@ -195,7 +195,9 @@ struct Model {
 
 impl Model {
     fn new() -> Self {
-        let (harness, bucket) = Harness::bootstrapped();
+        let (mut harness, bucket) = Harness::bootstrapped();
+        limits::create(&mut harness, limits::ANN);
+        limits::create(&mut harness, limits::BOB);
         Self {
             harness,
             bucket,
@@ -286,7 +288,13 @@ impl Model {
             }
             Client::Guarded(number) => {
                 let object = Some(Box::new(ObjectGuard::new(key(KEYS[*number]), VersionChoice::Newest, true, None)));
-                let guard = Guard { decided_at: self.harness.index, access_key: None, bucket: Some(bucket), object };
+                let guard = Guard {
+                    decided_at: self.harness.index,
+                    access_key: None,
+                    bucket: Some(bucket),
+                    object,
+                    entities: Vec::new(),
+                };
                 let put = put_with(bucket, KEYS[*number], 0, NewContent::Extents(vec![]), Conditions::default());
                 let outcome = match self.expected_rejection(*number, Condition::Absent) {
                     Some(_) => Outcome::Rejected(Rejection::AuthorizationChanged),
@@ -362,7 +370,13 @@ impl Model {
     fn clients(&mut self, clients: &[Client]) {
         let (mut proposals, mut expected_outcomes, mut ordinal) = (Vec::new(), Vec::new(), 0);
         for client in clients {
-            let (operations, expected) = self.plan(client, ordinal);
+            let (mut operations, expected) = self.plan(client, ordinal);
+            // Two users and root take turns, so that the checkers verify the users' ledgers.
+            if let Some(user) = [limits::ANN, limits::BOB].get((self.harness.index.0 as usize + proposals.len()) % 3) {
+                for operation in operations.iter_mut().filter(|operation| limits::is_counted(operation)) {
+                    *operation = limits::signed(&self.harness, *user, operation.clone());
+                }
+            }
             ordinal += operations.len() as u16;
             proposals.push(Proposal { request: Some(self.harness.request(GATEWAY)), operations, authors: None });
             expected_outcomes.push(expected);
@@ -581,9 +595,17 @@ impl Model {
         self.harness.renew(REPAIR, counter);
         assert_eq!(self.harness.one(GATEWAY, Operation::DeleteBucket { id: self.bucket }), Outcome::Done);
         let left: Vec<u8> = self.harness.rows.0.keys().map(|key| key[0]).filter(|&table| table >= 0x0A).collect();
-        let permanent =
-            [Table::DriveLedger, Table::NodeDrive, Table::EndedSession, Table::EndedSessionSlot, Table::Quarantine]
-                .map(|table| table as u8);
+        let permanent = [
+            Table::DriveLedger,
+            Table::NodeDrive,
+            Table::EndedSession,
+            Table::EndedSessionSlot,
+            Table::Quarantine,
+            Table::Entity,
+            Table::EntityName,
+            Table::Link,
+        ]
+        .map(|table| table as u8);
         assert!(left.iter().all(|table| permanent.contains(table)), "rows remain in tables {left:?}");
     }
 }

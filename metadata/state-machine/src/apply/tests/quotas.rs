@@ -3,7 +3,7 @@
 use super::*;
 use crate::outcome::QuotaUnit;
 use crate::rows::bucket::{BucketLedgerRow, Quota, Versioning};
-use crate::rows::owner::{BUCKET_LIMIT_DEFAULT, EVERY_OWNER, OwnerRow, cluster_owner};
+use crate::rows::owner::{BUCKET_LIMIT_DEFAULT, DEFAULT_OWNER, EVERY_OWNER, OwnerRow};
 
 fn limit(harness: &mut Harness, bucket: BucketId, bytes: Option<u64>, objects: Option<u64>) {
     assert_eq!(harness.one(GATEWAY, Operation::SetQuota(bucket, Quota { bytes, objects })), Outcome::Done);
@@ -167,7 +167,7 @@ fn bucket_limit_applies_to_each_user_and_not_to_root() {
     limit_buckets(&mut harness, EVERY_OWNER, Some(1));
     let Outcome::BucketCreated(id) = create_bucket(&mut harness, "ada") else { panic!("the first bucket fits") };
     assert_eq!(create_bucket(&mut harness, "ada"), rejected(1));
-    for owner in ["bob", &cluster_owner(ClusterId(7)), &cluster_owner(ClusterId(7))] {
+    for owner in ["bob", DEFAULT_OWNER, DEFAULT_OWNER] {
         assert!(matches!(create_bucket(&mut harness, owner), Outcome::BucketCreated(_)));
     }
     limit_buckets(&mut harness, "ada", Some(2));

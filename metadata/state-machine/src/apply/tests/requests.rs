@@ -59,7 +59,7 @@ fn only_idempotent_operations_need_no_session() {
     let (mut harness, bucket) = Harness::bootstrapped();
     assert!(is_malformed(&harness.without_session(delete(bucket, "a"))));
     assert!(is_malformed(&harness.without_session(Operation::EndSession { id: GATEWAY, last_renewal: None })));
-    let put = Operation::PutAccessKey { id: "second".into(), encrypted_secret: vec![1].into(), root: true };
+    let put = Operation::PutRootKey { id: "second".into(), encrypted_secret: vec![1].into() };
     assert_eq!(harness.without_session(put), Outcome::Done);
 }
 

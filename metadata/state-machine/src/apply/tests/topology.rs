@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::operation::DriveMove;
-use crate::rows::access_key::AccessKeyRow;
 use crate::rows::bucket::{BucketRow, Versioning};
 use crate::rows::profile::ProfileRow;
 use crate::rows::topology::{DriveRow, VoterRow};
@@ -119,23 +118,6 @@ fn checkpoint_reports_are_monotonic_and_voter_only() {
     assert_eq!(harness.get::<VoterRow>(&VOTER).unwrap().checkpoint_index, LogIndex(3));
     assert!(matches!(rejection(&harness.without_session(report(77, 3))), Some(Rejection::Unknown { .. })));
     assert!(is_malformed(&harness.without_session(report(VOTER, 1 << 30))));
-}
-
-#[test]
-fn last_root_key_cannot_be_removed() {
-    let (mut harness, _) = Harness::bootstrapped();
-    let put = |id: &str, root| Operation::PutAccessKey { id: id.into(), encrypted_secret: vec![7].into(), root };
-    let remove = |id: &str| Operation::RemoveAccessKey { id: id.into() };
-    assert_eq!(harness.without_session(put("plain", false)), Outcome::Done);
-    assert!(is_malformed(&harness.one(GATEWAY, remove("root"))));
-    assert_eq!(harness.without_session(put("other", true)), Outcome::Done);
-    assert_eq!(harness.without_session(put("other", false)), Outcome::Done);
-    assert!(harness.get::<AccessKeyRow>(&"other".into()).unwrap().root, "replacing the secret keeps the root flag");
-    assert_eq!(harness.one(GATEWAY, remove("root")), Outcome::Done);
-    assert!(is_malformed(&harness.one(GATEWAY, remove("other"))));
-    assert!(matches!(rejection(&harness.one(GATEWAY, remove("root"))), Some(Rejection::Unknown { .. })));
-    assert_eq!(harness.one(GATEWAY, remove("plain")), Outcome::Done);
-    assert!(is_malformed(&harness.without_session(put(&"x".repeat(200), false))));
 }
 
 #[test]

@@ -1,0 +1,410 @@
+//! Entities and access keys. Keeps their names unique, their references valid and their links complete (invariant 18).
+//!
+//! Every change that can reduce a permission advances a `changed` index that the guards of affected requests check: that of the
+//! user's access keys for a change of a user, and that of the account for anything that users share.
+
+use std::rc::Rc;
+
+use cairn_core::WallTime;
+use minicbor::bytes::ByteVec;
+
+use crate::apply::context::Context;
+use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
+use crate::operation::IdentityChange;
+use crate::outcome::{Outcome, Rejection};
+use crate::row::Row;
+use crate::rows::access_key::{ACCESS_KEY_ID_BYTES_MAX, AccessKeyRow, ENCRYPTED_SECRET_BYTES_MAX};
+use crate::rows::identity::{
+    ACCOUNT_ENTITIES_MAX, ATTACHED_POLICIES_MAX, DEFAULT_ACCOUNT_ENTITIES_MAX, Detail, ENTITY_BYTES_MAX, Entity,
+    EntityId, EntityKind, EntityNameRow, EntityRow, GROUPS_PER_USER_MAX, KEYS_PER_USER_MAX, Link, LinkRow, LinkSource,
+    NAME_BYTES_MAX,
+};
+use crate::rows::limit::LimitRow;
+use crate::rows::owner::OwnerRow;
+use crate::source::RowSource;
+
+const ROOT: EntityId = EntityId::DEFAULT_ACCOUNT;
+
+pub(crate) fn apply<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    changes: &[IdentityChange],
+) -> Result<Outcome, Stop> {
+    for change in changes {
+        match change {
+            IdentityChange::Create(id, entity, created) => create(rows, context, *id, entity, *created),
+            IdentityChange::Update(id, entity) => update(rows, context, *id, entity),
+            IdentityChange::Delete(id) => delete(rows, context, *id),
+            IdentityChange::RevokeSessions(id) => {
+                let sessions_revoked = Some((context.index, context.time));
+                let row = EntityRow { sessions_revoked, ..(*existing(rows, *id)?).clone() };
+                put_changed(rows, context, *id, row)
+            }
+            IdentityChange::AddKey { id, owner, encrypted_secret, expires, created } => add_key(
+                rows,
+                id,
+                AccessKeyRow { expires: *expires, created: *created, ..new_key(context, *owner, encrypted_secret) },
+            ),
+            IdentityChange::SetKeyActive(id, active) => set_key_active(rows, context, id, *active),
+            IdentityChange::RemoveKey(id) => remove_key(rows, id),
+            IdentityChange::RetireKey(id) => {
+                let key = dispensable_key(rows, id)?;
+                remove_key(rows, id)?;
+                let (generation, changed) = (context.index, context.index);
+                rows.put(id, AccessKeyRow { active: false, retired: true, generation, changed, ..(*key).clone() })
+            }
+            IdentityChange::RecordKeyUse(id) => match rows.get::<AccessKeyRow>(id)? {
+                Some(key) => rows.put(id, AccessKeyRow { last_used: Some(context.time), ..(*key).clone() }),
+                None => Ok(()),
+            },
+        }?;
+    }
+    Ok(Outcome::Done)
+}
+
+pub(crate) fn create_default_account<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+) -> Result<(), Stop> {
+    insert(rows, context, ROOT, &Entity::new(ROOT, "default", Detail::Account), context.time)
+}
+
+fn existing<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: EntityId) -> Result<Rc<EntityRow>, Stop> {
+    rows.get::<EntityRow>(&id)?.ok_or_else(|| unknown("user, group, role, policy or account"))
+}
+
+fn limit(what: &str, limit: usize) -> Stop {
+    Rejection::LimitExceeded { what: what.into(), limit: limit as u64 }.into()
+}
+
+fn in_use(by: &str) -> Stop {
+    Rejection::EntityInUse { by: by.into() }.into()
+}
+
+fn validate(entity: &Entity) -> Result<(), Stop> {
+    let kind = entity.kind();
+    let has_policies = !entity.attached_policies.is_empty() || !entity.inline_policies.is_empty();
+    if entity.name.is_empty() || entity.name.len() > NAME_BYTES_MAX {
+        Err(malformed("the name is empty or too long"))
+    } else if has_policies && !matches!(kind, EntityKind::User | EntityKind::Group | EntityKind::Role) {
+        Err(malformed("only users, groups and roles have policies"))
+    } else if !entity.groups.is_empty() && kind != EntityKind::User {
+        Err(malformed("only users are members of groups"))
+    } else if matches!(&entity.detail, Detail::Policy(policy) if policy.version(policy.default_version).is_none()) {
+        Err(malformed("the default version of the policy does not exist"))
+    } else if entity.groups.len() > GROUPS_PER_USER_MAX {
+        Err(limit("groups per user", GROUPS_PER_USER_MAX))
+    } else if entity.attached_policies.len() > ATTACHED_POLICIES_MAX {
+        Err(limit("attached policies", ATTACHED_POLICIES_MAX))
+    } else if entity.encoded_len() > ENTITY_BYTES_MAX {
+        Err(limit("bytes per entity", ENTITY_BYTES_MAX))
+    } else {
+        Ok(())
+    }
+}
+
+fn create<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    id: EntityId,
+    entity: &Entity,
+    created: WallTime,
+) -> Result<(), Stop> {
+    if id.is_builtin() || (entity.kind() == EntityKind::Account) != (entity.account == id) {
+        return Err(malformed("the id does not fit the kind of entity"));
+    }
+    if rows.get::<EntityRow>(&id)?.is_some() {
+        return Err(Rejection::Conflict.into());
+    }
+    insert(rows, context, id, entity, created)?;
+    count(rows, entity, 1)
+}
+
+fn insert<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    id: EntityId,
+    entity: &Entity,
+    created: WallTime,
+) -> Result<(), Stop> {
+    index(rows, id, entity, None)?;
+    let counts = (entity.kind() == EntityKind::Account).then_some([0; 6]);
+    let (entity, changed) = (entity.clone(), context.index);
+    rows.put(&id, EntityRow { entity, created, changed, sessions_revoked: None, counts })
+}
+
+fn count<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, entity: &Entity, delta: i64) -> Result<(), Stop> {
+    let id = entity.name_key().account;
+    let account = rows.get::<EntityRow>(&id)?.ok_or_else(|| unknown("account"))?;
+    let mut counts = account.counts.ok_or_else(|| unknown("account"))?;
+    let max = if id == ROOT { DEFAULT_ACCOUNT_ENTITIES_MAX } else { ACCOUNT_ENTITIES_MAX };
+    if delta > 0 && counts.iter().sum::<u64>() >= max {
+        return Err(limit("users, groups, roles and policies per account", max as usize));
+    }
+    let count = &mut counts[entity.kind() as usize];
+    *count = count.checked_add_signed(delta).expect("invariant 18: an account counts every entity");
+    rows.put(&id, EntityRow { counts: Some(counts), ..(*account).clone() })
+}
+
+/// Adds the name and the links of an entity. The references that it had `before` are known to be valid, and are not read
+/// again, so that an entity with many large policies stays within the operation's budget.
+fn index<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    id: EntityId,
+    entity: &Entity,
+    before: Option<&Entity>,
+) -> Result<(), Stop> {
+    validate(entity)?;
+    if rows.get::<EntityNameRow>(&entity.name_key())?.is_some() {
+        return Err(Rejection::NameTaken.into());
+    }
+    rows.put(&entity.name_key(), EntityNameRow { id })?;
+    for reference @ (target, kind) in entity.references() {
+        let known = before.is_some_and(|before| before.references().any(|old| old == reference));
+        if !(known || (kind == EntityKind::Policy && target.is_builtin())) {
+            let row = existing(rows, target)?;
+            if row.entity.kind() != kind || row.entity.account != entity.account {
+                return Err(malformed("a group or policy must belong to the same account"));
+            }
+        }
+        rows.put(&Link { account: entity.account, target, source: LinkSource::Entity(id) }, LinkRow)?;
+    }
+    Ok(())
+}
+
+fn unindex<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: EntityId, entity: &Entity) -> Result<(), Stop> {
+    for (target, _) in entity.references() {
+        rows.remove::<LinkRow>(&Link { account: entity.account, target, source: LinkSource::Entity(id) })?;
+    }
+    rows.remove::<EntityNameRow>(&entity.name_key())
+}
+
+fn update<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    id: EntityId,
+    entity: &Entity,
+) -> Result<(), Stop> {
+    let row = existing(rows, id)?;
+    if (row.entity.account, row.entity.kind()) != (entity.account, entity.kind()) {
+        return Err(malformed("the account and the kind of an entity cannot change"));
+    }
+    unindex(rows, id, &row.entity)?;
+    index(rows, id, entity, Some(&row.entity))?;
+    put_changed(rows, context, id, EntityRow { entity: entity.clone(), ..(*row).clone() })
+}
+
+/// Stores a changed row and invalidates the decisions that depend on it.
+fn put_changed<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    id: EntityId,
+    row: EntityRow,
+) -> Result<(), Stop> {
+    let (account, kind) = (row.entity.account, row.entity.kind());
+    rows.put(&id, EntityRow { changed: context.index, ..row })?;
+    if kind != EntityKind::User {
+        return touch_account(rows, context, account);
+    }
+    touch_keys(rows, context, account, id)
+}
+
+/// Makes the gateways reload every principal that derives from an entity, including the root of an account.
+pub(crate) fn invalidate_principals<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    id: EntityId,
+) -> Result<(), Stop> {
+    let row = existing(rows, id)?;
+    if row.entity.kind() != EntityKind::User {
+        touch_account(rows, context, row.entity.account)?;
+    }
+    // The cluster's root keys have no limits.
+    match row.entity.kind() {
+        EntityKind::Account | EntityKind::User if id != ROOT => touch_keys(rows, context, row.entity.account, id),
+        _ => Ok(()),
+    }
+}
+
+fn touch_keys<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    account: EntityId,
+    id: EntityId,
+) -> Result<(), Stop> {
+    for key in keys_of(rows, account, id)? {
+        let row = rows.require::<AccessKeyRow>(&key)?;
+        rows.put(&key, AccessKeyRow { changed: context.index, ..(*row).clone() })?;
+    }
+    Ok(())
+}
+
+fn touch_account<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    id: EntityId,
+) -> Result<(), Stop> {
+    let row = rows.require::<EntityRow>(&id)?;
+    rows.put(&id, EntityRow { changed: context.index, ..(*row).clone() })
+}
+
+fn delete<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    id: EntityId,
+) -> Result<(), Stop> {
+    let row = existing(rows, id)?;
+    let (account, kind) = (row.entity.account, row.entity.kind());
+    if id == ROOT {
+        return Err(in_use("the cluster's root keys"));
+    }
+    if row.counts.is_some_and(|counts| counts != [0; 6]) {
+        return Err(in_use("its users, groups, roles, policies or identity providers"));
+    }
+    if kind == EntityKind::Account {
+        if rows.get::<OwnerRow>(&id.to_string())?.is_some_and(|owner| owner.buckets > 0) {
+            return Err(in_use("its buckets"));
+        }
+        rows.remove::<OwnerRow>(&id.to_string())?;
+    }
+    if matches!(kind, EntityKind::Account | EntityKind::User) {
+        for key in keys_of(rows, account, id)? {
+            remove_key(rows, &key)?;
+        }
+    } else if !rows.keys::<LinkRow>(&LinkRow::prefix(account, id), 1)?.is_empty() {
+        return Err(in_use(if kind == EntityKind::Group { "its members" } else { "users, groups or roles" }));
+    } else {
+        touch_account(rows, context, account)?;
+    }
+    unindex(rows, id, &row.entity)?;
+    count(rows, &row.entity, -1)?;
+    if rows.get::<LimitRow>(&id)?.is_some() {
+        rows.remove::<LimitRow>(&id)?;
+    }
+    rows.remove::<EntityRow>(&id)
+}
+
+fn keys_of<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    account: EntityId,
+    owner: EntityId,
+) -> Result<Vec<String>, Stop> {
+    let mut keys = Vec::new();
+    for (key, _) in rows.all::<LinkRow>(&LinkRow::prefix(account, owner))? {
+        if let LinkSource::Key(id) = LinkRow::parse_key(&key)?.source {
+            keys.push(id);
+        }
+    }
+    Ok(keys)
+}
+
+fn new_key(context: &Context<'_>, owner: EntityId, encrypted_secret: &ByteVec) -> AccessKeyRow {
+    AccessKeyRow {
+        encrypted_secret: encrypted_secret.clone(),
+        owner,
+        created: context.time,
+        generation: context.index,
+        changed: context.index,
+        active: true,
+        expires: None,
+        last_used: None,
+        retired: false,
+    }
+}
+
+fn put_key<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: &String, key: AccessKeyRow) -> Result<(), Stop> {
+    if id.is_empty() || id.len() > ACCESS_KEY_ID_BYTES_MAX {
+        return Err(malformed("the access key id is empty or too long"));
+    }
+    if key.encrypted_secret.is_empty() || key.encrypted_secret.len() > ENCRYPTED_SECRET_BYTES_MAX {
+        return Err(malformed("the encrypted secret is empty or too long"));
+    }
+    let link = key_link(rows, id, key.owner)?;
+    rows.put(&link, LinkRow)?;
+    rows.put(id, key)
+}
+
+fn key_link<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: &str, owner: EntityId) -> Result<Link, Stop> {
+    Ok(Link { account: existing(rows, owner)?.entity.account, target: owner, source: LinkSource::Key(id.to_owned()) })
+}
+
+fn add_key<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: &String, key: AccessKeyRow) -> Result<(), Stop> {
+    let owner = existing(rows, key.owner)?;
+    if !matches!(owner.entity.kind(), EntityKind::Account | EntityKind::User) {
+        return Err(malformed("only users and accounts have access keys"));
+    }
+    if key.is_root() && key.expires.is_some() {
+        return Err(malformed("a root key cannot expire"));
+    }
+    if rows.get::<AccessKeyRow>(id)?.is_some() {
+        return Err(Rejection::NameTaken.into());
+    }
+    if rows.keys::<LinkRow>(&LinkRow::prefix(owner.entity.account, key.owner), KEYS_PER_USER_MAX)?.len()
+        == KEYS_PER_USER_MAX
+    {
+        return Err(limit("access keys", KEYS_PER_USER_MAX));
+    }
+    put_key(rows, id, key)
+}
+
+/// Adds a root key, or replaces its secret and enables it. The number of keys is not limited here, so that an operator can
+/// always regain access.
+pub(crate) fn put_root_key<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    id: &String,
+    encrypted_secret: &ByteVec,
+) -> Result<Outcome, Stop> {
+    let new = new_key(context, ROOT, encrypted_secret);
+    let key = match rows.get::<AccessKeyRow>(id)? {
+        Some(key) if !key.is_root() => return Err(Rejection::NameTaken.into()),
+        Some(key) if key.active && key.encrypted_secret == *encrypted_secret => return Ok(Outcome::Done),
+        Some(key) => AccessKeyRow { created: key.created, ..new },
+        None => new,
+    };
+    put_key(rows, id, key).map(|()| Outcome::Done)
+}
+
+fn existing_key<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: &String) -> Result<Rc<AccessKeyRow>, Stop> {
+    rows.get::<AccessKeyRow>(id)?.filter(|key| !key.retired).ok_or_else(|| unknown("access key"))
+}
+
+/// Reads a key that is about to be disabled or removed.
+fn dispensable_key<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    id: &String,
+) -> Result<Rc<AccessKeyRow>, Stop> {
+    let key = existing_key(rows, id)?;
+    if !key.is_root() {
+        return Ok(key);
+    }
+    for other in keys_of(rows, ROOT, ROOT)? {
+        if other != *id && rows.require::<AccessKeyRow>(&other)?.active {
+            return Ok(key);
+        }
+    }
+    Err(Rejection::LastRootKey.into())
+}
+
+fn set_key_active<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    id: &String,
+    active: bool,
+) -> Result<(), Stop> {
+    let key = match active {
+        true => existing_key(rows, id)?,
+        false => dispensable_key(rows, id)?,
+    };
+    if key.active == active {
+        return Ok(());
+    }
+    rows.put(id, AccessKeyRow { active, generation: context.index, changed: context.index, ..(*key).clone() })
+}
+
+fn remove_key<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: &String) -> Result<(), Stop> {
+    let owner = dispensable_key(rows, id)?.owner;
+    let link = key_link(rows, id, owner)?;
+    rows.remove::<LinkRow>(&link)?;
+    rows.remove::<AccessKeyRow>(id)
+}

@@ -1,0 +1,123 @@
+//! Sets limits, and keeps the ledgers and enforces the quotas of accounts and users. The rules are those of
+//! [bucket quotas](super::quota).
+//!
+//! A multipart upload, its parts and the version that completes it all count against the user who started it, so that ending an
+//! upload changes one ledger entry and reads no part.
+
+use crate::apply::context::Context;
+use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
+use crate::apply::{identity, quota};
+use crate::outcome::{Outcome, Rejection};
+use crate::rows::bucket::{BucketRow, Quota, Usage};
+use crate::rows::identity::{EntityId, EntityKind, EntityRow};
+use crate::rows::limit::{LimitRow, LimitScope, RateLimit};
+use crate::source::RowSource;
+
+pub(crate) fn set<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    scope: LimitScope,
+    limits: LimitRow,
+) -> Result<Outcome, Stop> {
+    let id = match scope {
+        LimitScope::Entity(id) => id,
+        LimitScope::Bucket(id) => {
+            let row = rows.get::<BucketRow>(&id)?.ok_or(Rejection::NoSuchBucket)?;
+            let rate_limit = (limits.rate != RateLimit::default()).then_some(limits.rate);
+            rows.put(&id, BucketRow { rate_limit, ..(*row).clone() })?;
+            return quota::set(rows, id, limits.quota);
+        }
+    };
+    let kind = rows.get::<EntityRow>(&id)?.ok_or_else(|| unknown("user, role or account"))?.entity.kind();
+    if !matches!(kind, EntityKind::Account | EntityKind::User | EntityKind::Role) {
+        return Err(malformed("only accounts, users and roles have limits"));
+    }
+    if limits.quota != Quota::default() && (kind == EntityKind::Role || id == EntityId::DEFAULT_ACCOUNT) {
+        return Err(malformed("a role or the default account cannot have a storage quota"));
+    }
+    if limits == LimitRow::default() {
+        rows.remove::<LimitRow>(&id)?;
+    } else {
+        rows.put(&id, limits)?;
+    }
+    identity::invalidate_principals(rows, context, id).map(|()| Outcome::Done)
+}
+
+/// Rejects a part from a user with a quota unless it counts against that user.
+pub(crate) fn check_part_writer<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    upload_writer: Option<EntityId>,
+) -> Result<(), Stop> {
+    let Some(writer) = context.writer.filter(|writer| Some(*writer) != upload_writer) else { return Ok(()) };
+    match rows.get::<LimitRow>(&writer)? {
+        Some(limits) if limits.quota != Quota::default() => Err(Rejection::ForeignUpload.into()),
+        _ => Ok(()),
+    }
+}
+
+/// The bucket's account and the writing user, if they have a ledger.
+pub(crate) type Payers = [Option<EntityId>; 2];
+
+/// What one operation adds to and removes from each ledger. It stays empty for root's writes in the default account.
+#[derive(Debug, Default)]
+pub(crate) struct Charges(Vec<Charge>);
+
+#[derive(Debug)]
+struct Charge {
+    payer: EntityId,
+    added: Usage,
+    removed: Usage,
+}
+
+impl Charges {
+    pub(crate) fn add(&mut self, payers: Payers, usage: Usage) {
+        payers.into_iter().flatten().for_each(|payer| self.of(payer).added += usage);
+    }
+
+    pub(crate) fn remove(&mut self, payers: Payers, usage: Usage) {
+        payers.into_iter().flatten().for_each(|payer| self.of(payer).removed += usage);
+    }
+
+    fn of(&mut self, payer: EntityId) -> &mut Charge {
+        let at = self.0.iter().position(|charge| charge.payer == payer).unwrap_or_else(|| {
+            self.0.push(Charge { payer, added: Usage::default(), removed: Usage::default() });
+            self.0.len() - 1
+        });
+        &mut self.0[at]
+    }
+
+    /// Rejects the operation if it increases a usage beyond its quota.
+    pub(crate) fn check<S: RowSource + ?Sized>(&self, rows: &mut Transaction<'_, S>) -> Result<(), Stop> {
+        for charge in &self.0 {
+            let Some(limits) = rows.get::<LimitRow>(&charge.payer)? else { continue };
+            let (before, after) = charge.usage(rows)?;
+            if let Some((limit, unit)) = limits.quota.exceeded(before, after) {
+                return Err(Rejection::quota_exceeded(LimitScope::Entity(charge.payer), limit, unit).into());
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn record<S: RowSource + ?Sized>(self, rows: &mut Transaction<'_, S>) -> Result<(), Stop> {
+        for charge in self.0.iter().filter(|charge| charge.added != charge.removed) {
+            match charge.usage(rows)? {
+                (_, after) if after == Usage::default() => rows.remove::<Usage>(&charge.payer)?,
+                (_, after) => rows.put(&charge.payer, after)?,
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Charge {
+    /// The usage before and after the operation.
+    fn usage<S: RowSource + ?Sized>(&self, rows: &mut Transaction<'_, S>) -> Result<(Usage, Usage), Stop> {
+        let before = rows.get::<Usage>(&self.payer)?.map_or_else(Usage::default, |usage| *usage);
+        let change = |before: u64, added: u64, removed: u64| {
+            (before + added).checked_sub(removed).expect("invariant 11: accounts and users count all their data")
+        };
+        let bytes = change(before.bytes, self.added.bytes, self.removed.bytes);
+        Ok((before, Usage { bytes, objects: change(before.objects, self.added.objects, self.removed.objects) }))
+    }
+}
