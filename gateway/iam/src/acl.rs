@@ -2,8 +2,6 @@
 
 use cairn_state_machine::rows::acl::{Acl, Grant, Grantee, Permission};
 
-use crate::principal::Identity;
-
 /// The predefined ACLs of S3. Each gives the owner full control, plus the grants described below.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CannedAcl {
@@ -50,15 +48,24 @@ pub fn is_public(grants: &[Grant]) -> bool {
     grants.iter().any(|grant| matches!(grant.grantee, Grantee::Everyone | Grantee::Authenticated))
 }
 
-/// Whether `acl` grants `wanted` to `identity`. With `ignores_public`, public grants have no effect.
-pub fn permits(acl: &Acl, identity: &Identity, wanted: Permission, ignores_public: bool) -> bool {
-    acl.grants.iter().any(|grant| {
-        let applies = match &grant.grantee {
-            Grantee::User(id) => identity.id() == Some(id.as_str()),
-            Grantee::Everyone => !ignores_public,
-            Grantee::Authenticated => !ignores_public && identity.id().is_some(),
-            Grantee::LogDelivery => false,
-        };
-        applies && (grant.permission == wanted || grant.permission == Permission::FullControl)
-    })
+/// The grantees to which `acl` gives the permission `wanted`.
+fn grantees(acl: &Acl, wanted: Permission) -> impl Iterator<Item = &Grantee> {
+    let sufficient = move |grant: &&Grant| grant.permission == wanted || grant.permission == Permission::FullControl;
+    acl.grants.iter().filter(sufficient).map(|grant| &grant.grantee)
+}
+
+/// Whether `acl` grants `wanted` to an account by name.
+pub fn permits_account(acl: &Acl, account: &str, wanted: Permission) -> bool {
+    grantees(acl, wanted).any(|grantee| matches!(grantee, Grantee::User(id) if id == account))
+}
+
+/// Whether `acl` lets the log delivery group write objects.
+pub fn permits_log_delivery(acl: &Acl) -> bool {
+    grantees(acl, Permission::Write).any(|grantee| *grantee == Grantee::LogDelivery)
+}
+
+/// Whether `acl` grants `wanted` to everyone, or to all authenticated callers if this one is.
+pub fn permits_public(acl: &Acl, authenticated: bool, wanted: Permission) -> bool {
+    grantees(acl, wanted)
+        .any(|grantee| *grantee == Grantee::Everyone || (authenticated && *grantee == Grantee::Authenticated))
 }

@@ -1,4 +1,4 @@
-//! The condition keys that bucket policies may use, and the interface through which a request provides their values.
+//! The condition keys that policies may use, and the interface through which a request provides their values.
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ConditionValue {
@@ -7,6 +7,26 @@ pub enum ConditionValue {
     /// statements do.
     Unknown,
     Values(Vec<String>),
+}
+
+impl ConditionValue {
+    /// The values of all pairs with this key, ignoring case.
+    pub fn find(pairs: &[(String, String)], key: &str) -> Self {
+        pairs.iter().filter(|(name, _)| name.eq_ignore_ascii_case(key)).map(|(_, value)| value.clone()).collect()
+    }
+}
+
+impl FromIterator<String> for ConditionValue {
+    fn from_iter<I: IntoIterator<Item = String>>(values: I) -> Self {
+        let values = Vec::from_iter(values);
+        if values.is_empty() { Self::Absent } else { Self::Values(values) }
+    }
+}
+
+impl From<Option<String>> for ConditionValue {
+    fn from(value: Option<String>) -> Self {
+        value.into_iter().collect()
+    }
 }
 
 /// Request headers that are available as `s3:<name>`.
@@ -30,28 +50,31 @@ pub const HEADER_KEYS: &[&str] = &[
 /// Query parameters that are available as `s3:<name>`.
 pub const QUERY_KEYS: &[&str] = &["delimiter", "max-keys", "prefix"];
 
-/// Keys `aws:<name>` that only requests from AWS services carry. They are accepted in policies and are always absent.
-pub const SERVICE_KEYS: &[&str] = &["sourceaccount", "sourcearn"];
+/// The other supported keys, in lower case. A key that ends with `/` is followed by the key of a tag. A key that does not
+/// apply to a request is absent; `aws:SourceArn` and `aws:SourceAccount` are present only when access logs are delivered.
+const KEYS: &str = "aws:currenttime aws:epochtime aws:multifactorauthpresent aws:principalaccount aws:principalarn \
+    aws:principaltag/ aws:principaltype aws:referer aws:requesttag/ aws:resourceaccount aws:resourcetag/ aws:securetransport \
+    aws:sourceaccount aws:sourcearn aws:sourceip aws:tagkeys aws:tokenissuetime aws:useragent aws:userid aws:username \
+    iam:policyarn iam:resourcetag/ s3:existingobjecttag/ s3:requestobjecttag/ s3:requestobjecttagkeys s3:resourceaccount \
+    s3:versionid sts:externalid sts:rolesessionname sts:transitivetagkeys \
+    jwt:aud jwt:email jwt:groups jwt:iss jwt:preferred_username jwt:sub ldap:groups ldap:user ldap:username";
 
 /// Whether a policy may use this key. Unknown keys are rejected, because their conditions could not be enforced.
 pub fn is_supported(key: &str) -> bool {
     let key = key.to_ascii_lowercase();
-    match key.split_once(':') {
-        Some(("aws", name)) => {
-            matches!(
-                name,
-                "sourceip" | "securetransport" | "referer" | "useragent" | "currenttime" | "epochtime" | "userid"
-            ) || SERVICE_KEYS.contains(&name)
-        }
-        Some(("s3", name)) => {
-            HEADER_KEYS.contains(&name)
-                || QUERY_KEYS.contains(&name)
-                || matches!(name, "versionid" | "requestobjecttagkeys")
-                || name.strip_prefix("existingobjecttag/").is_some_and(|tag| !tag.is_empty())
-                || name.strip_prefix("requestobjecttag/").is_some_and(|tag| !tag.is_empty())
-        }
-        _ => false,
-    }
+    let stem = match key.split_once('/') {
+        Some((_, "")) => return false,
+        Some((name, _)) => &key[..=name.len()],
+        None => &key,
+    };
+    KEYS.split(' ').any(|known| known == stem)
+        || key.strip_prefix("s3:").is_some_and(|name| HEADER_KEYS.contains(&name) || QUERY_KEYS.contains(&name))
+}
+
+/// Whether the key names a claim of an OpenID Connect token, as `ISSUER:CLAIM`. Only trust policies have such keys.
+pub fn is_claim(key: &str) -> bool {
+    let service = key.split(':').next().unwrap_or_default().to_ascii_lowercase();
+    key.contains(':') && !matches!(service.as_str(), "" | "aws" | "iam" | "jwt" | "ldap" | "s3" | "sts")
 }
 
 pub fn is_existing_object_tag(key: &str) -> bool {
@@ -63,4 +86,40 @@ pub trait ConditionContext {
     fn get(&self, key: &str) -> ConditionValue;
     /// The number of bytes that [`Self::get`] may have to parse for an `s3:` key. They count against the step budget.
     fn parsed_bytes(&self) -> usize;
+}
+
+/// A context that lists its keys and values. A key may occur more than once.
+#[derive(Debug, Clone, Default)]
+pub struct KeyValues(pub Vec<(String, String)>);
+
+impl KeyValues {
+    pub fn add(&mut self, key: impl Into<String>, value: impl Into<String>) {
+        self.0.push((key.into(), value.into()));
+    }
+
+    /// Adds the tags that a request sets.
+    pub fn add_request_tags(&mut self, tags: &[(String, String)]) {
+        for (key, value) in tags {
+            self.add(format!("aws:RequestTag/{key}"), value);
+            self.add("aws:TagKeys", key);
+        }
+    }
+
+    /// Adds the tags of the entity that a request acts on.
+    pub fn add_resource_tags(&mut self, tags: &[(String, String)]) {
+        for (key, value) in tags {
+            self.add(format!("aws:ResourceTag/{key}"), value);
+            self.add(format!("iam:ResourceTag/{key}"), value);
+        }
+    }
+}
+
+impl ConditionContext for KeyValues {
+    fn get(&self, key: &str) -> ConditionValue {
+        ConditionValue::find(&self.0, key)
+    }
+
+    fn parsed_bytes(&self) -> usize {
+        0
+    }
 }

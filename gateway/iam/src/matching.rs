@@ -47,8 +47,29 @@ impl StepBudget {
 /// Matches `text` against a pattern in which `*` matches any sequence of characters and `?` one character. Returns
 /// false if the budget is exhausted.
 pub fn wildcard_match(pattern: &str, text: &str, steps: &mut StepBudget) -> bool {
-    let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
-    let (mut at, mut read) = (0, 0);
+    escaped_match(pattern.as_bytes(), text, steps)
+}
+
+/// Converts a byte to one that matches only itself in [`escaped_match`]. The two escapes cannot occur in UTF-8.
+pub(crate) fn escape(byte: u8) -> u8 {
+    match byte {
+        b'*' => 0xFF,
+        b'?' => 0xFE,
+        other => other,
+    }
+}
+
+pub(crate) fn unescape(byte: u8) -> u8 {
+    match byte {
+        0xFF => b'*',
+        0xFE => b'?',
+        other => other,
+    }
+}
+
+/// Like [`wildcard_match`], for a pattern that may contain [escaped](escape) wildcards.
+pub(crate) fn escaped_match(pattern: &[u8], text: &str, steps: &mut StepBudget) -> bool {
+    let (text, mut at, mut read) = (text.as_bytes(), 0, 0);
     // The position after the last star, and the position in the text at which the rest of the pattern is being tried.
     let mut star: Option<(usize, usize)> = None;
     while steps.spend(1) {
@@ -64,13 +85,13 @@ pub fn wildcard_match(pattern: &str, text: &str, steps: &mut StepBudget) -> bool
                 let continuation = text[read + 1..].iter().take_while(|byte| *byte & 0xC0 == 0x80).count();
                 (at, read) = (at + 1, read + 1 + continuation);
             }
-            (Some(expected), Some(found)) if expected == found => (at, read) = (at + 1, read + 1),
+            (Some(expected), Some(found)) if unescape(*expected) == *found => (at, read) = (at + 1, read + 1),
             _ => {
                 let Some((after_star, tried)) = star else { return false };
                 let rest = &text[tried + 1..];
                 let skipped = match pattern[after_star] {
                     b'?' => Some(0),
-                    literal => memchr::memchr(literal, rest),
+                    literal => memchr::memchr(unescape(literal), rest),
                 };
                 steps.spend(skipped.unwrap_or(rest.len()) / BULK_BYTES_PER_STEP);
                 let Some(skipped) = skipped else { return false };

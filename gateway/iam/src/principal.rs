@@ -1,117 +1,449 @@
-//! Principals: the authenticated caller of a request, and the user ids that ACLs and policies name.
+//! The principal: the authenticated caller of a request, with all policies that apply to it, parsed.
+//!
+//! A principal is a snapshot of the rows at one index. [`Principal::refresh`] brings it up to date, usually by comparing two
+//! `changed` indexes, and [`Principal::guard`] lets the state machine make the same comparison for a write.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use cairn_core::ClusterId;
+use cairn_core::{LogIndex, WallTime};
+use cairn_state_machine::operation::Guard;
 use cairn_state_machine::rows::access_key::AccessKeyRow;
+use cairn_state_machine::rows::identity::{Detail, EntityId, EntityKind, EntityRow};
+use cairn_state_machine::rows::limit::{LimitRow, LimitScope, RateLimit};
 use cairn_state_machine::{Row, RowError, RowSource};
 
-pub use cairn_state_machine::rows::owner::cluster_owner;
+use crate::condition_keys::ConditionValue;
+use crate::entity::{self, Stored};
+use crate::matching::CostMeter;
+use crate::policy::{Policy, PolicyError, PolicyKind};
+use crate::session::{Session, SessionPolicy, Subject};
 
-/// The key-derivation context for user ids. It must never change, because the ids are stored in metadata.
-const USER_ID_CONTEXT: &str = "cairn 2026-11-21 id of a user";
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Identity {
-    Anonymous,
-    User {
-        /// The canonical user id, as used in ACLs and policies.
-        id: String,
-        access_key: String,
-        /// Whether the key has unrestricted access. All root keys belong to one user, the cluster owner.
-        root: bool,
-    },
-}
-
-impl Identity {
-    /// The user id, or `None` for an anonymous caller.
-    pub fn id(&self) -> Option<&str> {
-        match self {
-            Self::Anonymous => None,
-            Self::User { id, .. } => Some(id),
-        }
-    }
-
-    pub fn access_key(&self) -> Option<&str> {
-        match self {
-            Self::Anonymous => None,
-            Self::User { access_key, .. } => Some(access_key),
-        }
-    }
-
-    /// Whether the caller has unrestricted access.
-    pub fn is_root(&self) -> bool {
-        matches!(self, Self::User { root: true, .. })
-    }
-}
-
-pub fn user_id(cluster: ClusterId, access_key: &str) -> String {
-    let input = format!("{cluster}/{access_key}");
-    hex::encode(blake3::derive_key(USER_ID_CONTEXT, input.as_bytes()))
-}
-
-/// Whether `text` has the form of a user id, as opposed to an access key id.
-pub fn is_user_id(text: &str) -> bool {
-    text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
-}
-
-/// The `DisplayName` that S3 responses show for a user.
-pub fn display_name(id: &str, cluster_owner: &str) -> String {
-    match id.get(..8) {
-        Some(prefix) if id != cluster_owner => format!("user-{prefix}"),
-        _ => "cairn".to_owned(),
-    }
-}
-
-/// The initiator of an upload that was started by an unsigned request.
+/// The name of the caller of an unsigned request.
 pub const ANONYMOUS: &str = "anonymous";
 
-/// The caller of a request, as authenticated when the request arrived.
+/// The caller of a request. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Principal {
-    pub identity: Identity,
-    pub key: Option<Arc<AccessKeyRow>>,
+pub struct Principal(pub(crate) Option<Arc<Authenticated>>);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PrincipalKind {
+    Anonymous,
+    /// The root of an account. It needs no identity policy.
+    Account,
+    User,
+    AssumedRole,
+    /// A user of an identity provider who has not assumed a role.
+    Federated,
 }
 
-/// Why a principal's access key could not be confirmed.
+#[derive(Debug)]
+pub(crate) struct Authenticated {
+    pub kind: PrincipalKind,
+    pub account: EntityId,
+    /// The account id as text.
+    owner_id: String,
+    /// The account, user, role or provider.
+    pub entity: Stored,
+    pub arn: String,
+    /// The ARN of `entity`, which differs from `arn` for a role session.
+    pub entity_arn: String,
+    unique_id: String,
+    pub policies: Vec<NamedPolicy>,
+    /// One element for each [`SessionPolicy`].
+    pub session_policies: Vec<Vec<NamedPolicy>>,
+    credential: Credential,
+    /// The permanent key that signed the request or created the session.
+    key: Option<AccessKeyRow>,
+    /// The accounts whose `changed` index covers what was read.
+    accounts: Vec<EntityId>,
+    rate_limits: Vec<(LimitScope, RateLimit)>,
+    loaded_at: LogIndex,
+    /// The last index at which it was found to be unchanged.
+    verified_at: AtomicU64,
+    pub meter: CostMeter,
+}
+
+#[derive(Debug, Clone)]
+struct Credential {
+    access_key: String,
+    session: Option<Arc<Session>>,
+}
+
+impl Credential {
+    fn permanent_key(&self) -> Option<&String> {
+        self.session.as_ref().map_or(Some(&self.access_key), |session| session.origin_key.as_ref())
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct NamedPolicy {
+    /// For explanations, such as `inline policy backup of user app`.
+    pub name: Arc<str>,
+    pub policy: Policy,
+    bytes: usize,
+}
+
+/// Why a credential is not accepted.
 #[derive(Debug, thiserror::Error)]
-pub enum KeyCheckError {
-    /// The key has been removed or has a different secret.
-    #[error("the access key has been revoked")]
-    Revoked,
+pub enum CredentialError {
+    #[error("the access key does not exist")]
+    UnknownKey,
+    #[error("the access key is disabled")]
+    KeyDisabled,
+    #[error("the access key has expired")]
+    KeyExpired,
+    #[error("the session token is missing or invalid")]
+    InvalidToken,
+    #[error("the session token has expired")]
+    TokenExpired,
+    #[error("the session has been revoked, or the key, user, role or provider that it came from has been removed")]
+    SessionRevoked,
+    /// A newer release stored the policy.
+    #[error("{name} cannot be evaluated: {error}")]
+    Policy { name: Arc<str>, error: PolicyError },
     #[error(transparent)]
     Rows(#[from] RowError),
 }
 
-impl Principal {
-    pub const ANONYMOUS: Self = Self { identity: Identity::Anonymous, key: None };
+/// Reads and parses policies.
+struct Loader<'r> {
+    rows: &'r dyn RowSource,
+    meter: CostMeter,
+    policies: Vec<NamedPolicy>,
+    managed: Vec<EntityId>,
+}
 
-    pub fn check_key(&self, rows: &impl RowSource) -> Result<(), KeyCheckError> {
-        let Some(id) = self.identity.access_key() else { return Ok(()) };
-        match AccessKeyRow::get(rows, &id.to_owned())? {
-            Some(row) if self.key.as_deref() == Some(&row) => Ok(()),
-            _ => Err(KeyCheckError::Revoked),
+impl<'r> Loader<'r> {
+    fn new(rows: &'r dyn RowSource, meter: CostMeter) -> Self {
+        Self { rows, meter, policies: Vec::new(), managed: Vec::new() }
+    }
+
+    fn parse(&mut self, name: String, document: &str, account: EntityId) -> Result<(), CredentialError> {
+        let name = Arc::from(name);
+        match Policy::parse(document, PolicyKind::Identity, account, self.meter) {
+            Ok(policy) => self.policies.push(NamedPolicy { name, policy, bytes: document.len() }),
+            Err(error) => return Err(CredentialError::Policy { name, error }),
         }
+        Ok(())
+    }
+
+    /// Adds a managed policy, or all policies of a user, group or role.
+    fn add(&mut self, holder: &Stored) -> Result<(), CredentialError> {
+        if let Detail::Policy(policy) = &holder.detail {
+            self.managed.push(holder.id);
+            return self.parse(format!("policy {}", holder.name), policy.document(), holder.account);
+        }
+        for (name, document) in &holder.inline_policies {
+            self.parse(format!("inline policy {name} of {} {}", holder.kind(), holder.name), document, holder.account)?;
+        }
+        for (id, _) in holder.references() {
+            if !self.managed.contains(&id) {
+                self.add(&entity::require(self.rows, id)?)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds groups and policies that a session token names. One that was deleted may have contained a `Deny`, so the session ends.
+    fn add_named(&mut self, ids: &[EntityId]) -> Result<(), CredentialError> {
+        ids.iter().try_for_each(|id| self.add(&entity::get(self.rows, *id)?.ok_or(CredentialError::SessionRevoked)?))
+    }
+
+    fn session_policy(
+        mut self,
+        policy: &SessionPolicy,
+        account: EntityId,
+    ) -> Result<Vec<NamedPolicy>, CredentialError> {
+        if let Some(document) = &policy.inline {
+            self.parse("the session policy".to_owned(), document, account)?;
+        }
+        self.add_named(&policy.managed)?;
+        Ok(self.policies)
     }
 }
-#[cfg(test)]
-mod tests {
-    use super::*;
 
-    #[test]
-    fn user_ids_are_unique_per_cluster_and_key() {
-        let ids = [
-            cluster_owner(ClusterId(5)),
-            user_id(ClusterId(5), "a"),
-            user_id(ClusterId(5), "b"),
-            user_id(ClusterId(6), "a"),
-        ];
-        for (at, id) in ids.iter().enumerate() {
-            assert_eq!(id.len(), 64);
-            assert!(!ids[..at].contains(id), "{id}");
+impl Authenticated {
+    fn load(
+        rows: &dyn RowSource,
+        index: LogIndex,
+        credential: Credential,
+        meter: CostMeter,
+    ) -> Result<Self, CredentialError> {
+        let session = credential.session.as_deref();
+        let key = match (credential.permanent_key().map(|id| AccessKeyRow::get(rows, id)).transpose()?, session) {
+            (None, _) => None,
+            (Some(None), None) => return Err(CredentialError::UnknownKey),
+            (Some(Some(key)), None) if key.retired => return Err(CredentialError::UnknownKey),
+            (Some(Some(key)), None) if !key.active => return Err(CredentialError::KeyDisabled),
+            (Some(Some(key)), None) => Some(key),
+            (Some(Some(key)), Some(session)) if key.active && key.generation <= session.issued_at => Some(key),
+            (Some(_), Some(_)) => return Err(CredentialError::SessionRevoked),
+        };
+        let subject = session.map_or(&Subject::KeyOwner, |session| &session.subject);
+        let owner = key.as_ref().map(|key| key.owner);
+        let id = match subject {
+            Subject::KeyOwner => owner.ok_or(CredentialError::InvalidToken)?,
+            Subject::Role { role: id, .. } | Subject::Federated { provider: id, .. } => *id,
+        };
+        let (mut accounts, mut limited) = (Vec::new(), BTreeSet::new());
+        let mut read = |id| {
+            let stored = entity::get(rows, id)?.ok_or(CredentialError::SessionRevoked)?;
+            // Revoking the sessions of an account revokes those of its users and roles.
+            for row in [&stored.row, &entity::require(rows, stored.account)?.row] {
+                if session.zip(row.sessions_revoked).is_some_and(|(session, (at, _))| session.issued_at < at) {
+                    return Err(CredentialError::SessionRevoked);
+                }
+            }
+            if !accounts.contains(&stored.account) {
+                accounts.push(stored.account);
+            }
+            limited.extend([stored.id, stored.account]);
+            Ok(stored)
+        };
+        let entity = read(id)?;
+        for ancestor in session.iter().flat_map(|session| session.ancestors.iter().chain(&owner)) {
+            read(*ancestor)?;
         }
-        assert_eq!(ids[1], user_id(ClusterId(5), "a"));
-        assert_eq!(display_name(&ids[0], &ids[0]), "cairn");
-        assert_eq!(display_name(&ids[1], &ids[0]), format!("user-{}", &ids[1][..8]));
+        let mut loader = Loader::new(rows, meter);
+        loader.add(&entity)?;
+        let mut principal = Self::of_entity(entity, credential.clone(), index, meter);
+        let (account, name) = (principal.account, &principal.entity.name);
+        match subject {
+            Subject::KeyOwner => {}
+            Subject::Role { session_name, .. } => {
+                principal.arn = format!("arn:aws:sts::{account}:assumed-role/{name}/{session_name}");
+                principal.unique_id = format!("{}:{session_name}", principal.unique_id);
+            }
+            Subject::Federated { name: user, grants, .. } => {
+                loader.add_named(grants)?;
+                principal.arn = format!("arn:aws:sts::{account}:federated-user/{name}/{user}");
+                principal.entity_arn = principal.arn.clone();
+                principal.unique_id = format!("{}:{user}", principal.unique_id);
+            }
+        }
+        for policy in session.iter().flat_map(|session| &session.policies) {
+            principal.session_policies.push(Loader::new(rows, meter).session_policy(policy, account)?);
+        }
+        // A plain root key depends on no policy, so its writes need not be repeated when its account changes.
+        accounts.retain(|_| session.is_some() || principal.kind != PrincipalKind::Account);
+        for id in limited.into_iter().filter(|_| id != EntityId::DEFAULT_ACCOUNT) {
+            let rate = LimitRow::get(rows, &id)?.map(|row| row.rate).filter(|rate| *rate != RateLimit::default());
+            principal.rate_limits.extend(rate.map(|rate| (LimitScope::Entity(id), rate)));
+        }
+        Ok(Self { policies: loader.policies, key, accounts, ..principal })
+    }
+
+    /// A principal without any policy.
+    fn of_entity(entity: Stored, credential: Credential, index: LogIndex, meter: CostMeter) -> Self {
+        let kind = match entity.kind() {
+            EntityKind::Account => PrincipalKind::Account,
+            EntityKind::Role => PrincipalKind::AssumedRole,
+            EntityKind::Provider => PrincipalKind::Federated,
+            EntityKind::User | EntityKind::Group | EntityKind::Policy => PrincipalKind::User,
+        };
+        Self {
+            kind,
+            account: entity.account,
+            owner_id: entity.account.to_string(),
+            arn: entity.arn(),
+            entity_arn: entity.arn(),
+            unique_id: entity.unique_id(),
+            entity,
+            policies: Vec::new(),
+            session_policies: Vec::new(),
+            credential,
+            key: None,
+            accounts: Vec::new(),
+            rate_limits: Vec::new(),
+            loaded_at: index,
+            verified_at: AtomicU64::new(index.0),
+            meter,
+        }
+    }
+
+    fn is_unchanged(&self, rows: &dyn RowSource) -> Result<bool, RowError> {
+        if let Some(id) = self.credential.permanent_key()
+            && AccessKeyRow::get(rows, id)?.is_none_or(|key| key.changed > self.loaded_at)
+        {
+            return Ok(false);
+        }
+        for id in &self.accounts {
+            if EntityRow::get(rows, id)?.is_none_or(|account| account.changed > self.loaded_at) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    pub fn session(&self) -> Option<&Session> {
+        self.credential.session.as_deref()
+    }
+}
+
+impl Principal {
+    pub const ANONYMOUS: Self = Self(None);
+
+    /// Loads the principal of an access key, or of the session that was issued with it, from the rows at `index`. The cost of
+    /// parsing and evaluating its policies is reported to `meter`. Expiry is checked by [`Self::check_expiry`].
+    pub fn load(
+        (rows, index): (&dyn RowSource, LogIndex),
+        access_key: &str,
+        session: Option<Session>,
+        meter: CostMeter,
+    ) -> Result<Self, CredentialError> {
+        let credential = Credential { access_key: access_key.to_owned(), session: session.map(Arc::new) };
+        Authenticated::load(rows, index, credential, meter).map(|loaded| Self(Some(Arc::new(loaded))))
+    }
+
+    /// A principal with the permissions of an account, user, group or role, for evaluating hypothetical requests. Its guard never
+    /// holds.
+    pub fn simulate(rows: &dyn RowSource, entity: Stored, meter: CostMeter) -> Result<Self, CredentialError> {
+        let mut loader = Loader::new(rows, meter);
+        loader.add(&entity)?;
+        let credential = Credential { access_key: String::new(), session: None };
+        let principal = Authenticated::of_entity(entity, credential, LogIndex(0), meter);
+        Ok(Self(Some(Arc::new(Authenticated { policies: loader.policies, ..principal }))))
+    }
+
+    /// The same caller according to the rows at `index`. Fails if its credential has been revoked in the meantime.
+    pub fn refresh(&self, (rows, index): (&dyn RowSource, LogIndex)) -> Result<Self, CredentialError> {
+        let Some(old) = &self.0 else { return Ok(Self::ANONYMOUS) };
+        if self.is_current_at(index) || (index > old.loaded_at && old.is_unchanged(rows)?) {
+            old.verified_at.fetch_max(index.0, Ordering::Relaxed);
+            return Ok(self.clone());
+        }
+        let new = Authenticated::load(rows, index, old.credential.clone(), old.meter)?;
+        // The signature was verified with the secret of the old generation.
+        if new.key.as_ref().map(|key| key.generation) != old.key.as_ref().map(|key| key.generation) {
+            return Err(CredentialError::UnknownKey);
+        }
+        Ok(Self(Some(Arc::new(new))))
+    }
+
+    /// Whether it is known to be up to date at `index`, without reading a row.
+    pub fn is_current_at(&self, index: LogIndex) -> bool {
+        self.0.as_ref().is_none_or(|it| (it.loaded_at.0..=it.verified_at.load(Ordering::Relaxed)).contains(&index.0))
+    }
+
+    /// Like a signature, a credential must be valid when a request starts.
+    pub fn check_expiry(&self, now: WallTime) -> Result<(), CredentialError> {
+        if self.session().is_some_and(|session| session.expires <= now) {
+            return Err(CredentialError::TokenExpired);
+        }
+        match self.key().and_then(|key| key.expires) {
+            Some(expires) if expires <= now && self.session().is_some() => Err(CredentialError::TokenExpired),
+            Some(expires) if expires <= now => Err(CredentialError::KeyExpired),
+            _ => Ok(()),
+        }
+    }
+
+    /// The precondition for a write that was authorized for this principal from the rows at `decided_at`.
+    pub fn guard(&self, decided_at: LogIndex) -> Guard {
+        let entities = self.0.as_ref().map(|it| it.accounts.clone()).unwrap_or_default();
+        Guard { decided_at, access_key: self.permanent_key().map(str::to_owned), bucket: None, object: None, entities }
+    }
+
+    pub fn kind(&self) -> PrincipalKind {
+        self.0.as_ref().map_or(PrincipalKind::Anonymous, |it| it.kind)
+    }
+
+    /// Whether it is the root of the default account, which no policy restricts, unless a session policy narrows it.
+    pub fn is_root(&self) -> bool {
+        self.0.as_ref().is_some_and(|it| it.entity.id == EntityId::DEFAULT_ACCOUNT && it.session_policies.is_empty())
+    }
+
+    pub fn account(&self) -> Option<EntityId> {
+        self.0.as_ref().map(|it| it.account)
+    }
+
+    /// The id of its account as text. This is what S3 calls the canonical user id: accounts own buckets and objects.
+    pub fn owner_id(&self) -> Option<&str> {
+        self.0.as_ref().map(|it| it.owner_id.as_str())
+    }
+
+    /// The account, user, role or identity provider whose permissions it has.
+    pub fn entity(&self) -> Option<&Stored> {
+        self.0.as_ref().map(|it| &it.entity)
+    }
+
+    /// Its ARN, or [`ANONYMOUS`].
+    pub fn arn(&self) -> &str {
+        self.0.as_ref().map_or(ANONYMOUS, |it| &it.arn)
+    }
+
+    /// The value of `aws:userid`.
+    pub fn unique_id(&self) -> &str {
+        self.0.as_ref().map_or(ANONYMOUS, |it| &it.unique_id)
+    }
+
+    /// The access key id that signed the request, which may be a temporary one.
+    pub fn access_key(&self) -> Option<&str> {
+        self.0.as_ref().map(|it| it.credential.access_key.as_str())
+    }
+
+    /// The id of the permanent access key that signed the request or created its session.
+    pub fn permanent_key(&self) -> Option<&str> {
+        self.0.as_ref()?.credential.permanent_key().map(String::as_str)
+    }
+
+    /// The row of [`Self::permanent_key`].
+    pub fn key(&self) -> Option<&AccessKeyRow> {
+        self.0.as_ref()?.key.as_ref()
+    }
+
+    pub fn session(&self) -> Option<&Session> {
+        self.0.as_ref()?.session()
+    }
+
+    /// The rate limits of its entity, of the user and roles that its session derives from, and of their accounts. The root of the
+    /// default account has none.
+    pub fn rate_limits(&self) -> &[(LimitScope, RateLimit)] {
+        self.0.as_ref().map_or(&[], |it| &it.rate_limits)
+    }
+
+    pub(crate) fn all_policies(&self) -> impl Iterator<Item = &NamedPolicy> {
+        self.0.iter().flat_map(|it| it.policies.iter().chain(it.session_policies.iter().flatten()))
+    }
+
+    /// Whether evaluating its policies needs the tags of the existing object.
+    pub fn reads_object_tags(&self) -> bool {
+        self.all_policies().any(|named| named.policy.reads_object_tags())
+    }
+
+    /// An estimate of the memory that it occupies.
+    pub fn weight(&self) -> usize {
+        let entity = self.entity().map_or(0, |entity| entity.encoded_len());
+        1024 + entity + self.all_policies().map(|named| 4 * named.bytes).sum::<usize>()
+    }
+
+    /// The value of a condition key that describes the caller, or `None` for any other key. `key` is in lower case. A request
+    /// cannot influence these values.
+    pub(crate) fn condition_value(&self, key: &str) -> Option<ConditionValue> {
+        let (it, session) = (self.0.as_deref(), self.session());
+        let value = match key {
+            "aws:username" => it.filter(|it| it.kind == PrincipalKind::User).map(|it| it.entity.name.clone()),
+            "aws:userid" => Some(self.unique_id().to_owned()),
+            "aws:principalarn" => it.map(|it| it.entity_arn.clone()),
+            "aws:principalaccount" => Some(self.owner_id().unwrap_or(ANONYMOUS).to_owned()),
+            "aws:principaltype" => {
+                Some(["Anonymous", "Account", "User", "AssumedRole", "FederatedUser"][self.kind() as usize].to_owned())
+            }
+            "aws:tokenissuetime" => session.map(|session| (session.issued.as_millis() / 1000).to_string()),
+            "aws:multifactorauthpresent" => session.map(|_| "false".to_owned()),
+            _ if key.starts_with("jwt:") || key.starts_with("ldap:") => {
+                return Some(ConditionValue::find(session.map_or(&[], |session| &session.claims), key));
+            }
+            _ => {
+                let tag = key.strip_prefix("aws:principaltag/")?;
+                // A session tag overrides the entity's tag with the same key.
+                return Some(match ConditionValue::find(session.map_or(&[], |session| &session.tags), tag) {
+                    ConditionValue::Absent => ConditionValue::find(it.map_or(&[], |it| &it.entity.tags), tag),
+                    values => values,
+                });
+            }
+        };
+        Some(value.into())
     }
 }

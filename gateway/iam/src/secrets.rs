@@ -107,7 +107,7 @@ impl SecretCipher {
     pub fn count_undecryptable(&self, rows: &impl RowSource) -> Result<u64, RowError> {
         let mut count = 0;
         AccessKeyRow::scan(rows, &[Table::AccessKey as u8], |id, row| {
-            count += u64::from(self.decrypt(&id, &row.encrypted_secret).is_err());
+            count += u64::from(!row.retired && self.decrypt(&id, &row.encrypted_secret).is_err());
             ControlFlow::Continue(())
         })?;
         Ok(count)

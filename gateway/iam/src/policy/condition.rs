@@ -15,8 +15,9 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::condition_keys::{self, ConditionContext, ConditionValue};
-use crate::matching::{BULK_BYTES_PER_STEP, StepBudget, wildcard_match};
-use crate::policy::{PolicyError, malformed};
+use crate::matching::{BULK_BYTES_PER_STEP, StepBudget, escaped_match, unescape};
+use crate::policy::pattern::Pattern;
+use crate::policy::{Parser, PolicyError, PolicyKind, malformed};
 
 /// The cost of the allocations that a lookup makes, and of those for each value that it finds.
 const LOOKUP_STEPS: usize = 16;
@@ -64,7 +65,7 @@ enum Operator {
 pub struct Condition {
     operator: Operator,
     key: String,
-    values: Vec<String>,
+    values: Vec<Pattern>,
 }
 
 fn operator(name: &str) -> Option<Operator> {
@@ -77,12 +78,12 @@ fn operator(name: &str) -> Option<Operator> {
     let (rest, if_exists) = rest.strip_suffix("IfExists").map_or((rest, false), |rest| (rest, true));
     let (comparison, negated) = match rest {
         "Null" if name == "Null" => return Some(Operator::Null),
-        "StringEquals" | "ArnEquals" => (Comparison::Equals, false),
-        "StringNotEquals" | "ArnNotEquals" => (Comparison::Equals, true),
+        "StringEquals" => (Comparison::Equals, false),
+        "StringNotEquals" => (Comparison::Equals, true),
         "StringEqualsIgnoreCase" => (Comparison::EqualsIgnoreCase, false),
         "StringNotEqualsIgnoreCase" => (Comparison::EqualsIgnoreCase, true),
-        "StringLike" | "ArnLike" => (Comparison::Like, false),
-        "StringNotLike" | "ArnNotLike" => (Comparison::Like, true),
+        "StringLike" | "ArnLike" | "ArnEquals" => (Comparison::Like, false),
+        "StringNotLike" | "ArnNotLike" | "ArnNotEquals" => (Comparison::Like, true),
         "NumericEquals" => (Comparison::Number(Order::Equal), false),
         "NumericNotEquals" => (Comparison::Number(Order::Equal), true),
         "NumericLessThan" => (Comparison::Number(Order::Less), false),
@@ -103,37 +104,40 @@ fn operator(name: &str) -> Option<Operator> {
     Some(Operator::Compare { comparison, negated, if_exists, quantifier })
 }
 
-pub fn parse(value: &Value) -> Result<Vec<Condition>, PolicyError> {
-    let Value::Object(operators) = value else { return Err(malformed("Condition must be an object.")) };
+pub(super) fn parse(value: &Value, parser: &Parser<'_>) -> Result<Vec<Condition>, PolicyError> {
+    let Value::Object(operators) = value else { return Err(malformed("must be an object")) };
     let mut conditions = Vec::new();
     for (name, keys) in operators {
-        let operator = operator(name).ok_or_else(|| malformed(&format!("Invalid Condition type : {name}")))?;
-        let Value::Object(keys) = keys else { return Err(malformed("A condition must be an object.")) };
+        let operator = operator(name).ok_or_else(|| malformed("unknown condition operator").at(name))?;
+        let Value::Object(keys) = keys else { return Err(malformed("must be an object").at(name)) };
         for (key, values) in keys {
-            if !condition_keys::is_supported(key) {
-                return Err(malformed(&format!("Policy has an invalid condition key: {key}")));
-            }
-            let values = match values {
-                Value::Array(values) => values.iter().map(text).collect::<Result<Vec<_>, PolicyError>>()?,
-                one => vec![text(one)?],
-            };
-            let valid = !values.is_empty() && values.iter().all(|value| is_valid_value(operator, value));
-            if !valid {
-                return Err(malformed(&format!("Invalid value for condition {name}")));
-            }
+            let values = parse_values(operator, key, values, parser).map_err(|error| error.at(key).at(name))?;
             conditions.push(Condition { operator, key: key.clone(), values });
         }
     }
     Ok(conditions)
 }
 
-fn text(value: &Value) -> Result<String, PolicyError> {
-    match value {
-        Value::String(text) if !text.contains("${") => Ok(text.clone()),
-        Value::Bool(bool) => Ok(bool.to_string()),
-        Value::Number(parse_number) => Ok(parse_number.to_string()),
-        _ => Err(malformed("A condition value must be a string, a number or a boolean.")),
+fn parse_values(
+    operator: Operator,
+    key: &str,
+    values: &Value,
+    parser: &Parser<'_>,
+) -> Result<Vec<Pattern>, PolicyError> {
+    if !(condition_keys::is_supported(key) || (parser.kind == PolicyKind::Trust && condition_keys::is_claim(key))) {
+        return Err(malformed("unknown condition key"));
     }
+    super::one_or_many(values, |value| {
+        let text = match value {
+            Value::String(text) => text.clone(),
+            Value::Bool(_) | Value::Number(_) => value.to_string(),
+            _ => return Err(malformed("must be a string, a number or a boolean")),
+        };
+        if !is_valid_value(operator, &text) {
+            return Err(malformed("the value does not have the type that the operator compares"));
+        }
+        parser.pattern(&text)
+    })
 }
 
 /// Whether `value` has the type that the operator compares. Otherwise the condition could never hold.
@@ -177,21 +181,29 @@ fn compare_numbers(order: Order, a: f64, b: f64) -> bool {
     }
 }
 
-fn compare(comparison: Comparison, actual: &str, value: &str, steps: &mut StepBudget) -> bool {
+fn compare(comparison: Comparison, actual: &str, value: &[u8], steps: &mut StepBudget) -> bool {
     let cost = match comparison {
         Comparison::Like => 0,
-        Comparison::Equals | Comparison::Bool => value.len() / BULK_BYTES_PER_STEP,
+        Comparison::Equals => value.len() / BULK_BYTES_PER_STEP,
         // Both sides are parsed or converted.
         _ => actual.len() + value.len(),
     };
     if !steps.spend(1 + cost) {
         return false;
     }
+    match comparison {
+        Comparison::Like => return escaped_match(value, actual, steps),
+        Comparison::Equals => {
+            return value.len() == actual.len() && value.iter().copied().map(unescape).eq(actual.bytes());
+        }
+        _ => {}
+    }
+    let value: Vec<u8> = value.iter().copied().map(unescape).collect();
+    let value = &*String::from_utf8_lossy(&value);
     let both = |read: fn(&str) -> Option<f64>| read(actual).zip(read(value));
     match comparison {
-        Comparison::Equals => actual == value,
         Comparison::EqualsIgnoreCase => actual.to_lowercase() == value.to_lowercase(),
-        Comparison::Like => wildcard_match(value, actual, steps),
+        Comparison::Like | Comparison::Equals => unreachable!("handled above"),
         Comparison::Number(order) => both(parse_number).is_some_and(|(a, b)| compare_numbers(order, a, b)),
         Comparison::Date(order) => both(parse_timestamp).is_some_and(|(a, b)| compare_numbers(order, a, b)),
         Comparison::Bool => actual.eq_ignore_ascii_case(value),
@@ -204,7 +216,7 @@ fn compare(comparison: Comparison, actual: &str, value: &str, steps: &mut StepBu
 }
 
 /// The cost of a key lookup: its values are copied, and an `s3:` key may require parsing the query or the tags.
-fn lookup_steps(key: &str, context: &dyn ConditionContext, actual: &ConditionValue) -> usize {
+pub(super) fn lookup_steps(key: &str, context: &dyn ConditionContext, actual: &ConditionValue) -> usize {
     let parsed = match key.get(..3).is_some_and(|space| space.eq_ignore_ascii_case("s3:")) {
         true => context.parsed_bytes(),
         false => 0,
@@ -219,8 +231,9 @@ fn lookup_steps(key: &str, context: &dyn ConditionContext, actual: &ConditionVal
 }
 
 impl Condition {
-    pub fn key(&self) -> &str {
-        &self.key
+    /// The condition keys whose values it needs.
+    pub fn keys(&self) -> impl Iterator<Item = &str> {
+        self.values.iter().flat_map(Pattern::keys).chain([self.key.as_str()])
     }
 
     /// Evaluates the condition. Returns `None` if the key's value is unknown or the budget is exhausted.
@@ -236,7 +249,7 @@ impl Condition {
                 ConditionValue::Values(_) => "false",
                 ConditionValue::Unknown => return None,
             };
-            return Some(self.values.iter().any(|value| value == absent));
+            return Some(self.values.iter().any(|value| value.literal() == Some(absent)));
         };
         let actual = match context_value {
             ConditionValue::Unknown => return None,
@@ -244,9 +257,12 @@ impl Condition {
             ConditionValue::Absent => return Some(negated || if_exists || quantifier == Quantifier::All),
             ConditionValue::Values(actual) => actual,
         };
+        let mut values = Vec::with_capacity(self.values.len());
+        for value in &self.values {
+            values.extend(value.expand(context, steps).ok()?);
+        }
         let matches = |actual: &String| {
-            !steps.is_exhausted()
-                && self.values.iter().any(|value| compare(comparison, actual, value, steps)) != negated
+            !steps.is_exhausted() && values.iter().any(|value| compare(comparison, actual, value, steps)) != negated
         };
         Some(match quantifier {
             Quantifier::Any => actual.iter().any(matches),
@@ -268,6 +284,9 @@ impl Condition {
         // Any other key is chosen by the client, and `ForAllValues` holds for a key that is absent.
         addresses
             && self.key.eq_ignore_ascii_case("aws:SourceIp")
-            && self.values.iter().all(|value| parse_network(value).is_some_and(|network| network.prefix_len() >= 8))
+            && self
+                .values
+                .iter()
+                .all(|value| value.literal().and_then(parse_network).is_some_and(|network| network.prefix_len() >= 8))
     }
 }

@@ -1,0 +1,265 @@
+//! Combines identity policies, session policies, the resource's policy and its ACL, in the order that AWS uses.
+//!
+//! ```text
+//! the cluster's root                                          allowed
+//! a Deny statement in any policy                              denied
+//! a session policy without a matching Allow                   denied, unless the resource's policy names that very session
+//! same account:  an identity policy, or a grant to the caller or to everyone in the resource's policy or ACL
+//! other account: an identity policy, and a grant in the resource's policy or ACL
+//! ```
+//! The root of an account counts as having an identity policy that allows everything. An anonymous caller needs a grant to everyone.
+
+use core::fmt;
+use std::sync::Arc;
+
+use cairn_state_machine::rows::identity::EntityId;
+
+use crate::condition_keys::{ConditionContext, ConditionValue};
+use crate::matching::StepBudget;
+use crate::policy::{Caller, Effect, Grant, Policy, StatementId};
+use crate::principal::{NamedPolicy, Principal, PrincipalKind};
+
+/// One action on one resource.
+#[derive(Clone, Copy)]
+pub struct Request<'a> {
+    /// With its service, such as `s3:GetObject`.
+    pub action: &'a str,
+    /// An ARN, or `*` for an action that has no resource.
+    pub resource: &'a str,
+    /// The account that owns the resource.
+    pub account: EntityId,
+    pub context: &'a dyn ConditionContext,
+}
+
+impl fmt::Debug for Request<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} on {}", self.action, self.resource)
+    }
+}
+
+/// What the side of the resource says about a request.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ResourceGrant<'a> {
+    /// A bucket policy or a trust policy.
+    pub policy: Option<&'a Policy>,
+    /// Disregards the `Allow` statements of `policy`.
+    pub only_deny: bool,
+    /// Whether the caller's account owns the resource or has a grant in its ACL.
+    pub account: bool,
+    /// Whether an ACL grants the action to everyone, or to all authenticated callers.
+    pub public: bool,
+}
+
+/// The result of an evaluation.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Verdict {
+    pub allowed: bool,
+    pub reason: Reason,
+}
+
+/// What decided a request. It is displayed as a clause that can follow "because".
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Reason {
+    Root,
+    AccountRoot,
+    Acl,
+    /// A statement allows or denies the request.
+    Statement {
+        policy: Arc<str>,
+        statement: StatementId,
+        allows: bool,
+    },
+    NoIdentityPolicy,
+    NoSessionPolicy,
+    NoResourceGrant,
+    /// An evaluation exceeded its step budget.
+    TooComplex,
+    /// A rule that no policy can override.
+    Rule(&'static str),
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Statement { policy, statement, allows } => {
+                return write!(f, "{statement} of {policy} {} it", if *allows { "allows" } else { "denies" });
+            }
+            Self::Root => "the cluster's root may do everything",
+            Self::AccountRoot => "the caller is the root of an account that has access",
+            Self::Acl => "a public ACL allows it",
+            Self::NoIdentityPolicy => "no identity policy allows it",
+            Self::NoSessionPolicy => "no session policy allows it",
+            Self::NoResourceGrant => "no policy or ACL of the resource grants it to the caller",
+            Self::TooComplex => "the policies are too expensive to evaluate for this request",
+            Self::Rule(rule) => rule,
+        })
+    }
+}
+
+/// A denied request, with its reason.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{caller} is not authorized to perform {action} on {resource} because {reason}")]
+pub struct Denial {
+    pub caller: String,
+    pub action: String,
+    pub resource: String,
+    pub reason: Reason,
+    /// Whether the caller may learn the reason. The policies of another account are not disclosed.
+    pub disclose: bool,
+}
+
+impl Denial {
+    pub fn new(principal: &Principal, request: &Request<'_>, reason: Reason) -> Box<Self> {
+        let (caller, action, resource) = (principal.arn().into(), request.action.into(), request.resource.into());
+        Box::new(Self { caller, action, resource, reason, disclose: principal.account() == Some(request.account) })
+    }
+}
+
+impl Verdict {
+    fn allow(reason: Reason) -> Self {
+        Self { allowed: true, reason }
+    }
+
+    fn deny(reason: Reason) -> Self {
+        Self { allowed: false, reason }
+    }
+
+    /// Whether a `Deny` statement applies, or might apply.
+    pub fn is_explicit_deny(&self) -> bool {
+        matches!(self.reason, Reason::Statement { allows: false, .. } | Reason::TooComplex)
+    }
+}
+
+/// Puts the keys that describe the caller and the resource's account in front of those of the request.
+struct Context<'a>(&'a Principal, &'a Request<'a>);
+
+impl ConditionContext for Context<'_> {
+    fn get(&self, key: &str) -> ConditionValue {
+        match key.to_ascii_lowercase().as_str() {
+            "aws:resourceaccount" | "s3:resourceaccount" => Some(self.1.account.to_string()).into(),
+            lower => self.0.condition_value(lower).unwrap_or_else(|| self.1.context.get(key)),
+        }
+    }
+
+    fn parsed_bytes(&self) -> usize {
+        self.1.context.parsed_bytes()
+    }
+}
+
+/// Evaluates policies of which any may allow the request. Returns the first `Allow`, or a `Deny` as an error.
+fn any_allows(
+    policies: &[NamedPolicy],
+    request: &Request<'_>,
+    steps: &mut StepBudget,
+) -> Result<Option<Reason>, Reason> {
+    let mut allowed = None;
+    for NamedPolicy { name, policy, .. } in policies {
+        let reason = |statement, allows| Reason::Statement { policy: Arc::clone(name), statement, allows };
+        match policy.effect(Caller::Holder, request, steps) {
+            Effect::Deny(statement) => return Err(reason(statement, false)),
+            Effect::TooComplex => return Err(Reason::TooComplex),
+            Effect::Allow(statement, _) if allowed.is_none() => allowed = Some(reason(statement, true)),
+            Effect::Allow(..) | Effect::NoMatch => {}
+        }
+    }
+    Ok(allowed)
+}
+
+impl Principal {
+    pub fn evaluate(&self, request: &Request<'_>, grant: ResourceGrant<'_>) -> Verdict {
+        // A role is assumed only as its trust policy says, even by root.
+        if self.is_root() && !grant.policy.is_some_and(Policy::is_trust_policy) {
+            return Verdict::allow(Reason::Root);
+        }
+        let (context, action) = (Context(self, request), request.action.to_ascii_lowercase());
+        self.decide(&Request { action: &action, context: &context, ..*request }, grant).unwrap_or_else(Verdict::deny)
+    }
+
+    /// Authorizes a request for a resource that has no policy and no ACL, such as an IAM entity or the cluster.
+    pub fn authorize(&self, request: &Request<'_>) -> Result<(), Box<Denial>> {
+        let grant = ResourceGrant { account: self.account() == Some(request.account), ..ResourceGrant::default() };
+        self.require(request, grant)
+    }
+
+    /// Like [`Self::evaluate`], but returns a denial as an error.
+    pub fn require(&self, request: &Request<'_>, grant: ResourceGrant<'_>) -> Result<(), Box<Denial>> {
+        let verdict = self.evaluate(request, grant);
+        if verdict.allowed { Ok(()) } else { Err(Denial::new(self, request, verdict.reason)) }
+    }
+
+    fn decide(&self, request: &Request<'_>, grant: ResourceGrant<'_>) -> Result<Verdict, Reason> {
+        let by_resource = match grant.policy {
+            Some(policy) => policy.grant(Caller::Principal(self), request)?.filter(|_| !grant.only_deny),
+            None => None,
+        };
+        let level = by_resource.as_ref().map(|(_, level)| *level);
+        let direct = match by_resource {
+            Some((reason, level)) if level >= Grant::Direct => Some(reason),
+            _ => grant.public.then_some(Reason::Acl),
+        };
+        let Some(it) = &self.0 else { return direct.map(Verdict::allow).ok_or(Reason::NoResourceGrant) };
+
+        let mut steps = StepBudget::new(it.meter);
+        let by_identity = any_allows(&it.policies, request, &mut steps)?;
+        let by_identity = by_identity.or((it.kind == PrincipalKind::Account).then_some(Reason::AccountRoot));
+        let mut within_session = true;
+        for policies in &it.session_policies {
+            within_session &= any_allows(policies, request, &mut steps)?.is_some();
+        }
+        let same_account = it.account == request.account;
+        // The creator of a session chooses its name, so one that was derived from another session must not escape its limits that way.
+        let names_session = level == Some(Grant::Session) && it.session().is_some_and(|session| !session.chained);
+        let allowed = match (by_identity, direct) {
+            (Some(reason), _) if grant.account || grant.public || level.is_some() => reason,
+            (_, Some(reason)) if same_account => reason,
+            (Some(_), _) => return Err(Reason::NoResourceGrant),
+            (None, _) => return Err(Reason::NoIdentityPolicy),
+        };
+        if within_session || (same_account && names_session) {
+            Ok(Verdict::allow(allowed))
+        } else {
+            Err(Reason::NoSessionPolicy)
+        }
+    }
+
+    /// Whether its identity policies allow `action` on some resource under some condition.
+    pub fn may_allow(&self, action: &str) -> bool {
+        let Some(it) = &self.0 else { return false };
+        it.kind == PrincipalKind::Account
+            || it.policies.iter().any(|named| named.policy.may_allow(Caller::Holder, action))
+    }
+}
+
+impl Policy {
+    /// The statement of a resource's policy that allows a request, or the one that denies it as an error.
+    fn grant(&self, caller: Caller<'_>, request: &Request<'_>) -> Result<Option<(Reason, Grant)>, Reason> {
+        let name = if self.is_trust_policy() { "the trust policy" } else { "the bucket policy" };
+        let reason = |statement, allows| Reason::Statement { policy: name.into(), statement, allows };
+        match self.effect(caller, request, &mut self.budget()) {
+            Effect::Deny(statement) => Err(reason(statement, false)),
+            Effect::TooComplex => Err(Reason::TooComplex),
+            Effect::Allow(statement, level) => Ok(Some((reason(statement, true), level))),
+            Effect::NoMatch => Ok(None),
+        }
+    }
+
+    /// Evaluates a bucket policy for a service, such as `logging.s3.amazonaws.com`. An `Allow` statement must name the service.
+    pub fn evaluate_service(&self, service: &str, request: &Request<'_>) -> Verdict {
+        let (context, action) = (Context(&Principal::ANONYMOUS, request), request.action.to_ascii_lowercase());
+        match self.grant(Caller::Service(service), &Request { action: &action, context: &context, ..*request }) {
+            Ok(Some((reason, Grant::Direct))) => Verdict::allow(reason),
+            Ok(_) => Verdict::deny(Reason::NoResourceGrant),
+            Err(reason) => Verdict::deny(reason),
+        }
+    }
+
+    /// Evaluates a trust policy for a caller whom the identity provider with the ARN `provider` has authenticated.
+    pub fn evaluate_federated(&self, provider: &str, request: &Request<'_>) -> Verdict {
+        let (context, action) = (Context(&Principal::ANONYMOUS, request), request.action.to_ascii_lowercase());
+        match self.grant(Caller::Federated(provider), &Request { action: &action, context: &context, ..*request }) {
+            Ok(Some((reason, _))) => Verdict::allow(reason),
+            Ok(None) => Verdict::deny(Reason::NoResourceGrant),
+            Err(reason) => Verdict::deny(reason),
+        }
+    }
+}

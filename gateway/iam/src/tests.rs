@@ -1,0 +1,262 @@
+//! Evaluation across identity, session and resource policies, for principals that are loaded from rows.
+
+use cairn_core::entropy::SeededEntropy;
+use cairn_core::{LogIndex, WallTime};
+use cairn_state_machine::MapRows;
+use cairn_state_machine::Row;
+use cairn_state_machine::rows::access_key::AccessKeyRow;
+use cairn_state_machine::rows::identity::{Detail, Entity, EntityId, EntityRow, Role};
+use serde_json::{Value, json};
+
+use crate::condition_keys::KeyValues;
+use crate::policy::{Policy, PolicyKind};
+use crate::session::{Session, SessionCipher, SessionPolicy, Subject};
+use crate::{CredentialError, Principal, Request, ResourceGrant, Verdict, builtin, entity};
+
+const OWN: EntityId = EntityId(111_111_111_111);
+const FOREIGN: EntityId = EntityId(222_222_222_222);
+const USER: EntityId = EntityId(1 << 63);
+const ROLE: EntityId = EntityId(1 << 63 | 1);
+const GROUP: EntityId = EntityId(1 << 63 | 2);
+
+fn document(statement: Value) -> String {
+    json!({"Version": "2012-10-17", "Statement": statement}).to_string()
+}
+
+fn statement(effect: &str) -> Value {
+    json!({"Effect": effect, "Action": "s3:GetObject", "Resource": "arn:aws:s3:::b/*"})
+}
+
+fn put(rows: &mut MapRows, id: EntityId, entity: Entity, changed: u64, sessions_revoked: Option<u64>) {
+    let sessions_revoked = sessions_revoked.map(|index| (LogIndex(index), WallTime(0)));
+    let row = EntityRow { entity, created: WallTime(0), changed: LogIndex(changed), sessions_revoked, counts: None };
+    rows.apply([(EntityRow::key(&id), Some(row.encode()))]);
+}
+
+fn put_key(rows: &mut MapRows, generation: u64, active: bool) {
+    let (generation, encrypted_secret) = (LogIndex(generation), vec![1].into());
+    let key = AccessKeyRow {
+        encrypted_secret,
+        owner: USER,
+        created: WallTime(0),
+        generation,
+        changed: generation,
+        active,
+        expires: None,
+        last_used: None,
+        retired: false,
+    };
+    rows.apply([(AccessKeyRow::key(&"key".into()), Some(key.encode()))]);
+}
+
+/// The user `app` with the key `key`, whose group has these statements, and the role `r`, which has them too.
+fn rows(statements: &[Value]) -> MapRows {
+    let inline_policies: Vec<_> =
+        statements.iter().map(|statement| ("p".to_owned(), document(statement.clone()))).collect();
+    let role =
+        Detail::Role(Role { trust_policy: String::new(), description: String::new(), session_seconds_max: 3600 });
+    let (mut rows, tags) = (MapRows::default(), vec![("team".into(), "*".into())]);
+    put(&mut rows, OWN, Entity::new(OWN, "own", Detail::Account), 1, None);
+    put(
+        &mut rows,
+        GROUP,
+        Entity { inline_policies: inline_policies.clone(), ..Entity::new(OWN, "g", Detail::Group) },
+        1,
+        None,
+    );
+    put(&mut rows, ROLE, Entity { inline_policies, ..Entity::new(OWN, "r", role) }, 1, None);
+    put(&mut rows, USER, Entity { groups: vec![GROUP], tags, ..Entity::new(OWN, "app", Detail::User) }, 1, None);
+    put_key(&mut rows, 1, true);
+    rows
+}
+
+fn session(policies: &[Value]) -> Session {
+    Session {
+        issued_at: LogIndex(5),
+        issued: WallTime(0),
+        expires: WallTime(1000),
+        subject: Subject::Role { role: ROLE, session_name: "s".into() },
+        origin_key: Some("key".into()),
+        ancestors: Vec::new(),
+        policies: policies
+            .iter()
+            .map(|it| SessionPolicy { inline: Some(document(it.clone())), managed: Vec::new() })
+            .collect(),
+        tags: Vec::new(),
+        transitive_tag_keys: Vec::new(),
+        claims: Vec::new(),
+        chained: policies.len() > 1,
+    }
+}
+
+fn load(rows: &MapRows, session: Option<Session>) -> Principal {
+    Principal::load((rows, LogIndex(5)), "key", session, drop).unwrap()
+}
+
+/// Evaluates a GET in a bucket of `account`, whose policy has `effect` for `named`.
+fn get(principal: &Principal, key: &str, account: EntityId, bucket_policy: Option<(&str, &str)>) -> Verdict {
+    let policy = bucket_policy.map(|(effect, named)| {
+        let mut statement = statement(effect);
+        statement["Principal"] = json!({"AWS": named});
+        Policy::parse(&document(statement), PolicyKind::Bucket("b"), account, drop).unwrap()
+    });
+    let context = KeyValues(vec![("aws:username".into(), "forged".into())]);
+    let request =
+        Request { action: "s3:GetObject", resource: &format!("arn:aws:s3:::b/{key}"), account, context: &context };
+    principal.evaluate(
+        &request,
+        ResourceGrant { policy: policy.as_ref(), account: account == OWN, ..ResourceGrant::default() },
+    )
+}
+
+#[test]
+fn identity_and_bucket_policies_combine_as_in_aws() {
+    let (user, account, other) =
+        ("arn:aws:iam::111111111111:user/app", "111111111111", "arn:aws:iam::222222222222:user/app");
+    for (identity, owner, bucket_policy, allowed) in [
+        (&[][..], OWN, None, false),
+        (&["Allow"], OWN, None, true),
+        (&["Allow", "Deny"], OWN, None, false),
+        (&[], OWN, Some(("Allow", user)), true),
+        (&[], OWN, Some(("Allow", "arn:aws:iam:::user/app")), true),
+        (&[], OWN, Some(("Allow", "*")), true),
+        (&[], OWN, Some(("Allow", account)), false),
+        (&[], OWN, Some(("Allow", other)), false),
+        (&["Deny"], OWN, Some(("Allow", user)), false),
+        (&["Allow"], OWN, Some(("Deny", account)), false),
+        (&["Allow"], FOREIGN, None, false),
+        (&[], FOREIGN, Some(("Allow", user)), false),
+        (&["Allow"], FOREIGN, Some(("Allow", user)), true),
+        (&["Allow"], FOREIGN, Some(("Allow", account)), true),
+        (&["Allow"], FOREIGN, Some(("Allow", "arn:aws:iam:::user/app")), false),
+    ] {
+        let principal = load(&rows(&identity.iter().map(|effect| statement(effect)).collect::<Vec<_>>()), None);
+        let verdict = get(&principal, "k", owner, bucket_policy);
+        assert_eq!(verdict.allowed, allowed, "{identity:?} {owner} {bucket_policy:?}: {}", verdict.reason);
+    }
+}
+
+#[test]
+fn every_session_policy_must_allow_a_request() {
+    let (role, named) = ("arn:aws:iam::111111111111:role/r", "arn:aws:sts::111111111111:assumed-role/r/s");
+    let (allow, other) = (statement("Allow"), json!({"Effect": "Allow", "Action": "s3:PutObject", "Resource": "*"}));
+    for (identity, policies, granted_to, allowed) in [
+        (true, vec![allow.clone()], None, true),
+        (false, vec![allow.clone()], None, false),
+        (true, vec![other.clone()], None, false),
+        (true, vec![allow.clone(), other.clone()], None, false),
+        (true, vec![other.clone()], Some(role), false),
+        (true, vec![other.clone()], Some("*"), false),
+        (false, vec![other.clone()], Some(named), true),
+        (false, vec![other.clone(), other.clone()], Some(named), false),
+        (true, vec![statement("Deny")], Some(named), false),
+    ] {
+        let principal =
+            load(&rows(Vec::from_iter(identity.then(|| allow.clone())).as_slice()), Some(session(&policies)));
+        let verdict = get(&principal, "k", OWN, granted_to.map(|named| ("Allow", named)));
+        assert_eq!(verdict.allowed, allowed, "{identity} {policies:?} {granted_to:?}: {}", verdict.reason);
+    }
+}
+
+#[test]
+fn variables_come_from_the_principal_and_match_literally() {
+    let resources = [
+        "${aws:username}/*",
+        "teams/${aws:PrincipalTag/team}",
+        "x/${aws:PrincipalTag/none}*",
+        "y/${aws:PrincipalTag/none, 'd'}${?}",
+    ];
+    let resources = resources.map(|pattern| format!("arn:aws:s3:::b/{pattern}"));
+    let principal = load(&rows(&[json!({"Effect": "Allow", "Action": "s3:*", "Resource": resources})]), None);
+    for (key, allowed) in [
+        ("app/a", true),
+        ("forged/a", false),
+        ("teams/*", true),
+        ("teams/a", false),
+        ("x/", false),
+        ("y/d?", true),
+        ("y/dd", false),
+    ] {
+        assert_eq!(get(&principal, key, OWN, None).allowed, allowed, "{key}");
+    }
+}
+
+#[test]
+fn verdict_names_the_deciding_statement() {
+    let mut deny = statement("Deny");
+    deny["Sid"] = "Never".into();
+    let verdict = get(&load(&rows(&[json!([statement("Allow"), deny])]), None), "k", OWN, None);
+    assert_eq!(verdict.reason.to_string(), "statement 2 (Never) of inline policy p of group g denies it");
+}
+
+#[test]
+fn invalid_element_is_reported_with_its_position() {
+    for (member, value, position) in [
+        ("Action", json!(["s3:GetObject", "s3:GetObjekt"]), "Statement[1].Action[1]"),
+        ("Resource", json!("photos"), "Statement[1].Resource"),
+        ("Resource", json!("arn:aws:s3:::b/${aws:nothing}"), "Statement[1].Resource"),
+        ("Principal", json!("*"), "Statement[1].Principal"),
+        ("Condition", json!({"Bool": {"aws:Made": true}}), "Statement[1].Condition.Bool.aws:Made"),
+    ] {
+        let mut invalid = statement("Allow");
+        invalid[member] = value;
+        let error = Policy::parse(&document(json!([statement("Allow"), invalid])), PolicyKind::Identity, OWN, drop)
+            .unwrap_err();
+        assert_eq!(error.position, position, "{error}");
+    }
+    let twice = r#"{"Statement": {"Effect": "Deny", "Effect": "Allow", "Action": "*", "Resource": "*"}}"#;
+    let error = Policy::parse(twice, PolicyKind::Identity, OWN, drop).unwrap_err();
+    assert!(error.problem.contains("duplicate member \"Effect\" at line 1"), "{error}");
+}
+
+#[test]
+fn builtin_policies_are_valid() {
+    for id in builtin::ids() {
+        Principal::simulate(&MapRows::default(), entity::require(&MapRows::default(), id).unwrap(), drop).unwrap();
+    }
+}
+
+#[test]
+fn refresh_sees_changed_policies() {
+    let principal = load(&rows(&[statement("Allow")]), None);
+    let mut later = rows(&[]);
+    put(&mut later, OWN, Entity::new(OWN, "own", Detail::Account), 6, None);
+    assert!(!get(&principal.refresh((&later, LogIndex(6))).unwrap(), "k", OWN, None).allowed);
+}
+
+#[test]
+fn session_ends_with_anything_that_it_came_from() {
+    let changes: [fn(&mut MapRows); 5] = [
+        |rows| put_key(rows, 6, false),
+        |rows| put_key(rows, 6, true),
+        |rows| rows.apply([(EntityRow::key(&ROLE), None)]),
+        |rows| put(rows, USER, Entity::new(OWN, "app", Detail::User), 6, Some(6)),
+        |rows| put(rows, OWN, Entity::new(OWN, "own", Detail::Account), 6, Some(6)),
+    ];
+    for (number, change) in changes.into_iter().enumerate() {
+        let mut rows = rows(&[]);
+        let principal = load(&rows, Some(session(&[])));
+        put(&mut rows, OWN, Entity::new(OWN, "own", Detail::Account), 6, Some(5));
+        principal.refresh((&rows, LogIndex(6))).expect("the revocation precedes the session");
+        change(&mut rows);
+        assert!(
+            matches!(principal.refresh((&rows, LogIndex(7))), Err(CredentialError::SessionRevoked)),
+            "change {number}"
+        );
+    }
+    let principal = load(&rows(&[]), Some(session(&[])));
+    assert!(principal.check_expiry(WallTime(999)).is_ok() && principal.check_expiry(WallTime(1000)).is_err());
+}
+
+#[test]
+fn token_opens_only_with_its_own_key_and_cluster() {
+    let (cipher, foreign, entropy) =
+        (SessionCipher::new(&[1; 32]), SessionCipher::new(&[2; 32]), SeededEntropy::new(1));
+    let [first, second] = [(); 2].map(|()| cipher.issue(&session(&[]), &*entropy).unwrap());
+    assert_eq!(cipher.open(&first.access_key, &first.session_token), Some(session(&[])));
+    assert_eq!(cipher.open(&second.access_key, &first.session_token), None);
+    assert_eq!(cipher.open(&first.access_key, &first.session_token[1..]), None);
+    assert_eq!(foreign.open(&first.access_key, &first.session_token), None);
+    assert!(cipher.is_temporary(&first.access_key) && !foreign.is_temporary(&first.access_key));
+    assert_ne!(first.secret_key, second.secret_key);
+}
