@@ -1,0 +1,140 @@
+//! Access keys of users and of account roots. A secret key is returned only by the request that generates it.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
+use cairn_core::WallTime;
+use cairn_iam::PrincipalKind;
+use cairn_iam::condition_keys::KeyValues;
+use cairn_iam::entity::{self, Stored};
+use cairn_state_machine::operation::IdentityChange;
+use cairn_state_machine::rows::access_key::AccessKeyRow;
+use cairn_state_machine::rows::identity::{EntityKind, LinkRow, LinkSource};
+use cairn_state_machine::{Row, RowError};
+use zeroize::Zeroizing;
+
+use super::Access;
+use crate::error::{IdentityError, Result, invalid};
+
+/// More than any owner has.
+const LISTED_KEYS_MAX: usize = 1000;
+
+/// Whose keys a request is about.
+#[derive(Debug, Clone, Copy)]
+pub enum KeyOwner<'a> {
+    User(&'a str),
+    /// The root of the current account.
+    Account,
+    /// The user or the account root that signed the request.
+    Caller,
+}
+
+pub struct NewKey {
+    pub owner: Stored,
+    pub access_key: String,
+    pub secret_key: Zeroizing<String>,
+}
+
+cairn_core::opaque_debug!(NewKey, access_key);
+
+impl Access<'_> {
+    fn open_owner(&mut self, owner: KeyOwner<'_>, action: &str) -> Result<Stored> {
+        let is_own_account = self.principal().account() == Some(self.account);
+        match (owner, self.principal().kind(), self.principal().entity()) {
+            (KeyOwner::User(name), ..) => self.open(EntityKind::User, name, action),
+            (KeyOwner::Caller, PrincipalKind::User, Some(user)) if is_own_account => {
+                self.open(EntityKind::User, &user.name.clone(), action)
+            }
+            (KeyOwner::Account, kind, _) | (KeyOwner::Caller, kind @ PrincipalKind::Account, _) => {
+                let account = entity::require(&self.view, self.account)?;
+                // No policy limits a root, so no policy may grant its keys. A listing has no secrets.
+                if is_own_account && kind != PrincipalKind::Account && action != "iam:ListAccessKeys" {
+                    return Err(self.deny(
+                        action,
+                        &account.arn(),
+                        "only the root of an account can manage its root keys",
+                    ));
+                }
+                self.authorize(action, &account.arn(), KeyValues::default())?;
+                Ok(account)
+            }
+            (KeyOwner::Caller, ..) => Err(invalid("a user name is required, because the caller is not a user")),
+        }
+    }
+
+    /// Creates a key for an owner.
+    pub fn create_key(&mut self, owner: KeyOwner<'_>, expires: Option<WallTime>) -> Result<NewKey> {
+        let owner = self.open_owner(owner, "iam:CreateAccessKey")?;
+        self.add_key(owner, expires)
+    }
+
+    /// Creates an account with a first root key.
+    pub fn create_account(&mut self, name: &str) -> Result<NewKey> {
+        let account = self.create(name, "/", Vec::new(), cairn_state_machine::rows::identity::Detail::Account)?;
+        self.add_key(account, None)
+    }
+
+    fn add_key(&mut self, owner: Stored, expires: Option<WallTime>) -> Result<NewKey> {
+        if expires.is_some_and(|expires| expires <= self.now || expires > WallTime::LATEST) {
+            return Err(invalid("the expiry time must be in the future, and before the year 10000"));
+        }
+        let (entropy, mut id, mut secret) = (&*self.directory.entropy, [0; 8], Zeroizing::new([0; 30]));
+        entropy.fill(&mut id);
+        entropy.fill(&mut *secret);
+        let (access_key, secret_key) =
+            (format!("AKIA{}", hex::encode_upper(id)), Zeroizing::new(BASE64.encode(&secret[..])));
+        let encrypted =
+            self.directory.secrets.encrypt(&access_key, &secret_key, entropy).expect("the secret has 40 bytes");
+        let (id, encrypted_secret) = (access_key.clone(), encrypted.into());
+        self.changes.push(IdentityChange::AddKey { id, owner: owner.id, encrypted_secret, created: self.now, expires });
+        Ok(NewKey { owner, access_key, secret_key })
+    }
+
+    /// The owner and its keys, ordered by id.
+    pub fn list_keys(&mut self, owner: KeyOwner<'_>) -> Result<(Stored, Vec<(String, AccessKeyRow)>)> {
+        let (owner, mut keys) = (self.open_owner(owner, "iam:ListAccessKeys")?, Vec::new());
+        for source in LinkRow::sources(&self.view, (owner.account, owner.id), None, LISTED_KEYS_MAX)? {
+            let LinkSource::Key(id) = source else { continue };
+            let missing = || RowError::missing::<AccessKeyRow>(&AccessKeyRow::lookup_key(&id));
+            let row = AccessKeyRow::get(&self.view, &id)?.ok_or_else(missing)?;
+            keys.push((id, row));
+        }
+        Ok((owner, keys))
+    }
+
+    /// Whether the secret of a key was encrypted with this cluster's secret. If not, the key cannot be used.
+    pub fn is_decryptable(&self, id: &str, key: &AccessKeyRow) -> bool {
+        self.directory.secrets.decrypt(id, &key.encrypted_secret).is_ok()
+    }
+
+    /// Authorizes `action` on the owner of a key, and returns both. With `owner`, the key must belong to it. Without, the key may
+    /// belong to anyone in the current account.
+    pub fn open_key(&mut self, owner: Option<KeyOwner<'_>>, id: &str, action: &str) -> Result<(Stored, AccessKeyRow)> {
+        let key = AccessKeyRow::get(&self.view, &id.to_owned())?.filter(|key| !key.retired);
+        let actual = key.as_ref().map(|key| entity::require(&self.view, key.owner)).transpose()?;
+        let not_found = || IdentityError::NotFound(format!("access key {}", id.chars().take(128).collect::<String>()));
+        let owner = match (owner, actual.filter(|actual| actual.account == self.account)) {
+            (Some(owner), _) => self.open_owner(owner, action)?,
+            (None, Some(user)) if user.kind() == EntityKind::User => {
+                self.open_owner(KeyOwner::User(&user.name), action)?
+            }
+            (None, Some(_)) => self.open_owner(KeyOwner::Account, action)?,
+            (None, None) => return Err(not_found()),
+        };
+        let key = key.filter(|key| key.owner == owner.id).ok_or_else(not_found)?;
+        Ok((owner, key))
+    }
+
+    /// Disabling a key also ends the sessions that were created with it.
+    pub fn set_key_active(&mut self, owner: Option<KeyOwner<'_>>, id: &str, active: bool) -> Result<()> {
+        self.open_key(owner, id, "iam:UpdateAccessKey")?;
+        self.changes.push(IdentityChange::SetKeyActive(id.to_owned(), active));
+        Ok(())
+    }
+
+    pub fn delete_key(&mut self, owner: Option<KeyOwner<'_>>, id: &str) -> Result<()> {
+        let (_, key) = self.open_key(owner, id, "iam:DeleteAccessKey")?;
+        let remove = if key.is_root() { IdentityChange::RetireKey } else { IdentityChange::RemoveKey };
+        self.changes.push(remove(id.to_owned()));
+        Ok(())
+    }
+}

@@ -1,0 +1,19 @@
+//! The IAM and STS services.
+//!
+//! ```text
+//! AWS query APIs --+
+//!                  +-> Directory::run(caller, |access| ...) -> one guarded, atomic operation in the log
+//! admin API -------+
+//! ```
+
+mod directory;
+mod error;
+mod names;
+pub mod query;
+pub mod sso;
+pub mod sts;
+
+pub use directory::keys::{KeyOwner, NewKey};
+pub use directory::policies::{POLICY_VERSIONS_MAX, PolicyRef};
+pub use directory::{Access, Caller, Directory, Page};
+pub use error::{IdentityError, Result};

@@ -1,0 +1,146 @@
+//! An HTTP/1.1 client for short exchanges, with a bound on their duration and on the size of the response.
+
+mod resolver;
+mod trust;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use rustls::ClientConfig;
+
+use self::resolver::{NOT_PUBLIC, Resolver};
+pub use self::trust::{Trust, TrustError, tls_config};
+
+/// Shorter than the idle timeout of common load balancers, which may drop a connection without closing it.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+const IDLE_CONNECTIONS_PER_HOST_MAX: usize = 64;
+
+/// An exchange ended without a complete response. The request may still have taken effect.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum HttpError {
+    /// The connection could not be established, or was lost.
+    #[error("{0}")]
+    Transport(String),
+    #[error("timed out after {0:?}")]
+    Timeout(Duration),
+    #[error("the response is larger than {0} bytes")]
+    TooLarge(usize),
+}
+
+/// A pool of connections. Clones share the pool.
+#[derive(Debug, Clone)]
+pub struct HttpClient {
+    client: Client<HttpsConnector<HttpConnector<Resolver>>, Full<Bytes>>,
+    resolver: Resolver,
+}
+
+impl HttpClient {
+    /// A client that trusts the certificate authorities in `ca_pem`, or else those of the system.
+    pub fn new(ca_pem: Option<&str>) -> Result<Self, TrustError> {
+        tls_config(ca_pem).map(Self::with_tls)
+    }
+
+    pub fn with_tls(tls: ClientConfig) -> Self {
+        Self::build(tls, Resolver { public_only: false })
+    }
+
+    /// A client that never connects to a loopback, link-local, private or reserved address.
+    pub fn public_only(tls: ClientConfig) -> Self {
+        Self::build(tls, Resolver { public_only: true })
+    }
+
+    fn build(tls: ClientConfig, resolver: Resolver) -> Self {
+        let mut tcp = HttpConnector::new_with_resolver(resolver);
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1();
+        let client = Client::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
+            .pool_idle_timeout(IDLE_TIMEOUT)
+            .pool_max_idle_per_host(IDLE_CONNECTIONS_PER_HOST_MAX)
+            .build(connector.wrap_connector(tcp));
+        Self { client, resolver }
+    }
+
+    /// Sends a request and reads the whole response, whatever its status. Redirects are not followed.
+    pub async fn send(
+        &self,
+        request: Request<Bytes>,
+        timeout: Duration,
+        bytes_max: usize,
+    ) -> Result<Response<Bytes>, HttpError> {
+        if !self.resolver.allows_host(request.uri().host().unwrap_or_default()) {
+            return Err(HttpError::Transport(NOT_PUBLIC.to_owned()));
+        }
+        let exchange = async {
+            let response = self.client.request(request.map(Full::new)).await.map_err(|error| transport(&error))?;
+            let (head, body) = response.into_parts();
+            match Limited::new(body, bytes_max).collect().await {
+                Ok(body) => Ok(Response::from_parts(head, body.to_bytes())),
+                Err(error) if error.is::<LengthLimitError>() => Err(HttpError::TooLarge(bytes_max)),
+                Err(error) => Err(transport(&*error)),
+            }
+        };
+        tokio::time::timeout(timeout, exchange).await.map_err(|_| HttpError::Timeout(timeout))?
+    }
+}
+
+/// The innermost error is the most specific: `connection refused` instead of `client error`.
+fn transport(mut error: &dyn std::error::Error) -> HttpError {
+    while let Some(source) = error.source() {
+        error = source;
+    }
+    HttpError::Transport(error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// Sends a request to a server that writes `response` and keeps the connection open.
+    async fn exchange(response: &'static str, timeout: Duration) -> Result<Response<Bytes>, HttpError> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let request = Request::get(format!("http://{}/", listener.local_addr().unwrap())).body(Bytes::new()).unwrap();
+        tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
+            stream.write_all(response.as_bytes()).await.unwrap();
+            std::future::pending::<()>().await;
+        });
+        HttpClient::with_tls(Trust::plaintext()).send(request, timeout, 4).await
+    }
+
+    #[tokio::test]
+    async fn redirect_is_returned_to_the_caller() {
+        let redirect = "HTTP/1.1 307 Moved\r\nlocation: /other\r\ncontent-length: 4\r\n\r\nbody";
+        let response = exchange(redirect, Duration::from_secs(60)).await.unwrap();
+        assert_eq!((response.status().as_u16(), &response.body()[..]), (307, &b"body"[..]));
+    }
+
+    #[tokio::test]
+    async fn response_size_is_bounded() {
+        let response = exchange("HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nlarge", Duration::from_secs(60)).await;
+        assert_eq!(response.unwrap_err(), HttpError::TooLarge(4));
+    }
+
+    #[tokio::test]
+    async fn timeout_covers_the_body() {
+        let timeout = Duration::from_millis(50);
+        let response = exchange("HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nbo", timeout).await;
+        assert_eq!(response.unwrap_err(), HttpError::Timeout(timeout));
+    }
+
+    #[test]
+    fn text_without_a_certificate_is_not_a_certificate_authority() {
+        assert!(HttpClient::new(Some("not PEM")).is_err());
+    }
+}

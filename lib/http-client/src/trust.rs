@@ -1,0 +1,153 @@
+//! How a client verifies a server's TLS certificate.
+
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{
+    CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    WantsVerifier,
+};
+
+/// The most that is read of a certificate file.
+const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
+
+/// The certificates that the client accepts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Trust {
+    /// Those issued by the system's root certificates.
+    System,
+    /// Those issued by the certificate authorities in a PEM file.
+    Authorities(PathBuf),
+    /// Only the first certificate in a PEM file, regardless of its names. Used for a server on the same machine.
+    Pinned(PathBuf),
+    /// Any certificate.
+    Insecure,
+}
+
+/// Certificates cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("{origin}: {reason}")]
+pub struct TrustError {
+    origin: String,
+    reason: String,
+}
+
+impl TrustError {
+    fn new(path: &Path, reason: impl ToString) -> Self {
+        Self { origin: path.display().to_string(), reason: reason.to_string() }
+    }
+}
+
+/// A TLS configuration that trusts the certificate authorities in `ca_pem`, or else those of the system.
+pub fn tls_config(ca_pem: Option<&str>) -> Result<ClientConfig, TrustError> {
+    let Some(pem) = ca_pem else { return Trust::System.config() };
+    let origin = Path::new("CA certificate");
+    authorities(parse(pem.as_bytes(), origin)?, origin)
+}
+
+impl Trust {
+    /// A configuration that accepts no certificate, for connections that do not use TLS.
+    pub fn plaintext() -> ClientConfig {
+        builder().with_root_certificates(RootCertStore::empty()).with_no_client_auth()
+    }
+
+    /// Loads the certificates and builds the TLS configuration.
+    pub fn config(&self) -> Result<ClientConfig, TrustError> {
+        match self {
+            Self::System => {
+                let mut roots = RootCertStore::empty();
+                // An unreadable root matters only if a server needs it, and then the handshake reports it.
+                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+                Ok(builder().with_root_certificates(roots).with_no_client_auth())
+            }
+            Self::Authorities(path) => authorities(certificates(path)?, path),
+            Self::Pinned(path) => Ok(pinned(Some(certificates(path)?.remove(0)))),
+            Self::Insecure => Ok(pinned(None)),
+        }
+    }
+}
+
+fn authorities(certificates: Vec<CertificateDer<'static>>, origin: &Path) -> Result<ClientConfig, TrustError> {
+    let mut roots = RootCertStore::empty();
+    for certificate in certificates {
+        roots.add(certificate).map_err(|error| TrustError::new(origin, error))?;
+    }
+    Ok(builder().with_root_certificates(roots).with_no_client_auth())
+}
+
+/// Reads the certificates in a PEM file; there is at least one.
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TrustError> {
+    let file = std::fs::File::open(path).map_err(|error| TrustError::new(path, error))?;
+    parse(file.take(FILE_BYTES_MAX), path)
+}
+
+fn parse(pem: impl Read, origin: &Path) -> Result<Vec<CertificateDer<'static>>, TrustError> {
+    let found: Result<Vec<_>, _> = CertificateDer::pem_reader_iter(pem).collect();
+    let found = found.map_err(|error| TrustError::new(origin, error))?;
+    if found.is_empty() { Err(TrustError::new(origin, "no certificate in PEM format was found")) } else { Ok(found) }
+}
+
+#[expect(deprecated, reason = "the only alternative, aws-lc, would add a second cryptography library")]
+fn provider() -> CryptoProvider {
+    ring::default_provider()
+}
+
+fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    let builder = ClientConfig::builder_with_provider(Arc::new(provider()));
+    builder.with_safe_default_protocol_versions().expect("ring supports TLS 1.2 and 1.3")
+}
+
+fn pinned(certificate: Option<CertificateDer<'static>>) -> ClientConfig {
+    let verifier = Arc::new(PinnedVerifier { certificate, provider: provider() });
+    builder().dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()
+}
+
+/// Accepts one certificate, or any if none is pinned.
+#[derive(Debug)]
+struct PinnedVerifier {
+    certificate: Option<CertificateDer<'static>>,
+    provider: CryptoProvider,
+}
+
+impl ServerCertVerifier for PinnedVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if self.certificate.as_ref().is_none_or(|certificate| certificate == end_entity) {
+            return Ok(ServerCertVerified::assertion());
+        }
+        Err(Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure))
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.provider.signature_verification_algorithms.supported_schemes()
+    }
+}
