@@ -9,29 +9,36 @@
 //! the body. Each of them yields only a [`VerifiedKey`], and [`Authenticator::authenticate`] alone turns that into a principal.
 
 pub mod access_keys;
+pub mod key_use;
 pub mod post_policy;
 mod post_signature;
+pub mod query_signature;
 pub mod s3s_config;
 mod scheme;
+pub mod session_token;
 mod sigv2;
 pub mod sigv4;
 
 use std::sync::Arc;
 
-use cairn_core::{Clock, ClusterId};
-use cairn_iam::{Identity, Principal, user_id};
+use cairn_core::Clock;
+use cairn_iam::{CredentialError, Principal};
 use cairn_metadata::principal;
 use http::{HeaderMap, Method, Uri, header, request};
-use s3s::auth::{S3Auth, SecretKey};
+use s3s::auth::SecretKey;
 use s3s::{S3Result, s3_error};
 
 use self::access_keys::AccessKeyCache;
+use self::key_use::KeyUse;
 use self::post_policy::PostPolicy;
 use self::scheme::AuthScheme;
+use self::session_token::SessionToken;
 use self::sigv2::SigV2Signature;
 use self::sigv4::fast_verify::{SigV4Signature, SignatureContext};
 use crate::http::host::Hosts;
 use crate::http::query_string::{self, with_query};
+use crate::http::request_notes;
+use crate::protocol::error::GatewayError;
 use crate::protocol::form::Form;
 use crate::protocol::names::DEFAULT_REGION;
 
@@ -58,10 +65,7 @@ pub enum Verification {
 #[derive(Debug)]
 pub struct Authenticator {
     pub keys: Arc<AccessKeyCache>,
-    /// The cluster's id, from which user ids are derived.
-    pub cluster: ClusterId,
-    /// The user id of root.
-    pub owner: String,
+    pub key_use: Arc<KeyUse>,
     /// The region that signatures must name. `None` accepts any region.
     pub region: Option<String>,
     pub allow_sigv2: bool,
@@ -72,18 +76,23 @@ pub struct Authenticator {
 
 impl Authenticator {
     /// Returns the principal of a verified key, or the anonymous principal, and records it as the author of the current request.
-    pub async fn authenticate(&self, key: Option<&VerifiedKey>) -> S3Result<Principal> {
+    pub async fn authenticate(
+        &self,
+        key: Option<&VerifiedKey>,
+        token: Option<&SessionToken>,
+    ) -> Result<Principal, GatewayError> {
         let Some(VerifiedKey { access_key }) = key else {
             principal::set("");
-            return Ok(Principal::ANONYMOUS);
+            request_notes::principal(&Principal::ANONYMOUS);
+            return token.map_or(Ok(Principal::ANONYMOUS), |_| Err(CredentialError::InvalidToken.into()));
         };
         principal::set(access_key);
-        let row = self.keys.row(access_key).await?.ok_or_else(|| s3_error!(InvalidAccessKeyId))?;
-        let id = if row.root { self.owner.clone() } else { user_id(self.cluster, access_key) };
-        Ok(Principal {
-            identity: Identity::User { id, access_key: access_key.clone(), root: row.root },
-            key: Some(row),
-        })
+        request_notes::access_key(access_key);
+        let (principal, now) = (self.keys.principal(access_key, token).await?, self.clock.wall());
+        request_notes::principal(&principal);
+        principal.check_expiry(now)?;
+        self.key_use.record(&principal, now);
+        Ok(principal)
     }
 
     /// Verifies the signature in a request's head, or leaves it to s3s. `needs_s3s` selects requests whose SigV4 signature only s3s
@@ -159,6 +168,6 @@ impl Authenticator {
     }
 
     async fn secret(&self, access_key: &str) -> S3Result<SecretKey> {
-        access_keys::SecretProvider(Arc::clone(&self.keys)).get_secret_key(access_key).await
+        Ok(self.keys.secret(access_key).await?)
     }
 }

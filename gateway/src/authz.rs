@@ -1,35 +1,37 @@
 //! Authorization: decides whether a principal may perform an operation, before the request body is read.
 //!
 //! ```text
-//! principal -+-> root: allowed
-//!            +-> user or anonymous -> bucket policy -+-> explicit deny: denied
-//!                                                    +-> allow: allowed
-//!                                                    +-> no match: the owner and the ACLs decide
+//! principal, refreshed in a linearizable view -> the operation's requirements -> policies and ACLs -> Decision, or a Denial with its reason
 //! ```
 //! Anything that cannot be read or parsed grants nothing. [`Authorizer::authorize`] returns a [`Decision`], which is the only way for an
 //! operation to reach a bucket or an object (ADR 0055). Policies and ACLs are evaluated by `cairn-iam`.
 
+pub mod account_access;
 pub mod authorized_write;
 pub mod bucket_access;
 pub mod decision;
+pub mod explain;
+pub mod log_delivery;
 pub mod request_context;
 pub mod requirements;
 
 use std::sync::Arc;
 
-use cairn_core::{Clock, ClusterId};
+use cairn_core::Clock;
 use cairn_iam::Principal;
 use cairn_metadata::Client;
 use http::{HeaderMap, Method, Uri};
 use s3s::path::S3Path;
 use s3s::s3_error;
 
+use self::account_access::AccountAccess;
 use self::authorized_write::{AuthorizedWrite, RequestHead};
+use self::bucket_access::AccessConfigCache;
 use self::decision::Decision;
 use self::request_context::RequestContext;
 use self::requirements::RequiredGrant;
 use crate::http::peer::Peer;
-use crate::protocol::error::GatewayError;
+use crate::protocol::error::{GatewayError, signature_required};
 
 #[derive(Debug, Clone, Copy)]
 pub struct AccessRequest<'r> {
@@ -45,7 +47,7 @@ pub struct AccessRequest<'r> {
 #[derive(Debug)]
 pub enum Authorization {
     /// ListBuckets and CreateBucket, which concern no existing bucket.
-    Account(Principal),
+    Account(AccountAccess),
     Read(Decision),
     Write(AuthorizedWrite),
 }
@@ -53,7 +55,7 @@ pub enum Authorization {
 /// Authorizes requests against the current metadata.
 #[derive(Debug, Clone)]
 pub struct Authorizer {
-    pub cluster: ClusterId,
+    pub configs: Arc<AccessConfigCache>,
     /// Reads policies, ACLs and access keys.
     pub client: Client,
     /// The source of time for policy conditions.
@@ -72,20 +74,21 @@ impl Authorizer {
     ) -> Result<Authorization, GatewayError> {
         let AccessRequest { method, path, uri, headers, peer, .. } = request;
         let received = self.clock.wall();
-        if requirements::for_operation(operation)
-            .is_some_and(|requirement| requirement.grant == RequiredGrant::Signature)
+        if requirements::for_operation(operation).is_some_and(|requirement| requirement.grant == RequiredGrant::Account)
         {
-            principal.identity.id().ok_or_else(|| s3_error!(AccessDenied))?;
-            return Ok(Authorization::Account(principal));
+            principal.account().ok_or_else(signature_required)?;
+            let mut access = AccountAccess { principal, uri: uri.clone(), headers: headers.clone(), peer, received };
+            // The handlers authorize in the view that they act on. CreateBucket is also checked here, before its body is read.
+            if let Some(bucket) = path.get_bucket_name() {
+                access.authorize_create(&self.client.read().await?, bucket)?;
+            }
+            return Ok(Authorization::Account(access));
         }
         let path = (path.get_bucket_name().ok_or_else(|| s3_error!(AccessDenied))?, path.get_object_key());
-        let request_context = RequestContext::new(operation, uri, headers, &principal.identity, peer, received);
+        let request_context = RequestContext::new(operation, uri, headers, &principal, peer, received);
         // These writes read nothing that their guard does not cover, so a local view saves a round trip to the leader.
-        let local = principal.identity.is_root() && matches!(operation, "PutObject" | "DeleteObject");
-        let decide = |view| {
-            principal.check_key(&view)?;
-            Decision::make(self.cluster, view, path, &request_context)
-        };
+        let local = principal.is_root() && matches!(operation, "PutObject" | "DeleteObject");
+        let decide = |view| Decision::make(&self.configs, view, path, &request_context);
         let decision = match local.then(|| decide(self.client.read_stale()).ok()).flatten() {
             Some(decision) => decision,
             None => decide(self.client.read().await?)?,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cairn_core::{Clock, ClusterId};
+use cairn_core::Clock;
 use cairn_metadata::Client;
 use cairn_objects::ObjectStore;
 use cairn_state_machine::rows::lifecycle::Day;
@@ -13,9 +13,6 @@ pub struct Context {
     pub objects: ObjectStore,
     pub client: Client,
     pub clock: Arc<dyn Clock>,
-    pub cluster: ClusterId,
-    /// The user id of root, which owns everything that no other user owns.
-    pub owner: String,
     /// The gateway's region. `None` accepts any region.
     pub region: Option<String>,
     /// The length of a day in lifecycle rules.

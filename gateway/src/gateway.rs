@@ -8,32 +8,46 @@ use cairn_core::units::{EXTENT_BYTES_MAX, MIB};
 use cairn_core::{Clock, ClusterId, Drives, Entropy, NodeId};
 use cairn_erasure::{CodingPool, FaultReporter};
 use cairn_iam::SecretCipher;
+use cairn_identity::Directory;
+use cairn_identity::query::QueryApi;
+use cairn_identity::sso::Sso;
 use cairn_metadata::Client;
 use cairn_objects::budget::MemoryBudget;
 use cairn_objects::{MasterKeys, ObjectStore, StoreConfig};
 use cairn_state_machine::rows::lifecycle::Day;
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use ipnet::IpNet;
+use prometheus_client::registry::Registry;
 use s3s::config::StaticConfigProvider;
 
 use s3s::service::S3ServiceBuilder;
 use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
 
 use crate::authn::access_keys::{self, AccessKeyCache};
+use crate::authn::key_use::KeyUse;
 use crate::authn::{Authenticator, s3s_config};
 use crate::authz::Authorizer;
 use crate::context::Context;
 use crate::http::budgets::Budgets;
 use crate::http::host::Hosts;
 use crate::http::metrics::RequestMetrics;
+use crate::http::rate_limit::RateLimiter;
 use crate::http::request_id::RequestIds;
 use crate::http::server::{self, Handler, Limits};
 use crate::http::shutdown::Shutdown;
 use crate::http::tls::Tls;
+use crate::recording::bucket_logs::{BucketLogs, Delivery};
+use crate::recording::record::RequestObserver;
+use crate::recording::recorder::Recorder;
 use crate::request::admin_route::diagnostics::Diagnostics;
 use crate::request::admin_route::{AdminApi, AdminRoute};
 use crate::request::admission::Admission;
 use crate::request::dispatch::Dispatcher;
 use crate::request::fast_path::FastPath;
+use crate::request::query_route::QueryRoute;
+use crate::request::rate_limits::RateLimits;
 use crate::request::route::Routes;
 use crate::request::service::{RequestBody, Service};
 use crate::web::WebContext;
@@ -46,6 +60,8 @@ pub struct GatewayConfig {
     pub domains: Vec<String>,
     /// Whether SigV2 is accepted. Older clients use it for presigned URLs.
     pub signature_v2: bool,
+    /// The peers whose `X-Forwarded-For` and `X-Forwarded-Proto` headers describe the client.
+    pub trusted_proxies: Vec<IpNet>,
     /// The size of each memory budget: for writes, for reads, for parsing documents and for buffered responses.
     pub memory_bytes_max: u64,
     /// The size at which objects are split into extents, at most [`EXTENT_BYTES_MAX`].
@@ -65,6 +81,10 @@ pub struct GatewayConfig {
     pub shutdown_grace: Duration,
     /// `None` serves plain HTTP.
     pub tls: Option<Arc<Tls>>,
+    /// They receive the record of each request.
+    pub observers: Vec<Arc<dyn RequestObserver>>,
+    /// How long the server access log of a bucket is collected before it is delivered.
+    pub bucket_logging_interval: Duration,
     /// The length of a day in lifecycle rules.
     pub lifecycle_day: Day,
     /// The keys that encrypt data keys. Without one, only SSE-C is available.
@@ -77,6 +97,7 @@ impl Default for GatewayConfig {
             region: None,
             domains: Vec::new(),
             signature_v2: true,
+            trusted_proxies: Vec::new(),
             memory_bytes_max: 256 * MIB,
             extent_bytes_max: EXTENT_BYTES_MAX,
             memory_timeout: Duration::from_secs(20),
@@ -87,6 +108,8 @@ impl Default for GatewayConfig {
             drain_delay: Duration::from_secs(5),
             shutdown_grace: Duration::from_secs(20),
             tls: None,
+            observers: Vec::new(),
+            bucket_logging_interval: Duration::from_secs(60),
             lifecycle_day: Day::default(),
             master_keys: MasterKeys::default(),
         }
@@ -105,6 +128,7 @@ pub struct GatewayDeps {
     /// Receives reports of chunks that could not be read.
     pub faults: Arc<dyn FaultReporter>,
     pub admin: Arc<dyn AdminApi>,
+    pub directory: Arc<Directory>,
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
 }
@@ -134,11 +158,11 @@ pub struct Gateway {
 impl Gateway {
     /// Must be called within a Tokio runtime, because it starts the packer.
     pub fn new(config: GatewayConfig, deps: GatewayDeps) -> Result<Self, ConfigError> {
-        let GatewayDeps { cluster, node, secret, client, drives, pool, faults, admin, clock, entropy } = deps;
+        let GatewayDeps { cluster: _, node, secret, client, drives, pool, faults, admin, directory, clock, entropy } =
+            deps;
         let invalid_region = || ConfigError::Region(config.region.clone().unwrap_or_default());
         let s3_config = s3s_config::build(config.region.as_deref()).ok_or_else(invalid_region)?;
         let budget = || MemoryBudget::new(config.memory_bytes_max, config.memory_timeout);
-        let owner = cairn_iam::cluster_owner(cluster);
         let budgets = Arc::new(Budgets { read: budget(), write: budget(), parse: budget(), reply: budget() });
         let hosts = Hosts::new(&config.domains);
         let store = StoreConfig {
@@ -153,24 +177,33 @@ impl Gateway {
             objects,
             client: client.clone(),
             clock: Arc::clone(&clock),
-            cluster,
-            owner: owner.clone(),
             region: config.region.clone(),
             lifecycle_day: config.lifecycle_day,
         };
-        let keys = Arc::new(AccessKeyCache::new(client.clone(), SecretCipher::new(&secret), Arc::clone(&clock)));
+        let keys = Arc::new(AccessKeyCache::new(client.clone(), &secret, Arc::clone(&clock)));
         let (dispatcher, s3_config) = (Dispatcher(Arc::new(context)), Arc::new(s3_config));
         let authenticator = Arc::new(Authenticator {
             keys: Arc::clone(&keys),
-            cluster,
-            owner,
+            key_use: KeyUse::new(client.clone()),
             region: config.region,
             allow_sigv2: config.signature_v2,
             hosts: hosts.clone(),
             clock: Arc::clone(&clock),
         });
-        let authorizer = Authorizer { cluster, client: client.clone(), clock: Arc::clone(&clock) };
-        let admission = Admission { authenticator: Arc::clone(&authenticator), authorizer };
+        let authorizer = Authorizer { configs: Arc::default(), client: client.clone(), clock: Arc::clone(&clock) };
+        let request_metrics = RequestMetrics::default();
+        let limiter = Arc::new(RateLimiter::new(Arc::clone(&clock)));
+        let rate_limits = RateLimits { limiter, client: client.clone(), metrics: request_metrics.limits.clone() };
+        let (context, configs) = (Arc::clone(&dispatcher.0), Arc::clone(&authorizer.configs));
+        let delivery = Delivery { context, configs, entropy: Arc::clone(&entropy) };
+        let recorder = Arc::new(Recorder {
+            observers: config.observers,
+            bucket_logs: BucketLogs::new(delivery, config.bucket_logging_interval),
+            authorizer: authorizer.clone(),
+            hosts: hosts.clone(),
+            clock: Arc::clone(&clock),
+        });
+        let admission = Admission { authenticator: Arc::clone(&authenticator), authorizer, rate_limits };
         let builder = || {
             let mut builder = S3ServiceBuilder::new(dispatcher.clone());
             builder.set_config(Arc::new(StaticConfigProvider::new(Arc::clone(&s3_config))));
@@ -182,14 +215,17 @@ impl Gateway {
         let verified = builder().build();
         let mut signed = builder();
         let diagnostics = Diagnostics { api: Arc::clone(&admin), cipher: SecretCipher::new(&secret) };
-        let admin = AdminRoute { api: admin, authenticator: Arc::clone(&authenticator) };
+        let admin = AdminRoute { api: admin, client: client.clone(), authenticator: Arc::clone(&authenticator) };
         signed.set_route(Routes { admin, verified: verified.clone() });
         let s3 = signed.build();
+        let sso = Sso::new(Arc::clone(&directory), Arc::clone(&clock));
+        let query = QueryRoute { api: QueryApi::new(directory, sso), authenticator: Arc::clone(&authenticator) };
         let service = Service {
             web: WebContext { client: client.clone(), hosts: hosts.clone(), s3: s3.clone() },
             s3,
             verified,
             diagnostics,
+            query,
             fast_path: FastPath { admission, context: dispatcher.0 },
             authenticator,
             ids: RequestIds::new(node, &*entropy),
@@ -197,7 +233,9 @@ impl Gateway {
             shutdown: Shutdown::new(config.drain_delay, Arc::clone(&clock)),
             clock,
             hosts,
-            request_metrics: RequestMetrics::default(),
+            trusted_proxies: config.trusted_proxies,
+            request_metrics,
+            recorder,
             budgets,
         };
         let service = Arc::new(service);
@@ -211,8 +249,26 @@ impl Gateway {
         self.service.respond_to(request, Arc::default()).await
     }
 
+    /// The token buckets, whose demand a cluster node exchanges with its peers.
+    pub fn rate_limiter(&self) -> &Arc<RateLimiter> {
+        &self.service.fast_path.admission.rate_limits.limiter
+    }
+
     pub fn metrics(&self) -> &RequestMetrics {
         &self.service.request_metrics
+    }
+
+    pub fn master_keys(&self) -> &MasterKeys {
+        self.service.fast_path.context.objects.keys().master_keys()
+    }
+
+    pub fn register_record_metrics(&self, registry: &mut Registry) {
+        self.service.recorder.register(registry);
+    }
+
+    /// The number of single sign-on logins, by protocol and result.
+    pub fn sso_logins(&self) -> Vec<(&'static str, &'static str, u64)> {
+        self.service.query.api.sso().logins()
     }
 
     /// Whether the gateway can serve requests, and the reason if it cannot.
@@ -240,7 +296,8 @@ impl Gateway {
     }
 
     /// Serves connections until `shutdown` completes and the drain delay has passed, then lets running requests finish
-    /// within the grace period. Returns the number of connections that were aborted.
+    /// within the grace period, and delivers the remaining server access logs. Returns the number of connections that
+    /// were aborted.
     pub fn serve(
         &self,
         listener: TcpListener,
@@ -252,6 +309,11 @@ impl Gateway {
             service.shutdown.drained().await;
         };
         let handler_and_tls = (Arc::clone(&self.service) as Arc<dyn Handler>, self.tls.clone());
-        server::serve(listener, handler_and_tls, Box::pin(drained), self.limits)
+        let serving = server::serve(listener, handler_and_tls, Box::pin(drained), self.limits);
+        let (recorder, served) = (Arc::clone(&self.service.recorder), CancellationToken::new());
+        Box::pin(async move {
+            let serving = serving.inspect(|_| served.cancel());
+            futures::future::join(serving, recorder.bucket_logs.run(&served)).await.0
+        })
     }
 }

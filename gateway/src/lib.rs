@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `gateway` | configuration and wiring |
 //! | `request` | routing, admission (authenticate, validate, authorize) and dispatch |
+//! | `recording` | request records, and the delivery of server access logs |
 //! | `web` | CORS and static websites |
 //! | `s3` | the operations on buckets, objects and multipart uploads |
 //! | `context` | the state that operations share |
@@ -22,14 +23,20 @@ mod context;
 mod gateway;
 mod http;
 mod protocol;
+mod recording;
 mod request;
 mod s3;
 mod web;
 
 pub use self::authn::access_keys::{AccessKeyCache, KEY_CACHE_TTL};
+pub use self::authn::session_token::SessionToken;
 pub use self::authn::sigv4::fast_verify::SignatureContext;
+pub use self::authz::explain::explain;
 pub use self::gateway::{ConfigError, Gateway, GatewayConfig, GatewayDeps};
 pub use self::http::host::fill_host_header;
-pub use self::http::{request_id, tls, url_encoding};
-pub use self::request::admin_route::{ADMIN_PREFIX, AdminApi, diagnostics};
+pub use self::http::request_notes::denial as note_denial;
+pub use self::http::{rate_limit, request_id, tls, url_encoding};
+pub use self::protocol::error::GatewayError;
+pub use self::recording::record::{RecordedCaller, RequestObserver, RequestRecord};
+pub use self::request::admin_route::{ADMIN_PREFIX, AdminApi, AdminPermission, diagnostics};
 pub use self::request::validate::operations;

@@ -7,6 +7,8 @@ pub mod admission;
 pub mod dispatch;
 pub mod fast_path;
 mod normalize;
+pub mod query_route;
+pub mod rate_limits;
 pub mod route;
 pub mod service;
 pub mod validate;

@@ -8,7 +8,9 @@
 //! Drives, the log and repair see only ciphertext and wrapped keys.
 
 pub mod digests;
+pub mod key_service;
 pub mod keys;
+pub mod rewrap;
 
 use std::sync::Arc;
 
@@ -17,7 +19,8 @@ use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKin
 use cairn_state_machine::rows::encryption::{DefaultEncryption, Encryption, KeyHolder};
 use cairn_state_machine::{Row, RowError, RowSource};
 
-use self::keys::{MasterKey, MasterKeys, WrappingKey};
+use self::key_service::{Envelope, KeyServiceError};
+use self::keys::{MasterKeys, WrappingKey, is_valid_name};
 use crate::error::ObjectError;
 
 #[derive(Debug, Clone)]
@@ -50,13 +53,17 @@ impl KeyManager {
         Self { master_keys, entropy }
     }
 
-    pub fn generate(&self, mode: &EncryptionMode) -> Result<WrappedDataKey, EncryptionError> {
-        self.wrap(mode, DataKey::generate(&*self.entropy))
+    pub fn master_keys(&self) -> &MasterKeys {
+        &self.master_keys
+    }
+
+    pub async fn generate(&self, mode: &EncryptionMode) -> Result<WrappedDataKey, EncryptionError> {
+        self.wrap(mode, DataKey::generate(&*self.entropy)).await
     }
 
     /// Wraps an existing data key. Two objects can share extents by wrapping the same data key in different ways.
-    pub fn wrap(&self, mode: &EncryptionMode, data: DataKey) -> Result<WrappedDataKey, EncryptionError> {
-        let (holder, master) = match mode {
+    pub async fn wrap(&self, mode: &EncryptionMode, data: DataKey) -> Result<WrappedDataKey, EncryptionError> {
+        let (holder, name) = match mode {
             EncryptionMode::Customer(key) => {
                 let wrapped = key.wrapping.wrap(&data, &*self.entropy).into();
                 let encryption = Encryption { holder: KeyHolder::Customer, master: None, wrapped_key: wrapped };
@@ -67,50 +74,63 @@ impl KeyManager {
             EncryptionMode::Named(None) => (KeyHolder::Named, self.default_master_key()?),
             EncryptionMode::Named(Some(id)) => {
                 self.default_master_key()?;
-                let name = master_key_name(id);
-                (
-                    KeyHolder::Named,
-                    self.master_keys.named(name).ok_or_else(|| EncryptionError::UnknownMasterKey(name.to_owned()))?,
-                )
+                (KeyHolder::Named, master_key_name(id).to_owned())
             }
         };
-        let wrapped = master.wrapping.wrap(&data, &*self.entropy).into();
-        let encryption = Encryption { holder, master: Some(master.name.clone()), wrapped_key: wrapped };
+        let encryption = self.wrap_with_master_key(holder, name, &data).await?;
         let status = EncryptionStatus::new(Some(&encryption), None);
         Ok(WrappedDataKey { data, encryption, status })
     }
 
-    /// The default master key. Without master keys, only SSE-C is available.
-    pub fn default_master_key(&self) -> Result<&MasterKey, EncryptionError> {
-        self.master_keys.first().ok_or(EncryptionError::NoMasterKeys)
+    /// A name that is not in the key file refers to a key of the key service.
+    async fn wrap_with_master_key(
+        &self,
+        holder: KeyHolder,
+        name: String,
+        data: &DataKey,
+    ) -> Result<Encryption, EncryptionError> {
+        let wrapped = match (self.master_keys.named(&name), &self.master_keys.external) {
+            (Some(key), _) => key.wrap(data, &*self.entropy),
+            (None, Some(external)) if is_valid_name(&name) => {
+                let wrapped = Box::pin(external.wrap(&name, data, &*self.entropy)).await;
+                wrapped.map_err(|source| EncryptionError::KeyService { name: name.clone(), source })?
+            }
+            (None, _) => return Err(EncryptionError::UnknownMasterKey(name)),
+        };
+        Ok(Encryption { holder, master: Some(name), wrapped_key: wrapped.into() })
+    }
+
+    /// The name of the default master key. Without master keys, only SSE-C is available.
+    pub fn default_master_key(&self) -> Result<String, EncryptionError> {
+        self.master_keys.default_name().ok_or(EncryptionError::NoMasterKeys)
     }
 
     /// Unwraps the data key of an object, given the request's customer key. Returns `None` for an unencrypted object.
-    pub fn unwrap_key(
+    pub async fn unwrap_key(
         &self,
         encryption: Option<&Encryption>,
         customer_key: Option<&CustomerKey>,
     ) -> Result<Option<DataKey>, ObjectError> {
-        let Some(encryption) = encryption else {
-            return if customer_key.is_none() {
-                Ok(None)
-            } else {
-                Err(EncryptionError::CustomerKeyNotApplicable.into())
-            };
-        };
-        let data = match (&encryption.master, customer_key) {
-            (None, None) => return Err(EncryptionError::CustomerKeyRequired.into()),
-            (None, Some(key)) => {
-                key.wrapping.unwrap_key(&encryption.wrapped_key).ok_or(EncryptionError::WrongCustomerKey)?
+        match (encryption, customer_key) {
+            (Some(Encryption { master: Some(name), wrapped_key, .. }), None) => {
+                self.unwrap_with_master_key(name, wrapped_key).await.map(Some)
             }
-            (Some(_), Some(_)) => return Err(EncryptionError::CustomerKeyNotApplicable.into()),
-            (Some(name), None) => {
-                let unwrapped =
-                    self.master_keys.named(name).and_then(|master| master.wrapping.unwrap_key(&encryption.wrapped_key));
-                unwrapped.ok_or_else(|| ObjectError::NoMasterKey { name: name.clone() })?
-            }
+            _ => Ok(unwrap_with_customer_key(encryption, customer_key)?),
+        }
+    }
+
+    /// The stored form, and not the name, says whether the master key is in the key file or in the key service.
+    async fn unwrap_with_master_key(&self, name: &str, wrapped: &[u8]) -> Result<DataKey, ObjectError> {
+        let data = match (Envelope::parse(wrapped), &self.master_keys.external) {
+            (None, _) => self.master_keys.named(name).and_then(|key| key.unwrap_key(wrapped)),
+            (Some(_), None) => None,
+            (Some(envelope), Some(external)) => match Box::pin(external.unwrap_key(name, &envelope)).await {
+                Ok(data) => Some(data),
+                Err(KeyServiceError::NoKey(_)) => None,
+                Err(source) => return Err(EncryptionError::KeyService { name: name.to_owned(), source }.into()),
+            },
         };
-        Ok(Some(data))
+        data.ok_or_else(|| ObjectError::NoMasterKey { name: name.to_owned() })
     }
 
     /// Checks that a request may read an object's metadata. SSE-C requires the right customer key. Server-managed
@@ -122,8 +142,23 @@ impl KeyManager {
     ) -> Result<(), ObjectError> {
         match (encryption, customer_key) {
             (Some(Encryption { master: Some(_), .. }), None) => Ok(()),
-            _ => self.unwrap_key(encryption, customer_key).map(|_| ()),
+            _ => Ok(unwrap_with_customer_key(encryption, customer_key).map(drop)?),
         }
+    }
+}
+
+/// Unwraps the data key of an SSE-C object. A customer key for any other object is an error.
+fn unwrap_with_customer_key(
+    encryption: Option<&Encryption>,
+    customer_key: Option<&CustomerKey>,
+) -> Result<Option<DataKey>, EncryptionError> {
+    match (encryption, customer_key) {
+        (None, None) => Ok(None),
+        (Some(_), None) => Err(EncryptionError::CustomerKeyRequired),
+        (Some(Encryption { master: None, wrapped_key, .. }), Some(key)) => {
+            key.wrapping.unwrap_key(wrapped_key).map(Some).ok_or(EncryptionError::WrongCustomerKey)
+        }
+        (_, Some(_)) => Err(EncryptionError::CustomerKeyNotApplicable),
     }
 }
 
@@ -201,6 +236,8 @@ pub enum EncryptionError {
     NoMasterKeys,
     #[error("master key {0:?} is not configured")]
     UnknownMasterKey(String),
+    #[error("master key {name:?}: {source}")]
+    KeyService { name: String, source: KeyServiceError },
     #[error("the object requires a customer key")]
     CustomerKeyRequired,
     #[error("the customer key does not match")]

@@ -100,6 +100,7 @@ impl ObjectError {
             Self::TooFewDrives(_)
                 | Self::Unreadable(_)
                 | Self::NoMasterKey { .. }
+                | Self::Encryption(EncryptionError::KeyService { .. })
                 | Self::Rows(_)
                 | Self::UnexpectedRejection(_)
                 | Self::Unknown(_)
@@ -120,6 +121,8 @@ impl From<Rejection> for ObjectError {
             | Rejection::ObjectLockNotEnabled
             | Rejection::VersioningRequired
             | Rejection::QuotaExceeded { .. }
+            | Rejection::EntityQuotaExceeded { .. }
+            | Rejection::ForeignUpload
             | Rejection::TooManyBuckets { .. }
             | Rejection::NoSuchUpload
             | Rejection::BucketNotEmpty

@@ -1,51 +1,74 @@
-//! Bounds the uncommitted bytes of a bucket with a quota.
+//! Bounds the uncommitted bytes of a bucket, account or user with a quota.
 //!
 //! The state machine enforces a quota at the commit, but a large upload writes its chunks before that. Without this bound,
-//! uploads that never finish could fill the drives. With it, each node holds at most one quota of uncommitted bytes per bucket.
+//! uploads that never finish could fill the drives. With it, each node holds at most one quota of uncommitted bytes for each.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use cairn_core::BucketId;
-use cairn_state_machine::Rejection;
 use cairn_state_machine::outcome::QuotaUnit;
+use cairn_state_machine::rows::access_key::AccessKeyRow;
+use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::limit::{LimitRow, LimitScope};
+use cairn_state_machine::{Rejection, Row, RowSource};
 
-/// The declared sizes of this node's large uploads in progress, for each bucket with a quota.
+use crate::destination::Destination;
+use crate::error::ObjectError;
+
+/// The declared sizes of this node's large uploads in progress, for each scope with a quota.
 #[derive(Debug, Default)]
-pub struct InFlight(Mutex<BTreeMap<BucketId, u64>>);
+pub struct InFlight(Mutex<BTreeMap<LimitScope, u64>>);
 
 /// Counts one upload until it is dropped.
 #[derive(Debug)]
 pub struct InFlightClaim<'a> {
     in_flight: &'a InFlight,
-    bucket: BucketId,
+    scope: LimitScope,
     bytes: u64,
 }
 
 impl InFlight {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<BucketId, u64>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<LimitScope, u64>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Counts an upload against the quotas of its bucket, of the bucket's account and of its writer.
+    pub fn claim(
+        &self,
+        rows: &dyn RowSource,
+        to: &Destination,
+        bytes: u64,
+    ) -> Result<Vec<InFlightClaim<'_>>, ObjectError> {
+        let Some(bucket) = BucketRow::get(rows, &to.bucket)? else { return Ok(Vec::new()) };
+        let key = to.guard.access_key.as_ref().map(|key| AccessKeyRow::get(rows, key)).transpose()?.flatten();
+        let writer = key.map(|key| key.owner).filter(|owner| !owner.is_account());
+        let mut quotas = vec![(LimitScope::Bucket(to.bucket), bucket.quota)];
+        for id in bucket.charged_account().into_iter().chain(writer) {
+            quotas.push((LimitScope::Entity(id), LimitRow::get(rows, &id)?.map(|row| row.quota)));
+        }
+        let claims = quotas.into_iter().filter_map(|(scope, quota)| Some(self.claim_one(scope, bytes, quota?.bytes?)));
+        Ok(claims.collect::<Result<_, _>>()?)
     }
 
     /// Counts an upload, unless the uploads in progress alone would exceed the quota. Stored bytes are not added, because an
     /// upload may replace them.
-    pub fn claim(&self, bucket: BucketId, bytes: u64, quota: u64) -> Result<InFlightClaim<'_>, Rejection> {
-        let mut buckets = self.lock();
-        let total = buckets.get(&bucket).unwrap_or(&0).saturating_add(bytes);
+    fn claim_one(&self, scope: LimitScope, bytes: u64, quota: u64) -> Result<InFlightClaim<'_>, Rejection> {
+        let mut scopes = self.lock();
+        let total = scopes.get(&scope).unwrap_or(&0).saturating_add(bytes);
         if total > quota {
-            return Err(Rejection::QuotaExceeded { limit: quota, unit: QuotaUnit::Bytes });
+            return Err(Rejection::quota_exceeded(scope, quota, QuotaUnit::Bytes));
         }
-        buckets.insert(bucket, total);
-        Ok(InFlightClaim { in_flight: self, bucket, bytes })
+        scopes.insert(scope, total);
+        Ok(InFlightClaim { in_flight: self, scope, bytes })
     }
 }
 
 impl Drop for InFlightClaim<'_> {
     fn drop(&mut self) {
-        let mut buckets = self.in_flight.lock();
-        match buckets.get(&self.bucket).unwrap_or(&0) - self.bytes {
-            0 => buckets.remove(&self.bucket),
-            left => buckets.insert(self.bucket, left),
+        let mut scopes = self.in_flight.lock();
+        match scopes.get(&self.scope).unwrap_or(&0) - self.bytes {
+            0 => scopes.remove(&self.scope),
+            left => scopes.insert(self.scope, left),
         };
     }
 }

@@ -27,10 +27,14 @@ pub struct ObjectVersion {
 
 impl ObjectVersion {
     /// Replaces the stored ETag and checksum with those that a client sees. Returns the view for the checksums of the parts.
-    pub fn reveal_digests(&mut self, keys: &KeyManager, customer: Option<&CustomerKey>) -> DigestView {
-        let digests = keys.digest_view(self.attributes.encryption.as_ref(), customer);
+    pub async fn reveal_digests(
+        &mut self,
+        keys: &KeyManager,
+        customer: Option<&CustomerKey>,
+    ) -> Result<DigestView, ObjectError> {
+        let digests = keys.digest_view(self.attributes.encryption.as_ref(), customer).await?;
         digests.reveal(&mut self.attributes);
-        digests
+        Ok(digests)
     }
 
     /// Returns the source for reading the data, given the data key if it is encrypted.

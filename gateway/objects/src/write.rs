@@ -13,9 +13,8 @@ use std::sync::Arc;
 
 use cairn_metadata::principal::propagate;
 use cairn_state_machine::operation::NewContent;
-use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::object::{Checksum, Etag};
-use cairn_state_machine::{Outcome, Rejection, Row};
+use cairn_state_machine::{Outcome, Rejection};
 
 use crate::checksum::BodyHasher;
 use crate::destination::{Destination, EntryBuilder, NewEntry, Reauthorize};
@@ -152,10 +151,8 @@ async fn store_streamed(
     mut to: Destination,
     entry: EntryBuilder,
 ) -> Result<Stored, ObjectError> {
-    let quota = BucketRow::get(&store.stripes.client.read_stale(), &to.bucket)?.and_then(|row| row.quota?.bytes);
     let declared = upload.left().saturating_sub(FORM_SLACK_BYTES);
-    let claim = quota.map(|quota| store.in_flight.claim(to.bucket, declared, quota));
-    let _claim = claim.transpose().map_err(ObjectError::from)?;
+    let _claims = store.in_flight.claim(&store.stripes.client.read_stale(), &to, declared)?;
     let (mut object, digests) = large::stream(store, &mut upload, &to).await?;
     let (etag, checksum) = upload.finish(&digests).await?;
     let entry = entry(object.size, etag, checksum.clone());

@@ -1,7 +1,7 @@
-//! Cache of access keys, their decrypted secrets and their signing keys.
+//! Cache of principals, their secrets and their signing keys, by access key.
 //!
-//! A cached secret is valid only while its row is unchanged, so a changed or removed key stops working on a node as
-//! soon as that node applies the log entry. The row is read again only when the applied index has advanced.
+//! A cached principal is checked against the rows whenever the applied index has advanced, so a revoked credential stops working on
+//! a node as soon as that node applies the log entry.
 //!
 //! A partitioned node applies nothing. Local rows are therefore trusted for only [`KEY_CACHE_TTL`] after the last
 //! linearizable read. If the next such read fails, no key is accepted.
@@ -11,18 +11,25 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_core::{Clock, LogIndex, MonotonicTime};
-use cairn_iam::SecretCipher;
+use cairn_iam::session::SessionCipher;
+use cairn_iam::{CredentialError, Principal, SecretCipher};
 use cairn_metadata::{Client, View};
-use cairn_state_machine::Row;
-use cairn_state_machine::rows::access_key::{ACCESS_KEY_ID_BYTES_MAX, AccessKeyRow};
+use cairn_objects::transfer;
+use cairn_state_machine::rows::access_key::ACCESS_KEY_ID_BYTES_MAX;
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::{S3Result, s3_error};
 
+use crate::authn::session_token::SessionToken;
 use crate::authn::sigv4::fast_verify::SigV4Signature;
 use crate::authn::sigv4::signing_key::SigningKey;
+use crate::http::request_notes;
+use crate::protocol::error::GatewayError;
 
-/// Capacity of the cache. It is cleared when full.
-const CACHED_KEYS_MAX: usize = 1024;
+/// The estimated memory of the cache: about ten thousand typical users. It is cleared when full.
+const CACHE_BYTES_MAX: usize = 64 << 20;
+
+/// The estimated memory of an entry without a principal.
+const ENTRY_BYTES: usize = 1024;
 
 /// The longest time for which a removed key can still work on some node. It exceeds the duration of an election, so
 /// that elections cause no additional failures here.
@@ -31,34 +38,60 @@ pub const KEY_CACHE_TTL: Duration = Duration::from_secs(10);
 pub struct AccessKeyCache {
     client: Client,
     cipher: SecretCipher,
+    sessions: SessionCipher,
     clock: Arc<dyn Clock>,
-    cached: Mutex<BTreeMap<String, CachedKey>>,
+    cached: Mutex<Entries>,
     /// Start of the last successful linearizable read. The local rows are at least this recent.
     last_sync: Mutex<Option<MonotonicTime>>,
 }
 
-struct CachedKey {
-    row: Arc<AccessKeyRow>,
-    /// The applied index at which the row was read.
-    read_at: LogIndex,
-    /// Decrypted on first use.
-    secret: Option<SecretKey>,
-    /// The signing key of the last valid signature.
-    signing: Option<CachedSigningKey>,
+#[derive(Default)]
+struct Entries {
+    by_id: BTreeMap<String, CachedKey>,
+    bytes: usize,
 }
 
-struct CachedSigningKey {
-    day: String,
-    region: String,
-    key: SigningKey,
+#[derive(Default)]
+struct CachedKey {
+    /// For a temporary key, with the token that it was loaded from.
+    principal: Option<(Principal, Option<SessionToken>)>,
+    bytes: usize,
+    secret: Option<CachedSecret>,
+}
+
+struct CachedSecret {
+    /// The generation of the permanent key. `None` for a temporary key, whose secret never changes.
+    generation: Option<LogIndex>,
+    secret: SecretKey,
+    /// The day, the region and the signing key of the last valid signature.
+    signing: Option<(String, String, SigningKey)>,
+}
+
+impl Entries {
+    /// The entry of a key, whose principal is about to occupy `bytes` if that is given.
+    fn entry(&mut self, id: &str, bytes: Option<usize>) -> &mut CachedKey {
+        if self.bytes > CACHE_BYTES_MAX {
+            *self = Self::default();
+        }
+        let entry = self.by_id.entry(id.to_owned()).or_default();
+        let bytes = bytes.map_or(entry.bytes.max(ENTRY_BYTES), |bytes| ENTRY_BYTES + bytes);
+        self.bytes = self.bytes - entry.bytes + bytes;
+        entry.bytes = bytes;
+        entry
+    }
+
+    fn secret(&self, id: &str, generation: Option<LogIndex>) -> Option<&CachedSecret> {
+        self.by_id.get(id)?.secret.as_ref().filter(|secret| secret.generation == generation)
+    }
 }
 
 impl AccessKeyCache {
-    pub fn new(client: Client, cipher: SecretCipher, clock: Arc<dyn Clock>) -> Self {
-        Self { client, cipher, clock, cached: Mutex::default(), last_sync: Mutex::default() }
+    pub fn new(client: Client, cluster_secret: &[u8; 32], clock: Arc<dyn Clock>) -> Self {
+        let (cipher, sessions) = (SecretCipher::new(cluster_secret), SessionCipher::new(cluster_secret));
+        Self { client, cipher, sessions, clock, cached: Mutex::default(), last_sync: Mutex::default() }
     }
 
-    fn cached(&self) -> MutexGuard<'_, BTreeMap<String, CachedKey>> {
+    fn cached(&self) -> MutexGuard<'_, Entries> {
         self.cached.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -77,87 +110,109 @@ impl AccessKeyCache {
         Ok(view)
     }
 
-    /// Returns the row of a key. Uses the local rows while they are fresh, but confirms with a linearizable read before
-    /// it returns `None`.
-    pub async fn row(&self, id: &str) -> S3Result<Option<Arc<AccessKeyRow>>> {
-        if id.is_empty() || id.len() > ACCESS_KEY_ID_BYTES_MAX {
-            return Ok(None);
-        }
-        let (fresh, now) = (self.is_fresh(), self.client.applied_index());
-        if let Some(cached) = self.cached().get(id).filter(|cached| fresh && cached.read_at == now) {
-            return Ok(Some(Arc::clone(&cached.row)));
-        }
-        let id = id.to_owned();
-        if fresh {
-            let local = self.client.read_stale();
-            if let Some(row) = AccessKeyRow::get(&local, &id).map_err(read_error)? {
-                return Ok(Some(self.insert(id, local.index(), row)));
+    /// Returns the principal of a key. Uses the local rows while they are fresh, but confirms with a linearizable read before
+    /// it rejects the key.
+    pub async fn principal(&self, id: &str, token: Option<&SessionToken>) -> Result<Principal, GatewayError> {
+        let cached = self.cached().by_id.get(id).and_then(|entry| entry.principal.clone());
+        let cached = cached.filter(|(_, cached)| cached.as_ref() == token).map(|(principal, _)| principal);
+        if self.is_fresh() {
+            if let Some(principal) = cached.as_ref().filter(|cached| cached.is_current_at(self.client.applied_index()))
+            {
+                return Ok(principal.clone());
+            }
+            if let Ok(principal) = self.resolve(&self.client.read_stale(), id, token, cached.as_ref()) {
+                return Ok(principal);
             }
         }
-        let view = self.read_linearizable().await?;
-        let row = AccessKeyRow::get(&view, &id).map_err(read_error)?;
-        Ok(row.map(|row| self.insert(id, view.index(), row)))
+        let view = Box::pin(self.read_linearizable()).await?;
+        Ok(self.resolve(&view, id, token, cached.as_ref())?)
     }
 
+    fn resolve(
+        &self,
+        view: &View,
+        id: &str,
+        token: Option<&SessionToken>,
+        cached: Option<&Principal>,
+    ) -> Result<Principal, CredentialError> {
+        let principal = match cached.map(|cached| (cached, cached.refresh((view, view.index())))) {
+            Some((cached, Ok(_))) if cached.is_current_at(view.index()) => return Ok(cached.clone()),
+            Some((_, Ok(refreshed))) => refreshed,
+            // The key may have a new secret, which makes it a new principal.
+            Some((_, Err(_))) | None => self.load(view, id, token)?,
+        };
+        let bytes = principal.weight() + token.map_or(0, |token| 2 * token.as_str().len());
+        self.cached().entry(id, Some(bytes)).principal = Some((principal.clone(), token.cloned()));
+        Ok(principal)
+    }
+
+    /// Loads a principal without using the cache.
+    fn load(&self, view: &View, id: &str, token: Option<&SessionToken>) -> Result<Principal, CredentialError> {
+        if id.is_empty() || id.len() > ACCESS_KEY_ID_BYTES_MAX {
+            return Err(CredentialError::UnknownKey);
+        }
+        let session = token.map(|token| self.sessions.open(id, token.as_str()).ok_or(CredentialError::InvalidToken));
+        Principal::load((view, view.index()), id, session.transpose()?, transfer::charge)
+    }
+
+    /// The principal of a permanent key, or `None` for a temporary key, whose secret does not depend on any row.
+    async fn secret_owner(&self, id: &str) -> Result<Option<Principal>, GatewayError> {
+        if self.sessions.is_temporary(id) { Ok(None) } else { self.principal(id, None).await.map(Some) }
+    }
+
+    /// Returns false for an unknown key, too.
     pub async fn verify_signature(&self, signature: &SigV4Signature<'_>) -> S3Result<bool> {
         let SigV4Signature { access_key: id, day, region, .. } = *signature;
-        let Some(row) = self.row(id).await? else { return Ok(false) };
-        let is_current = |cached: &CachedKey| Arc::ptr_eq(&cached.row, &row);
-        let cached_key = |cached: &CachedKey| {
-            let signing = cached.signing.as_ref().filter(|signing| signing.day == day && signing.region == region);
-            signing.map(|signing| signing.key.clone())
+        let owner = match self.secret_owner(id).await {
+            Err(GatewayError::Credential(_)) => return Ok(false),
+            other => other?,
         };
-        let cached_key = self.cached().get(id).filter(|cached| is_current(cached)).and_then(cached_key);
+        let generation = generation(owner.as_ref());
+        let cached_key = self.cached().secret(id, generation).and_then(|secret| {
+            secret
+                .signing
+                .as_ref()
+                .filter(|signing| signing.0 == day && signing.1 == region)
+                .map(|signing| signing.2.clone())
+        });
         if let Some(key) = cached_key {
             return Ok(signature.verify(&key));
         }
-        let key = SigningKey::derive(self.decrypt_secret(id, &row)?.expose(), day, region);
+        let secret = self.secret_of(id, owner.as_ref())?;
+        let key = SigningKey::derive(secret.expose(), day, region);
         let valid = signature.verify(&key);
-        if valid && let Some(cached) = self.cached().get_mut(id).filter(|cached| is_current(cached)) {
-            cached.signing = Some(CachedSigningKey { day: day.to_owned(), region: region.to_owned(), key });
+        if valid {
+            let signing = Some((day.to_owned(), region.to_owned(), key));
+            self.cached().entry(id, None).secret = Some(CachedSecret { generation, secret, signing });
         }
         Ok(valid)
     }
 
-    fn insert(&self, id: String, read_at: LogIndex, row: AccessKeyRow) -> Arc<AccessKeyRow> {
-        let mut cached = self.cached();
-        if let Some(cached) = cached.get_mut(&id)
-            && *cached.row == row
-        {
-            cached.read_at = cached.read_at.max(read_at);
-            return Arc::clone(&cached.row);
-        }
-        if cached.len() >= CACHED_KEYS_MAX {
-            cached.clear();
-        }
-        let row = Arc::new(row);
-        cached.insert(id, CachedKey { row: Arc::clone(&row), read_at, secret: None, signing: None });
-        row
+    pub async fn secret(&self, id: &str) -> Result<SecretKey, GatewayError> {
+        let owner = self.secret_owner(id).await?;
+        request_notes::access_key(id);
+        Ok(self.secret_of(id, owner.as_ref())?)
     }
 
-    fn decrypt_secret(&self, id: &str, row: &Arc<AccessKeyRow>) -> S3Result<SecretKey> {
-        let is_current = |cached: &CachedKey| Arc::ptr_eq(&cached.row, row);
-        if let Some(secret) =
-            self.cached().get(id).filter(|cached| is_current(cached)).and_then(|cached| cached.secret.clone())
-        {
-            return Ok(secret);
+    fn secret_of(&self, id: &str, owner: Option<&Principal>) -> S3Result<SecretKey> {
+        let Some(key) = owner.and_then(Principal::key) else { return Ok(self.sessions.secret(id).as_str().into()) };
+        let generation = generation(owner);
+        if let Some(cached) = self.cached().secret(id, generation) {
+            return Ok(cached.secret.clone());
         }
-        let secret = self.cipher.decrypt(id, &row.encrypted_secret).map_err(|error| {
+        let secret = self.cipher.decrypt(id, &key.encrypted_secret).map_err(|error| {
             // Any client can trigger this. The start, `cairn status` and a metric report such keys.
             tracing::debug!(%error, "an access key cannot be decrypted");
-            s3_error!(InvalidAccessKeyId, "The server cannot decrypt this access key. Ask its operator to reissue it.")
+            s3_error!(InvalidAccessKeyId, "The server cannot decrypt this access key. Ask its operator for a new one.")
         })?;
         let secret = SecretKey::from(secret.as_str());
-        if let Some(cached) = self.cached().get_mut(id).filter(|cached| is_current(cached)) {
-            cached.secret = Some(secret.clone());
-        }
+        self.cached().entry(id, None).secret = Some(CachedSecret { generation, secret: secret.clone(), signing: None });
         Ok(secret)
     }
 }
 
-fn read_error(error: cairn_state_machine::RowError) -> s3s::S3Error {
-    tracing::error!(%error, "cannot read access keys");
-    s3_error!(InternalError)
+fn generation(owner: Option<&Principal>) -> Option<LogIndex> {
+    owner.and_then(Principal::key).map(|key| key.generation)
 }
 
 cairn_core::opaque_debug!(AccessKeyCache);
@@ -168,7 +223,6 @@ pub struct SecretProvider(pub Arc<AccessKeyCache>);
 #[async_trait::async_trait]
 impl S3Auth for SecretProvider {
     async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
-        let row = self.0.row(access_key).await?.ok_or_else(|| s3_error!(InvalidAccessKeyId))?;
-        self.0.decrypt_secret(access_key, &row)
+        Ok(self.0.secret(access_key).await?)
     }
 }

@@ -14,14 +14,14 @@ use time::{Date, OffsetDateTime, PrimitiveDateTime};
 use crate::http::query_string::Pair;
 use crate::protocol::names;
 
-const ALGORITHM: &str = "AWS4-HMAC-SHA256";
+pub const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 
 /// The last two components of a credential scope.
 const SERVICE: &str = "s3";
 const TERMINAL: &str = "aws4_request";
 
 /// The longest lifetime of a presigned URL, in seconds.
-const EXPIRES_MAX: i64 = 7 * 24 * 3600;
+pub const EXPIRES_MAX: i64 = 7 * 24 * 3600;
 
 pub const SKEW_SECONDS_MAX: u32 = 15 * 60;
 

@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 
-use cairn_core::{BucketId, ClusterId, WallTime};
+use cairn_core::{BucketId, WallTime};
 use cairn_iam::Principal;
 use cairn_metadata::Client;
 use cairn_objects::ObjectError;
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::config::{BucketConfig, ConfigKind};
+use cairn_state_machine::rows::limit::{LimitScope, RateLimit};
 use cairn_state_machine::{Operation, Outcome, Rejection, Row};
 use http::{HeaderMap, Uri};
 
+use crate::authz::bucket_access::AccessConfigCache;
 use crate::authz::decision::Decision;
 use crate::authz::request_context::RequestContext;
 use crate::http::peer::Peer;
@@ -18,7 +20,7 @@ use crate::protocol::error::{GatewayError, unexpected};
 
 /// How often one request is authorized. Each retry means that another request changed the access configuration, so this is also
 /// the number of concurrent changes that are serialized without an error. After that the client gets SlowDown.
-const DECISIONS_MAX: usize = 64;
+pub const DECISIONS_MAX: usize = 64;
 
 #[derive(Debug)]
 pub(crate) struct RequestHead {
@@ -36,23 +38,29 @@ pub(crate) struct RequestHead {
 #[derive(Debug, Clone)]
 pub struct AuthorizedWrite {
     client: Client,
-    cluster: ClusterId,
+    configs: Arc<AccessConfigCache>,
     head: Arc<RequestHead>,
     bucket: BucketId,
     /// The first decision, unless a body had to be received after it.
     first: Option<Decision>,
     decisions: usize,
+    rate_limits: Vec<(LimitScope, RateLimit)>,
 }
 
 impl AuthorizedWrite {
     pub(crate) fn new(client: Client, head: RequestHead, first: Decision) -> Self {
-        let (cluster, bucket) = (first.cluster(), first.bucket());
-        Self { client, cluster, head: Arc::new(head), bucket, first: Some(first), decisions: 0 }
+        let (configs, bucket, rate_limits) = (Arc::clone(&first.configs), first.bucket(), first.rate_limits());
+        Self { client, configs, head: Arc::new(head), bucket, first: Some(first), decisions: 0, rate_limits }
     }
 
     /// Discards the first decision, because the handler runs only after the client has sent a body.
     pub(crate) fn await_body(&mut self) {
         self.first = None;
+    }
+
+    /// The rate limits according to the first decision.
+    pub fn rate_limits(&self) -> &[(LimitScope, RateLimit)] {
+        &self.rate_limits
     }
 
     pub fn headers(&self) -> &HeaderMap {
@@ -62,7 +70,7 @@ impl AuthorizedWrite {
     /// The request as policy conditions see it.
     pub fn request_context(&self) -> RequestContext<'_> {
         let RequestHead { principal, operation, uri, headers, peer, received, .. } = &*self.head;
-        RequestContext::new(operation, uri, headers, &principal.identity, *peer, *received)
+        RequestContext::new(operation, uri, headers, principal, *peer, *received)
     }
 
     /// Returns a current decision: the first one if it is still unused, and otherwise a new one.
@@ -75,10 +83,9 @@ impl AuthorizedWrite {
             return Err(ObjectError::Busy.into());
         }
         let view = self.client.read().await?;
-        self.head.principal.check_key(&view)?;
         // Looked up by id, because the name of a deleted bucket may belong to another one by now.
         let bucket = BucketRow::get(&view, &self.bucket)?.ok_or(ObjectError::NoSuchBucket)?;
-        Decision::make(self.cluster, view, (bucket.name.as_str(), self.head.key.as_deref()), &self.request_context())
+        Decision::make(&self.configs, view, (bucket.name.as_str(), self.head.key.as_deref()), &self.request_context())
     }
 
     /// Returns a current decision and keeps it for the next [`Self::decide`] or [`Self::propose`].

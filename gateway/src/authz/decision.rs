@@ -3,22 +3,26 @@
 //! A [`Decision`] holds the view in which the request was authorized and the ids that its names resolved to. Reads use that same
 //! view. Writes carry its [`Guard`], so the state machine refuses them if an input of the decision has changed.
 
-use cairn_core::{BucketId, ClusterId, ObjectKey};
-use cairn_iam::{Identity, cluster_owner};
+use std::sync::Arc;
+
+use cairn_core::{BucketId, ObjectKey};
+use cairn_iam::Principal;
 use cairn_metadata::{View, query};
 use cairn_objects::{ObjectError, ObjectVersion, lookup};
 use cairn_state_machine::Row;
 use cairn_state_machine::operation::{Guard, ObjectGuard, VersionChoice};
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
+use cairn_state_machine::rows::limit::{LimitScope, RateLimit};
 use s3s::dto::CopySource;
 use s3s::s3_error;
 
-use crate::authz::bucket_access::{BucketAccess, ObjectRef, owner_of};
+use crate::authz::bucket_access::{AccessConfigCache, BucketAccess, ObjectRef};
 use crate::authz::request_context::RequestContext;
 use crate::authz::requirements::{self, RequiredGrant, Requirement};
 use crate::http::headers::text;
 use crate::http::query_string;
+use crate::http::request_notes;
 use crate::protocol::error::GatewayError;
 use crate::protocol::names;
 
@@ -69,8 +73,9 @@ impl Target {
 /// view delays garbage collection.
 #[derive(Debug, Clone)]
 pub struct Decision {
-    cluster: ClusterId,
-    identity: Identity,
+    pub(super) configs: Arc<AccessConfigCache>,
+    /// The caller according to `view`.
+    principal: Principal,
     view: View,
     target: Target,
     source: Option<Target>,
@@ -89,27 +94,31 @@ fn denied() -> GatewayError {
     s3_error!(AccessDenied).into()
 }
 
-fn require(allowed: bool) -> Result<(), GatewayError> {
-    if allowed { Ok(()) } else { Err(denied()) }
-}
-
 impl Decision {
     /// Authorizes a request for a bucket or an object.
     pub(crate) fn make(
-        cluster: ClusterId,
+        configs: &Arc<AccessConfigCache>,
         view: View,
         (bucket, key): (&str, Option<&str>),
         request_context: &RequestContext<'_>,
     ) -> Result<Self, GatewayError> {
+        let principal = request_context.principal.refresh((&view, view.index()))?;
+        let mut request_context = RequestContext { principal: &principal, ..request_context.clone() };
         let pairs = query_string::pairs(request_context.uri.query().unwrap_or_default())?;
         let parameter = |name| pairs.iter().find(|pair| pair.name == name).map(|pair| pair.value.to_string());
         let (version, upload) = (parameter("versionId"), parameter("uploadId"));
         let target = Target { key: key.map(str::to_owned), version, upload, ..Target::resolve(&view, bucket)? };
-        let identity = request_context.identity.clone();
-        let mut decision = Self { cluster, identity, view, target, source: None, inputs: ObjectInputs::None };
+        request_notes::target(bucket, key, configs.logged(&view, target.bucket, &target.row));
+        let mut decision = Self {
+            configs: Arc::clone(configs),
+            principal: principal.clone(),
+            view,
+            target,
+            source: None,
+            inputs: ObjectInputs::None,
+        };
         decision.check_owner(&decision.target, text(request_context.headers, "x-amz-expected-bucket-owner"))?;
         let requirement = requirements::for_operation(request_context.operation).ok_or_else(denied)?;
-        let mut request_context = request_context.clone();
         // The destination is checked even if the source is missing, so that an unauthorized client always gets 403.
         let source = decision.authorize_source(&mut request_context);
         decision.inputs = decision.authorize_target(&requirement, &request_context)?;
@@ -118,7 +127,12 @@ impl Decision {
     }
 
     fn check_owner(&self, target: &Target, expected: Option<&str>) -> Result<(), GatewayError> {
-        require(expected.is_none_or(|expected| expected == owner_of(&target.row, &self.cluster_owner())))
+        if expected.is_none_or(|expected| expected == target.row.owner) {
+            return Ok(());
+        }
+        let BucketRow { name, owner, .. } = &target.row;
+        request_notes::denial(&format_args!("bucket {name} belongs to account {owner}, not to the expected owner"));
+        Err(denied())
     }
 
     fn authorize_target(
@@ -126,7 +140,7 @@ impl Decision {
         requirement: &Requirement,
         request_context: &RequestContext<'_>,
     ) -> Result<ObjectInputs, GatewayError> {
-        if self.identity.is_root() {
+        if self.principal.is_root() {
             // PutObjectAcl keeps the owner that it finds in the object's ACL.
             return Ok(if matches!(requirement.grant, RequiredGrant::Object(_)) {
                 ObjectInputs::Acl
@@ -138,14 +152,22 @@ impl Decision {
         if request_context.operation == "DeleteObjects" {
             // The keys are in the body and are authorized one by one. The body is read only if some key could be deleted.
             let actions = [requirement.action, requirement.version_action];
-            let possible = actions.iter().any(|action| bucket_access.may_allow(&self.identity, action));
-            require(possible || bucket_access.allows(requirement, None, request_context)?)?;
+            let possible = actions.iter().any(|action| bucket_access.may_allow(&self.principal, action));
+            if !possible {
+                bucket_access.require(requirement, None, request_context)?;
+            }
+            return Ok(ObjectInputs::None);
+        }
+        if request_context.operation == "HeadBucket"
+            && !bucket_access.evaluate(requirement, None, None, request_context)?.is_explicit_deny()
+            && bucket_access.evaluate(&requirements::HEAD_BUCKET, None, None, request_context)?.allowed
+        {
             return Ok(ObjectInputs::None);
         }
         let mut inputs = ObjectInputs::None;
         for requirement in [*requirement].iter().chain(&requirements::implied(requirement, request_context)) {
-            require(bucket_access.allows(requirement, self.target.object_ref(), request_context)?)?;
-            inputs = inputs.max(bucket_access.object_inputs(requirement));
+            bucket_access.require(requirement, self.target.object_ref(), request_context)?;
+            inputs = inputs.max(bucket_access.object_inputs(requirement, &self.principal));
         }
         Ok(inputs)
     }
@@ -166,42 +188,43 @@ impl Decision {
                 return Err(s3_error!(InvalidArgument, "Copy Source must mention the source bucket and key.").into());
             }
         };
+        if let Some(logged) = self.configs.logged(&self.view, source.bucket, &source.row) {
+            request_notes::logged_source(logged, source.key.as_deref().unwrap_or_default());
+        }
         self.check_owner(&source, text(request_context.headers, "x-amz-source-expected-bucket-owner"))?;
-        if self.identity.is_root() {
+        if self.principal.is_root() {
             return Ok(Some(source));
         }
         let bucket_access = self.bucket_access_of(&source)?;
-        require(bucket_access.allows(&requirements::GET, source.object_ref(), request_context)?)?;
+        bucket_access.require(&requirements::GET, source.object_ref(), request_context)?;
         if request_context.operation == "CopyObject"
             && text(request_context.headers, "x-amz-tagging-directive") != Some("REPLACE")
         {
             let object = source.object_ref().map(|object_ref| bucket_access.object(object_ref)).transpose()?.flatten();
             let tags = object.and_then(|attributes| attributes.tags).unwrap_or_default();
-            require(
-                tags.is_empty()
-                    || bucket_access.allows(&requirements::GET_OBJECT_TAGS, source.object_ref(), request_context)?,
-            )?;
+            if !tags.is_empty() {
+                bucket_access.require(&requirements::GET_OBJECT_TAGS, source.object_ref(), request_context)?;
+            }
             request_context.copied_tags = Some(tags);
         }
         Ok(Some(source))
     }
 
-    /// Authorizes one key of a DeleteObjects request. Returns the guard for its deletion, or `None` if it is denied.
+    /// Authorizes one key of a DeleteObjects request. Returns the guard for its deletion, or [`GatewayError::Denied`].
     pub fn authorize_key(
         &self,
         bucket_access: &BucketAccess,
         required: &[Requirement],
         object_ref: ObjectRef<'_>,
         request_context: &RequestContext<'_>,
-    ) -> Result<Option<Guard>, GatewayError> {
+    ) -> Result<Guard, GatewayError> {
+        let request_context = &RequestContext { principal: &self.principal, ..request_context.clone() };
         let mut inputs = ObjectInputs::None;
-        for requirement in required.iter().filter(|_| !self.identity.is_root()) {
-            if !bucket_access.allows(requirement, Some(object_ref), request_context)? {
-                return Ok(None);
-            }
-            inputs = inputs.max(bucket_access.object_inputs(requirement));
+        for requirement in required.iter().filter(|_| !self.principal.is_root()) {
+            bucket_access.require(requirement, Some(object_ref), request_context)?;
+            inputs = inputs.max(bucket_access.object_inputs(requirement, &self.principal));
         }
-        self.guard_of(Some(object_ref), inputs).map(Some)
+        self.guard_of(Some(object_ref), inputs)
     }
 
     /// The precondition for the writes that this decision allows.
@@ -218,21 +241,21 @@ impl Decision {
             }
             None => None,
         };
-        let access_key = self.identity.access_key().map(str::to_owned);
-        Ok(Guard { decided_at: self.view.index(), access_key, bucket: Some(self.bucket()), object })
+        Ok(Guard { bucket: Some(self.bucket()), object, ..self.principal.guard(self.view.index()) })
     }
 
-    pub fn cluster(&self) -> ClusterId {
-        self.cluster
+    pub fn principal(&self) -> &Principal {
+        &self.principal
     }
 
-    /// The user id of root.
-    pub fn cluster_owner(&self) -> String {
-        cluster_owner(self.cluster)
+    /// The rate limits of the caller and of the bucket.
+    pub fn rate_limits(&self) -> Vec<(LimitScope, RateLimit)> {
+        let of_bucket = self.target.row.rate_limit.map(|limit| (LimitScope::Bucket(self.bucket()), limit));
+        self.principal.rate_limits().iter().copied().chain(of_bucket).collect()
     }
 
-    pub fn identity(&self) -> &Identity {
-        &self.identity
+    pub fn configs(&self) -> &AccessConfigCache {
+        &self.configs
     }
 
     pub fn view(&self) -> &View {
@@ -257,7 +280,7 @@ impl Decision {
     }
 
     fn bucket_access_of(&self, target: &Target) -> Result<BucketAccess, GatewayError> {
-        BucketAccess::read(self.view.clone(), target.bucket, &target.row, &self.cluster_owner())
+        self.configs.get(&self.view, target.bucket, &target.row)
     }
 
     pub fn object(&self) -> Result<ObjectVersion, GatewayError> {

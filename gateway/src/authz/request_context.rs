@@ -1,8 +1,8 @@
 //! Supplies the values of condition keys for policy evaluation.
 
 use cairn_core::WallTime;
-use cairn_iam::Identity;
-use cairn_iam::condition_keys::{ConditionContext, ConditionValue, HEADER_KEYS, QUERY_KEYS, SERVICE_KEYS};
+use cairn_iam::Principal;
+use cairn_iam::condition_keys::{ConditionContext, ConditionValue, HEADER_KEYS, KeyValues, QUERY_KEYS};
 use cairn_state_machine::rows::object::Attributes;
 use http::{HeaderMap, Uri};
 
@@ -16,7 +16,7 @@ pub struct RequestContext<'r> {
     pub operation: &'r str,
     pub uri: &'r Uri,
     pub headers: &'r HeaderMap,
-    pub identity: &'r Identity,
+    pub principal: &'r Principal,
     pub peer: Option<Peer>,
     pub now: WallTime,
     pub tags: Option<Vec<(String, String)>>,
@@ -26,6 +26,8 @@ pub struct RequestContext<'r> {
     pub version: Option<String>,
     /// The tags that a copy takes over from its source, in place of `x-amz-tagging`.
     pub copied_tags: Option<tags::Tags>,
+    /// For a hypothetical request, the values that replace those of the connection, the query and the headers.
+    pub given: Option<&'r KeyValues>,
 }
 
 impl<'r> RequestContext<'r> {
@@ -33,7 +35,7 @@ impl<'r> RequestContext<'r> {
         operation: &'r str,
         uri: &'r Uri,
         headers: &'r HeaderMap,
-        identity: &'r Identity,
+        principal: &'r Principal,
         peer: Option<Peer>,
         now: WallTime,
     ) -> Self {
@@ -41,13 +43,14 @@ impl<'r> RequestContext<'r> {
             operation,
             uri,
             headers,
-            identity,
+            principal,
             peer,
             now,
             tags: None,
             list_prefix: None,
             version: None,
             copied_tags: None,
+            given: None,
         }
     }
 
@@ -64,12 +67,12 @@ impl<'r> RequestContext<'r> {
 
     fn header(&self, name: &str) -> ConditionValue {
         let text = |value: &http::HeaderValue| value.to_str().unwrap_or_default().to_owned();
-        from_values(self.headers.get_all(name).iter().map(text).collect())
+        self.headers.get_all(name).iter().map(text).collect()
     }
 
     fn parameter(&self, name: &str) -> ConditionValue {
         let pairs = query_string::pairs(self.uri.query().unwrap_or_default()).unwrap_or_default();
-        from_values(pairs.into_iter().filter(|pair| pair.name == name).map(|pair| pair.value.into_owned()).collect())
+        pairs.into_iter().filter(|pair| pair.name == name).map(|pair| pair.value.into_owned()).collect()
     }
 
     fn requested_tags(&self, values: impl FnOnce(tags::Tags) -> Vec<String>) -> ConditionValue {
@@ -77,49 +80,60 @@ impl<'r> RequestContext<'r> {
             return ConditionValue::Unknown;
         }
         if let Some(copied) = &self.copied_tags {
-            return from_values(values(copied.clone()));
+            return ConditionValue::from_iter(values(copied.clone()));
         }
         let Some(sent) = self.headers.get("x-amz-tagging") else { return ConditionValue::Absent };
         match sent.to_str().ok().and_then(|text| tags::from_header(text).ok()) {
-            Some(tags) => from_values(values(tags)),
+            Some(tags) => ConditionValue::from_iter(values(tags)),
             None => ConditionValue::Unknown,
         }
     }
 }
 
-fn single_value(value: Option<String>) -> ConditionValue {
-    from_values(value.into_iter().collect())
-}
-
-fn from_values(values: Vec<String>) -> ConditionValue {
-    if values.is_empty() { ConditionValue::Absent } else { ConditionValue::Values(values) }
+/// The condition keys that every request has, whatever its API.
+pub fn connection_keys(headers: &HeaderMap, peer: Option<Peer>, now: WallTime) -> KeyValues {
+    let (uri, principal, mut keys) = (Uri::default(), Principal::ANONYMOUS, KeyValues::default());
+    let context = RequestContext::new("", &uri, headers, &principal, peer, now);
+    for key in
+        ["aws:SourceIp", "aws:SecureTransport", "aws:Referer", "aws:UserAgent", "aws:CurrentTime", "aws:EpochTime"]
+    {
+        if let ConditionValue::Values(values) = context.get(key) {
+            values.into_iter().for_each(|value| keys.add(key, value));
+        }
+    }
+    keys
 }
 
 impl ConditionContext for RequestContext<'_> {
     fn get(&self, key: &str) -> ConditionValue {
         let Some((space, name)) = key.split_once(':') else { return ConditionValue::Unknown };
         let lower = name.to_ascii_lowercase();
+        if let Some(given) = self.given.filter(|_| !lower.starts_with("existingobjecttag/")) {
+            return given.get(key);
+        }
         match (space.to_ascii_lowercase().as_str(), lower.as_str()) {
-            ("aws", "sourceip") => single_value(self.peer.map(|peer| peer.address.to_canonical().to_string())),
+            ("aws", "sourceip") => ConditionValue::from(self.peer.map(|peer| peer.address.to_canonical().to_string())),
             // A proxy that terminates TLS is not trusted, so its requests count as unencrypted.
-            ("aws", "securetransport") => single_value(Some(self.peer.is_some_and(|peer| peer.secure).to_string())),
+            ("aws", "securetransport") => {
+                ConditionValue::from(Some(self.peer.is_some_and(|peer| peer.secure).to_string()))
+            }
             ("aws", "referer") => self.header("referer"),
             ("aws", "useragent") => self.header("user-agent"),
-            ("aws", "currenttime" | "epochtime") => single_value(Some((self.now.as_millis() / 1000).to_string())),
-            ("aws", "userid") => single_value(self.identity.id().map(str::to_owned)),
-            ("aws", known) if SERVICE_KEYS.contains(&known) => ConditionValue::Absent,
-            ("s3", "versionid") => single_value(self.version.clone()),
+            ("aws", "currenttime" | "epochtime") => {
+                ConditionValue::from(Some((self.now.as_millis() / 1000).to_string()))
+            }
+            ("s3", "versionid") => ConditionValue::from(self.version.clone()),
             ("s3", "requestobjecttagkeys") => {
                 self.requested_tags(|tags| tags.into_iter().map(|(name, _)| name).collect())
             }
-            ("s3", "prefix") if self.list_prefix.is_some() => single_value(self.list_prefix.clone()),
+            ("s3", "prefix") if self.list_prefix.is_some() => ConditionValue::from(self.list_prefix.clone()),
             ("s3", known) if QUERY_KEYS.contains(&known) => self.parameter(known),
             ("s3", known) if HEADER_KEYS.contains(&known) => self.header(known),
             // Tag keys are case-sensitive.
             ("s3", known) if known.starts_with("existingobjecttag/") => {
                 let tag = &name["existingobjecttag/".len()..];
                 let tags = self.tags.iter().flatten();
-                single_value(tags.filter(|(name, _)| name == tag).map(|(_, value)| value.clone()).next())
+                ConditionValue::from(tags.filter(|(name, _)| name == tag).map(|(_, value)| value.clone()).next())
             }
             ("s3", known) if known.starts_with("requestobjecttag/") => {
                 let tag = &name["requestobjecttag/".len()..];
@@ -127,7 +141,8 @@ impl ConditionContext for RequestContext<'_> {
                     tags.into_iter().filter(|(name, _)| name == tag).map(|(_, value)| value).collect()
                 })
             }
-            _ => ConditionValue::Unknown,
+            // The other supported keys do not apply to S3 requests, or describe the principal and never get here.
+            _ => ConditionValue::Absent,
         }
     }
 

@@ -4,16 +4,17 @@
 use cairn_state_machine::rows::acl::Permission;
 
 use self::Permission::{Read, ReadAcl, Write, WriteAcl};
-use self::RequiredGrant::{Bucket, Initiator, Object, Owner, Signature, UploadWriter};
+use self::RequiredGrant::{Account, Bucket, Initiator, Object, Owner, UploadWriter};
+use crate::authz::bucket_access::ObjectRef;
 use crate::authz::request_context::RequestContext;
 use crate::http::headers::text;
 use crate::protocol::grants;
 
-/// What is required if no policy statement matches.
+/// What the caller's account needs if the bucket policy does not grant the action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequiredGrant {
-    /// Any authenticated user.
-    Signature,
+    /// The operation concerns the caller's own account.
+    Account,
     /// This permission on the bucket.
     Bucket(Permission),
     /// This permission on the object.
@@ -27,13 +28,19 @@ pub enum RequiredGrant {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Requirement {
-    /// The action, without `s3:`.
+    /// The action, such as `s3:GetObject`.
     pub action: &'static str,
     /// The action if the request names a version.
     pub version_action: &'static str,
     pub grant: RequiredGrant,
     /// Whether the policy resource is an object and not the bucket.
     pub object: bool,
+}
+
+impl Requirement {
+    pub fn action_for(&self, object: Option<ObjectRef<'_>>) -> &'static str {
+        if object.is_some_and(|object| object.version.is_some()) { self.version_action } else { self.action }
+    }
 }
 
 const fn bucket(action: &'static str, grant: RequiredGrant) -> Requirement {
@@ -48,106 +55,129 @@ const fn versioned(action: &'static str, version_action: &'static str, grant: Re
     Requirement { action, version_action, grant, object: true }
 }
 
-pub const PUT: Requirement = object("PutObject", Bucket(Write));
+pub const PUT: Requirement = object("s3:PutObject", Bucket(Write));
 
-pub const GET: Requirement = versioned("GetObject", "GetObjectVersion", Object(Read));
+pub const GET: Requirement = versioned("s3:GetObject", "s3:GetObjectVersion", Object(Read));
 
-pub const LIST: Requirement = bucket("ListBucket", Bucket(Read));
+pub const LIST: Requirement = bucket("s3:ListBucket", Bucket(Read));
 
-pub const DELETE: Requirement = versioned("DeleteObject", "DeleteObjectVersion", Bucket(Write));
+/// Not an action of AWS. It allows HeadBucket to a caller who may not list the whole bucket.
+pub const HEAD_BUCKET: Requirement = bucket("s3:HeadBucket", Bucket(Read));
 
-pub const PUT_OBJECT_ACL: Requirement = versioned("PutObjectAcl", "PutObjectVersionAcl", Object(WriteAcl));
+pub const DELETE: Requirement = versioned("s3:DeleteObject", "s3:DeleteObjectVersion", Bucket(Write));
 
-pub const PUT_OBJECT_TAGS: Requirement = versioned("PutObjectTagging", "PutObjectVersionTagging", Owner);
+pub const PUT_OBJECT_ACL: Requirement = versioned("s3:PutObjectAcl", "s3:PutObjectVersionAcl", Object(WriteAcl));
 
-pub const GET_OBJECT_TAGS: Requirement = versioned("GetObjectTagging", "GetObjectVersionTagging", Owner);
+pub const PUT_OBJECT_TAGS: Requirement = versioned("s3:PutObjectTagging", "s3:PutObjectVersionTagging", Owner);
 
-pub const PUT_RETENTION: Requirement = object("PutObjectRetention", Owner);
+pub const GET_OBJECT_TAGS: Requirement = versioned("s3:GetObjectTagging", "s3:GetObjectVersionTagging", Owner);
 
-pub const PUT_LEGAL_HOLD: Requirement = object("PutObjectLegalHold", Owner);
+pub const PUT_RETENTION: Requirement = object("s3:PutObjectRetention", Owner);
+
+pub const PUT_LEGAL_HOLD: Requirement = object("s3:PutObjectLegalHold", Owner);
 
 /// Required to delete an object under governance retention, or to shorten that retention.
-pub const BYPASS_GOVERNANCE: Requirement = object("BypassGovernanceRetention", Owner);
+pub const BYPASS_GOVERNANCE: Requirement = object("s3:BypassGovernanceRetention", Owner);
 
 pub fn for_operation(operation: &str) -> Option<Requirement> {
     Some(match operation {
-        "ListBuckets" => bucket("ListAllMyBuckets", Signature),
-        "CreateBucket" => bucket("CreateBucket", Signature),
+        "ListBuckets" => bucket("s3:ListAllMyBuckets", Account),
+        "CreateBucket" => bucket("s3:CreateBucket", Account),
         "HeadBucket" | "ListObjects" | "ListObjectsV2" => LIST,
-        "ListObjectVersions" => bucket("ListBucketVersions", Bucket(Read)),
-        "ListMultipartUploads" => bucket("ListBucketMultipartUploads", Bucket(Read)),
-        "DeleteBucket" => bucket("DeleteBucket", Owner),
-        "GetBucketLocation" => bucket("GetBucketLocation", Owner),
-        "GetBucketVersioning" => bucket("GetBucketVersioning", Owner),
-        "PutBucketVersioning" => bucket("PutBucketVersioning", Owner),
-        "GetBucketTagging" => bucket("GetBucketTagging", Owner),
-        "PutBucketTagging" | "DeleteBucketTagging" => bucket("PutBucketTagging", Owner),
-        "GetBucketAcl" => bucket("GetBucketAcl", Bucket(ReadAcl)),
-        "PutBucketAcl" => bucket("PutBucketAcl", Bucket(WriteAcl)),
-        "GetBucketCors" => bucket("GetBucketCORS", Owner),
-        "PutBucketCors" | "DeleteBucketCors" => bucket("PutBucketCORS", Owner),
-        "GetBucketPolicy" => bucket("GetBucketPolicy", Owner),
-        "GetBucketPolicyStatus" => bucket("GetBucketPolicyStatus", Owner),
-        "PutBucketPolicy" => bucket("PutBucketPolicy", Owner),
-        "DeleteBucketPolicy" => bucket("DeleteBucketPolicy", Owner),
-        "GetPublicAccessBlock" => bucket("GetBucketPublicAccessBlock", Owner),
-        "PutPublicAccessBlock" | "DeletePublicAccessBlock" => bucket("PutBucketPublicAccessBlock", Owner),
-        "GetBucketOwnershipControls" => bucket("GetBucketOwnershipControls", Owner),
-        "PutBucketOwnershipControls" | "DeleteBucketOwnershipControls" => bucket("PutBucketOwnershipControls", Owner),
-        "GetBucketEncryption" => bucket("GetEncryptionConfiguration", Owner),
-        "PutBucketEncryption" | "DeleteBucketEncryption" => bucket("PutEncryptionConfiguration", Owner),
-        "GetBucketLifecycleConfiguration" => bucket("GetLifecycleConfiguration", Owner),
-        "PutBucketLifecycleConfiguration" | "DeleteBucketLifecycle" => bucket("PutLifecycleConfiguration", Owner),
-        "GetBucketWebsite" => bucket("GetBucketWebsite", Owner),
-        "PutBucketWebsite" => bucket("PutBucketWebsite", Owner),
-        "DeleteBucketWebsite" => bucket("DeleteBucketWebsite", Owner),
-        "GetBucketReplication" => bucket("GetReplicationConfiguration", Owner),
-        "DeleteBucketReplication" => bucket("PutReplicationConfiguration", Owner),
-        "GetBucketLogging" => bucket("GetBucketLogging", Owner),
-        "PutBucketLogging" => bucket("PutBucketLogging", Owner),
-        "GetBucketAbac" => bucket("GetBucketAbac", Owner),
-        "PutBucketAbac" => bucket("PutBucketAbac", Owner),
-        "GetBucketNotificationConfiguration" => bucket("GetBucketNotification", Owner),
-        "PutBucketNotificationConfiguration" => bucket("PutBucketNotification", Owner),
-        "GetBucketRequestPayment" => bucket("GetBucketRequestPayment", Owner),
-        "PutBucketRequestPayment" => bucket("PutBucketRequestPayment", Owner),
-        "GetBucketAccelerateConfiguration" => bucket("GetAccelerateConfiguration", Owner),
-        "PutBucketAccelerateConfiguration" => bucket("PutAccelerateConfiguration", Owner),
+        "ListObjectVersions" => bucket("s3:ListBucketVersions", Bucket(Read)),
+        "ListMultipartUploads" => bucket("s3:ListBucketMultipartUploads", Bucket(Read)),
+        "DeleteBucket" => bucket("s3:DeleteBucket", Owner),
+        "GetBucketLocation" => bucket("s3:GetBucketLocation", Owner),
+        "GetBucketVersioning" => bucket("s3:GetBucketVersioning", Owner),
+        "PutBucketVersioning" => bucket("s3:PutBucketVersioning", Owner),
+        "GetBucketTagging" => bucket("s3:GetBucketTagging", Owner),
+        "PutBucketTagging" | "DeleteBucketTagging" => bucket("s3:PutBucketTagging", Owner),
+        "GetBucketAcl" => bucket("s3:GetBucketAcl", Bucket(ReadAcl)),
+        "PutBucketAcl" => bucket("s3:PutBucketAcl", Bucket(WriteAcl)),
+        "GetBucketCors" => bucket("s3:GetBucketCORS", Owner),
+        "PutBucketCors" | "DeleteBucketCors" => bucket("s3:PutBucketCORS", Owner),
+        "GetBucketPolicy" => bucket("s3:GetBucketPolicy", Owner),
+        "GetBucketPolicyStatus" => bucket("s3:GetBucketPolicyStatus", Owner),
+        "PutBucketPolicy" => bucket("s3:PutBucketPolicy", Owner),
+        "DeleteBucketPolicy" => bucket("s3:DeleteBucketPolicy", Owner),
+        "GetPublicAccessBlock" => bucket("s3:GetBucketPublicAccessBlock", Owner),
+        "PutPublicAccessBlock" | "DeletePublicAccessBlock" => bucket("s3:PutBucketPublicAccessBlock", Owner),
+        "GetBucketOwnershipControls" => bucket("s3:GetBucketOwnershipControls", Owner),
+        "PutBucketOwnershipControls" | "DeleteBucketOwnershipControls" => {
+            bucket("s3:PutBucketOwnershipControls", Owner)
+        }
+        "GetBucketEncryption" => bucket("s3:GetEncryptionConfiguration", Owner),
+        "PutBucketEncryption" | "DeleteBucketEncryption" => bucket("s3:PutEncryptionConfiguration", Owner),
+        "GetBucketLifecycleConfiguration" => bucket("s3:GetLifecycleConfiguration", Owner),
+        "PutBucketLifecycleConfiguration" | "DeleteBucketLifecycle" => bucket("s3:PutLifecycleConfiguration", Owner),
+        "GetBucketWebsite" => bucket("s3:GetBucketWebsite", Owner),
+        "PutBucketWebsite" => bucket("s3:PutBucketWebsite", Owner),
+        "DeleteBucketWebsite" => bucket("s3:DeleteBucketWebsite", Owner),
+        "GetBucketReplication" => bucket("s3:GetReplicationConfiguration", Owner),
+        "DeleteBucketReplication" => bucket("s3:PutReplicationConfiguration", Owner),
+        "GetBucketLogging" => bucket("s3:GetBucketLogging", Owner),
+        "PutBucketLogging" => bucket("s3:PutBucketLogging", Owner),
+        "GetBucketAbac" => bucket("s3:GetBucketAbac", Owner),
+        "PutBucketAbac" => bucket("s3:PutBucketAbac", Owner),
+        "GetBucketNotificationConfiguration" => bucket("s3:GetBucketNotification", Owner),
+        "PutBucketNotificationConfiguration" => bucket("s3:PutBucketNotification", Owner),
+        "GetBucketRequestPayment" => bucket("s3:GetBucketRequestPayment", Owner),
+        "PutBucketRequestPayment" => bucket("s3:PutBucketRequestPayment", Owner),
+        "GetBucketAccelerateConfiguration" => bucket("s3:GetAccelerateConfiguration", Owner),
+        "PutBucketAccelerateConfiguration" => bucket("s3:PutAccelerateConfiguration", Owner),
         "GetBucketAnalyticsConfiguration" | "ListBucketAnalyticsConfigurations" => {
-            bucket("GetAnalyticsConfiguration", Owner)
+            bucket("s3:GetAnalyticsConfiguration", Owner)
         }
-        "DeleteBucketAnalyticsConfiguration" => bucket("PutAnalyticsConfiguration", Owner),
+        "DeleteBucketAnalyticsConfiguration" => bucket("s3:PutAnalyticsConfiguration", Owner),
         "GetBucketIntelligentTieringConfiguration" | "ListBucketIntelligentTieringConfigurations" => {
-            bucket("GetIntelligentTieringConfiguration", Owner)
+            bucket("s3:GetIntelligentTieringConfiguration", Owner)
         }
-        "DeleteBucketIntelligentTieringConfiguration" => bucket("PutIntelligentTieringConfiguration", Owner),
+        "DeleteBucketIntelligentTieringConfiguration" => bucket("s3:PutIntelligentTieringConfiguration", Owner),
         "GetBucketInventoryConfiguration" | "ListBucketInventoryConfigurations" => {
-            bucket("GetInventoryConfiguration", Owner)
+            bucket("s3:GetInventoryConfiguration", Owner)
         }
-        "DeleteBucketInventoryConfiguration" => bucket("PutInventoryConfiguration", Owner),
-        "GetBucketMetricsConfiguration" | "ListBucketMetricsConfigurations" => bucket("GetMetricsConfiguration", Owner),
-        "DeleteBucketMetricsConfiguration" => bucket("PutMetricsConfiguration", Owner),
-        "GetObjectLockConfiguration" => bucket("GetBucketObjectLockConfiguration", Owner),
-        "PutObjectLockConfiguration" => bucket("PutBucketObjectLockConfiguration", Owner),
+        "DeleteBucketInventoryConfiguration" => bucket("s3:PutInventoryConfiguration", Owner),
+        "GetBucketMetricsConfiguration" | "ListBucketMetricsConfigurations" => {
+            bucket("s3:GetMetricsConfiguration", Owner)
+        }
+        "DeleteBucketMetricsConfiguration" => bucket("s3:PutMetricsConfiguration", Owner),
+        "GetObjectLockConfiguration" => bucket("s3:GetBucketObjectLockConfiguration", Owner),
+        "PutObjectLockConfiguration" => bucket("s3:PutBucketObjectLockConfiguration", Owner),
         "PutObject" | "CopyObject" | "CreateMultipartUpload" => PUT,
         "UploadPart" | "UploadPartCopy" | "CompleteMultipartUpload" => Requirement { grant: UploadWriter, ..PUT },
-        "AbortMultipartUpload" => object("AbortMultipartUpload", Initiator),
-        "ListParts" => object("ListMultipartUploadParts", Initiator),
+        "AbortMultipartUpload" => object("s3:AbortMultipartUpload", Initiator),
+        "ListParts" => object("s3:ListMultipartUploadParts", Initiator),
         "DeleteObject" | "DeleteObjects" => DELETE,
         "GetObject" | "HeadObject" => GET,
-        "GetObjectAttributes" => versioned("GetObjectAttributes", "GetObjectVersionAttributes", Object(Read)),
-        "GetObjectAcl" => versioned("GetObjectAcl", "GetObjectVersionAcl", Object(ReadAcl)),
+        "GetObjectAttributes" => versioned("s3:GetObjectAttributes", "s3:GetObjectVersionAttributes", Object(Read)),
+        "GetObjectAcl" => versioned("s3:GetObjectAcl", "s3:GetObjectVersionAcl", Object(ReadAcl)),
         "PutObjectAcl" => PUT_OBJECT_ACL,
         "GetObjectTagging" => GET_OBJECT_TAGS,
-        "ListObjectAnnotations" => object("ListObjectAnnotations", Owner),
+        "ListObjectAnnotations" => object("s3:ListObjectAnnotations", Owner),
         "PutObjectTagging" => PUT_OBJECT_TAGS,
-        "DeleteObjectTagging" => versioned("DeleteObjectTagging", "DeleteObjectVersionTagging", Owner),
-        "GetObjectRetention" => object("GetObjectRetention", Owner),
+        "DeleteObjectTagging" => versioned("s3:DeleteObjectTagging", "s3:DeleteObjectVersionTagging", Owner),
+        "GetObjectRetention" => object("s3:GetObjectRetention", Owner),
         "PutObjectRetention" => PUT_RETENTION,
-        "GetObjectLegalHold" => object("GetObjectLegalHold", Owner),
+        "GetObjectLegalHold" => object("s3:GetObjectLegalHold", Owner),
         "PutObjectLegalHold" => PUT_LEGAL_HOLD,
         _ => return None,
     })
+}
+
+/// The requirement for an S3 action, ignoring case.
+pub fn for_action(action: &str) -> Option<Requirement> {
+    // The operations whose action has another name.
+    const OTHERS: &str = "ListBuckets ListObjects ListObjectVersions ListMultipartUploads ListParts GetBucketCors PutBucketCors \
+        GetPublicAccessBlock PutPublicAccessBlock GetBucketEncryption PutBucketEncryption GetBucketLifecycleConfiguration \
+        PutBucketLifecycleConfiguration GetObjectLockConfiguration PutObjectLockConfiguration";
+    let action = cairn_iam::policy::s3_action(action)?;
+    let operation = action.split_once(':')?.1.replace("ObjectVersion", "Object");
+    let candidates =
+        OTHERS.split(' ').chain([operation.as_str()]).filter_map(for_operation).chain([BYPASS_GOVERNANCE, HEAD_BUCKET]);
+    candidates
+        .flat_map(|it| [it, Requirement { action: it.version_action, ..it }])
+        .find(|it| it.action == action)
+        .or(Some(Requirement { object: action.contains("Object"), ..bucket(action, Owner) }))
 }
 
 /// Conditions of writes that compare with the existing object.
@@ -163,7 +193,7 @@ pub fn implied(requirement: &Requirement, request_context: &RequestContext<'_>) 
     let bypass = text(headers, "x-amz-bypass-governance-retention");
     let implied = [
         // The right to write includes setting the new object's ACL and tags, unless a policy denies that.
-        (writes && grants::is_in_headers(headers), Requirement { grant: requirement.grant, ..PUT_OBJECT_ACL }),
+        (writes && grants::shares_in_headers(headers), Requirement { grant: requirement.grant, ..PUT_OBJECT_ACL }),
         (writes && tags, Requirement { grant: requirement.grant, ..PUT_OBJECT_TAGS }),
         (writes && headers.contains_key("x-amz-object-lock-mode"), PUT_RETENTION),
         (writes && headers.contains_key("x-amz-object-lock-legal-hold"), PUT_LEGAL_HOLD),
@@ -179,7 +209,7 @@ pub fn modifies_existing_object(operation: &str) -> bool {
     matches!(operation, "PutObjectAcl" | "PutObjectTagging" | "PutObjectRetention" | "PutObjectLegalHold")
 }
 
-/// Actions that a policy cannot deny to the bucket owner, so that a lockout can always be undone.
+/// Actions that a policy cannot deny to the root of the owning account, so that a lockout can always be undone.
 pub fn is_always_allowed_to_owner(action: &str) -> bool {
-    matches!(action, "GetBucketPolicy" | "PutBucketPolicy" | "DeleteBucketPolicy")
+    matches!(action, "s3:GetBucketPolicy" | "s3:PutBucketPolicy" | "s3:DeleteBucketPolicy")
 }

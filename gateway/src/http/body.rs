@@ -9,6 +9,7 @@
 //! the response reads.
 
 pub mod document;
+pub mod paced;
 
 use core::pin::Pin;
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -27,6 +28,7 @@ use s3s::stream::upload_stream::UploadStreamError;
 use sha2::{Digest as _, Sha256};
 
 use self::document::DocumentLimits;
+use crate::http::rate_limit::Pacer;
 
 /// Shorter frames from the middle of a body are copied. Each would keep a whole read buffer alive for as long as its reader
 /// collects frames, as s3s does for a signed chunk.
@@ -119,6 +121,8 @@ pub struct BodyMonitor {
     memory: OnceLock<Reservation>,
     received: AtomicU64,
     operation: OnceLock<&'static str>,
+    /// Set once the request has been counted against a rate limit.
+    pacer: OnceLock<Pacer>,
 }
 
 #[derive(Debug)]
@@ -155,6 +159,20 @@ impl BodyMonitor {
     /// `None` if the request failed before its operation was known.
     pub fn operation(&self) -> Option<&'static str> {
         self.operation.get().copied()
+    }
+
+    /// Records that the request was counted against its rate limits. The first call wins.
+    pub fn set_pacer(&self, pacer: Pacer) {
+        let _first = self.pacer.set(pacer);
+    }
+
+    pub fn is_rate_limited(&self) -> bool {
+        self.pacer.get().is_some()
+    }
+
+    /// `None` unless a byte rate applies.
+    pub fn pacer(&self) -> Option<&Pacer> {
+        self.pacer.get().filter(|pacer| pacer.limits_bytes())
     }
 
     pub fn received_bytes(&self) -> u64 {

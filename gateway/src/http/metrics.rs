@@ -38,6 +38,10 @@ pub const WEBSITE: &str = "Website";
 /// Operation label for admin API requests.
 pub const ADMINISTRATION: &str = "Administration";
 
+/// Operation labels for all actions of the query APIs.
+pub const IAM: &str = "IAM";
+pub const STS: &str = "STS";
+
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Operation {
     operation: &'static str,

@@ -1,16 +1,92 @@
-//! The remote end of a connection, which the server stores in the extensions of each request.
+//! The client of a request, which the server stores in the request's extensions: the remote end of the connection, or the client
+//! that a trusted proxy names.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use http::Extensions;
+use http::{Extensions, HeaderMap};
+use ipnet::IpNet;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Peer {
     pub address: IpAddr,
-    /// Whether the connection is encrypted.
+    /// Whether the client's connection is encrypted.
     pub secure: bool,
+}
+
+impl Peer {
+    /// The client behind this peer if it is a trusted proxy, and otherwise the peer itself.
+    ///
+    /// Each proxy appends the address of its own peer to `X-Forwarded-For`. The client is the rightmost address that is not a
+    /// trusted proxy; everything before it is the client's own claim.
+    pub fn behind(self, trusted: &[IpNet], headers: &HeaderMap) -> Self {
+        let is_trusted = |address: IpAddr| trusted.iter().any(|network| network.contains(&address.to_canonical()));
+        if !is_trusted(self.address) {
+            return self;
+        }
+        let mut address = self.address;
+        for hop in from_right(headers, "x-forwarded-for") {
+            let Some(parsed) = parse_address(hop) else {
+                // An unknown client must not inherit the address of the proxy, which a policy may trust.
+                address = Ipv4Addr::UNSPECIFIED.into();
+                break;
+            };
+            address = parsed;
+            if !is_trusted(address) {
+                break;
+            }
+        }
+        let protocol = from_right(headers, "x-forwarded-proto").next();
+        Self { address, secure: protocol.map_or(self.secure, |protocol| protocol.eq_ignore_ascii_case(b"https")) }
+    }
+}
+
+/// The elements of a comma-separated header, last first.
+fn from_right<'h>(headers: &'h HeaderMap, name: &'static str) -> impl Iterator<Item = &'h [u8]> {
+    let values = headers.get_all(name).into_iter().rev();
+    values.flat_map(|value| value.as_bytes().rsplit(|byte| *byte == b',')).map(<[u8]>::trim_ascii)
+}
+
+/// Some proxies include the client's port.
+fn parse_address(text: &[u8]) -> Option<IpAddr> {
+    let text = str::from_utf8(text).ok()?;
+    let address = text.parse::<IpAddr>().or_else(|_| text.parse::<SocketAddr>().map(|address| address.ip()));
+    address.ok().map(|address| address.to_canonical())
 }
 
 pub fn scheme(extensions: &Extensions) -> &'static str {
     if extensions.get::<Peer>().is_some_and(|peer| peer.secure) { "https" } else { "http" }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn client(peer: &str, forwarded_for: &[&str], protocol: &str) -> (String, bool) {
+        let mut headers = HeaderMap::new();
+        for value in forwarded_for {
+            headers.append("x-forwarded-for", value.parse().unwrap());
+        }
+        headers.append("x-forwarded-proto", protocol.parse().unwrap());
+        let peer = Peer { address: peer.parse().unwrap(), secure: false };
+        let client = peer.behind(&["10.0.0.0/8".parse().unwrap()], &headers);
+        (client.address.to_string(), client.secure)
+    }
+
+    #[test]
+    fn headers_of_untrusted_peer_are_ignored() {
+        assert_eq!(client("192.0.2.1", &["10.0.0.5"], "https"), ("192.0.2.1".into(), false));
+    }
+
+    #[test]
+    fn client_is_the_rightmost_untrusted_address() {
+        let hops = ["198.51.100.9", "10.9.9.9, 192.0.2.1:443 , 10.0.0.2"];
+        assert_eq!(client("::ffff:10.0.0.1", &hops, "HTTPS"), ("192.0.2.1".into(), true));
+        assert_eq!(client("10.0.0.1", &["10.0.0.3, 10.0.0.2"], "https, http"), ("10.0.0.3".into(), false));
+        assert_eq!(client("10.0.0.1", &[], "http").0, "10.0.0.1");
+    }
+
+    #[test]
+    fn malformed_address_is_neither_the_proxy_nor_an_earlier_claim() {
+        assert_eq!(client("10.0.0.1", &["192.0.2.1, unknown"], "http").0, "0.0.0.0");
+    }
 }

@@ -52,6 +52,10 @@ impl RequestIds {
 }
 
 impl RequestId {
+    pub fn node(&self) -> NodeId {
+        self.node
+    }
+
     /// The value of `x-amz-id-2`: the node id, then the request id.
     pub fn extended(&self) -> String {
         format!("{}/{self}", self.node)

@@ -3,12 +3,13 @@
 //! The object store, `cairn-iam` and the request body have typed errors of their own, which are all translated here.
 
 use cairn_core::WallTime;
-use cairn_iam::KeyCheckError;
 use cairn_iam::policy::PolicyError;
+use cairn_iam::{CredentialError, Denial};
 use cairn_metadata::{ProposeError, ReadError};
 use cairn_objects::budget::OutOfMemory;
 use cairn_objects::checksum::{self, ChecksumError};
 use cairn_objects::encryption::EncryptionError;
+use cairn_objects::encryption::key_service::KeyServiceError;
 use cairn_objects::{ObjectError, UploadError};
 
 use cairn_state_machine::rows::object::Etag;
@@ -17,6 +18,7 @@ use http::{HeaderMap, HeaderValue, StatusCode, header};
 use s3s::{S3Error, S3ErrorCode, s3_error};
 
 use crate::http::body::BodyError;
+use crate::http::request_notes;
 use crate::protocol::{form, names};
 
 #[derive(Debug, thiserror::Error)]
@@ -31,6 +33,12 @@ pub enum GatewayError {
     /// The range starts beyond the end of the object.
     #[error("the range lies outside of {size} bytes")]
     InvalidRange { size: u64 },
+    #[error("The rate limit of the {scope} is exceeded. Please reduce your request rate.")]
+    Throttled { scope: &'static str, retry_after: std::time::Duration },
+    #[error(transparent)]
+    Credential(CredentialError),
+    #[error(transparent)]
+    Denied(#[from] Box<Denial>),
     #[error("{0}")]
     Request(S3Error),
 }
@@ -66,11 +74,27 @@ impl From<S3Error> for GatewayError {
     }
 }
 
-impl From<KeyCheckError> for GatewayError {
-    fn from(error: KeyCheckError) -> Self {
+impl From<CredentialError> for GatewayError {
+    fn from(error: CredentialError) -> Self {
         match error {
-            KeyCheckError::Revoked => s3_error!(InvalidAccessKeyId).into(),
-            KeyCheckError::Rows(error) => error.into(),
+            CredentialError::Rows(error) => error.into(),
+            error => Self::Credential(error),
+        }
+    }
+}
+
+fn credential_error(error: &CredentialError) -> S3Error {
+    match error {
+        CredentialError::UnknownKey => s3_error!(InvalidAccessKeyId),
+        CredentialError::KeyDisabled | CredentialError::KeyExpired => {
+            s3_error!(InvalidAccessKeyId, "Access denied: {error}.")
+        }
+        CredentialError::InvalidToken => s3_error!(InvalidToken),
+        CredentialError::TokenExpired => s3_error!(ExpiredToken),
+        CredentialError::SessionRevoked => s3_error!(AccessDenied, "Access denied: {error}."),
+        CredentialError::Policy { .. } | CredentialError::Rows(_) => {
+            tracing::error!(%error, "cannot load the permissions of a caller");
+            s3_error!(InternalError)
         }
     }
 }
@@ -81,6 +105,12 @@ impl From<PolicyError> for GatewayError {
         error.set_status_code(StatusCode::BAD_REQUEST);
         error.into()
     }
+}
+
+/// The error for an unsigned request that no policy could allow.
+pub fn signature_required() -> S3Error {
+    request_notes::denial(&"the request is not signed, and this operation is never allowed to anonymous callers");
+    s3_error!(AccessDenied)
 }
 
 pub fn unexpected(operation: &str, outcome: &Outcome) -> GatewayError {
@@ -103,15 +133,29 @@ pub fn etag_header(etag: &Etag) -> HeaderValue {
 
 impl From<GatewayError> for S3Error {
     fn from(error: GatewayError) -> Self {
+        if matches!(error, GatewayError::Denied(_) | GatewayError::Credential(_)) {
+            request_notes::denial(&error);
+        }
         match error {
             GatewayError::Object(error) => object_error(error),
             GatewayError::Body(error) => error.into(),
             GatewayError::Request(error) => error,
+            GatewayError::Credential(error) => credential_error(&error),
+            GatewayError::Denied(denial) if denial.disclose => {
+                s3_error!(AccessDenied, "{}", names::xml_text(denial.to_string()))
+            }
+            GatewayError::Denied(_) => s3_error!(AccessDenied),
             GatewayError::NotModified { etag, modified } => {
                 let mut error = s3_error!(NotModified);
                 let headers = [("etag", etag_header(&etag)), ("last-modified", http_date(modified))];
                 error.set_headers(with_headers(headers));
                 error
+            }
+            GatewayError::Throttled { retry_after, .. } => {
+                let mut slow_down = s3_error!(SlowDown, "{error}");
+                let seconds = retry_after.as_secs_f64().ceil() as u64;
+                slow_down.set_headers(with_headers([("retry-after", HeaderValue::from(seconds))]));
+                slow_down
             }
             GatewayError::InvalidRange { size } => {
                 let mut error = s3_error!(InvalidRange);
@@ -175,7 +219,9 @@ fn rejection_error(rejection: &Rejection) -> S3Error {
             InvalidBucketState,
             "Versioning must be 'Enabled' on the bucket to apply a Object Lock configuration"
         ),
-        Rejection::QuotaExceeded { .. } => quota_exceeded(rejection),
+        Rejection::QuotaExceeded { .. } | Rejection::EntityQuotaExceeded { .. } | Rejection::ForeignUpload => {
+            quota_exceeded(rejection)
+        }
         Rejection::TooManyBuckets { .. } => S3Error::with_message(S3ErrorCode::TooManyBuckets, rejection.to_string()),
         Rejection::NoSuchUpload => s3_error!(NoSuchUpload),
         Rejection::BucketNotEmpty => s3_error!(BucketNotEmpty),
@@ -208,6 +254,11 @@ fn encryption_error(error: EncryptionError) -> S3Error {
             "Server-side encryption requires a master key, and this server has none configured."
         ),
         EncryptionError::UnknownMasterKey(name) => no_such_master_key(&name),
+        EncryptionError::KeyService { name, source } => match source {
+            KeyServiceError::NoKey(_) => no_such_master_key(&name),
+            KeyServiceError::Denied(_) => s3_error!(AccessDenied, "The key service denies the use of key '{name}'."),
+            KeyServiceError::Unavailable(_) => s3_error!(ServiceUnavailable, "The key service is unavailable."),
+        },
         EncryptionError::CustomerKeyRequired => s3_error!(
             InvalidRequest,
             "The object was stored using a form of Server Side Encryption. The correct parameters must be \

@@ -21,14 +21,14 @@ use crate::http::{query_string, url_encoding};
 pub struct RequestSummary {
     pub method: Method,
     pub uri: Uri,
-    host: Option<HeaderValue>,
+    pub host: Option<HeaderValue>,
     range: Option<HeaderValue>,
     /// The conditional header, if the request has exactly one.
     condition: Option<&'static str>,
     /// `Access-Control-Request-Method` of a CORS preflight.
     preflight_method: Option<HeaderValue>,
     /// Whether this is a copy, in which case a "not found" error may concern the source.
-    is_copy: bool,
+    pub is_copy: bool,
 }
 
 /// Conditional headers and their spelling in AWS errors.
@@ -118,7 +118,7 @@ impl RequestSummary {
     }
 
     /// The bucket and key that the request names.
-    fn target(&self, hosts: &Hosts) -> (Option<String>, Option<String>) {
+    pub fn target(&self, hosts: &Hosts) -> (Option<String>, Option<String>) {
         let path = self.uri.path().trim_start_matches('/');
         let host = self.host.as_ref().and_then(|host| host.to_str().ok());
         let host = host.or_else(|| self.uri.authority().map(http::uri::Authority::as_str));

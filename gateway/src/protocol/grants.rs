@@ -1,8 +1,8 @@
 //! ACLs in requests and responses: canned names, grant headers and XML documents. `cairn-iam` evaluates them.
 
 use cairn_iam::acl::{CannedAcl, canned_grants};
-use cairn_iam::display_name;
 use cairn_state_machine::rows::acl::{Acl, GRANTS_MAX, Grant, Grantee, Permission};
+use cairn_state_machine::rows::owner::DEFAULT_OWNER;
 use http::HeaderMap;
 use s3s::dto::{AccessControlPolicy, Grant as S3Grant, Grantee as S3Grantee, Owner, Permission as S3Permission, Type};
 use s3s::{S3Result, s3_error};
@@ -39,8 +39,15 @@ fn canned(name: &str) -> S3Result<CannedAcl> {
     })
 }
 
-pub fn is_in_headers(headers: &HeaderMap) -> bool {
+fn is_in_headers(headers: &HeaderMap) -> bool {
     headers.contains_key("x-amz-acl") || GRANT_HEADERS.iter().any(|(name, _)| headers.contains_key(*name))
+}
+
+/// Whether the headers give access to anyone but the writer and the bucket's owner. Only that needs the permission to set an ACL:
+/// many clients send `x-amz-acl: private` with every write.
+pub fn shares_in_headers(headers: &HeaderMap) -> bool {
+    headers.get_all("x-amz-acl").iter().any(|value| value != "private" && value != "bucket-owner-full-control")
+        || GRANT_HEADERS.iter().any(|(name, _)| headers.contains_key(*name))
 }
 
 pub fn from_headers(headers: &HeaderMap) -> S3Result<Option<RequestedAcl>> {
@@ -123,11 +130,16 @@ fn grant_in_document(grant: &S3Grant) -> S3Result<Grant> {
     Ok(Grant { grantee, permission })
 }
 
-pub fn owner_to_s3(id: &str, cluster_owner: &str) -> Owner {
-    Owner { display_name: Some(display_name(id, cluster_owner)), id: Some(id.to_owned()) }
+/// The `DisplayName` that S3 responses show for an account.
+fn display_name(id: &str) -> String {
+    if id == DEFAULT_OWNER { "cairn".to_owned() } else { id.to_owned() }
 }
 
-pub fn acl_to_s3(acl: Option<&Acl>, bucket_owner: &str, cluster_owner: &str) -> (Owner, Vec<S3Grant>) {
+pub fn owner_to_s3(id: &str) -> Owner {
+    Owner { display_name: Some(display_name(id)), id: Some(id.to_owned()) }
+}
+
+pub fn acl_to_s3(acl: Option<&Acl>, bucket_owner: &str) -> (Owner, Vec<S3Grant>) {
     let owner = acl.and_then(|acl| acl.owner.as_deref()).unwrap_or(bucket_owner);
     let private;
     let grants = match acl {
@@ -139,8 +151,8 @@ pub fn acl_to_s3(acl: Option<&Acl>, bucket_owner: &str, cluster_owner: &str) -> 
     };
     let mut grants: Vec<&Grant> = grants.iter().collect();
     grants.sort_by_key(|grant| sort_key(grant));
-    let grants = grants.into_iter().map(|grant| grant_to_s3(grant, cluster_owner)).collect();
-    (owner_to_s3(owner, cluster_owner), grants)
+    let grants = grants.into_iter().map(grant_to_s3).collect();
+    (owner_to_s3(owner), grants)
 }
 
 /// A fixed display order, independent of how the ACL was set. Groups come first, so that public grants are not
@@ -162,7 +174,7 @@ fn sort_key(grant: &Grant) -> (u8, u8) {
     (grantee, permission)
 }
 
-fn grant_to_s3(grant: &Grant, cluster_owner: &str) -> S3Grant {
+fn grant_to_s3(grant: &Grant) -> S3Grant {
     let of_group = |uri: &str| S3Grantee {
         display_name: None,
         email_address: None,
@@ -172,7 +184,7 @@ fn grant_to_s3(grant: &Grant, cluster_owner: &str) -> S3Grant {
     };
     let grantee = match &grant.grantee {
         Grantee::User(id) => S3Grantee {
-            display_name: Some(display_name(id, cluster_owner)),
+            display_name: Some(display_name(id)),
             email_address: None,
             id: Some(id.clone()),
             type_: Type::from_static(Type::CANONICAL_USER),
@@ -197,12 +209,7 @@ mod tests {
     use http::{HeaderName, HeaderValue};
 
     use super::*;
-    use cairn_iam::Identity;
-    use cairn_iam::acl::{is_public, permits, to_stored};
-
-    fn user(id: &str) -> Identity {
-        Identity::User { id: id.into(), access_key: format!("key of {id}"), root: false }
-    }
+    use cairn_iam::acl::{is_public, permits_account, permits_public, to_stored};
 
     fn parse(sent: &[(&'static str, &str)]) -> Result<Option<RequestedAcl>, String> {
         let pairs =
@@ -238,29 +245,29 @@ mod tests {
     fn canned_acls_grant_expected_permissions() {
         use Permission::{Read, ReadAcl, Write, WriteAcl};
         let of = |canned| Acl { owner: Some("owner".into()), grants: canned_grants(canned, "owner", "bucket") };
-        let anonymous = Identity::Anonymous;
         for (canned, identity, requested, granted) in [
-            (CannedAcl::Private, &user("owner"), WriteAcl, true),
-            (CannedAcl::Private, &user("bucket"), Read, false),
-            (CannedAcl::Private, &anonymous, Read, false),
-            (CannedAcl::PublicRead, &anonymous, Read, true),
-            (CannedAcl::PublicRead, &anonymous, Write, false),
-            (CannedAcl::PublicRead, &anonymous, ReadAcl, false),
-            (CannedAcl::PublicReadWrite, &anonymous, Write, true),
-            (CannedAcl::AuthenticatedRead, &anonymous, Read, false),
-            (CannedAcl::AuthenticatedRead, &user("x"), Read, true),
-            (CannedAcl::BucketOwnerRead, &user("bucket"), Read, true),
-            (CannedAcl::BucketOwnerRead, &user("bucket"), WriteAcl, false),
-            (CannedAcl::BucketOwnerFullControl, &user("bucket"), WriteAcl, true),
-            (CannedAcl::LogDeliveryWrite, &user("x"), Write, false),
+            (CannedAcl::Private, Some("owner"), WriteAcl, true),
+            (CannedAcl::Private, Some("bucket"), Read, false),
+            (CannedAcl::Private, None, Read, false),
+            (CannedAcl::PublicRead, None, Read, true),
+            (CannedAcl::PublicRead, None, Write, false),
+            (CannedAcl::PublicRead, None, ReadAcl, false),
+            (CannedAcl::PublicReadWrite, None, Write, true),
+            (CannedAcl::AuthenticatedRead, None, Read, false),
+            (CannedAcl::AuthenticatedRead, Some("x"), Read, true),
+            (CannedAcl::BucketOwnerRead, Some("bucket"), Read, true),
+            (CannedAcl::BucketOwnerRead, Some("bucket"), WriteAcl, false),
+            (CannedAcl::BucketOwnerFullControl, Some("bucket"), WriteAcl, true),
+            (CannedAcl::LogDeliveryWrite, Some("x"), Write, false),
         ] {
             assert_eq!(
-                permits(&of(canned), identity, requested, false),
+                identity.is_some_and(|id| permits_account(&of(canned), id, requested))
+                    || permits_public(&of(canned), identity.is_some(), requested),
                 granted,
                 "{canned:?} {identity:?} {requested:?}"
             );
         }
-        assert!(!permits(&of(CannedAcl::PublicReadWrite), &anonymous, Read, true), "public grants are ignored");
+        assert!(!permits_account(&of(CannedAcl::PublicReadWrite), "x", Read), "a public grant names no account");
         assert!(
             is_public(&of(CannedAcl::AuthenticatedRead).grants) && !is_public(&of(CannedAcl::BucketOwnerRead).grants)
         );
@@ -272,7 +279,7 @@ mod tests {
         assert_eq!(private("me"), None);
         assert_eq!(private("you").unwrap().owner.as_deref(), Some("you"));
         assert_eq!(to_stored("me", "me", vec![]), Some(Acl::default()));
-        let (owner, grants) = acl_to_s3(None, "me", "me");
+        let (owner, grants) = acl_to_s3(None, "me");
         assert_eq!((owner.id.as_deref(), grants.len()), (Some("me"), 1));
     }
 
@@ -282,7 +289,7 @@ mod tests {
             .map(|permission| Grant { grantee: Grantee::User("me".into()), permission });
         let public = canned_grants(CannedAcl::PublicReadWrite, "me", "me");
         for grants in [[&users[1..], &public[..]].concat(), [&public[1..], &users[..]].concat()] {
-            let (_, grants) = acl_to_s3(Some(&Acl { owner: None, grants }), "me", "me");
+            let (_, grants) = acl_to_s3(Some(&Acl { owner: None, grants }), "me");
             let listed: Vec<_> = grants
                 .iter()
                 .map(|grant| {

@@ -9,6 +9,7 @@ use http::{HeaderName, HeaderValue, Method, Request, StatusCode};
 use s3s::service::S3Service;
 use s3s::{Body, HttpResponse, S3Error, S3Response, s3_error};
 
+use crate::http::request_notes;
 use crate::protocol::error_document::{self, ResponseContext};
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
@@ -47,6 +48,9 @@ pub fn finish(mut response: HttpResponse, context: ResponseContext<'_>) -> HttpR
     if let Some(PrebuiltBody(document)) = response.extensions_mut().remove() {
         response.headers_mut().remove(CONTENT_LENGTH);
         *response.body_mut() = Body::from(document);
+    }
+    if response.status().is_client_error() || response.status().is_server_error() {
+        request_notes::error_document(response.body().bytes());
     }
     if context.request.method == Method::HEAD {
         if response.status().is_client_error() || response.status().is_server_error() {

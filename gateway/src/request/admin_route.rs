@@ -1,4 +1,4 @@
-//! Routes `/.cairn/v1/...` to the admin API. Requests must be signed with a root key, in the same way as S3 requests.
+//! Routes `/.cairn/v1/...` to the admin API. Requests are signed like S3 requests, and each endpoint requires an action.
 //!
 //! This shadows no S3 path: a bucket name cannot begin with a dot, and virtual-hosted requests never match. The node
 //! supplies the implementation as an [`AdminApi`].
@@ -8,28 +8,43 @@ pub mod diagnostics;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_iam::Principal;
+use cairn_identity::Caller;
+use cairn_metadata::Client;
 use http::{Extensions, HeaderMap, Method, Request, Response, Uri};
-use s3s::auth::Credentials;
 use s3s::route::S3Route;
 use s3s::{Body, S3Request, S3Response, S3Result, s3_error};
 
 use crate::authn::{Authenticator, VerifiedKey};
+use crate::authz::request_context::connection_keys;
 use crate::http::body::{BodyError, BodyMonitor};
 use crate::http::host::Hosts;
 use crate::http::metrics;
+use crate::http::request_notes;
+use crate::protocol::error::{GatewayError, signature_required};
 
 pub const ADMIN_PREFIX: &str = "/.cairn/v1/";
 
 pub const ADMIN_BODY_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Serves admin requests. Every caller has been authenticated with a root key.
+/// What an admin request requires of its caller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AdminPermission {
+    /// This `cairn:` action. The gateway checks it before and after it reads the body.
+    Cluster(&'static str),
+    /// `iam:` actions on entities that the body names. The gateway only authenticates the caller.
+    Identity,
+}
+
+/// Serves admin requests.
 #[async_trait::async_trait]
 pub trait AdminApi: Send + Sync + 'static {
-    /// Serves one request, whose path starts with [`ADMIN_PREFIX`].
+    /// What a request requires. `path` starts with [`ADMIN_PREFIX`], and need not be that of an endpoint.
+    fn permission(&self, method: &Method, path: &str) -> AdminPermission;
+
+    /// Serves one request that has this permission. Its extensions contain the [`Caller`].
     async fn call(&self, request: Request<Bytes>) -> Response<Bytes>;
 
-    /// A JSON report from local state if this node has no quorum, and `None` if it has one. The caller's root key was checked
+    /// A JSON report from local state if this node has no quorum, and `None` if it has one. The caller's key was checked
     /// only against rows that may be stale: see [`diagnostics`].
     async fn report_without_quorum(&self) -> Option<Bytes> {
         None
@@ -39,12 +54,26 @@ pub trait AdminApi: Send + Sync + 'static {
 pub struct AdminRoute {
     pub api: Arc<dyn AdminApi>,
     pub authenticator: Arc<Authenticator>,
+    pub client: Client,
 }
 
 impl AdminRoute {
-    async fn authenticate(&self, credentials: Option<&Credentials>) -> S3Result<Principal> {
-        let key = credentials.map(|credentials| VerifiedKey { access_key: credentials.access_key.clone() });
-        self.authenticator.authenticate(key.as_ref()).await
+    /// Checks the permission that a request requires against the current rows.
+    async fn authorize(&self, caller: Caller, method: &Method, uri: &Uri) -> Result<Caller, GatewayError> {
+        let Caller { principal, context } = caller;
+        // Root can still inspect a cluster during an election.
+        let principal = if principal.is_root() && method == Method::GET {
+            let view = self.client.read_stale();
+            principal.refresh((&view, view.index()))?
+        } else {
+            let view = self.client.read().await?;
+            principal.refresh((&view, view.index()))?
+        };
+        let caller = Caller { principal, context };
+        if let AdminPermission::Cluster(action) = self.api.permission(method, uri.path()) {
+            caller.authorize_cluster(action)?;
+        }
+        Ok(caller)
     }
 }
 
@@ -65,24 +94,26 @@ impl S3Route for AdminRoute {
         if let Some(monitor) = request.extensions.get::<Arc<BodyMonitor>>() {
             monitor.set_operation(metrics::ADMINISTRATION);
         }
-        let credentials = request.credentials.as_ref().ok_or_else(|| s3_error!(AccessDenied))?;
-        let principal = self.authenticate(Some(credentials)).await?;
-        if !principal.identity.is_root() {
-            return Err(s3_error!(AccessDenied, "The admin API requires a root access key."));
+        if let AdminPermission::Cluster(action) = self.api.permission(&request.method, request.uri.path()) {
+            request_notes::operation(action);
         }
-        request.extensions.insert(principal);
+        let credentials = request.credentials.as_ref().ok_or_else(signature_required)?;
+        let key = VerifiedKey { access_key: credentials.access_key.clone() };
+        let principal = self.authenticator.authenticate(Some(&key), request.extensions.get()).await?;
+        let context =
+            connection_keys(&request.headers, request.extensions.get().copied(), self.authenticator.clock.wall());
+        let caller = self.authorize(Caller { principal, context }, &request.method, &request.uri).await?;
+        request.extensions.insert(caller);
         Ok(())
     }
 
     async fn call(&self, mut request: S3Request<Body>) -> S3Result<S3Response<Body>> {
         let limit = usize::try_from(ADMIN_BODY_BYTES_MAX).expect("1 MiB fits in usize");
         let body = request.input.store_all_limited(limit).await.map_err(|error| BodyError::classify(&*error))?;
-        // The key may have been removed or replaced while the body arrived.
-        let current = self.authenticate(request.credentials.as_ref()).await?;
-        if request.extensions.get::<Principal>().is_none_or(|admitted| admitted.key != current.key) {
-            return Err(s3_error!(InvalidAccessKeyId));
-        }
+        // The caller may have lost its key or its permission while the body arrived.
+        let caller = request.extensions.remove().ok_or_else(|| s3_error!(InternalError))?;
         let mut forwarded = Request::new(body);
+        forwarded.extensions_mut().insert(self.authorize(caller, &request.method, &request.uri).await?);
         (*forwarded.method_mut(), *forwarded.uri_mut()) = (request.method, request.uri);
         *forwarded.headers_mut() = request.headers;
         let (head, body) = self.api.call(forwarded).await.into_parts();

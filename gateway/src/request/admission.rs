@@ -1,21 +1,24 @@
-//! Admission of an S3 request, before its body is read: authentication, validation and authorization, in this order.
+//! Admission of an S3 request, before its body is read: authentication, validation, authorization and rate limits, in this order.
 
 use std::sync::Arc;
 
-use cairn_iam::Identity;
+use cairn_iam::PrincipalKind;
 use cairn_objects::ObjectError;
 use http::{Method, Uri};
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::{S3Result, s3_error};
 use sha2::{Digest as _, Sha256};
 
+use crate::authn::session_token::SessionToken;
 use crate::authn::{Authenticator, VerifiedKey};
 use crate::authz::{AccessRequest, Authorization, Authorizer};
 use crate::http::body::document::DocumentLimits;
 use crate::http::body::{BodyError, BodyMonitor};
 use crate::http::peer::Peer;
 use crate::http::query_string;
+use crate::http::request_notes;
 use crate::protocol::error::GatewayError;
+use crate::request::rate_limits::RateLimits;
 use crate::request::validate;
 use crate::request::validate::operations::{BodyKind, OperationSpec};
 
@@ -25,6 +28,7 @@ pub struct Admission {
     pub authenticator: Arc<Authenticator>,
     /// Decides whether the principal may perform the operation.
     pub authorizer: Authorizer,
+    pub rate_limits: RateLimits,
 }
 
 /// Rejects `response-*` overrides, which anonymous requests may not use.
@@ -43,13 +47,14 @@ impl Admission {
     /// Admits a request that was signed with `key`, or is anonymous.
     pub async fn admit(
         &self,
-        key: Option<&VerifiedKey>,
+        (key, token): (Option<&VerifiedKey>, Option<&SessionToken>),
         request: AccessRequest<'_>,
         monitor: Option<&BodyMonitor>,
     ) -> S3Result<(&'static OperationSpec, Authorization)> {
         let AccessRequest { operation, method, uri, headers, .. } = request;
-        let principal = self.authenticator.authenticate(key).await?;
-        if principal.identity == Identity::Anonymous {
+        let principal = self.authenticator.authenticate(key, token).await;
+        let principal = principal.inspect_err(|_| request_notes::operation(operation))?;
+        if principal.kind() == PrincipalKind::Anonymous {
             reject_response_overrides(uri)?;
         }
         let spec = validate::validate(operation, uri, headers)?;
@@ -57,7 +62,7 @@ impl Admission {
             monitor.set_operation(spec.name);
         }
         let has_document = matches!(spec.body, BodyKind::Xml { .. });
-        let admitted = self.authorizer.authorize(principal, spec.name, has_document, request).await?;
+        let mut admitted = self.authorizer.authorize(principal, spec.name, has_document, request).await?;
         // Reject writes before the body is read, but only after authorization, so that the cluster's state is not
         // disclosed.
         if let Some(read_only) = self.authorizer.client.read_only()
@@ -65,6 +70,7 @@ impl Admission {
         {
             return Err(GatewayError::from(ObjectError::ReadOnly(read_only.to_string())).into());
         }
+        self.rate_limits.admit(spec.name, &mut admitted, monitor).await?;
         Ok((spec, admitted))
     }
 }
@@ -77,6 +83,7 @@ impl S3Access for Admission {
             None => cx.extensions_mut().get().cloned(),
         };
         let monitor = cx.extensions_mut().get::<Arc<BodyMonitor>>().cloned();
+        let token = cx.extensions_mut().get::<SessionToken>().cloned();
         let peer = cx.extensions_mut().get::<Peer>().copied();
         let request = AccessRequest {
             operation: cx.s3_op().name(),
@@ -86,9 +93,9 @@ impl S3Access for Admission {
             headers: cx.headers(),
             peer,
         };
-        let (spec, admitted) = self.admit(key.as_ref(), request, monitor.as_deref()).await?;
+        let (spec, admitted) = self.admit((key.as_ref(), token.as_ref()), request, monitor.as_deref()).await?;
         match admitted {
-            Authorization::Account(principal) => drop(cx.extensions_mut().insert(principal)),
+            Authorization::Account(access) => drop(cx.extensions_mut().insert(access)),
             Authorization::Read(decision) => drop(cx.extensions_mut().insert(decision)),
             Authorization::Write(authorized) => drop(cx.extensions_mut().insert(authorized)),
         }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use cairn_iam::Principal;
 use cairn_state_machine::rows::config::ConfigKind;
 use http::StatusCode;
 use s3s::dto::*;
@@ -40,16 +39,16 @@ fn authorized<T>(request: &mut S3Request<T>) -> S3Result<AuthorizedWrite> {
 #[async_trait::async_trait]
 impl S3 for Dispatcher {
     async fn list_buckets(&self, mut request: S3Request<ListBucketsInput>) -> S3Result<S3Response<ListBucketsOutput>> {
-        let principal: Principal = take(&mut request)?;
-        ok(bucket::list(&self.0, request.input, &principal.identity).await?)
+        let access = take(&mut request)?;
+        ok(bucket::list(&self.0, request.input, access).await?)
     }
 
     async fn create_bucket(
         &self,
         mut request: S3Request<CreateBucketInput>,
     ) -> S3Result<S3Response<CreateBucketOutput>> {
-        let principal: Principal = take(&mut request)?;
-        ok(bucket::create(&self.0, request.input, &principal, &request.headers).await?)
+        let access = take(&mut request)?;
+        ok(bucket::create(&self.0, request.input, access, &request.headers).await?)
     }
 
     async fn head_bucket(&self, mut request: S3Request<HeadBucketInput>) -> S3Result<S3Response<HeadBucketOutput>> {
@@ -72,14 +71,14 @@ impl S3 for Dispatcher {
     }
 
     async fn list_objects(&self, mut request: S3Request<ListObjectsInput>) -> S3Result<S3Response<ListObjectsOutput>> {
-        Ok(bucket::listing::list(&self.0, &decision(&mut request)?, request.input)?.into_response())
+        Ok(bucket::listing::list(&self.0, &decision(&mut request)?, request.input).await?.into_response())
     }
 
     async fn list_objects_v2(
         &self,
         mut request: S3Request<ListObjectsV2Input>,
     ) -> S3Result<S3Response<ListObjectsV2Output>> {
-        Ok(bucket::listing::list_v2(&self.0, &decision(&mut request)?, request.input)?.into_response())
+        Ok(bucket::listing::list_v2(&self.0, &decision(&mut request)?, request.input).await?.into_response())
     }
 
     async fn get_bucket_tagging(
@@ -126,7 +125,7 @@ impl S3 for Dispatcher {
         &self,
         mut request: S3Request<ListObjectVersionsInput>,
     ) -> S3Result<S3Response<ListObjectVersionsOutput>> {
-        ok(bucket::versions::list(&self.0, &decision(&mut request)?, request.input)?)
+        ok(bucket::versions::list(&self.0, &decision(&mut request)?, request.input).await?)
     }
 
     async fn get_bucket_versioning(
@@ -207,7 +206,7 @@ impl S3 for Dispatcher {
         &self,
         mut request: S3Request<GetObjectAttributesInput>,
     ) -> S3Result<S3Response<GetObjectAttributesOutput>> {
-        ok(object::get_attributes::attributes(&self.0, &decision(&mut request)?, request)?)
+        ok(object::get_attributes::attributes(&self.0, &decision(&mut request)?, request).await?)
     }
 
     async fn create_multipart_upload(
@@ -244,14 +243,14 @@ impl S3 for Dispatcher {
     }
 
     async fn list_parts(&self, mut request: S3Request<ListPartsInput>) -> S3Result<S3Response<ListPartsOutput>> {
-        ok(multipart::list_parts::list(&self.0, &decision(&mut request)?, request.input, &request.headers)?)
+        ok(multipart::list_parts::list(&self.0, &decision(&mut request)?, request.input, &request.headers).await?)
     }
 
     async fn list_multipart_uploads(
         &self,
         mut request: S3Request<ListMultipartUploadsInput>,
     ) -> S3Result<S3Response<ListMultipartUploadsOutput>> {
-        ok(multipart::list_uploads::list(&self.0, &decision(&mut request)?, request.input)?)
+        ok(multipart::list_uploads::list(&decision(&mut request)?, request.input)?)
     }
 
     async fn delete_object(
@@ -291,12 +290,18 @@ impl S3 for Dispatcher {
         ok(DeleteBucketCorsOutput {})
     }
 
+    async fn get_bucket_logging(
+        &self,
+        mut request: S3Request<GetBucketLoggingInput>,
+    ) -> S3Result<S3Response<GetBucketLoggingOutput>> {
+        ok(bucket::logging::get(&decision(&mut request)?)?)
+    }
+
     async fn put_bucket_logging(
         &self,
         mut request: S3Request<PutBucketLoggingInput>,
     ) -> S3Result<S3Response<PutBucketLoggingOutput>> {
-        authorized(&mut request)?.decide().await?;
-        bucket::noop_put::logging(&request.input.bucket_logging_status)?;
+        bucket::logging::put(&self.0, authorized(&mut request)?, request.input.bucket_logging_status).await?;
         ok(PutBucketLoggingOutput {})
     }
 

@@ -1,7 +1,7 @@
 //! Handles one HTTP request: routing, panic recovery, memory accounting and metrics.
 //!
 //! ```text
-//! health, CORS preflight, website
+//! health, CORS preflight, website, IAM and STS
 //! anything else -> verify the signature -+-> fast path ------------+-> admission -> operation -> finish the response
 //!                                        +-> s3s (route, dispatch) +
 //!                                        +-> POST form -> s3s -----+
@@ -20,25 +20,32 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Method, Request, StatusCode, Version, header, request};
 use hyper::body::Incoming;
+use ipnet::IpNet;
 use s3s::service::S3Service;
 use s3s::{Body, HttpResponse, s3_error};
 
+use crate::authn::session_token::SessionToken;
 use crate::authn::{Authenticator, Verification};
 use crate::http::body::document::MaybeDocument;
+use crate::http::body::paced::Paced;
 use crate::http::body::{BodyMonitor, MonitoredBody};
 use crate::http::budgets::Budgets;
 use crate::http::buffered;
 use crate::http::host::{self, Hosts};
 use crate::http::metrics::{self, CompletedRequest, RequestMetrics};
+use crate::http::peer::Peer;
 use crate::http::request_id::{self, RequestId, RequestIds};
+use crate::http::request_notes;
 use crate::http::server::Handler;
 use crate::http::shutdown::Shutdown;
 use crate::protocol::error::GatewayError;
 use crate::protocol::error_document::{RequestSummary, ResponseContext};
 use crate::protocol::names::DEFAULT_REGION;
 use crate::protocol::response::{self, call};
+use crate::recording::recorder::Recorder;
 use crate::request::admin_route::diagnostics::{self, Diagnostics};
 use crate::request::fast_path::{FastPath, SimpleRead};
+use crate::request::query_route::{self, QueryRoute};
 use crate::request::{normalize, route};
 use crate::s3::object::raw_headers::NonAsciiHeaders;
 use crate::s3::post_object;
@@ -58,6 +65,7 @@ pub struct Service {
     /// Serves diagnostics when there is no quorum.
     pub diagnostics: Diagnostics,
     pub fast_path: FastPath,
+    pub query: QueryRoute,
     pub authenticator: Arc<Authenticator>,
     pub web: WebContext,
     pub ids: RequestIds,
@@ -65,7 +73,9 @@ pub struct Service {
     pub client: Client,
     pub clock: Arc<dyn Clock>,
     pub hosts: Hosts,
+    pub trusted_proxies: Vec<IpNet>,
     pub request_metrics: RequestMetrics,
+    pub recorder: Arc<Recorder>,
     /// The memory that requests may hold.
     pub budgets: Arc<Budgets>,
     pub shutdown: Shutdown,
@@ -102,6 +112,11 @@ impl Service {
     ) -> BoxFuture<'_, HttpResponse> {
         let (mut parts, incoming) = request.into_parts();
         host::fill_host_header(&mut parts);
+        if !self.trusted_proxies.is_empty()
+            && let Some(peer) = parts.extensions.get_mut::<Peer>()
+        {
+            *peer = peer.behind(&self.trusted_proxies, &parts.headers);
+        }
         let monitor = Arc::new(BodyMonitor::default());
         parts.extensions.insert(Arc::clone(&monitor));
         let body = if incoming.is_end_stream() {
@@ -114,7 +129,8 @@ impl Service {
             ))
         } else {
             let monitored = MonitoredBody::new(incoming, Arc::clone(&monitor), Arc::clone(&transfer));
-            Body::http_body_unsync(MaybeDocument::Streaming(monitored, Arc::clone(&self.budgets)))
+            let body = MaybeDocument::Streaming(monitored, Arc::clone(&self.budgets));
+            Body::http_body_unsync(Paced::new(body, Arc::clone(&monitor)))
         };
         // Erase the body type, so that the rest is compiled only once.
         self.respond_boxed(Request::from_parts(parts, body), monitor, transfer)
@@ -169,6 +185,11 @@ impl Service {
         };
         if let Some(cors_request) = cors_request {
             Box::pin(cors::annotate(&self.web, &cors_request, &mut http_response)).await;
+        }
+        // A website's error page is an object, so the status does not decide. A short error document is not worth delaying.
+        if monitor.pacer().is_some() && (http_response.status().is_success() || http_response.body().bytes().is_none())
+        {
+            return http_response.map(|body| Body::http_body_unsync(Paced::new(body, Arc::clone(monitor))));
         }
         http_response
     }
@@ -228,8 +249,14 @@ impl Service {
         let summary = RequestSummary::from_request(&request);
         let is_http1 = request.version() < Version::HTTP_2;
         let context = ResponseContext { request: &summary, hosts: &self.hosts, region: self.region(), id };
+        let recording = self.recorder.begin(&request, (&summary, &monitor), id, started);
         // The panic hook has logged the message. Shared state is behind locks that tolerate poisoning.
-        let routed = AssertUnwindSafe(self.respond(request, &monitor, context)).catch_unwind().await;
+        let routed = AssertUnwindSafe(request_notes::scope(
+            Arc::clone(&recording.notes),
+            self.respond(request, &monitor, context),
+        ))
+        .catch_unwind()
+        .await;
         let mut http_response = routed.unwrap_or_else(|_| {
             self.request_metrics.limits.panics.inc();
             tracing::error!(operation = monitor.operation().unwrap_or_default(), "a request handler panicked");
@@ -257,7 +284,7 @@ impl Service {
             micros = latency.as_micros() as u64,
             "request completed"
         );
-        http_response
+        recording.finish(http_response)
     }
 
     fn region(&self) -> &str {
@@ -266,6 +293,12 @@ impl Service {
 
     async fn s3(&self, request: Request<Body>, monitor: &BodyMonitor) -> HttpResponse {
         let (mut head, body) = request.into_parts();
+        if query_route::is_match(&self.hosts, &head) {
+            return Box::pin(self.query.serve(head, body, monitor)).await;
+        }
+        if let Some(token) = SessionToken::from_request(&head) {
+            head.extensions.insert(token);
+        }
         if diagnostics::is_match(&head)
             && let Some(response) = Box::pin(diagnostics::serve(self, &head, monitor)).await
         {

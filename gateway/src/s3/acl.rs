@@ -1,17 +1,13 @@
 //! The ACL operations, and the initial ACLs of new buckets and objects. [`cairn_iam::acl`] evaluates ACLs.
 
-use core::ops::ControlFlow;
-
-use cairn_core::ClusterId;
 use cairn_iam::acl::{self, CannedAcl};
-use cairn_iam::{Identity, cluster_owner, user_id};
+use cairn_iam::entity;
 use cairn_metadata::View;
 use cairn_state_machine::Outcome;
 use cairn_state_machine::operation::Operation;
-use cairn_state_machine::row::{Row, Table};
-use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::acl::{Acl, Grant, Grantee};
 use cairn_state_machine::rows::config::{BucketConfig, ConfigKind, Ownership};
+use cairn_state_machine::rows::identity::EntityKind;
 use http::HeaderMap;
 use s3s::dto::{
     AccessControlPolicy, GetBucketAclOutput, GetObjectAclOutput, Owner, PutBucketAclInput, PutObjectAclInput,
@@ -19,30 +15,22 @@ use s3s::dto::{
 use s3s::{S3Error, S3Result, s3_error};
 
 use crate::authz::authorized_write::AuthorizedWrite;
-use crate::authz::bucket_access::{BucketAccess, owner_of};
+use crate::authz::bucket_access::BucketAccess;
 use crate::authz::decision::Decision;
 use crate::context::Context;
 use crate::protocol::error::{GatewayError, unexpected};
 use crate::protocol::grants::{self, RequestedAcl};
 
-/// Checks that every grantee is an existing user.
-fn validate_grantees(cluster: ClusterId, view: &View, grants: &[Grant]) -> Result<(), GatewayError> {
-    let root = cluster_owner(cluster);
-    let mut unknown: Vec<&str> = grants
-        .iter()
-        .filter_map(|grant| match &grant.grantee {
-            Grantee::User(id) if *id != root => Some(id.as_str()),
-            _ => None,
-        })
-        .collect();
-    if !unknown.is_empty() {
-        AccessKeyRow::scan(view, &[Table::AccessKey as u8], |key, _| {
-            let id = user_id(cluster, &key);
-            unknown.retain(|grantee_id| *grantee_id != id);
-            if unknown.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        })?;
+/// Checks that every grantee is an existing account.
+fn validate_grantees(view: &View, grants: &[Grant]) -> Result<(), GatewayError> {
+    for grant in grants {
+        let Grantee::User(id) = &grant.grantee else { continue };
+        let account = id.parse().ok().map(|id| entity::get(view, id)).transpose()?.flatten();
+        account
+            .filter(|account| account.kind() == EntityKind::Account)
+            .ok_or_else(|| s3_error!(InvalidArgument, "Invalid id"))?;
     }
-    if unknown.is_empty() { Ok(()) } else { Err(s3_error!(InvalidArgument, "Invalid id").into()) }
+    Ok(())
 }
 
 /// Rejects public grants if `BlockPublicAcls` is set.
@@ -57,25 +45,22 @@ impl Context {
     pub async fn new_bucket_acl(&self, owner: &str, headers: &HeaderMap) -> Result<Option<Acl>, GatewayError> {
         let Some(requested_acl) = grants::from_headers(headers)? else { return Ok(None) };
         let grants = grants(&requested_acl, owner, owner);
-        validate_grantees(self.cluster, &self.client.read().await?, &grants)?;
+        validate_grantees(&self.client.read().await?, &grants)?;
         Ok(acl::to_stored(owner, owner, grants))
     }
 }
 
 impl Decision {
-    /// The ACL of a new object. The writer owns the object, except that the bucket owner owns objects written by root
+    /// The ACL of a new object. The writer's account owns the object, except that the bucket owner owns objects written by root
     /// or anonymously.
     pub fn new_object_acl(&self, headers: &HeaderMap) -> Result<Option<Acl>, GatewayError> {
-        let identity = self.identity();
+        let principal = self.principal();
         let from_headers = grants::from_headers(headers)?;
-        if from_headers.is_none() && identity.is_root() {
+        if from_headers.is_none() && principal.is_root() {
             return Ok(None);
         }
-        let bucket_owner = owner_of(&self.target().row, &self.cluster_owner());
-        let writer = match identity {
-            Identity::User { id, root: false, .. } => id.clone(),
-            Identity::User { root: true, .. } | Identity::Anonymous => bucket_owner.clone(),
-        };
+        let bucket_owner = self.target().row.owner.clone();
+        let writer = principal.owner_id().filter(|_| !principal.is_root()).unwrap_or(&bucket_owner).to_owned();
         if from_headers.is_none() && writer == bucket_owner {
             return Ok(None);
         }
@@ -90,7 +75,7 @@ impl Decision {
         let requested_acl = from_headers.unwrap_or(RequestedAcl::Canned(CannedAcl::Private));
         let granted = grants(&requested_acl, &writer, &bucket_owner);
         check_public_access_block(&bucket_access, &granted)?;
-        validate_grantees(self.cluster(), self.view(), &granted)?;
+        validate_grantees(self.view(), &granted)?;
         match bucket_access.ownership {
             Some(Ownership::OwnerPreferred)
                 if requested_acl == RequestedAcl::Canned(CannedAcl::BucketOwnerFullControl) =>
@@ -138,8 +123,8 @@ fn grants(requested_acl: &RequestedAcl, owner: &str, bucket_owner: &str) -> Vec<
 }
 
 /// Renders an ACL. ACLs are ignored in a bucket whose owner is enforced.
-fn to_s3(decision: &Decision, bucket_access: &BucketAccess, acl: Option<&Acl>) -> (Owner, Vec<s3s::dto::Grant>) {
-    grants::acl_to_s3(acl.filter(|_| bucket_access.acls_enabled()), &bucket_access.owner, &decision.cluster_owner())
+fn to_s3(bucket_access: &BucketAccess, acl: Option<&Acl>) -> (Owner, Vec<s3s::dto::Grant>) {
+    grants::acl_to_s3(acl.filter(|_| bucket_access.acls_enabled()), &bucket_access.owner)
 }
 
 /// Validates the ACL in a request and returns it as it is stored. `owner` owns the object, if that is not the bucket's owner.
@@ -156,13 +141,13 @@ fn requested(
     let owner = owner.unwrap_or(&bucket_access.owner);
     let grants = grants(&requested_acl(headers, document, owner)?, owner, &bucket_access.owner);
     check_public_access_block(&bucket_access, &grants)?;
-    validate_grantees(decision.cluster(), decision.view(), &grants)?;
+    validate_grantees(decision.view(), &grants)?;
     Ok(acl::to_stored(owner, &bucket_access.owner, grants))
 }
 
 pub fn get_bucket_acl(decision: &Decision) -> Result<GetBucketAclOutput, GatewayError> {
     let bucket_access = decision.bucket_access()?;
-    let (owner, grants) = to_s3(decision, &bucket_access, bucket_access.acl());
+    let (owner, grants) = to_s3(&bucket_access, bucket_access.acl());
     Ok(GetBucketAclOutput { grants: Some(grants), owner: Some(owner) })
 }
 
@@ -182,7 +167,7 @@ pub async fn put_bucket_acl(
 }
 
 pub fn get_object_acl(decision: &Decision) -> Result<GetObjectAclOutput, GatewayError> {
-    let (owner, grants) = to_s3(decision, &decision.bucket_access()?, decision.object()?.attributes.acl.as_ref());
+    let (owner, grants) = to_s3(&decision.bucket_access()?, decision.object()?.attributes.acl.as_ref());
     Ok(GetObjectAclOutput { grants: Some(grants), owner: Some(owner), ..GetObjectAclOutput::default() })
 }
 

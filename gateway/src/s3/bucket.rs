@@ -7,6 +7,7 @@ pub mod encryption;
 pub mod lifecycle;
 pub mod listing;
 pub mod lock;
+pub mod logging;
 pub mod noop_put;
 pub mod ownership;
 pub mod policy;
@@ -19,10 +20,9 @@ pub mod versions;
 pub mod website;
 
 use cairn_core::{BucketId, BucketName};
-use cairn_iam::{Identity, Principal, is_user_id};
 use cairn_metadata::{View, query};
-use cairn_objects::last_or_first_rejection;
-use cairn_state_machine::operation::{Guard, Operation};
+use cairn_objects::{ObjectError, last_or_first_rejection};
+use cairn_state_machine::operation::Operation;
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::config::{BucketConfig, Ownership};
 use cairn_state_machine::rows::lock::BucketLock;
@@ -30,11 +30,12 @@ use cairn_state_machine::{Outcome, Rejection, RowError};
 use http::HeaderMap;
 use s3s::dto::{
     Bucket, BucketLocationConstraint, CreateBucketInput, CreateBucketOutput, GetBucketLocationOutput, HeadBucketOutput,
-    ListBucketsInput, ListBucketsOutput, Owner,
+    ListBucketsInput, ListBucketsOutput,
 };
 use s3s::s3_error;
 
-use crate::authz::bucket_access::owner_of;
+use crate::authz::account_access::AccountAccess;
+use crate::authz::authorized_write::DECISIONS_MAX;
 use crate::authz::decision::Decision;
 use crate::context::Context;
 use crate::protocol::error::{GatewayError, unexpected};
@@ -47,25 +48,14 @@ const BUCKETS_MAX: usize = 10_000;
 
 const BUCKETS_PAGE: usize = 1000;
 
-impl Context {
-    pub fn owner_of(&self, row: &BucketRow) -> Owner {
-        grants::owner_to_s3(&owner_of(row, &self.owner), &self.owner)
-    }
-}
-
 pub async fn create(
     context: &Context,
     input: CreateBucketInput,
-    principal: &Principal,
+    mut access: AccountAccess,
     headers: &HeaderMap,
 ) -> Result<CreateBucketOutput, GatewayError> {
-    // The key may have been removed or replaced while the body arrived.
-    let view = context.client.read().await?;
-    principal.check_key(&view)?;
-    let (identity, decided_at) = (&principal.identity, view.index());
-    drop(view);
     let name = names::bucket(&input.bucket)?;
-    let owner = identity.id().ok_or_else(|| s3_error!(AccessDenied))?.to_owned();
+    let owner = access.principal.owner_id().ok_or_else(|| s3_error!(AccessDenied))?.to_owned();
     if let Some(configuration) = &input.create_bucket_configuration {
         if configuration.bucket.is_some() || configuration.location.is_some() {
             return Err(s3_error!(NotImplemented, "Directory buckets are not implemented.").into());
@@ -88,15 +78,21 @@ pub async fn create(
     }
     // If the bucket already exists, these settings are not applied, so such a request cannot be treated as a retry.
     let plain = lock.is_none() && acl.is_none() && ownership.is_none() && tags.is_empty();
-    let access_key = identity.access_key().map(str::to_owned);
-    let guard = Guard { decided_at, access_key, bucket: None, object: None };
-    let operation = guard.protect(Operation::CreateBucket { name, owner: owner.clone(), lock, acl });
-    let outcomes = context.client.propose(vec![operation]).await?;
-    let id = match outcomes.into_iter().next().expect("each operation has one outcome") {
+    let mut outcome = Outcome::Rejected(Rejection::AuthorizationChanged);
+    for _ in 0..DECISIONS_MAX {
+        // The caller may have lost its key or its permission while the body arrived.
+        let guard = access.authorize_create(&context.client.read().await?, name.as_str())?;
+        let operation = Operation::CreateBucket { name: name.clone(), owner: owner.clone(), lock, acl: acl.clone() };
+        outcome = last_or_first_rejection(context.client.propose(vec![guard.protect(operation)]).await?);
+        if outcome != Outcome::Rejected(Rejection::AuthorizationChanged) {
+            break;
+        }
+    }
+    let id = match outcome {
         Outcome::BucketCreated(id) => id,
-        Outcome::Rejected(Rejection::AuthorizationChanged) => return Err(s3_error!(InvalidAccessKeyId).into()),
+        Outcome::Rejected(Rejection::AuthorizationChanged) => return Err(ObjectError::Busy.into()),
         Outcome::Rejected(Rejection::BucketExists { owner: existing_owner }) => {
-            let is_owner = existing_owner == owner || (identity.is_root() && !is_user_id(&existing_owner));
+            let is_owner = existing_owner == owner;
             // In us-east-1, AWS lets an owner create an existing bucket again without changing it. This makes a retry
             // after a lost response succeed.
             return match (is_owner, plain && context.region_name() == DEFAULT_REGION) {
@@ -189,13 +185,14 @@ fn named(
     }
 }
 
-/// Lists the caller's buckets by name. Root sees all buckets.
+/// Lists the buckets of the caller's account by name. Root sees all buckets.
 pub async fn list(
     context: &Context,
     input: ListBucketsInput,
-    identity: &Identity,
+    mut access: AccountAccess,
 ) -> Result<ListBucketsOutput, GatewayError> {
-    let caller = identity.id().ok_or_else(|| s3_error!(AccessDenied))?;
+    let view = context.client.read().await?;
+    let all = access.authorize_list(&view)?;
     let max = match input.max_buckets {
         None => BUCKETS_MAX,
         Some(max) => usize::try_from(max)
@@ -205,8 +202,7 @@ pub async fn list(
     };
     let after = input.continuation_token.as_deref().map(continuation_token::decode_bucket).transpose()?;
     let prefix = input.prefix.as_deref().unwrap_or_default();
-    let view = context.client.read().await?;
-    let is_visible = |row: &BucketRow| identity.is_root() || owner_of(row, &context.owner) == caller;
+    let is_visible = |row: &BucketRow| access.is_visible(row, all);
     // All buckets are in the gateway's region.
     let is_other_region = input.bucket_region.as_ref().is_some_and(|region| region != context.region_name());
     let mut rows = if is_other_region { Vec::new() } else { named(&view, prefix, after, max + 1, is_visible)? };
@@ -222,7 +218,7 @@ pub async fn list(
     Ok(ListBucketsOutput {
         buckets: Some(buckets.collect()),
         continuation_token,
-        owner: Some(grants::owner_to_s3(caller, &context.owner)),
+        owner: access.principal.owner_id().map(grants::owner_to_s3),
         prefix: input.prefix,
     })
 }

@@ -25,6 +25,7 @@ use crate::http::body::document::DocumentLimits;
 use crate::http::body::{BodyError, BodyMonitor};
 use crate::http::headers::CLIENT_HEADERS;
 use crate::http::{query_string, url_encoding};
+use crate::protocol::error::signature_required;
 use crate::protocol::{error_document, names, response};
 
 /// The path prefix before the resource ARN.
@@ -59,7 +60,7 @@ pub async fn call(verified: &S3Service, request: S3Request<Body>) -> S3Response<
 
 async fn handle(verified: &S3Service, request: S3Request<Body>) -> S3Result<S3Response<Body>> {
     let S3Request { input: body, method, uri, headers, mut extensions, credentials, .. } = request;
-    let caller = credentials.ok_or_else(|| s3_error!(AccessDenied))?;
+    let caller = credentials.ok_or_else(signature_required)?;
     let operation = operation(&method)?;
     if let Some(monitor) = extensions.get::<Arc<BodyMonitor>>() {
         monitor.set_operation(operation);

@@ -16,7 +16,6 @@ pub mod list_uploads;
 pub mod upload_part;
 pub mod upload_part_copy;
 
-use cairn_iam::is_user_id;
 use cairn_metadata::query;
 use cairn_objects::UploadRef;
 use cairn_state_machine::Rejection;
@@ -57,15 +56,9 @@ fn find(decision: &Decision) -> Result<FoundUpload, GatewayError> {
     Ok(FoundUpload { upload_ref: reference, row })
 }
 
-/// The initiator of an upload. Rows written before users existed hold an access key instead of a user id.
-fn initiator(row: &UploadRow, owner: &Owner) -> Initiator {
-    let id = row.initiator.clone();
-    let display_name = match (is_user_id(&id), owner.id.as_ref() == Some(&id)) {
-        (_, true) => owner.display_name.clone(),
-        (true, false) => grants::owner_to_s3(&id, "").display_name,
-        (false, false) => Some(id.clone()),
-    };
-    Initiator { id: Some(id), display_name }
+fn initiator(row: &UploadRow) -> Initiator {
+    let Owner { id, display_name } = grants::owner_to_s3(&row.initiator);
+    Initiator { id, display_name }
 }
 
 /// Aborts an upload. Its parts are garbage-collected later.

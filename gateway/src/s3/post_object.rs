@@ -24,6 +24,7 @@ use s3s::xml::{Deserialize, Deserializer};
 use s3s::{Body, HttpResponse, S3Result, s3_error};
 
 use crate::authn::Authenticator;
+use crate::authn::session_token::{self, SessionToken};
 use crate::http::body::BodyError;
 use crate::http::headers::{CLIENT_HEADERS, content_length};
 use crate::http::host::Hosts;
@@ -76,6 +77,9 @@ pub async fn post(
     }
     if let Some(caller) = caller {
         put.extensions_mut().insert(caller);
+    }
+    if let Some(token) = form.field(session_token::NAME).and_then(SessionToken::new) {
+        put.extensions_mut().insert(token);
     }
     let host = head.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let location = format!("{}://{host}{}", scheme(put.extensions()), put.uri().path());

@@ -14,12 +14,17 @@ use crate::protocol::error::GatewayError;
 impl Context {
     /// Generates the data key of a new object, in the mode that the request or else the bucket's default selects. Returns `None` if
     /// the object is not to be encrypted. The bucket's default may be read from a stale view.
-    pub fn new_data_key(&self, bucket: BucketId, headers: &HeaderMap) -> Result<Option<WrappedDataKey>, GatewayError> {
+    pub async fn new_data_key(
+        &self,
+        bucket: BucketId,
+        headers: &HeaderMap,
+    ) -> Result<Option<WrappedDataKey>, GatewayError> {
         let mode = match encryption_mode(headers)? {
             Some(mode) => Some(mode),
             None => EncryptionMode::bucket_default(&self.client.read_stale(), bucket)?,
         };
-        Ok(mode.map(|mode| self.objects.keys().generate(&mode)).transpose()?)
+        let Some(mode) = mode else { return Ok(None) };
+        Ok(Some(self.objects.keys().generate(&mode).await?))
     }
 }
 
@@ -51,8 +56,8 @@ mod tests {
         result.err().map(|error| S3Error::from(GatewayError::from(error)).code().as_str().to_owned())
     }
 
-    #[test]
-    fn data_key_unwraps_only_with_its_master_key() {
+    #[tokio::test]
+    async fn data_key_unwraps_only_with_its_master_key() {
         let both = data_keys(KEYS);
         for (mode, name) in [
             (EncryptionMode::Server, "new"),
@@ -60,38 +65,42 @@ mod tests {
             (EncryptionMode::Named(Some("old".into())), "old"),
             (EncryptionMode::Named(Some("arn:aws:kms:eu-north-1:1:key/old".into())), "old"),
         ] {
-            let WrappedDataKey { data, encryption, .. } = both.generate(&mode).unwrap();
+            let WrappedDataKey { data, encryption, .. } = both.generate(&mode).await.unwrap();
             assert!(encryption.is_valid());
             assert_eq!(encryption.master.as_deref(), Some(name));
-            assert_eq!(both.unwrap_key(Some(&encryption), None).unwrap().unwrap().as_bytes(), data.as_bytes());
-            assert_eq!(code(both.unwrap_key(Some(&encryption), Some(&customer(1)))).as_deref(), Some("InvalidRequest"));
+            assert_eq!(both.unwrap_key(Some(&encryption), None).await.unwrap().unwrap().as_bytes(), data.as_bytes());
+            assert_eq!(
+                code(both.unwrap_key(Some(&encryption), Some(&customer(1))).await).as_deref(),
+                Some("InvalidRequest")
+            );
             for others in ["", "other AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8="] {
                 let without = data_keys(others);
-                let lost = without.unwrap_key(Some(&encryption), None).unwrap_err();
+                let lost = without.unwrap_key(Some(&encryption), None).await.unwrap_err();
                 assert!(matches!(&lost, ObjectError::NoMasterKey { name: missing } if missing == name), "{lost}");
                 without.check_access(Some(&encryption), None).unwrap();
             }
         }
-        let unknown = both.generate(&EncryptionMode::Named(Some("third".into()))).unwrap_err();
+        let unknown = both.generate(&EncryptionMode::Named(Some("third".into()))).await.unwrap_err();
         assert_eq!(S3Error::from(GatewayError::from(unknown)).code().as_str(), "KMS.NotFoundException");
-        let none = data_keys("").generate(&EncryptionMode::Server).unwrap_err();
+        let none = data_keys("").generate(&EncryptionMode::Server).await.unwrap_err();
         assert_eq!(S3Error::from(GatewayError::from(none)).code().as_str(), "NotImplemented");
     }
 
-    #[test]
-    fn data_key_unwraps_only_with_its_customer_key() {
+    #[tokio::test]
+    async fn data_key_unwraps_only_with_its_customer_key() {
         let keys = data_keys("");
-        let WrappedDataKey { data, encryption, .. } = keys.generate(&EncryptionMode::Customer(customer(1))).unwrap();
+        let WrappedDataKey { data, encryption, .. } =
+            keys.generate(&EncryptionMode::Customer(customer(1))).await.unwrap();
         assert!(encryption.is_valid());
         assert_eq!(
-            keys.unwrap_key(Some(&encryption), Some(&customer(1))).unwrap().unwrap().as_bytes(),
+            keys.unwrap_key(Some(&encryption), Some(&customer(1))).await.unwrap().unwrap().as_bytes(),
             data.as_bytes()
         );
         for sent in [None, Some(&customer(2))] {
-            assert_eq!(code(keys.unwrap_key(Some(&encryption), sent)).as_deref(), Some("InvalidRequest"));
+            assert_eq!(code(keys.unwrap_key(Some(&encryption), sent).await).as_deref(), Some("InvalidRequest"));
             assert_eq!(code(keys.check_access(Some(&encryption), sent)).as_deref(), Some("InvalidRequest"));
         }
-        assert!(keys.unwrap_key(None, None).unwrap().is_none());
-        assert_eq!(code(keys.unwrap_key(None, Some(&customer(1)))).as_deref(), Some("InvalidRequest"));
+        assert!(keys.unwrap_key(None, None).await.unwrap().is_none());
+        assert_eq!(code(keys.unwrap_key(None, Some(&customer(1))).await).as_deref(), Some("InvalidRequest"));
     }
 }

@@ -7,6 +7,8 @@
 //!
 //! Every object is fetched with an anonymous S3 request, so ACLs and policies apply and only public objects are served.
 
+use std::sync::Arc;
+
 use cairn_metadata::{Client, query};
 use cairn_objects::ObjectError;
 use cairn_state_machine::row::Row;
@@ -16,6 +18,7 @@ use http::header::{CONTENT_TYPE, HOST, LOCATION};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, request};
 use s3s::{Body, HttpResponse, S3Error, s3_error};
 
+use crate::http::body::BodyMonitor;
 use crate::http::headers::CLIENT_HEADERS;
 use crate::http::peer::{Peer, scheme};
 use crate::http::url_encoding;
@@ -149,6 +152,10 @@ impl WebsiteRequest<'_> {
         headers.insert(HOST, HeaderValue::from_static("localhost"));
         if let Some(peer) = self.head.extensions.get::<Peer>() {
             request.extensions_mut().insert(*peer);
+        }
+        // The monitor counts the client's request once against the bucket's rate limit, and paces the response.
+        if let Some(monitor) = self.head.extensions.get::<Arc<BodyMonitor>>() {
+            request.extensions_mut().insert(Arc::clone(monitor));
         }
         response::call(&self.web.s3, request).await
     }

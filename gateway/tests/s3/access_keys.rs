@@ -5,7 +5,6 @@ use std::time::Duration;
 use cairn_core::WallTime;
 use cairn_core::clock::ManualClock;
 use cairn_gateway::{AccessKeyCache, KEY_CACHE_TTL};
-use cairn_iam::SecretCipher;
 
 use crate::support::{CLUSTER_SECRET, OTHER_KEY, Server};
 
@@ -13,12 +12,12 @@ use crate::support::{CLUSTER_SECRET, OTHER_KEY, Server};
 async fn cached_key_expires_while_log_is_unavailable() {
     let server = Server::start().await;
     let clock = ManualClock::at(WallTime(0));
-    let keys = AccessKeyCache::new(server.metadata.clone(), SecretCipher::new(&CLUSTER_SECRET), clock.clone());
-    assert!(keys.row(OTHER_KEY).await.unwrap().is_some());
+    let keys = AccessKeyCache::new(server.metadata.clone(), &CLUSTER_SECRET, clock.clone());
+    assert!(keys.principal(OTHER_KEY, None).await.is_ok());
     server.voter.stop_log().await;
     clock.advance(KEY_CACHE_TTL - Duration::from_secs(1));
-    assert!(keys.row(OTHER_KEY).await.unwrap().is_some(), "the cache outlasts an election");
+    assert!(keys.principal(OTHER_KEY, None).await.is_ok(), "the cache outlasts an election");
     clock.advance(Duration::from_secs(1));
-    let error = keys.row(OTHER_KEY).await.unwrap_err();
+    let error = s3s::S3Error::from(keys.principal(OTHER_KEY, None).await.unwrap_err());
     assert_eq!(error.code().as_str(), "ServiceUnavailable", "{error}");
 }

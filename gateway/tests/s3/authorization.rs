@@ -1,10 +1,7 @@
 //! Authorization: owners, users and anonymous clients; ACLs, bucket policies and Block Public Access.
 
-use cairn_core::ClusterId;
-use cairn_iam::user_id;
-
 use crate::support::client::{HttpClient, RequestBuilder, TestResponse, as_user};
-use crate::support::{OTHER_KEY, Server, md5};
+use crate::support::{OTHER_ACCOUNT, Server, md5};
 
 const EVERYONE: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
 
@@ -16,7 +13,7 @@ async fn server() -> Server {
 }
 
 fn other_id() -> String {
-    user_id(ClusterId(5), OTHER_KEY)
+    OTHER_ACCOUNT.to_string()
 }
 
 async fn put(request: RequestBuilder<'_>, body: &str) -> TestResponse {
@@ -201,7 +198,7 @@ async fn policies_allow_and_deny() {
     let tagged = http.request("PUT", "/bucket/in/k").anonymous().header("x-amz-tagging", "a=1").body("x");
     tagged.send().await.assert_error(403, "AccessDenied");
     // DeleteObjects authorizes each key separately.
-    let user = format!(r#"{{"AWS": "arn:aws:iam::1:user/{OTHER_KEY}"}}"#);
+    let user = format!(r#"{{"AWS": "arn:aws:iam::{OTHER_ACCOUNT}:root"}}"#);
     put(http.request("PUT", "/bucket?policy="), &policy("Allow", &user, "s3:DeleteObject", "bucket/in/*", ""))
         .await
         .ok();

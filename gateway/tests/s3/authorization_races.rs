@@ -6,21 +6,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use cairn_core::{BucketId, BucketName, ClusterId, ObjectKey};
+use cairn_core::{BucketId, BucketName, ObjectKey};
 use cairn_gateway::operations;
-use cairn_iam::{cluster_owner, user_id};
 use cairn_metadata::{Client, query};
-use cairn_state_machine::operation::{Conditions, NewContent, VersionChoice};
+use cairn_state_machine::operation::{Conditions, IdentityChange, NewContent, VersionChoice};
 use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::bucket::Quota;
 use cairn_state_machine::rows::config::{BucketConfig, ConfigKind};
+use cairn_state_machine::rows::owner::DEFAULT_OWNER;
 use cairn_state_machine::rows::upload::UploadId;
 use cairn_state_machine::{Operation, Outcome, Row};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
 
+use crate::support::add_other_key;
 use crate::support::client::{TestResponse, as_user};
-use crate::support::{ACCESS_KEY, OTHER_KEY, Server, md5};
+use crate::support::{ACCESS_KEY, OTHER_ACCOUNT, OTHER_KEY, Server, md5};
 
 /// One request for each operation: `name | method | target | headers | body`. `{b}` is the bucket, `{u}` an upload of the key
 /// `k`, and `{large}` a body that is too large to be packed.
@@ -190,7 +191,7 @@ impl Change {
 
 /// Allows the user everything, except on objects that are tagged as secret.
 fn policy(id: &str) -> String {
-    let user = user_id(ClusterId(5), OTHER_KEY);
+    let user = OTHER_ACCOUNT.to_string();
     format!(
         r#"{{"Id": "{id}", "Statement": [{{"Effect": "Allow", "Principal": {{"AWS": "{user}"}}, "Action": "*", "Resource": "*"}},
         {{"Effect": "Deny", "Principal": "*", "Action": "*", "Resource": "*",
@@ -211,7 +212,7 @@ async fn prepare(server: &Server, name: &str, case: Case, change: Change) -> (St
     let http = &server.http;
     let create = Operation::CreateBucket {
         name: BucketName::new(name).unwrap(),
-        owner: cluster_owner(ClusterId(5)),
+        owner: DEFAULT_OWNER.into(),
         lock: None,
         acl: None,
     };
@@ -255,9 +256,9 @@ async fn prepare(server: &Server, name: &str, case: Case, change: Change) -> (St
                 session: server.metadata.session(),
             }]
         }
-        Change::KeyRevoked => vec![Operation::RemoveAccessKey { id: OTHER_KEY.into() }],
+        Change::KeyRevoked => vec![IdentityChange::RemoveKey(OTHER_KEY.into()).into()],
         Change::SecretReplaced => {
-            vec![Operation::PutAccessKey { id: OTHER_KEY.into(), encrypted_secret: vec![1].into(), root: false }]
+            vec![Operation::Identity(vec![IdentityChange::RemoveKey(OTHER_KEY.into()), add_other_key(vec![1])])]
         }
         Change::PolicyRemoved => vec![Operation::RemoveBucketConfig { id: bucket, kind: ConfigKind::Policy }],
         Change::PolicyRewritten => {
@@ -339,8 +340,10 @@ async fn cross_all_operations_with(change: Change) {
                 failures.push(format!("{} {timing:?}: {} {:?}", case.operation, response.status, response.xml("Code")));
             }
             if matches!(change, Change::KeyRevoked | Change::SecretReplaced) {
-                let encrypted_secret = access_key.encrypted_secret.clone();
-                let restore = Operation::PutAccessKey { id: OTHER_KEY.into(), encrypted_secret, root: false };
+                let replaced = (change == Change::SecretReplaced).then(|| IdentityChange::RemoveKey(OTHER_KEY.into()));
+                let restore = Operation::Identity(
+                    replaced.into_iter().chain([add_other_key(access_key.encrypted_secret.to_vec())]).collect(),
+                );
                 commit(server.metadata.clone(), vec![restore]).await;
             }
         }
@@ -420,7 +423,7 @@ async fn request_is_retried_when_a_changed_policy_still_allows_it() {
 #[tokio::test]
 async fn admin_request_fails_if_its_key_is_replaced_during_the_body() {
     let server = Server::start().await;
-    let replace = Operation::PutAccessKey { id: ACCESS_KEY.into(), encrypted_secret: vec![1].into(), root: true };
+    let replace = Operation::PutRootKey { id: ACCESS_KEY.into(), encrypted_secret: vec![1].into() };
     let change = commit(server.metadata.clone(), vec![replace]);
     let late = futures::stream::once(async move {
         change.await;

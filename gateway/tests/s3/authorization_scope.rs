@@ -1,10 +1,7 @@
 //! ACL grants, policy conditions and signatures allow no more than they state.
 
-use cairn_core::ClusterId;
-use cairn_iam::user_id;
-
 use crate::support::client::{HttpClient, RequestBuilder, TestResponse, as_user};
-use crate::support::{ACCESS_KEY, OTHER_KEY, SECRET_KEY, Server, md5, signer_v2};
+use crate::support::{ACCESS_KEY, OTHER_ACCOUNT, SECRET_KEY, Server, md5, signer_v2};
 
 const ENABLE_VERSIONING: &str = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
 
@@ -22,7 +19,7 @@ async fn versioned_bucket() -> (Server, String) {
 }
 
 async fn grant_write(http: &HttpClient) {
-    let grantee = format!("id=\"{}\"", user_id(ClusterId(5), OTHER_KEY));
+    let grantee = format!("id=\"{}\"", OTHER_ACCOUNT);
     http.request("PUT", "/bucket?acl=").header("x-amz-grant-write", &grantee).send().await.ok();
 }
 

@@ -16,9 +16,9 @@ async fn unsupported_configurations_read_as_absent() {
     http.get("/bucket?object-lock=").await.assert_error(404, "ObjectLockConfigurationNotFoundError");
     http.get("/bucket/k?retention=").await.assert_error(400, "InvalidRequest");
     http.get("/bucket/k?legal-hold=").await.assert_error(400, "InvalidRequest");
-    for subresource in ["logging", "notification", "accelerate"] {
+    for subresource in ["notification", "accelerate"] {
         let response = http.get(&format!("/bucket?{subresource}=")).await.ok();
-        assert!(response.xml_all("Status").is_empty() && response.xml_all("LoggingEnabled").is_empty(), "{response:?}");
+        assert!(response.xml_all("Status").is_empty(), "{response:?}");
     }
     for subresource in ["analytics", "intelligent-tiering", "inventory", "metrics"] {
         let response = http.get(&format!("/bucket?{subresource}=")).await.ok();
@@ -48,10 +48,8 @@ async fn unsupported_configurations_accept_only_disabled_state() {
     let server = Server::start().await;
     let http = &server.http;
     http.put("/bucket", "").await.ok();
-    let target = "<TargetBucket>bucket</TargetBucket><TargetPrefix>logs/</TargetPrefix>";
     let queue = "<Queue>arn:aws:sqs:us-east-1:1:queue</Queue><Event>s3:ObjectCreated:*</Event>";
     for (subresource, element, disabled, enabled) in [
-        ("logging", "BucketLoggingStatus", "", format!("<LoggingEnabled>{target}</LoggingEnabled>")),
         ("notification", "NotificationConfiguration", "", format!("<QueueConfiguration>{queue}</QueueConfiguration>")),
         ("accelerate", "AccelerateConfiguration", "<Status>Suspended</Status>", "<Status>Enabled</Status>".into()),
         ("abac", "AbacStatus", "<Status>Disabled</Status>", "<Status>Enabled</Status>".into()),

@@ -7,13 +7,15 @@
 //! | SSE-C | encrypted digest | stored value | digest, if the request has the key |
 //!
 //! The key is derived from the data key, so a copy that shares the data key also shares the stored digests. If the master key
-//! is missing, the stored ETag and no checksum are shown.
+//! is missing, the stored ETag and no checksum are shown. If the key service is unavailable, the request fails instead, because a
+//! client would take the other ETag for a change of the object.
 
 use cairn_core::{BucketId, DataKey, ObjectKey};
 use cairn_metadata::query;
 use cairn_state_machine::operation::{Conditions, EtagCondition, VersionChoice};
 use cairn_state_machine::rows::encryption::Encryption;
 use cairn_state_machine::rows::object::{Attributes, Checksum, Etag, ObjectRow, VersionKind};
+use futures::future::try_join_all;
 use zeroize::Zeroizing;
 
 use crate::encryption::{CustomerKey, KeyManager};
@@ -22,6 +24,9 @@ use crate::store::ObjectStore;
 
 /// The number of Feistel rounds, as in FF1 (NIST SP 800-38G), which is designed for values as short as a CRC-32.
 const ROUNDS: u8 = 10;
+
+/// How many data keys a listing unwraps at a time.
+const LISTING_CONCURRENCY: usize = 16;
 
 /// A length-preserving permutation of digests. A stream cipher would reuse its keystream, because parts and copies share a
 /// data key and there is no room for a nonce.
@@ -125,27 +130,48 @@ impl DigestView {
 impl KeyManager {
     /// The view for a request that sent this customer key, if any. It does not validate the request: a missing or wrong key
     /// gives [`DigestView::KeyUnavailable`].
-    pub fn digest_view(&self, encryption: Option<&Encryption>, customer_key: Option<&CustomerKey>) -> DigestView {
-        let data = encryption.and_then(|encryption| {
-            let key = match &encryption.master {
-                Some(name) => &self.master_keys.named(name)?.wrapping,
-                None => &customer_key?.wrapping,
-            };
-            key.unwrap_key(&encryption.wrapped_key)
-        });
-        DigestView::new(encryption, data.as_ref())
+    pub async fn digest_view(
+        &self,
+        encryption: Option<&Encryption>,
+        customer_key: Option<&CustomerKey>,
+    ) -> Result<DigestView, ObjectError> {
+        let data = match encryption {
+            None => None,
+            Some(Encryption { master: None, wrapped_key, .. }) => {
+                customer_key.and_then(|key| key.wrapping.unwrap_key(wrapped_key))
+            }
+            Some(Encryption { master: Some(name), wrapped_key, .. }) => {
+                match self.unwrap_with_master_key(name, wrapped_key).await {
+                    Err(ObjectError::NoMasterKey { .. }) => None,
+                    result => Some(result?),
+                }
+            }
+        };
+        Ok(DigestView::new(encryption, data.as_ref()))
     }
 
     /// The ETag that is shown for an object. It never depends on a customer key.
-    pub fn visible_etag(&self, attributes: &Attributes) -> Etag {
-        self.digest_view(attributes.encryption.as_ref(), None).etag(attributes.etag)
+    pub async fn visible_etag(&self, attributes: &Attributes) -> Result<Etag, ObjectError> {
+        Ok(self.digest_view(attributes.encryption.as_ref(), None).await?.etag(attributes.etag))
     }
 
-    /// Prepares a row for a listing, which shows the ETag and only the kind of the checksum.
-    pub fn reveal_etag(&self, row: &mut ObjectRow) {
-        if let VersionKind::Object { attributes, .. } = &mut row.kind {
-            attributes.etag = self.visible_etag(attributes);
+    /// Prepares rows for a listing, which shows the ETag and only the kind of the checksum.
+    pub async fn reveal_etags(&self, rows: Vec<&mut ObjectRow>) -> Result<(), ObjectError> {
+        let mut pending = Vec::new();
+        for row in rows {
+            if let VersionKind::Object { attributes, .. } = &mut row.kind
+                && attributes.encryption.is_some()
+            {
+                pending.push(async move {
+                    attributes.etag = self.visible_etag(attributes).await?;
+                    Ok::<(), ObjectError>(())
+                });
+            }
+            if pending.len() == LISTING_CONCURRENCY {
+                try_join_all(core::mem::take(&mut pending)).await?;
+            }
         }
+        try_join_all(pending).await.map(drop)
     }
 
     /// Translates the ETags in the conditions of a write into the stored ETag of the `current` version. `encrypts` says whether
@@ -153,13 +179,17 @@ impl KeyManager {
     ///
     /// The state machine compares stored values, and the log must not receive the MD5 of encrypted content, not even that of an
     /// older version. So the condition is evaluated here, and the state machine checks that the content is still the same.
-    fn stored_conditions(
+    async fn stored_conditions(
         &self,
         mut conditions: Conditions,
         current: Option<&Attributes>,
         encrypts: bool,
-    ) -> Conditions {
-        let matching = |tags: &[Etag]| current.filter(|current| tags.contains(&self.visible_etag(current)));
+    ) -> Result<Conditions, ObjectError> {
+        let visible = match current {
+            Some(current) => Some(self.visible_etag(current).await?),
+            None => None,
+        };
+        let matching = |tags: &[Etag]| current.filter(|_| visible.is_some_and(|etag| tags.contains(&etag)));
         let only = |version: Option<&Attributes>| Some(EtagCondition::OneOf(Vec::from_iter(version.map(|it| it.etag))));
         if let Some(EtagCondition::OneOf(tags)) = &conditions.if_match {
             conditions.if_match = only(matching(tags));
@@ -172,7 +202,7 @@ impl KeyManager {
                 conditions.if_match = only(current);
             }
         }
-        conditions
+        Ok(conditions)
     }
 }
 
@@ -191,7 +221,7 @@ impl ObjectStore {
         }
         let row = query::version(&self.stripes.client.read().await?, bucket, key, version)?;
         let current = row.as_ref().and_then(ObjectRow::object).map(|(attributes, _)| attributes);
-        Ok(self.data_keys.stored_conditions(conditions, current, encrypts))
+        self.data_keys.stored_conditions(conditions, current, encrypts).await
     }
 
     /// The error for a write whose stored conditions were false. `requested` are the client's conditions.
@@ -209,19 +239,22 @@ impl ObjectStore {
             Ok(row) => row,
             Err(error) => return error,
         };
-        let encrypted =
-            row.as_ref().and_then(ObjectRow::object).filter(|(attributes, _)| attributes.encryption.is_some());
-        let still_holds = encrypted.is_some_and(|(attributes, _)| {
-            let etag = self.data_keys.visible_etag(attributes);
-            let matches = |condition: &EtagCondition| match condition {
-                EtagCondition::Any => true,
-                EtagCondition::OneOf(etags) => etags.contains(&etag),
-            };
-            requested.if_match.as_ref().is_none_or(matches)
-                && !requested.if_none_match.as_ref().is_some_and(matches)
-                && requested.size.is_none_or(|size| size == attributes.size)
-                && requested.modified.is_none()
-        });
+        let current = row.as_ref().and_then(ObjectRow::object);
+        let Some((attributes, _)) = current.filter(|(attributes, _)| attributes.encryption.is_some()) else {
+            return ObjectError::PreconditionFailed;
+        };
+        let etag = match self.data_keys.visible_etag(attributes).await {
+            Ok(etag) => etag,
+            Err(error) => return error,
+        };
+        let matches = |condition: &EtagCondition| match condition {
+            EtagCondition::Any => true,
+            EtagCondition::OneOf(etags) => etags.contains(&etag),
+        };
+        let still_holds = requested.if_match.as_ref().is_none_or(matches)
+            && !requested.if_none_match.as_ref().is_some_and(matches)
+            && requested.size.is_none_or(|size| size == attributes.size)
+            && requested.modified.is_none();
         if still_holds { ObjectError::ConditionalConflict } else { ObjectError::PreconditionFailed }
     }
 }

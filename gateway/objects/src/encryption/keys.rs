@@ -6,6 +6,8 @@
 //! ```
 
 use core::fmt;
+use std::path::PathBuf;
+use std::sync::{Arc, PoisonError, RwLock};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -13,6 +15,8 @@ use cairn_core::{DataKey, Entropy};
 use cairn_iam::secrets;
 use cairn_state_machine::rows::encryption::MASTER_KEY_NAME_BYTES_MAX;
 use zeroize::Zeroizing;
+
+use crate::encryption::key_service::ExternalKeys;
 
 /// A key that wraps data keys. It is zeroized on drop and hidden from `Debug` output.
 #[derive(Clone)]
@@ -28,6 +32,16 @@ impl WrappingKey {
     /// Derives the wrapping key from an SSE-C key.
     pub fn from_customer_key(key: &[u8; 32]) -> Self {
         Self(Zeroizing::new(blake3::derive_key("cairn 2026 data keys sealed by customers' keys v1", key)))
+    }
+
+    pub(super) fn from_intermediate_key(key: &[u8; 32]) -> Self {
+        Self(Zeroizing::new(blake3::derive_key("cairn 2026 data keys wrapped by intermediate keys v1", key)))
+    }
+
+    /// Identifies the key without revealing it.
+    pub fn fingerprint(&self) -> String {
+        let hash = blake3::derive_key("cairn 2026 master key fingerprints v1", &self.0[..]);
+        blake3::Hash::from(hash).to_hex()[..8].to_owned()
     }
 
     pub fn wrap(&self, data: &DataKey, entropy: &dyn Entropy) -> Vec<u8> {
@@ -47,9 +61,15 @@ pub struct MasterKey {
     pub wrapping: WrappingKey,
 }
 
-/// The master keys of a node. Without any, only SSE-C is available.
+/// The master keys of a node. Without any, only SSE-C is available. Clones share the keys.
 #[derive(Clone, Default)]
-pub struct MasterKeys(Vec<MasterKey>);
+pub struct MasterKeys {
+    local: Arc<RwLock<Arc<[MasterKey]>>>,
+    /// The key file, for reloading it.
+    pub path: Option<PathBuf>,
+    /// Holds every key that is not in the file.
+    pub external: Option<Arc<ExternalKeys>>,
+}
 
 /// The master key file is invalid. Messages never quote its contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -66,6 +86,11 @@ pub enum MasterKeysError {
     #[error("the file contains no key")]
     Empty,
 }
+
+/// A reloaded file has another key under a name that is in use.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("master key {0} differs from the loaded key of that name: restore it, and give the new key a new name")]
+pub struct KeyChanged(String);
 
 impl MasterKeys {
     pub fn parse(text: &str) -> Result<Self, MasterKeysError> {
@@ -88,7 +113,23 @@ impl MasterKeys {
             }
             keys.push(MasterKey { name: name.to_owned(), wrapping: WrappingKey::from_master_key(&key) });
         }
-        if keys.is_empty() { Err(MasterKeysError::Empty) } else { Ok(Self(keys)) }
+        if keys.is_empty() {
+            return Err(MasterKeysError::Empty);
+        }
+        Ok(Self { local: Arc::new(RwLock::new(keys.into())), path: None, external: None })
+    }
+
+    /// Replaces the keys from the key file with those of `reloaded`.
+    pub fn replace(&self, reloaded: &Self) -> Result<(), KeyChanged> {
+        let new = reloaded.local();
+        let mut loaded = self.local.write().unwrap_or_else(PoisonError::into_inner);
+        for key in new.iter() {
+            if loaded.iter().any(|old| old.name == key.name && old.wrapping.0 != key.wrapping.0) {
+                return Err(KeyChanged(key.name.clone()));
+            }
+        }
+        *loaded = new;
+        Ok(())
     }
 
     /// Generates a random key, formatted as a line of the key file.
@@ -99,23 +140,30 @@ impl MasterKeys {
         Zeroizing::new(format!("{name} {}\n", text.as_str()))
     }
 
-    /// The default key.
-    pub fn first(&self) -> Option<&MasterKey> {
-        self.0.first()
+    /// The keys from the key file, in its order.
+    pub fn local(&self) -> Arc<[MasterKey]> {
+        self.local.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub fn named(&self, name: &str) -> Option<&MasterKey> {
-        self.0.iter().find(|key| key.name == name)
+    /// The name of the key for requests that name none.
+    pub fn default_name(&self) -> Option<String> {
+        let external = self.external.as_ref().and_then(|external| external.default_key.clone());
+        external.or_else(|| Some(self.local().first()?.name.clone()))
+    }
+
+    /// A key from the key file.
+    pub fn named(&self, name: &str) -> Option<WrappingKey> {
+        self.local().iter().find(|key| key.name == name).map(|key| key.wrapping.clone())
     }
 }
 
 impl fmt::Debug for MasterKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.0.iter().map(|key| &key.name)).finish()
+        f.debug_list().entries(self.local().iter().map(|key| &key.name)).finish()
     }
 }
 
-fn is_valid_name(name: &str) -> bool {
+pub fn is_valid_name(name: &str) -> bool {
     name.len() <= MASTER_KEY_NAME_BYTES_MAX
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
@@ -139,14 +187,23 @@ mod tests {
         let entropy = SeededEntropy::new(1);
         let generated = MasterKeys::generate_line("key-2", &*entropy);
         let keys = MasterKeys::parse(&format!("# of 2026\n\n  key-1\t{KEY} \r\n{}", generated.as_str())).unwrap();
-        assert_eq!(keys.first().unwrap().name, "key-1");
+        assert_eq!(keys.default_name().unwrap(), "key-1");
         assert_eq!(format!("{keys:?}"), r#"["key-1", "key-2"]"#, "names only");
         assert!(keys.named("key-3").is_none());
         let data = DataKey::generate(&*entropy);
-        let wrapped = keys.named("key-2").unwrap().wrapping.wrap(&data, &*entropy);
-        assert!(keys.first().unwrap().wrapping.unwrap_key(&wrapped).is_none());
+        let wrapped = keys.named("key-2").unwrap().wrap(&data, &*entropy);
+        assert!(keys.named("key-1").unwrap().unwrap_key(&wrapped).is_none());
         let reparsed = MasterKeys::parse(&generated).unwrap();
-        assert_eq!(reparsed.first().unwrap().wrapping.unwrap_key(&wrapped).unwrap().as_bytes(), data.as_bytes());
+        assert_eq!(reparsed.named("key-2").unwrap().unwrap_key(&wrapped).unwrap().as_bytes(), data.as_bytes());
+    }
+
+    #[test]
+    fn reload_cannot_change_the_key_of_a_name() {
+        let keys = MasterKeys::parse(&format!("a {KEY}")).unwrap();
+        let changed = MasterKeys::parse(&MasterKeys::generate_line("a", &*SeededEntropy::new(1))).unwrap();
+        assert_eq!(keys.replace(&changed), Err(KeyChanged("a".into())));
+        keys.clone().replace(&MasterKeys::parse(&format!("b {KEY}\na {KEY}")).unwrap()).unwrap();
+        assert_eq!(keys.default_name().unwrap(), "b");
     }
 
     #[test]

@@ -123,7 +123,8 @@ impl<'r> SignatureFields<'r> {
 
     fn by_query(headers: &HeaderMap, pairs: &'r [Pair<'r>]) -> Option<Self> {
         // Any additional `x-amz-*` parameter represents a header.
-        if pairs.iter().filter(|pair| is_amz_parameter(pair)).count() != PARAMETERS.len()
+        if pairs.iter().filter(|pair| is_amz_parameter(pair) && pair.name != "X-Amz-Security-Token").count()
+            != PARAMETERS.len()
             || headers.contains_key(PAYLOAD)
         {
             return None;

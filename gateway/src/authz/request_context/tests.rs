@@ -1,9 +1,12 @@
 //! Tests of policy parsing and evaluation with real request contexts.
 
-use cairn_core::WallTime;
-use cairn_iam::Identity;
+use cairn_core::{LogIndex, WallTime};
+use cairn_iam::entity::Stored;
 use cairn_iam::matching::{StepBudget, wildcard_match};
-use cairn_iam::policy::{Effect, POLICY_BYTES_MAX, Policy};
+use cairn_iam::policy::{self, Caller, POLICY_BYTES_MAX, Policy, PolicyKind};
+use cairn_iam::{Principal, Request};
+use cairn_state_machine::MapRows;
+use cairn_state_machine::rows::identity::{Detail, Entity, EntityId, EntityRow};
 use http::{HeaderMap, Uri};
 use s3s::S3Result;
 
@@ -11,12 +14,32 @@ use crate::authz::request_context::RequestContext;
 use crate::http::peer::Peer;
 use crate::protocol::error::GatewayError;
 
-fn user(name: &str) -> Identity {
-    Identity::User { id: format!("{name:0>64}"), access_key: format!("AK{name}"), root: false }
+fn user(name: &str) -> Principal {
+    let entity = Entity::new(EntityId::DEFAULT_ACCOUNT, name, Detail::User);
+    let row = EntityRow { entity, created: WallTime(0), changed: LogIndex(0), sessions_revoked: None, counts: None };
+    Principal::simulate(&MapRows::default(), Stored { id: EntityId(1 << 63), row }, drop).unwrap()
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    NoMatch,
+    Allow,
+    Deny,
+}
+
+fn effect_in(policy: &Policy, action: &str, resource: &str, context: &RequestContext<'_>) -> Effect {
+    let (action, resource) = (&format!("s3:{}", action.to_lowercase()), &format!("arn:aws:s3:::{resource}"));
+    let request = Request { action, resource, account: EntityId::DEFAULT_ACCOUNT, context };
+    match policy.effect(Caller::Principal(context.principal), &request, &mut policy.budget()) {
+        policy::Effect::NoMatch => Effect::NoMatch,
+        policy::Effect::Allow(..) => Effect::Allow,
+        policy::Effect::Deny(_) | policy::Effect::TooComplex => Effect::Deny,
+    }
 }
 
 fn parse(document: &str, bucket: &str) -> S3Result<Policy> {
-    Ok(Policy::parse(document, bucket, drop).map_err(GatewayError::from)?)
+    Ok(Policy::parse(document, PolicyKind::Bucket(bucket), EntityId::DEFAULT_ACCOUNT, drop)
+        .map_err(GatewayError::from)?)
 }
 
 fn policy(statements: &str) -> S3Result<Policy> {
@@ -26,16 +49,16 @@ fn policy(statements: &str) -> S3Result<Policy> {
 const ALLOW: &str =
     r#"{"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::bucket/a*"}"#;
 
-fn request_context<'r>(uri: &'r Uri, headers: &'r HeaderMap, identity: &'r Identity) -> RequestContext<'r> {
+fn request_context<'r>(uri: &'r Uri, headers: &'r HeaderMap, identity: &'r Principal) -> RequestContext<'r> {
     let peer = Some(Peer { address: "10.1.2.3".parse().unwrap(), secure: false });
     let now = WallTime(1_767_268_800_000);
     let tags = Some(vec![("team".into(), "a".into())]);
     RequestContext { tags, ..RequestContext::new("GetObject", uri, headers, identity, peer, now) }
 }
 
-fn effect(policy: &Policy, identity: &Identity, action: &str, resource: &str) -> Effect {
+fn effect(policy: &Policy, identity: &Principal, action: &str, resource: &str) -> Effect {
     let (uri, headers) = (Uri::from_static("/?prefix=a/b"), HeaderMap::new());
-    policy.effect(identity, action, resource, &request_context(&uri, &headers, identity))
+    effect_in(policy, action, resource, &request_context(&uri, &headers, identity))
 }
 
 #[test]
@@ -54,7 +77,7 @@ fn malformed_policy_is_rejected() {
         ("s3:GetObject", "ec2:Run"),
         ("arn:aws:s3:::bucket/a*", "arn:aws:s3:::other/a*"),
         ("arn:aws:s3:::bucket/a*", "bucket"),
-        ("bucket/a*", "bucket/${aws:username}/*"),
+        ("bucket/a*", "bucket/${aws:MadeUp}/*"),
         (r#"a*""#, r#"a*", "Wish": 1"#),
         (r#"a*""#, r#"a*", "Condition": {"StringIs": {"s3:prefix": "a"}}"#),
         (r#"a*""#, r#"a*", "Condition": {"StringEquals": {"aws:MadeUp": "a"}}"#),
@@ -73,14 +96,11 @@ fn malformed_policy_is_rejected() {
 
 #[test]
 fn matching_statements_apply_and_deny_wins() {
-    let deny = r#"{"Effect": "Deny", "Principal": {"AWS": ["arn:aws:iam::9:user/AKb"]}, "Action": ["s3:Get*"], "Resource": "arn:aws:s3:::bucket/*"}"#;
-    let but = format!(
-        r#"{{"Effect": "Deny", "NotPrincipal": {{"CanonicalUser": "{:0>64}"}}, "Action": "s3:PutObject", "Resource": "arn:aws:s3:::bucket/*"}}"#,
-        "a"
-    );
-    let policy = policy(&[ALLOW, deny, &but].join(",")).unwrap();
+    let deny = r#"{"Effect": "Deny", "Principal": {"AWS": ["arn:aws:iam::000000000000:user/b"]}, "Action": ["s3:Get*"], "Resource": "arn:aws:s3:::bucket/*"}"#;
+    let but = r#"{"Effect": "Deny", "NotPrincipal": {"AWS": ["arn:aws:iam:::user/a", "000000000000"]}, "Action": "s3:PutObject", "Resource": "arn:aws:s3:::bucket/*"}"#;
+    let policy = policy(&[ALLOW, deny, but].join(",")).unwrap();
     for (identity, action, resource, expected) in [
-        (Identity::Anonymous, "GetObject", "bucket/abc", Effect::Allow),
+        (Principal::ANONYMOUS, "GetObject", "bucket/abc", Effect::Allow),
         (user("a"), "GetObject", "bucket/abc", Effect::Allow),
         (user("a"), "getobject", "bucket/abc", Effect::Allow),
         (user("a"), "GetObject", "bucket/b", Effect::NoMatch),
@@ -89,11 +109,14 @@ fn matching_statements_apply_and_deny_wins() {
         (user("b"), "GetObjectAcl", "bucket/b", Effect::Deny),
         (user("a"), "PutObject", "bucket/abc", Effect::NoMatch),
         (user("b"), "PutObject", "bucket/abc", Effect::Deny),
-        (Identity::Anonymous, "PutObject", "bucket/abc", Effect::Deny),
+        (Principal::ANONYMOUS, "PutObject", "bucket/abc", Effect::Deny),
     ] {
         assert_eq!(effect(&policy, &identity, action, resource), expected, "{identity:?} {action} {resource}");
     }
-    assert!(policy.may_allow(&user("a"), "GetObject") && !policy.may_allow(&user("a"), "PutObject"));
+    assert!(
+        policy.may_allow(Caller::Principal(&user("a")), "s3:GetObject")
+            && !policy.may_allow(Caller::Principal(&user("a")), "s3:PutObject")
+    );
 }
 
 #[test]
@@ -136,7 +159,7 @@ fn condition_operators_evaluate_correctly() {
         for (allows, effect) in [(true, Effect::Allow), (false, Effect::Deny)] {
             let statement = ALLOW.replace(r#"a*""#, &format!(r#"a*", "Condition": {condition}"#));
             let statement = if allows { statement } else { statement.replace("Allow", "Deny") };
-            let found = policy(&statement).unwrap().effect(&identity, "GetObject", "bucket/a", &context);
+            let found = effect_in(&policy(&statement).unwrap(), "GetObject", "bucket/a", &context);
             assert_eq!(found, if expected { effect } else { Effect::NoMatch }, "{condition}");
         }
     }
@@ -151,7 +174,7 @@ fn secure_transport_condition_denies_plaintext() {
     for (secure, expected) in [(true, Effect::Allow), (false, Effect::Deny)] {
         let peer = Some(Peer { address: "10.1.2.3".parse().unwrap(), secure });
         let request_context = RequestContext { peer, ..request_context(&uri, &headers, &identity) };
-        assert_eq!(policy.effect(&identity, "GetObject", "bucket/a", &request_context), expected, "{secure}");
+        assert_eq!(effect_in(&policy, "GetObject", "bucket/a", &request_context), expected, "{secure}");
     }
 }
 
@@ -161,8 +184,7 @@ fn unknown_condition_value_fails_closed() {
     let request_context =
         RequestContext { operation: "PutObjectTagging", ..request_context(&uri, &headers, &identity) };
     let statement = ALLOW.replace(r#"a*""#, r#"a*", "Condition": {"StringEquals": {"s3:RequestObjectTag/k": "v"}}"#);
-    let effect =
-        |statement: &str| policy(statement).unwrap().effect(&identity, "GetObject", "bucket/a", &request_context);
+    let effect = |statement: &str| effect_in(&policy(statement).unwrap(), "GetObject", "bucket/a", &request_context);
     assert_eq!(effect(&statement), Effect::NoMatch);
     assert_eq!(effect(&statement.replace("Allow", "Deny")), Effect::Deny);
 }
@@ -176,10 +198,10 @@ fn service_principal_never_matches() {
     let full = bare.replace(r#"a*""#, &format!(r#"a*", "Condition": {{{conditions}}}"#));
     for statement in [&bare, &full, &full.replace("logging.s3.amazonaws.com", "*")] {
         let policy = policy(&statement.replace(r#""Service": "*""#, r#""AWS": "*""#)).unwrap();
-        assert_eq!(policy.effect(&identity, "GetObject", "bucket/a", &context), Effect::NoMatch, "{statement}");
+        assert_eq!(effect_in(&policy, "GetObject", "bucket/a", &context), Effect::NoMatch, "{statement}");
     }
     let others = bare.replace("Allow", "Deny").replace("Principal", "NotPrincipal");
-    assert_eq!(policy(&others).unwrap().effect(&identity, "GetObject", "bucket/a", &context), Effect::Deny);
+    assert_eq!(effect_in(&policy(&others).unwrap(), "GetObject", "bucket/a", &context), Effect::Deny);
 }
 
 #[test]
@@ -190,7 +212,7 @@ fn policy_is_public_if_it_allows_any_principal_from_any_address() {
     assert!(public(r#", "Condition": {"IpAddress": {"aws:SourceIp": "0.0.0.0/0"}}"#));
     assert!(!public(r#", "Condition": {"IpAddress": {"aws:SourceIp": "10.0.0.0/32"}}"#));
     assert!(!policy(&ALLOW.replace("Allow", "Deny")).unwrap().is_public());
-    let one = ALLOW.replace(r#""*""#, r#"{"AWS": "arn:aws:iam::9:user/AKa"}"#);
+    let one = ALLOW.replace(r#""*""#, r#"{"AWS": "arn:aws:iam::000000000000:user/a"}"#);
     assert!(!policy(&one).unwrap().is_public());
 }
 
@@ -217,8 +239,8 @@ fn effect_with_referers(effect: &str, operator: &str, values: &[String], referer
     });
     let policy = policy(&format!("{ALLOW}, {conditional}")).unwrap();
     let headers = referers.iter().map(|referer| (http::header::REFERER, referer.parse().unwrap())).collect();
-    let (uri, identity) = (Uri::from_static("/"), Identity::Anonymous);
-    policy.effect(&identity, "GetObject", "bucket/a", &request_context(&uri, &headers, &identity))
+    let (uri, identity) = (Uri::from_static("/"), Principal::ANONYMOUS);
+    effect_in(&policy, "GetObject", "bucket/a", &request_context(&uri, &headers, &identity))
 }
 
 #[test]

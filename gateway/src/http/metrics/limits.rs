@@ -16,6 +16,7 @@ pub struct LimitMetrics {
     evictions: Labelled,
     rejections: Labelled,
     timeouts: Labelled,
+    throttled: Labelled,
 }
 
 /// What a client was evicted from or refused.
@@ -51,12 +52,13 @@ impl Resource {
 impl Default for LimitMetrics {
     /// Every series exists from the start, so that a rate includes the first event.
     fn default() -> Self {
-        let (connections, reserved_bytes, panics, evictions, rejections, timeouts) = Default::default();
-        let metrics = Self { connections, reserved_bytes, panics, evictions, rejections, timeouts };
+        let (connections, reserved_bytes, panics, evictions, rejections, timeouts, throttled) = Default::default();
+        let metrics = Self { connections, reserved_bytes, panics, evictions, rejections, timeouts, throttled };
         let _series = (
             [Resource::Connection, Resource::Stream, Resource::Memory].map(|resource| metrics.evictions(resource)),
             [Resource::Connection, Resource::Stream].map(|resource| metrics.rejections(resource)),
             [Phase::Idle, Phase::RequestBody, Phase::Response].map(|phase| metrics.timeouts(phase)),
+            ["caller", "account", "bucket"].map(|scope| metrics.throttled(scope)),
         );
         metrics
     }
@@ -82,6 +84,11 @@ impl LimitMetrics {
         self.timeouts.get_or_create(&[("phase", name)]).clone()
     }
 
+    /// Requests that exceeded the rate limit of a `caller` (user or role), an `account` or a `bucket`.
+    pub fn throttled(&self, scope: &'static str) -> Counter {
+        self.throttled.get_or_create(&[("scope", scope)]).clone()
+    }
+
     pub(super) fn register(&self, registry: &mut Registry) {
         registry.register("connections", "Open client connections", self.connections.clone());
         registry.register("reserved_bytes", "Memory reserved by requests", self.reserved_bytes.clone());
@@ -92,5 +99,6 @@ impl LimitMetrics {
         registry.register("rejections", rejections, self.rejections.clone());
         let timeouts = "Connections and requests ended because the client was idle or too slow";
         registry.register("timeouts", timeouts, self.timeouts.clone());
+        registry.register("throttled_requests", "Requests refused by a rate limit", self.throttled.clone());
     }
 }

@@ -70,7 +70,7 @@ pub fn authenticate(
         return LocalCaller::Rejected;
     }
     let secret = match AccessKeyRow::get(rows, &signature.access_key.to_owned()) {
-        Ok(Some(row)) if row.root => {
+        Ok(Some(row)) if row.is_root() && row.active => {
             cipher.decrypt(signature.access_key, &row.encrypted_secret).map_err(|error| error.to_string())
         }
         Ok(_) => return LocalCaller::Rejected,
@@ -92,7 +92,7 @@ pub fn authenticate(
 pub fn denied() -> HttpResponse {
     response::from_error(s3_error!(
         AccessDenied,
-        "The admin API requires a root access key. The key was checked against this node's local state, \
+        "Without a quorum, the admin API requires a root access key. The key was checked against this node's local state, \
          which may be stale."
     ))
 }

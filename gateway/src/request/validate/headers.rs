@@ -14,6 +14,7 @@ const COMMON_HEADERS: &[&str] = &[
     "x-amz-content-sha256",
     "x-amz-date",
     "x-amz-expected-bucket-owner",
+    "x-amz-security-token",
     "x-amz-user-agent",
 ];
 
@@ -25,9 +26,6 @@ pub fn validate(spec: &OperationSpec, headers: &HeaderMap) -> S3Result<()> {
         let name = name.as_str();
         if !name.starts_with("x-amz-") {
             continue;
-        }
-        if name == "x-amz-security-token" {
-            return Err(s3_error!(InvalidToken, "Session tokens are not implemented."));
         }
         if !is_supported(spec, name) {
             // As on AWS, encryption can be specified only when an object is created.
@@ -119,7 +117,7 @@ mod tests {
         for operation in ["GetObject", "HeadObject", "DeleteObject", "PutBucketTagging"] {
             assert_eq!(code(operation, METHOD_HEADER, "AES256").as_deref(), Some("InvalidArgument"), "{operation}");
         }
-        assert_eq!(code("GetObject", "x-amz-security-token", "t").as_deref(), Some("InvalidToken"));
+        assert_eq!(code("GetObject", "x-amz-security-token", "t"), None);
     }
 
     #[test]

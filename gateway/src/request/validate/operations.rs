@@ -250,6 +250,7 @@ const OPERATIONS: &[OperationSpec] = &[
     OperationSpec { name: "GetBucketCors", query: &["cors"], headers: &[], body: BodyKind::None },
     OperationSpec { name: "PutBucketCors", query: &["cors"], headers: &[], body: DOCUMENT },
     OperationSpec { name: "DeleteBucketCors", query: &["cors"], headers: &[], body: BodyKind::None },
+    OperationSpec { name: "GetBucketLogging", query: &["logging"], headers: &[], body: BodyKind::None },
     OperationSpec { name: "PutBucketLogging", query: &["logging"], headers: &[], body: DOCUMENT },
     OperationSpec {
         name: "PutBucketNotificationConfiguration",

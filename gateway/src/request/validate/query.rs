@@ -14,6 +14,7 @@ const SIGNATURE_PARAMETERS: &[&str] = &[
     "X-Amz-Credential",
     "X-Amz-Date",
     "X-Amz-Expires",
+    "X-Amz-Security-Token",
     "X-Amz-Signature",
     "X-Amz-SignedHeaders",
     "x-id",
@@ -30,9 +31,6 @@ const IGNORED_EXTENSIONS: &[(&str, &str)] = &[
 
 pub fn validate(spec: &OperationSpec, query: &str) -> S3Result<()> {
     for Pair { name, .. } in query_string::pairs(query)? {
-        if name == "X-Amz-Security-Token" {
-            return Err(s3_error!(InvalidToken, "Session tokens are not implemented."));
-        }
         let sent: &str = name.as_ref();
         let supported = spec.query.contains(&sent) || SIGNATURE_PARAMETERS.contains(&sent);
         if !supported && !IGNORED_EXTENSIONS.contains(&(spec.name, sent)) {
@@ -86,7 +84,7 @@ mod tests {
         ] {
             assert_eq!(code(operation, query), None, "{operation} ?{query}");
         }
-        assert_eq!(code("GetObject", "X-Amz-Security-Token=x").as_deref(), Some("InvalidToken"));
+        assert_eq!(code("GetObject", "X-Amz-Security-Token=x"), None);
         assert_eq!(code("GetObject", "a%2").as_deref(), Some("InvalidURI"));
     }
 }

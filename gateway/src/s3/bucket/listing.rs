@@ -9,6 +9,7 @@ use cairn_objects::checksum;
 use cairn_state_machine::RowError;
 use cairn_state_machine::rows::acl::Acl;
 use cairn_state_machine::rows::object::Attributes;
+use cairn_state_machine::rows::object::ObjectRow;
 use s3s::dto::{ChecksumAlgorithm, ChecksumType, EncodingType, ListObjectsInput, ListObjectsV2Input, Owner};
 use s3s::{S3Result, s3_error};
 
@@ -48,26 +49,27 @@ struct Page {
 /// The owner of an object: the one in its ACL, or else the bucket owner.
 pub fn owner_for(acl: Option<&Acl>, bucket_owner: &Owner) -> Owner {
     let writer = acl.and_then(|acl| acl.owner.as_deref());
-    // Objects written by root belong to the bucket owner, so root never appears here.
-    writer.map_or_else(|| bucket_owner.clone(), |writer| grants::owner_to_s3(writer, ""))
+    writer.map_or_else(|| bucket_owner.clone(), grants::owner_to_s3)
 }
 
 impl ListParams<'_> {
-    fn page(self, context: &Context, decision: &Decision) -> Result<Page, GatewayError> {
+    async fn page(self, context: &Context, decision: &Decision) -> Result<Page, GatewayError> {
         let (view, bucket) = (decision.view().clone(), decision.bucket());
         let ListPage { mut entries, next } = query::list(&view, &self.request(bucket))?;
+        let mut rows: Vec<&mut ObjectRow> = Vec::with_capacity(entries.len());
         for entry in &mut entries {
             if let ListEntry::Object { row, .. } = entry {
-                context.objects.keys().reveal_etag(row);
+                rows.push(row);
             }
         }
+        context.objects.keys().reveal_etags(rows).await?;
         let url_encoded = self.url_encoded || !entries.iter().all(|entry| names::fits_xml(name_of(entry)));
         Ok(Page {
             url_encoded,
             entries,
             next,
             view,
-            owner: self.owner.then(|| context.owner_of(&decision.target().row)),
+            owner: self.owner.then(|| grants::owner_to_s3(&decision.target().row.owner)),
         })
     }
 
@@ -180,14 +182,18 @@ fn marker_text(start: &ListStart) -> &str {
     }
 }
 
-pub fn list(context: &Context, decision: &Decision, input: ListObjectsInput) -> Result<PrebuiltBody, GatewayError> {
+pub async fn list(
+    context: &Context,
+    decision: &Decision,
+    input: ListObjectsInput,
+) -> Result<PrebuiltBody, GatewayError> {
     let (prefix, delimiter) =
         (input.prefix.as_deref().unwrap_or_default(), non_empty_parameter(input.delimiter.as_deref()));
     let sent = [input.prefix.as_deref(), input.delimiter.as_deref(), input.marker.as_deref()];
     let (url_encoded, max_keys) = (is_encoded(input.encoding_type.as_ref(), &sent)?, page_size(input.max_keys)?);
     let start = non_empty_parameter(input.marker.as_deref()).map(|marker| start_after(marker, prefix, delimiter));
     let params = ListParams { prefix, delimiter, start, max_keys, url_encoded, owner: true };
-    let page = params.page(context, decision)?;
+    let page = params.page(context, decision).await?;
     let mut document = ListingWriter::begin(page.entries.len(), page.url_encoded);
     document.text("Name", Some(&input.bucket));
     document.key("Prefix", Some(prefix));
@@ -202,7 +208,7 @@ pub fn list(context: &Context, decision: &Decision, input: ListObjectsInput) -> 
     Ok(document.end())
 }
 
-pub fn list_v2(
+pub async fn list_v2(
     context: &Context,
     decision: &Decision,
     input: ListObjectsV2Input,
@@ -221,7 +227,7 @@ pub fn list_v2(
     };
     let owner = input.fetch_owner.unwrap_or(false);
     let params = ListParams { prefix, delimiter, start, max_keys, url_encoded, owner };
-    let page = params.page(context, decision)?;
+    let page = params.page(context, decision).await?;
     let mut document = ListingWriter::begin(page.entries.len(), page.url_encoded);
     document.text("Name", Some(&input.bucket));
     document.key("Prefix", Some(prefix));

@@ -1,23 +1,16 @@
 //! Accepts PUTs that disable an unsupported bucket feature.
 //!
-//! S3 has no DELETE for logging, notifications, acceleration, ABAC or Requester Pays. Clients put an empty or default
+//! S3 has no DELETE for notifications, acceleration, ABAC or Requester Pays. Clients put an empty or default
 //! configuration instead, which succeeds here and changes nothing. Enabling a feature fails with NotImplemented.
 
 use s3s::dto::{
-    AbacStatus, AccelerateConfiguration, BucketAbacStatus, BucketAccelerateStatus, BucketLoggingStatus,
-    NotificationConfiguration, Payer, RequestPaymentConfiguration,
+    AbacStatus, AccelerateConfiguration, BucketAbacStatus, BucketAccelerateStatus, NotificationConfiguration, Payer,
+    RequestPaymentConfiguration,
 };
 use s3s::{S3Error, S3Result, s3_error};
 
 fn not_implemented(what: &str) -> S3Error {
     s3_error!(NotImplemented, "{what} is not implemented.")
-}
-
-pub fn logging(configuration: &BucketLoggingStatus) -> S3Result<()> {
-    match configuration.logging_enabled {
-        None => Ok(()),
-        Some(_) => Err(not_implemented("Server access logging")),
-    }
 }
 
 pub fn notification(configuration: &NotificationConfiguration) -> S3Result<()> {
@@ -70,7 +63,6 @@ mod tests {
 
     #[test]
     fn only_default_configurations_are_accepted() {
-        assert_eq!(code(logging(&BucketLoggingStatus::default())), None);
         assert_eq!(code(notification(&NotificationConfiguration::default())), None);
         let enabled = NotificationConfiguration {
             event_bridge_configuration: Some(EventBridgeConfiguration::default()),

@@ -1,7 +1,7 @@
 //! GetBucketPolicy, PutBucketPolicy and GetBucketPolicyStatus. [`cairn_iam::policy`] evaluates policies.
 
 use cairn_iam::acl;
-use cairn_iam::policy::Policy;
+use cairn_iam::policy::{Policy, PolicyKind};
 use cairn_objects::transfer;
 use cairn_state_machine::operation::Operation;
 use cairn_state_machine::rows::config::{BucketConfig, ConfigKind};
@@ -32,8 +32,10 @@ pub fn status(decision: &Decision) -> Result<GetBucketPolicyStatusOutput, Gatewa
 
 pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketPolicyInput) -> Result<(), GatewayError> {
     let change = |decision: &Decision| {
-        let policy = Policy::parse(&input.policy, decision.target().row.name.as_str(), transfer::charge)?;
-        if decision.bucket_access()?.block.block_policy && policy.is_public() {
+        let (kind, bucket_access) =
+            (PolicyKind::Bucket(decision.target().row.name.as_str()), decision.bucket_access()?);
+        let policy = Policy::parse(&input.policy, kind, bucket_access.account, transfer::charge)?;
+        if bucket_access.block.block_policy && policy.is_public() {
             return Err(s3_error!(AccessDenied, "Public policies are blocked by the BlockPublicPolicy setting.").into());
         }
         Ok(Operation::PutBucketConfig { id: decision.bucket(), config: BucketConfig::Policy(input.policy.clone()) })

@@ -1,4 +1,4 @@
-//! GET and DELETE of bucket configurations that are not implemented, such as replication and logging.
+//! GET and DELETE of bucket configurations that are not implemented, such as replication and inventory.
 //!
 //! No bucket can have these configurations, so the responses are those that S3 gives for an unconfigured bucket. The
 //! PUT operations fail with NotImplemented, except for the no-ops in [`crate::s3::bucket::noop_put`].
@@ -22,8 +22,6 @@ macro_rules! table {
             "DeleteBucketReplication" ["replication"] BodyKind::None,
                 delete_bucket_replication(DeleteBucketReplicationInput)
                 -> DeleteBucketReplicationOutput = Ok(DeleteBucketReplicationOutput {});
-            "GetBucketLogging" ["logging"] BodyKind::None, get_bucket_logging(GetBucketLoggingInput)
-                -> GetBucketLoggingOutput = Ok(GetBucketLoggingOutput::default());
             "GetBucketNotificationConfiguration" ["notification"] BodyKind::None,
                 get_bucket_notification_configuration(GetBucketNotificationConfigurationInput)
                 -> GetBucketNotificationConfigurationOutput = Ok(GetBucketNotificationConfigurationOutput::default());

@@ -5,6 +5,7 @@ use cairn_metadata::View;
 use cairn_metadata::query::{self, VersionEntry, VersionPage, VersionRequest, VersionStart};
 use cairn_state_machine::RowError;
 use cairn_state_machine::operation::VersionChoice;
+use cairn_state_machine::rows::object::ObjectRow;
 use s3s::dto::{
     CommonPrefix, DeleteMarkerEntry, ListObjectVersionsInput, ListObjectVersionsOutput, ObjectVersion, Owner,
 };
@@ -13,6 +14,7 @@ use s3s::s3_error;
 use crate::authz::decision::Decision;
 use crate::context::Context;
 use crate::protocol::error::GatewayError;
+use crate::protocol::grants;
 use crate::protocol::names;
 use crate::s3::bucket::listing::{self, encoded, non_empty, non_empty_parameter};
 use crate::s3::object::storage_class;
@@ -20,7 +22,7 @@ use crate::s3::object::storage_class;
 /// Sorts before every real version of a key.
 const NEWER_THAN_ANY: VersionId = VersionId { index: LogIndex(u64::MAX), ordinal: u16::MAX };
 
-pub fn list(
+pub async fn list(
     context: &Context,
     decision: &Decision,
     input: ListObjectVersionsInput,
@@ -35,13 +37,15 @@ pub fn list(
         Marker { key: non_empty_parameter(input.key_marker.as_deref()), version: input.version_id_marker.as_deref() };
     let start_after = marker.start(view, bucket, prefix, delimiter)?;
     let mut page = query::list_versions(view, &VersionRequest { bucket, prefix, delimiter, start_after, limit })?;
+    let mut rows: Vec<&mut ObjectRow> = Vec::with_capacity(page.entries.len());
     for entry in &mut page.entries {
         if let VersionEntry::Version { row, .. } = entry {
-            context.objects.keys().reveal_etag(row);
+            rows.push(row);
         }
     }
+    context.objects.keys().reveal_etags(rows).await?;
     let url = url || !page.entries.iter().all(|entry| names::fits_xml(name_of(entry)));
-    let mut output = to_s3(&context.owner_of(&decision.target().row), view, page, url)?;
+    let mut output = to_s3(&grants::owner_to_s3(&decision.target().row.owner), view, page, url)?;
     output.prefix = Some(encoded(prefix, url));
     output.delimiter = delimiter.map(|delimiter| encoded(delimiter, url));
     output.key_marker = Some(encoded(input.key_marker.as_deref().unwrap_or_default(), url));

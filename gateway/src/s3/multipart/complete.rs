@@ -189,9 +189,9 @@ impl Completion {
         let (view, bucket, reference, guard) =
             (decision.view(), decision.bucket(), upload_ref(&decision)?, decision.guard()?);
         let Some(row) = query::upload(view, bucket, &reference.key, reference.upload)? else {
-            return self.replay_completed(context, view, &reference);
+            return self.replay_completed(context, view, &reference).await;
         };
-        let digests = self.validate_encryption(context, &row)?;
+        let digests = self.validate_encryption(context, &row).await?;
         let mut validated = self.validate_parts(view, &reference, &row, &digests)?;
         drop(decision);
         let (etag, checksum) = (validated.etag, validated.checksum.take());
@@ -218,7 +218,7 @@ impl Completion {
     }
 
     /// Handles a missing upload. If the current version came from it, returns the original response again.
-    fn replay_completed(
+    async fn replay_completed(
         &self,
         context: &Context,
         view: &View,
@@ -229,7 +229,7 @@ impl Completion {
         match completed {
             Some((ObjectRow { version, null, .. }, attributes)) if attributes.upload == Some(upload_ref.upload) => {
                 let Attributes { etag, checksum, encryption, .. } = attributes;
-                let digests = context.objects.keys().digest_view(encryption.as_ref(), self.customer.as_ref());
+                let digests = context.objects.keys().digest_view(encryption.as_ref(), self.customer.as_ref()).await?;
                 let (etag, checksum) = (digests.etag(*etag), digests.checksum(checksum.clone()));
                 Ok(self.output((*version, *null), &etag, checksum.as_ref(), encryption.as_ref()))
             }
@@ -239,14 +239,14 @@ impl Completion {
 
     /// As on AWS, an SSE-C key is required only if a checksum was requested at creation or is sent now. A key that is
     /// sent must match that of the parts. Without the key, part checksums cannot be combined, and the object has none.
-    fn validate_encryption(&self, context: &Context, upload: &UploadRow) -> Result<DigestView, GatewayError> {
+    async fn validate_encryption(&self, context: &Context, upload: &UploadRow) -> Result<DigestView, GatewayError> {
         let stored = upload.encryption.as_ref();
         validate_repeated(&self.headers, stored)?;
         let needs_checksum = upload.checksum.is_some() || self.checksum.is_some() || self.checksum_type.is_some();
         if stored.is_some_and(|stored| stored.master.is_none()) && self.customer.is_none() && !needs_checksum {
             return Ok(DigestView::KeyUnavailable);
         }
-        Ok(DigestView::new(stored, context.objects.keys().unwrap_key(stored, self.customer.as_ref())?.as_ref()))
+        Ok(DigestView::new(stored, context.objects.keys().unwrap_key(stored, self.customer.as_ref()).await?.as_ref()))
     }
 
     /// Validates the listed parts against the stored ones.

@@ -30,13 +30,13 @@ pub async fn create(
     let mut object_headers = ObjectHeaders::take(&mut input)?;
     lock::require_future_date(object_headers.lock.as_ref(), context.clock.wall())?;
     let profile = storage_class::choose(decision.view(), bucket, &mut object_headers)?;
-    let (_, encryption, status) = WrappedDataKey::split(context.new_data_key(bucket, headers)?);
+    let (_, encryption, status) = WrappedDataKey::split(context.new_data_key(bucket, headers).await?);
     let create = |decision: &Decision| {
         let ObjectHeaders { headers: content_headers, metadata, tags, lock, class: _ } = object_headers.clone();
         Ok(Operation::CreateUpload {
             bucket,
             key: key.clone(),
-            initiator: decision.identity().id().unwrap_or(ANONYMOUS).to_owned(),
+            initiator: decision.principal().owner_id().unwrap_or(ANONYMOUS).to_owned(),
             profile,
             headers: content_headers,
             metadata,

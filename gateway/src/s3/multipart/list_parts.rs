@@ -11,6 +11,7 @@ use s3s::s3_error;
 use crate::authz::decision::Decision;
 use crate::context::Context;
 use crate::protocol::error::GatewayError;
+use crate::protocol::grants;
 use crate::protocol::names;
 use crate::s3::bucket::listing;
 use crate::s3::multipart::{FoundUpload, checksum, find, initiator};
@@ -22,7 +23,7 @@ use crate::s3::sse::request::CUSTOMER_KEY_HEADERS;
 const PAGE_MAX: i32 = 1000;
 
 /// An SSE-C key is optional, but if one is sent it must match that of the parts.
-pub fn list(
+pub async fn list(
     context: &Context,
     decision: &Decision,
     input: ListPartsInput,
@@ -44,7 +45,7 @@ pub fn list(
     if customer.is_some() {
         context.objects.keys().check_access(row.encryption.as_ref(), customer.as_ref())?;
     }
-    let digests = context.objects.keys().digest_view(row.encryption.as_ref(), customer.as_ref());
+    let digests = context.objects.keys().digest_view(row.encryption.as_ref(), customer.as_ref()).await?;
     // A marker beyond the largest part number yields an empty page.
     let after = u16::try_from(marker).unwrap_or(u16::MAX);
     let (parts, more) = match limit {
@@ -52,7 +53,7 @@ pub fn list(
         _ => query::upload_parts(view, named.upload, after, limit)?,
     };
     let next = parts.last().map_or(0, |(number, _)| i32::from(*number));
-    let owner = context.owner_of(&decision.target().row);
+    let owner = grants::owner_to_s3(&decision.target().row.owner);
     let (checksum_algorithm, checksum_type) = checksum::to_s3(row.checksum);
     let (abort_date, abort_rule_id) = context.abort_rule(view, named.bucket, &named.key, row.initiated)?.unzip();
     Ok(ListPartsOutput {
@@ -66,7 +67,7 @@ pub fn list(
         max_parts: Some(max_parts),
         is_truncated: Some(more),
         parts: Some(parts.into_iter().map(|part| to_s3(part, &digests)).collect()),
-        initiator: Some(initiator(&row, &owner)),
+        initiator: Some(initiator(&row)),
         owner: Some(listing::owner_for(row.acl.as_ref(), &owner)),
         storage_class: Some(storage_class::display_name(view, row.profile, &row.headers)?.into()),
         checksum_algorithm,

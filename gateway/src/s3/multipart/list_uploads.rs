@@ -7,18 +7,14 @@ use s3s::dto::{CommonPrefix, ListMultipartUploadsInput, ListMultipartUploadsOutp
 use s3s::s3_error;
 
 use crate::authz::decision::Decision;
-use crate::context::Context;
 use crate::protocol::error::GatewayError;
+use crate::protocol::grants;
 use crate::protocol::names;
 use crate::s3::bucket::listing::{self, encoded, non_empty, non_empty_parameter};
 use crate::s3::multipart::{checksum, initiator, upload_id};
 use crate::s3::object::storage_class;
 
-pub fn list(
-    context: &Context,
-    decision: &Decision,
-    input: ListMultipartUploadsInput,
-) -> Result<ListMultipartUploadsOutput, GatewayError> {
+pub fn list(decision: &Decision, input: ListMultipartUploadsInput) -> Result<ListMultipartUploadsOutput, GatewayError> {
     let (prefix, delimiter) =
         (input.prefix.as_deref().unwrap_or_default(), non_empty_parameter(input.delimiter.as_deref()));
     let sent = [input.prefix.as_deref(), input.delimiter.as_deref(), input.key_marker.as_deref()];
@@ -29,7 +25,7 @@ pub fn list(
         start(non_empty_parameter(input.key_marker.as_deref()), input.upload_id_marker.as_deref(), prefix, delimiter)?;
     let page = query::list_uploads(view, &UploadsRequest { bucket, prefix, delimiter, start_after, limit })?;
     let url = url || !page.entries.iter().all(|entry| names::fits_xml(text_of(entry)));
-    let mut output = to_s3(&context.owner_of(&decision.target().row), view, page, url)?;
+    let mut output = to_s3(&grants::owner_to_s3(&decision.target().row.owner), view, page, url)?;
     output.prefix = Some(encoded(prefix, url));
     output.delimiter = delimiter.map(|delimiter| encoded(delimiter, url));
     output.key_marker = Some(encoded(input.key_marker.as_deref().unwrap_or_default(), url));
@@ -83,7 +79,7 @@ fn to_s3(
                     key: Some(encoded(key.as_str(), url)),
                     upload_id: Some(upload.to_string()),
                     initiated: Some(names::timestamp(row.initiated)),
-                    initiator: Some(initiator(&row, bucket_owner)),
+                    initiator: Some(initiator(&row)),
                     owner: Some(listing::owner_for(row.acl.as_ref(), bucket_owner)),
                     storage_class: Some(storage_class::display_name(view, row.profile, &row.headers)?.into()),
                     checksum_algorithm,

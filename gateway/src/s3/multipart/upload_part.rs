@@ -34,7 +34,7 @@ pub async fn upload(
     let decision = authorized.decide().await?;
     let (FoundUpload { upload_ref: named, row }, guard) = (find(&decision)?, decision.guard()?);
     drop(decision);
-    let (cipher, status) = open_data_key(context, &row, &headers)?;
+    let (cipher, status) = open_data_key(context, &row, &headers).await?;
     let digests = DigestView::new(row.encryption.as_ref(), cipher.as_ref());
     let body = match checksum::for_part(row.checksum, body.expected_digests().requested_kind())? {
         Some(kind) => body.with_default_kind(kind),
@@ -52,14 +52,14 @@ pub async fn upload(
 
 /// Returns the upload's data key and the encryption status for the response. All parts use the key that was generated
 /// when the upload was created.
-pub(super) fn open_data_key(
+pub(super) async fn open_data_key(
     context: &Context,
     upload: &UploadRow,
     headers: &HeaderMap,
 ) -> Result<(Option<DataKey>, EncryptionStatus), GatewayError> {
     let (stored, sent) = (upload.encryption.as_ref(), sse::request::customer_key(headers, &CUSTOMER_KEY_HEADERS)?);
     validate_repeated(headers, stored)?;
-    Ok((context.objects.keys().unwrap_key(stored, sent.as_ref())?, EncryptionStatus::new(stored, sent.as_ref())))
+    Ok((context.objects.keys().unwrap_key(stored, sent.as_ref()).await?, EncryptionStatus::new(stored, sent.as_ref())))
 }
 
 /// Stores a body as a part, with the upload's profile and data key.

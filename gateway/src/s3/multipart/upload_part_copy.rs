@@ -115,11 +115,11 @@ impl Copy {
     ) -> Result<UploadPartCopyOutput, GatewayError> {
         let decision = authorized.decide().await?;
         let Upload { upload_ref: to, row: upload } = find(&decision)?;
-        let (found, guard) = (self.source.find(context, &decision)?, decision.guard()?);
+        let (found, guard) = (self.source.find(context, &decision).await?, decision.guard()?);
         drop(decision);
-        let (cipher, status) = open_data_key(context, &upload, authorized.headers())?;
+        let (cipher, status) = open_data_key(context, &upload, authorized.headers()).await?;
         let digests = DigestView::new(upload.encryption.as_ref(), cipher.as_ref());
-        let source_cipher = self.source.cipher(context, &found)?;
+        let source_cipher = self.source.cipher(context, &found).await?;
         let range = self.bytes(found.attributes.size)?;
         let copy_source_version_id = found.version_id.clone();
         let kind = upload.checksum.map_or(DEFAULT_KIND, |checksum| checksum.kind);

@@ -64,11 +64,11 @@ impl Source {
     }
 
     /// Unwraps the source's data key, if it is encrypted.
-    pub fn cipher(&self, context: &Context, found: &ObjectVersion) -> Result<Option<DataKey>, GatewayError> {
-        Ok(context.objects.keys().unwrap_key(found.attributes.encryption.as_ref(), self.customer.as_ref())?)
+    pub async fn cipher(&self, context: &Context, found: &ObjectVersion) -> Result<Option<DataKey>, GatewayError> {
+        Ok(context.objects.keys().unwrap_key(found.attributes.encryption.as_ref(), self.customer.as_ref()).await?)
     }
 
-    pub fn find(&self, context: &Context, decision: &Decision) -> Result<ObjectVersion, GatewayError> {
+    pub async fn find(&self, context: &Context, decision: &Decision) -> Result<ObjectVersion, GatewayError> {
         let found = decision.source().map_err(|error| match error {
             GatewayError::Object(ObjectError::DeleteMarker { named: Some(_), .. }) => s3_error!(
                 InvalidRequest,
@@ -77,13 +77,12 @@ impl Source {
             .into(),
             error => error,
         })?;
-        self.conditions
-            .evaluate(&context.objects.keys().visible_etag(&found.attributes), found.modified, context.clock.wall())
-            .map_err(|error| match error {
-                // A failed condition on a copy is always 412, never 304.
-                GatewayError::NotModified { .. } => GatewayError::Object(ObjectError::PreconditionFailed),
-                error => error,
-            })?;
+        let etag = context.objects.keys().visible_etag(&found.attributes).await?;
+        self.conditions.evaluate(&etag, found.modified, context.clock.wall()).map_err(|error| match error {
+            // A failed condition on a copy is always 412, never 304.
+            GatewayError::NotModified { .. } => GatewayError::Object(ObjectError::PreconditionFailed),
+            error => error,
+        })?;
         Ok(found)
     }
 }
@@ -149,7 +148,7 @@ impl Copy {
         authorized: &mut AuthorizedWrite,
     ) -> Result<CopyObjectOutput, GatewayError> {
         let decision = authorized.decide().await?;
-        let found = self.source.find(context, &decision)?;
+        let found = self.source.find(context, &decision).await?;
         let (bucket, key) = (decision.bucket(), decision.target().key()?);
         if found.attributes.size > SOURCE_BYTES_MAX {
             return Err(s3_error!(
@@ -172,8 +171,8 @@ impl Copy {
         let copy_source_version_id = found.version_id.clone();
         let (guard, acl) = (decision.guard()?, decision.new_object_acl(authorized.headers())?);
         drop(decision);
-        let source = OpenedSource { cipher: self.source.cipher(context, &found)?, found };
-        let (cipher, encryption, status) = WrappedDataKey::split(self.data_key(context, &source, bucket)?);
+        let source = OpenedSource { cipher: self.source.cipher(context, &found).await?, found };
+        let (cipher, encryption, status) = WrappedDataKey::split(self.data_key(context, &source, bucket).await?);
         let digests = DigestView::new(encryption.as_ref(), cipher.as_ref());
         let attributes = Attributes { encryption, ..self.attributes(&source.found, bucket)? };
         // A self-copy must not overwrite a concurrent PUT, so it is conditional on the source's ETag and retries if
@@ -232,7 +231,7 @@ impl Copy {
 
     /// The data key of the copy: the source's key wrapped in the requested or default mode, or a new key if the source
     /// is unencrypted. If no mode is specified, a source under a master key passes its encryption on.
-    fn data_key(
+    async fn data_key(
         &self,
         context: &Context,
         source: &OpenedSource,
@@ -243,8 +242,8 @@ impl Copy {
             None => EncryptionMode::bucket_default(&source.found.view, bucket)?,
         };
         Ok(match (mode, &source.cipher, &source.found.attributes.encryption) {
-            (Some(mode), Some(data), _) => Some(context.objects.keys().wrap(&mode, data.clone())?),
-            (Some(mode), None, _) => Some(context.objects.keys().generate(&mode)?),
+            (Some(mode), Some(data), _) => Some(context.objects.keys().wrap(&mode, data.clone()).await?),
+            (Some(mode), None, _) => Some(context.objects.keys().generate(&mode).await?),
             (None, Some(data), Some(stored @ Encryption { master: Some(_), .. })) => Some(WrappedDataKey {
                 data: data.clone(),
                 encryption: stored.clone(),

@@ -16,6 +16,7 @@ use crate::authz::authorized_write::AuthorizedWrite;
 use crate::authz::bucket_access::ObjectRef;
 use crate::authz::requirements;
 use crate::context::Context;
+use crate::http::request_notes;
 use crate::protocol::error::{GatewayError, unexpected};
 use crate::protocol::{error_document, names};
 use crate::s3::object::{lock, preconditions};
@@ -165,17 +166,20 @@ async fn authorize_each(
         // The result of a condition reveals something about the existing object.
         required.extend((!conditions.is_empty()).then_some(requirements::GET));
         let object_ref = ObjectRef { key: &object.key, version: object.version_id.as_deref(), upload: None };
-        let guard = decision.authorize_key(&bucket_access, &required, object_ref, &request_context)?;
-        if bucket_access.policy().is_some() {
-            // A policy is evaluated for each of up to a thousand keys; other requests must not wait for all of them.
+        let guard = decision.authorize_key(&bucket_access, &required, object_ref, &request_context);
+        if !decision.principal().is_root() {
+            // Policies are evaluated for each of up to a thousand keys; other requests must not wait for all of them.
             tokio::task::yield_now().await;
             if !cairn_objects::transfer::throttle_between_evaluations().await {
                 return Err(ObjectError::Busy.into());
             }
         }
-        let Some(guard) = guard else {
-            report.record_error(&object, &s3_error!(AccessDenied));
-            continue;
+        let guard = match guard {
+            Err(denied @ GatewayError::Denied(_)) => {
+                report.record_error(&object, &denied.into());
+                continue;
+            }
+            other => other?,
         };
         let weight = object.key.len() + guard.weight();
         if bytes + weight > PROPOSAL_BYTES_MAX {
@@ -233,6 +237,7 @@ impl Report {
     }
 
     fn record_deleted(&mut self, object: ObjectIdentifier, done: DeleteResult) {
+        request_notes::key_result(&object.key, 204, None);
         if self.quiet {
             return;
         }
@@ -246,6 +251,8 @@ impl Report {
     }
 
     fn record_error(&mut self, object: &ObjectIdentifier, error: &S3Error) {
+        let status = error.status_code().map_or(500, |status| status.as_u16());
+        request_notes::key_result(&object.key, status, Some(error.code().as_str()));
         self.errors.push(Error {
             code: Some(error.code().as_str().to_owned()),
             key: Some(names::xml_text(object.key.clone())),

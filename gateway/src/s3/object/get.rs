@@ -43,7 +43,7 @@ pub async fn read(
     let mut found = decision.object()?;
     let newest = decision.target().version_id().is_none();
     drop(decision);
-    let digests = found.reveal_digests(context.objects.keys(), customer.as_ref());
+    let digests = found.reveal_digests(context.objects.keys(), customer.as_ref()).await?;
     let encrypted = found.attributes.encryption.as_ref();
     context.objects.keys().check_access(encrypted, customer.as_ref())?;
     let (range, mut response_headers) = plan_response(context, &found, &digests, newest, number, request)?;
@@ -51,7 +51,7 @@ pub async fn read(
     if !request.with_bytes {
         return Ok((response_headers.0, None));
     }
-    let cipher = context.objects.keys().unwrap_key(encrypted, customer.as_ref())?;
+    let cipher = context.objects.keys().unwrap_key(encrypted, customer.as_ref()).await?;
     let body = match context.objects.read(found.into_source(cipher), range).await? {
         ObjectBody::Whole(bytes) => StreamingBlob::from_bytes(bytes),
         ObjectBody::Streaming(stream) => StreamingBlob::wrap(stream),

@@ -56,7 +56,7 @@ impl RequestedAttributes {
     }
 }
 
-pub fn attributes(
+pub async fn attributes(
     context: &Context,
     decision: &Decision,
     request: S3Request<GetObjectAttributesInput>,
@@ -65,7 +65,7 @@ pub fn attributes(
     let requested = RequestedAttributes::from_headers(&headers)?;
     let mut found = decision.object()?;
     let customer = sse::request::customer_key(&headers, &CUSTOMER_KEY_HEADERS)?;
-    let digests = found.reveal_digests(context.objects.keys(), customer.as_ref());
+    let digests = found.reveal_digests(context.objects.keys(), customer.as_ref()).await?;
     let ObjectVersion { attributes, modified, version_id, .. } = &found;
     context.objects.keys().check_access(attributes.encryption.as_ref(), customer.as_ref())?;
     let mut output = GetObjectAttributesOutput {

@@ -53,7 +53,7 @@ pub async fn put(
     let decision = authorized.decide().await?;
     let (bucket, key) = (decision.bucket(), decision.target().key()?);
     let profile = storage_class::choose(decision.view(), bucket, &mut object_headers)?;
-    let data_key = context.new_data_key(bucket, headers)?;
+    let data_key = context.new_data_key(bucket, headers).await?;
     let (guard, acl) = (decision.guard()?, decision.new_object_acl(headers)?);
     drop(decision);
     let object_key = key.clone();

@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cairn_md5::Md5;
 use cairn_objects::encryption::keys::{WrappingKey, decode_key};
-use cairn_objects::encryption::{AES256, CustomerKey, EncryptionMode, EncryptionStatus, KMS, master_key_name};
+use cairn_objects::encryption::{AES256, CustomerKey, EncryptionMode, EncryptionStatus, KMS};
 use cairn_state_machine::rows::encryption::Encryption;
 use http::HeaderMap;
 use s3s::{S3Error, S3Result, s3_error};
@@ -42,12 +42,12 @@ fn must_provide(what: &str) -> S3Error {
 
 /// Checks that encryption headers on a part or completion match those of the upload. AWS rejects such headers, but
 /// other servers ignore them, so some clients send them.
+///
+/// The key id is not compared, because a rewrap may have moved the upload to another master key. The response names that key.
 pub fn validate_repeated(headers: &HeaderMap, stored: Option<&Encryption>) -> S3Result<()> {
-    let (method, key) = (text(headers, METHOD_HEADER), text(headers, KEY_ID_HEADER).map(master_key_name));
-    let status = EncryptionStatus::new(stored, None);
-    let same = method.is_none_or(|method| status.method == Some(method))
-        && key.is_none_or(|key| status.key.as_deref() == Some(key));
-    if same {
+    let implied = text(headers, KEY_ID_HEADER).map(|_| KMS);
+    let method = EncryptionStatus::new(stored, None).method;
+    if [text(headers, METHOD_HEADER), implied].iter().all(|sent| sent.is_none() || *sent == method) {
         Ok(())
     } else {
         Err(s3_error!(InvalidArgument, "The encryption headers do not match those of the multipart upload."))
@@ -166,7 +166,8 @@ mod tests {
             (&[(METHOD_HEADER, KMS)], Some(&server), false),
             (&[(METHOD_HEADER, KMS)], Some(&named), true),
             (&[(METHOD_HEADER, KMS), (KEY_ID_HEADER, "alias/mine")], Some(&named), true),
-            (&[(METHOD_HEADER, KMS), (KEY_ID_HEADER, "other")], Some(&named), false),
+            (&[(METHOD_HEADER, KMS), (KEY_ID_HEADER, "before-rewrap")], Some(&named), true),
+            (&[(KEY_ID_HEADER, "mine")], Some(&server), false),
         ] {
             assert_eq!(validate_repeated(&headers(sent), stored).is_ok(), same, "{sent:?} {stored:?}");
         }

@@ -14,14 +14,15 @@ use bytes::Bytes;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::{SeededEntropy, SystemEntropy};
 use cairn_core::units::MIB;
-use cairn_core::{BucketName, ChunkStore as _, ClusterId, DriveId, Geometry, NodeId};
+use cairn_core::{BucketName, ChunkStore as _, ClusterId, DriveId, Geometry, NodeId, WallTime};
 use cairn_erasure::CodingPool;
 use cairn_erasure::testing::{DriveFault, FaultLog, MemoryDrives};
 use cairn_gateway::{AdminApi, Gateway, GatewayConfig, GatewayDeps};
 use cairn_iam::SecretCipher;
 use cairn_metadata::{Client, query};
-use cairn_state_machine::operation::{NewDrive, ProfileChange};
+use cairn_state_machine::operation::{IdentityChange, NewDrive, ProfileChange};
 use cairn_state_machine::rows::config::{BucketConfig, BucketProfile};
+use cairn_state_machine::rows::identity::{Detail, Entity, EntityId};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::{Operation, Outcome, Row, RowSource, Table};
@@ -32,6 +33,8 @@ use tokio::task::JoinHandle;
 
 pub const ACCESS_KEY: &str = "AKIDEXAMPLE";
 pub const SECRET_KEY: &str = "the secret of the root key";
+pub const OTHER_ACCOUNT: EntityId = EntityId(111_122_223_333);
+/// The root key of [`OTHER_ACCOUNT`].
 pub const OTHER_KEY: &str = "AKIDOTHER";
 pub const OTHER_SECRET: &str = "the secret of a key that is not root";
 pub const CLUSTER_SECRET: [u8; 32] = [7; 32];
@@ -39,6 +42,11 @@ const NODE: NodeId = NodeId(1);
 
 pub fn md5(body: &str) -> String {
     base64::engine::general_purpose::STANDARD.encode(Md5::digest(body))
+}
+
+pub fn add_other_key(encrypted_secret: Vec<u8>) -> IdentityChange {
+    let (id, encrypted_secret) = (OTHER_KEY.into(), encrypted_secret.into());
+    IdentityChange::AddKey { id, owner: OTHER_ACCOUNT, encrypted_secret, expires: None, created: WallTime(0) }
 }
 
 pub struct Server {
@@ -57,6 +65,10 @@ struct EchoAdminApi;
 
 #[async_trait::async_trait]
 impl AdminApi for EchoAdminApi {
+    fn permission(&self, _: &http::Method, _: &str) -> cairn_gateway::AdminPermission {
+        cairn_gateway::AdminPermission::Cluster("cairn:Echo")
+    }
+
     async fn call(&self, request: http::Request<Bytes>) -> http::Response<Bytes> {
         let (method, uri, body) = (request.method(), request.uri(), request.body());
         let (path, query) = (&uri.path()[cairn_gateway::ADMIN_PREFIX.len()..], uri.query().unwrap_or_default());
@@ -81,7 +93,7 @@ impl Server {
         let drives = MemoryDrives::new(drive_count);
         let cipher = SecretCipher::new(&CLUSTER_SECRET);
         let entropy = SeededEntropy::new(1);
-        let encrypt = |id: &str, secret: &str| cipher.encrypt(id, secret, &*entropy).unwrap().into();
+        let encrypt = |id: &str, secret: &str| cipher.encrypt(id, secret, &*entropy).unwrap();
         let form = Operation::Bootstrap {
             cluster: ClusterId(5),
             node: NODE,
@@ -94,14 +106,14 @@ impl Server {
                 .collect(),
             standard: Geometry::standard_for(drive_count),
             access_key: ACCESS_KEY.into(),
-            encrypted_secret: encrypt(ACCESS_KEY, SECRET_KEY),
+            encrypted_secret: encrypt(ACCESS_KEY, SECRET_KEY).into(),
             voter: 1,
         };
-        let other = Operation::PutAccessKey {
-            id: OTHER_KEY.into(),
-            encrypted_secret: encrypt(OTHER_KEY, OTHER_SECRET),
-            root: false,
-        };
+        let account = Box::new(Entity::new(OTHER_ACCOUNT, "other", Detail::Account));
+        let other = Operation::Identity(vec![
+            IdentityChange::Create(OTHER_ACCOUNT, account, WallTime(0)),
+            add_other_key(encrypt(OTHER_KEY, OTHER_SECRET)),
+        ]);
         let (metadata, voter) = metadata::start(NODE, form).await;
         metadata.propose(vec![other]).await.unwrap();
         let faults = Arc::new(FaultLog::default());
@@ -114,6 +126,13 @@ impl Server {
             pool: CodingPool::per_core(),
             faults: faults.clone(),
             admin: Arc::new(EchoAdminApi),
+            directory: Arc::new(cairn_identity::Directory::new(
+                metadata.clone(),
+                &CLUSTER_SECRET,
+                SystemClock::start(),
+                SystemEntropy::shared(),
+                cairn_objects::transfer::charge,
+            )),
             clock: SystemClock::start(),
             entropy: SystemEntropy::shared(),
         };

@@ -1,0 +1,144 @@
+//! The steps of a master key rotation: find the wrapped data keys in the metadata, and wrap them with another master key.
+
+use core::ops::ControlFlow;
+
+use cairn_core::{BucketId, ObjectKey};
+use cairn_state_machine::operation::{Rewrap, RewrapTarget};
+use cairn_state_machine::row::{Table, table_end};
+use cairn_state_machine::rows::encryption::Encryption;
+use cairn_state_machine::rows::object::{ObjectRow, OlderVersionRow, VersionKind};
+use cairn_state_machine::rows::upload::UploadRow;
+use cairn_state_machine::{Operation, Row, RowError, RowSource};
+
+use crate::encryption::KeyManager;
+use crate::encryption::key_service::Envelope;
+use crate::error::ObjectError;
+
+/// The tables with data keys, in the direction in which keys usually move: a completion turns an upload into the newest version,
+/// and an overwrite turns that into an older version.
+const TABLES: [Table; 3] = [Table::Upload, Table::Object, Table::OlderVersion];
+
+/// A master key, or one version of it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MasterKeyId {
+    pub name: String,
+    /// The version in the key service; `None` for a key from the key file.
+    pub version: Option<u32>,
+}
+
+impl MasterKeyId {
+    /// The master key that wraps a data key; `None` for SSE-C.
+    pub fn of(encryption: &Encryption) -> Option<Self> {
+        let version = Envelope::parse(&encryption.wrapped_key).map(|envelope| envelope.version);
+        Some(Self { name: encryption.master.clone()?, version })
+    }
+
+    /// Whether a rewrap from the key named `from` to `to` must replace data keys under this key.
+    pub fn is_replaced(&self, from: &str, to: &Self) -> bool {
+        let is_current = match (self.version, to.version) {
+            (Some(version), Some(latest)) => version >= latest,
+            (version, latest) => version == latest,
+        };
+        self.name == from && !(self.name == to.name && is_current)
+    }
+}
+
+/// A data key that is wrapped with a master key, and the version or upload that stores it.
+#[derive(Debug)]
+pub struct StoredKey {
+    pub bucket: BucketId,
+    pub key: ObjectKey,
+    pub target: RewrapTarget,
+    pub master: MasterKeyId,
+    encryption: Encryption,
+}
+
+/// A position in the scan of all versions and uploads. A scan is complete only if all of its steps read the same view.
+#[derive(Debug, Default)]
+pub struct KeyScan {
+    table: usize,
+    /// The next row, unless it is the first of its table.
+    from: Option<Vec<u8>>,
+}
+
+impl KeyScan {
+    pub fn is_finished(&self) -> bool {
+        self.table == TABLES.len()
+    }
+
+    /// Reads at most `rows_max` rows, and returns their data keys.
+    pub fn step(&mut self, rows: &dyn RowSource, rows_max: usize) -> Result<Vec<StoredKey>, RowError> {
+        let Some(&table) = TABLES.get(self.table) else { return Ok(Vec::new()) };
+        let from = self.from.take().unwrap_or_else(|| vec![table as u8]);
+        let mut found = Vec::new();
+        rows.scan(&from, Some(&table_end(table)[..]), &mut |key, value| {
+            if found.len() == rows_max {
+                self.from = Some(key.to_vec());
+                return ControlFlow::Break(());
+            }
+            found.push(stored_key(table, key, value));
+            ControlFlow::Continue(())
+        })?;
+        self.table += usize::from(self.from.is_none());
+        found.into_iter().filter_map(Result::transpose).collect()
+    }
+}
+
+fn stored_key(table: Table, row_key: &[u8], value: &[u8]) -> Result<Option<StoredKey>, RowError> {
+    let version = |bucket: BucketId, key: ObjectKey, row: ObjectRow| {
+        let encryption = match row.kind {
+            VersionKind::Object { attributes, .. } => attributes.encryption,
+            VersionKind::DeleteMarker => None,
+        };
+        (bucket, key, RewrapTarget::Version(row.version), encryption)
+    };
+    let (bucket, key, target, encryption) = match table {
+        Table::Upload => {
+            let (bucket, key, upload) = UploadRow::parse_key(row_key)?;
+            (bucket, key, RewrapTarget::Upload(upload), UploadRow::decode(row_key, value)?.encryption)
+        }
+        Table::Object => {
+            let (bucket, key) = ObjectRow::parse_key(row_key)?;
+            version(bucket, key, ObjectRow::decode(row_key, value)?)
+        }
+        _ => {
+            let (bucket, key, _) = OlderVersionRow::parse_key(row_key)?;
+            version(bucket, key, OlderVersionRow::decode(row_key, value)?.0)
+        }
+    };
+    Ok(encryption.and_then(|encryption| {
+        Some(StoredKey { bucket, key, target, master: MasterKeyId::of(&encryption)?, encryption })
+    }))
+}
+
+impl KeyManager {
+    /// Builds the operation that moves a data key to the master key named `to`.
+    pub async fn rewrap(&self, stored: StoredKey, to: &str) -> Result<Operation, ObjectError> {
+        let StoredKey { bucket, key, target, master, encryption: from } = stored;
+        let data = self.unwrap_with_master_key(&master.name, &from.wrapped_key).await?;
+        let to = self.wrap_with_master_key(from.holder, to.to_owned(), &data).await?;
+        Ok(Operation::RewrapKey(Rewrap { bucket, key, target, from, to }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rewrap_to_the_same_name_replaces_only_other_versions() {
+        let id = |name: &str, version| MasterKeyId { name: name.into(), version };
+        for (stored, to, expected) in [
+            (id("a", None), id("b", None), true),
+            (id("c", None), id("b", None), false),
+            (id("a", Some(3)), id("b", Some(1)), true),
+            (id("a", None), id("a", None), false),
+            (id("a", Some(1)), id("a", None), true),
+            (id("a", Some(1)), id("a", Some(2)), true),
+            (id("a", Some(2)), id("a", Some(2)), false),
+            (id("a", Some(3)), id("a", Some(2)), false),
+        ] {
+            assert_eq!(stored.is_replaced("a", &to), expected, "{stored:?} to {to:?}");
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! What the layers of the gateway learn about the current request, for its record (ADR 0065).
+//!
+//! The notes are a task-local value, like the request id. Outside a request, the functions of this module do nothing.
+
+use core::fmt::Display;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use cairn_core::{BucketId, BucketName};
+use cairn_iam::Principal;
+use cairn_state_machine::rows::identity::EntityId;
+use cairn_state_machine::rows::logging::BucketLogging;
+
+tokio::task_local! {
+    static CURRENT: Arc<Mutex<Notes>>;
+}
+
+/// A bucket with server access logging.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LoggedBucket {
+    pub id: BucketId,
+    pub name: BucketName,
+    pub account: EntityId,
+    pub config: BucketLogging,
+}
+
+/// The result for one key of a DeleteObjects request.
+#[derive(Debug)]
+pub struct KeyResult {
+    pub key: String,
+    pub status: u16,
+    pub error_code: Option<String>,
+}
+
+#[derive(Debug, Default)]
+pub struct Notes {
+    /// Whether the request is known to be recorded. Otherwise a successful request notes nothing that needs an allocation.
+    pub is_recorded: bool,
+    pub principal: Option<Principal>,
+    /// The key that the signature names, whether or not the signature is valid.
+    pub access_key: Option<String>,
+    /// A more specific name than the one in the metrics.
+    pub operation: Option<String>,
+    /// Whether authorization has found the bucket, so that `logged` is known.
+    pub is_resolved: bool,
+    /// The bucket and key that were authorized. For a POST form or a website they differ from the path.
+    pub target: Option<(String, Option<String>)>,
+    pub logged: Option<Arc<LoggedBucket>>,
+    /// The source of a copy with its key, if that bucket is logged.
+    pub logged_source: Option<(Arc<LoggedBucket>, String)>,
+    /// Only if the bucket is logged. A request has at most 1,000 keys.
+    pub key_results: Vec<KeyResult>,
+    /// The reason of the first denial. DeleteObjects can have one for each key.
+    pub denial: Option<String>,
+    pub denials: usize,
+    /// The body of an error response, which a response to HEAD then loses.
+    pub error_document: Option<Bytes>,
+}
+
+/// Runs a request with `notes` as the current ones.
+pub fn scope<F: Future>(notes: Arc<Mutex<Notes>>, request: F) -> impl Future<Output = F::Output> {
+    CURRENT.scope(notes, request)
+}
+
+fn note(change: impl FnOnce(&mut Notes)) {
+    CURRENT.try_with(|notes| change(&mut notes.lock().unwrap_or_else(PoisonError::into_inner))).unwrap_or_default();
+}
+
+pub fn principal(principal: &Principal) {
+    note(|notes| notes.principal = Some(principal.clone()));
+}
+
+/// `id` must be known to be a key id: a misconfigured client may send its secret in that place.
+pub fn access_key(id: &str) {
+    note(|notes| {
+        if notes.is_recorded {
+            notes.access_key = Some(id.to_owned());
+        }
+    });
+}
+
+pub fn operation(name: &str) {
+    note(|notes| notes.operation = Some(name.to_owned()));
+}
+
+/// Notes the bucket and key that are being authorized. The first call counts.
+pub fn target(bucket: &str, key: Option<&str>, logged: Option<Arc<LoggedBucket>>) {
+    note(|notes| {
+        if !std::mem::replace(&mut notes.is_resolved, true) {
+            notes.is_recorded |= logged.is_some();
+            notes.target = notes.is_recorded.then(|| (bucket.to_owned(), key.map(str::to_owned)));
+            notes.logged = logged;
+        }
+    });
+}
+
+pub fn logged_source(bucket: Arc<LoggedBucket>, key: &str) {
+    note(|notes| notes.logged_source = Some((bucket, key.to_owned())));
+}
+
+pub fn key_result(key: &str, status: u16, error_code: Option<&str>) {
+    note(|notes| {
+        if notes.logged.is_some() {
+            let key = key[..key.floor_char_boundary(1024)].to_owned();
+            notes.key_results.push(KeyResult { key, status, error_code: error_code.map(str::to_owned) });
+        }
+    });
+}
+
+/// Notes the full reason of a denial, of which the client may learn less. It must contain no secret.
+pub fn denial(reason: &dyn Display) {
+    note(|notes| {
+        notes.denials += 1;
+        notes.denial.get_or_insert_with(|| reason.to_string());
+    });
+}
+
+pub fn error_document(document: Option<Bytes>) {
+    note(|notes| notes.error_document = document);
+}

@@ -1,0 +1,64 @@
+//! Finds the rate limits of an authorized request and counts it against them.
+//!
+//! The limits are part of the principal and of the bucket's row, which authorization has read anyway. Only authorized requests
+//! are counted, so that a caller without permission cannot use up the limits of a user or a bucket.
+
+use std::sync::Arc;
+
+use cairn_metadata::Client;
+use cairn_state_machine::rows::limit::LimitScope;
+
+use crate::authz::Authorization;
+use crate::http::body::BodyMonitor;
+use crate::http::metrics::LimitMetrics;
+use crate::http::rate_limit::{RateLimiter, Throttled};
+use crate::protocol::error::GatewayError;
+
+#[derive(Debug, Clone)]
+pub struct RateLimits {
+    pub limiter: Arc<RateLimiter>,
+    pub client: Client,
+    pub metrics: LimitMetrics,
+}
+
+impl RateLimits {
+    /// Admits a request and makes its monitor pace its bodies. Its subrequests and repetitions are not counted again.
+    pub async fn admit(
+        &self,
+        operation: &str,
+        authorization: &mut Authorization,
+        monitor: Option<&BodyMonitor>,
+    ) -> Result<(), GatewayError> {
+        let limits = match authorization {
+            Authorization::Read(decision) => decision.rate_limits(),
+            Authorization::Write(write) => write.rate_limits().to_vec(),
+            Authorization::Account(access) => {
+                // Otherwise only the handler authorizes ListBuckets.
+                if operation == "ListBuckets" && !access.principal.rate_limits().is_empty() {
+                    access.authorize_list(&Box::pin(self.client.read()).await?)?;
+                }
+                access.principal.rate_limits().to_vec()
+            }
+        };
+        if limits.is_empty() || monitor.is_some_and(BodyMonitor::is_rate_limited) {
+            return Ok(());
+        }
+        match self.limiter.admit(limits) {
+            Ok(pacer) => {
+                if let Some(monitor) = monitor {
+                    monitor.set_pacer(pacer);
+                }
+                Ok(())
+            }
+            Err(Throttled { scope, retry_after }) => {
+                let scope = match scope {
+                    LimitScope::Bucket(_) => "bucket",
+                    LimitScope::Entity(id) if id.is_account() => "account",
+                    LimitScope::Entity(_) => "caller",
+                };
+                self.metrics.throttled(scope).inc();
+                Err(GatewayError::Throttled { scope, retry_after })
+            }
+        }
+    }
+}
