@@ -1,4 +1,5 @@
-//! The server side of the admin API. The gateway has verified a root key's signature before any handler runs.
+//! The server side of the admin API. The gateway has authenticated the caller and checked the endpoint's `cairn:`
+//! action before any handler runs.
 //!
 //! The types and the table of endpoints are in `cairn_admin_api`. `router` connects each endpoint to its handler, and `rpc` serves
 //! the requests that other nodes forward. Every other module holds the handlers of one noun.
@@ -8,6 +9,9 @@ mod bucket;
 mod drain;
 mod drive;
 mod error;
+mod identity;
+mod kms;
+mod limit;
 mod log;
 mod node;
 mod placement;
@@ -19,40 +23,45 @@ mod repair;
 mod router;
 mod rpc;
 mod secret;
+mod sso;
 pub mod status;
+mod trace;
 mod unreadable;
-mod user;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_cluster::Service;
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
-use cairn_core::{Clock, ClusterId, Drives, Entropy};
-use cairn_gateway::AdminApi;
+use cairn_core::{Clock, Drives, Entropy};
+use cairn_gateway::{AdminApi, AdminPermission};
 use cairn_iam::SecretCipher;
+use cairn_identity::Directory;
 use cairn_metadata::{Client, MetadataNode};
+use cairn_objects::MasterKeys;
 use cairn_repair::{FaultQueue, RateLimiter, StatusTracker};
 use futures::future::BoxFuture;
 
+use self::kms::Kms;
 use self::status::StatusService;
+use self::trace::Tracer;
 use self::unreadable::UnreadableScanner;
 use crate::drives::local::LocalDrives;
 use crate::drives::replacement::DriveAdder;
 use crate::peers::certificates::Certificates;
-use crate::peers::rpc::{DRIVE_OPERATION, STATUS, UNREADABLE};
+use crate::peers::rpc::{DRIVE_OPERATION, MASTER_KEYS, STATUS, TRACE, UNREADABLE};
 use crate::peers::view::ClusterView;
 
 /// The components from which the handlers' dependencies are built.
 #[derive(Debug)]
 pub struct AdminDeps {
-    pub cluster: ClusterId,
     /// The metadata client, with the gateway's session.
     pub client: Client,
     pub node: MetadataNode,
     pub drives: Arc<Drives>,
     pub local_drives: Arc<LocalDrives>,
     pub secret_cipher: SecretCipher,
+    pub directory: Arc<Directory>,
     /// Adds drives; `None` if this node has no storage role.
     pub drive_adder: Option<Arc<DriveAdder>>,
     /// The findings and progress of the repair daemon.
@@ -65,6 +74,7 @@ pub struct AdminDeps {
     /// The other nodes; `None` on a standalone server.
     pub cluster_view: Option<ClusterView>,
     pub certificates: Certificates,
+    pub master_keys: MasterKeys,
 }
 
 #[derive(Debug)]
@@ -72,16 +82,24 @@ pub struct Admin {
     router: axum::Router,
     status: Arc<StatusService>,
     unreadable: Arc<UnreadableScanner>,
+    tracer: Arc<Tracer>,
+    kms: Arc<Kms>,
 }
 
 impl Admin {
     pub fn new(deps: AdminDeps) -> Self {
         let (status, unreadable) = (Arc::new(StatusService::new(&deps)), Arc::new(UnreadableScanner::new(&deps)));
-        Self { router: router::build(&deps, &status, &unreadable), status, unreadable }
+        let kms = Arc::new(Kms::new(&deps));
+        let tracer = Arc::new(Tracer::new(&deps));
+        Self { router: router::build(&deps, &status, &unreadable, &kms, &tracer), kms, tracer, status, unreadable }
     }
 
     pub fn drives(&self) -> &Arc<Drives> {
         &self.status.drives
+    }
+
+    pub fn tracer(&self) -> &Tracer {
+        &self.tracer
     }
 
     pub fn status(&self) -> &Arc<StatusService> {
@@ -91,6 +109,10 @@ impl Admin {
 
 #[async_trait::async_trait]
 impl AdminApi for Admin {
+    fn permission(&self, method: &http::Method, path: &str) -> AdminPermission {
+        router::permission(method, path)
+    }
+
     async fn call(&self, request: http::Request<Bytes>) -> http::Response<Bytes> {
         router::call(self.router.clone(), request).await
     }
@@ -105,7 +127,9 @@ impl Service for Admin {
         Box::pin(async move {
             match request.method {
                 STATUS => rpc::reply(&self.status.local().await),
+                MASTER_KEYS => rpc::reply(&self.kms.execute(rpc::decode(&request.head)?).await),
                 UNREADABLE => rpc::reply(&self.unreadable.scan(rpc::decode(&request.head)?).await),
+                TRACE => rpc::reply(&self.tracer.read_local(&rpc::decode(&request.head)?)),
                 DRIVE_OPERATION => {
                     rpc::reply(&Ok(drive::run_locally(&self.status.local_drives, &rpc::decode(&request.head)?).await))
                 }

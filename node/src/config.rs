@@ -1,5 +1,6 @@
 //! Configuration files, key files and the state directory.
 
+pub mod access_log;
 pub mod cluster_file;
 pub mod cluster_secret;
 pub mod credentials;
@@ -16,3 +17,5 @@ pub mod permissions;
 pub mod server;
 pub mod state_dir;
 pub mod tls;
+pub mod trusted_proxy;
+pub mod vault;

@@ -10,5 +10,6 @@ pub mod fault_injection;
 pub mod format;
 mod metrics;
 pub mod peers;
+pub mod request_log;
 pub mod runtime;
 pub mod setup;

@@ -50,6 +50,11 @@ impl Metrics {
         process::register(&mut registry);
         let cairn = registry.sub_registry_with_prefix("cairn");
         self.gateway.metrics().register(cairn);
+        self.gateway.register_record_metrics(cairn);
+        let logins = self.gateway.sso_logins().into_iter().map(|(protocol, result, count)| {
+            (vec![("protocol", protocol.to_owned()), ("result", result.to_owned())], count)
+        });
+        register::counters(cairn, "sso_logins", "Single sign-on logins by protocol and result", logins);
         let ready = self.gateway.ready().await.is_ok();
         register::gauge(cairn, "ready", "Whether this node is ready to serve requests", u64::from(ready));
         let status = if ready { self.status().await } else { Err("the node is not ready".to_owned()) };
@@ -74,6 +79,16 @@ impl Metrics {
         lsm::register(cairn, &self.source.node.status());
         members::register(cairn, &raft::status(&self.source.node).members);
         certificates::register(cairn, self.source.certificates.expiry(), self.source.clock.wall());
+        if let Some(vault) = &self.gateway.master_keys().external {
+            register::counter(
+                cairn,
+                "vault_requests",
+                "Requests to Vault for keys that were not cached",
+                vault.requests(),
+            );
+            let help = "Keys that could not be obtained because Vault was unavailable or denied access";
+            register::counter(cairn, "vault_failures", help, vault.failures());
+        }
         if let Some(cluster_view) = &self.source.cluster_view {
             peers::register(cairn, cluster_view.listener_metrics.counts());
         }

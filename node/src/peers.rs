@@ -12,6 +12,7 @@ pub(crate) mod certificates;
 mod leave;
 pub(crate) mod node_info;
 pub mod raft_transport;
+pub(crate) mod rate_demand;
 pub(crate) mod registration;
 pub(crate) mod remote_drives;
 pub(crate) mod repair;
@@ -94,6 +95,7 @@ pub struct PeerNetwork {
     /// Serves the requests that the admin API forwards between nodes.
     pub admin: Arc<DeferredService>,
     pub repair: Arc<DeferredService>,
+    pub rate_demand: Arc<DeferredService>,
     pub node_info: Arc<NodeInfoService>,
     /// The configured seeds, without this node's own address.
     pub seeds: Vec<SocketAddr>,
@@ -121,10 +123,12 @@ impl PeerNetwork {
         let (admin, repair) = (Arc::<DeferredService>::default(), Arc::<DeferredService>::default());
         let (node_info, departures) =
             (NodeInfoService::new(clock.clone(), network.transport_security()), Arc::new(Departures::default()));
+        let rate_demand = Arc::<DeferredService>::default();
         let control = ControlService {
             registration: registration.clone(),
             admin: admin.clone(),
             repair: repair.clone(),
+            rate_demand: rate_demand.clone(),
             node_info: node_info.clone(),
             departures: departures.clone(),
             secrets,
@@ -184,6 +188,7 @@ impl PeerNetwork {
             registration,
             admin,
             repair,
+            rate_demand,
             node_info,
             seeds,
             stop,

@@ -33,6 +33,7 @@ use cairn_cluster::Liveness;
 use cairn_core::{Drives, Geometry, NodeId};
 use cairn_gateway::{Gateway, GatewayConfig, GatewayDeps};
 use cairn_iam::SecretCipher;
+use cairn_identity::Directory;
 use cairn_metadata::{Client, MemberStatus, MetadataNode, NodeFailure};
 use cairn_oplog::RecoveryDirectives;
 use cairn_repair::daemon::RepairDeps;
@@ -58,11 +59,11 @@ use crate::drives::replacement::DriveAdder;
 use crate::drives::topology::{self, MissingDrivePolicy, StartPolicy};
 use crate::environment::Environment;
 use crate::metrics::Metrics;
-use crate::peers::PeerNetwork;
 use crate::peers::certificates::Certificates;
 use crate::peers::registration::RegistrationRequest;
 use crate::peers::repair::{RepairClient, RepairService};
 use crate::peers::view::ClusterView;
+use crate::peers::{PeerNetwork, rate_demand};
 use crate::runtime::metadata_store::{MetadataStore, RaftMemberConfig};
 use crate::runtime::root_key::RootKeySources;
 use crate::runtime::shutdown::ShutdownTimeouts;
@@ -86,6 +87,7 @@ pub struct NodeRuntime {
     admin: Arc<Admin>,
     repair_status: StatusTracker,
     credentials: Credentials,
+    secret_cipher: SecretCipher,
     notices: Vec<String>,
     standard_geometry: Geometry,
     /// The request that checks this node's membership. `None` on a standalone server.
@@ -226,7 +228,7 @@ impl NodeRuntime {
         locked: &LockedDrives,
         components: CoreComponents,
         repair: Option<RepairConfig>,
-        gateway: GatewayConfig,
+        mut gateway: GatewayConfig,
     ) -> anyhow::Result<Self> {
         let CoreComponents {
             store,
@@ -294,15 +296,22 @@ impl NodeRuntime {
         };
         let secret_cipher = SecretCipher::new(locked.secret().expose());
         notices.extend(undecryptable_keys_advice(secret_cipher.count_undecryptable(&client.read_stale())?));
+        let directory = Arc::new(Directory::new(
+            client.clone(),
+            locked.secret().expose(),
+            env.clock.clone(),
+            env.entropy.clone(),
+            cairn_objects::transfer::charge,
+        ));
         let repair_service = RepairService {
             repair_status: repair_status.clone(),
             repair_limiter: repair_limiter.clone(),
             damage: damage.clone(),
         };
         let admin = Arc::new(Admin::new(AdminDeps {
-            cluster: locked.cluster(),
             entropy: env.entropy.clone(),
             certificates: certificates.clone(),
+            master_keys: gateway.master_keys.clone(),
             drive_adder,
             client: client.clone(),
             node: store.node.clone(),
@@ -312,7 +321,8 @@ impl NodeRuntime {
             repair_limiter: repair_limiter.clone(),
             faults: faults.clone(),
             clock: env.clock.clone(),
-            secret_cipher,
+            secret_cipher: secret_cipher.clone(),
+            directory: directory.clone(),
             cluster_view,
         }));
         if let Some(peers) = &peers {
@@ -330,11 +340,16 @@ impl NodeRuntime {
             pool: env.coding_pool(),
             faults,
             admin: admin.clone(),
+            directory,
             clock: env.clock.clone(),
             entropy: env.entropy.clone(),
         };
+        gateway.observers.push(admin.tracer().buffer.clone());
         let connections_max = file_limit::connections_max(gateway.connections_max);
         let gateway = Gateway::new(GatewayConfig { connections_max, ..gateway }, dependencies)?;
+        if let Some(peers) = &peers {
+            rate_demand::start(peers, gateway.rate_limiter());
+        }
         repair_limiter.set_latency_source(gateway.metrics().client_latency().clone());
         let standard_geometry = topology::standard_geometry(&client).await?;
         let log_drive_task = writable.then(|| LogDriveTask::start(log_drives, local_drives.clone()));
@@ -350,6 +365,7 @@ impl NodeRuntime {
             admin,
             repair_status,
             credentials,
+            secret_cipher,
             notices,
             standard_geometry,
             registration: None,
@@ -400,6 +416,14 @@ impl NodeRuntime {
         &self.credentials
     }
 
+    /// Keeps a usable root key in the `credentials.json` of a state directory, if there is one. Never completes.
+    pub async fn keep_root_key_saved(&self, state: Option<&Path>) -> std::convert::Infallible {
+        match state {
+            Some(dir) => root_key::keep_saved(&self.client, &self.secret_cipher, dir).await,
+            None => std::future::pending().await,
+        }
+    }
+
     /// Messages for the operator from this start.
     pub fn notices(&self) -> &[String] {
         &self.notices
@@ -434,6 +458,7 @@ impl NodeRuntime {
         exiting: bool,
         interrupt: impl Future<Output = ()>,
     ) -> usize {
+        self.admin.tracer().stopping.cancel();
         if exiting {
             self.gateway.begin_shutdown();
             self.transfer_leadership().await;

@@ -19,6 +19,7 @@ use cairn_journal::files::FileSystem;
 use cairn_storage_node::{DirError, DirState, DriveDir, DriveIdentity};
 use serde::Serialize;
 
+use crate::config::access_log::AccessLogConfig;
 use crate::config::cluster_file::{ClusterFile, ClusterFileError};
 use crate::config::credentials::{Credentials, CredentialsError};
 use crate::config::join_token::InvalidToken;
@@ -123,12 +124,15 @@ pub fn config(options: &SetupOptions, drives: Vec<PathBuf>, seeds: Vec<SocketAdd
         zone: options.zone.clone(),
         roles: Role::ALL.into(),
         signature_v2: true,
+        trusted_proxies: Vec::new(),
         memtable_dir: None,
         index_cache_mib: None,
         master_keys: None,
+        vault: None,
         // Commands on this machine find the node's endpoint and the root key in the same directory.
         state: Some(PathBuf::from(".")),
         log_retention: LogRetention::default(),
+        access_log: AccessLogConfig::default(),
         timeouts: Timeouts::default(),
     })
 }

@@ -1,24 +1,24 @@
 //! The typed client: encodes and signs a request, sends it to one of several nodes, and decodes the response.
 
 mod failover;
+mod login;
 pub mod signature;
-mod trust;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::{Clock, WallTime};
+use cairn_http_client::HttpClient;
+pub use cairn_http_client::{Trust, TrustError};
 use http::{Method, StatusCode, Uri, header};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper_util::rt::TokioExecutor;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 pub use self::failover::Failover;
-pub use self::trust::{Trust, TrustError};
+pub use self::login::{TemporaryCredentials, login};
 use crate::api::quorum::NoQuorumReport;
 use crate::endpoints::{Endpoint, Input, PREFIX, Route};
 use crate::{ApiError, ErrorCode};
@@ -29,7 +29,7 @@ const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The characters that SigV4 percent-encodes in a path.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 
-/// A node and the root key for it.
+/// A node and the credentials for it.
 #[derive(Clone)]
 pub struct Target {
     /// Its S3 endpoint, such as `http://127.0.0.1:9000`.
@@ -38,6 +38,8 @@ pub struct Target {
     pub access_key: String,
     /// The secret key.
     pub secret_key: String,
+    /// The session token of temporary credentials.
+    pub session_token: Option<String>,
     /// How its certificate is verified, if the endpoint uses TLS.
     pub trust: Trust,
 }
@@ -100,9 +102,12 @@ impl ClientError {
             }
             Ok(error) => Self::Api(error),
             Err(_) => {
-                let text = String::from_utf8_lossy(&body[..body.len().min(512)]);
+                let text = String::from_utf8_lossy(&body[..body.len().min(4096)]);
                 let message = text.split_once("<Message>").and_then(|(_, rest)| Some(rest.split_once("</Message>")?.0));
-                let message = message.unwrap_or(&text).to_owned();
+                let entities = [("&lt;", "<"), ("&gt;", ">"), ("&quot;", "\""), ("&apos;", "'"), ("&amp;", "&")];
+                let unescape =
+                    |text: &str| entities.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to));
+                let message = message.map_or_else(|| text.chars().take(512).collect(), unescape);
                 Self::Http { endpoint: endpoint.trim_end_matches('/').to_owned(), status: status.as_u16(), message }
             }
         }
@@ -236,35 +241,24 @@ impl HttpRequest {
         let mut request = http::Request::builder().method(method).uri(&uri);
         if let Some(now) = signed_at {
             let signed = signature::Request { method: method.as_str(), host, path, query, body: Some(body) };
-            for (name, value) in signature::sign(signed, &target.access_key, &target.secret_key, now) {
+            for (name, value) in signature::sign_with_token(
+                signed,
+                (&target.access_key, &target.secret_key),
+                target.session_token.as_deref(),
+                now,
+            ) {
                 request = request.header(name, value);
             }
         }
         if !body.is_empty() {
             request = request.header(header::CONTENT_TYPE, "application/json");
         }
-        let request = request.body(Full::new(body.clone())).map_err(|_| invalid())?;
-        let unreachable = |reason: String| ClientError::Unreachable { endpoint: endpoint.to_owned(), reason };
-        let connector = hyper_rustls::HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1();
-        let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build(connector.build());
-        let exchange = async {
-            let response = client.request(request).await.map_err(|error| unreachable(root_cause(&error)))?;
-            let status = response.status();
-            let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
-            Ok((status, body.map_err(|error| unreachable(error.to_string()))?.to_bytes()))
-        };
-        tokio::time::timeout(*timeout, exchange)
-            .await
-            .map_err(|_| unreachable(format!("timed out after {timeout:?}")))?
+        let request = request.body(body.clone()).map_err(|_| invalid())?;
+        match HttpClient::with_tls(tls).send(request, *timeout, RESPONSE_BYTES_MAX).await {
+            Ok(response) => Ok((response.status(), response.into_body())),
+            Err(error) => Err(ClientError::Unreachable { endpoint: endpoint.to_owned(), reason: error.to_string() }),
+        }
     }
-}
-
-/// The innermost error is the most specific: `connection refused` instead of `client error`.
-fn root_cause(mut error: &dyn std::error::Error) -> String {
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error.to_string()
 }
 
 #[cfg(test)]
@@ -273,7 +267,7 @@ mod tests {
 
     use super::*;
     use crate::api::drain::DrainRequest;
-    use crate::endpoints::{DELETE_USER, DRAIN, LIST_BUCKETS, PLAN_DRAIN};
+    use crate::endpoints::{DELETE_ACCOUNT, DRAIN, LIST_BUCKETS, PLAN_DRAIN};
 
     #[test]
     fn error_responses_become_messages() {
@@ -303,8 +297,8 @@ mod tests {
     #[test]
     fn path_parameter_is_escaped() {
         assert_eq!(
-            HttpRequest::encode(DELETE_USER.route, json!({ "access_key": "a+b/c" })).path,
-            "/.cairn/v1/users/a%2Bb/c"
+            HttpRequest::encode(DELETE_ACCOUNT.route, json!({ "name": "a+b/c" })).path,
+            "/.cairn/v1/accounts/a%2Bb/c"
         );
     }
 }

@@ -7,12 +7,15 @@ use http::{Method, StatusCode};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
 use crate::api::{
-    Empty, audit, bucket, drain, drive, log, node, placement, profile, quarantine, raft, rebalance, repair, secret,
-    status, unreadable, user,
+    Empty, audit, bucket, drain, drive, identity, kms, limit, log, node, placement, profile, quarantine, raft,
+    rebalance, repair, secret, sso, status, trace, unreadable,
 };
 
 /// The common prefix of all paths.
 pub const PREFIX: &str = "/.cairn/v1/";
+
+/// The action of an endpoint whose handler authorizes the `iam:` actions that the request needs, on the entities that it names.
+pub const IDENTITY: &str = "identity";
 
 /// The client's timeout for a read.
 const SHORT: Duration = Duration::from_secs(30);
@@ -35,6 +38,8 @@ pub struct Route {
     pub status: StatusCode,
     /// How long a client waits for the response.
     pub timeout: Duration,
+    /// The `cairn:` action that the caller needs, or [`IDENTITY`].
+    pub action: &'static str,
     pub(crate) request_schema: fn(&mut SchemaGenerator) -> Schema,
     pub(crate) response_schema: fn(&mut SchemaGenerator) -> Schema,
 }
@@ -75,7 +80,7 @@ pub struct Endpoint<Request, Response> {
 }
 
 macro_rules! endpoints {
-    ($(#[doc = $summary:literal] $name:ident: $method:ident $path:literal, $request:ty => $status:ident $response:ty, $timeout:ident;)*) => {
+    ($(#[doc = $summary:literal] $name:ident: $method:ident $path:literal, $request:ty => $status:ident $response:ty, $timeout:ident, $action:expr;)*) => {
         $(
             #[doc = $summary]
             pub const $name: Endpoint<$request, $response> = {
@@ -86,6 +91,7 @@ macro_rules! endpoints {
                     path: $path,
                     status: StatusCode::$status,
                     timeout: $timeout,
+                    action: $action,
                     request_schema: <$request>::json_schema,
                     response_schema: SchemaGenerator::subschema_for::<$response>,
                 };
@@ -100,87 +106,142 @@ macro_rules! endpoints {
 
 endpoints! {
     /// Returns the state of the cluster, its nodes and its drives.
-    GET_STATUS: GET "status", Empty => OK status::ClusterStatus, SHORT;
+    GET_STATUS: GET "status", Empty => OK status::ClusterStatus, SHORT, "cairn:GetStatus";
 
     /// Probes the release, clock, certificates and S3 endpoint of every node.
-    CHECK_NODES: GET "nodes", Empty => OK Vec<node::NodeCheck>, SHORT;
+    CHECK_NODES: GET "nodes", Empty => OK Vec<node::NodeCheck>, SHORT, "cairn:CheckNodes";
     /// Checks whether a node can be stopped without an outage.
-    CAN_STOP_NODE: GET "nodes/can-stop", node::CanStopRequest => OK node::CanStop, LONG;
+    CAN_STOP_NODE: GET "nodes/can-stop", node::CanStopRequest => OK node::CanStop, LONG, "cairn:CheckNodeStop";
     /// Advances the removal of a dead node. Repeat the request until `removed` is true.
-    REMOVE_NODE: POST "nodes/remove", node::RemoveNodeRequest => OK node::NodeRemoval, LONG;
+    REMOVE_NODE: POST "nodes/remove", node::RemoveNodeRequest => OK node::NodeRemoval, LONG, "cairn:RemoveNode";
     /// Assigns a node to a zone.
-    SET_ZONE: POST "nodes/zone", node::SetZoneRequest => OK node::Node, LONG;
+    SET_ZONE: POST "nodes/zone", node::SetZoneRequest => OK node::Node, LONG, "cairn:SetZone";
 
     /// Returns the fingerprints of the peer secrets that each node accepts.
-    GET_SECRET: GET "secret", Empty => OK secret::SecretStatus, SHORT;
+    GET_SECRET: GET "secret", Empty => OK secret::SecretStatus, SHORT, "cairn:GetSecretFingerprints";
     /// Rotates the peer secret, or resumes an interrupted rotation.
-    ROTATE_SECRET: POST "secret", secret::RotateSecretRequest => OK secret::SecretStatus, LONG;
+    ROTATE_SECRET: POST "secret", secret::RotateSecretRequest => OK secret::SecretStatus, LONG, "cairn:RotateSecret";
+
+    /// Returns the master keys of each gateway, and whether it can use Vault.
+    GET_KMS: GET "kms", Empty => OK kms::KmsStatus, SHORT, "cairn:GetMasterKeys";
+    /// Counts the versions and uploads that each master key protects.
+    GET_KMS_USAGE: GET "kms/usage", Empty => OK Vec<kms::KeyUsage>, LONG, "cairn:GetMasterKeyUsage";
+    /// Makes every gateway read its key file again and empty its cache of keys from Vault.
+    RELOAD_KMS: POST "kms/reload", Empty => OK kms::KmsStatus, LONG, "cairn:ReloadMasterKeys";
+    /// Checks that a rewrap can start, and returns what depends on the old master key.
+    PLAN_REWRAP: GET "kms/rewrap/plan", kms::PlanRewrapRequest => OK kms::RewrapPlan, LONG, "cairn:PlanRewrap";
+    /// Starts a rewrap on the node that receives the request, or joins the same one if it is running.
+    START_REWRAP: POST "kms/rewrap", kms::StartRewrapRequest => OK kms::Rewrap, LONG, "cairn:StartRewrap";
+    /// Returns the progress of the latest rewrap on the node that receives the request.
+    GET_REWRAP: GET "kms/rewrap", kms::RewrapRequest => OK kms::Rewrap, SHORT, "cairn:GetRewrap";
+    /// Stops the rewraps on all nodes.
+    STOP_REWRAP: POST "kms/rewrap/stop", Empty => OK kms::KmsStatus, LONG, "cairn:StopRewrap";
 
     /// Adds or replaces a drive on the node that receives the request.
-    ADD_DRIVE: POST "drives", drive::AddDriveRequest => OK drive::AddedDrive, LONG;
+    ADD_DRIVE: POST "drives", drive::AddDriveRequest => OK drive::AddedDrive, LONG, "cairn:AddDrive";
     /// Identifies the filesystem and the physical disks of a drive.
-    IDENTIFY_DRIVE: GET "identify", drive::IdentifyRequest => OK drive::DriveReports, SHORT;
+    IDENTIFY_DRIVE: GET "identify", drive::IdentifyRequest => OK drive::DriveReports, SHORT, "cairn:GetDriveIdentity";
     /// Returns the scrub progress of every drive.
-    GET_SCRUB: GET "scrub", Empty => OK drive::DriveReports, SHORT;
+    GET_SCRUB: GET "scrub", Empty => OK drive::DriveReports, SHORT, "cairn:GetScrub";
     /// Starts a scrub pass.
-    START_SCRUB: POST "scrub", drive::StartScrubRequest => OK drive::DriveReports, LONG;
+    START_SCRUB: POST "scrub", drive::StartScrubRequest => OK drive::DriveReports, LONG, "cairn:StartScrub";
     /// Returns the effect of draining a drive or node, without changing anything.
-    PLAN_DRAIN: GET "drain", drain::DrainRequest => OK drain::DrainPlan, LONG;
+    PLAN_DRAIN: GET "drain", drain::DrainRequest => OK drain::DrainPlan, LONG, "cairn:PlanDrain";
     /// Starts or cancels the drain of a drive or node.
-    DRAIN: POST "drain", drain::DrainRequest => OK drain::DrainPlan, LONG;
+    DRAIN: POST "drain", drain::DrainRequest => OK drain::DrainPlan, LONG, "cairn:Drain";
 
     /// Returns a page of the rebalance plan.
-    PLAN_REBALANCE: GET "rebalance", rebalance::RebalanceRequest => OK rebalance::RebalancePlan, SHORT;
+    PLAN_REBALANCE: GET "rebalance", rebalance::RebalanceRequest => OK rebalance::RebalancePlan, SHORT, "cairn:PlanRebalance";
     /// Sends a command to the repair daemon.
-    CONTROL_REPAIR: POST "repair", repair::RepairCommand => OK Empty, LONG;
+    CONTROL_REPAIR: POST "repair", repair::RepairCommand => OK Empty, LONG, "cairn:ControlRepair";
     /// Lists the quarantined chunks by session.
-    GET_QUARANTINE: GET "quarantine", Empty => OK quarantine::Quarantine, SHORT;
+    GET_QUARANTINE: GET "quarantine", Empty => OK quarantine::Quarantine, SHORT, "cairn:GetQuarantine";
     /// Releases the chunks of a quarantine listing for garbage collection.
-    PURGE_QUARANTINE: POST "quarantine/purge", quarantine::PurgeRequest => OK Empty, LONG;
+    PURGE_QUARANTINE: POST "quarantine/purge", quarantine::PurgeRequest => OK Empty, LONG, "cairn:PurgeQuarantine";
 
     /// Returns a page of buckets with their usage.
-    LIST_BUCKETS: GET "buckets", bucket::ListBucketsRequest => OK bucket::BucketPage, SHORT;
+    LIST_BUCKETS: GET "buckets", bucket::ListBucketsRequest => OK bucket::BucketPage, SHORT, "cairn:ListBuckets";
     /// Changes the quotas of a bucket.
-    SET_QUOTA: POST "buckets/quota", bucket::SetQuotaRequest => OK bucket::Bucket, LONG;
-    /// Returns how many buckets a user may own.
-    GET_BUCKET_LIMIT: GET "buckets/limit", bucket::BucketLimitRequest => OK bucket::BucketLimit, SHORT;
-    /// Changes how many buckets a user may own.
-    SET_BUCKET_LIMIT: POST "buckets/limit", bucket::SetBucketLimitRequest => OK bucket::BucketLimit, LONG;
+    SET_QUOTA: POST "buckets/quota", bucket::SetQuotaRequest => OK bucket::Bucket, LONG, "cairn:SetBucketQuota";
+    /// Returns how many buckets an account may own.
+    GET_BUCKET_LIMIT: GET "buckets/limit", bucket::BucketLimitRequest => OK bucket::BucketLimit, SHORT, "cairn:GetBucketLimit";
+    /// Changes how many buckets an account may own.
+    SET_BUCKET_LIMIT: POST "buckets/limit", bucket::SetBucketLimitRequest => OK bucket::BucketLimit, LONG, "cairn:SetBucketLimit";
+
+    /// Returns a page of the users, roles, accounts and buckets that have a limit.
+    LIST_LIMITS: GET "limits", limit::ListLimitsRequest => OK limit::LimitsPage, SHORT, "cairn:ListLimits";
+    /// Returns the rate limits, quotas and usage of a user, role, account or bucket.
+    GET_LIMITS: GET "limits/show", limit::LimitsRequest => OK limit::Limits, SHORT, "cairn:GetLimits";
+    /// Changes the rate limits and quotas of a user, role, account or bucket.
+    SET_LIMITS: POST "limits", limit::SetLimitsRequest => OK limit::Limits, LONG, "cairn:SetLimits";
 
     /// Lists the storage profiles.
-    LIST_PROFILES: GET "profiles", Empty => OK profile::Profiles, SHORT;
+    LIST_PROFILES: GET "profiles", Empty => OK profile::Profiles, SHORT, "cairn:ListProfiles";
     /// Adds a storage profile or changes its geometry.
-    PUT_PROFILE: POST "profiles", profile::PutProfileRequest => OK profile::Profiles, LONG;
+    PUT_PROFILE: POST "profiles", profile::PutProfileRequest => OK profile::Profiles, LONG, "cairn:PutProfile";
     /// Returns the cost of re-encoding a bucket, without changing anything.
-    PLAN_PROFILE: GET "profiles/plan", profile::ProfilePlanRequest => OK profile::ProfilePlan, SHORT;
+    PLAN_PROFILE: GET "profiles/plan", profile::ProfilePlanRequest => OK profile::ProfilePlan, SHORT, "cairn:PlanProfile";
     /// Assigns a storage class to a bucket and starts re-encoding its objects.
-    APPLY_PROFILE: POST "profiles/bucket", profile::ApplyProfileRequest => OK profile::ProfilePlan, LONG;
+    APPLY_PROFILE: POST "profiles/bucket", profile::ApplyProfileRequest => OK profile::ProfilePlan, LONG, "cairn:ApplyProfile";
 
     /// Returns the locations of the chunks of an object or extent.
-    GET_PLACEMENT: GET "placement", placement::PlacementRequest => OK placement::Placement, SHORT;
+    GET_PLACEMENT: GET "placement", placement::PlacementRequest => OK placement::Placement, SHORT, "cairn:GetPlacement";
     /// Returns a page of unreadable object versions.
-    LIST_UNREADABLE: GET "unreadable", unreadable::UnreadableRequest => OK unreadable::UnreadablePage, SHORT;
+    LIST_UNREADABLE: GET "unreadable", unreadable::UnreadableRequest => OK unreadable::UnreadablePage, SHORT, "cairn:ListUnreadable";
     /// Returns a page of the operation log.
-    READ_LOG: GET "log", log::LogRequest => OK log::LogPage, SHORT;
+    READ_LOG: GET "log", log::LogRequest => OK log::LogPage, SHORT, "cairn:ReadLog";
+    /// Returns the requests that all nodes have served since a cursor, and waits up to two seconds for one.
+    GET_TRACE: GET "trace", trace::TraceRequest => OK trace::TracePage, SHORT, "cairn:GetTrace";
     /// Returns the progress or result of an audit.
-    GET_AUDIT: GET "audit", audit::AuditRequest => OK audit::Audit, SHORT;
+    GET_AUDIT: GET "audit", audit::AuditRequest => OK audit::Audit, SHORT, "cairn:GetAudit";
     /// Starts an audit, or joins the running one.
-    START_AUDIT: POST "audit", audit::StartAuditRequest => ACCEPTED audit::Audit, LONG;
+    START_AUDIT: POST "audit", audit::StartAuditRequest => ACCEPTED audit::Audit, LONG, "cairn:StartAudit";
 
     /// Returns this node's view of the Raft group.
-    GET_RAFT: GET "raft", Empty => OK raft::RaftStatus, SHORT;
+    GET_RAFT: GET "raft", Empty => OK raft::RaftStatus, SHORT, "cairn:GetRaft";
     /// Changes the voters or the leader.
-    CHANGE_RAFT: POST "raft", raft::RaftCommand => OK raft::RaftStatus, LONG;
+    CHANGE_RAFT: POST "raft", raft::RaftCommand => OK raft::RaftStatus, LONG, "cairn:ChangeRaft";
 
-    /// Returns a page of users.
-    LIST_USERS: GET "users", user::ListUsersRequest => OK user::UserPage, SHORT;
-    /// Creates a user.
-    CREATE_USER: POST "users", Empty => CREATED user::UserCredentials, LONG;
-    /// Replaces the secret key of a user.
-    REISSUE_USER: POST "users/{access_key}", user::UserRequest => CREATED user::UserCredentials, LONG;
-    /// Deletes a user, or a root key that cannot be decrypted. Its buckets and objects remain.
-    DELETE_USER: DELETE "users/{access_key}", user::UserRequest => NO_CONTENT Empty, LONG;
+    /// Returns a page of users, groups, roles or policies.
+    LIST_IDENTITIES: GET "identities", identity::ListRequest => OK identity::IdentityPage, SHORT, IDENTITY;
+    /// Returns a user, group, role or policy.
+    GET_IDENTITY: GET "identities/show", identity::IdentityRequest => OK identity::Identity, SHORT, IDENTITY;
+    /// Creates a user, group, role or policy.
+    CREATE_IDENTITY: POST "identities", identity::CreateRequest => CREATED identity::Changed, LONG, IDENTITY;
+    /// Changes a user, group, role or policy.
+    CHANGE_IDENTITY: POST "identities/change", identity::ChangeRequest => OK identity::Changed, LONG, IDENTITY;
+    /// Deletes a user, group, role or policy, with its keys and inline policies.
+    REMOVE_IDENTITY: POST "identities/remove", identity::IdentityRequest => OK Empty, LONG, IDENTITY;
+    /// Evaluates a hypothetical request, without changing anything.
+    CHECK_ACCESS: POST "identities/check", identity::CheckRequest => OK identity::Decision, SHORT, IDENTITY;
+    /// Returns a page of access keys.
+    LIST_ACCESS_KEYS: GET "keys", identity::ListKeysRequest => OK identity::KeyPage, SHORT, IDENTITY;
+    /// Creates a root key of an account.
+    ADD_ROOT_KEY: POST "keys/root", identity::AddRootKeyRequest => CREATED identity::RootKey, LONG, IDENTITY;
+    /// Enables, disables or removes an access key, and returns it as it was before.
+    CHANGE_ACCESS_KEY: POST "keys/change", identity::ChangeKeyRequest => OK identity::Key, LONG, IDENTITY;
+    /// Returns a page of accounts.
+    LIST_ACCOUNTS: GET "accounts", identity::ListAccountsRequest => OK identity::IdentityPage, SHORT, "cairn:ListAccounts";
+    /// Creates an account with a root key.
+    CREATE_ACCOUNT: POST "accounts", identity::AccountRequest => CREATED identity::RootKey, LONG, "cairn:CreateAccount";
+    /// Returns an account.
+    GET_ACCOUNT: GET "accounts/{name}", identity::AccountRequest => OK identity::Identity, SHORT, "cairn:GetAccount";
+    /// Deletes an account that has no buckets and no identities.
+    DELETE_ACCOUNT: DELETE "accounts/{name}", identity::AccountRequest => NO_CONTENT Empty, LONG, "cairn:DeleteAccount";
+
+    /// Returns a page of identity providers.
+    LIST_PROVIDERS: GET "sso/providers", sso::ListProvidersRequest => OK sso::ProviderPage, SHORT, IDENTITY;
+    /// Returns the settings of an identity provider, without its secret.
+    GET_PROVIDER: GET "sso/provider", sso::ProviderRequest => OK sso::IdentityProvider, SHORT, IDENTITY;
+    /// Adds or replaces an OpenID Connect provider.
+    PUT_OIDC_PROVIDER: POST "sso/oidc", sso::PutOidcRequest => OK sso::IdentityProvider, LONG, "cairn:ManageSso";
+    /// Adds or replaces the LDAP directory.
+    PUT_LDAP_PROVIDER: POST "sso/ldap", sso::PutLdapRequest => OK sso::IdentityProvider, LONG, "cairn:ManageSso";
+    /// Removes an identity provider, which ends its sessions.
+    REMOVE_PROVIDER: POST "sso/remove", sso::ProviderRequest => OK Empty, LONG, IDENTITY;
+    /// Ends all sessions of an identity provider.
+    REVOKE_PROVIDER_SESSIONS: POST "sso/revoke", sso::ProviderRequest => OK Empty, LONG, IDENTITY;
 
     /// Returns the OpenAPI document of this API.
-    GET_OPENAPI: GET "openapi.json", Empty => OK serde_json::Value, SHORT;
+    GET_OPENAPI: GET "openapi.json", Empty => OK serde_json::Value, SHORT, "cairn:GetOpenApi";
 }

@@ -22,6 +22,8 @@ pub struct ApiError {
 pub enum ErrorCode {
     /// 400: the body or a parameter is malformed or invalid.
     InvalidRequest,
+    /// 403: the caller lacks a permission, or its credential is no longer valid.
+    AccessDenied,
     /// 404: the request names something that does not exist.
     NotFound,
     /// 404: no endpoint has this path.
@@ -45,6 +47,7 @@ impl ErrorCode {
     pub fn status(self) -> StatusCode {
         match self {
             Self::InvalidRequest => StatusCode::BAD_REQUEST,
+            Self::AccessDenied => StatusCode::FORBIDDEN,
             Self::NotFound | Self::UnknownRoute => StatusCode::NOT_FOUND,
             Self::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
             Self::Conflict => StatusCode::CONFLICT,

@@ -24,7 +24,8 @@ pub fn document() -> Value {
         "type": "apiKey",
         "in": "header",
         "name": "Authorization",
-        "description": "AWS Signature Version 4 for the service `s3`, with a root key.",
+        "description": "AWS Signature Version 4 for the service `s3`. The `x-cairn-action` of an operation is the action \
+                        that the caller needs; `identity` stands for the `iam:` actions on what the request names.",
     });
     json!({
         "openapi": "3.1.0",
@@ -44,9 +45,10 @@ fn operation(route: &Route, generator: &mut SchemaGenerator) -> Value {
     let mut operation = json!({
         "operationId": route.name.to_lowercase(),
         "summary": route.summary,
+        "x-cairn-action": route.action,
         "responses": {
             route.status.as_str(): success,
-            "403": { "description": "The request is not signed with a root key. The body is an S3 error in XML." },
+            "403": { "description": "Access is denied. The body is an S3 error in XML, or the error `access_denied`." },
             "default": { "description": "An error.", "content": content(generator.subschema_for::<ApiError>()) },
         },
     });
@@ -79,6 +81,7 @@ mod tests {
             let operation =
                 &document["paths"][format!("/.cairn/v1/{}", route.path)][route.method.as_str().to_lowercase()];
             assert_eq!(operation["operationId"], route.name.to_lowercase());
+            assert_eq!(operation["x-cairn-action"], route.action);
             assert!(operation["responses"][route.status.as_str()].is_object(), "{}", route.name);
         }
     }
@@ -101,10 +104,7 @@ mod tests {
         let parameter =
             |operation: &Value| ["name", "in", "required"].map(|key| operation["parameters"][0][key].clone());
         assert_eq!(json!(parameter(&paths["/.cairn/v1/buckets"]["get"])), json!(["after", "query", false]));
-        assert_eq!(
-            json!(parameter(&paths["/.cairn/v1/users/{access_key}"]["delete"])),
-            json!(["access_key", "path", true])
-        );
+        assert_eq!(json!(parameter(&paths["/.cairn/v1/accounts/{name}"]["delete"])), json!(["name", "path", true]));
         let body = &paths["/.cairn/v1/nodes/zone"]["post"]["requestBody"]["content"]["application/json"]["schema"];
         assert_eq!(body["required"], json!(["node", "zone"]));
     }

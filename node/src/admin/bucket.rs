@@ -4,14 +4,13 @@ use cairn_admin_api::api::bucket::{
     Bucket, BucketLimit, BucketLimitRequest, BucketPage, ListBucketsRequest, SetBucketLimitRequest, SetQuotaRequest,
 };
 use cairn_core::{BucketId, BucketName};
-use cairn_iam::user_id;
+use cairn_iam::entity;
 use cairn_metadata::{Client, View, query};
-use cairn_state_machine::rows::access_key::AccessKeyRow;
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Versioning};
-use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::identity::{EntityId, EntityKind};
 use cairn_state_machine::rows::owner::{EVERY_OWNER, OwnerRow};
 use cairn_state_machine::rows::upload::BucketUploadsRow;
-use cairn_state_machine::{Operation, Rejection, Row};
+use cairn_state_machine::{Operation, Row};
 
 use super::error::{Result, commit, invalid, not_found};
 
@@ -39,21 +38,24 @@ pub(super) async fn set_quota(client: Client, request: SetQuotaRequest) -> Resul
     describe(&view, id, row)
 }
 
-pub(super) async fn get_limit(client: Client, BucketLimitRequest { user }: BucketLimitRequest) -> Result<BucketLimit> {
+pub(super) async fn get_limit(
+    client: Client,
+    BucketLimitRequest { account }: BucketLimitRequest,
+) -> Result<BucketLimit> {
     let view = client.read().await?;
-    let row = OwnerRow::get(&view, &owner_id(&view, user.as_deref())?)?.unwrap_or_default();
+    let row = OwnerRow::get(&view, &owner_id(&view, account.as_deref())?)?.unwrap_or_default();
     let limit = row.effective_limit(&OwnerRow::get(&view, &EVERY_OWNER.to_owned())?.unwrap_or_default());
-    let buckets = user.is_some().then_some(row.buckets);
-    Ok(BucketLimit { user, buckets, limit, inherited: row.bucket_limit.is_none() })
+    let buckets = account.is_some().then_some(row.buckets);
+    Ok(BucketLimit { account, buckets, limit, inherited: row.bucket_limit.is_none() })
 }
 
 pub(super) async fn set_limit(
     client: Client,
-    SetBucketLimitRequest { user, max }: SetBucketLimitRequest,
+    SetBucketLimitRequest { account, max }: SetBucketLimitRequest,
 ) -> Result<BucketLimit> {
-    let owner = owner_id(&client.read().await?, user.as_deref())?;
+    let owner = owner_id(&client.read().await?, account.as_deref())?;
     commit(&client, vec![Operation::SetBucketLimit(owner, max)]).await?;
-    get_limit(client, BucketLimitRequest { user }).await
+    get_limit(client, BucketLimitRequest { account }).await
 }
 
 pub(super) fn find(view: &View, name: &str) -> Result<(BucketId, BucketRow)> {
@@ -61,13 +63,18 @@ pub(super) fn find(view: &View, name: &str) -> Result<(BucketId, BucketRow)> {
     query::bucket_by_name(view, &name)?.ok_or_else(|| not_found(format_args!("there is no bucket {name}")))
 }
 
-/// The owner id of the user with this access key, or without one, the id under which the default limit is stored.
-fn owner_id(view: &View, access_key: Option<&str>) -> Result<String> {
-    let Some(key) = access_key else { return Ok(EVERY_OWNER.to_owned()) };
-    if AccessKeyRow::get(view, &key.to_owned())?.is_none_or(|row| row.root) {
-        return Err(not_found(format_args!("no user has the access key {key}; root keys have no bucket limit")));
+/// The owner id of the account with this name or id, or without one, the id under which the default limit is stored.
+fn owner_id(view: &View, account: Option<&str>) -> Result<String> {
+    let Some(name) = account else { return Ok(EVERY_OWNER.to_owned()) };
+    let found = match name.parse() {
+        Ok(id) => entity::get(view, id)?.filter(|found| found.kind() == EntityKind::Account),
+        Err(_) => entity::find(view, EntityId::DEFAULT_ACCOUNT, EntityKind::Account, name)?,
+    };
+    match found {
+        None => Err(not_found(format_args!("account {name} does not exist"))),
+        Some(found) if found.id == EntityId::DEFAULT_ACCOUNT => Err(invalid("the default account has no bucket limit")),
+        Some(found) => Ok(found.id.to_string()),
     }
-    Ok(user_id(ClusterRow::get(view, &())?.ok_or(Rejection::NotBootstrapped)?.id, key))
 }
 
 fn describe(view: &View, id: BucketId, row: BucketRow) -> Result<Bucket> {

@@ -2,8 +2,10 @@
 
 use core::fmt::Display;
 
-use cairn_admin_api::ApiError;
 use cairn_admin_api::api::node::FindNodeError;
+use cairn_admin_api::{ApiError, ErrorCode};
+use cairn_iam::CredentialError;
+use cairn_identity::IdentityError;
 use cairn_metadata::{Client, LogReadError, MembershipError, ProposeError, ReadError};
 use cairn_repair::error::RepairError;
 use cairn_state_machine::{Operation, Outcome, Rejection, RowError};
@@ -66,6 +68,28 @@ impl From<FindDriveError> for AdminError {
 impl From<MembershipError> for AdminError {
     fn from(error: MembershipError) -> Self {
         if matches!(error, MembershipError::Rejected(_)) { conflict(error) } else { unavailable(error) }
+    }
+}
+
+impl From<IdentityError> for AdminError {
+    fn from(error: IdentityError) -> Self {
+        use IdentityError as E;
+        if matches!(error, E::Denied(_) | E::Credential(_)) {
+            cairn_gateway::note_denial(&error);
+        }
+        let code = match &error {
+            E::Denied(denial) if !denial.disclose => {
+                return Self(ApiError::new(ErrorCode::AccessDenied, "access denied"));
+            }
+            E::Credential(CredentialError::Policy { .. } | CredentialError::Rows(_)) => ErrorCode::Internal,
+            E::Denied(_) | E::Credential(_) => ErrorCode::AccessDenied,
+            E::NotFound(_) => ErrorCode::NotFound,
+            E::AlreadyExists(_) | E::InUse(_) | E::LimitExceeded(_) => ErrorCode::Conflict,
+            E::Invalid(_) | E::MalformedPolicy(_) | E::TokenTooLarge(_) => ErrorCode::InvalidRequest,
+            E::Full => ErrorCode::InsufficientStorage,
+            E::Busy | E::Read(_) | E::Propose(_) | E::Rows(_) => ErrorCode::Unavailable,
+        };
+        Self(ApiError::new(code, error))
     }
 }
 

@@ -8,8 +8,10 @@ use axum::extract::Request;
 use axum::response::Response;
 use axum::routing::{MethodFilter, on};
 use bytes::Bytes;
-use cairn_admin_api::endpoints::{self as api, Endpoint, Input, PREFIX, Route};
+use cairn_admin_api::endpoints::{self as api, Endpoint, IDENTITY, Input, PREFIX, Route};
 use cairn_admin_api::{ApiError, Empty, ErrorCode, openapi};
+use cairn_gateway::AdminPermission;
+use cairn_identity::Caller;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Method, StatusCode, Uri, header};
 use http_body_util::BodyExt as _;
@@ -22,21 +24,27 @@ use tower::Service as _;
 use super::error::{AdminError, Result, invalid};
 use super::node::NodeDirectory;
 use super::status::StatusService;
+use super::trace::{self, Tracer};
 use super::unreadable::UnreadableScanner;
 use super::{
-    AdminDeps, audit, bucket, drain, drive, log, node, placement, profile, quarantine, raft, rebalance, repair, secret,
-    status, unreadable, user,
+    AdminDeps, audit, bucket, drain, drive, identity, kms, limit, log, node, placement, profile, quarantine, raft,
+    rebalance, repair, secret, sso, status, unreadable,
 };
 
 /// Builds the router. The second argument of each line is all that the handler can access.
-pub(super) fn build(deps: &AdminDeps, status: &Arc<StatusService>, scanner: &Arc<UnreadableScanner>) -> Router {
+pub(super) fn build(
+    deps: &AdminDeps,
+    status: &Arc<StatusService>,
+    scanner: &Arc<UnreadableScanner>,
+    master_keys: &Arc<kms::Kms>,
+    tracer: &Arc<Tracer>,
+) -> Router {
     let client = &deps.client;
     let nodes = Arc::new(NodeDirectory::new(deps));
     let storage = (client.clone(), deps.drives.clone());
     let owners = (client.clone(), deps.local_drives.clone(), deps.cluster_view.clone().map(Arc::new));
     let drainer = Arc::new(drain::Drainer::new(deps, &nodes));
     let audits = Arc::new(audit::Audits::new(deps));
-    let users = Arc::new(user::Users::new(deps));
 
     let mut routes = Routes::default();
     routes.add(api::GET_STATUS, status, status::get);
@@ -50,6 +58,13 @@ pub(super) fn build(deps: &AdminDeps, status: &Arc<StatusService>, scanner: &Arc
     routes.add(api::SET_ZONE, &nodes, node::set_zone);
     routes.add(api::GET_SECRET, &nodes, secret::get);
     routes.add(api::ROTATE_SECRET, &nodes, secret::rotate);
+    routes.add(api::GET_KMS, master_keys, kms::get);
+    routes.add(api::GET_KMS_USAGE, master_keys, kms::usage::get);
+    routes.add(api::RELOAD_KMS, master_keys, kms::reload);
+    routes.add(api::PLAN_REWRAP, master_keys, kms::rewrap::plan);
+    routes.add(api::START_REWRAP, master_keys, kms::rewrap::start);
+    routes.add(api::GET_REWRAP, master_keys, kms::rewrap::get);
+    routes.add(api::STOP_REWRAP, master_keys, kms::stop_rewrap);
     routes.add(api::ADD_DRIVE, &deps.drive_adder, drive::add);
     routes.add(api::IDENTIFY_DRIVE, &owners, drive::identify);
     routes.add(api::GET_SCRUB, &owners, drive::scrub_status);
@@ -68,6 +83,9 @@ pub(super) fn build(deps: &AdminDeps, status: &Arc<StatusService>, scanner: &Arc
     routes.add(api::SET_QUOTA, client, bucket::set_quota);
     routes.add(api::GET_BUCKET_LIMIT, client, bucket::get_limit);
     routes.add(api::SET_BUCKET_LIMIT, client, bucket::set_limit);
+    routes.add(api::LIST_LIMITS, client, limit::list);
+    routes.add(api::GET_LIMITS, client, limit::get);
+    routes.add(api::SET_LIMITS, client, limit::set);
     routes.add(api::LIST_PROFILES, client, profile::list);
     routes.add(api::PUT_PROFILE, client, profile::put);
     routes.add(api::PLAN_PROFILE, &storage, profile::plan);
@@ -75,18 +93,56 @@ pub(super) fn build(deps: &AdminDeps, status: &Arc<StatusService>, scanner: &Arc
     routes.add(api::GET_PLACEMENT, &storage, placement::get);
     routes.add(api::LIST_UNREADABLE, scanner, unreadable::list);
     routes.add(api::READ_LOG, &(deps.node.clone(), client.clone()), log::read);
+    routes.add(api::GET_TRACE, tracer, trace::get);
     routes.add(api::GET_AUDIT, &audits, audit::get);
     routes.add(api::START_AUDIT, &audits, audit::start);
     routes.add(api::GET_RAFT, &deps.node, raft::get);
     routes.add(api::CHANGE_RAFT, &nodes, raft::change);
-    routes.add(api::LIST_USERS, &users, user::list);
-    routes.add(api::CREATE_USER, &users, user::create);
-    routes.add(api::REISSUE_USER, &users, user::reissue);
-    routes.add(api::DELETE_USER, &users, user::delete);
+    routes.add_with_caller(api::LIST_IDENTITIES, &deps.directory, identity::list);
+    routes.add_with_caller(api::GET_IDENTITY, &deps.directory, identity::get);
+    routes.add_with_caller(api::CREATE_IDENTITY, &deps.directory, identity::create);
+    routes.add_with_caller(api::CHANGE_IDENTITY, &deps.directory, identity::change);
+    routes.add_with_caller(api::REMOVE_IDENTITY, &deps.directory, identity::remove);
+    routes.add_with_caller(api::CHECK_ACCESS, &deps.directory, identity::check::check);
+    routes.add_with_caller(api::LIST_ACCESS_KEYS, &deps.directory, identity::keys::list);
+    routes.add_with_caller(api::ADD_ROOT_KEY, &deps.directory, identity::keys::add_root);
+    routes.add_with_caller(api::CHANGE_ACCESS_KEY, &deps.directory, identity::keys::change);
+    routes.add_with_caller(api::LIST_ACCOUNTS, &deps.directory, identity::list_accounts);
+    routes.add_with_caller(api::CREATE_ACCOUNT, &deps.directory, identity::add_account);
+    routes.add_with_caller(api::GET_ACCOUNT, &deps.directory, identity::get_account);
+    routes.add_with_caller(api::DELETE_ACCOUNT, &deps.directory, identity::remove_account);
+    routes.add_with_caller(api::LIST_PROVIDERS, &deps.directory, sso::list);
+    routes.add_with_caller(api::GET_PROVIDER, &deps.directory, sso::get);
+    routes.add_with_caller(api::PUT_OIDC_PROVIDER, &deps.directory, sso::put_oidc);
+    routes.add_with_caller(api::PUT_LDAP_PROVIDER, &deps.directory, sso::put_ldap);
+    routes.add_with_caller(api::REMOVE_PROVIDER, &deps.directory, sso::remove);
+    routes.add_with_caller(api::REVOKE_PROVIDER_SESSIONS, &deps.directory, sso::revoke);
     routes.add(api::GET_OPENAPI, &(), |(), Empty {}| async { Ok(openapi::document()) });
     // The router rejects duplicates, so equal counts mean that no endpoint was left out.
     assert_eq!(routes.count, api::ALL.len(), "every endpoint needs a handler");
     routes.finish()
+}
+
+/// The action of a request that no endpoint serves. It lets only operators see whether a path exists.
+const UNKNOWN_ROUTE_ACTION: &str = "cairn:GetOpenApi";
+
+/// What a request requires of its caller.
+pub(super) fn permission(method: &Method, path: &str) -> AdminPermission {
+    match find_route(method, path).map_or(UNKNOWN_ROUTE_ACTION, |route| route.action) {
+        IDENTITY => AdminPermission::Identity,
+        action => AdminPermission::Cluster(action),
+    }
+}
+
+/// The endpoint that the router selects: the path decides first, a fixed path before one with a parameter, and then the method.
+fn find_route(method: &Method, path: &str) -> Option<&'static Route> {
+    let (method, path) = (if method == Method::HEAD { &Method::GET } else { method }, path.strip_prefix(PREFIX)?);
+    let specificity = |route: &Route| match route.input() {
+        Input::Path { prefix, .. } => (path.starts_with(prefix) && path != prefix).then_some(prefix.len()),
+        Input::Query | Input::Body => (route.path == path).then_some(usize::MAX),
+    };
+    let best = api::ALL.iter().filter_map(|route| specificity(route)).max()?;
+    api::ALL.iter().copied().find(|route| route.method == method && specificity(route) == Some(best))
 }
 
 pub(super) async fn call(mut router: Router, request: http::Request<Bytes>) -> http::Response<Bytes> {
@@ -100,7 +156,7 @@ async fn in_memory(body: Body) -> Bytes {
 }
 
 /// A handler without its types, so that axum's generic code is compiled only once.
-type ErasedHandler = Arc<dyn Fn(Uri, Bytes) -> BoxFuture<'static, Result<Vec<u8>>> + Send + Sync>;
+type ErasedHandler = Arc<dyn Fn(Option<Caller>, Uri, Bytes) -> BoxFuture<'static, Result<Vec<u8>>> + Send + Sync>;
 
 #[derive(Default)]
 struct Routes {
@@ -117,8 +173,26 @@ impl Routes {
         F: Future<Output = Result<R>> + Send + 'static,
     {
         let (route, state) = (endpoint.route, state.clone());
-        let erased = move |uri: Uri, body: Bytes| -> BoxFuture<'static, _> {
+        assert_ne!(route.action, IDENTITY, "the handler of {} must authorize its caller", route.name);
+        let erased = move |_: Option<Caller>, uri: Uri, body: Bytes| -> BoxFuture<'static, _> {
             let response = decode(route, &uri, &body).map(|request| handler(state.clone(), request));
+            Box::pin(async move { encode(&response?.await?) })
+        };
+        self.add_erased(route, Arc::new(erased));
+    }
+
+    /// Like [`Self::add`], for a handler that also receives the caller.
+    fn add_with_caller<S, Q, R, F>(&mut self, endpoint: Endpoint<Q, R>, state: &S, handler: fn(S, Caller, Q) -> F)
+    where
+        S: Clone + Send + Sync + 'static,
+        Q: Serialize + DeserializeOwned + 'static,
+        R: Serialize,
+        F: Future<Output = Result<R>> + Send + 'static,
+    {
+        let (route, state) = (endpoint.route, state.clone());
+        let erased = move |caller: Option<Caller>, uri: Uri, body: Bytes| -> BoxFuture<'static, _> {
+            let caller = caller.ok_or_else(|| AdminError(ApiError::new(ErrorCode::AccessDenied, "not authenticated")));
+            let response = caller.and_then(|caller| Ok(handler(state.clone(), caller, decode(route, &uri, &body)?)));
             Box::pin(async move { encode(&response?.await?) })
         };
         self.add_erased(route, Arc::new(erased));
@@ -126,15 +200,15 @@ impl Routes {
 
     fn add_erased(&mut self, route: &'static Route, handler: ErasedHandler) {
         let serve = move |request: Request| async move {
-            let (head, body) = request.into_parts();
-            match handler(head.uri, in_memory(body).await).await {
+            let (mut head, body) = request.into_parts();
+            match handler(head.extensions.remove(), head.uri, in_memory(body).await).await {
                 Ok(_) if route.status == StatusCode::NO_CONTENT => response(route.status, Vec::new()),
                 Ok(body) => response(route.status, body),
                 Err(AdminError(error)) => error_response(&error),
             }
         };
         let method = MethodFilter::try_from(route.method.clone()).expect("endpoints use standard methods");
-        // A wildcard, because an access key may contain a slash.
+        // A wildcard, because a name may contain a slash.
         let path = format!("{PREFIX}{}", route.path.replace('{', "{*"));
         self.router = std::mem::take(&mut self.router).route(&path, on(method, serve));
         self.count += 1;
@@ -203,7 +277,7 @@ fn response(status: StatusCode, body: Vec<u8>) -> Response {
 
 #[cfg(test)]
 mod tests {
-    use cairn_admin_api::api::user::UserRequest;
+    use cairn_admin_api::api::identity::AccountRequest;
 
     use super::super::error::not_found;
     use super::*;
@@ -218,7 +292,7 @@ mod tests {
         routes.add(api::CONTROL_REPAIR, &(), echo);
         routes.add(api::CHANGE_RAFT, &(), echo);
         routes.add(api::START_AUDIT, &(), echo);
-        routes.add(api::DELETE_USER, &(), echo::<UserRequest, _>);
+        routes.add(api::DELETE_ACCOUNT, &(), echo::<AccountRequest, _>);
         let request = http::Request::builder().method(method).uri(format!("{PREFIX}{target}")).body(body.into());
         let response = call(routes.finish(), request.unwrap()).await;
         assert_eq!(response.headers()[header::CONTENT_TYPE], "application/json");
@@ -230,6 +304,44 @@ mod tests {
     async fn unknown_route_and_wrong_method_have_their_own_codes() {
         assert!(matches!(error("GET", "nothing", "").await, (404, ErrorCode::UnknownRoute, _)));
         assert!(matches!(error("POST", "log", "").await, (405, ErrorCode::MethodNotAllowed, _)));
+    }
+
+    #[tokio::test]
+    async fn permission_is_that_of_the_endpoint_that_serves_the_request() {
+        let (mut routes, served) = (Routes::default(), Arc::new(std::sync::Mutex::new(None)));
+        for &route in api::ALL {
+            let served = served.clone();
+            let handler = move |_: Option<Caller>, _: Uri, _: Bytes| -> BoxFuture<'static, Result<Vec<u8>>> {
+                *served.lock().unwrap() = Some(route.name);
+                Box::pin(async { Ok(Vec::new()) })
+            };
+            routes.add_erased(route, Arc::new(handler));
+        }
+        let router = routes.finish();
+        for path in api::ALL.iter().filter_map(|route| route.path.split('{').next()) {
+            let suffixes = ["", "/", "x", "/x", "/x/y", "//", "/../status", "%2Fx"].map(|end| format!("{path}{end}"));
+            for path in suffixes.into_iter().chain([path.to_uppercase(), format!("/{path}")]) {
+                for method in [Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::DELETE, Method::OPTIONS] {
+                    let path = format!("{PREFIX}{path}");
+                    let request = http::Request::builder().method(&method).uri(&path).body(Bytes::new());
+                    call(router.clone(), request.unwrap()).await;
+                    let name = served.lock().unwrap().take();
+                    assert_eq!(find_route(&method, &path).map(|route| route.name), name, "{method} {path}");
+                    if name.is_none() {
+                        assert_eq!(permission(&method, &path), AdminPermission::Cluster(UNKNOWN_ROUTE_ACTION));
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn only_reads_have_the_actions_of_the_read_only_policy() {
+        for route in api::ALL.iter().filter(|route| route.action != IDENTITY) {
+            let verb = route.action.strip_prefix("cairn:").unwrap();
+            let read_only = ["Get", "List", "Plan", "Check"].iter().any(|prefix| verb.starts_with(prefix));
+            assert!(!read_only || route.method == Method::GET, "{}", route.name);
+        }
     }
 
     #[tokio::test]
@@ -255,9 +367,9 @@ mod tests {
             ("POST", "audit", "[true]"),
             ("POST", "repair", r#"{"action": "pause", "dry_run": true}"#),
             ("POST", "raft", r#"{"action": "confirm_clock", "member": 99}"#),
-            ("DELETE", "users/KEY?dry_run=true", ""),
-            ("DELETE", "users/KEY", r#"{"dry_run": true}"#),
-            ("DELETE", "users/KEY", "garbage"),
+            ("DELETE", "accounts/a?dry_run=true", ""),
+            ("DELETE", "accounts/a", r#"{"dry_run": true}"#),
+            ("DELETE", "accounts/a", "garbage"),
             ("GET", "log", r#"{"from": 1}"#),
         ] {
             assert!(
@@ -280,7 +392,7 @@ mod tests {
     #[tokio::test]
     async fn requests_are_decoded_from_path_query_and_body() {
         for (method, target, body, decoded) in [
-            ("DELETE", "users/a%2Bb/c", "", r#"{"access_key":"a+b/c"}"#),
+            ("DELETE", "accounts/a%2Bb/c", "", r#"{"name":"a+b/c"}"#),
             ("GET", "log?bucket=a-b.c&from=7&wait=20", "", r#"{"bucket":"a-b.c","from":7,"wait":20}"#),
             ("POST", "audit", "", r#"{"physical":false}"#),
             (

@@ -3,12 +3,15 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use cairn_core::Entropy;
+use cairn_core::clock::SystemClock;
 use cairn_objects::{MasterKeys, MasterKeysError};
 use zeroize::Zeroizing;
 
 use crate::config::key_files::{self, InsideDrive};
+use crate::config::vault::{VaultConfig, VaultConfigError};
 
 const BYTES_MAX: u64 = 1 << 20;
 
@@ -23,11 +26,27 @@ pub enum KeyFileError {
     Malformed { path: PathBuf, source: MasterKeysError },
     #[error(transparent)]
     OnDrive(#[from] InsideDrive),
+    #[error(transparent)]
+    Vault(#[from] VaultConfigError),
 }
 
 /// The path that `cairn dev` uses in its state directory.
 pub fn path_in(dir: &Path) -> PathBuf {
     dir.join("master.keys")
+}
+
+/// Combines the keys in the file with those in Vault.
+pub fn open(path: Option<&Path>, vault: Option<&VaultConfig>, drives: &[PathBuf]) -> Result<MasterKeys, KeyFileError> {
+    let mut keys = read(path, drives)?;
+    let Some(vault) = vault else { return Ok(keys) };
+    if let Some(token_file) = &vault.token_file {
+        key_files::require_outside_drives(token_file, drives)?;
+    }
+    keys.external = Some(Arc::new(vault.open(SystemClock::start())?));
+    if keys.default_name().is_none() {
+        return Err(VaultConfigError::Invalid("default_key: required unless master_keys is set").into());
+    }
+    Ok(keys)
 }
 
 /// Reads the file, which must be outside `drives`. Without a path there are no keys.
@@ -40,7 +59,10 @@ pub fn read(path: Option<&Path>, drives: &[PathBuf]) -> Result<MasterKeys, KeyFi
         return Err(failed(io::Error::other("the file is too large")));
     }
     let text = Zeroizing::new(fs::read_to_string(&real).map_err(failed)?);
-    MasterKeys::parse(&text).map_err(|source| KeyFileError::Malformed { path: path.to_owned(), source })
+    let mut keys =
+        MasterKeys::parse(&text).map_err(|source| KeyFileError::Malformed { path: path.to_owned(), source })?;
+    keys.path = Some(path.to_owned());
+    Ok(keys)
 }
 
 /// Creates the file with a random key unless it exists, atomically and with mode 0600.
@@ -84,10 +106,10 @@ mod tests {
         let path = create_if_missing(dir.path(), &SystemEntropy).unwrap();
         let text = fs::read(&path).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        assert!(read(Some(&path), &[]).unwrap().first().unwrap().name.starts_with("key-"));
+        assert!(read(Some(&path), &[]).unwrap().default_name().unwrap().starts_with("key-"));
         assert_eq!(create_if_missing(dir.path(), &SystemEntropy).unwrap(), path);
         assert_eq!(fs::read(&path).unwrap(), text, "an existing key must not be replaced");
-        assert!(read(None, &[]).unwrap().first().is_none());
+        assert!(read(None, &[]).unwrap().default_name().is_none());
     }
 
     #[test]

@@ -8,11 +8,14 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::config::access_log::AccessLogConfig;
 use crate::config::file::{self, FileError};
 use crate::config::key_files::{self, InsideDrive};
 use crate::config::log_retention::LogRetention;
 use crate::config::node_tls::NodeTlsConfig;
 use crate::config::tls::TlsConfig;
+use crate::config::trusted_proxy::TrustedProxy;
+use crate::config::vault::VaultConfig;
 
 const DRIVES_MAX: usize = 64;
 
@@ -81,6 +84,9 @@ pub struct NodeConfig {
     pub roles: BTreeSet<Role>,
     #[serde(default = "default_true")]
     pub signature_v2: bool,
+    /// The peers whose `X-Forwarded-For` and `X-Forwarded-Proto` headers describe the client.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub trusted_proxies: Vec<TrustedProxy>,
     /// If set, memtables are kept in sled in this directory, which is emptied at each start. Otherwise they are in
     /// memory.
     pub memtable_dir: Option<PathBuf>,
@@ -88,14 +94,18 @@ pub struct NodeConfig {
     pub index_cache_mib: Option<NonZeroU16>,
     /// The state directory, in which the node records its address and the root key for local commands.
     pub state: Option<PathBuf>,
-    /// The master key file for encryption at rest. Without it only SSE-C is available.
+    /// The master key file for encryption at rest. Without it or `vault`, only SSE-C is available.
     pub master_keys: Option<PathBuf>,
+    /// The transit engine that holds further master keys.
+    pub vault: Option<VaultConfig>,
     /// The certificate for S3. Without it S3 is served over plain HTTP.
     pub tls: Option<TlsConfig>,
     /// The certificate for connections between nodes. Without it they are authenticated but not encrypted.
     pub node_tls: Option<NodeTlsConfig>,
     #[serde(default)]
     pub log_retention: LogRetention,
+    #[serde(default, skip_serializing_if = "AccessLogConfig::is_default")]
+    pub access_log: AccessLogConfig,
     #[serde(default)]
     pub timeouts: Timeouts,
 }
@@ -115,8 +125,10 @@ impl NodeConfig {
         config.cluster = dir.join(&config.cluster);
         config.memtable_dir = config.memtable_dir.map(|path| dir.join(path));
         config.master_keys = config.master_keys.map(|keys| dir.join(keys));
+        config.vault = config.vault.map(|vault| vault.relative_to(&dir));
         config.tls = config.tls.map(|tls| tls.relative_to(&dir));
         config.node_tls = config.node_tls.map(|tls| tls.relative_to(&dir));
+        config.access_log = config.access_log.relative_to(&dir);
         config.state = config.state.map(|state| dir.join(state));
         for drive in &mut config.drives {
             *drive = dir.join(&*drive);
@@ -210,6 +222,7 @@ mod tests {
             ("roles = ['king']", "king"),
             ("[timeouts]\ngrace_seconds = 0", "grace_seconds"),
             ("zone = 7", "zone"),
+            ("trusted_proxies = ['10.0.0.0/8', 'proxy']", "not an IP address"),
         ] {
             let error = read(&format!("{MINIMAL}{more}\n")).unwrap_err().to_string();
             assert!(error.contains(expected), "{more}: {error}");

@@ -14,6 +14,7 @@ pub fn check(dir: &Path) -> Vec<String> {
     if let Ok(config) = NodeConfig::read(&dir.join(NODE_FILE)) {
         files.push(config.cluster);
         files.extend(config.master_keys);
+        files.extend(config.vault.and_then(|vault| vault.token_file));
     }
     files.sort();
     files.dedup();

@@ -46,8 +46,7 @@ pub fn read_nodes(dir: &Path) -> Result<Vec<RunningNode>, StateFileError> {
 
 /// Adds or replaces a node's entry, and saves the root key. A lock serializes nodes that start at the same time.
 pub fn record_node(dir: &Path, node: RunningNode, key: &Credentials) -> io::Result<()> {
-    let lock = std::fs::OpenOptions::new().create(true).truncate(false).write(true).open(dir.join(".nodes.lock"))?;
-    lock.lock()?;
+    let _lock = lock(dir)?;
     let mut nodes = read_nodes(dir).map_err(io::Error::other)?;
     // Also drop any entry with the same endpoint: a node that lost its drives returns with a new id.
     nodes.retain(|entry| entry.id != node.id && (entry.s3 != node.s3 || node.s3.is_empty()));
@@ -59,6 +58,18 @@ pub fn record_node(dir: &Path, node: RunningNode, key: &Credentials) -> io::Resu
         return Ok(());
     }
     key.write(dir).map_err(io::Error::other)
+}
+
+/// Replaces `credentials.json`, which several processes may share.
+pub fn save_root_key(dir: &Path, key: &Credentials) -> io::Result<()> {
+    let _lock = lock(dir)?;
+    key.write(dir).map_err(io::Error::other)
+}
+
+fn lock(dir: &Path) -> io::Result<std::fs::File> {
+    let file = std::fs::OpenOptions::new().create(true).truncate(false).write(true).open(dir.join(".nodes.lock"))?;
+    file.lock()?;
+    Ok(file)
 }
 
 /// Replaces `nodes.json` atomically, or in place if the disk is full.

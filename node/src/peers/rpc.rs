@@ -36,6 +36,15 @@ pub const PEER_SECRETS: Method = Method(12);
 /// Reports damaged chunks to the repair leader.
 pub const REPORT_DAMAGE: Method = Method(13);
 
+/// Describes, reloads or verifies a node's master keys.
+pub const MASTER_KEYS: Method = Method(20);
+
+/// Returns the new records in a node's trace buffer.
+pub const TRACE: Method = Method(21);
+
+/// Reports a gateway's demand for rate limits.
+pub const RATE_DEMAND: Method = Method(31);
+
 /// A service that starts after the listener. Until then its requests are declined as not ready.
 #[derive(Default)]
 pub struct DeferredService(OnceLock<Arc<dyn Service>>);
@@ -60,6 +69,7 @@ pub struct ControlService {
     /// Serves the requests that the admin API forwards between nodes.
     pub admin: Arc<DeferredService>,
     pub repair: Arc<DeferredService>,
+    pub rate_demand: Arc<DeferredService>,
     pub node_info: Arc<NodeInfoService>,
     pub departures: Arc<Departures>,
     pub secrets: Arc<PeerSecretManager>,
@@ -70,9 +80,10 @@ impl Service for ControlService {
         async move {
             match request.method {
                 REGISTER => self.registration.handle(request).await,
-                STATUS | DRIVE_OPERATION | UNREADABLE => self.admin.get()?.handle(request).await,
+                STATUS | MASTER_KEYS | DRIVE_OPERATION | UNREADABLE | TRACE => self.admin.get()?.handle(request).await,
                 NODE_INFO => self.node_info.handle(),
                 CLIENT_LATENCY | REPORT_DAMAGE => self.repair.get()?.handle(request).await,
+                RATE_DEMAND => self.rate_demand.get()?.handle(request).await,
                 PEER_SECRETS => self.secrets.handle(&request.head).await,
                 LEAVE => self.departures.handle(&request),
                 _ => Err(Declined::NoMethod.into()),

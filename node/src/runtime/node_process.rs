@@ -1,6 +1,7 @@
 //! The main loop of `cairn node`: starts a cluster node, serves until shutdown, and restarts in process after a
 //! recoverable failure.
 
+use crate::config::access_log::AccessLogConfig;
 use crate::runtime::not_ready;
 use std::convert::Infallible;
 use std::io::{self, Write};
@@ -60,6 +61,8 @@ pub struct NodeOptions {
     pub config: PathBuf,
     /// Overrides `master_keys` in the configuration file.
     pub master_keys: Option<PathBuf>,
+    /// Overrides `access_log` in the configuration file.
+    pub access_log: AccessLogConfig,
     /// Bootstraps the cluster if neither this node nor any seed is a member yet.
     pub form: bool,
     /// For tests: seconds to add to the wall clock.
@@ -86,7 +89,7 @@ pub async fn run(args: NodeOptions) -> anyhow::Result<()> {
     let cluster = ClusterFile::read_if_present(&config.cluster)?;
     let cluster = cluster.ok_or_else(|| ClusterFileError::Missing { path: config.cluster.clone() })?;
     let master_keys = args.master_keys.as_deref().or(config.master_keys.as_deref());
-    let master_keys = master_keys::read(master_keys, &config.drives)?;
+    let master_keys = master_keys::open(master_keys, config.vault.as_ref(), &config.drives)?;
     let env_root_key = Credentials::from_environment()?;
     let mut listener = listen(config.s3.filter(|_| config.has_role(Role::Gateway)), "serve S3").await?;
     let s3 = listener.as_ref().map(TcpListener::local_addr).transpose()?;
@@ -111,11 +114,14 @@ pub async fn run(args: NodeOptions) -> anyhow::Result<()> {
     };
     let peer_secrets = PeerSecretManager::new(&cluster, Some(config.cluster.clone()), env.entropy.clone());
     let keys = peer_secrets.keys();
+    config.access_log = args.access_log.clone().or(config.access_log);
+    let access_log = config.access_log.open()?;
     let mut restart_policy = RestartPolicy::default();
     let mut form = args.form;
     let mut input = pin!(stdin_closed(args.exit_on_stdin_close));
     loop {
         let gateway = GatewayConfig { master_keys: master_keys.clone(), ..gateway_config(&config, tls.clone()) };
+        let gateway = config.access_log.apply(access_log.as_ref(), gateway);
         let options = MemberOptions {
             state_machine_version: args.state_machine_version,
             ..member_options(
@@ -153,6 +159,7 @@ pub async fn run(args: NodeOptions) -> anyhow::Result<()> {
                 () = keys.outdated() => (Err(OutdatedSecret.into()), None),
                 failure = runtime.failed() => (Ok(()), Some(failure)),
                 removed = runtime.removed() => (Ok(()), Some(removed)),
+                never = runtime.keep_root_key_saved(config.state.as_deref()) => match never {},
                 never = &mut metrics_server => match never {},
             };
             if failure.is_none() {
@@ -204,7 +211,13 @@ async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 
 fn gateway_config(config: &NodeConfig, tls: Option<Arc<Tls>>) -> GatewayConfig {
     let drain_delay = Duration::from_secs(config.timeouts.shutdown_delay_seconds);
-    GatewayConfig { signature_v2: config.signature_v2, tls, drain_delay, ..GatewayConfig::default() }
+    GatewayConfig {
+        signature_v2: config.signature_v2,
+        trusted_proxies: crate::config::trusted_proxy::networks(&config.trusted_proxies),
+        tls,
+        drain_delay,
+        ..GatewayConfig::default()
+    }
 }
 
 async fn serve_not_ready(listener: Option<&TcpListener>, tls: Option<Arc<Tls>>, startup: Arc<Startup>) -> Infallible {

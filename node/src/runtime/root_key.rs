@@ -6,20 +6,26 @@
 //!
 //! A root key that cannot be decrypted is left in the log, so that restoring the right cluster file restores it.
 
-use std::ops::ControlFlow;
+use std::cmp::Reverse;
+use std::convert::Infallible;
+use std::path::Path;
 use std::time::Duration;
 
 use cairn_core::Geometry;
 use cairn_iam::DecryptSecretError;
 use cairn_iam::SecretCipher;
 use cairn_metadata::{Client, StartError};
-use cairn_state_machine::row::{Row, Table};
+use cairn_state_machine::operation::IdentityChange;
+use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::access_key::AccessKeyRow;
+use cairn_state_machine::rows::identity::{EntityId, LinkRow, LinkSource};
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::{Operation, Outcome, RowSource};
 use minicbor::bytes::ByteVec;
+use tokio::task::spawn_blocking;
 
 use crate::config::credentials::Credentials;
+use crate::config::state_dir;
 use crate::drives::locked::LockedDrives;
 use crate::drives::raft_identity::FIRST_VOTER;
 use crate::drives::topology::new_drive;
@@ -29,11 +35,14 @@ use crate::runtime::metadata_store::MetadataStore;
 /// How often a node without a usable root key checks whether another node has set one.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// How often the key in `credentials.json` is compared with the log.
+const SAVED_KEY_INTERVAL: Duration = Duration::from_secs(1);
+
 #[derive(Debug, Clone, Default)]
 pub struct RootKeySources {
-    /// From the environment. It replaces the root key in the log.
+    /// From the environment. Unless the log has this key, even as a tombstone, it replaces all root keys in the log.
     pub from_env: Option<Credentials>,
-    /// From `credentials.json`. It is used only if the log has no root key that can be decrypted.
+    /// From `credentials.json`. It is added to the log only if that has no root key that can be decrypted.
     pub saved: Option<Credentials>,
 }
 
@@ -57,9 +66,21 @@ pub async fn resolve(
         Err(error) => return Err(error.into()),
     }
     let client = store.node.client(SessionKind::Gateway).await?;
-    let known = decryptable_root_keys(&client.read().await?, &secret_cipher)?;
+    let view = client.read().await?;
+    let known = decryptable_root_keys(&view, &secret_cipher)?;
+    let from_env = match from_env {
+        Some(key) if !known.is_empty() && is_disabled(&view, &secret_cipher, &key)? => {
+            tracing::warn!(
+                access_key = key.access_key,
+                "ignoring CAIRN_ROOT_ACCESS_KEY: this root key was disabled or removed"
+            );
+            None
+        }
+        other => other,
+    };
+    drop(view);
     let credentials = match (from_env, known.first(), saved) {
-        (Some(key), ..) if known == [key.clone()] => key,
+        (Some(key), ..) | (None, _, Some(key)) if known.contains(&key) => key,
         (Some(key), ..) | (None, None, Some(key)) => replace(env, &client, &secret_cipher, key, known).await?,
         (None, Some(key), _) => key.clone(),
         (None, None, None) => wait_for_root_key(&client, &secret_cipher).await?,
@@ -78,6 +99,9 @@ async fn replace(
 ) -> anyhow::Result<Credentials> {
     if known.is_empty() {
         tracing::warn!(access_key = key.access_key, "no root key can be decrypted with this cluster file: setting one");
+    } else {
+        let replaced: Vec<_> = known.iter().map(|key| &key.access_key).collect();
+        tracing::warn!(access_key = key.access_key, ?replaced, "CAIRN_ROOT_ACCESS_KEY replaces all root keys");
     }
     if client.read_only().is_some() {
         anyhow::bail!(
@@ -86,10 +110,9 @@ async fn replace(
         );
     }
     let encrypted = secret_cipher.encrypt(&key.access_key, &key.secret_key, &*env.entropy)?;
-    let put =
-        Operation::PutAccessKey { id: key.access_key.clone(), encrypted_secret: ByteVec::from(encrypted), root: true };
+    let put = Operation::PutRootKey { id: key.access_key.clone(), encrypted_secret: ByteVec::from(encrypted) };
     let others = known.into_iter().filter(|other| other.access_key != key.access_key);
-    let removals = others.map(|other| Operation::RemoveAccessKey { id: other.access_key });
+    let removals = others.map(|other| Operation::from(IdentityChange::RemoveKey(other.access_key)));
     for outcome in client.propose(std::iter::once(put).chain(removals).collect()).await? {
         if let Outcome::Rejected(rejection) = outcome {
             anyhow::bail!("the root key cannot be replaced: {rejection}");
@@ -130,19 +153,52 @@ fn bootstrap_operation(
     })
 }
 
+/// The enabled root keys that can be decrypted, newest first.
 fn decryptable_root_keys(rows: &impl RowSource, secret_cipher: &SecretCipher) -> anyhow::Result<Vec<Credentials>> {
-    let mut roots = Vec::new();
-    AccessKeyRow::scan(rows, &[Table::AccessKey as u8], |id, row| {
-        roots.extend(row.root.then_some((id, row)));
-        ControlFlow::Continue(())
-    })?;
-    let mut known = Vec::new();
-    for (access_key, row) in roots {
+    let (root, mut known) = (EntityId::DEFAULT_ACCOUNT, Vec::new());
+    for source in LinkRow::sources(rows, (root, root), None, usize::MAX)? {
+        let LinkSource::Key(access_key) = source else { continue };
+        let Some(row) = AccessKeyRow::get(rows, &access_key)?.filter(|row| row.active) else { continue };
         match secret_cipher.decrypt(&access_key, &row.encrypted_secret) {
-            Ok(secret) => known.push(Credentials { access_key, secret_key: secret.to_string() }),
+            Ok(secret) => known.push((row.created, Credentials { access_key, secret_key: secret.to_string() })),
             Err(DecryptSecretError::Invalid { .. }) => {}
             Err(error @ DecryptSecretError::Newer { .. }) => return Err(error.into()),
         }
     }
-    Ok(known)
+    known.sort_by_key(|(created, _)| Reverse(*created));
+    Ok(known.into_iter().map(|(_, key)| key).collect())
+}
+
+/// Whether an operator has disabled exactly this key.
+fn is_disabled(rows: &impl RowSource, secret_cipher: &SecretCipher, key: &Credentials) -> anyhow::Result<bool> {
+    let row = AccessKeyRow::get(rows, &key.access_key)?.filter(|row| row.is_root() && !row.active);
+    let secret = row.and_then(|row| secret_cipher.decrypt(&key.access_key, &row.encrypted_secret).ok());
+    Ok(secret.is_some_and(|secret| *secret == key.secret_key))
+}
+
+/// Replaces the key in `credentials.json` when it is removed or disabled, so that local commands keep working on every node.
+pub(super) async fn keep_saved(client: &Client, secret_cipher: &SecretCipher, dir: &Path) -> Infallible {
+    let mut failing = false;
+    loop {
+        tokio::time::sleep(SAVED_KEY_INTERVAL).await;
+        let result = update_saved(client, secret_cipher, dir).await;
+        if let (Err(error), false) = (&result, failing) {
+            tracing::warn!(%error, dir = %dir.display(), "cannot update the root key in credentials.json");
+        }
+        failing = result.is_err();
+    }
+}
+
+async fn update_saved(client: &Client, secret_cipher: &SecretCipher, dir: &Path) -> anyhow::Result<()> {
+    let (reading, writing) = (dir.to_owned(), dir.to_owned());
+    let Some(saved) = spawn_blocking(move || Credentials::read(&reading)).await?? else { return Ok(()) };
+    if decryptable_root_keys(&client.read_stale(), secret_cipher)?.contains(&saved) {
+        return Ok(());
+    }
+    // The saved key may be newer than the local rows.
+    let known = decryptable_root_keys(&client.read().await?, secret_cipher)?;
+    if let Some(newest) = known.first().filter(|_| !known.contains(&saved)).cloned() {
+        spawn_blocking(move || state_dir::save_root_key(&writing, &newest)).await??;
+    }
+    Ok(())
 }

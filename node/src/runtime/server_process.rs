@@ -46,7 +46,7 @@ pub struct ServerOptions {
 pub async fn run(mut config: ServerConfig, args: ServerOptions) -> anyhow::Result<()> {
     let mut signals = ShutdownSignal::install()?;
     let env_root_key = Credentials::from_environment()?;
-    let master_keys = master_keys::read(config.master_keys.as_deref(), &config.drives)?;
+    let master_keys = master_keys::open(config.master_keys.as_deref(), config.vault.as_ref(), &config.drives)?;
     key_files::require_state_outside_drives(&config.state, &config.drives)?;
     if let Some(tls) = &config.tls {
         key_files::require_outside_drives(&tls.key, &config.drives)?;
@@ -67,7 +67,16 @@ pub async fn run(mut config: ServerConfig, args: ServerOptions) -> anyhow::Resul
     };
     let tls = config.tls.as_ref().map(TlsConfig::open).transpose()?;
     let (signature_v2, drain_delay) = (config.signature_v2, config.drain_delay);
-    let gateway = GatewayConfig { signature_v2, tls, drain_delay, master_keys, ..GatewayConfig::default() };
+    let gateway = GatewayConfig {
+        signature_v2,
+        trusted_proxies: crate::config::trusted_proxy::networks(&config.trusted_proxies),
+        tls,
+        drain_delay,
+        master_keys,
+        ..GatewayConfig::default()
+    };
+    let access_log = config.access_log.open()?;
+    let gateway = config.access_log.apply(access_log.as_ref(), gateway);
     let mut directives = RecoveryDirectives {
         declared_lost: args.without.iter().copied().collect(),
         accept_loss: args.accept_loss,

@@ -139,6 +139,7 @@ pub async fn serve(
         let failure = tokio::select! {
             () = signals.received() => None,
             failure = runtime.failed() => Some(failure),
+            never = runtime.keep_root_key_saved(Some(state)) => match never {},
             never = &mut metrics_server => match never {},
         };
         console::notice("waiting for running requests to finish");

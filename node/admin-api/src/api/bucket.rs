@@ -1,4 +1,4 @@
-//! Bucket usage, quotas, and the limit on the number of buckets for each user.
+//! Bucket usage, quotas, and the limit on the number of buckets for each account.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -30,7 +30,7 @@ pub struct Bucket {
     pub id: String,
     /// The creation time, in milliseconds since the Unix epoch.
     pub created_ms: u64,
-    /// The user id of the owner.
+    /// The id of the account that owns it.
     pub owner: String,
     /// `off`, `enabled` or `suspended`.
     pub versioning: String,
@@ -69,27 +69,27 @@ pub struct SetQuotaRequest {
 /// Selects a bucket limit.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BucketLimitRequest {
-    /// An access key; by default, the limit for all users without their own.
-    pub user: Option<String>,
+    /// The name or id of an account; by default, the limit for all accounts without their own.
+    pub account: Option<String>,
 }
 
 /// Changes a bucket limit.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SetBucketLimitRequest {
-    /// An access key; by default, the limit for all users without their own.
-    pub user: Option<String>,
+    /// The name or id of an account; by default, the limit for all accounts without their own.
+    pub account: Option<String>,
     /// The limit, or null to restore the default. It must not be omitted.
     #[serde(deserialize_with = "Option::deserialize")]
     pub max: Option<u64>,
 }
 
-/// How many buckets a user may own.
+/// How many buckets an account may own.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BucketLimit {
-    /// The access key; null for the limit of all users without their own.
-    pub user: Option<String>,
-    /// How many buckets the user owns.
+    /// The account; null for the limit of all accounts without their own.
+    pub account: Option<String>,
+    /// How many buckets the account owns.
     pub buckets: Option<u64>,
     /// The limit that applies.
     pub limit: u64,
@@ -98,7 +98,7 @@ pub struct BucketLimit {
 }
 
 /// Distinguishes a field that is null from one that is omitted.
-fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<u64>>, D::Error> {
+pub(super) fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<u64>>, D::Error> {
     Option::deserialize(deserializer).map(Some)
 }
 

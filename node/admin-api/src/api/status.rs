@@ -250,7 +250,7 @@ pub fn undecryptable_keys_advice(count: u64) -> Option<String> {
     let keys = if count == 1 { "key" } else { "keys" };
     (count > 0).then(|| {
         format!(
-            "{count} access {keys} cannot be decrypted: restore the previous cluster.json and restart, or reissue or remove \
+            "{count} access {keys} cannot be decrypted: restore the previous cluster.json and restart, or replace or remove \
              the {keys} (docs/operations/keys.md)"
         )
     })

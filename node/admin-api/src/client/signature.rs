@@ -25,25 +25,36 @@ pub struct Request<'a> {
 }
 
 /// Returns the headers that authenticate the request.
-pub fn sign(request: Request<'_>, access_key: &str, secret_key: &str, now: WallTime) -> [(&'static str, String); 4] {
+pub fn sign(request: Request<'_>, access_key: &str, secret_key: &str, now: WallTime) -> Vec<(&'static str, String)> {
+    sign_with_token(request, (access_key, secret_key), None, now)
+}
+
+/// Like [`sign`], for credentials that may have a session token.
+pub fn sign_with_token(
+    request: Request<'_>,
+    (access_key, secret_key): (&str, &str),
+    session_token: Option<&str>,
+    now: WallTime,
+) -> Vec<(&'static str, String)> {
     let Request { method, host, path, query, body } = request;
     let timestamp = timestamp(now);
     let date = AmzDate::parse(&timestamp).expect("the timestamp has the SigV4 format");
     let hash = body.map(|body| hex::encode(Sha256::digest(body)));
     let payload = hash.as_deref().map_or(Payload::Unsigned, Payload::SingleChunk);
     let hash = hash.as_deref().unwrap_or("UNSIGNED-PAYLOAD");
-    let headers = [("host", host), ("x-amz-content-sha256", hash), ("x-amz-date", &timestamp)];
+    let mut headers = vec![("host", host), ("x-amz-content-sha256", hash), ("x-amz-date", &timestamp)];
+    headers.extend(session_token.map(|token| ("x-amz-security-token", token)));
+    let names = headers.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(";");
     let query: Vec<_> = form_urlencoded::parse(query.as_bytes()).collect();
-    let canonical = s3s_sigv4::create_canonical_request_with_raw_uri_path(method, path, &query, headers, payload);
+    let canonical = s3s_sigv4::create_canonical_request_with_raw_uri_path(method, path, &query, &headers, payload);
     let string_to_sign = s3s_sigv4::create_string_to_sign(&canonical, &date, REGION, "s3");
     let signature = s3s_sigv4::calculate_signature(&string_to_sign, secret_key, &date, REGION, "s3");
     let authorization = format!(
         "AWS4-HMAC-SHA256 Credential={access_key}/{}/{REGION}/s3/aws4_request, \
-         SignedHeaders=host;x-amz-content-sha256;x-amz-date, Signature={signature}",
+         SignedHeaders={names}, Signature={signature}",
         date.fmt_date()
     );
-    let [host, hash, date] = headers.map(|(name, value)| (name, value.to_owned()));
-    [host, hash, date, ("authorization", authorization)]
+    headers.iter().map(|(name, value)| (*name, (*value).to_owned())).chain([("authorization", authorization)]).collect()
 }
 
 /// Formats a time as in `20261121T120000Z`.
@@ -69,8 +80,10 @@ mod tests {
     fn signature_matches_botocore() {
         let request =
             Request { method: "GET", host: "127.0.0.1:9000", path: "/.cairn/v1/status", query: "", body: Some(b"") };
-        let [.., (_, authorization)] =
-            sign(request, "AKIDEXAMPLE", "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY", WallTime(1_709_210_096_000));
+        let (_, authorization) =
+            sign(request, "AKIDEXAMPLE", "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY", WallTime(1_709_210_096_000))
+                .pop()
+                .unwrap();
         assert!(
             authorization.ends_with("Signature=afd89a9a4e4e5a8d179b12382c925cbc2cdc4f263ffdaab9ec915b7a18e891d8"),
             "{authorization}"

@@ -1,0 +1,145 @@
+//! Reads and sets rate limits and storage quotas. The gateways enforce the rates, and the state machine enforces the quotas.
+
+use core::num::NonZeroU64;
+use core::ops::ControlFlow;
+
+use cairn_admin_api::api::limit::{LimitKind, Limits, LimitsPage, LimitsRequest, ListLimitsRequest, SetLimitsRequest};
+use cairn_core::units::KIB;
+use cairn_core::{BucketId, BucketName};
+use cairn_iam::entity::{self, Stored};
+use cairn_metadata::{Client, View, query};
+use cairn_state_machine::row::table_end;
+use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Usage};
+use cairn_state_machine::rows::identity::{EntityId, EntityKind};
+use cairn_state_machine::rows::limit::{LimitRow, LimitScope, RateLimit};
+use cairn_state_machine::rows::upload::BucketUploadsRow;
+use cairn_state_machine::{Operation, Row, RowSource, Table};
+
+use super::bucket;
+use super::error::{Result, commit, invalid, not_found};
+
+/// The most rows that one page examines.
+const PAGE_MAX: usize = 1000;
+
+/// A lower limit is probably a mistake in the unit.
+const BANDWIDTH_MIN: u64 = KIB;
+
+/// A listing visits the entities by id, and then the buckets by name. This marks a position among the buckets.
+const BUCKET_CURSOR: &str = "bucket:";
+
+pub(super) async fn get(client: Client, request: LimitsRequest) -> Result<Limits> {
+    find(&client.read().await?, &request).map(|(_, limits)| limits)
+}
+
+pub(super) async fn set(client: Client, request: SetLimitsRequest) -> Result<Limits> {
+    let SetLimitsRequest { kind, name, account, requests, bandwidth, bytes, objects } = request;
+    if requests == Some(Some(0)) || bandwidth.flatten().is_some_and(|bandwidth| bandwidth < BANDWIDTH_MIN) {
+        return Err(invalid("the lowest rate limits are 1 request and 1 KiB per second"));
+    }
+    let selected = LimitsRequest { kind, name, account };
+    let (scope, current) = find(&client.read().await?, &selected)?;
+    if current.used_bytes.is_none() && bytes.flatten().or(objects.flatten()).is_some() {
+        return Err(invalid("a role or the default account cannot have a storage quota; set it on users or buckets"));
+    }
+    let rate = RateLimit {
+        requests: requests.unwrap_or(current.requests).and_then(NonZeroU64::new),
+        bytes: bandwidth.unwrap_or(current.bandwidth).and_then(NonZeroU64::new),
+    };
+    let quota = Quota { bytes: bytes.unwrap_or(current.bytes), objects: objects.unwrap_or(current.objects) };
+    commit(&client, vec![Operation::SetLimits(scope, LimitRow { rate, quota })]).await?;
+    get(client, selected).await
+}
+
+pub(super) async fn list(client: Client, request: ListLimitsRequest) -> Result<LimitsPage> {
+    let (view, after) = (client.read().await?, request.after.unwrap_or_default());
+    match after.strip_prefix(BUCKET_CURSOR) {
+        Some(name) => list_buckets(&view, name),
+        None => list_entities(&view, &after),
+    }
+}
+
+fn list_entities(view: &View, after: &str) -> Result<LimitsPage> {
+    let from = match after {
+        "" => vec![Table::Limit as u8],
+        id => [LimitRow::lookup_key(&EntityId(id.parse().map_err(|_| invalid("invalid `after`"))?)), vec![0]].concat(),
+    };
+    let mut keys = Vec::new();
+    view.scan(&from, Some(&table_end(Table::Limit)), &mut |key, _| {
+        keys.push(LimitRow::parse_key(key));
+        if keys.len() < PAGE_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    let ids = keys.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let next = ids.get(PAGE_MAX - 1).map_or_else(|| BUCKET_CURSOR.to_owned(), EntityId::to_string);
+    let limits = ids.into_iter().map(|id| of_entity(view, &entity::require(view, id)?)).collect::<Result<_>>()?;
+    Ok(LimitsPage { limits, next: Some(next) })
+}
+
+fn list_buckets(view: &View, after: &str) -> Result<LimitsPage> {
+    let after = (!after.is_empty()).then(|| BucketName::new(after)).transpose().map_err(invalid)?;
+    let found = query::buckets(view, after.as_ref(), PAGE_MAX)?;
+    let next = found.get(PAGE_MAX - 1).map(|(name, ..)| format!("{BUCKET_CURSOR}{name}"));
+    let limited = found.into_iter().filter(|(.., row)| row.quota.is_some() || row.rate_limit.is_some());
+    Ok(LimitsPage { limits: limited.map(|(_, id, row)| of_bucket(view, id, row)).collect::<Result<_>>()?, next })
+}
+
+fn find(view: &View, LimitsRequest { kind, name, account }: &LimitsRequest) -> Result<(LimitScope, Limits)> {
+    let found = match (kind, account) {
+        (LimitKind::Bucket | LimitKind::Account, Some(_)) => {
+            return Err(invalid("`account` applies only to users and roles"));
+        }
+        (LimitKind::Bucket, None) => {
+            let (id, row) = bucket::find(view, name)?;
+            return Ok((LimitScope::Bucket(id), of_bucket(view, id, row)?));
+        }
+        (LimitKind::Account, None) => find_account(view, name)?,
+        (LimitKind::User | LimitKind::Role, account) => {
+            let account = account.as_ref().map(|account| find_account(view, account)).transpose()?;
+            let account = account.map_or(EntityId::DEFAULT_ACCOUNT, |account| account.id);
+            let kind = if *kind == LimitKind::User { EntityKind::User } else { EntityKind::Role };
+            let found = entity::find(view, account, kind, name)?;
+            found.ok_or_else(|| not_found(format_args!("there is no {kind} {name} in account {account}")))?
+        }
+    };
+    Ok((LimitScope::Entity(found.id), of_entity(view, &found)?))
+}
+
+fn find_account(view: &View, name: &str) -> Result<Stored> {
+    let found = match name.parse() {
+        Ok(id) => entity::get(view, id)?.filter(|found| found.kind() == EntityKind::Account),
+        Err(_) => entity::find(view, EntityId::DEFAULT_ACCOUNT, EntityKind::Account, name)?,
+    };
+    found.ok_or_else(|| not_found(format_args!("there is no account {name}")))
+}
+
+fn of_entity(view: &View, entity: &Stored) -> Result<Limits> {
+    let kind = match entity.kind() {
+        EntityKind::Account => LimitKind::Account,
+        EntityKind::Role => LimitKind::Role,
+        _ => LimitKind::User,
+    };
+    let has_ledger = kind != LimitKind::Role && entity.id != EntityId::DEFAULT_ACCOUNT;
+    let usage = has_ledger.then_some(Usage::get(view, &entity.id)?.unwrap_or_default());
+    let limits = LimitRow::get(view, &entity.id)?.unwrap_or_default();
+    Ok(describe(kind, (entity.name.clone(), entity.account.to_string()), limits, usage))
+}
+
+fn of_bucket(view: &View, id: BucketId, row: BucketRow) -> Result<Limits> {
+    let ledger = BucketLedgerRow::get(view, &id)?.unwrap_or_default();
+    let usage = Usage::of(&ledger, &BucketUploadsRow::get(view, &id)?.unwrap_or_default());
+    let limits = LimitRow { rate: row.rate_limit.unwrap_or_default(), quota: row.quota.unwrap_or_default() };
+    Ok(describe(LimitKind::Bucket, (row.name.to_string(), row.owner), limits, Some(usage)))
+}
+
+fn describe(kind: LimitKind, (name, account): (String, String), limits: LimitRow, usage: Option<Usage>) -> Limits {
+    Limits {
+        kind,
+        name,
+        account,
+        requests: limits.rate.requests.map(u64::from),
+        bandwidth: limits.rate.bytes.map(u64::from),
+        bytes: limits.quota.bytes,
+        objects: limits.quota.objects,
+        used_bytes: usage.map(|usage| usage.bytes),
+        used_objects: usage.map(|usage| usage.objects),
+    }
+}
