@@ -8,6 +8,9 @@ mod drain;
 mod drive;
 mod env;
 mod help;
+mod identity;
+mod kms;
+mod limit;
 mod log;
 mod node;
 mod placement;
@@ -20,7 +23,9 @@ mod scrub;
 mod secret;
 mod server;
 mod setup;
+mod sso;
 mod status;
+mod trace;
 mod unreadable;
 mod zone;
 
@@ -102,7 +107,7 @@ enum Command {
     /// Check for problems and suggest fixes
     ///
     /// Checks for drives that share a device, missing filesystem features, clock skew, unreachable nodes, version differences,
-    /// world-readable secrets, inconsistent TLS settings and expiring certificates.
+    /// world-readable secrets, unusable master keys, inconsistent TLS settings and expiring certificates.
     ///
     /// Exit code: 0 if there are no problems (warnings and advice do not count), 3 if there are, 1 if no node responds.
     #[command(after_help = "Examples:\n  cairn doctor\n  cairn doctor --endpoint http://10.0.0.1:9000 --json")]
@@ -129,15 +134,44 @@ enum Command {
     /// Read the operation log
     #[command(subcommand)]
     Log(log::LogCommand),
+    /// Show live requests from all nodes, with the reason of each denial
+    ///
+    /// Prints one line for each request when it ends: time, request id, status, duration, size, client address, caller, operation and
+    /// target. With --json, prints one JSON document per line. Notices, such as unreachable nodes, go to standard error.
+    #[command(
+        after_help = "Examples:\n  cairn trace\n  cairn trace --user app --status 403    # why is this user denied?\n  cairn trace --bucket photos --min-duration 500ms --for 1m\n  cairn trace --errors --count 10 --json"
+    )]
+    Trace(trace::TraceArgs),
     /// Print the endpoint and root key as environment variables for S3 clients
     #[command(after_help = "Example:\n  eval \"$(cairn env)\" && aws s3 ls")]
     Env(ConnectionArgs),
+    /// Add users and give them access to buckets
+    #[command(subcommand)]
+    User(identity::user::UserCommand),
+    /// Add, disable and rotate access keys
+    #[command(subcommand)]
+    Key(identity::key::KeyCommand),
+    /// Manage groups of users
+    #[command(subcommand)]
+    Group(identity::group::GroupCommand),
+    /// Manage roles, which are assumed with temporary credentials
+    #[command(subcommand)]
+    Role(identity::role::RoleCommand),
+    /// Manage policies, and check why a request is denied
+    #[command(subcommand)]
+    Policy(identity::policy::PolicyCommand),
+    /// Manage accounts, which separate tenants
+    #[command(subcommand)]
+    Account(identity::account::AccountCommand),
     /// List, add, replace and drain drives
     #[command(subcommand)]
     Drive(drive::DriveCommand),
     /// Show bucket usage and set quotas
     #[command(subcommand)]
     Bucket(bucket::BucketCommand),
+    /// Show and set rate limits and storage quotas
+    #[command(subcommand)]
+    Limit(limit::LimitCommand),
     /// List and set failure domains (zones)
     #[command(subcommand)]
     Zone(zone::ZoneCommand),
@@ -162,6 +196,12 @@ enum Command {
     /// Rotate the secret that authenticates nodes to each other
     #[command(subcommand)]
     Secret(secret::SecretCommand),
+    /// Show, reload and rotate the master keys for encryption at rest
+    #[command(subcommand)]
+    Kms(kms::KmsCommand),
+    /// Set up single sign-on with OpenID Connect or LDAP, and log in
+    #[command(subcommand)]
+    Sso(sso::SsoCommand),
     /// Benchmark any S3 server
     ///
     /// Uses a temporary bucket and deletes it afterwards. Object data is incompressible, and unsigned by default.
@@ -197,13 +237,21 @@ impl Cli {
             Command::Node(node::NodeArgs { command: Some(command), .. }) => block_on(node::run(command)),
             Command::Node(args) => serve(node::serve(args)),
             Command::Status(args) => block_on(status::run(args)),
+            Command::Trace(args) => block_on(trace::run(args)),
             Command::Doctor(args) => block_on(doctor::run(args)),
             Command::Audit(args) => block_on(audit::run(args)),
             Command::Unreadable(args) => block_on(unreadable::run(args)),
             Command::Placement(command) => block_on(placement::run(command)),
             Command::Log(command) => block_on(log::run(command)),
             Command::Env(args) => env::run(&args),
+            Command::User(command) => block_on(identity::user::run(command)).map(|()| ExitCode::SUCCESS),
+            Command::Key(command) => block_on(identity::key::run(command)).map(|()| ExitCode::SUCCESS),
+            Command::Group(command) => block_on(identity::group::run(command)).map(|()| ExitCode::SUCCESS),
+            Command::Role(command) => block_on(identity::role::run(command)).map(|()| ExitCode::SUCCESS),
+            Command::Policy(command) => block_on(identity::policy::run(command)),
+            Command::Account(command) => block_on(identity::account::run(command)).map(|()| ExitCode::SUCCESS),
             Command::Drive(command) => block_on(drive::run(command)),
+            Command::Limit(command) => block_on(limit::run(command)),
             Command::Bucket(command) => block_on(bucket::run(command)),
             Command::Zone(command) => block_on(zone::run(command)),
             Command::Profile(command) => block_on(profile::run(command)),
@@ -212,6 +260,8 @@ impl Cli {
             Command::Scrub(command) => block_on(scrub::run(command)),
             Command::Raft(command) => block_on(raft::run(command)),
             Command::Secret(command) => block_on(secret::run(command)),
+            Command::Kms(command) => block_on(kms::run(command)),
+            Command::Sso(command) => block_on(sso::run(command)),
             Command::Bench(args) => bench::run(&args),
             Command::Completions { shell } => {
                 let mut script = Vec::new();

@@ -18,8 +18,8 @@ pub struct ConnectionArgs {
     /// [default: CAIRN_DIR, or the first of ./cairn-data, /etc/cairn and /var/lib/cairn with a running server]
     #[arg(long, value_name = "DIR", conflicts_with = "endpoint")]
     pub dir: Option<PathBuf>,
-    /// Server URL. Credentials are read from CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY, or from AWS_ACCESS_KEY_ID and
-    /// AWS_SECRET_ACCESS_KEY
+    /// Server URL. Credentials are read from CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY, or from AWS_ACCESS_KEY_ID,
+    /// AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN
     #[arg(long, value_name = "URL")]
     pub endpoint: Option<String>,
     /// CA certificates (PEM) for verifying the server [default: the system's roots, or the certificate of a local server]
@@ -67,10 +67,11 @@ impl ConnectionArgs {
 
     /// The `--endpoint`, or else every process that serves S3 from the directory.
     pub fn local_targets(&self) -> Result<Vec<Target>, DiscoveryError> {
-        let target = |endpoint, credentials: &Credentials, certificate: Option<PathBuf>| Target {
+        let target = |endpoint, (credentials, session_token): &SigningKey, certificate: Option<PathBuf>| Target {
             endpoint,
             access_key: credentials.access_key.clone(),
             secret_key: credentials.secret_key.clone(),
+            session_token: session_token.clone(),
             trust: self.ca.clone().map(Trust::Authorities).or(certificate.map(Trust::Pinned)).unwrap_or(Trust::System),
         };
         if let Some(endpoint) = &self.endpoint {
@@ -83,9 +84,11 @@ impl ConnectionArgs {
         if nodes.is_empty() {
             return Err(not_running());
         }
-        let credentials = match Credentials::read(&dir)? {
-            Some(credentials) => credentials,
-            None => environment_credentials()?.ok_or_else(not_running)?,
+        let credentials = match Credentials::read(&dir) {
+            Ok(Some(credentials)) => (credentials, None),
+            Ok(None) => environment_credentials()?.ok_or_else(not_running)?,
+            // An operator with a key of their own may not be allowed to read the root key.
+            Err(error) => environment_credentials()?.ok_or(error)?,
         };
         let serving = nodes.into_iter().filter(|node| !node.s3.is_empty());
         Ok(serving.map(|RunningNode { s3, certificate, .. }| target(s3, &credentials, certificate)).collect())
@@ -101,11 +104,14 @@ impl ConnectionArgs {
     }
 }
 
-fn environment_credentials() -> Result<Option<Credentials>, CredentialsError> {
+/// A key, and its session token if it is temporary.
+type SigningKey = (Credentials, Option<String>);
+
+fn environment_credentials() -> Result<Option<SigningKey>, CredentialsError> {
     if let Some(credentials) = Credentials::from_environment()? {
-        return Ok(Some(credentials));
+        return Ok(Some((credentials, None)));
     }
     let variable = |name| std::env::var(name).ok().filter(|value: &String| !value.is_empty());
     let aws = variable("AWS_ACCESS_KEY_ID").zip(variable("AWS_SECRET_ACCESS_KEY"));
-    Ok(aws.map(|(access_key, secret_key)| Credentials { access_key, secret_key }))
+    Ok(aws.map(|(access_key, secret_key)| (Credentials { access_key, secret_key }, variable("AWS_SESSION_TOKEN"))))
 }

@@ -83,11 +83,14 @@ async fn run_single_process(args: DevArgs) -> anyhow::Result<()> {
     let master_keys = master_keys::create_if_missing(&args.dir, &*env.entropy)?;
     let gateway = GatewayConfig {
         signature_v2: !args.no_signature_v2,
+        trusted_proxies: cairn_node::config::trusted_proxy::networks(&args.trusted_proxy),
         tls,
         lifecycle_day: args.lifecycle_day.map(Day::from_seconds).unwrap_or_default(),
         master_keys: master_keys::read(Some(&master_keys), &[])?,
         ..GatewayConfig::default()
     };
+    let access_log = args.access_log.open()?;
+    let gateway = args.access_log.apply(access_log.as_ref(), gateway);
     let repair = repair_config(gateway.lifecycle_day);
     let identities = plan.present.iter().map(|(_, identity)| *identity);
     let cluster = key_files::load_or_create_cluster_file(&args.dir, identities, &*env.entropy)?;

@@ -190,6 +190,7 @@ fn target(args: &BenchArgs) -> anyhow::Result<Server> {
     })?;
     // With several processes, use the first; `--endpoint` selects another.
     let target = targets.into_iter().next().context("no local node serves S3")?;
+    anyhow::ensure!(target.session_token.is_none(), "temporary credentials are not supported: use an access key");
     server(target.endpoint, (target.access_key, target.secret_key), target.trust)
 }
 

@@ -1,4 +1,4 @@
-//! `cairn bucket`: usage, quotas and the per-user bucket limit.
+//! `cairn bucket`: usage, quotas and the per-account bucket limit.
 
 use std::process::ExitCode;
 
@@ -36,11 +36,11 @@ pub enum BucketCommand {
         after_help = "Examples:\n  cairn bucket quota photos --bytes 500GiB --objects 1000000\n  cairn bucket quota photos          # show the quota\n  cairn bucket quota photos --none"
     )]
     Quota(QuotaArgs),
-    /// Show or set how many buckets a user may own
+    /// Show or set how many buckets an account may own
     ///
-    /// The default is 10000. Creating more fails with TooManyBuckets (400); existing buckets are kept. Root keys have no limit.
+    /// The default is 10000. Creating more fails with TooManyBuckets (400); existing buckets are kept. The default account has no limit.
     #[command(
-        after_help = "Examples:\n  cairn bucket limit\n  cairn bucket limit --max 100\n  cairn bucket limit --user ACCESS_KEY --max 0"
+        after_help = "Examples:\n  cairn bucket limit\n  cairn bucket limit --max 100\n  cairn bucket limit --account research --max 0"
     )]
     Limit(LimitArgs),
 }
@@ -64,9 +64,9 @@ pub struct QuotaArgs {
 
 #[derive(Debug, Args)]
 pub struct LimitArgs {
-    /// The user's access key [default: all users without their own limit]
-    #[arg(long, value_name = "ACCESS_KEY")]
-    user: Option<String>,
+    /// Name or id of the account [default: all accounts without their own limit]
+    #[arg(long, value_name = "NAME")]
+    account: Option<String>,
     /// Set the limit
     #[arg(long, value_name = "N")]
     max: Option<u64>,
@@ -119,18 +119,18 @@ async fn quota(args: &QuotaArgs) -> anyhow::Result<Bucket> {
     Ok(args.connection.client()?.call(endpoints::SET_QUOTA, &request).await?)
 }
 
-async fn limit(LimitArgs { user, max, reset, connection }: LimitArgs) -> anyhow::Result<()> {
+async fn limit(LimitArgs { account, max, reset, connection }: LimitArgs) -> anyhow::Result<()> {
     let client = connection.client()?;
     let response = if reset || max.is_some() {
-        client.call(endpoints::SET_BUCKET_LIMIT, &SetBucketLimitRequest { user, max }).await?
+        client.call(endpoints::SET_BUCKET_LIMIT, &SetBucketLimitRequest { account, max }).await?
     } else {
-        client.call(endpoints::GET_BUCKET_LIMIT, &BucketLimitRequest { user }).await?
+        client.call(endpoints::GET_BUCKET_LIMIT, &BucketLimitRequest { account }).await?
     };
     let limit =
         format!("{}{}", counted(response.limit, "bucket"), if response.inherited { " (the default)" } else { "" });
-    let text = match response.user.as_ref().zip(response.buckets) {
-        Some((user, buckets)) => format!("{user} may own {limit} and owns {buckets}\n"),
-        None => format!("Users without their own limit may own {limit}\n"),
+    let text = match response.account.as_ref().zip(response.buckets) {
+        Some((account, buckets)) => format!("{account} may own {limit} and owns {buckets}\n"),
+        None => format!("Accounts without their own limit may own {limit}\n"),
     };
     Ok(output::print(connection.json, &response, text)?)
 }

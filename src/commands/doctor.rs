@@ -22,8 +22,8 @@ use cairn_node::config::state_dir::read_nodes;
 use cairn_node::format::counted;
 use serde::Serialize;
 
-use super::quarantine;
 use super::status::{self, capacity};
+use super::{kms, quarantine};
 use crate::connection::ConnectionArgs;
 use crate::output::{self, Text};
 
@@ -81,6 +81,13 @@ async fn check_cluster(client: &Client) -> Result<(Report, ClusterStatus), Clien
     let probes = client.call(endpoints::CHECK_NODES, &Empty {}).await?;
     report.add(nodes::check(&probes));
     report.add(check_expiry(probes.iter().map(|node| (node.name(), node.certificates)), SystemClock::start().wall()));
+    match client.call(endpoints::GET_KMS, &Empty {}).await {
+        Ok(keys) => {
+            report.add((kms::vault_problems(&keys), Vec::new()));
+            report.warnings.extend(kms::warning(&keys));
+        }
+        Err(error) => report.advice.push(format!("the master keys could not be checked: {error}")),
+    }
     Ok((report, status))
 }
 

@@ -8,10 +8,14 @@ use crate::output::Text;
 /// Appended to the help of commands that do not document their own exit codes.
 const EXIT_CODES: &str = "Exit code: 0 on success, 1 on failure, 2 on a usage error.";
 
-const GROUPS: [(&str, &[&str]); 4] = [
+const GROUPS: [(&str, &[&str]); 5] = [
     ("Run", &["dev", "server", "init", "join", "node"]),
-    ("Inspect", &["status", "doctor", "audit", "unreadable", "placement", "log"]),
-    ("Operate", &["drive", "bucket", "zone", "profile", "repair", "rebalance", "scrub", "raft", "secret"]),
+    ("Inspect", &["status", "doctor", "audit", "unreadable", "placement", "log", "trace"]),
+    (
+        "Operate",
+        &["drive", "bucket", "limit", "zone", "profile", "repair", "rebalance", "scrub", "raft", "secret", "kms"],
+    ),
+    ("Identity", &["user", "key", "group", "role", "policy", "account", "sso"]),
     ("Tools", &["env", "bench", "completions"]),
 ];
 

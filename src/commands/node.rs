@@ -10,6 +10,7 @@ use cairn_admin_api::api::node::find_node;
 use cairn_admin_api::api::node::{CanStop, CanStopRequest, Node, NodeRemoval, RemoveNodeRequest};
 use cairn_admin_api::client::{Client, ClientError};
 use cairn_admin_api::{Empty, endpoints};
+use cairn_node::config::access_log::AccessLogConfig;
 use cairn_node::format::{bytes, counted};
 use cairn_node::runtime::node_process::{self, NodeOptions};
 use cairn_state_machine::STATE_MACHINE_VERSION;
@@ -39,6 +40,8 @@ pub struct NodeArgs {
     /// same keys on every node that serves S3
     #[arg(long, value_name = "FILE")]
     master_keys: Option<PathBuf>,
+    #[command(flatten)]
+    access_log: AccessLogConfig,
     /// Bootstrap the cluster, unless this node or a reachable seed is already a member
     #[arg(long)]
     form: bool,
@@ -150,6 +153,7 @@ pub async fn serve(args: NodeArgs) -> anyhow::Result<()> {
     node_process::run(NodeOptions {
         config,
         master_keys,
+        access_log: args.access_log,
         form,
         clock_ahead,
         state_machine_version,
@@ -164,6 +168,7 @@ pub async fn serve_config(config: PathBuf) -> anyhow::Result<()> {
         command: None,
         config: Some(config),
         master_keys: None,
+        access_log: AccessLogConfig::default(),
         form: false,
         clock_ahead: 0,
         state_machine_version: STATE_MACHINE_VERSION,

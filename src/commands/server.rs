@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::num::NonZeroU16;
 use std::path::PathBuf;
 
+use cairn_node::config::access_log::AccessLogConfig;
 use cairn_node::config::file::FileError;
 use cairn_node::config::server::{ConfigError, ServerConfig, ServerOverrides};
 use cairn_node::runtime::server_process::{self, ServerOptions};
@@ -11,6 +12,7 @@ use cairn_node::runtime::server_process::{self, ServerOptions};
 use cairn_core::DriveId;
 use cairn_node::config::log_retention::LogRetention;
 use cairn_node::config::tls::TlsArgs;
+use cairn_node::config::trusted_proxy::TrustedProxy;
 use clap::Args;
 
 use crate::listen_address;
@@ -49,6 +51,9 @@ pub struct ServerArgs {
     /// Reject SigV2, which older clients use for presigned URLs and which does not cover the whole request
     #[arg(long)]
     no_signature_v2: bool,
+    /// Take the client's address and protocol from X-Forwarded-For and X-Forwarded-Proto if the peer is in this network; repeatable
+    #[arg(long, value_name = "CIDR", env = "CAIRN_TRUSTED_PROXIES", value_delimiter = ',')]
+    trusted_proxy: Vec<TrustedProxy>,
     /// Master keys for encryption at rest, one `NAME KEY` per line; must not be on a data drive. Without it, only SSE-C is available
     #[arg(long, value_name = "FILE", env = "CAIRN_MASTER_KEYS")]
     master_keys: Option<PathBuf>,
@@ -56,6 +61,8 @@ pub struct ServerArgs {
     tls: TlsArgs,
     #[command(flatten)]
     log_retention: LogRetention,
+    #[command(flatten)]
+    access_log: AccessLogConfig,
 }
 
 /// Runs the server until it is shut down.
@@ -73,9 +80,11 @@ fn config(args: &ServerArgs) -> Result<ServerConfig, ConfigError> {
         metrics: args.metrics,
         state: args.state.clone(),
         no_signature_v2: args.no_signature_v2,
+        trusted_proxies: args.trusted_proxy.clone(),
         master_keys: args.master_keys.clone(),
         tls: args.tls.config().map_err(|source| FileError::Unreadable { path: ".".into(), source })?,
         log_retention: args.log_retention,
+        access_log: args.access_log.clone(),
     })
 }
 

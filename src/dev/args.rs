@@ -3,8 +3,10 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use cairn_node::config::access_log::AccessLogConfig;
 use cairn_node::config::log_retention::LogRetention;
 use cairn_node::config::tls::TlsArgs;
+use cairn_node::config::trusted_proxy::TrustedProxy;
 use clap::Args;
 
 use crate::listen_address;
@@ -30,6 +32,9 @@ pub struct DevArgs {
     /// Reject SigV2, which older clients use for presigned URLs and which does not cover the whole request
     #[arg(long)]
     pub no_signature_v2: bool,
+    /// Take the client's address and protocol from X-Forwarded-For and X-Forwarded-Proto if the peer is in this network; repeatable
+    #[arg(long, value_name = "CIDR", value_delimiter = ',', conflicts_with = "processes")]
+    pub trusted_proxy: Vec<TrustedProxy>,
     /// Length of a day in lifecycle rules, for testing them [default: 86400]
     #[arg(long, value_name = "SECONDS", conflicts_with = "processes", value_parser = clap::value_parser!(u32).range(1..=86_400))]
     pub lifecycle_day: Option<u32>,
@@ -37,6 +42,8 @@ pub struct DevArgs {
     pub tls: TlsArgs,
     #[command(flatten)]
     pub log_retention: LogRetention,
+    #[command(flatten)]
+    pub access_log: AccessLogConfig,
     /// Fault injection: crash when repair reaches this failpoint
     #[arg(long, hide = true, value_name = "FAILPOINT", conflicts_with = "processes")]
     pub crash_at: Option<cairn_repair::execute::failpoints::Failpoint>,

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use cairn_core::clock::SystemClock;
+use cairn_node::config::access_log::AccessLogConfig;
 use cairn_node::format::counted;
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -66,7 +67,7 @@ pub async fn run(args: DevArgs, processes: u16) -> anyhow::Result<()> {
         biased;
         _ = interrupt.recv() => return Ok(()),
         _ = terminate.recv() => return Ok(()),
-        started = start(&args.dir, &layout) => started?,
+        started = start(&args.dir, &layout, &args.access_log) => started?,
     };
     loop {
         tokio::select! {
@@ -87,11 +88,11 @@ pub async fn run(args: DevArgs, processes: u16) -> anyhow::Result<()> {
 /// Yields each child when it exits.
 type Exits = FuturesUnordered<BoxFuture<'static, (u16, io::Result<ExitStatus>)>>;
 
-async fn start(dir: &Path, layout: &Layout) -> anyhow::Result<Exits> {
+async fn start(dir: &Path, layout: &Layout, access_log: &AccessLogConfig) -> anyhow::Result<Exits> {
     write_nodes(dir, &[]).with_context(|| nodes_path(dir).display().to_string())?;
     let mut running = Vec::new();
     for spec in layout.nodes() {
-        running.push(spawn(spec, layout)?);
+        running.push(spawn(spec, layout, access_log)?);
     }
     // Wait for all nodes concurrently: none is ready before there is a quorum.
     let serving = running.iter_mut().map(wait_until_ready);
@@ -108,10 +109,12 @@ async fn start(dir: &Path, layout: &Layout) -> anyhow::Result<Exits> {
     Ok(exits)
 }
 
-fn spawn(spec: &NodeSpec, layout: &Layout) -> anyhow::Result<NodeProcess> {
+fn spawn(spec: &NodeSpec, layout: &Layout, access_log: &AccessLogConfig) -> anyhow::Result<NodeProcess> {
     let program = std::env::current_exe().context("cannot determine the path of this program")?;
     let mut command = Command::new(program);
     command.arg("node").arg("--config").arg(&spec.config).arg("--exit-on-stdin-close");
+    command.envs(access_log.path.iter().map(|path| ("CAIRN_ACCESS_LOG", path)));
+    command.envs(access_log.bucket_logging_seconds.map(|it| ("CAIRN_BUCKET_LOGGING_SECONDS", it.to_string())));
     if layout.bootstraps(spec) {
         command.arg("--form");
         command.env("CAIRN_ROOT_ACCESS_KEY", &layout.credentials().access_key);
@@ -152,6 +155,7 @@ async fn wait_for_voters(dir: &Path) -> anyhow::Result<ClusterStatus> {
         endpoint: node.s3.clone(),
         access_key: credentials.access_key.clone(),
         secret_key: credentials.secret_key.clone(),
+        session_token: None,
         trust: Trust::System,
     };
     let client = Client::new(nodes.iter().map(target).collect(), clock);

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use cairn_core::entropy::SystemEntropy;
 use cairn_journal::files::real::RealFs;
+use cairn_node::config::access_log::AccessLogConfig;
 use cairn_storage_node::{DirError, DirState, DriveDir};
 
 use crate::dev::processes::ports::Port;
@@ -202,6 +203,7 @@ fn write_config(
 ) -> Result<(), LayoutError> {
     let config = NodeConfig {
         log_retention,
+        access_log: AccessLogConfig::default(),
         cluster: PathBuf::from("../cluster.json"),
         drives: vec![PathBuf::from(format!("drive-{}", spec.number))],
         listen: peer_ports[usize::from(spec.number) - 1].address,
@@ -213,9 +215,11 @@ fn write_config(
         zone: String::new(),
         roles: Role::ALL.into(),
         signature_v2,
+        trusted_proxies: Vec::new(),
         memtable_dir: None,
         index_cache_mib: None,
         master_keys: Some(PathBuf::from("../master.keys")),
+        vault: None,
         state: Some(PathBuf::from("..")),
         timeouts: TIMEOUTS,
     };

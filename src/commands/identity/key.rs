@@ -1,0 +1,157 @@
+//! `cairn key`.
+
+use std::time::Duration;
+
+use anyhow::Context as _;
+use cairn_admin_api::api::identity::{AddRootKeyRequest, ChangeKeyRequest, Key, KeyAction, Kind, ListKeysRequest};
+use cairn_admin_api::endpoints;
+use cairn_loadgen::quantity::parse_duration;
+use cairn_node::config::credentials::Credentials;
+use cairn_node::config::state_dir;
+use cairn_state_machine::rows::owner::DEFAULT_OWNER;
+use clap::{Args, Subcommand};
+
+use super::{Named, Scope, add_key, render};
+use crate::connection::ConnectionArgs;
+use crate::output;
+
+#[derive(Debug, Subcommand)]
+pub enum KeyCommand {
+    /// Create another access key for a user, or a root key
+    ///
+    /// To rotate a key without downtime, add a key, switch the clients to it, and remove the old one. A new root key of the cluster
+    /// is also written to the credentials.json that the command used.
+    #[command(
+        after_help = "Examples:\n  cairn key add app\n  cairn key add app --expires 30d --json\n  cairn key add --root\n  cairn key add --root --account research"
+    )]
+    Add {
+        /// Name of the user
+        #[arg(required_unless_present = "root")]
+        user: Option<String>,
+        /// Create a root key of the account
+        #[arg(long, conflicts_with_all = ["user", "expires"])]
+        root: bool,
+        /// Lifetime of the key, such as 12h or 90d [default: unlimited]
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+        expires: Option<Duration>,
+        #[command(flatten)]
+        scope: Scope,
+    },
+    /// List access keys with their status, expiry and last use
+    ///
+    /// Last use is recorded at most once an hour.
+    #[command(
+        visible_alias = "ls",
+        after_help = "Examples:\n  cairn key list\n  cairn key list app --json\n  cairn key list --root"
+    )]
+    List {
+        /// Name of a user [default: the root and all users of the account]
+        user: Option<String>,
+        /// List only the root keys
+        #[arg(long, conflicts_with = "user")]
+        root: bool,
+        #[command(flatten)]
+        scope: Scope,
+    },
+    /// Refuse a key until it is enabled, and end the sessions that it created
+    #[command(after_help = "Example:\n  cairn key disable AKIA0123456789ABCDEF")]
+    Disable {
+        #[command(flatten)]
+        key: KeyArgs,
+        /// Proceed even if this key signs the request
+        #[arg(long)]
+        force: bool,
+    },
+    /// Accept a disabled key again
+    #[command(after_help = "Example:\n  cairn key enable AKIA0123456789ABCDEF")]
+    Enable(KeyArgs),
+    /// Remove a key, and end the sessions that it created
+    ///
+    /// Shows the key and asks first. The last usable root key of the cluster cannot be removed.
+    #[command(visible_alias = "rm", after_help = "Example:\n  cairn key remove AKIA0123456789ABCDEF")]
+    Remove {
+        #[command(flatten)]
+        key: KeyArgs,
+        /// Proceed even if this key signs the request
+        #[arg(long)]
+        force: bool,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct KeyArgs {
+    /// The access key, which may belong to any account
+    access_key: String,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+pub async fn run(command: KeyCommand) -> anyhow::Result<()> {
+    match command {
+        KeyCommand::Add { user: Some(name), expires, scope, .. } => {
+            Named { name, scope }.change(Kind::User, vec![add_key(expires)], "Created a key for").await
+        }
+        KeyCommand::Add { user: None, scope, .. } => add_root(scope).await,
+        KeyCommand::List { user, root, scope } => list(user, root, scope).await,
+        KeyCommand::Disable { key, force } => set_active(&key, false, force).await,
+        KeyCommand::Enable(key) => set_active(&key, true, false).await,
+        KeyCommand::Remove { key, force, yes } => remove(&key, force, yes).await,
+    }
+}
+
+async fn add_root(scope: Scope) -> anyhow::Result<()> {
+    let (connection, request) = (&scope.connection, AddRootKeyRequest { account: scope.account.clone() });
+    let created = connection.client()?.call(endpoints::ADD_ROOT_KEY, &request).await?;
+    let heading = format!("Created a root key of account {} ({})", created.name, created.id);
+    output::print(connection.json, &created, render::new_key(&heading, &created.key, scope.endpoint().ok()))?;
+    let dir = connection.directory();
+    // Local commands switch to the new key, so that they can remove the old one.
+    if created.id == DEFAULT_OWNER && connection.endpoint.is_none() && matches!(Credentials::read(&dir), Ok(Some(_))) {
+        let key =
+            Credentials { access_key: created.key.access_key.clone(), secret_key: created.key.secret_key.clone() };
+        state_dir::save_root_key(&dir, &key).context("the key was created, but not saved")?;
+        output::notice(format_args!("{} now has the new key", Credentials::path_in(&dir).display()));
+    }
+    Ok(())
+}
+
+async fn list(user: Option<String>, root: bool, Scope { account, connection }: Scope) -> anyhow::Result<()> {
+    let (client, mut keys) = (connection.client()?, Vec::new());
+    let mut request = ListKeysRequest { account, user, root, after: None };
+    loop {
+        let page = client.call(endpoints::LIST_ACCESS_KEYS, &request).await?;
+        keys.extend(page.keys);
+        request.after = page.next;
+        if request.after.is_none() {
+            return Ok(output::print(connection.json, &keys, render::keys(&keys))?);
+        }
+    }
+}
+
+impl KeyArgs {
+    async fn change(&self, action: KeyAction, force: bool, dry_run: bool) -> anyhow::Result<Key> {
+        let request = ChangeKeyRequest { access_key: self.access_key.clone(), action, force, dry_run };
+        Ok(self.connection.client()?.call(endpoints::CHANGE_ACCESS_KEY, &request).await?)
+    }
+
+    fn print(&self, key: &Key) -> anyhow::Result<()> {
+        Ok(output::print(self.connection.json, key, render::keys(std::slice::from_ref(key)))?)
+    }
+}
+
+async fn set_active(args: &KeyArgs, active: bool, force: bool) -> anyhow::Result<()> {
+    let before = args.change(if active { KeyAction::Enable } else { KeyAction::Disable }, force, false).await?;
+    args.print(&Key { active, ..before })
+}
+
+async fn remove(args: &KeyArgs, force: bool, yes: bool) -> anyhow::Result<()> {
+    let key = args.change(KeyAction::Remove, force, true).await?;
+    args.print(&key)?;
+    output::confirm(yes, "Remove this key?")?;
+    args.change(KeyAction::Remove, force, false).await?;
+    output::notice(format_args!("removed key {}", key.access_key));
+    Ok(())
+}

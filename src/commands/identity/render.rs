@@ -1,0 +1,92 @@
+//! Identities and access keys as text.
+
+use std::collections::BTreeMap;
+
+use cairn_admin_api::api::identity::{Identity, Key, NewKey, Summary};
+use cairn_admin_api::client::signature::REGION;
+use cairn_core::WallTime;
+use cairn_node::format::timestamp;
+
+use crate::commands::env::exports;
+use crate::output::{self, Table, Text, or_dash};
+
+fn time(ms: Option<u64>) -> String {
+    or_dash(ms.map(|ms| timestamp(WallTime(ms))))
+}
+
+pub fn list(kind: &str, identities: &[Summary]) -> String {
+    if identities.is_empty() {
+        return format!("there are no {kind}s\n");
+    }
+    let mut table = Table::new(&[&kind.to_uppercase(), "ARN", "CREATED"]);
+    for identity in identities {
+        table.row(&[&identity.name, &identity.arn, &time(identity.created_ms)]);
+    }
+    table.render()
+}
+
+pub fn keys(keys: &[Key]) -> String {
+    if keys.is_empty() {
+        return "there are no access keys\n".to_owned();
+    }
+    let mut table = Table::new(&["ACCESS KEY", "USER", "STATUS", "CREATED", "EXPIRES", "LAST USED"]);
+    for key in keys {
+        let status = match key {
+            Key { undecryptable: true, .. } => "undecryptable",
+            Key { expired: true, .. } => "expired",
+            Key { active: false, .. } => "disabled",
+            _ => "active",
+        };
+        let [created, expires, used] = [Some(key.created_ms), key.expires_ms, key.last_used_ms].map(time);
+        table.row(&[&key.access_key, key.user.as_deref().unwrap_or("(root)"), status, &created, &expires, &used]);
+    }
+    table.render()
+}
+
+pub fn identity(identity: &Identity) -> String {
+    let (mut text, Summary { name, id, arn, created_ms, description }) = (Text::default(), &identity.summary);
+    let more = if identity.used_by_more { ", and more" } else { "" };
+    let session = identity.session_seconds_max.map(|seconds| format!("at most {seconds} s"));
+    let revoked = identity.sessions_revoked_ms.map(|ms| format!("sessions from before {}", time(Some(ms))));
+    for (label, value) in [
+        ("name", name.clone()),
+        ("id", id.clone()),
+        ("arn", arn.clone()),
+        ("created", time(*created_ms)),
+        ("about", output::escape(description)),
+        ("groups", identity.groups.join(", ")),
+        ("policies", identity.policies.join(", ")),
+        ("used by", identity.used_by.join(", ") + more),
+        ("version", identity.version.map(|number| format!("v{number}")).unwrap_or_default()),
+        ("session", session.unwrap_or_default()),
+        ("revoked", revoked.unwrap_or_default()),
+    ] {
+        if !value.is_empty() {
+            text.field(label, value);
+        }
+    }
+    if !identity.keys.is_empty() {
+        text.line("");
+        text.append(&keys(&identity.keys));
+    }
+    let own = if identity.version.is_some() { "Document" } else { "Trust policy" };
+    let inline = identity.inline_policies.iter().map(|it| (format!("Inline policy {}", it.name), &it.document));
+    for (heading, document) in identity.document.iter().map(|document| (own.to_owned(), document)).chain(inline) {
+        text.line(format!("\n{heading}:"));
+        let pretty = serde_json::from_str::<serde_json::Value>(document).map(|value| format!("{value:#}"));
+        pretty.as_ref().unwrap_or(document).lines().for_each(|line| text.line(output::escape(line)));
+    }
+    text.into()
+}
+
+/// Everything but the exports is a comment, so that the whole text can be pasted into a shell.
+pub fn new_key(heading: &str, key: &NewKey, endpoint: Option<String>) -> String {
+    let mut variables = BTreeMap::from([
+        ("AWS_ACCESS_KEY_ID", key.access_key.clone()),
+        ("AWS_SECRET_ACCESS_KEY", key.secret_key.clone()),
+        ("AWS_DEFAULT_REGION", REGION.to_owned()),
+    ]);
+    variables.extend(endpoint.map(|endpoint| ("AWS_ENDPOINT_URL", endpoint)));
+    let expiry = key.expires_ms.map(|ms| format!(" The key expires at {}.", time(Some(ms)))).unwrap_or_default();
+    format!("# {}\n# The secret key is shown only once.{expiry}\n{}", heading.trim_end(), exports(&variables))
+}

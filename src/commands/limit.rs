@@ -1,0 +1,178 @@
+//! `cairn limit`: rate limits and storage quotas of users, roles, accounts and buckets.
+
+use std::process::ExitCode;
+
+use cairn_admin_api::api::limit::{LimitKind, Limits, LimitsRequest, ListLimitsRequest, SetLimitsRequest};
+use cairn_admin_api::endpoints;
+use cairn_loadgen::quantity::parse_size;
+use cairn_node::format::bytes;
+use clap::{ArgGroup, Args, Subcommand};
+
+use crate::connection::ConnectionArgs;
+use crate::output::{self, Table};
+
+#[derive(Debug, Subcommand)]
+pub enum LimitCommand {
+    /// Set rate limits and storage quotas; those that are not named stay as they are
+    ///
+    /// A request over a rate limit fails with SlowDown (503), and transfers are slowed to the bandwidth. A write over a quota fails
+    /// with QuotaExceeded (403). Existing objects count toward a quota and are kept.
+    #[command(
+        group(ArgGroup::new("change").required(true).multiple(true).args(["requests", "bandwidth", "bytes", "objects"])),
+        after_help = "Examples:\n  cairn limit set --user app --requests 200 --bandwidth 50MiB --bytes 100GiB\n  cairn limit set --bucket photos --requests 1000"
+    )]
+    Set {
+        #[command(flatten)]
+        target: Target,
+        /// Requests per second, over all nodes
+        #[arg(long, value_name = "N")]
+        requests: Option<u64>,
+        /// Bytes per second of uploads and downloads together, over all nodes, such as 50MiB
+        #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+        bandwidth: Option<u64>,
+        /// Maximum total size of all versions and of the parts of incomplete uploads, such as 500GiB
+        #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+        bytes: Option<u64>,
+        /// Maximum number of versions, delete markers, incomplete uploads and parts [default with --bytes: one per 512 bytes, at least 20000]
+        #[arg(long, value_name = "N")]
+        objects: Option<u64>,
+    },
+    /// Show the limits and the storage usage of a user, role, account or bucket
+    #[command(after_help = "Example:\n  cairn limit show --user app --json")]
+    Show(Target),
+    /// List all users, roles, accounts and buckets that have a limit
+    #[command(visible_alias = "ls", after_help = "Example:\n  cairn limit list")]
+    List(ConnectionArgs),
+    /// Remove the named limits, or all of them
+    #[command(after_help = "Examples:\n  cairn limit clear --user app --bandwidth\n  cairn limit clear --account acme")]
+    Clear {
+        #[command(flatten)]
+        target: Target,
+        /// Remove the limit on requests per second
+        #[arg(long)]
+        requests: bool,
+        /// Remove the limit on bytes per second
+        #[arg(long)]
+        bandwidth: bool,
+        /// Remove the size quota
+        #[arg(long)]
+        bytes: bool,
+        /// Remove the object quota
+        #[arg(long)]
+        objects: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct Target {
+    /// A user, including the sessions that were created with its keys
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["role", "bucket"], required_unless_present_any = ["role", "account", "bucket"])]
+    user: Option<String>,
+    /// All sessions of a role; rate limits only
+    #[arg(long, value_name = "NAME", conflicts_with = "bucket")]
+    role: Option<String>,
+    /// An account, by name or id. With --user or --role: the account that they belong to
+    #[arg(long, value_name = "NAME", conflicts_with = "bucket")]
+    account: Option<String>,
+    /// A bucket
+    #[arg(long, value_name = "NAME")]
+    bucket: Option<String>,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+impl Target {
+    fn request(&self) -> LimitsRequest {
+        let account = self.account.clone();
+        match (self.user.clone(), self.role.clone(), self.bucket.clone()) {
+            (Some(name), ..) => LimitsRequest { kind: LimitKind::User, name, account },
+            (_, Some(name), _) => LimitsRequest { kind: LimitKind::Role, name, account },
+            (.., Some(name)) => LimitsRequest { kind: LimitKind::Bucket, name, account },
+            _ => LimitsRequest { kind: LimitKind::Account, name: account.unwrap_or_default(), account: None },
+        }
+    }
+
+    async fn change(&self, [requests, bandwidth, bytes, objects]: [Option<Option<u64>>; 4]) -> anyhow::Result<()> {
+        let LimitsRequest { kind, name, account } = self.request();
+        let request = SetLimitsRequest { kind, name, account, requests, bandwidth, bytes, objects };
+        self.print(&self.connection.client()?.call(endpoints::SET_LIMITS, &request).await?)
+    }
+
+    fn print(&self, limits: &Limits) -> anyhow::Result<()> {
+        Ok(output::print(self.connection.json, limits, render(std::slice::from_ref(limits)))?)
+    }
+}
+
+pub async fn run(command: LimitCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        LimitCommand::Set { target, requests, bandwidth, bytes, objects } => {
+            target.change([requests, bandwidth, bytes, objects].map(|limit| limit.map(Some))).await?;
+        }
+        LimitCommand::Clear { target, requests, bandwidth, bytes, objects } => {
+            let named = [requests, bandwidth, bytes, objects];
+            target.change(named.map(|clear| (clear || named == [false; 4]).then_some(None))).await?;
+        }
+        LimitCommand::Show(target) => {
+            target.print(&target.connection.client()?.call(endpoints::GET_LIMITS, &target.request()).await?)?;
+        }
+        LimitCommand::List(connection) => {
+            let limits = list(&connection).await?;
+            output::print(connection.json, &limits, render(&limits))?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn list(connection: &ConnectionArgs) -> anyhow::Result<Vec<Limits>> {
+    let client = connection.client()?;
+    let (mut limits, mut after) = (Vec::new(), None);
+    loop {
+        let page = client.call(endpoints::LIST_LIMITS, &ListLimitsRequest { after }).await?;
+        limits.extend(page.limits);
+        after = page.next;
+        if after.is_none() {
+            limits.sort_by_key(|it: &Limits| (it.account.clone(), it.kind as u8, it.name.clone()));
+            return Ok(limits);
+        }
+    }
+}
+
+fn render(all: &[Limits]) -> String {
+    if all.is_empty() {
+        return "no limits are set\n".to_owned();
+    }
+    let number = |number: u64| number.to_string();
+    let cell = |value: Option<u64>, format: &dyn Fn(u64) -> String| value.map_or_else(|| "-".to_owned(), format);
+    let usage = |used, quota: Option<u64>, format: &dyn Fn(u64) -> String| match quota {
+        Some(quota) => format!("{} of {}", cell(used, format), format(quota)),
+        None => cell(used, format),
+    };
+    let mut table = Table::new(&["KIND", "NAME", "ACCOUNT", "REQUESTS/S", "BANDWIDTH/S", "SIZE", "OBJECTS"]);
+    for limits in all {
+        table.row(&[
+            &limits.kind.to_string(),
+            &limits.name,
+            &limits.account,
+            &cell(limits.requests, &number),
+            &cell(limits.bandwidth, &bytes),
+            &usage(limits.used_bytes, limits.bytes, &bytes),
+            &usage(limits.used_objects, limits.objects, &number),
+        ]);
+    }
+    table.align_right(3..=6).render()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::commands::parse;
+
+    #[test]
+    fn set_needs_one_target_and_a_limit() {
+        for valid in ["--user a --requests 1", "--account a --bytes 1GiB", "--role a --account b --bandwidth 1MiB"] {
+            assert!(parse(&format!("cairn limit set {valid}")).is_ok(), "{valid}");
+        }
+        for invalid in ["--user a", "--requests 1", "--user a --bucket b --requests 1"] {
+            assert!(parse(&format!("cairn limit set {invalid}")).is_err(), "{invalid}");
+        }
+    }
+}

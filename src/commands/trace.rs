@@ -1,0 +1,147 @@
+//! `cairn trace`: prints the requests of all nodes as they end, one line for each.
+
+use std::collections::BTreeSet;
+use std::io::{self, Write};
+use std::num::NonZeroUsize;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use cairn_admin_api::api::trace::{InvalidStatusFilter, StatusFilter, TraceNode, TraceRecord, TraceRequest};
+use cairn_admin_api::client::Client;
+use cairn_admin_api::endpoints;
+use cairn_loadgen::quantity::parse_duration;
+use cairn_node::format::{bytes, counted};
+use clap::Args;
+
+use crate::connection::ConnectionArgs;
+use crate::output::{self, escape};
+
+#[derive(Debug, Args)]
+pub struct TraceArgs {
+    /// Show only requests for this bucket
+    #[arg(long, value_name = "NAME")]
+    bucket: Option<String>,
+    /// Show only requests of this user or role. An ARN or an access key id also works
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// Show only this status, such as 403, or this class, such as 5xx
+    #[arg(long, value_parser = parse_status)]
+    status: Option<String>,
+    /// Show only requests that failed, were aborted, or were denied in part
+    #[arg(long)]
+    errors: bool,
+    /// Show only requests that took at least this long, such as 500ms
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    min_duration: Option<Duration>,
+    /// Stop after this many requests
+    #[arg(long, value_name = "N")]
+    count: Option<NonZeroUsize>,
+    /// Stop after this time, such as 30s [default: run until interrupted]
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_duration)]
+    time_limit: Option<Duration>,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+fn parse_status(text: &str) -> Result<String, InvalidStatusFilter> {
+    text.parse::<StatusFilter>().map(|_| text.to_owned())
+}
+
+pub async fn run(args: TraceArgs) -> anyhow::Result<ExitCode> {
+    let TraceArgs { bucket, user, status, errors, min_duration, count, time_limit, connection } = args;
+    let client = connection.client()?;
+    let min_duration_micros = u64::try_from(min_duration.unwrap_or_default().as_micros()).unwrap_or(u64::MAX);
+    let mut request = TraceRequest { cursor: None, bucket, user, status, errors, min_duration_micros };
+    let first = client.call(endpoints::GET_TRACE, &request).await?;
+    let mut output = Output { json: connection.json, missing: BTreeSet::new() };
+    output.nodes(&first.nodes)?;
+    let total = counted(first.nodes.len(), "node");
+    output::notice(format_args!("tracing requests on {} of {total}", first.nodes.len() - output.missing.len()));
+    request.cursor = Some(first.cursor);
+    let following = follow(&client, request, &mut output, count.map_or(usize::MAX, NonZeroUsize::get));
+    match tokio::time::timeout(time_limit.unwrap_or(Duration::MAX), following).await {
+        Ok(Err(error)) if error.downcast_ref::<io::Error>().is_none_or(|it| it.kind() != io::ErrorKind::BrokenPipe) => {
+            Err(error)
+        }
+        _ => Ok(ExitCode::SUCCESS),
+    }
+}
+
+async fn follow(
+    client: &Client,
+    mut request: TraceRequest,
+    output: &mut Output,
+    mut left: usize,
+) -> anyhow::Result<()> {
+    while left > 0 {
+        let mut page = client.call(endpoints::GET_TRACE, &request).await?;
+        page.records.truncate(left);
+        left -= page.records.len();
+        output.nodes(&page.nodes)?;
+        output.records(&page.records)?;
+        request.cursor = Some(page.cursor);
+    }
+    Ok(())
+}
+
+struct Output {
+    json: bool,
+    /// The nodes that have been reported as unreachable.
+    missing: BTreeSet<String>,
+}
+
+impl Output {
+    /// Reports gaps in the trace. With `--json`, lost records also get a line among the records, as in the access log.
+    fn nodes(&mut self, nodes: &[TraceNode]) -> io::Result<()> {
+        for TraceNode { id, address, error, dropped, interrupted } in nodes {
+            let name = address.as_ref().unwrap_or(id);
+            match error {
+                Some(error) if self.missing.insert(id.clone()) => {
+                    output::notice(format_args!("node {name} is not traced: {}", escape(error)));
+                }
+                None if self.missing.remove(id) => output::notice(format_args!("node {name} is traced now")),
+                _ => {}
+            }
+            if *interrupted {
+                output::notice(format_args!(
+                    "node {name} restarted or was not polled in time; requests may be missing"
+                ));
+            }
+            if *dropped > 0 {
+                let records = counted(dropped, "record");
+                output::notice(format_args!("node {name} dropped {records} because the trace was read too slowly"));
+                if self.json {
+                    writeln!(io::stdout(), "{}", serde_json::json!({ "dropped": dropped, "node": id }))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn records(&self, records: &[TraceRecord]) -> io::Result<()> {
+        let mut out = io::BufWriter::new(io::stdout().lock());
+        for record in records {
+            writeln!(out, "{}", if self.json { serde_json::to_string(record)? } else { escape(&render(record)) })?;
+        }
+        out.flush()
+    }
+}
+
+fn render(record: &TraceRecord) -> String {
+    let TraceRecord { time, request_id, status, .. } = record;
+    let caller = [&record.user, &record.arn, &record.access_key].into_iter().find_map(Option::as_deref).unwrap_or("-");
+    let (source, operation) =
+        (record.source.as_deref().unwrap_or("-"), record.operation.as_ref().unwrap_or(&record.method));
+    let target = match (&record.bucket, &record.key) {
+        (Some(bucket), Some(key)) => format!("{bucket}/{key}"),
+        (Some(bucket), None) => bucket.clone(),
+        (None, _) => record.path.clone(),
+    };
+    let (millis, size) = (record.duration_micros as f64 / 1000.0, bytes(record.received_bytes + record.sent_bytes));
+    let mut line =
+        format!("{time} {request_id} {status} {millis:>7.1} ms {size:>9} {source} {caller} {operation} {target}");
+    line.extend(record.error_code.as_ref().map(|code| format!(" {code}")));
+    line.extend(record.aborted.then_some(" (aborted)"));
+    line.extend(record.reason.as_ref().map(|reason| format!(": {reason}")));
+    line
+}
