@@ -89,10 +89,7 @@ async fn a_surviving_leader_reports_the_lost_quorum_before_and_after_its_restart
     let endpoint = testbed.address("http://10.0.0.1:9000");
     let root = Credentials::read(&testbed.path("one", "/etc/cairn")).unwrap().unwrap();
     let s3 = S3::new(&endpoint, root.clone());
-    let user: Value =
-        serde_json::from_slice(&s3.request("POST", "/.cairn/v1/users", "", &[], Bytes::new()).await.ok()).unwrap();
-    let field = |name: &str| user[name].as_str().unwrap().to_owned();
-    let user = Credentials { access_key: field("access_key"), secret_key: field("secret_key") };
+    let user = s3.add_account("tenant").await;
     s3.make_bucket("films").await.ok();
 
     // Gossip still calls the node alive, as it does for one in a restart loop.
@@ -112,7 +109,7 @@ async fn a_surviving_leader_reports_the_lost_quorum_before_and_after_its_restart
     wait_for(|| testbed.run("one", "cairn status").0, "NO QUORUM");
     assert_no_quorum(testbed, "one", down);
     assert_only_root_is_served(&endpoint, &root, &user).await;
-    for (method, path) in [("GET", "/films"), ("GET", "/.cairn/v1/users"), ("POST", "/.cairn/v1/raft")] {
+    for (method, path) in [("GET", "/films"), ("GET", "/.cairn/v1/accounts"), ("POST", "/.cairn/v1/raft")] {
         let response = s3.request(method, path, "", &[], Bytes::new()).await;
         assert_eq!(response.status(), Some(503), "{method} {path}: {response:?}");
     }

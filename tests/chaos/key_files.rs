@@ -4,7 +4,6 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
 use cairn_harness::server::{Launch, Server};
 use cairn_harness::{Cluster, S3, Testbed};
 use cairn_node::config::cluster_file::ClusterFile;
@@ -13,8 +12,6 @@ use memchr::memmem;
 use rustix::process::Signal;
 
 use crate::CAIRN;
-
-const USERS: &str = "/.cairn/v1/users";
 
 /// Every file below a directory, in a stable order.
 fn files_below(dir: &Path) -> Vec<PathBuf> {
@@ -51,13 +48,13 @@ fn credentials_of(response: &[u8]) -> Credentials {
     serde_json::from_slice(response).unwrap()
 }
 
-/// Creates a user who owns the object `films/title`.
+/// Creates the account `tenant`, which owns the object `films/title`.
 async fn user_with_an_object(endpoint: &str, root: &Credentials) -> Credentials {
-    let created = S3::new(endpoint, root.clone()).request("POST", USERS, "", &[], Bytes::new()).await.ok();
-    let s3 = S3::new(endpoint, credentials_of(&created));
+    let created = S3::new(endpoint, root.clone()).add_account("tenant").await;
+    let s3 = S3::new(endpoint, created.clone());
     s3.make_bucket("films").await.ok();
     s3.put("films", "title", "content".into()).await.ok();
-    credentials_of(&created)
+    created
 }
 
 /// The HTTP status of a read of `films/title` with this key.
@@ -183,7 +180,7 @@ async fn missing_or_wrong_key_file_destroys_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn undecryptable_keys_can_be_reissued_or_removed() {
+async fn undecryptable_keys_can_be_replaced_or_removed() {
     let home = tempfile::tempdir().unwrap();
     let (launch, state, _) = one_drive_server(home.path());
     let server = launch.clone().args(&["--form"]).start();
@@ -192,19 +189,19 @@ async fn undecryptable_keys_can_be_reissued_or_removed() {
     server.stop();
     fs::remove_dir_all(&state).unwrap();
     let server = launch.start();
-    let call =
-        async |method, key: &str| server.s3().request(method, &format!("{USERS}{key}"), "", &[], Bytes::new()).await;
-    let page: serde_json::Value = serde_json::from_slice(&call("GET", "").await.ok()).unwrap();
-    let listed = page["users"].as_array().unwrap();
-    assert!(listed.len() == 2 && listed.iter().all(|key| key["undecryptable"] == true), "{listed:?}");
-
-    let reissued = credentials_of(&call("POST", &format!("/{}", user.access_key)).await.ok());
-    assert_eq!(read_status(server.endpoint(), &reissued).await, 200, "the user still owns the bucket");
-    assert_eq!(read_status(server.endpoint(), &user).await, 403);
-    for (method, key) in [("POST", &lost), ("POST", &server.credentials()), ("DELETE", &server.credentials())] {
-        assert_eq!(call(method, &format!("/{}", key.access_key)).await.status(), Some(404), "{method} of a root key");
+    for (account, key) in [("default", &lost), ("tenant", &user)] {
+        let listed = server.cli(&["key", "list", "--account", account, "--json"]).0;
+        let listed: Vec<serde_json::Value> = serde_json::from_str(&listed).unwrap();
+        let undecryptable = listed.iter().filter(|key| key["undecryptable"] == true).map(|key| &key["access_key"]);
+        assert_eq!(undecryptable.collect::<Vec<_>>(), [key.access_key.as_str()]);
     }
-    call("DELETE", &format!("/{}", lost.access_key)).await.ok();
+
+    let added = credentials_of(server.cli(&["key", "add", "--root", "--account", "tenant", "--json"]).0.as_bytes());
+    assert_eq!(read_status(server.endpoint(), &added).await, 200, "the account still owns the bucket");
+    assert_eq!(read_status(server.endpoint(), &user).await, 403);
+    let remove = |key: &Credentials| server.cli(&["key", "remove", &key.access_key, "--yes", "--force"]).1;
+    assert_eq!(remove(&server.credentials()), 1, "the only root key that can be decrypted");
+    assert_eq!((remove(&lost), remove(&user)), (0, 0));
     assert_eq!(undecryptable_keys(&server), 0);
 }
 
@@ -293,7 +290,7 @@ fn drive_of_the_previous_format_is_refused_untouched() {
     let home = tempfile::tempdir().unwrap();
     let testbed = &mut Testbed::new(CAIRN, home.path());
     for drive in ["/srv/dev/drive-1", "/srv/many/node-1/drive-1", "/srv/many/node-2/drive-2"] {
-        testbed.run_ok("one", &format!("mkdir -p {drive}; echo '{{\"format\": 1}}' > {drive}/drive.json"));
+        testbed.run_ok("one", &format!("mkdir -p {drive}; echo '{{\"format\": 2}}' > {drive}/drive.json"));
     }
     let before = files_below(home.path());
     for command in [
@@ -302,7 +299,7 @@ fn drive_of_the_previous_format_is_refused_untouched() {
         "server /srv/dev/drive-1 --state /var/lib/cairn",
         "init --recover /srv/dev/drive-1 --listen 10.0.0.1:7000",
     ] {
-        testbed.assert_fails("one", &format!("cairn {command}"), &["drive-1", "drive format 1", "no longer"]);
+        testbed.assert_fails("one", &format!("cairn {command}"), &["drive-1", "drive format 2", "no longer"]);
     }
     assert_eq!(files_below(home.path()), before);
 }

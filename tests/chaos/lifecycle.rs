@@ -120,37 +120,34 @@ fn invalid_init_and_join_fail_without_side_effects() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn admin_api_requires_a_root_key() {
+async fn admin_api_rejects_other_accounts_and_unsigned_requests() {
     let home = tempfile::tempdir().unwrap();
     let mut testbed = Testbed::new(CAIRN, home.path());
     testbed.run_ok("one", "cairn init /srv/disk-1 --listen 10.0.0.1:7000");
     testbed.start("one");
     let root = Credentials::read(&testbed.path("one", "/etc/cairn")).unwrap().unwrap();
     let endpoint = testbed.address("http://10.0.0.1:9000");
-    let created = S3::new(&endpoint, root).request("POST", "/.cairn/v1/users", "", &[], bytes::Bytes::new()).await.ok();
-    let user: serde_json::Value = serde_json::from_slice(&created).unwrap();
+    let user = S3::new(&endpoint, root).add_account("tenant").await;
     let as_user = |key: &str| {
-        let secret = user["secret_key"].as_str().unwrap();
+        let secret = &user.secret_key;
         format!("AWS_ACCESS_KEY_ID={key} AWS_SECRET_ACCESS_KEY={secret} cairn node ls --endpoint http://10.0.0.1:9000")
     };
-    testbed.assert_fails("one", &as_user(user["access_key"].as_str().unwrap()), &["403", "root access key"]);
+    testbed.assert_fails("one", &as_user(&user.access_key), &["403", "Access"]);
     testbed.assert_fails("one", &as_user("nobody"), &["403"]);
     testbed.assert_fails("one", "cairn node ls --endpoint http://10.0.0.1:9000", &["CAIRN_ROOT_ACCESS_KEY"]);
 
-    // Every endpoint rejects both a key that is not a root key and an unsigned request.
-    let key = |name: &str| user[name].as_str().unwrap().to_owned();
-    let user = Credentials { access_key: key("access_key"), secret_key: key("secret_key") };
+    // Every endpoint rejects an unsigned request, and every `cairn:` action is denied to another account.
     let root = Credentials::read(&testbed.path("one", "/etc/cairn")).unwrap().unwrap();
     let (user, root) = (S3::new(&endpoint, user), S3::new(&endpoint, root));
     let mut checked = 0;
     for route in cairn_admin_api::endpoints::ALL {
-        let (method, path) =
-            (route.method.as_str(), format!("/.cairn/v1/{}", route.path.replace("{access_key}", "KEY")));
+        let (method, path) = (route.method.as_str(), format!("/.cairn/v1/{}", route.path.replace(['{', '}'], "")));
         let responses = [
             user.request(method, &path, "", &[], bytes::Bytes::new()).await,
             unsigned(method, &format!("{endpoint}{path}"), bytes::Bytes::new()).await,
         ];
-        for response in responses {
+        // An account manages its own identities.
+        for response in responses.iter().skip(usize::from(route.action == cairn_admin_api::endpoints::IDENTITY)) {
             assert_eq!(response.status(), Some(403), "{method} {path}: {response:?}");
         }
         if method == "GET" {

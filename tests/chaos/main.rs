@@ -25,6 +25,7 @@ mod profiles;
 mod quota;
 mod redundancy_status;
 mod repair_crashes;
+mod revocation;
 mod rollback;
 mod rolling_restart;
 mod scrubbing;

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use cairn_harness::server::Launch;
 use cairn_harness::{Cluster, S3};
-use cairn_node::config::credentials::Credentials;
 use futures::future::join_all;
+use tokio::time::{Duration, Instant};
 
 use crate::CAIRN;
 use crate::workload::BUCKET;
@@ -53,11 +53,7 @@ async fn quota_is_exact_with_concurrent_writers() {
 async fn bucket_limit_is_set_by_the_administrator_and_exempts_root() {
     let home = tempfile::tempdir().unwrap();
     let server = Launch::dev(CAIRN, &home.path().join("data")).start();
-    let created = server.s3().request("POST", "/.cairn/v1/users", "", &[], Bytes::new()).await.ok();
-    let created: serde_json::Value = serde_json::from_slice(&created).unwrap();
-    let field = |name: &str| created[name].as_str().unwrap().to_owned();
-    let key = field("access_key");
-    let user = S3::new(server.endpoint(), Credentials { access_key: key.clone(), secret_key: field("secret_key") });
+    let user = S3::new(server.endpoint(), server.s3().add_account("tenant").await);
     let limit = |args: &[&str]| server.cli(&[&["bucket", "limit"], args].concat());
     assert!(limit(&[]).0.contains("10000 buckets (the default)"));
     assert_eq!(limit(&["--max", "1"]).1, 0);
@@ -67,8 +63,37 @@ async fn bucket_limit_is_set_by_the_administrator_and_exempts_root() {
     for name in ["root-one", "root-two"] {
         server.s3().make_bucket(name).await.ok();
     }
-    assert_eq!(limit(&["--user", &key, "--max", "2"]), (format!("{key} may own 2 buckets and owns 1\n"), 0));
+    assert_eq!(limit(&["--account", "tenant", "--max", "2"]), ("tenant may own 2 buckets and owns 1\n".to_owned(), 0));
     user.make_bucket("second").await.ok();
-    assert_eq!(limit(&["--user", "nobody", "--max", "2"]).1, 1);
+    assert_eq!(limit(&["--account", "nobody", "--max", "2"]).1, 1);
     server.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_gateways_share_a_rate_limit() {
+    const LIMIT: f64 = 20.0;
+    if !crate::long() {
+        return;
+    }
+    let home = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(CAIRN, &home.path().join("data"), 3);
+    let gateways: Vec<S3> = cluster.nodes()[..2].iter().map(|node| cluster.s3(node)).collect();
+    gateways[0].make_bucket(BUCKET).await.ok();
+    assert_eq!(cluster.cli(&["limit", "set", "--bucket", BUCKET, "--requests", &LIMIT.to_string()]).1, 0);
+    // Without sharing, the two gateways admit twice the limit in every window.
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        let (start, mut admitted) = (Instant::now(), [0_u32; 2]);
+        while start.elapsed() < Duration::from_secs(3) {
+            for (gateway, admitted) in gateways.iter().zip(&mut admitted) {
+                *admitted += u32::from(gateway.get(BUCKET, "absent").await.status() == Some(404));
+            }
+        }
+        let rates = admitted.map(|admitted| f64::from(admitted) / start.elapsed().as_secs_f64());
+        if rates.iter().all(|rate| (0.35 * LIMIT..0.65 * LIMIT).contains(rate)) {
+            break;
+        }
+        assert!(Instant::now() < deadline, "the gateways admit {rates:?} requests per second");
+    }
+    assert!(cluster.stop().success());
 }

@@ -1,10 +1,12 @@
-//! The admin API of a running server: users, error codes and the OpenAPI document.
+//! The admin API of a running server: accounts, error codes and the OpenAPI document.
 
 use bytes::Bytes;
 use cairn_admin_api::api::bucket::SetQuotaRequest;
-use cairn_admin_api::api::user::{ListUsersRequest, UserRequest};
+use cairn_admin_api::api::identity::{AccountRequest, CreateRequest, IdentityRequest, Kind, ListRequest};
 use cairn_admin_api::client::{Client, ClientError, Target, Trust};
-use cairn_admin_api::endpoints::{CREATE_USER, DELETE_USER, GET_OPENAPI, LIST_USERS, SET_QUOTA};
+use cairn_admin_api::endpoints::{
+    CREATE_ACCOUNT, CREATE_IDENTITY, GET_OPENAPI, LIST_IDENTITIES, REMOVE_IDENTITY, SET_QUOTA,
+};
 use cairn_admin_api::{ApiError, Empty, ErrorCode, openapi};
 use cairn_core::clock::SystemClock;
 use cairn_harness::s3::{Response, S3};
@@ -16,7 +18,13 @@ use crate::fresh;
 fn client(server: &Server) -> Client {
     let Credentials { access_key, secret_key } = &server.credentials();
     let (access_key, secret_key) = (access_key.clone(), secret_key.clone());
-    let target = Target { endpoint: server.endpoint().to_owned(), access_key, secret_key, trust: Trust::System };
+    let target = Target {
+        endpoint: server.endpoint().to_owned(),
+        access_key,
+        secret_key,
+        session_token: None,
+        trust: Trust::System,
+    };
     Client::new(vec![target], SystemClock::start())
 }
 
@@ -28,14 +36,14 @@ async fn send(s3: &S3, method: &str, path: &str, body: &'static str) -> (u16, St
 }
 
 #[tokio::test]
-async fn users_are_created_and_deleted_by_root() {
+async fn accounts_are_created_and_deleted_by_root() {
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).start();
     let root = server.s3();
     root.make_bucket("bucket").await.ok();
     root.put("bucket", "k", "private".into()).await.ok();
-    let user = client(&server).call(CREATE_USER, &Empty {}).await.unwrap();
-    let key = Credentials { access_key: user.access_key.clone(), secret_key: user.secret_key.clone() };
+    let user = client(&server).call(CREATE_ACCOUNT, &AccountRequest { name: "tenant".to_owned() }).await.unwrap();
+    let key = Credentials { access_key: user.key.access_key.clone(), secret_key: user.key.secret_key.clone() };
     let as_user = S3::new(server.endpoint(), key);
     let assert_rejected = async |method: &str, path: &str, code: &str| {
         let (status, body) = send(&as_user, method, path, "").await;
@@ -45,11 +53,11 @@ async fn users_are_created_and_deleted_by_root() {
     let (status, buckets) = send(&as_user, "GET", "/", "").await;
     assert!(status == 200 && buckets.contains(&format!("<ID>{}</ID>", user.id)), "{buckets}");
     assert_rejected("GET", "/bucket/k", "AccessDenied").await;
-    assert_rejected("POST", "/.cairn/v1/users", "AccessDenied").await;
-    let (_, listed) = send(&root, "GET", "/.cairn/v1/users", "").await;
-    assert!(listed.contains(&user.id) && !listed.contains(&user.secret_key), "{listed}");
+    assert_rejected("POST", "/.cairn/v1/accounts", "AccessDenied").await;
+    let (_, listed) = send(&root, "GET", "/.cairn/v1/accounts/tenant", "").await;
+    assert!(listed.contains(&user.id) && !listed.contains(&user.key.secret_key), "{listed}");
 
-    let path = format!("/.cairn/v1/users/{}", user.access_key);
+    let path = format!("/.cairn/v1/accounts/{}", user.id);
     assert_eq!(send(&root, "DELETE", &path, "").await.0, 204);
     assert_eq!(send(&root, "DELETE", &path, "").await.0, 404);
     assert_rejected("GET", "/", "InvalidAccessKeyId").await;
@@ -59,16 +67,18 @@ async fn users_are_created_and_deleted_by_root() {
 async fn user_listing_is_paginated() {
     let home = tempfile::tempdir().unwrap();
     let server = fresh(&home).start();
-    let (client, mut created) = (client(&server), Vec::new());
-    for _ in 0..5 {
-        created.push(client.call(CREATE_USER, &Empty {}).await.unwrap().access_key.clone());
+    let client = client(&server);
+    let user = |name: &str| IdentityRequest { kind: Kind::User, name: name.to_owned(), account: None };
+    for name in ["d", "b", "e", "a", "c"] {
+        client.call(CREATE_IDENTITY, &CreateRequest::new(user(name))).await.unwrap();
     }
-    client.call(DELETE_USER, &UserRequest { access_key: created.pop().unwrap() }).await.unwrap();
-    created.sort();
-    let first = client.call(LIST_USERS, &ListUsersRequest { after: None, limit: Some(2) }).await.unwrap();
-    let second = client.call(LIST_USERS, &ListUsersRequest { after: first.next, limit: Some(2) }).await.unwrap();
-    assert_eq!((first.users.len(), second.next), (2, None));
-    assert_eq!(first.users.into_iter().chain(second.users).map(|user| user.access_key).collect::<Vec<_>>(), created);
+    client.call(REMOVE_IDENTITY, &user("c")).await.unwrap();
+    let page = |after| ListRequest { kind: Kind::User, account: None, after, limit: Some(2) };
+    let first = client.call(LIST_IDENTITIES, &page(None)).await.unwrap();
+    let second = client.call(LIST_IDENTITIES, &page(first.next)).await.unwrap();
+    assert_eq!((first.identities.len(), second.next), (2, None));
+    let names: Vec<_> = first.identities.into_iter().chain(second.identities).map(|user| user.name).collect();
+    assert_eq!(names, ["a", "b", "d", "e"]);
 }
 
 #[tokio::test]

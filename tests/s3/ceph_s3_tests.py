@@ -8,8 +8,10 @@ The tests are divided among `--jobs` servers. Each server is a `cairn dev` with 
 not see each other's buckets. `--endpoint URL` uses an existing server instead, with the root key
 in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
 
-The suite needs several users (main, alt, tenant, iam, ...). They are created as ordinary users before the tests start.
-There is no other setup and no per-test workaround.
+The suite needs several users (main, alt, tenant, iam, ...). Each is the root of its own account, except that test_iam.py and
+test_sts.py put policies on `alt`: for these files, it is an IAM user with AmazonS3FullAccess in the account of `iam` and `main`.
+The web identity tests get their tokens from an issuer on port 8080, which needs the `openssl` program. There is no other setup
+and no per-test workaround. `-p ceph_s3_tests_dialect` lets more of test_sts.py run; see that file.
 
 Output goes to `--out` (default: target/ceph-s3-tests): `table.tsv` with a line for each test, the servers' logs and pytest's
 reports. The pinned clients are installed there, too, once. The exit code is 0, or 1 if `--compare` found a test that passed
@@ -27,15 +29,23 @@ import subprocess
 import sys
 import tempfile
 import threading
+import uuid
 import xml.etree.ElementTree as xml
 from pathlib import Path
 
+from ceph_s3_tests_issuer import issuer
+
 ROOT = Path(__file__).resolve().parents[2]
-FILES = ["s3tests/functional/test_s3.py", "s3tests/functional/test_headers.py"]
+
+# The files of the suite, by the configuration that they run with.
+CONFIGURATIONS = {
+    "s3": ["s3tests/functional/test_s3.py", "s3tests/functional/test_headers.py"],
+    "iam": ["s3tests/functional/test_iam.py", "s3tests/functional/test_sts.py"],
+}
+FILES = [file for files in CONFIGURATIONS.values() for file in files]
 
 # Features that are excluded from the conformance count.
 LEFT_OUT = {
-    "logging": ["bucket_logging", "bucket_logging_cleanup", "fails_without_logging_rollover"],
     "lifecycle": ["lifecycle", "lifecycle_expiration", "lifecycle_transition"],
     "cloud": ["cloud_transition", "cloud_restore", "target_by_bucket"],
 }
@@ -87,9 +97,9 @@ def server(binary, log):
         data.mkdir(mode=0o700)
         keys = [f"{name} {base64.b64encode(os.urandom(32)).decode()}\n" for name in MASTER_KEYS]
         (data / "master.keys").write_text("".join(keys))
-        child = subprocess.Popen(
-            [binary, "dev", "--dir", data, "--listen", "127.0.0.1:0"], stdout=subprocess.PIPE, stderr=output, text=True
-        )
+        # The logging tests wait 5.5 seconds for exactly one log object.
+        command = [binary, "dev", "--dir", data, "--listen", "127.0.0.1:0", "--bucket-logging-seconds", "4"]
+        child = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=output, text=True)
         watchdog = threading.Timer(START_SECONDS, child.kill)
         watchdog.start()
         try:
@@ -111,55 +121,68 @@ def server(binary, log):
                 child.wait()
 
 
-# Creates a user and looks up its owner id. Runs in the suite's Python environment.
-MAKE_USER = """
+# Prints the owner that S3 shows for the caller's account. With a name, also creates an IAM user and prints its key. Runs in the
+# suite's Python environment.
+PREPARE_ACCOUNT = """
 import json, sys
-import boto3, requests
-from botocore.auth import SigV4Auth
-from botocore.awsrequest import AWSRequest
-endpoint = sys.argv[1]
-root = boto3.session.Session().get_credentials()
-request = AWSRequest("POST", endpoint + "/.cairn/v1/users", data=b"", headers={"x-amz-content-sha256": "UNSIGNED-PAYLOAD"})
-SigV4Auth(root, "s3", "us-east-1").add_auth(request)
-response = requests.post(request.url, headers=dict(request.headers), data=b"")
-response.raise_for_status()
-user = response.json()
-keys = {"aws_access_key_id": user["access_key"], "aws_secret_access_key": user["secret_key"]}
-s3 = boto3.client("s3", endpoint_url=endpoint, region_name="us-east-1", **keys)
-print(json.dumps({**user, "owner": s3.list_buckets()["Owner"]}))
+import boto3
+s3, iam = (boto3.client(service, endpoint_url=sys.argv[1], region_name="us-east-1") for service in ("s3", "iam"))
+made = {"owner": s3.list_buckets()["Owner"]}
+for name in sys.argv[2:]:
+    iam.create_user(UserName=name)
+    iam.attach_user_policy(UserName=name, PolicyArn="arn:aws:iam::aws:policy/AmazonS3FullAccess")
+    key = iam.create_access_key(UserName=name)["AccessKey"]
+    made[name] = {"access_key": key["AccessKeyId"], "secret_key": key["SecretAccessKey"], "user_id": name}
+print(json.dumps(made))
 """
 
 
-def write_config(path, python, endpoint, access_key, secret_key):
-    """Writes the suite's configuration, including the owner ids that tests compare with listings."""
-    known = {"AWS_ACCESS_KEY_ID": access_key, "AWS_SECRET_ACCESS_KEY": secret_key, "AWS_CONFIG_FILE": os.devnull}
+def with_key(access_key, secret_key):
+    return {**without_aws(), "AWS_ACCESS_KEY_ID": access_key, "AWS_SECRET_ACCESS_KEY": secret_key}
 
-    def user(name):
-        made = json.loads(run([python, "-c", MAKE_USER, endpoint], env={**os.environ, **known}))
-        return {
-            "access_key": made["access_key"],
-            "secret_key": made["secret_key"],
+
+def write_configs(paths, python, binary, web_identity, temporary, endpoint, access_key, secret_key):
+    """Writes the suite's configurations, including the owner ids that tests compare with listings."""
+
+    def account(name, *user_names, default=False):
+        """The settings for the root of a new account or of the default account, and for each of its new users."""
+        key = {"access_key": access_key, "secret_key": secret_key}
+        if not default:
+            command = [binary, "account", "add", f"{name}-{uuid.uuid4().hex[:8]}", "--json", "--endpoint", endpoint]
+            key = json.loads(run(command, env=with_key(access_key, secret_key)))
+        command = [python, "-c", PREPARE_ACCOUNT, endpoint, *user_names]
+        made = json.loads(run(command, env=with_key(key["access_key"], key["secret_key"])))
+        root = {
+            "access_key": key["access_key"],
+            "secret_key": key["secret_key"],
             "user_id": made["owner"]["ID"],
             "display_name": made["owner"].get("DisplayName", ""),
             "email": f"{name}@example.org",
         }
+        return root, *({**root, **made[user]} for user in user_names)
 
+    # Only the default account may use an issuer on loopback. But after each test, the suite deletes all roles and providers of
+    # `iam`, so the default account of an existing server is left alone, and the web identity tests fail there.
+    iam, member = account("iam", "alt", default=temporary)
     host, port = re.fullmatch(r"http://([^:/]+):(\d+)/?", endpoint).groups()
     sections = {
         "DEFAULT": {"host": host, "port": port, "is_secure": "False", "ssl_verify": "False"},
         "fixtures": {"bucket prefix": "s3tests-{random}-"},
         # Without a configured region any location constraint is accepted, and buckets have none.
-        "s3 main": {**user("main"), "api_name": "", "kms_keyid": MASTER_KEYS[0], "kms_keyid2": MASTER_KEYS[1]},
-        "s3 alt": user("alt"),
-        "s3 tenant": {**user("tenant"), "tenant": ""},
-        "iam": user("iam"),
-        "iam root": user("iam-root"),
-        "iam alt root": user("iam-alt-root"),
+        "s3 main": {**account("main")[0], "api_name": "", "kms_keyid": MASTER_KEYS[0], "kms_keyid2": MASTER_KEYS[1]},
+        "s3 alt": account("alt")[0],
+        "s3 tenant": {**account("tenant")[0], "tenant": ""},
+        "iam": iam,
+        "iam root": account("iam-root")[0],
+        "iam alt root": account("iam-alt-root")[0],
+        "webidentity": web_identity,
     }
-    lines = []
-    for name, values in sections.items():
-        lines += [f"[{name}]", *(f"{key} = {value}" for key, value in values.items()), ""]
-    path.write_text("\n".join(lines))
+    changes = {"s3": {}, "iam": {"s3 main": {**sections["s3 main"], **iam}, "s3 alt": member}}
+    for configuration, path in paths.items():
+        lines = []
+        for name, values in {**sections, **changes[configuration]}.items():
+            lines += [f"[{name}]", *(f"{key} = {value}" for key, value in values.items()), ""]
+        path.write_text("\n".join(lines))
 
 
 def collect(python, checkout, config, chosen):
@@ -173,10 +196,16 @@ def collect(python, checkout, config, chosen):
     return [line for line in done.stdout.splitlines() if "::" in line]
 
 
-def suite_environment(config):
-    """The suite's environment, without the caller's AWS settings."""
+def without_aws():
+    """The environment without the caller's AWS settings."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
-    return {**kept, "S3TEST_CONF": str(config), "AWS_CONFIG_FILE": os.devnull, "PYTHONDONTWRITEBYTECODE": "1"}
+    return {**kept, "AWS_CONFIG_FILE": os.devnull, "PYTHONDONTWRITEBYTECODE": "1"}
+
+
+def suite_environment(config):
+    """The suite's environment, in which pytest also finds the plugins in this directory."""
+    path = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(ROOT / "tests/s3")]))
+    return {**without_aws(), "S3TEST_CONF": str(config), "PYTHONPATH": path}
 
 
 def run_share(python, checkout, config, names, report, seconds, plugins, running):
@@ -286,29 +315,37 @@ def conform(args):
     plugins = [word for plugin in args.p for word in ("-p", plugin)]
     with contextlib.ExitStack() as servers:
         configs = []
+        try:
+            web_identity = servers.enter_context(issuer())
+        except (OSError, subprocess.CalledProcessError) as error:
+            raise CannotRun(f"the token issuer needs port 8080 and the openssl program: {error}") from error
         for job in range(jobs):
             if args.endpoint:
                 reach = (args.endpoint, os.environ["AWS_ACCESS_KEY_ID"], os.environ["AWS_SECRET_ACCESS_KEY"])
             else:
                 reach = servers.enter_context(server(args.cairn.resolve(), out / f"server-{job}.log"))
-            configs.append(out / f"s3tests-{job}.conf")
-            write_config(configs[-1], python, *reach)
-        names = collect(python, checkout, configs[0], chosen)
+            configs.append({name: out / f"{name}-{job}.conf" for name in CONFIGURATIONS})
+            write_configs(configs[-1], python, args.cairn.resolve(), web_identity, not args.endpoint, *reach)
+        names = collect(python, checkout, configs[0]["s3"], chosen)
         groups, taken = {}, set()
         for group, marks in LEFT_OUT.items():
-            groups[group] = set(collect(python, checkout, configs[0], [*chosen, "-m", " or ".join(marks)])) - taken
+            groups[group] = set(collect(python, checkout, configs[0]["s3"], [*chosen, "-m", " or ".join(marks)])) - taken
             taken |= groups[group]
         if args.without_left_out:
             names, groups = [name for name in names if name not in taken], {}
         before = read_table(args.again) if args.again else {}
         kept = {name: before[short(name)] for name in names if before.get(short(name), ("",))[0] == "passed"}
         everything, names = names, [name for name in names if name not in kept]
-        reports = [out / f"report-{job}.xml" for job in range(jobs)]
-        failures, running = [], []
+        reports, failures, running = [], [], []
 
         def share(job):
             try:
-                run_share(python, checkout, configs[job], names[job::jobs], reports[job], args.timeout, plugins, running)
+                for configuration, files in CONFIGURATIONS.items():
+                    some = [name for name in names[job::jobs] if name.split("::")[0] in files]
+                    if some:
+                        config, report = configs[job][configuration], out / f"report-{configuration}-{job}.xml"
+                        run_share(python, checkout, config, some, report, args.timeout, plugins, running)
+                        reports.append(report)
             except CannotRun as error:
                 failures.append(error)
 
@@ -325,7 +362,7 @@ def conform(args):
             raise failures[0]
 
     results = {short(name): result for name, result in kept.items()}
-    for report in reports[: len(threads)]:
+    for report in reports:
         results.update(read_report(report))
     names = [short(name) for name in everything]
     groups = {group: {short(name) for name in some} for group, some in groups.items()}

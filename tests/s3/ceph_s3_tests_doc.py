@@ -20,7 +20,7 @@ HEAD = """# ceph/s3-tests
 
 This page lists Cairn's results in Ceph's S3 test suite and the reason for each failure. `tests/s3/ceph_s3_tests.py` runs the
 suite against new `cairn dev` servers, with ordinary users and no per-test workarounds; its header explains the usage, and
-`--compare` lists regressions. Logging, lifecycle and cloud tests are not counted. Statements about AWS come from its
+`--compare` lists regressions. Lifecycle and cloud tests are not counted. Statements about AWS come from its
 documentation or from reports and were not tested.
 
 `tests/s3/ceph_s3_tests_doc.py` generates this page from `tests/s3/ceph_s3_tests.tsv` and `ceph_s3_tests.reasons.tsv`.

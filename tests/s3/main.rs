@@ -7,6 +7,7 @@ mod aws_cli;
 mod bench;
 mod boto3;
 mod encryption;
+mod identity;
 mod memory;
 mod metrics;
 mod model;

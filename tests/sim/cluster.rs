@@ -7,12 +7,13 @@
 //!
 //! - [`machine`]: runs and restarts one node, using [`power`], [`clock`] and [`disks`]
 //! - [`scenarios`]: scripted failures; [`drive_replacement`]: failure and replacement of log drives
-//! - [`faults`]: random faults; [`workload`]: client requests; [`invariants`]: continuous checks
+//! - [`faults`]: random faults; [`workload`] and [`identity`]: client requests; [`invariants`]: continuous checks
 
 mod clock;
 mod disks;
 pub mod drive_replacement;
 mod faults;
+mod identity;
 mod invariants;
 mod machine;
 mod power;
@@ -251,6 +252,8 @@ impl World {
             self.workload.run_client(number, &self.machines, rng, &self.until, &self.env.trace)
         });
         let clients = join_all(clients);
+        let rng = StdRng::seed_from_u64(!self.env.seed);
+        let users = Box::pin(identity::run_client(&self.machines, rng, &self.until, &self.env.trace));
         let scenario = async {
             self.within(SERVE_TIMEOUT, "all serve at first", self.wait_until_serving()).await;
             scenario_steps.await;
@@ -260,7 +263,7 @@ impl World {
             self.until.set(Some(Instant::now() + COOLDOWN));
         };
         let watching = Box::pin(self.check_continuously());
-        match select(Box::pin(async { futures::join!(scenario, clients) }), watching).await {
+        match select(Box::pin(async { futures::join!(scenario, clients, users) }), watching).await {
             Either::Left(_) => {}
             Either::Right(_) => panic!("the invariant checker returned"),
         }

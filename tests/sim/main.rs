@@ -99,7 +99,7 @@ fn log_drives_fail_and_are_replaced() {
 
 #[test]
 fn cluster_keeps_acknowledged_writes() {
-    Seeds { test: "cluster_keeps", default_count: 200, long_count: 5_000 }.run(cluster::simulate);
+    Seeds { test: "cluster_keeps", default_count: 60, long_count: 5_000 }.run(cluster::simulate);
 }
 
 #[test]

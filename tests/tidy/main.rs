@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 const LINES_MAX: usize = 700;
 
 /// The crates that each crate may depend on. Dev-dependencies are not restricted.
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 19] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 21] = [
     ("cairn-core", &[]),
     ("cairn-loadgen", &["cairn-core"]),
     ("cairn-journal", &["cairn-core"]),
@@ -24,7 +24,9 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 19] = [
     ("cairn-metadata", &["cairn-core", "cairn-journal", "cairn-state-machine", "cairn-oplog", "cairn-lsm"]),
     ("cairn-placement", &["cairn-core", "cairn-erasure", "cairn-state-machine", "cairn-metadata"]),
     ("cairn-md5", &[]),
+    ("cairn-http-client", &[]),
     ("cairn-iam", &["cairn-core", "cairn-state-machine"]),
+    ("cairn-identity", &["cairn-core", "cairn-state-machine", "cairn-metadata", "cairn-iam", "cairn-http-client"]),
     (
         "cairn-objects",
         &[
@@ -46,11 +48,12 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 19] = [
             "cairn-state-machine",
             "cairn-metadata",
             "cairn-iam",
+            "cairn-identity",
             "cairn-objects",
         ],
     ),
     ("cairn-repair", &["cairn-core", "cairn-erasure", "cairn-state-machine", "cairn-metadata", "cairn-placement"]),
-    ("cairn-admin-api", &["cairn-core"]),
+    ("cairn-admin-api", &["cairn-core", "cairn-http-client"]),
     (
         "cairn-node",
         &[
@@ -59,7 +62,9 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 19] = [
             "cairn-core",
             "cairn-erasure",
             "cairn-gateway",
+            "cairn-http-client",
             "cairn-iam",
+            "cairn-identity",
             "cairn-objects",
             "cairn-journal",
             "cairn-lsm",

@@ -44,6 +44,7 @@ impl Response {
 pub struct S3 {
     endpoint: String,
     credentials: Credentials,
+    session_token: Option<String>,
     http: Client<HttpConnector, Full<Bytes>>,
 }
 
@@ -51,7 +52,23 @@ impl S3 {
     /// `endpoint` is a URL such as `http://127.0.0.1:9000`.
     pub fn new(endpoint: &str, credentials: Credentials) -> Self {
         let http = Client::builder(TokioExecutor::new()).build_http();
-        Self { endpoint: endpoint.trim_end_matches('/').to_owned(), credentials, http }
+        Self { endpoint: endpoint.trim_end_matches('/').to_owned(), credentials, session_token: None, http }
+    }
+
+    pub fn with_session_token(self, token: &str) -> Self {
+        Self { session_token: Some(token.to_owned()), ..self }
+    }
+
+    /// Sends a JSON body to the admin API, and returns the response. Panics unless it succeeds.
+    pub async fn post_admin(&self, path: &str, body: &serde_json::Value) -> serde_json::Value {
+        let response = self.request("POST", &format!("/.cairn/v1/{path}"), "", &[], body.to_string().into()).await;
+        serde_json::from_slice(&response.ok()).expect("the response is JSON")
+    }
+
+    /// Creates an account, and returns its root key.
+    pub async fn add_account(&self, name: &str) -> Credentials {
+        let created = self.post_admin("accounts", &serde_json::json!({ "name": name })).await;
+        serde_json::from_value(created).expect("the response has a key")
     }
 
     /// Signs and sends a request. `query` must be in canonical form: encoded and sorted.
@@ -67,7 +84,8 @@ impl S3 {
         let path = encode(path);
         let to_sign = Request { method, host, path: &path, query, body: body.is_empty().then_some(&[]) };
         let key = &self.credentials;
-        let signed = signature::sign(to_sign, &key.access_key, &key.secret_key, SystemClock::start().wall());
+        let (token, now) = (self.session_token.as_deref(), SystemClock::start().wall());
+        let signed = signature::sign_with_token(to_sign, (&key.access_key, &key.secret_key), token, now);
         let separator = if query.is_empty() { "" } else { "?" };
         let mut request =
             hyper::Request::builder().method(method).uri(format!("{}{path}{separator}{query}", self.endpoint));

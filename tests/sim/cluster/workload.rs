@@ -22,7 +22,7 @@ pub const BUCKET: &str = "simulated";
 const KEYS: u64 = 6;
 
 /// Longer than the gateways' own deadlines.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Delay after choosing a machine that is down.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);

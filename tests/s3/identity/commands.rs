@@ -1,0 +1,68 @@
+//! The identity commands, and the rotation of the root key.
+
+use std::time::{Duration, Instant};
+
+use cairn_harness::{S3, Server};
+use cairn_node::config::credentials::Credentials;
+
+use crate::fresh;
+
+#[test]
+fn identity_commands() {
+    super::script("commands.py");
+}
+
+fn add_root_key(server: &Server) -> Credentials {
+    serde_json::from_str(&server.cli(&["key", "add", "--root", "--json"]).0).unwrap()
+}
+
+async fn works(server: &Server, key: &Credentials) -> bool {
+    S3::new(server.endpoint(), key.clone()).make_bucket("photos").await.is_success()
+}
+
+#[tokio::test]
+async fn rotated_root_key_survives_a_restart() {
+    let home = tempfile::tempdir().unwrap();
+    let server = fresh(&home).start();
+    let old = server.credentials();
+    let new = add_root_key(&server);
+    assert!(works(&server, &old).await && works(&server, &new).await);
+    assert!(server.cli(&["env"]).0.contains(&new.secret_key));
+    assert_eq!(server.cli(&["key", "remove", &old.access_key, "--yes"]).1, 0);
+    assert_eq!(server.cli(&["key", "remove", &new.access_key, "--yes", "--force"]).1, 1, "the last root key");
+
+    // As on a node where the command did not run.
+    old.write(server.dir()).unwrap();
+    let started = Instant::now();
+    while server.credentials() != new {
+        assert!(started.elapsed() < Duration::from_secs(60), "the server must replace the removed key");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+
+    // As on a node that was down during the rotation.
+    let (launch, _) = server.stop();
+    old.write(&launch.dir).unwrap();
+    let server = launch.start();
+    assert_eq!(server.credentials(), new);
+    assert!(!works(&server, &old).await && works(&server, &new).await);
+}
+
+#[tokio::test]
+async fn known_root_key_in_the_environment_changes_nothing() {
+    let home = tempfile::tempdir().unwrap();
+    let launch = fresh(&home).env("CAIRN_ROOT_ACCESS_KEY", "first").env("CAIRN_ROOT_SECRET_KEY", "first-secret");
+    let server = launch.start();
+    let old = server.credentials();
+    let new = add_root_key(&server);
+    let server = server.stop().0.start();
+    assert!(works(&server, &old).await && works(&server, &new).await);
+
+    assert_eq!(server.cli(&["key", "disable", "first", "--force"]).1, 0);
+    let server = server.stop().0.start();
+    assert_eq!(server.credentials(), new);
+    assert!(!works(&server, &old).await && works(&server, &new).await);
+
+    assert_eq!(server.cli(&["key", "remove", "first", "--yes"]).1, 0);
+    let server = server.stop().0.start();
+    assert!(!works(&server, &old).await && works(&server, &new).await);
+}

@@ -1,0 +1,41 @@
+//! Rate limits, storage quotas and trusted proxies.
+
+use bytes::Bytes;
+
+use crate::fresh;
+
+#[test]
+fn rate_limits_and_quotas() {
+    super::script("limits.py");
+}
+
+/// The statuses of a PUT with each pair of forwarding headers, under a policy that requires TLS and an address in 192.0.2.0/24.
+async fn statuses_behind(trusted: &str) -> Vec<u16> {
+    let home = tempfile::tempdir().unwrap();
+    let server = fresh(&home).args(&["--trusted-proxy", trusted]).start();
+    let (root, other) = (server.s3(), server.s3().add_account("other").await);
+    root.make_bucket("proxied").await.ok();
+    let condition =
+        serde_json::json!({"IpAddress": {"aws:SourceIp": "192.0.2.0/24"}, "Bool": {"aws:SecureTransport": "true"}});
+    let statement = serde_json::json!({
+        "Effect": "Allow", "Principal": "*", "Action": "s3:PutObject", "Resource": "arn:aws:s3:::proxied/*", "Condition": condition,
+    });
+    let policy = serde_json::json!({"Version": "2012-10-17", "Statement": [statement]});
+    root.request("PUT", "/proxied", "policy=", &[], policy.to_string().into()).await.ok();
+    let (client, mut statuses) = (cairn_harness::S3::new(server.endpoint(), other), Vec::new());
+    for (addresses, protocol) in [("192.0.2.1", "https"), ("192.0.2.1", "http"), ("192.0.2.1, 198.51.100.1", "https")] {
+        let headers = [("x-forwarded-for", addresses), ("x-forwarded-proto", protocol)];
+        statuses.push(client.request("PUT", "/proxied/key", "", &headers, Bytes::new()).await.status().unwrap());
+    }
+    statuses
+}
+
+#[tokio::test]
+async fn trusted_proxy_names_the_client() {
+    assert_eq!(statuses_behind("127.0.0.0/8").await, [200, 403, 403]);
+}
+
+#[tokio::test]
+async fn forwarding_headers_of_untrusted_peer_are_ignored() {
+    assert_eq!(statuses_behind("10.0.0.0/8").await, [403, 403, 403]);
+}
