@@ -49,7 +49,15 @@ pub enum DiscoveryError {
 impl ConnectionArgs {
     /// A client for [`Self::targets`].
     pub fn client(&self) -> Result<Client, DiscoveryError> {
-        Ok(Client::new(self.targets()?, SystemClock::start()))
+        let targets = self.targets()?;
+        let exported =
+            std::env::var("AWS_ACCESS_KEY_ID").ok().filter(|_| self.dir.is_none() && self.endpoint.is_none());
+        if exported.zip(targets.first()).is_some_and(|(key, target)| !key.is_empty() && key != target.access_key) {
+            crate::output::notice(
+                "using the local server's root key; to use AWS_ACCESS_KEY_ID instead, add --endpoint URL",
+            );
+        }
+        Ok(Client::new(targets, SystemClock::start()))
     }
 
     /// The local targets, followed (without `--endpoint`) by the cluster's other nodes as fallbacks.

@@ -203,7 +203,8 @@ impl Gateway {
             hosts: hosts.clone(),
             clock: Arc::clone(&clock),
         });
-        let admission = Admission { authenticator: Arc::clone(&authenticator), authorizer, rate_limits };
+        let admission =
+            Admission { authenticator: Arc::clone(&authenticator), authorizer, rate_limits: rate_limits.clone() };
         let builder = || {
             let mut builder = S3ServiceBuilder::new(dispatcher.clone());
             builder.set_config(Arc::new(StaticConfigProvider::new(Arc::clone(&s3_config))));
@@ -215,11 +216,20 @@ impl Gateway {
         let verified = builder().build();
         let mut signed = builder();
         let diagnostics = Diagnostics { api: Arc::clone(&admin), cipher: SecretCipher::new(&secret) };
-        let admin = AdminRoute { api: admin, client: client.clone(), authenticator: Arc::clone(&authenticator) };
+        let admin = AdminRoute {
+            api: admin,
+            client: client.clone(),
+            rate_limits: rate_limits.clone(),
+            authenticator: Arc::clone(&authenticator),
+        };
         signed.set_route(Routes { admin, verified: verified.clone() });
         let s3 = signed.build();
         let sso = Sso::new(Arc::clone(&directory), Arc::clone(&clock));
-        let query = QueryRoute { api: QueryApi::new(directory, sso), authenticator: Arc::clone(&authenticator) };
+        let query = QueryRoute {
+            api: QueryApi::new(directory, sso),
+            authenticator: Arc::clone(&authenticator),
+            rate_limits: rate_limits.clone(),
+        };
         let service = Service {
             web: WebContext { client: client.clone(), hosts: hosts.clone(), s3: s3.clone() },
             s3,

@@ -26,6 +26,7 @@ pub(crate) fn to_api(record: &RequestRecord) -> TraceRecord {
         bucket: record.bucket.clone(),
         key: record.key.clone(),
         status: record.status,
+        resource: record.resource.clone(),
         error_code: record.error_code.clone(),
         reason: record.reason.clone(),
         duration_micros: record.duration.as_micros() as u64,

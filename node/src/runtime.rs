@@ -296,13 +296,16 @@ impl NodeRuntime {
         };
         let secret_cipher = SecretCipher::new(locked.secret().expose());
         notices.extend(undecryptable_keys_advice(secret_cipher.count_undecryptable(&client.read_stale())?));
-        let directory = Arc::new(Directory::new(
-            client.clone(),
-            locked.secret().expose(),
-            env.clock.clone(),
-            env.entropy.clone(),
-            cairn_objects::transfer::charge,
-        ));
+        let directory = Arc::new(
+            Directory::new(
+                client.clone(),
+                locked.secret().expose(),
+                env.clock.clone(),
+                env.entropy.clone(),
+                cairn_objects::transfer::charge,
+            )
+            .with_observer(cairn_gateway::note_identity_action),
+        );
         let repair_service = RepairService {
             repair_status: repair_status.clone(),
             repair_limiter: repair_limiter.clone(),

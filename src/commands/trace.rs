@@ -135,7 +135,7 @@ fn render(record: &TraceRecord) -> String {
     let target = match (&record.bucket, &record.key) {
         (Some(bucket), Some(key)) => format!("{bucket}/{key}"),
         (Some(bucket), None) => bucket.clone(),
-        (None, _) => record.path.clone(),
+        (None, _) => record.resource.as_ref().unwrap_or(&record.path).clone(),
     };
     let (millis, size) = (record.duration_micros as f64 / 1000.0, bytes(record.received_bytes + record.sent_bytes));
     let mut line =

@@ -199,8 +199,18 @@ fn admin_api_page_lists_exactly_the_endpoints() {
 
 #[test]
 fn gateway_resolves_bucket_names_only_during_authorization() {
-    // CORS rules and website configurations are public.
-    let allowed = ["gateway/src/authz/decision.rs", "gateway/src/web/cors.rs", "gateway/src/web/website.rs"];
+    let allowed = [
+        "gateway/src/authz/decision.rs",
+        // Evaluates hypothetical requests.
+        "gateway/src/authz/explain.rs",
+        // Finds the access log for a request that was rejected before its bucket was looked up.
+        "gateway/src/recording/recorder.rs",
+        // The target bucket is named in the body, and is authorized by its id in the decision's view.
+        "gateway/src/s3/bucket/logging.rs",
+        // CORS rules and website configurations are public.
+        "gateway/src/web/cors.rs",
+        "gateway/src/web/website.rs",
+    ];
     let resolves = |path: &&PathBuf| {
         let text = fs::read_to_string(path).unwrap();
         ["gateway/src", "gateway/iam", "gateway/objects"].iter().any(|dir| path.starts_with(root().join(dir)))

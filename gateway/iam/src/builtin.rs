@@ -43,5 +43,12 @@ pub(crate) fn row(id: EntityId) -> Option<EntityRow> {
     let document = format!(r#"{{"Version":"2012-10-17","Statement":[{statement}]}}"#);
     let policy = ManagedPolicy::new((*description).to_owned(), document, WallTime(0));
     let entity = Entity::new(EntityId::DEFAULT_ACCOUNT, *name, Detail::Policy(policy));
-    Some(EntityRow { entity, created: WallTime(0), changed: LogIndex(0), sessions_revoked: None, counts: None })
+    Some(EntityRow {
+        entity,
+        created: WallTime(0),
+        changed: LogIndex(0),
+        sessions_revoked: None,
+        counts: None,
+        bytes: 0,
+    })
 }

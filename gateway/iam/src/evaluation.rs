@@ -72,6 +72,7 @@ pub enum Reason {
     NoIdentityPolicy,
     NoSessionPolicy,
     NoResourceGrant,
+    NotTrusted,
     /// An evaluation exceeded its step budget.
     TooComplex,
     /// A rule that no policy can override.
@@ -90,6 +91,7 @@ impl fmt::Display for Reason {
             Self::NoIdentityPolicy => "no identity policy allows it",
             Self::NoSessionPolicy => "no session policy allows it",
             Self::NoResourceGrant => "no policy or ACL of the resource grants it to the caller",
+            Self::NotTrusted => "the trust policy of the role does not allow it",
             Self::TooComplex => "the policies are too expensive to evaluate for this request",
             Self::Rule(rule) => rule,
         })
@@ -143,6 +145,20 @@ impl ConditionContext for Context<'_> {
 
     fn parsed_bytes(&self) -> usize {
         self.1.context.parsed_bytes()
+    }
+}
+
+/// The context of an inherited session policy. That policy was written for the name, tags and claims of the parent session. The
+/// child chooses its own, so their values count as unknown: they satisfy `Deny` statements and no `Allow` statement.
+struct Inherited<'a>(&'a Principal, &'a dyn ConditionContext);
+
+impl ConditionContext for Inherited<'_> {
+    fn get(&self, key: &str) -> ConditionValue {
+        self.0.condition_value(&key.to_ascii_lowercase()).map_or_else(|| self.1.get(key), |_| ConditionValue::Unknown)
+    }
+
+    fn parsed_bytes(&self) -> usize {
+        self.1.parsed_bytes()
     }
 }
 
@@ -203,13 +219,18 @@ impl Principal {
         let by_identity = any_allows(&it.policies, request, &mut steps)?;
         let by_identity = by_identity.or((it.kind == PrincipalKind::Account).then_some(Reason::AccountRoot));
         let mut within_session = true;
-        for policies in &it.session_policies {
-            within_session &= any_allows(policies, request, &mut steps)?.is_some();
+        let inherited = Request { context: &Inherited(self, request.context), ..*request };
+        for (policies, source) in it.session_policies.iter().zip(it.session().iter().flat_map(|it| &it.policies)) {
+            within_session &=
+                any_allows(policies, if source.inherited { &inherited } else { request }, &mut steps)?.is_some();
         }
         let same_account = it.account == request.account;
         // The creator of a session chooses its name, so one that was derived from another session must not escape its limits that way.
         let names_session = level == Some(Grant::Session) && it.session().is_some_and(|session| !session.chained);
         let allowed = match (by_identity, direct) {
+            _ if level.is_none() && grant.policy.is_some_and(Policy::is_trust_policy) => {
+                return Err(Reason::NotTrusted);
+            }
             (Some(reason), _) if grant.account || grant.public || level.is_some() => reason,
             (_, Some(reason)) if same_account => reason,
             (Some(_), _) => return Err(Reason::NoResourceGrant),
@@ -257,8 +278,8 @@ impl Policy {
     pub fn evaluate_federated(&self, provider: &str, request: &Request<'_>) -> Verdict {
         let (context, action) = (Context(&Principal::ANONYMOUS, request), request.action.to_ascii_lowercase());
         match self.grant(Caller::Federated(provider), &Request { action: &action, context: &context, ..*request }) {
-            Ok(Some((reason, _))) => Verdict::allow(reason),
-            Ok(None) => Verdict::deny(Reason::NoResourceGrant),
+            Ok(Some((reason, Grant::Direct))) => Verdict::allow(reason),
+            Ok(_) => Verdict::deny(Reason::NotTrusted),
             Err(reason) => Verdict::deny(reason),
         }
     }

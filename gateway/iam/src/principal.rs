@@ -23,6 +23,10 @@ use crate::session::{Session, SessionPolicy, Subject};
 /// The name of the caller of an unsigned request.
 pub const ANONYMOUS: &str = "anonymous";
 
+/// The estimated memory of the parsed policies of one principal: a few hundred
+/// ordinary policies. It also bounds the time that loading a principal takes.
+const POLICIES_BYTES_MAX: usize = 1 << 20;
+
 /// The caller of a request. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Principal(pub(crate) Option<Arc<Authenticated>>);
@@ -82,6 +86,7 @@ pub(crate) struct NamedPolicy {
     /// For explanations, such as `inline policy backup of user app`.
     pub name: Arc<str>,
     pub policy: Policy,
+    /// Its estimated memory.
     bytes: usize,
 }
 
@@ -100,6 +105,8 @@ pub enum CredentialError {
     TokenExpired,
     #[error("the session has been revoked, or the key, user, role or provider that it came from has been removed")]
     SessionRevoked,
+    #[error("the policies of the caller are too large in total; an administrator must detach some")]
+    TooManyPolicies,
     /// A newer release stored the policy.
     #[error("{name} cannot be evaluated: {error}")]
     Policy { name: Arc<str>, error: PolicyError },
@@ -113,17 +120,23 @@ struct Loader<'r> {
     meter: CostMeter,
     policies: Vec<NamedPolicy>,
     managed: Vec<EntityId>,
+    bytes: usize,
 }
 
 impl<'r> Loader<'r> {
     fn new(rows: &'r dyn RowSource, meter: CostMeter) -> Self {
-        Self { rows, meter, policies: Vec::new(), managed: Vec::new() }
+        Self { rows, meter, policies: Vec::new(), managed: Vec::new(), bytes: 0 }
     }
 
     fn parse(&mut self, name: String, document: &str, account: EntityId) -> Result<(), CredentialError> {
-        let name = Arc::from(name);
+        // Each value of a list is a separate allocation.
+        let (name, bytes) = (Arc::from(name), 512 + document.len() + 96 * document.matches(',').count());
+        self.bytes += bytes;
+        if self.bytes > POLICIES_BYTES_MAX {
+            return Err(CredentialError::TooManyPolicies);
+        }
         match Policy::parse(document, PolicyKind::Identity, account, self.meter) {
-            Ok(policy) => self.policies.push(NamedPolicy { name, policy, bytes: document.len() }),
+            Ok(policy) => self.policies.push(NamedPolicy { name, policy, bytes }),
             Err(error) => return Err(CredentialError::Policy { name, error }),
         }
         Ok(())
@@ -152,7 +165,7 @@ impl<'r> Loader<'r> {
     }
 
     fn session_policy(
-        mut self,
+        &mut self,
         policy: &SessionPolicy,
         account: EntityId,
     ) -> Result<Vec<NamedPolicy>, CredentialError> {
@@ -160,7 +173,7 @@ impl<'r> Loader<'r> {
             self.parse("the session policy".to_owned(), document, account)?;
         }
         self.add_named(&policy.managed)?;
-        Ok(self.policies)
+        Ok(std::mem::take(&mut self.policies))
     }
 }
 
@@ -223,8 +236,9 @@ impl Authenticated {
                 principal.unique_id = format!("{}:{user}", principal.unique_id);
             }
         }
+        let policies = std::mem::take(&mut loader.policies);
         for policy in session.iter().flat_map(|session| &session.policies) {
-            principal.session_policies.push(Loader::new(rows, meter).session_policy(policy, account)?);
+            principal.session_policies.push(loader.session_policy(policy, account)?);
         }
         // A plain root key depends on no policy, so its writes need not be repeated when its account changes.
         accounts.retain(|_| session.is_some() || principal.kind != PrincipalKind::Account);
@@ -232,7 +246,7 @@ impl Authenticated {
             let rate = LimitRow::get(rows, &id)?.map(|row| row.rate).filter(|rate| *rate != RateLimit::default());
             principal.rate_limits.extend(rate.map(|rate| (LimitScope::Entity(id), rate)));
         }
-        Ok(Self { policies: loader.policies, key, accounts, ..principal })
+        Ok(Self { policies, key, accounts, ..principal })
     }
 
     /// A principal without any policy.
@@ -415,7 +429,7 @@ impl Principal {
     /// An estimate of the memory that it occupies.
     pub fn weight(&self) -> usize {
         let entity = self.entity().map_or(0, |entity| entity.encoded_len());
-        1024 + entity + self.all_policies().map(|named| 4 * named.bytes).sum::<usize>()
+        1024 + entity + self.all_policies().map(|named| named.bytes).sum::<usize>()
     }
 
     /// The value of a condition key that describes the caller, or `None` for any other key. `key` is in lower case. A request

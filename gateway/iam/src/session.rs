@@ -91,6 +91,9 @@ pub struct SessionPolicy {
     pub inline: Option<String>,
     #[n(1)]
     pub managed: Vec<EntityId>,
+    /// Whether it was passed when an ancestor of this session was created.
+    #[n(2)]
+    pub inherited: bool,
 }
 
 pub struct TemporaryCredentials {

@@ -29,7 +29,14 @@ fn statement(effect: &str) -> Value {
 
 fn put(rows: &mut MapRows, id: EntityId, entity: Entity, changed: u64, sessions_revoked: Option<u64>) {
     let sessions_revoked = sessions_revoked.map(|index| (LogIndex(index), WallTime(0)));
-    let row = EntityRow { entity, created: WallTime(0), changed: LogIndex(changed), sessions_revoked, counts: None };
+    let row = EntityRow {
+        entity,
+        created: WallTime(0),
+        changed: LogIndex(changed),
+        sessions_revoked,
+        counts: None,
+        bytes: 0,
+    };
     rows.apply([(EntityRow::key(&id), Some(row.encode()))]);
 }
 
@@ -80,7 +87,7 @@ fn session(policies: &[Value]) -> Session {
         ancestors: Vec::new(),
         policies: policies
             .iter()
-            .map(|it| SessionPolicy { inline: Some(document(it.clone())), managed: Vec::new() })
+            .map(|it| SessionPolicy { inline: Some(document(it.clone())), ..SessionPolicy::default() })
             .collect(),
         tags: Vec::new(),
         transitive_tag_keys: Vec::new(),
@@ -182,6 +189,44 @@ fn variables_come_from_the_principal_and_match_literally() {
 }
 
 #[test]
+fn inherited_session_policy_ignores_the_tags_of_the_child() {
+    let by_tag = json!({"Effect": "Allow", "Action": "s3:*", "Resource": "arn:aws:s3:::b/${aws:PrincipalTag/team}/*"});
+    for inherited in [false, true] {
+        let mut session = Session { tags: vec![("team".into(), "b".into())], ..session(std::slice::from_ref(&by_tag)) };
+        session.policies[0].inherited = inherited;
+        assert_eq!(get(&load(&rows(&[statement("Allow")]), Some(session)), "b/k", OWN, None).allowed, !inherited);
+    }
+}
+
+#[test]
+fn everyone_in_a_trust_policy_can_deny_but_not_allow_web_identities() {
+    let provider = "arn:aws:iam::111111111111:oidc-provider/example.org";
+    let trust = |effect, principal| json!({"Effect": effect, "Principal": principal, "Action": "sts:*"});
+    let named = trust("Allow", json!({"Federated": provider}));
+    for (statements, allowed) in [
+        (json!([named]), true),
+        (json!([named, trust("Deny", json!("*"))]), false),
+        (trust("Allow", json!("*")), false),
+    ] {
+        let policy = Policy::parse(&document(statements), PolicyKind::Trust, OWN, drop).unwrap();
+        let request = Request {
+            action: "sts:AssumeRoleWithWebIdentity",
+            resource: "*",
+            account: OWN,
+            context: &KeyValues::default(),
+        };
+        assert_eq!(policy.evaluate_federated(provider, &request).allowed, allowed);
+    }
+}
+
+#[test]
+fn policies_of_a_principal_have_a_total_size() {
+    let large = json!({"Effect": "Allow", "Action": vec!["*"; 4000], "Resource": "*"});
+    let loaded = Principal::load((&rows(&[large.clone(), large.clone(), large]), LogIndex(5)), "key", None, drop);
+    assert!(matches!(loaded, Err(CredentialError::TooManyPolicies)));
+}
+
+#[test]
 fn verdict_names_the_deciding_statement() {
     let mut deny = statement("Deny");
     deny["Sid"] = "Never".into();
@@ -193,6 +238,8 @@ fn verdict_names_the_deciding_statement() {
 fn invalid_element_is_reported_with_its_position() {
     for (member, value, position) in [
         ("Action", json!(["s3:GetObject", "s3:GetObjekt"]), "Statement[1].Action[1]"),
+        ("Action", json!(["iam:ListAttachedUserPolicies", "iam:Cre*", "iam:CreateUsr"]), "Statement[1].Action[2]"),
+        ("Action", json!(["cairn:Get*", "kms:Decrypt", "cairn:GetTrce"]), "Statement[1].Action[2]"),
         ("Resource", json!("photos"), "Statement[1].Resource"),
         ("Resource", json!("arn:aws:s3:::b/${aws:nothing}"), "Statement[1].Resource"),
         ("Principal", json!("*"), "Statement[1].Principal"),

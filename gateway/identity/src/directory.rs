@@ -41,6 +41,8 @@ pub struct Directory {
     pub(crate) entropy: Arc<dyn Entropy>,
     /// Receives the cost of parsing and evaluating policies.
     pub(crate) meter: CostMeter,
+    /// Receives the action and the resource of each permission check.
+    observer: fn(&str, &str),
 }
 
 /// An authenticated caller, with the condition keys of its connection, such as `aws:SourceIp`.
@@ -81,7 +83,21 @@ impl Directory {
         meter: CostMeter,
     ) -> Self {
         let (secrets, sessions) = (SecretCipher::new(cluster_secret), SessionCipher::new(cluster_secret));
-        Self { client, secrets, sessions, providers: ProviderCipher::new(cluster_secret), clock, entropy, meter }
+        Self {
+            client,
+            secrets,
+            sessions,
+            providers: ProviderCipher::new(cluster_secret),
+            clock,
+            entropy,
+            meter,
+            observer: |_, _| {},
+        }
+    }
+
+    /// Reports the action and the resource of each permission check, for the record of the current request.
+    pub fn with_observer(self, observer: fn(&str, &str)) -> Self {
+        Self { observer, ..self }
     }
 
     /// Calls `operations` and commits the changes that it made, if any. It is called again if those were derived from stale rows.
@@ -165,6 +181,7 @@ impl Access<'_> {
 
     /// Authorizes an `iam:` action on a resource of the current account, or a `cairn:` action. `keys` are further condition keys.
     pub fn authorize(&self, action: &str, resource: &str, keys: KeyValues) -> Result<()> {
+        (self.directory.observer)(action, resource);
         let is_read = ["Get", "List", "Simulate"]
             .iter()
             .any(|verb| action.split(':').nth(1).is_some_and(|name| name.starts_with(verb)));

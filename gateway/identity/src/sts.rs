@@ -203,7 +203,9 @@ impl Access<'_> {
         let is_transitive = |key: &str| parent.transitive_tag_keys.iter().any(|other| other.eq_ignore_ascii_case(key));
         session.tags.extend(parent.tags.iter().filter(|(key, _)| is_transitive(key)).cloned());
         session.transitive_tag_keys.extend_from_slice(&parent.transitive_tag_keys);
-        session.policies.extend_from_slice(&parent.policies);
+        session
+            .policies
+            .extend(parent.policies.iter().map(|policy| SessionPolicy { inherited: true, ..policy.clone() }));
         session
             .ancestors
             .extend(parent.ancestors.iter().copied().chain(self.principal().entity().map(|entity| entity.id)));
@@ -220,7 +222,7 @@ impl Access<'_> {
                 "a session has at most {SESSION_POLICY_ARNS_MAX} managed policies and an inline policy of {SESSION_POLICY_BYTES_MAX} bytes"
             )));
         }
-        let mut policy = SessionPolicy { inline: request.policy.clone(), managed: Vec::new() };
+        let mut policy = SessionPolicy { inline: request.policy.clone(), managed: Vec::new(), inherited: false };
         if let Some(document) = &policy.inline {
             self.parse_policy(document, PolicyKind::Identity)?;
         }

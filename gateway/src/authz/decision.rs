@@ -250,8 +250,10 @@ impl Decision {
 
     /// The rate limits of the caller and of the bucket.
     pub fn rate_limits(&self) -> Vec<(LimitScope, RateLimit)> {
-        let of_bucket = self.target.row.rate_limit.map(|limit| (LimitScope::Bucket(self.bucket()), limit));
-        self.principal.rate_limits().iter().copied().chain(of_bucket).collect()
+        let source = self.source.iter().filter(|source| source.bucket != self.bucket());
+        let of_buckets =
+            source.chain([&self.target]).filter_map(|it| Some((LimitScope::Bucket(it.bucket), it.row.rate_limit?)));
+        self.principal.rate_limits().iter().copied().chain(of_buckets).collect()
     }
 
     pub fn configs(&self) -> &AccessConfigCache {

@@ -40,3 +40,8 @@ pub fn explain(
     let attributes = bucket_access.attributes(&requirement, subject, &context)?;
     bucket_access.evaluate(&requirement, subject, attributes.as_ref(), &context)
 }
+
+/// The action that an S3 operation requires, such as `s3:ListBucket` for `ListObjectsV2`.
+pub fn action_of(operation: &str) -> Option<&'static str> {
+    requirements::for_operation(operation).map(|requirement| requirement.action)
+}

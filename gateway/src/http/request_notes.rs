@@ -41,6 +41,8 @@ pub struct Notes {
     pub access_key: Option<String>,
     /// A more specific name than the one in the metrics.
     pub operation: Option<String>,
+    /// The action and the ARN of an identity that the request acts on.
+    pub identity_action: Option<(String, String)>,
     /// Whether authorization has found the bucket, so that `logged` is known.
     pub is_resolved: bool,
     /// The bucket and key that were authorized. For a POST form or a website they differ from the path.
@@ -55,6 +57,8 @@ pub struct Notes {
     pub denials: usize,
     /// The body of an error response, which a response to HEAD then loses.
     pub error_document: Option<Bytes>,
+    /// The code of the last error. s3s sends no document for HEAD.
+    pub error_code: Option<String>,
 }
 
 /// Runs a request with `notes` as the current ones.
@@ -81,6 +85,16 @@ pub fn access_key(id: &str) {
 
 pub fn operation(name: &str) {
     note(|notes| notes.operation = Some(name.to_owned()));
+}
+
+/// Notes a permission check on an identity. The first one that is not a read describes the request best.
+pub fn note_identity_action(action: &str, resource: &str) {
+    let is_read = |action: &str| action.contains(":Get") || action.contains(":List");
+    note(|notes| {
+        if notes.identity_action.as_ref().is_none_or(|(first, _)| is_read(first) && !is_read(action)) {
+            notes.identity_action = Some((action.to_owned(), resource.to_owned()));
+        }
+    });
 }
 
 /// Notes the bucket and key that are being authorized. The first call counts.
@@ -117,4 +131,8 @@ pub fn denial(reason: &dyn Display) {
 
 pub fn error_document(document: Option<Bytes>) {
     note(|notes| notes.error_document = document);
+}
+
+pub fn error_code(code: &str) {
+    note(|notes| notes.error_code = Some(code.to_owned()));
 }

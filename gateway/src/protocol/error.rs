@@ -91,7 +91,9 @@ fn credential_error(error: &CredentialError) -> S3Error {
         }
         CredentialError::InvalidToken => s3_error!(InvalidToken),
         CredentialError::TokenExpired => s3_error!(ExpiredToken),
-        CredentialError::SessionRevoked => s3_error!(AccessDenied, "Access denied: {error}."),
+        CredentialError::SessionRevoked | CredentialError::TooManyPolicies => {
+            s3_error!(AccessDenied, "Access denied: {error}.")
+        }
         CredentialError::Policy { .. } | CredentialError::Rows(_) => {
             tracing::error!(%error, "cannot load the permissions of a caller");
             s3_error!(InternalError)
@@ -136,7 +138,7 @@ impl From<GatewayError> for S3Error {
         if matches!(error, GatewayError::Denied(_) | GatewayError::Credential(_)) {
             request_notes::denial(&error);
         }
-        match error {
+        let error = match error {
             GatewayError::Object(error) => object_error(error),
             GatewayError::Body(error) => error.into(),
             GatewayError::Request(error) => error,
@@ -163,7 +165,9 @@ impl From<GatewayError> for S3Error {
                 error.set_headers(with_headers([("content-range", range)]));
                 error
             }
-        }
+        };
+        request_notes::error_code(error.code().as_str());
+        error
     }
 }
 

@@ -51,6 +51,8 @@ pub struct RequestRecord {
     pub path: String,
     pub bucket: Option<String>,
     pub key: Option<String>,
+    /// The ARN of the identity that an IAM or admin request acts on.
+    pub resource: Option<String>,
     pub status: u16,
     pub error_code: Option<String>,
     /// Why the request, or a part of it, was denied.
@@ -94,7 +96,15 @@ impl RequestRecord {
     pub fn weight(&self) -> usize {
         let caller =
             self.caller.as_ref().map_or(0, |caller| caller.arn.len() + caller.user.as_ref().map_or(0, String::len));
-        let texts = [&self.access_key, &self.operation, &self.key, &self.error_code, &self.reason, &self.user_agent];
+        let texts = [
+            &self.access_key,
+            &self.operation,
+            &self.key,
+            &self.resource,
+            &self.error_code,
+            &self.reason,
+            &self.user_agent,
+        ];
         640 + caller + self.path.len() + texts.into_iter().flatten().map(String::len).sum::<usize>()
     }
 }
@@ -113,7 +123,8 @@ pub fn parse_error(document: &Bytes) -> (Option<String>, Option<String>) {
     };
     // A failed condition of a POST policy is quoted in brackets, and may contain a session token or an SSE-C key.
     let message = field("Message").and_then(|message| message.split(['[', '{']).next());
-    let message = message.map(|message| bounded(message.trim_end_matches([':', ' ']), REASON_BYTES_MAX));
+    let message =
+        message.map(|message| bounded(&message.trim_end_matches([':', ' ']).replace("&apos;", "'"), REASON_BYTES_MAX));
     (field("Code").map(|code| bounded(code, NAME_BYTES_MAX)), message)
 }
 

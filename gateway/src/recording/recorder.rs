@@ -145,11 +145,13 @@ impl Recording<'_> {
         };
         let bucket = bucket.filter(|bucket| BucketName::new(bucket.as_str()).is_ok());
         let (error_code, message) = notes.error_document.as_ref().map(record::parse_error).unwrap_or_default();
+        let error_code = error_code.or(notes.error_code.take().filter(|_| status >= 400));
         let reason = match notes.denial.as_deref().map(|denial| bounded(denial, REASON_BYTES_MAX)) {
             Some(first) if notes.denials > 1 => Some(format!("{first} (and {} more denials)", notes.denials - 1)),
             Some(only) => Some(only),
-            None => message.or_else(|| error_code.clone()).filter(|_| matches!(status, 401 | 403)),
+            None => message.or_else(|| error_code.clone()).filter(|_| matches!(status, 401 | 403 | 503)),
         };
+        let (action, resource) = notes.identity_action.take().unzip();
         let header = |value: &HeaderValue| bounded(&String::from_utf8_lossy(value.as_bytes()), NAME_BYTES_MAX);
         let access_key = notes.principal.as_ref().and_then(|principal| principal.access_key());
         let latency = recorder.clock.elapsed().since(head.started);
@@ -159,11 +161,17 @@ impl Recording<'_> {
             source: head.peer.map(|peer| peer.address.to_canonical()),
             caller: notes.principal.as_ref().map(Into::into),
             access_key: access_key.or(notes.access_key.as_deref()).map(|key| bounded(key, NAME_BYTES_MAX)),
-            operation: notes.operation.as_deref().or(label).map(|name| bounded(name, NAME_BYTES_MAX)),
+            operation: notes
+                .operation
+                .as_deref()
+                .or(action.as_deref())
+                .or(label)
+                .map(|name| bounded(name, NAME_BYTES_MAX)),
             method: bounded(self.summary.method.as_str(), 16),
             path: bounded(self.summary.uri.path(), KEY_BYTES_MAX),
             key: key.filter(|_| bucket.is_some()).map(|key| bounded(&key, KEY_BYTES_MAX)),
             bucket,
+            resource: resource.map(|arn| bounded(&arn, KEY_BYTES_MAX)),
             status,
             error_code,
             reason,

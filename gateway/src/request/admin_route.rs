@@ -21,6 +21,7 @@ use crate::http::host::Hosts;
 use crate::http::metrics;
 use crate::http::request_notes;
 use crate::protocol::error::{GatewayError, signature_required};
+use crate::request::rate_limits::RateLimits;
 
 pub const ADMIN_PREFIX: &str = "/.cairn/v1/";
 
@@ -55,6 +56,7 @@ pub struct AdminRoute {
     pub api: Arc<dyn AdminApi>,
     pub authenticator: Arc<Authenticator>,
     pub client: Client,
+    pub rate_limits: RateLimits,
 }
 
 impl AdminRoute {
@@ -103,6 +105,10 @@ impl S3Route for AdminRoute {
         let context =
             connection_keys(&request.headers, request.extensions.get().copied(), self.authenticator.clock.wall());
         let caller = self.authorize(Caller { principal, context }, &request.method, &request.uri).await?;
+        // Administration of the cluster is never limited, but a tenant's changes of its identities are.
+        if self.api.permission(&request.method, request.uri.path()) == AdminPermission::Identity {
+            self.rate_limits.count(caller.principal.rate_limits().to_vec(), None)?;
+        }
         request.extensions.insert(caller);
         Ok(())
     }

@@ -25,6 +25,7 @@ use crate::http::body::{BodyError, BodyMonitor};
 use crate::http::host::Hosts;
 use crate::http::{metrics, query_string, request_id, request_notes, url_encoding};
 use crate::protocol::error::GatewayError;
+use crate::request::rate_limits::RateLimits;
 
 /// Enough for the longest policy with every byte escaped.
 const BODY_BYTES_MAX: u64 = 128 * KIB;
@@ -33,6 +34,7 @@ const BODY_BYTES_MAX: u64 = 128 * KIB;
 pub struct QueryRoute {
     pub api: QueryApi,
     pub authenticator: Arc<Authenticator>,
+    pub rate_limits: RateLimits,
 }
 
 /// Whether a request is for IAM or STS. Without a bucket, S3 has only ListBuckets at `/`, which is a GET without `Action`.
@@ -147,6 +149,7 @@ impl QueryRoute {
             None => self.authenticator.authenticate(None, None).await,
         };
         let principal = principal.map_err(query_error)?;
+        self.rate_limits.count(principal.rate_limits().to_vec(), None).map_err(query_error)?;
         let call = Call::new(parameters(&query, &body)?, signature.map(|signature| signature.service))?;
         request_notes::operation(&call.action);
         let context = connection_keys(&head.headers, head.extensions.get().copied(), clock.wall());

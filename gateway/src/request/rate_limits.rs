@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use cairn_metadata::Client;
-use cairn_state_machine::rows::limit::LimitScope;
+use cairn_state_machine::rows::limit::{LimitScope, RateLimit};
 
 use crate::authz::Authorization;
 use crate::http::body::BodyMonitor;
@@ -40,6 +40,15 @@ impl RateLimits {
                 access.principal.rate_limits().to_vec()
             }
         };
+        self.count(limits, monitor)
+    }
+
+    /// Counts a request against `limits`.
+    pub fn count(
+        &self,
+        limits: Vec<(LimitScope, RateLimit)>,
+        monitor: Option<&BodyMonitor>,
+    ) -> Result<(), GatewayError> {
         if limits.is_empty() || monitor.is_some_and(BodyMonitor::is_rate_limited) {
             return Ok(());
         }

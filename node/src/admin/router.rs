@@ -336,6 +336,16 @@ mod tests {
     }
 
     #[test]
+    fn policies_accept_the_action_of_every_endpoint() {
+        for route in api::ALL.iter().filter(|route| route.action != IDENTITY) {
+            let policy = serde_json::json!({"Statement": {"Effect": "Deny", "Action": route.action, "Resource": "*"}});
+            let (kind, account) =
+                (cairn_iam::policy::PolicyKind::Identity, cairn_state_machine::rows::identity::EntityId(0));
+            cairn_iam::policy::Policy::parse(&policy.to_string(), kind, account, drop).unwrap();
+        }
+    }
+
+    #[test]
     fn only_reads_have_the_actions_of_the_read_only_policy() {
         for route in api::ALL.iter().filter(|route| route.action != IDENTITY) {
             let verb = route.action.strip_prefix("cairn:").unwrap();

@@ -142,6 +142,7 @@ pub(super) mod tests {
             bucket: None,
             key: None,
             status: 200,
+            resource: None,
             error_code: None,
             reason: None,
             duration: Duration::ZERO,

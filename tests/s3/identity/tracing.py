@@ -99,6 +99,11 @@ def test_trace_and_access_log_agree_on_a_denial():
     assert logged(request_id=request_id)["sent_bytes"] == len(b"content")
 
 
+def test_identity_changes_name_their_target():
+    subprocess.run([os.environ["CAIRN"], "group", "add", "audited", "--endpoint", ENDPOINT], check=True, capture_output=True)
+    assert logged(resource="arn:aws:iam::000000000000:group/audited")["operation"] == "iam:CreateGroup"
+
+
 def test_reasons_that_the_client_does_not_get():
     bucket, user = new_bucket("a"), new_user(allow("s3:DeleteObject", "arn:aws:s3:::*/allowed"))
     assert fetch(f"{ENDPOINT}/{bucket}/a", method="HEAD")[0] == 403

@@ -63,7 +63,10 @@ async fn logs_are_flushed_at_shutdown() {
     let server =
         fresh(&home).args(&["--access-log", log.to_str().unwrap(), "--bucket-logging-seconds", "3600"]).start();
     let s3 = server.s3();
-    s3.request("PUT", "/photos", "", &[("x-amz-acl", "log-delivery-write")], Bytes::new()).await.ok();
+    s3.make_bucket("photos").await.ok();
+    let policy = r#"{"Statement": {"Effect": "Allow", "Principal": {"Service": "logging.s3.amazonaws.com"},
+        "Action": "s3:PutObject", "Resource": "arn:aws:s3:::photos/logs/*"}}"#;
+    s3.request("PUT", "/photos", "policy=", &[], Bytes::from(policy)).await.ok();
     let enable = "<BucketLoggingStatus><LoggingEnabled><TargetBucket>photos</TargetBucket>\
         <TargetPrefix>logs/</TargetPrefix></LoggingEnabled></BucketLoggingStatus>";
     s3.request("PUT", "/photos", "logging=", &[], Bytes::from(enable)).await.ok();

@@ -1,4 +1,4 @@
-//! Validates the actions of a statement, so that a misspelled S3 action cannot leave a `Deny` without effect.
+//! Validates the actions of a statement, so that a misspelled action cannot leave a `Deny` without effect.
 //!
 //! The list includes actions that Cairn does not implement, because policies are copied from AWS. For the same reason, the actions
 //! of other services, such as `kms:Decrypt`, are accepted. They never match.
@@ -24,6 +24,35 @@ const OTHERS: &str = "AbortMultipartUpload BypassGovernanceRetention CreateBucke
 
 /// Any action with one of these words belongs to a feature that Cairn does not have.
 const FEATURES: [&str; 5] = ["accessgrant", "accesspoint", "dataaccess", "job", "storagelens"];
+
+const CAIRN_ACTIONS: &str = "AddDrive ApplyProfile ChangeRaft CheckNodeStop CheckNodes ControlRepair CreateAccount DeleteAccount \
+    Drain GetAccount GetAudit GetBucketLimit GetDriveIdentity GetLimits GetMasterKeyUsage GetMasterKeys GetOpenApi GetPlacement \
+    GetQuarantine GetRaft GetRewrap GetScrub GetSecretFingerprints GetStatus GetTrace ListAccounts ListBuckets ListLimits \
+    ListProfiles ListUnreadable ManageAccount ManageSso PlanDrain PlanProfile PlanRebalance PlanRewrap PurgeQuarantine PutProfile \
+    ReadLog ReloadMasterKeys RemoveNode RevokeAccountSessions RotateSecret SetBucketLimit SetBucketQuota SetLimits SetZone \
+    StartAudit StartRewrap StartScrub StopRewrap";
+
+const STS_ACTIONS: &str = "AssumeRole AssumeRoleWithLDAPIdentity AssumeRoleWithSAML AssumeRoleWithWebIdentity AssumeRoot \
+    DecodeAuthorizationMessage GetAccessKeyInfo GetCallerIdentity GetFederationToken GetServiceBearerToken GetSessionToken \
+    SetContext SetSourceIdentity TagSession";
+
+/// IAM has about two hundred actions. Any sequence of their words is accepted.
+const IAM_WORDS: &str = "access accessed account add advisor alias aliases all assume attach attached authorization boundary \
+    certificate certificates change client connect context create credential credentials custom deactivate default delete \
+    description detach details device devices disable enable entities for from generate get granting group groups id instance key \
+    keys last linked list login management mfa open organizations pass password permissions policies policy preferences principal \
+    profile profiles provider providers public put remove report reset resync revoke role roles root saml security server service \
+    sessions set signing simulate specific ssh summary tag tags thumbprint to token untag update upload used user users version \
+    versions virtual with";
+
+/// Whether `text` is a sequence of [`IAM_WORDS`]. If it is only the `prefix` of a pattern, the last word may be incomplete.
+fn is_iam_action(text: &str, prefix: bool) -> bool {
+    static WORDS: LazyLock<Vec<&str>> = LazyLock::new(|| IAM_WORDS.split(' ').collect());
+    // The length bounds the depth of the recursion.
+    let continues = |word: &&str| text.strip_prefix(word).is_some_and(|rest| is_iam_action(rest, prefix));
+    text.is_empty()
+        || (text.len() <= 64 && WORDS.iter().any(|word| continues(word) || (prefix && word.starts_with(text))))
+}
 
 /// The name of each action in lower case, and the action as AWS spells it. Sorted.
 static S3_ACTIONS: LazyLock<Vec<(String, String)>> = LazyLock::new(|| {
@@ -57,9 +86,24 @@ pub(super) fn parse(text: &str, kind: PolicyKind<'_>) -> Result<String, PolicyEr
     }
     // Only the text before the first wildcard is checked.
     let prefix = name.split(['*', '?']).next().unwrap_or_default();
-    let next = S3_ACTIONS.get(S3_ACTIONS.partition_point(|(known, _)| known.as_str() < prefix));
-    let known = next.is_some_and(|(known, _)| if prefix == name { known == name } else { known.starts_with(prefix) });
-    if service == "s3" && !known && prefix != "describe" && !FEATURES.iter().any(|feature| name.contains(feature)) {
+    let matches = |known: &str| {
+        known.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix))
+            && (prefix != name || known.len() == name.len())
+    };
+    let known = match service {
+        "s3" => {
+            S3_ACTIONS
+                .get(S3_ACTIONS.partition_point(|(known, _)| known.as_str() < prefix))
+                .is_some_and(|(next, _)| matches(next))
+                || prefix == "describe"
+                || FEATURES.iter().any(|feature| name.contains(feature))
+        }
+        "cairn" => CAIRN_ACTIONS.split(' ').any(matches),
+        "sts" => STS_ACTIONS.split(' ').any(matches),
+        "iam" => is_iam_action(prefix, prefix != name),
+        _ => true,
+    };
+    if !known {
         return Err(malformed(format!("unknown action {text}")));
     }
     Ok(lower)

@@ -82,10 +82,9 @@ fn parse_one(kind: &str, text: &str, own_account: EntityId) -> Option<Named> {
 impl Named {
     pub fn grant(&self, caller: Caller<'_>) -> Option<Grant> {
         match (self, caller) {
-            // As in AWS, a role that trusts everyone does not trust the users of identity providers.
             (Self::Everyone, Caller::Principal(_)) => Some(Grant::Direct),
-            // Enough for a `Deny` to apply. A service is allowed only by name.
-            (Self::Everyone, Caller::Service(_)) => Some(Grant::Account),
+            // Enough for a `Deny` to apply. A service or an identity provider is allowed only by name.
+            (Self::Everyone, Caller::Service(_) | Caller::Federated(_)) => Some(Grant::Account),
             (Self::Provider(arn), Caller::Federated(provider)) if arn == provider => Some(Grant::Direct),
             (Self::Service(name), Caller::Service(service)) if name == service => Some(Grant::Direct),
             (Self::Account(account), Caller::Principal(Principal(Some(it)))) if *account == it.account => {

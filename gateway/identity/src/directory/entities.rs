@@ -60,6 +60,7 @@ impl Access<'_> {
             changed: LogIndex(0),
             sessions_revoked: None,
             counts: None,
+            bytes: 0,
         }
     }
 

@@ -109,8 +109,14 @@ impl Fixture {
         let settings =
             OidcProvider { issuer: server.url.clone(), client_ids: vec!["cairn".into()], ..Default::default() };
         let entity = Entity::new(EntityId::DEFAULT_ACCOUNT, "idp", Detail::User);
-        let row =
-            EntityRow { entity, created: WallTime(0), changed: LogIndex(1), sessions_revoked: None, counts: None };
+        let row = EntityRow {
+            entity,
+            created: WallTime(0),
+            changed: LogIndex(1),
+            sessions_revoked: None,
+            counts: None,
+            bytes: 0,
+        };
         Self {
             server,
             cache: KeyCache::new(clock.clone()),

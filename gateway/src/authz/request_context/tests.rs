@@ -16,7 +16,14 @@ use crate::protocol::error::GatewayError;
 
 fn user(name: &str) -> Principal {
     let entity = Entity::new(EntityId::DEFAULT_ACCOUNT, name, Detail::User);
-    let row = EntityRow { entity, created: WallTime(0), changed: LogIndex(0), sessions_revoked: None, counts: None };
+    let row = EntityRow {
+        entity,
+        created: WallTime(0),
+        changed: LogIndex(0),
+        sessions_revoked: None,
+        counts: None,
+        bytes: 0,
+    };
     Principal::simulate(&MapRows::default(), Stored { id: EntityId(1 << 63), row }, drop).unwrap()
 }
 

@@ -15,9 +15,9 @@ use crate::outcome::{Outcome, Rejection};
 use crate::row::Row;
 use crate::rows::access_key::{ACCESS_KEY_ID_BYTES_MAX, AccessKeyRow, ENCRYPTED_SECRET_BYTES_MAX};
 use crate::rows::identity::{
-    ACCOUNT_ENTITIES_MAX, ATTACHED_POLICIES_MAX, DEFAULT_ACCOUNT_ENTITIES_MAX, Detail, ENTITY_BYTES_MAX, Entity,
-    EntityId, EntityKind, EntityNameRow, EntityRow, GROUPS_PER_USER_MAX, KEYS_PER_USER_MAX, Link, LinkRow, LinkSource,
-    NAME_BYTES_MAX,
+    ACCOUNT_BYTES_MAX, ACCOUNT_ENTITIES_MAX, ATTACHED_POLICIES_MAX, DEFAULT_ACCOUNT_ENTITIES_MAX, Detail,
+    ENTITY_BYTES_MAX, Entity, EntityId, EntityKind, EntityNameRow, EntityRow, GROUPS_PER_USER_MAX, KEYS_PER_USER_MAX,
+    Link, LinkRow, LinkSource, NAME_BYTES_MAX,
 };
 use crate::rows::limit::LimitRow;
 use crate::rows::owner::OwnerRow;
@@ -130,7 +130,7 @@ fn insert<S: RowSource + ?Sized>(
     index(rows, id, entity, None)?;
     let counts = (entity.kind() == EntityKind::Account).then_some([0; 6]);
     let (entity, changed) = (entity.clone(), context.index);
-    rows.put(&id, EntityRow { entity, created, changed, sessions_revoked: None, counts })
+    rows.put(&id, EntityRow { entity, created, changed, sessions_revoked: None, counts, bytes: 0 })
 }
 
 fn count<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, entity: &Entity, delta: i64) -> Result<(), Stop> {
@@ -146,6 +146,18 @@ fn count<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, entity: &Entity, 
     rows.put(&id, EntityRow { counts: Some(counts), ..(*account).clone() })
 }
 
+/// Adds the size of an entity to its account, or subtracts it.
+fn charge<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, entity: &Entity, sign: i64) -> Result<(), Stop> {
+    let Some(id) = entity.charged_account() else { return Ok(()) };
+    let account = rows.get::<EntityRow>(&id)?.ok_or_else(|| unknown("account"))?;
+    let bytes = account.bytes.checked_add_signed(sign * entity.encoded_len() as i64);
+    let bytes = bytes.expect("invariant 18: an account counts every entity");
+    if bytes > ACCOUNT_BYTES_MAX as u64 {
+        return Err(limit("bytes of users, groups, roles and policies per account", ACCOUNT_BYTES_MAX));
+    }
+    rows.put(&id, EntityRow { bytes, ..(*account).clone() })
+}
+
 /// Adds the name and the links of an entity. The references that it had `before` are known to be valid, and are not read
 /// again, so that an entity with many large policies stays within the operation's budget.
 fn index<S: RowSource + ?Sized>(
@@ -155,6 +167,7 @@ fn index<S: RowSource + ?Sized>(
     before: Option<&Entity>,
 ) -> Result<(), Stop> {
     validate(entity)?;
+    charge(rows, entity, 1)?;
     if rows.get::<EntityNameRow>(&entity.name_key())?.is_some() {
         return Err(Rejection::NameTaken.into());
     }
@@ -176,6 +189,7 @@ fn unindex<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: EntityId, e
     for (target, _) in entity.references() {
         rows.remove::<LinkRow>(&Link { account: entity.account, target, source: LinkSource::Entity(id) })?;
     }
+    charge(rows, entity, -1)?;
     rows.remove::<EntityNameRow>(&entity.name_key())
 }
 

@@ -54,6 +54,10 @@ pub(crate) fn create<S: RowSource + ?Sized>(
     // This operation creates no version, so its version id can identify the upload.
     let upload = UploadId(context.version());
     check_completable(&row, upload)?;
+    let mut charges = Charges::default();
+    charges.add([bucket_row.charged_account(), row.writer], UploadLedgerRow::default().usage());
+    charges.check(rows)?;
+    charges.record(rows)?;
     rows.put(&(bucket, key.clone(), upload), row)?;
     rows.put(&upload, UploadLedgerRow::default())?;
     let ledger = rows.get::<BucketUploadsRow>(&bucket)?.map_or_else(BucketUploadsRow::default, |ledger| *ledger);

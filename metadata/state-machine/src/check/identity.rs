@@ -26,6 +26,15 @@ pub(super) fn identity_indexes_match(rows: &Loaded, violations: &mut Vec<String>
         let account = rows.entities.get(&key.owner).map_or(key.owner, |owner| owner.entity.account);
         links.insert(Link { account, target: key.owner, source: LinkSource::Key(id.clone()) }, LinkRow);
     }
+    let mut bytes = BTreeMap::<_, u64>::new();
+    for entity in rows.entities.values().map(|row| &row.entity) {
+        entity
+            .charged_account()
+            .into_iter()
+            .for_each(|id| *bytes.entry(id).or_default() += entity.encoded_len() as u64);
+    }
+    let recorded = rows.entities.iter().filter(|(_, row)| row.bytes > 0).map(|(id, row)| (*id, row.bytes));
+    compare(&bytes, &recorded.collect(), violations);
     compare(&names, &rows.entity_names, violations);
     compare(&links, &rows.links, violations);
     compare(&counts, &rows.entities.iter().filter_map(|(id, row)| Some((*id, row.counts?))).collect(), violations);

@@ -54,7 +54,7 @@ pub(crate) fn object(index: u64, size: u64, content: Content) -> ObjectRow {
 /// A member of a group that does not exist.
 pub(crate) fn orphan() -> EntityRow {
     let entity = Entity { groups: vec![EntityId(5000)], ..Entity::new(EntityId::DEFAULT_ACCOUNT, "app", Detail::User) };
-    EntityRow { entity, created: WallTime(0), changed: LogIndex(0), sessions_revoked: None, counts: None }
+    EntityRow { entity, created: WallTime(0), changed: LogIndex(0), sessions_revoked: None, counts: None, bytes: 0 }
 }
 
 /// One bucket, one object of one extent in one stripe on three drives.

@@ -30,6 +30,8 @@ pub const KEYS_PER_USER_MAX: usize = 10;
 pub const DEFAULT_ACCOUNT_ENTITIES_MAX: u64 = 1_000_000;
 /// How many entities any other account may have. Every node stores them, and no quota covers them.
 pub const ACCOUNT_ENTITIES_MAX: u64 = 10_000;
+/// Their total size.
+pub const ACCOUNT_BYTES_MAX: usize = 16 << 20;
 
 /// The id of an entity. It is chosen at random, and does not change when the entity is renamed.
 ///
@@ -228,6 +230,11 @@ impl Entity {
         policies.chain(self.groups.iter().map(|id| (*id, EntityKind::Group)))
     }
 
+    /// The account whose size limit it counts against.
+    pub fn charged_account(&self) -> Option<EntityId> {
+        Some(self.name_key().account).filter(|account| *account != EntityId::DEFAULT_ACCOUNT)
+    }
+
     pub fn encoded_len(&self) -> usize {
         let mut bytes = Vec::new();
         crate::row::write_cbor(self, &mut bytes);
@@ -252,6 +259,9 @@ pub struct EntityRow {
     /// For an account, how many entities of each [`EntityKind`] it has. The default account counts the other accounts.
     #[n(4)]
     pub counts: Option<[u64; 6]>,
+    /// For an account other than the default one, the encoded size of the entities in it.
+    #[n(5)]
+    pub bytes: u64,
 }
 
 impl Row for EntityRow {

@@ -76,7 +76,11 @@ pub(super) fn rows(on: &mut impl Examples) {
             None,
         ),
     ] {
-        on.row(name, &ID, EntityRow { entity, created, changed, sessions_revoked: Some((changed, created)), counts });
+        on.row(
+            name,
+            &ID,
+            EntityRow { entity, created, changed, sessions_revoked: Some((changed, created)), counts, bytes: 7 },
+        );
     }
     on.row("entity_name", &user().name_key(), EntityNameRow { id: ID });
     on.row("link_entity", &Link { account: ACCOUNT, target: EntityId(2), source: LinkSource::Entity(ID) }, LinkRow);

@@ -80,6 +80,8 @@ pub struct TraceRecord {
     pub bucket: Option<String>,
     /// The object key.
     pub key: Option<String>,
+    /// The ARN of the identity that an IAM or admin request acts on.
+    pub resource: Option<String>,
     /// The HTTP status, or 499 if the connection ended before the response began.
     pub status: u16,
     /// The code of the error response.

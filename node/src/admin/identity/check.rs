@@ -43,6 +43,8 @@ fn decide(access: &mut Access<'_>, request: &CheckRequest) -> Result<Decision> {
 /// Adds the service. A misspelled action is an error, because "denied" would mislead.
 fn full_action(access: &Access<'_>, text: &str) -> Result<String> {
     let action = if text.contains(':') { text.to_owned() } else { format!("s3:{text}") };
+    // Traces show the names of operations.
+    let action = cairn_gateway::action_of(text).map_or(action, str::to_owned);
     let policy =
         json!({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": action, "Resource": "*"}]});
     if action.contains(['*', '?']) || access.parse_policy(&policy.to_string(), PolicyKind::Identity).is_err() {

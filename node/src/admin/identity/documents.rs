@@ -40,7 +40,11 @@ pub(super) struct Scope {
 
 impl Scope {
     pub fn parse(text: &str) -> Attempt<Self> {
+        let text = text.strip_prefix("s3://").unwrap_or(text);
         let (bucket, prefix) = text.split_once('/').unwrap_or((text, ""));
+        if prefix.ends_with('*') {
+            return refuse(format!("{text}: a prefix is not a pattern; leave out the final *"));
+        }
         let Ok(bucket) = BucketName::new(bucket) else { return refuse(format!("{bucket} is not a valid bucket name")) };
         let slash = if prefix.is_empty() || prefix.ends_with('/') { "" } else { "/" };
         Ok(Self { bucket, prefix: format!("{prefix}{slash}") })
@@ -125,7 +129,7 @@ mod tests {
     fn prefix_is_literal_and_ends_with_a_slash() {
         let policy = Scope::parse("photos/a*b?${x}").unwrap().policy(BucketAccess::ReadOnly);
         assert!(policy.contains(r#""arn:aws:s3:::photos/a${*}b${?}${$}{x}/*""#), "{policy}");
-        assert!(Scope::parse("*").is_err() && Scope::parse("/a").is_err());
+        assert!(Scope::parse("*").is_err() && Scope::parse("/a").is_err() && Scope::parse("photos/*").is_err());
     }
 
     #[test]

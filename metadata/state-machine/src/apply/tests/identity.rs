@@ -79,6 +79,20 @@ fn changes_of_one_operation_are_atomic() {
 }
 
 #[test]
+fn entities_of_an_account_have_a_total_size() {
+    let (mut harness, _) = Harness::bootstrapped();
+    change(&mut harness, [create(TENANT, Entity::new(TENANT, "tenant", Detail::Account))]).unwrap();
+    // As if the account were nearly full. The checkers would reject these rows, so the harness is bypassed.
+    let nearly_full =
+        EntityRow { bytes: crate::rows::identity::ACCOUNT_BYTES_MAX as u64 - 100, ..harness.get(&TENANT).unwrap() };
+    harness.rows.apply([(EntityRow::key(&TENANT), Some(nearly_full.encode()))]);
+    let large =
+        Entity { inline_policies: vec![("p".into(), "x".repeat(100))], ..Entity::new(TENANT, "app", Detail::User) };
+    let (outcome, _) = harness.measured(GATEWAY, create(USER, large).into());
+    assert!(matches!(rejection(&outcome), Some(Rejection::LimitExceeded { .. })), "{outcome:?}");
+}
+
+#[test]
 fn references_stay_within_an_account() {
     let (mut harness, _) = Harness::bootstrapped();
     let tenant = [
