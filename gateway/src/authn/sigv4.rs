@@ -144,8 +144,10 @@ fn credential_date(credential: &str) -> String {
 /// contain slashes.
 fn validate_scope(credential: &str, server_region: &str, malformed: &impl Fn(String) -> S3Error) -> S3Result<Date> {
     let mut parts = credential.rsplitn(5, '/');
-    let mut next = || parts.next().filter(|part| !part.is_empty());
-    let (Some(terminal), Some(service), Some(region), Some(day), Some(_)) = (next(), next(), next(), next(), next())
+    let mut next = |may_be_empty: bool| parts.next().filter(|part| may_be_empty || !part.is_empty());
+    // Clients that have no region configured sign with an empty one. It counts as a region like any other.
+    let (Some(terminal), Some(service), Some(region), Some(day), Some(_)) =
+        (next(false), next(false), next(true), next(false), next(false))
     else {
         let expected = "the Credential is mal-formed; expecting \"<YOUR-AKID>/YYYYMMDD/REGION/SERVICE/aws4_request\".";
         return Err(malformed(expected.to_owned()));
@@ -159,7 +161,7 @@ fn validate_scope(credential: &str, server_region: &str, malformed: &impl Fn(Str
         return Err(malformed(format!("incorrect service \"{service}\". This endpoint belongs to \"s3\".")));
     }
     // Clients that guess a region retry with the one named in the error.
-    if Region::new(region.into()).is_err() {
+    if !region.is_empty() && Region::new(region.into()).is_err() {
         return Err(malformed(format!("the region '{}' is wrong; expecting '{server_region}'", xml_safe(region))));
     }
     Date::parse(day, DATE_FORMAT).map_err(|_| {

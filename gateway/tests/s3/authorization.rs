@@ -298,7 +298,7 @@ async fn listings_show_object_owner() {
     for target in ["/bucket?uploads=".to_owned(), format!("/bucket/theirs?uploadId={initiated}")] {
         let page = http.get(&target).await.ok();
         assert_eq!(page.xml_all("ID"), [other_id(), other_id()], "{target}: initiator and owner");
-        assert_eq!(page.xml_all("DisplayName"), vec![format!("user-{}", &other_id()[..8]); 2]);
+        assert_eq!(page.xml_all("DisplayName"), [other_id(), other_id()]);
     }
 }
 

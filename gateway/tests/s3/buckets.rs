@@ -19,7 +19,7 @@ async fn create_list_and_delete_buckets() {
     http.put("/second", "").await.ok();
     let listed = http.get("/").await.ok();
     assert_eq!(listed.xml_all("Name"), ["first", "second"]);
-    assert_eq!(listed.xml("ID").unwrap().len(), 64);
+    assert_eq!(listed.xml("ID").unwrap(), "000000000000");
     let page = http.get("/?max-buckets=1").await.ok();
     assert_eq!(page.xml_all("Name"), ["first"]);
     let token = page.xml("ContinuationToken").unwrap();

@@ -2,7 +2,7 @@
 import datetime
 from unittest import mock
 
-from botocore.auth import SigV4Auth, SigV4QueryAuth
+from botocore.auth import S3SigV4Auth, SigV4Auth, SigV4QueryAuth
 from botocore.awsrequest import AWSRequest
 from fixtures import ENDPOINT, ROOT, Caller, fails, fetch, new_bucket, run_tests
 
@@ -92,6 +92,12 @@ def test_a_web_identity_cannot_choose_its_tags():
     body = b"Action=AssumeRoleWithWebIdentity&WebIdentityToken=abcd"
     assert post(body, FORM) == "InvalidIdentityToken"
     assert post(body + b"&Tags.member.1.Key=a&Tags.member.1.Value=b", FORM) == "ValidationError"
+
+
+def test_s3_accepts_the_empty_region_of_iam_clients():
+    request = AWSRequest("PUT", f"{ENDPOINT}/{new_bucket()}/key", data=b"content")
+    S3SigV4Auth(ROOT.credentials, "s3", "").add_auth(request)
+    assert fetch(request.url, "PUT", b"content", dict(request.headers))[0] == 200
 
 
 def test_s3_requests_are_not_shadowed():

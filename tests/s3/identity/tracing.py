@@ -115,7 +115,7 @@ def test_reasons_that_the_client_does_not_get():
     fails("SignatureDoesNotMatch", Caller(user.access_key, "wrong").s3.list_buckets)
     assert logged(access_key=user.access_key, error_code="SignatureDoesNotMatch", arn=None)["reason"]
     fails("AccessDenied", user.iam.list_users)
-    assert "iam:ListUsers" in logged(user=user.name, operation="ListUsers")["reason"]
+    assert "iam:ListUsers" in logged(user=user.name, operation="iam:ListUsers")["reason"]
 
 
 def test_trace_requires_its_action():

@@ -19,6 +19,7 @@ variable "endpoint" {
 
 variable "actions" {
   description = "Changing this creates a new version of the policy."
+  type        = list(string)
   default     = ["s3:GetObject", "s3:ListBucket"]
 }
 
