@@ -20,7 +20,7 @@ use cairn_state_machine::rows::upload::UploadId;
 use crate::authz::decision::ObjectInputs;
 use crate::authz::request_context::RequestContext;
 use crate::authz::requirements::{self, RequiredGrant, Requirement};
-use crate::http::request_notes::LoggedBucket;
+use crate::http::request_notes::{self, LoggedBucket};
 use crate::protocol::error::GatewayError;
 use crate::protocol::names;
 
@@ -310,6 +310,17 @@ impl BucketAccess {
         let only_deny = !is_owner && self.block.restrict && policy.is_some_and(Policy::is_public);
         let context = request_context.for_object(subject.and_then(|object_ref| object_ref.version), attributes);
         let request = Request { action, resource: &self.resource(subject), account: self.account, context: &context };
-        Ok(principal.evaluate(&request, ResourceGrant { policy, only_deny, account, public }))
+        let grant = ResourceGrant { policy, only_deny, account, public };
+        let verdict = principal.evaluate(&request, grant);
+        if self.logged.is_some()
+            && verdict.allowed
+            && (public || (account && !is_owner))
+            && !principal
+                .evaluate(&request, ResourceGrant { account: account && is_owner, public: false, ..grant })
+                .allowed
+        {
+            request_notes::acl_required();
+        }
+        Ok(verdict)
     }
 }

@@ -50,6 +50,8 @@ pub struct Notes {
     pub logged: Option<Arc<LoggedBucket>>,
     /// The source of a copy with its key, if that bucket is logged.
     pub logged_source: Option<(Arc<LoggedBucket>, String)>,
+    /// Whether the request was allowed only because of an ACL. Known only if the bucket is logged.
+    pub acl_required: bool,
     /// Only if the bucket is logged. A request has at most 1,000 keys.
     pub key_results: Vec<KeyResult>,
     /// The reason of the first denial. DeleteObjects can have one for each key.
@@ -135,4 +137,8 @@ pub fn error_document(document: Option<Bytes>) {
 
 pub fn error_code(code: &str) {
     note(|notes| notes.error_code = Some(code.to_owned()));
+}
+
+pub fn acl_required() {
+    note(|notes| notes.acl_required = true);
 }

@@ -55,6 +55,7 @@ pub struct LogDetails {
     pub referer: Option<String>,
     pub header_signature: Option<&'static str>,
     pub is_copy: bool,
+    pub acl_required: bool,
     /// The time until the response began.
     pub latency: Duration,
     pub object_size: Option<u64>,
@@ -181,7 +182,7 @@ fn line(
         plain(auth_type),
         plain(details.host.as_deref()),
         // The TLS version, the access point, and whether an ACL was required.
-        "- - -\n".to_owned(),
+        format!("- - {}\n", if details.acl_required { "Yes" } else { "-" }),
     ];
     fields.join(" ")
 }

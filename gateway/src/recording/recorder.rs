@@ -188,6 +188,7 @@ impl Recording<'_> {
             referer: head.referer.as_ref().map(header),
             header_signature: head.header_signature,
             is_copy: self.summary.is_copy,
+            acl_required: notes.acl_required,
             latency,
             object_size: None,
         };
