@@ -28,7 +28,8 @@ documentation or from reports and were not tested.
 
 # Update this note together with the results table.
 NOTE = """
-The results are from one complete run on 23 December 2026.
+The results are from 26 December 2026. Those of `test_sts.py` are with `-p ceph_s3_tests_dialect`, which hides the account id in
+role ARNs and adds the missing audience to providers; without it, nearly every test in that file stops at one of these two.
 """
 
 
