@@ -65,7 +65,7 @@ async fn bucket_limit_is_set_by_the_administrator_and_exempts_root() {
     }
     assert_eq!(limit(&["--account", "tenant", "--max", "2"]), ("tenant may own 2 buckets and owns 1\n".to_owned(), 0));
     user.make_bucket("second").await.ok();
-    assert_eq!(limit(&["--account", "nobody", "--max", "2"]).1, 1);
+    assert_eq!(limit(&["--account", "missing", "--max", "2"]).1, 1);
     server.stop();
 }
 
