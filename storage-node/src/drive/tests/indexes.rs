@@ -25,7 +25,10 @@ fn recover_after(damage: impl FnOnce(&Path)) -> OpenReport {
         }
         drive.close().await.unwrap();
     });
-    damage(&path.join("index"));
+    let index = path.join("index");
+    wait_until_unlocked(&index);
+    damage(&index);
+    wait_until_unlocked(&index);
     let report = one_thread().block_on(async {
         let dir = Arc::new(DriveDir::open(RealFs::shared(), &path).unwrap());
         let drive = open(dir, &options(WriterMode::Thread, SLED), 2).unwrap();
@@ -37,6 +40,7 @@ fn recover_after(damage: impl FnOnce(&Path)) -> OpenReport {
         drive.put(record(name(100, 0), 5000)).await.unwrap();
         drive.report().clone()
     });
+    wait_until_unlocked(&index);
     // The repaired index is accepted at the next open.
     one_thread().block_on(async {
         let dir = Arc::new(DriveDir::open(RealFs::shared(), &path).unwrap());
@@ -52,18 +56,17 @@ fn database(index: &Path) -> PathBuf {
     index.join(format!("gen-{}", current.trim_end()))
 }
 
-fn with_database(index: &Path, change: impl FnOnce(&SledIndex)) {
-    // The drive's thread releases the database shortly after the drive is dropped.
-    let started = std::time::Instant::now();
-    let opened = loop {
-        match SledIndex::open(&database(index), 1 << 20) {
-            Err(error) if error.to_string().contains("lock") && started.elapsed().as_secs() < 20 => {
-                std::thread::yield_now();
-            }
-            opened => break opened.unwrap(),
+/// sled's background threads hold the lock of a database for a moment after it is dropped.
+fn wait_until_unlocked(index: &Path) {
+    for generation in fs::read_dir(index).into_iter().flatten() {
+        if let Ok(file) = fs::File::open(generation.unwrap().path().join("db")) {
+            file.lock().unwrap();
         }
-    };
-    change(&opened);
+    }
+}
+
+fn with_database(index: &Path, change: impl FnOnce(&SledIndex)) {
+    change(&SledIndex::open(&database(index), 1 << 20).unwrap());
 }
 
 fn chunk_location() -> RecordLocation {
