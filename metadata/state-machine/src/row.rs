@@ -82,6 +82,8 @@ pub enum Table {
     Limit = 0x63,
     /// Usage counters of accounts and users.
     Usage = 0x64,
+    /// Console logins that were logged out, and login links that were used.
+    RevokedLogin = 0x65,
 }
 
 /// The schema and encoding of one table.

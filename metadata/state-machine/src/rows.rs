@@ -15,6 +15,7 @@ pub mod lifecycle;
 pub mod limit;
 pub mod lock;
 pub mod logging;
+pub mod login;
 pub mod manifest;
 pub mod object;
 pub mod owner;

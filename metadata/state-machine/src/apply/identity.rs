@@ -20,10 +20,14 @@ use crate::rows::identity::{
     Link, LinkRow, LinkSource, NAME_BYTES_MAX,
 };
 use crate::rows::limit::LimitRow;
+use crate::rows::login::{LoginId, REVOKED_LOGIN_RETENTION_MS, RevokedLoginRow};
 use crate::rows::owner::OwnerRow;
 use crate::source::RowSource;
 
 const ROOT: EntityId = EntityId::DEFAULT_ACCOUNT;
+
+/// How many rows of expired logins one revocation deletes.
+const LOGINS_COLLECTED_MAX: usize = 16;
 
 pub(crate) fn apply<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
@@ -57,9 +61,28 @@ pub(crate) fn apply<S: RowSource + ?Sized>(
                 Some(key) => rows.put(id, AccessKeyRow { last_used: Some(context.time), ..(*key).clone() }),
                 None => Ok(()),
             },
+            IdentityChange::RevokeLogin(id) => revoke_login(rows, context, *id),
         }?;
     }
     Ok(Outcome::Done)
+}
+
+/// Also deletes more expired rows than it adds, so the table needs no other garbage collection.
+fn revoke_login<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    id: LoginId,
+) -> Result<(), Stop> {
+    let is_obsolete = |id: LoginId| id.expires.0.saturating_add(REVOKED_LOGIN_RETENTION_MS) < context.time.0;
+    if is_obsolete(id) || rows.get::<RevokedLoginRow>(&id)?.is_some() {
+        return Err(Rejection::Conflict.into());
+    }
+    for (key, _) in rows.first::<RevokedLoginRow>(&[RevokedLoginRow::TABLE as u8], LOGINS_COLLECTED_MAX)? {
+        if is_obsolete(RevokedLoginRow::parse_key(&key)?) {
+            rows.remove_at::<RevokedLoginRow>(&key)?;
+        }
+    }
+    rows.put(&id, RevokedLoginRow)
 }
 
 pub(crate) fn create_default_account<S: RowSource + ?Sized>(

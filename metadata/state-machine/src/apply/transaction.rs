@@ -28,6 +28,7 @@ use crate::rows::garbage::GarbageRow;
 use crate::rows::identity::{EntityNameRow, EntityRow, LinkRow};
 use crate::rows::inline::{InlineExtentRow, InlineLedgerRow};
 use crate::rows::limit::LimitRow;
+use crate::rows::login::RevokedLoginRow;
 use crate::rows::manifest::{ManifestPageRow, ManifestPartsRow, ManifestRow, RetirementRow};
 use crate::rows::object::{ObjectRow, OlderVersionRow};
 use crate::rows::owner::OwnerRow;
@@ -160,6 +161,7 @@ tables! {
     links: LinkRow,
     limits: LimitRow,
     usage: Usage,
+    revoked_logins: RevokedLoginRow,
 }
 
 pub(crate) struct Transaction<'a, S: RowSource + ?Sized> {

@@ -8,6 +8,7 @@ use minicbor::{Decode, Encode};
 
 use super::Operation;
 use crate::rows::identity::{Entity, EntityId};
+use crate::rows::login::LoginId;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum IdentityChange {
@@ -50,6 +51,9 @@ pub enum IdentityChange {
     /// Like [`Self::RemoveKey`], but leaves a tombstone.
     #[n(8)]
     RetireKey(#[n(0)] String),
+    /// Ends a console login or uses up a login link. Rejected with `Conflict` if that may have happened before.
+    #[n(9)]
+    RevokeLogin(#[n(0)] LoginId),
 }
 
 impl From<IdentityChange> for Operation {
@@ -71,6 +75,7 @@ impl fmt::Display for IdentityChange {
             Self::SetKeyActive(id, false) => write!(f, "disable key {id}"),
             Self::RemoveKey(id) | Self::RetireKey(id) => write!(f, "remove key {id}"),
             Self::RecordKeyUse(id) => write!(f, "record use of key {id}"),
+            Self::RevokeLogin(id) => write!(f, "revoke console login {:016x}", id.random),
         }
     }
 }

@@ -9,7 +9,9 @@ use crate::rows::identity::provider::{GrantRules, LdapProvider, OidcProvider, Pr
 use crate::rows::identity::{
     Detail, Entity, EntityId, EntityNameRow, EntityRow, Link, LinkRow, LinkSource, ManagedPolicy, Role,
 };
+use crate::rows::login::{LoginId, RevokedLoginRow};
 
+const LOGIN: LoginId = LoginId { expires: WallTime(6), random: 7 };
 const ACCOUNT: EntityId = EntityId(111_122_223_333);
 const ID: EntityId = EntityId(1 << 63 | 7);
 
@@ -49,6 +51,7 @@ pub(super) fn rows(on: &mut impl Examples) {
         key_set: Some("{}".into()),
         grant_claim: Some("groups".into()),
         grants: grants.clone(),
+        encrypted_client_secret: Some(vec![8].into()),
     };
     let ldap = LdapProvider {
         url: "ldap://l".into(),
@@ -82,6 +85,7 @@ pub(super) fn rows(on: &mut impl Examples) {
             EntityRow { entity, created, changed, sessions_revoked: Some((changed, created)), counts, bytes: 7 },
         );
     }
+    on.row("revoked_login", &LOGIN, RevokedLoginRow);
     on.row("entity_name", &user().name_key(), EntityNameRow { id: ID });
     on.row("link_entity", &Link { account: ACCOUNT, target: EntityId(2), source: LinkSource::Entity(ID) }, LinkRow);
     on.row("link_key", &Link { account: ACCOUNT, target: ID, source: LinkSource::Key("AKIA".into()) }, LinkRow);
@@ -105,6 +109,7 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
         IdentityChange::RemoveKey(id()),
         IdentityChange::RecordKeyUse(id()),
         IdentityChange::RetireKey(id()),
+        IdentityChange::RevokeLogin(LOGIN),
     ];
     vec![("identity", Operation::Identity(changes))]
 }

@@ -8,6 +8,7 @@ use super::*;
 use crate::operation::{Guard, IdentityChange};
 use crate::rows::access_key::AccessKeyRow;
 use crate::rows::identity::{Detail, Entity, EntityId, EntityRow, KEYS_PER_USER_MAX};
+use crate::rows::login::{LoginId, REVOKED_LOGIN_RETENTION_MS, RevokedLoginRow};
 
 const ROOT: EntityId = EntityId::DEFAULT_ACCOUNT;
 const TENANT: EntityId = EntityId(111_122_223_333);
@@ -230,5 +231,24 @@ proptest! {
                 prop_assert_eq!(owner, keys.get(&(number as u8)).copied().map(id));
             }
         }
+    }
+}
+
+#[test]
+fn login_is_revoked_once_and_its_row_is_collected_after_it_expires() {
+    let (mut harness, _) = Harness::bootstrapped();
+    let login = |harness: &Harness, random| LoginId { expires: WallTime(harness.time().0 + 60_000), random };
+    let revoke = |harness: &mut Harness, id| change(harness, [IdentityChange::RevokeLogin(id)]);
+    let old: Vec<_> = (0..3).map(|random| login(&harness, random)).collect();
+    for id in &old {
+        assert_eq!((revoke(&mut harness, *id), revoke(&mut harness, *id)), (Ok(()), Err(Rejection::Conflict)));
+    }
+    // The harness's clock advances by a second per index.
+    for (seconds, is_kept) in [(REVOKED_LOGIN_RETENTION_MS / 1000, true), (60, false)] {
+        harness.index.0 += seconds;
+        let new = login(&harness, 9);
+        revoke(&mut harness, new).unwrap();
+        assert!(old.iter().all(|id| harness.get::<RevokedLoginRow>(id).is_some() == is_kept));
+        assert_eq!(revoke(&mut harness, old[0]), Err(Rejection::Conflict));
     }
 }

@@ -38,6 +38,9 @@ pub struct OidcProvider {
     pub grant_claim: Option<String>,
     #[n(7)]
     pub grants: GrantRules,
+    /// The secret of the first client id, with which the console redeems authorization codes. Encrypted like the bearer token.
+    #[n(8)]
+    pub encrypted_client_secret: Option<ByteVec>,
 }
 
 /// An LDAP directory.

@@ -1,0 +1,37 @@
+//! Console logins that have ended before their expiry. A login that is still valid has no row (ADR 0067).
+
+use cairn_core::WallTime;
+use minicbor::{Decode, Encode};
+
+use crate::row::{Row, Table, cbor_row};
+
+/// How long a row outlives its login, because the clock of a gateway may be behind that of the log.
+pub const REVOKED_LOGIN_RETENTION_MS: u64 = 3600 * 1000;
+
+/// Identifies a login or a login link. Ids are ordered by expiry, so the rows that can be deleted come first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct LoginId {
+    #[n(0)]
+    pub expires: WallTime,
+    #[n(1)]
+    pub random: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct RevokedLoginRow;
+
+impl Row for RevokedLoginRow {
+    const TABLE: Table = Table::RevokedLogin;
+    type Key = LoginId;
+
+    fn write_key(key: &LoginId, out: &mut Vec<u8>) {
+        out.extend([key.expires.0, key.random].into_iter().flat_map(u64::to_be_bytes));
+    }
+
+    fn read_key(bytes: &[u8]) -> Option<LoginId> {
+        let ([expires, random], []) = bytes.as_chunks() else { return None };
+        Some(LoginId { expires: WallTime(u64::from_be_bytes(*expires)), random: u64::from_be_bytes(*random) })
+    }
+
+    cbor_row!();
+}
