@@ -53,6 +53,8 @@ pub struct Job {
     pub bytes_done: u64,
     pub chunks_left: u64,
     pub bytes_left: u64,
+    /// The progress since the job last had no work.
+    pub percent_done: u8,
     /// The rate over the last minute, or `None` if nothing moved.
     pub bytes_per_second: Option<u64>,
     pub seconds_left: Option<u64>,
@@ -106,6 +108,17 @@ struct Progress {
     left: Amount,
     rate: RateEstimator,
     wait_reason: Option<String>,
+    /// The chunks examined since a count last found new work for an idle job.
+    examined: u64,
+}
+
+impl Progress {
+    fn set_left(&mut self, left: Amount) {
+        if self.left.chunks == 0 {
+            self.examined = 0;
+        }
+        self.left = left;
+    }
 }
 
 impl Jobs {
@@ -119,6 +132,9 @@ impl Jobs {
                 bytes_done: progress.done.bytes,
                 chunks_left: progress.left.chunks,
                 bytes_left: progress.left.bytes,
+                percent_done: (100 * progress.examined)
+                    .checked_div(progress.examined + progress.left.chunks)
+                    .unwrap_or(100) as u8,
                 bytes_per_second: speed,
                 seconds_left: speed
                     .filter(|_| progress.left.chunks > 0)
@@ -138,8 +154,10 @@ impl Jobs {
     /// Replaces the remaining work with a scan's counts.
     pub(crate) fn set_backlog(&self, backlog: &Backlog) {
         let mut jobs = self.lock();
-        let counted = jobs.iter_mut().filter(|(kind, _)| kind.is_counted_by_scan());
-        counted.for_each(|(_, progress)| (progress.left, progress.wait_reason) = (Amount::default(), None));
+        for (kind, progress) in jobs.iter_mut().filter(|(kind, _)| kind.is_counted_by_scan()) {
+            progress.set_left(backlog.of(*kind));
+            progress.wait_reason = None;
+        }
         for (&kind, &left) in &backlog.0 {
             jobs.entry(kind).or_default().left = left;
         }
@@ -156,7 +174,7 @@ impl Jobs {
     /// Sets the remaining work of a job that the scan does not count, and starts measuring its rate.
     pub(crate) fn set_remaining(&self, kind: JobKind, left: Amount, now: MonotonicTime) {
         self.begin(kind, now);
-        self.lock().entry(kind).or_default().left = left;
+        self.lock().entry(kind).or_default().set_left(left);
     }
 
     pub(crate) fn record_done(&self, kind: JobKind, amount: Amount, now: MonotonicTime) {
@@ -169,6 +187,7 @@ impl Jobs {
         let mut jobs = self.lock();
         let progress = jobs.entry(kind).or_default();
         progress.done.add(done);
+        progress.examined += examined.chunks;
         progress.left.subtract(examined);
         progress.rate.add(examined.bytes, now);
     }
@@ -261,6 +280,17 @@ mod tests {
         assert_eq!(job_at(100).chunks_left, 0);
         jobs.clear();
         assert!(jobs.all(at(100)).is_empty());
+    }
+
+    #[test]
+    fn percentage_survives_a_scan_and_restarts_with_new_work() {
+        let jobs = Jobs::default();
+        let percent_after = |left, done| {
+            jobs.set_backlog(&Backlog([(JobKind::Rebuild, Amount::of(left, MIB))].into()));
+            jobs.record_done(JobKind::Rebuild, Amount::of(done, MIB), at(1));
+            jobs.all(at(1))[0].percent_done
+        };
+        assert_eq!([(10, 4), (6, 1), (5, 5), (10, 1)].map(|(left, done)| percent_after(left, done)), [40, 50, 100, 10]);
     }
 
     #[test]
