@@ -30,6 +30,7 @@ use crate::authn::key_use::KeyUse;
 use crate::authn::{Authenticator, s3s_config};
 use crate::authz::Authorizer;
 use crate::context::Context;
+use crate::frontend::{self, Frontend, FrontendHandler};
 use crate::http::budgets::Budgets;
 use crate::http::host::Hosts;
 use crate::http::metrics::RequestMetrics;
@@ -51,6 +52,7 @@ use crate::request::rate_limits::RateLimits;
 use crate::request::route::Routes;
 use crate::request::service::{RequestBody, Service};
 use crate::web::WebContext;
+use crate::web::console::ConsoleAddress;
 
 #[derive(Debug, Clone)]
 pub struct GatewayConfig {
@@ -81,6 +83,8 @@ pub struct GatewayConfig {
     pub shutdown_grace: Duration,
     /// `None` serves plain HTTP.
     pub tls: Option<Arc<Tls>>,
+    /// Where a browser that opens `/` is sent.
+    pub console: Option<ConsoleAddress>,
     /// They receive the record of each request.
     pub observers: Vec<Arc<dyn RequestObserver>>,
     /// How long the server access log of a bucket is collected before it is delivered.
@@ -108,6 +112,7 @@ impl Default for GatewayConfig {
             drain_delay: Duration::from_secs(5),
             shutdown_grace: Duration::from_secs(20),
             tls: None,
+            console: None,
             observers: Vec::new(),
             bucket_logging_interval: Duration::from_secs(60),
             lifecycle_day: Day::default(),
@@ -243,6 +248,7 @@ impl Gateway {
             shutdown: Shutdown::new(config.drain_delay, Arc::clone(&clock)),
             clock,
             hosts,
+            console: config.console,
             trusted_proxies: config.trusted_proxies,
             request_metrics,
             recorder,
@@ -303,6 +309,18 @@ impl Gateway {
 
     pub fn tls(&self) -> Option<&Tls> {
         self.tls.as_deref()
+    }
+
+    /// Serves a front end until `shutdown` completes, then lets its running requests finish within the grace period.
+    pub fn serve_frontend(
+        &self,
+        listener: TcpListener,
+        frontend: Arc<dyn Frontend>,
+        shutdown: impl Future<Output = ()> + Send + 'static,
+    ) -> BoxFuture<'static, usize> {
+        let handler = Arc::new(FrontendHandler::new(frontend, Arc::clone(&self.service)));
+        let limits = Limits { connections_max: frontend::CONNECTIONS_MAX, ..self.limits };
+        server::serve(listener, (handler, self.tls.clone()), Box::pin(shutdown), limits)
     }
 
     /// Serves connections until `shutdown` completes and the drain delay has passed, then lets running requests finish

@@ -5,6 +5,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `gateway` | configuration and wiring |
+//! | `frontend` | serves another front end, the console, through the gateway |
 //! | `request` | routing, admission (authenticate, validate, authorize) and dispatch |
 //! | `recording` | request records, and the delivery of server access logs |
 //! | `web` | CORS and static websites |
@@ -20,6 +21,7 @@
 mod authn;
 mod authz;
 mod context;
+pub mod frontend;
 mod gateway;
 mod http;
 mod protocol;
@@ -34,6 +36,7 @@ pub use self::authn::sigv4::fast_verify::SignatureContext;
 pub use self::authz::explain::{action_of, explain};
 pub use self::gateway::{ConfigError, Gateway, GatewayConfig, GatewayDeps};
 pub use self::http::host::fill_host_header;
+pub use self::http::metrics::{CompletedRequest, TrafficCounter};
 pub use self::http::request_notes::denial as note_denial;
 pub use self::http::request_notes::note_identity_action;
 pub use self::http::{rate_limit, request_id, tls, url_encoding};
@@ -41,3 +44,4 @@ pub use self::protocol::error::GatewayError;
 pub use self::recording::record::{RecordedCaller, RequestObserver, RequestRecord};
 pub use self::request::admin_route::{ADMIN_PREFIX, AdminApi, AdminPermission, diagnostics};
 pub use self::request::validate::operations;
+pub use self::web::console::ConsoleAddress;

@@ -1,5 +1,6 @@
 //! Features for browsers, which need no signature: CORS and static websites.
 
+pub mod console;
 pub mod cors;
 pub mod website;
 

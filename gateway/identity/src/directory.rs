@@ -25,6 +25,7 @@ use cairn_state_machine::{Operation, Outcome, Rejection};
 
 pub use self::entities::Page;
 use crate::error::{IdentityError, Result};
+use crate::login::LoginCipher;
 use crate::sso::ProviderCipher;
 
 /// How often one request is attempted while concurrent changes invalidate it.
@@ -33,11 +34,12 @@ const ATTEMPTS_MAX: usize = 64;
 /// The identity services of one node.
 #[derive(Debug)]
 pub struct Directory {
-    client: Client,
-    secrets: SecretCipher,
+    pub(crate) client: Client,
+    pub(crate) secrets: SecretCipher,
     pub(crate) sessions: SessionCipher,
     pub(crate) providers: ProviderCipher,
-    clock: Arc<dyn Clock>,
+    pub(crate) logins: LoginCipher,
+    pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
     /// Receives the cost of parsing and evaluating policies.
     pub(crate) meter: CostMeter,
@@ -88,6 +90,7 @@ impl Directory {
             secrets,
             sessions,
             providers: ProviderCipher::new(cluster_secret),
+            logins: LoginCipher::new(cluster_secret),
             clock,
             entropy,
             meter,

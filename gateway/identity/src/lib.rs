@@ -8,10 +8,12 @@
 
 mod directory;
 mod error;
+pub mod login;
 mod names;
 pub mod query;
 pub mod sso;
 pub mod sts;
+mod throttle;
 
 pub use directory::keys::{KeyOwner, NewKey};
 pub use directory::policies::{POLICY_VERSIONS_MAX, PolicyRef};

@@ -6,6 +6,7 @@
 //! Callers are anonymous, so an error never contains anything that a provider sent. The server's log has those details.
 
 mod claims;
+mod code_flow;
 mod grants;
 mod jwt;
 mod key_cache;
@@ -13,7 +14,6 @@ mod ldap;
 mod settings;
 #[cfg(test)]
 mod tests;
-mod throttle;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,10 +22,13 @@ use cairn_core::Clock;
 use cairn_iam::Principal;
 use cairn_iam::condition_keys::KeyValues;
 use cairn_iam::entity::{self, Arn, Stored};
-use cairn_state_machine::rows::identity::provider::Provider;
+use cairn_state_machine::rows::identity::provider::{OidcProvider, Provider};
 use cairn_state_machine::rows::identity::{Detail, EntityId, EntityKind};
+use minicbor::bytes::ByteVec;
+use zeroize::Zeroizing;
 
 use self::claims::Claims;
+pub use self::code_flow::{CodeFlow, LoginMethods};
 use self::jwt::Token;
 use self::key_cache::KeyCache;
 use self::ldap::LdapLogins;
@@ -119,7 +122,7 @@ impl Sso {
         role: Option<RoleRequest<'_>>,
         request: SessionRequest,
     ) -> Result<WebIdentity, SsoError> {
-        let result = Box::pin(self.exchange_token(&anonymous(caller), token, role, request)).await;
+        let result = Box::pin(self.exchange_token(&anonymous(caller), token, role, request, None)).await;
         self.count(0, result.as_ref().err());
         result
     }
@@ -165,6 +168,7 @@ impl Sso {
         token: &str,
         role: Option<RoleRequest<'_>>,
         request: SessionRequest,
+        flow: Option<&CodeFlow>,
     ) -> Result<WebIdentity, SsoError> {
         let account = match role {
             Some(role) => Arn::parse(role.role_arn, EntityId::DEFAULT_ACCOUNT).and_then(|arn| arn.account),
@@ -177,10 +181,12 @@ impl Sso {
         let Some((provider, Provider::Oidc(settings))) = self.find(caller, account, name).await? else {
             return Err(claims::UNKNOWN_ISSUER);
         };
-        let bearer_token = settings.encrypted_bearer_token.as_ref();
-        let bearer_token = bearer_token.map(|token| self.directory.providers.decrypt(&settings.issuer, token));
-        let payload = self.keys.verify(&provider, &settings, bearer_token.transpose()?, token).await?;
+        let bearer_token = self.decrypt(&settings, settings.encrypted_bearer_token.as_ref())?;
+        let payload = self.keys.verify(&provider, &settings, bearer_token, token).await?;
         let claims = Claims::check(payload, &settings, self.clock.wall())?;
+        if flow.is_some_and(|flow| !flow.matches(&provider.name, &claims)) {
+            return Err(SsoError::InvalidToken("it was not issued for this login"));
+        }
         let user = claims.user(provider);
         let issued = if let Some(role) = role {
             let (tags, transitive_tag_keys) = claims.session_tags()?;
@@ -222,6 +228,14 @@ impl Sso {
             Ok(access.federate(&user, grants, &request)?)
         })
         .await
+    }
+
+    fn decrypt(
+        &self,
+        settings: &OidcProvider,
+        secret: Option<&ByteVec>,
+    ) -> Result<Option<Zeroizing<String>>, SsoError> {
+        secret.map(|secret| self.directory.providers.decrypt(&settings.issuer, secret)).transpose()
     }
 
     async fn find(

@@ -5,7 +5,7 @@
 
 mod limits;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cairn_core::latency::ClientLatency;
@@ -53,6 +53,11 @@ struct Outcome {
     status: u16,
 }
 
+/// Counts S3 and website requests, but not those of the admin, health, IAM and STS APIs. It must not block.
+pub trait TrafficCounter: core::fmt::Debug + Send + Sync {
+    fn count(&self, request: &CompletedRequest);
+}
+
 /// The metrics of one gateway. Clones share the same counters.
 #[derive(Debug, Clone)]
 pub struct RequestMetrics {
@@ -62,6 +67,7 @@ pub struct RequestMetrics {
     received_bytes: Counter,
     sent_bytes: Counter,
     client_latency: Arc<ClientLatency>,
+    traffic: Arc<OnceLock<Arc<dyn TrafficCounter>>>,
     pub limits: LimitMetrics,
 }
 
@@ -74,6 +80,7 @@ impl Default for RequestMetrics {
             received_bytes: Counter::default(),
             sent_bytes: Counter::default(),
             client_latency: Arc::default(),
+            traffic: Arc::default(),
             limits: LimitMetrics::default(),
         }
     }
@@ -113,6 +120,9 @@ impl RequestMetrics {
         self.seconds.get_or_create(&Operation { operation }).observe(completed.latency.as_secs_f64());
         self.received_bytes.inc_by(completed.received_bytes);
         self.sent_bytes.inc_by(completed.sent_bytes);
+        if let Some(traffic) = self.traffic.get().filter(|_| ![HEALTH, ADMINISTRATION, IAM, STS].contains(&operation)) {
+            traffic.count(&completed);
+        }
         match completed.operation {
             _ if !(200..300).contains(&completed.status) => {}
             Some("GetObject" | "HeadObject") => self.client_latency.reads.record(completed.latency),
@@ -121,6 +131,11 @@ impl RequestMetrics {
             }
             _ => {}
         }
+    }
+
+    /// Panics if called twice.
+    pub fn set_traffic_counter(&self, counter: Arc<dyn TrafficCounter>) {
+        assert!(self.traffic.set(counter).is_ok(), "the traffic counter is already set");
     }
 
     /// Client latencies, by which background work is throttled.

@@ -49,6 +49,7 @@ use crate::request::query_route::{self, QueryRoute};
 use crate::request::{normalize, route};
 use crate::s3::object::raw_headers::NonAsciiHeaders;
 use crate::s3::post_object;
+use crate::web::console::{self, ConsoleAddress};
 use crate::web::{WebContext, cors, website};
 
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -73,6 +74,7 @@ pub struct Service {
     pub client: Client,
     pub clock: Arc<dyn Clock>,
     pub hosts: Hosts,
+    pub console: Option<ConsoleAddress>,
     pub trusted_proxies: Vec<IpNet>,
     pub request_metrics: RequestMetrics,
     pub recorder: Arc<Recorder>,
@@ -217,6 +219,11 @@ impl Service {
     }
 
     async fn route(&self, request: Request<Body>, monitor: &BodyMonitor) -> HttpResponse {
+        let redirect = self.console.as_ref().and_then(|address| console::redirect(address, &self.hosts, &request));
+        if let Some(response) = redirect {
+            monitor.set_operation(metrics::WEBSITE);
+            return response;
+        }
         match self.health(&request).await {
             Some(response) => {
                 monitor.set_operation(metrics::HEALTH);
@@ -273,7 +280,7 @@ impl Service {
             status: http_response.status().as_u16(),
             latency,
             received_bytes: monitor.received_bytes(),
-            sent_bytes: declared_bytes(&http_response),
+            sent_bytes: if summary.method == Method::HEAD { 0 } else { declared_bytes(&http_response) },
         });
         // Do not log the query or the headers, which can contain a signature.
         tracing::debug!(

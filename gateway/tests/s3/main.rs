@@ -8,6 +8,7 @@ mod authorization_races;
 mod authorization_scope;
 mod batching;
 mod buckets;
+mod console_logins;
 mod copy_object;
 mod cors;
 mod encrypted_digests;

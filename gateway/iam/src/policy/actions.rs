@@ -26,11 +26,11 @@ const OTHERS: &str = "AbortMultipartUpload BypassGovernanceRetention CreateBucke
 const FEATURES: [&str; 5] = ["accessgrant", "accesspoint", "dataaccess", "job", "storagelens"];
 
 const CAIRN_ACTIONS: &str = "AddDrive ApplyProfile ChangeRaft CheckNodeStop CheckNodes ControlRepair CreateAccount DeleteAccount \
-    Drain GetAccount GetAudit GetBucketLimit GetDriveIdentity GetLimits GetMasterKeyUsage GetMasterKeys GetOpenApi GetPlacement \
-    GetQuarantine GetRaft GetRewrap GetScrub GetSecretFingerprints GetStatus GetTrace ListAccounts ListBuckets ListLimits \
-    ListProfiles ListUnreadable ManageAccount ManageSso PlanDrain PlanProfile PlanRebalance PlanRewrap PurgeQuarantine PutProfile \
-    ReadLog ReloadMasterKeys RemoveNode RevokeAccountSessions RotateSecret SetBucketLimit SetBucketQuota SetLimits SetZone \
-    StartAudit StartRewrap StartScrub StopRewrap";
+    Drain GetAccount GetAudit GetBucketLimit GetDriveIdentity GetLimits GetMasterKeyUsage GetMasterKeys \
+    GetMetricsHistory GetOpenApi GetPlacement GetQuarantine GetRaft GetRewrap GetScrub GetSecretFingerprints GetStatus GetTrace \
+    ListAccounts ListBuckets ListLimits ListProfiles ListUnreadable ManageAccount ManageSso PlanDrain PlanProfile PlanRebalance \
+    PlanRewrap PurgeQuarantine PutProfile ReadLog ReloadMasterKeys RemoveNode RevokeAccountSessions RotateSecret SetBucketLimit \
+    SetBucketQuota SetLimits SetZone StartAudit StartRewrap StartScrub StopRewrap";
 
 const STS_ACTIONS: &str = "AssumeRole AssumeRoleWithLDAPIdentity AssumeRoleWithSAML AssumeRoleWithWebIdentity AssumeRoot \
     DecodeAuthorizationMessage GetAccessKeyInfo GetCallerIdentity GetFederationToken GetServiceBearerToken GetSessionToken \

@@ -1,4 +1,4 @@
-//! Fetches and caches the signing keys of OpenID Connect providers.
+//! Fetches and caches the signing keys and the endpoints of OpenID Connect providers.
 //!
 //! A token that no cached key verifies causes a new fetch, because the provider may have rotated its keys. Anyone can send such a
 //! token, so each provider has one fetch at a time and a minimum interval. Tokens that the cached keys verify never wait for a fetch.
@@ -28,8 +28,8 @@ pub(super) const KEY_LIFETIME: Duration = Duration::from_secs(10 * 60);
 
 pub(super) const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(5);
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-const RESPONSE_BYTES_MAX: usize = 256 * 1024;
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const RESPONSE_BYTES_MAX: usize = 256 * 1024;
 const PROVIDERS_MAX: usize = 256;
 
 /// How many logins may wait for the fetch of one provider.
@@ -54,16 +54,30 @@ struct Entry {
     changed: LogIndex,
     /// Whether the provider belongs to the default account.
     is_trusted: bool,
-    keys: Mutex<Option<(Arc<KeySet>, MonotonicTime)>>,
+    discovered: Mutex<Option<(Arc<Discovered>, MonotonicTime)>>,
     /// When the last fetch ended, and whether it succeeded. It is locked during a fetch.
     last_fetch: Arc<tokio::sync::Mutex<Option<(MonotonicTime, bool)>>>,
     waiters: Semaphore,
 }
 
+/// What a provider publishes about itself.
+#[derive(Debug)]
+pub(super) struct Discovered {
+    keys: KeySet,
+    /// Absent for a provider that logs in no people, such as Kubernetes.
+    pub authorization_endpoint: Option<Uri>,
+    pub token_endpoint: Option<Uri>,
+    pub has_groups_scope: bool,
+}
+
 impl Entry {
+    fn fresh(&self, now: MonotonicTime) -> Option<Arc<Discovered>> {
+        let (discovered, fetched) = lock(&self.discovered).clone()?;
+        (now.since(fetched) < KEY_LIFETIME).then_some(discovered)
+    }
+
     fn verify(&self, token: &Token<'_>, now: MonotonicTime) -> Option<Object> {
-        let (keys, fetched) = lock(&self.keys).clone()?;
-        if now.since(fetched) < KEY_LIFETIME { token.verify(&keys) } else { None }
+        token.verify(&self.fresh(now)?.keys)
     }
 }
 
@@ -87,14 +101,25 @@ impl KeyCache {
         if let Some(payload) = entry.verify(&token, self.clock.elapsed()) {
             return Ok(payload);
         }
-        let (issuer, ca_pem) = (settings.issuer.clone(), settings.ca_pem.clone());
-        let succeeded =
-            self.refresh(&entry, Fetch { issuer, ca_pem, bearer_token, is_trusted: entry.is_trusted }).await?;
+        let succeeded = self.refresh(&entry, settings, bearer_token).await?;
         entry.verify(&token, self.clock.elapsed()).ok_or(if succeeded {
             BAD_SIGNATURE
         } else {
             SsoError::Communication
         })
+    }
+
+    pub async fn discover(
+        &self,
+        provider: &Stored,
+        settings: &OidcProvider,
+        bearer_token: Option<Zeroizing<String>>,
+    ) -> Result<Arc<Discovered>, SsoError> {
+        let entry = self.entry(provider);
+        if entry.fresh(self.clock.elapsed()).is_none() {
+            self.refresh(&entry, settings, bearer_token).await?;
+        }
+        entry.fresh(self.clock.elapsed()).ok_or(SsoError::Communication)
     }
 
     fn entry(&self, provider: &Stored) -> Arc<Entry> {
@@ -104,7 +129,7 @@ impl KeyCache {
             Arc::new(Entry {
                 changed: provider.row.changed,
                 is_trusted: provider.account == EntityId::DEFAULT_ACCOUNT,
-                keys: Mutex::default(),
+                discovered: Mutex::default(),
                 last_fetch: Arc::default(),
                 waiters: Semaphore::new(WAITERS_MAX),
             })
@@ -119,7 +144,14 @@ impl KeyCache {
     }
 
     /// Fetches the keys, unless that was done a moment ago. Returns whether the latest fetch succeeded.
-    async fn refresh(&self, entry: &Arc<Entry>, fetch: Fetch) -> Result<bool, SsoError> {
+    async fn refresh(
+        &self,
+        entry: &Arc<Entry>,
+        settings: &OidcProvider,
+        bearer_token: Option<Zeroizing<String>>,
+    ) -> Result<bool, SsoError> {
+        let (issuer, ca_pem) = (settings.issuer.clone(), settings.ca_pem.clone());
+        let fetch = Fetch { issuer, ca_pem, bearer_token, is_trusted: entry.is_trusted };
         let _waiter = entry.waiters.try_acquire().map_err(|_| SsoError::Throttled)?;
         let mut last_fetch = Arc::clone(&entry.last_fetch).lock_owned().await;
         if let Some((ended, succeeded)) = *last_fetch
@@ -132,10 +164,10 @@ impl KeyCache {
         let (entry, clock) = (Arc::clone(entry), Arc::clone(&self.clock));
         // A separate task, so that a client cannot cancel the fetch by disconnecting.
         let task = tokio::spawn(async move {
-            let (result, issuer) = (fetch.key_set().await, &fetch.issuer);
+            let (result, issuer) = (fetch.discover().await, &fetch.issuer);
             let (now, succeeded) = (clock.elapsed(), result.is_ok());
             match result {
-                Ok(keys) => *lock(&entry.keys) = Some((Arc::new(keys), now)),
+                Ok(discovered) => *lock(&entry.discovered) = Some((Arc::new(discovered), now)),
                 Err(error) => tracing::warn!(%issuer, %error, "cannot fetch the keys of an OpenID Connect provider"),
             }
             *last_fetch = Some((now, succeeded));
@@ -176,18 +208,25 @@ struct Fetch {
 }
 
 impl Fetch {
-    async fn key_set(&self) -> Result<KeySet, FetchError> {
+    async fn discover(&self) -> Result<Discovered, FetchError> {
         let tls = tls_config(self.ca_pem.as_deref())?;
         let client = if self.is_trusted { HttpClient::with_tls(tls) } else { HttpClient::public_only(tls) };
         let discovery = format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/'));
         let discovery = discovery.parse::<Uri>().ok().filter(is_protected).ok_or(FetchError::Url)?;
         let document = serde_json::from_slice::<Value>(&self.get(&client, &discovery, true).await?).ok();
         let document = document.filter(|document| document["issuer"] == self.issuer).ok_or(FetchError::Discovery)?;
-        let keys = document["jwks_uri"].as_str().and_then(|text| text.parse::<Uri>().ok());
-        let keys = keys.filter(|keys| is_protected(keys) && (!is_loopback(keys) || is_loopback(&discovery)));
-        let keys = keys.ok_or(FetchError::Url)?;
+        let url = |name: &str| {
+            let url = document[name].as_str()?.parse::<Uri>().ok()?;
+            (is_protected(&url) && (!is_loopback(&url) || is_loopback(&discovery))).then_some(url)
+        };
+        let keys = url("jwks_uri").ok_or(FetchError::Url)?;
         let is_issuer = keys.scheme() == discovery.scheme() && keys.authority() == discovery.authority();
-        Ok(KeySet::parse(&self.get(&client, &keys, is_issuer).await?)?)
+        Ok(Discovered {
+            keys: KeySet::parse(&self.get(&client, &keys, is_issuer).await?)?,
+            authorization_endpoint: url("authorization_endpoint"),
+            token_endpoint: url("token_endpoint"),
+            has_groups_scope: document["scopes_supported"].as_array().is_some_and(|all| all.contains(&"groups".into())),
+        })
     }
 
     async fn get(&self, client: &HttpClient, uri: &Uri, is_issuer: bool) -> Result<Bytes, FetchError> {

@@ -15,8 +15,8 @@ use ldap3::{Ldap, LdapConnAsync, LdapConnSettings, LdapError, Scope, SearchEntry
 use tokio::sync::Semaphore;
 
 use super::settings::tls_config;
-use super::throttle::Throttle;
 use super::{SsoError, is_user_name};
+use crate::throttle::Throttle;
 
 /// For the whole login, including the wait for a connection.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);

@@ -165,6 +165,7 @@ impl Access<'_> {
         &mut self,
         mut settings: OidcProvider,
         bearer_token: Option<&str>,
+        client_secret: Option<&str>,
         replace: bool,
     ) -> Result<Stored> {
         self.authorize("cairn:ManageSso", "*", KeyValues::default())?;
@@ -175,8 +176,10 @@ impl Access<'_> {
             return Err(invalid("a provider needs at least one client id, the audience of its tokens"));
         }
         match &settings.key_set {
-            Some(_) if settings.ca_pem.is_some() || bearer_token.is_some() => {
-                return Err(invalid("a provider with a key set is never contacted, so it takes no CA or bearer token"));
+            Some(_) if settings.ca_pem.is_some() || bearer_token.or(client_secret).is_some() => {
+                return Err(invalid(
+                    "a provider with a key set is never contacted, so it takes no CA, bearer token or client secret",
+                ));
             }
             Some(json) => {
                 KeySet::parse(json.as_bytes()).map_err(|error| invalid(format!("invalid key set: {error}")))?;
@@ -192,10 +195,13 @@ impl Access<'_> {
         let is_token = |token: &str| {
             (1..=BEARER_TOKEN_BYTES_MAX).contains(&token.len()) && token.bytes().all(|byte| byte.is_ascii_graphic())
         };
-        if !bearer_token.is_none_or(is_token) {
-            return Err(invalid(format!("a bearer token has 1 to {BEARER_TOKEN_BYTES_MAX} printable characters")));
+        if !bearer_token.into_iter().chain(client_secret).all(is_token) {
+            return Err(invalid(format!(
+                "a bearer token or client secret has 1 to {BEARER_TOKEN_BYTES_MAX} printable characters"
+            )));
         }
         settings.encrypted_bearer_token = bearer_token.map(|token| self.encrypt(&settings.issuer, token).into());
+        settings.encrypted_client_secret = client_secret.map(|secret| self.encrypt(&settings.issuer, secret).into());
         self.put_provider(&name, Provider::Oidc(settings), replace)
     }
 

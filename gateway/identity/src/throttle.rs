@@ -12,7 +12,7 @@ const KEYS_MAX: usize = 10_000;
 
 /// A token bucket for each key.
 #[derive(Debug)]
-pub(super) struct Throttle {
+pub(crate) struct Throttle {
     burst: u32,
     /// The time in which one token is added.
     interval: Duration,

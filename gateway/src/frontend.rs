@@ -1,0 +1,143 @@
+//! Serves a front end, such as the console, on its own listener, with the gateway's TLS, connection limits and timeouts.
+//!
+//! A front end has no privileges. It reaches the gateway with signed requests, like any other client, but without a socket.
+
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_iam::Principal;
+use cairn_identity::Caller;
+use cairn_identity::sso::Sso;
+use cairn_objects::budget::MemoryBudget;
+use cairn_objects::transfer::{self, Transfer};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use http::{HeaderMap, Request, Response, StatusCode};
+use http_body_util::BodyExt as _;
+use http_body_util::combinators::UnsyncBoxBody;
+use hyper::body::Incoming;
+pub use s3s::Body;
+
+use crate::authz::request_context::connection_keys;
+use crate::http::body::MonitoredBody;
+use crate::http::budgets::Budgets;
+use crate::http::host::fill_host_header;
+use crate::http::metrics::RequestMetrics;
+pub use crate::http::peer::Peer;
+use crate::http::server::Handler;
+use crate::request::service::Service;
+
+/// The most connections to a front end.
+pub const CONNECTIONS_MAX: usize = 256;
+
+pub trait Frontend: Send + Sync + 'static {
+    fn handle(self: Arc<Self>, request: Request<Body>, client: Client) -> BoxFuture<'static, Response<Body>>;
+}
+
+/// The client of one request to a front end.
+#[derive(Debug)]
+pub struct Client {
+    /// Its address, taking trusted proxies into account.
+    pub peer: Peer,
+    has_tls: bool,
+    service: Arc<Service>,
+    transfer: Arc<Transfer>,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the request body is incomplete, too slow, or longer than {0} bytes")]
+pub struct UnreadableBody(usize);
+
+fn with_sized_error(body: Body) -> UnsyncBoxBody<Bytes, std::io::Error> {
+    body.map_err(std::io::Error::other).boxed_unsync()
+}
+
+impl Client {
+    /// Serves a request as if the client had sent it to the S3 endpoint. Its body may be that of the client's own request.
+    pub async fn call(&self, mut request: Request<Body>) -> Response<Body> {
+        request.extensions_mut().insert(self.peer);
+        self.service.respond_to(request.map(with_sized_error), Arc::clone(&self.transfer)).await
+    }
+
+    /// Reads the body of the client's request, subject to the listener's timeouts.
+    pub async fn read(&self, body: Body, bytes_max: usize) -> Result<Bytes, UnreadableBody> {
+        let mut body = MonitoredBody::new(with_sized_error(body), Arc::default(), Arc::clone(&self.transfer));
+        let mut content = Vec::new();
+        while let Some(frame) = body.frame().await {
+            let data = frame.map_err(|_| UnreadableBody(bytes_max))?.into_data().unwrap_or_default();
+            if content.len() + data.len() > bytes_max {
+                return Err(UnreadableBody(bytes_max));
+            }
+            content.extend_from_slice(&data);
+        }
+        Ok(content.into())
+    }
+
+    /// The principal with the condition keys of the client's connection.
+    pub fn caller(&self, principal: Principal) -> Caller {
+        Caller { principal, context: connection_keys(&HeaderMap::new(), Some(self.peer), self.service.clock.wall()) }
+    }
+
+    /// Whether the gateway's own listeners use TLS.
+    pub fn has_tls(&self) -> bool {
+        self.has_tls
+    }
+
+    pub fn sso(&self) -> &Sso {
+        self.service.query.api.sso()
+    }
+
+    /// The JSON report of [`AdminApi::report_without_quorum`](crate::AdminApi::report_without_quorum). If there is none, the local
+    /// rows are current. Reading the report is not authorized.
+    pub async fn report_without_quorum(&self) -> Option<Bytes> {
+        self.service.diagnostics.api.report_without_quorum().await
+    }
+}
+
+/// Connects a listener to a front end.
+pub(crate) struct FrontendHandler {
+    frontend: Arc<dyn Frontend>,
+    service: Arc<Service>,
+    /// Not exported. They keep this listener from overwriting the gauges of the S3 listener.
+    metrics: RequestMetrics,
+    /// Unused. Requests reserve memory from the gateway's budgets, which its own watchdog reclaims.
+    budgets: Budgets,
+}
+
+impl FrontendHandler {
+    pub fn new(frontend: Arc<dyn Frontend>, service: Arc<Service>) -> Self {
+        let [read, write, parse, reply] = [(); 4].map(|()| MemoryBudget::new(0, Duration::ZERO));
+        Self { frontend, service, metrics: RequestMetrics::default(), budgets: Budgets { read, write, parse, reply } }
+    }
+}
+
+impl Handler for FrontendHandler {
+    fn handle(&self, request: Request<Incoming>, transfer: Arc<Transfer>) -> BoxFuture<'_, Response<Body>> {
+        let (mut head, body) = request.into_parts();
+        fill_host_header(&mut head);
+        let peer: Peer = head.extensions.remove().expect("the server records the peer of every request");
+        let (has_tls, peer) = (peer.secure, peer.behind(&self.service.trusted_proxies, &head.headers));
+        let client = Client { peer, has_tls, service: Arc::clone(&self.service), transfer: Arc::clone(&transfer) };
+        let handled = Arc::clone(&self.frontend).handle(Request::from_parts(head, body.into()), client);
+        Box::pin(transfer::scope(transfer, async move {
+            transfer::wait_if_throttled().await;
+            // The panic hook has logged the message.
+            AssertUnwindSafe(handled).catch_unwind().await.unwrap_or_else(|_| {
+                self.service.request_metrics.limits.panics.inc();
+                let mut response = Response::new(Body::from("internal error; see the server's log".to_owned()));
+                *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+                response
+            })
+        }))
+    }
+
+    fn metrics(&self) -> &RequestMetrics {
+        &self.metrics
+    }
+
+    fn budgets(&self) -> &Budgets {
+        &self.budgets
+    }
+}
