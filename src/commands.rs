@@ -3,6 +3,7 @@
 mod audit;
 mod bench;
 mod bucket;
+mod console;
 mod doctor;
 mod drain;
 mod drive;
@@ -25,6 +26,7 @@ mod server;
 mod setup;
 mod sso;
 mod status;
+mod top;
 mod trace;
 mod unreadable;
 mod zone;
@@ -142,6 +144,19 @@ enum Command {
         after_help = "Examples:\n  cairn trace\n  cairn trace --user app --status 403    # why is this user denied?\n  cairn trace --bucket photos --min-duration 500ms --for 1m\n  cairn trace --errors --count 10 --json"
     )]
     Trace(trace::TraceArgs),
+    /// Watch request rates, throughput, latency and running jobs
+    ///
+    /// Shows the last five seconds, and sparklines of the last three minutes. Refreshes until interrupted. With --json, or if standard
+    /// output is not a terminal, prints one snapshot.
+    #[command(after_help = "Examples:\n  cairn top\n  cairn top --json")]
+    Top(ConnectionArgs),
+    /// Print a one-time link that logs in to the web console
+    ///
+    /// The link logs in with the credentials that this command uses. It works once, and expires after an hour.
+    #[command(
+        after_help = "Examples:\n  cairn console\n  xdg-open \"$(cairn console --endpoint http://10.0.0.1:9000)\""
+    )]
+    Console(ConnectionArgs),
     /// Print the endpoint and root key as environment variables for S3 clients
     #[command(after_help = "Example:\n  eval \"$(cairn env)\" && aws s3 ls")]
     Env(ConnectionArgs),
@@ -238,11 +253,13 @@ impl Cli {
             Command::Node(args) => serve(node::serve(args)),
             Command::Status(args) => block_on(status::run(args)),
             Command::Trace(args) => block_on(trace::run(args)),
+            Command::Top(args) => block_on(top::run(args)),
             Command::Doctor(args) => block_on(doctor::run(args)),
             Command::Audit(args) => block_on(audit::run(args)),
             Command::Unreadable(args) => block_on(unreadable::run(args)),
             Command::Placement(command) => block_on(placement::run(command)),
             Command::Log(command) => block_on(log::run(command)),
+            Command::Console(args) => block_on(console::run(args)),
             Command::Env(args) => env::run(&args),
             Command::User(command) => block_on(identity::user::run(command)).map(|()| ExitCode::SUCCESS),
             Command::Key(command) => block_on(identity::key::run(command)).map(|()| ExitCode::SUCCESS),

@@ -2,12 +2,15 @@
 
 use std::path::PathBuf;
 
+use anyhow::Context as _;
 use cairn_admin_api::client::{Client, Target, Trust};
+use cairn_admin_api::{Empty, endpoints};
 use cairn_core::clock::SystemClock;
 use cairn_node::config::credentials::{Credentials, CredentialsError};
 use cairn_node::config::peers_file;
 use cairn_node::config::state_dir::{RunningNode, StateFileError, nodes_path, read_nodes};
 use clap::Args;
+use serde::Serialize;
 
 /// The default directory for a node's configuration files.
 pub const NODE_DIR_DEFAULT: &str = "/etc/cairn";
@@ -110,6 +113,20 @@ impl ConnectionArgs {
             defaults.iter().find(|dir| nodes_path(dir).exists()).unwrap_or(&defaults[0]).clone()
         })
     }
+}
+
+#[derive(Debug, Serialize)]
+pub struct ConsoleLink {
+    pub url: String,
+    pub expires: String,
+}
+
+/// A one-time link that logs in to the console of a target with its credentials.
+pub async fn console_link(target: Target) -> anyhow::Result<ConsoleLink> {
+    let endpoint = target.endpoint.clone();
+    let link = Client::new(vec![target], SystemClock::start()).call(endpoints::CREATE_LOGIN_LINK, &Empty {}).await?;
+    let url = link.resolve(&endpoint).with_context(|| format!("{endpoint} did not return the console's address"))?;
+    Ok(ConsoleLink { url, expires: link.expires })
 }
 
 /// A key, and its session token if it is temporary.

@@ -18,6 +18,7 @@ use cairn_repair::RepairConfig;
 use cairn_state_machine::rows::lifecycle::Day;
 
 pub use args::DevArgs;
+use cairn_admin_api::format;
 use cairn_node::config::credentials::Credentials;
 use cairn_node::config::key_files;
 use cairn_node::config::master_keys;
@@ -25,7 +26,6 @@ use cairn_node::config::tls::TlsConfig;
 use cairn_node::drives::dev_layout;
 use cairn_node::environment::Environment;
 use cairn_node::fault_injection::lost_writes;
-use cairn_node::format;
 use cairn_node::runtime::NodeRuntime;
 use cairn_node::runtime::restart::StopReason;
 use cairn_node::runtime::root_key::RootKeySources;
@@ -66,7 +66,8 @@ async fn run_single_process(args: DevArgs) -> anyhow::Result<()> {
     let env_root_key = Credentials::from_environment()?;
     // Validate the directories and bind the address before anything is created.
     let plan = dev_layout::plan(&*files, &args.dir, args.drives)?;
-    let mut endpoints = Endpoints::bind(args.listen, args.metrics, &args.dir).await?;
+    let mut endpoints = Endpoints::bind(args.listen, args.metrics, &args.console, &args.dir).await?;
+    endpoints.prints_login_link = true;
     endpoints.create_state_dir()?;
     let warnings = check_space(&*files, &args.dir, &plan)?;
 
@@ -84,6 +85,7 @@ async fn run_single_process(args: DevArgs) -> anyhow::Result<()> {
     let gateway = GatewayConfig {
         signature_v2: !args.no_signature_v2,
         trusted_proxies: cairn_node::config::trusted_proxy::networks(&args.trusted_proxy),
+        console: endpoints.console.as_ref().map(|console| console.public_address(tls.is_some())),
         tls,
         lifecycle_day: args.lifecycle_day.map(Day::from_seconds).unwrap_or_default(),
         master_keys: master_keys::read(Some(&master_keys), &[])?,

@@ -8,6 +8,5 @@
 pub mod commands;
 mod connection;
 pub mod dev;
-mod listen_address;
 mod logging;
 mod output;

@@ -2,8 +2,6 @@
 
 pub mod cluster;
 mod confirm;
-pub mod duration;
-pub mod jobs;
 mod progress;
 mod table;
 

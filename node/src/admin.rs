@@ -6,6 +6,7 @@
 
 mod audit;
 mod bucket;
+mod console;
 mod drain;
 mod drive;
 mod error;
@@ -13,6 +14,7 @@ mod identity;
 mod kms;
 mod limit;
 mod log;
+mod metrics;
 mod node;
 mod placement;
 mod profile;
@@ -34,7 +36,7 @@ use bytes::Bytes;
 use cairn_cluster::Service;
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_core::{Clock, Drives, Entropy};
-use cairn_gateway::{AdminApi, AdminPermission};
+use cairn_gateway::{AdminApi, AdminPermission, ConsoleAddress};
 use cairn_iam::SecretCipher;
 use cairn_identity::Directory;
 use cairn_metadata::{Client, MetadataNode};
@@ -48,8 +50,9 @@ use self::trace::Tracer;
 use self::unreadable::UnreadableScanner;
 use crate::drives::local::LocalDrives;
 use crate::drives::replacement::DriveAdder;
+use crate::metrics_history::History;
 use crate::peers::certificates::Certificates;
-use crate::peers::rpc::{DRIVE_OPERATION, MASTER_KEYS, STATUS, TRACE, UNREADABLE};
+use crate::peers::rpc::{DRIVE_OPERATION, MASTER_KEYS, METRICS_HISTORY, STATUS, TRACE, UNREADABLE};
 use crate::peers::view::ClusterView;
 
 /// The components from which the handlers' dependencies are built.
@@ -75,6 +78,8 @@ pub struct AdminDeps {
     pub cluster_view: Option<ClusterView>,
     pub certificates: Certificates,
     pub master_keys: MasterKeys,
+    /// `None` if this node serves no console.
+    pub console: Option<ConsoleAddress>,
 }
 
 #[derive(Debug)]
@@ -84,6 +89,7 @@ pub struct Admin {
     unreadable: Arc<UnreadableScanner>,
     tracer: Arc<Tracer>,
     kms: Arc<Kms>,
+    history: Arc<History>,
 }
 
 impl Admin {
@@ -91,7 +97,9 @@ impl Admin {
         let (status, unreadable) = (Arc::new(StatusService::new(&deps)), Arc::new(UnreadableScanner::new(&deps)));
         let kms = Arc::new(Kms::new(&deps));
         let tracer = Arc::new(Tracer::new(&deps));
-        Self { router: router::build(&deps, &status, &unreadable, &kms, &tracer), kms, tracer, status, unreadable }
+        let history = Arc::new(History::new(deps.local_drives.clone(), deps.clock.clone()));
+        let router = router::build(&deps, &status, &unreadable, &kms, &tracer, &history);
+        Self { router, kms, tracer, status, unreadable, history }
     }
 
     pub fn drives(&self) -> &Arc<Drives> {
@@ -100,6 +108,10 @@ impl Admin {
 
     pub fn tracer(&self) -> &Tracer {
         &self.tracer
+    }
+
+    pub fn history(&self) -> &History {
+        &self.history
     }
 
     pub fn status(&self) -> &Arc<StatusService> {
@@ -130,6 +142,7 @@ impl Service for Admin {
                 MASTER_KEYS => rpc::reply(&self.kms.execute(rpc::decode(&request.head)?).await),
                 UNREADABLE => rpc::reply(&self.unreadable.scan(rpc::decode(&request.head)?).await),
                 TRACE => rpc::reply(&self.tracer.read_local(&rpc::decode(&request.head)?)),
+                METRICS_HISTORY => rpc::reply(&metrics::read_local(&self.history, rpc::decode(&request.head)?).await),
                 DRIVE_OPERATION => {
                     rpc::reply(&Ok(drive::run_locally(&self.status.local_drives, &rpc::decode(&request.head)?).await))
                 }

@@ -3,10 +3,12 @@
 pub mod access_log;
 pub mod cluster_file;
 pub mod cluster_secret;
+pub mod console;
 pub mod credentials;
 pub mod file;
 pub mod join_token;
 pub mod key_files;
+pub mod listen_address;
 pub mod log_retention;
 pub mod master_keys;
 pub mod node;

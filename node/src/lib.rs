@@ -2,14 +2,14 @@
 
 mod admin;
 pub mod config;
-mod console;
 mod control;
 pub mod drives;
 pub mod environment;
 pub mod fault_injection;
-pub mod format;
 mod metrics;
+mod metrics_history;
 pub mod peers;
 pub mod request_log;
 pub mod runtime;
 pub mod setup;
+mod terminal;

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_admin_api::api::status::ClusterStatus;
+use cairn_console::Console;
 use cairn_gateway::Gateway;
 use cairn_journal::files::real;
 use prometheus_client::encoding::text::encode;
@@ -37,11 +38,12 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Metrics {
     source: Arc<StatusService>,
     gateway: Gateway,
+    console: Option<Arc<Console>>,
 }
 
 impl Metrics {
-    pub fn new(source: Arc<StatusService>, gateway: Gateway) -> Self {
-        Self { source, gateway }
+    pub fn new(source: Arc<StatusService>, gateway: Gateway, console: Option<Arc<Console>>) -> Self {
+        Self { source, gateway, console }
     }
 
     /// Collects all metrics in the OpenMetrics text format.
@@ -55,6 +57,9 @@ impl Metrics {
             (vec![("protocol", protocol.to_owned()), ("result", result.to_owned())], count)
         });
         register::counters(cairn, "sso_logins", "Single sign-on logins by protocol and result", logins);
+        if let Some(console) = &self.console {
+            console.register_metrics(cairn);
+        }
         let ready = self.gateway.ready().await.is_ok();
         register::gauge(cairn, "ready", "Whether this node is ready to serve requests", u64::from(ready));
         let status = if ready { self.status().await } else { Err("the node is not ready".to_owned()) };

@@ -6,7 +6,7 @@ pub(crate) mod trace_buffer;
 use cairn_admin_api::api::trace::TraceRecord;
 use cairn_gateway::RequestRecord;
 
-use crate::format::timestamp;
+use cairn_admin_api::format::timestamp;
 
 /// The form of a record in JSON.
 pub(crate) fn to_api(record: &RequestRecord) -> TraceRecord {

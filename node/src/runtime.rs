@@ -12,6 +12,7 @@
 //! `node_process` and `server_process` are the main loops of `cairn node` and `cairn server`. `member` starts a cluster
 //! node.
 
+pub mod console;
 pub mod file_limit;
 pub mod member;
 mod metadata_store;
@@ -64,6 +65,7 @@ use crate::peers::registration::RegistrationRequest;
 use crate::peers::repair::{RepairClient, RepairService};
 use crate::peers::view::ClusterView;
 use crate::peers::{PeerNetwork, rate_demand};
+use crate::runtime::console::ConsoleServer;
 use crate::runtime::metadata_store::{MetadataStore, RaftMemberConfig};
 use crate::runtime::root_key::RootKeySources;
 use crate::runtime::shutdown::ShutdownTimeouts;
@@ -85,6 +87,7 @@ pub struct NodeRuntime {
     client: Client,
     gateway: Gateway,
     admin: Arc<Admin>,
+    directory: Arc<Directory>,
     repair_status: StatusTracker,
     credentials: Credentials,
     secret_cipher: SecretCipher,
@@ -315,6 +318,7 @@ impl NodeRuntime {
             entropy: env.entropy.clone(),
             certificates: certificates.clone(),
             master_keys: gateway.master_keys.clone(),
+            console: gateway.console.clone(),
             drive_adder,
             client: client.clone(),
             node: store.node.clone(),
@@ -343,16 +347,17 @@ impl NodeRuntime {
             pool: env.coding_pool(),
             faults,
             admin: admin.clone(),
-            directory,
+            directory: directory.clone(),
             clock: env.clock.clone(),
             entropy: env.entropy.clone(),
         };
         gateway.observers.push(admin.tracer().buffer.clone());
-        let connections_max = file_limit::connections_max(gateway.connections_max);
+        let connections_max = file_limit::connections_max(gateway.connections_max, gateway.console.is_some());
         let gateway = Gateway::new(GatewayConfig { connections_max, ..gateway }, dependencies)?;
         if let Some(peers) = &peers {
             rate_demand::start(peers, gateway.rate_limiter());
         }
+        gateway.metrics().set_traffic_counter(admin.history().counters.clone());
         repair_limiter.set_latency_source(gateway.metrics().client_latency().clone());
         let standard_geometry = topology::standard_geometry(&client).await?;
         let log_drive_task = writable.then(|| LogDriveTask::start(log_drives, local_drives.clone()));
@@ -366,6 +371,7 @@ impl NodeRuntime {
             client,
             gateway,
             admin,
+            directory,
             repair_status,
             credentials,
             secret_cipher,
@@ -385,8 +391,8 @@ impl NodeRuntime {
         &self.gateway
     }
 
-    pub fn metrics(&self) -> Metrics {
-        Metrics::new(self.admin.status().clone(), self.gateway.clone())
+    pub fn metrics(&self, console: Option<&ConsoleServer>) -> Metrics {
+        Metrics::new(self.admin.status().clone(), self.gateway.clone(), console.map(ConsoleServer::console))
     }
 
     pub fn repair_status(&self) -> &StatusTracker {
@@ -425,6 +431,12 @@ impl NodeRuntime {
             Some(dir) => root_key::keep_saved(&self.client, &self.secret_cipher, dir).await,
             None => std::future::pending().await,
         }
+    }
+
+    /// Records the metrics history in a state directory, or else in memory. Never completes.
+    pub async fn record_metrics_history(&self, state: Option<&Path>) -> std::convert::Infallible {
+        // Several nodes can share a state directory.
+        self.admin.history().record(state.map(|dir| dir.join("metrics-history").join(self.node().to_string()))).await
     }
 
     /// Messages for the operator from this start.
@@ -497,13 +509,23 @@ impl NodeRuntime {
     /// abandoned.
     pub async fn stop(self) -> anyhow::Result<()> {
         let Self {
-            store, local_drives, log_drive_task, peers, damage_reporter, repair, client, gateway, admin, ..
+            store,
+            local_drives,
+            log_drive_task,
+            peers,
+            damage_reporter,
+            repair,
+            client,
+            gateway,
+            admin,
+            directory,
+            ..
         } = self;
         let mut shutdown = ShutdownTimeouts::none();
         if let Some(peers) = &peers {
             peers.announce_shutdown().await;
         }
-        drop((gateway, admin));
+        drop((gateway, admin, directory));
         if let Some(log_drive_task) = log_drive_task {
             shutdown.wait_for("the log drive reconciler", log_drive_task.stop()).await;
         }

@@ -21,6 +21,7 @@ use serde::Serialize;
 
 use crate::config::access_log::AccessLogConfig;
 use crate::config::cluster_file::{ClusterFile, ClusterFileError};
+use crate::config::console::ConsoleSettings;
 use crate::config::credentials::{Credentials, CredentialsError};
 use crate::config::join_token::InvalidToken;
 use crate::config::key_files::{self, InsideDrive};
@@ -133,6 +134,7 @@ pub fn config(options: &SetupOptions, drives: Vec<PathBuf>, seeds: Vec<SocketAdd
         state: Some(PathBuf::from(".")),
         log_retention: LogRetention::default(),
         access_log: AccessLogConfig::default(),
+        console: ConsoleSettings::default(),
         timeouts: Timeouts::default(),
     })
 }

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use cairn_admin_api::api::audit::{AuditProgress, AuditReport, AuditRequest, AuditedDrive, StartAuditRequest};
 use cairn_admin_api::endpoints;
-use cairn_node::format::{bytes, counted, counted_phrase};
+use cairn_admin_api::format::{bytes, counted, counted_phrase};
 use clap::Args;
 
 use crate::connection::ConnectionArgs;

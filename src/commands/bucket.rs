@@ -7,9 +7,9 @@ use cairn_admin_api::api::bucket::{
     Bucket, BucketLimitRequest, ListBucketsRequest, SetBucketLimitRequest, SetQuotaRequest,
 };
 use cairn_admin_api::endpoints;
+use cairn_admin_api::format::{bytes, counted, timestamp};
 use cairn_core::WallTime;
 use cairn_loadgen::quantity::parse_size;
-use cairn_node::format::{bytes, counted, timestamp};
 use clap::{Args, Subcommand};
 
 use crate::connection::ConnectionArgs;
@@ -94,7 +94,7 @@ async fn list(connection: &ConnectionArgs) -> anyhow::Result<Vec<Bucket>> {
     let client = connection.client()?;
     let (mut buckets, mut after) = (Vec::new(), None);
     loop {
-        let page = client.call(endpoints::LIST_BUCKETS, &ListBucketsRequest { after }).await?;
+        let page = client.call(endpoints::LIST_BUCKETS, &ListBucketsRequest { after, from: None, limit: None }).await?;
         buckets.extend(page.buckets);
         after = page.next;
         if after.is_none() {

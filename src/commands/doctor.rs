@@ -1,29 +1,25 @@
 //! `cairn doctor`: finds problems in the cluster status, in probes of each node and in local key files, and suggests fixes.
 
 mod nodes;
-mod remedies;
 
-use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
 use cairn_admin_api::api::certificate::check_expiry;
-use cairn_admin_api::api::drive::{Drive, DriveState};
 use cairn_admin_api::api::quorum::{NoQuorumReport, Quorum};
 use cairn_admin_api::api::status::{ClusterStatus, undecryptable_keys_advice};
 use cairn_admin_api::client::{Client, ClientError};
+use cairn_admin_api::format::{advice, capacity};
 use cairn_admin_api::{Empty, endpoints};
 use cairn_core::Clock as _;
 use cairn_core::clock::SystemClock;
 use cairn_node::config::permissions;
 use cairn_node::config::state_dir::read_nodes;
-use cairn_node::format::counted;
 use serde::Serialize;
 
-use super::status::{self, capacity};
-use super::{kms, quarantine};
+use super::{kms, status};
 use crate::connection::ConnectionArgs;
 use crate::output::{self, Text};
 
@@ -77,7 +73,7 @@ pub async fn run(args: ConnectionArgs) -> anyhow::Result<ExitCode> {
 async fn check_cluster(client: &Client) -> Result<(Report, ClusterStatus), ClientError> {
     let status = client.call(endpoints::GET_STATUS, &Empty {}).await?;
     let mut report = check_status(&status);
-    report.add((Vec::from_iter(quarantine::warning(&status.quarantine)), Vec::new()));
+    report.add((Vec::from_iter(advice::quarantine_warning(&status.quarantine)), Vec::new()));
     let probes = client.call(endpoints::CHECK_NODES, &Empty {}).await?;
     report.add(nodes::check(&probes));
     report.add(check_expiry(probes.iter().map(|node| (node.name(), node.certificates)), SystemClock::start().wall()));
@@ -95,9 +91,9 @@ fn check_status(status: &ClusterStatus) -> Report {
     let mut report = Report {
         healthy: status::is_healthy(status),
         problems: status.reasons.clone(),
-        remedies: remedies::remedies(status),
-        warnings: status::damage_warnings(status).collect(),
-        advice: drive_advice(status),
+        remedies: advice::remedies(status),
+        warnings: advice::damage_warnings(status).collect(),
+        advice: advice::drive_advice(status),
         quorum: None,
     };
     report.advice.extend(undecryptable_keys_advice(status.undecryptable_access_keys));
@@ -105,34 +101,6 @@ fn check_status(status: &ClusterStatus) -> Report {
     findings.extend(capacity::findings(&status.capacity));
     report.remedies.extend(capacity::remedy(&status.capacity));
     report
-}
-
-fn drive_advice(status: &ClusterStatus) -> Vec<String> {
-    let mut advice = Vec::new();
-    let drives: Vec<&Drive> = status.drives.iter().filter(|drive| drive.state != DriveState::Lost).collect();
-    let mut by_device: BTreeMap<(&str, u64), Vec<&Drive>> = BTreeMap::new();
-    for drive in &drives {
-        if let Some(device) = drive.device {
-            by_device.entry((&drive.node, device)).or_default().push(drive);
-        }
-    }
-    for sharing in by_device.values().filter(|sharing| sharing.len() > 1) {
-        let names = sharing.iter().map(|drive| drive.label.as_str()).collect::<Vec<_>>().join(", ");
-        let log_drives = sharing.iter().filter(|drive| status.metadata.log_drives.contains(&drive.id)).count();
-        let log = if log_drives > 1 { " and several copies of the operation log" } else { "" };
-        advice.push(format!(
-            "{names} share one device: its failure would destroy several chunks of a stripe{log} at once"
-        ));
-    }
-    for drive in &drives {
-        let warnings = drive.engine.iter().flat_map(|engine| &engine.filesystem_warnings);
-        advice.extend(warnings.map(|warning| format!("the filesystem of {}: {warning}", drive.label)));
-    }
-    if status.nodes.len() == 1 && drives.len() < 3 {
-        let drives = counted(drives.len(), "drive");
-        advice.push(format!("only {drives}: three drives tolerate one failure, and six tolerate two"));
-    }
-    advice
 }
 
 /// Warns if the key files in `dir` are on the same device as one of this machine's drives.
@@ -169,6 +137,7 @@ fn render(report: &Report) -> String {
 
 #[cfg(test)]
 mod tests {
+    use cairn_admin_api::api::drive::Drive;
     use cairn_admin_api::api::status::ExcludedDrive;
 
     use super::*;

@@ -6,12 +6,13 @@ use cairn_admin_api::api::drain::{DrainPlan, DrainRequest};
 use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::repair::JobKind;
 use cairn_admin_api::client::Client;
+use cairn_admin_api::format::{bytes, counted, jobs};
 use cairn_admin_api::{Empty, endpoints};
-use cairn_node::format::{bytes, counted};
 use clap::Args;
 
 use crate::connection::ConnectionArgs;
-use crate::output::{self, Progress, Text, duration, jobs};
+use crate::output::{self, Progress, Text};
+use cairn_admin_api::format::duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -3,13 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use cairn_admin_api::api::drive::{
-    AddDriveRequest, Drive, DriveLocation, DriveReport, EngineStats, IdentifyRequest, PhysicalDisk,
-};
+use cairn_admin_api::api::drive::{AddDriveRequest, Drive, DriveLocation, DriveReport, EngineStats, IdentifyRequest};
 use cairn_admin_api::client::Client;
+use cairn_admin_api::format::bytes;
 use cairn_admin_api::{Empty, endpoints};
 use cairn_core::clock::SystemClock;
-use cairn_node::format::bytes;
 use clap::Subcommand;
 
 use super::drain::{self, DrainArgs};
@@ -184,10 +182,8 @@ fn render_location(report: &DriveReport) -> String {
             format!("{} on {}, mounted at {}", mount.filesystem, mount.device, mount.mount_point.display()),
         );
     }
-    for PhysicalDisk { name, model, serial, bytes: size } in disks {
-        let serial = format!("serial {}", serial.as_deref().unwrap_or("unknown"));
-        let parts = [Some(name.clone()), model.clone(), Some(serial), size.map(bytes)];
-        field("Disk", parts.into_iter().flatten().collect::<Vec<_>>().join(", "));
+    for disk in disks {
+        field("Disk", disk.summary());
     }
     if disks.is_empty() {
         field(

@@ -10,13 +10,13 @@ const EXIT_CODES: &str = "Exit code: 0 on success, 1 on failure, 2 on a usage er
 
 const GROUPS: [(&str, &[&str]); 5] = [
     ("Run", &["dev", "server", "init", "join", "node"]),
-    ("Inspect", &["status", "doctor", "audit", "unreadable", "placement", "log", "trace"]),
+    ("Inspect", &["status", "top", "doctor", "audit", "unreadable", "placement", "log", "trace"]),
     (
         "Operate",
         &["drive", "bucket", "limit", "zone", "profile", "repair", "rebalance", "scrub", "raft", "secret", "kms"],
     ),
     ("Identity", &["user", "key", "group", "role", "policy", "account", "sso"]),
-    ("Tools", &["env", "bench", "completions"]),
+    ("Tools", &["console", "env", "bench", "completions"]),
 ];
 
 /// The complete command-line definition.

@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use cairn_admin_api::api::kms::{
     KeyUsage, KmsStatus, NodeKeys, PlanRewrapRequest, Rewrap, RewrapPlan, RewrapRequest, StartRewrapRequest,
 };
+use cairn_admin_api::format::counted;
 use cairn_admin_api::{Empty, endpoints};
-use cairn_node::format::counted;
 use clap::{Args, Subcommand};
 
 use crate::connection::ConnectionArgs;

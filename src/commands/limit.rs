@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use cairn_admin_api::api::limit::{LimitKind, Limits, LimitsRequest, ListLimitsRequest, SetLimitsRequest};
 use cairn_admin_api::endpoints;
+use cairn_admin_api::format::bytes;
 use cairn_loadgen::quantity::parse_size;
-use cairn_node::format::bytes;
 use clap::{ArgGroup, Args, Subcommand};
 
 use crate::connection::ConnectionArgs;

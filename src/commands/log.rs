@@ -74,9 +74,7 @@ fn print(changes: &[LogChange], json: bool) -> io::Result<()> {
 
 fn render(change: &LogChange) -> String {
     let time = change.time.as_deref().unwrap_or("-");
-    let principal = change.access_key.as_deref().or(change.role.as_deref()).or(change.session.as_deref());
-    let mut line =
-        format!("{:>8} {time:<24} {:<21} {}", change.index, escape(principal.unwrap_or("cairn")), change.operation);
+    let mut line = format!("{:>8} {time:<24} {:<21} {}", change.index, escape(change.principal()), change.operation);
     if let Some(bucket) = change.bucket.as_ref().or(change.bucket_id.as_ref()) {
         line.push_str(&format!(" {bucket}"));
         if let Some(object) = &change.object {

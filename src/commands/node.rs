@@ -9,9 +9,10 @@ use cairn_admin_api::api::drive::Drive;
 use cairn_admin_api::api::node::find_node;
 use cairn_admin_api::api::node::{CanStop, CanStopRequest, Node, NodeRemoval, RemoveNodeRequest};
 use cairn_admin_api::client::{Client, ClientError};
+use cairn_admin_api::format::{bytes, counted};
 use cairn_admin_api::{Empty, endpoints};
 use cairn_node::config::access_log::AccessLogConfig;
-use cairn_node::format::{bytes, counted};
+use cairn_node::config::console::ConsoleSettings;
 use cairn_node::runtime::node_process::{self, NodeOptions};
 use cairn_state_machine::STATE_MACHINE_VERSION;
 use clap::{Args, Subcommand};
@@ -42,6 +43,8 @@ pub struct NodeArgs {
     master_keys: Option<PathBuf>,
     #[command(flatten)]
     access_log: AccessLogConfig,
+    #[command(flatten)]
+    console: ConsoleSettings,
     /// Bootstrap the cluster, unless this node or a reachable seed is already a member
     #[arg(long)]
     form: bool,
@@ -154,6 +157,7 @@ pub async fn serve(args: NodeArgs) -> anyhow::Result<()> {
         config,
         master_keys,
         access_log: args.access_log,
+        console: args.console,
         form,
         clock_ahead,
         state_machine_version,
@@ -169,6 +173,7 @@ pub async fn serve_config(config: PathBuf) -> anyhow::Result<()> {
         config: Some(config),
         master_keys: None,
         access_log: AccessLogConfig::default(),
+        console: ConsoleSettings::default(),
         form: false,
         clock_ahead: 0,
         state_machine_version: STATE_MACHINE_VERSION,

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use cairn_admin_api::api::placement::{Extent, Placement, PlacementRequest};
 use cairn_admin_api::endpoints;
-use cairn_node::format::{bytes, counted};
+use cairn_admin_api::format::{bytes, counted};
 use clap::Subcommand;
 
 use crate::connection::ConnectionArgs;

@@ -7,13 +7,14 @@ use cairn_admin_api::api::profile::{
     ApplyProfileRequest, ProfilePlan, ProfilePlanRequest, Profiles, PutProfileRequest,
 };
 use cairn_admin_api::client::Client;
+use cairn_admin_api::format::{bytes, counted};
 use cairn_admin_api::{Empty, endpoints};
 use cairn_core::Geometry;
-use cairn_node::format::{bytes, counted};
 use clap::{Args, Subcommand};
 
 use crate::connection::ConnectionArgs;
-use crate::output::{self, Table, Text, duration};
+use crate::output::{self, Table, Text};
+use cairn_admin_api::format::duration;
 
 #[derive(Debug, Subcommand)]
 pub enum ProfileCommand {

@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use cairn_admin_api::api::quarantine::{PurgeRequest, Quarantine};
+use cairn_admin_api::format::{advice, bytes, counted};
 use cairn_admin_api::{Empty, endpoints};
-use cairn_node::format::{bytes, counted};
 use clap::Subcommand;
 
 use crate::connection::ConnectionArgs;
@@ -58,17 +58,6 @@ pub async fn run(command: QuarantineCommand) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The warning for `cairn status` and `cairn doctor`, if anything is quarantined.
-pub fn warning(quarantine: &Quarantine) -> Option<String> {
-    (quarantine.chunks > 0).then(|| format!("{}; see `cairn repair quarantine ls`", summary(quarantine)))
-}
-
-fn summary(quarantine: &Quarantine) -> String {
-    let (chunks, size) = (counted(quarantine.chunks, "chunk"), bytes(quarantine.bytes));
-    let verb = if quarantine.chunks == 1 { "is" } else { "are" };
-    format!("{chunks} ({size}) {verb} quarantined because the metadata may have been rolled back")
-}
-
 fn render(quarantine: &Quarantine) -> String {
     let mut text = "Nothing is quarantined\n".to_owned();
     if quarantine.chunks > 0 {
@@ -76,7 +65,7 @@ fn render(quarantine: &Quarantine) -> String {
         for session in &quarantine.sessions {
             table.row(&[&session.id, &session.chunks.to_string(), &bytes(session.bytes), &session.reason]);
         }
-        text = format!("{}\n\n{}", summary(quarantine), table.render());
+        text = format!("{}\n\n{}", advice::quarantine_summary(quarantine), table.render());
     }
     if !quarantine.complete {
         text.push_str(

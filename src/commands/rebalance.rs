@@ -6,13 +6,14 @@ use std::time::Duration;
 use cairn_admin_api::api::rebalance::{RebalancePlan, RebalanceRequest};
 use cairn_admin_api::api::repair::{JobKind, RepairCommand};
 use cairn_admin_api::client::Client;
+use cairn_admin_api::format::{bytes, jobs};
 use cairn_admin_api::{Empty, endpoints};
-use cairn_node::format::bytes;
 use clap::Subcommand;
 use serde::Serialize;
 
 use crate::connection::ConnectionArgs;
-use crate::output::{self, Progress, Table, duration, jobs};
+use crate::output::{self, Progress, Table};
+use cairn_admin_api::format::duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -117,13 +118,12 @@ fn render(plan: &RebalancePlan) -> String {
     }
     let mut table = Table::new(&["DRIVE", "BEFORE", "IN", "OUT", "AFTER", ""]);
     for drive in &plan.drives {
-        let after = (drive.bytes + drive.incoming_bytes).saturating_sub(drive.outgoing_bytes);
         table.row(&[
             &drive.label,
             &bytes(drive.bytes),
             &bytes(drive.incoming_bytes),
             &bytes(drive.outgoing_bytes),
-            &bytes(after),
+            &bytes(drive.bytes_after()),
             if drive.has_space() { "" } else { "not enough space" },
         ]);
     }

@@ -3,14 +3,15 @@
 use std::process::ExitCode;
 
 use cairn_admin_api::api::repair::{self, Job, RepairStatus, Throttle};
+use cairn_admin_api::format::{bytes, counted_phrase, jobs};
 use cairn_admin_api::{Empty, endpoints};
 use cairn_loadgen::quantity::parse_size;
-use cairn_node::format::{bytes, counted_phrase};
 use clap::{Args, Subcommand};
 
 use super::quarantine::{self, QuarantineCommand};
 use crate::connection::ConnectionArgs;
-use crate::output::{self, Table, Text, duration, jobs, or_dash};
+use crate::output::{self, Table, Text, or_dash};
+use cairn_admin_api::format::duration;
 
 #[derive(Debug, Subcommand)]
 pub enum RepairCommand {

@@ -3,10 +3,10 @@
 use std::process::ExitCode;
 
 use cairn_admin_api::api::drive::{DriveReports, StartScrubRequest};
+use cairn_admin_api::format::{bytes, counted_phrase, timestamp};
 use cairn_admin_api::{Empty, endpoints};
 use cairn_core::WallTime;
 use cairn_loadgen::quantity::parse_size;
-use cairn_node::format::{bytes, counted_phrase, timestamp};
 use clap::Subcommand;
 
 use super::drive::report_name;

@@ -5,7 +5,9 @@ use std::num::NonZeroU16;
 use std::path::PathBuf;
 
 use cairn_node::config::access_log::AccessLogConfig;
+use cairn_node::config::console::ConsoleSettings;
 use cairn_node::config::file::FileError;
+use cairn_node::config::listen_address;
 use cairn_node::config::server::{ConfigError, ServerConfig, ServerOverrides};
 use cairn_node::runtime::server_process::{self, ServerOptions};
 
@@ -14,8 +16,6 @@ use cairn_node::config::log_retention::LogRetention;
 use cairn_node::config::tls::TlsArgs;
 use cairn_node::config::trusted_proxy::TrustedProxy;
 use clap::Args;
-
-use crate::listen_address;
 
 #[derive(Debug, Args)]
 pub struct ServerArgs {
@@ -58,6 +58,8 @@ pub struct ServerArgs {
     #[arg(long, value_name = "FILE", env = "CAIRN_MASTER_KEYS")]
     master_keys: Option<PathBuf>,
     #[command(flatten)]
+    console: ConsoleSettings,
+    #[command(flatten)]
     tls: TlsArgs,
     #[command(flatten)]
     log_retention: LogRetention,
@@ -85,6 +87,7 @@ fn config(args: &ServerArgs) -> Result<ServerConfig, ConfigError> {
         tls: args.tls.config().map_err(|source| FileError::Unreadable { path: ".".into(), source })?,
         log_retention: args.log_retention,
         access_log: args.access_log.clone(),
+        console: args.console.clone(),
     })
 }
 

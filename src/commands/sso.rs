@@ -72,6 +72,9 @@ pub struct OidcArgs {
     /// An accepted audience; may be repeated
     #[arg(long = "client-id", value_name = "ID", required = true)]
     client_ids: Vec<String>,
+    /// File with the secret of the first client id, for logins to the console [default: a public client]
+    #[arg(long, value_name = "FILE")]
+    client_secret_file: Option<PathBuf>,
     /// File with a bearer token that the issuer requires for reading its keys
     #[arg(long, value_name = "FILE")]
     bearer_token_file: Option<PathBuf>,
@@ -212,7 +215,8 @@ async fn add_oidc(args: OidcArgs) -> anyhow::Result<()> {
         mapping: GrantMapping { groups, policies, by_name },
     };
     let bearer_token = args.bearer_token_file.as_deref().map(read).transpose()?;
-    let request = PutOidcRequest { settings, bearer_token, replace };
+    let client_secret = args.client_secret_file.as_deref().map(read).transpose()?;
+    let request = PutOidcRequest { settings, bearer_token, client_secret, replace };
     let provider = connection.client()?.call(endpoints::PUT_OIDC_PROVIDER, &request).await?;
     Ok(output::print(connection.json, &provider, render(&provider))?)
 }

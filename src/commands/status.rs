@@ -1,19 +1,16 @@
 //! `cairn status`: a one-screen summary that begins with whether the data is safe.
 
-pub mod capacity;
 mod degraded;
 
 use std::process::ExitCode;
 
-use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::format::{advice, bytes, capacity, counted, counted_phrase, jobs};
 use cairn_admin_api::{Empty, endpoints};
-use cairn_node::format::{bytes, counted, counted_phrase};
 
-use super::quarantine;
 use crate::connection::ConnectionArgs;
 use crate::output::cluster::{drive_table, node_table, print_no_quorum};
-use crate::output::{self, Text, jobs};
+use crate::output::{self, Text};
 
 pub async fn run(args: ConnectionArgs) -> anyhow::Result<ExitCode> {
     let status = match args.client()?.call(endpoints::GET_STATUS, &Empty {}).await {
@@ -30,16 +27,6 @@ pub async fn run(args: ConnectionArgs) -> anyhow::Result<ExitCode> {
 
 pub fn is_healthy(status: &ClusterStatus) -> bool {
     status.fully_redundant && !status.capacity.is_full()
-}
-
-/// One warning for each drive in use that has returned damaged chunks.
-pub fn damage_warnings(status: &ClusterStatus) -> impl Iterator<Item = String> {
-    status.drives.iter().filter(|drive| drive.damaged_chunks > 0 && drive.state != DriveState::Lost).map(|drive| {
-        let (name, chunks) = (&drive.label, counted(drive.damaged_chunks, "damaged chunk"));
-        format!(
-            "{name} returned {chunks}: check the disk and consider replacing it (`cairn drive add DIR`, then `cairn drive drain {name}`)"
-        )
-    })
 }
 
 fn render(status: &ClusterStatus) -> String {
@@ -59,7 +46,7 @@ fn render(status: &ClusterStatus) -> String {
     let (objects, buckets) = (counted(stored.objects, "object"), counted(stored.buckets, "bucket"));
     text.field("Stored", format!("{} in {objects}, {buckets}", bytes(stored.bytes)));
     add_repair(&mut text, status);
-    for warning in damage_warnings(status).chain(quarantine::warning(&status.quarantine)) {
+    for warning in advice::damage_warnings(status).chain(advice::quarantine_warning(&status.quarantine)) {
         text.field("Warning", warning);
     }
     for advice in &status.advice {

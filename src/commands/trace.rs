@@ -9,8 +9,8 @@ use std::time::Duration;
 use cairn_admin_api::api::trace::{InvalidStatusFilter, StatusFilter, TraceNode, TraceRecord, TraceRequest};
 use cairn_admin_api::client::Client;
 use cairn_admin_api::endpoints;
+use cairn_admin_api::format::{bytes, counted};
 use cairn_loadgen::quantity::parse_duration;
-use cairn_node::format::{bytes, counted};
 use clap::Args;
 
 use crate::connection::ConnectionArgs;
@@ -129,14 +129,9 @@ impl Output {
 
 fn render(record: &TraceRecord) -> String {
     let TraceRecord { time, request_id, status, .. } = record;
-    let caller = [&record.user, &record.arn, &record.access_key].into_iter().find_map(Option::as_deref).unwrap_or("-");
+    let (caller, target) = (record.caller().unwrap_or("-"), record.target());
     let (source, operation) =
         (record.source.as_deref().unwrap_or("-"), record.operation.as_ref().unwrap_or(&record.method));
-    let target = match (&record.bucket, &record.key) {
-        (Some(bucket), Some(key)) => format!("{bucket}/{key}"),
-        (Some(bucket), None) => bucket.clone(),
-        (None, _) => record.resource.as_ref().unwrap_or(&record.path).clone(),
-    };
     let (millis, size) = (record.duration_micros as f64 / 1000.0, bytes(record.received_bytes + record.sent_bytes));
     let mut line =
         format!("{time} {request_id} {status} {millis:>7.1} ms {size:>9} {source} {caller} {operation} {target}");

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use cairn_admin_api::api::unreadable::{UnreadableRequest, UnreadableVersion};
 use cairn_admin_api::endpoints;
-use cairn_node::format::bytes;
+use cairn_admin_api::format::bytes;
 use clap::Args;
 
 use crate::connection::ConnectionArgs;

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use cairn_admin_api::api::node::{Node, SetZoneRequest};
 use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::format::{bytes, counted};
 use cairn_admin_api::{Empty, endpoints};
-use cairn_node::format::{bytes, counted};
 use clap::Subcommand;
 use serde::Serialize;
 

@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use cairn_node::config::access_log::AccessLogConfig;
+use cairn_node::config::console::ConsoleSettings;
+use cairn_node::config::listen_address;
 use cairn_node::config::log_retention::LogRetention;
 use cairn_node::config::tls::TlsArgs;
 use cairn_node::config::trusted_proxy::TrustedProxy;
 use clap::Args;
-
-use crate::listen_address;
 
 #[derive(Debug, Args)]
 pub struct DevArgs {
@@ -38,6 +38,8 @@ pub struct DevArgs {
     /// Length of a day in lifecycle rules, for testing them [default: 86400]
     #[arg(long, value_name = "SECONDS", conflicts_with = "processes", value_parser = clap::value_parser!(u32).range(1..=86_400))]
     pub lifecycle_day: Option<u32>,
+    #[command(flatten)]
+    pub console: ConsoleSettings,
     #[command(flatten)]
     pub tls: TlsArgs,
     #[command(flatten)]

@@ -18,9 +18,11 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::Context;
+use cairn_admin_api::format::counted;
 use cairn_core::clock::SystemClock;
 use cairn_node::config::access_log::AccessLogConfig;
-use cairn_node::format::counted;
+use cairn_node::config::console::ConsoleSettings;
+use cairn_node::runtime::console;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -31,7 +33,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::dev::DevArgs;
 use crate::dev::processes::layout::{Layout, NodeSpec};
-use crate::output;
+use crate::{connection, output};
 use cairn_admin_api::api::status::ClusterStatus;
 use cairn_admin_api::client::{Client, Target, Trust};
 use cairn_admin_api::{Empty, endpoints};
@@ -62,12 +64,14 @@ struct NodeProcess {
 pub async fn run(args: DevArgs, processes: u16) -> anyhow::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let layout = Layout::prepare(&args.dir, processes, args.listen, (!args.no_signature_v2, args.log_retention))?;
+    args.console.validate()?;
+    let flags = (!args.no_signature_v2, args.log_retention);
+    let layout = Layout::prepare(&args.dir, processes, args.listen, &args.console, flags)?;
     let mut exits = tokio::select! {
         biased;
         _ = interrupt.recv() => return Ok(()),
         _ = terminate.recv() => return Ok(()),
-        started = start(&args.dir, &layout, &args.access_log) => started?,
+        started = start(&args, &layout) => started?,
     };
     loop {
         tokio::select! {
@@ -88,7 +92,8 @@ pub async fn run(args: DevArgs, processes: u16) -> anyhow::Result<()> {
 /// Yields each child when it exits.
 type Exits = FuturesUnordered<BoxFuture<'static, (u16, io::Result<ExitStatus>)>>;
 
-async fn start(dir: &Path, layout: &Layout, access_log: &AccessLogConfig) -> anyhow::Result<Exits> {
+async fn start(args: &DevArgs, layout: &Layout) -> anyhow::Result<Exits> {
+    let DevArgs { dir, access_log, .. } = args;
     write_nodes(dir, &[]).with_context(|| nodes_path(dir).display().to_string())?;
     let mut running = Vec::new();
     for spec in layout.nodes() {
@@ -101,7 +106,8 @@ async fn start(dir: &Path, layout: &Layout, access_log: &AccessLogConfig) -> any
         .await
         .context("timed out waiting for the nodes to start; see their messages above")??;
     let status = wait_for_voters(dir).await?;
-    output::println(banner(dir, layout, &read_nodes(dir)?, &status));
+    let console = console_lines(layout, &args.console).await;
+    output::println(banner(dir, layout, &read_nodes(dir)?, &status, console));
     let exits = Exits::new();
     for node in running {
         exits.push(Box::pin(forward_output(node)));
@@ -115,6 +121,8 @@ fn spawn(spec: &NodeSpec, layout: &Layout, access_log: &AccessLogConfig) -> anyh
     command.arg("node").arg("--config").arg(&spec.config).arg("--exit-on-stdin-close");
     command.envs(access_log.path.iter().map(|path| ("CAIRN_ACCESS_LOG", path)));
     command.envs(access_log.bucket_logging_seconds.map(|it| ("CAIRN_BUCKET_LOGGING_SECONDS", it.to_string())));
+    // These would override the settings in the file, which differ between the nodes.
+    command.env_remove("CAIRN_CONSOLE").env_remove("CAIRN_CONSOLE_URL");
     if layout.bootstraps(spec) {
         command.arg("--form");
         command.env("CAIRN_ROOT_ACCESS_KEY", &layout.credentials().access_key);
@@ -142,23 +150,24 @@ async fn wait_until_ready(node: &mut NodeProcess) -> anyhow::Result<()> {
 /// Forwards a node's output until it exits, so that it never blocks on a full pipe.
 async fn forward_output(mut node: NodeProcess) -> (u16, io::Result<ExitStatus>) {
     while let Ok(Some(line)) = node.lines.next_line().await {
-        output::println(format_args!("node-{}: {line}", node.number));
+        // The banner already has the console's address.
+        if !line.starts_with("  console ") {
+            output::println(format_args!("node-{}: {line}", node.number));
+        }
     }
     (node.number, node.child.wait().await)
+}
+
+fn target(endpoint: String, credentials: &Credentials) -> Target {
+    let Credentials { access_key, secret_key } = credentials.clone();
+    Target { endpoint, access_key, secret_key, session_token: None, trust: Trust::System }
 }
 
 async fn wait_for_voters(dir: &Path) -> anyhow::Result<ClusterStatus> {
     let clock = SystemClock::start();
     let credentials = Credentials::read(dir)?.context("credentials.json is missing")?;
     let nodes = read_nodes(dir)?;
-    let target = |node: &RunningNode| Target {
-        endpoint: node.s3.clone(),
-        access_key: credentials.access_key.clone(),
-        secret_key: credentials.secret_key.clone(),
-        session_token: None,
-        trust: Trust::System,
-    };
-    let client = Client::new(nodes.iter().map(target).collect(), clock);
+    let client = Client::new(nodes.iter().map(|node| target(node.s3.clone(), &credentials)).collect(), clock);
     let deadline = tokio::time::Instant::now() + VOTERS_TIMEOUT;
     loop {
         let status = client.call(endpoints::GET_STATUS, &Empty {}).await?;
@@ -172,7 +181,15 @@ async fn wait_for_voters(dir: &Path) -> anyhow::Result<ClusterStatus> {
     }
 }
 
-fn banner(dir: &Path, layout: &Layout, nodes: &[RunningNode], status: &ClusterStatus) -> String {
+/// The banner's lines about the console of the first node.
+async fn console_lines(layout: &Layout, settings: &ConsoleSettings) -> Vec<String> {
+    let NodeSpec { s3, console: Some(address), .. } = layout.node(1) else { return Vec::new() };
+    let link = connection::console_link(target(format!("http://{s3}"), layout.credentials())).await;
+    let link = link.map_or_else(|error| format!("unavailable: {error}"), |link| link.url);
+    vec![console::banner_line(&format!("http://{address}"), settings.url.as_ref()), format!("  login link   {link}")]
+}
+
+fn banner(dir: &Path, layout: &Layout, nodes: &[RunningNode], status: &ClusterStatus, console: Vec<String>) -> String {
     let mut lines = vec![format!(
         "Cairn {}: {} node processes serve S3 (erasure coding {}, {})",
         env!("CARGO_PKG_VERSION"),
@@ -180,14 +197,25 @@ fn banner(dir: &Path, layout: &Layout, nodes: &[RunningNode], status: &ClusterSt
         status.standard,
         counted(status.metadata.voters, "voter")
     )];
-    lines.push(format!("{:<9}{:<18}{:>9}   {:<24}START IT AGAIN WITH", "NODE", "ID", "PID", "S3"));
+    lines.push(format!("{:<9}{:<18}{:>9}   {:<23} {:<24} START IT AGAIN WITH", "NODE", "ID", "PID", "S3", "CONSOLE"));
     for spec in layout.nodes() {
         let endpoint = format!("http://{}", spec.s3);
         let Some(node) = nodes.iter().find(|node| node.s3 == endpoint) else { continue };
         let name = format!("node-{}", spec.number);
-        lines.push(format!("{name:<9}{:<18}{:>9}   {:<24}{}", node.id, node.pid, node.s3, spec.command()));
+        let console = spec.console.map_or_else(|| "-".to_owned(), |address| format!("http://{address}/"));
+        lines.push(format!(
+            "{name:<9}{:<18}{:>9}   {:<23} {console:<24} {}",
+            node.id,
+            node.pid,
+            node.s3,
+            spec.command()
+        ));
     }
     lines.push(String::new());
+    if !console.is_empty() {
+        lines.extend(console);
+        lines.push(String::new());
+    }
     lines.push(format!("eval \"$(cairn env --dir {})\"", dir.display()));
     lines.push(format!("aws --endpoint-url http://{} --region us-east-1 s3 mb s3://stones", layout.node(1).s3));
     lines.push(String::new());

@@ -6,7 +6,7 @@ use cairn_admin_api::api::drive::Drive;
 use cairn_admin_api::api::node::Node;
 use cairn_admin_api::api::quorum::NoQuorumReport;
 use cairn_admin_api::client::ClientError;
-use cairn_node::format::{bytes, counted};
+use cairn_admin_api::format::{bytes, counted};
 
 use super::{Table, Text, exit_code, or_dash, print};
 

@@ -337,9 +337,10 @@ struct Node(std::process::Child);
 
 impl Node {
     fn start(config: &Path) -> Self {
-        let command =
-            Command::new(CAIRN).arg("node").arg("--config").arg(config).stdout(std::process::Stdio::null()).spawn();
-        Self(command.expect("the program starts"))
+        let mut command = Command::new(CAIRN);
+        // The default port of the console could be one of the free ports that the other node is about to use.
+        command.args(["node", "--console", "off", "--config"]).arg(config).stdout(std::process::Stdio::null());
+        Self(command.spawn().expect("the program starts"))
     }
 }
 

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 const LINES_MAX: usize = 700;
 
 /// The crates that each crate may depend on. Dev-dependencies are not restricted.
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 21] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 22] = [
     ("cairn-core", &[]),
     ("cairn-loadgen", &["cairn-core"]),
     ("cairn-journal", &["cairn-core"]),
@@ -54,11 +54,13 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 21] = [
     ),
     ("cairn-repair", &["cairn-core", "cairn-erasure", "cairn-state-machine", "cairn-metadata", "cairn-placement"]),
     ("cairn-admin-api", &["cairn-core", "cairn-http-client"]),
+    ("cairn-console", &["cairn-admin-api", "cairn-core", "cairn-gateway", "cairn-iam", "cairn-identity"]),
     (
         "cairn-node",
         &[
             "cairn-admin-api",
             "cairn-cluster",
+            "cairn-console",
             "cairn-core",
             "cairn-erasure",
             "cairn-gateway",
@@ -255,7 +257,7 @@ fn crate_imports(text: &str) -> Vec<String> {
 
 #[test]
 fn first_level_modules_have_no_import_cycle() {
-    for dir in ["src", "node/src", "gateway/src"] {
+    for dir in ["src", "node/src", "gateway/src", "console/src"] {
         let mut imports: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for path in files(".rs") {
             let Ok(inner) = path.strip_prefix(root().join(dir)) else { continue };

@@ -15,12 +15,14 @@ macro_rules! display_as_json {
 pub mod audit;
 pub mod bucket;
 pub mod certificate;
+pub mod console;
 pub mod drain;
 pub mod drive;
 pub mod identity;
 pub mod kms;
 pub mod limit;
 pub mod log;
+pub mod metrics;
 pub mod node;
 pub mod placement;
 pub mod profile;

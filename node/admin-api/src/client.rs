@@ -27,7 +27,7 @@ use crate::{ApiError, ErrorCode};
 const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The characters that SigV4 percent-encodes in a path.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
+pub const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 
 /// A node and the credentials for it.
 #[derive(Clone)]
@@ -196,16 +196,21 @@ fn more_informative(earlier: Option<ClientError>, later: ClientError) -> ClientE
 
 /// An encoded request.
 #[derive(Debug, Default)]
-struct HttpRequest {
-    method: Method,
-    path: String,
-    query: String,
-    body: Bytes,
+pub struct HttpRequest {
+    /// The HTTP method.
+    pub method: Method,
+    /// The percent-encoded path.
+    pub path: String,
+    /// The percent-encoded query string.
+    pub query: String,
+    /// The JSON body, or nothing.
+    pub body: Bytes,
     timeout: Duration,
 }
 
 impl HttpRequest {
-    fn encode(route: &Route, fields: Value) -> Self {
+    /// Encodes the JSON form of an endpoint's request.
+    pub fn encode(route: &Route, fields: Value) -> Self {
         let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         let path = format!("{PREFIX}{}", route.path);
         let mut request = Self { method: route.method.clone(), path, timeout: route.timeout, ..Self::default() };

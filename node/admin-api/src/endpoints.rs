@@ -7,8 +7,8 @@ use http::{Method, StatusCode};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
 use crate::api::{
-    Empty, audit, bucket, drain, drive, identity, kms, limit, log, node, placement, profile, quarantine, raft,
-    rebalance, repair, secret, sso, status, trace, unreadable,
+    Empty, audit, bucket, console, drain, drive, identity, kms, limit, log, metrics, node, placement, profile,
+    quarantine, raft, rebalance, repair, secret, sso, status, trace, unreadable,
 };
 
 /// The common prefix of all paths.
@@ -192,6 +192,8 @@ endpoints! {
     READ_LOG: GET "log", log::LogRequest => OK log::LogPage, SHORT, "cairn:ReadLog";
     /// Returns the requests that all nodes have served since a cursor, and waits up to two seconds for one.
     GET_TRACE: GET "trace", trace::TraceRequest => OK trace::TracePage, SHORT, "cairn:GetTrace";
+    /// Returns the S3 traffic of all nodes over a range of time, and the space of their drives.
+    GET_METRICS_HISTORY: GET "metrics/history", metrics::HistoryRequest => OK metrics::MetricsHistory, SHORT, "cairn:GetMetricsHistory";
     /// Returns the progress or result of an audit.
     GET_AUDIT: GET "audit", audit::AuditRequest => OK audit::Audit, SHORT, "cairn:GetAudit";
     /// Starts an audit, or joins the running one.
@@ -241,6 +243,9 @@ endpoints! {
     REMOVE_PROVIDER: POST "sso/remove", sso::ProviderRequest => OK Empty, LONG, IDENTITY;
     /// Ends all sessions of an identity provider.
     REVOKE_PROVIDER_SESSIONS: POST "sso/revoke", sso::ProviderRequest => OK Empty, LONG, IDENTITY;
+
+    /// Returns a one-time link that logs in to the web console as the caller.
+    CREATE_LOGIN_LINK: POST "console/link", Empty => OK console::LoginLink, SHORT, IDENTITY;
 
     /// Returns the OpenAPI document of this API.
     GET_OPENAPI: GET "openapi.json", Empty => OK serde_json::Value, SHORT, "cairn:GetOpenApi";

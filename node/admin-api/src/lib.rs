@@ -4,6 +4,8 @@ pub mod api;
 pub mod client;
 pub mod endpoints;
 mod error;
+pub mod format;
+pub mod grant;
 pub mod openapi;
 
 pub use api::Empty;

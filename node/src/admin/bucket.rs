@@ -17,10 +17,19 @@ use super::error::{Result, commit, invalid, not_found};
 const PAGE_MAX: usize = 1000;
 
 pub(super) async fn list(client: Client, request: ListBucketsRequest) -> Result<BucketPage> {
-    let after = request.after.filter(|name| !name.is_empty()).map(BucketName::new).transpose().map_err(invalid)?;
-    let view = client.read().await?;
-    let found = query::buckets(&view, after.as_ref(), PAGE_MAX)?;
-    let next = found.get(PAGE_MAX - 1).map(|(name, ..)| name.to_string());
+    let parse =
+        |name: Option<String>| name.filter(|it| !it.is_empty()).map(BucketName::new).transpose().map_err(invalid);
+    let (after, from) = (parse(request.after)?, parse(request.from)?);
+    if after.is_some() && from.is_some() {
+        return Err(invalid("after and from cannot be combined"));
+    }
+    let (view, limit) = (client.read().await?, request.limit.unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX));
+    let mut found = Vec::new();
+    if let Some(name) = &from {
+        found.extend(query::bucket_by_name(&view, name)?.map(|(id, row)| (name.clone(), id, row)));
+    }
+    found.extend(query::buckets(&view, after.or(from).as_ref(), limit - found.len())?);
+    let next = found.get(limit - 1).map(|(name, ..)| name.to_string());
     let buckets = found.into_iter().map(|(_, id, row)| describe(&view, id, row)).collect::<Result<_>>()?;
     Ok(BucketPage { buckets, next })
 }

@@ -11,6 +11,7 @@ use cairn_admin_api::api::identity::{
     AccountRequest, BucketAccess, Change, ChangeRequest, Changed, CreateRequest, Identity, IdentityPage,
     IdentityRequest, InlinePolicy, Kind, ListAccountsRequest, ListRequest, RootKey, Summary,
 };
+use cairn_admin_api::grant::Scope;
 use cairn_iam::builtin;
 use cairn_iam::entity::{self, Stored};
 use cairn_identity::sts::ROLE_SESSION_SECONDS;
@@ -18,7 +19,6 @@ use cairn_identity::{Access, Caller, Directory, IdentityError, KeyOwner, POLICY_
 use cairn_metadata::query;
 use cairn_state_machine::rows::identity::{Detail, EntityKind, ManagedPolicy, Role};
 
-use self::documents::Scope;
 use super::error::{Result, invalid};
 
 const PAGE_MAX: usize = 1000;
@@ -192,8 +192,13 @@ fn apply_all(access: &mut Access<'_>, (kind, name): (Kind, &str), arn: String, c
     for change in changes {
         match change {
             Change::Grant { bucket, access: level } if has_policies => {
-                changed.warnings.extend(grant(access, (holder, name), &Scope::parse(bucket)?, *level)?);
+                let scope = Scope::parse(bucket).or_else(|error| refuse(error.to_string()))?;
+                changed.warnings.extend(grant(access, (holder, name), &scope, *level)?);
             }
+            Change::PutInline(policy) if has_policies => {
+                access.put_inline_policy(holder, name, &policy.name, &policy.document)?
+            }
+            Change::DeleteInline(policy) if has_policies => access.delete_inline_policy(holder, name, policy)?,
             Change::Attach(policy) if has_policies => access.set_attachment(holder, name, policy_ref(policy), true)?,
             Change::Detach(policy) if has_policies => access.set_attachment(holder, name, policy_ref(policy), false)?,
             Change::JoinGroup(group) if kind == Kind::User => access.set_membership(group, name, true)?,

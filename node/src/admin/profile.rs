@@ -20,7 +20,7 @@ use cairn_state_machine::{Operation, Row};
 
 use super::bucket;
 use super::error::{Result, commit, invalid, not_found};
-use crate::format::counted;
+use cairn_admin_api::format::counted;
 
 const BUCKETS_MAX: usize = 1000;
 

@@ -17,8 +17,8 @@ use super::error::{Result, conflict, unavailable};
 use super::node::NodeDirectory;
 use crate::control::voters;
 use crate::drives::names::Names;
-use crate::format::counted;
 use crate::peers::view::ClusterView;
+use cairn_admin_api::format::counted;
 
 /// The timeout of a leadership transfer: several elections.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);

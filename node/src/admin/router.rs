@@ -27,9 +27,10 @@ use super::status::StatusService;
 use super::trace::{self, Tracer};
 use super::unreadable::UnreadableScanner;
 use super::{
-    AdminDeps, audit, bucket, drain, drive, identity, kms, limit, log, node, placement, profile, quarantine, raft,
-    rebalance, repair, secret, sso, status, unreadable,
+    AdminDeps, audit, bucket, console, drain, drive, identity, kms, limit, log, metrics, node, placement, profile,
+    quarantine, raft, rebalance, repair, secret, sso, status, unreadable,
 };
+use crate::metrics_history::History;
 
 /// Builds the router. The second argument of each line is all that the handler can access.
 pub(super) fn build(
@@ -38,6 +39,7 @@ pub(super) fn build(
     scanner: &Arc<UnreadableScanner>,
     master_keys: &Arc<kms::Kms>,
     tracer: &Arc<Tracer>,
+    history: &Arc<History>,
 ) -> Router {
     let client = &deps.client;
     let nodes = Arc::new(NodeDirectory::new(deps));
@@ -94,6 +96,7 @@ pub(super) fn build(
     routes.add(api::LIST_UNREADABLE, scanner, unreadable::list);
     routes.add(api::READ_LOG, &(deps.node.clone(), client.clone()), log::read);
     routes.add(api::GET_TRACE, tracer, trace::get);
+    routes.add(api::GET_METRICS_HISTORY, &(history.clone(), status.clone()), metrics::get);
     routes.add(api::GET_AUDIT, &audits, audit::get);
     routes.add(api::START_AUDIT, &audits, audit::start);
     routes.add(api::GET_RAFT, &deps.node, raft::get);
@@ -117,6 +120,7 @@ pub(super) fn build(
     routes.add_with_caller(api::PUT_LDAP_PROVIDER, &deps.directory, sso::put_ldap);
     routes.add_with_caller(api::REMOVE_PROVIDER, &deps.directory, sso::remove);
     routes.add_with_caller(api::REVOKE_PROVIDER_SESSIONS, &deps.directory, sso::revoke);
+    routes.add_with_caller(api::CREATE_LOGIN_LINK, &(deps.directory.clone(), deps.console.clone()), console::link);
     routes.add(api::GET_OPENAPI, &(), |(), Empty {}| async { Ok(openapi::document()) });
     // The router rejects duplicates, so equal counts mean that no endpoint was left out.
     assert_eq!(routes.count, api::ALL.len(), "every endpoint needs a handler");

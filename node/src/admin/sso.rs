@@ -47,12 +47,13 @@ pub(super) async fn put_oidc(
     caller: Caller,
     request: PutOidcRequest,
 ) -> Result<IdentityProvider> {
-    let PutOidcRequest { settings, bearer_token, replace } = request;
+    let PutOidcRequest { settings, bearer_token, client_secret, replace } = request;
     let OidcSettings { issuer, client_ids, ca_pem, key_set, claim: grant_claim, mapping } = settings;
     let grants = to_rules(mapping);
     let settings = OidcProvider { issuer, client_ids, ca_pem, key_set, grant_claim, grants, ..OidcProvider::default() };
-    let stored =
-        directory.run(&caller, |access| access.put_oidc_provider(settings.clone(), bearer_token.as_deref(), replace));
+    let (bearer_token, client_secret) = (bearer_token.as_deref(), client_secret.as_deref());
+    let stored = directory
+        .run(&caller, |access| access.put_oidc_provider(settings.clone(), bearer_token, client_secret, replace));
     Ok(describe(&stored.await?))
 }
 

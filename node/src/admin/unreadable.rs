@@ -18,9 +18,9 @@ use cairn_state_machine::{Row, RowError};
 use super::error::{Result, invalid, unavailable};
 use super::rpc::{self, RpcError};
 use super::{AdminDeps, bucket};
-use crate::format::timestamp;
 use crate::peers::rpc::UNREADABLE;
 use crate::peers::view::ClusterView;
+use cairn_admin_api::format::timestamp;
 
 const PAGE_MAX: usize = 1000;
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::config::access_log::AccessLogConfig;
+use crate::config::console::ConsoleSettings;
 use crate::config::file::{self, FileError};
 use crate::config::key_files::{self, InsideDrive};
 use crate::config::log_retention::LogRetention;
@@ -106,6 +107,8 @@ pub struct NodeConfig {
     pub log_retention: LogRetention,
     #[serde(default, skip_serializing_if = "AccessLogConfig::is_default")]
     pub access_log: AccessLogConfig,
+    #[serde(default, skip_serializing_if = "ConsoleSettings::is_default")]
+    pub console: ConsoleSettings,
     #[serde(default)]
     pub timeouts: Timeouts,
 }

@@ -9,6 +9,7 @@ use cairn_gateway::GatewayConfig;
 use serde::Deserialize;
 
 use crate::config::access_log::AccessLogConfig;
+use crate::config::console::ConsoleSettings;
 use crate::config::file::{self, FileError};
 use crate::config::log_retention::LogRetention;
 use crate::config::tls::TlsConfig;
@@ -41,6 +42,8 @@ struct File {
     log_retention: LogRetention,
     #[serde(default)]
     access_log: AccessLogConfig,
+    #[serde(default)]
+    console: ConsoleSettings,
 }
 
 /// Settings from flags and the environment. They take precedence over the configuration file.
@@ -57,6 +60,7 @@ pub struct ServerOverrides {
     pub tls: Option<TlsConfig>,
     pub log_retention: LogRetention,
     pub access_log: AccessLogConfig,
+    pub console: ConsoleSettings,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -82,6 +86,7 @@ pub struct ServerConfig {
     pub tls: Option<TlsConfig>,
     pub log_retention: LogRetention,
     pub access_log: AccessLogConfig,
+    pub console: ConsoleSettings,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -125,6 +130,7 @@ impl ServerConfig {
             tls: overrides.tls.clone().or(file.tls),
             log_retention: overrides.log_retention.or(file.log_retention),
             access_log: overrides.access_log.clone().or(file.access_log),
+            console: overrides.console.clone().or(file.console),
         })
     }
 }

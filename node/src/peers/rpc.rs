@@ -42,6 +42,9 @@ pub const MASTER_KEYS: Method = Method(20);
 /// Returns the new records in a node's trace buffer.
 pub const TRACE: Method = Method(21);
 
+/// Returns a range of a node's metrics history.
+pub const METRICS_HISTORY: Method = Method(22);
+
 /// Reports a gateway's demand for rate limits.
 pub const RATE_DEMAND: Method = Method(31);
 
@@ -80,7 +83,9 @@ impl Service for ControlService {
         async move {
             match request.method {
                 REGISTER => self.registration.handle(request).await,
-                STATUS | MASTER_KEYS | DRIVE_OPERATION | UNREADABLE | TRACE => self.admin.get()?.handle(request).await,
+                STATUS | MASTER_KEYS | DRIVE_OPERATION | UNREADABLE | TRACE | METRICS_HISTORY => {
+                    self.admin.get()?.handle(request).await
+                }
                 NODE_INFO => self.node_info.handle(),
                 CLIENT_LATENCY | REPORT_DAMAGE => self.repair.get()?.handle(request).await,
                 RATE_DEMAND => self.rate_demand.get()?.handle(request).await,

@@ -1,5 +1,6 @@
 //! The limit on open files, and the part of it that clients may use.
 
+use cairn_gateway::frontend;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Raises the soft limit, which is often 1,024, to the hard limit.
@@ -12,10 +13,11 @@ pub fn raise_limit() {
 
 /// The limit on client connections, at most `wanted`. Half of the descriptors are reserved for drives and other nodes:
 /// if clients could use them all, opening a file would fail, and no new connection could be accepted to displace an old
-/// one.
-pub fn connections_max(wanted: usize) -> usize {
+/// one. The console's connections count towards the clients' half, but S3 keeps at least half of that.
+pub fn connections_max(wanted: usize, has_console: bool) -> usize {
     let limit = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
-    let allowed = limit.map_or(wanted, |limit| wanted.min(limit / 2));
+    let console = if has_console { frontend::CONNECTIONS_MAX } else { 0 };
+    let allowed = limit.map_or(wanted, |limit| wanted.min(limit / 2 - console.min(limit / 4)));
     if allowed < wanted {
         tracing::warn!(
             allowed,

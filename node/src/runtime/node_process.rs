@@ -1,8 +1,6 @@
 //! The main loop of `cairn node`: starts a cluster node, serves until shutdown, and restarts in process after a
 //! recoverable failure.
 
-use crate::config::access_log::AccessLogConfig;
-use crate::runtime::not_ready;
 use std::convert::Infallible;
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -24,11 +22,14 @@ use cairn_journal::files::real::RealFs;
 use cairn_lsm::{BTreeMemtableFactory, MemtableFactory, SledMemtableFactory};
 use cairn_metadata::SessionPolicy;
 use cairn_repair::RepairConfig;
+use futures::future::join;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
 use tokio::net::unix::pipe;
 
+use crate::config::access_log::AccessLogConfig;
 use crate::config::cluster_file::{ClusterFile, ClusterFileError};
+use crate::config::console::ConsoleSettings;
 use crate::config::credentials::Credentials;
 use crate::config::master_keys;
 use crate::config::node::{NodeConfig, Role, Timeouts};
@@ -37,17 +38,19 @@ use crate::config::peer_secrets::OutdatedSecret;
 use crate::config::peers_file;
 use crate::config::state_dir::{RunningNode, ignore_disk_full, nodes_path, record_node};
 use crate::config::tls::{self, TlsConfig};
-use crate::console;
 use crate::environment::Environment;
 use crate::fault_injection::clock_skew::SkewedClock;
 use crate::metrics;
 use crate::peers::secret_manager::PeerSecretManager;
 use crate::peers::{GOSSIP_INTERVAL, MembershipProtocol};
 use crate::runtime::NodeRuntime;
+use crate::runtime::console::{ConsoleListener, ConsoleServer, OtherAddresses};
 use crate::runtime::member::{MemberOptions, Roles};
+use crate::runtime::not_ready;
 use crate::runtime::restart::{self, RestartPolicy};
 use crate::runtime::standalone::ShutdownSignal;
 use crate::runtime::startup::Startup;
+use crate::terminal;
 
 /// How long to retry an address that is in use, and the delay between attempts.
 const BIND_TIMEOUT: Duration = Duration::from_secs(5);
@@ -63,6 +66,8 @@ pub struct NodeOptions {
     pub master_keys: Option<PathBuf>,
     /// Overrides `access_log` in the configuration file.
     pub access_log: AccessLogConfig,
+    /// Overrides `console` in the configuration file.
+    pub console: ConsoleSettings,
     /// Bootstraps the cluster if neither this node nor any seed is a member yet.
     pub form: bool,
     /// For tests: seconds to add to the wall clock.
@@ -94,6 +99,8 @@ pub async fn run(args: NodeOptions) -> anyhow::Result<()> {
     let mut listener = listen(config.s3.filter(|_| config.has_role(Role::Gateway)), "serve S3").await?;
     let s3 = listener.as_ref().map(TcpListener::local_addr).transpose()?;
     let metrics_listener = listen(config.metrics, "serve metrics").await?;
+    let others = OtherAddresses { s3: config.s3.zip(s3), peer: Some(config.listen) };
+    let mut console = ConsoleListener::bind(&args.console.clone().or(config.console.clone()), others, bind).await?;
     let env = Environment {
         files: Arc::new(RealFs),
         memtables: memtables(&config)?,
@@ -120,7 +127,11 @@ pub async fn run(args: NodeOptions) -> anyhow::Result<()> {
     let mut form = args.form;
     let mut input = pin!(stdin_closed(args.exit_on_stdin_close));
     loop {
-        let gateway = GatewayConfig { master_keys: master_keys.clone(), ..gateway_config(&config, tls.clone()) };
+        let gateway = GatewayConfig {
+            master_keys: master_keys.clone(),
+            console: console.as_ref().map(|console| console.public_address(tls.is_some())),
+            ..gateway_config(&config, tls.clone())
+        };
         let gateway = config.access_log.apply(access_log.as_ref(), gateway);
         let options = MemberOptions {
             state_machine_version: args.state_machine_version,
@@ -140,19 +151,21 @@ pub async fn run(args: NodeOptions) -> anyhow::Result<()> {
             result = &mut input => return Ok(result?),
             () = keys.outdated() => return Err(OutdatedSecret.into()),
             runtime = starting => runtime?,
-            never = serve_not_ready(listener.as_ref(), tls.clone(), startup) => match never {},
+            never = serve_not_ready(listener.as_ref(), tls.clone(), startup.clone()) => match never {},
+            never = serve_not_ready(console.as_ref().map(|it| &it.listener), tls.clone(), startup) => match never {},
         };
         drop(printing);
         let _peers =
             config.state.clone().zip(runtime.members()).map(|(dir, members)| peers_file::maintain(dir, members));
         // Record the address before serving: a client that gets a response may run a command next.
-        announce_ready(&config, &runtime, s3)?;
+        announce_ready(&config, &runtime, s3, console.as_ref())?;
         let serving =
             listener.as_ref().map(restart::duplicate_listener).transpose()?.map(|listener| runtime.serve(listener));
+        let console_server = console.as_ref().map(|console| console.serve(&runtime)).transpose()?;
 
         let (result, failure, aborted) = {
-            let mut metrics_server =
-                pin!(metrics::listener::serve_if_enabled(metrics_listener.as_ref(), runtime.metrics()));
+            let metrics = runtime.metrics(console_server.as_ref());
+            let mut metrics_server = pin!(metrics::listener::serve_if_enabled(metrics_listener.as_ref(), metrics));
             let (result, failure): (anyhow::Result<()>, _) = tokio::select! {
                 () = signals.received() => (Ok(()), None),
                 result = &mut input => (result.context("standard input"), None),
@@ -160,20 +173,22 @@ pub async fn run(args: NodeOptions) -> anyhow::Result<()> {
                 failure = runtime.failed() => (Ok(()), Some(failure)),
                 removed = runtime.removed() => (Ok(()), Some(removed)),
                 never = runtime.keep_root_key_saved(config.state.as_deref()) => match never {},
+                never = runtime.record_metrics_history(config.state.as_deref()) => match never {},
                 never = &mut metrics_server => match never {},
             };
             if failure.is_none() {
-                // Close the socket, so that new connections are refused instead of queued.
-                listener = None;
+                // Close the sockets, so that new connections are refused instead of queued.
+                (listener, console) = (None, None);
             }
+            let shutdown = runtime.begin_shutdown(serving, failure.is_none(), signals.received());
             let aborted = tokio::select! {
-                aborted = runtime.begin_shutdown(serving, failure.is_none(), signals.received()) => aborted,
+                (aborted, ()) = join(shutdown, ConsoleServer::stop(console_server)) => aborted,
                 never = &mut metrics_server => match never {},
             };
             (result, failure, aborted)
         };
         if aborted > 0 {
-            console::notice(format_args!("closed {aborted} connections whose requests did not finish in time"));
+            terminal::notice(format_args!("closed {aborted} connections whose requests did not finish in time"));
         }
         let Some(cause) = failure else {
             let stopped = runtime.stop().await;
@@ -184,7 +199,7 @@ pub async fn run(args: NodeOptions) -> anyhow::Result<()> {
         if !restart::stopped_completely(runtime.stop()).await || !restart_policy.should_restart(&cause) {
             return Err(cause.into());
         }
-        console::notice(format_args!("{cause}; restarting with the working drives"));
+        terminal::notice(format_args!("{cause}; restarting with the working drives"));
     }
 }
 
@@ -297,7 +312,12 @@ fn repair_config(timeouts: &Timeouts) -> RepairConfig {
 }
 
 /// Records the node in the state directory and prints that it is ready.
-fn announce_ready(config: &NodeConfig, runtime: &NodeRuntime, s3: Option<SocketAddr>) -> anyhow::Result<()> {
+fn announce_ready(
+    config: &NodeConfig,
+    runtime: &NodeRuntime,
+    s3: Option<SocketAddr>,
+    console: Option<&ConsoleListener>,
+) -> anyhow::Result<()> {
     let (node, endpoint) = (runtime.node(), s3.map(|address| tls::endpoint(address, config.tls.is_some())));
     if let Some(dir) = &config.state {
         let running = RunningNode {
@@ -313,6 +333,7 @@ fn announce_ready(config: &NodeConfig, runtime: &NodeRuntime, s3: Option<SocketA
     let mut out = std::io::stdout().lock();
     // Ignore errors: the parent process may have closed the pipe.
     let written = writeln!(out, "node {node} {serves}").and_then(|()| {
+        console.iter().try_for_each(|console| writeln!(out, "{}", console.banner_line(config.tls.is_some())))?;
         runtime.notices().iter().try_for_each(|notice| writeln!(out, "  note  {notice}"))?;
         out.flush()
     });

@@ -1,5 +1,5 @@
-//! Responds with 503 while a node starts. The S3 address is bound from the beginning, and unanswered connections would
-//! make the node appear hung.
+//! Responds with 503 while a node starts. The S3 and console addresses are bound from the beginning, and unanswered
+//! connections would make the node appear hung.
 //!
 //! Once its log is open, the node also serves the diagnostics that need no quorum, because it may wait a long time for
 //! one.
@@ -133,6 +133,8 @@ fn starting(phase: &Phase) -> Response<Full<Bytes>> {
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/xml"));
     headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+    // A browser reloads the page until the console is served.
+    headers.insert(header::REFRESH, HeaderValue::from_static("2"));
     response
 }
 

@@ -18,7 +18,6 @@ use crate::config::key_files;
 use crate::config::master_keys;
 use crate::config::server::ServerConfig;
 use crate::config::tls::TlsConfig;
-use crate::console;
 use crate::drives::discovery::{self, Discovery, SkippedDir};
 use crate::drives::locked::LockedDrives;
 use crate::drives::topology::MissingDrivePolicy;
@@ -28,6 +27,7 @@ use crate::runtime::NodeRuntime;
 use crate::runtime::restart::{self, RestartPolicy, StopReason};
 use crate::runtime::root_key::RootKeySources;
 use crate::runtime::standalone::{self, Endpoints, ShutdownSignal};
+use crate::terminal;
 
 /// The options of `cairn server` that have no key in the configuration file.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ pub async fn run(mut config: ServerConfig, args: ServerOptions) -> anyhow::Resul
     let files = RealFs::shared();
     // Validate the directories and bind the address before anything is created.
     let mut discovery = discovery::discover(&*files, &config.drives, args.form)?;
-    let mut endpoints = Endpoints::bind(config.listen, config.metrics, &config.state).await?;
+    let mut endpoints = Endpoints::bind(config.listen, config.metrics, &config.console, &config.state).await?;
     endpoints.create_state_dir()?;
     let env = Environment {
         files,
@@ -70,6 +70,7 @@ pub async fn run(mut config: ServerConfig, args: ServerOptions) -> anyhow::Resul
     let gateway = GatewayConfig {
         signature_v2,
         trusted_proxies: crate::config::trusted_proxy::networks(&config.trusted_proxies),
+        console: endpoints.console.as_ref().map(|console| console.public_address(tls.is_some())),
         tls,
         drain_delay,
         master_keys,
@@ -113,7 +114,7 @@ pub async fn run(mut config: ServerConfig, args: ServerOptions) -> anyhow::Resul
         if !restart_policy.should_restart(&failed.cause) {
             return Err(failed.cause.into());
         }
-        console::notice(format_args!("{}; restarting with the working drives", failed.cause));
+        terminal::notice(format_args!("{}; restarting with the working drives", failed.cause));
         config.drives.extend(failed.added_drives);
         discovery = discovery::discover(&*env.files, &config.drives, false)?;
         locked = restart::retry_while_locked(|| LockedDrives::open_server(&env, &discovery, &cluster)).await?;

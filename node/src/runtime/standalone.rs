@@ -5,18 +5,21 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 
+use futures::future::join;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::config::console::ConsoleSettings;
 use crate::config::credentials::Credentials;
 use crate::config::key_files;
 use crate::config::state_dir::{RunningNode, ignore_disk_full, nodes_path, read_nodes, spare_nodes_path, write_nodes};
 use crate::config::tls;
-use crate::console;
 use crate::metrics;
 use crate::runtime::NodeRuntime;
+use crate::runtime::console::{ConsoleListener, ConsoleServer, OtherAddresses};
 use crate::runtime::restart::{self, Failed, StopReason};
+use crate::terminal;
 
 /// An address or the state directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -58,19 +61,36 @@ pub struct Endpoints {
     pub address: SocketAddr,
     /// The metrics listener and its address, if enabled.
     pub metrics: Option<(TcpListener, SocketAddr)>,
+    pub console: Option<ConsoleListener>,
+    /// Whether the banner has a link that logs in to the console as root. A production server must not write one to its log.
+    pub prints_login_link: bool,
     /// The state directory, which receives the root key and the address.
     pub state: PathBuf,
 }
 
 impl Endpoints {
-    /// Binds the S3 address and, if it is set, the metrics address.
-    pub async fn bind(listen: SocketAddr, metrics: Option<SocketAddr>, state: &Path) -> Result<Self, EndpointError> {
+    /// Binds the S3 address and, if they are enabled, those of the metrics and the console.
+    pub async fn bind(
+        listen: SocketAddr,
+        metrics: Option<SocketAddr>,
+        console: &ConsoleSettings,
+        state: &Path,
+    ) -> anyhow::Result<Self> {
         let (listener, address) = bind(listen).await?;
         let metrics = match metrics {
             Some(metrics) => Some(bind(metrics).await?),
             None => None,
         };
-        Ok(Self { listener: Some(listener), address, metrics, state: state.to_owned() })
+        let others = OtherAddresses { s3: Some((listen, address)), peer: None };
+        let console = ConsoleListener::bind(console, others, TcpListener::bind).await?;
+        Ok(Self {
+            listener: Some(listener),
+            address,
+            metrics,
+            console,
+            prints_login_link: false,
+            state: state.to_owned(),
+        })
     }
 
     /// Creates the state directory with mode 0700.
@@ -103,7 +123,7 @@ async fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr), Endpoint
 pub fn print_if_slow() -> AbortOnDropHandle<()> {
     AbortOnDropHandle::new(tokio::spawn(async {
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-        console::print("Cairn is starting: opening the drives and replaying the log");
+        terminal::print("Cairn is starting: opening the drives and replaying the log");
     }))
 }
 
@@ -116,7 +136,7 @@ pub async fn serve(
     drives: &str,
     warnings: &[String],
 ) -> anyhow::Result<StopReason> {
-    let Endpoints { listener, address, metrics, state } = endpoints;
+    let Endpoints { listener, address, metrics, console, prints_login_link, state } = endpoints;
     let (address, state) = (*address, state.as_path());
     if Credentials::read(state).ok().flatten().as_ref() != Some(runtime.credentials()) {
         runtime.credentials().write(state)?;
@@ -130,30 +150,43 @@ pub async fn serve(
     // Serve only after the address is recorded: a client that gets a response may run a command next.
     let serving =
         listener.as_ref().map(restart::duplicate_listener).transpose()?.map(|listener| runtime.serve(listener));
+    let console_server = console.as_ref().map(|console| console.serve(&runtime)).transpose()?;
     let metrics_endpoint = metrics.as_ref().map(|(_, address)| *address);
-    print_banner(&Banner { state, endpoint: &endpoint, address, metrics_endpoint, drives }, &runtime, warnings);
+    let banner = Banner {
+        state,
+        endpoint: &endpoint,
+        address,
+        metrics_endpoint,
+        console: console.as_ref(),
+        login_link: *prints_login_link,
+        drives,
+    };
+    print_banner(&banner, &runtime, warnings);
 
     let (failure, aborted) = {
         let metrics_endpoint = metrics.as_ref().map(|(listener, _)| listener);
-        let mut metrics_server = pin!(metrics::listener::serve_if_enabled(metrics_endpoint, runtime.metrics()));
+        let metrics = runtime.metrics(console_server.as_ref());
+        let mut metrics_server = pin!(metrics::listener::serve_if_enabled(metrics_endpoint, metrics));
         let failure = tokio::select! {
             () = signals.received() => None,
             failure = runtime.failed() => Some(failure),
             never = runtime.keep_root_key_saved(Some(state)) => match never {},
+            never = runtime.record_metrics_history(Some(state)) => match never {},
             never = &mut metrics_server => match never {},
         };
-        console::notice("waiting for running requests to finish");
+        terminal::notice("waiting for running requests to finish");
         if failure.is_none() {
-            *listener = None;
+            (*listener, *console) = (None, None);
         }
+        let shutdown = runtime.begin_shutdown(serving, failure.is_none(), signals.received());
         let aborted = tokio::select! {
-            aborted = runtime.begin_shutdown(serving, failure.is_none(), signals.received()) => aborted,
+            (aborted, ()) = join(shutdown, ConsoleServer::stop(console_server)) => aborted,
             never = &mut metrics_server => match never {},
         };
         (failure, aborted)
     };
     if aborted > 0 {
-        console::notice(format_args!("closed {aborted} connections whose requests did not finish in time"));
+        terminal::notice(format_args!("closed {aborted} connections whose requests did not finish in time"));
     }
     let added_drives = runtime.added_drives();
     match &failure {
@@ -169,39 +202,48 @@ struct Banner<'a> {
     endpoint: &'a str,
     address: SocketAddr,
     metrics_endpoint: Option<SocketAddr>,
+    console: Option<&'a ConsoleListener>,
+    login_link: bool,
     drives: &'a str,
 }
 
 fn print_banner(banner: &Banner<'_>, runtime: &NodeRuntime, warnings: &[String]) {
-    let &Banner { state, endpoint, address, metrics_endpoint, drives } = banner;
+    let &Banner { state, endpoint, address, metrics_endpoint, console, login_link, drives } = banner;
     let standard = runtime.standard_geometry();
-    console::print(format_args!("Cairn {} serves S3 on {endpoint}", env!("CARGO_PKG_VERSION")));
-    console::print(format_args!("  drives       {} {drives}", runtime.drive_count()));
-    console::print(format_args!("  coding       {standard}: any {} of them may be lost", standard.m()));
+    terminal::print(format_args!("Cairn {} serves S3 on {endpoint}", env!("CARGO_PKG_VERSION")));
+    terminal::print(format_args!("  drives       {} {drives}", runtime.drive_count()));
+    terminal::print(format_args!("  coding       {standard}: any {} of them may be lost", standard.m()));
     if let Some(metrics_endpoint) = metrics_endpoint {
-        console::print(format_args!("  metrics      http://{metrics_endpoint}/metrics"));
+        terminal::print(format_args!("  metrics      http://{metrics_endpoint}/metrics"));
+    }
+    if let Some(console) = console {
+        terminal::print(console.banner_line(runtime.gateway().tls().is_some()));
+        if login_link {
+            let link = console.root_link(runtime).unwrap_or_else(|error| format!("unavailable: {error}"));
+            terminal::print(format_args!("  login link   {link}"));
+        }
     }
     let key = runtime.credentials();
     if std::io::stdout().is_terminal() {
-        console::print(format_args!("  access key   {}", key.access_key));
-        console::print(format_args!("  secret key   {}", key.secret_key));
+        terminal::print(format_args!("  access key   {}", key.access_key));
+        terminal::print(format_args!("  secret key   {}", key.secret_key));
     } else {
-        console::print(format_args!("  credentials  {}", Credentials::path_in(state).display()));
+        terminal::print(format_args!("  credentials  {}", Credentials::path_in(state).display()));
     }
     for notice in runtime.notices().iter().chain(warnings) {
-        console::print(format_args!("  note         {notice}"));
+        terminal::print(format_args!("  note         {notice}"));
     }
     if !address.ip().is_loopback() && runtime.gateway().tls().is_none() {
-        console::print(format_args!(
+        terminal::print(format_args!(
             "  WARNING      {address} is not loopback and there is no TLS: traffic can be read on the network"
         ));
     }
-    console::print("");
-    console::print(format_args!("eval \"$(cairn env --dir {})\"", state.display()));
-    console::print(format_args!("aws --endpoint-url {endpoint} --region us-east-1 s3 mb s3://stones"));
-    console::print(format_args!("aws --endpoint-url {endpoint} --region us-east-1 s3 cp README.md s3://stones/"));
-    console::print("");
-    console::print(format_args!(
+    terminal::print("");
+    terminal::print(format_args!("eval \"$(cairn env --dir {})\"", state.display()));
+    terminal::print(format_args!("aws --endpoint-url {endpoint} --region us-east-1 s3 mb s3://stones"));
+    terminal::print(format_args!("aws --endpoint-url {endpoint} --region us-east-1 s3 cp README.md s3://stones/"));
+    terminal::print("");
+    terminal::print(format_args!(
         "Press Ctrl-C to stop. Run `cairn status --dir {}` to check redundancy.",
         state.display()
     ));

@@ -8,9 +8,9 @@ use cairn_iam::SecretCipher;
 use cairn_metadata::MetadataNode;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::console;
 use crate::drives::local::LocalDrives;
 use crate::peers::view::ClusterView;
+use crate::terminal;
 
 /// How often the phase is checked for a message.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -82,7 +82,7 @@ impl Startup {
                 checks = if message == previous { (checks + 1) % REPEAT_CHECKS } else { 1 };
                 previous = message;
                 if checks == SLOW_CHECKS {
-                    console::notice(message);
+                    terminal::notice(message);
                 }
             }
         }))

@@ -19,8 +19,8 @@ use crate::config::node::NodeConfig;
 use crate::config::state_dir::{CLUSTER_FILE, NODE_FILE};
 use crate::drives::discovery::{self, DiscoveryError};
 use crate::drives::raft_identity::FIRST_VOTER;
-use crate::format::counted;
 use crate::setup::{self, CreatedFile, NodeSetup, SetupOptions};
+use cairn_admin_api::format::counted;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConversionError {

@@ -20,8 +20,8 @@ use crate::config::log_retention::LogRetention;
 use crate::drives::locked::LockedDrives;
 use crate::drives::raft_identity::FIRST_VOTER;
 use crate::environment::Environment;
-use crate::format::counted;
 use crate::setup::{self, CreatedFile, NodeDir, NodeSetup, SetupError, SetupOptions};
+use cairn_admin_api::format::counted;
 
 /// Creates the node. It can be repeated after an interruption.
 pub fn run(options: &SetupOptions, drives: &[PathBuf]) -> Result<NodeSetup, SetupError> {

@@ -17,9 +17,9 @@ use crate::config::join_token::{JoinToken, SEEDS_MAX};
 use crate::config::node::NodeConfig;
 use crate::config::node_tls;
 use crate::config::state_dir::NODE_FILE;
-use crate::format::counted;
 use crate::peers::node_info::{self, NodeInfoResponse};
 use crate::setup::{self, CreatedFile, NodeDir, NodeSetup, SetupError, SetupOptions};
+use cairn_admin_api::format::counted;
 
 /// Creates the node's files. It can be repeated after an interruption.
 pub async fn run(options: &SetupOptions, drives: &[PathBuf], token: JoinToken) -> Result<NodeSetup, SetupError> {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use cairn_admin_api::api::identity::{Identity, Key, NewKey, Summary};
 use cairn_admin_api::client::signature::REGION;
+use cairn_admin_api::format::timestamp;
 use cairn_core::WallTime;
-use cairn_node::format::timestamp;
 
 use crate::commands::env::exports;
 use crate::output::{self, Table, Text, or_dash};
@@ -31,14 +31,9 @@ pub fn keys(keys: &[Key]) -> String {
     }
     let mut table = Table::new(&["ACCESS KEY", "USER", "STATUS", "CREATED", "EXPIRES", "LAST USED"]);
     for key in keys {
-        let status = match key {
-            Key { undecryptable: true, .. } => "undecryptable",
-            Key { expired: true, .. } => "expired",
-            Key { active: false, .. } => "disabled",
-            _ => "active",
-        };
         let [created, expires, used] = [Some(key.created_ms), key.expires_ms, key.last_used_ms].map(time);
-        table.row(&[&key.access_key, key.user.as_deref().unwrap_or("(root)"), status, &created, &expires, &used]);
+        let user = key.user.as_deref().unwrap_or("(root)");
+        table.row(&[&key.access_key, user, key.status(), &created, &expires, &used]);
     }
     table.render()
 }

@@ -1,9 +1,10 @@
 //! The lines of `cairn status` that count degraded objects. They are omitted while nothing is degraded.
 
 use cairn_admin_api::api::status::DegradedObjects;
-use cairn_node::format::counted_phrase;
+use cairn_admin_api::format::counted_phrase;
 
-use crate::output::{Text, duration};
+use crate::output::Text;
+use cairn_admin_api::format::duration;
 
 pub fn render(degraded: &DegradedObjects, now_ms: u64) -> String {
     let Some(since_ms) = degraded.since_ms else { return String::new() };

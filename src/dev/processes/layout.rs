@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use cairn_core::entropy::SystemEntropy;
 use cairn_journal::files::real::RealFs;
 use cairn_node::config::access_log::AccessLogConfig;
+use cairn_node::config::console::{self, ConsoleListen, ConsoleSettings};
 use cairn_storage_node::{DirError, DirState, DriveDir};
 
 use crate::dev::processes::ports::Port;
@@ -40,7 +41,7 @@ pub enum LayoutError {
     /// `--processes` differs from the existing number of nodes.
     #[error("{dir} was created for {existing} processes; --processes {requested} cannot change that")]
     ProcessCountMismatch { dir: PathBuf, existing: u16, requested: u16 },
-    #[error("cannot serve S3 on {address}: {source}")]
+    #[error("cannot listen on {address}: {source}")]
     Port { address: SocketAddr, source: std::io::Error },
     #[error("{0} is in use by another `cairn dev`: stop that process first")]
     Locked(PathBuf),
@@ -65,6 +66,7 @@ pub struct NodeSpec {
     pub number: u16,
     pub config: PathBuf,
     pub s3: SocketAddr,
+    pub console: Option<SocketAddr>,
 }
 
 impl NodeSpec {
@@ -80,7 +82,7 @@ pub struct Layout {
     nodes: Vec<NodeSpec>,
     credentials: Credentials,
     bootstrapped: bool,
-    _ports: [Vec<Port>; 2],
+    _ports: [Vec<Port>; 3],
     /// Held until the last node has exited. Two supervisors would stop each other's nodes.
     _lock: File,
 }
@@ -113,7 +115,13 @@ fn lock(dir: &Path) -> Result<File, LayoutError> {
 
 impl Layout {
     /// Creates any missing files, and assigns free addresses to the nodes.
-    pub fn prepare(dir: &Path, requested: u16, listen: SocketAddr, flags: NodeFlags) -> Result<Self, LayoutError> {
+    pub fn prepare(
+        dir: &Path,
+        requested: u16,
+        listen: SocketAddr,
+        console: &ConsoleSettings,
+        flags: NodeFlags,
+    ) -> Result<Self, LayoutError> {
         let dir = std::path::absolute(dir).map_err(|source| LayoutError::File { path: dir.to_owned(), source })?;
         let dir = &*dir;
         if dir.join("drive-1").exists() {
@@ -135,6 +143,9 @@ impl Layout {
         create_directory(dir)?;
         let lock = lock(dir)?;
         let s3 = Port::consecutive(listen, requested)?;
+        let peer_ports: Vec<Port> =
+            (1..=requested).map(|number| peer_port(dir, number, listen.ip())).collect::<Result<_, _>>()?;
+        let consoles = console_ports(console, listen, requested)?;
         // With no drive yet, an existing file is that of an interrupted first start.
         if !identities.is_empty() || !cluster_path(dir).exists() {
             key_files::load_or_create_cluster_file(dir, identities, &SystemEntropy)?;
@@ -147,19 +158,22 @@ impl Layout {
         };
         credentials.write(dir)?;
         master_keys::create_if_missing(dir, &*SystemEntropy::shared())?;
-        let peer_ports: Vec<Port> =
-            (1..=requested).map(|number| peer_port(dir, number, listen.ip())).collect::<Result<_, _>>()?;
         let mut nodes = Vec::new();
         for number in 1..=requested {
             let at = usize::from(number) - 1;
-            let spec = NodeSpec { number, config: node_dir(dir, number).join("node.toml"), s3: s3[at].address };
+            let spec = NodeSpec {
+                number,
+                config: node_dir(dir, number).join("node.toml"),
+                s3: s3[at].address,
+                console: consoles.get(at).map(|port| port.address),
+            };
             create_directory(&node_dir(dir, number))?;
-            write_config(&spec, &peer_ports, flags)?;
+            write_config(&spec, &peer_ports, console, flags)?;
             nodes.push(spec);
         }
         // If any node has a member record, the cluster exists.
         let bootstrapped = (1..=requested).any(|number| drive_dir(dir, number).join("member.json").exists());
-        Ok(Self { nodes, credentials, bootstrapped, _ports: [s3, peer_ports], _lock: lock })
+        Ok(Self { nodes, credentials, bootstrapped, _ports: [s3, consoles, peer_ports], _lock: lock })
     }
 
     /// The nodes, in order.
@@ -189,6 +203,19 @@ fn create_directory(dir: &Path) -> Result<(), LayoutError> {
     created.map_err(|source| LayoutError::File { path: dir.to_owned(), source })
 }
 
+/// One port for the console of each node, or none.
+fn console_ports(settings: &ConsoleSettings, s3: SocketAddr, count: u16) -> Result<Vec<Port>, LayoutError> {
+    let default = || anyhow::Ok(Port::consecutive(console::default_address(s3)?, count)?);
+    match settings.listen {
+        Some(ConsoleListen::Off) => Ok(Vec::new()),
+        Some(ConsoleListen::At(first)) => Port::consecutive(first, count),
+        None => Ok(default().unwrap_or_else(|error| {
+            crate::output::notice(console::default_address_warning(error));
+            Vec::new()
+        })),
+    }
+}
+
 /// The peer address of a node: the previous one if it is still free.
 fn peer_port(dir: &Path, number: u16, ip: IpAddr) -> Result<Port, LayoutError> {
     let path = node_dir(dir, number).join("node.toml");
@@ -199,11 +226,17 @@ fn peer_port(dir: &Path, number: u16, ip: IpAddr) -> Result<Port, LayoutError> {
 fn write_config(
     spec: &NodeSpec,
     peer_ports: &[Port],
+    console: &ConsoleSettings,
     (signature_v2, log_retention): NodeFlags,
 ) -> Result<(), LayoutError> {
     let config = NodeConfig {
         log_retention,
         access_log: AccessLogConfig::default(),
+        console: ConsoleSettings {
+            listen: Some(spec.console.map_or(ConsoleListen::Off, ConsoleListen::At)),
+            url: console.url.clone().filter(|_| spec.number == 1),
+            s3_url: console.s3_url.clone(),
+        },
         cluster: PathBuf::from("../cluster.json"),
         drives: vec![PathBuf::from(format!("drive-{}", spec.number))],
         listen: peer_ports[usize::from(spec.number) - 1].address,
@@ -234,13 +267,16 @@ mod tests {
     use super::*;
     use cairn_node::config::cluster_file::ClusterFile;
 
-    const ANY: &str = "127.0.0.1:0";
+    fn prepare(dir: &Path, nodes: u16) -> Result<Layout, LayoutError> {
+        let (any, flags) = ("127.0.0.1:0".parse().unwrap(), (true, LogRetention::default()));
+        Layout::prepare(dir, nodes, any, &ConsoleSettings::default(), flags)
+    }
 
     #[test]
     fn layout_is_created_once_and_reused() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(existing_node_count(dir.path()), None);
-        let existing = Layout::prepare(dir.path(), 3, ANY.parse().unwrap(), (true, LogRetention::default())).unwrap();
+        let existing = prepare(dir.path(), 3).unwrap();
         assert_eq!(existing_node_count(dir.path()), Some(3));
         assert!(existing.bootstraps(existing.node(1)) && !existing.bootstraps(existing.node(2)));
         let ports: Vec<u16> = existing.nodes().iter().map(|spec| spec.s3.port()).collect();
@@ -250,7 +286,7 @@ mod tests {
         let (again, existing) = {
             let known = existing.credentials().clone();
             drop(existing);
-            (Layout::prepare(dir.path(), 3, ANY.parse().unwrap(), (true, LogRetention::default())).unwrap(), known)
+            (prepare(dir.path(), 3).unwrap(), known)
         };
         let after = NodeConfig::read(&again.node(2).config).unwrap();
         assert_eq!((after.listen, &after.seeds), (before.listen, &before.seeds));
@@ -261,17 +297,14 @@ mod tests {
     #[test]
     fn locked_or_mismatched_directory_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let held = Layout::prepare(dir.path(), 3, ANY.parse().unwrap(), (true, LogRetention::default())).unwrap();
-        let again = Layout::prepare(dir.path(), 3, ANY.parse().unwrap(), (true, LogRetention::default()));
+        let held = prepare(dir.path(), 3).unwrap();
+        let again = prepare(dir.path(), 3);
         assert!(matches!(again, Err(LayoutError::Locked(_))));
         drop(held);
-        let other = Layout::prepare(dir.path(), 4, ANY.parse().unwrap(), (true, LogRetention::default()));
+        let other = prepare(dir.path(), 4);
         assert!(matches!(other, Err(LayoutError::ProcessCountMismatch { existing: 3, requested: 4, .. })));
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("drive-1")).unwrap();
-        assert!(matches!(
-            Layout::prepare(dir.path(), 3, ANY.parse().unwrap(), (true, LogRetention::default())),
-            Err(LayoutError::SingleProcess(_))
-        ));
+        assert!(matches!(prepare(dir.path(), 3), Err(LayoutError::SingleProcess(_))));
     }
 }

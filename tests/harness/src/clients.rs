@@ -22,14 +22,15 @@ impl Clients {
                     crate::skip("CAIRN_NO_CLIENTS=1 excludes the tests with aws-cli and boto3");
                     return None;
                 }
-                Some(Self::install(&target.join("clients")).unwrap_or_else(|what| {
+                Some(Self::install(&target.join("clients"), REQUIREMENTS).unwrap_or_else(|what| {
                     panic!("real clients cannot be installed (CAIRN_NO_CLIENTS=1 skips them): {what}")
                 }))
             })
             .as_ref()
     }
 
-    fn install(dir: &Path) -> Result<Self, String> {
+    /// Creates a virtual environment in `dir`, unless it already has these requirements.
+    pub fn install(dir: &Path, requirements: &str) -> Result<Self, String> {
         let stringify = |error: std::io::Error| error.to_string();
         fs::create_dir_all(dir).map_err(stringify)?;
         // The lock serializes installations by concurrent test binaries.
@@ -37,14 +38,14 @@ impl Clients {
         lock.lock().map_err(stringify)?;
         let clients = Self { bin: dir.join("venv/bin") };
         let stamp = dir.join("installed.txt");
-        if fs::read_to_string(&stamp).is_ok_and(|installed| installed == REQUIREMENTS) {
+        if fs::read_to_string(&stamp).is_ok_and(|installed| installed == requirements) {
             return Ok(clients);
         }
         let wanted = dir.join("requirements.txt");
-        fs::write(&wanted, REQUIREMENTS).map_err(stringify)?;
+        fs::write(&wanted, requirements).map_err(stringify)?;
         run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(dir.join("venv")))?;
         run(Command::new(clients.bin.join("python")).args(["-m", "pip", "install", "--quiet", "-r"]).arg(&wanted))?;
-        fs::write(&stamp, REQUIREMENTS).map_err(stringify)?;
+        fs::write(&stamp, requirements).map_err(stringify)?;
         Ok(clients)
     }
 

@@ -10,6 +10,10 @@ use serde::Deserializer;
 pub struct ListBucketsRequest {
     /// The `next` value of the previous page.
     pub after: Option<String>,
+    /// Instead of `after`: the page begins with the bucket of this name, or else with the next one.
+    pub from: Option<String>,
+    /// The most buckets to return; by default and at most 1000.
+    pub limit: Option<usize>,
 }
 
 /// A page of buckets, ordered by name.

@@ -235,3 +235,12 @@ pub struct PhysicalDisk {
     /// Its size.
     pub bytes: Option<u64>,
 }
+
+impl PhysicalDisk {
+    /// Its name, model, serial number and size, on one line.
+    pub fn summary(&self) -> String {
+        let serial = format!("serial {}", self.serial.as_deref().unwrap_or("unknown"));
+        let parts = [Some(self.name.clone()), self.model.clone(), Some(serial), self.bytes.map(crate::format::bytes)];
+        parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+    }
+}

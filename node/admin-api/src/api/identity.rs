@@ -175,6 +175,10 @@ pub enum Change {
         /// What the grant allows.
         access: BucketAccess,
     },
+    /// Adds an inline policy to a user, group or role, or replaces the one with the same name.
+    PutInline(InlinePolicy),
+    /// Deletes the inline policy with this name.
+    DeleteInline(String),
     /// Attaches the policy with this name or ARN to a user, group or role.
     Attach(String),
     /// Detaches the policy with this name or ARN.
@@ -302,6 +306,18 @@ pub struct Key {
     pub expires_ms: Option<u64>,
     /// When it was last used. This is recorded at most once an hour.
     pub last_used_ms: Option<u64>,
+}
+
+impl Key {
+    /// `active`, or in one word why the key is refused.
+    pub fn status(&self) -> &'static str {
+        match self {
+            Self { undecryptable: true, .. } => "undecryptable",
+            Self { expired: true, .. } => "expired",
+            Self { active: false, .. } => "disabled",
+            _ => "active",
+        }
+    }
 }
 
 /// Selects a page of access keys: by default, of the account's root and of all its users.

@@ -62,6 +62,13 @@ pub struct LogChange {
     pub refusal: Option<String>,
 }
 
+impl LogChange {
+    /// The access key of the request, or else the session that proposed it, or else `cairn`.
+    pub fn principal(&self) -> &str {
+        [&self.access_key, &self.role, &self.session].into_iter().find_map(Option::as_deref).unwrap_or("cairn")
+    }
+}
+
 /// The outcome of an operation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]

@@ -49,6 +49,11 @@ impl DriveShare {
     pub fn has_space(&self) -> bool {
         self.incoming_bytes <= self.headroom_bytes
     }
+
+    /// The size of its chunks after the rebalance.
+    pub fn bytes_after(&self) -> u64 {
+        (self.bytes + self.incoming_bytes).saturating_sub(self.outgoing_bytes)
+    }
 }
 
 impl RebalancePlan {

@@ -84,6 +84,8 @@ pub struct Job {
     pub chunks_left: u64,
     /// Their size.
     pub bytes_left: u64,
+    /// The progress since the job last had no work.
+    pub percent_done: u8,
     /// The rate over the last minute; null if there was no progress.
     pub bytes_per_second: Option<u64>,
     /// The remaining time at that rate.

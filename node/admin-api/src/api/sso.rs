@@ -131,6 +131,8 @@ pub struct PutOidcRequest {
     pub settings: OidcSettings,
     /// Sent to the issuer with the requests for its keys.
     pub bearer_token: Option<String>,
+    /// The secret of the first client id, for logins to the console. A public client has none.
+    pub client_secret: Option<String>,
     /// Whether to replace an existing provider of this issuer. Its sessions remain valid.
     #[serde(default)]
     pub replace: bool,

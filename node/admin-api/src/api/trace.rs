@@ -100,6 +100,22 @@ pub struct TraceRecord {
     pub user_agent: Option<String>,
 }
 
+impl TraceRecord {
+    /// The most readable name of the caller, if any is known.
+    pub fn caller(&self) -> Option<&str> {
+        [&self.user, &self.arn, &self.access_key].into_iter().find_map(Option::as_deref)
+    }
+
+    /// The object, bucket or identity that the request acts on, or else its path.
+    pub fn target(&self) -> String {
+        match (&self.bucket, &self.key) {
+            (Some(bucket), Some(key)) => format!("{bucket}/{key}"),
+            (Some(bucket), None) => bucket.clone(),
+            (None, _) => self.resource.as_ref().unwrap_or(&self.path).clone(),
+        }
+    }
+}
+
 /// A status such as `403`, or a class such as `5xx`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StatusFilter(core::ops::RangeInclusive<u16>);

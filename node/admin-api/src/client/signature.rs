@@ -32,10 +32,21 @@ pub fn sign(request: Request<'_>, access_key: &str, secret_key: &str, now: WallT
 /// Like [`sign`], for credentials that may have a session token.
 pub fn sign_with_token(
     request: Request<'_>,
-    (access_key, secret_key): (&str, &str),
+    key: (&str, &str),
     session_token: Option<&str>,
     now: WallTime,
 ) -> Vec<(&'static str, String)> {
+    sign_with_headers(request, &[], key, session_token, now)
+}
+
+/// Like [`sign_with_token`], and also signs and returns `extra`, whose names must be in lower case.
+pub fn sign_with_headers<'a>(
+    request: Request<'_>,
+    extra: &[(&'a str, String)],
+    (access_key, secret_key): (&str, &str),
+    session_token: Option<&str>,
+    now: WallTime,
+) -> Vec<(&'a str, String)> {
     let Request { method, host, path, query, body } = request;
     let timestamp = timestamp(now);
     let date = AmzDate::parse(&timestamp).expect("the timestamp has the SigV4 format");
@@ -44,6 +55,8 @@ pub fn sign_with_token(
     let hash = hash.as_deref().unwrap_or("UNSIGNED-PAYLOAD");
     let mut headers = vec![("host", host), ("x-amz-content-sha256", hash), ("x-amz-date", &timestamp)];
     headers.extend(session_token.map(|token| ("x-amz-security-token", token)));
+    headers.extend(extra.iter().map(|(name, value)| (*name, value.as_str())));
+    headers.sort_by_key(|(name, _)| *name);
     let names = headers.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(";");
     let query: Vec<_> = form_urlencoded::parse(query.as_bytes()).collect();
     let canonical = s3s_sigv4::create_canonical_request_with_raw_uri_path(method, path, &query, &headers, payload);
@@ -55,6 +68,34 @@ pub fn sign_with_token(
         date.fmt_date()
     );
     headers.iter().map(|(name, value)| (*name, (*value).to_owned())).chain([("authorization", authorization)]).collect()
+}
+
+/// Returns the query string of a presigned URL that is valid for `seconds`. It includes the request's own query.
+pub fn presign(
+    Request { method, host, path, query, .. }: Request<'_>,
+    (access_key, secret_key): (&str, &str),
+    session_token: Option<&str>,
+    now: WallTime,
+    seconds: u64,
+) -> String {
+    let timestamp = timestamp(now);
+    let date = AmzDate::parse(&timestamp).expect("the timestamp has the SigV4 format");
+    let mut pairs: Vec<(String, String)> = form_urlencoded::parse(query.as_bytes()).into_owned().collect();
+    let signed = [
+        ("X-Amz-Algorithm", "AWS4-HMAC-SHA256".to_owned()),
+        ("X-Amz-Credential", format!("{access_key}/{}/{REGION}/s3/aws4_request", date.fmt_date())),
+        ("X-Amz-Date", timestamp.clone()),
+        ("X-Amz-Expires", seconds.to_string()),
+        ("X-Amz-SignedHeaders", "host".to_owned()),
+    ];
+    let token = session_token.map(|token| ("X-Amz-Security-Token", token.to_owned()));
+    pairs.extend(signed.into_iter().chain(token).map(|(name, value)| (name.to_owned(), value)));
+    let canonical =
+        s3s_sigv4::create_presigned_canonical_request_with_raw_uri_path(method, path, &pairs, [("host", host)]);
+    let string_to_sign = s3s_sigv4::create_string_to_sign(&canonical, &date, REGION, "s3");
+    let signature = s3s_sigv4::calculate_signature(&string_to_sign, secret_key, &date, REGION, "s3");
+    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish().replace('+', "%20");
+    format!("{query}&X-Amz-Signature={signature}")
 }
 
 /// Formats a time as in `20261121T120000Z`.

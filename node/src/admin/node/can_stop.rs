@@ -27,9 +27,9 @@ use futures::future::join_all;
 use crate::admin::error::Result;
 use crate::admin::status::StatusService;
 use crate::drives::names::Names;
-use crate::format::{counted, counted_phrase};
 use crate::peers::node_info;
 use crate::peers::view::ClusterView;
+use cairn_admin_api::format::{counted, counted_phrase};
 
 /// The number of stripes that one blocking task examines, in a few milliseconds.
 const STEP_STRIPES: usize = 4096;

@@ -25,7 +25,7 @@ use cairn_state_machine::{RowError, RowSource};
 use super::{capacity, degraded, engine};
 use crate::admin::quarantine;
 use crate::drives::names::Names;
-use crate::format::{counted, counted_phrase};
+use cairn_admin_api::format::{counted, counted_phrase};
 
 /// The inputs of the status other than the rows.
 pub(super) struct Sources<'a> {
@@ -239,6 +239,7 @@ fn job(job: jobs::Job, paused: bool) -> Job {
         bytes_done,
         chunks_left,
         bytes_left,
+        percent_done,
         bytes_per_second,
         seconds_left,
         wait_reason: waits,
@@ -259,7 +260,17 @@ fn job(job: jobs::Job, paused: bool) -> Job {
     } else {
         waits.filter(|reason| reason != jobs::PAUSED)
     };
-    Job { kind, chunks_done, bytes_done, chunks_left, bytes_left, bytes_per_second, seconds_left, blocked_by }
+    Job {
+        kind,
+        chunks_done,
+        bytes_done,
+        chunks_left,
+        bytes_left,
+        percent_done,
+        bytes_per_second,
+        seconds_left,
+        blocked_by,
+    }
 }
 
 fn repair(rows: &impl RowSource, progress: RepairProgress, sources: &Sources<'_>) -> Result<RepairStatus, RowError> {

@@ -1,7 +1,7 @@
-//! Describes full and nearly full drives, for `cairn status` and `cairn doctor`.
+//! Describes full and nearly full drives, for `cairn status`, `cairn doctor` and the console.
 
-use cairn_admin_api::api::status::{Capacity, DriveCapacity, Fullness};
-use cairn_node::format::bytes;
+use crate::api::status::{Capacity, DriveCapacity, Fullness};
+use crate::format::bytes;
 
 /// The first line of `cairn status`, given its statement about redundancy.
 pub fn headline(capacity: &Capacity, redundancy: &str) -> String {

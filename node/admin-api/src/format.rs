@@ -1,5 +1,12 @@
 //! Formatting of sizes, counts and names in messages for operators.
 
+pub mod advice;
+pub mod capacity;
+pub mod duration;
+pub mod jobs;
+pub mod safety;
+pub mod traffic;
+
 use cairn_core::WallTime;
 use time::UtcDateTime;
 use time::macros::format_description;
@@ -18,7 +25,8 @@ pub fn bytes(count: u64) -> String {
 
 /// Formats a count with a noun: `1 drive`, `2 drives`, `3 copies`.
 pub fn counted(count: impl ToString, one: &str) -> String {
-    match (count.to_string().as_str(), one.strip_suffix('y')) {
+    let stem = one.strip_suffix('y').filter(|stem| !stem.ends_with(['a', 'e', 'o', 'u']));
+    match (count.to_string().as_str(), stem) {
         ("1", _) => format!("1 {one}"),
         (count, Some(stem)) => format!("{count} {stem}ies"),
         (count, None) => format!("{count} {one}s"),

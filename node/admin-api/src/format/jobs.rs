@@ -1,9 +1,7 @@
 //! Describes repair jobs.
 
-use cairn_admin_api::api::repair::{Job, JobKind};
-use cairn_node::format::{bytes, counted};
-
-use super::duration;
+use crate::api::repair::{Job, JobKind};
+use crate::format::{bytes, counted, duration};
 
 /// The jobs that have work left, except garbage collection, which normally waits for the next checkpoint.
 pub fn active(jobs: &[Job]) -> impl Iterator<Item = &Job> {
@@ -25,6 +23,11 @@ pub fn name(kind: JobKind) -> String {
 
 /// For example, `drain: 120 chunks left (1.2 GiB), 80.0 MiB/s, about 15 s`.
 pub fn summary(job: &Job) -> String {
+    format!("{}: {}", name(job.kind), remaining(job))
+}
+
+/// The summary without the name.
+pub fn remaining(job: &Job) -> String {
     let unit = match job.kind {
         JobKind::Rebuild | JobKind::Drain | JobKind::Rebalance | JobKind::Collect => "chunk",
         JobKind::Recode | JobKind::Compact => "stripe",
@@ -36,7 +39,7 @@ pub fn summary(job: &Job) -> String {
         (None, Some(rate), Some(seconds)) => format!(", {}/s, {}", bytes(rate), duration::estimate(seconds)),
         _ => String::new(),
     };
-    format!("{}: {} left ({}){estimate_text}", name(job.kind), counted(job.chunks_left, unit), bytes(job.bytes_left))
+    format!("{} left ({}){estimate_text}", counted(job.chunks_left, unit), bytes(job.bytes_left))
 }
 
 #[cfg(test)]
@@ -51,6 +54,7 @@ mod tests {
             bytes_done: 3 << 20,
             chunks_left: 120,
             bytes_left: 120 << 20,
+            percent_done: 2,
             bytes_per_second: Some(8 << 20),
             seconds_left: Some(15),
             blocked_by: None,

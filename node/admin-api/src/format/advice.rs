@@ -1,8 +1,12 @@
-//! What an operator can do about each problem in a status.
+//! The warnings that a status gives rise to, and what an operator can do about each problem in it.
 
-use cairn_admin_api::api::drive::{Drive, DriveState};
-use cairn_admin_api::api::node::{Liveness, Node};
-use cairn_admin_api::api::status::{ClusterStatus, ExcludedDrive};
+use std::collections::BTreeMap;
+
+use crate::api::drive::{Drive, DriveState};
+use crate::api::node::{Liveness, Node};
+use crate::api::quarantine::Quarantine;
+use crate::api::status::{ClusterStatus, ExcludedDrive};
+use crate::format::{bytes, counted};
 
 /// The remedies, causes before consequences.
 pub fn remedies(status: &ClusterStatus) -> Vec<String> {
@@ -63,4 +67,53 @@ fn for_drive(drive: &Drive, excluded: Option<&ExcludedDrive>) -> String {
             "Check the disk of {name} (`cairn drive identify {name}`, `dmesg`), and restart its server if the cause is gone. Otherwise {replace}."
         ),
     }
+}
+
+/// One warning for each drive in use that has returned damaged chunks.
+pub fn damage_warnings(status: &ClusterStatus) -> impl Iterator<Item = String> {
+    status.drives.iter().filter(|drive| drive.damaged_chunks > 0 && drive.state != DriveState::Lost).map(|drive| {
+        let (name, chunks) = (&drive.label, counted(drive.damaged_chunks, "damaged chunk"));
+        format!(
+            "{name} returned {chunks}: check the disk and consider replacing it (`cairn drive add DIR`, then `cairn drive drain {name}`)"
+        )
+    })
+}
+
+/// Weaknesses of the drives that are not failures.
+pub fn drive_advice(status: &ClusterStatus) -> Vec<String> {
+    let mut advice = Vec::new();
+    let drives: Vec<&Drive> = status.drives.iter().filter(|drive| drive.state != DriveState::Lost).collect();
+    let mut by_device: BTreeMap<(&str, u64), Vec<&Drive>> = BTreeMap::new();
+    for drive in &drives {
+        if let Some(device) = drive.device {
+            by_device.entry((&drive.node, device)).or_default().push(drive);
+        }
+    }
+    for sharing in by_device.values().filter(|sharing| sharing.len() > 1) {
+        let names = sharing.iter().map(|drive| drive.label.as_str()).collect::<Vec<_>>().join(", ");
+        let log_drives = sharing.iter().filter(|drive| status.metadata.log_drives.contains(&drive.id)).count();
+        let log = if log_drives > 1 { " and several copies of the operation log" } else { "" };
+        advice.push(format!(
+            "{names} share one device: its failure would destroy several chunks of a stripe{log} at once"
+        ));
+    }
+    for drive in &drives {
+        let warnings = drive.engine.iter().flat_map(|engine| &engine.filesystem_warnings);
+        advice.extend(warnings.map(|warning| format!("the filesystem of {}: {warning}", drive.label)));
+    }
+    if status.nodes.len() == 1 && drives.len() < 3 {
+        let drives = counted(drives.len(), "drive");
+        advice.push(format!("only {drives}: three drives tolerate one failure, and six tolerate two"));
+    }
+    advice
+}
+
+pub fn quarantine_warning(quarantine: &Quarantine) -> Option<String> {
+    (quarantine.chunks > 0).then(|| format!("{}; see `cairn repair quarantine ls`", quarantine_summary(quarantine)))
+}
+
+pub fn quarantine_summary(quarantine: &Quarantine) -> String {
+    let (chunks, size) = (counted(quarantine.chunks, "chunk"), bytes(quarantine.bytes));
+    let verb = if quarantine.chunks == 1 { "is" } else { "are" };
+    format!("{chunks} ({size}) {verb} quarantined because the metadata may have been rolled back")
 }

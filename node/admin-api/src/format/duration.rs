@@ -10,6 +10,7 @@ pub fn elapsed(seconds: u64) -> String {
     }
 }
 
+/// A remaining time, rounded up.
 pub fn estimate(seconds: u64) -> String {
     match seconds {
         0..=1 => "about a second".to_owned(),

@@ -1,0 +1,104 @@
+//! What the handler of a page receives: the request, and clients for the admin API and for S3 that sign as the user.
+//!
+//! The console has no privileges of its own. The gateway authenticates and authorizes each of these calls like one from the CLI.
+
+mod s3;
+
+use core::ops::Deref;
+
+use bytes::Bytes;
+use cairn_admin_api::client::{HttpRequest, signature};
+use cairn_admin_api::endpoints::Endpoint;
+use cairn_gateway::frontend::Body;
+use cairn_identity::Caller;
+use cairn_identity::login::Login;
+use http::{Method, Request, Response, StatusCode, header};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+pub use self::s3::S3Request;
+use crate::error::{Error, Result};
+use crate::visit::Visit;
+
+/// The largest response that is read into memory.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
+
+/// A request of a user who is logged in.
+#[derive(Debug)]
+pub struct Context<'a> {
+    visit: &'a Visit,
+    pub login: &'a Login,
+    caller: Caller,
+}
+
+impl Deref for Context<'_> {
+    type Target = Visit;
+
+    fn deref(&self) -> &Visit {
+        self.visit
+    }
+}
+
+/// An unsigned request to the gateway.
+#[derive(Debug, Default)]
+struct Call<'a> {
+    method: Method,
+    path: String,
+    query: String,
+    headers: Vec<(&'a str, String)>,
+    body: Body,
+}
+
+impl<'a> Context<'a> {
+    pub fn new(visit: &'a Visit, login: &'a Login) -> Self {
+        Self { visit, login, caller: visit.client.caller(login.principal.clone()) }
+    }
+
+    /// Whether to offer something that needs this action. For an `s3:` or `iam:` action, this is true if the user's own policies
+    /// allow it on any resource; a bucket policy may allow more.
+    pub fn may(&self, action: &str) -> bool {
+        if action.starts_with("cairn:") {
+            self.caller.authorize_cluster(action).is_ok()
+        } else {
+            self.caller.principal.may_allow(action)
+        }
+    }
+
+    /// Calls an endpoint of the admin API.
+    pub async fn admin<Q: Serialize, R: DeserializeOwned>(&self, endpoint: Endpoint<Q, R>, request: &Q) -> Result<R> {
+        let fields = serde_json::to_value(request).map_err(Error::internal)?;
+        let HttpRequest { method, path, query, body, .. } = HttpRequest::encode(endpoint.route, fields);
+        let headers = vec![("content-length", body.len().to_string())];
+        let response = self.send(Call { method, path, query, headers, body: body.into() }).await?;
+        let body = if response.status() == StatusCode::NO_CONTENT { "{}".into() } else { read(response).await? };
+        serde_json::from_slice(&body).map_err(Error::internal)
+    }
+
+    /// Signs and sends a request. A status of 400 or above is an error.
+    async fn send(&self, Call { method, path, query, headers, body }: Call<'_>) -> Result<Response<Body>> {
+        let bytes = body.bytes();
+        let signed = signature::Request {
+            method: method.as_str(),
+            host: "localhost",
+            path: &path,
+            query: &query,
+            body: bytes.as_deref(),
+        };
+        let (key, token, now) = (self.login.key(), self.login.session_token(), self.site.clock.wall());
+        let uri = if query.is_empty() { path.clone() } else { format!("{path}?{query}") };
+        let mut request = Request::builder().method(&method).uri(uri).header(header::USER_AGENT, "cairn-console");
+        for (name, value) in signature::sign_with_headers(signed, &headers, key, token, now) {
+            request = request.header(name, value);
+        }
+        let response = Box::pin(self.client.call(request.body(body).map_err(Error::invalid)?)).await;
+        match response.status() {
+            status if status.as_u16() >= 400 => Err(Error::from_response(status, &read(response).await?)),
+            _ => Ok(response),
+        }
+    }
+}
+
+async fn read(response: Response<Body>) -> Result<Bytes> {
+    let read = response.into_body().store_all_limited(RESPONSE_BYTES_MAX).await;
+    read.map_err(|error| Error::new(StatusCode::BAD_GATEWAY, format!("cannot read the response: {error}")))
+}

@@ -1,0 +1,127 @@
+//! Builds, signs and sends S3 requests.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use bytes::Bytes;
+use cairn_admin_api::client::{ESCAPED, signature};
+use cairn_core::BucketName;
+use cairn_gateway::frontend::Body;
+use http::{Method, Response, StatusCode};
+use md5::{Digest as _, Md5};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+
+use super::{Call, Context, read};
+use crate::error::{Error, Result};
+use crate::xml::Element;
+
+#[derive(Debug)]
+#[must_use]
+pub struct S3Request<'a> {
+    context: &'a Context<'a>,
+    call: Call<'a>,
+    /// Why the bucket or the key is invalid. It is reported when the request is sent.
+    invalid: Option<Error>,
+}
+
+impl Context<'_> {
+    /// The request for ListBuckets.
+    pub fn service(&self) -> S3Request<'_> {
+        S3Request { context: self, call: Call { path: "/".to_owned(), ..Call::default() }, invalid: None }
+    }
+
+    pub fn bucket(&self, method: Method, bucket: &str) -> S3Request<'_> {
+        // Any other name could address an object or the admin API.
+        let invalid = BucketName::new(bucket).err().map(Error::invalid);
+        S3Request { context: self, call: Call { method, path: format!("/{bucket}"), ..Call::default() }, invalid }
+    }
+
+    pub fn object(&self, method: Method, bucket: &str, key: &str) -> S3Request<'_> {
+        let mut request = self.bucket(method, bucket);
+        request.call.path.extend(["/"].into_iter().chain(utf8_percent_encode(key, ESCAPED)));
+        if key.is_empty() {
+            request.invalid = Some(Error::invalid("the object key is missing"));
+        }
+        request
+    }
+}
+
+impl<'a> S3Request<'a> {
+    /// Adds a parameter. A subresource such as `versioning` has an empty value.
+    pub fn query(mut self, name: &'static str, value: &str) -> Self {
+        let separator = if self.call.query.is_empty() { "" } else { "&" };
+        self.call.query.extend([separator, name, "="].into_iter().chain(utf8_percent_encode(value, NON_ALPHANUMERIC)));
+        self
+    }
+
+    pub fn optional_query(self, name: &'static str, value: Option<&str>) -> Self {
+        value.into_iter().fold(self, |request, value| request.query(name, value))
+    }
+
+    /// `name` must be in lower case.
+    pub fn header(mut self, name: &'a str, value: impl ToString) -> Self {
+        self.call.headers.push((name, value.to_string()));
+        self
+    }
+
+    /// Sets a document as the body.
+    pub fn body(self, document: impl Into<String>) -> Self {
+        let document: String = document.into();
+        let (digest, length) = (BASE64.encode(Md5::digest(&document)), document.len() as u64);
+        self.header("content-md5", digest).stream(document.into(), length)
+    }
+
+    /// Sets a body that is not held in memory.
+    pub fn stream(mut self, body: Body, length: u64) -> Self {
+        self.call.body = body;
+        self.header("content-length", length)
+    }
+
+    /// Returns the response with its body unread. A status of 400 or above is an error.
+    pub async fn send(self) -> Result<Response<Body>> {
+        match self.invalid {
+            Some(error) => Err(error),
+            None => self.context.send(self.call).await,
+        }
+    }
+
+    pub async fn bytes(self) -> Result<Bytes> {
+        read(self.send().await?).await
+    }
+
+    /// Returns the root element of the response.
+    pub async fn xml(self) -> Result<Element> {
+        let body = self.bytes().await?;
+        match Element::parse(&body) {
+            // A copy or the completion of an upload can fail after its status was sent.
+            Some(root) if root.name == "Error" => Err(Error::from_response(StatusCode::BAD_GATEWAY, &body)),
+            Some(root) => Ok(root),
+            None => Err(Error::internal("the response of the gateway is not XML")),
+        }
+    }
+
+    /// Like [`Self::xml`], for a configuration that a bucket or an object may lack.
+    pub async fn optional_xml(self) -> Result<Option<Element>> {
+        match self.xml().await {
+            Err(error) if error.status == StatusCode::NOT_FOUND && !is_missing_resource(&error) => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    /// Returns a presigned URL on the S3 endpoint instead of sending the request. It also ends with
+    /// [`Login::key_expires`](cairn_identity::login::Login::key_expires).
+    pub fn presign(self, seconds: u64) -> Result<String> {
+        let Self { context, call: Call { method, path, query, .. }, invalid } = self;
+        invalid.map_or(Ok(()), Err)?;
+        let missing = || Error::invalid("this node has no S3 endpoint; start it with --s3-url to create links");
+        let (endpoint, login) = (context.s3_endpoint().ok_or_else(missing)?, context.login);
+        let host = endpoint.authority();
+        let request =
+            signature::Request { method: method.as_str(), host: &host, path: &path, query: &query, body: None };
+        let query = signature::presign(request, login.key(), login.session_token(), context.site.clock.wall(), seconds);
+        Ok(format!("{}{path}?{query}", endpoint.origin()))
+    }
+}
+
+fn is_missing_resource(error: &Error) -> bool {
+    ["NoSuchBucket", "NoSuchKey", "NoSuchVersion"].contains(&error.code.as_str())
+}

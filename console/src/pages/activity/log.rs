@@ -1,0 +1,151 @@
+//! The operation log, newest first. The API reads only forwards, so a page is collected from windows of entries that move backwards.
+
+use cairn_admin_api::api::log::{LogChange, LogOutcome, LogRequest};
+use cairn_admin_api::endpoints;
+use http::StatusCode;
+use maud::{Markup, html};
+
+use super::{filter_form, frame};
+use crate::context::Context;
+use crate::error::Result;
+use crate::reply::Reply;
+use crate::ui::{self, Command, Field, Tone, text};
+use crate::url::url;
+
+const ROWS_MAX: usize = 100;
+
+/// The number of entries that the API returns by default.
+const WINDOW_FIRST: u64 = 100;
+
+/// Bounds the search for a bucket that has few operations. Seven reads shrink the first window to one entry, which always fits, so
+/// every page makes progress.
+const READS_MAX: usize = 12;
+
+const FOLLOW_SECONDS: u32 = 2;
+
+/// A page shows the operations before this log index and ordinal.
+type Position = (u64, u32);
+
+#[derive(Debug)]
+struct Listing {
+    /// Newest first.
+    changes: Vec<LogChange>,
+    /// The oldest index that this page covers.
+    from: u64,
+    next: Option<Position>,
+}
+
+async fn read(cx: &Context<'_>, bucket: Option<&str>, before: Option<Position>) -> Result<Listing> {
+    let only_clients = cx.flag("clients");
+    let (mut changes, mut window) = (Vec::new(), WINDOW_FIRST);
+    // All entries from this index on have been read.
+    let mut end = before.map(|(index, _)| index.saturating_add(1));
+    for _ in 0..READS_MAX {
+        let from = end.map(|end| end.saturating_sub(window));
+        let page =
+            cx.admin(endpoints::READ_LOG, &LogRequest { from, bucket: bucket.map(str::to_owned), wait: 0 }).await?;
+        let until = end.unwrap_or(u64::MAX).min(page.applied + 1);
+        end = Some(until);
+        if from.is_some_and(|from| from >= until) {
+            // The window is beyond the end of the log.
+            continue;
+        }
+        if page.next < until {
+            // The window does not fit in one response.
+            window = (window / 2).min(page.next - page.from).max(1);
+            continue;
+        }
+        let is_wanted =
+            |it: &LogChange| it.index < until && before.is_none_or(|before| (it.index, it.ordinal) < before);
+        changes.extend(
+            page.changes.into_iter().rev().filter(is_wanted).filter(|it| !only_clients || it.access_key.is_some()),
+        );
+        if changes.len() > ROWS_MAX {
+            changes.truncate(ROWS_MAX);
+            let last = &changes[ROWS_MAX - 1];
+            return Ok(Listing { from: last.index, next: Some((last.index, last.ordinal)), changes });
+        }
+        if page.from == 0 || from.is_some_and(|from| page.from > from) {
+            return Ok(Listing { changes, from: page.from, next: None });
+        }
+        (end, window) = (Some(page.from), window * 2);
+    }
+    let from = end.unwrap_or(0);
+    Ok(Listing { changes, from, next: from.checked_sub(1).map(|index| (index, u32::MAX)) })
+}
+
+pub async fn page(cx: &Context<'_>) -> Result<Reply> {
+    let (bucket, until) = (cx.optional("bucket").map(str::trim), cx.parse::<u64>("until")?);
+    let (ordinal, follow) = (cx.parse("ordinal")?.unwrap_or(u32::MAX), cx.flag("follow") && until.is_none());
+    let listing = match read(cx, bucket, until.map(|until| (until, ordinal))).await {
+        Err(error) if error.status != StatusCode::BAD_REQUEST => return Err(error),
+        listing => listing,
+    };
+    let fields = html! {
+        (Field::text("bucket", "Bucket").value(bucket.unwrap_or_default()))
+        (Field::number("until", "Up to log index").value(cx.optional("until").unwrap_or_default()))
+    };
+    let switches = html! {
+        (Field::checkbox("clients", "Only operations of clients", cx.flag("clients")))
+        (Field::checkbox("follow", "Follow new operations", follow))
+    };
+    let first = url!("log", bucket = bucket.unwrap_or_default(), clients = cx.optional("clients").unwrap_or_default());
+    let body = html! {
+        (filter_form(cx, "log", fields, switches))
+        @match &listing {
+            Ok(listing) => {
+                @let next = listing.next.map(|next| first.clone().with("until", next.0).with("ordinal", next.1));
+                div.card.operations { (table(listing)) }
+                (ui::pager(until.map(|_| first.clone()), next))
+                (command(cx, listing.from, bucket, follow))
+            }
+            Err(error) => (ui::failure(error)),
+        }
+    };
+    let page = frame(cx, super::LOG, body);
+    Ok(if follow { page.live(FOLLOW_SECONDS) } else { page }.into())
+}
+
+fn command(cx: &Context<'_>, from: u64, bucket: Option<&str>, follow: bool) -> Command {
+    let command = Command::new("cairn log tail").option("--from", from);
+    let command = bucket.into_iter().fold(command, |command, bucket| command.option("--bucket", bucket));
+    let command = if follow { command.words("--follow") } else { command };
+    if cx.flag("clients") { command.words("--json | jq -c 'select(.access_key)'") } else { command }
+}
+
+fn table(Listing { changes, from, next }: &Listing) -> Markup {
+    if changes.is_empty() {
+        let help = match next {
+            Some(_) => format!("The log was searched back to index {from}. The next page continues there."),
+            None => format!("No operation matches the filters. The log begins at index {from}."),
+        };
+        return ui::empty("scroll-text", "No operations", help);
+    }
+    let headings = ["Index|number wide", "Time|wide", "Operation", "Target and details", "Access key or session|wide"];
+    ui::table("Operations", &headings, html! { @for change in changes { (row(change)) } })
+}
+
+fn row(change: &LogChange) -> Markup {
+    html! {
+        tr {
+            td.number.wide.muted { (change.index) }
+            td.wide.muted { @if let Some(time) = &change.time { time datetime=(time) title=(time) { (time) } } }
+            td.operation {
+                strong { (change.operation) }
+                @match change.outcome {
+                    LogOutcome::Done => {}
+                    LogOutcome::Refused => div { (ui::badge(Tone::Warning, "Refused")) },
+                    LogOutcome::Unknown => div { (ui::badge(Tone::Neutral, "Outcome unknown")) },
+                }
+            }
+            td.target {
+                @if let Some(bucket) = change.bucket.as_ref().or(change.bucket_id.as_ref()) {
+                    (text(bucket)) @if let Some(object) = &change.object { "/" (text(object)) }
+                }
+                @if !change.detail.is_empty() { small { (text(&change.detail)) } }
+                @if let Some(refusal) = &change.refusal { small { (text(refusal)) } }
+            }
+            td.wide.principal { (text(change.principal())) }
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! The lifecycle rules of a bucket. The form has no fields for tags, sizes and dates, and keeps those of an existing rule.
+
+use cairn_admin_api::format::{bytes, counted};
+use maud::{Markup, html};
+use serde_json::{Value, json};
+
+use super::items::ItemList;
+use super::json::{self, Object, elements, text};
+use super::setting::edited;
+use crate::context::Context;
+use crate::error::{Error, Result};
+use crate::ui::{self, Field, Tone};
+
+pub static RULES: ItemList = ItemList {
+    title: "Lifecycle rules",
+    help: "Delete old objects, versions and uploads.",
+    noun: "lifecycle rule",
+    when_empty: "Nothing is deleted automatically.",
+    subresource: "lifecycle",
+    xml_path: &["LifecycleConfiguration", "Rule"],
+    json_name: "Rules",
+    put_command: ("aws s3api put-bucket-lifecycle-configuration", "--lifecycle-configuration"),
+    delete_command: "aws s3api delete-bucket-lifecycle",
+    unique_member: Some("ID"),
+    describe,
+    warning,
+    fields,
+    edit,
+};
+
+const NONCURRENT: &str = "NoncurrentVersionExpiration";
+const UPLOADS: &str = "AbortIncompleteMultipartUpload";
+const MARKERS: &str = "ExpiredObjectDeleteMarker";
+
+/// The conditions of a rule in the form of an `And` filter, whichever of the three forms the rule has.
+fn conditions(rule: &Value) -> Value {
+    let filter = &rule["Filter"];
+    let mut conditions = json::members(filter.get("And").unwrap_or(filter));
+    if let Some(tag) = conditions.remove("Tag") {
+        conditions.insert("Tags".to_owned(), json!([tag]));
+    }
+    conditions.extend(rule.get("Prefix").map(|prefix| ("Prefix".to_owned(), prefix.clone())));
+    conditions.into()
+}
+
+/// The conditions other than the prefix, in words.
+fn other_conditions(conditions: &Value) -> Vec<String> {
+    let tags = elements(&conditions["Tags"]).iter();
+    let tags = tags.map(|tag| format!("tagged {}={}", text(&tag["Key"]), text(&tag["Value"])));
+    let size = |member: &str, words: &str| conditions[member].as_u64().map(|size| format!("{words} {}", bytes(size)));
+    tags.chain(size("ObjectSizeGreaterThan", "larger than")).chain(size("ObjectSizeLessThan", "smaller than")).collect()
+}
+
+fn scope(rule: &Value) -> Markup {
+    let conditions = conditions(rule);
+    let (prefix, others) = (text(&conditions["Prefix"]), other_conditions(&conditions));
+    html! {
+        @if prefix.is_empty() && others.is_empty() { "all objects in the bucket" } @else { "objects" }
+        @if !prefix.is_empty() { " whose key begins with " code { (ui::text(&prefix)) } }
+        @if !others.is_empty() {
+            @if !prefix.is_empty() { " and" } " that are " (ui::text(&others.join(" and ")))
+        }
+    }
+}
+
+fn actions(rule: &Value) -> Vec<String> {
+    let days = |value: &Value| value.as_u64().map(|days| counted(days, "day"));
+    let (expiration, noncurrent) = (&rule["Expiration"], &rule[NONCURRENT]);
+    let age = days(&noncurrent["NoncurrentDays"]).map(|days| format!(" {days} after they are replaced"));
+    let kept = noncurrent["NewerNoncurrentVersions"].as_u64().map(|count| format!(", except the newest {count}"));
+    let date = expiration["Date"].as_str().and_then(|date| date.split('T').next());
+    let actions = [
+        days(&expiration["Days"]).map(|days| format!("Deletes objects {days} after they are written.")),
+        date.map(|date| format!("Deletes objects from {date} on.")),
+        noncurrent
+            .is_object()
+            .then(|| format!("Deletes noncurrent versions{}{}.", age.unwrap_or_default(), kept.unwrap_or_default())),
+        (expiration[MARKERS] == true).then(|| "Removes delete markers that have no versions left.".to_owned()),
+        days(&rule[UPLOADS]["DaysAfterInitiation"]).map(|days| format!("Aborts incomplete uploads after {days}.")),
+    ];
+    actions.into_iter().flatten().collect()
+}
+
+fn describe(rule: &Value) -> Markup {
+    html! {
+        p {
+            strong { (ui::text(&text(&rule["ID"]))) }
+            @if rule["Status"] != "Enabled" { " " (ui::badge(Tone::Neutral, "Disabled")) }
+        }
+        p { "Applies to " (scope(rule)) "." }
+        p.muted { (actions(rule).join(" ")) }
+    }
+}
+
+fn warning(rule: &Value) -> Markup {
+    let expires = ["Days", "Date"].iter().any(|member| rule["Expiration"].get(member).is_some());
+    html! {
+        @if rule["Status"] == "Enabled" && (expires || rule[NONCURRENT].is_object()) {
+            (ui::notice(Tone::Warning, html! {
+                p {
+                    strong { "This rule deletes data, including data that already exists. " }
+                    "Anything that is already old enough can be deleted within minutes."
+                }
+                @if expires { p { "Unless versioning is enabled, an expired object cannot be restored." } }
+                @if rule[NONCURRENT].is_object() { p { "A deleted noncurrent version cannot be restored." } }
+            }))
+        }
+    }
+}
+
+fn fields(rule: &Value) -> Markup {
+    let conditions = conditions(rule);
+    let (others, expiration, noncurrent) = (other_conditions(&conditions), &rule["Expiration"], &rule[NONCURRENT]);
+    let days = |name, label, value: &Value| Field::number(name, label).value(text(value)).placeholder("Never");
+    html! {
+        div.fields {
+            (Field::text("name", "Rule name").value(ui::printable(&text(&rule["ID"]))).required())
+            (Field::text("prefix", "Key prefix").value(ui::printable(&text(&conditions["Prefix"])))
+                .placeholder("All objects"))
+        }
+        @if !others.is_empty() {
+            p.muted { "The rule remains limited to objects that are " (ui::text(&others.join(" and "))) "." }
+        }
+        @if let Some(date) = expiration["Date"].as_str() {
+            p.muted { "Objects expire from " (date) " on, unless you choose another expiration here." }
+        }
+        div.fields {
+            (days("days", "Delete objects after (days)", &expiration["Days"]))
+            (days("upload_days", "Abort incomplete uploads after (days)", &rule[UPLOADS]["DaysAfterInitiation"]))
+        }
+        div.fields {
+            (Field::number("noncurrent_days", "Delete noncurrent versions after (days)")
+                .value(text(&noncurrent["NoncurrentDays"]))
+                .help("Counted from when a version is replaced."))
+            (Field::number("kept_versions", "Noncurrent versions to keep")
+                .value(text(&noncurrent["NewerNoncurrentVersions"]))
+                .help("Older ones are deleted."))
+        }
+        (Field::checkbox("markers", "Remove delete markers that have no versions left", expiration[MARKERS] == true))
+        (Field::checkbox("enabled", "Enabled", rule["Status"] != "Disabled"))
+    }
+}
+
+fn edit(cx: &Context<'_>, original: &Value) -> Result<Value> {
+    let number = |name| match cx.parse::<i32>(name)? {
+        Some(..=0) => Err(Error::invalid("a number of days or versions must be at least 1")),
+        number => Ok(number),
+    };
+    let mut rule = json::members(original);
+    cx.required("name")?;
+    json::set(&mut rule, "ID", Some(edited(cx, "name", &text(&original["ID"]))));
+    json::set(&mut rule, "Status", Some(if cx.flag("enabled") { "Enabled" } else { "Disabled" }));
+
+    let conditions = conditions(original);
+    let old_prefix = text(&conditions["Prefix"]);
+    let prefix = edited(cx, "prefix", &old_prefix);
+    if original.is_null() || prefix != old_prefix {
+        rule.remove("Prefix");
+        json::set(&mut rule, "Filter", Some(filter(json::members(&conditions), prefix)));
+    }
+
+    let old = &original["Expiration"];
+    let expiration = match (number("days")?, cx.flag("markers")) {
+        (Some(_), true) => {
+            return Err(Error::invalid("a rule that deletes objects cannot also be set to remove delete markers"));
+        }
+        (Some(days), false) => Some(json!({ "Days": days })),
+        (None, true) => Some(json!({ MARKERS: true })),
+        (None, false) => (old.get("Date").is_some() || old[MARKERS] == false).then(|| old.clone()),
+    };
+    json::set(&mut rule, "Expiration", expiration);
+
+    let mut noncurrent = json::members(&original[NONCURRENT]);
+    json::set(&mut noncurrent, "NoncurrentDays", number("noncurrent_days")?);
+    json::set(&mut noncurrent, "NewerNoncurrentVersions", number("kept_versions")?);
+    json::set(&mut rule, NONCURRENT, Some(noncurrent).filter(|members| !members.is_empty()));
+    json::set(&mut rule, UPLOADS, number("upload_days")?.map(|days| json!({ "DaysAfterInitiation": days })));
+
+    if !["Expiration", NONCURRENT, UPLOADS].iter().any(|action| rule.contains_key(*action)) {
+        return Err(Error::invalid("choose at least one thing that the rule deletes"));
+    }
+    Ok(rule.into())
+}
+
+fn filter(mut conditions: Object, prefix: &str) -> Value {
+    conditions.insert("Prefix".to_owned(), prefix.into());
+    if conditions.len() == 1 { conditions.into() } else { json!({ "And": conditions }) }
+}

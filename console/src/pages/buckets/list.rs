@@ -1,0 +1,162 @@
+//! The list of buckets.
+
+use std::collections::BTreeMap;
+
+use cairn_admin_api::api::bucket::{Bucket, ListBucketsRequest};
+use cairn_admin_api::api::profile::Profiles;
+use cairn_admin_api::api::status::{ClusterStatus, RedundancyCounts};
+use cairn_admin_api::format::bytes;
+use cairn_admin_api::{Empty, endpoints};
+use maud::{Markup, html};
+
+use super::{profile, quota};
+use crate::context::Context;
+use crate::error::{Error, Result};
+use crate::reply::{Page, Reply, Section};
+use crate::ui::{self, Field, Tone};
+use crate::url::url;
+use crate::xml::Element;
+
+const PAGE_MAX: usize = 50;
+
+/// What the admin API adds to the listing of S3. A part is `None` if the user may not read it, or if it failed to load.
+struct Details {
+    usage: Option<BTreeMap<String, Bucket>>,
+    profiles: Option<Profiles>,
+    status: Option<ClusterStatus>,
+    failures: Vec<Error>,
+}
+
+pub async fn page(cx: &Context<'_>) -> Result<Reply> {
+    let request = cx.service().query("max-buckets", &PAGE_MAX.to_string());
+    let request = request.optional_query("prefix", cx.optional("prefix").map(str::trim));
+    let content = match request.optional_query("continuation-token", cx.optional("token")).xml().await {
+        Ok(listing) => buckets(cx, &listing).await,
+        Err(error) if error.is_denied() => open_by_name(),
+        Err(error) => return Err(error),
+    };
+    let actions = html! {
+        @if cx.may("s3:CreateBucket") {
+            (ui::dialog_button(url!("bucket-create"), "primary", html! { (ui::icon("plus")) "Create bucket" }))
+        }
+    };
+    Ok(Page::new(Section::Buckets, "Buckets", html! { (ui::header("Buckets", "", actions)) (content) }).into())
+}
+
+fn open_by_name() -> Markup {
+    html! {
+        div.card.narrow {
+            h2 { "Open a bucket by name" }
+            p.muted { "You may not list buckets, but you can open any bucket that you have access to." }
+            form.filters action="objects" { (Field::text("bucket", "Bucket").required()) button { "Open" } }
+        }
+    }
+}
+
+async fn buckets(cx: &Context<'_>, listing: &Element) -> Markup {
+    let entries: Vec<&Element> = listing.all("Buckets").flat_map(|list| list.all("Bucket")).collect();
+    let (prefix, is_first_page) = (cx.optional("prefix").unwrap_or_default(), cx.optional("token").is_none());
+    if entries.is_empty() && prefix.is_empty() && is_first_page {
+        let help = if cx.may("s3:CreateBucket") {
+            "A bucket holds objects, and has its own permissions and settings. Create one to upload files."
+        } else {
+            "Your account has no bucket that you may see."
+        };
+        return html! { div.card { (ui::empty("database", "No buckets yet", help)) } };
+    }
+    let names: Vec<&str> = entries.iter().filter_map(|entry| entry.text("Name")).collect();
+    let details = details(cx, &names).await;
+    let first = (!is_first_page).then(|| url!("buckets", prefix = prefix));
+    let next = listing.text("ContinuationToken").map(|token| url!("buckets", prefix = prefix, token = token));
+    html! {
+        @for error in &details.failures { (ui::failure(error)) }
+        form.filters.bucket-search action="buckets" role="search" {
+            input type="search" name="prefix" value=(prefix) aria-label="Name prefix" placeholder="Search by prefix"
+                autocapitalize="none" spellcheck="false";
+            button { (ui::icon("search")) "Search" }
+        }
+        div.card {
+            @if entries.is_empty() {
+                (ui::empty("search", "No matching buckets", "The search finds names that begin with the text."))
+            } @else {
+                (table(&entries, &details))
+            }
+        }
+        (ui::pager(first, next))
+    }
+}
+
+async fn details(cx: &Context<'_>, names: &[&str]) -> Details {
+    let (usage, profiles, status) = futures::join!(
+        if_allowed(cx, "cairn:ListBuckets", usage(cx, names)),
+        if_allowed(cx, "cairn:ListProfiles", cx.admin(endpoints::LIST_PROFILES, &Empty {})),
+        if_allowed(cx, "cairn:GetStatus", cx.admin(endpoints::GET_STATUS, &Empty {})),
+    );
+    let failures = [usage.as_ref().err(), profiles.as_ref().err(), status.as_ref().err()];
+    let failures = failures.into_iter().flatten().cloned().collect();
+    Details { usage: usage.ok().flatten(), profiles: profiles.ok().flatten(), status: status.ok().flatten(), failures }
+}
+
+async fn if_allowed<T>(cx: &Context<'_>, action: &str, load: impl Future<Output = Result<T>>) -> Result<Option<T>> {
+    if cx.may(action) { load.await.map(Some) } else { Ok(None) }
+}
+
+/// One request is enough unless buckets of other accounts sort between `names`.
+async fn usage(cx: &Context<'_>, names: &[&str]) -> Result<BTreeMap<String, Bucket>> {
+    let mut found = BTreeMap::new();
+    for name in names {
+        if !found.contains_key(*name) {
+            let request = ListBucketsRequest { from: Some((*name).to_owned()), limit: Some(PAGE_MAX), after: None };
+            let page = cx.admin(endpoints::LIST_BUCKETS, &request).await?;
+            found.extend(page.buckets.into_iter().map(|bucket| (bucket.name.clone(), bucket)));
+        }
+    }
+    Ok(found)
+}
+
+fn table(entries: &[&Element], details: &Details) -> Markup {
+    let mut headings = vec!["Name"];
+    headings.extend(details.usage.iter().flat_map(|_| ["Objects|number", "Size|number", "Quota|wide"]));
+    headings.extend(details.profiles.iter().map(|_| "Profile|wide"));
+    headings.extend(["Created|wide", "Actions|row-actions"]);
+    ui::table("Buckets", &headings, html! { @for entry in entries { (row(entry, details)) } })
+}
+
+fn row(entry: &Element, details: &Details) -> Markup {
+    let (name, created) = (entry.text("Name").unwrap_or_default(), entry.text("CreationDate").unwrap_or_default());
+    let bucket = details.usage.as_ref().and_then(|usage| usage.get(name));
+    let degraded = details.status.iter().flat_map(|status| &status.degraded.buckets).find(|it| it.name == name);
+    html! {
+        tr {
+            td { div.actions {
+                a href=(url!("objects", bucket = name)) { (ui::text(name)) }
+                @if let Some(degraded) = degraded { (redundancy(&degraded.counts)) }
+                @if bucket.is_some_and(|it| it.object_lock) {
+                    (ui::badge(Tone::Neutral, "Object Lock"))
+                } @else if bucket.is_some_and(|it| it.versioning == "enabled") {
+                    (ui::badge(Tone::Neutral, "Versioned"))
+                }
+            } }
+            @if details.usage.is_some() {
+                td.number { @if let Some(bucket) = bucket { (ui::number(bucket.objects)) } }
+                td.number { @if let Some(bucket) = bucket { (bytes(bucket.bytes)) } }
+                td.wide { @if let Some(bucket) = bucket { (quota::summary(bucket)) } }
+            }
+            @if let Some(profiles) = &details.profiles { td.wide { (ui::text(profile::class_of(profiles, name))) } }
+            td.wide.muted { time datetime=(created) title=(created) { (created) } }
+            td.row-actions {
+                a.button.quiet.square href=(url!("bucket-settings", bucket = name)) title="Settings"
+                    aria-label={ "Settings of " (name) } { (ui::icon("settings")) }
+            }
+        }
+    }
+}
+
+fn redundancy(counts: &RedundancyCounts) -> Markup {
+    let (tone, label) = match (counts.lost.versions, counts.unreachable.versions) {
+        (0, 0) => (Tone::Warning, "Degraded"),
+        (0, _) => (Tone::Danger, "Unreachable objects"),
+        _ => (Tone::Danger, "Lost objects"),
+    };
+    ui::badge(tone, html! { (tone.icon()) (label) })
+}

@@ -1,0 +1,155 @@
+//! The cluster page: a live map of zones, nodes and drives, and its read-only form for a cluster without a quorum.
+
+mod details;
+mod maintenance;
+mod map;
+mod state;
+mod topology;
+
+use cairn_admin_api::api::drive::DriveState;
+use cairn_admin_api::api::quorum::NoQuorumReport;
+use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::format::{bytes, counted};
+use cairn_admin_api::{Empty, endpoints};
+use maud::{Markup, html};
+
+use self::map::Map;
+use super::{Route, overview, routes};
+use crate::context::Context;
+use crate::error::Result;
+use crate::reply::{Page, Reply, Section};
+use crate::ui::{self, Command, Tone, icon, text};
+use crate::url::{Url, url};
+
+const REFRESH_SECONDS: u32 = 2;
+
+/// Findings and jobs are below a small map, so that a failure does not push it off the screen.
+const SMALL_MAP_NODES_MAX: usize = 6;
+
+/// A failed node of a large cluster causes one message for each of its drives.
+const LIST_ITEMS_MAX: usize = 6;
+
+pub static ROUTES: &[Route] = routes![
+    GET "cluster" => page,
+    GET "drive" => details::drive,
+    GET "node" => details::node,
+    GET "node-can-stop" => details::can_stop,
+    GET "drain" => topology::plan_drain,
+    POST "drain" => topology::drain,
+    GET "drive-add" => topology::plan_addition,
+    POST "drive-add" => topology::add,
+    GET "node-remove" => topology::plan_removal,
+    POST "node-remove" => topology::remove,
+    GET "scrub" => maintenance::plan_scrub,
+    POST "scrub" => maintenance::scrub,
+    GET "rebalance" => maintenance::plan_rebalance,
+    GET "repair" => maintenance::confirm_repair,
+    POST "repair" => maintenance::control_repair,
+];
+
+async fn page(cx: &Context<'_>) -> Result<Reply> {
+    let status = cx.admin(endpoints::GET_STATUS, &Empty {}).await?;
+    let findings = html! { div.stack.findings { (findings(&status)) (overview::jobs(&status)) } };
+    let map = Map::new(&status).render(cx.parse("start")?.unwrap_or(0));
+    let body = html! {
+        (ui::header("Cluster", "Select a node or a drive for its details and actions.", actions(cx, &status)))
+        (summary(&status))
+        @if status.nodes.len() <= SMALL_MAP_NODES_MAX { (map) (findings) } @else { (findings) (map) }
+    };
+    Ok(Page::new(Section::Cluster, "Cluster", body).live(REFRESH_SECONDS).into())
+}
+
+fn actions(cx: &Context<'_>, status: &ClusterStatus) -> Markup {
+    let control = |url, symbol, label| action_button(cx, "cairn:ControlRepair", url, symbol, label);
+    html! {
+        (action_button(cx, "cairn:StartScrub", url!("scrub"), "scan-search", "Scrub"))
+        @if status.repair.rebalancing {
+            (control(url!("repair", action = "stop-rebalance"), "scale", "Stop the rebalance"))
+        }
+        @else { (control(url!("rebalance"), "scale", "Rebalance")) }
+        @if status.repair.paused { (control(url!("repair", action = "resume"), "play", "Resume repair")) }
+        @else { (control(url!("repair", action = "pause"), "pause", "Pause repair")) }
+        (action_button(cx, "cairn:AddDrive", url!("drive-add"), "plus", "Add a drive"))
+    }
+}
+
+fn summary(status: &ClusterStatus) -> Markup {
+    let ClusterStatus { nodes, drives, metadata, .. } = status;
+    let alive = nodes.iter().filter(|node| node.is_alive()).count();
+    let voters = match nodes.len() {
+        1 => "Single node".to_owned(),
+        _ => format!("{}, of which {} more may fail", counted(metadata.voters, "voter"), metadata.survives_nodes),
+    };
+    let in_use = drives.iter().filter(|drive| drive.state != DriveState::Lost && drive.problem.is_none()).count();
+    let in_state = |state| drives.iter().filter(|drive| drive.state == state).count();
+    let others = format!("{} draining, {} lost", in_state(DriveState::Draining), in_state(DriveState::Lost));
+    let stored = bytes(drives.iter().map(|drive| drive.bytes).sum());
+    let redundancy = match status.data.as_of_index {
+        None => "Unknown",
+        Some(_) if status.fully_redundant => "Complete",
+        Some(_) => "Reduced",
+    };
+    let margin = match status.data.survives_drives {
+        None => "The margin is not known".to_owned(),
+        Some(u8::MAX) => "No data is on the drives yet".to_owned(),
+        Some(drives) => format!("Survives the loss of {}", counted(drives, "more drive")),
+    };
+    html! {
+        div.stats {
+            (ui::stat("Redundancy", redundancy, margin))
+            (ui::stat("Nodes alive", format!("{alive} of {}", nodes.len()), voters))
+            (ui::stat("Drives in use", format!("{in_use} of {}", drives.len()), others))
+            (ui::stat("On the drives", stored, format!("With parity; erasure coding {}", status.standard)))
+        }
+    }
+}
+
+fn findings(status: &ClusterStatus) -> Markup {
+    let is_unreadable = status.data.stripes_lost + status.data.stripes_unreachable > 0;
+    html! {
+        @if !status.fully_redundant {
+            (ui::notice(if is_unreadable { Tone::Danger } else { Tone::Warning }, html! {
+                strong { "The cluster is not fully redundant." } (list(&status.reasons))
+            }))
+        }
+        @if status.repair.paused {
+            (ui::notice(Tone::Warning, html! {
+                strong { "Repair is paused. " } "No data is rebuilt or moved until it is resumed."
+            }))
+        }
+    }
+}
+
+/// The read-only page that replaces every other one while there is no quorum.
+pub fn without_quorum(report: &NoQuorumReport) -> Page {
+    let stale = ui::badge(Tone::Warning, html! { (icon("clock")) "Stale and read-only" });
+    let body = html! {
+        (ui::header("No quorum", "This page updates by itself when the cluster is available again.", stale))
+        (ui::notice(Tone::Danger, html! {
+            strong { "The cluster is unavailable: " (report.quorum.summary()) "." } (list(&report.reasons))
+        }))
+        (ui::card("What to do", html! {}, html! { (list(&report.remedies)) (Command::new("cairn status")) }))
+        (ui::notice(Tone::Warning, text(&report.stale)))
+        (Map::read_only(&report.nodes, &report.drives).render(0))
+    };
+    Page::new(Section::Cluster, "No quorum", body).live(REFRESH_SECONDS)
+}
+
+/// A button that opens a dialog, if the user has the permission for `action`.
+fn action_button(cx: &Context<'_>, action: &str, url: Url, symbol: &str, label: &str) -> Markup {
+    html! { @if cx.may(action) { (ui::dialog_button(url, "", html! { (icon(symbol)) (label) })) } }
+}
+
+/// If there is no plan, the reason takes its place.
+fn plan_dialog(title: &str, plan: Result<Markup>) -> Result<Reply> {
+    Ok(Reply::dialog(title, plan.unwrap_or_else(|error| ui::failure(&error))))
+}
+
+fn list(items: &[String]) -> Markup {
+    html! {
+        ul {
+            @for item in items.iter().take(LIST_ITEMS_MAX) { li { (text(item)) } }
+            @if items.len() > LIST_ITEMS_MAX { li { "and " (items.len() - LIST_ITEMS_MAX) " more" } }
+        }
+    }
+}

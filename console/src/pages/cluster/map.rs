@@ -1,0 +1,227 @@
+//! The map: zones contain a card for each node, and a card contains a tile for each drive.
+
+use std::collections::BTreeMap;
+
+use cairn_admin_api::api::drive::Drive;
+use cairn_admin_api::api::node::Node;
+use cairn_admin_api::api::status::{ClusterStatus, DriveCapacity};
+use cairn_admin_api::format::{bytes, counted};
+use maud::{Markup, html};
+
+use super::state::State;
+use crate::ui::{self, Tone, icon, text};
+use crate::url::url;
+
+/// With more drives, a tile is a small square without text.
+const LARGE_TILES_MAX: usize = 48;
+
+/// With these bounds, a page stays below 150 KB compressed.
+const PAGE_TILES_MAX: usize = 2400;
+const PAGE_NODES_MAX: usize = 120;
+
+#[derive(Debug)]
+pub struct Map<'a> {
+    nodes: Vec<&'a Node>,
+    /// By node id.
+    drives: BTreeMap<&'a str, Vec<&'a Drive>>,
+    /// By drive id.
+    capacity: BTreeMap<&'a str, &'a DriveCapacity>,
+    repair_leader: Option<&'a str>,
+    is_compact: bool,
+    is_read_only: bool,
+}
+
+impl<'a> Map<'a> {
+    pub fn new(status: &'a ClusterStatus) -> Self {
+        Self {
+            capacity: status.capacity.drives.iter().map(|drive| (drive.id.as_str(), drive)).collect(),
+            repair_leader: status.repair.node.as_deref(),
+            is_read_only: false,
+            ..Self::read_only(&status.nodes, &status.drives)
+        }
+    }
+
+    pub fn read_only(nodes: &'a [Node], all_drives: &'a [Drive]) -> Self {
+        let mut nodes: Vec<_> = nodes.iter().collect();
+        // The status is ordered by S3 endpoint, which can become unknown when a node fails. Its card must not move then.
+        nodes.sort_by_key(|node| (&node.zone, node.name().len(), node.name()));
+        let mut drives = BTreeMap::<_, Vec<_>>::new();
+        for drive in all_drives {
+            drives.entry(drive.node.as_str()).or_default().push(drive);
+        }
+        let is_compact = all_drives.len() > LARGE_TILES_MAX;
+        Self { nodes, drives, capacity: BTreeMap::new(), repair_leader: None, is_compact, is_read_only: true }
+    }
+
+    pub fn drives_of(&self, node: &Node) -> &[&'a Drive] {
+        self.drives.get(node.id.as_str()).map_or(&[], Vec::as_slice)
+    }
+
+    pub fn drive_state(&self, drive: &Drive, node: &Node) -> State {
+        State::of_drive(drive, node, self.capacity.get(drive.id.as_str()).copied())
+    }
+
+    pub fn used_percent(&self, drive: &Drive) -> Option<u8> {
+        self.capacity.get(drive.id.as_str()).map(|capacity| capacity.used_percent)
+    }
+
+    pub fn roles(&self, node: &Node) -> Markup {
+        html! {
+            @if self.nodes.len() > 1 {
+                @if node.is_leader { (ui::badge(Tone::Info, "Leader")) }
+                @else if node.is_voter { (ui::badge(Tone::Neutral, "Voter")) }
+                @else if node.member.is_some() { (ui::badge(Tone::Neutral, "Learner")) }
+                @if self.repair_leader == Some(&node.id) { (ui::badge(Tone::Info, "Repair leader")) }
+            }
+        }
+    }
+
+    /// Renders one page, which begins with the node at position `start`.
+    pub fn render(&self, start: usize) -> Markup {
+        let widest = self.drives.values().map(Vec::len).max().unwrap_or(1);
+        // The stale page has no pager, so it shows as many nodes as fit, those that are down first.
+        let mut nodes = self.nodes.clone();
+        let count = (PAGE_TILES_MAX / widest).clamp(1, PAGE_NODES_MAX);
+        if self.is_read_only && nodes.len() > count {
+            nodes.sort_by_key(|node| node.is_alive());
+        }
+        let start = if start < nodes.len() { start } else { 0 };
+        let mut zones = BTreeMap::<&str, Vec<&Node>>::new();
+        for node in nodes.iter().skip(start).take(count) {
+            zones.entry(&node.zone).or_default().push(node);
+        }
+        let has_zones = nodes.iter().any(|node| !node.zone.is_empty());
+        let next = Some(start + count).filter(|next| *next < nodes.len());
+        html! {
+            div.map.compact[self.is_compact].stale[self.is_read_only] {
+                @for (zone, nodes) in &zones {
+                    section.zone.named[has_zones] {
+                        (zone_heading(zone, nodes, has_zones))
+                        div.nodes.single[self.nodes.len() == 1] { @for node in nodes { (self.card(node)) } }
+                    }
+                }
+            }
+            @if nodes.len() > count {
+                p.muted { "This page shows " (count.min(nodes.len() - start)) " of " (nodes.len()) " nodes." }
+            }
+            @if !self.is_read_only {
+                (ui::pager((start > 0).then(|| url!("cluster")), next.map(|next| url!("cluster", start = next))))
+            }
+            (legend(self.nodes.len() > 1))
+        }
+    }
+
+    fn card(&self, node: &Node) -> Markup {
+        let drives = self.drives_of(node);
+        let state = State::of_node(node, drives);
+        let (chunks, size) = drives.iter().fold((0, 0), |sum, drive| (sum.0 + drive.chunks, sum.1 + drive.bytes));
+        html! {
+            article.node.(state.tone.class()).down[!node.is_alive()] data-node=(node.id) {
+                header {
+                    h3 {
+                        @if self.is_read_only { (text(node_name(node))) }
+                        @else { (ui::dialog_button(url!("node", id = node.id), "link", text(node_name(node)))) }
+                    }
+                    (state)
+                }
+                div.roles {
+                    (self.roles(node))
+                    small { (counted(drives.len(), "drive")) " · " (bytes(size)) }
+                }
+                div.tiles { @for drive in drives { (self.tile(drive, node)) } }
+                @if state == State::LOST {
+                    p { (counted(chunks, "chunk")) " (" (bytes(size)) ") left to rebuild on other nodes." }
+                } @else if state == State::REBUILT {
+                    p { "The node is lost, and its data has been rebuilt. Start it again, or remove it." }
+                } @else if state != State::ALIVE {
+                    p { (state.meaning) }
+                }
+            }
+        }
+    }
+
+    fn tile(&self, drive: &Drive, node: &Node) -> Markup {
+        let (state, percent) = (self.drive_state(drive, node), self.used_percent(drive));
+        let used = percent.map(|percent| format!(", {percent}% used")).unwrap_or_default();
+        let title = format!("{}: {}{used}", ui::printable(&drive.path), state.label);
+        let content = if self.is_compact {
+            html! { @if state != State::ACTIVE { (icon(state.symbol)) } }
+        } else {
+            html! {
+                span.tile-name { (icon(state.symbol)) (text(drive_name(drive))) }
+                span.tile-figures {
+                    span { @if state == State::ACTIVE { (bytes(drive.bytes)) } @else { strong { (state.label) } } }
+                    @if let Some(percent) = percent { span { (percent) "%" } }
+                }
+                (ui::bar(state.tone, "Space used", f64::from(percent.unwrap_or(0)) / 100.0))
+            }
+        };
+        let fill = percent.filter(|_| self.is_compact).map(|percent| percent.div_ceil(10));
+        html! {
+            @if self.is_read_only {
+                div.tile.(state.tone.class()) title=(title) { (content) }
+            } @else {
+                // Thousands of tab stops would be unusable. The node's dialog has a button for each drive.
+                button.tile.(state.tone.class()) type="button" title=(title) data-fill=[fill]
+                    tabindex=[self.is_compact.then_some(-1)] data-dialog=(url!("drive", id = drive.id)) { (content) }
+            }
+        }
+    }
+}
+
+/// A standalone server has no address.
+pub fn node_name(node: &Node) -> &str {
+    node.address.as_deref().unwrap_or("This server")
+}
+
+/// The last component of its path.
+pub fn drive_name(drive: &Drive) -> &str {
+    drive.path.rsplit('/').find(|name| !name.is_empty()).unwrap_or(&drive.id)
+}
+
+fn zone_heading(zone: &str, nodes: &[&Node], has_zones: bool) -> Markup {
+    let alive = nodes.iter().filter(|node| node.is_alive()).count();
+    html! {
+        @if has_zones {
+            h2 {
+                (icon("map-pin"))
+                span { @if zone.is_empty() { "No zone" } @else { "Zone " (text(zone)) } }
+                small { (alive) " of " (counted(nodes.len(), "node")) " alive" }
+            }
+        } @else {
+            h2.visually-hidden { "Nodes" }
+        }
+    }
+}
+
+fn legend(has_nodes: bool) -> Markup {
+    let list =
+        |states: &[State]| html! { dl.properties { @for state in states { dt { (state) } dd { (state.meaning) } } } };
+    html! {
+        details.legend {
+            summary { "Legend" }
+            div.card { div.columns {
+                div.stack { h3 { "Drives" } (list(&State::OF_DRIVES)) }
+                div.stack {
+                    @if has_nodes { h3 { "Nodes" } (list(&State::OF_NODES)) }
+                    p.muted { "The fill level of a drive is the used share of its filesystem, including other files." }
+                }
+            } }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_cluster_is_paged() {
+        let node = |number: usize| Node { id: format!("{number:016x}"), ..Node::default() };
+        let drive = |number: usize| Drive { node: node(number / 24).id, ..Drive::default() };
+        let (nodes, drives) = ((0..130).map(node).collect(), (0..130 * 24).map(drive).collect());
+        let status = ClusterStatus { nodes, drives, ..ClusterStatus::default() };
+        let cards = |start| Map::new(&status).render(start).0.matches("data-node=").count();
+        assert_eq!([0, 100, usize::MAX].map(cards), [100, 30, 100]);
+    }
+}

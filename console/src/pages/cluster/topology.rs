@@ -1,0 +1,196 @@
+//! Actions that change the set of drives and nodes: drain, add, replace and remove. The GET of each shows its plan.
+
+use cairn_admin_api::api::drain::{DrainPlan, DrainRequest};
+use cairn_admin_api::api::drive::{AddDriveRequest, Drive, DriveState};
+use cairn_admin_api::api::node::{Node, RemoveNodeRequest};
+use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::format::{bytes, counted, duration};
+use cairn_admin_api::{Empty, endpoints};
+use http::StatusCode;
+use maud::{Markup, html};
+
+use super::details::{find_drive, find_node};
+use super::map::Map;
+use super::{list, plan_dialog};
+use crate::context::Context;
+use crate::error::{Error, Result};
+use crate::reply::Reply;
+use crate::ui::{self, Command, Field, Form, Tone, text};
+use crate::url::url;
+
+fn drain_request(cx: &Context<'_>) -> Result<DrainRequest> {
+    Ok(DrainRequest { name: cx.required("id")?.to_owned(), node: cx.flag("node"), undo: cx.flag("undo") })
+}
+
+pub async fn plan_drain(cx: &Context<'_>) -> Result<Reply> {
+    let request = drain_request(cx)?;
+    let DrainRequest { name, node, undo } = &request;
+    let command = Command::new(if *node { "cairn node drain" } else { "cairn drive drain" }).arg(name);
+    let action = url!("drain", id = name, node = node, undo = undo);
+    let (title, form) = match (undo, node) {
+        (true, _) => ("Cancel the drain", Form::new(action, "Use the drives again", command.words("--undo"))),
+        (false, true) => ("Drain the node", Form::new(action, "Start the drain", command)),
+        (false, false) => ("Drain the drive", Form::new(action, "Start the drain", command)),
+    };
+    let plan = cx.admin(endpoints::PLAN_DRAIN, &request).await;
+    plan_dialog(title, plan.map(|plan| form.fields(drain_plan(&plan))))
+}
+
+fn drain_plan(plan: &DrainPlan) -> Markup {
+    let mut names: Vec<_> = plan.drives.values().map(String::as_str).collect();
+    names.sort_unstable_by_key(|name| (name.len(), *name));
+    let data = format!("{} in {}", bytes(plan.bytes), counted(plan.chunks, "chunk"));
+    let (now, after) = (plan.survives_nodes_now, plan.survives_nodes_after);
+    html! {
+        p {
+            @if plan.undo { "The drives receive new data again. Data that has already moved does not move back." }
+            @else { "All data moves to other drives. Reads and writes continue. An empty drive leaves the cluster." }
+        }
+        dl.properties.plan {
+            dt { "Drives" } dd { (text(&names.join(", "))) }
+            @if plan.undo {
+                dt { "Data that stays" } dd { (data) }
+            } @else {
+                dt { "Data to move" } dd { (data) }
+                dt { "Destination" }
+                dd { (counted(plan.drives_remaining, "other drive")) " with " (bytes(plan.headroom_bytes)) " free" }
+                @if let Some(seconds) = plan.seconds { dt { "Duration" } dd { (duration::estimate(seconds)) } }
+                dt { "Redundancy" }
+                dd { "Survives the loss of " (counted(plan.survives_drives, "drive")) " during and after the drain" }
+            }
+        }
+        @if !plan.undo && now > 0 {
+            (ui::notice(if after < now { Tone::Warning } else { Tone::Good }, html! {
+                "The data survives the loss of " (counted(now, "node")) " now, and of " (after) " afterwards."
+            }))
+        }
+    }
+}
+
+pub async fn drain(cx: &Context<'_>) -> Result<Reply> {
+    let plan = cx.admin(endpoints::DRAIN, &drain_request(cx)?).await?;
+    let drives = counted(plan.drives.len(), "drive");
+    Ok(Reply::done(format!("The drain of {drives} {}.", if plan.undo { "is canceled" } else { "has started" })))
+}
+
+/// The node that serves this request. The status does not reveal it, because it comes from the repair leader.
+async fn local_node<'a>(cx: &Context<'_>, status: &'a ClusterStatus) -> Result<&'a Node> {
+    if let [node] = &status.nodes[..] {
+        return Ok(node);
+    }
+    let member = cx.admin(endpoints::GET_RAFT, &Empty {}).await?.member;
+    let node = status.nodes.iter().find(|node| node.member == Some(member));
+    node.ok_or_else(|| {
+        Error::new(StatusCode::CONFLICT, "the node that serves this console has not joined the cluster yet")
+    })
+}
+
+pub async fn plan_addition(cx: &Context<'_>) -> Result<Reply> {
+    let status = cx.admin(endpoints::GET_STATUS, &Empty {}).await?;
+    let old = cx.optional("replaces").map(|id| find_drive(&status, id)).transpose()?;
+    let body = local_node(cx, &status).await.map(|local| match old {
+        Some((old, owner)) if owner.id != local.id => html! {
+            (ui::notice(Tone::Info, html! {
+                "This drive belongs to node " strong { (text(owner.name())) } ", but this console is served by "
+                (text(local.name())) ". Open the console of the drive's node, or run this command on its machine."
+            }))
+            (Command::new("cairn drive replace").arg(&old.id).words("NEW_DIRECTORY"))
+        },
+        _ => addition_form(local, old.map(|(old, _)| old)),
+    });
+    plan_dialog(if old.is_some() { "Replace the drive" } else { "Add a drive" }, body)
+}
+
+fn addition_form(node: &Node, old: Option<&Drive>) -> Markup {
+    let action = url!("drive-add", node = node.id, replaces = old.map_or("", |old| &old.id));
+    let form = match old {
+        Some(old) => {
+            let command = Command::new("cairn drive replace").arg(&old.id).field("", "path");
+            Form::new(action, "Replace the drive", command).dangerous()
+        }
+        None => Form::new(action, "Add the drive", Command::new("cairn drive add").field("", "path")),
+    };
+    form.fields(html! {
+        @if let (Some(address), None) = (&node.address, old) {
+            (ui::notice(Tone::Info, html! {
+                "The drive is added to node " strong { (text(address)) } ", which serves this console. "
+                "For another node, open its console or run the command on its machine."
+            }))
+        }
+        ol.plan {
+            li { "The directory is formatted as a drive, and receives new data." }
+            @if let Some(old) = old {
+                li { (text(&old.label)) " is declared lost, and cannot be used again." }
+                li { (bytes(old.bytes)) " in " (counted(old.chunks, "chunk")) " will be rebuilt from other drives." }
+            } @else {
+                li { "Existing data stays in place until you start a rebalance." }
+            }
+        }
+        (Field::text("path", "Directory").required().placeholder("/srv/disk-7")
+            .help("The absolute path of an existing, empty directory on the new disk."))
+    })
+}
+
+pub async fn add(cx: &Context<'_>) -> Result<Reply> {
+    // A load balancer may send the form to another node, on which the same path names another disk.
+    let status = cx.admin(endpoints::GET_STATUS, &Empty {}).await?;
+    let (planned, local) = (find_node(&status, cx.required("node")?)?, local_node(cx, &status).await?);
+    if planned.id != local.id {
+        let (planned, local) = (planned.name(), local.name());
+        let message =
+            format!("this request reached node {local} instead of {planned}: open the console of {planned} directly");
+        return Err(Error::new(StatusCode::CONFLICT, message));
+    }
+    let replaces = cx.optional("replaces").map(str::to_owned);
+    let added =
+        cx.admin(endpoints::ADD_DRIVE, &AddDriveRequest { path: cx.required("path")?.into(), replaces }).await?;
+    let body = html! {
+        (ui::notice(Tone::Good, html! {
+            (text(&added.label)) " is in use"
+            @if let Some(old) = &added.replaced { " and replaces " (text(old)) } "."
+        }))
+        @if !added.notes.is_empty() {
+            (ui::notice(Tone::Warning, list(&added.notes)))
+        }
+        div.form-buttons { button.primary type="button" data-close { "Done" } }
+    };
+    Ok(Reply::dialog("The drive was added", body))
+}
+
+pub async fn plan_removal(cx: &Context<'_>) -> Result<Reply> {
+    let status = cx.admin(endpoints::GET_STATUS, &Empty {}).await?;
+    let (map, node) = (Map::new(&status), find_node(&status, cx.required("id")?)?);
+    let drives = map.drives_of(node);
+    let in_use = drives.iter().filter(|drive| drive.state != DriveState::Lost).count();
+    let (chunks, size) = drives.iter().fold((0, 0), |sum, drive| (sum.0 + drive.chunks, sum.1 + drive.bytes));
+    let command = Command::new("cairn node remove").arg(&node.id);
+    let command = if in_use > 0 { command.words("--gone") } else { command };
+    let form = Form::new(url!("node-remove", id = node.id, gone = in_use > 0), "Remove the node", command);
+    let body = form.confirm(node.name()).fields(html! {
+        ol.plan {
+            @if in_use > 0 {
+                li { (counted(in_use, "drive")) " will be declared lost now, before the grace period ends." }
+            }
+            @if chunks > 0 {
+                li {
+                    (bytes(size)) " in " (counted(chunks, "chunk")) " must be rebuilt on other nodes first. "
+                    "Repeat the removal when the map shows the node as rebuilt."
+                }
+            } @else {
+                li { "No data depends on this node." }
+            }
+            li { (text(node.name())) " leaves the cluster permanently. Its drives must be erased to rejoin." }
+        }
+    });
+    Ok(Reply::dialog("Remove the node", body))
+}
+
+pub async fn remove(cx: &Context<'_>) -> Result<Reply> {
+    let request = RemoveNodeRequest { node: cx.required("id")?.to_owned(), gone: cx.flag("gone") };
+    let removal = cx.admin(endpoints::REMOVE_NODE, &request).await?;
+    let (name, chunks) = (&removal.name, counted(removal.chunks_left, "chunk"));
+    Ok(Reply::done(match removal.removed {
+        true => format!("Node {name} was removed from the cluster."),
+        false => format!("{chunks} of node {name} must be rebuilt first. Repeat the removal afterwards."),
+    }))
+}

@@ -1,0 +1,52 @@
+//! The objects of a bucket: browsing, uploading, downloading, versions and deletion.
+
+mod browse;
+mod delete;
+mod details;
+mod download;
+mod incomplete;
+mod listing;
+mod placement;
+mod preview;
+mod restore;
+mod share;
+mod tags;
+mod target;
+mod upload;
+mod versioning;
+
+use super::{Route, routes};
+
+pub static ROUTES: &[Route] = routes![
+    GET "objects" => browse::page,
+    GET "folder-create" => browse::folder_dialog,
+    POST "folder-create" => browse::create_folder,
+    GET "incomplete-uploads" => incomplete::dialog,
+    POST "incomplete-uploads" => incomplete::abort,
+    GET "object" => details::page,
+    GET "download" => download::download,
+    GET "object-share" => share::dialog,
+    POST "object-share" => share::create,
+    GET "object-tag" => tags::dialog,
+    POST "object-tag" => tags::save,
+    GET "object-untag" => tags::remove_dialog,
+    POST "object-untag" => tags::remove,
+    GET "object-restore" => restore::dialog,
+    POST "object-restore" => restore::restore,
+    GET "object-delete" => delete::object_dialog,
+    POST "object-delete" => delete::delete_object,
+    GET "prefix-delete" => delete::prefix_dialog,
+    POST "prefix-delete" => delete::delete_prefix,
+    POST "selection-plan" => delete::selection_dialog,
+    POST "selection-delete" => delete::delete_selection,
+    PUT "upload" => upload::put_object,
+    POST "upload-start" => upload::start,
+    PUT "upload-part" => upload::put_part,
+    POST "upload-complete" => upload::complete,
+    POST "upload-abort" => upload::abort,
+];
+
+/// Whether a route returns the bytes of an object, in whose place no page may be sent.
+pub fn is_download(route: &str) -> bool {
+    route == "download"
+}

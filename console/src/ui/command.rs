@@ -1,0 +1,101 @@
+//! The shell command that does the same as a form. The script fills in the form's fields as the user types.
+
+use core::fmt::{Display, Write as _};
+
+use maud::{Markup, Render, html};
+
+use super::{copyable, is_hidden};
+
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct Command(String);
+
+impl Command {
+    /// `words` are not quoted: `Command::new("cairn drive drain")`.
+    pub fn new(words: &'static str) -> Self {
+        Self(words.render().0)
+    }
+
+    fn push(mut self, markup: Markup) -> Self {
+        self.0.push_str(&markup.0);
+        self
+    }
+
+    /// Appends words that are not quoted, such as `--yes` or `&& cairn status`.
+    pub fn words(self, words: &'static str) -> Self {
+        self.push(html! { " " (words) })
+    }
+
+    pub fn arg(self, value: impl Display) -> Self {
+        self.push(html! { " " (quote(&value.to_string())) })
+    }
+
+    /// Appends a flag and its value. A value that begins with a hyphen is attached with `=`.
+    pub fn option(self, flag: &'static str, value: impl Display) -> Self {
+        let value = value.to_string();
+        self.push(html! { " " (flag) (if value.starts_with('-') { "=" } else { " " }) (quote(&value)) })
+    }
+
+    /// Appends `flag`, which may be empty, and the value of the form's field `name`. An empty field is omitted, or is shown as its
+    /// name if it is required. Each checked box and each selected option of the field is one value.
+    pub fn field(self, flag: &'static str, name: &str) -> Self {
+        self.template(flag, &format!("{{{name}}}"))
+    }
+
+    /// Like [`Self::field`], for one argument that is made of text and fields: `"Status={status}"`. The template must not contain
+    /// text that a client has chosen.
+    pub fn template(self, flag: &'static str, template: &str) -> Self {
+        self.push(html! { span data-flag=(flag) data-template=(template) {} })
+    }
+
+    /// Like [`Self::template`], for an argument that begins with any text.
+    pub fn prefixed_template(self, flag: &'static str, prefix: &str, template: &str) -> Self {
+        let prefix = serde_json::Value::from(prefix).to_string();
+        self.push(html! { span data-flag=(flag) data-prefix=(prefix) data-template=(template) {} })
+    }
+
+    /// Appends `part` while the field `name` has this value. A checked box has the value `true`, and an unchecked one is empty.
+    pub fn when(self, name: &str, value: &str, part: impl FnOnce(Self) -> Self) -> Self {
+        let part = maud::PreEscaped(part(Self(String::new())).0);
+        self.push(html! { span data-when=(name) data-equals=(value) { (part) } })
+    }
+}
+
+impl Render for Command {
+    fn render(&self) -> Markup {
+        copyable("Equivalent command", maud::PreEscaped(&self.0))
+    }
+}
+
+/// Quotes a word for a shell. Hidden characters need the `$'...'` form of bash and zsh.
+pub fn quote(word: &str) -> String {
+    if !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"%+,-./:=@_".contains(&byte)) {
+        return word.to_owned();
+    }
+    let mut quoted = String::from("'");
+    for character in word.chars() {
+        if character == '\'' {
+            quoted.push_str(r"'\''");
+        } else if is_hidden(character) {
+            quoted.push_str("'$'");
+            for byte in character.encode_utf8(&mut [0; 4]).bytes() {
+                write!(quoted, r"\x{byte:02x}").expect("writing to a String cannot fail");
+            }
+            quoted.push_str("''");
+        } else {
+            quoted.push(character);
+        }
+    }
+    quoted + "'"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hostile_words_are_one_argument() {
+        let words = ["s3://b/k", "", "$(reboot)", "a'b", "a\nb"];
+        assert_eq!(words.map(quote), ["s3://b/k", "''", "'$(reboot)'", r"'a'\''b'", r"'a'$'\x0a''b'"]);
+    }
+}

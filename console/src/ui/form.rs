@@ -1,0 +1,175 @@
+//! Forms and their fields. The script submits a form in the background, so after an error it keeps what was entered.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use maud::{Markup, Render, html};
+
+use super::{Command, printable, text};
+use crate::url::Url;
+
+/// A form that changes something. What it applies to belongs in the query of `action`: a hidden field would not keep the control
+/// characters of an object key.
+#[derive(Debug)]
+#[must_use]
+pub struct Form {
+    action: Url,
+    label: String,
+    command: Command,
+    is_dangerous: bool,
+    confirmation: Option<String>,
+    secondary: Option<(Url, &'static str)>,
+}
+
+impl Form {
+    /// `label` is that of the submit button.
+    pub fn new(action: Url, label: impl Into<String>, command: Command) -> Self {
+        Self { action, label: label.into(), command, is_dangerous: false, confirmation: None, secondary: None }
+    }
+
+    pub fn dangerous(self) -> Self {
+        Self { is_dangerous: true, ..self }
+    }
+
+    /// Makes the user type a word, such as the name of what cannot be restored.
+    pub fn confirm(self, word: &str) -> Self {
+        Self { confirmation: Some(printable(word)), ..self.dangerous() }
+    }
+
+    /// Adds a button that posts the same fields to another route, for example to validate them.
+    pub fn secondary(self, action: Url, label: &'static str) -> Self {
+        Self { secondary: Some((action, label)), ..self }
+    }
+
+    pub fn fields(self, fields: Markup) -> Markup {
+        html! {
+            form.form method="post" action=(self.action) data-confirm=[&self.confirmation] {
+                (fields)
+                @if let Some(word) = &self.confirmation {
+                    (Field::text("confirmation", &format!("Type {word} to confirm")).required())
+                }
+                (self.command)
+                div.form-buttons {
+                    button class=(if self.is_dangerous { "primary danger" } else { "primary" }) { (self.label) }
+                    @if let Some((action, label)) = &self.secondary { button formaction=(action) formnovalidate { (label) } }
+                    button.in-dialog type="button" data-close { "Cancel" }
+                }
+            }
+        }
+    }
+}
+
+#[derive(Debug)]
+enum Control {
+    Input(&'static str),
+    Checkbox(bool),
+    Select(Vec<(String, String)>),
+    /// With its number of rows.
+    Code(usize),
+}
+
+/// A control with its label.
+#[derive(Debug)]
+#[must_use]
+pub struct Field {
+    name: &'static str,
+    label: String,
+    control: Control,
+    value: String,
+    help: Option<Markup>,
+    placeholder: Option<&'static str>,
+    autocomplete: &'static str,
+    is_required: bool,
+}
+
+impl Field {
+    fn new(name: &'static str, label: &str, control: Control) -> Self {
+        let (label, value) = (label.to_owned(), String::new());
+        Self { name, label, control, value, help: None, placeholder: None, autocomplete: "off", is_required: false }
+    }
+
+    pub fn text(name: &'static str, label: &str) -> Self {
+        Self::new(name, label, Control::Input("text"))
+    }
+
+    pub fn password(name: &'static str, label: &str) -> Self {
+        Self::new(name, label, Control::Input("password"))
+    }
+
+    /// A whole number that is not negative.
+    pub fn number(name: &'static str, label: &str) -> Self {
+        Self::new(name, label, Control::Input("number"))
+    }
+
+    /// Submits `true`, or another [`Self::value`], if it is checked.
+    pub fn checkbox(name: &'static str, label: &str, is_checked: bool) -> Self {
+        Self::new(name, label, Control::Checkbox(is_checked)).value("true")
+    }
+
+    /// `options` are pairs of a value and its label.
+    pub fn select(
+        name: &'static str,
+        label: &str,
+        options: impl IntoIterator<Item = (impl ToString, impl ToString)>,
+    ) -> Self {
+        let options = options.into_iter().map(|(value, label)| (value.to_string(), printable(&label.to_string())));
+        Self::new(name, label, Control::Select(options.collect()))
+    }
+
+    /// Several lines in a fixed-width font.
+    pub fn code(name: &'static str, label: &str, rows: usize) -> Self {
+        Self::new(name, label, Control::Code(rows))
+    }
+
+    pub fn value(self, value: impl ToString) -> Self {
+        Self { value: value.to_string(), ..self }
+    }
+
+    pub fn help(self, help: impl Render) -> Self {
+        Self { help: Some(help.render()), ..self }
+    }
+
+    pub fn placeholder(self, placeholder: &'static str) -> Self {
+        Self { placeholder: Some(placeholder), ..self }
+    }
+
+    pub fn autocomplete(self, autocomplete: &'static str) -> Self {
+        Self { autocomplete, ..self }
+    }
+
+    pub fn required(self) -> Self {
+        Self { is_required: true, ..self }
+    }
+}
+
+/// An element id that differs from those of every other page and dialog.
+fn unique_id() -> String {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    format!("field-{}", NEXT.fetch_add(1, Ordering::Relaxed))
+}
+
+impl Render for Field {
+    fn render(&self) -> Markup {
+        let Self { name, label, control, value, help, placeholder, autocomplete, is_required } = self;
+        let id = unique_id();
+        let help_id = help.as_ref().map(|_| format!("{id}-help"));
+        html! {
+            div.field.checkbox[matches!(control, Control::Checkbox(_))] {
+                label for=(id) { (text(label)) }
+                @match control {
+                    Control::Input(kind) => input id=(id) type=(kind) name=(name) value=(value) required[*is_required]
+                        min=[(*kind == "number").then_some(0)] placeholder=[placeholder] autocomplete=(autocomplete)
+                        autocapitalize="none" spellcheck="false" aria-describedby=[&help_id];
+                    Control::Checkbox(is_checked) => input id=(id) type="checkbox" name=(name) value=(value)
+                        checked[*is_checked] required[*is_required] aria-describedby=[&help_id];
+                    Control::Select(options) => select id=(id) name=(name) required[*is_required] aria-describedby=[&help_id] {
+                        @for (option, label) in options { option value=(option) selected[option == value] { (label) } }
+                    },
+                    // Browsers drop the first line end.
+                    Control::Code(rows) => textarea id=(id) name=(name) rows=(rows) required[*is_required] placeholder=[placeholder]
+                        autocapitalize="none" spellcheck="false" aria-describedby=[&help_id] { "\n" (value) },
+                }
+                @if let Some(help) = help { small id=[&help_id] { (help) } }
+            }
+        }
+    }
+}

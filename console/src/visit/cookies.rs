@@ -1,0 +1,70 @@
+//! Reads and sets cookies. A long value, such as the login of a user with many groups, is split over several cookies.
+
+use std::sync::PoisonError;
+
+use cairn_identity::login::{CODE_FLOW_LIFETIME, IDLE_TIMEOUT};
+use http::{HeaderMap, header};
+
+use super::Visit;
+use crate::error::{Error, Result};
+
+/// Browsers store 4,096 bytes per cookie, including its name.
+const PART_BYTES_MAX: usize = 3900;
+
+/// Browsers send the cookies to the S3 port too, which accepts 16 KiB of headers.
+const PARTS_MAX: usize = 3;
+
+#[derive(Debug, Clone, Copy)]
+pub enum CookieKind {
+    Login,
+    /// An OpenID Connect login in progress.
+    CodeFlow,
+}
+
+impl Visit {
+    /// With the `__Host-` prefix, a browser does not let other hosts or plain HTTP set the cookie.
+    fn cookie_name(&self, kind: CookieKind, part: usize) -> String {
+        let prefix = if self.address.secure { "__Host-" } else { "" };
+        format!("{prefix}cairn-{}-{}{part}", self.site.cluster, ["login", "oidc"][kind as usize])
+    }
+
+    fn cookie_part(&self, kind: CookieKind, part: usize) -> Option<&str> {
+        let name = self.cookie_name(kind, part) + "=";
+        let lines = self.head.headers.get_all(header::COOKIE).iter();
+        // Another application on this host may have set a cookie that is not UTF-8.
+        let mut pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+        str::from_utf8(pairs.find_map(|pair| pair.trim_ascii().strip_prefix(name.as_bytes()))?).ok()
+    }
+
+    /// Empty if the browser has none.
+    pub fn cookie(&self, kind: CookieKind) -> String {
+        (0..PARTS_MAX).map_while(|part| self.cookie_part(kind, part)).collect()
+    }
+
+    /// Sets a cookie to a Base64 value, or removes it if the value is empty.
+    pub fn set_cookie(&self, kind: CookieKind, value: &str) -> Result<()> {
+        if value.len() > PARTS_MAX * PART_BYTES_MAX {
+            return Err(Error::invalid("the login does not fit in a cookie; the provider must send fewer groups"));
+        }
+        let (lifetime, mut rest) = ([IDLE_TIMEOUT, CODE_FLOW_LIFETIME][kind as usize], value);
+        let secure = if self.address.secure { "; Secure" } else { "" };
+        for part in 0..PARTS_MAX {
+            let piece;
+            (piece, rest) = rest.split_at(rest.len().min(PART_BYTES_MAX));
+            if !piece.is_empty() || self.cookie_part(kind, part).is_some() {
+                let (name, age) = (self.cookie_name(kind, part), if piece.is_empty() { 0 } else { lifetime.as_secs() });
+                let line = format!("{name}={piece}; Max-Age={age}; Path=/; HttpOnly; SameSite=Lax{secure}");
+                let line = line.try_into().map_err(Error::internal)?;
+                self.new_cookies.lock().unwrap_or_else(PoisonError::into_inner).push(line);
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the cookies that were set to a response.
+    pub fn write_cookies(&self, headers: &mut HeaderMap) {
+        for line in self.new_cookies.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
+            headers.append(header::SET_COOKIE, line);
+        }
+    }
+}

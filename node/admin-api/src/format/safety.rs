@@ -1,0 +1,109 @@
+//! Says in one sentence whether the data is safe.
+
+use crate::api::status::ClusterStatus;
+use crate::format::counted;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Level {
+    Safe,
+    /// The redundancy is not known yet, and nothing is known to be wrong.
+    Checking,
+    Warning,
+    Critical,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Safety {
+    pub level: Level,
+    pub sentence: String,
+}
+
+impl Safety {
+    pub fn of(status: &ClusterStatus) -> Self {
+        let (level, sentence) = redundancy(status);
+        let capacity = &status.capacity;
+        let (level, suffix) = match level {
+            _ if capacity.data_refused || !capacity.full_nodes.is_empty() => {
+                (Level::Critical, ". Storage is full, and new data is refused")
+            }
+            Level::Safe | Level::Checking if capacity.is_full() => (Level::Warning, ". A drive is full"),
+            _ => (level, ""),
+        };
+        Self { level, sentence: sentence + suffix }
+    }
+}
+
+/// The parity chunks of the STANDARD storage class.
+pub fn standard_parity(status: &ClusterStatus) -> Option<u8> {
+    status.standard.split_once('+')?.1.parse().ok()
+}
+
+/// How many more drives can fail without loss of data, if that is known. Without any stripe, this is what the first one will get.
+pub fn data_margin(status: &ClusterStatus) -> Option<u8> {
+    match status.data.survives_drives? {
+        u8::MAX => standard_parity(status),
+        margin => Some(margin),
+    }
+}
+
+fn redundancy(status: &ClusterStatus) -> (Level, String) {
+    let data = &status.data;
+    let margin = data_margin(status).map(|margin| margin.min(status.metadata.survives_drives));
+    let has_failure = status.nodes.iter().any(|node| !node.is_alive())
+        || status.drives.iter().any(|drive| drive.problem.is_some())
+        || status.reasons.len() > usize::from(data.as_of_index.is_none());
+    let subject = if status.stored.versions == 0 { "Your data will be safe" } else { "Your data is safe" };
+    let (level, sentence) = match (status.fully_redundant, margin) {
+        _ if data.stripes_lost > 0 => (Level::Critical, "Some of your data is lost"),
+        _ if data.stripes_unreachable > 0 => (Level::Critical, "Some of your data cannot be read until drives return"),
+        (_, None) if has_failure => {
+            (Level::Warning, "The cluster needs attention, and its redundancy is not known yet")
+        }
+        (_, None) => (Level::Checking, "The redundancy of your data is being checked"),
+        (true, Some(0)) => (Level::Warning, "Your data has no redundancy: one drive failure can lose it"),
+        (true, Some(1)) => return (Level::Safe, format!("{subject}: any one drive can fail without loss")),
+        (true, Some(drives)) => return (Level::Safe, format!("{subject}: any {drives} drives can fail without loss")),
+        (false, Some(0)) => (Level::Critical, "Your data is at risk: one more drive failure can lose some of it"),
+        // The scan may be older than the latest failure.
+        (false, Some(drives)) if data.stripes_degraded > 0 => {
+            let drives = counted(drives, "more drive");
+            return (
+                Level::Warning,
+                format!("Redundancy is reduced: at the last check, {drives} could fail without loss"),
+            );
+        }
+        (false, Some(_)) => (Level::Warning, "The cluster needs attention: your data may not be fully redundant"),
+    };
+    (level, sentence.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn safety(change: impl FnOnce(&mut ClusterStatus)) -> Safety {
+        let mut status = ClusterStatus { standard: "4+2".into(), ..ClusterStatus::default() };
+        (status.data.survives_drives, status.data.as_of_index) = (Some(2), Some(1));
+        (status.metadata.survives_drives, status.stored.versions) = (2, 1);
+        change(&mut status);
+        status.fully_redundant = status.reasons.is_empty();
+        Safety::of(&status)
+    }
+
+    #[test]
+    fn margin_is_the_lower_of_data_and_metadata() {
+        assert_eq!(safety(|_| {}).sentence, "Your data is safe: any 2 drives can fail without loss");
+        assert!(safety(|status| status.metadata.survives_drives = 1).sentence.contains("any one drive"));
+        assert!(safety(|status| status.data.survives_drives = Some(u8::MAX)).sentence.contains("any 2 drives"));
+    }
+
+    #[test]
+    fn data_is_not_called_safe_unless_it_is_known_to_be() {
+        assert_eq!(safety(|status| status.data.survives_drives = None).level, Level::Checking);
+        assert_eq!(safety(|status| status.data.survives_drives = Some(0)).level, Level::Warning);
+        assert_eq!(safety(|status| status.reasons.push("a drive failed".into())).level, Level::Warning);
+        assert_eq!(safety(|status| status.data.stripes_lost = 1).level, Level::Critical);
+        assert_eq!(safety(|status| status.data.stripes_unreachable = 1).level, Level::Critical);
+        assert_eq!(safety(|status| status.capacity.data_refused = true).level, Level::Critical);
+    }
+}

@@ -1,0 +1,62 @@
+//! Formats the metrics history, for `cairn top` and the console. A dash stands for a value that was not recorded.
+
+use crate::api::metrics::{FORECAST_SECONDS_MIN, Forecast, MetricsHistory, Space};
+use crate::format::{bytes, counted, duration};
+
+/// For example, `0.4/s` or `1200/s`.
+pub fn rate(per_second: Option<f64>) -> String {
+    match per_second {
+        None => "-".to_owned(),
+        Some(rate) if rate > 0.0 && rate < 10.0 => format!("{rate:.1}/s"),
+        Some(rate) => format!("{rate:.0}/s"),
+    }
+}
+
+pub fn throughput(bytes_per_second: Option<f64>) -> String {
+    bytes_per_second.map_or_else(|| "-".to_owned(), |rate| format!("{}/s", bytes(rate as u64)))
+}
+
+pub fn latency(micros: Option<u64>) -> String {
+    match micros {
+        None => "-".to_owned(),
+        Some(micros @ ..10_000) => format!("{:.1} ms", micros as f64 / 1e3),
+        Some(micros @ ..1_000_000) => format!("{} ms", micros / 1000),
+        Some(micros) => format!("{:.1} s", micros as f64 / 1e6),
+    }
+}
+
+pub fn forecast(space: &Space) -> String {
+    let observed = duration::elapsed(space.observed_seconds);
+    match space.forecast() {
+        Forecast::TooEarly => format!("A forecast needs {} of history", duration::elapsed(FORECAST_SECONDS_MIN)),
+        Forecast::NotGrowing => format!("Usage has not grown in the last {observed}"),
+        Forecast::Full { days, bytes_per_day } => {
+            let time = match days {
+                0 => "less than a day".to_owned(),
+                1..90 => format!("about {}", counted(days, "day")),
+                90..730 => format!("about {} months", days / 30),
+                730.. => "more than 2 years".to_owned(),
+            };
+            format!("Full in {time} at {} a day, the average of the last {observed}", bytes(bytes_per_day))
+        }
+    }
+}
+
+/// Names the nodes whose traffic and space are missing, if there are any.
+pub fn missing_nodes(history: &MetricsHistory) -> Option<String> {
+    let names: Vec<&str> = history.nodes.iter().filter(|node| node.error.is_some()).map(|node| node.name()).collect();
+    (!names.is_empty()).then(|| format!("Traffic and space do not include {}, which did not respond", names.join(", ")))
+}
+
+/// Qualifies the number of drive failures that the data survives, if drives do not fail independently.
+pub fn shared_disks(MetricsHistory { space, nodes, .. }: &MetricsHistory) -> Option<String> {
+    match (space.drives, space.filesystems) {
+        // The drives of a node that did not respond have not been counted.
+        _ if nodes.iter().any(|node| node.error.is_some()) => None,
+        (2.., 1) => Some(format!("All {} drives are on one disk: if that disk fails, all data is lost", space.drives)),
+        (drives, disks) if disks < drives => {
+            Some(format!("The {drives} drives are on only {disks} disks: one disk failure can count as several"))
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,122 @@
+//! Generates the policy for access to one bucket or prefix: that of a grant, and the templates of the console.
+
+use cairn_core::BucketName;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use crate::api::identity::BucketAccess;
+
+const READ_OBJECTS: &[&str] = &[
+    "s3:GetObject",
+    "s3:GetObjectVersion",
+    "s3:GetObjectAttributes",
+    "s3:GetObjectVersionAttributes",
+    "s3:GetObjectTagging",
+    "s3:GetObjectVersionTagging",
+];
+
+const UPLOAD_OBJECTS: &[&str] = &["s3:PutObject", "s3:AbortMultipartUpload", "s3:ListMultipartUploadParts"];
+
+const CHANGE_OBJECTS: &[&str] = &[
+    "s3:DeleteObject",
+    "s3:DeleteObjectVersion",
+    "s3:PutObjectTagging",
+    "s3:PutObjectVersionTagging",
+    "s3:DeleteObjectTagging",
+    "s3:DeleteObjectVersionTagging",
+];
+
+/// Why a text does not name the objects of a grant.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidScope {
+    /// The prefix ends with a wildcard.
+    #[error("{0}: a prefix is not a pattern; leave out the final *")]
+    Pattern(String),
+    /// No bucket can have this name.
+    #[error("{0} is not a valid bucket name")]
+    Bucket(String),
+}
+
+/// The objects that a grant covers.
+#[derive(Debug)]
+pub struct Scope {
+    /// The bucket, which need not exist.
+    pub bucket: BucketName,
+    /// Empty, or ends with a slash, so that a grant for `app` does not cover `apple`.
+    prefix: String,
+}
+
+impl Scope {
+    /// Parses `BUCKET` or `BUCKET/PREFIX`.
+    pub fn parse(text: &str) -> Result<Self, InvalidScope> {
+        let text = text.strip_prefix("s3://").unwrap_or(text);
+        let (bucket, prefix) = text.split_once('/').unwrap_or((text, ""));
+        if prefix.ends_with('*') {
+            return Err(InvalidScope::Pattern(text.to_owned()));
+        }
+        let bucket = BucketName::new(bucket).map_err(|_| InvalidScope::Bucket(bucket.to_owned()))?;
+        let slash = if prefix.is_empty() || prefix.ends_with('/') { "" } else { "/" };
+        Ok(Self { bucket, prefix: format!("{prefix}{slash}") })
+    }
+
+    /// The name of the inline policy. It depends only on the scope, so that a later grant replaces an earlier one.
+    pub fn policy_name(&self) -> String {
+        match self.prefix.as_str() {
+            "" => format!("bucket-{}", self.bucket),
+            prefix => format!("bucket-{}+{}", self.bucket, hex::encode(&Sha256::digest(prefix)[..8])),
+        }
+    }
+
+    /// The policy document.
+    pub fn policy(&self, access: BucketAccess) -> String {
+        let (objects, listings): (&[&[&str]], &[&str]) = match access {
+            BucketAccess::ReadOnly => (&[READ_OBJECTS], &["s3:ListBucket", "s3:ListBucketVersions"]),
+            BucketAccess::ReadWrite => (
+                &[READ_OBJECTS, UPLOAD_OBJECTS, CHANGE_OBJECTS],
+                &["s3:ListBucket", "s3:ListBucketVersions", "s3:ListBucketMultipartUploads"],
+            ),
+            BucketAccess::WriteOnly => (&[UPLOAD_OBJECTS], &[]),
+            BucketAccess::None => (&[], &[]),
+        };
+        let bucket = format!("arn:aws:s3:::{}", self.bucket);
+        let literal = |c: char| if "*?$".contains(c) { format!("${{{c}}}") } else { c.to_string() };
+        let keys = self.prefix.chars().map(literal).collect::<String>() + "*";
+        let allow = |sid: &str, actions: &[&str], resource: &str| json!({"Sid": sid, "Effect": "Allow", "Action": actions, "Resource": resource});
+        let mut statements = vec![
+            allow("Objects", &objects.concat(), &format!("{bucket}/{keys}")),
+            allow("Bucket", &["s3:HeadBucket", "s3:GetBucketLocation", "s3:ListAllMyBuckets"], &bucket),
+        ];
+        if !listings.is_empty() {
+            let mut listing = allow("Listing", listings, &bucket);
+            if !self.prefix.is_empty() {
+                listing["Condition"] = json!({"StringLike": {"s3:prefix": keys}});
+            }
+            statements.push(listing);
+        }
+        document(&statements)
+    }
+}
+
+/// The text of a policy with these statements.
+pub fn document(statements: &[Value]) -> String {
+    json!({"Version": "2012-10-17", "Statement": statements}).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prefix_is_literal_and_ends_with_a_slash() {
+        let policy = Scope::parse("photos/a*b?${x}").unwrap().policy(BucketAccess::ReadOnly);
+        assert!(policy.contains(r#""arn:aws:s3:::photos/a${*}b${?}${$}{x}/*""#), "{policy}");
+        assert!(Scope::parse("*").is_err() && Scope::parse("/a").is_err() && Scope::parse("photos/*").is_err());
+    }
+
+    #[test]
+    fn policy_name_depends_on_the_scope() {
+        let name = |text| Scope::parse(text).unwrap().policy_name();
+        assert_eq!((name("photos"), name("photos/a")), (name("photos/"), name("photos/a/")));
+        assert_ne!(name("photos/a"), name("photos/A"));
+    }
+}

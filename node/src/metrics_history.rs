@@ -1,0 +1,132 @@
+//! This node's metrics history (ADR 0068).
+//!
+//! ```text
+//! gateway -> counters -> a sample every five seconds -> store thread -> sled
+//! ```
+//!
+//! Nothing waits for the store thread without a timeout, so a slow or failed disk delays neither requests nor a shutdown.
+
+mod counters;
+mod database;
+mod sample;
+mod store;
+mod tier;
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use cairn_core::{ChunkStore as _, Clock};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{mpsc, oneshot};
+
+use self::counters::Counters;
+pub use self::sample::Sample;
+use self::store::{Series, Store};
+use self::tier::Tier;
+pub use self::tier::{RANGE_SECONDS_MAX, Range};
+use crate::drives::local::LocalDrives;
+
+const QUEUE_LENGTH: usize = 64;
+
+/// A sample is taken this long after the end of its interval, so that an early timer does not split it.
+const TIMER_MARGIN_MS: u64 = 20;
+
+#[derive(Debug)]
+enum Command {
+    Record { time: u64, sample: Sample },
+    Read { range: Range, now: u64, reply: oneshot::Sender<Series> },
+}
+
+#[derive(Debug)]
+pub struct History {
+    pub counters: Arc<Counters>,
+    drives: Arc<LocalDrives>,
+    clock: Arc<dyn Clock>,
+    /// Weak, so that the thread ends and unlocks the database when [`Self::record`] is dropped.
+    store: OnceLock<mpsc::WeakSender<Command>>,
+}
+
+/// One node's reply to a query.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct NodeHistory {
+    pub series: Series,
+    pub used_bytes: u64,
+    pub drives: u64,
+    /// The free bytes of each filesystem, by a name that is the same for all nodes on a machine.
+    pub filesystems: BTreeMap<String, u64>,
+}
+
+impl History {
+    pub fn new(drives: Arc<LocalDrives>, clock: Arc<dyn Clock>) -> Self {
+        Self { counters: Arc::default(), drives, clock, store: OnceLock::new() }
+    }
+
+    /// Records samples until dropped, in `directory` or else in memory. It uses a thread and real files, so only the main loop of a
+    /// process may call it. Panics if called twice.
+    pub async fn record(&self, directory: Option<PathBuf>) -> Infallible {
+        let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
+        self.store.set(sender.downgrade()).expect("the history is recorded only once");
+        // Not `spawn_blocking`, for which the runtime would wait at exit.
+        let thread = std::thread::Builder::new().name("metrics-history".to_owned());
+        if let Err(error) = thread.spawn(move || serve(Store::new(directory), receiver)) {
+            tracing::warn!(%error, "cannot start the metrics history");
+        }
+        let (interval_ms, mut previous) = (Tier::Raw.step() * 1000, self.clock.elapsed());
+        loop {
+            let delay_ms = interval_ms - self.clock.wall().as_millis() % interval_ms + TIMER_MARGIN_MS;
+            tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+            // The length is measured with the monotonic clock, so a jump of the wall clock does not distort rates.
+            let now = self.clock.elapsed();
+            let seconds = now.since(std::mem::replace(&mut previous, now)).as_secs_f64().round().max(1.0) as u64;
+            let sample = Sample { seconds, used_bytes: self.used_bytes(), ..self.counters.take() };
+            if let Err(error) = sender.try_send(Command::Record { time: self.now().saturating_sub(1), sample }) {
+                tracing::debug!(%error, "dropped a sample of the metrics history");
+            }
+        }
+    }
+
+    /// The wall clock, in seconds.
+    pub fn now(&self) -> u64 {
+        self.clock.wall().as_millis() / 1000
+    }
+
+    fn used_bytes(&self) -> u64 {
+        self.drives.opened().iter().map(|drive| drive.stats().space.live_bytes).sum()
+    }
+
+    /// The series is empty while nothing is being recorded. The caller must set a timeout.
+    pub async fn read(&self, range: Range) -> NodeHistory {
+        let (reply, series) = oneshot::channel();
+        if let Some(store) = self.store.get().and_then(mpsc::WeakSender::upgrade) {
+            drop(store.send(Command::Read { range, now: self.now(), reply }).await);
+        } else {
+            drop(reply);
+        }
+        let series = series.await.unwrap_or_default();
+        let mut history = NodeHistory { series, used_bytes: self.used_bytes(), ..NodeHistory::default() };
+        // Device numbers are unique within one running kernel.
+        let kernel = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
+        for drive in self.drives.opened() {
+            let (health, Ok(directory)) = (drive.health(), std::fs::metadata(drive.dir().path())) else { continue };
+            let machine = kernel.clone().unwrap_or_else(|| drive.dir().identity().node.to_string());
+            let free = history.filesystems.entry(format!("{}/{}", machine.trim(), directory.dev())).or_default();
+            *free = health.available_bytes.max(*free);
+            history.drives += 1;
+        }
+        history
+    }
+}
+
+fn serve(mut store: Store, mut commands: mpsc::Receiver<Command>) {
+    while let Some(command) = commands.blocking_recv() {
+        match command {
+            Command::Record { time, sample } => store.record(time, sample),
+            Command::Read { reply, .. } if reply.is_closed() => {}
+            Command::Read { range, now, reply } => drop(reply.send(store.read(range, now))),
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Counts the gateway's requests between two samples, without a lock.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use cairn_gateway::{CompletedRequest, TrafficCounter};
+
+use super::sample::{COUNTS, Count, LATENCY_BUCKETS, Sample, latency_bucket};
+
+/// The latency of a larger upload depends on the client and says little about the server.
+const TIMED_BYTES_MAX: u64 = 1 << 20;
+
+#[derive(Debug)]
+pub struct Counters {
+    counts: [AtomicU64; COUNTS],
+    latency: [AtomicU64; LATENCY_BUCKETS],
+}
+
+impl Default for Counters {
+    fn default() -> Self {
+        Self { counts: Default::default(), latency: [const { AtomicU64::new(0) }; LATENCY_BUCKETS] }
+    }
+}
+
+fn class(operation: &str) -> Count {
+    match operation {
+        "GetObject" | "HeadObject" | "GetObjectAttributes" | "Website" => Count::Reads,
+        "PutObject" | "PostObject" | "CopyObject" | "UploadPart" | "UploadPartCopy" => Count::Writes,
+        "CreateMultipartUpload" | "CompleteMultipartUpload" => Count::Writes,
+        "DeleteObject" | "DeleteObjects" | "AbortMultipartUpload" => Count::Deletes,
+        _ if operation.starts_with("List") => Count::Lists,
+        _ => Count::Others,
+    }
+}
+
+impl Counters {
+    fn add(&self, count: Count, amount: u64) {
+        if amount > 0 {
+            self.counts[count as usize].fetch_add(amount, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns and resets the counts.
+    pub(super) fn take(&self) -> Sample {
+        let take = |counter: &AtomicU64| counter.swap(0, Ordering::Relaxed);
+        let latency = (0..).zip(self.latency.iter().map(take)).filter(|(_, count)| *count > 0).collect();
+        Sample { counts: self.counts.each_ref().map(take), latency, ..Sample::default() }
+    }
+}
+
+impl TrafficCounter for Counters {
+    fn count(&self, request: &CompletedRequest) {
+        let operation = request.operation.unwrap_or_default();
+        self.add(class(operation), 1);
+        self.add(Count::ClientErrors, u64::from((400..500).contains(&request.status)));
+        self.add(Count::ServerErrors, u64::from(request.status >= 500));
+        self.add(Count::ReceivedBytes, request.received_bytes);
+        // The response to a HEAD request declares the size of the object, but has no body.
+        self.add(Count::SentBytes, if operation == "HeadObject" { 0 } else { request.sent_bytes });
+        if request.received_bytes <= TIMED_BYTES_MAX {
+            self.latency[latency_bucket(request.latency)].fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn each_request_is_counted_once_by_class_and_status() {
+        let counters = Counters::default();
+        for (operation, status) in [(Some("GetObject"), 200), (Some("HeadObject"), 404), (None, 503)] {
+            let latency = Duration::from_millis(1);
+            counters.count(&CompletedRequest { operation, status, latency, received_bytes: 1, sent_bytes: 10 });
+        }
+        assert_eq!(counters.take().counts, [2, 0, 0, 0, 1, 1, 1, 3, 20]);
+        assert_eq!(counters.take(), Sample::default());
+    }
+}

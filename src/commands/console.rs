@@ -1,0 +1,25 @@
+//! `cairn console`: prints a one-time link that logs in to the web console.
+
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+
+use crate::connection::{ConnectionArgs, console_link};
+use crate::output;
+
+pub async fn run(args: ConnectionArgs) -> anyhow::Result<ExitCode> {
+    let mut first_error = None;
+    for target in args.targets()? {
+        match console_link(target).await {
+            Ok(link) => {
+                output::print(args.json, &link, format!("{}\n", link.url))?;
+                if !args.json {
+                    output::notice(format_args!("the link logs in once, and expires at {}", link.expires));
+                }
+                return Ok(ExitCode::SUCCESS);
+            }
+            Err(error) => first_error = first_error.or(Some(error)),
+        }
+    }
+    Err(first_error.context("no node serves S3")?)
+}

@@ -1,0 +1,135 @@
+//! `cairn top`: a refreshing view of safety, traffic, nodes and running jobs.
+
+use std::io::{self, IsTerminal as _};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use cairn_admin_api::api::metrics::{HistoryRequest, MetricsHistory, Traffic};
+use cairn_admin_api::api::repair::Job;
+use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::client::{Client, ClientError};
+use cairn_admin_api::format::safety::Safety;
+use cairn_admin_api::format::traffic::{self, latency, rate, throughput};
+use cairn_admin_api::format::{bytes, jobs};
+use cairn_admin_api::{Empty, endpoints};
+use serde::Serialize;
+
+use crate::connection::ConnectionArgs;
+use crate::output::{self, Table, Text};
+
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The range of the sparklines, which have one character for every five seconds.
+const SECONDS: u64 = 180;
+
+/// Terminal control sequences. Each line is overwritten in place, because clearing the screen first would flicker.
+const CLEAR_SCREEN: &str = "\x1b[2J";
+const CURSOR_HOME: &str = "\x1b[H";
+const CLEAR_LINE_END: &str = "\x1b[K";
+const CLEAR_BELOW: &str = "\x1b[J";
+
+#[derive(Debug, Serialize)]
+struct Snapshot<'a> {
+    safety: String,
+    jobs: Vec<&'a Job>,
+    #[serde(flatten)]
+    history: &'a MetricsHistory,
+}
+
+impl<'a> Snapshot<'a> {
+    fn new((status, history): &'a (ClusterStatus, MetricsHistory)) -> Self {
+        Self { safety: Safety::of(status).sentence, jobs: jobs::active(&status.repair.jobs).collect(), history }
+    }
+}
+
+pub async fn run(args: ConnectionArgs) -> anyhow::Result<ExitCode> {
+    let client = args.client()?;
+    let mut fetched = Ok::<_, ClientError>(fetch(&client).await?);
+    if args.json || !io::stdout().is_terminal() {
+        let fetched = fetched?;
+        let snapshot = Snapshot::new(&fetched);
+        output::print(args.json, &snapshot, render(&snapshot))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    output::println(CLEAR_SCREEN);
+    loop {
+        let text = match &fetched {
+            Ok(fetched) => render(&Snapshot::new(fetched)),
+            Err(error) => format!("{error}\nTrying again.\n"),
+        };
+        let lines = text.replace('\n', &format!("{CLEAR_LINE_END}\n"));
+        output::print(false, &(), format!("{CURSOR_HOME}{lines}{CLEAR_BELOW}"))?;
+        tokio::time::sleep(REFRESH_INTERVAL).await;
+        fetched = fetch(&client).await;
+    }
+}
+
+async fn fetch(client: &Client) -> Result<(ClusterStatus, MetricsHistory), ClientError> {
+    let request = HistoryRequest { seconds: Some(SECONDS), until_ms: None };
+    tokio::try_join!(
+        client.call(endpoints::GET_STATUS, &Empty {}),
+        client.call(endpoints::GET_METRICS_HISTORY, &request)
+    )
+}
+
+fn render(Snapshot { safety, jobs, history }: &Snapshot<'_>) -> String {
+    let (mut text, now, space) = (Text::default(), &history.latest, &history.space);
+    text.line(safety);
+    text.list(traffic::shared_disks(history).into_iter().chain(traffic::missing_nodes(history)));
+    text.line("");
+    let mut row = |label, value: String, of: fn(&Traffic) -> Option<f64>| {
+        let values: Vec<_> = history.points.iter().map(|point| of(&point.traffic)).collect();
+        text.field(label, format!("{value:>12}  {}", sparkline(&values)).trim_end());
+    };
+    row("Requests", rate(now.rate(now.requests())), |at| at.rate(at.requests()));
+    row("Received", throughput(now.rate(now.received_bytes)), |at| at.rate(at.received_bytes));
+    row("Sent", throughput(now.rate(now.sent_bytes)), |at| at.rate(at.sent_bytes));
+    row("p50", latency(now.p50_micros), |at| at.p50_micros.map(|micros| micros as f64));
+    row("p99", latency(now.p99_micros), |at| at.p99_micros.map(|micros| micros as f64));
+    row("4xx", rate(now.rate(now.client_errors)), |at| at.rate(at.client_errors));
+    row("5xx", rate(now.rate(now.server_errors)), |at| at.rate(at.server_errors));
+    text.line("");
+    text.field("Space", format!("{} used, {} free", bytes(space.used_bytes), bytes(space.free_bytes)));
+    text.field("", traffic::forecast(space));
+    for job in jobs {
+        text.field("Job", jobs::summary(job));
+    }
+    text.line("");
+    text.append(&node_table(history));
+    text.into()
+}
+
+fn node_table(history: &MetricsHistory) -> String {
+    let mut table = Table::new(&["NODE", "REQUESTS", "RECEIVED", "SENT", "P99", "5XX", "USED"]).align_right(1..=6);
+    for node in &history.nodes {
+        let now = &node.latest;
+        table.row(&[
+            node.address.as_deref().unwrap_or("this server"),
+            &rate(now.rate(now.requests())),
+            &throughput(now.rate(now.received_bytes)),
+            &throughput(now.rate(now.sent_bytes)),
+            &latency(now.p99_micros),
+            &rate(now.rate(now.server_errors)),
+            &output::or_dash(node.error.is_none().then(|| bytes(node.used_bytes))),
+        ]);
+    }
+    table.render()
+}
+
+/// Only zero has the lowest bar. A missing value is a space.
+fn sparkline(values: &[Option<f64>]) -> String {
+    const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+    let highest = values.iter().flatten().copied().fold(f64::MIN_POSITIVE, f64::max);
+    values.iter().map(|value| value.map_or(' ', |value| BARS[(value / highest * 7.0).ceil() as usize])).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sparkline_is_scaled_to_the_highest_value() {
+        assert_eq!(sparkline(&[None, Some(0.0), Some(0.1), Some(50.0), Some(100.0)]), " ▁▂▅█");
+        assert_eq!(sparkline(&[Some(0.0)]), "▁");
+    }
+}

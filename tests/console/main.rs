@@ -1,0 +1,54 @@
+//! Browser tests of the console. Each runs a Python script of this directory, which starts its own server and drives Chromium.
+
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+use std::path::{Path, PathBuf};
+
+use cairn_harness::clients::Clients;
+
+const REQUIREMENTS: &str = concat!(include_str!("../s3/requirements.txt"), include_str!("requirements.txt"));
+
+fn find_program(names: &[&str]) -> Option<PathBuf> {
+    let dirs: Vec<_> = std::env::split_paths(&std::env::var_os("PATH")?).chain(["/usr/sbin".into()]).collect();
+    names.iter().flat_map(|name| dirs.iter().map(move |dir| dir.join(name))).find(|path| path.is_file())
+}
+
+fn run(script: &str, behind_proxy: bool) {
+    let browser = std::env::var_os("CAIRN_CHROMIUM").map(PathBuf::from);
+    let Some(browser) = browser.or_else(|| find_program(&["chromium", "chromium-browser", "google-chrome"])) else {
+        return cairn_harness::skip("Chromium is not installed; install the package chromium, or set CAIRN_CHROMIUM");
+    };
+    if std::env::var_os("CAIRN_NO_CLIENTS").is_some_and(|value| value == "1") {
+        return cairn_harness::skip("CAIRN_NO_CLIENTS=1 excludes the tests with Playwright");
+    }
+    if script == "ldap" && find_program(&["slapd"]).is_none() {
+        return cairn_harness::skip("OpenLDAP is not installed; on Debian, install the package slapd");
+    }
+    let clients = Clients::install(&Path::new(env!("CARGO_TARGET_TMPDIR")).join("browser"), REQUIREMENTS).unwrap();
+    let mut command = clients.python();
+    command.arg("-B").arg(Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/console/test_{script}.py")));
+    command.env("CAIRN", env!("CARGO_BIN_EXE_cairn")).env("CAIRN_CHROMIUM", browser);
+    let output = command.env("CAIRN_BEHIND_PROXY", if behind_proxy { "1" } else { "" }).output().unwrap();
+    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    // A script that ended early without an error would otherwise pass.
+    assert!(output.status.success() && out.trim_end().ends_with("all checks passed"), "{out}\n{err}");
+}
+
+/// Runs each script twice: directly, and under a subpath of a reverse proxy with a host name.
+macro_rules! scripts {
+    ($($script:ident),*) => {
+        $(mod $script {
+            #[test]
+            fn direct() {
+                super::run(stringify!($script), false);
+            }
+
+            #[test]
+            fn behind_proxy() {
+                super::run(stringify!($script), true);
+            }
+        })*
+    };
+}
+
+scripts!(access, activity, buckets, cluster, ldap, login, objects, oidc, overview, uploads);

@@ -1,0 +1,145 @@
+"""The live request trace and the operation log."""
+import contextlib
+import re
+
+from botocore.exceptions import ClientError
+from fixtures import HOSTILE, expect, fetch, run_tests
+
+
+def put(server, bucket, *keys):
+    server.s3.create_bucket(Bucket=bucket)
+    for key in keys:
+        server.s3.put_object(Bucket=bucket, Key=key, Body=b"stone")
+
+
+def apply_filters(tab, values):
+    tab.enter(values)
+    with tab.expect_navigation():
+        tab.button("Apply filters").click()
+
+
+def test_trace_shows_hostile_requests_as_text(server, tab):
+    tab.open("activity")
+    server.cairn("status")
+    tab.evaluate("fetch('cluster').then(response => response.text())")
+    put(server, "traced", "photos/summit.jpg", HOSTILE + "\n\u202e")
+    fetch(f"{server.endpoint}/traced/private", headers={"User-Agent": HOSTILE}).close()
+    expect(tab.row("traced/private")).to_be_visible()
+    expect(tab.row(HOSTILE)).to_contain_text(HOSTILE + r"\n\u{202e}")
+    # Only the request of the CLI is shown.
+    expect(tab.row("cairn:GetStatus")).to_have_count(1)
+    tab.audit("trace")
+    tab.open_dialog(tab.row("traced/private").get_by_role("button"))
+    tab.expect_text(HOSTILE)
+    expect(tab.locator("main img, dialog img")).to_have_count(0)
+
+
+def test_denial_links_to_its_explanation(server, tab):
+    put(server, "denied")
+    client = server.client("s3", server.new_user("app"))
+    tab.open("activity")
+    apply_filters(tab, {"Bucket": "denied", "User, role or key": "app", "Status": "4xx", "Only errors": True})
+    assert tab.command() == "cairn trace --bucket denied --user app --status 4xx --errors"
+    server.shell(tab.command() + " --for 1ms")
+    put(server, "denied", "allowed")
+    with contextlib.suppress(ClientError):
+        client.get_object(Bucket="denied", Key="a on b")
+    expect(tab.locator("tbody tr")).to_have_text([re.compile("403.*GetObject.*AccessDenied")])
+    tab.open_dialog("GetObject")
+    tab.expect_text("no identity policy allows it")
+    tab.audit("trace-request")
+    tab.link("Why was this denied?").click()
+    expect(tab.get_by_label("Resource", exact=True)).to_have_value("arn:aws:s3:::denied/a on b")
+
+
+def test_trace_filters_by_prefix_operation_and_duration(server, tab):
+    tab.open("activity", prefix="a/", operation="PutObject")
+    assert tab.command() == """cairn trace --json | jq -c 'select((.key // "" | startswith("a/")) and .operation == "PutObject")'"""
+    put(server, "filtered", "a/1", "b/1")
+    server.s3.head_object(Bucket="filtered", Key="a/1")
+    expect(tab.row("filtered/a/1")).to_be_visible()
+    put(server, "filtered", "a/2")
+    expect(tab.locator("tbody .target")).to_have_text(["filtered/a/2", "filtered/a/1"])
+
+    apply_filters(tab, {"Key prefix": "", "Operation": "", "Slower than (ms)": "500"})
+    server.shell(tab.command() + " --for 1ms")
+    apply_filters(tab, {"Status": "wrong"})
+    tab.expect_text("a status such as 403")
+
+
+def test_trace_is_bounded_and_can_be_paused(server, tab):
+    tab.open("activity", bucket="paused")
+    tab.button("Pause").click()
+    put(server, "paused", "during")
+    expect(tab.locator("#trace-state")).to_have_text("Paused")
+    expect(tab.locator("tbody tr")).to_have_count(0)
+    tab.button("Resume").click()
+    # A node stops recording if it is not polled.
+    expect(tab.locator("tbody")).to_contain_text(re.compile("paused/during|Requests may be missing"))
+    for number in range(210):
+        fetch(f"{server.endpoint}/paused/{number}").close()
+    expect(tab.row("paused/209")).to_be_visible()
+    expect(tab.locator("tbody tr")).to_have_count(200)
+    tab.button("Clear").click()
+    tab.expect_text("No requests yet")
+
+
+def test_trace_recovers_from_an_error_and_an_expired_login(server, tab):
+    tab.allow_failed_requests(401, "ERR_FAILED")
+    tab.open("activity", bucket="recovered")
+    tab.route(re.compile(r"/trace\?"), lambda route: route.abort())
+    expect(tab.locator("#trace-state")).to_have_text("Reconnecting")
+    tab.unroute_all(behavior="wait")
+    expect(tab.locator("#trace-state")).to_have_text("Live")
+
+    tab.context.clear_cookies()
+    expect(tab.get_by_role("dialog", name="Log in again")).to_be_visible()
+    with tab.expect_response(lambda response: "/trace?" in response.url and response.ok):
+        tab.enter_key()
+    put(server, "recovered", "after")
+    expect(tab.row("recovered/after")).to_be_visible()
+
+
+def test_log_is_paged_newest_first(server, tab):
+    keys = [f"key-{number}" for number in range(120)] + [HOSTILE + "\x1b"]
+    put(server, "logged", *keys)
+    put(server, "other", "unrelated")
+    tab.open("log", clients="true")
+    expect(tab.row("other/unrelated")).to_be_visible()
+    expect(tab.locator("td.principal").filter(has_not_text=re.compile("^[A-Z0-9]+$"))).to_have_count(0)
+    apply_filters(tab, {"Bucket": "logged", "Only operations of clients": False})
+    expect(tab.row(HOSTILE)).to_contain_text(HOSTILE + r"\u{1b}")
+    assert "logged/key-119" in server.shell(tab.command())
+    shown = []
+    while True:
+        shown += re.findall(r"logged/(key-\d+)", tab.locator("main").inner_text())
+        if not tab.link("Next page").count():
+            break
+        with tab.expect_navigation():
+            tab.link("Next page").click()
+    assert shown == keys[-2::-1], shown
+
+    tab.open("log", bucket="logged", until=2**64 - 1)
+    expect(tab.row(HOSTILE)).to_be_visible()
+    tab.open("log", bucket="no such bucket")
+    tab.expect_text("is not a bucket name")
+
+
+def test_log_follows_new_operations(server, tab):
+    tab.open("log", bucket="followed", follow="true")
+    tab.expect_text("No operations")
+    put(server, "followed", "photos/summit.jpg", HOSTILE)
+    expect(tab.row("followed/photos/summit.jpg")).to_be_visible()
+    tab.audit("log")
+
+
+def test_tabs_follow_the_permissions(server, new_tab):
+    tab = new_tab().log_in(server.new_user("auditor", ["cairn:ReadLog"]))
+    tab.link("Activity").click()
+    expect(tab.locator(".tabs a")).to_have_text(["Operation log"])
+    tab = new_tab().log_in(server.new_user("guest"))
+    tab.allow_failed_requests(403)
+    assert [tab.open(route).status for route in ("activity", "trace", "log")] == [403] * 3
+
+
+run_tests(globals())

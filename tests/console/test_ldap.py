@@ -1,0 +1,63 @@
+"""Logins to the console with the passwords of an OpenLDAP server."""
+import pathlib
+import sys
+
+from fixtures import expect, run_tests
+
+sys.path.append(str(pathlib.Path(__file__).parents[1] / "s3/identity"))
+from ldap_server import GROUPS, LDAP, PEOPLE, running
+from sso_files import file
+
+
+def configure(server, group, *permissions):
+    """Maps the LDAP group `writers`, which has alice but not bob, to a new group."""
+    server.cairn("group", "add", group, *permissions)
+    lookup = ["--bind-dn", "cn=lookup,dc=test", "--bind-password-file", file("lookup-secret"), "--user-base", PEOPLE]
+    server.cairn("sso", "add-ldap", LDAP, "--replace", *lookup, "--group-base", GROUPS, "--group", f"writers={group}")
+
+
+def log_in(tab, user, password="secret"):
+    tab.enter({"User name": user, "Password": password})
+    tab.button("Log in with LDAP").click()
+
+
+def menu(tab):
+    return tab.get_by_role("navigation", name="Main").get_by_role("link")
+
+
+def test_menu_follows_the_mapped_group(server, new_tab):
+    server.s3.create_bucket(Bucket="reports")
+    configure(server, "writers", "--bucket", "reports", "--access", "read-write")
+    tab = new_tab()
+    tab.open("credentials")
+    tab.audit("login-ldap")
+    log_in(tab, "alice")
+    tab.expect_text("federated-user/ldap/alice")
+    expect(menu(tab)).to_have_text(["Buckets", "My keys"])
+
+    server.cairn("policy", "attach", "CairnReadOnlyAccess", "--group", "writers")
+    tab.reload()
+    expect(menu(tab)).to_have_text(["Overview", "Cluster", "Buckets", "Access", "My keys", "Activity"])
+
+    server.cairn("sso", "revoke", "ldap")
+    tab.reload()
+    expect(tab.button("Log in with LDAP")).to_be_visible()
+
+
+def test_wrong_password_and_unmapped_user_are_refused(server, new_tab):
+    configure(server, "readers", "--policy", "AmazonS3ReadOnlyAccess")
+    tab = new_tab()
+    tab.allow_failed_requests(401)
+    tab.open("login")
+    log_in(tab, "alice", "wrong")
+    expect(tab.get_by_role("alert")).to_contain_text("password")
+    expect(tab.get_by_label("User name")).to_have_value("alice")
+    log_in(tab, "bob")
+    expect(tab.get_by_role("alert")).to_contain_text("groups is mapped")
+    assert not tab.context.cookies()
+    log_in(tab, "alice")
+    expect(tab.button("Log out")).to_be_visible()
+
+
+with running():
+    run_tests(globals())
