@@ -186,6 +186,13 @@ const cairn = (() => {
     }
   }
 
+  // Like `Command::arg` and `Command::option`.
+  function argument(command, flag, word) {
+    if (word.startsWith("-")) return ` ${flag ? `${flag}=` : "-- "}${quote(word)}`;
+    const isReference = !command.startsWith("cairn") && /^(fileb?|https?):\/\//.test(word);
+    return ` ${flag && `${flag} `}${isReference ? `file://<(printf %s ${quote(word)})` : quote(word)}`;
+  }
+
   function updateCommand(form) {
     const data = new FormData(form);
     const values = (name) => {
@@ -199,7 +206,7 @@ const cairn = (() => {
       template.split(/\{(\w+)\}/).forEach((piece, index) => {
         words = words.flatMap((word) => (index % 2 ? values(piece) : [piece]).map((value) => word + value));
       });
-      part.textContent = words.map((word) => ` ${flag && `${flag} `}${quote(word)}`).join("");
+      part.textContent = words.map((word) => argument(part.closest("pre").textContent, flag, word)).join("");
     }
   }
 

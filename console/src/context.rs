@@ -47,6 +47,7 @@ struct Call<'a> {
     query: String,
     headers: Vec<(&'a str, String)>,
     body: Body,
+    is_anonymous: bool,
 }
 
 impl<'a> Context<'a> {
@@ -69,13 +70,21 @@ impl<'a> Context<'a> {
         let fields = serde_json::to_value(request).map_err(Error::internal)?;
         let HttpRequest { method, path, query, body, .. } = HttpRequest::encode(endpoint.route, fields);
         let headers = vec![("content-length", body.len().to_string())];
-        let response = self.send(Call { method, path, query, headers, body: body.into() }).await?;
-        let body = if response.status() == StatusCode::NO_CONTENT { "{}".into() } else { read(response).await? };
+        let response = self.send(Call { method, path, query, headers, body: body.into(), is_anonymous: false }).await?;
+        let body = if response.status() == StatusCode::NO_CONTENT { "{}".into() } else { response.into_body() };
         serde_json::from_slice(&body).map_err(Error::internal)
     }
 
-    /// Signs and sends a request. A status of 400 or above is an error.
-    async fn send(&self, Call { method, path, query, headers, body }: Call<'_>) -> Result<Response<Body>> {
+    /// Sends a request and reads its response. A status of 400 or above is an error.
+    async fn send(&self, call: Call<'_>) -> Result<Response<Bytes>> {
+        let response = Box::pin(self.client.call(self.build(call)?, RESPONSE_BYTES_MAX)).await.map_err(unreadable)?;
+        match response.status() {
+            status if status.as_u16() >= 400 => Err(Error::from_response(status, response.body())),
+            _ => Ok(response),
+        }
+    }
+
+    fn build(&self, Call { method, path, query, headers, body, is_anonymous }: Call<'_>) -> Result<Request<Body>> {
         let bytes = body.bytes();
         let signed = signature::Request {
             method: method.as_str(),
@@ -85,20 +94,18 @@ impl<'a> Context<'a> {
             body: bytes.as_deref(),
         };
         let (key, token, now) = (self.login.key(), self.login.session_token(), self.site.clock.wall());
+        let headers = if is_anonymous {
+            vec![("host", signed.host.to_owned())]
+        } else {
+            signature::sign_with_headers(signed, &headers, key, token, now)
+        };
         let uri = if query.is_empty() { path.clone() } else { format!("{path}?{query}") };
-        let mut request = Request::builder().method(&method).uri(uri).header(header::USER_AGENT, "cairn-console");
-        for (name, value) in signature::sign_with_headers(signed, &headers, key, token, now) {
-            request = request.header(name, value);
-        }
-        let response = Box::pin(self.client.call(request.body(body).map_err(Error::invalid)?)).await;
-        match response.status() {
-            status if status.as_u16() >= 400 => Err(Error::from_response(status, &read(response).await?)),
-            _ => Ok(response),
-        }
+        let request = Request::builder().method(&method).uri(uri).header(header::USER_AGENT, "cairn-console");
+        let request = headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
+        request.body(body).map_err(Error::invalid)
     }
 }
 
-async fn read(response: Response<Body>) -> Result<Bytes> {
-    let read = response.into_body().store_all_limited(RESPONSE_BYTES_MAX).await;
-    read.map_err(|error| Error::new(StatusCode::BAD_GATEWAY, format!("cannot read the response: {error}")))
+fn unreadable(error: impl core::fmt::Display) -> Error {
+    Error::new(StatusCode::BAD_GATEWAY, format!("cannot read the response of the gateway: {error}"))
 }

@@ -79,7 +79,7 @@ async fn serve(visit: &mut Visit) -> Result<Response<Body>> {
     let handler = pages::find(&method, &route).ok_or_else(not_found)?;
 
     let site = Arc::clone(&visit.site);
-    let resumed = match site.logins.open_cookie(&visit.cookie(CookieKind::Login)) {
+    let resumed = match site.logins.open_cookie(&visit.cookie(CookieKind::Login)?) {
         Ok(cookie) => {
             let report = visit.client.report_without_quorum().await;
             site.logins.resume(cookie).map(|login| (login, report))

@@ -64,6 +64,15 @@ pub fn text(text: &str) -> Markup {
     }
 }
 
+/// A message of the server, which puts commands in backticks.
+pub fn message(message: &str) -> Markup {
+    html! {
+        @for (index, piece) in message.split('`').enumerate() {
+            @if index % 2 == 1 { code { (text(piece)) } } @else { (text(piece)) }
+        }
+    }
+}
+
 /// An icon of `assets/vendor/icons.svg`.
 pub fn icon(name: &str) -> Markup {
     html! { svg.icon aria-hidden="true" { use href={ (assets::url("icons.svg")) "#" (name) } {} } }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use cairn_core::Clock;
 use cairn_gateway::frontend::{Body, Client};
 use cairn_identity::login::Logins;
-use http::{HeaderValue, Method, Request, header, request};
+use http::{HeaderValue, Method, Request, StatusCode, header, request};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 
@@ -22,6 +22,16 @@ const FORM_BYTES_MAX: usize = 512 * 1024;
 
 /// Anyone can send a login form, so it is much smaller.
 const LOGIN_FORM_BYTES_MAX: usize = 32 * 1024;
+
+/// More than the largest selection of objects.
+const FIELDS_MAX: usize = 1100;
+
+/// Enough for a few object keys with every byte escaped.
+const QUERY_BYTES_MAX: usize = 16 * 1024;
+
+/// The parameters that are part of an object key. Pages repeat them for each row or each folder, so they have the limit of a key.
+const KEY_PARAMETERS: [&str; 4] = ["bucket", "key", "prefix", "search"];
+const KEY_BYTES_MAX: usize = 1024;
 
 /// What all requests share.
 #[derive(Debug)]
@@ -47,6 +57,17 @@ pub struct Visit {
     new_cookies: Mutex<Vec<HeaderValue>>,
 }
 
+fn parse_parameters(encoded: &[u8]) -> Result<Vec<(String, String)>> {
+    let parameters: Vec<_> = form_urlencoded::parse(encoded).into_owned().take(FIELDS_MAX + 1).collect();
+    if parameters.len() > FIELDS_MAX {
+        return Err(Error::invalid("the form has too many fields"));
+    }
+    match parameters.iter().find(|(name, value)| value.len() > KEY_BYTES_MAX && KEY_PARAMETERS.contains(&&**name)) {
+        Some((name, _)) => Err(Error::invalid(format!("the {name} is longer than {KEY_BYTES_MAX} bytes"))),
+        None => Ok(parameters),
+    }
+}
+
 impl Visit {
     /// Rejects a request for an unknown host, and a change that another site has requested.
     pub fn new(site: Arc<Site>, request: Request<Body>, client: Client) -> Result<Self> {
@@ -55,7 +76,11 @@ impl Visit {
         if !matches!(head.method, Method::GET | Method::HEAD) {
             origin::check_same_origin(&address, &head.headers)?;
         }
-        let parameters = form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes()).into_owned().collect();
+        let query = head.uri.query().unwrap_or_default();
+        if query.len() > QUERY_BYTES_MAX {
+            return Err(Error::new(StatusCode::URI_TOO_LONG, "the address is too long"));
+        }
+        let parameters = parse_parameters(query.as_bytes())?;
         Ok(Self { site, client, head, address, parameters, body: Mutex::new(body), new_cookies: Mutex::default() })
     }
 
@@ -64,12 +89,7 @@ impl Visit {
         if self.head.method == Method::POST {
             let bytes_max = if is_logged_in { FORM_BYTES_MAX } else { LOGIN_FORM_BYTES_MAX };
             let form = self.client.read(self.take_body(), bytes_max).await.map_err(Error::invalid)?;
-            let fields = form_urlencoded::parse(&form).into_owned();
-            // An empty field takes more memory than it has bytes.
-            self.parameters.extend(fields.take(bytes_max / 64 + 1));
-            if self.parameters.len() > bytes_max / 64 {
-                return Err(Error::invalid("the form has too many fields"));
-            }
+            self.parameters.extend(parse_parameters(&form)?);
         }
         Ok(())
     }

@@ -47,32 +47,50 @@ pub struct Client {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("the request body is incomplete, too slow, or longer than {0} bytes")]
+#[error("the body is incomplete, too slow, or longer than {0} bytes")]
 pub struct UnreadableBody(usize);
 
 fn with_sized_error(body: Body) -> UnsyncBoxBody<Bytes, std::io::Error> {
     body.map_err(std::io::Error::other).boxed_unsync()
 }
 
+async fn read(body: Body, transfer: Arc<Transfer>, bytes_max: usize) -> Result<Bytes, UnreadableBody> {
+    let mut body = MonitoredBody::new(with_sized_error(body), Arc::default(), transfer);
+    let mut content = Vec::new();
+    while let Some(frame) = body.frame().await {
+        let data = frame.map_err(|_| UnreadableBody(bytes_max))?.into_data().unwrap_or_default();
+        if content.len() + data.len() > bytes_max {
+            return Err(UnreadableBody(bytes_max));
+        }
+        content.extend_from_slice(&data);
+    }
+    Ok(content.into())
+}
+
 impl Client {
-    /// Serves a request as if the client had sent it to the S3 endpoint. Its body may be that of the client's own request.
-    pub async fn call(&self, mut request: Request<Body>) -> Response<Body> {
+    /// Serves a request as if the client had sent it to the S3 endpoint, and reads the response. The request's body is in memory,
+    /// or is that of the client's own request.
+    pub async fn call(&self, request: Request<Body>, bytes_max: usize) -> Result<Response<Bytes>, UnreadableBody> {
+        // The record of a request takes the length of its response from its transfer.
+        let is_in_memory = request.body().bytes().is_some();
+        let transfer = if is_in_memory { Arc::new(self.transfer.subrequest()) } else { Arc::clone(&self.transfer) };
+        let (head, body) = self.respond(request, Arc::clone(&transfer)).await.into_parts();
+        Ok(Response::from_parts(head, read(body, transfer, bytes_max).await?))
+    }
+
+    /// Like [`Self::call`], for a response whose body is passed on to the client.
+    pub async fn forward(&self, request: Request<Body>) -> Response<Body> {
+        self.respond(request, Arc::clone(&self.transfer)).await
+    }
+
+    async fn respond(&self, mut request: Request<Body>, transfer: Arc<Transfer>) -> Response<Body> {
         request.extensions_mut().insert(self.peer);
-        self.service.respond_to(request.map(with_sized_error), Arc::clone(&self.transfer)).await
+        self.service.respond_to(request.map(with_sized_error), transfer).await
     }
 
     /// Reads the body of the client's request, subject to the listener's timeouts.
     pub async fn read(&self, body: Body, bytes_max: usize) -> Result<Bytes, UnreadableBody> {
-        let mut body = MonitoredBody::new(with_sized_error(body), Arc::default(), Arc::clone(&self.transfer));
-        let mut content = Vec::new();
-        while let Some(frame) = body.frame().await {
-            let data = frame.map_err(|_| UnreadableBody(bytes_max))?.into_data().unwrap_or_default();
-            if content.len() + data.len() > bytes_max {
-                return Err(UnreadableBody(bytes_max));
-            }
-            content.extend_from_slice(&data);
-        }
-        Ok(content.into())
+        read(body, Arc::clone(&self.transfer), bytes_max).await
     }
 
     /// The principal with the condition keys of the client's connection.

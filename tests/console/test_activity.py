@@ -3,7 +3,7 @@ import contextlib
 import re
 
 from botocore.exceptions import ClientError
-from fixtures import HOSTILE, expect, fetch, run_tests
+from fixtures import HOSTILE, expect, fetch, run_tests, wait_for
 
 
 def put(server, bucket, *keys):
@@ -48,8 +48,9 @@ def test_denial_links_to_its_explanation(server, tab):
     tab.open_dialog("GetObject")
     tab.expect_text("no identity policy allows it")
     tab.audit("trace-request")
-    tab.link("Why was this denied?").click()
-    expect(tab.get_by_label("Resource", exact=True)).to_have_value("arn:aws:s3:::denied/a on b")
+    with tab.context.expect_page() as opened:
+        tab.link("Why was this denied?").click()
+    expect(opened.value.get_by_label("Resource", exact=True)).to_have_value("arn:aws:s3:::denied/a on b")
 
 
 def test_trace_filters_by_prefix_operation_and_duration(server, tab):
@@ -100,14 +101,24 @@ def test_trace_recovers_from_an_error_and_an_expired_login(server, tab):
     expect(tab.row("recovered/after")).to_be_visible()
 
 
+def test_requests_of_the_console_are_traced_as_complete(server, tab):
+    put(server, "browsed", "a")
+    tab.open("activity", bucket="browsed", operation="ListObjectsV2")
+    expect(tab.locator("#trace-state")).to_have_text("Live")
+    wait_for(lambda: tab.evaluate("fetch('objects?bucket=browsed').then(page => page.ok)") and tab.row("ListObjectsV2").count())
+    tab.open_dialog(tab.button("ListObjectsV2").first)
+    tab.expect_text("cairn-console")
+    expect(tab.scope).not_to_contain_text("Aborted")
+
+
 def test_log_is_paged_newest_first(server, tab):
     keys = [f"key-{number}" for number in range(120)] + [HOSTILE + "\x1b"]
     put(server, "logged", *keys)
     put(server, "other", "unrelated")
-    tab.open("log", clients="true")
+    tab.open("log")
     expect(tab.row("other/unrelated")).to_be_visible()
     expect(tab.locator("td.principal").filter(has_not_text=re.compile("^[A-Z0-9]+$"))).to_have_count(0)
-    apply_filters(tab, {"Bucket": "logged", "Only operations of clients": False})
+    apply_filters(tab, {"Bucket": "logged", "Include internal operations": True})
     expect(tab.row(HOSTILE)).to_contain_text(HOSTILE + r"\u{1b}")
     assert "logged/key-119" in server.shell(tab.command())
     shown = []

@@ -45,14 +45,33 @@ def bucket_names(server):
     return [bucket["Name"] for bucket in server.s3.list_buckets()["Buckets"]]
 
 
+def open_link(tab, link):
+    tab.goto(link, wait_until="commit")
+    # Over plain HTTP to a host name, a browser does not say whether another site has opened the link.
+    if BEHIND_PROXY:
+        tab.button("Log in with this link").click()
+
+
+def test_link_without_fetch_metadata_needs_a_click(server):
+    page = lambda headers: fetch(server.login_link, headers=headers).read()
+    assert b"data-submit-on-load" in page({"Sec-Fetch-Site": "none"})
+    assert b"data-submit-on-load" not in page({}) + page({"Sec-Fetch-Site": "same-site"})
+
+
+def test_second_login_cookie_is_refused(server, tab):
+    tab.goto("about:blank")
+    (cookie,) = [f"{it['name']}={it['value']}" for it in tab.context.cookies()]
+    assert [fetch(server.url + "buckets", headers={"Cookie": line}).status for line in (cookie, f"{cookie}; {cookie}")] == [200, 400]
+
+
 def test_link_logs_in_only_once(server, new_tab):
     assert fetch(server.login_link).status == 200, "fetching a link, as a mail scanner does, must not use it up"
     first, second = new_tab(), new_tab()
-    first.goto(server.login_link, wait_until="commit")
+    open_link(first, server.login_link)
     expect(first.button("Log out")).to_be_visible()
     assert "token" not in first.url
     second.allow_failed_requests(401)
-    second.goto(server.login_link)
+    open_link(second, server.login_link)
     expect(second.get_by_role("alert")).to_contain_text("has already been used")
     assert not second.context.cookies()
 

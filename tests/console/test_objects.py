@@ -385,4 +385,48 @@ if LONG:
         assert server.s3.get_object(**target, Range="bytes=-4")["Body"].read() == b"cdef"
 
 
+def test_deletion_of_a_folder_is_undone(server, tab):
+    create_bucket(server, "undone", ["a/1", "a/b/2", "a/kept", "other"], versioned=True)
+    for key in ["a/1", "a/b/2", "other"]:
+        server.s3.delete_object(Bucket="undone", Key=key)
+    tab.open("objects", bucket="undone", prefix="a/", versions="true")
+    tab.open_dialog("Undo deletions")
+    tab.submit("Undo deletions", "Removed 2 delete markers")
+    assert [it["Key"] for it in server.s3.list_objects_v2(Bucket="undone")["Contents"]] == ["a/1", "a/b/2", "a/kept"]
+    tab.open("prefix-undelete", bucket="undone")
+    server.shell(tab.command())
+    assert len(server.s3.list_object_versions(Bucket="undone")["Versions"]) == server.s3.list_objects_v2(Bucket="undone")["KeyCount"] == 4
+
+
+def test_command_does_not_read_the_file_that_a_key_names(server, tab):
+    key = f"file://{server.log}"
+    create_bucket(server, "references", [key])
+    tab.open("object-delete", bucket="references", key=key)
+    server.shell(tab.command())
+    assert server.s3.list_objects_v2(Bucket="references")["KeyCount"] == 0
+
+
+def test_public_objects_are_marked(server, tab):
+    create_bucket(server, "marked", ["open/a", "closed"])
+    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::marked/open/*"}
+    server.s3.put_bucket_policy(Bucket="marked", Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
+    tab.open("buckets", prefix="marked")
+    expect(tab.row("marked")).to_contain_text("Public")
+    tab.open("objects", bucket="marked")
+    tab.expect_text("This bucket is public")
+    tab.open("object", bucket="marked", key="open/a")
+    assert fetch(tab.get_by_role("group", name="Public URL").inner_text()).read() == b"content"
+    tab.open("object", bucket="marked", key="closed")
+    expect(tab.scope).not_to_contain_text("Public URL")
+
+
+def test_oversized_parameters_are_refused(tab):
+    tab.allow_failed_requests(400, 414)
+    assert [tab.open("objects", bucket="any", prefix="a" * size).status for size in (1025, 20_000)] == [400, 414]
+    post = "body => cairn.request('selection-plan?bucket=any', { method: 'POST', body }).catch(error => error.message)"
+    tab.open("buckets")
+    assert "longer than" in tab.evaluate(post, "object=?&prefix=" + "/" * 1025)
+    assert "too many fields" in tab.evaluate(post, "object=?&" * 4000)
+
+
 run_tests(globals())

@@ -10,7 +10,7 @@ use http::{Method, Response, StatusCode};
 use md5::{Digest as _, Md5};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::{Call, Context, read};
+use super::{Call, Context, RESPONSE_BYTES_MAX, unreadable};
 use crate::error::{Error, Result};
 use crate::xml::Element;
 
@@ -76,16 +76,31 @@ impl<'a> S3Request<'a> {
         self.header("content-length", length)
     }
 
-    /// Returns the response with its body unread. A status of 400 or above is an error.
-    pub async fn send(self) -> Result<Response<Body>> {
-        match self.invalid {
-            Some(error) => Err(error),
-            None => self.context.send(self.call).await,
+    /// Sends no signature and no headers, to find out what the public can do.
+    pub fn anonymous(mut self) -> Self {
+        self.call.is_anonymous = true;
+        self
+    }
+
+    /// A status of 400 or above is an error.
+    pub async fn send(self) -> Result<Response<Bytes>> {
+        self.invalid.map_or(Ok(()), Err)?;
+        self.context.send(self.call).await
+    }
+
+    /// Like [`Self::send`], for a response whose body is passed on to the browser.
+    pub async fn forward(self) -> Result<Response<Body>> {
+        self.invalid.map_or(Ok(()), Err)?;
+        let mut response = Box::pin(self.context.client.forward(self.context.build(self.call)?)).await;
+        if response.status().as_u16() < 400 {
+            return Ok(response);
         }
+        let document = response.body_mut().store_all_limited(RESPONSE_BYTES_MAX).await.map_err(unreadable)?;
+        Err(Error::from_response(response.status(), &document))
     }
 
     pub async fn bytes(self) -> Result<Bytes> {
-        read(self.send().await?).await
+        Ok(self.send().await?.into_body())
     }
 
     /// Returns the root element of the response.

@@ -20,6 +20,7 @@ mod versioning;
 
 use maud::{Markup, html};
 
+pub(super) use self::public_access::{is_known_public, public_warning};
 use super::{Route, routes};
 use crate::ui;
 use crate::url::url;

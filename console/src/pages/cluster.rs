@@ -9,6 +9,7 @@ mod topology;
 use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::quorum::NoQuorumReport;
 use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::format::safety::data_margin;
 use cairn_admin_api::format::{bytes, counted};
 use cairn_admin_api::{Empty, endpoints};
 use maud::{Markup, html};
@@ -89,9 +90,9 @@ fn summary(status: &ClusterStatus) -> Markup {
         Some(_) if status.fully_redundant => "Complete",
         Some(_) => "Reduced",
     };
-    let margin = match status.data.survives_drives {
+    let margin = match data_margin(status) {
         None => "The margin is not known".to_owned(),
-        Some(u8::MAX) => "No data is on the drives yet".to_owned(),
+        Some(_) if status.data.survives_drives == Some(u8::MAX) => "No data is on the drives yet".to_owned(),
         Some(drives) => format!("Survives the loss of {}", counted(drives, "more drive")),
     };
     html! {

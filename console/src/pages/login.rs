@@ -45,18 +45,22 @@ async fn page(visit: &Visit) -> Result<Reply> {
         let body = html! { p { "Your login has expired. What you have entered is still there." } (methods(visit)?) };
         return Ok(Reply::dialog("Log in again", body));
     }
-    Ok(login_page(visit, html! {
-        @if let Some(token) = visit.optional("token") {
-            // Mail scanners fetch links, so only a POST uses one up. A link from another site could be that of an attacker's
-            // account, so it needs a click.
-            @let is_typed = visit.header("sec-fetch-site").map_or(visit.header(header::REFERER).is_none(), |site| site == "none");
-            form.form method="post" action="login-link" data-submit-on-load[is_typed] {
-                input type="hidden" name="token" value=(token);
-                button.primary { "Log in with this link" }
+    Ok(login_page(
+        visit,
+        html! {
+            @if let Some(token) = visit.optional("token") {
+                // Mail scanners fetch links, so only a POST uses one up. A link from another site could be that of an attacker's
+                // account, so it needs a click unless the browser says that the user has opened it.
+                @let is_typed = visit.header("sec-fetch-site") == Some("none");
+                form.form method="post" action="login-link" data-submit-on-load[is_typed] {
+                    input type="hidden" name="token" value=(token);
+                    button.primary { "Log in with this link" }
+                }
+                p.divider { "or" }
             }
-            p.divider { "or" }
-        }
-    })?.into())
+        },
+    )?
+    .into())
 }
 
 fn login_page(visit: &Visit, first: Markup) -> Result<Page> {
@@ -86,7 +90,7 @@ fn methods(visit: &Visit) -> Result<Markup> {
         }
         @if has_sso { p.divider { "or" } }
         form.form method="post" action=(url!("login", next = next)) {
-            (Field::text("access_key", "Access key").required().autocomplete("username"))
+            (Field::text("access_key", "Access key").required().autocomplete("username").autofocus(!has_sso))
             (Field::password("secret_key", "Secret key").required().autocomplete("current-password"))
             button.primary[!has_sso] { "Log in" }
         }
@@ -143,7 +147,7 @@ async fn begin_oidc(visit: &Visit) -> Result<Reply> {
 }
 
 async fn finish_oidc(visit: &Visit) -> Result<Reply> {
-    let (client, flow) = (&visit.client, visit.cookie(CookieKind::CodeFlow));
+    let (client, flow) = (&visit.client, visit.cookie(CookieKind::CodeFlow)?);
     visit.set_cookie(CookieKind::CodeFlow, "")?;
     // Any site can link here, so the provider's description of an error is not shown.
     let rejected =
@@ -158,7 +162,7 @@ async fn finish_oidc(visit: &Visit) -> Result<Reply> {
 
 /// The browser forgets its cookie even if the logout cannot be recorded.
 async fn log_out(visit: &Visit) -> Result<Reply> {
-    let (logins, cookie) = (&visit.site.logins, visit.cookie(CookieKind::Login));
+    let (logins, cookie) = (&visit.site.logins, visit.cookie(CookieKind::Login)?);
     visit.set_cookie(CookieKind::Login, "")?;
     let message = match async { logins.log_out(logins.open_cookie(&cookie)?).await }.await {
         Ok(()) | Err(LoginError::Expired) => "You are logged out.".to_owned(),

@@ -135,7 +135,7 @@ fn job(job: &Job) -> Markup {
     let tone = if job.blocked_by.is_some() { Tone::Warning } else { Tone::Info };
     html! {
         div.usage {
-            p { strong { (title) } span { (ui::text(&job_text::remaining(job))) } }
+            p { strong { (title) } span { (ui::message(&job_text::remaining(job))) } }
             (ui::bar(tone, title, f64::from(job.percent_done) / 100.0))
         }
     }

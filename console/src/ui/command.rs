@@ -26,14 +26,23 @@ impl Command {
         self.push(html! { " " (words) })
     }
 
+    /// Appends a positional argument. One that looks like an option follows `--`, so that it cannot act as one.
     pub fn arg(self, value: impl Display) -> Self {
-        self.push(html! { " " (quote(&value.to_string())) })
+        let value = value.to_string();
+        self.push(html! { (if value.starts_with('-') { " -- " } else { " " }) (quote(&value)) })
     }
 
     /// Appends a flag and its value. A value that begins with a hyphen is attached with `=`.
-    pub fn option(self, flag: &'static str, value: impl Display) -> Self {
+    pub fn option(self, flag: &str, value: impl Display) -> Self {
         let value = value.to_string();
-        self.push(html! { " " (flag) (if value.starts_with('-') { "=" } else { " " }) (quote(&value)) })
+        // The AWS CLI would replace such a value with the content of that file or URL. It does not do so twice.
+        let is_reference = ["file://", "fileb://", "http://", "https://"].iter().any(|it| value.starts_with(it));
+        let word = if is_reference && !self.0.starts_with("cairn") {
+            format!("file://<(printf %s {})", quote(&value))
+        } else {
+            quote(&value)
+        };
+        self.push(html! { " " (flag) (if value.starts_with('-') { "=" } else { " " }) (word) })
     }
 
     /// Appends `flag`, which may be empty, and the value of the form's field `name`. An empty field is omitted, or is shown as its
@@ -92,6 +101,13 @@ pub fn quote(word: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn values_are_neither_options_nor_file_names() {
+        assert_eq!(Command::new("cairn key add").arg("--root").0, "cairn key add -- --root");
+        let command = Command::new("aws").option("--key", "file://~/a").option("--prefix", "-a");
+        assert_eq!(command.0, "aws --key file://&lt;(printf %s 'file://~/a') --prefix=-a");
+    }
 
     #[test]
     fn hostile_words_are_one_argument() {

@@ -79,12 +79,23 @@ pub struct Field {
     placeholder: Option<&'static str>,
     autocomplete: &'static str,
     is_required: bool,
+    has_focus: bool,
 }
 
 impl Field {
     fn new(name: &'static str, label: &str, control: Control) -> Self {
         let (label, value) = (label.to_owned(), String::new());
-        Self { name, label, control, value, help: None, placeholder: None, autocomplete: "off", is_required: false }
+        Self {
+            name,
+            label,
+            control,
+            value,
+            help: None,
+            placeholder: None,
+            autocomplete: "off",
+            is_required: false,
+            has_focus: false,
+        }
     }
 
     pub fn text(name: &'static str, label: &str) -> Self {
@@ -136,6 +147,10 @@ impl Field {
         Self { autocomplete, ..self }
     }
 
+    pub fn autofocus(self, has_focus: bool) -> Self {
+        Self { has_focus, ..self }
+    }
+
     pub fn required(self) -> Self {
         Self { is_required: true, ..self }
     }
@@ -149,14 +164,14 @@ fn unique_id() -> String {
 
 impl Render for Field {
     fn render(&self) -> Markup {
-        let Self { name, label, control, value, help, placeholder, autocomplete, is_required } = self;
+        let Self { name, label, control, value, help, placeholder, autocomplete, is_required, has_focus } = self;
         let id = unique_id();
         let help_id = help.as_ref().map(|_| format!("{id}-help"));
         html! {
             div.field.checkbox[matches!(control, Control::Checkbox(_))] {
                 label for=(id) { (text(label)) }
                 @match control {
-                    Control::Input(kind) => input id=(id) type=(kind) name=(name) value=(value) required[*is_required]
+                    Control::Input(kind) => input id=(id) type=(kind) name=(name) value=(value) required[*is_required] autofocus[*has_focus]
                         min=[(*kind == "number").then_some(0)] placeholder=[placeholder] autocomplete=(autocomplete)
                         autocapitalize="none" spellcheck="false" aria-describedby=[&help_id];
                     Control::Checkbox(is_checked) => input id=(id) type="checkbox" name=(name) value=(value)

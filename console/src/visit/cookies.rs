@@ -28,17 +28,30 @@ impl Visit {
         format!("{prefix}cairn-{}-{}{part}", self.site.cluster, ["login", "oidc"][kind as usize])
     }
 
-    fn cookie_part(&self, kind: CookieKind, part: usize) -> Option<&str> {
+    fn cookie_parts(&self, kind: CookieKind, part: usize) -> Vec<&[u8]> {
         let name = self.cookie_name(kind, part) + "=";
         let lines = self.head.headers.get_all(header::COOKIE).iter();
         // Another application on this host may have set a cookie that is not UTF-8.
-        let mut pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-        str::from_utf8(pairs.find_map(|pair| pair.trim_ascii().strip_prefix(name.as_bytes()))?).ok()
+        let pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+        pairs.filter_map(|pair| pair.trim_ascii().strip_prefix(name.as_bytes())).collect()
     }
 
     /// Empty if the browser has none.
-    pub fn cookie(&self, kind: CookieKind) -> String {
-        (0..PARTS_MAX).map_while(|part| self.cookie_part(kind, part)).collect()
+    pub fn cookie(&self, kind: CookieKind) -> Result<String> {
+        let mut value = Vec::new();
+        for part in 0..PARTS_MAX {
+            match self.cookie_parts(kind, part)[..] {
+                [] => break,
+                [only] => value.extend_from_slice(only),
+                // An HTML object on the S3 port can set a cookie of the same name for one path, to capture an upload or a logout.
+                _ => {
+                    return Err(Error::invalid(
+                        "another page on this host has set a login cookie; clear this site's cookies",
+                    ));
+                }
+            }
+        }
+        Ok(String::from_utf8_lossy(&value).into_owned())
     }
 
     /// Sets a cookie to a Base64 value, or removes it if the value is empty.
@@ -51,7 +64,7 @@ impl Visit {
         for part in 0..PARTS_MAX {
             let piece;
             (piece, rest) = rest.split_at(rest.len().min(PART_BYTES_MAX));
-            if !piece.is_empty() || self.cookie_part(kind, part).is_some() {
+            if !piece.is_empty() || !self.cookie_parts(kind, part).is_empty() {
                 let (name, age) = (self.cookie_name(kind, part), if piece.is_empty() { 0 } else { lifetime.as_secs() });
                 let line = format!("{name}={piece}; Max-Age={age}; Path=/; HttpOnly; SameSite=Lax{secure}");
                 let line = line.try_into().map_err(Error::internal)?;

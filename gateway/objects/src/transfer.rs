@@ -132,6 +132,11 @@ impl Transfer {
         Self { source: Some(source), task: Some(task), throttle: Some(throttle), ..Self::default() }
     }
 
+    /// The transfer of an internal request on behalf of this one. It has no connection, but the same source and throttle.
+    pub fn subrequest(&self) -> Self {
+        Self { source: self.source, throttle: self.throttle.clone(), ..Self::default() }
+    }
+
     pub fn source(&self) -> Option<Source> {
         self.source
     }

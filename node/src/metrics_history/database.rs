@@ -85,6 +85,12 @@ impl Database {
     pub fn open(directory: &Path) -> Result<Self> {
         require_space(directory)?;
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+        // sled reads whole files into memory.
+        for file in std::fs::read_dir(directory)? {
+            if file?.metadata()?.len() > 2 * DISK_BYTES_MAX {
+                return Err(DatabaseError::Damaged("it is too large".to_owned()));
+            }
+        }
         let config = sled::Config::new().path(directory).cache_capacity(CACHE_BYTES).flush_every_ms(None);
         Ok(Self(config.segment_size(SEGMENT_BYTES as usize).open()?))
     }

@@ -34,9 +34,10 @@ pub async fn chooser(cx: &Context<'_>, kind: Kind, name: &'static str, label: Op
 /// The fields `bucket` and `access`.
 pub fn grant(is_required: bool) -> Markup {
     let bucket = Field::text("bucket", "Bucket").placeholder("bucket or bucket/prefix");
+    let help = "Read and write includes deleting objects, and their versions.";
     html! {
         (if is_required { bucket.required() } else { bucket })
-        (Field::select("access", "Access", ACCESS.map(|(access, label, _)| (access, label))))
+        (Field::select("access", "Access", ACCESS.map(|(access, label, _)| (access, label))).help(help))
     }
 }
 

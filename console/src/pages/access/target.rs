@@ -68,7 +68,7 @@ impl<'a> Target<'a> {
     /// `aws iam VERB-KIND-policy --KIND-name NAME`. Only the AWS CLI edits inline policies.
     pub fn inline_command(self, verb: &str) -> Command {
         let Self { kind, name } = self;
-        Command::new("aws iam").arg(format!("{verb}-{kind}-policy")).arg(format!("--{kind}-name={name}"))
+        Command::new("aws iam").arg(format!("{verb}-{kind}-policy")).option(&format!("--{kind}-name"), name)
     }
 
     pub fn request(self) -> IdentityRequest {

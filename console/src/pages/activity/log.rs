@@ -36,7 +36,7 @@ struct Listing {
 }
 
 async fn read(cx: &Context<'_>, bucket: Option<&str>, before: Option<Position>) -> Result<Listing> {
-    let only_clients = cx.flag("clients");
+    let only_clients = !cx.flag("internal");
     let (mut changes, mut window) = (Vec::new(), WINDOW_FIRST);
     // All entries from this index on have been read.
     let mut end = before.map(|(index, _)| index.saturating_add(1));
@@ -86,10 +86,11 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
         (Field::number("until", "Up to log index").value(cx.optional("until").unwrap_or_default()))
     };
     let switches = html! {
-        (Field::checkbox("clients", "Only operations of clients", cx.flag("clients")))
+        (Field::checkbox("internal", "Include internal operations", cx.flag("internal")))
         (Field::checkbox("follow", "Follow new operations", follow))
     };
-    let first = url!("log", bucket = bucket.unwrap_or_default(), clients = cx.optional("clients").unwrap_or_default());
+    let first =
+        url!("log", bucket = bucket.unwrap_or_default(), internal = cx.optional("internal").unwrap_or_default());
     let body = html! {
         (filter_form(cx, "log", fields, switches))
         @match &listing {
@@ -110,7 +111,7 @@ fn command(cx: &Context<'_>, from: u64, bucket: Option<&str>, follow: bool) -> C
     let command = Command::new("cairn log tail").option("--from", from);
     let command = bucket.into_iter().fold(command, |command, bucket| command.option("--bucket", bucket));
     let command = if follow { command.words("--follow") } else { command };
-    if cx.flag("clients") { command.words("--json | jq -c 'select(.access_key)'") } else { command }
+    if cx.flag("internal") { command } else { command.words("--json | jq -c 'select(.access_key)'") }
 }
 
 fn table(Listing { changes, from, next }: &Listing) -> Markup {

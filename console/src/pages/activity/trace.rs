@@ -219,7 +219,8 @@ fn details(record: &TraceRecord) -> Markup {
             (ui::notice(Tone::Warning, html! {
                 (text(reason))
                 @if let Some(link) = access_check(reason) {
-                    p { a href=(link) { "Why was this denied?" } " " (icon("chevron-right")) }
+                    // Leaving the page would discard the requests that it has collected.
+                    p { a href=(link) target="_blank" { "Why was this denied?" } " " (icon("chevron-right")) }
                 }
             }))
         }

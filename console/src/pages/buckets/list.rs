@@ -9,7 +9,7 @@ use cairn_admin_api::format::bytes;
 use cairn_admin_api::{Empty, endpoints};
 use maud::{Markup, html};
 
-use super::{profile, quota};
+use super::{is_known_public, profile, quota};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::reply::{Page, Reply, Section};
@@ -24,6 +24,7 @@ struct Details {
     usage: Option<BTreeMap<String, Bucket>>,
     profiles: Option<Profiles>,
     status: Option<ClusterStatus>,
+    public: Vec<String>,
     failures: Vec<Error>,
 }
 
@@ -87,14 +88,29 @@ async fn buckets(cx: &Context<'_>, listing: &Element) -> Markup {
 }
 
 async fn details(cx: &Context<'_>, names: &[&str]) -> Details {
-    let (usage, profiles, status) = futures::join!(
+    let (usage, profiles, status, public) = futures::join!(
         if_allowed(cx, "cairn:ListBuckets", usage(cx, names)),
         if_allowed(cx, "cairn:ListProfiles", cx.admin(endpoints::LIST_PROFILES, &Empty {})),
         if_allowed(cx, "cairn:GetStatus", cx.admin(endpoints::GET_STATUS, &Empty {})),
+        public(cx, names),
     );
-    let failures = [usage.as_ref().err(), profiles.as_ref().err(), status.as_ref().err()];
+    let failures = [usage.as_ref().err(), profiles.as_ref().err(), status.as_ref().err(), public.as_ref().err()];
     let failures = failures.into_iter().flatten().cloned().collect();
-    Details { usage: usage.ok().flatten(), profiles: profiles.ok().flatten(), status: status.ok().flatten(), failures }
+    Details {
+        usage: usage.ok().flatten(),
+        profiles: profiles.ok().flatten(),
+        status: status.ok().flatten(),
+        public: public.unwrap_or_default(),
+        failures,
+    }
+}
+
+async fn public(cx: &Context<'_>, names: &[&str]) -> Result<Vec<String>> {
+    let mut public = Vec::new();
+    for name in names {
+        public.extend(is_known_public(cx, name).await?.then(|| (*name).to_owned()));
+    }
+    Ok(public)
 }
 
 async fn if_allowed<T>(cx: &Context<'_>, action: &str, load: impl Future<Output = Result<T>>) -> Result<Option<T>> {
@@ -130,6 +146,7 @@ fn row(entry: &Element, details: &Details) -> Markup {
         tr {
             td { div.actions {
                 a href=(url!("objects", bucket = name)) { (ui::text(name)) }
+                @if details.public.iter().any(|public| public == name) { (ui::badge(Tone::Danger, "Public")) }
                 @if let Some(degraded) = degraded { (redundancy(&degraded.counts)) }
                 @if bucket.is_some_and(|it| it.object_lock) {
                     (ui::badge(Tone::Neutral, "Object Lock"))

@@ -63,6 +63,23 @@ async fn is_public(cx: &Context<'_>, bucket: &str) -> Result<bool> {
     Ok(is_set(&setting::get(cx, bucket, "policyStatus").await?, "IsPublic"))
 }
 
+/// Whether a bucket is public, for a user who may know that.
+pub async fn is_known_public(cx: &Context<'_>, bucket: &str) -> Result<bool> {
+    if !cx.may("s3:GetBucketPolicyStatus") {
+        return Ok(false);
+    }
+    is_public(cx, bucket).await.or_else(|error| if error.is_denied() { Ok(false) } else { Err(error) })
+}
+
+pub fn public_warning(bucket: &str) -> Markup {
+    let link = format!("{}#public-access", url!("bucket-settings", bucket = bucket));
+    let text = html! {
+        strong { "This bucket is public. " } "Its policy or its ACL grants access to anyone. "
+        a href=(link) { "Review public access" }
+    };
+    ui::notice(Tone::Danger, text)
+}
+
 /// Confirms a change, and reports whether the bucket is now public if the user may know that.
 pub async fn done(cx: &Context<'_>, bucket: &str, message: &str) -> Reply {
     Reply::done(match is_public(cx, bucket).await {
@@ -101,14 +118,7 @@ fn public_url(cx: &Context<'_>, bucket: &str, prefix: &str) -> Markup {
 pub async fn warning_and_rows(cx: &Context<'_>, bucket: &str) -> (Markup, Markup) {
     let (is_public, policy, block) =
         futures::join!(is_public(cx, bucket), policy::load(cx, bucket), setting::get(cx, bucket, BLOCK));
-    let warning = html! {
-        @if matches!(is_public, Ok(true)) {
-            (ui::notice(Tone::Danger, html! {
-                strong { "This bucket is public. " } "Its policy or its ACL grants access to anyone. "
-                a href="#public-access" { "Review public access" }
-            }))
-        }
-    };
+    let warning = html! { @if matches!(is_public, Ok(true)) { (public_warning(bucket)) } };
     let policy = policy.and_then(|text| policy::parse(&text));
     let state = is_public.map(|is_public| state(cx, bucket, is_public, policy.as_ref().ok()));
     let block = block.map(|block| block_state(bucket, &block));

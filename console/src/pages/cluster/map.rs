@@ -151,7 +151,7 @@ impl<'a> Map<'a> {
                 span.tile-name { (icon(state.symbol)) (text(drive_name(drive))) }
                 span.tile-figures {
                     span { @if state == State::ACTIVE { (bytes(drive.bytes)) } @else { strong { (state.label) } } }
-                    @if let Some(percent) = percent { span { (percent) "%" } }
+                    @if let Some(percent) = percent { span { "disk " (percent) "% full" } }
                 }
                 (ui::bar(state.tone, "Space used", f64::from(percent.unwrap_or(0)) / 100.0))
             }

@@ -38,7 +38,7 @@ impl State {
     const OFFLINE: Self = state("Offline", Tone::Warning, "cloud-off", "The drive's node does not respond.");
     const FAILED: Self = state("Failed", Tone::Danger, "octagon-alert", "The drive does not accept writes.");
     pub const LOST: Self = state("Lost", Tone::Danger, "x", "Its data must be rebuilt on other drives.");
-    pub const REBUILT: Self = state("Rebuilt", Tone::Neutral, "check", "It is lost, and no data depends on it.");
+    pub const REBUILT: Self = state("Rebuilt", Tone::Warning, "power-off", "It is lost, and no data depends on it.");
 
     pub const OF_NODES: [Self; 5] = [Self::ALIVE, Self::NOT_READY, Self::UNREACHABLE, Self::SUSPECT, Self::DEAD];
     pub const OF_DRIVES: [Self; 9] = [

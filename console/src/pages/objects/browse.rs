@@ -1,7 +1,7 @@
 //! The list of a folder. `assets/upload.js` handles its selection, its search form and its uploads.
 
 use cairn_admin_api::format::bytes;
-use futures::future::join;
+use futures::future::join3;
 use http::{Method, StatusCode};
 use maud::{Markup, html};
 
@@ -43,7 +43,9 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
     let (bucket, (folder, search), versions) = (cx.required("bucket")?, split_folder(&prefix), cx.flag("versions"));
     let (view, after) = (View { bucket, folder, search, versions }, Position::of(cx));
     let query = Query { bucket, prefix: &prefix, folders: true, versions, limit: ROWS_PER_PAGE };
-    let (listing, incomplete) = join(query.page(cx, &after), incomplete::notice(cx, bucket, folder)).await;
+    let (listing, incomplete, is_public) =
+        join3(query.page(cx, &after), incomplete::notice(cx, bucket, folder), buckets::is_known_public(cx, bucket))
+            .await;
     let list = match listing {
         Ok(listing) => list(view, listing, after.key.is_some()),
         Err(error) if error.is_denied() => denied(versions),
@@ -59,6 +61,13 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
     let body = html! {
         (buckets::header(bucket, "Objects", actions))
         (upload::panel(bucket, folder))
+        div.stack {
+            @match is_public {
+                Ok(true) => (buckets::public_warning(bucket)),
+                Ok(false) => {}
+                Err(error) => (ui::failure(&error)),
+            }
+        }
         section.card.browser aria-label="Objects" { (toolbar(view)) (list) }
         (incomplete)
     };
@@ -80,6 +89,9 @@ fn toolbar(view: View<'_>) -> Markup {
                 }
                 a.button href=(View { versions: !view.versions, ..view }.first_page()) {
                     (icon("history")) @if view.versions { "Hide versions" } @else { "Show versions" }
+                }
+                @if view.versions {
+                    (ui::dialog_button(view.url("prefix-undelete"), "", html! { (icon("undo-2")) "Undo deletions" }))
                 }
                 @if !view.folder.is_empty() {
                     button.quiet.square type="button" data-dialog=(view.url("prefix-delete"))
@@ -179,6 +191,9 @@ fn object_row(view: View<'_>, entry: &Entry) -> Markup {
             td.row-actions {
                 @if !entry.is_delete_marker {
                     a.button.quiet.square href=(target.url("download")) aria-label="Download" { (icon("download")) }
+                } @else if entry.is_latest {
+                    @let marker = Target { version: entry.version.as_deref(), ..target };
+                    (ui::dialog_button(marker.url("object-delete").with("marker", true), "small", "Undo"))
                 }
             }
         }

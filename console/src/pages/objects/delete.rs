@@ -29,6 +29,7 @@ const NAMES_MAX: usize = 5;
 
 /// Lists the versions that the AWS CLI then deletes.
 const VERSIONS_QUERY: &str = "{Objects: [Versions, DeleteMarkers][].{Key: Key, VersionId: VersionId}}";
+const MARKERS_QUERY: &str = "{Objects: DeleteMarkers[?IsLatest].{Key: Key, VersionId: VersionId}}";
 
 /// Says whether a deletion can be undone.
 fn consequence(versioning: Versioning, versions: bool) -> Markup {
@@ -98,6 +99,8 @@ struct Deletion<'a> {
     /// Everything below these prefixes is deleted.
     folders: Vec<String>,
     versions: bool,
+    /// Deletes only the delete markers that are latest versions, which brings their objects back.
+    only_markers: bool,
 }
 
 /// How far a deletion has come. It is carried in the URL of the next batch.
@@ -140,7 +143,12 @@ impl<'a> Deletion<'a> {
             objects: Vec::new(),
             folders: vec![prefix.to_owned()],
             versions: cx.flag("versions"),
+            only_markers: false,
         })
+    }
+
+    fn of_markers(cx: &'a Context<'_>) -> Result<Self> {
+        Ok(Self { versions: true, only_markers: true, ..Self::of_prefix(cx)? })
     }
 
     /// Reads the checkboxes of a folder's list.
@@ -169,7 +177,11 @@ impl<'a> Deletion<'a> {
     }
 
     fn counted(&self, count: u64) -> String {
-        let noun = if self.versions { "version" } else { "object" };
+        let noun = match (self.only_markers, self.versions) {
+            (true, _) => "delete marker",
+            (false, true) => "version",
+            (false, false) => "object",
+        };
         format!("{} {noun}{}", ui::number(count), if count == 1 { "" } else { "s" })
     }
 
@@ -211,7 +223,7 @@ impl<'a> Deletion<'a> {
                     .words("s3api list-object-versions --no-paginate --output json")
                     .option("--bucket", self.bucket)
                     .option("--prefix", folder)
-                    .option("--query", VERSIONS_QUERY)
+                    .option("--query", if self.only_markers { MARKERS_QUERY } else { VERSIONS_QUERY })
                     .words("| aws s3api delete-objects --delete file:///dev/stdin")
                     .option("--bucket", self.bucket)
             } else {
@@ -236,12 +248,17 @@ impl<'a> Deletion<'a> {
         if !self.objects.is_empty() && cx.optional("index").is_none() {
             delete_batch(cx, self.bucket, &self.objects, &mut tally).await?;
         } else if let Some(folder) = self.folders.get(tally.folder) {
-            let page = self.query(folder).page(cx, &tally.after).await?;
+            let mut page = self.query(folder).page(cx, &tally.after).await?;
+            // The previous batch may have made an older marker of its last key the latest version.
+            let is_marker =
+                |it: &Entry| it.is_delete_marker && it.is_latest && Some(&it.key) != tally.after.key.as_ref();
+            page.entries.retain(|entry| !self.only_markers || is_marker(entry));
             delete_batch(cx, self.bucket, &page.entries, &mut tally).await?;
             tally.folder += usize::from(page.next.is_none());
             tally.after = page.next.unwrap_or_default();
         }
-        let mut message = format!("Deleted {}.", self.counted(tally.deleted));
+        let mut message =
+            format!("{} {}.", if self.only_markers { "Removed" } else { "Deleted" }, self.counted(tally.deleted));
         if tally.failed > 0 {
             message += &format!(" {} could not be deleted.", self.counted(tally.failed));
         }
@@ -317,6 +334,21 @@ pub async fn delete_prefix(cx: &Context<'_>) -> Result<Reply> {
     let parent = deletion.prefix.strip_suffix('/').map(|path| split_folder(path).0);
     let destination = parent.map(|parent| url!("objects", bucket = deletion.bucket, prefix = parent));
     deletion.advance(cx, "prefix-delete", destination).await
+}
+
+pub async fn undelete_dialog(cx: &Context<'_>) -> Result<Reply> {
+    let deletion = Deletion::of_markers(cx)?;
+    let Deletion { bucket, prefix, .. } = deletion;
+    let plan = html! {
+        p { "This brings back all deleted objects in " code { (ui::text(&format!("{bucket}/{prefix}"))) } " and its folders." }
+        p { "It removes each delete marker that is a latest version, however old it is. No data is deleted." }
+    };
+    let form = Form::new(deletion.url("prefix-undelete"), "Undo deletions", deletion.command());
+    Ok(Reply::dialog("Undo deletions", form.fields(plan)))
+}
+
+pub async fn undelete(cx: &Context<'_>) -> Result<Reply> {
+    Deletion::of_markers(cx)?.advance(cx, "prefix-undelete", None).await
 }
 
 /// A POST, because a selection does not fit into a URL.

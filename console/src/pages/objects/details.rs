@@ -1,15 +1,18 @@
 //! The page of one object: its content, properties, tags, placement and versions.
 
+use cairn_admin_api::client::ESCAPED;
 use cairn_admin_api::format::bytes;
 use futures::future::{join, join3};
-use http::StatusCode;
+use http::{Method, StatusCode};
 use maud::{Markup, html};
+use percent_encoding::utf8_percent_encode;
 
 use super::listing::{Entry, Listing, Position, Query, milliseconds};
 use super::target::{Head, Target, breadcrumbs};
 use super::{placement, preview, tags};
 use crate::context::Context;
 use crate::error::{Error, Result};
+use crate::pages::buckets::is_known_public;
 use crate::reply::{Page, Reply, Section};
 use crate::ui::{self, Tone, icon};
 
@@ -93,6 +96,7 @@ fn deleted(target: Target<'_>, marker: Option<&Entry>) -> Markup {
 async fn content(cx: &Context<'_>, target: Target<'_>, head: &Head, latest: Option<&Entry>) -> Markup {
     let parts = join3(preview::render(cx, target, head), tags::card(cx, target), placement::card(cx, target));
     let (preview, tags, placement) = Box::pin(parts).await;
+    let public_url = public_url(cx, target).await.unwrap_or_else(|error| ui::failure(&error));
     let actions = html! {
         (delete_button(target))
         (ui::dialog_button(target.url("object-share"), "", html! { (icon("link")) "Share" }))
@@ -113,8 +117,22 @@ async fn content(cx: &Context<'_>, target: Target<'_>, head: &Head, latest: Opti
                 (ui::card("Preview", html! {}, preview.unwrap_or_else(|error| ui::failure(&error))))
                 (placement)
             }
-            div.stack { (ui::card("Properties", html! {}, properties(target, head))) (metadata(head)) (tags) }
+            div.stack { (ui::card("Properties", html! {}, html! { (properties(target, head)) (public_url) })) (metadata(head)) (tags) }
         }
+    }
+}
+
+/// The plain URL, if the object is in a public bucket and can be read without a key.
+async fn public_url(cx: &Context<'_>, target: Target<'_>) -> Result<Markup> {
+    let Some(endpoint) = cx.s3_endpoint().filter(|_| target.version.is_none()) else { return Ok(html! {}) };
+    if !is_known_public(cx, target.bucket).await? {
+        return Ok(html! {});
+    }
+    let url = format!("{}/{}/{}", endpoint.origin(), target.bucket, utf8_percent_encode(target.key, ESCAPED));
+    match target.request(cx, Method::HEAD).anonymous().send().await {
+        Ok(_) => Ok(ui::copyable("Public URL", url)),
+        Err(error) if error.is_denied() => Ok(html! {}),
+        Err(error) => Err(error),
     }
 }
 

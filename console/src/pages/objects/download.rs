@@ -66,7 +66,7 @@ pub async fn download(cx: &Context<'_>) -> Result<Reply> {
             request = request.header(name, value);
         }
     }
-    let (stored, body) = request.send().await?.into_parts();
+    let (stored, body) = request.forward().await?.into_parts();
     // Browsers send `Sec-Fetch-Dest` only to HTTPS and loopback addresses.
     let is_embedded = cx.flag("preview")
         && cx.header("sec-fetch-dest").is_none_or(|destination| ["image", "audio", "video"].contains(&destination));

@@ -48,7 +48,7 @@ fn pdf(cx: &Context<'_>, target: Target<'_>, label: &str) -> Result<Markup> {
     let request = target.request(cx, Method::GET).query("response-content-type", "application/pdf");
     let link = request.query("response-content-disposition", "inline").presign(PDF_LINK_SECONDS)?;
     Ok(html! {
-        iframe.preview src=(link) title=(label) {}
+        iframe.preview src={ (link) "#navpanes=0" } title=(label) {}
         small { "Your browser loads this preview from the S3 endpoint. If it stays blank, download the file." }
     })
 }

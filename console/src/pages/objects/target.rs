@@ -103,13 +103,14 @@ pub fn breadcrumbs(bucket: &str, folder: &str) -> Markup {
     let links = folder.split_terminator('/').map(|name| {
         end += name.len() + 1;
         let label = if name.trim().is_empty() { "(no name)" } else { name };
-        (label, url!("objects", bucket = bucket, prefix = folder.get(..end).unwrap_or(folder)))
+        (label, folder.get(..end).unwrap_or(folder))
     });
     let mut links: Vec<_> = links.collect();
     if let Some(omitted) = links.len().checked_sub(BREADCRUMB_FOLDERS_MAX + 1) {
         links.drain(..omitted);
         links[0].0 = "…";
     }
+    let links = links.into_iter().map(|(label, prefix)| (label, url!("objects", bucket = bucket, prefix = prefix)));
     ui::breadcrumbs([(bucket, url!("objects", bucket = bucket))].into_iter().chain(links))
 }
 

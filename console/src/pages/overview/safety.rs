@@ -68,17 +68,10 @@ fn problems_and_remedies(status: &ClusterStatus, level: Level) -> (Vec<String>, 
     (problems, remedies)
 }
 
-/// Messages put commands in backticks.
 fn list(messages: &[String]) -> Markup {
     html! {
         ul {
-            @for message in messages.iter().take(ITEMS_MAX) {
-                li {
-                    @for (index, piece) in message.split('`').enumerate() {
-                        @if index % 2 == 1 { code { (ui::text(piece)) } } @else { (ui::text(piece)) }
-                    }
-                }
-            }
+            @for message in messages.iter().take(ITEMS_MAX) { li { (ui::message(message)) } }
             @if messages.len() > ITEMS_MAX {
                 li { (messages.len() - ITEMS_MAX) " more: " code { "cairn doctor" } " lists all." }
             }
@@ -103,9 +96,10 @@ pub fn durability(status: &ClusterStatus) -> Markup {
         }
     };
     let known = |margin: Option<u8>| margin.filter(|margin| *margin != u8::MAX);
+    let nodes = known(data.survives_nodes).map(|nodes| nodes.min(data_margin(status).unwrap_or(nodes)));
     let rows = html! {
         (row("Drives", data_margin(status), metadata.survives_drives, standard_parity(status).unwrap_or(0)))
-        @if status.nodes.len() > 1 { (row("Nodes", known(data.survives_nodes), metadata.survives_nodes, 0)) }
+        @if status.nodes.len() > 1 { (row("Nodes", nodes, metadata.survives_nodes, 0)) }
         @if let Some(zones) = metadata.survives_zones { (row("Zones", known(data.survives_zones), zones, 0)) }
     };
     let coding = ui::badge(Tone::Neutral, format!("Erasure coding {}", status.standard));

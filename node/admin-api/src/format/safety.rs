@@ -27,6 +27,7 @@ impl Safety {
                 (Level::Critical, ". Storage is full, and new data is refused")
             }
             Level::Safe | Level::Checking if capacity.is_full() => (Level::Warning, ". A drive is full"),
+            Level::Safe if status.nodes.iter().any(|node| !node.is_alive()) => (Level::Warning, ". A node is down"),
             _ => (level, ""),
         };
         Self { level, sentence: sentence + suffix }
@@ -42,8 +43,14 @@ pub fn standard_parity(status: &ClusterStatus) -> Option<u8> {
 pub fn data_margin(status: &ClusterStatus) -> Option<u8> {
     match status.data.survives_drives? {
         u8::MAX => standard_parity(status),
-        margin => Some(margin),
+        margin => Some(margin.saturating_sub(uncounted_failures(status))),
     }
+}
+
+/// The failed drives whose chunks the last scan still found: it ran before the failure, or read them through files that are open.
+fn uncounted_failures(ClusterStatus { data, drives, .. }: &ClusterStatus) -> u8 {
+    let failed = drives.iter().filter(|drive| drive.problem.is_some() && !drive.out_of_space && drive.chunks > 0);
+    if data.chunks_missing + data.chunks_unreachable > 0 { 0 } else { failed.count().try_into().unwrap_or(u8::MAX) }
 }
 
 fn redundancy(status: &ClusterStatus) -> (Level, String) {
@@ -56,6 +63,9 @@ fn redundancy(status: &ClusterStatus) -> (Level, String) {
     let (level, sentence) = match (status.fully_redundant, margin) {
         _ if data.stripes_lost > 0 => (Level::Critical, "Some of your data is lost"),
         _ if data.stripes_unreachable > 0 => (Level::Critical, "Some of your data cannot be read until drives return"),
+        _ if data.survives_drives.is_some_and(|margin| uncounted_failures(status) > margin) => {
+            (Level::Critical, "More drives have failed than your data tolerates: some of it may be lost")
+        }
         (_, None) if has_failure => {
             (Level::Warning, "The cluster needs attention, and its redundancy is not known yet")
         }
@@ -80,6 +90,7 @@ fn redundancy(status: &ClusterStatus) -> (Level, String) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::drive::Drive;
 
     fn safety(change: impl FnOnce(&mut ClusterStatus)) -> Safety {
         let mut status = ClusterStatus { standard: "4+2".into(), ..ClusterStatus::default() };
@@ -95,6 +106,18 @@ mod tests {
         assert_eq!(safety(|_| {}).sentence, "Your data is safe: any 2 drives can fail without loss");
         assert!(safety(|status| status.metadata.survives_drives = 1).sentence.contains("any one drive"));
         assert!(safety(|status| status.data.survives_drives = Some(u8::MAX)).sentence.contains("any 2 drives"));
+    }
+
+    #[test]
+    fn failures_that_the_scan_has_not_seen_reduce_the_margin() {
+        let after = |failures| {
+            safety(|status| {
+                let failed = Drive { problem: Some("missing".into()), chunks: 1, ..Drive::default() };
+                (status.drives, status.reasons) = (vec![failed; failures], vec!["a drive failed".into()]);
+            })
+        };
+        assert_eq!([1, 2, 3].map(|failures| after(failures).level), [Level::Warning, Level::Critical, Level::Critical]);
+        assert!(after(2).sentence.contains("one more drive failure") && after(3).sentence.contains("may be lost"));
     }
 
     #[test]

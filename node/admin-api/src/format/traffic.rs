@@ -52,11 +52,13 @@ pub fn missing_nodes(history: &MetricsHistory) -> Option<String> {
 pub fn shared_disks(MetricsHistory { space, nodes, .. }: &MetricsHistory) -> Option<String> {
     match (space.drives, space.filesystems) {
         // The drives of a node that did not respond have not been counted.
-        _ if nodes.iter().any(|node| node.error.is_some()) => None,
-        (2.., 1) => Some(format!("All {} drives are on one disk: if that disk fails, all data is lost", space.drives)),
-        (drives, disks) if disks < drives => {
-            Some(format!("The {drives} drives are on only {disks} disks: one disk failure can count as several"))
+        (2.., 1) if nodes.iter().all(|node| node.error.is_none()) => {
+            Some(format!("All {} drives are on one disk: if that disk fails, all data is lost", space.drives))
         }
+        (drives, disks) if disks < drives => Some(format!(
+            "{drives} drives are on only {}: one disk failure can count as several",
+            super::counted(disks, "disk")
+        )),
         _ => None,
     }
 }

@@ -172,6 +172,7 @@ enum Step {
     Delete(u64),
     AddKey(u8, u64),
     RemoveKey(u8),
+    RevokeLogin(u64),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -188,6 +189,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (0..6u64).prop_map(Step::Delete),
         1 => (0..3u8, 0..6u64).prop_map(|(key, owner)| Step::AddKey(key, owner)),
         1 => (0..3u8).prop_map(Step::RemoveKey),
+        1 => (0..3u64).prop_map(Step::RevokeLogin),
     ]
 }
 
@@ -198,7 +200,7 @@ proptest! {
     fn random_changes_agree_with_the_model(steps in prop::collection::vec(step(), 1..50)) {
         let (mut harness, _) = Harness::bootstrapped();
         let (mut entities, mut keys) = (BTreeMap::<u64, (&str, BTreeSet<u64>)>::new(), BTreeMap::new());
-        let id = |number| EntityId(1 << 63 | number);
+        let (id, mut logins) = (|number| EntityId(1 << 63 | number), BTreeSet::new());
         for step in steps {
             let (proposed, accepted) = match step.clone() {
                 Step::Put { new, number, name, groups } => {
@@ -222,6 +224,7 @@ proptest! {
                     (add_key(&key.to_string(), id(owner)), accepted)
                 }
                 Step::RemoveKey(key) => (IdentityChange::RemoveKey(key.to_string()), keys.remove(&key).is_some()),
+                Step::RevokeLogin(random) => (IdentityChange::RevokeLogin(LoginId { expires: WallTime::LATEST, random }), logins.insert(random)),
             };
             prop_assert_eq!(change(&mut harness, [proposed]).is_ok(), accepted, "{:?}", step);
             for number in 0..6 {
