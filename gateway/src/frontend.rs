@@ -10,11 +10,12 @@ use bytes::Bytes;
 use cairn_iam::Principal;
 use cairn_identity::Caller;
 use cairn_identity::sso::Sso;
+use cairn_metadata::principal;
 use cairn_objects::budget::MemoryBudget;
 use cairn_objects::transfer::{self, Transfer};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use http::{HeaderMap, Request, Response, StatusCode};
+use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Incoming;
@@ -23,6 +24,7 @@ pub use s3s::Body;
 use crate::authz::request_context::connection_keys;
 use crate::http::body::MonitoredBody;
 use crate::http::budgets::Budgets;
+use crate::http::buffered;
 use crate::http::host::fill_host_header;
 use crate::http::metrics::RequestMetrics;
 pub use crate::http::peer::Peer;
@@ -93,8 +95,9 @@ impl Client {
         read(body, Arc::clone(&self.transfer), bytes_max).await
     }
 
-    /// The principal with the condition keys of the client's connection.
+    /// Adds the condition keys of the client's connection to its principal, and charges the response's memory to that principal.
     pub fn caller(&self, principal: Principal) -> Caller {
+        principal::set(principal.access_key().unwrap_or_default());
         Caller { principal, context: connection_keys(&HeaderMap::new(), Some(self.peer), self.service.clock.wall()) }
     }
 
@@ -131,6 +134,12 @@ impl FrontendHandler {
     }
 }
 
+fn failure(status: StatusCode, text: &str) -> Response<Body> {
+    let mut response = Response::new(Body::from(text.to_owned()));
+    *response.status_mut() = status;
+    response
+}
+
 impl Handler for FrontendHandler {
     fn handle(&self, request: Request<Incoming>, transfer: Arc<Transfer>) -> BoxFuture<'_, Response<Body>> {
         let (mut head, body) = request.into_parts();
@@ -139,16 +148,20 @@ impl Handler for FrontendHandler {
         let (has_tls, peer) = (peer.secure, peer.behind(&self.service.trusted_proxies, &head.headers));
         let client = Client { peer, has_tls, service: Arc::clone(&self.service), transfer: Arc::clone(&transfer) };
         let handled = Arc::clone(&self.frontend).handle(Request::from_parts(head, body.into()), client);
-        Box::pin(transfer::scope(transfer, async move {
+        let responding = async move {
             transfer::wait_if_throttled().await;
             // The panic hook has logged the message.
-            AssertUnwindSafe(handled).catch_unwind().await.unwrap_or_else(|_| {
+            let Ok(response) = AssertUnwindSafe(handled).catch_unwind().await else {
                 self.service.request_metrics.limits.panics.inc();
-                let mut response = Response::new(Body::from("internal error; see the server's log".to_owned()));
-                *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
-                response
-            })
-        }))
+                return failure(StatusCode::INTERNAL_SERVER_ERROR, "internal error; see the server's log");
+            };
+            // A large page counts against its caller's share until it is sent. Reports of changes are too small to be dropped.
+            buffered::account(response, &Method::GET, &Arc::default(), &self.service.budgets.reply, None)
+                .unwrap_or_else(|_| {
+                    failure(StatusCode::SERVICE_UNAVAILABLE, "too many responses are in progress; try again")
+                })
+        };
+        Box::pin(transfer::scope(transfer, principal::request_scope(responding)))
     }
 
     fn metrics(&self) -> &RequestMetrics {

@@ -13,7 +13,13 @@ fn find_program(names: &[&str]) -> Option<PathBuf> {
     names.iter().flat_map(|name| dirs.iter().map(move |dir| dir.join(name))).find(|path| path.is_file())
 }
 
+/// The scripts whose redirects and cookies depend on the address. The others run behind the proxy only with `CAIRN_LONG=1`.
+const ALWAYS_BEHIND_PROXY: [&str; 2] = ["login", "oidc"];
+
 fn run(script: &str, behind_proxy: bool) {
+    if behind_proxy && !ALWAYS_BEHIND_PROXY.contains(&script) && std::env::var_os("CAIRN_LONG").is_none() {
+        return;
+    }
     let browser = std::env::var_os("CAIRN_CHROMIUM").map(PathBuf::from);
     let Some(browser) = browser.or_else(|| find_program(&["chromium", "chromium-browser", "google-chrome"])) else {
         return cairn_harness::skip("Chromium is not installed; install the package chromium, or set CAIRN_CHROMIUM");
@@ -34,7 +40,7 @@ fn run(script: &str, behind_proxy: bool) {
     assert!(output.status.success() && out.trim_end().ends_with("all checks passed"), "{out}\n{err}");
 }
 
-/// Runs each script twice: directly, and under a subpath of a reverse proxy with a host name.
+/// Declares two tests for each script: a direct one, and one under a subpath of a reverse proxy with a host name.
 macro_rules! scripts {
     ($($script:ident),*) => {
         $(mod $script {

@@ -88,7 +88,7 @@ def test_link_logs_in_as_its_caller(server, new_tab):
     key = server.new_user("linked")
     keys = f"AWS_ACCESS_KEY_ID={key[0]} AWS_SECRET_ACCESS_KEY='{key[1]}'"
     tab = new_tab()
-    tab.goto(server.shell(f"{keys} cairn console --endpoint {server.endpoint}").strip(), wait_until="commit")
+    open_link(tab, server.shell(f"{keys} cairn console --endpoint {server.endpoint}").strip())
     expect(tab.locator(".account")).to_contain_text("linked")
     expect(tab.get_by_role("navigation", name="Main").get_by_role("link")).to_have_text(["Buckets", "My keys"])
 

@@ -99,7 +99,7 @@ fn capacity(status: &ClusterStatus, history: &Result<MetricsHistory>) -> Markup 
     let is_urgent = matches!(space.forecast(), Forecast::Full { days: ..FULL_SOON_DAYS, .. });
     let body = html! {
         div.usage {
-            p { span { strong { (bytes(space.used_bytes)) } " used, with parity" } span { (bytes(space.free_bytes)) " free" } }
+            p { span { strong { (bytes(space.used_bytes)) } " used, with parity and garbage" } span { (bytes(space.free_bytes)) " free" } }
             (ui::bar(tone, "Used space", space.used_bytes as f64 / total.max(1) as f64))
         }
         @if is_urgent {

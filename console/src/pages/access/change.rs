@@ -24,16 +24,16 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
     let (target, change, item) = (Target::of(cx)?, cx.required("change")?, cx.optional("item").unwrap_or_default());
     let action = target.url("identity-change").with("change", change).with("item", item);
     let form = |label, command| Form::new(action, label, command);
-    let (holder, named) = (format!("--{}={}", target.kind, target.name), html! { strong { (text(item)) } });
+    let (holder, named) = (format!("--{}", target.kind), html! { strong { (text(item)) } });
     let (title, form, fields) = match change {
         "attach" => (
             "Attach a policy",
-            form("Attach", Command::new("cairn policy attach").field("", "item").arg(holder)),
+            form("Attach", Command::new("cairn policy attach").field("", "item").option(&holder, target.name)),
             choose(cx, Kind::Policy).await,
         ),
         "detach" => (
             "Detach a policy",
-            form("Detach", Command::new("cairn policy detach").arg(item).arg(holder)).dangerous(),
+            form("Detach", Command::new("cairn policy detach").arg(item).option(&holder, target.name)).dangerous(),
             html! { p { "Policy " (named) " will no longer apply to " (target) "." } },
         ),
         "join" => (
