@@ -184,12 +184,17 @@ class Tab:
         self.context.set_default_timeout(1000 * TIMEOUT_SECONDS)
         self.context.on("request", self.check_host)
         # Chromium reports violations of the content security policy as console errors.
-        self.context.on("console", lambda message: message.type == "error" and self.problems.append(message.text))
+        self.context.on("console", self.check_message)
         self.context.on("weberror", lambda error: self.problems.append(f"uncaught: {error.error}"))
         self.on("dialog", lambda dialog: (dialog.type == "beforeunload" or self.problems.append("alert"), dialog.accept()))
 
     def __getattr__(self, name):
         return getattr(self.page, name)
+
+    def check_message(self, message):
+        # After a response that is not a page of the console, Chromium may ask for a default icon.
+        if message.type == "error" and not message.location["url"].endswith("/favicon.ico"):
+            self.problems.append(message.text)
 
     def check_host(self, request):
         parts = urllib.parse.urlsplit(request.url)
