@@ -232,7 +232,6 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "fills every tier"]
     fn full_history_needs_less_than_half_of_the_size_limit() {
         let home = tempfile::tempdir().unwrap();
         let directory = home.path().join("node");
