@@ -2,7 +2,7 @@
 //!
 //! Values are collected on each scrape. Cluster-wide metrics (stripes, objects, drives, nodes) come from the repair
 //! repair leader, so every node reports the same values: aggregate them with `max`, not `sum`. Traffic, drive engine and
-//! `process_*` metrics are per process. `docs/operations/metrics.md` lists every metric.
+//! `process_*` metrics are per process. `docs/reference/metrics.md` lists every metric.
 
 mod capacity;
 mod certificates;

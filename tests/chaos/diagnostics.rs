@@ -18,7 +18,7 @@ use crate::CAIRN;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
-const TROUBLESHOOTING: &str = include_str!("../../docs/operations/troubleshooting.md");
+const TROUBLESHOOTING: &str = include_str!("../../docs/how-to/troubleshooting.md");
 
 /// Repeats a command until its output contains `text`, and returns that output.
 fn wait_for(mut run: impl FnMut() -> String, text: &str) -> String {
@@ -234,7 +234,7 @@ fn the_documented_curl_command_works() {
     }
     let home = tempfile::tempdir().unwrap();
     let (server, _) = six_mounts(&home);
-    let page = include_str!("../../docs/operations/admin-api.md");
+    let page = include_str!("../../docs/reference/admin-api.md");
     let command = page.split_once("```sh\n").unwrap().1.split_once("```").unwrap().0;
     let mut shell = Command::new("sh");
     shell.arg("-c").arg(server.cli(&["env"]).0 + command).env("no_proxy", "*");

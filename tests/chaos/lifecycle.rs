@@ -1,4 +1,4 @@
-//! The cluster lifecycle as documented in `docs/operations/cluster.md`: init, join, rejected joins and disaster
+//! The cluster lifecycle as documented in `docs/how-to/cluster.md`: init, join, rejected joins and disaster
 //! recovery.
 
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use crate::CAIRN;
 
 /// Splits the page into normal operation and disaster recovery, which needs its own machines.
 fn cluster_page() -> (&'static str, &'static str) {
-    let page = include_str!("../../docs/operations/cluster.md");
+    let page = include_str!("../../docs/how-to/cluster.md");
     page.split_once("\n## Disaster\n").expect("the page has a Disaster section")
 }
 

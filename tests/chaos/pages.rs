@@ -28,7 +28,7 @@ async fn disk_replacement_page_matches_real_output() {
     let mut testbed = Testbed::new(CAIRN, home.path());
     let server = machine(&testbed, 6, "/var/lib/cairn", 20, 1000).await;
     destroy(testbed.path("one", "/srv/disk-3"));
-    page::run(&mut testbed, page::section(include_str!("../../docs/operations/one-machine.md"), "A disk fails"));
+    page::run(&mut testbed, page::section(include_str!("../../docs/how-to/one-machine.md"), "A disk fails"));
     server.stop();
 }
 
@@ -38,7 +38,7 @@ async fn drain_and_rebalance_page_matches_real_output() {
     let mut testbed = Testbed::new(CAIRN, home.path());
     // The testbed's commands look for the server in this directory.
     let server = machine(&testbed, 7, "/etc/cairn", 12, 3_000_000).await;
-    let page = include_str!("../../docs/operations/repair.md");
+    let page = include_str!("../../docs/how-to/repair.md");
     for part in ["Drain a drive", "Add a drive and rebalance", "Throttle or pause repair"] {
         page::run(&mut testbed, page::section(page, part));
     }

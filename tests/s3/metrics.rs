@@ -116,13 +116,13 @@ async fn bucket_listing_reports_usage() {
 
 /// Checks the exported metrics against the documentation and the dashboard.
 fn every_name_is_documented(text: &str) {
-    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operations");
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference");
     let page = fs::read_to_string(docs.join("metrics.md")).unwrap();
     let exported: BTreeSet<&str> =
         text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
     let missing: Vec<_> = exported.iter().filter(|name| !page.contains(&format!("`{name}`"))).collect();
-    assert!(missing.is_empty(), "docs/operations/metrics.md does not describe: {missing:?}");
-    let dashboard = fs::read_to_string(docs.join("dashboard.json")).unwrap();
+    assert!(missing.is_empty(), "docs/reference/metrics.md does not describe: {missing:?}");
+    let dashboard = fs::read_to_string(docs.join("../../deploy/prometheus/dashboard.json")).unwrap();
     let dashboard: serde_json::Value = serde_json::from_str(&dashboard).unwrap();
     let mut shown = BTreeSet::new();
     for panel in dashboard["panels"].as_array().unwrap() {

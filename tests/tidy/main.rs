@@ -189,7 +189,7 @@ fn documented_files_and_tests_exist() {
 
 #[test]
 fn admin_api_page_lists_exactly_the_endpoints() {
-    let page = fs::read_to_string(root().join("docs/operations/admin-api.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/reference/admin-api.md")).unwrap();
     let rows = page
         .lines()
         .filter(|line| ["GET", "POST", "DELETE"].iter().any(|method| line.starts_with(&format!("| `{method}`"))));

@@ -1,7 +1,7 @@
 //! The HTTP server: accepts connections, enforces their limits, and shuts them down.
 //!
 //! The listener always accepts. At the limit, [`Slots`] decides which connection is evicted. One watchdog per listener
-//! enforces all timeouts and reclaims memory, so that requests need no timers. See `docs/operations/limits.md`.
+//! enforces all timeouts and reclaims memory, so that requests need no timers. See `docs/reference/limits.md`.
 
 mod connection;
 mod linger;

@@ -182,7 +182,7 @@ impl NodeConfig {
     /// Serializes the configuration as TOML, with a header comment.
     pub fn to_toml(&self) -> Result<String, toml::ser::Error> {
         let header = "# A node of a Cairn cluster. Start it with: cairn node --config THIS_FILE\n\
-                    # Paths are relative to this file. The settings are described in docs/operations/node.md.\n\n";
+                    # Paths are relative to this file. The settings are described in docs/reference/node.md.\n\n";
         Ok(format!("{header}{}", toml::to_string(self)?))
     }
 }

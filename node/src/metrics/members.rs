@@ -40,7 +40,7 @@ mod tests {
         assert_eq!(samples.len(), 3, "{text}");
         assert!(samples.contains(&"log_entries_behind{member=\"2\",node=\"node-2\"} 70"), "{text}");
         assert!(samples.contains(&"certificate_days_left{certificate=\"s3\"} 7"), "{text}");
-        let page = include_str!("../../../docs/operations/metrics.md");
+        let page = include_str!("../../../docs/reference/metrics.md");
         assert!(page.contains("`cairn_log_entries_behind`") && page.contains("`cairn_certificate_days_left`"));
     }
 }

@@ -31,7 +31,7 @@ mod tests {
         register(&mut registry, ListenerCounts { requests: 3, failed_handshakes: 2, protocol_errors: 1 });
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
-        let page = include_str!("../../../docs/operations/metrics.md");
+        let page = include_str!("../../../docs/reference/metrics.md");
         for (name, value) in [("peer_requests", 3), ("peer_handshake_failures", 2), ("peer_protocol_errors", 1)] {
             assert!(text.contains(&format!("{name}_total {value}\n")), "{text}");
             assert!(page.contains(&format!("`cairn_{name}`")), "{name}");

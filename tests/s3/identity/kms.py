@@ -154,7 +154,7 @@ def with_vault(s3, address, server, unseal_key):
         fails("KMS.NotFoundException", s3.put_object, Key="refused", **under(key))
     assert call("transit/keys", method="LIST")["data"]["keys"] == ["cairn"]
 
-    # The policy in docs/operations/keys.md.
+    # The policy in docs/how-to/keys.md.
     paths = {f"transit/{operation}/*": {"capabilities": ["update"]} for operation in ["datakey/plaintext", "decrypt"]}
     call("sys/policies/acl/cairn", {"policy": json.dumps({"path": paths})})
     token = call("auth/token/create", {"policies": ["cairn"]})["auth"]["client_token"]

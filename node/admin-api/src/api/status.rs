@@ -251,7 +251,7 @@ pub fn undecryptable_keys_advice(count: u64) -> Option<String> {
     (count > 0).then(|| {
         format!(
             "{count} access {keys} cannot be decrypted: restore the previous cluster.json and restart, or replace or remove \
-             the {keys} (docs/operations/keys.md)"
+             the {keys} (docs/how-to/keys.md)"
         )
     })
 }

@@ -55,7 +55,7 @@ fn for_drive(drive: &Drive, excluded: Option<&ExcludedDrive>) -> String {
     let name = &drive.label;
     if (drive.problem.is_none() || drive.out_of_space) && excluded.is_none_or(|excluded| excluded.out_of_space) {
         return format!(
-            "{name} ran out of space: free some on its filesystem (docs/operations/capacity.md), and restart its server if this persists."
+            "{name} ran out of space: free some on its filesystem (docs/how-to/capacity.md), and restart its server if this persists."
         );
     }
     let replace = format!("mount a new disk and run `cairn drive replace {name} DIR` on its machine");
