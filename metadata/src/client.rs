@@ -10,6 +10,7 @@ pub(crate) mod view;
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use cairn_core::spans::{self, Step};
 use cairn_core::{LogIndex, SessionId, WallTime};
 use cairn_state_machine::rows::session::{SessionKind, SessionRow};
 use cairn_state_machine::{Operation, Outcome, Row};
@@ -82,7 +83,7 @@ impl Client {
     /// Proposes operations as one request. They are applied in order at a single log index, and each has its own
     /// outcome. Concurrent proposals share a log entry.
     pub fn propose(&self, operations: Vec<Operation>) -> BoxFuture<'_, Result<Vec<Outcome>, ProposeError>> {
-        Box::pin(async move { self.inner.propose(&operations).await })
+        Box::pin(async move { self.propose_in_span(&operations).await })
     }
 
     /// Like [`Self::propose`], but borrows the operations so that the caller can retry them.
@@ -90,13 +91,21 @@ impl Client {
         &'a self,
         operations: &'a [Operation],
     ) -> BoxFuture<'a, Result<Vec<Outcome>, ProposeError>> {
-        Box::pin(self.inner.propose(operations))
+        Box::pin(self.propose_in_span(operations))
+    }
+
+    async fn propose_in_span(&self, operations: &[Operation]) -> Result<Vec<Outcome>, ProposeError> {
+        let span = spans::start(Step::MetadataCommit { operations: operations.len() });
+        span.finish(self.inner.propose(operations).await)
     }
 
     /// Returns a linearizable view: it contains every write acknowledged before this call. Concurrent callers share one
     /// ReadIndex request and one view.
     pub fn read(&self) -> BoxFuture<'_, Result<View, ReadError>> {
-        Box::pin(async move { reads::read(&self.inner).await })
+        Box::pin(async move {
+            let span = spans::start(Step::MetadataRead);
+            span.finish(reads::read(&self.inner).await)
+        })
     }
 
     /// Returns a view of the locally applied rows, which may be arbitrarily stale. For status pages and planners.

@@ -13,8 +13,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use cairn_core::SessionId;
 use cairn_core::units::{MIB, VERSION_RANGES_MAX};
+use cairn_core::{SessionId, spans};
 use cairn_placement::{Packing, PendingExtent, PlaceError, StripePlacer, UncommittedStripe};
 use cairn_state_machine::Outcome;
 use cairn_state_machine::operation::{NewContent, NewExtent, Operation};
@@ -97,11 +97,11 @@ pub async fn stream(
         let stripes = Arc::clone(stripes);
         // A separate task keeps the reservation for as long as the drives use the memory, even if the client
         // disconnects.
-        flushes.push_back(tokio::spawn(async move {
+        flushes.push_back(tokio::spawn(spans::propagate(async move {
             let placed = stripes.place(profile, Packing::Large, &[pending]).await;
             drop((memory, writing));
             placed.map_err(ObjectError::from)
-        }));
+        })));
         offset += taken;
     }
     for flush in flushes {

@@ -23,6 +23,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use cairn_core::ExtentId;
+use cairn_core::spans::{self, Step, Traces};
 use cairn_core::units::{KIB, MIB, STRIPE_EXTENTS_MAX};
 use cairn_metadata::principal;
 use cairn_placement::{Packing, PendingExtent, StripePlacer};
@@ -97,6 +98,7 @@ struct VerifiedObject {
 struct QueuedWrite {
     object: SmallObject,
     author: Option<Arc<str>>,
+    traces: Traces,
     reply: oneshot::Sender<Result<Stored, ObjectError>>,
 }
 
@@ -172,7 +174,7 @@ impl Packer {
             return flushing.await.into_iter().next().expect("each object has a result");
         }
         let (reply, result) = oneshot::channel();
-        if self.queue.send(QueuedWrite { object, author, reply }).await.is_err() {
+        if self.queue.send(QueuedWrite { object, author, traces: Traces::current(), reply }).await.is_err() {
             return Err(ObjectError::Unavailable("the packer has stopped".into()));
         }
         result.await.map_err(|_| ObjectError::Unknown("the flush task failed".into()))?
@@ -282,11 +284,13 @@ impl Batch {
         let started = Instant::now();
         let mut replies = Vec::with_capacity(self.writes.len());
         let mut objects = Vec::with_capacity(self.writes.len());
-        for QueuedWrite { object, author, reply } in self.writes {
+        let mut all_traces = Traces::default();
+        for QueuedWrite { object, author, traces, reply } in self.writes {
+            all_traces.merge(traces);
             replies.push(reply);
             objects.push((object, author));
         }
-        let results = flush(&shared.stripes, objects).await;
+        let results = all_traces.scope(flush(&shared.stripes, objects)).await;
         shared.linger().record_flush(started, Instant::now());
         for (reply, result) in replies.into_iter().zip(results) {
             // The caller may have been cancelled. The object is stored regardless.
@@ -311,6 +315,7 @@ async fn flush(
     stripes: &StripePlacer,
     objects: Vec<(SmallObject, Option<Arc<str>>)>,
 ) -> Vec<Result<Stored, ObjectError>> {
+    let span = spans::start(Step::Flush { objects: objects.len() });
     let bodies: Vec<Bytes> = objects.iter().map(|(object, _)| object.data.clone()).collect();
     // Multi-buffer hashing takes as long as the longest body, or as one lane's share of the total.
     let longest = bodies.iter().map(Bytes::len).max().unwrap_or(0);
@@ -333,7 +338,8 @@ async fn flush(
         0 => Ok(Vec::new()),
         _ => principal::batch_scope(authors, store(stripes, verified)).await,
     };
-    let mut outcomes = stored
+    let mut outcomes = span
+        .finish(stored)
         .inspect_err(|error| {
             if !matches!(error, ObjectError::Full) {
                 tracing::warn!(%error, count, "a flush of small objects failed");

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use cairn_core::units::KIB;
-use cairn_core::{Buffers, DataKey, ExtentId};
+use cairn_core::{Buffers, DataKey, ExtentId, spans};
 use cairn_erasure::{CodingPool, ReadAhead, ReadStripeError, StripeReader};
 use cairn_metadata::principal::propagate;
 use cairn_metadata::query::{self, LocatedPlace, LocatedRange};
@@ -132,7 +132,7 @@ impl ObjectReader {
         let stream = ObjectStream { left: length, ready: first.into(), steps: Some(steps), _memory: Some(memory) };
         if reading.at < reading.end {
             // The task's further reservations are charged to the same access key.
-            tokio::spawn(propagate(reading.run(sender)));
+            tokio::spawn(spans::propagate(propagate(reading.run(sender))));
         }
         Ok(ObjectBody::Streaming(stream))
     }

@@ -11,6 +11,7 @@
 
 use std::sync::Arc;
 
+use cairn_core::spans;
 use cairn_metadata::principal::propagate;
 use cairn_state_machine::operation::NewContent;
 use cairn_state_machine::rows::object::{Checksum, Etag};
@@ -158,14 +159,14 @@ async fn store_streamed(
     let entry = entry(object.size, etag, checksum.clone());
     let (stripes, mut authorization) = (Arc::clone(&store.stripes), authorization.to_boxed());
     // The body is complete, so commit in a separate task that a client disconnect cannot cancel.
-    let committed = tokio::spawn(propagate(async move {
+    let committed = tokio::spawn(spans::propagate(propagate(async move {
         loop {
             match object.commit(&stripes, to.clone(), entry.clone()).await? {
                 STALE => authorization.reauthorize(&mut to).await?,
                 outcome => return Ok::<_, ObjectError>(outcome),
             }
         }
-    }));
+    })));
     let outcome = committed.await.map_err(|error| ObjectError::Unknown(error.to_string()))??;
     Ok(Stored { outcome, etag, checksum })
 }

@@ -13,6 +13,7 @@
 //! - [`clock`], [`entropy`]: the interfaces to time and randomness
 //! - [`watch`]: a deterministic watch channel
 //! - [`latency`]: latency histograms
+//! - [`spans`]: the timed steps of a traced request
 //! - `buffers`: a pool of large buffers
 //! - [`admission`]: bounded slots, shared fairly between source addresses
 //! - [`units`]: shared sizes and limits
@@ -31,6 +32,7 @@ mod ids;
 pub mod latency;
 pub mod names;
 pub mod ring;
+pub mod spans;
 pub mod stripe;
 pub mod units;
 pub mod watch;

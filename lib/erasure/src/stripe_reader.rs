@@ -20,6 +20,7 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use cairn_core::chunk::{ChunkHeader, ChunkRecord};
+use cairn_core::spans::{self, ChunkAccess, Step};
 use cairn_core::stripe::ChunkRange;
 use cairn_core::{ChunkError, ChunkName, ChunkSlice, DriveId, Drives, StripeId, WallTime, WriteId};
 
@@ -190,6 +191,17 @@ impl StripeReader {
 
     async fn fetch(&self, stripe: &StripePlacement, position: u8, range: Range<u32>) -> Result<Bytes, ChunkError> {
         let (chunk, drive) = (stripe.chunk(position), stripe.positions[position as usize].drive);
+        let span = spans::start(Step::ChunkRead(ChunkAccess { drive, chunk, bytes: range.len() }));
+        span.finish(self.get_verified(stripe, drive, chunk, range).await)
+    }
+
+    async fn get_verified(
+        &self,
+        stripe: &StripePlacement,
+        drive: DriveId,
+        chunk: ChunkName,
+        range: Range<u32>,
+    ) -> Result<Bytes, ChunkError> {
         let wanted = range.len();
         let response = self.get_slice(drive, chunk, range).await;
         self.unavailable.record(drive, response.as_ref().err());

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::chunk::ChunkName;
+use cairn_core::spans::{self, ChunkAccess, Step};
 use cairn_core::{ChunkError, ChunkRecord, ChunkStore, DriveId, Drives, Ring, StripeId, WriteId};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -169,7 +170,7 @@ impl StripeWriter {
     pub async fn write_one(&self, drive: DriveId, chunk: ChunkRecord) -> Result<(), ChunkError> {
         let (store, &ChunkName { position, write, .. }) = (self.drives.get(drive)?, chunk.header.name());
         let put = Put { position, place: ChunkLocation { drive, write } };
-        let mut future: PutFuture = Box::pin(async move { (put, store.put(chunk).await) });
+        let mut future: PutFuture = Box::pin(async move { (put, put_in_span(&*store, chunk).await) });
         if let Ok((_, result)) = timeout(PUT_TIMEOUT_MAX, &mut future).await {
             return result;
         }
@@ -232,15 +233,21 @@ impl StripeWriter {
         let Put { position, place } = put;
         if place.write == encoded.id.0 {
             let chunk = encoded.chunk_for_attempt(position, place.write);
-            return Box::pin(async move { (put, store.put(chunk).await) });
+            return Box::pin(async move { (put, put_in_span(&*store, chunk).await) });
         }
         let (pool, encoded) = (self.pool.clone(), encoded.clone());
         Box::pin(async move {
             let bytes = encoded.shape.chunk_bytes as usize;
             let chunk = pool.run(bytes, move || encoded.chunk_for_attempt(position, place.write)).await;
-            (put, store.put(chunk).await)
+            (put, put_in_span(&*store, chunk).await)
         })
     }
+}
+
+async fn put_in_span(store: &dyn ChunkStore, chunk: ChunkRecord) -> Result<(), ChunkError> {
+    let (name, bytes) = (*chunk.header.name(), chunk.header.length() as usize);
+    let span = spans::start(Step::ChunkWrite(ChunkAccess { drive: store.drive(), chunk: name, bytes }));
+    span.finish(store.put(chunk).await)
 }
 
 impl<'a> WriteState<'a> {

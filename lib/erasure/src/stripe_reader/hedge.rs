@@ -14,6 +14,7 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use cairn_core::ChunkError;
+use cairn_core::spans::{self, Step};
 use cairn_core::stripe::ChunkRange;
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -74,7 +75,8 @@ impl StripeReader {
         }
         let start_hedge = |outcomes: &[Outcome]| -> Option<Hedge<'a>> {
             let outcomes = runs.iter().cloned().zip(outcomes.iter().cloned()).collect();
-            Some(Box::pin(self.read_degraded(stripe, outcomes, reported.clone())))
+            let (span, reported) = (spans::start(Step::HedgedRead), reported.clone());
+            Some(Box::pin(async move { span.finish(self.read_degraded(stripe, outcomes, reported).await) }))
         };
         // A page cache hit completes immediately and needs no timer.
         while let Poll::Ready(Some((at, fetched))) = futures::poll!(fetches.next()) {
