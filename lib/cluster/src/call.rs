@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::NodeId;
 
-use crate::handshake::HandshakeRejection;
+use crate::handshake::{HandshakeError, HandshakeRejection};
 use crate::message::Payload;
 use crate::outbound::TooLong;
 use crate::service::{Declined, Method, ServiceId};
@@ -93,6 +93,11 @@ pub enum CallError {
 }
 
 impl CallError {
+    /// Whether the peer closed the connection silently during the handshake, as it does if it has another secret.
+    pub fn is_closed_in_handshake(&self) -> bool {
+        matches!(self, Self::Unreachable(_, reason) if **reason == HandshakeError::Closed.to_string())
+    }
+
     /// Whether the peer may have executed the call although no response arrived.
     pub const fn may_have_happened(&self) -> bool {
         matches!(self, Self::ConnectionLost(..) | Self::TimedOut(..))

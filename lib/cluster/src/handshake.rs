@@ -337,7 +337,7 @@ impl Responder {
         full: impl FnOnce(NodeId, Class) -> bool,
     ) -> Result<HelloOutcome, HandshakeError> {
         let matches_key = |key: &HandshakeKey| Fields::decode(key, &[], bytes).is_ok();
-        if let Some(key) = keys.accepted.iter().find(|key| matches_key(&key.handshake_key)) {
+        if let Some(key) = keys.incoming().find(|key| matches_key(&key.handshake_key)) {
             return Self::on_hello(key, local_node, nonce, bytes, full);
         }
         let Some(old) = keys.retired.iter().find(|key| matches_key(key)) else {

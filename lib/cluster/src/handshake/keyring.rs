@@ -47,7 +47,16 @@ cairn_core::opaque_debug!(HandshakeKey);
 pub struct Keys {
     /// Newest first, which is the order in which they are tried.
     pub accepted: Vec<ConnectionKey>,
+    /// Accepted from clients that do not know the cluster's id yet. Never used for outgoing connections.
+    pub discovery: Vec<ConnectionKey>,
     pub retired: Vec<HandshakeKey>,
+}
+
+impl Keys {
+    /// The keys with which a client may authenticate.
+    pub(crate) fn incoming(&self) -> impl Iterator<Item = &ConnectionKey> {
+        self.accepted.iter().chain(&self.discovery)
+    }
 }
 
 /// The current keys of a process, shared by its client and its server.
@@ -81,7 +90,7 @@ impl Keyring {
     pub(crate) async fn wait_until_retired(&self, key: &HandshakeKey) {
         let mut keys = self.keys.subscribe();
         // `self` owns the sender, so the channel cannot close.
-        let waited = keys.wait_for(|keys| !keys.accepted.iter().any(|accepted| accepted.handshake_key == *key)).await;
+        let waited = keys.wait_for(|keys| !keys.incoming().any(|accepted| accepted.handshake_key == *key)).await;
         waited.map(drop).expect("the keyring outlives this wait");
     }
 
@@ -105,6 +114,6 @@ impl Keyring {
 
 impl From<ConnectionKey> for Arc<Keyring> {
     fn from(key: ConnectionKey) -> Self {
-        Keyring::new(Keys { accepted: vec![key], retired: Vec::new() })
+        Keyring::new(Keys { accepted: vec![key], discovery: Vec::new(), retired: Vec::new() })
     }
 }

@@ -54,6 +54,7 @@ pub struct GossipMembership {
     node: NodeId,
     members: watch::Receiver<Arc<Members>>,
     info: watch::Sender<NodeInfo>,
+    contacts: watch::Sender<Vec<SocketAddr>>,
     stopping: CancellationToken,
     watcher_task: tokio::task::JoinHandle<()>,
 }
@@ -95,10 +96,16 @@ impl GossipMembership {
         let (published, members) = watch::channel(Arc::default());
         let (info, announced) = watch::channel(options.info);
         let stopping = CancellationToken::new();
-        let watcher =
-            Watcher { chitchat, detector: FailureDetector::new(node, detector_config), announced, published, clock };
+        let (contacts, requested) = watch::channel(Vec::new());
+        let detector = FailureDetector::new(node, detector_config);
+        let watcher = Watcher { chitchat, detector, announced, requested, published, clock };
         let watcher_task = tokio::spawn(watcher.run(detector_config.interval / 2, stopping.clone()));
-        Ok(Self { node, members, info, stopping, watcher_task })
+        Ok(Self { node, members, info, contacts, stopping, watcher_task })
+    }
+
+    /// Sends one round of gossip to each address written to this channel. It supplements the seeds, which cannot change.
+    pub fn contacts(&self) -> watch::Sender<Vec<SocketAddr>> {
+        self.contacts.clone()
     }
 
     pub async fn stop(mut self) {
@@ -155,6 +162,7 @@ struct Watcher {
     chitchat: ChitchatHandle,
     detector: FailureDetector,
     announced: watch::Receiver<NodeInfo>,
+    requested: watch::Receiver<Vec<SocketAddr>>,
     published: watch::Sender<Arc<Members>>,
     clock: Arc<dyn Clock>,
 }
@@ -164,6 +172,13 @@ impl Watcher {
         let mut ticks = interval(period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while stopping.run_until_cancelled(ticks.tick()).await.is_some() {
+            if self.requested.has_changed() {
+                for &address in self.requested.borrow_and_update().iter() {
+                    if let Err(error) = self.chitchat.gossip(address) {
+                        tracing::debug!(%error, "gossip has stopped");
+                    }
+                }
+            }
             let chitchat = self.chitchat.chitchat();
             let mut chitchat = chitchat.lock().await;
             self.poll_state(&mut chitchat);

@@ -287,6 +287,7 @@ fn keys(accepted: &[u8], retired: &[u8]) -> Keys {
     let of = |seed: &u8| crate::support::key(&[*seed; 32]);
     Keys {
         accepted: accepted.iter().map(of).collect(),
+        discovery: Vec::new(),
         retired: retired.iter().map(|seed| of(seed).handshake_key().clone()).collect(),
     }
 }
