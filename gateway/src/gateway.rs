@@ -42,6 +42,7 @@ use crate::http::tls::Tls;
 use crate::recording::bucket_logs::{BucketLogs, Delivery};
 use crate::recording::record::RequestObserver;
 use crate::recording::recorder::Recorder;
+use crate::recording::sampler::TraceSampler;
 use crate::request::admin_route::diagnostics::Diagnostics;
 use crate::request::admin_route::{AdminApi, AdminRoute};
 use crate::request::admission::Admission;
@@ -87,6 +88,8 @@ pub struct GatewayConfig {
     pub console: Option<ConsoleAddress>,
     /// They receive the record of each request.
     pub observers: Vec<Arc<dyn RequestObserver>>,
+    /// `None` traces no request.
+    pub sampler: Option<Arc<dyn TraceSampler>>,
     /// How long the server access log of a bucket is collected before it is delivered.
     pub bucket_logging_interval: Duration,
     /// The length of a day in lifecycle rules.
@@ -114,6 +117,7 @@ impl Default for GatewayConfig {
             tls: None,
             console: None,
             observers: Vec::new(),
+            sampler: None,
             bucket_logging_interval: Duration::from_secs(60),
             lifecycle_day: Day::default(),
             master_keys: MasterKeys::default(),
@@ -203,6 +207,7 @@ impl Gateway {
         let delivery = Delivery { context, configs, entropy: Arc::clone(&entropy) };
         let recorder = Arc::new(Recorder {
             observers: config.observers,
+            sampler: config.sampler,
             bucket_logs: BucketLogs::new(delivery, config.bucket_logging_interval),
             authorizer: authorizer.clone(),
             hosts: hosts.clone(),

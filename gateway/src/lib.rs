@@ -30,6 +30,8 @@ mod request;
 mod s3;
 mod web;
 
+pub use s3s::auth::SecretKey;
+
 pub use self::authn::access_keys::{AccessKeyCache, KEY_CACHE_TTL};
 pub use self::authn::session_token::SessionToken;
 pub use self::authn::sigv4::fast_verify::SignatureContext;
@@ -42,6 +44,9 @@ pub use self::http::request_notes::note_identity_action;
 pub use self::http::{rate_limit, request_id, tls, url_encoding};
 pub use self::protocol::error::GatewayError;
 pub use self::recording::record::{RecordedCaller, RequestObserver, RequestRecord};
-pub use self::request::admin_route::{ADMIN_PREFIX, AdminApi, AdminPermission, diagnostics};
+pub use self::recording::sampler::{SampledRequest, TraceSampler};
+pub use self::request::admin_route::{ADMIN_PREFIX, AdminApi, AdminPermission, MINIO_ADMIN_PREFIX, diagnostics};
+pub use self::request::health::HealthCheck;
 pub use self::request::validate::operations;
+pub use self::s3::bucket::normalize::{InvalidBucketConfiguration, normalize_bucket_configuration};
 pub use self::web::console::ConsoleAddress;

@@ -6,6 +6,7 @@ pub mod admin_route;
 pub mod admission;
 pub mod dispatch;
 pub mod fast_path;
+pub mod health;
 mod normalize;
 pub mod query_route;
 pub mod rate_limits;

@@ -25,6 +25,10 @@ const POLICIES: &[(&str, &str, &[&str])] = &[
         "Inspects the cluster and its identities without changing them or reading object data.",
         &["cairn:Get*", "cairn:List*", "cairn:Plan*", "cairn:Check*", "iam:Get*", "iam:List*", "iam:Simulate*"],
     ),
+    ("readwrite", "As in MinIO: all S3 actions on all buckets of the account.", &["s3:*"]),
+    ("readonly", "As in MinIO: reads all objects, but cannot list them.", &["s3:GetBucketLocation", "s3:GetObject"]),
+    ("writeonly", "As in MinIO: uploads objects to all buckets of the account.", &["s3:PutObject"]),
+    ("consoleAdmin", "As in MinIO: all actions, like AdministratorAccess.", &["*"]),
 ];
 
 pub fn ids() -> impl Iterator<Item = EntityId> {

@@ -197,6 +197,14 @@ impl Principal {
         self.require(request, grant)
     }
 
+    /// Whether [`Self::authorize`] could allow an action on some resource. This grants nothing: it rejects a caller early, when
+    /// finding out the resource is expensive.
+    pub fn may_be_allowed(&self, action: &str) -> bool {
+        let action = action.to_ascii_lowercase();
+        self.kind() == PrincipalKind::Account
+            || self.0.iter().flat_map(|it| &it.policies).any(|named| named.policy.has_allow_for(&action))
+    }
+
     /// Like [`Self::evaluate`], but returns a denial as an error.
     pub fn require(&self, request: &Request<'_>, grant: ResourceGrant<'_>) -> Result<(), Box<Denial>> {
         let verdict = self.evaluate(request, grant);

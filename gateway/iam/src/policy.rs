@@ -298,6 +298,12 @@ impl Policy {
         Ok(Self { statements, is_trust_policy: kind == PolicyKind::Trust, reads_object_tags, meter })
     }
 
+    /// Whether an `Allow` statement matches an action in lower case, whatever its resources and conditions are.
+    pub(crate) fn has_allow_for(&self, action: &str) -> bool {
+        let mut steps = StepBudget::new(self.meter);
+        self.statements.iter().any(|statement| statement.allows && statement.matches_action(action, &mut steps))
+    }
+
     /// A budget for one evaluation.
     pub fn budget(&self) -> StepBudget {
         StepBudget::new(self.meter)

@@ -9,13 +9,13 @@
 mod directory;
 mod error;
 pub mod login;
-mod names;
+pub mod names;
 pub mod query;
 pub mod sso;
 pub mod sts;
 mod throttle;
 
 pub use directory::keys::{KeyOwner, NewKey};
-pub use directory::policies::{POLICY_VERSIONS_MAX, PolicyRef};
+pub use directory::policies::{INLINE_BYTES_MAX, POLICY_VERSIONS_MAX, PolicyRef};
 pub use directory::{Access, Caller, Directory, Page};
 pub use error::{IdentityError, Result};

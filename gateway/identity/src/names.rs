@@ -1,5 +1,7 @@
 //! Validation of names, paths, descriptions and tags, with the limits of AWS.
 
+use cairn_iam::secrets::SECRET_BYTES_MAX;
+use cairn_state_machine::rows::access_key::ACCESS_KEY_ID_BYTES_MAX;
 use cairn_state_machine::rows::identity::{Detail, Entity, EntityId, EntityKind, NAME_BYTES_MAX};
 
 use crate::error::{IdentityError, Result, invalid};
@@ -10,7 +12,7 @@ const TAGS_MAX: usize = 50;
 const TAG_KEY_CHARS_MAX: usize = 128;
 const TAG_VALUE_CHARS_MAX: usize = 256;
 
-pub(crate) fn name(what: &str, name: &str, length_max: usize) -> Result<()> {
+pub fn name(what: &str, name: &str, length_max: usize) -> Result<()> {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_+=,.@-".contains(&byte);
     if (1..=length_max).contains(&name.len()) && name.bytes().all(allowed) {
         return Ok(());
@@ -18,7 +20,7 @@ pub(crate) fn name(what: &str, name: &str, length_max: usize) -> Result<()> {
     Err(invalid(format!("invalid {what} name: use 1 to {length_max} letters, digits and _+=,.@-")))
 }
 
-pub(crate) fn entity_name(kind: EntityKind, text: &str) -> Result<()> {
+pub fn entity_name(kind: EntityKind, text: &str) -> Result<()> {
     match kind {
         EntityKind::Account if text.parse::<EntityId>().is_ok() => Err(invalid("an account name cannot be 12 digits")),
         EntityKind::Account | EntityKind::User | EntityKind::Role => name(&kind.to_string(), text, 64),
@@ -47,6 +49,11 @@ pub(crate) fn entity(entity: &Entity) -> Result<()> {
         Detail::Policy(policy) => &policy.description,
         _ => "",
     };
+    self::description(description)?;
+    tags(&entity.tags)
+}
+
+pub fn description(description: &str) -> Result<()> {
     if description.len() > DESCRIPTION_BYTES_MAX
         || description.contains(|it: char| it.is_control() && !"\t\n\r".contains(it))
     {
@@ -54,7 +61,26 @@ pub(crate) fn entity(entity: &Entity) -> Result<()> {
             "a description has at most {DESCRIPTION_BYTES_MAX} bytes and no control characters"
         )));
     }
-    tags(&entity.tags)
+    Ok(())
+}
+
+/// Validates an access key that the caller has chosen. SigV4 separates its fields with `/` and `,`, and `ASIA` marks temporary keys.
+pub fn access_key(id: &str) -> Result<()> {
+    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_+=.@-".contains(&byte);
+    if (3..=ACCESS_KEY_ID_BYTES_MAX).contains(&id.len()) && id.bytes().all(allowed) && !id.starts_with("ASIA") {
+        return Ok(());
+    }
+    Err(invalid(format!(
+        "invalid access key: use 3 to {ACCESS_KEY_ID_BYTES_MAX} letters, digits and _+=.@-, and do not begin with ASIA"
+    )))
+}
+
+/// Validates a secret key that the caller has chosen. The error does not contain it.
+pub fn secret_key(secret: &str) -> Result<()> {
+    if (8..=SECRET_BYTES_MAX).contains(&secret.len()) && !secret.contains(char::is_control) {
+        return Ok(());
+    }
+    Err(invalid(format!("a secret key has 8 to {SECRET_BYTES_MAX} bytes and no control characters")))
 }
 
 /// Validates tags whose keys must be unique, ignoring case.

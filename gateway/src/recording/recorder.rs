@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::spans::Traces;
 use cairn_core::{BucketName, Clock, MonotonicTime, WallTime};
 use cairn_metadata::query;
 use cairn_objects::transfer::{self, Transfer};
@@ -30,10 +31,12 @@ use crate::recording::log_line::{self, LogDetails};
 use crate::recording::record::{
     self, KEY_BYTES_MAX, NAME_BYTES_MAX, NO_RESPONSE, REASON_BYTES_MAX, RequestObserver, RequestRecord, bounded,
 };
+use crate::recording::sampler::{SampledRequest, TraceSampler};
 
 #[derive(Debug)]
 pub struct Recorder {
     pub observers: Vec<Arc<dyn RequestObserver>>,
+    pub sampler: Option<Arc<dyn TraceSampler>>,
     pub bucket_logs: BucketLogs,
     /// Finds the logging configuration for a request that failed before it was authorized.
     pub authorizer: Authorizer,
@@ -64,6 +67,7 @@ pub struct Recording<'r> {
     pub notes: Arc<Mutex<Notes>>,
     /// Taken when the request ends.
     head: Option<Head>,
+    sampled: Option<Box<dyn SampledRequest>>,
 }
 
 impl Recorder {
@@ -85,8 +89,13 @@ impl Recorder {
             referer: headers.get(header::REFERER).cloned(),
             header_signature: headers.get(header::AUTHORIZATION).map(version),
         };
-        let notes = Arc::new(Mutex::new(Notes { is_recorded: self.is_observed(), ..Notes::default() }));
-        Recording { recorder: self, summary, monitor, notes, head: Some(head) }
+        let sampled = self
+            .sampler
+            .as_ref()
+            .and_then(|sampler| sampler.sample(headers, head.peer.is_some_and(|peer| peer.secure)));
+        let is_recorded = sampled.is_some() || self.is_observed();
+        let notes = Arc::new(Mutex::new(Notes { is_recorded, ..Notes::default() }));
+        Recording { recorder: self, summary, monitor, notes, head: Some(head), sampled }
     }
 
     fn is_observed(&self) -> bool {
@@ -108,10 +117,18 @@ impl Recorder {
             dropped.get_or_create(&[("consumer", consumer)]).inc_by(count);
         }
         registry.register("request_records_dropped", "Request records that a slow or failing consumer lost", dropped);
+        if let Some(sampler) = &self.sampler {
+            sampler.register(registry);
+        }
     }
 }
 
 impl Recording<'_> {
+    /// The scope in which the request must be handled.
+    pub fn traces(&self) -> Traces {
+        self.sampled.as_ref().map_or_else(Traces::default, |sampled| Arc::clone(sampled.log()).into())
+    }
+
     /// Records the request when the body of `response` has been written or dropped.
     pub fn finish(mut self, response: HttpResponse) -> HttpResponse {
         let Some(mut pending) = self.end(response.status().as_u16()) else { return response };
@@ -135,7 +152,8 @@ impl Recording<'_> {
         if status >= 400 && !notes.is_resolved {
             notes.logged = recorder.find_logged(self.summary);
         }
-        if notes.logged.is_none() && notes.logged_source.is_none() && !recorder.is_observed() {
+        let sampled = self.sampled.take();
+        if notes.logged.is_none() && notes.logged_source.is_none() && sampled.is_none() && !recorder.is_observed() {
             return None;
         }
         let mut notes = std::mem::take(&mut *notes);
@@ -193,7 +211,7 @@ impl Recording<'_> {
             object_size: None,
         };
         let recorder = Arc::clone(recorder);
-        Some(PendingRecord { recorder, record, details, notes, started: head.started, body: None })
+        Some(PendingRecord { recorder, record, details, notes, sampled, started: head.started, body: None })
     }
 }
 
@@ -223,6 +241,7 @@ struct PendingRecord {
     record: RequestRecord,
     details: LogDetails,
     notes: Notes,
+    sampled: Option<Box<dyn SampledRequest>>,
     started: MonotonicTime,
     /// The bytes of the transfer before the response, the length of the response, and the transfer.
     body: Option<(u64, u64, Arc<Transfer>)>,
@@ -230,7 +249,7 @@ struct PendingRecord {
 
 impl Drop for PendingRecord {
     fn drop(&mut self) {
-        let Self { recorder, record, details, notes, started, body } = self;
+        let Self { recorder, record, details, notes, sampled, started, body } = self;
         record.duration = recorder.clock.elapsed().since(*started);
         if let Some((before, declared, transfer)) = body {
             record.sent_bytes = transfer.bytes() - *before;
@@ -239,6 +258,9 @@ impl Drop for PendingRecord {
         log_line::for_each(record, details, notes, &mut |bucket, line| {
             recorder.bucket_logs.append(bucket, record.time, line);
         });
+        if let Some(sampled) = sampled.take() {
+            sampled.finish(record, &recorder.authorizer.client);
+        }
         let mut shared = None;
         for observer in recorder.observers.iter().filter(|observer| observer.is_active()) {
             observer.observe(shared.get_or_insert_with(|| Arc::new(record.clone())));

@@ -2,6 +2,8 @@
 //!
 //! This shadows no S3 path: a bucket name cannot begin with a dot, and virtual-hosted requests never match. The node
 //! supplies the implementation as an [`AdminApi`].
+//!
+//! MinIO's admin API takes the same route. Its paths do shadow some keys of a bucket named `minio` (ADR 0071).
 
 pub mod diagnostics;
 
@@ -10,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_identity::Caller;
 use cairn_metadata::Client;
-use http::{Extensions, HeaderMap, Method, Request, Response, Uri};
+use http::{Extensions, HeaderMap, Method, Request, Response, Uri, request};
 use s3s::route::S3Route;
 use s3s::{Body, S3Request, S3Response, S3Result, s3_error};
 
@@ -24,6 +26,8 @@ use crate::protocol::error::{GatewayError, signature_required};
 use crate::request::rate_limits::RateLimits;
 
 pub const ADMIN_PREFIX: &str = "/.cairn/v1/";
+
+pub const MINIO_ADMIN_PREFIX: &str = "/minio/admin/v3/";
 
 pub const ADMIN_BODY_BYTES_MAX: u64 = 1024 * 1024;
 
@@ -39,11 +43,18 @@ pub enum AdminPermission {
 /// Serves admin requests.
 #[async_trait::async_trait]
 pub trait AdminApi: Send + Sync + 'static {
-    /// What a request requires. `path` starts with [`ADMIN_PREFIX`], and need not be that of an endpoint.
+    /// What a request requires. `path` starts with [`ADMIN_PREFIX`] or [`MINIO_ADMIN_PREFIX`], and need not be that of an
+    /// endpoint.
     fn permission(&self, method: &Method, path: &str) -> AdminPermission;
 
-    /// Serves one request that has this permission. Its extensions contain the [`Caller`].
+    /// Serves one request that has this permission. Its extensions contain the [`Caller`]. Below [`MINIO_ADMIN_PREFIX`] they also
+    /// contain the caller's [`SecretKey`](crate::SecretKey), with which bodies are encrypted.
     async fn call(&self, request: Request<Bytes>) -> Response<Bytes>;
+
+    /// The response to a request below `/minio/` that is for an unsupported service of MinIO. The caller is not authenticated.
+    fn refuse_minio(&self, _method: &Method, _path: &str) -> Option<Response<Bytes>> {
+        None
+    }
 
     /// A JSON report from local state if this node has no quorum, and `None` if it has one. The caller's key was checked
     /// only against rows that may be stale: see [`diagnostics`].
@@ -83,7 +94,13 @@ cairn_core::opaque_debug!(AdminRoute);
 
 pub fn is_match(hosts: &Hosts, uri: &Uri, headers: &HeaderMap) -> bool {
     // In a virtual-hosted request, the whole path is an object key.
-    uri.path().starts_with(ADMIN_PREFIX) && hosts.bucket_name(headers, uri).is_none()
+    [ADMIN_PREFIX, MINIO_ADMIN_PREFIX].iter().any(|prefix| uri.path().starts_with(prefix))
+        && hosts.bucket_name(headers, uri).is_none()
+}
+
+pub fn refuse_minio(api: &dyn AdminApi, hosts: &Hosts, head: &request::Parts) -> Option<Response<Bytes>> {
+    let is_match = head.uri.path().starts_with("/minio/") && hosts.bucket_name(&head.headers, &head.uri).is_none();
+    is_match.then(|| api.refuse_minio(&head.method, head.uri.path()))?
 }
 
 #[async_trait::async_trait]
@@ -120,6 +137,9 @@ impl S3Route for AdminRoute {
         let caller = request.extensions.remove().ok_or_else(|| s3_error!(InternalError))?;
         let mut forwarded = Request::new(body);
         forwarded.extensions_mut().insert(self.authorize(caller, &request.method, &request.uri).await?);
+        if let Some(credentials) = request.credentials.filter(|_| request.uri.path().starts_with(MINIO_ADMIN_PREFIX)) {
+            forwarded.extensions_mut().insert(credentials.secret_key);
+        }
         (*forwarded.method_mut(), *forwarded.uri_mut()) = (request.method, request.uri);
         *forwarded.headers_mut() = request.headers;
         let (head, body) = self.api.call(forwarded).await.into_parts();

@@ -18,7 +18,7 @@ use cairn_objects::budget::OutOfMemory;
 use cairn_objects::transfer::{self, Transfer};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use http::{HeaderValue, Method, Request, StatusCode, Version, header, request};
+use http::{HeaderValue, Method, Request, Version, header, request};
 use hyper::body::Incoming;
 use ipnet::IpNet;
 use s3s::service::S3Service;
@@ -45,8 +45,9 @@ use crate::protocol::response::{self, call};
 use crate::recording::recorder::Recorder;
 use crate::request::admin_route::diagnostics::{self, Diagnostics};
 use crate::request::fast_path::{FastPath, SimpleRead};
+use crate::request::health::HealthCheck;
 use crate::request::query_route::{self, QueryRoute};
-use crate::request::{normalize, route};
+use crate::request::{admin_route, normalize, route};
 use crate::s3::object::raw_headers::NonAsciiHeaders;
 use crate::s3::post_object;
 use crate::web::console::{self, ConsoleAddress};
@@ -96,13 +97,6 @@ impl<B: http_body::Body<Data = Bytes, Error: std::error::Error + Send + Sync> + 
 fn declared_bytes(response: &HttpResponse) -> u64 {
     let declared = response.headers().get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
     declared.unwrap_or_else(|| http_body::Body::size_hint(response.body()).lower())
-}
-
-fn text_response(status: StatusCode, text: String) -> HttpResponse {
-    let mut response = HttpResponse::new(Body::from(text));
-    *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-    response
 }
 
 impl Service {
@@ -260,7 +254,7 @@ impl Service {
         // The panic hook has logged the message. Shared state is behind locks that tolerate poisoning.
         let routed = AssertUnwindSafe(request_notes::scope(
             Arc::clone(&recording.notes),
-            self.respond(request, &monitor, context),
+            recording.traces().scope(self.respond(request, &monitor, context)),
         ))
         .catch_unwind()
         .await;
@@ -303,6 +297,10 @@ impl Service {
         if query_route::is_match(&self.hosts, &head) {
             return Box::pin(self.query.serve(head, body, monitor)).await;
         }
+        if let Some(response) = admin_route::refuse_minio(&*self.diagnostics.api, &self.hosts, &head) {
+            monitor.set_operation(metrics::ADMINISTRATION);
+            return response.map(Body::from);
+        }
         if let Some(token) = SessionToken::from_request(&head) {
             head.extensions.insert(token);
         }
@@ -342,23 +340,12 @@ impl Service {
         }
     }
 
-    /// Serves health checks. Only unsigned requests match, because `/health/...` is also a valid object path.
     async fn health(&self, request: &Request<Body>) -> Option<HttpResponse> {
-        let path = request.uri().path();
-        let which = path.strip_prefix("/health/")?;
-        let signed = request.headers().contains_key(header::AUTHORIZATION) || request.uri().query().is_some();
-        let object = self.hosts.bucket_name(request.headers(), request.uri()).is_some();
-        if signed || object || !matches!(*request.method(), Method::GET | Method::HEAD) {
+        let check = HealthCheck::from_request(request)?;
+        if self.hosts.bucket_name(request.headers(), request.uri()).is_some() {
             return None;
         }
-        match which {
-            "live" => Some(text_response(StatusCode::OK, "live\n".to_owned())),
-            "ready" => Some(match self.probe_ready().await {
-                Ok(()) => text_response(StatusCode::OK, "ready\n".to_owned()),
-                Err(reason) => text_response(StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")),
-            }),
-            _ => None,
-        }
+        Some(Box::pin(check.respond(self.probe_ready())).await)
     }
 
     /// Like [`Self::ready`], but records that a load balancer is polling.

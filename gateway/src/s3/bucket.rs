@@ -9,6 +9,7 @@ pub mod listing;
 pub mod lock;
 pub mod logging;
 pub mod noop_put;
+pub mod normalize;
 pub mod ownership;
 pub mod policy;
 pub mod public_access;

@@ -126,6 +126,10 @@ impl Access<'_> {
         }
         self.authorize(&action("Create", kind, ""), &entity::arn(&entity), keys)?;
         self.validate(&entity)?;
+        // Commands and MinIO's API refer to a policy by its name alone.
+        if kind == EntityKind::Policy && cairn_iam::builtin::find(name).is_some() {
+            return Err(IdentityError::AlreadyExists(format!("built-in policy {name}")));
+        }
         if self.lookup(kind, name)?.is_some() {
             return Err(IdentityError::AlreadyExists(format!("{kind} {name}")));
         }

@@ -14,6 +14,7 @@ use zeroize::Zeroizing;
 
 use super::Access;
 use crate::error::{IdentityError, Result, invalid};
+use crate::names;
 
 /// More than any owner has.
 const LISTED_KEYS_MAX: usize = 1000;
@@ -74,19 +75,55 @@ impl Access<'_> {
     }
 
     fn add_key(&mut self, owner: Stored, expires: Option<WallTime>) -> Result<NewKey> {
-        if expires.is_some_and(|expires| expires <= self.now || expires > WallTime::LATEST) {
-            return Err(invalid("the expiry time must be in the future, and before the year 10000"));
-        }
+        self.check_expiry(expires)?;
         let (entropy, mut id, mut secret) = (&*self.directory.entropy, [0; 8], Zeroizing::new([0; 30]));
         entropy.fill(&mut id);
         entropy.fill(&mut *secret);
         let (access_key, secret_key) =
             (format!("AKIA{}", hex::encode_upper(id)), Zeroizing::new(BASE64.encode(&secret[..])));
-        let encrypted =
-            self.directory.secrets.encrypt(&access_key, &secret_key, entropy).expect("the secret has 40 bytes");
-        let (id, encrypted_secret) = (access_key.clone(), encrypted.into());
-        self.changes.push(IdentityChange::AddKey { id, owner: owner.id, encrypted_secret, created: self.now, expires });
+        self.push_key(&owner, &access_key, &secret_key, expires);
         Ok(NewKey { owner, access_key, secret_key })
+    }
+
+    fn check_expiry(&self, expires: Option<WallTime>) -> Result<()> {
+        if expires.is_some_and(|expires| expires <= self.now || expires > WallTime::LATEST) {
+            return Err(invalid("the expiry time must be in the future, and before the year 10000"));
+        }
+        Ok(())
+    }
+
+    fn push_key(&mut self, owner: &Stored, id: &str, secret: &str, expires: Option<WallTime>) {
+        let encrypted = self.directory.secrets.encrypt(id, secret, &*self.directory.entropy);
+        let (id, encrypted_secret) = (id.to_owned(), encrypted.expect("the secret was generated or validated").into());
+        self.changes.push(IdentityChange::AddKey { id, owner: owner.id, encrypted_secret, created: self.now, expires });
+    }
+
+    /// Gives a user a key with a chosen id and secret. If the user has that key with another secret, the secret is replaced, which
+    /// ends the key's sessions. An existing key keeps its status and, unless `expires` is given, its expiry time.
+    pub fn import_key(&mut self, user: &str, id: &str, secret: &str, expires: Option<WallTime>) -> Result<()> {
+        let owner = self.open_owner(KeyOwner::User(user), "iam:CreateAccessKey")?;
+        names::access_key(id).and(names::secret_key(secret)).and(self.check_expiry(expires))?;
+        let Some(key) = AccessKeyRow::get(&self.view, &id.to_owned())? else {
+            self.push_key(&owner, id, secret, expires);
+            return Ok(());
+        };
+        if key.owner != owner.id {
+            return Err(IdentityError::AlreadyExists(format!("access key {id}")));
+        }
+        let expires = expires.or(key.expires);
+        if self.has_secret(id, &key, secret) && expires == key.expires {
+            return Ok(());
+        }
+        self.delete_key(Some(KeyOwner::User(user)), id)?;
+        self.push_key(&owner, id, secret, expires);
+        self.changes.extend((!key.active).then(|| IdentityChange::SetKeyActive(id.to_owned(), false)));
+        Ok(())
+    }
+
+    /// Whether this is the secret of a key. The hashes are compared in constant time.
+    pub fn has_secret(&self, id: &str, key: &AccessKeyRow, secret: &str) -> bool {
+        let stored = self.directory.secrets.decrypt(id, &key.encrypted_secret);
+        stored.is_ok_and(|stored| blake3::hash(stored.as_bytes()) == blake3::hash(secret.as_bytes()))
     }
 
     /// The owner and its keys, ordered by id.

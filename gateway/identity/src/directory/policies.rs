@@ -14,7 +14,7 @@ use crate::names;
 pub const POLICY_VERSIONS_MAX: usize = 5;
 
 /// The total size of the inline policies of one user, group or role.
-const INLINE_BYTES_MAX: usize = 32 * 1024;
+pub const INLINE_BYTES_MAX: usize = 32 * 1024;
 
 /// Names a managed or built-in policy.
 #[derive(Debug, Clone, Copy)]

@@ -26,18 +26,21 @@ pub fn get(decision: &Decision) -> Result<GetBucketCorsOutput, GatewayError> {
 }
 
 pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketCorsInput) -> Result<(), GatewayError> {
-    let rules = input.cors_configuration.cors_rules;
+    authorized.put_config(BucketConfig::Cors(parse(input.cors_configuration.cors_rules)?)).await
+}
+
+pub(super) fn parse(rules: Vec<CORSRule>) -> S3Result<Vec<CorsRule>> {
     if rules.is_empty() || rules.len() > CORS_RULES_MAX {
-        return Err(s3_error!(MalformedXML).into());
+        return Err(s3_error!(MalformedXML));
     }
     let rules = rules.into_iter().map(from_s3).collect::<S3Result<Vec<_>>>()?;
     if rules.iter().map(CorsRule::weight).sum::<usize>() > CONFIG_BYTES_MAX - 64 {
-        return Err(s3_error!(InvalidRequest, "The CORS configuration exceeds 64 KiB.").into());
+        return Err(s3_error!(InvalidRequest, "The CORS configuration exceeds 64 KiB."));
     }
-    authorized.put_config(BucketConfig::Cors(rules)).await
+    Ok(rules)
 }
 
-fn to_s3(rule: CorsRule) -> CORSRule {
+pub(super) fn to_s3(rule: CorsRule) -> CORSRule {
     let some = |texts: Vec<String>| (!texts.is_empty()).then_some(texts);
     CORSRule {
         allowed_headers: some(rule.headers),

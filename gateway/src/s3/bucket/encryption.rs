@@ -42,7 +42,7 @@ pub async fn put(
     authorized.put_config(BucketConfig::Encryption(encryption)).await
 }
 
-fn from_s3(sent: ServerSideEncryptionConfiguration) -> S3Result<DefaultEncryption> {
+pub(super) fn from_s3(sent: ServerSideEncryptionConfiguration) -> S3Result<DefaultEncryption> {
     let [rule] = <[ServerSideEncryptionRule; 1]>::try_from(sent.rules).map_err(|_| s3_error!(MalformedXML))?;
     // Blocking no type is the default behavior.
     let blocked = rule.blocked_encryption_types.and_then(|blocked| blocked.encryption_type).unwrap_or_default();
@@ -68,7 +68,7 @@ fn from_s3(sent: ServerSideEncryptionConfiguration) -> S3Result<DefaultEncryptio
     Ok(DefaultEncryption { holder, key, bucket_key: rule.bucket_key_enabled.unwrap_or(false) })
 }
 
-fn to_s3(DefaultEncryption { holder, key, bucket_key }: DefaultEncryption) -> ServerSideEncryptionRule {
+pub(super) fn to_s3(DefaultEncryption { holder, key, bucket_key }: DefaultEncryption) -> ServerSideEncryptionRule {
     let method = match holder {
         KeyHolder::Named => KMS,
         KeyHolder::Server | KeyHolder::Customer => AES256,

@@ -53,16 +53,20 @@ pub async fn put(
     input: PutBucketLifecycleConfigurationInput,
 ) -> Result<PutBucketLifecycleConfigurationOutput, GatewayError> {
     let sent = input.lifecycle_configuration.map(|configuration| configuration.rules).unwrap_or_default();
+    authorized.put_config(BucketConfig::Lifecycle(parse(sent)?)).await?;
+    Ok(PutBucketLifecycleConfigurationOutput { transition_default_minimum_object_size: Some(default_minimum()) })
+}
+
+pub(super) fn parse(sent: Vec<S3Rule>) -> S3Result<Vec<LifecycleRule>> {
     if sent.is_empty() || sent.len() > LIFECYCLE_RULES_MAX {
-        return Err(s3_error!(MalformedXML).into());
+        return Err(s3_error!(MalformedXML));
     }
     let mut rules = sent.into_iter().map(from_s3).collect::<S3Result<Vec<_>>>()?;
     assign_ids(&mut rules)?;
     if rules.iter().map(LifecycleRule::weight).sum::<usize>() > CONFIG_BYTES_MAX - 64 {
-        return Err(s3_error!(InvalidRequest, "The lifecycle configuration exceeds 64 KiB.").into());
+        return Err(s3_error!(InvalidRequest, "The lifecycle configuration exceeds 64 KiB."));
     }
-    authorized.put_config(BucketConfig::Lifecycle(rules)).await?;
-    Ok(PutBucketLifecycleConfigurationOutput { transition_default_minimum_object_size: Some(default_minimum()) })
+    Ok(rules)
 }
 
 /// Removes all rules. Succeeds if there are none.
@@ -315,7 +319,7 @@ fn parse_filter(sent: LifecycleRuleFilter) -> S3Result<LifecycleFilter> {
     })
 }
 
-fn to_s3(rule: LifecycleRule) -> S3Rule {
+pub(super) fn to_s3(rule: LifecycleRule) -> S3Rule {
     let days = |days: u32| i32::try_from(days).expect("the value was parsed from this type");
     let expiration = rule.expiration.map(|expiration| match expiration {
         Expiration::Days(sent) => LifecycleExpiration { days: Some(days(sent)), ..LifecycleExpiration::default() },

@@ -30,7 +30,7 @@ pub async fn put(mut authorized: AuthorizedWrite, input: PutObjectLockConfigurat
     authorized.change_bucket(|decision| Ok(Operation::LockBucket { id: decision.bucket(), lock })).await
 }
 
-fn to_s3(lock: &BucketLock) -> ObjectLockConfiguration {
+pub(super) fn to_s3(lock: &BucketLock) -> ObjectLockConfiguration {
     let rule = lock.default.map(|default| {
         let (days, years) = match default.period {
             Period::Days(days) => (Some(days), None),
@@ -44,7 +44,7 @@ fn to_s3(lock: &BucketLock) -> ObjectLockConfiguration {
     ObjectLockConfiguration { object_lock_enabled: Some(enabled), rule }
 }
 
-fn from_s3(configuration: Option<ObjectLockConfiguration>) -> S3Result<BucketLock> {
+pub(super) fn from_s3(configuration: Option<ObjectLockConfiguration>) -> S3Result<BucketLock> {
     let configuration = configuration.ok_or_else(|| s3_error!(MissingRequestBodyError))?;
     let enabled = configuration.object_lock_enabled.as_ref().map(ObjectLockEnabled::as_str);
     if enabled != Some(ObjectLockEnabled::ENABLED) {

@@ -29,7 +29,11 @@ pub fn get(decision: &Decision) -> Result<GetBucketLoggingOutput, GatewayError> 
     let Some(BucketConfig::Logging(config)) = decision.config(ConfigKind::Logging)? else {
         return Ok(GetBucketLoggingOutput::default());
     };
-    let date_source = match config.key_format {
+    Ok(GetBucketLoggingOutput { logging_enabled: Some(to_s3(&config.target_name, config.prefix, config.key_format)) })
+}
+
+pub(super) fn to_s3(target: &BucketName, prefix: String, key_format: LogKeyFormat) -> LoggingEnabled {
+    let date_source = match key_format {
         LogKeyFormat::Simple => None,
         LogKeyFormat::EventTime => Some(PartitionDateSource::from_static(PartitionDateSource::EVENT_TIME)),
         LogKeyFormat::DeliveryTime => Some(PartitionDateSource::from_static(PartitionDateSource::DELIVERY_TIME)),
@@ -38,13 +42,12 @@ pub fn get(decision: &Decision) -> Result<GetBucketLoggingOutput, GatewayError> 
         simple_prefix: date_source.is_none().then_some(SimplePrefix {}),
         partitioned_prefix: date_source.map(|source| PartitionedPrefix { partition_date_source: Some(source) }),
     };
-    let enabled = LoggingEnabled {
-        target_bucket: config.target_name.to_string(),
+    LoggingEnabled {
+        target_bucket: target.to_string(),
         target_grants: None,
         target_object_key_format: Some(format),
-        target_prefix: config.prefix,
-    };
-    Ok(GetBucketLoggingOutput { logging_enabled: Some(enabled) })
+        target_prefix: prefix,
+    }
 }
 
 /// Enables or disables logging. `TargetGrants` are not stored: log objects belong to the bucket owner alone.
@@ -54,12 +57,7 @@ pub async fn put(
     status: BucketLoggingStatus,
 ) -> Result<(), GatewayError> {
     let Some(enabled) = status.logging_enabled else { return authorized.remove_config(ConfigKind::Logging).await };
-    let key_format = enabled.target_object_key_format.as_ref().map_or(Ok(LogKeyFormat::Simple), parse_key_format)?;
-    let prefix = enabled.target_prefix;
-    if prefix.len() > PREFIX_BYTES_MAX {
-        return Err(s3_error!(InvalidArgument, "The target prefix is longer than {PREFIX_BYTES_MAX} bytes.").into());
-    }
-    let target_name = BucketName::new(enabled.target_bucket).map_err(|_| no_such_target())?;
+    let (target_name, prefix, key_format) = parse(enabled)?;
     let build = |decision: &Decision| {
         let (view, id, now) = (decision.view(), decision.bucket(), context.clock.wall());
         let (target, _) = query::bucket_by_name(view, &target_name)?.ok_or_else(no_such_target)?;
@@ -70,6 +68,17 @@ pub async fn put(
         Ok(Operation::PutBucketConfig { id, config: BucketConfig::Logging(source.config) })
     };
     authorized.change_bucket(build).await
+}
+
+/// Returns the target bucket, the prefix and the key format.
+pub(super) fn parse(enabled: LoggingEnabled) -> S3Result<(BucketName, String, LogKeyFormat)> {
+    let key_format = enabled.target_object_key_format.as_ref().map_or(Ok(LogKeyFormat::Simple), parse_key_format)?;
+    let prefix = enabled.target_prefix;
+    if prefix.len() > PREFIX_BYTES_MAX {
+        return Err(s3_error!(InvalidArgument, "The target prefix is longer than {PREFIX_BYTES_MAX} bytes."));
+    }
+    let target_name = BucketName::new(enabled.target_bucket).map_err(|_| no_such_target())?;
+    Ok((target_name, prefix, key_format))
 }
 
 fn parse_key_format(format: &TargetObjectKeyFormat) -> S3Result<LogKeyFormat> {

@@ -21,6 +21,11 @@ pub fn parse(name: &str) -> S3Result<Ownership> {
     }
 }
 
+pub(super) fn from_s3(sent: &OwnershipControls) -> S3Result<Ownership> {
+    let [rule] = sent.rules.as_slice() else { return Err(s3_error!(MalformedXML)) };
+    parse(rule.object_ownership.as_str()).map_err(|_| s3_error!(MalformedXML))
+}
+
 pub fn get(decision: &Decision) -> Result<GetBucketOwnershipControlsOutput, GatewayError> {
     let ownership = match decision.config(ConfigKind::Ownership)? {
         Some(BucketConfig::Ownership(ownership)) => ownership,
@@ -39,8 +44,7 @@ pub fn get(decision: &Decision) -> Result<GetBucketOwnershipControlsOutput, Gate
 }
 
 pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketOwnershipControlsInput) -> Result<(), GatewayError> {
-    let [rule] = input.ownership_controls.rules.as_slice() else { return Err(s3_error!(MalformedXML).into()) };
-    let ownership = parse(rule.object_ownership.as_str()).map_err(|_| s3_error!(MalformedXML))?;
+    let ownership = from_s3(&input.ownership_controls)?;
     let change = |decision: &Decision| {
         let bucket_access = decision.bucket_access()?;
         let granted =

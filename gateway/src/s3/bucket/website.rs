@@ -29,11 +29,15 @@ pub fn get(decision: &Decision) -> Result<GetBucketWebsiteOutput, GatewayError> 
 }
 
 pub async fn put(mut authorized: AuthorizedWrite, input: PutBucketWebsiteInput) -> Result<(), GatewayError> {
-    let website = from_s3(input.website_configuration)?;
+    authorized.put_config(BucketConfig::Website(parse(input.website_configuration)?)).await
+}
+
+pub(super) fn parse(sent: WebsiteConfiguration) -> S3Result<Website> {
+    let website = from_s3(sent)?;
     if website.weight() > CONFIG_BYTES_MAX - 64 {
-        return Err(s3_error!(InvalidRequest, "The website configuration exceeds 64 KiB.").into());
+        return Err(s3_error!(InvalidRequest, "The website configuration exceeds 64 KiB."));
     }
-    authorized.put_config(BucketConfig::Website(website)).await
+    Ok(website)
 }
 
 /// Removes the configuration. Succeeds if there is none.
@@ -151,7 +155,7 @@ fn rule(sent: S3Rule) -> S3Result<RoutingRule> {
     })
 }
 
-fn to_s3(website: Website) -> WebsiteConfiguration {
+pub(super) fn to_s3(website: Website) -> WebsiteConfiguration {
     let Website { index, error, redirect_all: all_to, rules } = website;
     let rules: Vec<_> = rules.into_iter().map(rule_to_s3).collect();
     WebsiteConfiguration {

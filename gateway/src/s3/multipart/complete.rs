@@ -13,8 +13,8 @@
 
 use std::sync::Arc;
 
-use cairn_core::VersionId;
 use cairn_core::units::{MANIFEST_PAGE_PARTS_MAX, MIB, OBJECT_BYTES_MAX, PARTS_MAX};
+use cairn_core::{VersionId, spans};
 use cairn_md5::Md5;
 use cairn_metadata::principal::propagate;
 use cairn_metadata::{View, query};
@@ -136,7 +136,8 @@ pub async fn complete(
     let key_headers = completion.customer.as_ref().map(customer_key_headers).unwrap_or_default();
     let context = Arc::clone(context);
     // Run in a separate task, so that a client disconnect cannot cancel it halfway.
-    let completed = tokio::spawn(propagate(async move { completion.execute(&context, authorized).await }));
+    let completing = propagate(async move { completion.execute(&context, authorized).await });
+    let completed = tokio::spawn(spans::propagate(completing));
     let output = completed.await.map_err(|error| ObjectError::Unknown(error.to_string()))??;
     Ok(S3Response::with_headers(output, key_headers))
 }

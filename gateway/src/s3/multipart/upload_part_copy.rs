@@ -16,7 +16,7 @@ use core::ops::Range;
 use std::sync::Arc;
 
 use cairn_core::units::{MANIFEST_PAGE_RANGES_MAX, PUT_BYTES_MAX, VERSION_RANGES_MAX};
-use cairn_core::{BucketId, ObjectKey, VersionId};
+use cairn_core::{BucketId, ObjectKey, VersionId, spans};
 use cairn_metadata::principal::propagate;
 use cairn_metadata::{Client, View, query};
 use cairn_objects::checksum::{BodyHasher, DEFAULT_KIND, Digests, ExpectedDigests};
@@ -173,7 +173,7 @@ impl Copy {
         let part = Part { to, guard, number: self.number, view, bucket, key, version, content, range, md5, checksum };
         let context = Arc::clone(context);
         // Run in a separate task, so that a client disconnect cannot cancel it halfway.
-        let committed = tokio::spawn(propagate(async move { part.commit(&context).await }));
+        let committed = tokio::spawn(spans::propagate(propagate(async move { part.commit(&context).await })));
         let outcome = committed.await.map_err(|error| ObjectError::Unknown(error.to_string()))??;
         Ok(Stored { outcome, etag, checksum: stored_checksum })
     }
