@@ -1,5 +1,6 @@
 //! The top-level commands and their dispatch. Each submodule has the arguments, API calls and rendering of one command.
 
+mod apply;
 mod audit;
 mod bench;
 mod bucket;
@@ -8,6 +9,7 @@ mod doctor;
 mod drain;
 mod drive;
 mod env;
+mod health;
 mod help;
 mod identity;
 mod kms;
@@ -32,11 +34,13 @@ mod unreadable;
 mod zone;
 
 use std::io::Write as _;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use cairn_node::config::node::LogConfig;
 use clap::{FromArgMatches as _, Parser, Subcommand};
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Builder;
 
 use crate::connection::ConnectionArgs;
 use crate::{dev, logging};
@@ -62,43 +66,39 @@ enum Command {
         after_help = "Examples:\n  cairn dev\n  cairn dev --dir /srv/cairn --listen 127.0.0.1:9000 --drives 6\n  cairn dev --listen 127.0.0.1:0      # select a free port and print it\n  cairn dev --processes 6             # six nodes on ports 9000 to 9005; kill any two"
     )]
     Dev(dev::DevArgs),
-    /// Run a standalone server on this machine's drives
+    /// Run a server on this machine's drives, alone or as a node of a cluster
     ///
-    /// Drives are identified by their contents, so their order and mount points may change. The server starts with as many drives
-    /// missing as there are parity chunks. Pass --form on the first start only.
+    /// Drives are identified by their contents, so their order and mount points may change. The first start formats empty drives.
     ///
-    /// The root key is read from CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY. Without them, the first start generates one and writes
-    /// it to credentials.json (mode 0600) in the state directory.
+    /// For a cluster, run the same command with --peers and the same secret on every node, in any order. The cluster forms once all
+    /// listed peers are running and empty. A node that is started later joins it.
     #[command(
-        after_help = "Examples:\n  cairn server --form /srv/disk-1 /srv/disk-2 /srv/disk-3 /srv/disk-4 /srv/disk-5 /srv/disk-6\n  cairn server --config /etc/cairn/server.toml\n  cairn drive replace disk-3 /srv/disk-7    # replace a failed drive"
+        after_help = "Examples:\n  cairn server '/srv/disk-{1..6}'\n  cairn server --peers cairn-1,cairn-2,cairn-3 --cluster-secret-file /etc/cairn/secret '/srv/disk-{1..4}'\n  cairn server --config /etc/cairn/cairn.toml"
     )]
     Server(server::ServerArgs),
-    /// Create a cluster and its first node
+    /// Create a cluster's first node, or convert a standalone server
+    ///
+    /// For clusters that are built one node at a time; `cairn server --peers` forms a whole cluster without this step.
     ///
     /// Formats the drives and writes cluster.json, node.toml and credentials.json. The root key is read from CAIRN_ROOT_ACCESS_KEY and
     /// CAIRN_ROOT_SECRET_KEY, or generated. With --from-server, converts a standalone server and keeps its data.
     #[command(
-        after_help = "Examples:\n  cairn init /srv/disk-1 /srv/disk-2 --listen 10.0.0.1:7000\n  cairn init /srv/disk-* --listen 10.0.0.1:7000 --zone rack-1 --run    # and start the node\n  cairn init --from-server /srv/disk-1 /srv/disk-2 /srv/disk-3 --listen 10.0.0.1:7000\n  cairn init --recover /srv/disk-1 /srv/disk-2 --listen 10.0.0.1:7000    # all nodes lost their files"
+        after_help = "Examples:\n  cairn init /srv/disk-1 /srv/disk-2 --peer-listen 10.0.0.1:7000\n  cairn init /srv/disk-* --peer-listen 10.0.0.1:7000 --zone rack-1 --run    # and start the node\n  cairn init --from-server /srv/disk-1 /srv/disk-2 /srv/disk-3 --peer-listen 10.0.0.1:7000\n  cairn init --recover /srv/disk-1 /srv/disk-2 --peer-listen 10.0.0.1:7000    # all nodes lost their files"
     )]
     Init(setup::InitArgs),
-    /// Add this machine to an existing cluster
+    /// Configure this machine as a node of an existing cluster
     ///
     /// Verifies the secret against the cluster, then writes node.toml and cluster.json. Rejects directories that contain other files,
     /// drives of another cluster, and drives of a node that is running elsewhere.
     ///
     /// A join token starts with `cairn-join-1-`, or with `cairn-join-2-` once the secret has been rotated.
     #[command(
-        after_help = "Examples:\n  cairn node token                      # on an existing node\n  cairn join /srv/disk-1 /srv/disk-2 --listen 10.0.0.2:7000 --token cairn-join-1-...\n  cairn join /srv/disk-* --listen 10.0.0.2:7000 --cluster ./cluster.json --seeds 10.0.0.1:7000 --run"
+        after_help = "Examples:\n  cairn node token                      # on an existing node\n  cairn join /srv/disk-1 /srv/disk-2 --peer-listen 10.0.0.2:7000 --token cairn-join-1-...\n  cairn join /srv/disk-* --peer-listen 10.0.0.2:7000 --cluster ./cluster.json --peers 10.0.0.1:7000 --run"
     )]
     Join(setup::JoinArgs),
-    /// Run a cluster node, or list, drain and remove nodes
-    ///
-    /// With --config, runs the node that the file describes. A new node registers with the cluster and receives the metadata; a
-    /// restarted node resumes from its drives.
-    #[command(
-        after_help = "Examples:\n  cairn node --config /etc/cairn/node.toml --form    # only to bootstrap the first node\n  cairn node --config /etc/cairn/node.toml\n  cairn node ls --dir ./cairn-data"
-    )]
-    Node(node::NodeArgs),
+    /// List, drain and remove nodes
+    #[command(subcommand)]
+    Node(node::NodeCommand),
     /// Show redundancy, drives and repair progress
     ///
     /// Exit code: 0 if all data is fully redundant, 3 if it is degraded, the cluster is full or there is no quorum, 1 if no node responds.
@@ -106,6 +106,16 @@ enum Command {
         after_help = "Examples:\n  cairn status --dir ./cairn-data\n  cairn status --endpoint http://127.0.0.1:9000 --json"
     )]
     Status(ConnectionArgs),
+    /// Check that a server is ready, without credentials
+    ///
+    /// Finds the server on this machine through its state directory, CAIRN_LISTEN or CAIRN_CONFIG, and accepts any certificate from
+    /// it. A server is ready when it serves requests and has a quorum. One check takes at most four seconds.
+    ///
+    /// Exit code: 0 if the check succeeds, 1 if it does not.
+    #[command(
+        after_help = "Examples:\n  cairn health\n  cairn health --live\n  cairn health --endpoint http://10.0.0.1:9000 --wait 2m"
+    )]
+    Health(health::HealthArgs),
     /// Check for problems and suggest fixes
     ///
     /// Checks for drives that share a device, missing filesystem features, clock skew, unreachable nodes, version differences,
@@ -160,6 +170,20 @@ enum Command {
     /// Print the endpoint and root key as environment variables for S3 clients
     #[command(after_help = "Example:\n  eval \"$(cairn env)\" && aws s3 ls")]
     Env(ConnectionArgs),
+    /// Make buckets, users, keys and policies match a file
+    ///
+    /// Validates the whole file, compares it with the server, and changes only what differs. Whatever the file omits is left as it is:
+    /// no bucket, user, group, role, policy or key is ever deleted. A field that the file has is set exactly, so a list replaces the
+    /// current list.
+    #[command(
+        after_help = "File (see docs/how-to/apply.md):\n  [buckets.photos]\n  versioning = true\n\n  [users.app]\n  access.photos = \"read-write\"\n  keys.app-key = { secret_env = \"APP_SECRET\" }\n\nExamples:\n  cairn apply setup.toml --dry-run\n  cairn apply setup.toml\n  cairn export | cairn apply - --endpoint http://10.0.0.1:9000"
+    )]
+    Apply(apply::ApplyArgs),
+    /// Print buckets, users and policies as a file for `cairn apply`
+    ///
+    /// Covers the caller's account. The file has no secrets: access keys appear only as comments.
+    #[command(after_help = "Examples:\n  cairn export > setup.toml\n  cairn export --json | jq .buckets")]
+    Export(ConnectionArgs),
     /// Add users and give them access to buckets
     #[command(subcommand)]
     User(identity::user::UserCommand),
@@ -234,6 +258,12 @@ enum Command {
         /// The shell to generate the script for
         shell: clap_complete::Shell,
     },
+    /// Write a manual page for each command
+    #[command(after_help = "Example:\n  cairn man /usr/local/share/man/man1")]
+    Man {
+        /// The directory for the pages, which is created if necessary
+        dir: PathBuf,
+    },
 }
 
 impl Cli {
@@ -245,13 +275,16 @@ impl Cli {
     /// Runs the command to completion.
     pub fn run(self) -> anyhow::Result<ExitCode> {
         match self.command {
-            Command::Dev(args) => server_runtime()?.block_on(dev::run(args)).map(|()| ExitCode::SUCCESS),
-            Command::Server(args) => serve(server::run(args)),
-            Command::Init(args) => setup::init(args),
-            Command::Join(args) => setup::join(args),
-            Command::Node(node::NodeArgs { command: Some(command), .. }) => block_on(node::run(command)),
-            Command::Node(args) => serve(node::serve(args)),
+            Command::Dev(args) => {
+                let config = args.settings.resolve()?;
+                serve(&config.log.clone(), dev::run(args, config))
+            }
+            Command::Server(args) => server::run(args),
+            Command::Init(args) => setup::init(&args),
+            Command::Join(args) => setup::join(&args),
+            Command::Node(command) => block_on(node::run(command)),
             Command::Status(args) => block_on(status::run(args)),
+            Command::Health(args) => block_on(health::run(args)),
             Command::Trace(args) => block_on(trace::run(args)),
             Command::Top(args) => block_on(top::run(args)),
             Command::Doctor(args) => block_on(doctor::run(args)),
@@ -261,6 +294,8 @@ impl Cli {
             Command::Log(command) => block_on(log::run(command)),
             Command::Console(args) => block_on(console::run(args)),
             Command::Env(args) => env::run(&args),
+            Command::Apply(args) => block_on(apply::apply(args)),
+            Command::Export(args) => block_on(apply::export(args)),
             Command::User(command) => block_on(identity::user::run(command)).map(|()| ExitCode::SUCCESS),
             Command::Key(command) => block_on(identity::key::run(command)).map(|()| ExitCode::SUCCESS),
             Command::Group(command) => block_on(identity::group::run(command)).map(|()| ExitCode::SUCCESS),
@@ -280,6 +315,7 @@ impl Cli {
             Command::Kms(command) => block_on(kms::run(command)),
             Command::Sso(command) => block_on(sso::run(command)),
             Command::Bench(args) => bench::run(&args),
+            Command::Man { dir } => help::write_manual(&dir).map(|()| ExitCode::SUCCESS),
             Command::Completions { shell } => {
                 let mut script = Vec::new();
                 clap_complete::generate(shell, &mut help::command(), "cairn", &mut script);
@@ -295,17 +331,12 @@ fn block_on<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Resu
     Builder::new_current_thread().enable_all().build()?.block_on(command)
 }
 
-/// Prepares the process for running a server.
-fn server_runtime() -> std::io::Result<Runtime> {
-    logging::init();
-    cairn_node::runtime::file_limit::raise_limit();
-    Builder::new_multi_thread().enable_all().build()
-}
-
 /// Runs a server until it shuts down.
-fn serve(server: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCode> {
-    let runtime = server_runtime()?;
-    let result = runtime.block_on(server);
+fn serve(log: &LogConfig, server: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCode> {
+    logging::init(log)?;
+    cairn_node::runtime::file_limit::raise_limit();
+    let runtime = Builder::new_multi_thread().enable_all().build()?;
+    let result = runtime.block_on(Box::pin(server));
     runtime.shutdown_timeout(BLOCKED_THREAD_TIMEOUT);
     result.map(|()| ExitCode::SUCCESS)
 }
@@ -318,8 +349,6 @@ fn parse(line: &str) -> Result<Command, clap::Error> {
 
 #[cfg(test)]
 mod tests {
-    use std::path::PathBuf;
-
     use clap::ValueEnum;
 
     use super::*;
@@ -357,13 +386,5 @@ mod tests {
                 assert!(script.contains(command.get_name()), "{} for {shell}", command.get_name());
             }
         }
-    }
-
-    #[test]
-    fn node_requires_either_config_or_subcommand() {
-        assert!(parse("cairn node").is_err());
-        assert!(parse("cairn node --config x --form").is_ok());
-        assert!(parse("cairn node ls --dir x").is_ok());
-        assert!(parse("cairn node --config x ls").is_err());
     }
 }

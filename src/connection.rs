@@ -7,8 +7,10 @@ use cairn_admin_api::client::{Client, Target, Trust};
 use cairn_admin_api::{Empty, endpoints};
 use cairn_core::clock::SystemClock;
 use cairn_node::config::credentials::{Credentials, CredentialsError};
+use cairn_node::config::node::DEFAULT_STATE_DIR;
 use cairn_node::config::peers_file;
-use cairn_node::config::state_dir::{RunningNode, StateFileError, nodes_path, read_nodes};
+use cairn_node::config::sources::Settings;
+use cairn_node::config::state_dir::{CLUSTER_FILE, NODE_FILE, RunningNode, StateFileError, read_nodes};
 use clap::Args;
 use serde::Serialize;
 
@@ -18,8 +20,8 @@ pub const NODE_DIR_DEFAULT: &str = "/etc/cairn";
 #[derive(Debug, Args)]
 pub struct ConnectionArgs {
     /// Directory of a server on this machine, from which the endpoint and credentials are read
-    /// [default: CAIRN_DIR, or the first of ./cairn-data, /etc/cairn and /var/lib/cairn with a running server]
-    #[arg(long, value_name = "DIR", conflicts_with = "endpoint")]
+    /// [default: CAIRN_DIR, CAIRN_STATE, or the first of ./cairn-data, /etc/cairn and /var/lib/cairn with a running server]
+    #[arg(long, alias = "state", value_name = "DIR", conflicts_with = "endpoint")]
     pub dir: Option<PathBuf>,
     /// Server URL. Credentials are read from CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY, or from AWS_ACCESS_KEY_ID,
     /// AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN
@@ -36,7 +38,7 @@ pub struct ConnectionArgs {
 #[derive(Debug, thiserror::Error)]
 pub enum DiscoveryError {
     #[error(
-        "no server is running in {0}, or it is still starting: start one with `cairn dev`, `cairn server` or `cairn node`, or use --dir or --endpoint"
+        "no server is running in {0}, or it is still starting or waiting for its peers (see its output): start one with `cairn dev` or `cairn server`, or use --dir or --endpoint"
     )]
     NotRunning(String),
     #[error(transparent)]
@@ -107,12 +109,21 @@ impl ConnectionArgs {
 
     /// `--dir`, or its default.
     pub fn directory(&self) -> PathBuf {
-        let from_environment = || std::env::var_os("CAIRN_DIR").filter(|dir| !dir.is_empty()).map(PathBuf::from);
-        self.dir.clone().or_else(from_environment).unwrap_or_else(|| {
-            let defaults = ["./cairn-data", NODE_DIR_DEFAULT, "/var/lib/cairn"].map(PathBuf::from);
-            defaults.iter().find(|dir| nodes_path(dir).exists()).unwrap_or(&defaults[0]).clone()
-        })
+        state_directory(self.dir.clone())
     }
+}
+
+/// The state directory of the server on this machine, unless one is given.
+pub fn state_directory(given: Option<PathBuf>) -> PathBuf {
+    let variable = |name| std::env::var_os(name).filter(|dir| !dir.is_empty()).map(PathBuf::from);
+    given.or_else(|| variable("CAIRN_DIR")).or_else(|| variable("CAIRN_STATE")).unwrap_or_else(|| {
+        // A file that cannot be used is the server's problem; the defaults may still be right.
+        let configured = variable("CAIRN_CONFIG").and_then(|file| Settings::from_file(&file).resolve().ok());
+        let defaults = ["./cairn-data", NODE_DIR_DEFAULT, DEFAULT_STATE_DIR].map(PathBuf::from);
+        let with = |file: &str| defaults.iter().find(|dir| dir.join(file).exists());
+        let found = with("nodes.json").or_else(|| with(NODE_FILE)).or_else(|| with(CLUSTER_FILE));
+        configured.map_or_else(|| found.unwrap_or(&defaults[0]).clone(), |config| config.state)
+    })
 }
 
 #[derive(Debug, Serialize)]

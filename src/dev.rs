@@ -5,15 +5,9 @@ mod args;
 pub mod processes;
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use cairn_core::clock::SystemClock;
-use cairn_core::entropy::SystemEntropy;
 use cairn_gateway::GatewayConfig;
 use cairn_journal::FileSystem;
-use cairn_journal::WriterMode;
-use cairn_journal::files::real::RealFs;
-use cairn_lsm::BTreeMemtableFactory;
 use cairn_repair::RepairConfig;
 use cairn_state_machine::rows::lifecycle::Day;
 
@@ -22,6 +16,7 @@ use cairn_admin_api::format;
 use cairn_node::config::credentials::Credentials;
 use cairn_node::config::key_files;
 use cairn_node::config::master_keys;
+use cairn_node::config::node::NodeConfig;
 use cairn_node::config::tls::TlsConfig;
 use cairn_node::drives::dev_layout;
 use cairn_node::environment::Environment;
@@ -30,6 +25,7 @@ use cairn_node::runtime::NodeRuntime;
 use cairn_node::runtime::restart::StopReason;
 use cairn_node::runtime::root_key::RootKeySources;
 use cairn_node::runtime::standalone::{self, Endpoints, ShutdownSignal};
+use cairn_node::runtime::startup_setup;
 
 /// The minimum free space per drive: enough for a journal segment, a log segment and the runs.
 const SPACE_PER_DRIVE_MIN: u64 = 128 << 20;
@@ -48,63 +44,56 @@ pub enum DevError {
 }
 
 /// Runs until a shutdown signal or a failure.
-pub async fn run(args: DevArgs) -> anyhow::Result<()> {
+pub async fn run(args: DevArgs, config: NodeConfig) -> anyhow::Result<()> {
     key_files::require_state_outside_drives(&args.dir, &[])?;
     // A directory created with `--processes` keeps that mode.
     match args.processes.or_else(|| processes::existing_node_count(&args.dir)) {
-        Some(processes) => processes::run(args, processes).await,
-        None => run_single_process(args).await,
+        Some(processes) => processes::run(args, config, processes).await,
+        None => Box::pin(run_single_process(args, config)).await,
     }
 }
 
-async fn run_single_process(args: DevArgs) -> anyhow::Result<()> {
+async fn run_single_process(args: DevArgs, config: NodeConfig) -> anyhow::Result<()> {
     if let Some(failpoint) = args.crash_at {
         failpoint.arm();
     }
     let mut signals = ShutdownSignal::install()?;
-    let files: Arc<dyn FileSystem> = Arc::new(RealFs);
-    let env_root_key = Credentials::from_environment()?;
+    let env = Environment::real(&config)?;
+    let env_root_key = config.root_key()?;
+    let mut setup = startup_setup::load(&config)?;
+    let traces = config.otlp.start()?;
     // Validate the directories and bind the address before anything is created.
-    let plan = dev_layout::plan(&*files, &args.dir, args.drives)?;
-    let mut endpoints = Endpoints::bind(args.listen, args.metrics, &args.console, &args.dir).await?;
+    let plan = dev_layout::plan(&*env.files, &args.dir, args.drives)?;
+    let mut endpoints = Endpoints::bind(args.listen, args.metrics, &config.console, &args.dir).await?;
     endpoints.prints_login_link = true;
     endpoints.create_state_dir()?;
-    let warnings = check_space(&*files, &args.dir, &plan)?;
+    let warnings = check_space(&*env.files, &args.dir, &plan)?;
 
-    let env = Environment {
-        files,
-        memtables: Arc::new(BTreeMemtableFactory),
-        index_cache_mib: None,
-        clock: SystemClock::start(),
-        entropy: SystemEntropy::shared(),
-        writer_mode: WriterMode::Thread,
-        log_retention: args.log_retention,
-    };
-    let tls = args.tls.config()?.as_ref().map(TlsConfig::open).transpose()?;
+    let tls = config.tls.as_ref().map(TlsConfig::open).transpose()?;
     let master_keys = master_keys::create_if_missing(&args.dir, &*env.entropy)?;
     let gateway = GatewayConfig {
-        signature_v2: !args.no_signature_v2,
-        trusted_proxies: cairn_node::config::trusted_proxy::networks(&args.trusted_proxy),
         console: endpoints.console.as_ref().map(|console| console.public_address(tls.is_some())),
         tls,
         lifecycle_day: args.lifecycle_day.map(Day::from_seconds).unwrap_or_default(),
         master_keys: master_keys::read(Some(&master_keys), &[])?,
-        ..GatewayConfig::default()
+        ..config.gateway()
     };
-    let access_log = args.access_log.open()?;
-    let gateway = args.access_log.apply(access_log.as_ref(), gateway);
+    let access_log = config.access_log.open()?;
+    let gateway = config.access_log.apply(access_log.as_ref(), gateway);
+    let gateway = GatewayConfig { sampler: traces.as_ref().map(|traces| traces.sampler()), ..gateway };
     let repair = repair_config(gateway.lifecycle_day);
     let identities = plan.present.iter().map(|(_, identity)| *identity);
-    let cluster = key_files::load_or_create_cluster_file(&args.dir, identities, &*env.entropy)?;
-    let root_key = RootKeySources { from_env: env_root_key, saved: Credentials::saved_in(&args.dir) };
+    let cluster = key_files::load_or_create_cluster_file(&args.dir, identities, None, &*env.entropy)?;
+    let root_key =
+        RootKeySources { from_env: env_root_key, saved: Credentials::saved_in(&args.dir), ..RootKeySources::default() };
     let slow = standalone::print_if_slow();
     let runtime = NodeRuntime::start_dev(env, &args.dir, &plan, &cluster, root_key, repair, gateway).await?;
     drop(slow);
     if let Some(label) = &args.lose_writes_on {
         lost_writes::inject(runtime.client(), runtime.drives(), label)?;
     }
-    let drives = format!("directories below {}", args.dir.display());
-    match standalone::serve(runtime, &mut endpoints, &mut signals, &drives, &warnings).await? {
+    let drives = format!(", below {}", args.dir.display());
+    match standalone::serve(runtime, &mut endpoints, &mut signals, &mut setup, &drives, &warnings).await? {
         StopReason::Signal => Ok(()),
         // No in-process restart: it would replace failed drives with new directories, which the user should decide.
         StopReason::Failed(failed) => Err(failed.cause.into()),

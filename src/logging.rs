@@ -1,5 +1,4 @@
-//! Logging to standard error. `CAIRN_LOG` sets the filter as `level,target=level` (default: warnings), and `CAIRN_LOG_FORMAT=json` selects JSON
-//! Lines.
+//! Logging to standard error, as text or as JSON Lines.
 //!
 //! An event logged during a request carries the request's `x-amz-request-id`. The id is looked up when the event is
 //! formatted; a span would add a cost to every request, although few log anything.
@@ -7,7 +6,9 @@
 use std::fmt;
 use std::io::IsTerminal;
 
+use anyhow::Context as _;
 use cairn_gateway::request_id;
+use cairn_node::config::node::{LogConfig, LogFormat};
 use tracing::{Event, Subscriber};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::format::Writer;
@@ -45,14 +46,13 @@ where
     }
 }
 
-pub fn init() {
-    let filter = std::env::var("CAIRN_LOG").ok().and_then(|filter| filter.parse::<Targets>().ok());
-    let filter = filter.unwrap_or_else(|| DEFAULT_FILTER.parse().expect("the default filter is valid"));
+pub fn init(config: &LogConfig) -> anyhow::Result<()> {
+    let filter: Targets = config.filter.as_deref().unwrap_or(DEFAULT_FILTER).parse().context("invalid log filter")?;
     // Otherwise the subscriber panics when standard error is closed.
     let builder = tracing_subscriber::fmt().log_internal_errors(false);
     let builder = builder.with_max_level(LevelFilter::TRACE).with_writer(std::io::stderr);
     let builder = builder.with_ansi(std::io::stderr().is_terminal());
-    if std::env::var_os("CAIRN_LOG_FORMAT").is_some_and(|format| format == "json") {
+    if config.format == LogFormat::Json {
         builder
             .json()
             .flatten_event(true)
@@ -64,6 +64,7 @@ pub fn init() {
     } else {
         builder.map_event_format(|format| WithRequestId { format, json: false }).finish().with(filter).init();
     }
+    Ok(())
 }
 
 #[cfg(test)]

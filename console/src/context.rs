@@ -7,11 +7,12 @@ mod s3;
 use core::ops::Deref;
 
 use bytes::Bytes;
-use cairn_admin_api::client::{HttpRequest, signature};
+use cairn_admin_api::client::{ClientError, HttpRequest, signature};
 use cairn_admin_api::endpoints::Endpoint;
 use cairn_gateway::frontend::Body;
 use cairn_identity::Caller;
 use cairn_identity::login::Login;
+use futures::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode, header};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -103,6 +104,21 @@ impl<'a> Context<'a> {
         let request = Request::builder().method(&method).uri(uri).header(header::USER_AGENT, "cairn-console");
         let request = headers.into_iter().fold(request, |request, (name, value)| request.header(name, value));
         request.body(body).map_err(Error::invalid)
+    }
+}
+
+impl cairn_apply::Transport for Context<'_> {
+    fn send<'a>(&'a self, request: &'a HttpRequest) -> BoxFuture<'a, Result<Bytes, ClientError>> {
+        let (method, path, query) = (request.method.clone(), request.path.clone(), request.query.clone());
+        let (headers, body) = (vec![("content-length", request.body.len().to_string())], request.body.clone().into());
+        Box::pin(async move {
+            match Context::send(self, Call { method, path, query, headers, body, is_anonymous: false }).await {
+                Ok(response) => Ok(response.into_body()),
+                Err(Error { status, message, .. }) => {
+                    Err(ClientError::Http { endpoint: "the server".to_owned(), status: status.as_u16(), message })
+                }
+            }
+        })
     }
 }
 

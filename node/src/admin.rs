@@ -2,7 +2,7 @@
 //! action before any handler runs.
 //!
 //! The types and the table of endpoints are in `cairn_admin_api`. `router` connects each endpoint to its handler, and `rpc` serves
-//! the requests that other nodes forward. Every other module holds the handlers of one noun.
+//! the requests that other nodes forward. `minio` translates MinIO's admin API. Every other module holds the handlers of one noun.
 
 mod audit;
 mod bucket;
@@ -15,6 +15,7 @@ mod kms;
 mod limit;
 mod log;
 mod metrics;
+mod minio;
 mod node;
 mod placement;
 mod profile;
@@ -36,7 +37,7 @@ use bytes::Bytes;
 use cairn_cluster::Service;
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_core::{Clock, Drives, Entropy};
-use cairn_gateway::{AdminApi, AdminPermission, ConsoleAddress};
+use cairn_gateway::{AdminApi, AdminPermission, ConsoleAddress, MINIO_ADMIN_PREFIX};
 use cairn_iam::SecretCipher;
 use cairn_identity::Directory;
 use cairn_metadata::{Client, MetadataNode};
@@ -45,6 +46,7 @@ use cairn_repair::{FaultQueue, RateLimiter, StatusTracker};
 use futures::future::BoxFuture;
 
 use self::kms::Kms;
+use self::minio::MinioApi;
 use self::status::StatusService;
 use self::trace::Tracer;
 use self::unreadable::UnreadableScanner;
@@ -85,6 +87,7 @@ pub struct AdminDeps {
 #[derive(Debug)]
 pub struct Admin {
     router: axum::Router,
+    minio: MinioApi,
     status: Arc<StatusService>,
     unreadable: Arc<UnreadableScanner>,
     tracer: Arc<Tracer>,
@@ -99,7 +102,7 @@ impl Admin {
         let tracer = Arc::new(Tracer::new(&deps));
         let history = Arc::new(History::new(deps.local_drives.clone(), deps.clock.clone()));
         let router = router::build(&deps, &status, &unreadable, &kms, &tracer, &history);
-        Self { router, kms, tracer, status, unreadable, history }
+        Self { router, minio: MinioApi::new(&deps, status.clone()), kms, tracer, status, unreadable, history }
     }
 
     pub fn drives(&self) -> &Arc<Drives> {
@@ -122,11 +125,18 @@ impl Admin {
 #[async_trait::async_trait]
 impl AdminApi for Admin {
     fn permission(&self, method: &http::Method, path: &str) -> AdminPermission {
-        router::permission(method, path)
+        minio::permission(method, path).unwrap_or_else(|| router::permission(method, path))
     }
 
     async fn call(&self, request: http::Request<Bytes>) -> http::Response<Bytes> {
+        if request.uri().path().starts_with(MINIO_ADMIN_PREFIX) {
+            return self.minio.call(request).await;
+        }
         router::call(self.router.clone(), request).await
+    }
+
+    fn refuse_minio(&self, method: &http::Method, path: &str) -> Option<http::Response<Bytes>> {
+        minio::refuse(method, path)
     }
 
     async fn report_without_quorum(&self) -> Option<Bytes> {

@@ -3,12 +3,16 @@
 use std::num::NonZeroU16;
 use std::sync::Arc;
 
+use cairn_core::clock::SystemClock;
+use cairn_core::entropy::SystemEntropy;
 use cairn_core::{Clock, Entropy};
 use cairn_erasure::CodingPool;
+use cairn_journal::files::real::RealFs;
 use cairn_journal::{FileSystem, WriterMode};
-use cairn_lsm::MemtableFactory;
+use cairn_lsm::{BTreeMemtableFactory, MemtableFactory, SledMemtableFactory};
 
 use crate::config::log_retention::LogRetention;
+use crate::config::node::NodeConfig;
 
 /// The real interfaces in production, and simulated ones in a simulation.
 #[derive(Debug, Clone)]
@@ -25,6 +29,23 @@ pub struct Environment {
 }
 
 impl Environment {
+    /// The real interfaces. Memtables are in memory, or in sled on machines with little memory.
+    pub fn real(config: &NodeConfig) -> anyhow::Result<Self> {
+        let memtables: Arc<dyn MemtableFactory> = match &config.memtable_dir {
+            None => Arc::new(BTreeMemtableFactory),
+            Some(directory) => Arc::new(SledMemtableFactory::discard_and_open(directory.clone())?),
+        };
+        Ok(Self {
+            files: RealFs::shared(),
+            memtables,
+            index_cache_mib: config.index_cache_mib,
+            clock: SystemClock::start(),
+            entropy: SystemEntropy::shared(),
+            writer_mode: WriterMode::Thread,
+            log_retention: config.log_retention,
+        })
+    }
+
     pub(crate) fn coding_pool(&self) -> CodingPool {
         match self.writer_mode {
             WriterMode::Thread => CodingPool::per_core(),

@@ -8,6 +8,7 @@ pub mod environment;
 pub mod fault_injection;
 mod metrics;
 mod metrics_history;
+pub mod otlp;
 pub mod peers;
 pub mod request_log;
 pub mod runtime;

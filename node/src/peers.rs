@@ -9,6 +9,7 @@
 //! `rpc` lists the control RPCs. Each has its client and its server in one file.
 
 pub(crate) mod certificates;
+pub(crate) mod formation;
 mod leave;
 pub(crate) mod node_info;
 pub mod raft_transport;
@@ -18,6 +19,7 @@ pub(crate) mod remote_drives;
 pub(crate) mod repair;
 pub(crate) mod rpc;
 pub mod secret_manager;
+pub mod seeds;
 pub(crate) mod view;
 
 use std::net::SocketAddr;
@@ -37,12 +39,14 @@ use cairn_repair::{LivenessMap, NodeLiveness};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::peers::formation::PeerState;
 use crate::peers::leave::Departures;
 use crate::peers::node_info::NodeInfoService;
 use crate::peers::raft_transport::{RaftClient, RaftServer};
 use crate::peers::registration::RegistrationService;
 use crate::peers::rpc::{ControlService, DeferredService};
 use crate::peers::secret_manager::PeerSecretManager;
+use crate::peers::seeds::Seeds;
 
 /// How nodes discover each other and detect failures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,12 +79,10 @@ pub struct PeerOptions {
     pub node: NodeId,
     /// The number of times that this node has started.
     pub generation: u64,
-    /// The address on which other nodes reach this one.
     pub listen: SocketAddr,
-    /// Peer addresses of some other nodes.
-    pub seeds: Vec<SocketAddr>,
+    pub seeds: Seeds,
     pub detector_config: DetectorConfig,
-    /// What this node announces. The address is set from the listener.
+    /// What this node announces, including the address at which other nodes reach it.
     pub info: NodeInfo,
     pub local_drives: Arc<Drives>,
 }
@@ -97,8 +99,7 @@ pub struct PeerNetwork {
     pub repair: Arc<DeferredService>,
     pub rate_demand: Arc<DeferredService>,
     pub node_info: Arc<NodeInfoService>,
-    /// The configured seeds, without this node's own address.
-    pub seeds: Vec<SocketAddr>,
+    seeds: Seeds,
     pub stop: CancellationToken,
     pub tasks: TaskTracker,
     listener: Listener,
@@ -125,6 +126,7 @@ impl PeerNetwork {
             (NodeInfoService::new(clock.clone(), network.transport_security()), Arc::new(Departures::default()));
         let rate_demand = Arc::<DeferredService>::default();
         let control = ControlService {
+            membership: PeerState::Member(options.cluster).encoded(),
             registration: registration.clone(),
             admin: admin.clone(),
             repair: repair.clone(),
@@ -143,43 +145,45 @@ impl PeerNetwork {
             let listener = Listener::start(listener_options(services), &*network, entropy).await;
             listener.with_context(|| format!("cannot listen for other nodes on {}", options.listen))
         };
-        let (listener, running, info) = match options.protocol {
+        let (info, seeds) = (options.info, options.seeds);
+        let (listener, running) = match options.protocol {
             MembershipProtocol::Gossip => {
                 let (gossip, inbox) = GossipService::new();
                 let listener = listen(services.with(ServiceId::MEMBERSHIP, gossip)).await?;
-                let info = NodeInfo { address: listener.address(), ..options.info };
                 let gossip = GossipOptions {
                     cluster: options.cluster,
                     generation: options.generation,
-                    address: listener.address(),
-                    seeds: options.seeds.clone(),
+                    address: info.address,
+                    seeds: seeds.addresses(),
                     detector_config: options.detector_config,
                     info: info.clone(),
                 };
                 let membership = GossipMembership::start(gossip, pool.clone(), inbox, clock).await?;
-                (listener, RunningProtocol::Gossip(membership), info)
+                (listener, RunningProtocol::Gossip(membership))
             }
             MembershipProtocol::Heartbeats => {
-                let info = NodeInfo { address: options.listen, ..options.info };
                 let heartbeat_options = HeartbeatOptions {
                     node: options.node,
                     generation: options.generation,
-                    seeds: options.seeds.clone(),
+                    seeds: seeds.addresses(),
                     detector_config: options.detector_config,
                     info: info.clone(),
                 };
                 let heartbeats = Heartbeats::new(heartbeat_options, clock)?;
                 let listener = listen(services.with(ServiceId::MEMBERSHIP, heartbeats.service())).await?;
-                (listener, RunningProtocol::Heartbeats(heartbeats.start(pool.clone())), info)
+                (listener, RunningProtocol::Heartbeats(heartbeats.start(pool.clone())))
             }
         };
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         let (sender, members) = watch::channel(running.membership().members());
         tasks.spawn(departures.merge(running.membership().watch(), sender, stop.clone()));
-        node_info.serve(options.node, listener.address(), members.clone());
+        node_info.serve(options.node, info.address, members.clone());
+        if let (RunningProtocol::Gossip(gossip), true) = (&running, seeds.can_change()) {
+            let contacting = contact_seeds(seeds.clone(), info.address, members.clone(), gossip.contacts());
+            tasks.spawn(stop.clone().run_until_cancelled_owned(contacting));
+        }
         tasks.spawn(remote_drives::track_addresses(pool.clone(), members.clone(), stop.clone()));
         let raft_client = RaftClient::new(pool.clone());
-        let seeds = options.seeds.into_iter().filter(|seed| *seed != listener.address()).collect();
         let generation = options.generation;
         Ok(Self {
             pool,
@@ -237,9 +241,9 @@ impl PeerNetwork {
         let members = self.members.borrow().clone();
         let alive = members.with_liveness(Liveness::Alive).filter_map(|member| Some(member.info.as_ref()?.address));
         let mut addresses: Vec<SocketAddr> = alive.collect();
-        for seed in &self.seeds {
-            if !addresses.contains(seed) {
-                addresses.push(*seed);
+        for seed in self.seeds.addresses() {
+            if seed != self.info.address && !addresses.contains(&seed) {
+                addresses.push(seed);
             }
         }
         addresses
@@ -259,6 +263,27 @@ impl PeerNetwork {
             membership.stop().await;
         }
         self.listener.stop().await;
+    }
+}
+
+/// Gossips with the seeds at whose current addresses no live member is known. This reconnects a cluster in which all
+/// addresses have changed.
+async fn contact_seeds(
+    seeds: Seeds,
+    local: SocketAddr,
+    members: watch::Receiver<Arc<Members>>,
+    contacts: watch::Sender<Vec<SocketAddr>>,
+) {
+    // Few at a time, because sends to machines that are down occupy the gossip transport until they time out.
+    const PER_ROUND: usize = 4;
+    for round in 0_usize.. {
+        tokio::time::sleep(2 * GOSSIP_INTERVAL).await;
+        let (members, mut unknown) = (members.borrow().clone(), seeds.addresses());
+        let alive = members.with_liveness(Liveness::Alive).filter_map(|member| Some(member.info.as_ref()?.address));
+        let known: Vec<SocketAddr> = alive.chain([local]).collect();
+        unknown.retain(|seed| !known.contains(seed));
+        let first = (round * PER_ROUND).checked_rem(unknown.len()).unwrap_or(0);
+        contacts.replace(unknown.iter().cycle().skip(first).take(PER_ROUND.min(unknown.len())).copied().collect());
     }
 }
 

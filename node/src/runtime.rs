@@ -9,11 +9,12 @@
 //! Startup registers new drives and, if instructed, declares missing drives lost. A drive leaves the operation log only
 //! after that change is committed.
 //!
-//! `node_process` and `server_process` are the main loops of `cairn node` and `cairn server`. `member` starts a cluster
-//! node.
+//! `node_process` and `server_process` are the main loops of a cluster node and of a standalone server. `find_cluster`
+//! and `member` start a cluster node.
 
 pub mod console;
 pub mod file_limit;
+mod find_cluster;
 pub mod member;
 mod metadata_store;
 pub mod node_process;
@@ -21,9 +22,11 @@ mod not_ready;
 pub mod restart;
 pub mod root_key;
 pub mod server_process;
+pub mod service_manager;
 mod shutdown;
 pub mod standalone;
 pub mod startup;
+pub mod startup_setup;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -185,9 +188,12 @@ impl NodeRuntime {
         let member = RaftMemberConfig::standalone(&locked, policy.bootstrapped);
         let store = MetadataStore::start(&env, &locked, member, policy.directives.clone()).await?;
         // No other node could set a root key. A new cluster does not inherit the key of an earlier one.
-        let saved =
-            root_key.saved.filter(|_| policy.bootstrapped).unwrap_or_else(|| Credentials::generate(&*env.entropy));
-        let root_key = RootKeySources { from_env: root_key.from_env, saved: Some(saved) };
+        let saved = root_key
+            .saved
+            .clone()
+            .filter(|_| policy.bootstrapped)
+            .unwrap_or_else(|| Credentials::generate(&*env.entropy));
+        let root_key = RootKeySources { saved: Some(saved), ..root_key };
         let credentials = root_key::resolve(&env, &store, &locked, root_key, String::new()).await?;
         let client = store.node.client(SessionKind::Gateway).await?;
         if policy.directives.accept_loss && store.node.read_only().is_none() {

@@ -10,7 +10,6 @@ pub mod join;
 pub mod recover;
 pub mod renew;
 
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use cairn_core::ClusterId;
@@ -19,14 +18,11 @@ use cairn_journal::files::FileSystem;
 use cairn_storage_node::{DirError, DirState, DriveDir, DriveIdentity};
 use serde::Serialize;
 
-use crate::config::access_log::AccessLogConfig;
 use crate::config::cluster_file::{ClusterFile, ClusterFileError};
-use crate::config::console::ConsoleSettings;
 use crate::config::credentials::{Credentials, CredentialsError};
 use crate::config::join_token::InvalidToken;
 use crate::config::key_files::{self, InsideDrive};
-use crate::config::log_retention::LogRetention;
-use crate::config::node::{NodeConfig, Role, Timeouts};
+use crate::config::node::{Incomplete, NodeConfig};
 use crate::config::node_tls::NodeTlsConfig;
 use crate::config::state_dir::{CLUSTER_FILE, NODE_FILE};
 use crate::config::tls::TlsConfig;
@@ -35,10 +31,12 @@ use crate::drives::discovery::{self, DiscoveryError};
 /// Why a node could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum SetupError {
-    #[error("{0}")]
-    InvalidConfig(String),
+    #[error(transparent)]
+    Incomplete(#[from] Incomplete),
+    #[error("give the address at which other nodes reach this one, with --peer-listen IP:PORT or --advertise HOST")]
+    NoAddress,
     #[error(
-        "{path} already exists: start this node with `cairn node --config {path}`, even if its drives are new. To add another \
+        "{path} already exists: start this node with `cairn server --config {path}`, even if its drives are new. To add another \
          node on this machine, use a different --dir",
         path = .0.display()
     )]
@@ -92,51 +90,26 @@ pub struct CreatedFile {
 }
 
 /// The options that all ways of setting up a node share.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub struct SetupOptions {
     pub dir: PathBuf,
-    /// The address for connections from other nodes.
-    pub listen: SocketAddr,
-    pub s3: SocketAddr,
-    pub metrics: Option<SocketAddr>,
-    pub zone: String,
-    pub tls: Option<TlsConfig>,
-    pub node_tls: Option<NodeTlsConfig>,
+    /// The settings as given. Its peers include this node.
+    pub config: NodeConfig,
 }
 
-pub fn config(options: &SetupOptions, drives: Vec<PathBuf>, seeds: Vec<SocketAddr>) -> Result<NodeConfig, SetupError> {
-    let (tls, node_tls) = (options.tls.clone(), options.node_tls.clone());
-    // Reject now what the node would reject when it starts.
-    key_files::require_state_outside_drives(&options.dir, &drives)?;
-    for key in tls.iter().map(|tls| &tls.key).chain(node_tls.iter().map(|tls| &tls.key)) {
-        key_files::require_outside_drives(key, &drives)?;
+impl SetupOptions {
+    /// Rejects now what the node would reject when it starts.
+    pub fn new(dir: &Path, mut config: NodeConfig) -> Result<Self, SetupError> {
+        config.require_complete()?;
+        let own = config.advertised().ok_or(SetupError::NoAddress)?;
+        if !config.peer_addresses().contains(&own) {
+            config.peers.push(own);
+        }
+        NodeConfig { state: dir.to_owned(), ..config.clone() }.require_keys_outside_drives()?;
+        config.tls.as_ref().map(TlsConfig::open).transpose()?;
+        config.node_tls.as_ref().map(NodeTlsConfig::open).transpose()?;
+        Ok(Self { dir: dir.to_owned(), config })
     }
-    tls.as_ref().map(TlsConfig::open).transpose()?;
-    node_tls.as_ref().map(NodeTlsConfig::open).transpose()?;
-    Ok(NodeConfig {
-        tls,
-        node_tls,
-        cluster: PathBuf::from(CLUSTER_FILE),
-        drives,
-        listen: options.listen,
-        seeds,
-        s3: Some(options.s3),
-        metrics: options.metrics,
-        zone: options.zone.clone(),
-        roles: Role::ALL.into(),
-        signature_v2: true,
-        trusted_proxies: Vec::new(),
-        memtable_dir: None,
-        index_cache_mib: None,
-        master_keys: None,
-        vault: None,
-        // Commands on this machine find the node's endpoint and the root key in the same directory.
-        state: Some(PathBuf::from(".")),
-        log_retention: LogRetention::default(),
-        access_log: AccessLogConfig::default(),
-        console: ConsoleSettings::default(),
-        timeouts: Timeouts::default(),
-    })
 }
 
 /// The configuration directory of a node that is being set up.
@@ -190,6 +163,8 @@ impl NodeDir {
     pub fn write_node(&self, config: &NodeConfig) -> Result<PathBuf, SetupError> {
         let path = self.0.join(NODE_FILE);
         let failed = |source| SetupError::File { path: path.clone(), source };
+        // Commands on this machine find the node's endpoint and the root key in the same directory.
+        let config = NodeConfig { state: ".".into(), ..config.clone() };
         let text = config.to_toml().map_err(|error| failed(std::io::Error::other(error)))?;
         let temporary = path.with_extension("new");
         std::fs::write(&temporary, text).and_then(|()| std::fs::rename(&temporary, &path)).map_err(failed)?;
@@ -199,10 +174,6 @@ impl NodeDir {
 
 fn absolute(path: &Path) -> Result<PathBuf, SetupError> {
     std::path::absolute(path).map_err(|source| SetupError::File { path: path.to_owned(), source })
-}
-
-pub fn absolute_paths(paths: &[PathBuf]) -> Result<Vec<PathBuf>, SetupError> {
-    paths.iter().map(|path| absolute(path)).collect()
 }
 
 /// Inspects directories without changing them, and returns those that already hold a drive. These must all belong to

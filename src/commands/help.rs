@@ -1,5 +1,8 @@
 //! Completes the generated help: groups the top-level commands, and documents the default exit codes.
 
+use std::path::Path;
+
+use anyhow::Context as _;
 use clap::{Command, CommandFactory as _};
 
 use super::Cli;
@@ -9,14 +12,27 @@ use crate::output::Text;
 const EXIT_CODES: &str = "Exit code: 0 on success, 1 on failure, 2 on a usage error.";
 
 const GROUPS: [(&str, &[&str]); 5] = [
-    ("Run", &["dev", "server", "init", "join", "node"]),
-    ("Inspect", &["status", "top", "doctor", "audit", "unreadable", "placement", "log", "trace"]),
+    ("Run", &["dev", "server", "init", "join"]),
+    ("Inspect", &["status", "health", "top", "doctor", "audit", "unreadable", "placement", "log", "trace"]),
     (
         "Operate",
-        &["drive", "bucket", "limit", "zone", "profile", "repair", "rebalance", "scrub", "raft", "secret", "kms"],
+        &[
+            "node",
+            "drive",
+            "bucket",
+            "limit",
+            "zone",
+            "profile",
+            "repair",
+            "rebalance",
+            "scrub",
+            "raft",
+            "secret",
+            "kms",
+        ],
     ),
     ("Identity", &["user", "key", "group", "role", "policy", "account", "sso"]),
-    ("Tools", &["console", "env", "bench", "completions"]),
+    ("Tools", &["apply", "export", "console", "env", "bench", "completions", "man"]),
 ];
 
 /// The complete command-line definition.
@@ -36,6 +52,12 @@ pub fn command() -> Command {
     command.help_template(format!(
 "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{groups}Options:\n{{options}}\n\nRun `cairn COMMAND --help` for details and examples.\n"
 ))
+}
+
+/// Writes the help of every command as a manual page.
+pub fn write_manual(dir: &Path) -> anyhow::Result<()> {
+    let written = std::fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(command(), dir));
+    written.with_context(|| format!("cannot write manual pages to {}", dir.display()))
 }
 
 /// Whether the command does something itself, as opposed to only grouping subcommands.
@@ -60,7 +82,7 @@ mod tests {
     use super::*;
 
     /// Commands that run a server or print a script have no JSON output.
-    const WITHOUT_JSON: [&str; 4] = ["cairn dev", "cairn server", "cairn node", "cairn completions"];
+    const WITHOUT_JSON: [&str; 4] = ["cairn dev", "cairn server", "cairn completions", "cairn man"];
 
     /// Collects every runnable command with its full name.
     fn collect_runnable(command: &Command, name: String, found: &mut Vec<(String, Command)>) {

@@ -7,7 +7,7 @@ use cairn_admin_api::api::secret::{RotateSecretRequest, SecretStatus};
 use cairn_admin_api::{Empty, endpoints};
 use clap::Subcommand;
 
-use crate::connection::{ConnectionArgs, NODE_DIR_DEFAULT};
+use crate::connection::{ConnectionArgs, state_directory};
 use crate::output::{self, Table, Text, or_dash};
 
 #[derive(Debug, Subcommand)]
@@ -37,9 +37,9 @@ pub enum SecretCommand {
         /// Join token, from `cairn node token` on another node
         #[arg(long, value_name = "TOKEN", env = "CAIRN_JOIN_TOKEN", hide_env_values = true)]
         token: String,
-        /// Configuration directory of the node on this machine
-        #[arg(long, value_name = "DIR", env = "CAIRN_DIR", default_value = NODE_DIR_DEFAULT)]
-        dir: PathBuf,
+        /// State directory of the node on this machine [default: as for `cairn status`]
+        #[arg(long, value_name = "DIR")]
+        dir: Option<PathBuf>,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -61,9 +61,9 @@ pub async fn run(command: SecretCommand) -> anyhow::Result<ExitCode> {
             output::print(connection.json, &status, text.into())?;
         }
         SecretCommand::Renew { token, dir, json } => {
-            let renewed = cairn_node::setup::renew::run(&dir, &token).await?;
+            let renewed = cairn_node::setup::renew::run(&state_directory(dir), &token).await?;
             text.line(format!("wrote the current secret to {}", renewed.cluster_file.display()));
-            text.line(format!("start the node with: cairn node --config {}", renewed.config.display()));
+            text.line("start the node again");
             output::print(json, &renewed, text.into())?;
         }
     }

@@ -31,7 +31,11 @@ pub fn is_healthy(status: &ClusterStatus) -> bool {
 
 fn render(status: &ClusterStatus) -> String {
     let mut text = Text::default();
-    let redundancy = if status.fully_redundant { "SAFE: fully redundant" } else { "NOT FULLY REDUNDANT" };
+    let redundancy = match status.fully_redundant {
+        true if status.standard.ends_with("+0") => "HEALTHY, but without redundancy: the data has no parity",
+        true => "SAFE: fully redundant",
+        false => "NOT FULLY REDUNDANT",
+    };
     text.line(capacity::headline(&status.capacity, redundancy));
     text.list(capacity::findings(&status.capacity));
     text.list(&status.reasons);

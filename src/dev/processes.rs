@@ -17,11 +17,14 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use crate::dev::args::DevSettings;
 use anyhow::Context;
 use cairn_admin_api::format::counted;
 use cairn_core::clock::SystemClock;
-use cairn_node::config::access_log::AccessLogConfig;
 use cairn_node::config::console::ConsoleSettings;
+use cairn_node::config::node::NodeConfig;
+use cairn_node::config::settings::{self, Kind};
+use cairn_node::config::sources::Scope as _;
 use cairn_node::runtime::console;
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -61,17 +64,19 @@ struct NodeProcess {
     lines: Lines<BufReader<ChildStdout>>,
 }
 
-pub async fn run(args: DevArgs, processes: u16) -> anyhow::Result<()> {
+pub async fn run(args: DevArgs, config: NodeConfig, processes: u16) -> anyhow::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    args.console.validate()?;
-    let flags = (!args.no_signature_v2, args.log_retention);
-    let layout = Layout::prepare(&args.dir, processes, args.listen, &args.console, flags)?;
+    config.console.validate()?;
+    anyhow::ensure!(config.tls.is_none(), "--processes does not support TLS");
+    // The nodes apply the setup. An invalid one is reported once, before their directories are created.
+    cairn_node::runtime::startup_setup::load(&config)?;
+    let layout = Layout::prepare(&args.dir, processes, args.listen, &config)?;
     let mut exits = tokio::select! {
         biased;
         _ = interrupt.recv() => return Ok(()),
         _ = terminate.recv() => return Ok(()),
-        started = start(&args, &layout) => started?,
+        started = start(&args.dir, &config, &layout) => started?,
     };
     loop {
         tokio::select! {
@@ -92,12 +97,11 @@ pub async fn run(args: DevArgs, processes: u16) -> anyhow::Result<()> {
 /// Yields each child when it exits.
 type Exits = FuturesUnordered<BoxFuture<'static, (u16, io::Result<ExitStatus>)>>;
 
-async fn start(args: &DevArgs, layout: &Layout) -> anyhow::Result<Exits> {
-    let DevArgs { dir, access_log, .. } = args;
+async fn start(dir: &Path, config: &NodeConfig, layout: &Layout) -> anyhow::Result<Exits> {
     write_nodes(dir, &[]).with_context(|| nodes_path(dir).display().to_string())?;
     let mut running = Vec::new();
     for spec in layout.nodes() {
-        running.push(spawn(spec, layout, access_log)?);
+        running.push(spawn(spec, layout, config)?);
     }
     // Wait for all nodes concurrently: none is ready before there is a quorum.
     let serving = running.iter_mut().map(wait_until_ready);
@@ -106,7 +110,7 @@ async fn start(args: &DevArgs, layout: &Layout) -> anyhow::Result<Exits> {
         .await
         .context("timed out waiting for the nodes to start; see their messages above")??;
     let status = wait_for_voters(dir).await?;
-    let console = console_lines(layout, &args.console).await;
+    let console = console_lines(layout, &config.console).await;
     output::println(banner(dir, layout, &read_nodes(dir)?, &status, console));
     let exits = Exits::new();
     for node in running {
@@ -115,16 +119,24 @@ async fn start(args: &DevArgs, layout: &Layout) -> anyhow::Result<Exits> {
     Ok(exits)
 }
 
-fn spawn(spec: &NodeSpec, layout: &Layout, access_log: &AccessLogConfig) -> anyhow::Result<NodeProcess> {
+fn spawn(spec: &NodeSpec, layout: &Layout, config: &NodeConfig) -> anyhow::Result<NodeProcess> {
     let program = std::env::current_exe().context("cannot determine the path of this program")?;
     let mut command = Command::new(program);
-    command.arg("node").arg("--config").arg(&spec.config).arg("--exit-on-stdin-close");
-    command.envs(access_log.path.iter().map(|path| ("CAIRN_ACCESS_LOG", path)));
-    command.envs(access_log.bucket_logging_seconds.map(|it| ("CAIRN_BUCKET_LOGGING_SECONDS", it.to_string())));
-    // These would override the settings in the file, which differ between the nodes.
-    command.env_remove("CAIRN_CONSOLE").env_remove("CAIRN_CONSOLE_URL");
+    command.arg("server").arg("--config").arg(&spec.config).arg("--exit-on-stdin-close");
+    // Variables would override the file, which differs between the nodes. It has every setting but the secrets.
+    for setting in settings::all() {
+        let is_secret = matches!(setting.kind, Kind::Secret | Kind::SecretFile);
+        if !is_secret || setting.key.starts_with("root_") || !DevSettings::includes(setting.key) {
+            command.env_remove(setting.variable());
+        }
+    }
+    if let Some(headers) = &config.otlp.headers {
+        command.env_remove("CAIRN_OTLP_HEADERS_FILE").env("CAIRN_OTLP_HEADERS", headers.expose());
+    }
     if layout.bootstraps(spec) {
         command.arg("--form");
+    }
+    if config.root_key()?.is_some() || layout.bootstraps(spec) {
         command.env("CAIRN_ROOT_ACCESS_KEY", &layout.credentials().access_key);
         command.env("CAIRN_ROOT_SECRET_KEY", &layout.credentials().secret_key);
     }

@@ -112,13 +112,13 @@ fn stolen_drive_of_a_node_contains_no_secret_and_cannot_join() {
     testbed.run_ok("one", "cp -r /srv/disk-1 ../thief/srv");
     testbed.signal("one", Signal::CONT);
     let small = fs::read_dir(&stolen).unwrap().filter_map(|entry| fs::read(entry.unwrap().path()).ok());
-    let join = "cairn join /srv/fresh --listen 10.0.0.9:7000 --dir joined --seeds 10.0.0.1:7000 --cluster";
+    let join = "cairn join /srv/fresh --peer-listen 10.0.0.9:7000 --dir joined --peers 10.0.0.1:7000 --cluster";
     for secret in small.flat_map(|text| secrets_in(&text)) {
         let text = format!(r#"{{"format": 1, "cluster": "{cluster}", "secret": "{secret}"}}"#);
         testbed.run_ok("thief", &format!("umask 077; echo '{text}' > guess.json"));
         testbed.assert_fails("thief", &format!("{join} guess.json"), &["another secret"]);
     }
-    testbed.run_ok("thief", "cairn init --recover /srv/disk-1 --listen 10.0.0.9:7000");
+    testbed.run_ok("thief", "cairn init --recover /srv/disk-1 --peer-listen 10.0.0.9:7000");
     testbed.assert_fails("thief", &format!("{join} /etc/cairn/cluster.json"), &["another secret"]);
 
     // A rotation does not write the new secret to a drive either.
@@ -226,11 +226,11 @@ async fn cluster_survives_the_loss_of_one_and_of_all_key_files() {
         testbed.kill(machine);
         fs::remove_dir_all(testbed.path(machine, "/etc")).unwrap();
     }
-    testbed.run_ok("one", "CAIRN_ROOT_ACCESS_KEY=new CAIRN_ROOT_SECRET_KEY=new-secret cairn init --recover /srv/disk-1 --listen 10.0.0.1:7000");
+    testbed.run_ok("one", "CAIRN_ROOT_ACCESS_KEY=new CAIRN_ROOT_SECRET_KEY=new-secret cairn init --recover /srv/disk-1 --peer-listen 10.0.0.1:7000");
     testbed.start_without_waiting("one");
     let token = testbed.run_ok("one", "cairn node token").trim().to_owned();
     for (machine, number) in [("two", 2), ("three", 3)] {
-        let join = format!("cairn join /srv/disk-1 --listen 10.0.0.{number}:7000 --token {token}");
+        let join = format!("cairn join /srv/disk-1 --peer-listen 10.0.0.{number}:7000 --token {token}");
         testbed.run_until_ok(machine, &join);
         testbed.start(machine);
     }
@@ -265,7 +265,7 @@ fn key_files_inside_a_drive_are_refused() {
     let words = ["inside the drive", "/srv/disk-1"];
     testbed.run_ok("one", "mkdir /srv/disk-1; ln -s /srv/disk-1 /srv/link");
     for dir in ["/srv/disk-1", "/srv/disk-1/keys/cairn", "/srv/link/keys", "/srv/absent/../disk-1/keys"] {
-        testbed.assert_fails("one", &format!("cairn init /srv/disk-1 --listen 10.0.0.1:7000 --dir {dir}"), &words);
+        testbed.assert_fails("one", &format!("cairn init /srv/disk-1 --peer-listen 10.0.0.1:7000 --dir {dir}"), &words);
         testbed.assert_fails(
             "one",
             &format!("timeout 60 cairn server --form /srv/disk-1 --listen 127.0.0.1:0 --state {dir}"),
@@ -274,15 +274,15 @@ fn key_files_inside_a_drive_are_refused() {
     }
     assert_eq!(testbed.run_ok("one", "ls -A /srv/disk-1"), "", "a refused command writes nothing");
 
-    testbed.run_ok("one", "cairn init /srv/disk-1 --listen 10.0.0.1:7000");
+    testbed.run_ok("one", "cairn init /srv/disk-1 --peer-listen 10.0.0.1:7000");
     testbed.assert_fails(
         "one",
-        "cairn join /srv/disk-2 --listen 10.0.0.1:7001 --dir /srv/disk-1/keys --token $(cairn node token)",
+        "cairn join /srv/disk-2 --peer-listen 10.0.0.1:7001 --dir /srv/disk-1/keys --token $(cairn node token)",
         &words,
     );
     testbed.assert_fails("one", "timeout 60 cairn dev --listen 127.0.0.1:0 --dir /srv/disk-1/dev", &words);
     testbed.run_ok("one", "mv /etc/cairn/cluster.json /srv/disk-1/; ln -s /srv/disk-1/cluster.json /etc/cairn/");
-    testbed.assert_fails("one", "timeout 60 cairn node --config /etc/cairn/node.toml", &words);
+    testbed.assert_fails("one", "timeout 60 cairn server --config /etc/cairn/node.toml", &words);
 }
 
 #[test]
@@ -297,7 +297,7 @@ fn drive_of_the_previous_format_is_refused_untouched() {
         "dev --dir /srv/dev",
         "dev --dir /srv/many --processes 2",
         "server /srv/dev/drive-1 --state /var/lib/cairn",
-        "init --recover /srv/dev/drive-1 --listen 10.0.0.1:7000",
+        "init --recover /srv/dev/drive-1 --peer-listen 10.0.0.1:7000",
     ] {
         testbed.assert_fails("one", &format!("cairn {command}"), &["drive-1", "drive format 2", "no longer"]);
     }

@@ -58,17 +58,17 @@ fn invalid_init_and_join_fail_without_side_effects() {
     let home = tempfile::tempdir().unwrap();
     let mut testbed = Testbed::new(CAIRN, home.path());
     let testbed = &mut testbed;
-    let created = testbed.run_ok("one", "cairn init /srv/disk-1 /srv/disk-2 --listen 10.0.0.1:7000 --json");
+    let created = testbed.run_ok("one", "cairn init /srv/disk-1 /srv/disk-2 --peer-listen 10.0.0.1:7000 --json");
     let created: serde_json::Value = serde_json::from_str(&created).unwrap();
     assert_eq!(
         (&created["config"], created["files"].as_array().map(Vec::len)),
         (&"/etc/cairn/node.toml".into(), Some(3))
     );
-    testbed.assert_fails("one", "cairn init /srv/disk-3 --listen 10.0.0.1:7000", &["node.toml", "already exists"]);
+    testbed.assert_fails("one", "cairn init /srv/disk-3 --peer-listen 10.0.0.1:7000", &["node.toml", "already exists"]);
     let token = testbed.run_ok("one", "cairn node token").trim().to_owned();
     let reported: serde_json::Value = serde_json::from_str(&testbed.run_ok("one", "cairn node token --json")).unwrap();
     assert_eq!(reported["token"], token);
-    let join = |drives: &str| format!("cairn join {drives} --listen 10.0.0.2:7000 --token {token}");
+    let join = |drives: &str| format!("cairn join {drives} --peer-listen 10.0.0.2:7000 --token {token}");
     testbed.assert_fails("two", &join("/srv/disk-1"), &["10.0.0.1:7000", "refused"]);
     testbed.start("one");
 
@@ -76,14 +76,14 @@ fn invalid_init_and_join_fail_without_side_effects() {
     testbed.assert_fails("two", &join("/srv/disk-1").replace(&token, &token[..token.len() - 9]), &["incomplete"]);
     testbed.assert_fails("two", &join("/srv/disk-1").replace(&token, "hunter2"), &["not a join token"]);
     // The secret and the drives of another cluster.
-    testbed.run_ok("six", "cairn init /srv/disk-1 --listen 10.0.0.6:7000");
-    let foreign_flags = "--cluster /etc/cairn/cluster.json --seeds 10.0.0.1:7000";
+    testbed.run_ok("six", "cairn init /srv/disk-1 --peer-listen 10.0.0.6:7000");
+    let foreign_flags = "--cluster /etc/cairn/cluster.json --peers 10.0.0.1:7000";
     let copy = testbed.path("two", "/etc/cairn/cluster.json");
     std::fs::create_dir_all(copy.parent().unwrap()).unwrap();
     std::fs::copy(testbed.path("six", "/etc/cairn/cluster.json"), &copy).unwrap();
     testbed.assert_fails(
         "two",
-        &format!("cairn join /srv/disk-1 --listen 10.0.0.2:7000 {foreign_flags}"),
+        &format!("cairn join /srv/disk-1 --peer-listen 10.0.0.2:7000 {foreign_flags}"),
         &["another secret"],
     );
     std::fs::remove_file(copy).unwrap();
@@ -91,7 +91,7 @@ fn invalid_init_and_join_fail_without_side_effects() {
     testbed.assert_fails("two", &join("/srv/disk-1 /srv/foreign"), &["/srv/foreign", "belongs to"]);
     testbed.assert_fails(
         "two",
-        "cairn init /srv/foreign --listen 10.0.0.2:7000",
+        "cairn init /srv/foreign --peer-listen 10.0.0.2:7000",
         &["/srv/foreign", "an existing cluster"],
     );
     // One directory under two names, and a directory with foreign files.
@@ -123,7 +123,7 @@ fn invalid_init_and_join_fail_without_side_effects() {
 async fn admin_api_rejects_other_accounts_and_unsigned_requests() {
     let home = tempfile::tempdir().unwrap();
     let mut testbed = Testbed::new(CAIRN, home.path());
-    testbed.run_ok("one", "cairn init /srv/disk-1 --listen 10.0.0.1:7000");
+    testbed.run_ok("one", "cairn init /srv/disk-1 --peer-listen 10.0.0.1:7000");
     testbed.start("one");
     let root = Credentials::read(&testbed.path("one", "/etc/cairn")).unwrap().unwrap();
     let endpoint = testbed.address("http://10.0.0.1:9000");

@@ -61,7 +61,7 @@ fn send_sigterm(server: &Server) {
 async fn shutdown_behind_load_balancer_fails_no_request() {
     let home = tempfile::tempdir().unwrap();
     let file = home.path().join("server.toml");
-    std::fs::write(&file, format!("shutdown_delay_seconds = {BALANCER_SECONDS}\n")).unwrap();
+    std::fs::write(&file, format!("timeouts.shutdown_delay_seconds = {BALANCER_SECONDS}\n")).unwrap();
     let drives = ["one", "two", "three"].map(|name| home.path().join(name));
     let launch = Launch::server(CAIRN, &home.path().join("state"), &drives);
     let server = launch.args(&["--form", "--config", file.to_str().unwrap()]).start();

@@ -7,6 +7,7 @@ mod data_loss;
 mod dead_disk;
 mod diagnostics;
 mod draining;
+mod formation;
 mod full;
 mod key_files;
 mod kill;

@@ -88,7 +88,7 @@ async fn node_tls_is_enabled_by_rolling_restart() {
     }
 
     // The cluster secret alone is not enough to join.
-    let join = format!("cairn join /srv/disk-1 --listen 10.0.0.4:7000 --token {token}");
+    let join = format!("cairn join /srv/disk-1 --peer-listen 10.0.0.4:7000 --token {token}");
     let (cli_output, code) = testbed.run("four", &join);
     assert!(code == 1 && cli_output.contains("requires TLS") && cli_output.trim().lines().count() == 1, "{cli_output}");
     testbed.run_ok("four", &format!("{join} {CERT_FLAGS}"));
@@ -102,8 +102,8 @@ fn try_join(testbed: &mut Testbed, machine: &str, at: usize) -> (String, bool) {
     let cluster = ClusterFile::read(&testbed.path("one", "/etc/cairn/cluster.json")).unwrap();
     let seeds = vec![testbed.address(&format!("10.0.0.{at}:7000")).parse().unwrap()];
     let token = JoinToken { cluster, seeds }.encode();
-    let (cli_output, code) =
-        testbed.run(machine, &format!("cairn join /srv/disk-1 --listen 10.0.0.9:7000 --token {} {CERT_FLAGS}", *token));
+    let (cli_output, code) = testbed
+        .run(machine, &format!("cairn join /srv/disk-1 --peer-listen 10.0.0.9:7000 --token {} {CERT_FLAGS}", *token));
     (cli_output, code == 0)
 }
 

@@ -197,9 +197,11 @@ fn invalid_drives_fail_startup_with_one_line() {
     let at = |name: &str| home.path().join(name);
     let drives = disks(home.path(), 1..=4);
     let server = |drives: &[PathBuf]| Launch::server(CAIRN, &at("state"), drives);
-    assert_start_fails(&server(&drives), &["disk-1", "--form"]);
-    assert!(!drives[0].exists(), "a failed start must not create directories");
-    server(&drives).args(&["--form"]).start().stop();
+    server(&drives).start().stop();
+    // Once the server has had drives, empty directories may be unmounted disks.
+    let unmounted = disks(&at("unmounted"), 1..=4);
+    assert_start_fails(&server(&unmounted), &["disk-1", "--form"]);
+    assert!(!unmounted[0].exists(), "a failed start must not create directories");
     assert_start_fails(&server(&drives).args(&["--form"]), &["without --form"]);
 
     let other = disks(&at("other"), 1..=3);
@@ -339,7 +341,7 @@ impl Node {
     fn start(config: &Path) -> Self {
         let mut command = Command::new(CAIRN);
         // The default port of the console could be one of the free ports that the other node is about to use.
-        command.args(["node", "--console", "off", "--config"]).arg(config).stdout(std::process::Stdio::null());
+        command.args(["server", "--console", "off", "--config"]).arg(config).stdout(std::process::Stdio::null());
         Self(command.spawn().expect("the program starts"))
     }
 }
@@ -383,14 +385,16 @@ async fn standalone_server_converts_to_a_cluster_node() {
     let address = |port: u16| format!("{OWN_HOST}:{port}");
     let init = || {
         let mut command = Command::new(CAIRN);
-        command.args(["init", "--listen", &address(ports[0]), "--s3", &address(ports[1]), "--out"]).arg(at("etc"));
+        command
+            .args(["init", "--peer-listen", &address(ports[0]), "--listen", &address(ports[1]), "--out"])
+            .arg(at("etc"));
         command.arg("--state").arg(at("state")).arg("--from-server").args(&drives).output().unwrap()
     };
     assert!(!init().status.success(), "conversion must fail while the server runs");
     server.stop();
     let created = init();
     assert!(created.status.success(), "{created:?}");
-    assert_start_fails(&Launch::server(CAIRN, &at("state"), &drives), &["cairn node"]);
+    assert_start_fails(&Launch::server(CAIRN, &at("state"), &drives), &["cluster node", "--peers"]);
 
     let first = Node::start(&at("etc/node.toml"));
     let s3 = S3::new(&format!("http://{}", address(ports[1])), key.clone());
@@ -401,7 +405,7 @@ async fn standalone_server_converts_to_a_cluster_node() {
 
     // Another machine joins it.
     let text = format!(
-        "cluster = 'cluster.json'\ndrives = ['{}']\nlisten = '{}'\nseeds = ['{}']\ns3 = '{}'\n",
+        "state = '.'\ndrives = ['{}']\npeer_listen = '{}'\npeers = ['{}']\nlisten = '{}'\n",
         at("other-disk").display(),
         address(ports[2]),
         address(ports[0]),

@@ -53,7 +53,7 @@ fn other_release(cluster: ClusterFile, version: u16, listener: TcpListener) -> J
 fn wire_version_mismatch_is_reported_on_both_sides() {
     let home = tempfile::tempdir().unwrap();
     let mut testbed = Testbed::new(CAIRN, home.path());
-    testbed.run_ok("one", "cairn init /srv/disk-1 --listen 10.0.0.1:7000");
+    testbed.run_ok("one", "cairn init /srv/disk-1 --peer-listen 10.0.0.1:7000");
     testbed.start("one");
     let cluster = ClusterFile::read(&testbed.path("one", "/etc/cairn/cluster.json")).unwrap();
     for version in [WIRE_VERSION - 1, WIRE_VERSION + 1] {
@@ -72,7 +72,7 @@ fn wire_version_mismatch_is_reported_on_both_sides() {
         let listener = TcpListener::bind(testbed.address("10.0.0.9:0")).unwrap();
         let token = JoinToken { cluster: cluster.clone(), seeds: vec![listener.local_addr().unwrap()] };
         let other = other_release(cluster.clone(), version, listener);
-        let join = format!("cairn join /srv/disk-1 --listen 10.0.0.2:7000 --token {}", *token.encode());
+        let join = format!("cairn join /srv/disk-1 --peer-listen 10.0.0.2:7000 --token {}", *token.encode());
         let (cli_output, code) = testbed.run("two", &join);
         other.join().unwrap();
         assert!(code == 1 && cli_output.trim_end().lines().count() == 1, "{cli_output}");

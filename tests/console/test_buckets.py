@@ -1,5 +1,6 @@
 """The list of buckets, and every setting of a bucket."""
 import json
+import pathlib
 
 from botocore.exceptions import ClientError
 from playwright.sync_api import expect
@@ -372,6 +373,15 @@ def test_paging_and_search(server, tab):
     expect(tab.row("many-")).to_have_count(1)
     expect(tab.row("many-50")).to_contain_text("3 B")
     expect(tab.link("Next page")).to_have_count(0)
+
+
+def test_export(server, tab):
+    server.s3.create_bucket(Bucket="exported")
+    server.s3.put_bucket_versioning(Bucket="exported", VersioningConfiguration={"Status": "Enabled"})
+    tab.open("buckets")
+    with tab.expect_download() as started:
+        tab.link("Export setup").click()
+    assert "[buckets.exported]\nversioning = true\n" in pathlib.Path(started.value.path()).read_text()
 
 
 if __name__ == "__main__":

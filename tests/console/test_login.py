@@ -318,4 +318,4 @@ if not BEHIND_PROXY:
             assert cookie.startswith("__Host-") and {"Secure", "Path=/"} <= set(cookie.split("; ")), cookie
 
 
-run_tests(globals(), "--trusted-proxy", "127.0.0.1", "--metrics", "127.0.0.1:0")
+run_tests(globals(), "--trusted-proxies", "127.0.0.1", "--metrics", "127.0.0.1:0")

@@ -1,4 +1,4 @@
-"""Writes docs/s3-tests.md from a run's results and the recorded reasons for failures.
+"""Writes docs/reference/s3-tests.md from a run's results and the recorded reasons for failures.
 
     python3 tests/s3/ceph_s3_tests.py PATH/TO/s3-tests --without-left-out
     cp target/ceph-s3-tests/table.tsv tests/s3/ceph_s3_tests.tsv
@@ -13,7 +13,7 @@ import sys
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-PAGE = HERE.parents[1] / "docs/s3-tests.md"
+PAGE = HERE.parents[1] / "docs/reference/s3-tests.md"
 WIDTH = 124
 
 HEAD = """# ceph/s3-tests

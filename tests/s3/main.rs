@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod admin_api;
+mod apply;
 mod aws_cli;
 mod bench;
 mod boto3;
@@ -10,8 +11,10 @@ mod encryption;
 mod identity;
 mod memory;
 mod metrics;
+mod minio;
 mod model;
 mod other_clients;
+mod otlp;
 mod rust_sdk;
 mod sdk;
 mod tls;

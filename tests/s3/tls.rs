@@ -15,7 +15,7 @@ use crate::CAIRN;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Creates a CA and a server certificate signed by it.
-fn certify(home: &Path, authority: &str) {
+pub fn certify(home: &Path, authority: &str) {
     let mut params = CertificateParams::new(Vec::<String>::new()).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let key = KeyPair::generate().unwrap();
@@ -57,6 +57,11 @@ fn certificate_is_verified_and_reloaded() {
         ("there are no buckets", 0),
         "the state directory identifies the server's certificate"
     );
+    // As in a container whose server has not recorded its address yet.
+    let mut health = Command::new(CAIRN);
+    health.args(["health", "--wait", "60s"]).env_clear().env("CAIRN_STATE", at("empty"));
+    assert_eq!(crate::run(health.env("CAIRN_LISTEN", &server.endpoint()["https://".len()..])), "ready\n");
+    assert_eq!(server.cli(&["health", "--live", "--wait", "60s"]), ("live\n".to_owned(), 0));
     assert!(list_buckets(&server, server.endpoint(), Some(&at("first.pem"))).1);
     let (printed, succeeded) = list_buckets(&server, server.endpoint(), None);
     assert!(!succeeded && printed.contains("certificate"), "the system does not trust this CA: {printed}");

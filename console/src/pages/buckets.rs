@@ -4,6 +4,7 @@ mod cors;
 mod creation;
 mod deletion;
 mod encryption;
+mod export;
 mod items;
 mod json;
 mod lifecycle;
@@ -27,6 +28,7 @@ use crate::url::url;
 
 pub static ROUTES: &[Route] = routes![
     GET "buckets" => list::page,
+    GET "export" => export::download,
     GET "bucket-create" => creation::dialog,
     POST "bucket-create" => creation::create,
     GET "bucket-delete" => deletion::dialog,

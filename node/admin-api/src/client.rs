@@ -1,6 +1,7 @@
 //! The typed client: encodes and signs a request, sends it to one of several nodes, and decodes the response.
 
 mod failover;
+mod health;
 mod login;
 pub mod signature;
 
@@ -18,6 +19,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 pub use self::failover::Failover;
+pub use self::health::check_health;
 pub use self::login::{TemporaryCredentials, login};
 use crate::api::quorum::NoQuorumReport;
 use crate::endpoints::{Endpoint, Input, PREFIX, Route};
@@ -25,6 +27,8 @@ use crate::{ApiError, ErrorCode};
 
 /// The largest response that is read.
 const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+const S3_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The characters that SigV4 percent-encodes in a path.
 pub const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
@@ -95,7 +99,18 @@ impl ClientError {
         }
     }
 
-    fn from_response(endpoint: &str, status: StatusCode, body: &[u8]) -> Self {
+    /// The HTTP status, if there was a response.
+    pub fn status(&self) -> Option<u16> {
+        match self {
+            Self::Api(error) => Some(error.code.status().as_u16()),
+            Self::NoQuorum(_) => Some(ErrorCode::NoQuorum.status().as_u16()),
+            Self::Http { status, .. } => Some(*status),
+            _ => None,
+        }
+    }
+
+    /// Reads an error response of the admin API or of S3.
+    pub fn from_response(endpoint: &str, status: StatusCode, body: &[u8]) -> Self {
         match serde_json::from_slice::<ApiError>(body) {
             Ok(error) if error.code == ErrorCode::NoQuorum => {
                 serde_json::from_slice(body).map_or(Self::Api(error), Self::NoQuorum)
@@ -163,7 +178,8 @@ impl Client {
         Ok(serde_json::from_slice(&Box::pin(self.send(target, &request)).await?)?)
     }
 
-    async fn send_any(&self, request: &HttpRequest) -> Result<(&Target, Bytes), ClientError> {
+    /// Like [`Self::call_any`], for an encoded request to the admin API or to S3.
+    pub async fn send_any(&self, request: &HttpRequest) -> Result<(&Target, Bytes), ClientError> {
         let (mut failover, mut last) = (Failover::new(&self.targets), None);
         loop {
             let target = match failover.next().await {
@@ -203,7 +219,7 @@ pub struct HttpRequest {
     pub path: String,
     /// The percent-encoded query string.
     pub query: String,
-    /// The JSON body, or nothing.
+    /// The body, or nothing.
     pub body: Bytes,
     timeout: Duration,
 }
@@ -227,6 +243,11 @@ impl HttpRequest {
             Input::Body => request.body = fields.to_string().into(),
         }
         request
+    }
+
+    /// A request to S3 with an XML or JSON document as its body.
+    pub fn s3(method: Method, path: String, query: String, body: Bytes) -> Self {
+        Self { method, path, query, body, timeout: S3_TIMEOUT }
     }
 
     /// Sends the request, signed if a time is given.
@@ -255,7 +276,7 @@ impl HttpRequest {
                 request = request.header(name, value);
             }
         }
-        if !body.is_empty() {
+        if !body.is_empty() && path.starts_with(PREFIX) {
             request = request.header(header::CONTENT_TYPE, "application/json");
         }
         let request = request.body(body.clone()).map_err(|_| invalid())?;

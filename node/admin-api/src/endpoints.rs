@@ -222,6 +222,8 @@ endpoints! {
     ADD_ROOT_KEY: POST "keys/root", identity::AddRootKeyRequest => CREATED identity::RootKey, LONG, IDENTITY;
     /// Enables, disables or removes an access key, and returns it as it was before.
     CHANGE_ACCESS_KEY: POST "keys/change", identity::ChangeKeyRequest => OK identity::Key, LONG, IDENTITY;
+    /// Tells whether an access key has a given secret key, without changing anything.
+    COMPARE_ACCESS_KEY: POST "keys/compare", identity::ImportedKey => OK identity::KeyComparison, SHORT, IDENTITY;
     /// Returns a page of accounts.
     LIST_ACCOUNTS: GET "accounts", identity::ListAccountsRequest => OK identity::IdentityPage, SHORT, "cairn:ListAccounts";
     /// Creates an account with a root key.

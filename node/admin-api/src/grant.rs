@@ -26,6 +26,12 @@ const CHANGE_OBJECTS: &[&str] = &[
     "s3:DeleteObjectVersionTagging",
 ];
 
+/// The characters that a policy matches literally only in the form `${*}`.
+pub const SPECIAL: [char; 3] = ['*', '?', '$'];
+
+/// The `Sid` of a [`public_read_statement`].
+pub const PUBLIC_READ_SID: &str = "ConsolePublicRead";
+
 /// Why a text does not name the objects of a grant.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidScope {
@@ -79,8 +85,7 @@ impl Scope {
             BucketAccess::None => (&[], &[]),
         };
         let bucket = format!("arn:aws:s3:::{}", self.bucket);
-        let literal = |c: char| if "*?$".contains(c) { format!("${{{c}}}") } else { c.to_string() };
-        let keys = self.prefix.chars().map(literal).collect::<String>() + "*";
+        let keys = pattern(&self.prefix);
         let allow = |sid: &str, actions: &[&str], resource: &str| json!({"Sid": sid, "Effect": "Allow", "Action": actions, "Resource": resource});
         let mut statements = vec![
             allow("Objects", &objects.concat(), &format!("{bucket}/{keys}")),
@@ -95,6 +100,46 @@ impl Scope {
         }
         document(&statements)
     }
+
+    /// The grant that generates this inline policy, if there is one.
+    pub fn of_policy(name: &str, policy: &Value) -> Option<(Self, BucketAccess)> {
+        let (bucket, prefix) = parse_resource(&policy["Statement"][0]["Resource"])?;
+        let scope = Self::parse(&format!("{bucket}/{prefix}")).ok().filter(|scope| scope.policy_name() == name)?;
+        let generates = |access: &_| scope.policy(*access).parse::<Value>().is_ok_and(|it| it == *policy);
+        let access =
+            [BucketAccess::ReadOnly, BucketAccess::ReadWrite, BucketAccess::WriteOnly].into_iter().find(generates)?;
+        Some((scope, access))
+    }
+}
+
+impl core::fmt::Display for Scope {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        write!(f, "{}{}{}", self.bucket, if self.prefix.is_empty() { "" } else { "/" }, self.prefix)
+    }
+}
+
+/// The pattern that matches the keys with a prefix.
+fn pattern(prefix: &str) -> String {
+    let literal = |c: char| if SPECIAL.contains(&c) { format!("${{{c}}}") } else { c.to_string() };
+    prefix.chars().map(literal).collect::<String>() + "*"
+}
+
+/// The bucket and the prefix of a resource that ends with a [`pattern`].
+fn parse_resource(resource: &Value) -> Option<(&str, String)> {
+    let (bucket, keys) = resource.as_str()?.strip_prefix("arn:aws:s3:::")?.strip_suffix('*')?.split_once('/')?;
+    Some((bucket, SPECIAL.iter().fold(keys.to_owned(), |text, c| text.replace(&format!("${{{c}}}"), &c.to_string()))))
+}
+
+/// The statement of a bucket policy that lets anyone read the objects with a prefix.
+pub fn public_read_statement(bucket: &str, prefix: &str) -> Value {
+    let resource = format!("arn:aws:s3:::{bucket}/{}", pattern(prefix));
+    json!({"Sid": PUBLIC_READ_SID, "Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": resource})
+}
+
+/// The prefix of a statement that [`public_read_statement`] has made. `None` if it has since been edited.
+pub fn public_read_prefix(bucket: &str, statement: &Value) -> Option<String> {
+    let (_, prefix) = parse_resource(&statement["Resource"])?;
+    (*statement == public_read_statement(bucket, &prefix)).then_some(prefix)
 }
 
 /// The text of a policy with these statements.

@@ -26,9 +26,9 @@ const PAGE_MAX: usize = 1000;
 const CHANGES_MAX: usize = 100;
 
 /// The result of one attempt within `Directory::run`.
-type Attempt<T> = cairn_identity::Result<T>;
+pub(super) type Attempt<T> = cairn_identity::Result<T>;
 
-fn refuse<T>(message: impl Into<String>) -> Attempt<T> {
+pub(super) fn refuse<T>(message: impl Into<String>) -> Attempt<T> {
     Err(IdentityError::Invalid(message.into()))
 }
 
@@ -88,7 +88,7 @@ pub(super) async fn get(directory: Arc<Directory>, caller: Caller, request: Iden
 }
 
 /// Requires every action with which the IAM API would return the same information.
-fn describe(access: &mut Access<'_>, kind: Kind, name: &str) -> Attempt<Identity> {
+pub(super) fn describe(access: &mut Access<'_>, kind: Kind, name: &str) -> Attempt<Identity> {
     let actions = match kind {
         Kind::User => "GetUser ListUserPolicies GetUserPolicy ListAttachedUserPolicies ListGroupsForUser",
         Kind::Group => "GetGroup ListGroupPolicies GetGroupPolicy ListAttachedGroupPolicies",
@@ -206,6 +206,9 @@ fn apply_all(access: &mut Access<'_>, (kind, name): (Kind, &str), arn: String, c
             Change::AddKey { expires_in_seconds } if kind == Kind::User && changed.key.is_none() => {
                 changed.key = Some(keys::add(access, name, *expires_in_seconds)?);
             }
+            Change::ImportKey(key) if kind == Kind::User => {
+                access.import_key(name, &key.access_key, &key.secret_key, None)?
+            }
             Change::SetDocument(document) if matches!(kind, Kind::Role | Kind::Policy) => {
                 let text = documents::text(access, document)?;
                 if kind == Kind::Role { set_trust(access, name, text)? } else { add_version(access, name, &text)? }
@@ -248,7 +251,7 @@ fn set_trust(access: &mut Access<'_>, name: &str, document: String) -> Attempt<(
     access.save(&stored)
 }
 
-fn add_version(access: &mut Access<'_>, name: &str, document: &str) -> Attempt<()> {
+pub(super) fn add_version(access: &mut Access<'_>, name: &str, document: &str) -> Attempt<()> {
     let (_, policy) = access.open_policy(policy_ref(name), "iam:CreatePolicyVersion")?;
     let oldest = policy.versions.iter().find(|version| version.number != policy.default_version);
     if let Some(oldest) = oldest.filter(|_| policy.versions.len() >= POLICY_VERSIONS_MAX) {

@@ -110,6 +110,7 @@ pub(super) fn build(
     routes.add_with_caller(api::LIST_ACCESS_KEYS, &deps.directory, identity::keys::list);
     routes.add_with_caller(api::ADD_ROOT_KEY, &deps.directory, identity::keys::add_root);
     routes.add_with_caller(api::CHANGE_ACCESS_KEY, &deps.directory, identity::keys::change);
+    routes.add_with_caller(api::COMPARE_ACCESS_KEY, &deps.directory, identity::keys::compare);
     routes.add_with_caller(api::LIST_ACCOUNTS, &deps.directory, identity::list_accounts);
     routes.add_with_caller(api::CREATE_ACCOUNT, &deps.directory, identity::add_account);
     routes.add_with_caller(api::GET_ACCOUNT, &deps.directory, identity::get_account);

@@ -38,8 +38,8 @@ pub enum ClusterFileError {
     Malformed { path: PathBuf, reason: String },
     /// A node cannot start without it.
     #[error(
-        "{path} is missing. Restore it from a backup, or run `cairn secret renew --token TOKEN` with the output of `cairn node \
-         token` on another node. If no node has it any more, see `cairn init --recover`"
+        "{path} is missing. Set the cluster secret, restore the file from a backup, or run `cairn secret renew --token TOKEN` \
+         with the output of `cairn node token` on another node. If no node has it any more, see `cairn init --recover`"
     )]
     Missing { path: PathBuf },
     /// It does not belong to the drives.
@@ -54,6 +54,11 @@ pub enum ClusterFileError {
         /// The cluster of the drives.
         expected: ClusterId,
     },
+    #[error(
+        "the configured cluster secret is not the one in {path}, with which this cluster was created: correct the setting, or \
+         remove it"
+    )]
+    OtherSecret { path: PathBuf },
     #[error("{path} can be read by others and holds the cluster secret: run `chmod 600 {path}`")]
     ReadableByOthers { path: PathBuf },
 }
@@ -113,7 +118,11 @@ impl ClusterFile {
         if metadata.len() > BYTES_MAX {
             return Err(malformed("the file is too large"));
         }
-        if metadata.permissions().mode() & 0o077 != 0 {
+        // Kubernetes gives the pod's group access to every file of a volume, and marks its directories setgid.
+        let in_group_volume =
+            path.parent().and_then(|dir| dir.metadata().ok()).is_some_and(|dir| dir.mode() & 0o2000 != 0);
+        let forbidden = if in_group_volume { 0o007 } else { 0o077 };
+        if metadata.permissions().mode() & forbidden != 0 {
             return Err(ClusterFileError::ReadableByOthers { path: path.to_owned() });
         }
         let mut text = fs::read(path).map_err(failed)?;
@@ -247,6 +256,18 @@ mod tests {
         let text = fs::read_to_string(&path).unwrap();
         fs::write(&path, text.replace(&hex::encode(cluster.secret.expose()), &"7".repeat(64))).unwrap();
         assert!(ClusterFile::read(&path).unwrap_err().to_string().contains("fingerprint"));
+    }
+
+    #[test]
+    fn group_may_read_the_file_in_a_setgid_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("cluster.json");
+        ClusterFile::generate(&*SeededEntropy::new(3)).write(&path).unwrap();
+        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o2775)).unwrap();
+        for (mode, accepted) in [(0o660, true), (0o664, false)] {
+            fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
+            assert_eq!(ClusterFile::read(&path).is_ok(), accepted);
+        }
     }
 
     #[test]

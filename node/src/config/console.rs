@@ -1,28 +1,21 @@
-//! The settings of the web console, from flags or a configuration file.
+//! The settings of the web console.
 
 use std::net::SocketAddr;
 use std::str::FromStr;
 
 use cairn_console::PublicUrl;
-use clap::Args;
 use serde::{Deserialize, Serialize};
 
-use crate::config::listen_address;
+use crate::config::address;
 
 /// The distance from the S3 port to the console's default port.
 const PORT_OFFSET: u16 = 100;
 
-#[derive(Debug, Clone, Default, PartialEq, Eq, Args, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ConsoleSettings {
-    /// Address of the web console [default: the S3 address, with 100 added to its port]
-    #[arg(id = "console", long = "console", value_name = "HOST:PORT|off", env = "CAIRN_CONSOLE")]
     pub listen: Option<ConsoleListen>,
-    /// URL at which browsers open the console, if they use a host name or a reverse proxy. It may have a path
-    #[arg(id = "console_url", long = "console-url", value_name = "URL", env = "CAIRN_CONSOLE_URL")]
     pub url: Option<PublicUrl>,
-    /// S3 endpoint in the console's share links and client settings [default: the console's host, with the S3 port]
-    #[arg(long, value_name = "URL", env = "CAIRN_S3_URL")]
     pub s3_url: Option<PublicUrl>,
 }
 
@@ -47,15 +40,6 @@ pub enum ConsoleSettingsError {
 }
 
 impl ConsoleSettings {
-    pub fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
-
-    /// Fills unset values from `other`.
-    pub fn or(self, other: Self) -> Self {
-        Self { listen: self.listen.or(other.listen), url: self.url.or(other.url), s3_url: self.s3_url.or(other.s3_url) }
-    }
-
     pub fn validate(&self) -> Result<(), ConsoleSettingsError> {
         match (&self.url, &self.s3_url) {
             (_, Some(s3)) if s3.has_path() => Err(ConsoleSettingsError::S3Path(s3.clone())),
@@ -87,7 +71,7 @@ impl FromStr for ConsoleListen {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text {
             "off" => Ok(Self::Off),
-            _ => listen_address::parse(text).map(Self::At).map_err(|_| ConsoleSettingsError::Listen),
+            _ => address::parse_listen(text).map(Self::At).map_err(|_| ConsoleSettingsError::Listen),
         }
     }
 }

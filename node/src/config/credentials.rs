@@ -10,6 +10,7 @@ use cairn_core::Entropy;
 use serde::{Deserialize, Serialize};
 
 use crate::config::key_files;
+use crate::config::secret::Secret;
 
 /// An access key and its secret key. `Debug` omits the secret key.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,11 +24,16 @@ cairn_core::opaque_debug!(Credentials, access_key);
 /// The root key cannot be loaded or saved.
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialsError {
-    /// Only one of the two environment variables is set.
-    #[error("set both CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY, or neither")]
+    #[error(
+        "set both CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY (or MINIO_ROOT_USER and MINIO_ROOT_PASSWORD), or neither"
+    )]
     Incomplete,
-    #[error("{name} must have {min_len} to 128 letters, digits or any of -_.+/=")]
-    Invalid { name: &'static str, min_len: usize },
+    #[error("CAIRN_ROOT_ACCESS_KEY (or MINIO_ROOT_USER) must have 3 to 128 letters, digits or any of -_.+=@")]
+    InvalidAccessKey,
+    #[error(
+        "CAIRN_ROOT_SECRET_KEY (or MINIO_ROOT_PASSWORD) must have 8 to 128 printable ASCII characters and no spaces"
+    )]
+    InvalidSecretKey,
     #[error("{path}: {source}")]
     File { path: PathBuf, source: io::Error },
     #[error("{path} is not a credentials file: {reason}")]
@@ -35,6 +41,18 @@ pub enum CredentialsError {
 }
 
 const ALPHABET: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
+
+/// The value of an environment variable, or the content of the file that is named by the variable with `_FILE` appended.
+fn variable(name: &str) -> Result<Option<String>, CredentialsError> {
+    let set = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    match (set(name), set(&format!("{name}_FILE")).map(PathBuf::from)) {
+        (None, Some(path)) => match Secret::read(&path) {
+            Ok(secret) => Ok(Some(secret.expose().to_owned())),
+            Err(source) => Err(CredentialsError::File { path, source }),
+        },
+        (value, _) => Ok(value),
+    }
+}
 
 impl Credentials {
     pub fn path_in(dir: &Path) -> PathBuf {
@@ -52,10 +70,17 @@ impl Credentials {
         Self { access_key: text(20), secret_key: text(40) }
     }
 
-    /// The root key from the environment, if it is set.
+    /// The root key from the environment, if it is set. A server uses `NodeConfig::root_key`.
     pub fn from_environment() -> Result<Option<Self>, CredentialsError> {
-        let set = |name| std::env::var(name).ok().filter(|value: &String| !value.is_empty());
-        match (set("CAIRN_ROOT_ACCESS_KEY"), set("CAIRN_ROOT_SECRET_KEY")) {
+        Self::from_pair(variable("CAIRN_ROOT_ACCESS_KEY")?, variable("CAIRN_ROOT_SECRET_KEY")?)
+    }
+
+    pub fn from_minio_environment() -> Result<Option<Self>, CredentialsError> {
+        Self::from_pair(variable("MINIO_ROOT_USER")?, variable("MINIO_ROOT_PASSWORD")?)
+    }
+
+    pub fn from_pair(access_key: Option<String>, secret_key: Option<String>) -> Result<Option<Self>, CredentialsError> {
+        match (access_key, secret_key) {
             (None, None) => Ok(None),
             (Some(access_key), Some(secret_key)) => Self { access_key, secret_key }.validated().map(Some),
             _ => Err(CredentialsError::Incomplete),
@@ -63,15 +88,14 @@ impl Credentials {
     }
 
     fn validated(self) -> Result<Self, CredentialsError> {
-        let is_valid = |text: &str, min_len: usize| {
-            (min_len..=128).contains(&text.len())
-                && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.+/=".contains(&b))
-        };
-        if !is_valid(&self.access_key, 3) || self.access_key.contains('/') {
-            return Err(CredentialsError::Invalid { name: "CAIRN_ROOT_ACCESS_KEY", min_len: 3 });
+        let (access, secret) = (self.access_key.as_bytes(), self.secret_key.as_bytes());
+        if !(3..=128).contains(&access.len())
+            || !access.iter().all(|b| b.is_ascii_alphanumeric() || b"-_.+=@".contains(b))
+        {
+            return Err(CredentialsError::InvalidAccessKey);
         }
-        if !is_valid(&self.secret_key, 8) {
-            return Err(CredentialsError::Invalid { name: "CAIRN_ROOT_SECRET_KEY", min_len: 8 });
+        if !(8..=128).contains(&secret.len()) || !secret.iter().all(u8::is_ascii_graphic) {
+            return Err(CredentialsError::InvalidSecretKey);
         }
         Ok(self)
     }

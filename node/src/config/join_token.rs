@@ -10,12 +10,13 @@
 //! `docs/formats/join-token.md`.
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 
 use cairn_core::ClusterId;
 use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;
 
-use crate::config::cluster_file::ClusterFile;
+use crate::config::cluster_file::{ClusterFile, ClusterFileError};
 use crate::config::cluster_secret::ClusterSecret;
 use crate::config::peer_secrets::PeerSecrets;
 
@@ -24,6 +25,9 @@ const PREFIX_V1: &str = "cairn-join-1-";
 const PREFIX_V2: &str = "cairn-join-2-";
 
 const PREFIX: &str = "cairn-join-";
+
+/// A recorded handshake allows an offline search for the secret, so a password is not enough.
+const PHRASE_CHARACTERS_MIN: usize = 32;
 
 const CHECKSUM_BYTES: usize = 4;
 
@@ -46,6 +50,45 @@ pub enum InvalidToken {
     Damaged,
     #[error("the token was created by a later release: upgrade this machine first")]
     Newer,
+    #[error("must have at least {PHRASE_CHARACTERS_MIN} characters: generate one with `openssl rand -hex 32`")]
+    ShortPhrase,
+}
+
+/// The value of the `cluster_secret` setting.
+#[derive(Debug)]
+pub enum SharedSecret {
+    /// Derived from any text.
+    Phrase(ClusterSecret),
+    /// From a join token, which also identifies the cluster and carries a rotated peer secret.
+    Token(ClusterFile),
+}
+
+impl SharedSecret {
+    pub fn parse(text: &str) -> Result<Self, InvalidToken> {
+        match text.trim() {
+            token if token.starts_with(PREFIX) => Ok(Self::Token(JoinToken::decode(token)?.cluster)),
+            short if short.len() < PHRASE_CHARACTERS_MIN => Err(InvalidToken::ShortPhrase),
+            phrase => {
+                let derived = blake3::derive_key("cairn 2026 cluster secret from a phrase v1", phrase.as_bytes());
+                Ok(Self::Phrase(ClusterSecret::from_bytes(derived)))
+            }
+        }
+    }
+
+    pub fn secret(&self) -> &ClusterSecret {
+        match self {
+            Self::Phrase(secret) | Self::Token(ClusterFile { secret, .. }) => secret,
+        }
+    }
+
+    /// Refuses a cluster file that was created with another secret.
+    pub fn require_match(&self, file: &ClusterFile, path: &Path) -> Result<(), ClusterFileError> {
+        if file.secret == *self.secret() {
+            Ok(())
+        } else {
+            Err(ClusterFileError::OtherSecret { path: path.to_owned() })
+        }
+    }
 }
 
 impl JoinToken {

@@ -13,6 +13,7 @@ use cairn_storage_node::{DriveDir, DriveIdentity, Formation};
 use crate::config::cluster_file::{ClusterFile, ClusterFileError};
 use crate::config::cluster_secret::ClusterSecret;
 use crate::config::credentials::Credentials;
+use crate::config::join_token::SharedSecret;
 use crate::config::state_dir::CLUSTER_FILE;
 
 /// A key file or its directory would be stolen together with a drive.
@@ -65,6 +66,24 @@ pub fn create_directory(dir: &Path, mode: u32) -> io::Result<()> {
     missing.into_iter().try_for_each(sync_parent)
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{path} is not writable by user {user}: {source}. Change its owner or permissions, or choose another directory (for the key files, with --state)",
+    path = path.display(),
+    user = rustix::process::geteuid().as_raw()
+)]
+pub struct NotWritable {
+    path: PathBuf,
+    source: io::Error,
+}
+
+/// Refuses a directory in which this process cannot create files. If it does not exist, it must be possible to create it.
+pub fn require_writable(dir: &Path) -> Result<(), NotWritable> {
+    let existing = resolve(dir).ancestors().find(|dir| dir.exists()).unwrap_or(dir).join("");
+    let checked = rustix::fs::access(&existing, rustix::fs::Access::WRITE_OK | rustix::fs::Access::EXEC_OK);
+    checked.map_err(|error| NotWritable { path: dir.to_owned(), source: error.into() })
+}
+
 /// Writes and syncs a temporary file with mode 0600. The caller gives it its final name and then calls [`sync_parent`].
 pub fn write_temporary(path: &Path, content: &[u8]) -> io::Result<()> {
     // A leftover file would keep its mode.
@@ -83,20 +102,24 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
     fs::File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-/// Loads the cluster file that belongs to these drives from a state directory, or creates it with a new secret.
+/// Loads the cluster file that belongs to these drives from a state directory, or creates it with the configured
+/// secret or a new one.
 ///
 /// No existing file is overwritten. If the drives are new, the file of an earlier cluster is renamed, because its drives may
 /// still exist.
 pub fn load_or_create_cluster_file(
     dir: &Path,
     drives: impl IntoIterator<Item = DriveIdentity>,
+    configured: Option<&SharedSecret>,
     entropy: &dyn Entropy,
 ) -> Result<ClusterFile, ClusterFileError> {
     let path = dir.join(CLUSTER_FILE);
     let drive = drives.into_iter().max_by_key(|drive| drive.state == Formation::Formed);
     let formed = drive.filter(|drive| drive.state == Formation::Formed);
     match (ClusterFile::read_if_present(&path)?, formed) {
-        (Some(file), _) if drive.is_some_and(|drive| drive.cluster == file.cluster) => return Ok(file),
+        (Some(file), _) if drive.is_some_and(|drive| drive.cluster == file.cluster) => {
+            return configured.iter().try_for_each(|secret| secret.require_match(&file, &path)).map(|()| file);
+        }
         (Some(file), Some(drive)) => {
             return Err(ClusterFileError::OtherCluster { path, found: file.cluster, expected: drive.cluster });
         }
@@ -105,15 +128,16 @@ pub fn load_or_create_cluster_file(
             fs::rename(&path, &archived).map_err(|source| ClusterFileError::File { path: path.clone(), source })?;
             tracing::info!(path = %archived.display(), "renamed the cluster file of an earlier cluster");
         }
-        (None, Some(_)) => tracing::warn!(
+        (None, Some(_)) if configured.is_none() => tracing::warn!(
             path = %path.display(),
             "the cluster file is missing: continuing with a new secret. Objects are not affected. \
              Existing access keys are refused until the old file is restored"
         ),
-        (None, None) => {}
+        (None, _) => {}
     }
     let cluster = drive.map_or_else(|| ClusterId(entropy.next_u128()), |drive| drive.cluster);
-    let file = ClusterFile::new(cluster, ClusterSecret::generate(entropy));
+    let secret = configured.map_or_else(|| ClusterSecret::generate(entropy), |configured| configured.secret().clone());
+    let file = ClusterFile::new(cluster, secret);
     file.write(&path)?;
     Ok(file)
 }
@@ -129,7 +153,8 @@ mod tests {
     #[test]
     fn new_cluster_keeps_the_file_of_an_earlier_one() {
         let dir = tempfile::tempdir().unwrap();
-        let [first, second] = [(); 2].map(|()| load_or_create_cluster_file(dir.path(), [], &SystemEntropy).unwrap());
+        let [first, second] =
+            [(); 2].map(|()| load_or_create_cluster_file(dir.path(), [], None, &SystemEntropy).unwrap());
         assert!(first.cluster != second.cluster && first.secret != second.secret);
         assert_eq!(ClusterFile::read(&dir.path().join(format!("cluster-{}.json", first.cluster))).unwrap(), first);
     }
@@ -138,7 +163,7 @@ mod tests {
     fn dangling_link_to_a_cluster_file_is_not_replaced() {
         let dir = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink("unmounted", dir.path().join(CLUSTER_FILE)).unwrap();
-        assert!(load_or_create_cluster_file(dir.path(), [], &SystemEntropy).is_err());
+        assert!(load_or_create_cluster_file(dir.path(), [], None, &SystemEntropy).is_err());
     }
 
     #[test]

@@ -1,9 +1,8 @@
-//! Retention limits for the operation log, from flags or a configuration file.
+//! Retention limits for the operation log.
 
 use std::time::Duration;
 
 use cairn_metadata::RetentionPolicy;
-use clap::Args;
 use serde::{Deserialize, Serialize};
 
 /// The retained log uses at most one twentieth of the smallest drive.
@@ -11,23 +10,14 @@ const DRIVE_SHARE_DIVISOR: u64 = 20;
 
 /// How much of the log is retained for `cairn log tail`, beyond what recovery needs. The excess is deleted at the next
 /// checkpoint.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Args, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LogRetention {
-    /// Days of the operation log to retain for `cairn log tail` [default: 7].
-    #[arg(long = "log-retention-days", value_name = "DAYS", value_parser = clap::value_parser!(u32).range(0..=36_500))]
     pub days: Option<u32>,
-    /// Size limit of the retained log, at most 5% of the smallest drive [default: 1024].
-    #[arg(long = "log-retention-mib", value_name = "MIB")]
     pub mib: Option<u32>,
 }
 
 impl LogRetention {
-    /// Fills unset limits from `other`.
-    pub fn or(self, other: Self) -> Self {
-        Self { days: self.days.or(other.days), mib: self.mib.or(other.mib) }
-    }
-
     /// The effective policy, given the size of the smallest drive.
     pub fn policy(self, drive_bytes: u64) -> RetentionPolicy {
         let default = RetentionPolicy::default();
@@ -48,8 +38,7 @@ mod tests {
         let terabyte = 1 << 40;
         let default = LogRetention::default().policy(terabyte);
         assert_eq!((default.age, default.bytes), (Duration::from_secs(7 * 86_400), 1 << 30));
-        let configured = LogRetention { days: Some(30), mib: None }.or(LogRetention { days: Some(1), mib: Some(64) });
-        assert_eq!(configured, LogRetention { days: Some(30), mib: Some(64) });
+        let configured = LogRetention { days: Some(30), mib: Some(64) };
         let policy = configured.policy(terabyte);
         assert_eq!((policy.age, policy.bytes), (Duration::from_secs(30 * 86_400), 64 << 20));
         assert_eq!(configured.policy(20 << 20).bytes, 1 << 20);

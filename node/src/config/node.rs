@@ -1,24 +1,38 @@
-//! `node.toml`: the configuration of a cluster node. Paths are relative to the file.
+//! The configuration of a standalone server or a cluster node. `settings` describes each field, and `sources` fills them.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::num::NonZeroU16;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
+use cairn_gateway::GatewayConfig;
 use serde::{Deserialize, Serialize};
 
 use crate::config::access_log::AccessLogConfig;
+use crate::config::address::{self, Address, deserialize_listen};
 use crate::config::console::ConsoleSettings;
-use crate::config::file::{self, FileError};
+use crate::config::credentials::{Credentials, CredentialsError};
+use crate::config::join_token::SharedSecret;
 use crate::config::key_files::{self, InsideDrive};
 use crate::config::log_retention::LogRetention;
 use crate::config::node_tls::NodeTlsConfig;
+use crate::config::otlp::OtlpConfig;
+use crate::config::secret::Secret;
+use crate::config::state_dir::CLUSTER_FILE;
 use crate::config::tls::TlsConfig;
-use crate::config::trusted_proxy::TrustedProxy;
+use crate::config::trusted_proxy::{self, TrustedProxy};
 use crate::config::vault::VaultConfig;
 
+pub const DEFAULT_STATE_DIR: &str = "/var/lib/cairn";
+
+const DEFAULT_S3_PORT: u16 = 9000;
+
+const DEFAULT_PEER_PORT: u16 = 7000;
+
 const DRIVES_MAX: usize = 64;
+
+const PEERS_MAX: usize = 256;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -36,19 +50,13 @@ impl Role {
     pub const ALL: [Self; 4] = [Self::Gateway, Self::Storage, Self::Metadata, Self::Repair];
 }
 
-/// Timeouts and delays, in seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Timeouts {
-    /// How long a node may be unreachable before its drives are declared lost.
     pub grace_seconds: u64,
-    /// How long a session outlives its process. The repair lease lasts as long.
     pub session_seconds: u64,
-    /// How long there must be too few drives before data with no redundancy left is re-encoded.
     pub reencode_degraded_seconds: u64,
-    /// The same delay for all other data, and for re-encoding data back to its profile after drives are added.
     pub reencode_all_seconds: u64,
-    /// How long S3 is still served after a shutdown signal, if a load balancer polls readiness.
     pub shutdown_delay_seconds: u64,
 }
 
@@ -64,181 +72,270 @@ impl Default for Timeouts {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct NodeConfig {
-    pub cluster: PathBuf,
-    /// One directory on each drive.
-    pub drives: Vec<PathBuf>,
-    /// The address on which other nodes reach this one.
-    pub listen: SocketAddr,
-    /// Peer addresses of some other nodes.
-    #[serde(default)]
-    pub seeds: Vec<SocketAddr>,
-    /// The S3 address. Required for the `gateway` role.
-    pub s3: Option<SocketAddr>,
-    /// The address of the Prometheus endpoint. Off by default.
-    pub metrics: Option<SocketAddr>,
-    #[serde(default)]
-    pub zone: String,
-    #[serde(default = "all_roles")]
-    pub roles: BTreeSet<Role>,
-    #[serde(default = "default_true")]
-    pub signature_v2: bool,
-    /// The peers whose `X-Forwarded-For` and `X-Forwarded-Proto` headers describe the client.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub trusted_proxies: Vec<TrustedProxy>,
-    /// If set, memtables are kept in sled in this directory, which is emptied at each start. Otherwise they are in
-    /// memory.
-    pub memtable_dir: Option<PathBuf>,
-    /// If set, each drive keeps its chunk index in sled, with a cache of this size. Otherwise the index is in memory.
-    pub index_cache_mib: Option<NonZeroU16>,
-    /// The state directory, in which the node records its address and the root key for local commands.
-    pub state: Option<PathBuf>,
-    /// The master key file for encryption at rest. Without it or `vault`, only SSE-C is available.
-    pub master_keys: Option<PathBuf>,
-    /// The transit engine that holds further master keys.
-    pub vault: Option<VaultConfig>,
-    /// The certificate for S3. Without it S3 is served over plain HTTP.
-    pub tls: Option<TlsConfig>,
-    /// The certificate for connections between nodes. Without it they are authenticated but not encrypted.
-    pub node_tls: Option<NodeTlsConfig>,
-    #[serde(default)]
-    pub log_retention: LogRetention,
-    #[serde(default, skip_serializing_if = "AccessLogConfig::is_default")]
-    pub access_log: AccessLogConfig,
-    #[serde(default, skip_serializing_if = "ConsoleSettings::is_default")]
-    pub console: ConsoleSettings,
-    #[serde(default)]
-    pub timeouts: Timeouts,
-}
-
-fn all_roles() -> BTreeSet<Role> {
-    Role::ALL.into()
-}
-
-fn default_true() -> bool {
-    true
-}
-
-impl NodeConfig {
-    pub fn read(path: &Path) -> Result<Self, FileError> {
-        let (mut config, dir): (Self, _) = file::read(path)?;
-        config.validate().map_err(|reason| FileError::Malformed { path: path.to_owned(), reason })?;
-        config.cluster = dir.join(&config.cluster);
-        config.memtable_dir = config.memtable_dir.map(|path| dir.join(path));
-        config.master_keys = config.master_keys.map(|keys| dir.join(keys));
-        config.vault = config.vault.map(|vault| vault.relative_to(&dir));
-        config.tls = config.tls.map(|tls| tls.relative_to(&dir));
-        config.node_tls = config.node_tls.map(|tls| tls.relative_to(&dir));
-        config.access_log = config.access_log.relative_to(&dir);
-        config.state = config.state.map(|state| dir.join(state));
-        for drive in &mut config.drives {
-            *drive = dir.join(&*drive);
-        }
-        Ok(config)
-    }
-
-    /// Validates the settings. The error names the offending key.
-    pub fn validate(&self) -> Result<(), String> {
-        let reject_if = |condition: bool, reason: &str| if condition { Err(reason.to_owned()) } else { Ok(()) };
-        reject_if(
-            self.drives.is_empty(),
-            "drives: at least one directory is required, because every node stores a copy of the log",
-        )?;
-        reject_if(self.drives.len() > DRIVES_MAX, "drives: at most 64 are supported")?;
-        reject_if(
-            self.drives.iter().collect::<BTreeSet<_>>().len() < self.drives.len(),
-            "drives: a directory is listed twice",
-        )?;
-        reject_if(self.roles.is_empty(), "roles: at least one role is required")?;
-        reject_if(
-            self.roles.contains(&Role::Gateway) && self.s3.is_none(),
-            "s3: the gateway role requires an S3 address",
-        )?;
-        reject_if(self.listen.port() == 0, "listen: port 0 is not allowed, because other nodes must know the port")?;
-        reject_if(
-            self.listen.ip().is_unspecified(),
-            "listen: needs a routable address that other nodes can connect to, not 0.0.0.0",
-        )?;
-        reject_if(self.zone.len() > 64, "zone: at most 64 bytes")?;
-        reject_if(self.timeouts.grace_seconds == 0, "timeouts.grace_seconds: must be at least 1")?;
-        reject_if(self.timeouts.session_seconds < 4, "timeouts.session_seconds: must be at least 4")
-    }
-
-    /// Refuses key files that are inside a drive. Master keys are checked when they are read.
-    pub fn require_keys_outside_drives(&self) -> Result<(), InsideDrive> {
-        let tls_keys = self.tls.iter().map(|tls| &tls.key).chain(self.node_tls.iter().map(|tls| &tls.key));
-        for file in tls_keys.chain([&self.cluster]) {
-            key_files::require_outside_drives(file, &self.drives)?;
-        }
-        self.state.iter().try_for_each(|dir| key_files::require_state_outside_drives(dir, &self.drives))
-    }
-
-    pub fn has_role(&self, role: Role) -> bool {
-        self.roles.contains(&role)
-    }
-
-    /// Serializes the configuration as TOML, with a header comment.
-    pub fn to_toml(&self) -> Result<String, toml::ser::Error> {
-        let header = "# A node of a Cairn cluster. Start it with: cairn node --config THIS_FILE\n\
-                    # Paths are relative to this file. The settings are described in docs/reference/node.md.\n\n";
-        Ok(format!("{header}{}", toml::to_string(self)?))
-    }
-}
-
 impl Timeouts {
     pub fn grace(&self) -> Duration {
         Duration::from_secs(self.grace_seconds)
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct LogConfig {
+    pub filter: Option<String>,
+    pub format: LogFormat,
+}
 
-    const MINIMAL: &str =
-        "cluster = 'cluster.json'\ndrives = ['drive-1']\nlisten = '127.0.0.1:7001'\ns3 = '127.0.0.1:9000'\n";
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LogFormat {
+    #[default]
+    Text,
+    Json,
+}
 
-    fn read(text: &str) -> Result<NodeConfig, FileError> {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("node.toml");
-        std::fs::write(&path, text).unwrap();
-        NodeConfig::read(&path)
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct NodeConfig {
+    pub drives: Vec<PathBuf>,
+    pub state: PathBuf,
+    pub index_cache_mib: Option<NonZeroU16>,
+    pub memtable_dir: Option<PathBuf>,
+    #[serde(deserialize_with = "deserialize_listen")]
+    pub listen: Option<SocketAddr>,
+    #[serde(deserialize_with = "deserialize_listen")]
+    pub metrics: Option<SocketAddr>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub trusted_proxies: Vec<TrustedProxy>,
+    pub signature_v2: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub domains: Vec<String>,
+    #[serde(skip_serializing)]
+    pub root_access_key: Option<Secret>,
+    #[serde(skip_serializing)]
+    pub root_secret_key: Option<Secret>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub default_buckets: Vec<String>,
+    pub apply: Option<PathBuf>,
+    /// Empty for a standalone server.
+    pub peers: Vec<Address>,
+    #[serde(skip_serializing)]
+    pub cluster_secret: Option<Secret>,
+    #[serde(deserialize_with = "deserialize_listen")]
+    pub peer_listen: Option<SocketAddr>,
+    pub advertise: Option<Address>,
+    pub zone: String,
+    pub roles: BTreeSet<Role>,
+    pub cluster_file: Option<PathBuf>,
+    pub master_keys: Option<PathBuf>,
+    pub vault: Option<VaultConfig>,
+    pub tls: Option<TlsConfig>,
+    pub node_tls: Option<NodeTlsConfig>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub log_retention: LogRetention,
+    #[serde(skip_serializing_if = "is_default")]
+    pub log: LogConfig,
+    #[serde(skip_serializing_if = "is_default")]
+    pub access_log: AccessLogConfig,
+    #[serde(skip_serializing_if = "is_default")]
+    pub otlp: OtlpConfig,
+    #[serde(skip_serializing_if = "is_default")]
+    pub console: ConsoleSettings,
+    pub timeouts: Timeouts,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+impl Default for NodeConfig {
+    fn default() -> Self {
+        Self {
+            drives: Vec::new(),
+            state: DEFAULT_STATE_DIR.into(),
+            index_cache_mib: None,
+            memtable_dir: None,
+            listen: None,
+            metrics: None,
+            trusted_proxies: Vec::new(),
+            signature_v2: true,
+            domains: Vec::new(),
+            root_access_key: None,
+            root_secret_key: None,
+            default_buckets: Vec::new(),
+            apply: None,
+            peers: Vec::new(),
+            cluster_secret: None,
+            peer_listen: None,
+            advertise: None,
+            zone: String::new(),
+            roles: Role::ALL.into(),
+            cluster_file: None,
+            master_keys: None,
+            vault: None,
+            tls: None,
+            node_tls: None,
+            log_retention: LogRetention::default(),
+            log: LogConfig::default(),
+            access_log: AccessLogConfig::default(),
+            otlp: OtlpConfig::default(),
+            console: ConsoleSettings::default(),
+            timeouts: Timeouts::default(),
+        }
+    }
+}
+
+/// A setting that a server needs, but other commands do not, is missing.
+#[derive(Debug, thiserror::Error)]
+pub enum Incomplete {
+    #[error(
+        "no drives given: list their directories on the command line, in CAIRN_DRIVES or as `drives` in the --config file"
+    )]
+    NoDrives,
+    #[error("the peers use different ports, so --peer-listen must say which one is this node's")]
+    NoPeerPort,
+    #[error("--{0} is a setting of a cluster node, but --peers is missing")]
+    NoPeers(&'static str),
+}
+
+impl NodeConfig {
+    /// Validates what the types do not. The error is a key and a reason.
+    pub fn validate(&self) -> Result<(), (&'static str, String)> {
+        fn has_duplicate<T: Ord>(items: &[T]) -> bool {
+            items.iter().collect::<BTreeSet<_>>().len() < items.len()
+        }
+        const YEAR: u64 = 365 * 24 * 60 * 60;
+        let (Timeouts { grace_seconds, session_seconds, shutdown_delay_seconds, .. }, peers) =
+            (self.timeouts, self.peer_addresses());
+        let advertised = self.advertised();
+        let is_unroutable = |address: &Address| {
+            address.port() == Some(0) || address.literal().is_some_and(|address| address.ip().is_unspecified())
+        };
+        let unroutable = "other nodes cannot connect to port 0 or to an address such as 0.0.0.0";
+        let rules = [
+            (self.drives.len() > DRIVES_MAX, "drives", "at most 64 are supported"),
+            (has_duplicate(&self.drives), "drives", "a directory is listed twice"),
+            (peers.len() > PEERS_MAX, "peers", "at most 256 can be listed"),
+            (has_duplicate(&peers), "peers", "an address is listed twice"),
+            (peers.iter().any(is_unroutable), "peers", unroutable),
+            (self.peer_listen.is_some_and(|listen| listen.port() == 0), "peer_listen", unroutable),
+            (advertised.as_ref().is_some_and(is_unroutable), "advertise", unroutable),
+            (
+                self.domains.iter().any(|name| name.parse::<Address>().map_or(true, |it| it.port().is_some())),
+                "domains",
+                "expected host names without a port, such as s3.example.org",
+            ),
+            (self.roles.is_empty(), "roles", "at least one role is required"),
+            (self.zone.len() > 64, "zone", "at most 64 bytes"),
+            (!(1..=YEAR).contains(&grace_seconds), "timeouts.grace_seconds", "must be at least 1, and at most a year"),
+            (!(4..=86_400).contains(&session_seconds), "timeouts.session_seconds", "must be between 4 and 86400"),
+            (shutdown_delay_seconds > 3600, "timeouts.shutdown_delay_seconds", "must be at most 3600"),
+            (self.log_retention.days > Some(36_500), "log_retention.days", "must be at most 36500"),
+        ];
+        if let Some((_, key, reason)) = rules.into_iter().find(|(is_violated, ..)| *is_violated) {
+            return Err((key, reason.to_owned()));
+        }
+        self.otlp.validate().map_err(|(key, reason)| (key, reason.to_owned()))?;
+        self.shared_secret().map(drop).map_err(|reason| ("cluster_secret", reason.to_string()))
     }
 
-    #[test]
-    fn minimal_file_gets_defaults_and_absolute_paths() {
-        let config = read(MINIMAL).unwrap();
-        assert!(config.drives[0].is_absolute() && config.drives[0].ends_with("drive-1"));
-        assert_eq!(config.roles, Role::ALL.into());
-        assert_eq!(config.timeouts, Timeouts::default());
-        let reparsed: NodeConfig = toml::from_str(&config.to_toml().unwrap()).unwrap();
-        assert_eq!(reparsed, config);
+    pub fn require_complete(&self) -> Result<(), Incomplete> {
+        let ports_differ = self.peers.iter().filter_map(Address::port).collect::<BTreeSet<_>>().len() > 1;
+        let has_own_port = self.peer_listen.is_some() || self.advertise.as_ref().and_then(Address::port).is_some();
+        if self.drives.is_empty() {
+            return Err(Incomplete::NoDrives);
+        }
+        if ports_differ && !has_own_port { Err(Incomplete::NoPeerPort) } else { Ok(()) }
     }
 
-    #[test]
-    fn invalid_settings_are_refused_by_key() {
-        for (more, expected) in [
-            ("colour = 'red'", "colour"),
-            ("roles = []", "roles"),
-            ("roles = ['king']", "king"),
-            ("[timeouts]\ngrace_seconds = 0", "grace_seconds"),
-            ("zone = 7", "zone"),
-            ("trusted_proxies = ['10.0.0.0/8', 'proxy']", "not an IP address"),
-        ] {
-            let error = read(&format!("{MINIMAL}{more}\n")).unwrap_err().to_string();
-            assert!(error.contains(expected), "{more}: {error}");
+    /// Refuses settings that show that a cluster node was intended.
+    pub fn require_standalone(&self) -> Result<(), Incomplete> {
+        let given = [
+            ("peer-listen", self.peer_listen.is_some()),
+            ("advertise", self.advertise.is_some()),
+            ("node-cert", self.node_tls.is_some()),
+            ("cluster-file", self.cluster_file.is_some()),
+            ("roles", self.roles.len() < Role::ALL.len()),
+        ];
+        given.into_iter().find(|(_, is_given)| *is_given).map_or(Ok(()), |(flag, _)| Err(Incomplete::NoPeers(flag)))
+    }
+
+    /// Refuses key files that are inside a drive. Master keys are checked when they are read.
+    pub fn require_keys_outside_drives(&self) -> Result<(), InsideDrive> {
+        key_files::require_state_outside_drives(&self.state, &self.drives)?;
+        let tls_keys = self.tls.iter().map(|tls| &tls.key).chain(self.node_tls.iter().map(|tls| &tls.key));
+        tls_keys.chain(&self.cluster_file).try_for_each(|file| key_files::require_outside_drives(file, &self.drives))
+    }
+
+    pub fn is_cluster_node(&self) -> bool {
+        !self.peers.is_empty()
+    }
+
+    pub fn has_role(&self, role: Role) -> bool {
+        self.roles.contains(&role)
+    }
+
+    /// By default, a standalone server is reachable only from its own machine.
+    pub fn s3_address(&self) -> SocketAddr {
+        let host = if self.is_cluster_node() { self.peer_listen_address().ip() } else { Ipv4Addr::LOCALHOST.into() };
+        self.listen.unwrap_or(SocketAddr::new(host, DEFAULT_S3_PORT))
+    }
+
+    pub fn peer_listen_address(&self) -> SocketAddr {
+        self.peer_listen.unwrap_or_else(|| address::all_interfaces(self.peer_port()))
+    }
+
+    fn peer_port(&self) -> u16 {
+        let configured = self.peer_listen.map(|listen| listen.port());
+        configured
+            .or_else(|| self.advertise.iter().chain(&self.peers).find_map(Address::port))
+            .unwrap_or(DEFAULT_PEER_PORT)
+    }
+
+    /// The peers with their ports, sorted, so that the order in which they were listed does not matter.
+    pub fn peer_addresses(&self) -> Vec<Address> {
+        let mut peers: Vec<Address> = self.peers.iter().map(|peer| peer.with_default_port(self.peer_port())).collect();
+        peers.sort();
+        peers
+    }
+
+    /// The address at which other nodes reach this one, if the settings determine it.
+    pub fn advertised(&self) -> Option<Address> {
+        let listen = self.peer_listen.filter(|listen| !listen.ip().is_unspecified()).map(Address::from);
+        self.advertise.as_ref().map(|address| address.with_default_port(self.peer_port())).or(listen)
+    }
+
+    /// The settings of the gateway that need no files or sockets.
+    pub fn gateway(&self) -> GatewayConfig {
+        GatewayConfig {
+            signature_v2: self.signature_v2,
+            domains: self.domains.clone(),
+            trusted_proxies: trusted_proxy::networks(&self.trusted_proxies),
+            drain_delay: Duration::from_secs(self.timeouts.shutdown_delay_seconds),
+            ..GatewayConfig::default()
         }
-        for (from, to, expected) in [
-            ("['drive-1']", "[]", "drives"),
-            ("['drive-1']", "['a', 'a']", "twice"),
-            ("s3 = '127.0.0.1:9000'", "", "s3"),
-            ("127.0.0.1:7001", "127.0.0.1:0", "listen"),
-            ("127.0.0.1:7001", "0.0.0.0:7001", "listen"),
-        ] {
-            let error = read(&MINIMAL.replace(from, to)).unwrap_err().to_string();
-            assert!(error.contains(expected), "{to}: {error}");
+    }
+
+    pub fn cluster_file_path(&self) -> PathBuf {
+        self.cluster_file.clone().unwrap_or_else(|| self.state.join(CLUSTER_FILE))
+    }
+
+    pub fn shared_secret(&self) -> Result<Option<SharedSecret>, crate::config::join_token::InvalidToken> {
+        self.cluster_secret.as_ref().map(|secret| SharedSecret::parse(secret.expose())).transpose()
+    }
+
+    /// The root key that the settings or the environment prescribe.
+    pub fn root_key(&self) -> Result<Option<Credentials>, CredentialsError> {
+        let text = |secret: &Option<Secret>| secret.as_ref().map(|secret| secret.expose().to_owned());
+        match Credentials::from_pair(text(&self.root_access_key), text(&self.root_secret_key))? {
+            None => Credentials::from_minio_environment(),
+            key => Ok(key),
         }
+    }
+
+    /// Serializes the configuration as TOML, without secrets.
+    pub fn to_toml(&self) -> Result<String, toml::ser::Error> {
+        let header = "# A node of a Cairn cluster. Start it with: cairn server --config THIS_FILE\n\
+                    # Paths are relative to this file. The settings are described in docs/reference/configuration.md.\n\n";
+        Ok(format!("{header}{}", toml::to_string(self)?))
     }
 }

@@ -1,31 +1,16 @@
-//! Mutual TLS between nodes: flags, configuration and reloading of replaced certificate files.
+//! Mutual TLS between nodes: configuration and reloading of replaced certificate files.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use cairn_cluster::Network;
 use cairn_cluster::network::tcp::TcpNetwork;
 use cairn_cluster::network::tls::{TlsCredentials, TlsNetwork};
 use cairn_gateway::tls::{TlsError, TlsFiles, load_roots, provider, reload_periodically};
-use clap::Args;
 use rustls::RootCertStore;
 use serde::{Deserialize, Serialize};
 
-/// The flags for TLS between nodes.
-#[derive(Debug, Clone, Default, Args)]
-pub struct NodeTlsArgs {
-    /// Require TLS between nodes, with this certificate (PEM). Host names are not checked, so all nodes may share one.
-    #[arg(long, value_name = "FILE", env = "CAIRN_NODE_CERT", requires = "node_key", requires = "node_ca")]
-    pub node_cert: Option<PathBuf>,
-    /// Private key of --node-cert (PEM).
-    #[arg(long, value_name = "FILE", env = "CAIRN_NODE_KEY", requires = "node_cert")]
-    pub node_key: Option<PathBuf>,
-    /// CA certificate that signs the certificates of all nodes (PEM). Use a CA dedicated to this cluster.
-    #[arg(long, value_name = "FILE", env = "CAIRN_NODE_CA", requires = "node_cert")]
-    pub node_ca: Option<PathBuf>,
-}
-
-/// The `[node_tls]` table of `node.toml`.
+/// The `[node_tls]` table of a configuration file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeTlsConfig {
@@ -40,32 +25,7 @@ pub struct NodeTlsConfig {
     pub allow_plaintext: bool,
 }
 
-impl NodeTlsArgs {
-    /// The configuration, if the flags are set. Paths are made absolute because they are written to a file.
-    pub fn config(&self) -> std::io::Result<Option<NodeTlsConfig>> {
-        let (Some(certificate), Some(key), Some(authorities)) = (&self.node_cert, &self.node_key, &self.node_ca) else {
-            return Ok(None);
-        };
-        Ok(Some(NodeTlsConfig {
-            certificate: std::path::absolute(certificate)?,
-            key: std::path::absolute(key)?,
-            authorities: std::path::absolute(authorities)?,
-            allow_plaintext: false,
-        }))
-    }
-}
-
 impl NodeTlsConfig {
-    /// Resolves relative paths against `dir`.
-    pub fn relative_to(self, dir: &Path) -> Self {
-        Self {
-            certificate: dir.join(self.certificate),
-            key: dir.join(self.key),
-            authorities: dir.join(self.authorities),
-            ..self
-        }
-    }
-
     /// Loads the files.
     pub fn open(&self) -> Result<Arc<NodeTls>, TlsError> {
         let (identity, loaded) = self.read()?;
@@ -160,7 +120,9 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let paths = ["ca.crt", "node.crt", "node.key"].map(PathBuf::from);
         let [authorities, certificate, key] = paths;
-        let config = NodeTlsConfig { certificate, key, authorities, allow_plaintext: false }.relative_to(home.path());
+        let [certificate, key, authorities] =
+            [certificate, key, authorities].map(|file: std::path::PathBuf| home.path().join(file));
+        let config = NodeTlsConfig { certificate, key, authorities, allow_plaintext: false };
         assert!(matches!(config.open(), Err(TlsError::File { .. })));
         write_certificates(&config, false);
         let error = config.open().unwrap_err().to_string();

@@ -43,6 +43,11 @@ impl fmt::Display for Fingerprint {
     }
 }
 
+/// The key of a node that has the secret, but does not know its cluster's id yet.
+pub fn discovery_key(secret: &ClusterSecret) -> ConnectionKey {
+    ConnectionKey::derive(secret.expose(), ClusterId(0))
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerSecrets {
     accepted: Vec<ClusterSecret>,
@@ -120,7 +125,7 @@ impl PeerSecrets {
 
     pub fn keys(&self, cluster: ClusterId) -> Keys {
         let accepted = self.accepted.iter().map(|secret| ConnectionKey::derive(secret.expose(), cluster)).collect();
-        Keys { accepted, retired: self.retired.clone() }
+        Keys { accepted, discovery: self.accepted.iter().map(discovery_key).collect(), retired: self.retired.clone() }
     }
 }
 

@@ -1,7 +1,6 @@
 //! `peers.json`: the S3 endpoints of the other nodes, so that commands still work when the local node does not respond.
 
 use std::io;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -44,10 +43,7 @@ fn endpoints(members: &Members) -> Vec<String> {
     let known = members.0.values().filter(|member| member.liveness != Liveness::Dead);
     let endpoints = known.filter_map(|member| {
         let profile = member.info.as_ref()?;
-        let s3 = profile.s3?;
-        // A node that serves S3 on all interfaces is reached on the one that it uses for other nodes.
-        let ip = if s3.ip().is_unspecified() { profile.address.ip() } else { s3.ip() };
-        Some(tls::endpoint(SocketAddr::new(ip, s3.port()), profile.tls))
+        Some(tls::endpoint(profile.s3?, profile.tls))
     });
     endpoints.take(PEERS_MAX).collect()
 }

@@ -4,15 +4,15 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use crate::config::master_keys;
-use crate::config::node::NodeConfig;
+use crate::config::sources::Settings;
 use crate::config::state_dir::{CLUSTER_FILE, NODE_FILE};
 
 /// Returns a warning, with its remedy, for each world-readable key file of a state directory.
 pub fn check(dir: &Path) -> Vec<String> {
     let mut files = vec![dir.join("credentials.json"), dir.join(CLUSTER_FILE), master_keys::path_in(dir)];
-    // A standalone server has no `node.toml`, and a node with an invalid one would not have started.
-    if let Ok(config) = NodeConfig::read(&dir.join(NODE_FILE)) {
-        files.push(config.cluster);
+    // Only `init` and `join` write `node.toml`, and a node with an invalid one would not have started.
+    if let Ok(config) = Settings::from_file(&dir.join(NODE_FILE)).resolve() {
+        files.extend(config.cluster_file);
         files.extend(config.master_keys);
         files.extend(config.vault.and_then(|vault| vault.token_file));
     }

@@ -27,6 +27,9 @@ pub struct RunningNode {
     pub s3: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<PathBuf>,
+    /// The address at which other nodes reach it. A standalone server has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer: Option<std::net::SocketAddr>,
 }
 
 pub fn nodes_path(dir: &Path) -> PathBuf {
@@ -66,7 +69,8 @@ pub fn save_root_key(dir: &Path, key: &Credentials) -> io::Result<()> {
     key.write(dir).map_err(io::Error::other)
 }
 
-fn lock(dir: &Path) -> io::Result<std::fs::File> {
+/// Serializes the processes that share a state directory, until the file is closed.
+pub fn lock(dir: &Path) -> io::Result<std::fs::File> {
     let file = std::fs::OpenOptions::new().create(true).truncate(false).write(true).open(dir.join(".nodes.lock"))?;
     file.lock()?;
     Ok(file)

@@ -2,7 +2,7 @@
 //!
 //! The client calls only `datakey/plaintext` and `decrypt`. It never calls `encrypt`, which creates a key that does not exist.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +19,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 use zeroize::Zeroizing;
+
+use crate::config::secret::Secret;
 
 const TOKEN_VARIABLE: &str = "VAULT_TOKEN";
 const TOKEN_BYTES_MAX: u64 = 16 * 1024;
@@ -39,7 +41,9 @@ pub struct VaultConfig {
     pub default_key: Option<String>,
     /// The certificate authorities to trust instead of the system's.
     pub ca: Option<PathBuf>,
-    /// Read before every request, so that Vault Agent can replace the token. Without it, `VAULT_TOKEN` is used.
+    #[serde(default, skip_serializing)]
+    pub token: Option<Secret>,
+    /// Read before every request, so that Vault Agent can replace the token. Without it or `token`, `VAULT_TOKEN` is used.
     pub token_file: Option<PathBuf>,
     /// How long a key from Vault is used.
     pub cache_seconds: Option<u16>,
@@ -54,10 +58,6 @@ pub enum VaultConfigError {
 }
 
 impl VaultConfig {
-    pub fn relative_to(self, dir: &Path) -> Self {
-        Self { ca: self.ca.map(|ca| dir.join(ca)), token_file: self.token_file.map(|file| dir.join(file)), ..self }
-    }
-
     /// Validates the settings. It does not contact Vault or read the token file, so that a node can start while Vault is down.
     pub fn open(&self, clock: Arc<dyn Clock>) -> Result<ExternalKeys, VaultConfigError> {
         let require = |condition: bool, rule| if condition { Ok(()) } else { Err(VaultConfigError::Invalid(rule)) };
@@ -73,7 +73,8 @@ impl VaultConfig {
         require(seconds <= CACHE_SECONDS_MAX, "cache_seconds: at most 3600")?;
         let namespace = self.namespace.as_deref().map(HeaderValue::from_str).transpose();
         let namespace = namespace.map_err(|_| VaultConfigError::Invalid("namespace: not a valid name"))?;
-        let token = match (&self.token_file, std::env::var(TOKEN_VARIABLE)) {
+        let fixed = self.token.as_ref().map_or_else(|| std::env::var(TOKEN_VARIABLE), |it| Ok(it.expose().to_owned()));
+        let token = match (&self.token_file, fixed) {
             (Some(path), _) => Token::File(path.clone()),
             (None, Ok(token)) => Token::Fixed(Zeroizing::new(token)),
             (None, Err(_)) => return Err(VaultConfigError::Invalid("token_file: required unless VAULT_TOKEN is set")),

@@ -35,7 +35,7 @@ pub enum DiscoveryError {
     TwoNodes { first: PathBuf, second: PathBuf },
     #[error("{first} and {second} hold the same drive: one of them is a copy; move it away")]
     Duplicate { first: PathBuf, second: PathBuf },
-    /// There is no drive, and `--form` was not given.
+    /// There is no drive, although the server has run before.
     #[error(
         "none of these directories holds a drive: {}. Are the disks mounted? To create a new cluster on \
          them, use --form",

@@ -84,7 +84,7 @@ impl LockedDrives {
                     let is_standalone = opened.member_record()?.membership.is_none();
                     anyhow::ensure!(
                         is_standalone,
-                        "{} belongs to a cluster node: start it with `cairn node --config FILE`",
+                        "{} belongs to a cluster node: start it with --peers, or with its configuration file",
                         path.display()
                     );
                     dirs.push(Arc::new(opened));

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_cluster::{Method, Service};
 use futures::FutureExt as _;
@@ -36,6 +37,9 @@ pub const PEER_SECRETS: Method = Method(12);
 /// Reports damaged chunks to the repair leader.
 pub const REPORT_DAMAGE: Method = Method(13);
 
+/// Returns the node's cluster, or that it has none yet.
+pub const FORMATION: Method = Method(14);
+
 /// Describes, reloads or verifies a node's master keys.
 pub const MASTER_KEYS: Method = Method(20);
 
@@ -68,6 +72,8 @@ cairn_core::opaque_debug!(DeferredService);
 /// Dispatches each method to its handler.
 #[derive(Debug)]
 pub struct ControlService {
+    /// The response to `FORMATION`.
+    pub membership: Bytes,
     pub registration: Arc<RegistrationService>,
     /// Serves the requests that the admin API forwards between nodes.
     pub admin: Arc<DeferredService>,
@@ -86,6 +92,7 @@ impl Service for ControlService {
                 STATUS | MASTER_KEYS | DRIVE_OPERATION | UNREADABLE | TRACE | METRICS_HISTORY => {
                     self.admin.get()?.handle(request).await
                 }
+                FORMATION => Ok(Reply::head(self.membership.clone())),
                 NODE_INFO => self.node_info.handle(),
                 CLIENT_LATENCY | REPORT_DAMAGE => self.repair.get()?.handle(request).await,
                 RATE_DEMAND => self.rate_demand.get()?.handle(request).await,

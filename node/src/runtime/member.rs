@@ -28,16 +28,17 @@ use cairn_storage_node::member_record::MemberStage;
 use futures::future::LocalBoxFuture;
 
 use crate::config::cluster_secret::ClusterSecret;
-use crate::config::credentials::Credentials;
 use crate::control::voters;
 use crate::drives::local::LocalDrives;
 use crate::drives::locked::LockedDrives;
+use crate::drives::names::registered_nodes;
 use crate::drives::raft_identity::RaftIdentity;
 use crate::drives::topology;
 use crate::environment::Environment;
 use crate::peers::registration::{self, RegistrationError, RegistrationRequest};
 use crate::peers::remote_drives::RemoteDrives;
 use crate::peers::secret_manager::PeerSecretManager;
+use crate::peers::seeds::Seeds;
 use crate::peers::view::ClusterView;
 use crate::peers::view::LocalNode;
 use crate::peers::{MembershipProtocol, PeerNetwork, PeerOptions, drive_summaries};
@@ -61,6 +62,9 @@ const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node with an unusable log tries to obtain a new member id.
 const READMISSION_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How long a new node waits for the peers that were starting with it.
+const FORMATION_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// The minimum parity assumed when the log is laid out on a node's drives: that of STANDARD on six drives.
 const MIN_PARITY: u8 = 2;
 
@@ -82,10 +86,12 @@ pub struct MemberOptions {
     pub peer_secrets: Arc<PeerSecretManager>,
     /// Bootstraps the cluster if this node is not a member and no seed can register it.
     pub form: bool,
-    /// The address on which other nodes reach this one.
     pub listen: SocketAddr,
-    /// Peer addresses of some other nodes.
-    pub seeds: Vec<SocketAddr>,
+    /// The address at which other nodes reach this one.
+    pub advertised: SocketAddr,
+    pub seeds: Seeds,
+    /// A new node waits briefly until this many have registered, so that the first objects are spread over all of them.
+    pub expected_nodes: usize,
     /// The S3 address, which is announced in gossip.
     pub s3: Option<SocketAddr>,
     pub tls: bool,
@@ -98,10 +104,7 @@ pub struct MemberOptions {
     pub protocol: MembershipProtocol,
     pub startup: Arc<Startup>,
     pub network: Arc<dyn Network>,
-    pub env_root_key: Option<Credentials>,
-    /// The key in `credentials.json`. It is used if the environment sets none and the log has no root key that can be
-    /// decrypted.
-    pub saved_root_key: Option<Credentials>,
+    pub root_key: RootKeySources,
 }
 
 impl NodeRuntime {
@@ -132,7 +135,8 @@ impl NodeRuntime {
         let (drives, served) = (local_drives.stores(), local_drives.stores());
         let mut peers = start_peer_network(&env, &options, &locked, &identity, served).await?;
         let store = start_raft(&env, &options, &locked, &mut identity, &mut peers, (&local_drives, &drives)).await?;
-        let sources = RootKeySources { from_env: options.env_root_key.clone(), saved: options.saved_root_key.clone() };
+        let is_joining = identity.membership().is_some_and(|it| it.stage == MemberStage::Joining);
+        let sources = RootKeySources { is_joining, ..options.root_key.clone() };
         let credentials = root_key::resolve(&env, &store, &locked, sources, options.zone.clone()).await?;
         identity.mark_joined(&locked)?;
         locked.mark_formed()?;
@@ -144,7 +148,11 @@ impl NodeRuntime {
         };
         topology::record_location(&client, &locked, Some(peers.info().address)).await;
         peers.registration.serve(client.clone());
+        let deadline = tokio::time::Instant::now() + FORMATION_TIMEOUT;
+        wait_for_nodes(&client, options.expected_nodes, 0, deadline).await?;
         start_peer_tasks(&peers, &store, &client, &drives, options.roles.metadata).await?;
+        wait_for_nodes(&client, options.expected_nodes, if options.expected_nodes < 3 { 0 } else { 3 }, deadline)
+            .await?;
         let view = cluster_view(&options, &peers, &store);
         let log_drives = super::log_drives(&locked, &store, &client, Some(MIN_PARITY));
         let components = CoreComponents {
@@ -217,13 +225,15 @@ async fn start_peer_network(
     served_drives: Arc<cairn_core::Drives>,
 ) -> anyhow::Result<PeerNetwork> {
     let info = NodeInfo {
-        s3: options.s3,
+        s3: options
+            .s3
+            .map(|s3| if s3.ip().is_unspecified() { (options.advertised.ip(), s3.port()).into() } else { s3 }),
         tls: options.tls,
         zone: options.zone.clone(),
         drives: drive_summaries(&served_drives),
         member: None,
         may_vote: options.roles.metadata,
-        ..NodeInfo::at(options.listen)
+        ..NodeInfo::at(options.advertised)
     };
     let peer_options = PeerOptions {
         protocol: options.protocol,
@@ -433,6 +443,24 @@ async fn wait_for_new_id(
             Err(error) => return Err(error.into()),
         }
     }
+}
+
+/// Waits until enough nodes have recorded their address and enough of them vote, or until the deadline.
+async fn wait_for_nodes(
+    client: &Client,
+    nodes: usize,
+    voters: usize,
+    deadline: tokio::time::Instant,
+) -> anyhow::Result<()> {
+    while nodes > 0 && tokio::time::Instant::now() < deadline {
+        let rows = registered_nodes(&client.read_stale())?;
+        let started = rows.iter().filter(|(_, row)| row.address.is_some()).count();
+        if started >= nodes && rows.iter().filter(|(_, row)| row.voter.is_some()).count() >= voters {
+            break;
+        }
+        tokio::time::sleep(RETRY_INTERVAL / 5).await;
+    }
+    Ok(())
 }
 
 /// Starts the remote drive task and the voter reconciler, and waits for the first poll of the remote drives.

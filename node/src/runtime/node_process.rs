@@ -1,11 +1,9 @@
-//! The main loop of `cairn node`: starts a cluster node, serves until shutdown, and restarts in process after a
-//! recoverable failure.
+//! The main loop of a cluster node: starts it, serves until shutdown, and restarts in process after a
+//! recoverable failure or a change of its address.
 
-use std::convert::Infallible;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
-use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,43 +11,42 @@ use std::time::Duration;
 use anyhow::Context;
 use cairn_cluster::network::tcp::TcpNetwork;
 use cairn_cluster::{DetectorConfig, Network};
-use cairn_core::clock::SystemClock;
-use cairn_core::entropy::SystemEntropy;
 use cairn_gateway::GatewayConfig;
-use cairn_gateway::tls::Tls;
-use cairn_journal::WriterMode;
-use cairn_journal::files::real::RealFs;
-use cairn_lsm::{BTreeMemtableFactory, MemtableFactory, SledMemtableFactory};
 use cairn_metadata::SessionPolicy;
 use cairn_repair::RepairConfig;
 use futures::future::join;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
 use tokio::net::unix::pipe;
+use tokio::task::JoinSet;
 
-use crate::config::access_log::AccessLogConfig;
-use crate::config::cluster_file::{ClusterFile, ClusterFileError};
-use crate::config::console::ConsoleSettings;
+use crate::config::cluster_file::ClusterFile;
 use crate::config::credentials::Credentials;
+use crate::config::key_files;
 use crate::config::master_keys;
 use crate::config::node::{NodeConfig, Role, Timeouts};
 use crate::config::node_tls::NodeTlsConfig;
 use crate::config::peer_secrets::OutdatedSecret;
 use crate::config::peers_file;
-use crate::config::state_dir::{RunningNode, ignore_disk_full, nodes_path, record_node};
+use crate::config::state_dir::{self, RunningNode, ignore_disk_full, nodes_path, record_node};
 use crate::config::tls::{self, TlsConfig};
 use crate::environment::Environment;
 use crate::fault_injection::clock_skew::SkewedClock;
 use crate::metrics;
 use crate::peers::secret_manager::PeerSecretManager;
+use crate::peers::seeds::{Advertised, Seeds};
 use crate::peers::{GOSSIP_INTERVAL, MembershipProtocol};
 use crate::runtime::NodeRuntime;
 use crate::runtime::console::{ConsoleListener, ConsoleServer, OtherAddresses};
+use crate::runtime::find_cluster::{self, FoundCluster};
 use crate::runtime::member::{MemberOptions, Roles};
 use crate::runtime::not_ready;
 use crate::runtime::restart::{self, RestartPolicy};
+use crate::runtime::root_key::RootKeySources;
+use crate::runtime::service_manager;
 use crate::runtime::standalone::ShutdownSignal;
-use crate::runtime::startup::Startup;
+use crate::runtime::startup::{Phase, Startup};
+use crate::runtime::startup_setup;
 use crate::terminal;
 
 /// How long to retry an address that is in use, and the delay between attempts.
@@ -61,15 +58,10 @@ const DEV_GRACE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub struct NodeOptions {
-    pub config: PathBuf,
-    /// Overrides `master_keys` in the configuration file.
-    pub master_keys: Option<PathBuf>,
-    /// Overrides `access_log` in the configuration file.
-    pub access_log: AccessLogConfig,
-    /// Overrides `console` in the configuration file.
-    pub console: ConsoleSettings,
     /// Bootstraps the cluster if neither this node nor any seed is a member yet.
     pub form: bool,
+    /// Starts even if the configured cluster secret does not decrypt the access keys.
+    pub accept_new_secret: bool,
     /// For tests: seconds to add to the wall clock.
     pub clock_ahead: u64,
     /// For tests: the highest state machine version that this node supports.
@@ -78,38 +70,34 @@ pub struct NodeOptions {
     pub exit_on_stdin_close: bool,
 }
 
-/// Memtables are in memory, or in sled on machines with little memory.
-fn memtables(config: &NodeConfig) -> anyhow::Result<Arc<dyn MemtableFactory>> {
-    Ok(match &config.memtable_dir {
-        None => Arc::new(BTreeMemtableFactory),
-        Some(directory) => Arc::new(SledMemtableFactory::discard_and_open(directory.clone())?),
-    })
+impl Default for NodeOptions {
+    fn default() -> Self {
+        let state_machine_version = cairn_state_machine::STATE_MACHINE_VERSION;
+        Self {
+            form: false,
+            accept_new_secret: false,
+            clock_ahead: 0,
+            state_machine_version,
+            exit_on_stdin_close: false,
+        }
+    }
 }
 
 /// Runs until a shutdown signal or an unrecoverable failure.
-pub async fn run(args: NodeOptions) -> anyhow::Result<()> {
+pub async fn run(mut config: NodeConfig, args: NodeOptions) -> anyhow::Result<()> {
     let mut signals = ShutdownSignal::install()?;
-    let mut config = NodeConfig::read(&args.config)?;
     config.require_keys_outside_drives()?;
-    let cluster = ClusterFile::read_if_present(&config.cluster)?;
-    let cluster = cluster.ok_or_else(|| ClusterFileError::Missing { path: config.cluster.clone() })?;
-    let master_keys = args.master_keys.as_deref().or(config.master_keys.as_deref());
-    let master_keys = master_keys::open(master_keys, config.vault.as_ref(), &config.drives)?;
-    let env_root_key = Credentials::from_environment()?;
-    let mut listener = listen(config.s3.filter(|_| config.has_role(Role::Gateway)), "serve S3").await?;
+    let master_keys = master_keys::open(config.master_keys.as_deref(), config.vault.as_ref(), &config.drives)?;
+    let env_root_key = config.root_key()?;
+    let mut setup = startup_setup::load(&config)?;
+    let s3_address = config.has_role(Role::Gateway).then(|| config.s3_address());
+    let mut listener = listen(s3_address, "serve S3").await?;
     let s3 = listener.as_ref().map(TcpListener::local_addr).transpose()?;
     let metrics_listener = listen(config.metrics, "serve metrics").await?;
-    let others = OtherAddresses { s3: config.s3.zip(s3), peer: Some(config.listen) };
-    let mut console = ConsoleListener::bind(&args.console.clone().or(config.console.clone()), others, bind).await?;
-    let env = Environment {
-        files: Arc::new(RealFs),
-        memtables: memtables(&config)?,
-        index_cache_mib: config.index_cache_mib,
-        clock: SkewedClock::wrap(SystemClock::start(), Duration::from_secs(args.clock_ahead)),
-        entropy: SystemEntropy::shared(),
-        writer_mode: WriterMode::Thread,
-        log_retention: config.log_retention,
-    };
+    let others = OtherAddresses { s3: s3_address.zip(s3), peer: Some(config.peer_listen_address()) };
+    let mut console = ConsoleListener::bind(&config.console, others, bind).await?;
+    let mut env = Environment::real(&config)?;
+    env.clock = SkewedClock::wrap(env.clock, Duration::from_secs(args.clock_ahead));
     let tls = config.tls.as_ref().map(TlsConfig::open).transpose()?;
     let network = match config.node_tls.as_ref().map(NodeTlsConfig::open).transpose()? {
         None => TcpNetwork::shared(),
@@ -119,50 +107,88 @@ pub async fn run(args: NodeOptions) -> anyhow::Result<()> {
             tls.network()
         }
     };
-    let peer_secrets = PeerSecretManager::new(&cluster, Some(config.cluster.clone()), env.entropy.clone());
-    let keys = peer_secrets.keys();
-    config.access_log = args.access_log.clone().or(config.access_log);
     let access_log = config.access_log.open()?;
+    let traces = config.otlp.start()?;
+    let mut input = pin!(stdin_closed(args.exit_on_stdin_close));
+    let startup = Arc::<Startup>::default();
+    // Tasks of their own, so that a liveness probe is answered while opening the drives blocks this one.
+    let serve_not_ready = |s3: &Option<TcpListener>, console: &Option<ConsoleListener>| {
+        let console = console.as_ref().map(|console| &console.listener);
+        let mut tasks = JoinSet::new();
+        for (listener, tls) in [(s3.as_ref(), &tls), (console, &tls), (metrics_listener.as_ref(), &None)] {
+            let Some(listener) = listener.map(restart::duplicate_listener).transpose()? else { continue };
+            let (tls, startup) = (tls.clone(), startup.clone());
+            tasks.spawn(async move { not_ready::serve_not_ready(&listener, tls, startup).await });
+        }
+        io::Result::Ok(tasks)
+    };
+    let mut not_ready = serve_not_ready(&listener, &console)?;
+    let (seeds, own_address, FoundCluster { file: cluster, mut is_saved, mut expected_nodes }) = tokio::select! {
+        biased;
+        () = signals.received() => return Ok(()),
+        result = &mut input => return Ok(result?),
+        found = Box::pin(find_peers(&config, &env, &network, &startup)) => found?,
+    };
+    let peer_secrets = PeerSecretManager::new(&cluster, Some(config.cluster_file_path()), env.entropy.clone());
+    let keys = peer_secrets.keys();
     let mut restart_policy = RestartPolicy::default();
     let mut form = args.form;
-    let mut input = pin!(stdin_closed(args.exit_on_stdin_close));
     loop {
         let gateway = GatewayConfig {
             master_keys: master_keys.clone(),
             console: console.as_ref().map(|console| console.public_address(tls.is_some())),
-            ..gateway_config(&config, tls.clone())
+            tls: tls.clone(),
+            ..config.gateway()
         };
         let gateway = config.access_log.apply(access_log.as_ref(), gateway);
-        let options = MemberOptions {
-            state_machine_version: args.state_machine_version,
-            ..member_options(
-                &config,
-                &cluster,
-                std::mem::take(&mut form),
-                (s3, &peer_secrets, &network),
-                env_root_key.clone(),
-            )
+        let gateway = GatewayConfig { sampler: traces.as_ref().map(|traces| traces.sampler()), ..gateway };
+        startup.enter(Phase::Opening);
+        if not_ready.is_empty() {
+            not_ready = serve_not_ready(&listener, &console)?;
+        }
+        let printing = startup.clone().print_slow_phases();
+        let starting = async {
+            let options = MemberOptions {
+                state_machine_version: args.state_machine_version,
+                form: std::mem::take(&mut form),
+                expected_nodes: std::mem::take(&mut expected_nodes),
+                startup: startup.clone(),
+                root_key: RootKeySources {
+                    from_env: env_root_key.clone(),
+                    saved: Credentials::saved_in(&config.state),
+                    is_secret_unconfirmed: !is_saved && !args.accept_new_secret,
+                    ..RootKeySources::default()
+                },
+                ..member_options(&config, &cluster, (s3, own_address.current().await), &seeds, &peer_secrets, &network)
+            };
+            let advertised = options.advertised;
+            let runtime = NodeRuntime::join(env.clone(), options, repair_config(&config.timeouts), gateway).await?;
+            anyhow::Ok((runtime, advertised))
         };
-        let (startup, printing) = (options.startup.clone(), options.startup.clone().print_slow_phases());
-        let starting = NodeRuntime::join(env.clone(), options, repair_config(&config.timeouts), gateway);
-        let runtime = tokio::select! {
+        let (runtime, advertised) = tokio::select! {
             biased;
             () = signals.received() => return Ok(()),
             result = &mut input => return Ok(result?),
             () = keys.outdated() => return Err(OutdatedSecret.into()),
-            runtime = starting => runtime?,
-            never = serve_not_ready(listener.as_ref(), tls.clone(), startup.clone()) => match never {},
-            never = serve_not_ready(console.as_ref().map(|it| &it.listener), tls.clone(), startup) => match never {},
+            started = Box::pin(starting) => started?,
+            never = explain_stalled_formation(is_saved) => match never {},
         };
         drop(printing);
-        let _peers =
-            config.state.clone().zip(runtime.members()).map(|(dir, members)| peers_file::maintain(dir, members));
+        startup.enter(Phase::Setup);
+        if !std::mem::replace(&mut is_saved, true) {
+            save_cluster_file(&config, &cluster)?;
+        }
+        let applying = Box::pin(startup_setup::apply(runtime, &mut setup, signals.received()));
+        let Some(runtime) = applying.await? else { return Ok(()) };
+        not_ready.shutdown().await;
+        let _peers = runtime.members().map(|members| peers_file::maintain(config.state.clone(), members));
         // Record the address before serving: a client that gets a response may run a command next.
-        announce_ready(&config, &runtime, s3, console.as_ref())?;
+        announce_ready(&config, &runtime, (s3, advertised), console.as_ref())?;
         let serving =
             listener.as_ref().map(restart::duplicate_listener).transpose()?.map(|listener| runtime.serve(listener));
         let console_server = console.as_ref().map(|console| console.serve(&runtime)).transpose()?;
 
+        let mut new_address = None;
         let (result, failure, aborted) = {
             let metrics = runtime.metrics(console_server.as_ref());
             let mut metrics_server = pin!(metrics::listener::serve_if_enabled(metrics_listener.as_ref(), metrics));
@@ -172,15 +198,21 @@ pub async fn run(args: NodeOptions) -> anyhow::Result<()> {
                 () = keys.outdated() => (Err(OutdatedSecret.into()), None),
                 failure = runtime.failed() => (Ok(()), Some(failure)),
                 removed = runtime.removed() => (Ok(()), Some(removed)),
-                never = runtime.keep_root_key_saved(config.state.as_deref()) => match never {},
-                never = runtime.record_metrics_history(config.state.as_deref()) => match never {},
+                address = own_address.changed(advertised) => {
+                    new_address = Some(address);
+                    (Ok(()), None)
+                }
+                never = runtime.keep_root_key_saved(Some(&config.state)) => match never {},
+                never = runtime.record_metrics_history(Some(&config.state)) => match never {},
                 never = &mut metrics_server => match never {},
             };
-            if failure.is_none() {
+            let is_exiting = failure.is_none() && new_address.is_none();
+            if is_exiting {
+                service_manager::stopping();
                 // Close the sockets, so that new connections are refused instead of queued.
                 (listener, console) = (None, None);
             }
-            let shutdown = runtime.begin_shutdown(serving, failure.is_none(), signals.received());
+            let shutdown = runtime.begin_shutdown(serving, is_exiting, signals.received());
             let aborted = tokio::select! {
                 (aborted, ()) = join(shutdown, ConsoleServer::stop(console_server)) => aborted,
                 never = &mut metrics_server => match never {},
@@ -190,16 +222,62 @@ pub async fn run(args: NodeOptions) -> anyhow::Result<()> {
         if aborted > 0 {
             terminal::notice(format_args!("closed {aborted} connections whose requests did not finish in time"));
         }
+        config.drives.extend(runtime.added_drives());
+        if let Some(address) = new_address {
+            terminal::notice(format_args!("this node's address changed from {advertised} to {address}; restarting"));
+            anyhow::ensure!(restart::stopped_completely(runtime.stop()).await, "the node could not be restarted");
+            continue;
+        }
         let Some(cause) = failure else {
             let stopped = runtime.stop().await;
             result?;
             return stopped;
         };
-        config.drives.extend(runtime.added_drives());
         if !restart::stopped_completely(runtime.stop()).await || !restart_policy.should_restart(&cause) {
             return Err(cause.into());
         }
         terminal::notice(format_args!("{cause}; restarting with the working drives"));
+    }
+}
+
+async fn find_peers(
+    config: &NodeConfig,
+    env: &Environment,
+    network: &Arc<dyn Network>,
+    startup: &Startup,
+) -> anyhow::Result<(Seeds, Advertised, FoundCluster)> {
+    let seeds = Seeds::resolve(config.peer_addresses()).await;
+    let own_address = match config.advertised() {
+        Some(name) => Advertised::Configured(Seeds::resolve(vec![name]).await),
+        None => Advertised::Routed { peers: seeds.clone(), listen: config.peer_listen_address() },
+    };
+    let found = find_cluster::run(config, env, (&seeds, &own_address), network, startup).await?;
+    Ok((seeds, own_address, found))
+}
+
+/// The creator of a cluster is its only voter for a moment. If its drives are lost then, the others wait forever.
+async fn explain_stalled_formation(has_served: bool) -> std::convert::Infallible {
+    tokio::time::sleep(Duration::from_secs(45)).await;
+    if !has_served {
+        terminal::notice(
+            "the cluster has no quorum; start its other nodes. If it was still being formed when a node lost its drives, and \
+             has never served a request, stop all nodes and erase their drives to form it again",
+        );
+    }
+    std::future::pending().await
+}
+
+fn save_cluster_file(config: &NodeConfig, cluster: &ClusterFile) -> anyhow::Result<()> {
+    let path = config.cluster_file_path();
+    for dir in [&*config.state].into_iter().chain(path.parent()) {
+        key_files::create_directory(dir, 0o700).with_context(|| dir.display().to_string())?;
+    }
+    // Nodes on one machine may share the file.
+    let _lock = state_dir::lock(&config.state).with_context(|| config.state.display().to_string())?;
+    match ClusterFile::read_if_present(&path)? {
+        None => Ok(cluster.write(&path)?),
+        Some(other) if other.cluster == cluster.cluster => Ok(()),
+        Some(_) => anyhow::bail!("{} belongs to another cluster: use a different --state", path.display()),
     }
 }
 
@@ -224,24 +302,6 @@ async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     }
 }
 
-fn gateway_config(config: &NodeConfig, tls: Option<Arc<Tls>>) -> GatewayConfig {
-    let drain_delay = Duration::from_secs(config.timeouts.shutdown_delay_seconds);
-    GatewayConfig {
-        signature_v2: config.signature_v2,
-        trusted_proxies: crate::config::trusted_proxy::networks(&config.trusted_proxies),
-        tls,
-        drain_delay,
-        ..GatewayConfig::default()
-    }
-}
-
-async fn serve_not_ready(listener: Option<&TcpListener>, tls: Option<Arc<Tls>>, startup: Arc<Startup>) -> Infallible {
-    match listener {
-        Some(listener) => not_ready::serve_not_ready(listener, tls, startup).await,
-        None => std::future::pending().await,
-    }
-}
-
 /// If `enabled`, completes when standard input closes. It must be a pipe, because a blocking read on a thread would
 /// delay the exit.
 async fn stdin_closed(enabled: bool) -> io::Result<()> {
@@ -257,9 +317,10 @@ async fn stdin_closed(enabled: bool) -> io::Result<()> {
 fn member_options(
     config: &NodeConfig,
     cluster: &ClusterFile,
-    form: bool,
-    (s3, peer_secrets, network): (Option<SocketAddr>, &Arc<PeerSecretManager>, &Arc<dyn Network>),
-    env_root_key: Option<Credentials>,
+    (s3, advertised): (Option<SocketAddr>, SocketAddr),
+    seeds: &Seeds,
+    peer_secrets: &Arc<PeerSecretManager>,
+    network: &Arc<dyn Network>,
 ) -> MemberOptions {
     let roles = Roles {
         storage: config.has_role(Role::Storage),
@@ -271,9 +332,11 @@ fn member_options(
         cluster: cluster.cluster,
         secret: cluster.secret.clone(),
         peer_secrets: peer_secrets.clone(),
-        form,
-        listen: config.listen,
-        seeds: config.seeds.clone(),
+        form: false,
+        listen: config.peer_listen_address(),
+        advertised,
+        seeds: seeds.clone(),
+        expected_nodes: 0,
         s3,
         tls: config.tls.is_some(),
         zone: config.zone.clone(),
@@ -284,8 +347,7 @@ fn member_options(
         protocol: MembershipProtocol::Gossip,
         startup: Arc::default(),
         network: network.clone(),
-        env_root_key,
-        saved_root_key: config.state.as_deref().and_then(Credentials::saved_in),
+        root_key: RootKeySources::default(),
     }
 }
 
@@ -315,21 +377,22 @@ fn repair_config(timeouts: &Timeouts) -> RepairConfig {
 fn announce_ready(
     config: &NodeConfig,
     runtime: &NodeRuntime,
-    s3: Option<SocketAddr>,
+    (s3, advertised): (Option<SocketAddr>, SocketAddr),
     console: Option<&ConsoleListener>,
 ) -> anyhow::Result<()> {
     let (node, endpoint) = (runtime.node(), s3.map(|address| tls::endpoint(address, config.tls.is_some())));
-    if let Some(dir) = &config.state {
-        let running = RunningNode {
-            id: node.to_string(),
-            pid: std::process::id(),
-            s3: endpoint.clone().unwrap_or_default(),
-            certificate: config.tls.as_ref().map(|tls| tls.certificate.clone()),
-        };
-        ignore_disk_full(dir, record_node(dir, running, runtime.credentials()))
-            .with_context(|| nodes_path(dir).display().to_string())?;
-    }
+    let running = RunningNode {
+        id: node.to_string(),
+        pid: std::process::id(),
+        s3: endpoint.clone().unwrap_or_default(),
+        certificate: config.tls.as_ref().map(|tls| tls.certificate.clone()),
+        peer: Some(advertised),
+    };
+    let dir = &config.state;
+    ignore_disk_full(dir, record_node(dir, running, runtime.credentials()))
+        .with_context(|| nodes_path(dir).display().to_string())?;
     let serves = endpoint.map_or_else(|| "runs".to_owned(), |endpoint| format!("serves S3 on {endpoint}"));
+    service_manager::ready(format_args!("Node {advertised} {serves}"));
     let mut out = std::io::stdout().lock();
     // Ignore errors: the parent process may have closed the pipe.
     let written = writeln!(out, "node {node} {serves}").and_then(|()| {

@@ -1,5 +1,5 @@
 //! Responds with 503 while a node starts. The S3 and console addresses are bound from the beginning, and unanswered
-//! connections would make the node appear hung.
+//! connections would make the node appear hung. The liveness check succeeds, so that a node is not restarted while it waits.
 //!
 //! Once its log is open, the node also serves the diagnostics that need no quorum, because it may wait a long time for
 //! one.
@@ -11,9 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_admin_api::api::node::Node;
 use cairn_core::admission::Slots;
-use cairn_gateway::SignatureContext;
 use cairn_gateway::diagnostics::{self, LocalCaller};
 use cairn_gateway::tls::Tls;
+use cairn_gateway::{HealthCheck, SignatureContext};
 use cairn_metadata::MetadataNode;
 use cairn_state_machine::Row as _;
 use cairn_state_machine::rows::cluster::ClusterRow;
@@ -70,12 +70,14 @@ async fn serve_connection(
     startup: Arc<Startup>,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let service = service_fn(move |request: Request<Incoming>| {
+        let health = HealthCheck::from_request(&request);
         let (phase, (mut head, body)) = (startup.phase(), request.into_parts());
         cairn_gateway::fill_host_header(&mut head);
         let bodiless = body.is_end_stream();
         async move {
-            let diagnosis = match &phase {
-                Phase::Quorum(starting_node) if diagnostics::is_match(&head) => {
+            let diagnosis = match (health, &phase) {
+                (Some(check), _) => Some(check.respond(async { Err(phase.message().to_owned()) }).await),
+                (None, Phase::Quorum(starting_node)) if diagnostics::is_match(&head) => {
                     diagnose(starting_node, &head, bodiless).await
                 }
                 _ => None,
@@ -161,6 +163,31 @@ mod tests {
                 assert!(text.starts_with("HTTP/1.1 503") && text.contains("<Code>ServiceUnavailable</Code>"), "{text}");
                 assert!(text.to_lowercase().contains("connection: close"), "{text}");
             }
+        }
+    }
+
+    #[tokio::test]
+    async fn starting_node_is_live_but_not_ready() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let client = async {
+            for (request, status) in [
+                ("GET /health/live", 200),
+                ("HEAD /minio/health/live", 200),
+                ("GET /health/ready", 503),
+                ("GET /minio/health/cluster", 503),
+                ("GET /minio/health/cluster?maintenance=true", 412),
+                ("PUT /health/live", 503),
+            ] {
+                let (mut stream, mut text) = (TcpStream::connect(address).await.unwrap(), String::new());
+                stream.write_all(format!("{request} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes()).await.unwrap();
+                stream.read_to_string(&mut text).await.unwrap();
+                assert!(text.starts_with(&format!("HTTP/1.1 {status}")), "{request}: {text}");
+            }
+        };
+        tokio::select! {
+            never = serve_not_ready(&listener, None, Arc::default()) => match never {},
+            () = client => {}
         }
     }
 }

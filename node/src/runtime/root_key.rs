@@ -44,7 +44,18 @@ pub struct RootKeySources {
     pub from_env: Option<Credentials>,
     /// From `credentials.json`. It is added to the log only if that has no root key that can be decrypted.
     pub saved: Option<Credentials>,
+    /// The node is new to its cluster, so it may not replace the root key.
+    pub is_joining: bool,
+    /// The cluster secret comes from the settings and no file confirms it, so it must decrypt a root key.
+    pub is_secret_unconfirmed: bool,
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the configured cluster secret is not the one with which this cluster was created: correct it. If that secret is lost, start \
+     every node once with --accept-new-secret; objects are kept, but all access keys must be replaced"
+)]
+pub struct WrongSecret;
 
 /// Waits until the metadata is ready, bootstrapping the cluster in `zone` if it is new, and returns the root key in
 /// force.
@@ -52,7 +63,7 @@ pub async fn resolve(
     env: &Environment,
     store: &MetadataStore,
     locked: &LockedDrives,
-    RootKeySources { from_env, saved }: RootKeySources,
+    RootKeySources { from_env, saved, is_joining, is_secret_unconfirmed }: RootKeySources,
     zone: String,
 ) -> anyhow::Result<Credentials> {
     let secret_cipher = SecretCipher::new(locked.secret().expose());
@@ -68,6 +79,9 @@ pub async fn resolve(
     let client = store.node.client(SessionKind::Gateway).await?;
     let view = client.read().await?;
     let known = decryptable_root_keys(&view, &secret_cipher)?;
+    if known.is_empty() && is_secret_unconfirmed {
+        return Err(WrongSecret.into());
+    }
     let from_env = match from_env {
         Some(key) if !known.is_empty() && is_disabled(&view, &secret_cipher, &key)? => {
             tracing::warn!(
@@ -81,6 +95,11 @@ pub async fn resolve(
     drop(view);
     let credentials = match (from_env, known.first(), saved) {
         (Some(key), ..) | (None, _, Some(key)) if known.contains(&key) => key,
+        // A mistake in the settings of a new node must not lock out the clients of the whole cluster.
+        (Some(_), Some(_), _) if is_joining => anyhow::bail!(
+            "the configured root key is not a root key of the cluster that this node joins: give it the same key as the \
+             other nodes, or none"
+        ),
         (Some(key), ..) | (None, None, Some(key)) => replace(env, &client, &secret_cipher, key, known).await?,
         (None, Some(key), _) => key.clone(),
         (None, None, None) => wait_for_root_key(&client, &secret_cipher).await?,
@@ -97,11 +116,15 @@ async fn replace(
     key: Credentials,
     known: Vec<Credentials>,
 ) -> anyhow::Result<Credentials> {
+    // The removals below would take effect even if the new key were rejected.
+    if AccessKeyRow::get(&client.read_stale(), &key.access_key)?.is_some_and(|row| !row.is_root()) {
+        anyhow::bail!("{} is the access key of a user: configure another one as the root key", key.access_key);
+    }
     if known.is_empty() {
         tracing::warn!(access_key = key.access_key, "no root key can be decrypted with this cluster file: setting one");
     } else {
         let replaced: Vec<_> = known.iter().map(|key| &key.access_key).collect();
-        tracing::warn!(access_key = key.access_key, ?replaced, "CAIRN_ROOT_ACCESS_KEY replaces all root keys");
+        tracing::warn!(access_key = key.access_key, ?replaced, "the configured root key replaces all root keys");
     }
     if client.read_only().is_some() {
         anyhow::bail!(

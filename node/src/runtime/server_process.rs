@@ -1,32 +1,28 @@
-//! The main loop of `cairn server`: a standalone server with all roles in one process.
+//! The main loop of a standalone server, with all roles in one process.
 
-use std::num::NonZeroU16;
-use std::sync::Arc;
-
+use anyhow::Context as _;
 use cairn_core::DriveId;
-use cairn_core::clock::SystemClock;
-use cairn_core::entropy::SystemEntropy;
 use cairn_gateway::GatewayConfig;
-use cairn_journal::WriterMode;
 use cairn_journal::files::real::RealFs;
-use cairn_lsm::BTreeMemtableFactory;
 use cairn_oplog::{OpLogError, RecoveryDirectives, RecoveryRejection};
 use cairn_repair::RepairConfig;
 
 use crate::config::credentials::Credentials;
 use crate::config::key_files;
 use crate::config::master_keys;
-use crate::config::server::ServerConfig;
+use crate::config::node::NodeConfig;
+use crate::config::state_dir::CLUSTER_FILE;
 use crate::config::tls::TlsConfig;
-use crate::drives::discovery::{self, Discovery, SkippedDir};
+use crate::drives::discovery::{self, Discovery, DiscoveryError, SkippedDir};
 use crate::drives::locked::LockedDrives;
 use crate::drives::topology::MissingDrivePolicy;
 use crate::drives::topology::StartPolicy;
 use crate::environment::Environment;
 use crate::runtime::NodeRuntime;
 use crate::runtime::restart::{self, RestartPolicy, StopReason};
-use crate::runtime::root_key::RootKeySources;
+use crate::runtime::root_key::{RootKeySources, WrongSecret};
 use crate::runtime::standalone::{self, Endpoints, ShutdownSignal};
+use crate::runtime::startup_setup;
 use crate::terminal;
 
 /// The options of `cairn server` that have no key in the configuration file.
@@ -34,57 +30,63 @@ use crate::terminal;
 pub struct ServerOptions {
     /// Creates a new cluster on empty directories.
     pub form: bool,
+    /// Starts even if the configured cluster secret does not decrypt the access keys.
+    pub accept_new_secret: bool,
     /// Drives to declare permanently lost.
     pub without: Vec<DriveId>,
     /// Starts even if the lost drives held the only copy of some log entries.
     pub accept_loss: bool,
-    /// Keeps each drive's chunk index on disk, with a cache of this size.
-    pub index_cache_mib: Option<NonZeroU16>,
 }
 
 /// Runs until a shutdown signal or an unrecoverable failure.
-pub async fn run(mut config: ServerConfig, args: ServerOptions) -> anyhow::Result<()> {
+pub async fn run(mut config: NodeConfig, args: ServerOptions) -> anyhow::Result<()> {
     let mut signals = ShutdownSignal::install()?;
-    let env_root_key = Credentials::from_environment()?;
+    let env_root_key = config.root_key()?;
+    let mut setup = startup_setup::load(&config)?;
     let master_keys = master_keys::open(config.master_keys.as_deref(), config.vault.as_ref(), &config.drives)?;
-    key_files::require_state_outside_drives(&config.state, &config.drives)?;
-    if let Some(tls) = &config.tls {
-        key_files::require_outside_drives(&tls.key, &config.drives)?;
-    }
+    config.require_standalone()?;
+    config.require_keys_outside_drives()?;
     let files = RealFs::shared();
+    let traces = config.otlp.start()?;
     // Validate the directories and bind the address before anything is created.
-    let mut discovery = discovery::discover(&*files, &config.drives, args.form)?;
-    let mut endpoints = Endpoints::bind(config.listen, config.metrics, &config.console, &config.state).await?;
+    let mut discovery = match discovery::discover(&*files, &config.drives, args.form) {
+        // Empty directories are unmounted disks only if this server has had drives before.
+        Err(DiscoveryError::NoDrives(_)) if config.state.join(CLUSTER_FILE).symlink_metadata().is_err() => {
+            discovery::discover(&*files, &config.drives, true)
+        }
+        Err(DiscoveryError::BootstrapInterrupted) => discovery::discover(&*files, &config.drives, true),
+        discovered => discovered,
+    }?;
+    if !discovery.bootstrapped {
+        discovery.to_format.iter().chain([&config.state]).try_for_each(|dir| key_files::require_writable(dir))?;
+    }
+    let mut endpoints = Endpoints::bind(config.s3_address(), config.metrics, &config.console, &config.state).await?;
     endpoints.create_state_dir()?;
-    let env = Environment {
-        files,
-        memtables: Arc::new(BTreeMemtableFactory),
-        index_cache_mib: args.index_cache_mib,
-        clock: SystemClock::start(),
-        entropy: SystemEntropy::shared(),
-        writer_mode: WriterMode::Thread,
-        log_retention: config.log_retention,
-    };
+    let env = Environment::real(&config)?;
     let tls = config.tls.as_ref().map(TlsConfig::open).transpose()?;
-    let (signature_v2, drain_delay) = (config.signature_v2, config.drain_delay);
     let gateway = GatewayConfig {
-        signature_v2,
-        trusted_proxies: crate::config::trusted_proxy::networks(&config.trusted_proxies),
         console: endpoints.console.as_ref().map(|console| console.public_address(tls.is_some())),
         tls,
-        drain_delay,
         master_keys,
-        ..GatewayConfig::default()
+        ..config.gateway()
     };
     let access_log = config.access_log.open()?;
     let gateway = config.access_log.apply(access_log.as_ref(), gateway);
+    let gateway = GatewayConfig { sampler: traces.as_ref().map(|traces| traces.sampler()), ..gateway };
     let mut directives = RecoveryDirectives {
         declared_lost: args.without.iter().copied().collect(),
         accept_loss: args.accept_loss,
         ..RecoveryDirectives::default()
     };
+    let cluster_path = config.cluster_file_path();
+    let is_secret_unconfirmed = config.cluster_secret.is_some() && !cluster_path.exists() && !args.accept_new_secret;
     let identities = discovery.present.iter().map(|(_, identity)| *identity);
-    let cluster = key_files::load_or_create_cluster_file(&config.state, identities, &*env.entropy)?;
+    let cluster = key_files::load_or_create_cluster_file(
+        &config.state,
+        identities,
+        config.shared_secret()?.as_ref(),
+        &*env.entropy,
+    )?;
     let mut locked = LockedDrives::open_server(&env, &discovery, &cluster)?;
     let mut restart_policy = RestartPolicy::default();
     loop {
@@ -93,7 +95,12 @@ pub async fn run(mut config: ServerConfig, args: ServerOptions) -> anyhow::Resul
             missing_drives: MissingDrivePolicy::Skip,
             directives: std::mem::take(&mut directives),
         };
-        let root_key = RootKeySources { from_env: env_root_key.clone(), saved: Credentials::saved_in(&config.state) };
+        let root_key = RootKeySources {
+            from_env: env_root_key.clone(),
+            saved: Credentials::saved_in(&config.state),
+            is_secret_unconfirmed,
+            is_joining: false,
+        };
         let slow = standalone::print_if_slow();
         let started = NodeRuntime::start_standalone(
             env.clone(),
@@ -105,9 +112,16 @@ pub async fn run(mut config: ServerConfig, args: ServerOptions) -> anyhow::Resul
         )
         .await;
         drop(slow);
+        if started.as_ref().is_err_and(|error| error.is::<WrongSecret>()) {
+            // It was created above, and would make the next start refuse the right secret.
+            std::fs::remove_file(&cluster_path).with_context(|| cluster_path.display().to_string())?;
+        }
         let runtime = started.map_err(|error| add_advice(error, &discovery))?;
-        let warnings = warnings(&runtime, &discovery);
-        let failed = match standalone::serve(runtime, &mut endpoints, &mut signals, "directories", &warnings).await? {
+        let mut warnings = warnings(&runtime, &discovery);
+        if config.cluster_secret.is_some() {
+            warnings.push("this is a standalone server; for a cluster, add --peers".to_owned());
+        }
+        let failed = match standalone::serve(runtime, &mut endpoints, &mut signals, &mut setup, "", &warnings).await? {
             StopReason::Signal => return Ok(()),
             StopReason::Failed(failed) => failed,
         };
@@ -124,6 +138,10 @@ pub async fn run(mut config: ServerConfig, args: ServerOptions) -> anyhow::Resul
 /// Warnings about missing drives, with their remedies.
 fn warnings(runtime: &NodeRuntime, discovery: &Discovery) -> Vec<String> {
     let mut warnings: Vec<String> = discovery.skipped.iter().map(describe).collect();
+    if discovery.skipped.iter().any(|skipped| !skipped.io_error) {
+        warnings
+            .push("an empty directory is not used: mount its disk, or format it with `cairn drive add DIR`".to_owned());
+    }
     if let Some(read_only) = runtime.metadata().read_only() {
         let missing_ids = id_list(&read_only.missing);
         warnings.push(match runtime.metadata().status().log.failures.iter().find(|left| left.is_full()) {

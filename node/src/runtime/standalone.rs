@@ -1,10 +1,11 @@
-//! What `cairn server` and `cairn dev` share: binding addresses, the startup banner, serving and graceful shutdown.
+//! What a standalone `cairn server` and `cairn dev` share: binding addresses, the startup banner, serving and graceful shutdown.
 
 use std::io::IsTerminal;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 
+use cairn_apply::Setup;
 use futures::future::join;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -19,6 +20,8 @@ use crate::metrics;
 use crate::runtime::NodeRuntime;
 use crate::runtime::console::{ConsoleListener, ConsoleServer, OtherAddresses};
 use crate::runtime::restart::{self, Failed, StopReason};
+use crate::runtime::service_manager;
+use crate::runtime::startup_setup;
 use crate::terminal;
 
 /// An address or the state directory cannot be used.
@@ -121,6 +124,7 @@ async fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr), Endpoint
 
 /// Prints a line if the handle is not dropped within a second. A task of its own, because opening drives blocks the caller.
 pub fn print_if_slow() -> AbortOnDropHandle<()> {
+    service_manager::status("Opening the drives and replaying the log");
     AbortOnDropHandle::new(tokio::spawn(async {
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         terminal::print("Cairn is starting: opening the drives and replaying the log");
@@ -133,6 +137,7 @@ pub async fn serve(
     runtime: NodeRuntime,
     endpoints: &mut Endpoints,
     signals: &mut ShutdownSignal,
+    setup: &mut Setup,
     drives: &str,
     warnings: &[String],
 ) -> anyhow::Result<StopReason> {
@@ -141,10 +146,18 @@ pub async fn serve(
     if Credentials::read(state).ok().flatten().as_ref() != Some(runtime.credentials()) {
         runtime.credentials().write(state)?;
     }
+    let Some(runtime) = Box::pin(startup_setup::apply(runtime, setup, signals.received())).await? else {
+        return Ok(StopReason::Signal);
+    };
     let certificate = runtime.gateway().tls().map(|tls| tls.files().certificate.clone());
     let endpoint = tls::endpoint(address, certificate.is_some());
-    let entry =
-        RunningNode { id: runtime.node().to_string(), pid: std::process::id(), s3: endpoint.clone(), certificate };
+    let entry = RunningNode {
+        id: runtime.node().to_string(),
+        pid: std::process::id(),
+        s3: endpoint.clone(),
+        certificate,
+        peer: None,
+    };
     ignore_disk_full(state, write_nodes(state, &[entry]))
         .map_err(|source| EndpointError::Directory { path: nodes_path(state), source })?;
     // Serve only after the address is recorded: a client that gets a response may run a command next.
@@ -162,6 +175,7 @@ pub async fn serve(
         drives,
     };
     print_banner(&banner, &runtime, warnings);
+    service_manager::ready(format_args!("Serving S3 on {endpoint}"));
 
     let (failure, aborted) = {
         let metrics_endpoint = metrics.as_ref().map(|(listener, _)| listener);
@@ -176,6 +190,7 @@ pub async fn serve(
         };
         terminal::notice("waiting for running requests to finish");
         if failure.is_none() {
+            service_manager::stopping();
             (*listener, *console) = (None, None);
         }
         let shutdown = runtime.begin_shutdown(serving, failure.is_none(), signals.received());
@@ -211,8 +226,13 @@ fn print_banner(banner: &Banner<'_>, runtime: &NodeRuntime, warnings: &[String])
     let &Banner { state, endpoint, address, metrics_endpoint, console, login_link, drives } = banner;
     let standard = runtime.standard_geometry();
     terminal::print(format_args!("Cairn {} serves S3 on {endpoint}", env!("CARGO_PKG_VERSION")));
-    terminal::print(format_args!("  drives       {} {drives}", runtime.drive_count()));
-    terminal::print(format_args!("  coding       {standard}: any {} of them may be lost", standard.m()));
+    terminal::print(format_args!("  drives       {}{drives}", runtime.drive_count()));
+    match standard.m() {
+        0 => terminal::print(format_args!(
+            "  coding       {standard}: no redundancy; the data is lost if the drive fails"
+        )),
+        m => terminal::print(format_args!("  coding       {standard}: any {m} of them may be lost")),
+    }
     if let Some(metrics_endpoint) = metrics_endpoint {
         terminal::print(format_args!("  metrics      http://{metrics_endpoint}/metrics"));
     }

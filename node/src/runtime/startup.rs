@@ -10,6 +10,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::drives::local::LocalDrives;
 use crate::peers::view::ClusterView;
+use crate::runtime::service_manager;
 use crate::terminal;
 
 /// How often the phase is checked for a message.
@@ -28,10 +29,14 @@ pub enum Phase {
     /// Its own drives and log.
     #[default]
     Opening,
+    /// Its peers, to learn whether there is a cluster.
+    Peers,
     /// A member id, which only a cluster with a quorum can assign.
     Admission,
     /// A leader, and the entries that it has missed.
     Quorum(Arc<StartingNode>),
+    /// The changes of `--apply` and `--default-buckets`.
+    Setup,
 }
 
 /// A node whose log is open and that does not serve yet.
@@ -53,11 +58,15 @@ impl Phase {
     pub fn message(&self) -> &'static str {
         match self {
             Self::Opening => "This node is starting: it is opening its drives and replaying its log.",
+            Self::Peers => {
+                "This node is new: it waits until one of its peers belongs to a cluster, or all of them have started."
+            }
             Self::Admission => {
                 "This node is starting without a usable log. Unless it is new, first check whether one of its drives is missing \
                  or unmounted. It waits for the cluster to admit it, which needs a quorum of the existing \
                  voters: if most of them have lost their drives, waiting does not help. Run `cairn status`."
             }
+            Self::Setup => "This node is starting: it is setting up buckets and users.",
             Self::Quorum(_) => "This node is starting: it has no quorum yet, or is catching up. Run `cairn status`.",
         }
     }
@@ -69,16 +78,20 @@ impl Startup {
     }
 
     pub fn enter(&self, phase: Phase) {
+        service_manager::status(phase.message());
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = phase;
     }
 
     /// Prints each phase that takes long, until the handle is dropped. A task of its own, because opening drives blocks the caller.
     pub fn print_slow_phases(self: Arc<Self>) -> AbortOnDropHandle<()> {
+        service_manager::status(self.phase().message());
         AbortOnDropHandle::new(tokio::spawn(async move {
             let (mut previous, mut checks) = ("", 0);
             loop {
                 tokio::time::sleep(CHECK_INTERVAL).await;
-                let message = self.phase().message();
+                // While it waits for its peers, the node prints which ones are missing.
+                let phase = self.phase();
+                let message = if matches!(phase, Phase::Peers) { continue } else { phase.message() };
                 checks = if message == previous { (checks + 1) % REPEAT_CHECKS } else { 1 };
                 previous = message;
                 if checks == SLOW_CHECKS {

@@ -13,13 +13,13 @@ use cairn_storage_node::member_record::MemberStage;
 use cairn_storage_node::{DirError, DriveDir, MemberRecord, RaftMember};
 
 use crate::config::cluster_file::{ClusterFile, ClusterFileError};
-use crate::config::file::FileError;
 use crate::config::key_files;
 use crate::config::node::NodeConfig;
+use crate::config::sources::{ConfigError, Settings};
 use crate::config::state_dir::{CLUSTER_FILE, NODE_FILE};
 use crate::drives::discovery::{self, DiscoveryError};
 use crate::drives::raft_identity::FIRST_VOTER;
-use crate::setup::{self, CreatedFile, NodeSetup, SetupOptions};
+use crate::setup::{CreatedFile, NodeSetup, SetupOptions};
 use cairn_admin_api::format::counted;
 
 #[derive(Debug, thiserror::Error)]
@@ -31,7 +31,7 @@ pub enum ConversionError {
     /// All drives are required; one left out could later start as the old standalone server.
     #[error("{} cannot be used ({reason}): the conversion needs all of the server's drives", path.display())]
     Unusable { path: PathBuf, reason: String },
-    #[error("{} already belongs to a cluster node: start it with `cairn node --config FILE`", path.display())]
+    #[error("{} already belongs to a cluster node: start it with `cairn server --config FILE`", path.display())]
     Node { path: PathBuf },
     #[error(transparent)]
     Cluster(#[from] ClusterFileError),
@@ -45,31 +45,25 @@ pub enum ConversionError {
     )]
     NoClusterFile { state: PathBuf },
     #[error(transparent)]
-    Setup(#[from] setup::SetupError),
-    #[error(transparent)]
-    Config(#[from] FileError),
+    Config(#[from] ConfigError),
     #[error("{}: {source}", path.display())]
     File { path: PathBuf, source: std::io::Error },
 }
 
-/// Converts the drives. `state` is the server's state directory. It can be repeated after an interruption.
-pub fn run(options: &SetupOptions, paths: &[PathBuf], state: &Path) -> Result<NodeSetup, ConversionError> {
+/// Converts the drives. The `state` setting is the server's state directory. It can be repeated after an interruption.
+pub fn run(options: &SetupOptions) -> Result<NodeSetup, ConversionError> {
     let files = RealFs::shared();
-    let mut drives = Vec::new();
-    for path in paths {
-        let failed = |source| ConversionError::File { path: path.clone(), source };
-        drives.push(std::path::absolute(path).map_err(failed)?);
-    }
-    let found = discovery::discover(&*files, &drives, false)?;
+    let (drives, state) = (&options.config.drives, &options.config.state);
+    let found = discovery::discover(&*files, drives, false)?;
     if let Some(without) = found.skipped.into_iter().next() {
         return Err(ConversionError::Unusable { path: without.path, reason: without.reason });
     }
-    let dirs = open(&files, &drives)?;
+    let dirs = open(&files, drives)?;
     let failed = |path: &Path| {
         let path = path.to_owned();
         move |source| ConversionError::File { path, source }
     };
-    let config = setup::config(options, drives, vec![options.listen])?;
+    let config = NodeConfig { state: ".".into(), ..options.config.clone() };
     let file = ClusterFile::read_if_present(&state.join(CLUSTER_FILE))?;
     let file = file.filter(|file| file.cluster == dirs[0].identity().cluster);
     let file = file.ok_or_else(|| ConversionError::NoClusterFile { state: state.to_owned() })?;
@@ -84,7 +78,7 @@ pub fn run(options: &SetupOptions, paths: &[PathBuf], state: &Path) -> Result<No
     let text = config.to_toml().map_err(|error| failed(&node)(std::io::Error::other(error)))?;
     std::fs::write(&node, text).map_err(failed(&node))?;
     // Validate the configuration before the irreversible step.
-    NodeConfig::read(&node)?;
+    Settings::from_file(&node).resolve()?;
     // From here on, the drives cannot be started as a standalone server.
     let membership = Some(RaftMember { member: FIRST_VOTER, stage: MemberStage::Member });
     for dir in &dirs {

@@ -3,20 +3,12 @@
 //! Only the drives record that this node bootstraps the cluster (in `member.json`). A node whose drives were replaced
 //! therefore joins the others, and never creates a second cluster with the same id and secret.
 
-use std::path::PathBuf;
-use std::sync::Arc;
-
-use cairn_core::clock::SystemClock;
-use cairn_core::entropy::SystemEntropy;
-use cairn_journal::WriterMode;
-use cairn_journal::files::real::RealFs;
-use cairn_lsm::BTreeMemtableFactory;
 use cairn_storage_node::member_record::MemberStage;
 use cairn_storage_node::{Formation, MemberRecord, RaftMember};
 
 use crate::config::cluster_file::ClusterFile;
 use crate::config::credentials::Credentials;
-use crate::config::log_retention::LogRetention;
+use crate::config::node::NodeConfig;
 use crate::drives::locked::LockedDrives;
 use crate::drives::raft_identity::FIRST_VOTER;
 use crate::environment::Environment;
@@ -24,26 +16,16 @@ use crate::setup::{self, CreatedFile, NodeDir, NodeSetup, SetupError, SetupOptio
 use cairn_admin_api::format::counted;
 
 /// Creates the node. It can be repeated after an interruption.
-pub fn run(options: &SetupOptions, drives: &[PathBuf]) -> Result<NodeSetup, SetupError> {
-    let env = Environment {
-        files: RealFs::shared(),
-        memtables: Arc::new(BTreeMemtableFactory),
-        index_cache_mib: None,
-        clock: SystemClock::start(),
-        entropy: SystemEntropy::shared(),
-        writer_mode: WriterMode::Thread,
-        log_retention: LogRetention::default(),
-    };
+pub fn run(options: &SetupOptions) -> Result<NodeSetup, SetupError> {
+    let (config, drives) = (&options.config, &options.config.drives);
+    let env = Environment::real(&NodeConfig::default()).map_err(|error| SetupError::Drives(format!("{error:#}")))?;
     let node_dir = NodeDir::new(&options.dir)?;
-    let drives = setup::absolute_paths(drives)?;
-    let config = setup::config(options, drives.clone(), vec![options.listen])?;
-    config.validate().map_err(SetupError::InvalidConfig)?;
     let existing = node_dir.cluster()?;
-    let known = setup::inspect_drives(&*env.files, &drives, existing.as_ref().map(|cluster| cluster.cluster))?;
+    let known = setup::inspect_drives(&*env.files, drives, existing.as_ref().map(|cluster| cluster.cluster))?;
     if let Some((path, _)) = known.into_iter().find(|(_, identity)| identity.state == Formation::Formed) {
         return Err(SetupError::Formed(path));
     }
-    let key = match (Credentials::from_environment()?, Credentials::read(node_dir.path())?) {
+    let key = match (config.root_key()?, Credentials::read(node_dir.path())?) {
         (Some(from_environment), _) => from_environment,
         (None, Some(known)) => known,
         (None, None) => Credentials::generate(&*env.entropy),
@@ -52,13 +34,13 @@ pub fn run(options: &SetupOptions, drives: &[PathBuf]) -> Result<NodeSetup, Setu
     let cluster_path = node_dir.write_cluster(&cluster)?;
     // Save the root key first: a key that exists only in the log would lock the operator out.
     key.write(node_dir.path())?;
-    let locked = LockedDrives::open_node(&env, &drives, cluster.cluster, &cluster.secret);
+    let locked = LockedDrives::open_node(&env, drives, cluster.cluster, &cluster.secret);
     let locked = locked.map_err(|error| SetupError::Drives(format!("{error:#}")))?;
     let membership = Some(RaftMember { member: FIRST_VOTER, stage: MemberStage::Founding });
     for dir in locked.dirs() {
         dir.set_member_record(MemberRecord { generation: 1, membership })?;
     }
-    let path = node_dir.write_node(&config)?;
+    let path = node_dir.write_node(config)?;
     Ok(NodeSetup {
         cluster: cluster.cluster.to_string(),
         node: Some(locked.node().to_string()),

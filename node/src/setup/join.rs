@@ -11,25 +11,25 @@ use cairn_core::entropy::SystemEntropy;
 use cairn_journal::files::real::RealFs;
 use cairn_storage_node::DriveDir;
 
+use crate::config::address::Address;
 use crate::config::cluster_file::ClusterFile;
-use crate::config::file::FileError;
 use crate::config::join_token::{JoinToken, SEEDS_MAX};
 use crate::config::node::NodeConfig;
 use crate::config::node_tls;
-use crate::config::state_dir::NODE_FILE;
+use crate::config::sources::{ConfigError, Settings};
+use crate::config::state_dir::{NODE_FILE, StateFileError, read_nodes};
 use crate::peers::node_info::{self, NodeInfoResponse};
 use crate::setup::{self, CreatedFile, NodeDir, NodeSetup, SetupError, SetupOptions};
 use cairn_admin_api::format::counted;
 
 /// Creates the node's files. It can be repeated after an interruption.
-pub async fn run(options: &SetupOptions, drives: &[PathBuf], token: JoinToken) -> Result<NodeSetup, SetupError> {
+pub async fn run(options: &SetupOptions, token: JoinToken) -> Result<NodeSetup, SetupError> {
     let files = RealFs::shared();
     let node_dir = NodeDir::new(&options.dir)?;
     let JoinToken { cluster, mut seeds } = token;
-    let drives = setup::absolute_paths(drives)?;
-    let config = setup::config(options, drives.clone(), Vec::new())?;
-    config.validate().map_err(SetupError::InvalidConfig)?;
-    let known = setup::inspect_drives(&*files, &drives, Some(cluster.cluster))?;
+    let (config, drives) = (&options.config, &options.config.drives);
+    seeds.extend(other_peers(config));
+    let known = setup::inspect_drives(&*files, drives, Some(cluster.cluster))?;
     for (path, _) in &known {
         // Opening fails if another process uses the drive.
         DriveDir::open(files.clone(), path)?;
@@ -48,11 +48,18 @@ pub async fn run(options: &SetupOptions, drives: &[PathBuf], token: JoinToken) -
             seeds.push(address);
         }
     }
-    seeds.retain(|seed| *seed != options.listen);
-    seeds.truncate(SEEDS_MAX);
+    let (mut peers, listed) = (config.peer_addresses(), resolve(config.peer_addresses()));
+    seeds.retain(|seed| !listed.contains(seed));
+    peers.extend(seeds.into_iter().take(SEEDS_MAX).map(Address::from));
+    peers.sort();
+    peers.dedup();
     let cluster_path = node_dir.write_cluster(&cluster)?;
     node_dir.remove_saved_root_key()?;
-    let path = node_dir.write_node(&NodeConfig { seeds, ..config })?;
+    let path = node_dir.write_node(&NodeConfig {
+        peers,
+        peer_listen: Some(config.peer_listen_address()),
+        ..config.clone()
+    })?;
     let as_node =
         known.first().map_or_else(String::new, |(_, identity)| format!(" as existing node {}", identity.node));
     Ok(NodeSetup {
@@ -93,14 +100,35 @@ pub(super) async fn contact_cluster(
     Err(SetupError::Unreachable(errors.join("; ")))
 }
 
+/// The addresses of those names that resolve now.
+fn resolve(names: impl IntoIterator<Item = Address>) -> Vec<SocketAddr> {
+    names.into_iter().flat_map(|name| name.resolve().into_iter().flatten()).collect()
+}
+
+pub(super) fn other_peers(config: &NodeConfig) -> Vec<SocketAddr> {
+    resolve(config.peer_addresses().into_iter().filter(|peer| Some(peer) != config.advertised().as_ref()))
+}
+
+/// The configuration of the node whose state directory is `dir`: its `node.toml`, or else what the environment says.
+pub fn local_config(dir: &Path) -> Result<NodeConfig, ConfigError> {
+    match dir.join(NODE_FILE) {
+        file if file.exists() => Settings::from_file(&file).resolve(),
+        _ => Ok(NodeConfig { state: dir.to_owned(), ..Settings::from_environment().resolve()? }),
+    }
+}
+
 pub fn token(dir: &Path) -> Result<String, TokenError> {
-    if !dir.join(NODE_FILE).exists() {
+    let config = local_config(dir)?;
+    let mut seeds: Vec<SocketAddr> = read_nodes(dir)?.into_iter().filter_map(|node| node.peer).collect();
+    for seed in resolve(config.advertised()).into_iter().chain(other_peers(&config)) {
+        if !seeds.contains(&seed) {
+            seeds.push(seed);
+        }
+    }
+    if seeds.is_empty() {
         return Err(TokenError::NoNode(dir.to_owned()));
     }
-    let config = NodeConfig::read(&dir.join(NODE_FILE))?;
-    let mut seeds = vec![config.listen];
-    seeds.extend(config.seeds.iter().filter(|seed| **seed != config.listen));
-    let token = JoinToken { cluster: ClusterFile::read(&config.cluster)?, seeds };
+    let token = JoinToken { cluster: ClusterFile::read(&config.cluster_file_path())?, seeds };
     Ok(token.encode().to_string())
 }
 
@@ -109,7 +137,9 @@ pub enum TokenError {
     #[error("no node configuration in {path}: run this on a cluster node, or pass its --dir", path = .0.display())]
     NoNode(PathBuf),
     #[error(transparent)]
-    Config(#[from] FileError),
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    State(#[from] StateFileError),
     #[error(transparent)]
     Cluster(#[from] crate::config::cluster_file::ClusterFileError),
 }

@@ -3,8 +3,6 @@
 //! The drives supply the cluster id and the node's place in the log, and are not modified. The secret is new unless a backup
 //! of `cluster.json` is in the directory. The other nodes then use `cairn join`.
 
-use std::path::PathBuf;
-
 use cairn_core::entropy::SystemEntropy;
 use cairn_journal::files::real::RealFs;
 use cairn_storage_node::DriveDir;
@@ -15,22 +13,20 @@ use crate::config::credentials::Credentials;
 use crate::setup::{self, CreatedFile, NodeDir, NodeSetup, SetupError, SetupOptions};
 
 /// Writes the files. It can be repeated after an interruption.
-pub fn run(options: &SetupOptions, drives: &[PathBuf]) -> Result<NodeSetup, SetupError> {
+pub fn run(options: &SetupOptions) -> Result<NodeSetup, SetupError> {
     let files = RealFs::shared();
     let node_dir = NodeDir::new(&options.dir)?;
-    let drives = setup::absolute_paths(drives)?;
-    let config = setup::config(options, drives.clone(), vec![options.listen])?;
-    config.validate().map_err(SetupError::InvalidConfig)?;
+    let (config, drives) = (&options.config, &options.config.drives);
     // Holding the locks refuses drives that a running process uses.
     let dirs = drives.iter().map(|path| DriveDir::open(files.clone(), path)).collect::<Result<Vec<_>, _>>()?;
     let identity = dirs[0].identity();
-    setup::inspect_drives(&*files, &drives, Some(identity.cluster))?;
+    setup::inspect_drives(&*files, drives, Some(identity.cluster))?;
     if dirs[0].member_record()?.membership.is_none() {
         let path = drives[0].display();
         return Err(SetupError::Drives(format!("{path} is not the drive of a cluster node: start `cairn server`")));
     }
     // A leftover credentials.json is not reused: it may hold a root key that was rotated since.
-    let key = Credentials::from_environment()?.unwrap_or_else(|| Credentials::generate(&SystemEntropy));
+    let key = config.root_key()?.unwrap_or_else(|| Credentials::generate(&SystemEntropy));
     let restored = node_dir.cluster()?.filter(|file| file.cluster == identity.cluster);
     let purpose = match restored {
         Some(_) => "cluster id and secret (unchanged)",
@@ -40,7 +36,7 @@ pub fn run(options: &SetupOptions, drives: &[PathBuf]) -> Result<NodeSetup, Setu
         restored.unwrap_or_else(|| ClusterFile::new(identity.cluster, ClusterSecret::generate(&SystemEntropy)));
     let cluster_path = node_dir.write_cluster(&cluster)?;
     key.write(node_dir.path())?;
-    let path = node_dir.write_node(&config)?;
+    let path = node_dir.write_node(config)?;
     Ok(NodeSetup {
         cluster: identity.cluster.to_string(),
         node: Some(identity.node.to_string()),

@@ -8,18 +8,16 @@ use cairn_storage_node::{DirState, DriveDir};
 use serde::Serialize;
 
 use crate::config::cluster_file::ClusterFile;
-use crate::config::file::FileError;
 use crate::config::join_token::JoinToken;
-use crate::config::node::NodeConfig;
 use crate::config::node_tls;
-use crate::config::state_dir::NODE_FILE;
+use crate::config::sources::ConfigError;
 use crate::setup::SetupError;
 use crate::setup::join;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RenewError {
     #[error(transparent)]
-    Config(#[from] FileError),
+    Config(#[from] ConfigError),
     #[error(transparent)]
     Setup(#[from] SetupError),
     #[error("the token is for another cluster: this node belongs to {0}")]
@@ -32,18 +30,17 @@ pub enum RenewError {
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct Renewed {
     pub cluster_file: PathBuf,
-    pub config: PathBuf,
 }
 
 /// Verifies the token against the cluster, then writes its secret to the cluster file of the node in `dir`.
 pub async fn run(dir: &Path, token: &str) -> Result<Renewed, RenewError> {
-    let path = dir.join(NODE_FILE);
-    let config = NodeConfig::read(&path)?;
-    let known = ClusterFile::read_if_present(&config.cluster).map_err(SetupError::from)?;
+    let config = join::local_config(dir)?;
+    let file = config.cluster_file_path();
+    let known = ClusterFile::read_if_present(&file).map_err(SetupError::from)?;
     let token = JoinToken::decode(token).map_err(SetupError::from)?;
     match &known {
         Some(known) if known.cluster != token.cluster.cluster => return Err(RenewError::OtherCluster(known.cluster)),
-        Some(known) if known.secret != token.cluster.secret => return Err(RenewError::OtherSecret(config.cluster)),
+        Some(known) if known.secret != token.cluster.secret => return Err(RenewError::OtherSecret(file)),
         Some(_) => {}
         None => {
             config.require_keys_outside_drives().map_err(SetupError::from)?;
@@ -59,15 +56,13 @@ pub async fn run(dir: &Path, token: &str) -> Result<Renewed, RenewError> {
     }
     let network = node_tls::connect_network(config.node_tls.as_ref()).map_err(SetupError::from)?;
     let mut seeds = token.seeds;
-    seeds.extend(config.seeds.iter().filter(|seed| **seed != config.listen));
+    seeds.extend(join::other_peers(&config));
     join::contact_cluster(&token.cluster, &seeds, network).await?;
     let newest = token.cluster.peer_secrets.newest().clone();
     let renewed = match known {
-        Some(_) => {
-            ClusterFile::update(&config.cluster, |file| file.peer_secrets.replace_all(newest, file.cluster)).map(drop)
-        }
-        None => token.cluster.write(&config.cluster),
+        Some(_) => ClusterFile::update(&file, |file| file.peer_secrets.replace_all(newest, file.cluster)).map(drop),
+        None => token.cluster.write(&file),
     };
     renewed.map_err(SetupError::from)?;
-    Ok(Renewed { cluster_file: config.cluster, config: path })
+    Ok(Renewed { cluster_file: file })
 }

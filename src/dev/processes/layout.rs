@@ -7,21 +7,16 @@ use std::path::{Path, PathBuf};
 
 use cairn_core::entropy::SystemEntropy;
 use cairn_journal::files::real::RealFs;
-use cairn_node::config::access_log::AccessLogConfig;
 use cairn_node::config::console::{self, ConsoleListen, ConsoleSettings};
 use cairn_storage_node::{DirError, DirState, DriveDir};
 
 use crate::dev::processes::ports::Port;
 use cairn_node::config::cluster_file::ClusterFileError;
 use cairn_node::config::credentials::{Credentials, CredentialsError};
-use cairn_node::config::file::FileError;
 use cairn_node::config::key_files;
-use cairn_node::config::log_retention::LogRetention;
 use cairn_node::config::master_keys::{self, KeyFileError};
-use cairn_node::config::node::{NodeConfig, Role, Timeouts};
-
-/// The flags that are copied to each node's file: whether SigV2 is accepted, and the log retention.
-type NodeFlags = (bool, LogRetention);
+use cairn_node::config::node::{NodeConfig, Timeouts};
+use cairn_node::config::sources::{ConfigError, Settings};
 
 /// Short timeouts, so that failure handling can be observed within seconds.
 const TIMEOUTS: Timeouts = Timeouts {
@@ -52,7 +47,7 @@ pub enum LayoutError {
     #[error(transparent)]
     Drive(#[from] DirError),
     #[error(transparent)]
-    Config(#[from] FileError),
+    Config(#[from] ConfigError),
     /// The root key cannot be used.
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
@@ -72,7 +67,7 @@ pub struct NodeSpec {
 impl NodeSpec {
     pub fn command(&self) -> String {
         let program = std::env::current_exe().map_or_else(|_| "cairn".to_owned(), |path| path.display().to_string());
-        format!("{program} node --config {}", self.config.display())
+        format!("{program} server --config {}", self.config.display())
     }
 }
 
@@ -115,13 +110,7 @@ fn lock(dir: &Path) -> Result<File, LayoutError> {
 
 impl Layout {
     /// Creates any missing files, and assigns free addresses to the nodes.
-    pub fn prepare(
-        dir: &Path,
-        requested: u16,
-        listen: SocketAddr,
-        console: &ConsoleSettings,
-        flags: NodeFlags,
-    ) -> Result<Self, LayoutError> {
+    pub fn prepare(dir: &Path, requested: u16, listen: SocketAddr, shared: &NodeConfig) -> Result<Self, LayoutError> {
         let dir = std::path::absolute(dir).map_err(|source| LayoutError::File { path: dir.to_owned(), source })?;
         let dir = &*dir;
         if dir.join("drive-1").exists() {
@@ -130,7 +119,7 @@ impl Layout {
         if let Some(existing) = existing_node_count(dir).filter(|&existing| existing != requested) {
             return Err(LayoutError::ProcessCountMismatch { dir: dir.to_owned(), existing, requested });
         }
-        let from_env = Credentials::from_environment()?;
+        let from_env = shared.root_key()?;
         let mut identities = Vec::new();
         for number in 1..=requested {
             match DriveDir::inspect(&RealFs, &drive_dir(dir, number)) {
@@ -145,10 +134,10 @@ impl Layout {
         let s3 = Port::consecutive(listen, requested)?;
         let peer_ports: Vec<Port> =
             (1..=requested).map(|number| peer_port(dir, number, listen.ip())).collect::<Result<_, _>>()?;
-        let consoles = console_ports(console, listen, requested)?;
+        let consoles = console_ports(&shared.console, listen, requested)?;
         // With no drive yet, an existing file is that of an interrupted first start.
         if !identities.is_empty() || !cluster_path(dir).exists() {
-            key_files::load_or_create_cluster_file(dir, identities, &SystemEntropy)?;
+            key_files::load_or_create_cluster_file(dir, identities, None, &SystemEntropy)?;
         }
         // Save the key before the bootstrap: a key that exists only in the log would lock the user out.
         let credentials = match (from_env, Credentials::read(dir)?) {
@@ -168,7 +157,7 @@ impl Layout {
                 console: consoles.get(at).map(|port| port.address),
             };
             create_directory(&node_dir(dir, number))?;
-            write_config(&spec, &peer_ports, console, flags)?;
+            write_config(&spec, &peer_ports, shared)?;
             nodes.push(spec);
         }
         // If any node has a member record, the cluster exists.
@@ -219,42 +208,25 @@ fn console_ports(settings: &ConsoleSettings, s3: SocketAddr, count: u16) -> Resu
 /// The peer address of a node: the previous one if it is still free.
 fn peer_port(dir: &Path, number: u16, ip: IpAddr) -> Result<Port, LayoutError> {
     let path = node_dir(dir, number).join("node.toml");
-    let before = if path.exists() { Some(NodeConfig::read(&path)?.listen) } else { None };
-    Port::reuse(before, ip)
+    let before = if path.exists() { Settings::from_file(&path).resolve()?.peer_listen } else { None };
+    Port::reuse(before, if ip.is_unspecified() { std::net::Ipv4Addr::LOCALHOST.into() } else { ip })
 }
 
-fn write_config(
-    spec: &NodeSpec,
-    peer_ports: &[Port],
-    console: &ConsoleSettings,
-    (signature_v2, log_retention): NodeFlags,
-) -> Result<(), LayoutError> {
+fn write_config(spec: &NodeSpec, peer_ports: &[Port], shared: &NodeConfig) -> Result<(), LayoutError> {
     let config = NodeConfig {
-        log_retention,
-        access_log: AccessLogConfig::default(),
         console: ConsoleSettings {
             listen: Some(spec.console.map_or(ConsoleListen::Off, ConsoleListen::At)),
-            url: console.url.clone().filter(|_| spec.number == 1),
-            s3_url: console.s3_url.clone(),
+            url: shared.console.url.clone().filter(|_| spec.number == 1),
+            s3_url: shared.console.s3_url.clone(),
         },
-        cluster: PathBuf::from("../cluster.json"),
         drives: vec![PathBuf::from(format!("drive-{}", spec.number))],
-        listen: peer_ports[usize::from(spec.number) - 1].address,
-        seeds: peer_ports.iter().map(|port| port.address).collect(),
-        s3: Some(spec.s3),
-        metrics: None,
-        tls: None,
-        node_tls: None,
-        zone: String::new(),
-        roles: Role::ALL.into(),
-        signature_v2,
-        trusted_proxies: Vec::new(),
-        memtable_dir: None,
-        index_cache_mib: None,
+        peer_listen: Some(peer_ports[usize::from(spec.number) - 1].address),
+        peers: peer_ports.iter().map(|port| port.address.into()).collect(),
+        listen: Some(spec.s3),
         master_keys: Some(PathBuf::from("../master.keys")),
-        vault: None,
-        state: Some(PathBuf::from("..")),
+        state: PathBuf::from(".."),
         timeouts: TIMEOUTS,
+        ..shared.clone()
     };
     let failed = |source| LayoutError::File { path: spec.config.clone(), source };
     let text = config.to_toml().map_err(|error| failed(std::io::Error::other(error)))?;
@@ -268,8 +240,7 @@ mod tests {
     use cairn_node::config::cluster_file::ClusterFile;
 
     fn prepare(dir: &Path, nodes: u16) -> Result<Layout, LayoutError> {
-        let (any, flags) = ("127.0.0.1:0".parse().unwrap(), (true, LogRetention::default()));
-        Layout::prepare(dir, nodes, any, &ConsoleSettings::default(), flags)
+        Layout::prepare(dir, nodes, "127.0.0.1:0".parse().unwrap(), &NodeConfig::default())
     }
 
     #[test]
@@ -281,16 +252,16 @@ mod tests {
         assert!(existing.bootstraps(existing.node(1)) && !existing.bootstraps(existing.node(2)));
         let ports: Vec<u16> = existing.nodes().iter().map(|spec| spec.s3.port()).collect();
         assert!(ports[1] == ports[0] + 1 && ports[2] == ports[0] + 2, "{ports:?}");
-        let before = NodeConfig::read(&existing.node(2).config).unwrap();
-        let cluster = ClusterFile::read(&before.cluster).unwrap();
+        let before = Settings::from_file(&existing.node(2).config).resolve().unwrap();
+        let cluster = ClusterFile::read(&before.cluster_file_path()).unwrap();
         let (again, existing) = {
             let known = existing.credentials().clone();
             drop(existing);
             (prepare(dir.path(), 3).unwrap(), known)
         };
-        let after = NodeConfig::read(&again.node(2).config).unwrap();
-        assert_eq!((after.listen, &after.seeds), (before.listen, &before.seeds));
-        assert_eq!(ClusterFile::read(&after.cluster).unwrap(), cluster);
+        let after = Settings::from_file(&again.node(2).config).resolve().unwrap();
+        assert_eq!((after.peer_listen, &after.peers), (before.peer_listen, &before.peers));
+        assert_eq!(ClusterFile::read(&after.cluster_file_path()).unwrap(), cluster);
         assert_eq!(again.credentials(), &existing);
     }
 

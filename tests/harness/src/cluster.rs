@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use cairn::dev::processes::has_exited;
 use cairn_node::config::node::NodeConfig;
+use cairn_node::config::sources::Settings;
 use cairn_node::config::state_dir::{RunningNode, read_nodes};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -88,7 +89,7 @@ impl Cluster {
         }
     }
 
-    /// Restarts a node with `cairn node` and waits until it serves.
+    /// Restarts a node with `cairn server` and waits until it serves.
     pub fn restart(&mut self, node: &Node) -> Node {
         self.restart_all(std::slice::from_ref(node)).remove(0)
     }
@@ -127,7 +128,7 @@ impl Cluster {
     fn launch(&mut self, node: &Node) -> u32 {
         let config: PathBuf = self.server.dir().join(format!("node-{}", node.number)).join("node.toml");
         let mut command = Command::new(self.server.program());
-        command.arg("node").arg("--config").arg(config).stdin(Stdio::null()).stdout(Stdio::null());
+        command.arg("server").arg("--config").arg(config).stdin(Stdio::null()).stdout(Stdio::null());
         let child = command.spawn().expect("the program starts");
         let pid = child.id();
         self.restarted.push(child);
@@ -178,7 +179,7 @@ impl Cluster {
     /// Edits the node's configuration file. Takes effect at its next start.
     pub fn configure(&self, node: &Node, change: impl FnOnce(&mut NodeConfig)) {
         let path = self.dir(node).join("node.toml");
-        let mut config = NodeConfig::read(&path).expect("node.toml is valid");
+        let mut config = Settings::from_file(&path).resolve().expect("node.toml is valid");
         change(&mut config);
         std::fs::write(&path, config.to_toml().expect("the configuration serializes")).expect("node.toml is writable");
     }

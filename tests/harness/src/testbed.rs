@@ -4,7 +4,7 @@
 //! ```text
 //! 10.0.0.2                127.x.y.2, where x and y are unique to the testbed
 //! /srv, /etc, /var/lib    HOME/two/srv and so on
-//! systemctl               starts and stops the machine's `cairn node`
+//! systemctl               starts and stops the machine's `cairn server`
 //! mount DEVICE /srv/disk-1    # disk-2 of three        moves that disk to this machine
 //! ```
 
@@ -133,11 +133,11 @@ impl Testbed {
     }
 
     /// Forms and starts a cluster, and returns its join token. The first machine must be `one`. `init_args` go to
-    /// `cairn init` and `cairn join`, drives first; `more` goes to `cairn node`.
+    /// `cairn init` and `cairn join`, drives first; `more` goes to `cairn server`.
     pub fn form(&mut self, machines: &[&str], init_args: &str, more: &[&str]) -> String {
         let mut token = String::new();
         for (machine, number) in machines.iter().zip(1..) {
-            let place = format!("{init_args} --listen 10.0.0.{number}:7000");
+            let place = format!("{init_args} --peer-listen 10.0.0.{number}:7000");
             if token.is_empty() {
                 self.run_ok(machine, &format!("cairn init {place}"));
             } else {
@@ -194,7 +194,7 @@ impl Testbed {
             .expect("node.toml is writable");
         let mut command = Command::new(&self.program);
         command
-            .arg("node")
+            .arg("server")
             .arg("--config")
             .arg(config)
             .args(more)

@@ -12,7 +12,7 @@ fn rate_limits_and_quotas() {
 /// The statuses of a PUT with each pair of forwarding headers, under a policy that requires TLS and an address in 192.0.2.0/24.
 async fn statuses_behind(trusted: &str) -> Vec<u16> {
     let home = tempfile::tempdir().unwrap();
-    let server = fresh(&home).args(&["--trusted-proxy", trusted]).start();
+    let server = fresh(&home).args(&["--trusted-proxies", trusted]).start();
     let (root, other) = (server.s3(), server.s3().add_account("other").await);
     root.make_bucket("proxied").await.ok();
     let condition =

@@ -333,7 +333,9 @@ impl Machine {
             // A node that has lost its disk must not bootstrap a second cluster.
             form: self.number == 0 && !self.is_bootstrapped.get(),
             listen: address(self.number),
-            seeds: (0..self.env.machines).map(address).collect(),
+            advertised: address(self.number),
+            seeds: cairn_node::peers::seeds::Seeds::fixed((0..self.env.machines).map(address)),
+            expected_nodes: 0,
             s3: None,
             zone: String::new(),
             roles: Roles { storage: true, metadata: true, repair: true },
@@ -348,8 +350,10 @@ impl Machine {
                 network: self.env.network.endpoint(ip(self.number)),
                 power: power.clone(),
             }),
-            env_root_key: Some(Credentials { access_key: "simulated".into(), secret_key: "simulated-secret".into() }),
-            saved_root_key: None,
+            root_key: cairn_node::runtime::root_key::RootKeySources {
+                from_env: Some(Credentials { access_key: "simulated".into(), secret_key: "simulated-secret".into() }),
+                ..Default::default()
+            },
             state_machine_version: cairn_state_machine::STATE_MACHINE_VERSION,
             tls: false,
         }

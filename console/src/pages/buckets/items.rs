@@ -3,7 +3,7 @@
 //! S3 replaces such a list as a whole, so a change has two steps: the fields of one item, and then a review with the command that
 //! writes the resulting list. Every step checks that the list is still the one that the change began with.
 
-use maud::{Markup, Render as _, html};
+use maud::{Markup, html};
 use serde_json::{Value, json};
 
 use super::setting::{self, State};
@@ -58,7 +58,7 @@ impl ItemList {
         for name in parents.iter().rev() {
             children = vec![Element { name: (*name).to_owned(), content: String::new(), children }];
         }
-        let document: String = children.iter().map(|root| root.render().0).collect();
+        let document: String = children.iter().map(Element::to_string).collect();
         setting::put(cx, bucket, self.subresource, document).await
     }
 

@@ -37,6 +37,9 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
         Err(error) => return Err(error),
     };
     let actions = html! {
+        @if cx.may("s3:GetBucketPolicy") && cx.may("iam:ListUsers") {
+            a.button href=(url!("export")) title="Download the file that cairn export writes" { "Export setup" }
+        }
         @if cx.may("s3:CreateBucket") {
             (ui::dialog_button(url!("bucket-create"), "primary", html! { (ui::icon("plus")) "Create bucket" }))
         }

@@ -1,12 +1,14 @@
 //! Anonymous access: one statement of the bucket policy that allows reading, and the public access block that overrides it.
 
 use cairn_admin_api::client::ESCAPED;
-use cairn_iam::policy::S3_ARN_PREFIX;
+use cairn_admin_api::grant::{
+    PUBLIC_READ_SID, SPECIAL, public_read_prefix as prefix_of, public_read_statement as statement,
+};
 use maud::{Markup, Render, html};
 use percent_encoding::utf8_percent_encode;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::json::{elements, text, to_xml};
+use super::json::{elements, to_xml};
 use super::policy;
 use super::setting::{self, State, summary};
 use crate::context::Context;
@@ -15,11 +17,6 @@ use crate::reply::Reply;
 use crate::ui::{self, Command, Field, Form, Tone};
 use crate::url::url;
 use crate::xml::Element;
-
-const SID: &str = "ConsolePublicRead";
-
-/// The characters that a policy matches literally only in the form `${*}`.
-const SPECIAL: [char; 3] = ['*', '?', '$'];
 
 const BLOCK: &str = "publicAccessBlock";
 
@@ -30,21 +27,6 @@ const BLOCK_SETTINGS: [(&str, &str); 4] = [
     ("BlockPublicPolicy", "New public policies are rejected."),
     ("RestrictPublicBuckets", "A public policy grants no anonymous access."),
 ];
-
-fn statement(bucket: &str, prefix: &str) -> Value {
-    let escape = |it: char| if SPECIAL.contains(&it) { format!("${{{it}}}") } else { it.to_string() };
-    let resource = format!("{S3_ARN_PREFIX}{bucket}/{}*", prefix.chars().map(escape).collect::<String>());
-    json!({ "Sid": SID, "Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": resource })
-}
-
-/// The prefix of a statement that [`statement`] has made. One that has since been edited is not changed or described here.
-fn prefix_of(bucket: &str, candidate: &Value) -> Option<String> {
-    let resource = text(&candidate["Resource"]);
-    let pattern = resource.split_once('/')?.1.strip_suffix('*')?;
-    let prefix =
-        SPECIAL.iter().fold(pattern.to_owned(), |text, it| text.replace(&format!("${{{it}}}"), &it.to_string()));
-    (*candidate == statement(bucket, &prefix)).then_some(prefix)
-}
 
 fn public_prefix(bucket: &str, policy: &Value) -> Option<String> {
     elements(&policy["Statement"]).iter().find_map(|statement| prefix_of(bucket, statement))
@@ -196,7 +178,7 @@ pub async fn private_dialog(cx: &Context<'_>) -> Result<Reply> {
     let body = html! {
         (field)
         p {
-            "This removes the statement " code { (SID) } " from the bucket policy, so links that depend on it stop "
+            "This removes the statement " code { (PUBLIC_READ_SID) } " from the bucket policy, so links that depend on it stop "
             "working. Other statements and ACLs stay as they are."
         }
     };
@@ -245,7 +227,7 @@ pub async fn block(cx: &Context<'_>) -> Result<Reply> {
         return Ok(done(cx, bucket, "Removed the public access block.").await);
     }
     let settings = BLOCK_SETTINGS.map(|(name, _)| (name, true)).into_iter().collect();
-    let document = to_xml("PublicAccessBlockConfiguration", &settings).render();
+    let document = to_xml("PublicAccessBlockConfiguration", &settings).to_string();
     setting::put(cx, bucket, BLOCK, document).await?;
     Ok(Reply::done("Public access is blocked."))
 }

@@ -192,6 +192,8 @@ pub enum Change {
         /// Its lifetime; by default, it does not expire.
         expires_in_seconds: Option<u64>,
     },
+    /// Gives a user a key with a chosen id and secret, or replaces the secret of that user's key. A disabled key stays disabled.
+    ImportKey(ImportedKey),
     /// Replaces the trust policy of a role, or adds a default version to a policy and deletes the oldest if there are too many.
     SetDocument(Document),
     /// Invalidates the temporary credentials that have been derived from a user or role.
@@ -265,6 +267,34 @@ impl Drop for NewKey {
     fn drop(&mut self) {
         zeroize::Zeroize::zeroize(&mut self.secret_key);
     }
+}
+
+/// An access key and a secret key that the caller has chosen.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ImportedKey {
+    /// The access key: 3 to 128 letters, digits and `_+=.@-`.
+    pub access_key: String,
+    /// The secret key: 8 to 256 bytes.
+    pub secret_key: String,
+}
+
+cairn_core::opaque_debug!(ImportedKey, access_key);
+
+impl Drop for ImportedKey {
+    fn drop(&mut self) {
+        zeroize::Zeroize::zeroize(&mut self.secret_key);
+    }
+}
+
+/// How an existing key compares with one that is to be imported.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct KeyComparison {
+    /// The existing key.
+    #[serde(flatten)]
+    pub key: Key,
+    /// Whether it has the given secret key.
+    pub same_secret: bool,
 }
 
 /// A new root key of an account.

@@ -46,7 +46,9 @@ fn for_node(node: &Node) -> String {
         );
     }
     format!(
-        "Start node {name}, or check the network and firewall if it is running. If it is permanently lost, run `cairn node remove {name} --gone`."
+        "Start node {name}, or check the network and firewall if it is running. If it is permanently lost, run `cairn node remove {} --gone`.",
+        // A node that replaced it may have the same address.
+        node.id
     )
 }
 

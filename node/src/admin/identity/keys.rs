@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use cairn_admin_api::api::identity::{
-    AddRootKeyRequest, ChangeKeyRequest, Key, KeyAction, KeyPage, ListKeysRequest, NewKey, RootKey,
+    AddRootKeyRequest, ChangeKeyRequest, ImportedKey, Key, KeyAction, KeyComparison, KeyPage, ListKeysRequest, NewKey,
+    RootKey,
 };
 use cairn_core::WallTime;
 use cairn_iam::entity::{self, Stored};
@@ -81,12 +82,23 @@ fn list_all(access: &mut Access<'_>, after: Option<&str>) -> Attempt<KeyPage> {
     Ok(KeyPage { keys, next: users.next })
 }
 
+/// A caller who may create keys for the owner gains no access by guessing a secret.
+pub async fn compare(directory: Arc<Directory>, caller: Caller, request: ImportedKey) -> Result<KeyComparison> {
+    let compared = directory.run(&caller, |access| {
+        let id = &request.access_key;
+        let (owner, row) = access.open_key(None, id, "iam:CreateAccessKey")?;
+        let same_secret = access.has_secret(id, &row, &request.secret_key);
+        Ok(KeyComparison { key: describe(access, &owner, id, &row), same_secret })
+    });
+    Ok(compared.await?)
+}
+
 /// Returns the key as it was before the change.
 pub async fn change(directory: Arc<Directory>, caller: Caller, request: ChangeKeyRequest) -> Result<Key> {
     Ok(directory.run(&caller, |access| change_key(access, &request)).await?)
 }
 
-fn change_key(access: &mut Access<'_>, request: &ChangeKeyRequest) -> Attempt<Key> {
+pub fn change_key(access: &mut Access<'_>, request: &ChangeKeyRequest) -> Attempt<Key> {
     let ChangeKeyRequest { access_key: id, action, force, dry_run } = request;
     // For any other caller, the keys of other accounts do not exist.
     if access.caller().authorize_cluster("cairn:GetAccount").is_ok()

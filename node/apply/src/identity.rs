@@ -1,0 +1,220 @@
+//! One policy, group, user or role of a file. A field that is `None` is omitted in the file, and is not changed.
+
+mod parse;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_admin_api::api::identity::{
+    Change, ChangeRequest, CreateRequest, Document, Identity, IdentityRequest, ImportedKey, InlinePolicy, Kind,
+};
+use cairn_admin_api::endpoints;
+use cairn_admin_api::grant::Scope;
+use serde_json::Value;
+
+pub use self::parse::Names;
+use crate::plan::Plan;
+use crate::transport::{self, Result, ServerError, Transport, admin_request, optional};
+use crate::{document, text};
+
+/// The kinds and their tables. An identity refers only to those of earlier kinds.
+pub const TABLES: [(Kind, &str); 4] =
+    [(Kind::Policy, "policies"), (Kind::Group, "groups"), (Kind::User, "users"), (Kind::Role, "roles")];
+
+/// The most changes that the admin API accepts in one request.
+const CHANGES_MAX: usize = 100;
+
+#[derive(Debug)]
+pub struct WantedIdentity {
+    pub kind: Kind,
+    pub name: String,
+    /// The document of a policy, or the trust policy of a role.
+    document: Option<Value>,
+    description: Option<String>,
+    session_seconds_max: Option<u32>,
+    policies: Option<Vec<String>>,
+    groups: Option<Vec<String>>,
+    /// The inline policies of `access` and `inline_policies`, by their name in lower case.
+    inline: BTreeMap<String, Inline>,
+    has_access: bool,
+    has_inline_policies: bool,
+    keys: Vec<ImportedKey>,
+}
+
+#[derive(Debug)]
+struct Inline {
+    name: String,
+    document: Value,
+}
+
+impl Inline {
+    fn read(identity: &Identity) -> Result<BTreeMap<String, Self>> {
+        let read = |InlinePolicy { name, document }: &InlinePolicy| {
+            Ok((
+                name.to_lowercase(),
+                Self { name: name.clone(), document: document::from_server(document.as_bytes())? },
+            ))
+        };
+        identity.inline_policies.iter().map(read).collect()
+    }
+
+    /// The field with which a file states this policy: an entry of `access` if it is a grant for a bucket that `is_listed`.
+    fn field(&self, is_listed: impl Fn(&str) -> bool) -> (String, Value) {
+        match Scope::of_policy(&self.name, &self.document).filter(|(scope, _)| is_listed(scope.bucket.as_str())) {
+            Some((scope, access)) => (format!("access.{}", text::key(&scope.to_string())), access.to_string().into()),
+            None => (format!("inline_policies.{}", text::key(&self.name)), document::display(&self.document)),
+        }
+    }
+}
+
+fn document_field(kind: Kind) -> &'static str {
+    if kind == Kind::Role { "trust" } else { "document" }
+}
+
+fn read_document(identity: &Identity) -> Result<Option<Value>> {
+    identity.document.as_ref().map(|text| document::from_server(text.as_bytes())).transpose()
+}
+
+/// A list of names as a file states it; `None` if it is empty.
+fn name_list(names: &[String]) -> Option<Value> {
+    (!names.is_empty()).then(|| names.iter().cloned().collect::<BTreeSet<_>>().into_iter().collect())
+}
+
+/// The names that are not among the `others`. Names ignore case.
+fn missing(names: &[String], others: &[String]) -> Vec<String> {
+    names.iter().filter(|name| !others.iter().any(|other| other.eq_ignore_ascii_case(name))).cloned().collect()
+}
+
+async fn read(server: &dyn Transport, kind: Kind, name: &str) -> Result<Option<Identity>> {
+    let request = IdentityRequest { kind, name: name.to_owned(), account: None };
+    optional(transport::admin(server, endpoints::GET_IDENTITY, &request).await)
+}
+
+impl WantedIdentity {
+    pub async fn plan(&self, server: &dyn Transport) -> Result<Plan> {
+        let (kind, name) = (self.kind, &self.name);
+        let current = read(server, kind, name).await?;
+        let (exists, current) = (current.is_some(), current.unwrap_or_default());
+        let (mut plan, mut changes) = (Plan::new(kind, name, exists), Vec::new());
+        self.plan_fixed_fields(&mut plan, exists.then_some(&current));
+        let document = self.document.as_ref().map(|document| Document::Text(document.to_string()));
+        let [before, after] = [&read_document(&current)?, &self.document].map(|it| it.as_ref().map(document::display));
+        if plan.differs(document_field(kind), before, after) && exists {
+            changes.extend(document.clone().map(Change::SetDocument));
+        }
+        type Constructor = fn(String) -> Change;
+        let lists: [(_, _, _, Constructor, Constructor); 2] = [
+            ("policies", &self.policies, &current.policies, Change::Detach, Change::Attach),
+            ("groups", &self.groups, &current.groups, Change::LeaveGroup, Change::JoinGroup),
+        ];
+        for (field, wanted, current, remove, add) in lists {
+            let Some(wanted) = wanted else { continue };
+            let (removed, added) = (missing(current, wanted), missing(wanted, current));
+            if !(removed.is_empty() && added.is_empty()) {
+                plan.differs(field, name_list(current), name_list(wanted));
+                changes.extend(removed.into_iter().map(remove).chain(added.into_iter().map(add)));
+            }
+        }
+        self.plan_inline(&mut plan, &mut changes, &Inline::read(&current)?);
+        for key in &self.keys {
+            changes.extend(self.plan_key(server, &mut plan, key).await?);
+        }
+        let mut requests = changes.chunks(CHANGES_MAX).map(<[Change]>::to_vec);
+        if !exists {
+            let request = CreateRequest {
+                document,
+                description: self.description.clone(),
+                session_seconds_max: self.session_seconds_max,
+                changes: requests.next().unwrap_or_default(),
+                ..CreateRequest::new(IdentityRequest { kind, name: name.clone(), account: None })
+            };
+            plan.push(admin_request(endpoints::CREATE_IDENTITY, &request)?);
+        }
+        for changes in requests {
+            let request = ChangeRequest { kind, name: name.clone(), account: None, changes };
+            plan.push(admin_request(endpoints::CHANGE_IDENTITY, &request)?);
+        }
+        Ok(plan)
+    }
+
+    /// The admin API sets these fields only when it creates an identity.
+    fn plan_fixed_fields(&self, plan: &mut Plan, current: Option<&Identity>) {
+        let description = current.map(|it| it.summary.description.clone().into());
+        let seconds = current.map(|it| it.session_seconds_max.into());
+        for (field, wanted, current) in [
+            ("description", self.description.clone().map(Value::from), description),
+            ("session_seconds_max", self.session_seconds_max.map(Value::from), seconds),
+        ] {
+            if current.is_none() {
+                plan.differs(field, None, wanted);
+            } else if wanted.is_some() && wanted != current {
+                plan.warnings.push(format!("{field} differs, but is set only when the {} is created", self.kind));
+            }
+        }
+    }
+
+    /// Deletions come first, so that the total size of the policies stays within its limit.
+    fn plan_inline(&self, plan: &mut Plan, changes: &mut Vec<Change>, current: &BTreeMap<String, Inline>) {
+        for (key, old) in current.iter().filter(|(key, _)| !self.inline.contains_key(*key)) {
+            let is_grant = Scope::of_policy(&old.name, &old.document).is_some();
+            if if is_grant { self.has_access } else { self.has_inline_policies } {
+                let (field, value) = old.field(|_| true);
+                plan.differs(&field, Some(value), None);
+                changes.push(Change::DeleteInline(key.clone()));
+            }
+        }
+        for (key, new) in &self.inline {
+            let old = current.get(key);
+            if old.is_none_or(|old| old.document != new.document) {
+                let (field, value) = new.field(|_| true);
+                plan.differs(&field, old.map(|old| old.field(|_| true).1), Some(value));
+                let (name, document) = (new.name.clone(), new.document.to_string());
+                changes.push(Change::PutInline(InlinePolicy { name, document }));
+            }
+        }
+    }
+
+    async fn plan_key(&self, server: &dyn Transport, plan: &mut Plan, key: &ImportedKey) -> Result<Option<Change>> {
+        let id = &key.access_key;
+        let current = optional(transport::admin(server, endpoints::COMPARE_ACCESS_KEY, key).await)?;
+        if let Some(current) = &current {
+            match &current.key.user {
+                Some(user) if user.eq_ignore_ascii_case(&self.name) => {}
+                Some(user) => return Err(ServerError::Impossible(format!("access key {id} belongs to user {user}"))),
+                None => return Err(ServerError::Impossible(format!("access key {id} is a root key"))),
+            }
+            if !current.key.active || current.key.expired {
+                plan.warnings.push(format!("access key {id} is {}, and stays so", current.key.status()));
+            }
+            if current.same_secret {
+                return Ok(None);
+            }
+        }
+        let field = format!("keys.{}", text::key(id));
+        plan.differs(&field, current.map(|_| "(old secret)".into()), Some("(new secret)".into()));
+        Ok(Some(Change::ImportKey(key.clone())))
+    }
+}
+
+/// The lines of an identity's table; `None` if it no longer exists. `buckets` are the names of all exported buckets.
+pub async fn export(
+    server: &dyn Transport,
+    (kind, name): (Kind, &str),
+    buckets: &BTreeSet<String>,
+) -> Result<Option<Vec<String>>> {
+    let Some(identity) = read(server, kind, name).await? else { return Ok(None) };
+    let fields = [
+        ("description", Some(&*identity.summary.description).filter(|it| !it.is_empty()).map(Value::from)),
+        ("session_seconds_max", identity.session_seconds_max.map(Value::from)),
+        ("policies", name_list(&identity.policies)),
+        ("groups", name_list(&identity.groups)),
+        (document_field(kind), read_document(&identity)?.as_ref().map(document::display)),
+    ];
+    let mut lines = Vec::from_iter(fields.iter().filter_map(|(field, it)| Some(text::assignment(field, it.as_ref()?))));
+    for inline in Inline::read(&identity)?.values() {
+        let (field, value) = inline.field(|bucket| buckets.contains(bucket));
+        lines.push(text::assignment(&field, &value));
+    }
+    let keys = identity.keys.iter().map(|key| text::key(&key.access_key));
+    lines.extend(keys.map(|id| format!(r#"# keys.{id} = {{ secret_env = "..." }}"#)));
+    Ok(Some(lines))
+}

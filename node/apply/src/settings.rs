@@ -1,0 +1,264 @@
+//! The S3 configurations of a bucket. A file writes them with the names of the S3 API, without the enclosing elements.
+//!
+//! A value is converted to XML, normalized by the gateway's own code, and converted back. It then equals what the server returns
+//! once it is applied.
+
+use cairn_admin_api::client::HttpRequest;
+use cairn_admin_api::xml::{from_xml, to_xml};
+use cairn_gateway::normalize_bucket_configuration;
+use http::Method;
+use serde_json::{Value, json};
+use toml::de::DeValue;
+
+use crate::source::{Node, Parsed};
+use crate::transport::{self, Result, Transport, bucket_request};
+
+#[derive(Debug)]
+pub struct Setting {
+    /// Its key in the file.
+    pub key: &'static str,
+    subresource: &'static str,
+    /// The name of its root element.
+    root: &'static str,
+    /// What the file may contain, other than `false`.
+    expected: &'static str,
+    /// From the form of the file to the content of the root element. `None` if the value has the wrong type.
+    encode: fn(Value) -> Option<Value>,
+    /// The inverse. Null stands for no configuration.
+    decode: fn(Value) -> Value,
+}
+
+pub const OBJECT_LOCK: &str = "object_lock";
+pub const PUBLIC_ACCESS_BLOCK: &str = "public_access_block";
+pub const LOGGING: &str = "logging";
+const TAGS: &str = "tags";
+
+const BLOCK_KEYS: &str = "BlockPublicAcls BlockPublicPolicy IgnorePublicAcls RestrictPublicBuckets";
+
+/// The keys whose values are arrays.
+const ARRAYS: [&str; 8] = [
+    "lifecycle",
+    "cors",
+    "Tags",
+    "AllowedOrigins",
+    "AllowedMethods",
+    "AllowedHeaders",
+    "ExposeHeaders",
+    "RoutingRules",
+];
+
+pub static SETTINGS: [Setting; 9] = [
+    Setting {
+        key: OBJECT_LOCK,
+        subresource: "object-lock",
+        root: "ObjectLockConfiguration",
+        expected: r#"true or a default retention such as { Mode = "GOVERNANCE", Days = 30 }"#,
+        encode: |value| match value {
+            Value::Bool(true) => Some(json!({"ObjectLockEnabled": "Enabled"})),
+            Value::Object(_) => Some(json!({"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": value}})),
+            _ => None,
+        },
+        decode: |root| root.pointer("/Rule/DefaultRetention").cloned().unwrap_or(true.into()),
+    },
+    Setting {
+        key: "encryption",
+        subresource: "encryption",
+        root: "ServerSideEncryptionConfiguration",
+        expected: r#"true or a table such as { SSEAlgorithm = "aws:kms", KMSMasterKeyID = "NAME" }"#,
+        encode: |value| {
+            let mut default = if value == true { json!({"SSEAlgorithm": "AES256"}) } else { value };
+            let bucket_key = default.as_object_mut()?.remove("BucketKeyEnabled").unwrap_or(false.into());
+            Some(json!({"Rule": {"ApplyServerSideEncryptionByDefault": default, "BucketKeyEnabled": bucket_key}}))
+        },
+        decode: |root| {
+            let mut default = root["Rule"]["ApplyServerSideEncryptionByDefault"].clone();
+            if let (Some(members), true) = (default.as_object_mut(), root["Rule"]["BucketKeyEnabled"] == true) {
+                members.insert("BucketKeyEnabled".to_owned(), true.into());
+            }
+            if default == json!({"SSEAlgorithm": "AES256"}) { true.into() } else { default }
+        },
+    },
+    Setting {
+        key: TAGS,
+        subresource: "tagging",
+        root: "Tagging",
+        expected: "a table of strings",
+        encode: |value| {
+            let tags = value.as_object()?.iter().map(|(key, value)| json!({"Key": key, "Value": value}));
+            Some(json!({"TagSet": {"Tags": tags.collect::<Value>()}}))
+        },
+        decode: |root| {
+            let tags = root["TagSet"]["Tags"].as_array().into_iter().flatten();
+            tags.map(|tag| (tag["Key"].as_str().unwrap_or_default(), tag["Value"].clone())).collect()
+        },
+    },
+    Setting {
+        key: "lifecycle",
+        subresource: "lifecycle",
+        root: "LifecycleConfiguration",
+        expected: "an array of rules",
+        encode: |mut rules| {
+            for rule in rules.as_array_mut()? {
+                let rule = rule.as_object_mut()?;
+                rule.entry("Status").or_insert("Enabled".into());
+                if !rule.contains_key("Prefix") {
+                    rule.entry("Filter").or_insert(json!({}));
+                }
+            }
+            Some(json!({"Rules": rules}))
+        },
+        decode: |root| root["Rules"].clone(),
+    },
+    Setting {
+        key: "cors",
+        subresource: "cors",
+        root: "CORSConfiguration",
+        expected: "an array of rules",
+        encode: |rules| rules.is_array().then(|| json!({"CORSRules": rules})),
+        decode: |root| root["CORSRules"].clone(),
+    },
+    Setting {
+        key: "website",
+        subresource: "website",
+        root: "WebsiteConfiguration",
+        expected: r#"a table such as { IndexDocument = { Suffix = "index.html" } }"#,
+        encode: |mut website| {
+            if let Some(rules) = website.as_object_mut()?.get_mut("RoutingRules") {
+                *rules = json!({"RoutingRules": rules.as_array()?});
+            }
+            Some(website)
+        },
+        decode: |mut website| {
+            if let Some(rules) = website.get_mut("RoutingRules") {
+                *rules = rules["RoutingRules"].clone();
+            }
+            website
+        },
+    },
+    Setting {
+        key: "ownership",
+        subresource: "ownershipControls",
+        root: "OwnershipControls",
+        expected: r#""BucketOwnerEnforced", "BucketOwnerPreferred" or "ObjectWriter""#,
+        encode: |name| name.is_string().then(|| json!({"Rule": {"ObjectOwnership": name}})),
+        decode: |root| root["Rule"]["ObjectOwnership"].clone(),
+    },
+    Setting {
+        key: PUBLIC_ACCESS_BLOCK,
+        subresource: "publicAccessBlock",
+        root: "PublicAccessBlockConfiguration",
+        expected: "true or a table such as { BlockPublicAcls = true }",
+        encode: |value| if value == true { Some(block_all()) } else { value.is_object().then_some(value) },
+        decode: |root| if root == block_all() { true.into() } else { root },
+    },
+    Setting {
+        key: LOGGING,
+        subresource: "logging",
+        root: "BucketLoggingStatus",
+        expected: r#"a table such as { TargetBucket = "logs", TargetPrefix = "photos/" }"#,
+        encode: |value| value.is_object().then(|| json!({"LoggingEnabled": value})),
+        decode: |root| root["LoggingEnabled"].clone(),
+    },
+];
+
+fn block_all() -> Value {
+    BLOCK_KEYS.split(' ').map(|key| (key, true)).collect()
+}
+
+/// The keys of the table with this key. The XML parser would ignore some unknown elements, and would not name the others.
+fn known_keys(table: &str) -> Option<&'static str> {
+    Some(match table {
+        OBJECT_LOCK => "Mode Days Years",
+        "encryption" => "SSEAlgorithm KMSMasterKeyID BucketKeyEnabled",
+        "lifecycle" => "ID Status Prefix Filter Expiration NoncurrentVersionExpiration AbortIncompleteMultipartUpload",
+        "Filter" => "Prefix Tag ObjectSizeGreaterThan ObjectSizeLessThan And",
+        "And" => "Prefix Tags ObjectSizeGreaterThan ObjectSizeLessThan",
+        "Tag" | "Tags" => "Key Value",
+        "Expiration" => "Days Date ExpiredObjectDeleteMarker",
+        "NoncurrentVersionExpiration" => "NoncurrentDays NewerNoncurrentVersions",
+        "AbortIncompleteMultipartUpload" => "DaysAfterInitiation",
+        "cors" => "ID AllowedOrigins AllowedMethods AllowedHeaders ExposeHeaders MaxAgeSeconds",
+        "website" => "IndexDocument ErrorDocument RedirectAllRequestsTo RoutingRules",
+        "IndexDocument" => "Suffix",
+        "ErrorDocument" => "Key",
+        "RedirectAllRequestsTo" => "HostName Protocol",
+        "RoutingRules" => "Condition Redirect",
+        "Condition" => "KeyPrefixEquals HttpErrorCodeReturnedEquals",
+        "Redirect" => "HostName Protocol HttpRedirectCode ReplaceKeyWith ReplaceKeyPrefixWith",
+        PUBLIC_ACCESS_BLOCK => BLOCK_KEYS,
+        LOGGING => "TargetBucket TargetPrefix TargetObjectKeyFormat",
+        "TargetObjectKeyFormat" => "SimplePrefix PartitionedPrefix",
+        "PartitionedPrefix" => "PartitionDateSource",
+        "SimplePrefix" => "",
+        _ => return None,
+    })
+}
+
+/// Converts the value of a setting, or an element of an array.
+fn to_json(node: &Node<'_>) -> Parsed<Value> {
+    match node.value {
+        DeValue::Table(_) => {
+            node.fields(known_keys(node.key).ok_or_else(|| node.problem("must not be a table"))?)?;
+            node.entries()?.iter().map(|member| Ok((member.key, member_to_json(member)?))).collect()
+        }
+        DeValue::Array(_) => Err(node.problem("must not be an array")),
+        DeValue::String(text) => Ok(text.as_ref().into()),
+        DeValue::Boolean(flag) => Ok((*flag).into()),
+        DeValue::Datetime(time) => Ok(time.to_string().into()),
+        DeValue::Integer(_) | DeValue::Float(_) => Ok(node.number()?.into()),
+    }
+}
+
+/// Checks the type first. In XML, a filter of the wrong type would be an empty filter, which matches every object.
+fn member_to_json(member: &Node<'_>) -> Parsed<Value> {
+    let convert = |node: &Node<'_>| {
+        node.require(known_keys(node.key).is_none() || node.value.is_table(), "expected a table")?;
+        to_json(node)
+    };
+    if ARRAYS.contains(&member.key) { member.items()?.iter().map(convert).collect() } else { convert(member) }
+}
+
+/// A configuration that the file sets.
+#[derive(Debug)]
+pub struct Configuration {
+    /// In the form of the file.
+    pub value: Value,
+    xml: String,
+}
+
+impl Setting {
+    /// Returns `None` if the file removes the configuration.
+    pub fn parse(&self, node: &Node<'_>) -> Parsed<Option<Configuration>> {
+        let value = match node.value {
+            DeValue::Table(_) if self.key == TAGS => {
+                node.entries()?.iter().map(|tag| Ok((tag.key, tag.string()?))).collect::<Parsed<Value>>()?
+            }
+            DeValue::Array(_) => member_to_json(node)?,
+            _ => to_json(node)?,
+        };
+        if [json!(false), json!([]), json!({})].contains(&value) {
+            return Ok(None);
+        }
+        let content = (self.encode)(value).ok_or_else(|| node.problem(format!("expected {}", self.expected)))?;
+        let xml = to_xml(self.root, &content).to_string();
+        let normalized = node.check(normalize_bucket_configuration(self.subresource, &xml))?;
+        Ok(node.check(self.value(&normalized))?.map(|value| Configuration { value, xml }))
+    }
+
+    fn value(&self, xml: &[u8]) -> Result<Option<Value>> {
+        Ok(Some((self.decode)(from_xml(&transport::xml(xml)?))).filter(|value| !value.is_null()))
+    }
+
+    pub async fn read(&self, server: &dyn Transport, bucket: &str) -> Result<Option<Value>> {
+        transport::get(server, bucket, self.subresource).await?.map_or(Ok(None), |xml| self.value(&xml))
+    }
+
+    pub fn request(&self, bucket: &str, wanted: Option<&Configuration>) -> HttpRequest {
+        let (method, body) = match wanted {
+            Some(wanted) => (Method::PUT, wanted.xml.clone()),
+            None if self.key == LOGGING => (Method::PUT, format!("<{0}></{0}>", self.root)),
+            None => (Method::DELETE, String::new()),
+        };
+        bucket_request(method, bucket, self.subresource, body)
+    }
+}

@@ -1,0 +1,120 @@
+//! One request to a handler, and the listings that the handlers share.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_iam::entity::Stored;
+use cairn_identity::{Access, Caller, Directory};
+use cairn_state_machine::rows::identity::EntityKind;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+
+use crate::admin::error::{Result, conflict, invalid};
+use crate::admin::identity::{Attempt, refuse};
+use crate::admin::status::StatusService;
+
+/// The most users, groups or policies that one request may name.
+const NAMES_MAX: usize = 100;
+
+/// The most entities that a listing reads in one view.
+const PAGE_MAX: usize = 100;
+
+/// The listings of this API have no pages, so a longer one fails.
+const LISTING_BYTES_MAX: usize = 4 << 20;
+
+/// The most members of a group, or attachments of a policy, that are listed.
+const REFERRERS_MAX: usize = 10_000;
+
+pub(super) struct Call {
+    pub directory: Arc<Directory>,
+    pub status: Arc<StatusService>,
+    pub caller: Caller,
+    pub query: Vec<(String, String)>,
+    /// Already decrypted.
+    pub body: Bytes,
+}
+
+impl Call {
+    pub fn optional(&self, name: &str) -> Option<&str> {
+        self.query.iter().find(|(key, value)| key == name && !value.is_empty()).map(|(_, value)| value.as_str())
+    }
+
+    pub fn required(&self, name: &str) -> Result<&str> {
+        self.optional(name).ok_or_else(|| invalid(format_args!("the parameter {name} is missing")))
+    }
+
+    pub fn repeated(&self, name: &str) -> Result<Vec<&str>> {
+        let values: Vec<_> = self.query.iter().filter(|(key, _)| key == name).map(|(_, value)| &**value).collect();
+        check_count(values.len()).map(|()| values)
+    }
+
+    pub fn json<T: DeserializeOwned>(&self) -> Result<T> {
+        // The message of the parser can quote a secret.
+        serde_json::from_slice(&self.body)
+            .map_err(|error| invalid(format_args!("invalid JSON body at column {}", error.column())))
+    }
+
+    pub async fn run<T: Send>(&self, operations: impl FnMut(&mut Access<'_>) -> Attempt<T> + Send) -> Result<T> {
+        Ok(self.directory.run(&self.caller, operations).await?)
+    }
+
+    /// Describes every entity of one kind, by name. Policies include the built-in ones.
+    pub async fn list(
+        &self,
+        kind: EntityKind,
+        describe: impl Fn(&mut Access<'_>, &Stored) -> Attempt<Value> + Sync,
+    ) -> Result<Map<String, Value>> {
+        let (mut all, mut bytes, mut after) = (Map::new(), 0, None::<String>);
+        loop {
+            let read = self.run(|access| {
+                let mut page = access.list(kind, "/", after.as_deref(), PAGE_MAX)?;
+                if kind == EntityKind::Policy && after.is_none() {
+                    page.entities.extend(access.builtin_policies()?);
+                }
+                let described = page.entities.iter().map(|it| Ok((it.name.clone(), describe(access, it)?)));
+                Ok((described.collect::<Attempt<Vec<_>>>()?, page.next))
+            });
+            let (described, next) = read.await?;
+            bytes += described.iter().map(|(name, value)| 64 + name.len() + value.to_string().len()).sum::<usize>();
+            if bytes > LISTING_BYTES_MAX {
+                return Err(conflict(format_args!("the list is too long for one response; use `cairn {kind} ls`")));
+            }
+            all.extend(described);
+            after = next;
+            if after.is_none() {
+                return Ok(all);
+            }
+        }
+    }
+}
+
+pub(super) fn check_count(names: usize) -> Result<()> {
+    if names > NAMES_MAX { Err(invalid(format_args!("a request has at most {NAMES_MAX} names"))) } else { Ok(()) }
+}
+
+/// The names of the users and of the groups that belong to a group or have a policy. The caller has opened `target`.
+pub(super) fn referrers(access: &Access<'_>, target: &Stored) -> Attempt<(Vec<String>, Vec<String>)> {
+    let (mut users, mut groups, mut count, mut after) = (Vec::new(), Vec::new(), 0, None::<String>);
+    while count < REFERRERS_MAX {
+        let page = access.referrers(target, after.as_deref(), REFERRERS_MAX)?;
+        count += page.entities.len();
+        for stored in page.entities {
+            match stored.kind() {
+                EntityKind::User => users.push(stored.row.entity.name),
+                EntityKind::Group => groups.push(stored.row.entity.name),
+                _ => {}
+            }
+        }
+        after = page.next;
+        if after.is_none() {
+            users.sort();
+            groups.sort();
+            return Ok((users, groups));
+        }
+    }
+    refuse(format!(
+        "{} {} is used by too many identities for one response; use the IAM API",
+        target.kind(),
+        target.name
+    ))
+}

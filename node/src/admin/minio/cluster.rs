@@ -1,0 +1,88 @@
+//! `mc admin info` and `mc quota`.
+
+use cairn_admin_api::Empty;
+use cairn_admin_api::api::bucket::SetQuotaRequest;
+use cairn_admin_api::api::drive::{Drive, DriveState};
+use cairn_admin_api::api::status::ClusterStatus;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::call::Call;
+use crate::admin::error::{Result, invalid};
+use crate::admin::{bucket, status};
+
+pub(super) async fn info(call: Call) -> Result<Value> {
+    let ClusterStatus { version, cluster, standard, stored, nodes, drives, .. } =
+        status::get(call.status, Empty {}).await?;
+    let is_online = |drive: &Drive| {
+        drive.state != DriveState::Lost
+            && (drive.problem.is_none() || drive.out_of_space)
+            && nodes.iter().any(|node| node.id == drive.node && node.is_alive())
+    };
+    let describe = |drive: &Drive| {
+        let used = drive.allocated_bytes.unwrap_or(drive.bytes);
+        let available = drive.available_bytes.unwrap_or(0);
+        json!({
+            "endpoint": drive.label,
+            "path": drive.path,
+            "uuid": drive.id,
+            "state": if is_online(drive) { "ok" } else { "offline" },
+            "usedspace": used,
+            "availspace": available,
+            "totalspace": used.saturating_add(available),
+        })
+    };
+    let servers = nodes.iter().map(|node| {
+        json!({
+            "endpoint": node.name(),
+            "state": if node.is_alive() { "online" } else { "offline" },
+            "version": format!("Cairn {version}"),
+            "is_leader": node.is_leader,
+            "drives": drives.iter().filter(|drive| drive.node == node.id).map(describe).collect::<Value>(),
+        })
+    });
+    let online = drives.iter().filter(|drive| is_online(drive)).count();
+    let parity = standard.split_once('+').and_then(|(_, parity)| parity.parse::<u8>().ok());
+    Ok(json!({
+        "mode": "online",
+        "deploymentID": cluster,
+        "buckets": {"count": stored.buckets},
+        "objects": {"count": stored.objects},
+        "versions": {"count": stored.versions},
+        "usage": {"size": stored.bytes},
+        "backend": {
+            "backendType": "Erasure",
+            "onlineDisks": online,
+            "offlineDisks": drives.len() - online,
+            "standardSCParity": parity,
+        },
+        "servers": servers.collect::<Value>(),
+    }))
+}
+
+pub(super) async fn get_quota(call: Call) -> Result<Value> {
+    let (_, row) = bucket::find(&call.status.client.read().await?, call.required("bucket")?)?;
+    let bytes = row.quota.and_then(|quota| quota.bytes);
+    Ok(bytes.map_or_else(|| json!({}), |bytes| json!({"quota": bytes, "size": bytes, "quotatype": "hard"})))
+}
+
+/// Zero means no limit.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Quota {
+    size: u64,
+    /// The former name of `size`.
+    quota: u64,
+    rate: u64,
+    requests: u64,
+}
+
+pub(super) async fn set_quota(call: Call) -> Result<Value> {
+    let Quota { size, quota, rate, requests } = call.json()?;
+    if rate != 0 || requests != 0 {
+        return Err(invalid("rates in a quota are not supported; use `cairn limit set`"));
+    }
+    let bytes = Some([size, quota].into_iter().find(|bytes| *bytes != 0));
+    let request = SetQuotaRequest { bucket: call.required("bucket")?.to_owned(), bytes, objects: None };
+    bucket::set_quota(call.status.client.clone(), request).await.map(|_| Value::Null)
+}

@@ -1,0 +1,178 @@
+//! `mc admin accesskey` and `mc admin user svcacct`. A service account of MinIO is a further access key of a user.
+
+use cairn_admin_api::api::identity::{ChangeKeyRequest, KeyAction};
+use cairn_admin_api::format::timestamp;
+use cairn_core::WallTime;
+use cairn_iam::PrincipalKind;
+use cairn_iam::entity::Stored;
+use cairn_identity::{Access, IdentityError, KeyOwner};
+use cairn_state_machine::Row as _;
+use cairn_state_machine::rows::access_key::AccessKeyRow;
+use cairn_state_machine::rows::identity::EntityKind;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use super::call::Call;
+use crate::admin::error::{Result, invalid};
+use crate::admin::identity::{self, Attempt};
+
+/// Ignoring the policy would give the key more permissions than were requested.
+const NO_KEY_POLICIES: &str = "a policy for one access key is not supported: a key has all permissions of its user. Add a \
+                               separate user with this policy instead";
+
+/// MinIO writes "never" as the Unix epoch.
+const NEVER: WallTime = WallTime(0);
+
+/// Cairn does not store the `name` and the `description` of a key.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct NewKey {
+    target_user: String,
+    access_key: String,
+    secret_key: String,
+    policy: Value,
+    expiration: Option<String>,
+}
+
+fn parse_expiry(text: &str) -> Result<WallTime> {
+    let seconds = OffsetDateTime::parse(text, &Rfc3339).map_err(invalid)?.unix_timestamp();
+    u64::try_from(seconds)
+        .map(|seconds| WallTime(seconds * 1000))
+        .map_err(|_| invalid("the expiry time is in the past"))
+}
+
+pub(super) async fn add(call: Call) -> Result<Value> {
+    let NewKey { target_user, access_key, secret_key, policy, expiration } = call.json()?;
+    if !policy.is_null() {
+        return Err(invalid(NO_KEY_POLICIES));
+    }
+    let expires = expiration.as_deref().map(parse_expiry).transpose()?.filter(|expires| *expires != NEVER);
+    let principal = &call.caller.principal;
+    let is_own = target_user.is_empty() || principal.access_key() == Some(&target_user);
+    let user = match principal.entity().filter(|_| principal.kind() == PrincipalKind::User) {
+        _ if !is_own => &target_user,
+        Some(user) => &user.name,
+        None => {
+            return Err(invalid(
+                "the caller is not a user: name a user, or add a root key with `cairn key add --root`",
+            ));
+        }
+    };
+    call.run(|access| {
+        let (id, secret) = if access_key.is_empty() && secret_key.is_empty() {
+            let key = access.create_key(KeyOwner::User(user), expires)?;
+            (key.access_key, key.secret_key.to_string())
+        } else {
+            access.import_key(user, &access_key, &secret_key, expires)?;
+            // The import alone would replace the secret.
+            if AccessKeyRow::get(access.view(), &access_key)?.is_some() {
+                return Err(IdentityError::AlreadyExists(format!("access key {access_key}")));
+            }
+            (access_key.clone(), secret_key.clone())
+        };
+        let expiration = timestamp(expires.unwrap_or(NEVER));
+        Ok(json!({"credentials": {"accessKey": id, "secretKey": secret, "expiration": expiration}}))
+    })
+    .await
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Update {
+    new_secret_key: String,
+    new_status: String,
+    new_policy: Value,
+    new_name: String,
+    new_description: String,
+    new_expiration: Value,
+}
+
+pub(super) async fn update(call: Call) -> Result<Value> {
+    let (id, update): (_, Update) = (call.required("accessKey")?, call.json()?);
+    if !update.new_policy.is_null() {
+        return Err(invalid(NO_KEY_POLICIES));
+    }
+    let action = match &*update.new_status {
+        "" => None,
+        "on" | "enabled" => Some(KeyAction::Enable),
+        "off" | "disabled" => Some(KeyAction::Disable),
+        _ => return Err(invalid("the status must be on or off")),
+    };
+    let secret = Some(&update.new_secret_key).filter(|secret| !secret.is_empty());
+    let has_others =
+        !(update.new_name.is_empty() && update.new_description.is_empty() && update.new_expiration.is_null());
+    if has_others || (action.is_none() && secret.is_none()) {
+        return Err(invalid("only the secret and the status of an access key can be changed"));
+    }
+    call.run(|access| {
+        if let Some(secret) = secret {
+            let (owner, _) = access.open_key(None, id, "iam:CreateAccessKey")?;
+            if owner.kind() != EntityKind::User {
+                return identity::refuse("the secret of a root key cannot be changed; use `cairn key add --root`");
+            }
+            access.import_key(&owner.name, id, secret, None)?;
+        }
+        action.map_or(Ok(()), |action| change_key(access, id, action)).map(|()| Value::Null)
+    })
+    .await
+}
+
+/// Like `cairn key` without `--force`: the key that signs the request cannot be disabled or removed.
+pub(super) fn change_key(access: &mut Access<'_>, id: &str, action: KeyAction) -> Attempt<()> {
+    let request = ChangeKeyRequest { access_key: id.to_owned(), action, force: false, dry_run: false };
+    identity::keys::change_key(access, &request).map(drop)
+}
+
+pub(super) async fn remove(call: Call) -> Result<Value> {
+    let id = call.required("accessKey")?;
+    call.run(|access| change_key(access, id, KeyAction::Remove).map(|()| Value::Null)).await
+}
+
+fn describe(owner: &Stored, id: &str, key: &AccessKeyRow) -> Value {
+    json!({
+        "accessKey": id,
+        "parentUser": owner.name,
+        "accountStatus": if key.active { "on" } else { "off" },
+        "impliedPolicy": true,
+        "expiration": timestamp(key.expires.unwrap_or(NEVER)),
+        "userType": "Service Account",
+        "userProvider": "builtin",
+    })
+}
+
+pub(super) async fn get(call: Call) -> Result<Value> {
+    let id = call.required("accessKey")?;
+    call.run(|access| access.open_key(None, id, "iam:ListAccessKeys").map(|(owner, key)| describe(&owner, id, &key)))
+        .await
+}
+
+/// The name of an owner, and its keys except the one with that name.
+fn of_owner(access: &mut Access<'_>, owner: KeyOwner<'_>) -> Attempt<(String, Value)> {
+    let (owner, keys) = access.list_keys(owner)?;
+    let keys = keys.iter().filter(|(id, _)| *id != owner.name).map(|(id, key)| describe(&owner, id, key)).collect();
+    Ok((owner.row.entity.name, keys))
+}
+
+pub(super) async fn list(call: Call) -> Result<Value> {
+    let user = call.optional("user").filter(|user| call.caller.principal.access_key() != Some(user));
+    let (_, keys) = call.run(|access| of_owner(access, user.map_or(KeyOwner::Caller, KeyOwner::User))).await?;
+    Ok(json!({ "accounts": keys }))
+}
+
+/// Temporary credentials are not stored, so none are listed.
+pub(super) async fn list_by_user(call: Call) -> Result<Value> {
+    let (users, mut listed) = (call.repeated("users")?, Map::new());
+    if call.optional("all") == Some("true") {
+        listed =
+            call.list(EntityKind::User, |access, user| Ok(of_owner(access, KeyOwner::User(&user.name))?.1)).await?;
+    } else if users.is_empty() {
+        listed.extend([call.run(|access| of_owner(access, KeyOwner::Caller)).await?]);
+    }
+    for user in users {
+        listed.extend([call.run(|access| of_owner(access, KeyOwner::User(user))).await?]);
+    }
+    let has_keys = !matches!(call.optional("listType"), Some("users-only" | "sts-only"));
+    Ok(listed.into_iter().map(|(user, keys)| (user, json!({"serviceAccounts": has_keys.then_some(keys)}))).collect())
+}

@@ -1,0 +1,132 @@
+//! `mc admin policy`.
+
+use cairn_admin_api::api::identity::Kind;
+use cairn_admin_api::format::timestamp;
+use cairn_iam::builtin;
+use cairn_identity::{Access, IdentityError, PolicyRef};
+use cairn_state_machine::rows::identity::{Detail, EntityKind, ManagedPolicy};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::call::{Call, check_count, referrers};
+use crate::admin::error::{Result, conflict, invalid};
+use crate::admin::identity::{self, Attempt};
+
+/// The name of a policy that is changed or removed.
+fn own_name(call: &Call) -> Result<&str> {
+    let name = call.required("name")?;
+    builtin::find(name)
+        .map_or(Ok(name), |_| Err(conflict(format_args!("the built-in policy {name} cannot be changed"))))
+}
+
+/// Creates a policy, or makes the document its new default version.
+pub(super) async fn put(call: Call) -> Result<Value> {
+    let (name, document) = (own_name(&call)?, str::from_utf8(&call.body).map_err(invalid)?);
+    call.run(|access| {
+        let policy = ManagedPolicy::new(String::new(), document.to_owned(), access.now());
+        match access.create(name, "/", Vec::new(), Detail::Policy(policy)) {
+            Err(IdentityError::AlreadyExists(_)) => identity::add_version(access, name, document),
+            // The caller may be allowed to change policies, but not to create them.
+            Err(denied @ IdentityError::Denied(_)) => match identity::add_version(access, name, document) {
+                Err(IdentityError::Denied(_) | IdentityError::NotFound(_)) => Err(denied),
+                added => added,
+            },
+            created => created.map(drop),
+        }
+        .map(|()| Value::Null)
+    })
+    .await
+}
+
+fn document(access: &mut Access<'_>, policy: PolicyRef<'_>) -> Attempt<Value> {
+    access.open_policy(policy, "iam:GetPolicy")?;
+    let (_, managed) = access.open_policy(policy, "iam:GetPolicyVersion")?;
+    serde_json::from_str(managed.document()).map_err(|error| IdentityError::Invalid(error.to_string()))
+}
+
+pub(super) async fn get(call: Call) -> Result<Value> {
+    let name = call.required("name")?;
+    let document = call.run(|access| document(access, PolicyRef::Name(name))).await?;
+    Ok(if call.optional("v") == Some("2") { json!({"PolicyName": name, "Policy": document}) } else { document })
+}
+
+pub(super) async fn list(call: Call) -> Result<Value> {
+    let listed = call.list(EntityKind::Policy, |access, policy| document(access, PolicyRef::Arn(&policy.arn())));
+    listed.await.map(Value::Object)
+}
+
+pub(super) async fn remove(call: Call) -> Result<Value> {
+    let name = own_name(&call)?;
+    call.run(|access| access.delete(EntityKind::Policy, name, true).map(|_| Value::Null)).await
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Attachment {
+    policies: Vec<String>,
+    user: String,
+    group: String,
+}
+
+pub(super) async fn attach(call: Call) -> Result<Value> {
+    set_attachments(call, true).await
+}
+
+pub(super) async fn detach(call: Call) -> Result<Value> {
+    set_attachments(call, false).await
+}
+
+async fn set_attachments(call: Call, attached: bool) -> Result<Value> {
+    let Attachment { policies, user, group } = call.json()?;
+    let (kind, name) = match (user.is_empty(), group.is_empty(), policies.is_empty()) {
+        (false, true, false) => (EntityKind::User, user),
+        (true, false, false) => (EntityKind::Group, group),
+        _ => return Err(invalid("name at least one policy, and either a user or a group")),
+    };
+    check_count(policies.len())?;
+    call.run(|access| {
+        for policy in &policies {
+            access.set_attachment(kind, &name, PolicyRef::Name(policy), attached)?;
+        }
+        Ok(Value::Null)
+    })
+    .await
+}
+
+fn policy_mapping(access: &mut Access<'_>, policy: PolicyRef<'_>) -> Attempt<Value> {
+    let (policy, _) = access.open_policy(policy, "iam:ListEntitiesForPolicy")?;
+    let (users, groups) = referrers(access, &policy)?;
+    let is_attached = !users.is_empty() || !groups.is_empty();
+    Ok(if is_attached { json!({"policy": policy.name, "users": users, "groups": groups}) } else { Value::Null })
+}
+
+fn group_mapping(access: &mut Access<'_>, name: &str) -> Attempt<Value> {
+    Ok(json!({"group": name, "policies": identity::describe(access, Kind::Group, name)?.policies}))
+}
+
+fn user_mapping(access: &mut Access<'_>, name: &str) -> Attempt<Value> {
+    let user = identity::describe(access, Kind::User, name)?;
+    let groups = user.groups.iter().map(|group| group_mapping(access, group)).collect::<Attempt<Value>>()?;
+    Ok(json!({"user": name, "policies": user.policies, "memberOfMappings": groups}))
+}
+
+/// The attachments of the given users, groups and policies, or else of all policies.
+pub(super) async fn entities(call: Call) -> Result<Value> {
+    let (mut users, mut groups, mut policies) = (Vec::new(), Vec::new(), Vec::new());
+    for name in call.repeated("user")? {
+        users.push(call.run(|access| user_mapping(access, name)).await?);
+    }
+    for name in call.repeated("group")? {
+        groups.push(call.run(|access| group_mapping(access, name)).await?);
+    }
+    for name in call.repeated("policy")? {
+        policies.push(call.run(|access| policy_mapping(access, PolicyRef::Name(name))).await?);
+    }
+    if users.is_empty() && groups.is_empty() && policies.is_empty() {
+        let all = call.list(EntityKind::Policy, |access, policy| policy_mapping(access, PolicyRef::Arn(&policy.arn())));
+        policies.extend(all.await?.into_values());
+    }
+    policies.retain(|mapping| !mapping.is_null());
+    let now = timestamp(call.status.clock.wall());
+    Ok(json!({"timestamp": now, "userMappings": users, "groupMappings": groups, "policyMappings": policies}))
+}

@@ -1,0 +1,103 @@
+//! The bounded queue of finished traces, between the requests and the exporter.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use cairn_core::spans::Spans;
+use cairn_core::{DriveId, WallTime};
+use cairn_gateway::RequestRecord;
+use cairn_state_machine::rows::topology::DriveRow;
+use prometheus_client::metrics::counter::Counter;
+use tokio::sync::Notify;
+
+/// Further traces are dropped.
+const QUEUE_BYTES_MAX: usize = 16 << 20;
+
+/// Well below the request limits of common collectors.
+const BATCH_BYTES_MAX: usize = 1 << 20;
+
+/// An estimate of the size of a span, in memory or encoded.
+const SPAN_BYTES: usize = 384;
+
+/// The identity of a request's server span.
+#[derive(Debug, Clone, Copy)]
+pub struct SpanContext {
+    pub trace: u128,
+    /// The ids of the child spans follow it.
+    pub span: u64,
+    pub parent: Option<u64>,
+}
+
+#[derive(Debug)]
+pub struct Trace {
+    pub context: SpanContext,
+    pub started: WallTime,
+    pub duration: Duration,
+    pub secure: bool,
+    pub record: RequestRecord,
+    pub spans: Spans,
+    /// The drives that the spans name.
+    pub drives: BTreeMap<DriveId, DriveRow>,
+}
+
+impl Trace {
+    /// The number of spans, including the server span.
+    pub fn span_count(&self) -> u64 {
+        1 + self.spans.recorded.len() as u64
+    }
+
+    fn weight(&self) -> usize {
+        self.record.weight() + self.spans.recorded.len() * SPAN_BYTES
+    }
+}
+
+#[derive(Debug, Default)]
+struct Waiting {
+    traces: VecDeque<Trace>,
+    bytes: usize,
+}
+
+#[derive(Debug, Default)]
+pub struct Queue {
+    waiting: Mutex<Waiting>,
+    /// Notified while a whole batch is waiting.
+    pub batch_ready: Notify,
+    pub exported_spans: Counter,
+    pub dropped_spans: Counter,
+}
+
+impl Queue {
+    fn waiting(&self) -> MutexGuard<'_, Waiting> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn push(&self, trace: Trace) {
+        let (weight, mut waiting) = (trace.weight(), self.waiting());
+        if waiting.bytes + weight > QUEUE_BYTES_MAX {
+            self.dropped_spans.inc_by(trace.span_count());
+            return;
+        }
+        waiting.bytes += weight;
+        waiting.traces.push_back(trace);
+        if waiting.bytes >= BATCH_BYTES_MAX {
+            self.batch_ready.notify_one();
+        }
+    }
+
+    /// Takes the oldest traces. Empty if there is none.
+    pub fn take_batch(&self) -> Vec<Trace> {
+        let (mut batch, mut bytes, mut waiting) = (Vec::new(), 0, self.waiting());
+        while bytes < BATCH_BYTES_MAX
+            && let Some(trace) = waiting.traces.pop_front()
+        {
+            bytes += trace.weight();
+            batch.push(trace);
+        }
+        waiting.bytes -= bytes;
+        if waiting.bytes >= BATCH_BYTES_MAX {
+            self.batch_ready.notify_one();
+        }
+        batch
+    }
+}
