@@ -1,0 +1,24 @@
+# The container image. Build it in the root of the repository; see docs/how-to/containers.md.
+#
+#   docker build -f deploy/Dockerfile -t cairn:0.1.0 .
+#
+# The checks in tests/deploy read this file and carry out every instruction after `cargo build`.
+
+FROM rust:1.95-bookworm AS build
+WORKDIR /src
+COPY . .
+RUN cargo build --release --locked --ignore-rust-version --bin cairn
+RUN deploy/assemble-image target/release/cairn /image
+
+FROM scratch
+COPY --from=build /image/root /
+COPY --from=build --chown=65532:65532 /image/data /data
+LABEL org.opencontainers.image.title=Cairn org.opencontainers.image.licenses=Apache-2.0
+# Numeric, so that Kubernetes can verify runAsNonRoot.
+USER 65532:65532
+ENV PATH=/usr/bin CAIRN_STATE=/data/state CAIRN_LISTEN=:9000
+# S3, the console, and traffic between nodes.
+EXPOSE 9000 9100 7000
+HEALTHCHECK --interval=5s --timeout=5s --start-period=5m CMD ["cairn", "health"]
+ENTRYPOINT ["cairn"]
+CMD ["server", "/data/drive"]

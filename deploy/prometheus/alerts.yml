@@ -1,0 +1,120 @@
+# Prometheus alert rules for Cairn. docs/how-to/alerts.md says how to load them and what to do about each alert.
+#
+# A cluster is identified by the label `job`, whose value must contain "cairn", and in Kubernetes also by `namespace`.
+# Every node exports the cluster-wide metrics, so they are aggregated with min or max.
+groups:
+  - name: cairn
+    rules:
+      - alert: CairnDataLost
+        expr: max by (namespace, job) (cairn_stripes_lost) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} stripes are permanently unreadable"
+          runbook: docs/how-to/alerts.md#cairndatalost
+
+      - alert: CairnDataAtRisk
+        expr: >-
+          min by (namespace, job) (cairn_data_survives_drives) == 0
+          and min by (namespace, job) (cairn_fully_redundant) == 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "The next drive failure can lose data"
+          runbook: docs/how-to/alerts.md#cairndataatrisk
+
+      - alert: CairnUnavailable
+        expr: >-
+          max by (namespace, job) (cairn_ready) == 0
+          or max by (namespace, job) (cairn_status_known) == 0
+          or max by (namespace, job) (up{job=~".*cairn.*"}) == 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "No node is ready, or no node can report the status of the cluster"
+          runbook: docs/how-to/alerts.md#cairnunavailable
+
+      - alert: CairnFull
+        expr: max by (namespace, job) (cairn_capacity_exhausted) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Writes fail for lack of space"
+          runbook: docs/how-to/alerts.md#cairnfull
+
+      - alert: CairnNodeDown
+        expr: up{job=~".*cairn.*"} == 0 or cairn_ready == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is down or not ready"
+          runbook: docs/how-to/alerts.md#cairnnodedown
+
+      - alert: CairnDriveFailed
+        expr: >-
+          min by (namespace, job, node, drive, label) (cairn_drive_healthy) == 0
+          unless on (namespace, job, drive) cairn_drive_state{state=~"lost|removed"}
+          unless on (namespace, job, node) cairn_node_alive == 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Drive {{ $labels.label }} is missing or does not accept writes"
+          runbook: docs/how-to/alerts.md#cairndrivefailed
+
+      - alert: CairnRedundancyReduced
+        expr: min by (namespace, job) (cairn_fully_redundant) == 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "Redundancy has been reduced for an hour"
+          runbook: docs/how-to/alerts.md#cairnredundancyreduced
+
+      - alert: CairnRepairNeedsDrive
+        expr: max by (namespace, job) (cairn_repair_chunks_waiting_for_a_drive) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Repair has no drive for {{ $value }} chunks"
+          runbook: docs/how-to/alerts.md#cairnrepairneedsdrive
+
+      - alert: CairnDriveNearlyFull
+        expr: max by (namespace, job, drive, label) (cairn_drive_nearly_full) == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Drive {{ $labels.label }} is nearly full"
+          runbook: docs/how-to/alerts.md#cairndrivenearlyfull
+
+      - alert: CairnServerErrors
+        expr: >-
+          sum by (namespace, job, instance) (rate(cairn_requests_total{status=~"500|503"}[5m]))
+          / sum by (namespace, job, instance) (rate(cairn_requests_total[5m])) > 0.05
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} fails {{ $value | humanizePercentage }} of its requests"
+          runbook: docs/how-to/alerts.md#cairnservererrors
+
+      - alert: CairnChunksQuarantined
+        expr: max by (namespace, job) (cairn_quarantine_chunks) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The metadata may have been rolled back"
+          runbook: docs/how-to/alerts.md#cairnchunksquarantined
+
+      - alert: CairnCompactionFailing
+        expr: cairn_metadata_compaction_failing == 1
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "Metadata compaction keeps failing on {{ $labels.instance }}"
+          runbook: docs/how-to/alerts.md#cairncompactionfailing
+
+      - alert: CairnCertificateExpiring
+        expr: cairn_certificate_days_left < 14
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires in {{ $value }} days"
+          runbook: docs/how-to/alerts.md#cairncertificateexpiring

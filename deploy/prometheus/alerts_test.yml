@@ -1,0 +1,89 @@
+# Unit tests of the alert rules: promtool test rules deploy/prometheus/alerts_test.yml
+#
+# Each test lists all alerts that are firing, so it also shows that the others are not.
+rule_files: [alerts.yml]
+evaluation_interval: 1m
+
+tests:
+  - name: a failed drive is reported once, and not after it was replaced
+    interval: 1m
+    input_series:
+      - { series: 'cairn_drive_healthy{job="cairn",instance="a",node="1",drive="d",label="/d"}', values: 1 0x20 }
+      - { series: 'cairn_drive_healthy{job="cairn",instance="b",node="1",drive="d",label="/d"}', values: 1 0x20 }
+      - { series: 'cairn_drive_state{job="cairn",instance="a",drive="d",state="lost"}', values: _x10 1x10 }
+    alert_rule_test:
+      - alertname: CairnDriveFailed
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: cairn, node: "1", drive: d, label: /d }
+            exp_annotations:
+              summary: Drive /d is missing or does not accept writes
+              runbook: docs/how-to/alerts.md#cairndrivefailed
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 15m, exp_samples: [] }
+
+  - name: a short restart is not reported, and a node that is down is reported without its drives
+    interval: 1m
+    input_series:
+      - { series: 'up{job="cairn",instance="a"}', values: 1x20 }
+      - { series: 'up{job="cairn",instance="b"}', values: 1 0 0 1 1 0x15 }
+      - { series: 'up{job="other",instance="c"}', values: 0x20 }
+      - { series: 'cairn_node_alive{job="cairn",instance="a",node="2"}', values: 1 0 0 1 1 0x15 }
+      - { series: 'cairn_drive_healthy{job="cairn",instance="a",node="2",drive="d"}', values: 1 0 0 1 1 0x15 }
+    promql_expr_test:
+      - { expr: &firing 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 2m, exp_samples: [] }
+      - { expr: *firing, eval_time: 15m, exp_samples: [{ labels: '{alertname="CairnNodeDown"}', value: 1 }] }
+
+  - name: a cluster is unavailable without a quorum, and when all nodes are down
+    interval: 1m
+    input_series:
+      - { series: 'cairn_status_known{job="cairn-1",instance="a"}', values: 0x10 }
+      - { series: 'up{job="cairn-2",instance="b"}', values: 0x10 }
+      - { series: 'cairn_status_known{job="cairn-3",instance="c"}', values: 0x10 }
+      - { series: 'cairn_status_known{job="cairn-3",instance="d"}', values: 1x10 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="CairnUnavailable"}', value: 2 }
+          - { labels: '{alertname="CairnNodeDown"}', value: 1 }
+
+  - name: a healthy server without parity and with few errors is not reported
+    interval: 1m
+    input_series:
+      - { series: 'cairn_data_survives_drives{job="cairn"}', values: 0x70 }
+      - { series: 'cairn_fully_redundant{job="cairn"}', values: 1x70 }
+      - { series: 'cairn_requests_total{job="cairn",status="200"}', values: 0+100x70 }
+      - { series: 'cairn_requests_total{job="cairn",status="501"}', values: 0+100x70 }
+      - { series: 'cairn_requests_total{job="cairn",status="503"}', values: 0+1x70 }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 70m, exp_samples: [] }
+
+  - name: the remaining alerts fire
+    interval: 1m
+    input_series:
+      - { series: 'cairn_stripes_lost{job="cairn"}', values: 3x70 }
+      - { series: 'cairn_data_survives_drives{job="cairn"}', values: 0x70 }
+      - { series: 'cairn_fully_redundant{job="cairn"}', values: 0x70 }
+      - { series: 'cairn_capacity_exhausted{job="cairn"}', values: 1x70 }
+      - { series: 'cairn_repair_chunks_waiting_for_a_drive{job="cairn"}', values: 5x70 }
+      - { series: 'cairn_drive_nearly_full{job="cairn",drive="d"}', values: 1x70 }
+      - { series: 'cairn_requests_total{job="cairn",status="200"}', values: 0+100x70 }
+      - { series: 'cairn_requests_total{job="cairn",status="503"}', values: 0+10x70 }
+      - { series: 'cairn_quarantine_chunks{job="cairn"}', values: 7x70 }
+      - { series: 'cairn_metadata_compaction_failing{job="cairn"}', values: 1x70 }
+      - { series: 'cairn_certificate_days_left{job="cairn",certificate="s3"}', values: 13x70 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 70m
+        exp_samples:
+          - { labels: '{alertname="CairnDataLost"}', value: 1 }
+          - { labels: '{alertname="CairnDataAtRisk"}', value: 1 }
+          - { labels: '{alertname="CairnFull"}', value: 1 }
+          - { labels: '{alertname="CairnRedundancyReduced"}', value: 1 }
+          - { labels: '{alertname="CairnRepairNeedsDrive"}', value: 1 }
+          - { labels: '{alertname="CairnDriveNearlyFull"}', value: 1 }
+          - { labels: '{alertname="CairnServerErrors"}', value: 1 }
+          - { labels: '{alertname="CairnChunksQuarantined"}', value: 1 }
+          - { labels: '{alertname="CairnCompactionFailing"}', value: 1 }
+          - { labels: '{alertname="CairnCertificateExpiring"}', value: 1 }
