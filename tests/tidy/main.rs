@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 const LINES_MAX: usize = 700;
 
 /// The crates that each crate may depend on. Dev-dependencies are not restricted.
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 22] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 23] = [
     ("cairn-core", &[]),
     ("cairn-loadgen", &["cairn-core"]),
     ("cairn-journal", &["cairn-core"]),
@@ -54,11 +54,19 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 22] = [
     ),
     ("cairn-repair", &["cairn-core", "cairn-erasure", "cairn-state-machine", "cairn-metadata", "cairn-placement"]),
     ("cairn-admin-api", &["cairn-core", "cairn-http-client"]),
-    ("cairn-console", &["cairn-admin-api", "cairn-core", "cairn-gateway", "cairn-iam", "cairn-identity"]),
+    (
+        "cairn-apply",
+        &["cairn-admin-api", "cairn-core", "cairn-gateway", "cairn-iam", "cairn-identity", "cairn-state-machine"],
+    ),
+    (
+        "cairn-console",
+        &["cairn-admin-api", "cairn-apply", "cairn-core", "cairn-gateway", "cairn-iam", "cairn-identity"],
+    ),
     (
         "cairn-node",
         &[
             "cairn-admin-api",
+            "cairn-apply",
             "cairn-cluster",
             "cairn-console",
             "cairn-core",
@@ -238,6 +246,17 @@ fn adr_index_is_complete_and_has_no_gaps() {
         let name = path.file_name().unwrap().to_str().unwrap();
         assert!(name == "README.md" || index.contains(&format!("]({name}")), "{name} is not in the index");
     }
+}
+
+#[test]
+fn every_documentation_page_is_in_the_book() {
+    let summary = fs::read_to_string(root().join("docs/SUMMARY.md")).unwrap();
+    let missing: Vec<_> = files(".md")
+        .iter()
+        .filter_map(|path| Some(relative(path).strip_prefix("docs/")?.to_owned()))
+        .filter(|page| page != "SUMMARY.md" && !summary.contains(&format!("]({page})")))
+        .collect();
+    assert!(missing.is_empty(), "not in docs/SUMMARY.md: {missing:#?}");
 }
 
 /// The first segment of every `crate::` path in a file, including those inside `crate::{...}`.
