@@ -98,7 +98,7 @@ fn measure_open(runtime: &Runtime, path: &Path, chunks: u64) {
     assert_eq!(drive.health().chunks, chunks);
     let million = elapsed.as_secs_f64() * 1e6 / chunks as f64;
     println!(
-        "index of {chunks} chunks from footers: {elapsed:.2?} ({million:.2} s for a million; aim: under 10 s), {} MiB resident in \
+        "index of {chunks} chunks: {elapsed:.2?} ({million:.2} s for a million; aim: under 10 s), {} MiB resident in \
          all (aim at a million: under 200 MiB)",
         resident_bytes() / MIB,
     );

@@ -22,7 +22,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use cairn_core::chunk_store::{ChunkStat, DriveHealth};
 use cairn_core::latency::{Histogram, Latencies};
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, Clock, DriveId, Entropy};
-use cairn_journal::{JournalError, JournalHandle, Options, OwnerKind, Reader, RecordLocation, WriterMode};
+use cairn_journal::{
+    IndexFileOptions, JournalError, JournalHandle, Options, OwnerKind, Reader, RecordLocation, WriterMode,
+};
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::task::JoinError;
@@ -34,7 +36,7 @@ use crate::head_cache::HeadCache;
 use crate::index::{ChunkIndex, IndexError};
 use crate::name_locks::NameLocks;
 use crate::options::{DriveOptions, IndexKind};
-use crate::reconcile::{self, OpenError, OpenReport, Reconciled};
+use crate::reconcile::{self, OpenError, OpenProgress, OpenReport, Reconciled};
 use crate::scrub::ScrubProgress;
 use crate::stats::{DriveStats, LatencyHistograms, Load};
 use read_ahead::SequentialDetector;
@@ -89,13 +91,24 @@ struct Totals {
 }
 
 impl Drive {
-    /// Opens the drive in a locked, validated directory. Blocks while it reads the segment footers, scans unsealed
-    /// segments and reconciles the index. Must be called within a tokio runtime.
+    /// Opens the drive in a locked, validated directory. Blocks while it reads the journal's index file, scans
+    /// unsealed segments and reconciles the chunk index. [`WriterMode::Task`] requires a tokio runtime.
     pub fn open(
         dir: Arc<DriveDir>,
         options: &DriveOptions,
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
+    ) -> Result<Arc<Self>, OpenError> {
+        Self::open_with_progress(dir, options, clock, entropy, &OpenProgress::default())
+    }
+
+    /// Like [`Self::open`], while another thread can watch `progress`.
+    pub fn open_with_progress(
+        dir: Arc<DriveDir>,
+        options: &DriveOptions,
+        clock: Arc<dyn Clock>,
+        entropy: Arc<dyn Entropy>,
+        progress: &OpenProgress,
     ) -> Result<Arc<Self>, OpenError> {
         let id = dir.identity().drive;
         let failed = |source| OpenError::Journal { drive: id, source: Box::new(source) };
@@ -106,12 +119,14 @@ impl Drive {
             initial_segment_bytes: options.segment_bytes_first(),
             reserve_bytes: options.reserve_bytes(space.total_bytes),
             open_files_max: OPEN_SEGMENTS_MAX,
+            index_file: Some(IndexFileOptions::default()),
             ..Options::new(CHUNK_JOURNAL_OWNER, clock, entropy)
         };
         let headroom_bytes = journal_options.reserve_bytes;
         // An on-disk index needs free space even for deletes, so use memory if the disk is nearly full.
         let index = if space.available_bytes < headroom_bytes / 2 { IndexKind::Memory } else { options.index };
-        let Reconciled { journal, index, chunks, live_bytes, report } = reconcile::open(&dir, index, &journal_options)?;
+        let Reconciled { journal, index, chunks, live_bytes, report } =
+            reconcile::open(&dir, index, &journal_options, progress)?;
         let journal = JournalHandle::start(journal, options.writer_mode, &format!("drive-{id}"), options.queue_bytes)
             .map_err(failed)?;
         let write_queue_blocks = blocks(options.queue_bytes).max(1);

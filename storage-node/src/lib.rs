@@ -53,6 +53,6 @@ pub use failed_drive::FailedDrive;
 pub use identity::{DriveIdentity, Formation, Slot};
 pub use member_record::{MemberRecord, RaftMember};
 pub use options::{DriveOptions, IndexKind};
-pub use reconcile::{OpenError, OpenReport};
+pub use reconcile::{OpenError, OpenProgress, OpenReport};
 pub use scrub::{DamageSink, Scrub, ScrubConfig, ScrubProgress};
 pub use stats::{DriveStats, Load, SpaceUsage};

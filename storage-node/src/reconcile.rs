@@ -8,10 +8,9 @@
 //!
 //! Nothing in an existing index is trusted: missing entries are inserted, and stale ones are revealed by the count.
 
-use std::sync::Arc;
+use std::sync::{Mutex, PoisonError};
 
 use cairn_core::{ChunkName, DriveId};
-use cairn_journal::files::FileSystem;
 use cairn_journal::files::capabilities::FsCapabilities;
 use cairn_journal::{
     BodyReader, Damage, DamageKind, Journal, JournalError, Options, RecordHeader, RecordInfo, RecordLocation,
@@ -40,6 +39,18 @@ pub struct OpenReport {
     pub index_rebuilt: Option<String>,
     /// The filesystem's capabilities, or `None` if the probe failed, for example on a full disk.
     pub capabilities: Option<FsCapabilities>,
+}
+
+/// How far the opening of a drive is.
+#[derive(Debug, Default)]
+pub struct OpenProgress(Mutex<(u64, u64)>);
+
+impl OpenProgress {
+    /// The completed steps and all steps. Both are zero until the first segment is inspected, and the count restarts if
+    /// the chunk index must be rebuilt.
+    pub fn steps(&self) -> (u64, u64) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// Why a drive could not be opened. Nothing was modified except by journal recovery.
@@ -72,13 +83,18 @@ pub(crate) struct Reconciled {
 }
 
 /// Opens the journal and reconciles the index. Blocks.
-pub(crate) fn open(dir: &DriveDir, kind: IndexKind, options: &Options) -> Result<Reconciled, OpenError> {
+pub(crate) fn open(
+    dir: &DriveDir,
+    kind: IndexKind,
+    options: &Options,
+    progress: &OpenProgress,
+) -> Result<Reconciled, OpenError> {
     let drive = dir.identity().drive;
     let capabilities = probe_file_system(dir);
     let mut rebuilt = None;
     let mut candidate = Candidate::first(dir, kind, &mut rebuilt);
     loop {
-        match try_reconcile(drive, dir.files(), dir, options, candidate)? {
+        match try_reconcile(drive, dir, options, candidate, progress)? {
             Ok(mut reconciled) => {
                 reconciled.report.index_rebuilt = rebuilt;
                 reconciled.report.capabilities = capabilities;
@@ -171,15 +187,15 @@ struct Mismatch {
 
 fn try_reconcile(
     drive: DriveId,
-    files: &Arc<dyn FileSystem>,
     dir: &DriveDir,
     options: &Options,
     candidate: Candidate,
+    progress: &OpenProgress,
 ) -> Result<Result<Reconciled, Mismatch>, OpenError> {
     let failed = |source| OpenError::Journal { drive, source: Box::new(source) };
-    let mut reconciler = Reconciler::new(drive, candidate);
+    let mut reconciler = Reconciler::new(drive, candidate, progress);
     let (mut journal, recovery) =
-        Journal::open(files.clone(), &dir.chunks(), options.clone(), &mut reconciler).map_err(failed)?;
+        Journal::open(dir.files().clone(), &dir.chunks(), options.clone(), &mut reconciler).map_err(failed)?;
     if let Some(found) = reconciler.newer {
         return Err(OpenError::Newer { drive, found });
     }
@@ -204,7 +220,8 @@ fn try_reconcile(
 }
 
 /// Receives the journal's records and applies them to the index.
-struct Reconciler {
+struct Reconciler<'a> {
+    progress: &'a OpenProgress,
     drive: DriveId,
     candidate: Candidate,
     chunks: u64,
@@ -216,9 +233,10 @@ struct Reconciler {
     mismatch: Option<String>,
 }
 
-impl Reconciler {
-    fn new(drive: DriveId, candidate: Candidate) -> Self {
+impl<'a> Reconciler<'a> {
+    fn new(drive: DriveId, candidate: Candidate, progress: &'a OpenProgress) -> Self {
         Self {
+            progress,
             drive,
             candidate,
             chunks: 0,
@@ -271,7 +289,7 @@ impl Reconciler {
     }
 }
 
-impl RecoveryHandler for Reconciler {
+impl RecoveryHandler for Reconciler<'_> {
     fn verify(&mut self, record: &RecordHeader, body: &BodyReader<'_>) -> bool {
         let verdict = verify::chunk_head(record).and_then(|head| verify::body(&head, |range| body.read(range)));
         match verdict {
@@ -301,6 +319,10 @@ impl RecoveryHandler for Reconciler {
         if let Err(error) = self.index_record(name, record.location) {
             self.mismatch = Some(error.to_string());
         }
+    }
+
+    fn progress(&mut self, done: u64, total: u64) {
+        *self.progress.0.lock().unwrap_or_else(PoisonError::into_inner) = (done, total);
     }
 
     fn damaged(&mut self, damage: &Damage) {

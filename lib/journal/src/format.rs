@@ -8,6 +8,7 @@ mod envelope;
 mod fields;
 mod footer;
 mod group;
+mod index_file;
 mod layout;
 mod segment;
 #[cfg(test)]
@@ -17,6 +18,7 @@ pub(crate) use entry::{Entry, EntryKind};
 pub(crate) use envelope::{ENVELOPE_BYTES, Envelope};
 pub(crate) use footer::Footer;
 pub(crate) use group::{DurableEnd, Group};
+pub(crate) use index_file::{Chain, Frame, FrameContent, IndexHeader, Summary};
 pub use layout::BLOCK_BYTES;
 pub(crate) use layout::{STEP_BYTES, block_start, is_small, record_offset, round_up_to_block, stored_bytes};
 pub(crate) use segment::SegmentHeader;

@@ -164,6 +164,18 @@ impl JournalHandle {
         self.control(move |journal| journal.remove_segments_below(ordinal)).await
     }
 
+    /// As [`Journal::inspect_at_next_start`](crate::Journal::inspect_at_next_start), without waiting. Does nothing if the
+    /// queue is full or closed; the next failed read repeats the request.
+    pub fn inspect_at_next_start(&self, ordinal: u32) {
+        let Ok(permit) = self.inner.permits.clone().try_acquire_owned() else { return };
+        self.send(Command::Control {
+            action: Box::new(move |journal| {
+                journal.inspect_at_next_start(ordinal);
+                drop(permit);
+            }),
+        });
+    }
+
     /// As [`Journal::sync`](crate::Journal::sync).
     pub async fn sync(&self) -> SharedResult<()> {
         self.control(Journal::sync).await

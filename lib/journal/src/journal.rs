@@ -25,8 +25,8 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Opens and recovers a journal, or creates one if the directory is missing or empty. Reads the
-    /// footers of sealed segments and scans the others.
+    /// Opens and recovers a journal, or creates one if the directory is missing or empty. Loads sealed segments from
+    /// the index file or their footers, and scans the others.
     ///
     /// Fails with [`JournalError::Newer`] or [`JournalError::Foreign`] before changing anything, and with
     /// [`JournalError::Io`] if more than isolated blocks are unreadable. No record may be served after a failure.
@@ -93,6 +93,11 @@ impl Journal {
     /// Durably removes all segments below `ordinal` except the active one, and returns their number.
     pub fn remove_segments_below(&mut self, ordinal: u32) -> Result<usize, JournalError> {
         self.writer.remove_segments_below(ordinal)
+    }
+
+    /// Makes the next start inspect a segment instead of loading it from the index file. For use after a failed read.
+    pub fn inspect_at_next_start(&mut self, ordinal: u32) {
+        self.writer.inspect_at_next_start(ordinal);
     }
 
     /// Makes punches durable. Appends are durable when they return.

@@ -17,6 +17,7 @@
 //! - `format`: the on-disk structures; see also `docs/formats/journal.md`
 //! - `writer`: the ordering of writes and syncs
 //! - `recovery`: what is kept and truncated after a crash
+//! - `index_file`: how a start avoids opening the sealed segments
 //! - [`Journal`]: the blocking API; [`JournalHandle`]: the async API with group commit
 //!
 //! Terms:
@@ -34,6 +35,7 @@ mod error;
 pub mod files;
 mod format;
 mod handle;
+mod index_file;
 mod journal;
 mod location;
 mod name;
@@ -59,7 +61,7 @@ pub use handle::{JournalHandle, SharedResult, WriterMode};
 pub use journal::Journal;
 pub use location::RecordLocation;
 pub use name::RecordName;
-pub use options::{Options, OwnerKind};
+pub use options::{IndexFileOptions, Options, OwnerKind};
 pub use punch_batch::{DeleteCandidates, PunchBatch};
 pub use reader::Reader;
 pub use record::{Append, BODY_BYTES_MAX, HEADER_BYTES_MAX, Record, RecordHeader, RecordInfo, body_start};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use cairn_core::units::{KIB, MIB};
 use cairn_core::{Clock, Entropy};
 
-use crate::format::BLOCK_BYTES;
+use crate::format::{BLOCK_BYTES, IndexHeader};
 
 /// Identifies the use of a journal. It is stored in every segment, so that chunks are never read as an operation log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -40,6 +40,21 @@ const SHORT_SEGMENT_BYTES: u64 = 2 * MIB;
 /// The maximum amount of zero-filling per write.
 const ZERO_FILL_BYTES_MAX: u64 = 256 * 1024;
 
+/// The limits of the index file, from which a journal starts without opening its sealed segments.
+#[derive(Debug, Clone, Copy)]
+pub struct IndexFileOptions {
+    /// The most segments with deletes that the file does not list yet. A start after a crash opens these.
+    pub changed_segments_max: usize,
+    /// The least that one step of a compaction reads, while appends wait. Less garbage than this is never compacted.
+    pub compaction_step_bytes: u64,
+}
+
+impl Default for IndexFileOptions {
+    fn default() -> Self {
+        Self { changed_segments_max: 256, compaction_step_bytes: MIB }
+    }
+}
+
 #[derive(Debug, Clone)]
 pub struct Options {
     pub owner: OwnerKind,
@@ -54,6 +69,8 @@ pub struct Options {
     pub open_files_max: usize,
     /// Groups up to this size go through the page cache, because they may be read soon. Larger ones use direct I/O.
     pub cached_bytes_max: u64,
+    /// Whether to keep an index file. A journal that has one must always be opened with it, or the file becomes stale.
+    pub index_file: Option<IndexFileOptions>,
     /// Provides record timestamps, which are informational.
     pub clock: Arc<dyn Clock>,
     /// Provides segment nonces, which must be unique.
@@ -66,7 +83,7 @@ impl Options {
     /// Also the default: large enough that rollover is rare, small enough to scan quickly in recovery.
     pub const SEGMENT_BYTES_MAX: u64 = 256 * MIB;
 
-    /// The defaults: segments of 256 MiB, no reserve, 256 open files, groups of up to 64 KiB cached.
+    /// The defaults: segments of 256 MiB, no reserve, 256 open files, groups of up to 64 KiB cached, no index file.
     pub fn new(owner: OwnerKind, clock: Arc<dyn Clock>, entropy: Arc<dyn Entropy>) -> Self {
         Self {
             owner,
@@ -75,6 +92,7 @@ impl Options {
             reserve_bytes: 0,
             open_files_max: 256,
             cached_bytes_max: 64 * KIB,
+            index_file: None,
             clock,
             entropy,
         }
@@ -118,6 +136,8 @@ impl Options {
         assert!(self.segment_bytes >= Self::SEGMENT_BYTES_MIN, "segments of at least 64 KiB");
         assert!(self.segment_bytes <= Self::SEGMENT_BYTES_MAX, "segments of at most 256 MiB");
         assert!(self.open_files_max > 0, "at least one segment can be open");
+        let fits = |index: IndexFileOptions| (1..=IndexHeader::CHANGED_MAX).contains(&index.changed_segments_max);
+        assert!(self.index_file.is_none_or(fits), "the changed segments fit in the index file's header");
     }
 }
 

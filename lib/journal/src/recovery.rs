@@ -27,6 +27,11 @@ pub trait RecoveryHandler {
 
     /// Reports damage. A torn write is reported once; other damage at every start while the segment exists.
     fn damaged(&mut self, damage: &Damage);
+
+    /// Reports that `done` of `total` steps are complete. Each segment takes two steps.
+    fn progress(&mut self, done: u64, total: u64) {
+        let _ = (done, total);
+    }
 }
 
 /// Reads a record's body from the device during recovery.
@@ -83,6 +88,8 @@ pub struct RecoveryReport {
     /// Whether the journal was closed cleanly or empty.
     pub clean: bool,
     pub segments: u64,
+    /// Segments that were loaded from the index file. Damage in them is found only when their records are read.
+    pub segments_indexed: u64,
     /// Segments that were scanned because they had no valid footer.
     pub segments_scanned: u64,
     /// Segments that were removed because they had no live records.

@@ -119,6 +119,33 @@ impl<'a> PresenceChecker<'a> {
     }
 }
 
+/// Syncs a sealed segment and checks that the device has its footer, and zeros in place of the `deleted` records. After a
+/// failed sync in an earlier process, they may exist only in the page cache.
+pub(crate) fn is_durable(file: &dyn File, footer: &Footer, length: u64, deleted: &[u64]) -> io::Result<bool> {
+    file.sync_data()?;
+    let read = |offset: u64, length: u64| {
+        let mut bytes = vec![0; length as usize];
+        match file.read_exact_at_direct(&mut bytes, offset) {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => file.read_exact_at(&mut bytes, offset),
+            read => read,
+        }
+        .map(|()| bytes)
+    };
+    for sharing in deleted.chunk_by(|a, b| block_start(*a) == block_start(*b)) {
+        let begin = block_start(sharing[0]);
+        // A hole is filesystem metadata, which a failed sync only delays.
+        if file.next_data(begin).is_ok_and(|data| data.is_none_or(|data| data >= begin + BLOCK_BYTES)) {
+            continue;
+        }
+        let block = read(begin, BLOCK_BYTES)?;
+        if sharing.iter().any(|offset| Envelope::peek(&block[(offset - begin) as usize..]) != Decoded::Zero) {
+            return Ok(false);
+        }
+    }
+    let start = footer.trailer.offset;
+    Ok(matches!(Footer::decode(&read(start, length - start)?, footer.trailer.key.ordinal, start), Decoded::Valid(_)))
+}
+
 /// Verifies on disk that all records of a sealed segment are deleted. The in-memory counts alone are not trusted to
 /// remove a segment.
 pub(crate) fn is_empty(file: &Arc<dyn File>, ordinal: u32) -> io::Result<bool> {

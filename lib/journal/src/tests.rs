@@ -17,6 +17,7 @@ use crate::{
 
 mod crash;
 mod damage;
+mod index_file;
 mod lifecycle;
 mod punch_batches;
 mod shared_blocks;
@@ -92,6 +93,8 @@ pub(crate) fn try_open(
 ) -> Result<(Journal, RecoveryReport, Recorder), JournalError> {
     let mut recorder = Recorder::default();
     let (journal, recovery) = Journal::open(files.shared(), &dir(), options, &mut recorder)?;
+    // The power may have failed while the index file was written, which does not fail the start.
+    crate::FileSystem::list(files, &dir()).map_err(|source| JournalError::io("list", &dir(), source))?;
     let usage = journal.usage();
     assert_eq!(recorder.duplicates, []);
     assert_eq!(recovery.records, recorder.found.len() as u64);

@@ -29,9 +29,10 @@ use cairn_core::Clock;
 use crate::error::JournalError;
 use crate::files::{File, is_full};
 use crate::format::{
-    BLOCK_BYTES, Decoded, DurableEnd, Entry, EntryKind, Envelope, Footer, Group, SegmentHeader, SegmentKey,
-    record_offset, round_up_to_block, segment_file_name,
+    BLOCK_BYTES, Decoded, DurableEnd, Entry, EntryKind, Envelope, Footer, Frame, Group, SegmentHeader, SegmentKey,
+    Summary, record_offset, round_up_to_block, segment_file_name,
 };
+use crate::index_file::IndexFile;
 use crate::location::RecordLocation;
 use crate::name::RecordName;
 use crate::options::Options;
@@ -70,12 +71,14 @@ pub(crate) struct ActiveSegment {
     pub entries_bytes: usize,
     /// Whether the last group is a clean shutdown marker.
     pub clean: bool,
+    /// Whether `entries` may differ from the file, for example after a failed punch. The segment then gets no summary.
+    pub in_doubt: bool,
 }
 
 impl ActiveSegment {
     pub fn new(segment: Arc<Segment>, file: Arc<dyn File>, end: u64, entries: Vec<Entry>, clean: bool) -> Self {
         let entries_bytes = entries.iter().map(|entry| Entry::encoded_bytes(entry.name_bytes().len())).sum();
-        Self { segment, file, end, zeroed_end: end, after_small: false, entries, entries_bytes, clean }
+        Self { segment, file, end, zeroed_end: end, after_small: false, entries, entries_bytes, clean, in_doubt: false }
     }
 
     fn length(&self) -> u64 {
@@ -134,7 +137,10 @@ pub(crate) struct Writer {
     durable: DurableEnd,
     /// Segments with punches since the last [`Self::sync`].
     punched: BTreeSet<u32>,
+    /// Segments that were removed since the directory was last synced for that.
+    removed: Vec<u32>,
     batch_finder: BatchFinder,
+    index: Option<IndexFile>,
     poisoned: Option<Arc<str>>,
 }
 
@@ -145,6 +151,7 @@ impl Writer {
         active: Option<ActiveSegment>,
         next_ordinal: u32,
         next_sequence: u64,
+        index: Option<IndexFile>,
     ) -> Self {
         let durable = active
             .as_ref()
@@ -157,7 +164,9 @@ impl Writer {
             next_sequence,
             durable,
             punched: BTreeSet::new(),
+            removed: Vec::new(),
             batch_finder: BatchFinder::default(),
+            index,
             poisoned: None,
         }
     }
@@ -212,7 +221,18 @@ impl Writer {
     /// Makes all punches durable.
     pub fn sync(&mut self) -> Result<(), JournalError> {
         self.check_not_poisoned()?;
+        self.sync_removals()?;
         while let Some(&ordinal) = self.punched.first() {
+            self.sync_punches(ordinal)?;
+        }
+        if let Some(index) = &mut self.index {
+            index.settle(&index.unsettled());
+        }
+        Ok(())
+    }
+
+    fn sync_punches(&mut self, ordinal: u32) -> Result<(), JournalError> {
+        if self.punched.contains(&ordinal) {
             match self.segments.file(RecordLocation { segment: ordinal, offset: 0, length: 0 }) {
                 Ok((_, file)) => {
                     if let Err(source) = file.sync_data() {
@@ -220,7 +240,7 @@ impl Writer {
                     }
                 }
                 Err(JournalError::Gone(_)) => {}
-                // This segment and the later ones remain to be synced.
+                // The segment remains to be synced.
                 Err(error) => return Err(error),
             }
             self.punched.remove(&ordinal);
@@ -228,9 +248,37 @@ impl Writer {
         Ok(())
     }
 
+    /// Lists a segment as changed in the index file, after making room in that list.
+    fn list_as_changed(&mut self, ordinal: u32) -> Result<(), JournalError> {
+        let oldest = self.index.as_ref().map_or_else(Vec::new, |index| index.to_settle_before(ordinal));
+        oldest.iter().try_for_each(|&old| self.sync_punches(old))?;
+        let Some(index) = &mut self.index else { return Ok(()) };
+        index.settle(&oldest);
+        index.list_as_changed(ordinal)
+    }
+
+    /// See [`crate::Journal::inspect_at_next_start`].
+    pub fn inspect_at_next_start(&mut self, ordinal: u32) {
+        if let Some(active) = self.active.as_mut().filter(|active| active.segment.key.ordinal == ordinal) {
+            active.in_doubt = true;
+        } else if let Err(error) = self.check_not_poisoned().and_then(|()| self.list_as_changed(ordinal)) {
+            tracing::debug!(segment = ordinal, %error, "cannot list the segment as changed in the index file");
+        } else if let Some(index) = &mut self.index {
+            index.keep_listed(ordinal);
+        }
+    }
+
     /// See [`crate::Journal::punch`].
     pub fn punch(&mut self, location: RecordLocation, expected: &RecordName) -> Result<bool, JournalError> {
         self.check_not_poisoned()?;
+        let punched = self.try_punch(location, expected);
+        if !matches!(punched, Ok(true)) {
+            self.inspect_at_next_start(location.segment);
+        }
+        punched
+    }
+
+    fn try_punch(&mut self, location: RecordLocation, expected: &RecordName) -> Result<bool, JournalError> {
         let read = Reader::new(self.segments.clone()).read_header(location, expected);
         let (segment, file) = match read {
             Ok(_) => self.segments.file(location)?,
@@ -246,6 +294,7 @@ impl Writer {
             }
             Err(error) => return Err(error),
         };
+        self.list_as_changed(location.segment)?;
         let failed = |source| JournalError::io("punch", &self.segments.path(location.segment), source);
         // Mark the segment first, because a failed write may still take effect.
         self.punched.insert(location.segment);
@@ -271,6 +320,7 @@ impl Writer {
         };
         let (ordinal, blocks) = (segment.key.ordinal, batch.blocks());
         let length = blocks.end - blocks.start;
+        self.list_as_changed(ordinal)?;
         self.punched.insert(ordinal);
         let punched = match file.punch(blocks.start, length) {
             Err(error) if is_full(&error) => {
@@ -278,6 +328,9 @@ impl Writer {
             }
             punched => punched.map(|()| length),
         };
+        if punched.is_err() {
+            self.inspect_at_next_start(ordinal);
+        }
         let freed_bytes = punched.map_err(|source| JournalError::io("punch", &self.segments.path(ordinal), source))?;
         self.account_punched(&segment, &file, batch.locations(), freed_bytes);
         Ok(())
@@ -291,6 +344,9 @@ impl Writer {
         locations: &[RecordLocation],
         freed_bytes: u64,
     ) {
+        if let Some(index) = &mut self.index {
+            index.record_deletes(segment.key.ordinal, locations);
+        }
         let seems_empty = {
             // A record that recovery rejected was never counted, so the counts may be low until the next start.
             let mut counts = segment.counts();
@@ -345,13 +401,23 @@ impl Writer {
             self.segments.files.remove(&path).map_err(|source| JournalError::io("remove", &path, source))?;
             self.segments.remove(ordinal);
             self.batch_finder.forget(ordinal);
+            self.removed.push(ordinal);
             removed += 1;
         }
-        if removed > 0 {
+        self.sync_removals().map(|()| removed)
+    }
+
+    /// Until this succeeds, a removed segment may return after a crash, without its latest punches.
+    fn sync_removals(&mut self) -> Result<(), JournalError> {
+        if !self.removed.is_empty() {
             let dir = &self.segments.dir;
             self.segments.files.sync_dir(dir).map_err(|source| JournalError::io("sync directory", dir, source))?;
+            let removed = std::mem::take(&mut self.removed);
+            if let Some(index) = &mut self.index {
+                index.forget(&removed);
+            }
         }
-        Ok(removed)
+        Ok(())
     }
 
     pub fn remove_segments_below(&mut self, ordinal: u32) -> Result<usize, JournalError> {
@@ -493,7 +559,7 @@ impl Writer {
     }
 
     /// Seals the active segment, if there is one, and removes it if all its records are gone.
-    fn seal_active(&mut self) -> Result<(), JournalError> {
+    pub fn seal_active(&mut self) -> Result<(), JournalError> {
         let Some(active) = self.active.take() else { return Ok(()) };
         let key = active.segment.key;
         // Sync punches first. If the footer survived a crash and they did not, it would list an existing record as
@@ -508,14 +574,22 @@ impl Writer {
             Ok(length) => length,
             Err(source) => return self.poison("seal", self.segments.path(key.ordinal), source),
         };
-        {
+        let punched_bytes = {
             let mut counts = active.segment.counts();
             counts.length = length;
             counts.end = length;
             counts.sealed = true;
-        }
+            counts.punched_bytes
+        };
         if active.entries.iter().all(|entry| entry.kind != EntryKind::Record) {
             self.remove_segments(&[key.ordinal])?;
+        } else if let Some(index) = &mut self.index
+            && !active.in_doubt
+            && active.entries.iter().all(|entry| entry.kind != EntryKind::Damaged)
+        {
+            let (next_sequence, records) = (self.next_sequence, active.entries.len() as u32);
+            let summary = Summary { key, length, next_sequence, punched_bytes, records };
+            index.add_summary(Frame::summary(&summary, &active.entries));
         }
         Ok(())
     }

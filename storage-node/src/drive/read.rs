@@ -213,9 +213,14 @@ impl DriveInner {
                 Err(error) if error.is_media_error() && attempt < READ_ATTEMPTS_MAX => attempt += 1,
                 Err(error) => {
                     let chunk_error = self.read_error(name, location, &error);
+                    if !matches!(chunk_error, ChunkError::NotFound(..)) {
+                        // Otherwise the next start would list the chunk again, from the journal's index file.
+                        self.journal.inspect_at_next_start(location.segment);
+                    }
+                    let is_truncated = matches!(&error, JournalError::Io { source, .. } if source.kind() == io::ErrorKind::UnexpectedEof);
                     // If the whole device is unresponsive, the error may be transient. If other reads succeed, the
                     // chunk is lost.
-                    if !error.is_media_error() || !self.reader().is_device_readable(location) {
+                    if !(error.is_media_error() || is_truncated) || !self.reader().is_device_readable(location) {
                         return Err(chunk_error);
                     }
                     self.ensure_not_deleted(name, location)?;

@@ -91,7 +91,32 @@ impl Simulated {
     /// The segment files, in order.
     fn segments(&self) -> Vec<PathBuf> {
         let chunks = self.path.join("chunks");
-        self.files.list(&chunks).unwrap().into_iter().map(|entry| chunks.join(entry.name)).collect()
+        let names = self.files.list(&chunks).unwrap().into_iter().map(|entry| entry.name);
+        names.filter(|name| name.ends_with(".segment")).map(|name| chunks.join(name)).collect()
+    }
+
+    /// Flips a bit in the journal's index file, if there is one.
+    fn damage_index_file(&self, salt: u64) {
+        let path = self.path.join("chunks/segments.index");
+        if let Ok(length @ 1..) = self.files.open(&path).and_then(|file| file.len()) {
+            self.files.flip_bit(&path, salt % length, salt as u8).unwrap();
+        }
+    }
+
+    /// Asserts that the durable state gives the same chunk index whether or not the index file is damaged.
+    async fn assert_index_file_is_disposable(&self, salt: u64) {
+        let mut indexes = Vec::new();
+        for is_damaged in [false, true] {
+            let files = FaultyFs::from_snapshot(salt, FaultPlan::default(), self.files.snapshot());
+            let copy = Self { files, path: self.path.clone() };
+            if is_damaged {
+                copy.damage_index_file(salt.wrapping_mul(0x9E37_79B9_7F4A_7C15));
+            }
+            let drive = copy.open(salt);
+            assert_consistent(&drive).await;
+            indexes.push(drive.inner.index.page(None, usize::MAX).unwrap());
+        }
+        assert_eq!(indexes[0], indexes[1]);
     }
 
     /// Returns the file and offset at which `bytes` are stored.

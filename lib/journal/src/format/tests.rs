@@ -44,6 +44,19 @@ const SEGMENT: u64 = 64 * 1024 * 1024;
 
 proptest! {
     #[test]
+    fn index_summary_round_trips(key in key(), entries in entries(BLOCK_BYTES), next_sequence: u64, flip: usize) {
+        let summary = Summary { key, length: SEGMENT, next_sequence, punched_bytes: 8192, records: entries.len() as u32 };
+        let frame = Frame::decode(Frame::summary(&summary, &entries).bytes().clone()).unwrap();
+        let live: Vec<Entry> = entries.into_iter().filter(|entry| entry.kind == EntryKind::Record).collect();
+        prop_assert_eq!(frame.content(), Some(FrameContent::Summary { summary, live_records: live.len() as u32 }));
+        prop_assert_eq!(frame.entries(), Some(live));
+        let mut bytes = frame.bytes().to_vec();
+        let flip = flip % (8 * bytes.len());
+        bytes[flip / 8] ^= 1 << (flip % 8);
+        prop_assert_eq!(Frame::decode(Bytes::from(bytes)), None);
+    }
+
+    #[test]
     fn segment_header_round_trips(key in key(), owner: [u8; 8], segment_bytes: u64, created: u64, flip in 0usize..80 * 8) {
         let header = SegmentHeader { key, owner: OwnerKind(owner), segment_bytes, created: WallTime(created) };
         let mut block = header.encode();
@@ -254,4 +267,19 @@ fn segment_file_names_are_parsed_strictly() {
     for foreign in ["7.segment", "4294967296.segment", "+000000007.segment", "0000000007.segment~", "0000000007", ""] {
         assert_eq!(segment_ordinal(foreign), None, "{foreign}");
     }
+}
+
+#[test]
+fn index_file_has_documented_layout() {
+    let frame = Frame::deletes(7, &[0x2040], 0x1000);
+    assert_eq!(frame.bytes()[..21], *b"\0\0\0\x25\0\0\0\x07\x02\0\0\0\0\0\0\x10\0\0\0\x20\x40");
+    let header = IndexHeader { end: 0x1025, chain: Chain::default().then(&frame), changed: vec![9] };
+    let mut block: [u8; 4096] = header.encode()[..].try_into().unwrap();
+    assert_eq!(block[..24], *b"CAIRNIDX\x01\0\0\0\0\0\0\x01\0\0\0\0\0\0\x10\x25");
+    assert_eq!(block[40..44], [0, 0, 0, 9]);
+    assert_eq!(IndexHeader::decode(&block), Some(header));
+    block[8] = 2;
+    let sum = checksum("cairn 2026 journal index header v1", &[&block[..4080]]);
+    block[4080..].copy_from_slice(&sum);
+    assert_eq!(IndexHeader::decode(&block), None, "a newer file is discarded");
 }

@@ -1,9 +1,10 @@
 //! Opens a journal. All segments are inspected before anything is changed.
 //!
 //! ```text
-//! inspect  read footers and headers; scan unsealed segments, with direct I/O after the durable end
+//! inspect  read the index file, and the footers and headers of other segments;
+//!          scan unsealed segments, with direct I/O after the durable end
 //! plan     decide what is kept, truncated or damaged, and whether the newest segment can be resumed
-//! apply    sync and seal scanned segments, remove empty ones
+//! apply    sync and seal scanned segments, remove empty ones, bring the index file up to date
 //! report   pass each record to the owner
 //! ```
 
@@ -19,17 +20,21 @@ use super::{Damage, DamageKind, RecoveryHandler, RecoveryReport, redo_deletes};
 use crate::error::JournalError;
 use crate::files::{DirEntry, File, FileSystem};
 use crate::format::{
-    BLOCK_BYTES, Decoded, Entry, EntryKind, Footer, SegmentHeader, SegmentKey, block_start, segment_ordinal,
+    BLOCK_BYTES, Decoded, Entry, EntryKind, Footer, Frame, SegmentHeader, SegmentKey, Summary, block_start,
+    segment_ordinal,
 };
+use crate::index_file::{self, IndexFile, LoadedIndex};
 use crate::journal::Journal;
 use crate::options::{Options, OwnerKind};
 use crate::seal::seal;
-use crate::sealed::{HoleSupport, Presence, PresenceChecker, read_footer};
+use crate::sealed::{HoleSupport, Presence, PresenceChecker, is_durable, read_footer};
 use crate::segments::{Segment, SegmentUsage, Segments};
 use crate::writer::{ActiveSegment, Writer};
 
 /// The classification of a file that is named like a segment.
 enum SegmentKind {
+    /// Sealed, and described by the index file. It is not opened.
+    Indexed,
     /// Has a valid footer. Footers are read again later instead of being held in memory.
     Sealed,
     /// Must be scanned.
@@ -56,11 +61,14 @@ struct Opener<'a> {
     handler: &'a mut dyn RecoveryHandler,
     recovery: RecoveryReport,
     next_sequence: u64,
-    /// The highest ordinal in any file name.
+    /// The highest ordinal in any file name or in the index file.
     last_ordinal: Option<u32>,
     active: Option<ActiveSegment>,
     /// Probed once, because the whole journal is on one filesystem.
     holes: Option<HoleSupport>,
+    loaded: Option<LoadedIndex>,
+    /// Set after the inspection, because it writes.
+    index: Option<IndexFile>,
 }
 
 pub(crate) fn open(
@@ -81,17 +89,21 @@ pub(crate) fn open(
         last_ordinal: None,
         active: None,
         holes: None,
+        loaded: None,
+        index: None,
     };
     let ordinals = opener.sort_names(names);
 
     // Inspect and plan.
+    opener.load_index(&ordinals);
+    let count = ordinals.len() as u64;
     let mut kinds = Vec::with_capacity(ordinals.len());
-    for &ordinal in &ordinals {
+    for (done, &ordinal) in (1..).zip(&ordinals) {
         kinds.push((ordinal, opener.classify(ordinal)?));
+        opener.handler.progress(done, 2 * count);
     }
     // An unreadable segment may be the newest, so an older one must not be treated as the tail.
-    let ours =
-        |kind: &SegmentKind| matches!(kind, SegmentKind::Sealed | SegmentKind::Unsealed(..) | SegmentKind::Unreadable);
+    let ours = |kind: &SegmentKind| !matches!(kind, SegmentKind::Unused | SegmentKind::Unknown);
     let newest = kinds.iter().rev().find(|(_, kind)| ours(kind)).map(|&(ordinal, _)| ordinal);
     let mut scanned = Vec::new();
     for (ordinal, kind) in &kinds {
@@ -106,9 +118,11 @@ pub(crate) fn open(
 
     // Apply and report.
     let mut scanned = scanned.into_iter();
-    let mut removed = false;
-    for (ordinal, kind) in kinds {
-        removed |= match kind {
+    let mut removed = Vec::new();
+    opener.start_index();
+    for (done, (ordinal, kind)) in (count + 1..).zip(kinds) {
+        let is_removed = match kind {
+            SegmentKind::Indexed => opener.recover_indexed(ordinal)?,
             SegmentKind::Sealed => opener.recover_sealed(ordinal)?,
             SegmentKind::Unsealed(key, _) => {
                 let (scanned_ordinal, plan) = scanned.next().expect("every unsealed segment was scanned");
@@ -122,10 +136,15 @@ pub(crate) fn open(
                 false
             }
         };
+        removed.extend(is_removed.then_some(ordinal));
+        opener.handler.progress(done, 2 * count);
     }
-    if removed {
+    if !removed.is_empty() {
         let dir = &opener.segments.dir;
         opener.segments.files.sync_dir(dir).map_err(|source| JournalError::io("sync directory", dir, source))?;
+    }
+    if let Some(index) = &mut opener.index {
+        index.finish_start(&removed);
     }
     // Skip the ordinals of all files named like segments, including foreign ones, to avoid collisions.
     let next_ordinal = match opener.last_ordinal {
@@ -135,8 +154,8 @@ pub(crate) fn open(
             JournalError::io("number a new segment in", dir, source)
         })?,
     };
-    let Opener { segments, options, recovery, next_sequence, active, .. } = opener;
-    let writer = Writer::new(segments.clone(), options, active, next_ordinal, next_sequence);
+    let Opener { segments, options, recovery, next_sequence, active, index, .. } = opener;
+    let writer = Writer::new(segments.clone(), options, active, next_ordinal, next_sequence, index);
     Ok((Journal::new(segments, writer), recovery))
 }
 
@@ -164,6 +183,7 @@ impl Opener<'_> {
             self.last_ordinal = self.last_ordinal.max(ordinal);
             match ordinal {
                 Some(ordinal) if !entry.is_dir => ordinals.push(ordinal),
+                _ if [index_file::FILE_NAME, index_file::NEW_FILE_NAME].contains(&entry.name.as_str()) => {}
                 _ if self.recovery.foreign.len() < RecoveryReport::FOREIGN_MAX => {
                     self.recovery.foreign.push(entry.name)
                 }
@@ -174,6 +194,30 @@ impl Opener<'_> {
         ordinals
     }
 
+    fn load_index(&mut self, ordinals: &[u32]) {
+        if self.options.index_file.is_none() {
+            return;
+        }
+        match LoadedIndex::load(&self.segments, self.options.owner, ordinals) {
+            Ok(loaded) => {
+                self.last_ordinal = self.last_ordinal.max(loaded.last_ordinal);
+                self.loaded = Some(loaded);
+            }
+            // The file is created with the first sealed segment.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => {
+                tracing::warn!(dir = %self.segments.dir.display(), %error, "cannot use the index file; rebuilding it from the segments");
+            }
+        }
+    }
+
+    fn start_index(&mut self) {
+        // A full drive has only the reserve left, so the index file may borrow half of it.
+        let reserve_bytes = self.options.reserve_bytes / 2;
+        let start = |options| IndexFile::start(self.segments.clone(), options, reserve_bytes, self.loaded.as_ref());
+        self.index = self.options.index_file.map(start);
+    }
+
     fn open_file(&self, ordinal: u32) -> Result<(PathBuf, Arc<dyn File>, u64), JournalError> {
         let path = self.segments.path(ordinal);
         let file = self.segments.files.open(&path).map_err(|source| JournalError::io("open", &path, source))?;
@@ -182,6 +226,9 @@ impl Opener<'_> {
     }
 
     fn classify(&self, ordinal: u32) -> Result<SegmentKind, JournalError> {
+        if self.loaded.as_ref().is_some_and(|loaded| loaded.is_trusted(ordinal)) {
+            return Ok(SegmentKind::Indexed);
+        }
         let (path, file, length) = self.open_file(ordinal)?;
         let footer_state = match read_owned_footer(&*file, ordinal, length, &path, self.options.owner) {
             Ok(Some(_)) => return Ok(SegmentKind::Sealed),
@@ -229,6 +276,38 @@ impl Opener<'_> {
         Ok(plan_segment(key.ordinal, &cached, &on_device, newest))
     }
 
+    /// Recovers a sealed segment from the index file. Returns whether it was removed.
+    fn recover_indexed(&mut self, ordinal: u32) -> Result<bool, JournalError> {
+        let (summary, entries) = match self.loaded.as_mut().map(|loaded| loaded.segment(ordinal)) {
+            Some(Ok(segment)) => segment,
+            Some(Err(error)) => {
+                tracing::warn!(dir = %self.segments.dir.display(), %error, "cannot read the index file again; reading the remaining segments instead");
+                self.loaded = None;
+                return self.recover_sealed(ordinal);
+            }
+            None => return self.recover_sealed(ordinal),
+        };
+        let Summary { key, length, next_sequence, punched_bytes, records } = summary;
+        let (live_records, live_bytes) = (entries.len() as u64, entries.iter().map(Entry::stored_bytes).sum());
+        let punched_bytes = punched_bytes.min(length.saturating_sub(live_bytes));
+        let counts = SegmentUsage {
+            length,
+            end: length,
+            live_records,
+            live_bytes,
+            punched_bytes,
+            damaged_bytes: 0,
+            sealed: true,
+        };
+        let findings: Vec<Finding> =
+            entries.iter().filter_map(|entry| entry.info(ordinal)).map(Finding::Found).collect();
+        self.next_sequence = self.next_sequence.max(next_sequence);
+        self.recovery.segments_indexed += 1;
+        self.recovery.records_deleted += u64::from(records).saturating_sub(live_records);
+        self.add(Segment::new(key, counts), &findings);
+        Ok(false)
+    }
+
     /// Recovers a sealed segment from its footer, reading only small records. Returns whether it was removed.
     fn recover_sealed(&mut self, ordinal: u32) -> Result<bool, JournalError> {
         let (path, file, length) = self.open_file(ordinal)?;
@@ -237,6 +316,7 @@ impl Opener<'_> {
             return Err(JournalError::io("read", &path, source));
         };
         let holes = self.holes(&*file, length, &path)?;
+        let listed_live: Vec<bool> = footer.entries.iter().map(|entry| entry.kind == EntryKind::Record).collect();
         let (key, mut checker) = (footer.trailer.key, PresenceChecker::new(&*file));
         let findings: Vec<Finding> =
             footer.entries.iter_mut().map(|entry| check_footer_entry(&mut checker, &key, entry, holes)).collect();
@@ -245,7 +325,25 @@ impl Opener<'_> {
             return self.remove(ordinal);
         }
         let counts = SegmentUsage { length, end: length, sealed: true, ..counts(&footer.entries, &*file, holes) };
-        self.next_sequence = self.next_sequence.max(footer.trailer.next_sequence);
+        let next_sequence = footer.trailer.next_sequence;
+        self.next_sequence = self.next_sequence.max(next_sequence);
+        // A segment with damage gets no summary, so that each start reports the damage and retries failed reads.
+        if let Some(index) = &mut self.index
+            && !findings.iter().any(|finding| matches!(finding, Finding::Damaged(_)))
+        {
+            let deleted =
+                footer.entries.iter().zip(listed_live).filter(|(it, live)| *live && it.kind == EntryKind::Gone);
+            let deleted: Vec<u64> = deleted.map(|(entry, _)| entry.offset).collect();
+            let (punched_bytes, records) = (counts.punched_bytes, footer.trailer.count);
+            let summary = Summary { key, length, next_sequence, punched_bytes, records };
+            match is_durable(&*file, &footer, length, &deleted) {
+                Ok(true) => index.queue_summary(Frame::summary(&summary, &footer.entries)),
+                Ok(false) => {}
+                Err(error) => {
+                    tracing::warn!(path = %path.display(), %error, "cannot add the segment to the index file")
+                }
+            }
+        }
         self.add(Segment::new(key, counts), &findings);
         Ok(false)
     }

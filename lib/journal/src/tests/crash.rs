@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 
+use super::index_file::{LIMITS, assert_damage_changes_nothing, index_path};
 use super::*;
 use crate::files::faulty::FileOperation;
 use crate::format::is_small;
-use crate::{DamageKind, FileSystem as _};
+use crate::{DamageKind, FileSystem as _, IndexFileOptions};
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -33,6 +34,24 @@ enum Step {
     FailRead,
     /// Another program fills the disk or frees it.
     Full(bool),
+    /// The next such operation on a path with this ending fails.
+    Fail(FileOperation, &'static str),
+    FlipInIndexFile(u64),
+}
+
+fn step_with_index_file() -> impl Strategy<Value = Step> {
+    use FileOperation::{Name, Read, Sync, SyncDir, Write};
+    let operation = proptest::sample::select(vec![Read, Write, Sync, Name]);
+    let path = proptest::sample::select(vec![".index", ".index", ".index.new"]);
+    prop_oneof![
+        40 => step(),
+        // Large records seal segments, and deleting many empties them.
+        6 => proptest::collection::vec(10_000usize..30_000, 2..6).prop_map(Step::Append),
+        3 => (any::<usize>(), 10usize..60).prop_map(|(first, count)| Step::PunchSome(first, count)),
+        2 => (operation, path).prop_map(|(operation, path)| Step::Fail(operation, path)),
+        1 => Just(Step::Fail(SyncDir, "journal")),
+        1 => any::<u64>().prop_map(Step::FlipInIndexFile),
+    ]
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -70,6 +89,7 @@ enum Expectation {
 
 struct Run {
     seed: u64,
+    index_file: Option<IndexFileOptions>,
     plan: FaultPlan,
     files: FaultyFs,
     journal: Option<Journal>,
@@ -84,12 +104,13 @@ struct Run {
 }
 
 impl Run {
-    fn new(seed: u64) -> Self {
+    fn new(seed: u64, index_file: Option<IndexFileOptions>) -> Self {
         // One disk in four cannot punch. Disks without direct I/O are not tested: they serve data from a failed sync
         // and lose it in a crash.
         let plan = FaultPlan { punches: !seed.is_multiple_of(4), tears_holes: seed % 2 == 1, ..FaultPlan::default() };
         Self {
             seed,
+            index_file,
             files: FaultyFs::new(seed, plan.clone()),
             plan,
             journal: None,
@@ -102,6 +123,14 @@ impl Run {
         }
     }
 
+    fn next_options(&mut self) -> Options {
+        self.opened += 1;
+        Options {
+            index_file: self.index_file,
+            ..options(self.seed.wrapping_mul(1000).wrapping_add(self.opened), 64 * 1024)
+        }
+    }
+
     fn number(name: &RecordName) -> u64 {
         u64::from_be_bytes(name.as_bytes().try_into().unwrap())
     }
@@ -110,9 +139,9 @@ impl Run {
     fn start(&mut self) {
         self.journal = None;
         self.punched.clear();
+        assert_damage_changes_nothing(&self.files, &self.plan, self.seed.wrapping_add(self.opened));
         let (journal, recorder) = loop {
-            self.opened += 1;
-            let options = options(self.seed.wrapping_mul(1000) + self.opened, 64 * 1024);
+            let options = self.next_options();
             match try_open(&self.files, options) {
                 Ok((journal, _, recorder)) => break (journal, recorder),
                 Err(JournalError::Io { .. }) => drop(self.restore_power()),
@@ -229,6 +258,12 @@ impl Run {
             }
             Step::FailSync => self.files.fail_next(FileOperation::Sync, ".segment"),
             Step::FailWrite => self.files.fail_next(FileOperation::Write, ".segment"),
+            Step::Fail(operation, path) => self.files.fail_next(*operation, path),
+            Step::FlipInIndexFile(salt) => {
+                if let Ok(length @ 1..) = self.files.open(&index_path()).and_then(|file| file.len()) {
+                    self.files.flip_bit(&index_path(), length - 1 - salt % length.min(2000), *salt as u8).unwrap();
+                }
+            }
             Step::FailRead => self.start_with_a_failing_read(),
             Step::Full(full) => self.files.set_plan(FaultPlan {
                 capacity_bytes: if *full { 0 } else { FaultPlan::default().capacity_bytes },
@@ -273,14 +308,13 @@ impl Run {
 
     /// Whatever the outcome of this start, the next one must find all records.
     fn start_with_a_failing_read(&mut self) {
-        let Some(segment) = self.files.list(&dir()).ok().and_then(|names| Some(dir().join(&names.first()?.name)))
-        else {
-            return;
-        };
+        let names = self.files.list(&dir()).unwrap_or_default();
+        let Some(segment) = names.iter().find(|entry| entry.name.ends_with(".segment")) else { return };
+        let segment = dir().join(&segment.name);
         self.journal = None;
         self.files.fail_next(FileOperation::Read, ".segment");
-        self.opened += 1;
-        drop(try_open(&self.files, options(self.seed.wrapping_mul(1000) + self.opened, 64 * 1024)));
+        let options = self.next_options();
+        drop(try_open(&self.files, options));
         // Consume the injected fault if recovery did not.
         if let Ok(file) = self.files.open(&segment) {
             drop(file.read_exact_at(&mut [0], 0));
@@ -315,7 +349,11 @@ fn check_record_if_powered(journal: &Journal, location: RecordLocation, number: 
 }
 
 fn run(seed: u64, steps: &[Step]) -> Vec<(u64, RecordLocation)> {
-    let mut run = Run::new(seed);
+    run_with(seed, None, steps)
+}
+
+fn run_with(seed: u64, index_file: Option<IndexFileOptions>, steps: &[Step]) -> Vec<(u64, RecordLocation)> {
+    let mut run = Run::new(seed, index_file);
     run.start();
     for step in steps {
         run.apply(step);
@@ -330,7 +368,8 @@ fn run(seed: u64, steps: &[Step]) -> Vec<(u64, RecordLocation)> {
     let location = journal.append_group(vec![append(1 << 40, 5000)]).unwrap()[0];
     check_record(&journal, location, 1 << 40, 5000);
     journal.close().unwrap();
-    let (_, recovery, _) = try_open(&run.files, options(seed, 64 * 1024)).unwrap();
+    let options = run.next_options();
+    let (_, recovery, _) = try_open(&run.files, options).unwrap();
     assert!(recovery.clean);
     run.locations.into_iter().collect()
 }
@@ -348,12 +387,25 @@ proptest! {
     fn guarantees_hold_under_random_faults(seed: u64, steps in proptest::collection::vec(step(), 1..40)) {
         run(seed, &steps);
     }
+
+    /// The same holds with an index file, and damaging that file never changes which records are found.
+    #[test]
+    fn guarantees_hold_with_index_file(seed: u64, steps in proptest::collection::vec(step_with_index_file(), 1..50)) {
+        run_with(seed, Some(LIMITS), &steps);
+    }
 }
 
 #[test]
 fn delete_with_failed_write_and_sync_yields_no_wrong_data() {
     let steps = [Step::Append(vec![0]), Step::FailSync, Step::FailWrite, Step::Punch(0), Step::FailRead];
     run(12_793_420_372_777_378_060, &steps);
+}
+
+#[test]
+fn sync_repeats_failed_directory_sync_after_segment_removal() {
+    let fail = Step::Fail(FileOperation::SyncDir, "journal");
+    let steps = [Step::Append(vec![40_000, 40_000]), fail, Step::Punch(0), Step::Sync];
+    (0..16).for_each(|seed| drop(run(seed, &steps)));
 }
 
 #[test]

@@ -111,6 +111,7 @@ fn run(seed: u64) -> Vec<(ChunkName, u64)> {
     let mut power_cut = false;
     for round in 0..8 {
         one_thread().block_on(async {
+            disk.assert_index_file_is_disposable(seed * 100 + round).await;
             // Power may also fail during recovery.
             let cut_again = world.random.random_bool(0.2);
             if cut_again {

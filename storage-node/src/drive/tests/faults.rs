@@ -191,6 +191,38 @@ fn persistent_read_error_is_damage_but_transient_one_is_not() {
     });
 }
 
+/// The scrubber calls `read_back` for every listed chunk.
+#[test]
+fn damage_in_unopened_segments_is_found_by_read_back_and_by_the_next_start() {
+    let disk = Simulated::new(12, FaultPlan::default());
+    let chunk = |counter: u64| record(name(counter, 0), if counter.is_multiple_of(2) { 100_000 } else { 100 });
+    one_thread().block_on(async {
+        let drive = disk.open(1);
+        for counter in 0..10 {
+            drive.put(chunk(counter)).await.unwrap();
+        }
+        drive.close().await.unwrap();
+    });
+    // Chunk 1 gets a corrupt header, and chunks 2 and 3 are cut off.
+    let (path, at) = disk.find(chunk(1).header.hashes());
+    disk.files.flip_bit(&path, at, 0).unwrap();
+    disk.files.open(&disk.segments()[1]).unwrap().truncate(4096).unwrap();
+    one_thread().block_on(async {
+        let drive = disk.open(2);
+        assert_eq!((drive.report().recovery.segments_indexed, listed(&*drive).await.len()), (4, 10));
+        for counter in 0..10 {
+            let verdict = drive.read_back(name(counter, 0)).await;
+            assert_eq!(matches!(verdict, Err(ChunkError::Damaged { .. })), (1..4).contains(&counter), "{verdict:?}");
+        }
+        drive.close().await.unwrap();
+    });
+    one_thread().block_on(async {
+        let drive = disk.open(3);
+        assert_eq!((&drive.report().damaged[..], listed(&*drive).await.len()), (&[name(1, 0)][..], 7));
+        assert_consistent(&drive).await;
+    });
+}
+
 #[test]
 fn chunk_with_corrupt_head_can_be_deleted() {
     one_thread().block_on(async {

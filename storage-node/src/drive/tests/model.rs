@@ -38,6 +38,8 @@ enum Step {
     Fail(FileOperation),
     /// Fills the disk from outside, or frees it again.
     Full(bool),
+    FailIndexFile(FileOperation),
+    DamageIndexFile(u64),
     Flip(u64),
     SilentFault(SilentFault),
 }
@@ -56,7 +58,9 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Step::Close),
         1 => Just(Step::Kill),
         3 => (0u64..20).prop_map(Step::PowerOff),
-        2 => failing.prop_map(Step::Fail),
+        2 => failing.clone().prop_map(Step::Fail),
+        1 => failing.prop_map(Step::FailIndexFile),
+        1 => any::<u64>().prop_map(Step::DamageIndexFile),
         1 => any::<bool>().prop_map(Step::Full),
     ]
 }
@@ -157,6 +161,10 @@ impl World {
 
     /// Retries until the drive opens, and checks it against the model.
     async fn open(&mut self) -> Arc<Drive> {
+        // The index file cannot know about silent faults in the segments. Reads detect those.
+        if !self.bit_flipped && !self.silent_fault {
+            self.disk.assert_index_file_is_disposable(self.opened).await;
+        }
         for attempt in 0.. {
             assert!(attempt < 100, "the drive does not open any more");
             if self.is_powered_off() {
@@ -339,6 +347,8 @@ impl World {
                 let capacity_bytes = if full { 0 } else { self.plan.capacity_bytes };
                 self.disk.files.set_plan(FaultPlan { capacity_bytes, ..self.plan.clone() });
             }
+            Step::FailIndexFile(operation) => self.disk.files.fail_next(operation, ".index"),
+            Step::DamageIndexFile(salt) => self.disk.damage_index_file(salt),
             Step::Flip(salt) => self.flip(salt),
             Step::SilentFault(fault) => {
                 self.silent_fault = true;
@@ -350,7 +360,8 @@ impl World {
 
     /// Flips a bit in allocated data, avoiding holes.
     fn flip(&mut self, salt: u64) {
-        let Ok(entries) = self.disk.files.list(&self.disk.path.join("chunks")) else { return };
+        let Ok(mut entries) = self.disk.files.list(&self.disk.path.join("chunks")) else { return };
+        entries.retain(|entry| entry.name.ends_with(".segment"));
         let Some(entry) = entries.get(salt as usize % entries.len().max(1)) else { return };
         let path = self.disk.path.join("chunks").join(&entry.name);
         let flipped = (|| {
