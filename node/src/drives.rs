@@ -7,6 +7,7 @@ pub(crate) mod local;
 pub mod locked;
 pub(crate) mod log_drives;
 pub(crate) mod names;
+mod opening;
 pub(crate) mod raft_identity;
 pub(crate) mod replacement;
 pub mod topology;

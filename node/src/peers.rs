@@ -104,7 +104,7 @@ pub struct PeerNetwork {
     pub tasks: TaskTracker,
     listener: Listener,
     running: RunningProtocol,
-    /// The members, with those that announced their shutdown marked as suspect.
+    /// The members, with those that are loading or announced their shutdown marked as suspect.
     members: watch::Receiver<Arc<Members>>,
     generation: u64,
     info: NodeInfo,
@@ -251,6 +251,12 @@ impl PeerNetwork {
 
     pub fn announce_member(&mut self, member: u64) -> anyhow::Result<()> {
         self.info.member = Some(member);
+        Ok(self.running.membership().announce(self.info.clone())?)
+    }
+
+    /// Announces that the drives are open.
+    pub fn announce_drives(&mut self, drives: &Drives) -> anyhow::Result<()> {
+        (self.info.drives, self.info.loading) = (drive_summaries(drives), false);
         Ok(self.running.membership().announce(self.info.clone())?)
     }
 

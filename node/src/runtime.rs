@@ -213,7 +213,7 @@ impl NodeRuntime {
         } else {
             Geometry::standard_for(usize::from(locked.total())).m()
         };
-        let local_drives = Arc::new(LocalDrives::open(&env, &locked, &changes.absent, tolerated)?);
+        let local_drives = Arc::new(LocalDrives::open(&env, &locked, &changes.absent, tolerated).await?);
         let drives = local_drives.stores();
         let drive_addition = DriveAddition::Standalone;
         let components = CoreComponents {

@@ -61,6 +61,10 @@ pub struct NodeInfo {
     #[n(6)]
     #[cbor(default)]
     pub tls: bool,
+    /// Whether the node is still opening its drives, and serves nothing yet.
+    #[n(7)]
+    #[cbor(default)]
+    pub loading: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -76,7 +80,16 @@ pub struct DriveSummary {
 
 impl NodeInfo {
     pub fn at(address: SocketAddr) -> Self {
-        Self { address, s3: None, zone: String::new(), drives: Vec::new(), member: None, may_vote: false, tls: false }
+        Self {
+            address,
+            s3: None,
+            zone: String::new(),
+            drives: Vec::new(),
+            member: None,
+            may_vote: false,
+            tls: false,
+            loading: false,
+        }
     }
 
     pub(crate) fn encode(&self) -> Result<Vec<u8>, NodeInfoTooLong> {
@@ -210,7 +223,7 @@ mod tests {
         assert_eq!(NodeInfo::decode(&info.encode().unwrap()), Some(info.clone()));
         info.s3 = Some("[::1]:9000".parse().unwrap());
         info.zone = "north".to_owned();
-        (info.member, info.may_vote, info.tls) = (Some(u64::MAX), true, true);
+        (info.member, info.may_vote, info.tls, info.loading) = (Some(u64::MAX), true, true, true);
         let drive =
             |at| DriveSummary { drive: DriveId(u64::MAX - at), writable: at % 2 == 0, available_bytes: u64::MAX };
         info.drives = (0..64).map(drive).collect();

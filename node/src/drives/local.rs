@@ -20,6 +20,7 @@ use futures::future::join_all;
 use crate::drives::fullness_log::FullnessLog;
 use crate::drives::locked::LockedDrives;
 use crate::drives::locked::UnusableDir;
+use crate::drives::opening::open_all;
 use crate::drives::topology::MissingDrive;
 use crate::environment::Environment;
 
@@ -62,8 +63,8 @@ pub struct TooManyFailed {
 }
 
 impl LocalDrives {
-    /// Opens every drive. Fails if more than `failing_max` are unusable or missing.
-    pub fn open(
+    /// Opens all drives in parallel. Fails if more than `failing_max` are unusable or missing.
+    pub async fn open(
         env: &Environment,
         locked: &LockedDrives,
         missing: &[MissingDrive],
@@ -83,8 +84,9 @@ impl LocalDrives {
             let error = OpenError::Directory { drive: *drive, reason: "the drive is missing".to_owned() };
             placeholders.push(Arc::new(FailedDrive::new(*drive, Path::new(label), error)));
         }
-        for dir in locked.dirs().iter().chain(locked.moved()) {
-            match Drive::open(dir.clone(), &options, env.clock.clone(), env.entropy.clone()) {
+        let dirs: Vec<_> = locked.dirs().iter().chain(locked.moved()).cloned().collect();
+        for (dir, opened) in dirs.iter().zip(open_all(env, &dirs, &options).await) {
+            match opened {
                 Ok(drive) => {
                     let warnings =
                         drive.report().capabilities.map_or_else(Vec::new, |capabilities| capabilities.warnings());
@@ -124,10 +126,16 @@ impl LocalDrives {
     /// Returns a new set of the local drives, including placeholders. Drives that are added or closed later are
     /// reflected in it.
     pub fn stores(&self) -> Arc<Drives> {
-        let failed = self.failed.iter().map(|drive| drive.clone() as Arc<dyn ChunkStore>);
-        let set = Drives::new(self.entries().iter().map(|entry| entry.published.clone()).chain(failed));
-        self.sets().push(set.clone());
+        let set = Drives::new([]);
+        self.fill(&set);
         set
+    }
+
+    /// Like [`Self::stores`], for a set that was needed before the drives were open.
+    pub fn fill(&self, set: &Arc<Drives>) {
+        let failed = self.failed.iter().map(|drive| drive.clone() as Arc<dyn ChunkStore>);
+        self.entries().iter().map(|entry| entry.published.clone()).chain(failed).for_each(|store| set.insert(store));
+        self.sets().push(set.clone());
     }
 
     pub fn opened(&self) -> Vec<Arc<Drive>> {

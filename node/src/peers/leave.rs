@@ -1,6 +1,9 @@
 //! Shutdown notifications. Peers mark the sender as suspect at once, without waiting for the failure detector, so reads
 //! and writes avoid its drives before they disappear. The mark ends when the node restarts with a higher generation.
 //!
+//! A node that is still opening its drives is marked in the same way. It cannot serve, but it is not dead while it
+//! gossips, so its drives are not declared lost.
+//!
 //! ```text
 //! members from gossip ----+
 //!                         +--> the members that this process uses
@@ -13,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
-use cairn_cluster::{Call, Class, Liveness, Members, Pool, ServiceId};
+use cairn_cluster::{Call, Class, Liveness, Member, Members, Pool, ServiceId};
 use cairn_core::NodeId;
 use cairn_core::watch;
 use futures::future::join_all;
@@ -64,7 +67,7 @@ impl Departures {
     ) {
         let mut departed = self.0.subscribe();
         loop {
-            let members = mark_departed(&gossip.borrow_and_update().clone(), &departed.borrow_and_update());
+            let members = mark_unavailable(&gossip.borrow_and_update().clone(), &departed.borrow_and_update());
             merged.send_if_modified(|before| {
                 let has_changed = *before != members;
                 *before = members;
@@ -80,18 +83,17 @@ impl Departures {
     }
 }
 
-fn mark_departed(members: &Arc<Members>, departed: &BTreeMap<NodeId, u64>) -> Arc<Members> {
-    let has_departed = |node: &NodeId, generation| departed.get(node).is_some_and(|departed| *departed >= generation);
-    if !members
-        .0
-        .iter()
-        .any(|(node, member)| member.liveness == Liveness::Alive && has_departed(node, member.generation))
-    {
+fn mark_unavailable(members: &Arc<Members>, departed: &BTreeMap<NodeId, u64>) -> Arc<Members> {
+    let is_unavailable = |member: &Member| {
+        let has_departed = departed.get(&member.node).is_some_and(|departed| *departed >= member.generation);
+        member.liveness == Liveness::Alive && (has_departed || member.info.as_ref().is_some_and(|info| info.loading))
+    };
+    if !members.0.values().any(is_unavailable) {
         return members.clone();
     }
     let mut members = (**members).clone();
-    for (node, member) in &mut members.0 {
-        if member.liveness == Liveness::Alive && has_departed(node, member.generation) {
+    for member in members.0.values_mut() {
+        if is_unavailable(member) {
             member.liveness = Liveness::Suspect;
         }
     }
@@ -115,7 +117,7 @@ pub async fn announce_shutdown(pool: &Pool, generation: u64, members: &Members) 
 
 #[cfg(test)]
 mod tests {
-    use cairn_cluster::{Member, Payload};
+    use cairn_cluster::{NodeInfo, Payload};
     use cairn_core::MonotonicTime;
 
     use super::*;
@@ -137,6 +139,19 @@ mod tests {
         }
     }
 
+    #[test]
+    fn loading_node_is_suspect_while_it_gossips() {
+        let marked = |liveness, loading| {
+            let mut members = (*members(1, liveness)).clone();
+            let info = NodeInfo { loading, ..NodeInfo::at("10.0.0.1:7000".parse().unwrap()) };
+            members.0.values_mut().for_each(|member| member.info = Some(info.clone()));
+            mark_unavailable(&Arc::new(members), &BTreeMap::new()).liveness(NodeId(7))
+        };
+        assert_eq!(marked(Liveness::Alive, true), Liveness::Suspect);
+        assert_eq!(marked(Liveness::Alive, false), Liveness::Alive);
+        assert_eq!(marked(Liveness::Dead, true), Liveness::Dead);
+    }
+
     #[tokio::test]
     async fn departed_node_is_suspect_until_it_restarts() {
         let departures = Arc::new(Departures::default());
@@ -152,8 +167,14 @@ mod tests {
         gossip.replace(members(4, Liveness::Alive));
         merged_receiver.wait_for(|members| members.liveness(node) == Liveness::Alive).await.unwrap();
         departures.handle(&notification(3)).unwrap();
-        assert_eq!(mark_departed(&members(4, Liveness::Alive), &departures.0.borrow()).liveness(node), Liveness::Alive);
-        assert_eq!(mark_departed(&members(3, Liveness::Dead), &departures.0.borrow()).liveness(node), Liveness::Dead);
+        assert_eq!(
+            mark_unavailable(&members(4, Liveness::Alive), &departures.0.borrow()).liveness(node),
+            Liveness::Alive
+        );
+        assert_eq!(
+            mark_unavailable(&members(3, Liveness::Dead), &departures.0.borrow()).liveness(node),
+            Liveness::Dead
+        );
         assert!(departures.handle(&Request { head: Bytes::from_static(b"\xFFno"), ..notification(9) }).is_err());
         stop.cancel();
         task.await.unwrap();

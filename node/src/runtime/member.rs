@@ -59,6 +59,10 @@ const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// quorum; the check is repeated later.
 const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long the drives may take to open before the node joins gossip without them. A faster start is announced once,
+/// which saves a round of gossip.
+const QUICK_OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// How long a node with an unusable log tries to obtain a new member id.
 const READMISSION_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -128,12 +132,8 @@ impl NodeRuntime {
         let open = || LockedDrives::open_node(&env, &options.dirs, options.cluster, &options.secret);
         let locked = restart::retry_while_locked(open).await?;
         let mut identity = RaftIdentity::load(&locked)?;
-        // Redundancy spans the cluster, so a node starts as long as one of its drives works.
-        let local_drives =
-            Arc::new(LocalDrives::open(&env, &locked, &[], locked.dirs().len() + locked.unusable().len() - 1)?);
-        // The listener gets a separate set with only local drives, so that a peer's request is never forwarded.
-        let (drives, served) = (local_drives.stores(), local_drives.stores());
-        let mut peers = start_peer_network(&env, &options, &locked, &identity, served).await?;
+        let (local_drives, mut peers) = open_drives_and_network(&env, &options, &locked, &identity).await?;
+        let drives = local_drives.stores();
         let store = start_raft(&env, &options, &locked, &mut identity, &mut peers, (&local_drives, &drives)).await?;
         let is_joining = identity.membership().is_some_and(|it| it.stage == MemberStage::Joining);
         let sources = RootKeySources { is_joining, ..options.root_key.clone() };
@@ -217,12 +217,37 @@ fn registration_request(options: &MemberOptions, locked: &LockedDrives) -> Regis
     }
 }
 
+/// If the drives open slowly, the node announces that it is loading, so that they are not declared lost meanwhile.
+async fn open_drives_and_network(
+    env: &Environment,
+    options: &MemberOptions,
+    locked: &LockedDrives,
+    identity: &RaftIdentity,
+) -> anyhow::Result<(Arc<LocalDrives>, PeerNetwork)> {
+    // Redundancy spans the cluster, so a node starts as long as one of its drives works.
+    let failing_max = locked.dirs().len() + locked.unusable().len() - 1;
+    let mut opening = std::pin::pin!(LocalDrives::open(env, locked, &[], failing_max));
+    // The listener gets a separate set with only local drives, so that a peer's request is never forwarded.
+    if let Ok(opened) = tokio::time::timeout(QUICK_OPEN_TIMEOUT, &mut opening).await {
+        let local_drives = opened?;
+        let peers = start_peer_network(env, options, locked, identity, local_drives.stores(), false).await?;
+        return Ok((Arc::new(local_drives), peers));
+    }
+    let served = cairn_core::Drives::new([]);
+    let mut peers = start_peer_network(env, options, locked, identity, served.clone(), true).await?;
+    let local_drives = opening.await?;
+    local_drives.fill(&served);
+    peers.announce_drives(&served)?;
+    Ok((Arc::new(local_drives), peers))
+}
+
 async fn start_peer_network(
     env: &Environment,
     options: &MemberOptions,
     locked: &LockedDrives,
     identity: &RaftIdentity,
     served_drives: Arc<cairn_core::Drives>,
+    loading: bool,
 ) -> anyhow::Result<PeerNetwork> {
     let info = NodeInfo {
         s3: options
@@ -233,6 +258,7 @@ async fn start_peer_network(
         drives: drive_summaries(&served_drives),
         member: None,
         may_vote: options.roles.metadata,
+        loading,
         ..NodeInfo::at(options.advertised)
     };
     let peer_options = PeerOptions {
