@@ -1,7 +1,7 @@
 //! Compares the two chunk indexes at a million chunks: insert and lookup time, startup time, memory and disk usage.
 //!
 //! This measures a growing structure once, so it does not use criterion. Run one index at a time (`cargo bench --bench
-//! index -- memory` or `-- sled`), so that memory freed by one does not hide the usage of the other.
+//! index -- memory`, `-- scattered` or `-- sled`), so that memory freed by one does not hide the usage of another.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -22,6 +22,26 @@ fn name(counter: u64) -> ChunkName {
 
 fn location(counter: u64) -> RecordLocation {
     RecordLocation { segment: (counter / 1000) as u32, offset: counter % 1000 * 262_144, length: 262_000 }
+}
+
+/// The least compressible drive: every second chunk was rebuilt by one of many sessions, at an unrelated location.
+fn scattered(counter: u64) -> (ChunkName, RecordLocation) {
+    let random = counter.wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(29).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+    let session = SessionId((random >> 58).wrapping_mul(0x94D0_49BB_1331_11EB));
+    let (name, rebuilt) = (name(counter * 100), WriteId { session, counter: random >> 8 & 0xFF_FFFF });
+    let (segment, offset) = ((random >> 20) as u32 % 75_000, (random >> 40) % 65_536 * 4096);
+    let write = if random >> 57 & 1 == 1 { rebuilt } else { name.write };
+    (ChunkName { write, ..name }, RecordLocation { segment, offset, length: random % (2 << 20) })
+}
+
+fn measure_scattered() {
+    let (index, before) = (MemoryIndex::default(), resident_bytes());
+    timed("insert, in scattered order", || {
+        for (name, location) in (0..CHUNKS).map(|i| scattered(i * 618_033 % CHUNKS)) {
+            assert_eq!(index.insert(&name, location).expect("inserted"), None);
+        }
+    });
+    println!("  resident: {} bytes per chunk", (resident_bytes() - before) / CHUNKS as i64);
 }
 
 fn resident_bytes() -> i64 {
@@ -80,11 +100,16 @@ fn sled(dir: &Path) {
 
 fn main() {
     let wanted = |which: &str| {
-        !std::env::args().any(|arg| arg == "memory" || arg == "sled") || std::env::args().any(|arg| arg == which)
+        !std::env::args().any(|arg| ["memory", "scattered", "sled"].contains(&&*arg))
+            || std::env::args().any(|arg| arg == which)
     };
     if wanted("memory") {
         println!("in memory");
         measure(&MemoryIndex::default(), resident_bytes());
+    }
+    if wanted("scattered") {
+        println!("in memory, scattered");
+        measure_scattered();
     }
     if wanted("sled") {
         println!("in sled");

@@ -4,6 +4,7 @@
 //! [`MemoryIndex`] is rebuilt from scratch, while [`SledIndex`] persists and uses bounded memory.
 
 mod generation;
+mod leaf;
 mod memory;
 mod sled;
 

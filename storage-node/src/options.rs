@@ -6,7 +6,7 @@ use cairn_journal::{JournalHandle, Options, WriterMode};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IndexKind {
-    /// About 90 bytes per chunk, rebuilt from the journal at each open. This is the fastest kind, and the only one that
+    /// Under 32 bytes per chunk, rebuilt from the journal at each open. This is the fastest kind, and the only one that
     /// works in simulation.
     Memory,
     /// Uses bounded memory at the cost of a few microseconds per operation. For drives with very many chunks.
