@@ -22,7 +22,7 @@ use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
 use cairn_core::{BucketId, ClusterId, DriveId, ExtentId, NodeId};
 use cairn_journal::files::real::RealFs;
-use cairn_lsm::{BTreeMemtableFactory, LsmOptions};
+use cairn_lsm::{BTreeMemtableFactory, LsmOptions, LsmSizes};
 use cairn_metadata::{Client, MetadataConfig, MetadataNode, StartError, StartMode};
 use cairn_node::peers::raft_transport::{RaftClient, RaftServer};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, WriterMode};
@@ -130,7 +130,7 @@ async fn start(dir: &Path, number: u64, member: u64, peers: Arc<RaftClient>) -> 
     let opened = OpLog::open(drives, identity, options, entropy.clone(), WriterMode::Thread).await;
     let (log, recovered) = opened.expect("the log opens");
     let memtables = Arc::new(BTreeMemtableFactory);
-    let rows = LsmOptions { files, memtable_factory: memtables, entropy: entropy.clone(), cache_bytes: 16 << 20 };
+    let rows = LsmOptions { files, memtable_factory: memtables, entropy: entropy.clone(), sizes: LsmSizes::default() };
     let runs = dirs.iter().map(|dir| dir.join("runs")).collect();
     let mut config = MetadataConfig::new(NodeId(number), member, runs, COPIES);
     config.flush.memtable_bytes = node::MEMTABLE_BYTES;

@@ -1,7 +1,7 @@
 //! The checkpointer: flushes the memtable, logs a checkpoint, and then deletes what the checkpoint makes obsolete.
 //!
 //! ```text
-//! freeze the memtable -> write the run to r drives, verify it -> log the checkpoint -> acknowledged
+//! freeze the memtable -> write runs to r drives, verify them  -> log the checkpoint -> acknowledged
 //!                                                                                          |
 //!                 report the index to the cluster <- purge the log <- delete old runs <----+
 //! ```
@@ -10,7 +10,7 @@
 //! cleanup.
 //!
 //! Flushes and compactions run in separate tasks, [`Checkpointer`] and [`Compactor`], which share a [`RunStore`]. A
-//! flush waits for a compaction only when the set already has as many runs as a checkpoint can name.
+//! flush waits for a compaction only when the tree has reached its limit of levels.
 
 mod backoff;
 mod compactor;
@@ -57,16 +57,11 @@ enum CheckpointError {
 impl From<LsmError> for CheckpointError {
     fn from(error: LsmError) -> Self {
         match error {
-            LsmError::Write { .. }
-            | LsmError::ReadBack(_)
-            | LsmError::FooterTooLarge { .. }
-            | LsmError::TooManyRuns
-            | LsmError::CompactionInProgress
-            | LsmError::CompactionFinished
-            | LsmError::InvalidPlan(_) => Self::Retryable(error),
+            LsmError::Write { .. } | LsmError::ReadBack(_) | LsmError::TooManyLevels => Self::Retryable(error),
             LsmError::Memtable(_)
             | LsmError::MemtableCorrupt { .. }
             | LsmError::Stopped
+            | LsmError::InvalidRunSet(_)
             | LsmError::RunUnavailable { .. }
             | LsmError::BlockUnavailable { .. } => Self::Fatal(error),
         }
@@ -142,14 +137,12 @@ impl Checkpointer {
         }
     }
 
-    /// Finishes work that a crash may have interrupted: deletes unreferenced files, restores missing copies and reports
-    /// the last checkpoint.
+    /// Finishes work that a crash may have interrupted: deletes unreferenced files and reports the last checkpoint.
     async fn recover(&mut self) {
         let store = self.store.clone();
         if store.remove_unused().await.is_err() {
             return;
         }
-        store.repair().await;
         let Some(checkpoint) = store.latest_checkpoint.get() else { return };
         let Some(last) = checkpoint.applied.last else { return };
         let reported = VoterRow::get(&RowsAt(store.rows.view()), &store.config.voter);
@@ -197,7 +190,6 @@ impl Checkpointer {
         if let Some(last) = state.last {
             self.report_checkpoint(LogIndex(last.index)).await;
         }
-        store.repair().await;
         Ok(())
     }
 

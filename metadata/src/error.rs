@@ -11,7 +11,7 @@ pub enum ProposeError {
     /// The outcome is unknown and the proposal may still commit. Check before proposing it again. S3: 503.
     #[error("the outcome of the metadata write is unknown: {0}")]
     Unavailable(String),
-    /// Not applied: the proposal queue is full. Retry later. S3: 503 SlowDown.
+    /// Not applied: the proposal queue is full, or flushes are far behind. Retry later. S3: 503 SlowDown.
     #[error("too many metadata writes are waiting; retry later")]
     Overloaded,
     /// Not applied: the proposal exceeds the limit on operations or bytes. Split it.

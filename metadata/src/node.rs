@@ -148,7 +148,7 @@ impl MetadataNode {
         }
         let applied = Arc::new(Applied::new(state, config.flush, version));
         let (failure, tasks, latest_checkpoint) =
-            (FailureSignal::with_marker(marker), Tasks::new(), LatestCheckpoint::new(checkpoint));
+            (FailureSignal::with_marker(marker), Tasks::new(), LatestCheckpoint::new(checkpoint, rows.pin()));
         let checkpoint_lock = Arc::new(tokio::sync::Mutex::new(()));
         let compaction_lock = Arc::new(tokio::sync::Mutex::new(()));
         let (run_locations, locations) = channel(config.run_locations());
@@ -188,6 +188,7 @@ impl MetadataNode {
             leader: leader.clone(),
             config: config.clone(),
             applied: applied.clone(),
+            rows: rows.clone(),
             clock: clock.clone(),
             leader_clock: leader_clock.clone(),
             tasks: tasks.clone(),
@@ -206,6 +207,7 @@ impl MetadataNode {
             directories: Mutex::default(),
             checkpoint_lock,
             flushed: tokio::sync::Notify::new(),
+            cleanup_deferred: false.into(),
         });
         let report = store.report.clone();
         let compactor = Compactor::new(store.clone(), locations, compaction_lock);
@@ -331,6 +333,12 @@ impl MetadataNode {
             "each copy of a run needs its own directory"
         );
         self.inner.run_locations.send_if_modified(|now| std::mem::replace(now, locations.clone()) != locations);
+    }
+
+    /// Whether a run has no copy in the current locations yet. Until it has, the former drives must stay available.
+    pub fn needs_former_run_locations(&self) -> bool {
+        let directories = self.inner.run_locations.borrow().directories.clone();
+        !self.inner.rows.under_replicated_runs(1, &directories).is_empty()
     }
 
     /// The rows that this node has applied, however old they are. Needs neither a session nor a quorum, and does not hold back
@@ -470,7 +478,7 @@ fn raft_stopped() -> StartError {
 }
 
 fn open_rows(
-    options: LsmOptions,
+    mut options: LsmOptions,
     checkpoint: Option<&CheckpointRecord>,
     config: &MetadataConfig,
 ) -> Result<LsmStore, StartError> {
@@ -485,6 +493,8 @@ fn open_rows(
             "checkpoint and run set must be at the same index"
         );
     }
+    // Backpressure must not begin before a flush is due.
+    options.sizes.memtable_bytes = options.sizes.memtable_bytes.max(config.flush.memtable_bytes);
     LsmStore::open(options, &set, &config.run_directories).map_err(|error| StartError::Rows(error.into()))
 }
 

@@ -170,6 +170,7 @@ impl Raft {
             sole_member: sole_member.clone(),
             speculator: speculator.clone(),
             reserves: config.reserves.clone(),
+            rows: installer.rows.clone(),
         };
         let store = LogStore::open(log, recovered, failure.clone(), tasks.clone(), read_only, hooks).await?;
         let state_machine = StateMachine::new(applier, latest_checkpoint, installer, failure.clone());

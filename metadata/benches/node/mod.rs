@@ -7,7 +7,7 @@ use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
 use cairn_core::{BucketId, BucketName, ClusterId, DriveId, Geometry, NodeId, ObjectKey, SessionId};
 use cairn_journal::files::real::RealFs;
-use cairn_lsm::{BTreeMemtableFactory, LsmOptions};
+use cairn_lsm::{BTreeMemtableFactory, LsmOptions, LsmSizes};
 use cairn_metadata::{Client, MetadataConfig, MetadataNode, StartError};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, WriterMode};
 use cairn_state_machine::operation::{Conditions, NewContent, NewDrive, NewExtent};
@@ -47,7 +47,7 @@ pub async fn start(dir: &Path, memtable_bytes: u64, copies: usize) -> (MetadataN
         files,
         memtable_factory: Arc::new(BTreeMemtableFactory),
         entropy: entropy.clone(),
-        cache_bytes: 16 << 20,
+        sizes: LsmSizes::default(),
     };
     let mut config = MetadataConfig::new(node, 1, run_directories, copies);
     config.flush.memtable_bytes = memtable_bytes;

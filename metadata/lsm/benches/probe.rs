@@ -17,8 +17,8 @@ use cairn_core::entropy::SeededEntropy;
 use cairn_journal::files::real::RealFs;
 use cairn_lsm::memtable::Memtable;
 use cairn_lsm::{
-    BTreeMemtableFactory, CACHE_BYTES_DEFAULT, CompactionPolicy, CompactionProgress, FLUSH_BYTES, LsmOptions, LsmStore,
-    MemtableFactory, Row, RunSet, SledMemtableFactory, View,
+    BTreeMemtableFactory, CompactionPolicy, LsmOptions, LsmSizes, LsmStore, MemtableFactory, Row, RunSet,
+    SledMemtableFactory, View,
 };
 
 /// Use the server's allocator, which changes the results by a third.
@@ -27,6 +27,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// A small PUT writes about six rows: version, extent, stripe, the stripe's live bytes and two ledgers.
 const ROWS_PER_INDEX: u64 = 6;
+const FLUSH_BYTES: u64 = 64 << 20;
 const LOOKUPS: u64 = 300_000;
 const PAGES: u64 = 300;
 const PAGE_ROWS: usize = 1000;
@@ -181,15 +182,15 @@ fn apply(rows: &LsmStore, numbers: std::ops::Range<u64>) {
     }
 }
 
-fn cache_bytes() -> usize {
+fn sizes() -> LsmSizes {
+    let sizes = LsmSizes { memtable_bytes: FLUSH_BYTES, ..LsmSizes::default() };
     let mib = std::env::var("PROBE_CACHE_MIB").ok().and_then(|mib| mib.parse::<usize>().ok());
-    mib.map_or(CACHE_BYTES_DEFAULT, |mib| mib << 20)
+    mib.map_or(sizes, |mib| LsmSizes { block_cache_bytes: mib << 20, ..sizes })
 }
 
 fn open(memtables: Arc<dyn MemtableFactory>, set: &RunSet, drives: &[PathBuf]) -> LsmStore {
     let entropy = SeededEntropy::new(1);
-    let options =
-        LsmOptions { files: RealFs::shared(), memtable_factory: memtables, entropy, cache_bytes: cache_bytes() };
+    let options = LsmOptions { files: RealFs::shared(), memtable_factory: memtables, entropy, sizes: sizes() };
     LsmStore::open(options, set, drives).expect("the runs are intact")
 }
 
@@ -210,8 +211,8 @@ fn time_rows(name: &str, memtables: &Arc<dyn MemtableFactory>, directory: &Path,
         apply(&rows, next..upto);
         applying += start.elapsed();
         let start = Instant::now();
-        let run = rows.flush(&drives).expect("the disk has free space").expect("rows were applied");
-        report("flush", start.elapsed(), &format!("{} rows, {} MiB in each copy", run.entries, mib(run.file_bytes)));
+        rows.flush(&drives).expect("the disk has free space");
+        report("flush", start.elapsed(), &format!("{} rows", upto - next));
         next = upto;
     }
     let start = CpuTimer::start();
@@ -224,23 +225,12 @@ fn time_rows(name: &str, memtables: &Arc<dyn MemtableFactory>, directory: &Path,
     let policy = CompactionPolicy { width_min: 2, ..CompactionPolicy::default() };
     while let Some(plan) = rows.plan_compaction(&policy) {
         let start = Instant::now();
-        let mut compaction = rows.begin_compaction(plan.clone(), &drives).expect("the plan fits");
-        let mut slowest = Duration::ZERO;
-        loop {
-            let step = Instant::now();
-            let progress = compaction.step(1 << 20).expect("the disk has free space");
-            slowest = slowest.max(step.elapsed());
-            if matches!(progress, CompactionProgress::Done(_)) {
-                break;
-            }
-        }
-        let what =
-            format!("{} runs, {} MiB; slowest step of 1 MiB {slowest:.1?}", plan.inputs.len(), mib(plan.input_bytes));
-        report("compaction", start.elapsed(), &what);
+        rows.compact(&plan.work, &drives).expect("the disk has free space");
+        report("compaction step", start.elapsed(), &format!("of {} MiB", mib(plan.input_bytes)));
     }
-    let set = rows.run_set();
-    rows.remove_obsolete_runs(&set, &drives);
-    time_reads("one run and an empty memtable", &rows, count);
+    let set = rows.pin().set().clone();
+    rows.remove_obsolete_runs(&rows.pin(), &drives);
+    time_reads("one level and an empty memtable", &rows, count);
     drop(rows);
     let start = Instant::now();
     let rows = open(memtables.clone(), &set, &drives);

@@ -5,15 +5,13 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::Bytes;
-
 const LINE_BYTES: usize = 64;
 /// The number of bits that each key sets.
 const PROBES: usize = 6;
 const BITS_PER_KEY: usize = 10;
 
-/// Enough for 50 million keys. Beyond that, the false positive rate rises.
-pub const FILTER_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// A run's filter is stored and cached in blocks of this size.
+pub const FILTER_BLOCK_BYTES: usize = 4096;
 
 /// A key's hash, computed once per lookup and used for all filters.
 #[derive(Debug, Clone, Copy)]
@@ -45,52 +43,43 @@ impl KeyHash {
     }
 }
 
-#[derive(Debug, Clone)]
-pub struct BloomFilter {
-    lines: Bytes,
+/// The size of the filter of a run with this many keys.
+pub fn filter_bytes(keys: u64) -> usize {
+    (keys.saturating_mul(BITS_PER_KEY as u64) / 8).max(1).next_multiple_of(LINE_BYTES as u64) as usize
 }
 
-impl BloomFilter {
-    /// Returns `None` if the length is invalid.
-    pub fn from_bytes(lines: Bytes) -> Option<Self> {
-        let whole = !lines.is_empty() && lines.len().is_multiple_of(LINE_BYTES) && lines.len() <= FILTER_BYTES_MAX;
-        whole.then_some(Self { lines })
-    }
-
-    pub fn bytes(&self) -> usize {
-        self.lines.len()
-    }
-
-    pub fn may_contain(&self, key: KeyHash) -> bool {
-        let line = key.line(self.lines.len() / LINE_BYTES) * LINE_BYTES;
-        key.bits().all(|bit| self.lines[line + bit / 8] & (1 << (bit % 8)) != 0)
-    }
-}
-
-#[derive(Debug)]
-pub struct BloomFilterBuilder {
-    lines: Vec<u8>,
-}
-
-impl BloomFilterBuilder {
-    pub fn for_keys(keys: u64) -> Self {
-        Self { lines: vec![0; Self::bytes_for(keys)] }
-    }
-
-    pub fn bytes_for(keys: u64) -> usize {
-        let bits = keys.saturating_mul(BITS_PER_KEY as u64);
-        usize::try_from(bits / 8).unwrap_or(usize::MAX).clamp(1, FILTER_BYTES_MAX).next_multiple_of(LINE_BYTES)
-    }
-
-    pub fn add(&mut self, key: KeyHash) {
-        let line = key.line(self.lines.len() / LINE_BYTES) * LINE_BYTES;
+pub fn build_filter(keys: &[KeyHash]) -> Vec<u8> {
+    let mut filter = vec![0; filter_bytes(keys.len() as u64)];
+    for key in keys {
+        let line = key.line(filter.len() / LINE_BYTES) * LINE_BYTES;
         for bit in key.bits() {
-            self.lines[line + bit / 8] |= 1 << (bit % 8);
+            filter[line + bit / 8] |= 1 << (bit % 8);
         }
     }
+    filter
+}
 
-    pub fn finish(self) -> Vec<u8> {
-        self.lines
+/// The place of a key in a run's filter.
+#[derive(Debug, Clone, Copy)]
+pub struct FilterProbe {
+    key: KeyHash,
+    line_at: usize,
+}
+
+impl FilterProbe {
+    pub fn new(key: KeyHash, run_keys: u64) -> Self {
+        Self { key, line_at: key.line(filter_bytes(run_keys) / LINE_BYTES) * LINE_BYTES }
+    }
+
+    /// The only filter block that is needed.
+    pub fn block(self) -> usize {
+        self.line_at / FILTER_BLOCK_BYTES
+    }
+
+    /// Whether the run may contain the key. A block that is too short rules nothing out.
+    pub fn matches(self, block: &[u8]) -> bool {
+        let line = self.line_at % FILTER_BLOCK_BYTES;
+        self.key.bits().all(|bit| block.get(line + bit / 8).is_none_or(|byte| byte & (1 << (bit % 8)) != 0))
     }
 }
 
@@ -140,28 +129,21 @@ mod tests {
     #[test]
     fn no_false_negatives_and_few_false_positives() {
         const KEYS: u32 = 20_000;
-        let mut builder = BloomFilterBuilder::for_keys(KEYS.into());
         let shared = ConcurrentBloomFilter::for_keys(KEYS as usize);
         for number in 0..KEYS {
-            builder.add(hash(number));
             shared.add(hash(number));
         }
-        let filter = BloomFilter::from_bytes(Bytes::from(builder.finish())).unwrap();
-        assert!((0..KEYS).all(|number| filter.may_contain(hash(number)) && shared.may_contain(hash(number))));
+        let filter = build_filter(&(0..KEYS).map(hash).collect::<Vec<_>>());
+        let may_contain = |key| {
+            let probe = FilterProbe::new(key, KEYS.into());
+            probe.matches(filter.chunks(FILTER_BLOCK_BYTES).nth(probe.block()).unwrap())
+        };
+        assert!((0..KEYS).all(|number| may_contain(hash(number)) && shared.may_contain(hash(number))));
         let others = KEYS..2 * KEYS;
-        let false_positives = others.clone().filter(|&number| filter.may_contain(hash(number))).count();
+        let false_positives = others.clone().filter(|&number| may_contain(hash(number))).count();
         let false_positives_shared = others.filter(|&number| shared.may_contain(hash(number))).count();
         for false_positives in [false_positives, false_positives_shared] {
             assert!(false_positives < KEYS as usize / 40, "{false_positives} false positives in {KEYS} lookups");
         }
-    }
-
-    #[test]
-    fn filter_length_is_validated_and_bounded() {
-        for wrong in [0, 63, 65, FILTER_BYTES_MAX + LINE_BYTES] {
-            assert!(BloomFilter::from_bytes(Bytes::from(vec![0; wrong])).is_none(), "{wrong}");
-        }
-        assert_eq!(BloomFilterBuilder::for_keys(0).finish().len(), LINE_BYTES);
-        assert_eq!(BloomFilterBuilder::for_keys(u64::MAX).finish().len(), FILTER_BYTES_MAX);
     }
 }

@@ -2,11 +2,10 @@
 
 use std::path::PathBuf;
 
-use crate::compaction_plan::InvalidPlan;
 use crate::digest::EntryDigest;
 use crate::memtable::MemtableError;
 use crate::run::format::RunFileError;
-use crate::run_set::{RUNS_MAX, RunId};
+use crate::run_set::{InvalidRunSet, LEVELS_MAX, RunId};
 
 /// A missing, unreadable or corrupt copy of a run.
 #[derive(Debug, thiserror::Error)]
@@ -37,19 +36,12 @@ pub enum LsmError {
     /// Writing a run failed without changing the store. Retry with other directories.
     #[error("{}: failed to write run: {source}", path.display())]
     Write { path: PathBuf, source: std::io::Error },
-    /// The footer would exceed what readers accept. Nothing has changed; compact fewer runs.
-    #[error("the run's footer would exceed the limit of {limit} bytes")]
-    FooterTooLarge { limit: u64 },
-    /// The run set is full. Compact first.
-    #[error("the limit of {RUNS_MAX} runs is reached; a compaction is required")]
-    TooManyRuns,
-    #[error("a compaction is already in progress")]
-    CompactionInProgress,
-    #[error("the compaction has already finished or failed")]
-    CompactionFinished,
-    /// The plan does not match the current runs. Plan again.
+    /// The tree has too many levels for a flush. Compact first.
+    #[error("the limit of {LEVELS_MAX} levels is reached; a compaction is required")]
+    TooManyLevels,
+    /// The checkpoint contradicts itself or its manifest. Restore the rows from a peer.
     #[error(transparent)]
-    InvalidPlan(#[from] InvalidPlan),
+    InvalidRunSet(#[from] InvalidRunSet),
     /// A run failed verification after it was written. Retry as for [`Self::Write`], and report the drive.
     #[error("run failed read-back verification: {0}")]
     ReadBack(#[source] BadCopy),

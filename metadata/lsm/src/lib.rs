@@ -4,9 +4,9 @@
 //! each log index, and readers hold a [`View`], a consistent snapshot at one index.
 //!
 //! ```text
-//! apply ──> active memtable ──(freeze)──> frozen memtable ──(flush)──> run, run, run ──(compaction)──> run
-//!              ▲                              ▲                          ▲
-//!              └──────── a view reads all of them, newest first ─────────┘
+//! apply ──> active memtable ──(freeze)──> frozen memtable ──(flush)──> level  [a ........ z]
+//!                                                                      level  [a ... m][n ... z]       │ merge
+//!           a view reads all of them, newest first                     level  [a-f][g-m][n-s][t-z]     ▼
 //! ```
 //!
 //! Each run is replicated on several drives. The operation log is the write-ahead log: the memtable is rebuilt from it
@@ -14,20 +14,23 @@
 //! are opened, and replaced runs are removed once that checkpoint is durable.
 //!
 //! Where to start:
-//! - [`LsmStore`] (`store`): open, apply and view; `flush`, `compaction` and `run_files` add maintenance, and
-//!   `transfer` sends runs between voters
+//! - [`LsmStore`] (`store`): open, apply and view; `flush`, `compaction` and `run_files` add maintenance, `backlog` slows the
+//!   writer, and `transfer` sends runs between voters
 //! - [`View`], [`Cursor`] (`view`): lookups and scans; `merge_iterator` combines the sources
+//! - `tree`, `level`: which runs exist; [`run_set`] and `manifest` record that for a checkpoint
+//! - `merge`, `purge`: the two kinds of compaction step; `compaction_plan` chooses the levels to merge
 //! - [`Scrub`] (`scrub`): verifies all copies of a run
-//! - [`run`]: the file format, builder, reader and block cache
+//! - [`run`]: the file format, builder, reader and caches
 //! - [`memtable`]: the trait and its in-memory and sled implementations
-//! - `compaction_plan`: chooses the runs to compact
 //! - [`error`]: errors and how to handle them
 //!
 //! Terms:
-//! - **run**: an immutable sorted file (SSTable) with the changes of a range of log indexes
-//! - **memtable**: the row versions that are newer than the newest run, by key and index
-//! - **run set**: contiguous runs from the start of the log to an index
-//! - **tombstone**: an entry that marks a row as deleted and hides it in older runs
+//! - **run**: an immutable sorted file (SSTable) of bounded size
+//! - **level**: runs with disjoint key ranges that hold the changes of a range of log indexes. Each flush adds one
+//! - **memtable**: the row versions that are newer than the newest level, by key and index
+//! - **run set**: the runs of all levels at an index
+//! - **manifest**: a run that lists the other runs, when they are too many for a checkpoint
+//! - **tombstone**: an entry that marks a row as deleted and hides it in older levels
 //!
 //! The crate starts no threads, does not access the log and supports only forward iteration.
 
@@ -38,32 +41,42 @@ pub mod memtable;
 pub mod run;
 pub mod run_set;
 
+mod backlog;
 mod bloom;
 mod compaction;
 mod digest;
 mod flush;
+mod level;
+mod manifest;
+mod merge;
 mod merge_iterator;
+mod purge;
 mod run_files;
+mod run_writer;
 mod scrub;
+mod sizes;
 mod store;
 mod tracked_memtable;
 mod transfer;
+mod tree;
 mod view;
 
+pub use backlog::Backlog;
 pub use bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-pub use compaction::{Compaction, CompactionProgress};
-pub use compaction_plan::{CompactionPlan, CompactionPolicy};
+pub use compaction::{CompactionPlan, CompactionWork};
+pub use compaction_plan::CompactionPolicy;
 pub use digest::EntryDigest;
 pub use error::{BadCopy, LsmError};
-pub use flush::FLUSH_BYTES;
 pub use memtable::memory::BTreeMemtableFactory;
 pub use memtable::sled::SledMemtableFactory;
 pub use memtable::{MemtableFactory, Row};
-pub use run::cache::CACHE_BYTES_DEFAULT;
+pub use purge::{KeyRange, Purge};
 pub use run::copies::RunDamage;
 pub use run_files::{RemovedRuns, RepairedRun};
-pub use run_set::{RunId, RunRef, RunSet};
+pub use run_set::{Merge, RunId, RunRef, RunSet};
 pub use scrub::Scrub;
+pub use sizes::LsmSizes;
 pub use store::{LsmOptions, LsmStats, LsmStore};
 pub use transfer::{IncomingRun, OpenSet, RunPiece, RunReceiver};
+pub use tree::PinnedRuns;
 pub use view::{Cursor, View};

@@ -1,47 +1,54 @@
 //! Merges sorted sources in key order. For equal keys, the newest source wins.
 
 use crate::error::LsmError;
+use crate::level::{LevelCursor, LevelRun};
 use crate::memtable::Row;
 use crate::memtable::cursor::MemtableCursor;
-use crate::run::cursor::RunCursor;
 
 #[derive(Debug)]
 pub enum Source {
     Memtable(MemtableCursor),
-    Run(RunCursor),
+    Level(LevelCursor),
 }
 
 impl Source {
     fn key(&self) -> Option<&[u8]> {
         match self {
             Self::Memtable(cursor) => cursor.key(),
-            Self::Run(cursor) => cursor.key(),
+            Self::Level(cursor) => cursor.key(),
         }
     }
 
-    fn row(&self) -> Option<Row> {
+    /// Returns the current row and advances.
+    fn next_row(&mut self) -> Result<Option<Row>, LsmError> {
         match self {
-            Self::Memtable(cursor) => cursor.row(),
-            Self::Run(cursor) => cursor.row(),
+            Self::Memtable(cursor) => {
+                let row = cursor.row();
+                if row.is_some() {
+                    cursor.advance()?;
+                }
+                Ok(row)
+            }
+            Self::Level(cursor) => cursor.next_row(),
         }
     }
 
-    fn advance(&mut self) -> Result<(), LsmError> {
+    fn level(&self) -> Option<&LevelCursor> {
         match self {
-            Self::Memtable(cursor) => cursor.advance().map_err(LsmError::Memtable),
-            Self::Run(cursor) => cursor.advance(),
+            Self::Memtable(_) => None,
+            Self::Level(cursor) => Some(cursor),
         }
     }
 
     fn seek(&mut self, key: &[u8]) -> Result<(), LsmError> {
         match self {
             Self::Memtable(cursor) => cursor.seek(key).map_err(LsmError::Memtable),
-            Self::Run(cursor) => cursor.seek(key),
+            Self::Level(cursor) => cursor.seek(key),
         }
     }
 }
 
-/// A merging iterator over memtables and runs.
+/// A merging iterator over memtables and levels.
 ///
 /// Consecutive rows usually come from one source. The iterator tracks the leader (the smallest key; the newest source
 /// on a tie) and the runner-up, and examines no other source while the leader stays ahead.
@@ -83,17 +90,32 @@ impl MergeIterator {
         self.leader.and_then(|leader| self.sources[leader].key())
     }
 
+    /// Whether the next row comes from a level.
+    pub fn is_at_level(&self) -> bool {
+        self.leader.is_some_and(|leader| self.sources[leader].level().is_some())
+    }
+
+    /// The run that begins with the next row, if no other source has a key in its range.
+    pub fn isolated_run(&self) -> Option<&LevelRun> {
+        let part = self.sources[self.leader?].level()?.whole_run()?;
+        let other = self.runner_up.and_then(|runner_up| self.sources[runner_up].key());
+        other.is_none_or(|other| other > part.last.as_ref()).then_some(part)
+    }
+
+    pub fn levels(&self) -> impl Iterator<Item = &LevelCursor> {
+        self.sources.iter().filter_map(Source::level)
+    }
+
     /// Returns the next row, including tombstones.
     pub fn next_row(&mut self) -> Result<Option<Row>, LsmError> {
         let Some(leader) = self.leader else { return Ok(None) };
-        let Some(row) = self.sources[leader].row() else { return Ok(None) };
-        self.sources[leader].advance()?;
+        let Some(row) = self.sources[leader].next_row()? else { return Ok(None) };
         let runner_up_key = self.runner_up.and_then(|runner_up| self.sources[runner_up].key());
         if runner_up_key == Some(row.0.as_ref()) {
             // Skip the shadowed versions in older sources.
             for source in &mut self.sources {
                 if source.key() == Some(row.0.as_ref()) {
-                    source.advance()?;
+                    source.next_row()?;
                 }
             }
             self.find_leader();
@@ -105,6 +127,9 @@ impl MergeIterator {
 
     /// Advances to the first key that is at least `key`. Never moves backward.
     pub fn seek(&mut self, key: &[u8]) -> Result<(), LsmError> {
+        if self.key().is_none_or(|current| current >= key) {
+            return Ok(());
+        }
         for source in &mut self.sources {
             source.seek(key)?;
         }

@@ -1,16 +1,18 @@
 //! Runs: immutable sorted files (SSTables).
 //!
 //! ```text
-//! header | block | block | ... | footer: a hash for each block, Bloom filter | trailer: the run's hash
+//! header | data blocks | index blocks | filter blocks | footer | trailer: the run's hash
 //! ```
 //!
-//! The run's hash covers the header and footer, and the footer's hashes cover the blocks. Given the hash from a
-//! checkpoint, any block can be verified without reading the others. The layout is in `docs/formats/runs.md`.
+//! The run's hash covers the header and the footer. The footer has the hashes of the index and filter blocks, and the index
+//! blocks have those of the data blocks. Given the hash from a checkpoint, any block can be verified without reading the rest
+//! of the file. The layout is in `docs/formats/runs.md`.
 
 pub mod block;
-pub mod build;
-pub mod cache;
-pub mod copies;
-pub mod cursor;
+pub(crate) mod build;
+mod cache;
+pub(crate) mod context;
+pub(crate) mod copies;
+pub(crate) mod cursor;
 pub mod format;
-pub mod reader;
+pub(crate) mod reader;

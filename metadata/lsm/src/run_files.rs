@@ -12,13 +12,16 @@ use crate::run::build::{ReadBack, copy_run};
 use crate::run::copies::RunCopy;
 use crate::run::format::RunFileError;
 use crate::run::reader::{Run, open_copy};
-use crate::run_set::{RunId, RunSet};
+use crate::run_set::RunId;
 use crate::scrub::check_readable;
 use crate::store::{LsmStore, lock};
+use crate::tree::PinnedRuns;
 
 #[derive(Debug, Default)]
 pub struct RemovedRuns {
     pub removed: usize,
+    /// Files of replaced runs that a view or a pin still refers to. A later call removes them.
+    pub deferred: usize,
     /// Paths that could not be listed or removed. They only use space until the next attempt.
     pub failed: Vec<(PathBuf, io::Error)>,
 }
@@ -30,14 +33,14 @@ pub struct RepairedRun {
 }
 
 impl LsmStore {
-    /// Removes run files that belong neither to `acknowledged` nor to the current set. `acknowledged` must be the set
-    /// of the latest durable checkpoint, which a restart would open.
-    ///
-    /// Existing views can still read removed runs. Other files are left alone.
-    pub fn remove_obsolete_runs(&self, acknowledged: &RunSet, directories: &[PathBuf]) -> RemovedRuns {
+    /// Removes the files of runs that nothing refers to: neither the store, nor a view, nor a pin. `acknowledged` must be the
+    /// pin of the latest durable checkpoint, which a restart would open. Other files are left alone.
+    pub fn remove_obsolete_runs(&self, acknowledged: &PinnedRuns, directories: &[PathBuf]) -> RemovedRuns {
+        let current = self.shared.tree();
+        let named: BTreeSet<RunId> = current.runs().chain(acknowledged.0.runs()).map(|run| run.name().id).collect();
         let mut result = RemovedRuns::default();
         for directory in directories {
-            if let Err((path, error)) = self.remove_obsolete_in(acknowledged, directory, &mut result.removed) {
+            if let Err((path, error)) = self.remove_obsolete_in(&named, directory, &mut result) {
                 tracing::warn!(path = %path.display(), %error, "failed to remove an obsolete run; will retry");
                 result.failed.push((path, error));
             }
@@ -47,14 +50,14 @@ impl LsmStore {
 
     fn remove_obsolete_in(
         &self,
-        acknowledged: &RunSet,
+        named: &BTreeSet<RunId>,
         directory: &Path,
-        removed: &mut usize,
+        result: &mut RemovedRuns,
     ) -> Result<(), (PathBuf, io::Error)> {
         let files = self.shared.options.files.as_ref();
         let dir_error = |error| (directory.to_owned(), error);
-        // The order matters: a listed file was created earlier, so if it is no longer pending and was published, it is
-        // in the set that is read last.
+        // The order matters: a listed file was created earlier, so if it is no longer pending and was completed, it is
+        // among the runs in use, which are read last.
         let listed: Vec<RunId> = files
             .list(directory)
             .map_err(dir_error)?
@@ -62,35 +65,34 @@ impl LsmStore {
             .filter_map(|entry| RunId::from_file_name(&entry.name))
             .collect();
         let pending_runs: BTreeSet<RunId> = lock(&self.shared.pending_runs).clone();
-        let current = self.run_set();
-        let before = *removed;
-        for id in listed {
-            if pending_runs.contains(&id) || current.contains(id) || acknowledged.contains(id) {
+        let in_use = self.shared.context.runs_in_use();
+        let before = result.removed;
+        for id in listed.into_iter().filter(|id| !named.contains(id) && !pending_runs.contains(id)) {
+            if in_use.contains(&id) {
+                result.deferred += 1;
                 continue;
             }
             let path = directory.join(id.file_name());
             files.remove(&path).map_err(|error| (path, error))?;
-            *removed += 1;
+            result.removed += 1;
         }
-        if *removed > before { files.sync_dir(directory).map_err(dir_error) } else { Ok(()) }
+        if result.removed > before { files.sync_dir(directory).map_err(dir_error) } else { Ok(()) }
     }
 
-    /// The runs with fewer than `copies` open copies, which need repair.
-    pub fn under_replicated_runs(&self, copies: usize) -> Vec<RunId> {
-        let levels = self.shared.levels();
-        levels.runs.iter().filter(|run| run.copies().all().len() < copies).map(|run| run.name().id).collect()
+    /// The runs with fewer than `copies` known copies in these directories, which need repair.
+    pub fn under_replicated_runs(&self, copies: usize, directories: &[PathBuf]) -> Vec<RunId> {
+        self.shared.tree().runs().filter(|run| run.copies_in(directories) < copies).map(|run| run.name().id).collect()
     }
 
     /// Verifies a run's copy in each directory and rewrites those that are missing or corrupt. Copies in other
     /// directories are no longer used. Blocks.
     ///
-    /// Does nothing if the run is no longer in the set.
+    /// Does nothing if the run is no longer in use.
     pub fn repair_run(&self, run: RunId, directories: &[PathBuf]) -> Result<RepairedRun, LsmError> {
         let _maintenance = lock(&self.shared.maintenance);
-        let levels = self.shared.levels();
-        let Some(run) = levels.runs.iter().find(|open| open.name().id == run) else {
-            return Ok(RepairedRun::default());
-        };
+        let Some(run) = &self.shared.context.run(run) else { return Ok(RepairedRun::default()) };
+        // A bad copy may have the only intact version of a block, so it must stay readable after it is removed.
+        let _old_copies = run.open_copies();
         let files = &self.shared.options.files;
         let mut repaired = RepairedRun::default();
         let mut copies = Vec::with_capacity(directories.len());
@@ -114,15 +116,14 @@ impl LsmStore {
                 }
             }
         }
-        run.copies().replace(copies);
+        run.replace_copies(copies);
         Ok(repaired)
     }
 }
 
 fn verify_copy(files: &dyn FileSystem, path: &Path, run: &Arc<Run>) -> Result<RunCopy, BadCopy> {
     let bad = |reason| BadCopy { path: path.to_owned(), reason };
-    let (file, _) = open_copy(files, path, run.name()).map_err(bad)?;
-    let copy = RunCopy { path: path.to_owned(), file };
+    let copy = open_copy(files, path, run.name()).map_err(bad)?;
     match ReadBack::new(*run.name(), vec![copy.clone()]).step(u64::MAX) {
         Ok(_) => Ok(copy),
         Err(LsmError::ReadBack(bad)) => Err(bad),

@@ -1,20 +1,25 @@
 //! The set of runs that make up the store at an index. A checkpoint record contains it, and it is all that is needed to
 //! open the store.
+//!
+//! A small set lists its runs. A large one names a manifest, which is a run whose rows describe the other runs, and lists
+//! only what has changed since that was written.
 
 use core::fmt;
 use core::str::FromStr;
 
 use cairn_core::LogIndex;
+use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
-use crate::run::format::RunHash;
+use crate::bloom;
+use crate::run::format::{INDEX_BLOCK_ENTRIES, RunHash};
 
-/// Bounds decoding. Compaction normally keeps the count far lower.
-pub const RUNS_MAX: usize = 64;
+/// Flushes wait at this many levels. Compaction normally keeps the count far lower.
+pub const LEVELS_MAX: usize = 64;
 
 pub const RUN_SET_BYTES_MAX: usize = 8 * 1024;
 
-pub const RUN_SET_VERSION: u8 = 1;
+pub const RUN_SET_VERSION: u8 = 2;
 
 /// 64 random bits, so that the files of an interrupted attempt never collide with a later one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
@@ -62,12 +67,12 @@ impl FromStr for RunId {
     }
 }
 
-/// Describes a run well enough to find it, verify it and plan compactions.
+/// Describes a run well enough to find it, verify it and locate its blocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct RunRef {
     #[n(0)]
     pub id: RunId,
-    /// The run covers the log indexes in `(after, index]`.
+    /// The run's rows were written by log indexes in `(after, index]`.
     #[n(1)]
     pub after: LogIndex,
     #[n(2)]
@@ -81,17 +86,82 @@ pub struct RunRef {
     pub tombstones: u64,
     #[n(6)]
     pub hash: RunHash,
+    #[n(7)]
+    pub data_blocks: u32,
 }
 
-/// Contiguous runs from the start of the log to an index.
+/// Blocks are numbered in file order: data blocks, index blocks, filter blocks.
+impl RunRef {
+    pub(crate) fn first_index_block(&self) -> usize {
+        self.data_blocks as usize
+    }
+
+    pub(crate) fn index_blocks(&self) -> usize {
+        self.first_index_block().div_ceil(INDEX_BLOCK_ENTRIES)
+    }
+
+    pub(crate) fn first_filter_block(&self) -> usize {
+        self.first_index_block() + self.index_blocks()
+    }
+
+    pub(crate) fn blocks(&self) -> usize {
+        self.first_filter_block() + bloom::filter_bytes(self.entries).div_ceil(bloom::FILTER_BLOCK_BYTES)
+    }
+
+    pub(crate) fn validate(&self) -> Result<(), InvalidRunSet> {
+        let counts = self.tombstones <= self.entries && (1..=self.entries).contains(&self.data_blocks.into());
+        if counts && self.entries < self.file_bytes { Ok(()) } else { Err(malformed("a run's counts are impossible")) }
+    }
+}
+
+/// A run and its place in the tree.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct RunEntry {
+    #[n(0)]
+    pub run: RunRef,
+    #[n(1)]
+    pub level: LogIndex,
+    #[n(2)]
+    pub first: ByteVec,
+    #[n(3)]
+    pub last: ByteVec,
+    /// Whether the file also has rows before `first`, which a merge has already consumed.
+    #[n(4)]
+    pub trimmed: bool,
+}
+
+/// Adjacent levels that are merged into the oldest of them. A level is named by the log index after which its changes begin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct Merge {
+    #[n(0)]
+    pub newest: LogIndex,
+    #[n(1)]
+    pub oldest: LogIndex,
+}
+
+impl Merge {
+    pub(crate) fn includes(&self, level: LogIndex) -> bool {
+        (self.oldest..=self.newest).contains(&level)
+    }
+}
+
+/// The runs that contain the rows at an index.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode)]
 pub struct RunSet {
     /// Log replay starts after this index.
     #[n(0)]
-    index: LogIndex,
-    /// Newest first.
+    pub(crate) index: LogIndex,
     #[n(1)]
-    runs: Vec<RunRef>,
+    pub(crate) manifest: Option<RunRef>,
+    /// Runs that the manifest lacks, or has in another place.
+    #[n(2)]
+    pub(crate) changed: Vec<RunEntry>,
+    /// Runs of the manifest that are no longer part of the set.
+    #[n(3)]
+    pub(crate) removed: Vec<RunId>,
+    /// Unfinished merges, newest first.
+    #[n(4)]
+    pub(crate) merges: Vec<Merge>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -99,39 +169,16 @@ pub enum InvalidRunSet {
     /// The checkpoint record is damaged.
     #[error("malformed run set: {0}")]
     Malformed(String),
-    /// Written by a newer release.
-    #[error("run set has version {found}, but this release supports up to {RUN_SET_VERSION}; run a newer release")]
-    Newer { found: u8 },
+    /// Written by another release.
+    #[error("run set has version {found}, but this release supports only {RUN_SET_VERSION}")]
+    Unsupported { found: u8 },
+}
+
+pub(crate) fn malformed(reason: impl fmt::Display) -> InvalidRunSet {
+    InvalidRunSet::Malformed(reason.to_string())
 }
 
 impl RunSet {
-    /// Validates that the runs, newest first, cover the log from its start to `index` without gaps.
-    pub fn new(index: LogIndex, runs: Vec<RunRef>) -> Result<Self, InvalidRunSet> {
-        let malformed = |reason: &str| InvalidRunSet::Malformed(reason.to_owned());
-        if runs.len() > RUNS_MAX {
-            return Err(malformed("too many runs"));
-        }
-        let mut expected = index;
-        for run in &runs {
-            if run.index != expected || run.after >= run.index {
-                return Err(malformed("runs are not contiguous"));
-            }
-            if run.tombstones > run.entries {
-                return Err(malformed("more tombstones than entries"));
-            }
-            expected = run.after;
-        }
-        if expected != LogIndex(0) {
-            return Err(malformed("no run covers the start of the log"));
-        }
-        let mut ids: Vec<_> = runs.iter().map(|run| run.id).collect();
-        ids.sort_unstable();
-        if ids.windows(2).any(|pair| pair[0] == pair[1]) {
-            return Err(malformed("duplicate run id"));
-        }
-        Ok(Self { index, runs })
-    }
-
     /// The set before the first flush.
     pub fn empty() -> Self {
         Self::default()
@@ -141,102 +188,89 @@ impl RunSet {
         self.index
     }
 
-    pub fn runs(&self) -> &[RunRef] {
-        &self.runs
-    }
-
-    pub fn contains(&self, id: RunId) -> bool {
-        self.runs.iter().any(|run| run.id == id)
+    /// The run that is needed to list the others.
+    pub fn manifest(&self) -> Option<&RunRef> {
+        self.manifest.as_ref()
     }
 
     /// A version byte, then CBOR with numbered fields.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![RUN_SET_VERSION];
         minicbor::encode(self, &mut bytes).expect("encoding to a Vec cannot fail");
-        assert!(bytes.len() <= RUN_SET_BYTES_MAX, "an encoded set of {} bytes", bytes.len());
         bytes
     }
 
+    /// Checks the encoding. The runs are checked against each other when the set is opened.
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidRunSet> {
-        let malformed = |reason: String| InvalidRunSet::Malformed(reason);
         if bytes.len() > RUN_SET_BYTES_MAX {
-            return Err(malformed("too long".to_owned()));
+            return Err(malformed("too long"));
         }
-        let (&version, rest) = bytes.split_first().ok_or_else(|| malformed("empty".to_owned()))?;
-        if version > RUN_SET_VERSION {
-            return Err(InvalidRunSet::Newer { found: version });
-        }
-        if version == 0 {
-            return Err(malformed("version zero".to_owned()));
+        let (&version, rest) = bytes.split_first().ok_or_else(|| malformed("empty"))?;
+        if version != RUN_SET_VERSION {
+            return Err(InvalidRunSet::Unsupported { found: version });
         }
         let mut decoder = minicbor::Decoder::new(rest);
-        let set: Self = decoder.decode().map_err(|error| malformed(error.to_string()))?;
+        let set: Self = decoder.decode().map_err(malformed)?;
         if decoder.position() != rest.len() {
-            return Err(malformed("trailing bytes".to_owned()));
+            return Err(malformed("trailing bytes"));
         }
-        Self::new(set.index, set.runs)
+        set.manifest.iter().try_for_each(RunRef::validate)?;
+        Ok(set)
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    pub(crate) fn run(id: u64, after: u64, index: u64) -> RunRef {
-        RunRef {
+    pub(crate) fn entry(id: u64, level: u64, first: &str, last: &str) -> RunEntry {
+        let run = RunRef {
             id: RunId(id),
-            after: LogIndex(after),
-            index: LogIndex(index),
-            file_bytes: u64::MAX,
-            entries: u64::MAX,
+            after: LogIndex(level),
+            index: LogIndex(level + 1),
+            file_bytes: 1000,
+            entries: 10,
             tombstones: 1,
             hash: RunHash([0xFF; 32]),
+            data_blocks: 1,
+        };
+        let key = |key: &str| key.as_bytes().to_vec().into();
+        RunEntry { run, level: LogIndex(level), first: key(first), last: key(last), trimmed: false }
+    }
+
+    fn set() -> RunSet {
+        RunSet {
+            index: LogIndex(9),
+            manifest: Some(entry(1, 0, "a", "b").run),
+            changed: vec![entry(2, 5, "a", "b")],
+            removed: vec![RunId(3)],
+            merges: vec![Merge { newest: LogIndex(5), oldest: LogIndex(0) }],
         }
     }
 
     #[test]
-    fn run_set_round_trips_at_maximum_size() {
-        let all = (0..RUNS_MAX as u64).map(|n| run(u64::MAX - n, u64::MAX - 1 - n, u64::MAX - n));
-        let mut runs: Vec<_> = all.collect();
-        runs.last_mut().unwrap().after = LogIndex(0);
-        for set in [RunSet::empty(), RunSet::new(LogIndex(u64::MAX), runs).unwrap()] {
+    fn run_set_round_trips() {
+        for set in [RunSet::empty(), set()] {
             assert_eq!(RunSet::decode(&set.encode()).unwrap(), set);
         }
     }
 
     #[test]
-    fn gaps_overlaps_and_duplicates_are_rejected() {
-        assert!(RunSet::new(LogIndex(9), vec![run(1, 5, 9), run(2, 0, 5)]).is_ok());
-        for (index, runs) in [
-            (9, vec![run(1, 5, 9), run(2, 0, 4)]),
-            (9, vec![run(1, 5, 9), run(2, 1, 5)]),
-            (8, vec![run(1, 0, 9)]),
-            (9, vec![run(1, 5, 9), run(1, 0, 5)]),
-            (9, vec![run(2, 0, 5), run(1, 5, 9)]),
-            (1, vec![]),
-        ] {
-            assert!(RunSet::new(LogIndex(index), runs.clone()).is_err(), "{runs:?}");
-        }
-    }
-
-    #[test]
     fn invalid_bytes_are_rejected() {
-        let bytes = RunSet::new(LogIndex(9), vec![run(1, 0, 9)]).unwrap().encode();
+        let bytes = set().encode();
         for length in 0..bytes.len() {
             assert!(matches!(RunSet::decode(&bytes[..length]), Err(InvalidRunSet::Malformed(_))), "{length}");
         }
         let mut longer = bytes.clone();
         longer.push(0);
         assert!(RunSet::decode(&longer).is_err());
-        let mut newer = bytes.clone();
-        newer[0] = 2;
-        let error = RunSet::decode(&newer).unwrap_err();
-        assert_eq!(error, InvalidRunSet::Newer { found: 2 });
-        assert!(error.to_string().contains("version 2") && error.to_string().contains("up to 1"));
-        assert!(RunSet::decode(&[0; 3]).is_err());
-        assert!(RunSet::decode(&vec![1; RUN_SET_BYTES_MAX + 1]).is_err());
+        for found in [0, 1, 3] {
+            let other = [&[found], &bytes[1..]].concat();
+            assert_eq!(RunSet::decode(&other), Err(InvalidRunSet::Unsupported { found }));
+        }
+        assert!(RunSet::decode(&vec![2; RUN_SET_BYTES_MAX + 1]).is_err());
         // A huge declared array length must not cause an allocation.
-        assert!(RunSet::decode(&[1, 0x82, 0, 0x9b, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff]).is_err());
+        assert!(RunSet::decode(&[2, 0x85, 0, 0xf6, 0x9b, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff]).is_err());
     }
 
     #[test]

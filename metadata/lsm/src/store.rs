@@ -10,13 +10,16 @@ use cairn_journal::files::FileSystem;
 
 use crate::bounds::{EFFECTS_MAX, assert_row};
 use crate::error::LsmError;
+use crate::manifest;
 use crate::memtable::{MemtableFactory, Row};
-use crate::run::cache::BlockCache;
-use crate::run::copies::{DamageReports, RunDamage};
-use crate::run::reader::Run;
-use crate::run_set::{RunId, RunSet};
+use crate::purge::Purges;
+use crate::run::context::RunContext;
+use crate::run::copies::RunDamage;
+use crate::run_set::{RunId, RunRef, RunSet};
+use crate::sizes::LsmSizes;
 use crate::tracked_memtable::{DropQueue, TrackedMemtable};
-use crate::view::{Levels, View};
+use crate::tree::{Draft, PinnedRuns, Tree};
+use crate::view::{Sources, View};
 
 #[derive(Debug, Clone)]
 pub struct LsmOptions {
@@ -24,15 +27,14 @@ pub struct LsmOptions {
     /// Creates memtables. Simulations use the in-memory implementation.
     pub memtable_factory: Arc<dyn MemtableFactory>,
     pub entropy: Arc<dyn Entropy>,
-    /// The size of the block cache, shared by all runs.
-    pub cache_bytes: usize,
+    pub sizes: LsmSizes,
 }
 
-/// The state visible to readers. One lock covers both fields, so a view's levels always contain its index.
+/// The state visible to readers. One lock covers both fields, so a view's sources always contain its index.
 #[derive(Debug)]
 pub(crate) struct Published {
     pub index: LogIndex,
-    pub levels: Arc<Levels>,
+    pub sources: Arc<Sources>,
 }
 
 /// Statistics for monitoring and flush scheduling.
@@ -45,14 +47,16 @@ pub struct LsmStats {
     pub flush_pending: bool,
     /// The size of the keys and values in the frozen memtable.
     pub frozen_bytes: u64,
+    pub levels: usize,
+    /// The number of runs in all levels.
     pub runs: usize,
     /// The total size of one copy of each run.
     pub run_bytes: u64,
     /// Entries in all runs, including tombstones and shadowed rows.
     pub run_entries: u64,
-    /// Memory used by footers and Bloom filters.
-    pub pinned_bytes: usize,
-    pub cached_bytes: usize,
+    /// Memory used by cached footers, index blocks and filter blocks.
+    pub cached_index_bytes: usize,
+    pub cached_block_bytes: usize,
 }
 
 #[derive(Debug, Default)]
@@ -69,13 +73,16 @@ pub(crate) struct Shared {
     pub writer: Mutex<Writer>,
     /// Serializes flushes and repairs.
     pub maintenance: Mutex<()>,
-    pub compacting: AtomicBool,
+    /// Held during a step of a compaction. Acquired before `maintenance`.
+    pub compacting: Mutex<()>,
+    /// Held from reading the tree until its successor is published. Acquired after the locks above.
+    committing: Mutex<()>,
     /// Set when a memtable is found to be corrupt. Further applies are rejected.
     memtable_corrupt: AtomicBool,
     /// Runs whose files are being written and must not be removed.
     pub pending_runs: Mutex<BTreeSet<RunId>>,
-    pub cache: Arc<BlockCache>,
-    pub reports: Arc<DamageReports>,
+    pub context: Arc<RunContext>,
+    pub purges: Arc<Mutex<Purges>>,
     pub drop_queue: Arc<DropQueue>,
 }
 
@@ -89,15 +96,15 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Shared {
     pub fn new_memtable(&self) -> Result<Arc<TrackedMemtable>, LsmError> {
         let memtable = self.options.memtable_factory.create()?;
-        Ok(Arc::new(TrackedMemtable::new(memtable, self.drop_queue.clone())))
+        Ok(Arc::new(TrackedMemtable::new(memtable, self.options.sizes.memtable_bytes, self.drop_queue.clone())))
     }
 
-    pub fn levels(&self) -> Arc<Levels> {
-        lock(&self.published).levels.clone()
+    pub fn sources(&self) -> Arc<Sources> {
+        lock(&self.published).sources.clone()
     }
 
-    pub fn run_set(&self) -> RunSet {
-        run_set_of(&self.levels().runs)
+    pub fn tree(&self) -> Arc<Tree> {
+        lock(&self.published).sources.tree.clone()
     }
 
     /// Marks the memtable as corrupt.
@@ -110,39 +117,28 @@ impl Shared {
         lock(&self.writer).partly_applied || self.memtable_corrupt.load(Ordering::SeqCst)
     }
 
-    /// Replaces the published levels. The old ones are dropped outside the lock, because that may close files.
-    pub fn publish(&self, change: impl FnOnce(&Published) -> Levels) {
+    /// Replaces the published sources. The old ones are dropped outside the lock, because that may close files.
+    pub fn publish(&self, change: impl FnOnce(&Published) -> Sources) {
         let mut published = lock(&self.published);
-        let levels = Arc::new(change(&published));
-        let replaced = std::mem::replace(&mut published.levels, levels);
+        let sources = Arc::new(change(&published));
+        let replaced = std::mem::replace(&mut published.sources, sources);
         drop(published);
         drop(replaced);
     }
-}
 
-pub(crate) fn run_set_of(runs: &[Arc<Run>]) -> RunSet {
-    let index = runs.first().map_or(LogIndex(0), |run| run.name().index);
-    RunSet::new(index, runs.iter().map(|run| *run.name()).collect()).expect("open runs are contiguous")
-}
-
-/// Protects a run's files from removal while it is written.
-#[derive(Debug)]
-pub(crate) struct PendingRun {
-    shared: Arc<Shared>,
-    pub id: RunId,
-}
-
-impl PendingRun {
-    pub fn begin(shared: &Arc<Shared>) -> Self {
-        let id = RunId(shared.options.entropy.next_u64());
-        assert!(lock(&shared.pending_runs).insert(id), "random run ids are unique");
-        Self { shared: shared.clone(), id }
-    }
-}
-
-impl Drop for PendingRun {
-    fn drop(&mut self) {
-        lock(&self.shared.pending_runs).remove(&self.id);
+    /// Changes the tree, and drops the frozen memtable once the tree contains it. A new manifest is written first, so the
+    /// published tree can always be checkpointed. On error nothing has changed.
+    pub fn commit(&self, directories: &[PathBuf], change: impl FnOnce(&mut Draft)) -> Result<(), LsmError> {
+        let _committing = lock(&self.committing);
+        let old = self.tree();
+        let mut draft = old.draft();
+        change(&mut draft);
+        let tree = Arc::new(manifest::complete(self, &old, draft, directories)?);
+        self.publish(|Published { sources, .. }| {
+            let frozen = sources.frozen.clone().filter(|frozen| frozen.index > tree.index());
+            Sources { frozen, tree, ..Sources::clone(sources) }
+        });
+        Ok(())
     }
 }
 
@@ -153,29 +149,26 @@ pub struct LsmStore {
 }
 
 impl LsmStore {
-    /// Opens the runs of a checkpoint, using every intact copy, with an empty memtable. The caller then replays the log
-    /// after the set's index.
+    /// Opens the runs of a checkpoint with an empty memtable. The caller then replays the log after the set's index.
     pub fn open(options: LsmOptions, set: &RunSet, directories: &[PathBuf]) -> Result<Self, LsmError> {
-        let cache = Arc::new(BlockCache::new(options.cache_bytes));
-        let reports = Arc::new(DamageReports::default());
-        let mut runs = Vec::with_capacity(set.runs().len());
-        for name in set.runs() {
-            let run = Run::open(options.files.as_ref(), *name, directories, cache.clone(), reports.clone())?;
-            runs.push(Arc::new(run));
-        }
-        let drop_queue = Arc::new(DropQueue::default());
-        let active = Arc::new(TrackedMemtable::new(options.memtable_factory.create()?, drop_queue.clone()));
-        let levels = Arc::new(Levels { active, frozen: None, runs });
+        options.sizes.validate();
+        let context = Arc::new(RunContext::new(options.files.clone(), &options.sizes));
+        let tree = Arc::new(manifest::open(&context, set, directories)?);
+        let (drop_queue, purges) = (Arc::new(DropQueue::default()), Arc::new(Mutex::default()));
+        let active =
+            TrackedMemtable::new(options.memtable_factory.create()?, options.sizes.memtable_bytes, drop_queue.clone());
+        let sources = Arc::new(Sources { active: Arc::new(active), frozen: None, tree, purges: purges.clone() });
         let shared = Shared {
             options,
-            published: Mutex::new(Published { index: set.index(), levels }),
+            published: Mutex::new(Published { index: set.index(), sources }),
             writer: Mutex::default(),
             maintenance: Mutex::default(),
-            compacting: AtomicBool::new(false),
+            compacting: Mutex::default(),
+            committing: Mutex::default(),
             memtable_corrupt: AtomicBool::new(false),
             pending_runs: Mutex::default(),
-            cache,
-            reports,
+            context,
+            purges,
             drop_queue,
         };
         Ok(Self { shared: Arc::new(shared) })
@@ -192,7 +185,7 @@ impl LsmStore {
         let active = {
             let published = lock(&self.shared.published);
             assert!(index > published.index, "index {index} is applied after {}", published.index);
-            published.levels.active.clone()
+            published.sources.active.clone()
         };
         for (key, value) in effects {
             assert_row(key, value.as_deref());
@@ -211,37 +204,48 @@ impl LsmStore {
     /// Returns a snapshot at the last applied index.
     pub fn view(&self) -> View {
         let published = lock(&self.shared.published);
-        View::new(published.index, published.levels.clone())
+        View::new(published.index, published.sources.clone())
     }
 
-    /// The current runs, which can be checkpointed at any time. The previous checkpoint's runs must be kept until the
-    /// new one is durable.
-    pub fn run_set(&self) -> RunSet {
-        self.shared.run_set()
+    /// The current runs, which can be checkpointed at any time. Keep the previous checkpoint's pin until the new checkpoint
+    /// is durable.
+    pub fn pin(&self) -> PinnedRuns {
+        PinnedRuns(self.shared.tree())
+    }
+
+    /// The current runs, including the manifest.
+    pub fn runs(&self) -> Vec<RunRef> {
+        self.shared.tree().runs().map(|run| *run.name()).collect()
+    }
+
+    /// The ids of the current levels, newest first.
+    pub fn levels(&self) -> Vec<LogIndex> {
+        self.shared.tree().levels.iter().map(|level| level.id).collect()
     }
 
     /// Returns and clears the corruption that reads have encountered. [`Self::repair_run`] repairs it.
     pub fn take_damage(&self) -> Vec<RunDamage> {
-        self.shared.reports.take()
+        self.shared.context.reports.take()
     }
 
     pub fn stats(&self) -> LsmStats {
-        let (applied, levels) = {
+        let (applied, sources) = {
             let published = lock(&self.shared.published);
-            (published.index, published.levels.clone())
+            (published.index, published.sources.clone())
         };
-        let stats = levels.active.stats();
+        let (stats, levels) = (sources.active.stats(), &sources.tree.levels);
         LsmStats {
             applied,
             memtable_bytes: stats.content_bytes,
             memtable_versions: stats.digest.count,
-            flush_pending: levels.frozen.is_some(),
-            frozen_bytes: levels.frozen.as_ref().map_or(0, |frozen| frozen.memtable.stats().content_bytes),
-            runs: levels.runs.len(),
-            run_bytes: levels.runs.iter().map(|run| run.name().file_bytes).sum(),
-            run_entries: levels.runs.iter().map(|run| run.name().entries).sum(),
-            pinned_bytes: levels.runs.iter().map(|run| run.footer().memory_bytes()).sum(),
-            cached_bytes: self.shared.cache.cached_bytes(),
+            flush_pending: sources.frozen.is_some(),
+            frozen_bytes: sources.frozen.as_ref().map_or(0, |frozen| frozen.memtable.stats().content_bytes),
+            levels: levels.len(),
+            runs: levels.iter().map(|level| level.runs.len()).sum(),
+            run_bytes: levels.iter().map(|level| level.bytes).sum(),
+            run_entries: levels.iter().map(|level| level.entries).sum(),
+            cached_index_bytes: self.shared.context.cached_index_bytes(),
+            cached_block_bytes: self.shared.context.cached_block_bytes(),
         }
     }
 }

@@ -9,8 +9,8 @@ use crate::bloom::{ConcurrentBloomFilter, KeyHash};
 use crate::digest::EntryDigest;
 use crate::memtable::{Memtable, MemtableError, Row};
 
-/// More than a memtable holds at the flush threshold. The filter takes 1.25 MiB.
-const FILTER_KEYS: usize = 1024 * 1024;
+/// Less than a typical row, so the filter has room for all keys at the flush threshold.
+const BYTES_PER_FILTER_KEY: u64 = 64;
 
 const ROW_OVERHEAD_BYTES: u64 = 16;
 
@@ -53,8 +53,9 @@ impl Drop for TrackedMemtable {
 }
 
 impl TrackedMemtable {
-    pub fn new(inner: Arc<dyn Memtable>, drop_queue: Arc<DropQueue>) -> Self {
-        Self { inner, filter: ConcurrentBloomFilter::for_keys(FILTER_KEYS), stats: Mutex::default(), drop_queue }
+    pub fn new(inner: Arc<dyn Memtable>, expected_bytes: u64, drop_queue: Arc<DropQueue>) -> Self {
+        let filter = ConcurrentBloomFilter::for_keys((expected_bytes / BYTES_PER_FILTER_KEY) as usize);
+        Self { inner, filter, stats: Mutex::default(), drop_queue }
     }
 
     /// Adds the changes of one log index. There is one writer, and the changes are invisible until the index is

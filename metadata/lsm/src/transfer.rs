@@ -6,25 +6,27 @@
 //! ```
 //!
 //! A [`RunRef`] includes the run's hash, so the sender and the number of attempts do not matter. A [`RunReceiver`]
-//! protects incoming files from removal, because they must exist when a checkpoint refers to them.
+//! protects incoming files from removal, because they must exist when a checkpoint refers to them. The sender
+//! holds a [`crate::PinnedRuns`], so that compaction does not remove what has yet to be sent.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
-use cairn_core::LogIndex;
 use cairn_journal::files::FileSystem;
 
 use crate::error::{BadCopy, LsmError};
+use crate::manifest;
 use crate::run::build::ReadBack;
 use crate::run::copies::RunCopy;
 use crate::run::format::RunFileError;
-use crate::run::reader::{Run, open_copy};
+use crate::run::reader::{BlockReader, CacheMode, open_copy};
 use crate::run_set::{RunId, RunRef, RunSet};
 use crate::store::{LsmStore, Shared, lock};
 use crate::tracked_memtable::TrackedMemtable;
-use crate::view::Levels;
+use crate::tree::Tree;
+use crate::view::Sources;
 
 /// Sync periodically. A single sync at the end would occupy the device for too long.
 const SYNC_BYTES: u64 = 8 << 20;
@@ -39,81 +41,58 @@ pub struct RunPiece {
 
 impl LsmStore {
     /// Reads whole blocks from `block` on, at least one and until `bytes_max` is reached. The first piece includes the
-    /// header, and the last the footer. Returns `None` if the run or block does not exist.
+    /// header, and the last the footer. Returns `None` if the run is not in use or has no such block.
     pub fn read_piece(&self, run: RunId, block: u32, bytes_max: usize) -> Result<Option<RunPiece>, LsmError> {
-        let levels = self.shared.levels();
-        let Some(run) = levels.runs.iter().find(|open| open.name().id == run) else { return Ok(None) };
-        let (blocks, mut next) = (run.footer().blocks(), block as usize);
-        if next >= blocks.max(1) {
+        let Some(run) = self.shared.context.run(run) else { return Ok(None) };
+        let (blocks, mut next) = (run.name().blocks(), block as usize);
+        if next >= blocks {
             return Ok(None);
         }
         let mut bytes = BytesMut::new();
         if next == 0 {
             bytes.extend_from_slice(&run.header_bytes());
         }
-        let begin = bytes.len();
+        let (mut reader, begin) = (BlockReader::new(CacheMode::Uncached), bytes.len());
         while next < blocks && (bytes.len() == begin || bytes.len() < bytes_max) {
-            bytes.extend_from_slice(&run.block_uncached(next)?.into_bytes());
+            bytes.extend_from_slice(&reader.raw_block(&run, next)?);
             next += 1;
         }
         if next == blocks {
-            run.end_bytes().iter().for_each(|end| bytes.extend_from_slice(end));
+            run.end_bytes()?.iter().for_each(|end| bytes.extend_from_slice(end));
         }
-        let next = (next < blocks).then(|| u32::try_from(next).expect("a footer has fewer than 2^32 blocks"));
+        let next = (next < blocks).then(|| u32::try_from(next).expect("a run has fewer than 2^32 blocks"));
         Ok(Some(RunPiece { bytes: bytes.freeze(), next }))
     }
 
-    /// Protects the files of these runs from removal until the result is dropped. Runs protected by `before` are
-    /// released unless they are listed again.
-    pub fn receive(&self, names: &[RunRef], before: Option<RunReceiver>) -> RunReceiver {
-        // Take the ids first, because dropping `before` acquires the same lock.
-        let released = before.map(|mut before| std::mem::take(&mut before.ids)).unwrap_or_default();
-        let mut pending_runs = lock(&self.shared.pending_runs);
-        for id in &released {
-            pending_runs.remove(id);
-        }
-        let ids = names.iter().map(|name| name.id).filter(|id| pending_runs.insert(*id)).collect();
-        drop(pending_runs);
-        RunReceiver { shared: self.shared.clone(), ids }
+    pub fn receiver(&self) -> RunReceiver {
+        RunReceiver { shared: self.shared.clone(), ids: Mutex::default() }
     }
 
-    /// Opens the runs of a set for [`Self::install`], using every intact copy. Readers are not affected.
+    /// Opens the runs of a set for [`Self::install`]. Readers are not affected.
     pub fn open_set(&self, set: &RunSet, directories: &[PathBuf]) -> Result<OpenSet, LsmError> {
-        let shared = &self.shared;
-        let open = shared.levels();
-        let mut runs = Vec::with_capacity(set.runs().len());
-        for name in set.runs() {
-            let run = match open.runs.iter().find(|run| run.name() == name) {
-                Some(run) => run.clone(),
-                None => {
-                    let (cache, reports) = (shared.cache.clone(), shared.reports.clone());
-                    Arc::new(Run::open(shared.options.files.as_ref(), *name, directories, cache, reports)?)
-                }
-            };
-            runs.push(run);
-        }
-        Ok(OpenSet { index: set.index(), runs, active: shared.new_memtable()? })
+        let tree = Arc::new(manifest::open(&self.shared.context, set, directories)?);
+        Ok(OpenSet { tree, active: self.shared.new_memtable()? })
     }
 
     /// Replaces the store's contents with a set at a later index. Existing views stay valid, and a frozen memtable is
     /// discarded.
     ///
-    /// Must not run during a flush or compaction. On error, nothing has changed.
+    /// Waits for a flush or compaction step. On error, nothing has changed.
     pub fn install(&self, set: OpenSet) -> Result<(), LsmError> {
         let shared = &self.shared;
+        let _compacting = lock(&shared.compacting);
         let _maintenance = lock(&shared.maintenance);
-        if shared.compacting.load(Ordering::SeqCst) {
-            return Err(LsmError::CompactionInProgress);
-        }
         if shared.is_stopped() {
             return Err(LsmError::Stopped);
         }
-        let OpenSet { index, runs, active } = set;
+        let OpenSet { tree, active } = set;
+        let index = tree.index();
         let _writer = lock(&shared.writer);
         let mut published = lock(&shared.published);
         assert!(index > published.index, "cannot install index {index} over the newer index {}", published.index);
         published.index = index;
-        let replaced = std::mem::replace(&mut published.levels, Arc::new(Levels { active, frozen: None, runs }));
+        let sources = Sources { active, frozen: None, tree, purges: shared.purges.clone() };
+        let replaced = std::mem::replace(&mut published.sources, Arc::new(sources));
         drop(published);
         // Drop outside the lock, because this may close files.
         drop(replaced);
@@ -124,8 +103,7 @@ impl LsmStore {
 /// A run set that is ready to be installed.
 #[derive(Debug)]
 pub struct OpenSet {
-    index: LogIndex,
-    runs: Vec<Arc<Run>>,
+    tree: Arc<Tree>,
     active: Arc<TrackedMemtable>,
 }
 
@@ -133,31 +111,52 @@ pub struct OpenSet {
 #[derive(Debug)]
 pub struct RunReceiver {
     shared: Arc<Shared>,
-    ids: Vec<RunId>,
+    ids: Mutex<BTreeSet<RunId>>,
 }
 
 impl Drop for RunReceiver {
     fn drop(&mut self) {
-        let mut pending_runs = lock(&self.shared.pending_runs);
-        for id in &self.ids {
-            pending_runs.remove(id);
-        }
+        self.retain(&BTreeSet::new());
     }
 }
 
 impl RunReceiver {
-    /// Whether the run is already open, or complete in every directory from an earlier attempt. In the second case it
+    /// Protects the files of a run until the receiver is dropped or lists a set without it.
+    pub fn protect(&self, name: &RunRef) {
+        if lock(&self.shared.pending_runs).insert(name.id) {
+            lock(&self.ids).insert(name.id);
+        }
+    }
+
+    fn retain(&self, wanted: &BTreeSet<RunId>) {
+        let released: Vec<_> = lock(&self.ids).extract_if(.., |id| !wanted.contains(id)).collect();
+        let mut pending_runs = lock(&self.shared.pending_runs);
+        for id in &released {
+            pending_runs.remove(id);
+        }
+    }
+
+    /// Lists all runs of a set, protects them and releases any others. The set's manifest must have been received. Blocks.
+    pub fn list(&self, set: &RunSet, directories: &[PathBuf]) -> Result<Vec<RunRef>, LsmError> {
+        let (_, entries) = manifest::read(&self.shared.context, set, directories)?;
+        let names: Vec<_> = set.manifest.into_iter().chain(entries.iter().map(|entry| entry.run)).collect();
+        names.iter().for_each(|name| self.protect(name));
+        self.retain(&names.iter().map(|name| name.id).collect());
+        Ok(names)
+    }
+
+    /// Whether the run is already in use, or complete in every directory from an earlier attempt. In the second case it
     /// is verified and synced, because that attempt may have been interrupted.
     pub fn has_run(&self, name: &RunRef, directories: &[PathBuf]) -> bool {
-        if self.shared.levels().runs.iter().any(|run| run.name() == name) {
+        if manifest::in_use(&self.shared.context, name).is_some() {
             return true;
         }
         let files = self.shared.options.files.as_ref();
         directories.iter().all(|directory| {
             let path = directory.join(name.id.file_name());
-            let Ok((file, _)) = open_copy(files, &path, name) else { return false };
-            let whole = ReadBack::new(*name, vec![RunCopy { path, file: file.clone() }]).step(u64::MAX).is_ok();
-            whole && file.sync_data().is_ok() && files.sync_dir(directory).is_ok()
+            let Ok(copy) = open_copy(files, &path, name) else { return false };
+            let whole = ReadBack::new(*name, vec![copy.clone()]).step(u64::MAX).is_ok();
+            whole && copy.file.sync_data().is_ok() && files.sync_dir(directory).is_ok()
         })
     }
 

@@ -1,18 +1,24 @@
 //! Snapshot reads.
 
 use core::ops::ControlFlow;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
 
 use crate::bloom::KeyHash;
 use crate::error::LsmError;
+use crate::level::LevelCursor;
 use crate::memtable::cursor::MemtableCursor;
 use crate::merge_iterator::{MergeIterator, Source};
-use crate::run::cursor::{CacheMode, RunCursor};
-use crate::run::reader::Run;
+use crate::purge::{KeyRange, Purges};
+use crate::run::reader::CacheMode;
+use crate::store::lock;
 use crate::tracked_memtable::TrackedMemtable;
+use crate::tree::Tree;
+
+/// A scan reports this many consecutive tombstones, which is about a block, so that their range can be purged.
+const REPORTED_TOMBSTONES_MIN: u64 = 64;
 
 /// An immutable memtable and the last index that it contains.
 #[derive(Debug, Clone)]
@@ -23,16 +29,16 @@ pub(crate) struct FrozenMemtable {
 
 /// All sources of rows, newest first. Replaced as a whole, never modified.
 #[derive(Debug, Clone)]
-pub(crate) struct Levels {
+pub(crate) struct Sources {
     pub active: Arc<TrackedMemtable>,
     /// Present until it has been flushed.
     pub frozen: Option<FrozenMemtable>,
-    /// Newest first.
-    pub runs: Vec<Arc<Run>>,
+    pub tree: Arc<Tree>,
+    pub purges: Arc<Mutex<Purges>>,
 }
 
-impl Levels {
-    fn memtables(&self) -> impl Iterator<Item = &Arc<TrackedMemtable>> {
+impl Sources {
+    pub fn memtables(&self) -> impl Iterator<Item = &Arc<TrackedMemtable>> {
         core::iter::once(&self.active).chain(self.frozen.iter().map(|frozen| &frozen.memtable))
     }
 }
@@ -42,12 +48,12 @@ impl Levels {
 #[derive(Debug, Clone)]
 pub struct View {
     index: LogIndex,
-    levels: Arc<Levels>,
+    sources: Arc<Sources>,
 }
 
 impl View {
-    pub(crate) fn new(index: LogIndex, levels: Arc<Levels>) -> Self {
-        Self { index, levels }
+    pub(crate) fn new(index: LogIndex, sources: Arc<Sources>) -> Self {
+        Self { index, sources }
     }
 
     pub fn index(&self) -> LogIndex {
@@ -57,31 +63,26 @@ impl View {
     /// The result may share a block's memory. Copy it to keep it for long.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, LsmError> {
         let hash = KeyHash::of(key);
-        for memtable in self.levels.memtables() {
+        for memtable in self.sources.memtables() {
             if let Some(found) = memtable.get(key, hash, self.index)? {
                 return Ok(found);
             }
         }
-        for run in &self.levels.runs {
-            if let Some(found) = run.get(key, hash)? {
-                return Ok(found);
-            }
-        }
-        Ok(None)
+        self.sources.tree.get(key, hash)
     }
 
     /// A cursor over `[from, to)`. `None` means no upper bound.
     pub fn cursor(&self, from: &[u8], to: Option<&[u8]>) -> Result<Cursor, LsmError> {
         let to = to.map(Bytes::copy_from_slice);
-        let mut sources = Vec::with_capacity(2 + self.levels.runs.len());
-        for memtable in self.levels.memtables() {
+        let mut sources = Vec::with_capacity(2 + self.sources.tree.levels.len());
+        for memtable in self.sources.memtables() {
             let cursor = MemtableCursor::seek_in(memtable.clone(), self.index, from, to.clone())?;
             sources.push(Source::Memtable(cursor));
         }
-        for run in &self.levels.runs {
-            sources.push(Source::Run(RunCursor::seek_in(run.clone(), from, CacheMode::Cached)?));
+        for level in &self.sources.tree.levels {
+            sources.push(Source::Level(LevelCursor::seek_in(level.clone(), from, CacheMode::Cached)?));
         }
-        Ok(Cursor { iterator: MergeIterator::new(sources), to })
+        Ok(Cursor { iterator: MergeIterator::new(sources), to, purges: self.sources.purges.clone() })
     }
 
     /// Visits the rows in `[from, to)` in key order until the visitor breaks.
@@ -106,19 +107,32 @@ impl View {
 pub struct Cursor {
     iterator: MergeIterator,
     to: Option<Bytes>,
+    purges: Arc<Mutex<Purges>>,
 }
 
 impl Cursor {
     pub fn next_row(&mut self) -> Result<Option<(Bytes, Bytes)>, LsmError> {
-        loop {
-            let Some(key) = self.iterator.key() else { return Ok(None) };
-            if self.to.as_deref().is_some_and(|to| key >= to) {
-                return Ok(None);
-            }
-            if let Some((key, Some(value))) = self.iterator.next_row()? {
-                return Ok(Some((key, value)));
+        let (mut skipped, mut tombstones): (Option<KeyRange>, u64) = (None, 0);
+        let mut found = None;
+        while found.is_none() && self.iterator.key().is_some_and(|key| self.to.as_deref().is_none_or(|to| key < to)) {
+            // A purge cannot remove the tombstones of a memtable.
+            let is_at_level = self.iterator.is_at_level();
+            match self.iterator.next_row()? {
+                Some((key, Some(value))) => found = Some((key, value)),
+                Some((key, None)) if is_at_level => {
+                    let first = skipped.map_or_else(|| key.clone(), |range| range.first);
+                    skipped = Some(KeyRange { first, last: key });
+                    tombstones += 1;
+                }
+                Some((_, None)) | None => {}
             }
         }
+        if let Some(KeyRange { first, last }) = skipped.filter(|_| tombstones >= REPORTED_TOMBSTONES_MIN) {
+            // Copied, because the keys share the memory of their blocks.
+            let range = KeyRange { first: Bytes::copy_from_slice(&first), last: Bytes::copy_from_slice(&last) };
+            lock(&self.purges).record_scan(range, tombstones);
+        }
+        Ok(found)
     }
 
     /// Advances to the first key that is at least `key`; never moves backward. It costs about one lookup, which lets

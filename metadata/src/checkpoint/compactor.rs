@@ -1,10 +1,15 @@
-//! The compaction task: merges runs at the start, after each flush, and when a backoff expires. It needs neither a flush nor
-//! a quorum, so it also recovers a node that restarts with a full run set.
+//! The compaction task: compacts and repairs runs at the start, after each flush, and at intervals. It needs neither a flush
+//! nor a quorum, so it also recovers a node that restarts with too many levels.
+//!
+//! Each step is checkpointed before the next begins, so a restart repeats at most one.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use cairn_core::watch::Receiver;
-use cairn_lsm::{CompactionPlan, CompactionPolicy, CompactionProgress};
+use cairn_lsm::{CompactionPolicy, CompactionWork, RunId};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -12,17 +17,19 @@ use super::backoff::Backoff;
 use super::{CheckpointError, RunStore};
 use crate::config::RunLocations;
 
-/// Bytes compacted per step, so that shutdown does not wait for a whole compaction.
-const COMPACTION_STEP_BYTES: u64 = 4 << 20;
+/// Readers create work without a flush: scans find ranges to purge, and views release replaced runs.
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Compacts runs, and moves them when drives are added or removed. One task does both, so that a compaction into the old
 /// directories cannot finish after the move.
 pub(crate) struct Compactor {
     store: Arc<RunStore>,
     locations: Receiver<RunLocations>,
-    /// Held during a compaction, to exclude snapshot installation. Acquired before the checkpoint lock.
+    /// Held during a step, to exclude snapshot installation. Acquired before the checkpoint lock.
     compaction_lock: Arc<Mutex<()>>,
     backoff: Backoff,
+    /// Repaired one per step, so that restoring a whole drive holds up neither flushes nor compactions.
+    to_repair: BTreeSet<RunId>,
 }
 
 impl Compactor {
@@ -31,11 +38,12 @@ impl Compactor {
         locations: Receiver<RunLocations>,
         compaction_lock: Arc<Mutex<()>>,
     ) -> Self {
-        Self { store, locations, compaction_lock, backoff: Backoff::default() }
+        Self { store, locations, compaction_lock, backoff: Backoff::default(), to_repair: BTreeSet::new() }
     }
 
     /// Runs until the node is closed or fails.
     pub(crate) async fn run(mut self) {
+        self.to_repair.extend(self.store.damaged_runs());
         loop {
             match self.step().await {
                 Ok(()) => {}
@@ -47,21 +55,30 @@ impl Compactor {
         }
     }
 
-    /// Attempts one compaction if one is due, and waits for a reason to plan again.
+    /// Repairs one run and attempts one compaction step if they are due, and waits for a reason to plan again.
     async fn step(&mut self) -> Result<(), CheckpointError> {
-        let attempted = self.attempt().await?;
-        let wake_at = self.backoff.next_expiry();
+        if let Some(run) = self.to_repair.pop_first() {
+            self.store.repair(run).await;
+        }
+        let is_busy = self.attempt().await? || !self.to_repair.is_empty();
+        let idle_until = Instant::now() + IDLE_INTERVAL;
+        let wake_at = self.backoff.next_expiry().map_or(idle_until, |expiry| expiry.min(idle_until));
         tokio::select! {
             biased;
-            () = self.store.stopping.cancelled() => Err(CheckpointError::Closing),
-            changed = self.locations.changed() => match changed {
-                Ok(()) => self.store.relocate().await,
-                Err(_) => Err(CheckpointError::Closing),
-            },
-            () = std::future::ready(()), if attempted => Ok(()),
-            () = self.store.flushed.notified() => Ok(()),
-            () = tokio::time::sleep_until(wake_at.unwrap_or_else(Instant::now)), if wake_at.is_some() => Ok(()),
+            () = self.store.stopping.cancelled() => return Err(CheckpointError::Closing),
+            changed = self.locations.changed() => {
+                changed.map_err(|_| CheckpointError::Closing)?;
+                self.to_repair = self.store.all_runs().await?;
+            }
+            () = self.store.flushed.notified() => self.to_repair.extend(self.store.damaged_runs()),
+            () = std::future::ready(()), if is_busy => {}
+            () = tokio::time::sleep_until(wake_at) => {
+                if self.store.cleanup_deferred.load(Ordering::Relaxed) {
+                    self.store.remove_unused().await?;
+                }
+            }
         }
+        Ok(())
     }
 
     /// Returns whether a compaction was due. A failure that can be retried is handled here.
@@ -78,15 +95,14 @@ impl Compactor {
         };
         let plan = store.rows.plan_compaction(&policy);
         if let Some(plan) = &plan {
-            match self.compact(plan.clone()).await {
+            match self.compact(plan.work.clone()).await {
                 Ok(()) => {}
                 Err(CheckpointError::Retryable(error)) => {
                     let delay = self.backoff.failed(plan.input_bytes, started, Instant::now());
                     tracing::error!(
                         %error,
-                        input_runs = plan.inputs.len(),
                         input_bytes = plan.input_bytes,
-                        runs = store.rows.stats().runs,
+                        levels = store.rows.stats().levels,
                         retry_in = ?delay,
                         "metadata compaction failed; trying smaller ones until it is retried"
                     );
@@ -105,26 +121,13 @@ impl Compactor {
         Ok(plan.is_some())
     }
 
-    async fn compact(&self, plan: CompactionPlan) -> Result<(), CheckpointError> {
+    async fn compact(&self, work: CompactionWork) -> Result<(), CheckpointError> {
         let store = &self.store;
         let (rows, directories) = (store.rows.clone(), store.target_directories());
-        let mut compaction = store.blocking(move || rows.begin_compaction(plan, &directories)).await?;
-        loop {
-            if store.stopping.is_cancelled() {
-                return Err(CheckpointError::Closing);
-            }
-            let step = move || {
-                let progress = compaction.step(COMPACTION_STEP_BYTES);
-                (compaction, progress)
-            };
-            let progress;
-            (compaction, progress) = store.blocking(step).await;
-            if let CompactionProgress::Done(_) = progress? {
-                break;
-            }
+        if !store.blocking(move || rows.compact(&work, &directories)).await? {
+            return Ok(());
         }
-        drop(compaction);
-        // While the lock is held no flush is between writing its run and logging its checkpoint, so the latest
+        // While the lock is held no flush is between writing its runs and logging its checkpoint, so the latest
         // checkpoint is at the index of the current set.
         let guard = store.lock_checkpoint().await?;
         let newest = store.latest_checkpoint.get().expect("runs imply a checkpoint");

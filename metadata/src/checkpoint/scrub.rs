@@ -52,7 +52,7 @@ impl Scrubber {
         loop {
             let started = Instant::now();
             let mut unreadable = None;
-            for run in self.rows.run_set().runs() {
+            for run in self.rows.runs() {
                 if let Err(error) = self.scrub(run.id).await {
                     unreadable = Some(error);
                 }

@@ -50,7 +50,7 @@ const RESUME_FROM_BYTES: u64 = 24 * MIB;
 pub(crate) const APPEND_OVERHEAD_BYTES: u64 = 8 * KIB;
 
 /// The longest delay of one append. Shorter than an election timeout, because Raft waits meanwhile.
-const DELAY_MAX: Duration = Duration::from_millis(500);
+pub(crate) const DELAY_MAX: Duration = Duration::from_millis(500);
 
 /// The size of each drive's reserve, for rows of this size: the log's share, one flush of a small memtable, and three
 /// times the rows. That is for the runs themselves, the tombstones and garbage rows of deleting everything, and a

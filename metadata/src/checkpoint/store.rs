@@ -1,10 +1,12 @@
 //! State shared by flushes and compactions: the run directories, logging of checkpoints, and deletion of unused files.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_core::watch::Receiver;
-use cairn_lsm::{LsmError, LsmStore, RunId, RunSet};
+use cairn_lsm::{LsmError, LsmStore, RunId};
 use cairn_oplog::{LogRecord, OpLog};
 use tokio::sync::{Mutex as AsyncMutex, MutexGuard as AsyncMutexGuard, Notify};
 use tokio_util::sync::CancellationToken;
@@ -34,6 +36,8 @@ pub(crate) struct RunStore {
     pub(crate) checkpoint_lock: Arc<AsyncMutex<()>>,
     /// Wakes the compactor after a flush.
     pub(crate) flushed: Notify,
+    /// Whether the last cleanup left files that a view or a snapshot transfer was still using.
+    pub(crate) cleanup_deferred: AtomicBool,
 }
 
 impl RunStore {
@@ -51,7 +55,8 @@ impl RunStore {
         state: &AppliedState,
         purge_points: Vec<PurgePoint>,
     ) -> Result<(), CheckpointError> {
-        let set = self.rows.run_set();
+        let runs = self.rows.pin();
+        let set = runs.set();
         assert_eq!(
             state.last.map(|last| last.index),
             Some(set.index().0),
@@ -64,8 +69,8 @@ impl RunStore {
             self.failure.fail(NodeFailure::Log(error.to_string()));
             return Err(CheckpointError::Closing);
         }
-        self.latest_checkpoint.set(Arc::new(checkpoint));
-        self.retire(set).await;
+        self.latest_checkpoint.set(Arc::new(checkpoint), runs);
+        self.retire().await;
         Ok(())
     }
 
@@ -75,47 +80,42 @@ impl RunStore {
         self.remove_unused().await
     }
 
-    /// Deletes the files that neither the latest checkpoint nor the current set names.
+    /// Deletes the files that neither the latest checkpoint nor anything else refers to.
     pub(super) async fn remove_unused(&self) -> Result<(), CheckpointError> {
         let _guard = self.lock_checkpoint().await?;
-        let decode = |checkpoint: Arc<CheckpointRecord>| {
-            RunSet::decode(&checkpoint.run_set).expect("the latest checkpoint's run set was decoded before")
-        };
-        self.retire(self.latest_checkpoint.get().map_or_else(RunSet::empty, decode)).await;
+        self.retire().await;
         Ok(())
     }
 
-    async fn retire(&self, acknowledged: RunSet) {
+    async fn retire(&self) {
         let (rows, directories) = (self.rows.clone(), self.directories().0.clone());
+        let acknowledged = self.latest_checkpoint.runs();
         let retired = self.blocking(move || rows.remove_obsolete_runs(&acknowledged, &directories)).await;
+        self.cleanup_deferred.store(retired.deferred > 0, Ordering::Relaxed);
         if retired.removed > 0 {
             tracing::debug!(removed = retired.removed, "deleted unreferenced runs");
         }
     }
 
-    /// After a change of directories, verifies each run and copies it to the new locations.
-    pub(super) async fn relocate(&self) -> Result<(), CheckpointError> {
+    /// All runs, to be moved after a change of directories. Waits for a flush that may still write to the old ones.
+    pub(super) async fn all_runs(&self) -> Result<BTreeSet<RunId>, CheckpointError> {
         let _guard = self.lock_checkpoint().await?;
-        self.repair_runs(self.rows.run_set().runs().iter().map(|run| run.id).collect()).await;
-        Ok(())
+        Ok(self.rows.runs().iter().map(|run| run.id).collect())
     }
 
-    /// Replaces damaged or missing copies of runs.
-    pub(super) async fn repair(&self) {
-        let mut damaged: Vec<_> = self.rows.take_damage().into_iter().map(|damage| damage.run).collect();
-        damaged.extend(self.rows.under_replicated_runs(self.directories().1));
-        damaged.sort_unstable();
-        damaged.dedup();
-        self.repair_runs(damaged).await;
+    /// The runs with damaged or missing copies.
+    pub(super) fn damaged_runs(&self) -> impl Iterator<Item = RunId> + use<> {
+        let RunLocations { directories, copies } = self.locations.borrow().clone();
+        let missing = self.rows.under_replicated_runs(copies, &directories);
+        self.rows.take_damage().into_iter().map(|damage| damage.run).chain(missing)
     }
 
-    async fn repair_runs(&self, runs: Vec<RunId>) {
-        for run in runs {
-            let (rows, directories) = (self.rows.clone(), self.target_directories());
-            if let Err(error) = self.blocking(move || rows.repair_run(run, &directories)).await {
-                tracing::error!(%run, %error, "cannot restore all copies of a metadata run");
-                self.deprioritize(&error);
-            }
+    /// Verifies a run, and copies it to those of the preferred directories that lack an intact copy.
+    pub(super) async fn repair(&self, run: RunId) {
+        let (rows, directories) = (self.rows.clone(), self.target_directories());
+        if let Err(error) = self.blocking(move || rows.repair_run(run, &directories)).await {
+            tracing::error!(%run, %error, "cannot restore all copies of a metadata run");
+            self.deprioritize(&error);
         }
     }
 

@@ -235,6 +235,7 @@ pub(crate) struct Batcher {
     pub(crate) leader: LeaderClient,
     pub(crate) config: Arc<MetadataConfig>,
     pub(crate) applied: Arc<Applied>,
+    pub(crate) rows: cairn_lsm::LsmStore,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) leader_clock: Arc<Mutex<LeaderClock>>,
     pub(crate) tasks: Tasks,
@@ -299,6 +300,9 @@ pub(crate) async fn run_batcher(Queue(mut queue): Queue, batcher: Batcher) {
                         batch.fail_not_leader();
                         continue;
                     }
+                }
+                if batcher.rows.backlog().is_full() {
+                    batch.refuse_client_writes();
                 }
                 let times = {
                     let sole_voter = leader.raft.leadership().borrow().voters <= 1;

@@ -91,7 +91,7 @@ impl Raft {
             last_log_id: checkpoint.applied.last.map(LogId::from),
             last_membership: stored(checkpoint.applied.membership.as_ref()),
         };
-        let snapshot = Snapshot { meta, snapshot: RunSetSnapshot(checkpoint.to_bytes()) };
+        let snapshot = Snapshot { meta, snapshot: RunSetSnapshot { checkpoint: checkpoint.to_bytes(), runs: None } };
         let response = self.raft.install_full_snapshot(offer.vote.into(), snapshot).await;
         let response = response.map_err(|error| PeerError::Rejected(error.to_string()))?;
         Ok(SnapshotOfferResponse::Installed(StoredVote::from(&response.vote)))
@@ -107,7 +107,7 @@ pub(crate) struct SnapshotInstaller {
     pub(crate) applied: Arc<Applied>,
     pub(crate) log: cairn_oplog::OpLog,
     pub(crate) latest_checkpoint: LatestCheckpoint,
-    /// Held during a compaction or an installation. Acquired before `checkpoint_lock`.
+    /// Held during a compaction step or an installation. Acquired before `checkpoint_lock`.
     pub(crate) compaction_lock: Arc<Mutex<()>>,
     /// Held during a flush or an installation, until the log has acknowledged the checkpoint.
     pub(crate) checkpoint_lock: Arc<Mutex<()>>,
@@ -134,7 +134,7 @@ impl SnapshotInstaller {
         self.applied.replace(checkpoint.applied.clone(), || self.rows.install(open)).map_err(|error| failed(&error))?;
         let version = active_version(&RowsAt(self.rows.view()), &self.config).map_err(|error| failed(&error))?;
         self.applied.set_version(version);
-        self.latest_checkpoint.set(Arc::new(checkpoint));
+        self.latest_checkpoint.set(Arc::new(checkpoint), self.rows.pin());
         tracing::info!(index = last.index, "installed a metadata snapshot from the leader");
         Ok(())
     }

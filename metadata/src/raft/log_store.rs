@@ -30,6 +30,7 @@ use super::sole_member::SoleMember;
 use super::type_config::{EncodedBatch, Entry, LogId, TypeConfig, Vote};
 use super::volatile::{self, VolatileEntries};
 use crate::apply::speculate::Speculator;
+use crate::checkpoint::space::{DELAY_MAX, append_delay};
 use crate::error::NodeFailure;
 use crate::failure::FailureSignal;
 use crate::tasks::Tasks;
@@ -63,6 +64,8 @@ pub(super) struct WriteHooks {
     pub(super) speculator: Arc<Speculator>,
     /// Consulted before each append, which is delayed while the log is filling its share of a reserve.
     pub(super) reserves: Option<Arc<cairn_journal::files::reserve::Reserves>>,
+    /// Appends are also delayed while flushes or merges are behind.
+    pub(super) rows: cairn_lsm::LsmStore,
 }
 
 impl LogStore {
@@ -207,8 +210,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         let bytes = framed.iter().map(|(_, frame)| frame.len() as u64).sum();
         let reserved = self.hooks.reserves.as_ref().map_or(0, |reserves| reserves.log_bytes_max());
-        if let Some(delay) = crate::checkpoint::space::append_delay(reserved, bytes) {
-            tokio::time::sleep(delay).await;
+        if let Some(delay) = append_delay(reserved, bytes).max(self.hooks.rows.backlog().delay(bytes)) {
+            tokio::time::sleep(delay.min(DELAY_MAX)).await;
         }
         let entries = framed.into_iter().map(|(_, frame)| frame).collect();
         records.push(LogRecord::Append { first_index, entries });

@@ -136,7 +136,9 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let body = SnapshotOffer::new(self.target, self.own, StoredVote::from(&vote), &snapshot.snapshot.0).to_body();
+        // The pin lasts as long as the offer, so that compaction cannot remove runs that the member has yet to fetch.
+        let RunSetSnapshot { checkpoint, runs: _pinned } = snapshot.snapshot;
+        let body = SnapshotOffer::new(self.target, self.own, StoredVote::from(&vote), &checkpoint).to_body();
         let offering = async {
             loop {
                 match self.call(PeerCall::Install, body.clone(), RPCTypes::InstallSnapshot, option.soft_ttl()).await? {

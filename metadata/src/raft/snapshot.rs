@@ -2,9 +2,10 @@
 //! Raft only reads them to learn how much of the log may be purged.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use cairn_lsm::PinnedRuns;
 use openraft::RaftSnapshotBuilder;
 
 use super::format::{CheckpointRecord, StoredRecord};
@@ -12,38 +13,62 @@ use super::membership::stored;
 use super::type_config::{LogId, Snapshot, SnapshotMeta, TypeConfig};
 
 /// The snapshot data: an encoded checkpoint. The receiver fetches the runs that it names.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct RunSetSnapshot(pub(crate) Bytes);
+#[derive(Debug, Clone)]
+pub(crate) struct RunSetSnapshot {
+    pub(crate) checkpoint: Bytes,
+    /// On the sender, keeps the runs until the transfer ends.
+    pub(crate) runs: Option<PinnedRuns>,
+}
 
 /// The latest checkpoint that the log has acknowledged. Written by the checkpointer and read by Raft.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct LatestCheckpoint(Arc<Mutex<Option<Arc<CheckpointRecord>>>>);
+#[derive(Debug, Clone)]
+pub(crate) struct LatestCheckpoint(Arc<Mutex<Latest>>);
+
+#[derive(Debug)]
+struct Latest {
+    record: Option<Arc<CheckpointRecord>>,
+    runs: PinnedRuns,
+}
 
 impl LatestCheckpoint {
-    /// Starts with the checkpoint recovered from the log.
-    pub(crate) fn new(checkpoint: Option<CheckpointRecord>) -> Self {
-        Self(Arc::new(Mutex::new(checkpoint.map(Arc::new))))
+    /// Starts with the checkpoint recovered from the log, and its runs.
+    pub(crate) fn new(checkpoint: Option<CheckpointRecord>, runs: PinnedRuns) -> Self {
+        Self(Arc::new(Mutex::new(Latest { record: checkpoint.map(Arc::new), runs })))
+    }
+
+    fn latest(&self) -> MutexGuard<'_, Latest> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn get(&self) -> Option<Arc<CheckpointRecord>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.latest().record.clone()
+    }
+
+    pub(crate) fn runs(&self) -> PinnedRuns {
+        self.latest().runs.clone()
     }
 
     /// Call only after the log has acknowledged the checkpoint.
-    pub(crate) fn set(&self, checkpoint: Arc<CheckpointRecord>) {
-        let mut newest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let follows = newest.as_ref().is_none_or(|old| old.applied.last <= checkpoint.applied.last);
+    pub(crate) fn set(&self, checkpoint: Arc<CheckpointRecord>, runs: PinnedRuns) {
+        let mut latest = self.latest();
+        let follows = latest.record.as_ref().is_none_or(|old| old.applied.last <= checkpoint.applied.last);
         assert!(follows, "checkpoints must not move backwards");
-        *newest = Some(checkpoint);
+        let replaced = std::mem::replace(&mut *latest, Latest { record: Some(checkpoint), runs });
+        // Drop outside the lock, because this may close files.
+        drop(latest);
+        drop(replaced);
     }
 
     pub(super) fn snapshot(&self) -> Option<Snapshot> {
-        let checkpoint = self.get()?;
+        let (checkpoint, runs) = {
+            let latest = self.latest();
+            (latest.record.clone()?, latest.runs.clone())
+        };
         let meta = SnapshotMeta {
             last_log_id: checkpoint.applied.last.map(LogId::from),
             last_membership: stored(checkpoint.applied.membership.as_ref()),
         };
-        Some(Snapshot { meta, snapshot: RunSetSnapshot(checkpoint.to_bytes()) })
+        Some(Snapshot { meta, snapshot: RunSetSnapshot { checkpoint: checkpoint.to_bytes(), runs: Some(runs) } })
     }
 }
 

@@ -1,12 +1,13 @@
 //! Snapshot transfer: fetches the runs that a leader offers, and serves pieces of this node's runs.
 //!
 //! ```text
-//! offer -> find the missing runs -> fetch piece by piece into r copies -> sync, verify -> Raft installs the checkpoint
+//! offer -> fetch the manifest -> fetch the missing runs piece by piece into r copies -> sync, verify -> Raft installs
 //! ```
 //! Transfers are resumable: a failed attempt continues where it stopped, and a completed run is reused by any later
 //! snapshot that includes it. The files are protected from deletion from the first piece until the checkpoint is
 //! installed. Only a restart discards the progress.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -114,7 +115,7 @@ enum Stage {
 struct Download {
     receiving: Arc<RunReceiver>,
     directories: Vec<PathBuf>,
-    complete: Vec<RunId>,
+    complete: BTreeSet<RunId>,
     partial: Option<PartialRun>,
 }
 
@@ -158,7 +159,7 @@ impl SnapshotReceiver {
         directories.truncate(locations.copies);
         let before = state.download.take();
         drop(state);
-        let download = Download::resume(node, set, directories, before);
+        let download = Download::resume(node, directories, before);
         node.tasks.spawn(fetch_until_done(node.clone(), (offer.from, offer.node), set.clone(), download));
         Some(Ok(0))
     }
@@ -188,23 +189,15 @@ impl SnapshotReceiver {
 }
 
 impl Download {
-    /// Reuses whatever an earlier attempt fetched that this snapshot needs.
-    fn resume(node: &Node, set: &RunSet, directories: Vec<PathBuf>, before: Option<Self>) -> Self {
-        let (receiving, mut complete, mut partial) = (None, Vec::new(), None);
-        let receiving = match before {
-            None => receiving,
-            Some(before) => {
-                if before.directories == directories {
-                    complete = before.complete;
-                    partial = before.partial.filter(|partial| set.runs().contains(&partial.name));
-                }
-                complete.retain(|id| set.contains(*id));
-                // This is the only reference, because the earlier attempt has ended.
-                Arc::into_inner(before.receiving)
+    /// Reuses whatever an earlier attempt fetched into the same directories.
+    fn resume(node: &Node, directories: Vec<PathBuf>, before: Option<Self>) -> Self {
+        match before {
+            Some(before) if before.directories == directories => before,
+            before => {
+                let receiving = before.map_or_else(|| Arc::new(node.rows.receiver()), |before| before.receiving);
+                Self { receiving, directories, complete: BTreeSet::new(), partial: None }
             }
-        };
-        let receiving = Arc::new(node.rows.receive(set.runs(), receiving));
-        Self { receiving, directories, complete, partial }
+        }
     }
 }
 
@@ -258,34 +251,43 @@ async fn fetch_until_done(node: Arc<Node>, from: (u64, NodeId), set: RunSet, mut
 }
 
 async fn fetch(node: &Arc<Node>, from: (u64, NodeId), set: &RunSet, download: &mut Download) -> Result<(), FetchError> {
-    for name in set.runs() {
-        if download.complete.contains(&name.id) {
-            continue;
-        }
-        let partial = download.partial.take_if(|partial| partial.name == *name);
-        let (receiving, name, directories) = (download.receiving.clone(), *name, download.directories.clone());
-        let partial = match partial {
-            Some(partial) => partial,
-            None => {
-                let begin = move || {
-                    if receiving.has_run(&name, &directories) {
-                        Ok(None)
-                    } else {
-                        receiving.begin(&name, &directories).map(Some)
-                    }
-                };
-                match node.config.blocking.run(begin).await? {
-                    Some(incoming) => PartialRun { name, incoming, next: 0 },
-                    None => {
-                        download.complete.push(name.id);
-                        continue;
-                    }
-                }
-            }
-        };
-        fetch_run(node, from, partial, download).await?;
+    if let Some(manifest) = set.manifest() {
+        download.receiving.protect(manifest);
+        fetch_if_missing(node, from, *manifest, download).await?;
+    }
+    let (receiving, set, directories) =
+        (download.receiving.clone(), set.clone(), node.run_locations.borrow().directories.clone());
+    let names = node.config.blocking.run(move || receiving.list(&set, &directories)).await?;
+    // The files of other runs are no longer protected.
+    download.complete = names.iter().map(|name| name.id).filter(|id| download.complete.contains(id)).collect();
+    download.partial.take_if(|partial| !names.contains(&partial.name));
+    for name in names {
+        fetch_if_missing(node, from, name, download).await?;
     }
     Ok(())
+}
+
+async fn fetch_if_missing(
+    node: &Arc<Node>,
+    from: (u64, NodeId),
+    name: RunRef,
+    download: &mut Download,
+) -> Result<(), FetchError> {
+    if download.complete.contains(&name.id) {
+        return Ok(());
+    }
+    if let Some(partial) = download.partial.take_if(|partial| partial.name == name) {
+        return fetch_run(node, from, partial, download).await;
+    }
+    let (receiving, directories) = (download.receiving.clone(), download.directories.clone());
+    let begin = move || (!receiving.has_run(&name, &directories)).then(|| receiving.begin(&name, &directories));
+    match node.config.blocking.run(begin).await.transpose()? {
+        Some(incoming) => fetch_run(node, from, PartialRun { name, incoming, next: 0 }, download).await,
+        None => {
+            download.complete.insert(name.id);
+            Ok(())
+        }
+    }
 }
 
 /// Fetches the rest of a run. If a piece cannot be fetched, the progress is saved.
@@ -324,7 +326,7 @@ async fn fetch_run(
         }
     }
     node.config.blocking.run(move || incoming.finish()).await?;
-    download.complete.push(name.id);
+    download.complete.insert(name.id);
     tracing::debug!(run = %name.id, bytes = name.file_bytes, "fetched a run");
     Ok(())
 }

@@ -76,7 +76,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: RunSetSnapshot) -> Result<(), io::Error> {
         // At startup the rows are already at the local checkpoint, so this snapshot is from a leader and its runs have
         // been fetched.
-        let checkpoint = CheckpointRecord::from_bytes(&snapshot.0).map_err(io::Error::other)?;
+        let checkpoint = CheckpointRecord::from_bytes(&snapshot.checkpoint).map_err(io::Error::other)?;
         assert_eq!(
             checkpoint.applied.last.map(LogId::from),
             meta.last_log_id,

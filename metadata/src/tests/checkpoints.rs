@@ -10,7 +10,7 @@ use cairn_state_machine::rows::stripe::PlacedChunk;
 use cairn_state_machine::{Operation, Outcome, due_until};
 
 use super::cluster::Cluster;
-use super::world::{DRIVES, World, at, dir, gateway, until, value_of, within, write};
+use super::world::{DRIVES, World, at, dir, gateway, small_runs, until, value_of, within, write};
 use crate::{Client, FlushPolicy, NodeFailure, ProposeError, RetentionPolicy, RunLocations, StartError};
 
 async fn fill(client: &Client, from: u64, to: u64) {
@@ -254,6 +254,28 @@ fn scrub_repairs_run_copy_on_added_drive() {
         assert_eq!(bytes(), before);
         assert_eq!((names(0), names(1)), (vec![], vec![]), "nothing is written to removed drives");
         assert!(node.status().failure.is_none() && node.status().run_error.is_none());
+    });
+}
+
+#[test]
+fn former_drives_are_needed_until_every_run_is_moved() {
+    let mut world = World::new(52);
+    world.sizes = small_runs();
+    world.run(async |world| {
+        let node = world.start().await.unwrap();
+        let client = gateway(&node).await;
+        client.propose((0..500).map(|n| write(&format!("k{n}"), n)).collect()).await.unwrap();
+        until(52, &node, "runs", |status| status.rows.runs > 10).await;
+        let (files, runs) = (world.files.shared(), |drive: u64| dir(drive).join("runs"));
+        files.create_dir_all(&runs(4)).unwrap();
+        node.set_run_locations(RunLocations { directories: vec![runs(4)], copies: 1 });
+        assert!(node.needs_former_run_locations());
+        until(52, &node, "the move", |_| !node.needs_former_run_locations()).await;
+        for former in (0..DRIVES).map(runs) {
+            files.list(&former).unwrap().iter().for_each(|run| files.remove(&former.join(&run.name)).unwrap());
+        }
+        let view = client.read().await.unwrap();
+        assert!((0..500).all(|n| value_of(&view, &format!("k{n}")) == Some(n)));
     });
 }
 

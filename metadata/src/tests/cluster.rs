@@ -10,7 +10,7 @@ use bytes::Bytes;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{ClusterId, DriveId, Entropy, NodeId};
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
-use cairn_lsm::{BTreeMemtableFactory, LsmOptions};
+use cairn_lsm::{BTreeMemtableFactory, LsmOptions, LsmSizes};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, WriterMode};
 use cairn_state_machine::operation::NewDrive;
 use cairn_state_machine::rows::session::SessionKind;
@@ -162,6 +162,7 @@ pub(super) struct Cluster {
     /// The state machine version of machines that are added later.
     pub(super) machine_version: u8,
     pub(super) scrub_interval: Duration,
+    pub(super) sizes: LsmSizes,
     expect_empty_log: bool,
     entropy: Arc<SeededEntropy>,
 }
@@ -187,6 +188,7 @@ impl Cluster {
             history_bytes: 1 << 30,
             machine_version: STATE_MACHINE_VERSION,
             scrub_interval: Duration::from_secs(24 * 3600),
+            sizes: LsmSizes::default(),
             expect_empty_log: false,
             entropy: SeededEntropy::new(seed),
         };
@@ -233,7 +235,7 @@ impl Cluster {
             files,
             memtable_factory: Arc::new(BTreeMemtableFactory),
             entropy: entropy.clone(),
-            cache_bytes: 1 << 20,
+            sizes: self.sizes,
         };
         let directories = (0..DRIVES).map(|drive| dir(drive).join("runs")).collect();
         let mut config = MetadataConfig::new(node, machine.member, directories, COPIES);

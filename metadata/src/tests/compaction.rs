@@ -8,11 +8,11 @@ use cairn_core::LogIndex;
 use cairn_journal::files::faulty::FileOperation as Disk;
 use cairn_lsm::RunId;
 use cairn_lsm::run::format::{HEADER_BYTES, Header};
-use cairn_lsm::run_set::RUNS_MAX;
+use cairn_lsm::run_set::LEVELS_MAX;
 use cairn_state_machine::due_until;
 
 use super::world::{DRIVES, World, dir, gateway, until, value_of, write};
-use crate::{Client, MetadataNode, RetentionPolicy};
+use crate::{Client, MetadataNode, ProposeError, RetentionPolicy};
 
 /// Fails the sync of every compaction output that `fails` selects, until `stop_faults` is called.
 fn fail_compactions(world: &World, fails: fn(&Header) -> bool) {
@@ -66,13 +66,13 @@ fn failing_full_compactions_do_not_stop_flushes_collection_or_purging() {
         let status = node.status();
         assert!(status.purged_index > before, "the log is purged");
         assert!(due_until(&client.read().await.unwrap()).unwrap() > before, "garbage becomes due");
-        assert!(status.rows.runs < RUNS_MAX / 2, "smaller compactions keep the runs few: {}", status.rows.runs);
+        assert!(status.rows.levels < LEVELS_MAX / 2, "smaller compactions keep the levels few: {}", status.rows.levels);
         assert_eq!(run_files(world), 3 * status.rows.runs, "failed attempts leave no files");
         assert!(status.maintenance.compaction_error.is_some() && status.maintenance.compactions > 1);
         assert_eq!(status.maintenance.flushes, 0);
 
         world.files.stop_faults();
-        until(60, &node, "a full compaction", |status| status.rows.runs == 1).await;
+        until(60, &node, "a full compaction", |status| status.rows.levels == 1).await;
         assert_eq!(node.status().maintenance.compaction_error, None);
         assert_eq!(value_of(&client.read().await.unwrap(), "last"), Some(99));
     });
@@ -83,21 +83,21 @@ async fn start_with_full_run_set(world: &mut World) -> (MetadataNode, Client) {
     fail_compactions(world, |_| true);
     let node = world.start().await.unwrap();
     let client = gateway(&node).await;
-    for round in 0..RUNS_MAX as u64 + 2 {
+    for round in 0..LEVELS_MAX as u64 + 2 {
         fill_memtable(&client, round).await;
         tokio::time::sleep(Duration::from_secs(15)).await;
     }
     let status = node.status();
-    assert_eq!(status.rows.runs, RUNS_MAX);
+    assert_eq!(status.rows.levels, LEVELS_MAX);
     assert!(status.run_error.is_some());
     (node, client)
 }
 
 async fn assert_recovers(node: &MetadataNode, client: &Client) {
     let written = node.status().run_index;
-    until(61, node, "a flush", |status| status.run_index > written && status.rows.runs < 12).await;
+    until(61, node, "a flush", |status| status.run_index > written && status.rows.levels < 12).await;
     assert_eq!(node.status().run_error, None);
-    assert_eq!(value_of(&client.read().await.unwrap(), "last"), Some(RUNS_MAX as u64 + 1));
+    assert_eq!(value_of(&client.read().await.unwrap(), "last"), Some(LEVELS_MAX as u64 + 1));
 }
 
 #[test]
@@ -120,6 +120,44 @@ fn full_run_set_recovers_after_restart() {
     });
     world.run(async |world| {
         let node = world.start().await.unwrap();
-        assert!(node.status().rows.runs < 12, "the compacted run set was checkpointed");
+        assert!(node.status().rows.levels < 12, "the compacted run set was checkpointed");
+    });
+}
+
+#[test]
+fn writes_are_delayed_and_then_refused_while_flushes_fail() {
+    let mut world = World::new(63);
+    world.sizes.memtable_bytes = world.config.flush.memtable_bytes;
+    world.run(async |world| {
+        let node = world.start().await.unwrap();
+        let client = gateway(&node).await;
+        let files = world.files.clone();
+        world.files.before_each(move |operation, path| {
+            let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+            if operation == Disk::Sync && RunId::from_file_name(name).is_some() {
+                files.fail_next(Disk::Sync, name);
+            }
+        });
+        let mut times = Vec::new();
+        for round in 0.. {
+            let started = tokio::time::Instant::now();
+            match client.propose((0..16).map(|n| write(&format!("{round:04}-{n:0120}"), round)).collect()).await {
+                Ok(_) => times.push(started.elapsed()),
+                Err(ProposeError::Overloaded) => break,
+                Err(error) => panic!("{error}"),
+            }
+            let rows = node.status().rows;
+            assert!(rows.memtable_bytes + rows.frozen_bytes < 17 * world.sizes.memtable_bytes, "{rows:?}");
+        }
+        assert!(
+            times[0] < Duration::from_millis(10) && times[times.len() - 1] >= Duration::from_millis(500),
+            "{times:?}"
+        );
+
+        // The session survives, because its renewals are not refused.
+        tokio::time::sleep(Duration::from_secs(120)).await;
+        world.files.stop_faults();
+        until(63, &node, "flushes", |status| status.rows.memtable_bytes + status.rows.frozen_bytes < 8 << 10).await;
+        client.propose(vec![write("last", 1)]).await.unwrap();
     });
 }

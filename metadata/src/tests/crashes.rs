@@ -7,7 +7,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::world::{World, gateway, value_of, write};
+use super::world::{World, gateway, small_runs, value_of, write};
 use crate::{Client, MetadataNode};
 
 const WRITERS: u64 = 5;
@@ -62,6 +62,9 @@ async fn check(node: &MetadataNode, ledger: &Ledger, seed: u64) {
 /// Restarts and crashes a node repeatedly, sometimes during startup.
 fn run_crashes(seed: u64) -> Vec<(u64, u64)> {
     let mut world = World::new(seed);
+    if seed % 2 == 1 {
+        world.sizes = small_runs();
+    }
     let mut random = StdRng::seed_from_u64(seed);
     let ledger = Ledger::default();
     let mut trace = Vec::new();
@@ -112,23 +115,24 @@ fn crash_run_is_deterministic() {
 /// Writes until a compaction finishes or the power fails. Returns the number of disk changes until the compaction, if
 /// any, and the last acknowledged value.
 async fn write_until_compacted(world: &mut World, power_off_after: Option<u64>) -> (Option<u64>, u64) {
+    world.sizes = small_runs();
     let node = world.start().await.unwrap();
     let client = gateway(&node).await;
     if let Some(operations) = power_off_after {
         world.files.power_off_after(operations);
     }
     let before = world.files.changes();
-    let (mut acknowledged, mut runs) = (0, 0);
+    let (mut acknowledged, mut levels) = (0, 0);
     for value in 1..2000 {
         let Ok(_) = client.propose(vec![write(&format!("k{}", value % 90), value), write("last", value)]).await else {
             return (None, acknowledged);
         };
         acknowledged = value;
-        let now = node.status().rows.runs;
-        if now < runs {
+        let now = node.status().rows.levels;
+        if now < levels {
             return (Some(world.files.changes() - before), acknowledged);
         }
-        runs = now;
+        levels = now;
     }
     panic!("no compaction after 2,000 proposals");
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use cairn_state_machine::rows::session::SessionKind;
 
 use super::cluster::{Cluster, LOSSY};
-use super::world::{until, value_of, within, write};
+use super::world::{small_runs, until, value_of, within, write};
 use crate::{Client, PeerCall};
 
 /// Writes until the leader purges more of its log.
@@ -46,7 +46,7 @@ async fn wait_for_convergence(cluster: &Cluster, machines: &[usize]) {
 fn new_member_receives_snapshot_after_log_purge() {
     for (seed, lossy) in [(40, false), (41, true)] {
         Cluster::run(seed, async |cluster| {
-            cluster.history_bytes = 0;
+            (cluster.history_bytes, cluster.sizes) = (0, small_runs());
             let client = cluster.bootstrap(3).await;
             let value = fill(cluster, &client, 0).await;
             if lossy {
@@ -77,7 +77,7 @@ fn new_member_receives_snapshot_after_log_purge() {
 fn lagging_voter_replaces_its_runs_with_snapshot() {
     for seed in 42..46 {
         Cluster::run(seed, async |cluster| {
-            cluster.history_bytes = 0;
+            (cluster.history_bytes, cluster.sizes) = (0, small_runs());
             let client = cluster.bootstrap(3).await;
             let value = fill(cluster, &client, 0).await;
             let lagging = (1 + cluster.leader().await) % 3;
@@ -112,7 +112,7 @@ fn snapshot_transfer_survives_power_failure() {
     for operations in (0..60).step_by(3) {
         let seed = 50;
         Cluster::run(seed, async |cluster| {
-            cluster.history_bytes = 0;
+            (cluster.history_bytes, cluster.sizes) = (0, small_runs());
             let client = cluster.bootstrap(3).await;
             let value = fill(cluster, &client, 0).await;
             let lagging = (1 + cluster.leader().await) % 3;
@@ -175,4 +175,33 @@ fn interrupted_snapshot_transfer_resumes() {
     assert!(whole > 8, "{whole} pieces are too few for this test");
     // Only the piece that was in flight is requested again.
     assert!(interrupted <= whole + 5, "{interrupted} pieces instead of {whole}");
+}
+
+#[test]
+fn snapshot_transfer_completes_while_the_leader_compacts_its_runs() {
+    Cluster::run(51, async |cluster| {
+        (cluster.history_bytes, cluster.sizes) = (0, small_runs());
+        let client = cluster.bootstrap(3).await;
+        let leader = cluster.leader().await;
+        let lagging = (leader + 1) % 3;
+        drop(client);
+        let client = cluster.node(leader).client(SessionKind::Gateway).await.unwrap();
+        cluster.kill(lagging).await;
+        let overwrite = async |value| {
+            client.propose((0..600).map(|n| write(&format!("wide{n}"), value)).collect()).await.unwrap();
+        };
+        overwrite(0).await;
+        fill(cluster, &client, 0).await;
+        let offered = cluster.node(leader).status().run_index;
+        let node = cluster.start(lagging).await.unwrap();
+        // A few of these replace every run, in less time than a transfer takes.
+        for value in 1.. {
+            overwrite(value).await;
+            tokio::time::sleep(Duration::from_millis(15)).await;
+            if node.status().run_index >= offered {
+                return assert!(value > 8, "the transfer took only {value} rounds, which is too few for this test");
+            }
+            assert!(value < 60, "the transfer does not complete");
+        }
+    });
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{NodeId, WallTime};
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
-use cairn_lsm::{BTreeMemtableFactory, LsmOptions, LsmStore, RunSet};
+use cairn_lsm::{BTreeMemtableFactory, LsmOptions, LsmSizes, LsmStore, RunSet};
 use cairn_state_machine::{Batch, Operation, Outcome, Proposal, Rejection, STATE_MACHINE_VERSION};
 use tokio_util::sync::CancellationToken;
 
@@ -40,7 +40,7 @@ fn entry(position: Position, operation: Operation) -> Bytes {
 fn applier() -> Applier {
     let files = FaultyFs::new(1, FaultPlan::default()).shared();
     let (memtables, entropy) = (Arc::new(BTreeMemtableFactory), SeededEntropy::new(1));
-    let options = LsmOptions { files, memtable_factory: memtables, entropy, cache_bytes: 1 << 20 };
+    let options = LsmOptions { files, memtable_factory: memtables, entropy, sizes: LsmSizes::default() };
     let rows = LsmStore::open(options, &RunSet::empty(), &[]).unwrap();
     let applied = Applied::new(AppliedState::default(), FlushPolicy::default(), STATE_MACHINE_VERSION);
     let config = MetadataConfig::new(NodeId(1), 1, Vec::new(), 1);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::{Clock, ClusterId, DriveId, Entropy, Geometry, LogIndex, MonotonicTime, NodeId, WallTime};
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
-use cairn_lsm::{BTreeMemtableFactory, LsmOptions};
+use cairn_lsm::{BTreeMemtableFactory, LsmOptions, LsmSizes};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, WriterMode};
 use cairn_state_machine::operation::NewDrive;
 use cairn_state_machine::rows::access_key::AccessKeyRow;
@@ -47,6 +47,7 @@ impl Clock for PausedClock {
 pub(super) struct World {
     pub(super) files: FaultyFs,
     pub(super) config: MetadataConfig,
+    pub(super) sizes: LsmSizes,
     pub(super) clock_ahead: Arc<AtomicU64>,
     pub(super) drives: u64,
     entropy: Arc<SeededEntropy>,
@@ -73,6 +74,7 @@ impl World {
         Self {
             files,
             config,
+            sizes: LsmSizes::default(),
             clock_ahead,
             drives: DRIVES,
             entropy: SeededEntropy::new(seed),
@@ -99,7 +101,7 @@ impl World {
             files,
             memtable_factory: Arc::new(BTreeMemtableFactory),
             entropy: entropy.clone(),
-            cache_bytes: 1 << 20,
+            sizes: self.sizes,
         };
         let node = MetadataNode::start(self.config.clone(), log, recovered, rows, clock, entropy).await?;
         if let Err(StartError::NotBootstrapped) = node.ready().await {
@@ -124,6 +126,11 @@ impl World {
         self.files.crash();
         result
     }
+}
+
+/// Runs so small that merges take several steps, checkpoints need manifests and files are reopened.
+pub(super) fn small_runs() -> LsmSizes {
+    LsmSizes { run_bytes: 2048, open_files: 4, run_set_bytes: 600, ..LsmSizes::default() }
 }
 
 pub(super) fn dir(drive: u64) -> PathBuf {

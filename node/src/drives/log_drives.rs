@@ -190,6 +190,10 @@ impl LogDrives {
                 }
             }
         }
+        // Runs are opened on demand, so those that are still being moved could not be read from a closed drive.
+        if !unused.is_empty() && self.metadata.needs_former_run_locations() {
+            return Ok(());
+        }
         self.log.release_drives(&unused).await;
         for drive in unused {
             if let Some(local) = self.local().remove(&drive) {

@@ -9,7 +9,7 @@ use cairn_core::{DriveId, Geometry};
 use cairn_journal::WriterMode;
 use cairn_journal::files::reserve::Reserves;
 use cairn_journal::files::timeout::TimeoutFs;
-use cairn_lsm::LsmOptions;
+use cairn_lsm::{LsmOptions, LsmSizes};
 use cairn_metadata::{BlockingMode, MetadataConfig, MetadataNode, NoPeers, Peers, SessionPolicy, StartMode};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, RecoveryDirectives, VoterId, copies_wanted};
 use cairn_state_machine::STATE_MACHINE_VERSION;
@@ -19,16 +19,9 @@ use crate::drives::locked::LockedDrives;
 use crate::drives::raft_identity::FIRST_VOTER;
 use crate::environment::Environment;
 
-/// Size of the block cache for runs. It is small because the page cache also holds them.
-const RUN_CACHE_BYTES: usize = 16 << 20;
-
 /// Timeout for one I/O step of a run, which is at most 8 MiB. After it the run goes to another drive: until the run is
 /// written, the memtable grows and no garbage is collected.
 const RUN_IO_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The memtable size that triggers a flush. Startup replays this much of the log at about 50 ms per MiB, and should
-/// take less than a second.
-const MEMTABLE_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Debug)]
 pub struct RaftMemberConfig {
@@ -111,7 +104,8 @@ impl MetadataStore {
         config.reserves = Some(reserves.clone());
         config.allow_read_only = member.standalone;
         config.version_max = member.state_machine_version;
-        config.flush.memtable_bytes = MEMTABLE_BYTES_MAX;
+        let sizes = LsmSizes::default();
+        config.flush.memtable_bytes = sizes.memtable_bytes;
         config.retention = env.log_retention.policy(smallest_drive_bytes(locked));
         if env.writer_mode == WriterMode::Task {
             config.blocking = BlockingMode::Inline;
@@ -123,7 +117,7 @@ impl MetadataStore {
             },
             memtable_factory: env.memtables.clone(),
             entropy: env.entropy.clone(),
-            cache_bytes: RUN_CACHE_BYTES,
+            sizes,
         };
         let clock = env.clock.clone();
         let node = MetadataNode::start(config, log.clone(), recovered, rows, clock, env.entropy.clone()).await?;

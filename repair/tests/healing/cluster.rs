@@ -28,7 +28,7 @@ use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::DriveState;
 use cairn_state_machine::{Conditions, Operation, Outcome, Row, RowSource, Table};
 
-use cairn_lsm::{BTreeMemtableFactory, LsmOptions};
+use cairn_lsm::{BTreeMemtableFactory, LsmOptions, LsmSizes};
 use cairn_repair::{
     FaultQueue, LivenessMap, NodeLiveness, RateLimiter, Redundancy, RepairConfig, RepairDaemon, StatusTracker,
 };
@@ -320,7 +320,7 @@ async fn voter(clock: Arc<dyn Clock>) -> (MetadataNode, FaultyFs) {
         files,
         memtable_factory: Arc::new(BTreeMemtableFactory),
         entropy: entropy.clone(),
-        cache_bytes: 1 << 20,
+        sizes: LsmSizes::default(),
     };
     let runs = (0..LOG_DRIVES).map(|drive| dir(drive).join("runs")).collect();
     let mut config = MetadataConfig::new(NODE, 1, runs, 3);

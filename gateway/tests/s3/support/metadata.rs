@@ -9,7 +9,7 @@ use cairn_core::units::MIB;
 use cairn_core::{ClusterId, DriveId, Entropy, NodeId};
 use cairn_journal::FileSystem as _;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
-use cairn_lsm::{BTreeMemtableFactory, LsmOptions};
+use cairn_lsm::{BTreeMemtableFactory, LsmOptions, LsmSizes};
 use cairn_metadata::{BlockingMode, Client, MetadataConfig, MetadataNode, StartError};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, WriterMode};
 use cairn_state_machine::Operation;
@@ -74,7 +74,7 @@ pub async fn start(node: NodeId, form: Operation) -> (Client, TestVoter) {
         files,
         memtable_factory: Arc::new(BTreeMemtableFactory),
         entropy: entropy.clone(),
-        cache_bytes: 1 << 20,
+        sizes: LsmSizes::default(),
     };
     let runs = (0..LOG_DRIVES).map(|drive| dir(drive).join("runs")).collect();
     let mut config = MetadataConfig::new(node, 1, runs, 3);

@@ -10,7 +10,7 @@ use bytes::{BufMut, Bytes};
 use crate::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::memtable::Row;
 
-/// A block is closed at this size. Larger blocks slow down lookups, and smaller ones enlarge the footer; see ADR 0004.
+/// A block is closed at this size. Larger blocks slow down lookups, and smaller ones enlarge the index; see ADR 0004.
 pub const BLOCK_BYTES_TARGET: usize = 4 * 1024;
 
 /// A nearly full block followed by a row of the maximum size.

@@ -1,7 +1,7 @@
 //! Writes and verifies runs.
 //!
 //! ```text
-//! create in r directories -> blocks -> footer, trailer -> sync each file -> sync each directory
+//! create in r directories -> blocks, footer, trailer -> sync each file -> sync each directory
 //!    -> read back and verify every copy -> publish to readers -> write a checkpoint
 //!    -> the checkpoint is durable -> remove the replaced runs
 //! ```
@@ -19,11 +19,11 @@ use cairn_journal::files::{File, FileSystem};
 use super::block::{BLOCK_BYTES_TARGET, Block, BlockBuilder};
 use super::copies::RunCopy;
 use super::format::{
-    FOOTER_BYTES_MAX, Footer, FooterBuilder, HEADER_BYTES, Header, RunFileError, TRAILER_BYTES, Trailer,
+    BlockHandle, HEADER_BYTES, Header, INDEX_BLOCK_ENTRIES, IndexBuilder, RunFileError, TRAILER_BYTES, Trailer,
     block_checksum, block_hash, run_hash, separator,
 };
-use super::reader::{Run, check_copy};
-use crate::bloom::{BloomFilterBuilder, KeyHash};
+use super::reader::{BlockReader, CacheMode, Run, decode_index, read_footer};
+use crate::bloom::{FILTER_BLOCK_BYTES, KeyHash, build_filter};
 use crate::bounds::assert_row;
 use crate::error::{BadCopy, LsmError};
 use crate::run_set::RunRef;
@@ -49,10 +49,11 @@ pub struct RunBuilder {
     outputs: Vec<Output>,
     block: BlockBuilder,
     separator: Vec<u8>,
-    footer: FooterBuilder,
-    filter: BloomFilterBuilder,
-    /// The footer size limit, minus the Bloom filter.
-    index_bytes_max: u64,
+    /// The index blocks, each with the separator of its first data block.
+    indexes: Vec<(IndexBuilder, Vec<u8>)>,
+    data_blocks: u32,
+    /// The filter is built at the end, when its size is known.
+    key_hashes: Vec<KeyHash>,
     pending: Vec<Bytes>,
     pending_bytes: usize,
     written_bytes: u64,
@@ -65,13 +66,8 @@ pub struct RunBuilder {
 cairn_core::opaque_debug!(RunBuilder, header, entries);
 
 impl RunBuilder {
-    /// Creates the run's files. The directories exist; `keys_max` is at least the number of rows that will be added.
-    pub fn create(
-        files: Arc<dyn FileSystem>,
-        directories: &[PathBuf],
-        header: Header,
-        keys_max: u64,
-    ) -> Result<Self, LsmError> {
+    /// Creates the run's files. The directories exist.
+    pub fn create(files: Arc<dyn FileSystem>, directories: &[PathBuf], header: Header) -> Result<Self, LsmError> {
         assert!(!directories.is_empty(), "a run needs at least one directory");
         let mut outputs = Vec::with_capacity(directories.len());
         for directory in directories {
@@ -86,9 +82,9 @@ impl RunBuilder {
             outputs,
             block: BlockBuilder::default(),
             separator: Vec::new(),
-            footer: FooterBuilder::default(),
-            filter: BloomFilterBuilder::for_keys(keys_max),
-            index_bytes_max: FOOTER_BYTES_MAX - BloomFilterBuilder::bytes_for(keys_max) as u64,
+            indexes: Vec::new(),
+            data_blocks: 0,
+            key_hashes: Vec::new(),
             pending_bytes: head.len(),
             pending: vec![head],
             written_bytes: 0,
@@ -108,7 +104,7 @@ impl RunBuilder {
             self.separator.extend_from_slice(separator(&self.last_key, key));
         }
         self.block.add(key, value.map(AsRef::as_ref));
-        self.filter.add(KeyHash::of(key));
+        self.key_hashes.push(KeyHash::of(key));
         self.last_key.clear();
         self.last_key.extend_from_slice(key);
         self.entries += 1;
@@ -119,12 +115,31 @@ impl RunBuilder {
         Ok(())
     }
 
+    pub fn entries(&self) -> u64 {
+        self.entries
+    }
+
+    pub fn last_key(&self) -> &[u8] {
+        &self.last_key
+    }
+
+    /// The size of the file so far, without its index and filter.
+    pub fn data_bytes(&self) -> u64 {
+        self.offset() + self.block.block_bytes() as u64
+    }
+
+    fn offset(&self) -> u64 {
+        self.written_bytes + self.pending_bytes as u64
+    }
+
     fn close_block(&mut self) -> Result<(), LsmError> {
         let block = self.block.finish();
-        self.footer.add_block(&block, &self.separator);
-        if self.footer.index_bytes() as u64 > self.index_bytes_max {
-            return Err(LsmError::FooterTooLarge { limit: FOOTER_BYTES_MAX });
+        let position = self.data_blocks as usize / INDEX_BLOCK_ENTRIES;
+        if position == self.indexes.len() {
+            self.indexes.push((IndexBuilder::new(self.offset()), self.separator.clone()));
         }
+        self.indexes[position].0.add_block(&block, &self.separator);
+        self.data_blocks += 1;
         self.push(block);
         if self.pending_bytes >= WRITE_BYTES {
             self.write()?;
@@ -156,17 +171,25 @@ impl RunBuilder {
         Ok(())
     }
 
-    /// Writes the footer and syncs all copies. The result must still be read back.
+    /// Writes the index, the filter and the footer, and syncs all copies. The result must still be read back.
     pub fn finish(mut self) -> Result<ReadBack, LsmError> {
         if !self.block.is_empty() {
             self.close_block()?;
         }
-        let footer_at = self.written_bytes + self.pending_bytes as u64;
-        let filter = std::mem::replace(&mut self.filter, BloomFilterBuilder::for_keys(0)).finish();
-        let footer = std::mem::take(&mut self.footer).finish(self.entries, self.tombstones, &filter);
+        assert!(self.entries > 0, "a run has at least one row");
+        let mut footer = IndexBuilder::new(self.offset());
+        for (index, separator) in std::mem::take(&mut self.indexes) {
+            let block = index.finish();
+            footer.add_block(&block, &separator);
+            self.push(block);
+        }
+        let filter = Bytes::from(build_filter(&self.key_hashes));
+        filter.chunks(FILTER_BLOCK_BYTES).for_each(|block| footer.add_block(block, &[]));
+        self.push(filter);
+        let (footer_at, footer) = (self.offset(), footer.finish());
         let hash = run_hash(&self.header.encode(), &footer);
         let trailer = Trailer { footer_at, footer_bytes: footer.len() as u64, hash };
-        self.push(Bytes::from(footer));
+        self.push(footer);
         self.push(Bytes::copy_from_slice(&trailer.encode()));
         self.write()?;
         self.sync()?;
@@ -182,6 +205,7 @@ impl RunBuilder {
             entries: self.entries,
             tombstones: self.tombstones,
             hash,
+            data_blocks: self.data_blocks,
         };
         assert_eq!(name.file_bytes, trailer.footer_at + trailer.footer_bytes + TRAILER_BYTES as u64);
         Ok(ReadBack::new(name, self.outputs.into_iter().map(|output| output.copy).collect()))
@@ -201,96 +225,96 @@ fn read_direct(file: &dyn File, buffer: &mut [u8], offset: u64) -> std::io::Resu
 pub struct ReadBack {
     name: RunRef,
     copies: Vec<RunCopy>,
-    /// The current copy, its footer once read, and the next block.
+    /// The current copy, the handles of its data blocks once they are read, and the next block.
     copy: usize,
-    footer: Option<Footer>,
+    handles: Vec<BlockHandle>,
     block: usize,
 }
 
 impl ReadBack {
     pub fn new(name: RunRef, copies: Vec<RunCopy>) -> Self {
         assert!(!copies.is_empty(), "a run has a copy");
-        Self { name, copies, copy: 0, footer: None, block: 0 }
+        Self { name, copies, copy: 0, handles: Vec::new(), block: 0 }
     }
 
-    /// Verifies about `budget_bytes` more. Returns the footer when all copies are verified.
-    pub fn step(&mut self, budget_bytes: u64) -> Result<Option<Footer>, LsmError> {
-        let failed = |copy: &RunCopy, reason| LsmError::ReadBack(BadCopy { path: copy.path.clone(), reason });
+    /// Verifies about `budget_bytes` more. Returns whether all copies are verified.
+    pub fn step(&mut self, budget_bytes: u64) -> Result<bool, LsmError> {
         let mut left = budget_bytes;
-        loop {
-            let copy = &self.copies[self.copy];
-            let footer = match self.footer.take() {
-                Some(footer) => footer,
-                None => {
-                    check_copy(copy.file.as_ref(), &self.name, read_direct).map_err(|reason| failed(copy, reason))?
-                }
-            };
-            while self.block < footer.blocks() {
+        while let Some(copy) = self.copies.get(self.copy) {
+            let failed = |reason| LsmError::ReadBack(BadCopy { path: copy.path.clone(), reason });
+            if self.handles.is_empty() {
+                self.handles = read_back_indexes(copy.file.as_ref(), &self.name).map_err(failed)?;
+            }
+            while self.block < self.handles.len() {
                 if left == 0 {
-                    self.footer = Some(footer);
-                    return Ok(None);
+                    return Ok(false);
                 }
-                let (next, bytes) =
-                    read_back_blocks(copy.file.as_ref(), &footer, self.block).map_err(|reason| failed(copy, reason))?;
-                self.block = next;
-                left = left.saturating_sub(bytes);
+                for block in read_back_blocks(copy.file.as_ref(), &self.handles[self.block..]).map_err(failed)? {
+                    left = left.saturating_sub(block.len() as u64);
+                    Block::parse(block).map_err(RunFileError::Damaged).map_err(failed)?;
+                    self.block += 1;
+                }
             }
-            self.copy += 1;
-            self.block = 0;
-            if self.copy == self.copies.len() {
-                return Ok(Some(footer));
-            }
+            self.handles.clear();
+            (self.copy, self.block) = (self.copy + 1, 0);
         }
+        Ok(true)
     }
 
     pub fn into_parts(self) -> (RunRef, Vec<RunCopy>) {
         (self.name, self.copies)
     }
-
-    pub fn total_bytes(&self) -> u64 {
-        self.name.file_bytes * self.copies.len() as u64
-    }
 }
 
-/// Verifies as many blocks from `first` as fit in one read. Returns the next block and the number of bytes read.
-fn read_back_blocks(file: &dyn File, footer: &Footer, first: usize) -> Result<(usize, u64), RunFileError> {
-    let start = footer.block_range(first).start;
-    let mut next = first;
-    let mut end = start;
-    while next < footer.blocks() && (next == first || footer.block_range(next).end - start <= READ_BACK_BYTES) {
-        end = footer.block_range(next).end;
-        next += 1;
-    }
-    let mut bytes = vec![0; (end - start) as usize];
-    read_direct(file, &mut bytes, start).map_err(RunFileError::Io)?;
-    let bytes = Bytes::from(bytes);
-    for number in first..next {
-        let range = footer.block_range(number);
-        let block = bytes.slice((range.start - start) as usize..(range.end - start) as usize);
-        if block_hash(&block) != *footer.hash(number) || block_checksum(&block) != footer.checksum(number) {
-            return Err(RunFileError::Damaged("a block does not match its hash"));
+/// Verifies everything but the data blocks, and returns their handles.
+fn read_back_indexes(file: &dyn File, name: &RunRef) -> Result<Vec<BlockHandle>, RunFileError> {
+    let listed: Vec<_> = read_footer(file, name, read_direct)?.handles().collect();
+    let (mut handles, mut position) = (Vec::new(), 0);
+    while position < listed.len() {
+        for block in read_back_blocks(file, &listed[position..])? {
+            if position < name.index_blocks() {
+                handles.extend(decode_index(name, position, block)?.handles());
+            }
+            position += 1;
         }
-        Block::parse(block).map_err(RunFileError::Damaged)?;
     }
-    assert!(next > first, "each read brings at least one block");
-    Ok((next, end - start))
+    let mut end = HEADER_BYTES as u64;
+    if !handles.iter().chain(&listed).all(|handle| std::mem::replace(&mut end, handle.end()) == handle.offset) {
+        return Err(RunFileError::Damaged("the blocks are not contiguous"));
+    }
+    Ok(handles)
+}
+
+/// Verifies and returns as many of these contiguous blocks as fit in one read, and at least one.
+fn read_back_blocks(file: &dyn File, handles: &[BlockHandle]) -> Result<Vec<Bytes>, RunFileError> {
+    let start = handles[0].offset;
+    let handles = &handles[..handles.partition_point(|handle| handle.end() - start <= READ_BACK_BYTES).max(1)];
+    let mut bytes = vec![0; handles.iter().map(|handle| handle.bytes as usize).sum()];
+    read_direct(file, &mut bytes, start).map_err(RunFileError::Io)?;
+    let mut bytes = Bytes::from(bytes);
+    let verify = |handle: &BlockHandle| {
+        let block = bytes.split_to(handle.bytes as usize);
+        let intact = block_hash(&block) == handle.hash && block_checksum(&block) == handle.checksum;
+        if intact { Ok(block) } else { Err(RunFileError::Damaged("a block does not match its hash")) }
+    };
+    handles.iter().map(verify).collect()
 }
 
 /// Writes, syncs and verifies an identical copy of an open run.
 pub fn copy_run(files: &dyn FileSystem, directory: &Path, path: &Path, run: &Run) -> Result<RunCopy, LsmError> {
     let failed = |source| LsmError::Write { path: path.to_owned(), source };
     let copy = RunCopy { path: path.to_owned(), file: files.create(path).map_err(failed)? };
-    let mut at = 0;
+    let (mut reader, mut at) = (BlockReader::new(CacheMode::Uncached), 0);
     let mut pending = vec![run.header_bytes()];
     let (mut pending_bytes, mut next) = (HEADER_BYTES, 0);
     loop {
-        while next < run.footer().blocks() && pending_bytes < WRITE_BYTES {
-            let block = run.block_uncached(next)?.into_bytes();
+        while next < run.name().blocks() && pending_bytes < WRITE_BYTES {
+            let block = reader.raw_block(run, next)?;
             pending_bytes += block.len();
             pending.push(block);
             next += 1;
         }
-        if next == run.footer().blocks() {
+        if next == run.name().blocks() {
             break;
         }
         copy.file.write_all_vectored_at(&pending, at).map_err(failed)?;
@@ -301,34 +325,10 @@ pub fn copy_run(files: &dyn FileSystem, directory: &Path, path: &Path, run: &Run
         pending.clear();
         pending_bytes = 0;
     }
-    pending.extend(run.end_bytes());
+    pending.extend(run.end_bytes()?);
     copy.file.write_all_vectored_at(&pending, at).map_err(failed)?;
     copy.file.sync_data().map_err(failed)?;
     files.sync_dir(directory).map_err(|source| LsmError::Write { path: directory.to_owned(), source })?;
     ReadBack::new(*run.name(), vec![copy.clone()]).step(u64::MAX)?;
     Ok(copy)
-}
-
-#[cfg(test)]
-mod tests {
-    use cairn_core::LogIndex;
-    use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
-
-    use super::*;
-    use crate::run_set::RunId;
-
-    #[test]
-    fn builder_stops_before_the_footer_exceeds_its_limit() {
-        let (files, directory) = (FaultyFs::new(1, FaultPlan::default()).shared(), PathBuf::from("/runs"));
-        files.create_dir_all(&directory).unwrap();
-        let header = Header { id: RunId(1), after: LogIndex(0), index: LogIndex(1) };
-        let mut builder = RunBuilder::create(files, &[directory], header, 1000).unwrap();
-        assert_eq!(builder.index_bytes_max + BloomFilterBuilder::bytes_for(1000) as u64, FOOTER_BYTES_MAX);
-        // Leave space for two index entries. Each row fills one block.
-        builder.index_bytes_max = 100;
-        let value = Bytes::from(vec![0; BLOCK_BYTES_TARGET]);
-        builder.add(b"a", Some(&value)).unwrap();
-        builder.add(b"b", Some(&value)).unwrap();
-        assert!(matches!(builder.add(b"c", Some(&value)), Err(LsmError::FooterTooLarge { .. })));
-    }
 }

@@ -1,19 +1,23 @@
 //! The replicas of a run. A failed read falls back to the next copy, and the failure is reported for repair.
+//! Files are opened on demand, and only the most recently opened ones stay open.
 
 use std::collections::VecDeque;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 
-use cairn_journal::files::File;
+use cairn_journal::files::{File, FileSystem};
 
+use super::context::RunContext;
 use super::format::RunFileError;
 use crate::error::BadCopy;
 use crate::run_set::RunId;
+use crate::store::lock;
 
 /// A bad copy usually fails many reads, so a few reports are enough.
 const REPORTS_MAX: usize = 64;
 
+/// An open copy.
 #[derive(Debug, Clone)]
 pub struct RunCopy {
     pub path: PathBuf,
@@ -50,38 +54,124 @@ impl DamageReports {
     }
 }
 
+pub fn open_file(files: &dyn FileSystem, path: &Path) -> Result<Arc<dyn File>, RunFileError> {
+    files.open(path).map_err(|error| match error.kind() {
+        std::io::ErrorKind::NotFound => RunFileError::Missing,
+        _ => RunFileError::Io(error),
+    })
+}
+
+/// Keeps the most recently opened files open. Files are closed outside the lock, because that can take long.
+#[derive(Debug)]
+pub struct OpenFiles {
+    files: Mutex<VecDeque<(RunId, Arc<dyn File>)>>,
+    files_max: usize,
+}
+
+impl OpenFiles {
+    pub fn new(files_max: usize) -> Self {
+        Self { files: Mutex::default(), files_max }
+    }
+
+    fn keep(&self, run: RunId, file: Arc<dyn File>) {
+        let mut files = lock(&self.files);
+        files.push_back((run, file));
+        let oldest = if files.len() > self.files_max { files.pop_front() } else { None };
+        drop(files);
+        drop(oldest);
+    }
+
+    pub fn close(&self, run: RunId) {
+        let mut files = lock(&self.files);
+        let closed: VecDeque<_>;
+        (closed, *files) = files.drain(..).partition(|(id, _)| *id == run);
+        drop(files);
+        drop(closed);
+    }
+}
+
+/// A copy that may be open.
+#[derive(Debug)]
+struct Location {
+    path: PathBuf,
+    file: Mutex<Option<Weak<dyn File>>>,
+}
+
+impl Location {
+    fn open(&self, context: &RunContext, run: RunId) -> Result<Arc<dyn File>, RunFileError> {
+        // The lock is held while opening, so that all readers share one file.
+        let mut slot = lock(&self.file);
+        if let Some(file) = slot.as_ref().and_then(Weak::upgrade) {
+            return Ok(file);
+        }
+        let file = open_file(context.files.as_ref(), &self.path)?;
+        *slot = Some(Arc::downgrade(&file));
+        drop(slot);
+        context.open_files.keep(run, file.clone());
+        Ok(file)
+    }
+
+    fn bad(&self, reason: RunFileError) -> BadCopy {
+        BadCopy { path: self.path.clone(), reason }
+    }
+}
+
 /// The copies of one run, and the one that reads try first.
 #[derive(Debug)]
 pub struct RunCopies {
-    all: RwLock<Arc<[RunCopy]>>,
+    all: RwLock<Arc<[Location]>>,
     preferred: AtomicUsize,
 }
 
 impl RunCopies {
-    pub fn new(all: Vec<RunCopy>) -> Self {
-        assert!(!all.is_empty(), "a run that is open has a copy");
-        Self { all: RwLock::new(all.into()), preferred: AtomicUsize::new(0) }
+    pub fn new(paths: Vec<PathBuf>) -> Self {
+        assert!(!paths.is_empty(), "a run that is in use has a copy");
+        let all = paths.into_iter().map(|path| Location { path, file: Mutex::default() }).collect();
+        Self { all: RwLock::new(all), preferred: AtomicUsize::new(0) }
     }
 
-    pub fn all(&self) -> Arc<[RunCopy]> {
+    fn all(&self) -> Arc<[Location]> {
         self.all.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub fn replace(&self, all: Vec<RunCopy>) {
-        assert!(!all.is_empty(), "a run that is open has a copy");
-        *self.all.write().unwrap_or_else(PoisonError::into_inner) = all.into();
+    pub fn count_in(&self, directories: &[PathBuf]) -> usize {
+        let is_inside = |copy: &&Location| directories.iter().any(|directory| copy.path.starts_with(directory));
+        self.all().iter().filter(is_inside).count()
+    }
+
+    pub fn open_all(&self, context: &RunContext, run: RunId) -> Vec<Result<RunCopy, BadCopy>> {
+        let open = |location: &Location| match location.open(context, run) {
+            Ok(file) => Ok(RunCopy { path: location.path.clone(), file }),
+            Err(reason) => Err(location.bad(reason)),
+        };
+        self.all().iter().map(open).collect()
+    }
+
+    pub fn replace(&self, context: &RunContext, run: RunId, copies: Vec<RunCopy>) {
+        assert!(!copies.is_empty(), "a run that is in use has a copy");
+        let location =
+            |copy: &RunCopy| Location { path: copy.path.clone(), file: Mutex::new(Some(Arc::downgrade(&copy.file))) };
+        *self.all.write().unwrap_or_else(PoisonError::into_inner) = copies.iter().map(location).collect();
         self.preferred.store(0, Ordering::Relaxed);
+        context.open_files.close(run);
+        for copy in copies {
+            context.open_files.keep(run, copy.file);
+        }
     }
 
     /// Tries `read` on each copy until it succeeds. Also returns the copies that failed.
-    pub fn read<T>(&self, mut read: impl FnMut(&dyn File) -> Result<T, RunFileError>) -> (Option<T>, Vec<BadCopy>) {
+    pub fn read<T>(
+        &self,
+        context: &RunContext,
+        run: RunId,
+        read: impl Fn(&dyn File) -> Result<T, RunFileError>,
+    ) -> (Option<T>, Vec<BadCopy>) {
         let all = self.all();
         let first = self.preferred.load(Ordering::Relaxed);
         let mut bad = Vec::new();
         for attempt in 0..all.len() {
             let number = (first + attempt) % all.len();
-            let copy = &all[number];
-            match read(copy.file.as_ref()) {
+            match all[number].open(context, run).and_then(|file| read(file.as_ref())) {
                 Ok(value) => {
                     if attempt > 0 {
                         // Failing devices are slow, so start with this copy next time.
@@ -89,7 +179,7 @@ impl RunCopies {
                     }
                     return (Some(value), bad);
                 }
-                Err(reason) => bad.push(BadCopy { path: copy.path.clone(), reason }),
+                Err(reason) => bad.push(all[number].bad(reason)),
             }
         }
         (None, bad)

@@ -3,21 +3,14 @@
 use std::sync::Arc;
 
 use super::block::Block;
-use super::reader::Run;
+use super::reader::{BlockReader, CacheMode, Run};
 use crate::error::LsmError;
 use crate::memtable::Row;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CacheMode {
-    Cached,
-    /// For a single pass over the whole run.
-    Uncached,
-}
 
 #[derive(Debug)]
 pub struct RunCursor {
     run: Arc<Run>,
-    cache_mode: CacheMode,
+    reader: BlockReader,
     /// The current block and its number, or `None` at the end.
     at: Option<(Block, usize)>,
     row: usize,
@@ -26,35 +19,32 @@ pub struct RunCursor {
 impl RunCursor {
     /// Positions a cursor at the first key that is at least `from`.
     pub fn seek_in(run: Arc<Run>, from: &[u8], cache_mode: CacheMode) -> Result<Self, LsmError> {
-        let mut cursor = Self { run, cache_mode, at: None, row: 0 };
-        if let Some(number) = cursor.run.footer().block_for(from) {
-            cursor.load_block(number)?;
-            cursor.seek_in_block(from)?;
-        }
+        let mut cursor = Self { run, reader: BlockReader::new(cache_mode), at: None, row: 0 };
+        let number = cursor.reader.find(&cursor.run, from)?;
+        cursor.load_block(number)?;
+        cursor.seek_in_block(from)?;
         Ok(cursor)
     }
 
+    /// On error the cursor stays where it was, so that it is never mistaken for one at the end of its run.
     fn load_block(&mut self, number: usize) -> Result<(), LsmError> {
+        let exists = number < self.run.name().first_index_block();
+        self.at = if exists { Some((self.reader.data_block(&self.run, number)?, number)) } else { None };
         self.row = 0;
-        self.at = None;
-        if number < self.run.footer().blocks() {
-            let block = match self.cache_mode {
-                CacheMode::Cached => self.run.block(number)?,
-                CacheMode::Uncached => self.run.block_uncached(number)?,
-            };
-            self.at = Some((block, number));
-        }
         Ok(())
     }
 
     /// Seeks within the current block, or to the start of the next if the key is past its end.
     fn seek_in_block(&mut self, key: &[u8]) -> Result<(), LsmError> {
         let Some((block, number)) = &self.at else { return Ok(()) };
-        self.row = block.lower_bound(key);
-        if self.row == block.rows() {
-            let next = number + 1;
-            self.load_block(next)?;
+        self.move_to(block.lower_bound(key), block.rows(), *number)
+    }
+
+    fn move_to(&mut self, row: usize, block_rows: usize, block: usize) -> Result<(), LsmError> {
+        if row == block_rows {
+            return self.load_block(block + 1);
         }
+        self.row = row;
         Ok(())
     }
 
@@ -67,14 +57,8 @@ impl RunCursor {
     }
 
     pub fn advance(&mut self) -> Result<(), LsmError> {
-        if let Some((block, number)) = &self.at {
-            self.row += 1;
-            if self.row == block.rows() {
-                let next = number + 1;
-                self.load_block(next)?;
-            }
-        }
-        Ok(())
+        let Some((block, number)) = &self.at else { return Ok(()) };
+        self.move_to(self.row + 1, block.rows(), *number)
     }
 
     /// Advances to the first key that is at least `key`, without reading the blocks in between. Never moves backward.
@@ -86,7 +70,7 @@ impl RunCursor {
         if key <= block.key(block.rows() - 1) {
             return self.seek_in_block(key);
         }
-        let target = self.run.footer().block_for(key).expect("a run with a row has a block");
+        let target = self.reader.find(&self.run, key)?;
         assert!(target >= *number, "a greater key is in the same or a later block");
         if target > *number {
             self.load_block(target)?;

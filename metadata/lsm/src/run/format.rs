@@ -1,36 +1,34 @@
-//! Encoding and validation of a run's header, footer and trailer. The offsets are in `docs/formats/runs.md`.
+//! Encoding and validation of a run's header, block indexes and trailer. The offsets are in `docs/formats/runs.md`.
 
 use core::fmt;
-use core::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes};
 use cairn_core::LogIndex;
 use minicbor::{Decode, Encode};
 
 use super::block::BLOCK_BYTES_MAX;
-use crate::bloom::{BloomFilter, FILTER_BYTES_MAX};
 use crate::bounds::KEY_BYTES_MAX;
 use crate::run_set::RunId;
 
-pub const RUN_FORMAT_VERSION: u16 = 1;
+pub const RUN_FORMAT_VERSION: u16 = 2;
 pub const HEADER_BYTES: usize = 64;
 pub const TRAILER_BYTES: usize = 64;
-/// A footer is about 2.5 % of its run, so this allows runs of 40 GiB.
-pub const FOOTER_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+/// Enough for a run of 1 GiB with the longest keys.
+pub const FOOTER_BYTES_MAX: u64 = 32 * 1024 * 1024;
+/// The number of data blocks that one index block describes. With typical keys it then has about 4 KiB.
+pub const INDEX_BLOCK_ENTRIES: usize = 64;
 /// Block hashes are BLAKE3 truncated to this length.
 pub const BLOCK_HASH_BYTES: usize = 16;
 
 const HEADER_MAGIC: [u8; 8] = *b"CAIRNRUN";
 const TRAILER_MAGIC: [u8; 8] = *b"CAIRNEND";
 const HEADER_CHECKED_BYTES: usize = HEADER_BYTES - BLOCK_HASH_BYTES;
-const FOOTER_FIXED_BYTES: usize = 32;
-const CHECKSUM_BYTES: usize = 8;
-const CHECKSUM_AT: usize = 4;
-const HASH_AT: usize = CHECKSUM_AT + CHECKSUM_BYTES;
-const SEPARATOR_AT: usize = HASH_AT + BLOCK_HASH_BYTES;
+const INDEX_FIXED_BYTES: usize = 8;
+/// Within an index entry, after the block's length, checksum and hash.
+const SEPARATOR_AT: usize = 4 + 8 + BLOCK_HASH_BYTES;
 const BLOCK_FIXED_BYTES: usize = SEPARATOR_AT + 2;
 
-/// BLAKE3 of the header and footer. The footer contains the hash of every block.
+/// BLAKE3 of the header and footer. The footer covers every block, directly or through an index block.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct RunHash(pub [u8; 32]);
 
@@ -82,7 +80,7 @@ pub enum RunFileError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Header {
     pub id: RunId,
-    /// The run covers the log indexes in `(after, index]`.
+    /// The run's rows were written by log indexes in `(after, index]`.
     pub after: LogIndex,
     pub index: LogIndex,
 }
@@ -141,7 +139,7 @@ impl Header {
 fn check_version(found: u16) -> Result<(), RunFileError> {
     match found {
         RUN_FORMAT_VERSION => Ok(()),
-        0 => Err(RunFileError::Damaged("format version is zero")),
+        0..RUN_FORMAT_VERSION => Err(RunFileError::Damaged("obsolete format version")),
         found => Err(RunFileError::Newer { found }),
     }
 }
@@ -178,102 +176,87 @@ impl Trailer {
         if end != Some(file_bytes) || footer_at < HEADER_BYTES as u64 || bytes[10..16] != [0; 6] {
             return Err(RunFileError::Damaged("trailer does not match the file length"));
         }
-        if !(FOOTER_FIXED_BYTES as u64..=FOOTER_BYTES_MAX).contains(&footer_bytes) {
+        if !(INDEX_FIXED_BYTES as u64..=FOOTER_BYTES_MAX).contains(&footer_bytes) {
             return Err(RunFileError::Damaged("invalid footer length"));
         }
         Ok(Self { footer_at, footer_bytes, hash })
     }
 }
 
-#[derive(Debug, Default)]
-pub struct FooterBuilder {
-    table: Vec<u8>,
-    blocks: u32,
+/// Where a block is, and how to verify it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BlockHandle {
+    pub offset: u64,
+    pub bytes: u32,
+    /// Verified on every read of the block.
+    pub checksum: u64,
+    /// Verified when a whole copy is checked.
+    pub hash: [u8; BLOCK_HASH_BYTES],
 }
 
-impl FooterBuilder {
+impl BlockHandle {
+    pub fn end(&self) -> u64 {
+        self.offset + u64::from(self.bytes)
+    }
+}
+
+/// Encodes a [`BlockIndex`].
+#[derive(Debug)]
+pub struct IndexBuilder(Vec<u8>);
+
+impl IndexBuilder {
+    /// `offset` is that of the first block.
+    pub fn new(offset: u64) -> Self {
+        Self(offset.to_be_bytes().to_vec())
+    }
+
     /// Adds a block. `separator` must be greater than all earlier keys and at most the block's first key.
     pub fn add_block(&mut self, block: &[u8], separator: &[u8]) {
-        self.table.put_u32(u32::try_from(block.len()).expect("a block has a bounded length"));
-        self.table.put_u64(block_checksum(block));
-        self.table.put_slice(&block_hash(block));
-        self.table.put_u16(u16::try_from(separator.len()).expect("a key has a bounded length"));
-        self.table.put_slice(separator);
-        self.blocks += 1;
+        self.0.put_u32(u32::try_from(block.len()).expect("a block has a bounded length"));
+        self.0.put_u64(block_checksum(block));
+        self.0.put_slice(&block_hash(block));
+        self.0.put_u16(u16::try_from(separator.len()).expect("a key has a bounded length"));
+        self.0.put_slice(separator);
     }
 
-    /// The length of the footer so far, without its filter.
-    pub fn index_bytes(&self) -> usize {
-        FOOTER_FIXED_BYTES + self.table.len()
-    }
-
-    pub fn finish(self, entries: u64, tombstones: u64, filter: &[u8]) -> Vec<u8> {
-        let mut footer = Vec::with_capacity(FOOTER_FIXED_BYTES + self.table.len() + filter.len());
-        footer.put_u64(entries);
-        footer.put_u64(tombstones);
-        footer.put_u32(self.blocks);
-        footer.put_u32(u32::try_from(filter.len()).expect("a filter has a bounded length"));
-        footer.put_u64(0);
-        footer.put_slice(&self.table);
-        footer.put_slice(filter);
-        footer
+    pub fn finish(self) -> Bytes {
+        self.0.into()
     }
 }
 
-/// A validated footer: the block index and Bloom filter, which stay in memory.
+/// A validated list of consecutive blocks. An index block lists data blocks, and the footer lists index and filter blocks.
 #[derive(Debug)]
-pub struct Footer {
-    /// The number of entries, including tombstones.
-    pub entries: u64,
-    pub tombstones: u64,
-    pub filter: BloomFilter,
+pub struct BlockIndex {
     bytes: Bytes,
-    /// The offset in `bytes` of each block's index entry. It is separate from `offsets` for cache locality during
-    /// searches.
+    /// The offset in `bytes` of each block's entry. It is separate from `offsets` for cache locality during searches.
     entries_at: Vec<u32>,
     /// The file offset of each block.
     offsets: Vec<u64>,
 }
 
-impl Footer {
-    /// `blocks_end` is the file offset of the footer.
-    pub fn decode(bytes: Bytes, blocks_end: u64) -> Result<Self, RunFileError> {
+impl BlockIndex {
+    pub fn decode(bytes: Bytes) -> Result<Self, RunFileError> {
         let damaged = RunFileError::Damaged;
-        if bytes.len() < FOOTER_FIXED_BYTES || bytes.len() as u64 > FOOTER_BYTES_MAX {
-            return Err(damaged("invalid footer length"));
+        if bytes.len() < INDEX_FIXED_BYTES || bytes.len() as u64 > FOOTER_BYTES_MAX {
+            return Err(damaged("invalid index length"));
         }
-        let mut head = &bytes[..FOOTER_FIXED_BYTES];
-        let (entries, tombstones) = (head.get_u64(), head.get_u64());
-        let (count, filter_bytes) = (head.get_u32() as usize, head.get_u32() as usize);
-        let table_bytes = bytes.len() - FOOTER_FIXED_BYTES;
-        if filter_bytes > FILTER_BYTES_MAX || filter_bytes > table_bytes {
-            return Err(damaged("invalid Bloom filter length"));
-        }
-        let table_end = bytes.len() - filter_bytes;
-        if count > table_bytes / BLOCK_FIXED_BYTES || tombstones > entries || head.get_u64() != 0 {
-            return Err(damaged("invalid footer fields"));
-        }
-        let filter = BloomFilter::from_bytes(bytes.slice(table_end..)).ok_or(damaged("invalid Bloom filter length"))?;
-        let (mut entries_at, mut offsets) = (Vec::with_capacity(count), Vec::with_capacity(count));
-        let (mut at, mut offset) = (FOOTER_FIXED_BYTES, HEADER_BYTES as u64);
-        for _ in 0..count {
-            if at + BLOCK_FIXED_BYTES > table_end {
-                return Err(damaged("truncated block index"));
-            }
+        let (mut entries_at, mut offsets) = (Vec::new(), Vec::new());
+        let (mut at, mut offset) = (INDEX_FIXED_BYTES, (&bytes[..]).get_u64());
+        while at + BLOCK_FIXED_BYTES <= bytes.len() {
             let length = (&bytes[at..]).get_u32();
             let separator = usize::from((&bytes[at + SEPARATOR_AT..]).get_u16());
             if length as usize > BLOCK_BYTES_MAX || separator > KEY_BYTES_MAX {
                 return Err(damaged("invalid block or key length"));
             }
-            entries_at.push(u32::try_from(at).map_err(|_| damaged("invalid footer length"))?);
+            entries_at.push(at as u32);
             offsets.push(offset);
-            offset += u64::from(length);
+            offset = offset.checked_add(length.into()).ok_or(damaged("invalid block offset"))?;
             at += BLOCK_FIXED_BYTES + separator;
         }
-        if at != table_end || offset != blocks_end {
-            return Err(damaged("block index does not match the file"));
+        if at != bytes.len() {
+            return Err(damaged("truncated block index"));
         }
-        Ok(Self { entries, tombstones, filter, bytes, entries_at, offsets })
+        Ok(Self { bytes, entries_at, offsets })
     }
 
     pub fn blocks(&self) -> usize {
@@ -284,47 +267,38 @@ impl Footer {
         self.bytes.clone()
     }
 
-    /// The footer's length without the Bloom filter.
-    pub fn index_bytes(&self) -> usize {
-        self.bytes.len() - self.filter.bytes()
-    }
-
     pub fn memory_bytes(&self) -> usize {
-        self.bytes.len() + self.blocks() * (size_of::<u32>() + size_of::<u64>())
+        self.bytes.len() + self.offsets.capacity() * (size_of::<u32>() + size_of::<u64>())
     }
 
-    pub fn block_range(&self, number: usize) -> Range<u64> {
-        let offset = self.offsets[number];
-        offset..offset + u64::from(self.entry(number).get_u32())
+    fn entry(&self, position: usize) -> &[u8] {
+        &self.bytes[self.entries_at[position] as usize..]
     }
 
-    fn entry(&self, number: usize) -> &[u8] {
-        &self.bytes[self.entries_at[number] as usize..]
+    pub fn handle(&self, position: usize) -> BlockHandle {
+        let mut entry = self.entry(position);
+        let (bytes, checksum) = (entry.get_u32(), entry.get_u64());
+        let hash = *entry.first_chunk().expect("decoding has checked the entry's length");
+        BlockHandle { offset: self.offsets[position], bytes, checksum, hash }
     }
 
-    /// Verified on every read of the block.
-    pub fn checksum(&self, number: usize) -> u64 {
-        (&self.entry(number)[CHECKSUM_AT..]).get_u64()
+    pub fn handles(&self) -> impl Iterator<Item = BlockHandle> {
+        (0..self.blocks()).map(|position| self.handle(position))
     }
 
-    /// Verified when a whole copy is checked.
-    pub fn hash(&self, number: usize) -> &[u8] {
-        &self.entry(number)[HASH_AT..SEPARATOR_AT]
-    }
-
-    fn separator(&self, number: usize) -> &[u8] {
-        let entry = &self.entry(number)[SEPARATOR_AT..];
+    fn separator(&self, position: usize) -> &[u8] {
+        let entry = &self.entry(position)[SEPARATOR_AT..];
         &entry[2..2 + usize::from(u16::from_be_bytes([entry[0], entry[1]]))]
     }
 
-    /// The only block that can contain `key`, or `None` if the run is empty.
-    pub fn block_for(&self, key: &[u8]) -> Option<usize> {
-        let (mut low, mut high) = (0, self.blocks());
+    /// The only one of the first `count` blocks that can contain `key`.
+    pub fn find(&self, key: &[u8], count: usize) -> usize {
+        let (mut low, mut high) = (0, count);
         while low < high {
             let middle = low.midpoint(high);
             if self.separator(middle) <= key { low = middle + 1 } else { high = middle }
         }
-        (self.blocks() > 0).then(|| low.saturating_sub(1))
+        low.saturating_sub(1)
     }
 }
 

@@ -1,4 +1,5 @@
-//! Reads runs. The footer is kept in memory, and blocks are read and verified on demand.
+//! Reads runs. Nothing is read until it is needed: a lookup reads one filter block and, if that matches, the footer, one
+//! index block and one data block. Each is verified and cached.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,39 +8,49 @@ use bytes::Bytes;
 use cairn_journal::files::{File, FileSystem};
 
 use super::block::Block;
-use super::cache::BlockCache;
-use super::copies::{DamageReports, RunCopies, RunCopy, RunDamage};
-use super::format::{Footer, HEADER_BYTES, Header, RunFileError, TRAILER_BYTES, Trailer, block_checksum, run_hash};
-use crate::bloom::KeyHash;
+use super::context::{IndexPart, RunContext};
+use super::copies::{RunCopies, RunCopy, RunDamage, open_file};
+use super::format::{
+    BlockHandle, BlockIndex, HEADER_BYTES, Header, INDEX_BLOCK_ENTRIES, RunFileError, TRAILER_BYTES, Trailer,
+    block_checksum, run_hash,
+};
+use crate::bloom::{FilterProbe, KeyHash};
 use crate::error::{BadCopy, LsmError};
 use crate::run_set::RunRef;
+use crate::store::lock;
 
-/// An open run. Its files stay readable even after they are unlinked.
-#[derive(Debug)]
-pub struct Run {
+/// The footer's number in the index cache.
+const FOOTER: usize = u32::MAX as usize;
+
+/// A run that is in use. Its files are not removed while it exists.
+pub(crate) struct Run {
     name: RunRef,
-    footer: Footer,
     copies: RunCopies,
-    cache: Arc<BlockCache>,
-    reports: Arc<DamageReports>,
+    context: Arc<RunContext>,
+}
+
+cairn_core::opaque_debug!(Run, name);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CacheMode {
+    Cached,
+    /// For a single pass over the whole run.
+    Uncached,
 }
 
 /// Opens a copy and verifies its header, trailer and footer against `name`. Blocks are verified when they are read.
-pub fn open_copy(files: &dyn FileSystem, path: &Path, name: &RunRef) -> Result<(Arc<dyn File>, Footer), RunFileError> {
-    let file = files.open(path).map_err(|error| match error.kind() {
-        std::io::ErrorKind::NotFound => RunFileError::Missing,
-        _ => RunFileError::Io(error),
-    })?;
-    let footer = check_copy(file.as_ref(), name, |file, buffer, offset| file.read_exact_at(buffer, offset))?;
-    Ok((file, footer))
+pub(crate) fn open_copy(files: &dyn FileSystem, path: &Path, name: &RunRef) -> Result<RunCopy, RunFileError> {
+    let file = open_file(files, path)?;
+    read_footer(file.as_ref(), name, |file, buffer, offset| file.read_exact_at(buffer, offset))?;
+    Ok(RunCopy { path: path.to_owned(), file })
 }
 
-/// Like [`open_copy`], for an open file and with a custom read function.
-pub fn check_copy(
+/// Verifies the header, trailer and footer against `name`, and returns the footer.
+pub(super) fn read_footer(
     file: &dyn File,
     name: &RunRef,
     read: impl Fn(&dyn File, &mut [u8], u64) -> std::io::Result<()>,
-) -> Result<Footer, RunFileError> {
+) -> Result<BlockIndex, RunFileError> {
     let file_bytes = file.len().map_err(RunFileError::Io)?;
     if file_bytes < HEADER_BYTES as u64 {
         return Err(RunFileError::Damaged("shorter than a run header"));
@@ -65,105 +76,166 @@ pub fn check_copy(
     if run_hash(&head, &footer) != name.hash {
         return Err(RunFileError::Damaged("footer hash mismatch"));
     }
-    let footer = Footer::decode(Bytes::from(footer), trailer.footer_at)?;
-    if (footer.entries, footer.tombstones) != (name.entries, name.tombstones) {
-        return Err(RunFileError::Damaged("entry counts differ from the recorded ones"));
+    let footer = BlockIndex::decode(Bytes::from(footer))?;
+    if footer.blocks() != name.blocks() - name.first_index_block() {
+        return Err(RunFileError::Damaged("the footer does not match the recorded counts"));
     }
     Ok(footer)
 }
 
-fn read_block(file: &dyn File, footer: &Footer, number: usize) -> Result<Block, RunFileError> {
-    let range = footer.block_range(number);
-    // `Footer::decode` has bounded this length.
-    let mut bytes = vec![0; (range.end - range.start) as usize];
-    file.read_exact_at(&mut bytes, range.start).map_err(RunFileError::Io)?;
-    if block_checksum(&bytes) != footer.checksum(number) {
+/// Decodes a run's index block with this position among the index blocks.
+pub(super) fn decode_index(name: &RunRef, position: usize, bytes: Bytes) -> Result<BlockIndex, RunFileError> {
+    let index = BlockIndex::decode(bytes)?;
+    if index.blocks() != (name.first_index_block() - position * INDEX_BLOCK_ENTRIES).min(INDEX_BLOCK_ENTRIES) {
+        return Err(RunFileError::Damaged("an index block does not match the recorded counts"));
+    }
+    Ok(index)
+}
+
+fn read_block(file: &dyn File, handle: &BlockHandle) -> Result<Bytes, RunFileError> {
+    // `BlockIndex::decode` has bounded this length.
+    let mut bytes = vec![0; handle.bytes as usize];
+    file.read_exact_at(&mut bytes, handle.offset).map_err(RunFileError::Io)?;
+    if block_checksum(&bytes) != handle.checksum {
         return Err(RunFileError::Damaged("a block does not match its checksum"));
     }
-    Block::parse(Bytes::from(bytes)).map_err(RunFileError::Damaged)
+    Ok(Bytes::from(bytes))
 }
 
 impl Run {
+    /// A run with copies at these paths, which are not read yet.
+    pub fn at(context: &Arc<RunContext>, name: RunRef, paths: Vec<PathBuf>) -> Arc<Self> {
+        let run = Arc::new(Self { name, copies: RunCopies::new(paths), context: context.clone() });
+        lock(&context.in_use).insert(name.id, Arc::downgrade(&run));
+        run
+    }
+
+    /// A run whose copies are open and verified.
+    pub fn verified(context: &Arc<RunContext>, name: RunRef, copies: Vec<RunCopy>) -> Arc<Self> {
+        let run = Self::at(context, name, copies.iter().map(|copy| copy.path.clone()).collect());
+        run.replace_copies(copies);
+        run
+    }
+
     /// Opens all intact copies of a run; one is sufficient. Damaged copies are reported.
-    pub fn open(
-        files: &dyn FileSystem,
-        name: RunRef,
-        directories: &[PathBuf],
-        cache: Arc<BlockCache>,
-        reports: Arc<DamageReports>,
-    ) -> Result<Self, LsmError> {
+    pub fn open(context: &Arc<RunContext>, name: RunRef, directories: &[PathBuf]) -> Result<Arc<Self>, LsmError> {
         let mut copies = Vec::new();
         let mut tried = Vec::new();
-        let mut found = None;
         for directory in directories {
             let path = directory.join(name.id.file_name());
-            match open_copy(files, &path, &name) {
-                Ok((file, footer)) => {
-                    copies.push(RunCopy { path, file });
-                    found.get_or_insert(footer);
-                }
+            match open_copy(context.files.as_ref(), &path, &name) {
+                Ok(copy) => copies.push(copy),
                 Err(reason) => tried.push(BadCopy { path, reason }),
             }
         }
-        let Some(footer) = found else { return Err(LsmError::RunUnavailable { run: name.id, tried }) };
-        for copy in tried.into_iter().filter(|copy| !matches!(copy.reason, RunFileError::Missing)) {
-            reports.report(RunDamage { run: name.id, block: None, copy });
+        if copies.is_empty() {
+            return Err(LsmError::RunUnavailable { run: name.id, tried });
         }
-        Ok(Self::from_parts(name, footer, copies, cache, reports))
-    }
-
-    pub fn from_parts(
-        name: RunRef,
-        footer: Footer,
-        copies: Vec<RunCopy>,
-        cache: Arc<BlockCache>,
-        reports: Arc<DamageReports>,
-    ) -> Self {
-        Self { name, footer, copies: RunCopies::new(copies), cache, reports }
+        for copy in tried.into_iter().filter(|copy| !matches!(copy.reason, RunFileError::Missing)) {
+            context.reports.report(RunDamage { run: name.id, block: None, copy });
+        }
+        Ok(Self::verified(context, name, copies))
     }
 
     pub fn name(&self) -> &RunRef {
         &self.name
     }
 
-    pub fn footer(&self) -> &Footer {
-        &self.footer
+    pub fn copies_in(&self, directories: &[PathBuf]) -> usize {
+        self.copies.count_in(directories)
     }
 
-    pub fn copies(&self) -> &RunCopies {
-        &self.copies
+    /// Opens every copy. Reads use these files for as long as the result is held, even after their paths are removed.
+    pub fn open_copies(&self) -> Vec<Result<RunCopy, BadCopy>> {
+        self.copies.open_all(&self.context, self.name.id)
+    }
+
+    pub fn replace_copies(&self, copies: Vec<RunCopy>) {
+        self.copies.replace(&self.context, self.name.id, copies);
+    }
+
+    /// Whether the filter allows the key. A filter block that no copy can supply is reported and allows every key, because
+    /// the rows can be read without it.
+    pub fn may_contain(&self, hash: KeyHash) -> bool {
+        let probe = FilterProbe::new(hash, self.name.entries);
+        let number = self.name.first_filter_block() + probe.block();
+        let cache = &self.context.index_cache;
+        if let Some(IndexPart::Filter(block)) = cache.get(self.name.id, number) {
+            return probe.matches(&block);
+        }
+        match self.listed_block(number, Ok) {
+            Ok(block) => {
+                cache.insert(self.name.id, number, IndexPart::Filter(block.clone()), block.len());
+                probe.matches(&block)
+            }
+            Err(LsmError::BlockUnavailable { tried, .. } | LsmError::RunUnavailable { tried, .. }) => {
+                self.report(Some(number), tried);
+                true
+            }
+            Err(error) => unreachable!("reading a block fails only if it is unavailable: {error}"),
+        }
     }
 
     /// Returns `None` if the key is absent, and `Some(None)` for a tombstone.
     pub fn get(&self, key: &[u8], hash: KeyHash) -> Result<Option<Option<Bytes>>, LsmError> {
-        if !self.footer.filter.may_contain(hash) {
+        if !self.may_contain(hash) {
             return Ok(None);
         }
-        let Some(number) = self.footer.block_for(key) else { return Ok(None) };
-        Ok(self.block(number)?.get(key))
+        let mut reader = BlockReader::new(CacheMode::Cached);
+        let number = reader.find(self, key)?;
+        Ok(reader.data_block(self, number)?.get(key))
     }
 
-    /// Returns a block from the cache or from the first intact copy.
-    pub fn block(&self, number: usize) -> Result<Block, LsmError> {
-        let name = u32::try_from(number).expect("a footer has fewer than 2^32 blocks");
-        if let Some(block) = self.cache.get(self.name.id, name) {
-            return Ok(block);
+    fn footer(&self) -> Result<Arc<BlockIndex>, LsmError> {
+        self.cached_index(FOOTER, CacheMode::Cached, || {
+            self.read(None, |file| read_footer(file, &self.name, |file, buffer, at| file.read_exact_at(buffer, at)))
+        })
+    }
+
+    fn cached_index(
+        &self,
+        number: usize,
+        mode: CacheMode,
+        read: impl FnOnce() -> Result<BlockIndex, LsmError>,
+    ) -> Result<Arc<BlockIndex>, LsmError> {
+        let cache = &self.context.index_cache;
+        if let Some(IndexPart::Index(index)) = cache.get(self.name.id, number) {
+            return Ok(index);
         }
-        let block = self.block_uncached(number)?;
-        self.cache.insert(self.name.id, name, &block);
-        Ok(block)
+        let index = Arc::new(read()?);
+        if mode == CacheMode::Cached {
+            cache.insert(self.name.id, number, IndexPart::Index(index.clone()), index.memory_bytes());
+        }
+        Ok(index)
     }
 
-    /// Like [`Self::block`], bypassing the cache.
-    pub fn block_uncached(&self, number: usize) -> Result<Block, LsmError> {
-        let (block, bad) = self.copies.read(|file| read_block(file, &self.footer, number));
-        let Some(block) = block else {
-            return Err(LsmError::BlockUnavailable { run: self.name.id, block: number, tried: bad });
-        };
+    /// Reads a block that the footer lists: an index block or a filter block.
+    fn listed_block<T>(&self, number: usize, parse: impl Fn(Bytes) -> Result<T, RunFileError>) -> Result<T, LsmError> {
+        let handle = self.footer()?.handle(number - self.name.first_index_block());
+        self.read(Some(number), |file| parse(read_block(file, &handle)?))
+    }
+
+    /// Reads a block, or the footer, from the first intact copy.
+    fn read<T>(
+        &self,
+        block: Option<usize>,
+        read: impl Fn(&dyn File) -> Result<T, RunFileError>,
+    ) -> Result<T, LsmError> {
+        let run = self.name.id;
+        match (self.copies.read(&self.context, run, read), block) {
+            ((Some(found), bad), _) => {
+                self.report(block, bad);
+                Ok(found)
+            }
+            ((None, tried), Some(block)) => Err(LsmError::BlockUnavailable { run, block, tried }),
+            ((None, tried), None) => Err(LsmError::RunUnavailable { run, tried }),
+        }
+    }
+
+    fn report(&self, block: Option<usize>, bad: Vec<BadCopy>) {
         for copy in bad {
-            self.reports.report(RunDamage { run: self.name.id, block: Some(number), copy });
+            self.context.reports.report(RunDamage { run: self.name.id, block, copy });
         }
-        Ok(block)
     }
 
     pub fn header_bytes(&self) -> Bytes {
@@ -171,11 +243,81 @@ impl Run {
         Bytes::copy_from_slice(&header.encode())
     }
 
-    pub fn end_bytes(&self) -> [Bytes; 2] {
-        let footer = self.footer.bytes();
+    /// The footer and the trailer.
+    pub fn end_bytes(&self) -> Result<[Bytes; 2], LsmError> {
+        let footer = self.footer()?.bytes();
         let footer_bytes = footer.len() as u64;
         let footer_at = self.name.file_bytes - footer_bytes - TRAILER_BYTES as u64;
         let trailer = Trailer { footer_at, footer_bytes, hash: self.name.hash };
-        [footer, Bytes::copy_from_slice(&trailer.encode())]
+        Ok([footer, Bytes::copy_from_slice(&trailer.encode())])
+    }
+}
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        let (context, id) = (&self.context, self.name.id);
+        context.open_files.close(id);
+        for number in (self.name.first_index_block()..self.name.blocks()).chain([FOOTER]) {
+            context.index_cache.remove(id, number);
+        }
+        let mut in_use = lock(&context.in_use);
+        // A snapshot may have opened the same run again meanwhile.
+        if in_use.get(&id).is_some_and(|run| run.strong_count() == 0) {
+            in_use.remove(&id);
+        }
+    }
+}
+
+/// Reads blocks of one run, and keeps the index block that it used last.
+#[derive(Debug)]
+pub(crate) struct BlockReader {
+    mode: CacheMode,
+    index: Option<(usize, Arc<BlockIndex>)>,
+}
+
+impl BlockReader {
+    pub fn new(mode: CacheMode) -> Self {
+        Self { mode, index: None }
+    }
+
+    fn index(&mut self, run: &Run, position: usize) -> Result<&BlockIndex, LsmError> {
+        let index = match self.index.take() {
+            Some((held, index)) if held == position => index,
+            _ => {
+                let number = run.name.first_index_block() + position;
+                let read = || run.listed_block(number, |bytes| decode_index(&run.name, position, bytes));
+                run.cached_index(number, self.mode, read)?
+            }
+        };
+        Ok(&self.index.insert((position, index)).1)
+    }
+
+    /// The only data block that can contain `key`.
+    pub fn find(&mut self, run: &Run, key: &[u8]) -> Result<usize, LsmError> {
+        let position = run.footer()?.find(key, run.name.index_blocks());
+        let index = self.index(run, position)?;
+        Ok(position * INDEX_BLOCK_ENTRIES + index.find(key, index.blocks()))
+    }
+
+    pub fn data_block(&mut self, run: &Run, number: usize) -> Result<Block, LsmError> {
+        let cache = (self.mode == CacheMode::Cached).then_some(&run.context.block_cache);
+        if let Some(block) = cache.and_then(|cache| cache.get(run.name.id, number)) {
+            return Ok(block);
+        }
+        let handle = self.index(run, number / INDEX_BLOCK_ENTRIES)?.handle(number % INDEX_BLOCK_ENTRIES);
+        let read = |file: &dyn File| Block::parse(read_block(file, &handle)?).map_err(RunFileError::Damaged);
+        let block = run.read(Some(number), read)?;
+        if let Some(cache) = cache {
+            cache.insert(run.name.id, number, block.clone(), block.block_bytes());
+        }
+        Ok(block)
+    }
+
+    /// The bytes of a block of any kind.
+    pub fn raw_block(&mut self, run: &Run, number: usize) -> Result<Bytes, LsmError> {
+        match number < run.name.first_index_block() {
+            true => self.data_block(run, number).map(Block::into_bytes),
+            false => run.listed_block(number, Ok),
+        }
     }
 }

@@ -1,14 +1,15 @@
 //! Fault tests: corrupt, truncated, foreign and newer run files, power failures, I/O errors and corrupt memtables.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::harness::*;
 use bytes::Bytes;
 use cairn_core::LogIndex;
-use cairn_journal::files::faulty::{FaultPlan, FaultyFs, FileOperation};
+use cairn_journal::files::faulty::{FaultPlan, FileOperation};
 use cairn_lsm::memtable::{Memtable, MemtableError, Version};
 use cairn_lsm::run::format::RunFileError;
-use cairn_lsm::{BTreeMemtableFactory, LsmError, LsmStore, MemtableFactory, Row, RunSet};
+use cairn_lsm::{BTreeMemtableFactory, CompactionPolicy, LsmError, LsmStore, MemtableFactory, Row, RunSet};
 
 /// A store with one multi-block run, reopened so that nothing is cached.
 fn with_a_run(seed: u64) -> (Machine, LsmStore, RunSet) {
@@ -16,34 +17,34 @@ fn with_a_run(seed: u64) -> (Machine, LsmStore, RunSet) {
     let rows = machine.open(&RunSet::empty()).unwrap();
     fill(&mut machine, &rows, "a", 300);
     rows.flush(&directories()).unwrap().unwrap();
-    let set = rows.run_set();
+    let set = run_set(&rows);
     let rows = machine.open(&set).unwrap();
     (machine, rows, set)
 }
 
-fn path_of(set: &RunSet, drive: usize) -> std::path::PathBuf {
-    directories()[drive].join(set.runs()[0].id.file_name())
+fn path_of(rows: &LsmStore, drive: usize) -> std::path::PathBuf {
+    directories()[drive].join(rows.runs().last().unwrap().id.file_name())
 }
 
 #[test]
 fn damaged_block_is_read_from_other_copy_and_repaired() {
     let (machine, rows, set) = with_a_run(1);
-    machine.files.flip_bit(&path_of(&set, 0), 5000, 3).unwrap();
-    machine.files.set_unreadable(&path_of(&set, 1), 5000..5001).unwrap();
+    machine.files.flip_bit(&path_of(&rows, 0), 5000, 3).unwrap();
+    machine.files.set_unreadable(&path_of(&rows, 1), 5000..5001).unwrap();
     assert_exact(&machine, &rows.view());
 
     let damage = rows.take_damage();
     assert_eq!(damage.len(), 2, "{damage:?}");
-    assert_eq!(damage[0].copy.path, path_of(&set, 0));
+    assert_eq!(damage[0].copy.path, path_of(&rows, 0));
     assert!(matches!(damage[0].copy.reason, RunFileError::Damaged(_)));
     assert!(matches!(damage[1].copy.reason, RunFileError::Io(_)));
-    assert!(damage.iter().all(|damage| damage.run == set.runs()[0].id && damage.block == Some(1)));
+    assert!(damage.iter().all(|damage| damage.run == rows.runs()[0].id && damage.block == Some(1)));
     assert!(rows.take_damage().is_empty());
 
-    let repaired = rows.repair_run(set.runs()[0].id, &directories()).unwrap();
-    assert_eq!((repaired.intact, repaired.written), (1, vec![path_of(&set, 0), path_of(&set, 1)]));
+    let repaired = rows.repair_run(rows.runs()[0].id, &directories()).unwrap();
+    assert_eq!((repaired.intact, repaired.written), (1, vec![path_of(&rows, 0), path_of(&rows, 1)]));
     // Remove the only copy that was originally intact.
-    machine.files.shared().remove(&path_of(&set, 2)).unwrap();
+    machine.files.shared().remove(&path_of(&rows, 2)).unwrap();
     let rows = machine.open(&set).unwrap();
     assert_exact(&machine, &rows.view());
     assert!(rows.take_damage().is_empty());
@@ -51,13 +52,13 @@ fn damaged_block_is_read_from_other_copy_and_repaired() {
 
 #[test]
 fn block_damaged_in_all_copies_fails_only_that_block() {
-    let (machine, rows, set) = with_a_run(2);
+    let (machine, rows, _) = with_a_run(2);
     for drive in 0..3 {
-        machine.files.flip_bit(&path_of(&set, drive), 5000 + drive as u64, 0).unwrap();
+        machine.files.flip_bit(&path_of(&rows, drive), 5000 + drive as u64, 0).unwrap();
     }
     let error = read_all(&rows.view()).unwrap_err();
     let LsmError::BlockUnavailable { run, block, tried } = &error else { panic!("{error}") };
-    assert_eq!((*run, *block, tried.len()), (set.runs()[0].id, 1, 3));
+    assert_eq!((*run, *block, tried.len()), (rows.runs()[0].id, 1, 3));
     for directory in directories() {
         assert!(error.to_string().contains(directory.to_str().unwrap()), "{error}");
     }
@@ -66,17 +67,18 @@ fn block_damaged_in_all_copies_fails_only_that_block() {
 
 #[test]
 fn every_bit_of_a_run_is_covered_by_a_check() {
-    let (machine, _, set) = with_a_run(3);
+    let (machine, rows, set) = with_a_run(3);
     for drive in [1, 2] {
-        machine.files.shared().remove(&path_of(&set, drive)).unwrap();
+        machine.files.shared().remove(&path_of(&rows, drive)).unwrap();
     }
-    let path = path_of(&set, 0);
+    let path = path_of(&rows, 0);
     let expected = machine.map(set.index());
-    let length = set.runs()[0].file_bytes;
+    let length = rows.runs()[0].file_bytes;
     // Every 97th byte, and all of the first and last bytes.
     for offset in (0..128).chain((128..length - 128).step_by(97)).chain(length - 128..length) {
         machine.files.flip_bit(&path, offset, (offset % 8) as u8).unwrap();
-        let read = LsmStore::open(machine.options(), &set, &directories()).and_then(|rows| read_all(&rows.view()));
+        let read = LsmStore::open(machine.options(), &set, &directories())
+            .and_then(|rows| rows.verify_readable().and_then(|()| read_all(&rows.view())));
         // Part of the trailer is redundant, so a flip there is either detected or harmless.
         assert!(read.is_err() || read.is_ok_and(|found| found == expected && offset > length - 64), "byte {offset}");
         machine.files.flip_bit(&path, offset, (offset % 8) as u8).unwrap();
@@ -95,8 +97,8 @@ fn open_error(machine: &Machine, set: &RunSet) -> RunFileError {
 fn invalid_run_files_yield_specific_errors() {
     let (mut machine, rows, set) = with_a_run(4);
     let files = machine.files.shared();
-    let path = path_of(&set, 0);
-    let length = set.runs()[0].file_bytes;
+    let path = path_of(&rows, 0);
+    let length = rows.runs()[0].file_bytes;
     let file = files.open(&path).unwrap();
     let mut whole = vec![0; length as usize];
     file.read_exact_at(&mut whole, 0).unwrap();
@@ -115,15 +117,16 @@ fn invalid_run_files_yield_specific_errors() {
     rewrite(&Bytes::from(vec![b'x'; length as usize]));
     assert!(matches!(open_error(&machine, &set), RunFileError::NotARun(_)));
     let mut newer = whole.to_vec();
-    newer[9] = 2;
+    newer[9] = 3;
     rewrite(&Bytes::from(newer));
     let found = open_error(&machine, &set);
-    assert!(matches!(found, RunFileError::Newer { found: 2 }));
-    assert!(found.to_string().contains("version 2"), "{found}");
+    assert!(matches!(found, RunFileError::Newer { found: 3 }));
+    assert!(found.to_string().contains("version 3"), "{found}");
 
     // An intact run under another run's file name.
     machine.apply(&rows, vec![put("b", "1")]);
-    let other = rows.flush(&directories()).unwrap().unwrap();
+    rows.flush(&directories()).unwrap();
+    let other = rows.runs()[0];
     files.rename(&directories()[0].join(other.id.file_name()), &path).unwrap();
     assert!(matches!(open_error(&machine, &set), RunFileError::WrongRun));
 
@@ -133,34 +136,47 @@ fn invalid_run_files_yield_specific_errors() {
     assert_exact(&machine, &machine.open(&set).unwrap().view());
 }
 
-/// Flushes, compacts and removes runs. `checkpointed` is updated at each durable checkpoint.
+/// Flushes, merges, purges and removes runs. `checkpointed` is updated at each durable checkpoint.
 fn run_workload(machine: &mut Machine, rows: &LsmStore, checkpointed: &mut RunSet) -> Result<(), LsmError> {
-    for round in 0..3 {
-        let effects: Vec<Row> = (0..40).map(|n| put(&format!("k{n:02}"), &format!("{round}"))).collect();
-        machine.apply(rows, effects);
+    let mut checkpoint = || {
+        *checkpointed = run_set(rows);
+        rows.remove_obsolete_runs(&rows.pin(), &directories());
+    };
+    for round in 0..4 {
+        let row = |n: usize| {
+            if round == 3 { tombstone(&format!("k{n:02}")) } else { put(&format!("k{n:02}"), &format!("{round}")) }
+        };
+        machine.apply(rows, (round..20).step_by(1 + round % 2).map(row).collect());
         rows.flush(&directories())?;
-        *checkpointed = rows.run_set();
-        rows.remove_obsolete_runs(checkpointed, &directories());
+        checkpoint();
+        let policy = CompactionPolicy { width_min: 3, ..CompactionPolicy::default() };
+        while let Some(plan) = rows.plan_compaction(&policy) {
+            rows.compact(&plan.work, &directories())?;
+            checkpoint();
+        }
     }
-    run_compaction(rows.begin_compaction(plan_of(&rows.run_set(), 0, 3), &directories())?, 500)?;
-    *checkpointed = rows.run_set();
-    rows.remove_obsolete_runs(checkpointed, &directories());
     Ok(())
 }
 
 #[test]
 fn latest_checkpoint_survives_power_failure_at_any_point() {
+    let new_machine = |seed| {
+        let mut machine = Machine::with_runs_of(seed, 512);
+        machine.sizes.run_set_bytes = 300;
+        machine
+    };
     let total = {
-        let mut machine = Machine::new(0);
-        let rows = machine.open(&RunSet::empty()).unwrap();
-        run_workload(&mut machine, &rows, &mut RunSet::empty()).unwrap();
+        let (mut machine, mut checkpointed) = (new_machine(0), RunSet::empty());
+        let rows = machine.open(&checkpointed).unwrap();
+        run_workload(&mut machine, &rows, &mut checkpointed).unwrap();
+        assert!(checkpointed.manifest().is_some());
         machine.files.changes()
     };
-    assert!(total > 40, "{total} changes");
+    assert!(total > 200, "{total} changes");
     for after in 0..total {
         for seed in 0..3 {
             let seed = after * 3 + seed;
-            let mut machine = Machine::new(seed);
+            let mut machine = new_machine(seed);
             let rows = machine.open(&RunSet::empty()).unwrap();
             let mut checkpointed = RunSet::empty();
             machine.files.power_off_after(after);
@@ -173,14 +189,67 @@ fn latest_checkpoint_survives_power_failure_at_any_point() {
             run_workload(&mut machine, &rows, &mut checkpointed).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
             assert_exact(&machine, &rows.view());
             for directory in directories() {
-                assert_eq!(
-                    run_files(&machine, &directory).len(),
-                    checkpointed.runs().len(),
-                    "seed {seed}, after {after}"
-                );
+                assert_eq!(run_files(&machine, &directory).len(), rows.runs().len(), "seed {seed}, after {after}");
             }
         }
     }
+}
+
+#[test]
+fn failure_at_any_sync_changes_nothing_even_if_it_is_the_manifests() {
+    for failing in 0.. {
+        let mut machine = Machine::with_runs_of(failing, 2000);
+        machine.sizes.run_set_bytes = 0;
+        let rows = machine.open(&RunSet::empty()).unwrap();
+        let (files, syncs) = (machine.files.clone(), AtomicU64::new(0));
+        machine.files.before_each(move |operation, _| {
+            if operation == FileOperation::Sync && syncs.fetch_add(1, Ordering::Relaxed) == failing {
+                files.fail_next(FileOperation::Sync, "");
+            }
+        });
+        let mut failures = 0;
+        let mut attempt = |work: &dyn Fn() -> Result<bool, LsmError>| {
+            let before = run_set(&rows);
+            work().unwrap_or_else(|_| {
+                failures += 1;
+                assert_eq!(run_set(&rows), before);
+                work().unwrap()
+            })
+        };
+        for _ in 0..2 {
+            fill(&mut machine, &rows, "a", 30);
+            attempt(&|| rows.flush(&directories()).map(|index| index.is_some()));
+        }
+        let work = merge_of(&rows, 0, 2);
+        while attempt(&|| rows.compact(&work, &directories())) {}
+        rows.remove_obsolete_runs(&rows.pin(), &directories());
+        assert_exact(&machine, &machine.open(&run_set(&rows)).unwrap().view());
+        if failures == 0 {
+            return assert!(failing > 20, "{failing} syncs");
+        }
+    }
+}
+
+#[test]
+fn lookups_work_without_a_damaged_filter() {
+    let (machine, rows, _) = with_a_run(14);
+    // The filter's 384 bytes are followed by a footer of 68 and the trailer.
+    let offset = rows.runs()[0].file_bytes - 64 - 68 - 100;
+    (0..3).for_each(|drive| machine.files.flip_bit(&path_of(&rows, drive), offset, 0).unwrap());
+    assert_exact(&machine, &rows.view());
+    assert!(!rows.take_damage().is_empty());
+}
+
+#[test]
+fn repair_combines_copies_that_are_damaged_in_different_blocks() {
+    let (mut machine, _, set) = with_a_run(15);
+    machine.sizes.open_files = 0;
+    let rows = machine.open(&set).unwrap();
+    for (drive, offset) in [(0, 5000), (1, 15_000), (2, 15_000)] {
+        machine.files.flip_bit(&path_of(&rows, drive), offset, 0).unwrap();
+    }
+    assert_eq!(rows.repair_run(rows.runs()[0].id, &directories()).unwrap().written.len(), 3);
+    assert_exact(&machine, &rows.view());
 }
 
 #[test]
@@ -191,7 +260,7 @@ fn failed_flush_or_compaction_can_be_retried() {
         let mut machine = Machine::new(seed as u64);
         let rows = machine.open(&RunSet::empty()).unwrap();
         fill(&mut machine, &rows, "a", 100);
-        let before = rows.run_set();
+        let before = run_set(&rows);
         machine.files.set_plan(match operation {
             FileOperation::Write => FaultPlan { write_error: 1.0, ..FaultPlan::default() },
             FileOperation::Read => FaultPlan { read_error: 1.0, ..FaultPlan::default() },
@@ -204,29 +273,26 @@ fn failed_flush_or_compaction_can_be_retried() {
         }
         let error = rows.flush(&directories()).unwrap_err();
         assert!(matches!(error, LsmError::Write { .. } | LsmError::ReadBack(_)), "{operation:?}: {error}");
-        assert_eq!(rows.run_set(), before);
+        assert_eq!(run_set(&rows), before);
         assert!(rows.stats().flush_pending);
         machine.files.set_plan(FaultPlan::default());
         // Applies and reads continue after the failure.
         machine.apply(&rows, vec![put("a000001", "newer"), tombstone("a000002")]);
         assert_exact(&machine, &rows.view());
         rows.flush(&directories()).unwrap().unwrap();
-        assert_eq!(rows.run_set().index(), LogIndex(10), "the frozen memtable is flushed first");
+        assert_eq!(run_set(&rows).index(), LogIndex(10), "the frozen memtable is flushed first");
         rows.flush(&directories()).unwrap().unwrap();
-        assert_eq!(rows.run_set().index(), LogIndex(11));
+        assert_eq!(run_set(&rows).index(), LogIndex(11));
         assert_exact(&machine, &rows.view());
 
         machine.files.set_plan(FaultPlan { read_error: 1.0, ..FaultPlan::default() });
-        let plan = plan_of(&rows.run_set(), 0, 2);
-        let failed =
-            rows.begin_compaction(plan.clone(), &directories()).and_then(|compaction| run_compaction(compaction, 100));
-        assert!(failed.is_err());
+        assert!(merge(&rows, 0, 2).is_err());
         machine.files.set_plan(FaultPlan::default());
         assert_exact(&machine, &rows.view());
-        run_compaction(rows.begin_compaction(plan, &directories()).unwrap(), 100).unwrap();
+        merge(&rows, 0, 2).unwrap();
         assert_exact(&machine, &rows.view());
-        let set = rows.run_set();
-        rows.remove_obsolete_runs(&set, &directories());
+        let set = run_set(&rows);
+        rows.remove_obsolete_runs(&rows.pin(), &directories());
         assert_exact(&machine, &machine.open(&set).unwrap().view());
     }
 }
@@ -241,10 +307,10 @@ fn full_disk_fails_flush_with_path() {
     assert!(matches!(&error, LsmError::Write { .. }) && error.to_string().contains("/drive"), "{error}");
     assert_exact(&machine, &rows.view());
     // Remove the partial files and retry with more capacity.
-    rows.remove_obsolete_runs(&rows.run_set(), &directories());
+    rows.remove_obsolete_runs(&rows.pin(), &directories());
     machine.files.set_plan(FaultPlan::default());
     rows.flush(&directories()).unwrap();
-    assert_exact(&machine, &machine.open(&rows.run_set()).unwrap().view());
+    assert_exact(&machine, &machine.open(&run_set(&rows)).unwrap().view());
 }
 
 #[derive(Debug)]
@@ -364,7 +430,7 @@ fn corrupt_memtable_is_not_flushed() {
         fill(&mut machine, &rows, "a", 100);
         let error = rows.flush(&directories()).unwrap_err();
         assert!(matches!(error, LsmError::MemtableCorrupt { .. }), "{error}");
-        assert_eq!(rows.run_set(), RunSet::empty());
+        assert_eq!(run_set(&rows), RunSet::empty());
         assert!(matches!(rows.apply(LogIndex(11), &[]), Err(LsmError::Stopped)));
         assert!(matches!(rows.flush(&directories()), Err(LsmError::Stopped)));
         // Replay the log into a working memtable.
@@ -376,31 +442,9 @@ fn corrupt_memtable_is_not_flushed() {
 }
 
 #[test]
-fn compaction_is_exclusive_and_validates_its_plan() {
-    let mut machine = Machine::new(6);
-    let rows = machine.open(&RunSet::empty()).unwrap();
-    for n in 0..3 {
-        machine.apply(&rows, vec![put("k", &n.to_string())]);
-        rows.flush(&directories()).unwrap();
-    }
-    let plan = plan_of(&rows.run_set(), 0, 2);
-    let mut compaction = rows.begin_compaction(plan.clone(), &directories()).unwrap();
-    assert!(matches!(rows.begin_compaction(plan.clone(), &directories()), Err(LsmError::CompactionInProgress)));
-    // The files of an abandoned compaction are removed as obsolete.
-    compaction.step(1).unwrap();
-    assert_eq!(rows.remove_obsolete_runs(&rows.run_set(), &directories()).removed, 0);
-    drop(compaction);
-    assert_eq!(rows.remove_obsolete_runs(&rows.run_set(), &directories()).removed, 3);
-    run_compaction(rows.begin_compaction(plan.clone(), &directories()).unwrap(), 100).unwrap();
-    assert!(matches!(rows.begin_compaction(plan, &directories()), Err(LsmError::InvalidPlan(_))));
-    let mut over = rows.begin_compaction(plan_of(&rows.run_set(), 0, 2), &directories()).unwrap();
-    while !matches!(over.step(1000).unwrap(), cairn_lsm::CompactionProgress::Done(_)) {}
-    assert!(matches!(over.step(1), Err(LsmError::CompactionFinished)));
-}
-
-#[test]
-fn view_outlives_removed_run_files() {
+fn replaced_runs_are_removed_only_after_their_last_view() {
     let mut machine = Machine::new(7);
+    machine.sizes.open_files = 0;
     let rows = machine.open(&RunSet::empty()).unwrap();
     fill(&mut machine, &rows, "a", 300);
     rows.flush(&directories()).unwrap();
@@ -411,34 +455,36 @@ fn view_outlives_removed_run_files() {
     cursor.next_row().unwrap();
     machine.apply(&rows, vec![tombstone("a000005")]);
     rows.flush(&directories()).unwrap();
-    run_compaction(rows.begin_compaction(plan_of(&rows.run_set(), 0, 3), &directories()).unwrap(), 10_000).unwrap();
-    assert_eq!(rows.remove_obsolete_runs(&rows.run_set(), &directories()).removed, 9);
+    merge(&rows, 0, 3).unwrap();
+    let removed = rows.remove_obsolete_runs(&rows.pin(), &directories());
+    assert_eq!((removed.removed, removed.deferred), (3, 6));
     assert_exact(&machine, &view);
     let mut rest = 1;
     while cursor.next_row().unwrap().is_some() {
         rest += 1;
     }
     assert_eq!(rest, 600);
-    let _: &FaultyFs = &machine.files;
+    drop((view, cursor));
+    assert_eq!(rows.remove_obsolete_runs(&rows.pin(), &directories()).removed, 6);
 }
 
 #[test]
 fn scrub_finds_corruption_in_unread_copy() {
-    let (machine, rows, set) = with_a_run(12);
-    let run = set.runs()[0].id;
+    let (machine, rows, _) = with_a_run(12);
+    let run = rows.runs()[0].id;
     let read_back = || {
         let mut scrub = rows.begin_scrub(run).unwrap();
         while !scrub.step(1)? {}
         Ok::<(), LsmError>(())
     };
     read_back().unwrap();
-    machine.files.flip_bit(&path_of(&set, 2), 5000, 3).unwrap();
+    machine.files.flip_bit(&path_of(&rows, 2), 5000, 3).unwrap();
     assert_exact(&machine, &rows.view());
     assert!(rows.take_damage().is_empty(), "reads go to the first copy");
     let error = read_back().unwrap_err();
-    assert!(matches!(&error, LsmError::ReadBack(bad) if bad.path == path_of(&set, 2)), "{error}");
+    assert!(matches!(&error, LsmError::ReadBack(bad) if bad.path == path_of(&rows, 2)), "{error}");
     rows.verify_readable().unwrap();
-    assert_eq!(rows.repair_run(run, &directories()).unwrap().written, [path_of(&set, 2)]);
+    assert_eq!(rows.repair_run(run, &directories()).unwrap().written, [path_of(&rows, 2)]);
     read_back().unwrap();
 }
 
@@ -446,10 +492,10 @@ fn scrub_finds_corruption_in_unread_copy() {
 fn bad_copy_is_kept_if_it_cannot_be_rebuilt() {
     let (machine, rows, set) = with_a_run(13);
     for drive in 0..3 {
-        machine.files.flip_bit(&path_of(&set, drive), 5000 + drive as u64, 0).unwrap();
+        machine.files.flip_bit(&path_of(&rows, drive), 5000 + drive as u64, 0).unwrap();
     }
     assert!(matches!(rows.verify_readable(), Err(LsmError::BlockUnavailable { block: 1, .. })));
-    let error = rows.repair_run(set.runs()[0].id, &directories()).unwrap_err();
+    let error = rows.repair_run(rows.runs()[0].id, &directories()).unwrap_err();
     assert!(matches!(error, LsmError::BlockUnavailable { block: 1, .. }), "{error}");
     let rows = machine.open(&set).unwrap();
     assert_eq!(rows.view().get(b"a000000").unwrap().unwrap().len(), 101, "other blocks are served from all copies");

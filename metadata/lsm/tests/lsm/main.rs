@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 
+mod compaction;
 mod faults;
 mod harness;
 mod model;

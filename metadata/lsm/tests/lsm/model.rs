@@ -1,13 +1,14 @@
 //! Model-based test: every view matches the log at its index, across applies, flushes, compactions, removals and
 //! restarts.
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use crate::harness::*;
 use bytes::Bytes;
 use cairn_core::LogIndex;
-use cairn_lsm::{LsmStore, Row, RunSet, SledMemtableFactory, View};
+use cairn_lsm::{CompactionPolicy, LsmError, LsmStore, PinnedRuns, Row, RunSet, SledMemtableFactory, View};
 use proptest::prelude::*;
 
 #[derive(Debug, Clone)]
@@ -18,12 +19,16 @@ enum Step {
     Hold,
     Release,
     Flush,
-    Compact {
+    /// Some steps of a merge, which may overlap an unfinished one.
+    Merge {
         start: prop::sample::Index,
         width: usize,
-        step_bytes: u64,
+        steps: usize,
     },
-    FlushDuringCompaction,
+    /// The first step of a purge.
+    Purge(Vec<u8>, Vec<u8>),
+    /// Some planned steps, which continue those merges and purges.
+    Compact(usize),
     Checkpoint,
     RemoveObsolete,
     Reopen,
@@ -51,9 +56,10 @@ fn step() -> impl Strategy<Value = Step> {
         3 => Just(Step::Hold),
         2 => Just(Step::Release),
         4 => Just(Step::Flush),
-        3 => (any::<prop::sample::Index>(), 2usize..5, 1u64..4000)
-            .prop_map(|(start, width, step_bytes)| Step::Compact { start, width, step_bytes }),
-        1 => Just(Step::FlushDuringCompaction),
+        3 => (any::<prop::sample::Index>(), 2usize..5, 1usize..6)
+            .prop_map(|(start, width, steps)| Step::Merge { start, width, steps }),
+        2 => (key(), key()).prop_map(|(a, b)| Step::Purge(a.clone().min(b.clone()), a.max(b))),
+        3 => (1usize..12).prop_map(Step::Compact),
         2 => Just(Step::Checkpoint),
         2 => Just(Step::RemoveObsolete),
         1 => Just(Step::Reopen),
@@ -66,13 +72,13 @@ struct World {
     rows: LsmStore,
     views: Vec<View>,
     /// The run set of the latest durable checkpoint.
-    checkpointed: RunSet,
+    checkpointed: PinnedRuns,
 }
 
 impl World {
     fn new(machine: Machine) -> Self {
         let rows = machine.open(&RunSet::empty()).unwrap();
-        Self { machine, rows, views: Vec::new(), checkpointed: RunSet::empty() }
+        Self { machine, checkpointed: rows.pin(), rows, views: Vec::new() }
     }
 
     fn take(&mut self, step: Step) {
@@ -82,46 +88,51 @@ impl World {
             Step::Hold => self.views.push(self.rows.view()),
             Step::Release => self.views.truncate(self.views.len().saturating_sub(2)),
             Step::Flush => {
-                let before = self.rows.run_set();
+                let before = run_set(&self.rows);
                 let flushed = self.rows.flush(&directories()).unwrap();
                 assert_eq!(flushed.is_none(), before.index() == self.rows.applied());
-                assert_eq!(self.rows.run_set().index(), self.rows.applied());
+                assert_eq!(run_set(&self.rows).index(), self.rows.applied());
             }
-            Step::Compact { start, width, step_bytes } => {
-                let set = self.rows.run_set();
-                let width = width.min(set.runs().len());
+            Step::Merge { start, width, steps } => {
+                let levels = self.rows.levels().len();
+                let width = width.min(levels);
                 if width >= 2 {
-                    let plan = plan_of(&set, start.index(set.runs().len() - width + 1), width);
-                    let run =
-                        run_compaction(self.rows.begin_compaction(plan, &directories()).unwrap(), step_bytes).unwrap();
-                    assert!(self.rows.run_set().contains(run.id));
+                    let work = merge_of(&self.rows, start.index(levels - width + 1), width);
+                    for _ in 0..steps {
+                        self.rows.compact(&work, &directories()).unwrap();
+                    }
                 }
+                assert_exact(&self.machine, &self.rows.view());
             }
-            Step::FlushDuringCompaction => {
-                let set = self.rows.run_set();
-                if set.runs().len() >= 2 {
-                    let mut compaction = self.rows.begin_compaction(plan_of(&set, 0, 2), &directories()).unwrap();
-                    compaction.step(50).unwrap();
-                    self.machine.apply(&self.rows, vec![put("during", "merge")]);
-                    self.rows.flush(&directories()).unwrap();
-                    self.rows.remove_obsolete_runs(&self.checkpointed, &directories());
-                    run_compaction(compaction, 1000).unwrap();
+            Step::Purge(first, last) => {
+                self.rows.compact(&purge_of(&first, &last), &directories()).unwrap();
+            }
+            Step::Compact(steps) => {
+                let plans = std::iter::from_fn(|| self.rows.plan_compaction(&CompactionPolicy::default()));
+                for plan in plans.take(steps) {
+                    self.rows.compact(&plan.work, &directories()).unwrap();
                 }
+                assert_exact(&self.machine, &self.rows.view());
             }
-            Step::Checkpoint => self.checkpointed = self.rows.run_set(),
+            Step::Checkpoint => self.checkpointed = self.rows.pin(),
             Step::RemoveObsolete => {
-                assert!(self.rows.remove_obsolete_runs(&self.checkpointed, &directories()).failed.is_empty());
-                let current = self.rows.run_set();
-                let mut named: Vec<_> = current.runs().iter().chain(self.checkpointed.runs()).collect();
-                named.sort_by_key(|run| run.id);
-                named.dedup_by_key(|run| run.id);
+                let removed = self.rows.remove_obsolete_runs(&self.checkpointed, &directories());
+                assert!(removed.failed.is_empty());
+                assert!(removed.deferred == 0 || !self.views.is_empty());
+                let acknowledged = LsmStore::open(self.machine.options(), self.checkpointed.set(), &directories());
+                let runs = [self.rows.runs(), acknowledged.unwrap().runs()].concat();
+                let named: BTreeSet<_> = runs.iter().map(|run| run.id).collect();
                 for directory in directories() {
-                    assert_eq!(run_files(&self.machine, &directory).len(), named.len());
+                    assert_eq!(run_files(&self.machine, &directory).len(), named.len() + removed.deferred / 3);
                 }
             }
             Step::Reopen => {
-                let decoded = RunSet::decode(&self.checkpointed.encode()).unwrap();
+                // Views end with their process.
+                self.check();
+                self.views.clear();
+                let decoded = RunSet::decode(&self.checkpointed.set().encode()).unwrap();
                 self.rows = self.machine.open(&decoded).unwrap();
+                self.checkpointed = self.rows.pin();
             }
             Step::Range { from, to, seek } => {
                 for view in self.views.iter().chain([&self.rows.view()]) {
@@ -174,11 +185,16 @@ fn check_range(machine: &Machine, view: &View, from: &[u8], to: &[u8], seek: &[u
 proptest! {
     #![proptest_config(ProptestConfig { cases: 96, max_shrink_iters: 2000, ..ProptestConfig::default() })]
     #[test]
-    fn views_match_model(seed: u64, steps in prop::collection::vec(step(), 1..60)) {
-        let mut world = World::new(Machine::new(seed));
+    fn views_match_model(
+        seed: u64,
+        run_bytes in prop::sample::select(vec![128, 400, 8000, 1 << 20]),
+        steps in prop::collection::vec(step(), 1..80),
+    ) {
+        let mut world = World::new(Machine::with_runs_of(seed, run_bytes));
         for step in steps {
             world.take(step);
         }
+        settle(&world.rows);
         world.check();
     }
 }
@@ -200,44 +216,23 @@ proptest! {
 #[test]
 fn same_seed_writes_same_bytes() {
     let run = || {
-        let mut machine = Machine::new(42);
+        let mut machine = Machine::with_runs_of(42, 10_000);
         let rows = machine.open(&RunSet::empty()).unwrap();
         fill(&mut machine, &rows, "a", 500);
         rows.flush(&directories()).unwrap();
         fill(&mut machine, &rows, "b", 500);
         rows.flush(&directories()).unwrap();
-        run_compaction(rows.begin_compaction(plan_of(&rows.run_set(), 0, 2), &directories()).unwrap(), 10_000).unwrap();
-        rows.run_set().encode()
+        merge(&rows, 0, 2).unwrap();
+        run_set(&rows).encode()
     };
     assert_eq!(run(), run());
-}
-
-#[test]
-fn tombstones_are_dropped_only_with_oldest_run() {
-    let mut machine = Machine::new(1);
-    let rows = machine.open(&RunSet::empty()).unwrap();
-    machine.apply(&rows, vec![put("gone", "1"), put("kept", "1")]);
-    rows.flush(&directories()).unwrap();
-    machine.apply(&rows, vec![tombstone("gone")]);
-    rows.flush(&directories()).unwrap();
-    machine.apply(&rows, vec![put("other", "1")]);
-    rows.flush(&directories()).unwrap();
-
-    let newer =
-        run_compaction(rows.begin_compaction(plan_of(&rows.run_set(), 0, 2), &directories()).unwrap(), 100).unwrap();
-    assert_eq!((newer.entries, newer.tombstones), (2, 1), "the tombstone still hides the row in the oldest run");
-    assert_exact(&machine, &rows.view());
-    let all =
-        run_compaction(rows.begin_compaction(plan_of(&rows.run_set(), 0, 2), &directories()).unwrap(), 100).unwrap();
-    assert_eq!((all.entries, all.tombstones), (2, 0));
-    assert_exact(&machine, &rows.view());
 }
 
 #[test]
 fn apply_is_atomic_during_flush_and_compaction() {
     const ENTRIES: u64 = 3000;
     const KEYS: u64 = 8;
-    let machine = Machine::new(3);
+    let machine = Machine::with_runs_of(3, 200);
     let rows = machine.open(&RunSet::empty()).unwrap();
     let entry =
         |index: u64| -> Vec<Row> { (0..KEYS).map(|key| put(&format!("key{key}"), &index.to_string())).collect() };
@@ -247,14 +242,17 @@ fn apply_is_atomic_during_flush_and_compaction() {
                 rows.apply(LogIndex(index), &entry(index)).unwrap();
             }
         });
+        scope.spawn(|| {
+            while rows.applied() < LogIndex(ENTRIES) {
+                assert!(matches!(rows.flush(&directories()), Ok(_) | Err(LsmError::TooManyLevels)));
+            }
+        });
         let maintainer = scope.spawn(|| {
             while rows.applied() < LogIndex(ENTRIES) {
-                rows.flush(&directories()).unwrap();
-                if rows.run_set().runs().len() > 3 {
-                    let plan = plan_of(&rows.run_set(), 0, 3);
-                    run_compaction(rows.begin_compaction(plan, &directories()).unwrap(), 500).unwrap();
-                    rows.remove_obsolete_runs(&RunSet::empty(), &directories());
+                if let Some(plan) = rows.plan_compaction(&CompactionPolicy::default()) {
+                    rows.compact(&plan.work, &directories()).unwrap();
                 }
+                rows.remove_obsolete_runs(&rows.pin(), &directories());
             }
         });
         for _ in 0..2 {

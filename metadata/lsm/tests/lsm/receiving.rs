@@ -7,7 +7,10 @@ use cairn_lsm::{IncomingRun, LsmError, LsmStore, RunPiece, RunReceiver, RunRef, 
 
 /// A store with two multi-block runs.
 fn sender() -> (Machine, LsmStore) {
-    let mut machine = Machine::new(1);
+    sender_on(Machine::new(1))
+}
+
+fn sender_on(mut machine: Machine) -> (Machine, LsmStore) {
     let rows = machine.open(&RunSet::empty()).unwrap();
     for prefix in ["a", "b"] {
         fill(&mut machine, &rows, prefix, 300);
@@ -36,37 +39,62 @@ fn write_pieces(incoming: IncomingRun, pieces: &[Bytes]) -> Result<(), LsmError>
     incoming.finish()
 }
 
-fn transfer_all(from: &LsmStore, to: &LsmStore, bytes: usize) -> RunReceiver {
-    let set = from.run_set();
-    let receiving = to.receive(set.runs(), None);
-    for name in set.runs() {
-        let incoming = receiving.begin(name, &directories()).unwrap();
-        write_pieces(incoming, &pieces(from, name, bytes)).unwrap();
+fn transfer_all(from: &LsmStore, set: &RunSet, to: &LsmStore, bytes: usize) -> RunReceiver {
+    let receiving = to.receiver();
+    let transfer = |name: &RunRef| {
+        if !receiving.has_run(name, &directories()) {
+            write_pieces(receiving.begin(name, &directories()).unwrap(), &pieces(from, name, bytes)).unwrap();
+        }
         assert!(receiving.has_run(name, &directories()));
+    };
+    if let Some(manifest) = set.manifest() {
+        receiving.protect(manifest);
+        transfer(manifest);
     }
+    receiving.list(set, &directories()).unwrap().iter().for_each(transfer);
     receiving
+}
+
+#[test]
+fn pinned_set_with_manifest_is_transferred_after_it_was_compacted_away() {
+    let (mut machine, from) = sender_on(Machine::with_runs_of(1, 3000));
+    fill(&mut machine, &from, "a", 300);
+    from.flush(&directories()).unwrap();
+    from.compact(&merge_of(&from, 0, 3), &directories()).unwrap();
+    let pinned = from.pin();
+    assert!(pinned.set().manifest().is_some());
+    settle(&from);
+    assert!(from.remove_obsolete_runs(&from.pin(), &directories()).deferred > 0);
+
+    let to = Machine::new(2).open(&RunSet::empty()).unwrap();
+    let _receiving = transfer_all(&from, pinned.set(), &to, 9_000);
+    to.install(to.open_set(pinned.set(), &directories()).unwrap()).unwrap();
+    assert_exact(&machine, &to.view());
+    drop(pinned);
+    let removed = from.remove_obsolete_runs(&from.pin(), &directories());
+    assert!(removed.removed > 0 && removed.deferred == 0, "{removed:?}");
 }
 
 #[test]
 fn received_runs_are_installed_and_old_views_survive() {
     let (machine, from) = sender();
-    let set = from.run_set();
+    let set = run_set(&from);
     for bytes in [1, 9_000, 1 << 30] {
         let mut other = Machine::new(2);
         let to = other.open(&RunSet::empty()).unwrap();
         fill(&mut other, &to, "old", 10);
         let before = to.view();
-        assert_eq!(pieces(&from, &set.runs()[0], bytes).len() == 1, bytes > 9_000);
-        let receiving = transfer_all(&from, &to, bytes);
+        assert_eq!(pieces(&from, &from.runs()[0], bytes).len() == 1, bytes > 9_000);
+        let receiving = transfer_all(&from, &set, &to, bytes);
         to.install(to.open_set(&set, &directories()).unwrap()).unwrap();
         drop(receiving);
         assert_exact(&machine, &to.view());
         assert_exact(&other, &before);
-        assert_eq!(to.run_set(), set);
+        assert_eq!(run_set(&to), set);
         // The runs survive a restart.
         let again = LsmStore::open(other.options(), &set, &directories()).unwrap();
         assert_exact(&machine, &again.view());
-        assert!(again.under_replicated_runs(3).is_empty());
+        assert!(again.under_replicated_runs(3, &directories()).is_empty());
         // Later entries can be applied.
         let next = LogIndex(set.index().0 + 1);
         to.apply(next, &[put("new", "1")]).unwrap();
@@ -77,12 +105,12 @@ fn received_runs_are_installed_and_old_views_survive() {
 #[test]
 fn corrupted_transfer_is_rejected() {
     let (_, from) = sender();
-    let name = from.run_set().runs()[1];
+    let name = from.runs()[1];
     let sent = pieces(&from, &name, 5_000);
     assert!(sent.len() > 3, "{} pieces", sent.len());
     let other = Machine::new(3);
     let to = other.open(&RunSet::empty()).unwrap();
-    let receiving = to.receive(&[name], None);
+    let receiving = to.receiver();
     let assert_rejected = |pieces: &[Bytes]| {
         let incoming = receiving.begin(&name, &directories()).unwrap();
         let error = write_pieces(incoming, pieces).unwrap_err();
@@ -106,7 +134,7 @@ fn corrupted_transfer_is_rejected() {
         assert_rejected(&long);
     }
     assert_rejected(&sent[1..]);
-    let set = RunSet::new(name.index, vec![name]).unwrap();
+    let set = run_set(&from);
     assert!(matches!(to.open_set(&set, &directories()), Err(LsmError::RunUnavailable { .. })));
     // Leftover files do not prevent a retry.
     write_pieces(receiving.begin(&name, &directories()).unwrap(), &sent).unwrap();
@@ -115,24 +143,29 @@ fn corrupted_transfer_is_rejected() {
 
 #[test]
 fn incoming_runs_are_protected_until_released() {
-    let (_, from) = sender();
-    let set = from.run_set();
+    let mut machine = Machine::new(1);
+    let from = machine.open(&RunSet::empty()).unwrap();
+    let [older, set] = ["a", "b"].map(|prefix| {
+        fill(&mut machine, &from, prefix, 300);
+        from.flush(&directories()).unwrap();
+        run_set(&from)
+    });
     let other = Machine::new(4);
     let to = other.open(&RunSet::empty()).unwrap();
-    let receiving = transfer_all(&from, &to, 9_000);
+    let receiving = transfer_all(&from, &set, &to, 9_000);
     let left = || run_files(&other, &directories()[0]).len();
-    assert_eq!((to.remove_obsolete_runs(&RunSet::empty(), &directories()).removed, left()), (0, 2));
-    // The next snapshot still includes one of the runs.
-    let receiving = to.receive(&set.runs()[..1], Some(receiving));
-    assert_eq!((to.remove_obsolete_runs(&RunSet::empty(), &directories()).removed, left()), (3, 1));
+    assert_eq!((to.remove_obsolete_runs(&to.pin(), &directories()).removed, left()), (0, 2));
+    // Another snapshot includes only one of the runs.
+    receiving.list(&older, &directories()).unwrap();
+    assert_eq!((to.remove_obsolete_runs(&to.pin(), &directories()).removed, left()), (3, 1));
     drop(receiving);
-    assert_eq!((to.remove_obsolete_runs(&RunSet::empty(), &directories()).removed, left()), (3, 0));
+    assert_eq!((to.remove_obsolete_runs(&to.pin(), &directories()).removed, left()), (3, 0));
 }
 
 #[test]
 fn missing_run_or_block_is_not_sent() {
     let (_, from) = sender();
-    let name = from.run_set().runs()[0];
+    let name = from.runs()[0];
     let blocks = pieces(&from, &name, 1).len() as u32;
     assert!(from.read_piece(name.id, blocks, 1).unwrap().is_none());
     assert!(from.read_piece(name.id, u32::MAX, 1).unwrap().is_none());

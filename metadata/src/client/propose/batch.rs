@@ -116,6 +116,14 @@ impl BatchBuilder {
         Some((body, self.into_replies()))
     }
 
+    /// The cluster's own operations, such as session renewals, are few and go on.
+    pub(super) fn refuse_client_writes(&mut self) {
+        let requests = self
+            .proposals
+            .extract_if(.., |waiting| waiting.origin.request().is_some() && !waiting.operations.is_session_upkeep());
+        Replies(requests.map(|waiting| waiting.reply).collect()).fail(&WriteError::Busy);
+    }
+
     pub(super) fn fail_not_leader(self) {
         self.into_replies().fail(&WriteError::NotLeader);
     }

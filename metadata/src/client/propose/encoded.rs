@@ -29,6 +29,7 @@ pub(super) struct EncodedOperations {
     authors: Option<Vec<Author>>,
     required_version: u8,
     is_upgrade: bool,
+    is_session_upkeep: bool,
 }
 
 impl EncodedOperations {
@@ -42,7 +43,8 @@ impl EncodedOperations {
         }
         let authors = crate::principal::authors_of(operations);
         let (required_version, is_upgrade) = version_requirement(operations);
-        Ok(Self { bytes: bytes.into(), count, authors, required_version, is_upgrade })
+        let is_session_upkeep = is_session_upkeep(operations);
+        Ok(Self { bytes: bytes.into(), count, authors, required_version, is_upgrade, is_session_upkeep })
     }
 
     /// Validates operations encoded by another node, so that the log never contains an entry that cannot be applied.
@@ -61,7 +63,8 @@ impl EncodedOperations {
             }
             count @ 1..=PROPOSAL_OPERATIONS_MAX => {
                 let (required_version, is_upgrade) = version_requirement(&operations);
-                Ok(Self { bytes, count, authors, required_version, is_upgrade })
+                let is_session_upkeep = is_session_upkeep(&operations);
+                Ok(Self { bytes, count, authors, required_version, is_upgrade, is_session_upkeep })
             }
             count => Err(format!("invalid number of operations: {count}")),
         }
@@ -84,6 +87,10 @@ impl EncodedOperations {
         self.is_upgrade
     }
 
+    pub(super) fn is_session_upkeep(&self) -> bool {
+        self.is_session_upkeep
+    }
+
     pub(super) fn authors(&self) -> Option<&Vec<Author>> {
         self.authors.as_ref()
     }
@@ -100,6 +107,10 @@ impl EncodedOperations {
 fn version_requirement(operations: &[Operation]) -> (u8, bool) {
     let required_version = operations.iter().map(Operation::min_version).max().unwrap_or(1);
     (required_version, matches!(operations, [Operation::UpgradeStateMachine { .. }]))
+}
+
+fn is_session_upkeep(operations: &[Operation]) -> bool {
+    matches!(operations, [Operation::RenewSession { .. } | Operation::EndSession { .. }])
 }
 
 /// Builds an entry from encoded proposals without decoding them. The result is identical to an encoded

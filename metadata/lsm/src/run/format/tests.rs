@@ -3,20 +3,17 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::bloom::{BloomFilterBuilder, KeyHash};
 
 fn header() -> Header {
     Header { id: RunId(7), after: LogIndex(3), index: LogIndex(9) }
 }
 
-fn footer(separators: &[&[u8]]) -> (Vec<u8>, u64) {
-    let mut builder = FooterBuilder::default();
-    for separator in separators {
-        builder.add_block(&[1; 100], separator);
+fn index() -> Vec<u8> {
+    let mut builder = IndexBuilder::new(64);
+    for separator in ["", "c", "mm"] {
+        builder.add_block(&[1; 100], separator.as_bytes());
     }
-    let mut filter = BloomFilterBuilder::for_keys(10);
-    filter.add(KeyHash::of(b"a"));
-    (builder.finish(5, 2, &filter.finish()), HEADER_BYTES as u64 + 100 * separators.len() as u64)
+    builder.finish().to_vec()
 }
 
 #[test]
@@ -34,10 +31,10 @@ fn foreign_newer_and_corrupt_headers_are_distinguished() {
     assert!(matches!(Header::decode(&foreign), Err(RunFileError::NotARun(_))));
 
     let mut newer = header().encode();
-    newer[9] = 2;
+    newer[9] = 3;
     let error = Header::decode(&newer).unwrap_err();
-    assert!(matches!(error, RunFileError::Newer { found: 2 }));
-    assert!(error.to_string().contains("version 2") && error.to_string().contains("up to 1"), "{error}");
+    assert!(matches!(error, RunFileError::Newer { found: 3 }));
+    assert!(error.to_string().contains("version 3") && error.to_string().contains("up to 2"), "{error}");
 
     for bit in 80..HEADER_BYTES * 8 {
         let mut flipped = header().encode();
@@ -47,39 +44,36 @@ fn foreign_newer_and_corrupt_headers_are_distinguished() {
 }
 
 #[test]
-fn footer_finds_blocks_by_separator() {
-    let (bytes, end) = footer(&[b"", b"c", b"mm"]);
-    let footer = Footer::decode(Bytes::from(bytes), end).unwrap();
-    assert_eq!((footer.entries, footer.tombstones, footer.blocks()), (5, 2, 3));
+fn index_finds_blocks_by_separator() {
+    let index = BlockIndex::decode(index().into()).unwrap();
+    assert_eq!(index.blocks(), 3);
     for (key, block) in [("a", 0), ("bzz", 0), ("c", 1), ("m", 1), ("mm", 2), ("z", 2)] {
-        assert_eq!(footer.block_for(key.as_bytes()), Some(block), "{key}");
+        assert_eq!(index.find(key.as_bytes(), 3), block, "{key}");
     }
-    assert_eq!(footer.block_range(2), 264..364);
-    assert_eq!(footer.hash(1), block_hash(&[1; 100]));
-    assert_eq!(footer.checksum(1), block_checksum(&[1; 100]));
-    assert!(footer.filter.may_contain(KeyHash::of(b"a")));
+    assert_eq!(index.find(b"z", 2), 1);
+    let (checksum, hash) = (block_checksum(&[1; 100]), block_hash(&[1; 100]));
+    assert_eq!(index.handle(2), BlockHandle { offset: 264, bytes: 100, checksum, hash });
 }
 
 #[test]
-fn truncated_extended_or_misplaced_footer_is_rejected() {
-    let (bytes, end) = footer(&[b"", b"c", b"mm"]);
+fn truncated_or_extended_index_is_rejected() {
+    let bytes = index();
     for length in 0..bytes.len() {
-        assert!(Footer::decode(Bytes::copy_from_slice(&bytes[..length]), end).is_err(), "{length}");
+        // Readers compare the number of blocks with the recorded one.
+        let decoded = BlockIndex::decode(Bytes::copy_from_slice(&bytes[..length]));
+        assert!(decoded.is_err() || [8, 38, 69].contains(&length), "{length}");
     }
-    let mut longer = bytes.clone();
-    longer.extend_from_slice(&[0; 64]);
-    assert!(Footer::decode(Bytes::from(longer), end).is_err());
-    assert!(Footer::decode(Bytes::from(bytes), end + 1).is_err());
+    assert!(BlockIndex::decode([bytes, vec![0; 64]].concat().into()).is_err());
 }
 
 proptest! {
     #[test]
-    fn damaged_footers_never_panic(at in 0usize..300, byte: u8) {
-        let (mut bytes, end) = footer(&[b"", b"c", b"mm"]);
+    fn damaged_indexes_never_panic(at in 0usize..300, byte: u8) {
+        let mut bytes = index();
         let at = at % bytes.len();
         bytes[at] = byte;
-        if let Ok(footer) = Footer::decode(Bytes::from(bytes), end) {
-            let _ = footer.block_for(b"d").map(|block| (footer.block_range(block), footer.hash(block).len()));
+        if let Ok(index) = BlockIndex::decode(Bytes::from(bytes)) {
+            index.handle(index.find(b"d", index.blocks())).end();
         }
     }
 

@@ -9,10 +9,9 @@ use cairn_core::LogIndex;
 use cairn_core::entropy::SeededEntropy;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
 use cairn_lsm::{
-    BTreeMemtableFactory, Compaction, CompactionPlan, CompactionProgress, LsmError, LsmOptions, LsmStore,
-    MemtableFactory, Row, RunSet,
+    BTreeMemtableFactory, CompactionPolicy, CompactionWork, KeyRange, LsmError, LsmOptions, LsmSizes, LsmStore,
+    MemtableFactory, Merge, Purge, Row, RunSet, View,
 };
-use cairn_lsm::{RunRef, View};
 
 pub type Map = BTreeMap<Bytes, Bytes>;
 
@@ -26,6 +25,7 @@ pub struct Machine {
     pub files: FaultyFs,
     pub memtable_factory: Arc<dyn MemtableFactory>,
     pub entropy: Arc<SeededEntropy>,
+    pub sizes: LsmSizes,
     /// The changes of each log index, starting at 1.
     pub log: Vec<Vec<Row>>,
 }
@@ -35,12 +35,25 @@ impl Machine {
         Self::with_memtable_factory(seed, Arc::new(BTreeMemtableFactory))
     }
 
+    /// A machine whose runs have about this size, and which needs a manifest and closes files after a few runs.
+    pub fn with_runs_of(seed: u64, run_bytes: u64) -> Self {
+        let mut machine = Self::new(seed);
+        machine.sizes = LsmSizes { run_bytes, open_files: 4, run_set_bytes: 600, ..machine.sizes };
+        machine
+    }
+
     pub fn with_memtable_factory(seed: u64, memtable_factory: Arc<dyn MemtableFactory>) -> Self {
         let files = FaultyFs::new(seed, FaultPlan::default());
         for directory in directories() {
             files.shared().create_dir_all(&directory).unwrap();
         }
-        Self { files, memtable_factory, entropy: SeededEntropy::new(seed), log: Vec::new() }
+        Self {
+            files,
+            memtable_factory,
+            entropy: SeededEntropy::new(seed),
+            sizes: LsmSizes::divided_by(64),
+            log: Vec::new(),
+        }
     }
 
     pub fn options(&self) -> LsmOptions {
@@ -48,7 +61,7 @@ impl Machine {
             files: self.files.shared(),
             memtable_factory: self.memtable_factory.clone(),
             entropy: self.entropy.clone(),
-            cache_bytes: 256 * 1024,
+            sizes: self.sizes,
         }
     }
 
@@ -115,25 +128,39 @@ pub fn assert_exact(machine: &Machine, view: &View) {
     }
 }
 
-pub fn run_compaction(mut compaction: Compaction, step_bytes: u64) -> Result<RunRef, LsmError> {
-    loop {
-        if let CompactionProgress::Done(run) = compaction.step(step_bytes)? {
-            return Ok(run);
-        }
-    }
+pub fn run_set(rows: &LsmStore) -> RunSet {
+    rows.pin().set().clone()
 }
 
-/// A plan that compacts these adjacent runs, regardless of policy.
-pub fn plan_of(set: &RunSet, start: usize, width: usize) -> CompactionPlan {
-    let runs = &set.runs()[start..start + width];
-    CompactionPlan {
-        inputs: runs.iter().map(|run| run.id).collect(),
-        after: runs[width - 1].after,
-        index: runs[0].index,
-        drops_tombstones: start + width == set.runs().len(),
-        input_bytes: runs.iter().map(|run| run.file_bytes).sum(),
-        input_entries: runs.iter().map(|run| run.entries).sum(),
+/// A merge of these adjacent levels, regardless of policy.
+pub fn merge_of(rows: &LsmStore, start: usize, width: usize) -> CompactionWork {
+    let levels = rows.levels();
+    CompactionWork::Merge(Merge { newest: levels[start], oldest: levels[start + width - 1] })
+}
+
+pub fn purge_of(first: &[u8], last: &[u8]) -> CompactionWork {
+    CompactionWork::Purge(Purge::of(KeyRange {
+        first: Bytes::copy_from_slice(first),
+        last: Bytes::copy_from_slice(last),
+    }))
+}
+
+/// Completes a merge of these adjacent levels.
+pub fn merge(rows: &LsmStore, start: usize, width: usize) -> Result<(), LsmError> {
+    let work = merge_of(rows, start, width);
+    while rows.compact(&work, &directories())? {}
+    Ok(())
+}
+
+/// Executes planned steps until none is due, and returns their number.
+pub fn settle(rows: &LsmStore) -> usize {
+    let mut steps = 0;
+    while let Some(plan) = rows.plan_compaction(&CompactionPolicy::default()) {
+        rows.compact(&plan.work, &directories()).unwrap();
+        steps += 1;
+        assert!(steps < 10_000, "compaction does not terminate: {plan:?}");
     }
+    steps
 }
 
 pub fn run_files(machine: &Machine, directory: &Path) -> Vec<String> {

@@ -1,0 +1,65 @@
+//! What all runs of a store share: the caches, the open files and the list of runs that are in use.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, Weak};
+
+use bytes::Bytes;
+use cairn_journal::files::FileSystem;
+
+use super::block::Block;
+use super::cache::Cache;
+use super::copies::{DamageReports, OpenFiles};
+use super::format::BlockIndex;
+use super::reader::Run;
+use crate::run_set::RunId;
+use crate::sizes::LsmSizes;
+use crate::store::lock;
+
+/// An entry of the index cache.
+#[derive(Debug, Clone)]
+pub(super) enum IndexPart {
+    /// An index block or a footer.
+    Index(Arc<BlockIndex>),
+    Filter(Bytes),
+}
+
+#[derive(Debug)]
+pub(crate) struct RunContext {
+    pub(crate) files: Arc<dyn FileSystem>,
+    pub(crate) reports: DamageReports,
+    pub(super) open_files: OpenFiles,
+    pub(super) block_cache: Cache<Block>,
+    /// Separate from the block cache, so that data blocks do not evict the filters that every lookup needs.
+    pub(super) index_cache: Cache<IndexPart>,
+    /// Every run that a view, a pin or the store refers to. Their files are opened on demand, so they must not be removed.
+    pub(super) in_use: Mutex<BTreeMap<RunId, Weak<Run>>>,
+}
+
+impl RunContext {
+    pub(crate) fn new(files: Arc<dyn FileSystem>, sizes: &LsmSizes) -> Self {
+        Self {
+            files,
+            reports: DamageReports::default(),
+            open_files: OpenFiles::new(sizes.open_files),
+            block_cache: Cache::new(sizes.block_cache_bytes),
+            index_cache: Cache::new(sizes.index_cache_bytes),
+            in_use: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn run(&self, id: RunId) -> Option<Arc<Run>> {
+        lock(&self.in_use).get(&id)?.upgrade()
+    }
+
+    pub(crate) fn runs_in_use(&self) -> BTreeSet<RunId> {
+        lock(&self.in_use).keys().copied().collect()
+    }
+
+    pub(crate) fn cached_block_bytes(&self) -> usize {
+        self.block_cache.cached_bytes()
+    }
+
+    pub(crate) fn cached_index_bytes(&self) -> usize {
+        self.index_cache.cached_bytes()
+    }
+}

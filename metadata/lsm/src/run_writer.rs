@@ -1,0 +1,93 @@
+//! Writes one new run for a flush, a compaction or a manifest. No file is created until there is a row.
+
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use cairn_core::LogIndex;
+
+use crate::error::LsmError;
+use crate::level::LevelRun;
+use crate::run::build::RunBuilder;
+use crate::run::format::Header;
+use crate::run::reader::Run;
+use crate::run_set::RunId;
+use crate::store::{Shared, lock};
+
+/// Protects a run's files from removal while it is written.
+struct PendingRun<'a> {
+    shared: &'a Shared,
+    id: RunId,
+}
+
+impl<'a> PendingRun<'a> {
+    fn begin(shared: &'a Shared) -> Self {
+        let id = RunId(shared.options.entropy.next_u64());
+        assert!(lock(&shared.pending_runs).insert(id), "random run ids are unique");
+        Self { shared, id }
+    }
+}
+
+impl Drop for PendingRun<'_> {
+    fn drop(&mut self) {
+        lock(&self.shared.pending_runs).remove(&self.id);
+    }
+}
+
+struct Started<'a> {
+    builder: RunBuilder,
+    first: Bytes,
+    pending: PendingRun<'a>,
+}
+
+pub(crate) struct RunWriter<'a> {
+    shared: &'a Shared,
+    directories: &'a [PathBuf],
+    after: LogIndex,
+    index: LogIndex,
+    started: Option<Started<'a>>,
+}
+
+impl<'a> RunWriter<'a> {
+    /// A writer for rows from the log indexes in `(after, index]`.
+    pub fn new(shared: &'a Shared, directories: &'a [PathBuf], after: LogIndex, index: LogIndex) -> Self {
+        Self { shared, directories, after, index, started: None }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.started.is_none()
+    }
+
+    pub fn is_full(&self) -> bool {
+        let sizes = &self.shared.options.sizes;
+        self.started.as_ref().is_some_and(|Started { builder, .. }| {
+            builder.data_bytes() >= sizes.run_bytes || builder.entries() >= sizes.run_entries()
+        })
+    }
+
+    /// Adds a row. Keys must be strictly increasing.
+    pub fn add(&mut self, key: &[u8], value: Option<&Bytes>) -> Result<(), LsmError> {
+        let started = match &mut self.started {
+            Some(started) => started,
+            None => {
+                let pending = PendingRun::begin(self.shared);
+                let header = Header { id: pending.id, after: self.after, index: self.index };
+                let builder = RunBuilder::create(self.shared.context.files.clone(), self.directories, header)?;
+                self.started.insert(Started { builder, first: Bytes::copy_from_slice(key), pending })
+            }
+        };
+        started.builder.add(key, value)
+    }
+
+    /// Syncs and verifies every copy. Returns `None` if no row was added. Later rows begin another run.
+    pub fn finish(&mut self) -> Result<Option<LevelRun>, LsmError> {
+        let Some(Started { builder, first, pending }) = self.started.take() else { return Ok(None) };
+        let last = Bytes::copy_from_slice(builder.last_key());
+        let mut read_back = builder.finish()?;
+        read_back.step(u64::MAX)?;
+        let (name, copies) = read_back.into_parts();
+        let run = Run::verified(&self.shared.context, name, copies);
+        // The run is now in use, which protects its files from here on.
+        drop(pending);
+        Ok(Some(LevelRun { run, first, last, trimmed: false }))
+    }
+}

@@ -1,0 +1,66 @@
+//! The sizes that shape an LSM tree. Tests and benchmarks divide them, to reach the shape of a large tree with few rows.
+
+use cairn_core::units::{GIB, MIB};
+
+use crate::run_set::RUN_SET_BYTES_MAX;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LsmSizes {
+    /// The size at which the caller is expected to flush. It sizes the memtable's filter and the limits on the backlog.
+    /// A start replays this much of the log at about 50 ms per MiB, and should take less than a second.
+    pub memtable_bytes: u64,
+    /// A run is closed when its rows reach this size. It bounds the time and the space that one compaction step takes.
+    pub run_bytes: u64,
+    /// The cache of data blocks. It is small because the page cache also holds them.
+    pub block_cache_bytes: usize,
+    /// The cache of footers, index blocks and filter blocks. The filters take 1.25 bytes per row.
+    pub index_cache_bytes: usize,
+    /// The number of run files that stay open between reads.
+    pub open_files: usize,
+    /// A run set that would be longer than this moves its runs to a manifest.
+    pub run_set_bytes: usize,
+}
+
+impl Default for LsmSizes {
+    fn default() -> Self {
+        Self {
+            memtable_bytes: 16 * MIB,
+            run_bytes: 64 * MIB,
+            block_cache_bytes: 16 << 20,
+            index_cache_bytes: 256 << 20,
+            open_files: 1024,
+            run_set_bytes: RUN_SET_BYTES_MAX,
+        }
+    }
+}
+
+impl LsmSizes {
+    /// The default sizes, divided. The number of runs stays the same for `1 / divisor` of the rows, and so do the limits
+    /// that count runs. Blocks keep their size, which follows from the devices.
+    pub fn divided_by(divisor: u32) -> Self {
+        let full = Self::default();
+        Self {
+            memtable_bytes: full.memtable_bytes / u64::from(divisor),
+            run_bytes: full.run_bytes / u64::from(divisor),
+            block_cache_bytes: full.block_cache_bytes / divisor as usize,
+            index_cache_bytes: full.index_cache_bytes / divisor as usize,
+            ..full
+        }
+    }
+
+    pub(crate) fn validate(&self) {
+        assert!((64..=GIB).contains(&self.run_bytes), "run_bytes must be between 64 bytes and 1 GiB");
+        assert!(self.memtable_bytes > 0, "memtable_bytes must be at least 1");
+        assert!(self.run_set_bytes <= RUN_SET_BYTES_MAX, "a run set must fit into a checkpoint");
+    }
+
+    /// Bounds the key hashes that a builder buffers for its filter, when rows are tiny.
+    pub(crate) fn run_entries(&self) -> u64 {
+        self.run_bytes / 64
+    }
+
+    /// The number of tombstones that it takes about as long to skip as to rewrite one run.
+    pub(crate) fn purge_tombstones(&self) -> u64 {
+        self.run_bytes.div_ceil(256)
+    }
+}
