@@ -9,7 +9,7 @@ use cairn_core::{ClusterId, DriveId, NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 
 /// The only format version that this release reads and writes. It covers everything on the drive.
-pub const DRIVE_FORMAT_VERSION: u32 = 3;
+pub const DRIVE_FORMAT_VERSION: u32 = 4;
 
 /// A larger file is rejected without being read.
 pub const DRIVE_JSON_BYTES_MAX: u64 = 4096;
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn invalid_and_oversized_files_are_rejected() {
         let long = vec![b' '; DRIVE_JSON_BYTES_MAX as usize + 1];
-        for bytes in [&b"not json"[..], b"{}", b"{\"format\": 0}", b"{\"format\": 3}", b"[]", &long] {
+        for bytes in [&b"not json"[..], b"{}", b"{\"format\": 0}", b"{\"format\": 4}", b"[]", &long] {
             assert!(matches!(DriveIdentity::decode(bytes), Err(InvalidIdentity::Corrupt(_))));
         }
     }
