@@ -50,56 +50,45 @@ impl Source {
 
 /// A merging iterator over memtables and levels.
 ///
-/// Consecutive rows usually come from one source. The iterator tracks the leader (the smallest key; the newest source
-/// on a tie) and the runner-up, and examines no other source while the leader stays ahead.
+/// The sources are kept sorted by their next key. Most rows come from the largest level, which then moves back only a few
+/// places, so the cost of a row hardly depends on the number of sources.
 #[derive(Debug)]
 pub struct MergeIterator {
     sources: Vec<Source>,
-    leader: Option<usize>,
-    runner_up: Option<usize>,
+    /// The sources that are not exhausted: the smallest key first, and the newest source on a tie.
+    order: Vec<usize>,
 }
 
 impl MergeIterator {
     /// `sources` are ordered newest first.
     pub fn new(sources: Vec<Source>) -> Self {
-        let mut merged = Self { sources, leader: None, runner_up: None };
-        merged.find_leader();
+        let mut merged = Self { order: (0..sources.len()).collect(), sources };
+        merged.sort();
         merged
     }
 
-    /// Whether source `a` sorts before source `b`. Exhausted sources sort last.
-    fn precedes(&self, a: usize, b: usize) -> bool {
-        match (self.sources[a].key(), self.sources[b].key()) {
-            (Some(x), Some(y)) => (x, a) < (y, b),
-            (first, _) => first.is_some(),
-        }
+    fn sort(&mut self) {
+        self.order.retain(|&source| self.sources[source].key().is_some());
+        self.order.sort_unstable_by_key(|&source| (self.sources[source].key(), source));
     }
 
-    fn find_leader(&mut self) {
-        (self.leader, self.runner_up) = (None, None);
-        for source in 0..self.sources.len() {
-            if self.leader.is_none_or(|leader| self.precedes(source, leader)) {
-                (self.leader, self.runner_up) = (Some(source), self.leader);
-            } else if self.runner_up.is_none_or(|runner_up| self.precedes(source, runner_up)) {
-                self.runner_up = Some(source);
-            }
-        }
+    fn source(&self, rank: usize) -> Option<&Source> {
+        self.order.get(rank).map(|&source| &self.sources[source])
     }
 
     pub fn key(&self) -> Option<&[u8]> {
-        self.leader.and_then(|leader| self.sources[leader].key())
+        self.source(0)?.key()
     }
 
     /// Whether the next row comes from a level.
     pub fn is_at_level(&self) -> bool {
-        self.leader.is_some_and(|leader| self.sources[leader].level().is_some())
+        self.source(0).and_then(Source::level).is_some()
     }
 
     /// The run that begins with the next row, if no other source has a key in its range.
     pub fn isolated_run(&self) -> Option<&LevelRun> {
-        let part = self.sources[self.leader?].level()?.whole_run()?;
-        let other = self.runner_up.and_then(|runner_up| self.sources[runner_up].key());
-        other.is_none_or(|other| other > part.last.as_ref()).then_some(part)
+        let part = self.source(0)?.level()?.whole_run()?;
+        self.source(1).and_then(Source::key).is_none_or(|other| other > part.last.as_ref()).then_some(part)
     }
 
     pub fn levels(&self) -> impl Iterator<Item = &LevelCursor> {
@@ -108,21 +97,28 @@ impl MergeIterator {
 
     /// Returns the next row, including tombstones.
     pub fn next_row(&mut self) -> Result<Option<Row>, LsmError> {
-        let Some(leader) = self.leader else { return Ok(None) };
-        let Some(row) = self.sources[leader].next_row()? else { return Ok(None) };
-        let runner_up_key = self.runner_up.and_then(|runner_up| self.sources[runner_up].key());
-        if runner_up_key == Some(row.0.as_ref()) {
-            // Skip the shadowed versions in older sources.
-            for source in &mut self.sources {
-                if source.key() == Some(row.0.as_ref()) {
-                    source.next_row()?;
-                }
-            }
-            self.find_leader();
-        } else if self.runner_up.is_some_and(|runner_up| self.precedes(runner_up, leader)) {
-            self.find_leader();
+        let Some(row) = self.advance_first()? else { return Ok(None) };
+        // Skip the shadowed versions in older sources.
+        while self.key() == Some(row.0.as_ref()) {
+            self.advance_first()?;
         }
         Ok(Some(row))
+    }
+
+    fn advance_first(&mut self) -> Result<Option<Row>, LsmError> {
+        let Some(&first) = self.order.first() else { return Ok(None) };
+        let row = self.sources[first].next_row()?;
+        match self.sources[first].key() {
+            None => {
+                self.order.remove(0);
+            }
+            key => {
+                let precedes = |&&other: &&usize| (self.sources[other].key(), other) < (key, first);
+                let rank = self.order[1..].iter().take_while(precedes).count();
+                self.order[..=rank].rotate_left(1);
+            }
+        }
+        Ok(row)
     }
 
     /// Advances to the first key that is at least `key`. Never moves backward.
@@ -133,7 +129,7 @@ impl MergeIterator {
         for source in &mut self.sources {
             source.seek(key)?;
         }
-        self.find_leader();
+        self.sort();
         Ok(())
     }
 }

@@ -25,7 +25,7 @@ impl Default for LsmSizes {
     fn default() -> Self {
         Self {
             memtable_bytes: 16 * MIB,
-            run_bytes: 64 * MIB,
+            run_bytes: 32 * MIB,
             block_cache_bytes: 16 << 20,
             index_cache_bytes: 256 << 20,
             open_files: 1024,
