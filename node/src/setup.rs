@@ -33,7 +33,9 @@ use crate::drives::discovery::{self, DiscoveryError};
 pub enum SetupError {
     #[error(transparent)]
     Incomplete(#[from] Incomplete),
-    #[error("give the address at which other nodes reach this one, with --advertise HOST or with a --peer-listen other than 0.0.0.0")]
+    #[error(
+        "give the address at which other nodes reach this one, with --advertise HOST or with a --peer-listen other than 0.0.0.0"
+    )]
     NoAddress,
     #[error(
         "{path} already exists: start this node with `cairn server --config {path}`, even if its drives are new. To add another \

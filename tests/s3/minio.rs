@@ -88,6 +88,7 @@ fn mc_manages_users_groups_policies_and_keys() {
     let (root, app) = (fixture.key("admin"), fixture.key("app"));
     root.ok("mb s/photos");
     root.ok("admin user add s app app-secret");
+    root.fails("admin user add s APP other-secret", "already exists");
     app.fails("cp file s/photos/a", S3_DENIED);
     root.ok("admin policy attach s readwrite --user app");
     app.ok("cp file s/photos/a");

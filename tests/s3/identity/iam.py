@@ -19,6 +19,7 @@ def test_users_are_listed_renamed_and_deleted():
     assert created["Arn"] == "arn:aws:iam::000000000000:user/team/alice"
     assert iam.get_user(UserName="ALICE")["User"] == created
     fails("EntityAlreadyExists", iam.create_user, UserName="bob")
+    fails("EntityAlreadyExists", iam.create_policy, PolicyName="WriteOnly", PolicyDocument=policy(allow("s3:PutObject")))
     iam.update_user(UserName="alice", NewUserName="dora")
     assert [user["UserName"] for user in listed("list_users", "Users", PathPrefix="/team/")] == ["Bob", "carol", "dora"]
     iam.delete_user(UserName="dora")
