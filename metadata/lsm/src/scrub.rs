@@ -24,8 +24,7 @@ impl Scrub {
         let read_back = match &mut self.read_back {
             Some(read_back) => read_back,
             None => {
-                let copies =
-                    self.run.open_copies().into_iter().collect::<Result<_, _>>().map_err(LsmError::ReadBack)?;
+                let copies = self.run.reopen_copies().map_err(LsmError::ReadBack)?;
                 self.read_back.insert(ReadBack::new(*self.run.name(), copies))
             }
         };

@@ -150,6 +150,15 @@ impl Run {
         self.copies.open_all(&self.context, self.name.id)
     }
 
+    /// Opens each copy by its path. A file that is already open stays readable after it has been deleted.
+    pub fn reopen_copies(&self) -> Result<Vec<RunCopy>, BadCopy> {
+        let reopen = |RunCopy { path, .. }| match open_file(self.context.files.as_ref(), &path) {
+            Ok(file) => Ok(RunCopy { path, file }),
+            Err(reason) => Err(BadCopy { path, reason }),
+        };
+        self.open_copies().into_iter().map(|copy| copy.and_then(reopen)).collect()
+    }
+
     pub fn replace_copies(&self, copies: Vec<RunCopy>) {
         self.copies.replace(&self.context, self.name.id, copies);
     }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::harness::*;
 use bytes::Bytes;
 use cairn_core::LogIndex;
+use cairn_journal::files::FileSystem as _;
 use cairn_journal::files::faulty::{FaultPlan, FileOperation};
 use cairn_lsm::memtable::{Memtable, MemtableError, Version};
 use cairn_lsm::run::format::RunFileError;
@@ -485,6 +486,13 @@ fn scrub_finds_corruption_in_unread_copy() {
     assert!(matches!(&error, LsmError::ReadBack(bad) if bad.path == path_of(&rows, 2)), "{error}");
     rows.verify_readable().unwrap();
     assert_eq!(rows.repair_run(run, &directories()).unwrap().written, [path_of(&rows, 2)]);
+    read_back().unwrap();
+
+    // This copy is still open.
+    machine.files.remove(&path_of(&rows, 0)).unwrap();
+    let error = read_back().unwrap_err();
+    assert!(matches!(&error, LsmError::ReadBack(bad) if matches!(bad.reason, RunFileError::Missing)), "{error}");
+    assert_eq!(rows.repair_run(run, &directories()).unwrap().written, [path_of(&rows, 0)]);
     read_back().unwrap();
 }
 
