@@ -431,18 +431,15 @@ impl NodeRuntime {
         &self.credentials
     }
 
-    /// Keeps a usable root key in the `credentials.json` of a state directory, if there is one. Never completes.
-    pub async fn keep_root_key_saved(&self, state: Option<&Path>) -> std::convert::Infallible {
-        match state {
-            Some(dir) => root_key::keep_saved(&self.client, &self.secret_cipher, dir).await,
-            None => std::future::pending().await,
-        }
+    /// Keeps a usable root key in the `credentials.json` of a state directory. Never completes.
+    pub async fn keep_root_key_saved(&self, state: &Path) -> std::convert::Infallible {
+        root_key::keep_saved(&self.client, &self.secret_cipher, state).await
     }
 
-    /// Records the metrics history in a state directory, or else in memory. Never completes.
-    pub async fn record_metrics_history(&self, state: Option<&Path>) -> std::convert::Infallible {
+    /// Records the metrics history in a state directory. Never completes.
+    pub async fn record_metrics_history(&self, state: &Path) -> std::convert::Infallible {
         // Several nodes can share a state directory.
-        self.admin.history().record(state.map(|dir| dir.join("metrics-history").join(self.node().to_string()))).await
+        self.admin.history().record(Some(state.join("metrics-history").join(self.node().to_string()))).await
     }
 
     /// Messages for the operator from this start.

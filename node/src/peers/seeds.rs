@@ -137,16 +137,17 @@ impl Advertised {
 
     /// Waits until there is an address.
     pub async fn current(&self) -> SocketAddr {
-        for attempt in 0_u64.. {
+        let mut attempts = 0_u64;
+        loop {
             if let Some(address) = self.candidates().first() {
                 return *address;
             }
-            if attempt == 1 {
+            attempts += 1;
+            if attempts == 2 {
                 terminal::notice("waiting for a name that resolves, or a route to a peer, to find this node's address");
             }
             tokio::time::sleep(REFRESH_INTERVAL).await;
         }
-        unreachable!("the loop does not end")
     }
 
     /// Completes when `current` has been replaced. A failed lookup, which may leave only loopback addresses, changes nothing.

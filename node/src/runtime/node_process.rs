@@ -202,8 +202,8 @@ pub async fn run(mut config: NodeConfig, args: NodeOptions) -> anyhow::Result<()
                     new_address = Some(address);
                     (Ok(()), None)
                 }
-                never = runtime.keep_root_key_saved(Some(&config.state)) => match never {},
-                never = runtime.record_metrics_history(Some(&config.state)) => match never {},
+                never = runtime.keep_root_key_saved(&config.state) => match never {},
+                never = runtime.record_metrics_history(&config.state) => match never {},
                 never = &mut metrics_server => match never {},
             };
             let is_exiting = failure.is_none() && new_address.is_none();

@@ -184,8 +184,8 @@ pub async fn serve(
         let failure = tokio::select! {
             () = signals.received() => None,
             failure = runtime.failed() => Some(failure),
-            never = runtime.keep_root_key_saved(Some(state)) => match never {},
-            never = runtime.record_metrics_history(Some(state)) => match never {},
+            never = runtime.keep_root_key_saved(state) => match never {},
+            never = runtime.record_metrics_history(state) => match never {},
             never = &mut metrics_server => match never {},
         };
         terminal::notice("waiting for running requests to finish");
