@@ -14,7 +14,7 @@ use cairn_core::entropy::SystemEntropy;
 use cairn_core::{ChunkStore as _, Clock as _, ClusterId, DriveId, NodeId};
 use cairn_journal::files::real::RealFs;
 use cairn_storage_node::conformance::{name, record, record_with};
-use cairn_storage_node::{Drive, DriveDir, DriveIdentity, DriveOptions, Formation};
+use cairn_storage_node::{Drive, DriveClass, DriveDir, DriveIdentity, DriveOptions, Formation};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use futures::future::join_all;
 use tokio::runtime::Runtime;
@@ -30,6 +30,7 @@ fn drive() -> (tempfile::TempDir, Arc<Drive>) {
         state: Formation::Formed,
         created: clock.wall(),
         slot: None,
+        class: DriveClass::Data,
     };
     let drive_dir = DriveDir::format(RealFs::shared(), &dir.path().join("drive"), identity);
     let drive_dir = Arc::new(drive_dir.expect("an empty directory"));

@@ -16,7 +16,7 @@ use cairn_core::units::MIB;
 use cairn_core::{ChunkStore as _, Clock as _, ClusterId, DriveId, NodeId};
 use cairn_journal::files::real::RealFs;
 use cairn_storage_node::conformance::{name, record};
-use cairn_storage_node::{Drive, DriveDir, DriveIdentity, DriveOptions, Formation};
+use cairn_storage_node::{Drive, DriveClass, DriveDir, DriveIdentity, DriveOptions, Formation};
 use futures::future::join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -38,6 +38,7 @@ fn format(path: &Path) {
         state: Formation::Formed,
         created: SystemClock::start().wall(),
         slot: None,
+        class: DriveClass::Data,
     };
     drop(DriveDir::format(RealFs::shared(), path, identity).expect("an empty directory"));
 }

@@ -44,6 +44,8 @@ pub struct Disk {
     pub model: Option<String>,
     pub serial: Option<String>,
     pub bytes: Option<u64>,
+    /// Whether the kernel reports a hard disk. Many virtual disks are reported as one.
+    pub rotational: bool,
 }
 
 /// Why the filesystem at this path may not be the drive's. An I/O error is no such reason: it comes from the failing disk itself.
@@ -145,7 +147,8 @@ fn disks_below(node: &Path, layers: usize, found: &mut Vec<Disk>) {
     // The size is in 512-byte sectors, regardless of the physical sector size.
     let bytes = read_first(&["size"]).and_then(|size| size.parse::<u64>().ok()).map(|sectors| sectors * 512);
     let serial = read_first(&["serial", "device/serial", "device/wwid", "wwid"]);
-    let entry = Disk { name, model: read_first(&["device/model"]), serial, bytes };
+    let rotational = read_first(&["queue/rotational"]).as_deref() == Some("1");
+    let entry = Disk { name, model: read_first(&["device/model"]), serial, bytes, rotational };
     if !found.contains(&entry) {
         found.push(entry);
     }
@@ -189,7 +192,13 @@ mod tests {
         disks_below(&at("dm-0"), LAYERS_MAX, &mut found);
         found.sort_by(|a, b| a.name.cmp(&b.name));
         let text = |text: &str| Some(text.to_owned());
-        let sda = Disk { name: "sda".into(), model: text("STONE 9000"), serial: text("Z1"), bytes: Some(1 << 20) };
+        let sda = Disk {
+            name: "sda".into(),
+            model: text("STONE 9000"),
+            serial: text("Z1"),
+            bytes: Some(1 << 20),
+            rotational: false,
+        };
         assert_eq!(found, [sda, Disk { name: "sdb".into(), ..Disk::default() }]);
         let mut found = Vec::new();
         disks_below(&at("gone"), LAYERS_MAX, &mut found);

@@ -188,6 +188,10 @@ impl Drive {
         }
     }
 
+    pub fn chunks(&self) -> u64 {
+        self.inner.totals().chunks
+    }
+
     /// Starts a new scrub pass immediately at the given rate, abandoning any pass in progress. Later passes follow the
     /// schedule. Has no effect if no scrubber is running.
     pub fn scrub_now(&self, bytes_per_second: u64) {

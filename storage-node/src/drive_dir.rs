@@ -5,6 +5,8 @@
 //! DIR/member.json  Raft member record      DIR/log/      operation log journal (managed by cairn-oplog)
 //! DIR/lock         held while open         DIR/runs/     LSM tree runs (managed by the metadata crates)
 //!                                          DIR/index/    chunk index generations; can be rebuilt
+//!                                          DIR/cache/    disposable copies of runs; only on a metadata drive
+//!                                          DIR/generation-G/  log/ and runs/ after a recovery
 //! ```
 //!
 //! A drive stores no secrets. Formatting writes `drive.json` last and atomically, so a directory becomes a drive only
@@ -12,6 +14,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
@@ -21,17 +24,22 @@ use cairn_journal::files::reserve::{RESERVE_FILE, Reserve};
 use cairn_journal::files::{File, FileSystem};
 
 use crate::capacity::{DRIVE_BYTES_MIN, FREE_BYTES_MIN};
-use crate::identity::{DRIVE_FORMAT_VERSION, DRIVE_JSON_BYTES_MAX, DriveIdentity, Formation, InvalidIdentity};
+use crate::generation_dirs::{self, GenerationDirs, LOG, RUNS};
+use crate::identity::{
+    DRIVE_FORMAT_VERSION, DRIVE_JSON_BYTES_MAX, DriveClass, DriveIdentity, Formation, InvalidIdentity,
+};
 use crate::member_record::MemberRecord;
 
 const IDENTITY: &str = "drive.json";
 const MEMBER: &str = "member.json";
 const LOCK: &str = "lock";
 const CHUNKS: &str = "chunks";
-const LOG: &str = "log";
-const RUNS: &str = "runs";
 const INDEX: &str = "index";
 const SCRUB: &str = "scrub.position";
+const CACHE: &str = "cache";
+
+/// An empty file that a data drive has while metadata drives hold its node's log or durable runs.
+pub const METADATA_ELSEWHERE: &str = "metadata.elsewhere";
 
 /// All names that may appear in a drive's directory, including `.new` files from interrupted writes and the file
 /// system's `lost+found`.
@@ -45,6 +53,8 @@ const KNOWN: &[&str] = &[
     LOG,
     RUNS,
     INDEX,
+    CACHE,
+    METADATA_ELSEWHERE,
     SCRUB,
     "scrub.position.new",
     FsCapabilities::PROBE_FILE,
@@ -116,6 +126,10 @@ pub enum DirError {
     Older { path: PathBuf, found: u32 },
     #[error("{path} belongs to {found:?}, not to {expected:?}", path = path.display())]
     OtherCluster { path: PathBuf, found: ClusterId, expected: ClusterId },
+    #[error("{} is a data drive and may hold chunks: list it with the other drives, not in --metadata-drives", .0.display())]
+    DataDrive(PathBuf),
+    #[error("{} is a metadata drive and takes no chunks: list it in --metadata-drives, not with the other drives", .0.display())]
+    MetadataDrive(PathBuf),
     /// A different drive of this cluster is mounted at the path.
     #[error("{path} holds {found:?}, not {expected:?}", path = path.display())]
     OtherDrive { path: PathBuf, found: DriveId, expected: DriveId },
@@ -134,6 +148,10 @@ pub struct DriveDir {
     reserve: Arc<Reserve>,
     path: PathBuf,
     identity: Mutex<DriveIdentity>,
+    /// The generation whose log and runs are in use.
+    generation: AtomicU64,
+    /// Held while the member record is changed.
+    record_lock: Mutex<()>,
     unknown: Vec<String>,
     /// Closing this file releases the lock.
     _lock: Arc<dyn File>,
@@ -152,8 +170,9 @@ impl DriveDir {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(DirState::Missing),
             Err(error) => return Err(io("list the directory", path, error)),
         };
-        let unknown: Vec<String> =
-            entries.iter().map(|e| e.name.clone()).filter(|name| !KNOWN.contains(&name.as_str())).collect();
+        let names = entries.iter().map(|e| e.name.clone()).filter(|name| !KNOWN.contains(&name.as_str()));
+        let (generations, unknown): (Vec<String>, Vec<String>) =
+            names.partition(|name| generation_dirs::parse_name(name).is_some());
         if entries.iter().any(|entry| entry.name == IDENTITY) {
             let file = path.join(IDENTITY);
             return Ok(match read_small(files, &file, DRIVE_JSON_BYTES_MAX)? {
@@ -173,7 +192,7 @@ impl DriveDir {
         }
         // An interrupted format leaves only empty directories. Any data in them belongs to a drive that lost its
         // identity file, and may be the only copy.
-        for data_dir in [CHUNKS, LOG, RUNS] {
+        for data_dir in [CHUNKS, LOG, RUNS].into_iter().chain(generations.iter().map(String::as_str)) {
             if entries.iter().any(|entry| entry.name == data_dir) {
                 let inside = path.join(data_dir);
                 if !files.list(&inside).map_err(|e| io("list the directory", &inside, e))?.is_empty() {
@@ -192,17 +211,9 @@ impl DriveDir {
         create_dir_durably(&*files, path)?;
         let lock = lock(&*files, path)?;
         ensure_formattable(Self::inspect(&*files, path)?, path)?;
-        create_subdirs(&*files, path)?;
+        create_subdirs(&*files, path, identity.class)?;
         write_atomically(&*files, path, IDENTITY, identity.encode())?;
-        let reserve = load_reserve(&files, path)?;
-        Ok(Self {
-            files,
-            reserve,
-            path: path.to_owned(),
-            identity: Mutex::new(identity),
-            unknown: Vec::new(),
-            _lock: lock,
-        })
+        Self::locked(files, path, identity, Vec::new(), lock)
     }
 
     pub fn open(files: Arc<dyn FileSystem>, path: &Path) -> Result<Self, DirError> {
@@ -210,13 +221,31 @@ impl DriveDir {
         expect_drive(Self::inspect(&*files, path)?, path)?;
         let lock = lock(&*files, path)?;
         let (identity, unknown) = expect_drive(Self::inspect(&*files, path)?, path)?;
-        create_subdirs(&*files, path)?;
+        create_subdirs(&*files, path, identity.class)?;
         if !unknown.is_empty() {
             tracing::warn!(drive = %identity.drive, path = %path.display(), names = list(&unknown),
                 "ignoring unknown files in the drive directory");
         }
-        let reserve = load_reserve(&files, path)?;
-        Ok(Self { files, reserve, path: path.to_owned(), identity: Mutex::new(identity), unknown, _lock: lock })
+        Self::locked(files, path, identity, unknown, lock)
+    }
+
+    fn locked(
+        files: Arc<dyn FileSystem>,
+        path: &Path,
+        identity: DriveIdentity,
+        unknown: Vec<String>,
+        lock: Arc<dyn File>,
+    ) -> Result<Self, DirError> {
+        Ok(Self {
+            reserve: load_reserve(&files, path)?,
+            files,
+            path: path.to_owned(),
+            identity: Mutex::new(identity),
+            generation: AtomicU64::new(0),
+            record_lock: Mutex::default(),
+            unknown,
+            _lock: lock,
+        })
     }
 
     /// Fails unless the drive belongs to `cluster` and, if `drive` is given, has that id.
@@ -250,6 +279,7 @@ impl DriveDir {
     pub fn move_to(&self, node: NodeId, member_record: MemberRecord) -> Result<(), DirError> {
         // Write this first, so that the new node can never adopt the old node's member id.
         self.set_member_record(member_record)?;
+        self.forget_metadata_drives()?;
         let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
         let moved = DriveIdentity { node, ..*identity };
         write_atomically(&*self.files, &self.path, IDENTITY, moved.encode())?;
@@ -273,18 +303,45 @@ impl DriveDir {
         write_atomically(&*self.reserve, &self.path, MEMBER, member_record.encode())
     }
 
+    /// Changes the member record atomically, also with respect to other callers of this method.
+    pub fn update_member_record(&self, change: impl FnOnce(&mut MemberRecord)) -> Result<(), DirError> {
+        let _changing = self.record_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut record = self.member_record()?;
+        change(&mut record);
+        self.set_member_record(record)
+    }
+
+    pub fn generations(&self) -> GenerationDirs {
+        GenerationDirs(self.reserve.clone())
+    }
+
+    /// The generation to which [`Self::log`] and [`Self::runs`] belong. It is 0 until [`Self::use_generation`] is called.
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
+    }
+
+    /// Selects a generation and creates its directories. It is selected even if that fails, so that no other log is read.
+    pub fn use_generation(&self, generation: u64) -> Result<(), DirError> {
+        self.generation.store(generation, Ordering::Release);
+        let dirs = self.generations();
+        dirs.create(generation).map_err(|error| io("create the directory", &dirs.root(generation), error))
+    }
+
     /// Deletes the operation log and the runs on this drive. This is safe only if the node has left the Raft group or
     /// is rejoining with a new id, so that its earlier votes and acknowledgements no longer count.
     pub fn delete_log(&self) -> Result<(), DirError> {
-        for subdir in [LOG, RUNS] {
-            let dir = self.path.join(subdir);
-            let failed = |error| io("empty the directory", &dir, error);
-            for entry in self.reserve.list(&dir).map_err(failed)? {
-                self.reserve.remove(&dir.join(&entry.name)).map_err(failed)?;
-            }
-            self.reserve.sync_dir(&dir).map_err(failed)?;
+        let (dirs, generation) = (self.generations(), self.generation());
+        dirs.empty(generation).map_err(|error| io("delete the log and the runs", &dirs.root(generation), error))?;
+        self.forget_metadata_drives()
+    }
+
+    /// Records that the node's metadata is not on metadata drives.
+    pub fn forget_metadata_drives(&self) -> Result<(), DirError> {
+        match self.reserve.remove(&self.path.join(METADATA_ELSEWHERE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed.and_then(|()| self.reserve.sync_dir(&self.path)),
         }
-        Ok(())
+        .map_err(|error| io("remove a file", &self.path, error))
     }
 
     pub fn identity(&self) -> DriveIdentity {
@@ -314,11 +371,15 @@ impl DriveDir {
     }
 
     pub fn log(&self) -> PathBuf {
-        self.path.join(LOG)
+        self.generations().root(self.generation()).join(LOG)
     }
 
     pub fn runs(&self) -> PathBuf {
-        self.path.join(RUNS)
+        self.generations().runs(self.generation())
+    }
+
+    pub fn run_cache(&self) -> PathBuf {
+        self.path.join(CACHE)
     }
 
     /// Returns `None` if the file is missing or longer than `bytes_max`.
@@ -404,8 +465,12 @@ fn create_dir_durably(files: &dyn FileSystem, path: &Path) -> Result<(), DirErro
     parents.into_iter().try_for_each(|dir| files.sync_dir(dir).map_err(|e| io("sync the directory", dir, e)))
 }
 
-fn create_subdirs(files: &dyn FileSystem, path: &Path) -> Result<(), DirError> {
-    for subdir in [CHUNKS, LOG, RUNS, INDEX] {
+fn create_subdirs(files: &dyn FileSystem, path: &Path, class: DriveClass) -> Result<(), DirError> {
+    let subdirs: &[&str] = match class {
+        DriveClass::Data => &[CHUNKS, LOG, RUNS, INDEX],
+        DriveClass::Metadata => &[LOG, RUNS, CACHE],
+    };
+    for subdir in subdirs {
         let subdir = path.join(subdir);
         files.create_dir_all(&subdir).map_err(|e| io("create the directory", &subdir, e))?;
     }

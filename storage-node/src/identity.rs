@@ -34,6 +34,17 @@ impl fmt::Display for Formation {
     }
 }
 
+/// What a drive stores. It is fixed when the drive is formatted.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DriveClass {
+    /// Chunks, and the operation log and the runs unless metadata drives take them.
+    #[default]
+    Data,
+    /// The operation log and the runs, or disposable copies of the runs. Never chunks.
+    Metadata,
+}
+
 /// A drive's number among those that were formatted together, used to name a missing drive before any is opened. It is
 /// informational; placement uses drive ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,6 +68,7 @@ pub struct DriveIdentity {
     pub created: WallTime,
     /// Set if the drive was formatted together with others.
     pub slot: Option<Slot>,
+    pub class: DriveClass,
 }
 
 /// Why `drive.json` could not be decoded.
@@ -90,6 +102,8 @@ struct IdentityFile {
     created_ms: WallTime,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     slot: Option<Slot>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    class: Option<DriveClass>,
     checksum: String,
 }
 
@@ -104,6 +118,7 @@ impl DriveIdentity {
             state: self.state,
             created_ms: self.created,
             slot: self.slot,
+            class: Some(self.class).filter(|class| *class != DriveClass::Data),
             checksum: self.checksum(),
         };
         let mut text = serde_json::to_vec_pretty(&file).expect("the struct is serializable");
@@ -132,6 +147,7 @@ impl DriveIdentity {
             state: file.state,
             created: file.created_ms,
             slot: file.slot,
+            class: file.class.unwrap_or_default(),
         };
         if file.checksum != identity.checksum() {
             return Err(InvalidIdentity::Corrupt("checksum mismatch".to_owned()));
@@ -155,6 +171,9 @@ impl DriveIdentity {
             hasher.update(&slot.number.to_be_bytes());
             hasher.update(&slot.of.to_be_bytes());
         }
+        if self.class == DriveClass::Metadata {
+            hasher.update(&[1]);
+        }
         hex::encode(&hasher.finalize().as_bytes()[..16])
     }
 }
@@ -174,6 +193,7 @@ mod tests {
             state,
             created: WallTime(created),
             slot: formed.then_some(Slot { number: 2, of: 6 }),
+            class: if created.is_multiple_of(2) { DriveClass::Metadata } else { DriveClass::Data },
         }
     }
 

@@ -1,4 +1,4 @@
-//! The member record (`member.json`): the id under which this drive's node takes part in Raft.
+//! The member record (`member.json`): the generation of this drive's node, and the id under which it takes part in Raft.
 //!
 //! An id is assigned only once, and the votes cast under it are stored in the operation log. A node that has this file
 //! but has lost the log must never vote under that id again. See `docs/formats/drive.md`.
@@ -28,8 +28,14 @@ pub struct RaftMember {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MemberRecord {
-    /// Incremented each time the node starts. Peers trust the highest generation.
+    /// Incremented each time a cluster node starts. Peers trust the highest count.
+    pub starts: u64,
+    /// The generation of the cluster to which the node belongs; 0 before the first recovery.
     pub generation: u64,
+    /// A newer generation that the node has met. It must not serve in its own any more.
+    pub superseded_by: Option<u64>,
+    /// The newer generation that an operator has allowed the node to adopt.
+    pub consent: Option<u64>,
     /// `None` if the node has no member id.
     pub membership: Option<RaftMember>,
 }
@@ -54,7 +60,14 @@ struct Versioned {
 #[serde(deny_unknown_fields)]
 struct Version1 {
     format: u32,
-    generation: u64,
+    #[serde(rename = "generation")]
+    starts: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    recovery_generation: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    superseded_by: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    consent: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     member: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -63,10 +76,18 @@ struct Version1 {
 }
 
 impl MemberRecord {
+    /// A standalone server records only its generation. A storage-only node writes one without a membership.
+    pub fn is_cluster_node(&self) -> bool {
+        self.starts > 0
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let file = Version1 {
             format: MEMBER_FORMAT_VERSION,
-            generation: self.generation,
+            starts: self.starts,
+            recovery_generation: Some(self.generation).filter(|generation| *generation > 0),
+            superseded_by: self.superseded_by,
+            consent: self.consent,
             member: self.membership.map(|membership| membership.member),
             progress: self.membership.map(|membership| membership.stage),
             checksum: self.checksum(),
@@ -90,7 +111,9 @@ impl MemberRecord {
             (None, None) => None,
             _ => return Err(corrupt(&"the member and progress fields must both be present or both be absent")),
         };
-        let found = Self { generation: file.generation, membership };
+        let Version1 { starts, superseded_by, consent, .. } = file;
+        let generation = file.recovery_generation.unwrap_or(0);
+        let found = Self { starts, generation, superseded_by, consent, membership };
         if file.checksum != found.checksum() {
             return Err(corrupt(&"checksum mismatch"));
         }
@@ -101,7 +124,7 @@ impl MemberRecord {
     fn checksum(&self) -> String {
         let mut hasher = blake3::Hasher::new_derive_key("cairn 2026 enlistment checksum v1");
         hasher.update(&MEMBER_FORMAT_VERSION.to_be_bytes());
-        hasher.update(&self.generation.to_be_bytes());
+        hasher.update(&self.starts.to_be_bytes());
         if let Some(membership) = self.membership {
             hasher.update(&membership.member.to_be_bytes());
             hasher.update(&[match membership.stage {
@@ -109,6 +132,10 @@ impl MemberRecord {
                 MemberStage::Joining => 2,
                 MemberStage::Member => 3,
             }]);
+        }
+        let generations = [self.generation, self.superseded_by.unwrap_or(0), self.consent.unwrap_or(0)];
+        if generations != [0; 3] {
+            hasher.update(generations.map(u64::to_be_bytes).as_flattened());
         }
         hex::encode(&hasher.finalize().as_bytes()[..16])
     }
@@ -118,16 +145,19 @@ impl MemberRecord {
 mod tests {
     use super::*;
 
-    fn samples() -> [MemberRecord; 4] {
-        let of = |generation, progress| MemberRecord {
-            generation,
+    fn samples() -> [MemberRecord; 6] {
+        let of = |starts, progress| MemberRecord {
+            starts,
             membership: Some(RaftMember { member: 17, stage: progress }),
+            ..MemberRecord::default()
         };
         [
             MemberRecord::default(),
             of(1, MemberStage::Founding),
             of(u64::MAX, MemberStage::Joining),
             of(7, MemberStage::Member),
+            MemberRecord { generation: 1 << 36, ..MemberRecord::default() },
+            MemberRecord { superseded_by: Some(90), consent: Some(80), ..of(7, MemberStage::Member) },
         ]
     }
 

@@ -17,7 +17,7 @@ use cairn_core::entropy::SystemEntropy;
 use cairn_core::{ChunkName, ChunkStore as _, Clock as _, ClusterId, DriveId, NodeId};
 use cairn_journal::files::real::RealFs;
 use cairn_storage_node::conformance::{assert_holds, name, record};
-use cairn_storage_node::{Drive, DriveDir, DriveIdentity, DriveOptions, Formation};
+use cairn_storage_node::{Drive, DriveClass, DriveDir, DriveIdentity, DriveOptions, Formation};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -153,6 +153,7 @@ fn acknowledged_operations_survive_sigkill() {
         state: Formation::Formed,
         created: SystemClock::start().wall(),
         slot: None,
+        class: DriveClass::Data,
     };
     drop(DriveDir::format(RealFs::shared(), &path, identity).unwrap());
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).build().unwrap();

@@ -96,9 +96,18 @@ impl ChunkStore for MemoryStore {
 
 async fn remote(store: Arc<dyn ChunkStore>) -> (Listener, Arc<RemoteDrive>) {
     let key = ConnectionKey::derive(&[7; 32], ClusterId(1));
-    let services = Services::default().with(ServiceId::CHUNKS, ChunkService::new(Drives::new([store]), &SystemEntropy));
+    let services = Services::default().with(
+        ServiceId::CHUNKS,
+        ChunkService::new(Drives::new([store]), &SystemEntropy, cairn_cluster::HealthReads::Threads),
+    );
     let address = "127.0.0.1:0".parse().expect("an address");
-    let options = ListenerOptions { node: OWNER, keys: key.clone().into(), address, services };
+    let options = ListenerOptions {
+        node: OWNER,
+        keys: key.clone().into(),
+        address,
+        services,
+        memory_bytes: ListenerOptions::MEMORY_BYTES,
+    };
     let listener = Listener::start(options, &TcpNetwork, SystemEntropy::shared()).await.expect("loopback");
     let pool = Pool::new(NodeId(1), key, TcpNetwork::shared(), SystemEntropy::shared());
     pool.set_address(OWNER, listener.address());

@@ -12,6 +12,9 @@
 //! The hello is authenticated with the cluster key, so an unauthenticated peer never receives a byte. A replayed hello
 //! does receive a welcome, but the attacker cannot produce the proof, whose key depends on the responder's new nonce.
 //! Replay protection therefore needs neither a clock nor a nonce cache.
+//!
+//! Both messages carry the sender's recovery generation, and nodes of different generations refuse each other (ADR 0082). A
+//! process that belongs to no generation, such as `cairn join`, can connect to all of them.
 
 mod exchange;
 pub mod keyring;
@@ -26,7 +29,7 @@ pub use keyring::{HandshakeKey, Keyring};
 use crate::class::Class;
 use crate::mac::Keys as SessionKeys;
 
-pub const WIRE_VERSION: u16 = 1;
+pub const WIRE_VERSION: u16 = 2;
 
 /// The length of a handshake message. It is fixed for all versions, so that a node can authenticate a hello of a newer
 /// version and reply with the version it supports.
@@ -36,7 +39,10 @@ pub const PROOF_BYTES: usize = 32;
 
 const MAGIC: [u8; 8] = *b"CairnNet";
 const TAG_OFFSET: usize = 64;
-const NONCE_BYTES: usize = 32;
+const GENERATION_OFFSET: usize = 56;
+const NONCE_BYTES: usize = 24;
+
+const NO_GENERATION: u64 = u64::MAX;
 
 const HELLO: u8 = 1;
 const WELCOME: u8 = 2;
@@ -97,6 +103,24 @@ pub enum HandshakeRejection {
          node token`"
     )]
     RetiredSecret,
+    #[error(
+        "the cluster was recovered: the node is in generation {responder}, and the caller in generation {initiator}"
+    )]
+    Generation { responder: u64, initiator: u64 },
+}
+
+impl HandshakeRejection {
+    fn of_generations(responder: Option<u64>, initiator: Option<u64>) -> Option<Self> {
+        let (responder, initiator) = responder.zip(initiator)?;
+        (responder != initiator).then_some(Self::Generation { responder, initiator })
+    }
+}
+
+/// How one side identifies itself.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Local {
+    pub node: NodeId,
+    pub generation: Option<u64>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -138,6 +162,7 @@ struct Fields {
     /// `ANY_NODE` if the initiator accepts any node of the cluster.
     receiver: NodeId,
     nonce: Nonce,
+    generation: Option<u64>,
 }
 
 impl Fields {
@@ -150,7 +175,8 @@ impl Fields {
         bytes[11] = self.detail;
         bytes[16..24].copy_from_slice(&self.sender.to_bytes());
         bytes[24..32].copy_from_slice(&self.receiver.to_bytes());
-        bytes[32..TAG_OFFSET].copy_from_slice(&self.nonce);
+        bytes[32..GENERATION_OFFSET].copy_from_slice(&self.nonce);
+        bytes[GENERATION_OFFSET..TAG_OFFSET].copy_from_slice(&self.generation.unwrap_or(NO_GENERATION).to_be_bytes());
         let tag = tag(key, before, &bytes);
         bytes[TAG_OFFSET..].copy_from_slice(tag.as_bytes());
         bytes
@@ -169,20 +195,17 @@ impl Fields {
                 "the handshake is not authenticated with this cluster's secret",
             ));
         }
-        let node_id_at = |at: usize| {
-            let mut node_id_at = [0; 8];
-            node_id_at.copy_from_slice(&bytes[at..at + 8]);
-            NodeId::from_bytes(node_id_at)
-        };
+        let word_at = |at: usize| *bytes[at..].first_chunk::<8>().expect("the field is inside the message");
         let mut nonce = [0; NONCE_BYTES];
-        nonce.copy_from_slice(&bytes[32..TAG_OFFSET]);
+        nonce.copy_from_slice(&bytes[32..GENERATION_OFFSET]);
         Ok(Self {
             version: u16::from_be_bytes([bytes[8], bytes[9]]),
             kind: bytes[10],
             detail: bytes[11],
-            sender: node_id_at(16),
-            receiver: node_id_at(24),
+            sender: NodeId::from_bytes(word_at(16)),
+            receiver: NodeId::from_bytes(word_at(24)),
             nonce,
+            generation: Some(u64::from_be_bytes(word_at(GENERATION_OFFSET))).filter(|it| *it != NO_GENERATION),
         })
     }
 }
@@ -199,6 +222,7 @@ const ANY_NODE: NodeId = NodeId(0);
 #[derive(Debug)]
 pub(crate) struct Initiator {
     local_node: NodeId,
+    generation: Option<u64>,
     expected: Option<NodeId>,
     class: Class,
     version: u16,
@@ -209,15 +233,16 @@ impl Initiator {
     /// `expected` is the node that must respond. `None` accepts any node, as when joining with only an address.
     pub(crate) fn new(
         key: &ConnectionKey,
-        local_node: NodeId,
+        Local { node: local_node, generation }: Local,
         expected: Option<NodeId>,
         class: Class,
         version: u16,
         nonce: Nonce,
     ) -> Self {
         let receiver = expected.unwrap_or(ANY_NODE);
-        let fields = Fields { version, kind: HELLO, detail: class as u8, sender: local_node, receiver, nonce };
-        Self { local_node, expected, class, version, hello: fields.encode(&key.handshake_key, &[]) }
+        let fields =
+            Fields { version, kind: HELLO, detail: class as u8, sender: local_node, receiver, nonce, generation };
+        Self { local_node, generation, expected, class, version, hello: fields.encode(&key.handshake_key, &[]) }
     }
 
     pub(crate) fn hello(&self) -> &[u8; HANDSHAKE_BYTES] {
@@ -232,6 +257,11 @@ impl Initiator {
     ) -> Result<(Authenticated, [u8; PROOF_BYTES]), HandshakeError> {
         let answer = Fields::decode(&key.handshake_key, &self.hello, bytes)?;
         let refused = |refusal| Err(HandshakeError::Rejected { from: answer.sender, rejection: refusal });
+        if answer.version == self.version
+            && let Some(rejection) = HandshakeRejection::of_generations(answer.generation, self.generation)
+        {
+            return refused(rejection);
+        }
         if answer.kind == REJECTION {
             return match answer.detail {
                 1 => refused(HandshakeRejection::Version { responder: answer.version, initiator: self.version }),
@@ -287,7 +317,7 @@ impl Responder {
     /// its connection limit.
     pub(crate) fn on_hello(
         key: &ConnectionKey,
-        local_node: NodeId,
+        Local { node: local_node, generation }: Local,
         nonce: Nonce,
         bytes: &[u8; HANDSHAKE_BYTES],
         full: impl FnOnce(NodeId, Class) -> bool,
@@ -297,8 +327,15 @@ impl Responder {
             return Err(HandshakeError::Unauthenticated("the first handshake message is not a hello"));
         }
         let encode_response = |kind, detail| {
-            let fields =
-                Fields { version: WIRE_VERSION, kind, detail, sender: local_node, receiver: hello.sender, nonce };
+            let fields = Fields {
+                version: WIRE_VERSION,
+                kind,
+                detail,
+                sender: local_node,
+                receiver: hello.sender,
+                nonce,
+                generation,
+            };
             fields.encode(&key.handshake_key, bytes)
         };
         let reject = |reason, rejection| {
@@ -307,6 +344,9 @@ impl Responder {
         };
         if hello.version != WIRE_VERSION {
             return reject(1, HandshakeRejection::Version { responder: WIRE_VERSION, initiator: hello.version });
+        }
+        if let Some(rejection) = HandshakeRejection::of_generations(generation, hello.generation) {
+            return reject(6, rejection);
         }
         if hello.sender == local_node {
             return Ok(HelloOutcome::Reject(encode_response(REJECTION, 4), HandshakeError::SelfConnection));
@@ -331,29 +371,31 @@ impl Responder {
     /// Validates a hello against all known keys. A peer that uses a retired key receives only a rejection that says so.
     pub(crate) fn on_hello_with_keys(
         keys: &keyring::Keys,
-        local_node: NodeId,
+        local: Local,
         nonce: Nonce,
         bytes: &[u8; HANDSHAKE_BYTES],
         full: impl FnOnce(NodeId, Class) -> bool,
     ) -> Result<HelloOutcome, HandshakeError> {
         let matches_key = |key: &HandshakeKey| Fields::decode(key, &[], bytes).is_ok();
         if let Some(key) = keys.incoming().find(|key| matches_key(&key.handshake_key)) {
-            return Self::on_hello(key, local_node, nonce, bytes, full);
+            return Self::on_hello(key, local, nonce, bytes, full);
         }
         let Some(old) = keys.retired.iter().find(|key| matches_key(key)) else {
             // No key matches, so any key produces the same error.
-            return Self::on_hello(&keys.accepted[0], local_node, nonce, bytes, full);
+            return Self::on_hello(&keys.accepted[0], local, nonce, bytes, full);
         };
         let hello = Fields::decode(old, &[], bytes)?;
         let rejection = Fields {
             version: WIRE_VERSION,
             kind: REJECTION,
             detail: 5,
-            sender: local_node,
+            sender: local.node,
             receiver: hello.sender,
             nonce,
+            // A retired key is not trusted, so it cannot fence a node.
+            generation: None,
         };
-        let error = HandshakeError::Rejected { from: local_node, rejection: HandshakeRejection::RetiredSecret };
+        let error = HandshakeError::Rejected { from: local.node, rejection: HandshakeRejection::RetiredSecret };
         Ok(HelloOutcome::Reject(rejection.encode(old, bytes), error))
     }
 

@@ -22,7 +22,8 @@
 //! - **class**: a kind of traffic with its own connections, so that a chunk transfer cannot delay a heartbeat
 //! - **service**, **method**: the numbers that identify an RPC; they are stable across releases
 //! - **tag**: the MAC of a message or frame, a keyed BLAKE3 hash of its direction, sequence number and content
-//! - **generation**: a number that increases each time a node starts
+//! - **generation**: in the handshake, the recovery that began the cluster's history; in gossip, a number that increases each
+//!   time a node starts
 //!
 //! This crate does not define the meaning of calls (services do), contain Raft's messages (see `metadata/`), read
 //! certificate files, or retry. Only the caller knows whether a call is idempotent.
@@ -43,7 +44,7 @@ pub mod server;
 pub mod service;
 
 pub use call::{Call, CallError, CallResponse, Target};
-pub use chunks::{ChunkService, RemoteDrive};
+pub use chunks::{ChunkService, HealthReads, RemoteDrive, refresh_health};
 pub use class::Class;
 pub use client::lane::Lane;
 pub use client::pool::Pool;

@@ -65,6 +65,10 @@ pub struct NodeInfo {
     #[n(7)]
     #[cbor(default)]
     pub loading: bool,
+    /// Whether the node only stores chunks: it has no log, no rows and no gateway.
+    #[n(8)]
+    #[cbor(default)]
+    pub storage_only: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -89,6 +93,7 @@ impl NodeInfo {
             may_vote: false,
             tls: false,
             loading: false,
+            storage_only: false,
         }
     }
 
@@ -187,6 +192,16 @@ pub struct Member {
     pub info: Option<NodeInfo>,
 }
 
+impl Member {
+    pub fn is_storage_only(&self) -> bool {
+        self.info.as_ref().is_some_and(|info| info.storage_only)
+    }
+
+    pub fn is_loading(&self) -> bool {
+        self.info.as_ref().is_some_and(|info| info.loading)
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Members(pub BTreeMap<NodeId, Member>);
 
@@ -194,6 +209,16 @@ impl Members {
     /// An unknown node is suspect.
     pub fn liveness(&self, node: NodeId) -> Liveness {
         self.0.get(&node).map_or(Liveness::Suspect, |member| member.liveness)
+    }
+
+    /// An unknown node is not.
+    pub fn is_storage_only(&self, node: NodeId) -> bool {
+        self.0.get(&node).is_some_and(Member::is_storage_only)
+    }
+
+    /// An unknown node is not.
+    pub fn is_loading(&self, node: NodeId) -> bool {
+        self.0.get(&node).is_some_and(Member::is_loading)
     }
 
     pub fn with_liveness(&self, liveness: Liveness) -> impl Iterator<Item = &Member> {

@@ -49,9 +49,6 @@ const HANDLER_TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// unauthenticated peers cannot keep a node from connecting.
 const HANDSHAKES_MAX: usize = 256;
 
-/// The memory budget for incoming messages: ten of the largest, or hundreds of typical chunks.
-const MEMORY_BYTES: usize = 256 << 20;
-
 /// The delay after `accept` fails, for example because no file descriptors are left.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -69,6 +66,16 @@ pub struct ListenerOptions {
     /// Port 0 selects a free port.
     pub address: SocketAddr,
     pub services: Services,
+    /// The memory budget for incoming messages.
+    pub memory_bytes: usize,
+}
+
+impl ListenerOptions {
+    /// More than the largest message, which could otherwise never be received.
+    pub const MEMORY_BYTES_MIN: usize = 32 << 20;
+
+    /// Ten of the largest messages, or hundreds of typical chunks.
+    pub const MEMORY_BYTES: usize = 256 << 20;
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -148,6 +155,7 @@ impl Listener {
     ) -> BoxFuture<'_, io::Result<Self>> {
         Box::pin(async move {
             assert_ne!(options.node, NodeId(0), "node id 0 is reserved");
+            assert!(options.memory_bytes >= ListenerOptions::MEMORY_BYTES_MIN, "the largest message must fit");
             let acceptor = network.listen(options.address).await?;
             let address = acceptor.address();
             let shared = Arc::new(Shared {
@@ -157,7 +165,7 @@ impl Listener {
                 entropy,
                 slots: Slots::default(),
                 handshakes: admission::Slots::new(HANDSHAKES_MAX),
-                memory: MemoryBudget::new(MEMORY_BYTES),
+                memory: MemoryBudget::new(options.memory_bytes),
                 stopping: CancellationToken::new(),
                 closed: CancellationToken::new(),
                 metrics: ListenerMetrics::default(),
@@ -240,13 +248,14 @@ async fn connection(
 ) {
     let full = |peer, class| shared.slots.is_full(peer, class);
     let keys = shared.keys.current();
-    let handshake = respond(&mut stream, &keys, shared.node, &*shared.entropy, full);
+    let handshake = respond(&mut stream, &keys, shared.keys.local(shared.node), &*shared.entropy, full);
     let handshake_result = timeout(HANDSHAKE_TIMEOUT, Abortable::new(handshake, eviction)).await;
     let handshake_result = handshake_result.ok().and_then(Result::ok).unwrap_or(Err(HandshakeError::TimedOut));
     drop(handshake_slot);
     let Authenticated { peer, class, keys, handshake_key } = match handshake_result {
         Ok(handshake_result) => handshake_result,
-        Err(error @ HandshakeError::Rejected { .. }) => {
+        Err(error @ HandshakeError::Rejected { rejection, .. }) => {
+            shared.keys.observe(rejection);
             // The peer retries several times per second until an operator fixes the cause.
             if shared.should_log_rejection() {
                 tracing::warn!(%from, %error, "rejected a connection from a node of this cluster");

@@ -83,6 +83,7 @@ fn builder(extents: &[Bytes], block_bytes: u32) -> StripeBuilder {
             version: None,
             part: None,
             object_offset: 0,
+            origin: None,
             data: vec![data.clone()],
         });
     }

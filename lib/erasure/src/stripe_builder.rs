@@ -17,7 +17,7 @@ use cairn_core::{BucketId, ExtentId, Geometry, ObjectKey, StripeId, VersionId, W
 
 use crate::codec::encode_with_visitor;
 use crate::pool::CodingPool;
-use crate::toc::{TRAILER_BYTES, TocEntry, TocWriter};
+use crate::toc::{Origin, TRAILER_BYTES, TocEntry, TocWriter};
 
 /// A chunk whose average slice is shorter than this is copied into one buffer: SIMD code loses more time at the
 /// boundaries than the copy costs.
@@ -42,6 +42,7 @@ pub struct StripeExtent {
     pub part: Option<u16>,
     /// The extent's offset in the object or part.
     pub object_offset: u64,
+    pub origin: Option<Origin>,
     pub data: Vec<Bytes>,
 }
 
@@ -111,9 +112,9 @@ impl StripeBuilder {
         assert!(self.can_fit(&extent), "the caller checked that the extent fits");
         let length = extent.length();
         assert!((1..=EXTENT_BYTES_MAX).contains(&length), "an extent of {length} bytes");
-        let StripeExtent { id, bucket, key, version, part, object_offset, data } = extent;
+        let StripeExtent { id, bucket, key, version, part, object_offset, origin, data } = extent;
         let offset = self.used;
-        self.toc.push(&TocEntry { extent: id, bucket, key, version, part, object_offset, offset, length });
+        self.toc.push(&TocEntry { extent: id, bucket, key, version, part, object_offset, offset, length, origin });
         self.parts.extend(data.into_iter().filter(|part| !part.is_empty()));
         self.used += length;
         self.extents.push(ExtentSpan { id, offset, length });

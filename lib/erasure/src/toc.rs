@@ -1,5 +1,4 @@
-//! A stripe's table of contents, which maps ranges to objects so that the metadata could be rebuilt from the drives
-//! alone.
+//! A stripe's table of contents, which lists its extents and the objects for which they were written.
 //!
 //! It is stored at the end of the stripe's data and erasure-coded with it:
 //!
@@ -7,13 +6,15 @@
 //! data bytes   | extents ... | zeros | entries | trailer (64 bytes) |
 //! ```
 //!
-//! In normal operation only re-encoding reads it. The layout is in `docs/formats/stripe.md`.
+//! Repair reads it to rewrite a stripe. After a disaster it locates backup files and moved extents, and lets objects be salvaged as
+//! files. It cannot replace the metadata: it has no attributes or keys, and does not say whether a write was committed. The
+//! layout is in `docs/formats/stripe.md`.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use cairn_core::units::{EXTENT_BYTES_MAX, OBJECT_KEY_BYTES_MAX, STRIPE_EXTENTS_MAX};
-use cairn_core::{BucketId, ExtentId, ObjectKey, StripeId, VersionId};
+use cairn_core::{BucketId, ExtentId, ObjectKey, StripeId, VersionId, WriteId};
 use minicbor::{Decode, Encode};
 
 pub const TOC_VERSION: u8 = 1;
@@ -27,7 +28,7 @@ const CHECKSUM_AT: usize = TRAILER_BYTES - CHECKSUM_BYTES;
 const CHECKSUM_BYTES: usize = 16;
 
 /// An upper bound on an entry's encoded size, excluding the key.
-const ENTRY_FIXED_BYTES_MAX: usize = 96;
+const ENTRY_FIXED_BYTES_MAX: usize = 112;
 
 /// An upper bound on the size of all entries.
 const ENTRIES_BYTES_MAX: usize = STRIPE_EXTENTS_MAX * (ENTRY_FIXED_BYTES_MAX + OBJECT_KEY_BYTES_MAX);
@@ -56,9 +57,45 @@ pub struct TocEntry {
     pub offset: u64,
     #[n(7)]
     pub length: u64,
+    /// `None` if the extent is not object data.
+    #[n(8)]
+    pub origin: Option<Origin>,
+}
+
+/// What a salvage must know about the write that created an extent. Rewrites preserve it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct Origin {
+    /// Whether the object or part ends with this extent.
+    #[n(0)]
+    pub is_last: bool,
+    #[n(1)]
+    pub is_encrypted: bool,
+    /// The same for all extents of a streamed object or part. `None` if the extent is the only one.
+    #[n(2)]
+    pub write: Option<WriteId>,
+}
+
+impl Origin {
+    /// For an extent that is a whole object or part.
+    pub fn whole(is_encrypted: bool) -> Self {
+        Self { is_last: true, is_encrypted, write: None }
+    }
 }
 
 impl TocEntry {
+    /// An id that the extents of one write of an object or part share, and that no other extent has.
+    pub fn write_id(&self) -> ExtentId {
+        self.origin.and_then(|origin| origin.write).map_or(self.extent, |write| ExtentId { write, ordinal: 0 })
+    }
+
+    pub fn is_last(&self) -> bool {
+        self.origin.is_some_and(|origin| origin.is_last)
+    }
+
+    pub fn is_encrypted(&self) -> bool {
+        self.origin.is_some_and(|origin| origin.is_encrypted)
+    }
+
     /// An upper bound on the encoded size of an entry with this key.
     pub(crate) fn bytes_max(key: &ObjectKey) -> usize {
         ENTRY_FIXED_BYTES_MAX + key.as_str().len()

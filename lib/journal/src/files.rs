@@ -44,11 +44,16 @@ pub trait FileSystem: Send + Sync + Debug + 'static {
     /// Creates a file for reading and writing. Fails with `AlreadyExists` if it exists.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>>;
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>>;
+    /// Opens a file that will only be read, which also works on a read-only filesystem.
+    fn open_read_only(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        self.open(path)
+    }
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
     /// Lists a directory, sorted by name.
     fn list(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
     /// Renames within one filesystem, replacing any existing target.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+    /// Removes a file or an empty directory.
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Makes creations, renames and removals in a directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;

@@ -105,11 +105,11 @@ impl Journal {
         self.writer.sync()
     }
 
-    /// Checks that all segment files still exist and that there is space for another segment. Writes to an unlinked
-    /// file succeed, but are lost at the next start.
+    /// Checks that segment files still exist and that there is space for another segment. Writes to an unlinked file
+    /// succeed, but are lost at the next start. Each call checks the active segment and the next few others in turn.
     ///
     /// Fails with [`JournalError::Io`] or [`JournalError::Full`].
-    pub fn check(&self) -> Result<(), JournalError> {
+    pub fn check(&mut self) -> Result<(), JournalError> {
         self.writer.check()
     }
 

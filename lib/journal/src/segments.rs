@@ -1,6 +1,7 @@
 //! The table of segments shared by the readers and the writer, with space accounting and a cache of open files.
 
 use std::collections::{BTreeMap, HashMap};
+use std::ops::{Add, Sub};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
@@ -23,7 +24,27 @@ pub(crate) struct SegmentUsage {
     pub sealed: bool,
 }
 
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 impl SegmentUsage {
+    /// Adds this segment to the totals, or subtracts it.
+    fn account(&self, totals: &mut Usage, apply: fn(u64, u64) -> u64) {
+        let held = self.live_bytes + self.punched_bytes + self.damaged_bytes;
+        assert!(held <= self.end && self.end <= self.length, "segment accounting is within its length");
+        *totals = Usage {
+            segments: apply(totals.segments, 1),
+            length_bytes: apply(totals.length_bytes, self.length),
+            live_records: apply(totals.live_records, self.live_records),
+            live_bytes: apply(totals.live_bytes, self.live_bytes),
+            punched_bytes: apply(totals.punched_bytes, self.punched_bytes),
+            damaged_bytes: apply(totals.damaged_bytes, self.damaged_bytes),
+            overhead_bytes: apply(totals.overhead_bytes, self.end - held),
+            unused_bytes: apply(totals.unused_bytes, self.length - self.end),
+        };
+    }
+
     pub fn mark_damaged(&mut self, stored_bytes: u64) {
         if self.live_records > 0 && self.live_bytes >= stored_bytes {
             self.live_records -= 1;
@@ -44,8 +65,8 @@ impl Segment {
         Arc::new(Self { key, counts: Mutex::new(counts) })
     }
 
-    pub fn counts(&self) -> MutexGuard<'_, SegmentUsage> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn counts(&self) -> SegmentUsage {
+        *lock(&self.counts)
     }
 }
 
@@ -55,13 +76,15 @@ pub(crate) struct Segments {
     pub files: Arc<dyn FileSystem>,
     pub dir: PathBuf,
     table: RwLock<BTreeMap<u32, Arc<Segment>>>,
+    /// The sum over the table. It is kept current, because every response to a write reports it.
+    totals: Mutex<Usage>,
     open: Mutex<OpenFiles>,
 }
 
 impl Segments {
     pub fn new(files: Arc<dyn FileSystem>, dir: PathBuf, open_files_max: usize) -> Self {
         let open = OpenFiles { max: open_files_max, tick: 0, files: HashMap::new() };
-        Self { files, dir, table: RwLock::default(), open: Mutex::new(open) }
+        Self { files, dir, table: RwLock::default(), totals: Mutex::default(), open: Mutex::new(open) }
     }
 
     pub fn path(&self, ordinal: u32) -> PathBuf {
@@ -73,6 +96,7 @@ impl Segments {
     }
 
     pub fn insert(&self, segment: Arc<Segment>) {
+        segment.counts().account(&mut lock(&self.totals), u64::add);
         let before = self.table.write().unwrap_or_else(PoisonError::into_inner).insert(segment.key.ordinal, segment);
         assert!(before.is_none(), "ordinals are not reused");
     }
@@ -80,6 +104,9 @@ impl Segments {
     /// Removes a segment from the table. Reads that already hold its file can finish.
     pub fn remove(&self, ordinal: u32) -> Option<Arc<Segment>> {
         let segment = self.table.write().unwrap_or_else(PoisonError::into_inner).remove(&ordinal);
+        if let Some(segment) = &segment {
+            segment.counts().account(&mut lock(&self.totals), u64::sub);
+        }
         self.open_files().files.remove(&ordinal);
         segment
     }
@@ -88,22 +115,27 @@ impl Segments {
         self.table.read().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
     }
 
-    pub fn usage(&self) -> Usage {
-        let mut usage = Usage::default();
-        for segment in self.table.read().unwrap_or_else(PoisonError::into_inner).values() {
-            let counts = *segment.counts();
-            let held = counts.live_bytes + counts.punched_bytes + counts.damaged_bytes;
-            assert!(held <= counts.end && counts.end <= counts.length, "segment accounting is within its length");
-            usage.segments += 1;
-            usage.length_bytes += counts.length;
-            usage.live_records += counts.live_records;
-            usage.live_bytes += counts.live_bytes;
-            usage.punched_bytes += counts.punched_bytes;
-            usage.damaged_bytes += counts.damaged_bytes;
-            usage.overhead_bytes += counts.end - held;
-            usage.unused_bytes += counts.length - counts.end;
+    /// Up to `limit` ordinals from `first` on, continuing at the lowest after the highest.
+    pub fn ordinals_from(&self, first: u32, limit: usize) -> Vec<u32> {
+        let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
+        table.range(first..).chain(table.range(..first)).map(|(ordinal, _)| *ordinal).take(limit).collect()
+    }
+
+    /// Changes a segment's counts and returns them. Only the writer changes counts and the table.
+    pub fn update(&self, segment: &Segment, change: impl FnOnce(&mut SegmentUsage)) -> SegmentUsage {
+        let (before, mut after) = (segment.counts(), segment.counts());
+        change(&mut after);
+        *lock(&segment.counts) = after;
+        if self.get(segment.key.ordinal).is_some() {
+            let mut totals = lock(&self.totals);
+            before.account(&mut totals, u64::sub);
+            after.account(&mut totals, u64::add);
         }
-        usage
+        after
+    }
+
+    pub fn usage(&self) -> Usage {
+        *lock(&self.totals)
     }
 
     /// Returns a location's segment and file, opening the file if necessary.
@@ -140,7 +172,7 @@ impl Segments {
     }
 
     fn open_files(&self) -> MutexGuard<'_, OpenFiles> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.open)
     }
 }
 

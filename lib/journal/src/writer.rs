@@ -30,7 +30,7 @@ use crate::error::JournalError;
 use crate::files::{File, is_full};
 use crate::format::{
     BLOCK_BYTES, Decoded, DurableEnd, Entry, EntryKind, Envelope, Footer, Frame, Group, SegmentHeader, SegmentKey,
-    Summary, record_offset, round_up_to_block, segment_file_name,
+    Summary, record_offset, round_up_to_block,
 };
 use crate::index_file::IndexFile;
 use crate::location::RecordLocation;
@@ -139,6 +139,8 @@ pub(crate) struct Writer {
     punched: BTreeSet<u32>,
     /// Segments that were removed since the directory was last synced for that.
     removed: Vec<u32>,
+    /// The ordinal at which the next [`Self::check`] continues.
+    check_from: u32,
     batch_finder: BatchFinder,
     index: Option<IndexFile>,
     poisoned: Option<Arc<str>>,
@@ -165,6 +167,7 @@ impl Writer {
             durable,
             punched: BTreeSet::new(),
             removed: Vec::new(),
+            check_from: 0,
             batch_finder: BatchFinder::default(),
             index,
             poisoned: None,
@@ -287,7 +290,7 @@ impl Writer {
             Err(error @ JournalError::Damaged { .. }) => {
                 let (segment, file) = self.segments.file(location)?;
                 if !self.is_listed(&file, location, expected) {
-                    segment.counts().mark_damaged(location.stored_bytes());
+                    self.segments.update(&segment, |counts| counts.mark_damaged(location.stored_bytes()));
                     return Err(error);
                 }
                 (segment, file)
@@ -347,16 +350,15 @@ impl Writer {
         if let Some(index) = &mut self.index {
             index.record_deletes(segment.key.ordinal, locations);
         }
-        let seems_empty = {
+        let counts = self.segments.update(segment, |counts| {
             // A record that recovery rejected was never counted, so the counts may be low until the next start.
-            let mut counts = segment.counts();
             counts.live_records = counts.live_records.saturating_sub(locations.len() as u64);
             counts.live_bytes =
                 counts.live_bytes.saturating_sub(locations.iter().map(RecordLocation::stored_bytes).sum());
             let held_bytes = counts.live_bytes + counts.damaged_bytes;
             counts.punched_bytes = (counts.punched_bytes + freed_bytes).min(counts.end.saturating_sub(held_bytes));
-            counts.sealed && counts.live_records == 0
-        };
+        });
+        let seems_empty = counts.sealed && counts.live_records == 0;
         // The records are deleted regardless. Returning an error would make the owner index them again.
         if seems_empty && let Err(error) = self.remove_if_empty(file, segment.key.ordinal) {
             tracing::warn!(%error, "failed to remove an empty segment; it will be removed at the next start");
@@ -487,12 +489,11 @@ impl Writer {
         let location =
             |entry: &Entry| RecordLocation { segment: key.ordinal, offset: entry.offset, length: entry.length };
         let locations: Vec<RecordLocation> = group.entries.iter().map(location).collect();
-        {
-            let mut counts = active.segment.counts();
+        self.segments.update(&active.segment, |counts| {
             counts.end = end;
             counts.live_records += locations.len() as u64;
             counts.live_bytes += locations.iter().map(RecordLocation::stored_bytes).sum::<u64>();
-        }
+        });
         active.entries.extend(group.entries);
         Ok(locations)
     }
@@ -574,13 +575,11 @@ impl Writer {
             Ok(length) => length,
             Err(source) => return self.poison("seal", self.segments.path(key.ordinal), source),
         };
-        let punched_bytes = {
-            let mut counts = active.segment.counts();
+        let SegmentUsage { punched_bytes, .. } = self.segments.update(&active.segment, |counts| {
             counts.length = length;
             counts.end = length;
             counts.sealed = true;
-            counts.punched_bytes
-        };
+        });
         if active.entries.iter().all(|entry| entry.kind != EntryKind::Record) {
             self.remove_segments(&[key.ordinal])?;
         } else if let Some(index) = &mut self.index
@@ -595,15 +594,22 @@ impl Writer {
     }
 
     /// See [`crate::Journal::check`].
-    pub fn check(&self) -> Result<(), JournalError> {
-        let Segments { files, dir, .. } = &*self.segments;
-        let entries = files.list(dir).map_err(|source| JournalError::io("list", dir, source))?;
-        let existing: BTreeSet<String> = entries.into_iter().map(|entry| entry.name).collect();
-        if let Some(gone) = self.segments.ordinals().into_iter().find(|&it| !existing.contains(&segment_file_name(it)))
-        {
-            let path = self.segments.path(gone);
-            return Err(JournalError::io("find", &path, io::ErrorKind::NotFound.into()));
+    pub fn check(&mut self) -> Result<(), JournalError> {
+        /// Each may cost a seek, during which nothing is written.
+        const SEGMENTS_PER_CHECK: usize = 4;
+        let in_turn = self.segments.ordinals_from(self.check_from, SEGMENTS_PER_CHECK);
+        let active = self.active.as_ref().map(|active| active.segment.key.ordinal);
+        for ordinal in active.iter().chain(&in_turn) {
+            let path = self.segments.path(*ordinal);
+            match self.segments.files.open(&path) {
+                Err(source) if source.kind() == io::ErrorKind::NotFound => {
+                    return Err(JournalError::io("find", &path, source));
+                }
+                // Reads and writes report any other problem with this file.
+                _ => {}
+            }
         }
+        self.check_from = in_turn.last().map_or(0, |last| last.wrapping_add(1));
         self.plan_segment(0).map(drop)
     }
 

@@ -49,6 +49,7 @@ mod tests {
             offset: 0,
             data: Bytes::from(vec![7; length]),
             cipher: cipher.cloned(),
+            origin: None,
         };
         // Small extents are encrypted inline, and large ones on the coding pool.
         let all =

@@ -19,8 +19,8 @@ use cairn_core::{
     BucketId, ChunkName, Clock, DataKey, DriveId, Drives, ExtentId, Geometry, ObjectKey, StripeId, WriteId,
 };
 use cairn_erasure::{
-    ChunkLocation, ChunkSource, CodingPool, ExtentSpan, StripeBuilder, StripeExtent, StripePlacement, StripeReader,
-    StripeWriter, Targets, WriteStripeError,
+    ChunkLocation, ChunkSource, CodingPool, ExtentSpan, Origin, StripeBuilder, StripeExtent, StripePlacement,
+    StripeReader, StripeWriter, Targets, TocEntry, WriteStripeError,
 };
 use cairn_metadata::{Client, WriteTicket};
 use cairn_state_machine::operation::{Guard, NewExtent, NewPlace, Operation, ProfileChange};
@@ -51,6 +51,15 @@ pub struct PendingExtent {
     pub data: Bytes,
     /// The encryption key. Without one the data is written as is: either plaintext, or ciphertext that is being moved.
     pub cipher: Option<DataKey>,
+    pub origin: Option<Origin>,
+}
+
+impl PendingExtent {
+    /// An extent that is being moved out of the stripe that has this entry.
+    pub fn moved(entry: TocEntry, data: Bytes) -> Self {
+        let TocEntry { extent, bucket, key, part, object_offset, origin, .. } = entry;
+        Self { id: Some(extent), bucket, key, part, offset: object_offset, data, cipher: None, origin }
+    }
 }
 
 /// Whether a stripe holds many small extents or one large one. This selects the checksum block size.
@@ -207,6 +216,7 @@ impl StripePlacer {
                 version: None,
                 part: extent.part,
                 object_offset: extent.offset,
+                origin: extent.origin,
                 data: vec![data],
             });
         }

@@ -53,13 +53,20 @@ impl Topology {
     pub fn layout(&self) -> Result<Arc<Layout>, RowError> {
         let view = self.client.read_stale();
         let since = view.layout_since();
-        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(cached) = cached.as_ref()
-            && Some(cached.since) == since
-        {
-            return Ok(Arc::clone(&cached.layout));
+        let lock = || self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = |cached: &Option<CachedLayout>| {
+            cached.as_ref().filter(|cached| Some(cached.since) == since).map(|cached| Arc::clone(&cached.layout))
+        };
+        if let Some(layout) = current(&lock()) {
+            return Ok(layout);
         }
-        let layout = Arc::new(Layout::read(&scan_layout_rows(&view)?)?);
+        // The scan may wait for a drive, so only the construction of the ring is serialized.
+        let rows = scan_layout_rows(&view)?;
+        let mut cached = lock();
+        if let Some(layout) = current(&cached) {
+            return Ok(layout);
+        }
+        let layout = Arc::new(Layout::read(&rows)?);
         if let Some(since) = since {
             *cached = Some(CachedLayout { since, layout: Arc::clone(&layout) });
         }

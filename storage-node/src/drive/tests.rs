@@ -20,7 +20,7 @@ use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
 use tokio::runtime::Runtime;
 
 use super::*;
-use crate::identity::{DriveIdentity, Formation};
+use crate::identity::{DriveClass, DriveIdentity, Formation};
 use crate::options::IndexKind;
 
 const DRIVE: DriveId = DriveId(0xD);
@@ -49,6 +49,7 @@ fn format(files: Arc<dyn FileSystem>, path: &Path) -> Arc<DriveDir> {
         state: Formation::Formed,
         created: WallTime(3),
         slot: None,
+        class: DriveClass::Data,
     };
     Arc::new(DriveDir::format(files, path, identity).unwrap())
 }

@@ -17,6 +17,7 @@ fn identity(cluster: u128, drive: u64) -> DriveIdentity {
         state: Formation::Forming,
         created: WallTime(5),
         slot: None,
+        class: DriveClass::Data,
     }
 }
 

@@ -14,7 +14,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::*;
 use crate::conformance::{name, record};
-use crate::{Drive, DriveDir, DriveIdentity, DriveOptions, Formation};
+use crate::{Drive, DriveClass, DriveDir, DriveIdentity, DriveOptions, Formation};
 
 const DRIVE: DriveId = DriveId(0xD);
 
@@ -58,6 +58,7 @@ fn disk() -> FaultyFs {
         state: Formation::Formed,
         created: WallTime(3),
         slot: None,
+        class: DriveClass::Data,
     };
     drop(DriveDir::format(files.shared(), &path(), identity).unwrap());
     files

@@ -1,5 +1,6 @@
 //! [`RemoteDrive`]: a [`ChunkStore`] for a drive on another node.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -8,7 +9,7 @@ use bytes::Bytes;
 use cairn_core::chunk_store::{ChunkStat, DriveHealth, RangeDigest};
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId, NodeId, watch};
 use futures::FutureExt as _;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 
 use super::health::HealthCache;
 use super::wire::{self, Malformed};
@@ -32,8 +33,41 @@ pub struct RemoteDrive {
     down_reason: watch::Sender<Option<Arc<str>>>,
 }
 
+/// Fetches the health of drives with one call to each of their nodes. [`ChunkStore::health`] returns the results, and
+/// reports a drive as not writable if the call failed.
+pub async fn refresh_health(drives: &[Arc<RemoteDrive>]) {
+    let mut by_node = BTreeMap::<NodeId, Vec<&RemoteDrive>>::new();
+    for drive in drives {
+        by_node.entry(drive.node).or_default().push(drive);
+    }
+    join_all(by_node.values().map(|drives| refresh_node(drives))).await;
+}
+
+async fn refresh_node(drives: &[&RemoteDrive]) {
+    let RemoteDrive { pool, node, .. } = drives[0];
+    let call = Call::new(ServiceId::CHUNKS, wire::NODE_HEALTH, Bytes::new());
+    let reports = match pool.call(*node, Class::Control, call, CALL_TIMEOUT).await {
+        Ok(response) => {
+            wire::decode_node_health(&response.head).map_err(|malformed| format!("node {node} returned a {malformed}"))
+        }
+        // This says nothing about the drives.
+        Err(CallError::Declined(_, Declined::Busy) | CallError::PoolExhausted(_)) => return,
+        Err(error) => Err(error.to_string()),
+    };
+    for drive in drives {
+        let mut cache = drive.health_cache();
+        match reports.as_ref().map(|reports| reports.get(&drive.drive)) {
+            Ok(Some(Some(report))) => cache.record_report(report.clone()),
+            Ok(Some(None)) => cache.record_failure(Arc::from("it does not report its health; check the disk")),
+            // The drive failed to open at startup.
+            Ok(None) => cache.record_failure(Arc::from("not connected")),
+            Err(reason) => cache.record_failure(Arc::from(reason.as_str())),
+        }
+    }
+}
+
 impl RemoteDrive {
-    /// The pool need not know the node's address yet. The drive is reported as not writable until [`Self::refresh`] or
+    /// The pool need not know the node's address yet. The drive is reported as not writable until [`refresh_health`] or
     /// another call returns a health report.
     pub fn new(pool: Arc<Pool>, node: NodeId, drive: DriveId) -> Arc<Self> {
         Arc::new(Self { pool, node, drive, health_cache: Mutex::default(), down_reason: watch::Sender::new(None) })
@@ -41,12 +75,6 @@ impl RemoteDrive {
 
     pub fn node(&self) -> NodeId {
         self.node
-    }
-
-    /// Fetches the drive's health from its node. [`ChunkStore::health`] returns the cached value.
-    pub async fn refresh(&self) -> Result<DriveHealth, ChunkError> {
-        self.call(Class::Control, wire::HEALTH, &[], Payload::empty()).await?;
-        Ok(self.health())
     }
 
     /// Marks the node as down. Calls in progress fail immediately with an unknown outcome, and new calls fail until
@@ -109,10 +137,6 @@ impl RemoteDrive {
         let head = wire::decode_response(self.drive, &response.head).map_err(|malformed| self.malformed(malformed))?;
         match (head.health, &head.result) {
             (Some(report), _) => self.health_cache().record_report(report),
-            // The node is alive but does not have the drive, which failed to open at startup.
-            (None, Err(error)) if method == wire::HEALTH => {
-                self.health_cache().record_failure(Arc::from(error.to_string()))
-            }
             (None, Err(ChunkError::Unavailable(..))) => {}
             (None, _) => self.health_cache().record_response(),
         }

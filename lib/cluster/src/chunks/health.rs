@@ -1,32 +1,92 @@
 //! Drive health reports. The serving node numbers them, and the client keeps the newest.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use cairn_core::chunk_store::DriveHealth;
 use cairn_core::{ChunkStore, DriveId};
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
+use tokio::time::{Instant, timeout_at};
 
 use super::wire::HealthReport;
 
+/// Reading the health takes one system call, which needs no I/O on a working filesystem.
+const READ_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Where a poll reads the health of the drives.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HealthReads {
+    /// On tokio's blocking pool, so that a hung drive does not hold up the others.
+    Threads,
+    /// In the calling task. For deterministic simulations, where nothing blocks.
+    Inline,
+}
+
 /// Assigns sequence numbers to the health reports of this process.
-#[derive(Debug)]
 pub(super) struct Reporter {
     process: u64,
-    numbers: Mutex<BTreeMap<DriveId, u64>>,
+    reads: HealthReads,
+    drives: Mutex<BTreeMap<DriveId, Arc<DriveReports>>>,
+}
+
+cairn_core::opaque_debug!(Reporter, process);
+
+/// The result is `None` if the thread panicked.
+type HealthRead = Shared<BoxFuture<'static, Option<HealthReport>>>;
+
+#[derive(Default)]
+struct DriveReports {
+    number: Mutex<u64>,
+    /// The unfinished read and its deadline. Polls share it, so a hung drive occupies one thread and is waited for once.
+    reading: Mutex<Option<(HealthRead, Instant)>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl DriveReports {
+    /// Reads the health under the lock, so that a higher sequence number never describes an older state.
+    fn report(&self, process: u64, drive: &dyn ChunkStore) -> HealthReport {
+        let mut number = lock(&self.number);
+        *number += 1;
+        HealthReport { process, number: *number, health: drive.health() }
+    }
 }
 
 impl Reporter {
     /// `process` is a random id chosen at startup.
-    pub(super) fn new(process: u64) -> Self {
-        Self { process, numbers: Mutex::default() }
+    pub(super) fn new(process: u64, reads: HealthReads) -> Self {
+        Self { process, reads, drives: Mutex::default() }
     }
 
-    /// Reads the health under the lock, so that a higher sequence number never describes an older state.
+    fn reports(&self, drive: DriveId) -> Arc<DriveReports> {
+        lock(&self.drives).entry(drive).or_default().clone()
+    }
+
     pub(super) fn report(&self, drive: &dyn ChunkStore) -> HealthReport {
-        let mut numbers = self.numbers.lock().unwrap_or_else(PoisonError::into_inner);
-        let number = numbers.entry(drive.drive()).or_default();
-        *number += 1;
-        HealthReport { process: self.process, number: *number, health: drive.health() }
+        self.reports(drive.drive()).report(self.process, drive)
+    }
+
+    /// Like [`Self::report`], but returns `None` if the drive hangs.
+    pub(super) async fn poll(&self, drive: Arc<dyn ChunkStore>) -> Option<HealthReport> {
+        if self.reads == HealthReads::Inline {
+            return Some(self.report(&*drive));
+        }
+        let (reports, process) = (self.reports(drive.drive()), self.process);
+        let start = || {
+            let reports = reports.clone();
+            let read = tokio::task::spawn_blocking(move || {
+                let report = reports.report(process, &*drive);
+                *lock(&reports.reading) = None;
+                report
+            });
+            (read.map(Result::ok).boxed().shared(), Instant::now() + READ_TIMEOUT)
+        };
+        let (read, deadline) = lock(&reports.reading).get_or_insert_with(start).clone();
+        timeout_at(deadline, read).await.ok()?
     }
 }
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkStore, Drives, Entropy};
 use futures::FutureExt as _;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 
-use super::health::Reporter;
+use super::health::{HealthReads, Reporter};
 use super::wire::{self, Malformed};
 use crate::message::Payload;
 use crate::service::{Declined, Reply, Request, Service, ServiceError};
@@ -26,11 +26,16 @@ impl From<Malformed> for ServiceError {
 
 impl ChunkService {
     /// `drives` must contain only local drives. Requests are never forwarded.
-    pub fn new(drives: Arc<Drives>, entropy: &dyn Entropy) -> Arc<Self> {
-        Arc::new(Self { drives, reporter: Reporter::new(entropy.next_u64()) })
+    pub fn new(drives: Arc<Drives>, entropy: &dyn Entropy, health_reads: HealthReads) -> Arc<Self> {
+        Arc::new(Self { drives, reporter: Reporter::new(entropy.next_u64(), health_reads) })
     }
 
     async fn serve(&self, request: Request) -> Result<Reply, ServiceError> {
+        if request.method == wire::NODE_HEALTH {
+            let stores = self.drives.ids().into_iter().filter_map(|drive| self.drives.get(drive).ok());
+            let polls = stores.map(|store| async move { (store.drive(), self.reporter.poll(store).await) });
+            return Ok(Reply::head(wire::encode_node_health(join_all(polls).await.into_iter().collect())));
+        }
         let (drive, rest) = wire::split_drive(request.head)?;
         let store = match self.drives.get(drive) {
             Ok(store) => store,
@@ -79,7 +84,6 @@ impl ChunkService {
                 let digest = store.digest(after, until).await;
                 Ok(self.reply_with_health(store, digest.map(|digest| wire::encode_digest(&digest))))
             }
-            wire::HEALTH => Ok(self.reply_with_health(store, Ok(Bytes::new()))),
             _ => Err(Declined::NoMethod.into()),
         }
     }

@@ -1,5 +1,6 @@
 //! Encoding of chunk service requests and responses. See `docs/formats/wire.md`.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -16,9 +17,10 @@ pub(super) const HEAD: Method = Method(3);
 pub(super) const READ_BACK: Method = Method(4);
 pub(super) const DELETE: Method = Method(5);
 pub(super) const LIST: Method = Method(6);
-pub(super) const HEALTH: Method = Method(7);
 pub(super) const DIGEST: Method = Method(8);
 pub(super) const DELETE_AROUND: Method = Method(9);
+/// Method 7 returned the health of one drive.
+pub(super) const NODE_HEALTH: Method = Method(10);
 
 /// The most entries in one listing page, which keeps it below 3 MiB.
 pub(super) const PAGE_MAX: usize = 65_536;
@@ -284,6 +286,19 @@ pub(super) fn encode_response(result: Result<&[u8], &ChunkError>, health: Option
     Bytes::from(minicbor::to_vec(response).expect("encoding into memory does not fail"))
 }
 
+/// The health of each drive of a node, or `None` for a drive that did not report it in time.
+pub(super) type NodeHealth = BTreeMap<DriveId, Option<HealthReport>>;
+
+pub(super) fn encode_node_health(drives: NodeHealth) -> Bytes {
+    let drives: BTreeMap<_, _> = drives.into_iter().map(|(id, report)| (id.0, report.map(HealthWire::new))).collect();
+    Bytes::from(minicbor::to_vec(drives).expect("encoding into memory does not fail"))
+}
+
+pub(super) fn decode_node_health(bytes: &[u8]) -> Result<NodeHealth, Malformed> {
+    let drives: BTreeMap<u64, Option<HealthWire>> = minicbor::decode(bytes).map_err(|_| Malformed("health report"))?;
+    Ok(drives.into_iter().map(|(id, health)| (DriveId(id), health.map(HealthWire::report))).collect())
+}
+
 pub(super) struct ResponseHead {
     pub result: Result<Bytes, ChunkError>,
     pub health: Option<HealthReport>,
@@ -367,7 +382,7 @@ mod tests {
         #[test]
         fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
             let _ = (decode_range(&bytes).is_ok(), decode_page(&bytes).is_ok(), decode_stats(&bytes).is_ok());
-            let _ = (decode_bounds(&bytes).is_ok(), decode_digest(&bytes).is_ok());
+            let _ = (decode_bounds(&bytes).is_ok(), decode_digest(&bytes).is_ok(), decode_node_health(&bytes).is_ok());
             let _ = (decode_response(DRIVE, &bytes).is_ok(), split_drive(Bytes::from(bytes)).is_ok());
         }
     }

@@ -84,6 +84,7 @@ impl Connection {
                         CallError::Rejected(target, HandshakeRejection::RetiredSecret)
                     }
                     Err(HandshakeError::Rejected { rejection, .. }) => {
+                        identity.keys.observe(rejection);
                         return Err(CallError::Rejected(target, rejection));
                     }
                     Err(error @ HandshakeError::Closed) => CallError::Unreachable(target, Arc::from(error.to_string())),
@@ -122,7 +123,8 @@ impl Connection {
             Target::Node(node) => Some(node),
             Target::Address(_) => None,
         };
-        let handshake = initiate(&mut stream, key, identity.node, expected, class, &*identity.entropy);
+        let handshake =
+            initiate(&mut stream, key, identity.keys.local(identity.node), expected, class, &*identity.entropy);
         let step_deadline = deadline.min(Instant::now() + HANDSHAKE_TIMEOUT);
         let handshake_result = timeout_at(step_deadline, handshake).await.unwrap_or(Err(HandshakeError::TimedOut));
         let Authenticated { peer, keys: session, handshake_key, .. } = match handshake_result {

@@ -6,7 +6,7 @@ use cairn_core::{Entropy, NodeId};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::{
-    Authenticated, ConnectionKey, HANDSHAKE_BYTES, HandshakeError, HelloOutcome, Initiator, Nonce, PROOF_BYTES,
+    Authenticated, ConnectionKey, HANDSHAKE_BYTES, HandshakeError, HelloOutcome, Initiator, Local, Nonce, PROOF_BYTES,
     Responder,
 };
 use crate::class::Class;
@@ -35,12 +35,12 @@ async fn read_message<const N: usize>(stream: &mut BoxStream) -> Result<[u8; N],
 pub(crate) async fn initiate(
     stream: &mut BoxStream,
     key: &ConnectionKey,
-    local_node: NodeId,
+    local: Local,
     expected: Option<NodeId>,
     class: Class,
     entropy: &dyn Entropy,
 ) -> Result<Authenticated, HandshakeError> {
-    let initiator = Initiator::new(key, local_node, expected, class, WIRE_VERSION, random_nonce(entropy));
+    let initiator = Initiator::new(key, local, expected, class, WIRE_VERSION, random_nonce(entropy));
     stream.write_all(initiator.hello()).await?;
     stream.flush().await?;
     let response = read_message::<HANDSHAKE_BYTES>(stream).await?;
@@ -54,12 +54,12 @@ pub(crate) async fn initiate(
 pub(crate) async fn respond(
     stream: &mut BoxStream,
     keys: &Keys,
-    local_node: NodeId,
+    local: Local,
     entropy: &dyn Entropy,
     full: impl FnOnce(NodeId, Class) -> bool,
 ) -> Result<Authenticated, HandshakeError> {
     let hello = read_message::<HANDSHAKE_BYTES>(stream).await?;
-    let responder = match Responder::on_hello_with_keys(keys, local_node, random_nonce(entropy), &hello, full)? {
+    let responder = match Responder::on_hello_with_keys(keys, local, random_nonce(entropy), &hello, full)? {
         HelloOutcome::Welcome(responder) => responder,
         HelloOutcome::Reject(bytes, error) => {
             stream.write_all(&bytes).await?;

@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use cairn_core::watch;
+use cairn_core::{NodeId, watch};
 use tokio_util::sync::CancellationToken;
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
-use super::ConnectionKey;
+use super::{ConnectionKey, HandshakeRejection, Local};
 
 /// How many consecutive inconclusive attempts mark this node's keys as outdated. An attempt is inconclusive if the peer
 /// rejects one key as retired and closes silently on the others. An overloaded peer drops handshakes regardless of the
@@ -59,20 +59,68 @@ impl Keys {
     }
 }
 
-/// The current keys of a process, shared by its client and its server.
+/// The current keys of a process, shared by its client and its server, and the generation in which it uses them.
 #[derive(Debug)]
 pub struct Keyring {
     keys: watch::Sender<Arc<Keys>>,
     outdated: CancellationToken,
     /// Inconclusive attempts since a key was last accepted; see `INCONCLUSIVE_ATTEMPTS_MAX`.
-    inconclusive_attempts: AtomicU32,
+    inconclusive_attempts: Arc<AtomicU32>,
+    /// `None` in a process that belongs to no generation.
+    generation: Option<u64>,
+    /// The highest generation above that which a peer has shown.
+    superseded_by: watch::Sender<Option<u64>>,
 }
 
 impl Keyring {
     pub fn new(keys: Keys) -> Arc<Self> {
         assert!(!keys.accepted.is_empty(), "at least one key must be accepted");
         let keys = watch::Sender::new(Arc::new(keys));
-        Arc::new(Self { keys, outdated: CancellationToken::new(), inconclusive_attempts: AtomicU32::new(0) })
+        Arc::new(Self {
+            keys,
+            outdated: CancellationToken::new(),
+            inconclusive_attempts: Arc::default(),
+            generation: None,
+            superseded_by: watch::Sender::new(None),
+        })
+    }
+
+    /// The same keys, for a node of this generation. A keyring never changes its generation, so that a task that outlives an
+    /// in-process restart cannot reach the nodes of a newer one.
+    pub fn for_generation(&self, generation: u64) -> Arc<Self> {
+        Arc::new(Self {
+            keys: self.keys.clone(),
+            outdated: self.outdated.clone(),
+            inconclusive_attempts: self.inconclusive_attempts.clone(),
+            generation: Some(generation),
+            superseded_by: watch::Sender::new(None),
+        })
+    }
+
+    pub(crate) fn local(&self, node: NodeId) -> Local {
+        Local { node, generation: self.generation }
+    }
+
+    /// Records the peer's generation, if a handshake was rejected because it is newer.
+    pub(crate) fn observe(&self, rejection: HandshakeRejection) {
+        let HandshakeRejection::Generation { responder, initiator } = rejection else { return };
+        let newer = Some(responder.max(initiator));
+        self.superseded_by.send_if_modified(|known| {
+            let is_news = newer > self.generation.max(*known);
+            *known = if is_news { newer } else { *known };
+            is_news
+        });
+    }
+
+    /// The newer generation that an authenticated peer has shown, if any.
+    pub fn superseded_by(&self) -> Option<u64> {
+        *self.superseded_by.borrow()
+    }
+
+    /// Waits until [`Self::superseded_by`] is set.
+    pub async fn superseded(&self) -> u64 {
+        let newer = self.superseded_by.subscribe().wait_for(Option::is_some).await;
+        newer.ok().flatten().expect("the keyring outlives this wait")
     }
 
     /// Replaces the keys. Connections that use a removed key close after their current response.

@@ -12,6 +12,10 @@ fn key(secret: u8, cluster: u128) -> ConnectionKey {
     ConnectionKey::derive(&[secret; 32], ClusterId(cluster))
 }
 
+fn local(node: NodeId) -> Local {
+    Local { node, generation: Some(0) }
+}
+
 fn nonce(seed: u64) -> Nonce {
     let mut nonce = Nonce::default();
     SeededEntropy::new(seed).fill(&mut nonce);
@@ -19,11 +23,11 @@ fn nonce(seed: u64) -> Nonce {
 }
 
 fn initiator(expected: Option<NodeId>, version: u16) -> Initiator {
-    Initiator::new(&key(1, 1), A, expected, Class::Raft, version, nonce(1))
+    Initiator::new(&key(1, 1), local(A), expected, Class::Raft, version, nonce(1))
 }
 
 fn receive_hello(local_node: NodeId, seed: u64, hello: &[u8; HANDSHAKE_BYTES]) -> Result<HelloOutcome, HandshakeError> {
-    Responder::on_hello(&key(1, 1), local_node, nonce(seed), hello, |_, _| false)
+    Responder::on_hello(&key(1, 1), local(local_node), nonce(seed), hello, |_, _| false)
 }
 
 fn expect_welcome(on_hello: Result<HelloOutcome, HandshakeError>) -> Responder {
@@ -57,7 +61,7 @@ fn nodes_with_same_secret_derive_same_keys() {
 #[test]
 fn different_secret_or_cluster_gets_no_reply() {
     for other in [key(2, 1), key(1, 2)] {
-        let client = Initiator::new(&other, A, None, Class::Raft, WIRE_VERSION, nonce(1));
+        let client = Initiator::new(&other, local(A), None, Class::Raft, WIRE_VERSION, nonce(1));
         assert!(matches!(receive_hello(B, 2, client.hello()), Err(HandshakeError::Unauthenticated(_))));
     }
     let client = initiator(Some(B), WIRE_VERSION);
@@ -93,7 +97,7 @@ fn replayed_handshake_is_rejected() {
     // A replayed hello gets a new nonce, which invalidates the old proof.
     assert!(expect_welcome(receive_hello(B, 3, &hello)).on_proof(&proof).is_err());
     // The old welcome is not valid for a new hello.
-    let again = Initiator::new(&key(1, 1), A, Some(B), Class::Raft, WIRE_VERSION, nonce(9));
+    let again = Initiator::new(&key(1, 1), local(A), Some(B), Class::Raft, WIRE_VERSION, nonce(9));
     assert!(matches!(again.on_response(&key(1, 1), &welcome), Err(HandshakeError::Unauthenticated(_))));
 }
 
@@ -132,11 +136,40 @@ fn authenticated_peer_receives_rejection_reason() {
     assert!(matches!(error, HandshakeError::Rejected { rejection: HandshakeRejection::WrongNode(B), .. }), "{error}");
 
     let over_limit = initiator(Some(B), WIRE_VERSION);
-    let full = Responder::on_hello(&key(1, 1), B, nonce(2), over_limit.hello(), |peer, class| {
+    let full = Responder::on_hello(&key(1, 1), local(B), nonce(2), over_limit.hello(), |peer, class| {
         (peer, class) == (A, Class::Raft)
     });
     assert!(matches!(
         expect_rejection(full, over_limit),
         HandshakeError::Rejected { rejection: HandshakeRejection::TooManyConnections, .. }
     ));
+}
+
+#[test]
+fn different_generations_refuse_each_other_and_only_the_older_is_superseded() {
+    let keys = std::sync::Arc::<Keyring>::from(key(1, 1));
+    for (initiator, responder) in [(0, 70), (70, 0)] {
+        let (ours, theirs) = (keys.for_generation(initiator), keys.for_generation(responder));
+        let client = Initiator::new(&key(1, 1), ours.local(A), Some(B), Class::Bulk, WIRE_VERSION, nonce(1));
+        let outcome = Responder::on_hello(&key(1, 1), theirs.local(B), nonce(2), client.hello(), |_, _| false);
+        let Ok(HelloOutcome::Reject(bytes, error)) = outcome else { panic!("the hello was accepted") };
+        for (keyring, error) in [(&theirs, error), (&ours, client.on_response(&key(1, 1), &bytes).unwrap_err())] {
+            let HandshakeError::Rejected { rejection, .. } = error else { panic!("{error}") };
+            assert_eq!(rejection, HandshakeRejection::Generation { responder, initiator });
+            keyring.observe(rejection);
+        }
+        let expected = [initiator, responder].map(|generation| (generation == 0).then_some(70));
+        assert_eq!([ours.superseded_by(), theirs.superseded_by()], expected);
+    }
+}
+
+#[test]
+fn process_without_a_generation_connects_to_any() {
+    for (initiator, responder) in [(None, Some(70)), (Some(70), None), (Some(70), Some(70))] {
+        let (ours, theirs) = (Local { node: A, generation: initiator }, Local { node: B, generation: responder });
+        let client = Initiator::new(&key(1, 1), ours, None, Class::Control, WIRE_VERSION, nonce(1));
+        let server = expect_welcome(Responder::on_hello(&key(1, 1), theirs, nonce(2), client.hello(), |_, _| false));
+        let (_, proof) = client.on_response(&key(1, 1), server.welcome()).unwrap();
+        server.on_proof(&proof).unwrap();
+    }
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_cluster::chunks::{ChunkService, RemoteDrive};
+use cairn_cluster::chunks::{ChunkService, HealthReads, RemoteDrive, refresh_health};
 use cairn_cluster::client::pool::Pool;
 use cairn_cluster::network::Network;
 use cairn_cluster::network::simulated::{Faults, SimulatedNetwork};
@@ -24,7 +24,7 @@ use cairn_core::{
 use cairn_journal::WriterMode;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
 use cairn_storage_node::conformance::{self, assert_holds, name, record};
-use cairn_storage_node::{Drive, DriveDir, DriveIdentity, DriveOptions, Formation};
+use cairn_storage_node::{Drive, DriveClass, DriveDir, DriveIdentity, DriveOptions, Formation};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 
@@ -50,6 +50,7 @@ fn format(files: &FaultyFs) -> Arc<DriveDir> {
         state: Formation::Formed,
         created: WallTime(3),
         slot: None,
+        class: DriveClass::Data,
     };
     Arc::new(DriveDir::format(files.shared(), Path::new("/drive"), identity).unwrap())
 }
@@ -69,11 +70,24 @@ async fn connected(
     entropy: Arc<dyn Entropy>,
 ) -> (Arc<RemoteDrive>, Listener) {
     let services = Services::default().with(ServiceId::CHUNKS, service);
-    let listening = ListenerOptions { node: OWNER, keys: key(&SECRET).into(), address: loopback(), services };
+    let listening = ListenerOptions {
+        node: OWNER,
+        keys: key(&SECRET).into(),
+        address: loopback(),
+        services,
+        memory_bytes: ListenerOptions::MEMORY_BYTES,
+    };
     let listener = Listener::start(listening, theirs, entropy.clone()).await.unwrap();
     let pool = Pool::new(NodeId(1), key(&SECRET), ours, entropy);
     pool.set_address(OWNER, listener.address());
     (RemoteDrive::new(pool, OWNER, DRIVE), listener)
+}
+
+/// Polls a drive, and fails if it is not writable.
+async fn refresh(remote: &Arc<RemoteDrive>) -> Result<DriveHealth, ChunkError> {
+    refresh_health(std::slice::from_ref(remote)).await;
+    remote.writable().map_err(|reason| ChunkError::Unavailable(remote.drive(), reason))?;
+    Ok(remote.health())
 }
 
 /// A drive as seen from another node, together with the listener that serves it.
@@ -97,9 +111,10 @@ impl RemoteFixture {
     ) -> Self {
         let entropy = SeededEntropy::new(seed);
         let drives = Drives::new([drive]);
-        let (remote, listener) = connected(ChunkService::new(drives.clone(), &*entropy), theirs, ours, entropy).await;
+        let (remote, listener) =
+            connected(ChunkService::new(drives.clone(), &*entropy, HealthReads::Inline), theirs, ours, entropy).await;
         let fixture = Self { remote, retries, theirs: drives, _listener: listener };
-        fixture.retry(|| fixture.remote.refresh().boxed()).await.unwrap();
+        fixture.retry(|| refresh(&fixture.remote).boxed()).await.unwrap();
         fixture
     }
 
@@ -226,7 +241,7 @@ async fn batched_delete_removes_adjacent_garbage() {
     for counter in 0..9 {
         drive.put(record(name(counter, 0), 1_000_000)).await.unwrap();
     }
-    let service = ChunkService::new(Drives::new([drive as Arc<dyn ChunkStore>]), &*entropy);
+    let service = ChunkService::new(Drives::new([drive as Arc<dyn ChunkStore>]), &*entropy, HealthReads::Threads);
     let (remote, _listener) = connected(service, &TcpNetwork, TcpNetwork::shared(), entropy).await;
     let candidates = [1, 3, 5].map(|counter| name(counter, 0));
     let others = remote.delete_with_neighbors(name(2, 0), candidates.to_vec()).await.unwrap();
@@ -321,15 +336,15 @@ async fn health_reflects_unreachable_node_and_missing_drive() {
     assert_eq!(health.chunks, 1, "the last statistics are retained");
     network.heal();
     tokio::time::sleep(Duration::from_secs(10)).await;
-    assert_eq!(fixture.remote.refresh().await.unwrap().writable, Ok(()));
+    assert_eq!(refresh(&fixture.remote).await.unwrap().writable, Ok(()));
     assert_holds(&fixture, &chunk).await;
     // The node is alive but started without the drive.
     let drive = fixture.theirs.remove(DRIVE).unwrap();
-    assert!(matches!(fixture.remote.refresh().await, Err(ChunkError::Unavailable(DRIVE, _))));
+    assert!(matches!(refresh(&fixture.remote).await, Err(ChunkError::Unavailable(DRIVE, _))));
     assert!(fixture.get(name(1, 0), 0..1).await.is_err());
     assert!(fixture.health().writable.is_err(), "a missing drive must not be writable");
     fixture.theirs.insert(drive);
-    assert_eq!(fixture.remote.refresh().await.unwrap().writable, Ok(()));
+    assert_eq!(refresh(&fixture.remote).await.unwrap().writable, Ok(()));
     // A drive that this node never had.
     let other = RemoteDrive::new(
         {
@@ -340,5 +355,5 @@ async fn health_reflects_unreachable_node_and_missing_drive() {
         OWNER,
         DriveId(0xE),
     );
-    assert!(matches!(other.refresh().await, Err(ChunkError::Unavailable(DriveId(0xE), _))));
+    assert!(matches!(refresh(&other).await, Err(ChunkError::Unavailable(DriveId(0xE), _))));
 }

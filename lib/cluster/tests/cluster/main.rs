@@ -5,6 +5,7 @@
 mod calls;
 mod chunk_stores;
 mod encrypted;
+mod health;
 mod membership;
 mod strangers;
 mod support;

@@ -48,7 +48,13 @@ struct Member {
 impl Member {
     async fn listen(id: NodeId, secret: &[u8; 32], at: SocketAddr, service: Arc<dyn Service>) -> Listener {
         let services = Services::default().with(ServiceId::MEMBERSHIP, service);
-        let options = ListenerOptions { node: id, keys: key(secret).into(), address: at, services };
+        let options = ListenerOptions {
+            node: id,
+            keys: key(secret).into(),
+            address: at,
+            services,
+            memory_bytes: ListenerOptions::MEMORY_BYTES,
+        };
         Listener::start(options, &TcpNetwork, SystemEntropy::shared()).await.unwrap()
     }
 
@@ -96,7 +102,13 @@ impl Member {
         let services = Services::default().with(ServiceId::MEMBERSHIP, heartbeats.service());
         let endpoint = network.endpoint(machine(number));
         let entropy = SeededEntropy::new(u64::from(number));
-        let listening = ListenerOptions { node: id, keys: key(&SECRET).into(), address, services };
+        let listening = ListenerOptions {
+            node: id,
+            keys: key(&SECRET).into(),
+            address,
+            services,
+            memory_bytes: ListenerOptions::MEMORY_BYTES,
+        };
         let listener = Listener::start(listening, &*endpoint, entropy.clone()).await.unwrap();
         let pool = Pool::new(id, key(&SECRET), endpoint, entropy);
         Self { id, address, membership: Box::new(heartbeats.start(pool)), _listener: listener }

@@ -26,6 +26,7 @@ fn extent(ordinal: u16, data: Vec<Bytes>) -> StripeExtent {
         version: (ordinal % 2 == 1).then_some(VersionId { index: LogIndex(9), ordinal }),
         part: None,
         object_offset: 4096 * u64::from(ordinal),
+        origin: ordinal.is_multiple_of(2).then_some(Origin::whole(true)),
         data,
     }
 }
@@ -64,6 +65,7 @@ fn check(encoded: &EncodedStripe, extents: &[StripeExtent]) {
             object_offset: extent.object_offset,
             offset: place.offset,
             length: place.length,
+            origin: extent.origin,
         };
         assert_eq!(entry, &expected);
     }

@@ -43,6 +43,7 @@ impl Fixture {
                 version: None,
                 part: None,
                 object_offset: 0,
+                origin: None,
                 data: vec![rest.split_to(length)],
             });
         }

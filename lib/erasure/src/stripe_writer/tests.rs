@@ -19,6 +19,7 @@ fn encoded(memory: &MemoryDrives, geometry: &str, length: usize) -> EncodedStrip
         version: None,
         part: None,
         object_offset: 0,
+        origin: None,
         data: vec![seeded_bytes(length as u64, length)],
     });
     builder.build()

@@ -20,6 +20,7 @@ fn entry(number: u64, key: &str, offset: u64, length: u64) -> TocEntry {
         object_offset: u64::MAX,
         offset,
         length,
+        origin: (number % 4 == 2).then_some(Origin { is_last: true, is_encrypted: false, write: Some(write) }),
     }
 }
 
@@ -30,6 +31,13 @@ fn written(stripe: StripeId, entries: &[TocEntry]) -> Vec<u8> {
     toc.finish(stripe, &mut out);
     assert_eq!(out.len(), toc.bytes());
     out
+}
+
+#[test]
+fn origin_of_a_whole_object_takes_four_bytes() {
+    let plain = entry(1, "key", 0, 10);
+    let with_origin = TocEntry { origin: Some(Origin::whole(true)), ..plain.clone() };
+    assert_eq!(written(stripe(1), &[with_origin]).len(), written(stripe(1), &[plain]).len() + 4);
 }
 
 proptest! {

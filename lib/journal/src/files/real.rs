@@ -43,6 +43,10 @@ impl FileSystem for RealFs {
         Ok(Arc::new(RealFile { file, direct: OnceLock::new() }))
     }
 
+    fn open_read_only(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        Ok(Arc::new(RealFile { file: fs::File::open(path)?, direct: OnceLock::new() }))
+    }
+
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         fs::create_dir_all(path)
     }
@@ -64,7 +68,10 @@ impl FileSystem for RealFs {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        fs::remove_file(path)
+        match fs::remove_file(path) {
+            Err(error) if error.kind() == io::ErrorKind::IsADirectory => fs::remove_dir(path),
+            removed => removed,
+        }
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {

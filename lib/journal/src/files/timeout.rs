@@ -1,18 +1,18 @@
 //! A filesystem wrapper that turns hung calls into errors, for callers that write to several disks from one thread.
 //!
 //! ```text
-//! call --> new thread --in time--> result
+//! call --> own thread --in time--> result
 //!                      \--late----> TimedOut; further calls in that directory fail at once until it returns
 //! ```
 //!
-//! A call that timed out may still take effect, but no later call in its directory can overtake it. Each call spawns a
-//! thread, which suits few, long operations. Buffered reads are frequent and short, so they have no timeout.
+//! A call that timed out may still take effect, but no later call in its directory can overtake it. Threads are reused,
+//! and a read that hits the page cache needs none.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -20,6 +20,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{DirEntry, File, FileSystem, Space};
+
+/// Enough for the reads that a busy node has in flight. Further threads exit after their call.
+const IDLE_THREADS_MAX: usize = 64;
 
 /// Wraps a filesystem with a timeout for each call.
 #[derive(Debug)]
@@ -40,6 +43,22 @@ struct Calls {
     timeout: Duration,
     /// The threads of timed-out calls, by directory.
     timed_out: Mutex<BTreeMap<PathBuf, Vec<JoinHandle<()>>>>,
+    idle: Mutex<Vec<Worker>>,
+}
+
+/// A thread that runs one call at a time, and exits once `calls` is dropped.
+#[derive(Debug)]
+struct Worker {
+    calls: SyncSender<Box<dyn FnOnce() + Send>>,
+    thread: JoinHandle<()>,
+}
+
+impl Worker {
+    fn spawn() -> io::Result<Self> {
+        let (calls, received) = sync_channel::<Box<dyn FnOnce() + Send>>(1);
+        let thread = thread::Builder::new().spawn(move || received.into_iter().for_each(|call| call()))?;
+        Ok(Self { calls, thread })
+    }
 }
 
 impl Calls {
@@ -59,21 +78,36 @@ impl Calls {
             return Err(timeout_error());
         }
         let ((done, result), target) = (sync_channel(1), Arc::clone(target));
-        let thread = thread::Builder::new().spawn(move || {
+        let idle = self.idle().pop();
+        let worker = idle.map_or_else(Worker::spawn, Ok)?;
+        let sent = worker.calls.send(Box::new(move || {
             let result = call(&target);
             // Drop this reference before sending the result, so that the owner's drop closes the file.
             drop(target);
             // The caller may have timed out.
             drop(done.send(result));
-        })?;
+        }));
+        assert!(sent.is_ok(), "an idle thread waits for its next call");
         match result.recv_timeout(self.timeout) {
-            Ok(result) => result,
+            Ok(result) => {
+                let mut idle = self.idle();
+                if idle.len() < IDLE_THREADS_MAX {
+                    idle.push(worker);
+                }
+                result
+            }
             Err(RecvTimeoutError::Timeout) => {
-                self.timed_out().entry(dir.to_owned()).or_default().push(thread);
+                self.timed_out().entry(dir.to_owned()).or_default().push(worker.thread);
                 Err(timeout_error())
             }
-            Err(RecvTimeoutError::Disconnected) => resume_unwind(thread.join().expect_err("the thread panicked")),
+            Err(RecvTimeoutError::Disconnected) => {
+                resume_unwind(worker.thread.join().expect_err("the thread panicked"))
+            }
         }
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Vec<Worker>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn timed_out(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Vec<JoinHandle<()>>>> {
@@ -85,7 +119,10 @@ impl Calls {
 
 impl TimeoutFs {
     pub fn shared(files: Arc<dyn FileSystem>, timeout: Duration) -> Arc<dyn FileSystem> {
-        Arc::new(Self { files, calls: Arc::new(Calls { timeout, timed_out: Mutex::default() }) })
+        Arc::new(Self {
+            files,
+            calls: Arc::new(Calls { timeout, timed_out: Mutex::default(), idle: Mutex::default() }),
+        })
     }
 
     fn at<T: Send + 'static>(
@@ -155,7 +192,11 @@ impl File for TimeoutFile {
     }
 
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.file.read_exact_at(buffer, offset)
+        if !self.file.read_exact_at_cached(buffer, offset)? {
+            let mut read = vec![0; buffer.len()];
+            buffer.copy_from_slice(&self.call(move |file| file.read_exact_at(&mut read, offset).map(|()| read))?);
+        }
+        Ok(())
     }
 
     fn read_exact_at_cached(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {

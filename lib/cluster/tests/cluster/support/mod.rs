@@ -125,7 +125,13 @@ impl Node {
         let echo = Arc::new(Echo::default());
         let services = Services::default().with(ServiceId::CONTROL, echo.clone());
         let keys: Arc<Keyring> = key(secret).into();
-        let options = ListenerOptions { node: id, keys: keys.clone(), address, services };
+        let options = ListenerOptions {
+            node: id,
+            keys: keys.clone(),
+            address,
+            services,
+            memory_bytes: ListenerOptions::MEMORY_BYTES,
+        };
         let listener = Listener::start(options, &*network, entropy.clone()).await.unwrap();
         Self { id, pool: Pool::new(id, keys.clone(), network, entropy), keys, listener, echo }
     }

@@ -183,6 +183,13 @@ impl Disk {
     }
 
     pub fn remove(&mut self, path: &Path) -> io::Result<()> {
+        if self.dirs.contains(path) {
+            if !self.list(path)?.is_empty() {
+                return Err(io::ErrorKind::DirectoryNotEmpty.into());
+            }
+            self.dirs.remove(path);
+            return Ok(());
+        }
         if !self.visible.contains_key(path) {
             return Err(io::ErrorKind::NotFound.into());
         }

@@ -19,7 +19,7 @@ pub(super) enum Class {
 
 impl Class {
     pub fn of(name: &str) -> Self {
-        if name.starts_with("runs/") { Self::Run } else { Self::Log }
+        if name.rsplit('/').nth(1) == Some("runs") { Self::Run } else { Self::Log }
     }
 }
 
