@@ -8,6 +8,7 @@
 
 pub(crate) mod evaluate;
 pub(crate) mod hash_history;
+pub(crate) mod prefetch;
 pub(crate) mod rejections;
 pub(crate) mod row_cache;
 pub(crate) mod speculate;
@@ -15,6 +16,7 @@ pub(crate) mod state;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use cairn_core::LogIndex;
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::{Outcome, Row, RowError, RowSource, Table};
@@ -45,13 +47,15 @@ pub(crate) fn active_version(rows: &dyn RowSource, config: &MetadataConfig) -> R
 pub(crate) struct Applier {
     evaluator: Evaluator,
     speculator: Arc<Speculator>,
+    /// The last entry whose rows were prefetched together with those of an earlier one.
+    prefetched: LogIndex,
 }
 
 impl Applier {
     /// `rows` must be at the index recorded in `applied`.
     pub(crate) fn new(rows: cairn_lsm::LsmStore, applied: Arc<Applied>, config: Arc<MetadataConfig>) -> Self {
         let evaluator = Evaluator { rows, applied, config };
-        Self { speculator: Arc::new(Speculator::new(evaluator.clone())), evaluator }
+        Self { speculator: Arc::new(Speculator::new(evaluator.clone())), evaluator, prefetched: LogIndex(0) }
     }
 
     pub(crate) fn applied(&self) -> &Applied {
@@ -62,11 +66,13 @@ impl Applier {
         &self.speculator
     }
 
-    /// Applies the next entry. All of its effects are visible when this returns.
-    pub(crate) fn apply(
+    /// Applies the next entry. All of its effects are visible when this returns. `committed` has the encoded batches of
+    /// other entries in log order; those that follow this one may be prefetched with it.
+    pub(crate) async fn apply(
         &mut self,
         position: Position,
         content: EntryContent<'_>,
+        committed: &[(LogIndex, Bytes)],
     ) -> Result<Vec<Vec<Outcome>>, NodeFailure> {
         let Evaluator { rows, applied, config } = &self.evaluator;
         let index = LogIndex(position.index);
@@ -79,11 +85,11 @@ impl Applier {
                 entry_bytes += bytes.len();
                 evaluation = match self.speculator.take(position) {
                     Some(evaluation) => evaluation,
-                    None => self.evaluator.evaluate(rows.view(), index, bytes)?,
+                    None => self.evaluator.evaluate(index, bytes, committed, &mut self.prefetched).await?,
                 };
             }
         }
-        let Evaluation { effects, outcomes, times, hash_link } = evaluation;
+        let Evaluation { effects, outcomes, times, hash_link, needs_backup } = evaluation;
         applied.advance(|| {
             // Index 0 holds the initial membership, and an empty store is already at that index.
             if index > LogIndex(0) {
@@ -98,6 +104,7 @@ impl Applier {
                 membership,
                 outcomes: &outcomes,
                 hash_link,
+                needs_backup,
             })
         })?;
         if effects.iter().any(|(key, _)| key.first() == Some(&(Table::Cluster as u8))) {

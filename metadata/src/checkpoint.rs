@@ -15,6 +15,7 @@
 mod backoff;
 mod compactor;
 pub(crate) mod corruption_marker;
+pub(crate) mod relocation;
 pub(crate) mod retention;
 pub(crate) mod scrub;
 pub(crate) mod space;
@@ -42,7 +43,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Why a flush or compaction failed.
 #[derive(Debug, thiserror::Error)]
-enum CheckpointError {
+pub(crate) enum CheckpointError {
     /// Retry, preferring other directories.
     #[error(transparent)]
     Retryable(LsmError),
@@ -57,7 +58,11 @@ enum CheckpointError {
 impl From<LsmError> for CheckpointError {
     fn from(error: LsmError) -> Self {
         match error {
-            LsmError::Write { .. } | LsmError::ReadBack(_) | LsmError::TooManyLevels => Self::Retryable(error),
+            LsmError::Write { .. }
+            | LsmError::ReadBack(_)
+            | LsmError::TooManyLevels
+            | LsmError::WouldBlock
+            | LsmError::Stalled { .. } => Self::Retryable(error),
             LsmError::Memtable(_)
             | LsmError::MemtableCorrupt { .. }
             | LsmError::Stopped
@@ -180,8 +185,7 @@ impl Checkpointer {
         }
         let before = store.latest_checkpoint.get();
         let purge_points = before.as_ref().map_or(&[][..], |checkpoint| &checkpoint.purge_points);
-        let policy = if store.applied.is_low_on_space() { RetentionPolicy::NONE } else { store.config.retention };
-        let plan = retention::plan(purge_points, &state, policy);
+        let plan = retention::plan(purge_points, &state, self.retention());
         let purge_up_to = plan.purge_up_to();
         store.write_checkpoint(&guard, &state, plan.purge_points).await?;
         drop(guard);
@@ -191,6 +195,20 @@ impl Checkpointer {
             self.report_checkpoint(LogIndex(last.index)).await;
         }
         Ok(())
+    }
+
+    /// While a member fetches a snapshot, some log is kept whatever is configured. Otherwise each flush could purge the
+    /// entries that follow the snapshot, and the member would need one snapshot after another.
+    fn retention(&self) -> RetentionPolicy {
+        let RunStore { applied, config, transfers, .. } = &*self.store;
+        if applied.is_low_on_space() {
+            RetentionPolicy::NONE
+        } else if transfers.outgoing().is_empty() {
+            config.retention
+        } else {
+            let bytes = config.retention.bytes.max(config.flush.log_bytes.saturating_mul(2));
+            RetentionPolicy { age: Duration::MAX, bytes }
+        }
     }
 
     async fn purge(&self, up_to: Option<Position>) {

@@ -225,7 +225,7 @@ impl Inner {
 
 /// Registers a session. If the response is lost, an unused session may remain until it expires.
 async fn register(node: &Node, kind: SessionKind) -> Result<Arc<Session>, ProposeError> {
-    let id = SessionId(node.entropy.next_u64());
+    let id = kind.session_id(node.entropy.next_u64());
     node.add_own_session(id);
     let operation = Operation::RegisterSession { id, kind, node: node.config.node };
     let response = node.proposer.without_session(&[operation]).await?;

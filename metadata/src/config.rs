@@ -27,11 +27,17 @@ pub struct MetadataConfig {
     pub run_directories: Vec<PathBuf>,
     /// Number of copies of each run; the same as for the log.
     pub run_copies: usize,
+    /// See [`RunLocations::former`].
+    pub former_run_directories: Vec<PathBuf>,
+    /// Directories on fast devices for one disposable copy of each run.
+    pub run_cache_directories: Vec<PathBuf>,
     /// The reserves of the drives that the log and the runs are on. Without them, space is not monitored.
     pub reserves: Option<Arc<Reserves>>,
     /// Bytes of a run fetched per request during snapshot transfer. Each piece is buffered in memory and competes with
     /// log replication for the network.
     pub piece_bytes: usize,
+    /// Number of runs fetched at once during snapshot transfer. Each has one piece in flight.
+    pub runs_in_flight: usize,
     pub flush: FlushPolicy,
     /// How much of the log to retain before the latest checkpoint.
     pub retention: RetentionPolicy,
@@ -40,6 +46,9 @@ pub struct MetadataConfig {
     pub timers: RaftTimers,
     pub request_timeout: Duration,
     pub blocking: BlockingMode,
+    /// Number of row reads of clients that may wait for a device at once. Each occupies a thread of tokio's blocking pool,
+    /// which has 512.
+    pub client_device_reads_max: usize,
     /// The newest state machine version that this node supports. The cluster uses the minimum over all members, so
     /// lowering this holds back an upgrade or simulates an older release.
     pub version_max: u8,
@@ -56,8 +65,11 @@ impl MetadataConfig {
             allow_read_only: false,
             run_directories,
             run_copies,
+            former_run_directories: Vec::new(),
+            run_cache_directories: Vec::new(),
             reserves: None,
             piece_bytes: MIB as usize,
+            runs_in_flight: 8,
             flush: FlushPolicy::default(),
             retention: RetentionPolicy::default(),
             scrub_interval: Duration::from_secs(24 * 3600),
@@ -65,18 +77,21 @@ impl MetadataConfig {
             timers: RaftTimers::default(),
             request_timeout: Duration::from_secs(10),
             blocking: BlockingMode::Threads,
+            client_device_reads_max: 128,
             version_max: STATE_MACHINE_VERSION,
         }
     }
 
     pub(crate) fn run_locations(&self) -> RunLocations {
-        RunLocations { directories: self.run_directories.clone(), copies: self.run_copies }
+        let (directories, former) = (self.run_directories.clone(), self.former_run_directories.clone());
+        RunLocations { directories, copies: self.run_copies, former }
     }
 
     pub(crate) fn validate(&self) {
         assert!(self.run_copies > 0, "run_copies must be at least 1");
         assert!(self.run_copies <= self.run_directories.len(), "each copy of a run needs its own directory");
         assert!(self.piece_bytes > 0, "piece_bytes must be at least 1");
+        assert!(self.runs_in_flight > 0, "runs_in_flight must be at least 1");
         assert!((1..=STATE_MACHINE_VERSION).contains(&self.version_max), "unsupported state machine version");
         let sessions = self.sessions;
         assert!(
@@ -88,12 +103,21 @@ impl MetadataConfig {
 }
 
 /// Where runs are stored. This can change while the node is running.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RunLocations {
     /// An existing directory on each of the node's drives.
     pub directories: Vec<PathBuf>,
     /// Number of copies of each run.
     pub copies: usize,
+    /// Directories that take no new runs but may still hold some. These are moved, and then removed there.
+    pub former: Vec<PathBuf>,
+}
+
+impl RunLocations {
+    /// Every directory that may hold a durable copy.
+    pub(crate) fn all(&self) -> Vec<PathBuf> {
+        [&self.directories[..], &self.former].concat()
+    }
 }
 
 /// How a node interprets an empty log at startup. A member that has lost its log has also lost its votes and
@@ -140,7 +164,7 @@ pub struct FlushPolicy {
     pub memtable_bytes: u64,
     /// Flush when a restart would have to replay this many bytes of the log.
     pub log_bytes: u64,
-    /// Flush when a garbage row has been waiting this long.
+    /// Flush when a garbage row, or a large number of tombstones, has been waiting this long.
     pub garbage_age: Duration,
 }
 

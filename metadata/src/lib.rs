@@ -17,9 +17,11 @@
 //! - `client`: [`Client`], sessions and their watermarks, proposal batching, [`View`] and [`WriteTicket`]
 //! - `raft`: the only code that uses openraft: log storage, RPCs, membership, snapshot transfer and formats
 //! - `apply`: evaluates committed entries and applies them to the rows
+//! - `device_reads`: keeps reads of uncached rows off the async runtime
 //! - `checkpoint`: flushes, compactions, log retention, scrubbing and space reserves
 //! - `leader`: routing to the leader, and its duties: timestamps, upgrades, divergence checks and session expiry
 //! - [`query`]: typed reads over a view, such as object lookups and listings
+//! - [`export`], [`restore`]: copying the metadata out of a node, and rebuilding it offline for a disaster recovery
 //! - `peers`, `wire`: the transport trait and the message framing
 //! - `read_log`, [`principal`]: the log as an audit trail
 //!
@@ -41,7 +43,9 @@ mod apply;
 mod checkpoint;
 mod client;
 mod config;
+mod device_reads;
 mod error;
+pub mod export;
 mod failure;
 mod leader;
 mod node;
@@ -50,6 +54,7 @@ pub mod principal;
 pub mod query;
 mod raft;
 mod read_log;
+pub mod restore;
 mod status;
 mod tasks;
 mod wire;
@@ -64,10 +69,11 @@ pub use client::view::View;
 pub use config::{
     BlockingMode, FlushPolicy, MetadataConfig, RaftTimers, RetentionPolicy, RunLocations, SessionPolicy, StartMode,
 };
+pub use device_reads::DeviceReadStats;
 pub use error::{MembershipError, NoWriteQuorum, NodeFailure, ProposeError, ReadError, StartError};
 pub use node::MetadataNode;
 pub use peers::{NoPeers, PeerCall, PeerError, Peers};
 pub use raft::{FormatError, MemberStatus};
 pub use read_log::{LogContent, LogEntry, LogPage, LogReadError};
-pub use status::{MaintenanceFailures, MetadataStatus, RaftRole};
+pub use status::{MaintenanceFailures, MetadataStatus, RaftRole, SnapshotProgress};
 pub use wire::BODY_BYTES_MAX;

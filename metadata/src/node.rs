@@ -1,13 +1,14 @@
 //! A running metadata node: connects Raft, the operation log and the LSM store, and starts their background tasks.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::watch::{self, channel};
 use cairn_core::{Clock, Entropy, LogIndex, SessionId, WallTime};
-use cairn_lsm::{LsmOptions, LsmStore, RunSet};
+use cairn_lsm::{CacheStatus, LsmOptions, LsmStore, ReadClass, RunSet};
 use cairn_oplog::{OpLog, Recovered};
 use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::session::SessionKind;
@@ -18,11 +19,12 @@ use crate::apply::state::Applied;
 use crate::apply::{Applier, active_version, unsupported_version};
 use crate::checkpoint::corruption_marker::CorruptionMarker;
 use crate::checkpoint::scrub::Scrubber;
-use crate::checkpoint::{Checkpointer, Compactor, MaintenanceReport, RunStore};
+use crate::checkpoint::{Checkpointer, Compactor, MaintenanceReport, RunStore, relocation};
 use crate::client::Client;
 use crate::client::propose::{Batcher, Proposer, run_batcher};
 use crate::client::view::RowsAt;
 use crate::config::{MetadataConfig, RunLocations, StartMode};
+use crate::device_reads::DeviceReads;
 use crate::error::{MembershipError, NoWriteQuorum, NodeFailure, ProposeError, StartError};
 use crate::failure::FailureSignal;
 use crate::leader::LeaderClient;
@@ -30,12 +32,13 @@ use crate::leader::clock::LeaderClock;
 use crate::leader::probe::{self, probe_members};
 use crate::leader::session_reaper::{reap_expired_sessions, sweep_until_done};
 use crate::peers::{PeerCall, PeerError};
-use crate::raft::snapshot_transfer::{SnapshotReceiver, handle_offer, handle_piece_request};
+use crate::raft::pieces::handle_piece_request;
+use crate::raft::snapshot_transfer::{SnapshotReceiver, Transfers, handle_offer};
 use crate::raft::{
     AppliedState, CheckpointRecord, LatestCheckpoint, OpenError, Raft, RaftArgs, RaftStartError, SnapshotInstaller,
     StoredRecord,
 };
-use crate::status::MetadataStatus;
+use crate::status::{MetadataStatus, SnapshotProgress};
 use crate::tasks::Tasks;
 
 /// A running voter or learner. Cheap to clone; close it only once.
@@ -50,16 +53,17 @@ pub(crate) struct Inner {
     pub(crate) raft: Raft,
     pub(crate) leader: LeaderClient,
     pub(crate) rows: LsmStore,
+    device_reads: Arc<DeviceReads>,
     pub(crate) applied: Arc<Applied>,
     pub(crate) proposer: Proposer,
-    pub(crate) snapshot_receiver: SnapshotReceiver,
+    pub(crate) transfers: Arc<Transfers>,
     pub(crate) failure: FailureSignal,
     pub(crate) tasks: Tasks,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) leader_clock: Arc<Mutex<LeaderClock>>,
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) log: OpLog,
-    latest_checkpoint: LatestCheckpoint,
+    pub(crate) latest_checkpoint: LatestCheckpoint,
     maintenance_report: Arc<MaintenanceReport>,
     pub(crate) run_locations: watch::Sender<RunLocations>,
     /// Every session that this process has started, including ended ones. Grows by 8 bytes per session.
@@ -132,7 +136,10 @@ impl MetadataNode {
         let checkpoint =
             recovered.checkpoint.as_ref().map(|payload| CheckpointRecord::from_bytes(payload)).transpose()?;
         let marker = CorruptionMarker::new(rows.files.clone(), config.run_directories.clone());
-        let rows = open_rows(rows, checkpoint.as_ref(), &config)?;
+        let (opened, for_config) = (checkpoint.clone(), config.clone());
+        let rows = config.blocking.run(move || open_rows(rows, opened.as_ref(), &for_config)).await?;
+        let device_reads = Arc::new(DeviceReads::new(&config));
+        rows.set_read_hooks(device_reads.clone());
         if marker.exists() {
             // The previous process hit unreadable rows. Find the damage now, not while applying an entry.
             let all = rows.clone();
@@ -152,6 +159,9 @@ impl MetadataNode {
         let checkpoint_lock = Arc::new(tokio::sync::Mutex::new(()));
         let compaction_lock = Arc::new(tokio::sync::Mutex::new(()));
         let (run_locations, locations) = channel(config.run_locations());
+        let transfers = Arc::<Transfers>::default();
+        let (lsm, directories) = (rows.clone(), config.run_locations().all());
+        let incoming_runs = Arc::new(config.blocking.run(move || lsm.receiver(&directories)).await);
         let installer = SnapshotInstaller {
             locations: run_locations.subscribe(),
             config: config.clone(),
@@ -169,6 +179,7 @@ impl MetadataNode {
             applier: Applier::new(rows.clone(), applied.clone(), config.clone()),
             latest_checkpoint: latest_checkpoint.clone(),
             installer,
+            transfers: transfers.clone(),
             failure: failure.clone(),
             entropy: &*entropy,
             tasks: &tasks,
@@ -208,13 +219,16 @@ impl MetadataNode {
             checkpoint_lock,
             flushed: tokio::sync::Notify::new(),
             cleanup_deferred: false.into(),
+            transfers: transfers.clone(),
         });
         let report = store.report.clone();
         let compactor = Compactor::new(store.clone(), locations, compaction_lock);
-        let checkpointer = Checkpointer { store, raft: raft.clone(), proposer: proposer.clone(), frozen: None };
+        let checkpointer =
+            Checkpointer { store: store.clone(), raft: raft.clone(), proposer: proposer.clone(), frozen: None };
         let scrubber = Scrubber {
             config: config.clone(),
             rows: rows.clone(),
+            device_reads: device_reads.clone(),
             raft: raft.clone(),
             failure: failure.clone(),
             report: report.clone(),
@@ -226,6 +240,7 @@ impl MetadataNode {
         if read_only.is_none() {
             tasks.spawn(checkpointer.run());
             tasks.spawn(compactor.run());
+            tasks.spawn(relocation::run(store.clone()));
             tasks.spawn(scrubber.run());
         }
         let monitored = config.reserves.clone().map(|reserves| (reserves, run_locations.subscribe()));
@@ -234,9 +249,10 @@ impl MetadataNode {
             raft,
             leader,
             rows,
+            device_reads,
             applied,
             proposer,
-            snapshot_receiver: SnapshotReceiver::default(),
+            transfers,
             failure,
             tasks: tasks.clone(),
             clock,
@@ -255,6 +271,7 @@ impl MetadataNode {
             tasks.spawn(sweep_until_done(inner.clone(), swept_sender));
             tasks.spawn(reap_expired_sessions(inner.clone()));
             tasks.spawn(probe_members(inner.clone()));
+            tasks.spawn(SnapshotReceiver { node: inner.clone(), store, runs: incoming_runs }.run());
             if let Some((reserves, locations)) = monitored {
                 tasks.spawn(crate::checkpoint::space::monitor(inner.clone(), reserves, locations));
             }
@@ -332,7 +349,28 @@ impl MetadataNode {
             locations.copies > 0 && locations.copies <= locations.directories.len(),
             "each copy of a run needs its own directory"
         );
-        self.inner.run_locations.send_if_modified(|now| std::mem::replace(now, locations.clone()) != locations);
+        // A notification makes the compactor verify every run, which another order or other former directories do not call for.
+        self.inner.run_locations.send_if_modified(|now| {
+            let before = std::mem::replace(now, locations);
+            BTreeSet::from_iter(&before.directories) != BTreeSet::from_iter(&now.directories)
+                || before.copies != now.copies
+        });
+    }
+
+    /// Changes the directories for disposable copies of the runs. They are filled in the background.
+    pub async fn set_run_cache(&self, directories: Vec<PathBuf>) {
+        let rows = self.inner.rows.clone();
+        self.inner.config.blocking.run(move || rows.set_cache_directories(&directories)).await;
+    }
+
+    pub fn run_cache(&self) -> CacheStatus {
+        self.inner.rows.cache_status()
+    }
+
+    /// The number of runs that still have to be moved away from the former directories.
+    pub fn runs_to_move(&self) -> usize {
+        let former = self.inner.run_locations.borrow().former.clone();
+        self.inner.rows.runs_in(&former).len()
     }
 
     /// Whether a run has no copy in the current locations yet. Until it has, the former drives must stay available.
@@ -344,7 +382,7 @@ impl MetadataNode {
     /// The rows that this node has applied, however old they are. Needs neither a session nor a quorum, and does not hold back
     /// garbage collection: for diagnostics only.
     pub fn local_rows(&self) -> impl cairn_state_machine::RowSource + use<> {
-        RowsAt(self.inner.rows.view())
+        RowsAt(self.inner.rows.view().with_class(ReadClass::Client))
     }
 
     pub fn status(&self) -> MetadataStatus {
@@ -368,10 +406,12 @@ impl MetadataNode {
             ),
             purged_index: index(inner.raft.purged_index()),
             rows: inner.rows.stats(),
+            device_reads: inner.device_reads.stats(),
             log: inner.log.stats(),
             members: inner.raft.members(),
             member_contact_ages: inner.raft.member_contact_ages(),
             leader_contact_age: inner.raft.leader_contact_age(),
+            outgoing_snapshots: inner.transfers.outgoing().clone(),
             state_machine_version: inner.applied.version(),
             confirmed_time_lag: Duration::from_millis(state.time.0.saturating_sub(state.confirmed_time().0)),
             effects_hash: state.effects_hash,
@@ -380,6 +420,11 @@ impl MetadataNode {
             maintenance,
             failure: inner.failure.cause(),
         }
+    }
+
+    /// The progress of the snapshot that this node is receiving from the leader, if any.
+    pub fn incoming_snapshot(&self) -> Option<SnapshotProgress> {
+        self.inner.transfers.incoming()
     }
 
     /// Handles an RPC from another node. Requests and responses are limited to
@@ -392,6 +437,10 @@ impl MetadataNode {
                 return Err(PeerError::Rejected(cause.to_string()));
             }
             match call {
+                // Only while a flush is pending: the next one may have to wait for an entry that reports the previous one.
+                PeerCall::Append if inner.rows.backlog().is_full() && inner.rows.stats().flush_pending => {
+                    Err(PeerError::Rejected("the member accepts no entries until it has flushed its memtable".into()))
+                }
                 PeerCall::Append | PeerCall::Heartbeat => inner.raft.handle_append(&body).await,
                 PeerCall::Vote => inner.raft.handle_vote(&body, false).await,
                 PeerCall::PreVote => inner.raft.handle_vote(&body, true).await,
@@ -495,7 +544,10 @@ fn open_rows(
     }
     // Backpressure must not begin before a flush is due.
     options.sizes.memtable_bytes = options.sizes.memtable_bytes.max(config.flush.memtable_bytes);
-    LsmStore::open(options, &set, &config.run_directories).map_err(|error| StartError::Rows(error.into()))
+    let rows = LsmStore::open(options, &set, &config.run_locations().all());
+    let rows = rows.map_err(|error| StartError::Rows(error.into()))?;
+    rows.set_cache_directories(&config.run_cache_directories);
+    Ok(rows)
 }
 
 fn start_error(error: RaftStartError, failure: &FailureSignal) -> StartError {

@@ -16,6 +16,7 @@ mod members;
 mod membership;
 mod message;
 mod network;
+pub(crate) mod pieces;
 mod runtime;
 mod snapshot;
 pub(crate) mod snapshot_transfer;
@@ -45,11 +46,12 @@ pub(crate) use format::{
     AppliedState, CheckpointRecord, ENTRY_HEADER_BYTES, MEMBERS_MAX, MembershipRecord, PURGE_POINTS_MAX, Position,
     PurgePoint, StoredEntry, StoredRecord, begin_entry, decode_entry,
 };
-pub(crate) use install::{SnapshotInstaller, SnapshotOffer, SnapshotOfferResponse};
+pub(crate) use install::SnapshotInstaller;
 pub(crate) use log_store::OpenError;
 pub(crate) use members::ChangeFailure;
 pub use members::{MemberChange, MemberStatus};
 pub(crate) use snapshot::LatestCheckpoint;
+pub(crate) use snapshot_transfer::Transfers;
 pub(crate) use sole_member::SoleMember;
 
 use crate::apply::Applier;
@@ -63,7 +65,7 @@ use runtime::Runtime;
 use state_machine::StateMachine;
 use type_config::{EncodedBatch, Reply, TypeConfig, Voter};
 
-/// Timeout of one snapshot offer. The final offer includes opening the runs and logging the checkpoint.
+/// Timeout of one snapshot offer.
 const INSTALL_TIMEOUT_MS: u64 = 20_000;
 
 /// How long to wait for Raft to pick up the latest checkpoint before triggering it again.
@@ -119,6 +121,7 @@ pub(crate) struct RaftArgs<'a> {
     pub(crate) applier: Applier,
     pub(crate) latest_checkpoint: LatestCheckpoint,
     pub(crate) installer: SnapshotInstaller,
+    pub(crate) transfers: Arc<Transfers>,
     pub(crate) failure: FailureSignal,
     pub(crate) entropy: &'a dyn Entropy,
     pub(crate) tasks: &'a Tasks,
@@ -160,6 +163,7 @@ impl Raft {
             applier,
             latest_checkpoint,
             installer,
+            transfers,
             failure,
             entropy,
             tasks,
@@ -173,11 +177,12 @@ impl Raft {
             rows: installer.rows.clone(),
         };
         let store = LogStore::open(log, recovered, failure.clone(), tasks.clone(), read_only, hooks).await?;
+        let applied = installer.applied.clone();
         let state_machine = StateMachine::new(applier, latest_checkpoint, installer, failure.clone());
         let raft_config = raft_config(config).map_err(|error| RaftStartError::Raft(error.to_string()))?;
         // Every task that openraft spawns derives its randomness from this seed.
         let seed = entropy.next_u64();
-        let network = Network { id: config.voter, node: config.node, peers: config.peers.clone() };
+        let network = Network { id: config.voter, node: config.node, peers: config.peers.clone(), transfers, applied };
         let start = openraft::Raft::new(config.voter, Arc::new(raft_config), network, store, state_machine);
         let start = Runtime::seeded(seed, start);
         let raft = Box::pin(start).await.map_err(|error| RaftStartError::Raft(error.to_string()))?;
@@ -205,6 +210,15 @@ impl Raft {
             self.raft.trigger().elect(false).await.map_err(|error| error.to_string())?;
         }
         Ok(())
+    }
+
+    /// The voters according to the last membership in the log: none, one set, or two during a change.
+    pub(crate) async fn voter_sets(&self) -> Result<Vec<Vec<u64>>, String> {
+        let sets = |state: &openraft::RaftState<TypeConfig>| -> Vec<Vec<u64>> {
+            let sets = state.membership_state.effective().membership().get_joint_config().iter();
+            sets.filter(|set| !set.is_empty()).map(|set| set.iter().copied().collect()).collect()
+        };
+        self.raft.with_raft_state(sets).await.map_err(|error| error.to_string())
     }
 
     /// Whether the log has ever held a membership.

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_core::LogIndex;
+use minicbor::{Decode, Encode};
 
+use crate::device_reads::DeviceReadStats;
 use crate::error::NodeFailure;
 use crate::raft::MemberStatus;
 
@@ -19,11 +21,14 @@ pub struct MetadataStatus {
     pub run_index: LogIndex,
     pub purged_index: LogIndex,
     pub rows: cairn_lsm::LsmStats,
+    pub device_reads: DeviceReadStats,
     pub members: Vec<MemberStatus>,
     /// The time since each other member last responded. Empty unless this node is the leader.
     pub member_contact_ages: BTreeMap<u64, Duration>,
     /// The time since the last message from the leader. `None` on the leader, or if none has arrived since startup.
     pub leader_contact_age: Option<Duration>,
+    /// The members that are fetching a snapshot from this node, the leader.
+    pub outgoing_snapshots: BTreeMap<u64, SnapshotProgress>,
     pub log: cairn_oplog::Stats,
     pub state_machine_version: u8,
     /// How far the quorum-confirmed time, by which object locks expire, lags behind the date.
@@ -39,6 +44,19 @@ pub struct MetadataStatus {
     pub failure: Option<NodeFailure>,
 }
 
+/// How much of a snapshot a member has, including runs that it did not need to fetch. All zero until it has listed them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct SnapshotProgress {
+    #[n(0)]
+    pub bytes_done: u64,
+    #[n(1)]
+    pub bytes_total: u64,
+    #[n(2)]
+    pub runs_done: u64,
+    #[n(3)]
+    pub runs_total: u64,
+}
+
 /// Failures of the background work on this node's runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MaintenanceFailures {
@@ -48,6 +66,8 @@ pub struct MaintenanceFailures {
     pub compactions: u64,
     /// The error of the last failed compaction, until compactions of any size work again.
     pub compaction_error: Option<String>,
+    /// Runs of which a copy was missing from its directory at the last check, which is repeated every minute.
+    pub runs_with_deleted_files: usize,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

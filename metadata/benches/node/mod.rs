@@ -6,6 +6,7 @@ use std::sync::Arc;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
 use cairn_core::{BucketId, BucketName, ClusterId, DriveId, Geometry, NodeId, ObjectKey, SessionId};
+use cairn_journal::files::FileSystem;
 use cairn_journal::files::real::RealFs;
 use cairn_lsm::{BTreeMemtableFactory, LsmOptions, LsmSizes};
 use cairn_metadata::{Client, MetadataConfig, MetadataNode, StartError};
@@ -25,15 +26,24 @@ pub const MEMTABLE_BYTES: u64 = 16 << 20;
 
 /// Starts the voter in `dir`, bootstrapping it on the first start.
 pub async fn start(dir: &Path, memtable_bytes: u64, copies: usize) -> (MetadataNode, OpLog) {
+    start_on(RealFs::shared(), dir, copies, |config, _| config.flush.memtable_bytes = memtable_bytes).await
+}
+
+/// Like [`start`], on any filesystem and with any configuration.
+pub async fn start_on(
+    files: Arc<dyn FileSystem>,
+    dir: &Path,
+    copies: usize,
+    configure: impl FnOnce(&mut MetadataConfig, &mut LsmOptions),
+) -> (MetadataNode, OpLog) {
     let clock = SystemClock::start();
     let entropy = SystemEntropy::shared();
-    let files = RealFs::shared();
     let mut drives = Vec::new();
     let mut run_directories = Vec::new();
     for n in 0..copies as u64 {
         let dir = dir.join(format!("d{n}"));
         let runs = dir.join("runs");
-        std::fs::create_dir_all(&runs).expect("a directory");
+        files.create_dir_all(&runs).expect("a directory");
         run_directories.push(runs);
         drives.push(LogDrive { id: DriveId(n), dir, files: files.clone() });
     }
@@ -43,14 +53,14 @@ pub async fn start(dir: &Path, memtable_bytes: u64, copies: usize) -> (MetadataN
     options.copies_wanted = copies as u8;
     let (log, recovered) =
         OpLog::open(drives, identity, options, entropy.clone(), WriterMode::Thread).await.expect("the log opens");
-    let rows = LsmOptions {
+    let mut rows = LsmOptions {
         files,
         memtable_factory: Arc::new(BTreeMemtableFactory),
         entropy: entropy.clone(),
         sizes: LsmSizes::default(),
     };
     let mut config = MetadataConfig::new(node, 1, run_directories, copies);
-    config.flush.memtable_bytes = memtable_bytes;
+    configure(&mut config, &mut rows);
     let metadata =
         MetadataNode::start(config, log.clone(), recovered, rows, clock, entropy).await.expect("the node starts");
     if let Err(StartError::NotBootstrapped) = metadata.ready().await {

@@ -13,6 +13,10 @@ use crate::run_set::{LEVELS_MAX, Merge};
 /// Above this many levels, any adjacent levels that fit are merged. The rest of [`LEVELS_MAX`] is left for flushes.
 const LEVELS_SOFT_MAX: usize = LEVELS_MAX - 8;
 
+/// All levels are merged once one in this many entries is a tombstone. Tombstones are small, so they alone would never make
+/// the newer levels outgrow the oldest. Each one hides a row, so the merge rewrites at most six entries for each.
+const ENTRIES_PER_TOMBSTONE: u64 = 8;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CompactionPolicy {
     /// The number of similar adjacent levels that triggers a merge. A lower value trades write amplification for
@@ -22,9 +26,7 @@ pub struct CompactionPolicy {
     pub levels_max: usize,
     /// Larger compactions are neither started nor continued.
     pub input_bytes_max: u64,
-    /// Also merge all levels once a sixteenth of the entries are tombstones. For a node that is low on space: deleted
-    /// rows would otherwise keep their space until the newer levels are as large as the oldest, which cannot happen while
-    /// writes are rejected.
+    /// Merge all levels at half as many tombstones as usual. For a node that is low on space.
     pub reclaim_space: bool,
 }
 
@@ -79,7 +81,8 @@ fn choose<'a>(levels: &'a [LevelSize], older: usize, policy: &CompactionPolicy) 
     let is_outgrown = levels.len() >= policy.width_min && total(newer) >= oldest.bytes;
     let (tombstones, entries) =
         levels.iter().fold((0, 0), |sum, level| (sum.0 + level.tombstones, sum.1 + level.entries));
-    let frees_space = policy.reclaim_space && levels.len() >= 2 && tombstones > entries / 16;
+    let tombstones_max = entries / ENTRIES_PER_TOMBSTONE / if policy.reclaim_space { 2 } else { 1 };
+    let frees_space = levels.len() >= 2 && tombstones > tombstones_max;
     if older == 0 && (is_outgrown || frees_space) && fits(levels) {
         return Some(levels);
     }

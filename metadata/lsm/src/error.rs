@@ -33,6 +33,12 @@ pub enum LsmError {
     /// A block is unreadable in every copy. Fetch the run from a peer; otherwise its rows are unavailable.
     #[error("block {block} of {run:?} is damaged in every copy: {}", list(tried))]
     BlockUnavailable { run: RunId, block: usize, tried: Vec<BadCopy> },
+    /// A block is not in memory, and the view may not wait for the device now. Retry later.
+    #[error("the rows are not in memory, and no further read may wait for a drive")]
+    WouldBlock,
+    /// No copy could be read, but one may be intact: its drive has not responded, or the process lacks a resource. Retry later.
+    #[error("no copy of {run:?} can be read at the moment: {}", list(tried))]
+    Stalled { run: RunId, tried: Vec<BadCopy> },
     /// Writing a run failed without changing the store. Retry with other directories.
     #[error("{}: failed to write run: {source}", path.display())]
     Write { path: PathBuf, source: std::io::Error },

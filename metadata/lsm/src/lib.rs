@@ -17,8 +17,10 @@
 //! - [`LsmStore`] (`store`): open, apply and view; `flush`, `compaction` and `run_files` add maintenance, `backlog` slows the
 //!   writer, and `transfer` sends runs between voters
 //! - [`View`], [`Cursor`] (`view`): lookups and scans; `merge_iterator` combines the sources
+//! - [`ReadHooks`], [`ReadClass`]: what a view does when a block is not in memory
 //! - `tree`, `level`: which runs exist; [`run_set`] and `manifest` record that for a checkpoint
 //! - `merge`, `purge`: the two kinds of compaction step; `compaction_plan` chooses the levels to merge
+//! - `disposable`: an extra copy of each run on a fast device
 //! - [`Scrub`] (`scrub`): verifies all copies of a run
 //! - [`run`]: the file format, builder, reader and caches
 //! - [`memtable`]: the trait and its in-memory and sled implementations
@@ -45,6 +47,7 @@ mod backlog;
 mod bloom;
 mod compaction;
 mod digest;
+mod disposable;
 mod flush;
 mod level;
 mod manifest;
@@ -66,11 +69,13 @@ pub use bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 pub use compaction::{CompactionPlan, CompactionWork};
 pub use compaction_plan::CompactionPolicy;
 pub use digest::EntryDigest;
+pub use disposable::{CacheDirectories, CacheStatus};
 pub use error::{BadCopy, LsmError};
 pub use memtable::memory::BTreeMemtableFactory;
 pub use memtable::sled::SledMemtableFactory;
 pub use memtable::{MemtableFactory, Row};
 pub use purge::{KeyRange, Purge};
+pub use run::blocking::{ReadClass, ReadHooks};
 pub use run::copies::RunDamage;
 pub use run_files::{RemovedRuns, RepairedRun};
 pub use run_set::{Merge, RunId, RunRef, RunSet};

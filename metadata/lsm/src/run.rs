@@ -9,6 +9,7 @@
 //! of the file. The layout is in `docs/formats/runs.md`.
 
 pub mod block;
+pub(crate) mod blocking;
 pub(crate) mod build;
 mod cache;
 pub(crate) mod context;

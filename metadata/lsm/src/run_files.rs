@@ -84,6 +84,55 @@ impl LsmStore {
         self.shared.tree().runs().filter(|run| run.copies_in(directories) < copies).map(|run| run.name().id).collect()
     }
 
+    /// The runs of which a known copy is no longer in its directory. A file that is open stays readable, so reads do not
+    /// notice. A directory that cannot be listed is skipped: its drive has failed, which the log detects. Blocks.
+    pub fn runs_with_deleted_files(&self, directories: &[PathBuf]) -> BTreeSet<RunId> {
+        // Taken first, so that the files of its runs exist before and after they are listed.
+        let tree = self.shared.tree();
+        let mut deleted = BTreeSet::new();
+        for directory in directories {
+            let Ok(entries) = self.shared.options.files.list(directory) else { continue };
+            let listed: BTreeSet<_> = entries.iter().filter_map(|entry| RunId::from_file_name(&entry.name)).collect();
+            let absent = tree.runs().filter(|run| !listed.contains(&run.name().id));
+            let expected = absent.filter(|run| run.copies_in(std::slice::from_ref(directory)) > 0);
+            deleted.extend(expected.map(|run| run.name().id));
+        }
+        deleted
+    }
+
+    /// The runs that are still read from one of these directories.
+    pub fn runs_in(&self, directories: &[PathBuf]) -> Vec<RunId> {
+        self.shared.tree().runs().filter(|run| run.copies_in(directories) > 0).map(|run| run.name().id).collect()
+    }
+
+    /// Whether one of these directories has the file of any run. One that cannot be listed has none. Blocks.
+    pub fn has_run_files(&self, directories: &[PathBuf]) -> bool {
+        let listings = directories.iter().filter_map(|directory| self.shared.options.files.list(directory).ok());
+        listings.flatten().any(|entry| RunId::from_file_name(&entry.name).is_some())
+    }
+
+    /// Removes from `former` directories the runs that are not in use, and those that [`Self::repair_run`] has moved to
+    /// `copies` of the current `directories`. The caller must hold the pin of the latest durable checkpoint. Blocks.
+    pub fn vacate(&self, former: &[PathBuf], copies: usize, directories: &[PathBuf]) {
+        let _maintenance = lock(&self.shared.maintenance);
+        let files = self.shared.options.files.as_ref();
+        let is_moved = |run: Arc<Run>| run.copies_in(former) == 0 && run.copies_in(directories) >= copies;
+        // As in `remove_obsolete_in`: first the listing, then the pending runs, then those in use.
+        let is_unneeded = |id: &RunId| {
+            let is_pending = lock(&self.shared.pending_runs).contains(id);
+            !is_pending && self.shared.context.run(*id).is_none_or(is_moved)
+        };
+        for directory in former {
+            let removed = files.list(directory).and_then(|entries| {
+                let ids = entries.iter().filter_map(|entry| RunId::from_file_name(&entry.name));
+                ids.filter(is_unneeded).try_for_each(|id| files.remove(&directory.join(id.file_name())))
+            });
+            if let Err(error) = removed {
+                tracing::debug!(path = %directory.display(), %error, "cannot remove moved runs; will retry");
+            }
+        }
+    }
+
     /// Verifies a run's copy in each directory and rewrites those that are missing or corrupt. Copies in other
     /// directories are no longer used. Blocks.
     ///

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use cairn_core::LogIndex;
 
+use crate::disposable;
 use crate::error::LsmError;
 use crate::level::LevelRun;
 use crate::run::build::RunBuilder;
@@ -88,6 +89,7 @@ impl<'a> RunWriter<'a> {
         let run = Run::verified(&self.shared.context, name, copies);
         // The run is now in use, which protects its files from here on.
         drop(pending);
+        disposable::write_through(self.shared, &run);
         Ok(Some(LevelRun { run, first, last, trimmed: false }))
     }
 }

@@ -9,10 +9,12 @@ use cairn_core::{Entropy, LogIndex};
 use cairn_journal::files::FileSystem;
 
 use crate::bounds::{EFFECTS_MAX, assert_row};
+use crate::disposable::CacheDirectories;
 use crate::error::LsmError;
 use crate::manifest;
 use crate::memtable::{MemtableFactory, Row};
 use crate::purge::Purges;
+use crate::run::blocking::ReadHooks;
 use crate::run::context::RunContext;
 use crate::run::copies::RunDamage;
 use crate::run_set::{RunId, RunRef, RunSet};
@@ -81,6 +83,7 @@ pub(crate) struct Shared {
     memtable_corrupt: AtomicBool,
     /// Runs whose files are being written and must not be removed.
     pub pending_runs: Mutex<BTreeSet<RunId>>,
+    pub cache_directories: Mutex<CacheDirectories>,
     pub context: Arc<RunContext>,
     pub purges: Arc<Mutex<Purges>>,
     pub drop_queue: Arc<DropQueue>,
@@ -167,11 +170,17 @@ impl LsmStore {
             committing: Mutex::default(),
             memtable_corrupt: AtomicBool::new(false),
             pending_runs: Mutex::default(),
+            cache_directories: Mutex::default(),
             context,
             purges,
             drop_queue,
         };
         Ok(Self { shared: Arc::new(shared) })
+    }
+
+    /// Sets the hooks for the reads of all views. Call it at most once.
+    pub fn set_read_hooks(&self, hooks: Arc<dyn ReadHooks>) {
+        assert!(self.shared.context.hooks.set(hooks).is_ok(), "the read hooks are set only once");
     }
 
     /// Atomically applies the changes of one log index. Keys must be distinct, and indexes increasing. Indexes without

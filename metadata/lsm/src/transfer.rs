@@ -2,19 +2,23 @@
 //! copies and read back before they are installed.
 //!
 //! ```text
-//! LsmStore::read_piece ~~~> IncomingRun::write -> IncomingRun::finish (synced, read back) -> LsmStore::open_set -> LsmStore::install
+//! LsmStore::read_piece ~~~> IncomingRun::write -> RunReceiver::finish (synced, read back) -> LsmStore::open_set -> LsmStore::install
 //! ```
 //!
 //! A [`RunRef`] includes the run's hash, so the sender and the number of attempts do not matter. A [`RunReceiver`]
 //! protects incoming files from removal, because they must exist when a checkpoint refers to them. The sender
 //! holds a [`crate::PinnedRuns`], so that compaction does not remove what has yet to be sent.
+//!
+//! A file gets its final name only once it is verified, and a marker file extends the protection across restarts. So a
+//! restart neither fetches nor reads a completed run again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
-use cairn_journal::files::FileSystem;
+use cairn_core::LogIndex;
 
 use crate::error::{BadCopy, LsmError};
 use crate::manifest;
@@ -30,6 +34,12 @@ use crate::view::Sources;
 
 /// Sync periodically. A single sync at the end would occupy the device for too long.
 const SYNC_BYTES: u64 = 8 << 20;
+
+/// Followed by a log index. While this file exists, unreferenced runs may belong to a snapshot at that index.
+const MARKER_PREFIX: &str = "incoming-";
+
+/// Ends the name of a run that is not verified yet.
+const PARTIAL_SUFFIX: &str = ".part";
 
 /// A contiguous part of a run's file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,8 +74,18 @@ impl LsmStore {
         Ok(Some(RunPiece { bytes: bytes.freeze(), next }))
     }
 
-    pub fn receiver(&self) -> RunReceiver {
-        RunReceiver { shared: self.shared.clone(), ids: Mutex::default() }
+    /// Returns the store's receiver, which resumes the protection of a transfer that a restart has interrupted. Call it
+    /// once, before [`Self::remove_obsolete_runs`]. Blocks.
+    pub fn receiver(&self, directories: &[PathBuf]) -> RunReceiver {
+        let receiver = RunReceiver { shared: self.shared.clone(), runs: Mutex::default(), index: Mutex::default() };
+        let paths = receiver.list_files(directories);
+        let names = || paths.iter().filter_map(|path| path.file_name()?.to_str());
+        let index = names().filter_map(marker_index).max();
+        if index.is_some() {
+            names().filter_map(RunId::from_file_name).for_each(|id| receiver.protect(id));
+        }
+        *lock(&receiver.index) = index;
+        receiver
     }
 
     /// Opens the runs of a set for [`Self::install`]. Readers are not affected.
@@ -107,32 +127,89 @@ pub struct OpenSet {
     active: Arc<TrackedMemtable>,
 }
 
-/// Protects the files of incoming runs from removal.
+fn marker_index(name: &str) -> Option<LogIndex> {
+    name.strip_prefix(MARKER_PREFIX)?.parse().ok().map(LogIndex)
+}
+
+/// Writes incoming runs, and protects their files from removal.
 #[derive(Debug)]
 pub struct RunReceiver {
     shared: Arc<Shared>,
-    ids: Mutex<BTreeSet<RunId>>,
-}
-
-impl Drop for RunReceiver {
-    fn drop(&mut self) {
-        self.retain(&BTreeSet::new());
-    }
+    /// The protected runs, with the description of those that are known to be intact.
+    runs: Mutex<BTreeMap<RunId, Option<RunRef>>>,
+    index: Mutex<Option<LogIndex>>,
 }
 
 impl RunReceiver {
-    /// Protects the files of a run until the receiver is dropped or lists a set without it.
-    pub fn protect(&self, name: &RunRef) {
-        if lock(&self.shared.pending_runs).insert(name.id) {
-            lock(&self.ids).insert(name.id);
+    /// The index of the set for which files are protected. Once the store has reached it, call [`Self::release`].
+    pub fn expected_index(&self) -> Option<LogIndex> {
+        *lock(&self.index)
+    }
+
+    /// Prepares to receive a set into `targets`, protects its manifest, and removes the partial files of earlier attempts
+    /// from `directories`. No [`IncomingRun`] may exist. Blocks.
+    pub fn expect(&self, set: &RunSet, targets: &[PathBuf], directories: &[PathBuf]) -> Result<(), LsmError> {
+        let files = self.shared.options.files.as_ref();
+        *lock(&self.index) = Some(set.index());
+        set.manifest.iter().for_each(|manifest| self.protect(manifest.id));
+        for directory in targets {
+            let path = directory.join(format!("{MARKER_PREFIX}{}", set.index().0));
+            match files.create(&path) {
+                Err(source) if source.kind() != io::ErrorKind::AlreadyExists => Err(source),
+                _ => files.sync_dir(directory),
+            }
+            .map_err(|source| LsmError::Write { path, source })?;
+        }
+        self.remove_leftovers(directories);
+        Ok(())
+    }
+
+    /// Ends the protection of all files. Blocks.
+    pub fn release(&self, directories: &[PathBuf]) {
+        *lock(&self.index) = None;
+        self.retain(&BTreeSet::new());
+        self.remove_leftovers(directories);
+    }
+
+    fn protect(&self, id: RunId) {
+        if lock(&self.shared.pending_runs).insert(id) {
+            lock(&self.runs).insert(id, None);
         }
     }
 
     fn retain(&self, wanted: &BTreeSet<RunId>) {
-        let released: Vec<_> = lock(&self.ids).extract_if(.., |id| !wanted.contains(id)).collect();
+        let released: Vec<_> = lock(&self.runs).extract_if(.., |id, _| !wanted.contains(id)).collect();
         let mut pending_runs = lock(&self.shared.pending_runs);
-        for id in &released {
+        for (id, _) in &released {
             pending_runs.remove(id);
+        }
+    }
+
+    /// A directory that cannot be listed is skipped, because the others have copies of its files.
+    fn list_files(&self, directories: &[PathBuf]) -> Vec<PathBuf> {
+        let mut paths = Vec::new();
+        for directory in directories {
+            match self.shared.options.files.list(directory) {
+                Ok(entries) => paths.extend(entries.iter().map(|entry| directory.join(&entry.name))),
+                Err(error) => tracing::warn!(path = %directory.display(), %error, "cannot list metadata runs"),
+            }
+        }
+        paths
+    }
+
+    /// Removes partial files, and the markers of other sets than the expected one.
+    fn remove_leftovers(&self, directories: &[PathBuf]) {
+        let expected = self.expected_index();
+        let is_leftover = |name: &str| {
+            name.strip_suffix(PARTIAL_SUFFIX).and_then(RunId::from_file_name).is_some()
+                || marker_index(name).is_some_and(|index| Some(index) != expected)
+        };
+        for path in self.list_files(directories) {
+            if path.file_name().and_then(|name| name.to_str()).is_some_and(is_leftover)
+                && let Err(error) = self.shared.options.files.remove(&path)
+            {
+                tracing::warn!(path = %path.display(), %error, "cannot remove a file of an earlier snapshot transfer");
+            }
         }
     }
 
@@ -140,47 +217,70 @@ impl RunReceiver {
     pub fn list(&self, set: &RunSet, directories: &[PathBuf]) -> Result<Vec<RunRef>, LsmError> {
         let (_, entries) = manifest::read(&self.shared.context, set, directories)?;
         let names: Vec<_> = set.manifest.into_iter().chain(entries.iter().map(|entry| entry.run)).collect();
-        names.iter().for_each(|name| self.protect(name));
+        names.iter().for_each(|name| self.protect(name.id));
         self.retain(&names.iter().map(|name| name.id).collect());
         Ok(names)
     }
 
-    /// Whether the run is already in use, or complete in every directory from an earlier attempt. In the second case it
-    /// is verified and synced, because that attempt may have been interrupted.
-    pub fn has_run(&self, name: &RunRef, directories: &[PathBuf]) -> bool {
-        if manifest::in_use(&self.shared.context, name).is_some() {
-            return true;
-        }
-        let files = self.shared.options.files.as_ref();
-        directories.iter().all(|directory| {
-            let path = directory.join(name.id.file_name());
-            let Ok(copy) = open_copy(files, &path, name) else { return false };
-            let whole = ReadBack::new(*name, vec![copy.clone()]).step(u64::MAX).is_ok();
-            whole && copy.file.sync_data().is_ok() && files.sync_dir(directory).is_ok()
-        })
+    /// Whether the run is in use, or is known to have been received. Reads no file.
+    pub fn is_verified(&self, name: &RunRef) -> bool {
+        let received = lock(&self.runs).get(&name.id) == Some(&Some(*name));
+        received || manifest::in_use(&self.shared.context, name).is_some()
     }
 
-    /// Starts writing a run to these directories, replacing existing files.
+    fn set_verified(&self, name: &RunRef) {
+        lock(&self.runs).entry(name.id).and_modify(|known| *known = Some(*name));
+    }
+
+    /// Whether the run is verified, or some directory has a copy with its hash. One copy is enough, so that a failed drive
+    /// does not restart the transfer: repair restores the others after the installation. Blocks.
+    pub fn has_run(&self, name: &RunRef, directories: &[PathBuf]) -> bool {
+        let files = self.shared.options.files.as_ref();
+        // The attempt that renamed the file may have ended before it synced the directory.
+        let has_copy = |directory: &PathBuf| {
+            open_copy(files, &directory.join(name.id.file_name()), name).is_ok() && files.sync_dir(directory).is_ok()
+        };
+        let found = self.is_verified(name) || directories.iter().any(has_copy);
+        if found {
+            self.set_verified(name);
+        }
+        found
+    }
+
+    /// Starts writing a run to these directories, replacing the files of an earlier attempt.
     pub fn begin(&self, name: &RunRef, directories: &[PathBuf]) -> Result<IncomingRun, LsmError> {
-        let files = self.shared.options.files.clone();
+        let files = self.shared.options.files.as_ref();
         let mut copies = Vec::with_capacity(directories.len());
         for directory in directories {
-            let path = directory.join(name.id.file_name());
+            let path = directory.join(name.id.file_name() + PARTIAL_SUFFIX);
             let failed = |source| LsmError::Write { path: path.clone(), source };
             match files.remove(&path) {
-                Err(source) if source.kind() != std::io::ErrorKind::NotFound => return Err(failed(source)),
+                Err(source) if source.kind() != io::ErrorKind::NotFound => return Err(failed(source)),
                 _ => {}
             }
             let file = files.create(&path).map_err(failed)?;
             copies.push(RunCopy { path, file });
         }
-        Ok(IncomingRun { files, directories: directories.to_vec(), name: *name, copies, at: 0, synced: 0 })
+        Ok(IncomingRun { directories: directories.to_vec(), name: *name, copies, at: 0, synced: 0 })
+    }
+
+    /// Syncs every copy, verifies it by reading it back, and gives it its final name.
+    pub fn finish(&self, mut run: IncomingRun) -> Result<(), LsmError> {
+        run.sync()?;
+        let partial: Vec<_> = run.copies.iter().map(|copy| copy.path.clone()).collect();
+        ReadBack::new(run.name, run.copies).step(u64::MAX)?;
+        let files = self.shared.options.files.as_ref();
+        for (path, directory) in partial.into_iter().zip(&run.directories) {
+            let renamed = files.rename(&path, &directory.join(run.name.id.file_name()));
+            renamed.and_then(|()| files.sync_dir(directory)).map_err(|source| LsmError::Write { path, source })?;
+        }
+        self.set_verified(&run.name);
+        Ok(())
     }
 }
 
 #[derive(Debug)]
 pub struct IncomingRun {
-    files: Arc<dyn FileSystem>,
     directories: Vec<PathBuf>,
     name: RunRef,
     copies: Vec<RunCopy>,
@@ -213,15 +313,5 @@ impl IncomingRun {
         }
         self.synced = self.at;
         Ok(())
-    }
-
-    /// Syncs every copy and verifies it by reading it back.
-    pub fn finish(mut self) -> Result<(), LsmError> {
-        self.sync()?;
-        for directory in &self.directories {
-            let failed = |source| LsmError::Write { path: directory.clone(), source };
-            self.files.sync_dir(directory).map_err(failed)?;
-        }
-        ReadBack::new(self.name, self.copies).step(u64::MAX).map(|_| ())
     }
 }

@@ -9,8 +9,9 @@ use crate::bloom::KeyHash;
 use crate::error::LsmError;
 use crate::level::Level;
 use crate::manifest::Manifest;
+use crate::run::blocking::ReadClass;
 use crate::run::reader::Run;
-use crate::run_set::{Merge, RunSet};
+use crate::run_set::{Merge, RunRef, RunSet};
 
 #[derive(Debug, Default)]
 pub(crate) struct Tree {
@@ -44,9 +45,9 @@ impl Tree {
         self.manifest.iter().map(|manifest| &manifest.run).chain(parts.map(|part| &part.run))
     }
 
-    pub fn get(&self, key: &[u8], hash: KeyHash) -> Result<Option<Bytes>, LsmError> {
+    pub fn get(&self, key: &[u8], hash: KeyHash, class: ReadClass) -> Result<Option<Bytes>, LsmError> {
         for run in self.levels.iter().filter_map(|level| level.run_for(key)) {
-            if let Some(found) = run.get(key, hash)? {
+            if let Some(found) = run.get(key, hash, class)? {
                 return Ok(found);
             }
         }
@@ -58,7 +59,8 @@ impl Tree {
 pub(crate) fn may_contain(levels: &[Arc<Level>], key: &[u8]) -> bool {
     let mut hash = None;
     let mut runs = levels.iter().filter_map(|level| level.run_for(key));
-    runs.any(|run| run.may_contain(*hash.get_or_insert_with(|| KeyHash::of(key))))
+    // Keeping a tombstone is always safe, so a filter that cannot be read now counts as a match.
+    runs.any(|run| run.may_contain(*hash.get_or_insert_with(|| KeyHash::of(key)), ReadClass::Essential).unwrap_or(true))
 }
 
 impl Draft {
@@ -85,5 +87,10 @@ pub struct PinnedRuns(pub(crate) Arc<Tree>);
 impl PinnedRuns {
     pub fn set(&self) -> &RunSet {
         &self.0.set
+    }
+
+    /// Every file of the set, including its manifest.
+    pub fn runs(&self) -> Vec<RunRef> {
+        self.0.runs().map(|run| *run.name()).collect()
     }
 }

@@ -12,6 +12,7 @@ use crate::level::LevelCursor;
 use crate::memtable::cursor::MemtableCursor;
 use crate::merge_iterator::{MergeIterator, Source};
 use crate::purge::{KeyRange, Purges};
+use crate::run::blocking::ReadClass;
 use crate::run::reader::CacheMode;
 use crate::store::lock;
 use crate::tracked_memtable::TrackedMemtable;
@@ -49,11 +50,17 @@ impl Sources {
 pub struct View {
     index: LogIndex,
     sources: Arc<Sources>,
+    class: ReadClass,
 }
 
 impl View {
     pub(crate) fn new(index: LogIndex, sources: Arc<Sources>) -> Self {
-        Self { index, sources }
+        Self { index, sources, class: ReadClass::Essential }
+    }
+
+    /// Chooses what reads do when a block is not in memory. The default is [`ReadClass::Essential`].
+    pub fn with_class(self, class: ReadClass) -> Self {
+        Self { class, ..self }
     }
 
     pub fn index(&self) -> LogIndex {
@@ -68,7 +75,7 @@ impl View {
                 return Ok(found);
             }
         }
-        self.sources.tree.get(key, hash)
+        self.sources.tree.get(key, hash, self.class)
     }
 
     /// A cursor over `[from, to)`. `None` means no upper bound.
@@ -80,7 +87,7 @@ impl View {
             sources.push(Source::Memtable(cursor));
         }
         for level in &self.sources.tree.levels {
-            sources.push(Source::Level(LevelCursor::seek_in(level.clone(), from, CacheMode::Cached)?));
+            sources.push(Source::Level(LevelCursor::seek_in(level.clone(), from, CacheMode::Cached(self.class))?));
         }
         Ok(Cursor { iterator: MergeIterator::new(sources), to, purges: self.sources.purges.clone() })
     }

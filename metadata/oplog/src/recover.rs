@@ -43,6 +43,8 @@ pub struct RecoveryDirectives {
     pub accept_loss: bool,
     /// The last epochs of divergent histories that the operator discards. Requires `accept_loss`.
     pub abandoned: BTreeSet<EpochId>,
+    /// Adds no drives to a drive set that still has a write quorum, because the caller selects them after the start.
+    pub keep_drive_set: bool,
 }
 
 /// The inputs of the decision other than the drive scans.

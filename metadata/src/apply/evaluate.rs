@@ -2,17 +2,27 @@
 //! the preceding index.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use bytes::Bytes;
 use cairn_core::LogIndex;
 use cairn_lsm::{LsmStore, View};
-use cairn_state_machine::{ApplyError, Batch, Outcome, apply};
+use cairn_state_machine::{ApplyError, Batch, Outcome, RowError, apply};
 
+use crate::apply::prefetch::EntryRows;
 use crate::apply::state::{Applied, Effect, HashLink};
 use crate::apply::{rows_failed, unsupported_version};
-use crate::client::view::RowsAt;
 use crate::config::MetadataConfig;
 use crate::error::NodeFailure;
 use crate::leader::clock::Timestamps;
+
+/// Each round of prefetching evaluates the entry again. Overwriting objects takes about eight when nothing is cached.
+const PREFETCH_ROUNDS_MAX: usize = 16;
+
+/// How much of the following entries is prefetched with an entry: a few thousand operations.
+const FOLLOWING_BYTES_MAX: usize = 256 << 10;
+
+const STALLED_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The result of evaluating an entry. Empty for an entry without operations.
 #[derive(Debug, Default)]
@@ -22,6 +32,7 @@ pub(crate) struct Evaluation {
     pub(crate) times: Option<Timestamps>,
     /// The state hash after this entry.
     pub(crate) hash_link: Option<HashLink>,
+    pub(crate) needs_backup: bool,
 }
 
 /// Evaluates entries. Cheap to clone.
@@ -33,21 +44,94 @@ pub(crate) struct Evaluator {
 }
 
 impl Evaluator {
-    /// Evaluates an encoded batch against the rows at the preceding index.
-    pub(crate) fn evaluate(&self, rows: View, index: LogIndex, bytes: &[u8]) -> Result<Evaluation, NodeFailure> {
+    /// Evaluates an encoded batch against the rows at the preceding index, if it needs no read from a device. Any error is left
+    /// for [`Self::evaluate`], because it stops the node only once the entry is committed.
+    pub(crate) fn evaluate_from_memory(&self, rows: View, index: LogIndex, bytes: &[u8]) -> Option<Evaluation> {
+        self.attempt(&EntryRows::new(rows), index, &self.decode(index, bytes).ok()?).ok()?.ok()
+    }
+
+    /// Evaluates the next entry. If that needs a device, the `committed` entries after it are prefetched as well, unless they
+    /// already were: `prefetched` is the last such entry.
+    pub(crate) async fn evaluate(
+        &self,
+        index: LogIndex,
+        bytes: &[u8],
+        committed: &[(LogIndex, Bytes)],
+        prefetched: &mut LogIndex,
+    ) -> Result<Evaluation, NodeFailure> {
+        let (batch, mut rows) = (self.decode(index, bytes)?, EntryRows::new(self.rows.view()));
+        let mut evaluation = match self.attempt(&rows, index, &batch)? {
+            Ok(evaluation) => return Ok(evaluation),
+            busy => busy,
+        };
+        let mut following = if index < *prefetched { Vec::new() } else { self.decode_after(index, committed) };
+        *prefetched = following.last().map_or(*prefetched, |(last, _)| *last);
+        for _ in 0..PREFETCH_ROUNDS_MAX {
+            // These rows are too old for the following entries, but they lead to nearly the same reads.
+            following.retain(|(index, batch)| matches!(self.attempt(&rows, *index, batch), Ok(Err(_))));
+            if !rows.fetch_missed(self.config.blocking).await {
+                break;
+            }
+            if evaluation.is_err() {
+                evaluation = self.attempt(&rows, index, &batch)?;
+            }
+        }
+        if let Ok(evaluation) = evaluation {
+            return Ok(evaluation);
+        }
+        rows.allow_waiting();
+        loop {
+            match self.attempt(&rows, index, &batch)? {
+                Ok(evaluation) => return Ok(evaluation),
+                // The rows may be intact, and stopping the node would mark them as corrupt.
+                Err(error) => tracing::warn!(%index, %error, "cannot apply a log entry; retrying. Check the drives"),
+            }
+            tokio::time::sleep(STALLED_RETRY_INTERVAL).await;
+        }
+    }
+
+    fn decode(&self, index: LogIndex, bytes: &[u8]) -> Result<Batch, NodeFailure> {
         let batch =
             Batch::decode(bytes).map_err(|error| NodeFailure::Entry { index: index.0, reason: error.to_string() })?;
         if batch.machine_version > self.config.version_max {
             return Err(unsupported_version(index, batch.machine_version, self.config.version_max));
         }
-        let applied = apply(&RowsAt(rows), index, &batch).map_err(|error| match error {
-            ApplyError::Rows { index, source } => rows_failed(index, &source),
-            error => NodeFailure::Entry { index: index.0, reason: error.to_string() },
-        })?;
+        Ok(batch)
+    }
+
+    /// Stops at an invalid entry, which fails when it is applied.
+    fn decode_after(&self, index: LogIndex, committed: &[(LogIndex, Bytes)]) -> Vec<(LogIndex, Batch)> {
+        let mut room = FOLLOWING_BYTES_MAX;
+        let decode = |(index, bytes): &(LogIndex, Bytes)| {
+            room = room.checked_sub(bytes.len())?;
+            Some((*index, self.decode(*index, bytes).ok()?))
+        };
+        committed.iter().filter(|(other, _)| *other > index).map_while(decode).collect()
+    }
+
+    /// The inner error is a [`RowError::Busy`], after which another attempt can succeed.
+    fn attempt(
+        &self,
+        rows: &EntryRows,
+        index: LogIndex,
+        batch: &Batch,
+    ) -> Result<Result<Evaluation, RowError>, NodeFailure> {
+        let applied = match apply(rows, index, batch) {
+            Ok(applied) => applied,
+            Err(ApplyError::Rows { source: busy @ RowError::Busy(_), .. }) => return Ok(Err(busy)),
+            Err(ApplyError::Rows { index, source }) => return Err(rows_failed(index, &source)),
+            Err(error) => return Err(NodeFailure::Entry { index: index.0, reason: error.to_string() }),
+        };
         assert_eq!(applied.outcomes.len(), batch.proposals.len(), "one list of outcomes per proposal");
         let hash_link = HashLink::extend(self.applied.effects_hash(), index, &applied.effects);
         let times = Timestamps { date: batch.time, confirmed: batch.lock_time() };
         let (effects, outcomes) = (applied.effects, applied.outcomes);
-        Ok(Evaluation { effects, outcomes, times: Some(times), hash_link: Some(hash_link) })
+        Ok(Ok(Evaluation {
+            effects,
+            outcomes,
+            times: Some(times),
+            hash_link: Some(hash_link),
+            needs_backup: batch.needs_backup(),
+        }))
     }
 }

@@ -23,7 +23,7 @@ use crate::raft::{Position, SoleMember, StoredEntry, decode_entry};
 #[derive(Debug)]
 pub(crate) struct Speculator {
     evaluator: Evaluator,
-    /// Held during evaluation. The applier waits for it, which is faster than starting over.
+    /// Held during evaluation, which never waits for a device. The applier waits for it, which is faster than starting over.
     next: Mutex<NextEntry>,
     written: Notify,
 }
@@ -93,8 +93,7 @@ impl Speculator {
         if rows.index().0 + 1 != position.index {
             return;
         }
-        // An entry that fails to evaluate stops the node, but only once it is committed.
-        if let Ok(evaluation) = self.evaluator.evaluate(rows, LogIndex(position.index), batch) {
+        if let Some(evaluation) = self.evaluator.evaluate_from_memory(rows, LogIndex(position.index), batch) {
             *next = NextEntry::Evaluated(position, evaluation);
         }
     }

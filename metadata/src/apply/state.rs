@@ -26,6 +26,10 @@ const LOW_SPACE_GARBAGE_AGE_MAX: Duration = Duration::from_secs(10);
 /// While a drive is low on space, flush whenever the log has grown by this much on disk, so that it can be purged.
 const LOW_SPACE_LOG_BYTES: u64 = 4 << 20;
 
+/// From this many tombstones on, the memtable is flushed as if it held garbage. Until then the deleted rows keep their space
+/// in the runs and every scan reads them, so an idle node must not wait for the memtable to fill.
+const TOMBSTONES_MAX: u64 = 256;
+
 /// The node's applied state. It has one writer task and any number of readers.
 #[derive(Debug)]
 pub(crate) struct Applied {
@@ -60,6 +64,7 @@ pub(crate) struct FlushPressure {
     pub(crate) garbage_since: Option<Instant>,
     /// Number of entries. Each may have been a separate append.
     entries: u64,
+    tombstones: u64,
     /// Whether a flush is due now because space is low.
     urgent: bool,
 }
@@ -108,6 +113,7 @@ pub(crate) struct AppliedEntry<'a> {
     pub(crate) outcomes: &'a [Vec<Outcome>],
     /// The state hash after this entry, if it has already been computed.
     pub(crate) hash_link: Option<HashLink>,
+    pub(crate) needs_backup: bool,
 }
 
 impl Applied {
@@ -258,6 +264,12 @@ impl Applied {
         self.inner().pressure
     }
 
+    /// Makes a flush due now.
+    pub(crate) fn request_flush(&self) {
+        self.inner().pressure.urgent = true;
+        self.flush_wanted.notify_one();
+    }
+
     /// Sets whether data drives are low on space, which makes garbage collection urgent.
     pub(crate) fn set_reclaim_urgent(&self, urgent: bool) {
         if self.reclaim_urgent.swap(urgent, Ordering::Relaxed) != urgent {
@@ -320,6 +332,9 @@ impl AppliedState {
             step.position
         );
         self.last = Some(step.position);
+        if step.needs_backup {
+            self.last_change = Some(step.position.index);
+        }
         let times = step.times.unwrap_or_default();
         let confirmed = self.confirmed_time().max(times.confirmed);
         self.time = self.time.max(times.date);
@@ -359,7 +374,8 @@ impl FlushPressure {
         self.memtable_bytes += step.effects.iter().map(row_bytes).sum::<usize>() as u64;
         self.log_bytes += step.entry_bytes as u64;
         let garbage = |(key, value): &Effect| value.is_some() && key.first() == Some(&(Table::Garbage as u8));
-        if self.garbage_since.is_none() && step.effects.iter().any(garbage) {
+        self.tombstones += step.effects.iter().filter(|(_, value)| value.is_none()).count() as u64;
+        if self.garbage_since.is_none() && (self.tombstones >= TOMBSTONES_MAX || step.effects.iter().any(garbage)) {
             self.garbage_since = Some(Instant::now());
         }
     }

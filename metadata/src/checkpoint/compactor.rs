@@ -20,6 +20,9 @@ use crate::config::RunLocations;
 /// Readers create work without a flush: scans find ranges to purge, and views release replaced runs.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
+/// How often the run directories are listed to find deleted files.
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Compacts runs, and moves them when drives are added or removed. One task does both, so that a compaction into the old
 /// directories cannot finish after the move.
 pub(crate) struct Compactor {
@@ -30,6 +33,7 @@ pub(crate) struct Compactor {
     backoff: Backoff,
     /// Repaired one per step, so that restoring a whole drive holds up neither flushes nor compactions.
     to_repair: BTreeSet<RunId>,
+    files_checked_at: Instant,
 }
 
 impl Compactor {
@@ -38,7 +42,14 @@ impl Compactor {
         locations: Receiver<RunLocations>,
         compaction_lock: Arc<Mutex<()>>,
     ) -> Self {
-        Self { store, locations, compaction_lock, backoff: Backoff::default(), to_repair: BTreeSet::new() }
+        Self {
+            store,
+            locations,
+            compaction_lock,
+            backoff: Backoff::default(),
+            to_repair: BTreeSet::new(),
+            files_checked_at: Instant::now(),
+        }
     }
 
     /// Runs until the node is closed or fails.
@@ -57,6 +68,9 @@ impl Compactor {
 
     /// Repairs one run and attempts one compaction step if they are due, and waits for a reason to plan again.
     async fn step(&mut self) -> Result<(), CheckpointError> {
+        if self.files_checked_at.elapsed() >= FILE_CHECK_INTERVAL {
+            self.check_files().await;
+        }
         if let Some(run) = self.to_repair.pop_first() {
             self.store.repair(run).await;
         }
@@ -81,8 +95,23 @@ impl Compactor {
         Ok(())
     }
 
+    async fn check_files(&mut self) {
+        let (rows, directories) = (self.store.rows.clone(), self.locations.borrow().directories.clone());
+        let deleted = self.store.blocking(move || rows.runs_with_deleted_files(&directories)).await;
+        if !deleted.is_empty() {
+            tracing::error!(runs = deleted.len(), "files of metadata runs have been deleted; restoring them");
+        }
+        self.store.report.failures().runs_with_deleted_files = deleted.len();
+        self.to_repair.extend(deleted);
+        self.files_checked_at = Instant::now();
+    }
+
     /// Returns whether a compaction was due. A failure that can be retried is handled here.
     async fn attempt(&mut self) -> Result<bool, CheckpointError> {
+        // The snapshot will replace these runs, and may include some of them.
+        if self.store.transfers.incoming().is_some() {
+            return Ok(false);
+        }
         let (store, compaction_lock) = (self.store.clone(), self.compaction_lock.clone());
         let _guard = compaction_lock.lock().await;
         let started = Instant::now();

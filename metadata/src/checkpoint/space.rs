@@ -149,15 +149,18 @@ pub(crate) async fn monitor(node: Arc<Node>, reserves: Arc<Reserves>, locations:
 async fn check(node: &Node, reserves: &Reserves, locations: &RunLocations) {
     let rows = node.rows.stats();
     let target = reserve_bytes(rows.run_bytes + rows.memtable_bytes + rows.frozen_bytes);
-    let measure_drive = async |directory: &PathBuf| {
+    let measure_drive = async |directory: &PathBuf, target: u64| {
         let reserve = reserves.of(directory).ok()?;
         let measured = tokio::time::timeout(CHECK_TIMEOUT, node.config.blocking.run(move || measure(&reserve, target)));
         // A drive that fails or hangs is not full. The log and the chunk store report it when they write there.
         let failed = |error: &std::io::Error| tracing::debug!(?directory, %error, "cannot check a drive's space");
         Some((directory.clone(), measured.await.ok()?.inspect_err(failed).ok()?))
     };
-    let drives: Vec<(PathBuf, Measured)> =
-        join_all(locations.directories.iter().map(measure_drive)).await.into_iter().flatten().collect();
+    let measuring = locations.directories.iter().map(|directory| measure_drive(directory, target));
+    // A drive without runs gives back the space that was reserved for them.
+    let shrinking = locations.former.iter().map(|directory| measure_drive(directory, reserve_bytes(0)));
+    let (measured, _) = futures::join!(join_all(measuring), join_all(shrinking));
+    let drives: Vec<(PathBuf, Measured)> = measured.into_iter().flatten().collect();
 
     let state = &node.applied.space;
     let lacks_space = |(directory, measured): &&(PathBuf, Measured)| {

@@ -16,7 +16,7 @@ use crate::apply::state::Applied;
 use crate::config::{MetadataConfig, RunLocations};
 use crate::error::NodeFailure;
 use crate::failure::FailureSignal;
-use crate::raft::{AppliedState, CheckpointRecord, LatestCheckpoint, PurgePoint, StoredRecord};
+use crate::raft::{AppliedState, CheckpointRecord, LatestCheckpoint, PurgePoint, StoredRecord, Transfers};
 
 pub(crate) struct RunStore {
     pub(crate) config: Arc<MetadataConfig>,
@@ -38,12 +38,13 @@ pub(crate) struct RunStore {
     pub(crate) flushed: Notify,
     /// Whether the last cleanup left files that a view or a snapshot transfer was still using.
     pub(crate) cleanup_deferred: AtomicBool,
+    pub(crate) transfers: Arc<Transfers>,
 }
 
 impl RunStore {
     /// Acquires the checkpoint lock. Fails once the node has failed, because it is then unknown which checkpoint the
     /// log holds.
-    pub(super) async fn lock_checkpoint(&self) -> Result<AsyncMutexGuard<'_, ()>, CheckpointError> {
+    pub(crate) async fn lock_checkpoint(&self) -> Result<AsyncMutexGuard<'_, ()>, CheckpointError> {
         let guard = self.checkpoint_lock.lock().await;
         if self.failure.has_failed() { Err(CheckpointError::Closing) } else { Ok(guard) }
     }
@@ -81,7 +82,7 @@ impl RunStore {
     }
 
     /// Deletes the files that neither the latest checkpoint nor anything else refers to.
-    pub(super) async fn remove_unused(&self) -> Result<(), CheckpointError> {
+    pub(crate) async fn remove_unused(&self) -> Result<(), CheckpointError> {
         let _guard = self.lock_checkpoint().await?;
         self.retire().await;
         Ok(())
@@ -103,11 +104,16 @@ impl RunStore {
         Ok(self.rows.runs().iter().map(|run| run.id).collect())
     }
 
-    /// The runs with damaged or missing copies.
+    /// The runs with damaged, missing or misplaced copies.
     pub(super) fn damaged_runs(&self) -> impl Iterator<Item = RunId> + use<> {
-        let RunLocations { directories, copies } = self.locations.borrow().clone();
+        let RunLocations { directories, copies, former } = self.locations.borrow().clone();
         let missing = self.rows.under_replicated_runs(copies, &directories);
-        self.rows.take_damage().into_iter().map(|damage| damage.run).chain(missing)
+        self.rows.take_damage().into_iter().map(|damage| damage.run).chain(missing).chain(self.rows.runs_in(&former))
+    }
+
+    pub(super) async fn has_former_runs(&self) -> bool {
+        let (rows, former) = (self.rows.clone(), self.locations.borrow().former.clone());
+        !former.is_empty() && self.blocking(move || rows.has_run_files(&former)).await
     }
 
     /// Verifies a run, and copies it to those of the preferred directories that lack an intact copy.
@@ -131,7 +137,7 @@ impl RunStore {
     }
 
     /// The directories for a new run: one per copy, preferring drives with free space.
-    pub(super) fn target_directories(&self) -> Vec<PathBuf> {
+    pub(crate) fn target_directories(&self) -> Vec<PathBuf> {
         let (directories, copies) = self.directories();
         let mut chosen = directories.clone();
         chosen.sort_by_cached_key(|directory| self.applied.space.is_directory_full(directory));
@@ -140,7 +146,7 @@ impl RunStore {
     }
 
     /// Moves a failed directory to the end of the preference order.
-    fn deprioritize(&self, error: &LsmError) {
+    pub(crate) fn deprioritize(&self, error: &LsmError) {
         let path = match error {
             LsmError::Write { path, .. } => path,
             LsmError::ReadBack(bad) => &bad.path,

@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::LogIndex;
+use cairn_lsm::{LsmError, ReadClass};
+use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::{RowCursor, RowError, RowSource};
 
 use crate::apply::row_cache::RowCache;
@@ -13,6 +15,9 @@ use crate::client::session::Session;
 use crate::node::Inner as Node;
 
 /// The rows at one log index. Clones are cheap and share the index.
+///
+/// A read may wait for a drive, so do not hold a lock during one. In a gateway's session it fails with [`RowError::Busy`] if
+/// too many reads are waiting already.
 #[derive(Debug, Clone)]
 pub struct View {
     inner: Arc<Inner>,
@@ -29,14 +34,29 @@ impl View {
     /// Opens a view at the applied index and registers it with a session. Both happen under the watermark lock, so the
     /// session cannot publish a watermark above a view that is being opened.
     pub(crate) fn open(node: &Node, session: &Arc<Session>) -> Self {
+        let class = match session.kind() {
+            SessionKind::Gateway => ReadClass::Client,
+            // Repair bounds its own concurrency, and client load must not abort its scans.
+            SessionKind::Repair => ReadClass::Essential,
+        };
         let mut watermarks = session.watermarks();
-        let rows = RowsAt(node.rows.view());
+        let rows = RowsAt(node.rows.view().with_class(class));
         let index = rows.0.index();
         watermarks.open_view(index);
         drop(watermarks);
         let registration = Registration { session: session.clone(), index };
         let row_cache = node.applied.row_cache().clone();
         Self { inner: Arc::new(Inner { rows, row_cache, registration }) }
+    }
+
+    /// The same rows, for a long job that client load must not abort. Its reads are not limited, so the caller must bound the
+    /// number of such jobs.
+    pub fn for_background_job(&self) -> Self {
+        let Registration { session, index } = &self.inner.registration;
+        session.watermarks().open_view(*index);
+        let registration = Registration { session: session.clone(), index: *index };
+        let rows = RowsAt(self.inner.rows.0.clone().with_class(ReadClass::Essential));
+        Self { inner: Arc::new(Inner { rows, row_cache: self.inner.row_cache.clone(), registration }) }
     }
 
     /// The last log index that the view includes.
@@ -119,6 +139,9 @@ impl RowCursor for RowsWalk {
     }
 }
 
-fn unreadable(error: cairn_lsm::LsmError) -> RowError {
-    RowError::Storage(error.into())
+fn unreadable(error: LsmError) -> RowError {
+    match error {
+        LsmError::WouldBlock | LsmError::Stalled { .. } => RowError::Busy(error.into()),
+        _ => RowError::Storage(error.into()),
+    }
 }

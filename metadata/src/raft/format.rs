@@ -7,6 +7,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use cairn_core::{NodeId, WallTime};
+use cairn_oplog::LogRecord;
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
@@ -266,11 +267,22 @@ pub(crate) struct AppliedState {
     /// The quorum-confirmed time of the last batch, if it differs from `time`.
     #[n(5)]
     pub(crate) confirmed: Option<WallTime>,
+    /// The index of the last entry that a backup needs.
+    #[n(6)]
+    pub(crate) last_change: Option<u64>,
 }
 
 impl Default for AppliedState {
     fn default() -> Self {
-        Self { last: None, membership: None, effects_hash: [0; 32], time: WallTime(0), log_bytes: 0, confirmed: None }
+        Self {
+            last: None,
+            membership: None,
+            effects_hash: [0; 32],
+            time: WallTime(0),
+            log_bytes: 0,
+            confirmed: None,
+            last_change: None,
+        }
     }
 }
 
@@ -305,6 +317,26 @@ impl StoredRecord for CheckpointRecord {
         }
         let ordered = self.purge_points.windows(2).all(|pair| pair[0].last.index < pair[1].last.index);
         if ordered { Ok(()) } else { Err("purge points are out of order".into()) }
+    }
+}
+
+impl CheckpointRecord {
+    /// The records of a new log that begins at this checkpoint, whose only voter is `voter`.
+    pub(crate) fn initial_records(&self, voter: u64) -> Vec<LogRecord> {
+        let last = self.applied.last.expect("a checkpoint has an index");
+        let position = StoredPosition { last }.to_bytes();
+        vec![
+            LogRecord::Vote { payload: StoredVote { term: last.term, voted_for: voter, committed: false }.to_bytes() },
+            LogRecord::Checkpoint { payload: self.to_bytes() },
+            LogRecord::Committed { payload: position.clone() },
+            LogRecord::Purge { up_to_index: last.index, payload: position },
+        ]
+    }
+}
+
+impl MembershipRecord {
+    pub(crate) fn sole_voter(id: u64, node: NodeId) -> Self {
+        Self { voters: vec![vec![id]], members: vec![Member { id, node }] }
     }
 }
 

@@ -26,6 +26,7 @@ use crate::client::view::RowsAt;
 use crate::config::MetadataConfig;
 use crate::error::NodeFailure;
 use crate::peers::PeerError;
+use crate::status::SnapshotProgress;
 use crate::wire::{Message, WireError};
 
 /// The leader's offer of its latest checkpoint.
@@ -65,13 +66,13 @@ impl SnapshotOffer {
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum SnapshotOfferResponse {
-    /// The transfer is in progress; this many bytes have arrived.
+    /// The transfer is in progress.
     #[n(0)]
-    Fetching(#[n(0)] u64),
+    Fetching(#[n(0)] SnapshotProgress),
     /// The snapshot is installed, or the member's rows were already newer. Carries the member's vote.
     #[n(1)]
     Installed(#[n(0)] StoredVote),
-    /// The transfer failed. The leader should offer its latest checkpoint again.
+    /// The attempt failed. Another offer resumes the transfer.
     #[n(2)]
     Failed(#[n(0)] String),
 }
@@ -123,7 +124,7 @@ impl SnapshotInstaller {
         let failed =
             |reason: &dyn std::fmt::Display| NodeFailure::Rows { index: last.index, reason: reason.to_string() };
         let set = RunSet::decode(&checkpoint.run_set).map_err(|error| failed(&error))?;
-        let (rows, directories) = (self.rows.clone(), self.locations.borrow().directories.clone());
+        let (rows, directories) = (self.rows.clone(), self.locations.borrow().all());
         let open = self.config.blocking.run(move || rows.open_set(&set, &directories)).await;
         let open = open.map_err(|error| failed(&error))?;
         // This node has no entries before the snapshot, so its log starts here.
@@ -175,7 +176,7 @@ mod tests {
         // The run set is at index 0, but the checkpoint is at 7.
         assert!(decoded.decode().is_err());
         for reply in [
-            SnapshotOfferResponse::Fetching(7),
+            SnapshotOfferResponse::Fetching(SnapshotProgress { bytes_done: 7, ..SnapshotProgress::default() }),
             SnapshotOfferResponse::Installed(vote),
             SnapshotOfferResponse::Failed("gone".into()),
         ] {

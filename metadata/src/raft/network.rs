@@ -18,12 +18,15 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
+use tokio::time::Instant;
 
 use super::format::StoredVote;
 use super::install::{SnapshotOffer, SnapshotOfferResponse};
 use super::message::{AppendReply, TransferMessage, TransferReply, VoteMessage, VoteReply, encode_append};
 use super::snapshot::RunSetSnapshot;
+use super::snapshot_transfer::Transfers;
 use super::type_config::{Snapshot, TypeConfig, Vote, Voter};
+use crate::apply::state::Applied;
 use crate::peers::{PeerCall, PeerError, Peers};
 use crate::wire::Message;
 
@@ -42,18 +45,28 @@ const APPEND_TIMEOUT_PER_MIB: Duration = Duration::from_secs(1);
 /// Interval at which the leader polls the progress of a snapshot transfer.
 const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The leader releases the runs that it offers when the member has made no progress for this long. That is enough for the
+/// member to restart.
+const SNAPSHOT_STALL_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// A leader that is low on space offers a checkpoint only this long, and then its latest one, which frees replaced runs.
+const LOW_SPACE_OFFER_TIME: Duration = Duration::from_secs(60);
+
 #[derive(Debug, Clone)]
 pub(super) struct Network {
     pub(super) id: u64,
     pub(super) node: NodeId,
     pub(super) peers: Arc<dyn Peers>,
+    pub(super) transfers: Arc<Transfers>,
+    pub(super) applied: Arc<Applied>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = MemberClient;
 
     async fn new_client(&mut self, target: u64, node: &Voter) -> MemberClient {
-        MemberClient { own: (self.id, self.node), target, node: *node, peers: self.peers.clone() }
+        let Self { peers, transfers, applied, .. } = self.clone();
+        MemberClient { own: (self.id, self.node), target, node: *node, peers, transfers, applied }
     }
 }
 
@@ -63,9 +76,55 @@ pub(super) struct MemberClient {
     target: u64,
     node: Voter,
     peers: Arc<dyn Peers>,
+    transfers: Arc<Transfers>,
+    applied: Arc<Applied>,
+}
+
+/// Removes a member from the outgoing transfers when its offer ends.
+struct Outgoing<'a>(&'a MemberClient);
+
+impl Drop for Outgoing<'_> {
+    fn drop(&mut self) {
+        self.0.transfers.outgoing().remove(&self.0.target);
+    }
 }
 
 impl MemberClient {
+    /// Repeats an offer until it is installed. Once the member has accepted it, errors do not end it: the next offer would
+    /// be of a newer checkpoint, and would waste the fetched runs that compaction has replaced.
+    async fn offer(&self, body: Bytes, timeout: Duration) -> Result<StoredVote, RPCError<TypeConfig>> {
+        let (_outgoing, member, started) = (Outgoing(self), self.target, Instant::now());
+        let failed = |reason: &str| {
+            RPCError::from(Unreachable::from_string(format!("snapshot transfer to member {member} failed: {reason}")))
+        };
+        // The most bytes that the member has reported, and when. An attempt that fails repeatedly is no progress.
+        let mut best: Option<(u64, Instant)> = None;
+        loop {
+            let error = match self.call(PeerCall::Install, body.clone(), RPCTypes::InstallSnapshot, timeout).await {
+                Ok(SnapshotOfferResponse::Installed(vote)) => return Ok(vote),
+                Ok(SnapshotOfferResponse::Fetching(progress)) => {
+                    self.transfers.outgoing().insert(member, progress);
+                    if best.is_none_or(|(bytes, _)| progress.bytes_done > bytes) {
+                        best = Some((progress.bytes_done, Instant::now()));
+                    }
+                    None
+                }
+                Ok(SnapshotOfferResponse::Failed(reason)) => Some(failed(&reason)),
+                Err(error) => Some(error),
+            };
+            let Some((_, progress_at)) = best else { return Err(error.expect("there was no progress report")) };
+            if progress_at.elapsed() >= SNAPSHOT_STALL_TIMEOUT {
+                let error = error.unwrap_or_else(|| failed("it makes no progress"));
+                tracing::warn!(member, %error, "a snapshot transfer has stalled; releasing its runs");
+                return Err(error);
+            }
+            if started.elapsed() >= LOW_SPACE_OFFER_TIME && self.applied.is_low_on_space() {
+                return Err(failed("the leader has no space to keep the offered runs"));
+            }
+            tokio::time::sleep(if error.is_some() { BACKOFF_MAX } else { SNAPSHOT_POLL_INTERVAL }).await;
+        }
+    }
+
     async fn call<R: Message>(
         &self,
         call: PeerCall,
@@ -139,28 +198,11 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         // The pin lasts as long as the offer, so that compaction cannot remove runs that the member has yet to fetch.
         let RunSetSnapshot { checkpoint, runs: _pinned } = snapshot.snapshot;
         let body = SnapshotOffer::new(self.target, self.own, StoredVote::from(&vote), &checkpoint).to_body();
-        let offering = async {
-            loop {
-                match self.call(PeerCall::Install, body.clone(), RPCTypes::InstallSnapshot, option.soft_ttl()).await? {
-                    SnapshotOfferResponse::Installed(vote) => return Ok(SnapshotResponse::new(vote.into())),
-                    SnapshotOfferResponse::Fetching(bytes) => {
-                        tracing::debug!(target = self.target, bytes, "snapshot transfer in progress");
-                        tokio::time::sleep(SNAPSHOT_POLL_INTERVAL).await;
-                    }
-                    SnapshotOfferResponse::Failed(reason) => {
-                        let target = self.target;
-                        return Err(Unreachable::from_string(format!(
-                            "snapshot transfer to member {target} failed: {reason}"
-                        ))
-                        .into());
-                    }
-                }
-            }
-        };
+        let offering = self.offer(body, option.soft_ttl());
         tokio::select! {
             biased;
             closed = cancel => Err(closed.into()),
-            offered = offering => offered.map_err(|error: RPCError<TypeConfig>| match error {
+            offered = offering => offered.map(|vote| SnapshotResponse::new(vote.into())).map_err(|error| match error {
                 RPCError::Timeout(error) => error.into(),
                 RPCError::Unreachable(error) => error.into(),
                 RPCError::Network(error) => error.into(),

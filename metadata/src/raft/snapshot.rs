@@ -48,6 +48,12 @@ impl LatestCheckpoint {
         self.latest().runs.clone()
     }
 
+    /// The checkpoint together with its own runs.
+    pub(crate) fn pinned(&self) -> (Option<Arc<CheckpointRecord>>, PinnedRuns) {
+        let latest = self.latest();
+        (latest.record.clone(), latest.runs.clone())
+    }
+
     /// Call only after the log has acknowledged the checkpoint.
     pub(crate) fn set(&self, checkpoint: Arc<CheckpointRecord>, runs: PinnedRuns) {
         let mut latest = self.latest();
@@ -60,10 +66,8 @@ impl LatestCheckpoint {
     }
 
     pub(super) fn snapshot(&self) -> Option<Snapshot> {
-        let (checkpoint, runs) = {
-            let latest = self.latest();
-            (latest.record.clone()?, latest.runs.clone())
-        };
+        let (checkpoint, runs) = self.pinned();
+        let checkpoint = checkpoint?;
         let meta = SnapshotMeta {
             last_log_id: checkpoint.applied.last.map(LogId::from),
             last_membership: stored(checkpoint.applied.membership.as_ref()),

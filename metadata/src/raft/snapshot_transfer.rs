@@ -1,204 +1,119 @@
-//! Snapshot transfer: fetches the runs that a leader offers, and serves pieces of this node's runs.
+//! The receiving side of a snapshot transfer: one task fetches and installs the checkpoint that the leader offers.
 //!
 //! ```text
-//! offer -> fetch the manifest -> fetch the missing runs piece by piece into r copies -> sync, verify -> Raft installs
+//! offer -> fetch the manifest -> fetch the missing runs, several at once -> sync, verify -> Raft installs
 //! ```
-//! Transfers are resumable: a failed attempt continues where it stopped, and a completed run is reused by any later
-//! snapshot that includes it. The files are protected from deletion from the first piece until the checkpoint is
-//! installed. Only a restart discards the progress.
+//! A verified run is reused by every later offer that includes it, also after a restart, so an interruption loses only
+//! the runs in flight. If the leader has purged its log past the checkpoint meanwhile, it offers a newer one, which costs
+//! only the runs that have changed.
 
-use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::NodeId;
-use cairn_lsm::{IncomingRun, LsmError, RunId, RunReceiver, RunRef, RunSet};
-use minicbor::bytes::ByteArray;
-use minicbor::{Decode, Encode};
+use cairn_lsm::{LsmError, RunId, RunReceiver, RunRef, RunSet};
+use futures::StreamExt as _;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
+use super::format::CheckpointRecord;
+use super::install::{SnapshotOffer, SnapshotOfferResponse};
+use super::pieces::{rejected, request_piece};
+use crate::checkpoint::RunStore;
 use crate::node::Inner as Node;
-use crate::peers::{PeerCall, PeerError};
-use crate::raft::{SnapshotOffer, SnapshotOfferResponse};
-use crate::wire::{Message, PAYLOAD_BYTES_MAX};
+use crate::peers::PeerError;
+use crate::status::SnapshotProgress;
+use crate::wire::Message;
 
-const PIECE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A transfer is suspended when the leader has not repeated its offer for this long.
+const OFFER_TIMEOUT: Duration = Duration::from_secs(60);
 
-const PIECE_ATTEMPTS_MAX: u32 = 4;
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-struct PieceRequest {
-    #[n(0)]
-    to: u64,
-    #[n(1)]
-    run: RunId,
-    #[n(2)]
-    block: u32,
-    #[n(3)]
-    bytes: u32,
-}
-
-impl Message for PieceRequest {
-    const WHAT: &'static str = "run piece request";
-}
-
-/// The payload is the piece.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-struct PieceResponse {
-    /// Whether the sender has the run and the block.
-    #[n(0)]
-    found: bool,
-    /// The first block of the next piece, or `None` after the last.
-    #[n(1)]
-    next: Option<u32>,
-    /// BLAKE3 of the piece. The run's own checksums can be verified only once its footer has arrived.
-    #[n(2)]
-    hash: ByteArray<32>,
-}
-
-impl Message for PieceResponse {
-    const WHAT: &'static str = "run piece response";
-}
-
-impl PieceResponse {
-    fn new(piece: &Bytes, next: Option<u32>) -> Self {
-        Self { found: true, next, hash: (*blake3::hash(piece).as_bytes()).into() }
-    }
-
-    fn not_found() -> Self {
-        Self { found: false, next: None, hash: [0; 32].into() }
-    }
-
-    /// Decodes and verifies the response to a request for the piece starting at `block`.
-    fn decode(body: &Bytes, block: u32) -> Result<(Self, Bytes), PeerError> {
-        let (response, piece) = Self::from_body_with(body).map_err(rejected)?;
-        if response.found
-            && (Self::new(&piece, response.next) != response || response.next.is_some_and(|next| next <= block))
-        {
-            return Err(PeerError::Rejected("the piece does not match its hash or position".into()));
-        }
-        Ok((response, piece))
-    }
-}
-
-/// The state of the current or most recent incoming transfer.
+/// The snapshot transfers to and from this node.
 #[derive(Debug, Default)]
-pub(crate) struct SnapshotReceiver(Mutex<State>);
-
-#[derive(Debug, Default)]
-struct State {
-    fetch: Option<Fetch>,
-    /// Progress saved between attempts.
-    download: Option<Download>,
-    /// The directories in order of preference. Empty before the first transfer.
-    directories: Vec<PathBuf>,
+pub(crate) struct Transfers {
+    /// The latest offer to this node.
+    incoming: Mutex<Option<Arc<Transfer>>>,
+    offered: Notify,
+    /// The progress of the members that are fetching this node's runs.
+    outgoing: Mutex<BTreeMap<u64, SnapshotProgress>>,
 }
 
 #[derive(Debug)]
-struct Fetch {
+struct Transfer {
+    offer: SnapshotOffer,
+    checkpoint: CheckpointRecord,
     set: RunSet,
-    bytes: u64,
-    stage: Stage,
+    cancel: CancellationToken,
+    state: Mutex<TransferState>,
 }
 
 #[derive(Debug)]
-enum Stage {
-    InProgress,
-    /// All runs have been fetched and verified.
-    Complete,
-    Failed(String),
+struct TransferState {
+    offered_at: Instant,
+    progress: SnapshotProgress,
+    outcome: Option<SnapshotOfferResponse>,
 }
 
-/// The data fetched so far.
-#[derive(Debug)]
-struct Download {
-    receiving: Arc<RunReceiver>,
-    directories: Vec<PathBuf>,
-    complete: BTreeSet<RunId>,
-    partial: Option<PartialRun>,
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-#[derive(Debug)]
-struct PartialRun {
-    name: RunRef,
-    incoming: IncomingRun,
-    /// The first block of the next piece.
-    next: u32,
-}
-
-impl SnapshotReceiver {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+impl Transfers {
+    /// The progress of the transfer to this node, if one is running.
+    pub(crate) fn incoming(&self) -> Option<SnapshotProgress> {
+        self.unfinished().map(|transfer| lock(&transfer.state).progress)
     }
 
-    /// Returns the bytes fetched so far or the reason for a failure, and `None` when the transfer is complete. Starts a
-    /// transfer if none is running.
-    fn progress(&self, node: &Arc<Node>, offer: &SnapshotOffer, set: &RunSet) -> Option<Result<u64, String>> {
-        let mut state = self.state();
-        match &state.fetch {
-            // Run one transfer at a time: two might write the same files.
-            Some(Fetch { bytes, stage: Stage::InProgress, .. }) => return Some(Ok(*bytes)),
-            Some(Fetch { set: fetched, stage: Stage::Complete, .. }) if fetched == set => return None,
-            Some(Fetch { set: fetched, stage: Stage::Failed(reason), .. }) if fetched == set => {
-                let reason = reason.clone();
-                state.fetch = None;
-                return Some(Err(reason));
+    pub(crate) fn outgoing(&self) -> MutexGuard<'_, BTreeMap<u64, SnapshotProgress>> {
+        lock(&self.outgoing)
+    }
+
+    fn unfinished(&self) -> Option<Arc<Transfer>> {
+        lock(&self.incoming).clone().filter(|transfer| lock(&transfer.state).outcome.is_none())
+    }
+
+    /// Reports on the transfer of an offer, or starts it in place of any other.
+    fn respond(&self, new: Transfer) -> SnapshotOfferResponse {
+        let mut incoming = lock(&self.incoming);
+        match incoming.clone() {
+            Some(current) if current.offer == new.offer => {
+                let mut state = lock(&current.state);
+                state.offered_at = Instant::now();
+                let Some(outcome) = state.outcome.clone() else {
+                    return SnapshotOfferResponse::Fetching(state.progress);
+                };
+                *incoming = None;
+                return outcome;
             }
-            Some(_) | None => {}
+            // A deposed leader must not interrupt the transfer from its successor.
+            Some(current) if current.offer.vote.term > new.offer.vote.term => {
+                return SnapshotOfferResponse::Failed("a leader of a later term has offered a snapshot".into());
+            }
+            Some(current) => current.cancel.cancel(),
+            None => {}
         }
-        state.fetch = Some(Fetch { set: set.clone(), bytes: 0, stage: Stage::InProgress });
-        // Only the node's current drives have a reserve to write through. Those with space come first.
-        let locations = node.run_locations.borrow().clone();
-        state.directories.retain(|directory| locations.directories.contains(directory));
-        let added: Vec<_> =
-            locations.directories.into_iter().filter(|location| !state.directories.contains(location)).collect();
-        state.directories.extend(added);
-        let mut directories = state.directories.clone();
-        directories.sort_by_cached_key(|directory| node.applied.space.is_directory_full(directory));
-        directories.truncate(locations.copies);
-        let before = state.download.take();
-        drop(state);
-        let download = Download::resume(node, directories, before);
-        node.tasks.spawn(fetch_until_done(node.clone(), (offer.from, offer.node), set.clone(), download));
-        Some(Ok(0))
-    }
-
-    /// Releases a completed transfer, which is now installed or obsolete.
-    fn done(&self) {
-        let mut state = self.state();
-        if matches!(&state.fetch, Some(Fetch { stage: Stage::Complete, .. })) {
-            state.fetch = None;
-            state.download = None;
-        }
-    }
-
-    /// Moves a failed directory to the end of the preference order.
-    fn deprioritize(&self, error: &FetchError) {
-        let path = match error {
-            FetchError::Rows(LsmError::Write { path, .. }) => path,
-            FetchError::Rows(LsmError::ReadBack(bad)) => &bad.path,
-            _ => return,
-        };
-        let mut state = self.state();
-        let failed = |directory: &PathBuf| path.starts_with(directory);
-        let (last, mut first): (Vec<_>, Vec<_>) = state.directories.drain(..).partition(failed);
-        first.extend(last);
-        state.directories = first;
+        *incoming = Some(Arc::new(new));
+        self.offered.notify_one();
+        SnapshotOfferResponse::Fetching(SnapshotProgress::default())
     }
 }
 
-impl Download {
-    /// Reuses whatever an earlier attempt fetched into the same directories.
-    fn resume(node: &Node, directories: Vec<PathBuf>, before: Option<Self>) -> Self {
-        match before {
-            Some(before) if before.directories == directories => before,
-            before => {
-                let receiving = before.map_or_else(|| Arc::new(node.rows.receiver()), |before| before.receiving);
-                Self { receiving, directories, complete: BTreeSet::new(), partial: None }
-            }
-        }
+/// Handles a snapshot offer: starts the transfer, or reports its progress or its outcome.
+pub(crate) async fn handle_offer(node: &Arc<Node>, body: &Bytes) -> Result<Bytes, PeerError> {
+    let offer = SnapshotOffer::from_body(body).map_err(rejected)?;
+    node.raft.check_target(offer.to)?;
+    let (checkpoint, set) = offer.decode().map_err(rejected)?;
+    // A snapshot that is not ahead of the local rows needs no transfer. Raft responds to it.
+    if set.index() <= node.applied.index() {
+        return Ok(node.raft.install(&offer, &checkpoint).await?.to_body());
     }
+    let state = TransferState { offered_at: Instant::now(), progress: SnapshotProgress::default(), outcome: None };
+    let cancel = node.tasks.stopping().child_token();
+    Ok(node.transfers.respond(Transfer { offer, checkpoint, set, cancel, state: Mutex::new(state) }).to_body())
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -209,188 +124,176 @@ enum FetchError {
     Gone(RunId),
     #[error(transparent)]
     Rows(#[from] LsmError),
+    #[error("the transfer was suspended")]
+    Cancelled,
 }
 
-/// Handles a snapshot offer: starts the transfer, reports its progress, or installs the snapshot.
-pub(crate) async fn handle_offer(node: &Arc<Node>, body: &Bytes) -> Result<Bytes, PeerError> {
-    let offer = SnapshotOffer::from_body(body).map_err(rejected)?;
-    node.raft.check_target(offer.to)?;
-    let (checkpoint, set) = offer.decode().map_err(rejected)?;
-    // A snapshot that is not ahead of the local rows needs no transfer. Raft responds to it.
-    if set.index() > node.rows.applied() {
-        match node.snapshot_receiver.progress(node, &offer, &set) {
-            Some(Ok(bytes)) => return Ok(SnapshotOfferResponse::Fetching(bytes).to_body()),
-            Some(Err(reason)) => return Ok(SnapshotOfferResponse::Failed(reason).to_body()),
-            None => {}
-        }
-    }
-    let reply = node.raft.install(&offer, &checkpoint).await?;
-    node.snapshot_receiver.done();
-    Ok(reply.to_body())
+/// The task that receives snapshots. It works on one offer at a time, so that no two attempts write the same file, and
+/// the files of a snapshot stay protected while Raft installs it.
+pub(crate) struct SnapshotReceiver {
+    pub(crate) node: Arc<Node>,
+    pub(crate) store: Arc<RunStore>,
+    pub(crate) runs: Arc<RunReceiver>,
 }
 
-async fn fetch_until_done(node: Arc<Node>, from: (u64, NodeId), set: RunSet, mut download: Download) {
-    let stopping = node.tasks.stopping();
-    let stage = tokio::select! {
-        biased;
-        () = stopping.cancelled() => return,
-        fetched = fetch(&node, from, &set, &mut download) => match fetched {
-            Ok(()) => Stage::Complete,
-            Err(error) => {
-                tracing::warn!(%error, index = %set.index(), "cannot fetch the metadata snapshot from the leader");
-                node.snapshot_receiver.deprioritize(&error);
-                Stage::Failed(error.to_string())
+impl SnapshotReceiver {
+    pub(crate) async fn run(self) {
+        let (stopping, mut applied) = (self.node.tasks.stopping(), self.node.applied.watch());
+        loop {
+            let expected = self.runs.expected_index();
+            // By installing the snapshot, or from the log of another leader.
+            let reached = async { applied.wait_for(|applied| Some(*applied) >= expected).await.is_ok() };
+            tokio::select! {
+                biased;
+                () = stopping.cancelled() => return,
+                true = reached, if expected.is_some() => self.release().await,
+                () = self.node.transfers.offered.notified() => {
+                    if let Some(transfer) = self.node.transfers.unfinished() {
+                        let outcome = self.receive(&transfer).await;
+                        lock(&transfer.state).outcome = Some(outcome);
+                    }
+                }
             }
-        },
-    };
-    let mut state = node.snapshot_receiver.state();
-    state.download = Some(download);
-    if let Some(fetch) = &mut state.fetch {
-        fetch.stage = stage;
-    }
-}
-
-async fn fetch(node: &Arc<Node>, from: (u64, NodeId), set: &RunSet, download: &mut Download) -> Result<(), FetchError> {
-    if let Some(manifest) = set.manifest() {
-        download.receiving.protect(manifest);
-        fetch_if_missing(node, from, *manifest, download).await?;
-    }
-    let (receiving, set, directories) =
-        (download.receiving.clone(), set.clone(), node.run_locations.borrow().directories.clone());
-    let names = node.config.blocking.run(move || receiving.list(&set, &directories)).await?;
-    // The files of other runs are no longer protected.
-    download.complete = names.iter().map(|name| name.id).filter(|id| download.complete.contains(id)).collect();
-    download.partial.take_if(|partial| !names.contains(&partial.name));
-    for name in names {
-        fetch_if_missing(node, from, name, download).await?;
-    }
-    Ok(())
-}
-
-async fn fetch_if_missing(
-    node: &Arc<Node>,
-    from: (u64, NodeId),
-    name: RunRef,
-    download: &mut Download,
-) -> Result<(), FetchError> {
-    if download.complete.contains(&name.id) {
-        return Ok(());
-    }
-    if let Some(partial) = download.partial.take_if(|partial| partial.name == name) {
-        return fetch_run(node, from, partial, download).await;
-    }
-    let (receiving, directories) = (download.receiving.clone(), download.directories.clone());
-    let begin = move || (!receiving.has_run(&name, &directories)).then(|| receiving.begin(&name, &directories));
-    match node.config.blocking.run(begin).await.transpose()? {
-        Some(incoming) => fetch_run(node, from, PartialRun { name, incoming, next: 0 }, download).await,
-        None => {
-            download.complete.insert(name.id);
-            Ok(())
         }
     }
-}
 
-/// Fetches the rest of a run. If a piece cannot be fetched, the progress is saved.
-async fn fetch_run(
-    node: &Arc<Node>,
-    (member, from): (u64, NodeId),
-    partial: PartialRun,
-    download: &mut Download,
-) -> Result<(), FetchError> {
-    let PartialRun { name, mut incoming, next } = partial;
-    let mut next = Some(next);
-    let bytes = u32::try_from(node.config.piece_bytes).unwrap_or(u32::MAX);
-    while let Some(block) = next {
-        let request = PieceRequest { to: member, run: name.id, block, bytes };
-        let (response, piece) = match request_piece(node, from, request).await {
-            Ok(response) => response,
-            Err(error) => {
-                download.partial = Some(PartialRun { name, incoming, next: block });
-                return Err(error.into());
+    /// Deletes the runs that the snapshot has replaced or did not need, and has missing copies of the others restored.
+    async fn release(&self) {
+        let (runs, directories) = (self.runs.clone(), self.node.run_locations.borrow().all());
+        self.node.config.blocking.run(move || runs.release(&directories)).await;
+        // This fails only if the node has failed, and the next start then deletes them.
+        if self.store.remove_unused().await.is_ok() {
+            self.store.flushed.notify_one();
+        }
+    }
+
+    async fn receive(&self, transfer: &Transfer) -> SnapshotOfferResponse {
+        let fetched = tokio::select! {
+            biased;
+            fetched = self.fetch(transfer) => fetched,
+            never = supervise(transfer) => match never {},
+        };
+        let installed = match fetched {
+            Ok(()) => {
+                let (stopping, install) =
+                    (self.node.tasks.stopping(), self.node.raft.install(&transfer.offer, &transfer.checkpoint));
+                let installed = stopping.run_until_cancelled(install).await;
+                installed.map_or(Err(FetchError::Cancelled), |installed| Ok(installed?))
+            }
+            Err(error) => Err(error),
+        };
+        installed.unwrap_or_else(|error| {
+            let index = transfer.set.index();
+            match &error {
+                FetchError::Cancelled => tracing::info!(%index, "suspended the transfer of a metadata snapshot"),
+                _ => tracing::warn!(%error, %index, "cannot fetch the metadata snapshot from the leader"),
+            }
+            if let FetchError::Rows(error) = &error {
+                self.store.deprioritize(error);
+            }
+            SnapshotOfferResponse::Failed(error.to_string())
+        })
+    }
+
+    async fn fetch(&self, transfer: &Transfer) -> Result<(), FetchError> {
+        let missing = self.list_missing(transfer).await?;
+        // Never drop a fetch: its blocking call would continue, and could rename the file of a later attempt.
+        let failure = Mutex::new(None);
+        let fetch = |name| {
+            let failure = &failure;
+            async move {
+                match self.fetch_run(transfer, name, true).await {
+                    Ok(()) => lock(&transfer.state).progress.runs_done += 1,
+                    Err(error) => {
+                        lock(failure).get_or_insert(error);
+                        transfer.cancel.cancel();
+                    }
+                }
             }
         };
-        if !response.found {
-            return Err(FetchError::Gone(name.id));
-        }
-        next = response.next;
-        let length = piece.len() as u64;
-        let write = move || {
-            let written = incoming.write(&piece);
-            (incoming, written)
-        };
-        let written;
-        (incoming, written) = node.config.blocking.run(write).await;
-        written?;
-        if let Some(fetch) = &mut node.snapshot_receiver.state().fetch {
-            fetch.bytes += length;
-        }
+        futures::stream::iter(missing).for_each_concurrent(self.node.config.runs_in_flight, fetch).await;
+        failure.into_inner().unwrap_or_else(PoisonError::into_inner).map_or(Ok(()), Err)
     }
-    node.config.blocking.run(move || incoming.finish()).await?;
-    download.complete.insert(name.id);
-    tracing::debug!(run = %name.id, bytes = name.file_bytes, "fetched a run");
-    Ok(())
+
+    /// Protects the runs of the offer, deletes those of earlier offers that it lacks, and returns those not yet verified.
+    async fn list_missing(&self, transfer: &Transfer) -> Result<Vec<RunRef>, FetchError> {
+        let (set, targets) = (transfer.set.clone(), self.store.target_directories());
+        let directories = self.node.run_locations.borrow().all();
+        let all = directories.clone();
+        self.protect(move |runs| runs.expect(&set, &targets, &all)).await?;
+        if let Some(manifest) = transfer.set.manifest() {
+            self.fetch_run(transfer, *manifest, false).await?;
+        }
+        let set = transfer.set.clone();
+        let list = move |runs: &RunReceiver| {
+            Ok(runs.list(&set, &directories)?.into_iter().partition::<Vec<_>, _>(|name| runs.is_verified(name)))
+        };
+        let (present, missing) = self.protect(list).await?;
+        self.store.remove_unused().await.map_err(|_| FetchError::Cancelled)?;
+        let bytes = |names: &[RunRef]| names.iter().map(|name| name.file_bytes).sum::<u64>();
+        let progress = SnapshotProgress {
+            bytes_done: bytes(&present),
+            bytes_total: bytes(&present) + bytes(&missing),
+            runs_done: present.len() as u64,
+            runs_total: (present.len() + missing.len()) as u64,
+        };
+        lock(&transfer.state).progress = progress;
+        log_progress(transfer, progress);
+        Ok(missing)
+    }
+
+    /// Runs a call that protects files. The lock excludes a cleanup that has already decided to delete them.
+    async fn protect<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&RunReceiver) -> Result<T, LsmError> + Send + 'static,
+    ) -> Result<T, FetchError> {
+        let _guard = self.store.lock_checkpoint().await.map_err(|_| FetchError::Cancelled)?;
+        let runs = self.runs.clone();
+        Ok(self.node.config.blocking.run(move || call(&runs)).await?)
+    }
+
+    /// Fetches a run unless it is on the drives already. Holds one piece in memory at a time.
+    async fn fetch_run(&self, transfer: &Transfer, name: RunRef, counts: bool) -> Result<(), FetchError> {
+        if transfer.cancel.is_cancelled() {
+            return Err(FetchError::Cancelled);
+        }
+        let advance = |bytes: u64| lock(&transfer.state).progress.bytes_done += if counts { bytes } else { 0 };
+        let (blocking, runs, targets) = (self.node.config.blocking, self.runs.clone(), self.store.target_directories());
+        let directories = self.node.run_locations.borrow().all();
+        let begin = move || (!runs.has_run(&name, &directories)).then(|| runs.begin(&name, &targets));
+        let Some(mut incoming) = blocking.run(begin).await.transpose()? else {
+            advance(name.file_bytes);
+            return Ok(());
+        };
+        let mut next = Some(0);
+        while let Some(block) = next {
+            let request = request_piece(&self.node, (transfer.offer.from, transfer.offer.node), name.id, block);
+            let piece = transfer.cancel.run_until_cancelled(request).await.ok_or(FetchError::Cancelled)??;
+            let piece = piece.ok_or(FetchError::Gone(name.id))?;
+            let length = piece.bytes.len() as u64;
+            next = piece.next;
+            incoming = blocking.run(move || incoming.write(&piece.bytes).map(|()| incoming)).await?;
+            advance(length);
+        }
+        let runs = self.runs.clone();
+        Ok(blocking.run(move || runs.finish(incoming)).await?)
+    }
 }
 
-async fn request_piece(
-    node: &Arc<Node>,
-    from: NodeId,
-    request: PieceRequest,
-) -> Result<(PieceResponse, Bytes), PeerError> {
-    let mut attempt = 1;
+/// Logs the progress of a transfer, and cancels it when the leader no longer offers it.
+async fn supervise(transfer: &Transfer) -> std::convert::Infallible {
     loop {
-        let call = node.config.peers.call(from, PeerCall::Run, request.to_body(), PIECE_TIMEOUT);
-        let timed_out = || PeerError::Unreachable(format!("timed out after {PIECE_TIMEOUT:?}"));
-        let reply = tokio::time::timeout(PIECE_TIMEOUT, call).await.unwrap_or_else(|_| Err(timed_out()));
-        match reply.and_then(|body| PieceResponse::decode(&body, request.block)) {
-            Ok(response) => return Ok(response),
-            Err(PeerError::Unreachable(reason)) if attempt < PIECE_ATTEMPTS_MAX => {
-                tracing::debug!(reason, attempt, "cannot fetch a piece of a run; retrying");
-                attempt += 1;
-            }
-            Err(error) => return Err(error),
+        tokio::time::sleep(LOG_INTERVAL).await;
+        let state = lock(&transfer.state);
+        log_progress(transfer, state.progress);
+        if state.offered_at.elapsed() >= OFFER_TIMEOUT {
+            transfer.cancel.cancel();
         }
     }
 }
 
-pub(crate) async fn handle_piece_request(node: &Arc<Node>, body: &Bytes) -> Result<Bytes, PeerError> {
-    let request = PieceRequest::from_body(body).map_err(rejected)?;
-    node.raft.check_target(request.to)?;
-    let rows = node.rows.clone();
-    let bytes_max = (request.bytes as usize).min(PAYLOAD_BYTES_MAX);
-    let piece = move || rows.read_piece(request.run, request.block, bytes_max);
-    match node.config.blocking.run(piece).await {
-        Ok(Some(piece)) => Ok(PieceResponse::new(&piece.bytes, piece.next).to_body_with(&[piece.bytes])),
-        Ok(None) => Ok(PieceResponse::not_found().to_body()),
-        Err(error) => {
-            tracing::error!(%error, run = %request.run, "cannot read a run for snapshot transfer");
-            Err(rejected(error))
-        }
-    }
-}
-
-fn rejected(error: impl std::fmt::Display) -> PeerError {
-    PeerError::Rejected(error.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn piece_messages_round_trip_and_detect_corruption() {
-        let request = PieceRequest { to: 7, run: RunId(9), block: 3, bytes: 512 };
-        assert_eq!(PieceRequest::from_body(&request.to_body()).unwrap(), request);
-        let piece = Bytes::from_static(b"blocks");
-        for next in [None, Some(4)] {
-            let body = PieceResponse::new(&piece, next).to_body_with(std::slice::from_ref(&piece));
-            assert_eq!(PieceResponse::decode(&body, 3).unwrap(), (PieceResponse::new(&piece, next), piece.clone()));
-            let mut changed = body.to_vec();
-            *changed.last_mut().unwrap() ^= 1;
-            assert!(PieceResponse::decode(&changed.into(), 3).is_err());
-            assert!(PieceResponse::decode(&body.slice(..body.len() - 1), 3).is_err());
-        }
-        let looping = PieceResponse::new(&piece, Some(3)).to_body_with(&[piece]);
-        assert!(PieceResponse::decode(&looping, 3).is_err(), "the next block must advance");
-        assert!(!PieceResponse::decode(&PieceResponse::not_found().to_body(), 3).unwrap().0.found);
-    }
+fn log_progress(transfer: &Transfer, progress: SnapshotProgress) {
+    let SnapshotProgress { bytes_done, bytes_total, runs_done, runs_total } = progress;
+    let (index, leader) = (transfer.set.index(), transfer.offer.node);
+    tracing::info!(%index, %leader, bytes_done, bytes_total, runs_done, runs_total, "receiving a metadata snapshot");
 }

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use cairn_core::LogIndex;
 use futures::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
@@ -13,6 +14,9 @@ use super::snapshot::{LatestCheckpoint, RunSetSnapshot};
 use super::type_config::{EntryOutcomes, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::apply::{Applier, EntryContent};
 use crate::failure::FailureSignal;
+
+/// How many committed entries the applier sees at once, so that it can prefetch their rows together.
+const WINDOW_ENTRIES: usize = 64;
 
 /// Applies committed entries. An entry is never skipped: a failure stops the node.
 #[derive(Debug)]
@@ -43,23 +47,32 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok((state.last.map(LogId::from), stored(state.membership.as_ref())))
     }
 
-    async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
+    async fn apply<S>(&mut self, entries: S) -> Result<(), io::Error>
     where
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        while let Some((entry, responder)) = entries.try_next().await? {
-            let position = Position::from(entry.log_id);
-            let content = match &entry.payload {
-                EntryPayload::Blank => EntryContent::Blank,
-                EntryPayload::Normal(batch) => EntryContent::Batch(&batch.0[ENTRY_HEADER_BYTES..]),
-                EntryPayload::Membership(membership) => EntryContent::Membership(to_record(membership)),
-            };
-            let outcomes = self.applier.apply(position, content).map_err(|failure| {
-                self.failure.fail(failure.clone());
-                io::Error::other(failure)
-            })?;
-            if let Some(responder) = responder {
-                responder.send(EntryOutcomes(outcomes));
+        let mut windows = entries.try_ready_chunks(WINDOW_ENTRIES);
+        while let Some(window) = windows.try_next().await.map_err(|error| error.1)? {
+            let mut following = Vec::new();
+            for (entry, _) in &window[1..] {
+                if let EntryPayload::Normal(batch) = &entry.payload {
+                    following.push((LogIndex(Position::from(entry.log_id).index), batch.0.slice(ENTRY_HEADER_BYTES..)));
+                }
+            }
+            for (entry, responder) in window {
+                let position = Position::from(entry.log_id);
+                let content = match &entry.payload {
+                    EntryPayload::Blank => EntryContent::Blank,
+                    EntryPayload::Normal(batch) => EntryContent::Batch(&batch.0[ENTRY_HEADER_BYTES..]),
+                    EntryPayload::Membership(membership) => EntryContent::Membership(to_record(membership)),
+                };
+                let outcomes = self.applier.apply(position, content, &following).await.map_err(|failure| {
+                    self.failure.fail(failure.clone());
+                    io::Error::other(failure)
+                })?;
+                if let Some(responder) = responder {
+                    responder.send(EntryOutcomes(outcomes));
+                }
             }
         }
         Ok(())

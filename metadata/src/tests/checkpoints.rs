@@ -152,6 +152,21 @@ fn lost_run_copy_is_restored() {
 }
 
 #[test]
+fn deleted_run_files_are_reported_and_restored_long_before_the_next_scrub() {
+    world_with_run(17).run(async |world| {
+        let node = world.start().await.unwrap();
+        // The first scrub is over.
+        tokio::time::sleep(Duration::from_secs(300)).await;
+        let (files, runs) = (world.files.shared(), dir(1).join("runs"));
+        let before = files.list(&runs).unwrap();
+        before.iter().for_each(|entry| files.remove(&runs.join(&entry.name)).unwrap());
+        until(17, &node, "the report", |status| status.maintenance.runs_with_deleted_files > 0).await;
+        until(17, &node, "the repair", |status| status.maintenance.runs_with_deleted_files == 0).await;
+        assert_eq!(files.list(&runs).unwrap().len(), before.len());
+    });
+}
+
+#[test]
 fn unreadable_rows_stop_the_node() {
     let mut world = world_with_run(45);
     // Corrupt the first blocks of every copy. The headers and footers are intact, so the runs still open.
@@ -230,7 +245,11 @@ fn scrub_repairs_run_copy_on_added_drive() {
         for drive in [4, 5] {
             files.create_dir_all(&runs(drive)).unwrap();
         }
-        node.set_run_locations(RunLocations { directories: [2, 3, 4, 5].map(runs).to_vec(), copies: 3 });
+        node.set_run_locations(RunLocations {
+            directories: [2, 3, 4, 5].map(runs).to_vec(),
+            copies: 3,
+            former: vec![],
+        });
         within(49, "copies on the new drives", async {
             while names(4).is_empty() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
@@ -268,7 +287,7 @@ fn former_drives_are_needed_until_every_run_is_moved() {
         until(52, &node, "runs", |status| status.rows.runs > 10).await;
         let (files, runs) = (world.files.shared(), |drive: u64| dir(drive).join("runs"));
         files.create_dir_all(&runs(4)).unwrap();
-        node.set_run_locations(RunLocations { directories: vec![runs(4)], copies: 1 });
+        node.set_run_locations(RunLocations { directories: vec![runs(4)], copies: 1, former: vec![] });
         assert!(node.needs_former_run_locations());
         until(52, &node, "the move", |_| !node.needs_former_run_locations()).await;
         for former in (0..DRIVES).map(runs) {
@@ -277,6 +296,53 @@ fn former_drives_are_needed_until_every_run_is_moved() {
         let view = client.read().await.unwrap();
         assert!((0..500).all(|n| value_of(&view, &format!("k{n}")) == Some(n)));
     });
+}
+
+#[test]
+fn interrupted_move_keeps_all_copies_and_resumes() {
+    for operations in [0, 7, 30, 90, 200] {
+        let mut world = World::new(53);
+        world.sizes = small_runs();
+        let (files, runs) = (world.files.shared(), |drive: u64| dir(drive).join("runs"));
+        let (former, cache) = (world.config.run_directories.clone(), dir(7).join("cache"));
+        let directories = [4, 5, 6].map(runs).to_vec();
+        for directory in directories.iter().chain([&cache]) {
+            files.create_dir_all(directory).unwrap();
+            directory.ancestors().for_each(|directory| files.sync_dir(directory).unwrap());
+        }
+        world.run_and_crash(async |world| {
+            let node = world.start().await.unwrap();
+            let client = gateway(&node).await;
+            client.propose((0..500).map(|n| write(&format!("k{n}"), n)).collect()).await.unwrap();
+            until(53, &node, "runs", |status| status.rows.runs > 10 && status.run_index.0 > 0).await;
+            world.files.power_off_after(operations);
+            node.set_run_locations(RunLocations {
+                directories: directories.clone(),
+                copies: 3,
+                former: former.clone(),
+            });
+            tokio::time::sleep(Duration::from_secs(5)).await;
+        });
+        (world.config.run_directories, world.config.former_run_directories) = (directories.clone(), former.clone());
+        world.config.run_cache_directories = vec![cache.clone()];
+        world.run(async |world| {
+            let node = world.start().await.unwrap();
+            let files = world.files.shared();
+            let copies_in = |directories: &[std::path::PathBuf], name: &str| {
+                directories.iter().filter(|directory| files.open(&directory.join(name)).is_ok()).count()
+            };
+            let names = || node.inner.rows.runs().into_iter().map(|run| run.id.file_name());
+            assert!(names().all(|name| copies_in(&former, &name) + copies_in(&directories, &name) >= 3));
+            until(53, &node, "the move and the refill", |_| {
+                let cached = node.run_cache();
+                cached.cached_runs == cached.runs && former.iter().all(|old| files.list(old).unwrap().is_empty())
+            })
+            .await;
+            assert!(names().all(|name| copies_in(&directories, &name) == 3));
+            let view = gateway(&node).await.read().await.unwrap();
+            assert!((0..500).all(|n| value_of(&view, &format!("k{n}")) == Some(n)));
+        });
+    }
 }
 
 #[test]

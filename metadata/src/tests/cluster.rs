@@ -27,7 +27,7 @@ use crate::{
     StartError, StartMode,
 };
 
-const DRIVES: u64 = 3;
+pub(super) const DRIVES: u64 = 3;
 const COPIES: usize = 2;
 
 pub(super) fn node_id(machine: usize) -> NodeId {
@@ -50,6 +50,7 @@ struct State {
     faults: NetworkFaults,
     random: StdRng,
     calls: BTreeMap<PeerCall, u64>,
+    run_bytes: u64,
 }
 
 #[derive(Debug, Clone)]
@@ -65,7 +66,14 @@ impl Net {
     fn new(seed: u64) -> Self {
         let random = StdRng::seed_from_u64(seed ^ 0x006e_6574);
         let (nodes, partitions) = (BTreeMap::new(), BTreeMap::new());
-        Self(Arc::new(Mutex::new(State { nodes, partitions, faults: RELIABLE, random, calls: BTreeMap::new() })))
+        Self(Arc::new(Mutex::new(State {
+            nodes,
+            partitions,
+            faults: RELIABLE,
+            random,
+            calls: BTreeMap::new(),
+            run_bytes: 0,
+        })))
     }
 
     pub(super) fn set_faults(&self, faults: NetworkFaults) {
@@ -83,6 +91,11 @@ impl Net {
 
     pub(super) fn calls_of(&self, call: PeerCall) -> u64 {
         self.0.lock().unwrap().calls.get(&call).copied().unwrap_or(0)
+    }
+
+    /// The bytes of runs that have been sent.
+    pub(super) fn run_bytes(&self) -> u64 {
+        self.0.lock().unwrap().run_bytes
     }
 
     fn sample_delivery(&self, from: NodeId, to: NodeId) -> (Duration, bool) {
@@ -131,6 +144,10 @@ impl Peers for Endpoint {
                 Ok(Ok(response)) => response?,
                 Ok(Err(_)) | Err(_) => return Err(lost("a response")),
             };
+            if call == PeerCall::Run {
+                let header_bytes = 5 + u32::from_be_bytes(response[1..5].try_into().unwrap());
+                net.0.lock().unwrap().run_bytes += response.len() as u64 - u64::from(header_bytes);
+            }
             let (delay, arrives) = net.sample_delivery(to, from);
             tokio::time::sleep(delay).await;
             if !arrives {
@@ -163,6 +180,7 @@ pub(super) struct Cluster {
     pub(super) machine_version: u8,
     pub(super) scrub_interval: Duration,
     pub(super) sizes: LsmSizes,
+    pub(super) runs_in_flight: usize,
     expect_empty_log: bool,
     entropy: Arc<SeededEntropy>,
 }
@@ -189,6 +207,7 @@ impl Cluster {
             machine_version: STATE_MACHINE_VERSION,
             scrub_interval: Duration::from_secs(24 * 3600),
             sizes: LsmSizes::default(),
+            runs_in_flight: 8,
             expect_empty_log: false,
             entropy: SeededEntropy::new(seed),
         };
@@ -246,7 +265,7 @@ impl Cluster {
             FlushPolicy { memtable_bytes: 16 << 10, log_bytes: 32 << 10, garbage_age: Duration::from_secs(600) };
         config.retention = RetentionPolicy { age: Duration::from_secs(3600), bytes: history_bytes };
         config.request_timeout = Duration::from_secs(5);
-        config.piece_bytes = 1;
+        (config.piece_bytes, config.runs_in_flight) = (1, self.runs_in_flight);
         config.version_max = machine.machine_version;
         config.scrub_interval = scrub_interval;
         let started = MetadataNode::start(config, log, recovered, rows, clock, entropy).await?;

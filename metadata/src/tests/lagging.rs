@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use cairn_journal::files::faulty::FileOperation;
+use cairn_lsm::RunId;
 use cairn_state_machine::rows::session::SessionKind;
 
 use super::cluster::{Cluster, LOSSY};
 use super::world::{small_runs, until, value_of, within, write};
-use crate::{Client, PeerCall};
+use crate::Client;
 
 /// Writes until the leader purges more of its log.
 async fn fill(cluster: &Cluster, client: &Client, from: u64) -> u64 {
@@ -133,54 +135,35 @@ fn snapshot_transfer_survives_power_failure() {
 }
 
 #[test]
-fn interrupted_snapshot_transfer_resumes() {
-    let pieces = |interrupt: bool| {
-        Cluster::run(47, async |cluster| {
-            cluster.history_bytes = 0;
-            let client = cluster.bootstrap(3).await;
-            let lagging = 1;
-            let client = if cluster.leader().await == lagging {
-                cluster.node(0).client(SessionKind::Gateway).await.unwrap()
-            } else {
-                client
-            };
-            cluster.kill(lagging).await;
-            for n in 0..40 {
-                let wide = (0..100).map(|m| write(&format!("wide{}", n * 100 + m), m)).collect();
-                client.propose(wide).await.unwrap();
+fn follower_whose_flushes_fail_stops_accepting_entries() {
+    Cluster::run(47, async |cluster| {
+        cluster.sizes.memtable_bytes = 16 << 10;
+        let client = cluster.bootstrap(3).await;
+        let (follower, files) = (cluster.node(1), cluster.machines[1].files.clone());
+        cluster.machines[1].files.before_each(move |operation, path| {
+            let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+            if operation == FileOperation::Sync && RunId::from_file_name(name).is_some() {
+                files.fail_next(FileOperation::Sync, name);
             }
-            let value = fill(cluster, &client, 0).await;
-            let before = cluster.net.calls_of(PeerCall::Run);
-            cluster.start(lagging).await.unwrap();
-            within(47, "some pieces", async {
-                while cluster.net.calls_of(PeerCall::Run) < before + 3 {
-                    tokio::time::sleep(Duration::from_millis(1)).await;
-                }
-            })
-            .await;
-            if interrupt {
-                // Longer than all retries of one piece.
-                cluster.net.partition(&[lagging]);
-                tokio::time::sleep(Duration::from_secs(60)).await;
-                cluster.net.partition(&[]);
-            }
-            let node = cluster.node(lagging);
-            within(47, "the snapshot", node.ready()).await.unwrap();
-            let remote = node.client(SessionKind::Gateway).await.unwrap();
-            assert_eq!(value_of(&remote.read().await.unwrap(), "last"), Some(value));
-            cluster.net.calls_of(PeerCall::Run) - before
-        })
-    };
-    let (whole, interrupted) = (pieces(false), pieces(true));
-    assert!(whole > 8, "{whole} pieces are too few for this test");
-    // Only the piece that was in flight is requested again.
-    assert!(interrupted <= whole + 5, "{interrupted} pieces instead of {whole}");
+        });
+        // About 40 memtables.
+        for round in 0..80 {
+            client.propose((0..56).map(|n| write(&format!("{round:04}-{n:0120}"), round)).collect()).await.unwrap();
+            tokio::time::sleep(Duration::from_secs(2)).await;
+        }
+        let rows = follower.status().rows;
+        let memtables = (rows.memtable_bytes + rows.frozen_bytes) / cluster.sizes.memtable_bytes;
+        assert!((16..18).contains(&memtables), "{rows:?}");
+        cluster.machines[1].files.stop_faults();
+        wait_for_convergence(cluster, &[0, 1, 2]).await;
+    });
 }
 
 #[test]
 fn snapshot_transfer_completes_while_the_leader_compacts_its_runs() {
     Cluster::run(51, async |cluster| {
         (cluster.history_bytes, cluster.sizes) = (0, small_runs());
+        cluster.runs_in_flight = 1;
         let client = cluster.bootstrap(3).await;
         let leader = cluster.leader().await;
         let lagging = (leader + 1) % 3;

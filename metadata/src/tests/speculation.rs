@@ -37,7 +37,7 @@ fn entry(position: Position, operation: Operation) -> Bytes {
 }
 
 /// An applier that has applied the initial membership entry.
-fn applier() -> Applier {
+async fn applier() -> Applier {
     let files = FaultyFs::new(1, FaultPlan::default()).shared();
     let (memtables, entropy) = (Arc::new(BTreeMemtableFactory), SeededEntropy::new(1));
     let options = LsmOptions { files, memtable_factory: memtables, entropy, sizes: LsmSizes::default() };
@@ -45,7 +45,7 @@ fn applier() -> Applier {
     let applied = Applied::new(AppliedState::default(), FlushPolicy::default(), STATE_MACHINE_VERSION);
     let config = MetadataConfig::new(NodeId(1), 1, Vec::new(), 1);
     let mut applier = Applier::new(rows, Arc::new(applied), Arc::new(config));
-    applier.apply(at(0, 0), EntryContent::Membership(MembershipRecord::default())).unwrap();
+    applier.apply(at(0, 0), EntryContent::Membership(MembershipRecord::default()), &[]).await.unwrap();
     applier
 }
 
@@ -56,27 +56,27 @@ async fn yield_to_tasks() {
     }
 }
 
-fn apply(applier: &mut Applier, position: Position, entry: &Bytes) -> Outcome {
-    let outcomes = applier.apply(position, EntryContent::Batch(&entry[ENTRY_HEADER_BYTES..])).unwrap();
+async fn apply(applier: &mut Applier, position: Position, entry: &Bytes) -> Outcome {
+    let outcomes = applier.apply(position, EntryContent::Batch(&entry[ENTRY_HEADER_BYTES..]), &[]).await.unwrap();
     outcomes[0][0].clone()
 }
 
 #[tokio::test]
 async fn speculative_result_is_reused_only_for_same_entry() {
-    let mut applier = applier();
+    let mut applier = applier().await;
     let speculator = applier.speculator().clone();
     tokio::spawn(speculator.clone().run(SoleMember::default(), CancellationToken::new()));
 
     speculator.submit(entry(at(1, 1), bootstrap()));
     yield_to_tasks().await;
     // The invalid payload is never decoded, because the result for this position is already known.
-    let outcomes = applier.apply(at(1, 1), EntryContent::Batch(b"")).unwrap();
+    let outcomes = applier.apply(at(1, 1), EntryContent::Batch(b""), &[]).await.unwrap();
     assert_eq!(outcomes, [[Outcome::Done]]);
 
     // Another leader's entry replaces the speculated one.
     speculator.submit(entry(at(1, 2), bootstrap()));
     yield_to_tasks().await;
-    assert_eq!(apply(&mut applier, at(2, 2), &entry(at(2, 2), write("a", 1))), Outcome::Done);
+    assert_eq!(apply(&mut applier, at(2, 2), &entry(at(2, 2), write("a", 1))).await, Outcome::Done);
 
     // The preceding entry has not been applied yet.
     speculator.submit(entry(at(2, 4), bootstrap()));
@@ -88,14 +88,14 @@ async fn speculative_result_is_reused_only_for_same_entry() {
     yield_to_tasks().await;
     speculator.submit(entry(at(2, 4), write("a", 2)));
     yield_to_tasks().await;
-    let outcomes = applier.apply(at(2, 3), EntryContent::Batch(b"")).unwrap();
+    let outcomes = applier.apply(at(2, 3), EntryContent::Batch(b""), &[]).await.unwrap();
     assert_eq!(outcomes, [[Outcome::Rejected(Rejection::AlreadyBootstrapped)]]);
-    assert_eq!(apply(&mut applier, at(2, 4), &entry(at(2, 4), write("a", 2))), Outcome::Done);
+    assert_eq!(apply(&mut applier, at(2, 4), &entry(at(2, 4), write("a", 2))).await, Outcome::Done);
 }
 
 #[tokio::test]
 async fn speculation_does_not_change_outcomes_or_hashes() {
-    let (mut with, mut without) = (applier(), applier());
+    let (mut with, mut without) = (applier().await, applier().await);
     let speculator = with.speculator().clone();
     tokio::spawn(speculator.clone().run(SoleMember::default(), CancellationToken::new()));
     for index in 1..40 {
@@ -103,7 +103,7 @@ async fn speculation_does_not_change_outcomes_or_hashes() {
         let entry = entry(at(1, index), operation);
         speculator.submit(entry.clone());
         yield_to_tasks().await;
-        assert_eq!(apply(&mut with, at(1, index), &entry), apply(&mut without, at(1, index), &entry));
+        assert_eq!(apply(&mut with, at(1, index), &entry).await, apply(&mut without, at(1, index), &entry).await);
         assert_eq!(with.applied().effects_hash(), without.applied().effects_hash(), "entry {index}");
     }
 }

@@ -8,6 +8,7 @@
 //! Each operation is atomic. The operations of a proposal succeed or fail independently, unless one depends on a
 //! rejected one. Each submodule implements one family of operations.
 
+mod backup;
 mod bucket;
 mod capacity;
 mod cluster;
@@ -21,12 +22,14 @@ mod guard;
 mod identity;
 mod inline;
 mod limit;
+mod look_ahead;
 mod manifest;
 mod member;
 mod object;
 mod profile;
 mod quarantine;
 mod quota;
+mod recovery;
 mod repair;
 mod request;
 mod rewrap;
@@ -60,8 +63,8 @@ pub struct Applied {
     pub outcomes: Vec<Vec<Outcome>>,
 }
 
-/// Why an entry cannot be applied. The node must stop, because skipping the entry would make it diverge from the other
-/// replicas.
+/// Why an entry cannot be applied. Except after [`RowError::Busy`], the node must stop, because skipping the entry would make
+/// it diverge from the other replicas.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
     /// The entry requires a newer release.
@@ -83,6 +86,9 @@ pub enum ApplyError {
 ///
 /// `rows` must be the state after the preceding entry. It is not modified; the caller must publish the effects
 /// atomically.
+///
+/// [`RowError::Busy`] fails the entry, but only after the remaining operations have run. `rows` thus sees as many of the
+/// entry's reads as can be known, and can prepare all of them for the next attempt.
 pub fn apply<S: RowSource + ?Sized>(rows: &S, index: LogIndex, batch: &Batch) -> Result<Applied, ApplyError> {
     if batch.machine_version == 0 || batch.machine_version > STATE_MACHINE_VERSION {
         return Err(ApplyError::UnsupportedVersion { index, found: batch.machine_version });
@@ -98,7 +104,14 @@ pub fn apply<S: RowSource + ?Sized>(rows: &S, index: LogIndex, batch: &Batch) ->
         } else {
             request::apply_proposal(&mut transaction, &mut context, proposal)
         };
-        outcomes.push(result.map_err(|source| ApplyError::Rows { index, source })?);
+        match result {
+            Ok(of_proposal) => outcomes.push(of_proposal),
+            // After a skipped operation, a complete attempt might not have met this error.
+            Err(error) => return Err(ApplyError::Rows { index, source: transaction.take_busy().unwrap_or(error) }),
+        }
+    }
+    if let Some(source) = transaction.take_busy() {
+        return Err(ApplyError::Rows { index, source });
     }
     Ok(Applied { effects: transaction.into_effects(), outcomes })
 }
@@ -121,7 +134,14 @@ fn apply_operation<S: RowSource + ?Sized>(
             context.record_rejection(operation.unguarded());
             Ok(Outcome::Rejected(rejection))
         }
-        Err(Stop::Rows(error)) => Err(error),
+        Err(Stop::Rows(error)) => {
+            rows.defer_if_busy(error)?;
+            look_ahead::request_rows(rows.base(), operation);
+            // Any read can exceed the budget, so the later operations see a state that a rejection could also leave.
+            rows.roll_back();
+            context.record_rejection(operation.unguarded());
+            Ok(Outcome::Rejected(Rejection::TooLarge))
+        }
     }
 }
 
@@ -251,6 +271,9 @@ fn dispatch<S: RowSource + ?Sized>(
         Operation::ControlRepair(command) => repair::apply_command(rows, context, *command),
         Operation::Profile(change) => profile::change(rows, context, change),
         Operation::Condemn { chunk, drive } => garbage::condemn(rows, context, *chunk, *drive),
+        Operation::Backup(change) => backup::change(rows, context, change),
+        Operation::BeginRecovery(start) => recovery::begin(rows, context, start),
+        Operation::FinishRecovery(generation) => recovery::finish(rows, context, *generation),
         Operation::SuspectRollback => quarantine::suspect_rollback(rows, context),
         Operation::PurgeQuarantine(last) => quarantine::purge(rows, *last),
         Operation::GarbageCollected { garbage } => garbage::remove_collected(rows, garbage),

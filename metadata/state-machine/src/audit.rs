@@ -24,6 +24,7 @@ use std::collections::BTreeMap;
 use cairn_core::{BucketId, BucketName, DriveId, ExtentId, StripeId, WriteId};
 
 use crate::row::{Row, Table};
+use crate::rows::backup::BackupFileRow;
 use crate::rows::bucket::{BucketLedgerRow, BucketRow, Usage};
 use crate::rows::extent::{ExtentPlace, ExtentRow};
 use crate::rows::garbage::GarbageRow;
@@ -265,6 +266,9 @@ impl Audit {
         } else if is(Table::ManifestPage) {
             let page = ManifestPageRow::decode(key, value)?;
             page.ranges.iter().for_each(|range| self.tally(Item::Extent(range.extent), 0, 1));
+            Ok(())
+        } else if is(Table::BackupFile) {
+            self.tally(Item::Extent(BackupFileRow::decode(key, value)?.extent), 0, 1);
             Ok(())
         } else if is(Table::ManifestParts) {
             let page = ManifestPartsRow::decode(key, value)?;

@@ -9,6 +9,7 @@
 //! CBOR indexes of variants and fields are never reused. Operations identify buckets by id, so a write to a deleted
 //! bucket cannot land in a new bucket of the same name.
 
+mod backup;
 mod condition;
 mod content;
 mod description;
@@ -43,6 +44,7 @@ use crate::rows::topology::DriveState;
 use crate::rows::upload::{UploadChecksum, UploadId};
 
 pub use crate::batch::{Batch, PROPOSAL_OPERATIONS_MAX, Proposal, RequestId, STATE_MACHINE_VERSION};
+pub use backup::{BackupChange, RecoveryStart};
 pub use condition::{Conditions, EtagCondition, VersionChoice};
 pub use content::{ByteRange, CompletedPart, NewContent, NewExtent, NewPlace};
 pub use description::Description;
@@ -604,4 +606,11 @@ pub enum Operation {
     /// Wraps the data key of a version or an upload with another master key. Compare-and-set.
     #[n(120)]
     RewrapKey(#[n(0)] Rewrap),
+    #[n(140)]
+    Backup(#[n(0)] BackupChange),
+    #[n(141)]
+    BeginRecovery(#[n(0)] RecoveryStart),
+    /// Lets garbage collection resume after the recovery with this generation.
+    #[n(142)]
+    FinishRecovery(#[n(0)] LogIndex),
 }

@@ -84,6 +84,11 @@ pub enum Table {
     Usage = 0x64,
     /// Console logins that were logged out, and login links that were used.
     RevokedLogin = 0x65,
+    /// The settings and progress of each metadata backup.
+    Backup = 0x70,
+    /// The files of the backup on the cluster's own drives.
+    BackupFile = 0x71,
+    Recovery = 0x72,
 }
 
 /// The schema and encoding of one table.

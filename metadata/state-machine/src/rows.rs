@@ -2,6 +2,7 @@
 
 pub mod access_key;
 pub mod acl;
+pub mod backup;
 pub mod bucket;
 pub mod cluster;
 pub mod config;
@@ -21,6 +22,7 @@ pub mod object;
 pub mod owner;
 pub mod profile;
 pub mod quarantine;
+pub mod recovery;
 pub mod repair;
 pub mod session;
 pub mod spent;

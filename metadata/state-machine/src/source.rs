@@ -9,11 +9,14 @@ use bytes::Bytes;
 use crate::cursor::{RowCursor, ScanCursor};
 use crate::row::{Row, hex};
 
-/// A failure to read rows. The state machine must stop, because applying the entry anyway would make replicas diverge.
+/// A failure to read rows. The entry cannot be applied, because skipping the read would make replicas diverge.
 #[derive(Debug, thiserror::Error)]
 pub enum RowError {
     #[error("cannot read metadata rows: {0}")]
     Storage(#[source] Box<dyn std::error::Error + Send + Sync>),
+    /// The rows would have to be read from a drive, which is not possible now. Nothing is damaged; retry later.
+    #[error("cannot read metadata rows at the moment: {0}")]
+    Busy(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// A row cannot be decoded, or a referenced row is missing.
     #[error("metadata row {key} is corrupt: {reason}")]
     Corrupt {

@@ -5,6 +5,7 @@
 //! golden`.
 
 mod administration;
+mod backup;
 mod encryption;
 mod identity;
 mod keys;
@@ -286,7 +287,13 @@ fn every_row(on: &mut impl Examples) {
     on.row("extent_stripe", &extent(), extent_row(ExtentPlace::Stripe { stripe: StripeId(write(9)), offset: 4096 }));
     on.row("stripe", &StripeId(write(9)), StripeRow { shape: shape(), positions: placed(), profile: None });
     on.row("stripe_live", &StripeId(write(9)), StripeLiveRow { extents: 64, bytes: 1 << 20 });
-    let inline_row = InlineExtentRow { bucket: BucketId(9 << 16), key: key(), version: Some(version()), part: None };
+    let inline_row = InlineExtentRow {
+        bucket: BucketId(9 << 16),
+        key: key(),
+        version: Some(version()),
+        part: None,
+        encrypted: None,
+    };
     on.row("inline", &extent(), inline_row.clone());
     on.row("inline_part", &extent(), InlineExtentRow { version: None, part: Some(10_000), ..inline_row });
     on.row("inline_ledger", &(), InlineLedgerRow { extents: 1 << 20, bytes: 64 << 20 });
@@ -363,6 +370,7 @@ fn every_row(on: &mut impl Examples) {
     let (lock, acl) = (locked().lock, Some(acl()));
     on.row("upload_locked", &(BucketId(9 << 16), key(), upload()), UploadRow { lock, acl, ..upload_row() });
     repair::rows(on);
+    backup::rows(on);
     administration::rows(on);
     identity::rows(on);
     profiles::rows(on);
@@ -551,8 +559,7 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
         ),
         ("upgrade_state_machine", Operation::UpgradeStateMachine { to: 5 }),
     ];
-    all.extend(repair::operations());
-    all.extend(profiles::operations());
+    all.extend([repair::operations(), backup::operations(), profiles::operations()].concat());
     all.extend(administration::operations().into_iter().chain(identity::operations()));
     all.extend(encryption::operations());
     all.push(("move_drive", Operation::MoveDrive(DriveMove { drive: DriveId(4), from: NodeId(10), to: NodeId(11) })));

@@ -65,8 +65,10 @@ impl File for Counting<dyn File> {
     }
 
     fn read_exact_at_cached(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
-        self.1.reads.fetch_add(1, Relaxed);
-        self.0.read_exact_at_cached(buffer, offset)
+        // After a miss the block is read again, and counted then.
+        let hit = self.0.read_exact_at_cached(buffer, offset)?;
+        self.1.reads.fetch_add(u64::from(hit), Relaxed);
+        Ok(hit)
     }
 
     fn read_exact_at_direct(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {

@@ -114,7 +114,9 @@ impl Bench {
     }
 
     fn grow(&mut self, count: u64) {
-        println!("rows      MiB   levels runs  rows/s  reads/key  written  temporary  peak MiB  page µs  reads/page");
+        println!(
+            "rows      MiB   levels runs  rows/s  reads/key  written  temporary  peak MiB  index MiB  page µs  reads/page"
+        );
         for tenth in 1..=10 {
             let (started, rows) = (cpu_time(), count / 10 * tenth);
             let lookup_reads = self.insert(rows - count / 10..rows);
@@ -125,7 +127,7 @@ impl Bench {
             let page_us = (cpu_time() - started).as_micros() / u128::from(PAGES);
             let (stats, stored) = (self.rows.stats(), self.stored_bytes() as f64);
             println!(
-                "{rows:<9} {:<5} {:<6} {:<5} {rate:<7.0} {:<10.3} {:<8.1} {:<10} {:<9.1} {page_us:<8} {page_reads}",
+                "{rows:<9} {:<5} {:<6} {:<5} {rate:<7.0} {:<10.3} {:<8.1} {:<10} {:<9.1} {:<10.1} {page_us:<8} {page_reads}",
                 stats.run_bytes >> 20,
                 stats.levels,
                 stats.runs,
@@ -133,6 +135,7 @@ impl Bench {
                 self.counters.written_bytes.load(Relaxed) as f64 / stored,
                 format!("{:.1} %", 100.0 * self.temporary_bytes as f64 / stored),
                 resident_mib(),
+                stats.cached_index_bytes as f64 / f64::from(1 << 20),
             );
         }
     }

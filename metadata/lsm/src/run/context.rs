@@ -1,12 +1,13 @@
 //! What all runs of a store share: the caches, the open files and the list of runs that are in use.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use bytes::Bytes;
 use cairn_journal::files::FileSystem;
 
 use super::block::Block;
+use super::blocking::ReadHooks;
 use super::cache::Cache;
 use super::copies::{DamageReports, OpenFiles};
 use super::format::BlockIndex;
@@ -27,6 +28,7 @@ pub(super) enum IndexPart {
 pub(crate) struct RunContext {
     pub(crate) files: Arc<dyn FileSystem>,
     pub(crate) reports: DamageReports,
+    pub(crate) hooks: OnceLock<Arc<dyn ReadHooks>>,
     pub(super) open_files: OpenFiles,
     pub(super) block_cache: Cache<Block>,
     /// Separate from the block cache, so that data blocks do not evict the filters that every lookup needs.
@@ -40,6 +42,7 @@ impl RunContext {
         Self {
             files,
             reports: DamageReports::default(),
+            hooks: OnceLock::new(),
             open_files: OpenFiles::new(sizes.open_files),
             block_cache: Cache::new(sizes.block_cache_bytes),
             index_cache: Cache::new(sizes.index_cache_bytes),

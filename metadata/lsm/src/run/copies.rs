@@ -11,11 +11,14 @@ use cairn_journal::files::{File, FileSystem};
 use super::context::RunContext;
 use super::format::RunFileError;
 use crate::error::BadCopy;
-use crate::run_set::RunId;
+use crate::run_set::{RunId, RunRef};
 use crate::store::lock;
 
 /// A bad copy usually fails many reads, so a few reports are enough.
 const REPORTS_MAX: usize = 64;
+
+/// Runs of at least this size are read from different copies, to use all their disks. Smaller ones stay in the page cache.
+const SPREAD_FROM_BYTES: u64 = 1 << 20;
 
 /// An open copy.
 #[derive(Debug, Clone)]
@@ -99,16 +102,24 @@ struct Location {
 
 impl Location {
     fn open(&self, context: &RunContext, run: RunId) -> Result<Arc<dyn File>, RunFileError> {
-        // The lock is held while opening, so that all readers share one file.
+        if let Some(file) = self.if_open() {
+            return Ok(file);
+        }
+        // Opening can wait for the device, so the lock is not held. All readers share the file that was opened first.
+        let opened = open_file(context.files.as_ref(), &self.path);
         let mut slot = lock(&self.file);
         if let Some(file) = slot.as_ref().and_then(Weak::upgrade) {
             return Ok(file);
         }
-        let file = open_file(context.files.as_ref(), &self.path)?;
+        let file = opened?;
         *slot = Some(Arc::downgrade(&file));
         drop(slot);
         context.open_files.keep(run, file.clone());
         Ok(file)
+    }
+
+    fn if_open(&self) -> Option<Arc<dyn File>> {
+        lock(&self.file).as_ref().and_then(Weak::upgrade)
     }
 
     fn bad(&self, reason: RunFileError) -> BadCopy {
@@ -121,13 +132,32 @@ impl Location {
 pub struct RunCopies {
     all: RwLock<Arc<[Location]>>,
     preferred: AtomicUsize,
+    /// The initial value of `preferred`, which is taken modulo the number of copies.
+    spread: usize,
+    /// An extra copy on a fast device. It is read before the others and is not counted among them.
+    disposable: RwLock<Option<Arc<Location>>>,
 }
 
 impl RunCopies {
-    pub fn new(paths: Vec<PathBuf>) -> Self {
+    pub fn new(name: &RunRef, paths: Vec<PathBuf>) -> Self {
         assert!(!paths.is_empty(), "a run that is in use has a copy");
         let all = paths.into_iter().map(|path| Location { path, file: Mutex::default() }).collect();
-        Self { all: RwLock::new(all), preferred: AtomicUsize::new(0) }
+        let spread = if name.file_bytes < SPREAD_FROM_BYTES { 0 } else { name.id.0 as u16 as usize };
+        Self { all: RwLock::new(all), preferred: AtomicUsize::new(spread), spread, disposable: RwLock::default() }
+    }
+
+    fn disposable(&self) -> Option<Arc<Location>> {
+        self.disposable.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub fn disposable_path(&self) -> Option<PathBuf> {
+        self.disposable().map(|copy| copy.path.clone())
+    }
+
+    pub fn set_disposable(&self, context: &RunContext, run: RunId, path: Option<PathBuf>) {
+        let copy = path.map(|path| Arc::new(Location { path, file: Mutex::default() }));
+        *self.disposable.write().unwrap_or_else(PoisonError::into_inner) = copy;
+        context.open_files.close(run);
     }
 
     fn all(&self) -> Arc<[Location]> {
@@ -152,11 +182,20 @@ impl RunCopies {
         let location =
             |copy: &RunCopy| Location { path: copy.path.clone(), file: Mutex::new(Some(Arc::downgrade(&copy.file))) };
         *self.all.write().unwrap_or_else(PoisonError::into_inner) = copies.iter().map(location).collect();
-        self.preferred.store(0, Ordering::Relaxed);
+        self.preferred.store(self.spread, Ordering::Relaxed);
         context.open_files.close(run);
         for copy in copies {
             context.open_files.keep(run, copy.file);
         }
+    }
+
+    /// The copy that [`Self::read`] tries first, unless it would have to be opened. Does not block.
+    pub fn first_if_open(&self) -> Option<Arc<dyn File>> {
+        if let Some(copy) = self.disposable() {
+            return copy.if_open();
+        }
+        let all = self.all();
+        all[self.preferred.load(Ordering::Relaxed) % all.len()].if_open()
     }
 
     /// Tries `read` on each copy until it succeeds. Also returns the copies that failed.
@@ -166,6 +205,15 @@ impl RunCopies {
         run: RunId,
         read: impl Fn(&dyn File) -> Result<T, RunFileError>,
     ) -> (Option<T>, Vec<BadCopy>) {
+        if let Some(copy) = self.disposable() {
+            match copy.open(context, run).and_then(|file| read(file.as_ref())) {
+                Ok(value) => return (Some(value), Vec::new()),
+                Err(reason) => {
+                    tracing::warn!(copy = %copy.bad(reason), "discarding the cached copy of a run");
+                    self.set_disposable(context, run, None);
+                }
+            }
+        }
         let all = self.all();
         let first = self.preferred.load(Ordering::Relaxed);
         let mut bad = Vec::new();
@@ -182,6 +230,7 @@ impl RunCopies {
                 Err(reason) => bad.push(all[number].bad(reason)),
             }
         }
-        (None, bad)
+        // The run may have been moved, and its old files removed, since the copies were looked up.
+        if Arc::ptr_eq(&all, &self.all()) { (None, bad) } else { self.read(context, run, read) }
     }
 }

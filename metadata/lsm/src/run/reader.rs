@@ -8,6 +8,7 @@ use bytes::Bytes;
 use cairn_journal::files::{File, FileSystem};
 
 use super::block::Block;
+use super::blocking::{ReadAt, ReadClass, is_transient, read_page_cache, read_waiting};
 use super::context::{IndexPart, RunContext};
 use super::copies::{RunCopies, RunCopy, RunDamage, open_file};
 use super::format::{
@@ -33,15 +34,16 @@ cairn_core::opaque_debug!(Run, name);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CacheMode {
-    Cached,
-    /// For a single pass over the whole run.
+    /// For views.
+    Cached(ReadClass),
+    /// For a single pass over the whole run, on a thread that may block.
     Uncached,
 }
 
 /// Opens a copy and verifies its header, trailer and footer against `name`. Blocks are verified when they are read.
 pub(crate) fn open_copy(files: &dyn FileSystem, path: &Path, name: &RunRef) -> Result<RunCopy, RunFileError> {
     let file = open_file(files, path)?;
-    read_footer(file.as_ref(), name, |file, buffer, offset| file.read_exact_at(buffer, offset))?;
+    read_footer(file.as_ref(), name, read_waiting)?;
     Ok(RunCopy { path: path.to_owned(), file })
 }
 
@@ -92,10 +94,10 @@ pub(super) fn decode_index(name: &RunRef, position: usize, bytes: Bytes) -> Resu
     Ok(index)
 }
 
-fn read_block(file: &dyn File, handle: &BlockHandle) -> Result<Bytes, RunFileError> {
+fn read_block(file: &dyn File, handle: &BlockHandle, read_at: ReadAt) -> Result<Bytes, RunFileError> {
     // `BlockIndex::decode` has bounded this length.
     let mut bytes = vec![0; handle.bytes as usize];
-    file.read_exact_at(&mut bytes, handle.offset).map_err(RunFileError::Io)?;
+    read_at(file, &mut bytes, handle.offset).map_err(RunFileError::Io)?;
     if block_checksum(&bytes) != handle.checksum {
         return Err(RunFileError::Damaged("a block does not match its checksum"));
     }
@@ -105,7 +107,7 @@ fn read_block(file: &dyn File, handle: &BlockHandle) -> Result<Bytes, RunFileErr
 impl Run {
     /// A run with copies at these paths, which are not read yet.
     pub fn at(context: &Arc<RunContext>, name: RunRef, paths: Vec<PathBuf>) -> Arc<Self> {
-        let run = Arc::new(Self { name, copies: RunCopies::new(paths), context: context.clone() });
+        let run = Arc::new(Self { name, copies: RunCopies::new(&name, paths), context: context.clone() });
         lock(&context.in_use).insert(name.id, Arc::downgrade(&run));
         run
     }
@@ -159,52 +161,61 @@ impl Run {
         self.open_copies().into_iter().map(|copy| copy.and_then(reopen)).collect()
     }
 
+    pub fn disposable_copy(&self) -> Option<PathBuf> {
+        self.copies.disposable_path()
+    }
+
+    pub fn set_disposable_copy(&self, path: Option<PathBuf>) {
+        self.copies.set_disposable(&self.context, self.name.id, path);
+    }
+
     pub fn replace_copies(&self, copies: Vec<RunCopy>) {
         self.copies.replace(&self.context, self.name.id, copies);
     }
 
     /// Whether the filter allows the key. A filter block that no copy can supply is reported and allows every key, because
     /// the rows can be read without it.
-    pub fn may_contain(&self, hash: KeyHash) -> bool {
+    pub fn may_contain(&self, hash: KeyHash, class: ReadClass) -> Result<bool, LsmError> {
         let probe = FilterProbe::new(hash, self.name.entries);
         let number = self.name.first_filter_block() + probe.block();
         let cache = &self.context.index_cache;
         if let Some(IndexPart::Filter(block)) = cache.get(self.name.id, number) {
-            return probe.matches(&block);
+            return Ok(probe.matches(&block));
         }
-        match self.listed_block(number, Ok) {
+        match self.listed_block(number, CacheMode::Cached(class), Ok) {
             Ok(block) => {
                 cache.insert(self.name.id, number, IndexPart::Filter(block.clone()), block.len());
-                probe.matches(&block)
+                Ok(probe.matches(&block))
             }
             Err(LsmError::BlockUnavailable { tried, .. } | LsmError::RunUnavailable { tried, .. }) => {
                 self.report(Some(number), tried);
-                true
+                Ok(true)
             }
-            Err(error) => unreachable!("reading a block fails only if it is unavailable: {error}"),
+            Err(error) => Err(error),
         }
     }
 
     /// Returns `None` if the key is absent, and `Some(None)` for a tombstone.
-    pub fn get(&self, key: &[u8], hash: KeyHash) -> Result<Option<Option<Bytes>>, LsmError> {
-        if !self.may_contain(hash) {
+    pub fn get(&self, key: &[u8], hash: KeyHash, class: ReadClass) -> Result<Option<Option<Bytes>>, LsmError> {
+        if !self.may_contain(hash, class)? {
             return Ok(None);
         }
-        let mut reader = BlockReader::new(CacheMode::Cached);
+        let mut reader = BlockReader::new(CacheMode::Cached(class));
         let number = reader.find(self, key)?;
         Ok(reader.data_block(self, number)?.get(key))
     }
 
-    fn footer(&self) -> Result<Arc<BlockIndex>, LsmError> {
-        self.cached_index(FOOTER, CacheMode::Cached, || {
-            self.read(None, |file| read_footer(file, &self.name, |file, buffer, at| file.read_exact_at(buffer, at)))
+    /// Cached in every mode, because each index block needs it.
+    fn footer(&self, mode: CacheMode) -> Result<Arc<BlockIndex>, LsmError> {
+        self.cached_index(FOOTER, true, || {
+            self.read(None, mode, |file, read_at| read_footer(file, &self.name, read_at))
         })
     }
 
     fn cached_index(
         &self,
         number: usize,
-        mode: CacheMode,
+        keep: bool,
         read: impl FnOnce() -> Result<BlockIndex, LsmError>,
     ) -> Result<Arc<BlockIndex>, LsmError> {
         let cache = &self.context.index_cache;
@@ -212,20 +223,50 @@ impl Run {
             return Ok(index);
         }
         let index = Arc::new(read()?);
-        if mode == CacheMode::Cached {
+        if keep {
             cache.insert(self.name.id, number, IndexPart::Index(index.clone()), index.memory_bytes());
         }
         Ok(index)
     }
 
     /// Reads a block that the footer lists: an index block or a filter block.
-    fn listed_block<T>(&self, number: usize, parse: impl Fn(Bytes) -> Result<T, RunFileError>) -> Result<T, LsmError> {
-        let handle = self.footer()?.handle(number - self.name.first_index_block());
-        self.read(Some(number), |file| parse(read_block(file, &handle)?))
+    fn listed_block<T>(
+        &self,
+        number: usize,
+        mode: CacheMode,
+        parse: impl Fn(Bytes) -> Result<T, RunFileError>,
+    ) -> Result<T, LsmError> {
+        let handle = self.footer(mode)?.handle(number - self.name.first_index_block());
+        self.read(Some(number), mode, |file, read_at| parse(read_block(file, &handle, read_at)?))
     }
 
-    /// Reads a block, or the footer, from the first intact copy.
+    /// Reads a block, or the footer. This is the only place where a view accesses files.
     fn read<T>(
+        &self,
+        block: Option<usize>,
+        mode: CacheMode,
+        read: impl Fn(&dyn File, ReadAt) -> Result<T, RunFileError>,
+    ) -> Result<T, LsmError> {
+        let from_device = || self.read_intact_copy(block, |file| read(file, read_waiting));
+        let CacheMode::Cached(class) = mode else { return from_device() };
+        // Damage is not reported here, because the read from the device finds it again.
+        if let Some(Ok(found)) = self.copies.first_if_open().map(|file| read(file.as_ref(), read_page_cache)) {
+            return Ok(found);
+        }
+        if class == ReadClass::CachedOnly {
+            return Err(LsmError::WouldBlock);
+        }
+        let Some(hooks) = self.context.hooks.get() else { return from_device() };
+        let mut result = Err(LsmError::WouldBlock);
+        hooks.wait_for_device(class, &mut || result = from_device());
+        if matches!(result, Err(LsmError::BlockUnavailable { .. } | LsmError::RunUnavailable { .. })) {
+            hooks.found_unreadable(self.name.id);
+        }
+        result
+    }
+
+    /// Tries the copies in turn, opening them if necessary. Blocks.
+    fn read_intact_copy<T>(
         &self,
         block: Option<usize>,
         read: impl Fn(&dyn File) -> Result<T, RunFileError>,
@@ -235,6 +276,9 @@ impl Run {
             ((Some(found), bad), _) => {
                 self.report(block, bad);
                 Ok(found)
+            }
+            ((None, tried), _) if tried.iter().any(|copy| is_transient(&copy.reason)) => {
+                Err(LsmError::Stalled { run, tried })
             }
             ((None, tried), Some(block)) => Err(LsmError::BlockUnavailable { run, block, tried }),
             ((None, tried), None) => Err(LsmError::RunUnavailable { run, tried }),
@@ -254,7 +298,7 @@ impl Run {
 
     /// The footer and the trailer.
     pub fn end_bytes(&self) -> Result<[Bytes; 2], LsmError> {
-        let footer = self.footer()?.bytes();
+        let footer = self.footer(CacheMode::Uncached)?.bytes();
         let footer_bytes = footer.len() as u64;
         let footer_at = self.name.file_bytes - footer_bytes - TRAILER_BYTES as u64;
         let trailer = Trailer { footer_at, footer_bytes, hash: self.name.hash };
@@ -294,8 +338,8 @@ impl BlockReader {
             Some((held, index)) if held == position => index,
             _ => {
                 let number = run.name.first_index_block() + position;
-                let read = || run.listed_block(number, |bytes| decode_index(&run.name, position, bytes));
-                run.cached_index(number, self.mode, read)?
+                let read = || run.listed_block(number, self.mode, |bytes| decode_index(&run.name, position, bytes));
+                run.cached_index(number, self.mode != CacheMode::Uncached, read)?
             }
         };
         Ok(&self.index.insert((position, index)).1)
@@ -303,19 +347,20 @@ impl BlockReader {
 
     /// The only data block that can contain `key`.
     pub fn find(&mut self, run: &Run, key: &[u8]) -> Result<usize, LsmError> {
-        let position = run.footer()?.find(key, run.name.index_blocks());
+        let position = run.footer(self.mode)?.find(key, run.name.index_blocks());
         let index = self.index(run, position)?;
         Ok(position * INDEX_BLOCK_ENTRIES + index.find(key, index.blocks()))
     }
 
     pub fn data_block(&mut self, run: &Run, number: usize) -> Result<Block, LsmError> {
-        let cache = (self.mode == CacheMode::Cached).then_some(&run.context.block_cache);
+        let cache = (self.mode != CacheMode::Uncached).then_some(&run.context.block_cache);
         if let Some(block) = cache.and_then(|cache| cache.get(run.name.id, number)) {
             return Ok(block);
         }
         let handle = self.index(run, number / INDEX_BLOCK_ENTRIES)?.handle(number % INDEX_BLOCK_ENTRIES);
-        let read = |file: &dyn File| Block::parse(read_block(file, &handle)?).map_err(RunFileError::Damaged);
-        let block = run.read(Some(number), read)?;
+        let block = run.read(Some(number), self.mode, |file, read_at| {
+            Block::parse(read_block(file, &handle, read_at)?).map_err(RunFileError::Damaged)
+        })?;
         if let Some(cache) = cache {
             cache.insert(run.name.id, number, block.clone(), block.block_bytes());
         }
@@ -326,7 +371,7 @@ impl BlockReader {
     pub fn raw_block(&mut self, run: &Run, number: usize) -> Result<Bytes, LsmError> {
         match number < run.name.first_index_block() {
             true => self.data_block(run, number).map(Block::into_bytes),
-            false => run.listed_block(number, Ok),
+            false => run.listed_block(number, self.mode, Ok),
         }
     }
 }

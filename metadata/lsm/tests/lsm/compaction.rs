@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::harness::*;
-use cairn_journal::files::faulty::FileOperation;
+use cairn_journal::files::faulty::{FaultPlan, FileOperation};
 use cairn_lsm::run_set::RUN_SET_BYTES_MAX;
 use cairn_lsm::{CompactionPolicy, LsmError, LsmStore, RunId, RunSet};
 
@@ -45,6 +45,8 @@ fn tombstones(rows: &LsmStore) -> u64 {
 fn reads_during(machine: &Machine, work: impl FnOnce()) -> u64 {
     let reads = Arc::new(AtomicU64::new(0));
     let counter = reads.clone();
+    // The hook does not see reads from the page cache.
+    machine.files.set_plan(FaultPlan { cache_miss: 1.0, ..FaultPlan::default() });
     machine.files.before_each(move |operation, _| {
         counter.fetch_add(u64::from(operation == FileOperation::Read), Ordering::Relaxed);
     });
@@ -136,6 +138,22 @@ fn runs_of_tombstones_are_purged_without_rewriting_the_rest() {
     settle(&rows);
     assert_eq!((tombstones(&rows), rows.stats().levels), (0, 1));
     assert!(ids(&rows).difference(&before).count() <= 3, "only the runs at both ends, and the manifest");
+    assert_exact(&machine, &rows.view());
+}
+
+#[test]
+fn scattered_deletes_free_their_space_without_further_writes_or_scans() {
+    let (mut machine, rows) = store(9, 1 << 20);
+    flush_puts(&mut machine, &rows, 0..10_000);
+    let before = rows.stats().run_bytes;
+    let mut delete_a_tenth = |first: usize| {
+        machine.apply(&rows, (first..10_000).step_by(10).map(|number| tombstone(&key(number))).collect());
+        rows.flush(&directories()).unwrap();
+        settle(&rows)
+    };
+    assert_eq!(delete_a_tenth(0), 0, "too few tombstones to rewrite all rows for");
+    delete_a_tenth(1);
+    assert!(rows.stats().run_bytes < before * 82 / 100, "{:?} after {before}", rows.stats());
     assert_exact(&machine, &rows.view());
 }
 

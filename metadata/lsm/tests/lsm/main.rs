@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 mod compaction;
+mod disposable;
 mod faults;
 mod harness;
 mod model;

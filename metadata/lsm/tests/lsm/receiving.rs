@@ -31,26 +31,24 @@ fn pieces(rows: &LsmStore, name: &RunRef, bytes: usize) -> Vec<Bytes> {
     all
 }
 
-fn write_pieces(incoming: IncomingRun, pieces: &[Bytes]) -> Result<(), LsmError> {
-    let mut incoming = incoming;
+fn write_pieces(receiving: &RunReceiver, mut incoming: IncomingRun, pieces: &[Bytes]) -> Result<(), LsmError> {
     for piece in pieces {
         incoming.write(piece)?;
     }
-    incoming.finish()
+    receiving.finish(incoming)
 }
 
 fn transfer_all(from: &LsmStore, set: &RunSet, to: &LsmStore, bytes: usize) -> RunReceiver {
-    let receiving = to.receiver();
+    let receiving = to.receiver(&directories());
     let transfer = |name: &RunRef| {
         if !receiving.has_run(name, &directories()) {
-            write_pieces(receiving.begin(name, &directories()).unwrap(), &pieces(from, name, bytes)).unwrap();
+            write_pieces(&receiving, receiving.begin(name, &directories()).unwrap(), &pieces(from, name, bytes))
+                .unwrap();
         }
         assert!(receiving.has_run(name, &directories()));
     };
-    if let Some(manifest) = set.manifest() {
-        receiving.protect(manifest);
-        transfer(manifest);
-    }
+    receiving.expect(set, &directories(), &directories()).unwrap();
+    set.manifest().into_iter().for_each(&transfer);
     receiving.list(set, &directories()).unwrap().iter().for_each(transfer);
     receiving
 }
@@ -110,10 +108,10 @@ fn corrupted_transfer_is_rejected() {
     assert!(sent.len() > 3, "{} pieces", sent.len());
     let other = Machine::new(3);
     let to = other.open(&RunSet::empty()).unwrap();
-    let receiving = to.receiver();
+    let receiving = to.receiver(&directories());
     let assert_rejected = |pieces: &[Bytes]| {
         let incoming = receiving.begin(&name, &directories()).unwrap();
-        let error = write_pieces(incoming, pieces).unwrap_err();
+        let error = write_pieces(&receiving, incoming, pieces).unwrap_err();
         assert!(matches!(error, LsmError::ReadBack(_)), "{error}");
     };
     let absent = || assert!(!receiving.has_run(&name, &directories()));
@@ -137,7 +135,7 @@ fn corrupted_transfer_is_rejected() {
     let set = run_set(&from);
     assert!(matches!(to.open_set(&set, &directories()), Err(LsmError::RunUnavailable { .. })));
     // Leftover files do not prevent a retry.
-    write_pieces(receiving.begin(&name, &directories()).unwrap(), &sent).unwrap();
+    write_pieces(&receiving, receiving.begin(&name, &directories()).unwrap(), &sent).unwrap();
     assert!(receiving.has_run(&name, &directories()));
 }
 
@@ -153,13 +151,23 @@ fn incoming_runs_are_protected_until_released() {
     let other = Machine::new(4);
     let to = other.open(&RunSet::empty()).unwrap();
     let receiving = transfer_all(&from, &set, &to, 9_000);
-    let left = || run_files(&other, &directories()[0]).len();
+    let left = || run_files(&other, &directories()[0]).iter().filter(|name| name.starts_with("run-")).count();
     assert_eq!((to.remove_obsolete_runs(&to.pin(), &directories()).removed, left()), (0, 2));
     // Another snapshot includes only one of the runs.
     receiving.list(&older, &directories()).unwrap();
     assert_eq!((to.remove_obsolete_runs(&to.pin(), &directories()).removed, left()), (3, 1));
+    // The protection outlasts a restart, and a file that was not finished does not count.
+    let unfinished = from.runs()[0];
+    receiving.begin(&unfinished, &directories()).unwrap().write(&pieces(&from, &unfinished, 1 << 30)[0]).unwrap();
     drop(receiving);
-    assert_eq!((to.remove_obsolete_runs(&to.pin(), &directories()).removed, left()), (3, 0));
+    let to = other.open(&RunSet::empty()).unwrap();
+    let receiving = to.receiver(&directories());
+    assert_eq!(receiving.expected_index(), Some(set.index()));
+    assert_eq!(to.remove_obsolete_runs(&to.pin(), &directories()).removed, 0);
+    assert!(receiving.has_run(&from.runs()[1], &directories()) && !receiving.has_run(&unfinished, &directories()));
+    receiving.release(&directories());
+    assert_eq!(to.remove_obsolete_runs(&to.pin(), &directories()).removed, 3);
+    assert!(run_files(&other, &directories()[0]).is_empty());
 }
 
 #[test]

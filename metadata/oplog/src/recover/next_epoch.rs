@@ -28,7 +28,10 @@ pub(super) fn plan_next_epoch(
         usable.iter().map(|position| (found[position].drive, position)).collect();
     let is_available = |drive: DriveId| position_of.get(&drive).is_some_and(|&position| available.contains(position));
     let base = lineage.base.as_ref();
-    let available_ids: Vec<DriveId> = available.iter().map(|position| found[position].drive).collect();
+    let mut available_ids: Vec<DriveId> = available.iter().map(|position| found[position].drive).collect();
+    if let Some(base) = base.filter(|base| directives.keep_drive_set && base.quorum.is_met(is_available)) {
+        available_ids.retain(|drive| base.quorum.contains(*drive));
+    }
     let selection = DriveSelection {
         available: &available_ids,
         failing: &params.failing,

@@ -18,6 +18,7 @@ fn checkpoint() -> CheckpointRecord {
             time: WallTime(12),
             log_bytes: 4096,
             confirmed: None,
+            last_change: None,
         },
         purge_points: vec![
             PurgePoint { last: at(5), time: WallTime(1), log_bytes: 10 },

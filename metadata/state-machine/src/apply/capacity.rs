@@ -5,7 +5,7 @@
 use cairn_core::NodeId;
 
 use crate::apply::transaction::{Stop, Transaction, unknown};
-use crate::operation::{IdentityChange, Operation};
+use crate::operation::{BackupChange, IdentityChange, Operation};
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::cluster::ClusterRow;
 use crate::rows::topology::NodeRow;
@@ -56,6 +56,7 @@ pub(crate) fn admit(operation: &Operation) -> Result<(), Stop> {
         | Operation::AddPartsPage { .. }
         | Operation::CompleteUpload { .. }
         | Operation::RewrapKey(_)
+        | Operation::Backup(BackupChange::PutFile(..))
         | Operation::SetObjectTags { tags: Some(_), .. }
         | Operation::SetObjectAcl { acl: Some(_), .. } => true,
         _ => false,

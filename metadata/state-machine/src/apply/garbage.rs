@@ -10,19 +10,23 @@
 //! Garbage is due when its index has been reached by every session's read watermark and by the checkpoints of a
 //! majority of voters. The first condition means that no view can still reference the chunk. The second protects a
 //! voter that loses its log and falls back to its checkpoint, which must not reference deleted chunks.
+//!
+//! In addition, garbage waits for the hold of each backup (invariant 20), and none is due during a recovery (invariant 21).
 
 use core::ops::ControlFlow;
 
 use cairn_core::{ChunkName, DriveId, LogIndex, WriteId};
 
 use crate::apply::context::Context;
-use crate::apply::quarantine;
 use crate::apply::session::can_commit;
 use crate::apply::stripe::change_ledger;
 use crate::apply::transaction::{Stop, Transaction, unknown};
+use crate::apply::{quarantine, recovery};
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
+use crate::rows::backup::{BackupRow, BackupTarget};
 use crate::rows::garbage::{GarbageKey, GarbageRow};
+use crate::rows::recovery::RecoveryRow;
 use crate::rows::session::SessionRow;
 use crate::rows::spent::SpentWriteRow;
 use crate::rows::stripe::StripeRow;
@@ -68,6 +72,9 @@ pub(crate) fn condemn<S: RowSource + ?Sized>(
     if can_commit(rows, chunk.write)? {
         return Err(Rejection::NotDue { until: context.index }.into());
     }
+    if recovery::is_unfinished(rows)? {
+        return Err(Rejection::Quarantined.into());
+    }
     quarantine::check(rows, chunk.write)?;
     let key = GarbageKey { index: context.index, chunk };
     if rows.get::<GarbageRow>(&key)?.is_none() {
@@ -104,7 +111,13 @@ fn subtract(count: &mut u64, by: u64) {
 
 /// Garbage below this index is due. It is computed from rows alone, so all replicas agree.
 pub fn due_until(rows: &(impl RowSource + ?Sized)) -> Result<LogIndex, RowError> {
+    if RecoveryRow::unfinished(rows)?.is_some() {
+        return Ok(LogIndex(0));
+    }
     let mut due = Due::default();
+    for target in BackupTarget::ALL {
+        due.keep_after(BackupRow::get(rows, &target)?.and_then(|row| row.progress.hold));
+    }
     SessionRow::scan(rows, &[Table::Session as u8], |_, row| {
         due.session(&row);
         ControlFlow::Continue(())
@@ -122,7 +135,13 @@ pub fn due_until(rows: &(impl RowSource + ?Sized)) -> Result<LogIndex, RowError>
 
 /// [`due_until`], including the changes of the current entry.
 fn due_in_transaction<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>) -> Result<LogIndex, Stop> {
+    if recovery::is_unfinished(rows)? {
+        return Ok(LogIndex(0));
+    }
     let mut due = Due::default();
+    for target in BackupTarget::ALL {
+        due.keep_after(rows.get::<BackupRow>(&target)?.and_then(|row| row.progress.hold));
+    }
     for (_, row) in rows.all::<SessionRow>(&[Table::Session as u8])? {
         due.session(&row);
     }
@@ -137,14 +156,18 @@ fn due_in_transaction<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>) -> R
 
 #[derive(Debug, Default)]
 struct Due {
-    read_watermark: Option<LogIndex>,
+    /// The oldest index at which a view or a restored backup may read chunks.
+    oldest_read: Option<LogIndex>,
     checkpoints: Vec<LogIndex>,
 }
 
 impl Due {
     fn session(&mut self, row: &SessionRow) {
-        self.read_watermark =
-            Some(self.read_watermark.map_or(row.read_watermark, |lowest| lowest.min(row.read_watermark)));
+        self.keep_after(Some(row.read_watermark));
+    }
+
+    fn keep_after(&mut self, index: Option<LogIndex>) {
+        self.oldest_read = self.oldest_read.into_iter().chain(index).min();
     }
 
     fn voter(&mut self, row: Option<&VoterRow>) {
@@ -158,7 +181,7 @@ impl Due {
         let Some(majority) = self.checkpoints.len().checked_sub(1).map(|last| self.checkpoints[last / 2]) else {
             return LogIndex(0);
         };
-        let passed = self.read_watermark.map_or(majority, |lowest| lowest.min(majority));
+        let passed = self.oldest_read.map_or(majority, |lowest| lowest.min(majority));
         LogIndex(passed.0 + 1)
     }
 }

@@ -14,6 +14,7 @@ pub(crate) struct Owner<'k> {
     /// `None` for a part of a multipart upload.
     pub(crate) version: Option<VersionId>,
     pub(crate) part: Option<u16>,
+    pub(crate) is_encrypted: bool,
 }
 
 pub(crate) fn add<S: RowSource + ?Sized>(
@@ -22,8 +23,9 @@ pub(crate) fn add<S: RowSource + ?Sized>(
     length: u32,
     owner: Owner<'_>,
 ) -> Result<(), Stop> {
-    let Owner { bucket, key, version, part } = owner;
-    rows.put(&extent, InlineExtentRow { bucket, key: key.clone(), version, part })?;
+    let Owner { bucket, key, version, part, is_encrypted } = owner;
+    let encrypted = is_encrypted.then_some(true);
+    rows.put(&extent, InlineExtentRow { bucket, key: key.clone(), version, part, encrypted })?;
     let ledger = rows.get::<InlineLedgerRow>(&())?.map_or_else(InlineLedgerRow::default, |ledger| *ledger);
     rows.put(&(), InlineLedgerRow { extents: ledger.extents + 1, bytes: ledger.bytes + u64::from(length) })
 }

@@ -60,7 +60,8 @@ pub(crate) fn put<S: RowSource + ?Sized>(
     check_conditions(conditions, object.newest.as_deref())?;
     check_alive(rows, session)?;
     // Acquire the new content before releasing the old, so that a copy onto itself keeps its data.
-    let owner = Owner { bucket, key, version: Some(context.version()), part: None };
+    let is_encrypted = attributes.encryption.is_some();
+    let owner = Owner { bucket, key, version: Some(context.version()), part: None, is_encrypted };
     let (content, bytes) = content::acquire(rows, context, attributes.profile, owner, content, upload, session)?;
     if bytes != attributes.size {
         return Err(malformed("the size does not match the content"));

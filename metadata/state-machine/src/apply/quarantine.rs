@@ -46,9 +46,16 @@ pub(crate) fn suspect_rollback<S: RowSource + ?Sized>(
 ) -> Result<Outcome, Stop> {
     let proposer = context.session.ok_or(Rejection::SessionEnded)?;
     let registered = rows.get::<SessionRow>(&proposer)?.ok_or(Rejection::SessionEnded)?.registered;
+    record_rollback(rows, registered).map(|()| Outcome::Done)
+}
+
+/// Records that the sessions registered before this index may have committed writes that the metadata does not have.
+pub(crate) fn record_rollback<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    before: LogIndex,
+) -> Result<(), Stop> {
     let state = state(rows)?;
-    rows.put(&(), QuarantineRow { rollback_before: state.rollback_before.max(registered), ..state })?;
-    Ok(Outcome::Done)
+    rows.put(&(), QuarantineRow { rollback_before: state.rollback_before.max(before), ..state })
 }
 
 /// Turns the quarantined chunks of a session, up to and including a write, into ordinary orphans.

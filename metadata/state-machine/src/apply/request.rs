@@ -43,7 +43,11 @@ pub(crate) fn apply_proposal<S: RowSource + ?Sized>(
     match admit(rows, request) {
         Ok(None) => rows.commit(),
         Ok(Some(stored)) => return Ok(stored),
-        Err(Stop::Rows(error)) => return Err(error),
+        Err(Stop::Rows(error)) => {
+            rows.defer_if_busy(error)?;
+            // Only to request their rows. The window has not moved, so the slot must not be written.
+            return apply_all(rows, context, proposal);
+        }
         Err(Stop::Rejected(rejection)) => return Ok(reject_all(proposal, &rejection)),
     }
     let outcomes = apply_all(rows, context, proposal)?;

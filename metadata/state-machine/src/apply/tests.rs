@@ -1,6 +1,8 @@
 //! The test harness: six drives and two sessions, with all invariants checked after every entry.
 
+mod backup;
 mod capacity;
+mod cold_rows;
 mod guards;
 mod identity;
 mod limits;
@@ -79,14 +81,14 @@ impl Harness {
         }
     }
 
-    /// Applies an entry twice to check determinism, commits its effects and checks all invariants.
+    /// Applies an entry twice, once from cold rows, to check determinism. Commits its effects and checks all invariants.
     pub(super) fn entry(&mut self, proposals: Vec<Proposal>) -> Vec<Vec<Outcome>> {
         self.index.0 += 1;
         let batch =
             Batch { machine_version: STATE_MACHINE_VERSION, time: self.time(), proposals, confirmed_time: None };
         assert_eq!(Batch::decode(&batch.encode()).unwrap(), batch);
         let applied = apply(&self.rows, self.index, &batch).unwrap();
-        assert_eq!(applied, apply(&self.rows.clone(), self.index, &batch).unwrap(), "apply must be deterministic");
+        assert_eq!(applied, cold_rows::apply_cold(&self.rows, self.index, &batch).0, "apply must be deterministic");
         self.rows.apply(applied.effects);
         let violations = check(&self.rows).unwrap();
         assert!(violations.is_empty(), "after {:?}:\n{}", batch.proposals, lines(&violations));
@@ -218,6 +220,10 @@ impl Harness {
 
     /// Advances all read watermarks and the voter's checkpoint, so that all garbage is due.
     pub(super) fn make_garbage_due(&mut self) {
+        self.make_garbage_due_with(VOTER);
+    }
+
+    pub(super) fn make_garbage_due_with(&mut self, voter: u64) {
         let index = self.index;
         for session in [GATEWAY, REPAIR] {
             if self.get::<crate::rows::session::SessionRow>(&session).is_some() {
@@ -225,7 +231,7 @@ impl Harness {
                 self.one(session, renewal);
             }
         }
-        assert_eq!(self.without_session(Operation::ReportCheckpoint { voter: VOTER, index }), Outcome::Done);
+        assert_eq!(self.without_session(Operation::ReportCheckpoint { voter, index }), Outcome::Done);
     }
 }
 

@@ -20,6 +20,7 @@ use crate::operation::{OPERATION_BYTES_MAX, OPERATION_ROWS_MAX};
 use crate::outcome::Rejection;
 use crate::row::{Row, prefix_end};
 use crate::rows::access_key::AccessKeyRow;
+use crate::rows::backup::{BackupFileRow, BackupRow};
 use crate::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow, Usage};
 use crate::rows::cluster::ClusterRow;
 use crate::rows::config::BucketConfigRow;
@@ -34,6 +35,7 @@ use crate::rows::object::{ObjectRow, OlderVersionRow};
 use crate::rows::owner::OwnerRow;
 use crate::rows::profile::ProfileRow;
 use crate::rows::quarantine::{EndedSessionRow, EndedSessionSlotRow, QuarantineRow};
+use crate::rows::recovery::RecoveryRow;
 use crate::rows::repair::RepairSettingsRow;
 use crate::rows::session::{LeaseRow, SessionRow, SlotRow};
 use crate::rows::spent::SpentWriteRow;
@@ -47,7 +49,7 @@ use crate::source::{RowError, RowSource};
 pub(crate) enum Stop {
     /// The operation is rolled back and its proposer gets the rejection.
     Rejected(Rejection),
-    /// The entry fails and the node must stop.
+    /// The entry fails.
     Rows(RowError),
 }
 
@@ -162,6 +164,9 @@ tables! {
     limits: LimitRow,
     usage: Usage,
     revoked_logins: RevokedLoginRow,
+    backups: BackupRow,
+    backup_files: BackupFileRow,
+    recovery: RecoveryRow,
 }
 
 pub(crate) struct Transaction<'a, S: RowSource + ?Sized> {
@@ -172,11 +177,28 @@ pub(crate) struct Transaction<'a, S: RowSource + ?Sized> {
     bytes: usize,
     /// A reusable key buffer. Most lookups hit the cache and need no allocation.
     key: Vec<u8>,
+    /// The first [`RowError::Busy`]. Once it is set, the transaction has no result.
+    busy: Option<RowError>,
 }
 
 impl<'a, S: RowSource + ?Sized> Transaction<'a, S> {
     pub(crate) fn new(base: &'a S) -> Self {
-        Self { base, tables: Tables::default(), operation: 1, rows: 0, bytes: 0, key: Vec::new() }
+        Self { base, tables: Tables::default(), operation: 1, rows: 0, bytes: 0, key: Vec::new(), busy: None }
+    }
+
+    pub(crate) fn base(&self) -> &'a S {
+        self.base
+    }
+
+    /// Keeps a [`RowError::Busy`] for the end of the entry, and returns any other error.
+    pub(crate) fn defer_if_busy(&mut self, error: RowError) -> Result<(), RowError> {
+        let RowError::Busy(_) = error else { return Err(error) };
+        self.busy.get_or_insert(error);
+        Ok(())
+    }
+
+    pub(crate) fn take_busy(&mut self) -> Option<RowError> {
+        self.busy.take()
     }
 
     /// Starts the next operation with a fresh budget.

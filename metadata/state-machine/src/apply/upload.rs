@@ -101,10 +101,11 @@ pub(crate) fn put_part<S: RowSource + ?Sized>(
     if let NewContent::Shared { range: None, .. } = new {
         return Err(malformed("a copied part must specify a byte range"));
     }
-    let UploadRow { profile, writer, .. } = *get_open(rows, bucket, key, upload)?;
+    let open = get_open(rows, bucket, key, upload)?;
+    let UploadRow { profile, writer, .. } = *open;
     limit::check_part_writer(rows, context, writer)?;
     check_alive(rows, session)?;
-    let owner = Owner { bucket, key, version: None, part: Some(number) };
+    let owner = Owner { bucket, key, version: None, part: Some(number), is_encrypted: open.encryption.is_some() };
     let (content, bytes) = content::acquire(rows, context, profile, owner, new, None, session)?;
     if bytes != size {
         return Err(malformed("the size does not match the content"));

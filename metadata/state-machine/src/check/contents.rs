@@ -15,7 +15,7 @@ fn ranges(rows: &Loaded) -> impl Iterator<Item = &ExtentRange> {
         Content::Ranges(ranges) => Some(ranges),
         Content::Manifest(_) => None,
     });
-    direct.chain(rows.pages.values().map(|page| &page.ranges)).flatten()
+    direct.chain(rows.pages.values().map(|page| &page.ranges)).flatten().chain(&rows.backup_files)
 }
 
 /// Each range is within an existing extent, and a version's content matches its size.

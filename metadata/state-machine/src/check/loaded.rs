@@ -8,6 +8,7 @@ use cairn_core::{BucketId, BucketName, DriveId, ExtentId, NodeId, ObjectKey, Ses
 use crate::operation::OPERATION_BYTES_MAX;
 use crate::row::Row;
 use crate::rows::access_key::AccessKeyRow;
+use crate::rows::backup::BackupFileRow;
 use crate::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow, Usage};
 use crate::rows::config::{BucketConfigRow, ConfigKind};
 use crate::rows::extent::ExtentRow;
@@ -16,7 +17,7 @@ use crate::rows::identity::{EntityId, EntityName, EntityNameRow, EntityRow, Link
 use crate::rows::inline::{InlineExtentRow, InlineLedgerRow};
 use crate::rows::limit::LimitRow;
 use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow, RetirementRow};
-use crate::rows::object::{Content, ObjectRow, OlderVersionRow};
+use crate::rows::object::{Content, ExtentRange, ObjectRow, OlderVersionRow};
 use crate::rows::owner::OwnerRow;
 use crate::rows::quarantine::{EndedSessionRow, EndedSessionSlotRow};
 use crate::rows::session::{LeaseRow, SessionRow, SlotRow};
@@ -51,6 +52,7 @@ pub struct Loaded {
     pub(super) upload_retirements: BTreeMap<UploadId, UploadRetirementRow>,
     pub(super) bucket_uploads: BTreeMap<BucketId, BucketUploadsRow>,
     pub(super) bucket_configs: BTreeMap<(BucketId, ConfigKind), BucketConfigRow>,
+    pub(super) backup_files: Vec<ExtentRange>,
     pub(super) extents: BTreeMap<ExtentId, ExtentRow>,
     pub(super) stripes: BTreeMap<StripeId, StripeRow>,
     pub(super) stripe_live: BTreeMap<StripeId, StripeLiveRow>,
@@ -107,6 +109,7 @@ impl Loaded {
             upload_retirements: table(rows)?,
             bucket_uploads: table(rows)?,
             bucket_configs: table(rows)?,
+            backup_files: table::<BackupFileRow>(rows)?.values().map(BackupFileRow::range).collect(),
             extents: table(rows)?,
             stripes: table(rows)?,
             stripe_live: table(rows)?,

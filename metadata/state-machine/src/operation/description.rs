@@ -215,6 +215,12 @@ impl Operation {
                 let limit = limit.map_or_else(|| "default".to_owned(), |limit| limit.to_string());
                 plain("SetBucketLimit", format!("owner={} limit={limit}", if owner.is_empty() { "*" } else { owner }))
             }
+            Self::Backup(change) => {
+                let (name, detail) = change.describe();
+                plain(name, detail)
+            }
+            Self::BeginRecovery(start) => plain("BeginRecovery", format!("recovered={}", start.recovered.index.0)),
+            Self::FinishRecovery(generation) => plain("FinishRecovery", format!("generation={}", generation.0)),
             Self::SuspectRollback => plain("SuspectRollback", String::new()),
             Self::PurgeQuarantine(last) => plain("PurgeQuarantine", format!("last_write={last}")),
             Self::GarbageCollected { garbage } => plain("GarbageCollected", format!("chunks={}", garbage.len())),

@@ -18,6 +18,7 @@ impl Operation {
         matches!(
             self,
             Self::Bootstrap { .. }
+                | Self::BeginRecovery(_)
                 | Self::PutRootKey { .. }
                 | Self::RegisterSession { .. }
                 | Self::EndSession { last_renewal: Some(_), .. }

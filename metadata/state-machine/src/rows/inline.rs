@@ -23,6 +23,9 @@ pub struct InlineExtentRow {
     /// The part number, if it was written as a part.
     #[n(3)]
     pub part: Option<u16>,
+    /// `Some(true)` if its bytes are ciphertext. Absent otherwise.
+    #[n(4)]
+    pub encrypted: Option<bool>,
 }
 
 impl Row for InlineExtentRow {

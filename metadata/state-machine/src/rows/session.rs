@@ -19,6 +19,20 @@ pub enum SessionKind {
     Repair,
 }
 
+/// The ids of repair sessions are at least this, and all others are lower. Only repair sessions write or move backup files,
+/// so a recovery finds them by listing this range of chunk names.
+pub const REPAIR_SESSION_MIN: SessionId = SessionId(0xFF << 56);
+
+impl SessionKind {
+    /// Turns random bits into the id of a session of this kind.
+    pub const fn session_id(self, random: u64) -> SessionId {
+        match self {
+            Self::Gateway => SessionId(random % REPAIR_SESSION_MIN.0),
+            Self::Repair => SessionId(random | REPAIR_SESSION_MIN.0),
+        }
+    }
+}
+
 /// A live session: one client of the state machine during one run of its process.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]

@@ -84,6 +84,8 @@ enum Background {
     Full(usize),
     /// Tries limits that the bucket and its owner have just reached, on a copy of the rows.
     Limits,
+    /// Backs up and recovers a copy of the rows.
+    Backup,
     /// An orphan of a new session, which either crashes or is unknown to the metadata.
     Orphan {
         rolled_back: bool,
@@ -135,6 +137,7 @@ fn background() -> impl Strategy<Value = Background> {
         1 => (0..KEYS.len()).prop_map(Background::Full),
         1 => prop::bool::ANY.prop_map(|rolled_back| Background::Orphan { rolled_back }),
         2 => Just(Background::Limits),
+        1 => Just(Background::Backup),
         1 => Just(Background::Repeat),
     ]
 }
@@ -481,6 +484,7 @@ impl Model {
                 }
                 assert!(!quarantine::is_quarantined(harness, session, 1));
             }
+            Background::Backup => backup::exercise(&self.harness, &self.active()[..3]),
             Background::Limits => self.try_limits(),
             Background::Repeat => {
                 let Some((proposal, previous_outcome)) = self.last.clone() else { return };

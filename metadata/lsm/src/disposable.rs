@@ -1,0 +1,149 @@
+//! Disposable copies: one extra copy of each run in a cache directory on a fast device, which reads try first.
+//!
+//! ```text
+//! a new run is durable -> copy it, if that works -> publish it
+//! a read fails         -> forget the copy, read a durable one -> `refill_cache` writes it again
+//! ```
+//!
+//! A disposable copy is verified like any other when it is read, but never counts as one of a run's durable copies. No
+//! error in a cache directory reaches a reader, a flush or a compaction.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crate::run::build::copy_run;
+use crate::run::reader::Run;
+use crate::run_set::RunId;
+use crate::store::{LsmStore, Shared, lock};
+
+/// The most runs that one refill writes, so that obsolete copies are removed in between.
+const REFILL_RUNS_MAX: usize = 8;
+
+/// Each cache directory, and why it takes no more copies, if that is so.
+pub type CacheDirectories = BTreeMap<PathBuf, Option<String>>;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CacheStatus {
+    pub directories: CacheDirectories,
+    /// The number of current runs, including the manifest.
+    pub runs: usize,
+    /// How many of them have a disposable copy.
+    pub cached_runs: usize,
+}
+
+impl LsmStore {
+    /// Sets the directories for disposable copies, and uses the copies that new ones already hold. Blocks if there is a new one.
+    pub fn set_cache_directories(&self, directories: &[PathBuf]) {
+        let added: Vec<&PathBuf> = {
+            let mut current = lock(&self.shared.cache_directories);
+            current.retain(|directory, _| directories.contains(directory));
+            directories.iter().filter(|directory| !current.contains_key(*directory)).collect()
+        };
+        let is_outside = |path: PathBuf| !directories.iter().any(|directory| path.starts_with(directory));
+        for run in self.shared.tree().runs().filter(|run| run.disposable_copy().is_some_and(is_outside)) {
+            run.set_disposable_copy(None);
+        }
+        for directory in added {
+            let listed = list(&self.shared, directory);
+            for run in listed.iter().flatten().filter_map(|id| self.shared.context.run(*id)) {
+                run.set_disposable_copy(Some(directory.join(run.name().id.file_name())));
+            }
+            lock(&self.shared.cache_directories).insert(directory.clone(), listed.err().map(|error| error.to_string()));
+        }
+    }
+
+    /// Removes obsolete disposable copies and writes some of the missing ones, newest first. Returns whether another call
+    /// would write more. Blocks. Calls must not overlap.
+    pub fn refill_cache(&self) -> bool {
+        let (shared, tree) = (&self.shared, self.shared.tree());
+        // Taken before the directories are listed, so that a copy that is written meanwhile is not considered missing.
+        let cached: Vec<_> = tree.runs().filter_map(|run| Some((run, run.disposable_copy()?))).collect();
+        let mut directories = lock(&shared.cache_directories).clone();
+        let mut found = BTreeSet::new();
+        for (directory, problem) in &mut directories {
+            let kept = remove_obsolete(shared, directory);
+            found.extend(kept.iter().flatten().map(|id| directory.join(id.file_name())));
+            *problem = kept.err().map(|error| error.to_string());
+        }
+        for (run, _) in cached.into_iter().filter(|(_, path)| !found.contains(path)) {
+            run.set_disposable_copy(None);
+        }
+        let mut missing = tree.runs().filter(|run| run.disposable_copy().is_none());
+        let written = missing.by_ref().take(REFILL_RUNS_MAX).all(|run| write_to_any(shared, &mut directories, run));
+        record_problems(shared, directories);
+        written && missing.next().is_some()
+    }
+
+    pub fn has_cache(&self) -> bool {
+        !lock(&self.shared.cache_directories).is_empty()
+    }
+
+    pub fn cache_status(&self) -> CacheStatus {
+        let (directories, tree) = (lock(&self.shared.cache_directories).clone(), self.shared.tree());
+        let cached_runs = tree.runs().filter(|run| run.disposable_copy().is_some()).count();
+        CacheStatus { directories, runs: tree.runs().count(), cached_runs }
+    }
+}
+
+/// Gives a new run its disposable copy, unless every cache directory has a problem. Only a refill retries those.
+pub(crate) fn write_through(shared: &Shared, run: &Run) {
+    let mut directories = lock(&shared.cache_directories).clone();
+    write_to_any(shared, &mut directories, run);
+    directories.retain(|_, problem| problem.is_some());
+    record_problems(shared, directories);
+}
+
+fn record_problems(shared: &Shared, found: CacheDirectories) {
+    let mut current = lock(&shared.cache_directories);
+    for (directory, problem) in found {
+        let Some(known) = current.get_mut(&directory) else { continue };
+        if let (None, Some(problem)) = (&known, &problem) {
+            tracing::warn!(path = %directory.display(), problem, "cannot cache metadata; reading it from the data drives instead");
+        }
+        *known = problem;
+    }
+}
+
+/// Tries the directories that have no problem, beginning with one that the run's id selects, and records their failures.
+fn write_to_any(shared: &Shared, directories: &mut CacheDirectories, run: &Run) -> bool {
+    let mut usable: Vec<_> = directories.iter_mut().filter(|(_, problem)| problem.is_none()).collect();
+    let first = run.name().id.0.checked_rem(usable.len() as u64).unwrap_or(0);
+    usable.rotate_left(first as usize);
+    usable.into_iter().any(|(directory, problem)| {
+        *problem = write(shared, directory, run).err().map(|error| error.to_string());
+        problem.is_none()
+    })
+}
+
+fn write(shared: &Shared, directory: &Path, run: &Run) -> io::Result<()> {
+    let (files, path) = (shared.options.files.as_ref(), directory.join(run.name().id.file_name()));
+    let remove = || match files.remove(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    };
+    remove()?;
+    // The room of one more run stays free, so that the filesystem never becomes completely full.
+    if files.space(directory)?.available_bytes < run.name().file_bytes + shared.options.sizes.run_bytes {
+        return Err(io::ErrorKind::StorageFull.into());
+    }
+    if let Err(error) = copy_run(files, directory, &path, run) {
+        return remove().and(Err(io::Error::other(error)));
+    }
+    run.set_disposable_copy(Some(path));
+    Ok(())
+}
+
+fn list(shared: &Shared, directory: &Path) -> io::Result<Vec<RunId>> {
+    Ok(shared.options.files.list(directory)?.iter().filter_map(|entry| RunId::from_file_name(&entry.name)).collect())
+}
+
+/// Removes the copies of runs that are no longer in use, and returns the others.
+fn remove_obsolete(shared: &Shared, directory: &Path) -> io::Result<Vec<RunId>> {
+    // A run is in use before its disposable copy is created, so the listing must come first.
+    let listed = list(shared, directory)?;
+    let in_use = shared.context.runs_in_use();
+    let (kept, obsolete): (Vec<_>, Vec<_>) = listed.into_iter().partition(|id| in_use.contains(id));
+    obsolete.iter().try_for_each(|id| shared.options.files.remove(&directory.join(id.file_name())))?;
+    Ok(kept)
+}

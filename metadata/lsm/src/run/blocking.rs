@@ -1,0 +1,54 @@
+//! Reads that have to wait for a device. The store's owner decides where they run and how many may wait at once.
+//!
+//! ```text
+//! block caches --miss--> page cache, without waiting --miss, or no open file--> ReadHooks::wait_for_device
+//! ```
+
+use core::fmt::Debug;
+use std::io;
+
+use cairn_journal::files::File;
+
+use super::format::RunFileError;
+use crate::run_set::RunId;
+
+/// What a view does when a block is not in memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReadClass {
+    /// Always waits for the device. For callers whose number is bounded.
+    Essential,
+    /// Waits for the device unless [`ReadHooks::wait_for_device`] refuses.
+    Client,
+    /// Fails with [`LsmError::WouldBlock`](crate::LsmError::WouldBlock).
+    CachedOnly,
+}
+
+/// Connects the reads of views to the caller's runtime. Without hooks, a read blocks its thread.
+pub trait ReadHooks: Send + Sync + Debug + 'static {
+    /// Calls `read`, which blocks, once. To refuse a [`ReadClass::Client`] read, returns without calling it. No lock of the
+    /// store is held that another read needs.
+    fn wait_for_device(&self, class: ReadClass, read: &mut dyn FnMut());
+
+    /// Reports that a read found no intact copy of a part of this run. Must not block.
+    fn found_unreadable(&self, run: RunId);
+}
+
+/// Fills a buffer from an offset of a file.
+pub(super) type ReadAt = fn(&dyn File, &mut [u8], u64) -> io::Result<()>;
+
+pub(super) fn read_waiting(file: &dyn File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+    file.read_exact_at(buffer, offset)
+}
+
+pub(super) fn read_page_cache(file: &dyn File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+    if file.read_exact_at_cached(buffer, offset)? { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) }
+}
+
+/// Whether a failure says nothing about the copy: its drive has not responded, or the process lacks a resource.
+pub(super) fn is_transient(reason: &RunFileError) -> bool {
+    /// `ENFILE` and `EMFILE`, which have no `ErrorKind`.
+    const TOO_MANY_OPEN_FILES: [Option<i32>; 2] = [Some(23), Some(24)];
+    let RunFileError::Io(error) = reason else { return false };
+    matches!(error.kind(), io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock | io::ErrorKind::OutOfMemory)
+        || TOO_MANY_OPEN_FILES.contains(&error.raw_os_error())
+}

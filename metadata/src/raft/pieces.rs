@@ -1,0 +1,143 @@
+//! Requests and serves the pieces in which runs are transferred.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_core::NodeId;
+use cairn_lsm::{RunId, RunPiece};
+use minicbor::bytes::ByteArray;
+use minicbor::{Decode, Encode};
+
+use crate::node::Inner as Node;
+use crate::peers::{PeerCall, PeerError};
+use crate::wire::{Message, PAYLOAD_BYTES_MAX};
+
+/// The timeout doubles with each attempt, so that a transfer also makes progress on a very slow link.
+const TIMEOUT_MIN: Duration = Duration::from_secs(10);
+const TIMEOUT_MAX: Duration = Duration::from_secs(160);
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+struct PieceRequest {
+    #[n(0)]
+    to: u64,
+    #[n(1)]
+    run: RunId,
+    #[n(2)]
+    block: u32,
+    #[n(3)]
+    bytes: u32,
+}
+
+impl Message for PieceRequest {
+    const WHAT: &'static str = "run piece request";
+}
+
+/// The payload is the piece.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+struct PieceResponse {
+    /// Whether the sender has the run and the block.
+    #[n(0)]
+    found: bool,
+    /// The first block of the next piece, or `None` after the last.
+    #[n(1)]
+    next: Option<u32>,
+    /// BLAKE3 of the piece. The run's own checksums can be verified only once its footer has arrived.
+    #[n(2)]
+    hash: ByteArray<32>,
+}
+
+impl Message for PieceResponse {
+    const WHAT: &'static str = "run piece response";
+}
+
+impl PieceResponse {
+    fn new(piece: &Bytes, next: Option<u32>) -> Self {
+        Self { found: true, next, hash: (*blake3::hash(piece).as_bytes()).into() }
+    }
+
+    fn not_found() -> Self {
+        Self { found: false, next: None, hash: [0; 32].into() }
+    }
+
+    /// Decodes and verifies the response to a request for the piece starting at `block`.
+    fn decode(body: &Bytes, block: u32) -> Result<(Self, Bytes), PeerError> {
+        let (response, piece) = Self::from_body_with(body).map_err(rejected)?;
+        if response.found
+            && (Self::new(&piece, response.next) != response || response.next.is_some_and(|next| next <= block))
+        {
+            return Err(PeerError::Rejected("the piece does not match its hash or position".into()));
+        }
+        Ok((response, piece))
+    }
+}
+
+/// Fetches the piece of a run that starts at `block`. Returns `None` if the sender does not have it. Retries for as long as
+/// the sender is unreachable, so the caller must bound the wait.
+pub(super) async fn request_piece(
+    node: &Node,
+    (member, from): (u64, NodeId),
+    run: RunId,
+    block: u32,
+) -> Result<Option<RunPiece>, PeerError> {
+    let bytes = u32::try_from(node.config.piece_bytes).unwrap_or(u32::MAX);
+    let request = PieceRequest { to: member, run, block, bytes };
+    let mut timeout = TIMEOUT_MIN;
+    loop {
+        let call = node.config.peers.call(from, PeerCall::Run, request.to_body(), timeout);
+        let timed_out = |_| Err(PeerError::Unreachable(format!("timed out after {timeout:?}")));
+        let reply = tokio::time::timeout(timeout, call).await.unwrap_or_else(timed_out);
+        match reply.and_then(|body| PieceResponse::decode(&body, block)) {
+            Ok((response, bytes)) => return Ok(response.found.then_some(RunPiece { bytes, next: response.next })),
+            Err(PeerError::Unreachable(reason)) => tracing::debug!(reason, %run, "cannot fetch a piece; retrying"),
+            Err(error) => return Err(error),
+        }
+        timeout = (timeout * 2).min(TIMEOUT_MAX);
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+pub(crate) async fn handle_piece_request(node: &Arc<Node>, body: &Bytes) -> Result<Bytes, PeerError> {
+    let request = PieceRequest::from_body(body).map_err(rejected)?;
+    node.raft.check_target(request.to)?;
+    let rows = node.rows.clone();
+    let bytes_max = (request.bytes as usize).min(PAYLOAD_BYTES_MAX);
+    let piece = move || rows.read_piece(request.run, request.block, bytes_max);
+    match node.config.blocking.run(piece).await {
+        Ok(Some(piece)) => Ok(PieceResponse::new(&piece.bytes, piece.next).to_body_with(&[piece.bytes])),
+        Ok(None) => Ok(PieceResponse::not_found().to_body()),
+        Err(error) => {
+            tracing::error!(%error, run = %request.run, "cannot read a run for snapshot transfer");
+            Err(rejected(error))
+        }
+    }
+}
+
+pub(super) fn rejected(error: impl std::fmt::Display) -> PeerError {
+    PeerError::Rejected(error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn piece_messages_round_trip_and_detect_corruption() {
+        let request = PieceRequest { to: 7, run: RunId(9), block: 3, bytes: 512 };
+        assert_eq!(PieceRequest::from_body(&request.to_body()).unwrap(), request);
+        let piece = Bytes::from_static(b"blocks");
+        for next in [None, Some(4)] {
+            let body = PieceResponse::new(&piece, next).to_body_with(std::slice::from_ref(&piece));
+            assert_eq!(PieceResponse::decode(&body, 3).unwrap(), (PieceResponse::new(&piece, next), piece.clone()));
+            let mut changed = body.to_vec();
+            *changed.last_mut().unwrap() ^= 1;
+            assert!(PieceResponse::decode(&changed.into(), 3).is_err());
+            assert!(PieceResponse::decode(&body.slice(..body.len() - 1), 3).is_err());
+        }
+        let looping = PieceResponse::new(&piece, Some(3)).to_body_with(&[piece]);
+        assert!(PieceResponse::decode(&looping, 3).is_err(), "the next block must advance");
+        assert!(!PieceResponse::decode(&PieceResponse::not_found().to_body(), 3).unwrap().0.found);
+    }
+}

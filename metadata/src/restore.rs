@@ -1,0 +1,287 @@
+//! Rebuilds the metadata offline from a copy, as the first state of a new generation of the cluster.
+//!
+//! ```text
+//! copy the base's runs -> replay the entries, checking the state hash -> Restored (the caller shows it, and asks)
+//!     -> skip to the generation's index -> BeginRecovery, end all sessions, one voter -> flush -> write the new log
+//! ```
+//!
+//! Everything is written to directories that the running cluster does not use, so a failure at any step changes nothing. The
+//! caller makes the result effective by recording the generation on the node's drives.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use cairn_core::{LogIndex, WallTime};
+use cairn_lsm::{CompactionPolicy, LsmError, LsmOptions, LsmStore, RunSet};
+use cairn_oplog::{OpLog, OpLogError};
+use cairn_state_machine::operation::RecoveryStart;
+use cairn_state_machine::rows::backup::LogPoint;
+use cairn_state_machine::rows::session::SessionRow;
+use cairn_state_machine::{Batch, Operation, Outcome, Proposal, Row, RowError, RowSource, Table};
+
+use crate::apply::state::Applied;
+use crate::apply::{Applier, EntryContent, active_version};
+use crate::client::view::RowsAt;
+use crate::config::MetadataConfig;
+use crate::error::NodeFailure;
+use crate::export::{MetadataSource, SourceError};
+use crate::raft::{
+    AppliedState, CheckpointRecord, FormatError, MembershipRecord, Position, PurgePoint, StoredEntry, StoredRecord,
+    decode_entry,
+};
+
+/// A generation begins at least this many indexes after the last one that is known to have been used.
+const GENERATION_GAP: u64 = 1 << 36;
+
+/// More entries per millisecond than any cluster commits on average.
+const INDEXES_PER_MS: u64 = 32;
+
+/// 2026-01-01. Bucket ids have room for 48 bits of index; half of them last until 2165.
+const GENERATION_EPOCH: WallTime = WallTime(1_767_225_600_000);
+const CLOCK_INDEX_MAX: u64 = 1 << 47;
+
+/// The number of a new generation, which is also its first log index and the member id of its first voter. Version ids, bucket
+/// ids and member ids are log indexes, so it must be above every index of the lost history. `known` is the highest index or
+/// generation that any survivor or backup mentions. The clock covers generations of which no trace is left.
+pub fn next_generation(known: LogIndex, now: WallTime) -> LogIndex {
+    let by_clock = now.0.saturating_sub(GENERATION_EPOCH.0).saturating_mul(INDEXES_PER_MS).min(CLOCK_INDEX_MAX);
+    LogIndex(known.0.max(by_clock) + GENERATION_GAP)
+}
+
+/// The last entry to restore.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RestoreTarget {
+    Latest,
+    Index(LogIndex),
+    /// The last entry that is not later than this.
+    Time(WallTime),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RestoreProgress {
+    Copying { bytes: u64, total: u64 },
+    Replaying { index: LogIndex },
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    #[error(transparent)]
+    Source(SourceError),
+    #[error("the copy of the metadata is inconsistent: {0}")]
+    Inconsistent(String),
+    #[error("the rows after entry {0} differ from those that the cluster had; use the release that wrote the backup")]
+    Diverged(LogIndex),
+    #[error("there is nothing to restore: the cluster did not exist yet at that point")]
+    Empty,
+    #[error("cannot write the restored metadata: {0}")]
+    Runs(#[from] LsmError),
+    #[error("cannot write the new operation log: {0}")]
+    Log(#[from] OpLogError),
+    #[error(transparent)]
+    Rows(#[from] RowError),
+    #[error(transparent)]
+    Format(#[from] FormatError),
+    #[error(transparent)]
+    Apply(#[from] NodeFailure),
+}
+
+/// The rows at the restored point. No node uses them yet.
+#[derive(Debug)]
+pub struct Restored {
+    config: Arc<MetadataConfig>,
+    rows: LsmStore,
+    applied: Arc<Applied>,
+    applier: Applier,
+}
+
+/// Rebuilds the rows in the first `config.run_copies` run directories, which must exist and be empty. `config.voter` is the new
+/// generation, from [`next_generation`].
+pub async fn restore(
+    source: &dyn MetadataSource,
+    target: RestoreTarget,
+    mut config: MetadataConfig,
+    options: LsmOptions,
+    progress: &(dyn Fn(RestoreProgress) + Sync),
+) -> Result<Restored, RestoreError> {
+    config.run_directories.truncate(config.run_copies);
+    let config = Arc::new(config);
+    let base = source.base();
+    let checkpoint = base.checkpoint.as_ref().map(|bytes| CheckpointRecord::from_bytes(bytes)).transpose()?;
+    let (set, state) = match checkpoint {
+        Some(checkpoint) => (RunSet::decode(&checkpoint.run_set).map_err(LsmError::from)?, checkpoint.applied),
+        None => (RunSet::empty(), AppliedState::default()),
+    };
+    if state.last.map_or((0, 0), |last| (last.index, last.index + 1)) != (set.index().0, base.next.0) {
+        return Err(RestoreError::Inconsistent("the base and its checkpoint are at different indexes".into()));
+    }
+    copy_runs(source, &config, options.clone(), progress).await?;
+    let rows = LsmStore::open(options, &set, &config.run_directories)?;
+    let version = active_version(&RowsAt(rows.view()), &config)?;
+    let applied = Arc::new(Applied::new(state, config.flush, version));
+    let applier = Applier::new(rows.clone(), applied.clone(), config.clone());
+    let mut restored = Restored { config, rows, applied, applier };
+    restored.replay(source, target, progress).await?;
+    match cairn_state_machine::rows::cluster::ClusterRow::get(&restored.rows(), &())? {
+        Some(_) => Ok(restored),
+        None => Err(RestoreError::Empty),
+    }
+}
+
+async fn copy_runs(
+    source: &dyn MetadataSource,
+    config: &MetadataConfig,
+    options: LsmOptions,
+    progress: &(dyn Fn(RestoreProgress) + Sync),
+) -> Result<(), RestoreError> {
+    let (runs, directories) = (&source.base().runs, &config.run_directories);
+    let receiver = Arc::new(LsmStore::open(options, &RunSet::empty(), directories)?.receiver(directories));
+    let (mut bytes, total) = (0, runs.iter().map(|run| run.file_bytes).sum());
+    for run in runs {
+        let (mut incoming, mut next) = (receiver.begin(run, directories)?, Some(0));
+        while let Some(block) = next {
+            let piece = source.piece(*run, block).await.map_err(RestoreError::Source)?;
+            if piece.bytes.is_empty() {
+                return Err(RestoreError::Inconsistent(format!("{:?} has an empty piece", run.id)));
+            }
+            (next, bytes) = (piece.next, bytes + piece.bytes.len() as u64);
+            incoming = config.blocking.run(move || incoming.write(&piece.bytes).map(|()| incoming)).await?;
+            progress(RestoreProgress::Copying { bytes, total });
+        }
+        let receiver = receiver.clone();
+        config.blocking.run(move || receiver.finish(incoming)).await?;
+    }
+    Ok(())
+}
+
+impl Restored {
+    pub fn rows(&self) -> impl RowSource + use<> {
+        RowsAt(self.rows.view())
+    }
+
+    /// The last entry that was restored.
+    pub fn point(&self) -> LogPoint {
+        LogPoint { index: self.applied.index(), time: self.applied.times().date }
+    }
+
+    async fn replay(
+        &mut self,
+        source: &dyn MetadataSource,
+        target: RestoreTarget,
+        progress: &(dyn Fn(RestoreProgress) + Sync),
+    ) -> Result<(), RestoreError> {
+        let mut next = source.base().next;
+        loop {
+            if matches!(target, RestoreTarget::Index(last) if next > last) {
+                return Ok(());
+            }
+            let entries = source.entries(next).await.map_err(RestoreError::Source)?;
+            if entries.frames.is_empty() {
+                return Ok(());
+            }
+            for frame in &entries.frames {
+                let (position, entry) = decode_entry(frame)?;
+                if position.index != next.0 || next.0 >= self.config.voter {
+                    return Err(RestoreError::Inconsistent(format!(
+                        "found entry {} in place of {next}",
+                        position.index
+                    )));
+                }
+                if is_beyond(target, next, &entry) {
+                    return Ok(());
+                }
+                let content = match entry {
+                    StoredEntry::Blank => EntryContent::Blank,
+                    StoredEntry::Batch(bytes) => EntryContent::Batch(bytes),
+                    StoredEntry::Membership(members) => EntryContent::Membership(members),
+                };
+                self.apply(position, content).await?;
+                next = LogIndex(next.0 + 1);
+            }
+            if entries.hash.is_some_and(|hash| *hash != self.applied.effects_hash()) {
+                return Err(RestoreError::Diverged(self.applied.index()));
+            }
+            if self.applied.pressure().memtable_bytes >= self.config.flush.memtable_bytes {
+                self.flush().await?;
+            }
+            progress(RestoreProgress::Replaying { index: self.applied.index() });
+        }
+    }
+
+    async fn apply(&mut self, position: Position, content: EntryContent<'_>) -> Result<Vec<Vec<Outcome>>, NodeFailure> {
+        self.applier.apply(position, content, &[]).await
+    }
+
+    /// Writes the memtable, and compacts as a running node would.
+    async fn flush(&self) -> Result<(), LsmError> {
+        self.applied.begin_flush(|_| ());
+        let (rows, directories) = (self.rows.clone(), self.config.run_directories.clone());
+        let work = move || {
+            rows.flush(&directories)?;
+            while let Some(plan) = rows.plan_compaction(&CompactionPolicy::default()) {
+                rows.compact(&plan.work, &directories)?;
+                // A file that cannot be removed is logged, and the node removes it later.
+                rows.remove_obsolete_runs(&rows.pin(), &directories);
+            }
+            Ok(())
+        };
+        self.config.blocking.run(work).await
+    }
+
+    /// Begins the new generation, and writes its first checkpoint to `log`, which must be new. The node then starts from that log
+    /// as the only voter. `source` tells operators where the metadata came from.
+    pub async fn begin_generation(mut self, log: &OpLog, source: String, now: WallTime) -> Result<(), RestoreError> {
+        let (generation, node, before) = (self.config.voter, self.config.node, self.applied.state());
+        let mut operations =
+            vec![Operation::BeginRecovery(RecoveryStart { node, recovered: self.point(), source, began: now })];
+        SessionRow::scan(&self.rows(), &[Table::Session as u8], |id, row| {
+            operations.push(Operation::EndSession { id, last_renewal: Some(row.renewed) });
+            ControlFlow::Continue(())
+        })?;
+        let mut position = Position { term: before.last.map_or(0, |last| last.term) + 1, index: generation };
+        for operation in operations {
+            let batch = Batch {
+                machine_version: self.applied.version(),
+                time: before.time.max(now),
+                proposals: vec![Proposal { request: None, operations: vec![operation], authors: None }],
+                // One machine's clock must not expire object locks.
+                confirmed_time: Some(before.confirmed_time()),
+            };
+            let outcomes = self.apply(position, EntryContent::Batch(&batch.encode())).await?;
+            if outcomes != [[Outcome::Done]] {
+                return Err(RestoreError::Inconsistent(format!("the recovery was rejected: {outcomes:?}")));
+            }
+            position.index += 1;
+        }
+        self.apply(position, EntryContent::Membership(MembershipRecord::sole_voter(generation, node))).await?;
+        self.flush().await?;
+        let applied = self.applied.state();
+        let start = PurgePoint { last: position, time: applied.confirmed_time(), log_bytes: applied.log_bytes };
+        let run_set = self.rows.pin().set().encode().into();
+        let checkpoint = CheckpointRecord { run_set, applied, purge_points: vec![start] };
+        Ok(log.append(checkpoint.initial_records(generation))?.await?)
+    }
+}
+
+/// A batch that cannot be decoded is not beyond the target: applying it reports the error.
+fn is_beyond(target: RestoreTarget, index: LogIndex, entry: &StoredEntry<'_>) -> bool {
+    match (target, entry) {
+        (RestoreTarget::Index(last), _) => index > last,
+        (RestoreTarget::Time(last), StoredEntry::Batch(bytes)) => Batch::decode(bytes).is_ok_and(|it| it.time > last),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn generation_is_above_known_indexes_and_unknown_earlier_generations() {
+        let day = |days: u64| WallTime(GENERATION_EPOCH.0 + days * 86_400_000);
+        let first = next_generation(LogIndex(1000), day(400));
+        assert!(next_generation(first, WallTime(0)).0 >= first.0 + GENERATION_GAP, "even with a wrong clock");
+        let entries_in_a_day = 86_400 * 10_000;
+        assert!(next_generation(LogIndex(1000), day(401)).0 > first.0 + entries_in_a_day);
+        assert!(next_generation(LogIndex(0), WallTime(u64::MAX)).0 < 3 << 46, "bucket ids have 48 bits of index");
+    }
+}

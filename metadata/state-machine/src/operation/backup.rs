@@ -1,0 +1,92 @@
+//! The operations of metadata backup and disaster recovery.
+
+use cairn_core::{LogIndex, NodeId, WallTime};
+use minicbor::{Decode, Encode};
+
+use super::{NewExtent, Operation};
+use crate::batch::{Batch, Proposal};
+use crate::rows::backup::{BackupDestination, BackupProgress, BackupTarget, LogPoint};
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum BackupChange {
+    /// Enables or disables the backup on the cluster's own drives.
+    #[n(0)]
+    SetDrives(#[n(0)] bool),
+    /// Replaces or disables the external backup. Its progress is kept if the URL is unchanged.
+    #[n(1)]
+    SetExternal(#[n(0)] Option<BackupDestination>),
+    /// Accepted only from the repair leader, and only if the settings have not changed. The hold never moves back.
+    #[n(2)]
+    Report {
+        #[n(0)]
+        target: BackupTarget,
+        #[n(1)]
+        configured: LogIndex,
+        #[n(2)]
+        progress: BackupProgress,
+    },
+    /// Adds or replaces a file of the backup on the drives. Its stripe must be created by the same proposal.
+    #[n(3)]
+    PutFile(#[n(0)] String, #[n(1)] NewExtent),
+    #[n(4)]
+    RemoveFile(#[n(0)] String),
+}
+
+/// Starts a new generation. It is applied offline, to metadata that was rebuilt from a backup or another node.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct RecoveryStart {
+    /// The node that becomes the only voter. Its member id is the index of this operation.
+    #[n(0)]
+    pub node: NodeId,
+    #[n(1)]
+    pub recovered: LogPoint,
+    #[n(2)]
+    pub source: String,
+    #[n(3)]
+    pub began: WallTime,
+}
+
+impl BackupChange {
+    pub(super) fn describe(&self) -> (&'static str, String) {
+        let index = |index: Option<LogIndex>| index.map_or_else(|| "none".to_owned(), |index| index.0.to_string());
+        match self {
+            Self::SetDrives(enabled) => ("SetDriveBackup", format!("enabled={enabled}")),
+            Self::SetExternal(destination) => {
+                ("SetExternalBackup", format!("url={}", destination.as_ref().map_or("none", |to| &to.url)))
+            }
+            Self::Report { target, progress, .. } => {
+                let (last, hold) = (index(progress.last.map(|last| last.index)), index(progress.hold));
+                ("ReportBackup", format!("target={} last={last} hold={hold}", target.name()))
+            }
+            Self::PutFile(name, extent) => ("PutBackupFile", format!("name={name} bytes={}", extent.length)),
+            Self::RemoveFile(name) => ("RemoveBackupFile", format!("name={name}")),
+        }
+    }
+}
+
+impl Batch {
+    /// Whether a backup that lacks this entry is out of date. An idle cluster, and the backup itself, commit only entries
+    /// for which this is false.
+    pub fn needs_backup(&self) -> bool {
+        self.proposals.iter().any(needs_backup)
+    }
+}
+
+fn needs_backup(proposal: &Proposal) -> bool {
+    let is_routine = |operation: &Operation| {
+        matches!(
+            operation,
+            Operation::RegisterSession { .. }
+                | Operation::RenewSession { .. }
+                | Operation::EndSession { .. }
+                | Operation::TakeLease { .. }
+                | Operation::ReportCheckpoint { .. }
+                | Operation::ReportFull(..)
+                | Operation::GarbageCollected { .. }
+                | Operation::Backup(BackupChange::Report { .. })
+        )
+    };
+    let is_file = |operation: &Operation| matches!(operation, Operation::Backup(BackupChange::PutFile(..)));
+    let operations = &proposal.operations;
+    !(operations.iter().all(is_routine) || matches!(&operations[..], [_, file, _] if is_file(file)))
+}

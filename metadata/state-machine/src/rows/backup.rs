@@ -1,0 +1,164 @@
+//! Metadata backups: their settings and progress, and the files of the backup that is stored on the cluster's own drives.
+
+use cairn_core::{BucketId, ExtentId, LogIndex, WallTime};
+use minicbor::bytes::ByteVec;
+use minicbor::{Decode, Encode};
+
+use crate::row::{Row, Table, cbor_row};
+use crate::rows::object::ExtentRange;
+use crate::source::{RowError, RowSource};
+
+/// The bucket that a stripe's table of contents gives for a backup file. No bucket is created at log index 0.
+pub const BACKUP_BUCKET: BucketId = BucketId(0);
+
+/// The maximum length of a URL, a file name or a failure message.
+pub const BACKUP_TEXT_BYTES_MAX: usize = 2048;
+
+/// The maximum length of the encrypted secrets, which may include CA certificates.
+pub const BACKUP_SECRETS_BYTES_MAX: usize = 20 * 1024;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[cbor(index_only)]
+pub enum BackupTarget {
+    /// The cluster's own stripes. Enabled unless an operator has disabled it.
+    #[n(0)]
+    Drives,
+    /// A directory or an S3 bucket.
+    #[n(1)]
+    External,
+}
+
+impl BackupTarget {
+    pub const ALL: [Self; 2] = [Self::Drives, Self::External];
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Drives => "drives",
+            Self::External => "external",
+        }
+    }
+}
+
+/// Where the external backup is written.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct BackupDestination {
+    #[n(0)]
+    pub url: String,
+    /// The backup key and the credentials for the URL, encrypted with the cluster secret.
+    #[n(1)]
+    pub encrypted_secrets: ByteVec,
+    /// How far back a restore can go. Deleted data is kept for this long.
+    #[n(2)]
+    pub window_seconds: u64,
+}
+
+/// A position in the log, and the time of its entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct LogPoint {
+    #[n(0)]
+    pub index: LogIndex,
+    #[n(1)]
+    pub time: WallTime,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct BackupFailure {
+    /// The first of the consecutive failures.
+    #[n(0)]
+    pub since: WallTime,
+    #[n(1)]
+    pub reason: String,
+}
+
+/// What the repair leader last reported about a backup.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct BackupProgress {
+    /// The newest point that can be restored.
+    #[n(0)]
+    pub last: Option<LogPoint>,
+    /// Chunks that became garbage after this index are kept, so a restore to this or any later index finds all its data.
+    #[n(1)]
+    pub hold: Option<LogIndex>,
+    #[n(2)]
+    pub failure: Option<BackupFailure>,
+    /// The bytes done and in total, while a long upload of runs is in progress.
+    #[n(3)]
+    pub upload: Option<(u64, u64)>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct BackupRow {
+    /// The index at which the settings last changed. A report must name it.
+    #[n(0)]
+    pub configured: LogIndex,
+    #[n(1)]
+    pub enabled: bool,
+    /// Present for an enabled external backup.
+    #[n(2)]
+    pub destination: Option<BackupDestination>,
+    #[n(3)]
+    pub progress: BackupProgress,
+}
+
+impl BackupRow {
+    /// The state of a target that has no row.
+    pub fn initial(target: BackupTarget) -> Self {
+        Self { enabled: target == BackupTarget::Drives, ..Self::default() }
+    }
+
+    pub fn of(rows: &(impl RowSource + ?Sized), target: BackupTarget) -> Result<Self, RowError> {
+        Ok(Self::get(rows, &target)?.unwrap_or_else(|| Self::initial(target)))
+    }
+}
+
+impl Row for BackupRow {
+    const TABLE: Table = Table::Backup;
+    type Key = BackupTarget;
+
+    fn write_key(key: &BackupTarget, out: &mut Vec<u8>) {
+        out.push(*key as u8);
+    }
+
+    fn read_key(bytes: &[u8]) -> Option<BackupTarget> {
+        BackupTarget::ALL.into_iter().find(|target| bytes == [*target as u8])
+    }
+
+    fn weight(&self) -> usize {
+        128 + 2 * BACKUP_TEXT_BYTES_MAX + self.destination.as_ref().map_or(0, |to| to.encrypted_secrets.len())
+    }
+
+    cbor_row!();
+}
+
+/// A file of the backup on the cluster's drives, by name. It is one extent, which repair maintains like any other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct BackupFileRow {
+    #[n(0)]
+    pub extent: ExtentId,
+    #[n(1)]
+    pub length: u32,
+}
+
+impl BackupFileRow {
+    pub fn range(&self) -> ExtentRange {
+        ExtentRange { extent: self.extent, offset: 0, length: self.length }
+    }
+}
+
+impl Row for BackupFileRow {
+    const TABLE: Table = Table::BackupFile;
+    type Key = String;
+
+    fn write_key(key: &String, out: &mut Vec<u8>) {
+        out.extend_from_slice(key.as_bytes());
+    }
+
+    fn read_key(bytes: &[u8]) -> Option<String> {
+        String::from_utf8(bytes.to_vec()).ok()
+    }
+
+    cbor_row!();
+}

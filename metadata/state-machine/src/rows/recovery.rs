@@ -1,0 +1,51 @@
+//! The most recent disaster recovery. A cluster that was never recovered has no row.
+
+use cairn_core::{LogIndex, WallTime};
+use minicbor::{Decode, Encode};
+
+use crate::row::{Row, Table, cbor_row};
+use crate::rows::backup::LogPoint;
+use crate::source::{RowError, RowSource};
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct RecoveryRow {
+    /// The first log index of the recovered cluster. It is above every index of the history that was lost.
+    #[n(0)]
+    pub generation: LogIndex,
+    /// The last entry that was recovered.
+    #[n(1)]
+    pub recovered: LogPoint,
+    /// Where the metadata came from, for operators.
+    #[n(2)]
+    pub source: String,
+    #[n(3)]
+    pub began: WallTime,
+    /// Until an operator has finished the recovery, no chunk is deleted (invariant 21).
+    #[n(4)]
+    pub finished: Option<WallTime>,
+}
+
+impl RecoveryRow {
+    /// The recovery that an operator has yet to finish, if there is one.
+    pub fn unfinished(rows: &(impl RowSource + ?Sized)) -> Result<Option<Self>, RowError> {
+        Ok(Self::get(rows, &())?.filter(|row| row.finished.is_none()))
+    }
+}
+
+impl Row for RecoveryRow {
+    const TABLE: Table = Table::Recovery;
+    type Key = ();
+
+    fn write_key((): &(), _out: &mut Vec<u8>) {}
+
+    fn read_key(bytes: &[u8]) -> Option<()> {
+        bytes.is_empty().then_some(())
+    }
+
+    fn weight(&self) -> usize {
+        64 + self.source.len()
+    }
+
+    cbor_row!();
+}
