@@ -67,6 +67,8 @@ pub struct GatewayConfig {
     pub trusted_proxies: Vec<IpNet>,
     /// The size of each memory budget: for writes, for reads, for parsing documents and for buffered responses.
     pub memory_bytes_max: u64,
+    /// A further limit on the budgets for parsing and for buffered responses.
+    pub document_bytes_max: u64,
     /// The size at which objects are split into extents, at most [`EXTENT_BYTES_MAX`].
     pub extent_bytes_max: u64,
     /// How long a request waits for memory before it fails with SlowDown.
@@ -106,6 +108,7 @@ impl Default for GatewayConfig {
             signature_v2: true,
             trusted_proxies: Vec::new(),
             memory_bytes_max: 256 * MIB,
+            document_bytes_max: 256 * MIB,
             extent_bytes_max: EXTENT_BYTES_MAX,
             memory_timeout: Duration::from_secs(20),
             connections_max: 4096,
@@ -171,8 +174,10 @@ impl Gateway {
             deps;
         let invalid_region = || ConfigError::Region(config.region.clone().unwrap_or_default());
         let s3_config = s3s_config::build(config.region.as_deref()).ok_or_else(invalid_region)?;
-        let budget = || MemoryBudget::new(config.memory_bytes_max, config.memory_timeout);
-        let budgets = Arc::new(Budgets { read: budget(), write: budget(), parse: budget(), reply: budget() });
+        let (transfers, documents) = (config.memory_bytes_max, config.memory_bytes_max.min(config.document_bytes_max));
+        let [read, write, parse, reply] =
+            [transfers, transfers, documents, documents].map(|bytes| MemoryBudget::new(bytes, config.memory_timeout));
+        let budgets = Arc::new(Budgets { read, write, parse, reply });
         let hosts = Hosts::new(&config.domains);
         let store = StoreConfig {
             read_budget: budgets.read.clone(),

@@ -3,7 +3,7 @@
 //!
 //! The daemon runs on every node but acts only while it holds the lease. Work that must not wait for a long plan runs
 //! in separate tasks: packing, node supervision, watching the settings, counting degraded objects, lifecycle
-//! expiration, compaction and profile changes.
+//! expiration, compaction, profile changes and adoption.
 
 mod packing;
 mod relocation;
@@ -39,6 +39,8 @@ use crate::gc::retire;
 use crate::lease::{self, Leadership};
 use crate::lifecycle::LifecycleWorker;
 use crate::plan::{self, Plan, Rebuild, Reshape};
+use crate::recovery::RECOVERING;
+use crate::recovery::adoption::Adopter;
 use crate::scan::damage::DamageSet;
 use crate::scan::drive_timers::DriveStateTimers;
 use crate::scan::faults::FaultQueue;
@@ -69,7 +71,7 @@ pub struct RepairDaemon {
     limiter: Arc<RateLimiter>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct RepairDeps {
     /// A metadata client with the daemon's own session.
     pub client: Client,
@@ -144,8 +146,18 @@ impl RepairDaemon {
         };
         tasks.push(tokio::spawn(lifecycles.run()));
         tasks.push(tokio::spawn(Compaction(context).run()));
+        let memory = Arc::new(MemoryBudget::new(config.memory_bytes));
+        let adopter = Adopter {
+            deps: deps.clone(),
+            stripes: stripes.clone(),
+            memory: memory.clone(),
+            config: config.clone(),
+            wake: wake.clone(),
+            stop: stop.clone(),
+        };
+        tasks.push(tokio::spawn(adopter.run()));
         let main_loop = MainLoop {
-            memory: MemoryBudget::new(config.memory_bytes),
+            memory,
             deps,
             stripes,
             config,
@@ -187,7 +199,7 @@ struct MainLoop {
     deps: RepairDeps,
     stripes: Arc<StripePlacer>,
     config: RepairConfig,
-    memory: MemoryBudget,
+    memory: Arc<MemoryBudget>,
     wake: Arc<Notify>,
     stop: CancellationToken,
     manifest_sweeper: ManifestSweeper,
@@ -295,11 +307,12 @@ impl MainLoop {
         redundancy.as_of = Some(deps.clock.wall());
         drop(view);
         // This must precede condemning any orphan from this scan.
-        if redundancy.quarantine.detect_rollback(&deps.client).await? {
+        // A recovery has recorded its rollback already.
+        if !scan.is_recovering && redundancy.quarantine.detect_rollback(&deps.client).await? {
             return Ok(Next::Again);
         }
         let chunks = redundancy.quarantine.chunks();
-        if chunks > 0 && chunks != deps.status.redundancy().quarantine.chunks() {
+        if !scan.is_recovering && chunks > 0 && chunks != deps.status.redundancy().quarantine.chunks() {
             tracing::warn!(
                 chunks,
                 sessions = redundancy.quarantine.sessions.len(),
@@ -310,6 +323,9 @@ impl MainLoop {
         deps.status.jobs().set_backlog(&scan.backlog);
         if let Some(reason) = scan.recode_wait_reason.take() {
             deps.status.jobs().set_wait_reason(JobKind::Recode, reason);
+        }
+        if scan.is_recovering && settings.rebalance.is_some() {
+            deps.status.jobs().set_wait_reason(JobKind::Rebalance, RECOVERING.to_owned());
         }
         deps.status.update(|progress| progress.passes += 1);
         let truncated = scan.plan.truncated;

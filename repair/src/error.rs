@@ -13,8 +13,8 @@ pub enum RepairError {
     /// The metadata could not be read. Try again in the next pass.
     #[error("cannot read the metadata")]
     Read(#[from] ReadError),
-    /// A row is corrupt. An operator must investigate; nothing is repaired based on a corrupt row.
-    #[error("the metadata is corrupt")]
+    /// A row is corrupt, or its drives do not respond. An operator must investigate; nothing is repaired based on that row.
+    #[error("cannot read a metadata row")]
     Rows(#[from] RowError),
     /// A proposal failed or has an unknown outcome. The next pass sees whether it took effect.
     #[error("cannot commit a metadata change")]

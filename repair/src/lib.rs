@@ -15,6 +15,7 @@
 //! - [`execute`]: rebuilds and moves chunks, re-encodes, packs and compacts stripes
 //! - [`gc`]: garbage collection of chunks, manifests and upload parts
 //! - `lifecycle`: applies the lifecycle rules of buckets
+//! - [`recovery`]: after a disaster recovery, adopts data that had been moved and salvages newer objects
 //! - [`throttle`]: limits on data rate, memory and disk space
 //! - [`status`]: redundancy, degraded objects and job progress
 //! - `config`: intervals, timeouts and limits
@@ -30,6 +31,7 @@ pub mod gc;
 pub mod lease;
 mod lifecycle;
 pub mod plan;
+pub mod recovery;
 pub mod scan;
 pub mod status;
 mod supervise;

@@ -32,6 +32,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::error::RepairError;
 use crate::lease;
+use crate::recovery::is_recovering;
 
 /// Number of entries examined, and deleted, at a time. Other requests wait while a log entry is applied.
 const PAGE: usize = 250;
@@ -75,7 +76,8 @@ impl LifecycleWorker {
     }
 
     async fn pass(&self, last_runs: &mut BTreeMap<BucketId, LastRun>) -> Result<(), RepairError> {
-        if !lease::is_held(&self.client)? {
+        // During a recovery, the operator must first be able to repeat the changes to rules and locks that were lost.
+        if !lease::is_held(&self.client)? || is_recovering(&self.client)? {
             // Start from scratch if this daemon becomes the leader again.
             last_runs.clear();
             return Ok(());

@@ -21,6 +21,7 @@
 //! as at risk, not as missing, and are not rebuilt until the log declares the drive lost.
 
 pub mod audit;
+mod backup;
 pub mod damage;
 pub(crate) mod drive_numbers;
 pub mod drive_timers;
@@ -37,6 +38,8 @@ use cairn_core::{ChunkName, DriveId, Drives, Geometry, Ring, StripeId, WallTime,
 use cairn_metadata::query;
 use cairn_state_machine::row::{Row, Table, table_end};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::rows::session::REPAIR_SESSION_MIN;
 use cairn_state_machine::rows::stripe::{StripeLiveRow, StripeRow};
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
 use cairn_state_machine::{RowError, RowSource};
@@ -51,6 +54,7 @@ use crate::plan::geometry::{GeometryPolicy, StripeAction};
 use crate::plan::rebalance;
 use crate::plan::relocation::PositionMove;
 use crate::plan::{Orphan, Plan, Relocation, Reshape};
+use crate::recovery::RECOVERING;
 use crate::scan::drive_timers::DriveStateTimers;
 use crate::status::Redundancy;
 use crate::status::health::Unavailable;
@@ -87,6 +91,8 @@ pub struct ScanResult {
     pub unavailable: Unavailable,
     /// Why pending re-encoding cannot start.
     pub recode_wait_reason: Option<String>,
+    /// Whether a recovery is unfinished. The plan then has only rebuilds and drains.
+    pub is_recovering: bool,
 }
 
 #[derive(Debug)]
@@ -112,6 +118,8 @@ struct ScanState<'a> {
     ring: Option<&'a Ring>,
     damaged: &'a BTreeSet<(StripeId, u8)>,
     now: WallTime,
+    /// The stripes that hold only backup files. Read when the first stripe is found for which that matters.
+    backup: Option<BTreeSet<StripeId>>,
 }
 
 pub async fn run(rows: &(impl RowSource + Sync), input: ScanInput<'_>) -> Result<ScanResult, RepairError> {
@@ -124,7 +132,7 @@ pub async fn run(rows: &(impl RowSource + Sync), input: ScanInput<'_>) -> Result
     }
     let mut scanners: Vec<(DriveId, DriveScanner)> =
         states.iter().map(|(&drive, row)| (drive, DriveScanner::new(row.state))).collect();
-    let mut result = ScanResult::default();
+    let mut result = ScanResult { is_recovering: RecoveryRow::unfinished(rows)?.is_some(), ..ScanResult::default() };
     let mut responding = 0_usize;
     for (drive, _) in scanners.iter().filter(|(_, scanner)| *scanner == DriveScanner::Responding) {
         let ledger = DriveLedgerRow::get(rows, drive)?.unwrap_or_default();
@@ -136,7 +144,7 @@ pub async fn run(rows: &(impl RowSource + Sync), input: ScanInput<'_>) -> Result
     let garbage = GarbageSet::read(rows, now.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32, GARBAGE_SET_MAX).await?;
     let (numbers, domains) = (DriveNumbers::new(&states), FailureDomains::new(rows, &states)?);
     let draining = states.values().map(|row| row.state == DriveState::Draining).collect();
-    let mut state = ScanState { states, draining, domains, ring, damaged, now };
+    let mut state = ScanState { states, draining, domains, ring, damaged, now, backup: None };
     let (mut after, mut policy): (Option<StripeId>, Option<GeometryPolicy>) = (None, None);
     let pages = responding.div_ceil(DRIVES_PER_PAGE).clamp(1, PAGES_MAX);
     loop {
@@ -158,6 +166,12 @@ pub async fn run(rows: &(impl RowSource + Sync), input: ScanInput<'_>) -> Result
             let accepts_writes = |drive| drives.get(drive).is_ok_and(|store| store.writable().is_ok());
             GeometryPolicy::new(standard, &state.states, accepts_writes, now, config).with_profiles(profiles.clone())
         });
+        let may_be_special = |(id, row): &(StripeId, StripeRow)| {
+            id.0.session >= REPAIR_SESSION_MIN && (result.is_recovering || policy.with_more_parity(row).is_some())
+        };
+        if state.backup.is_none() && page.iter().any(may_be_special) {
+            state.backup = Some(backup::stripes(rows).await?);
+        }
         let mut remaining = &placed[..];
         for batch in page.chunks(PAGE) {
             for (id, row) in batch {
@@ -181,8 +195,12 @@ pub async fn run(rows: &(impl RowSource + Sync), input: ScanInput<'_>) -> Result
     redundancy.quarantine.incomplete |= redundancy.drives_unlisted > 0 || garbage.is_partial();
     result.plan.sort();
     let any_due = !result.plan.reshapes.is_empty();
-    if result.redundancy.drives_unlisted > 0 {
+    if result.is_recovering {
+        result.plan.orphans.clear();
+    }
+    if result.redundancy.drives_unlisted > 0 || result.is_recovering {
         // An unresponsive drive will soon return or be declared lost. Do not move data to suit the interim layout.
+        // During a recovery nodes are still joining, and no old copy would be freed.
         result.plan.reshapes.clear();
         result.plan.relocations.retain(|relocation| relocation.job != JobKind::Rebalance);
     }
@@ -193,6 +211,7 @@ pub async fn run(rows: &(impl RowSource + Sync), input: ScanInput<'_>) -> Result
     result.recode_wait_reason = match (any_due, result.plan.reshapes.is_empty()) {
         (false, _) => result.plan.reshape_due.map(recode_delay),
         (true, false) => None,
+        (true, true) if result.is_recovering => Some(RECOVERING.to_owned()),
         (true, true) if left.is_empty() => Some("a drive is not responding".to_owned()),
         (true, true) => Some("a drive has too little free space".to_owned()),
     };
@@ -241,9 +260,14 @@ impl ScanResult {
         contents: &[RangeContents],
     ) {
         let (missing, unreachable) = self.find_missing(state, id, row, on.iter().map(|&drive| &contents[drive]));
+        let (is_backup, m) =
+            (state.backup.as_ref().is_some_and(|stripes| stripes.contains(&id)), row.shape.geometry.m());
+        if is_backup && self.is_recovering && missing.len() + unreachable.count_ones() as usize > m {
+            return;
+        }
         let is_unavailable = |position: u8| unreachable >> position & 1 == 1 || missing.contains(&position);
         state.domains.add_stripe(row.shape.geometry.k(), on, is_unavailable);
-        if !self.plan_repair(policy, id, row, &missing, unreachable.count_ones() as usize) {
+        if !self.plan_repair(policy, id, row, &missing, unreachable.count_ones() as usize, is_backup) {
             self.plan_relocation(state, policy, id, row, on);
         }
     }
@@ -329,6 +353,7 @@ impl ScanResult {
         row: &StripeRow,
         missing: &[u8],
         unreachable: usize,
+        is_backup: bool,
     ) -> bool {
         let geometry = row.shape.geometry;
         let Self { redundancy, plan, backlog, .. } = self;
@@ -336,7 +361,8 @@ impl ScanResult {
         if missing.is_empty() && unreachable == 0 && policy.is_reshaped(row) {
             redundancy.stripes_reshaped += 1;
         }
-        let action = policy.decide(row, missing, unreachable);
+        let stronger = (is_backup && missing.len() + unreachable == 0).then(|| policy.with_more_parity(row)).flatten();
+        let action = stronger.map_or_else(|| policy.decide(row, missing, unreachable), StripeAction::Reshape);
         match action {
             StripeAction::Rebuild | StripeAction::NeedsDrive { .. } => {
                 backlog.count(JobKind::Rebuild, Amount::of(missing.len(), row.shape.chunk_bytes));
@@ -364,7 +390,8 @@ impl ScanResult {
                 plan.rebuild(id, row, if rebuild { missing } else { &[] });
             }
         }
-        !missing.is_empty() || matches!(action, StripeAction::Reshape(_))
+        // Re-encoding waits for the end of a recovery, but a drain must not.
+        !missing.is_empty() || (matches!(action, StripeAction::Reshape(_)) && !self.is_recovering)
     }
 }
 

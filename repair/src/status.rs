@@ -10,6 +10,7 @@ use cairn_core::{LogIndex, WallTime, watch};
 
 use crate::error::RepairError;
 use crate::lease::Leadership;
+use crate::recovery::AdoptionReport;
 use crate::scan::quarantine::Quarantine;
 use crate::status::health::Unavailable;
 use crate::status::health::count::HealthReport;
@@ -124,6 +125,7 @@ struct State {
     leadership: Leadership,
     redundancy: Redundancy,
     health_report: Option<Arc<HealthReport>>,
+    adoption: Option<AdoptionReport>,
     progress: RepairProgress,
 }
 
@@ -153,6 +155,15 @@ impl StatusTracker {
     /// not the leader.
     pub fn health_report(&self) -> Option<Arc<HealthReport>> {
         self.read().health_report.clone()
+    }
+
+    /// `None` unless this daemon is the leader, a recovery is unfinished and an adoption pass has begun.
+    pub fn adoption(&self) -> Option<AdoptionReport> {
+        self.read().adoption.clone()
+    }
+
+    pub(crate) fn publish_adoption(&self, report: Option<AdoptionReport>) {
+        self.write().adoption = report;
     }
 
     /// The counters since startup.

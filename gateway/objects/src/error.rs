@@ -71,7 +71,7 @@ pub enum ObjectError {
     #[error("master key {name:?} is missing, or a different key has that name")]
     NoMasterKey { name: String },
     #[error("metadata rows cannot be read")]
-    Rows(#[from] RowError),
+    Rows(#[source] RowError),
     /// The state machine rejected the operation. Unless the caller expects this rejection and retries, it is a bug.
     #[error("the state machine rejected the operation: {0}")]
     UnexpectedRejection(Rejection),
@@ -160,9 +160,18 @@ impl From<PlaceError> for ObjectError {
             PlaceError::TooFewDrives(cause) => Self::TooFewDrives(cause),
             PlaceError::Full => Self::Full,
             PlaceError::Unreadable(error) => Self::Unreadable(error),
-            PlaceError::Rows(error) => Self::Rows(error),
+            PlaceError::Rows(error) => error.into(),
             PlaceError::Propose(error) => error.into(),
             PlaceError::Rejected(rejection) => rejection.into(),
+        }
+    }
+}
+
+impl From<RowError> for ObjectError {
+    fn from(error: RowError) -> Self {
+        match error {
+            RowError::Busy(_) => Self::Busy,
+            error => Self::Rows(error),
         }
     }
 }

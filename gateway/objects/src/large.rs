@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use cairn_core::units::{MIB, VERSION_RANGES_MAX};
 use cairn_core::{SessionId, spans};
+use cairn_erasure::Origin;
 use cairn_placement::{Packing, PendingExtent, PlaceError, StripePlacer, UncommittedStripe};
 use cairn_state_machine::Outcome;
 use cairn_state_machine::operation::{NewContent, NewExtent, Operation};
@@ -70,6 +71,8 @@ pub async fn stream(
     let mut flushes: VecDeque<JoinHandle<Result<UncommittedStripe, ObjectError>>> = VecDeque::new();
     let mut durable = DurableExtents { stripes, profile: to.profile, pending: Vec::new(), manifest: None };
     let mut offset = 0;
+    // No chunk has this id, so its ticket is not kept.
+    let write = Some(stripes.client.begin_write().id());
     while upload.left() > 0 {
         if flushes.len() == EXTENTS_IN_FLIGHT_MAX
             && let Some(flush) = flushes.pop_front()
@@ -87,13 +90,14 @@ pub async fn stream(
             // A body of unknown length ended exactly at an extent boundary.
             break;
         }
+        let origin = Some(Origin { is_last: upload.is_at_end().await?, is_encrypted: to.cipher.is_some(), write });
         let taken = data.len() as u64;
         // The digest is not needed until the extent has been written.
         let written = CancellationToken::new();
         let writing = written.clone().drop_guard();
         hasher = hasher.add(data.clone(), Arc::clone(&memory), written).await;
         let (bucket, key, part, profile) = (to.bucket, to.key.clone(), to.part, to.profile);
-        let pending = PendingExtent { id: None, bucket, key, part, offset, data, cipher: to.cipher.clone() };
+        let pending = PendingExtent { id: None, bucket, key, part, offset, data, cipher: to.cipher.clone(), origin };
         let stripes = Arc::clone(stripes);
         // A separate task keeps the reservation for as long as the drives use the memory, even if the client
         // disconnects.

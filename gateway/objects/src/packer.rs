@@ -25,6 +25,7 @@ use bytes::Bytes;
 use cairn_core::ExtentId;
 use cairn_core::spans::{self, Step, Traces};
 use cairn_core::units::{KIB, MIB, STRIPE_EXTENTS_MAX};
+use cairn_erasure::Origin;
 use cairn_metadata::principal;
 use cairn_placement::{Packing, PendingExtent, StripePlacer};
 use cairn_state_machine::operation::{NewContent, NewExtent, NewPlace};
@@ -409,7 +410,8 @@ async fn store_in_stripe(stripes: &StripePlacer, objects: Vec<VerifiedObject>) -
     for object in objects {
         let VerifiedObject { mut to, entry, data, memory } = object;
         let (bucket, key, part, cipher) = (to.bucket, to.key.clone(), to.part, to.cipher.take());
-        pending.push(PendingExtent { id: None, bucket, key, part, offset: 0, data, cipher });
+        let origin = Some(Origin::whole(cipher.is_some()));
+        pending.push(PendingExtent { id: None, bucket, key, part, offset: 0, data, cipher, origin });
         entries.push((to, entry));
         held.push(memory);
     }

@@ -164,6 +164,17 @@ impl UploadBody {
         Ok(buffer.into_bytes())
     }
 
+    /// Whether all bytes have been taken. If the length is unknown, this waits for the next piece or the end.
+    pub async fn is_at_end(&mut self) -> Result<bool, ObjectError> {
+        if self.is_length_unknown && self.left > 0 {
+            match self.next().await? {
+                Some(part) => self.rest = part,
+                None => self.left = 0,
+            }
+        }
+        Ok(self.left == 0)
+    }
+
     /// Returns the next non-empty piece, or `None` at the end of a body of unknown length.
     async fn next(&mut self) -> Result<Option<Bytes>, ObjectError> {
         if let Some(part) = [&mut self.rest, &mut self.ahead].into_iter().find(|part| !part.is_empty()) {

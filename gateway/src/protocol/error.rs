@@ -386,6 +386,8 @@ mod tests {
             (GatewayError::NotModified { etag, modified: WallTime(0) }, "NotModified", 304),
             (GatewayError::InvalidRange { size: 5 }, "InvalidRange", 416),
             (GatewayError::Object(ObjectError::Busy), "SlowDown", 503),
+            (CredentialError::Rows(RowError::Busy("slow".into())).into(), "SlowDown", 503),
+            (RowError::Storage("damaged".into()).into(), "InternalError", 500),
             (GatewayError::from(Rejection::InsufficientCapacity), "InsufficientCapacity", 507),
             (ObjectError::from(cairn_placement::PlaceError::Full).into(), "InsufficientCapacity", 507),
             (GatewayError::Object(ObjectError::TooFewDrives(None)), "ServiceUnavailable", 503),

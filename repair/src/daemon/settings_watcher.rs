@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use cairn_core::{DriveId, Drives};
 use cairn_metadata::Client;
+use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::repair::RepairSettingsRow;
 use cairn_state_machine::rows::topology::DriveState;
 use cairn_state_machine::{Row, RowError, RowSource};
@@ -24,13 +25,14 @@ use crate::throttle::headroom::Headroom;
 struct Settings {
     drives: BTreeMap<DriveId, DriveState>,
     repair: RepairSettingsRow,
+    is_recovering: bool,
 }
 
 impl Settings {
     fn read(rows: &impl RowSource) -> Result<Self, RowError> {
         let drives = drive_states(rows)?.into_iter().map(|(drive, row)| (drive, row.state)).collect();
         let repair = RepairSettingsRow::get(rows, &())?.unwrap_or_default();
-        Ok(Self { drives, repair })
+        Ok(Self { drives, repair, is_recovering: RecoveryRow::unfinished(rows)?.is_some() })
     }
 
     /// Whether any active drive has used up its headroom.

@@ -40,6 +40,7 @@ use crate::error::RepairError;
 use crate::execute::reshape;
 use crate::lease;
 use crate::plan::{PLAN_RESHAPES_MAX, Reshape, batches};
+use crate::recovery::is_recovering;
 use crate::scan::{drive_states, scan_table, stripe_page};
 use crate::status::StatusTracker;
 use crate::status::jobs::{Amount, JobKind};
@@ -158,10 +159,10 @@ impl RewriteContext {
         Ok(self.status.redundancy().stripes_to_reshape == 0 && self.is_leader_with_intact_data()?)
     }
 
-    /// Whether this daemon is the leader and no chunk is missing or unreachable.
+    /// Whether this daemon is the leader and no chunk is missing or unreachable. During a recovery a rewrite would free no space.
     fn is_leader_with_intact_data(&self) -> Result<bool, RepairError> {
         let intact = self.status.redundancy().as_of_index.is_some() && self.status.unavailable().is_empty();
-        Ok(intact && lease::is_held(&self.stripes.client)?)
+        Ok(intact && lease::is_held(&self.stripes.client)? && !is_recovering(&self.stripes.client)?)
     }
 
     /// Waits for the rate limiter. Returns `false` if repair is paused or stopping.

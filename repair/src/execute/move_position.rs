@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use cairn_core::chunk::ChunkRecord;
 use cairn_core::{ChunkName, DriveId, StripeId};
-use cairn_erasure::ChunkSource;
+use cairn_erasure::{ChunkSource, StripePlacement};
 use cairn_placement::{Layout, StripePlacer, placement_of};
 use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
 use cairn_state_machine::{Operation, Outcome};
@@ -40,11 +40,23 @@ pub struct Mover<'a> {
 
 /// Why a position moves, which determines its source and the eligible targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum MoveReason {
+enum MoveReason<'s> {
     /// The chunk is unreadable. If the stripe has no redundancy left, it may use the headroom reserved for clients.
     Missing(Urgency),
     /// The chunk is intact but should be on another drive. It never uses the headroom.
     Relocate,
+    /// The chunk is missing, but was moved after the recovered index to where this placement says. That may be its only copy.
+    Adopt(&'s StripePlacement),
+}
+
+impl MoveReason<'_> {
+    fn urgency(self) -> Urgency {
+        match self {
+            Self::Missing(urgency) => urgency,
+            Self::Relocate => Urgency::Normal,
+            Self::Adopt(_) => Urgency::Critical,
+        }
+    }
 }
 
 impl<'a> Mover<'a> {
@@ -78,13 +90,23 @@ impl<'a> Mover<'a> {
         self.move_positions(stripe, row, &positions, MoveReason::Relocate).await
     }
 
+    /// Copies positions from the chunks in `sources`, each to its `to` if that is eligible, and returns the result of each.
+    pub(crate) async fn adopt(
+        &self,
+        row: StripeRow,
+        sources: &StripePlacement,
+        positions: &[PositionMove],
+    ) -> Vec<Result<u64, RepairError>> {
+        self.move_positions(sources.id, row, positions, MoveReason::Adopt(sources)).await
+    }
+
     /// Moves positions sequentially, because each choice of target depends on the previous ones.
     async fn move_positions(
         &self,
         stripe: StripeId,
         mut row: StripeRow,
         positions: &[PositionMove],
-        reason: MoveReason,
+        reason: MoveReason<'_>,
     ) -> Vec<Result<u64, RepairError>> {
         let mut results = Vec::with_capacity(positions.len());
         for &movement in positions {
@@ -104,7 +126,7 @@ impl<'a> Mover<'a> {
         stripe: StripeId,
         row: &StripeRow,
         movement: PositionMove,
-        reason: MoveReason,
+        reason: MoveReason<'_>,
     ) -> Result<(PlacedChunk, u64), RepairError> {
         for _ in 1..TARGETS_MAX {
             match self.move_position(stripe, row, movement, reason).await {
@@ -123,13 +145,12 @@ impl<'a> Mover<'a> {
         stripe: StripeId,
         row: &StripeRow,
         movement: PositionMove,
-        reason: MoveReason,
+        reason: MoveReason<'_>,
     ) -> Result<(PlacedChunk, u64), RepairError> {
         let position = movement.position;
-        let urgency = if let MoveReason::Missing(urgency) = reason { urgency } else { Urgency::Normal };
         // Fail before waiting for the rate limiter if there is no target.
         self.target(stripe, row, movement, reason)?;
-        let admitted = self.deps.limiter.admit(u64::from(row.shape.chunk_bytes), urgency);
+        let admitted = self.deps.limiter.admit(u64::from(row.shape.chunk_bytes), reason.urgency());
         self.cancel.run_until_cancelled(admitted).await.ok_or(RepairError::Halted)??;
         let target = self.target(stripe, row, movement, reason)?;
         let drives = &self.deps.drives;
@@ -171,11 +192,11 @@ impl<'a> Mover<'a> {
         row: &StripeRow,
         position: u8,
         to: PlacedChunk,
-        reason: MoveReason,
+        reason: MoveReason<'_>,
     ) -> Result<ChunkRecord, RepairError> {
-        let places = placement_of(stripe, row);
+        let places = if let MoveReason::Adopt(sources) = reason { sources.clone() } else { placement_of(stripe, row) };
         let (reader, now) = (&self.stripes.reader, self.deps.clock.wall());
-        if reason == MoveReason::Relocate {
+        if !matches!(reason, MoveReason::Missing(_)) {
             // This falls back to decoding if the drive fails, but would wait forever if it hangs.
             let itself = reader.rebuild_chunk(&places, position, ChunkSource::CopyOrDecode, to.write, now);
             if let Ok(Ok(record)) = tokio::time::timeout(self.read_timeout, itself).await {
@@ -193,7 +214,7 @@ impl<'a> Mover<'a> {
         stripe: StripeId,
         row: &StripeRow,
         movement: PositionMove,
-        reason: MoveReason,
+        reason: MoveReason<'_>,
     ) -> Result<DriveId, RepairError> {
         let PositionMove { position, to } = movement;
         let others: Vec<DriveId> =
@@ -202,15 +223,17 @@ impl<'a> Mover<'a> {
         let has_space = |drive: DriveId| {
             let health = self.deps.drives.get(drive).map(|store| store.health());
             health.is_ok_and(|health| {
-                let critical = reason == MoveReason::Missing(Urgency::Critical);
+                let critical = reason.urgency() == Urgency::Critical;
                 let fits = critical || spare_bytes(&health) >= u64::from(row.shape.chunk_bytes);
                 health.writable.is_ok() && fits
             })
         };
         let usable = |drive: DriveId| self.layout.is_active(drive) && !failed.contains(&drive) && has_space(drive);
-        let target = match to {
-            Some(to) => Some(to).filter(|to| !others.contains(to) && usable(*to)),
-            None => self.layout.ring.next(stripe, &others, &usable),
+        let target = match to.filter(|to| !others.contains(to) && usable(*to)) {
+            None if to.is_none() || matches!(reason, MoveReason::Adopt(_)) => {
+                self.layout.ring.next(stripe, &others, &usable)
+            }
+            requested => requested,
         };
         target.ok_or(RepairError::NoDrive(stripe))
     }

@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use cairn_core::ExtentId;
 use cairn_core::units::{MIB, STRIPE_EXTENTS_MAX};
+use cairn_erasure::Origin;
 use cairn_placement::{Packing, PendingExtent, StripePlacer, UncommittedStripe};
 use cairn_state_machine::row::{Row, Table};
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
@@ -96,12 +97,18 @@ fn collect_extents(rows: &impl RowSource) -> Result<(ProfileId, Vec<PendingExten
             return Ok(ControlFlow::Continue(()));
         }
         bytes += data.len() as u64;
-        let InlineExtentRow { bucket, key, part, .. } = row;
-        pending.push(PendingExtent { id: Some(id), bucket, key, part, offset: 0, data, cipher: None });
+        pending.push(moved_inline(id, row, data));
         let full = pending.len() == STRIPE_EXTENTS_MAX || bytes >= STRIPE_BYTES;
         Ok(if full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })?;
     Ok((profile.unwrap_or(ProfileId::STANDARD), pending))
+}
+
+/// An inline extent is always a whole object or part.
+pub(crate) fn moved_inline(id: ExtentId, row: InlineExtentRow, data: Bytes) -> PendingExtent {
+    let InlineExtentRow { bucket, key, part, encrypted, .. } = row;
+    let origin = Some(Origin::whole(encrypted == Some(true)));
+    PendingExtent { id: Some(id), bucket, key, part, offset: 0, data, cipher: None, origin }
 }
 
 /// Returns an inline extent's data and profile. No block checksum covers it, so its hash is verified here (invariant

@@ -17,6 +17,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use cairn_core::units::{MIB, STRIPE_EXTENTS_MAX};
 use cairn_core::{BucketId, ExtentId, Geometry, ObjectKey, StripeId};
+use cairn_erasure::Origin;
 use cairn_metadata::query;
 use cairn_placement::{Packing, PendingExtent, placement_of};
 use cairn_state_machine::operation::ProfileChange;
@@ -24,6 +25,7 @@ use cairn_state_machine::row::{Row, Table, prefix_end};
 use cairn_state_machine::rows::bucket::BucketLedgerRow;
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
+use cairn_state_machine::rows::inline::InlineExtentRow;
 use cairn_state_machine::rows::object::{ObjectRow, OlderVersionRow};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::stripe::StripeRow;
@@ -32,8 +34,9 @@ use cairn_state_machine::{Operation, Outcome, RowError, RowSource};
 use crate::error::RepairError;
 use crate::execute::compact::RewriteContext;
 use crate::execute::failpoints::Failpoint;
-use crate::execute::pack::read_inline;
+use crate::execute::pack::{moved_inline, read_inline};
 use crate::execute::reshape::read_back;
+use crate::recovery::{RECOVERING, is_recovering};
 use crate::status::jobs::{Amount, JobKind};
 use in_flight::{InFlightWrites, PendingChange};
 
@@ -75,6 +78,8 @@ struct OutdatedExtent {
     key: ObjectKey,
     /// Its offset within the object.
     offset: u64,
+    /// Present if the extent is the whole object. Otherwise only its stripe's table of contents has it.
+    origin: Option<Origin>,
 }
 
 /// A position in a bucket: the next row, and the offset within its object.
@@ -138,7 +143,9 @@ impl Batch {
                         ExtentPlace::Stripe { stripe, offset } => Some((stripe, offset)),
                     };
                     let (extent, length, offset) = (place.extent, row.length, place.object_offset);
-                    self.due.push(OutdatedExtent { extent, length, place: place_now, key: key.clone(), offset });
+                    let is_whole = place.length == length && u64::from(length) == attributes.size;
+                    let (key, origin) = (key.clone(), is_whole.then(|| Origin::whole(attributes.encryption.is_some())));
+                    self.due.push(OutdatedExtent { extent, length, place: place_now, key, offset, origin });
                     self.seen.insert(extent);
                     self.bytes += u64::from(length);
                 }
@@ -248,7 +255,8 @@ impl ProfileChangeWorker {
     async fn pass(&self, known: &mut BTreeMap<(BucketId, ProfileId), PendingChange>) -> Result<(), RepairError> {
         let (jobs, clock) = (self.0.status.jobs(), &self.0.clock);
         if !self.0.is_idle_leader()? {
-            jobs.set_wait_reason(JobKind::Profile, WAITING_FOR_REPAIR.to_owned());
+            let reason = if is_recovering(&self.0.stripes.client)? { RECOVERING } else { WAITING_FOR_REPAIR };
+            jobs.set_wait_reason(JobKind::Profile, reason.to_owned());
             return Ok(());
         }
         let unfinished = unfinished(&self.0.stripes.client.read_stale())?;
@@ -354,21 +362,28 @@ impl ProfileChangeWorker {
         due: &[OutdatedExtent],
     ) -> Result<Vec<PendingExtent>, RepairError> {
         let mut pending = Vec::with_capacity(due.len());
-        for OutdatedExtent { extent, length, place, key, offset } in due {
-            let data = match place {
-                None => read_inline(rows, *extent)?.0,
-                Some((stripe, at)) => {
-                    let row = StripeRow::get(rows, stripe)?;
-                    let row = row.ok_or_else(|| RowError::missing::<StripeRow>(&StripeRow::key(stripe)))?;
-                    let places = placement_of(*stripe, &row);
-                    let read = self.0.stripes.reader.read(&places, *at..*at + u64::from(*length)).await;
-                    let read =
-                        read.map_err(|error| RepairError::Undecodable { stripe: *stripe, reason: error.to_string() })?;
-                    Bytes::from(read.concat())
-                }
+        for OutdatedExtent { extent, length, place, key, offset, origin } in due {
+            let Some((stripe, at)) = *place else {
+                let row = InlineExtentRow::get(rows, extent)?;
+                let row = row.ok_or_else(|| RowError::missing::<InlineExtentRow>(&InlineExtentRow::key(extent)))?;
+                pending.push(moved_inline(*extent, row, read_inline(rows, *extent)?.0));
+                continue;
             };
-            let (id, key, offset) = (Some(*extent), key.clone(), *offset);
-            pending.push(PendingExtent { id, bucket, key, part: None, offset, data, cipher: None });
+            let row = StripeRow::get(rows, &stripe)?;
+            let row = row.ok_or_else(|| RowError::missing::<StripeRow>(&StripeRow::key(&stripe)))?;
+            let (reader, places) = (&self.0.stripes.reader, placement_of(stripe, &row));
+            let undecodable = |reason: String| RepairError::Undecodable { stripe, reason };
+            let read = reader.read(&places, at..at + u64::from(*length)).await;
+            let data = Bytes::from(read.map_err(|error| undecodable(error.to_string()))?.concat());
+            if origin.is_some() {
+                let (id, key, offset, origin) = (Some(*extent), key.clone(), *offset, *origin);
+                pending.push(PendingExtent { id, bucket, key, part: None, offset, data, cipher: None, origin });
+                continue;
+            }
+            let toc = reader.read_toc(&places).await.map_err(|error| undecodable(error.to_string()))?;
+            let entry = toc.into_iter().find(|entry| entry.extent == *extent);
+            let entry = entry.ok_or_else(|| undecodable(format!("its table of contents lacks extent {extent}")))?;
+            pending.push(PendingExtent::moved(entry, data));
         }
         Ok(pending)
     }

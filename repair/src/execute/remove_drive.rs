@@ -3,8 +3,10 @@
 //! - A draining drive is removed once all its positions have moved. It may still hold garbage: readers with older views
 //!   use that while the drive is attached, and fall back to degraded reads afterwards. It is kept while the remaining
 //!   drives are fewer than the stripe width, in case the operator wants it back.
-//! - A lost drive is removed once all its positions are rebuilt and its garbage is collected, but only on a standalone
-//!   server. In a cluster the drive may return with its node, and removal is irreversible.
+//! - A lost drive is removed once all its positions are rebuilt, but only on a standalone server. In a cluster the drive
+//!   may return with its node, and removal is irreversible.
+//!
+//! Neither waits for its garbage, which a backup may hold for a day.
 
 use cairn_metadata::Client;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveState};
@@ -13,7 +15,7 @@ use cairn_state_machine::{Operation, Outcome, Row};
 use crate::error::RepairError;
 use crate::scan::{drive_states, standard_geometry};
 
-/// Removes every draining drive, and if `include_lost` every lost drive, whose ledger is empty. Returns how many were
+/// Removes every draining drive, and if `include_lost` every lost drive, that holds no position. Returns how many were
 /// removed. The state machine checks the ledger again (invariant 6).
 pub async fn remove(client: &Client, include_lost: bool) -> Result<u64, RepairError> {
     let view = client.read().await?;
@@ -25,7 +27,7 @@ pub async fn remove(client: &Client, include_lost: bool) -> Result<u64, RepairEr
         let ledger = DriveLedgerRow::get(&view, &drive)?.unwrap_or_default();
         let done = match row.state {
             DriveState::Draining => enough && ledger.chunks == 0,
-            DriveState::Lost => include_lost && ledger == DriveLedgerRow::default(),
+            DriveState::Lost => include_lost && ledger.chunks == 0,
             DriveState::Active | DriveState::Removed => false,
         };
         if done {

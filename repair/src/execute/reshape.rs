@@ -25,6 +25,7 @@ use crate::error::RepairError;
 use crate::execute::failpoints::Failpoint;
 use crate::plan::Reshape;
 use crate::scan::damaged;
+use crate::status::jobs::Amount;
 
 const READ_CONCURRENCY_MAX: usize = 8;
 
@@ -95,18 +96,30 @@ async fn try_reshape(
             return Err(error);
         }
     };
+    let moved = commit_moves(stripes, placed, from, &pending).await.inspect_err(|_| reshaped.stripes = 0)?;
+    (reshaped.extents, reshaped.bytes) = (moved.chunks, moved.bytes);
+    Ok(())
+}
+
+/// Commits a verified stripe, and moves each of its extents out of the corresponding stripe in `from`. Returns the amount moved.
+pub(crate) async fn commit_moves(
+    stripes: &StripePlacer,
+    placed: UncommittedStripe,
+    from: Vec<StripeId>,
+    pending: &[PendingExtent],
+) -> Result<Amount, RepairError> {
     let stripe = placed.stripe();
     let moves = from.into_iter().zip(placed.offsets());
     let operations =
         moves.map(|(from, (extent, offset))| Operation::MoveExtent { extent, from: Some(from), stripe, offset });
     let operations = operations.collect();
-    let outcomes = stripes.commit(&mut [placed], operations).await.inspect_err(|_| reshaped.stripes = 0)?;
+    let outcomes = stripes.commit(&mut [placed], operations).await?;
     Failpoint::ExtentsMoved.hit();
+    let mut moved = Amount::default();
     for (pending, _) in pending.iter().zip(&outcomes).filter(|(_, outcome)| **outcome == Outcome::Done) {
-        reshaped.extents += 1;
-        reshaped.bytes += pending.data.len() as u64;
+        moved.add(Amount { chunks: 1, bytes: pending.data.len() as u64 });
     }
-    Ok(())
+    Ok(moved)
 }
 
 /// Writes the new stripe durably and verifies it (invariant 10).
@@ -167,18 +180,7 @@ async fn read_live_extents(
         let Some(bytes) = bytes else {
             return Err(undecodable(format!("its table of contents places {:?} outside the stripe", entry.extent)));
         };
-        live_extents.push(SourceExtent {
-            from: stripe,
-            extent: PendingExtent {
-                id: Some(entry.extent),
-                bucket: entry.bucket,
-                key: entry.key,
-                part: entry.part,
-                offset: entry.object_offset,
-                data: bytes,
-                cipher: None,
-            },
-        });
+        live_extents.push(SourceExtent { from: stripe, extent: PendingExtent::moved(entry, bytes) });
     }
     let counted = StripeLiveRow::get(rows, &stripe)?.map_or(0, |live| live.extents as usize);
     if counted != live_extents.len() {

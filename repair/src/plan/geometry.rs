@@ -101,6 +101,11 @@ impl GeometryPolicy {
         geometry.k() != profile_geometry.k() && geometry.m() >= profile_geometry.m()
     }
 
+    /// The geometry that a new stripe of the same profile would get, if it has more parity than this stripe.
+    pub fn with_more_parity(&self, row: &StripeRow) -> Option<Geometry> {
+        self.profile_geometry(row).fit(self.usable.len()).filter(|to| to.m() > row.shape.geometry.m())
+    }
+
     /// The drives that new chunks may go to.
     pub fn usable(&self) -> &BTreeSet<DriveId> {
         &self.usable

@@ -63,6 +63,10 @@ impl DamageSet {
         self.changed.notified().await;
     }
 
+    pub fn all(&self) -> BTreeMap<Position, DamageRecord> {
+        self.entries().clone()
+    }
+
     pub(crate) fn page(&self, after: Option<Position>, count: usize) -> Vec<Position> {
         use std::ops::Bound::{Excluded, Unbounded};
         let range = (after.map_or(Unbounded, Excluded), Unbounded);

@@ -9,15 +9,17 @@ use bytes::Bytes;
 use cairn_core::entropy::SeededEntropy;
 use cairn_core::units::{KIB, MIB};
 use cairn_core::{
-    BucketId, BucketName, Clock, ClusterId, DriveId, Entropy, Geometry, MonotonicTime, NodeId, ObjectKey, StripeId,
-    WallTime, watch,
+    BucketId, BucketName, Clock, ClusterId, DriveId, Geometry, MonotonicTime, NodeId, ObjectKey, StripeId, WallTime,
+    watch,
 };
 use cairn_erasure::testing::{DriveFault, MemoryDrive, MemoryDrives, seeded_bytes};
 use cairn_erasure::{CodingPool, StripeReader};
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_metadata::export::MetadataSource;
 use cairn_metadata::query::{self, LocatedPlace};
+use cairn_metadata::restore::{RestoreError, RestoreTarget, next_generation, restore};
 use cairn_metadata::{BlockingMode, Client, MetadataConfig, MetadataNode, StartError};
-use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, WriterMode};
+use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, Recovered, VoterId, WriterMode};
 use cairn_placement::{Packing, PendingExtent, StripePlacer, placement_of};
 use cairn_repair::daemon::RepairDeps;
 use cairn_state_machine::operation::{NewContent, NewDrive, VersionChoice};
@@ -35,6 +37,7 @@ use cairn_repair::{
 use tokio::time::Instant;
 
 pub const NODE: NodeId = NodeId(1);
+pub const CLUSTER: ClusterId = ClusterId(5);
 
 /// Number of nodes. Each has one drive with the same number.
 const NODES: u64 = 6;
@@ -68,7 +71,8 @@ pub struct TestCluster {
     pub liveness: watch::Sender<LivenessMap>,
     written: u64,
     pub node: MetadataNode,
-    _files: FaultyFs,
+    /// Holds the log and the runs.
+    pub files: FaultyFs,
 }
 
 pub struct Daemon {
@@ -78,9 +82,13 @@ pub struct Daemon {
 
 /// Runs a test on one thread and paused time.
 pub fn run(body: impl AsyncFnOnce(&mut TestCluster)) {
+    run_with(LsmSizes::default(), 3, body);
+}
+
+pub fn run_with(sizes: LsmSizes, run_copies: usize, body: impl AsyncFnOnce(&mut TestCluster)) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     runtime.block_on(async {
-        let mut cluster = TestCluster::new().await;
+        let mut cluster = TestCluster::new(sizes, run_copies).await;
         body(&mut cluster).await;
         cluster.audit();
     });
@@ -91,10 +99,10 @@ fn dir(drive: u64) -> PathBuf {
 }
 
 impl TestCluster {
-    async fn new() -> Self {
+    async fn new(sizes: LsmSizes, run_copies: usize) -> Self {
         let clock: Arc<dyn Clock> = Arc::new(PausedClock(Instant::now()));
         let drives = MemoryDrives::new(NODES as usize);
-        let (node, files) = voter(clock.clone()).await;
+        let (node, files) = voter(clock.clone(), sizes, run_copies).await;
         let client = node.client(SessionKind::Gateway).await.unwrap();
         for other in 2..=NODES {
             let joins = Operation::RegisterNode { node: NodeId(other), zone: String::new(), drives: drive_of(other) };
@@ -114,7 +122,7 @@ impl TestCluster {
         let alive = |node| (NodeId(node), NodeLiveness::Alive);
         let liveness = watch::Sender::new((2..=NODES).map(alive).collect());
         let objects = BTreeMap::new();
-        Self { drives, client, stripes, clock, bucket, objects, liveness, written: 0, node, _files: files }
+        Self { drives, client, stripes, clock, bucket, objects, liveness, written: 0, node, files }
     }
 
     pub async fn add_nodes(&mut self, count: u64) {
@@ -165,6 +173,7 @@ impl TestCluster {
                 offset: 0,
                 data: data.clone(),
                 cipher: None,
+                origin: Some(cairn_erasure::Origin::whole(false)),
             })
             .collect();
         let placed = self.stripes.place(ProfileId::STANDARD, packing, &pending).await.unwrap();
@@ -301,34 +310,72 @@ fn drive_of(node: u64) -> Vec<NewDrive> {
     vec![NewDrive { id: DriveId(node), weight: 1, label: String::new() }]
 }
 
-/// Starts a real metadata node, with its log on three of four simulated drives that hold no object data.
-async fn voter(clock: Arc<dyn Clock>) -> (MetadataNode, FaultyFs) {
-    let faulty = FaultyFs::new(1, FaultPlan::default());
-    let files = faulty.shared();
-    for drive in 0..LOG_DRIVES {
-        files.create_dir_all(&dir(drive).join("runs")).unwrap();
+/// The four simulated drives of a metadata node, which hold no object data.
+pub struct MetadataDrives {
+    pub files: FaultyFs,
+    pub config: MetadataConfig,
+    pub rows: LsmOptions,
+}
+
+impl MetadataDrives {
+    pub fn new(voter: u64, sizes: LsmSizes, run_copies: usize) -> Self {
+        let files = FaultyFs::new(1, FaultPlan::default());
+        let runs: Vec<PathBuf> = (0..LOG_DRIVES).map(|drive| dir(drive).join("runs")).collect();
+        runs.iter().for_each(|runs| files.shared().create_dir_all(runs).unwrap());
+        let (memtable_factory, entropy) = (Arc::new(BTreeMemtableFactory), SeededEntropy::new(voter + 1));
+        let rows = LsmOptions { files: files.shared(), memtable_factory, entropy, sizes };
+        let mut config = MetadataConfig::new(NODE, voter, runs, run_copies);
+        config.flush.memtable_bytes = sizes.memtable_bytes;
+        config.blocking = BlockingMode::Inline;
+        config.retention.bytes = 0;
+        Self { files, config, rows }
     }
-    let entropy: Arc<dyn Entropy> = SeededEntropy::new(2);
-    let log_drives =
-        (0..LOG_DRIVES).map(|n| LogDrive { id: DriveId(100 + n), dir: dir(n), files: files.clone() }).collect();
-    let identity = LogIdentity { cluster: ClusterId(5), node: NODE, voter: VoterId(1) };
-    let mut options = Options::new(clock.clone());
-    options.copies_wanted = 3;
-    options.segment_bytes = 4 * MIB;
-    let (log, recovered) = OpLog::open(log_drives, identity, options, entropy.clone(), WriterMode::Task).await.unwrap();
-    let rows = LsmOptions {
-        files,
-        memtable_factory: Arc::new(BTreeMemtableFactory),
-        entropy: entropy.clone(),
-        sizes: LsmSizes::default(),
-    };
-    let runs = (0..LOG_DRIVES).map(|drive| dir(drive).join("runs")).collect();
-    let mut config = MetadataConfig::new(NODE, 1, runs, 3);
-    config.blocking = BlockingMode::Inline;
-    let voter = MetadataNode::start(config, log, recovered, rows, clock, entropy).await.unwrap();
+
+    /// Opens the log, which is on three of the drives.
+    pub async fn open_log(&self, clock: &Arc<dyn Clock>) -> (OpLog, Recovered) {
+        let drive = |n| LogDrive { id: DriveId(100 + n), dir: dir(n), files: self.files.shared() };
+        let identity = LogIdentity { cluster: CLUSTER, node: NODE, voter: VoterId(self.config.voter) };
+        let options = Options { copies_wanted: 3, segment_bytes: 4 * MIB, ..Options::new(clock.clone()) };
+        let (drives, entropy) = ((0..LOG_DRIVES).map(drive).collect(), self.rows.entropy.clone());
+        OpLog::open(drives, identity, options, entropy, WriterMode::Task).await.unwrap()
+    }
+
+    async fn start(self, clock: Arc<dyn Clock>) -> (MetadataNode, FaultyFs) {
+        let ((log, recovered), entropy) = (self.open_log(&clock).await, self.rows.entropy.clone());
+        (MetadataNode::start(self.config, log, recovered, self.rows, clock, entropy).await.unwrap(), self.files)
+    }
+}
+
+impl TestCluster {
+    /// Replaces the metadata node with a new generation that is restored from `source`. Stop all daemons first. The caller
+    /// sets `objects` to those that it expects.
+    pub async fn recover(&mut self, source: &dyn MetadataSource, target: RestoreTarget) -> Result<(), RestoreError> {
+        let generation = next_generation(self.client.applied_index(), self.clock.wall());
+        let drives = MetadataDrives::new(generation.0, LsmSizes::default(), 3);
+        let restored = restore(source, target, drives.config.clone(), drives.rows.clone(), &|_| ()).await?;
+        let (log, _) = drives.open_log(&self.clock).await;
+        restored.begin_generation(&log, "a test".into(), self.clock.wall()).await?;
+        log.close().await.unwrap();
+        self.node.clone().close().await.unwrap();
+        (self.node, self.files) = drives.start(self.clock.clone()).await;
+        self.node.ready().await.unwrap();
+        self.client = self.node.client(SessionKind::Gateway).await.unwrap();
+        self.stripes = self.placer(self.client.clone());
+        Ok(())
+    }
+
+    pub fn placer(&self, client: Client) -> StripePlacer {
+        let (drives, reader) = (self.drives.drives.clone(), self.stripes.reader.clone());
+        StripePlacer::new(client, drives, CodingPool::inline(), reader, self.clock.clone())
+    }
+}
+
+/// Starts a real metadata node and bootstraps the cluster.
+async fn voter(clock: Arc<dyn Clock>, sizes: LsmSizes, run_copies: usize) -> (MetadataNode, FaultyFs) {
+    let (voter, faulty) = MetadataDrives::new(1, sizes, run_copies).start(clock).await;
     assert!(matches!(voter.ready().await, Err(StartError::NotBootstrapped)));
     let form = Operation::Bootstrap {
-        cluster: ClusterId(5),
+        cluster: CLUSTER,
         node: NODE,
         zone: String::new(),
         drives: drive_of(NODE.0),

@@ -3,16 +3,19 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+mod backup;
 mod cluster;
 mod compaction;
 mod corruption;
 mod draining;
 mod gc;
 mod hanging;
+mod idle;
 mod lease;
 mod lifecycle;
 mod moving;
 mod races;
 mod rebalancing;
+mod recovery;
 mod reshaping;
 mod settings;

@@ -25,12 +25,13 @@ const OTHERS: &str = "AbortMultipartUpload BypassGovernanceRetention CreateBucke
 /// Any action with one of these words belongs to a feature that Cairn does not have.
 const FEATURES: [&str; 5] = ["accessgrant", "accesspoint", "dataaccess", "job", "storagelens"];
 
-const CAIRN_ACTIONS: &str = "AddDrive ApplyProfile ChangeRaft CheckNodeStop CheckNodes ControlRepair CreateAccount DeleteAccount \
-    Drain GetAccount GetAudit GetBucketLimit GetDriveIdentity GetLimits GetMasterKeyUsage GetMasterKeys \
-    GetMetricsHistory GetOpenApi GetPlacement GetQuarantine GetRaft GetRewrap GetScrub GetSecretFingerprints GetStatus GetTrace \
-    ListAccounts ListBuckets ListLimits ListProfiles ListUnreadable ManageAccount ManageSso PlanDrain PlanProfile PlanRebalance \
-    PlanRewrap PurgeQuarantine PutProfile ReadLog ReloadMasterKeys RemoveNode RevokeAccountSessions RotateSecret SetBucketLimit \
-    SetBucketQuota SetLimits SetZone StartAudit StartRewrap StartScrub StopRewrap";
+const CAIRN_ACTIONS: &str = "AddDrive ApplyProfile ChangeRaft CheckNodeStop CheckNodes ControlRepair CreateAccount \
+    DeleteAccount DisableBackup Drain EnableDriveBackup EnableExternalBackup FinishRecovery GetAccount GetAudit GetBackup \
+    GetBucketLimit GetDriveIdentity GetLimits GetMasterKeyUsage GetMasterKeys GetMetricsHistory GetOpenApi GetPlacement \
+    GetQuarantine GetRaft GetRecovery GetRewrap GetScrub GetSecretFingerprints GetStatus GetTrace ListAccounts ListBackup \
+    ListBuckets ListLimits ListProfiles ListUnreadable ManageAccount ManageSso PlanDrain PlanProfile PlanRebalance PlanRewrap \
+    PurgeQuarantine PutProfile ReadLog ReloadMasterKeys RemoveNode RevokeAccountSessions RotateSecret SalvageObjects \
+    SetBucketLimit SetBucketQuota SetLimits SetZone StartAudit StartRewrap StartScrub StopRewrap VerifyBackup";
 
 const STS_ACTIONS: &str = "AssumeRole AssumeRoleWithLDAPIdentity AssumeRoleWithSAML AssumeRoleWithWebIdentity AssumeRoot \
     DecodeAuthorizationMessage GetAccessKeyInfo GetCallerIdentity GetFederationToken GetServiceBearerToken GetSessionToken \

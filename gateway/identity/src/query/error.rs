@@ -1,6 +1,7 @@
 //! The error codes and statuses of IAM and STS.
 
 use cairn_iam::{CredentialError, Denial};
+use cairn_state_machine::RowError;
 
 use super::Service;
 use super::xml::Xml;
@@ -45,6 +46,10 @@ impl From<IdentityError> for QueryError {
                     false => format!("{caller} is not authorized to perform {action} on {resource}"),
                 };
                 return Self { denial: Some(denial), ..Self::new(403, "AccessDenied", message) };
+            }
+            IdentityError::Rows(RowError::Busy(_))
+            | IdentityError::Credential(CredentialError::Rows(RowError::Busy(_))) => {
+                return Self::new(503, "ServiceUnavailable", "the server is overloaded; try again");
             }
             IdentityError::Rows(_)
             | IdentityError::Credential(CredentialError::Policy { .. } | CredentialError::Rows(_)) => {

@@ -1,0 +1,251 @@
+//! The files of a backup, and what follows from their names: which points can be restored, and which files are obsolete. Pure.
+//!
+//! ```text
+//! timeline 0      base A ==== segments ==== base B ==== segments ====|  gap  | base C ==== segments
+//! timeline 2^36                     (restored from here) base D ==== segments
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use cairn_core::{LogIndex, WallTime};
+use cairn_metadata::export::RunRef;
+use cairn_metadata::restore::RestoreTarget;
+use cairn_state_machine::rows::backup::LogPoint;
+
+use crate::error::BackupError;
+use crate::name::{BaseName, FileName, PieceName, RunName, SegmentName, Timeline};
+use crate::store::StoreError;
+
+/// How many bases are kept within the restore window. More would shorten the replay, but keep more old runs.
+const BASES_PER_WINDOW: u64 = 4;
+
+/// A time in the year 2286. Some later ones cannot be formatted.
+const TIME_MAX: WallTime = WallTime(9_999_999_999_999);
+
+#[derive(Debug, Clone, Default)]
+pub struct Catalog {
+    /// All files, with their sizes.
+    pub(crate) files: BTreeMap<FileName, u64>,
+    /// The bases that are intact and have all their pieces, with their runs.
+    pub(crate) bases: BTreeMap<BaseName, Vec<RunName>>,
+    /// Why the other bases cannot be used.
+    pub problems: Vec<String>,
+}
+
+/// Consecutive indexes, any of which can be restored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RestorableRange {
+    /// The index of the recovery or rollback that began this history, or 0.
+    pub timeline: LogIndex,
+    pub first: LogPoint,
+    pub last: LogPoint,
+}
+
+impl BaseName {
+    fn point(&self) -> LogPoint {
+        LogPoint { index: LogIndex(self.next.0.saturating_sub(1)), time: self.time }
+    }
+}
+
+impl SegmentName {
+    fn point(&self) -> LogPoint {
+        LogPoint { index: self.last, time: self.time }
+    }
+}
+
+impl Catalog {
+    pub fn file_count(&self) -> usize {
+        self.files.len()
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.files.values().sum()
+    }
+
+    /// The highest log index that any file mentions. A new generation must begin above it.
+    pub fn highest_index(&self) -> LogIndex {
+        let index = |name: &FileName| match name {
+            FileName::Base(base) => base.next.max(base.timeline),
+            FileName::Segment(segment) => segment.last.max(segment.timeline),
+            FileName::Label | FileName::Piece(_) => LogIndex(0),
+        };
+        self.files.keys().map(index).max().unwrap_or_default()
+    }
+
+    /// Oldest first.
+    pub fn ranges(&self) -> Vec<RestorableRange> {
+        let mut ranges: Vec<RestorableRange> = Vec::new();
+        for base in self.bases.keys() {
+            let (timeline, first) = (base.timeline, base.point());
+            if !ranges.last().is_some_and(|range| range.timeline == timeline && first.index <= range.last.index) {
+                ranges.push(RestorableRange { timeline, first, last: self.last_point(base) });
+            }
+        }
+        ranges
+    }
+
+    pub(crate) fn newest_timeline(&self) -> Option<Timeline> {
+        let timeline = |name: &FileName| match name {
+            FileName::Base(BaseName { timeline, .. }) | FileName::Segment(SegmentName { timeline, .. }) => {
+                Some(*timeline)
+            }
+            FileName::Label | FileName::Piece(_) => None,
+        };
+        self.files.keys().filter_map(timeline).max()
+    }
+
+    pub(crate) fn newest_base(&self, timeline: Timeline) -> Option<BaseName> {
+        self.bases.keys().rfind(|base| base.timeline == timeline).copied()
+    }
+
+    /// In the order of their first entries.
+    fn segments(&self, timeline: Timeline) -> impl Iterator<Item = SegmentName> + '_ {
+        let start = SegmentName { timeline, first: LogIndex(0), last: LogIndex(0), time: WallTime(0) };
+        self.files.range(FileName::Segment(start)..).map_while(move |(name, _)| match name {
+            FileName::Segment(segment) if segment.timeline == timeline => Some(*segment),
+            _ => None,
+        })
+    }
+
+    /// The segments that follow a base without a gap. They overlap if two nodes shipped the same entries.
+    pub(crate) fn log_after(&self, base: &BaseName) -> Vec<SegmentName> {
+        let mut next = base.next;
+        let extends = |segment: &SegmentName| {
+            let extends = (segment.first..=segment.last).contains(&next);
+            next = if extends { LogIndex(segment.last.0 + 1) } else { next };
+            extends
+        };
+        self.segments(base.timeline).filter(extends).collect()
+    }
+
+    /// The first entry that neither the base nor the segments after it contain.
+    pub(crate) fn next_index(&self, base: &BaseName) -> LogIndex {
+        self.log_after(base).last().map_or(base.next, |segment| LogIndex(segment.last.0 + 1))
+    }
+
+    pub(crate) fn last_point(&self, base: &BaseName) -> LogPoint {
+        self.log_after(base).last().map_or(base.point(), SegmentName::point)
+    }
+
+    /// The piece of a run that begins with this block.
+    pub(crate) fn piece(&self, run: RunName, block: u32) -> Option<PieceName> {
+        match self.files.range(FileName::Piece(PieceName { run, block, next: None })..).next()? {
+            (FileName::Piece(piece), _) if (piece.run, piece.block) == (run, block) => Some(*piece),
+            _ => None,
+        }
+    }
+
+    /// The first block from `block` on with which no piece begins, or `None` if the rest of the run is present.
+    pub(crate) fn missing_block(&self, run: RunName, mut block: u32) -> Option<u32> {
+        while let Some(piece) = self.piece(run, block) {
+            block = piece.next?;
+        }
+        Some(block)
+    }
+
+    /// Chooses the base from which to replay. If the backup had reached further than its files now allow, the latest point
+    /// is refused, so that less is restored only on request.
+    pub(crate) fn select(&self, target: RestoreTarget) -> Result<BaseName, BackupError> {
+        let timeline = self.newest_timeline().ok_or(BackupError::Empty)?;
+        let is_at_end = |base: &BaseName| {
+            let next = self.next_index(base);
+            let is_later = |name: &FileName| match name {
+                FileName::Base(other) => other.timeline == base.timeline && other.next > next,
+                FileName::Segment(segment) => segment.timeline == base.timeline && segment.last >= next,
+                FileName::Label | FileName::Piece(_) => false,
+            };
+            !self.files.keys().any(is_later)
+        };
+        let mut bases = self.bases.keys();
+        let (base, problem) = match target {
+            RestoreTarget::Latest => (
+                bases.next_back().filter(|base| base.timeline == timeline && is_at_end(base)),
+                "the backup is incomplete: files that its newest point needs are missing or damaged".to_owned(),
+            ),
+            RestoreTarget::Index(index) => (
+                bases.rfind(|base| (base.point().index..=self.last_point(base).index).contains(&index)),
+                format!("the backup does not contain index {}", index.0),
+            ),
+            RestoreTarget::Time(time) => (
+                bases
+                    .rfind(|base| base.time <= time)
+                    .filter(|base| time <= self.last_point(base).time || is_at_end(base)),
+                format!("the backup does not cover {}", date(time)),
+            ),
+        };
+        base.copied().ok_or_else(|| BackupError::Incomplete { problem, available: self.describe() })
+    }
+
+    fn describe(&self) -> String {
+        let range = |RestorableRange { first, last, .. }| {
+            format!("{} to {} (until {})", first.index.0, last.index.0, date(last.time))
+        };
+        let ranges: Vec<String> = self.ranges().into_iter().map(range).collect();
+        let available = match ranges.is_empty() {
+            true => "no index can be restored".to_owned(),
+            false => format!("`--to INDEX` can restore {}", ranges.join(", or ")),
+        };
+        self.problems.iter().take(3).fold(available, |text, problem| format!("{text}; {problem}"))
+    }
+
+    /// The newest restorable index of a timeline that is not later than `time`.
+    pub(crate) fn index_at(&self, timeline: Timeline, time: WallTime) -> LogIndex {
+        let bases = self.bases.keys().filter(|base| base.timeline == timeline);
+        let points = bases.flat_map(|base| self.log_after(base).into_iter().map(|it| it.point()).chain([base.point()]));
+        points.filter(|point| point.time <= time).map(|point| point.index).max().unwrap_or_default()
+    }
+
+    /// The files that are not needed to restore any point from `start` on, bases first. The newest point is always kept.
+    pub(crate) fn obsolete(&self, start: WallTime, window: Duration) -> Vec<FileName> {
+        let Some(newest) = self.bases.keys().next_back() else { return Vec::new() };
+        let oldest = self.bases.keys().rfind(|base| base.time <= start);
+        let spacing = u64::try_from(window.as_millis()).unwrap_or(u64::MAX) / BASES_PER_WINDOW;
+        let mut kept: Vec<&BaseName> = Vec::new();
+        for base in self.bases.keys().filter(|base| oldest.is_none_or(|oldest| *base >= oldest)) {
+            let is_redundant = |before: &&BaseName| {
+                let is_reachable = before.timeline == base.timeline && base.next <= self.next_index(before);
+                is_reachable && base.time.0.saturating_sub(before.time.0) < spacing
+            };
+            if base == newest || !kept.last().is_some_and(is_redundant) {
+                kept.push(base);
+            }
+        }
+        let runs: BTreeSet<&RunName> = kept.iter().flat_map(|base| &self.bases[*base]).collect();
+        let is_needed = |name: &FileName| match name {
+            FileName::Label => true,
+            FileName::Base(base) => kept.contains(&base),
+            FileName::Segment(segment) => {
+                kept.iter().any(|base| base.timeline == segment.timeline && segment.last >= base.next)
+            }
+            FileName::Piece(piece) => runs.contains(&piece.run),
+        };
+        self.files.keys().filter(|name| !is_needed(name)).copied().collect()
+    }
+
+    /// Counts a base as usable if all pieces of its runs are present.
+    pub(crate) fn add_base(&mut self, base: BaseName, runs: &[RunRef]) -> Result<(), BackupError> {
+        let runs: Vec<RunName> = runs.iter().map(RunName::of).collect();
+        if let Some(run) = runs.iter().find(|run| self.missing_block(**run, 0).is_some()) {
+            return Err(
+                StoreError::NotFound(format!("run-{:032x}-*, which {} needs,", run.0, FileName::Base(base))).into()
+            );
+        }
+        self.bases.insert(base, runs);
+        Ok(())
+    }
+
+    pub(crate) fn remove(&mut self, name: &FileName) {
+        self.files.remove(name);
+        if let FileName::Base(base) = name {
+            self.bases.remove(base);
+        }
+    }
+}
+
+fn date(time: WallTime) -> impl std::fmt::Display {
+    humantime::format_rfc3339_seconds(time.min(TIME_MAX).to_system())
+}
+
+#[cfg(test)]
+mod tests;

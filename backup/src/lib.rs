@@ -1,0 +1,36 @@
+//! Continuous backup of the metadata.
+//!
+//! ```text
+//! metadata node --> Shipper --> Repository --> store: the cluster's stripes, a directory, or S3
+//!                                   |
+//!          restore <-- RestorePoint-+<-- the same stores, or a scan of the drives
+//! ```
+//!
+//! A backup is a set of immutable files whose names describe them:
+//! - a **base** names a checkpoint and its runs. It is written after them.
+//! - a **piece** is a part of a run. Bases share the runs that they have in common.
+//! - a **segment** holds consecutive log entries.
+//!
+//! A base and the unbroken sequence of segments after it can be restored to any index that they cover. Each recovery or
+//! rollback starts a new **timeline**, so that the entries of two histories are never mixed.
+//!
+//! Modules:
+//! - `name`, `envelope`: the names and the encoding of the files (`docs/formats/backup.md`)
+//! - `catalog`: what a set of files can restore, and which files are obsolete. Pure.
+//! - [`store`]: where files are kept; `repository`: reads, writes and verifies them
+//! - `shipper`: keeps a backup up to date on the repair leader, and holds back garbage collection for it
+
+mod catalog;
+mod envelope;
+mod error;
+mod name;
+mod repository;
+mod shipper;
+pub mod store;
+
+pub use catalog::{Catalog, RestorableRange};
+pub use envelope::BackupKey;
+pub use error::BackupError;
+pub use name::LABEL_NAME;
+pub use repository::{Repository, RestorePoint, Verification};
+pub use shipper::{BackupConfig, BackupDaemon, BackupDeps, OpenExternal, hold_limit};

@@ -1,0 +1,130 @@
+//! The names of backup files. A listing of them says what can be restored, so no file has to be rewritten as the backup grows.
+
+use std::fmt;
+
+use cairn_core::{LogIndex, WallTime};
+use cairn_metadata::export::RunRef;
+
+/// The file that marks a location as the backup of one cluster under one key.
+pub const LABEL_NAME: &str = "cairn-backup";
+
+/// The log index at which a history began: 0, or that of the latest recovery or rollback.
+pub(crate) type Timeline = LogIndex;
+
+/// The first half of a run's hash.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RunName(pub u128);
+
+impl RunName {
+    pub(crate) fn of(run: &RunRef) -> Self {
+        Self(u128::from_be_bytes(*run.hash.0.first_chunk().expect("a hash has 32 bytes")))
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct BaseName {
+    pub timeline: Timeline,
+    /// The first entry that the base does not contain.
+    pub next: LogIndex,
+    pub time: WallTime,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SegmentName {
+    pub timeline: Timeline,
+    pub first: LogIndex,
+    pub last: LogIndex,
+    /// No entry of the segment is later than this.
+    pub time: WallTime,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PieceName {
+    pub run: RunName,
+    pub block: u32,
+    /// The first block of the following piece; `None` in the last one.
+    pub next: Option<u32>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum FileName {
+    Label,
+    Base(BaseName),
+    Segment(SegmentName),
+    Piece(PieceName),
+}
+
+impl fmt::Display for FileName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::Label => f.write_str(LABEL_NAME),
+            Self::Base(BaseName { timeline, next, time }) => {
+                write!(f, "base-{:015}-{:015}-{:013}", timeline.0, next.0, time.0)
+            }
+            Self::Segment(SegmentName { timeline, first, last, time }) => {
+                write!(f, "log-{:015}-{:015}-{:015}-{:013}", timeline.0, first.0, last.0, time.0)
+            }
+            Self::Piece(PieceName { run, block, next }) => {
+                write!(f, "run-{:032x}-{block}-{}", run.0, next.unwrap_or(0))
+            }
+        }
+    }
+}
+
+impl FileName {
+    /// Returns `None` for anything that a backup would not have written. Such files are left alone.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        // Log indexes have 48 bits, so arithmetic on these cannot overflow.
+        let index = |text: &str| text.parse().ok().filter(|index| *index < 1 << 48).map(LogIndex);
+        let time = |text: &str| text.parse().ok().map(WallTime);
+        let name = match text.split('-').collect::<Vec<_>>()[..] {
+            ["base", timeline, next, at] => {
+                Self::Base(BaseName { timeline: index(timeline)?, next: index(next)?, time: time(at)? })
+            }
+            ["log", timeline, first, last, at] => {
+                let (timeline, first) = (index(timeline)?, index(first)?);
+                let last = index(last).filter(|last| *last >= first)?;
+                Self::Segment(SegmentName { timeline, first, last, time: time(at)? })
+            }
+            ["run", run, block, next] => {
+                let (run, block) = (RunName(u128::from_str_radix(run, 16).ok()?), block.parse().ok()?);
+                Self::Piece(PieceName { run, block, next: Some(next.parse().ok()?).filter(|next| *next > block) })
+            }
+            _ => Self::Label,
+        };
+        (name.to_string() == text).then_some(name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_round_trip() {
+        for text in [
+            "cairn-backup",
+            "base-000000000000000-000000000000041-1767225600000",
+            "log-001085000000000-001085000000004-001085000000009-1767225600000",
+            "run-000000000000000000000000000000ab-0-1024",
+            "run-000000000000000000000000000000ab-1024-0",
+        ] {
+            assert_eq!(FileName::parse(text).unwrap().to_string(), text);
+        }
+    }
+
+    #[test]
+    fn other_names_are_not_parsed() {
+        for text in [
+            "",
+            "holiday.jpg",
+            "base-0-41-1767225600000",
+            "base-999999999999999-000000000000041-1767225600000",
+            "log-000000000000000-000000000000009-000000000000004-1767225600000",
+            "run-000000000000000000000000000000ab-7-7",
+            "run-000000000000000000000000000000ab-0-1024.tmp",
+        ] {
+            assert_eq!(FileName::parse(text), None, "{text}");
+        }
+    }
+}

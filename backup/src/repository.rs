@@ -1,0 +1,224 @@
+//! Reads, writes and verifies the files of one backup in a store.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_core::{ClusterId, Entropy, LogIndex};
+use cairn_metadata::export::{Base, Entries, MetadataSource, RunPiece, RunRef, SourceError};
+use cairn_metadata::restore::RestoreTarget;
+use futures::future::BoxFuture;
+use minicbor::bytes::ByteArray;
+use minicbor::{Decode, Encode};
+
+use crate::catalog::Catalog;
+use crate::envelope::{BackupKey, Envelope};
+use crate::error::BackupError;
+use crate::name::{BaseName, FileName, RunName, SegmentName};
+use crate::store::{BackupStore, FILE_BYTES_MAX, StoreError};
+
+/// For one file, or one batch of deletions.
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+const LIST_TIMEOUT: Duration = Duration::from_secs(600);
+
+const PROBLEMS_MAX: usize = 100;
+
+#[derive(Encode, Decode)]
+struct BaseFile {
+    #[n(0)]
+    base: Base,
+    /// Only in an encrypted backup.
+    #[n(1)]
+    cluster_secret: Option<ByteArray<32>>,
+}
+
+/// Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Repository {
+    store: Arc<dyn BackupStore>,
+    envelope: Envelope,
+}
+
+/// The result of reading every file of a backup.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Verification {
+    pub files: u64,
+    pub bytes: u64,
+    pub total_bytes: u64,
+    /// Empty if every file is intact and the newest point can be restored.
+    pub problems: Vec<String>,
+}
+
+impl Repository {
+    /// An external backup has a key; the one on the cluster's drives has none.
+    pub fn new(store: Arc<dyn BackupStore>, cluster: ClusterId, key: Option<BackupKey>) -> Self {
+        Self { store, envelope: Envelope { cluster, key } }
+    }
+
+    /// Prepares a location for this cluster and key, and checks that it can be listed, written and read. A location that
+    /// holds another backup is refused and left unchanged.
+    pub async fn initialize(&self, entropy: &dyn Entropy) -> Result<(), BackupError> {
+        self.catalog().await?;
+        self.write(FileName::Label, &[], entropy).await
+    }
+
+    /// Lists the files, and reads the label and the bases.
+    pub async fn catalog(&self) -> Result<Catalog, BackupError> {
+        let listed = within(LIST_TIMEOUT, self.store.list()).await?;
+        let files = listed.into_iter().filter_map(|(name, bytes)| Some((FileName::parse(&name)?, bytes))).collect();
+        let mut catalog = Catalog { files, ..Catalog::default() };
+        let is_read = |name: &FileName| matches!(name, FileName::Label | FileName::Base(_));
+        for name in catalog.files.keys().copied().take_while(is_read).collect::<Vec<_>>() {
+            let checked = match name {
+                FileName::Base(base) => {
+                    self.read_base(base).await.and_then(|file| catalog.add_base(base, &file.base.runs))
+                }
+                _ => self.read(name).await.map(drop),
+            };
+            match checked {
+                Err(error) if error.is_damage() => catalog.problems.push(error.to_string()),
+                checked => checked?,
+            }
+        }
+        Ok(catalog)
+    }
+
+    /// Selects the files from which `target` is restored. They are verified as they are read.
+    pub async fn restore_point(&self, catalog: Catalog, target: RestoreTarget) -> Result<RestorePoint, BackupError> {
+        let name = catalog.select(target)?;
+        let (file, segments) = (self.read_base(name).await?, catalog.log_after(&name));
+        Ok(RestorePoint { repository: self.clone(), catalog, file, segments })
+    }
+
+    /// Reads and authenticates every file. The backup may be written to meanwhile.
+    pub async fn verify(&self, progress: &(dyn Fn(&Verification) + Sync)) -> Result<Verification, BackupError> {
+        let catalog = self.catalog().await?;
+        let mut result = Verification { total_bytes: catalog.bytes(), ..Verification::default() };
+        for (name, bytes) in &catalog.files {
+            match self.read(*name).await {
+                // A file may have become obsolete since the listing. The new listing below shows whether it is needed.
+                Ok(_) | Err(BackupError::Store(StoreError::NotFound(_))) => {}
+                Err(error @ BackupError::Store(StoreError::Unavailable(_))) => return Err(error),
+                Err(error) if result.problems.len() < PROBLEMS_MAX => result.problems.push(error.to_string()),
+                Err(_) => {}
+            }
+            (result.files, result.bytes) = (result.files + 1, result.bytes + bytes);
+            progress(&result);
+        }
+        let catalog = self.catalog().await?;
+        let incomplete = catalog.select(RestoreTarget::Latest).err().map(|error| error.to_string());
+        for problem in catalog.problems.into_iter().chain(incomplete) {
+            if !result.problems.contains(&problem) {
+                result.problems.push(problem);
+            }
+        }
+        Ok(result)
+    }
+
+    async fn read(&self, name: FileName) -> Result<Bytes, BackupError> {
+        let text = name.to_string();
+        let contents = self.envelope.decode(&text, within(CALL_TIMEOUT, self.store.get(&text)).await?);
+        match (contents, name) {
+            // The label and the bases have already shown that the cluster and the key are right.
+            (Err(BackupError::Foreign { .. } | BackupError::WrongKey), FileName::Segment(_) | FileName::Piece(_)) => {
+                Err(BackupError::damaged(name, "its header names another cluster or key"))
+            }
+            (contents, _) => contents,
+        }
+    }
+
+    async fn read_base(&self, name: BaseName) -> Result<BaseFile, BackupError> {
+        let name = FileName::Base(name);
+        minicbor::decode(&self.read(name).await?).map_err(|error| BackupError::damaged(name, error))
+    }
+
+    /// Writes a file and reads it back.
+    pub(crate) async fn write(
+        &self,
+        name: FileName,
+        contents: &[u8],
+        entropy: &dyn Entropy,
+    ) -> Result<(), BackupError> {
+        let text = name.to_string();
+        let file = self.envelope.encode(&text, contents, entropy);
+        if file.len() as u64 > FILE_BYTES_MAX {
+            return Err(
+                StoreError::Unavailable(format!("{name} would have {} bytes, which is too many", file.len())).into()
+            );
+        }
+        within(CALL_TIMEOUT, self.store.put(&text, file.clone())).await?;
+        match within(CALL_TIMEOUT, self.store.get(&text)).await? == file {
+            true => Ok(()),
+            false => Err(BackupError::damaged(name, "it differs from what was just written")),
+        }
+    }
+
+    /// The secret is included only if the file will be encrypted.
+    pub(crate) fn encode_base(&self, base: &Base, cluster_secret: &[u8; 32]) -> Vec<u8> {
+        let cluster_secret = self.envelope.key.as_ref().map(|_| (*cluster_secret).into());
+        minicbor::to_vec(BaseFile { base: base.clone(), cluster_secret }).expect("encoding to memory cannot fail")
+    }
+
+    pub(crate) async fn delete(&self, names: &[FileName]) -> Result<(), BackupError> {
+        let names: Vec<String> = names.iter().map(FileName::to_string).collect();
+        Ok(within(CALL_TIMEOUT, self.store.delete(&names)).await?)
+    }
+}
+
+async fn within<T>(timeout: Duration, call: BoxFuture<'_, Result<T, StoreError>>) -> Result<T, StoreError> {
+    let timed_out = |_| StoreError::Unavailable(format!("the backup location did not respond within {timeout:?}"));
+    tokio::time::timeout(timeout, call).await.map_err(timed_out)?
+}
+
+/// A base and the segments after it, as the source of [`cairn_metadata::restore::restore`].
+pub struct RestorePoint {
+    repository: Repository,
+    catalog: Catalog,
+    file: BaseFile,
+    segments: Vec<SegmentName>,
+}
+
+cairn_core::opaque_debug!(RestorePoint, repository);
+
+impl RestorePoint {
+    /// The secret with which the access keys in the rows are encrypted. Only an external backup has it.
+    pub fn cluster_secret(&self) -> Option<[u8; 32]> {
+        self.file.cluster_secret.map(Into::into)
+    }
+}
+
+impl MetadataSource for RestorePoint {
+    fn base(&self) -> &Base {
+        &self.file.base
+    }
+
+    fn piece(&self, run: RunRef, block: u32) -> BoxFuture<'_, Result<RunPiece, SourceError>> {
+        Box::pin(async move {
+            let name = self.catalog.piece(RunName::of(&run), block).ok_or("the backup has no such piece of a run")?;
+            Ok(RunPiece { bytes: self.repository.read(FileName::Piece(name)).await?, next: name.next })
+        })
+    }
+
+    fn entries(&self, from: LogIndex) -> BoxFuture<'_, Result<Entries, SourceError>> {
+        Box::pin(async move {
+            let at = self.segments.partition_point(|segment| segment.last < from);
+            let Some(&segment) = self.segments.get(at) else { return Ok(Entries::default()) };
+            let name = FileName::Segment(segment);
+            let contents = self.repository.read(name).await.map_err(|error| match error.is_damage() && from.0 > 0 {
+                true => {
+                    let available = format!("`--to {}` restores what precedes it", from.0 - 1);
+                    BackupError::Incomplete { problem: error.to_string(), available }
+                }
+                false => error,
+            })?;
+            let mut entries: Entries =
+                minicbor::decode(&contents).map_err(|error| BackupError::damaged(name, error))?;
+            if entries.frames.len() as u64 != segment.last.0 - segment.first.0 + 1 {
+                return Err(BackupError::damaged(name, "it has the wrong number of entries").into());
+            }
+            entries.frames.drain(..usize::try_from(from.0.saturating_sub(segment.first.0))?);
+            Ok(entries)
+        })
+    }
+}

@@ -1,0 +1,247 @@
+//! Keeps the backups up to date. One task per target runs on every node with the repair role, and acts while that node is the
+//! repair leader. All its progress is in the store's listing and in the target's row, so any node can take over.
+//!
+//! ```text
+//! each round: ship new entries -> upload a base, if one is due -> delete obsolete files -> report, which moves the hold
+//! ```
+//!
+//! The **hold** keeps garbage collection from deleting chunks that a restore may need. It moves only after the files that make
+//! those chunks unnecessary have been read back. A failing backup never affects writes: its hold is released after
+//! [`hold_limit`], or at once if drives are low on space.
+
+mod round;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_core::units::MIB;
+use cairn_core::{ClusterId, Entropy, WallTime};
+use cairn_metadata::{Client, MetadataNode};
+use cairn_placement::StripePlacer;
+use cairn_state_machine::operation::BackupChange;
+use cairn_state_machine::rows::backup::{
+    BACKUP_TEXT_BYTES_MAX, BackupDestination, BackupFailure, BackupProgress, BackupRow, BackupTarget,
+};
+use cairn_state_machine::rows::quarantine::QuarantineRow;
+use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::rows::session::{Lease, LeaseRow};
+use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::error::BackupError;
+use crate::name::{FileName, Timeline};
+use crate::repository::Repository;
+use crate::store::DriveStore;
+use round::{Listing, Round};
+
+/// How often the settings are checked, so that a backup starts promptly once it is enabled.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a node that is shutting down spends on shipping its last entries.
+const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long garbage collection waits for a backup that keeps failing.
+pub const fn hold_limit(target: BackupTarget) -> Duration {
+    Duration::from_secs(match target {
+        BackupTarget::Drives => 3600,
+        BackupTarget::External => 24 * 3600,
+    })
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct BackupConfig {
+    /// The time between two rounds.
+    pub interval: Duration,
+    /// The usual size of a piece or segment.
+    pub file_bytes: usize,
+    /// A new base is due when this many bytes, or this many segments, follow the newest one.
+    pub base_after_bytes: u64,
+    pub base_after_segments: usize,
+}
+
+impl Default for BackupConfig {
+    fn default() -> Self {
+        Self {
+            interval: Duration::from_secs(10),
+            file_bytes: 4 << 20,
+            base_after_bytes: 256 * MIB,
+            base_after_segments: 512,
+        }
+    }
+}
+
+/// Decrypts the secrets of a destination and opens it, without any I/O.
+pub type OpenExternal = Arc<dyn Fn(&BackupDestination) -> Result<Repository, BackupError> + Send + Sync>;
+
+#[derive(Clone)]
+pub struct BackupDeps {
+    pub node: MetadataNode,
+    /// Its client must have the session of this node's repair daemon.
+    pub stripes: Arc<StripePlacer>,
+    pub entropy: Arc<dyn Entropy>,
+    pub cluster: ClusterId,
+    pub cluster_secret: [u8; 32],
+    pub open_external: OpenExternal,
+}
+
+cairn_core::opaque_debug!(BackupDeps, cluster);
+
+#[derive(Debug)]
+pub struct BackupDaemon {
+    stop: CancellationToken,
+    tasks: [JoinHandle<()>; 2],
+}
+
+impl BackupDaemon {
+    pub fn start(deps: &BackupDeps, config: BackupConfig) -> Self {
+        let stop = CancellationToken::new();
+        let shipper = |target| Shipper { deps: deps.clone(), config, target, listing: None, unverified: None };
+        Self { tasks: BackupTarget::ALL.map(|target| tokio::spawn(shipper(target).run(stop.clone()))), stop }
+    }
+
+    /// Tries briefly to ship the last entries. Call this before the repair daemon ends its session.
+    pub async fn stop(self) {
+        self.stop.cancel();
+        for task in self.tasks {
+            if let Err(error) = task.await {
+                tracing::error!(%error, "a backup task panicked or was aborted");
+            }
+        }
+    }
+}
+
+struct Shipper {
+    deps: BackupDeps,
+    config: BackupConfig,
+    target: BackupTarget,
+    /// Kept between successful rounds.
+    listing: Option<Listing>,
+    /// A file that was written but not read back. It counts as absent, so that it is written again.
+    unverified: Option<FileName>,
+}
+
+/// What a round needs from the rows.
+struct Assignment {
+    row: BackupRow,
+    timeline: Timeline,
+    /// The operator may still want another point of the old timeline, so no file is deleted.
+    is_recovering: bool,
+}
+
+impl Shipper {
+    fn client(&self) -> &Client {
+        &self.deps.stripes.client
+    }
+
+    async fn run(mut self, stop: CancellationToken) {
+        let (mut due, mut configured) = (Instant::now() + self.config.interval, None);
+        while stop.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL.min(self.config.interval))).await.is_some() {
+            let settings = match self.assignment(&self.client().read_stale()) {
+                Ok(Some(Assignment { row, .. })) => row.destination.map(|_| row.configured),
+                Ok(None) => {
+                    self.listing = None;
+                    continue;
+                }
+                // The round reads the rows again, and reports the error.
+                Err(_) => configured,
+            };
+            if Instant::now() >= due || settings != configured {
+                (due, configured) = (Instant::now() + self.config.interval, settings);
+                stop.run_until_cancelled(self.round_or_warn()).await;
+            }
+        }
+        if self.listing.is_some() && tokio::time::timeout(LAST_ROUND_TIMEOUT, self.round_or_warn()).await.is_err() {
+            tracing::info!(
+                backup = self.target.name(),
+                "the newest metadata changes were not backed up before the shutdown"
+            );
+        }
+    }
+
+    async fn round_or_warn(&mut self) {
+        if let Err(error) = Box::pin(self.round()).await {
+            tracing::warn!(backup = self.target.name(), %error, "cannot update the state of the metadata backup; retrying");
+        }
+    }
+
+    /// `None` unless this node is the repair leader.
+    fn assignment(&self, rows: &impl RowSource) -> Result<Option<Assignment>, RowError> {
+        if LeaseRow::get(rows, &Lease::Repair)?.is_none_or(|lease| lease.holder != self.client().session()) {
+            return Ok(None);
+        }
+        Ok(Some(Assignment {
+            row: BackupRow::of(rows, self.target)?,
+            timeline: QuarantineRow::get(rows, &())?.unwrap_or_default().rollback_before,
+            is_recovering: RecoveryRow::unfinished(rows)?.is_some(),
+        }))
+    }
+
+    async fn current_assignment(&self) -> Result<Option<Assignment>, BackupError> {
+        let view = self.client().read().await.map_err(BackupError::metadata)?;
+        self.assignment(&view).map_err(BackupError::metadata)
+    }
+
+    async fn round(&mut self) -> Result<(), BackupError> {
+        let listing = self.listing.take();
+        let Some(mut assignment) = self.current_assignment().await? else { return Ok(()) };
+        let repository = match (self.target, &assignment.row.destination) {
+            (BackupTarget::Drives, _) => {
+                Ok(Repository::new(Arc::new(DriveStore(self.deps.stripes.clone())), self.deps.cluster, None))
+            }
+            (BackupTarget::External, Some(destination)) => (self.deps.open_external)(destination),
+            (BackupTarget::External, None) => return Ok(()),
+        };
+        if !assignment.row.enabled {
+            return if assignment.is_recovering { Ok(()) } else { round::delete_all(&repository?).await };
+        }
+        let shipped = async { Round::begin(self, &mut assignment, repository?, listing).await?.run().await }.await;
+        match shipped {
+            Ok(listing) => self.listing = Some(listing),
+            Err(error) => {
+                if assignment.row.progress.failure.is_none() {
+                    tracing::warn!(backup = self.target.name(), %error, "the metadata backup failed; it will be retried");
+                }
+                let progress = self.behind(&assignment.row.progress, error.to_string());
+                self.report(&mut assignment.row, progress).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The progress of a backup that cannot keep up.
+    fn behind(&self, before: &BackupProgress, mut reason: String) -> BackupProgress {
+        let now = self.client().confirmed_time();
+        let since = before.failure.as_ref().map_or(now, |failure| failure.since);
+        let releases = self.client().is_reclaim_urgent() || since <= earlier(now, hold_limit(self.target));
+        if releases && before.hold.is_some() {
+            tracing::warn!(
+                backup = self.target.name(),
+                "garbage collection no longer waits for the failing backup; a restore from it may lack data that has been \
+                 deleted or overwritten since"
+            );
+        }
+        reason.truncate(reason.floor_char_boundary(BACKUP_TEXT_BYTES_MAX));
+        let failure = Some(BackupFailure { since, reason });
+        BackupProgress { last: before.last, hold: before.hold.filter(|_| !releases), failure, upload: None }
+    }
+
+    /// Commits the progress, unless the row has it already.
+    async fn report(&self, row: &mut BackupRow, progress: BackupProgress) -> Result<(), BackupError> {
+        if progress == row.progress {
+            return Ok(());
+        }
+        let report =
+            BackupChange::Report { target: self.target, configured: row.configured, progress: progress.clone() };
+        match self.client().propose(vec![Operation::Backup(report)]).await.map_err(BackupError::metadata)?.pop() {
+            Some(Outcome::Rejected(rejection)) => return Err(BackupError::metadata(rejection)),
+            _ => row.progress = progress,
+        }
+        Ok(())
+    }
+}
+
+fn earlier(time: WallTime, by: Duration) -> WallTime {
+    WallTime(time.0.saturating_sub(u64::try_from(by.as_millis()).unwrap_or(u64::MAX)))
+}

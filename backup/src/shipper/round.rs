@@ -1,0 +1,234 @@
+//! One round of a shipper: brings one backup up to date.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use cairn_core::{LogIndex, WallTime};
+use cairn_metadata::export::{Export, MetadataSource};
+use cairn_state_machine::rows::backup::{BackupProgress, BackupTarget};
+use tokio::time::Instant;
+
+use super::{Assignment, Shipper, earlier};
+use crate::catalog::Catalog;
+use crate::error::BackupError;
+use crate::name::{BaseName, FileName, PieceName, RunName, SegmentName};
+use crate::repository::Repository;
+
+/// How often the store is listed again, which finds files that have disappeared.
+const LISTING_AGE_MAX: Duration = Duration::from_secs(600);
+
+const DELETE_BATCH: usize = 64;
+
+/// The files in the store, as this node knows them.
+pub(super) struct Listing {
+    catalog: Catalog,
+    listed: Instant,
+    /// The settings under which the store was listed.
+    configured: LogIndex,
+}
+
+pub(super) struct Round<'a> {
+    shipper: &'a mut Shipper,
+    assignment: &'a mut Assignment,
+    repository: Repository,
+    catalog: Catalog,
+    listed: Instant,
+}
+
+impl<'a> Round<'a> {
+    pub(super) async fn begin(
+        shipper: &'a mut Shipper,
+        assignment: &'a mut Assignment,
+        repository: Repository,
+        known: Option<Listing>,
+    ) -> Result<Self, BackupError> {
+        let is_fresh =
+            |it: &Listing| it.configured == assignment.row.configured && it.listed.elapsed() < LISTING_AGE_MAX;
+        let known = known.filter(is_fresh);
+        let mut round = Self { shipper, assignment, repository, catalog: Catalog::default(), listed: Instant::now() };
+        match known {
+            Some(known) => (round.catalog, round.listed) = (known.catalog, known.listed),
+            None => round.list().await?,
+        }
+        Ok(round)
+    }
+
+    async fn list(&mut self) -> Result<(), BackupError> {
+        let mut catalog = self.repository.catalog().await?;
+        self.shipper.unverified.iter().for_each(|name| catalog.remove(name));
+        if self.shipper.target == BackupTarget::External && !catalog.files.contains_key(&FileName::Label) {
+            return Err(BackupError::NoLabel);
+        }
+        if let Some(newest) = catalog.newest_timeline().filter(|newest| *newest > self.assignment.timeline) {
+            // The later history may need any file.
+            self.catalog = Catalog::default();
+            return Err(BackupError::Superseded(newest));
+        }
+        (self.catalog, self.listed) = (catalog, Instant::now());
+        Ok(())
+    }
+
+    pub(super) async fn run(mut self) -> Result<Listing, BackupError> {
+        let (shipped, (window, start)) = (self.ship().await, self.window());
+        let mut obsolete = self.catalog.obsolete(start, window);
+        // Files are deleted after a failure too, because the store may be full. An interrupted upload keeps its pieces.
+        if shipped.is_err() {
+            let known: BTreeSet<&RunName> = self.catalog.bases.values().flatten().collect();
+            obsolete.retain(|name| !matches!(name, FileName::Piece(piece) if !known.contains(&piece.run)));
+        }
+        shipped.and(self.prune(&obsolete).await)?;
+        Ok(Listing { catalog: self.catalog, listed: self.listed, configured: self.assignment.row.configured })
+    }
+
+    async fn ship(&mut self) -> Result<(), BackupError> {
+        let node = self.shipper.deps.node.clone();
+        // If this node has purged the entries that would come next, only a new base can continue the backup.
+        let current = self.catalog.newest_base(self.assignment.timeline);
+        let current = current.filter(|base| self.catalog.next_index(base) >= node.first_log_index());
+        let due_beyond = match &current {
+            Some(base) => {
+                self.ship_log(base, LogIndex(0)).await?;
+                self.base_due_beyond(base)
+            }
+            None => Some(LogIndex(0)),
+        };
+        if let Some(beyond) = due_beyond {
+            let export = node.export(self.shipper.config.file_bytes);
+            if export.base().next >= beyond {
+                self.ship_base(&export, current).await?;
+            } else {
+                node.request_checkpoint();
+            }
+        }
+        let progress = self.up_to_date();
+        self.shipper.report(&mut self.assignment.row, progress).await
+    }
+
+    /// If a new base is due, the index that it must reach to replace half of the segments.
+    fn base_due_beyond(&self, base: &BaseName) -> Option<LogIndex> {
+        let (segments, config) = (self.catalog.log_after(base), &self.shipper.config);
+        let bytes: u64 = segments.iter().map(|segment| self.catalog.files[&FileName::Segment(*segment)]).sum();
+        let is_due = bytes >= config.base_after_bytes || segments.len() >= config.base_after_segments;
+        segments.get(segments.len() / 2).filter(|_| is_due).map(|middle| LogIndex(middle.last.0 + 1))
+    }
+
+    /// Ships the entries that follow a base and its segments, if one of them is a change or precedes `until`.
+    async fn ship_log(&mut self, base: &BaseName, until: LogIndex) -> Result<(), BackupError> {
+        let node = self.shipper.deps.node.clone();
+        let (applied, mut first) = (node.applied_point(), self.catalog.next_index(base));
+        if first > applied.last_change && first >= until {
+            return Ok(());
+        }
+        while first <= applied.last.index {
+            let entries = node.applied_entries(first, &applied, self.shipper.config.file_bytes).await;
+            let entries = entries.map_err(BackupError::metadata)?;
+            let last = LogIndex(first.0 + entries.frames.len() as u64 - 1);
+            let name = SegmentName { timeline: base.timeline, first, last, time: applied.last.time };
+            let contents = minicbor::to_vec(entries).expect("encoding to memory cannot fail");
+            self.write(FileName::Segment(name), &contents).await?;
+            first = LogIndex(last.0 + 1);
+        }
+        Ok(())
+    }
+
+    /// Uploads the runs that the store lacks, and then the base. That can take hours, so the log is shipped meanwhile.
+    async fn ship_base(&mut self, export: &Export, current: Option<BaseName>) -> Result<(), BackupError> {
+        let base = export.base();
+        let name = BaseName { timeline: self.assignment.timeline, next: base.next, time: base.time };
+        if let Some(current) = &current {
+            self.ship_log(current, base.next).await?;
+        }
+        let runs: Vec<RunName> = base.runs.iter().map(RunName::of).collect();
+        let (mut done, total) = (0, base.runs.iter().map(|run| run.file_bytes).sum());
+        let mut reported = Instant::now();
+        for (run, run_name) in base.runs.iter().zip(&runs) {
+            let mut next = Some(0);
+            while let Some(block) = next.and_then(|block| self.catalog.missing_block(*run_name, block)) {
+                let piece = export.piece(*run, block).await.map_err(BackupError::Metadata)?;
+                next = piece.next;
+                self.write(FileName::Piece(PieceName { run: *run_name, block, next }), &piece.bytes).await?;
+                if reported.elapsed() >= self.shipper.config.interval {
+                    self.report_upload(&current.unwrap_or(name), (done, total)).await?;
+                    reported = Instant::now();
+                }
+            }
+            done += run.file_bytes;
+        }
+        let contents = self.repository.encode_base(base, &self.shipper.deps.cluster_secret);
+        self.write(FileName::Base(name), &contents).await?;
+        // A former leader may have deleted a piece that was already there. The listing counts only complete bases.
+        self.list().await?;
+        if !self.catalog.bases.contains_key(&name) {
+            return Err(BackupError::damaged(FileName::Base(name), "some of its runs have disappeared"));
+        }
+        tracing::info!(backup = self.shipper.target.name(), next = name.next.0, bytes = total, "wrote a new base");
+        self.ship_log(&name, LogIndex(0)).await
+    }
+
+    /// `base` is the one after which the log is being shipped.
+    async fn report_upload(&mut self, base: &BaseName, upload: (u64, u64)) -> Result<(), BackupError> {
+        self.ship_log(base, LogIndex(0)).await?;
+        let before = &self.assignment.row.progress;
+        let progress = match self.catalog.bases.contains_key(base) {
+            true => self.up_to_date(),
+            false if before.hold.is_none() => before.clone(),
+            false => self.shipper.behind(before, "the log has a gap; a new base is being uploaded".to_owned()),
+        };
+        self.shipper.report(&mut self.assignment.row, BackupProgress { upload: Some(upload), ..progress }).await?;
+        // The export keeps runs that compaction has replaced.
+        if self.shipper.client().is_reclaim_urgent() { Err(BackupError::LowSpace) } else { Ok(()) }
+    }
+
+    async fn write(&mut self, name: FileName, contents: &[u8]) -> Result<(), BackupError> {
+        // The file of an earlier failure may never be written again under the same name.
+        if let Some(unverified) = self.shipper.unverified.filter(|unverified| *unverified != name) {
+            self.repository.delete(&[unverified]).await?;
+        }
+        self.shipper.unverified = Some(name);
+        self.repository.write(name, contents, &*self.shipper.deps.entropy).await?;
+        self.shipper.unverified = None;
+        self.catalog.files.insert(name, contents.len() as u64);
+        Ok(())
+    }
+
+    /// The length of the restore window, and the time at which it starts. Without a window, only the newest point is kept.
+    fn window(&self) -> (Duration, WallTime) {
+        let window = self.assignment.row.destination.as_ref().map_or(0, |destination| destination.window_seconds);
+        match Duration::from_secs(window) {
+            Duration::ZERO => (Duration::ZERO, WallTime(u64::MAX)),
+            window => (window, earlier(self.shipper.client().confirmed_time(), window)),
+        }
+    }
+
+    fn up_to_date(&self) -> BackupProgress {
+        let Assignment { row, timeline, .. } = &*self.assignment;
+        let start = if self.shipper.client().is_reclaim_urgent() { WallTime(u64::MAX) } else { self.window().1 };
+        let hold = Some(self.catalog.index_at(*timeline, start)).max(row.progress.hold);
+        let last = self.catalog.newest_base(*timeline).map(|base| self.catalog.last_point(&base));
+        BackupProgress { last, hold, failure: None, upload: None }
+    }
+
+    async fn prune(&mut self, obsolete: &[FileName]) -> Result<(), BackupError> {
+        if self.assignment.is_recovering {
+            return Ok(());
+        }
+        for batch in obsolete.chunks(DELETE_BATCH) {
+            // The lease is checked after the listing, so no file of a later leader is in the batch.
+            if self.shipper.current_assignment().await?.is_none() {
+                break;
+            }
+            self.repository.delete(batch).await?;
+            batch.iter().for_each(|name| self.catalog.remove(name));
+        }
+        Ok(())
+    }
+}
+
+/// Removes a backup that was disabled.
+pub(super) async fn delete_all(repository: &Repository) -> Result<(), BackupError> {
+    let names: Vec<FileName> = repository.catalog().await?.files.into_keys().collect();
+    for batch in names.chunks(DELETE_BATCH) {
+        repository.delete(batch).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,247 @@
+//! Keeps backup files in a directory, which is often on a network filesystem.
+//!
+//! A file is written under a temporary name, synced and renamed. Only the label is written to a directory that has no label, so
+//! nothing accumulates below a mount point whose filesystem is missing.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use bytes::Bytes;
+use cairn_core::units::{GIB, MIB};
+use cairn_core::{Clock, Entropy};
+use cairn_journal::{FileSystem, WriterMode};
+use futures::future::BoxFuture;
+use tokio::sync::{Semaphore, oneshot};
+
+use super::{BackupStore, FILE_BYTES_MAX, FILES_MAX, StoreError};
+use crate::name::{FileName, LABEL_NAME};
+
+/// A call on a hung filesystem keeps its thread, so these two bound the threads of a process.
+const THREADS_PER_DIRECTORY: usize = 4;
+const BUSY_DIRECTORIES_MAX: usize = 8;
+
+/// Followed by the time of creation and a random number.
+const TEMPORARY_PREFIX: &str = ".cairn-tmp-";
+
+/// A younger temporary file may belong to a write on another node.
+const TEMPORARY_AGE_MAX_MS: u64 = 3_600_000;
+
+/// The interfaces that the external stores use. A process has one; clones share its limit on threads.
+#[derive(Debug, Clone)]
+pub struct StoreContext {
+    files: Arc<dyn FileSystem>,
+    mode: WriterMode,
+    pub(super) clock: Arc<dyn Clock>,
+    entropy: Arc<dyn Entropy>,
+    threads: Arc<Mutex<BTreeMap<PathBuf, Weak<Semaphore>>>>,
+}
+
+impl StoreContext {
+    pub fn new(files: Arc<dyn FileSystem>, mode: WriterMode, clock: Arc<dyn Clock>, entropy: Arc<dyn Entropy>) -> Self {
+        Self { files, mode, clock, entropy, threads: Arc::default() }
+    }
+
+    /// Runs a blocking call that concerns `dir` off the async runtime. The call continues if the future is dropped.
+    pub async fn run_blocking<T: Send + 'static>(
+        &self,
+        dir: &Path,
+        call: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        if self.mode == WriterMode::Task {
+            return call();
+        }
+        let permit = self.threads_of(dir)?.acquire_owned().await.expect("the semaphore is never closed");
+        let (done, result) = oneshot::channel();
+        // Not the runtime's blocking pool, which a hung call would keep from shutting down.
+        let thread = std::thread::Builder::new().name("backup-directory".to_owned()).spawn(move || {
+            drop(done.send(call()));
+            drop(permit);
+        });
+        thread.map_err(|error| unavailable(dir, "start a thread", error))?;
+        result.await.map_err(|_| unavailable(dir, "finish a call", "its thread panicked"))?
+    }
+
+    fn threads_of(&self, dir: &Path) -> Result<Arc<Semaphore>, StoreError> {
+        let mut threads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
+        threads.retain(|_, permits| permits.strong_count() > 0);
+        if let Some(permits) = threads.get(dir).and_then(Weak::upgrade) {
+            return Ok(permits);
+        }
+        if threads.len() >= BUSY_DIRECTORIES_MAX {
+            return Err(unavailable(dir, "start a call", "too many other directories do not respond"));
+        }
+        let permits = Arc::new(Semaphore::new(THREADS_PER_DIRECTORY));
+        threads.insert(dir.to_owned(), Arc::downgrade(&permits));
+        Ok(permits)
+    }
+}
+
+#[derive(Debug, Clone)]
+pub struct DirectoryStore {
+    context: StoreContext,
+    path: PathBuf,
+}
+
+fn unavailable(dir: &Path, action: &str, cause: impl std::fmt::Display) -> StoreError {
+    StoreError::Unavailable(format!("backup directory {}: cannot {action}: {cause}", dir.display()))
+}
+
+/// The space that a backup leaves free. The filesystem may also hold drives or the state directory, and this is more than a
+/// drive needs to accept writes.
+fn reserve_bytes(total_bytes: u64) -> u64 {
+    (total_bytes / 20).clamp(256 * MIB, 4 * GIB).min(total_bytes / 2)
+}
+
+fn is_missing(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::NotFound
+}
+
+impl DirectoryStore {
+    pub fn new(context: StoreContext, path: PathBuf) -> Self {
+        Self { context, path }
+    }
+
+    fn run<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&Self, &dyn FileSystem) -> Result<T, StoreError> + Send + 'static,
+    ) -> BoxFuture<'_, Result<T, StoreError>> {
+        let store = self.clone();
+        Box::pin(self.context.run_blocking(&self.path, move || call(&store, &*store.context.files)))
+    }
+
+    fn failed(&self, action: &'static str) -> impl Fn(io::Error) -> StoreError {
+        move |error| unavailable(&self.path, action, error)
+    }
+
+    fn require_label(&self, files: &dyn FileSystem) -> Result<(), StoreError> {
+        match files.open_read_only(&self.path.join(LABEL_NAME)) {
+            Err(error) if is_missing(&error) => {
+                let cause = format!("it has no file `{LABEL_NAME}`; check that its filesystem is mounted on this node");
+                Err(unavailable(&self.path, "use it", cause))
+            }
+            opened => opened.map(drop).map_err(self.failed("open its label")),
+        }
+    }
+
+    /// Creates the directory, but not its parent, which may be a mount point. A directory with other contents is refused.
+    fn prepare(&self, files: &dyn FileSystem) -> Result<(), StoreError> {
+        let entries = match (files.list(&self.path), self.path.parent()) {
+            (Err(error), Some(parent)) if is_missing(&error) => {
+                files.list(parent).map_err(self.failed("list its parent directory"))?;
+                let created = files.create_dir_all(&self.path).and_then(|()| files.sync_dir(parent));
+                return created.map_err(self.failed("create it"));
+            }
+            (entries, _) => entries.map_err(self.failed("list it"))?,
+        };
+        let is_foreign = |name: &str| FileName::parse(name).is_none() && !name.starts_with('.') && name != "lost+found";
+        if entries.iter().all(|entry| entry.name != LABEL_NAME) && entries.iter().any(|entry| is_foreign(&entry.name)) {
+            return Err(unavailable(&self.path, "use it", "it contains other files; choose an empty or new directory"));
+        }
+        Ok(())
+    }
+
+    fn write(&self, files: &dyn FileSystem, name: &str, contents: Bytes) -> Result<(), StoreError> {
+        if name == LABEL_NAME { self.prepare(files) } else { self.require_label(files) }?;
+        let space = files.space(&self.path).map_err(self.failed("measure its free space"))?;
+        let reserve = reserve_bytes(space.total_bytes);
+        if space.available_bytes < reserve + contents.len() as u64 {
+            let (free, reserve) = (space.available_bytes / MIB, reserve / MIB);
+            let cause =
+                format!("its filesystem has {free} MiB free, and a backup leaves {reserve} MiB; free some space");
+            return Err(unavailable(&self.path, "write a file", cause));
+        }
+        let (now, random) = (self.context.clock.wall().0, self.context.entropy.next_u64());
+        let temporary = self.path.join(format!("{TEMPORARY_PREFIX}{now}-{random:016x}"));
+        let file = files.create(&temporary).map_err(self.failed("create a file"))?;
+        let synced = file.write_all_vectored_at(&[contents], 0).and_then(|()| file.sync_data());
+        drop(file);
+        let renamed = synced.and_then(|()| files.rename(&temporary, &self.path.join(name)));
+        if renamed.is_err() {
+            remove_temporary(files, &temporary);
+        }
+        renamed.and_then(|()| files.sync_dir(&self.path)).map_err(self.failed("write a file"))
+    }
+
+    fn read(&self, files: &dyn FileSystem, name: String) -> Result<Bytes, StoreError> {
+        let path = self.path.join(&name);
+        let file = match files.open_read_only(&path) {
+            Err(error) if is_missing(&error) => return Err(StoreError::NotFound(name)),
+            file => file.map_err(self.failed("open a file"))?,
+        };
+        let contents = file.len().and_then(|length| {
+            let length = usize::try_from(length).ok().filter(|_| length <= FILE_BYTES_MAX);
+            let mut contents = vec![0; length.ok_or(io::ErrorKind::FileTooLarge)?];
+            file.read_exact_at(&mut contents, 0).map(|()| contents.into())
+        });
+        contents.map_err(|error| StoreError::Unreadable(format!("backup file {}: {error}", path.display())))
+    }
+
+    /// Also removes the temporary files that a crash has left.
+    fn scan(&self, files: &dyn FileSystem) -> Result<Vec<(String, u64)>, StoreError> {
+        let entries = match files.list(&self.path) {
+            Err(error) if is_missing(&error) => Vec::new(),
+            entries => entries.map_err(self.failed("list it"))?,
+        };
+        if entries.len() > FILES_MAX {
+            return Err(unavailable(&self.path, "list it", format_args!("it has more than {FILES_MAX} files")));
+        }
+        let (now, mut listed) = (self.context.clock.wall().0, Vec::new());
+        for name in entries.into_iter().filter(|entry| !entry.is_dir).map(|entry| entry.name) {
+            let path = self.path.join(&name);
+            let created = name.strip_prefix(TEMPORARY_PREFIX).and_then(|rest| rest.split_once('-')?.0.parse().ok());
+            if created.is_some_and(|created| now.abs_diff(created) > TEMPORARY_AGE_MAX_MS) {
+                remove_temporary(files, &path);
+            }
+            // Another program's file may be unreadable, or a pipe that never opens.
+            if FileName::parse(&name).is_none() {
+                continue;
+            }
+            match files.open_read_only(&path).and_then(|file| file.len()) {
+                Err(error) if is_missing(&error) => {}
+                length => listed.push((name, length.map_err(self.failed("open a file"))?)),
+            }
+        }
+        Ok(listed)
+    }
+
+    fn remove(&self, files: &dyn FileSystem, names: &[String]) -> Result<(), StoreError> {
+        self.require_label(files)?;
+        for name in names {
+            match files.remove(&self.path.join(name)) {
+                Err(error) if is_missing(&error) => {}
+                removed => removed.map_err(self.failed("delete a file"))?,
+            }
+        }
+        files.sync_dir(&self.path).map_err(self.failed("delete a file"))
+    }
+}
+
+/// A failure is harmless: the filesystem may be read-only, and a later listing tries again.
+fn remove_temporary(files: &dyn FileSystem, path: &Path) {
+    if let Err(error) = files.remove(path) {
+        tracing::debug!(path = %path.display(), %error, "cannot remove a temporary backup file");
+    }
+}
+
+impl BackupStore for DirectoryStore {
+    fn put<'a>(&'a self, name: &'a str, contents: Bytes) -> BoxFuture<'a, Result<(), StoreError>> {
+        let name = name.to_owned();
+        self.run(move |store, files| store.write(files, &name, contents))
+    }
+
+    fn get<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Bytes, StoreError>> {
+        let name = name.to_owned();
+        self.run(move |store, files| store.read(files, name))
+    }
+
+    fn list(&self) -> BoxFuture<'_, Result<Vec<(String, u64)>, StoreError>> {
+        self.run(|store, files| store.scan(files))
+    }
+
+    fn delete<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Result<(), StoreError>> {
+        let names = names.to_vec();
+        self.run(move |store, files| store.remove(files, &names))
+    }
+}

@@ -1,0 +1,92 @@
+//! Keeps backup files in the cluster's own stripes. Each file is one extent of a reserved bucket, and its name is the object key
+//! in the stripe's table of contents, where [`super::ScannedDrives`] finds it without any metadata.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_core::ObjectKey;
+use cairn_placement::{Packing, PendingExtent, StripePlacer, placement_of};
+use cairn_state_machine::operation::BackupChange;
+use cairn_state_machine::rows::backup::{BACKUP_BUCKET, BackupFileRow};
+use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
+use cairn_state_machine::rows::profile::ProfileId;
+use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::{Operation, Outcome, Row, Table};
+use futures::future::BoxFuture;
+
+use super::{BackupStore, StoreError};
+
+/// Smaller files get small checksum blocks, which lets stripe compaction merge them.
+const LARGE_FILE_BYTES: usize = 1 << 20;
+
+/// The placer of a store that is written to must have a repair session, so that a scan finds the stripes.
+#[derive(Debug)]
+pub struct DriveStore(pub Arc<StripePlacer>);
+
+fn unavailable(error: impl std::fmt::Display) -> StoreError {
+    StoreError::Unavailable(error.to_string())
+}
+
+fn require_done(outcomes: Vec<Outcome>) -> Result<(), StoreError> {
+    outcomes.into_iter().try_for_each(|outcome| match outcome {
+        Outcome::Rejected(rejection) => Err(unavailable(rejection)),
+        _ => Ok(()),
+    })
+}
+
+impl BackupStore for DriveStore {
+    fn put<'a>(&'a self, name: &'a str, data: Bytes) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async move {
+            let packing = if data.len() < LARGE_FILE_BYTES { Packing::Packed } else { Packing::Large };
+            let key = ObjectKey::new(name).map_err(unavailable)?;
+            let pending = PendingExtent {
+                id: None,
+                bucket: BACKUP_BUCKET,
+                key,
+                part: None,
+                offset: 0,
+                data,
+                cipher: None,
+                origin: None,
+            };
+            let stripe = self.0.place(ProfileId::STANDARD, packing, &[pending]).await.map_err(unavailable)?;
+            let put = stripe.extents().map(|extent| Operation::Backup(BackupChange::PutFile(name.to_owned(), extent)));
+            let put = put.collect();
+            require_done(self.0.commit(&mut [stripe], put).await.map_err(unavailable)?)
+        })
+    }
+
+    fn get<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Bytes, StoreError>> {
+        Box::pin(async move {
+            let view = self.0.client.read().await.map_err(unavailable)?;
+            let missing = || StoreError::NotFound(name.to_owned());
+            let file = BackupFileRow::get(&view, &name.to_owned()).map_err(unavailable)?.ok_or_else(missing)?;
+            let extent = ExtentRow::get(&view, &file.extent).map_err(unavailable)?.ok_or_else(missing)?;
+            let ExtentPlace::Stripe { stripe, offset } = extent.place else { return Err(missing()) };
+            let row = StripeRow::get(&view, &stripe).map_err(unavailable)?.ok_or_else(missing)?;
+            match self.0.reader.read(&placement_of(stripe, &row), offset..offset + u64::from(file.length)).await {
+                Ok(parts) => Ok(parts.concat().into()),
+                Err(error) => Err(StoreError::Unreadable(format!("backup file {name}: {error}"))),
+            }
+        })
+    }
+
+    fn list(&self) -> BoxFuture<'_, Result<Vec<(String, u64)>, StoreError>> {
+        Box::pin(async move {
+            let (view, mut files) = (self.0.client.read().await.map_err(unavailable)?, Vec::new());
+            let listed = BackupFileRow::scan(&view, &[Table::BackupFile as u8], |name, file| {
+                files.push((name, u64::from(file.length)));
+                ControlFlow::Continue(())
+            });
+            listed.map(|()| files).map_err(unavailable)
+        })
+    }
+
+    fn delete<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async move {
+            let removals = names.iter().map(|name| Operation::Backup(BackupChange::RemoveFile(name.clone())));
+            require_done(self.0.client.propose(removals.collect()).await.map_err(unavailable)?)
+        })
+    }
+}

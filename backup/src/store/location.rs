@@ -1,0 +1,123 @@
+//! The location of an external backup: its URL, parsed, and what is needed to reach it.
+
+use std::fmt;
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+
+use http::Uri;
+
+use super::{BackupStore, DirectoryStore, S3Store, StoreContext};
+
+/// With the longest file name, a key stays within the 1,024 bytes that S3 allows.
+const URL_BYTES_MAX: usize = 900;
+
+/// The messages do not quote the URL, which may contain a password.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum LocationError {
+    #[error("a backup location is an absolute path, file:///PATH or s3://BUCKET/PREFIX")]
+    Scheme,
+    #[error("a backup location has at most {URL_BYTES_MAX} bytes, and no control characters or `..`")]
+    Malformed,
+    #[error("the bucket name is invalid; credentials and the endpoint are given separately, not in the URL")]
+    Bucket,
+    #[error("the S3 endpoint must have the form https://HOST[:PORT] or http://HOST[:PORT]")]
+    Endpoint,
+    #[error("the S3 region or credentials are empty or contain invalid characters")]
+    Credentials,
+    #[error("an s3:// location needs credentials, and a directory takes no S3 options")]
+    Options,
+    #[error("{0}")]
+    Authority(String),
+}
+
+/// How to reach an S3 bucket. It is the type of the admin API, which does not print its secrets.
+pub use cairn_admin_api::api::backup::S3Access;
+
+/// Its text identifies the place, and contains no secret.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Location {
+    Directory(PathBuf),
+    S3(Box<S3Location>),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct S3Location {
+    pub(super) bucket: String,
+    /// Empty, or ends with a slash.
+    pub(super) prefix: String,
+    /// `http` or `https`.
+    pub(super) scheme: String,
+    pub(super) host: String,
+    pub(super) access: S3Access,
+}
+
+impl Location {
+    /// Whether [`Self::parse`] needs an [`S3Access`] for this URL.
+    pub fn is_s3(url: &str) -> bool {
+        url.starts_with("s3://")
+    }
+
+    pub fn parse(url: &str, s3: Option<S3Access>) -> Result<Self, LocationError> {
+        if url.len() > URL_BYTES_MAX || url.contains(char::is_control) || url.split('/').any(|part| part == "..") {
+            return Err(LocationError::Malformed);
+        }
+        let path = Path::new(url.strip_prefix("file://").unwrap_or(url));
+        match (url.strip_prefix("s3://"), s3) {
+            (Some(rest), Some(access)) => S3Location::parse(rest, access).map(|location| Self::S3(Box::new(location))),
+            (None, _) if !path.is_absolute() => Err(LocationError::Scheme),
+            (None, None) => Ok(Self::Directory(path.components().filter(|it| *it != Component::CurDir).collect())),
+            (Some(_), None) | (None, Some(_)) => Err(LocationError::Options),
+        }
+    }
+
+    /// Does not access the location.
+    pub fn open(&self, context: &StoreContext) -> Result<Arc<dyn BackupStore>, LocationError> {
+        Ok(match self {
+            Self::Directory(path) => Arc::new(DirectoryStore::new(context.clone(), path.clone())),
+            Self::S3(location) => Arc::new(S3Store::new(context, location)?),
+        })
+    }
+}
+
+impl S3Location {
+    fn parse(bucket_and_prefix: &str, access: S3Access) -> Result<Self, LocationError> {
+        let is_name = |text: &str| {
+            text.starts_with(|c: char| c.is_ascii_alphanumeric())
+                && text.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
+        };
+        let (bucket, prefix) = bucket_and_prefix.split_once('/').unwrap_or((bucket_and_prefix, ""));
+        // A secret key may contain a slash, so the `@` after it can be in the prefix.
+        if !is_name(bucket) || prefix.contains('@') {
+            return Err(LocationError::Bucket);
+        }
+        let is_token = |text: &String| !text.is_empty() && text.chars().all(|c| c.is_ascii_graphic());
+        let tokens_are_valid = access.session_token.iter().chain([&access.access_key]).all(is_token);
+        if !is_name(&access.region) || !tokens_are_valid || access.secret_key.is_empty() {
+            return Err(LocationError::Credentials);
+        }
+        let endpoint = access.endpoint.clone().unwrap_or_else(|| format!("https://s3.{}.amazonaws.com", access.region));
+        let uri = endpoint.parse::<Uri>().ok().filter(|uri| uri.path() == "/" && uri.query().is_none());
+        let uri = uri.filter(|_| endpoint.len() <= URL_BYTES_MAX).ok_or(LocationError::Endpoint)?;
+        let scheme = uri.scheme_str().filter(|scheme| ["http", "https"].contains(scheme));
+        let host = uri.authority().map(|host| host.as_str()).filter(|host| !host.contains('@'));
+        let (scheme, host) = scheme.zip(host).ok_or(LocationError::Endpoint)?;
+        let parts = prefix.split('/').filter(|part| !["", "."].contains(part));
+        let prefix = parts.flat_map(|part| [part, "/"]).collect();
+        Ok(Self { bucket: bucket.to_owned(), prefix, scheme: scheme.to_owned(), host: host.to_owned(), access })
+    }
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Directory(path) => write!(f, "{}", path.display()),
+            Self::S3(location) => write!(f, "{location}"),
+        }
+    }
+}
+
+impl fmt::Display for S3Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "s3://{}/{} at {}://{}", self.bucket, self.prefix, self.scheme, self.host)
+    }
+}

@@ -1,0 +1,115 @@
+//! Groups extents by the write that they belong to, and recognizes a write of which every byte is present.
+//!
+//! Extents arrive in any order, and an extent that repair has rewritten may arrive twice.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The most fragments that wait for the rest of their write, and the most complete writes that are remembered.
+const TRACKED_MAX: usize = 1 << 18;
+
+/// A byte range of an object or part.
+#[derive(Debug, Clone, Copy)]
+pub struct Fragment<P> {
+    pub offset: u64,
+    pub length: u64,
+    pub is_last: bool,
+    pub payload: P,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Assembled<P> {
+    /// The payloads of all fragments of the write, in order.
+    Complete(Vec<P>),
+    /// The write still lacks a fragment, or it was complete before.
+    Nothing,
+    /// Too many fragments are waiting, so this one was not kept.
+    Overflow(P),
+}
+
+#[derive(Debug)]
+pub struct Assembler<W, P> {
+    /// By write and offset.
+    waiting: BTreeMap<W, BTreeMap<u64, Fragment<P>>>,
+    fragments: usize,
+    complete: BTreeSet<W>,
+    is_approximate: bool,
+}
+
+impl<W, P> Default for Assembler<W, P> {
+    fn default() -> Self {
+        Self { waiting: BTreeMap::new(), fragments: 0, complete: BTreeSet::new(), is_approximate: false }
+    }
+}
+
+impl<W: Ord, P> Assembler<W, P> {
+    pub fn add(&mut self, write: W, fragment: Fragment<P>) -> Assembled<P> {
+        if self.complete.contains(&write) {
+            return Assembled::Nothing;
+        }
+        let is_whole = fragment.offset == 0 && fragment.is_last;
+        // A write that has begun gets more room, because completing it frees some.
+        let limit = if self.waiting.contains_key(&write) { 2 * TRACKED_MAX } else { TRACKED_MAX };
+        if self.fragments >= limit && !is_whole {
+            self.is_approximate = true;
+            return Assembled::Overflow(fragment.payload);
+        }
+        let mut fragments = self.waiting.remove(&write).unwrap_or_default();
+        self.fragments += usize::from(fragments.insert(fragment.offset, fragment).is_none());
+        let has_last = fragments.values().next_back().is_some_and(|fragment| fragment.is_last);
+        let follow = |end: u64, next: &Fragment<P>| end.checked_add(next.length).filter(|_| next.offset == end);
+        if !has_last || fragments.values().try_fold(0, follow).is_none() {
+            self.waiting.insert(write, fragments);
+            return Assembled::Nothing;
+        }
+        self.fragments -= fragments.len();
+        if self.complete.len() < TRACKED_MAX {
+            self.complete.insert(write);
+        } else {
+            self.is_approximate = true;
+        }
+        Assembled::Complete(fragments.into_values().map(|fragment| fragment.payload).collect())
+    }
+
+    /// Whether a write may have been missed, or returned twice.
+    pub fn is_approximate(&self) -> bool {
+        self.is_approximate
+    }
+
+    /// One payload of each write that lacks a fragment.
+    pub fn into_incomplete(self) -> impl Iterator<Item = P> {
+        self.waiting.into_values().filter_map(|fragments| Some(fragments.into_values().next()?.payload))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fragment(offset: u64, is_last: bool) -> Fragment<u64> {
+        Fragment { offset, length: 10, is_last, payload: offset }
+    }
+
+    #[test]
+    fn write_is_complete_once_it_has_no_gap_and_a_last_fragment() {
+        let mut assembler = Assembler::default();
+        for (write, offset, is_last) in [(1, 20, true), (1, 0, false), (1, 0, false), (2, 0, false), (3, 10, true)] {
+            assert_eq!(assembler.add(write, fragment(offset, is_last)), Assembled::Nothing);
+        }
+        assert_eq!(assembler.add(1, fragment(10, false)), Assembled::Complete(vec![0, 10, 20]));
+        assert_eq!(assembler.add(1, fragment(10, false)), Assembled::Nothing, "a copy of a complete write");
+        assert!(!assembler.is_approximate());
+        assert!(assembler.into_incomplete().eq([0, 10]));
+    }
+
+    #[test]
+    fn full_assembler_accepts_only_whole_writes_and_those_that_have_begun() {
+        let mut assembler = Assembler::default();
+        for write in 0..TRACKED_MAX {
+            assembler.add(write, fragment(0, false));
+        }
+        assert_eq!(assembler.add(TRACKED_MAX, fragment(0, false)), Assembled::Overflow(0));
+        assert_eq!(assembler.add(TRACKED_MAX + 1, fragment(0, true)), Assembled::Complete(vec![0]));
+        assert_eq!(assembler.add(7, fragment(10, true)), Assembled::Complete(vec![0, 10]));
+        assert!(assembler.is_approximate());
+    }
+}

@@ -1,0 +1,39 @@
+//! Identifies the stripes that hold only files of the metadata backup. They are repaired like any other, with two exceptions:
+//!
+//! - The first backup is written as soon as the cluster exists, possibly on one drive. When more drives allow more parity, its
+//!   stripes are re-encoded at once; otherwise they would determine the redundancy that the cluster reports.
+//! - After a recovery, files of the old backup may be gone. They are not user data, and their rows are deleted once the recovery
+//!   is finished, so they are not reported as lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+
+use cairn_core::StripeId;
+use cairn_state_machine::rows::backup::BackupFileRow;
+use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
+use cairn_state_machine::rows::stripe::StripeLiveRow;
+use cairn_state_machine::{Row, RowError, RowSource, Table};
+
+use super::{PAGE, scan_table};
+
+pub(super) async fn stripes(rows: &(impl RowSource + Sync)) -> Result<BTreeSet<StripeId>, RowError> {
+    let mut extents = Vec::new();
+    scan_table::<BackupFileRow>(rows, Table::BackupFile, &[Table::BackupFile as u8], &mut |_, file| {
+        extents.push(file.extent);
+        Ok(ControlFlow::Continue(()))
+    })?;
+    let (mut files, mut stripes) = (BTreeMap::<StripeId, u32>::new(), BTreeSet::new());
+    for page in extents.chunks(PAGE) {
+        for extent in page {
+            let place = ExtentRow::get(rows, extent)?.map(|row| row.place);
+            let Some(ExtentPlace::Stripe { stripe, .. }) = place else { continue };
+            let count = files.entry(stripe).or_default();
+            *count += 1;
+            if StripeLiveRow::get(rows, &stripe)?.is_some_and(|live| live.extents == *count) {
+                stripes.insert(stripe);
+            }
+        }
+        tokio::task::yield_now().await;
+    }
+    Ok(stripes)
+}

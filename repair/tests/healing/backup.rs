@@ -1,0 +1,448 @@
+//! Metadata backups beside the repair daemon: what they can restore, what they cost, and how garbage collection waits for them.
+
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_backup::store::{BackupStore, DirectoryStore, DriveStore, ScannedDrives, StoreContext};
+use cairn_backup::{BackupConfig, BackupDaemon, BackupDeps, BackupKey, Repository, hold_limit};
+use cairn_core::entropy::SeededEntropy;
+use cairn_core::units::KIB;
+use cairn_core::{LogIndex, ObjectKey};
+use cairn_erasure::testing::DriveFault;
+use cairn_journal::WriterMode;
+use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_lsm::LsmSizes;
+use cairn_metadata::restore::{RestoreTarget, Restored, restore};
+use cairn_placement::Packing;
+use cairn_repair::{RepairConfig, RepairDaemon};
+use cairn_state_machine::operation::{BackupChange, NewContent};
+use cairn_state_machine::rows::backup::{BackupDestination, BackupProgress, BackupRow, BackupTarget};
+use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::{Conditions, MapRows, Operation, Outcome, RowSource};
+use tokio::time::sleep;
+
+use crate::cluster::{CLUSTER, MetadataDrives, TestCluster, attributes, run};
+
+const SECRET: [u8; 32] = *b"the cluster secret, 32 bytes....";
+const DIR: &str = "/backup";
+
+/// Small files and frequent bases.
+const CONFIG: BackupConfig = BackupConfig {
+    interval: Duration::from_secs(10),
+    file_bytes: 4096,
+    base_after_bytes: u64::MAX,
+    base_after_segments: 6,
+};
+
+/// Long enough for a flush, and for garbage collection after it.
+const COLLECTION_TIME: Duration = Duration::from_secs(700);
+
+/// A directory on a simulated filesystem.
+struct External {
+    files: FaultyFs,
+    store: Arc<DirectoryStore>,
+    repository: Repository,
+}
+
+impl External {
+    fn on(cluster: &TestCluster, files: FaultyFs) -> Self {
+        let context = StoreContext::new(files.shared(), WriterMode::Task, cluster.clock.clone(), SeededEntropy::new(8));
+        let store = Arc::new(DirectoryStore::new(context, PathBuf::from(DIR)));
+        let repository = Repository::new(store.clone(), CLUSTER, Some(BackupKey::from_bytes([7; 32])));
+        Self { files, store, repository }
+    }
+
+    async fn enable(cluster: &TestCluster, window_seconds: u64) -> Self {
+        let external = Self::on(cluster, FaultyFs::new(3, FaultPlan::default()));
+        external.files.shared().create_dir_all(Path::new(DIR)).unwrap();
+        external.files.shared().sync_dir(Path::new("/")).unwrap();
+        external.repository.initialize(&*SeededEntropy::new(9)).await.unwrap();
+        let destination = BackupDestination { url: DIR.into(), encrypted_secrets: vec![].into(), window_seconds };
+        change(cluster, BackupChange::SetExternal(Some(destination))).await;
+        external
+    }
+
+    /// The backup as it is now, which no daemon writes to.
+    fn copy(&self, cluster: &TestCluster) -> Self {
+        Self::on(cluster, FaultyFs::from_snapshot(4, FaultPlan::default(), self.files.snapshot()))
+    }
+
+    async fn names(&self, prefix: &str) -> Vec<String> {
+        let mut names: Vec<String> = self.store.list().await.unwrap().into_iter().map(|(name, _)| name).collect();
+        names.retain(|name| name.starts_with(prefix));
+        names.sort();
+        names
+    }
+}
+
+struct Daemons(BackupDaemon, RepairDaemon);
+
+impl Daemons {
+    async fn start(cluster: &TestCluster, external: &External, config: BackupConfig) -> Self {
+        let (repair, repository) = (cluster.deps().await, external.repository.clone());
+        let deps = BackupDeps {
+            node: cluster.node.clone(),
+            stripes: Arc::new(cluster.placer(repair.client.clone())),
+            entropy: SeededEntropy::new(repair.client.session().0),
+            cluster: CLUSTER,
+            cluster_secret: SECRET,
+            open_external: Arc::new(move |_| Ok(repository.clone())),
+        };
+        Self(BackupDaemon::start(&deps, config), RepairDaemon::start(repair, RepairConfig::default()))
+    }
+
+    async fn stop(self) {
+        self.0.stop().await;
+        self.1.stop().await;
+    }
+}
+
+async fn change(cluster: &TestCluster, change: BackupChange) {
+    assert_eq!(cluster.client.propose(vec![Operation::Backup(change)]).await.unwrap(), [Outcome::Done]);
+}
+
+fn progress(cluster: &TestCluster, target: BackupTarget) -> BackupProgress {
+    BackupRow::of(&cluster.client.read_stale(), target).unwrap().progress
+}
+
+/// Waits until a backup contains every change so far, which must take less than a minute.
+async fn shipped(cluster: &TestCluster, target: BackupTarget) {
+    let change = cluster.node.applied_point().last_change;
+    for _ in 0..60 {
+        if progress(cluster, target).last.is_some_and(|last| last.index >= change) {
+            return;
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+    panic!("{change:?} was not backed up: {:?}", progress(cluster, target));
+}
+
+/// Writes one object per round of the backup.
+async fn write_for(cluster: &mut TestCluster, rounds: u64) {
+    for _ in 0..rounds {
+        let key = format!("key-{}", cluster.client.applied_index().0);
+        cluster.put(Packing::Packed, &[(&key, 5 * KIB)]).await;
+        sleep(CONFIG.interval).await;
+    }
+}
+
+fn all_rows(rows: &impl RowSource) -> MapRows {
+    let mut all = MapRows::default();
+    let mut add = |key: &[u8], value: &Bytes| {
+        all.0.insert(Bytes::copy_from_slice(key), value.clone());
+        ControlFlow::Continue(())
+    };
+    rows.scan(&[], None, &mut add).unwrap();
+    all
+}
+
+async fn try_restore(repository: &Repository, target: RestoreTarget) -> Result<Restored, Box<dyn std::error::Error>> {
+    let point = repository.restore_point(repository.catalog().await?, target).await?;
+    let MetadataDrives { config, rows, .. } = MetadataDrives::new(1 << 40, LsmSizes::default(), 1);
+    Ok(restore(&point, target, config, rows, &|_| ()).await?)
+}
+
+async fn recover(cluster: &mut TestCluster, repository: &Repository, target: RestoreTarget) {
+    let point = repository.restore_point(repository.catalog().await.unwrap(), target).await.unwrap();
+    cluster.recover(&point, target).await.unwrap();
+}
+
+async fn scan(cluster: &TestCluster) -> Repository {
+    let store = ScannedDrives::scan(&cluster.drives.drives, cluster.stripes.reader.clone(), &|_| ()).await.unwrap();
+    Repository::new(Arc::new(store), CLUSTER, None)
+}
+
+fn chunk_count(cluster: &TestCluster) -> usize {
+    cluster.drives.each.iter().map(|drive| drive.names().len()).sum()
+}
+
+#[test]
+fn every_point_in_the_window_restores_the_exact_rows() {
+    run(async |cluster| {
+        let external = External::enable(cluster, 3600).await;
+        let mut daemons = Daemons::start(cluster, &external, CONFIG).await;
+        let mut points = Vec::new();
+        for round in 0..12 {
+            write_for(cluster, 2).await;
+            let view = cluster.client.read_stale();
+            points.push((view.index(), cluster.node.applied_point().last.time, all_rows(&view)));
+            drop(view);
+            sleep(Duration::from_millis(1)).await;
+            if round % 4 == 3 {
+                daemons.stop().await;
+                daemons = Daemons::start(cluster, &external, CONFIG).await;
+            }
+        }
+        write_for(cluster, 1).await;
+        shipped(cluster, BackupTarget::External).await;
+        assert!(external.names("run-").await.len() > 1, "the later points need runs");
+        for (index, time, rows) in points {
+            let restored = try_restore(&external.repository, RestoreTarget::Index(index)).await.unwrap();
+            assert!(all_rows(&restored.rows()) == rows, "{index:?}");
+            let by_time = try_restore(&external.repository, RestoreTarget::Time(time)).await.unwrap().point();
+            assert!(by_time.index >= index && by_time.time == time, "{by_time:?} for {index:?}");
+        }
+        daemons.stop().await;
+    });
+}
+
+#[test]
+fn k_drives_alone_recover_every_shipped_object() {
+    run(async |cluster| {
+        let external = External::enable(cluster, 0).await;
+        let daemons = Daemons::start(cluster, &external, CONFIG).await;
+        cluster.fill().await;
+        write_for(cluster, 40).await;
+        // Compaction moves backup files to other stripes, and garbage collection removes the old ones.
+        sleep(Duration::from_secs(3600) + COLLECTION_TIME).await;
+        write_for(cluster, 1).await;
+        shipped(cluster, BackupTarget::Drives).await;
+        daemons.stop().await;
+        let before = cluster.client.applied_index();
+        cluster.set_fault(&[2, 5], Some(DriveFault::Unavailable));
+        let repository = scan(cluster).await;
+        let point = repository.restore_point(repository.catalog().await.unwrap(), RestoreTarget::Latest).await.unwrap();
+        assert_eq!(point.cluster_secret(), None);
+        cluster.recover(&point, RestoreTarget::Latest).await.unwrap();
+        cluster.read_all().await;
+        assert!(cluster.client.applied_index().0 > before.0 + (1 << 35), "no index is issued twice");
+    });
+}
+
+#[test]
+fn deleted_objects_are_kept_for_the_window_and_then_collected() {
+    run(async |cluster| {
+        let window = 2 * COLLECTION_TIME;
+        let external = External::enable(cluster, window.as_secs()).await;
+        change(cluster, BackupChange::SetDrives(false)).await;
+        let daemons = Daemons::start(cluster, &external, CONFIG).await;
+        cluster.put(Packing::Large, &[("a", 300 * KIB)]).await;
+        shipped(cluster, BackupTarget::External).await;
+        cluster.delete("a").await;
+        sleep(window - Duration::from_secs(60)).await;
+        assert_eq!(chunk_count(cluster), 6);
+        sleep(Duration::from_secs(120)).await;
+        assert_eq!(chunk_count(cluster), 0);
+        daemons.stop().await;
+    });
+}
+
+#[test]
+fn unreachable_target_holds_garbage_and_its_last_point_is_complete() {
+    run(async |cluster| {
+        let external = External::enable(cluster, 0).await;
+        let daemons = Daemons::start(cluster, &external, CONFIG).await;
+        cluster.fill().await;
+        shipped(cluster, BackupTarget::External).await;
+        let (copy, objects) = (external.copy(cluster), cluster.objects.clone());
+        external.files.power_off_after(0);
+        for key in objects.keys() {
+            cluster.delete(key).await;
+        }
+        sleep(COLLECTION_TIME).await;
+        assert!(progress(cluster, BackupTarget::External).failure.is_some());
+        daemons.stop().await;
+        recover(cluster, &copy.repository, RestoreTarget::Latest).await;
+        cluster.objects = objects;
+        cluster.read_all().await;
+    });
+}
+
+#[test]
+fn hold_of_a_failing_backup_is_released_and_taken_again() {
+    run(async |cluster| {
+        let external = External::enable(cluster, 0).await;
+        let daemons = Daemons::start(cluster, &external, CONFIG).await;
+        write_for(cluster, 2).await;
+        shipped(cluster, BackupTarget::Drives).await;
+        cluster.set_fault(&[1, 2, 3, 4, 5, 6], Some(DriveFault::ReadOnly));
+        cluster.delete(&cluster.objects.keys().next().unwrap().clone()).await;
+        sleep(hold_limit(BackupTarget::Drives) - Duration::from_secs(60)).await;
+        assert!(matches!(
+            progress(cluster, BackupTarget::Drives),
+            BackupProgress { hold: Some(_), failure: Some(_), .. }
+        ));
+        sleep(Duration::from_secs(120)).await;
+        assert_eq!(progress(cluster, BackupTarget::Drives).hold, None);
+        cluster.set_fault(&[1, 2, 3, 4, 5, 6], None);
+        shipped(cluster, BackupTarget::Drives).await;
+        assert!(matches!(progress(cluster, BackupTarget::Drives), BackupProgress { hold: Some(_), failure: None, .. }));
+        daemons.stop().await;
+    });
+}
+
+#[test]
+fn idle_cluster_writes_nothing_and_a_busy_one_keeps_few_files() {
+    run(async |cluster| {
+        let external = External::enable(cluster, 0).await;
+        // The renewals of an idle hour must fit into a segment, as they do in production.
+        let daemons = Daemons::start(cluster, &external, BackupConfig { file_bytes: 1 << 20, ..CONFIG }).await;
+        write_for(cluster, 60).await;
+        assert!(external.names("log-").await.len() < 20 && external.names("base-").await.len() == 1);
+        sleep(3 * Duration::from_secs(3600)).await;
+        let on_drives = DriveStore(Arc::new(cluster.placer(cluster.client.clone())));
+        let state =
+            async || (external.files.changes(), on_drives.list().await.unwrap(), cluster.rows(), chunk_count(cluster));
+        let before = state().await;
+        sleep(2 * Duration::from_secs(3600)).await;
+        assert!(state().await == before);
+        assert_eq!(before.3, 6 * before.2.len(), "no garbage is left");
+        daemons.stop().await;
+    });
+}
+
+#[test]
+fn disabling_the_backup_on_the_drives_frees_its_space() {
+    run(async |cluster| {
+        let external = External::enable(cluster, 0).await;
+        let daemons = Daemons::start(cluster, &external, CONFIG).await;
+        shipped(cluster, BackupTarget::Drives).await;
+        assert!(chunk_count(cluster) > 0);
+        change(cluster, BackupChange::SetDrives(false)).await;
+        sleep(COLLECTION_TIME).await;
+        assert_eq!(chunk_count(cluster), 0);
+        daemons.stop().await;
+    });
+}
+
+#[test]
+fn any_damaged_or_missing_file_is_refused() {
+    run(async |cluster| {
+        let external = External::enable(cluster, 0).await;
+        let daemons = Daemons::start(cluster, &external, CONFIG).await;
+        write_for(cluster, 20).await;
+        daemons.stop().await;
+        assert_eq!(external.repository.verify(&|_| ()).await.unwrap().problems, [""; 0]);
+        let names =
+            [external.names("base-").await, external.names("run-").await, external.names("log-").await].concat();
+        for name in &names {
+            let (copy, contents) = (external.copy(cluster), external.store.get(name).await.unwrap());
+            copy.store.put(name, contents.slice(..contents.len() - 1)).await.unwrap();
+            assert!(try_restore(&copy.repository, RestoreTarget::Latest).await.is_err(), "{name}");
+            assert!(copy.repository.verify(&|_| ()).await.unwrap().problems[0].contains(name), "{name}");
+            copy.store.delete(std::slice::from_ref(name)).await.unwrap();
+            // Without its newest segment, the backup is one that was never written further.
+            assert_eq!(
+                try_restore(&copy.repository, RestoreTarget::Latest).await.is_ok(),
+                Some(name) == names.last(),
+                "{name}"
+            );
+        }
+    });
+}
+
+#[test]
+fn lost_files_and_a_purged_log_are_replaced() {
+    run(async |cluster| {
+        let external = External::enable(cluster, 0).await;
+        let daemons = Daemons::start(cluster, &external, CONFIG).await;
+        write_for(cluster, 20).await;
+        external.store.delete(&external.names("run-").await[..1]).await.unwrap();
+        sleep(COLLECTION_TIME).await;
+        assert_eq!(external.repository.verify(&|_| ()).await.unwrap().problems, [""; 0]);
+        daemons.stop().await;
+        cluster.fill().await;
+        cluster.node.request_checkpoint();
+        sleep(CONFIG.interval).await;
+        assert!(cluster.node.first_log_index() > progress(cluster, BackupTarget::External).last.unwrap().index);
+        let daemons = Daemons::start(cluster, &external, CONFIG).await;
+        shipped(cluster, BackupTarget::External).await;
+        daemons.stop().await;
+        recover(cluster, &external.repository, RestoreTarget::Latest).await;
+        cluster.read_all().await;
+    });
+}
+
+#[test]
+fn power_failure_of_the_target_at_any_step_keeps_what_was_reported() {
+    for steps in (0..400).step_by(23) {
+        run(async |cluster| {
+            let external = External::enable(cluster, 0).await;
+            let daemons = Daemons::start(cluster, &external, CONFIG).await;
+            shipped(cluster, BackupTarget::External).await;
+            external.files.power_off_after(steps);
+            while progress(cluster, BackupTarget::External).failure.is_none() {
+                write_for(cluster, 1).await;
+            }
+            daemons.stop().await;
+            external.files.crash();
+            let restored = try_restore(&external.copy(cluster).repository, RestoreTarget::Latest).await.unwrap();
+            assert!(restored.point().index >= progress(cluster, BackupTarget::External).last.unwrap().index, "{steps}");
+        });
+    }
+}
+
+#[test]
+fn old_history_stays_restorable_until_the_recovery_is_finished() {
+    run(async |cluster| {
+        let external = External::enable(cluster, 3600).await;
+        let daemons = Daemons::start(cluster, &external, CONFIG).await;
+        write_for(cluster, 3).await;
+        let (early, early_objects) = (cluster.client.applied_index(), cluster.objects.clone());
+        write_for(cluster, 3).await;
+        daemons.stop().await;
+        let (late, late_objects) =
+            (progress(cluster, BackupTarget::External).last.unwrap().index, cluster.objects.clone());
+        recover(cluster, &external.repository, RestoreTarget::Index(early)).await;
+        cluster.objects = early_objects;
+        let daemons = Daemons::start(cluster, &external, CONFIG).await;
+        write_for(cluster, 20).await;
+        sleep(Duration::from_secs(3600) + COLLECTION_TIME).await;
+        daemons.stop().await;
+        let generation = RecoveryRow::unfinished(&cluster.client.read_stale()).unwrap().unwrap().generation;
+        for repository in [&external.repository, &scan(cluster).await] {
+            assert!(try_restore(repository, RestoreTarget::Latest).await.unwrap().point().index > generation);
+        }
+        recover(cluster, &external.repository, RestoreTarget::Index(late)).await;
+        cluster.objects = late_objects;
+        cluster.read_all().await;
+    });
+}
+
+async fn put_empty_objects(cluster: &TestCluster, numbers: impl Iterator<Item = u64>) {
+    let put = |number: u64| Operation::PutObject {
+        bucket: cluster.bucket,
+        key: ObjectKey::new(&blake3::hash(&number.to_be_bytes()).to_hex()[..32]).unwrap(),
+        attributes: attributes(&Bytes::new()),
+        content: NewContent::Extents(Vec::new()),
+        conditions: Conditions::default(),
+        session: cluster.client.session(),
+    };
+    for batch in numbers.map(put).collect::<Vec<_>>().chunks(1000) {
+        assert!(
+            cluster.client.propose(batch.to_vec()).await.unwrap().iter().all(|it| matches!(it, Outcome::Put { .. }))
+        );
+    }
+}
+
+/// With `CAIRN_LONG=1` and `--nocapture`, this prints the figures in docs/reference/performance.md.
+#[test]
+fn backup_copies_only_what_changed() {
+    let sizes: &[u64] =
+        if std::env::var_os("CAIRN_LONG").is_some() { &[250_000, 500_000, 1_000_000] } else { &[20_000] };
+    for &objects in sizes {
+        run(async |cluster| {
+            let external = External::enable(cluster, 86_400).await;
+            put_empty_objects(cluster, 0..objects).await;
+            cluster.node.request_checkpoint();
+            sleep(CONFIG.interval).await;
+            let daemons = Daemons::start(cluster, &external, BackupConfig::default()).await;
+            shipped(cluster, BackupTarget::External).await;
+            let full = external.repository.catalog().await.unwrap().bytes();
+            put_empty_objects(cluster, (0..objects).step_by(100)).await;
+            shipped(cluster, BackupTarget::External).await;
+            let added = external.repository.catalog().await.unwrap().bytes() - full;
+            daemons.stop().await;
+            let started = std::time::Instant::now();
+            let restored = try_restore(&external.repository, RestoreTarget::Latest).await.unwrap();
+            println!(
+                "{objects} objects: {full} bytes, {added} more after 1 % changed; restored in {:?}",
+                started.elapsed()
+            );
+            assert!(added * 20 < full && restored.point().index > LogIndex(objects / 1000), "{added} of {full}");
+        });
+    }
+}
