@@ -32,10 +32,12 @@ async fn start(dir: &Path) -> NodeRuntime {
         files,
         memtables: Arc::new(SledMemtableFactory::discard_and_open(dir.join("memtables")).expect("sled opens")),
         index_cache_mib: None,
+        memory: cairn_node::memory::MemoryPlan::standard(),
         clock: SystemClock::start(),
         entropy: SystemEntropy::shared(),
         writer_mode: WriterMode::Thread,
         log_retention: cairn_node::config::log_retention::LogRetention::default(),
+        backup: cairn_backup::BackupConfig::default(),
     };
     let cluster = ClusterFile::generate(&SystemEntropy);
     NodeRuntime::start_dev(

@@ -79,6 +79,7 @@ async fn form(dir: &Path) -> (Vec<Voter>, Vec<Client>) {
             keys: key.clone().into(),
             address: SocketAddr::from(([127, 0, 0, 1], 0)),
             services: Services::default().with(ServiceId::RAFT, calls.clone()),
+            memory_bytes: ListenerOptions::MEMORY_BYTES,
         };
         let listener = Listener::start(options, &TcpNetwork, SystemEntropy::shared()).await.expect("it listens");
         pools.push(Pool::new(NodeId(number), key.clone(), TcpNetwork::shared(), SystemEntropy::shared()));

@@ -2,6 +2,7 @@
 
 mod apply;
 mod audit;
+mod backup;
 mod bench;
 mod bucket;
 mod console;
@@ -21,6 +22,7 @@ mod profile;
 mod quarantine;
 mod raft;
 mod rebalance;
+mod recover;
 mod repair;
 mod scrub;
 mod secret;
@@ -226,6 +228,9 @@ enum Command {
     /// Verify the checksums of stored data
     #[command(subcommand)]
     Scrub(scrub::ScrubCommand),
+    /// Back up the metadata, and check the backups
+    #[command(subcommand)]
+    Backup(backup::BackupCommand),
     /// List Raft members, change voters and transfer leadership
     ///
     /// The leader maintains the number of voters automatically and replaces voters that have failed. It never promotes a node that was
@@ -241,6 +246,31 @@ enum Command {
     /// Set up single sign-on with OpenID Connect or LDAP, and log in
     #[command(subcommand)]
     Sso(sso::SsoCommand),
+    /// Recover from a lost quorum, or rebuild the metadata from the drives
+    ///
+    /// Run it on one stopped node, with the settings of `cairn server`, and start `cairn server` on the other survivors. It takes the
+    /// most advanced copy of the metadata, shows what may be lost, and on confirmation makes this node the only voter of a new
+    /// generation of the cluster. The other nodes then join it. It is refused while a quorum answers.
+    ///
+    /// If no node has a usable log, --scan rebuilds the metadata from the backup that the cluster keeps on its data drives. That needs
+    /// no key and no cluster.json, and also works for a standalone server.
+    ///
+    /// No chunk is deleted until `cairn recover finish`. An interrupted command can be repeated.
+    #[command(
+        after_help = "Examples:\n  cairn recover --config /etc/cairn/node.toml --dry-run\n  cairn recover --config /etc/cairn/node.toml\n  cairn recover --config /etc/cairn/node.toml --scan\n  cairn recover --scan /mnt/disk-1 /mnt/disk-2 /mnt/disk-3 /mnt/disk-4\n  cairn recover status\n  cairn recover finish"
+    )]
+    Recover(Box<recover::RecoverArgs>),
+    /// Restore the metadata from an external backup
+    ///
+    /// Run it on one stopped node, with the settings of `cairn server`. It reads and verifies the backup, shows what may be lost, and
+    /// on confirmation makes this node the only voter of a new generation of the cluster. It is refused while a quorum answers. It also
+    /// writes cluster.json, if that is missing.
+    ///
+    /// The backup has no object data: the drives must still hold the chunks. No chunk is deleted until `cairn recover finish`.
+    #[command(
+        after_help = "Examples:\n  cairn restore --config /etc/cairn/node.toml --from /mnt/backup --key-file backup.key --dry-run\n  cairn restore --config /etc/cairn/node.toml --from s3://backups/cairn --key-file backup.key\n  cairn restore /srv/disk-1 /srv/disk-2 --from /mnt/backup --key-file backup.key --to 2026-03-01T14:30:00Z"
+    )]
+    Restore(Box<recover::RestoreArgs>),
     /// Benchmark any S3 server
     ///
     /// Uses a temporary bucket and deletes it afterwards. Object data is incompressible, and unsigned by default.
@@ -310,10 +340,13 @@ impl Cli {
             Command::Repair(command) => block_on(repair::run(command)),
             Command::Rebalance(command) => block_on(rebalance::run(command)),
             Command::Scrub(command) => block_on(scrub::run(command)),
+            Command::Backup(command) => block_on(backup::run(command)),
             Command::Raft(command) => block_on(raft::run(command)),
             Command::Secret(command) => block_on(secret::run(command)),
             Command::Kms(command) => block_on(kms::run(command)),
             Command::Sso(command) => block_on(sso::run(command)),
+            Command::Recover(args) => recover::recover(*args),
+            Command::Restore(args) => recover::restore(&args),
             Command::Bench(args) => bench::run(&args),
             Command::Man { dir } => help::write_manual(&dir).map(|()| ExitCode::SUCCESS),
             Command::Completions { shell } => {

@@ -41,6 +41,8 @@ pub enum DiscoveryError {
         "no server is running in {0}, or it is still starting or waiting for its peers (see its output): start one with `cairn dev` or `cairn server`, or use --dir or --endpoint"
     )]
     NotRunning(String),
+    #[error("the node in {dir} is storage-only, or has no gateway for another reason: {advice}")]
+    NoGateway { dir: String, advice: String },
     #[error(transparent)]
     File(#[from] StateFileError),
     #[error(transparent)]
@@ -96,6 +98,10 @@ impl ConnectionArgs {
         let nodes = read_nodes(&dir)?;
         if nodes.is_empty() {
             return Err(not_running());
+        }
+        if nodes.iter().all(|node| node.s3.is_empty()) {
+            let advice = peers_file::advice(&peers_file::read(&dir));
+            return Err(DiscoveryError::NoGateway { dir: dir.display().to_string(), advice });
         }
         let credentials = match Credentials::read(&dir) {
             Ok(Some(credentials)) => (credentials, None),

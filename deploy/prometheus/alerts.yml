@@ -103,6 +103,26 @@ groups:
           summary: "The metadata may have been rolled back"
           runbook: docs/how-to/alerts.md#cairnchunksquarantined
 
+      # The age alone means nothing: an idle cluster writes no backup.
+      - alert: CairnBackupBehind
+        expr: >-
+          max by (namespace, job, target) (cairn_backup_seconds_behind) > 900
+          or max by (namespace, job, target) (cairn_backup_failing) == 1
+          or max by (namespace, job, target) (cairn_backup_enabled unless cairn_backup_age_seconds) == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The {{ $labels.target }} backup of the metadata is failing, behind or still missing"
+          runbook: docs/how-to/alerts.md#cairnbackupbehind
+
+      - alert: CairnBackupHoldReleased
+        expr: max by (namespace, job, target) (cairn_backup_hold_released) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Garbage collection no longer waits for the {{ $labels.target }} backup"
+          runbook: docs/how-to/alerts.md#cairnbackupholdreleased
+
       - alert: CairnCompactionFailing
         expr: cairn_metadata_compaction_failing == 1
         for: 1h

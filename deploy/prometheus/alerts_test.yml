@@ -59,6 +59,32 @@ tests:
     promql_expr_test:
       - { expr: ALERTS, eval_time: 70m, exp_samples: [] }
 
+  - name: the old backup of an idle cluster is not reported, even just after a write
+    interval: 1m
+    input_series:
+      - { series: 'cairn_backup_enabled{job="cairn",target="drives"}', values: 1x70 }
+      - { series: 'cairn_backup_enabled{job="cairn",target="external"}', values: 0x70 }
+      - { series: 'cairn_backup_age_seconds{job="cairn",target="drives"}', values: 90000+60x70 }
+      - { series: 'cairn_backup_seconds_behind{job="cairn",target="drives"}', values: 0x69 94200 }
+      - { series: 'cairn_backup_failing{job="cairn",target="drives"}', values: 0x70 }
+      - { series: 'cairn_backup_hold_released{job="cairn",target="drives"}', values: 0x70 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 70m, exp_samples: [] }
+
+  - name: a backup that is behind, failing or was never written is reported
+    interval: 1m
+    input_series:
+      - { series: 'cairn_backup_seconds_behind{job="cairn-a",target="drives"}', values: 0+60x70 }
+      - { series: 'cairn_backup_failing{job="cairn-b",target="external"}', values: 1x70 }
+      - { series: 'cairn_backup_hold_released{job="cairn-b",target="external"}', values: 1x70 }
+      - { series: 'cairn_backup_enabled{job="cairn-c",target="external"}', values: 1x70 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 70m
+        exp_samples:
+          - { labels: '{alertname="CairnBackupBehind"}', value: 3 }
+          - { labels: '{alertname="CairnBackupHoldReleased"}', value: 1 }
+
   - name: the remaining alerts fire
     interval: 1m
     input_series:

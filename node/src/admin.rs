@@ -5,6 +5,7 @@
 //! the requests that other nodes forward. `minio` translates MinIO's admin API. Every other module holds the handlers of one noun.
 
 mod audit;
+mod backup;
 mod bucket;
 mod console;
 mod drain;
@@ -22,12 +23,14 @@ mod profile;
 mod quarantine;
 pub mod raft;
 mod rebalance;
+mod recovery;
 mod repair;
 mod router;
 mod rpc;
 mod secret;
 mod sso;
 pub mod status;
+pub mod storage_only;
 mod trace;
 mod unreadable;
 
@@ -50,11 +53,15 @@ use self::minio::MinioApi;
 use self::status::StatusService;
 use self::trace::Tracer;
 use self::unreadable::UnreadableScanner;
+use crate::backup::BackupAccess;
 use crate::drives::local::LocalDrives;
 use crate::drives::replacement::DriveAdder;
+use crate::memory_monitor::MemoryMonitor;
 use crate::metrics_history::History;
 use crate::peers::certificates::Certificates;
-use crate::peers::rpc::{DRIVE_OPERATION, MASTER_KEYS, METRICS_HISTORY, STATUS, TRACE, UNREADABLE};
+use crate::peers::rpc::{
+    ADD_DRIVE, BACKUP_LABEL, DRIVE_OPERATION, MASTER_KEYS, METRICS_HISTORY, STATUS, TRACE, UNREADABLE,
+};
 use crate::peers::view::ClusterView;
 
 /// The components from which the handlers' dependencies are built.
@@ -80,6 +87,8 @@ pub struct AdminDeps {
     pub cluster_view: Option<ClusterView>,
     pub certificates: Certificates,
     pub master_keys: MasterKeys,
+    pub memory: Arc<MemoryMonitor>,
+    pub backups: Arc<BackupAccess>,
     /// `None` if this node serves no console.
     pub console: Option<ConsoleAddress>,
 }
@@ -93,6 +102,8 @@ pub struct Admin {
     tracer: Arc<Tracer>,
     kms: Arc<Kms>,
     history: Arc<History>,
+    backups: Arc<BackupAccess>,
+    drive_adder: Option<Arc<DriveAdder>>,
 }
 
 impl Admin {
@@ -102,7 +113,8 @@ impl Admin {
         let tracer = Arc::new(Tracer::new(&deps));
         let history = Arc::new(History::new(deps.local_drives.clone(), deps.clock.clone()));
         let router = router::build(&deps, &status, &unreadable, &kms, &tracer, &history);
-        Self { router, minio: MinioApi::new(&deps, status.clone()), kms, tracer, status, unreadable, history }
+        let (minio, drive_adder) = (MinioApi::new(&deps, status.clone()), deps.drive_adder.clone());
+        Self { router, minio, drive_adder, kms, tracer, status, unreadable, history, backups: deps.backups }
     }
 
     pub fn drives(&self) -> &Arc<Drives> {
@@ -153,6 +165,12 @@ impl Service for Admin {
                 UNREADABLE => rpc::reply(&self.unreadable.scan(rpc::decode(&request.head)?).await),
                 TRACE => rpc::reply(&self.tracer.read_local(&rpc::decode(&request.head)?)),
                 METRICS_HISTORY => rpc::reply(&metrics::read_local(&self.history, rpc::decode(&request.head)?).await),
+                BACKUP_LABEL => {
+                    rpc::reply(&backup::external::describe_label(&self.backups, rpc::decode(&request.head)?).await)
+                }
+                ADD_DRIVE => {
+                    rpc::reply(&drive::add_locally(self.drive_adder.as_deref(), rpc::decode(&request.head)?).await)
+                }
                 DRIVE_OPERATION => {
                     rpc::reply(&Ok(drive::run_locally(&self.status.local_drives, &rpc::decode(&request.head)?).await))
                 }

@@ -2,6 +2,7 @@
 
 pub mod access_log;
 pub mod address;
+pub mod backup;
 pub mod cluster_file;
 pub mod cluster_secret;
 pub mod console;

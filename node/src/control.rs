@@ -1,3 +1,4 @@
-//! Control loops. Each keeps its pure decision apart from the task that applies it.
+//! Control of the Raft membership: the choice of voters, and the nodes that are not members.
 
+pub mod storage_nodes;
 pub mod voters;

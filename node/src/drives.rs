@@ -3,11 +3,15 @@
 pub mod dev_layout;
 pub(crate) mod discovery;
 mod fullness_log;
+pub(crate) mod generation;
+pub(crate) mod layout;
 pub(crate) mod local;
 pub mod locked;
 pub(crate) mod log_drives;
+pub mod metadata_drives;
 pub(crate) mod names;
-mod opening;
+pub(crate) mod opening;
 pub(crate) mod raft_identity;
+pub mod registry;
 pub(crate) mod replacement;
 pub mod topology;

@@ -3,8 +3,11 @@
 use std::num::NonZeroU16;
 use std::sync::Arc;
 
+use cairn_backup::BackupConfig;
+use cairn_backup::store::StoreContext;
 use cairn_core::clock::SystemClock;
 use cairn_core::entropy::SystemEntropy;
+use cairn_core::units::GIB;
 use cairn_core::{Clock, Entropy};
 use cairn_erasure::CodingPool;
 use cairn_journal::files::real::RealFs;
@@ -13,6 +16,10 @@ use cairn_lsm::{BTreeMemtableFactory, MemtableFactory, SledMemtableFactory};
 
 use crate::config::log_retention::LogRetention;
 use crate::config::node::NodeConfig;
+use crate::memory::{MemoryPlan, machine};
+
+/// Assumed if the machine's memory is unknown.
+const MACHINE_BYTES_DEFAULT: u64 = 2 * GIB;
 
 /// The real interfaces in production, and simulated ones in a simulation.
 #[derive(Debug, Clone)]
@@ -26,6 +33,8 @@ pub struct Environment {
     /// Whether blocking work runs on threads or, in a simulation, on tasks.
     pub writer_mode: WriterMode,
     pub log_retention: LogRetention,
+    pub backup: BackupConfig,
+    pub memory: MemoryPlan,
 }
 
 impl Environment {
@@ -35,7 +44,12 @@ impl Environment {
             None => Arc::new(BTreeMemtableFactory),
             Some(directory) => Arc::new(SledMemtableFactory::discard_and_open(directory.clone())?),
         };
+        let memory = match config.memory_bytes()? {
+            Some(bytes) => MemoryPlan::new(bytes),
+            None => MemoryPlan::for_machine(machine::memory_bytes().unwrap_or(MACHINE_BYTES_DEFAULT)),
+        };
         Ok(Self {
+            memory,
             files: RealFs::shared(),
             memtables,
             index_cache_mib: config.index_cache_mib,
@@ -43,7 +57,13 @@ impl Environment {
             entropy: SystemEntropy::shared(),
             writer_mode: WriterMode::Thread,
             log_retention: config.log_retention,
+            backup: config.backup.config(),
         })
+    }
+
+    /// For opening external backups. Call it once: each has its own limit on threads.
+    pub fn backup_context(&self) -> StoreContext {
+        StoreContext::new(self.files.clone(), self.writer_mode, self.clock.clone(), self.entropy.clone())
     }
 
     pub(crate) fn coding_pool(&self) -> CodingPool {

@@ -1,15 +1,19 @@
 //! One running Cairn process. `README.md` describes the modules and their order.
 
 mod admin;
+mod backup;
 pub mod config;
 mod control;
 pub mod drives;
 pub mod environment;
 pub mod fault_injection;
+pub mod memory;
+mod memory_monitor;
 mod metrics;
 mod metrics_history;
 pub mod otlp;
 pub mod peers;
+pub mod recovery;
 pub mod request_log;
 pub mod runtime;
 pub mod setup;

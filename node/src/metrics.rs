@@ -4,6 +4,7 @@
 //! repair leader, so every node reports the same values: aggregate them with `max`, not `sum`. Traffic, drive engine and
 //! `process_*` metrics are per process. `docs/reference/metrics.md` lists every metric.
 
+mod backup;
 mod capacity;
 mod certificates;
 mod degraded;
@@ -12,10 +13,12 @@ mod jobs;
 pub mod listener;
 mod lsm;
 mod members;
+mod memory;
 mod peers;
 mod process;
 mod register;
 mod status;
+pub mod storage_only;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +30,7 @@ use cairn_journal::files::real;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 
+use self::listener::MetricsSource;
 use crate::admin::raft;
 use crate::admin::status::StatusService;
 
@@ -46,8 +50,16 @@ impl Metrics {
         Self { source, gateway, console }
     }
 
-    /// Collects all metrics in the OpenMetrics text format.
-    pub async fn text(&self) -> String {
+    async fn status(&self) -> Result<ClusterStatus, String> {
+        let response = tokio::time::timeout(STATUS_TIMEOUT, self.source.cluster()).await;
+        response
+            .map(|status| status.map_err(|error| error.to_string()))
+            .unwrap_or_else(|_| Err(format!("no status within {} s", STATUS_TIMEOUT.as_secs())))
+    }
+}
+
+impl MetricsSource for Metrics {
+    async fn text(&self) -> String {
         let mut registry = Registry::default();
         process::register(&mut registry);
         let cairn = registry.sub_registry_with_prefix("cairn");
@@ -73,6 +85,7 @@ impl Metrics {
         match status {
             Ok(status) => {
                 status::register(cairn, &status);
+                backup::register(cairn, &status.backups);
                 let help = "Access keys that cannot be decrypted with the cluster secret";
                 register::gauge(cairn, "access_keys_undecryptable", help, status.undecryptable_access_keys);
             }
@@ -82,6 +95,8 @@ impl Metrics {
         capacity::register_reserves(cairn, &self.source.local_drives.opened());
         register::counter(cairn, "disk_syncs", "Syncs of files and directories", real::syncs());
         lsm::register(cairn, &self.source.node.status());
+        lsm::register_location(cairn, &self.source.local_drives.metadata().location().unwrap_or_default());
+        memory::register(cairn, &self.source.memory);
         members::register(cairn, &raft::status(&self.source.node).members);
         certificates::register(cairn, self.source.certificates.expiry(), self.source.clock.wall());
         if let Some(vault) = &self.gateway.master_keys().external {
@@ -102,15 +117,7 @@ impl Metrics {
         text
     }
 
-    async fn status(&self) -> Result<ClusterStatus, String> {
-        let response = tokio::time::timeout(STATUS_TIMEOUT, self.source.cluster()).await;
-        response
-            .map(|status| status.map_err(|error| error.to_string()))
-            .unwrap_or_else(|_| Err(format!("no status within {} s", STATUS_TIMEOUT.as_secs())))
-    }
-
-    /// The result of a load balancer's readiness probe.
-    pub async fn probe_ready(&self) -> Result<(), String> {
+    async fn probe_ready(&self) -> Result<(), String> {
         self.gateway.probe_ready().await
     }
 }

@@ -14,6 +14,7 @@ mod leave;
 pub(crate) mod node_info;
 pub mod raft_transport;
 pub(crate) mod rate_demand;
+pub(crate) mod recovery;
 pub(crate) mod registration;
 pub(crate) mod remote_drives;
 pub(crate) mod repair;
@@ -36,13 +37,16 @@ use cairn_cluster::{
 };
 use cairn_core::{Clock, ClusterId, Drives, Entropy, NodeId, watch};
 use cairn_repair::{LivenessMap, NodeLiveness};
+use cairn_storage_node::MemberRecord;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::drives::generation::RecordWriter;
 use crate::peers::formation::PeerState;
 use crate::peers::leave::Departures;
 use crate::peers::node_info::NodeInfoService;
 use crate::peers::raft_transport::{RaftClient, RaftServer};
+use crate::peers::recovery::RecoveryService;
 use crate::peers::registration::RegistrationService;
 use crate::peers::rpc::{ControlService, DeferredService};
 use crate::peers::secret_manager::PeerSecretManager;
@@ -77,14 +81,17 @@ pub struct PeerOptions {
     pub protocol: MembershipProtocol,
     pub cluster: ClusterId,
     pub node: NodeId,
-    /// The number of times that this node has started.
-    pub generation: u64,
+    /// The node's generation, and the number of times that it has started.
+    pub record: MemberRecord,
+    pub records: RecordWriter,
     pub listen: SocketAddr,
     pub seeds: Seeds,
     pub detector_config: DetectorConfig,
     /// What this node announces, including the address at which other nodes reach it.
     pub info: NodeInfo,
     pub local_drives: Arc<Drives>,
+    /// The memory budget for requests from other nodes.
+    pub memory_bytes: usize,
 }
 
 /// The listener, the connection pool and the membership protocol of a node.
@@ -94,10 +101,12 @@ pub struct PeerNetwork {
     pub raft_client: Arc<RaftClient>,
     pub raft_server: Arc<RaftServer>,
     pub registration: Arc<RegistrationService>,
+    pub recovery: Arc<RecoveryService>,
     /// Serves the requests that the admin API forwards between nodes.
     pub admin: Arc<DeferredService>,
     pub repair: Arc<DeferredService>,
     pub rate_demand: Arc<DeferredService>,
+    pub storage_nodes: Arc<DeferredService>,
     pub node_info: Arc<NodeInfoService>,
     seeds: Seeds,
     pub stop: CancellationToken,
@@ -106,7 +115,7 @@ pub struct PeerNetwork {
     running: RunningProtocol,
     /// The members, with those that are loading or announced their shutdown marked as suspect.
     members: watch::Receiver<Arc<Members>>,
-    generation: u64,
+    starts: u64,
     info: NodeInfo,
 }
 
@@ -118,29 +127,45 @@ impl PeerNetwork {
         network: Arc<dyn Network>,
         (clock, entropy): (Arc<dyn Clock>, Arc<dyn Entropy>),
     ) -> anyhow::Result<Self> {
-        let keys = secrets.keys();
+        let (keys, starts) = (secrets.keys().for_generation(options.record.generation), options.record.starts);
         let pool = Pool::new(options.node, keys.clone(), network.clone(), entropy.clone());
         let (raft_server, registration) = (Arc::new(RaftServer::default()), RegistrationService::new());
         let (admin, repair) = (Arc::<DeferredService>::default(), Arc::<DeferredService>::default());
-        let (node_info, departures) =
-            (NodeInfoService::new(clock.clone(), network.transport_security()), Arc::new(Departures::default()));
-        let rate_demand = Arc::<DeferredService>::default();
+        let (node_info, departures) = (
+            NodeInfoService::new(clock.clone(), network.transport_security(), raft_server.clone()),
+            Arc::new(Departures::default()),
+        );
+        let (rate_demand, storage_nodes) = (Arc::<DeferredService>::default(), Arc::<DeferredService>::default());
+        let (records, drives) = ((options.record, options.records), options.local_drives.clone());
+        let recovery = RecoveryService::new(options.cluster, records, keys.clone(), raft_server.clone(), drives);
         let control = ControlService {
             membership: PeerState::Member(options.cluster).encoded(),
             registration: registration.clone(),
+            recovery: recovery.clone(),
             admin: admin.clone(),
             repair: repair.clone(),
             rate_demand: rate_demand.clone(),
+            storage_nodes: storage_nodes.clone(),
             node_info: node_info.clone(),
             departures: departures.clone(),
             secrets,
         };
+        let health_reads = match options.protocol {
+            MembershipProtocol::Gossip => cairn_cluster::HealthReads::Threads,
+            // The protocol of simulations, which must not depend on the scheduling of threads.
+            MembershipProtocol::Heartbeats => cairn_cluster::HealthReads::Inline,
+        };
         let services = Services::default()
-            .with(ServiceId::CHUNKS, ChunkService::new(options.local_drives, &*entropy))
+            .with(ServiceId::CHUNKS, ChunkService::new(options.local_drives, &*entropy, health_reads))
             .with(ServiceId::RAFT, raft_server.clone())
             .with(ServiceId::CONTROL, Arc::new(control));
-        let listener_options =
-            |services| ListenerOptions { node: options.node, keys, address: options.listen, services };
+        let listener_options = |services| ListenerOptions {
+            node: options.node,
+            keys,
+            address: options.listen,
+            services,
+            memory_bytes: options.memory_bytes,
+        };
         let listen = async |services| {
             let listener = Listener::start(listener_options(services), &*network, entropy).await;
             listener.with_context(|| format!("cannot listen for other nodes on {}", options.listen))
@@ -152,7 +177,7 @@ impl PeerNetwork {
                 let listener = listen(services.with(ServiceId::MEMBERSHIP, gossip)).await?;
                 let gossip = GossipOptions {
                     cluster: options.cluster,
-                    generation: options.generation,
+                    generation: starts,
                     address: info.address,
                     seeds: seeds.addresses(),
                     detector_config: options.detector_config,
@@ -164,7 +189,7 @@ impl PeerNetwork {
             MembershipProtocol::Heartbeats => {
                 let heartbeat_options = HeartbeatOptions {
                     node: options.node,
-                    generation: options.generation,
+                    generation: starts,
                     seeds: seeds.addresses(),
                     detector_config: options.detector_config,
                     info: info.clone(),
@@ -184,15 +209,17 @@ impl PeerNetwork {
         }
         tasks.spawn(remote_drives::track_addresses(pool.clone(), members.clone(), stop.clone()));
         let raft_client = RaftClient::new(pool.clone());
-        let generation = options.generation;
+        tasks.spawn(recovery.clone().run(stop.clone()));
         Ok(Self {
             pool,
             raft_client,
             raft_server,
             registration,
+            recovery,
             admin,
             repair,
             rate_demand,
+            storage_nodes,
             node_info,
             seeds,
             stop,
@@ -200,7 +227,7 @@ impl PeerNetwork {
             listener,
             running,
             members,
-            generation,
+            starts,
             info,
         })
     }
@@ -216,7 +243,7 @@ impl PeerNetwork {
     /// Notifies all peers that this node is shutting down, so that they stop waiting for it.
     pub async fn announce_shutdown(&self) {
         let members = self.members.borrow().clone();
-        leave::announce_shutdown(&self.pool, self.generation, &members).await;
+        leave::announce_shutdown(&self.pool, self.starts, &members).await;
     }
 
     /// Watches the liveness of all nodes, in the form that repair uses.
@@ -236,16 +263,17 @@ impl PeerNetwork {
         self.info.clone()
     }
 
-    /// The addresses to try for a request to any node: live members first, then seeds.
+    /// The addresses to try for a request to any node with metadata: live members first, then seeds.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         let members = self.members.borrow().clone();
-        let alive = members.with_liveness(Liveness::Alive).filter_map(|member| Some(member.info.as_ref()?.address));
-        let mut addresses: Vec<SocketAddr> = alive.collect();
+        let alive = || members.with_liveness(Liveness::Alive).filter_map(|member| member.info.as_ref());
+        let mut addresses: Vec<SocketAddr> = alive().map(|info| info.address).collect();
         for seed in self.seeds.addresses() {
             if seed != self.info.address && !addresses.contains(&seed) {
                 addresses.push(seed);
             }
         }
+        addresses.retain(|address| !alive().any(|info| info.storage_only && info.address == *address));
         addresses
     }
 

@@ -1,7 +1,7 @@
 //! Starts the components of a process in order, and stops them in reverse order.
 //!
 //! ```text
-//! lock directories -> open drives -> operation log -> Raft and LSM store -> bootstrap or reconcile drives -> repair -> gateway
+//! lock directories -> open drives -> operation log -> Raft and LSM store -> bootstrap or reconcile drives -> repair -> gateway -> backup
 //!                         |                ^
 //!                         +-> peer network +-- member id                    (cluster nodes only)
 //! ```
@@ -10,13 +10,14 @@
 //! after that change is committed.
 //!
 //! `node_process` and `server_process` are the main loops of a cluster node and of a standalone server. `find_cluster`
-//! and `member` start a cluster node.
+//! and `member` start a cluster node, and `storage_node` is a node without metadata.
 
 pub mod console;
+pub mod fencing;
 pub mod file_limit;
 mod find_cluster;
 pub mod member;
-mod metadata_store;
+pub(crate) mod metadata_store;
 pub mod node_process;
 mod not_ready;
 pub mod restart;
@@ -27,19 +28,23 @@ mod shutdown;
 pub mod standalone;
 pub mod startup;
 pub mod startup_setup;
+pub mod storage_node;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_admin_api::api::status::undecryptable_keys_advice;
+use cairn_backup::BackupDaemon;
 use cairn_cluster::Liveness;
 use cairn_core::{Drives, Geometry, NodeId};
+use cairn_erasure::StripeReader;
 use cairn_gateway::{Gateway, GatewayConfig, GatewayDeps};
 use cairn_iam::SecretCipher;
 use cairn_identity::Directory;
 use cairn_metadata::{Client, MemberStatus, MetadataNode, NodeFailure};
 use cairn_oplog::RecoveryDirectives;
+use cairn_placement::StripePlacer;
 use cairn_repair::daemon::RepairDeps;
 use cairn_repair::scan::damage::DamageSet;
 use cairn_repair::{
@@ -53,15 +58,19 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::admin::{Admin, AdminDeps};
+use crate::backup::BackupAccess;
 use crate::config::cluster_file::ClusterFile;
 use crate::config::credentials::Credentials;
 use crate::drives::dev_layout::Plan;
+use crate::drives::generation;
 use crate::drives::local::LocalDrives;
 use crate::drives::locked::LockedDrives;
 use crate::drives::log_drives::LogDrives;
 use crate::drives::replacement::DriveAdder;
 use crate::drives::topology::{self, MissingDrivePolicy, StartPolicy};
 use crate::environment::Environment;
+use crate::memory::MemoryPlan;
+use crate::memory_monitor::MemoryMonitor;
 use crate::metrics::Metrics;
 use crate::peers::certificates::Certificates;
 use crate::peers::registration::RegistrationRequest;
@@ -87,6 +96,7 @@ pub struct NodeRuntime {
     peers: Option<PeerNetwork>,
     damage_reporter: Option<DamageReporter>,
     repair: Option<RepairDaemon>,
+    backup: Option<BackupDaemon>,
     client: Client,
     gateway: Gateway,
     admin: Arc<Admin>,
@@ -185,6 +195,7 @@ impl NodeRuntime {
         repair: RepairConfig,
         gateway: GatewayConfig,
     ) -> anyhow::Result<Self> {
+        generation::enter(&locked)?;
         let member = RaftMemberConfig::standalone(&locked, policy.bootstrapped);
         let store = MetadataStore::start(&env, &locked, member, policy.directives.clone()).await?;
         // No other node could set a root key. A new cluster does not inherit the key of an earlier one.
@@ -202,7 +213,7 @@ impl NodeRuntime {
         let changes = topology::reconcile_standalone(&client, &locked, &policy).await?;
         topology::record_location(&client, &locked, None).await;
         locked.mark_formed()?;
-        let log_drives = log_drives(&locked, &store, &client, None);
+        let log_drives = log_drives(&env, &locked, &store, &client, None);
         let mut notices = changes.notices;
         match store.node.read_only() {
             Some(read_only) => notices.push(format!("serving reads only: {read_only}")),
@@ -272,6 +283,13 @@ impl NodeRuntime {
         let retry_delay =
             repair.as_ref().map_or_else(|| RepairConfig::default().retry_delay, |config| config.retry_delay);
         let damage_reporter = writable.then(|| DamageReporter::start(damage_reporter, retry_delay));
+        let placer = |client: &Client| {
+            let pool = env.coding_pool();
+            let reader = StripeReader::new(drives.clone(), pool.clone(), faults.clone()).uncached();
+            Arc::new(StripePlacer::new(client.clone(), drives.clone(), pool, reader, env.clock.clone()))
+        };
+        let backups = Arc::new(BackupAccess::new(env, locked, placer(&client), repair.is_some()));
+        let mut backup_placer = None;
         let daemon = match repair.filter(|_| writable) {
             Some(config) => {
                 let repair_deps = RepairDeps {
@@ -286,7 +304,8 @@ impl NodeRuntime {
                     liveness,
                     peers: repair_client,
                 };
-                Some(RepairDaemon::start(repair_deps, config))
+                backup_placer = Some(placer(&repair_deps.client));
+                Some(RepairDaemon::start(repair_deps, RepairConfig { memory_bytes: env.memory.repair, ..config }))
             }
             None => None,
         };
@@ -296,8 +315,9 @@ impl NodeRuntime {
             DriveAddition::Member(member_record) => Some(Some(member_record)),
         };
         let drive_adder = drive_adder.map(|member_record| {
-            let (client, drive_sets, damage) = (client.clone(), (local_drives.clone(), drives.clone()), damage.clone());
-            Arc::new(DriveAdder::new(env, locked, client, drive_sets, member_record, damage, log_drives.clone()))
+            let (client, drive_sets, damage) =
+                (Arc::new(client.clone()), (local_drives.clone(), drives.clone()), damage.clone());
+            Arc::new(DriveAdder::new(env, locked, client, drive_sets, member_record, damage, Some(log_drives.clone())))
         });
         let certificates = Certificates {
             s3: gateway.tls.clone(),
@@ -319,8 +339,13 @@ impl NodeRuntime {
             repair_status: repair_status.clone(),
             repair_limiter: repair_limiter.clone(),
             damage: damage.clone(),
+            client: client.clone(),
         };
+        let memory = Arc::new(MemoryMonitor::new(env, local_drives.clone(), Some(store.node.clone())));
+        notices.extend(memory.warning().map(|warning| format!("this node {warning}")));
         let admin = Arc::new(Admin::new(AdminDeps {
+            memory: memory.clone(),
+            backups: backups.clone(),
             entropy: env.entropy.clone(),
             certificates: certificates.clone(),
             master_keys: gateway.master_keys.clone(),
@@ -341,7 +366,8 @@ impl NodeRuntime {
         if let Some(peers) = &peers {
             peers.admin.set(admin.clone());
             peers.repair.set(Arc::new(repair_service));
-            peers.node_info.set_local_state(certificates, drives.clone(), local_drives.clone());
+            peers.node_info.set_local_state(certificates, Some(drives.clone()), local_drives.clone());
+            peers.node_info.set_memory(memory);
             peers.node_info.set_ready(true);
         }
         let dependencies = GatewayDeps {
@@ -358,6 +384,7 @@ impl NodeRuntime {
             entropy: env.entropy.clone(),
         };
         gateway.observers.push(admin.tracer().buffer.clone());
+        (gateway.memory_bytes_max, gateway.document_bytes_max) = (env.memory.transfers, env.memory.documents);
         let connections_max = file_limit::connections_max(gateway.connections_max, gateway.console.is_some());
         let gateway = Gateway::new(GatewayConfig { connections_max, ..gateway }, dependencies)?;
         if let Some(peers) = &peers {
@@ -367,6 +394,7 @@ impl NodeRuntime {
         repair_limiter.set_latency_source(gateway.metrics().client_latency().clone());
         let standard_geometry = topology::standard_geometry(&client).await?;
         let log_drive_task = writable.then(|| LogDriveTask::start(log_drives, local_drives.clone()));
+        let backup = backup_placer.map(|placer| backups.start_daemon(env, locked, store.node.clone(), placer));
         Ok(Self {
             store,
             local_drives,
@@ -374,6 +402,7 @@ impl NodeRuntime {
             peers,
             damage_reporter,
             repair: daemon,
+            backup,
             client,
             gateway,
             admin,
@@ -438,8 +467,7 @@ impl NodeRuntime {
 
     /// Records the metrics history in a state directory. Never completes.
     pub async fn record_metrics_history(&self, state: &Path) -> std::convert::Infallible {
-        // Several nodes can share a state directory.
-        self.admin.history().record(Some(state.join("metrics-history").join(self.node().to_string()))).await
+        self.admin.history().record(Some(metrics_history_dir(state, self.node()))).await
     }
 
     /// Messages for the operator from this start.
@@ -449,6 +477,10 @@ impl NodeRuntime {
 
     pub fn standard_geometry(&self) -> Geometry {
         self.standard_geometry
+    }
+
+    pub fn memory(&self) -> &MemoryPlan {
+        &self.admin.status().memory.plan
     }
 
     pub fn drive_count(&self) -> usize {
@@ -518,6 +550,7 @@ impl NodeRuntime {
             peers,
             damage_reporter,
             repair,
+            backup,
             client,
             gateway,
             admin,
@@ -531,6 +564,10 @@ impl NodeRuntime {
         drop((gateway, admin, directory));
         if let Some(log_drive_task) = log_drive_task {
             shutdown.wait_for("the log drive reconciler", log_drive_task.stop()).await;
+        }
+        // It ships its last entries with the repair daemon's session.
+        if let Some(backup) = backup {
+            shutdown.wait_for("the backup", backup.stop()).await;
         }
         let close_sessions = async {
             if let Some(damage_reporter) = damage_reporter {
@@ -558,18 +595,30 @@ impl NodeRuntime {
     }
 }
 
+/// Several nodes can share a state directory.
+fn metrics_history_dir(state: &Path, node: NodeId) -> PathBuf {
+    state.join("metrics-history").join(node.to_string())
+}
+
 /// Creates the reconciler for the local drives that can hold this member's log.
-fn log_drives(locked: &LockedDrives, store: &MetadataStore, client: &Client, min_parity: Option<u8>) -> Arc<LogDrives> {
+fn log_drives(
+    env: &Environment,
+    locked: &LockedDrives,
+    store: &MetadataStore,
+    client: &Client,
+    min_parity: Option<u8>,
+) -> Arc<LogDrives> {
     let log_drives = LogDrives::new(
         store.log.clone(),
         store.node.clone(),
         store.reserves.clone(),
-        locked.node(),
+        (locked, env.writer_mode),
         client.clone(),
         min_parity,
     );
     let holds_own_log = |dir: &&Arc<DriveDir>| !store.foreign.contains(&dir.identity().drive);
     locked.dirs().iter().filter(holds_own_log).for_each(|dir| log_drives.add(dir));
+    log_drives.publish_initial_location();
     Arc::new(log_drives)
 }
 

@@ -61,6 +61,8 @@ pub enum SetupError {
     OtherCluster(PathBuf),
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
+    #[error(transparent)]
+    StorageOnly(#[from] crate::config::node::StorageOnlyCreator),
     #[error("cannot reach any node of the cluster: {0}")]
     Unreachable(String),
     #[error(transparent)]

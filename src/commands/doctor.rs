@@ -33,6 +33,8 @@ struct Report {
     /// Conditions that need attention although nothing is failing.
     warnings: Vec<String>,
     advice: Vec<String>,
+    /// Where the nodes keep their metadata.
+    metadata: Vec<String>,
     /// The voter counts, if there is no quorum.
     #[serde(skip_serializing_if = "Option::is_none")]
     quorum: Option<Quorum>,
@@ -73,10 +75,14 @@ pub async fn run(args: ConnectionArgs) -> anyhow::Result<ExitCode> {
 async fn check_cluster(client: &Client) -> Result<(Report, ClusterStatus), ClientError> {
     let status = client.call(endpoints::GET_STATUS, &Empty {}).await?;
     let mut report = check_status(&status);
-    report.add((Vec::from_iter(advice::quarantine_warning(&status.quarantine)), Vec::new()));
+    let rollback = cairn_admin_api::format::recovery::warning(&status).or_else(|| advice::quarantine_warning(&status));
+    report.add((Vec::from_iter(rollback), Vec::new()));
     let probes = client.call(endpoints::CHECK_NODES, &Empty {}).await?;
     report.add(nodes::check(&probes));
     report.add(check_expiry(probes.iter().map(|node| (node.name(), node.certificates)), SystemClock::start().wall()));
+    let is_new = |line: &&String| !report.problems.contains(line) && !report.advice.contains(line);
+    let other_advice: Vec<String> = status.advice.iter().filter(is_new).cloned().collect();
+    report.advice.extend(other_advice);
     match client.call(endpoints::GET_KMS, &Empty {}).await {
         Ok(keys) => {
             report.add((kms::vault_problems(&keys), Vec::new()));
@@ -94,8 +100,10 @@ fn check_status(status: &ClusterStatus) -> Report {
         remedies: advice::remedies(status),
         warnings: advice::damage_warnings(status).collect(),
         advice: advice::drive_advice(status),
+        metadata: advice::metadata_locations(status),
         quorum: None,
     };
+    report.advice.extend(advice::metadata_advice(status));
     report.advice.extend(undecryptable_keys_advice(status.undecryptable_access_keys));
     let findings = if status.capacity.is_full() { &mut report.problems } else { &mut report.warnings };
     findings.extend(capacity::findings(&status.capacity));
@@ -124,9 +132,12 @@ fn render(report: &Report) -> String {
         (false, _) => "Problems:",
     });
     text.list(&report.problems);
-    for (heading, items) in
-        [("What to do:", &report.remedies), ("Warnings:", &report.warnings), ("Advice:", &report.advice)]
-    {
+    for (heading, items) in [
+        ("What to do:", &report.remedies),
+        ("Warnings:", &report.warnings),
+        ("Advice:", &report.advice),
+        ("Metadata:", &report.metadata),
+    ] {
         if !items.is_empty() {
             text.line(heading);
             text.list(items);

@@ -26,24 +26,34 @@ pub enum DriveCommand {
     #[command(after_help = "Example:\n  cairn drive ls")]
     Ls(ConnectionArgs),
     /// Add a drive to a running server or node
-    #[command(after_help = "Example:\n  cairn drive add /srv/disk-7 && cairn rebalance plan")]
+    #[command(
+        after_help = "Examples:\n  cairn drive add /srv/disk-7 && cairn rebalance plan\n  cairn drive add /srv/disk-7 --node 10.0.0.4:7000"
+    )]
     Add {
         /// An existing, empty directory on the new disk
         new: PathBuf,
+        /// The node that has the directory: one of its addresses, its id or a prefix of its id [default: the node that
+        /// receives the command]
+        #[arg(long)]
+        node: Option<String>,
         #[command(flatten)]
         connection: ConnectionArgs,
     },
     /// Replace a failed drive and rebuild its data
     ///
-    /// Send this command to the node that has the new disk. The old drive is declared lost and cannot be used again.
+    /// Send this command to the node that has the new disk, or name that node with --node. The old drive is declared lost and cannot be used again.
     #[command(
-        after_help = "Examples:\n  cairn drive replace disk-3 /srv/disk-7 --dir /var/lib/cairn\n  cairn drive replace disk-a /srv/disk-c --endpoint http://10.0.0.1:9000    # a cluster node"
+        after_help = "Examples:\n  cairn drive replace disk-3 /srv/disk-7 --dir /var/lib/cairn\n  cairn drive replace disk-a /srv/disk-c --node 10.0.0.1:7000    # a cluster node"
     )]
     Replace {
         /// The failed drive: its path (ADDRESS:PATH in a cluster), a unique suffix of the path, or its id
         old: String,
         /// An existing, empty directory on the new disk
         new: PathBuf,
+        /// The node that has the directory: one of its addresses, its id or a prefix of its id [default: the node that
+        /// receives the command]
+        #[arg(long)]
+        node: Option<String>,
         #[command(flatten)]
         connection: ConnectionArgs,
     },
@@ -78,8 +88,8 @@ pub async fn run(command: DriveCommand) -> anyhow::Result<ExitCode> {
             Ok(status) => output::print(args.json, &status.drives, render_list(&status.drives))?,
             Err(error) => return print_no_quorum(args.json, error, |report| render_list(&report.drives)),
         },
-        DriveCommand::Add { new, connection } => add(&connection, &new, None).await?,
-        DriveCommand::Replace { old, new, connection } => add(&connection, &new, Some(old)).await?,
+        DriveCommand::Add { new, node, connection } => add(&connection, &new, None, node).await?,
+        DriveCommand::Replace { old, new, node, connection } => add(&connection, &new, Some(old), node).await?,
         DriveCommand::Drain { drive, args } => drain::run(drive, args, drain::Scope::Drive).await?,
         DriveCommand::Identify { drive, connection } => {
             let reports =
@@ -94,15 +104,25 @@ pub async fn run(command: DriveCommand) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The path is only meaningful on one node, so this request never fails over.
-async fn add(connection: &ConnectionArgs, path: &Path, replaces: Option<String>) -> anyhow::Result<()> {
+/// The path is only meaningful on one node, so without `node` this request never fails over.
+async fn add(
+    connection: &ConnectionArgs,
+    path: &Path,
+    replaces: Option<String>,
+    node: Option<String>,
+) -> anyhow::Result<()> {
     // The server has a different working directory.
-    let request = AddDriveRequest { path: std::path::absolute(path)?, replaces };
-    let targets = connection.local_targets()?;
+    let path = if node.is_some() { path.to_owned() } else { std::path::absolute(path)? };
+    let mut targets = connection.local_targets()?;
     anyhow::ensure!(
-        targets.len() == 1,
-        "several nodes run on this machine: select one with --endpoint (see `cairn node ls`)"
+        targets.len() == 1 || node.is_some(),
+        "several nodes run on this machine: select one with --node or --endpoint (see `cairn node ls`)"
     );
+    if node.is_some() {
+        // Any node that responds will forward it.
+        targets = connection.targets()?;
+    }
+    let request = AddDriveRequest { path, replaces, node };
     let added = Client::new(targets, SystemClock::start()).call(endpoints::ADD_DRIVE, &request).await?;
     let mut text = Text::default();
     let replaced =

@@ -75,8 +75,14 @@ async fn check(HealthArgs { live, connection, .. }: &HealthArgs) -> anyhow::Resu
 
 /// Where the server on this machine may listen. It records its address only once it is ready, and its flags are not known here.
 fn local_endpoints(connection: &ConnectionArgs) -> anyhow::Result<Vec<String>> {
-    let recorded = read_nodes(&connection.directory())?.into_iter().map(|node| node.s3);
+    let nodes = read_nodes(&connection.directory())?;
+    let has_no_gateway = !nodes.is_empty() && nodes.iter().all(|node| node.s3.is_empty());
+    let recorded = nodes.into_iter().map(|node| node.metrics.map_or(node.s3, |metrics| tls::endpoint(metrics, false)));
     let mut endpoints: Vec<String> = recorded.filter(|endpoint| !endpoint.is_empty()).collect();
+    if has_no_gateway {
+        let advice = "this node serves no S3: start it with --metrics, and check that address";
+        return if endpoints.is_empty() { Err(anyhow!(advice)) } else { Ok(endpoints) };
+    }
     if connection.dir.is_none() && std::env::var_os("CAIRN_DIR").is_none_or(|dir| dir.is_empty()) {
         let config = match Settings::from_environment().resolve() {
             Ok(config) => config,

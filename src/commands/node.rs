@@ -170,7 +170,7 @@ fn render_details(NodeDetails { node, drives }: &NodeDetails) -> String {
     text.field("State", node.liveness.to_string());
     text.field("Zone", if node.zone.is_empty() { "-" } else { &node.zone });
     let role = raft_role(node).zip(node.member).map(|(role, member)| format!("{role} (member {member})"));
-    text.field("Raft", role.as_deref().unwrap_or("not a member"));
+    text.field("Raft", role.as_deref().unwrap_or(if node.storage_only { "storage-only" } else { "not a member" }));
     text.line("");
     text.append(&drive_table(drives));
     text.into()

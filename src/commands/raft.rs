@@ -144,6 +144,9 @@ fn render(status: &RaftStatus) -> String {
         ]);
     }
     text.append(&table.align_right(3..=5).render());
+    for (member, progress) in status.members.iter().filter_map(|member| Some((member.member, member.snapshot?))) {
+        text.line(format!("member {member} is receiving a snapshot: {progress}"));
+    }
     for member in status.members.iter().filter(|member| member.diverged) {
         let (id, reporter) = (member.member, status.member);
         text.line(format!("member {id} has diverged from member {reporter}: their state differs at the same log index, so one is corrupt"));

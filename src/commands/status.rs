@@ -5,7 +5,7 @@ mod degraded;
 use std::process::ExitCode;
 
 use cairn_admin_api::api::status::ClusterStatus;
-use cairn_admin_api::format::{advice, bytes, capacity, counted, counted_phrase, jobs};
+use cairn_admin_api::format::{advice, backup, bytes, capacity, counted, counted_phrase, jobs};
 use cairn_admin_api::{Empty, endpoints};
 
 use crate::connection::ConnectionArgs;
@@ -37,6 +37,7 @@ fn render(status: &ClusterStatus) -> String {
         false => "NOT FULLY REDUNDANT",
     };
     text.line(capacity::headline(&status.capacity, redundancy));
+    text.list(cairn_admin_api::format::recovery::warning(status));
     text.list(capacity::findings(&status.capacity));
     text.list(&status.reasons);
     text.line("");
@@ -50,7 +51,10 @@ fn render(status: &ClusterStatus) -> String {
     let (objects, buckets) = (counted(stored.objects, "object"), counted(stored.buckets, "bucket"));
     text.field("Stored", format!("{} in {objects}, {buckets}", bytes(stored.bytes)));
     add_repair(&mut text, status);
-    for warning in advice::damage_warnings(status).chain(advice::quarantine_warning(&status.quarantine)) {
+    for (it, label) in status.backups.iter().zip(["Backup", ""]) {
+        text.field(label, format!("{}: {}", it.target, backup::summary(it)));
+    }
+    for warning in advice::damage_warnings(status).chain(advice::quarantine_warning(status)) {
         text.field("Warning", warning);
     }
     for advice in &status.advice {
@@ -99,13 +103,18 @@ fn add_metadata(text: &mut Text, status: &ClusterStatus) {
         voters => format!("replicated to {voters} voters; the reporting node stores "),
     };
     let line = format!(
-        "survives the loss of {} ({replicas}{} of the log on {}, {})",
+        "survives the loss of {} ({replicas}{} of the log on {}, at index {})",
         counted(metadata.survives_drives, "more drive"),
         counted(metadata.copies, "copy"),
         counted(metadata.log_drives.len(), "drive"),
-        counted(metadata.applied_index, "operation")
+        metadata.applied_index
     );
     text.field("Metadata", line);
+    if status.nodes.iter().flat_map(|node| &node.metadata).any(|location| !location.metadata_drives.is_empty()) {
+        for line in advice::metadata_locations(status) {
+            text.field("", line);
+        }
+    }
     let parts = metadata.under_replicated_parts;
     if parts > 0 {
         text.field("", format!("copying {} of the log to other drives", counted(parts, "part")));
@@ -114,8 +123,12 @@ fn add_metadata(text: &mut Text, status: &ClusterStatus) {
 
 fn add_nodes(text: &mut Text, status: &ClusterStatus) {
     let metadata = &status.metadata;
+    let storage_only = match status.nodes.iter().filter(|node| node.storage_only).count() {
+        0 => String::new(),
+        count => format!(" ({count} storage-only)"),
+    };
     let line = format!(
-        "{} of {} alive, {} (target {}), writes survive the loss of {} more{}",
+        "{} of {} alive{storage_only}, {} (target {}), writes survive the loss of {} more{}",
         status.nodes.iter().filter(|node| node.is_alive()).count(),
         status.nodes.len(),
         counted(metadata.voters, "voter"),

@@ -46,7 +46,7 @@ pub fn node_table(nodes: &[Node]) -> String {
             &node.liveness.to_string(),
             &or_dash(node.s3.as_ref()),
             &node.zone,
-            &or_dash(raft_role(node)),
+            &or_dash(raft_role(node).or(node.storage_only.then_some("storage-only"))),
             &node.drives.to_string(),
             &node.id,
         ]);

@@ -1,8 +1,10 @@
 //! The cluster page: a live map of zones, nodes and drives, and its read-only form for a cluster without a quorum.
 
+mod backup;
 mod details;
 mod maintenance;
 mod map;
+mod recovery;
 mod state;
 mod topology;
 
@@ -46,6 +48,9 @@ pub static ROUTES: &[Route] = routes![
     GET "rebalance" => maintenance::plan_rebalance,
     GET "repair" => maintenance::confirm_repair,
     POST "repair" => maintenance::control_repair,
+    GET "recovery" => recovery::page,
+    GET "recovery-finish" => recovery::plan_finish,
+    POST "recovery-finish" => recovery::finish,
 ];
 
 async fn page(cx: &Context<'_>) -> Result<Reply> {
@@ -56,6 +61,7 @@ async fn page(cx: &Context<'_>) -> Result<Reply> {
         (ui::header("Cluster", "Select a node or a drive for its details and actions.", actions(cx, &status)))
         (summary(&status))
         @if status.nodes.len() <= SMALL_MAP_NODES_MAX { (map) (findings) } @else { (findings) (map) }
+        (backup::card(&status.backups))
     };
     Ok(Page::new(Section::Cluster, "Cluster", body).live(REFRESH_SECONDS).into())
 }
@@ -108,6 +114,7 @@ fn summary(status: &ClusterStatus) -> Markup {
 fn findings(status: &ClusterStatus) -> Markup {
     let is_unreadable = status.data.stripes_lost + status.data.stripes_unreachable > 0;
     html! {
+        (overview::recovery_banner(status))
         @if !status.fully_redundant {
             (ui::notice(if is_unreadable { Tone::Danger } else { Tone::Warning }, html! {
                 strong { "The cluster is not fully redundant." } (list(&status.reasons))

@@ -39,6 +39,7 @@ async fn page(cx: &Context<'_>) -> Result<Reply> {
         (ui::heading("Overview"))
         // One element for the parts that come and go, so that a refresh keeps the charts.
         div.stack {
+            (recovery_banner(&status))
             (safety::banner(&status, history.as_ref().ok()))
             (jobs(&status))
             @if status.stored.buckets == 0 { (first_steps()) }
@@ -109,6 +110,17 @@ fn capacity(status: &ClusterStatus, history: &Result<MetricsHistory>) -> Markup 
         }
     };
     ui::card("Capacity", state, body)
+}
+
+pub fn recovery_banner(status: &ClusterStatus) -> Markup {
+    html! {
+        @if let Some(recovery) = status.unfinished_recovery() {
+            (ui::notice(Tone::Warning, html! {
+                strong { "The recovery to " (recovery.recovered_at) " is unfinished. " }
+                "No space is freed until it is finished. " a href=(url!("recovery")) { "Open the report" }
+            }))
+        }
+    }
 }
 
 /// A card with the running jobs, or nothing.

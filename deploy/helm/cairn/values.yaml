@@ -86,6 +86,7 @@ extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
 
+# Cairn sizes its caches and buffers from the memory limit, or without one from the node's RAM (docs/how-to/sizing.md).
 resources:
   requests:
     cpu: 500m

@@ -13,6 +13,7 @@ macro_rules! display_as_json {
 }
 
 pub mod audit;
+pub mod backup;
 pub mod bucket;
 pub mod certificate;
 pub mod console;
@@ -22,6 +23,7 @@ pub mod identity;
 pub mod kms;
 pub mod limit;
 pub mod log;
+pub mod metadata;
 pub mod metrics;
 pub mod node;
 pub mod placement;
@@ -30,6 +32,7 @@ pub mod quarantine;
 pub mod quorum;
 pub mod raft;
 pub mod rebalance;
+pub mod recovery;
 pub mod repair;
 pub mod secret;
 pub mod sso;

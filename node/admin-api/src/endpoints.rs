@@ -7,8 +7,8 @@ use http::{Method, StatusCode};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
 use crate::api::{
-    Empty, audit, bucket, console, drain, drive, identity, kms, limit, log, metrics, node, placement, profile,
-    quarantine, raft, rebalance, repair, secret, sso, status, trace, unreadable,
+    Empty, audit, backup, bucket, console, drain, drive, identity, kms, limit, log, metrics, node, placement, profile,
+    quarantine, raft, rebalance, recovery, repair, secret, sso, status, trace, unreadable,
 };
 
 /// The common prefix of all paths.
@@ -137,6 +137,21 @@ endpoints! {
     /// Stops the rewraps on all nodes.
     STOP_REWRAP: POST "kms/rewrap/stop", Empty => OK kms::KmsStatus, LONG, "cairn:StopRewrap";
 
+    /// Returns the state of the metadata backups.
+    GET_BACKUPS: GET "backup", Empty => OK backup::Backups, SHORT, "cairn:GetBackup";
+    /// Tests a directory or an S3 bucket, and starts backing up the metadata and the cluster secret to it.
+    ENABLE_EXTERNAL_BACKUP: POST "backup/external", backup::EnableExternalRequest => OK backup::EnabledExternal, LONG, "cairn:EnableExternalBackup";
+    /// Enables the backup on the cluster's own drives.
+    ENABLE_DRIVE_BACKUP: POST "backup/drives", Empty => OK Empty, LONG, "cairn:EnableDriveBackup";
+    /// Disables a backup.
+    DISABLE_BACKUP: POST "backup/disable", backup::BackupRequest => OK Empty, LONG, "cairn:DisableBackup";
+    /// Returns the size of a backup, and the points that it can restore.
+    LIST_BACKUP: GET "backup/contents", backup::BackupRequest => OK backup::BackupContents, LONG, "cairn:ListBackup";
+    /// Starts the verification of a backup on the node that receives the request, or joins the running one.
+    START_VERIFICATION: POST "backup/verify", backup::BackupRequest => ACCEPTED backup::BackupVerification, LONG, "cairn:VerifyBackup";
+    /// Returns the progress or result of a verification.
+    GET_VERIFICATION: GET "backup/verify", backup::VerificationRequest => OK backup::BackupVerification, SHORT, "cairn:GetBackup";
+
     /// Adds or replaces a drive on the node that receives the request.
     ADD_DRIVE: POST "drives", drive::AddDriveRequest => OK drive::AddedDrive, LONG, "cairn:AddDrive";
     /// Identifies the filesystem and the physical disks of a drive.
@@ -158,6 +173,15 @@ endpoints! {
     GET_QUARANTINE: GET "quarantine", Empty => OK quarantine::Quarantine, SHORT, "cairn:GetQuarantine";
     /// Releases the chunks of a quarantine listing for garbage collection.
     PURGE_QUARANTINE: POST "quarantine/purge", quarantine::PurgeRequest => OK Empty, LONG, "cairn:PurgeQuarantine";
+
+    /// Returns the report of the most recent disaster recovery.
+    GET_RECOVERY: GET "recovery", Empty => OK recovery::Recovery, SHORT, "cairn:GetRecovery";
+    /// Finishes a recovery, and releases the unknown chunks of its report for garbage collection.
+    FINISH_RECOVERY: POST "recovery/finish", recovery::FinishRecoveryRequest => OK recovery::Recovery, LONG, "cairn:FinishRecovery";
+    /// Returns a page of the extents that were written after the recovered point.
+    LIST_SALVAGE: GET "recovery/salvage", recovery::ListSalvageRequest => OK recovery::SalvagePage, LONG, "cairn:SalvageObjects";
+    /// Returns the bytes of such extents.
+    READ_SALVAGE: GET "recovery/salvage/data", recovery::ReadSalvageRequest => OK Vec<recovery::SalvageData>, LONG, "cairn:SalvageObjects";
 
     /// Returns a page of buckets with their usage.
     LIST_BUCKETS: GET "buckets", bucket::ListBucketsRequest => OK bucket::BucketPage, SHORT, "cairn:ListBuckets";

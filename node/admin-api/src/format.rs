@@ -1,9 +1,11 @@
 //! Formatting of sizes, counts and names in messages for operators.
 
 pub mod advice;
+pub mod backup;
 pub mod capacity;
 pub mod duration;
 pub mod jobs;
+pub mod recovery;
 pub mod safety;
 pub mod traffic;
 

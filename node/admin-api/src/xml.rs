@@ -39,6 +39,9 @@ const NUMBERS_AND_BOOLEANS: [&str; 13] = [
 /// Elements that are objects even if they have no children.
 const OBJECTS: [&str; 3] = ["Filter", "And", "SimplePrefix"];
 
+/// A tree is dropped recursively, so a deep one would overflow the stack.
+const DEPTH_MAX: usize = 64;
+
 /// An element without its attributes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Element {
@@ -48,13 +51,14 @@ pub struct Element {
 }
 
 impl Element {
-    /// Returns the root element. The document must come from the gateway, because its depth is not limited.
+    /// Returns the root element, or `None` if the document is malformed or nested too deeply.
     pub fn parse(document: &[u8]) -> Option<Self> {
         let mut reader = Reader::from_str(str::from_utf8(document).ok()?);
         reader.config_mut().expand_empty_elements = true;
         let mut open = vec![Self::default()];
         loop {
             match reader.read_event().ok()? {
+                Event::Start(_) if open.len() > DEPTH_MAX => return None,
                 Event::Start(start) => {
                     open.push(Self { name: start.local_name().as_ref().to_owned(), ..Self::default() })
                 }
@@ -164,6 +168,7 @@ mod tests {
         assert_eq!((root.text("B/C"), root.all("B").count(), root.text("C")), (Some(" a&\r"), 2, None));
         assert_eq!(Element::parse(root.to_string().as_bytes()), Some(root));
         assert_eq!(Element::parse(b"<A><B></B>"), None);
+        assert_eq!(Element::parse(("<A>".repeat(100) + &"</A>".repeat(100)).as_bytes()), None);
     }
 
     #[test]

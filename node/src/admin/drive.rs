@@ -1,6 +1,6 @@
 //! Drive operations that must run on the owning node: add a drive, start or inspect a scrub, identify the physical disk.
 //!
-//! Any node accepts the scrub and identify requests, and forwards them to the live nodes concerned.
+//! Any node accepts the requests, and forwards them to the live nodes concerned.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,16 +20,20 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use super::error::{Result, conflict, invalid, unavailable};
-use super::rpc;
+use super::node::NodeDirectory;
+use super::rpc::{self, RpcError};
 use super::status::engine;
 use crate::drives::dev_layout::error_chain;
 use crate::drives::local::LocalDrives;
 use crate::drives::names::Names;
 use crate::drives::replacement::{AddDriveError, DriveAdder};
-use crate::peers::rpc::DRIVE_OPERATION;
+use crate::peers::rpc::{ADD_DRIVE, DRIVE_OPERATION};
 use crate::peers::view::ClusterView;
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Long enough to format a drive and commit it.
+const ADD_TIMEOUT: Duration = Duration::from_secs(120);
 
 type Owners = (Client, Arc<LocalDrives>, Option<Arc<ClusterView>>);
 
@@ -45,7 +49,26 @@ pub(super) enum DriveCommand {
     Identify(DriveId),
 }
 
-pub(super) async fn add(adder: Option<Arc<DriveAdder>>, request: AddDriveRequest) -> Result<AddedDrive> {
+pub(super) async fn add(
+    (adder, nodes): (Option<Arc<DriveAdder>>, Arc<NodeDirectory>),
+    request: AddDriveRequest,
+) -> Result<AddedDrive> {
+    if let Some(name) = &request.node {
+        let (id, node) = nodes.find(name).await?;
+        if let Some(cluster) = nodes.cluster.as_ref().filter(|cluster| cluster.local.node != id) {
+            return rpc::call(&cluster.pool, id, ADD_DRIVE, &request, ADD_TIMEOUT).await.map_err(|error| match error {
+                RpcError::Remote(error) => error,
+                error => unavailable(format_args!(
+                    "node {} did not confirm the drive ({error}): `cairn drive ls` shows whether it was added",
+                    node.name()
+                )),
+            });
+        }
+    }
+    add_locally(adder.as_deref(), request).await
+}
+
+pub(super) async fn add_locally(adder: Option<&DriveAdder>, request: AddDriveRequest) -> Result<AddedDrive> {
     let adder =
         adder.ok_or_else(|| conflict("this node stores no data: its configuration lacks the role `storage`"))?;
     if !request.path.is_absolute() {
@@ -97,6 +120,7 @@ async fn broadcast(
                 Liveness::Alive => {
                     rpc::call(&cluster.pool, node, DRIVE_OPERATION, &command, RPC_TIMEOUT).await.map_err(unavailable)
                 }
+                _ if member.is_loading() => Err(unavailable("it is still opening its drives")),
                 liveness => Err(unavailable(format!("it is {liveness}"))),
             };
             (node, reply)
@@ -164,7 +188,7 @@ async fn locate(drive: DriveId, directory: PathBuf) -> DriveLocation {
         .unwrap_or_else(|error| device::DeviceLocation { problem: Some(error.to_string()), ..Default::default() });
     let mount =
         mount.map(|device::Mount { mount_point, filesystem, device }| Mount { mount_point, filesystem, device });
-    let disks = disks.into_iter().map(|device::Disk { name, model, serial, bytes }| PhysicalDisk {
+    let disks = disks.into_iter().map(|device::Disk { name, model, serial, bytes, .. }| PhysicalDisk {
         name,
         model,
         serial,

@@ -81,6 +81,7 @@ impl From<IdentityError> for AdminError {
             E::Denied(denial) if !denial.disclose => {
                 return Self(ApiError::new(ErrorCode::AccessDenied, "access denied"));
             }
+            E::Credential(CredentialError::Rows(RowError::Busy(_))) => ErrorCode::Unavailable,
             E::Credential(CredentialError::Policy { .. } | CredentialError::Rows(_)) => ErrorCode::Internal,
             E::Denied(_) | E::Credential(_) => ErrorCode::AccessDenied,
             E::NotFound(_) => ErrorCode::NotFound,

@@ -92,6 +92,7 @@ impl Kms {
         let id = id_of(node)?;
         match self.nodes.cluster.as_ref().filter(|cluster| cluster.local.node != id) {
             None => self.execute(request.clone()).await,
+            Some(_) if node.storage_only => Ok(None),
             Some(_) if !node.is_alive() => Err(unavailable("it is down")),
             Some(cluster) => rpc::call(&cluster.pool, id, MASTER_KEYS, request, RPC_TIMEOUT).await.map_err(unavailable),
         }

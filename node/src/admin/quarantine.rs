@@ -13,6 +13,7 @@ use cairn_repair::scan::quarantine::SESSIONS_MAX;
 use cairn_repair::status::Redundancy;
 use cairn_state_machine::operation::RepairCommand;
 use cairn_state_machine::rows::quarantine::QuarantineReason;
+use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::{Operation, Outcome};
 
 use super::error::{Result, conflict, invalid};
@@ -26,6 +27,10 @@ pub(super) async fn get(status: Arc<StatusService>, _: Empty) -> Result<Quaranti
 pub(super) async fn purge(client: Client, request: PurgeRequest) -> Result<Empty> {
     let writes =
         parse_token(&request.token).ok_or_else(|| invalid("token: expected the token of a quarantine listing"))?;
+    // Adoption and salvage look only at quarantined chunks.
+    if RecoveryRow::unfinished(&client.read().await?)?.is_some() {
+        return Err(conflict("a recovery is unfinished: `cairn recover finish` purges the quarantine"));
+    }
     let purges = writes.iter().copied().map(Operation::PurgeQuarantine);
     let outcomes = client.propose(purges.chain([Operation::ControlRepair(RepairCommand::Run)]).collect()).await?;
     for (write, outcome) in writes.iter().zip(outcomes) {

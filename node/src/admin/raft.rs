@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_admin_api::Empty;
-use cairn_admin_api::api::raft::{RaftCommand, RaftMember, RaftRole, RaftStatus};
+use cairn_admin_api::api::raft::{RaftCommand, RaftMember, RaftRole, RaftStatus, SnapshotTransfer};
 use cairn_cluster::Liveness;
 use cairn_core::NodeId;
-use cairn_metadata::{MemberStatus, MembershipError, MetadataNode, ProposeError};
+use cairn_metadata::{MemberStatus, MembershipError, MetadataNode, ProposeError, SnapshotProgress};
 use cairn_state_machine::RowError;
 
 use super::error::{Result, conflict, unavailable};
@@ -56,6 +56,7 @@ pub fn status(node: &MetadataNode) -> RaftStatus {
             .and_then(|ago| u64::try_from(ago.as_millis()).ok()),
         diverged: status.diverged.contains(&member.member),
         excluded_from_voting: excluded.contains(&member.node),
+        snapshot: status.outgoing_snapshots.get(&member.member).copied().map(snapshot_transfer),
     };
     RaftStatus {
         member: status.voter,
@@ -70,6 +71,11 @@ pub fn status(node: &MetadataNode) -> RaftStatus {
         state_hash: hex::encode(status.effects_hash),
         members: status.members.iter().map(describe).collect(),
     }
+}
+
+pub fn snapshot_transfer(progress: SnapshotProgress) -> SnapshotTransfer {
+    let SnapshotProgress { bytes_done, bytes_total, runs_done, runs_total } = progress;
+    SnapshotTransfer { bytes_done, bytes_total, runs_done, runs_total }
 }
 
 pub(super) async fn get(node: MetadataNode, _: Empty) -> Result<RaftStatus> {
@@ -154,7 +160,8 @@ async fn is_dead(cluster: &ClusterView, node: NodeId) -> bool {
     let mut members = cluster.members.clone();
     let discovered = members.wait_for(|members| members.0.contains_key(&node));
     match tokio::time::timeout(DISCOVERY_TIMEOUT, discovered).await {
-        Ok(Ok(members)) => members.liveness(node) == Liveness::Dead,
+        // A storage-only node runs no Raft member.
+        Ok(Ok(members)) => members.liveness(node) == Liveness::Dead || members.is_storage_only(node),
         Ok(Err(_)) | Err(_) => true,
     }
 }

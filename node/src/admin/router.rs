@@ -10,8 +10,10 @@ use axum::routing::{MethodFilter, on};
 use bytes::Bytes;
 use cairn_admin_api::endpoints::{self as api, Endpoint, IDENTITY, Input, PREFIX, Route};
 use cairn_admin_api::{ApiError, Empty, ErrorCode, openapi};
+use cairn_erasure::CodingPool;
 use cairn_gateway::AdminPermission;
 use cairn_identity::Caller;
+use cairn_repair::recovery::salvage::Salvager;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Method, StatusCode, Uri, header};
 use http_body_util::BodyExt as _;
@@ -27,8 +29,8 @@ use super::status::StatusService;
 use super::trace::{self, Tracer};
 use super::unreadable::UnreadableScanner;
 use super::{
-    AdminDeps, audit, bucket, console, drain, drive, identity, kms, limit, log, metrics, node, placement, profile,
-    quarantine, raft, rebalance, repair, secret, sso, status, unreadable,
+    AdminDeps, audit, backup, bucket, console, drain, drive, identity, kms, limit, log, metrics, node, placement,
+    profile, quarantine, raft, rebalance, recovery, repair, secret, sso, status, unreadable,
 };
 use crate::metrics_history::History;
 
@@ -47,6 +49,8 @@ pub(super) fn build(
     let owners = (client.clone(), deps.local_drives.clone(), deps.cluster_view.clone().map(Arc::new));
     let drainer = Arc::new(drain::Drainer::new(deps, &nodes));
     let audits = Arc::new(audit::Audits::new(deps));
+    let backups = Arc::new(backup::BackupService::new(deps));
+    let salvager = Arc::new(Salvager::new(client.clone(), deps.drives.clone(), CodingPool::inline()));
 
     let mut routes = Routes::default();
     routes.add(api::GET_STATUS, status, status::get);
@@ -67,7 +71,14 @@ pub(super) fn build(
     routes.add(api::START_REWRAP, master_keys, kms::rewrap::start);
     routes.add(api::GET_REWRAP, master_keys, kms::rewrap::get);
     routes.add(api::STOP_REWRAP, master_keys, kms::stop_rewrap);
-    routes.add(api::ADD_DRIVE, &deps.drive_adder, drive::add);
+    routes.add(api::GET_BACKUPS, &backups, backup::get);
+    routes.add(api::ENABLE_EXTERNAL_BACKUP, &backups, backup::external::enable);
+    routes.add(api::ENABLE_DRIVE_BACKUP, &backups, backup::enable_drives);
+    routes.add(api::DISABLE_BACKUP, &backups, backup::disable);
+    routes.add(api::LIST_BACKUP, &backups, backup::list);
+    routes.add(api::START_VERIFICATION, &backups, backup::verify::start);
+    routes.add(api::GET_VERIFICATION, &backups, backup::verify::get);
+    routes.add(api::ADD_DRIVE, &(deps.drive_adder.clone(), nodes.clone()), drive::add);
     routes.add(api::IDENTIFY_DRIVE, &owners, drive::identify);
     routes.add(api::GET_SCRUB, &owners, drive::scrub_status);
     routes.add(api::START_SCRUB, &owners, drive::start_scrub);
@@ -81,6 +92,10 @@ pub(super) fn build(
     routes.add(api::CONTROL_REPAIR, client, repair::control);
     routes.add(api::GET_QUARANTINE, status, quarantine::get);
     routes.add(api::PURGE_QUARANTINE, client, quarantine::purge);
+    routes.add(api::GET_RECOVERY, status, recovery::get);
+    routes.add(api::FINISH_RECOVERY, status, recovery::finish);
+    routes.add(api::LIST_SALVAGE, &(salvager.clone(), client.clone()), recovery::list_salvage);
+    routes.add(api::READ_SALVAGE, &salvager, recovery::read_salvage);
     routes.add(api::LIST_BUCKETS, client, bucket::list);
     routes.add(api::SET_QUOTA, client, bucket::set_quota);
     routes.add(api::GET_BUCKET_LIMIT, client, bucket::get_limit);

@@ -3,12 +3,14 @@
 //! Every figure is counted: stripes by the repair daemon's reconciliation scan, drives by the ledgers, and copies of the log by the
 //! log itself. Only the repair leader has the results of the scan, so other nodes fetch the status from it.
 
+pub(super) mod backup;
 mod capacity;
 mod degraded;
-pub(super) mod engine;
+pub mod engine;
 pub(super) mod nodes;
 pub(super) mod probe;
 pub mod quorum;
+pub(super) mod recovery;
 mod report;
 
 use std::sync::Arc;
@@ -17,9 +19,10 @@ use std::time::Duration;
 use cairn_admin_api::Empty;
 use cairn_admin_api::api::certificate::check_expiry;
 use cairn_admin_api::api::drive::EngineStats;
+use cairn_admin_api::api::node::Node;
 use cairn_admin_api::api::status::{ClusterStatus, undecryptable_keys_advice};
 use cairn_cluster::Liveness;
-use cairn_core::{ChunkStore as _, Clock, DriveId, Drives};
+use cairn_core::{Clock, DriveId, Drives};
 use cairn_iam::SecretCipher;
 use cairn_metadata::{Client, MetadataNode};
 use cairn_repair::{FaultQueue, RateLimiter, StatusTracker};
@@ -32,6 +35,7 @@ use super::error::Result;
 use super::rpc::{self, RpcError};
 use crate::drives::local::LocalDrives;
 use crate::drives::names::Names;
+use crate::memory_monitor::MemoryMonitor;
 use crate::peers::certificates::Certificates;
 use crate::peers::rpc::STATUS;
 use crate::peers::view::ClusterView;
@@ -45,6 +49,7 @@ pub struct StatusService {
     pub local_drives: Arc<LocalDrives>,
     pub clock: Arc<dyn Clock>,
     pub certificates: Certificates,
+    pub memory: Arc<MemoryMonitor>,
     /// The other nodes; `None` on a standalone server.
     pub cluster_view: Option<ClusterView>,
     pub(super) client: Client,
@@ -64,15 +69,27 @@ pub(super) async fn get(service: Arc<StatusService>, _: Empty) -> Result<Cluster
     for (drive, count) in service.local_drives.damaged() {
         probe::record_damage(&mut status, drive, count);
     }
+    let is_local = |node: &Node| cluster.is_none_or(|cluster| cluster.local.node.to_string() == node.id);
+    status.advice.extend(status.nodes.iter().filter_map(|node| {
+        let remote = || probes.get(node)?.as_ref().ok()?.memory_warning.clone();
+        let warning = if is_local(node) { service.memory.warning() } else { remote() }?;
+        Some(format!("node {} {warning}", node.name()))
+    }));
+    for node in &mut status.nodes {
+        let remote = || serde_json::from_str(probes.get(node)?.as_ref().ok()?.metadata_location.as_ref()?).ok();
+        node.metadata = if is_local(node) { service.local_drives.metadata().location() } else { remote() };
+        let problems = node.metadata.iter().flat_map(|location| location.problems());
+        status.advice.extend(problems.map(|problem| format!("node {}, {problem}", node.name())));
+    }
     let certificates = status.nodes.iter().filter_map(|node| {
-        let is_local = cluster.is_none_or(|cluster| cluster.local.node.to_string() == node.id);
         let expiry =
-            if is_local { service.certificates.expiry() } else { probes.get(node)?.as_ref().ok()?.certificates };
+            if is_local(node) { service.certificates.expiry() } else { probes.get(node)?.as_ref().ok()?.certificates };
         Some((node.name(), expiry.into()))
     });
     let (expired, expiring) = check_expiry(certificates, service.clock.wall());
     status.advice.extend(expired.into_iter().chain(expiring));
     status.advice.extend(undecryptable_keys_advice(status.undecryptable_access_keys));
+    status.advice.extend(status.backups.iter().filter_map(cairn_admin_api::format::backup::advice));
     Ok(status)
 }
 
@@ -83,6 +100,7 @@ impl StatusService {
             local_drives: deps.local_drives.clone(),
             clock: deps.clock.clone(),
             certificates: deps.certificates.clone(),
+            memory: deps.memory.clone(),
             cluster_view: deps.cluster_view.clone(),
             client: deps.client.clone(),
             drives: deps.drives.clone(),
@@ -130,6 +148,12 @@ impl StatusService {
         };
         let mut status = report::build(&view, &sources)?;
         status.undecryptable_access_keys = self.secret_cipher.count_undecryptable(&view)?;
+        status.backups = backup::read(&view, &self.node, self.clock.wall())?.backups;
+        if let runs @ 1.. = self.node.status().maintenance.runs_with_deleted_files {
+            let runs = cairn_admin_api::format::counted(runs, "metadata run");
+            status.fully_redundant = false;
+            status.reasons.push(format!("files of {runs} were deleted from a drive and are being restored"));
+        }
         if let Some(read_only) = self.client.read_only() {
             status.fully_redundant = false;
             status.reasons.insert(0, read_only.to_string());
@@ -138,6 +162,6 @@ impl StatusService {
     }
 
     pub fn engines(&self) -> Vec<(DriveId, EngineStats)> {
-        self.local_drives.opened().iter().map(|drive| (drive.drive(), engine::stats(drive))).collect()
+        engine::of_all(&self.local_drives)
     }
 }

@@ -139,7 +139,10 @@ impl Tracer {
 
     /// Reads every node once, and advances `positions`.
     async fn read_all(&self, filters: &TraceRequest, positions: &mut BTreeMap<NodeId, Position>) -> Result<TracePage> {
-        let nodes = registered_nodes(&self.client.read_stale())?;
+        let mut nodes = registered_nodes(&self.client.read_stale())?;
+        if let Some(cluster) = &self.cluster {
+            nodes.retain(|(node, _)| !cluster.members.borrow().is_storage_only(*node));
+        }
         positions.retain(|id, _| nodes.iter().any(|(node, _)| node == id));
         let bytes_max = PAGE_BYTES_MAX / nodes.len().max(1);
         let reads = nodes.iter().map(|(id, _)| {

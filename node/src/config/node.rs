@@ -6,11 +6,13 @@ use std::num::NonZeroU16;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use cairn_gateway::GatewayConfig;
 use serde::{Deserialize, Serialize};
 
 use crate::config::access_log::AccessLogConfig;
 use crate::config::address::{self, Address, deserialize_listen};
+use crate::config::backup::BackupSettings;
 use crate::config::console::ConsoleSettings;
 use crate::config::credentials::{Credentials, CredentialsError};
 use crate::config::join_token::SharedSecret;
@@ -23,6 +25,7 @@ use crate::config::state_dir::CLUSTER_FILE;
 use crate::config::tls::TlsConfig;
 use crate::config::trusted_proxy::{self, TrustedProxy};
 use crate::config::vault::VaultConfig;
+use crate::memory::{MEMORY_BYTES_MAX, MEMORY_BYTES_MIN};
 
 pub const DEFAULT_STATE_DIR: &str = "/var/lib/cairn";
 
@@ -97,7 +100,12 @@ pub enum LogFormat {
 #[serde(deny_unknown_fields, default)]
 pub struct NodeConfig {
     pub drives: Vec<PathBuf>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub metadata_drives: Vec<PathBuf>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub metadata_cache_only: bool,
     pub state: PathBuf,
+    pub memory: Option<String>,
     pub index_cache_mib: Option<NonZeroU16>,
     pub memtable_dir: Option<PathBuf>,
     #[serde(deserialize_with = "deserialize_listen")]
@@ -133,6 +141,8 @@ pub struct NodeConfig {
     #[serde(skip_serializing_if = "is_default")]
     pub log_retention: LogRetention,
     #[serde(skip_serializing_if = "is_default")]
+    pub backup: BackupSettings,
+    #[serde(skip_serializing_if = "is_default")]
     pub log: LogConfig,
     #[serde(skip_serializing_if = "is_default")]
     pub access_log: AccessLogConfig,
@@ -151,7 +161,10 @@ impl Default for NodeConfig {
     fn default() -> Self {
         Self {
             drives: Vec::new(),
+            metadata_drives: Vec::new(),
+            metadata_cache_only: false,
             state: DEFAULT_STATE_DIR.into(),
+            memory: None,
             index_cache_mib: None,
             memtable_dir: None,
             listen: None,
@@ -175,6 +188,7 @@ impl Default for NodeConfig {
             tls: None,
             node_tls: None,
             log_retention: LogRetention::default(),
+            backup: BackupSettings::default(),
             log: LogConfig::default(),
             access_log: AccessLogConfig::default(),
             otlp: OtlpConfig::default(),
@@ -182,6 +196,17 @@ impl Default for NodeConfig {
             timeouts: Timeouts::default(),
         }
     }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("expected a size of at least 512MiB and at most 64TiB, such as 4GiB")]
+pub struct InvalidMemory;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct MetadataDriveSettings {
+    pub dirs: Vec<PathBuf>,
+    /// Keeps the durable copies on the data drives, however many metadata drives there are.
+    pub cache_only: bool,
 }
 
 /// A setting that a server needs, but other commands do not, is missing.
@@ -196,6 +221,10 @@ pub enum Incomplete {
     #[error("--{0} is a setting of a cluster node, but --peers is missing")]
     NoPeers(&'static str),
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error("a storage-only node cannot create a cluster: give the first node the role `metadata`, and let this one join")]
+pub struct StorageOnlyCreator;
 
 impl NodeConfig {
     /// Validates what the types do not. The error is a key and a reason.
@@ -214,6 +243,21 @@ impl NodeConfig {
         let rules = [
             (self.drives.len() > DRIVES_MAX, "drives", "at most 64 are supported"),
             (has_duplicate(&self.drives), "drives", "a directory is listed twice"),
+            (
+                self.all_drives().len() > DRIVES_MAX,
+                "metadata_drives",
+                "at most 64 drives of both classes are supported",
+            ),
+            (
+                has_duplicate(&self.all_drives()),
+                "metadata_drives",
+                "a directory is listed twice, or also as a data drive",
+            ),
+            (
+                !self.metadata_drives.is_empty() && (self.is_storage_only() || !self.has_role(Role::Storage)),
+                "metadata_drives",
+                "only a node with both chunks and metadata has two classes of drives; see --roles",
+            ),
             (peers.len() > PEERS_MAX, "peers", "at most 256 can be listed"),
             (has_duplicate(&peers), "peers", "an address is listed twice"),
             (peers.iter().any(is_unroutable), "peers", unroutable),
@@ -230,12 +274,27 @@ impl NodeConfig {
             (!(4..=86_400).contains(&session_seconds), "timeouts.session_seconds", "must be between 4 and 86400"),
             (shutdown_delay_seconds > 3600, "timeouts.shutdown_delay_seconds", "must be at most 3600"),
             (self.log_retention.days > Some(36_500), "log_retention.days", "must be at most 36500"),
+            (
+                self.backup.interval_seconds.is_some_and(|seconds| !(1..=86_400).contains(&seconds)),
+                "backup.interval_seconds",
+                "must be between 1 and 86400",
+            ),
         ];
         if let Some((_, key, reason)) = rules.into_iter().find(|(is_violated, ..)| *is_violated) {
             return Err((key, reason.to_owned()));
         }
+        self.memory_bytes().map_err(|reason| ("memory", reason.to_string()))?;
         self.otlp.validate().map_err(|(key, reason)| (key, reason.to_owned()))?;
         self.shared_secret().map(drop).map_err(|reason| ("cluster_secret", reason.to_string()))
+    }
+
+    /// The memory budget, if one is set.
+    pub fn memory_bytes(&self) -> Result<Option<u64>, InvalidMemory> {
+        let parse = |text: &String| match text.trim().parse() {
+            Ok(ByteSize(bytes @ MEMORY_BYTES_MIN..=MEMORY_BYTES_MAX)) => Ok(bytes),
+            _ => Err(InvalidMemory),
+        };
+        self.memory.as_ref().map(parse).transpose()
     }
 
     pub fn require_complete(&self) -> Result<(), Incomplete> {
@@ -261,9 +320,19 @@ impl NodeConfig {
 
     /// Refuses key files that are inside a drive. Master keys are checked when they are read.
     pub fn require_keys_outside_drives(&self) -> Result<(), InsideDrive> {
-        key_files::require_state_outside_drives(&self.state, &self.drives)?;
+        let drives = self.all_drives();
+        key_files::require_state_outside_drives(&self.state, &drives)?;
         let tls_keys = self.tls.iter().map(|tls| &tls.key).chain(self.node_tls.iter().map(|tls| &tls.key));
-        tls_keys.chain(&self.cluster_file).try_for_each(|file| key_files::require_outside_drives(file, &self.drives))
+        tls_keys.chain(&self.cluster_file).try_for_each(|file| key_files::require_outside_drives(file, &drives))
+    }
+
+    /// The data drives and the metadata drives.
+    pub fn all_drives(&self) -> Vec<PathBuf> {
+        [&self.drives[..], &self.metadata_drives].concat()
+    }
+
+    pub fn metadata_drive_settings(&self) -> MetadataDriveSettings {
+        MetadataDriveSettings { dirs: self.metadata_drives.clone(), cache_only: self.metadata_cache_only }
     }
 
     pub fn is_cluster_node(&self) -> bool {
@@ -272,6 +341,11 @@ impl NodeConfig {
 
     pub fn has_role(&self, role: Role) -> bool {
         self.roles.contains(&role)
+    }
+
+    /// Whether the node only stores chunks, and has no log and no rows.
+    pub fn is_storage_only(&self) -> bool {
+        self.roles.iter().eq([&Role::Storage])
     }
 
     /// By default, a standalone server is reachable only from its own machine.

@@ -39,7 +39,13 @@ pub fn maintain(dir: PathBuf, mut members: watch::Receiver<Arc<Members>>) -> Abo
     }))
 }
 
-fn endpoints(members: &Members) -> Vec<String> {
+/// Where to send a command that reached a node without a gateway.
+pub fn advice(endpoints: &[String]) -> String {
+    let known = if endpoints.is_empty() { "URL".to_owned() } else { endpoints[..endpoints.len().min(3)].join(" or ") };
+    format!("run the command on a node that has the role `gateway`, or use --endpoint {known}")
+}
+
+pub fn endpoints(members: &Members) -> Vec<String> {
     let known = members.0.values().filter(|member| member.liveness != Liveness::Dead);
     let endpoints = known.filter_map(|member| {
         let profile = member.info.as_ref()?;

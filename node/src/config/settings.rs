@@ -17,6 +17,8 @@ pub enum Kind {
     List,
     /// A list of paths, with ranges expanded. These are the positional arguments.
     Drives,
+    /// Paths separated by commas, with ranges expanded.
+    Paths,
     Secret,
     /// A file that holds the secret whose key is this one without `_file`.
     SecretFile,
@@ -53,8 +55,14 @@ pub const SECTIONS: &[(&str, &[Setting])] = &[
     ("Storage", &[
         row("drives", "drives", Kind::Drives, "DIR",
             "One directory per drive, in any order. A range such as `/data/disk-{1..4}` is expanded. Commas and colons separate directories"),
+        row("metadata_drives", "metadata-drives", Kind::Paths, "DIR,...",
+            "Directories on flash, one per device, that take the operation log and the rows and no chunks. If there are fewer than the metadata has copies, they only cache the rows [default: metadata on the data drives]"),
+        row("metadata_cache_only", "metadata-cache-only", Boolean, "BOOL",
+            "Use --metadata-drives only as a cache, however many there are. For ephemeral disks, and before removing them [default: false]"),
         row("state", "state", Path, "DIR",
             "Directory for key files and the server's address; must not be on a data drive. Back up its cluster.json, which is needed to decrypt access keys [default: /var/lib/cairn]"),
+        row("memory", "memory", Text, "SIZE",
+            "Memory budget of the process, such as `4GiB`, from which all caches and buffers are sized; at least 512MiB [default: three quarters of the RAM or of the cgroup's limit]"),
         row("index_cache_mib", "index-cache-mib", Number, "MIB",
             "Store each drive's chunk index on disk, with a cache of this size. This halves memory per chunk, but slows reads and startup [default: index in memory]"),
         row("memtable_dir", "memtable-dir", Path, "DIR",
@@ -63,6 +71,8 @@ pub const SECTIONS: &[(&str, &[Setting])] = &[
             "Days of the operation log to retain for `cairn log tail` [default: 7]"),
         row("log_retention.mib", "log-retention-mib", Number, "MIB",
             "Size limit of the retained log, at most 5% of the smallest drive [default: 1024]"),
+        row("backup.interval_seconds", "backup-interval-seconds", Number, "SECONDS",
+            "How often changes of the metadata are written to its backups. A recovery from a backup loses the changes since the last time [default: 10]"),
     ]),
     ("S3 and console", &[
         row("listen", "listen", Text, "HOST:PORT",
@@ -106,7 +116,7 @@ pub const SECTIONS: &[(&str, &[Setting])] = &[
         row("advertise", "advertise", Text, "HOST[:PORT]",
             "Address at which other nodes reach this one [default: --peer-listen, or the local address that routes to the peers]"),
         row("zone", "zone", Text, "NAME", "Failure domain of this node, such as a rack or room. It is recorded when the node joins; `cairn zone set` changes it"),
-        row("roles", "roles", List, "ROLE,...", "Any of gateway, storage, metadata and repair [default: all]"),
+        row("roles", "roles", List, "ROLE,...", "Any of gateway, storage, metadata and repair. A node with only storage holds no metadata [default: all]"),
         row("cluster_file", "cluster-file", Path, "FILE",
             "Where a cluster node keeps the cluster's id and secret [default: cluster.json in the state directory]"),
         row("node_tls.certificate", "node-cert", Path, "FILE",

@@ -136,7 +136,7 @@ fn argument(setting: &Setting) -> Arg {
     };
     match setting.kind {
         Kind::Drives => arg.action(ArgAction::Append).value_delimiter(':'),
-        Kind::List => arg.long(setting.flag).action(ArgAction::Append).value_delimiter(','),
+        Kind::List | Kind::Paths => arg.long(setting.flag).action(ArgAction::Append).value_delimiter(','),
         Kind::Boolean => arg.long(setting.flag).num_args(0..=1).require_equals(true).default_missing_value("true"),
         _ => arg.long(setting.flag),
     }
@@ -186,7 +186,7 @@ impl<S: Scope> FromArgMatches for Settings<S> {
             };
             // Text of the wrong type is reported when it is deserialized.
             let value = match setting.kind {
-                Kind::List => texts.into(),
+                Kind::List | Kind::Paths => texts.into(),
                 Kind::Drives => {
                     texts.iter().flat_map(|text| text.split(',')).filter(|it| !it.is_empty()).collect::<Vec<_>>().into()
                 }
@@ -244,12 +244,12 @@ fn normalize(key: &str, Given { origin, value }: Given, dir: &Path) -> Result<Gi
     };
     let value = match (setting.kind, value) {
         (Kind::Path | Kind::SecretFile, Value::String(text)) if text != STDOUT => absolute(text)?,
-        (Kind::List | Kind::Drives, Value::Array(items)) => {
+        (Kind::List | Kind::Drives | Kind::Paths, Value::Array(items)) => {
             let mut expanded = Vec::new();
             for item in &items {
                 let text = item.as_str().ok_or_else(|| failed(&"expected a list of strings"))?;
                 for text in ranges::expand(text).map_err(|reason| failed(&reason))? {
-                    expanded.push(if setting.kind == Kind::Drives { absolute(text)? } else { text.trim().into() });
+                    expanded.push(if setting.kind == Kind::List { text.trim().into() } else { absolute(text)? });
                 }
             }
             expanded.into()
@@ -349,6 +349,8 @@ mod tests {
             ("", "--cluster-secret-file /nonexistent", "--cluster-secret-file: /nonexistent: "),
             ("", "--grace-seconds soon", "--grace-seconds: invalid type"),
             ("", "--trusted-proxies 10.0.0.0/8,proxy", "--trusted-proxies: \"proxy\" is not an IP address"),
+            ("", "--memory 511MiB", "--memory: expected a size of at least 512MiB"),
+            ("memory = 'plenty'", "", "cairn.toml: memory: expected a size"),
             ("", "--tls-cert a", "--tls-key (tls.key): required"),
             ("", "--peers a{2..1}", "--peers: \"a{2..1}\" has an invalid range"),
             ("", "--peers a:1,a:1", "--peers: an address is listed twice"),
@@ -356,6 +358,8 @@ mod tests {
             ("", "--peers n1:7000 n2:7000 /disk", "drives: n2 looks like a peer"),
             ("", "http://n{1...4}/disk", "drives: a URL is not a drive"),
             ("", "a,a", "drives: a directory is listed twice"),
+            ("", "a --metadata-drives b,a", "--metadata-drives: a directory is listed twice, or also as a data drive"),
+            ("", "--metadata-drives b --roles storage", "--metadata-drives: only a node with both chunks and metadata"),
         ] {
             let error = resolve(dir.path(), file, flags).unwrap_err();
             assert!(error.contains(expected) && !error.contains(['\n']) && !error.contains("hush"), "{error}");

@@ -30,6 +30,9 @@ pub struct RunningNode {
     /// The address at which other nodes reach it. A standalone server has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer: Option<std::net::SocketAddr>,
+    /// The metrics address of a storage-only node, which serves its health checks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metrics: Option<std::net::SocketAddr>,
 }
 
 pub fn nodes_path(dir: &Path) -> PathBuf {
@@ -47,8 +50,8 @@ pub fn read_nodes(dir: &Path) -> Result<Vec<RunningNode>, StateFileError> {
     serde_json::from_slice(&text).map_err(|error| StateFileError { path, source: error.into() })
 }
 
-/// Adds or replaces a node's entry, and saves the root key. A lock serializes nodes that start at the same time.
-pub fn record_node(dir: &Path, node: RunningNode, key: &Credentials) -> io::Result<()> {
+/// Adds or replaces a node's entry, and saves the root key if the node knows it. A lock serializes nodes that start at the same time.
+pub fn record_node(dir: &Path, node: RunningNode, key: Option<&Credentials>) -> io::Result<()> {
     let _lock = lock(dir)?;
     let mut nodes = read_nodes(dir).map_err(io::Error::other)?;
     // Also drop any entry with the same endpoint: a node that lost its drives returns with a new id.
@@ -56,6 +59,7 @@ pub fn record_node(dir: &Path, node: RunningNode, key: &Credentials) -> io::Resu
     nodes.push(node);
     nodes.sort_by(|a, b| (a.s3.len(), &a.s3).cmp(&(b.s3.len(), &b.s3)));
     write_nodes(dir, &nodes)?;
+    let Some(key) = key else { return Ok(()) };
     // An unreadable credentials file is rewritten, because the log is authoritative.
     if Credentials::read(dir).ok().flatten().as_ref() == Some(key) {
         return Ok(());

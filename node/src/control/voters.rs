@@ -3,6 +3,7 @@
 mod plan;
 
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,8 +12,8 @@ use cairn_core::NodeId;
 use cairn_core::watch;
 use cairn_metadata::{Client, MemberStatus, MetadataNode};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
-use cairn_state_machine::rows::topology::NodeRow;
-use cairn_state_machine::{Row, RowError};
+use cairn_state_machine::rows::topology::{NodeRow, VoterRow};
+use cairn_state_machine::{Row, RowError, RowSource, Table};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
@@ -46,8 +47,19 @@ pub fn target_without(
     Ok(Snapshot::new(members, local, parity, gossip, excluded_nodes(&nodes)).target_without(node))
 }
 
-pub fn excluded(rows: &impl cairn_state_machine::RowSource) -> Result<BTreeSet<NodeId>, RowError> {
+pub fn excluded(rows: &impl RowSource) -> Result<BTreeSet<NodeId>, RowError> {
     Ok(excluded_nodes(&registered_nodes(rows)?))
+}
+
+/// The member ids that the rows record for a node.
+pub fn member_ids(rows: &impl RowSource, node: NodeId) -> Result<BTreeSet<u64>, RowError> {
+    // The bootstrap voter was not added by `AddMember`, so only its node's row records it.
+    let mut members = BTreeSet::from_iter(NodeRow::get(rows, &node)?.and_then(|row| row.voter));
+    VoterRow::scan(rows, &[Table::Voter as u8], |member, row| {
+        members.extend((row.node == Some(node)).then_some(member));
+        ControlFlow::Continue(())
+    })?;
+    Ok(members)
 }
 
 fn excluded_nodes(nodes: &[(NodeId, NodeRow)]) -> BTreeSet<NodeId> {

@@ -182,6 +182,7 @@ mod tests {
             state,
             created: WallTime(0),
             slot: Some(Slot { number, of: total }),
+            class: cairn_storage_node::DriveClass::Data,
         }
     }
 

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use cairn_core::DriveId;
 use cairn_journal::files::FileSystem;
-use cairn_storage_node::{DirError, DirState, DriveDir, DriveIdentity, Formation};
+use cairn_storage_node::{DirError, DirState, DriveClass, DriveDir, DriveIdentity, Formation};
 
 use crate::drives::dev_layout::error_chain;
 
@@ -81,6 +81,9 @@ pub fn discover(files: &dyn FileSystem, paths: &[PathBuf], form: bool) -> Result
     for path in paths {
         let skipped = |reason: &str, io_error| SkippedDir { path: path.clone(), reason: reason.to_owned(), io_error };
         match DriveDir::inspect(files, path) {
+            Ok(DirState::Drive { identity, .. }) if identity.class == DriveClass::Metadata => {
+                return Err(DirError::MetadataDrive(path.clone()).into());
+            }
             Ok(DirState::Drive { identity, .. }) => discovery.present.push((path.clone(), identity)),
             Ok(DirState::Missing | DirState::Empty) if form => discovery.to_format.push(path.clone()),
             Ok(DirState::Missing) => discovery.skipped.push(skipped("does not exist", false)),
@@ -161,6 +164,7 @@ mod tests {
             state,
             created: WallTime(0),
             slot: None,
+            class: DriveClass::Data,
         };
         let files: Arc<dyn FileSystem> = Arc::new(RealFs);
         DriveDir::format(files, path, identity).unwrap();

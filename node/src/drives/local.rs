@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use cairn_admin_api::api::metadata::MetadataDrive;
 use cairn_core::{ChunkError, ChunkName, ChunkStore, DriveId, Drives, LogIndex};
 use cairn_journal::WriterMode;
 use cairn_repair::scan::damage::{DamageRecord, DamageSet};
@@ -20,12 +21,10 @@ use futures::future::join_all;
 use crate::drives::fullness_log::FullnessLog;
 use crate::drives::locked::LockedDrives;
 use crate::drives::locked::UnusableDir;
+use crate::drives::metadata_drives::MetadataDrives;
 use crate::drives::opening::open_all;
 use crate::drives::topology::MissingDrive;
 use crate::environment::Environment;
-
-/// The size of each drive's cache of chunk headers.
-const HEAD_CACHE_BYTES: usize = 4 << 20;
 
 /// How often each drive checks that its files still exist.
 const MONITOR_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,6 +38,8 @@ pub struct LocalDrives {
     failed: Vec<Arc<FailedDrive>>,
     /// The drive sets returned by `stores`, which are kept up to date.
     sets: Mutex<Vec<Arc<Drives>>>,
+    /// Kept here so that their locks are released together with those of the data drives.
+    metadata: Arc<MetadataDrives>,
     notices: Vec<String>,
 }
 
@@ -72,15 +73,15 @@ impl LocalDrives {
     ) -> Result<Self, TooManyFailed> {
         let options = drive_options(env);
         let (mut entries, mut placeholders, mut notices) = (Vec::new(), Vec::new(), Vec::new());
-        let mut failed = Vec::new();
+        let (mut failed, mut unneeded) = (Vec::new(), Vec::new());
         for UnusableDir { path, drive, reason } in locked.unusable() {
             failed.push(format!("{}: {reason}", path.display()));
             let Some(drive) = *drive else { continue };
             let error = OpenError::Directory { drive, reason: reason.clone() };
             placeholders.push(Arc::new(FailedDrive::new(drive, path, error)));
         }
-        for MissingDrive { drive, label } in missing {
-            failed.push(format!("{label} (drive {drive}) is missing"));
+        for MissingDrive { drive, label, is_needed } in missing {
+            if *is_needed { &mut failed } else { &mut unneeded }.push(format!("{label} (drive {drive}) is missing"));
             let error = OpenError::Directory { drive: *drive, reason: "the drive is missing".to_owned() };
             placeholders.push(Arc::new(FailedDrive::new(*drive, Path::new(label), error)));
         }
@@ -111,8 +112,14 @@ impl LocalDrives {
         if failed.len() > failing_max {
             return Err(TooManyFailed { failed, tolerated: failing_max });
         }
-        notices.extend(failed.into_iter().map(|failed| format!("a drive cannot be used: {failed}")));
-        Ok(Self { entries: Mutex::new(entries), failed: placeholders, sets: Mutex::default(), notices })
+        notices.extend(failed.iter().chain(&unneeded).map(|failed| format!("a drive cannot be used: {failed}")));
+        let metadata = locked.metadata().clone();
+        notices.extend(metadata.describe().iter().filter_map(MetadataDrive::warning));
+        Ok(Self { entries: Mutex::new(entries), failed: placeholders, sets: Mutex::default(), metadata, notices })
+    }
+
+    pub fn metadata(&self) -> &MetadataDrives {
+        &self.metadata
     }
 
     fn entries(&self) -> MutexGuard<'_, Vec<OpenDrive>> {
@@ -216,6 +223,7 @@ impl LocalDrives {
     /// Closes every drive, so that the next start needs no recovery scan. A failure on one drive does not affect the
     /// others.
     pub async fn close(&self) -> anyhow::Result<()> {
+        self.metadata.close();
         let entries = std::mem::take(&mut *self.entries());
         let closing = entries.into_iter().map(async |OpenDrive { drive, scrub, .. }| {
             let path = drive.dir().path().display().to_string();
@@ -244,7 +252,8 @@ pub fn drive_options(env: &Environment) -> DriveOptions {
     let index = env
         .index_cache_mib
         .map_or(IndexKind::Memory, |mib| IndexKind::Sled { cache_bytes: u64::from(mib.get()) << 20 });
-    DriveOptions { writer_mode: env.writer_mode, index, head_cache_bytes: HEAD_CACHE_BYTES, ..DriveOptions::default() }
+    let head_cache_bytes = env.memory.head_cache as usize;
+    DriveOptions { writer_mode: env.writer_mode, index, head_cache_bytes, ..DriveOptions::default() }
 }
 
 fn start_scrub(drive: &Arc<Drive>, env: &Environment, damage: &Arc<DamageSet>) -> Scrub {

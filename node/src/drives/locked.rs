@@ -5,18 +5,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cairn_core::{ClusterId, DriveId, Geometry, NodeId};
-use cairn_storage_node::{DirError, DirState, DriveDir, DriveIdentity, Formation, Slot, require_capacity};
+use cairn_storage_node::{DirError, DirState, DriveClass, DriveDir, DriveIdentity, Formation, Slot, require_capacity};
 
 use crate::config::cluster_file::ClusterFile;
 use crate::config::cluster_secret::ClusterSecret;
+use crate::config::node::MetadataDriveSettings;
 use crate::drives::dev_layout::{self, Plan};
 use crate::drives::discovery::Discovery;
+use crate::drives::metadata_drives::{MetadataDriveError, MetadataDrives};
 use crate::environment::Environment;
 
 #[derive(Debug)]
 pub struct LockedDrives {
     dirs: Vec<Arc<DriveDir>>,
     moved: Vec<Arc<DriveDir>>,
+    metadata: Arc<MetadataDrives>,
     unusable: Vec<UnusableDir>,
     secret: ClusterSecret,
     total: u16,
@@ -68,11 +71,19 @@ impl LockedDrives {
                 state: if plan.bootstrapped { Formation::Formed } else { Formation::Forming },
                 created: env.clock.wall(),
                 slot: Some(Slot { number, of: plan.total }),
+                class: DriveClass::Data,
             };
             let path = dev_layout::path(dir, number);
             dirs.push(Arc::new(DriveDir::format(env.files.clone(), &path, identity)?));
         }
-        Ok(Self { dirs, moved: Vec::new(), unusable, secret: file.secret.clone(), total: plan.total })
+        Ok(Self {
+            dirs,
+            moved: Vec::new(),
+            metadata: Arc::default(),
+            unusable,
+            secret: file.secret.clone(),
+            total: plan.total,
+        })
     }
 
     /// Opens the existing drives of `cairn server`, and formats new ones during a bootstrap.
@@ -81,7 +92,7 @@ impl LockedDrives {
         for (path, identity) in &discovery.present {
             match DriveDir::open(env.files.clone(), path) {
                 Ok(opened) => {
-                    let is_standalone = opened.member_record()?.membership.is_none();
+                    let is_standalone = !opened.member_record()?.is_cluster_node();
                     anyhow::ensure!(
                         is_standalone,
                         "{} belongs to a cluster node: start it with --peers, or with its configuration file",
@@ -109,13 +120,21 @@ impl LockedDrives {
                 state: Formation::Forming,
                 created: env.clock.wall(),
                 slot: Some(Slot { number, of: count }),
+                class: DriveClass::Data,
             };
             dirs.push(Arc::new(DriveDir::format(env.files.clone(), path, identity)?));
         }
         // The total is the count recorded when the drives were formatted or the number present now, whichever is
         // larger.
         let recorded = dirs.iter().filter_map(|dir| dir.identity().slot).map(|slot| slot.of).max().unwrap_or(0);
-        Ok(Self { dirs, moved: Vec::new(), unusable, secret: file.secret.clone(), total: recorded.max(count) })
+        Ok(Self {
+            dirs,
+            moved: Vec::new(),
+            metadata: Arc::default(),
+            unusable,
+            secret: file.secret.clone(),
+            total: recorded.max(count),
+        })
     }
 
     /// Opens the drives of a cluster node, and formats them if the node is new. Nothing is formatted next to existing
@@ -133,7 +152,7 @@ impl LockedDrives {
             let path = dir.path().display();
             anyhow::ensure!(seen.insert(dir.identity().drive), "{path} is a copy of another drive");
         }
-        let node = majority_node(&dirs);
+        let node = majority_node(&dirs.iter().map(|dir| dir.identity().node).collect::<Vec<_>>());
         let (mut dirs, moved): (Vec<_>, Vec<_>) = dirs.into_iter().partition(|dir| Some(dir.identity().node) == node);
         if dirs.iter().any(|dir| dir.identity().state == Formation::Formed) {
             let reason = |reason| {
@@ -160,16 +179,28 @@ impl LockedDrives {
                 state: Formation::Forming,
                 created: env.clock.wall(),
                 slot: None,
+                class: DriveClass::Data,
             };
             dirs.push(Arc::new(DriveDir::format(env.files.clone(), &path, identity)?));
         }
         Ok(Self {
             dirs,
             moved,
+            metadata: Arc::default(),
             unusable,
             secret: secret.clone(),
             total: u16::try_from(paths.len()).unwrap_or(u16::MAX),
         })
+    }
+
+    /// Also opens the metadata drives, and formats them if the node is new. Required before the log is opened, even if there are none.
+    pub fn with_metadata_drives(self, env: &Environment, settings: &MetadataDriveSettings) -> anyhow::Result<Self> {
+        // `retry_while_locked` looks for a `DirError`.
+        match MetadataDrives::open(env, settings, &self.dirs) {
+            Ok(metadata) => Ok(Self { metadata: Arc::new(metadata), ..self }),
+            Err(MetadataDriveError::Dir(error)) => Err(error.into()),
+            Err(error) => Err(error.into()),
+        }
     }
 
     pub fn cluster(&self) -> ClusterId {
@@ -180,13 +211,34 @@ impl LockedDrives {
         self.dirs[0].identity().node
     }
 
+    /// The generation of the cluster that the node is in. Valid once the node's start has determined it.
+    pub fn generation(&self) -> u64 {
+        self.dirs[0].generation()
+    }
+
+    /// The directories of both classes that are configured but not in use.
+    pub fn missing(&self) -> Vec<PathBuf> {
+        let metadata = self.metadata.describe().into_iter().filter(|drive| drive.id.is_none());
+        self.unusable.iter().map(|dir| dir.path.clone()).chain(metadata.map(|drive| drive.path.into())).collect()
+    }
+
     /// The cluster secret, from the cluster file. No drive stores it.
     pub fn secret(&self) -> &ClusterSecret {
         &self.secret
     }
 
+    /// The data drives.
     pub fn dirs(&self) -> &[Arc<DriveDir>] {
         &self.dirs
+    }
+
+    pub fn metadata(&self) -> &Arc<MetadataDrives> {
+        &self.metadata
+    }
+
+    /// Every drive that may hold this node's log and durable runs: the data drives, and then the metadata drives.
+    pub fn log_dirs(&self) -> Vec<Arc<DriveDir>> {
+        self.dirs.iter().cloned().chain(self.metadata.usable()).collect()
     }
 
     /// Drives moved here from another node. Their chunks are served, and their logs are ignored.
@@ -201,6 +253,11 @@ impl LockedDrives {
     /// The total number of drives, including unavailable ones.
     pub fn total(&self) -> u16 {
         self.total
+    }
+
+    /// Whether the node has been part of a running cluster.
+    pub fn is_formed(&self) -> bool {
+        self.dirs.iter().any(|dir| dir.identity().state == Formation::Formed)
     }
 
     /// Records on every drive that the cluster exists. Call this only after the metadata has registered them all.
@@ -220,10 +277,10 @@ fn standalone_node(env: &Environment, dirs: &[Arc<DriveDir>], cluster: ClusterId
 }
 
 /// The node that most of the drives belong to; on a tie, that of the first drive. The remaining drives were moved here.
-fn majority_node(dirs: &[Arc<DriveDir>]) -> Option<NodeId> {
-    let count = |node: NodeId| dirs.iter().filter(|dir| dir.identity().node == node).count();
+pub(crate) fn majority_node(nodes: &[NodeId]) -> Option<NodeId> {
+    let count = |node: NodeId| nodes.iter().filter(|other| **other == node).count();
     // `max_by_key` returns the last of equal elements, hence the reversal.
-    dirs.iter().rev().map(|dir| dir.identity().node).max_by_key(|node| count(*node))
+    nodes.iter().rev().copied().max_by_key(|node| count(*node))
 }
 
 /// The result of inspecting a node's directories.
@@ -242,6 +299,9 @@ impl NodeDirs {
             let drive = match DriveDir::inspect(&*env.files, path) {
                 Ok(DirState::Missing) => Err("the directory does not exist"),
                 Ok(DirState::Empty) => Err("the directory is empty"),
+                Ok(DirState::Drive { identity, .. }) if identity.class == DriveClass::Metadata => {
+                    return Err(DirError::MetadataDrive(path.clone()));
+                }
                 Ok(DirState::Drive { identity, .. }) => Ok(Some(identity.drive)),
                 // Opening the directory reports the precise error.
                 Ok(_) | Err(DirError::Io { .. }) => Ok(None),

@@ -2,31 +2,45 @@
 //!
 //! Lost and removed drives leave the log's drive set, and new drives join it. The number of copies follows from the
 //! profiles and the number of voters. Runs are stored on the same drives as the log. A drive that is no longer needed
-//! is closed once it holds neither.
+//! is closed once it holds neither. Metadata drives have no state in the metadata: one that fails or is missing leaves at
+//! once, and `layout` decides whether the others take the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use cairn_admin_api::api::metadata::{MetadataLayout, MetadataLocation};
+use cairn_admin_api::format::bytes;
 use cairn_core::{DriveId, NodeId};
-use cairn_journal::files::reserve::{Reserve, Reserves};
-use cairn_metadata::{Client, MetadataNode, RunLocations};
-use cairn_oplog::{LogDrive, OpLog, Reconfiguration, ReconfigureError, copies_wanted};
+use cairn_journal::files::reserve::Reserves;
+use cairn_journal::{FileSystem as _, WriterMode};
+use cairn_metadata::{Client, MetadataNode};
+use cairn_oplog::{OpLog, Reconfiguration, ReconfigureError, copies_wanted};
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::row::{Row, Table, table_end};
 use cairn_state_machine::rows::profile::ProfileRow;
+use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
 use cairn_state_machine::{RowError, RowSource};
-use cairn_storage_node::DriveDir;
+use cairn_storage_node::{DriveClass, DriveDir, GenerationDirs, device};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use crate::drives::layout::{self, LogLocation};
 use crate::drives::local::LocalDrives;
+use crate::drives::locked::LockedDrives;
+use crate::drives::metadata_drives::{self, MetadataDrives};
 
 /// The interval between reconciliations. It can be long, because a lost drive does not block the log meanwhile.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A drive that takes longer to check or to mark is considered to hang.
+const IO_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The problem of a metadata drive that was absent when its node received a new member id.
+pub const FOREIGN_LOG: &str = "it holds an earlier log of this node: empty it, and format it with `cairn drive add`";
 
 /// A reconciliation failed and will be retried.
 #[derive(Debug, thiserror::Error)]
@@ -35,13 +49,18 @@ pub enum ReconcileError {
     Rows(#[from] RowError),
     #[error("cannot change the drives of the operation log: {0}")]
     Change(#[from] ReconfigureError),
+    #[error("no data drive can record which drives hold the operation log: {0}")]
+    Marker(std::io::Error),
 }
 
-#[derive(Debug, Clone)]
-struct LogLocation {
-    dir: PathBuf,
-    runs: PathBuf,
-    reserve: Arc<Reserve>,
+/// What one reconciliation leaves for the next, and for the status.
+#[derive(Debug, Default)]
+struct Progress {
+    /// The data drives whose marker was set last, and its value.
+    marked: Option<(BTreeSet<DriveId>, bool)>,
+    metadata_drives_needed: Option<usize>,
+    /// The metadata drives that are too small for durable copies, and the size that they would need.
+    too_small: BTreeMap<DriveId, u64>,
 }
 
 #[derive(Debug)]
@@ -50,11 +69,19 @@ pub struct LogDrives {
     metadata: MetadataNode,
     client: Client,
     node: NodeId,
+    generation: u64,
     /// A lower bound for the number of drive losses to survive, regardless of the profiles. `None` on a standalone
     /// server.
     min_parity: Option<u8>,
     reserves: Arc<Reserves>,
+    /// The data drives.
     local: Mutex<BTreeMap<DriveId, LogLocation>>,
+    metadata_drives: Arc<MetadataDrives>,
+    /// The drives that are on hard disks.
+    rotational: Mutex<BTreeSet<DriveId>>,
+    writer_mode: WriterMode,
+    /// Held during a reconciliation.
+    progress: tokio::sync::Mutex<Progress>,
     wake: Notify,
 }
 
@@ -105,65 +132,241 @@ impl Plan {
 }
 
 impl LogDrives {
-    /// Creates a reconciler without drives. `min_parity` is `None` on a standalone server.
+    /// Creates a reconciler without data drives. `min_parity` is `None` on a standalone server.
     pub fn new(
         log: OpLog,
         metadata: MetadataNode,
         reserves: Arc<Reserves>,
-        node: NodeId,
+        (locked, writer_mode): (&LockedDrives, WriterMode),
         client: Client,
         min_parity: Option<u8>,
     ) -> Self {
-        Self { log, metadata, client, node, min_parity, reserves, local: Mutex::default(), wake: Notify::new() }
+        Self {
+            log,
+            metadata,
+            client,
+            node: locked.node(),
+            generation: locked.generation(),
+            min_parity,
+            reserves,
+            local: Mutex::default(),
+            metadata_drives: locked.metadata().clone(),
+            rotational: Mutex::default(),
+            writer_mode,
+            progress: tokio::sync::Mutex::default(),
+            wake: Notify::new(),
+        }
     }
 
-    /// Makes a local drive available to the log.
+    /// Makes a local data drive available to the log.
     pub fn add(&self, dir: &DriveDir) {
-        let local = LogLocation { dir: dir.path().to_owned(), runs: dir.runs(), reserve: dir.reserve().clone() };
+        let local = LogLocation::of(dir);
+        // Virtual disks are left out, because most are reported as rotational whatever they are stored on.
+        let is_hard_disk = |disk: &device::Disk| disk.rotational && disk.name.starts_with("sd");
+        if self.writer_mode == WriterMode::Thread && device::locate(local.id, dir.path()).disks.iter().any(is_hard_disk)
+        {
+            self.rotational.lock().unwrap_or_else(PoisonError::into_inner).insert(local.id);
+        }
         self.reserves.insert(local.reserve.clone());
-        self.local().insert(dir.identity().drive, local);
+        self.local().insert(local.id, local);
         self.wake.notify_one();
+    }
+
+    pub fn add_metadata_drive(&self, dir: Arc<DriveDir>) {
+        self.reserves.insert(dir.reserve().clone());
+        self.metadata_drives.insert(dir);
+    }
+
+    /// Gives up the drive that was at this path, so that its copies are not expected on a new one there.
+    pub async fn retire_metadata_drive(&self, path: &Path) {
+        let old = self.metadata_drives.usable().into_iter().chain(self.metadata_drives.failed());
+        let old: BTreeSet<DriveId> = old.filter(|dir| dir.path() == path).map(|dir| dir.identity().drive).collect();
+        old.iter().for_each(|drive| self.metadata_drives.fail(*drive, "its directory is empty"));
+        if !old.is_empty()
+            && let Err(error) = self.reconcile().await
+        {
+            tracing::warn!(%error, "cannot remove a lost metadata drive from the operation log; will retry");
+        }
+        self.log.release_drives(&old).await;
     }
 
     fn local(&self) -> MutexGuard<'_, BTreeMap<DriveId, LogLocation>> {
         self.local.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn usable_metadata_drives(&self) -> Vec<LogLocation> {
+        self.metadata_drives.usable().iter().map(|dir| LogLocation::of(dir)).collect()
+    }
+
+    fn all_drives(&self) -> Vec<LogLocation> {
+        let data: Vec<LogLocation> = self.local().values().cloned().collect();
+        [data, self.usable_metadata_drives()].concat()
+    }
+
     pub async fn reconcile(&self) -> Result<(), ReconcileError> {
-        let local = self.local().clone();
+        let mut progress = self.progress.lock().await;
+        let result = self.reconcile_with(&mut progress).await;
+        self.publish(&progress);
+        result
+    }
+
+    async fn reconcile_with(&self, progress: &mut Progress) -> Result<(), ReconcileError> {
+        let stats = self.log.stats();
+        let current = layout::class_of(&stats.epoch.quorum, &self.all_drives());
+        for failure in stats.failures.iter().filter(|failure| !failure.is_full()) {
+            self.metadata_drives.fail(failure.drive, &failure.source);
+        }
+        let holds_runs = self.check_metadata_drives(current).await;
+        let (local, fast) = (self.local().clone(), self.usable_metadata_drives());
         let ids: BTreeSet<DriveId> = local.keys().copied().collect();
-        let failed: BTreeSet<DriveId> = self.log.stats().failed.into_iter().collect();
-        let plan = {
+        let failed: BTreeSet<DriveId> = stats.failed.into_iter().collect();
+        let status = self.metadata.status();
+        let Plan { mut leaving, staying, copies } = {
             let view = self.client.read_stale();
             Plan::compute(Snapshot {
                 node: self.node,
                 drives: &drive_states(&view)?,
                 parity: parity(&view)?.max(self.min_parity.unwrap_or(0)),
-                voters: self.metadata.status().members.iter().filter(|member| member.is_voter).count(),
+                voters: status.members.iter().filter(|member| member.is_voter).count(),
                 local: &ids,
                 failed: &failed,
                 standalone: self.is_standalone(),
             })
         };
-        let Plan { leaving, staying, copies } = plan;
-        let staying: BTreeMap<DriveId, LogLocation> =
-            local.into_iter().filter(|(drive, _)| staying.contains(drive)).collect();
-        let drive = |(&id, local): (&DriveId, &LogLocation)| LogDrive {
-            id,
-            dir: local.dir.clone(),
-            files: local.reserve.clone(),
+        let data: Vec<LogLocation> = local.into_values().filter(|drive| staying.contains(&drive.id)).collect();
+
+        let needed = layout::metadata_drives_needed(copies, data.len());
+        progress.metadata_drives_needed = Some(needed);
+        progress.too_small.clear();
+        if current == DriveClass::Data && fast.len() >= needed {
+            progress.too_small = self.too_small(&fast, layout::durable_bytes_needed(status.rows.run_bytes)).await;
+        }
+        let durable: Vec<_> =
+            fast.iter().filter(|drive| !progress.too_small.contains_key(&drive.id)).cloned().collect();
+        let uses_metadata_drives = !self.metadata_drives.is_cache_only() && durable.len() >= needed;
+        let (available, staying, copies) = match uses_metadata_drives {
+            true => (&durable, durable.iter().map(|drive| drive.id).collect(), copies.max(2)),
+            false => (&data, staying, copies),
         };
-        let change = Reconfiguration { available: staying.iter().map(drive).collect(), leaving, copies_wanted: copies };
-        self.log.reconfigure(change).await?;
-        // Prefer the drives that the log writes to, and keep as many copies of a run as of the log.
-        let quorum = self.log.stats().epoch.quorum.clone();
-        let (first, last): (Vec<_>, Vec<_>) = staying.into_iter().partition(|(drive, _)| quorum.contains(*drive));
-        let directories: Vec<PathBuf> = first.into_iter().chain(last).map(|(_, local)| local.runs).collect();
-        let copies = quorum.copies_len().min(directories.len());
-        if copies > 0 {
-            self.metadata.set_run_locations(RunLocations { directories, copies });
+        leaving.extend(stats.epoch.quorum.drive_set.iter().filter(|drive| !staying.contains(drive)));
+        if uses_metadata_drives {
+            self.mark(progress, true).await?;
+        }
+        let available = available.iter().map(LogLocation::log_drive).collect();
+        let changed = self.log.reconfigure(Reconfiguration { available, leaving, copies_wanted: copies }).await;
+        match &changed {
+            Err(ReconfigureError::Drive(failure)) => self.metadata_drives.fail(failure.drive, &failure.source),
+            Err(ReconfigureError::Foreign { drive }) => self.metadata_drives.fail(*drive, FOREIGN_LOG),
+            _ => {}
+        }
+        changed?;
+
+        let (locations, cache) = layout::run_locations(&self.log.stats().epoch.quorum, &[data, fast].concat());
+        if locations.copies > 0 {
+            self.metadata.set_run_locations(locations);
+        }
+        if self.metadata_drives.is_configured() {
+            self.metadata.set_run_cache(cache).await;
+            let was_used = current == DriveClass::Metadata || holds_runs || self.metadata.needs_former_run_locations();
+            self.mark(progress, uses_metadata_drives || was_used).await?;
         }
         Ok(())
+    }
+
+    /// Gives up the metadata drives that have disappeared or hang. Returns whether the others hold durable copies of runs.
+    async fn check_metadata_drives(&self, class: DriveClass) -> bool {
+        let mut holds_runs = false;
+        for dir in self.metadata_drives.usable() {
+            let drive = dir.identity().drive;
+            let checked = self.blocking(move || metadata_drives::check(&dir, class == DriveClass::Data)).await;
+            match checked.map_err(|error| error.to_string()).and_then(|checked| checked) {
+                Ok(holds) => holds_runs |= holds,
+                Err(problem) => self.metadata_drives.fail(drive, problem),
+            }
+        }
+        holds_runs
+    }
+
+    async fn too_small(&self, drives: &[LogLocation], bytes_needed: u64) -> BTreeMap<DriveId, u64> {
+        let mut too_small = BTreeMap::new();
+        for LogLocation { id, dir, reserve, .. } in drives.iter().cloned() {
+            let space = self.blocking(move || reserve.space(&dir)).await.and_then(|space| space);
+            if !space.is_ok_and(|space| space.total_bytes >= bytes_needed) {
+                too_small.insert(id, bytes_needed);
+            }
+        }
+        too_small
+    }
+
+    /// Records on the data drives whether the node needs its metadata drives, so that a start without them is refused.
+    async fn mark(&self, progress: &mut Progress, is_elsewhere: bool) -> Result<(), ReconcileError> {
+        let local = self.local().clone();
+        let marked = Some((local.keys().copied().collect(), is_elsewhere));
+        if progress.marked == marked {
+            return Ok(());
+        }
+        let (mut done, mut failed) = (false, None);
+        for LogLocation { id, dir, reserve, .. } in local.into_values() {
+            let set = self.blocking(move || metadata_drives::set_marker(&*reserve, &dir, is_elsewhere)).await;
+            match set.and_then(|set| set) {
+                Ok(()) => done = true,
+                Err(error) => {
+                    tracing::warn!(drive = %id, %error, "cannot record on a drive where the operation log is");
+                    failed = Some(error);
+                }
+            }
+        }
+        if let Some(error) = failed.filter(|_| !done) {
+            return Err(ReconcileError::Marker(error));
+        }
+        progress.marked = marked;
+        Ok(())
+    }
+
+    /// Fails if `work` does not finish in time.
+    async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> std::io::Result<T> {
+        match self.writer_mode {
+            WriterMode::Task => Ok(work()),
+            WriterMode::Thread => Ok(tokio::time::timeout(IO_TIMEOUT, tokio::task::spawn_blocking(work)).await??),
+        }
+    }
+
+    /// Makes the status available before the first reconciliation, which a read-only node never runs.
+    pub fn publish_initial_location(&self) {
+        self.publish(&Progress::default());
+    }
+
+    fn publish(&self, progress: &Progress) {
+        let (epoch, drives, cache) = (self.log.stats().epoch, self.all_drives(), self.metadata.run_cache());
+        let layout = match layout::class_of(&epoch.quorum, &drives) {
+            DriveClass::Metadata => MetadataLayout::MetadataDrives,
+            DriveClass::Data if cache.directories.is_empty() => MetadataLayout::DataDrives,
+            DriveClass::Data => MetadataLayout::Cached,
+        };
+        let mut metadata_drives = self.metadata_drives.describe();
+        for drive in metadata_drives.iter_mut().filter(|drive| drive.problem.is_none()) {
+            let too_small = progress.too_small.iter().find(|(id, _)| drive.id == Some(id.to_string()));
+            let too_small =
+                too_small.map(|(_, needed)| format!("it is only a cache: durable copies need {}", bytes(*needed)));
+            let directory = cache.directories.iter().find(|(path, _)| path.parent() == Some(Path::new(&drive.path)));
+            let uncached = directory.and_then(|(_, problem)| problem.as_ref());
+            drive.problem = uncached.map(|problem| format!("it cannot cache all rows: {problem}")).or(too_small);
+        }
+        let is_marked = progress.marked.as_ref().is_some_and(|(_, is_elsewhere)| *is_elsewhere);
+        let members = drives.iter().filter(|drive| epoch.quorum.contains(drive.id));
+        let rotational = self.rotational.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let needed = progress.metadata_drives_needed.filter(|_| !self.metadata_drives.is_cache_only());
+        self.metadata_drives.set_location(MetadataLocation {
+            layout,
+            copies: epoch.quorum.copies,
+            log_paths: members.clone().map(|drive| drive.dir.display().to_string()).collect(),
+            moving: self.metadata.runs_to_move() > 0 || (is_marked && layout != MetadataLayout::MetadataDrives),
+            runs: cache.runs as u64,
+            cached_runs: cache.cached_runs as u64,
+            metadata_drives,
+            metadata_drives_needed: needed.map(|needed| u8::try_from(needed).unwrap_or(u8::MAX)),
+            rotational: members.clone().any(|drive| rotational.contains(&drive.id)),
+        });
     }
 
     fn is_standalone(&self) -> bool {
@@ -190,11 +393,18 @@ impl LogDrives {
                 }
             }
         }
+        let mut failed = self.metadata_drives.failed();
+        failed.retain(|dir| !self.log.stats().epoch.quorum.contains(dir.identity().drive));
+        unused.extend(failed.iter().map(|dir| dir.identity().drive));
         // Runs are opened on demand, so those that are still being moved could not be read from a closed drive.
         if !unused.is_empty() && self.metadata.needs_former_run_locations() {
             return Ok(());
         }
         self.log.release_drives(&unused).await;
+        for dir in failed {
+            self.reserves.forget(dir.reserve());
+            self.metadata_drives.release(dir.identity().drive);
+        }
         for drive in unused {
             if let Some(local) = self.local().remove(&drive) {
                 self.reserves.forget(&local.reserve);
@@ -204,9 +414,26 @@ impl LogDrives {
         Ok(())
     }
 
+    /// Deletes the logs and runs of earlier generations if the recovery is finished. Returns whether it is.
+    async fn delete_earlier_generations(&self) -> Result<bool, RowError> {
+        let (current, row) = (self.generation, RecoveryRow::get(&self.client.read_stale(), &())?);
+        if !row.is_some_and(|row| row.generation.0 == current && row.finished.is_some()) {
+            return Ok(false);
+        }
+        for LogLocation { dir, reserve, .. } in self.all_drives() {
+            let deleted =
+                self.blocking(move || GenerationDirs(reserve).delete(|generation| generation < current)).await;
+            if let Err(error) = deleted.and_then(|deleted| deleted) {
+                tracing::warn!(%error, path = %dir.display(), "cannot delete the log of an earlier generation; the next start retries");
+            }
+        }
+        Ok(true)
+    }
+
     /// Reconciles and releases unused drives periodically, until `stop` is cancelled.
     pub async fn run(self: Arc<Self>, local_drives: Arc<LocalDrives>, stop: CancellationToken) {
         let mut last_error = String::new();
+        let mut has_earlier_generations = self.generation > 0;
         loop {
             tokio::select! {
                 biased;
@@ -218,6 +445,7 @@ impl LogDrives {
                 biased;
                 () = stop.cancelled() => return,
                 result = async {
+                    has_earlier_generations = has_earlier_generations && !self.delete_earlier_generations().await?;
                     self.reconcile().await?;
                     self.release_unused(&local_drives).await
                 } => result,

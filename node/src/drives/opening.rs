@@ -20,7 +20,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 type Opened = Result<Arc<Drive>, OpenError>;
 
 /// Returns the results in the order of `dirs`. A simulation opens the drives one after the other, on the calling task.
-pub(super) async fn open_all(env: &Environment, dirs: &[Arc<DriveDir>], options: &DriveOptions) -> Vec<Opened> {
+pub async fn open_all(env: &Environment, dirs: &[Arc<DriveDir>], options: &DriveOptions) -> Vec<Opened> {
     if env.writer_mode == WriterMode::Task {
         return dirs
             .iter()

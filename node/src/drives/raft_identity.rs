@@ -4,13 +4,19 @@
 //! again after its log is lost.
 
 use cairn_storage_node::member_record::MemberStage;
-use cairn_storage_node::{DirError, DriveDir, MemberRecord, RaftMember};
+use cairn_storage_node::{MemberRecord, RaftMember};
 
+use crate::drives::generation::{self, on_working_drives};
 use crate::drives::locked::LockedDrives;
 
 /// The member id of the first voter. An id is the log index at which the member joined, and the first voter exists
 /// before the first entry.
 pub const FIRST_VOTER: u64 = 1;
+
+/// The member id of the voter with which a generation begins, and so that of a standalone server.
+pub fn first_voter(generation: u64) -> u64 {
+    generation.max(FIRST_VOTER)
+}
 
 #[derive(Debug)]
 pub struct RaftIdentity {
@@ -18,28 +24,21 @@ pub struct RaftIdentity {
 }
 
 impl RaftIdentity {
-    /// Loads the record and increments its generation. The highest generation wins, because a drive that was missing
-    /// holds an older record.
+    /// Loads the newest record, puts all drives into its generation, and counts this start.
     pub fn load(locked: &LockedDrives) -> anyhow::Result<Self> {
-        let mut newest = MemberRecord::default();
-        on_working_drives(locked, |dir| {
-            let stored = dir.member_record()?;
-            if stored.generation > newest.generation {
-                newest = stored;
-            }
-            Ok(())
-        })?;
-        let mut identity = Self { record: newest };
-        identity.record.generation += 1;
+        let mut identity = Self { record: generation::enter(locked)? };
+        identity.record.starts += 1;
         identity.save(locked)?;
         Ok(identity)
     }
 
-    /// The number of times that this node has started.
-    pub fn generation(&self) -> u64 {
-        self.record.generation
+    /// Enters a newer generation, without a member id. The old log stays where it is.
+    pub fn adopt(&mut self, locked: &LockedDrives, generation: u64) -> anyhow::Result<()> {
+        self.record = MemberRecord { starts: self.record.starts, generation, ..MemberRecord::default() };
+        generation::switch(locked, self.record)
     }
 
+    /// The record as of this start. Consent, or a newer generation, may have been recorded since.
     pub fn record(&self) -> MemberRecord {
         self.record
     }
@@ -57,8 +56,25 @@ impl RaftIdentity {
     /// Adopts a newly assigned id. The old log is deleted first, so that it can never be mistaken for the log of the
     /// new id.
     pub fn join(&mut self, locked: &LockedDrives, member: u64) -> anyhow::Result<RaftMember> {
-        on_working_drives(locked, DriveDir::delete_log)?;
+        on_working_drives(locked.dirs(), |dir| dir.delete_log())?;
+        for dir in locked.metadata().usable() {
+            if let Err(error) = dir.delete_log() {
+                locked.metadata().fail(dir.identity().drive, format_args!("its old log cannot be deleted: {error}"));
+            }
+        }
         self.set_membership(locked, RaftMember { member, stage: MemberStage::Joining })
+    }
+
+    /// Deletes the log and the runs, and forgets the id. Call it only after a quorum has confirmed that the node is no
+    /// member. Without an id it still deletes them, because a drive may have been missing the first time.
+    pub fn leave(&mut self, locked: &LockedDrives) -> anyhow::Result<()> {
+        on_working_drives(locked.dirs(), |dir| dir.delete_log())?;
+        for dir in locked.dirs().iter().filter(|dir| dir.generation() > 0) {
+            if let Err(error) = dir.generations().delete(|generation| generation < dir.generation()) {
+                tracing::warn!(%error, path = %dir.path().display(), "cannot delete the log of an earlier generation");
+            }
+        }
+        if self.record.membership.take().is_some() { self.save(locked) } else { Ok(()) }
     }
 
     /// Records that the node has caught up. From now on an empty log means that it was lost.
@@ -76,31 +92,14 @@ impl RaftIdentity {
     }
 
     fn save(&self, locked: &LockedDrives) -> anyhow::Result<()> {
-        on_working_drives(locked, |dir| dir.set_member_record(self.record))
-    }
-}
-
-/// Applies `act` to every drive, tolerating I/O errors as long as one drive succeeds.
-///
-/// A drive that misses an update is harmless. Its record has an older generation and its log belongs to the older id.
-/// If it is ever the only drive left, its log must still cover everything acknowledged under that id.
-fn on_working_drives(
-    locked: &LockedDrives,
-    mut act: impl FnMut(&DriveDir) -> Result<(), DirError>,
-) -> anyhow::Result<()> {
-    let (mut done, mut failed) = (false, None);
-    for dir in locked.dirs() {
-        match act(dir) {
-            Ok(()) => done = true,
-            Err(error @ DirError::Io { .. }) => {
-                tracing::warn!(%error, "cannot update the member record on a drive");
-                failed = Some(error);
+        let merge = |stored: &mut MemberRecord| {
+            if (stored.generation, stored.starts) == (self.record.generation, self.record.starts) {
+                // The other fields are written by the peer network.
+                stored.membership = self.record.membership;
+            } else if stored.generation <= self.record.generation {
+                *stored = self.record;
             }
-            Err(error) => return Err(error.into()),
-        }
-    }
-    match failed {
-        Some(error) if !done => Err(error.into()),
-        _ => Ok(()),
+        };
+        on_working_drives(locked.dirs(), |dir| dir.update_member_record(merge))
     }
 }

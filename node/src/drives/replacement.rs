@@ -13,21 +13,22 @@ use std::sync::Arc;
 
 use cairn_admin_api::api::drive::AddedDrive;
 use cairn_core::{ClusterId, DriveId, Drives, Geometry, NodeId};
-use cairn_metadata::Client;
 use cairn_repair::scan::damage::DamageSet;
 use cairn_repair::scan::drive_states;
+use cairn_state_machine::Operation;
 use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveState};
-use cairn_state_machine::{Operation, Outcome};
 use cairn_storage_node::{
-    DirError, DirState, Drive, DriveDir, DriveIdentity, FailedDrive, Formation, MemberRecord, OpenError,
+    DirError, DirState, Drive, DriveClass, DriveDir, DriveIdentity, FailedDrive, Formation, MemberRecord, OpenError,
 };
 
 use crate::drives::local::{LocalDrives, drive_options};
 use crate::drives::locked::LockedDrives;
 use crate::drives::log_drives::LogDrives;
+use crate::drives::metadata_drives;
 use crate::drives::names::{FindDriveError, Names};
+use crate::drives::registry::{DriveRegistry, RegistryError, Selection};
 use crate::drives::topology::{label, new_drive};
 use crate::environment::Environment;
 
@@ -36,7 +37,7 @@ use crate::environment::Environment;
 pub enum AddDriveError {
     /// The old drive does not exist, or belongs to another node.
     #[error(
-        "no drive matches {0:?} on this node: run the command on the node that owns the drive (see `cairn drive ls`)"
+        "no drive matches {0:?} on this node: name the node that owns the drive with --node (see `cairn drive ls`)"
     )]
     NotOnThisNode(String),
     /// The name of the old drive matches several drives of this node.
@@ -55,6 +56,8 @@ pub enum AddDriveError {
     TooManyLost { lost: usize, tolerated: usize },
     #[error("{0} does not exist: mount the new disk first")]
     MissingDirectory(PathBuf),
+    #[error("{0} is listed in --metadata-drives, so it cannot replace a drive: format it with `cairn drive add {0}`")]
+    MetadataPath(PathBuf),
     #[error(transparent)]
     Dir(#[from] DirError),
     /// The directory was formatted but cannot be opened.
@@ -68,18 +71,29 @@ pub enum AddDriveError {
     Unavailable(String),
 }
 
+impl From<RegistryError> for AddDriveError {
+    fn from(error: RegistryError) -> Self {
+        match error {
+            RegistryError::Unavailable(reason) => Self::Unavailable(reason),
+            RegistryError::Rejected(reason) => Self::Rejected(reason),
+        }
+    }
+}
+
 #[derive(Debug)]
 pub struct DriveAdder {
     env: Environment,
     cluster: ClusterId,
     node: NodeId,
-    client: Client,
+    generation: u64,
+    registry: Arc<dyn DriveRegistry>,
     local: Arc<LocalDrives>,
     drives: Arc<Drives>,
     /// The member record to store on each new drive. `None` on a standalone server.
     member_record: Option<MemberRecord>,
     damage: Arc<DamageSet>,
-    log_drives: Arc<LogDrives>,
+    /// `None` on a storage-only node.
+    log_drives: Option<Arc<LogDrives>>,
     /// Serializes replacements, because each one counts the lost drives before it declares another one lost.
     lock: tokio::sync::Mutex<()>,
 }
@@ -88,17 +102,18 @@ impl DriveAdder {
     pub fn new(
         env: &Environment,
         locked: &LockedDrives,
-        client: Client,
+        registry: Arc<dyn DriveRegistry>,
         (local, drives): (Arc<LocalDrives>, Arc<Drives>),
         member_record: Option<MemberRecord>,
         damage: Arc<DamageSet>,
-        log_drives: Arc<LogDrives>,
+        log_drives: Option<Arc<LogDrives>>,
     ) -> Self {
         Self {
             env: env.clone(),
             cluster: locked.cluster(),
             node: locked.node(),
-            client,
+            generation: locked.generation(),
+            registry,
             local,
             drives,
             member_record,
@@ -111,11 +126,17 @@ impl DriveAdder {
     /// Formats an empty directory and puts it into service. `old`, if given, is declared lost.
     pub async fn add(&self, old: Option<&str>, new: &Path) -> Result<AddedDrive, AddDriveError> {
         let _guard = self.lock.lock().await;
-        if let Some(read_only) = self.client.read_only() {
-            return Err(AddDriveError::Rejected(read_only.to_string()));
+        if let Some((log_drives, path)) = self.log_drives.as_ref().zip(self.local.metadata().find(new)) {
+            return match old {
+                None => self.add_metadata_drive(log_drives, &path).await,
+                Some(_) => Err(AddDriveError::MetadataPath(path)),
+            };
+        }
+        if let Some(read_only) = self.registry.read_only_reason() {
+            return Err(AddDriveError::Rejected(read_only));
         }
         let unavailable = |error: &dyn std::fmt::Display| AddDriveError::Unavailable(error.to_string());
-        let view = self.client.read().await.map_err(|error| unavailable(&error))?;
+        let view = self.registry.select(Selection { with_lost: true, ..Selection::new(self.node, []) }).await?;
         let rows = drive_states(&view).map_err(|error| unavailable(&error))?;
         let names = Names::read(&view).map_err(|error| unavailable(&error))?;
         let old = old.map(|name| names.find_drive(name, Some(self.node))).transpose().map_err(|error| match error {
@@ -137,7 +158,6 @@ impl DriveAdder {
                 return Err(AddDriveError::Healthy(row.label.clone()));
             }
         }
-        drop(view);
         let dir = self.format(new)?;
         let drive =
             Drive::open(dir.clone(), &drive_options(&self.env), self.env.clock.clone(), self.env.entropy.clone())?;
@@ -146,21 +166,17 @@ impl DriveAdder {
             .filter(|(_, row)| row.state != DriveState::Lost)
             .map(|(drive, row)| Operation::SetDriveState { drive, from: row.state, to: DriveState::Lost });
         let operations = std::iter::once(register).chain(declare_lost).collect();
-        for outcome in self.client.propose(operations).await.map_err(|error| unavailable(&error))? {
-            if let Outcome::Rejected(rejection) = outcome {
-                return Err(AddDriveError::Rejected(rejection.to_string()));
-            }
-        }
+        self.registry.commit(operations).await?;
         self.local.add(drive, &self.env, &self.damage);
         if let Some((old, row)) = old.filter(|_| self.member_record.is_some()) {
             // The old drive may still respond, and in a cluster a lost drive that responds would return to service.
             let error = OpenError::Directory { drive: old, reason: "the drive has been replaced".to_owned() };
             self.local.substitute(Arc::new(FailedDrive::new(old, Path::new(&row.label), error)));
         }
-        self.log_drives.add(&dir);
         let mut notes = Vec::new();
-        if let Err(error) = self.log_drives.reconcile().await {
-            notes.push(format!("{error}; will retry"));
+        if let Some(log_drives) = &self.log_drives {
+            log_drives.add(&dir);
+            notes.extend(log_drives.reconcile().await.err().map(|error| format!("{error}; will retry")));
         }
         let change = match old {
             Some((_, row)) if row.label == label(&dir) => None,
@@ -185,6 +201,26 @@ impl DriveAdder {
         })
     }
 
+    /// Formats a directory in `--metadata-drives`. This needs no commit, so it also works while the log is read-only.
+    async fn add_metadata_drive(&self, log_drives: &LogDrives, path: &Path) -> Result<AddedDrive, AddDriveError> {
+        match DriveDir::inspect(&*self.env.files, path)? {
+            DirState::Missing => return Err(AddDriveError::MissingDirectory(path.to_owned())),
+            DirState::Empty => log_drives.retire_metadata_drive(path).await,
+            // Formatting refuses it, with the reason.
+            _ => {}
+        }
+        let dir = Arc::new(metadata_drives::format(&self.env, path, self.cluster, self.node)?);
+        dir.use_generation(self.generation)?;
+        log_drives.add_metadata_drive(dir.clone());
+        let error = match self.registry.read_only_reason() {
+            Some(reason) => Some(format!("it is used from the next start, because {reason}")),
+            None => log_drives.reconcile().await.err().map(|error| format!("{error}; will retry")),
+        };
+        let note = self.local.metadata().location().map(|location| format!("Metadata: {}", location.summary()));
+        let notes = error.or(note).into_iter().collect();
+        Ok(AddedDrive { drive: dir.identity().drive.to_string(), label: label(&dir), replaced: None, notes })
+    }
+
     fn format(&self, path: &Path) -> Result<Arc<DriveDir>, AddDriveError> {
         if DriveDir::inspect(&*self.env.files, path)? == DirState::Missing {
             return Err(AddDriveError::MissingDirectory(path.to_owned()));
@@ -198,12 +234,16 @@ impl DriveAdder {
             state: Formation::Formed,
             created: self.env.clock.wall(),
             slot: None,
+            class: DriveClass::Data,
         };
         let dir = DriveDir::format(self.env.files.clone(), path, identity)?;
-        if let Some(member_record) = self.member_record {
+        let record =
+            MemberRecord { generation: self.generation, consent: None, ..self.member_record.unwrap_or_default() };
+        if record != MemberRecord::default() {
             // This drive may one day be the only one that the node has left.
-            dir.set_member_record(member_record)?;
+            dir.set_member_record(record)?;
         }
+        dir.use_generation(self.generation)?;
         Ok(Arc::new(dir))
     }
 }

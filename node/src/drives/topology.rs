@@ -12,12 +12,14 @@ use cairn_metadata::Client;
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::operation::{DriveMove, Location, NewDrive};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeRow};
 use cairn_state_machine::{Operation, Outcome, Row};
-use cairn_storage_node::DriveDir;
+use cairn_storage_node::{DriveDir, MemberRecord};
 
 use crate::drives::locked::LockedDrives;
 use crate::drives::raft_identity::RaftIdentity;
+use crate::drives::registry::{DriveRegistry, RegistryError, Selection};
 use cairn_cluster::Pool;
 use cairn_oplog::RecoveryDirectives;
 
@@ -52,6 +54,8 @@ pub struct MissingDrive {
     pub drive: DriveId,
     /// Its path.
     pub label: String,
+    /// Whether it counts as a failure. It does not if it holds no chunks, or during a recovery.
+    pub is_needed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -71,9 +75,12 @@ pub async fn reconcile_standalone(
     let view = client.read().await?;
     let registered = drive_states(&view)?;
     let geometry = ProfileRow::get(&view, &ProfileId::STANDARD)?.map(|row| row.geometry);
-    let mut rebuilding = Vec::new();
-    for (drive, row) in registered.iter().filter(|(_, row)| row.state == DriveState::Lost) {
-        if DriveLedgerRow::get(&view, drive)?.is_some_and(|ledger| ledger.chunks > 0) {
+    let is_recovering = RecoveryRow::unfinished(&view)?.is_some();
+    let (mut rebuilding, mut empty) = (Vec::new(), BTreeSet::new());
+    for (drive, row) in &registered {
+        if DriveLedgerRow::get(&view, drive)?.is_none_or(|ledger| ledger.chunks == 0) {
+            empty.insert(*drive);
+        } else if row.state == DriveState::Lost {
             rebuilding.push(format!("{} (drive {drive}, lost earlier and not yet rebuilt)", row.label));
         }
     }
@@ -101,18 +108,27 @@ pub async fn reconcile_standalone(
     // Lost drives that are still being rebuilt count too. Declaring more drives lost than the data survives would
     // discard data that the missing drives still hold.
     let failing = registered.keys().filter(|drive| is_unusable(drive)).count();
-    let too_many = missing.len() + rebuilding.len() + failing > tolerated && !policy.directives.accept_loss;
-    if !missing.is_empty() && too_many {
-        let missing = missing.iter().map(|(_, row)| row.label.clone()).chain(rebuilding).collect();
+    // Recovered rows may name any number of drives that were drained and detached later. Adoption finds their data, and only the
+    // operator declares one of them lost.
+    let counts =
+        |drive: &DriveId| !empty.contains(drive) && (!is_recovering || policy.directives.declared_lost.contains(drive));
+    let needed: Vec<_> = missing.iter().filter(|(drive, _)| counts(drive)).collect();
+    let too_many = needed.len() + rebuilding.len() + failing > tolerated && !policy.directives.accept_loss;
+    if !needed.is_empty() && too_many {
+        let missing = needed.iter().map(|(_, row)| row.label.clone()).chain(rebuilding).collect();
         return Err(TopologyError::TooManyMissing { missing, tolerated }.into());
     }
     let mut absent = Vec::new();
-    let missing_drive = |(drive, row): (DriveId, &DriveRow)| MissingDrive { drive, label: row.label.clone() };
+    let missing_drive = |(drive, row): (DriveId, &DriveRow)| MissingDrive {
+        drive,
+        label: row.label.clone(),
+        is_needed: counts(&drive),
+    };
     if client.read_only().is_some() {
         // The log is read-only, so run without the missing drives and leave new ones unregistered.
         return Ok(Changes { absent: missing.into_iter().map(missing_drive).collect(), notices: unused });
     }
-    if policy.missing_drives == MissingDrivePolicy::Skip {
+    if policy.missing_drives == MissingDrivePolicy::Skip || is_recovering {
         let (lost, gone): (Vec<_>, Vec<_>) =
             missing.into_iter().partition(|(drive, _)| policy.directives.declared_lost.contains(drive));
         missing = lost;
@@ -142,6 +158,9 @@ pub async fn reconcile_standalone(
     for (drive, row) in &missing {
         changes.notices.push(format!("{} (drive {drive}) is missing and was declared lost", row.label));
     }
+    for MissingDrive { drive, label, .. } in changes.absent.iter().filter(|absent| !absent.is_needed) {
+        changes.notices.push(format!("if {label} was detached on purpose, retire it with `cairn drive drain {drive}`"));
+    }
     for dir in added {
         changes.notices.push(format!("{} was added as drive {}", label(dir), dir.identity().drive));
     }
@@ -151,14 +170,12 @@ pub async fn reconcile_standalone(
 /// Reconciles a cluster node: registers new and moved drives, and reports missing ones. The repair leader decides
 /// whether a drive is lost.
 pub async fn reconcile_member(
-    client: &Client,
+    registry: &dyn DriveRegistry,
     locked: &LockedDrives,
     identity: &RaftIdentity,
     pool: &Arc<Pool>,
 ) -> anyhow::Result<Vec<String>> {
-    let view = client.read().await?;
-    let registered = drive_states(&view)?;
-    drop(view);
+    let registered = drive_states(&registry.select(selection(locked)).await?)?;
     let present: BTreeSet<DriveId> = locked.dirs().iter().map(|dir| dir.identity().drive).collect();
     let added: Vec<NewDrive> = locked
         .dirs()
@@ -169,15 +186,10 @@ pub async fn reconcile_member(
     let mut notices: Vec<String> =
         added.iter().map(|drive| format!("{} was added as drive {}", drive.label, drive.id)).collect();
     if !added.is_empty() {
-        let register = Operation::RegisterDrives { node: locked.node(), drives: added };
-        for outcome in client.propose(vec![register]).await? {
-            if let Outcome::Rejected(rejection) = outcome {
-                return Err(TopologyError::Rejected(rejection.to_string()).into());
-            }
-        }
+        commit(registry, Operation::RegisterDrives { node: locked.node(), drives: added }).await?;
     }
     for dir in locked.moved() {
-        notices.push(adopt(client, locked.node(), dir, &registered, identity, pool).await?);
+        notices.push(adopt(registry, locked.node(), dir, &registered, identity, pool).await?);
     }
     let unused = registered.iter().filter(|(drive, row)| row.state == DriveState::Removed && present.contains(drive));
     notices.extend(unused.map(|(drive, row)| format!("{} (drive {drive}) is no longer used", row.label)));
@@ -188,10 +200,21 @@ pub async fn reconcile_member(
     Ok(notices)
 }
 
+fn selection(locked: &LockedDrives) -> Selection {
+    Selection::new(locked.node(), locked.dirs().iter().chain(locked.moved()).map(|dir| dir.identity().drive))
+}
+
+async fn commit(registry: &dyn DriveRegistry, operation: Operation) -> anyhow::Result<()> {
+    registry.commit(vec![operation]).await.map_err(|error| match error {
+        RegistryError::Rejected(reason) => TopologyError::Rejected(reason).into(),
+        unavailable => unavailable.into(),
+    })
+}
+
 /// Adopts a drive that was moved here from another node; its chunks stay in place. The metadata is updated before the
 /// drive, so an interrupted adoption is repeated at the next start.
 async fn adopt(
-    client: &Client,
+    registry: &dyn DriveRegistry,
     local: NodeId,
     dir: &DriveDir,
     registered: &BTreeMap<DriveId, DriveRow>,
@@ -215,16 +238,12 @@ async fn adopt(
         None => Some(Operation::RegisterDrives { node: local, drives: vec![new_drive(dir)] }),
     };
     if let Some(operation) = operation {
-        for outcome in client.propose(vec![operation]).await? {
-            if let Outcome::Rejected(rejection) = outcome {
-                return Err(TopologyError::Rejected(rejection.to_string()).into());
-            }
-        }
+        commit(registry, operation).await?;
         // Wait until the move is applied locally, so that the drive is not looked up on its old node.
-        drop(client.read().await?);
+        registry.select(Selection::new(local, [])).await?;
     }
     let previous_node = dir.identity().node;
-    dir.move_to(local, identity.record())?;
+    dir.move_to(local, MemberRecord { consent: None, ..identity.record() })?;
     Ok(format!("{path} holds drive {drive} of node {previous_node}: this node now serves its chunks"))
 }
 
@@ -247,9 +266,9 @@ pub fn label(dir: &DriveDir) -> String {
 
 /// Stores this node's address and the paths of its drives in the metadata, if they have changed since its last start. They are
 /// only names, so a failure is logged and does not stop the start.
-pub async fn record_location(client: &Client, locked: &LockedDrives, address: Option<SocketAddr>) {
+pub async fn record_location(registry: &dyn DriveRegistry, locked: &LockedDrives, address: Option<SocketAddr>) {
     let record = async {
-        let view = client.read_stale();
+        let view = registry.select(selection(locked)).await?;
         let (node, address, registered) =
             (locked.node(), address.map(|address| address.to_string()), drive_states(&view)?);
         let paths = locked.dirs().iter().chain(locked.moved()).map(|dir| (dir.identity().drive, label(dir)));
@@ -258,14 +277,10 @@ pub async fn record_location(client: &Client, locked: &LockedDrives, address: Op
         };
         let drives: Vec<_> = paths.filter(has_moved).collect();
         let unchanged = drives.is_empty() && NodeRow::get(&view, &node)?.is_some_and(|row| row.address == address);
-        drop(view);
-        if unchanged || client.read_only().is_some() {
-            return Ok(());
+        if !unchanged && registry.read_only_reason().is_none() {
+            registry.commit(vec![Operation::SetLocation(Location { node, address, drives })]).await?;
         }
-        match client.propose(vec![Operation::SetLocation(Location { node, address, drives })]).await?.pop() {
-            Some(Outcome::Rejected(rejection)) => Err(anyhow::anyhow!("{rejection}")),
-            _ => Ok(()),
-        }
+        anyhow::Ok(())
     };
     if let Err(error) = record.await {
         tracing::warn!(%error, "cannot record this node's address and drive paths; the previous ones are shown until the next start");

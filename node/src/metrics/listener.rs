@@ -7,6 +7,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_admin_api::ApiError;
 use cairn_core::admission::Slots;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
@@ -17,7 +18,19 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-use crate::metrics::Metrics;
+/// What the listener serves.
+pub trait MetricsSource: Clone + Send + Sync + 'static {
+    /// Collects all metrics in the OpenMetrics text format.
+    fn text(&self) -> impl Future<Output = String> + Send;
+
+    /// The result of a load balancer's readiness probe.
+    fn probe_ready(&self) -> impl Future<Output = Result<(), String>> + Send;
+
+    /// The error for an admin request, if this listener is the only HTTP address of the node.
+    fn admin_api_advice(&self) -> Option<String> {
+        None
+    }
+}
 
 /// The most connections at a time. One more displaces the oldest connection of the source address that has the most.
 const CONNECTIONS_MAX: usize = 64;
@@ -33,7 +46,7 @@ const CONTENT_TYPE: HeaderValue =
     HeaderValue::from_static("application/openmetrics-text; version=1.0.0; charset=utf-8");
 
 /// Serves until dropped. Without a listener it only waits.
-pub async fn serve_if_enabled(listener: Option<&TcpListener>, metrics: Metrics) -> Infallible {
+pub async fn serve_if_enabled(listener: Option<&TcpListener>, metrics: impl MetricsSource) -> Infallible {
     match listener {
         Some(listener) => serve(listener, metrics).await,
         None => std::future::pending().await,
@@ -41,7 +54,7 @@ pub async fn serve_if_enabled(listener: Option<&TcpListener>, metrics: Metrics) 
 }
 
 /// Serves until dropped.
-async fn serve(listener: &TcpListener, metrics: Metrics) -> Infallible {
+async fn serve(listener: &TcpListener, metrics: impl MetricsSource) -> Infallible {
     let slots = Slots::new(CONNECTIONS_MAX);
     let mut running = JoinSet::new();
     loop {
@@ -72,7 +85,14 @@ async fn serve(listener: &TcpListener, metrics: Metrics) -> Infallible {
     }
 }
 
-async fn respond(metrics: &Metrics, request: Request<Incoming>) -> Response<Full<Bytes>> {
+async fn respond(metrics: &impl MetricsSource, request: Request<Incoming>) -> Response<Full<Bytes>> {
+    if request.uri().path().starts_with("/.cairn/")
+        && let Some(error) = metrics.admin_api_advice().map(ApiError::conflict)
+    {
+        let mut response = text(error.code.status(), serde_json::to_string(&error).expect("an error has a JSON form"));
+        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        return response;
+    }
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         return text(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are supported\n".to_owned());
     }

@@ -100,6 +100,8 @@ fn usage(registry: &mut Registry, status: &ClusterStatus) {
     gauge(registry, "stored_bytes", "Total size of all object versions", usage.bytes);
     gauge(registry, "quarantine_chunks", "Chunks kept after a suspected rollback", status.quarantine.chunks);
     gauge(registry, "quarantine_bytes", "The size of the quarantined chunks", status.quarantine.bytes);
+    let help = "1 from a disaster recovery until it is finished; no space is freed meanwhile";
+    gauge(registry, "recovery_unfinished", help, u64::from(status.unfinished_recovery().is_some()));
     gauge(registry, "bucket_quotas", "Buckets that have a quota", usage.quotas);
     gauge(registry, "bucket_quotas_nearly_full", "Buckets at 90% of their quota or more", usage.quotas_nearly_full);
     let help = "Bytes of small objects stored inline in the metadata until they are packed into a stripe";

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! A member never reports that it is empty, and a peer that does not respond prevents the creation. So a second cluster
-//! is not created while any listed peer has data. An empty node writes nothing until it has decided.
+//! is not created while any listed peer has data. An empty node writes nothing until it has decided. A storage-only node
+//! takes part, but is skipped as the creator.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -67,6 +68,9 @@ pub struct EmptyNode {
     /// The cluster for which its drives were formatted in an interrupted attempt.
     #[n(3)]
     formatted_for: Option<ClusterId>,
+    #[n(4)]
+    #[cbor(default)]
+    storage_only: bool,
 }
 
 impl PeerState {
@@ -142,7 +146,14 @@ fn evaluate(process: NodeId, own: &EmptyNode, responses: &[(Address, Response)])
     } else if is_complete {
         // Equal views exclude that two nodes both take the first name for their own.
         let is_agreed = empty.iter().all(|(_, peer)| peer.view == round.view);
-        let is_first = empty.first().is_some_and(|(id, _)| *id == process);
+        let creator = empty.iter().find(|(_, peer)| !peer.storage_only);
+        let is_first = creator.is_some_and(|(id, _)| *id == process);
+        if creator.is_none() {
+            round.problems.insert(
+                "all listed peers are storage-only, so none can create the cluster: list a node with the role `metadata`"
+                    .to_owned(),
+            );
+        }
         round.decision = (is_agreed && is_first).then(|| Decision::Create(clusters.pop_first()));
         if !is_agreed {
             round
@@ -170,6 +181,7 @@ pub struct Applicant<'a> {
     pub peers: &'a Seeds,
     pub network: &'a Arc<dyn Network>,
     pub entropy: &'a Arc<dyn Entropy>,
+    pub storage_only: bool,
 }
 
 /// What a node that has no data knows about its past.
@@ -224,15 +236,21 @@ impl Applicant<'_> {
     pub async fn decide(&self, listen: SocketAddr, history: History) -> anyhow::Result<(Decision, usize)> {
         let names: Vec<Address> = self.peers.current().into_iter().map(|seed| seed.name).collect();
         let formatted_for = if let History::New(cluster) = history { cluster } else { None };
-        let own = EmptyNode { list: hash(&names), list_text: list_text(names.iter()), view: None, formatted_for };
+        let (list, list_text, storage_only) = (hash(&names), list_text(names.iter()), self.storage_only);
+        let own = EmptyNode { list, list_text, view: None, formatted_for, storage_only };
         let state = |view| match history {
             History::New(_) => PeerState::Empty(EmptyNode { view, ..own.clone() }),
             History::Returning => PeerState::Returning,
         };
         let (process, (published, current)) = (self.temporary_id(), watch::channel(state(None)));
         let services = Services::default().with(ServiceId::CONTROL, Arc::new(StateService(current)));
-        let options =
-            ListenerOptions { node: process, keys: discovery_key(&self.secret).into(), address: listen, services };
+        let options = ListenerOptions {
+            node: process,
+            keys: discovery_key(&self.secret).into(),
+            address: listen,
+            services,
+            memory_bytes: ListenerOptions::MEMORY_BYTES,
+        };
         let listener = Listener::start(options, &**self.network, self.entropy.clone()).await;
         let listener = listener.with_context(|| format!("cannot listen for other nodes on {listen}"))?;
         let (mut seen, mut ages) = (BTreeSet::new(), std::collections::BTreeMap::<String, u32>::new());
@@ -307,7 +325,7 @@ mod tests {
     use super::*;
 
     fn empty(view: Option<u64>) -> EmptyNode {
-        EmptyNode { list: 1, list_text: "n0, n1, n2".to_owned(), view, formatted_for: None }
+        EmptyNode { list: 1, list_text: "n0, n1, n2".to_owned(), view, formatted_for: None, storage_only: false }
     }
 
     fn round(process: u64, responses: impl IntoIterator<Item = Response>) -> Round {
@@ -361,6 +379,18 @@ mod tests {
         assert_eq!(round(1, [formatted(1, None), formatted(2, Some(5)), formatted(3, Some(6))]).decision, None);
         let member = |id| Response::State(NodeId(id), PeerState::Member(ClusterId(id.into())));
         assert_eq!(round(1, [formatted(1, None), member(2), member(3)]).decision, None);
+    }
+
+    #[test]
+    fn storage_only_peer_never_creates() {
+        let peers = |flags: [bool; 3]| {
+            let state = |storage_only| PeerState::Empty(EmptyNode { storage_only, ..empty(agreed()) });
+            (1..).zip(flags).map(move |(id, flag)| Response::State(NodeId(id), state(flag)))
+        };
+        let creators = |flags| [1, 2, 3].map(|process| round(process, peers(flags)).decision.is_some());
+        assert_eq!(creators([true, false, false]), [false, true, false]);
+        assert_eq!(creators([true; 3]), [false; 3]);
+        assert!(round(1, peers([true; 3])).problems.iter().any(|problem| problem.contains("storage-only")));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! and writes avoid its drives before they disappear. The mark ends when the node restarts with a higher generation.
 //!
 //! A node that is still opening its drives is marked in the same way. It cannot serve, but it is not dead while it
-//! gossips, so its drives are not declared lost.
+//! gossips, so its drives are not declared lost. Its flag `loading` is cleared when its heartbeats stop.
 //!
 //! ```text
 //! members from gossip ----+
@@ -84,17 +84,18 @@ impl Departures {
 }
 
 fn mark_unavailable(members: &Arc<Members>, departed: &BTreeMap<NodeId, u64>) -> Arc<Members> {
-    let is_unavailable = |member: &Member| {
-        let has_departed = departed.get(&member.node).is_some_and(|departed| *departed >= member.generation);
-        member.liveness == Liveness::Alive && (has_departed || member.info.as_ref().is_some_and(|info| info.loading))
-    };
-    if !members.0.values().any(is_unavailable) {
+    let has_departed = |member: &Member| departed.get(&member.node).is_some_and(|last| *last >= member.generation);
+    let is_affected =
+        |member: &Member| member.is_loading() || (member.liveness == Liveness::Alive && has_departed(member));
+    if !members.0.values().any(is_affected) {
         return members.clone();
     }
     let mut members = (**members).clone();
-    for member in members.0.values_mut() {
-        if is_unavailable(member) {
-            member.liveness = Liveness::Suspect;
+    for member in members.0.values_mut().filter(|member| is_affected(member)) {
+        match (member.liveness, &mut member.info) {
+            (Liveness::Alive, _) => member.liveness = Liveness::Suspect,
+            (_, Some(info)) => info.loading = false,
+            (_, None) => {}
         }
     }
     Arc::new(members)
@@ -145,11 +146,13 @@ mod tests {
             let mut members = (*members(1, liveness)).clone();
             let info = NodeInfo { loading, ..NodeInfo::at("10.0.0.1:7000".parse().unwrap()) };
             members.0.values_mut().for_each(|member| member.info = Some(info.clone()));
-            mark_unavailable(&Arc::new(members), &BTreeMap::new()).liveness(NodeId(7))
+            let marked = mark_unavailable(&Arc::new(members), &BTreeMap::new());
+            (marked.liveness(NodeId(7)), marked.is_loading(NodeId(7)))
         };
-        assert_eq!(marked(Liveness::Alive, true), Liveness::Suspect);
-        assert_eq!(marked(Liveness::Alive, false), Liveness::Alive);
-        assert_eq!(marked(Liveness::Dead, true), Liveness::Dead);
+        assert_eq!(marked(Liveness::Alive, true), (Liveness::Suspect, true));
+        assert_eq!(marked(Liveness::Alive, false), (Liveness::Alive, false));
+        assert_eq!(marked(Liveness::Suspect, true), (Liveness::Suspect, false), "it died while it was loading");
+        assert_eq!(marked(Liveness::Dead, true), (Liveness::Dead, false));
     }
 
     #[tokio::test]

@@ -10,11 +10,14 @@ use std::time::Duration;
 use cairn_cluster::service::{Declined, Reply, ServiceError};
 use cairn_cluster::{Call, CallError, Class, Liveness, Members, Pool, ServiceId, Target, TransportSecurity};
 use cairn_core::{Clock, DriveId, Drives, NodeId, watch};
+use cairn_metadata::SnapshotProgress;
 use minicbor::{Decode, Encode};
 
 use crate::drives::local::LocalDrives;
+use crate::memory_monitor::MemoryMonitor;
 use crate::peers::certificates::Certificates;
 use crate::peers::certificates::ExpiryTimes;
+use crate::peers::raft_transport::RaftServer;
 use crate::peers::rpc::NODE_INFO;
 
 /// Short, because the response needs no I/O.
@@ -44,7 +47,7 @@ pub struct NodeInfoResponse {
     #[n(5)]
     #[cbor(default)]
     pub certificates: ExpiryTimes,
-    /// The drives that it can write to now. `None` while it is starting.
+    /// The drives that it can write to now. `None` while it is starting, and on a storage-only node.
     #[n(6)]
     pub writable_drives: Option<BTreeSet<DriveId>>,
     /// Its drives that have returned damaged chunks, and how many.
@@ -55,6 +58,15 @@ pub struct NodeInfoResponse {
     #[n(8)]
     #[cbor(default)]
     pub without_log: bool,
+    /// The snapshot that it is receiving from the Raft leader.
+    #[n(9)]
+    pub snapshot: Option<SnapshotProgress>,
+    /// Where it keeps its metadata: the admin API's `MetadataLocation` as JSON.
+    #[n(10)]
+    pub metadata_location: Option<String>,
+    /// Set if it has outgrown its memory budget. A sentence without its subject.
+    #[n(20)]
+    pub memory_warning: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -74,18 +86,22 @@ pub struct NodeInfoService {
     nodes: OnceLock<(KnownNode, watch::Receiver<Arc<Members>>)>,
     ready: AtomicBool,
     has_log: AtomicBool,
+    memory: OnceLock<Arc<MemoryMonitor>>,
+    raft: Arc<RaftServer>,
     transport_security: TransportSecurity,
-    local: OnceLock<(Certificates, Arc<Drives>, Arc<LocalDrives>)>,
+    local: OnceLock<(Certificates, Option<Arc<Drives>>, Arc<LocalDrives>)>,
 }
 
 impl NodeInfoService {
-    pub fn new(clock: Arc<dyn Clock>, transport_security: TransportSecurity) -> Arc<Self> {
+    pub fn new(clock: Arc<dyn Clock>, transport_security: TransportSecurity, raft: Arc<RaftServer>) -> Arc<Self> {
         let (nodes, local) = (OnceLock::new(), OnceLock::new());
         Arc::new(Self {
             clock,
             nodes,
             ready: AtomicBool::new(false),
             has_log: AtomicBool::new(false),
+            memory: OnceLock::new(),
+            raft,
             transport_security,
             local,
         })
@@ -97,13 +113,21 @@ impl NodeInfoService {
         assert!(self.nodes.set((local_node, members)).is_ok(), "the members are already set");
     }
 
-    /// Adds certificate expiry and drive health to the responses.
-    pub fn set_local_state(&self, certificates: Certificates, drives: Arc<Drives>, local: Arc<LocalDrives>) {
+    /// Adds certificate expiry and drive health to the responses. `drives` are those that the node writes to, if any.
+    pub fn set_local_state(&self, certificates: Certificates, drives: Option<Arc<Drives>>, local: Arc<LocalDrives>) {
         assert!(self.local.set((certificates, drives, local)).is_ok(), "the local state is already set");
+    }
+
+    pub fn set_memory(&self, memory: Arc<MemoryMonitor>) {
+        assert!(self.memory.set(memory).is_ok(), "the memory monitor is already set");
     }
 
     pub fn set_ready(&self, ready: bool) {
         self.ready.store(ready, Ordering::Release);
+    }
+
+    pub fn is_ready(&self) -> bool {
+        self.ready.load(Ordering::Acquire)
     }
 
     pub fn set_has_log(&self, has_log: bool) {
@@ -121,12 +145,19 @@ impl NodeInfoService {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             wall_ms: self.clock.wall().as_millis(),
             nodes: std::iter::once(local_node.clone()).chain(others).take(NODES_MAX).collect(),
-            ready: self.ready.load(Ordering::Acquire),
+            ready: self.is_ready(),
             transport_security: self.transport_security,
             certificates: self.local.get().map(|(certificates, ..)| certificates.expiry()).unwrap_or_default(),
-            writable_drives: self.local.get().map(|(_, drives, _)| drives.writable()),
+            writable_drives: self.local.get().and_then(|(_, drives, _)| Some(drives.as_ref()?.writable())),
             damaged: self.local.get().map(|(.., local)| local.damaged()).unwrap_or_default(),
+            memory_warning: self.memory.get().and_then(|memory| memory.warning()),
+            metadata_location: self
+                .local
+                .get()
+                .and_then(|(.., local)| local.metadata().location())
+                .map(|location| serde_json::to_string(&location).expect("the location is serializable")),
             without_log: !self.has_log.load(Ordering::Acquire),
+            snapshot: self.raft.incoming_snapshot(),
         };
         Ok(Reply::head(minicbor::to_vec(&response).expect("encoding to memory cannot fail")))
     }

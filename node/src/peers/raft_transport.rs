@@ -11,7 +11,7 @@ use bytes::Bytes;
 use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_cluster::{Call, CallError, Class, Lane, Method, Payload, Pool, Service, ServiceId};
 use cairn_core::NodeId;
-use cairn_metadata::{MetadataNode, PeerCall, PeerError, Peers};
+use cairn_metadata::{MetadataNode, PeerCall, PeerError, Peers, SnapshotProgress};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
@@ -98,7 +98,12 @@ impl RaftServer {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    fn node(&self) -> Result<MetadataNode, Declined> {
+    /// The progress of the snapshot that the member is receiving, if any.
+    pub fn incoming_snapshot(&self) -> Option<SnapshotProgress> {
+        self.node().ok()?.incoming_snapshot()
+    }
+
+    pub(crate) fn node(&self) -> Result<MetadataNode, Declined> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone().ok_or(Declined::NotReady)
     }
 

@@ -59,7 +59,7 @@ impl Reporter {
         let report = Bytes::from(minicbor::to_vec(demand).expect("encoding to memory cannot fail"));
         let members = self.members.borrow().clone();
         let peers = members.0.values().filter(|peer| peer.liveness != Liveness::Dead && peer.node != self.pool.node());
-        let nodes: Vec<NodeId> = peers.map(|peer| peer.node).collect();
+        let nodes: Vec<NodeId> = peers.filter(|peer| !peer.is_storage_only()).map(|peer| peer.node).collect();
         join_all(nodes.into_iter().map(|node| self.send(node, report.clone()))).await;
     }
 

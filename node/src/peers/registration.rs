@@ -16,10 +16,14 @@ use cairn_metadata::Client;
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::operation::NewDrive;
 use cairn_state_machine::rows::topology::{DriveRow, NodeRow, VoterRow};
-use cairn_state_machine::{Operation, Outcome, Row};
+use cairn_state_machine::{Operation, Row};
 use minicbor::{Decode, Encode};
 
+use crate::drives::registry::{DriveRegistry as _, RegistryError, Selection};
 use crate::peers::rpc::REGISTER;
+
+/// Why a node that was removed is refused.
+pub const REMOVED: &str = "it was removed from the cluster: to add it again, give it empty drives";
 
 /// Long enough to commit a log entry and a membership change.
 const TIMEOUT: Duration = Duration::from_secs(12);
@@ -111,41 +115,43 @@ impl RegistrationService {
         if registration.node != request.from {
             return Err(Declined::InvalidArguments.into());
         }
-        let response = register_node(client, registration).await.unwrap_or_else(RegistrationResponse::Unavailable);
+        let response = match register_member(client, registration).await {
+            Ok(member) => RegistrationResponse::Member(member),
+            Err(RegistryError::Unavailable(reason)) => RegistrationResponse::Unavailable(reason),
+            Err(RegistryError::Rejected(reason)) => RegistrationResponse::Rejected(reason),
+        };
         Ok(Reply::head(minicbor::to_vec(&response).expect("encoding to memory cannot fail")))
     }
 }
 
-async fn register_node(client: &Client, registration: RegistrationRequest) -> Result<RegistrationResponse, String> {
-    let RegistrationRequest { node, member, zone, drives } = registration;
-    let view = client.read().await.map_err(|error| error.to_string())?;
-    let known = drive_states(&view).map_err(|error| error.to_string())?;
-    let is_valid = match member {
-        Some(member) => VoterRow::get(&view, &member).map_err(|error| error.to_string())?.is_some(),
-        None => false,
-    };
-    let registered = NodeRow::get(&view, &node).map_err(|error| error.to_string())?.is_some();
-    drop(view);
+/// Registers the node, and returns its member id: the one that it has if that is still valid, or else a new one.
+async fn register_member(client: &Client, registration: RegistrationRequest) -> Result<u64, RegistryError> {
+    let (node, member) = (registration.node, registration.member);
+    register_node(client, registration).await?;
+    if let Some(member) = member {
+        let view = client.read().await.map_err(RegistryError::unavailable)?;
+        if VoterRow::get(&view, &member).map_err(RegistryError::unavailable)?.is_some() {
+            return Ok(member);
+        }
+    }
+    client.admit(node).await.map_err(RegistryError::unavailable)
+}
+
+/// Records a node and its new drives. Idempotent.
+pub async fn register_node(client: &Client, registration: RegistrationRequest) -> Result<(), RegistryError> {
+    let RegistrationRequest { node, zone, drives, .. } = registration;
+    let rows = client.select(Selection::new(node, drives.iter().map(|drive| drive.id))).await?;
+    let known = drive_states(&rows).map_err(RegistryError::unavailable)?;
+    let registered = NodeRow::get(&rows, &node).map_err(RegistryError::unavailable)?.is_some();
     if !registered && drives.iter().any(|drive| known.contains_key(&drive.id)) {
-        return Ok(RegistrationResponse::Rejected(
-            "it was removed from the cluster: to add it again, give it empty drives".to_owned(),
-        ));
+        return Err(RegistryError::Rejected(REMOVED.to_owned()));
     }
     if let Some(reason) = drives.iter().find_map(|drive| ownership_conflict(node, drive.id, known.get(&drive.id)?)) {
-        return Ok(RegistrationResponse::Rejected(reason));
+        return Err(RegistryError::Rejected(reason));
     }
     // Drives that were declared lost while the node was down are returned to service by the repair leader.
     let drives = drives.into_iter().filter(|drive| !known.contains_key(&drive.id)).collect();
-    let register = Operation::RegisterNode { node, zone, drives };
-    match client.propose(vec![register]).await.map_err(|error| error.to_string())?.first() {
-        Some(Outcome::Done) => {}
-        Some(Outcome::Rejected(rejection)) => return Ok(RegistrationResponse::Rejected(rejection.to_string())),
-        other => return Err(format!("unexpected outcome of the node registration: {other:?}")),
-    }
-    match member.filter(|_| is_valid) {
-        Some(member) => Ok(RegistrationResponse::Member(member)),
-        None => client.admit(node).await.map(RegistrationResponse::Member).map_err(|error| error.to_string()),
-    }
+    client.commit(vec![Operation::RegisterNode { node, zone, drives }]).await
 }
 
 /// The reason why this node cannot register the drive, if there is one.

@@ -7,18 +7,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_cluster::{Liveness, Members, Pool, RemoteDrive};
+use cairn_cluster::{Liveness, Members, Pool, RemoteDrive, refresh_health};
 use cairn_core::{DriveId, Drives, NodeId, watch};
 use cairn_metadata::Client;
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
-use futures::future::join_all;
 use tokio::time::{MissedTickBehavior, timeout};
 use tokio_util::sync::CancellationToken;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long one poll waits for the slowest drive. The next poll tries it again.
+/// How long one poll waits for the slowest node. The next poll tries it again.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
@@ -72,23 +71,25 @@ impl RemoteDrives {
         }
     }
 
-    /// Polls the drives of live nodes, and marks the other drives unreachable.
+    /// Polls each live node for the health of its drives, and marks the other drives unreachable.
     async fn poll_health(&self, known: &BTreeMap<DriveId, Arc<RemoteDrive>>, members: &Members) {
-        let mut polls = Vec::new();
+        let mut alive = Vec::new();
         for remote in known.values() {
             match members.liveness(remote.node()) {
                 Liveness::Alive => {
                     remote.mark_up();
-                    polls.push(remote.refresh());
+                    alive.push(remote.clone());
                 }
                 Liveness::Suspect | Liveness::Dead => {
-                    remote.mark_down(Arc::from(format!("node {} is unreachable", remote.node())));
+                    let state =
+                        if members.is_loading(remote.node()) { "still opening its drives" } else { "unreachable" };
+                    remote.mark_down(Arc::from(format!("node {} is {state}", remote.node())));
                 }
             }
         }
         // Errors are recorded in each drive's health.
-        if timeout(POLL_TIMEOUT, join_all(polls)).await.is_err() {
-            tracing::debug!("some remote drives did not report their health in time");
+        if timeout(POLL_TIMEOUT, refresh_health(&alive)).await.is_err() {
+            tracing::debug!("some nodes did not report the health of their drives in time");
         }
     }
 }

@@ -1,7 +1,8 @@
 //! RPCs between the repair leader and the other nodes.
 //!
 //! The repair leader polls every node for its client latency, so that repair yields to the clients of the whole cluster. Nodes
-//! report the damaged chunks that they find to the repair leader.
+//! report the damaged chunks that they find to the repair leader. A storage-only node does not know the leader, so any
+//! member relays its reports.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,12 +12,14 @@ use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
 use cairn_cluster::{Call, Class, Liveness, Members, Pool, Service, ServiceId};
 use cairn_core::latency::ClientLatencyReport;
 use cairn_core::{LogIndex, NodeId, StripeId, WriteId, watch};
+use cairn_metadata::Client;
 use cairn_repair::scan::damage::{DamageRecord, DamageSet, Position};
 use cairn_repair::{Leadership, RateLimiter, RepairPeers, StatusTracker};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 
-use crate::peers::rpc::{CLIENT_LATENCY, NODE_INFO, REPORT_DAMAGE};
+use crate::drives::registry::RegistryError;
+use crate::peers::rpc::{CLIENT_LATENCY, NODE_INFO, RELAY_DAMAGE, REPORT_DAMAGE};
 use crate::peers::view::ClusterView;
 
 /// Latency is sampled every second, so a later response would be stale.
@@ -25,7 +28,10 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A damaged chunk on the wire: its stripe and position, its write, and the log index at which it was referenced.
-type DamagedChunk = (StripeId, u8, WriteId, LogIndex);
+pub type DamagedChunk = (StripeId, u8, WriteId, LogIndex);
+
+/// The most chunks in one report to relay. Each costs a read of its stripe's row.
+pub const RELAY_CHUNKS_MAX: usize = 256;
 
 #[derive(Debug)]
 pub struct RepairService {
@@ -34,6 +40,7 @@ pub struct RepairService {
     /// Measures the latency of this node's clients.
     pub repair_limiter: Arc<RateLimiter>,
     pub damage: Arc<DamageSet>,
+    pub client: Client,
 }
 
 impl RepairService {
@@ -50,18 +57,39 @@ impl RepairService {
         }
         Ok(Reply::head(Bytes::new()))
     }
+
+    /// Adopts the damaged chunks that the rows still reference, and returns them. The damage reporter forwards them.
+    async fn relay_damage(&self, mut damaged: Vec<DamagedChunk>) -> Result<Vec<DamagedChunk>, RegistryError> {
+        let reported = DamageSet::default();
+        for &(stripe, position, write, index) in &damaged {
+            reported.record((stripe, position), DamageRecord { write, index });
+        }
+        let view = self.client.read().await.map_err(RegistryError::unavailable)?;
+        let referenced = reported.current(&view, view.index()).map_err(RegistryError::unavailable)?;
+        if !referenced.iter().all(|(position, found)| self.damage.record(*position, *found)) {
+            return Err(RegistryError::unavailable("too many damaged chunks are waiting for repair"));
+        }
+        damaged.retain(|&(stripe, position, ..)| referenced.contains_key(&(stripe, position)));
+        Ok(damaged)
+    }
 }
 
 impl Service for RepairService {
     fn handle(&self, request: Request) -> BoxFuture<'_, Result<Reply, ServiceError>> {
-        let response = match request.method {
-            CLIENT_LATENCY => Ok(Reply::head(
-                minicbor::to_vec(self.repair_limiter.local_latencies()).expect("encoding to memory cannot fail"),
-            )),
-            REPORT_DAMAGE => self.record_damage(&request.head),
-            _ => Err(Declined::NoMethod.into()),
-        };
-        std::future::ready(response).boxed()
+        async move {
+            let response = match request.method {
+                CLIENT_LATENCY => minicbor::to_vec(self.repair_limiter.local_latencies()),
+                REPORT_DAMAGE => return self.record_damage(&request.head),
+                RELAY_DAMAGE => {
+                    let damaged = minicbor::decode::<Vec<DamagedChunk>>(&request.head).ok();
+                    let damaged = damaged.filter(|damaged| damaged.len() <= RELAY_CHUNKS_MAX);
+                    minicbor::to_vec(self.relay_damage(damaged.ok_or(Declined::InvalidArguments)?).await)
+                }
+                _ => return Err(Declined::NoMethod.into()),
+            };
+            Ok(Reply::head(response.expect("encoding to memory cannot fail")))
+        }
+        .boxed()
     }
 }
 
@@ -110,6 +138,7 @@ impl RepairPeers for RepairClient {
         async {
             let members = self.members.borrow().clone();
             let peers = members.0.values().filter(|peer| peer.liveness == Liveness::Alive && peer.node != self.local);
+            let peers = peers.filter(|peer| !peer.is_storage_only());
             let responses = join_all(peers.map(|peer| self.poll_latency(peer.node))).await;
             let mut total = ClientLatencyReport::default();
             responses.iter().flatten().for_each(|latency| total.add(latency));

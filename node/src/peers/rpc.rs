@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 
 use crate::peers::leave::Departures;
 use crate::peers::node_info::NodeInfoService;
+use crate::peers::recovery::RecoveryService;
 use crate::peers::registration::RegistrationService;
 use crate::peers::secret_manager::PeerSecretManager;
 
@@ -52,6 +53,37 @@ pub const METRICS_HISTORY: Method = Method(22);
 /// Reports a gateway's demand for rate limits.
 pub const RATE_DEMAND: Method = Method(31);
 
+/// Registers a storage-only node, and removes the Raft members that it had.
+pub const REGISTER_STORAGE: Method = Method(40);
+
+/// Returns the rows of a storage-only node's drives.
+pub const SELECT_DRIVES: Method = Method(41);
+
+/// Commits a change to a storage-only node's drives.
+pub const COMMIT_DRIVES: Method = Method(42);
+
+/// Reports damaged chunks to any node with metadata, which forwards them to the repair leader.
+pub const RELAY_DAMAGE: Method = Method(43);
+
+/// Adds or replaces a drive of the receiving node.
+pub const ADD_DRIVE: Method = Method(44);
+
+/// Returns the hash of the label in a backup directory, as the receiving node sees it.
+pub const BACKUP_LABEL: Method = Method(59);
+
+/// Returns a node's generation, the position of its log, and its drives.
+pub const RECOVERY_SURVEY: Method = Method(50);
+
+/// Opens an export of a node's metadata.
+pub const RECOVERY_EXPORT: Method = Method(51);
+
+pub const RECOVERY_PIECE: Method = Method(52);
+
+pub const RECOVERY_ENTRIES: Method = Method(53);
+
+/// Allows a node to adopt a newer generation.
+pub const RECOVERY_CONSENT: Method = Method(54);
+
 /// A service that starts after the listener. Until then its requests are declined as not ready.
 #[derive(Default)]
 pub struct DeferredService(OnceLock<Arc<dyn Service>>);
@@ -75,10 +107,12 @@ pub struct ControlService {
     /// The response to `FORMATION`.
     pub membership: Bytes,
     pub registration: Arc<RegistrationService>,
+    pub recovery: Arc<RecoveryService>,
     /// Serves the requests that the admin API forwards between nodes.
     pub admin: Arc<DeferredService>,
     pub repair: Arc<DeferredService>,
     pub rate_demand: Arc<DeferredService>,
+    pub storage_nodes: Arc<DeferredService>,
     pub node_info: Arc<NodeInfoService>,
     pub departures: Arc<Departures>,
     pub secrets: Arc<PeerSecretManager>,
@@ -89,14 +123,19 @@ impl Service for ControlService {
         async move {
             match request.method {
                 REGISTER => self.registration.handle(request).await,
-                STATUS | MASTER_KEYS | DRIVE_OPERATION | UNREADABLE | TRACE | METRICS_HISTORY => {
+                STATUS | MASTER_KEYS | DRIVE_OPERATION | ADD_DRIVE | UNREADABLE | TRACE | METRICS_HISTORY => {
                     self.admin.get()?.handle(request).await
                 }
+                BACKUP_LABEL => self.admin.get()?.handle(request).await,
                 FORMATION => Ok(Reply::head(self.membership.clone())),
                 NODE_INFO => self.node_info.handle(),
-                CLIENT_LATENCY | REPORT_DAMAGE => self.repair.get()?.handle(request).await,
+                CLIENT_LATENCY | REPORT_DAMAGE | RELAY_DAMAGE => self.repair.get()?.handle(request).await,
+                REGISTER_STORAGE | SELECT_DRIVES | COMMIT_DRIVES => self.storage_nodes.get()?.handle(request).await,
                 RATE_DEMAND => self.rate_demand.get()?.handle(request).await,
                 PEER_SECRETS => self.secrets.handle(&request.head).await,
+                RECOVERY_SURVEY | RECOVERY_EXPORT | RECOVERY_PIECE | RECOVERY_ENTRIES | RECOVERY_CONSENT => {
+                    self.recovery.handle(request).await
+                }
                 LEAVE => self.departures.handle(&request),
                 _ => Err(Declined::NoMethod.into()),
             }

@@ -57,7 +57,8 @@ pub async fn run(
         key_files::require_writable(&config.state)?;
         key_files::require_writable(path.parent().unwrap_or(&path))?;
     }
-    let applicant = |secret| Applicant { secret, peers, network, entropy: &env.entropy };
+    let storage_only = config.is_storage_only();
+    let applicant = |secret| Applicant { secret, peers, network, entropy: &env.entropy, storage_only };
     let decide = async |secret: ClusterSecret, history| {
         startup.enter(Phase::Peers);
         // A node that cannot announce its address must not take part yet.
@@ -126,9 +127,13 @@ fn inspect(env: &Environment, config: &NodeConfig) -> anyhow::Result<Drives> {
         require_usable(&*env.files, config)?;
         return Ok(Drives::Blank);
     };
-    for (path, _) in &present {
+    for (path, identity) in &present {
+        // A storage-only node has no membership. Its drives are formed once it is registered.
+        let is_formed = identity.state == Formation::Formed;
         match DriveDir::open(env.files.clone(), path).and_then(|dir| dir.member_record()) {
-            Ok(record) if record.membership.is_none() => {}
+            Ok(record)
+                if record.membership.is_none()
+                    && !(record.is_cluster_node() && (is_formed || record.generation > 0)) => {}
             Err(error @ DirError::Locked(_)) => return Err(error.into()),
             // A record that cannot be read may be that of a member.
             _ => return Ok(Drives::Member(*cluster)),

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! No step depends on the wall clock or decides anything about another node. A node that was removed from Raft while it
-//! was down learns that from any member, discards its log and rejoins under a new id.
+//! was down learns that from any member, discards its log and rejoins under a new id. A node that meets a newer
+//! generation starts over, and `fencing` decides whether it may join.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -20,21 +21,27 @@ use cairn_core::watch;
 use cairn_gateway::GatewayConfig;
 use cairn_iam::SecretCipher;
 use cairn_metadata::{Client, NodeFailure, ProposeError, SessionPolicy, StartError, StartMode};
-use cairn_oplog::{OpLogError, RecoveryDirectives, RecoveryRejection};
+use cairn_oplog::RecoveryDirectives;
 use cairn_repair::RepairConfig;
 use cairn_state_machine::rows::session::SessionKind;
-use cairn_storage_node::RaftMember;
 use cairn_storage_node::member_record::MemberStage;
+use cairn_storage_node::{DriveDir, RaftMember};
+use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 
 use crate::config::cluster_secret::ClusterSecret;
+use crate::config::credentials::Credentials;
+use crate::config::node::MetadataDriveSettings;
+use crate::control::storage_nodes::StorageNodeService;
 use crate::control::voters;
+use crate::drives::generation::RecordWriter;
 use crate::drives::local::LocalDrives;
 use crate::drives::locked::LockedDrives;
 use crate::drives::names::registered_nodes;
 use crate::drives::raft_identity::RaftIdentity;
 use crate::drives::topology;
 use crate::environment::Environment;
+use crate::peers::recovery::NewerGeneration;
 use crate::peers::registration::{self, RegistrationError, RegistrationRequest};
 use crate::peers::remote_drives::RemoteDrives;
 use crate::peers::secret_manager::PeerSecretManager;
@@ -42,15 +49,17 @@ use crate::peers::seeds::Seeds;
 use crate::peers::view::ClusterView;
 use crate::peers::view::LocalNode;
 use crate::peers::{MembershipProtocol, PeerNetwork, PeerOptions, drive_summaries};
-use crate::runtime::metadata_store::{MetadataStore, RaftMemberConfig};
+use crate::runtime::fencing;
+use crate::runtime::metadata_store::{self, MIN_PARITY, MetadataStore, RaftMemberConfig};
 use crate::runtime::restart;
 use crate::runtime::root_key;
 use crate::runtime::root_key::RootKeySources;
 use crate::runtime::startup::{Phase, StartingNode, Startup};
 use crate::runtime::{CoreComponents, DriveAddition, NodeRuntime};
+use crate::terminal;
 
 /// The delay between attempts to register or to open a session.
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How often a node that cannot read the log checks that its member id is still valid.
 const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -63,17 +72,15 @@ const FIRST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// which saves a round of gossip.
 const QUICK_OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a node with an unusable log tries to obtain a new member id.
+/// How long a node with an unusable log tries to obtain a new member id before it inspects its drives again.
 const READMISSION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a new node waits for the peers that were starting with it.
 const FORMATION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The minimum parity assumed when the log is laid out on a node's drives: that of STANDARD on six drives.
-const MIN_PARITY: u8 = 2;
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Roles {
+    pub gateway: bool,
     pub storage: bool,
     /// Can be promoted to Raft voter.
     pub metadata: bool,
@@ -81,10 +88,20 @@ pub struct Roles {
     pub repair: bool,
 }
 
-/// The options of `NodeRuntime::join`.
+impl Roles {
+    pub const ALL: Self = Self { gateway: true, storage: true, metadata: true, repair: true };
+    pub const STORAGE_ONLY: Self = Self { gateway: false, storage: true, metadata: false, repair: false };
+
+    pub fn is_storage_only(self) -> bool {
+        self == Self::STORAGE_ONLY
+    }
+}
+
+/// The options of `NodeRuntime::join` and `StorageNode::start`.
 #[derive(Debug)]
 pub struct MemberOptions {
     pub dirs: Vec<PathBuf>,
+    pub metadata_drives: MetadataDriveSettings,
     pub cluster: ClusterId,
     pub secret: ClusterSecret,
     pub peer_secrets: Arc<PeerSecretManager>,
@@ -129,32 +146,27 @@ impl NodeRuntime {
         repair: RepairConfig,
         gateway: GatewayConfig,
     ) -> anyhow::Result<Self> {
-        let open = || LockedDrives::open_node(&env, &options.dirs, options.cluster, &options.secret);
-        let locked = restart::retry_while_locked(open).await?;
-        let mut identity = RaftIdentity::load(&locked)?;
-        let (local_drives, mut peers) = open_drives_and_network(&env, &options, &locked, &identity).await?;
-        let drives = local_drives.stores();
-        let store = start_raft(&env, &options, &locked, &mut identity, &mut peers, (&local_drives, &drives)).await?;
-        let is_joining = identity.membership().is_some_and(|it| it.stage == MemberStage::Joining);
-        let sources = RootKeySources { is_joining, ..options.root_key.clone() };
-        let credentials = root_key::resolve(&env, &store, &locked, sources, options.zone.clone()).await?;
-        identity.mark_joined(&locked)?;
-        locked.mark_formed()?;
-        let client = retry_while_unavailable(|| store.node.client(SessionKind::Gateway)).await?;
-        let notices = if options.roles.storage {
-            topology::reconcile_member(&client, &locked, &identity, &peers.pool).await?
-        } else {
-            Vec::new()
+        let (locked, identity, local_drives, peers, drives, store, joined) = loop {
+            let (locked, mut identity) = lock_drives(&env, &options).await?;
+            let (local_drives, mut peers) = open_drives_and_network(&env, &options, &locked, &identity).await?;
+            let drives = local_drives.stores();
+            match start_raft(&env, &options, &locked, &mut identity, &mut peers, (&local_drives, &drives)).await {
+                Ok(store) => {
+                    let joining = finish_joining(&env, &options, &locked, &mut identity, &peers, (&store, &drives));
+                    match peers.recovery.unless_superseded(Box::pin(joining)).await {
+                        Err(error) if error.is::<NewerGeneration>() => stop_raft(&options, &peers, store).await?,
+                        joined => break (locked, identity, local_drives, peers, drives, store, joined?),
+                    }
+                }
+                Err(error) if error.is::<NewerGeneration>() => {}
+                Err(error) => return Err(error),
+            }
+            options.startup.enter(Phase::Opening);
+            peers.stop().await;
+            local_drives.close().await?;
         };
-        topology::record_location(&client, &locked, Some(peers.info().address)).await;
-        peers.registration.serve(client.clone());
-        let deadline = tokio::time::Instant::now() + FORMATION_TIMEOUT;
-        wait_for_nodes(&client, options.expected_nodes, 0, deadline).await?;
-        start_peer_tasks(&peers, &store, &client, &drives, options.roles.metadata).await?;
-        wait_for_nodes(&client, options.expected_nodes, if options.expected_nodes < 3 { 0 } else { 3 }, deadline)
-            .await?;
-        let view = cluster_view(&options, &peers, &store);
-        let log_drives = super::log_drives(&locked, &store, &client, Some(MIN_PARITY));
+        let Joined { client, credentials, notices, view } = joined;
+        let log_drives = super::log_drives(&env, &locked, &store, &client, Some(MIN_PARITY));
         let components = CoreComponents {
             store,
             local_drives,
@@ -179,17 +191,32 @@ impl NodeRuntime {
     }
 
     /// Completes when the cluster reports that this member was removed, for example during a partition. After a restart
-    /// the node rejoins under a new id, or learns that it was removed permanently.
+    /// the node rejoins under a new id, or learns that it was removed permanently. Also completes when the node meets a newer
+    /// generation.
     ///
     /// A removed member receives no Raft messages, so the check runs only while reads fail.
     pub async fn removed(&self) -> NodeFailure {
         let (Some(peers), Some(registration_request)) = (&self.peers, &self.registration) else {
             return std::future::pending().await;
         };
+        tokio::select! {
+            biased;
+            newer = peers.recovery.superseded() => NodeFailure::Log(newer.to_string()),
+            failure = self.check_membership(peers, registration_request) => failure,
+        }
+    }
+
+    /// The reason, if the node has met a newer generation and must restart.
+    pub(super) fn newer_generation(&self) -> Option<NewerGeneration> {
+        self.peers.as_ref()?.recovery.superseded().now_or_never()
+    }
+
+    async fn check_membership(&self, peers: &PeerNetwork, registration_request: &RegistrationRequest) -> NodeFailure {
         loop {
             tokio::time::sleep(MEMBERSHIP_CHECK_INTERVAL).await;
             let read = tokio::time::timeout(MEMBERSHIP_CHECK_INTERVAL, self.client.read()).await;
             if read.is_ok_and(|read| read.is_ok()) {
+                peers.recovery.withdraw_consent().await;
                 continue;
             }
             match registration::request(&peers.pool, &peers.addresses(), registration_request).await {
@@ -204,7 +231,68 @@ impl NodeRuntime {
     }
 }
 
-fn registration_request(options: &MemberOptions, locked: &LockedDrives) -> RegistrationRequest {
+struct Joined {
+    client: Client,
+    credentials: Credentials,
+    notices: Vec<String>,
+    view: ClusterView,
+}
+
+/// The steps of a start that need a quorum, after Raft has caught up.
+async fn finish_joining(
+    env: &Environment,
+    options: &MemberOptions,
+    locked: &LockedDrives,
+    identity: &mut RaftIdentity,
+    peers: &PeerNetwork,
+    (store, drives): (&MetadataStore, &Arc<cairn_core::Drives>),
+) -> anyhow::Result<Joined> {
+    peers.recovery.withdraw_consent().await;
+    let is_joining = identity.membership().is_some_and(|it| it.stage == MemberStage::Joining);
+    let sources = RootKeySources { is_joining, ..options.root_key.clone() };
+    let credentials = root_key::resolve(env, store, locked, sources, options.zone.clone()).await?;
+    identity.mark_joined(locked)?;
+    locked.mark_formed()?;
+    let client = retry_while_unavailable(|| store.node.client(SessionKind::Gateway)).await?;
+    let notices = if options.roles.storage {
+        topology::reconcile_member(&client, locked, identity, &peers.pool).await?
+    } else {
+        Vec::new()
+    };
+    topology::record_location(&client, locked, Some(peers.info().address)).await;
+    peers.registration.serve(client.clone());
+    let view = cluster_view(options, peers, store);
+    let storage_nodes = StorageNodeService { client: client.clone(), raft: store.node.clone(), cluster: view.clone() };
+    peers.storage_nodes.set(Arc::new(storage_nodes));
+    let deadline = tokio::time::Instant::now() + FORMATION_TIMEOUT;
+    wait_for_nodes(&client, options.expected_nodes, 0, deadline).await?;
+    start_peer_tasks(peers, store, &client, drives, options.roles.metadata).await?;
+    // Storage-only nodes are expected too, but never vote.
+    let candidates = options.expected_nodes.min(store.node.status().members.len());
+    wait_for_nodes(&client, options.expected_nodes, if candidates < 3 { 0 } else { 3 }, deadline).await?;
+    Ok(Joined { client, credentials, notices, view })
+}
+
+/// Locks the drives, counts this start in their member record, and adopts a newer generation if the node may.
+pub(super) async fn lock_drives(
+    env: &Environment,
+    options: &MemberOptions,
+) -> anyhow::Result<(LockedDrives, RaftIdentity)> {
+    let open = || {
+        let locked = LockedDrives::open_node(env, &options.dirs, options.cluster, &options.secret)?;
+        if options.roles.is_storage_only() {
+            Ok(locked)
+        } else {
+            locked.with_metadata_drives(env, &options.metadata_drives)
+        }
+    };
+    let locked = restart::retry_while_locked(open).await?;
+    let mut identity = RaftIdentity::load(&locked)?;
+    Box::pin(fencing::adopt_or_refuse(env, &locked, &mut identity, options.roles.is_storage_only())).await?;
+    Ok((locked, identity))
+}
+
+pub(super) fn registration_request(options: &MemberOptions, locked: &LockedDrives) -> RegistrationRequest {
     RegistrationRequest {
         node: locked.node(),
         member: None,
@@ -218,7 +306,7 @@ fn registration_request(options: &MemberOptions, locked: &LockedDrives) -> Regis
 }
 
 /// If the drives open slowly, the node announces that it is loading, so that they are not declared lost meanwhile.
-async fn open_drives_and_network(
+pub(super) async fn open_drives_and_network(
     env: &Environment,
     options: &MemberOptions,
     locked: &LockedDrives,
@@ -259,18 +347,21 @@ async fn start_peer_network(
         member: None,
         may_vote: options.roles.metadata,
         loading,
+        storage_only: options.roles.is_storage_only(),
         ..NodeInfo::at(options.advertised)
     };
     let peer_options = PeerOptions {
         protocol: options.protocol,
         cluster: options.cluster,
         node: locked.node(),
-        generation: identity.generation(),
+        record: identity.record(),
+        records: RecordWriter::new(locked, env.writer_mode),
         listen: options.listen,
         seeds: options.seeds.clone(),
         detector_config: options.detector_config,
         info,
         local_drives: served_drives,
+        memory_bytes: env.memory.peer_requests as usize,
     };
     let shared = (env.clock.clone(), env.entropy.clone());
     PeerNetwork::start(peer_options, options.peer_secrets.clone(), options.network.clone(), shared).await
@@ -289,7 +380,9 @@ async fn start_raft(
     if identity.membership().is_none() && !options.form {
         options.startup.enter(Phase::Admission);
     }
-    let mut membership = resolve_member_id(identity, locked, peers, &request, options.form).await?;
+    let recovery = peers.recovery.clone();
+    let mut membership =
+        recovery.unless_superseded(resolve_member_id(identity, locked, peers, &request, options.form)).await?;
     loop {
         peers.announce_member(membership.member)?;
         let member_config = RaftMemberConfig {
@@ -309,7 +402,7 @@ async fn start_raft(
         let store = match MetadataStore::start(env, locked, member_config, RecoveryDirectives::default()).await {
             Ok(store) => store,
             // The other nodes have the data. The old log is discarded only after a quorum has assigned a new id.
-            Err(error) if is_log_unusable(&error) || is_lsm_unusable(&error) => {
+            Err(error) if metadata_store::is_unusable(&error) => {
                 let (member, reason) = (membership.member, format!("{error:#}"));
                 tracing::warn!(
                     member,
@@ -317,11 +410,15 @@ async fn start_raft(
                     "this node's log or metadata is unusable; requesting a new member id from the cluster"
                 );
                 options.startup.enter(Phase::Admission);
-                // Without a quorum, exit: the next start inspects the drives again, and the missing ones may have
-                // returned.
-                let response = tokio::time::timeout(READMISSION_TIMEOUT, register(peers, &request)).await;
-                let member = response.map_err(|_| error.context(unusable_log_advice(&options.dirs)))??;
-                membership = identity.join(locked, member)?;
+                let registered = recovery.unless_superseded(register(peers, &request));
+                match tokio::time::timeout(READMISSION_TIMEOUT, registered).await {
+                    Ok(member) => membership = identity.join(locked, member?)?,
+                    Err(_) => match returned_drive(env, locked) {
+                        Some(path) => return Err(error.context(returned_drive_advice(&path))),
+                        // The node keeps serving its chunks, which a recovery may need, and tries its log again.
+                        None => terminal::notice(unusable_log_advice(&options.dirs)),
+                    },
+                }
                 continue;
             }
             Err(error) => return Err(error),
@@ -339,6 +436,10 @@ async fn start_raft(
         let new_id = wait_for_new_id(peers, &request, membership);
         tokio::select! {
             biased;
+            newer = recovery.superseded() => {
+                stop_raft(options, peers, store).await?;
+                return Err(newer.into());
+            }
             ready = store.node.ready() => match ready {
                 Ok(()) => return Ok(store),
                 // The first node bootstraps the cluster next. For any other node this is an error.
@@ -348,53 +449,40 @@ async fn start_raft(
             member = new_id => {
                 let member = member?;
                 tracing::warn!(old = membership.member, new = member, "this node was removed from Raft while it was down; rejoining under a new member id");
-                options.startup.enter(Phase::Opening);
-                peers.node_info.set_has_log(false);
-                peers.raft_server.close();
-                store.stop().await?;
+                stop_raft(options, peers, store).await?;
                 membership = identity.join(locked, member)?;
             }
         }
     }
 }
 
-/// The next step for a node that exits because it cannot use its log and no quorum readmits it. The cause is printed after it.
+async fn stop_raft(options: &MemberOptions, peers: &PeerNetwork, store: MetadataStore) -> anyhow::Result<()> {
+    options.startup.enter(Phase::Opening);
+    peers.node_info.set_has_log(false);
+    peers.raft_server.close();
+    store.stop().await
+}
+
+/// A directory that could not be used at the start, and can be opened now.
+fn returned_drive(env: &Environment, locked: &LockedDrives) -> Option<PathBuf> {
+    locked.missing().into_iter().find(|path| DriveDir::open(env.files.clone(), path).is_ok())
+}
+
+/// The cause is printed after it.
+fn returned_drive_advice(path: &std::path::Path) -> String {
+    format!(
+        "this node cannot use its log without {}, which is available again: start this node again. Cause",
+        path.display()
+    )
+}
+
 fn unusable_log_advice(dirs: &[PathBuf]) -> String {
     let dirs: Vec<String> = dirs.iter().map(|dir| dir.display().to_string()).collect();
     format!(
         "this node cannot use its log, and no quorum has readmitted it. Check that none of its drives ({}) is missing or \
-         unmounted, start the voters that are down, and start this node again. Cause",
+         unmounted, and start the voters that are down. If most voters are permanently lost, see `cairn recover --help`",
         dirs.join(", ")
     )
-}
-
-/// Whether the log is missing, has an unreadable entry, or is on too few drives to be written. The member can then no
-/// longer honor its votes and acknowledgments, so its id must not be used again.
-fn is_log_unusable(error: &anyhow::Error) -> bool {
-    let lost = |cause: &(dyn std::error::Error + 'static)| match cause.downcast_ref() {
-        Some(OpLogError::Rejected { rejection, .. }) => is_log_lost(rejection),
-        Some(OpLogError::Unreadable { .. }) => true,
-        _ => matches!(
-            cause.downcast_ref(),
-            Some(StartError::LogLost { .. } | StartError::ReadOnly { .. } | StartError::Stopped(NodeFailure::Log(_)))
-        ),
-    };
-    error.chain().any(lost)
-}
-
-/// Whether the log is missing, damaged on all drives, or possibly newest on drives that are missing. Those drives may
-/// return, but the other nodes have the entries now.
-fn is_log_lost(rejection: &RecoveryRejection) -> bool {
-    match rejection {
-        RecoveryRejection::LogLost { .. } | RecoveryRejection::TooManyMissing { .. } => true,
-        RecoveryRejection::Hole { missing, .. } | RecoveryRejection::Damaged { missing, .. } => missing.is_empty(),
-        _ => false,
-    }
-}
-
-/// Whether no local copy of the LSM store is readable.
-fn is_lsm_unusable(error: &anyhow::Error) -> bool {
-    error.chain().any(|cause| matches!(cause.downcast_ref(), Some(StartError::Rows(_))))
 }
 
 async fn resolve_member_id(
@@ -405,11 +493,16 @@ async fn resolve_member_id(
     form: bool,
 ) -> anyhow::Result<RaftMember> {
     match identity.membership() {
-        None if form => {
+        // Formed drives without a membership are those of a former storage-only node, whose cluster exists.
+        None if form && !locked.is_formed() && locked.generation() == 0 => {
             // Try to register first: the cluster may exist, and this node may have lost its drives. It must not
             // bootstrap a second time.
             match registration::request(&peers.pool, &peers.addresses(), registration_request).await {
                 Ok(member) => identity.join(locked, member),
+                // A node of a recovered cluster has refused the connection. The caller restarts.
+                Err(RegistrationError::Unavailable(_)) if peers.recovery.is_superseded() => {
+                    std::future::pending().await
+                }
                 Err(RegistrationError::Unavailable(_)) => identity.bootstrap(locked),
                 Err(error @ RegistrationError::Rejected(_)) => Err(error.into()),
             }
@@ -437,6 +530,7 @@ async fn resolve_member_id(
 
 /// Retries the registration until a member decides.
 async fn register(peers: &PeerNetwork, registration_request: &RegistrationRequest) -> anyhow::Result<u64> {
+    peers.recovery.set_without_log();
     let mut last = String::new();
     loop {
         match registration::request(&peers.pool, &peers.addresses(), registration_request).await {

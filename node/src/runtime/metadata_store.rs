@@ -1,7 +1,6 @@
 //! Opens the operation log on this node's drives and starts the Raft member on it.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,19 +8,28 @@ use cairn_core::{DriveId, Geometry};
 use cairn_journal::WriterMode;
 use cairn_journal::files::reserve::Reserves;
 use cairn_journal::files::timeout::TimeoutFs;
-use cairn_lsm::{LsmOptions, LsmSizes};
-use cairn_metadata::{BlockingMode, MetadataConfig, MetadataNode, NoPeers, Peers, SessionPolicy, StartMode};
-use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, RecoveryDirectives, VoterId, copies_wanted};
+use cairn_lsm::LsmOptions;
+use cairn_metadata::{
+    BlockingMode, MetadataConfig, MetadataNode, NoPeers, NodeFailure, Peers, SessionPolicy, StartError, StartMode,
+};
+use cairn_oplog::{
+    LogIdentity, OpLog, OpLogError, Options, RecoveryDirectives, RecoveryRejection, VoterId, copies_wanted,
+};
 use cairn_state_machine::STATE_MACHINE_VERSION;
-use cairn_storage_node::DriveDir;
+use cairn_storage_node::MemberRecord;
 
+use crate::drives::layout::{self, LogLocation};
 use crate::drives::locked::LockedDrives;
-use crate::drives::raft_identity::FIRST_VOTER;
+use crate::drives::log_drives::FOREIGN_LOG;
+use crate::drives::raft_identity::first_voter;
 use crate::environment::Environment;
 
 /// Timeout for one I/O step of a run, which is at most 8 MiB. After it the run goes to another drive: until the run is
 /// written, the memtable grows and no garbage is collected.
 const RUN_IO_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The minimum parity assumed when the log is laid out on a node's drives: that of STANDARD on six drives.
+pub const MIN_PARITY: u8 = 2;
 
 #[derive(Debug)]
 pub struct RaftMemberConfig {
@@ -43,7 +51,7 @@ impl RaftMemberConfig {
     /// The only voter of a standalone server.
     pub fn standalone(locked: &LockedDrives, bootstrapped: bool) -> Self {
         Self {
-            member: FIRST_VOTER,
+            member: first_voter(locked.generation()),
             start_mode: StartMode::Bootstrap,
             bootstrapped,
             parity: u8::try_from(Geometry::standard_for(usize::from(locked.total())).m()).unwrap_or(u8::MAX),
@@ -78,50 +86,59 @@ impl MetadataStore {
     ) -> anyhow::Result<Self> {
         let voter = VoterId(member.member);
         let identity = LogIdentity { cluster: locked.cluster(), node: locked.node(), voter };
-        let dirs = locked.dirs();
+        // A new log begins on the data drives. Only `LogDrives` moves it to metadata drives, or back.
+        let dirs = if member.bootstrapped { locked.log_dirs() } else { locked.dirs().to_vec() };
+        let directives = RecoveryDirectives { keep_drive_set: locked.metadata().is_configured(), ..directives };
         let copies = copies_wanted(member.parity, 0, dirs.len());
         let options = Options {
             initialized: member.bootstrapped,
             copies_wanted: copies,
             directives,
+            cache_bytes: env.memory.log_cache as usize,
+            queue_bytes: env.memory.log_queue as usize,
             ..Options::new(env.clock.clone())
         };
-        let drives = dirs.iter().map(|dir| LogDrive {
-            id: dir.identity().drive,
-            dir: dir.path().to_owned(),
-            files: dir.reserve().clone(),
-        });
+        let drives = dirs.iter().map(|dir| LogLocation::of(dir).log_drive());
         let (log, recovered) =
             OpLog::open(drives.collect(), identity, options, env.entropy.clone(), env.writer_mode).await?;
         let foreign: BTreeSet<DriveId> = recovered.report.foreign.iter().copied().collect();
-        let holds_own_log = |dir: &&Arc<DriveDir>| !foreign.contains(&dir.identity().drive);
-        let run_directories: Vec<PathBuf> = dirs.iter().filter(holds_own_log).map(|dir| dir.runs()).collect();
-        let run_copies = usize::from(copies).min(run_directories.len());
-        let mut config = MetadataConfig::new(locked.node(), member.member, run_directories, run_copies);
+        foreign.iter().for_each(|drive| locked.metadata().fail(*drive, FOREIGN_LOG));
+        let mut drives: Vec<LogLocation> = locked.log_dirs().iter().map(|dir| LogLocation::of(dir)).collect();
+        drives.retain(|drive| !foreign.contains(&drive.id));
+        let (runs, cache) = layout::run_locations(&recovered.report.epoch.quorum, &drives);
+        let mut config = MetadataConfig::new(locked.node(), member.member, runs.directories, runs.copies);
+        (config.former_run_directories, config.run_cache_directories) = (runs.former, cache);
         (config.start_mode, config.peers, config.sessions) = (member.start_mode, member.peers, member.sessions);
         let reserves = Arc::new(Reserves::default());
-        dirs.iter().filter(holds_own_log).for_each(|dir| reserves.insert(dir.reserve().clone()));
+        drives.into_iter().for_each(|drive| reserves.insert(drive.reserve));
         config.reserves = Some(reserves.clone());
         config.allow_read_only = member.standalone;
         config.version_max = member.state_machine_version;
-        let sizes = LsmSizes::default();
-        config.flush.memtable_bytes = sizes.memtable_bytes;
+        let rows = lsm_options(env, reserves.clone());
+        config.flush.memtable_bytes = rows.sizes.memtable_bytes;
         config.retention = env.log_retention.policy(smallest_drive_bytes(locked));
         if env.writer_mode == WriterMode::Task {
             config.blocking = BlockingMode::Inline;
         }
-        let rows = LsmOptions {
-            files: match env.writer_mode {
-                WriterMode::Thread => TimeoutFs::shared(reserves.clone(), RUN_IO_TIMEOUT),
-                WriterMode::Task => reserves.clone(),
-            },
-            memtable_factory: env.memtables.clone(),
-            entropy: env.entropy.clone(),
-            sizes,
-        };
         let clock = env.clock.clone();
         let node = MetadataNode::start(config, log.clone(), recovered, rows, clock, env.entropy.clone()).await?;
         Ok(Self { identity, log, foreign, reserves, node })
+    }
+
+    /// Opens the node's copy of the metadata without contact to other nodes, even if the log is read-only. Returns `None` if the
+    /// node has no member id.
+    pub async fn open_alone(
+        env: &Environment,
+        locked: &LockedDrives,
+        record: MemberRecord,
+    ) -> anyhow::Result<Option<Self>> {
+        let alone = RaftMemberConfig { start_mode: StartMode::Restart, ..RaftMemberConfig::standalone(locked, true) };
+        let member = match record.membership {
+            Some(membership) => RaftMemberConfig { member: membership.member, parity: MIN_PARITY, ..alone },
+            None if record.is_cluster_node() => return Ok(None),
+            None => alone,
+        };
+        Box::pin(Self::start(env, locked, member, RecoveryDirectives::default())).await.map(Some)
     }
 
     /// Stops the Raft member and closes the log. The directories stay locked, so the caller can start again or close
@@ -131,8 +148,59 @@ impl MetadataStore {
     }
 }
 
+/// Whether this error of [`MetadataStore::start`] means that the node's own copy of the metadata is of no use.
+pub fn is_unusable(error: &anyhow::Error) -> bool {
+    is_log_unusable(error) || is_lsm_unusable(error)
+}
+
+/// Whether the error means that no drive that is present has any part of the log.
+pub fn is_log_absent(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(OpLogError::Rejected { rejection: RecoveryRejection::LogLost { .. }, .. }))
+}
+
+/// Whether the log is missing, has an unreadable entry, or is on too few drives to be written. The member can then no
+/// longer honor its votes and acknowledgments, so its id must not be used again.
+fn is_log_unusable(error: &anyhow::Error) -> bool {
+    let lost = |cause: &(dyn std::error::Error + 'static)| match cause.downcast_ref() {
+        Some(OpLogError::Rejected { rejection, .. }) => is_log_lost(rejection),
+        Some(OpLogError::Unreadable { .. }) => true,
+        _ => matches!(
+            cause.downcast_ref(),
+            Some(StartError::LogLost { .. } | StartError::ReadOnly { .. } | StartError::Stopped(NodeFailure::Log(_)))
+        ),
+    };
+    error.chain().any(lost)
+}
+
+/// Whether the log is missing, damaged on all drives, or possibly newest on drives that are missing. Those drives may
+/// return, but the other nodes have the entries now.
+fn is_log_lost(rejection: &RecoveryRejection) -> bool {
+    match rejection {
+        RecoveryRejection::LogLost { .. } | RecoveryRejection::TooManyMissing { .. } => true,
+        RecoveryRejection::Hole { missing, .. } | RecoveryRejection::Damaged { missing, .. } => missing.is_empty(),
+        _ => false,
+    }
+}
+
+/// Whether no local copy of the LSM store is readable.
+fn is_lsm_unusable(error: &anyhow::Error) -> bool {
+    error.chain().any(|cause| matches!(cause.downcast_ref(), Some(StartError::Rows(_))))
+}
+
+pub fn lsm_options(env: &Environment, reserves: Arc<Reserves>) -> LsmOptions {
+    LsmOptions {
+        files: match env.writer_mode {
+            WriterMode::Thread => TimeoutFs::shared(reserves, RUN_IO_TIMEOUT),
+            WriterMode::Task => reserves,
+        },
+        memtable_factory: env.memtables.clone(),
+        entropy: env.entropy.clone(),
+        sizes: env.memory.lsm_sizes(),
+    }
+}
+
 /// The size of the smallest filesystem among the drives. A filesystem that cannot be queried is ignored.
 fn smallest_drive_bytes(locked: &LockedDrives) -> u64 {
-    let sizes = locked.dirs().iter().filter_map(|dir| dir.files().space(dir.path()).ok());
+    let sizes = locked.log_dirs().into_iter().filter_map(|dir| dir.files().space(dir.path()).ok());
     sizes.map(|space| space.total_bytes).min().unwrap_or(u64::MAX)
 }

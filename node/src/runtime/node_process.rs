@@ -1,6 +1,8 @@
 //! The main loop of a cluster node: starts it, serves until shutdown, and restarts in process after a
 //! recoverable failure or a change of its address.
 
+mod storage_only;
+
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
@@ -87,7 +89,10 @@ impl Default for NodeOptions {
 pub async fn run(mut config: NodeConfig, args: NodeOptions) -> anyhow::Result<()> {
     let mut signals = ShutdownSignal::install()?;
     config.require_keys_outside_drives()?;
-    let master_keys = master_keys::open(config.master_keys.as_deref(), config.vault.as_ref(), &config.drives)?;
+    if config.is_storage_only() {
+        return Box::pin(storage_only::run(config, args, signals)).await;
+    }
+    let master_keys = master_keys::open(config.master_keys.as_deref(), config.vault.as_ref(), &config.all_drives())?;
     let env_root_key = config.root_key()?;
     let mut setup = startup_setup::load(&config)?;
     let s3_address = config.has_role(Role::Gateway).then(|| config.s3_address());
@@ -99,14 +104,7 @@ pub async fn run(mut config: NodeConfig, args: NodeOptions) -> anyhow::Result<()
     let mut env = Environment::real(&config)?;
     env.clock = SkewedClock::wrap(env.clock, Duration::from_secs(args.clock_ahead));
     let tls = config.tls.as_ref().map(TlsConfig::open).transpose()?;
-    let network = match config.node_tls.as_ref().map(NodeTlsConfig::open).transpose()? {
-        None => TcpNetwork::shared(),
-        Some(tls) => {
-            // Runs for the lifetime of the process.
-            tokio::spawn(tls.clone().reload_periodically());
-            tls.network()
-        }
-    };
+    let network = open_network(&config)?;
     let access_log = config.access_log.open()?;
     let traces = config.otlp.start()?;
     let mut input = pin!(stdin_closed(args.exit_on_stdin_close));
@@ -223,6 +221,11 @@ pub async fn run(mut config: NodeConfig, args: NodeOptions) -> anyhow::Result<()
             terminal::notice(format_args!("closed {aborted} connections whose requests did not finish in time"));
         }
         config.drives.extend(runtime.added_drives());
+        if let Some(newer) = runtime.newer_generation().filter(|_| failure.is_some()) {
+            terminal::notice(format_args!("{newer}; restarting"));
+            anyhow::ensure!(restart::stopped_completely(runtime.stop()).await, "the node could not be restarted");
+            continue;
+        }
         if let Some(address) = new_address {
             terminal::notice(format_args!("this node's address changed from {advertised} to {address}; restarting"));
             anyhow::ensure!(restart::stopped_completely(runtime.stop()).await, "the node could not be restarted");
@@ -238,6 +241,15 @@ pub async fn run(mut config: NodeConfig, args: NodeOptions) -> anyhow::Result<()
         }
         terminal::notice(format_args!("{cause}; restarting with the working drives"));
     }
+}
+
+fn open_network(config: &NodeConfig) -> anyhow::Result<Arc<dyn Network>> {
+    let Some(tls) = config.node_tls.as_ref().map(NodeTlsConfig::open).transpose()? else {
+        return Ok(TcpNetwork::shared());
+    };
+    // Runs for the lifetime of the process.
+    tokio::spawn(tls.clone().reload_periodically());
+    Ok(tls.network())
 }
 
 async fn find_peers(
@@ -323,12 +335,14 @@ fn member_options(
     network: &Arc<dyn Network>,
 ) -> MemberOptions {
     let roles = Roles {
+        gateway: config.has_role(Role::Gateway),
         storage: config.has_role(Role::Storage),
         metadata: config.has_role(Role::Metadata),
         repair: config.has_role(Role::Repair),
     };
     MemberOptions {
         dirs: config.drives.clone(),
+        metadata_drives: config.metadata_drive_settings(),
         cluster: cluster.cluster,
         secret: cluster.secret.clone(),
         peer_secrets: peer_secrets.clone(),
@@ -387,21 +401,29 @@ fn announce_ready(
         s3: endpoint.clone().unwrap_or_default(),
         certificate: config.tls.as_ref().map(|tls| tls.certificate.clone()),
         peer: Some(advertised),
+        metrics: None,
     };
-    let dir = &config.state;
-    ignore_disk_full(dir, record_node(dir, running, runtime.credentials()))
-        .with_context(|| nodes_path(dir).display().to_string())?;
     let serves = endpoint.map_or_else(|| "runs".to_owned(), |endpoint| format!("serves S3 on {endpoint}"));
-    service_manager::ready(format_args!("Node {advertised} {serves}"));
+    announce(config, running, Some(runtime.credentials()), &serves)?;
+    let console = console.map(|console| console.banner_line(config.tls.is_some()));
+    print_notices(console.into_iter().chain([runtime.memory().banner_line()]), runtime.notices());
+    Ok(())
+}
+
+fn announce(config: &NodeConfig, running: RunningNode, key: Option<&Credentials>, serves: &str) -> anyhow::Result<()> {
+    let (dir, id) = (&config.state, running.id.clone());
+    let name = running.peer.map_or_else(|| id.clone(), |peer| peer.to_string());
+    ignore_disk_full(dir, record_node(dir, running, key)).with_context(|| nodes_path(dir).display().to_string())?;
+    service_manager::ready(format_args!("Node {name} {serves}"));
+    print_notices(Some(format!("node {id} {serves}")), &[]);
+    Ok(())
+}
+
+fn print_notices(heading: impl IntoIterator<Item = String>, notices: &[String]) {
     let mut out = std::io::stdout().lock();
+    let mut lines = heading.into_iter().chain(notices.iter().map(|notice| format!("  note  {notice}")));
     // Ignore errors: the parent process may have closed the pipe.
-    let written = writeln!(out, "node {node} {serves}").and_then(|()| {
-        console.iter().try_for_each(|console| writeln!(out, "{}", console.banner_line(config.tls.is_some())))?;
-        runtime.notices().iter().try_for_each(|notice| writeln!(out, "  note  {notice}"))?;
-        out.flush()
-    });
-    if let Err(error) = written {
+    if let Err(error) = lines.try_for_each(|line| writeln!(out, "{line}")).and_then(|()| out.flush()) {
         tracing::debug!(%error, "cannot write to standard output");
     }
-    Ok(())
 }

@@ -43,7 +43,7 @@ pub async fn run(mut config: NodeConfig, args: ServerOptions) -> anyhow::Result<
     let mut signals = ShutdownSignal::install()?;
     let env_root_key = config.root_key()?;
     let mut setup = startup_setup::load(&config)?;
-    let master_keys = master_keys::open(config.master_keys.as_deref(), config.vault.as_ref(), &config.drives)?;
+    let master_keys = master_keys::open(config.master_keys.as_deref(), config.vault.as_ref(), &config.all_drives())?;
     config.require_standalone()?;
     config.require_keys_outside_drives()?;
     let files = RealFs::shared();
@@ -87,7 +87,11 @@ pub async fn run(mut config: NodeConfig, args: ServerOptions) -> anyhow::Result<
         config.shared_secret()?.as_ref(),
         &*env.entropy,
     )?;
-    let mut locked = LockedDrives::open_server(&env, &discovery, &cluster)?;
+    let metadata_drives = config.metadata_drive_settings();
+    let lock = |discovery: &Discovery| {
+        LockedDrives::open_server(&env, discovery, &cluster)?.with_metadata_drives(&env, &metadata_drives)
+    };
+    let mut locked = lock(&discovery)?;
     let mut restart_policy = RestartPolicy::default();
     loop {
         let policy = StartPolicy {
@@ -131,7 +135,7 @@ pub async fn run(mut config: NodeConfig, args: ServerOptions) -> anyhow::Result<
         terminal::notice(format_args!("{}; restarting with the working drives", failed.cause));
         config.drives.extend(failed.added_drives);
         discovery = discovery::discover(&*env.files, &config.drives, false)?;
-        locked = restart::retry_while_locked(|| LockedDrives::open_server(&env, &discovery, &cluster)).await?;
+        locked = restart::retry_while_locked(|| lock(&discovery)).await?;
     }
 }
 

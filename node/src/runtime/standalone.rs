@@ -157,6 +157,7 @@ pub async fn serve(
         s3: endpoint.clone(),
         certificate,
         peer: None,
+        metrics: None,
     };
     ignore_disk_full(state, write_nodes(state, &[entry]))
         .map_err(|source| EndpointError::Directory { path: nodes_path(state), source })?;
@@ -233,6 +234,7 @@ fn print_banner(banner: &Banner<'_>, runtime: &NodeRuntime, warnings: &[String])
         )),
         m => terminal::print(format_args!("  coding       {standard}: any {m} of them may be lost")),
     }
+    terminal::print(runtime.memory().banner_line());
     if let Some(metrics_endpoint) = metrics_endpoint {
         terminal::print(format_args!("  metrics      http://{metrics_endpoint}/metrics"));
     }

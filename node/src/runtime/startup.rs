@@ -8,6 +8,7 @@ use cairn_iam::SecretCipher;
 use cairn_metadata::MetadataNode;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::admin::raft::snapshot_transfer;
 use crate::drives::local::LocalDrives;
 use crate::peers::view::ClusterView;
 use crate::runtime::service_manager;
@@ -19,6 +20,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A phase is reported when it has been seen this many times in a row, and again after every [`REPEAT_CHECKS`].
 const SLOW_CHECKS: u32 = 2;
 const REPEAT_CHECKS: u32 = 60;
+
+/// The progress of a snapshot transfer is reported after every this many checks.
+const PROGRESS_CHECKS: u32 = 10;
 
 /// The phase of one start. It holds the node's log and drives open, so it must be dropped when the start ends.
 #[derive(Debug, Default)]
@@ -64,7 +68,8 @@ impl Phase {
             Self::Admission => {
                 "This node is starting without a usable log. Unless it is new, first check whether one of its drives is missing \
                  or unmounted. It waits for the cluster to admit it, which needs a quorum of the existing \
-                 voters: if most of them have lost their drives, waiting does not help. Run `cairn status`."
+                 voters: if most of them have lost their drives, waiting does not help. Run `cairn status`, \
+                 and see `cairn recover --help`."
             }
             Self::Setup => "This node is starting: it is setting up buckets and users.",
             Self::Quorum(_) => "This node is starting: it has no quorum yet, or is catching up. Run `cairn status`.",
@@ -96,6 +101,12 @@ impl Startup {
                 previous = message;
                 if checks == SLOW_CHECKS {
                     terminal::notice(message);
+                }
+                if let Phase::Quorum(starting) = &phase
+                    && checks % PROGRESS_CHECKS == SLOW_CHECKS
+                    && let Some(progress) = starting.node.incoming_snapshot().map(snapshot_transfer)
+                {
+                    terminal::notice(format_args!("receiving the metadata from the leader: {progress}"));
                 }
             }
         }))

@@ -14,11 +14,11 @@ use cairn_storage_node::{DirError, DriveDir, MemberRecord, RaftMember};
 
 use crate::config::cluster_file::{ClusterFile, ClusterFileError};
 use crate::config::key_files;
-use crate::config::node::NodeConfig;
+use crate::config::node::{NodeConfig, StorageOnlyCreator};
 use crate::config::sources::{ConfigError, Settings};
 use crate::config::state_dir::{CLUSTER_FILE, NODE_FILE};
 use crate::drives::discovery::{self, DiscoveryError};
-use crate::drives::raft_identity::FIRST_VOTER;
+use crate::drives::raft_identity::first_voter;
 use crate::setup::{CreatedFile, NodeSetup, SetupOptions};
 use cairn_admin_api::format::counted;
 
@@ -45,6 +45,8 @@ pub enum ConversionError {
     )]
     NoClusterFile { state: PathBuf },
     #[error(transparent)]
+    StorageOnly(#[from] StorageOnlyCreator),
+    #[error(transparent)]
     Config(#[from] ConfigError),
     #[error("{}: {source}", path.display())]
     File { path: PathBuf, source: std::io::Error },
@@ -52,13 +54,16 @@ pub enum ConversionError {
 
 /// Converts the drives. The `state` setting is the server's state directory. It can be repeated after an interruption.
 pub fn run(options: &SetupOptions) -> Result<NodeSetup, ConversionError> {
+    if options.config.is_storage_only() {
+        return Err(StorageOnlyCreator.into());
+    }
     let files = RealFs::shared();
     let (drives, state) = (&options.config.drives, &options.config.state);
     let found = discovery::discover(&*files, drives, false)?;
     if let Some(without) = found.skipped.into_iter().next() {
         return Err(ConversionError::Unusable { path: without.path, reason: without.reason });
     }
-    let dirs = open(&files, drives)?;
+    let (dirs, generation) = open(&files, drives)?;
     let failed = |path: &Path| {
         let path = path.to_owned();
         move |source| ConversionError::File { path, source }
@@ -80,9 +85,9 @@ pub fn run(options: &SetupOptions) -> Result<NodeSetup, ConversionError> {
     // Validate the configuration before the irreversible step.
     Settings::from_file(&node).resolve()?;
     // From here on, the drives cannot be started as a standalone server.
-    let membership = Some(RaftMember { member: FIRST_VOTER, stage: MemberStage::Member });
+    let membership = Some(RaftMember { member: first_voter(generation), stage: MemberStage::Member });
     for dir in &dirs {
-        dir.set_member_record(MemberRecord { generation: 1, membership })?;
+        dir.set_member_record(MemberRecord { starts: 1, generation, membership, ..MemberRecord::default() })?;
     }
     let identity = dirs[0].identity();
     Ok(NodeSetup {
@@ -101,16 +106,18 @@ pub fn run(options: &SetupOptions) -> Result<NodeSetup, ConversionError> {
     })
 }
 
-/// Opens and locks the drives. Fails if they have already been started as a cluster node.
-fn open(files: &Arc<dyn FileSystem>, drives: &[PathBuf]) -> Result<Vec<DriveDir>, ConversionError> {
-    let mut dirs = Vec::new();
+/// Opens and locks the drives, and returns their generation. Fails if they have already been started as a cluster node.
+fn open(files: &Arc<dyn FileSystem>, drives: &[PathBuf]) -> Result<(Vec<DriveDir>, u64), ConversionError> {
+    let (mut dirs, mut generation) = (Vec::new(), 0);
     for path in drives {
         let dir = DriveDir::open(files.clone(), path)?;
         let record = dir.member_record()?;
-        if record.membership.is_some() && record.generation > 1 {
+        // An interrupted conversion has left one start and a membership.
+        if record.starts > u64::from(record.membership.is_some()) {
             return Err(ConversionError::Node { path: path.clone() });
         }
+        generation = generation.max(record.generation);
         dirs.push(dir);
     }
-    Ok(dirs)
+    Ok((dirs, generation))
 }

@@ -8,7 +8,7 @@ use cairn_storage_node::{Formation, MemberRecord, RaftMember};
 
 use crate::config::cluster_file::ClusterFile;
 use crate::config::credentials::Credentials;
-use crate::config::node::NodeConfig;
+use crate::config::node::{NodeConfig, StorageOnlyCreator};
 use crate::drives::locked::LockedDrives;
 use crate::drives::raft_identity::FIRST_VOTER;
 use crate::environment::Environment;
@@ -18,6 +18,9 @@ use cairn_admin_api::format::counted;
 /// Creates the node. It can be repeated after an interruption.
 pub fn run(options: &SetupOptions) -> Result<NodeSetup, SetupError> {
     let (config, drives) = (&options.config, &options.config.drives);
+    if config.is_storage_only() {
+        return Err(StorageOnlyCreator.into());
+    }
     let env = Environment::real(&NodeConfig::default()).map_err(|error| SetupError::Drives(format!("{error:#}")))?;
     let node_dir = NodeDir::new(&options.dir)?;
     let existing = node_dir.cluster()?;
@@ -38,7 +41,7 @@ pub fn run(options: &SetupOptions) -> Result<NodeSetup, SetupError> {
     let locked = locked.map_err(|error| SetupError::Drives(format!("{error:#}")))?;
     let membership = Some(RaftMember { member: FIRST_VOTER, stage: MemberStage::Founding });
     for dir in locked.dirs() {
-        dir.set_member_record(MemberRecord { generation: 1, membership })?;
+        dir.set_member_record(MemberRecord { starts: 1, membership, ..MemberRecord::default() })?;
     }
     let path = node_dir.write_node(config)?;
     Ok(NodeSetup {

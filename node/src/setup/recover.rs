@@ -21,9 +21,13 @@ pub fn run(options: &SetupOptions) -> Result<NodeSetup, SetupError> {
     let dirs = drives.iter().map(|path| DriveDir::open(files.clone(), path)).collect::<Result<Vec<_>, _>>()?;
     let identity = dirs[0].identity();
     setup::inspect_drives(&*files, drives, Some(identity.cluster))?;
-    if dirs[0].member_record()?.membership.is_none() {
+    let record = dirs[0].member_record()?;
+    if record.membership.is_none() {
         let path = drives[0].display();
-        return Err(SetupError::Drives(format!("{path} is not the drive of a cluster node: start `cairn server`")));
+        return Err(SetupError::Drives(match record.is_cluster_node() {
+            true => format!("{path} holds no metadata: run this on a node that does, and `cairn join` here"),
+            false => format!("{path} is not the drive of a cluster node: start `cairn server`"),
+        }));
     }
     // A leftover credentials.json is not reused: it may hold a root key that was rotated since.
     let key = config.root_key()?.unwrap_or_else(|| Credentials::generate(&SystemEntropy));

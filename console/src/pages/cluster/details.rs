@@ -138,6 +138,10 @@ pub async fn node(cx: &Context<'_>) -> Result<Reply> {
             dt { "Id" } dd.mono { (node.id) }
             @if let Some(s3) = &node.s3 { dt { "S3 endpoint" } dd { (text(s3)) } }
             @if !node.zone.is_empty() { dt { "Zone" } dd { (text(&node.zone)) } }
+            @if let Some(location) = &node.metadata { dt { "Metadata" } dd { (text(&location.summary())) } }
+        }
+        @for problem in node.metadata.iter().flat_map(|location| location.problems()) {
+            (ui::notice(Tone::Warning, text(&problem)))
         }
         @if !drives.is_empty() { (ui::table("Drives", &["Drive", "State", "Data|number", "Free|number wide"], rows)) }
         @if status.nodes.len() > 1 { (node_actions(cx, node, drives)) }

@@ -71,6 +71,7 @@ impl<'a> Map<'a> {
                 @if node.is_leader { (ui::badge(Tone::Info, "Leader")) }
                 @else if node.is_voter { (ui::badge(Tone::Neutral, "Voter")) }
                 @else if node.member.is_some() { (ui::badge(Tone::Neutral, "Learner")) }
+                @if node.storage_only { (ui::badge(Tone::Neutral, "Storage only")) }
                 @if self.repair_leader == Some(&node.id) { (ui::badge(Tone::Info, "Repair leader")) }
             }
         }

@@ -88,16 +88,10 @@ async fn local_node<'a>(cx: &Context<'_>, status: &'a ClusterStatus) -> Result<&
 pub async fn plan_addition(cx: &Context<'_>) -> Result<Reply> {
     let status = cx.admin(endpoints::GET_STATUS, &Empty {}).await?;
     let old = cx.optional("replaces").map(|id| find_drive(&status, id)).transpose()?;
-    let body = local_node(cx, &status).await.map(|local| match old {
-        Some((old, owner)) if owner.id != local.id => html! {
-            (ui::notice(Tone::Info, html! {
-                "This drive belongs to node " strong { (text(owner.name())) } ", but this console is served by "
-                (text(local.name())) ". Open the console of the drive's node, or run this command on its machine."
-            }))
-            (Command::new("cairn drive replace").arg(&old.id).words("NEW_DIRECTORY"))
-        },
-        _ => addition_form(local, old.map(|(old, _)| old)),
-    });
+    let body = match old {
+        Some((old, owner)) => Ok(addition_form(owner, Some(old))),
+        None => local_node(cx, &status).await.map(|local| addition_form(local, None)),
+    };
     plan_dialog(if old.is_some() { "Replace the drive" } else { "Add a drive" }, body)
 }
 
@@ -106,6 +100,7 @@ fn addition_form(node: &Node, old: Option<&Drive>) -> Markup {
     let form = match old {
         Some(old) => {
             let command = Command::new("cairn drive replace").arg(&old.id).field("", "path");
+            let command = node.address.iter().fold(command, |command, address| command.words("--node").arg(address));
             Form::new(action, "Replace the drive", command).dangerous()
         }
         None => Form::new(action, "Add the drive", Command::new("cairn drive add").field("", "path")),
@@ -114,7 +109,7 @@ fn addition_form(node: &Node, old: Option<&Drive>) -> Markup {
         @if let (Some(address), None) = (&node.address, old) {
             (ui::notice(Tone::Info, html! {
                 "The drive is added to node " strong { (text(address)) } ", which serves this console. "
-                "For another node, open its console or run the command on its machine."
+                "For another node, run the command with --node."
             }))
         }
         ol.plan {
@@ -133,17 +128,9 @@ fn addition_form(node: &Node, old: Option<&Drive>) -> Markup {
 
 pub async fn add(cx: &Context<'_>) -> Result<Reply> {
     // A load balancer may send the form to another node, on which the same path names another disk.
-    let status = cx.admin(endpoints::GET_STATUS, &Empty {}).await?;
-    let (planned, local) = (find_node(&status, cx.required("node")?)?, local_node(cx, &status).await?);
-    if planned.id != local.id {
-        let (planned, local) = (planned.name(), local.name());
-        let message =
-            format!("this request reached node {local} instead of {planned}: open the console of {planned} directly");
-        return Err(Error::new(StatusCode::CONFLICT, message));
-    }
-    let replaces = cx.optional("replaces").map(str::to_owned);
-    let added =
-        cx.admin(endpoints::ADD_DRIVE, &AddDriveRequest { path: cx.required("path")?.into(), replaces }).await?;
+    let node = Some(cx.required("node")?.to_owned());
+    let (path, replaces) = (cx.required("path")?.into(), cx.optional("replaces").map(str::to_owned));
+    let added = cx.admin(endpoints::ADD_DRIVE, &AddDriveRequest { path, replaces, node }).await?;
     let body = html! {
         (ui::notice(Tone::Good, html! {
             (text(&added.label)) " is in use"

@@ -63,7 +63,7 @@ fn problems_and_remedies(status: &ClusterStatus, level: Level) -> (Vec<String>, 
         remedies.push(remedy.to_owned());
     }
     problems.extend(capacity::findings(&status.capacity));
-    problems.extend(advice::damage_warnings(status).chain(advice::quarantine_warning(&status.quarantine)));
+    problems.extend(advice::damage_warnings(status).chain(advice::quarantine_warning(status)));
     remedies.extend(capacity::remedy(&status.capacity));
     (problems, remedies)
 }

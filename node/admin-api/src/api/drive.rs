@@ -141,6 +141,8 @@ pub struct AddDriveRequest {
     pub path: PathBuf,
     /// The failed drive that it replaces.
     pub replaces: Option<String>,
+    /// The node that has the directory; by default, the one that receives the request.
+    pub node: Option<String>,
 }
 
 /// A drive that was added.

@@ -5,6 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::certificate::CertificateExpiry;
+use super::metadata::MetadataLocation;
 
 /// One node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -19,6 +20,9 @@ pub struct Node {
     pub s3: Option<String>,
     /// Its failure domain; empty if none is set.
     pub zone: String,
+    /// Whether it only stores chunks, and holds no metadata. False if the reporting node has never heard from it.
+    #[serde(default)]
+    pub storage_only: bool,
     /// Its Raft member id.
     pub member: Option<u64>,
     /// Whether it is a Raft voter.
@@ -27,8 +31,11 @@ pub struct Node {
     pub is_leader: bool,
     /// The last log index known to be replicated to it. Only the leader reports this.
     pub matched_index: Option<u64>,
-    /// The number of its drives.
+    /// The number of its data drives.
     pub drives: usize,
+    /// Where it keeps its metadata. Only the cluster status reports this, and only for nodes that respond and have a log.
+    #[serde(default)]
+    pub metadata: Option<MetadataLocation>,
 }
 
 /// Whether a node responds.

@@ -3,6 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::format::{bytes, counted};
+
 /// One member's view of the Raft group.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RaftStatus {
@@ -51,6 +53,29 @@ pub struct RaftMember {
     pub diverged: bool,
     /// Whether an operator has excluded its node from voting.
     pub excluded_from_voting: bool,
+    /// The snapshot that it is receiving, because the log no longer has the entries that it lacks.
+    pub snapshot: Option<SnapshotTransfer>,
+}
+
+/// How much of a snapshot of the metadata a member has. The totals are zero until it has listed the runs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SnapshotTransfer {
+    /// The bytes that it has.
+    pub bytes_done: u64,
+    /// The size of the snapshot.
+    pub bytes_total: u64,
+    /// The runs that it has verified.
+    pub runs_done: u64,
+    /// The number of runs in the snapshot.
+    pub runs_total: u64,
+}
+
+impl std::fmt::Display for SnapshotTransfer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (done, total) = (bytes(self.bytes_done), bytes(self.bytes_total));
+        let percent = self.bytes_done.saturating_mul(100) / self.bytes_total.max(1);
+        write!(f, "{done} of {total} ({percent}%), {} of {}", self.runs_done, counted(self.runs_total, "run"))
+    }
 }
 
 /// The role of a Raft member.

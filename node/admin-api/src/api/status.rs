@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{drive::Drive, node::Node, quarantine::Quarantine, repair::RepairStatus};
+use super::backup::BackupStatus;
+use super::{drive::Drive, node::Node, quarantine::Quarantine, recovery::Recovery, repair::RepairStatus};
 
 /// The state of the whole cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -45,6 +46,11 @@ pub struct ClusterStatus {
     pub repair: RepairStatus,
     /// Chunks that are retained because the metadata may have been rolled back.
     pub quarantine: Quarantine,
+    /// The backups of the metadata.
+    #[serde(default)]
+    pub backups: Vec<BackupStatus>,
+    /// The most recent disaster recovery; null if there has been none.
+    pub recovery: Option<Recovery>,
 }
 
 /// The redundancy of the stripes, as of the last reconciliation scan.
@@ -229,6 +235,13 @@ pub struct ObjectCount {
     pub versions: u64,
     /// Their total size.
     pub bytes: u64,
+}
+
+impl ClusterStatus {
+    /// The recovery that an operator has yet to finish. No space is freed meanwhile.
+    pub fn unfinished_recovery(&self) -> Option<&Recovery> {
+        self.recovery.as_ref().filter(|recovery| recovery.finished.is_none())
+    }
 }
 
 impl Capacity {

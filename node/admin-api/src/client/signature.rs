@@ -43,9 +43,21 @@ pub fn sign_with_token(
 pub fn sign_with_headers<'a>(
     request: Request<'_>,
     extra: &[(&'a str, String)],
+    key: (&str, &str),
+    session_token: Option<&str>,
+    now: WallTime,
+) -> Vec<(&'a str, String)> {
+    sign_in_region(request, extra, key, session_token, now, REGION)
+}
+
+/// Like [`sign_with_headers`], for an S3 server that checks the region.
+pub fn sign_in_region<'a>(
+    request: Request<'_>,
+    extra: &[(&'a str, String)],
     (access_key, secret_key): (&str, &str),
     session_token: Option<&str>,
     now: WallTime,
+    region: &str,
 ) -> Vec<(&'a str, String)> {
     let Request { method, host, path, query, body } = request;
     let timestamp = timestamp(now);
@@ -60,10 +72,10 @@ pub fn sign_with_headers<'a>(
     let names = headers.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(";");
     let query: Vec<_> = form_urlencoded::parse(query.as_bytes()).collect();
     let canonical = s3s_sigv4::create_canonical_request_with_raw_uri_path(method, path, &query, &headers, payload);
-    let string_to_sign = s3s_sigv4::create_string_to_sign(&canonical, &date, REGION, "s3");
-    let signature = s3s_sigv4::calculate_signature(&string_to_sign, secret_key, &date, REGION, "s3");
+    let string_to_sign = s3s_sigv4::create_string_to_sign(&canonical, &date, region, "s3");
+    let signature = s3s_sigv4::calculate_signature(&string_to_sign, secret_key, &date, region, "s3");
     let authorization = format!(
-        "AWS4-HMAC-SHA256 Credential={access_key}/{}/{REGION}/s3/aws4_request, \
+        "AWS4-HMAC-SHA256 Credential={access_key}/{}/{region}/s3/aws4_request, \
          SignedHeaders={names}, Signature={signature}",
         date.fmt_date()
     );

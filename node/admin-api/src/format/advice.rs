@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::api::drive::{Drive, DriveState};
+use crate::api::metadata::MetadataLocation;
 use crate::api::node::{Liveness, Node};
 use crate::api::quarantine::Quarantine;
 use crate::api::status::{ClusterStatus, ExcludedDrive};
@@ -17,7 +18,8 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
         drive.state != DriveState::Lost
             && (drive.problem.is_some() || status.metadata.excluded_drives.contains_key(&drive.id))
     };
-    let remedy = |drive: &Drive| for_drive(drive, status.metadata.excluded_drives.get(&drive.id));
+    let owner = |drive: &Drive| status.nodes.iter().find(|node| node.id == drive.node);
+    let remedy = |drive: &Drive| for_drive(drive, status.metadata.excluded_drives.get(&drive.id), owner(drive));
     remedies.extend(status.drives.iter().filter(is_on_live_node).filter(has_failed).map(remedy));
     let (data, repair) = (&status.data, &status.repair);
     let mut add = |applies: bool, remedy: &str| remedies.extend(applies.then(|| remedy.to_owned()));
@@ -53,14 +55,17 @@ fn for_node(node: &Node) -> String {
 }
 
 /// The remedy for a drive that has a problem, or that the operation log has excluded.
-fn for_drive(drive: &Drive, excluded: Option<&ExcludedDrive>) -> String {
+fn for_drive(drive: &Drive, excluded: Option<&ExcludedDrive>, owner: Option<&Node>) -> String {
     let name = &drive.label;
     if (drive.problem.is_none() || drive.out_of_space) && excluded.is_none_or(|excluded| excluded.out_of_space) {
         return format!(
             "{name} ran out of space: free some on its filesystem (docs/how-to/capacity.md), and restart its server if this persists."
         );
     }
-    let replace = format!("mount a new disk and run `cairn drive replace {name} DIR` on its machine");
+    let replace = match owner.filter(|owner| owner.storage_only) {
+        Some(owner) => format!("mount a new disk and run `cairn drive replace {name} DIR --node {}`", owner.name()),
+        None => format!("mount a new disk and run `cairn drive replace {name} DIR` on its machine"),
+    };
     match drive.available_bytes {
         None => format!(
             "{name} is missing: check that its disk is mounted (`findmnt`), and restart its server once it is. If the disk has failed, {replace}."
@@ -110,8 +115,35 @@ pub fn drive_advice(status: &ClusterStatus) -> Vec<String> {
     advice
 }
 
-pub fn quarantine_warning(quarantine: &Quarantine) -> Option<String> {
-    (quarantine.chunks > 0).then(|| format!("{}; see `cairn repair quarantine ls`", quarantine_summary(quarantine)))
+/// Where the nodes keep their metadata.
+pub fn metadata_locations(status: &ClusterStatus) -> Vec<String> {
+    by_node(status, |location| Some(location.summary()))
+}
+
+/// How the nodes could place their metadata better.
+pub fn metadata_advice(status: &ClusterStatus) -> Vec<String> {
+    by_node(status, MetadataLocation::advice)
+}
+
+/// Each distinct line once, with the nodes that it applies to.
+fn by_node(status: &ClusterStatus, line: impl Fn(&MetadataLocation) -> Option<String>) -> Vec<String> {
+    let mut lines: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for (line, node) in status.nodes.iter().filter_map(|node| Some((line(node.metadata.as_ref()?)?, node))) {
+        lines.entry(line).or_default().push(node.name());
+    }
+    let with_nodes = |(line, nodes): (String, Vec<&str>)| match status.nodes.len() {
+        1 => line,
+        all if all == nodes.len() => format!("every node: {line}"),
+        _ => format!("{}: {line}", nodes.join(", ")),
+    };
+    lines.into_iter().map(with_nodes).collect()
+}
+
+/// An unfinished recovery has a warning of its own, which covers the quarantine.
+pub fn quarantine_warning(status: &ClusterStatus) -> Option<String> {
+    let quarantine = &status.quarantine;
+    (quarantine.chunks > 0 && status.unfinished_recovery().is_none())
+        .then(|| format!("{}; see `cairn repair quarantine ls`", quarantine_summary(quarantine)))
 }
 
 pub fn quarantine_summary(quarantine: &Quarantine) -> String {

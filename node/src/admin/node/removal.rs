@@ -7,18 +7,17 @@
 //! while its drives have chunks (invariant 6). The drives stay recorded as removed, so that a node that reappears with old data is
 //! rejected.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use cairn_admin_api::api::node::{NodeRemoval, RemoveNodeRequest};
-use cairn_core::NodeId;
+use cairn_admin_api::api::node::{Liveness, NodeRemoval, RemoveNodeRequest};
 use cairn_repair::scan::drive_states;
-use cairn_state_machine::row::{Row, Table};
-use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveState, NodeRow, VoterRow};
-use cairn_state_machine::{Operation, RowError, RowSource};
+use cairn_state_machine::Operation;
+use cairn_state_machine::row::Row;
+use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveState};
 
 use super::NodeDirectory;
 use crate::admin::error::{Result, commit, conflict, unavailable};
+use crate::control::voters;
 
 /// Performs as many steps as are possible now. A refusal is reported as unavailable, because a retry may succeed.
 pub(in crate::admin) async fn remove(nodes: Arc<NodeDirectory>, request: RemoveNodeRequest) -> Result<NodeRemoval> {
@@ -27,7 +26,7 @@ pub(in crate::admin) async fn remove(nodes: Arc<NodeDirectory>, request: RemoveN
     if nodes.cluster.is_none() {
         return Err(conflict("it is the only node"));
     }
-    if node.is_alive() {
+    if matches!(node.liveness, Liveness::Alive | Liveness::NotReady) {
         return Err(conflict(format_args!("node {name} is alive: stop it before removing it")));
     }
     let view = client.read().await?;
@@ -49,25 +48,11 @@ pub(in crate::admin) async fn remove(nodes: Arc<NodeDirectory>, request: RemoveN
         chunks_left += DriveLedgerRow::get(&view, drive)?.map_or(0, |ledger| ledger.chunks);
     }
     if chunks_left == 0 {
-        for member in members(&view, id)? {
+        for member in voters::member_ids(&view, id)? {
             client.remove_member(member).await.map_err(unavailable)?;
         }
         drop(view);
         commit(client, vec![Operation::RemoveNode(id)]).await.map_err(unavailable)?;
     }
     Ok(NodeRemoval { node: node.id, name, removed: chunks_left == 0, chunks_left })
-}
-
-fn members(rows: &impl RowSource, node: NodeId) -> Result<Vec<u64>, RowError> {
-    let mut members = Vec::new();
-    VoterRow::scan(rows, &[Table::Voter as u8], |member, row| {
-        if row.node == Some(node) {
-            members.push(member);
-        }
-        ControlFlow::Continue(())
-    })?;
-    // The bootstrap voter was not added by `AddMember`, so only its node's row records it.
-    let initial_voter = NodeRow::get(rows, &node)?.and_then(|row| row.voter);
-    members.extend(initial_voter.filter(|member| !members.contains(member)));
-    Ok(members)
 }

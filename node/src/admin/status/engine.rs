@@ -2,7 +2,14 @@
 
 use cairn_admin_api::api::drive::{DriveLoad, EngineStats, Latency, ScrubProgress};
 use cairn_core::latency::Quantiles;
+use cairn_core::{ChunkStore as _, DriveId};
 use cairn_storage_node::{Drive, DriveStats};
+
+use crate::drives::local::LocalDrives;
+
+pub fn of_all(drives: &LocalDrives) -> Vec<(DriveId, EngineStats)> {
+    drives.opened().iter().map(|drive| (drive.drive(), stats(drive))).collect()
+}
 
 pub(in crate::admin) fn stats(drive: &Drive) -> EngineStats {
     let DriveStats { chunks, space: accounts, load, latencies, scrub, errors: _ } = drive.stats();

@@ -63,7 +63,7 @@ pub(in crate::admin) fn read(
 pub(super) fn zones_survived(nodes: &[Node]) -> Option<u8> {
     let mut voters: BTreeMap<&str, usize> = BTreeMap::new();
     for node in nodes {
-        let counts = node.is_voter && node.is_alive();
+        let counts = node.is_voter && node.is_alive() && !node.storage_only;
         *voters.entry(&node.zone).or_default() += usize::from(counts);
     }
     if voters.len() < 2 {
@@ -90,8 +90,8 @@ fn metadata(
 ) -> MetadataRedundancy {
     let voters: Vec<&MemberStatus> = members.iter().filter(|member| member.is_voter).collect();
     let is_local = |node: NodeId| cluster.is_none_or(|cluster| cluster.local.node == node);
-    let alive =
-        voters.iter().filter(|voter| is_local(voter.node) || gossip.liveness(voter.node) == Liveness::Alive).count();
+    let can_vote = |node: NodeId| gossip.liveness(node) == Liveness::Alive && !gossip.is_storage_only(node);
+    let alive = voters.iter().filter(|voter| is_local(voter.node) || can_vote(voter.node)).count();
     let majority = voters.len() / 2 + 1;
     let survives_nodes = u8::try_from(alive.saturating_sub(majority)).unwrap_or(u8::MAX);
     let quorum = &log.log.epoch.quorum;
@@ -134,16 +134,19 @@ fn node(
         id: id.to_string(),
         liveness: match liveness {
             Liveness::Alive => api::Liveness::Alive,
+            Liveness::Suspect if info.is_some_and(|info| info.loading) => api::Liveness::NotReady,
             Liveness::Suspect => api::Liveness::Suspect,
             Liveness::Dead => api::Liveness::Dead,
         },
         address: info.map(|info| info.address.to_string()).or(row.address),
         s3: info.and_then(|info| Some(tls::endpoint(info.s3?, info.tls))),
         zone: row.zone,
+        storage_only: info.is_some_and(|info| info.storage_only),
         member: member.map(|member| member.member),
         is_voter: member.is_some_and(|member| member.is_voter),
         is_leader: leader == Some(id),
         matched_index: member.and_then(|member| member.matched).map(|index| index.0),
         drives: 0,
+        metadata: None,
     }
 }

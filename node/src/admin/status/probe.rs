@@ -13,6 +13,7 @@ use cairn_cluster::handshake::HandshakeRejection;
 use cairn_core::{DriveId, NodeId};
 use futures::future::join_all;
 
+use crate::admin::raft::snapshot_transfer;
 use crate::peers::node_info::{self, Destination, NodeInfoResponse};
 use crate::peers::view::ClusterView;
 
@@ -29,6 +30,8 @@ pub enum ProbeError {
     /// The node responds, but cannot vote.
     #[error("it responds, but has no usable log")]
     NoLog,
+    #[error("it runs as a storage-only node, which does not vote: start it with its previous roles")]
+    StorageOnly,
 }
 
 impl From<CallError> for ProbeError {
@@ -75,12 +78,14 @@ impl Probes {
     /// Why a node cannot be part of a quorum; `None` if it can, or was not probed.
     pub fn down_reason(&self, node: &Node) -> Option<ProbeError> {
         match self.get(node)? {
+            Ok(_) if node.storage_only => Some(ProbeError::StorageOnly),
             Ok(response) => response.without_log.then_some(ProbeError::NoLog),
             Err(error) => Some(error.clone()),
         }
     }
 
-    /// Corrects the liveness of the nodes and the figures derived from it, and adds the damage that the nodes report.
+    /// Corrects the liveness of the nodes and the figures derived from it, and adds the damage and the snapshot transfers
+    /// that the nodes report.
     pub fn apply(&self, status: &mut ClusterStatus) {
         let mut absent_voters = 0u8;
         for node in &mut status.nodes {
@@ -89,7 +94,8 @@ impl Probes {
                 Some(Err(_)) if node.is_alive() => Liveness::Unreachable,
                 _ => continue,
             };
-            absent_voters = absent_voters.saturating_add(u8::from(node.is_voter && node.is_alive()));
+            let was_counted = node.is_voter && node.is_alive() && !node.storage_only;
+            absent_voters = absent_voters.saturating_add(u8::from(was_counted));
             node.liveness = liveness;
         }
         let metadata = &mut status.metadata;
@@ -98,6 +104,12 @@ impl Probes {
         metadata.survives_drives =
             metadata.survives_drives.saturating_sub(spent.saturating_mul(metadata.copies.max(1)));
         metadata.survives_zones = super::nodes::zones_survived(&status.nodes);
+        for node in &status.nodes {
+            if let Some(Ok(NodeInfoResponse { snapshot: Some(progress), .. })) = self.get(node) {
+                let (name, progress) = (node.name(), snapshot_transfer(*progress));
+                status.advice.push(format!("node {name} is receiving the metadata from the leader: {progress}"));
+            }
+        }
         for (id, damaged) in self.0.values().flatten().flat_map(|response| &response.damaged) {
             record_damage(status, *id, *damaged);
         }

@@ -187,7 +187,7 @@ fn remedies(quorum: &Quorum, any_wiped: bool) -> Vec<String> {
         );
     }
     remedies.push(
-        "If machines or disks are permanently lost, see \"No quorum\" in docs/how-to/troubleshooting.md.".to_owned(),
+        "If machines or disks are permanently lost, see `cairn recover --help` and \"No quorum\" in docs/how-to/troubleshooting.md.".to_owned(),
     );
     remedies
 }

@@ -22,7 +22,7 @@ use cairn_state_machine::rows::topology::{self, DriveLedgerRow, DriveRow};
 use cairn_state_machine::rows::upload::BucketUploadsRow;
 use cairn_state_machine::{RowError, RowSource};
 
-use super::{capacity, degraded, engine};
+use super::{capacity, degraded, engine, recovery};
 use crate::admin::quarantine;
 use crate::drives::names::Names;
 use cairn_admin_api::format::{counted, counted_phrase};
@@ -84,7 +84,10 @@ pub(super) fn build(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Clus
         drives,
         repair: repair(rows, progress, sources)?,
         quarantine: quarantine::summarize(&redundancy),
+        recovery: None,
+        backups: Vec::new(),
     };
+    status.recovery = recovery::build(rows, &status, sources.repair_status.adoption(), &names)?;
     capacity::add(&mut status, rows, sources)?;
     Ok(status)
 }

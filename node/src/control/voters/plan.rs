@@ -10,6 +10,7 @@
 //! - A node excluded from voting (`cairn raft remove`) is never promoted. If it is a voter, a replacement is promoted
 //!   first, if there is one. If it is the leader, it first transfers leadership. A failure meanwhile does not lower the
 //!   target either: a suspect node is waited for, and a dead voter keeps its vote.
+//! - A voter whose node now runs as storage-only counts as dead, because that node runs no Raft member.
 //! - A member id is removed once its node announces a later one, so that no log is retained for it. An id later than
 //!   the announced one stays: it may have just been assigned, and gossip is slower than the log.
 
@@ -197,7 +198,7 @@ pub(super) fn next_step(snapshot: &Snapshot<'_>) -> Option<Step> {
 fn node_entry(member: &cairn_cluster::Member) -> (NodeId, Node) {
     let profile = member.info.as_ref();
     let node = Node {
-        liveness: member.liveness,
+        liveness: if member.is_storage_only() { Liveness::Dead } else { member.liveness },
         member: profile.and_then(|profile| profile.member),
         may_vote: profile.is_some_and(|profile| profile.may_vote),
     };

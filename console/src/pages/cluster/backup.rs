@@ -1,0 +1,46 @@
+//! The state of the metadata backups. They are configured with the CLI, because the key file stays with the operator.
+
+use cairn_admin_api::api::backup::{BackupStatus, BackupTarget};
+use cairn_admin_api::format::{backup, duration};
+use maud::{Markup, html};
+
+use crate::ui::{self, Command, Tone, text};
+
+pub fn card(backups: &[BackupStatus]) -> Markup {
+    let rows = html! {
+        @for backup in backups {
+            tr {
+                td {
+                    @match (backup.target, &backup.location) {
+                        (BackupTarget::Drives, _) => "On the drives",
+                        (BackupTarget::External, Some(location)) => (text(location)),
+                        (BackupTarget::External, None) => "External",
+                    }
+                }
+                td { (state(backup)) }
+                td { @if let Some(age) = backup.age_seconds { (duration::elapsed(age)) " ago" } @else { "None" } }
+            }
+        }
+    };
+    let body = html! {
+        (ui::table("Metadata backups", &["Location", "State", "Last backup"], rows))
+        @for advice in backups.iter().filter_map(backup::advice) { (ui::notice(Tone::Warning, ui::message(&advice))) }
+        @if backups.iter().all(|backup| backup.location.is_none()) {
+            (Command::new("cairn backup enable /mnt/backup/cairn --key-file backup.key"))
+        }
+    };
+    ui::card("Metadata backups", html! {}, body)
+}
+
+/// Pending changes are normal under load, so they have no state of their own.
+fn state(backup: &BackupStatus) -> Markup {
+    match backup {
+        BackupStatus { enabled: false, .. } => ui::badge(Tone::Neutral, "Not enabled"),
+        BackupStatus { upload: Some(upload), .. } => {
+            ui::badge(Tone::Info, format!("Uploading, {}%", upload.done_bytes * 100 / upload.total_bytes.max(1)))
+        }
+        BackupStatus { failure: Some(_), .. } => ui::badge(Tone::Warning, "Failing"),
+        BackupStatus { last: None, .. } => ui::badge(Tone::Info, "Starting"),
+        _ => ui::badge(Tone::Good, "Running"),
+    }
+}

@@ -1,0 +1,192 @@
+//! The backups of the metadata. The key and the credentials of a backup can be set, but never read.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// How to reach an S3 bucket.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct S3Access {
+    /// `https://HOST[:PORT]` or `http://HOST[:PORT]`. The default is the region's endpoint at AWS.
+    pub endpoint: Option<String>,
+    /// The region in the signatures.
+    pub region: String,
+    /// The access key.
+    pub access_key: String,
+    /// The secret key.
+    pub secret_key: String,
+    /// The token of temporary credentials. They can read a backup, but are refused for writing one.
+    pub session_token: Option<String>,
+    /// The certificate authorities to trust instead of the system's, in PEM format.
+    pub ca_pem: Option<String>,
+}
+
+cairn_core::opaque_debug!(S3Access, endpoint);
+
+/// One of the two backups.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupTarget {
+    /// The backup in the cluster's own stripes.
+    #[default]
+    Drives,
+    /// The encrypted backup in a directory or an S3 bucket.
+    External,
+}
+
+display_as_json!(BackupTarget);
+
+/// Names a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BackupRequest {
+    /// The backup.
+    pub target: BackupTarget,
+}
+
+/// Enables the external backup, or replaces its settings.
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct EnableExternalRequest {
+    /// An absolute path on the nodes, `file:///PATH` or `s3://BUCKET/PREFIX`.
+    pub url: String,
+    /// The key that encrypts the backup, as 64 hexadecimal digits.
+    pub key: String,
+    /// How far back a restore can go; at most a year. Deleted data is kept for this long.
+    pub window_seconds: u64,
+    /// Required for an `s3://` location.
+    pub s3: Option<S3Access>,
+}
+
+cairn_core::opaque_debug!(EnableExternalRequest, window_seconds);
+
+/// The external backup is enabled.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct EnabledExternal {
+    /// The directory, or the bucket and its endpoint.
+    pub location: String,
+    /// How far back a restore can go.
+    pub window_seconds: u64,
+    /// The nodes that are down, and whose access to the directory could therefore not be checked.
+    pub unchecked_nodes: Vec<String>,
+}
+
+/// The state of both backups.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Backups {
+    /// A backup that contains this log index has every change that was committed before the request.
+    pub last_change_index: u64,
+    /// The backup on the drives, and the external one.
+    pub backups: Vec<BackupStatus>,
+}
+
+/// The state of one backup.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupStatus {
+    /// Which backup this is.
+    pub target: BackupTarget,
+    /// Whether it is being written.
+    pub enabled: bool,
+    /// The directory, or the bucket and its endpoint, of the external backup.
+    pub location: Option<String>,
+    /// How far back a restore from the external backup can go.
+    pub window_seconds: Option<u64>,
+    /// The newest point that can be restored; null until the first backup is complete.
+    pub last: Option<BackupPoint>,
+    /// The age of that point. It grows while the cluster is idle, because nothing needs a backup then.
+    pub age_seconds: Option<u64>,
+    /// Whether it is enabled and lacks a committed change.
+    pub pending: bool,
+    /// Garbage collection keeps all data that a restore to this or a later log index needs.
+    pub hold_index: Option<u64>,
+    /// Whether garbage collection has stopped waiting for it, so that a restore may lack data that was deleted since.
+    pub hold_released: bool,
+    /// Null unless the latest attempt failed.
+    pub failure: Option<BackupFailure>,
+    /// The progress of a long upload.
+    pub upload: Option<BackupProgress>,
+}
+
+/// A position in the operation log.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupPoint {
+    /// The log index.
+    pub index: u64,
+    /// Its time, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+}
+
+/// Why a backup is not being updated.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupFailure {
+    /// The time of the first of the consecutive failures, in milliseconds since the Unix epoch.
+    pub since_ms: u64,
+    /// The latest error.
+    pub reason: String,
+    /// When garbage collection will stop waiting for the backup; earlier if drives run low on space. Null if it does not wait.
+    pub hold_until_ms: Option<u64>,
+}
+
+/// How much of an upload or a verification is done.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupProgress {
+    /// The bytes so far.
+    pub done_bytes: u64,
+    /// The bytes in all; 0 until that is known.
+    pub total_bytes: u64,
+}
+
+/// What the files of a backup can restore.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupContents {
+    /// Which backup this is.
+    pub target: BackupTarget,
+    /// The number of files.
+    pub files: u64,
+    /// Their size.
+    pub bytes: u64,
+    /// Oldest first.
+    pub ranges: Vec<BackupRange>,
+    /// Files that were found to be damaged or missing. Only a verification reads all files.
+    pub problems: Vec<String>,
+}
+
+/// Consecutive log indexes, to any of which the metadata can be restored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupRange {
+    /// The log index of the recovery or rollback that began this history, or 0.
+    pub timeline: u64,
+    /// The oldest point.
+    pub first: BackupPoint,
+    /// The newest point.
+    pub last: BackupPoint,
+}
+
+/// Polls a verification.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct VerificationRequest {
+    /// The verification's id.
+    pub id: u64,
+    /// How many seconds to wait for it to finish; at most 20.
+    #[serde(default)]
+    pub wait: u64,
+}
+
+/// A running or finished verification, which reads and authenticates every file of a backup.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BackupVerification {
+    /// It is valid only on the node that started the verification.
+    pub id: u64,
+    /// Which backup is verified.
+    pub target: BackupTarget,
+    /// Whether it has finished or failed.
+    pub finished: bool,
+    /// The number of files read so far.
+    pub files: u64,
+    /// The bytes read so far.
+    pub progress: BackupProgress,
+    /// If it has finished with none and without a failure, every file is intact and the newest point can be restored.
+    pub problems: Vec<String>,
+    /// Why it could not be completed.
+    pub failure: Option<String>,
+}

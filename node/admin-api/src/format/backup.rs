@@ -1,0 +1,64 @@
+//! Describes the state of the metadata backups.
+
+use cairn_core::WallTime;
+
+use crate::api::backup::{BackupStatus, BackupTarget};
+use crate::format::{bytes, duration, timestamp};
+
+/// The name of a backup in a sentence.
+pub fn name(target: BackupTarget) -> &'static str {
+    match target {
+        BackupTarget::Drives => "backup on the drives",
+        BackupTarget::External => "external backup",
+    }
+}
+
+/// A few words, such as `up to date, last backup 5 min ago`.
+pub fn summary(backup: &BackupStatus) -> String {
+    let state = match backup {
+        BackupStatus { enabled: false, .. } => return "not enabled".to_owned(),
+        BackupStatus { upload: Some(upload), .. } => {
+            format!("uploading ({} of {})", bytes(upload.done_bytes), bytes(upload.total_bytes))
+        }
+        BackupStatus { failure: Some(_), .. } => "failing".to_owned(),
+        BackupStatus { pending: true, .. } => "changes are pending".to_owned(),
+        _ => "up to date".to_owned(),
+    };
+    match backup.age_seconds {
+        Some(age) => format!("{state}, last backup {} ago", duration::elapsed(age)),
+        None => format!("{state}, no backup yet"),
+    }
+}
+
+/// What is wrong with a backup, and what follows from it.
+pub fn advice(backup: &BackupStatus) -> Option<String> {
+    let (name, failure) = (name(backup.target), backup.failure.as_ref());
+    let state = failure.map(|failure| {
+        format!("the {name} has been failing since {}: {}", timestamp(WallTime(failure.since_ms)), failure.reason)
+    });
+    let consequence = match failure.and_then(|failure| failure.hold_until_ms) {
+        Some(until) => Some(format!("Deleted data is kept for it until {}", timestamp(WallTime(until)))),
+        None => backup.hold_released.then(|| {
+            format!("Deleted data is no longer kept for the {name}, so a restore from it may have unreadable objects")
+        }),
+    };
+    state.into_iter().chain(consequence).reduce(|state, consequence| format!("{state}. {consequence}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::backup::BackupFailure;
+
+    #[test]
+    fn only_a_failure_or_a_released_hold_gives_advice() {
+        let idle = BackupStatus { enabled: true, age_seconds: Some(864_000), ..BackupStatus::default() };
+        assert_eq!((summary(&idle).as_str(), advice(&idle)), ("up to date, last backup 10 days ago", None));
+        let failing = |hold_until_ms: Option<u64>| {
+            let failure = Some(BackupFailure { since_ms: 0, reason: "no space".to_owned(), hold_until_ms });
+            advice(&BackupStatus { failure, hold_released: hold_until_ms.is_none(), ..idle.clone() }).unwrap()
+        };
+        assert!(failing(Some(1000)).ends_with("no space. Deleted data is kept for it until 1970-01-01T00:00:01.000Z"));
+        assert!(failing(None).contains("no space. Deleted data is no longer kept"));
+    }
+}

@@ -1,0 +1,91 @@
+//! Handlers that configure, list and verify the backups of the metadata. `cairn_backup::BackupDaemon` writes them.
+
+pub(super) mod external;
+pub(super) mod verify;
+
+use std::sync::Arc;
+
+use cairn_admin_api::Empty;
+use cairn_admin_api::api::backup::{self as api, BackupContents, BackupRange, BackupRequest, Backups};
+use cairn_admin_api::format::backup::name;
+use cairn_backup::{BackupError, Repository};
+use cairn_core::{Clock, Entropy, LogIndex};
+use cairn_state_machine::Operation;
+use cairn_state_machine::operation::BackupChange;
+use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
+
+use super::AdminDeps;
+use super::error::{Result, commit, conflict, unavailable};
+use super::node::NodeDirectory;
+use super::status::backup::{self as status, point};
+use crate::backup::BackupAccess;
+
+pub(super) struct BackupService {
+    access: Arc<BackupAccess>,
+    nodes: NodeDirectory,
+    clock: Arc<dyn Clock>,
+    entropy: Arc<dyn Entropy>,
+    verifications: verify::Verifications,
+}
+
+impl BackupService {
+    pub(super) fn new(deps: &AdminDeps) -> Self {
+        Self {
+            access: deps.backups.clone(),
+            nodes: NodeDirectory::new(deps),
+            clock: deps.clock.clone(),
+            entropy: deps.entropy.clone(),
+            verifications: verify::Verifications::default(),
+        }
+    }
+
+    /// An enabled backup, and the index at which its settings last changed.
+    async fn open(&self, target: api::BackupTarget) -> Result<(Repository, LogIndex)> {
+        let key = match target {
+            api::BackupTarget::Drives => BackupTarget::Drives,
+            api::BackupTarget::External => BackupTarget::External,
+        };
+        let row = BackupRow::of(&self.nodes.client.read().await?, key)?;
+        let repository = match &row.destination {
+            _ if !row.enabled => return Err(conflict(format_args!("the {} is not enabled", name(target)))),
+            Some(destination) => self.access.external(destination).map_err(conflict)?,
+            None => self.access.on_drives.clone(),
+        };
+        Ok((repository, row.configured))
+    }
+
+    async fn change(&self, change: BackupChange) -> Result<Empty> {
+        commit(&self.nodes.client, vec![Operation::Backup(change)]).await.map(|()| Empty {})
+    }
+}
+
+pub(super) async fn get(service: Arc<BackupService>, _: Empty) -> Result<Backups> {
+    let view = service.nodes.client.read().await?;
+    Ok(status::read(&view, &service.nodes.raft, service.clock.wall())?)
+}
+
+pub(super) async fn enable_drives(service: Arc<BackupService>, _: Empty) -> Result<Empty> {
+    service.change(BackupChange::SetDrives(true)).await
+}
+
+pub(super) async fn disable(service: Arc<BackupService>, BackupRequest { target }: BackupRequest) -> Result<Empty> {
+    let change = match target {
+        api::BackupTarget::Drives => BackupChange::SetDrives(false),
+        api::BackupTarget::External => BackupChange::SetExternal(None),
+    };
+    service.change(change).await
+}
+
+pub(super) async fn list(
+    service: Arc<BackupService>,
+    BackupRequest { target }: BackupRequest,
+) -> Result<BackupContents> {
+    let catalog = service.open(target).await?.0.catalog().await.map_err(unavailable)?;
+    if target == api::BackupTarget::External && catalog.file_count() == 0 {
+        return Err(unavailable(BackupError::NoLabel));
+    }
+    let ranges = catalog.ranges().into_iter();
+    let ranges = ranges.map(|it| BackupRange { timeline: it.timeline.0, first: point(it.first), last: point(it.last) });
+    let (files, bytes) = (catalog.file_count() as u64, catalog.bytes());
+    Ok(BackupContents { target, files, bytes, ranges: ranges.collect(), problems: catalog.problems })
+}

@@ -1,0 +1,124 @@
+//! Enables the external backup. Nothing is committed until the location has been tested.
+//!
+//! ```text
+//! parse -> not inside a drive, not this cluster -> write the label and read it back -> other nodes see the same label -> commit
+//! ```
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_admin_api::api::backup::{EnableExternalRequest, EnabledExternal};
+use cairn_backup::LABEL_NAME;
+use cairn_backup::store::{BackupStore as _, DirectoryStore, Location, S3Location, S3Store, StoreError};
+use cairn_state_machine::operation::BackupChange;
+use cairn_state_machine::rows::backup::BACKUP_SECRETS_BYTES_MAX;
+use futures::future::join_all;
+
+use super::super::error::{Result, conflict, invalid};
+use super::super::node::id_of;
+use super::super::rpc;
+use super::BackupService;
+use crate::backup::{BackupAccess, ExternalSettings};
+use crate::config::key_files::require_outside_drives;
+use crate::peers::rpc::BACKUP_LABEL;
+
+const WINDOW_SECONDS_MAX: u64 = 365 * 24 * 3600;
+
+/// For one node's check of a directory.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
+const RPC_TIMEOUT: Duration = Duration::from_secs(25);
+
+pub async fn enable(service: Arc<BackupService>, request: EnableExternalRequest) -> Result<EnabledExternal> {
+    let EnableExternalRequest { url, key, window_seconds, s3 } = request;
+    if window_seconds > WINDOW_SECONDS_MAX {
+        return Err(invalid("the restore window must be at most a year"));
+    }
+    if s3.as_ref().is_some_and(|s3| s3.session_token.is_some()) {
+        return Err(invalid("temporary credentials expire: give the backup an access key without a session token"));
+    }
+    let (access, settings) = (&service.access, ExternalSettings { url, key, s3 });
+    let (location, repository) = access.open(&settings).map_err(invalid)?;
+    let destination = access.destination(&location, &settings, window_seconds);
+    if destination.encrypted_secrets.len() > BACKUP_SECRETS_BYTES_MAX {
+        return Err(invalid(format_args!(
+            "the credentials and CA certificates exceed {BACKUP_SECRETS_BYTES_MAX} bytes"
+        )));
+    }
+    match &location {
+        Location::Directory(path) => within_timeout(path, require_outside(access, path)).await?,
+        Location::S3(bucket) => require_other_cluster(&service, bucket).await?,
+    }
+    repository.initialize(&*service.entropy).await.map_err(conflict)?;
+    let unchecked_nodes = match &location {
+        Location::Directory(path) => require_shared(&service, path).await?,
+        Location::S3(_) => Vec::new(),
+    };
+    service.change(BackupChange::SetExternal(Some(destination))).await?;
+    Ok(EnabledExternal { location: location.to_string(), window_seconds, unchecked_nodes })
+}
+
+async fn require_other_cluster(service: &BackupService, bucket: &S3Location) -> Result<()> {
+    let store = S3Store::new(&service.access.context, bucket).map_err(invalid)?;
+    let Some(node) = store.responding_node().await.map_err(conflict)? else { return Ok(()) };
+    match service.nodes.list().await?.iter().any(|own| own.id == node.to_string()) {
+        true => Err(invalid(format_args!("{bucket} is in this cluster, so the backup would be lost together with it"))),
+        false => Ok(()),
+    }
+}
+
+async fn require_outside(access: &BackupAccess, dir: &Path) -> Result<(), StoreError> {
+    let path = dir.to_owned();
+    let inside = access.context.run_blocking(dir, move || Ok(require_outside_drives(&path, &[]).err())).await?;
+    inside.map_or(Ok(()), |inside| {
+        let (dir, drive) = (dir.display(), inside.drive.display());
+        Err(StoreError::Unavailable(format!("{dir} is inside the drive {drive}; choose a directory on another disk")))
+    })
+}
+
+async fn within_timeout<T>(dir: &Path, check: impl Future<Output = Result<T, StoreError>>) -> Result<T> {
+    let timed_out = |_| conflict(format_args!("{} did not respond within {CHECK_TIMEOUT:?}", dir.display()));
+    tokio::time::timeout(CHECK_TIMEOUT, check).await.map_err(timed_out)?.map_err(conflict)
+}
+
+/// Each label has a random salt, so two nodes find the same hash only if they share the directory.
+async fn label_hash(access: &BackupAccess, dir: &Path) -> Result<String> {
+    let store = DirectoryStore::new(access.context.clone(), dir.to_owned());
+    let label = async {
+        require_outside(access, dir).await?;
+        store.get(LABEL_NAME).await
+    };
+    Ok(blake3::hash(&within_timeout(dir, label).await?).to_string())
+}
+
+/// Serves [`BACKUP_LABEL`]. `None` if this node never writes the backup.
+pub async fn describe_label(access: &BackupAccess, dir: PathBuf) -> Result<Option<String>> {
+    if access.may_write { label_hash(access, &dir).await.map(Some) } else { Ok(None) }
+}
+
+/// Checks that every node that can become the repair leader sees this directory. Returns the nodes that are down.
+async fn require_shared(service: &BackupService, dir: &Path) -> Result<Vec<String>> {
+    let Some(cluster) = &service.nodes.cluster else { return Ok(Vec::new()) };
+    let (expected, nodes) = (label_hash(&service.access, dir).await?, service.nodes.list().await?);
+    let (alive, down): (Vec<_>, Vec<_>) =
+        nodes.iter().filter(|node| !node.storage_only).partition(|node| node.is_alive());
+    let mut calls = Vec::new();
+    for node in alive {
+        let id = id_of(node)?;
+        let call = rpc::call::<Option<String>>(&cluster.pool, id, BACKUP_LABEL, &dir, RPC_TIMEOUT);
+        calls.extend((id != cluster.local.node).then_some(async move { (node, call.await) }));
+    }
+    for (node, response) in join_all(calls).await {
+        let problem = match response {
+            Ok(hash) if hash.as_ref().is_none_or(|hash| *hash == expected) => continue,
+            Ok(_) => "it has another directory at that path".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        return Err(conflict(format_args!(
+            "every node with the repair role must mount the same directory at {}, but node {} cannot use it: {problem}",
+            dir.display(),
+            node.name()
+        )));
+    }
+    Ok(down.into_iter().map(|node| node.name().to_owned()).collect())
+}

@@ -1,0 +1,80 @@
+//! Starts and polls the verification of a backup, which can take hours. A process runs at most one for each backup.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use cairn_admin_api::api::WAIT_SECONDS_MAX;
+use cairn_admin_api::api::backup::{
+    BackupProgress, BackupRequest, BackupTarget, BackupVerification, VerificationRequest,
+};
+use cairn_backup::{Repository, Verification};
+use cairn_core::LogIndex;
+use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::super::error::{Result, not_found};
+use super::BackupService;
+
+/// The latest verification of each backup.
+pub type Verifications = Mutex<BTreeMap<BackupTarget, Job>>;
+
+pub struct Job {
+    /// The settings under which the backup was opened.
+    configured: LogIndex,
+    state: watch::Receiver<BackupVerification>,
+    /// The task ends when the node stops, or when the job is replaced.
+    _task: AbortOnDropHandle<()>,
+}
+
+fn poll(state: &watch::Receiver<BackupVerification>) -> BackupVerification {
+    // A task sends its result before it exits, so checking in this order cannot miss the result.
+    let exited = state.has_changed().is_err();
+    let mut state = state.borrow().clone();
+    if exited && !state.finished {
+        (state.finished, state.failure) = (true, Some("the verification ended without a result".to_owned()));
+    }
+    state
+}
+
+/// Starts a verification, or joins the running one.
+pub async fn start(service: Arc<BackupService>, BackupRequest { target }: BackupRequest) -> Result<BackupVerification> {
+    let (repository, configured) = service.open(target).await?;
+    let mut jobs = service.verifications.lock().unwrap_or_else(PoisonError::into_inner);
+    let latest = jobs.get(&target).filter(|job| job.configured == configured).map(|job| poll(&job.state));
+    if let Some(running) = latest.filter(|latest| !latest.finished) {
+        return Ok(running);
+    }
+    let id = jobs.values().map(|job| job.state.borrow().id).max().unwrap_or(0) + 1;
+    let started = BackupVerification { id, target, ..BackupVerification::default() };
+    let (sender, state) = watch::channel(started.clone());
+    jobs.insert(
+        target,
+        Job { configured, state, _task: AbortOnDropHandle::new(tokio::spawn(run(repository, sender))) },
+    );
+    Ok(started)
+}
+
+pub async fn get(
+    service: Arc<BackupService>,
+    VerificationRequest { id, wait }: VerificationRequest,
+) -> Result<BackupVerification> {
+    let state = {
+        let jobs = service.verifications.lock().unwrap_or_else(PoisonError::into_inner);
+        jobs.values().map(|job| job.state.clone()).find(|state| state.borrow().id == id)
+    };
+    let unknown = || not_found("no such verification: the node has restarted, or a later one has replaced it");
+    let mut state = state.ok_or_else(unknown)?;
+    let wait = Duration::from_secs(wait.min(WAIT_SECONDS_MAX));
+    drop(tokio::time::timeout(wait, state.wait_for(|state| state.finished)).await);
+    Ok(poll(&state))
+}
+
+async fn run(repository: Repository, sender: watch::Sender<BackupVerification>) {
+    let report = |found: &Verification| {
+        let progress = BackupProgress { done_bytes: found.bytes, total_bytes: found.total_bytes };
+        sender.send_modify(|it| (it.files, it.progress, it.problems) = (found.files, progress, found.problems.clone()));
+    };
+    let failure = repository.verify(&report).await.map(|found| report(&found)).err().map(|error| error.to_string());
+    sender.send_modify(|it| (it.finished, it.failure) = (true, failure));
+}

@@ -1,0 +1,151 @@
+//! The recovery in the status: what adoption has found, and whether the recovery is ready to be finished.
+
+use cairn_admin_api::api::recovery::{Adoption, AdoptionState, ChunkCount, Recovery, UnknownData};
+use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::format::{counted, timestamp};
+use cairn_core::{LogIndex, WriteId};
+use cairn_repair::recovery::{self, AdoptionReport, drives_in_use};
+use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::{Row, RowError, RowSource};
+
+use crate::drives::names::Names;
+
+/// `status` is complete except for the recovery. `report` is `None` unless this node is the repair leader.
+pub(super) fn build(
+    rows: &impl RowSource,
+    status: &ClusterStatus,
+    report: Option<AdoptionReport>,
+    names: &Names,
+) -> Result<Option<Recovery>, RowError> {
+    let Some(row) = RecoveryRow::get(rows, &())? else { return Ok(None) };
+    let mut recovery = Recovery {
+        generation: row.generation.0,
+        source: row.source,
+        recovered_index: row.recovered.index.0,
+        recovered_at: timestamp(row.recovered.time),
+        began: timestamp(row.began),
+        finished: row.finished.map(timestamp),
+        ..Recovery::default()
+    };
+    if recovery.finished.is_some() {
+        recovery.adoption.state = AdoptionState::Complete;
+        return Ok(Some(recovery));
+    }
+    recovery.garbage_bytes = status.drives.iter().map(|drive| drive.garbage_bytes).sum();
+    if let Some(report) = report {
+        let unlisted = &drives_in_use(rows)? - &report.listed;
+        recovery.unlisted_drives = unlisted.into_iter().map(|drive| names.drive(drive)).collect();
+        recovery.unreadable_versions = report.completed_at.and_then(|index| unreadable_versions(status, index));
+        recovery.unknown = unknown(&report.unknown);
+        recovery.token = token(row.generation, &report);
+        recovery.adoption = Adoption {
+            state: if report.completed_at.is_some() { AdoptionState::Complete } else { AdoptionState::Running },
+            stripes_examined: report.stripes_examined,
+            chunks_adopted: report.adopted.chunks,
+            extents_adopted: report.adopted.extents,
+            bytes_adopted: report.adopted.bytes,
+            failures: report.failures,
+            last_failure: report.last_failure.map(|failure| names.replace_ids(&failure)),
+        };
+    }
+    recovery.blockers = blockers(&recovery, status);
+    Ok(Some(recovery))
+}
+
+/// `None` unless the stripes and the objects were counted at `index` or later.
+fn unreadable_versions(status: &ClusterStatus, index: LogIndex) -> Option<u64> {
+    let counted_at = status.data.as_of_index?.min(status.degraded.counted_at_index?);
+    let total = &status.degraded.total;
+    (counted_at >= index.0).then_some(total.lost.versions + total.unreachable.versions)
+}
+
+fn unknown(found: &recovery::UnknownData) -> UnknownData {
+    let count = |recovery::ChunkCount { stripes, chunks, bytes }| ChunkCount { stripes, chunks, bytes };
+    UnknownData {
+        backup: count(found.backup),
+        copies: count(found.copies),
+        new: count(found.new),
+        unreadable: count(found.unreadable),
+        complete_objects: found.complete_objects,
+        encrypted_objects: found.encrypted_objects,
+        incomplete_objects: found.incomplete_objects,
+        approximate: found.is_approximate,
+    }
+}
+
+fn blockers(recovery: &Recovery, status: &ClusterStatus) -> Vec<String> {
+    if recovery.adoption.state != AdoptionState::Complete {
+        let remedy = if status.repair.paused { "cairn repair resume" } else { "cairn recover status --wait" };
+        return vec![format!("the adoption pass is not complete: run `{remedy}`")];
+    }
+    let mut blockers = Vec::new();
+    if !recovery.unlisted_drives.is_empty() {
+        blockers.push(format!(
+            "{} could not be listed and may hold data that is needed: attach each one or start its node. If it is gone \
+             for good, retire it with `cairn drive drain DRIVE`, or its node with `cairn node remove NODE --gone`",
+            counted(recovery.unlisted_drives.len(), "drive")
+        ));
+    }
+    if let Some(failure) = &recovery.adoption.last_failure {
+        blockers
+            .push(format!("{} failed and will be retried: {failure}", counted(recovery.adoption.failures, "adoption")));
+    }
+    blockers.extend(match recovery.unreadable_versions {
+        None => Some("the unreadable objects have not been counted yet: run `cairn recover status --wait`".to_owned()),
+        // The count of objects is a lower bound then.
+        Some(0) if status.degraded.truncated && status.data.stripes_lost > 0 => {
+            Some(format!("{} cannot be read", counted(status.data.stripes_lost, "stripe")))
+        }
+        Some(0) => None,
+        Some(count) => Some(format!(
+            "{} cannot be read: attach any drive that was added after the recovered point, or delete what `cairn unreadable` \
+             lists",
+            counted(count, "object version")
+        )),
+    });
+    blockers
+}
+
+/// `GENERATION.CHUNKS.WRITE.WRITE`, with the last unknown write of each session.
+fn token(generation: LogIndex, report: &AdoptionReport) -> String {
+    let writes = report.quarantine.sessions.iter();
+    writes.fold(format!("{generation}.{}", report.quarantine.chunks()), |token, (&session, found)| {
+        format!("{token}.{}", WriteId { session, counter: found.last_counter })
+    })
+}
+
+/// The writes up to which a token purges the quarantine.
+pub(in crate::admin) fn purged_writes(token: &str) -> Option<Vec<WriteId>> {
+    token.split('.').skip(2).map(|write| write.parse().ok()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::SessionId;
+    use cairn_state_machine::MapRows;
+
+    use super::*;
+
+    #[test]
+    fn token_covers_the_writes_seen_and_changes_with_any_new_chunk() {
+        let write = |session, counter| WriteId { session: SessionId(session), counter };
+        let (mut report, generation) = (AdoptionReport::default(), LogIndex(9));
+        assert_eq!(purged_writes(&token(generation, &report)), Some(Vec::new()));
+        for write in [write(1, 300), write(2, 5)] {
+            report.quarantine.count(&MapRows::default(), write, 10).unwrap();
+        }
+        let shown = token(generation, &report);
+        assert_eq!(purged_writes(&shown), Some(vec![write(1, 300), write(2, 5)]));
+        report.quarantine.count(&MapRows::default(), write(1, 7), 10).unwrap();
+        assert_ne!(token(generation, &report), shown);
+    }
+
+    #[test]
+    fn count_from_before_the_adoption_is_not_used() {
+        let mut status = ClusterStatus::default();
+        (status.data.as_of_index, status.degraded.counted_at_index) = (Some(12), Some(9));
+        status.degraded.total.lost.versions = 3;
+        assert_eq!(unreadable_versions(&status, LogIndex(10)), None);
+        assert_eq!(unreadable_versions(&status, LogIndex(9)), Some(3));
+    }
+}

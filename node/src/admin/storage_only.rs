@@ -1,0 +1,40 @@
+//! The forwarded admin requests that a storage-only node serves: those about its drives.
+
+use std::sync::{Arc, OnceLock};
+
+use cairn_cluster::Service;
+use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
+use futures::future::BoxFuture;
+
+use super::{drive, metrics, rpc};
+use crate::drives::local::LocalDrives;
+use crate::drives::replacement::DriveAdder;
+use crate::metrics_history::History;
+use crate::peers::rpc::{ADD_DRIVE, DRIVE_OPERATION, METRICS_HISTORY};
+
+#[derive(Debug)]
+pub struct StorageAdmin {
+    pub local_drives: Arc<LocalDrives>,
+    /// It has no traffic, but the cluster's used and free space is the sum over all nodes.
+    pub history: History,
+    /// Set once the node is registered.
+    pub drive_adder: OnceLock<DriveAdder>,
+}
+
+impl Service for StorageAdmin {
+    fn handle(&self, request: Request) -> BoxFuture<'_, Result<Reply, ServiceError>> {
+        Box::pin(async move {
+            match request.method {
+                METRICS_HISTORY => rpc::reply(&metrics::read_local(&self.history, rpc::decode(&request.head)?).await),
+                DRIVE_OPERATION => {
+                    rpc::reply(&Ok(drive::run_locally(&self.local_drives, &rpc::decode(&request.head)?).await))
+                }
+                ADD_DRIVE => {
+                    let adder = self.drive_adder.get().ok_or(Declined::NotReady)?;
+                    rpc::reply(&drive::add_locally(Some(adder), rpc::decode(&request.head)?).await)
+                }
+                _ => Err(Declined::NoMethod.into()),
+            }
+        })
+    }
+}

@@ -1,0 +1,184 @@
+//! The generation of a node, as its drives record it (ADR 0082).
+//!
+//! ```text
+//! start      the highest generation on any drive is the node's -> raise the other drives -> delete abandoned attempts
+//! recovery   build the metadata in the new generation's directories -> write the member records; the first one commits
+//! adoption   write the member records, without a member id -> join as a new member
+//! ```
+//!
+//! The generation and the member id are in one file, so they change together. The log of another generation is in another
+//! directory, and is never opened.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use cairn_journal::WriterMode;
+use cairn_storage_node::{DirError, DriveDir, MemberRecord};
+
+use crate::drives::locked::LockedDrives;
+
+/// A drive that takes longer to write its member record is considered to hang.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Combines the records of a node's drives. A drive that was missing for a while holds an older one.
+fn newest(records: &[MemberRecord]) -> MemberRecord {
+    let age = |record: &MemberRecord| (record.generation, record.starts);
+    // `max_by_key` returns the last of equal elements, hence the reversal.
+    let newest = records.iter().rev().max_by_key(|record| age(record)).copied().unwrap_or_default();
+    let is_newer = |generation: &u64| *generation > newest.generation;
+    let current = records.iter().filter(|record| age(record) == age(&newest));
+    MemberRecord {
+        starts: records.iter().map(|record| record.starts).max().unwrap_or(0),
+        superseded_by: records.iter().filter_map(|record| record.superseded_by).max().filter(is_newer),
+        // Consent can be withdrawn, so that of an older record does not count.
+        consent: current.filter_map(|record| record.consent).max().filter(is_newer),
+        ..newest
+    }
+}
+
+/// Determines the node's generation, and puts all its drives into it. Required before the log is opened.
+pub fn enter(locked: &LockedDrives) -> anyhow::Result<MemberRecord> {
+    let (mut readable, mut records) = (Vec::new(), Vec::new());
+    on_working_drives(locked.dirs(), |dir| {
+        records.push(dir.member_record()?);
+        readable.push(dir.clone());
+        Ok(())
+    })?;
+    let mut record = newest(&records);
+    // Nodes of an older generation must not get at the chunks of a drive that was moved here from a newer one.
+    for dir in locked.moved() {
+        match dir.member_record() {
+            Ok(moved) if moved.generation <= record.generation => {}
+            Ok(moved) => record.superseded_by = record.superseded_by.max(Some(moved.generation)),
+            Err(error) => tracing::warn!(%error, "cannot read the generation of a drive that was moved here"),
+        }
+    }
+    for (dir, stored) in readable.iter().zip(records) {
+        let raised = if stored.generation < record.generation { dir.set_member_record(record) } else { Ok(()) };
+        if let Err(error) = raised {
+            tracing::warn!(%error, "cannot record the node's generation on a drive");
+        }
+        if let Err(error) = dir.generations().delete(|generation| generation > record.generation) {
+            tracing::warn!(%error, path = %dir.path().display(), "cannot delete the files of an abandoned recovery");
+        }
+    }
+    select(locked, record.generation)?;
+    Ok(record)
+}
+
+/// Moves the node to the newer generation of `record`. It takes effect as soon as one drive has the record, so after an error
+/// the outcome is unknown.
+pub fn switch(locked: &LockedDrives, record: MemberRecord) -> anyhow::Result<()> {
+    assert!(record.generation > locked.generation(), "generations only increase");
+    on_working_drives(locked.dirs(), |dir| dir.set_member_record(record))?;
+    select(locked, record.generation)
+}
+
+fn select(locked: &LockedDrives, generation: u64) -> anyhow::Result<()> {
+    for dir in locked.metadata().usable() {
+        if let Err(error) = dir.use_generation(generation) {
+            locked.metadata().fail(dir.identity().drive, format_args!("{:#}", anyhow::Error::from(error)));
+        }
+    }
+    on_working_drives(locked.dirs(), |dir| dir.use_generation(generation))
+}
+
+/// Applies `act` to every drive, tolerating I/O errors as long as one drive succeeds.
+///
+/// A drive that misses an update is harmless. Its record is older and its log belongs to the older member id. If it is ever the
+/// only drive left, its log must still cover everything acknowledged under that id.
+pub fn on_working_drives(
+    dirs: &[Arc<DriveDir>],
+    mut act: impl FnMut(&Arc<DriveDir>) -> Result<(), DirError>,
+) -> anyhow::Result<()> {
+    let (mut done, mut failed) = (false, None);
+    for dir in dirs {
+        match act(dir) {
+            Ok(()) => done = true,
+            Err(error @ DirError::Io { .. }) => {
+                tracing::warn!(%error, "skipping a drive that has an I/O error");
+                failed = Some(error);
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    match failed {
+        Some(error) if !done => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Changes the member records while the node runs. It does not keep a closed drive locked.
+#[derive(Debug)]
+pub struct RecordWriter {
+    dirs: Vec<Weak<DriveDir>>,
+    writer_mode: WriterMode,
+}
+
+impl RecordWriter {
+    pub fn new(locked: &LockedDrives, writer_mode: WriterMode) -> Self {
+        Self { dirs: locked.dirs().iter().map(Arc::downgrade).collect(), writer_mode }
+    }
+
+    pub async fn update(&self, change: impl Fn(&mut MemberRecord) + Send + 'static) -> anyhow::Result<()> {
+        let dirs: Vec<Arc<DriveDir>> = self.dirs.iter().filter_map(Weak::upgrade).collect();
+        anyhow::ensure!(!dirs.is_empty(), "all drives with which the node started are closed");
+        let write = move || on_working_drives(&dirs, |dir| dir.update_member_record(&change));
+        match self.writer_mode {
+            WriterMode::Task => write(),
+            WriterMode::Thread => tokio::time::timeout(WRITE_TIMEOUT, tokio::task::spawn_blocking(write)).await??,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+
+    use cairn_core::ClusterId;
+    use cairn_storage_node::RaftMember;
+    use cairn_storage_node::member_record::MemberStage;
+
+    use super::*;
+    use crate::config::cluster_secret::ClusterSecret;
+    use crate::config::node::NodeConfig;
+    use crate::environment::Environment;
+
+    fn record(generation: u64, starts: u64) -> MemberRecord {
+        let membership = Some(RaftMember { member: generation + 1, stage: MemberStage::Member });
+        MemberRecord { starts, generation, membership, ..MemberRecord::default() }
+    }
+
+    #[test]
+    fn highest_generation_wins_and_the_start_counter_never_decreases() {
+        let fenced = MemberRecord { superseded_by: Some(50), consent: Some(50), ..record(0, 9) };
+        assert_eq!(newest(&[fenced, record(50, 4)]), record(50, 9));
+    }
+
+    #[test]
+    fn older_record_keeps_a_node_fenced_but_gives_no_consent() {
+        let fenced = MemberRecord { superseded_by: Some(50), consent: Some(50), ..record(0, 3) };
+        assert_eq!(newest(&[record(0, 4), fenced]), MemberRecord { superseded_by: Some(50), ..record(0, 4) });
+        assert_eq!(newest(&[record(0, 3), fenced]), fenced);
+    }
+
+    #[test]
+    fn one_record_commits_a_generation_and_other_attempts_are_deleted() {
+        let (home, env) = (tempfile::tempdir().unwrap(), Environment::real(&NodeConfig::default()).unwrap());
+        let paths: Vec<PathBuf> = ["a", "b"].map(|name| home.path().join(name)).into();
+        let open = || LockedDrives::open_node(&env, &paths, ClusterId(1), &ClusterSecret::from_bytes([1; 32])).unwrap();
+        let locked = open();
+        for (dir, generation) in locked.dirs().iter().flat_map(|dir| [(dir, 50), (dir, 60)]) {
+            dir.generations().create(generation).unwrap();
+        }
+        locked.dirs()[1].set_member_record(record(50, 1)).unwrap();
+        drop(locked);
+        let locked = open();
+        assert_eq!(enter(&locked).unwrap(), record(50, 1));
+        for dir in locked.dirs() {
+            assert_eq!(dir.member_record().unwrap(), record(50, 1));
+            assert_eq!(dir.log(), dir.path().join("generation-50/log"));
+            assert!(dir.log().exists() && !dir.generations().root(60).exists());
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! The metadata drives of a node: opening, formatting and checking them. `layout` decides what they hold.
+//!
+//! ```text
+//! a metadata drive of this node                       -> use it
+//! missing or empty, and the node is new               -> format it
+//! missing, empty, unreadable or without an identity   -> start without it, and say so
+//! a data drive, another node's drive, or other files  -> refuse
+//! ```
+//!
+//! They are not registered in the metadata, because only their own node uses them. As with data drives, an empty directory
+//! beside existing drives may be an unmounted disk, so only `cairn drive add` formats it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use cairn_admin_api::api::metadata::{MetadataDrive, MetadataLocation};
+use cairn_core::{ClusterId, DriveId, NodeId};
+use cairn_journal::FileSystem;
+use cairn_lsm::RunId;
+use cairn_storage_node::{
+    DirError, DirState, DriveClass, DriveDir, DriveIdentity, Formation, METADATA_ELSEWHERE, require_capacity,
+};
+
+use crate::config::node::MetadataDriveSettings;
+use crate::drives::dev_layout::error_chain;
+use crate::environment::Environment;
+
+const FORMAT_ADVICE: &str = "mount its disk and restart, or format an empty directory there with `cairn drive add`";
+
+/// The directories do not allow a start. No existing drive was changed.
+#[derive(Debug, thiserror::Error)]
+pub enum MetadataDriveError {
+    #[error(transparent)]
+    Dir(#[from] DirError),
+    #[error(
+        "{} is a metadata drive of another node, or of this machine before its data drives were replaced: check the mounts \
+         of all drives, or empty it if that node no longer exists",
+        .0.display()
+    )]
+    OtherNode(PathBuf),
+    #[error("{} is a copy of another metadata drive: move it away", .0.display())]
+    Duplicate(PathBuf),
+    #[error(
+        "this node's operation log or rows are on metadata drives, but --metadata-drives is not set. To stop using them, \
+         start with --metadata-drives and --metadata-cache-only, and wait until `cairn status` shows that the metadata has moved"
+    )]
+    SettingRemoved,
+}
+
+/// One configured directory.
+#[derive(Debug)]
+struct Slot {
+    /// A drive that has a problem stays locked until nothing refers to it.
+    dir: Option<Arc<DriveDir>>,
+    problem: Option<String>,
+}
+
+#[derive(Debug, Default)]
+pub struct MetadataDrives {
+    cache_only: bool,
+    slots: Mutex<BTreeMap<PathBuf, Slot>>,
+    /// Where the metadata was at the last reconciliation.
+    location: Mutex<Option<MetadataLocation>>,
+}
+
+impl MetadataDrives {
+    /// Opens the metadata drives of the node that owns the drives in `data`.
+    pub fn open(
+        env: &Environment,
+        settings: &MetadataDriveSettings,
+        data: &[Arc<DriveDir>],
+    ) -> Result<Self, MetadataDriveError> {
+        let is_marked = |dir: &Arc<DriveDir>| dir.reserve().open(&dir.path().join(METADATA_ELSEWHERE)).is_ok();
+        if settings.dirs.is_empty() && data.iter().any(is_marked) {
+            return Err(MetadataDriveError::SettingRemoved);
+        }
+        let owner = data[0].identity();
+        let is_new = data.iter().all(|dir| dir.identity().state == Formation::Forming);
+        let mut slots: BTreeMap<PathBuf, Slot> = BTreeMap::new();
+        for path in &settings.dirs {
+            let opened = DriveDir::inspect(&*env.files, path).and_then(|state| match state {
+                DirState::Missing | DirState::Empty if is_new => format(env, path, owner.cluster, owner.node),
+                DirState::Drive { identity, .. } if identity.class == DriveClass::Data => {
+                    Err(DirError::DataDrive(path.clone()))
+                }
+                _ => DriveDir::open(env.files.clone(), path),
+            });
+            let problem = |problem: String| Slot { dir: None, problem: Some(problem) };
+            let slot = match opened {
+                Ok(dir) => {
+                    dir.require(owner.cluster, None)?;
+                    if dir.identity().node != owner.node {
+                        return Err(MetadataDriveError::OtherNode(path.clone()));
+                    }
+                    if slots.values().any(|slot| slot.id() == Some(dir.identity().drive)) {
+                        return Err(MetadataDriveError::Duplicate(path.clone()));
+                    }
+                    Slot { dir: Some(Arc::new(dir)), problem: None }
+                }
+                Err(DirError::Missing(_)) => problem(format!("the directory does not exist: {FORMAT_ADVICE}")),
+                Err(DirError::NotADrive(_)) => problem(format!("the directory is empty: {FORMAT_ADVICE}")),
+                Err(error @ (DirError::Io { .. } | DirError::Corrupt { .. })) if !is_new => {
+                    problem(error_chain(&error))
+                }
+                Err(error) => return Err(error.into()),
+            };
+            slots.insert(path.clone(), slot);
+        }
+        Ok(Self { cache_only: settings.cache_only, slots: Mutex::new(slots), location: Mutex::default() })
+    }
+
+    fn slots(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Slot>> {
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn is_cache_only(&self) -> bool {
+        self.cache_only
+    }
+
+    pub fn is_configured(&self) -> bool {
+        !self.slots().is_empty()
+    }
+
+    /// The configured directory that `path` names, if any.
+    pub fn find(&self, path: &Path) -> Option<PathBuf> {
+        let resolve = |path: &Path| std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+        let configured: Vec<PathBuf> = self.slots().keys().cloned().collect();
+        configured.into_iter().find(|dir| resolve(dir) == resolve(path))
+    }
+
+    pub fn usable(&self) -> Vec<Arc<DriveDir>> {
+        self.slots().values().filter(|slot| slot.problem.is_none()).filter_map(|slot| slot.dir.clone()).collect()
+    }
+
+    /// The drives that have a problem and are still locked.
+    pub fn failed(&self) -> Vec<Arc<DriveDir>> {
+        self.slots().values().filter(|slot| slot.problem.is_some()).filter_map(|slot| slot.dir.clone()).collect()
+    }
+
+    /// Stops using a drive until the next start. Does nothing if it is not a usable metadata drive.
+    pub fn fail(&self, drive: DriveId, problem: impl ToString) {
+        for (path, slot) in
+            self.slots().iter_mut().filter(|(_, slot)| slot.id() == Some(drive) && slot.problem.is_none())
+        {
+            let problem = slot.problem.insert(problem.to_string()).as_str();
+            tracing::warn!(path = %path.display(), problem, "a metadata drive is no longer used");
+        }
+    }
+
+    /// Unlocks a failed drive.
+    pub fn release(&self, drive: DriveId) {
+        self.slots().values_mut().filter(|slot| slot.id() == Some(drive)).for_each(|slot| slot.dir = None);
+    }
+
+    /// Puts a newly formatted drive in the place of whatever its directory held before.
+    pub fn insert(&self, dir: Arc<DriveDir>) {
+        self.slots().insert(dir.path().to_owned(), Slot { dir: Some(dir), problem: None });
+    }
+
+    /// Unlocks all drives. Call it after the log is closed.
+    pub fn close(&self) {
+        self.slots().clear();
+    }
+
+    pub fn describe(&self) -> Vec<MetadataDrive> {
+        let describe = |(path, slot): (&PathBuf, &Slot)| MetadataDrive {
+            path: path.display().to_string(),
+            id: slot.id().map(|id| id.to_string()),
+            problem: slot.problem.clone(),
+        };
+        self.slots().iter().map(describe).collect()
+    }
+
+    /// `None` until the log is open.
+    pub fn location(&self) -> Option<MetadataLocation> {
+        self.location.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub fn set_location(&self, location: MetadataLocation) {
+        *self.location.lock().unwrap_or_else(PoisonError::into_inner) = Some(location);
+    }
+}
+
+impl Slot {
+    fn id(&self) -> Option<DriveId> {
+        self.dir.as_ref().map(|dir| dir.identity().drive)
+    }
+}
+
+pub fn format(env: &Environment, path: &Path, cluster: ClusterId, node: NodeId) -> Result<DriveDir, DirError> {
+    require_capacity(&*env.files, path)?;
+    let identity = DriveIdentity {
+        cluster,
+        node,
+        drive: DriveId(env.entropy.next_u64()),
+        // Only data drives decide whether a cluster exists.
+        state: Formation::Formed,
+        created: env.clock.wall(),
+        slot: None,
+        class: DriveClass::Metadata,
+    };
+    DriveDir::format(env.files.clone(), path, identity)
+}
+
+/// Checks that a drive is still mounted, and keeps its cache directory present, and empty unless it `is_cache`. Returns
+/// whether the drive holds a durable copy of a run. The error is the drive's problem. Blocks.
+pub fn check(dir: &DriveDir, is_cache: bool) -> Result<bool, String> {
+    let (files, cache) = (dir.reserve(), dir.run_cache());
+    if let Err(error) = files.open(&DriveDir::identity_path(dir.path())) {
+        // Other errors may be transient. The log and the cache handle them when they write.
+        let is_gone = error.kind() == io::ErrorKind::NotFound;
+        return if is_gone { Err(format!("its files have disappeared: {FORMAT_ADVICE}")) } else { Ok(false) };
+    }
+    let tidied = match files.list(&cache) {
+        Ok(entries) if !is_cache => entries.iter().try_for_each(|entry| files.remove(&cache.join(&entry.name))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => files.create_dir_all(&cache),
+        listed => listed.map(drop),
+    };
+    if let Err(error) = tidied {
+        tracing::debug!(path = %cache.display(), %error, "cannot tidy the cache directory; will retry");
+    }
+    Ok(files.list(&dir.runs()).is_ok_and(|runs| runs.iter().any(|run| RunId::from_file_name(&run.name).is_some())))
+}
+
+/// Records on a data drive whether its node needs its metadata drives to start. Blocks.
+pub fn set_marker(files: &dyn FileSystem, dir: &Path, is_elsewhere: bool) -> io::Result<()> {
+    let path = dir.join(METADATA_ELSEWHERE);
+    let (changed, unchanged) = match is_elsewhere {
+        true => (files.create(&path).map(drop), io::ErrorKind::AlreadyExists),
+        false => (files.remove(&path), io::ErrorKind::NotFound),
+    };
+    match changed {
+        Err(error) if error.kind() == unchanged => Ok(()),
+        changed => changed.and_then(|()| files.sync_dir(dir)),
+    }
+}

@@ -1,0 +1,221 @@
+//! Divides the memory budget of a process among its caches and buffers (ADR 0077). No I/O.
+//!
+//! Every part is a limit, and nothing is allocated until it is used.
+
+pub mod machine;
+
+use cairn_admin_api::format::bytes;
+use cairn_core::units::{GIB, MIB, TIB};
+use cairn_lsm::LsmSizes;
+use cairn_objects::budget::BUDGET_BYTES_MIN;
+
+pub const MEMORY_BYTES_MIN: u64 = 512 * MIB;
+
+/// Larger values are mistakes.
+pub const MEMORY_BYTES_MAX: u64 = 64 * TIB;
+
+/// The program itself, the buffer pool, and the small caches and queues of fixed size.
+const FIXED_BYTES: u64 = 96 * MIB;
+
+/// The active and the frozen memtable, each of which takes up to three times the size of its keys and values.
+const MEMTABLES: u64 = 6;
+
+/// The chunk index takes 17 bytes per chunk, and 29 after many rebuilds.
+const CHUNK_INDEX_BYTES_PER_CHUNK: u64 = 29;
+
+/// A row's 1.25 bytes of filter, its share of the footers, and room for the index blocks in use.
+const FILTER_BYTES_PER_TWO_ROWS: u64 = 3;
+
+/// The filters and all index blocks, with keys of about 50 bytes.
+const INDEX_BYTES_PER_TWO_ROWS: u64 = 9;
+
+/// The sizes of all caches and buffers, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MemoryPlan {
+    pub total: u64,
+    /// Each of the gateway's budgets for uploads and for downloads.
+    pub transfers: u64,
+    /// Each of the gateway's budgets for parsing and for buffered responses.
+    pub documents: u64,
+    /// Requests from other nodes. These and the transfers also bound what the drives have queued.
+    pub peer_requests: u64,
+    pub repair: u64,
+    pub log_cache: u64,
+    pub log_queue: u64,
+    pub memtable: u64,
+    pub block_cache: u64,
+    /// The filters and index blocks of the metadata.
+    pub index_cache: u64,
+    /// Each drive's cache of chunk headers.
+    pub head_cache: u64,
+    /// What the other parts leave for the index cache and the drives.
+    indexes: u64,
+}
+
+/// What a node stores, as far as it takes memory.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Stored {
+    /// Entries in the runs of the metadata.
+    pub rows: u64,
+    pub drives: u64,
+    pub chunks: u64,
+    /// The size of each drive's cache, if the chunk indexes are on disk.
+    pub chunk_index_cache: Option<u64>,
+}
+
+impl Stored {
+    /// The index cache in which lookups of new keys rarely read.
+    pub fn filter_bytes(&self) -> u64 {
+        self.rows * FILTER_BYTES_PER_TWO_ROWS / 2
+    }
+
+    pub fn chunk_index_bytes(&self) -> u64 {
+        self.chunk_index_cache.map_or(self.chunks * CHUNK_INDEX_BYTES_PER_CHUNK, |cache| cache * self.drives)
+    }
+}
+
+impl MemoryPlan {
+    /// A small budget gives each part a fraction of the total, up to the part's standard size. Some parts then grow again
+    /// with a smaller fraction, and the indexes get the rest.
+    pub fn new(total: u64) -> Self {
+        assert!((MEMORY_BYTES_MIN..=MEMORY_BYTES_MAX).contains(&total), "the configuration validates the budget");
+        let up_to = |standard: u64, divisor: u64| standard.min(total / divisor);
+        let mut plan = Self {
+            total,
+            transfers: up_to(256 * MIB, 6).max(total / 32),
+            documents: up_to(256 * MIB, 24).max(BUDGET_BYTES_MIN),
+            peer_requests: up_to(256 * MIB, 12),
+            repair: up_to(160 * MIB, 9).max(total / 64).min(GIB),
+            log_cache: up_to(32 * MIB, 48),
+            log_queue: up_to(64 * MIB, 24),
+            // A larger one would take longer to replay at a start.
+            memtable: up_to(LsmSizes::default().memtable_bytes, 96),
+            block_cache: up_to(16 * MIB, 96).max(total / 256),
+            head_cache: up_to(4 * MIB, 384).max(total / 4096),
+            index_cache: 0,
+            indexes: 0,
+        };
+        plan.indexes = total - plan.parts().iter().map(|(_, bytes)| bytes).sum::<u64>();
+        plan.index_cache = (plan.indexes / 2).max(plan.indexes.min(256 * MIB));
+        plan
+    }
+
+    /// The plan at which all buffers have their standard sizes, for simulations and benchmarks.
+    pub fn standard() -> Self {
+        Self::new(8 * GIB)
+    }
+
+    /// The default for a process that may use this much. The rest is left to the page cache.
+    pub fn for_machine(machine_bytes: u64) -> Self {
+        Self::new((machine_bytes / 4 * 3).clamp(MEMORY_BYTES_MIN, MEMORY_BYTES_MAX))
+    }
+
+    /// The parts by name. They add up to the total.
+    pub fn parts(&self) -> [(&'static str, u64); 11] {
+        [
+            ("uploads", self.transfers),
+            ("downloads", self.transfers),
+            ("documents", 2 * self.documents),
+            ("peer_requests", self.peer_requests),
+            ("repair", self.repair),
+            ("log", self.log_cache + self.log_queue),
+            ("memtables", MEMTABLES * self.memtable),
+            ("block_cache", self.block_cache),
+            ("fixed", FIXED_BYTES),
+            ("index_cache", self.index_cache),
+            ("drives", self.indexes - self.index_cache),
+        ]
+    }
+
+    pub fn lsm_sizes(&self) -> LsmSizes {
+        LsmSizes {
+            memtable_bytes: self.memtable,
+            block_cache_bytes: self.block_cache as usize,
+            index_cache_bytes: self.index_cache as usize,
+            ..LsmSizes::default()
+        }
+    }
+
+    pub fn filters_fit(&self, stored: &Stored) -> bool {
+        stored.filter_bytes() <= self.index_cache
+    }
+
+    /// The drives may also use the part of the index cache that the rows cannot fill.
+    pub fn chunk_index_fits(&self, stored: &Stored) -> bool {
+        let cached = self.index_cache.min(stored.rows * INDEX_BYTES_PER_TWO_ROWS / 2);
+        stored.chunk_index_bytes() + stored.drives * self.head_cache + cached <= self.indexes
+    }
+
+    /// Says what does not fit, and which budget would be enough.
+    pub fn warning(&self, stored: &Stored) -> Option<String> {
+        let problem = if !self.chunk_index_fits(stored) {
+            format!("its chunk index takes up to {}, so it may run out of memory", bytes(stored.chunk_index_bytes()))
+        } else if !self.filters_fit(stored) {
+            let (needed, cache) = (bytes(stored.filter_bytes()), bytes(self.index_cache));
+            format!("its metadata filters need {needed} but their cache has {cache}, which slows writes")
+        } else {
+            return None;
+        };
+        let is_enough = |gib: &u64| {
+            let plan = Self::new(gib * GIB);
+            plan.filters_fit(stored) && plan.chunk_index_fits(stored)
+        };
+        let gib = (self.total / GIB + 1..MEMORY_BYTES_MAX / GIB).find(is_enough).unwrap_or(MEMORY_BYTES_MAX / GIB);
+        Some(format!(
+            "has outgrown its memory budget of {}: {problem}. Restart it with --memory {gib}GiB or more",
+            bytes(self.total)
+        ))
+    }
+
+    pub fn banner_line(&self) -> String {
+        format!("  memory       a budget of {}, of which {} for indexes", bytes(self.total), bytes(self.indexes))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_gateway::GatewayConfig;
+    use cairn_repair::RepairConfig;
+
+    use super::*;
+
+    #[test]
+    fn parts_add_up_to_every_budget_and_leave_room_for_indexes() {
+        let small = (MEMORY_BYTES_MIN..16 * GIB).step_by(7 * MIB as usize + 1);
+        for total in small.chain([TIB, MEMORY_BYTES_MAX]) {
+            let plan = MemoryPlan::new(total);
+            assert_eq!(plan.parts().iter().map(|(_, bytes)| bytes).sum::<u64>(), total);
+            assert!(plan.peer_requests >= cairn_cluster::ListenerOptions::MEMORY_BYTES_MIN as u64, "{plan:?}");
+            assert_eq!(plan.warning(&Stored { rows: 100_000, drives: 6, chunks: 100_000, ..Stored::default() }), None);
+        }
+    }
+
+    #[test]
+    fn data_path_has_its_standard_sizes_from_a_machine_of_2_gib_on() {
+        let standard = LsmSizes::default();
+        for gib in 2..=24 {
+            let plan = MemoryPlan::for_machine(gib * GIB);
+            let sizes = plan.lsm_sizes();
+            assert_eq!(sizes.memtable_bytes, standard.memtable_bytes);
+            assert!(sizes.block_cache_bytes >= standard.block_cache_bytes, "{plan:?}");
+            assert!(sizes.index_cache_bytes >= standard.index_cache_bytes, "{plan:?}");
+            assert!(plan.transfers >= GatewayConfig::default().memory_bytes_max, "{plan:?}");
+            assert!(plan.repair >= RepairConfig::default().memory_bytes, "{plan:?}");
+        }
+        assert_eq!(MemoryPlan::for_machine(256 * MIB).total, MEMORY_BYTES_MIN);
+    }
+
+    #[test]
+    fn warning_names_what_does_not_fit_and_the_smallest_budget_that_is_enough() {
+        let rows = Stored { rows: 5_000_000_000, drives: 12, ..Stored::default() };
+        let chunks = Stored { chunks: 300_000_000, drives: 12, ..Stored::default() };
+        for (stored, cause, gib) in
+            [(rows, "filters need 7.0 GiB", 17), (chunks, "chunk index takes up to 8.1 GiB", 11)]
+        {
+            let warning = MemoryPlan::new(4 * GIB).warning(&stored).unwrap();
+            assert!(warning.contains(cause) && warning.contains(&format!("--memory {gib}GiB")), "{warning}");
+            assert_eq!(MemoryPlan::new(gib * GIB).warning(&stored), None);
+        }
+        assert_eq!(MemoryPlan::new(4 * GIB).warning(&Stored { chunk_index_cache: Some(64 * MIB), ..chunks }), None);
+    }
+}

@@ -1,0 +1,61 @@
+//! Finds how much memory this process may use: the machine's RAM, or the lowest limit of its control groups.
+
+use std::path::{Path, PathBuf};
+
+use cairn_core::units::KIB;
+
+/// `None` if `/proc` is not available.
+pub fn memory_bytes() -> Option<u64> {
+    // Most of these files do not exist, which means that there is no limit.
+    lowest_limit(|path| std::fs::read_to_string(path).ok())
+}
+
+fn lowest_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+    let ram = read(Path::new("/proc/meminfo")).and_then(|text| {
+        let kib = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?.split_whitespace().next()?;
+        kib.parse::<u64>().ok()?.checked_mul(KIB)
+    });
+    let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
+    // An unlimited group has `max` in version 2, and a huge number in version 1.
+    let limits = groups.lines().flat_map(limit_files).filter_map(|file| read(&file)?.trim().parse::<u64>().ok());
+    limits.chain(ram).min()
+}
+
+/// The files that can limit the group in a line of `/proc/self/cgroup`. The limits of its ancestors apply too, and a
+/// container may see its own group as the root.
+fn limit_files(line: &str) -> Vec<PathBuf> {
+    let (root, names, group): (_, &[&str], _) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+        [_, "", group] => ("/sys/fs/cgroup", &["memory.max", "memory.high"], group),
+        [_, controllers, group] if controllers.split(',').any(|name| name == "memory") => {
+            ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"], group)
+        }
+        _ => return Vec::new(),
+    };
+    let directories = Path::new(group.trim_start_matches('/')).ancestors();
+    directories.flat_map(|directory| names.iter().map(move |name| Path::new(root).join(directory).join(name))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn limit(groups: &str, files: &[(&str, &str)]) -> Option<u64> {
+        let proc = [("/proc/meminfo", "MemTotal:       8 kB\nMemFree: 1 kB\n"), ("/proc/self/cgroup", groups)];
+        lowest_limit(|path| {
+            proc.iter().chain(files).find(|(name, _)| Path::new(name) == path).map(|(_, text)| (*text).to_owned())
+        })
+    }
+
+    #[test]
+    fn lowest_of_ram_and_the_limits_of_all_ancestors_applies() {
+        let own = ("/sys/fs/cgroup/a/b/memory.max", "max\n");
+        assert_eq!(limit("0::/a/b\n", &[own]), Some(8192));
+        assert_eq!(limit("0::/a/b\n", &[own, ("/sys/fs/cgroup/a/memory.max", "5000\n")]), Some(5000));
+        assert_eq!(limit("0::/\n", &[("/sys/fs/cgroup/memory.high", "4000\n")]), Some(4000));
+        let version_1 = "5:cpu,cpuacct:/docker/x\n4:memory:/docker/x\n";
+        let file = "/sys/fs/cgroup/memory/memory.limit_in_bytes";
+        assert_eq!(limit(version_1, &[(file, "3000\n")]), Some(3000));
+        assert_eq!(limit(version_1, &[(file, "9223372036854771712\n")]), Some(8192));
+        assert_eq!(lowest_limit(|_| None), None);
+    }
+}

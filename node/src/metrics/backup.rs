@@ -1,0 +1,26 @@
+//! Metrics of the metadata backups. Only `backup_enabled` has a value for a backup that is disabled.
+
+use cairn_admin_api::api::backup::BackupStatus;
+use prometheus_client::registry::Registry;
+
+use crate::metrics::register::gauges;
+
+pub fn register(registry: &mut Registry, backups: &[BackupStatus]) {
+    let labels = |backup: &BackupStatus| vec![("target", backup.target.to_string())];
+    let enabled = backups.iter().map(|backup| (labels(backup), u64::from(backup.enabled)));
+    gauges(registry, "backup_enabled", "Whether a backup of the metadata is enabled", enabled);
+    let mut gauge = |name, help, value: fn(&BackupStatus) -> Option<u64>| {
+        let enabled = backups.iter().filter(|backup| backup.enabled);
+        gauges(registry, name, help, enabled.filter_map(|backup| Some((labels(backup), value(backup)?))));
+    };
+    gauge("backup_age_seconds", "Age of the newest point that a backup can restore", |backup| backup.age_seconds);
+    gauge("backup_seconds_behind", "The age of a backup if it lacks changes, and otherwise 0", |backup| {
+        backup.age_seconds.map(|age| if backup.pending { age } else { 0 })
+    });
+    gauge("backup_failing", "Whether the latest attempt to update a backup failed", |backup| {
+        Some(backup.failure.is_some().into())
+    });
+    gauge("backup_hold_released", "Whether garbage collection has stopped waiting for a backup", |backup| {
+        Some(backup.hold_released.into())
+    });
+}

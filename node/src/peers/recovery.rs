@@ -1,0 +1,357 @@
+//! What a running node contributes to a recovery on another node, and how it learns of the result. None of it needs a quorum.
+//!
+//! ```text
+//! cairn recover   --survey-->    generation, position of the log, drives
+//!                 --export-->    a checkpoint, the pieces of its runs, and the log
+//!                 --consent-->   recorded on the drives: the node may adopt that generation
+//! recovered node  --handshake--> recorded on the drives: the node's generation is superseded -> the node restarts
+//! ```
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use cairn_cluster::service::{Declined, Reply, Request, ServiceError};
+use cairn_cluster::{Call, CallError, Class, Keyring, Method, Payload, Pool, ServiceId, Target};
+use cairn_core::{ClusterId, DriveId, Drives, LogIndex, NodeId, watch};
+use cairn_metadata::MetadataNode;
+use cairn_metadata::export::{Base, CopyStatus, Entries, Export, MetadataSource, RunPiece, RunRef, SourceError};
+use cairn_state_machine::{RowError, RowSource};
+use cairn_storage_node::MemberRecord;
+use futures::future::BoxFuture;
+use minicbor::bytes::ByteVec;
+use minicbor::{Decode, Encode};
+use tokio_util::sync::CancellationToken;
+
+use crate::drives::generation::RecordWriter;
+use crate::drives::names::registered_nodes;
+use crate::peers::raft_transport::RaftServer;
+use crate::peers::rpc::{RECOVERY_CONSENT, RECOVERY_ENTRIES, RECOVERY_EXPORT, RECOVERY_PIECE, RECOVERY_SURVEY};
+
+/// The size of a piece of a run, or of a page of entries.
+pub const PAGE_BYTES: usize = 1 << 20;
+
+/// Long enough to read one page, or to write the member records.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// An export keeps its runs on the drives, so it is dropped when it has not been used for this long.
+const EXPORT_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The node must restart. It then adopts that generation, or exits.
+#[derive(Debug, Clone, Copy, thiserror::Error)]
+#[error("the cluster was recovered, and is now in generation {0}")]
+pub struct NewerGeneration(pub u64);
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct NodeState {
+    #[n(0)]
+    pub cluster: ClusterId,
+    #[n(1)]
+    pub generation: u64,
+    /// The newer generation to which it has consented, if any.
+    #[n(2)]
+    pub consent: Option<u64>,
+    #[n(3)]
+    pub log: LogState,
+    #[n(4)]
+    pub drives: Vec<DriveId>,
+    /// The addresses of the nodes in its rows.
+    #[n(5)]
+    pub addresses: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum LogState {
+    /// The node is starting. Ask again.
+    #[n(0)]
+    Opening,
+    #[n(1)]
+    Open(#[n(0)] CopyStatus),
+    /// With the reason.
+    #[n(2)]
+    Unusable(#[n(0)] String),
+}
+
+impl LogState {
+    pub async fn of(node: &MetadataNode) -> Self {
+        match node.copy_status().await {
+            Ok(copy) if copy.voters.is_empty() => Self::Unusable("its log is empty".to_owned()),
+            Ok(copy) => Self::Open(copy),
+            Err(error) => Self::Unusable(error.to_string()),
+        }
+    }
+
+    pub fn copy(&self) -> Option<&CopyStatus> {
+        if let Self::Open(copy) = self { Some(copy) } else { None }
+    }
+}
+
+pub fn addresses(rows: &impl RowSource) -> Result<Vec<String>, RowError> {
+    Ok(registered_nodes(rows)?.into_iter().filter_map(|(_, row)| row.address).collect())
+}
+
+/// The server side.
+#[derive(Debug)]
+pub struct RecoveryService {
+    cluster: ClusterId,
+    generation: u64,
+    keys: Arc<Keyring>,
+    raft: Arc<RaftServer>,
+    drives: Arc<Drives>,
+    records: RecordWriter,
+    /// Locked while it is written to the drives.
+    consent: tokio::sync::Mutex<Option<u64>>,
+    is_without_log: AtomicBool,
+    /// The latest export, with its number.
+    export: watch::Sender<Option<(u64, Arc<Export>)>>,
+    exports_opened: AtomicU64,
+    /// The newer generation, once it has been written to the drives.
+    recorded: watch::Sender<Option<u64>>,
+}
+
+impl RecoveryService {
+    pub fn new(
+        cluster: ClusterId,
+        (record, records): (MemberRecord, RecordWriter),
+        keys: Arc<Keyring>,
+        raft: Arc<RaftServer>,
+        drives: Arc<Drives>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            cluster,
+            generation: record.generation,
+            keys,
+            raft,
+            drives,
+            records,
+            consent: record.consent.into(),
+            is_without_log: false.into(),
+            export: watch::Sender::new(None),
+            // Numbers from an earlier start are not valid.
+            exports_opened: (record.starts << 32).into(),
+            recorded: watch::Sender::new(None),
+        })
+    }
+
+    /// Declares that the node has opened its drives, and will have no log unless a quorum admits it.
+    pub fn set_without_log(&self) {
+        self.is_without_log.store(true, Ordering::Release);
+    }
+
+    /// Records a newer generation when a peer shows one, and drops idle exports.
+    pub async fn run(self: Arc<Self>, stop: CancellationToken) {
+        let newer = tokio::select! {
+            biased;
+            newer = self.keys.superseded() => newer,
+            () = stop.cancelled() => return,
+            never = self.expire_exports() => match never {},
+        };
+        let written = self.records.update(move |record| record.superseded_by = record.superseded_by.max(Some(newer)));
+        if let Err(error) = written.await {
+            tracing::error!(error = format!("{error:#}"), newer, "cannot record that the cluster was recovered");
+        }
+        self.recorded.replace(Some(newer));
+    }
+
+    pub fn is_superseded(&self) -> bool {
+        self.keys.superseded_by().is_some()
+    }
+
+    /// Completes when the node has met a newer generation, and has recorded that.
+    pub async fn superseded(&self) -> NewerGeneration {
+        let recorded = self.recorded.subscribe().wait_for(Option::is_some).await;
+        NewerGeneration(recorded.ok().flatten().expect("the service owns the sender"))
+    }
+
+    /// Drops `work` and fails with [`NewerGeneration`] if the node meets one.
+    pub async fn unless_superseded<T>(&self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+        tokio::select! {
+            biased;
+            newer = self.superseded() => Err(newer.into()),
+            result = work => result,
+        }
+    }
+
+    /// Call it when the node's own generation has a quorum. The node may then accept writes that the recovery, whose plan was the
+    /// basis of the consent, does not have.
+    pub async fn withdraw_consent(&self) {
+        let mut consent = self.consent.lock().await;
+        if consent.is_some() {
+            match self.records.update(|record| record.consent = None).await {
+                Ok(()) => *consent = None,
+                Err(error) => tracing::warn!(%error, "cannot withdraw the consent to a recovery; will retry"),
+            }
+        }
+    }
+
+    async fn expire_exports(&self) -> Infallible {
+        let mut used = self.export.subscribe();
+        loop {
+            drop(used.wait_for(Option::is_some).await);
+            while tokio::time::timeout(EXPORT_IDLE_TIMEOUT, used.changed()).await.is_ok() {}
+            self.export.replace(None);
+        }
+    }
+
+    pub async fn handle(&self, request: Request) -> Result<Reply, ServiceError> {
+        fn arguments<T: for<'a> Decode<'a, ()>>(request: &[u8]) -> Result<T, Declined> {
+            minicbor::decode(request).map_err(|_| Declined::InvalidArguments)
+        }
+        Ok(match request.method {
+            RECOVERY_SURVEY => reply(Ok(self.state().await)),
+            RECOVERY_EXPORT => reply(self.open_export()),
+            RECOVERY_PIECE => {
+                let (number, run, block) = arguments(&request.head)?;
+                let piece = async { self.export(number)?.piece(run, block).await }.await;
+                reply(piece.map(|piece| (ByteVec::from(piece.bytes.to_vec()), piece.next)))
+            }
+            RECOVERY_ENTRIES => {
+                let (number, from) = arguments(&request.head)?;
+                reply(async { self.export(number)?.entries(from).await }.await)
+            }
+            RECOVERY_CONSENT => reply(self.consent_to(arguments(&request.head)?).await),
+            _ => return Err(Declined::NoMethod.into()),
+        })
+    }
+
+    async fn state(&self) -> NodeState {
+        let (log, addresses) = match self.raft.node() {
+            Ok(node) => match addresses(&node.local_rows()) {
+                Ok(addresses) => (LogState::of(&node).await, addresses),
+                // The log still counts toward a quorum.
+                Err(error) => {
+                    tracing::warn!(%error, "cannot read the addresses of the nodes for a recovery");
+                    (LogState::of(&node).await, Vec::new())
+                }
+            },
+            Err(_) if self.is_without_log.load(Ordering::Acquire) => {
+                (LogState::Unusable("it has no usable log".to_owned()), Vec::new())
+            }
+            Err(_) => (LogState::Opening, Vec::new()),
+        };
+        let consent = *self.consent.lock().await;
+        NodeState {
+            cluster: self.cluster,
+            generation: self.generation,
+            consent,
+            log,
+            drives: self.drives.ids(),
+            addresses,
+        }
+    }
+
+    fn open_export(&self) -> Result<(u64, Base), SourceError> {
+        let export = Arc::new(self.raft.node()?.export(PAGE_BYTES));
+        let (number, base) = (self.exports_opened.fetch_add(1, Ordering::Relaxed), export.base().clone());
+        self.export.replace(Some((number, export)));
+        Ok((number, base))
+    }
+
+    /// Also restarts the idle timeout.
+    fn export(&self, number: u64) -> Result<Arc<Export>, SourceError> {
+        let mut found = None;
+        self.export.send_if_modified(|latest| {
+            found = latest.clone().filter(|(latest, _)| *latest == number);
+            found.is_some()
+        });
+        Ok(found.ok_or("the export has expired, or another recovery has replaced it; repeat the command")?.1)
+    }
+
+    async fn consent_to(&self, generation: u64) -> Result<(), SourceError> {
+        if generation <= self.generation {
+            return Err(format!("it is already in generation {}", self.generation).into());
+        }
+        let mut consent = self.consent.lock().await;
+        // Set first, so that it is withdrawn even if the write is interrupted.
+        *consent = Some(generation);
+        self.records
+            .update(move |record| record.consent = Some(generation))
+            .await
+            .map_err(|error| format!("{error:#}"))?;
+        tracing::warn!(generation, "an operator is recovering the cluster; this node will join the new generation");
+        Ok(())
+    }
+}
+
+/// The head is empty and the body is the result, or the head is an error message.
+fn reply(result: Result<impl Encode<()>, SourceError>) -> Reply {
+    match result {
+        Ok(value) => {
+            let body = minicbor::to_vec(value).expect("encoding to memory cannot fail");
+            Reply { head: bytes::Bytes::new(), body: Payload::Authenticated(body.into()) }
+        }
+        Err(error) => Reply::head(format!("failed: {error}")),
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error("{0} {1}")]
+    Failed(Target, String),
+}
+
+async fn call<T: for<'a> Decode<'a, ()>>(
+    pool: &Pool,
+    (target, class): (Target, Class),
+    method: Method,
+    arguments: impl Encode<()>,
+) -> Result<(NodeId, T), RequestError> {
+    let head = minicbor::to_vec(arguments).expect("encoding to memory cannot fail");
+    let response = pool.call(target, class, Call::new(ServiceId::CONTROL, method, head), TIMEOUT).await?;
+    let failed = |reason| RequestError::Failed(target, reason);
+    match &response.body {
+        Payload::Authenticated(body) if response.head.is_empty() => {
+            let value = minicbor::decode(body).map_err(|error| failed(format!("sent an invalid response: {error}")))?;
+            Ok((response.from, value))
+        }
+        _ => Err(failed(String::from_utf8_lossy(&response.head).into_owned())),
+    }
+}
+
+pub async fn request_state(pool: &Pool, target: Target) -> Result<(NodeId, NodeState), RequestError> {
+    call(pool, (target, Class::Control), RECOVERY_SURVEY, ()).await
+}
+
+/// `Ok` means that the node has durably recorded its consent.
+pub async fn request_consent(pool: &Pool, node: NodeId, generation: u64) -> Result<(), RequestError> {
+    call(pool, (node.into(), Class::Control), RECOVERY_CONSENT, generation).await.map(|(_, ())| ())
+}
+
+/// Another node's copy of the metadata.
+#[derive(Debug)]
+pub struct RemoteExport {
+    pool: Arc<Pool>,
+    node: NodeId,
+    number: u64,
+    base: Base,
+}
+
+impl RemoteExport {
+    pub async fn open(pool: Arc<Pool>, node: NodeId) -> Result<Self, RequestError> {
+        let (_, (number, base)) = call(&pool, (node.into(), Class::Bulk), RECOVERY_EXPORT, ()).await?;
+        Ok(Self { pool, node, number, base })
+    }
+}
+
+impl MetadataSource for RemoteExport {
+    fn base(&self) -> &Base {
+        &self.base
+    }
+
+    fn piece(&self, run: RunRef, block: u32) -> BoxFuture<'_, Result<RunPiece, SourceError>> {
+        Box::pin(async move {
+            let piece = call(&self.pool, (self.node.into(), Class::Bulk), RECOVERY_PIECE, (self.number, run, block));
+            let (bytes, next): (ByteVec, Option<u32>) = piece.await?.1;
+            Ok(RunPiece { bytes: Vec::from(bytes).into(), next })
+        })
+    }
+
+    fn entries(&self, from: LogIndex) -> BoxFuture<'_, Result<Entries, SourceError>> {
+        Box::pin(async move {
+            Ok(call(&self.pool, (self.node.into(), Class::Bulk), RECOVERY_ENTRIES, (self.number, from)).await?.1)
+        })
+    }
+}

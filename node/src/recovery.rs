@@ -1,0 +1,189 @@
+//! Offline disaster recovery on one stopped node: `cairn recover`, `cairn recover --scan`, `cairn restore` and `cairn recover
+//! rejoin` (ADR 0082).
+//!
+//! ```text
+//! prepare   lock the drives -> ask the peers -> rebuild the rows in the new generation's directories -> the plan
+//! commit    ask the peers again -> write the new log -> record the peers' consent -> write the member records
+//! ```
+//!
+//! The first member record that is written commits the recovery. Before that, an interruption leaves only directories that the
+//! next attempt or start deletes, and consent to a generation that never appears. After it, the next start completes the rest.
+
+mod commit;
+mod plan;
+mod rebuild;
+mod rejoin;
+mod stopped_node;
+mod survey;
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use cairn_admin_api::format::bytes;
+use cairn_backup::Repository;
+use cairn_cluster::Network;
+use cairn_core::{ClusterId, LogIndex, NodeId, WallTime};
+use cairn_metadata::restore::RestoreProgress;
+pub use cairn_metadata::restore::RestoreTarget;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+pub use commit::Prepared;
+pub use plan::{NodeReport, Plan, Position, ScanReport};
+pub use rebuild::prepare;
+pub use rejoin::{Rejoin, RejoinPlan, prepare_rejoin};
+
+use crate::config::cluster_file::ClusterFile;
+use crate::config::join_token::SharedSecret;
+use crate::config::node::{MetadataDriveSettings, NodeConfig};
+use crate::config::node_tls;
+use crate::peers::seeds::Seeds;
+
+/// The stopped node on which a command runs.
+#[derive(Debug)]
+pub struct RecoveryOptions {
+    /// Its data drives. A scan without any chooses a node from the directories that it is given.
+    pub dirs: Vec<PathBuf>,
+    pub metadata_drives: MetadataDriveSettings,
+    /// The cluster file, as a token, or else the configured secret.
+    pub secret: Option<SharedSecret>,
+    pub peers: Vec<SocketAddr>,
+    pub network: Arc<dyn Network>,
+}
+
+impl RecoveryOptions {
+    pub async fn from_config(config: &NodeConfig) -> anyhow::Result<Self> {
+        anyhow::ensure!(!config.is_storage_only(), Refusal::StorageOnly);
+        config.require_keys_outside_drives()?;
+        let saved = ClusterFile::read_if_present(&config.cluster_file_path())?;
+        Ok(Self {
+            dirs: config.drives.clone(),
+            metadata_drives: config.metadata_drive_settings(),
+            secret: saved.map(SharedSecret::Token).or(config.shared_secret()?),
+            peers: Seeds::resolve(config.peer_addresses()).await.addresses(),
+            network: node_tls::connect_network(config.node_tls.as_ref())?,
+        })
+    }
+}
+
+/// Opens the backup of the cluster to which the drives belong.
+pub type OpenBackup<'a> = Box<dyn FnOnce(ClusterId) -> anyhow::Result<Repository> + 'a>;
+
+/// Where the metadata comes from.
+pub enum Source<'a> {
+    /// The most advanced copy on this node and its running peers.
+    Survivors,
+    /// The backup in the stripes on this node's drives, in these directories, and on the running peers.
+    Scan { dirs: Vec<PathBuf>, target: RestoreTarget },
+    /// An external backup. `location` names it for operators.
+    Backup { open: OpenBackup<'a>, location: String, target: RestoreTarget },
+}
+
+impl fmt::Debug for Source<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Source(..)")
+    }
+}
+
+/// Parses a log index, or a time in RFC 3339 format.
+pub fn parse_target(text: &str) -> Result<RestoreTarget, &'static str> {
+    if let Ok(index) = text.parse() {
+        return Ok(RestoreTarget::Index(LogIndex(index)));
+    }
+    let time = OffsetDateTime::parse(text, &Rfc3339).ok();
+    let millis = time.and_then(|time| u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok());
+    let target = millis.map(|millis| RestoreTarget::Time(WallTime(millis)));
+    target.ok_or("expected a log index, or a time such as 2026-03-01T14:30:00Z")
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Progress {
+    OpeningLog,
+    AskingPeers,
+    OpeningDrives,
+    Scanning { stripes: u64 },
+    Restoring(RestoreProgress),
+}
+
+impl fmt::Display for Progress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::OpeningLog => f.write_str("reading this node's log"),
+            Self::AskingPeers => f.write_str("asking the other nodes"),
+            Self::OpeningDrives => f.write_str("opening the drives"),
+            Self::Scanning { stripes } => write!(f, "scanning the drives: {stripes} stripes"),
+            Self::Restoring(RestoreProgress::Copying { bytes: done, total }) => {
+                write!(f, "copying the rows: {} of {}", bytes(done), bytes(total))
+            }
+            Self::Restoring(RestoreProgress::Replaying { index }) => write!(f, "replaying the log: index {index}"),
+        }
+    }
+}
+
+/// Why a command was refused. Nothing was changed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    #[error(
+        "none of the directories is a drive of a cluster that has run. Use the settings of `cairn server` (--config, or the \
+         drives), on a node that still has at least one of its drives"
+    )]
+    NoDrives,
+    #[error("a storage-only node holds no metadata, and joins a recovered cluster by itself: run this on another node")]
+    StorageOnly,
+    #[error(
+        "a standalone server has no other copy of its metadata. If some of its drives are lost, start it with --without ID,... \
+         and, if necessary, --accept-loss. If its log or rows are lost, run `cairn recover --scan`, or `cairn restore` with an \
+         external backup"
+    )]
+    Standalone,
+    #[error(
+        "the cluster has a quorum, so it needs no recovery: {0} are running and can elect a leader. To replace its metadata \
+         regardless, stop those nodes first"
+    )]
+    QuorumRunning(String),
+    #[error(
+        "the cluster has a quorum as soon as this node runs, so it needs no recovery: start it with `cairn server`. After a \
+         recovery, continue with `cairn recover status`"
+    )]
+    QuorumWithThisNode,
+    #[error(
+        "the cluster was already recovered: {peer} is in generation {generation}. To join it, run `cairn recover rejoin` here"
+    )]
+    NewerGeneration { peer: SocketAddr, generation: u64 },
+    #[error(
+        "a node runs at {peer}, but cannot be asked whether the cluster has a quorum: {reason}. Give this node the same \
+         cluster.json and TLS settings, or stop that node"
+    )]
+    Unidentified { peer: SocketAddr, reason: String },
+    #[error("{0} is still opening its drives or its log: repeat the command when it has finished, or stop it")]
+    StillStarting(SocketAddr),
+    #[error("these drives belong to node {node}, which is running at {peer}: one of them is a copy")]
+    RunsElsewhere { node: NodeId, peer: SocketAddr },
+    #[error(
+        "neither this node ({0}) nor a running peer has a usable copy of the metadata. Start `cairn server` on the other \
+         survivors, or use `cairn recover --scan` or `cairn restore`"
+    )]
+    NoCopy(String),
+    #[error(
+        "{0} has metadata that was not known when the plan was made: repeat the command, with that node in --peers"
+    )]
+    Changed(SocketAddr),
+    #[error(
+        "this node knows of no newer generation than its own, and no running peer has one: start it with `cairn server`"
+    )]
+    NothingToRejoin,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn target_is_an_index_or_a_time() {
+        assert_eq!(parse_target("17"), Ok(RestoreTarget::Index(LogIndex(17))));
+        assert_eq!(parse_target("1970-01-01T01:00:02.5+01:00"), Ok(RestoreTarget::Time(WallTime(2500))));
+        assert!(["", "-1", "yesterday", "1969-01-01T00:00:00Z"].iter().all(|text| parse_target(text).is_err()));
+    }
+}

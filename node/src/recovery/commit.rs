@@ -1,0 +1,112 @@
+//! The second half of a recovery: makes the rebuilt metadata the node's own.
+
+use std::path::Path;
+
+use anyhow::Context as _;
+use cairn_core::LogIndex;
+use cairn_metadata::restore::Restored;
+use cairn_state_machine::rows::backup::BACKUP_TEXT_BYTES_MAX;
+use cairn_storage_node::member_record::MemberStage;
+use cairn_storage_node::{MemberRecord, RaftMember};
+use futures::future::join_all;
+
+use super::Refusal;
+use super::plan::Plan;
+use super::stopped_node::{LocalCopy, StoppedNode};
+use super::survey::{Survey, Surveyor};
+use crate::config::cluster_file::ClusterFile;
+use crate::config::key_files;
+use crate::drives::generation;
+use crate::peers::recovery::request_consent;
+
+/// What a recovery knows about the cluster.
+#[derive(Debug)]
+pub(super) struct Attempt {
+    pub surveyor: Surveyor,
+    pub survey: Survey,
+    pub local: LocalCopy,
+    /// The rank of the most advanced copy that the plan takes into account, once that is decided.
+    pub known: Option<(u64, u64, LogIndex)>,
+    pub generation: u64,
+}
+
+impl Attempt {
+    pub fn require_no_quorum(&self, node: &StoppedNode, survey: &Survey) -> Result<(), Refusal> {
+        survey.require_no_quorum(node.record.generation, self.local.log.copy().filter(|_| self.local.can_vote))
+    }
+}
+
+/// Rebuilt metadata that no node uses yet. If it is dropped, the next attempt or start deletes its files.
+#[derive(Debug)]
+pub struct Prepared {
+    pub plan: Plan,
+    /// The cluster file, if the backup has supplied or confirmed its secret.
+    pub(super) cluster_file: Option<ClusterFile>,
+    pub(super) node: StoppedNode,
+    pub(super) attempt: Attempt,
+    pub(super) restored: Restored,
+}
+
+impl Prepared {
+    /// Deletes the rebuilt metadata.
+    pub fn abandon(self) {
+        drop(self.restored);
+        self.node.delete_attempt();
+    }
+
+    /// Writes the cluster file from an external backup, unless one exists. Call it before the commit, so that a recovered server
+    /// never starts without the file and generates another secret. Returns whether it was written.
+    pub fn restore_cluster_file(&self, path: &Path) -> anyhow::Result<bool> {
+        let Some(file) = &self.cluster_file else { return Ok(false) };
+        if ClusterFile::read_if_present(path)?.is_some() {
+            return Ok(false);
+        }
+        let dir = path.parent().unwrap_or(path);
+        key_files::create_directory(dir, 0o700).with_context(|| dir.display().to_string())?;
+        file.write(path)?;
+        Ok(true)
+    }
+
+    /// Begins the new generation. Returns a message for each peer in the plan that has not recorded its consent.
+    pub async fn commit(self) -> anyhow::Result<Vec<String>> {
+        let Self { plan, node, attempt, restored, .. } = self;
+        if let Err(error) = Box::pin(write_log(&node, &attempt, restored, &plan.source)).await {
+            node.delete_attempt();
+            return Err(error);
+        }
+        // Before the commit: after it the command cannot be repeated, and this step would be lost with an interruption.
+        let (pool, generation) = (attempt.surveyor.pool(&attempt.survey), attempt.generation);
+        let consents = attempt.survey.answers.iter().map(async |(peer, answer)| {
+            let error = request_consent(&pool, *peer, generation).await.err()?;
+            Some(format!("{}: {error}", answer.address))
+        });
+        let without_consent = join_all(consents).await.into_iter().flatten().collect();
+
+        let membership = RaftMember { member: generation, stage: MemberStage::Member };
+        let membership = node.record.is_cluster_node().then_some(membership);
+        let record = MemberRecord { starts: node.record.starts, generation, membership, ..MemberRecord::default() };
+        // The files stay after an error, because a record may have been written.
+        generation::switch(&node.locked, record).context("cannot record the new generation; repeat the command")?;
+        for dir in node.locked.dirs() {
+            if let Err(error) = dir.forget_metadata_drives() {
+                tracing::warn!(%error, "cannot record on a drive that the new log is on the data drives");
+            }
+        }
+        Ok(without_consent)
+    }
+}
+
+async fn write_log(node: &StoppedNode, attempt: &Attempt, restored: Restored, source: &str) -> anyhow::Result<()> {
+    // Lost voters may have returned while the rows were rebuilt, or while the operator read the plan.
+    let mut again = Survey::default();
+    attempt.surveyor.ask(&mut again, attempt.survey.asked.iter().copied()).await?;
+    attempt.require_no_quorum(node, &again)?;
+    again.require_nothing_beyond(attempt.known, &attempt.survey)?;
+
+    let log = node.create_log(attempt.generation).await?;
+    let source = source[..source.floor_char_boundary(BACKUP_TEXT_BYTES_MAX)].to_owned();
+    let begun = restored.begin_generation(&log, source, node.env.clock.wall()).await;
+    let closed = log.close().await;
+    begun?;
+    Ok(closed?)
+}

@@ -1,0 +1,208 @@
+//! What an operator is shown before confirming a recovery: the source, the nodes, and what may be lost.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::PathBuf;
+
+use cairn_admin_api::format::{counted, timestamp};
+use cairn_core::{NodeId, WallTime};
+use cairn_metadata::export::CopyStatus;
+use cairn_metadata::restore::Restored;
+use serde::Serialize;
+
+use super::commit::Attempt;
+use super::stopped_node::StoppedNode;
+use crate::drives::names::registered_nodes;
+use crate::peers::recovery::LogState;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Plan {
+    pub cluster: String,
+    /// The node that receives the metadata, and becomes the only voter.
+    pub node: String,
+    pub drives: Vec<PathBuf>,
+    pub standalone: bool,
+    pub source: String,
+    /// The last log entry that is recovered.
+    pub index: u64,
+    /// Up to this time, the recovered history is known to be complete.
+    pub time: String,
+    /// The new generation.
+    pub generation: u64,
+    /// This node, and then those that answered.
+    pub nodes: Vec<NodeReport>,
+    /// The voters at the recovered index that did not answer.
+    pub silent_voters: Vec<String>,
+    pub scan: Option<ScanReport>,
+    /// Files of the backup that are damaged, but not needed for this index.
+    pub backup_problems: Vec<String>,
+    pub warnings: Vec<String>,
+    /// What to do after the commit.
+    pub next_steps: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct NodeReport {
+    pub id: String,
+    /// `None` for this node.
+    pub address: Option<String>,
+    pub generation: u64,
+    pub position: Option<Position>,
+    /// Why it has no position.
+    pub problem: Option<String>,
+}
+
+/// The end of a node's log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Position {
+    pub term: u64,
+    pub index: u64,
+    /// The time of the last entry that the node knows to be committed.
+    pub time: String,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct ScanReport {
+    pub drives: usize,
+    pub failed_drives: Vec<String>,
+    /// Stripes that may hold files of the backup, but have too few chunks on these drives.
+    pub unreadable_stripes: u64,
+}
+
+impl fmt::Display for ScanReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (drives, stripes) = (counted(self.drives, "drive"), counted(self.unreadable_stripes, "unreadable stripe"));
+        write!(f, "{drives} scanned, {stripes}")?;
+        self.failed_drives.iter().try_for_each(|drive| write!(f, "; not scanned: {drive}"))
+    }
+}
+
+impl NodeReport {
+    pub(super) fn new(node: NodeId, address: Option<String>, generation: u64, log: &LogState) -> Self {
+        let position =
+            |copy: &CopyStatus| Position { term: copy.term, index: copy.index.0, time: timestamp(copy.applied.time) };
+        let problem = if let LogState::Unusable(reason) = log { Some(reason.clone()) } else { None };
+        Self { id: node.to_string(), address, generation, position: log.copy().map(position), problem }
+    }
+
+    pub fn name(&self) -> &str {
+        self.address.as_deref().unwrap_or("this node")
+    }
+}
+
+/// What was learned about the source while the rows were rebuilt.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    pub source: String,
+    pub scan: Option<ScanReport>,
+    /// The time of the last entry that a survivor knows to be committed. A former leader may have appended entries much later.
+    pub committed_time: Option<WallTime>,
+    pub scanned_peers: Option<BTreeSet<NodeId>>,
+    pub backup_problems: Vec<String>,
+    /// An external backup has the same cluster secret as this node, or has supplied it.
+    pub is_secret_confirmed: bool,
+    pub has_other_secret: bool,
+}
+
+impl Findings {
+    pub fn plan(&self, node: &StoppedNode, attempt: &Attempt, restored: &Restored) -> anyhow::Result<Plan> {
+        let (own, point, answers) = (node.locked.node(), restored.point(), &attempt.survey.answers);
+        let local = NodeReport::new(own, None, node.record.generation, &attempt.local.log);
+        let peers = answers.iter().map(|(peer, answer)| {
+            NodeReport::new(*peer, Some(answer.address.to_string()), answer.state.generation, &answer.state.log)
+        });
+        let mut silent = registered_nodes(&restored.rows())?;
+        silent.retain(|(id, row)| row.voter.is_some() && *id != own && !answers.contains_key(id));
+        let mut plan = Plan {
+            cluster: node.locked.cluster().to_string(),
+            node: own.to_string(),
+            drives: node.locked.dirs().iter().map(|dir| dir.path().to_owned()).collect(),
+            standalone: !node.record.is_cluster_node(),
+            source: self.source.clone(),
+            index: point.index.0,
+            time: timestamp(self.committed_time.unwrap_or(point.time)),
+            generation: attempt.generation,
+            nodes: std::iter::once(local).chain(peers).collect(),
+            silent_voters: silent.into_iter().map(|(id, row)| row.address.unwrap_or_else(|| id.to_string())).collect(),
+            scan: self.scan.clone(),
+            backup_problems: self.backup_problems.clone(),
+            warnings: Vec::new(),
+            next_steps: next_steps(!node.record.is_cluster_node(), node.cluster_file.is_some()),
+        };
+        plan.warnings = losses(&plan);
+        if let Some(newer) = node.record.superseded_by {
+            plan.warnings.push(format!(
+                "The cluster was already recovered, into generation {newer}. This recovery replaces that one; to join it \
+                 instead, run `cairn recover rejoin`."
+            ));
+        }
+        for (peer, answer) in answers {
+            if self.scanned_peers.as_ref().is_some_and(|scanned| !scanned.contains(peer)) {
+                plan.warnings.push(format!("The drives of {} were not scanned: list it in --peers.", answer.address));
+            }
+        }
+        if self.has_other_secret {
+            plan.warnings.push(
+                "This node's cluster secret is not the one in the backup, so no restored access key will work. To use the \
+                 backup's, move cluster.json away, remove the secret from the settings, and repeat the command."
+                    .to_owned(),
+            );
+        }
+        if node.cluster_file.is_none() {
+            plan.warnings.push(
+                "There is no cluster.json. Unless it is restored before the next start, all access keys must be replaced. \
+                 Encrypted objects can be read only with the master keys, which are not on the drives either."
+                    .to_owned(),
+            );
+        }
+        Ok(plan)
+    }
+}
+
+fn losses(plan: &Plan) -> Vec<String> {
+    let mut warnings = vec![format!(
+        "Any change after index {} ({}) is lost: later objects are missing, deleted objects return, revoked keys and \
+         permissions are valid again, and later object locks are gone.",
+        plan.index, plan.time
+    )];
+    for node in &plan.nodes {
+        if let Some(Position { index, time, .. }) = node.position.as_ref().filter(|it| it.index > plan.index) {
+            let name = node.name();
+            warnings.push(format!(
+                "The log of {name} goes further, to index {index} ({time}). The difference is discarded."
+            ));
+        }
+    }
+    if plan.scan.as_ref().is_some_and(|scan| scan.unreadable_stripes > 0) {
+        warnings.push("Some stripes could not be read. With more drives, the scan may reach a later index.".to_owned());
+    }
+    if !plan.silent_voters.is_empty() {
+        warnings.push(
+            "The voters that did not answer may have later changes. If any of them can still run, start it and repeat this \
+             command. Otherwise keep them stopped until this node runs: a majority of them would serve the old metadata."
+                .to_owned(),
+        );
+    }
+    warnings
+}
+
+fn next_steps(is_standalone: bool, has_secret: bool) -> Vec<String> {
+    let start = match (is_standalone, has_secret) {
+        (_, true) => "Start this node with `cairn server`, with these drives.",
+        (true, false) => {
+            "Start `cairn server` with these drives. It writes a new cluster.json, and a new root key to credentials.json."
+        }
+        (false, false) => {
+            "Generate a new secret with `openssl rand -hex 32`, and give it to every node in CAIRN_CLUSTER_SECRET, in place of \
+             its cluster.json. Start this node first, with `cairn server --accept-new-secret` and a new root key in \
+             CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY."
+        }
+    };
+    let others = "The nodes that answered join by themselves. Start the other nodes; if one exits because it has metadata of its \
+                  own, run `cairn recover rejoin` there.";
+    let rest = [
+        "Run `cairn recover status` to see which objects are unreadable and which data is unknown.",
+        "Run `cairn recover finish`. Until then no chunk is deleted.",
+    ];
+    [start].into_iter().chain((!is_standalone).then_some(others)).chain(rest).map(str::to_owned).collect()
+}

@@ -1,0 +1,249 @@
+//! The first half of a recovery: finds the copy of the metadata, and rebuilds the rows from it beside the old ones.
+
+use std::sync::Arc;
+
+use anyhow::Context as _;
+use cairn_backup::store::ScannedDrives;
+use cairn_backup::{BackupError, Catalog, Repository};
+use cairn_cluster::RemoteDrive;
+use cairn_core::{Drives, LogIndex};
+use cairn_erasure::StripeReader;
+use cairn_metadata::export::MetadataSource;
+use cairn_metadata::restore::{RestoreTarget, Restored, next_generation};
+use cairn_repair::FaultQueue;
+use cairn_storage_node::Drive;
+
+use super::commit::{Attempt, Prepared};
+use super::plan::{Findings, ScanReport};
+use super::stopped_node::{LocalCopy, StoppedNode, close_copy};
+use super::survey::{Survey, Surveyor, parse_addresses, rank};
+use super::{Progress, RecoveryOptions, Refusal, Source};
+use crate::config::cluster_file::ClusterFile;
+use crate::config::cluster_secret::ClusterSecret;
+use crate::drives::local::drive_options;
+use crate::drives::opening::open_all;
+use crate::environment::Environment;
+use crate::peers::recovery::{self as rpc, LogState, PAGE_BYTES, RemoteExport};
+use crate::runtime::metadata_store::MetadataStore;
+
+/// Two recoveries that know the same indexes, on machines whose clocks are wrong, must still choose different generations.
+const GENERATION_SPREAD: u64 = 1 << 24;
+
+type Report<'a> = &'a (dyn Fn(Progress) + Sync);
+
+/// Rebuilds the metadata and returns the plan. The drives stay locked until the result is committed or abandoned. An error, which
+/// may be a [`Refusal`], leaves the cluster as it was.
+pub async fn prepare(
+    env: &Environment,
+    options: RecoveryOptions,
+    source: Source<'_>,
+    progress: Report<'_>,
+) -> anyhow::Result<Prepared> {
+    let to_scan = if let Source::Scan { dirs, .. } = &source { &dirs[..] } else { &[] };
+    let mut node = StoppedNode::open(env, &options, to_scan)?;
+    let mut findings = Findings::default();
+    let rebuilt = match source {
+        Source::Survivors => Box::pin(from_survivors(&node, &options, &mut findings, progress)).await,
+        Source::Scan { target, .. } => Box::pin(from_scan(&node, &options, target, &mut findings, progress)).await,
+        Source::Backup { open, location, target } => {
+            findings.source = format!("the backup at {location}");
+            let repository = open(node.locked.cluster())?;
+            Box::pin(from_backup(&mut node, &options, (&repository, target), &mut findings, progress)).await
+        }
+    };
+    let planned = async {
+        let (mut attempt, restored) = rebuilt?;
+        // The rows may name nodes that nothing else did.
+        let addresses = parse_addresses(&rpc::addresses(&restored.rows())?);
+        attempt.surveyor.ask(&mut attempt.survey, addresses).await?;
+        attempt.require_no_quorum(&node, &attempt.survey)?;
+        attempt.known = attempt.known.or(attempt.survey.best().map(|(_, rank)| rank));
+        attempt.survey.require_nothing_beyond(attempt.known, &Survey::default())?;
+        let plan = findings.plan(&node, &attempt, &restored)?;
+        anyhow::Ok((attempt, restored, plan))
+    };
+    match planned.await {
+        Ok((attempt, restored, plan)) => {
+            let cluster_file = node.cluster_file.clone().filter(|_| findings.is_secret_confirmed);
+            Ok(Prepared { plan, cluster_file, node, attempt, restored })
+        }
+        Err(error) => {
+            node.delete_attempt();
+            Err(error)
+        }
+    }
+}
+
+/// Asks the peers, and refuses if there is a quorum. The generation is chosen later.
+async fn begin(
+    node: &StoppedNode,
+    options: &RecoveryOptions,
+    local: LocalCopy,
+    progress: Report<'_>,
+) -> anyhow::Result<Attempt> {
+    progress(Progress::AskingPeers);
+    let (surveyor, mut survey) = (Surveyor::new(node, options.network.clone()), Survey::default());
+    surveyor.ask(&mut survey, options.peers.iter().copied().chain(parse_addresses(&local.addresses))).await?;
+    let attempt = Attempt { surveyor, survey, local, known: None, generation: 0 };
+    attempt.require_no_quorum(node, &attempt.survey)?;
+    Ok(attempt)
+}
+
+/// For a restore or a scan, which may replace the metadata of a node that would have a quorum if it ran.
+async fn begin_replacing(
+    node: &StoppedNode,
+    options: &RecoveryOptions,
+    progress: Report<'_>,
+) -> anyhow::Result<Attempt> {
+    progress(Progress::OpeningLog);
+    let local = LocalCopy { can_vote: false, ..node.describe_copy().await };
+    begin(node, options, local, progress).await
+}
+
+/// Chooses the generation, above `highest` and everything that the drives and the peers have shown, and rebuilds the rows.
+async fn rebuild(
+    node: &StoppedNode,
+    mut attempt: Attempt,
+    source: (&dyn MetadataSource, RestoreTarget),
+    highest: LogIndex,
+    progress: Report<'_>,
+) -> anyhow::Result<(Attempt, Restored)> {
+    let local = attempt.local.log.copy().map(|copy| copy.index).unwrap_or_default();
+    let known = highest.max(local).max(node.highest_generation()).max(attempt.survey.highest_index());
+    attempt.generation =
+        next_generation(known, node.env.clock.wall()).0 + node.env.entropy.next_u64() % GENERATION_SPREAD;
+    let restored = node.restore(source, attempt.generation, progress).await?;
+    Ok((attempt, restored))
+}
+
+async fn from_survivors(
+    node: &StoppedNode,
+    options: &RecoveryOptions,
+    findings: &mut Findings,
+    progress: Report<'_>,
+) -> anyhow::Result<(Attempt, Restored)> {
+    anyhow::ensure!(node.record.is_cluster_node(), Refusal::Standalone);
+    progress(Progress::OpeningLog);
+    let (local, store) = node.open_copy().await;
+    let rebuilt = async {
+        let attempt = begin(node, options, local, progress).await?;
+        from_best_copy(node, attempt, store.as_ref(), findings, progress).await
+    };
+    let rebuilt = rebuilt.await;
+    close_copy(store).await;
+    rebuilt
+}
+
+async fn from_best_copy(
+    node: &StoppedNode,
+    mut attempt: Attempt,
+    store: Option<&MetadataStore>,
+    findings: &mut Findings,
+    progress: Report<'_>,
+) -> anyhow::Result<(Attempt, Restored)> {
+    let local = attempt.local.log.copy().map(|copy| rank(node.record.generation, copy));
+    let remote = attempt.survey.best().filter(|(_, rank)| Some(*rank) > local);
+    let (source, best): (Box<dyn MetadataSource>, _) = match (remote, local.zip(store), &attempt.local.log) {
+        (Some((peer, rank)), ..) => {
+            findings.source = format!("the log of {}", attempt.survey.answers[&peer].address);
+            (Box::new(RemoteExport::open(attempt.surveyor.pool(&attempt.survey), peer).await?), rank)
+        }
+        (None, Some((rank, store)), _) => {
+            findings.source = format!("the log of node {}", node.locked.node());
+            (Box::new(store.node.export(PAGE_BYTES)), rank)
+        }
+        (None, None, LogState::Unusable(reason)) => return Err(Refusal::NoCopy(reason.clone()).into()),
+        (None, None, _) => unreachable!("a copy that is not unusable is open"),
+    };
+    let copy = remote.map_or(&attempt.local.log, |(peer, _)| &attempt.survey.answers[&peer].state.log).copy();
+    findings.committed_time = copy.map(|copy| copy.applied.time);
+    attempt.known = Some(best);
+    let rebuilt = rebuild(node, attempt, (&*source, RestoreTarget::Latest), LogIndex(0), progress).await;
+    let (attempt, restored) = rebuilt.with_context(|| format!("cannot copy {}", findings.source))?;
+    let (reached, (.., expected)) = (restored.point().index, best);
+    anyhow::ensure!(
+        reached >= expected,
+        "{} ends at index {reached}, not {expected}: repeat the command",
+        findings.source
+    );
+    Ok((attempt, restored))
+}
+
+async fn from_backup(
+    node: &mut StoppedNode,
+    options: &RecoveryOptions,
+    (repository, target): (&Repository, RestoreTarget),
+    findings: &mut Findings,
+    progress: Report<'_>,
+) -> anyhow::Result<(Attempt, Restored)> {
+    let catalog = repository.catalog().await?;
+    let highest = note_catalog(&catalog, findings);
+    let point = repository.restore_point(catalog, target).await?;
+    if let Some(secret) = point.cluster_secret().map(ClusterSecret::from_bytes) {
+        let cluster = node.locked.cluster();
+        let file = node.cluster_file.get_or_insert_with(|| ClusterFile::new(cluster, secret.clone()));
+        (findings.is_secret_confirmed, findings.has_other_secret) = (file.secret == secret, file.secret != secret);
+    }
+    let attempt = begin_replacing(node, options, progress).await?;
+    rebuild(node, attempt, (&point, target), highest, progress).await
+}
+
+async fn from_scan(
+    node: &StoppedNode,
+    options: &RecoveryOptions,
+    target: RestoreTarget,
+    findings: &mut Findings,
+    progress: Report<'_>,
+) -> anyhow::Result<(Attempt, Restored)> {
+    let attempt = begin_replacing(node, options, progress).await?;
+    let (drives, pool) = (Drives::new([]), attempt.surveyor.pool(&attempt.survey));
+    for (peer, answer) in &attempt.survey.answers {
+        answer.state.drives.iter().for_each(|drive| drives.insert(RemoteDrive::new(pool.clone(), *peer, *drive)));
+    }
+    progress(Progress::OpeningDrives);
+    let mut report = ScanReport { failed_drives: node.unusable.clone(), ..ScanReport::default() };
+    let dirs = [node.locked.dirs(), &node.others].concat();
+    let mut opened: Vec<Arc<Drive>> = Vec::new();
+    for (dir, drive) in dirs.iter().zip(open_all(&node.env, &dirs, &drive_options(&node.env)).await) {
+        match drive {
+            Ok(drive) => opened.push(drive),
+            Err(error) => report.failed_drives.push(format!("{}: {error}", dir.path().display())),
+        }
+    }
+    opened.iter().for_each(|drive| drives.insert(drive.clone()));
+    findings.scanned_peers = Some(attempt.survey.answers.keys().copied().collect());
+    let rebuilt = async {
+        let reader = StripeReader::new(drives.clone(), node.env.coding_pool(), Arc::new(FaultQueue::default()));
+        let on_stripes = |stripes| progress(Progress::Scanning { stripes });
+        let scanned = ScannedDrives::scan(&drives, reader.uncached(), &on_stripes).await?;
+        report.failed_drives.extend(scanned.failed.values().map(ToString::to_string));
+        (report.drives, report.unreadable_stripes) =
+            (drives.ids().len() - scanned.failed.len(), scanned.unreadable_stripes);
+        let repository = Repository::new(Arc::new(scanned), node.locked.cluster(), None);
+        let catalog = repository.catalog().await?;
+        let highest = note_catalog(&catalog, findings);
+        let point = repository.restore_point(catalog, target).await.map_err(|error| match error {
+            BackupError::Empty | BackupError::Incomplete { .. } => anyhow::anyhow!(
+                "{error} ({report}). Add the drives of other nodes as directories, or start `cairn server` on those nodes and \
+                 list them in --peers"
+            ),
+            error => error.into(),
+        })?;
+        rebuild(node, attempt, (&point, target), highest, progress).await
+    };
+    let rebuilt = rebuilt.await;
+    for drive in opened {
+        if let Err(error) = drive.close().await {
+            tracing::warn!(%error, "cannot close a scanned drive cleanly; its next start takes longer");
+        }
+    }
+    findings.source = format!("a scan of {}", cairn_admin_api::format::counted(report.drives, "drive"));
+    findings.scan = Some(report);
+    rebuilt
+}
+
+/// Returns the highest index that the backup mentions.
+fn note_catalog(catalog: &Catalog, findings: &mut Findings) -> LogIndex {
+    findings.backup_problems.clone_from(&catalog.problems);
+    catalog.highest_index()
+}

@@ -1,0 +1,204 @@
+//! The locked drives of the node on which an offline command runs, and the directories of a recovery attempt on them.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use cairn_core::LogIndex;
+use cairn_journal::WriterMode;
+use cairn_journal::files::reserve::Reserves;
+use cairn_metadata::export::MetadataSource;
+use cairn_metadata::restore::{self, RestoreTarget, Restored};
+use cairn_metadata::{BlockingMode, MetadataConfig};
+use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, VoterId, copies_wanted};
+use cairn_storage_node::{DirError, DirState, DriveClass, DriveDir, DriveIdentity, Formation, MemberRecord};
+
+use super::{Progress, RecoveryOptions, Refusal};
+use crate::config::cluster_file::ClusterFile;
+use crate::config::cluster_secret::ClusterSecret;
+use crate::config::join_token::SharedSecret;
+use crate::drives::dev_layout::error_chain;
+use crate::drives::generation;
+use crate::drives::locked::{LockedDrives, majority_node};
+use crate::environment::Environment;
+use crate::peers::recovery::{self as rpc, LogState};
+use crate::runtime::metadata_store::{self, MIN_PARITY, MetadataStore};
+
+#[derive(Debug)]
+pub(super) struct StoppedNode {
+    pub env: Environment,
+    pub locked: LockedDrives,
+    pub record: MemberRecord,
+    /// `None` if the cluster secret is lost.
+    pub cluster_file: Option<ClusterFile>,
+    /// Further drives to scan. Nothing is recorded on them.
+    pub others: Vec<Arc<DriveDir>>,
+    /// The directories that cannot be used, with the reasons.
+    pub unusable: Vec<String>,
+}
+
+/// This node's own copy of the metadata.
+#[derive(Debug)]
+pub(super) struct LocalCopy {
+    pub log: LogState,
+    /// Whether `cairn server` could use it, and so whether it counts toward a quorum.
+    pub can_vote: bool,
+    /// The addresses of the nodes in its rows.
+    pub addresses: Vec<String>,
+}
+
+impl StoppedNode {
+    /// Formats nothing.
+    pub fn open(env: &Environment, options: &RecoveryOptions, to_scan: &[PathBuf]) -> anyhow::Result<Self> {
+        let identity = |path: &Path| match DriveDir::inspect(&*env.files, path) {
+            Ok(DirState::Drive { identity, .. }) => Some(identity),
+            // Reported when the directory is opened.
+            _ => None,
+        };
+        let formed =
+            |path: &Path| identity(path).filter(|it| it.state == Formation::Formed && it.class == DriveClass::Data);
+        let mut own = options.dirs.clone();
+        if own.is_empty() {
+            let nodes: Vec<_> = to_scan.iter().filter_map(|path| Some(formed(path)?.node)).collect();
+            let node = majority_node(&nodes);
+            own.extend(to_scan.iter().filter(|path| formed(path).is_some_and(|it| Some(it.node) == node)).cloned());
+        }
+        let DriveIdentity { cluster, .. } = own.iter().find_map(|path| formed(path)).ok_or(Refusal::NoDrives)?;
+        let cluster_file = options.secret.as_ref().map(|secret| match secret {
+            SharedSecret::Token(file) => file.clone(),
+            SharedSecret::Phrase(secret) => ClusterFile::new(cluster, secret.clone()),
+        });
+        let cluster = cluster_file.as_ref().map_or(cluster, |file| file.cluster);
+        // `open_node` formats empty directories unless a drive of the node that it chooses is formed.
+        let nodes: Vec<_> = own.iter().filter_map(|path| Some(identity(path)?.node)).collect();
+        let is_own = |path: &PathBuf| formed(path).is_some_and(|it| Some(it.node) == majority_node(&nodes));
+        anyhow::ensure!(own.iter().any(is_own), Refusal::NoDrives);
+        // Nothing is encrypted or decrypted offline, so the secret is not needed.
+        let locked = LockedDrives::open_node(env, &own, cluster, &ClusterSecret::generate(&*env.entropy))?;
+        let locked = locked.with_metadata_drives(env, &options.metadata_drives)?;
+
+        let mut unusable: Vec<String> =
+            locked.unusable().iter().map(|dir| format!("{}: {}", dir.path.display(), dir.reason)).collect();
+        let mut others = locked.moved().to_vec();
+        let mut seen: BTreeSet<_> = locked.dirs().iter().chain(&others).map(|dir| dir.identity().drive).collect();
+        for path in to_scan.iter().filter(|path| !own.contains(path)) {
+            if identity(path).is_some_and(|it| it.class == DriveClass::Metadata || !seen.insert(it.drive)) {
+                continue;
+            }
+            match DriveDir::open(env.files.clone(), path) {
+                Ok(dir) => {
+                    dir.require(cluster, None)?;
+                    others.push(Arc::new(dir));
+                }
+                Err(error @ DirError::Locked(_)) => return Err(error.into()),
+                Err(error) => unusable.push(error_chain(&error)),
+            }
+        }
+        let record = generation::enter(&locked)?;
+        Ok(Self { env: env.clone(), locked, record, cluster_file, others, unusable })
+    }
+
+    /// The highest generation that any of the drives mentions.
+    pub fn highest_generation(&self) -> LogIndex {
+        // The catalog also shows the generation of a drive whose record cannot be read.
+        let records = self.others.iter().filter_map(|dir| dir.member_record().ok()).chain([self.record]);
+        LogIndex(
+            records.flat_map(|it| [Some(it.generation), it.superseded_by, it.consent]).flatten().max().unwrap_or(0),
+        )
+    }
+
+    /// A copy that cannot be opened is described, and is no error. The caller must stop the store.
+    pub async fn open_copy(&self) -> (LocalCopy, Option<MetadataStore>) {
+        let unusable = |reason| LocalCopy { log: LogState::Unusable(reason), can_vote: false, addresses: Vec::new() };
+        let store = match MetadataStore::open_alone(&self.env, &self.locked, self.record).await {
+            Ok(Some(store)) => store,
+            Ok(None) => return (unusable("it is not a Raft member".to_owned()), None),
+            Err(error) if metadata_store::is_log_absent(&error) => {
+                return (unusable("its log is lost".to_owned()), None);
+            }
+            Err(error) => return (unusable(format!("{error:#}")), None),
+        };
+        let addresses = rpc::addresses(&store.node.local_rows());
+        let copy = match addresses {
+            Ok(addresses) => {
+                let can_vote = store.node.read_only().is_none() && self.record.superseded_by.is_none();
+                LocalCopy { log: LogState::of(&store.node).await, can_vote, addresses }
+            }
+            Err(error) => unusable(error.to_string()),
+        };
+        (copy, Some(store))
+    }
+
+    /// For commands that do not read the copy's rows.
+    pub async fn describe_copy(&self) -> LocalCopy {
+        let (copy, store) = self.open_copy().await;
+        close_copy(store).await;
+        copy
+    }
+
+    /// Rebuilds the rows in the directories of a new generation. Call [`Self::delete_attempt`] unless it is committed.
+    pub async fn restore(
+        &self,
+        (source, target): (&dyn MetadataSource, RestoreTarget),
+        generation: u64,
+        progress: &(dyn Fn(Progress) + Sync),
+    ) -> anyhow::Result<Restored> {
+        let (reserves, mut directories) = (Arc::new(Reserves::default()), Vec::new());
+        generation::on_working_drives(self.locked.dirs(), |dir| {
+            let (dirs, operation) = (dir.generations(), "create the directory");
+            dirs.create(generation).map_err(|source| DirError::Io {
+                operation,
+                path: dirs.root(generation),
+                source,
+            })?;
+            reserves.insert(dir.reserve().clone());
+            directories.push(dirs.runs(generation));
+            Ok(())
+        })?;
+        let copies = usize::from(copies_wanted(MIN_PARITY, 0, directories.len())).min(directories.len());
+        let mut config = MetadataConfig::new(self.locked.node(), generation, directories, copies);
+        let options = metadata_store::lsm_options(&self.env, reserves);
+        config.flush.memtable_bytes = options.sizes.memtable_bytes;
+        if self.env.writer_mode == WriterMode::Task {
+            config.blocking = BlockingMode::Inline;
+        }
+        let progress = |step| progress(Progress::Restoring(step));
+        Ok(Box::pin(restore::restore(source, target, config, options, &progress)).await?)
+    }
+
+    /// Creates the log of a new generation on the data drives. The node moves it to its metadata drives once it runs.
+    pub async fn create_log(&self, generation: u64) -> anyhow::Result<OpLog> {
+        let (env, dirs) = (&self.env, self.locked.dirs());
+        let drive = |dir: &Arc<DriveDir>| LogDrive {
+            id: dir.identity().drive,
+            dir: dir.generations().root(generation),
+            files: dir.reserve().clone(),
+        };
+        let identity =
+            LogIdentity { cluster: self.locked.cluster(), node: self.locked.node(), voter: VoterId(generation) };
+        let options =
+            Options { copies_wanted: copies_wanted(MIN_PARITY, 0, dirs.len()), ..Options::new(env.clock.clone()) };
+        let drives = dirs.iter().map(drive).collect();
+        Ok(OpLog::open(drives, identity, options, env.entropy.clone(), env.writer_mode).await?.0)
+    }
+
+    pub fn delete_attempt(&self) {
+        for dir in self.locked.dirs() {
+            // `generation::enter` has not examined a drive whose record cannot be read.
+            if dir.member_record().is_ok_and(|record| record.generation <= self.record.generation)
+                && let Err(error) = dir.generations().delete(|generation| generation > self.record.generation)
+            {
+                tracing::warn!(%error, path = %dir.path().display(), "cannot delete the files of this attempt; the next start retries");
+            }
+        }
+    }
+}
+
+/// The copy was only read, so a failure does not affect the recovery.
+pub(super) async fn close_copy(store: Option<MetadataStore>) {
+    if let Some(store) = store
+        && let Err(error) = store.stop().await
+    {
+        tracing::warn!(error = format!("{error:#}"), "cannot close this node's previous log cleanly");
+    }
+}

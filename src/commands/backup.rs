@@ -1,0 +1,198 @@
+//! `cairn backup`: configures, inspects and verifies the backups of the metadata.
+
+pub mod location;
+mod settings;
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use cairn_admin_api::api::backup::{
+    BackupContents, BackupPoint, BackupRequest, BackupStatus, BackupTarget, BackupVerification, Backups,
+    VerificationRequest,
+};
+use cairn_admin_api::client::Client;
+use cairn_admin_api::format::{backup, bytes, counted, duration, timestamp};
+use cairn_admin_api::{Empty, endpoints};
+use cairn_core::WallTime;
+use cairn_loadgen::quantity::parse_duration;
+use clap::Subcommand;
+
+use crate::connection::ConnectionArgs;
+use crate::output::{self, Progress, Table, Text};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Subcommand)]
+pub enum BackupCommand {
+    /// Back up the metadata continuously to a directory or an S3 bucket
+    ///
+    /// The backup is encrypted with the key in --key-file, which is created if it does not exist. The server tests the location
+    /// first. A directory is a path on the server; in a cluster, every node with the repair role must mount it. Object data is not
+    /// copied. Run the command again to change the window or the credentials.
+    #[command(
+        after_help = "Examples:\n  cairn backup enable /mnt/backup/cairn --key-file backup.key\n  cairn backup enable s3://backups/cairn --s3-endpoint https://s3.example.org --key-file backup.key --window 7d\n  cairn backup enable --drives"
+    )]
+    Enable(Box<settings::EnableArgs>),
+    /// Stop the external backup, or the one on the drives
+    #[command(after_help = "Examples:\n  cairn backup disable\n  cairn backup disable --drives --yes")]
+    Disable(settings::DisableArgs),
+    /// Show the age and the state of both backups
+    ///
+    /// Exit code: 0 on success, 3 if a backup is failing or --wait timed out, 1 if no node responds.
+    #[command(after_help = "Examples:\n  cairn backup status\n  cairn backup status --wait --timeout 1m")]
+    Status {
+        /// Wait until the enabled backups contain everything that was committed before this command
+        #[arg(long)]
+        wait: bool,
+        /// How long to wait
+        #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_duration, requires = "wait")]
+        timeout: Duration,
+        #[command(flatten)]
+        connection: ConnectionArgs,
+    },
+    /// List the log indexes and times to which the metadata can be restored
+    ///
+    /// Exit code: 0 on success, 3 if a file is known to be damaged or missing, 1 on failure.
+    #[command(after_help = "Example:\n  cairn backup ls")]
+    Ls(ConnectionArgs),
+    /// Read and authenticate every file of the enabled backups
+    ///
+    /// The verification runs on a node, and continues if this command is interrupted. Running the command again joins it.
+    ///
+    /// Exit code: 0 if all files are intact and the newest point can be restored, 3 if not, 1 on failure.
+    #[command(after_help = "Example:\n  cairn backup verify")]
+    Verify(ConnectionArgs),
+}
+
+pub async fn run(command: BackupCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        BackupCommand::Enable(args) => settings::enable(*args).await.map(|()| ExitCode::SUCCESS),
+        BackupCommand::Disable(args) => settings::disable(args).await.map(|()| ExitCode::SUCCESS),
+        BackupCommand::Status { wait, timeout, connection } => status(wait.then_some(timeout), &connection).await,
+        BackupCommand::Ls(connection) => list(&connection).await,
+        BackupCommand::Verify(connection) => verify(&connection).await,
+    }
+}
+
+async fn status(wait: Option<Duration>, connection: &ConnectionArgs) -> anyhow::Result<ExitCode> {
+    let (client, started, mut progress) = (connection.client()?, Instant::now(), Progress::new());
+    let mut status = client.call(endpoints::GET_BACKUPS, &Empty {}).await?;
+    let needed = status.last_change_index;
+    let is_behind = |backup: &&BackupStatus| backup.enabled && backup.last.is_none_or(|last| last.index < needed);
+    let mut timed_out = false;
+    while let Some((timeout, behind)) = wait.zip(status.backups.iter().find(is_behind)) {
+        let name = backup::name(behind.target);
+        timed_out = started.elapsed() >= timeout;
+        if timed_out {
+            output::notice(format_args!("the {name} did not reach index {needed} within {timeout:?}"));
+            break;
+        }
+        progress.message(&format!("waiting for the {name}: {}", backup::summary(behind)));
+        tokio::time::sleep(POLL_INTERVAL).await;
+        status = client.call(endpoints::GET_BACKUPS, &Empty {}).await?;
+    }
+    drop(progress);
+    if wait.is_some() {
+        enabled_targets(&status)?;
+    }
+    output::print(connection.json, &status, render_status(&status))?;
+    Ok(output::exit_code(!timed_out && status.backups.iter().all(|it| backup::advice(it).is_none())))
+}
+
+fn render_point(point: BackupPoint) -> String {
+    match point.time_ms {
+        // The beginning of the log has no time.
+        0 => format!("index {}", point.index),
+        time => format!("index {} ({})", point.index, timestamp(WallTime(time))),
+    }
+}
+
+fn render_status(status: &Backups) -> String {
+    let mut text = Text::default();
+    for it in &status.backups {
+        text.field(if it.target == BackupTarget::Drives { "Drives" } else { "External" }, backup::summary(it));
+        let window = duration::elapsed(it.window_seconds.unwrap_or(0));
+        let details = [
+            it.location.as_ref().map(|location| format!("in {location}, with a restore window of {window}")),
+            it.last.map(|last| format!("contains everything up to {}", render_point(last))),
+            it.hold_index.map(|hold| format!("data that was deleted after index {hold} is kept")),
+        ];
+        details.iter().flatten().for_each(|detail| text.field("", detail));
+    }
+    status.backups.iter().filter_map(backup::advice).for_each(|advice| text.field("Warning", advice));
+    text.into()
+}
+
+fn enabled_targets(status: &Backups) -> anyhow::Result<Vec<BackupTarget>> {
+    let targets: Vec<_> = status.backups.iter().filter(|it| it.enabled).map(|it| it.target).collect();
+    anyhow::ensure!(!targets.is_empty(), "no backup is enabled: see `cairn backup enable --help`");
+    Ok(targets)
+}
+
+async fn list(connection: &ConnectionArgs) -> anyhow::Result<ExitCode> {
+    let (client, mut contents) = (connection.client()?, Vec::new());
+    let status = client.call(endpoints::GET_BACKUPS, &Empty {}).await?;
+    for target in enabled_targets(&status)? {
+        contents.push(client.call(endpoints::LIST_BACKUP, &BackupRequest { target }).await?);
+    }
+    output::print(connection.json, &contents, render_contents(&contents, &status))?;
+    Ok(output::exit_code(contents.iter().all(|it| it.problems.is_empty())))
+}
+
+fn render_contents(contents: &[BackupContents], status: &Backups) -> String {
+    let (mut table, mut text) = (Table::new(&["BACKUP", "TIMELINE", "FROM", "TO"]), Text::default());
+    for it in contents {
+        for range in &it.ranges {
+            let (target, timeline) = (it.target.to_string(), range.timeline.to_string());
+            table.row(&[&target, &timeline, &render_point(range.first), &render_point(range.last)]);
+        }
+    }
+    text.append(&table.render());
+    text.line("");
+    for it in contents {
+        text.line(format!("{}: {} in {}", backup::name(it.target), bytes(it.bytes), counted(it.files, "file")));
+        text.list(&it.problems);
+        let hold = status.backups.iter().find(|backup| backup.target == it.target).and_then(|backup| backup.hold_index);
+        let oldest = it.ranges.first().map(|range| range.first.index);
+        text.list(oldest.and_then(|oldest| match hold {
+            Some(hold) if hold <= oldest => None,
+            Some(hold) => Some(format!("a restore to before index {hold} may lack data that has been deleted since")),
+            None => Some("a restore may lack data that has been deleted since".to_owned()),
+        }));
+    }
+    text.into()
+}
+
+async fn verify(connection: &ConnectionArgs) -> anyhow::Result<ExitCode> {
+    let (client, mut results, mut text) = (connection.client()?, Vec::new(), Text::default());
+    for target in enabled_targets(&client.call(endpoints::GET_BACKUPS, &Empty {}).await?)? {
+        let result = verify_one(&client, target).await?;
+        let verdict = match &result.failure {
+            Some(_) => "INCOMPLETE",
+            None if result.problems.is_empty() => "INTACT",
+            None => "NOT INTACT",
+        };
+        let (files, size) = (counted(result.files, "file"), bytes(result.progress.done_bytes));
+        text.line(format!("{verdict}: {}, {files} read, {size}", backup::name(target)));
+        text.list(result.problems.iter().chain(&result.failure));
+        results.push(result);
+    }
+    output::print(connection.json, &results, text.into())?;
+    Ok(output::exit_code(results.iter().all(|it| it.problems.is_empty() && it.failure.is_none())))
+}
+
+async fn verify_one(client: &Client, target: BackupTarget) -> anyhow::Result<BackupVerification> {
+    // The id is valid only on the node that started the verification.
+    let (node, mut state) = client.call_any(endpoints::START_VERIFICATION, &BackupRequest { target }).await?;
+    let mut progress = Progress::new();
+    while !state.finished {
+        let (done, total) = (state.progress.done_bytes, state.progress.total_bytes);
+        if total > 0 {
+            let text = format!("{} of {} of the {} verified", bytes(done), bytes(total), backup::name(target));
+            progress.remaining(total.saturating_sub(done), &text);
+        }
+        let request = VerificationRequest { id: state.id, wait: 1 };
+        state = client.call_target(node, endpoints::GET_VERIFICATION, &request).await?;
+    }
+    Ok(state)
+}

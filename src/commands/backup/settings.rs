@@ -1,0 +1,119 @@
+//! `cairn backup enable` and `cairn backup disable`.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use cairn_admin_api::api::backup::{BackupRequest, BackupTarget, EnableExternalRequest};
+use cairn_admin_api::format::{backup, duration};
+use cairn_admin_api::{Empty, endpoints};
+use cairn_backup::BackupKey;
+use cairn_backup::store::Location;
+use cairn_core::Entropy as _;
+use cairn_core::entropy::SystemEntropy;
+use cairn_loadgen::quantity::parse_duration;
+use cairn_node::config::key_files;
+use clap::Args;
+
+use super::location::LocationArgs;
+use crate::connection::ConnectionArgs;
+use crate::output::{self, Text};
+
+const EXTERNAL_ENDS: &str = "Its files stay, but deleted data is no longer kept for it: after a restore from it, objects that \
+    have since been deleted or overwritten are unreadable.";
+
+const DRIVES_END: &str = "The backup on the drives is deleted, so `cairn recover --scan` can no longer rebuild the metadata. \
+    Without an external backup, losing the metadata then loses all objects.";
+
+#[derive(Debug, Args)]
+pub struct EnableArgs {
+    /// An absolute path, file:///PATH or s3://BUCKET/PREFIX
+    #[arg(required_unless_present = "drives", requires = "key_file")]
+    url: Option<String>,
+    /// Enable the backup on the cluster's own drives again, which is on by default
+    #[arg(long, conflicts_with_all = ["url", "window", "LocationArgs"])]
+    drives: bool,
+    /// How far back a restore can go. Deleted and overwritten data keeps its space for this long
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
+    window: Duration,
+    #[command(flatten)]
+    location: LocationArgs,
+    /// Replace a backup at another location without asking
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct DisableArgs {
+    /// Disable and delete the backup on the cluster's own drives, instead of the external one
+    #[arg(long)]
+    drives: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+pub async fn enable(EnableArgs { url, window, location, yes, connection, .. }: EnableArgs) -> anyhow::Result<()> {
+    let (client, mut text) = (connection.client()?, Text::default());
+    let Some(url) = url else {
+        let response = client.call(endpoints::ENABLE_DRIVE_BACKUP, &Empty {}).await?;
+        return Ok(output::print(connection.json, &response, "the backup on the drives is enabled\n".to_owned())?);
+    };
+    let s3 = location.s3_access(&url)?;
+    let new = Location::parse(&url, s3.clone())?.to_string();
+    let status = client.call(endpoints::GET_BACKUPS, &Empty {}).await?;
+    if let Some(old) = status.backups.iter().find_map(|it| it.location.as_ref()).filter(|old| **old != new) {
+        output::notice(format_args!("this replaces the backup in {old}. {EXTERNAL_ENDS}"));
+        output::confirm(yes, "Replace it?")?;
+    }
+    create_key_if_missing(location.key_path()?)?;
+    let request = EnableExternalRequest { url, key: location.key()?.to_hex(), window_seconds: window.as_secs(), s3 };
+    let enabled = client.call(endpoints::ENABLE_EXTERNAL_BACKUP, &request).await?;
+    text.line(format!("the metadata is now backed up to {}", enabled.location));
+    text.list([
+        format!("deleted and overwritten data keeps its space for {}", duration::elapsed(enabled.window_seconds)),
+        "object data is not copied, and a restore needs the drives".to_owned(),
+        "`cairn backup status --wait` waits for the first backup".to_owned(),
+    ]);
+    let unchecked = enabled.unchecked_nodes.iter();
+    text.list(
+        unchecked.map(|node| format!("node {node} is down: if it has the repair role, it must mount the directory")),
+    );
+    Ok(output::print(connection.json, &enabled, text.into())?)
+}
+
+/// The key is durable before the server writes anything with it, and is kept if the server then refuses the location.
+fn create_key_if_missing(path: &Path) -> anyhow::Result<()> {
+    key_files::require_outside_drives(path, &[])?;
+    if !path.symlink_metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound) {
+        return Ok(());
+    }
+    let mut key = [0; 32];
+    SystemEntropy.fill(&mut key);
+    let written = key_files::write_temporary(path, (BackupKey::from_bytes(key).to_hex() + "\n").as_bytes());
+    written.and_then(|()| key_files::sync_parent(path)).with_context(|| format!("cannot create {}", path.display()))?;
+    output::notice(format_args!(
+        "created the key {}. Store a copy off this machine: without it, the backup cannot be restored",
+        path.display()
+    ));
+    Ok(())
+}
+
+pub async fn disable(DisableArgs { drives, yes, connection }: DisableArgs) -> anyhow::Result<()> {
+    let client = connection.client()?;
+    let target = if drives { BackupTarget::Drives } else { BackupTarget::External };
+    let status = client.call(endpoints::GET_BACKUPS, &Empty {}).await?;
+    if let Some(current) = status.backups.iter().find(|it| it.target == target && it.enabled) {
+        match &current.location {
+            Some(location) => output::notice(format_args!("the backup in {location} stops. {EXTERNAL_ENDS}")),
+            None => output::notice(DRIVES_END),
+        }
+        output::confirm(yes, &format!("Disable the {}?", backup::name(target)))?;
+        client.call(endpoints::DISABLE_BACKUP, &BackupRequest { target }).await?;
+    }
+    Ok(output::print(connection.json, &Empty {}, format!("the {} is disabled\n", backup::name(target)))?)
+}

@@ -1,0 +1,251 @@
+//! `cairn recover` and `cairn restore`: the offline commands of a disaster recovery, which run on one stopped node.
+
+mod online;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::{Mutex, PoisonError};
+
+use cairn_node::config::node::NodeConfig;
+use cairn_node::config::ranges;
+use cairn_node::config::sources::Settings;
+use cairn_node::environment::Environment;
+use cairn_node::recovery::{self, NodeReport, Plan, RecoveryOptions, RestoreTarget, Source, parse_target};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+
+use crate::commands::backup::location::LocationArgs;
+use crate::output::{self, Progress, Text, confirm};
+
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct RecoverArgs {
+    #[command(subcommand)]
+    command: Option<RecoverCommand>,
+    /// Rebuild the metadata from the data drives: this node's, those of the running nodes, and these directories. If no drives
+    /// are configured, the node that owns most of the directories receives the metadata
+    #[arg(long, value_name = "DIR", num_args = 0..)]
+    scan: Option<Vec<String>>,
+    /// With --scan: recover up to this log index or time (RFC 3339) [default: the latest]
+    #[arg(long, value_name = "INDEX|TIME", requires = "scan", value_parser = parse_target)]
+    to: Option<RestoreTarget>,
+    #[command(flatten)]
+    offline: OfflineArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum RecoverCommand {
+    /// Let a stopped node that missed a recovery set its metadata aside and join
+    ///
+    /// A node that has metadata of its own, and did not answer during the recovery, exits when it meets the recovered cluster. This
+    /// command shows how far that metadata goes, and records your consent. The node keeps its chunks.
+    #[command(
+        after_help = "Examples:\n  cairn recover rejoin --config /etc/cairn/node.toml --dry-run\n  cairn recover rejoin --config /etc/cairn/node.toml"
+    )]
+    Rejoin(Box<OfflineArgs>),
+    #[command(flatten)]
+    Online(online::OnlineCommand),
+}
+
+#[derive(Debug, Args)]
+pub struct RestoreArgs {
+    /// The backup: a directory, or s3://BUCKET/PREFIX
+    #[arg(long, value_name = "URL", requires = "key_file")]
+    from: String,
+    /// Restore up to this log index or time (RFC 3339) [default: the latest]
+    #[arg(long, value_name = "INDEX|TIME", value_parser = parse_target)]
+    to: Option<RestoreTarget>,
+    #[command(flatten)]
+    location: LocationArgs,
+    #[command(flatten)]
+    offline: OfflineArgs,
+}
+
+#[derive(Debug, Args)]
+struct OfflineArgs {
+    /// Show the plan, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+    /// Print the plan and the result as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    settings: Settings,
+}
+
+/// The JSON output.
+#[derive(Serialize)]
+struct Outcome<'a, P> {
+    #[serde(flatten)]
+    plan: &'a P,
+    committed: bool,
+    /// The nodes that answered, but have not recorded their consent.
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    without_consent: &'a [String],
+}
+
+pub fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
+    let source = match (args.command, args.scan) {
+        (Some(RecoverCommand::Online(command)), _) => return super::block_on(online::run(command)),
+        (Some(RecoverCommand::Rejoin(args)), _) => {
+            let (config, env) = args.load()?;
+            return super::serve(&config.log, rejoin(&args, &config, &env));
+        }
+        (None, None) => Source::Survivors,
+        (None, Some(patterns)) => {
+            let mut dirs = Vec::new();
+            for pattern in patterns {
+                for dir in ranges::expand(&pattern).map_err(|reason| anyhow::anyhow!("--scan: {reason}"))? {
+                    dirs.push(std::path::absolute(PathBuf::from(dir))?);
+                }
+            }
+            Source::Scan { dirs, target: args.to.unwrap_or(RestoreTarget::Latest) }
+        }
+    };
+    let (config, env) = args.offline.load()?;
+    super::serve(&config.log, rebuild(&args.offline, &config, &env, source))
+}
+
+pub fn restore(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
+    let (config, env) = args.offline.load()?;
+    let open = Box::new(|cluster| args.location.open(&args.from, cluster, &env.backup_context()));
+    let source = Source::Backup { open, location: args.from.clone(), target: args.to.unwrap_or(RestoreTarget::Latest) };
+    super::serve(&config.log, rebuild(&args.offline, &config, &env, source))
+}
+
+impl OfflineArgs {
+    fn load(&self) -> anyhow::Result<(NodeConfig, Environment)> {
+        // Opening the directory of the memtables empties it, and the server may still be running.
+        let config = NodeConfig { memtable_dir: None, ..self.settings.resolve()? };
+        let env = Environment::real(&config)?;
+        Ok((config, env))
+    }
+
+    /// Shows the plan, and returns whether to proceed. With --json, the plan goes to standard error if there will be a prompt.
+    fn decide(&self, plan: &impl Serialize, text: String, prompt: &str) -> anyhow::Result<bool> {
+        if self.dry_run {
+            let outcome = Outcome { plan, committed: false, without_consent: &[] };
+            output::print(self.json, &outcome, text + "\nThis was a dry run; nothing was changed.\n")?;
+            return Ok(false);
+        }
+        match (self.json, self.yes) {
+            (false, _) => output::println(text),
+            (true, false) => output::notice(text),
+            (true, true) => {}
+        }
+        confirm(self.yes, prompt)?;
+        Ok(true)
+    }
+}
+
+async fn rebuild(args: &OfflineArgs, config: &NodeConfig, env: &Environment, source: Source<'_>) -> anyhow::Result<()> {
+    let options = RecoveryOptions::from_config(config).await?;
+    let prepared = {
+        let bar = Mutex::new(Progress::new());
+        // Scripts read standard output and standard error together.
+        let show = |step: recovery::Progress| {
+            if !args.json {
+                bar.lock().unwrap_or_else(PoisonError::into_inner).message(&step.to_string());
+            }
+        };
+        recovery::prepare(env, options, source, &show).await?
+    };
+    let (plan, cluster_path) = (prepared.plan.clone(), config.cluster_file_path());
+    let decided = args.decide(&plan, render_plan(&plan), "Replace the cluster's metadata with this copy?");
+    let is_written = match decided.and_then(|yes| yes.then(|| prepared.restore_cluster_file(&cluster_path)).transpose())
+    {
+        Ok(Some(is_written)) => is_written,
+        undecided => {
+            prepared.abandon();
+            return undecided.map(drop);
+        }
+    };
+    let without_consent = prepared.commit().await?;
+    let mut text = Text::default();
+    text.line(format!("Recovered up to index {}. The cluster is now in generation {}.", plan.index, plan.generation));
+    if is_written {
+        text.line(format!("Wrote {} from the backup. Copy it to every node that has lost it.", cluster_path.display()));
+    }
+    if !without_consent.is_empty() {
+        text.line("These nodes have not recorded their consent. If one exits, run `cairn recover rejoin` there:");
+        text.list(&without_consent);
+    }
+    text.line("Next steps:");
+    text.list(&plan.next_steps);
+    Ok(output::print(
+        args.json,
+        &Outcome { plan: &plan, committed: true, without_consent: &without_consent },
+        text.into(),
+    )?)
+}
+
+async fn rejoin(args: &OfflineArgs, config: &NodeConfig, env: &Environment) -> anyhow::Result<()> {
+    let rejoin = recovery::prepare_rejoin(env, RecoveryOptions::from_config(config).await?).await?;
+    let (plan, mut text) = (rejoin.plan.clone(), Text::default());
+    text.field("Node", &plan.node.id);
+    text.field("Metadata", describe(&plan.node));
+    text.field("Joins", format!("generation {}", plan.generation));
+    text.line("");
+    text.line("This node's metadata is set aside, and is deleted once the recovery is finished. Changes that only this node has");
+    text.line(
+        "are lost; `cairn recover status` shows up to which index the cluster was recovered. Its chunks are kept.",
+    );
+    if !args.decide(&plan, text.into(), "Set this node's metadata aside?")? {
+        return Ok(());
+    }
+    rejoin.commit()?;
+    let text = "Recorded. Start this node with `cairn server`: it joins as a new member.\n".to_owned();
+    Ok(output::print(args.json, &Outcome { plan: &plan, committed: true, without_consent: &[] }, text)?)
+}
+
+fn describe(node: &NodeReport) -> String {
+    match &node.position {
+        Some(end) => format!("generation {}, term {}, index {} ({})", node.generation, end.term, end.index, end.time),
+        None => format!("no copy: {}", node.problem.as_deref().unwrap_or_default()),
+    }
+}
+
+fn render_plan(plan: &Plan) -> String {
+    let mut text = Text::default();
+    let drives: Vec<String> = plan.drives.iter().map(|dir| dir.display().to_string()).collect();
+    text.field("Source", &plan.source);
+    text.field("Recovers", format!("up to index {} ({})", plan.index, plan.time));
+    text.field("Onto", format!("node {}, with the drives {}", plan.node, drives.join(", ")));
+    for (at, node) in plan.nodes.iter().enumerate() {
+        text.field(if at == 0 { "Nodes" } else { "" }, format!("{}: {}", node.name(), describe(node)));
+    }
+    plan.silent_voters.iter().for_each(|voter| text.field("", format!("{voter}: a voter that did not answer")));
+    if let Some(scan) = &plan.scan {
+        text.field("Scan", scan.to_string());
+    }
+    plan.backup_problems.iter().for_each(|problem| text.field("Damaged", problem));
+    text.line("");
+    text.line("Warnings:");
+    text.list(&plan.warnings);
+    text.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::{Command, parse};
+
+    #[test]
+    fn directories_after_scan_are_not_this_nodes_drives() {
+        let lists = |line| match parse(line).unwrap() {
+            Command::Recover(args) => {
+                (args.offline.settings.resolve().unwrap().drives.len(), args.scan.map(|it| it.len()))
+            }
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(lists("cairn recover a b"), (2, None));
+        assert_eq!(lists("cairn recover a b --scan"), (2, Some(0)));
+        assert_eq!(lists("cairn recover a --scan b c --to 5"), (1, Some(2)));
+        assert!(parse("cairn recover a --to 5").is_err() && parse("cairn restore a --from /backup").is_err());
+        let Ok(Command::Recover(args)) = parse("cairn recover rejoin a") else { panic!("rejected") };
+        assert!(matches!(args.command, Some(RecoverCommand::Rejoin(_))));
+    }
+}
