@@ -35,11 +35,16 @@ impl Machines {
     }
 
     fn start(&mut self, machine: u8, peers: &str, secret: &str) {
+        self.start_with(machine, peers, secret, &[]);
+    }
+
+    fn start_with(&mut self, machine: u8, peers: &str, secret: &str, more: &[&str]) {
         fs::create_dir_all(self.path(machine, "srv")).unwrap();
         let mut command = Command::new(CAIRN);
-        command.args(["server", "--console", "off", "--peers", &self.testbed.address(peers)]);
+        command.args(["server", "--console", "off", "--peers", &self.testbed.address(peers)]).args(more);
         command.args(["--peer-listen", &self.testbed.address(&format!("10.0.0.{machine}:7000"))]);
         command.arg(self.path(machine, "srv/disk-{1..2}")).env("CAIRN_STATE", self.path(machine, "etc/cairn"));
+        command.envs([cairn_harness::server::RARE_BACKUPS]);
         command.env("CAIRN_CLUSTER_SECRET", secret).stdin(Stdio::null()).stdout(Stdio::null());
         command.stderr(fs::File::create(self.path(machine, "log")).unwrap());
         assert!(self.running.insert(machine, command.spawn().unwrap()).is_none());
@@ -163,6 +168,20 @@ fn disagreeing_peers_explain_why_and_write_nothing() {
     machines.kill(2);
     machines.start(2, "10.0.0.{1..2}", SECRET);
     assert_eq!(machines.serving(1).0, machines.serving(2).0);
+}
+
+#[test]
+fn storage_only_peers_wait_for_another_node_to_create_the_cluster() {
+    const TWO: &str = "10.0.0.{1..2}";
+    let home = tempfile::tempdir().unwrap();
+    let mut machines = Machines::new(home.path());
+    (1..=2).for_each(|machine| machines.start_with(machine, TWO, SECRET, &["--roles", "storage"]));
+    machines.wait_for_message(1, "all listed peers are storage-only");
+    (1..=2).for_each(|machine| machines.assert_untouched(machine));
+    machines.kill(2);
+    machines.start(2, TWO, SECRET);
+    machines.serving(2);
+    machines.testbed.run_until_ok("2", "cairn node ls | grep '10.0.0.1:7000 *alive.*storage-only'");
 }
 
 #[test]

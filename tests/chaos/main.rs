@@ -2,10 +2,12 @@
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod backup;
 mod cluster;
 mod data_loss;
 mod dead_disk;
 mod diagnostics;
+mod disaster;
 mod draining;
 mod formation;
 mod full;
@@ -19,11 +21,13 @@ mod log;
 mod lost_drives;
 mod lost_writes;
 mod membership;
+mod metadata_drives;
 mod node_tls;
 mod packing;
 mod pages;
 mod profiles;
 mod quota;
+mod recover;
 mod redundancy_status;
 mod repair_crashes;
 mod revocation;
@@ -33,6 +37,7 @@ mod scrubbing;
 mod secret;
 mod standalone;
 mod startup;
+mod storage_only;
 mod voters;
 mod wire_versions;
 mod workload;

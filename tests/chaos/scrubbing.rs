@@ -30,15 +30,15 @@ fn files(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// Flips one bit in the first occurrence of `bytes`. Returns the file.
-fn corrupt(directory: &Path, bytes: &[u8]) -> PathBuf {
+pub fn try_corrupt(directory: &Path, bytes: &[u8]) -> Option<PathBuf> {
     for path in files(directory) {
         if let Some(at) = memmem::find(&fs::read(&path).unwrap(), bytes) {
             let file: File = OpenOptions::new().write(true).open(&path).unwrap();
             file.write_all_at(&[bytes[0] ^ 1], at as u64).unwrap();
-            return path;
+            return Some(path);
         }
     }
-    panic!("the object is in no file below {}", directory.display());
+    None
 }
 
 /// The scrub pass number of each drive.
@@ -83,7 +83,7 @@ async fn scrub_finds_corruption_and_repair_rebuilds_it() {
     cluster.wait_until("fully redundant", TIMEOUT, |status| status["fully_redundant"] == true);
 
     // `identify` works for local and remote drives, and maps the file to its drive.
-    let corrupted = corrupt(&home.path().join("data"), &body[..64]);
+    let corrupted = try_corrupt(&home.path().join("data"), &body[..64]).expect("the object is in a file");
     let before = passes(&cli_json(&cluster, &["scrub", "status"]));
     assert_eq!(Some(before.len()), cli_json(&cluster, &["drive", "ls"]).as_array().map(Vec::len), "{before:?}");
     let directory = |drive: &str| {

@@ -7,6 +7,7 @@ use std::net::TcpStream;
 use std::path::Path;
 
 use bytes::Bytes;
+use cairn_harness::server::Launch;
 
 use crate::fresh;
 
@@ -81,6 +82,22 @@ async fn metrics_report_requests_and_redundancy() {
     let key = server.credentials();
     assert!(!text.contains(&key.access_key) && !text.contains(&key.secret_key));
     every_name_is_documented(&text);
+}
+
+#[tokio::test]
+async fn outgrown_memory_budget_is_reported() {
+    let home = tempfile::tempdir().unwrap();
+    let launch = fresh(&home).args(&["--metrics", "127.0.0.1:0", "--memory", "512MiB", "--index-cache-mib", "8"]);
+    let drives = (1..=3).map(|number| home.path().join(format!("disk-{number}"))).collect();
+    // The caches of three chunk indexes do not fit into the smallest budget.
+    let server = Launch { drives: Some(drives), dir: home.path().join("state"), ..launch }.start();
+    let (_, _, text) = get(&server.metrics(), "GET", "/metrics");
+    assert_eq!(value(&text, "cairn_memory_budget_bytes"), f64::from(512 << 20));
+    assert_eq!(value(&text, "cairn_memory_budget_exceeded"), 1.0);
+    for command in ["status", "doctor"] {
+        let (text, _) = server.cli(&[command, "--json"]);
+        assert_eq!(text.matches("Restart it with --memory 1GiB").count(), 1, "{text}");
+    }
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@ use cairn_admin_api::client::signature::{self, Request};
 use cairn_core::Clock;
 use cairn_core::clock::SystemClock;
 use cairn_gateway::Gateway;
+use cairn_harness::object_mix::{MixClient, MixRequest};
 use cairn_node::config::credentials::Credentials;
 use http_body_util::{BodyExt, Full};
 
@@ -66,17 +67,20 @@ impl Client {
         condition: Option<(&str, &str)>,
         body: Bytes,
     ) -> (u16, http::HeaderMap, Bytes) {
+        self.request(MixRequest { method, path, query, headers: condition.as_slice(), body, key: None }).await
+    }
+
+    async fn request(&self, request: MixRequest<'_>) -> (u16, http::HeaderMap, Bytes) {
+        let MixRequest { method, path, query, headers, body, key } = request;
         let host = "127.0.0.1:9000";
         let to_sign = Request { method, host, path, query, body: body.is_empty().then_some(&[]) };
         // Signatures are validated against the real wall clock. They are not stored, so the run stays deterministic.
-        let key = &self.credentials;
-        let signed = signature::sign(to_sign, &key.access_key, &key.secret_key, SystemClock::start().wall());
+        let (key, now) = (key.unwrap_or(&self.credentials), SystemClock::start().wall());
+        let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
+        let signed = signature::sign_with_headers(to_sign, &headers, (&key.access_key, &key.secret_key), None, now);
         let separator = if query.is_empty() { "" } else { "?" };
         let mut request = http::Request::builder().method(method).uri(format!("{path}{separator}{query}"));
         for (name, value) in signed {
-            request = request.header(name, value);
-        }
-        if let Some((name, value)) = condition {
             request = request.header(name, value);
         }
         request = request.header("content-length", body.len());
@@ -87,5 +91,12 @@ impl Client {
             // A truncated body counts as a failed request.
             Err(_) => (599, head.headers, Bytes::new()),
         }
+    }
+}
+
+impl MixClient for Client {
+    async fn call(&self, request: MixRequest<'_>) -> (u16, Bytes) {
+        let (status, _, body) = Box::pin(self.request(request)).await;
+        (status, body)
     }
 }

@@ -7,6 +7,8 @@
 //!
 //! - [`machine`]: runs and restarts one node, using [`power`], [`clock`] and [`disks`]
 //! - [`scenarios`]: scripted failures; [`drive_replacement`]: failure and replacement of log drives
+//! - [`storage_only`]: a cluster with storage-only nodes, and changes of roles
+//! - [`recovery`]: backups, the loss of the metadata, and its recovery
 //! - [`faults`]: random faults; [`workload`] and [`identity`]: client requests; [`invariants`]: continuous checks
 
 mod clock;
@@ -17,7 +19,9 @@ mod identity;
 mod invariants;
 mod machine;
 mod power;
+pub mod recovery;
 pub mod scenarios;
+pub mod storage_only;
 mod trace;
 mod workload;
 
@@ -166,6 +170,11 @@ impl World {
         Self { env, machines, rng: RefCell::new(rng), workload, checker, until, lost_disks, had_disk_errors }
     }
 
+    /// The machines that hold metadata and serve S3.
+    fn members(&self) -> impl Iterator<Item = &Rc<Machine>> {
+        self.machines.iter().filter(|machine| !machine.storage_only.get())
+    }
+
     fn note(&self, line: &str) {
         self.env.trace.note(line);
     }
@@ -196,9 +205,9 @@ impl World {
     async fn form(&self) {
         self.machines.iter().for_each(|machine| machine.start());
         self.within(BOOTSTRAP_TIMEOUT, "a cluster forms", async {
-            let geometry = if self.machines.len() == 6 { "4+2" } else { "2+2" };
+            let geometry = if self.machines.len() >= 6 { "4+2" } else { "2+2" };
             loop {
-                let running = join_all(self.machines.iter().map(|machine| machine.wait_until_running())).await;
+                let running = join_all(self.members().map(|machine| machine.wait_until_running())).await;
                 let status = self.status(&running[0]).await;
                 if status.is_some_and(|status| status["metadata"]["voters"] == 5 && status["standard"] == geometry) {
                     break;
@@ -232,16 +241,17 @@ impl World {
             self.env.network.set_faults(Faults { delay: Duration::ZERO..=late, ..Faults::default() });
             self.form().await;
         }
-        let faults = async {
-            for _ in 0..mix.faults {
-                let (pause, kind) = self.draw(|rng| mix.next(rng));
-                sleep(pause).await;
-                self.fault(kind).await;
-                assert!(panics::first().is_empty(), "a task has panicked: {}", panics::first());
-            }
-            self.stop_faults().await;
-        };
-        self.run_with_workload(faults).await;
+        self.run_with_workload(self.inject_faults(&mix)).await;
+    }
+
+    async fn inject_faults(&self, mix: &FaultMix) {
+        for _ in 0..mix.faults {
+            let (pause, kind) = self.draw(|rng| mix.next(rng));
+            sleep(pause).await;
+            self.fault(kind).await;
+            assert!(panics::first().is_empty(), "a task has panicked: {}", panics::first());
+        }
+        self.stop_faults().await;
     }
 
     /// Runs a scenario under client load with continuous invariant checks, then verifies the final state.
@@ -302,7 +312,10 @@ impl World {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        join_all(self.machines.iter().map(|machine| serves(machine))).await;
+        join_all(self.members().map(|machine| serves(machine))).await;
+        while self.machines.iter().any(|machine| machine.storage_only.get() && machine.storage_node.get().is_none()) {
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     fn random_machine(&self) -> &Rc<Machine> {
@@ -455,7 +468,7 @@ impl World {
         let responded = self.workload.responses();
         self.note(&format!("{responded} of {} requests got a response", self.workload.history.len()));
         self.within(SERVE_TIMEOUT, "all drives are active again", self.reactivate_drives()).await;
-        for machine in &self.machines {
+        for machine in self.members() {
             let running = machine.wait_until_running().await;
             let all = self.workload.read_all(CLIENTS, &running).await;
             assert!(all, "reads through machine {} fail after the faults have stopped", machine.number);
@@ -508,7 +521,7 @@ impl World {
     async fn wait_until_redundant(&self, index: u64, last: &RefCell<String>) {
         loop {
             let mut redundant = true;
-            for machine in &self.machines {
+            for machine in self.members() {
                 let status = self.status(&machine.wait_until_running().await).await;
                 let healthy = status.as_ref().is_some_and(|status| {
                     let metadata = &status["metadata"];
@@ -536,7 +549,7 @@ impl World {
     async fn wait_until_converged(&self) {
         loop {
             let mut applied = Vec::new();
-            for machine in &self.machines {
+            for machine in self.members() {
                 applied.push(machine.wait_until_running().await.metadata.status().applied_index);
             }
             if applied.iter().all(|index| *index == applied[0]) {

@@ -103,6 +103,21 @@ fn cluster_keeps_acknowledged_writes() {
 }
 
 #[test]
+fn storage_only_nodes_keep_acknowledged_writes() {
+    Seeds { test: "storage_only_nodes", default_count: 2, long_count: 500 }.run(cluster::storage_only::simulate);
+}
+
+#[test]
+fn disasters_are_recovered() {
+    Seeds { test: "disasters_are", default_count: 6, long_count: 600 }.run(cluster::recovery::simulate);
+}
+
+#[test]
 fn cluster_simulation_is_deterministic() {
     [3, 4].into_iter().for_each(|seed| assert_deterministic(seed, cluster::simulate));
+}
+
+/// Puts off the backup on the drives, whose stripes would upset exact counts.
+fn rare_backups() -> cairn_backup::BackupConfig {
+    cairn_backup::BackupConfig { interval: std::time::Duration::from_secs(86_400), ..Default::default() }
 }

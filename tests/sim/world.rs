@@ -123,10 +123,12 @@ impl World {
             files: self.files.shared(),
             memtables: Arc::new(BTreeMemtableFactory),
             index_cache_mib: None,
+            memory: cairn_node::memory::MemoryPlan::standard(),
             clock,
             entropy: self.entropy.clone(),
             writer_mode: WriterMode::Task,
             log_retention: LogRetention::default(),
+            backup: crate::rare_backups(),
         };
         // The cluster file is on the system disk, which the simulation does not fail.
         let (cluster, root_key) = (ClusterFile::generate(&*SeededEntropy::new(1)), RootKeySources::default());

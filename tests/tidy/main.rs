@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 const LINES_MAX: usize = 700;
 
 /// The crates that each crate may depend on. Dev-dependencies are not restricted.
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 23] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 24] = [
     ("cairn-core", &[]),
     ("cairn-loadgen", &["cairn-core"]),
     ("cairn-journal", &["cairn-core"]),
@@ -53,6 +53,19 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 23] = [
         ],
     ),
     ("cairn-repair", &["cairn-core", "cairn-erasure", "cairn-state-machine", "cairn-metadata", "cairn-placement"]),
+    (
+        "cairn-backup",
+        &[
+            "cairn-admin-api",
+            "cairn-core",
+            "cairn-erasure",
+            "cairn-http-client",
+            "cairn-journal",
+            "cairn-state-machine",
+            "cairn-metadata",
+            "cairn-placement",
+        ],
+    ),
     ("cairn-admin-api", &["cairn-core", "cairn-http-client"]),
     (
         "cairn-apply",
@@ -67,6 +80,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 23] = [
         &[
             "cairn-admin-api",
             "cairn-apply",
+            "cairn-backup",
             "cairn-cluster",
             "cairn-console",
             "cairn-core",

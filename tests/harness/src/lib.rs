@@ -6,6 +6,7 @@
 //! - [`s3`]: an S3 client that never retries and distinguishes failures from unknown outcomes
 //! - [`clients`]: aws-cli and boto3
 //! - [`disks`]: small real filesystems for out-of-space tests
+//! - [`object_mix`]: objects of every kind, for disaster recovery tests
 //! - [`measure`]: helpers for benchmarks
 //! - [`history`]: the linearizability checker
 //! - [`seed`]: reproducible seeds for randomized tests
@@ -15,6 +16,7 @@ pub mod cluster;
 pub mod disks;
 pub mod history;
 pub mod measure;
+pub mod object_mix;
 pub mod page;
 pub mod s3;
 pub mod seed;

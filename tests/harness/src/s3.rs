@@ -11,6 +11,8 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 
+use crate::object_mix::{MixClient, MixRequest};
+
 #[derive(Debug, Clone)]
 pub enum Response {
     Received(StatusCode, Bytes),
@@ -85,11 +87,15 @@ impl S3 {
         let to_sign = Request { method, host, path: &path, query, body: body.is_empty().then_some(&[]) };
         let key = &self.credentials;
         let (token, now) = (self.session_token.as_deref(), SystemClock::start().wall());
-        let signed = signature::sign_with_token(to_sign, (&key.access_key, &key.secret_key), token, now);
+        let (extra, unsigned): (Vec<_>, Vec<_>) = headers
+            .iter()
+            .map(|(name, value)| (*name, (*value).to_owned()))
+            .partition(|(name, _)| name.starts_with("x-amz-"));
+        let signed = signature::sign_with_headers(to_sign, &extra, (&key.access_key, &key.secret_key), token, now);
         let separator = if query.is_empty() { "" } else { "?" };
         let mut request =
             hyper::Request::builder().method(method).uri(format!("{}{path}{separator}{query}", self.endpoint));
-        for (name, value) in signed.iter().map(|(name, value)| (*name, value.as_str())).chain(headers.iter().copied()) {
+        for (name, value) in signed.into_iter().chain(unsigned) {
             request = request.header(name, value);
         }
         send(&self.http, request.body(Full::new(body)).expect("a well-formed request")).await
@@ -109,6 +115,16 @@ impl S3 {
 
     pub async fn delete(&self, bucket: &str, key: &str) -> Response {
         self.request("DELETE", &format!("/{bucket}/{key}"), "", &[], Bytes::new()).await
+    }
+}
+
+impl MixClient for S3 {
+    async fn call(&self, MixRequest { method, path, query, headers, body, key }: MixRequest<'_>) -> (u16, Bytes) {
+        let client = Self { credentials: key.unwrap_or(&self.credentials).clone(), ..self.clone() };
+        match client.request(method, path, query, headers, body).await {
+            Response::Received(status, body) => (status.as_u16(), body),
+            Response::Unknown(reason) => (599, reason.into()),
+        }
     }
 }
 

@@ -16,6 +16,10 @@ const START_TIMEOUT: Duration = Duration::from_secs(180);
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The variable and value that put off the backup on the drives, whose stripes would upset exact counts. A test that needs it
+/// passes `--backup-interval-seconds`, which overrides them.
+pub const RARE_BACKUPS: (&str, &str) = ("CAIRN_BACKUP_INTERVAL_SECONDS", "86400");
+
 #[derive(Debug, Clone)]
 pub struct Launch {
     /// The program: `env!("CARGO_BIN_EXE_cairn")`.
@@ -56,6 +60,8 @@ impl Launch {
         };
         command.args(["--listen", "127.0.0.1:0"]).args(&self.args);
         command.env_remove("CAIRN_ROOT_ACCESS_KEY").env_remove("CAIRN_ROOT_SECRET_KEY");
+        // The sizes of the buffers must not depend on the machine.
+        command.env("CAIRN_MEMORY", "8GiB").envs([RARE_BACKUPS]);
         command.envs(self.env.iter().map(|(name, value)| (name, value)));
         command
     }

@@ -18,6 +18,8 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::server::RARE_BACKUPS;
+
 /// Generous, because the test machine may be heavily loaded.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -202,7 +204,7 @@ impl Testbed {
             .stdout(Stdio::piped())
             .stderr(errors);
         command.env_remove("CAIRN_ROOT_ACCESS_KEY").env_remove("CAIRN_ROOT_SECRET_KEY");
-        command.spawn().expect("the program starts")
+        command.envs([RARE_BACKUPS]).spawn().expect("the program starts")
     }
 
     /// Starts the node of a machine and waits until it serves.

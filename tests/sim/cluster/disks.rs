@@ -10,7 +10,8 @@ use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
 #[derive(Debug)]
 struct Disk {
     files: FaultyFs,
-    is_dead: bool,
+    /// Whether the machine's power failures affect it. They do not affect a dead or remote disk.
+    is_attached: bool,
 }
 
 /// Clones share the same disks.
@@ -26,15 +27,20 @@ impl Disks {
         let files = FaultyFs::new(seed, FaultPlan::default());
         files.create_dir_all(at).unwrap();
         files.sync_dir(Path::new("/")).unwrap();
-        let before = self.lock().insert(at.to_owned(), Disk { files, is_dead: false });
+        let before = self.lock().insert(at.to_owned(), Disk { files, is_attached: true });
         assert!(before.is_none(), "{} is taken", at.display());
+    }
+
+    /// Mounts a filesystem that several machines share, in place of any earlier one.
+    pub fn mount_remote(&self, at: &Path, files: FaultyFs) {
+        self.lock().insert(at.to_owned(), Disk { files, is_attached: false });
     }
 
     /// Fails the disk permanently, including across reboots.
     pub fn fail(&self, at: &Path) {
         let mut disks = self.lock();
         let disk = disks.get_mut(at).expect("a disk is there");
-        disk.is_dead = true;
+        disk.is_attached = false;
         disk.files.power_off_after(0);
         // The power cut takes effect on the next mutation, so trigger one.
         disk.files.sync_dir(at).unwrap_err();
@@ -46,11 +52,11 @@ impl Disks {
     }
 
     pub fn cut_power(&self) {
-        self.lock().values().filter(|disk| !disk.is_dead).for_each(|disk| disk.files.power_off_after(0));
+        self.lock().values().filter(|disk| disk.is_attached).for_each(|disk| disk.files.power_off_after(0));
     }
 
     /// Power-cycles all working disks.
     pub fn crash(&self) {
-        self.lock().values().filter(|disk| !disk.is_dead).for_each(|disk| disk.files.crash());
+        self.lock().values().filter(|disk| disk.is_attached).for_each(|disk| disk.files.crash());
     }
 }

@@ -33,7 +33,14 @@ async fn fail_and_replace_drives(world: &World) {
     for machine in [of_three, of_three, of_two] {
         candidates.push((machine, add_drive(world, machine, None).await));
     }
-    for _ in 0..DRIVE_FAILURES {
+    // A third machine gets a cache, or enough metadata drives for its log and a spare.
+    let with_flash = &world.machines[(first + 2) % MACHINES];
+    let flash = add_metadata_drives(world, with_flash, world.draw(|rng| if rng.random() { 1 } else { 3 })).await;
+    for failure in 0..DRIVE_FAILURES {
+        if failure == 1 {
+            world.note(&format!("metadata drive {} of machine {} dies", flash.display(), with_flash.number));
+            with_flash.disks.fail(&flash);
+        }
         let which = world.draw(|rng| rng.random_range(0..candidates.len()));
         let (machine, old) = candidates.remove(which);
         world.note(&format!("{} of machine {} dies", old.display(), machine.number));
@@ -53,6 +60,33 @@ async fn fail_and_replace_drives(world: &World) {
             .within(REPAIR_TIMEOUT, "the failed drive is rebuilt", world.wait_until_redundant(now, &RefCell::default()))
             .await;
     }
+}
+
+/// Restarts the machine with new metadata drives, formats them, and returns the first.
+async fn add_metadata_drives(world: &World, machine: &Machine, count: usize) -> PathBuf {
+    let paths: Vec<PathBuf> = (0..count).map(|_| machine.add_disk()).collect();
+    machine.metadata_drives.replace(paths.clone());
+    machine.cut_power();
+    sleep(POLL_INTERVAL).await;
+    machine.start();
+    let adding = async {
+        for path in &paths {
+            let request = Bytes::from(serde_json::json!({ "path": path }).to_string());
+            loop {
+                let s3 = machine.wait_until_running().await.s3;
+                let (status, message) = s3.send("POST", "/.cairn/v1/drives", "", request.clone()).await;
+                if status == 200 || String::from_utf8_lossy(&message).contains("already") {
+                    break;
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+        let node = machine.wait_until_running().await.metadata;
+        let (log_drives, caches) = (node.status().log.epoch.quorum.drive_set.len(), node.run_cache().directories.len());
+        assert_eq!((log_drives, caches), if count == 1 { (1, 1) } else { (count, 0) });
+    };
+    world.within(REPAIR_TIMEOUT, "metadata drives are added", adding).await;
+    paths[0].clone()
 }
 
 /// Waits until the log has dropped all failed drives. Another failure before that could lose its write quorum.

@@ -1,19 +1,20 @@
 //! One simulated machine: its disks, its clocks, and the loop that runs and restarts its node.
 
 use std::cell::{Cell, RefCell};
+use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use cairn_cluster::DetectorConfig;
 use cairn_cluster::network::simulated::SimulatedNetwork;
-use cairn_core::ClusterId;
 use cairn_core::entropy::SeededEntropy;
-use cairn_core::watch;
+use cairn_core::{ChunkStore, ClusterId, NodeId, watch};
 use cairn_gateway::GatewayConfig;
+use cairn_harness::object_mix::MASTER_KEYS;
 use cairn_journal::WriterMode;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs, FileOperation, Snapshot};
 use cairn_lsm::BTreeMemtableFactory;
@@ -21,12 +22,16 @@ use cairn_metadata::{MetadataNode, SessionPolicy};
 use cairn_node::config::cluster_file::ClusterFile;
 use cairn_node::config::cluster_secret::ClusterSecret;
 use cairn_node::config::credentials::Credentials;
+use cairn_node::config::join_token::SharedSecret;
 use cairn_node::config::log_retention::LogRetention;
+use cairn_node::config::node::MetadataDriveSettings;
 use cairn_node::environment::Environment;
 use cairn_node::peers::MembershipProtocol;
 use cairn_node::peers::secret_manager::PeerSecretManager;
+use cairn_node::recovery::RecoveryOptions;
 use cairn_node::runtime::NodeRuntime;
 use cairn_node::runtime::member::{MemberOptions, Roles};
+use cairn_node::runtime::storage_node::StorageNode;
 use cairn_repair::RepairConfig;
 use sha2::{Digest, Sha256};
 use tokio::time::sleep;
@@ -69,6 +74,8 @@ pub struct RunningNode {
     pub log: cairn_metadata::Client,
     pub metadata: MetadataNode,
     pub power: Power,
+    /// The node's own drives.
+    pub drives: Vec<Weak<dyn ChunkStore>>,
 }
 
 pub struct Machine {
@@ -76,7 +83,15 @@ pub struct Machine {
     pub clock: Arc<MachineClock>,
     /// Disks other than the first.
     pub disks: Disks,
+    /// The roles at the next start.
+    pub storage_only: Cell<bool>,
+    /// Set while a storage-only node runs and is registered.
+    pub storage_node: Cell<Option<NodeId>>,
     drives: RefCell<Vec<PathBuf>>,
+    /// Takes effect at the next start.
+    pub metadata_drives: RefCell<Vec<PathBuf>>,
+    /// Takes effect at the next start.
+    pub backup: Cell<cairn_backup::BackupConfig>,
     env: Rc<SharedState>,
     disk: RefCell<FaultyFs>,
     disks_created: Cell<u64>,
@@ -117,7 +132,11 @@ impl Machine {
             number,
             clock,
             disks: Disks::default(),
+            storage_only: Cell::new(false),
+            storage_node: Cell::new(None),
             drives: RefCell::new(vec![PathBuf::from(DRIVE)]),
+            metadata_drives: RefCell::default(),
+            backup: Cell::new(crate::rare_backups()),
             env,
             disk: RefCell::new(disk),
             disks_created: Cell::new(1),
@@ -223,7 +242,10 @@ impl Machine {
             let power = Power::default();
             self.power.replace(power.clone());
             let boot = self.boots.replace(self.boots.get() + 1);
-            let end = self.run_once(boot, &power).await;
+            let end = match self.storage_only.get() {
+                true => Box::pin(self.run_storage_only(boot, &power)).await,
+                false => self.run_once(boot, &power).await,
+            };
             self.running.replace(None);
             let description = match &end {
                 ExitReason::PowerCut => "loses its power".to_owned(),
@@ -249,7 +271,10 @@ impl Machine {
             self.environment(boot, power),
             self.options(power),
             self.repair_config(),
-            GatewayConfig::default(),
+            GatewayConfig {
+                master_keys: cairn_objects::MasterKeys::parse(MASTER_KEYS).unwrap(),
+                ..GatewayConfig::default()
+            },
         ));
         let node_runtime = tokio::select! {
             biased;
@@ -264,7 +289,12 @@ impl Machine {
         self.env.trace.note(&format!("machine {} serves", self.number));
         let s3 = Client { gateway: node_runtime.gateway().clone(), credentials: node_runtime.credentials().clone() };
         let (log, metadata) = (node_runtime.client().clone(), node_runtime.metadata().clone());
-        self.running.replace(Some(RunningNode { s3, log, metadata, power: power.clone() }));
+        // An injected read error leaves the list empty.
+        let registered = cairn_repair::scan::drive_states(&log.read_stale()).unwrap_or_default();
+        let own = registered.into_iter().filter(|(_, row)| row.node == node_runtime.node());
+        let drives =
+            own.filter_map(|(drive, _)| Some(Arc::downgrade(&node_runtime.drives().get(drive).ok()?))).collect();
+        self.running.replace(Some(RunningNode { s3, log, metadata, power: power.clone(), drives }));
         let end = tokio::select! {
             biased;
             () = power.wait_until_off() => ExitReason::PowerCut,
@@ -290,6 +320,87 @@ impl Machine {
         }
     }
 
+    async fn run_storage_only(&self, boot: u64, power: &Power) -> ExitReason {
+        let failed = |error: anyhow::Error| ExitReason::Failed(format!("{error:#}"));
+        let options = MemberOptions { roles: Roles::STORAGE_ONLY, ..self.options(power) };
+        let (node, unregistered) = match StorageNode::start(self.environment(boot, power), options).await {
+            Ok(started) => started,
+            Err(error) => return failed(error),
+        };
+        let serving = async {
+            node.register(unregistered).await?;
+            self.env.trace.note(&format!("machine {} stores chunks", self.number));
+            self.storage_node.set(Some(node.node()));
+            Err::<Infallible, _>(node.maintain().await)
+        };
+        let end = tokio::select! {
+            biased;
+            () = power.wait_until_off() => ExitReason::PowerCut,
+            Err(error) = serving => failed(error),
+            () = self.wait_until_switched_off() => ExitReason::Stopped,
+        };
+        self.storage_node.set(None);
+        if !matches!(end, ExitReason::Stopped) {
+            power.cut();
+            tokio::spawn(async move { drop(tokio::time::timeout(ABANDON_TIMEOUT, node.stop()).await) });
+            return end;
+        }
+        tokio::select! {
+            biased;
+            () = power.wait_until_off() => ExitReason::PowerCut,
+            stopped = node.stop() => stopped.map_or_else(failed, |()| end),
+        }
+    }
+
+    /// Runs an offline command while the node is stopped. Returns `None` if the power is cut after `writes` disk operations.
+    pub async fn run_offline<T>(
+        &self,
+        writes: Option<u64>,
+        command: impl AsyncFnOnce(&Environment, RecoveryOptions) -> T,
+    ) -> Option<T> {
+        assert!(!self.is_switched_on(), "the node is stopped");
+        let (power, boot) = (Power::default(), self.boots.replace(self.boots.get() + 1));
+        self.power.replace(power.clone());
+        writes.into_iter().for_each(|writes| self.cut_power_after(writes));
+        let MemberOptions { dirs, metadata_drives, cluster, secret, network, .. } = self.options(&power);
+        let secret = Some(SharedSecret::Token(ClusterFile::new(cluster, secret)));
+        let options = RecoveryOptions {
+            dirs,
+            metadata_drives,
+            secret,
+            peers: (0..self.env.machines).map(address).collect(),
+            network,
+        };
+        let env = self.environment(boot, &power);
+        let result = tokio::select! {
+            biased;
+            () = power.wait_until_off() => None,
+            result = Box::pin(command(&env, options)) => Some(result).filter(|_| !power.is_off()),
+        };
+        // Whatever the command has reported as done must survive this.
+        self.cut_power();
+        sleep(REBOOT_DELAY).await;
+        self.disk().crash();
+        self.disk().stop_faults();
+        result
+    }
+
+    /// Deletes the log and the runs. The machine must be off.
+    pub fn destroy_metadata(&self) {
+        use cairn_journal::FileSystem as _;
+        let disk = self.disk();
+        for dir in ["log", "runs"].map(|dir| Path::new(DRIVE).join(dir)) {
+            disk.list(&dir).unwrap().iter().for_each(|entry| disk.remove(&dir.join(&entry.name)).unwrap());
+            disk.sync_dir(&dir).unwrap();
+        }
+    }
+
+    /// The number of log and run files on the first disk.
+    pub fn metadata_files(&self) -> usize {
+        use cairn_journal::FileSystem as _;
+        ["log", "runs"].iter().map(|dir| self.disk().list(&Path::new(DRIVE).join(dir)).unwrap().len()).sum()
+    }
+
     fn repair_config(&self) -> RepairConfig {
         if self.env.production_timeouts {
             return RepairConfig::default();
@@ -312,10 +423,12 @@ impl Machine {
             files: Arc::new(PoweredFiles { files: self.disk(), disks: self.disks.clone(), power: power.clone() }),
             memtables: Arc::new(BTreeMemtableFactory),
             index_cache_mib: None,
+            memory: cairn_node::memory::MemoryPlan::standard(),
             clock: self.clock.clone(),
             entropy: SeededEntropy::new(seed),
             writer_mode: WriterMode::Task,
             log_retention: LogRetention::default(),
+            backup: self.backup.get(),
         }
     }
 
@@ -323,6 +436,7 @@ impl Machine {
         let term = Duration::from_secs(12);
         MemberOptions {
             dirs: self.drives.borrow().clone(),
+            metadata_drives: MetadataDriveSettings { dirs: self.metadata_drives.borrow().clone(), cache_only: false },
             cluster: ClusterId(0xCA18),
             secret: ClusterSecret::from_bytes([7; 32]),
             peer_secrets: PeerSecretManager::new(
@@ -338,7 +452,7 @@ impl Machine {
             expected_nodes: 0,
             s3: None,
             zone: String::new(),
-            roles: Roles { storage: true, metadata: true, repair: true },
+            roles: Roles::ALL,
             detector_config: DetectorConfig::new(
                 Duration::from_millis(500),
                 if self.env.production_timeouts { PRODUCTION_GRACE } else { GRACE },

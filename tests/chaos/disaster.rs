@@ -1,0 +1,108 @@
+//! Runs the disaster recovery runbook, with objects of every kind.
+
+use std::fs;
+
+use cairn_harness::object_mix::{MASTER_KEYS, ObjectMix};
+use cairn_harness::{S3, Testbed, page};
+
+use crate::recover::{FAST_BACKUPS, body, destroy_metadata, json, s3, wait_for};
+use crate::{CAIRN, destroy};
+
+const RUNBOOK: &str = include_str!("../../docs/how-to/disaster-recovery.md");
+
+/// Forms a cluster with `disks` drives per machine, and writes the objects.
+async fn form(testbed: &mut Testbed, machines: &[&str], disks: usize) -> ObjectMix {
+    for machine in machines {
+        let keys = format!("mkdir -p /var/lib/keys; umask 077; echo '{}' > /var/lib/keys/master", MASTER_KEYS.trim());
+        testbed.run_ok(machine, &keys);
+    }
+    testbed.form(machines, &format!("'/srv/disk-{{1..{disks}}}' --master-keys /var/lib/keys/master"), FAST_BACKUPS);
+    ObjectMix::write(&s3(testbed, "one")).await
+}
+
+fn kill_and_destroy_metadata(testbed: &mut Testbed, machine: &str) {
+    testbed.kill(machine);
+    for entry in fs::read_dir(testbed.path(machine, "/srv")).unwrap().map(Result::unwrap) {
+        if entry.file_name().to_string_lossy().starts_with("disk-") {
+            destroy_metadata(&entry.path());
+        }
+    }
+}
+
+fn follow(testbed: &mut Testbed, section: &str) {
+    page::run(testbed, page::section(RUNBOOK, section));
+}
+
+/// Follows the last section, with the objects intact before and after it.
+async fn finish(testbed: &mut Testbed, mix: &ObjectMix) -> S3 {
+    testbed.run_until_ok("one", "cairn recover status --wait");
+    let s3 = s3(testbed, "one");
+    mix.verify(&s3).await;
+    follow(testbed, "Finish the recovery");
+    mix.verify(&s3).await;
+    s3
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn three_of_five_voters_are_lost() {
+    let home = tempfile::tempdir().unwrap();
+    let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);
+    let mix = form(&mut testbed, &["one", "two", "three", "four", "five"], 1).await;
+    wait_for("there are five voters", || testbed.run("one", "cairn status --json").0.contains("\"voters\": 5"));
+    // A read through a survivor shows that it has every entry.
+    mix.verify(&s3(&testbed, "two")).await;
+    testbed.kill("three");
+    ["one", "four"].into_iter().for_each(|machine| kill_and_destroy_metadata(&mut testbed, machine));
+    follow(&mut testbed, "Most voters are lost");
+    ["one", "four"].into_iter().for_each(|machine| testbed.start(machine));
+    finish(&mut testbed, &mix).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backup_from_before_deletes_and_a_drain_is_restored() {
+    const MACHINES: [&str; 3] = ["one", "two", "three"];
+    let home = tempfile::tempdir().unwrap();
+    let mut testbed = Testbed::new(CAIRN, home.path()).with_grace(600);
+    let mix = form(&mut testbed, &MACHINES, 3).await;
+    testbed.run_ok("one", "cairn backup enable /srv/backup --key-file /srv/backup.key");
+    testbed.run_until_ok("one", "cairn backup status --wait");
+    let (backup, away) = (testbed.path("one", "/srv/backup"), testbed.path("one", "/srv/away"));
+    fs::rename(&backup, &away).unwrap();
+
+    mix.delete_half(&s3(&testbed, "one")).await;
+    s3(&testbed, "one").put("mix", "later", body(7)).await.ok();
+    let drives = json(&mut testbed, "one", "cairn drive ls");
+    let is_drained = |drive: &&serde_json::Value| drive["path"] == "/srv/disk-3" && drive["chunks"].as_u64() > Some(0);
+    let drained = drives.as_array().unwrap().iter().find(is_drained).unwrap()["id"].as_str().unwrap().to_owned();
+    testbed.run_ok("one", &format!("cairn drive drain {drained} --wait --yes"));
+    for machine in MACHINES {
+        kill_and_destroy_metadata(&mut testbed, machine);
+        let disk = testbed.path(machine, "/srv/disk-3");
+        if fs::read_to_string(disk.join("drive.json")).unwrap().contains(&drained) {
+            destroy(disk);
+        }
+    }
+    fs::rename(&away, &backup).unwrap();
+
+    follow(&mut testbed, "Restore an external backup");
+    testbed.run_until_ok("one", &format!("cairn drive drain {drained} --wait --yes"));
+    let s3 = finish(&mut testbed, &mix).await;
+    assert_eq!(s3.get("mix", "later").await.status(), Some(404));
+    let salvaged = fs::read_dir(testbed.path("one", "/srv/salvage/objects/mix")).unwrap().map(Result::unwrap);
+    assert_eq!(salvaged.map(|entry| fs::read(entry.path()).unwrap()).collect::<Vec<_>>(), [body(7)]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn k_drives_without_metadata_are_scanned() {
+    let home = tempfile::tempdir().unwrap();
+    let mut testbed = Testbed::new(CAIRN, home.path());
+    let mix = form(&mut testbed, &["one", "two", "three"], 2).await;
+    testbed.run_until_ok("one", "cairn backup status --wait");
+    ["one", "two", "three"].into_iter().for_each(|machine| kill_and_destroy_metadata(&mut testbed, machine));
+    destroy(testbed.path("two", "/srv"));
+    testbed.start_without_waiting("three");
+    let scan = "cairn recover --config /etc/cairn/node.toml --dry-run --scan | grep '4 drives scanned'";
+    testbed.run_until_ok("one", scan);
+    follow(&mut testbed, "Only the drives are left");
+    finish(&mut testbed, &mix).await;
+}

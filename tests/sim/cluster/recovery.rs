@@ -1,0 +1,239 @@
+//! Disasters. Backups run during random faults; then the metadata is destroyed and recovered, with power cuts during the recovery.
+//!
+//! Afterwards every object must read back, no chunk may be gone, and no log index may be issued again.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_backup::store::DirectoryStore;
+use cairn_backup::{BackupConfig, BackupKey, Repository};
+use cairn_core::{ChunkName, DriveId};
+use cairn_harness::object_mix::ObjectMix;
+use cairn_journal::FileSystem as _;
+use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
+use cairn_node::environment::Environment;
+use cairn_node::recovery::{Refusal, RestoreTarget, Source, prepare, prepare_rejoin};
+use cairn_state_machine::rows::topology::DriveState;
+use cairn_state_machine::{Operation, Outcome};
+use rand::RngExt;
+use rand::seq::SliceRandom;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::faults::FaultMix;
+use super::machine::Machine;
+use super::{POLL_INTERVAL, REPAIR_TIMEOUT, World, bootstrapped, init_logging, run};
+
+const MOUNT: &str = "/mnt";
+const BACKUP_DIR: &str = "/mnt/backup";
+const KEY: [u8; 32] = [9; 32];
+
+/// Longer than the interval of stripe compaction.
+const COMPACTION_TIME: Duration = Duration::from_secs(70);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Disaster {
+    /// Three of five voters are gone, and one of them returns.
+    LostQuorum,
+    /// All metadata is gone. The external backup is from before deletes, compaction and a drain.
+    StaleBackup,
+    /// All metadata is gone, and so are m drives.
+    OnlyDrives,
+}
+
+pub fn simulate(seed: u64) -> Vec<String> {
+    init_logging();
+    let disaster = [Disaster::LostQuorum, Disaster::StaleBackup, Disaster::OnlyDrives][(seed % 3) as usize];
+    // A drain needs a seventh drive.
+    let (machines, formed) = if disaster == Disaster::StaleBackup { (7, None) } else { (6, Some(bootstrapped(6))) };
+    let scenario = async |world: &World| {
+        let config =
+            BackupConfig { interval: Duration::from_secs(2), base_after_segments: 8, ..BackupConfig::default() };
+        world.machines.iter().for_each(|machine| machine.backup.set(config));
+        if disaster == Disaster::StaleBackup {
+            world.form().await;
+        }
+        let mix = world.draw(FaultMix::draw);
+        world.note(&format!("{disaster:?} after {mix:?}"));
+        Box::pin(world.run_with_workload(world.inject_faults(&mix))).await;
+        // A power cut that was scheduled may still be pending.
+        world.machines.iter().for_each(|machine| machine.disk().stop_faults());
+        world
+            .within(5 * REPAIR_TIMEOUT, "the disaster is recovered", Box::pin(strike_and_recover(world, disaster)))
+            .await;
+    };
+    run(seed, machines, formed, scenario).0
+}
+
+async fn strike_and_recover(world: &World, disaster: Disaster) {
+    let first = &world.machines[0];
+    let external = FaultyFs::new(world.env.seed, FaultPlan::default());
+    if disaster == Disaster::StaleBackup {
+        external.create_dir_all(Path::new(BACKUP_DIR)).unwrap();
+        mount(world, &external);
+        admin(
+            first,
+            "POST",
+            "backup/external",
+            json!({"url": BACKUP_DIR, "key": hex::encode(KEY), "window_seconds": 0}),
+        )
+        .await;
+    }
+    let mix = ObjectMix::write(&first.wait_until_running().await.s3).await;
+    let is_current = |backup: &Value| backup["enabled"] == false || backup["pending"] == false;
+    until(first, "backup", |status| status["backups"].as_array().unwrap().iter().all(is_current)).await;
+
+    let mut order = machines_with_voters_first(world).await;
+    let (mut destroyed, mut returning) = (Vec::new(), None);
+    match disaster {
+        Disaster::LostQuorum => returning = Some(order.remove(0)),
+        Disaster::OnlyDrives => destroyed.extend(order.drain(..2)),
+        Disaster::StaleBackup => {
+            mount(world, &FaultyFs::new(0, FaultPlan::default()));
+            mix.delete_half(&first.wait_until_running().await.s3).await;
+            sleep(COMPACTION_TIME).await;
+            destroyed.push(order.remove(0));
+            drain(destroyed[0]).await;
+        }
+    }
+    let (chunks, last_index) = (chunks_of(&order).await, first.wait_until_running().await.metadata.status().last_index);
+    world.machines.iter().for_each(|machine| machine.cut_power());
+    sleep(POLL_INTERVAL).await;
+    let without_metadata = if disaster == Disaster::LostQuorum { 2 } else { order.len() };
+    order[..without_metadata].iter().for_each(|machine| machine.destroy_metadata());
+    mount(world, &external);
+
+    let chosen = order[world.draw(|rng| rng.random_range(0..order.len()))];
+    order.iter().filter(|machine| machine.number != chosen.number).for_each(|machine| machine.start());
+    sleep(Duration::from_secs(10)).await;
+    recover(world, chosen, disaster).await;
+    chosen.start();
+    for machine in &order {
+        machine.wait_until_running().await;
+    }
+    if let Some(old) = returning {
+        return_and_rejoin(old).await;
+    }
+
+    let is_counted = |report: &Value| report["unreadable_versions"] == 0 && report["adoption"]["state"] == "complete";
+    until(chosen, "recovery", is_counted).await;
+    let running = order[0].wait_until_running().await;
+    mix.verify(&running.s3).await;
+    assert!(running.log.applied_index().0 > last_index.0 + (1 << 35), "invariant 22 (no index is issued twice)");
+    assert!(chunks.is_subset(&chunks_of(&order).await), "invariant 21 (nothing is deleted during a recovery)");
+    // The token changes whenever the report does.
+    loop {
+        let request =
+            json!({"token": until(chosen, "recovery", is_counted).await["token"], "force": !destroyed.is_empty()});
+        if admin_status(chosen, "POST", "recovery/finish", request).await.0 == 200 {
+            break;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    sleep(Duration::from_secs(20)).await;
+    mix.verify(&running.s3).await;
+    assert_eq!(cairn_state_machine::check::check(&running.log.read().await.unwrap()).unwrap(), []);
+}
+
+/// Runs the offline command. The power fails during the first attempts.
+async fn recover(world: &World, machine: &Machine, disaster: Disaster) {
+    let attempts = world.draw(|rng| [Some(rng.random_range(0..30)), Some(rng.random_range(20..90)), None]);
+    for writes in attempts {
+        let command = async |env: &Environment, options| {
+            let (target, context) = (RestoreTarget::Latest, env.backup_context());
+            let store = Arc::new(DirectoryStore::new(context, PathBuf::from(BACKUP_DIR)));
+            let open = Box::new(|cluster| Ok(Repository::new(store, cluster, Some(BackupKey::from_bytes(KEY)))));
+            let source = match disaster {
+                Disaster::LostQuorum => Source::Survivors,
+                Disaster::StaleBackup => Source::Backup { open, location: BACKUP_DIR.into(), target },
+                Disaster::OnlyDrives => Source::Scan { dirs: Vec::new(), target },
+            };
+            prepare(env, options, source, &|_| ()).await?.commit().await
+        };
+        let result = machine.run_offline(writes, command).await;
+        world.note(&format!("recovery on machine {} with a power cut after {writes:?}: {result:?}", machine.number));
+        match result {
+            None => {}
+            Some(Ok(without_consent)) => return assert_eq!(without_consent, [""; 0]),
+            // The interrupted attempt had committed.
+            Some(Err(error)) if error.downcast_ref() == Some(&Refusal::QuorumWithThisNode) => return,
+            Some(Err(error)) => panic!("the recovery failed: {error:#}"),
+        }
+    }
+}
+
+async fn return_and_rejoin(old: &Machine) {
+    old.start();
+    for _ in 0..60 {
+        sleep(POLL_INTERVAL).await;
+        assert!(old.running().is_none(), "invariant 22 (generations do not mix): an old voter serves");
+    }
+    old.cut_power();
+    sleep(Duration::from_secs(2)).await;
+    let rejoin = async |env: &Environment, options| prepare_rejoin(env, options).await?.commit();
+    old.run_offline(None, rejoin).await.unwrap().unwrap();
+    old.start();
+    old.wait_until_running().await;
+}
+
+/// In random order otherwise.
+async fn machines_with_voters_first(world: &World) -> Vec<&Machine> {
+    let mut machines = Vec::new();
+    for machine in &world.machines {
+        let status = machine.wait_until_running().await.metadata.status();
+        machines.push((!status.members.iter().any(|it| it.member == status.voter && it.is_voter), &**machine));
+    }
+    world.draw(|rng| machines.shuffle(rng));
+    machines.sort_by_key(|(is_learner, _)| *is_learner);
+    machines.into_iter().map(|(_, machine)| machine).collect()
+}
+
+async fn drain(machine: &Machine) {
+    let running = machine.wait_until_running().await;
+    let drive = running.drives[0].upgrade().unwrap().drive();
+    let start = Operation::SetDriveState { drive, from: DriveState::Active, to: DriveState::Draining };
+    assert_eq!(running.log.propose(vec![start]).await.unwrap(), [Outcome::Done]);
+    let is_in_use = |listed: &Value| listed["id"] == drive.to_string() && listed["state"] != "removed";
+    until(machine, "status", |status| !status["drives"].as_array().unwrap().iter().any(is_in_use)).await;
+}
+
+async fn chunks_of(machines: &[&Machine]) -> BTreeSet<(DriveId, ChunkName)> {
+    let mut chunks = BTreeSet::new();
+    for machine in machines {
+        for drive in machine.wait_until_running().await.drives.iter().filter_map(|drive| drive.upgrade()) {
+            chunks.extend(drive.list(None, 100_000).await.unwrap().iter().map(|stat| (drive.drive(), stat.name)));
+        }
+    }
+    assert!(!chunks.is_empty());
+    chunks
+}
+
+fn mount(world: &World, files: &FaultyFs) {
+    world.machines.iter().for_each(|machine| machine.disks.mount_remote(Path::new(MOUNT), files.clone()));
+}
+
+async fn admin_status(machine: &Machine, method: &str, path: &str, body: Value) -> (u16, Bytes) {
+    let body = if body.is_null() { Bytes::new() } else { body.to_string().into() };
+    Box::pin(machine.wait_until_running().await.s3.send(method, &format!("/.cairn/v1/{path}"), "", body)).await
+}
+
+async fn admin(machine: &Machine, method: &str, path: &str, body: Value) {
+    let (status, response) = admin_status(machine, method, path, body).await;
+    assert_eq!(status, 200, "{path}: {response:?}");
+}
+
+/// Repeats a GET of the admin API until its response satisfies `holds`.
+async fn until(machine: &Machine, path: &str, holds: impl Fn(&Value) -> bool) -> Value {
+    let started = tokio::time::Instant::now();
+    loop {
+        let (status, body) = admin_status(machine, "GET", path, Value::Null).await;
+        match serde_json::from_slice(&body) {
+            Ok(response) if status == 200 && holds(&response) => return response,
+            _ => assert!(started.elapsed() < REPAIR_TIMEOUT, "{path}: {status} {body:?}"),
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
