@@ -5,7 +5,7 @@ use std::fs;
 use cairn_harness::object_mix::{MASTER_KEYS, ObjectMix};
 use cairn_harness::{S3, Testbed, page};
 
-use crate::recover::{FAST_BACKUPS, body, destroy_metadata, json, s3, wait_for};
+use crate::recover::{FAST_BACKUPS, body, destroy_metadata, s3, wait_for};
 use crate::{CAIRN, destroy};
 
 const RUNBOOK: &str = include_str!("../../docs/how-to/disaster-recovery.md");
@@ -71,7 +71,7 @@ async fn backup_from_before_deletes_and_a_drain_is_restored() {
 
     mix.delete_half(&s3(&testbed, "one")).await;
     s3(&testbed, "one").put("mix", "later", body(7)).await.ok();
-    let drives = json(&mut testbed, "one", "cairn drive ls");
+    let drives: serde_json::Value = serde_json::from_str(&testbed.run_ok("one", "cairn drive ls --json")).unwrap();
     let is_drained = |drive: &&serde_json::Value| drive["path"] == "/srv/disk-3" && drive["chunks"].as_u64() > Some(0);
     let drained = drives.as_array().unwrap().iter().find(is_drained).unwrap()["id"].as_str().unwrap().to_owned();
     testbed.run_ok("one", &format!("cairn drive drain {drained} --wait --yes"));
@@ -101,7 +101,8 @@ async fn k_drives_without_metadata_are_scanned() {
     ["one", "two", "three"].into_iter().for_each(|machine| kill_and_destroy_metadata(&mut testbed, machine));
     destroy(testbed.path("two", "/srv"));
     testbed.start_without_waiting("three");
-    let scan = "cairn recover --config /etc/cairn/node.toml --dry-run --scan | grep '4 drives scanned'";
+    let scan =
+        "cairn recover --config /etc/cairn/node.toml --peers 10.0.0.3:7000 --dry-run --scan | grep '4 drives scanned'";
     testbed.run_until_ok("one", scan);
     follow(&mut testbed, "Only the drives are left");
     finish(&mut testbed, &mix).await;

@@ -37,7 +37,7 @@ pub fn s3(testbed: &Testbed, machine: &str) -> S3 {
 }
 
 /// Runs a command with `--json`. Log lines may precede the document.
-pub fn json(testbed: &mut Testbed, machine: &str, command: &str) -> Value {
+fn json(testbed: &mut Testbed, machine: &str, command: &str) -> Value {
     let text = testbed.run_ok(machine, &format!("{command} --json"));
     serde_json::from_str(&text[text.find("{\n").unwrap()..]).unwrap()
 }

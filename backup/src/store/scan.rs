@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::{ChunkError, DriveId, Drives};
+use cairn_core::{ChunkError, DriveId, Drives, WallTime};
 use cairn_erasure::{FoundStripe, StripePlacement, StripeReader, StripeWalk, TocEntry};
 use cairn_state_machine::rows::backup::BACKUP_BUCKET;
 use cairn_state_machine::rows::session::REPAIR_SESSION_MIN;
@@ -16,6 +17,11 @@ use futures::future::BoxFuture;
 use super::{BackupStore, FILES_MAX, StoreError};
 
 const READ_CONCURRENCY: usize = 32;
+
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A write that the disaster interrupted began at most this long after the last backup, given some clock skew.
+const INTERRUPTED_WRITE_AGE_MAX_MS: u64 = 300_000;
 
 /// A stripe, and a range of its data.
 type FilePlace = (Arc<StripePlacement>, Range<u64>);
@@ -31,6 +37,8 @@ pub struct ScannedDrives {
     /// The number of stripes that could hold backup files, but have too few chunks here. A write or a deletion that was
     /// interrupted leaves such a stripe too. If one held the newest entries, the recovery ends before them.
     pub unreadable_stripes: u64,
+    /// When the newest of them was written.
+    newest_unreadable: Option<WallTime>,
 }
 
 impl ScannedDrives {
@@ -41,17 +49,18 @@ impl ScannedDrives {
         progress: &(dyn Fn(u64) + Sync),
     ) -> Result<Self, StoreError> {
         let (mut walk, mut files) = (StripeWalk::from_session(REPAIR_SESSION_MIN), BTreeMap::<_, Vec<_>>::new());
-        let (mut examined, mut unreadable_stripes) = (0, 0);
+        let (mut examined, mut unreadable_stripes, mut newest_unreadable) = (0, 0, None);
         loop {
             let page = walk.next_page(drives).await;
             if page.is_empty() {
-                return Ok(Self { reader, files, failed: walk.failed, unreadable_stripes });
+                return Ok(Self { reader, files, failed: walk.failed, unreadable_stripes, newest_unreadable });
             }
             examined += page.len() as u64;
-            let tables = futures::stream::iter(page).map(|stripe| read_table(drives, &reader, stripe));
-            for table in tables.buffered(READ_CONCURRENCY).collect::<Vec<_>>().await {
+            let tables = futures::stream::iter(page.clone()).map(|stripe| read_table(drives, &reader, stripe));
+            for (found, table) in page.iter().zip(tables.buffered(READ_CONCURRENCY).collect::<Vec<_>>().await) {
                 let Some((stripe, entries)) = table else {
                     unreadable_stripes += 1;
+                    newest_unreadable = newest_unreadable.max(written_at(drives, found).await);
                     continue;
                 };
                 for entry in entries {
@@ -65,6 +74,18 @@ impl ScannedDrives {
             progress(examined);
         }
     }
+
+    /// Whether the backup probably goes well beyond `time` in stripes that these drives do not suffice to read. Old stripes
+    /// can be narrower than new ones, so a few drives may hold a complete but outdated backup.
+    pub fn misses_files_after(&self, time: WallTime) -> bool {
+        self.newest_unreadable.is_some_and(|newest| newest.0.saturating_sub(time.0) > INTERRUPTED_WRITE_AGE_MAX_MS)
+    }
+}
+
+async fn written_at(drives: &Drives, stripe: &FoundStripe) -> Option<WallTime> {
+    let (drive, chunk) = stripe.chunks.first()?;
+    let header = tokio::time::timeout(HEADER_TIMEOUT, drives.get(*drive).ok()?.header(chunk.name)).await;
+    Some(header.ok()?.ok()?.written_at())
 }
 
 /// The backup files in a stripe, or `None` if it cannot be read.

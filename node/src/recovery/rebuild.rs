@@ -219,8 +219,19 @@ async fn from_scan(
         report.failed_drives.extend(scanned.failed.values().map(ToString::to_string));
         (report.drives, report.unreadable_stripes) =
             (drives.ids().len() - scanned.failed.len(), scanned.unreadable_stripes);
-        let repository = Repository::new(Arc::new(scanned), node.locked.cluster(), None);
+        let scanned = Arc::new(scanned);
+        let repository = Repository::new(scanned.clone(), node.locked.cluster(), None);
         let catalog = repository.catalog().await?;
+        if let (RestoreTarget::Latest, Some(range)) = (target, catalog.ranges().last())
+            && scanned.misses_files_after(range.last.time)
+        {
+            anyhow::bail!(
+                "these drives suffice only for an outdated backup, from {} ({report}). Add the drives of other nodes as \
+                 directories or with --peers, or accept the loss of everything since with `--to {}`",
+                cairn_admin_api::format::timestamp(range.last.time),
+                range.last.index.0
+            );
+        }
         let highest = note_catalog(&catalog, findings);
         let point = repository.restore_point(catalog, target).await.map_err(|error| match error {
             BackupError::Empty | BackupError::Incomplete { .. } => anyhow::anyhow!(

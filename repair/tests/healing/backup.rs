@@ -213,6 +213,27 @@ fn k_drives_alone_recover_every_shipped_object() {
 }
 
 #[test]
+fn scan_of_too_few_drives_notices_that_it_found_an_outdated_backup() {
+    run(async |cluster| {
+        let external = External::enable(cluster, 0).await;
+        cluster.set_fault(&[4, 5, 6], Some(DriveFault::ReadOnly));
+        let daemons = Daemons::start(cluster, &external, BackupConfig::default()).await;
+        shipped(cluster, BackupTarget::Drives).await;
+        cluster.set_fault(&[4, 5, 6], None);
+        sleep(Duration::from_secs(400)).await;
+        write_for(cluster, 1).await;
+        daemons.stop().await;
+        for (missing, is_outdated) in [(&[5, 6][..], false), (&[4], true)] {
+            cluster.set_fault(missing, Some(DriveFault::Unavailable));
+            let scanned = ScannedDrives::scan(&cluster.drives.drives, cluster.stripes.reader.clone(), &|_| ()).await;
+            let scanned = Arc::new(scanned.unwrap());
+            let ranges = Repository::new(scanned.clone(), CLUSTER, None).catalog().await.unwrap().ranges();
+            assert_eq!(scanned.misses_files_after(ranges[0].last.time), is_outdated);
+        }
+    });
+}
+
+#[test]
 fn deleted_objects_are_kept_for_the_window_and_then_collected() {
     run(async |cluster| {
         let window = 2 * COLLECTION_TIME;

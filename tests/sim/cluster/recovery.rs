@@ -23,7 +23,7 @@ use rand::seq::SliceRandom;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::faults::FaultMix;
+use super::faults::{FaultKind, FaultMix};
 use super::machine::Machine;
 use super::{POLL_INTERVAL, REPAIR_TIMEOUT, World, bootstrapped, init_logging, run};
 
@@ -56,7 +56,11 @@ pub fn simulate(seed: u64) -> Vec<String> {
         if disaster == Disaster::StaleBackup {
             world.form().await;
         }
-        let mix = world.draw(FaultMix::draw);
+        let mut mix = world.draw(FaultMix::draw);
+        // The disaster needs every drive.
+        for kind in mix.kinds.iter_mut().filter(|kind| matches!(kind, FaultKind::LostDisk | FaultKind::Draining)) {
+            *kind = FaultKind::PowerCut;
+        }
         world.note(&format!("{disaster:?} after {mix:?}"));
         Box::pin(world.run_with_workload(world.inject_faults(&mix))).await;
         // A power cut that was scheduled may still be pending.
