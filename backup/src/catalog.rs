@@ -63,14 +63,9 @@ impl Catalog {
         self.files.values().sum()
     }
 
-    /// The highest log index that any file mentions. A new generation must begin above it.
+    /// The highest log index in the name of an intact base. Other names are not authenticated, and anyone could have chosen them.
     pub fn highest_index(&self) -> LogIndex {
-        let index = |name: &FileName| match name {
-            FileName::Base(base) => base.next.max(base.timeline),
-            FileName::Segment(segment) => segment.last.max(segment.timeline),
-            FileName::Label | FileName::Piece(_) => LogIndex(0),
-        };
-        self.files.keys().map(index).max().unwrap_or_default()
+        self.bases.keys().map(|base| base.next.max(base.timeline)).max().unwrap_or_default()
     }
 
     /// Oldest first.
@@ -100,7 +95,7 @@ impl Catalog {
     }
 
     /// In the order of their first entries.
-    fn segments(&self, timeline: Timeline) -> impl Iterator<Item = SegmentName> + '_ {
+    pub(crate) fn segments(&self, timeline: Timeline) -> impl Iterator<Item = SegmentName> + '_ {
         let start = SegmentName { timeline, first: LogIndex(0), last: LogIndex(0), time: WallTime(0) };
         self.files.range(FileName::Segment(start)..).map_while(move |(name, _)| match name {
             FileName::Segment(segment) if segment.timeline == timeline => Some(*segment),
@@ -196,20 +191,29 @@ impl Catalog {
         points.filter(|point| point.time <= time).map(|point| point.index).max().unwrap_or_default()
     }
 
-    /// The files that are not needed to restore any point from `start` on, bases first. The newest point is always kept.
-    pub(crate) fn obsolete(&self, start: WallTime, window: Duration) -> Vec<FileName> {
-        let Some(newest) = self.bases.keys().next_back() else { return Vec::new() };
-        let oldest = self.bases.keys().rfind(|base| base.time <= start);
+    /// The files that are not needed to restore any point from `start` on, bases first. The newest point of a timeline is kept
+    /// until another one has replaced it before `replaced_by`.
+    pub(crate) fn obsolete(&self, start: WallTime, window: Duration, replaced_by: WallTime) -> Vec<FileName> {
+        // A base can be much older than its timeline, but a segment cannot.
+        let has_begun = |base: &&BaseName| self.segments(base.timeline).any(|segment| segment.time <= replaced_by);
+        let first_timeline = self.bases.keys().rfind(has_begun).map(|base| base.timeline);
+        let is_replaced = |base: &BaseName| {
+            let is_better = |other: &BaseName| other.timeline == base.timeline && other > base && other.time <= start;
+            Some(base.timeline) < first_timeline || self.bases.keys().any(is_better)
+        };
         let spacing = u64::try_from(window.as_millis()).unwrap_or(u64::MAX) / BASES_PER_WINDOW;
         let mut kept: Vec<&BaseName> = Vec::new();
-        for base in self.bases.keys().filter(|base| oldest.is_none_or(|oldest| *base >= oldest)) {
+        for base in self.bases.keys().filter(|base| !is_replaced(base)) {
             let is_redundant = |before: &&BaseName| {
                 let is_reachable = before.timeline == base.timeline && base.next <= self.next_index(before);
                 is_reachable && base.time.0.saturating_sub(before.time.0) < spacing
             };
-            if base == newest || !kept.last().is_some_and(is_redundant) {
+            if self.newest_base(base.timeline) == Some(*base) || !kept.last().is_some_and(is_redundant) {
                 kept.push(base);
             }
+        }
+        if kept.is_empty() {
+            return Vec::new();
         }
         let runs: BTreeSet<&RunName> = kept.iter().flat_map(|base| &self.bases[*base]).collect();
         let is_needed = |name: &FileName| match name {

@@ -29,7 +29,12 @@ pub enum BackupError {
     Superseded(LogIndex),
     #[error("the backup location has no file `{}`; check that it is mounted on this node", crate::LABEL_NAME)]
     NoLabel,
-    #[error("the upload was interrupted because drives are low on space; it will be resumed")]
+    #[error(
+        "the backup has entries that this cluster does not have, so its metadata was rolled back. The backup continues in a new \
+         timeline; if this error persists, enable it with a new location"
+    )]
+    RolledBack,
+    #[error("the backup was interrupted because it is slow and drives are low on space; it will be resumed")]
     LowSpace,
     /// The local metadata cannot be read, or a change cannot be committed.
     #[error(transparent)]

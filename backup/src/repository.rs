@@ -133,6 +133,16 @@ impl Repository {
         minicbor::decode(&self.read(name).await?).map_err(|error| BackupError::damaged(name, error))
     }
 
+    pub(crate) async fn read_segment(&self, segment: SegmentName) -> Result<Entries, BackupError> {
+        let name = FileName::Segment(segment);
+        let entries: Entries =
+            minicbor::decode(&self.read(name).await?).map_err(|error| BackupError::damaged(name, error))?;
+        match entries.frames.len() as u64 == segment.last.0 - segment.first.0 + 1 {
+            true => Ok(entries),
+            false => Err(BackupError::damaged(name, "it has the wrong number of entries")),
+        }
+    }
+
     /// Writes a file and reads it back.
     pub(crate) async fn write(
         &self,
@@ -204,19 +214,13 @@ impl MetadataSource for RestorePoint {
         Box::pin(async move {
             let at = self.segments.partition_point(|segment| segment.last < from);
             let Some(&segment) = self.segments.get(at) else { return Ok(Entries::default()) };
-            let name = FileName::Segment(segment);
-            let contents = self.repository.read(name).await.map_err(|error| match error.is_damage() && from.0 > 0 {
-                true => {
+            let mut entries = match self.repository.read_segment(segment).await {
+                Err(error) if error.is_damage() && from.0 > 0 => {
                     let available = format!("`--to {}` restores what precedes it", from.0 - 1);
-                    BackupError::Incomplete { problem: error.to_string(), available }
+                    return Err(BackupError::Incomplete { problem: error.to_string(), available }.into());
                 }
-                false => error,
-            })?;
-            let mut entries: Entries =
-                minicbor::decode(&contents).map_err(|error| BackupError::damaged(name, error))?;
-            if entries.frames.len() as u64 != segment.last.0 - segment.first.0 + 1 {
-                return Err(BackupError::damaged(name, "it has the wrong number of entries").into());
-            }
+                entries => entries?,
+            };
             entries.frames.drain(..usize::try_from(from.0.saturating_sub(segment.first.0))?);
             Ok(entries)
         })

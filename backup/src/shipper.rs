@@ -15,13 +15,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::units::MIB;
-use cairn_core::{ClusterId, Entropy, WallTime};
+use cairn_core::{ClusterId, Entropy, Geometry, LogIndex, WallTime};
 use cairn_metadata::{Client, MetadataNode};
 use cairn_placement::StripePlacer;
 use cairn_state_machine::operation::BackupChange;
 use cairn_state_machine::rows::backup::{
     BACKUP_TEXT_BYTES_MAX, BackupDestination, BackupFailure, BackupProgress, BackupRow, BackupTarget,
 };
+use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::quarantine::QuarantineRow;
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::session::{Lease, LeaseRow};
@@ -38,6 +39,8 @@ use round::{Listing, Round};
 
 /// How often the settings are checked, so that a backup starts promptly once it is enabled.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+const LOW_SPACE_ROUND_MAX: Duration = Duration::from_secs(10);
 
 /// How long a node that is shutting down spends on shipping its last entries.
 const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(1);
@@ -97,7 +100,8 @@ pub struct BackupDaemon {
 impl BackupDaemon {
     pub fn start(deps: &BackupDeps, config: BackupConfig) -> Self {
         let stop = CancellationToken::new();
-        let shipper = |target| Shipper { deps: deps.clone(), config, target, listing: None, unverified: None };
+        let shipper =
+            |target| Shipper { deps: deps.clone(), config, target, listing: None, unverified: None, narrowed_to: None };
         Self { tasks: BackupTarget::ALL.map(|target| tokio::spawn(shipper(target).run(stop.clone()))), stop }
     }
 
@@ -120,6 +124,8 @@ struct Shipper {
     listing: Option<Listing>,
     /// A file that was written but not read back. It counts as absent, so that it is written again.
     unverified: Option<FileName>,
+    /// The STANDARD geometry that all files on the drives are known to fit.
+    narrowed_to: Option<Geometry>,
 }
 
 /// What a round needs from the rows.
@@ -128,6 +134,8 @@ struct Assignment {
     timeline: Timeline,
     /// The operator may still want another point of the old timeline, so no file is deleted.
     is_recovering: bool,
+    /// Whether the timeline began with a rollback instead of a recovery.
+    is_after_rollback: bool,
 }
 
 impl Shipper {
@@ -171,10 +179,13 @@ impl Shipper {
         if LeaseRow::get(rows, &Lease::Repair)?.is_none_or(|lease| lease.holder != self.client().session()) {
             return Ok(None);
         }
+        let (timeline, recovery) =
+            (QuarantineRow::get(rows, &())?.unwrap_or_default().rollback_before, RecoveryRow::get(rows, &())?);
         Ok(Some(Assignment {
             row: BackupRow::of(rows, self.target)?,
-            timeline: QuarantineRow::get(rows, &())?.unwrap_or_default().rollback_before,
-            is_recovering: RecoveryRow::unfinished(rows)?.is_some(),
+            timeline,
+            is_recovering: recovery.as_ref().is_some_and(|recovery| recovery.finished.is_none()),
+            is_after_rollback: timeline > recovery.map_or(LogIndex(0), |recovery| recovery.generation),
         }))
     }
 
@@ -196,9 +207,19 @@ impl Shipper {
         if !assignment.row.enabled {
             return if assignment.is_recovering { Ok(()) } else { round::delete_all(&repository?).await };
         }
-        let shipped = async { Round::begin(self, &mut assignment, repository?, listing).await?.run().await }.await;
+        let client = self.client().clone();
+        let shipped = tokio::select! {
+            biased;
+            shipped = async { Round::begin(self, &mut assignment, repository?, listing).await?.run().await } => shipped,
+            () = space_is_needed(&client) => Err(BackupError::LowSpace),
+        };
         match shipped {
-            Ok(listing) => self.listing = Some(listing),
+            Ok(listing) => {
+                self.listing = Some(listing);
+                if self.target == BackupTarget::Drives && !assignment.is_recovering {
+                    self.follow_standard_geometry().await?;
+                }
+            }
             Err(error) => {
                 if assignment.row.progress.failure.is_none() {
                     tracing::warn!(backup = self.target.name(), %error, "the metadata backup failed; it will be retried");
@@ -206,6 +227,16 @@ impl Shipper {
                 let progress = self.behind(&assignment.row.progress, error.to_string());
                 self.report(&mut assignment.row, progress).await?;
             }
+        }
+        Ok(())
+    }
+
+    async fn follow_standard_geometry(&mut self) -> Result<(), BackupError> {
+        let standard =
+            self.deps.stripes.topology.layout().map_err(BackupError::metadata)?.geometry(ProfileId::STANDARD);
+        let (store, deadline) = (DriveStore(self.deps.stripes.clone()), Instant::now() + self.config.interval);
+        if self.narrowed_to != Some(standard) && store.narrow_to(standard, deadline).await? {
+            self.narrowed_to = Some(standard);
         }
         Ok(())
     }
@@ -239,6 +270,14 @@ impl Shipper {
             _ => row.progress = progress,
         }
         Ok(())
+    }
+}
+
+/// Completes when a round must end because drives are low on space: it may be stuck, and it keeps garbage and replaced runs.
+async fn space_is_needed(client: &Client) {
+    tokio::time::sleep(LOW_SPACE_ROUND_MAX).await;
+    while !client.is_reclaim_urgent() {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -27,7 +27,9 @@ impl Catalog {
     }
 
     fn pruned(mut self, start: u64, window: u64) -> Self {
-        self.obsolete(WallTime(start), Duration::from_millis(window)).iter().for_each(|name| self.remove(name));
+        self.obsolete(WallTime(start), Duration::from_millis(window), WallTime(start))
+            .iter()
+            .for_each(|name| self.remove(name));
         self
     }
 }
@@ -82,10 +84,24 @@ fn run_is_complete_only_with_every_piece() {
 
 #[test]
 fn old_base_is_deleted_with_the_runs_that_only_it_needs() {
-    assert_eq!(two_bases().obsolete(WallTime(19), Duration::ZERO), []);
+    assert_eq!(two_bases().obsolete(WallTime(19), Duration::ZERO, WallTime(19)), []);
     let pruned = two_bases().pruned(20, 0);
     assert_eq!((pruned.bases.len(), pruned.file_count()), (1, 5));
     assert!(pruned.piece(RunName(1), 0).is_none() && pruned.piece(RunName(2), 0).is_some());
+}
+
+#[test]
+fn replaced_timeline_is_kept_for_the_window_even_if_the_new_base_is_old() {
+    let rolled_back = two_bases().with_base(7, 5, &[]);
+    assert_eq!(rolled_back.clone().pruned(999, 0).chosen(index(30)), Some(20), "the new timeline has no date yet");
+    let rolled_back = rolled_back.with_log(7, 6, 25);
+    assert_eq!(rolled_back.clone().pruned(24, 0).chosen(index(30)), Some(20));
+    assert_eq!(rolled_back.pruned(25, 0).chosen(index(30)), None);
+}
+
+#[test]
+fn unauthenticated_names_do_not_raise_the_highest_index() {
+    assert_eq!(two_bases().with_log(1 << 47, 1, 1 << 47).highest_index(), LogIndex(21));
 }
 
 #[test]

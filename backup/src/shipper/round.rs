@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cairn_core::{LogIndex, WallTime};
 use cairn_metadata::export::{Export, MetadataSource};
+use cairn_state_machine::Operation;
 use cairn_state_machine::rows::backup::{BackupProgress, BackupTarget};
 use tokio::time::Instant;
 
@@ -16,6 +17,9 @@ use crate::repository::Repository;
 
 /// How often the store is listed again, which finds files that have disappeared.
 const LISTING_AGE_MAX: Duration = Duration::from_secs(600);
+
+/// The minimum time for which an external backup keeps the history that a rollback has replaced.
+const ROLLBACK_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 const DELETE_BATCH: usize = 64;
 
@@ -48,7 +52,10 @@ impl<'a> Round<'a> {
         let mut round = Self { shipper, assignment, repository, catalog: Catalog::default(), listed: Instant::now() };
         match known {
             Some(known) => (round.catalog, round.listed) = (known.catalog, known.listed),
-            None => round.list().await?,
+            None => {
+                round.list().await?;
+                round.check_end().await?;
+            }
         }
         Ok(round)
     }
@@ -68,9 +75,52 @@ impl<'a> Round<'a> {
         Ok(())
     }
 
+    /// Checks that the backup ends with an intact entry of this cluster's log, so that two histories are never joined.
+    async fn check_end(&mut self) -> Result<(), BackupError> {
+        let (node, timeline) = (self.shipper.deps.node.clone(), self.assignment.timeline);
+        let mut end = None;
+        while end.is_none()
+            && let Some(last) = self.catalog.segments(timeline).max_by_key(|segment| segment.last)
+        {
+            match self.repository.read_segment(last).await {
+                Ok(mut entries) => end = Some((last.last, entries.frames.pop())),
+                Err(error @ BackupError::Damaged { .. }) => {
+                    tracing::warn!(%error, "deleting a damaged file at the end of the backup; its entries are written again");
+                    self.repository.delete(&[FileName::Segment(last)]).await?;
+                    self.catalog.remove(&FileName::Segment(last));
+                }
+                // The file may become readable again. It does not count meanwhile, so its entries are written again.
+                Err(error) if error.is_damage() => self.catalog.remove(&FileName::Segment(last)),
+                Err(error) => return Err(error),
+            }
+        }
+        // Whatever was listed had been committed, so this node has applied it once the read returns.
+        self.shipper.current_assignment().await?;
+        let applied = node.applied_point();
+        let is_continued = match end {
+            Some((index, _)) if index > applied.last.index => false,
+            Some((index, frame)) if index >= node.first_log_index() => {
+                node.applied_entries(index, &applied, 0).await.map_err(BackupError::metadata)?.frames.pop() == frame
+            }
+            _ => true,
+        };
+        if is_continued && self.catalog.newest_base(timeline).is_none_or(|base| base.next.0 <= applied.last.index.0 + 1)
+        {
+            return Ok(());
+        }
+        // This starts a new timeline, and keeps the chunks of the lost history in the quarantine.
+        self.shipper.client().propose(vec![Operation::SuspectRollback]).await.map_err(BackupError::metadata)?;
+        Err(BackupError::RolledBack)
+    }
+
     pub(super) async fn run(mut self) -> Result<Listing, BackupError> {
         let (shipped, (window, start)) = (self.ship().await, self.window());
-        let mut obsolete = self.catalog.obsolete(start, window);
+        // After a rollback, the old timeline may be the only copy of the lost changes, and no operator has given them up.
+        let replaced_by = match self.shipper.target == BackupTarget::External && self.assignment.is_after_rollback {
+            true => start.min(earlier(self.shipper.client().confirmed_time(), ROLLBACK_RETENTION)),
+            false => start,
+        };
+        let mut obsolete = self.catalog.obsolete(start, window, replaced_by);
         // Files are deleted after a failure too, because the store may be full. An interrupted upload keeps its pieces.
         if shipped.is_err() {
             let known: BTreeSet<&RunName> = self.catalog.bases.values().flatten().collect();
@@ -174,9 +224,7 @@ impl<'a> Round<'a> {
             false if before.hold.is_none() => before.clone(),
             false => self.shipper.behind(before, "the log has a gap; a new base is being uploaded".to_owned()),
         };
-        self.shipper.report(&mut self.assignment.row, BackupProgress { upload: Some(upload), ..progress }).await?;
-        // The export keeps runs that compaction has replaced.
-        if self.shipper.client().is_reclaim_urgent() { Err(BackupError::LowSpace) } else { Ok(()) }
+        self.shipper.report(&mut self.assignment.row, BackupProgress { upload: Some(upload), ..progress }).await
     }
 
     async fn write(&mut self, name: FileName, contents: &[u8]) -> Result<(), BackupError> {

@@ -56,8 +56,9 @@ impl StoreContext {
         let (done, result) = oneshot::channel();
         // Not the runtime's blocking pool, which a hung call would keep from shutting down.
         let thread = std::thread::Builder::new().name("backup-directory".to_owned()).spawn(move || {
-            drop(done.send(call()));
+            let result = call();
             drop(permit);
+            drop(done.send(result));
         });
         thread.map_err(|error| unavailable(dir, "start a thread", error))?;
         result.await.map_err(|_| unavailable(dir, "finish a call", "its thread panicked"))?

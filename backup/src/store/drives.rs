@@ -1,19 +1,21 @@
 //! Keeps backup files in the cluster's own stripes. Each file is one extent of a reserved bucket, and its name is the object key
 //! in the stripe's table of contents, where [`super::ScannedDrives`] finds it without any metadata.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_core::ObjectKey;
+use cairn_core::{Geometry, ObjectKey};
+use cairn_erasure::StripePlacement;
 use cairn_placement::{Packing, PendingExtent, StripePlacer, placement_of};
 use cairn_state_machine::operation::BackupChange;
 use cairn_state_machine::rows::backup::{BACKUP_BUCKET, BackupFileRow};
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::stripe::StripeRow;
-use cairn_state_machine::{Operation, Outcome, Row, Table};
+use cairn_state_machine::{Operation, Outcome, Row, RowSource, Table};
 use futures::future::BoxFuture;
+use tokio::time::Instant;
 
 use super::{BackupStore, StoreError};
 
@@ -33,6 +35,33 @@ fn require_done(outcomes: Vec<Outcome>) -> Result<(), StoreError> {
         Outcome::Rejected(rejection) => Err(unavailable(rejection)),
         _ => Ok(()),
     })
+}
+
+/// The stripe of a file, and the file's range in it.
+fn locate(rows: &impl RowSource, name: &str) -> Result<(StripePlacement, Range<u64>), StoreError> {
+    let missing = || StoreError::NotFound(name.to_owned());
+    let file = BackupFileRow::get(rows, &name.to_owned()).map_err(unavailable)?.ok_or_else(missing)?;
+    let extent = ExtentRow::get(rows, &file.extent).map_err(unavailable)?.ok_or_else(missing)?;
+    let ExtentPlace::Stripe { stripe, offset } = extent.place else { return Err(missing()) };
+    let row = StripeRow::get(rows, &stripe).map_err(unavailable)?.ok_or_else(missing)?;
+    Ok((placement_of(stripe, &row), offset..offset + u64::from(file.length)))
+}
+
+impl DriveStore {
+    /// Rewrites the files whose stripes are wider than `standard`, which would keep an operator from draining drives. Repair
+    /// does not, because that can lower their parity. Returns false if it ran out of time.
+    pub(crate) async fn narrow_to(&self, standard: Geometry, deadline: Instant) -> Result<bool, StoreError> {
+        for (name, _) in self.list().await? {
+            if locate(&self.0.client.read_stale(), &name)?.0.positions.len() > standard.positions() {
+                self.put(&name, self.get(&name).await?).await?;
+                if Instant::now() >= deadline {
+                    return Ok(false);
+                }
+            }
+            tokio::task::consume_budget().await;
+        }
+        Ok(true)
+    }
 }
 
 impl BackupStore for DriveStore {
@@ -60,12 +89,8 @@ impl BackupStore for DriveStore {
     fn get<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Bytes, StoreError>> {
         Box::pin(async move {
             let view = self.0.client.read().await.map_err(unavailable)?;
-            let missing = || StoreError::NotFound(name.to_owned());
-            let file = BackupFileRow::get(&view, &name.to_owned()).map_err(unavailable)?.ok_or_else(missing)?;
-            let extent = ExtentRow::get(&view, &file.extent).map_err(unavailable)?.ok_or_else(missing)?;
-            let ExtentPlace::Stripe { stripe, offset } = extent.place else { return Err(missing()) };
-            let row = StripeRow::get(&view, &stripe).map_err(unavailable)?.ok_or_else(missing)?;
-            match self.0.reader.read(&placement_of(stripe, &row), offset..offset + u64::from(file.length)).await {
+            let (stripe, range) = locate(&view, name)?;
+            match self.0.reader.read(&stripe, range).await {
                 Ok(parts) => Ok(parts.concat().into()),
                 Err(error) => Err(StoreError::Unreadable(format!("backup file {name}: {error}"))),
             }

@@ -15,12 +15,14 @@ use cairn_erasure::testing::DriveFault;
 use cairn_journal::WriterMode;
 use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
 use cairn_lsm::LsmSizes;
+use cairn_metadata::Client;
 use cairn_metadata::restore::{RestoreTarget, Restored, restore};
 use cairn_placement::Packing;
 use cairn_repair::{RepairConfig, RepairDaemon};
 use cairn_state_machine::operation::{BackupChange, NewContent};
 use cairn_state_machine::rows::backup::{BackupDestination, BackupProgress, BackupRow, BackupTarget};
 use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::rows::session::Lease;
 use cairn_state_machine::{Conditions, MapRows, Operation, Outcome, RowSource};
 use tokio::time::sleep;
 
@@ -80,18 +82,24 @@ impl External {
 
 struct Daemons(BackupDaemon, RepairDaemon);
 
+fn backup_daemon(cluster: &TestCluster, client: Client, external: &External, config: BackupConfig) -> BackupDaemon {
+    let repository = external.repository.clone();
+    let deps = BackupDeps {
+        node: cluster.node.clone(),
+        entropy: SeededEntropy::new(client.session().0),
+        stripes: Arc::new(cluster.placer(client)),
+        cluster: CLUSTER,
+        cluster_secret: SECRET,
+        open_external: Arc::new(move |_| Ok(repository.clone())),
+    };
+    BackupDaemon::start(&deps, config)
+}
+
 impl Daemons {
     async fn start(cluster: &TestCluster, external: &External, config: BackupConfig) -> Self {
-        let (repair, repository) = (cluster.deps().await, external.repository.clone());
-        let deps = BackupDeps {
-            node: cluster.node.clone(),
-            stripes: Arc::new(cluster.placer(repair.client.clone())),
-            entropy: SeededEntropy::new(repair.client.session().0),
-            cluster: CLUSTER,
-            cluster_secret: SECRET,
-            open_external: Arc::new(move |_| Ok(repository.clone())),
-        };
-        Self(BackupDaemon::start(&deps, config), RepairDaemon::start(repair, RepairConfig::default()))
+        let repair = cluster.deps().await;
+        let backup = backup_daemon(cluster, repair.client.clone(), external, config);
+        Self(backup, RepairDaemon::start(repair, RepairConfig::default()))
     }
 
     async fn stop(self) {
@@ -374,6 +382,77 @@ fn lost_files_and_a_purged_log_are_replaced() {
         daemons.stop().await;
         recover(cluster, &external.repository, RestoreTarget::Latest).await;
         cluster.read_all().await;
+    });
+}
+
+#[test]
+fn forged_or_damaged_end_of_the_log_is_written_again() {
+    run(async |cluster| {
+        let external = External::enable(cluster, 3600).await;
+        let daemons = Daemons::start(cluster, &external, BackupConfig::default()).await;
+        write_for(cluster, 3).await;
+        daemons.stop().await;
+        let forged = "log-000000000000000-000000000000001-000000099999999-1700000000000".to_owned();
+        for name in [external.names("log-").await.pop().unwrap(), forged] {
+            external.store.put(&name, Bytes::new()).await.unwrap();
+        }
+        let daemons = Daemons::start(cluster, &external, BackupConfig::default()).await;
+        write_for(cluster, 2).await;
+        daemons.stop().await;
+        assert_eq!(external.repository.verify(&|_| ()).await.unwrap().problems, [""; 0]);
+        recover(cluster, &external.repository, RestoreTarget::Latest).await;
+        cluster.read_all().await;
+    });
+}
+
+/// The second cluster has the same id and first entries, as if all drives had been reverted to a snapshot.
+#[test]
+fn reverted_cluster_starts_a_new_timeline_and_keeps_the_old_one() {
+    for later_writes in [0, 30] {
+        let mut saved = None;
+        run(async |cluster| {
+            let external = External::enable(cluster, 0).await;
+            let daemons = Daemons::start(cluster, &external, BackupConfig::default()).await;
+            write_for(cluster, 3).await;
+            daemons.stop().await;
+            saved = Some(external.files.snapshot());
+        });
+        run(async |cluster| {
+            External::enable(cluster, 0).await;
+            let external = External::on(cluster, FaultyFs::from_snapshot(5, FaultPlan::default(), saved.unwrap()));
+            for number in 0..later_writes {
+                cluster.put(Packing::Packed, &[(&format!("other-{number}"), KIB)]).await;
+            }
+            let daemons = Daemons::start(cluster, &external, BackupConfig::default()).await;
+            sleep(COLLECTION_TIME).await;
+            daemons.stop().await;
+            let ranges = external.repository.catalog().await.unwrap().ranges();
+            assert!(matches!(ranges[..], [old, new] if old.timeline < new.timeline), "{ranges:?}");
+            recover(cluster, &external.repository, RestoreTarget::Latest).await;
+            cluster.read_all().await;
+        });
+    }
+}
+
+#[test]
+fn stuck_backup_releases_its_hold_when_space_is_needed() {
+    run(async |cluster| {
+        let external = External::enable(cluster, 0).await;
+        let daemons = Daemons::start(cluster, &external, CONFIG).await;
+        write_for(cluster, 2).await;
+        daemons.stop().await;
+        // Without the repair daemon, nothing resets the urgency.
+        let client = cluster.deps().await.client;
+        let lease = Operation::TakeLease { lease: Lease::Repair, session: client.session() };
+        assert_eq!(client.propose(vec![lease]).await.unwrap(), [Outcome::Done]);
+        cluster.set_fault(&[1, 2, 3, 4, 5, 6], Some(DriveFault::HoldingReads));
+        let daemon = backup_daemon(cluster, client.clone(), &external, CONFIG);
+        sleep(3 * CONFIG.interval).await;
+        assert!(progress(cluster, BackupTarget::Drives).hold.is_some());
+        client.set_reclaim_urgent(true);
+        sleep(Duration::from_secs(2)).await;
+        assert_eq!(progress(cluster, BackupTarget::Drives).hold, None);
+        daemon.stop().await;
     });
 }
 

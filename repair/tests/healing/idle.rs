@@ -94,10 +94,11 @@ async fn listing_reads(cluster: &TestCluster, expected: usize) -> u64 {
     reads_during(cluster, list).await
 }
 
-/// By default all sizes are divided, so that the tree has the shape of five million stripes. There is no block cache.
+/// All sizes are divided, so that the tree has the shape of five million stripes and the simulated disks fit into memory. There is
+/// no block cache.
 #[test]
 fn idle_node_frees_and_stops_reading_the_rows_of_deleted_stripes() {
-    let divisor = if std::env::var_os("CAIRN_LONG").is_some() { 1 } else { 250 };
+    let divisor = if std::env::var_os("CAIRN_LONG").is_some() { 10 } else { 250 };
     let stripes = 5_000_000 / u64::from(divisor);
     run_with(LsmSizes { block_cache_bytes: 0, ..LsmSizes::divided_by(divisor) }, 1, async |cluster| {
         cluster.fill().await;
