@@ -45,7 +45,7 @@ impl Environment {
             Some(directory) => Arc::new(SledMemtableFactory::discard_and_open(directory.clone())?),
         };
         let memory = match config.memory_bytes()? {
-            Some(bytes) => MemoryPlan::new(bytes),
+            Some(bytes) => MemoryPlan::new(bytes).on_machine(machine::memory_bytes()),
             None => MemoryPlan::for_machine(machine::memory_bytes().unwrap_or(MACHINE_BYTES_DEFAULT)),
         };
         Ok(Self {

@@ -50,6 +50,8 @@ pub struct MemoryPlan {
     pub head_cache: u64,
     /// What the other parts leave for the index cache and the drives.
     indexes: u64,
+    /// The memory that the process may use, if the budget is larger.
+    exceeded_limit: Option<u64>,
 }
 
 /// What a node stores, as far as it takes memory.
@@ -94,6 +96,7 @@ impl MemoryPlan {
             head_cache: up_to(4 * MIB, 384).max(total / 4096),
             index_cache: 0,
             indexes: 0,
+            exceeded_limit: None,
         };
         plan.indexes = total - plan.parts().iter().map(|(_, bytes)| bytes).sum::<u64>();
         plan.index_cache = (plan.indexes / 2).max(plan.indexes.min(256 * MIB));
@@ -108,6 +111,11 @@ impl MemoryPlan {
     /// The default for a process that may use this much. The rest is left to the page cache.
     pub fn for_machine(machine_bytes: u64) -> Self {
         Self::new((machine_bytes / 4 * 3).clamp(MEMORY_BYTES_MIN, MEMORY_BYTES_MAX))
+    }
+
+    /// The same plan, which warns if its total is more than the process may use.
+    pub fn on_machine(self, machine_bytes: Option<u64>) -> Self {
+        Self { exceeded_limit: machine_bytes.filter(|&limit| limit < self.total), ..self }
     }
 
     /// The parts by name. They add up to the total.
@@ -146,8 +154,20 @@ impl MemoryPlan {
         stored.chunk_index_bytes() + stored.drives * self.head_cache + cached <= self.indexes
     }
 
-    /// Says what does not fit, and which budget would be enough.
+    fn limit_warning(&self) -> Option<String> {
+        Some(format!(
+            "has a memory budget of {}, but its machine or cgroup allows only {}, so it may run out of memory. \
+             Restart it with a smaller --memory, or without that setting",
+            bytes(self.total),
+            bytes(self.exceeded_limit?)
+        ))
+    }
+
+    /// Says that the budget is too large for the machine, or else what does not fit and which budget would be enough.
     pub fn warning(&self, stored: &Stored) -> Option<String> {
+        if let Some(warning) = self.limit_warning() {
+            return Some(warning);
+        }
         let problem = if !self.chunk_index_fits(stored) {
             format!("its chunk index takes up to {}, so it may run out of memory", bytes(stored.chunk_index_bytes()))
         } else if !self.filters_fit(stored) {
@@ -167,8 +187,11 @@ impl MemoryPlan {
         ))
     }
 
+    /// A second line follows if the budget is too large for the machine.
     pub fn banner_line(&self) -> String {
-        format!("  memory       a budget of {}, of which {} for indexes", bytes(self.total), bytes(self.indexes))
+        let warning = self.limit_warning().map(|warning| format!("\n  WARNING      this node {warning}"));
+        let (total, indexes) = (bytes(self.total), bytes(self.indexes));
+        format!("  memory       a budget of {total}, of which {indexes} for indexes{}", warning.unwrap_or_default())
     }
 }
 
@@ -203,6 +226,16 @@ mod tests {
             assert!(plan.repair >= RepairConfig::default().memory_bytes, "{plan:?}");
         }
         assert_eq!(MemoryPlan::for_machine(256 * MIB).total, MEMORY_BYTES_MIN);
+    }
+
+    #[test]
+    fn budget_larger_than_the_machine_is_reported_at_startup_and_in_the_status() {
+        let plan = MemoryPlan::new(TIB).on_machine(Some(24 * GIB));
+        let warning = plan.warning(&Stored::default()).unwrap();
+        assert!(warning.contains("allows only 24.0 GiB") && plan.banner_line().ends_with(&warning), "{warning}");
+        for limit in [Some(TIB), None] {
+            assert_eq!(MemoryPlan::new(TIB).on_machine(limit).warning(&Stored::default()), None);
+        }
     }
 
     #[test]

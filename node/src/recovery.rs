@@ -27,6 +27,7 @@ use cairn_cluster::Network;
 use cairn_core::{ClusterId, LogIndex, NodeId, WallTime};
 use cairn_metadata::restore::RestoreProgress;
 pub use cairn_metadata::restore::RestoreTarget;
+use cairn_storage_node::DirError;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -122,6 +123,12 @@ impl fmt::Display for Progress {
     }
 }
 
+/// Adds the remedy to the error for a drive that is locked.
+fn advise_if_locked(error: anyhow::Error) -> anyhow::Error {
+    let is_locked = error.chain().any(|cause| matches!(cause.downcast_ref(), Some(DirError::Locked(_))));
+    if is_locked { anyhow::anyhow!("{error:#}; stop the server first") } else { error }
+}
+
 /// Why a command was refused. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
@@ -171,7 +178,9 @@ pub enum Refusal {
     )]
     Changed(SocketAddr),
     #[error(
-        "this node knows of no newer generation than its own, and no running peer has one: start it with `cairn server`"
+        "this node knows of no newer generation than its own, and no running peer has one. If the cluster was just recovered, \
+         start the recovered node first, and repeat this command. Do not start this node before that: it could serve the old \
+         metadata, and accept writes that are then lost"
     )]
     NothingToRejoin,
 }

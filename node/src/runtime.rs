@@ -78,7 +78,7 @@ use crate::peers::repair::{RepairClient, RepairService};
 use crate::peers::view::ClusterView;
 use crate::peers::{PeerNetwork, rate_demand};
 use crate::runtime::console::ConsoleServer;
-use crate::runtime::metadata_store::{MetadataStore, RaftMemberConfig};
+use crate::runtime::metadata_store::MetadataStore;
 use crate::runtime::root_key::RootKeySources;
 use crate::runtime::shutdown::ShutdownTimeouts;
 
@@ -196,8 +196,8 @@ impl NodeRuntime {
         gateway: GatewayConfig,
     ) -> anyhow::Result<Self> {
         generation::enter(&locked)?;
-        let member = RaftMemberConfig::standalone(&locked, policy.bootstrapped);
-        let store = MetadataStore::start(&env, &locked, member, policy.directives.clone()).await?;
+        let store =
+            MetadataStore::start_standalone(&env, &locked, policy.bootstrapped, policy.directives.clone()).await?;
         // No other node could set a root key. A new cluster does not inherit the key of an earlier one.
         let saved = root_key
             .saved

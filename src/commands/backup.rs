@@ -95,7 +95,13 @@ async fn status(wait: Option<Duration>, connection: &ConnectionArgs) -> anyhow::
     if wait.is_some() {
         enabled_targets(&status)?;
     }
-    output::print(connection.json, &status, render_status(&status))?;
+    let mut text = render_status(&status);
+    if wait.is_some() && !timed_out && status.backups.iter().any(|it| it.enabled && it.pending) {
+        text.push_str(
+            "Everything that was committed before this command is backed up; the pending changes were made later.\n",
+        );
+    }
+    output::print(connection.json, &status, text)?;
     Ok(output::exit_code(!timed_out && status.backups.iter().all(|it| backup::advice(it).is_none())))
 }
 

@@ -80,7 +80,8 @@ async fn check_cluster(client: &Client) -> Result<(Report, ClusterStatus), Clien
     let probes = client.call(endpoints::CHECK_NODES, &Empty {}).await?;
     report.add(nodes::check(&probes));
     report.add(check_expiry(probes.iter().map(|node| (node.name(), node.certificates)), SystemClock::start().wall()));
-    let is_new = |line: &&String| !report.problems.contains(line) && !report.advice.contains(line);
+    let is_new =
+        |line: &&String| [&report.problems, &report.remedies, &report.advice].iter().all(|lines| !lines.contains(line));
     let other_advice: Vec<String> = status.advice.iter().filter(is_new).cloned().collect();
     report.advice.extend(other_advice);
     match client.call(endpoints::GET_KMS, &Empty {}).await {

@@ -110,7 +110,7 @@ fn render_result(plan: &DrainPlan, finished: bool, scope: Scope) -> String {
     let names = drive_names(plan);
     match (finished, scope) {
         _ if plan.undo => format!("{names} is active again"),
-        (true, Scope::Node) => format!("drained {names}; the node keeps serving and voting until it is removed"),
+        (true, Scope::Node) => format!("drained {names}; the node stays in the cluster until it is removed"),
         (true, Scope::Drive) => format!("drained {names}: it can be unplugged and removed from the configuration"),
         (false, _) => format!("started draining {names}: `cairn status` shows the progress, and --undo cancels it"),
     }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use cairn_admin_api::api::drive::{AddDriveRequest, Drive, DriveLocation, DriveReport, EngineStats, IdentifyRequest};
+use cairn_admin_api::api::node::Node;
 use cairn_admin_api::client::Client;
 use cairn_admin_api::format::bytes;
 use cairn_admin_api::{Empty, endpoints};
@@ -26,6 +27,8 @@ pub enum DriveCommand {
     #[command(after_help = "Example:\n  cairn drive ls")]
     Ls(ConnectionArgs),
     /// Add a drive to a running server or node
+    ///
+    /// A directory that is listed in the node's --metadata-drives becomes a metadata drive. Any other becomes a data drive.
     #[command(
         after_help = "Examples:\n  cairn drive add /srv/disk-7 && cairn rebalance plan\n  cairn drive add /srv/disk-7 --node 10.0.0.4:7000"
     )]
@@ -85,8 +88,10 @@ pub enum DriveCommand {
 pub async fn run(command: DriveCommand) -> anyhow::Result<ExitCode> {
     match command {
         DriveCommand::Ls(args) => match args.client()?.call(endpoints::GET_STATUS, &Empty {}).await {
-            Ok(status) => output::print(args.json, &status.drives, render_list(&status.drives))?,
-            Err(error) => return print_no_quorum(args.json, error, |report| render_list(&report.drives)),
+            Ok(status) => output::print(args.json, &status.drives, render_list(&status.drives, &status.nodes))?,
+            Err(error) => {
+                return print_no_quorum(args.json, error, |report| render_list(&report.drives, &report.nodes));
+            }
         },
         DriveCommand::Add { new, node, connection } => add(&connection, &new, None, node).await?,
         DriveCommand::Replace { old, new, node, connection } => add(&connection, &new, Some(old), node).await?,
@@ -134,11 +139,12 @@ async fn add(
     Ok(output::print(connection.json, &added, text.into())?)
 }
 
-/// The drive table, followed by engine statistics for the drives of the reporting node.
-fn render_list(drives: &[Drive]) -> String {
+/// The drive table, followed by the metadata drives and by engine statistics for the drives of the reporting node.
+fn render_list(drives: &[Drive], nodes: &[Node]) -> String {
     let local: Vec<_> = drives.iter().filter_map(|drive| Some((drive, drive.engine.as_ref()?))).collect();
     let mut text = Text::default();
     text.append(&drive_table(drives));
+    add_metadata_drives(&mut text, nodes);
     if local.is_empty() {
         return text.into();
     }
@@ -164,6 +170,23 @@ fn render_list(drives: &[Drive]) -> String {
         }
     }
     text.into()
+}
+
+fn add_metadata_drives(text: &mut Text, nodes: &[Node]) {
+    let locations = nodes.iter().filter_map(|node| Some((node, node.metadata.as_ref()?)));
+    let mut table = Table::new(&["METADATA DRIVE", "NODE", "ID", "PROBLEM"]);
+    let mut is_empty = true;
+    for (node, location) in locations {
+        for drive in &location.metadata_drives {
+            let problem = drive.problem.as_deref().unwrap_or_default();
+            table.row(&[&drive.path, node.name(), &or_dash(drive.id.as_ref()), problem]);
+            is_empty = false;
+        }
+    }
+    if !is_empty {
+        text.line("");
+        text.append(&table.render());
+    }
 }
 
 fn latency(engine: &EngineStats, operation: &str) -> String {
@@ -212,4 +235,22 @@ fn render_location(report: &DriveReport) -> String {
         );
     }
     text.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_admin_api::api::metadata::{MetadataDrive, MetadataLocation};
+
+    use super::*;
+
+    #[test]
+    fn metadata_drives_are_listed_only_if_there_are_any() {
+        let list = |metadata_drives| {
+            let metadata = Some(MetadataLocation { metadata_drives, ..MetadataLocation::default() });
+            render_list(&[], &[Node { metadata, ..Node::default() }])
+        };
+        assert!(!list(Vec::new()).contains("METADATA DRIVE"));
+        let text = list(vec![MetadataDrive { path: "/srv/nvme-1".into(), id: None, problem: Some("missing".into()) }]);
+        assert!(text.lines().any(|line| line.contains("/srv/nvme-1") && line.contains("missing")), "{text}");
+    }
 }

@@ -59,7 +59,7 @@ pub enum NodeCommand {
     CanStop(can_stop::CanStopArgs),
     /// Move all data off a node's drives
     ///
-    /// Shows the plan and asks for confirmation. The node continues to serve requests and to vote until it is stopped.
+    /// Shows the plan and asks for confirmation. The node keeps its other roles until it is stopped.
     #[command(
         after_help = "Examples:\n  cairn node drain 10.0.0.2:7000 --wait\n  cairn node drain 10.0.0.2:7000 --undo"
     )]

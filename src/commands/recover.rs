@@ -2,10 +2,11 @@
 
 mod online;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::{Mutex, PoisonError};
 
+use anyhow::Context as _;
 use cairn_node::config::node::NodeConfig;
 use cairn_node::config::ranges;
 use cairn_node::config::sources::Settings;
@@ -63,7 +64,7 @@ pub struct RestoreArgs {
 
 #[derive(Debug, Args)]
 struct OfflineArgs {
-    /// Show the plan, and change nothing
+    /// Show the plan, and replace no metadata
     #[arg(long)]
     dry_run: bool,
     /// Do not ask for confirmation
@@ -111,8 +112,12 @@ pub fn recover(args: RecoverArgs) -> anyhow::Result<ExitCode> {
 
 pub fn restore(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     let (config, env) = args.offline.load()?;
-    let open = Box::new(|cluster| args.location.open(&args.from, cluster, &env.backup_context()));
-    let source = Source::Backup { open, location: args.from.clone(), target: args.to.unwrap_or(RestoreTarget::Latest) };
+    let mut from = args.from.clone();
+    if !from.contains("://") && Path::new(&from).is_relative() {
+        from = std::fs::canonicalize(&from).with_context(|| format!("--from {from}"))?.display().to_string();
+    }
+    let open = Box::new(|cluster| args.location.open(&from, cluster, &env.backup_context()));
+    let source = Source::Backup { open, location: from.clone(), target: args.to.unwrap_or(RestoreTarget::Latest) };
     super::serve(&config.log, rebuild(&args.offline, &config, &env, source))
 }
 
@@ -128,7 +133,7 @@ impl OfflineArgs {
     fn decide(&self, plan: &impl Serialize, text: String, prompt: &str) -> anyhow::Result<bool> {
         if self.dry_run {
             let outcome = Outcome { plan, committed: false, without_consent: &[] };
-            output::print(self.json, &outcome, text + "\nThis was a dry run; nothing was changed.\n")?;
+            output::print(self.json, &outcome, text + "\nThis was a dry run; no metadata was replaced.\n")?;
             return Ok(false);
         }
         match (self.json, self.yes) {

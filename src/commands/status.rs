@@ -92,7 +92,7 @@ fn add_data(text: &mut Text, status: &ClusterStatus) {
     let (narrow, to_reencode) = (data.stripes_narrow, data.stripes_to_reencode);
     if narrow + to_reencode > 0 {
         let narrow = counted_phrase(narrow, "stripe is", "stripes are");
-        text.field("", format!("{narrow} narrower than {}; {to_reencode} will be re-encoded", status.standard));
+        text.field("", format!("{narrow} narrower or wider than the profile; {to_reencode} will be re-encoded"));
     }
 }
 

@@ -17,6 +17,11 @@ async fn form(testbed: &mut Testbed, machines: &[&str], disks: usize) -> ObjectM
         testbed.run_ok(machine, &keys);
     }
     testbed.form(machines, &format!("'/srv/disk-{{1..{disks}}}' --master-keys /var/lib/keys/master"), FAST_BACKUPS);
+    if machines.len() * disks > 6 {
+        // Leaves room for a drain, once the backup on the drives has followed the change.
+        testbed.run_until_ok("one", "cairn backup status --wait");
+        testbed.run_ok("one", "cairn profile set-default 4+2 --yes");
+    }
     ObjectMix::write(&s3(testbed, "one")).await
 }
 
@@ -74,7 +79,7 @@ async fn backup_from_before_deletes_and_a_drain_is_restored() {
     let drives: serde_json::Value = serde_json::from_str(&testbed.run_ok("one", "cairn drive ls --json")).unwrap();
     let is_drained = |drive: &&serde_json::Value| drive["path"] == "/srv/disk-3" && drive["chunks"].as_u64() > Some(0);
     let drained = drives.as_array().unwrap().iter().find(is_drained).unwrap()["id"].as_str().unwrap().to_owned();
-    testbed.run_ok("one", &format!("cairn drive drain {drained} --wait --yes"));
+    testbed.run_until_ok("one", &format!("cairn drive drain {drained} --wait --yes"));
     for machine in MACHINES {
         kill_and_destroy_metadata(&mut testbed, machine);
         let disk = testbed.path(machine, "/srv/disk-3");

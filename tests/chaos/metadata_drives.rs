@@ -10,6 +10,7 @@ use cairn_harness::server::{Launch, Server};
 use cairn_harness::{S3, Seed};
 use serde_json::Value;
 
+use crate::recover::{FAST_BACKUPS, body};
 use crate::workload::{BUCKET, Model};
 use crate::{CAIRN, destroy, long};
 
@@ -171,6 +172,11 @@ async fn metadata_moves_to_its_drives_survives_their_loss_and_moves_back() {
     destroy(machine.flash(2));
     let server = machine.launch(3).start();
     model.verify(&server.s3()).await;
+    let remedy = format!("`--without {}`", second.as_str().unwrap());
+    for command in ["status", "doctor"] {
+        let output = server.cli(&[command]).0;
+        assert!(output.matches(&remedy).count() == 1 && !output.contains("Wait for repair"), "{output}");
+    }
     server.stop();
     let server = machine.launch(3).args(&["--without", second.as_str().unwrap()]).start();
     model.write(&server.s3(), &mut generator, 4, 10).await;
@@ -187,6 +193,47 @@ async fn metadata_moves_to_its_drives_survives_their_loss_and_moves_back() {
     }
     destroy(&machine.drives[0]);
     model.verify(&machine.launch(0).start().s3()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn outdated_log_on_the_data_drives_is_not_used_when_all_metadata_drives_are_lost() {
+    let machine = Machine::new();
+    let launch = || machine.launch(2).args(FAST_BACKUPS);
+    let server = launch().start();
+    wait_for(&server, "it has moved", |location| is_settled(location, "metadata_drives"));
+    server.s3().make_bucket(BUCKET).await.ok();
+    server.s3().put(BUCKET, "kept", body(1)).await.ok();
+    assert_eq!(server.cli(&["backup", "status", "--wait"]).1, 0);
+    let log_drives = status(&server)["metadata"]["log_drives"].clone();
+    let ids: Vec<&str> = log_drives.as_array().unwrap().iter().map(|id| id.as_str().unwrap()).collect();
+    let ids = ids.join(",");
+    server.kill();
+    let assert_all_refused = || {
+        for args in [&[][..], &["--without", &ids], &["--without", &ids, "--accept-loss"]] {
+            assert_refused(&launch().args(args), "cairn recover --scan");
+        }
+    };
+
+    let flash = [1, 2].map(|number| machine.flash(number));
+    flash.iter().for_each(|dir| fs::rename(dir, dir.with_extension("away")).unwrap());
+    assert_all_refused();
+    flash.iter().for_each(|dir| fs::rename(dir.with_extension("away"), dir).unwrap());
+    let server = launch().start();
+    assert_eq!(server.s3().get(BUCKET, "kept").await.ok(), body(1));
+    server.kill();
+
+    // Now they look newly formatted.
+    for file in flash.iter().flat_map(|dir| fs::read_dir(dir.join("log")).unwrap()) {
+        fs::remove_file(file.unwrap().path()).unwrap();
+    }
+    assert_all_refused();
+    let mut scan = std::process::Command::new(CAIRN);
+    scan.args(["recover", "--yes", "--state"]).arg(machine.home.path().join("state"));
+    let scan = scan.arg("--scan").args(&machine.drives).output().unwrap();
+    let output = String::from_utf8_lossy(&[scan.stdout, scan.stderr].concat()).into_owned();
+    assert!(scan.status.success() && output.contains("--metadata-drives"), "{output}");
+    let server = machine.launch(0).start();
+    assert_eq!(server.s3().get(BUCKET, "kept").await.ok(), body(1));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

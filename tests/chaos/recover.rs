@@ -63,7 +63,11 @@ async fn lost_majority_is_recovered_from_the_best_survivor_and_an_old_voter_is_f
     let (recover, disk) = (format!("cairn recover {CONFIG}"), testbed.path("five", "/srv/disk"));
     s3(&testbed, "two").make_bucket("films").await.ok();
     s3(&testbed, "two").put("films", "early", body(1)).await.ok();
-    testbed.assert_fails("five", &format!("{recover} --yes --json"), &["in use by another process"]);
+    testbed.assert_fails(
+        "five",
+        &format!("{recover} --yes --json"),
+        &["in use by another process", "stop the server first"],
+    );
     testbed.kill("five");
     testbed.assert_fails("five", &format!("{recover} --yes --json"), &["has a quorum", "10.0.0.2:7000"]);
 

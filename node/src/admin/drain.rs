@@ -5,12 +5,13 @@ use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
 use cairn_admin_api::api::drain::{DrainPlan, DrainRequest};
-use cairn_core::{ChunkStore as _, Clock, DriveId, Drives, NodeId};
+use cairn_core::{ChunkStore as _, Clock, DriveId, Drives, Geometry, NodeId};
 use cairn_repair::StatusTracker;
-use cairn_repair::plan::drain::{self, Devices};
+use cairn_repair::plan::drain::{self, Devices, DrainPlanError};
 use cairn_repair::scan::drive_states;
-use cairn_state_machine::Operation;
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
+use cairn_state_machine::{Operation, Row as _};
 
 use super::AdminDeps;
 use super::error::{Result, commit, conflict, invalid, not_found};
@@ -72,7 +73,9 @@ impl Drainer {
             }
             drain::describe(&view, &selected)?
         } else {
-            drain::plan(&view, &self.drives, &self.devices(), &selected).await?.map_err(conflict)?
+            let standard = ProfileRow::get(&view, &ProfileId::STANDARD)?.map(|row| row.geometry);
+            let plan = drain::plan(&view, &self.drives, &self.devices(), &selected).await?;
+            plan.map_err(|error| conflict(refusal(&error, standard)))?
         };
         drop(view);
         let rate = match self.repair_status.jobs().bytes_per_second(self.clock.elapsed()) {
@@ -108,6 +111,17 @@ impl Drainer {
     }
 }
 
+/// If STANDARD fits the remaining drives, only existing stripes are too wide, and re-encoding them is a second remedy.
+fn refusal(error: &DrainPlanError, standard: Option<Geometry>) -> String {
+    match (error, standard) {
+        (DrainPlanError::TooFewDrives { geometry, left }, Some(standard)) if standard.positions() <= *left => format!(
+            "{error}, or re-encode the existing {geometry} data as {standard} with `cairn profile apply BUCKET STANDARD` \
+             for each bucket"
+        ),
+        _ => error.to_string(),
+    }
+}
+
 fn drives_in_use(node: NodeId, states: &BTreeMap<DriveId, DriveRow>, names: &Names) -> Result<BTreeSet<DriveId>> {
     let is_in_use = |row: &DriveRow| row.node == node && matches!(row.state, DriveState::Active | DriveState::Draining);
     let drives: BTreeSet<_> = states.iter().filter(|(_, row)| is_in_use(row)).map(|(drive, _)| *drive).collect();
@@ -123,6 +137,13 @@ mod tests {
     use cairn_core::{LogIndex, WallTime};
 
     use super::*;
+
+    #[test]
+    fn refusal_suggests_re_encoding_only_if_standard_fits() {
+        let error = DrainPlanError::TooFewDrives { geometry: "6+3".parse().unwrap(), left: 8 };
+        assert!(refusal(&error, "4+2".parse().ok()).contains("cairn profile apply BUCKET STANDARD"));
+        assert_eq!(refusal(&error, "6+3".parse().ok()), error.to_string());
+    }
 
     #[test]
     fn draining_a_node_selects_its_drives_in_use() {

@@ -81,6 +81,8 @@ pub(super) async fn get(service: Arc<StatusService>, _: Empty) -> Result<Cluster
         let problems = node.metadata.iter().flat_map(|location| location.problems());
         status.advice.extend(problems.map(|problem| format!("node {}, {problem}", node.name())));
     }
+    let remedy = cairn_admin_api::format::advice::for_lost_metadata_drives(&status);
+    status.advice.extend(remedy);
     let certificates = status.nodes.iter().filter_map(|node| {
         let expiry =
             if is_local(node) { service.certificates.expiry() } else { probes.get(node)?.as_ref().ok()?.certificates };

@@ -256,7 +256,7 @@ impl NodeConfig {
             (
                 !self.metadata_drives.is_empty() && (self.is_storage_only() || !self.has_role(Role::Storage)),
                 "metadata_drives",
-                "only a node with both chunks and metadata has two classes of drives; see --roles",
+                "only a node with both chunks and metadata has two classes of drives: remove this setting, or change --roles",
             ),
             (peers.len() > PEERS_MAX, "peers", "at most 256 can be listed"),
             (has_duplicate(&peers), "peers", "an address is listed twice"),

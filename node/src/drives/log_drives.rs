@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_admin_api::api::metadata::{MetadataLayout, MetadataLocation};
-use cairn_admin_api::format::bytes;
+use cairn_admin_api::format::{advice, bytes};
 use cairn_core::{DriveId, NodeId};
 use cairn_journal::files::reserve::Reserves;
 use cairn_journal::{FileSystem as _, WriterMode};
@@ -31,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 use crate::drives::layout::{self, LogLocation};
 use crate::drives::local::LocalDrives;
 use crate::drives::locked::LockedDrives;
-use crate::drives::metadata_drives::{self, MetadataDrives};
+use crate::drives::metadata_drives::{self, MetadataDrives, with_remedy};
 
 /// The interval between reconciliations. It can be long, because a lost drive does not block the log meanwhile.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
@@ -177,6 +177,13 @@ impl LogDrives {
         self.metadata_drives.insert(dir);
     }
 
+    /// What makes the log writable again, if it is read-only because drives are missing.
+    pub fn read_only_remedy(&self) -> Option<String> {
+        let missing: Vec<String> = self.metadata.read_only()?.missing.iter().map(ToString::to_string).collect();
+        let is_full = self.log.stats().failures.iter().any(|failure| failure.is_full());
+        (!is_full).then(|| advice::for_read_only_log(&missing))
+    }
+
     /// Gives up the drive that was at this path, so that its copies are not expected on a new one there.
     pub async fn retire_metadata_drive(&self, path: &Path) {
         let old = self.metadata_drives.usable().into_iter().chain(self.metadata_drives.failed());
@@ -214,7 +221,7 @@ impl LogDrives {
         let stats = self.log.stats();
         let current = layout::class_of(&stats.epoch.quorum, &self.all_drives());
         for failure in stats.failures.iter().filter(|failure| !failure.is_full()) {
-            self.metadata_drives.fail(failure.drive, &failure.source);
+            self.metadata_drives.fail(failure.drive, with_remedy(&failure.source));
         }
         let holds_runs = self.check_metadata_drives(current).await;
         let (local, fast) = (self.local().clone(), self.usable_metadata_drives());
@@ -255,7 +262,9 @@ impl LogDrives {
         let available = available.iter().map(LogLocation::log_drive).collect();
         let changed = self.log.reconfigure(Reconfiguration { available, leaving, copies_wanted: copies }).await;
         match &changed {
-            Err(ReconfigureError::Drive(failure)) => self.metadata_drives.fail(failure.drive, &failure.source),
+            Err(ReconfigureError::Drive(failure)) => {
+                self.metadata_drives.fail(failure.drive, with_remedy(&failure.source));
+            }
             Err(ReconfigureError::Foreign { drive }) => self.metadata_drives.fail(*drive, FOREIGN_LOG),
             _ => {}
         }
@@ -279,7 +288,7 @@ impl LogDrives {
         for dir in self.metadata_drives.usable() {
             let drive = dir.identity().drive;
             let checked = self.blocking(move || metadata_drives::check(&dir, class == DriveClass::Data)).await;
-            match checked.map_err(|error| error.to_string()).and_then(|checked| checked) {
+            match checked.map_err(with_remedy).and_then(|checked| checked) {
                 Ok(holds) => holds_runs |= holds,
                 Err(problem) => self.metadata_drives.fail(drive, problem),
             }

@@ -29,6 +29,9 @@ use crate::environment::Environment;
 
 const FORMAT_ADVICE: &str = "mount its disk and restart, or format an empty directory there with `cairn drive add`";
 
+const REPLACE_ADVICE: &str =
+    "check its disk and restart the node, or mount a new disk there and format it with `cairn drive add`";
+
 /// The directories do not allow a start. No existing drive was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum MetadataDriveError {
@@ -43,10 +46,19 @@ pub enum MetadataDriveError {
     #[error("{} is a copy of another metadata drive: move it away", .0.display())]
     Duplicate(PathBuf),
     #[error(
-        "this node's operation log or rows are on metadata drives, but --metadata-drives is not set. To stop using them, \
-         start with --metadata-drives and --metadata-cache-only, and wait until `cairn status` shows that the metadata has moved"
+        "{} records that this node keeps its metadata on metadata drives, but --metadata-drives is not set. To stop using \
+         them, start with --metadata-drives and --metadata-cache-only, and wait until `cairn status` shows that the metadata has \
+         moved. If it has already moved while that drive was absent, one such start corrects the record, even if the \
+         directories no longer exist. If they are lost, list them regardless (docs/how-to/metadata-drives.md)",
+        .0.display()
     )]
-    SettingRemoved,
+    SettingRemoved(PathBuf),
+    #[error(
+        "the operation log is on metadata drives, and none that holds it is present: reattach them and start again. If they \
+         are permanently lost, run `cairn recover --scan`, or `cairn restore` with an external backup. The log on the data \
+         drives is outdated, so no drive can be declared lost (docs/how-to/metadata-drives.md)"
+    )]
+    LogMissing,
 }
 
 /// One configured directory.
@@ -72,9 +84,10 @@ impl MetadataDrives {
         settings: &MetadataDriveSettings,
         data: &[Arc<DriveDir>],
     ) -> Result<Self, MetadataDriveError> {
-        let is_marked = |dir: &Arc<DriveDir>| dir.reserve().open(&dir.path().join(METADATA_ELSEWHERE)).is_ok();
-        if settings.dirs.is_empty() && data.iter().any(is_marked) {
-            return Err(MetadataDriveError::SettingRemoved);
+        if settings.dirs.is_empty()
+            && let Some(dir) = data.iter().find(|dir| is_marked(dir))
+        {
+            return Err(MetadataDriveError::SettingRemoved(dir.path().to_owned()));
         }
         let owner = data[0].identity();
         let is_new = data.iter().all(|dir| dir.identity().state == Formation::Forming);
@@ -102,7 +115,7 @@ impl MetadataDrives {
                 Err(DirError::Missing(_)) => problem(format!("the directory does not exist: {FORMAT_ADVICE}")),
                 Err(DirError::NotADrive(_)) => problem(format!("the directory is empty: {FORMAT_ADVICE}")),
                 Err(error @ (DirError::Io { .. } | DirError::Corrupt { .. })) if !is_new => {
-                    problem(error_chain(&error))
+                    problem(with_remedy(error_chain(&error)))
                 }
                 Err(error) => return Err(error.into()),
             };
@@ -121,6 +134,13 @@ impl MetadataDrives {
 
     pub fn is_configured(&self) -> bool {
         !self.slots().is_empty()
+    }
+
+    /// Whether the drives in `data` record that the metadata is on metadata drives, and none of those has a log. Valid once the
+    /// node's generation is determined. Blocks.
+    pub fn is_log_missing(&self, data: &[Arc<DriveDir>]) -> bool {
+        let has_log = |dir: &Arc<DriveDir>| dir.reserve().list(&dir.log()).is_ok_and(|files| !files.is_empty());
+        data.iter().any(|dir| is_marked(dir)) && !self.usable().iter().any(has_log)
     }
 
     /// The configured directory that `path` names, if any.
@@ -189,6 +209,11 @@ impl Slot {
     }
 }
 
+/// The problem of a drive on which I/O has failed.
+pub fn with_remedy(error: impl std::fmt::Display) -> String {
+    format!("{error}; {REPLACE_ADVICE}")
+}
+
 pub fn format(env: &Environment, path: &Path, cluster: ClusterId, node: NodeId) -> Result<DriveDir, DirError> {
     require_capacity(&*env.files, path)?;
     let identity = DriveIdentity {
@@ -222,6 +247,10 @@ pub fn check(dir: &DriveDir, is_cache: bool) -> Result<bool, String> {
         tracing::debug!(path = %cache.display(), %error, "cannot tidy the cache directory; will retry");
     }
     Ok(files.list(&dir.runs()).is_ok_and(|runs| runs.iter().any(|run| RunId::from_file_name(&run.name).is_some())))
+}
+
+fn is_marked(dir: &DriveDir) -> bool {
+    dir.reserve().open(&dir.path().join(METADATA_ELSEWHERE)).is_ok()
 }
 
 /// Records on a data drive whether its node needs its metadata drives to start. Blocks.

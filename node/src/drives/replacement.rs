@@ -173,7 +173,7 @@ impl DriveAdder {
             let error = OpenError::Directory { drive: old, reason: "the drive has been replaced".to_owned() };
             self.local.substitute(Arc::new(FailedDrive::new(old, Path::new(&row.label), error)));
         }
-        let mut notes = Vec::new();
+        let mut notes = Vec::from_iter(old.is_none().then(|| "It is a data drive, which stores chunks".to_owned()));
         if let Some(log_drives) = &self.log_drives {
             log_drives.add(&dir);
             notes.extend(log_drives.reconcile().await.err().map(|error| format!("{error}; will retry")));
@@ -213,11 +213,12 @@ impl DriveAdder {
         dir.use_generation(self.generation)?;
         log_drives.add_metadata_drive(dir.clone());
         let error = match self.registry.read_only_reason() {
-            Some(reason) => Some(format!("it is used from the next start, because {reason}")),
+            Some(reason) => Some(format!("It is not used yet, because {reason}")),
             None => log_drives.reconcile().await.err().map(|error| format!("{error}; will retry")),
         };
         let note = self.local.metadata().location().map(|location| format!("Metadata: {}", location.summary()));
-        let notes = error.or(note).into_iter().collect();
+        let class = "It is a metadata drive, because it is listed in --metadata-drives".to_owned();
+        let notes = [Some(class), error.or(note), log_drives.read_only_remedy()].into_iter().flatten().collect();
         Ok(AddedDrive { drive: dir.identity().drive.to_string(), label: label(&dir), replaced: None, notes })
     }
 

@@ -55,7 +55,7 @@ fn data(registry: &mut Registry, status: &ClusterStatus) {
     gauge(
         registry,
         "stripes_narrow",
-        "Stripes encoded for fewer drives than their profile requires",
+        "Stripes that are narrower or wider than their profile, with at least its parity",
         data.stripes_narrow,
     );
     gauge(registry, "stripes_to_reencode", "Stripes waiting to be re-encoded", data.stripes_to_reencode);

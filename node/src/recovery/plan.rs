@@ -8,6 +8,7 @@ use cairn_admin_api::format::{counted, timestamp};
 use cairn_core::{NodeId, WallTime};
 use cairn_metadata::export::CopyStatus;
 use cairn_metadata::restore::Restored;
+use cairn_state_machine::rows::backup::{BackupRow, BackupTarget};
 use serde::Serialize;
 
 use super::commit::Attempt;
@@ -94,6 +95,10 @@ impl NodeReport {
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     pub source: String,
+    /// The operator has chosen the point with `--to`.
+    pub has_target: bool,
+    /// The source is an external backup.
+    pub is_external: bool,
     pub scan: Option<ScanReport>,
     /// The time of the last entry that a survivor knows to be committed. A former leader may have appended entries much later.
     pub committed_time: Option<WallTime>,
@@ -129,7 +134,14 @@ impl Findings {
             warnings: Vec::new(),
             next_steps: next_steps(!node.record.is_cluster_node(), node.cluster_file.is_some()),
         };
-        plan.warnings = losses(&plan);
+        plan.warnings = losses(&plan, self.has_target);
+        if self.is_external && !BackupRow::of(&restored.rows(), BackupTarget::External)?.enabled {
+            plan.warnings.push(
+                "The external backup was not enabled at this point, so it will be off. Run `cairn backup enable` again once \
+                 the cluster runs."
+                    .to_owned(),
+            );
+        }
         if let Some(newer) = node.record.superseded_by {
             plan.warnings.push(format!(
                 "The cluster was already recovered, into generation {newer}. This recovery replaces that one; to join it \
@@ -140,6 +152,13 @@ impl Findings {
             if self.scanned_peers.as_ref().is_some_and(|scanned| !scanned.contains(peer)) {
                 plan.warnings.push(format!("The drives of {} were not scanned: list it in --peers.", answer.address));
             }
+        }
+        if node.locked.metadata().is_log_missing(node.locked.dirs()) {
+            plan.warnings.push(
+                "This node's log is on metadata drives that are missing, empty or not in --metadata-drives. If they still \
+                 work, they may hold newer metadata than this plan, which the recovery discards."
+                    .to_owned(),
+            );
         }
         if self.has_other_secret {
             plan.warnings.push(
@@ -159,7 +178,7 @@ impl Findings {
     }
 }
 
-fn losses(plan: &Plan) -> Vec<String> {
+fn losses(plan: &Plan, has_target: bool) -> Vec<String> {
     let mut warnings = vec![format!(
         "Any change after index {} ({}) is lost: later objects are missing, deleted objects return, revoked keys and \
          permissions are valid again, and later object locks are gone.",
@@ -177,11 +196,13 @@ fn losses(plan: &Plan) -> Vec<String> {
         warnings.push("Some stripes could not be read. With more drives, the scan may reach a later index.".to_owned());
     }
     if !plan.silent_voters.is_empty() {
-        warnings.push(
+        let advice = if has_target {
+            "Keep the voters that did not answer stopped"
+        } else {
             "The voters that did not answer may have later changes. If any of them can still run, start it and repeat this \
-             command. Otherwise keep them stopped until this node runs: a majority of them would serve the old metadata."
-                .to_owned(),
-        );
+             command. Otherwise keep them stopped"
+        };
+        warnings.push(format!("{advice} until this node runs: a majority of them would serve the old metadata."));
     }
     warnings
 }
@@ -198,10 +219,11 @@ fn next_steps(is_standalone: bool, has_secret: bool) -> Vec<String> {
              CAIRN_ROOT_ACCESS_KEY and CAIRN_ROOT_SECRET_KEY."
         }
     };
-    let others = "The nodes that answered join by themselves. Start the other nodes; if one exits because it has metadata of its \
-                  own, run `cairn recover rejoin` there.";
+    let others = "Keep the other nodes stopped until this node runs. Then run `cairn recover rejoin` on each one that still has \
+                  metadata of its own, and only then start it. The nodes that answered join by themselves.";
     let rest = [
         "Run `cairn recover status` to see which objects are unreadable and which data is unknown.",
+        "Run `cairn recover salvage DIR` to save the objects that were written after the recovered point.",
         "Run `cairn recover finish`. Until then no chunk is deleted.",
     ];
     [start].into_iter().chain((!is_standalone).then_some(others)).chain(rest).map(str::to_owned).collect()

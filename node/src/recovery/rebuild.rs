@@ -17,7 +17,7 @@ use super::commit::{Attempt, Prepared};
 use super::plan::{Findings, ScanReport};
 use super::stopped_node::{LocalCopy, StoppedNode, close_copy};
 use super::survey::{Survey, Surveyor, parse_addresses, rank};
-use super::{Progress, RecoveryOptions, Refusal, Source};
+use super::{Progress, RecoveryOptions, Refusal, Source, advise_if_locked};
 use crate::config::cluster_file::ClusterFile;
 use crate::config::cluster_secret::ClusterSecret;
 use crate::drives::local::drive_options;
@@ -26,8 +26,9 @@ use crate::environment::Environment;
 use crate::peers::recovery::{self as rpc, LogState, PAGE_BYTES, RemoteExport};
 use crate::runtime::metadata_store::MetadataStore;
 
-/// Two recoveries that know the same indexes, on machines whose clocks are wrong, must still choose different generations.
-const GENERATION_SPREAD: u64 = 1 << 24;
+/// Two recoveries that know the same indexes, on machines whose clocks are wrong, must still choose different generations. This
+/// equals half a second of the clock, so that of two recoveries on machines with correct clocks, the later one wins.
+const GENERATION_SPREAD: u64 = 1 << 14;
 
 type Report<'a> = &'a (dyn Fn(Progress) + Sync);
 
@@ -40,8 +41,14 @@ pub async fn prepare(
     progress: Report<'_>,
 ) -> anyhow::Result<Prepared> {
     let to_scan = if let Source::Scan { dirs, .. } = &source { &dirs[..] } else { &[] };
-    let mut node = StoppedNode::open(env, &options, to_scan)?;
-    let mut findings = Findings::default();
+    let mut node =
+        StoppedNode::open(env, &options, to_scan, !matches!(source, Source::Survivors)).map_err(advise_if_locked)?;
+    let has_target = match &source {
+        Source::Survivors => false,
+        Source::Scan { target, .. } | Source::Backup { target, .. } => *target != RestoreTarget::Latest,
+    };
+    let is_external = matches!(source, Source::Backup { .. });
+    let mut findings = Findings { has_target, is_external, ..Findings::default() };
     let rebuilt = match source {
         Source::Survivors => Box::pin(from_survivors(&node, &options, &mut findings, progress)).await,
         Source::Scan { target, .. } => Box::pin(from_scan(&node, &options, target, &mut findings, progress)).await,

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::plan::NodeReport;
 use super::stopped_node::StoppedNode;
 use super::survey::{Survey, Surveyor, parse_addresses};
-use super::{RecoveryOptions, Refusal};
+use super::{RecoveryOptions, Refusal, advise_if_locked};
 use crate::drives::generation::on_working_drives;
 use crate::environment::Environment;
 
@@ -28,7 +28,7 @@ pub struct Rejoin {
 
 /// Finds the newest generation that the drives have recorded or a running peer is in.
 pub async fn prepare_rejoin(env: &Environment, options: RecoveryOptions) -> anyhow::Result<Rejoin> {
-    let node = StoppedNode::open(env, &options, &[])?;
+    let node = StoppedNode::open(env, &options, &[], false).map_err(advise_if_locked)?;
     let (local, mut survey) = (node.describe_copy().await, Survey::default());
     let addresses = options.peers.iter().copied().chain(parse_addresses(&local.addresses));
     match Surveyor::new(&node, options.network.clone()).ask(&mut survey, addresses).await {

@@ -48,8 +48,13 @@ pub(super) struct LocalCopy {
 }
 
 impl StoppedNode {
-    /// Formats nothing.
-    pub fn open(env: &Environment, options: &RecoveryOptions, to_scan: &[PathBuf]) -> anyhow::Result<Self> {
+    /// Formats nothing. A command that `replaces_metadata` does not read the node's own, so it needs no metadata drives.
+    pub fn open(
+        env: &Environment,
+        options: &RecoveryOptions,
+        to_scan: &[PathBuf],
+        replaces_metadata: bool,
+    ) -> anyhow::Result<Self> {
         let identity = |path: &Path| match DriveDir::inspect(&*env.files, path) {
             Ok(DirState::Drive { identity, .. }) => Some(identity),
             // Reported when the directory is opened.
@@ -75,7 +80,11 @@ impl StoppedNode {
         anyhow::ensure!(own.iter().any(is_own), Refusal::NoDrives);
         // Nothing is encrypted or decrypted offline, so the secret is not needed.
         let locked = LockedDrives::open_node(env, &own, cluster, &ClusterSecret::generate(&*env.entropy))?;
-        let locked = locked.with_metadata_drives(env, &options.metadata_drives)?;
+        let locked = if replaces_metadata && options.metadata_drives.dirs.is_empty() {
+            locked
+        } else {
+            locked.with_metadata_drives(env, &options.metadata_drives)?
+        };
 
         let mut unusable: Vec<String> =
             locked.unusable().iter().map(|dir| format!("{}: {}", dir.path.display(), dir.reason)).collect();

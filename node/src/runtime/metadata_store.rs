@@ -21,6 +21,7 @@ use cairn_storage_node::MemberRecord;
 use crate::drives::layout::{self, LogLocation};
 use crate::drives::locked::LockedDrives;
 use crate::drives::log_drives::FOREIGN_LOG;
+use crate::drives::metadata_drives::MetadataDriveError;
 use crate::drives::raft_identity::first_voter;
 use crate::environment::Environment;
 
@@ -123,6 +124,30 @@ impl MetadataStore {
         let clock = env.clock.clone();
         let node = MetadataNode::start(config, log.clone(), recovered, rows, clock, env.entropy.clone()).await?;
         Ok(Self { identity, log, foreign, reserves, node })
+    }
+
+    /// Starts the only voter of a standalone server.
+    ///
+    /// A move to metadata drives leaves the old log on the data drives. Declaring all metadata drives lost would continue that
+    /// log, whose runs are deleted, and would void the real one even if its drives returned.
+    pub async fn start_standalone(
+        env: &Environment,
+        locked: &LockedDrives,
+        bootstrapped: bool,
+        directives: RecoveryDirectives,
+    ) -> anyhow::Result<Self> {
+        let is_log_missing = locked.metadata().is_log_missing(locked.dirs());
+        if is_log_missing && (directives.accept_loss || !directives.declared_lost.is_empty()) {
+            return Err(MetadataDriveError::LogMissing.into());
+        }
+        // Without directives the log itself refuses an outdated history, and still opens if the move never began.
+        let started = Self::start(env, locked, RaftMemberConfig::standalone(locked, bootstrapped), directives).await;
+        started.map_err(|error| match error.downcast_ref() {
+            Some(OpLogError::Rejected { rejection, .. }) if is_log_missing && is_log_lost(rejection) => {
+                MetadataDriveError::LogMissing.into()
+            }
+            _ => error,
+        })
     }
 
     /// Opens the node's copy of the metadata without contact to other nodes, even if the log is read-only. Returns `None` if the

@@ -19,6 +19,7 @@ use crate::drives::topology::MissingDrivePolicy;
 use crate::drives::topology::StartPolicy;
 use crate::environment::Environment;
 use crate::runtime::NodeRuntime;
+use crate::runtime::metadata_store;
 use crate::runtime::restart::{self, RestartPolicy, StopReason};
 use crate::runtime::root_key::{RootKeySources, WrongSecret};
 use crate::runtime::standalone::{self, Endpoints, ShutdownSignal};
@@ -182,6 +183,13 @@ fn add_advice(error: anyhow::Error, discovery: &Discovery) -> anyhow::Error {
              discards the changes that only those drives hold, and the objects with too many chunks on them",
             id_list(missing)
         ));
+    }
+    if missing.is_none() && metadata_store::is_unusable(&error) {
+        advice.push(
+            "if the metadata is permanently lost, rebuild it with `cairn recover --scan`, or with `cairn restore` from an \
+             external backup"
+                .to_owned(),
+        );
     }
     if advice.is_empty() { error } else { anyhow::anyhow!("{error:#}; {}", advice.join("; ")) }
 }

@@ -68,8 +68,7 @@ impl Phase {
             Self::Admission => {
                 "This node is starting without a usable log. Unless it is new, first check whether one of its drives is missing \
                  or unmounted. It waits for the cluster to admit it, which needs a quorum of the existing \
-                 voters: if most of them have lost their drives, waiting does not help. Run `cairn status`, \
-                 and see `cairn recover --help`."
+                 voters: if most of them have lost their drives, waiting does not help. See `cairn recover --help`."
             }
             Self::Setup => "This node is starting: it is setting up buckets and users.",
             Self::Quorum(_) => "This node is starting: it has no quorum yet, or is catching up. Run `cairn status`.",

@@ -177,10 +177,13 @@ pub enum FindNodeError {
     Ambiguous(String, Vec<String>),
 }
 
-/// Finds a node by a prefix of its id, by its address, or by its S3 endpoint with or without the scheme.
+/// Finds a node by a prefix of its id, by its address, or by its S3 endpoint. The scheme and the port are optional.
 pub fn find_node<'n>(nodes: &'n [Node], name: &str) -> Result<&'n Node, FindNodeError> {
-    let is_address =
-        |address: &String| address == name || address.split_once("://").is_some_and(|(_, rest)| rest == name);
+    let is_address = |address: &String| {
+        let authority = address.split_once("://").map_or(address.as_str(), |(_, rest)| rest);
+        let is_host = |host: &str| host == name || host.trim_matches(['[', ']']) == name;
+        address == name || authority == name || authority.rsplit_once(':').is_some_and(|(host, _)| is_host(host))
+    };
     let is_match = |node: &&Node| node.id.starts_with(name) || node.s3.iter().chain(&node.address).any(is_address);
     let found: Vec<&Node> = nodes.iter().filter(|node| !name.is_empty() && is_match(node)).collect();
     match found[..] {
@@ -197,6 +200,17 @@ mod tests {
     fn node(id: &str, port: u16) -> Node {
         let (address, s3) = (Some(format!("10.0.0.1:{port}")), Some(format!("http://10.0.0.1:{}", port + 1)));
         Node { id: id.to_owned(), address, s3, ..Node::default() }
+    }
+
+    #[test]
+    fn node_is_found_by_its_host_if_no_other_has_it() {
+        let ipv6 = Node { id: "cd".to_owned(), address: Some("[fd00::1]:7000".to_owned()), ..Node::default() };
+        let nodes = [ipv6, node("ab12", 1), node("ab34", 3)];
+        for (name, id) in [("10.0.0.1", "ab12"), ("fd00::1", "cd"), ("[fd00::1]", "cd")] {
+            assert_eq!(find_node(&nodes[..2], name).unwrap().id, id, "{name}");
+        }
+        assert!(matches!(find_node(&nodes, "10.0.0.1"), Err(FindNodeError::Ambiguous(..))));
+        assert!(matches!(find_node(&nodes, "10.0.0"), Err(FindNodeError::Unknown(_))));
     }
 
     #[test]

@@ -73,7 +73,7 @@ pub struct DataRedundancy {
     pub stripes_lost: u64,
     /// Stripes that cannot be read until unreachable drives return.
     pub stripes_unreachable: u64,
-    /// Stripes that have fewer data chunks than their profile specifies, but all of its parity.
+    /// Stripes that have fewer or more data chunks than their profile specifies, and at least its parity.
     pub stripes_narrow: u64,
     /// Stripes that will be re-encoded, now or once the set of drives is stable.
     pub stripes_to_reencode: u64,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::api::drive::{Drive, DriveState};
-use crate::api::metadata::MetadataLocation;
+use crate::api::metadata::{MetadataLayout, MetadataLocation};
 use crate::api::node::{Liveness, Node};
 use crate::api::quarantine::Quarantine;
 use crate::api::status::{ClusterStatus, ExcludedDrive};
@@ -12,6 +12,7 @@ use crate::format::{bytes, counted};
 /// The remedies, causes before consequences.
 pub fn remedies(status: &ClusterStatus) -> Vec<String> {
     let mut remedies: Vec<String> = status.nodes.iter().filter(|node| !node.is_alive()).map(for_node).collect();
+    remedies.extend(for_lost_metadata_drives(status));
     // Drives of a node that is down need no remedy of their own.
     let is_on_live_node = |drive: &&Drive| status.nodes.iter().all(|node| node.id != drive.node || node.is_alive());
     let has_failed = |drive: &&Drive| {
@@ -38,6 +39,28 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
         );
     }
     remedies
+}
+
+/// The remedy for a standalone server that is read-only because too few of its metadata drives are left.
+pub fn for_lost_metadata_drives(status: &ClusterStatus) -> Option<String> {
+    let ([node], log) = (&status.nodes[..], &status.metadata) else { return None };
+    let location = node.metadata.as_ref().filter(|location| location.layout == MetadataLayout::MetadataDrives)?;
+    let is_lost = |id: &&String| {
+        location.metadata_drives.iter().all(|drive| drive.id.as_ref() != Some(*id))
+            || log.excluded_drives.get(*id).is_some_and(|excluded| !excluded.out_of_space)
+    };
+    let lost: Vec<String> = log.log_drives.iter().filter(is_lost).cloned().collect();
+    // The location is a few seconds old, so after a move it may not describe the drive set yet.
+    let left = log.log_drives.len() - lost.len();
+    (!lost.is_empty() && (1..usize::from(log.copies)).contains(&left)).then(|| for_read_only_log(&lost))
+}
+
+/// The remedy for a standalone server whose operation log is complete, but cannot be written without these drives.
+pub fn for_read_only_log(missing: &[String]) -> String {
+    format!(
+        "Adding a drive does not make the metadata writable. Reattach the missing drives and restart the server. If they are permanently lost, restart it with `--without {}`; this loses no data.",
+        missing.join(",")
+    )
 }
 
 fn for_node(node: &Node) -> String {

@@ -69,6 +69,11 @@ fn unknown_chunks(unknown: &UnknownData) -> Vec<String> {
     kinds.into_iter().filter_map(line).collect()
 }
 
+/// A salvage finds each part of a multipart upload separately.
+pub fn objects_and_parts(count: u64) -> String {
+    if count == 1 { "1 object or part".to_owned() } else { format!("{count} objects and parts") }
+}
+
 fn salvage(unknown: &UnknownData) -> Option<String> {
     let UnknownData { complete_objects, encrypted_objects, incomplete_objects, .. } = *unknown;
     (complete_objects + encrypted_objects + incomplete_objects > 0).then(|| {
@@ -76,7 +81,7 @@ fn salvage(unknown: &UnknownData) -> Option<String> {
             "{}{} can be salvaged with `cairn recover salvage DIR`; {encrypted_objects} encrypted and \
              {incomplete_objects} incomplete cannot",
             if unknown.approximate { "about " } else { "" },
-            counted(complete_objects, "complete object")
+            objects_and_parts(complete_objects)
         )
     })
 }

@@ -27,7 +27,10 @@ pub(in crate::admin) async fn remove(nodes: Arc<NodeDirectory>, request: RemoveN
         return Err(conflict("it is the only node"));
     }
     if matches!(node.liveness, Liveness::Alive | Liveness::NotReady) {
-        return Err(conflict(format_args!("node {name} is alive: stop it before removing it")));
+        return Err(conflict(format_args!(
+            "node {name} is alive: stop it before removing it. To keep full redundancy, first move its data with \
+             `cairn node drain {name} --wait`"
+        )));
     }
     let view = client.read().await?;
     let mut drives = drive_states(&view)?;

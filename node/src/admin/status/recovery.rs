@@ -90,6 +90,8 @@ fn blockers(recovery: &Recovery, status: &ClusterStatus) -> Vec<String> {
         blockers
             .push(format!("{} failed and will be retried: {failure}", counted(recovery.adoption.failures, "adoption")));
     }
+    // Otherwise the unreadable objects may be intact.
+    let is_search_complete = blockers.is_empty() && status.degraded.total.unreachable.versions == 0;
     blockers.extend(match recovery.unreadable_versions {
         None => Some("the unreadable objects have not been counted yet: run `cairn recover status --wait`".to_owned()),
         // The count of objects is a lower bound then.
@@ -97,6 +99,10 @@ fn blockers(recovery: &Recovery, status: &ClusterStatus) -> Vec<String> {
             Some(format!("{} cannot be read", counted(status.data.stripes_lost, "stripe")))
         }
         Some(0) => None,
+        Some(count) if !is_search_complete => Some(format!(
+            "{} cannot be read yet: start all nodes, attach all drives, and run `cairn recover status --wait` again",
+            counted(count, "object version")
+        )),
         Some(count) => Some(format!(
             "{} cannot be read: attach any drive that was added after the recovered point, or delete what `cairn unreadable` \
              lists",
@@ -138,6 +144,20 @@ mod tests {
         assert_eq!(purged_writes(&shown), Some(vec![write(1, 300), write(2, 5)]));
         report.quarantine.count(&MapRows::default(), write(1, 7), 10).unwrap();
         assert_ne!(token(generation, &report), shown);
+    }
+
+    #[test]
+    fn deletion_is_suggested_only_when_all_drives_were_searched() {
+        let suggests_deletion =
+            |recovery: &Recovery, status: &ClusterStatus| blockers(recovery, status).concat().contains("delete");
+        let mut recovery = Recovery { unreadable_versions: Some(3), ..Recovery::default() };
+        let mut status = ClusterStatus::default();
+        recovery.adoption.state = AdoptionState::Complete;
+        assert!(suggests_deletion(&recovery, &status));
+        let unlisted = Recovery { unlisted_drives: vec!["/srv/disk-1".to_owned()], ..recovery.clone() };
+        assert!(!suggests_deletion(&unlisted, &status));
+        status.degraded.total.unreachable.versions = 3;
+        assert!(!suggests_deletion(&recovery, &status));
     }
 
     #[test]

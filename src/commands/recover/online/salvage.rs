@@ -6,12 +6,14 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cairn_admin_api::api::recovery::{ListSalvageRequest, ReadSalvageRequest, SalvageExtent, SalvageStripe};
 use cairn_admin_api::client::{Client, ClientError};
+use cairn_admin_api::format::recovery::objects_and_parts;
 use cairn_admin_api::format::{bytes, counted};
 use cairn_admin_api::{ErrorCode, endpoints};
 use cairn_repair::recovery::assembler::{Assembled, Assembler, Fragment};
@@ -20,6 +22,9 @@ use serde::Serialize;
 use super::salvage_dir::{MANIFEST, SKIPPED, SalvageDir, file_name};
 use crate::connection::ConnectionArgs;
 use crate::output::{self, Progress, Text};
+
+/// A salvage that ends sooner prints only its result.
+const PROGRESS_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default, Serialize)]
 struct Summary {
@@ -44,6 +49,7 @@ struct Salvage {
     /// The location of the last stripe that was read, and its pieces by offset. One read serves many small objects.
     cached: (String, BTreeMap<u64, Vec<u8>>),
     progress: Progress,
+    started: Instant,
     examined: u64,
 }
 
@@ -53,7 +59,7 @@ pub async fn run(path: &Path, connection: &ConnectionArgs) -> anyhow::Result<Exi
     let mut page = client.call(endpoints::LIST_SALVAGE, &ListSalvageRequest::default()).await?;
     let dir = SalvageDir::open(path).with_context(|| format!("cannot salvage into {}", path.display()))?;
     let (summary, cached, progress) = (Summary::default(), Default::default(), Progress::new());
-    let mut salvage = Salvage { client, dir, summary, cached, progress, examined: 0 };
+    let mut salvage = Salvage { client, dir, summary, cached, progress, started: Instant::now(), examined: 0 };
     let mut assembler = Assembler::default();
     loop {
         salvage.examined += page.stripes_examined;
@@ -166,14 +172,16 @@ impl Salvage {
     }
 
     fn show_progress(&mut self) {
-        let (stripes, objects) = (counted(self.examined, "stripe"), counted(self.summary.objects, "object"));
-        self.progress.message(&format!("{stripes} examined, {objects} salvaged ({})", bytes(self.summary.bytes)));
+        if self.started.elapsed() >= PROGRESS_DELAY {
+            let (stripes, size) = (counted(self.examined, "stripe"), bytes(self.summary.bytes));
+            self.progress.message(&format!("{stripes} examined and {size} saved so far"));
+        }
     }
 }
 
 fn render(summary: &Summary, dir: &Path) -> String {
     let mut text = Text::default();
-    let (objects, manifest) = (counted(summary.objects, "object"), dir.join(MANIFEST));
+    let (objects, manifest) = (objects_and_parts(summary.objects), dir.join(MANIFEST));
     text.field("Salvaged", format!("{objects} ({}), listed in {}", bytes(summary.bytes), manifest.display()));
     if summary.already_present > 0 {
         text.field("", format!("and {} from an earlier run", summary.already_present));
@@ -185,6 +193,7 @@ fn render(summary: &Summary, dir: &Path) -> String {
         let drives: Vec<&str> = summary.unlisted_drives.iter().map(String::as_str).collect();
         text.field("Unlisted", format!("{}; repeat the salvage when they are back", drives.join(", ")));
     }
+    text.line("Empty objects, and those of up to 64 KiB that were not yet packed into a stripe, leave no trace and are not listed.");
     text.line("A file may be from a write that was refused, overwritten or deleted: review it before you upload it.");
     text.into()
 }

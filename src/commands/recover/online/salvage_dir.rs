@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! objects/BUCKET/2026/photo~WRITE.jpg           the key 2026/photo.jpg
-//! objects/BUCKET/video.mp4~WRITE.part-00003     a part of a multipart upload
+//! objects/BUCKET/video.mp4.part-00003~WRITE     a part of a multipart upload
 //! objects/~ID/...                               a bucket whose name was lost
 //! manifest.jsonl, skipped.jsonl
 //! ```
@@ -114,12 +114,13 @@ pub fn file_name(extent: &SalvageExtent) -> PathBuf {
     let is_extension = |text: &str| {
         (1..=EXTENSION_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
     };
-    let (stem, suffix) = match (extent.part, name.rsplit_once('.')) {
-        (Some(part), _) => (name, format!(".part-{part:05}")),
-        (None, Some((stem, extension))) if is_extension(extension) => (stem, format!(".{extension}")),
-        (None, _) => (name, String::new()),
+    // The number of a part precedes its write id, so that the parts sort in order.
+    let (stem, part, suffix) = match (extent.part, name.rsplit_once('.')) {
+        (Some(part), _) => (name, format!(".part-{part:05}"), String::new()),
+        (None, Some((stem, extension))) if is_extension(extension) => (stem, String::new(), format!(".{extension}")),
+        (None, _) => (name, String::new(), String::new()),
     };
-    path.join(format!("{}~{}{suffix}", escape(stem), escape(&extent.write.replace('.', "-"))))
+    path.join(format!("{}{part}~{}{suffix}", escape(stem), escape(&extent.write.replace('.', "-"))))
 }
 
 /// Percent-encodes all but letters, digits and harmless punctuation, and truncates. The result is one component, and neither
@@ -158,7 +159,7 @@ mod tests {
         let photo = extent("2026/müller.jpg", 1);
         assert_eq!(file_name(&photo), Path::new("objects/photos/2026/müller~7-1-0.jpg"));
         let part = SalvageExtent { bucket: None, part: Some(3), ..photo };
-        assert_eq!(file_name(&part), Path::new("objects/~09/2026/müller.jpg~7-1-0.part-00003"));
+        assert_eq!(file_name(&part), Path::new("objects/~09/2026/müller.jpg.part-00003~7-1-0"));
     }
 
     #[test]
