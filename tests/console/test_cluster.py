@@ -131,8 +131,10 @@ def test_drives_of_a_single_server(new_tab):
         close(tab)
         expect(tile(tab, drive)).to_contain_text("Lost")
         set_repair(tab, "Resume")
-        expect(tile(tab, drive)).to_contain_text("Rebuilt")
-        assert find(server, "drives", drive["id"])["chunks"] == 0
+        # A standalone server removes a lost drive as soon as its chunks are rebuilt.
+        expect(tile(tab, drive)).to_have_count(0)
+        expect(tab.locator(".tile")).to_have_count(7)
+        wait_for(lambda: server.cairn("status")["fully_redundant"])
         tab.allow_failed_requests(409)
         tab.goto("about:blank")
 
@@ -170,21 +172,25 @@ def test_scrub_shows_its_plan(server, tab):
     tab.submit("Start the scrub", "1 drive is being scrubbed")
 
 
-def test_drive_is_added_only_on_the_node_of_the_plan(server, tab):
-    local, others = processes(server)
-    tab.allow_failed_requests(409)
-    open_map(tab)
-    tab.open_dialog("Add a drive")
-    tab.expect_text(f"added to node {find(server, 'nodes', local['id'])['address']}")
-    tab.scope.locator("form").evaluate("(form, id) => form.setAttribute('action', `drive-add?node=${id}`)", others[0]["id"])
-    tab.enter({"Directory": server.home})
-    tab.button("Add the drive").click()
-    expect(tab.get_by_role("alert")).to_contain_text("instead of")
+def test_drive_is_added_on_the_node_of_the_plan(new_tab):
+    with Server("--processes", "3") as server:
+        local, (remote, _) = processes(server)
+        tab = new_tab(server).log_in()
+        open_map(tab)
+        tab.open_dialog("Add a drive")
+        tab.expect_text(f"added to node {find(server, 'nodes', local['id'])['address']}")
+        # As if a load balancer had sent the plan and the form to different nodes.
+        tab.scope.locator("form").evaluate("(form, id) => form.setAttribute('action', `drive-add?node=${id}`)", remote["id"])
+        path = pathlib.Path(server.home, "added")
+        path.mkdir()
+        tab.enter({"Directory": str(path)})
+        choose(tab, "Add the drive", "The drive was added")
+        added = wait_for(lambda: next((it for it in server.cairn("status")["drives"] if it["path"] == str(path)), None))
+        assert added["node"] == remote["id"]
 
-    remote = next(drive for drive in server.cairn("status")["drives"] if drive["node"] != local["id"])
-    tab.open("drive-add", replaces=remote["id"])
-    tab.expect_text(f"belongs to node {remote['address']}")
-    expect(tab.button("Replace the drive")).to_have_count(0)
+        tab.open("drive-add", replaces=added["id"])
+        assert f"--node {added['address']}" in tab.command()
+        tab.goto("about:blank")
 
 
 def test_observer_is_offered_no_action(server, new_tab):
