@@ -133,12 +133,17 @@ impl<'a> Round<'a> {
     async fn ship(&mut self) -> Result<(), BackupError> {
         let node = self.shipper.deps.node.clone();
         // If this node has purged the entries that would come next, only a new base can continue the backup.
-        let current = self.catalog.newest_base(self.assignment.timeline);
-        let current = current.filter(|base| self.catalog.next_index(base) >= node.first_log_index());
+        let newest = self.catalog.newest_base(self.assignment.timeline);
+        let current = newest.filter(|base| self.catalog.next_index(base) >= node.first_log_index());
         let due_beyond = match &current {
             Some(base) => {
                 self.ship_log(base, LogIndex(0)).await?;
                 self.base_due_beyond(base)
+            }
+            // That base can wait for a change. Replacing a base creates garbage, and the flush that frees it may purge the log
+            // again, so an idle cluster would never stop writing bases.
+            None if newest.is_some_and(|base| self.catalog.next_index(&base) > node.applied_point().last_change) => {
+                None
             }
             None => Some(LogIndex(0)),
         };

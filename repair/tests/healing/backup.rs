@@ -317,7 +317,9 @@ fn idle_cluster_writes_nothing_and_a_busy_one_keeps_few_files() {
             async || (external.files.changes(), on_drives.list().await.unwrap(), cluster.rows(), chunk_count(cluster));
         let before = state().await;
         sleep(2 * Duration::from_secs(3600)).await;
-        assert!(state().await == before);
+        let after = state().await;
+        assert_eq!((after.0, &after.1, after.3), (before.0, &before.1, before.3));
+        assert!(after.2 == before.2, "the stripe rows have changed");
         assert_eq!(before.3, 6 * before.2.len(), "no garbage is left");
         daemons.stop().await;
     });
