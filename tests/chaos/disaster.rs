@@ -18,9 +18,11 @@ async fn form(testbed: &mut Testbed, machines: &[&str], disks: usize) -> ObjectM
     }
     testbed.form(machines, &format!("'/srv/disk-{{1..{disks}}}' --master-keys /var/lib/keys/master"), FAST_BACKUPS);
     if machines.len() * disks > 6 {
-        // Leaves room for a drain, once the backup on the drives has followed the change.
+        // Leaves room for a drain, once the backup on the drives has rewritten its wider stripes. That must precede any point that
+        // is restored, because backup files do not change during a recovery.
         testbed.run_until_ok("one", "cairn backup status --wait");
         testbed.run_ok("one", "cairn profile set-default 4+2 --yes");
+        testbed.run_until_ok("one", "cairn drive drain 10.0.0.1:7000:/srv/disk-3 --json | grep drives_remaining");
     }
     ObjectMix::write(&s3(testbed, "one")).await
 }
