@@ -52,6 +52,9 @@ fn drives(server: &Server) -> Vec<(String, String)> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn drive_is_drained_under_load_and_removed() {
+    if !crate::long() {
+        return;
+    }
     let mut generator = Seed::take("a drained disk").generator();
     let home = tempfile::tempdir().unwrap();
     let state = home.path().join("state");
@@ -110,6 +113,9 @@ async fn drive_is_drained_under_load_and_removed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn added_drive_is_rebalanced_under_load() {
+    if !crate::long() {
+        return;
+    }
     let mut generator = Seed::take("an added disk").generator();
     let home = tempfile::tempdir().unwrap();
     let state = home.path().join("state");

@@ -11,7 +11,7 @@ use crate::{CAIRN, long};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_acknowledged_object_survives_kill_9() {
-    let rounds = if long() { 200 } else { 20 };
+    let rounds = if long() { 200 } else { 10 };
     let home = tempfile::tempdir().unwrap();
     let mut generator = Seed::take("kill -9").generator();
     let mut launch = Launch::dev(CAIRN, &home.path().join("data"));

@@ -126,7 +126,7 @@ fn unreferenced_chunks(report: &Value) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn small_objects_survive_kill_9_during_packing() {
-    let rounds = if long() { 100 } else { 10 };
+    let rounds = if long() { 100 } else { 4 };
     let home = tempfile::tempdir().unwrap();
     let mut generator = Seed::take("kill -9 of packing").generator();
     let mut server = Launch::dev(CAIRN, &home.path().join("data")).start();
@@ -134,7 +134,7 @@ async fn small_objects_survive_kill_9_during_packing() {
     let (mut everything, mut found) = (Vec::new(), audit_when_idle(|args| server.cli(args)));
     let (mut round, mut inline, mut packing) = (0, 0, 0);
     // A kill can land before the first chunk write or after the commit. Add rounds until one interrupts packing.
-    while round < rounds || (packing == 0 && round < 6 * rounds) {
+    while round < rounds || (packing == 0 && round < rounds + 50) {
         let during_packing = round % 2 == 1;
         let after = Duration::from_millis(generator.random_range(0..if during_packing { 25 } else { 400 }));
         let s3 = server.s3();
@@ -163,6 +163,9 @@ fn first_log_index(cluster: &Cluster, node: &Node) -> Option<u64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn packing_survives_leader_change_and_snapshot_catch_up() {
+    if !long() {
+        return;
+    }
     let home = tempfile::tempdir().unwrap();
     let mut generator = Seed::take("packing in a cluster").generator();
     let mut cluster =

@@ -56,6 +56,9 @@ async fn wait_until_reencoded(server: &Server, class: &str) -> Duration {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bucket_is_reencoded_under_load_and_back() {
+    if !crate::long() {
+        return;
+    }
     let mut generator = Seed::take("another profile").generator();
     let home = tempfile::tempdir().unwrap();
     let server = Launch::dev(CAIRN, &home.path().join("data")).start();

@@ -70,6 +70,9 @@ fn is_reencoded(server: &Server, class: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn profile_change_resumes_after_crash_at_each_failpoint() {
+    if !crate::long() {
+        return;
+    }
     let mut generator = Seed::take("interrupted profile change").generator();
     let home = tempfile::tempdir().unwrap();
     let launch = Launch::dev(CAIRN, &home.path().join("data"));

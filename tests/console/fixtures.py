@@ -286,8 +286,9 @@ class Tab:
 @contextlib.contextmanager
 def chromium():
     flags = ["--disable-gpu", "--no-proxy-server", "--host-resolver-rules=MAP *.test 127.0.0.1"]
+    program = os.environ.get("CAIRN_CHROMIUM") or shutil.which("chromium-headless-shell") or shutil.which("chromium")
     with sync_playwright() as playwright:
-        yield playwright.chromium.launch(executable_path=os.environ.get("CAIRN_CHROMIUM") or shutil.which("chromium"), args=flags)
+        yield playwright.chromium.launch(executable_path=program, args=flags)
 
 
 def run_tests(names, *arguments):

@@ -8,6 +8,9 @@ use cairn_harness::clients::Clients;
 
 const REQUIREMENTS: &str = concat!(include_str!("../s3/requirements.txt"), include_str!("requirements.txt"));
 
+/// In order of preference. The headless shell needs about half the CPU time of the others.
+const BROWSERS: [&str; 4] = ["chromium-headless-shell", "chromium", "chromium-browser", "google-chrome"];
+
 fn find_program(names: &[&str]) -> Option<PathBuf> {
     let dirs: Vec<_> = std::env::split_paths(&std::env::var_os("PATH")?).chain(["/usr/sbin".into()]).collect();
     names.iter().flat_map(|name| dirs.iter().map(move |dir| dir.join(name))).find(|path| path.is_file())
@@ -21,8 +24,8 @@ fn run(script: &str, behind_proxy: bool) {
         return;
     }
     let browser = std::env::var_os("CAIRN_CHROMIUM").map(PathBuf::from);
-    let Some(browser) = browser.or_else(|| find_program(&["chromium", "chromium-browser", "google-chrome"])) else {
-        return cairn_harness::skip("Chromium is not installed; install the package chromium, or set CAIRN_CHROMIUM");
+    let Some(browser) = browser.or_else(|| find_program(&BROWSERS)) else {
+        return cairn_harness::skip("Chromium is missing; install chromium-headless-shell, or set CAIRN_CHROMIUM");
     };
     if std::env::var_os("CAIRN_NO_CLIENTS").is_some_and(|value| value == "1") {
         return cairn_harness::skip("CAIRN_NO_CLIENTS=1 excludes the tests with Playwright");

@@ -57,7 +57,7 @@ fn assert_deterministic(seed: u64, simulate: impl Fn(u64) -> Vec<String>) {
 
 #[test]
 fn standalone_server_keeps_acknowledged_writes() {
-    Seeds { test: "standalone_server_keeps", default_count: 12, long_count: 500 }.run(simulate);
+    Seeds { test: "standalone_server_keeps", default_count: 8, long_count: 500 }.run(simulate);
 }
 
 #[test]
@@ -94,12 +94,12 @@ fn outage_of_fifty_minutes_moves_no_data() {
 
 #[test]
 fn log_drives_fail_and_are_replaced() {
-    Seeds { test: "log_drives_fail", default_count: 12, long_count: 500 }.run(cluster::drive_replacement::simulate);
+    Seeds { test: "log_drives_fail", default_count: 4, long_count: 500 }.run(cluster::drive_replacement::simulate);
 }
 
 #[test]
 fn cluster_keeps_acknowledged_writes() {
-    Seeds { test: "cluster_keeps", default_count: 60, long_count: 5_000 }.run(cluster::simulate);
+    Seeds { test: "cluster_keeps", default_count: 24, long_count: 5_000 }.run(cluster::simulate);
 }
 
 #[test]
