@@ -79,9 +79,12 @@ pub const BLOCK_HASH_BYTES: usize = 16;
 /// Fits the largest extent and its table of contents in a 1+m stripe.
 pub const CHUNK_BYTES_MAX: u32 = 24 * 1024 * 1024;
 
-pub const CHUNK_HEADER_VERSION: u8 = 1;
+/// The newest header version. A chunk is written with the oldest version that can describe it.
+pub const CHUNK_HEADER_VERSION: u8 = 2;
 
 const FIXED_BYTES: usize = 64;
+
+const LOCAL_GROUPS_AT: usize = 20 + ChunkName::BYTES;
 
 /// The erasure code that produced the parity. Parity of different codes cannot be combined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -89,6 +92,22 @@ const FIXED_BYTES: usize = 64;
 pub enum Code {
     /// Leopard-style Reed-Solomon over GF(2^16), as the crate reed-solomon-simd 3 computes it.
     ReedSolomonSimd3 = 1,
+    /// The local reconstruction code of `docs/formats/stripe.md`.
+    LocalReconstruction = 2,
+}
+
+impl Code {
+    fn of(geometry: Geometry) -> Self {
+        if geometry.local_groups() == 0 { Self::ReedSolomonSimd3 } else { Self::LocalReconstruction }
+    }
+
+    /// An older release reports a newer version as such, but would take an unknown code for damage.
+    fn header_version(self) -> u8 {
+        match self {
+            Self::ReedSolomonSimd3 => 1,
+            Self::LocalReconstruction => 2,
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -108,7 +127,6 @@ pub enum InvalidHeader {
 pub struct ChunkHeader {
     name: ChunkName,
     geometry: Geometry,
-    code: Code,
     block_bytes: u32,
     length: u32,
     written_at: WallTime,
@@ -140,7 +158,7 @@ impl ChunkHeader {
     }
 
     pub fn code(&self) -> Code {
-        self.code
+        Code::of(self.geometry)
     }
 
     pub fn block_bytes(&self) -> u32 {
@@ -176,7 +194,7 @@ impl ChunkHeader {
         self.verify_blocks(offset, bytes, |number, block, checksum| key.hash(number, block) == *checksum)
     }
 
-    /// Like [`Self::verify`], using the verified-block cache. For client reads, which often repeat.
+    /// Like [`Self::verify`], using the verified-block cache. For client reads from local drives, which often repeat.
     fn verify_cached(&self, offset: u32, bytes: &[u8]) -> Result<(), CorruptBlock> {
         let binding_bytes = binding(&self.name, self.geometry, self.block_bytes, self.length);
         let (place, mut key) = (XxHash3_64::oneshot(&binding_bytes), None);
@@ -213,14 +231,15 @@ impl ChunkHeader {
     /// See `docs/formats/chunk.md` for the layout.
     pub fn encode(&self) -> Bytes {
         let mut bytes = Vec::with_capacity(FIXED_BYTES + self.hashes.len());
-        bytes.push(CHUNK_HEADER_VERSION);
-        bytes.push(self.code as u8);
+        bytes.push(self.code().header_version());
+        bytes.push(self.code() as u8);
         bytes.push(self.geometry.k() as u8);
-        bytes.push(self.geometry.m() as u8);
+        bytes.push(self.geometry.parity() as u8);
         bytes.extend_from_slice(&self.block_bytes.to_be_bytes());
         bytes.extend_from_slice(&self.length.to_be_bytes());
         bytes.extend_from_slice(&self.written_at.0.to_be_bytes());
         bytes.extend_from_slice(&self.name.to_bytes());
+        bytes.push(self.geometry.local_groups() as u8);
         bytes.resize(FIXED_BYTES, 0);
         bytes.extend_from_slice(&self.hashes);
         Bytes::from(bytes)
@@ -236,11 +255,12 @@ impl ChunkHeader {
             return Err(InvalidHeader::Malformed("too short"));
         }
         let u32_at = |at: usize| u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
-        let code = match bytes[1] {
-            1 => Code::ReedSolomonSimd3,
-            _ => return Err(InvalidHeader::Malformed("unknown code")),
-        };
-        let geometry = Geometry::new(bytes[2], bytes[3]).map_err(|_| InvalidHeader::Malformed("invalid geometry"))?;
+        let geometry = Geometry::from_parts(bytes[2], bytes[3], bytes[LOCAL_GROUPS_AT])
+            .map_err(|_| InvalidHeader::Malformed("invalid geometry"))?;
+        let code = Code::of(geometry);
+        if (version, bytes[1]) != (code.header_version(), code as u8) {
+            return Err(InvalidHeader::Malformed("unknown code"));
+        }
         let (block_bytes, length) = (u32_at(4), u32_at(8));
         if !block_bytes.is_power_of_two() || block_bytes < 512 || length > CHUNK_BYTES_MAX {
             return Err(InvalidHeader::Malformed("block size or length out of bounds"));
@@ -251,14 +271,14 @@ impl ChunkHeader {
         if name.position as usize >= geometry.positions() {
             return Err(InvalidHeader::Malformed("position outside the geometry"));
         }
-        if bytes[20 + ChunkName::BYTES..FIXED_BYTES].iter().any(|&b| b != 0) {
+        if bytes[LOCAL_GROUPS_AT + 1..FIXED_BYTES].iter().any(|&b| b != 0) {
             return Err(InvalidHeader::Malformed("reserved bytes are set"));
         }
         let hashes = bytes.slice(FIXED_BYTES..);
         if hashes.len() != length.div_ceil(block_bytes) as usize * BLOCK_HASH_BYTES {
             return Err(InvalidHeader::Malformed("wrong number of checksums"));
         }
-        Ok(Self { name, geometry, code, block_bytes, length, written_at, hashes })
+        Ok(Self { name, geometry, block_bytes, length, written_at, hashes })
     }
 }
 
@@ -290,6 +310,7 @@ pub struct ChunkSlice {
     range: Range<u32>,
     offset: u32,
     blocks: Bytes,
+    uses_cache: bool,
 }
 
 impl ChunkSlice {
@@ -297,7 +318,25 @@ impl ChunkSlice {
     pub fn new(header: Arc<ChunkHeader>, range: Range<u32>, blocks: Bytes) -> Self {
         let aligned = header.aligned(range.clone());
         assert_eq!(blocks.len(), aligned.len(), "a store returns whole blocks");
-        Self { header, range, offset: aligned.start, blocks }
+        Self { header, range, offset: aligned.start, blocks, uses_cache: true }
+    }
+
+    /// Makes [`Self::verify`] compute BLAKE3 for every block. The verified-block cache detects accidents but is no MAC,
+    /// so it must not vouch for blocks that crossed the network, or that will be stored under new checksums.
+    #[must_use]
+    pub fn without_cache(self) -> Self {
+        Self { uses_cache: false, ..self }
+    }
+
+    /// For tests: makes the verified-block cache accept these blocks, as a fingerprint collision would.
+    #[doc(hidden)]
+    pub fn forge_fingerprints(&self) {
+        let ChunkHeader { name, geometry, block_bytes, length, .. } = &*self.header;
+        let place = XxHash3_64::oneshot(&binding(name, *geometry, *block_bytes, *length));
+        let accept = |number, block: &[u8], checksum: &[u8]| {
+            (0..2).all(|_| CachedBlock::new(place, number, checksum).check(block, || true))
+        };
+        self.header.verify_blocks(self.offset, &self.blocks, accept).expect("every block is accepted");
     }
 
     pub fn header(&self) -> &Arc<ChunkHeader> {
@@ -317,7 +356,10 @@ impl ChunkSlice {
         if self.range.is_empty() {
             return Ok(Bytes::new());
         }
-        self.header.verify_cached(self.offset, &self.blocks)?;
+        match self.uses_cache {
+            true => self.header.verify_cached(self.offset, &self.blocks)?,
+            false => self.header.verify(self.offset, &self.blocks)?,
+        }
         let start = (self.range.start - self.offset) as usize;
         Ok(self.blocks.slice(start..start + self.range.len()))
     }
@@ -330,7 +372,8 @@ fn binding(name: &ChunkName, geometry: Geometry, block_bytes: u32, length: u32) 
     let mut binding = [0u8; BINDING_BYTES];
     binding[..ChunkName::BYTES].copy_from_slice(&name.to_bytes());
     binding[ChunkName::BYTES] = geometry.k() as u8;
-    binding[ChunkName::BYTES + 1] = geometry.m() as u8;
+    // There are fewer than 32 parity chunks, and at most 4 groups.
+    binding[ChunkName::BYTES + 1] = (geometry.parity() + 32 * geometry.local_groups()) as u8;
     binding[ChunkName::BYTES + 2..ChunkName::BYTES + 6].copy_from_slice(&block_bytes.to_be_bytes());
     binding[ChunkName::BYTES + 6..].copy_from_slice(&length.to_be_bytes());
     binding

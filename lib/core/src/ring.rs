@@ -15,10 +15,14 @@
 //!  --b---a-+--c--c---a---b---d---c--     4 positions, 2 zones {a b} {c d}: c, a, b, d
 //! ```
 //!
+//! For a local reconstruction code it also matters which position is on which of these drives: see [`Ring::arrange`].
+//!
 //! The ring chooses targets for new data and for rebalancing. The actual location of data is recorded in the stripe's
 //! row.
 
-use crate::geometry::POSITIONS_MAX;
+use std::collections::BTreeMap;
+
+use crate::geometry::{Geometry, POSITIONS_MAX};
 use crate::ids::{DriveId, NodeId, StripeId};
 
 /// Points for a drive of average weight. A drive's share deviates by about 1/sqrt(points): 3 %, for 12 KiB of memory
@@ -183,25 +187,70 @@ impl Ring {
         Some(selected.into_iter().map(|drive| drive.id).collect())
     }
 
-    /// Chooses a drive for one more position of a stripe whose other positions are on `taken`, preferring the zone and
-    /// then the node that hold the fewest. Returns `None` if no other drive is usable.
-    pub fn next(&self, stripe: StripeId, taken: &[DriveId], usable: &dyn Fn(DriveId) -> bool) -> Option<DriveId> {
-        let mut zone_load = vec![0usize; self.zones];
-        let mut node_load = vec![0usize; self.node_zones.len()];
-        for drive in taken {
-            // Drives that are no longer on the ring do not count.
-            if let Ok(owner) = self.drives.binary_search_by_key(drive, |drive| drive.id) {
-                node_load[self.drives[owner].node as usize] += 1;
-                zone_load[self.drives[owner].zone as usize] += 1;
-            }
+    /// Orders the result of [`Self::place`] by position, so that each zone and node holds chunks of as many local groups
+    /// as possible. The loss of a domain is then decodable whenever it holds no more chunks than the stripe has parity.
+    pub fn arrange(&self, geometry: Geometry, drives: Vec<DriveId>) -> Vec<DriveId> {
+        if geometry.local_groups() == 0 {
+            return drives;
         }
-        let load = |drive: &Member| {
-            let free = usable(drive.id) && !taken.contains(&drive.id);
-            free.then(|| (zone_load[drive.zone as usize], node_load[drive.node as usize]))
+        let members: Vec<&Member> =
+            drives.iter().map(|&drive| self.member(drive).expect("the ring chose it")).collect();
+        // Domains stay in the order of the walk, so that no domain always gets the parity.
+        let mut sorted = members.clone();
+        sorted.sort_by_cached_key(|drive| {
+            let zone = members.iter().position(|other| other.zone == drive.zone);
+            (zone, members.iter().position(|other| other.node == drive.node))
+        });
+        (0..sorted.len() as u8).map(|position| sorted[geometry.spread_rank(position)].id).collect()
+    }
+
+    /// Chooses a drive for `position` of a stripe whose other positions are on `taken`, preferring the zone and then the
+    /// node whose loss would leave the largest margin. Returns `None` if no other drive is usable.
+    pub fn next(
+        &self,
+        stripe: StripeId,
+        geometry: Geometry,
+        position: u8,
+        taken: &[(u8, DriveId)],
+        usable: &dyn Fn(DriveId) -> bool,
+    ) -> Option<DriveId> {
+        let cost = |held: &[u8]| {
+            // The last criterion leaves a domain that lacks another group free for that group's chunk.
+            let of_group = held.iter().filter(|&&other| geometry.group_of(other) == geometry.group_of(position));
+            (-geometry.margin(held.iter().copied().chain([position])), held.len(), of_group.count())
         };
-        let loads: Vec<Option<(usize, usize)>> = self.drives.iter().map(load).collect();
-        let least = loads.iter().flatten().min().copied()?;
-        self.walk(stripe).find(|&owner| loads[owner] == Some(least)).map(|owner| self.drives[owner].id)
+        let (mut zones, mut nodes) = (vec![cost(&[]); self.zones], vec![cost(&[]); self.node_zones.len()]);
+        for (costs, domains) in [&mut zones, &mut nodes].into_iter().zip(self.by_domain(taken.iter().copied())) {
+            domains.iter().for_each(|(&domain, held)| costs[domain as usize] = cost(held));
+        }
+        let cost_of = |drive: &Member| {
+            let free = usable(drive.id) && taken.iter().all(|&(_, other)| other != drive.id);
+            free.then(|| (zones[drive.zone as usize], nodes[drive.node as usize]))
+        };
+        let costs: Vec<_> = self.drives.iter().map(cost_of).collect();
+        let least = costs.iter().flatten().min().copied()?;
+        self.walk(stripe).find(|&owner| costs[owner] == Some(least)).map(|owner| self.drives[owner].id)
+    }
+
+    /// By how many chunks the loss of one domain would exceed what the stripe can decode, summed over the zones and over
+    /// the nodes. `drives` is ordered by position.
+    pub fn exposure(&self, geometry: Geometry, drives: &[DriveId]) -> [u32; 2] {
+        let excess = |held: Vec<u8>| geometry.margin(held).min(0).unsigned_abs();
+        self.by_domain((0..).zip(drives.iter().copied())).map(|domains| domains.into_values().map(excess).sum())
+    }
+
+    /// The positions in each zone and on each node. Drives that are no longer on the ring do not count.
+    fn by_domain(&self, placed: impl Iterator<Item = (u8, DriveId)>) -> [BTreeMap<u32, Vec<u8>>; 2] {
+        let [mut zones, mut nodes]: [BTreeMap<u32, Vec<u8>>; 2] = Default::default();
+        for (position, drive) in placed.filter_map(|(position, drive)| Some((position, self.member(drive)?))) {
+            zones.entry(drive.zone).or_default().push(position);
+            nodes.entry(drive.node).or_default().push(position);
+        }
+        [zones, nodes]
+    }
+
+    fn member(&self, drive: DriveId) -> Option<&Member> {
+        self.drives.binary_search_by_key(&drive, |member| member.id).ok().map(|at| &self.drives[at])
     }
 
     /// The owners of all points in ring order, starting at the stripe's point.

@@ -12,9 +12,7 @@ use cairn_core::{
 };
 use cairn_erasure::codec::{Survivor, encode, reconstruct};
 use cairn_erasure::testing::{DriveFault, FaultLog, MemoryDrives, seeded_bytes};
-use cairn_erasure::{
-    CodingPool, ReadAhead, StripeBuilder, StripeExtent, StripePlacement, StripeReader, StripeWriter, Targets,
-};
+use cairn_erasure::{CodingPool, StripeBuilder, StripeExtent, StripePlacement, StripeReader, StripeWriter, Targets};
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use futures::executor::block_on;
 
@@ -50,7 +48,7 @@ fn coding(c: &mut Criterion) {
             b.iter(|| black_box(encode(geometry, bytes, &data)));
         });
         let all: Vec<Vec<Bytes>> = data.iter().cloned().chain(encode(geometry, bytes, &data)).collect();
-        for lost in BTreeSet::from([1, geometry.m() as u8]) {
+        for lost in BTreeSet::from([1, geometry.tolerance() as u8]) {
             let survivors: Vec<Survivor> = (lost..lost + geometry.k() as u8)
                 .map(|position| Survivor { position, body: all[position as usize].clone() })
                 .collect();
@@ -60,7 +58,7 @@ fn coding(c: &mut Criterion) {
             });
         }
         // The library's FFT decoder, for comparison with the decode matrix.
-        let lost = geometry.m();
+        let lost = geometry.tolerance();
         group.bench_function(BenchmarkId::new(format!("transform {lost}"), &name), |b| {
             b.iter(|| {
                 let data = (lost..geometry.k()).map(|at| (at, &all[at][0]));
@@ -120,11 +118,15 @@ fn hashing(c: &mut Criterion) {
 }
 
 /// Reads a 16 MiB extent sequentially, like a GET.
-fn read_sequentially(reader: &StripeReader, places: &StripePlacement, mut ahead: Option<ReadAhead>) {
-    let (mut at, end) = (0, 16 * MIB as u64);
-    while at < end {
-        let read = block_on(reader.read_next(places, at..end, 512 * KIB as u64, ahead.as_mut()));
-        at += read.expect("4+2 tolerates two unavailable drives").iter().map(|part| part.len() as u64).sum::<u64>();
+fn read_sequentially(reader: &StripeReader, places: &StripePlacement, by_columns: bool) {
+    let (end, step) = (16 * MIB as u64, 512 * KIB as u64);
+    let steps: Vec<Vec<_>> = match reader.degraded_columns(places, 0..end).filter(|_| by_columns) {
+        Some(columns) => columns.collect(),
+        None => (0..end / step).map(|number| std::iter::once(number * step..(number + 1) * step).collect()).collect(),
+    };
+    for ranges in steps {
+        let runs = ranges.into_iter().flat_map(|range| places.shape.chunk_ranges(range)).collect();
+        block_on(reader.read_queued(places, runs, None)).expect("4+2 tolerates two unavailable drives");
     }
 }
 
@@ -141,14 +143,14 @@ fn reading(c: &mut Criterion) {
         .expect("every drive takes its chunk");
     let (places, reader) = (written.places, StripeReader::new(memory.drives.clone(), pool, faults.clone()));
     group.throughput(Throughput::Bytes(16 * MIB as u64));
-    group.bench_function("all drives available", |b| b.iter(|| read_sequentially(&reader, &places, None)));
+    group.bench_function("all drives available", |b| b.iter(|| read_sequentially(&reader, &places, false)));
     for place in &places.positions[1..3] {
         memory.drive(place.drive).set_fault(DriveFault::Unavailable);
     }
-    for (name, cached) in [("two lost", false), ("two lost, with read-ahead cache", true)] {
+    for (name, by_columns) in [("two lost", false), ("two lost, by columns", true)] {
         group.bench_function(name, |b| {
             b.iter(|| {
-                read_sequentially(&reader, &places, cached.then(ReadAhead::default));
+                read_sequentially(&reader, &places, by_columns);
                 faults.take()
             });
         });

@@ -1,10 +1,10 @@
-//! Reed-Solomon encoding and reconstruction. No I/O.
+//! Encoding and reconstruction, for Reed-Solomon codes and local reconstruction codes. No I/O.
 //!
 //! The code combines only bytes at the same offset in each chunk, so both directions work on cache-sized columns. The
 //! smallest column is [`CHUNK_ALIGNMENT`](cairn_core::stripe::CHUNK_ALIGNMENT) bytes.
 //!
-//! - [`encode`]: computes parity with reed-solomon-simd
-//! - [`reconstruct`]: computes lost data or parity chunks as weighted sums of k others
+//! - [`encode`]: computes Reed-Solomon parity with reed-solomon-simd, and other parity as weighted sums of the data
+//! - [`reconstruct`]: computes lost data or parity chunks as weighted sums of others
 //! - `decode_matrix`: computes and caches the weights for each erasure pattern
 //! - `columns`: a cursor over non-contiguous chunks
 //!

@@ -1,9 +1,9 @@
-//! Erasure coding: the Reed-Solomon codec, and building, writing and reading stripes.
+//! Erasure coding: the codec, and building, writing and reading stripes.
 //!
 //! ```text
 //! extents -> StripeBuilder -> EncodedStripe -> StripeWriter -> drives -> WrittenStripe (for the metadata)
 //! bytes   <- StripeReader  <- StripePlacement (from the metadata)
-//!                 ^ any k chunks of k+m
+//!                 ^ any k chunks of k+m, or a local group of k+l+g
 //! ```
 //!
 //! - `stripe_builder`: lays out, encodes and checksums extents; no I/O
@@ -34,7 +34,7 @@ mod toc;
 pub use pool::CodingPool;
 pub use stripe_builder::{EncodedStripe, ExtentSpan, StripeBuilder, StripeExtent};
 pub use stripe_placement::{ChunkLocation, PositionFault, StripePlacement};
-pub use stripe_reader::{ChunkSource, FaultReporter, ReadAhead, ReadStripeError, ReadTocError, StripeReader};
+pub use stripe_reader::{ChunkSource, FaultReporter, ReadStripeError, ReadTocError, StripeReader};
 pub use stripe_walk::{FoundStripe, StripeWalk};
 pub use stripe_writer::{Attempt, Stragglers, StripeWriter, Targets, WriteStripeError, WrittenStripe};
 pub use toc::{InvalidToc, Origin, TocEntry, read_toc};

@@ -3,7 +3,7 @@
 //! A healthy read fetches only the data chunks that hold the range, concurrently, and verifies every block here,
 //! regardless of where it was stored (invariant 2). Missing, corrupt or unreachable chunks are reconstructed and
 //! reported for repair (`degraded`). Slow drives trigger hedged reads (`hedge`, `hedge_policy`). Sequential degraded
-//! reads cache the survivors' data to avoid reading it twice (`read_ahead`).
+//! reads go by columns, to avoid reading the survivors twice (`read_ahead`).
 
 mod degraded;
 mod hedge;
@@ -22,7 +22,7 @@ use bytes::Bytes;
 use cairn_core::chunk::{ChunkHeader, ChunkRecord};
 use cairn_core::spans::{self, ChunkAccess, Step};
 use cairn_core::stripe::ChunkRange;
-use cairn_core::{ChunkError, ChunkName, ChunkSlice, DriveId, Drives, StripeId, WallTime, WriteId};
+use cairn_core::{ChunkError, ChunkName, ChunkSlice, DriveId, Drives, Geometry, StripeId, WallTime, WriteId};
 
 use crate::pool::CodingPool;
 use crate::stripe_placement::{PositionFault, StripePlacement, format_faults};
@@ -31,8 +31,6 @@ use hedge::Outcome;
 use hedge_policy::HedgePolicy;
 use read_state::{ReadState, ReportedFaults};
 use unavailable::UnavailableDrives;
-
-pub use read_ahead::ReadAhead;
 
 /// The length of the first read of a table of contents, which is enough for most.
 const TOC_GUESS_BYTES: u64 = 4 * 1024;
@@ -49,10 +47,10 @@ pub trait FaultReporter: Send + Sync + Debug {
 
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ReadStripeError {
-    /// Fewer than k chunks were readable. If one was [not found](Self::may_have_moved), reload the stripe's row and
+    /// Too few chunks were readable. If one was [not found](Self::may_have_moved), reload the stripe's row and
     /// retry. Otherwise the data is unavailable until a drive returns.
-    #[error("cannot read {stripe}: {needed} of {positions} chunks are required: {}", format_faults(faults))]
-    TooFewChunks { stripe: StripeId, needed: usize, positions: usize, faults: Vec<PositionFault> },
+    #[error("cannot read {stripe}: too many of its {geometry} chunks failed: {}", format_faults(faults))]
+    TooFewChunks { stripe: StripeId, geometry: Geometry, faults: Vec<PositionFault> },
 }
 
 impl ReadStripeError {
@@ -64,10 +62,10 @@ impl ReadStripeError {
 
     /// Whether the data is lost even if all unavailable drives return, because too many chunks are missing or corrupt.
     pub fn is_data_loss(&self) -> bool {
-        let Self::TooFewChunks { needed, positions, faults, .. } = self;
+        let Self::TooFewChunks { geometry, faults, .. } = self;
         let gone =
             |fault: &&PositionFault| matches!(fault.error, ChunkError::NotFound(..) | ChunkError::Damaged { .. });
-        positions - faults.iter().filter(gone).count() < *needed
+        !geometry.is_decodable(faults.iter().filter(gone).map(|fault| fault.position))
     }
 }
 
@@ -104,7 +102,7 @@ impl StripeReader {
         Self { drives, pool, faults, hedge_policy: Arc::default(), unavailable: Arc::default(), uncached: false }
     }
 
-    /// Returns a reader that does not pollute caches, for scans such as repair.
+    /// Returns a reader that neither pollutes caches nor trusts them, for repair: it verifies every block by BLAKE3.
     pub fn uncached(self) -> Self {
         Self { uncached: true, ..self }
     }
@@ -120,7 +118,7 @@ impl StripeReader {
         let Some(second) = runs.next() else {
             let wanted = 1 << first.position;
             if self.hedge_policy.avoided(stripe, wanted) & wanted != 0 {
-                return Box::pin(self.read_hedged(stripe, vec![first], None)).await;
+                return Box::pin(self.read_hedged(stripe, vec![first], None, None)).await;
             }
             let mut fetching = pin!(self.fetch(stripe, first.position, first.range.clone()));
             // A page cache hit completes immediately and needs no timer.
@@ -131,11 +129,11 @@ impl StripeReader {
                     let failed = vec![(first, Outcome::Failed(error))];
                     Box::pin(self.read_degraded(stripe, failed, ReportedFaults::default())).await
                 }
-                Poll::Pending => Box::pin(self.read_hedged(stripe, vec![first], Some(Box::pin(fetching)))).await,
+                Poll::Pending => Box::pin(self.read_hedged(stripe, vec![first], Some(Box::pin(fetching)), None)).await,
             };
         };
         let runs: Vec<ChunkRange> = [first, second].into_iter().chain(runs).collect();
-        Box::pin(self.read_hedged(stripe, runs, None)).await
+        Box::pin(self.read_hedged(stripe, runs, None, None)).await
     }
 
     pub async fn read_toc(&self, stripe: &StripePlacement) -> Result<Vec<TocEntry>, ReadTocError> {
@@ -161,7 +159,7 @@ impl StripeReader {
         written: WallTime,
     ) -> Result<ChunkRecord, ReadStripeError> {
         stripe.check();
-        let bytes = self.whole_chunk(stripe, position, source).await?;
+        let bytes = self.clone().uncached().whole_chunk(stripe, position, source).await?;
         let (name, shape) = (ChunkName { write, ..stripe.chunk(position) }, stripe.shape);
         let build = move || {
             let body = vec![bytes];
@@ -178,7 +176,7 @@ impl StripeReader {
         source: ChunkSource,
     ) -> Result<Bytes, ReadStripeError> {
         let columns = 0..stripe.shape.chunk_bytes;
-        let mut state = ReadState::default();
+        let mut state = ReadState::for_rebuild();
         if source == ChunkSource::CopyOrDecode {
             match self.fetch(stripe, position, columns.clone()).await {
                 Ok(bytes) => return Ok(bytes),
@@ -230,8 +228,10 @@ impl StripeReader {
 
     async fn get_slice(&self, drive: DriveId, chunk: ChunkName, range: Range<u32>) -> Result<ChunkSlice, ChunkError> {
         let store = self.drives.get(drive)?;
-        let request = if self.uncached { store.get_uncached(chunk, range) } else { store.get(chunk, range) };
-        request.await
+        match self.uncached {
+            true => store.get_uncached(chunk, range).await.map(ChunkSlice::without_cache),
+            false => store.get(chunk, range).await,
+        }
     }
 }
 

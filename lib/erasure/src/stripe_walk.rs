@@ -65,7 +65,7 @@ impl StripeWalk {
 }
 
 impl FoundStripe {
-    /// Reads the stripe's shape from the chunk headers. Returns `None` if fewer than k positions have a readable header.
+    /// Reads the stripe's shape from the chunk headers. Returns `None` if too few to decode it have a readable header.
     pub async fn placement(&self, drives: &Drives) -> Option<StripePlacement> {
         let header = async |(drive, chunk): (DriveId, ChunkStat)| {
             within_timeout(drive, drives.get(drive)?.header(chunk.name)).await
@@ -80,8 +80,8 @@ impl FoundStripe {
         for ((drive, ChunkStat { name, .. }), _) in readable {
             *positions.get_mut(usize::from(name.position))? = ChunkLocation { drive: *drive, write: name.write };
         }
-        let found = positions.iter().filter(|location| location.drive != NO_DRIVE).count();
-        (found >= shape.geometry.k()).then_some(StripePlacement { id: self.id, shape, positions })
+        let missing = (0..).zip(&positions).filter(|(_, location)| location.drive == NO_DRIVE).map(|(at, _)| at);
+        shape.geometry.is_decodable(missing).then_some(StripePlacement { id: self.id, shape, positions })
     }
 }
 

@@ -161,7 +161,7 @@ impl StripeWriter {
             WriteStripeError::TooFewDrives { stripe: encoded.id, wanted, usable: few.usable, attempts, faults }
         })?;
         let mut state = WriteState::new(self, encoded, targets, next_write_id);
-        for (position, drive) in chosen.into_iter().enumerate() {
+        for (position, drive) in targets.ring.arrange(encoded.shape.geometry, chosen).into_iter().enumerate() {
             state.assign(Put { position: position as u8, place: ChunkLocation { drive, write: encoded.id.0 } });
         }
         self.drive_to_completion(state).await
@@ -291,9 +291,9 @@ impl<'a> WriteState<'a> {
         if self.too_few_drives {
             return;
         }
-        let taken: Vec<DriveId> = self.places.iter().flatten().map(|place| place.drive).collect();
+        let taken: Vec<_> = (0..).zip(&self.places).filter_map(|(at, place)| Some((at, (*place)?.drive))).collect();
         let (Targets { ring, usable }, pending) = (self.targets, self.writer.stragglers.pending());
-        match ring.next(self.encoded.id, &taken, &|drive| {
+        match ring.next(self.encoded.id, self.encoded.shape.geometry, position, &taken, &|drive| {
             usable(drive) && !self.failed.contains(&drive) && !pending.contains(&drive)
         }) {
             Some(drive) => {
@@ -308,7 +308,7 @@ impl<'a> WriteState<'a> {
     /// would fail the write.
     fn put_timeout(&self) -> Duration {
         let (geometry, pending) = (self.encoded.shape.geometry, self.writer.stragglers.pending());
-        let Some(slowest) = self.slowest.filter(|_| self.in_flight.len() <= geometry.m()) else {
+        let Some(slowest) = self.slowest.filter(|_| self.in_flight.len() <= geometry.parity()) else {
             return PUT_TIMEOUT_MAX;
         };
         let is_late =

@@ -303,10 +303,11 @@ impl StripePlacer {
         for &position in positions {
             let layout = self.topology.layout()?;
             let usable = self.usable(&layout);
-            let taken: Vec<DriveId> = stripe.places.positions.iter().map(|place| place.drive).collect();
+            let taken: Vec<(u8, DriveId)> =
+                (0..).zip(stripe.places.positions.iter().map(|place| place.drive)).collect();
             let drive = layout
                 .ring
-                .next(stripe.places.id, &taken, &|drive| usable.contains(drive))
+                .next(stripe.places.id, stripe.places.shape.geometry, position, &taken, &|drive| usable.contains(drive))
                 .ok_or(PlaceError::TooFewDrives(None))?;
             let write = stripe.ticket.next_id();
             let chunk = self

@@ -168,7 +168,8 @@ fn losses_survived<D: Ord>(domains: impl Iterator<Item = D>, geometry: Geometry)
     let mut drives: BTreeMap<D, usize> = BTreeMap::new();
     domains.for_each(|domain| *drives.entry(domain).or_default() += 1);
     let holds = |most: &usize| drives.values().map(|drives| drives.min(most)).sum::<usize>() >= geometry.positions();
-    (1..=geometry.m()).find(holds).map_or(0, |most| geometry.m() / most)
+    let spread = |most: usize| (0..geometry.positions() as u8).map(move |at| Some(geometry.spread_rank(at) / most));
+    (1..=geometry.parity()).find(holds).map_or(0, |most| geometry.domains_survived(spread(most)))
 }
 
 fn scan_layout_rows(rows: &impl RowSource) -> Result<Vec<(Bytes, Bytes)>, RowError> {

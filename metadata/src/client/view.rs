@@ -27,7 +27,8 @@ pub struct View {
 struct Inner {
     rows: RowsAt,
     row_cache: Arc<RowCache>,
-    registration: Registration,
+    /// `None` if the view does not protect chunks.
+    registration: Option<Registration>,
 }
 
 impl View {
@@ -44,7 +45,7 @@ impl View {
         let index = rows.0.index();
         watermarks.open_view(index);
         drop(watermarks);
-        let registration = Registration { session: session.clone(), index };
+        let registration = Some(Registration { session: session.clone(), index });
         let row_cache = node.applied.row_cache().clone();
         Self { inner: Arc::new(Inner { rows, row_cache, registration }) }
     }
@@ -52,16 +53,25 @@ impl View {
     /// The same rows, for a long job that client load must not abort. Its reads are not limited, so the caller must bound the
     /// number of such jobs.
     pub fn for_background_job(&self) -> Self {
-        let Registration { session, index } = &self.inner.registration;
-        session.watermarks().open_view(*index);
-        let registration = Registration { session: session.clone(), index: *index };
+        self.background_view(self.inner.registration.as_ref().map(|Registration { session, index }| {
+            session.watermarks().open_view(*index);
+            Registration { session: session.clone(), index: *index }
+        }))
+    }
+
+    /// Like [`Self::for_background_job`], for a job that reads no chunks. The result does not hold back garbage collection.
+    pub fn into_rows_only(self) -> Self {
+        self.background_view(None)
+    }
+
+    fn background_view(&self, registration: Option<Registration>) -> Self {
         let rows = RowsAt(self.inner.rows.0.clone().with_class(ReadClass::Essential));
         Self { inner: Arc::new(Inner { rows, row_cache: self.inner.row_cache.clone(), registration }) }
     }
 
     /// The last log index that the view includes.
     pub fn index(&self) -> LogIndex {
-        self.inner.registration.index
+        self.inner.rows.0.index()
     }
 
     /// The index at which drives, nodes or profiles last changed. Data derived from another view with the same value is

@@ -8,11 +8,14 @@ use crate::operation::Operation;
 use crate::row::{read_cbor, write_cbor};
 
 /// The newest state machine version that this release supports.
-pub const STATE_MACHINE_VERSION: u8 = 8;
+pub const STATE_MACHINE_VERSION: u8 = 9;
 
-/// The first version that accepts [`Operation::SetZone`]. Cairn has had no release, so this is the only difference
-/// between versions; it keeps rolling upgrades under test.
+/// The first version that accepts [`Operation::SetZone`]. It keeps rolling upgrades under test.
 pub(crate) const ZONES_VERSION: u8 = 7;
+
+/// The first version in which a profile can be a local reconstruction code. An older node would ignore the local groups
+/// and take the geometry for a Reed-Solomon code.
+pub(crate) const LOCAL_GROUPS_VERSION: u8 = 9;
 
 /// Large enough for a DeleteObjects request plus the stripe operations around it.
 pub const PROPOSAL_OPERATIONS_MAX: usize = 4096;

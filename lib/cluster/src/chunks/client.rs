@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::chunk_store::{ChunkStat, DriveHealth, RangeDigest};
-use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId, NodeId, watch};
+use cairn_core::{
+    Buffers, ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId, NodeId, watch,
+};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 
@@ -166,9 +168,14 @@ impl RemoteDrive {
         let blocks = match parts.len() {
             0 => Bytes::new(),
             1 => parts.remove(0),
-            _ => Bytes::from(parts.concat()),
+            _ => {
+                let mut joined = Buffers::shared().take(length);
+                parts.iter().for_each(|part| joined.push(part));
+                joined.into_bytes()
+            }
         };
-        Ok(ChunkSlice::new(head, range, blocks))
+        // The message's MAC covers the header with its checksums, but not the blocks.
+        Ok(ChunkSlice::new(head, range, blocks).without_cache())
     }
 
     /// Fetches the listing in pages that fit in one message.

@@ -199,6 +199,20 @@ impl ChunkStore for RemoteFixture {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn remote_block_is_not_accepted_by_its_fingerprint() {
+    // The drive stores what it is given, here a body that does not match its checksums.
+    let (drive, mut chunk) = (local(1), record(name(4711, 0), 3001));
+    let name = *chunk.header.name();
+    chunk.body = vec![vec![0; 3001].into()];
+    drive.put(chunk).await.unwrap();
+    let fixture = RemoteFixture::over(&SimulatedNetwork::new(1), drive.clone(), false, 1).await;
+    let (here, there) = (drive.get(name, 0..3001).await.unwrap(), fixture.remote.get(name, 0..3001).await.unwrap());
+    here.forge_fingerprints();
+    assert!(here.verify(&name).is_ok(), "the cache is deceived");
+    assert!(there.verify(&name).is_err());
+}
+
 #[tokio::test]
 async fn local_drive_conforms() {
     let counter = Cell::new(0);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{BLOCK_HASH_BYTES, BlockKey, CHUNK_BYTES_MAX, ChunkHeader, ChunkName, Code, binding};
+use super::{BLOCK_HASH_BYTES, BlockKey, CHUNK_BYTES_MAX, ChunkHeader, ChunkName, binding};
 use crate::clock::WallTime;
 use crate::stripe::StripeShape;
 
@@ -53,14 +53,6 @@ impl HeaderBuilder {
     pub fn finish(self, written: WallTime) -> ChunkHeader {
         let Self { name, shape: StripeShape { geometry, chunk_bytes: length, block_bytes }, hashes, .. } = self;
         assert_eq!(self.hashed_bytes, length as usize, "data must fill the chunk");
-        ChunkHeader {
-            name,
-            geometry,
-            code: Code::ReedSolomonSimd3,
-            block_bytes,
-            length,
-            written_at: written,
-            hashes: Bytes::from(hashes),
-        }
+        ChunkHeader { name, geometry, block_bytes, length, written_at: written, hashes: Bytes::from(hashes) }
     }
 }

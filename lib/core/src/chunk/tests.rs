@@ -84,6 +84,21 @@ fn empty_range_verifies_at_any_offset() {
 }
 
 #[test]
+fn local_groups_are_in_the_header_and_in_the_checksums() {
+    let body = [Bytes::from_static(b"x")];
+    let header = |geometry: &str| ChunkHeader::compute(name(0, 1), geometry.parse().unwrap(), 4096, WallTime(5), &body);
+    let (plain, local) = (header("12+4"), header("12+2+2"));
+    assert_ne!(plain.hashes(), local.hashes());
+    for (header, start, groups) in [(plain, [1, 1, 12, 4], 0), (local, [2, 2, 12, 4], 2)] {
+        let mut bytes = header.encode().to_vec();
+        assert_eq!((&bytes[..4], bytes[53]), (&start[..], groups));
+        assert_eq!(ChunkHeader::decode(&bytes.clone().into()), Ok(header));
+        bytes[53] ^= 2;
+        assert_eq!(ChunkHeader::decode(&bytes.into()), Err(InvalidHeader::Malformed("unknown code")));
+    }
+}
+
+#[test]
 fn newer_header_version_is_rejected() {
     let mut bytes = header_for(name(0, 1), b"x").encode().to_vec();
     bytes[0] = CHUNK_HEADER_VERSION + 1;

@@ -210,11 +210,42 @@ fn a_substitute_keeps_the_spread() {
     for counter in 0..200 {
         let mut placed = ring.place(stripe(counter), 4, &any).unwrap();
         let failed = placed.swap_remove((counter % 4) as usize);
-        let substitute = ring.next(stripe(counter), &placed, &|id| id != failed).unwrap();
+        let taken: Vec<_> = (0..).zip(placed.clone()).collect();
+        let substitute = ring.next(stripe(counter), Geometry::standard_for(4), 3, &taken, &|id| id != failed).unwrap();
         assert!(!placed.contains(&substitute) && substitute != failed);
         placed.push(substitute);
         assert_eq!(most_on_one(&placed, node), 1, "the failed drive's node has another drive, and it is taken");
     }
-    let all: Vec<DriveId> = (0..8).map(drive_id).collect();
-    assert_eq!(ring.next(stripe(0), &all, &any), None);
+    let all: Vec<_> = (0..).zip((0..8).map(drive_id)).collect();
+    assert_eq!(ring.next(stripe(0), Geometry::standard_for(9), 8, &all, &any), None);
+}
+
+#[test]
+fn local_groups_are_spread_over_zones_and_nodes() {
+    // Four zones, each with two nodes of four drives.
+    let ring = Ring::new((0..32).map(|n| drive(n, n / 4, ["a", "b", "c", "d"][n as usize / 8], 100)));
+    let (geometry, entropy) = ("12+2+2".parse::<Geometry>().unwrap(), SeededEntropy::new(87));
+    let survived = |placed: &[DriveId], drives_each: u64| {
+        geometry
+            .domains_survived(placed.iter().map(|&id| (0..32).find(|&n| drive_id(n) == id).map(|n| n / drives_each)))
+    };
+    let mut unarranged = 0;
+    for counter in 0..200 {
+        let chosen = ring.place(stripe(counter), 16, &any).unwrap();
+        unarranged += survived(&chosen, 8);
+        let mut placed = ring.arrange(geometry, chosen);
+        assert_eq!((survived(&placed, 8), survived(&placed, 4)), (1, 2), "stripe {counter}");
+        // Drives fail two at a time, and their positions are rebuilt one after the other.
+        for _ in 0..10 {
+            let mut lost: BTreeSet<u8> = (0..2).map(|_| (entropy.next_u64() % 16) as u8).collect();
+            let failed: Vec<DriveId> = lost.iter().map(|&position| placed[usize::from(position)]).collect();
+            while let Some(position) = lost.pop_first() {
+                let taken: Vec<_> = (0..).zip(placed.clone()).filter(|(_, id)| !failed.contains(id)).collect();
+                let target = ring.next(stripe(counter), geometry, position, &taken, &|id| !failed.contains(&id));
+                placed[usize::from(position)] = target.unwrap();
+            }
+            assert_eq!((survived(&placed, 8), ring.exposure(geometry, &placed)), (1, [0, 0]), "stripe {counter}");
+        }
+    }
+    assert!(unarranged < 200, "the order of the walk alone is not enough");
 }

@@ -1,8 +1,8 @@
-//! Computes and caches the decode matrix row that reconstructs a lost chunk from k others.
+//! Computes and caches the decode matrix row that reconstructs a lost chunk from others.
 //!
-//! Every chunk is a weighted sum of the k data chunks. The weights of a parity chunk are found by encoding unit
-//! vectors. Any k chunks determine the rest, so inverting a k by k matrix gives each lost chunk as a weighted sum of
-//! the survivors. Decoding thus needs no FFT and treats data and parity alike.
+//! Every chunk is a weighted sum of the k data chunks. The weights of a Reed-Solomon parity chunk are found by encoding
+//! unit vectors. Solving a linear system gives each lost chunk as a weighted sum of the survivors. Decoding thus needs
+//! no FFT and treats data and parity alike.
 //!
 //! The field is GF(2^16) as in reed-solomon-simd: addition is XOR and multiplication uses logarithms. In each 64-byte
 //! unit, element n has its low byte at n and its high byte at n + 32.
@@ -36,7 +36,7 @@ struct ErasurePattern {
 
 static ROW_CACHE: Mutex<Option<HashMap<ErasurePattern, Arc<DecodeRow>>>> = Mutex::new(None);
 
-/// Returns the row that computes position `wanted` from exactly k distinct survivors, given in ascending order.
+/// Returns the row that computes position `wanted` from distinct survivors that determine it, in ascending order.
 pub(super) fn decode_row(geometry: Geometry, survivors: &[u8], wanted: u8) -> Arc<DecodeRow> {
     let pattern = ErasurePattern { geometry, survivors: survivors.iter().fold(0, |set, at| set | 1 << at), wanted };
     if let Some(found) = row_cache().get_or_insert_default().get(&pattern) {
@@ -60,13 +60,8 @@ fn row_cache() -> MutexGuard<'static, Option<HashMap<ErasurePattern, Arc<DecodeR
 fn compute_row(geometry: Geometry, survivors: &[u8], wanted: u8) -> DecodeRow {
     let field = Field::new();
     let rows = generator_matrix(geometry);
-    let matrix: Vec<Vec<GfElement>> = survivors.iter().map(|&at| rows[at as usize].clone()).collect();
-    let inverse = field.inverse(matrix);
-    // The wanted chunk is `row * data`, and the data is `inverse * survivors`.
-    let weights = (0..survivors.len()).map(|column| {
-        let terms = rows[wanted as usize].iter().zip(&inverse);
-        terms.fold(0, |sum, (&element, row)| sum ^ field.product(element, row[column]))
-    });
+    let known: Vec<&[GfElement]> = survivors.iter().map(|&at| &rows[at as usize][..]).collect();
+    let weights = field.solve(&known, &rows[wanted as usize]).expect("the survivors determine the wanted chunk");
     let mut weighted: Vec<(u8, GfElement)> =
         survivors.iter().zip(weights).filter(|(_, weight)| *weight != 0).map(|(&at, w)| (at, field.log(w))).collect();
     // Adjacent survivors of equal weight need no multiplication between them.
@@ -77,12 +72,21 @@ fn compute_row(geometry: Geometry, survivors: &[u8], wanted: u8) -> DecodeRow {
     DecodeRow { steps }
 }
 
-/// The generator matrix: k identity rows, followed by m parity rows obtained from the encoder.
-fn generator_matrix(geometry: Geometry) -> Vec<Vec<GfElement>> {
-    let (k, m) = (geometry.k(), geometry.m());
+/// The generator matrix: k identity rows, followed by the parity rows.
+pub(super) fn generator_matrix(geometry: Geometry) -> Vec<Vec<GfElement>> {
+    let (k, m) = (geometry.k(), geometry.parity());
     let mut rows = vec![vec![0; k]; k + m];
     for data in 0..k {
         rows[data][data] = 1;
+        if let Some(group) = geometry.group_of(data as u8) {
+            // Squaring is linear in this field, so the global rows stay independent after a local parity has been used
+            // to eliminate a chunk. That makes the code maximally recoverable (Huang et al., USENIX ATC 2012).
+            rows[k + usize::from(group)][data] = 1;
+            for (global, row) in rows[k + geometry.local_groups()..].iter_mut().enumerate() {
+                row[data] = tables::get_exp_log().exp[data << global];
+            }
+            continue;
+        }
         let mut shards = vec![[0u8; UNIT_BYTES]; k];
         shards[data][0] = 1;
         let parity = reed_solomon_simd::encode(k, m, &shards).expect("every geometry is within the code's bounds");
@@ -94,10 +98,10 @@ fn generator_matrix(geometry: Geometry) -> Vec<Vec<GfElement>> {
 }
 
 /// Scalar field arithmetic for matrices. Bulk data uses the SIMD engine.
-struct Field(&'static ExpLog);
+pub(super) struct Field(&'static ExpLog);
 
 impl Field {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self(tables::get_exp_log())
     }
 
@@ -120,31 +124,32 @@ impl Field {
         self.0.exp[self.quotient_log(0, self.log(element)) as usize]
     }
 
-    /// Inverts a square matrix by Gauss-Jordan elimination.
-    fn inverse(&self, mut matrix: Vec<Vec<GfElement>>) -> Vec<Vec<GfElement>> {
-        let size = matrix.len();
-        let mut inverse: Vec<Vec<GfElement>> =
-            (0..size).map(|at| (0..size).map(|column| GfElement::from(at == column)).collect()).collect();
-        for at in 0..size {
-            let pivot = (at..size)
-                .find(|&row| matrix[row][at] != 0)
-                .expect("any k rows of an MDS generator matrix are independent");
-            matrix.swap(at, pivot);
-            inverse.swap(at, pivot);
-            let scale = self.reciprocal(matrix[at][at]);
-            for element in matrix[at].iter_mut().chain(&mut inverse[at]) {
-                *element = self.product(*element, scale);
-            }
-            let (matrix_row, inverse_row) = (matrix[at].clone(), inverse[at].clone());
-            for row in (0..size).filter(|&row| row != at) {
-                let factor = matrix[row][at];
+    /// The weights with which `vectors` sum to `target`, by Gauss-Jordan elimination. `None` if there are none.
+    pub(super) fn solve(&self, vectors: &[&[GfElement]], target: &[GfElement]) -> Option<Vec<GfElement>> {
+        let equation = |at: usize| vectors.iter().chain([&target]).map(|vector| vector[at]).collect();
+        let mut equations: Vec<Vec<GfElement>> = (0..target.len()).map(equation).collect();
+        // The unknown that each of the first equations has been solved for.
+        let mut solved = Vec::with_capacity(vectors.len());
+        for unknown in 0..vectors.len() {
+            let at = solved.len();
+            let Some(pivot) = (at..equations.len()).find(|&row| equations[row][unknown] != 0) else { continue };
+            equations.swap(at, pivot);
+            let scale = self.reciprocal(equations[at][unknown]);
+            let scaled: Vec<GfElement> = equations[at].iter().map(|&element| self.product(element, scale)).collect();
+            for equation in &mut equations {
+                let factor = equation[unknown];
                 if factor != 0 {
-                    self.subtract(&mut matrix[row], &matrix_row, factor);
-                    self.subtract(&mut inverse[row], &inverse_row, factor);
+                    self.subtract(equation, &scaled, factor);
                 }
             }
+            equations[at] = scaled;
+            solved.push(unknown);
         }
-        inverse
+        let mut weights = vec![0; vectors.len()];
+        for (&unknown, equation) in solved.iter().zip(&equations) {
+            weights[unknown] = equation[vectors.len()];
+        }
+        equations[solved.len()..].iter().all(|equation| equation[vectors.len()] == 0).then_some(weights)
     }
 
     fn subtract(&self, from: &mut [GfElement], row: &[GfElement], factor: GfElement) {

@@ -8,6 +8,8 @@ use cairn_core::{Buffer, Buffers, Geometry};
 use reed_solomon_simd::ReedSolomonEncoder;
 
 use super::columns::Cursor;
+use super::decode_matrix::decode_row;
+use super::reconstruct::{self, decode_column};
 
 /// k+m columns of this size fit in a core's L2 cache.
 const COLUMN_BYTES: usize = 64 * 1024;
@@ -40,9 +42,10 @@ pub fn encode_with_visitor(
     for chunk in data {
         assert_eq!(chunk.iter().map(Bytes::len).sum::<usize>(), chunk_bytes, "all chunks have the same length");
     }
-    let parity = match (geometry.k(), geometry.m()) {
+    let parity = match (geometry.k(), geometry.parity()) {
         (_, 0) => Vec::new(),
         (1, copies) => vec![data[0].clone(); copies],
+        _ if geometry.local_groups() > 0 => return weighted_sums(geometry, chunk_bytes, data, visit),
         _ => return transform(geometry, chunk_bytes, data, visit),
     };
     for (position, chunk) in data.iter().chain(&parity).enumerate() {
@@ -53,7 +56,7 @@ pub fn encode_with_visitor(
 
 fn transform(geometry: Geometry, chunk_bytes: usize, data: &[Vec<Bytes>], visit: Visitor<'_>) -> Vec<Vec<Bytes>> {
     const SHARDS: &str = "every geometry is within the code's bounds, and every column is a multiple of 64 bytes";
-    let (k, m) = (geometry.k(), geometry.m());
+    let (k, m) = (geometry.k(), geometry.parity());
     let mut encoder = match pop() {
         Some(encoder) => encoder,
         None => ReedSolomonEncoder::new(k, m, COLUMN_BYTES).expect(SHARDS),
@@ -78,6 +81,28 @@ fn transform(geometry: Geometry, chunk_bytes: usize, data: &[Vec<Bytes>], visit:
         at += bytes;
     }
     push(encoder);
+    parity.into_iter().map(|chunk| vec![chunk.into_bytes()]).collect()
+}
+
+/// Computes each parity chunk as if it were lost and the data chunks were its survivors.
+fn weighted_sums(geometry: Geometry, chunk_bytes: usize, data: &[Vec<Bytes>], visit: Visitor<'_>) -> Vec<Vec<Bytes>> {
+    let (k, positions) = (geometry.k(), (0..geometry.positions() as u8).collect::<Vec<_>>());
+    let rows: Vec<_> = positions[k..].iter().map(|&position| decode_row(geometry, &positions[..k], position)).collect();
+    let mut cursors: Vec<_> = data.iter().map(|chunk| Some(Cursor::new(chunk))).collect();
+    let mut parity: Vec<Buffer> = rows.iter().map(|_| Buffers::shared().take(chunk_bytes)).collect();
+    let mut scratch = Vec::with_capacity(reconstruct::COLUMN_BYTES);
+    for at in (0..chunk_bytes).step_by(reconstruct::COLUMN_BYTES) {
+        let bytes = reconstruct::COLUMN_BYTES.min(chunk_bytes - at);
+        for ((row, chunk), position) in rows.iter().zip(&mut parity).zip(k..) {
+            scratch.clear();
+            decode_column(row, &cursors, bytes, &mut scratch);
+            visit(position, &scratch);
+            chunk.push(&scratch);
+        }
+        for (position, cursor) in cursors.iter_mut().flatten().enumerate() {
+            visit(position, cursor.column(bytes, &mut scratch));
+        }
+    }
     parity.into_iter().map(|chunk| vec![chunk.into_bytes()]).collect()
 }
 

@@ -1,4 +1,4 @@
-//! Reconstructs data or parity chunks from any k others.
+//! Reconstructs data or parity chunks from others.
 
 use std::sync::LazyLock;
 
@@ -11,7 +11,7 @@ use super::columns::Cursor;
 use super::decode_matrix::{DecodeRow, decode_row};
 
 /// A sum of this size stays in the L1 cache while the survivors are streamed through.
-const COLUMN_BYTES: usize = 16 * 1024;
+pub(super) const COLUMN_BYTES: usize = 16 * 1024;
 
 const UNIT_BYTES: usize = CHUNK_ALIGNMENT as usize;
 
@@ -25,12 +25,11 @@ pub struct Survivor {
     pub body: Vec<Bytes>,
 }
 
-/// Reconstructs the wanted positions from exactly k survivors of `bytes` each.
+/// Reconstructs the wanted positions from survivors of `bytes` each, chosen by [`Geometry::sources`].
 ///
 /// The survivors may be any aligned range of their chunks; the result is then the same range of the wanted chunks.
 pub fn reconstruct(geometry: Geometry, survivors: &[Survivor], wanted: &[u8], bytes: usize) -> Vec<Bytes> {
     assert!(bytes.is_multiple_of(UNIT_BYTES), "length is aligned");
-    assert_eq!(survivors.len(), geometry.k(), "exactly as many survivors as there are data chunks");
     for survivor in survivors {
         assert!((survivor.position as usize) < geometry.positions(), "survivors are positions of the stripe");
         assert_eq!(survivor.body.iter().map(Bytes::len).sum::<usize>(), bytes, "survivors have equal length");
@@ -67,7 +66,7 @@ pub fn reconstruct(geometry: Geometry, survivors: &[Survivor], wanted: &[u8], by
 }
 
 /// Appends the next column of one lost chunk to `out` without advancing the cursors.
-fn decode_column(row: &DecodeRow, survivors: &[Option<Cursor<'_>>], bytes: usize, out: &mut Vec<u8>) {
+pub(super) fn decode_column(row: &DecodeRow, survivors: &[Option<Cursor<'_>>], bytes: usize, out: &mut Vec<u8>) {
     let begin = out.len();
     for (number, &(position, log)) in row.steps.iter().enumerate() {
         let mut survivor = survivors[position as usize].clone().expect("a decode row refers only to survivors");

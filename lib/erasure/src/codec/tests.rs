@@ -8,6 +8,8 @@ use super::*;
 use crate::testing::seeded_bytes;
 use bytes::Bytes;
 
+mod lrc;
+
 fn geometry(k: usize, m: usize) -> Geometry {
     Geometry::new(k as u8, m as u8).unwrap()
 }
@@ -75,7 +77,7 @@ proptest! {
         let parity: Vec<Vec<u8>> = encode(geometry, bytes, &plain).iter().map(|chunk| whole(chunk)).collect();
         let same: Vec<Vec<u8>> = encode(geometry, bytes, &pieces).iter().map(|chunk| whole(chunk)).collect();
         prop_assert!(parity == same);
-        if geometry.m() > 0 {
+        if geometry.parity() > 0 {
             let mut all = pieces;
             all.extend(parity.iter().map(|chunk| in_pieces(&Bytes::from(chunk.clone()), &lengths)));
             let survivors: Vec<Survivor> = (1..=geometry.k())
@@ -92,7 +94,7 @@ proptest! {
         b in 0..500usize,
         seed: u64,
     ) {
-        prop_assume!(geometry.m() > 0 && a != b);
+        prop_assume!(geometry.parity() > 0 && a != b);
         let bytes = 500 * 64;
         let mut all = data(seed, geometry.k(), bytes);
         all.extend(encode(geometry, bytes, &all));

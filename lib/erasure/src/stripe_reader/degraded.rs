@@ -8,19 +8,23 @@
 //! parity 0  |--=======------|  /
 //! ```
 //!
+//! A local reconstruction code reads only the chunk's group, unless another member of that has failed or is slow.
+//!
 //! A failed chunk is not read again, with one exception: scattered corruption can leave fewer than k chunks intact over
 //! a long range although every row of blocks has k. The range is then decoded row by row.
 
 use std::ops::Range;
 use std::task::Poll;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use cairn_core::ChunkError;
 use cairn_core::stripe::{CHUNK_ALIGNMENT, ChunkRange};
+use cairn_core::{ChunkError, Geometry};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
 use super::hedge::Outcome;
+use super::hedge_policy::HEDGE_DELAY_MAX;
 use super::read_state::{Held, ReadState, ReportedFaults};
 use super::{INLINE_VERIFY_BYTES_MAX, ReadStripeError, StripeReader};
 use crate::codec::{Survivor, reconstruct};
@@ -30,6 +34,33 @@ use crate::stripe_placement::{PositionFault, StripePlacement};
 struct Group {
     columns: Range<u32>,
     positions: Vec<u8>,
+}
+
+/// A chunk that has not failed, and may be read to decode others.
+struct Candidate {
+    position: u8,
+    speed: Speed,
+    is_started: bool,
+}
+
+/// Ordered by preference.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Speed {
+    Arrived,
+    Normal,
+    /// Its drive has been slow in other reads.
+    Avoided,
+    /// This read of it has taken longer than the hedge delay.
+    Late,
+}
+
+/// The chunks to decode from, using slower candidates only if the faster ones do not suffice.
+fn choose_sources(geometry: Geometry, wanted: &[u8], candidates: &[Candidate]) -> Option<Vec<u8>> {
+    let mut available = Vec::with_capacity(candidates.len());
+    [Speed::Arrived, Speed::Normal, Speed::Avoided, Speed::Late].into_iter().find_map(|speed| {
+        available.extend(candidates.iter().filter(|it| it.speed == speed).map(|it| it.position));
+        geometry.sources(wanted, &available)
+    })
 }
 
 impl StripeReader {
@@ -146,7 +177,7 @@ impl StripeReader {
         Ok(wanted.iter().map(held).collect())
     }
 
-    /// Decodes columns of the wanted chunks from any k others that have not failed.
+    /// Decodes columns of the wanted chunks from others that have not failed.
     async fn decode(
         &self,
         stripe: &StripePlacement,
@@ -155,60 +186,56 @@ impl StripeReader {
         wanted: &[u8],
     ) -> Result<Vec<Bytes>, ReadStripeError> {
         let geometry = stripe.shape.geometry;
-        let mut candidates: Vec<u8> = (0..geometry.positions() as u8)
-            .filter(|position| !wanted.contains(position) && !state.is_excluded(*position))
-            .collect();
-        // Prefer chunks that are already in memory, then drives that are not slow, then data over parity (an arbitrary
-        // choice).
         let avoided = self.hedge_policy.avoided(stripe, 0);
-        candidates.sort_by_key(|&position| (state.held(position).is_none(), avoided >> position & 1, position));
-        let mut candidates = candidates.into_iter();
-        let mut survivors = Vec::with_capacity(geometry.k());
+        let is_avoided = |position: u8| avoided >> position & 1 == 1 && state.held(position).is_none();
+        let mut candidates: Vec<Candidate> = (0..geometry.positions() as u8)
+            .filter(|position| !wanted.contains(position) && !state.is_excluded(*position))
+            .map(|position| {
+                let speed = if is_avoided(position) { Speed::Avoided } else { Speed::Normal };
+                Candidate { position, speed, is_started: false }
+            })
+            .collect();
+        // Prefer chunks that are already in memory, then data over parity (an arbitrary choice).
+        candidates.sort_by_key(|it| (state.held(it.position).is_none(), it.position));
+        let mut survivors: Vec<Survivor> = Vec::with_capacity(geometry.k());
         let mut reads = FuturesUnordered::new();
-        while survivors.len() < geometry.k() {
-            let missing_count = geometry.k().saturating_sub(survivors.len() + reads.len());
-            if candidates.len() < missing_count {
-                return Err(too_few(stripe, state));
+        loop {
+            let sources = choose_sources(geometry, wanted, &candidates).ok_or_else(|| too_few(stripe, state))?;
+            if sources.iter().all(|&position| survivors.iter().any(|survivor| survivor.position == position)) {
+                survivors.retain(|survivor| sources.contains(&survivor.position));
+                break;
             }
-            for position in candidates.by_ref().take(missing_count) {
-                reads.push(self.survivor(stripe, position, columns.clone(), state.held(position).cloned()));
+            for it in candidates.iter_mut().filter(|it| !it.is_started && sources.contains(&it.position)) {
+                it.is_started = true;
+                reads.push(self.survivor(stripe, it.position, columns.clone(), state.held(it.position).cloned()));
             }
-            match self.next_or_hedge(&mut reads, columns.len(), candidates.len() > 0).await {
-                Some(Ok(survivor)) => survivors.push(survivor),
-                Some(Err((position, error))) => self.record_fault(stripe, state, position, error),
-                None => {
-                    let another = candidates.next().expect("a read times out only if a candidate remains");
-                    reads.push(self.survivor(stripe, another, columns.clone(), state.held(another).cloned()));
+            let awaited =
+                candidates.iter().position(|it| it.is_started && matches!(it.speed, Speed::Normal | Speed::Avoided));
+            let awaited = awaited.filter(|_| candidates.iter().any(|it| !it.is_started));
+            // Leaving a local group doubles the reads, which would only slow down a rebuild on busy drives.
+            let is_patient = state.is_rebuild && sources.len() < geometry.k();
+            let delay = if is_patient { HEDGE_DELAY_MAX } else { self.hedge_policy.hedge_delay(columns.len()) };
+            match next_or_hedge(&mut reads, awaited.map(|_| delay)).await {
+                Some(Ok(survivor)) => {
+                    let arrived = candidates.iter_mut().find(|it| it.position == survivor.position);
+                    arrived.expect("only candidates are read").speed = Speed::Arrived;
+                    survivors.push(survivor);
                 }
+                Some(Err((position, error))) => {
+                    candidates.retain(|it| it.position != position);
+                    self.record_fault(stripe, state, position, error);
+                }
+                None => candidates[awaited.expect("the delay applies only to an awaited read")].speed = Speed::Late,
             }
         }
         // Cancel the slow reads, so that they leave any queues.
         drop(reads);
-        let (wanted, bytes) = (wanted.to_vec(), columns.len());
+        let (wanted, bytes, count) = (wanted.to_vec(), columns.len(), survivors.len());
         let decoding = move || reconstruct(geometry, &survivors, &wanted, bytes);
-        match bytes * geometry.k() {
+        match bytes * count {
             ..=INLINE_VERIFY_BYTES_MAX => Ok(decoding()),
             total_bytes => Ok(self.pool.run(total_bytes, decoding).await),
         }
-    }
-
-    /// Waits for the next read to finish. Returns `None` after the hedge delay if another candidate exists.
-    async fn next_or_hedge<R: Future>(
-        &self,
-        reads: &mut FuturesUnordered<R>,
-        bytes: usize,
-        has_candidates: bool,
-    ) -> Option<R::Output> {
-        // An immediate result needs no timer.
-        if let Poll::Ready(read) = futures::poll!(reads.next()) {
-            return Some(read.expect("some are still being read"));
-        }
-        let read = if has_candidates {
-            tokio::time::timeout(self.hedge_policy.hedge_delay(bytes), reads.next()).await.ok()?
-        } else {
-            reads.next().await
-        };
-        Some(read.expect("some are still being read"))
     }
 
     /// Returns columns of one chunk, reading only the part that is not in memory.
@@ -262,17 +289,23 @@ impl StripeReader {
     }
 }
 
+/// Waits for the next read to finish. Returns `None` after the hedge delay, if there is one.
+async fn next_or_hedge<R: Future>(reads: &mut FuturesUnordered<R>, delay: Option<Duration>) -> Option<R::Output> {
+    // An immediate result needs no timer.
+    let read = match (futures::poll!(reads.next()), delay) {
+        (Poll::Ready(read), _) => read,
+        (Poll::Pending, Some(delay)) => tokio::time::timeout(delay, reads.next()).await.ok()?,
+        (Poll::Pending, None) => reads.next().await,
+    };
+    Some(read.expect("some are still being read"))
+}
+
 fn fault(stripe: &StripePlacement, position: u8, error: ChunkError) -> PositionFault {
     PositionFault { position, drive: stripe.positions[position as usize].drive, error }
 }
 
 fn too_few(stripe: &StripePlacement, state: &ReadState) -> ReadStripeError {
-    ReadStripeError::TooFewChunks {
-        stripe: stripe.id,
-        needed: stripe.shape.geometry.k(),
-        positions: stripe.positions.len(),
-        faults: state.faults(),
-    }
+    ReadStripeError::TooFewChunks { stripe: stripe.id, geometry: stripe.shape.geometry, faults: state.faults() }
 }
 
 /// Groups overlapping lost ranges, so that their survivors are read once. Disjoint ranges, such as the end of one chunk

@@ -47,12 +47,14 @@ type Fetch<'a> = BoxFuture<'a, (usize, Result<Bytes, ChunkError>)>;
 type Hedge<'a> = Pin<Box<dyn Future<Output = Result<Vec<Bytes>, ReadStripeError>> + Send + 'a>>;
 
 impl StripeReader {
-    /// Reads all ranges, hedging if necessary. `first` is a read of the first range that has already started.
+    /// Reads all ranges, hedging if necessary. `first` is a read of the first range that has already started. No read
+    /// is late until one hedge delay after `turn` has completed.
     pub(super) async fn read_hedged<'a>(
         &'a self,
         stripe: &'a StripePlacement,
         runs: Vec<ChunkRange>,
         first: Option<BoxFuture<'a, Result<Bytes, ChunkError>>>,
+        mut turn: Option<BoxFuture<'a, ()>>,
     ) -> Result<Vec<Bytes>, ReadStripeError> {
         let (reported, started) = (ReportedFaults::default(), Instant::now());
         let bytes = runs.iter().map(|run| run.range.len()).max().unwrap_or(0);
@@ -82,11 +84,15 @@ impl StripeReader {
         while let Poll::Ready(Some((at, fetched))) = futures::poll!(fetches.next()) {
             outcomes[at] = fetched.into();
         }
-        let mut hedge = if skipped.is_empty() { None } else { start_hedge(&outcomes) };
-        // If the hedge fails, it is not repeated, and the slow reads are awaited.
-        let (mut hedge_failed, mut hedge_at) = (false, started + self.hedge_policy.hedge_delay(bytes));
-        let mut recorded = false;
+        let (mut hedge, mut hedge_at) = (None, started + self.hedge_policy.hedge_delay(bytes));
+        // A hedge does without all pending reads. If it fails, it is repeated only once fewer of them remain.
+        let (mut pending_at_hedge, mut recorded) = (usize::MAX, false);
         while fetches.len() + skipped.len() > 0 {
+            let pending = fetches.len() + skipped.len();
+            if fetches.is_empty() && hedge.is_none() {
+                // Only avoided drives remain.
+                (hedge, pending_at_hedge) = (start_hedge(&outcomes), pending);
+            }
             tokio::select! {
                 biased;
                 Some((at, fetched)) = fetches.next(), if !fetches.is_empty() => {
@@ -105,19 +111,22 @@ impl StripeReader {
                         }
                         return read;
                     }
-                    (hedge, hedge_failed) = (None, true);
+                    hedge = None;
                     fetches.extend(skipped.drain(..).map(|at| self.run(stripe, at, runs[at].clone())));
                 }
-                () = sleep_until(hedge_at), if hedge.is_none() && !hedge_failed => {
+                () = async { turn.as_mut().expect("guarded by is_some").await }, if turn.is_some() => {
+                    (turn, hedge_at) = (None, Instant::now() + self.hedge_policy.hedge_delay(bytes));
+                }
+                () = sleep_until(hedge_at), if turn.is_none() && hedge.is_none() && pending < pending_at_hedge => {
                     let late = || runs.iter().zip(&outcomes).filter(|(_, outcome)| matches!(outcome, Outcome::Pending));
                     if !recorded {
                         recorded = true;
                         let elapsed = started.elapsed();
-                        late().for_each(|(run, _)| self.hedge_policy.record_late(drive_of(stripe, run), run.range.len(), elapsed));
+                        late().filter(|(run, _)| !is_avoided(run)).for_each(|(run, _)| self.hedge_policy.record_late(drive_of(stripe, run), run.range.len(), elapsed));
                     }
                     let waiting = late().fold(0, |all, (run, _)| all | 1 << run.position);
                     if self.hedge_policy.avoided(stripe, 0) & waiting == waiting || self.hedge_policy.try_take_token() {
-                        hedge = start_hedge(&outcomes);
+                        (hedge, pending_at_hedge) = (start_hedge(&outcomes), pending);
                     }
                     hedge_at = Instant::now() + self.hedge_policy.hedge_delay(bytes);
                 }

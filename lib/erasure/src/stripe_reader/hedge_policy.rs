@@ -25,7 +25,7 @@ use crate::stripe_placement::StripePlacement;
 /// A disk seek takes this long, and a hedge costs k reads.
 const HEDGE_DELAY_MIN: Duration = Duration::from_millis(10);
 
-const HEDGE_DELAY_MAX: Duration = Duration::from_secs(2);
+pub(super) const HEDGE_DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// The delay before any latency has been measured.
 const HEDGE_DELAY_INITIAL: Duration = Duration::from_millis(200);
@@ -121,8 +121,8 @@ impl HedgePolicy {
         Duration::from_micros(self.hedge_delay[size_class(bytes)].load(Ordering::Relaxed))
     }
 
-    /// The bitmask of a stripe's positions on avoided drives, or 0 if there are more than m. A `wanted` position that
-    /// is due for a probe is omitted for this caller only.
+    /// The bitmask of a stripe's positions on avoided drives, or 0 if it cannot be decoded without them. A `wanted`
+    /// position that is due for a probe is omitted for this caller only.
     pub fn avoided(&self, stripe: &StripePlacement, wanted: u32) -> u32 {
         if self.avoided.load(Ordering::Relaxed) == 0 {
             return 0;
@@ -131,7 +131,7 @@ impl HedgePolicy {
         let drives = stripe.positions.iter().map(|place| self.of(place.drive));
         let avoided = drives.enumerate().filter(|(at, stats)| stats.is_avoided(now, wanted >> at & 1 == 1));
         let avoided = avoided.fold(0u32, |all, (at, _)| all | 1 << at);
-        if avoided.count_ones() as usize > stripe.shape.geometry.m() { 0 } else { avoided }
+        if stripe.shape.geometry.is_decodable((0..32).filter(|at| avoided >> at & 1 == 1)) { avoided } else { 0 }
     }
 
     pub fn record_response(&self, drive: DriveId, bytes: usize, latency: Duration) {

@@ -29,6 +29,8 @@ pub(super) struct ReadState {
     late: BTreeSet<u8>,
     reported: ReportedFaults,
     held: BTreeMap<u8, Held>,
+    /// Whether the read rebuilds a chunk, so that reading little matters more than finishing early.
+    pub(super) is_rebuild: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -48,6 +50,10 @@ impl Held {
 impl ReadState {
     pub(super) fn with_reported(reported: ReportedFaults) -> Self {
         Self { reported, ..Self::default() }
+    }
+
+    pub(super) fn for_rebuild() -> Self {
+        Self { is_rebuild: true, ..Self::default() }
     }
 
     /// Records a fault. Returns true if it should be reported.
@@ -83,7 +89,7 @@ impl ReadState {
     pub(super) fn without_corruption(&self) -> Self {
         let mut faults = self.faults.clone();
         faults.retain(|&position, _| !self.is_corrupt(position));
-        Self { faults, late: self.late.clone(), reported: self.reported.clone(), held: self.held.clone() }
+        Self { faults, late: self.late.clone(), reported: self.reported.clone(), held: self.held.clone(), ..*self }
     }
 
     /// Adds the faults of another state. Existing faults take precedence.

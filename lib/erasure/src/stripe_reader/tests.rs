@@ -11,6 +11,7 @@ use crate::stripe_writer::{StripeWriter, Targets};
 use crate::testing::{DriveFault, FaultLog, MemoryDrives, seeded_bytes};
 
 mod hedging;
+mod lrc;
 mod sequential;
 
 /// A stripe written to in-memory drives.
@@ -126,6 +127,7 @@ proptest! {
     fn any_range_is_readable_after_m_losses(
         geometry in prop_oneof![
             Just("1+0"), Just("1+1"), Just("1+2"), Just("2+1"), Just("2+2"), Just("4+2"), Just("6+3"), Just("8+4"),
+            Just("6+2+2"), Just("6+3+1"),
         ],
         packed: bool,
         lengths in proptest::collection::vec(any_length(), 1..4),
@@ -139,7 +141,7 @@ proptest! {
         let length = stripe.data.len() as u64;
         let mut positions: Vec<u8> = (0..shape.geometry.positions() as u8).collect();
         positions.sort_by_key(|&position| order[position as usize]);
-        positions.truncate(shape.geometry.m());
+        positions.truncate(shape.geometry.tolerance());
         for (&position, &fault_kind) in positions.iter().zip(&fault_kinds) {
             stripe.fail(position, fault_kind);
         }
@@ -162,7 +164,7 @@ proptest! {
 
     #[test]
     fn any_chunk_is_rebuilt_from_k_others(
-        geometry in prop_oneof![Just("1+1"), Just("2+1"), Just("2+2"), Just("4+2"), Just("6+3")],
+        geometry in prop_oneof![Just("1+1"), Just("2+1"), Just("2+2"), Just("4+2"), Just("6+3"), Just("8+2+2")],
         length in any_length(),
         order in proptest::collection::vec(any::<u32>(), 12),
         fault_kinds in proptest::collection::vec(any_fault_kind(), 3),
@@ -170,7 +172,7 @@ proptest! {
         let stripe = Fixture::new(geometry, PACKED_BLOCK_BYTES, &[length]);
         let mut positions: Vec<u8> = (0..stripe.places.positions.len() as u8).collect();
         positions.sort_by_key(|&position| order[position as usize]);
-        positions.truncate(stripe.places.shape.geometry.m());
+        positions.truncate(stripe.places.shape.geometry.tolerance());
         let before: Vec<Bytes> = positions.iter().map(|&position| chunk_bytes(&stripe, position)).collect();
         for (&position, &fault_kind) in positions.iter().zip(&fault_kinds) {
             stripe.fail(position, fault_kind);
@@ -251,8 +253,8 @@ fn too_many_losses_report_failed_positions() {
     stripe.fail(5, FaultKind::Missing);
     let error = stripe.read(0..10).unwrap_err();
     assert!(error.may_have_moved());
-    let ReadStripeError::TooFewChunks { needed, positions, faults, stripe: id } = error;
-    assert_eq!((needed, positions, id), (4, 6, stripe.places.id));
+    let ReadStripeError::TooFewChunks { geometry, faults, stripe: id } = error;
+    assert_eq!((geometry, id), (stripe.places.shape.geometry, stripe.places.id));
     assert_eq!(faults.iter().map(|fault| fault.position).collect::<Vec<_>>(), [0, 3, 5]);
     assert!(matches!(faults[1].error, ChunkError::Unavailable(..)));
     assert_eq!(stripe.reported(), [0, 3, 5]);

@@ -11,6 +11,7 @@ use cairn_core::chunk_store::{ChunkStat, DriveHealth};
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId};
 use futures::future::BoxFuture;
 use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
 
 /// The reported capacity. It is not enforced; inject [`DriveFault::Full`] instead.
 const CAPACITY_BYTES: u64 = 1 << 40;
@@ -51,6 +52,8 @@ struct State {
     errors: u64,
     gets: u64,
     got_bytes: u64,
+    /// The bytes per second of reads, and when those that have arrived will be done.
+    read_limit: Option<(u64, Instant)>,
 }
 
 impl MemoryDrive {
@@ -61,6 +64,11 @@ impl MemoryDrive {
     pub fn set_fault(&self, fault: impl Into<Option<DriveFault>>) {
         self.state().fault = fault.into();
         self.changed.notify_waiters();
+    }
+
+    /// Makes the drive serve reads one at a time, at this rate.
+    pub fn limit_reads(&self, bytes_per_second: u64) {
+        self.state().read_limit = Some((bytes_per_second, Instant::now()));
     }
 
     /// The number of calls that are [blocked](DriveFault::Holding).
@@ -187,7 +195,7 @@ impl MemoryDrive {
     fn read_back_now(&self, name: ChunkName) -> Result<Arc<ChunkHeader>, ChunkError> {
         let head = self.header_now(name)?;
         let slice = self.get_now(name, 0..head.length())?;
-        slice.verify(&name).map_err(|bad| ChunkError::damaged(self.drive, bad))?;
+        slice.without_cache().verify(&name).map_err(|bad| ChunkError::damaged(self.drive, bad))?;
         Ok(head)
     }
 
@@ -227,6 +235,13 @@ impl ChunkStore for MemoryDrive {
                 tokio::time::sleep(by).await;
             }
             self.hold(DriveFault::HoldingReads).await;
+            let done = self.state().read_limit.as_mut().filter(|_| fault.is_none()).map(|(rate, done)| {
+                *done = Instant::now().max(*done) + Duration::from_secs_f64(range.len() as f64 / *rate as f64);
+                *done
+            });
+            if let Some(done) = done {
+                sleep_until(done).await;
+            }
             self.get_now(name, range)
         })
     }

@@ -65,7 +65,7 @@ fn put<S: RowSource + ?Sized>(
             }
         }
     }
-    if !allow_lower_redundancy && from.is_some_and(|from| geometry.m() < from.m()) {
+    if !allow_lower_redundancy && from.is_some_and(|from| geometry.tolerance() < from.tolerance()) {
         return Err(malformed(
             "the new geometry tolerates fewer failures than the current one, and this was not confirmed",
         ));
@@ -143,7 +143,7 @@ pub(crate) fn validate_bucket_profile<S: RowSource + ?Sized>(
     }
     let requested = must_exist(rows, config.profile)?;
     let standard = must_exist(rows, ProfileId::STANDARD)?;
-    if requested.m() >= standard.m() {
+    if requested.tolerance() >= standard.tolerance() {
         return Ok(());
     }
     if rows.require::<BucketRow>(&bucket)?.lock.is_some() {

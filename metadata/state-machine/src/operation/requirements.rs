@@ -1,7 +1,7 @@
 //! What an operation requires before it can be proposed: a session and a minimum state machine version.
 
-use super::Operation;
-use crate::batch::ZONES_VERSION;
+use super::{Operation, ProfileChange};
+use crate::batch::{LOCAL_GROUPS_VERSION, ZONES_VERSION};
 
 impl Operation {
     /// The lowest state machine version that supports this operation. An upgrade requires its target version.
@@ -9,6 +9,8 @@ impl Operation {
         match self.unguarded() {
             Self::UpgradeStateMachine { to } => *to,
             Self::SetZone(..) => ZONES_VERSION,
+            // Every stripe takes its geometry from a profile.
+            Self::Profile(ProfileChange::Put { geometry, .. }) if geometry.local_groups() > 0 => LOCAL_GROUPS_VERSION,
             _ => 1,
         }
     }

@@ -1,17 +1,23 @@
-//! Tests of sequential reads with and without read-ahead.
+//! Tests of reads by columns, and of how the sources of a rebuild are verified.
+
+use cairn_core::ChunkStore;
 
 use super::*;
 
-/// Reads and checks a range in steps of at most `most` bytes.
-fn read_sequentially(stripe: &Fixture, range: Range<u64>, most: u64, mut ahead: Option<ReadAhead>) {
-    let mut at = range.start;
-    while at < range.end {
-        let read = stripe.reader.read_next(&stripe.places, at..range.end, most, ahead.as_mut());
-        let read = block_on(read).unwrap().concat();
-        assert!(!read.is_empty() && read.len() as u64 <= most, "{} bytes in a step of {most}", read.len());
-        assert!(read == stripe.data[at as usize..at as usize + read.len()], "{} bytes from {at}", read.len());
-        at += read.len() as u64;
+/// Reads and checks a range by columns. Returns false if the reader does not suggest any.
+fn read_by_columns(stripe: &Fixture, range: Range<u64>) -> bool {
+    let Some(columns) = stripe.reader.degraded_columns(&stripe.places, range.clone()) else { return false };
+    let mut parts = Vec::new();
+    for column in columns {
+        let runs = column.iter().flat_map(|range| stripe.places.shape.chunk_ranges(range.clone())).collect();
+        let read = block_on(stripe.reader.read_queued(&stripe.places, runs, None)).unwrap();
+        parts.extend(column.into_iter().map(|range| range.start).zip(read));
     }
+    assert_eq!(parts[0].0, range.start, "the first byte is read first");
+    parts.sort();
+    let read: Vec<Bytes> = parts.into_iter().map(|(_, bytes)| bytes).collect();
+    assert!(read.concat() == stripe.data[range.start as usize..range.end as usize], "{range:?}");
+    true
 }
 
 proptest! {
@@ -25,20 +31,19 @@ proptest! {
         order in proptest::collection::vec(any::<u32>(), 12),
         fault_kinds in proptest::collection::vec(any_fault_kind(), 4),
         (a, b) in (any::<u32>(), any::<u32>()),
-        most in 10_000..700_000u64,
     ) {
         let block = if packed { PACKED_BLOCK_BYTES } else { LARGE_BLOCK_BYTES };
         let stripe = Fixture::new(geometry, block, &[length]);
         let mut positions: Vec<u8> = (0..stripe.places.positions.len() as u8).collect();
         positions.sort_by_key(|&position| order[position as usize]);
-        positions.truncate(stripe.places.shape.geometry.m());
+        positions.truncate(stripe.places.shape.geometry.tolerance());
         for (&position, &fault_kind) in positions.iter().zip(&fault_kinds) {
             stripe.fail(position, fault_kind);
         }
         let (a, b) = (u64::from(a) % (length as u64 + 1), u64::from(b) % (length as u64 + 1));
         for range in [a.min(b)..a.max(b), 0..length as u64] {
-            read_sequentially(&stripe, range.clone(), most, None);
-            read_sequentially(&stripe, range, most, Some(ReadAhead::default()));
+            prop_assert!(stripe.read(range.clone()).unwrap() == stripe.data[range.start as usize..range.end as usize]);
+            read_by_columns(&stripe, range);
         }
     }
 }
@@ -46,25 +51,39 @@ proptest! {
 #[test]
 fn read_ahead_reads_no_block_twice() {
     const LENGTH: u64 = 4_000_000;
-    const STEP: u64 = 512 * 1024;
     let stripe = Fixture::new("4+2", LARGE_BLOCK_BYTES, &[LENGTH as usize]);
-    let chunk = u64::from(stripe.places.shape.chunk_bytes);
     let read = || reads(&stripe).iter().map(|read| read.1).sum::<u64>();
-    let ahead_bytes = || stripe.reader.read_ahead_bytes(&stripe.places, 0..LENGTH);
-
-    read_sequentially(&stripe, 0..LENGTH, STEP, None);
-    assert!(read() <= 4 * chunk, "steps end at block boundaries");
-
     stripe.fail(1, FaultKind::Unavailable);
     stripe.fail(3, FaultKind::Unavailable);
-    assert_eq!(ahead_bytes(), None, "no read has failed yet");
-    read_sequentially(&stripe, 0..LENGTH, STEP, None);
-    assert!(read() > 8 * chunk, "without read-ahead, survivors are read repeatedly");
-    assert_eq!(ahead_bytes(), Some(LENGTH - chunk));
-    read_sequentially(&stripe, 0..LENGTH, STEP, Some(ReadAhead::default()));
-    assert!(read() <= 4 * chunk);
+    assert!(!read_by_columns(&stripe, 0..LENGTH), "no read has failed yet");
+    stripe.read(0..LENGTH).unwrap();
+    read();
+    assert!(read_by_columns(&stripe, 0..LENGTH));
+    assert!(read() <= 4 * u64::from(stripe.places.shape.chunk_bytes));
+    assert!(read_by_columns(&stripe, 700_001..LENGTH - 5));
 
     [1, 3].into_iter().for_each(|position| stripe.drive_of(position).set_fault(None));
-    read_sequentially(&stripe, 0..LENGTH, STEP, None);
-    assert_eq!(ahead_bytes(), None, "the drives are available again");
+    stripe.read(0..LENGTH).unwrap();
+    assert!(!read_by_columns(&stripe, 0..LENGTH), "the drives are available again");
+}
+
+#[test]
+fn rebuild_rejects_corrupt_block_with_matching_fingerprint() {
+    // No other test has this length, so none shares these entries of the process-wide cache.
+    let stripe = Fixture::new("4+2", LARGE_BLOCK_BYTES, &[40_000]);
+    let (intact, whole) = ([0, 1].map(|at| chunk_bytes(&stripe, at)), 0..stripe.places.shape.chunk_bytes);
+    stripe.damage(1, 0);
+    let corrupt = block_on(stripe.drive_of(1).get(stripe.places.chunk(1), whole.clone())).unwrap();
+    let deceives_client_reads = || {
+        corrupt.forge_fingerprints();
+        block_on(stripe.reader.fetch(&stripe.places, 1, whole.clone())).is_ok()
+    };
+    // Concurrent tests can evict an entry.
+    assert!((0..10).any(|_| deceives_client_reads()));
+    for (position, source) in [(0, ChunkSource::Decode), (1, ChunkSource::CopyOrDecode)] {
+        let write = stripe.memory.next_write_id();
+        let rebuilt = block_on(stripe.reader.rebuild_chunk(&stripe.places, position, source, write, WallTime(0)));
+        assert!(rebuilt.unwrap().body.concat() == intact[usize::from(position)], "{source:?}");
+        assert_eq!(stripe.reported(), [1]);
+    }
 }

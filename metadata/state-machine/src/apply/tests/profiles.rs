@@ -49,6 +49,17 @@ fn profiles_are_added_and_changed_by_compare_and_set() {
 }
 
 #[test]
+fn local_reconstruction_code_needs_version_nine_and_counts_its_guaranteed_tolerance() {
+    let (mut harness, _) = Harness::bootstrapped();
+    let wide = |geometry, from, confirmed| profile(ProfileId(1), "WIDE", geometry, from, confirmed);
+    assert_eq!([wide("12+4", None, false).min_version(), wide("12+2+2", None, false).min_version()], [1, 9]);
+    assert_eq!(harness.one(GATEWAY, wide("12+4", None, false)), Outcome::Done);
+    assert!(is_malformed(&harness.one(GATEWAY, wide("12+2+2", Some("12+4"), false))));
+    assert_eq!(harness.one(GATEWAY, wide("12+2+2", Some("12+4"), true)), Outcome::Done);
+    assert_eq!(harness.one(GATEWAY, wide("12+3", Some("12+2+2"), false)), Outcome::Done);
+}
+
+#[test]
 fn bucket_profile_is_assigned_and_marked_reencoded() {
     let (mut harness, bucket) = Harness::bootstrapped();
     let assign = |profile, allow_lower_redundancy| Operation::PutBucketConfig {
@@ -56,7 +67,7 @@ fn bucket_profile_is_assigned_and_marked_reencoded() {
         config: BucketConfig::Profile(BucketProfile { profile, reencoded: false, allow_lower_redundancy }),
     };
     assert!(matches!(harness.one(GATEWAY, assign(NARROW, false)), Outcome::Rejected(Rejection::Unknown { .. })));
-    let m = harness.get::<ProfileRow>(&ProfileId::STANDARD).unwrap().geometry.m();
+    let m = harness.get::<ProfileRow>(&ProfileId::STANDARD).unwrap().geometry.tolerance();
     assert_eq!(harness.one(GATEWAY, profile(NARROW, "NARROW", &format!("1+{m}"), None, false)), Outcome::Done);
     assert_eq!(harness.one(GATEWAY, assign(NARROW, false)), Outcome::Done);
     let reencoded = |profile| Operation::Profile(ProfileChange::Reencoded { bucket, profile });
