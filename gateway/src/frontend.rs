@@ -129,8 +129,9 @@ pub(crate) struct FrontendHandler {
 
 impl FrontendHandler {
     pub fn new(frontend: Arc<dyn Frontend>, service: Arc<Service>) -> Self {
-        let [read, write, parse, reply] = [(); 4].map(|()| MemoryBudget::new(0, Duration::ZERO));
-        Self { frontend, service, metrics: RequestMetrics::default(), budgets: Budgets { read, write, parse, reply } }
+        let [read, stream, write, parse, reply] = [(); 5].map(|()| MemoryBudget::new(0, Duration::ZERO));
+        let budgets = Budgets { read, stream, write, parse, reply };
+        Self { frontend, service, metrics: RequestMetrics::default(), budgets }
     }
 }
 

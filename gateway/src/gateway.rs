@@ -12,7 +12,7 @@ use cairn_identity::Directory;
 use cairn_identity::query::QueryApi;
 use cairn_identity::sso::Sso;
 use cairn_metadata::Client;
-use cairn_objects::budget::MemoryBudget;
+use cairn_objects::budget::{BUDGET_BYTES_MIN, MemoryBudget};
 use cairn_objects::{MasterKeys, ObjectStore, StoreConfig};
 use cairn_state_machine::rows::lifecycle::Day;
 use futures::FutureExt as _;
@@ -65,7 +65,8 @@ pub struct GatewayConfig {
     pub signature_v2: bool,
     /// The peers whose `X-Forwarded-For` and `X-Forwarded-Proto` headers describe the client.
     pub trusted_proxies: Vec<IpNet>,
-    /// The size of each memory budget: for writes, for reads, for parsing documents and for buffered responses.
+    /// The size of each memory budget: for writes, for reads, for parsing documents and for buffered responses. That for
+    /// writes is divided into one for large bodies and one for the others. No budget is below [`BUDGET_BYTES_MIN`].
     pub memory_bytes_max: u64,
     /// A further limit on the budgets for parsing and for buffered responses.
     pub document_bytes_max: u64,
@@ -175,13 +176,16 @@ impl Gateway {
         let invalid_region = || ConfigError::Region(config.region.clone().unwrap_or_default());
         let s3_config = s3s_config::build(config.region.as_deref()).ok_or_else(invalid_region)?;
         let (transfers, documents) = (config.memory_bytes_max, config.memory_bytes_max.min(config.document_bytes_max));
-        let [read, write, parse, reply] =
-            [transfers, transfers, documents, documents].map(|bytes| MemoryBudget::new(bytes, config.memory_timeout));
-        let budgets = Arc::new(Budgets { read, write, parse, reply });
+        let small = (transfers / 8).max(BUDGET_BYTES_MIN);
+        let [read, stream, write, parse, reply] =
+            [transfers, transfers.saturating_sub(small), small, documents, documents]
+                .map(|bytes| MemoryBudget::new(bytes, config.memory_timeout));
+        let budgets = Arc::new(Budgets { read, stream, write, parse, reply });
         let hosts = Hosts::new(&config.domains);
         let store = StoreConfig {
             read_budget: budgets.read.clone(),
             write_budget: budgets.write.clone(),
+            stream_budget: budgets.stream.clone(),
             extent_bytes_max: config.extent_bytes_max,
             master_keys: config.master_keys,
         };

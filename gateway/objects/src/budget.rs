@@ -2,7 +2,8 @@
 //!
 //! A reservation is granted in full or waits. No request waits here while it holds memory of the same budget (invariant
 //! 14): a stream hands its reservation to work that completes independently, and only then requests the next one.
-//! Reading, writing, parsing and buffered responses have a budget each, so that none starves another.
+//! Downloads, large uploads, other request bodies, parsing and buffered responses have a budget each, so that none
+//! starves another.
 //!
 //! - `usage`: the share of an access key, and the smaller share of all anonymous requests
 //! - `state`: the wait queue, ordered by how little the key holds, then how little the source address holds, then
@@ -20,6 +21,7 @@ use cairn_core::units::MIB;
 use cairn_metadata::principal;
 use tokio::sync::oneshot;
 
+pub use self::state::Contention;
 use self::state::{Claim, State};
 use self::usage::BudgetClient;
 use crate::transfer;
@@ -43,6 +45,17 @@ impl core::fmt::Debug for Reservation {
     }
 }
 
+impl Reservation {
+    pub(crate) fn contention(&self) -> Contention {
+        lock(&self.state).contention(self.id)
+    }
+
+    /// Sets whether its request may be cancelled to reclaim it. That is needless while it will be released soon anyway.
+    pub(crate) fn set_evictable(&self, is_evictable: bool) {
+        lock(&self.state).set_evictable(self.id, is_evictable);
+    }
+}
+
 impl Drop for Reservation {
     fn drop(&mut self) {
         lock(&self.state).remove(self.id);
@@ -54,8 +67,7 @@ impl Drop for Reservation {
 #[error("timed out waiting for memory")]
 pub struct OutOfMemory;
 
-/// The smallest budget. It holds several extents of the minimum size, which is used under memory pressure, and one
-/// fully buffered request.
+/// The smallest budget. It holds two full extents with their parity, or one fully buffered request.
 pub const BUDGET_BYTES_MIN: u64 = 32 * MIB;
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
@@ -79,6 +91,10 @@ impl MemoryBudget {
     /// Reserves bytes, waiting if necessary. More than the share of the request's key is cut down to that share, or it could never
     /// be granted.
     pub async fn reserve(&self, bytes: u64) -> Result<Reservation, OutOfMemory> {
+        self.reserve_within(bytes, self.timeout).await
+    }
+
+    pub(crate) async fn reserve_within(&self, bytes: u64, timeout: Duration) -> Result<Reservation, OutOfMemory> {
         let mut claim = claim(bytes);
         let (reservation, granted) = {
             let mut state = lock(&self.state);
@@ -89,7 +105,7 @@ impl MemoryBudget {
             let (grant, granted) = oneshot::channel();
             (self.reservation(state.enqueue(claim, grant)), granted)
         };
-        match tokio::time::timeout(self.timeout, granted).await {
+        match tokio::time::timeout(timeout, granted).await {
             Ok(Ok(())) => Ok(reservation),
             Ok(Err(_)) | Err(_) => Err(OutOfMemory),
         }
@@ -121,6 +137,15 @@ impl MemoryBudget {
         let victims = lock(&self.state).victims(interval, self.timeout / 4);
         victims.iter().for_each(|victim| victim.cancel());
         victims.len() as u64
+    }
+
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// The largest reservation of the current request's key.
+    pub(crate) fn share(&self) -> u64 {
+        lock(&self.state).usage.share(&principal::current())
     }
 
     /// The number of free bytes. Only a hint, because it can change at any time.

@@ -10,10 +10,16 @@
 //! durable. Up to eight extents are committed together with the object. More go into a manifest, whose pages are
 //! committed while the stream runs (invariant 13). If the stream fails, the manifest is abandoned.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
+pub mod pace;
 
-use cairn_core::units::{MIB, VERSION_RANGES_MAX};
+use std::collections::VecDeque;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_core::units::VERSION_RANGES_MAX;
 use cairn_core::{SessionId, spans};
 use cairn_erasure::Origin;
 use cairn_placement::{Packing, PendingExtent, PlaceError, StripePlacer, UncommittedStripe};
@@ -21,8 +27,11 @@ use cairn_state_machine::Outcome;
 use cairn_state_machine::operation::{NewContent, NewExtent, Operation};
 use cairn_state_machine::rows::profile::ProfileId;
 use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use self::pace::{EXTENT_BYTES_MIN, FULL_EXTENT_BYTES};
+use crate::budget::Reservation;
 use crate::checksum::Digests;
 use crate::checksum::lane_scheduler::ScheduledStream;
 use crate::checksum::stream_hasher::StreamHasher;
@@ -33,11 +42,22 @@ use crate::outcome::last_or_first_rejection;
 use crate::store::ObjectStore;
 use crate::upload::UploadBody;
 
-/// The extent size under memory pressure.
-pub const EXTENT_BYTES_MIN: u64 = MIB;
-
-/// An extent takes at most this fraction (1/n) of the free budget, so that no stream takes all of it.
+/// An extent grows beyond [`FULL_EXTENT_BYTES`] up to this fraction (1/n) of the free budget.
 const BUDGET_SHARES: u64 = 8;
+
+/// An upload that has begun waits this many times as long for memory, so that overload rejects new uploads first.
+const STARTED_TIMEOUT_FACTOR: u32 = 3;
+
+/// A sender's speed is not checked for this fraction (1/n) of the budget's timeout, which is half a second by default. A waiter
+/// therefore outlasts this many rounds of stalled senders.
+const GRACE_DIVISOR: u32 = 40;
+
+/// A fast sender fills its socket buffers while it waits, so the grace period of one that has waited shrinks to this fraction
+/// (1/n). A queue of slow senders then advances quickly.
+const QUEUED_GRACE_DIVISOR: u32 = 10;
+
+/// How often a sender's speed is checked after that.
+const PACE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Extents of one stream in memory: one being received, and one being encoded and written.
 const EXTENTS_IN_FLIGHT_MAX: usize = 2;
@@ -65,12 +85,12 @@ pub async fn stream(
     upload: &mut UploadBody,
     to: &Destination,
 ) -> Result<(StreamedObject, Digests), ObjectError> {
-    let (stripes, budget) = (&store.stripes, &store.write_budget);
+    let (stripes, budget) = (&store.stripes, &store.stream_budget);
     let hash_stream = Arc::new(store.hashing.register());
     let mut hasher = StreamHasher::new(upload.expected_digests(), Arc::clone(&hash_stream));
     let mut flushes: VecDeque<JoinHandle<Result<UncommittedStripe, ObjectError>>> = VecDeque::new();
     let mut durable = DurableExtents { stripes, profile: to.profile, pending: Vec::new(), manifest: None };
-    let mut offset = 0;
+    let (mut offset, mut length_max) = (0, store.extent_bytes_max);
     // No chunk has this id, so its ticket is not kept.
     let write = Some(stripes.client.begin_write().id());
     while upload.left() > 0 {
@@ -80,18 +100,24 @@ pub async fn stream(
             durable.add(join_task(flush).await?).await?;
         }
         upload.wait_for_data().await?;
-        let length = budget.suggested_size(BUDGET_SHARES, EXTENT_BYTES_MIN, store.extent_bytes_max).min(upload.left());
-        // Data chunks are slices of the extent, so it needs memory for its bytes and the parity. Encryption needs a
-        // second copy.
-        let encrypted = if to.cipher.is_some() { length } else { 0 };
-        let memory = Arc::new(budget.reserve(stripes.memory_footprint(to.profile, length)? + encrypted).await?);
-        let data = upload.take_observed(length, |piece| hasher.observe(piece)).await?;
+        let (length, bytes) = next_extent(store, to, length_max, upload.left())?;
+        let timeout = budget.timeout() * if offset == 0 { 1 } else { STARTED_TIMEOUT_FACTOR };
+        let (queued, grace) = (Instant::now(), budget.timeout() / GRACE_DIVISOR);
+        let memory = Arc::new(budget.reserve_within(bytes, timeout).await?);
+        let grace = grace.saturating_sub(queued.elapsed() / 2).max(grace / QUEUED_GRACE_DIVISOR);
+        let (data, is_cut) = receive(upload, length, &memory, grace, &mut hasher).await?;
         if data.is_empty() {
             // A body of unknown length ended exactly at an extent boundary.
             break;
         }
-        let origin = Some(Origin { is_last: upload.is_at_end().await?, is_encrypted: to.cipher.is_some(), write });
+        // Finding the end of a body of unknown length waits for the client. If it ends just where it was cut, a salvage
+        // takes the object for incomplete.
+        memory.set_evictable(!is_cut);
+        let is_last = !is_cut && upload.is_at_end().await?;
+        memory.set_evictable(false);
+        let origin = Some(Origin { is_last, is_encrypted: to.cipher.is_some(), write });
         let taken = data.len() as u64;
+        length_max = (if is_cut { taken } else { 2 * length_max }).clamp(EXTENT_BYTES_MIN, store.extent_bytes_max);
         // The digest is not needed until the extent has been written.
         let written = CancellationToken::new();
         let writing = written.clone().drop_guard();
@@ -113,6 +139,45 @@ pub async fn stream(
     }
     let digests = hasher.finish().await;
     Ok((durable.finish(offset, hash_stream), digests))
+}
+
+/// The length of the next extent, and the memory that it needs.
+fn next_extent(store: &ObjectStore, to: &Destination, length_max: u64, left: u64) -> Result<(u64, u64), ObjectError> {
+    // Data chunks are slices of the extent, so it needs memory for its bytes and the parity. Encryption needs a second copy.
+    let memory = |length| {
+        let encrypted = if to.cipher.is_some() { length } else { 0 };
+        store.stripes.memory_footprint(to.profile, length).map(|coded| coded + encrypted)
+    };
+    let budget = &store.stream_budget;
+    let fitting = (budget.share() / memory(EXTENT_BYTES_MIN)?).max(1) * EXTENT_BYTES_MIN;
+    let preferred = budget.suggested_size(BUDGET_SHARES, EXTENT_BYTES_MIN, store.extent_bytes_max);
+    let length = pace::extent_length(preferred.max(FULL_EXTENT_BYTES), length_max.min(fitting), left);
+    Ok((length, memory(length)?))
+}
+
+/// Receives an extent. Also returns whether it was cut short, because its sender is slow and others wait for the memory.
+async fn receive(
+    upload: &mut UploadBody,
+    length: u64,
+    memory: &Reservation,
+    grace: Duration,
+    hasher: &mut StreamHasher,
+) -> Result<(Bytes, bool), ObjectError> {
+    let checked_from = Instant::now() + grace;
+    let (mut check, mut is_cut) = (pin!(sleep_until(checked_from)), false);
+    memory.set_evictable(false);
+    let stop = |cx: &mut Context<'_>, taken: Option<u64>| loop {
+        ready!(check.as_mut().poll(cx));
+        // A sender that cannot be cut short is treated like any other holder of memory.
+        memory.set_evictable(taken.is_none());
+        is_cut = taken.is_some_and(|taken| pace::is_too_slow(memory.contention(), taken, checked_from.elapsed()));
+        if is_cut {
+            return Poll::Ready(());
+        }
+        check.as_mut().reset(Instant::now() + PACE_INTERVAL);
+    };
+    let data = upload.take_observed(length, |piece| hasher.observe(piece), stop).await?;
+    Ok((data, is_cut))
 }
 
 async fn join_task<T>(task: JoinHandle<Result<T, ObjectError>>) -> Result<T, ObjectError> {

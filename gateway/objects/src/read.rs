@@ -1,18 +1,20 @@
 //! The read path: locates the extents of a version, reads them and decrypts them.
 //!
-//! Short reads are buffered. A long read runs in a task that stays one step ahead of the client, with all memory
-//! reserved before the first step. Locations are looked up a page at a time. In a degraded read, data fetched to
-//! reconstruct a missing chunk is kept for later steps if memory allows.
+//! Short reads are buffered. A long read runs in a task that reads ahead of the client (`window`). The memory that it
+//! cannot do without is reserved before the first step.
 //!
 //! A read always holds a view that references its content, so none of its chunks is garbage-collected (invariant 7). A
-//! view also delays the collection of all later garbage, so a long read regularly moves to a fresh one. If its content
-//! has been deleted, it keeps the old view, and is aborted if the drives are low on free space.
+//! view also delays the collection of all later garbage, so a long read regularly moves to a fresh one. It then needs no
+//! time limit. If its content has been deleted, it keeps the old view for a bounded time, and is then aborted.
 //!
 //! Decryption comes last, after all integrity checks. Drives, repair and hedged reads see only ciphertext.
 //!
 //! A failure after the first byte aborts the connection. A read never returns wrong bytes or a truncated success
 //! (invariant 2).
 
+mod window;
+
+use core::future::poll_fn;
 use core::ops::Range;
 use core::pin::Pin;
 use core::task::{Context, Poll};
@@ -22,7 +24,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use cairn_core::units::KIB;
 use cairn_core::{Buffers, DataKey, ExtentId, spans};
-use cairn_erasure::{CodingPool, ReadAhead, ReadStripeError, StripeReader};
+use cairn_erasure::{CodingPool, ReadStripeError, StripeReader};
 use cairn_metadata::principal::propagate;
 use cairn_metadata::query::{self, LocatedPlace, LocatedRange};
 use cairn_metadata::{Client, View};
@@ -35,6 +37,7 @@ use futures::Stream;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
 
+use self::window::Window;
 use crate::budget::{MemoryBudget, Reservation};
 use crate::error::ObjectError;
 
@@ -48,7 +51,7 @@ const STEP_BYTES_MAX: u64 = 512 * KIB;
 /// The step size under memory pressure: four blocks of a large stripe.
 const STEP_BYTES_MIN: u64 = 256 * KIB;
 
-/// A long read holds three steps: one being read, one queued and one being sent.
+/// A long read always holds three steps: one being read, one queued and one being sent.
 const STEPS_HELD: u64 = 3;
 
 /// A step takes at most this fraction (1/n) of the free budget, so that no read takes all of it.
@@ -56,14 +59,17 @@ const BUDGET_SHARES: u64 = 16;
 
 const LOCATIONS_MAX: usize = 16;
 
-const READ_TIMEOUT: Duration = Duration::from_secs(60 * 60);
+/// A client that takes nothing for this long, or at most twice as long, loses its read-ahead.
+const STALL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often a long read moves to a fresh view.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How many renewals a read of deleted content may miss while the drives are low on free space. The next miss aborts
-/// it.
-const MISSED_RENEWALS_MAX: u32 = 2;
+/// How long a read continues after it has last seen its content in a fresh view.
+const DELETED_READ_MAX: Duration = Duration::from_secs(10 * 60);
+
+/// The same bound while the drives are low on free space.
+const DELETED_READ_URGENT_MAX: Duration = Duration::from_secs(15);
 
 /// The data of a version. Its chunks are not garbage-collected while the view is held.
 #[derive(Debug, Clone)]
@@ -72,6 +78,22 @@ pub struct ReadSource {
     pub content: Content,
     /// The data key, or `None` if the data is not encrypted.
     pub cipher: Option<DataKey>,
+}
+
+impl ReadSource {
+    /// Whether all of the content is still in the view. A referenced manifest keeps its pages, parts and extents; the
+    /// bytes of an extent never change, and its id is never reused.
+    pub fn is_referenced(&self) -> Result<bool, RowError> {
+        let view = &self.view;
+        match &self.content {
+            Content::Manifest(id) => {
+                Ok(ManifestRow::get(view, id)?.is_some_and(|head| matches!(head.state, ManifestState::Referenced(_))))
+            }
+            Content::Ranges(ranges) => {
+                ranges.iter().try_fold(true, |all, range| Ok(all && ExtentRow::get(view, &range.extent)?.is_some()))
+            }
+        }
+    }
 }
 
 /// Reads object data. Cheap to clone.
@@ -102,8 +124,8 @@ pub enum ReadAborted {
     /// The data is unreadable. The cause has been logged.
     #[error("the rest of the object cannot be read")]
     Unreadable,
-    /// The client exceeded the time limit: an hour, or some seconds if the object was deleted and its space is needed.
-    #[error("the object was not read in time")]
+    /// The version was deleted or overwritten, and the client did not finish in the time that remained.
+    #[error("the object was deleted and not read in time")]
     TooSlow,
 }
 
@@ -124,15 +146,16 @@ impl ObjectReader {
         }
         let step = self.budget.suggested_size(BUDGET_SHARES, STEP_BYTES_MIN, STEP_BYTES_MAX).min(length);
         let memory = self.budget.reserve(step * (STEPS_HELD.min(length.div_ceil(step)) + extra_copies)).await?;
-        let (at, end, locations) = (range.start, range.end, VecDeque::new());
-        let mut reading = StreamingRead { reader: self.clone(), source, at, end, step, locations, ahead: None };
-        let first = reading.next().await?;
+        let (mut window, mut first) = (Window::new(self.clone(), source, range, step), Vec::new());
+        while first.is_empty() {
+            first = poll_fn(|cx| window.poll(cx, true)).await?;
+        }
         let (sender, steps) = mpsc::channel(1);
         // The stream holds the reservation until the client has consumed it or disconnected.
         let stream = ObjectStream { left: length, ready: first.into(), steps: Some(steps), _memory: Some(memory) };
-        if reading.at < reading.end {
+        if !window.is_finished() {
             // The task's further reservations are charged to the same access key.
-            tokio::spawn(spans::propagate(propagate(reading.run(sender))));
+            tokio::spawn(spans::propagate(propagate(stream_to(sender, window, self.client.clone()))));
         }
         Ok(ObjectBody::Streaming(stream))
     }
@@ -229,34 +252,6 @@ impl ObjectReader {
         self.pool.run(length, decrypt).await
     }
 
-    /// Sequentially reads the next bytes of a location: at least one, and at most `step`.
-    async fn read_step(
-        &self,
-        cipher: Option<&DataKey>,
-        location: &LocatedRange,
-        left: Range<u64>,
-        step: u64,
-        held: &mut Option<ReservedReadAhead>,
-    ) -> Result<Vec<Bytes>, ReadStripeError> {
-        let LocatedPlace::Stripe { id, row, offset } = &location.place else {
-            return self.try_read_part(cipher, location, &(left.start..left.end.min(left.start + step))).await;
-        };
-        let stripe = placement_of(*id, row);
-        let within = left.start - location.object_offset;
-        let first = offset + within;
-        let range = first..first + (left.end - left.start);
-        if held.is_none()
-            && let Some(bytes) = self.stripes.read_ahead_bytes(&stripe, range.clone())
-        {
-            *held = self
-                .budget
-                .try_reserve_optional(bytes)
-                .map(|memory| ReservedReadAhead { ahead: ReadAhead::default(), _memory: memory });
-        }
-        let parts = self.stripes.read_next(&stripe, range, step, held.as_mut().map(|held| &mut held.ahead)).await?;
-        Ok(self.decrypt_if_encrypted(cipher, location, within, parts).await)
-    }
-
     /// Rereads a range from its locations in a fresh view. This returns the same version, because extents can move but
     /// never change.
     async fn reread_moved(
@@ -305,135 +300,55 @@ pub(crate) fn locate<S: RowSource + ?Sized>(
     Ok(locations)
 }
 
-/// Whether all of the content is still there. A referenced manifest keeps its pages, parts and extents; the bytes of an extent never
-/// change, and its id is never reused.
-fn is_referenced(view: &View, content: &Content) -> Result<bool, RowError> {
-    match content {
-        Content::Manifest(id) => {
-            Ok(ManifestRow::get(view, id)?.is_some_and(|head| matches!(head.state, ManifestState::Referenced(_))))
-        }
-        Content::Ranges(ranges) => {
-            ranges.iter().try_fold(true, |all, range| Ok(all && ExtentRow::get(view, &range.extent)?.is_some()))
-        }
-    }
-}
-
 fn inconsistency(detail: &str) -> RowError {
     RowError::Corrupt { key: String::new(), reason: detail.to_owned() }
 }
 
-/// Data that a degraded read fetched early, with its reservation.
-struct ReservedReadAhead {
-    ahead: ReadAhead,
-    _memory: Reservation,
-}
+type StepSender = mpsc::Sender<Result<Vec<Bytes>, ReadAborted>>;
 
-struct StreamingRead {
-    reader: ObjectReader,
-    source: ReadSource,
-    at: u64,
-    end: u64,
-    step: u64,
-    locations: VecDeque<LocatedRange>,
-    /// Read-ahead data for the first location.
-    ahead: Option<ReservedReadAhead>,
-}
-
-impl StreamingRead {
-    /// Reads the next step, which never crosses the end of a location.
-    async fn next(&mut self) -> Result<Vec<Bytes>, ObjectError> {
-        if self.locations.is_empty() {
-            self.locations = locate(&self.source.view, &self.source.content, self.at..self.end)?.into();
-        }
-        let location = self.locations.front().expect("a range has at least one location");
-        let left = self.at..location.object_offset + u64::from(location.length);
-        let cipher = self.source.cipher.as_ref();
-        let parts = match self.reader.read_step(cipher, location, left.clone(), self.step, &mut self.ahead).await {
-            Err(error) if error.may_have_moved() => {
-                let step = left.start..left.end.min(left.start + self.step);
-                Box::pin(self.reader.reread_moved(&self.source, step, error)).await?
-            }
-            read => read?,
-        };
-        let read = parts.iter().map(|part| part.len() as u64).sum::<u64>();
-        assert!((1..=self.step).contains(&read), "a step has at least one byte and no more than were reserved");
-        self.at += read;
-        assert!(self.at <= left.end, "a step stays within its location");
-        if self.at == left.end {
-            self.locations.pop_front();
-            self.ahead = None;
-        }
-        Ok(parts)
-    }
-
-    /// Moves to a fresh view if that still references the content. Returns whether it did.
-    fn renew_view(&mut self) -> bool {
-        // A local view is enough: it is never older than the current one, and it protects its chunks like any other.
-        let fresh = self.reader.client.read_stale();
-        let referenced = is_referenced(&fresh, &self.source.content).unwrap_or_else(|error| {
-            tracing::warn!(%error, "a read cannot move to a fresh view");
-            false
-        });
-        if referenced && fresh.index() > self.source.view.index() {
-            // Chunks may have moved, and the fresh view does not protect their old locations.
-            self.locations.clear();
-            self.ahead = None;
-            self.source.view = fresh;
-        }
-        referenced
-    }
-
-    /// Sends all steps but the last, which it returns so that the view is released before the client is waited for. Returns `None`
-    /// if the read ends early.
-    async fn send_steps(
-        mut self,
-        steps: &mpsc::Sender<Result<Vec<Bytes>, ReadAborted>>,
-    ) -> Option<Result<Vec<Bytes>, ReadAborted>> {
-        let mut renewals = tokio::time::interval_at(Instant::now() + RENEWAL_INTERVAL, RENEWAL_INTERVAL);
-        renewals.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut missed = 0;
-        loop {
-            let step = self.next().await.map_err(|error| {
-                tracing::warn!(%error, at = self.at, "aborted a download because object data is unreadable");
-                ReadAborted::Unreadable
-            });
-            if step.is_err() || self.at == self.end {
-                return Some(step);
-            }
-            let permit = loop {
-                tokio::select! {
-                    biased;
-                    _ = renewals.tick() => {}
-                    permit = steps.reserve() => break permit.ok()?,
-                }
-                missed += u32::from(!self.renew_view() && self.reader.client.is_reclaim_urgent());
-                if missed > MISSED_RENEWALS_MAX {
-                    tracing::info!("aborted the download of a deleted object because the drives are low on free space");
-                    return None;
-                }
-            };
-            permit.send(step);
-        }
-    }
-
-    /// Reads ahead of the client until the end of the range, or until the stream is dropped.
-    async fn run(self, steps: mpsc::Sender<Result<Vec<Bytes>, ReadAborted>>) {
-        let reading = async {
-            if let Some(last) = self.send_steps(&steps).await {
-                // The client may have disconnected.
-                steps.send(last).await.unwrap_or_default();
-            }
-        };
+/// Reads ahead of the client until the end of the range, or until the stream is dropped.
+async fn stream_to(steps: StepSender, mut window: Window, client: Client) {
+    let mut ticks = tokio::time::interval_at(Instant::now() + STALL_INTERVAL, STALL_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut renewed, mut permit, mut is_stalled) = (Instant::now(), None, false);
+    let error = loop {
+        let wanted = permit.is_some();
         tokio::select! {
             biased;
-            // Stop even in the middle of a step: the reservation was released with the stream, and the view delays
-            // garbage collection.
-            () = steps.closed() => {}
-            () = reading => {}
-            // The queue is full, so no error can be sent. The stream reports a closed queue as `TooSlow`.
-            () = tokio::time::sleep(READ_TIMEOUT) => tracing::debug!("aborted a download that exceeded the time limit"),
+            // Stop even in the middle of a step: the reservation was released with the stream.
+            () = steps.closed() => return,
+            reserved = steps.reserve(), if !wanted => (permit, is_stalled) = (reserved.ok(), false),
+            _ = ticks.tick() => {
+                if std::mem::replace(&mut is_stalled, !wanted) {
+                    window.discard();
+                }
+                if renewed.elapsed() >= RENEWAL_INTERVAL && window.renew_view() {
+                    renewed = Instant::now();
+                }
+                let bound = if client.is_reclaim_urgent() { DELETED_READ_URGENT_MAX } else { DELETED_READ_MAX };
+                if renewed.elapsed() >= bound {
+                    tracing::info!(?bound, "aborted the download of a deleted object, so that its space can be freed");
+                    break ReadAborted::TooSlow;
+                }
+            }
+            read = poll_fn(|cx| window.poll(cx, wanted)) => match read {
+                Ok(parts) if parts.is_empty() => {}
+                Ok(parts) => {
+                    permit.take().expect("bytes are returned only if they are wanted").send(Ok(parts));
+                    if window.is_finished() {
+                        return;
+                    }
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "aborted a download because object data is unreadable");
+                    break ReadAborted::Unreadable;
+                }
+            }
         }
-    }
+    };
+    // Release the views and the memory before the client is waited for. It may have disconnected.
+    drop((window, permit));
+    steps.send(Err(error)).await.unwrap_or_default();
 }
 
 #[derive(Debug)]
@@ -484,7 +399,7 @@ impl Stream for ObjectStream {
                 Poll::Ready(ended) => {
                     // A premature end must be an error, so that it cannot be mistaken for a shorter object.
                     self.steps = None;
-                    let error = ended.and_then(Result::err).unwrap_or(ReadAborted::TooSlow);
+                    let error = ended.and_then(Result::err).unwrap_or(ReadAborted::Unreadable);
                     return Poll::Ready(Some(Err(error)));
                 }
             }
@@ -505,7 +420,7 @@ mod tests {
         let mut stream = ObjectStream { left: 6, ready, steps: Some(steps), _memory: None };
         assert_eq!(stream.next().await.unwrap().unwrap(), "abc");
         drop(sender);
-        assert!(matches!(stream.next().await, Some(Err(ReadAborted::TooSlow))));
+        assert!(matches!(stream.next().await, Some(Err(ReadAborted::Unreadable))));
         assert!(stream.next().await.is_none());
     }
 

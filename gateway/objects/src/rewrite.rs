@@ -31,7 +31,7 @@ pub fn matches_profile<S: RowSource + ?Sized>(
         let has_enough_parity = match &place.place {
             // Inline extents are later packed according to their profile.
             LocatedPlace::Inline(_) => true,
-            LocatedPlace::Stripe { row, .. } => row.shape.geometry.m() >= required.m(),
+            LocatedPlace::Stripe { row, .. } => row.shape.geometry.tolerance() >= required.tolerance(),
         };
         has_enough_parity && place.profile == profile
     };
@@ -47,8 +47,8 @@ pub fn matches_profile<S: RowSource + ?Sized>(
     Ok(true)
 }
 
-/// Returns a range of a version as an upload body, optionally with a checksum algorithm. The view is held until the
-/// last byte, so concurrent changes to the version have no effect.
+/// Returns a range of a version as an upload body, optionally with a checksum algorithm. It is read like a download, so
+/// it returns this version even if that is deleted or overwritten meanwhile, or fails.
 pub async fn source_body(
     store: &ObjectStore,
     source: ReadSource,

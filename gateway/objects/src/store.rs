@@ -22,7 +22,7 @@ use crate::encryption::KeyManager;
 use crate::encryption::keys::MasterKeys;
 use crate::error::ObjectError;
 use crate::in_flight::InFlight;
-use crate::large::EXTENT_BYTES_MIN;
+use crate::large::pace::EXTENT_BYTES_MIN;
 use crate::packer::Packer;
 use crate::read::{ObjectBody, ObjectReader, ReadSource};
 use crate::upload::UploadBody;
@@ -31,7 +31,10 @@ use crate::write::{self, Stored};
 #[derive(Debug)]
 pub struct StoreConfig {
     pub read_budget: MemoryBudget,
+    /// For objects and parts that are packed.
     pub write_budget: MemoryBudget,
+    /// For larger ones.
+    pub stream_budget: MemoryBudget,
     /// The largest extent of an object that is not packed.
     pub extent_bytes_max: u64,
     /// The keys that wrap data keys for server-managed encryption.
@@ -44,6 +47,7 @@ pub struct ObjectStore {
     pub(crate) stripes: Arc<StripePlacer>,
     pub(crate) packer: Packer,
     pub(crate) write_budget: MemoryBudget,
+    pub(crate) stream_budget: MemoryBudget,
     pub(crate) hashing: LaneScheduler,
     pub(crate) extent_bytes_max: u64,
     pub(crate) data_keys: KeyManager,
@@ -69,6 +73,7 @@ impl ObjectStore {
             packer: Packer::start(Arc::clone(&stripes)),
             stripes,
             write_budget: config.write_budget,
+            stream_budget: config.stream_budget,
             hashing: LaneScheduler::new(pool.clone()),
             extent_bytes_max: config.extent_bytes_max.clamp(EXTENT_BYTES_MIN, EXTENT_BYTES_MAX),
             data_keys: KeyManager::new(config.master_keys, entropy),

@@ -1,8 +1,8 @@
 //! An incoming body: enforces its declared length and verifies its digests at the end.
 
 use core::future::poll_fn;
-use core::pin::Pin;
-use core::task::Poll;
+use core::pin::{Pin, pin};
+use core::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
 use cairn_core::Buffers;
@@ -30,6 +30,12 @@ pub struct UploadBody {
     is_length_unknown: bool,
     expected_digests: ExpectedDigests,
     trailers: Option<TrailerSource>,
+}
+
+enum Next {
+    Piece(Bytes),
+    End,
+    Stopped,
 }
 
 /// The expected digests of a completely received body, including its trailer.
@@ -126,14 +132,24 @@ impl UploadBody {
     /// Returns the next `wanted` bytes in one buffer, or fewer at the end of a body of unknown length. The caller
     /// reserves the memory.
     pub async fn take(&mut self, wanted: u64) -> Result<Bytes, ObjectError> {
-        self.take_observed(wanted, |_| ()).await
+        self.take_observed(wanted, |_| (), |_, _| Poll::Pending).await
     }
 
     /// Like [`Self::take`], and passes each piece to `observe` while it is still in the CPU cache.
-    pub async fn take_observed(&mut self, wanted: u64, mut observe: impl FnMut(&[u8])) -> Result<Bytes, ObjectError> {
+    ///
+    /// While the body is pending, `stop` is polled, and the bytes taken so far are returned once it is ready. It gets their
+    /// number, or `None` if stopping is impossible and must not be requested.
+    pub async fn take_observed(
+        &mut self,
+        wanted: u64,
+        mut observe: impl FnMut(&[u8]),
+        mut stop: impl FnMut(&mut Context<'_>, Option<u64>) -> Poll<()>,
+    ) -> Result<Bytes, ObjectError> {
         assert!(wanted > 0 && wanted <= self.left, "reads stay within the declared length");
         let length = usize::try_from(wanted).expect("an extent fits in memory");
-        let Some(first) = self.next().await? else {
+        let transfer = transfer::current();
+        let received = || transfer.as_ref().map_or(0, |transfer| transfer.bytes());
+        let Next::Piece(first) = self.next_or_stop(|cx| stop(cx, None)).await? else {
             self.left = 0;
             return Ok(Bytes::new());
         };
@@ -155,11 +171,20 @@ impl UploadBody {
             if left == 0 {
                 break;
             }
-            let Some(next) = self.next().await? else {
-                self.left = 0;
-                break;
-            };
-            part = next;
+            // The part of a signed chunk that s3s holds back must not stay in memory without a reservation.
+            let (taken, held_max) = ((length - left) as u64, received() + 2 * UNRESERVED_BYTES);
+            match self.next_or_stop(|cx| stop(cx, (received() <= held_max).then_some(taken))).await? {
+                Next::Piece(next) => part = next,
+                Next::End => {
+                    self.left = 0;
+                    break;
+                }
+                Next::Stopped => {
+                    self.left += left as u64;
+                    transfer.iter().for_each(|transfer| transfer.set_waiting(false));
+                    break;
+                }
+            }
         }
         Ok(buffer.into_bytes())
     }
@@ -173,6 +198,15 @@ impl UploadBody {
             }
         }
         Ok(self.left == 0)
+    }
+
+    async fn next_or_stop(&mut self, mut stop: impl FnMut(&mut Context<'_>) -> Poll<()>) -> Result<Next, ObjectError> {
+        let mut next = pin!(self.next());
+        poll_fn(|cx| match next.as_mut().poll(cx) {
+            Poll::Ready(piece) => Poll::Ready(piece.map(|piece| piece.map_or(Next::End, Next::Piece))),
+            Poll::Pending => stop(cx).map(|()| Ok(Next::Stopped)),
+        })
+        .await
     }
 
     /// Returns the next non-empty piece, or `None` at the end of a body of unknown length.

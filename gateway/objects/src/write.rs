@@ -124,8 +124,13 @@ async fn store_small(
     let size = upload.left();
     // Packing copies the data into the chunks of a shared stripe, and encryption needs another copy.
     let copies = if to.cipher.is_some() { 2 } else { 1 };
-    let memory =
-        Arc::new(store.write_budget.reserve(copies * size + store.stripes.memory_footprint(to.profile, size)?).await?);
+    let bytes = copies * size + store.stripes.memory_footprint(to.profile, size)?;
+    // Small objects never wait behind large ones, but may use memory that those leave.
+    let at_once = store.write_budget.try_reserve(bytes).or_else(|| store.stream_budget.try_reserve_optional(bytes));
+    let memory = Arc::new(match at_once {
+        Some(memory) => memory,
+        None => store.write_budget.reserve(bytes).await?,
+    });
     let data = upload.take(size).await?;
     if data.is_empty() {
         return store_empty(store, authorization, upload, to, entry).await;

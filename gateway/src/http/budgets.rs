@@ -6,7 +6,9 @@ use cairn_objects::budget::MemoryBudget;
 pub struct Budgets {
     /// For object data in response bodies.
     pub read: MemoryBudget,
-    /// For request bodies.
+    /// For the bodies of large objects and parts.
+    pub stream: MemoryBudget,
+    /// For other request bodies.
     pub write: MemoryBudget,
     /// For documents that have arrived, and what they are parsed into.
     pub parse: MemoryBudget,

@@ -139,13 +139,14 @@ pub fn serve(
 
 impl Server {
     async fn watchdog(&self) -> Infallible {
-        let (metrics, Budgets { read, write, parse, reply }) = (&self.service.metrics().limits, self.service.budgets());
+        let metrics = &self.service.metrics().limits;
+        let Budgets { read, stream, write, parse, reply } = self.service.budgets();
         loop {
             tokio::time::sleep(WATCHDOG_INTERVAL).await;
             self.throttle.tick();
             let connections = self.connections.occupants();
             connections.iter().for_each(|connection| connection.sample(WATCHDOG_INTERVAL, &self.limits, metrics));
-            let budgets = [read, write, parse, reply];
+            let budgets = [read, stream, write, parse, reply];
             let evicted = budgets.iter().map(|budget| budget.reclaim(WATCHDOG_INTERVAL)).sum();
             metrics.evictions(Resource::Memory).inc_by(evicted);
             metrics.connections.set(connections.len() as i64);

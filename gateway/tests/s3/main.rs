@@ -21,6 +21,7 @@ mod object_keys;
 mod object_lock;
 mod objects;
 mod post_object;
+mod read_ahead;
 mod reads;
 mod requests;
 mod signatures;

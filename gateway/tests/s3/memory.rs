@@ -43,6 +43,25 @@ async fn concurrent_transfers_fit_in_32_mib() {
     server.check_invariants();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_uploads_wait_and_write_stripes_of_at_least_8_mib() {
+    const UPLOADS: usize = 64;
+    let mib_each = if std::env::var_os("CAIRN_LONG").is_some() { 24 } else { 8 };
+    // The long timeout also keeps senders on a busy machine from counting as slow.
+    let memory_timeout = Duration::from_secs(3600);
+    // The memory for uploads at the smallest `--memory`.
+    let config = GatewayConfig { memory_timeout, memory_bytes_max: 85 * MIB, ..GatewayConfig::default() };
+    let server = Server::with_config(6, config).await;
+    let (server, body) = (server.with_bucket().await, seeded_bytes(1, mib_each << 20));
+    let put = async |number| {
+        let request = server.http.request("PUT", &format!("/bucket/{number}")).body(body.clone());
+        request.payload_hash("UNSIGNED-PAYLOAD").send().await.ok()
+    };
+    join_all((0..UPLOADS).map(put)).await;
+    let stripes = server.count_stripes("4+2");
+    assert!((UPLOADS..=UPLOADS * mib_each / 8).contains(&stripes), "{stripes} stripes");
+}
+
 /// The drives block all writes. Two of three extents are received, and the third takes no memory.
 #[tokio::test(flavor = "multi_thread")]
 async fn next_extent_is_received_while_previous_is_written() {

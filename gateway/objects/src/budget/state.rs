@@ -29,6 +29,16 @@ struct Entry {
     since: Duration,
     /// Present while it is waiting.
     granted: Option<oneshot::Sender<()>>,
+    is_evictable: bool,
+}
+
+/// Whether other requests wait for the memory of a reservation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Contention {
+    None,
+    Waiting,
+    /// A request has waited for a quarter of the timeout.
+    Urgent,
 }
 
 /// The waiting requests of one client.
@@ -49,6 +59,8 @@ pub struct State {
     waiting: BTreeMap<Key, BTreeMap<Option<Source>, Queue>>,
     /// The next request is within its share and waits for free memory. No other request may overtake it.
     blocked: bool,
+    /// Whether the last call of [`Self::victims`] found an urgent waiter.
+    is_urgent: bool,
     sequence: u64,
     /// Advanced by [`Self::victims`], so that reserving reads no clock.
     now: Duration,
@@ -57,7 +69,15 @@ pub struct State {
 impl State {
     pub fn new(total: u64) -> Self {
         let (entries, waiting) = (BTreeMap::new(), BTreeMap::new());
-        Self { usage: Usage::new(total), entries, waiting, blocked: false, sequence: 0, now: Duration::ZERO }
+        Self {
+            usage: Usage::new(total),
+            entries,
+            waiting,
+            blocked: false,
+            is_urgent: false,
+            sequence: 0,
+            now: Duration::ZERO,
+        }
     }
 
     /// Whether a claim can be granted without overtaking a waiting one.
@@ -95,9 +115,21 @@ impl State {
         }
     }
 
+    pub fn contention(&self, id: u64) -> Contention {
+        match self.blocked || self.waiting.contains_key(&self.entries[&id].claim.client.key) {
+            false => Contention::None,
+            true if self.is_urgent => Contention::Urgent,
+            true => Contention::Waiting,
+        }
+    }
+
+    pub fn set_evictable(&mut self, id: u64, is_evictable: bool) {
+        self.entries.get_mut(&id).expect("a reservation has an entry").is_evictable = is_evictable;
+    }
+
     fn insert(&mut self, claim: Claim, granted: Option<oneshot::Sender<()>>) -> u64 {
         self.sequence += 1;
-        self.entries.insert(self.sequence, Entry { claim, since: self.now, granted });
+        self.entries.insert(self.sequence, Entry { claim, since: self.now, granted, is_evictable: true });
         self.sequence
     }
 
@@ -158,16 +190,17 @@ impl State {
             urgent: self.now - *since >= urgent,
         };
         let demands: Vec<Demand> = heads.take(DEMANDS_MAX).map(demand).collect();
+        self.is_urgent = demands.iter().any(|demand| demand.urgent);
         if demands.is_empty() {
             return Vec::new();
         }
         let (mut usage, mut candidates, mut transfers) = (self.usage.clone(), Vec::new(), Vec::new());
-        for Entry { claim, since, .. } in self.entries.values().filter(|entry| entry.granted.is_none()) {
+        for Entry { claim, since, is_evictable, .. } in self.entries.values().filter(|entry| entry.granted.is_none()) {
             let Some(transfer) = claim.transfer.upgrade() else { continue };
             let slow = transfer.slowness().is_some();
             if transfer.is_cancelled() {
                 usage.release(&claim.client, claim.bytes);
-            } else if transfer.is_waiting() && (slow || self.now - *since >= urgent) {
+            } else if *is_evictable && transfer.is_waiting() && (slow || self.now - *since >= urgent) {
                 candidates.push(Candidate { client: claim.client.clone(), bytes: claim.bytes, slow });
                 transfers.push(transfer);
             }

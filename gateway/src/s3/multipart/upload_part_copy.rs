@@ -58,7 +58,7 @@ struct Part {
     to: UploadRef,
     guard: Guard,
     number: u16,
-    /// The view in which the source was found. Holding it delays garbage collection of the source.
+    /// A view that references the source. Holding it delays garbage collection of the source.
     view: View,
     bucket: BucketId,
     key: ObjectKey,
@@ -164,12 +164,21 @@ impl Copy {
         (to, guard): (UploadRef, Guard),
         kind: ChecksumKind,
     ) -> Result<Stored, GatewayError> {
-        let (md5, checksum) = match stored_digests(&found.attributes, &range, kind) {
-            Some(stored) => stored,
-            None => compute_digests(context, &found, range.clone(), kind).await?,
+        let ObjectVersion { view, bucket, key, version, content, attributes, .. } = found;
+        let (view, (md5, checksum)) = match stored_digests(&attributes, &range, kind) {
+            Some(stored) => (view, stored),
+            None => {
+                // The read can take long, so it gets the only copy of the view and can renew it.
+                let source = |view| ReadSource { view, content: content.clone(), cipher: None };
+                let digests = compute_digests(context, source(view), range.clone(), kind).await?;
+                let fresh = source(context.client.read_stale());
+                if !fresh.is_referenced()? {
+                    return Err(ObjectError::UnexpectedRejection(Rejection::Conflict).into());
+                }
+                (fresh.view, digests)
+            }
         };
         let (etag, stored_checksum) = (Etag { md5, parts: None }, Some(checksum.clone()));
-        let ObjectVersion { view, bucket, key, version, content, .. } = found;
         let part = Part { to, guard, number: self.number, view, bucket, key, version, content, range, md5, checksum };
         let context = Arc::clone(context);
         // Run in a separate task, so that a client disconnect cannot cancel it halfway.
@@ -208,11 +217,10 @@ fn stored_digests(source: &Attributes, range: &Range<u64>, kind: ChecksumKind) -
 /// Computes the MD5 and checksum by reading the unencrypted source.
 async fn compute_digests(
     context: &Context,
-    found: &ObjectVersion,
+    source: ReadSource,
     range: Range<u64>,
     kind: ChecksumKind,
 ) -> Result<([u8; 16], Checksum), GatewayError> {
-    let source = ReadSource { view: found.view.clone(), content: found.content.clone(), cipher: None };
     let mut steps = context.objects.read(source, range).await?;
     let mut hasher = BodyHasher::new(&ExpectedDigests::default().with_default_kind(kind));
     // The reader has already logged the cause of a failure.

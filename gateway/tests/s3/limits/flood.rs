@@ -95,18 +95,20 @@ async fn well_behaved_client_succeeds_among_thousands_of_hostile_connections() {
         start(GatewayConfig { idle_timeout: never, transfer_timeout: never, ..GatewayConfig::default() }).await;
     let (user, referer, mut attackers) = (user(&server), costly_policy(&server).await, Attackers::default());
 
-    for number in 0..4000 {
+    // Requests that wait for memory are closed when they are rejected. The slower the machine, the more must be replaced.
+    let mut number = 0;
+    while number < 4000 || metric(&server, "connections ") < 3600 {
+        assert!(number < 7000, "the connections are not kept open");
         attack(&server, &user, &referer, number, &mut attackers).await;
+        number += 1;
     }
-    // The 400 uploads that wait for memory are closed when they are rejected.
-    until("the connections are accepted", || metric(&server, "connections ") >= 3600).await;
     attackers.start_expensive();
     well_behaved(&HttpClient::new(server.address), "honest").await;
 
     // Exceed the connection limit. A request that was rejected for lack of memory may have freed its connection.
-    let mut number = 4000;
+    let limit = number + 3000;
     while metric(&server, "evictions_total{resource=\"connection\"}") < 500 {
-        assert!(number < 7000, "the connection limit evicts nothing");
+        assert!(number < limit, "the connection limit evicts nothing");
         for _ in 0..100 {
             attack(&server, &user, &referer, number, &mut attackers).await;
             number += 1;

@@ -2,11 +2,16 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use cairn_erasure::testing::seeded_bytes;
 use cairn_gateway::GatewayConfig;
 use http_body_util::BodyExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use super::hostile::{self, Http2};
 use super::{LARGE_BYTES, metric, requests_seen, small_budget, start, until, user, well_behaved, within};
+use crate::support::Server;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bodies_that_have_not_arrived_reserve_no_memory() {
@@ -51,12 +56,40 @@ async fn stalled_uploads_do_not_block_the_same_key_at_another_address() {
     let server = start(small_budget()).await;
     let (user, before, mut held) = (user(&server), requests_seen(&server), Vec::new());
     let partial_upload = [hostile::head(user.request("PUT", "/open/k"), 1 << 30), vec![0; 70_000]].concat();
-    for source in 0..60 {
+    for source in 0..200 {
         held.push(hostile::send(&server, source % 3, &partial_upload).await);
     }
-    until("all requests have arrived", || requests_seen(&server) >= before + 60).await;
+    until("all requests have arrived", || requests_seen(&server) >= before + 200).await;
     well_behaved(&user, "open").await;
-    assert!(metric(&server, "evictions_total{resource=\"memory\"}") > 0);
+}
+
+/// Starts an upload that reserves the whole share of its key, and sends its first bytes. Returns the rest.
+async fn stall_upload(server: &Server, body: &Bytes) -> (TcpStream, Bytes) {
+    let head = hostile::head(user(server).request("PUT", "/open/slow"), body.len());
+    let stream = hostile::send(server, 0, &[&head, &body[..70_000]].concat()).await;
+    until("the share is used up", || metric(server, "reserved_bytes") >= 24 << 20).await;
+    (stream, body.slice(70_000..))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_upload_gives_up_its_memory_and_completes() {
+    let (server, body) = (start(small_budget()).await, seeded_bytes(6, 16 << 20));
+    let (mut slow, rest) = stall_upload(&server, &body).await;
+    within("a PUT completes", user(&server).put("/open/other", body.slice(..2 << 20))).await.ok();
+    slow.write_all(&rest).await.unwrap();
+    let mut status = [0; 12];
+    within("the slow PUT completes", slow.read_exact(&mut status)).await.unwrap();
+    assert_eq!((&status, metric(&server, "evictions_total")), (b"HTTP/1.1 200", 0));
+    assert!(user(&server).get("/open/slow").await.ok().body == body);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn small_uploads_do_not_wait_for_large_ones() {
+    // With this timeout, the stalled upload keeps its memory for the whole test.
+    let server = start(GatewayConfig { memory_timeout: Duration::from_secs(36_000), ..small_budget() }).await;
+    let _slow = stall_upload(&server, &vec![0; 16 << 20].into()).await;
+    within("a PUT completes", user(&server).put("/open/other", vec![7; 1 << 20])).await.ok();
+    assert_eq!(metric(&server, "evictions_total"), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

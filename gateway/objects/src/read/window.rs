@@ -1,0 +1,376 @@
+//! The read-ahead window of a long read: which ranges are requested from the drives before the client needs them.
+//!
+//! ```text
+//!            delivered                                        planned
+//! object  ------|==== chunk 3 ====|==== chunk 0 ====|== chunk 1 ==|------
+//!                ###rrrr..........  ##rrrr..........  rrrr........     # ready, r running, . queued
+//! ```
+//!
+//! A chunk holds a contiguous range, so the window uses one drive for each chunk that it covers. It starts at one step,
+//! grows when the client has waited for a drive, and shrinks when the drives have waited for the client. The caller
+//! reserves the first step. Everything beyond it takes optional memory, which is never waited for (invariant 14).
+
+use core::ops::Range;
+use core::task::{Context, Poll};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_core::DriveId;
+use cairn_core::stripe::ChunkRange;
+use cairn_core::units::MIB;
+use cairn_erasure::StripePlacement;
+use cairn_metadata::query::{LocatedPlace, LocatedRange};
+use cairn_placement::placement_of;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::{ObjectReader, ReadSource, locate};
+use crate::budget::Reservation;
+use crate::error::ObjectError;
+
+/// Four of the largest stripes. Consecutive stripes share drives, so one stripe would leave some of them idle.
+const WINDOW_BYTES_MAX: u64 = 64 * MIB;
+
+/// A window grows to at most this fraction (1/n) of the free budget.
+const WINDOW_SHARES: u64 = 4;
+
+/// After a shorter wait, as for a nearby node's page cache, a few steps are enough, and they stay in the CPU cache.
+const LONG_WAIT_MIN: Duration = Duration::from_millis(1);
+const SHORT_WAIT_STEPS: u64 = 4;
+
+/// A long wait adds about one chunk, and thus one drive. This also bounds what a client that disconnects has wasted, to
+/// this multiple of what it received.
+const GROWTH_STEPS: u64 = 8;
+
+/// A large window requests this many steps at once, because calls to other nodes have a high fixed cost. Drives serve up
+/// to 1 MiB from the page cache without a thread switch.
+const LONG_REQUEST_STEPS: u64 = 2;
+
+/// Hides the round trip to a drive's node, without making the drive's other clients wait for long.
+const READS_PER_DRIVE_MAX: usize = 4;
+
+const RUNNING_MAX: usize = 48;
+
+/// Bounds the queue if the extents are very small.
+const QUEUED_MAX: usize = 128;
+
+/// Ends a read whose drives all hang, so that its view is released.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+
+/// A location and the view that it came from, which protects its chunks even after the read has moved to a fresh one.
+struct Location {
+    source: Arc<ReadSource>,
+    range: LocatedRange,
+    /// The stripe and the location's offset in it. `None` for an inline extent.
+    stripe: Option<(StripePlacement, u64)>,
+}
+
+/// One request to a stripe.
+struct Step {
+    location: Arc<Location>,
+    /// The requested bytes of the object.
+    ranges: Vec<Range<u64>>,
+    /// The same bytes in the chunks, and the drives of those. Empty for an inline extent.
+    runs: Vec<ChunkRange>,
+    drives: Vec<DriveId>,
+    memory: Option<Arc<Reservation>>,
+}
+
+/// Plaintext by object offset.
+type Parts = Vec<(u64, Bytes)>;
+
+pub(super) struct Window {
+    reader: ObjectReader,
+    source: Arc<ReadSource>,
+    delivered: u64,
+    planned: u64,
+    end: u64,
+    step_bytes: u64,
+    window_bytes: u64,
+    /// The locations from `planned` on.
+    locations: VecDeque<Arc<Location>>,
+    queued: VecDeque<Step>,
+    running: FuturesUnordered<BoxFuture<'static, (Step, Result<Parts, ObjectError>)>>,
+    /// The running steps of each drive. A token is cancelled when its step ends.
+    by_drive: BTreeMap<DriveId, Vec<CancellationToken>>,
+    ready: BTreeMap<u64, (Bytes, Option<Arc<Reservation>>)>,
+    /// Since when the client has been waiting for a drive.
+    waiting_since: Option<Instant>,
+    /// The whole window has been read since the last delivery.
+    is_full: bool,
+    /// The window was discarded, and the client has not waited for a drive since.
+    is_client_slow: bool,
+}
+
+impl Window {
+    pub fn new(reader: ObjectReader, source: ReadSource, range: Range<u64>, step_bytes: u64) -> Self {
+        Self {
+            reader,
+            source: Arc::new(source),
+            delivered: range.start,
+            planned: range.start,
+            end: range.end,
+            step_bytes,
+            window_bytes: step_bytes,
+            locations: VecDeque::new(),
+            queued: VecDeque::new(),
+            running: FuturesUnordered::new(),
+            by_drive: BTreeMap::new(),
+            ready: BTreeMap::new(),
+            waiting_since: None,
+            is_full: false,
+            is_client_slow: false,
+        }
+    }
+
+    pub fn is_finished(&self) -> bool {
+        self.delivered == self.end
+    }
+
+    /// Advances the reads. If `wanted`, returns the next bytes once they are there: at most one step. Returns none
+    /// whenever a read has completed, so that the caller can attend to its client.
+    pub fn poll(&mut self, cx: &mut Context<'_>, wanted: bool) -> Poll<Result<Vec<Bytes>, ObjectError>> {
+        if wanted && self.ready.contains_key(&self.delivered) {
+            return Poll::Ready(Ok(self.deliver()));
+        }
+        while self.plan()? {}
+        self.start_queued();
+        match self.running.poll_next_unpin(cx) {
+            Poll::Ready(Some((step, parts))) => {
+                self.by_drive.retain(|_, steps| {
+                    steps.retain(|ended| !ended.is_cancelled());
+                    !steps.is_empty()
+                });
+                for (at, bytes) in parts? {
+                    for (part, at) in
+                        bytes.chunks(self.step_bytes as usize).zip((at..).step_by(self.step_bytes as usize))
+                    {
+                        self.ready.insert(at, (bytes.slice_ref(part), step.memory.clone()));
+                    }
+                }
+                return Poll::Ready(Ok(Vec::new()));
+            }
+            Poll::Ready(None) => self.is_full = true,
+            Poll::Pending if wanted => _ = self.waiting_since.get_or_insert_with(Instant::now),
+            Poll::Pending => {}
+        }
+        Poll::Pending
+    }
+
+    /// Releases all optional memory, because the client has stopped reading.
+    pub fn discard(&mut self) {
+        self.window_bytes = self.step_bytes;
+        if self.planned - self.delivered > self.step_bytes || self.ready.values().any(|(_, memory)| memory.is_some()) {
+            (self.planned, self.is_client_slow) = (self.delivered, true);
+            self.locations.clear();
+            self.queued.clear();
+            self.running.clear();
+            self.by_drive.clear();
+            self.ready.clear();
+        }
+    }
+
+    /// Moves to a fresh view if that still references the content. Returns whether it did.
+    pub fn renew_view(&mut self) -> bool {
+        // A local view is enough: it is never older than the current one, and it protects its chunks like any other.
+        let fresh = ReadSource { view: self.reader.client.read_stale(), ..ReadSource::clone(&self.source) };
+        let referenced = fresh.is_referenced().unwrap_or_else(|error| {
+            tracing::warn!(%error, "a read cannot move to a fresh view");
+            false
+        });
+        if referenced {
+            self.locations.clear();
+            self.source = Arc::new(fresh);
+        }
+        referenced
+    }
+
+    fn deliver(&mut self) -> Vec<Bytes> {
+        let (start, mut parts) = (self.delivered, Vec::new());
+        while let Some(next) = self.ready.first_entry()
+            && *next.key() == self.delivered
+            && self.delivered + next.get().0.len() as u64 <= start + self.step_bytes
+        {
+            let (bytes, _memory) = next.remove();
+            self.delivered += bytes.len() as u64;
+            parts.push(bytes);
+        }
+        assert!(!parts.is_empty(), "no part is longer than a step");
+        let (window, step) = (self.window_bytes, self.step_bytes);
+        self.window_bytes = match self.waiting_since.take() {
+            Some(since) if since.elapsed() >= LONG_WAIT_MIN => {
+                self.is_client_slow = false;
+                let affordable = self.reader.budget.suggested_size(WINDOW_SHARES, step, WINDOW_BYTES_MAX);
+                (window + GROWTH_STEPS * step).min(affordable)
+            }
+            Some(_) => window.max(SHORT_WAIT_STEPS * step),
+            // By half, so that the drives keep working while the window drains.
+            None if self.is_full => window.saturating_sub((self.delivered - start) / 2).max(step),
+            None => window,
+        };
+        self.is_full = false;
+        parts
+    }
+
+    /// Queues the next steps if the window and the budget have room for them. Returns whether it did.
+    fn plan(&mut self) -> Result<bool, ObjectError> {
+        let ahead = self.planned - self.delivered;
+        if self.planned == self.end || ahead >= self.window_bytes || self.queued.len() >= QUEUED_MAX {
+            return Ok(false);
+        }
+        if self.locations.is_empty() {
+            let ranges = locate(&self.source.view, &self.source.content, self.planned..self.end)?;
+            self.locations = ranges.into_iter().map(|range| Location::new(&self.source, range)).collect();
+        }
+        let location = Arc::clone(self.locations.front().expect("a range has at least one location"));
+        let rest = self.planned..location.range.object_offset + u64::from(location.range.length);
+        if !self.plan_columns(&location, rest.clone()) {
+            // Only the first step may span chunks. A later one would keep its second drive waiting for its first.
+            let is_long = ahead > 0 && self.window_bytes > GROWTH_STEPS * self.step_bytes;
+            let most = self.step_bytes * if is_long { LONG_REQUEST_STEPS } else { 1 };
+            let range = location.next_step(rest.clone(), most, ahead == 0);
+            let mut memory = None;
+            if range.end - self.delivered > self.step_bytes {
+                memory = (range.end - self.delivered <= self.window_bytes).then(|| self.reserve(&range)).flatten();
+                if memory.is_none() {
+                    return Ok(false);
+                }
+            }
+            self.planned = range.end;
+            self.queued.push_back(location.step(vec![range], memory));
+        }
+        if self.planned == rest.end {
+            self.locations.pop_front();
+        }
+        Ok(true)
+    }
+
+    /// Queues all of `rest` by columns if its stripe is degraded and memory allows. Returns whether it did.
+    fn plan_columns(&mut self, location: &Arc<Location>, rest: Range<u64>) -> bool {
+        // A slow client would have the same columns read and discarded again and again.
+        let Some((stripe, _)) = location.stripe.as_ref().filter(|_| !self.is_client_slow) else { return false };
+        let range = location.to_stripe(rest.start)..location.to_stripe(rest.end);
+        let Some(columns) = self.reader.stripes.degraded_columns(stripe, range.clone()) else { return false };
+        let Some(memory) = self.reserve(&rest) else { return false };
+        let to_object = |at: u64| at - range.start + rest.start;
+        for column in columns {
+            let ranges = column.into_iter().map(|range| to_object(range.start)..to_object(range.end));
+            self.queued.push_back(location.step(ranges.collect(), Some(Arc::clone(&memory))));
+        }
+        self.planned = rest.end;
+        true
+    }
+
+    fn reserve(&self, range: &Range<u64>) -> Option<Arc<Reservation>> {
+        // Decryption briefly needs a second copy.
+        let copies = 1 + u64::from(self.source.cipher.is_some());
+        self.reader.budget.try_reserve_optional((range.end - range.start) * copies).map(Arc::new)
+    }
+
+    /// Starts the queued steps whose drives have room. The steps of one drive start in order.
+    fn start_queued(&mut self) {
+        let (mut at, mut blocked) = (0, BTreeSet::new());
+        while let Some(step) = self.queued.get(at).filter(|_| self.running.len() < RUNNING_MAX) {
+            let running_on = |drive: &DriveId| self.by_drive.get(drive).map_or(&[][..], Vec::as_slice);
+            if step.drives.iter().any(|drive| blocked.contains(drive) || running_on(drive).len() >= READS_PER_DRIVE_MAX)
+            {
+                blocked.extend(step.drives.iter().copied());
+                at += 1;
+                continue;
+            }
+            let earlier = step.drives.iter().flat_map(running_on).cloned().collect();
+            let (step, ended) = (self.queued.remove(at).expect("found above"), CancellationToken::new());
+            step.drives.iter().for_each(|drive| self.by_drive.entry(*drive).or_default().push(ended.clone()));
+            let reader = self.reader.clone();
+            self.running.push(Box::pin(async move {
+                let timed_out = |_| Err(ObjectError::Unavailable("the drives do not respond".to_owned()));
+                let parts = timeout(STEP_TIMEOUT, step.read(&reader, earlier)).await.unwrap_or_else(timed_out);
+                ended.cancel();
+                (step, parts)
+            }));
+        }
+    }
+}
+
+impl Location {
+    fn new(source: &Arc<ReadSource>, range: LocatedRange) -> Arc<Self> {
+        let stripe = match &range.place {
+            LocatedPlace::Inline(_) => None,
+            LocatedPlace::Stripe { id, row, offset } => Some((placement_of(*id, row), *offset)),
+        };
+        Arc::new(Self { source: Arc::clone(source), range, stripe })
+    }
+
+    fn to_stripe(&self, object_offset: u64) -> u64 {
+        object_offset - self.range.object_offset + self.stripe.as_ref().map_or(0, |(_, offset)| *offset)
+    }
+
+    /// The first 1 to `most` bytes of `rest`.
+    fn next_step(&self, rest: Range<u64>, most: u64, spans_chunks: bool) -> Range<u64> {
+        let at = self.to_stripe(rest.start);
+        let length = self.stripe.as_ref().map_or(most, |(StripePlacement { shape, .. }, _)| {
+            let in_chunk = u64::from(shape.chunk_bytes) - at % u64::from(shape.chunk_bytes);
+            (shape.step_end(at, most) - at).min(if spans_chunks { most } else { in_chunk })
+        });
+        rest.start..rest.end.min(rest.start + length)
+    }
+
+    fn step(self: &Arc<Self>, ranges: Vec<Range<u64>>, memory: Option<Arc<Reservation>>) -> Step {
+        let (mut runs, mut drives) = (Vec::new(), Vec::new());
+        if let Some((stripe, _)) = &self.stripe {
+            for range in &ranges {
+                runs.extend(stripe.shape.chunk_ranges(self.to_stripe(range.start)..self.to_stripe(range.end)));
+            }
+            drives.extend(runs.iter().map(|run| stripe.positions[usize::from(run.position)].drive));
+        }
+        Step { location: Arc::clone(self), ranges, runs, drives, memory }
+    }
+}
+
+impl Step {
+    /// `earlier` are the steps that the same drives serve first.
+    async fn read(&self, reader: &ObjectReader, earlier: Vec<CancellationToken>) -> Result<Parts, ObjectError> {
+        let Location { source, range: location, stripe } = &*self.location;
+        let turn = (!earlier.is_empty()).then(|| {
+            async move {
+                for step in earlier {
+                    step.cancelled().await;
+                }
+            }
+            .boxed()
+        });
+        let read = match stripe {
+            Some((stripe, _)) => Some(reader.stripes.read_queued(stripe, self.runs.clone(), turn).await),
+            None => None,
+        };
+        let (mut read, mut parts) = (read.map(|read| read.map(Vec::into_iter)), Vec::new());
+        for range in &self.ranges {
+            let plaintext = match &mut read {
+                None => reader.read_part(source, location, range.clone()).await?,
+                Some(Ok(runs)) => {
+                    // A step has either one range, or one for each run.
+                    let stored = runs.take(self.runs.len() / self.ranges.len()).collect();
+                    let within = range.start - location.object_offset;
+                    reader.decrypt_if_encrypted(source.cipher.as_ref(), location, within, stored).await
+                }
+                Some(Err(error)) if error.may_have_moved() => {
+                    Box::pin(reader.reread_moved(source, range.clone(), error.clone())).await?
+                }
+                Some(Err(error)) => return Err(error.clone().into()),
+            };
+            let mut at = range.start;
+            for bytes in plaintext {
+                let start = at;
+                at += bytes.len() as u64;
+                parts.push((start, bytes));
+            }
+            assert_eq!(at, range.end, "a read returns exactly the requested bytes");
+        }
+        Ok(parts)
+    }
+}
