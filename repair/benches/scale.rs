@@ -1,4 +1,4 @@
-//! Benchmarks placement and the reconciliation scan on a thousand drives and ten million synthetic stripes.
+//! Benchmarks placement, the reconciliation scan and the cursor of the repair stream on a thousand drives and ten million synthetic stripes.
 //!
 //! A separate thread generates the rows a few pages ahead, and each drive responds with the hash of exactly those rows,
 //! so only placement, scanning and planning are timed. `cargo measure -p cairn-repair --bench scale` prints the time
@@ -6,6 +6,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a benchmark may panic")]
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::hint::black_box;
 use std::ops::{ControlFlow, Range};
@@ -23,9 +24,10 @@ use cairn_repair::RepairConfig;
 use cairn_repair::scan::drive_timers::DriveStateTimers;
 use cairn_repair::scan::{self, ScanInput, ScanResult};
 use cairn_repair::status::jobs::JobKind;
+use cairn_repair::stream::queue::{Situation, WorkQueue};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
-use cairn_state_machine::rows::topology::{DriveRow, DriveState, NodeRow};
+use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeRow};
 use cairn_state_machine::{MapRows, Row, RowError, RowSource, Table};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -102,7 +104,7 @@ struct Synthetic {
     digests: Digests,
 }
 
-impl RowSource for Synthetic {
+impl RowSource for &Synthetic {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RowError> {
         self.others.get(key)
     }
@@ -214,7 +216,72 @@ async fn run_scan(stripes: u64, changed: bool) -> ScanResult {
     let (damaged, timers, config) = (BTreeSet::new(), DriveStateTimers::default(), RepairConfig::default());
     let (now, ring) = (WallTime(1), ring.as_ref());
     let scope = ScanInput { drives: &drives, damaged: &damaged, now, timers: &timers, ring, config: &config };
-    scan::run(&rows, scope).await.unwrap()
+    scan::run(|| std::future::ready(Ok(&rows)), scope).await.unwrap()
+}
+
+/// Stripes that can be read in any order. They repeat a set of placements; a rebuilt one gets the last, which is intact.
+struct Repeating {
+    placements: Vec<Bytes>,
+    is_rebuilt: Vec<bool>,
+    rows_read: Cell<u64>,
+}
+
+impl Repeating {
+    fn row(&self, counter: u64) -> &Bytes {
+        self.rows_read.set(self.rows_read.get() + 1);
+        let (counter, last) = (counter as usize, self.placements.len() - 1);
+        &self.placements[if self.is_rebuilt[counter] { last } else { counter % last }]
+    }
+}
+
+impl RowSource for Repeating {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RowError> {
+        Ok(Some(self.row(StripeRow::parse_key(key)?.0.counter).clone()))
+    }
+
+    fn scan(
+        &self,
+        from: &[u8],
+        _: Option<&[u8]>,
+        visit: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
+    ) -> Result<(), RowError> {
+        for counter in StripeRow::parse_key(from).map_or(0, |first| first.0.counter)..self.is_rebuilt.len() as u64 {
+            if visit(&StripeRow::key(&StripeId(WriteId { session: SessionId(1), counter })), self.row(counter))
+                .is_break()
+            {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Hands out all stripes of the lost drives, one for each page that the cursor reads, and as many as are queued while it waits.
+fn run_stream(stripes: u64, lost: &[u64]) {
+    let state = |number| if lost.contains(&number) { DriveState::Lost } else { DriveState::Active };
+    let mut drives = topology(&(0..DRIVES).map(|number| (number, state(number))).collect::<Vec<_>>());
+    let ledger = DriveLedgerRow { chunks: 1, ..DriveLedgerRow::default() };
+    drives.0.extend(lost.iter().map(|&drive| (DriveLedgerRow::key(&DriveId(drive)), ledger.encode())));
+    let (all, situation) = (ring(0..DRIVES), Situation::read(&drives, |_| true).unwrap());
+    let mut placements: Vec<Bytes> = (0..100_000).map(|counter| GeneratedStripe::new(&all, counter).value).collect();
+    placements.push(GeneratedStripe::new(&ring((0..DRIVES).filter(|drive| !lost.contains(drive))), 0).value);
+    let mut rows = Repeating { placements, is_rebuilt: vec![false; stripes as usize], rows_read: Cell::new(0) };
+    let (mut queue, mut pages, mut first_page, mut rebuilt) = (WorkQueue::sweeping(&situation), 0, None, 0);
+    while !queue.is_finished() {
+        if queue.needs_page() {
+            queue.read_page(&rows, &situation).unwrap();
+            pages += 1;
+        }
+        let Some(stripe) = queue.first() else { continue };
+        queue.remove_first();
+        if situation.moves(stripe, &StripeRow::get(&rows, &stripe).unwrap().unwrap()).is_some() {
+            (rows.is_rebuilt[stripe.0.counter as usize], rebuilt) = (true, rebuilt + 1);
+            first_page.get_or_insert(pages);
+        }
+    }
+    let (first_page, read) = (first_page.unwrap(), rows.rows_read.get() as f64 / stripes as f64);
+    println!("{rebuilt} stripes handed out, the first after page {first_page}; {read:.2} rows read per stripe");
+    assert!(first_page <= 2 && read <= (GEOMETRY.tolerance() + 1) as f64);
 }
 
 /// Peak resident memory since the last reset, in MiB.
@@ -253,10 +320,15 @@ fn main() {
             black_box(placed(&ring, counter));
         }
     });
+    let node: Vec<u64> = (LOST..DRIVES).step_by(NODES as usize).collect();
+    let nodes: Vec<u64> = (0..DRIVES).filter(|drive| drive % NODES < 4).collect();
+    for (name, lost) in [("one drive", &[LOST][..]), ("one node", &node), ("four nodes", &nodes)] {
+        phase(&format!("stream, {name} lost"), stripes, || run_stream(stripes, lost));
+    }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     let healthy = phase("scan, all drives healthy", stripes, || runtime.block_on(run_scan(stripes, false)));
     assert_eq!((healthy.redundancy.stripes, healthy.redundancy.stripes_degraded), (stripes, 0));
-    assert!(healthy.is_balanced() && healthy.plan.rebuilds.is_empty());
+    assert!(healthy.is_balanced() && healthy.rebuildable == 0);
     let name = "scan, one drive lost, one drained, one new";
     let changed = phase(name, stripes, || runtime.block_on(run_scan(stripes, true)));
     assert_eq!((changed.redundancy.stripes, changed.redundancy.stripes_lost), (stripes, 0));

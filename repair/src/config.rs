@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use cairn_core::units::MIB;
 use cairn_state_machine::rows::lifecycle::Day;
 
 #[derive(Debug, Clone)]
@@ -11,14 +10,12 @@ pub struct RepairConfig {
     /// The interval is at least this many times the duration of the last scan, which bounds the share of time spent
     /// scanning.
     pub scan_backoff_factor: u32,
-    /// Interval between garbage collection rounds.
+    /// Interval between checks for garbage that is due, and for new small stripes.
     pub gc_interval: Duration,
     /// Interval between checks for enough inline extents to fill a stripe.
     pub pack_interval: Duration,
-    /// Maximum number of concurrent stripe rebuilds or re-encoding batches.
+    /// Maximum number of concurrent re-encoding batches, and of stripes being adopted.
     pub concurrency_max: usize,
-    /// Their total memory budget. The default fits eight large 4+2 stripes.
-    pub memory_bytes: u64,
     /// Delay after a pass with failures, and between checks of a lease that another daemon holds.
     pub retry_delay: Duration,
     /// Timeout for a request to a drive, after which it counts as unreachable.
@@ -26,8 +23,10 @@ pub struct RepairConfig {
     /// Interval between checks of node liveness.
     pub supervise_interval: Duration,
     /// How long after this daemon starts a node that has never been seen counts as dead. For other nodes the failure
-    /// detector decides. Also how long a drive of a live node may be unreadable.
+    /// detector decides. Also how long a drive of a live node may fail.
     pub unseen_node_grace: Duration,
+    /// Whether drives are declared lost after the grace period. Otherwise only an operator does that.
+    pub auto_heal: bool,
     /// How long there must have been too few drives before stripes with no remaining redundancy are re-encoded to a
     /// narrower geometry.
     pub critical_reshape_delay: Duration,
@@ -36,7 +35,7 @@ pub struct RepairConfig {
     pub reshape_delay: Duration,
     /// Interval between scans for stripes to compact. While a drive is low on space, `gc_interval` applies.
     pub compact_interval: Duration,
-    /// After each batch, compaction pauses for this many times the batch's duration.
+    /// After each batch, compaction pauses for this many times the batch's duration, unless it has a backlog.
     pub compact_backoff_factor: u32,
     /// Interval between checks for buckets whose profile has changed.
     pub recode_interval: Duration,
@@ -57,11 +56,11 @@ impl Default for RepairConfig {
             gc_interval: Duration::from_secs(10),
             pack_interval: Duration::from_millis(250),
             concurrency_max: 32,
-            memory_bytes: 160 * MIB,
             retry_delay: Duration::from_secs(5),
             drive_timeout: Duration::from_secs(10),
             supervise_interval: Duration::from_secs(1),
             unseen_node_grace: Duration::from_secs(15 * 60),
+            auto_heal: true,
             critical_reshape_delay: Duration::from_secs(3600),
             reshape_delay: Duration::from_secs(24 * 3600),
             compact_interval: Duration::from_secs(3600),

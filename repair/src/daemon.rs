@@ -1,13 +1,12 @@
-//! The main repair loop: take the lease, scan, plan, check, execute and publish the status. A pass starts when damage
-//! is found, when the daemon is woken, or after an interval.
+//! The main loop: take the lease, scan, publish the status, then re-encode stripes and condemn orphans. A pass starts when the
+//! daemon is woken, or after an interval.
 //!
-//! The daemon runs on every node but acts only while it holds the lease. Work that must not wait for a long plan runs
-//! in separate tasks: packing, node supervision, watching the settings, counting degraded objects, lifecycle
-//! expiration, compaction, profile changes and adoption.
+//! The daemon runs on every node but acts only while it holds the lease. Work that must not wait for a scan runs in separate
+//! tasks: the repair stream, packing, node supervision, watching the settings, counting degraded objects, lifecycle
+//! expiration, compaction, garbage collection, profile changes and adoption.
 
 mod packing;
-mod relocation;
-mod settings_watcher;
+pub(crate) mod settings_watcher;
 mod steps;
 
 use std::ops::ControlFlow;
@@ -21,24 +20,21 @@ use cairn_placement::StripePlacer;
 use cairn_state_machine::operation::RepairCommand;
 use cairn_state_machine::rows::repair::RepairSettingsRow;
 use cairn_state_machine::{Operation, Row};
-use futures::FutureExt;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::RepairConfig;
 use crate::error::RepairError;
 use crate::execute::compact::{Compaction, RewriteContext};
-use crate::execute::move_position::Mover;
 use crate::execute::profile_change::ProfileChangeWorker;
-use crate::execute::reshape::ReshapeResult;
-use crate::execute::{remove_drive, reshape};
-use crate::gc;
-use crate::gc::abandon::ManifestSweeper;
+use crate::execute::reshape::{self, ReshapeResult};
+use crate::execute::worker::MoveWorker;
 use crate::gc::condemn;
-use crate::gc::retire;
+use crate::gc::worker::GcWorker;
 use crate::lease::{self, Leadership};
 use crate::lifecycle::LifecycleWorker;
-use crate::plan::{self, Plan, Rebuild, Reshape};
+use crate::plan::{self, Plan, Reshape};
 use crate::recovery::RECOVERING;
 use crate::recovery::adoption::Adopter;
 use crate::scan::damage::DamageSet;
@@ -48,19 +44,18 @@ use crate::scan::{self, ScanInput};
 use crate::status::StatusTracker;
 use crate::status::health::count::count_after_scans;
 use crate::status::jobs::{Amount, JobKind, PAUSED};
+use crate::stream::RepairStream;
 use crate::supervise::{LivenessMap, Supervisor};
-use crate::throttle::memory::MemoryBudget;
 use crate::throttle::peers::{self, RepairPeers};
 use crate::throttle::{RateLimiter, Urgency};
 use steps::run_steps;
 
-/// Maximum number of retirement plans per cleanup, so that repair is not delayed for long. Deleting an object of 10,000
-/// parts takes about forty.
-const RETIRE_PLANS_MAX: usize = 16;
-
 /// After a pass that left work undone, wait at least this many times the duration of the last scan. Retries should be
 /// prompt without spending most of the time scanning.
-const RETRY_BACKOFF_FACTOR: u32 = 4;
+pub(crate) const RETRY_BACKOFF_FACTOR: u32 = 4;
+
+/// The scan pauses after each range for as long as that took, up to this limit. A range that took longer waited for a drive.
+const SCAN_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub struct RepairDaemon {
@@ -77,12 +72,14 @@ pub struct RepairDeps {
     pub client: Client,
     pub drives: Arc<Drives>,
     pub pool: CodingPool,
+    /// This node's worker, which must reach the same drives.
+    pub worker: Arc<MoveWorker>,
     pub faults: Arc<FaultQueue>,
     pub damage: Arc<DamageSet>,
     pub status: StatusTracker,
     pub limiter: Arc<RateLimiter>,
     pub clock: Arc<dyn Clock>,
-    /// Node liveness. `None` on a standalone server, where drives are never declared lost automatically.
+    /// Node liveness. `None` on a standalone server.
     pub liveness: Option<watch::Receiver<LivenessMap>>,
     /// The other nodes, if any.
     pub peers: Option<Arc<dyn RepairPeers>>,
@@ -104,29 +101,33 @@ impl RepairDaemon {
             stop: stop.clone(),
         };
         let mut tasks = vec![tokio::spawn(packing::pack(context.clone()))];
-        if let Some(liveness) = deps.liveness.clone() {
-            let (client, drives, clock) = (client.clone(), deps.drives.clone(), deps.clock.clone());
-            let (config, wake, stop) = (config.clone(), wake.clone(), stop.clone());
-            let status = status.clone();
-            let repair_peers = deps.peers.clone();
-            let supervisor = Supervisor {
-                client,
-                drives,
-                observed: liveness,
-                peers: repair_peers,
-                clock,
-                status,
-                config,
-                wake,
-                stop,
-            };
-            tasks.push(tokio::spawn(supervisor.run()));
-        }
+        let supervisor = Supervisor {
+            client: deps.client.clone(),
+            drives: deps.drives.clone(),
+            observed: deps.liveness.clone(),
+            peers: deps.peers.clone(),
+            clock: deps.clock.clone(),
+            status: deps.status.clone(),
+            config: config.clone(),
+            wake: wake.clone(),
+            stop: stop.clone(),
+        };
+        tasks.push(tokio::spawn(supervisor.run()));
+        let wake_stream = Arc::new(Notify::new());
+        let stream = RepairStream {
+            deps: deps.clone(),
+            stripes: stripes.clone(),
+            config: config.clone(),
+            wake: wake_stream.clone(),
+            request_scan: wake.clone(),
+            stop: stop.clone(),
+        };
+        tasks.push(tokio::spawn(stream.run()));
         tasks.push(tokio::spawn(settings_watcher::watch(
             client.clone(),
             deps.drives.clone(),
             deps.limiter.clone(),
-            wake.clone(),
+            [wake.clone(), wake_stream.clone()],
             config.supervise_interval,
             stop.clone(),
         )));
@@ -146,25 +147,32 @@ impl RepairDaemon {
         };
         tasks.push(tokio::spawn(lifecycles.run()));
         tasks.push(tokio::spawn(Compaction(context).run()));
-        let memory = Arc::new(MemoryBudget::new(config.memory_bytes));
+        let gc = GcWorker {
+            client: client.clone(),
+            drives: deps.drives.clone(),
+            status: status.clone(),
+            limiter: limiter.clone(),
+            clock: deps.clock.clone(),
+            config: config.clone(),
+            removes_lost_drives: deps.liveness.is_none(),
+            stop: stop.clone(),
+        };
+        tasks.push(tokio::spawn(gc.run()));
         let adopter = Adopter {
             deps: deps.clone(),
             stripes: stripes.clone(),
-            memory: memory.clone(),
             config: config.clone(),
             wake: wake.clone(),
             stop: stop.clone(),
         };
         tasks.push(tokio::spawn(adopter.run()));
         let main_loop = MainLoop {
-            memory,
+            wake_stream,
             deps,
             stripes,
             config,
             wake: wake.clone(),
             stop: stop.clone(),
-            manifest_sweeper: ManifestSweeper::default(),
-            gc_round: gc::Round::default(),
             drive_timers: DriveStateTimers::default(),
             scan_duration: Duration::ZERO,
         };
@@ -190,7 +198,7 @@ impl RepairDaemon {
     }
 }
 
-fn failed(status: &StatusTracker, error: &RepairError) {
+pub(crate) fn failed(status: &StatusTracker, error: &RepairError) {
     tracing::warn!(error = error as &dyn std::error::Error, "a repair step failed; it will be retried");
     status.record_failure(error);
 }
@@ -199,11 +207,9 @@ struct MainLoop {
     deps: RepairDeps,
     stripes: Arc<StripePlacer>,
     config: RepairConfig,
-    memory: Arc<MemoryBudget>,
     wake: Arc<Notify>,
+    wake_stream: Arc<Notify>,
     stop: CancellationToken,
-    manifest_sweeper: ManifestSweeper,
-    gc_round: gc::Round,
     drive_timers: DriveStateTimers,
     /// The duration of the last scan. The whole pass is not measured: it may have waited for a metadata leader, and
     /// that must not be multiplied into the next interval.
@@ -250,29 +256,13 @@ impl MainLoop {
         }
     }
 
-    /// Waits until the next pass is due, running garbage collection in the meantime.
-    async fn wait(&mut self, timeout: Duration) -> ControlFlow<()> {
-        let until = tokio::time::Instant::now() + timeout;
-        let mut collect = tokio::time::interval(self.config.gc_interval);
-        collect.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        loop {
-            tokio::select! {
-                biased;
-                () = self.stop.cancelled() => return ControlFlow::Break(()),
-                () = self.wake.notified() => return ControlFlow::Continue(()),
-                () = self.deps.damage.changed() => return ControlFlow::Continue(()),
-                () = tokio::time::sleep_until(until) => return ControlFlow::Continue(()),
-                _ = collect.tick() => {
-                    let cleaned = match lease::is_held(&self.deps.client) {
-                        Ok(true) => self.clean_up(Duration::ZERO).await,
-                        Ok(false) => Ok(()),
-                        Err(error) => Err(error.into()),
-                    };
-                    if let Err(error) = cleaned {
-                        self.record_failure(&error);
-                    }
-                }
-            }
+    /// Waits until the next pass is due.
+    async fn wait(&self, timeout: Duration) -> ControlFlow<()> {
+        tokio::select! {
+            biased;
+            () = self.stop.cancelled() => ControlFlow::Break(()),
+            () = self.wake.notified() => ControlFlow::Continue(()),
+            () = tokio::time::sleep(timeout) => ControlFlow::Continue(()),
         }
     }
 
@@ -282,6 +272,9 @@ impl MainLoop {
         // If the lease cannot be checked, clear the status so that stale figures are not trusted.
         let leadership =
             lease::acquire(&deps.client).await.inspect_err(|_| deps.status.set_leadership(Leadership::Unknown))?;
+        if leadership != deps.status.leadership() {
+            self.wake_stream.notify_one();
+        }
         deps.status.set_leadership(leadership);
         if leadership != Leadership::Leading {
             self.scan_duration = Duration::ZERO;
@@ -291,21 +284,30 @@ impl MainLoop {
         let settings = RepairSettingsRow::get(&view, &())?.unwrap_or_default();
         // The plan and the rate limiter must use the same settings.
         deps.limiter.apply_settings(settings);
-        let damaged = deps.damage.current(&view, view.index())?.into_keys().collect();
+        let (damaged, index) = (deps.damage.chunks(&view)?, view.index());
         let (now, config) = (deps.clock.wall(), &self.config);
         self.drive_timers.observe(&scan::drive_states(&view)?, deps.clock.elapsed());
         let (drives, drive_timers) = (&deps.drives, &self.drive_timers);
         let layout = settings.rebalance.map(|_| self.stripes.topology.layout()).transpose()?;
         let ring = layout.as_ref().map(|layout| &layout.ring);
         let input = ScanInput { drives, damaged: &damaged, now, timers: drive_timers, ring, config };
-        let started = deps.clock.elapsed();
-        let scan = scan::run(&view, input).await;
-        self.scan_duration = deps.clock.elapsed().since(started);
-        let mut scan = scan?;
-        let mut redundancy = scan.redundancy.clone();
-        redundancy.as_of_index = Some(view.index());
-        redundancy.as_of = Some(deps.clock.wall());
         drop(view);
+        let (started, mut opened) = (deps.clock.elapsed(), None::<Instant>);
+        let open_view = || {
+            let pause = opened.map_or(Duration::ZERO, |at| at.elapsed().min(SCAN_PAUSE_MAX));
+            opened = Some(Instant::now() + pause);
+            async move {
+                if !pause.is_zero() {
+                    tokio::time::sleep(pause).await;
+                }
+                deps.client.read().await
+            }
+        };
+        let scan = self.stop.run_until_cancelled(Box::pin(scan::run(open_view, input))).await;
+        self.scan_duration = deps.clock.elapsed().since(started);
+        let Some(mut scan) = scan.transpose()? else { return Ok(Next::Again) };
+        let mut redundancy = scan.redundancy.clone();
+        (redundancy.as_of_index, redundancy.as_of) = (Some(index), Some(deps.clock.wall()));
         // This must precede condemning any orphan from this scan.
         // A recovery has recorded its rollback already.
         if !scan.is_recovering && redundancy.quarantine.detect_rollback(&deps.client).await? {
@@ -327,14 +329,15 @@ impl MainLoop {
         if scan.is_recovering && settings.rebalance.is_some() {
             deps.status.jobs().set_wait_reason(JobKind::Rebalance, RECOVERING.to_owned());
         }
-        deps.status.update(|progress| progress.passes += 1);
+        deps.status.update(|progress| {
+            progress.passes += 1;
+            (progress.planned, progress.reshapes_planned) = (scan.rebuildable, scan.plan.reshapes.len() as u64);
+        });
+        self.wake_stream.notify_one();
         let truncated = scan.plan.truncated;
         let balanced = scan.redundancy.drives_unlisted == 0 && scan.is_balanced();
         let (unlisted, due) = (scan.redundancy.drives_unlisted, scan.plan.reshape_due);
-        let done = if settings.paused { self.pause(&scan.plan) } else { self.execute(scan.plan).await? };
-        // Give garbage collection as much time as the plan took, or garbage would accumulate during consecutive plans.
-        let granted = if done.interrupted { Duration::ZERO } else { deps.clock.elapsed().since(started) };
-        self.clean_up(granted).await?;
+        let done = if settings.paused { self.pause() } else { self.execute(scan.plan).await? };
         if let Some(requested_at) = settings.rebalance.filter(|_| balanced) {
             let done = Operation::ControlRepair(RepairCommand::StopRebalancing(Some(requested_at)));
             // Rejected if rebalancing was requested again in the meantime.
@@ -343,8 +346,7 @@ impl MainLoop {
         }
         Ok(match (done, truncated) {
             (PassStats { interrupted: true, .. }, _) => Next::Again,
-            (PassStats { moved: 1.., .. } | PassStats { reshaped: 1.., .. } | PassStats { relocated: 1.., .. }, _)
-            | (PassStats { condemned: 1.., .. }, true) => Next::Again,
+            (PassStats { reshaped: 1.., .. }, _) | (PassStats { condemned: 1.., .. }, true) => Next::Again,
             (PassStats { failed: 1.., .. }, _) => Next::Retry,
             _ if unlisted > 0 => Next::Retry,
             _ => Next::Idle(due),
@@ -352,10 +354,7 @@ impl MainLoop {
     }
 
     /// Publishes the planned work as paused, without executing it.
-    fn pause(&self, plan: &Plan) -> PassStats {
-        self.deps.status.update(|progress| {
-            (progress.planned, progress.reshapes_planned) = (plan.positions(), plan.reshapes.len() as u64);
-        });
+    fn pause(&self) -> PassStats {
         self.deps.status.jobs().block_all(PAUSED);
         PassStats::default()
     }
@@ -369,7 +368,7 @@ impl MainLoop {
         let admitted = self.deps.limiter.admit(batch.iter().map(Reshape::peak_bytes).sum(), urgency);
         match cancel.run_until_cancelled(admitted).await {
             Some(Ok(())) => {
-                let _memory = self.memory.acquire(batch.iter().map(Reshape::memory_bytes).sum()).await;
+                let _memory = self.deps.worker.memory.acquire(batch.iter().map(Reshape::memory_bytes).sum()).await;
                 reshape::reshape(&self.stripes, batch).await
             }
             Some(Err(_)) | None => ReshapeResult::default(),
@@ -383,24 +382,8 @@ impl MainLoop {
             return Ok(PassStats { failed: 1, ..PassStats::default() });
         }
         let mut done = PassStats::default();
-        self.deps.status.update(|progress| {
-            progress.planned = plan.positions();
-            progress.reshapes_planned = plan.reshapes.len() as u64;
-            progress.waiting_for_a_drive = 0;
-        });
         let (cancel, concurrency) = (CancellationToken::new(), self.config.concurrency_max);
-        if !plan.rebuilds.is_empty() {
-            let mover =
-                Mover::new(&self.deps, &self.stripes, self.config.drive_timeout).await?.with_cancellation(&cancel);
-            self.deps.status.jobs().begin(JobKind::Rebuild, self.deps.clock.elapsed());
-            let rebuild = async |rebuild: Rebuild| {
-                let _memory = self.memory.acquire(rebuild.memory_bytes()).await;
-                mover.rebuild(rebuild).await
-            };
-            let on_done = |moved: Vec<_>| moved.into_iter().for_each(|moved| self.record_rebuild(&mut done, moved));
-            run_steps(plan.rebuilds, concurrency, &cancel, self.interrupted(), rebuild, on_done).await;
-        }
-        if !cancel.is_cancelled() && !plan.reshapes.is_empty() {
+        if !plan.reshapes.is_empty() {
             self.deps.status.jobs().begin(JobKind::Recode, self.deps.clock.elapsed());
             let reshape = async |batch: Vec<Reshape>| (batch.len(), self.reshape(&batch, &cancel).await);
             let on_done = |(stripes, reshaped)| self.record_reshape(&mut done, stripes, &reshaped);
@@ -411,7 +394,6 @@ impl MainLoop {
         }
         done.condemned = condemn::condemn(&self.deps.client, &plan.orphans).await?;
         self.deps.status.update(|progress| progress.orphans_condemned += done.condemned);
-        self.relocate(plan.relocations, &mut done).await?;
         Ok(done)
     }
 
@@ -422,34 +404,6 @@ impl MainLoop {
             biased;
             () = self.stop.cancelled() => {}
             () = self.wake.notified() => {}
-        }
-    }
-
-    fn record_rebuild(&self, done: &mut PassStats, moved: Result<u64, RepairError>) {
-        self.deps.status.update(|progress| progress.planned -= 1);
-        match moved {
-            Ok(bytes) => {
-                done.moved += 1;
-                let amount = Amount { chunks: 1, bytes };
-                self.deps.status.jobs().record_done(JobKind::Rebuild, amount, self.deps.clock.elapsed());
-                self.deps.status.update(|progress| {
-                    progress.positions_moved += 1;
-                    progress.bytes_moved += bytes;
-                });
-            }
-            // The work is planned again, and the pause reports its own reason.
-            Err(RepairError::Halted) => {}
-            Err(RepairError::NoDrive(_)) => {
-                self.deps.status.update(|progress| progress.waiting_for_a_drive += 1);
-                self.deps.status.jobs().set_wait_reason(
-                    JobKind::Rebuild,
-                    "no eligible drive has free space for these stripes; add one with `cairn drive add`".to_owned(),
-                );
-            }
-            Err(error) => {
-                done.failed += 1;
-                self.record_failure(&error);
-            }
         }
     }
 
@@ -467,36 +421,6 @@ impl MainLoop {
         });
     }
 
-    /// Runs the cleanup that needs no scan: unreferenced manifests, parts of finished uploads, garbage that is due, and
-    /// empty drives. There may be hours of garbage, and a rebuild must not wait for it. Collection therefore runs for
-    /// one interval, or for up to `granted` if the daemon is not woken.
-    async fn clean_up(&mut self, granted: Duration) -> Result<(), RepairError> {
-        let client = &self.deps.client;
-        self.manifest_sweeper.abandon(client).await?;
-        for _ in 0..RETIRE_PLANS_MAX {
-            if retire::retire(client).await? == 0 || self.stop.is_cancelled() {
-                break;
-            }
-        }
-        let (timeout, started) = (self.config.drive_timeout, tokio::time::Instant::now());
-        while let Some(collected) = gc::collect(client, &self.deps.drives, timeout, &mut self.gc_round).await? {
-            self.deps.status.update(|progress| progress.chunks_collected += collected.chunks);
-            self.deps.status.jobs().record_done(JobKind::Collect, collected, self.deps.clock.elapsed());
-            let spent = started.elapsed();
-            if self.stop.is_cancelled() || (spent >= self.config.gc_interval && (spent >= granted || self.is_woken())) {
-                break;
-            }
-        }
-        // In a cluster, a lost drive may return with its node, so only drained drives are removed.
-        remove_drive::remove(client, self.deps.liveness.is_none()).await?;
-        Ok(())
-    }
-
-    /// Checks for a pending wake-up without consuming it.
-    fn is_woken(&self) -> bool {
-        self.wake.notified().now_or_never().inspect(|()| self.wake.notify_one()).is_some()
-    }
-
     fn record_failure(&self, error: &RepairError) {
         failed(&self.deps.status, error);
     }
@@ -504,9 +428,7 @@ impl MainLoop {
 
 #[derive(Default)]
 struct PassStats {
-    moved: u64,
     reshaped: u64,
-    relocated: u64,
     condemned: u64,
     failed: u64,
     /// The plan was cancelled, and the rest will be planned again.

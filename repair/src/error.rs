@@ -47,6 +47,9 @@ pub enum RepairError {
     /// A new stripe could not be placed or committed. Its extents stay where they are.
     #[error("cannot write a stripe")]
     Place(#[from] PlaceError),
+    /// The target drive or its node failed. The position is written to another drive.
+    #[error("cannot write a chunk to drive {drive}: {reason}")]
+    Write { drive: DriveId, reason: String },
     /// A drive failed read-back verification. The position is written to another drive.
     #[error("drive {0} does not read back what was written")]
     ReadBack(DriveId),

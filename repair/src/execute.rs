@@ -2,9 +2,11 @@
 //! committed the change.
 
 pub mod compact;
+pub mod dispatch;
 pub mod failpoints;
 pub mod move_position;
 pub mod pack;
 pub mod profile_change;
 pub mod remove_drive;
 pub mod reshape;
+pub mod worker;

@@ -3,14 +3,16 @@
 //! ```text
 //! node liveness ─> supervise ─> drives declared lost or active, through the log
 //!
-//! scan   (stripes compared with the drives' contents) ─┐
-//! faults (chunks that readers could not read)  ────────┼─> plan -> check -> execute -> status
-//! rows   (garbage that is due, manifests to retire) ───┘
+//! rows   (positions on lost and draining drives) ─┬─> stream ─> the targets' nodes rebuild or copy ─> commit
+//! faults (chunks that readers could not read) ────┤
+//! scan   (stripes compared with the drives) ──────┴─> status; plan ─> check ─> re-encode, condemn orphans
+//! rows   (garbage that is due, manifests to retire) ─> gc
 //! ```
 //!
 //! - [`daemon`]: the main loop. It runs on every node, but only the holder of the [`lease`] acts
-//! - `supervise`: declares the drives of dead nodes lost, and reactivates those that return
+//! - `supervise`: declares failed drives and those of dead nodes lost, and reactivates those that return
 //! - [`scan`]: finds missing, corrupt and orphaned chunks
+//! - [`stream`]: finds the positions to rebuild, drain or rebalance, and hands them out, the most urgent first
 //! - [`plan`]: describes work as data and validates it; decides on geometries, drains and rebalancing
 //! - [`execute`]: rebuilds and moves chunks, re-encodes, packs and compacts stripes
 //! - [`gc`]: garbage collection of chunks, manifests and upload parts
@@ -34,17 +36,19 @@ pub mod plan;
 pub mod recovery;
 pub mod scan;
 pub mod status;
+pub mod stream;
 mod supervise;
 pub mod throttle;
 
 pub use config::RepairConfig;
 pub use daemon::RepairDaemon;
 pub use error::RepairError;
+pub use execute::worker::MoveWorker;
 pub use lease::{Leader, Leadership};
 pub use scan::faults::FaultQueue;
 pub use scan::reporting::{DamageReporter, ReportingDeps};
 pub use status::health::{Health, Unavailable};
 pub use status::{Redundancy, StatusTracker};
-pub use supervise::{LivenessMap, NodeLiveness};
+pub use supervise::{LivenessMap, NodeLiveness, is_out_of_space};
 pub use throttle::RateLimiter;
 pub use throttle::peers::RepairPeers;

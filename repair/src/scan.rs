@@ -7,11 +7,13 @@
 //! drive B  1/1/1                            5/1/5          2/0/2 is referenced but absent: missing
 //! ```
 //!
-//! Correctness depends on the order of reads. The view is opened first and held until the end. A chunk is durable
-//! before the commit that references it (invariant 4), so a later listing includes it, and nothing that the view
-//! references is garbage-collected while it is held (invariant 7). A missing chunk is therefore really missing. An
-//! orphan is only suspected: its write may still be in flight, which the state machine checks when the chunk is
+//! Correctness depends on the order of reads. Each range has its own view, which is opened first and held until the drives have
+//! responded. A chunk is durable before the commit that references it (invariant 4), so a later listing includes it, and
+//! nothing that the view references is garbage-collected while it is held (invariant 7). A missing chunk is therefore really
+//! missing. An orphan is only suspected: its write may still be in flight, which the state machine checks when the chunk is
 //! condemned.
+//!
+//! The scan only counts the work of the repair stream, and tells it which chunks are missing from responsive drives.
 //!
 //! Each range is first compared by hash, and a drive's chunks are listed only if the hashes differ (`inventory`).
 //! Scanning a healthy cluster thus transfers a few bytes per thousand chunks. With many drives, each request covers
@@ -28,6 +30,7 @@ pub mod drive_timers;
 pub mod faults;
 mod garbage;
 mod inventory;
+pub(crate) mod probe;
 pub mod quarantine;
 pub mod reporting;
 
@@ -35,13 +38,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use cairn_core::{ChunkName, DriveId, Drives, Geometry, Ring, StripeId, WallTime, WriteId};
-use cairn_metadata::query;
+use cairn_metadata::{ReadError, query};
 use cairn_state_machine::row::{Row, Table, table_end};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::session::REPAIR_SESSION_MIN;
 use cairn_state_machine::rows::stripe::{StripeLiveRow, StripeRow};
-use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
+use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use cairn_state_machine::{RowError, RowSource};
 use futures::future::join_all;
 
@@ -51,19 +54,18 @@ use self::inventory::{DriveScanner, Range, RangeContents, last_name, names_by_dr
 use crate::config::RepairConfig;
 use crate::error::RepairError;
 use crate::plan::geometry::{GeometryPolicy, StripeAction};
-use crate::plan::rebalance;
-use crate::plan::relocation::PositionMove;
-use crate::plan::{Orphan, Plan, Relocation, Reshape};
+use crate::plan::relocation::Relocator;
+use crate::plan::{Orphan, Plan, Reshape};
 use crate::recovery::RECOVERING;
 use crate::scan::drive_timers::DriveStateTimers;
 use crate::status::Redundancy;
-use crate::status::health::Unavailable;
 use crate::status::health::domains::FailureDomains;
+use crate::status::health::{Health, Unavailable};
 use crate::status::jobs::{Amount, Backlog, JobKind};
 use crate::throttle::headroom::spare_bytes;
 
 /// Number of stripes or chunks read at a time.
-const PAGE: usize = 1024;
+pub const PAGE: usize = 1024;
 
 /// Each request covers one more page of stripes per this many drives. Each drive holds less of a page as the cluster
 /// grows; without this, ten million stripes on a thousand drives would take ten million requests.
@@ -88,18 +90,20 @@ pub struct ScanResult {
     pub plan: Plan,
     /// All outstanding work, including what did not fit into the plan.
     pub backlog: Backlog,
+    /// The missing positions of stripes for which a drive is free.
+    pub rebuildable: u64,
     pub unavailable: Unavailable,
     /// Why pending re-encoding cannot start.
     pub recode_wait_reason: Option<String>,
-    /// Whether a recovery is unfinished. The plan then has only rebuilds and drains.
+    /// Whether a recovery is unfinished. The plan is then empty.
     pub is_recovering: bool,
 }
 
 #[derive(Debug)]
 pub struct ScanInput<'a> {
     pub drives: &'a Drives,
-    /// Positions known to be corrupt although their drives list them.
-    pub damaged: &'a BTreeSet<(StripeId, u8)>,
+    /// Chunks known to be corrupt although their drives list them.
+    pub damaged: &'a BTreeSet<ChunkName>,
     pub now: WallTime,
     /// How long each drive has been observed in its current state.
     pub timers: &'a DriveStateTimers,
@@ -112,47 +116,73 @@ pub struct ScanInput<'a> {
 /// The state against which each stripe is evaluated.
 struct ScanState<'a> {
     states: BTreeMap<DriveId, DriveRow>,
-    /// Indexed by drive number.
-    draining: Vec<bool>,
+    numbers: DriveNumbers,
+    draining: BTreeSet<DriveId>,
     domains: FailureDomains,
     ring: Option<&'a Ring>,
-    damaged: &'a BTreeSet<(StripeId, u8)>,
+    damaged: &'a BTreeSet<ChunkName>,
     now: WallTime,
     /// The stripes that hold only backup files. Read when the first stripe is found for which that matters.
     backup: Option<BTreeSet<StripeId>>,
 }
 
-pub async fn run(rows: &(impl RowSource + Sync), input: ScanInput<'_>) -> Result<ScanResult, RepairError> {
-    let ScanInput { drives, damaged, now, timers, ring, config } = input;
-    let standard = standard_geometry(rows)?;
-    let profiles: Vec<_> = query::profiles(rows)?.into_iter().map(|(id, row)| (id, row.geometry)).collect();
-    let mut states = drive_states(rows)?;
-    for (&drive, row) in &mut states {
-        row.changed = timers.changed_at(drive, row, now);
+impl<'a> ScanState<'a> {
+    fn new(
+        rows: &impl RowSource,
+        states: BTreeMap<DriveId, DriveRow>,
+        input: &ScanInput<'a>,
+    ) -> Result<Self, RowError> {
+        let (numbers, domains) = (DriveNumbers::new(&states), FailureDomains::new(rows, &states)?);
+        let draining = states.iter().filter(|(_, row)| row.state == DriveState::Draining).map(|(id, _)| *id).collect();
+        let ScanInput { ring, damaged, now, .. } = *input;
+        Ok(Self { states, numbers, draining, domains, ring, damaged, now, backup: None })
     }
-    let mut scanners: Vec<(DriveId, DriveScanner)> =
-        states.iter().map(|(&drive, row)| (drive, DriveScanner::new(row.state))).collect();
-    let mut result = ScanResult { is_recovering: RecoveryRow::unfinished(rows)?.is_some(), ..ScanResult::default() };
-    let mut responding = 0_usize;
-    for (drive, _) in scanners.iter().filter(|(_, scanner)| *scanner == DriveScanner::Responding) {
-        let ledger = DriveLedgerRow::get(rows, drive)?.unwrap_or_default();
-        let garbage = Amount { chunks: ledger.garbage_chunks, bytes: ledger.garbage_bytes };
-        result.backlog.count(JobKind::Collect, garbage);
-        responding += 1;
-    }
+}
+
+/// Scans all stripes. `open_view` is called for each range, and must return rows that are no older than before.
+pub async fn run<R, F>(mut open_view: impl FnMut() -> F, input: ScanInput<'_>) -> Result<ScanResult, RepairError>
+where
+    R: RowSource + Sync,
+    F: Future<Output = Result<R, ReadError>>,
+{
+    let ScanInput { drives, now, timers, config, .. } = input;
     // Any seed will do, provided that it differs between scans.
-    let garbage = GarbageSet::read(rows, now.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32, GARBAGE_SET_MAX).await?;
-    let (numbers, domains) = (DriveNumbers::new(&states), FailureDomains::new(rows, &states)?);
-    let draining = states.values().map(|row| row.state == DriveState::Draining).collect();
-    let mut state = ScanState { states, draining, domains, ring, damaged, now, backup: None };
-    let (mut after, mut policy): (Option<StripeId>, Option<GeometryPolicy>) = (None, None);
-    let pages = responding.div_ceil(DRIVES_PER_PAGE).clamp(1, PAGES_MAX);
-    loop {
+    let mut garbage = GarbageSet::new(now.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32, GARBAGE_SET_MAX);
+    let (mut result, mut scanners) = (ScanResult::default(), Vec::<(DriveId, DriveScanner)>::new());
+    let (mut after, mut policy, mut known) = (None::<StripeId>, None::<GeometryPolicy>, None::<ScanState<'_>>);
+    let view = loop {
+        let view = open_view().await?;
+        let rows = &view;
+        // Chunks that became garbage since the last range must not look like orphans.
+        if !garbage.catch_up(rows)? {
+            continue;
+        }
+        let mut states = drive_states(rows)?;
+        for (&drive, row) in &mut states {
+            row.changed = timers.changed_at(drive, row, now);
+        }
+        let state = match &mut known {
+            Some(state) if state.states == states => state,
+            // A drive may have been added or have returned, and hold positions of this range.
+            slot => {
+                let scanner = |(&drive, row): (&DriveId, &DriveRow)| match DriveScanner::new(row.state) {
+                    DriveScanner::Responding if scanners.contains(&(drive, DriveScanner::Unresponsive)) => {
+                        (drive, DriveScanner::Unresponsive)
+                    }
+                    scanner => (drive, scanner),
+                };
+                (scanners, policy) = (states.iter().map(scanner).collect(), None);
+                slot.insert(ScanState::new(rows, states, &input)?)
+            }
+        };
+        result.is_recovering |= RecoveryRow::unfinished(rows)?.is_some();
+        let in_use = scanners.iter().filter(|(_, scanner)| *scanner != DriveScanner::Lost).count();
+        let pages = in_use.div_ceil(DRIVES_PER_PAGE).clamp(1, PAGES_MAX);
         let (page, more) = stripe_pages(rows, after, pages).await?;
         let last = page.last().map(|(id, _)| *id);
         let until = last.filter(|_| more);
         let range = Range { after: after.map(last_name), until: until.map(last_name) };
-        let placed: Vec<usize> = page.iter().flat_map(|(_, row)| numbers.of(row)).collect();
+        let placed: Vec<usize> = page.iter().flat_map(|(_, row)| state.numbers.of(row)).collect();
         let expected_by_drive = names_by_drive(&page, &placed, scanners.len());
         let comparisons = scanners.iter_mut().zip(expected_by_drive).map(|((drive, scanner), expected)| {
             let (drive, garbage, timeout) = (*drive, &garbage, config.drive_timeout);
@@ -162,10 +192,16 @@ pub async fn run(rows: &(impl RowSource + Sync), input: ScanInput<'_>) -> Result
         // The last slot is for positions on unknown drives.
         contents.push(RangeContents::Lost);
         // Build this after the first page, when remote drives that have just responded are known to be reachable.
-        let policy = policy.get_or_insert_with(|| {
-            let accepts_writes = |drive| drives.get(drive).is_ok_and(|store| store.writable().is_ok());
-            GeometryPolicy::new(standard, &state.states, accepts_writes, now, config).with_profiles(profiles.clone())
-        });
+        let policy = match &mut policy {
+            Some(policy) => policy,
+            slot => {
+                let accepts_writes = |drive| drives.get(drive).is_ok_and(|store| store.writable().is_ok());
+                let policy = GeometryPolicy::new(standard_geometry(rows)?, &state.states, accepts_writes, now, config);
+                slot.insert(
+                    policy.with_profiles(query::profiles(rows)?.into_iter().map(|(id, row)| (id, row.geometry))),
+                )
+            }
+        };
         let may_be_special = |(id, row): &(StripeId, StripeRow)| {
             id.0.session >= REPAIR_SESSION_MIN && (result.is_recovering || policy.with_more_parity(row).is_some())
         };
@@ -176,20 +212,24 @@ pub async fn run(rows: &(impl RowSource + Sync), input: ScanInput<'_>) -> Result
         for batch in page.chunks(PAGE) {
             for (id, row) in batch {
                 let (on, rest) = remaining.split_at(row.positions.len());
-                result.evaluate(&mut state, policy, *id, row, on, &contents);
+                result.evaluate(state, policy, *id, row, on, &contents);
                 remaining = rest;
             }
             // There may be millions of stripes, so let other tasks run.
             tokio::task::yield_now().await;
         }
         result.record_orphans(&scanners, contents);
+        let Redundancy { survives_nodes, survives_zones, .. } = &mut result.redundancy;
+        for (least, found) in [(survives_nodes, state.domains.nodes()), (survives_zones, state.domains.zones())] {
+            *least = least.iter().copied().chain(found).min();
+        }
         if until.is_none() {
-            break;
+            break view;
         }
         after = last;
-    }
+    };
+    let rows = &view;
     let redundancy = &mut result.redundancy;
-    (redundancy.survives_nodes, redundancy.survives_zones) = (state.domains.nodes(), state.domains.zones());
     redundancy.drives_unlisted =
         scanners.iter().filter(|(_, scanner)| *scanner == DriveScanner::Unresponsive).count() as u64;
     redundancy.quarantine.incomplete |= redundancy.drives_unlisted > 0 || garbage.is_partial();
@@ -202,7 +242,6 @@ pub async fn run(rows: &(impl RowSource + Sync), input: ScanInput<'_>) -> Result
         // An unresponsive drive will soon return or be declared lost. Do not move data to suit the interim layout.
         // During a recovery nodes are still joining, and no old copy would be freed.
         result.plan.reshapes.clear();
-        result.plan.relocations.retain(|relocation| relocation.job != JobKind::Rebalance);
     }
     load_live_sizes(rows, &mut result.plan.reshapes).await?;
     let spare = policy.map_or(0, |policy| headroom(drives, policy.usable()));
@@ -227,17 +266,15 @@ fn recode_delay(left: std::time::Duration) -> String {
     format!("the set of drives changed recently; starts within {left} if it stays the same")
 }
 
-/// Fills in the live size of the stripes to re-encode. This is done only for those in the plan, since there may be
-/// millions.
-async fn load_live_sizes(rows: &(impl RowSource + Sync), reshapes: &mut [Reshape]) -> Result<(), RowError> {
-    for batch in reshapes.chunks_mut(PAGE) {
-        for reshape in batch {
-            let live = StripeLiveRow::get(rows, &reshape.stripe)?;
-            let missing = || RowError::missing::<StripeLiveRow>(&StripeLiveRow::key(&reshape.stripe));
-            let StripeLiveRow { extents, bytes } = live.ok_or_else(missing)?;
+/// Fills in the live size of the stripes to re-encode, and drops those that were deleted during the scan. This is done only
+/// for those in the plan, since there may be millions.
+async fn load_live_sizes(rows: &(impl RowSource + Sync), reshapes: &mut Vec<Reshape>) -> Result<(), RowError> {
+    for mut reshape in std::mem::take(reshapes) {
+        if let Some(StripeLiveRow { extents, bytes }) = StripeLiveRow::get(rows, &reshape.stripe)? {
             (reshape.extents, reshape.bytes) = (extents, bytes);
+            reshapes.push(reshape);
         }
-        tokio::task::yield_now().await;
+        tokio::task::consume_budget().await;
     }
     Ok(())
 }
@@ -260,15 +297,21 @@ impl ScanResult {
         contents: &[RangeContents],
     ) {
         let (missing, unreachable) = self.find_missing(state, id, row, on.iter().map(|&drive| &contents[drive]));
-        let (is_backup, m) =
-            (state.backup.as_ref().is_some_and(|stripes| stripes.contains(&id)), row.shape.geometry.m());
-        if is_backup && self.is_recovering && missing.len() + unreachable.count_ones() as usize > m {
+        let (is_backup, geometry) =
+            (state.backup.as_ref().is_some_and(|stripes| stripes.contains(&id)), row.shape.geometry);
+        let unreachable: Vec<u8> = (0..geometry.positions() as u8).filter(|at| unreachable >> at & 1 == 1).collect();
+        if is_backup && self.is_recovering && !Health::of(geometry, &missing, &unreachable).is_readable() {
             return;
         }
-        let is_unavailable = |position: u8| unreachable >> position & 1 == 1 || missing.contains(&position);
-        state.domains.add_stripe(row.shape.geometry.k(), on, is_unavailable);
-        if !self.plan_repair(policy, id, row, &missing, unreachable.count_ones() as usize, is_backup) {
-            self.plan_relocation(state, policy, id, row, on);
+        state
+            .domains
+            .add_stripe(geometry, on, |position| unreachable.contains(&position) || missing.contains(&position));
+        let ScanState { states, draining, ring, .. } = &*state;
+        if !self.plan_repair(policy, id, row, &missing, &unreachable, is_backup)
+            && let Some((why, moves)) =
+                (Relocator { states, draining, usable: policy.usable(), ring: *ring }).moves(id, row)
+        {
+            self.backlog.count(why.job(), Amount::of(moves.len(), row.shape.chunk_bytes));
         }
     }
 
@@ -295,7 +338,7 @@ impl ScanResult {
                     let since = states.get(&placed.drive).map_or(*now, |row| row.changed);
                     self.unavailable.add_lost_drive(placed.drive, since);
                 }
-                contents if contents.contains(&name) && !damaged.contains(&(id, position)) => {}
+                contents if contents.contains(&name) && !damaged.contains(&name) => {}
                 RangeContents::Matching | RangeContents::Differing { .. } => {
                     missing.push(position);
                     self.unavailable.add_missing_chunk(name, *now);
@@ -319,49 +362,24 @@ impl ScanResult {
         }
     }
 
-    /// Plans moves off draining drives, or else the moves for rebalancing. If a draining drive stops responding, its
-    /// chunks are decoded from the others.
-    fn plan_relocation(
-        &mut self,
-        state: &ScanState<'_>,
-        policy: &GeometryPolicy,
-        stripe: StripeId,
-        row: &StripeRow,
-        on: &[usize],
-    ) {
-        let leaves = |drive: usize| state.draining.get(drive) == Some(&true);
-        let positions = (0u8..).zip(on).filter(|(_, drive)| leaves(**drive));
-        let mut positions: Vec<PositionMove> =
-            positions.map(|(position, _)| PositionMove { position, to: None }).collect();
-        let mut job = JobKind::Drain;
-        if let Some(ring) = state.ring.filter(|_| positions.is_empty()) {
-            let usable = |drive: DriveId| policy.usable().contains(&drive);
-            positions = rebalance::moves(ring, &state.states, &usable, stripe, row);
-            job = JobKind::Rebalance;
-        }
-        if !positions.is_empty() {
-            self.backlog.count(job, Amount::of(positions.len(), row.shape.chunk_bytes));
-            self.plan.relocate(Relocation { stripe, row: row.clone(), positions, job });
-        }
-    }
-
-    /// Counts a stripe and plans its rebuild or re-encoding. Returns whether it needs either now.
+    /// Counts a stripe and plans its re-encoding. Returns whether it needs that or a rebuild now.
     fn plan_repair(
         &mut self,
         policy: &GeometryPolicy,
         id: StripeId,
         row: &StripeRow,
         missing: &[u8],
-        unreachable: usize,
+        unreachable: &[u8],
         is_backup: bool,
     ) -> bool {
         let geometry = row.shape.geometry;
-        let Self { redundancy, plan, backlog, .. } = self;
-        redundancy.count(geometry.m(), missing.len(), unreachable);
-        if missing.is_empty() && unreachable == 0 && policy.is_reshaped(row) {
+        let Self { redundancy, plan, backlog, rebuildable, .. } = self;
+        redundancy.count(geometry, missing, unreachable);
+        if missing.is_empty() && unreachable.is_empty() && policy.is_reshaped(row) {
             redundancy.stripes_reshaped += 1;
         }
-        let stronger = (is_backup && missing.len() + unreachable == 0).then(|| policy.with_more_parity(row)).flatten();
+        let stronger =
+            (is_backup && missing.len() + unreachable.len() == 0).then(|| policy.with_more_parity(row)).flatten();
         let action = stronger.map_or_else(|| policy.decide(row, missing, unreachable), StripeAction::Reshape);
         match action {
             StripeAction::Rebuild | StripeAction::NeedsDrive { .. } => {
@@ -374,20 +392,20 @@ impl ScanResult {
         }
         match action {
             StripeAction::Keep => {}
-            StripeAction::Rebuild => plan.rebuild(id, row, missing),
+            StripeAction::Rebuild => *rebuildable += missing.len() as u64,
             StripeAction::Reshape(to) => {
                 redundancy.stripes_to_reshape += 1;
-                let margin = (geometry.m() - missing.len() - unreachable) as u8;
+                let margin = geometry.margin(missing.iter().chain(unreachable).copied()) as u8;
                 plan.reshape(Reshape { stripe: id, row: row.clone(), margin, extents: 0, bytes: 0, to });
             }
             StripeAction::Deferred { after, rebuild } => {
                 redundancy.stripes_to_reshape += 1;
                 plan.schedule_reshape(after);
-                plan.rebuild(id, row, if rebuild { missing } else { &[] });
+                *rebuildable += if rebuild { missing.len() as u64 } else { 0 };
             }
             StripeAction::NeedsDrive { rebuild } => {
                 redundancy.stripes_needing_a_drive += 1;
-                plan.rebuild(id, row, if rebuild { missing } else { &[] });
+                *rebuildable += if rebuild { missing.len() as u64 } else { 0 };
             }
         }
         // Re-encoding waits for the end of a recovery, but a drain must not.

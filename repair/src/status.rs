@@ -5,21 +5,22 @@ pub mod jobs;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Duration;
 
-use cairn_core::{LogIndex, WallTime, watch};
+use cairn_core::{Geometry, LogIndex, WallTime, watch};
 
 use crate::error::RepairError;
 use crate::lease::Leadership;
 use crate::recovery::AdoptionReport;
 use crate::scan::quarantine::Quarantine;
-use crate::status::health::Unavailable;
 use crate::status::health::count::HealthReport;
-use crate::status::jobs::Jobs;
+use crate::status::health::{Health, Unavailable};
+use crate::status::jobs::{Amount, Jobs};
 
 /// The findings of the last completed scan.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Redundancy {
-    /// The log index of the scan's view. `None` until the first scan has finished.
+    /// The log index at which the scan began. `None` until the first scan has finished.
     pub as_of_index: Option<LogIndex>,
     pub as_of: Option<WallTime>,
     pub stripes: u64,
@@ -62,18 +63,18 @@ pub struct Redundancy {
 }
 
 impl Redundancy {
-    /// Counts a stripe with `m` parity chunks and the given numbers of missing and unreachable positions.
-    pub fn count(&mut self, m: usize, missing: usize, unreachable: usize) {
+    /// Counts a stripe with the given missing and unreachable positions.
+    pub fn count(&mut self, geometry: Geometry, missing: &[u8], unreachable: &[u8]) {
         self.stripes += 1;
-        self.positions_missing += missing as u64;
-        self.positions_unreachable += unreachable as u64;
-        match m.checked_sub(missing + unreachable) {
-            Some(margin) => *self.stripes_by_margin.entry(margin as u8).or_default() += 1,
-            None if missing > m => self.stripes_lost += 1,
-            None => self.stripes_unreachable += 1,
-        }
-        if missing + unreachable > 0 {
-            self.stripes_degraded += 1;
+        self.positions_missing += missing.len() as u64;
+        self.positions_unreachable += unreachable.len() as u64;
+        let health = Health::of(geometry, missing, unreachable);
+        self.stripes_degraded += u64::from(health != Health::Intact);
+        match health {
+            Health::Intact => *self.stripes_by_margin.entry(geometry.tolerance() as u8).or_default() += 1,
+            Health::Degraded(margin) => *self.stripes_by_margin.entry(margin).or_default() += 1,
+            Health::Unreachable => self.stripes_unreachable += 1,
+            Health::Lost => self.stripes_lost += 1,
         }
     }
 }
@@ -84,14 +85,17 @@ pub struct RepairProgress {
     /// Positions rebuilt.
     pub positions_moved: u64,
     pub bytes_moved: u64,
+    /// Chunks that the workers of other nodes have rebuilt or copied.
+    pub chunks_by_peers: u64,
     /// Failed steps, each of which was planned again.
     pub failures: u64,
     pub last_failure: Option<String>,
+    /// Chunks deleted by all nodes while this daemon was the leader.
     pub chunks_collected: u64,
     pub extents_packed: u64,
     pub orphans_condemned: u64,
     pub passes: u64,
-    /// Positions of the current plan that are still to be moved.
+    /// Positions that can be rebuilt, and have not been yet.
     pub planned: u64,
     /// Positions that currently have no eligible target drive.
     pub waiting_for_a_drive: u64,
@@ -108,8 +112,21 @@ pub struct RepairProgress {
     /// Extents rewritten because their bucket's profile changed.
     pub extents_recoded: u64,
     pub bytes_recoded: u64,
-    /// Why the drives of dead nodes are not being declared lost, if that is the case.
+    /// Why failed drives are not being declared lost, if that is the case.
     pub hold_reason: Option<String>,
+    /// `None` if no daemon runs.
+    pub healing: Option<HealingReport>,
+}
+
+/// How soon and how fast this daemon repairs a drive failure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HealingReport {
+    pub automatic: bool,
+    pub grace: Duration,
+    /// The further delay if too few drives remain for a rebuild.
+    pub reencode_delay: Duration,
+    /// The mean over all rebuilds that this daemon has led, if they took long enough to measure.
+    pub rebuild_bytes_per_second: Option<u64>,
 }
 
 /// The daemon's published status. Clones share state.
@@ -127,6 +144,8 @@ struct State {
     health_report: Option<Arc<HealthReport>>,
     adoption: Option<AdoptionReport>,
     progress: RepairProgress,
+    /// Garbage that was collected but is not yet part of the leader's progress.
+    collected: Amount,
 }
 
 impl StatusTracker {
@@ -213,6 +232,15 @@ impl StatusTracker {
         change(&mut self.write().progress);
     }
 
+    pub(crate) fn add_collected(&self, amount: Amount) {
+        self.write().collected.add(amount);
+    }
+
+    /// The garbage collected since the last call, for the leader to count.
+    pub fn take_collected(&self) -> Amount {
+        std::mem::take(&mut self.write().collected)
+    }
+
     pub(crate) fn record_failure(&self, error: &RepairError) {
         self.update(|progress| {
             progress.failures += 1;
@@ -237,7 +265,7 @@ mod tests {
     fn stripes_are_counted_by_remaining_redundancy() {
         let mut found = Redundancy::default();
         for missing in [0, 0, 1, 2, 3] {
-            found.count(2, missing, 0);
+            found.count(Geometry::standard_for(6), &[0, 1, 2][..missing], &[]);
         }
         assert_eq!(found.stripes, 5);
         assert_eq!(found.stripes_by_margin, BTreeMap::from([(2, 2), (1, 1), (0, 1)]));
@@ -248,7 +276,8 @@ mod tests {
     fn unreachable_positions_are_at_risk_but_not_lost() {
         let mut found = Redundancy::default();
         for (missing, unreachable) in [(0, 1), (1, 1), (1, 2), (0, 6), (3, 1)] {
-            found.count(2, missing, unreachable);
+            let (missing, others) = [0, 1, 2, 3, 4, 5].split_at(missing);
+            found.count(Geometry::standard_for(6), missing, &others[..unreachable]);
         }
         assert_eq!(found.stripes_by_margin, BTreeMap::from([(1, 1), (0, 1)]));
         assert_eq!((found.stripes_unreachable, found.stripes_lost, found.stripes_degraded), (2, 1, 5));

@@ -1,4 +1,4 @@
-//! Declares the drives of dead nodes lost, and reactivates them when they return.
+//! Declares failed drives and the drives of dead nodes lost, and reactivates them when they return.
 //!
 //! ```text
 //! node liveness (a hint), unreadable drives, rows --> decide (pure) --> SetDriveState --> the log (invariant 6)
@@ -7,15 +7,16 @@
 //! ```
 //!
 //! A drive is declared lost when its node has been unreachable for longer than the grace period, or when the node is
-//! alive but the drive has been unreadable for that long (`failing`). If more failure domains are down at once than a
-//! stripe tolerates, nothing is declared lost: a network failure is more likely, and the data could not be rebuilt
-//! anyway. A lost drive becomes active again when its node is alive and it is readable; the scan then finds its
-//! obsolete chunks.
+//! alive but the drive has not worked for that long (`failing`). If more failure domains are down at once than a stripe
+//! tolerates, nothing is declared lost: a network failure or a loose cable is more likely, and the data could not be
+//! rebuilt anyway. On a single machine, each drive is a failure domain. A lost drive becomes active again when its node is
+//! alive and it works; the scan then finds its obsolete chunks.
 //!
 //! Only the lease holder proposes changes. The other daemons track liveness too, so a new leader need not start from
 //! scratch.
 
 mod failing;
+mod rebuild_meter;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -25,17 +26,19 @@ use std::time::Duration;
 use cairn_core::{Clock, DriveId, Drives, Geometry, MonotonicTime, NodeId, watch};
 use cairn_metadata::Client;
 use cairn_state_machine::row::Table;
-use cairn_state_machine::rows::topology::{DriveRow, DriveState, NodeRow};
+use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeRow};
 use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use self::failing::FailingDrives;
+use self::rebuild_meter::RebuildMeter;
 use crate::config::RepairConfig;
 use crate::error::RepairError;
 use crate::lease;
+pub use crate::scan::probe::is_out_of_space;
 use crate::scan::{drive_states, scan_table, standard_geometry};
-use crate::status::StatusTracker;
+use crate::status::{HealingReport, Redundancy, StatusTracker};
 use crate::throttle::peers::RepairPeers;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,9 +60,15 @@ pub struct DriveStateChange {
     pub to: DriveState,
 }
 
-/// Why the drives of dead nodes are not declared lost.
+/// Why failed drives are not declared lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HoldReason {
+    /// The operator has switched automatic healing off.
+    Disabled { is_one_machine: bool },
+    /// More drives of a single machine are unreadable or still being rebuilt than a stripe tolerates.
+    TooManyDrives { drives: usize, tolerated: usize },
+    /// Repair does not read lost drives, and might need these.
+    StillNeeded,
     /// More failure domains are down at once than a stripe tolerates.
     TooManyFailures {
         nodes: Vec<NodeId>,
@@ -80,6 +89,20 @@ pub enum HoldReason {
 impl fmt::Display for HoldReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Disabled { is_one_machine } => write!(
+                f,
+                "no drive is declared lost, because --auto-heal is false: use `cairn drive replace`{}",
+                if *is_one_machine { "" } else { ", or `cairn node remove --gone` for a whole node" }
+            ),
+            Self::TooManyDrives { drives, tolerated } => write!(
+                f,
+                "{drives} drives have failed, but data tolerates the loss of only {tolerated}. No drive is declared \
+                 lost until some of them return: check their cables and mounts, and restart the server"
+            ),
+            Self::StillNeeded => f.write_str(
+                "drives that accept no writes are not declared lost, because some data may be readable only with \
+                 them: add drives, and move the data with `cairn drive drain`",
+            ),
             Self::TooManyFailures { nodes, domains, tolerated } => {
                 let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
                 write!(
@@ -94,7 +117,7 @@ impl fmt::Display for HoldReason {
                 write!(
                     f,
                     "no drive is declared lost: only {left} would remain, and at least {required} are required; \
-                 restore the nodes or add drives"
+                 restore the nodes or drives, or add drives"
                 )
             }
         }
@@ -117,12 +140,20 @@ pub struct ClusterState<'a> {
     pub drives: &'a BTreeMap<DriveId, DriveRow>,
     /// Unreadable drives on live nodes.
     pub failing: &'a BTreeSet<DriveId>,
-    /// Those that have been unreadable for longer than the grace period.
+    /// Drives that are readable but accept no writes.
+    pub read_only: &'a BTreeSet<DriveId>,
+    /// Those of both kinds that have not worked for longer than the grace period.
     pub failed: &'a BTreeSet<DriveId>,
-    /// Lost drives that are readable again.
+    /// Lost drives that work again.
     pub recovered: &'a BTreeSet<DriveId>,
     /// The geometry of the STANDARD profile, whose m is the number of losses tolerated.
     pub standard: Geometry,
+    /// The number of further losses that every stripe is known to tolerate.
+    pub margin: usize,
+    /// The number of lost drives whose chunks are not all rebuilt.
+    pub rebuilding: usize,
+    /// Whether drives may be declared lost.
+    pub auto_heal: bool,
 }
 
 pub fn decide(cluster: &ClusterState<'_>) -> Decision {
@@ -135,7 +166,7 @@ pub fn decide(cluster: &ClusterState<'_>) -> Decision {
             decision.changes.push(DriveStateChange { drive, from: row.state, to: DriveState::Active });
         }
     }
-    let dead: Vec<DriveStateChange> = (cluster.drives.iter())
+    let mut dead: Vec<DriveStateChange> = (cluster.drives.iter())
         .filter(|(drive, row)| {
             let failed = liveness_of(row.node) == NodeLiveness::Alive && cluster.failed.contains(drive);
             counted(row) && (liveness_of(row.node) == NodeLiveness::Dead || failed)
@@ -145,6 +176,11 @@ pub fn decide(cluster: &ClusterState<'_>) -> Decision {
     if dead.is_empty() {
         return decision;
     }
+    // The margin may not reflect the other failures yet, because a dead drive still lists its chunks from memory.
+    let drives = cluster.failing.len() + cluster.rebuilding;
+    if cluster.read_only.len() + drives > cluster.margin {
+        dead.retain(|change| !cluster.read_only.contains(&change.drive));
+    }
     // Suspect nodes count too: they may have failed at the same moment.
     let down: BTreeSet<NodeId> = (cluster.drives.iter())
         .filter(|(drive, row)| {
@@ -153,12 +189,19 @@ pub fn decide(cluster: &ClusterState<'_>) -> Decision {
         .map(|(_, row)| row.node)
         .collect();
     let domains = domains(&down, cluster);
-    let tolerated = cluster.standard.m();
+    let tolerated = cluster.standard.tolerance();
     let active = |row: &DriveRow| row.state == DriveState::Active;
     let lost: BTreeSet<DriveId> = dead.iter().map(|change| change.drive).collect();
     let left = cluster.drives.iter().filter(|(drive, row)| active(row) && !lost.contains(drive)).count();
     let required = tolerated + 1;
-    if domains > tolerated {
+    let is_one_machine = cluster.liveness.len() == 1;
+    if !cluster.auto_heal {
+        decision.hold_reason = Some(HoldReason::Disabled { is_one_machine });
+    } else if is_one_machine && drives > tolerated {
+        decision.hold_reason = Some(HoldReason::TooManyDrives { drives, tolerated });
+    } else if dead.is_empty() {
+        decision.hold_reason = Some(HoldReason::StillNeeded);
+    } else if domains > tolerated {
         decision.hold_reason =
             Some(HoldReason::TooManyFailures { nodes: down.into_iter().collect(), domains, tolerated });
     } else if left < required {
@@ -204,7 +247,8 @@ fn fill_liveness(
 pub(crate) struct Supervisor {
     pub(crate) client: Client,
     pub(crate) drives: Arc<Drives>,
-    pub(crate) observed: watch::Receiver<LivenessMap>,
+    /// `None` on a standalone server.
+    pub(crate) observed: Option<watch::Receiver<LivenessMap>>,
     pub(crate) peers: Option<Arc<dyn RepairPeers>>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) status: StatusTracker,
@@ -215,22 +259,26 @@ pub(crate) struct Supervisor {
 }
 
 impl Supervisor {
-    pub(crate) async fn run(mut self) {
+    pub(crate) async fn run(self) {
         let started = self.clock.elapsed();
         let (mut alive, mut failing) = (BTreeSet::new(), FailingDrives::default());
+        let mut meter = RebuildMeter::default();
+        let no_other_nodes = watch::Sender::default();
+        let mut liveness = self.observed.clone().unwrap_or_else(|| no_other_nodes.subscribe());
         let mut ticker = tokio::time::interval(self.config.supervise_interval);
         ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 biased;
                 () = self.stop.cancelled() => return,
-                changed = self.observed.changed() => if changed.is_err() {
+                changed = liveness.changed() => if changed.is_err() {
                     tracing::info!("the failure detector has stopped; stopping drive supervision");
                     return;
                 },
                 _ = ticker.tick() => {}
             }
-            let observed = self.observed.borrow_and_update().clone();
+            self.publish(&mut meter);
+            let observed = liveness.borrow_and_update().clone();
             let now = observed.iter().filter(|(_, state)| **state == NodeLiveness::Alive).map(|(&node, _)| node);
             let before = std::mem::replace(&mut alive, now.collect());
             if alive.difference(&before).next().is_some() {
@@ -246,6 +294,17 @@ impl Supervisor {
                 ticker.reset_after(self.config.retry_delay);
             }
         }
+    }
+
+    fn publish(&self, meter: &mut RebuildMeter) {
+        let now = self.clock.elapsed();
+        let report = HealingReport {
+            automatic: self.config.auto_heal,
+            grace: self.config.unseen_node_grace,
+            reencode_delay: self.config.reshape_delay,
+            rebuild_bytes_per_second: meter.observe(&self.status.jobs().all(now), now),
+        };
+        self.status.update(|progress| progress.healing = Some(report));
     }
 
     async fn check(
@@ -265,7 +324,16 @@ impl Supervisor {
         let liveness = self.fill_liveness(&rows, observed, own, started);
         let times = (self.config.drive_timeout, self.config.unseen_node_grace);
         let routes = (own, self.peers.as_deref());
-        failing.probe(&self.drives, &rows, &liveness, routes, times, self.clock.elapsed()).await;
+        // A failure of a cable or a controller may have hit other drives that have seen no I/O since.
+        let suspect_all = self.observed.is_none() && failing.any();
+        let unavailable = self.status.unavailable();
+        let is_suspect = |drive: DriveId| suspect_all || unavailable.is_unresponsive(drive);
+        let unreadable = failing.unreadable();
+        failing.probe((&self.drives, &is_suspect), &rows, &liveness, routes, times, self.clock.elapsed()).await;
+        if failing.unreadable().difference(&unreadable).any(|drive| !unavailable.is_unresponsive(*drive)) {
+            // The status still counts its chunks as intact.
+            self.wake.notify_one();
+        }
         let (_, decision) = self.decide_from_rows(&view, observed, failing, started)?;
         drop(view);
         self.status.update(|progress| progress.hold_reason = decision.hold_reason.as_ref().map(HoldReason::to_string));
@@ -273,11 +341,11 @@ impl Supervisor {
             return Ok(());
         }
         let view = self.client.read().await?;
-        let (is_leader, decision) = self.decide_from_rows(&view, observed, failing, started)?;
+        let (is_leader, mut decision) = self.decide_from_rows(&view, observed, failing, started)?;
         drop(view);
-        if !is_leader || decision.changes.is_empty() {
-            return Ok(());
-        }
+        let Some(to) = decision.changes.first().map(|change| change.to).filter(|_| is_leader) else { return Ok(()) };
+        // A loss and a return in one log entry would look like a replacement. The next check proposes the other kind.
+        decision.changes.retain(|change| change.to == to);
         let propose = |change: &DriveStateChange| {
             let DriveStateChange { drive, from, to } = *change;
             Operation::SetDriveState { drive, from, to }
@@ -313,17 +381,27 @@ impl Supervisor {
         let liveness = self.fill_liveness(&drives, observed, own, started);
         let standard = standard_geometry(rows)?;
         let zones = zones(rows)?;
-        let (all, failed) = (failing.all(), failing.longer_than(self.config.unseen_node_grace, self.clock.elapsed()));
+        let failed = failing.longer_than(self.config.unseen_node_grace);
+        let mut rebuilding = 0;
+        for (drive, _) in drives.iter().filter(|(_, row)| row.state == DriveState::Lost) {
+            rebuilding += usize::from(DriveLedgerRow::get(rows, drive)?.is_some_and(|ledger| ledger.chunks > 0));
+        }
         let cluster = ClusterState {
             liveness: &liveness,
             zones: &zones,
             drives: &drives,
-            failing: &all,
+            failing: &failing.unreadable(),
+            read_only: failing.read_only(),
             failed: &failed,
             recovered: failing.recovered(),
             standard,
+            margin: least_margin(&self.status.redundancy()).min(standard.tolerance()),
+            rebuilding,
+            auto_heal: self.config.auto_heal,
         };
-        Ok((true, decide(&cluster)))
+        let mut decision = decide(&cluster);
+        decision.changes.retain(|change| failing.is_fresh() || !failed.contains(&change.drive));
+        Ok((true, decision))
     }
 
     /// This node's id, if its daemon is the leader according to `rows`.
@@ -342,6 +420,13 @@ impl Supervisor {
         let watched = self.clock.elapsed().since(started);
         fill_liveness(observed, drives, own, watched, self.config.unseen_node_grace)
     }
+}
+
+fn least_margin(scan: &Redundancy) -> usize {
+    if scan.as_of_index.is_none() || scan.stripes_lost + scan.stripes_unreachable > 0 {
+        return 0;
+    }
+    scan.stripes_by_margin.keys().next().map_or(usize::MAX, |&margin| margin.into())
 }
 
 pub(crate) fn zones(rows: &impl RowSource) -> Result<BTreeMap<NodeId, String>, RowError> {

@@ -7,6 +7,7 @@
 //! For stripes with no redundancy left, the adaptive limit has a higher floor. The operator's limit still applies.
 
 pub mod adaptive;
+mod deletion;
 pub mod headroom;
 pub mod memory;
 pub mod peers;
@@ -19,6 +20,7 @@ use cairn_core::{Clock, MonotonicTime};
 use cairn_state_machine::rows::repair::RepairSettingsRow;
 
 use self::adaptive::{AdaptiveThrottle, CRITICAL_RATE_MIN, SAMPLE_REQUESTS_MIN, Sample};
+use self::deletion::DeletionThrottle;
 
 /// The bucket's capacity, as time at the current rate.
 const BURST: Duration = Duration::from_millis(250);
@@ -61,6 +63,7 @@ pub struct RateLimiter {
 struct State {
     settings: RepairSettingsRow,
     controller: AdaptiveThrottle,
+    deletions: DeletionThrottle,
     /// The bytes available now. Negative when overdrawn.
     tokens: i64,
     refilled_at: MonotonicTime,
@@ -87,6 +90,7 @@ impl RateLimiter {
         let state = State {
             settings,
             controller,
+            deletions: DeletionThrottle::default(),
             tokens: 0,
             refilled_at: now,
             sampled_at: now,
@@ -118,13 +122,29 @@ impl RateLimiter {
         }
     }
 
+    /// Waits until garbage collection may send its next request.
+    pub(crate) async fn admit_deletion(&self) {
+        loop {
+            let delay = {
+                let (now, mut state) = (self.clock.elapsed(), self.state());
+                self.sample(&mut state, now);
+                if state.settings.ignore_client_load { Some(Duration::ZERO) } else { state.deletions.schedule(now) }
+            };
+            match delay {
+                Some(Duration::ZERO) => return,
+                Some(delay) => return tokio::time::sleep(delay).await,
+                None => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
     /// Fails all current and future waiters, because the daemon is stopping.
     pub(crate) fn stop(&self) {
         self.state().stopped = true;
     }
 
     /// Takes the bytes, or returns how long to wait before trying again.
-    fn try_admit(&self, bytes: u64, urgency: Urgency) -> Result<Option<Duration>, Halted> {
+    pub(crate) fn try_admit(&self, bytes: u64, urgency: Urgency) -> Result<Option<Duration>, Halted> {
         let now = self.clock.elapsed();
         let mut state = self.state();
         if state.stopped || state.settings.paused {
@@ -173,7 +193,9 @@ impl RateLimiter {
         state.local = client_latency.take();
         latencies.add(&state.local);
         let (reads, writes) = (latencies.reads.quantiles(), latencies.writes.quantiles());
-        state.controller.update(Sample { reads, writes, moved, includes_remote });
+        let sample = Sample { reads, writes, moved, includes_remote };
+        state.controller.update(sample);
+        state.deletions.update(sample);
     }
 
     pub fn local_latencies(&self) -> ClientLatencyReport {
@@ -183,7 +205,7 @@ impl RateLimiter {
         state.local.clone()
     }
 
-    fn add_remote_latencies(&self, remote: &ClientLatencyReport) {
+    pub fn add_remote_latencies(&self, remote: &ClientLatencyReport) {
         self.state().remote.add(remote);
     }
 

@@ -22,14 +22,20 @@ use crate::throttle::headroom::Headroom;
 
 /// The operator-controlled inputs of a pass.
 #[derive(Debug, PartialEq, Eq)]
-struct Settings {
+pub(crate) struct Settings {
     drives: BTreeMap<DriveId, DriveState>,
-    repair: RepairSettingsRow,
-    is_recovering: bool,
+    pub repair: RepairSettingsRow,
+    pub is_recovering: bool,
 }
 
 impl Settings {
-    fn read(rows: &impl RowSource) -> Result<Self, RowError> {
+    /// Whether the same positions must move under both settings.
+    pub fn has_same_work(&self, other: &Self) -> bool {
+        let work = |it: &Self| (it.repair.paused, it.repair.rebalance, it.is_recovering);
+        self.drives == other.drives && work(self) == work(other)
+    }
+
+    pub fn read(rows: &impl RowSource) -> Result<Self, RowError> {
         let drives = drive_states(rows)?.into_iter().map(|(drive, row)| (drive, row.state)).collect();
         let repair = RepairSettingsRow::get(rows, &())?.unwrap_or_default();
         Ok(Self { drives, repair, is_recovering: RecoveryRow::unfinished(rows)?.is_some() })
@@ -41,12 +47,12 @@ impl Settings {
     }
 }
 
-/// Wakes the daemon whenever the settings change. Rate limits are applied immediately.
+/// Wakes the main loop and the stream whenever the settings change. Rate limits are applied immediately.
 pub(super) async fn watch(
     client: Client,
     drives: Arc<Drives>,
     limiter: Arc<RateLimiter>,
-    wake: Arc<Notify>,
+    wake: [Arc<Notify>; 2],
     interval: Duration,
     stop: CancellationToken,
 ) {
@@ -62,7 +68,7 @@ pub(super) async fn watch(
                 limiter.apply_settings(now.repair);
                 previous = Some(now);
                 if changed {
-                    wake.notify_one();
+                    wake.iter().for_each(|task| task.notify_one());
                 }
             }
             Err(error) => tracing::warn!(%error, "cannot read the repair settings"),

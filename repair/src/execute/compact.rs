@@ -13,14 +13,18 @@
 //! - **Sparse**: a third of the written bytes is dead. Space amplification then stays below 1.5, and reclaiming a byte
 //!   costs at most two written. A threshold of one half would allow an amplification of 2; one quarter would cost three
 //!   bytes written.
-//! - **Small**: at most 512 KiB is live, and at least sixteen such stripes are merged. Every stripe costs a row, plus a
-//!   record and an index entry on each drive, whatever its size. Merging reduces the stripe count each time, so it
-//!   terminates.
+//! - **Small**: at most 1 MiB is live. Every stripe costs a row, plus a record and an index entry on each drive, whatever
+//!   its size. Merging reduces the stripe count each time, so it terminates.
+//!
+//! All stripes are scanned at a regular interval. In between, new small stripes are merged as soon as there are many
+//! (`recent`).
 //!
 //! Compaction waits while any data is degraded, because rebuilding has priority and degraded reads are expensive.
 //!
 //! While a drive is low on space, compaction is urgent: it runs whenever the rows or the free space have changed, takes
 //! the stripes with the least live data first, and may use the headroom that other jobs leave to clients.
+
+mod recent;
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -28,18 +32,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::stripe::LARGE_BLOCK_BYTES;
-use cairn_core::units::KIB;
+use cairn_core::units::{KIB, MIB, STRIPE_EXTENTS_MAX};
 use cairn_core::{Clock, LogIndex, StripeId};
 use cairn_placement::{PlaceError, StripePlacer, placement_of};
 use cairn_state_machine::rows::stripe::{StripeLiveRow, StripeRow};
 use cairn_state_machine::{Row, RowError, RowSource, Table};
 use tokio_util::sync::CancellationToken;
 
+use self::recent::RecentStripes;
 use crate::config::RepairConfig;
 use crate::error::RepairError;
 use crate::execute::reshape;
 use crate::lease;
-use crate::plan::{PLAN_RESHAPES_MAX, Reshape, batches};
+use crate::plan::{PLAN_RESHAPES_MAX, Reshape, batches, batches_except};
 use crate::recovery::is_recovering;
 use crate::scan::{drive_states, scan_table, stripe_page};
 use crate::status::StatusTracker;
@@ -50,10 +55,20 @@ use crate::throttle::{RateLimiter, Urgency};
 /// A stripe is sparse if at least one part in this many is dead.
 const DEAD_DIVISOR: u64 = 3;
 
-const SMALL_BYTES_MAX: u64 = 512 * KIB;
+const SMALL_BYTES_MAX: u64 = MIB;
 
-/// Minimum number of small stripes worth merging.
-const MERGED_MIN: usize = 16;
+/// From this number on, small stripes are merged at once, and in batches of as few as [`MERGED_MIN`].
+pub const MANY_SMALL_STRIPES: usize = 1024;
+
+const MERGED_MIN: usize = 4;
+
+/// While there are few small stripes, only packed ones of this size are worth merging, and only in longer batches.
+const TINY_BYTES_MAX: u64 = 512 * KIB;
+
+const TINY_MERGED_MIN: usize = 16;
+
+/// With this many small stripes to merge, compaction is behind and does not pause between batches.
+const BACKLOG_STRIPES: usize = 4 * MANY_SMALL_STRIPES;
 
 /// After a pass that compacted nothing, the next urgent one waits this many times as long as it took.
 const IDLE_BACKOFF_FACTOR: u32 = 10;
@@ -81,25 +96,42 @@ impl Candidates {
         self.after = page.last().map(|(id, _)| *id);
         let sizes = live_sizes(rows, &page)?;
         for (id, row) in page {
-            if row.shape.block_bytes == LARGE_BLOCK_BYTES {
-                // A single large extent is either entirely live or entirely dead.
-                continue;
-            }
             let live = sizes.get(&id);
             let live = live.ok_or_else(|| RowError::missing::<StripeLiveRow>(&StripeLiveRow::key(&id)))?;
             let dead_at_most = row.shape.data_bytes().saturating_sub(live.bytes);
-            let list = if dead_at_most * DEAD_DIVISOR >= row.shape.data_bytes() {
-                &mut self.sparse
-            } else if live.bytes <= SMALL_BYTES_MAX {
-                &mut self.small
-            } else {
-                continue;
-            };
-            let (margin, to) = (row.shape.geometry.m() as u8, row.shape.geometry);
-            list.push(Reshape { stripe: id, row, margin, extents: live.extents, bytes: live.bytes, to });
+            // A single large extent is either entirely live or entirely dead.
+            if is_packed(&row) && dead_at_most * DEAD_DIVISOR >= row.shape.data_bytes() {
+                self.sparse.push(candidate(id, row, *live));
+            } else if is_small(live.extents, live.bytes) {
+                self.small.push(candidate(id, row, *live));
+            }
         }
         Ok(self.after.is_some() && self.sparse.len() + self.small.len() < PLAN_RESHAPES_MAX)
     }
+}
+
+fn candidate(stripe: StripeId, row: StripeRow, live: StripeLiveRow) -> Reshape {
+    let (margin, to) = (row.shape.geometry.tolerance() as u8, row.shape.geometry);
+    Reshape { stripe, row, margin, extents: live.extents, bytes: live.bytes, to }
+}
+
+fn is_packed(row: &StripeRow) -> bool {
+    row.shape.block_bytes != LARGE_BLOCK_BYTES
+}
+
+/// Whether [`MERGED_MIN`] stripes with this much live data fit into one.
+fn is_small(extents: u32, bytes: u64) -> bool {
+    bytes <= SMALL_BYTES_MAX && extents as usize * MERGED_MIN <= STRIPE_EXTENTS_MAX
+}
+
+/// The batches of small stripes that are worth merging.
+fn merges(mut small: Vec<Reshape>) -> Vec<Vec<Reshape>> {
+    let are_many = small.len() >= MANY_SMALL_STRIPES;
+    small.retain(|stripe| are_many || (stripe.bytes <= TINY_BYTES_MAX && is_packed(&stripe.row)));
+    small.sort_by_key(|stripe| (stripe.row.profile(), stripe.to.k(), stripe.to.positions(), stripe.stripe));
+    let mut batches = batches_except(small, |_| false);
+    batches.retain(|batch| batch.len() >= if are_many { MERGED_MIN } else { TINY_MERGED_MIN });
+    batches
 }
 
 /// Reads the live sizes of a page of stripes in one range scan. Point lookups would dominate the cost.
@@ -198,7 +230,13 @@ impl Compaction {
         let (mut last_ended, mut backoff) = (last_regular, Duration::ZERO);
         // The state in which the last scan of all stripes began. Repeating it in the same state finds nothing new.
         let mut scanned = None;
-        while self.0.sleep(config.gc_interval.min(config.compact_interval)).await {
+        let (mut recent, mut has_backlog) = (RecentStripes::default(), false);
+        let interval = config.gc_interval.min(config.compact_interval);
+        while self.0.sleep(if has_backlog { Duration::ZERO } else { interval }).await {
+            has_backlog = self.merge_recent(&mut recent).await.unwrap_or_else(|error| {
+                self.record_failure(&error);
+                false
+            });
             let started = clock.elapsed();
             let regular = started.since(last_regular) >= config.compact_interval;
             // Rows that cannot be read are reported by the regular pass.
@@ -211,18 +249,18 @@ impl Compaction {
                 scanned = state;
             }
             let compacted = status.progress().stripes_compacted;
-            last = self.pass(last.after, regular, state.is_some()).await.unwrap_or_else(|error| {
-                tracing::warn!(
-                    error = &error as &dyn std::error::Error,
-                    "stripe compaction failed; it will be retried"
-                );
-                status.record_failure(&error);
+            let result = self.pass(last.after, regular, state.is_some()).await;
+            // A regular scan goes on until it has reached the end of the table.
+            let continues = result.as_ref().is_ok_and(|result| result.after.is_some() && !result.lacks_space);
+            last = result.unwrap_or_else(|error| {
+                self.record_failure(&error);
                 PassResult { after: last.after, lacks_space: false }
             });
             last_ended = clock.elapsed();
             let gained = status.progress().stripes_compacted > compacted;
             backoff = if gained { Duration::ZERO } else { last_ended.since(started) * IDLE_BACKOFF_FACTOR };
-            if regular {
+            has_backlog |= regular && continues && gained;
+            if regular && !continues {
                 last_regular = last_ended;
             }
             if last.lacks_space {
@@ -232,6 +270,27 @@ impl Compaction {
                 status.jobs().set_remaining(JobKind::Compact, Amount::default(), last_ended);
             }
         }
+    }
+
+    fn record_failure(&self, error: &RepairError) {
+        tracing::warn!(error = error as &dyn std::error::Error, "stripe compaction failed; it will be retried");
+        self.0.status.record_failure(error);
+    }
+
+    /// Merges the new small stripes if there are many, and returns whether there were. Merging frees almost no space, so it
+    /// waits while drives are low on it.
+    async fn merge_recent(&self, recent: &mut RecentStripes) -> Result<bool, RepairError> {
+        let client = &self.0.stripes.client;
+        if client.is_reclaim_urgent() || !self.may_run(false)? {
+            return Ok(false);
+        }
+        while recent.scan_page(&client.read_stale())? {
+            tokio::task::yield_now().await;
+        }
+        let Some(small) = recent.take_if_many(&client.read_stale())? else { return Ok(false) };
+        let result = self.execute(merges(small), false).await;
+        self.0.status.jobs().set_remaining(JobKind::Compact, Amount::default(), self.0.clock.elapsed());
+        result.map(|_| true)
     }
 
     /// If compaction is urgent and may run: what its outcome depends on, the rows and the free space.
@@ -261,15 +320,14 @@ impl Compaction {
             tokio::task::yield_now().await;
         }
         let Candidates { sparse, mut small, after } = candidates;
-        let mut result = PassResult { after, lacks_space: false };
         let mut dead = Vec::new();
         for stripe in sparse {
             if !self.may_run(urgent)? {
-                return Ok(result);
+                return Ok(PassResult { after, lacks_space: false });
             }
             match self.written_bytes(&stripe).await {
                 Some(written_bytes) if is_sparse(written_bytes, stripe.bytes) => dead.push(stripe),
-                Some(_) if stripe.bytes <= SMALL_BYTES_MAX => small.push(stripe),
+                Some(_) if is_small(stripe.extents, stripe.bytes) => small.push(stripe),
                 // The apparent dead space was a large table of contents, or the stripe is unreadable and left to the
                 // reconciliation scan.
                 Some(_) | None => {}
@@ -278,10 +336,15 @@ impl Compaction {
         if urgent {
             dead.sort_by_key(|stripe| stripe.bytes * 100 / stripe.row.shape.data_bytes().max(1));
         }
-        small.sort_by_key(|stripe| stripe.stripe);
-        let merged = batches(small).into_iter().filter(|batch| regular && batch.len() >= MERGED_MIN);
-        let planned: Vec<Vec<Reshape>> = batches(dead).into_iter().chain(merged).collect();
-        let mut left = Amount::default();
+        let merged = if regular { merges(small) } else { Vec::new() };
+        let planned = batches(dead).into_iter().chain(merged).collect();
+        Ok(PassResult { after, lacks_space: self.execute(planned, urgent).await? })
+    }
+
+    /// Rewrites batches until it is interrupted. Returns whether space was lacking.
+    async fn execute(&self, planned: Vec<Vec<Reshape>>, urgent: bool) -> Result<bool, RepairError> {
+        let is_behind = planned.iter().map(Vec::len).sum::<usize>() >= BACKLOG_STRIPES;
+        let (mut left, mut lacks_space) = (Amount::default(), false);
         planned.iter().for_each(|batch| left.add(amount(batch)));
         self.0.status.jobs().set_remaining(JobKind::Compact, left, self.0.clock.elapsed());
         for mut waiting in planned {
@@ -289,23 +352,26 @@ impl Compaction {
                 let space = if urgent { self.headroom()?.chunk_bytes_max(first.to.positions()) } else { u64::MAX };
                 let batch = take_fitting(&mut waiting, space);
                 if batch.is_empty() {
-                    result.lacks_space = true;
+                    lacks_space = true;
                     break;
                 }
                 if !self.may_run(urgent)? || !self.0.admit(batch.iter().map(Reshape::peak_bytes).sum()).await {
-                    return Ok(result);
+                    return Ok(lacks_space);
                 }
+                let started = self.0.clock.elapsed();
                 match self.rewrite(&batch).await {
-                    Err(RepairError::Place(PlaceError::Full)) => return Ok(PassResult { after, lacks_space: true }),
+                    Err(RepairError::Place(PlaceError::Full)) => return Ok(true),
                     other => other?,
+                }
+                if !is_behind {
+                    self.0.sleep(self.0.clock.elapsed().since(started) * self.0.config.compact_backoff_factor).await;
                 }
             }
         }
-        Ok(result)
+        Ok(lacks_space)
     }
 
     async fn rewrite(&self, batch: &[Reshape]) -> Result<(), RepairError> {
-        let started = self.0.clock.elapsed();
         let done = reshape::reshape(&self.0.stripes, batch).await;
         if done.stripes > 0 || done.failures.is_empty() {
             let read = amount(batch);
@@ -315,11 +381,7 @@ impl Compaction {
                 progress.bytes_compacted += read.bytes.saturating_sub(done.bytes);
             });
         }
-        if let Some(error) = done.failures.into_iter().next() {
-            return Err(error);
-        }
-        self.0.sleep(self.0.clock.elapsed().since(started) * self.0.config.compact_backoff_factor).await;
-        Ok(())
+        done.failures.into_iter().next().map_or(Ok(()), Err)
     }
 
     /// The bytes of extents originally written to a stripe, according to its table of contents.
@@ -338,7 +400,6 @@ impl Compaction {
 
 #[cfg(test)]
 mod tests {
-    use cairn_core::units::MIB;
     use cairn_core::{DriveId, SessionId, StripeShape, WriteId};
     use cairn_state_machine::MapRows;
     use cairn_state_machine::rows::stripe::PlacedChunk;
@@ -361,11 +422,12 @@ mod tests {
         put(&mut rows, 2, 4096, 6 * MIB, 4 * MIB);
         put(&mut rows, 3, 4096, 500 * KIB, 450 * KIB);
         put(&mut rows, 4, 4096, 4 * MIB, 100);
-        put(&mut rows, 5, LARGE_BLOCK_BYTES, 6 * MIB, MIB);
+        put(&mut rows, 5, LARGE_BLOCK_BYTES, 6 * MIB, 2 * MIB);
+        put(&mut rows, 6, LARGE_BLOCK_BYTES, MIB, MIB);
         let mut candidates = Candidates::default();
         while candidates.scan_page(&rows).unwrap() {}
         let named = |list: &[Reshape]| list.iter().map(|found| found.stripe.0.counter).collect::<Vec<_>>();
-        assert_eq!((named(&candidates.sparse), named(&candidates.small)), (vec![2, 4], vec![3]));
+        assert_eq!((named(&candidates.sparse), named(&candidates.small)), (vec![2, 4], vec![3, 6]));
         assert_eq!(candidates.after, None, "the next scan starts from the beginning");
     }
 

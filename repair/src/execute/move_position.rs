@@ -1,93 +1,91 @@
-//! Moves one position of a stripe. The chunk is decoded from any k others, or read from its own drive if intact; it is
-//! written under a new name, verified by reading it back from the device, and only then proposed. The move is complete
-//! when the log commits it (invariant 10).
+//! The repair leader's side of moving a position: it chooses the target, has the target's node produce the chunk under a new name
+//! and read it back (`worker`), and only then proposes it. The move is complete when the log commits it (invariant 10).
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use cairn_core::chunk::ChunkRecord;
-use cairn_core::{ChunkName, DriveId, StripeId};
-use cairn_erasure::{ChunkSource, StripePlacement};
+use cairn_core::{DriveId, NodeId, StripeId};
+use cairn_erasure::StripePlacement;
 use cairn_placement::{Layout, StripePlacer, placement_of};
 use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
 use cairn_state_machine::{Operation, Outcome};
-use tokio_util::sync::CancellationToken;
+use tokio::time::Instant;
 
+use super::dispatch::{Dispatcher, NODE_TASKS_MAX};
+use super::worker::{MoveTask, TaskError};
 use crate::daemon::RepairDeps;
 use crate::error::RepairError;
 use crate::execute::failpoints::Failpoint;
-use crate::plan::relocation::PositionMove;
-use crate::plan::{Rebuild, Relocation};
+use crate::plan::relocation::{PositionMove, Priority, StripeMove};
+use crate::scan::drive_states;
+use crate::supervise::zones;
 use crate::throttle::Urgency;
 use crate::throttle::headroom::spare_bytes;
 
 /// Maximum number of target drives tried per position.
 const TARGETS_MAX: usize = 4;
 
+/// How long a drive that failed a write is not chosen again.
+const EXCLUSION: Duration = Duration::from_secs(300);
+
+/// Bounds the leader's memory, and the delay before more urgent work starts.
+const WINDOW_MAX: usize = 4096;
+
 /// Moves positions using one snapshot of the topology.
 #[derive(Debug)]
-pub struct Mover<'a> {
-    deps: &'a RepairDeps,
-    stripes: &'a StripePlacer,
-    layout: Arc<Layout>,
+pub struct Mover {
+    deps: RepairDeps,
+    dispatcher: Arc<Dispatcher>,
+    pub(crate) layout: Arc<Layout>,
+    /// The zone and node of each drive.
+    places: BTreeMap<DriveId, (String, NodeId)>,
+    nodes: usize,
     /// Timeout for reading a chunk from its own drive before decoding it from the others.
-    read_timeout: std::time::Duration,
-    /// Drives that failed during this plan and are not tried again.
-    failed: Mutex<BTreeSet<DriveId>>,
-    /// Cancelled when the plan is abandoned. Moves that are waiting for the rate limiter are then planned again.
-    cancel: CancellationToken,
+    copy_timeout: Duration,
+    excluded_until: Mutex<BTreeMap<DriveId, Instant>>,
 }
 
 /// Why a position moves, which determines its source and the eligible targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum MoveReason<'s> {
-    /// The chunk is unreadable. If the stripe has no redundancy left, it may use the headroom reserved for clients.
-    Missing(Urgency),
-    /// The chunk is intact but should be on another drive. It never uses the headroom.
-    Relocate,
+    Planned(Priority),
     /// The chunk is missing, but was moved after the recovered index to where this placement says. That may be its only copy.
     Adopt(&'s StripePlacement),
 }
 
-impl MoveReason<'_> {
-    fn urgency(self) -> Urgency {
-        match self {
-            Self::Missing(urgency) => urgency,
-            Self::Relocate => Urgency::Normal,
-            Self::Adopt(_) => Urgency::Critical,
-        }
-    }
-}
-
-impl<'a> Mover<'a> {
-    pub async fn new(
-        deps: &'a RepairDeps,
-        stripes: &'a StripePlacer,
-        read_timeout: std::time::Duration,
-    ) -> Result<Self, RepairError> {
-        // A read barrier: afterwards the local rows are at least as new as the plan's.
-        drop(deps.client.read().await?);
-        let (layout, failed, cancel) = (stripes.topology.layout()?, Mutex::default(), CancellationToken::new());
-        Ok(Self { deps, stripes, layout, read_timeout, failed, cancel })
+impl Mover {
+    pub async fn new(deps: &RepairDeps, stripes: &StripePlacer, copy_timeout: Duration) -> Result<Self, RepairError> {
+        // Also a read barrier: afterwards the local rows are at least as new as the plan's.
+        let view = deps.client.read().await?;
+        let (layout, zones) = (stripes.topology.layout()?, zones(&view)?);
+        let place = |node| (zones.get(&node).cloned().unwrap_or_default(), node);
+        let places = drive_states(&view)?.into_iter().map(|(drive, row)| (drive, place(row.node))).collect();
+        let dispatcher = Dispatcher::new(deps);
+        let (deps, nodes) = (deps.clone(), zones.len());
+        Ok(Self { deps, dispatcher, layout, places, nodes, copy_timeout, excluded_until: Mutex::default() })
     }
 
-    pub fn with_cancellation(self, cancel: &CancellationToken) -> Self {
-        Self { cancel: cancel.clone(), ..self }
+    /// Shares the nodes' queues with a mover whose moves are still in flight.
+    pub(crate) fn succeeding(self, earlier: &Self) -> Self {
+        Self { dispatcher: earlier.dispatcher.clone(), ..self }
     }
 
-    /// Rebuilds a stripe's missing positions and returns the result of each.
-    pub async fn rebuild(&self, rebuild: Rebuild) -> Vec<Result<u64, RepairError>> {
-        let urgency = if rebuild.margin() <= 0 { Urgency::Critical } else { Urgency::Normal };
-        let Rebuild { stripe, row, missing } = rebuild;
-        let positions: Vec<PositionMove> =
-            missing.into_iter().map(|position| PositionMove { position, to: None }).collect();
-        self.move_positions(stripe, row, &positions, MoveReason::Missing(urgency)).await
+    /// The number of concurrent moves that keeps every node's worker busy.
+    pub(crate) fn window(&self) -> usize {
+        (2 * NODE_TASKS_MAX * self.nodes).min(WINDOW_MAX)
     }
 
-    /// Moves a stripe's intact positions to other drives and returns the result of each.
-    pub async fn relocate(&self, relocation: Relocation) -> Vec<Result<u64, RepairError>> {
-        let Relocation { stripe, row, positions, .. } = relocation;
-        self.move_positions(stripe, row, &positions, MoveReason::Relocate).await
+    /// Whether any of the positions has a target.
+    pub(crate) fn can_start(&self, planned: &StripeMove) -> bool {
+        let reason = MoveReason::Planned(planned.priority);
+        planned.positions.iter().any(|&movement| self.target(planned.stripe, &planned.row, movement, reason).is_ok())
+    }
+
+    /// Moves a stripe's positions and returns the result of each. The caller applies the rate limit.
+    pub async fn run(&self, planned: StripeMove) -> Vec<Result<u64, RepairError>> {
+        let StripeMove { stripe, row, positions, priority } = planned;
+        self.move_positions(stripe, row, &positions, MoveReason::Planned(priority)).await
     }
 
     /// Copies positions from the chunks in `sources`, each to its `to` if that is eligible, and returns the result of each.
@@ -97,6 +95,10 @@ impl<'a> Mover<'a> {
         sources: &StripePlacement,
         positions: &[PositionMove],
     ) -> Vec<Result<u64, RepairError>> {
+        let bytes = positions.len() as u64 * u64::from(row.shape.chunk_bytes);
+        if let Err(halted) = self.deps.limiter.admit(bytes, Urgency::Critical).await {
+            return vec![Err(halted.into())];
+        }
         self.move_positions(sources.id, row, positions, MoveReason::Adopt(sources)).await
     }
 
@@ -111,26 +113,26 @@ impl<'a> Mover<'a> {
         let mut results = Vec::with_capacity(positions.len());
         for &movement in positions {
             let moved = self.move_with_fallback(stripe, &row, movement, reason).await;
-            results.push(moved.map(|(to, bytes)| {
+            results.push(moved.map(|to| {
                 row.positions[usize::from(movement.position)] = to;
-                bytes
+                u64::from(row.shape.chunk_bytes)
             }));
         }
         results
     }
 
-    /// Tries other targets if a drive fails the write or the verification. Leaving this to the next plan would not
-    /// help, since that would choose the same drive.
+    /// Tries other targets if a drive or its node fails. Leaving this to the next round would not help, since that would
+    /// choose the same drive.
     async fn move_with_fallback(
         &self,
         stripe: StripeId,
         row: &StripeRow,
         movement: PositionMove,
         reason: MoveReason<'_>,
-    ) -> Result<(PlacedChunk, u64), RepairError> {
+    ) -> Result<PlacedChunk, RepairError> {
         for _ in 1..TARGETS_MAX {
             match self.move_position(stripe, row, movement, reason).await {
-                Err(error @ (RepairError::Drive(_) | RepairError::ReadBack(_))) => {
+                Err(error @ (RepairError::Write { .. } | RepairError::ReadBack(_))) => {
                     tracing::warn!(%stripe, error = &error as &dyn std::error::Error, "a repair write failed; trying another drive");
                     self.deps.status.record_failure(&error);
                 }
@@ -146,65 +148,34 @@ impl<'a> Mover<'a> {
         row: &StripeRow,
         movement: PositionMove,
         reason: MoveReason<'_>,
-    ) -> Result<(PlacedChunk, u64), RepairError> {
-        let position = movement.position;
-        // Fail before waiting for the rate limiter if there is no target.
-        self.target(stripe, row, movement, reason)?;
-        let admitted = self.deps.limiter.admit(u64::from(row.shape.chunk_bytes), reason.urgency());
-        self.cancel.run_until_cancelled(admitted).await.ok_or(RepairError::Halted)??;
-        let target = self.target(stripe, row, movement, reason)?;
-        let drives = &self.deps.drives;
-        // The ticket prevents the new chunk from being condemned as an orphan before it is committed.
+    ) -> Result<PlacedChunk, RepairError> {
+        let (position, drive) = (movement.position, self.target(stripe, row, movement, reason)?);
+        // The ticket prevents the new chunk from being condemned as an orphan before it is committed. Each attempt has its own,
+        // so the late write of a worker that was given up is never committed.
         let ticket = self.deps.client.begin_write();
-        let to = PlacedChunk { drive: target, write: ticket.id() };
-        let record = self.read(stripe, row, position, to, reason).await?;
-        Failpoint::ChunkMade.hit();
-        let name = ChunkName { stripe, position, write: to.write };
-        let head = record.header.clone();
-        let store = drives.get(target)?;
-        if let Err(error) = store.put(record).await {
-            self.exclude(target);
-            return Err(error.into());
+        let to = PlacedChunk { drive, write: ticket.id() };
+        let sources = if let MoveReason::Adopt(sources) = reason { sources.clone() } else { placement_of(stripe, row) };
+        let nodes = sources.positions.iter().map(|source| self.node(source.drive)).collect();
+        let is_missing = matches!(reason, MoveReason::Planned(Priority::Rebuild { .. }));
+        let task = MoveTask { sources, nodes, position, to, copy_timeout: (!is_missing).then_some(self.copy_timeout) };
+        if let Err(error) = self.dispatcher.submit(self.node(drive), task).await {
+            let error = match error {
+                TaskError::Undecodable(reason) => return Err(RepairError::Undecodable { stripe, reason }),
+                TaskError::Write(reason) => RepairError::Write { drive, reason },
+                TaskError::ReadBack => RepairError::ReadBack(drive),
+            };
+            self.excluded_until().insert(drive, Instant::now() + EXCLUSION);
+            return Err(error);
         }
-        Failpoint::ChunkWritten.hit();
-        match store.read_back(name).await {
-            Ok(found) if *found == *head => Failpoint::ChunkReadBack.hit(),
-            Ok(_) | Err(_) => {
-                self.exclude(target);
-                return Err(RepairError::ReadBack(target));
-            }
-        }
-        let from = row.positions[usize::from(position)];
-        let proposal = Operation::MovePosition { stripe, position, from, to };
+        // The proposals of concurrent moves share a log entry.
+        let proposal = Operation::MovePosition { stripe, position, from: row.positions[usize::from(position)], to };
         match self.deps.client.propose(vec![proposal]).await?.into_iter().next() {
             Some(Outcome::Rejected(rejection)) => Err(RepairError::Rejected(rejection)),
             _ => {
                 Failpoint::ChunkMoved.hit();
-                Ok((to, u64::from(head.length())))
+                Ok(to)
             }
         }
-    }
-
-    /// Produces the position's chunk under its new name.
-    async fn read(
-        &self,
-        stripe: StripeId,
-        row: &StripeRow,
-        position: u8,
-        to: PlacedChunk,
-        reason: MoveReason<'_>,
-    ) -> Result<ChunkRecord, RepairError> {
-        let places = if let MoveReason::Adopt(sources) = reason { sources.clone() } else { placement_of(stripe, row) };
-        let (reader, now) = (&self.stripes.reader, self.deps.clock.wall());
-        if !matches!(reason, MoveReason::Missing(_)) {
-            // This falls back to decoding if the drive fails, but would wait forever if it hangs.
-            let itself = reader.rebuild_chunk(&places, position, ChunkSource::CopyOrDecode, to.write, now);
-            if let Ok(Ok(record)) = tokio::time::timeout(self.read_timeout, itself).await {
-                return Ok(record);
-            }
-        }
-        let others = reader.rebuild_chunk(&places, position, ChunkSource::Decode, to.write, now).await;
-        others.map_err(|error| RepairError::Undecodable { stripe, reason: error.to_string() })
     }
 
     /// Chooses a target by the ring, among drives that hold no other position of the stripe. The position's own drive
@@ -217,28 +188,54 @@ impl<'a> Mover<'a> {
         reason: MoveReason<'_>,
     ) -> Result<DriveId, RepairError> {
         let PositionMove { position, to } = movement;
-        let others: Vec<DriveId> =
-            (0u8..).zip(&row.positions).filter(|(at, _)| *at != position).map(|(_, placed)| placed.drive).collect();
-        let failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let placed = (0u8..).zip(row.positions.iter().map(|placed| placed.drive));
+        let others: Vec<(u8, DriveId)> = placed.filter(|(at, _)| *at != position).collect();
+        // A stripe with no redundancy left may use the headroom that is reserved for clients.
+        let is_critical = !matches!(reason, MoveReason::Planned(priority) if priority.urgency() == Urgency::Normal);
         let has_space = |drive: DriveId| {
             let health = self.deps.drives.get(drive).map(|store| store.health());
             health.is_ok_and(|health| {
-                let critical = reason.urgency() == Urgency::Critical;
-                let fits = critical || spare_bytes(&health) >= u64::from(row.shape.chunk_bytes);
-                health.writable.is_ok() && fits
+                health.writable.is_ok() && (is_critical || spare_bytes(&health) >= u64::from(row.shape.chunk_bytes))
             })
         };
-        let usable = |drive: DriveId| self.layout.is_active(drive) && !failed.contains(&drive) && has_space(drive);
-        let target = match to.filter(|to| !others.contains(to) && usable(*to)) {
-            None if to.is_none() || matches!(reason, MoveReason::Adopt(_)) => {
-                self.layout.ring.next(stripe, &others, &usable)
-            }
+        let (excluded, now) = (self.excluded_until().clone(), Instant::now());
+        let usable = |drive: DriveId| {
+            self.layout.is_active(drive) && excluded.get(&drive).is_none_or(|until| *until <= now) && has_space(drive)
+        };
+        let geometry = row.shape.geometry;
+        let next =
+            |usable: &dyn Fn(DriveId) -> bool| self.layout.ring.next(stripe, geometry, position, &others, usable);
+        let target = match to.filter(|to| others.iter().all(|(_, other)| other != to) && usable(*to)) {
+            None if to.is_none() || matches!(reason, MoveReason::Adopt(_)) => next(&usable).map(|first| {
+                // An overloaded node is bypassed, unless the stripe would then tolerate fewer failures.
+                let overloaded = self.dispatcher.overloaded();
+                let is_free = |drive: DriveId| !overloaded.contains(&self.node(drive));
+                let other = if is_free(first) { None } else { next(&|drive| is_free(drive) && usable(drive)) };
+                let risks = |drive| self.risks(row, position, drive);
+                other.filter(|&other| risks(other).iter().zip(risks(first)).all(|(a, b)| *a <= b)).unwrap_or(first)
+            }),
             requested => requested,
         };
         target.ok_or(RepairError::NoDrive(stripe))
     }
 
-    fn exclude(&self, drive: DriveId) {
-        self.failed.lock().unwrap_or_else(PoisonError::into_inner).insert(drive);
+    /// With the position on `drive`: the chunks in that zone and on that node, and the stripe's exposure to zones and nodes.
+    fn risks(&self, row: &StripeRow, position: u8, drive: DriveId) -> [u32; 4] {
+        let mut drives: Vec<DriveId> = row.positions.iter().map(|placed| placed.drive).collect();
+        drives[usize::from(position)] = drive;
+        let active = drives.iter().filter(|other| self.layout.is_active(**other));
+        let pairs = active.filter_map(|other| self.places.get(other).zip(self.places.get(&drive)));
+        let (in_zone, on_node) = (pairs.clone().filter(|(a, b)| a.0 == b.0), pairs.filter(|(a, b)| a.1 == b.1));
+        let [zones, nodes] = self.layout.ring.exposure(row.shape.geometry, &drives);
+        [in_zone.count() as u32, on_node.count() as u32, zones, nodes]
+    }
+
+    /// No node has the id 0, which stands for that of a drive that is newer than the snapshot.
+    fn node(&self, drive: DriveId) -> NodeId {
+        self.places.get(&drive).map_or(NodeId(0), |(_, node)| *node)
+    }
+
+    fn excluded_until(&self) -> MutexGuard<'_, BTreeMap<DriveId, Instant>> {
+        self.excluded_until.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -166,7 +166,7 @@ fn is_outdated(rows: &impl RowSource, target: Target, row: &ExtentRow) -> Result
             found.ok_or_else(|| RowError::missing::<StripeRow>(&StripeRow::key(&stripe)))?.shape.geometry
         }
     };
-    let would_lose_redundancy = row.references > 1 && target.geometry.m() < now.m();
+    let would_lose_redundancy = row.references > 1 && target.geometry.tolerance() < now.tolerance();
     Ok(!would_lose_redundancy && (row.profile != target.profile || now != target.geometry))
 }
 
@@ -330,6 +330,10 @@ impl ProfileChangeWorker {
                 return Ok(WalkResult::Interrupted);
             }
             let started = self.0.clock.elapsed();
+            // Wait for the rate limiter first, so that the view is not open meanwhile.
+            if found && !self.0.admit(0).await {
+                return Ok(WalkResult::Interrupted);
+            }
             // Hold the view until the data is read, so that it is not garbage-collected.
             let view = self.0.stripes.client.read().await?;
             let Some(target) = self.target(&view, bucket, profile)? else { return Ok(WalkResult::Interrupted) };

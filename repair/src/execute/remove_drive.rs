@@ -3,8 +3,8 @@
 //! - A draining drive is removed once all its positions have moved. It may still hold garbage: readers with older views
 //!   use that while the drive is attached, and fall back to degraded reads afterwards. It is kept while the remaining
 //!   drives are fewer than the stripe width, in case the operator wants it back.
-//! - A lost drive is removed once all its positions are rebuilt, but only on a standalone server. In a cluster the drive
-//!   may return with its node, and removal is irreversible.
+//! - A lost drive is removed once all its positions are rebuilt, but only if it was replaced on a standalone server: the
+//!   same log entry declared it lost and added another drive. Any other lost drive may return, and removal is irreversible.
 //!
 //! Neither waits for its garbage, which a backup may hold for a day.
 
@@ -15,19 +15,20 @@ use cairn_state_machine::{Operation, Outcome, Row};
 use crate::error::RepairError;
 use crate::scan::{drive_states, standard_geometry};
 
-/// Removes every draining drive, and if `include_lost` every lost drive, that holds no position. Returns how many were
+/// Removes every draining drive, and if `include_replaced` every replaced drive, that holds no position. Returns how many were
 /// removed. The state machine checks the ledger again (invariant 6).
-pub async fn remove(client: &Client, include_lost: bool) -> Result<u64, RepairError> {
+pub async fn remove(client: &Client, include_replaced: bool) -> Result<u64, RepairError> {
     let view = client.read().await?;
     let mut operations = Vec::new();
     let states = drive_states(&view)?;
     let active = states.values().filter(|row| row.state == DriveState::Active).count();
     let enough = active >= standard_geometry(&view)?.positions();
-    for (drive, row) in states {
+    let is_replaced = |since| states.values().any(|row| row.state == DriveState::Active && row.since == since);
+    for (&drive, row) in &states {
         let ledger = DriveLedgerRow::get(&view, &drive)?.unwrap_or_default();
         let done = match row.state {
             DriveState::Draining => enough && ledger.chunks == 0,
-            DriveState::Lost => include_lost && ledger.chunks == 0,
+            DriveState::Lost => include_replaced && ledger.chunks == 0 && is_replaced(row.since),
             DriveState::Active | DriveState::Removed => false,
         };
         if done {

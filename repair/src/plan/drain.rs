@@ -114,7 +114,7 @@ pub async fn plan(
         bytes: moving.bytes,
         drives_left: staying.len(),
         free_bytes,
-        survives_drives: standard.m(),
+        survives_drives: standard.tolerance(),
         survives_nodes_now: survives_nodes(&now, &nodes, standard),
         survives_nodes_after: survives_nodes(&then, &nodes, standard),
     }))
@@ -134,7 +134,7 @@ pub fn describe(rows: &impl RowSource, drives: &BTreeSet<DriveId>) -> Result<Dra
         bytes: total.bytes,
         drives_left: active,
         free_bytes: 0,
-        survives_drives: standard_geometry(rows)?.m(),
+        survives_drives: standard_geometry(rows)?.tolerance(),
         survives_nodes_now: 0,
         survives_nodes_after: 0,
     })
@@ -186,18 +186,7 @@ fn survives_nodes(ring: &Ring, nodes: &BTreeMap<DriveId, NodeId>, geometry: Geom
         // The ids are arbitrary: they only select points on the ring.
         let stripe = StripeId(WriteId { session: SessionId(0), counter: sample });
         let placed = ring.place(stripe, geometry.positions(), &|_| true).ok()?;
-        let mut held: BTreeMap<NodeId, usize> = BTreeMap::new();
-        for drive in placed {
-            *held.entry(*nodes.get(&drive)?).or_default() += 1;
-        }
-        let mut counts: Vec<usize> = held.into_values().collect();
-        counts.sort_unstable_by(|a, b| b.cmp(a));
-        let mut lost = 0;
-        let survived = counts.into_iter().take_while(|held| {
-            lost += held;
-            lost <= geometry.m()
-        });
-        Some(survived.count())
+        Some(geometry.domains_survived(ring.arrange(geometry, placed).iter().map(|drive| nodes.get(drive))))
     };
     (0..SAMPLED_STRIPES).filter_map(survives).min().unwrap_or(0)
 }

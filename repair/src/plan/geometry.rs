@@ -1,4 +1,4 @@
-//! Decides which stripes to re-encode so that their geometry fits the available drives. The number of parity chunks is
+//! Decides which stripes to re-encode so that their geometry fits the available drives. The tolerance is
 //! never reduced.
 //!
 //! ```text
@@ -98,12 +98,12 @@ impl GeometryPolicy {
     /// Whether an intact stripe has full redundancy in a geometry other than its profile's.
     pub fn is_reshaped(&self, row: &StripeRow) -> bool {
         let (geometry, profile_geometry) = (row.shape.geometry, self.profile_geometry(row));
-        geometry.k() != profile_geometry.k() && geometry.m() >= profile_geometry.m()
+        geometry.k() != profile_geometry.k() && geometry.tolerance() >= profile_geometry.tolerance()
     }
 
-    /// The geometry that a new stripe of the same profile would get, if it has more parity than this stripe.
+    /// The geometry that a new stripe of the same profile would get, if it tolerates more losses than this stripe.
     pub fn with_more_parity(&self, row: &StripeRow) -> Option<Geometry> {
-        self.profile_geometry(row).fit(self.usable.len()).filter(|to| to.m() > row.shape.geometry.m())
+        self.profile_geometry(row).fit(self.usable.len()).filter(|to| to.tolerance() > row.shape.geometry.tolerance())
     }
 
     /// The drives that new chunks may go to.
@@ -111,18 +111,19 @@ impl GeometryPolicy {
         &self.usable
     }
 
-    /// Chooses the action for a stripe with the given missing positions and number of unreachable ones.
-    pub fn decide(&self, row: &StripeRow, missing: &[u8], unreachable: usize) -> StripeAction {
+    /// Chooses the action for a stripe with the given missing and unreachable positions.
+    pub fn decide(&self, row: &StripeRow, missing: &[u8], unreachable: &[u8]) -> StripeAction {
         let geometry = row.shape.geometry;
-        let unavailable = missing.len() + unreachable;
-        if unavailable > geometry.m() {
+        let margin = geometry.margin(missing.iter().chain(unreachable).copied());
+        if margin < 0 {
             return StripeAction::Keep;
         }
-        // Never reduce m: another object that shares the data may require it.
-        let fits = self.profile_geometry(row).fit(self.usable.len()).filter(|to| to.m() >= geometry.m());
+        // Never reduce the tolerance: another object that shares the data may require it.
+        let fits =
+            self.profile_geometry(row).fit(self.usable.len()).filter(|to| to.tolerance() >= geometry.tolerance());
         if missing.is_empty() {
             return match fits {
-                Some(to) if to.k() > geometry.k() && unreachable == 0 => {
+                Some(to) if to.k() > geometry.k() && unreachable.is_empty() => {
                     self.reshape_after(self.sufficient_since(to.positions()), self.normal_delay, to, false)
                 }
                 _ => StripeAction::Keep,
@@ -138,9 +139,9 @@ impl GeometryPolicy {
         if free >= missing.len() {
             return StripeAction::Rebuild;
         }
-        let delay = if unavailable == geometry.m() { self.critical_delay } else { self.normal_delay };
+        let delay = if margin == 0 { self.critical_delay } else { self.normal_delay };
         match fits {
-            Some(to) if to.k() < geometry.k() => {
+            Some(to) if to.positions() < geometry.positions() => {
                 self.reshape_after(self.short_since(geometry.positions()), delay, to, free > 0)
             }
             _ => StripeAction::NeedsDrive { rebuild: free > 0 },

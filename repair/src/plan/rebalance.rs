@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use cairn_core::{DriveId, Drives, NodeId, Ring, StripeId};
+use cairn_core::{DriveId, Drives, Geometry, NodeId, Ring, StripeId};
 use cairn_metadata::Client;
 use cairn_placement::Topology;
 use cairn_state_machine::rows::stripe::StripeRow;
@@ -18,7 +18,7 @@ use crate::status::jobs::Amount;
 use crate::throttle::headroom::spare_bytes;
 
 /// The moves that bring a stripe to the ring's placement. They are ordered so that no node ever holds more chunks than
-/// it does at the start or the end, and so no step reduces fault tolerance.
+/// it does at the start or the end, and so no step reduces fault tolerance. The exception is [`swap`].
 pub fn moves(
     ring: &Ring,
     states: &BTreeMap<DriveId, DriveRow>,
@@ -34,8 +34,13 @@ pub fn moves(
         .filter(|(_, placed)| !wanted.contains(&placed.drive))
         .map(|(position, _)| position)
         .collect();
+    let geometry = row.shape.geometry;
+    let mut drives: Vec<DriveId> = row.positions.iter().map(|placed| placed.drive).collect();
+    let is_local = geometry.local_groups() > 0;
     if leaving.is_empty() {
-        return Vec::new();
+        let is_exposed =
+            is_local && ring.exposure(geometry, &drives) > ring.exposure(geometry, &ring.arrange(geometry, wanted));
+        return is_exposed.then(|| swap(ring, usable, stripe, geometry, &drives)).flatten().unwrap_or_default();
     }
     let mut targets: Vec<DriveId> = wanted.into_iter().filter(|drive| !holds(drive)).collect();
     assert_eq!(leaving.len(), targets.len(), "both placements have one distinct drive per position");
@@ -51,15 +56,48 @@ pub fn moves(
             let (from, to) = (node(&row.positions[usize::from(leaving[from])].drive), node(&targets[to]));
             load.get(&to).copied().unwrap_or(0) + usize::from(from != to)
         };
+        let exposure = |from: usize, to: usize| {
+            let mut after = drives.clone();
+            after[usize::from(leaving[from])] = targets[to];
+            ring.exposure(geometry, &after)
+        };
+        let cost = |&(from, to): &(usize, usize)| (is_local.then(|| exposure(from, to)), gains(from, to));
         let pairs = (0..leaving.len()).flat_map(|from| (0..targets.len()).map(move |to| (from, to)));
-        let (from, to) =
-            pairs.min_by_key(|&(from, to)| gains(from, to)).expect("there is one target per moving position");
+        let (from, to) = pairs.min_by_key(cost).expect("there is one target per moving position");
         let (position, target) = (leaving.remove(from), targets.remove(to));
         *load.entry(node(&row.positions[usize::from(position)].drive)).or_default() -= 1;
         *load.entry(node(&target)).or_default() += 1;
+        drives[usize::from(position)] = target;
         moves.push(PositionMove { position, to: Some(target) });
     }
     moves
+}
+
+/// Starts to exchange two chunks, if the right drives hold a stripe but a domain holds too many chunks of one local group.
+///
+/// A drive holds one chunk of a stripe, so the first chunk waits on a spare drive. The next pass moves it to the drive that
+/// the second one has left.
+fn swap(
+    ring: &Ring,
+    usable: &dyn Fn(DriveId) -> bool,
+    stripe: StripeId,
+    geometry: Geometry,
+    drives: &[DriveId],
+) -> Option<Vec<PositionMove>> {
+    let taken: Vec<(u8, DriveId)> = (0..).zip(drives.iter().copied()).collect();
+    if ring.count(usable) == drives.len() {
+        return None;
+    }
+    let exposure = ring.exposure(geometry, drives);
+    let mut pairs = (0..drives.len() as u8).flat_map(|first| (0..first).map(move |second| (first, second)));
+    let (first, second) = pairs.find(|&(first, second)| {
+        let mut swapped = drives.to_vec();
+        swapped.swap(first.into(), second.into());
+        ring.exposure(geometry, &swapped) < exposure
+    })?;
+    let spare = ring.next(stripe, geometry, first, &taken, usable)?;
+    let moves = [(first, spare), (second, drives[usize::from(first)])];
+    Some(moves.map(|(position, to)| PositionMove { position, to: Some(to) }).into())
 }
 
 /// Pages of stripes examined per call: few enough to respond quickly even with a thousand drives.
@@ -169,7 +207,7 @@ impl RebalancePlan {
 
 #[cfg(test)]
 mod tests {
-    use cairn_core::{Geometry, LogIndex, RingDrive, SessionId, StripeShape, WallTime, WriteId};
+    use cairn_core::{LogIndex, RingDrive, SessionId, StripeShape, WallTime, WriteId};
     use cairn_state_machine::rows::stripe::PlacedChunk;
 
     use super::*;
@@ -220,6 +258,26 @@ mod tests {
             }
             let share = moved as f64 / all as f64 * (before + 1) as f64;
             assert!((0.8..=1.2).contains(&share), "{share} times 1/{} moves", before + 1);
+        }
+    }
+
+    #[test]
+    fn rebalancing_spreads_local_groups_over_new_nodes() {
+        let geometry: Geometry = "12+2+2".parse().unwrap();
+        let ((old, _), (new, states)) = (cluster(20, 20), cluster(20, 5));
+        for counter in 0..200 {
+            let (stripe, mut row) = placed(&old, geometry, counter);
+            for _ in 0..8 {
+                for PositionMove { position, to } in moves(&new, &states, &|_| true, stripe, &row) {
+                    assert!(row.positions.iter().all(|placed| Some(placed.drive) != to), "the target is free");
+                    row.positions[usize::from(position)].drive = to.unwrap();
+                }
+            }
+            assert_eq!(moves(&new, &states, &|_| true, stripe, &row), []);
+            assert_eq!(
+                geometry.domains_survived(row.positions.iter().map(|placed| Some(states[&placed.drive].node))),
+                1
+            );
         }
     }
 

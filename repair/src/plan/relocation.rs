@@ -1,29 +1,48 @@
-//! Planned moves of intact chunks, for draining and rebalancing.
+//! Planned moves of positions, for rebuilding, draining and rebalancing.
 
-use cairn_core::{DriveId, StripeId};
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_core::{DriveId, Ring, StripeId};
 use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::rows::topology::DriveRow;
 
+use super::rebalance;
 use crate::status::jobs::JobKind;
+use crate::throttle::Urgency;
 
-/// Maximum relocations per plan. They run after all rebuilds, so a long list would become stale.
-pub const PLAN_RELOCATIONS_MAX: usize = 4 * 1024;
+/// Why positions move. The most urgent sorts first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Priority {
+    /// They are missing, and the stripe tolerates `margin` further losses.
+    Rebuild {
+        margin: u8,
+    },
+    Drain,
+    Rebalance,
+}
 
-/// A stripe with positions to move to other drives.
+impl Priority {
+    pub fn job(self) -> JobKind {
+        match self {
+            Self::Rebuild { .. } => JobKind::Rebuild,
+            Self::Drain => JobKind::Drain,
+            Self::Rebalance => JobKind::Rebalance,
+        }
+    }
+
+    pub fn urgency(self) -> Urgency {
+        if self == (Self::Rebuild { margin: 0 }) { Urgency::Critical } else { Urgency::Normal }
+    }
+}
+
+/// A stripe with positions to move.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Relocation {
+pub struct StripeMove {
     pub stripe: StripeId,
     /// Its row at planning time, which is the expected value for the compare-and-set.
     pub row: StripeRow,
     pub positions: Vec<PositionMove>,
-    /// The job that the work is counted toward.
-    pub job: JobKind,
-}
-
-impl Relocation {
-    /// The memory needed if a chunk's own drive fails and it must be decoded.
-    pub fn memory_bytes(&self) -> u64 {
-        super::decode_memory_bytes(&self.row)
-    }
+    pub priority: Priority,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,4 +50,26 @@ pub struct PositionMove {
     pub position: u8,
     /// The target drive, or `None` to let the ring choose.
     pub to: Option<DriveId>,
+}
+
+/// What decides whether the chunks of a complete stripe move.
+pub(crate) struct Relocator<'a> {
+    pub states: &'a BTreeMap<DriveId, DriveRow>,
+    pub draining: &'a BTreeSet<DriveId>,
+    pub usable: &'a BTreeSet<DriveId>,
+    /// The ring to rebalance toward, if rebalancing is on.
+    pub ring: Option<&'a Ring>,
+}
+
+impl Relocator<'_> {
+    /// The moves off draining drives, or else those for rebalancing.
+    pub fn moves(&self, stripe: StripeId, row: &StripeRow) -> Option<(Priority, Vec<PositionMove>)> {
+        let leaving = (0u8..).zip(&row.positions).filter(|(_, placed)| self.draining.contains(&placed.drive));
+        let leaving: Vec<PositionMove> = leaving.map(|(position, _)| PositionMove { position, to: None }).collect();
+        if !leaving.is_empty() {
+            return Some((Priority::Drain, leaving));
+        }
+        let moves = rebalance::moves(self.ring?, self.states, &|drive| self.usable.contains(&drive), stripe, row);
+        (!moves.is_empty()).then_some((Priority::Rebalance, moves))
+    }
 }

@@ -38,7 +38,6 @@ use crate::execute::reshape::{commit_moves, read_back};
 use crate::lease;
 use crate::plan::relocation::PositionMove;
 use crate::throttle::Urgency;
-use crate::throttle::memory::MemoryBudget;
 
 /// A pass that left work undone is repeated after this many times its duration. The recovery cannot be finished during a pass.
 const RETRY_BACKOFF_FACTOR: u32 = 4;
@@ -46,7 +45,6 @@ const RETRY_BACKOFF_FACTOR: u32 = 4;
 pub(crate) struct Adopter {
     pub deps: RepairDeps,
     pub stripes: Arc<StripePlacer>,
-    pub memory: Arc<MemoryBudget>,
     pub config: RepairConfig,
     /// Requests a reconciliation scan, which counts what is still unreadable.
     pub wake: Arc<Notify>,
@@ -62,13 +60,13 @@ struct LastPass {
 }
 
 /// What the stripes of one page are compared with.
-struct PageContext<'a> {
+struct PageContext {
     /// Opened after the page was listed, so that it has every session that wrote a listed chunk in this generation.
     view: View,
     in_use: BTreeSet<DriveId>,
     /// Those of `in_use` that have not failed in this pass.
     listed: BTreeSet<DriveId>,
-    mover: Mover<'a>,
+    mover: Mover,
 }
 
 /// The result for one stripe.
@@ -178,7 +176,7 @@ impl Adopter {
         }
     }
 
-    async fn examine(&self, context: &PageContext<'_>, found: FoundStripe) -> Result<Finding, RepairError> {
+    async fn examine(&self, context: &PageContext, found: FoundStripe) -> Result<Finding, RepairError> {
         let mut finding = Finding { kind: Some(ExtentKind::Copy), ..Finding::default() };
         let mut unknown = unknown_chunks(&context.view, &found)?;
         if unknown.is_empty() {
@@ -201,7 +199,7 @@ impl Adopter {
     /// Replaces each missing chunk by a copy of an unknown chunk of the same position. That needs no other chunk.
     async fn adopt_positions(
         &self,
-        context: &PageContext<'_>,
+        context: &PageContext,
         found: &FoundStripe,
         row: StripeRow,
         unknown: &[(DriveId, ChunkStat)],
@@ -222,7 +220,6 @@ impl Adopter {
         if moves.is_empty() {
             return;
         }
-        let _memory = self.memory.acquire(row.shape.data_bytes() + u64::from(row.shape.chunk_bytes)).await;
         for moved in context.mover.adopt(row, &sources, &moves).await {
             match moved {
                 Ok(bytes) => {
@@ -238,7 +235,7 @@ impl Adopter {
 
     async fn examine_unknown(
         &self,
-        context: &PageContext<'_>,
+        context: &PageContext,
         found: &FoundStripe,
         finding: &mut Finding,
     ) -> Result<(), RepairError> {
@@ -269,7 +266,7 @@ impl Adopter {
     /// The extents of an unknown stripe that the rows locate in an unreadable one, each with that stripe, by profile.
     async fn unreadable_extents(
         &self,
-        context: &PageContext<'_>,
+        context: &PageContext,
         stripe: &UnknownStripe,
     ) -> Result<BTreeMap<ProfileId, Vec<(StripeId, TocEntry)>>, RowError> {
         let (mut readable, mut extents) = (BTreeMap::new(), BTreeMap::<_, Vec<_>>::new());
@@ -290,8 +287,8 @@ impl Adopter {
         Ok(extents)
     }
 
-    /// Whether k chunks of a known stripe are where its row says.
-    async fn is_readable(&self, context: &PageContext<'_>, stripe: StripeId) -> Result<bool, RowError> {
+    /// Whether enough chunks of a known stripe are where its row says.
+    async fn is_readable(&self, context: &PageContext, stripe: StripeId) -> Result<bool, RowError> {
         let row = StripeRow::get(&context.view, &stripe)?;
         let row = row.ok_or_else(|| RowError::missing::<StripeRow>(&StripeRow::key(&stripe)))?;
         let probe = |(position, placed): (u8, ChunkLocation)| async move {
@@ -300,7 +297,10 @@ impl Adopter {
             timeout(self.config.drive_timeout, store.header(name)).await.ok()?.ok()
         };
         let headers = join_all((0u8..).zip(placement_of(stripe, &row).positions).map(probe)).await;
-        Ok(headers.iter().flatten().count() >= row.shape.geometry.k())
+        Ok(row
+            .shape
+            .geometry
+            .is_decodable((0..).zip(headers).filter_map(|(at, header)| header.is_none().then_some(at))))
     }
 
     /// Rewrites extents of an unknown stripe into a new one. Ciphertext moves as it is.
@@ -314,7 +314,7 @@ impl Adopter {
         let shape = stripe.placement.shape;
         let peak_bytes = self.stripes.memory_footprint(profile, extents.iter().map(|(_, entry)| entry.length).sum())?;
         self.deps.limiter.admit(peak_bytes, Urgency::Critical).await?;
-        let _memory = self.memory.acquire(2 * shape.data_bytes() + peak_bytes).await;
+        let _memory = self.deps.worker.memory.acquire(2 * shape.data_bytes() + peak_bytes).await;
         let data = stripe.read(&self.stripes.reader, 0..shape.data_bytes()).await?;
         let (mut from, mut pending) = (Vec::new(), Vec::new());
         for (source, entry) in extents {

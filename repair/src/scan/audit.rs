@@ -1,7 +1,7 @@
 //! The audit: recounts the ledgers from the rows, and compares the rows with the chunks on the drives (invariant 11).
 //!
 //! An audit reads one view while writes continue. It works in steps of a few milliseconds and pauses after each, so it uses at most
-//! half a core. While it runs, its view keeps chunks that were deleted since from being garbage-collected.
+//! half a core. Only an audit that compares the drives holds back garbage collection, until it ends.
 
 pub mod inventory;
 

@@ -1,17 +1,18 @@
 //! Tracks chunks that are confirmed to be corrupt or missing, until the log replaces them.
 //!
 //! ```text
-//! readers ─> FaultQueue ─> verify on the device ─> Damage ─> on the leader: included in every scan and plan
+//! readers ─> FaultQueue ─> verify on the device ─> Damage ─> on the leader: rebuilt at once, counted by scans
 //!                                                    ^     └ on a follower: forwarded to the leader
 //! scrubs (already verified) ─────────────────────────┘
 //! ```
-//! Damage is therefore not forgotten when a plan cannot be executed, for example while repair is paused or no drive is
+//! Damage is therefore not forgotten when it cannot be rebuilt, for example while repair is paused or no drive is
 //! free.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use cairn_core::{ChunkName, DriveId, LogIndex, StripeId, WriteId};
+use cairn_metadata::View;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::{Row, RowError, RowSource};
 use tokio::sync::Notify;
@@ -91,6 +92,13 @@ impl DamageSet {
         }
         self.entries().retain(|position, found| !rebuilt.contains(&(*position, found.write)));
         Ok(damaged)
+    }
+
+    /// Like [`Self::current`], by name.
+    pub(crate) fn chunks(&self, view: &View) -> Result<BTreeSet<ChunkName>, RowError> {
+        let name =
+            |((stripe, position), found): (Position, DamageRecord)| ChunkName { stripe, position, write: found.write };
+        Ok(self.current(view, view.index())?.into_iter().map(name).collect())
     }
 
     fn entries(&self) -> MutexGuard<'_, BTreeMap<Position, DamageRecord>> {

@@ -23,6 +23,14 @@ pub struct FaultQueue {
 }
 
 impl FaultQueue {
+    pub(crate) fn add(&self, position: Position) {
+        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        if waiting.len() < WAITING_MAX && waiting.insert(position) {
+            drop(waiting);
+            self.arrived.notify_one();
+        }
+    }
+
     pub fn take(&self) -> BTreeSet<Position> {
         std::mem::take(&mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -42,13 +50,8 @@ impl FaultReporter for FaultQueue {
         // A busy or unreachable drive has lost nothing until the log declares it lost.
         let permanent = matches!(error, ChunkError::NotFound(..) | ChunkError::Damaged { .. });
         tracing::debug!(%stripe, position, %drive, %error, permanent, "degraded read: a chunk was unreadable");
-        if !permanent {
-            return;
-        }
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        if waiting.len() < WAITING_MAX && waiting.insert((stripe, position)) {
-            drop(waiting);
-            self.arrived.notify_one();
+        if permanent {
+            self.add((stripe, position));
         }
     }
 }

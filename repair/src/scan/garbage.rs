@@ -16,45 +16,42 @@ use super::{PAGE, damaged, scan_table};
 /// Maximum number of chunks held: about 25 MiB.
 pub(super) const GARBAGE_SET_MAX: usize = 256 * 1024;
 
+const STEP_ROWS: usize = 8 * PAGE;
+
 #[derive(Debug)]
 pub(super) struct GarbageSet {
     chunks: BTreeSet<(DriveId, ChunkName)>,
     /// A chunk is in the partition if its counter matches `part` in these bits. Zero selects all chunks.
     bits: u64,
     part: u64,
+    capacity: usize,
+    /// Where reading continues. The table is ordered by log index, so later views only add rows at its end.
+    from: Vec<u8>,
 }
 
 impl GarbageSet {
-    /// Reads the garbage rows, narrowing the partition until at most `capacity` remain.
-    pub async fn read(rows: &(impl RowSource + Sync), part: u64, capacity: usize) -> Result<Self, RowError> {
-        let mut garbage = Self { chunks: BTreeSet::new(), bits: 0, part };
-        let mut from = vec![Table::Garbage as u8];
-        loop {
-            let (mut seen, mut next) = (0, None);
-            scan_table::<GarbageRow>(rows, Table::Garbage, &from, &mut |key, row| {
-                let found = GarbageKey::from_slice(&key[1..]).ok_or_else(|| damaged(key, "garbage key"))?;
-                garbage.insert(row.drive, found.chunk, capacity);
-                seen += 1;
-                if seen < PAGE {
-                    return Ok(ControlFlow::Continue(()));
-                }
-                next = Some([key, &[0]].concat());
-                Ok(ControlFlow::Break(()))
-            })?;
-            match next {
-                Some(next) => from = next,
-                None => return Ok(garbage),
-            }
-            // There may be millions of rows, so let other tasks run.
-            tokio::task::yield_now().await;
-        }
+    /// The partition narrows until at most `capacity` chunks remain.
+    pub fn new(part: u64, capacity: usize) -> Self {
+        Self { chunks: BTreeSet::new(), bits: 0, part, capacity, from: vec![Table::Garbage as u8] }
     }
 
-    fn insert(&mut self, drive: DriveId, chunk: ChunkName, capacity: usize) {
+    /// Reads some of the garbage rows that are new since the last call. Returns whether the set is up to date with `rows`.
+    pub fn catch_up(&mut self, rows: &impl RowSource) -> Result<bool, RowError> {
+        let mut seen = 0;
+        scan_table::<GarbageRow>(rows, Table::Garbage, &self.from.clone(), &mut |key, row| {
+            let found = GarbageKey::from_slice(&key[1..]).ok_or_else(|| damaged(key, "garbage key"))?;
+            self.insert(row.drive, found.chunk);
+            (self.from, seen) = ([key, &[0]].concat(), seen + 1);
+            Ok(if seen < STEP_ROWS { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        })?;
+        Ok(seen < STEP_ROWS)
+    }
+
+    fn insert(&mut self, drive: DriveId, chunk: ChunkName) {
         if self.covers(&chunk) {
             self.chunks.insert((drive, chunk));
         }
-        while self.chunks.len() > capacity && self.bits != u64::MAX {
+        while self.chunks.len() > self.capacity && self.bits != u64::MAX {
             self.bits = (self.bits << 1) | 1;
             let (bits, part) = (self.bits, self.part);
             self.chunks.retain(|(_, chunk)| is_in_partition(chunk, bits, part));
@@ -94,23 +91,24 @@ mod tests {
         ChunkName { stripe: StripeId(write), position: 0, write }
     }
 
-    #[tokio::test]
-    async fn garbage_is_excluded_and_partitions_cover_all_orphans() {
+    #[test]
+    fn garbage_is_excluded_and_partitions_cover_all_orphans() {
         let mut rows = MapRows::default();
-        // More than one page. Every third counter is an orphan.
+        // More than one step. Every third counter is an orphan.
         let is_garbage = |counter: &u64| !counter.is_multiple_of(3);
-        for counter in (0..3000).filter(is_garbage) {
+        for counter in (0..15_000).filter(is_garbage) {
             let key = GarbageKey { index: LogIndex(counter % 7), chunk: chunk(counter) };
             rows.0.insert(GarbageRow::key(&key), GarbageRow { drive: DRIVE, bytes: 1 }.encode());
         }
-        for (capacity, parts) in [(2000, 1), (1999, 2), (300, 8)] {
+        for (capacity, parts) in [(10_000, 1), (9999, 2), (1500, 8)] {
             let mut found = BTreeSet::new();
             for part in 0..parts {
-                let garbage = GarbageSet::read(&rows, part, capacity).await.unwrap();
+                let mut garbage = GarbageSet::new(part, capacity);
+                assert_eq!([(); 3].map(|()| garbage.catch_up(&rows).unwrap()), [false, true, true]);
                 assert!(garbage.chunks.len() <= capacity);
-                found.extend((0..3000).filter(|&counter| garbage.is_orphan_candidate(DRIVE, &chunk(counter))));
+                found.extend((0..15_000).filter(|&counter| garbage.is_orphan_candidate(DRIVE, &chunk(counter))));
             }
-            assert!(found.iter().copied().eq((0..3000).filter(|counter| !is_garbage(counter))), "{capacity}");
+            assert!(found.iter().copied().eq((0..15_000).filter(|counter| !is_garbage(counter))), "{capacity}");
         }
     }
 }

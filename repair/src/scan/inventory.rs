@@ -13,6 +13,7 @@ use cairn_state_machine::{RowError, RowSource};
 
 use super::PAGE;
 use super::garbage::GarbageSet;
+use super::probe::is_dead;
 use crate::plan::PLAN_ORPHANS_MAX;
 use crate::scan::quarantine::Quarantine;
 
@@ -92,6 +93,11 @@ impl DriveScanner {
             Self::Responding => {}
             Self::Unresponsive => return Ok(RangeContents::Unknown),
             Self::Lost => return Ok(RangeContents::Lost),
+        }
+        if range.after.is_none() && is_dead(drives, drive, timeout).await {
+            tracing::warn!(%drive, "cannot read the chunks of a drive");
+            *self = Self::Unresponsive;
+            return Ok(RangeContents::Unknown);
         }
         let compared = match drives.get(drive) {
             Ok(store) => compare(&*store, range, expected, (rows, garbage), timeout).await,

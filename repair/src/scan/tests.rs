@@ -11,6 +11,7 @@ use cairn_core::{
     StripeShape,
 };
 use cairn_state_machine::MapRows;
+use cairn_state_machine::rows::garbage::{GarbageKey, GarbageRow};
 use cairn_state_machine::rows::quarantine::EndedSessionRow;
 use cairn_state_machine::rows::stripe::PlacedChunk;
 use futures::FutureExt as _;
@@ -150,10 +151,15 @@ fn fixture_with(count: u64) -> (MapRows, Vec<NamesOnlyDrive>) {
 }
 
 fn run_scan(rows: &MapRows, drives: &Drives) -> ScanResult {
+    scan_views(vec![rows.clone(); 3], drives)
+}
+
+/// The views are used last to first.
+fn scan_views(mut views: Vec<MapRows>, drives: &Drives) -> ScanResult {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     let (damaged, timers, config) = (BTreeSet::new(), DriveStateTimers::default(), RepairConfig::default());
     let input = ScanInput { drives, damaged: &damaged, now: WallTime(1), timers: &timers, ring: None, config: &config };
-    runtime.block_on(run(rows, input)).unwrap()
+    runtime.block_on(run(|| std::future::ready(Ok(views.pop().unwrap())), input)).unwrap()
 }
 
 fn count(rows: &MapRows, drives: Vec<NamesOnlyDrive>) -> ScanResult {
@@ -211,22 +217,36 @@ fn missing_and_orphaned_chunks_are_found_at_any_position() {
             }
         }
         let result = count(&rows, drives);
-        let found: BTreeSet<(StripeId, u8)> = result
-            .plan
-            .rebuilds
-            .iter()
-            .flat_map(|rebuild| rebuild.missing.iter().map(|&position| (rebuild.stripe, position)))
-            .collect();
+        let found = result.unavailable.missing_chunks().map(|chunk| (chunk.stripe, chunk.position));
+        assert_eq!(found.collect::<BTreeSet<_>>(), missing, "seed {seed}");
         // Unrecoverable stripes are counted but not planned.
         let lost = |stripe: &StripeId| missing.iter().filter(|(other, _)| other == stripe).count() > 1;
-        let repairable: BTreeSet<(StripeId, u8)> =
-            missing.iter().filter(|(stripe, _)| !lost(stripe)).copied().collect();
-        assert_eq!(found, repairable, "seed {seed}");
+        let repairable = missing.iter().filter(|(stripe, _)| !lost(stripe)).count();
+        assert_eq!(result.rebuildable, repairable as u64, "seed {seed}");
         assert_eq!(result.redundancy.positions_missing, missing.len() as u64, "seed {seed}");
         let condemned: BTreeSet<(DriveId, ChunkName)> =
             result.plan.orphans.iter().map(|orphan| (orphan.drive, orphan.chunk)).collect();
         assert_eq!(condemned, orphans, "seed {seed}");
     }
+}
+
+#[test]
+fn chunk_that_moves_to_a_new_drive_during_the_scan_is_neither_missing_nor_an_orphan() {
+    let (before, mut drives) = fixture();
+    let (mut later, stripe) = (before.clone(), (0..STRIPES).map(write).map(StripeId).max().unwrap());
+    let mut row = StripeRow::get(&later, &stripe).unwrap().unwrap();
+    let (old, chunk) = (row.positions[0].drive, row.chunk(stripe, 0).unwrap());
+    row.positions[0] = PlacedChunk { drive: DriveId(DRIVES), write: write(STRIPES) };
+    later.0.insert(StripeRow::key(&stripe), row.encode());
+    later.0.insert(DriveRow::key(&DriveId(DRIVES)), DriveRow::get(&before, &old).unwrap().unwrap().encode());
+    let key = GarbageKey { index: LogIndex(2), chunk };
+    later.0.insert(GarbageRow::key(&key), GarbageRow { drive: old, bytes: 64 }.encode());
+    let names = BTreeSet::from([row.chunk(stripe, 0).unwrap()]);
+    drives.push(NamesOnlyDrive { drive: DriveId(DRIVES), names, pages: AtomicUsize::new(0), unresponsive: false });
+    let drives = Drives::new(drives.into_iter().map(|drive| Arc::new(drive) as Arc<dyn ChunkStore>));
+    let result = scan_views(vec![later.clone(), later, before], &drives);
+    assert_eq!((result.redundancy.stripes, result.redundancy.stripes_degraded), (STRIPES, 0));
+    assert_eq!((result.redundancy.ranges_listed, result.plan), (1, Plan::default()));
 }
 
 #[test]
@@ -247,7 +267,7 @@ fn chunks_on_unresponsive_drive_are_not_missing() {
     let (rows, mut drives) = fixture();
     drives[2].unresponsive = true;
     let result = count(&rows, drives);
-    assert_eq!(result.plan, Plan::default());
+    assert_eq!((result.rebuildable, result.plan), (0, Plan::default()));
     assert_eq!(result.redundancy.drives_unlisted, 1);
     assert_eq!(result.redundancy.ranges_compared, 3 * (DRIVES - 1));
     assert_eq!(result.redundancy.positions_missing, 0, "unknown is not missing");

@@ -16,7 +16,7 @@ pub mod walk;
 
 use std::collections::BTreeMap;
 
-use cairn_core::{ChunkName, DriveId, StripeId, WallTime};
+use cairn_core::{ChunkName, DriveId, Geometry, StripeId, WallTime};
 use cairn_state_machine::rows::stripe::StripeRow;
 
 /// Maximum number of missing chunks recorded: a few MiB. Beyond that the set is marked as truncated.
@@ -50,6 +50,15 @@ pub enum Health {
 }
 
 impl Health {
+    pub fn of(geometry: Geometry, missing: &[u8], unreachable: &[u8]) -> Self {
+        match u8::try_from(geometry.margin(missing.iter().chain(unreachable).copied())) {
+            _ if missing.is_empty() && unreachable.is_empty() => Self::Intact,
+            Ok(margin) => Self::Degraded(margin),
+            Err(_) if geometry.is_decodable(missing.iter().copied()) => Self::Unreachable,
+            Err(_) => Self::Lost,
+        }
+    }
+
     fn severity(self) -> u16 {
         match self {
             Self::Intact => 0,
@@ -108,6 +117,15 @@ impl Unavailable {
         self.drives.values().map(|entry| entry.since).chain(self.chunks.values().copied()).min()
     }
 
+    pub fn is_unresponsive(&self, drive: DriveId) -> bool {
+        self.drives.get(&drive).is_some_and(|entry| entry.unresponsive)
+    }
+
+    /// The chunks that are missing or corrupt on responsive drives.
+    pub fn missing_chunks(&self) -> impl Iterator<Item = ChunkName> {
+        self.chunks.keys().copied()
+    }
+
     /// Whether every referenced chunk is readable.
     pub fn is_empty(&self) -> bool {
         self.drives.is_empty() && self.chunks.is_empty()
@@ -119,25 +137,16 @@ impl Unavailable {
     }
 
     pub fn health(&self, id: StripeId, row: &StripeRow) -> Health {
-        let (mut missing, mut unresponsive) = (0, 0);
+        let (mut missing, mut unresponsive) = (Vec::new(), Vec::new());
         for (position, placed) in (0u8..).zip(&row.positions) {
+            let name = ChunkName { stripe: id, position, write: placed.write };
             match self.drives.get(&placed.drive) {
-                Some(entry) if entry.unresponsive => unresponsive += 1,
-                Some(_) => missing += 1,
-                None if self.chunks.is_empty() => {}
-                None => {
-                    let name = ChunkName { stripe: id, position, write: placed.write };
-                    missing += usize::from(self.chunks.contains_key(&name));
-                }
+                Some(entry) if entry.unresponsive => unresponsive.push(position),
+                None if !self.chunks.contains_key(&name) => {}
+                _ => missing.push(position),
             }
         }
-        let m = row.shape.geometry.m();
-        match m.checked_sub(missing + unresponsive) {
-            Some(margin) if margin == m => Health::Intact,
-            Some(margin) => Health::Degraded(u8::try_from(margin).expect("a geometry has at most 255 positions")),
-            None if missing > m => Health::Lost,
-            None => Health::Unreachable,
-        }
+        Health::of(row.shape.geometry, &missing, &unresponsive)
     }
 }
 
@@ -175,6 +184,14 @@ pub(crate) mod tests {
         let mut moved = row.clone();
         moved.positions[3] = PlacedChunk { drive: DriveId(5), write: WriteId { session: SessionId(1), counter: 7 } };
         assert_eq!(unavailable.health(id, &moved), Health::Unreachable);
+    }
+
+    #[test]
+    fn health_of_local_reconstruction_code_depends_on_the_pattern() {
+        let health = |missing: &[u8], unreachable: &[u8]| Health::of("12+2+2".parse().unwrap(), missing, unreachable);
+        assert_eq!([health(&[0], &[1]), health(&[0], &[6])], [Health::Degraded(1), Health::Degraded(2)]);
+        assert_eq!([health(&[0, 1], &[6, 7]), health(&[0, 1], &[2, 3])], [Health::Degraded(0), Health::Unreachable]);
+        assert_eq!(health(&[0, 1, 14, 15], &[]), Health::Lost);
     }
 
     #[test]

@@ -41,7 +41,7 @@ pub enum JobKind {
 impl JobKind {
     /// Whether the scan counts this job's remaining work. The other jobs report it themselves.
     fn is_counted_by_scan(self) -> bool {
-        !matches!(self, Self::Profile | Self::Compact | Self::Pack)
+        !matches!(self, Self::Profile | Self::Compact | Self::Pack | Self::Collect)
     }
 }
 
@@ -73,7 +73,7 @@ impl Amount {
         Self { chunks: chunks as u64, bytes: chunks as u64 * u64::from(chunk_bytes) }
     }
 
-    pub(crate) fn add(&mut self, other: Self) {
+    pub fn add(&mut self, other: Self) {
         self.chunks += other.chunks;
         self.bytes += other.bytes;
     }
@@ -147,7 +147,7 @@ impl Jobs {
 
     /// The rate at which chunks were moved or rebuilt in the last minute, if any were.
     pub fn bytes_per_second(&self, now: MonotonicTime) -> Option<u64> {
-        let moving = |kind: &JobKind| kind.is_counted_by_scan() && *kind != JobKind::Collect;
+        let moving = |kind: &JobKind| kind.is_counted_by_scan();
         self.lock().iter().filter(|(kind, _)| moving(kind)).filter_map(|(_, job)| job.rate.bytes_per_second(now)).max()
     }
 
@@ -175,6 +175,14 @@ impl Jobs {
     pub(crate) fn set_remaining(&self, kind: JobKind, left: Amount, now: MonotonicTime) {
         self.begin(kind, now);
         self.lock().entry(kind).or_default().set_left(left);
+    }
+
+    /// Starts measuring a job's rate. At least `left` remains.
+    pub(crate) fn begin_with(&self, kind: JobKind, left: Amount, now: MonotonicTime) {
+        self.begin(kind, now);
+        if let Some(progress) = self.lock().get_mut(&kind).filter(|progress| progress.left.chunks < left.chunks) {
+            progress.set_left(left);
+        }
     }
 
     pub(crate) fn record_done(&self, kind: JobKind, amount: Amount, now: MonotonicTime) {

@@ -1,32 +1,36 @@
-//! Detects drives that are unreadable although their node is alive, such as a disk that failed or was not mounted at
+//! Detects drives that do not work although their node is alive, such as a disk that failed, hangs or was not mounted at
 //! boot.
 //!
-//! A drive counts as failing if it is absent or accepts no writes, none of its sampled chunks can be read, and its node
-//! is reachable. A drive that is still readable is more useful kept than declared lost, and a node that only the repair
-//! leader cannot reach is no reason to move data.
+//! A drive counts as failing if it is absent, accepts no writes or returns none of its sampled chunks, and its node is
+//! reachable: a node that only the repair leader cannot reach is no reason to move data. A full drive is not failing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cairn_core::{ChunkStore, DriveId, Drives, MonotonicTime, NodeId};
+use cairn_core::{DriveId, Drives, MonotonicTime, NodeId};
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use futures::future::join_all;
 
 use super::{LivenessMap, NodeLiveness};
+use crate::scan::probe::{is_out_of_space, is_readable};
 use crate::throttle::peers::RepairPeers;
-
-/// A drive is readable if one of `SAMPLE_CHUNKS` chunks is. They are spread over the first `SAMPLE_RANGE`, since one
-/// bad area may cover adjacent chunks.
-const SAMPLE_CHUNKS: usize = 4;
-const SAMPLE_RANGE: usize = 1024;
 
 const PROBES_PER_GRACE: u32 = 10;
 
-/// Since when each failing drive has been unreadable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Condition {
+    Working,
+    ReadOnly,
+    Unreadable,
+}
+
+/// Since when each failing drive has not worked.
 #[derive(Debug, Default)]
 pub(super) struct FailingDrives {
     since: BTreeMap<DriveId, MonotonicTime>,
-    /// Lost drives on live nodes that are readable again.
+    /// The failing drives that are still readable.
+    read_only: BTreeSet<DriveId>,
+    /// Lost drives on live nodes that work again.
     recovered: BTreeSet<DriveId>,
     probed_at: Option<MonotonicTime>,
     /// Whether the last call probed the drives. No drive is declared lost on an older observation.
@@ -34,11 +38,11 @@ pub(super) struct FailingDrives {
 }
 
 impl FailingDrives {
-    /// If a probe is due, checks the drives of live nodes that are lost, or in use but not writable. The `own` node
-    /// needs no reachability check.
+    /// If a probe is due, checks the drives of live nodes that are lost, failing, suspect or not writable. The `own`
+    /// node needs no reachability check.
     pub(super) async fn probe(
         &mut self,
-        drives: &Drives,
+        (drives, is_suspect): (&Drives, &(impl Fn(DriveId) -> bool + Sync)),
         rows: &BTreeMap<DriveId, DriveRow>,
         liveness: &LivenessMap,
         (own, peers): (NodeId, Option<&dyn RepairPeers>),
@@ -50,42 +54,46 @@ impl FailingDrives {
             return;
         }
         let on_live_nodes = rows.iter().filter(|(_, row)| liveness.get(&row.node) == Some(&NodeLiveness::Alive));
+        let since = &self.since;
         let probes = on_live_nodes.map(|(&drive, row)| async move {
             let used = match row.state {
                 DriveState::Active | DriveState::Draining => true,
                 DriveState::Lost => false,
                 DriveState::Removed => return None,
             };
-            let readable = match drives.get(drive) {
-                Ok(store) => (used && store.writable().is_ok()) || is_readable(&*store, timeout).await,
-                // Its node does not have the drive.
-                Err(_) => false,
+            let is_trusted = used && !since.contains_key(&drive) && !is_suspect(drive);
+            let condition = match drives.get(drive) {
+                Ok(store) if is_trusted && store.writable().is_ok() => Condition::Working,
+                Ok(store) if is_readable(&*store, timeout).await => match store.writable() {
+                    Err(reason) if !is_out_of_space(&reason) => Condition::ReadOnly,
+                    _ => Condition::Working,
+                },
+                // An error means that its node does not have the drive.
+                Ok(_) | Err(_) => Condition::Unreadable,
             };
+            let works = condition == Condition::Working;
             if used
-                && !readable
+                && !works
                 && row.node != own
                 && let Some(nodes) = peers
                 && !nodes.is_reachable(row.node).await
             {
                 return None;
             }
-            (used != readable).then_some((drive, used))
+            (used != works).then_some((drive, condition))
         });
-        let found: Vec<(DriveId, bool)> = join_all(probes).await.into_iter().flatten().collect();
-        self.since.retain(|drive, _| found.contains(&(*drive, true)));
-        self.recovered.clear();
-        for (drive, used) in found {
-            if used {
-                self.since.entry(drive).or_insert(now);
-            } else {
-                self.recovered.insert(drive);
-            }
-        }
+        let found: Vec<(DriveId, Condition)> = join_all(probes).await.into_iter().flatten().collect();
+        let with = |wanted| found.iter().filter(move |(_, condition)| *condition == wanted).map(|(drive, _)| *drive);
+        let failing = with(Condition::Unreadable).chain(with(Condition::ReadOnly));
+        self.since = failing.map(|drive| (drive, since.get(&drive).copied().unwrap_or(now))).collect();
+        self.read_only = with(Condition::ReadOnly).collect();
+        self.recovered = with(Condition::Working).collect();
         self.probed_at = Some(now);
     }
 
     pub(super) fn reset(&mut self, drive: DriveId) {
         self.since.remove(&drive);
+        self.read_only.remove(&drive);
         self.recovered.remove(&drive);
     }
 
@@ -93,27 +101,25 @@ impl FailingDrives {
         &self.recovered
     }
 
-    pub(super) fn all(&self) -> BTreeSet<DriveId> {
-        self.since.keys().copied().collect()
+    pub(super) fn any(&self) -> bool {
+        !self.since.is_empty()
     }
 
-    pub(super) fn longer_than(&self, grace: Duration, now: MonotonicTime) -> BTreeSet<DriveId> {
-        let long = |since: MonotonicTime| self.fresh && now.since(since) >= grace;
+    pub(super) fn read_only(&self) -> &BTreeSet<DriveId> {
+        &self.read_only
+    }
+
+    pub(super) fn unreadable(&self) -> BTreeSet<DriveId> {
+        self.since.keys().copied().filter(|drive| !self.read_only.contains(drive)).collect()
+    }
+
+    pub(super) fn is_fresh(&self) -> bool {
+        self.fresh
+    }
+
+    /// As of the last probe.
+    pub(super) fn longer_than(&self, grace: Duration) -> BTreeSet<DriveId> {
+        let long = |since: MonotonicTime| self.probed_at.is_some_and(|probed_at| probed_at.since(since) >= grace);
         self.since.iter().filter(|(_, since)| long(**since)).map(|(&drive, _)| drive).collect()
     }
-}
-
-/// Whether a drive can list its chunks and read one back from the device. A listing alone proves nothing, because it
-/// comes from memory even if the disk was pulled.
-async fn is_readable(store: &dyn ChunkStore, timeout: Duration) -> bool {
-    let reading = async {
-        let Ok(page) = store.list(None, SAMPLE_RANGE).await else { return false };
-        for stat in page.iter().step_by(page.len().div_ceil(SAMPLE_CHUNKS).max(1)) {
-            if store.read_back(stat.name).await.is_ok() {
-                return true;
-            }
-        }
-        page.is_empty()
-    };
-    tokio::time::timeout(timeout, reading).await.unwrap_or(false)
 }

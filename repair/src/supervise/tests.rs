@@ -3,6 +3,7 @@
 use cairn_core::{LogIndex, WallTime};
 
 use super::*;
+use crate::status::jobs::{Amount, JobKind, Jobs};
 
 /// A test cluster. Nodes are numbered from 1, and drive ids are node * 10 + n.
 struct Cluster {
@@ -13,6 +14,10 @@ struct Cluster {
     failing: BTreeSet<DriveId>,
     failed: BTreeSet<DriveId>,
     standard: Geometry,
+    read_only: BTreeSet<DriveId>,
+    margin: usize,
+    rebuilding: usize,
+    auto_heal: bool,
 }
 
 impl Cluster {
@@ -34,6 +39,10 @@ impl Cluster {
             failing: BTreeSet::new(),
             failed: BTreeSet::new(),
             standard: standard.parse().unwrap(),
+            read_only: BTreeSet::new(),
+            margin: 2,
+            rebuilding: 0,
+            auto_heal: true,
         }
     }
 
@@ -42,8 +51,21 @@ impl Cluster {
     }
 
     fn decide(&self) -> Decision {
-        let Self { liveness, zones, drives, recovered, failing, failed, standard } = self;
-        decide(&ClusterState { liveness, zones, drives, failing, failed, recovered, standard: *standard })
+        let Self { liveness, zones, drives, recovered, failing, failed, read_only, .. } = self;
+        let Self { standard, margin, rebuilding, auto_heal, .. } = *self;
+        decide(&ClusterState {
+            liveness,
+            zones,
+            drives,
+            failing,
+            read_only,
+            failed,
+            recovered,
+            standard,
+            margin,
+            rebuilding,
+            auto_heal,
+        })
     }
 
     /// Decides and applies the changes.
@@ -98,6 +120,62 @@ fn unreadable_drive_on_live_node_is_lost_after_grace() {
     assert_eq!(cluster.decide().hold_reason, Some(HoldReason::TooManyFailures { nodes, domains: 3, tolerated: 2 }));
     cluster.failing.remove(&DriveId(31));
     assert_eq!(cluster.step().len(), 4);
+}
+
+#[test]
+fn single_machine_counts_failed_and_unrebuilt_drives() {
+    let mut cluster = Cluster::new(1, 9, "4+2");
+    cluster.failing = [10, 11, 12].map(DriveId).into();
+    cluster.failed.insert(DriveId(10));
+    let held =
+        Decision { changes: Vec::new(), hold_reason: Some(HoldReason::TooManyDrives { drives: 3, tolerated: 2 }) };
+    assert_eq!(cluster.decide(), held);
+    cluster.failing.remove(&DriveId(12));
+    cluster.rebuilding = 1;
+    assert_eq!(cluster.decide(), held);
+    cluster.rebuilding = 0;
+    assert_eq!(cluster.step(), [(10, DriveState::Lost)]);
+}
+
+#[test]
+fn read_only_drives_are_lost_only_if_every_stripe_can_spare_them() {
+    let mut cluster = Cluster::new(6, 2, "4+2");
+    cluster.read_only = [10, 20].map(DriveId).into();
+    (cluster.failed, cluster.margin) = (cluster.read_only.clone(), 1);
+    assert_eq!(cluster.decide(), Decision { changes: Vec::new(), hold_reason: Some(HoldReason::StillNeeded) });
+    cluster.set_liveness(&[6], NodeLiveness::Dead);
+    assert_eq!(cluster.step(), [(60, DriveState::Lost), (61, DriveState::Lost)], "they do not delay other repairs");
+    (cluster.margin, cluster.rebuilding) = (2, 1);
+    assert!(cluster.step().is_empty(), "the margin may predate the last loss");
+    cluster.rebuilding = 0;
+    assert_eq!(cluster.step(), [(10, DriveState::Lost), (20, DriveState::Lost)]);
+}
+
+#[test]
+fn without_auto_heal_drives_are_only_reactivated() {
+    let mut cluster = Cluster::new(7, 1, "4+2");
+    cluster.set_liveness(&[1], NodeLiveness::Dead);
+    cluster.step();
+    cluster.auto_heal = false;
+    cluster.set_liveness(&[1], NodeLiveness::Alive);
+    cluster.set_liveness(&[2], NodeLiveness::Dead);
+    cluster.recovered.insert(DriveId(10));
+    assert_eq!(cluster.step(), [(10, DriveState::Active)]);
+    assert!(matches!(cluster.decide().hold_reason, Some(HoldReason::Disabled { .. })));
+}
+
+#[test]
+fn rebuild_rate_is_measured_after_a_minute_and_ignores_idle_time() {
+    let (jobs, mut meter) = (Jobs::default(), RebuildMeter::default());
+    let mut rebuild = |seconds: std::ops::Range<u64>| {
+        let at = |second| MonotonicTime(Duration::from_secs(second));
+        jobs.set_remaining(JobKind::Rebuild, Amount::of(seconds.clone().count(), 1000), at(seconds.start));
+        seconds.fold(None, |_, second| {
+            jobs.record_done(JobKind::Rebuild, Amount::of(1, 1000), at(second + 1));
+            meter.observe(&jobs.all(at(second + 1)), at(second + 1))
+        })
+    };
+    assert_eq!([rebuild(0..40), rebuild(5000..5040)], [None, Some(1000)]);
 }
 
 #[test]

@@ -32,7 +32,8 @@ use cairn_state_machine::{Conditions, Operation, Outcome, Row, RowSource, Table}
 
 use cairn_lsm::{BTreeMemtableFactory, LsmOptions, LsmSizes};
 use cairn_repair::{
-    FaultQueue, LivenessMap, NodeLiveness, RateLimiter, Redundancy, RepairConfig, RepairDaemon, StatusTracker,
+    FaultQueue, LivenessMap, MoveWorker, NodeLiveness, RateLimiter, Redundancy, RepairConfig, RepairDaemon,
+    StatusTracker,
 };
 use tokio::time::Instant;
 
@@ -143,6 +144,7 @@ impl TestCluster {
             client: self.node.client(SessionKind::Repair).await.unwrap(),
             drives: self.drives.drives.clone(),
             pool: CodingPool::inline(),
+            worker: MoveWorker::new(self.drives.drives.clone(), CodingPool::inline(), self.clock.clone(), 160 * MIB),
             faults: Arc::new(FaultQueue::default()),
             damage: Arc::default(),
             status: StatusTracker::default(),

@@ -11,7 +11,7 @@ use cairn_core::units::KIB;
 use cairn_core::{ChunkError, ChunkHeader, ChunkName, ChunkRecord, ChunkSlice, ChunkStore, DriveId};
 use cairn_erasure::testing::{MemoryDrive, seeded_bytes};
 use cairn_placement::Packing;
-use cairn_repair::execute::compact::Candidates;
+use cairn_repair::execute::compact::{Candidates, MANY_SMALL_STRIPES};
 use cairn_repair::plan::{Reshape, batches};
 use cairn_repair::status::jobs::JobKind;
 use cairn_repair::{RepairConfig, RepairDaemon};
@@ -131,6 +131,28 @@ fn small_stripes_are_merged() {
     });
 }
 
+#[test]
+fn small_stripes_stay_bounded_under_steady_writes() {
+    run(async |cluster| {
+        let deps = cluster.deps().await;
+        // No regular scan falls into the test.
+        let daemon = RepairDaemon::start(deps, RepairConfig::default());
+        let mut most = 0;
+        for number in 0..4 * MANY_SMALL_STRIPES {
+            let packing = if number % 2 == 0 { Packing::Packed } else { Packing::Large };
+            cluster.put(packing, &[(&format!("small-{number}"), KIB)]).await;
+            // 25 stripes per second, which is 90,000 per hour.
+            tokio::time::sleep(Duration::from_millis(40)).await;
+            if number % 50 == 0 {
+                most = most.max(cluster.rows().len());
+            }
+        }
+        assert!(most < 2 * MANY_SMALL_STRIPES, "{most} stripes");
+        cluster.read_all().await;
+        daemon.stop().await;
+    });
+}
+
 /// A drive that reports this capacity. It takes more, and fails the test if a write finds it already overfull.
 #[derive(Debug)]
 struct LimitedDrive(Arc<MemoryDrive>, Arc<AtomicU64>);
@@ -171,6 +193,16 @@ impl ChunkStore for LimitedDrive {
     }
 }
 
+/// Gives every drive a capacity, which can be changed later.
+pub fn limit_drives(cluster: &TestCluster, bytes: u64) -> Arc<AtomicU64> {
+    let capacity = Arc::new(AtomicU64::new(bytes));
+    for drive in &cluster.drives.each {
+        cluster.drives.drives.remove(drive.drive());
+        cluster.drives.drives.insert(Arc::new(LimitedDrive(drive.clone(), capacity.clone())));
+    }
+    capacity
+}
+
 #[test]
 fn full_drives_are_compacted_promptly_in_the_space_that_is_left() {
     run(async |cluster| {
@@ -183,11 +215,7 @@ fn full_drives_are_compacted_promptly_in_the_space_that_is_left() {
             }
         }
         let before = stored_bytes(cluster);
-        let capacity = Arc::new(AtomicU64::new(before / 6));
-        for drive in &cluster.drives.each {
-            cluster.drives.drives.remove(drive.drive());
-            cluster.drives.drives.insert(Arc::new(LimitedDrive(drive.clone(), capacity.clone())));
-        }
+        let capacity = limit_drives(cluster, before / 6);
         let deps = cluster.deps().await;
         let config = RepairConfig { compact_interval: 100 * TIMEOUT, ..RepairConfig::for_dev() };
         let daemon = Daemon { status: deps.status.clone(), daemon: RepairDaemon::start(deps, config) };

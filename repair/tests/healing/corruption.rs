@@ -8,7 +8,10 @@ use cairn_core::{ChunkError, ChunkName, DriveId, NodeId, StripeId};
 use cairn_erasure::FaultReporter;
 use cairn_erasure::testing::DriveFault;
 use cairn_placement::Packing;
+use cairn_repair::execute::worker::{BatchReport, MoveTask};
 use cairn_repair::scan::damage::{DamageRecord, DamageSet, Position};
+use cairn_repair::status::jobs::Amount;
+use cairn_repair::throttle::peers::WorkerError;
 use cairn_repair::{DamageReporter, FaultQueue, Leadership, RepairConfig, RepairDaemon, RepairPeers, ReportingDeps};
 use cairn_state_machine::operation::RepairCommand;
 use cairn_state_machine::rows::stripe::PlacedChunk;
@@ -24,14 +27,18 @@ use crate::settings::order;
 struct FakePeers(Mutex<Option<Arc<DamageSet>>>, Vec<NodeId>);
 
 impl RepairPeers for FakePeers {
-    fn client_latencies(&self) -> BoxFuture<'_, ClientLatencyReport> {
-        async { ClientLatencyReport::default() }.boxed()
+    fn poll<'a>(&'a self, _: &'a ClientLatencyReport) -> BoxFuture<'a, (ClientLatencyReport, Amount)> {
+        async { Default::default() }.boxed()
     }
 
     fn report_damage<'a>(&'a self, leader: NodeId, damaged: &'a [(Position, DamageRecord)]) -> BoxFuture<'a, bool> {
         assert_eq!(leader, NODE);
         let note = |leader: &Arc<DamageSet>| damaged.iter().all(|&(position, found)| leader.record(position, found));
         async move { self.0.lock().unwrap().as_ref().is_some_and(note) }.boxed()
+    }
+
+    fn move_chunks<'a>(&'a self, _: NodeId, _: &'a [MoveTask]) -> BoxFuture<'a, Result<BatchReport, WorkerError>> {
+        async { Err(WorkerError::RunLocally) }.boxed()
     }
 
     fn is_reachable(&self, node: NodeId) -> BoxFuture<'_, bool> {

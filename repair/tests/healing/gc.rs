@@ -1,15 +1,18 @@
 //! Garbage collection deletes chunks from the drives, and again if they reappear.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::{ChunkName, ChunkRecord, ChunkStore as _, DriveId};
+use cairn_core::latency::ClientLatency;
+use cairn_core::{ChunkName, ChunkRecord, ChunkStore as _, DriveId, ObjectKey};
 use cairn_erasure::testing::{DriveFault, MemoryDrive};
+use cairn_metadata::query;
 use cairn_placement::Packing;
-use cairn_repair::gc::{Round, collect};
+use cairn_repair::{RepairConfig, RepairDaemon};
 use cairn_state_machine::rows::topology::DriveState;
 
-use crate::cluster::{TestCluster, run};
+use crate::cluster::{Daemon, TestCluster, run};
 
 /// Garbage is collected once its row is flushed, which happens when it is ten minutes old.
 const GC_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -55,25 +58,90 @@ fn chunk_restored_by_power_failure_is_collected_again() {
     });
 }
 
+/// Leaves garbage that is due on every drive: several batches each.
+async fn make_garbage(cluster: &mut TestCluster) {
+    for _ in 0..600 {
+        cluster.put(Packing::Large, &[("again", 100)]).await;
+    }
+    cluster.delete("again").await;
+    tokio::time::sleep(GC_TIMEOUT).await;
+}
+
+/// A drive with a fault reports that it is not writable, and would otherwise be declared lost.
+async fn daemon_that_keeps_drives(cluster: &TestCluster) -> Daemon {
+    let (deps, config) = (cluster.deps().await, RepairConfig { auto_heal: false, ..RepairConfig::for_dev() });
+    Daemon { status: deps.status.clone(), daemon: RepairDaemon::start(deps, config) }
+}
+
+fn chunks_left(cluster: &TestCluster) -> Vec<usize> {
+    cluster.drives.each.iter().map(|drive| drive.names().len()).collect()
+}
+
 #[test]
-fn failing_drive_does_not_block_gc_on_others() {
+fn failing_and_hung_drives_do_not_delay_gc_on_others() {
     run(async |cluster| {
-        // More than one garbage collection step per drive.
-        for _ in 0..600 {
-            cluster.put(Packing::Large, &[("again", 100)]).await;
-        }
-        cluster.delete("again").await;
+        make_garbage(cluster).await;
         cluster.set_fault(&[1], Some(DriveFault::Unavailable));
-        let (drives, timeout) = (&cluster.drives.drives, Duration::from_secs(1));
-        tokio::time::sleep(GC_TIMEOUT).await;
-        let mut round = Round::default();
-        for kept in [600, 0] {
-            while collect(&cluster.client, drives, timeout, &mut round).await.unwrap().is_some() {}
-            let left: Vec<usize> = cluster.drives.each.iter().map(|drive| drive.names().len()).collect();
-            assert_eq!(left, [kept, 0, 0, 0, 0, 0]);
-            // The next round retries the drive.
-            cluster.set_fault(&[1], None);
+        cluster.set_fault(&[2], Some(DriveFault::SlowToDelete(GC_TIMEOUT)));
+        // The second daemon is on the same node, so both collect its drive.
+        let daemons = [daemon_that_keeps_drives(cluster).await, daemon_that_keeps_drives(cluster).await];
+        let config = RepairConfig::for_dev();
+        // The leader finds the drives of the other nodes at its second look.
+        tokio::time::sleep(config.gc_interval + config.drive_timeout / 2).await;
+        assert_eq!(chunks_left(cluster), [600, 600, 0, 0, 0, 0]);
+        cluster.set_fault(&[1, 2], None);
+        until_clean(cluster).await;
+        for daemon in daemons {
+            assert_eq!(daemon.status.progress().failures, 0);
+            daemon.daemon.stop().await;
         }
+    });
+}
+
+/// The time that collection takes beside clients that are slow whenever it runs.
+fn time_to_collect(is_low_on_space: bool) -> Duration {
+    let mut elapsed = Duration::ZERO;
+    run(async |cluster| {
+        make_garbage(cluster).await;
+        if is_low_on_space {
+            crate::compaction::limit_drives(cluster, 1);
+        }
+        let (deps, clients) = (cluster.deps().await, Arc::new(ClientLatency::default()));
+        deps.limiter.set_latency_source(clients.clone());
+        let daemon = RepairDaemon::start(deps, RepairConfig::for_dev());
+        let (step, all) = (Duration::from_millis(100), chunks_left(cluster));
+        let mut left = all.clone();
+        while left != [0; 6] {
+            assert!(elapsed < GC_TIMEOUT, "garbage collection is starved");
+            tokio::time::sleep(step).await;
+            let before = std::mem::replace(&mut left, chunks_left(cluster));
+            (0..10).for_each(|_| clients.writes.record(Duration::from_millis(if before == left { 5 } else { 500 })));
+            // Only the drives of the other nodes are timed, because they begin together.
+            elapsed += if left[1..] == all[1..] { Duration::ZERO } else { step };
+        }
+        daemon.stop().await;
+    });
+    elapsed
+}
+
+#[test]
+fn gc_yields_to_clients_unless_space_is_low() {
+    let (yielding, urgent) = (time_to_collect(false), time_to_collect(true));
+    assert!(yielding > 10 * urgent && yielding < Duration::from_secs(60), "{yielding:?}, {urgent:?}");
+}
+
+#[test]
+fn view_of_rows_only_does_not_hold_back_gc() {
+    run(async |cluster| {
+        cluster.put(Packing::Large, &[("gone", 100)]).await;
+        let (view, daemon) = (cluster.client.read().await.unwrap(), cluster.daemon().await);
+        cluster.delete("gone").await;
+        tokio::time::sleep(GC_TIMEOUT).await;
+        assert_eq!(chunks_left(cluster), [1; 6]);
+        let rows = view.into_rows_only();
+        until_clean(cluster).await;
+        assert!(query::newest(&rows, cluster.bucket, &ObjectKey::new("gone").unwrap()).unwrap().is_some());
+        daemon.daemon.stop().await;
     });
 }
 
@@ -97,7 +165,7 @@ fn check_rebuild_during_gc(chunks: usize, each: Duration) {
         tokio::time::sleep(GC_TIMEOUT).await;
         cluster.set_fault(&[1], Some(DriveFault::SlowToDelete(each)));
         let left = |cluster: &TestCluster| cluster.drives.drive(DriveId(1)).names().len();
-        let daemon = cluster.daemon().await;
+        let daemon = daemon_that_keeps_drives(cluster).await;
         cluster.until(&daemon, "garbage collection has started", |cluster, _| left(cluster) < chunks).await;
         cluster.set_fault(&[2], Some(DriveFault::Unavailable));
         cluster.set_drive_state(&[2], DriveState::Active, DriveState::Lost).await;

@@ -11,10 +11,11 @@ use cairn_state_machine::rows::topology::DriveState::{Active, Lost};
 use futures::FutureExt;
 use futures::future::{BoxFuture, pending};
 
-use crate::cluster::run;
+use crate::cluster::{TestCluster, run};
 
+/// A drive, whether it reports that it is writable, and the index from which it still lists its chunks.
 #[derive(Debug)]
-struct Hanging(DriveId);
+struct Hanging(DriveId, Result<(), &'static str>, Option<Arc<dyn ChunkStore>>);
 
 impl ChunkStore for Hanging {
     fn drive(&self) -> DriveId {
@@ -41,13 +42,13 @@ impl ChunkStore for Hanging {
         pending().boxed()
     }
 
-    fn list(&self, _: Option<ChunkName>, _: usize) -> BoxFuture<'_, Result<Vec<ChunkStat>, ChunkError>> {
-        pending().boxed()
+    fn list(&self, after: Option<ChunkName>, limit: usize) -> BoxFuture<'_, Result<Vec<ChunkStat>, ChunkError>> {
+        self.2.as_ref().map_or_else(|| pending().boxed(), |index| index.list(after, limit))
     }
 
     fn health(&self) -> DriveHealth {
         DriveHealth {
-            writable: Err(Arc::from("suspect")),
+            writable: self.1.map_err(Arc::from),
             chunks: 0,
             live_bytes: 0,
             allocated_bytes: 0,
@@ -63,7 +64,7 @@ fn hanging_drive_does_not_block_passes() {
     run(async |cluster| {
         cluster.fill().await;
         let healthy = cluster.drives.drives.remove(DriveId(3)).unwrap();
-        cluster.drives.drives.insert(Arc::new(Hanging(DriveId(3))));
+        cluster.drives.drives.insert(Arc::new(Hanging(DriveId(3), Err("suspect"), None)));
         let daemon = cluster.daemon().await;
         let found = cluster.until(&daemon, "a scan without the drive", |_, found| found.drives_unlisted == 1).await;
         assert_eq!((found.stripes, found.positions_unreachable, found.positions_missing), (15, 15, 0));
@@ -81,7 +82,7 @@ fn hanging_drive_does_not_block_passes() {
             })
             .await;
         // The drive is lost by now and still hangs, so the probe must time out too.
-        cluster.drives.drives.insert(Arc::new(Hanging(DriveId(3))));
+        cluster.drives.drives.insert(Arc::new(Hanging(DriveId(3), Err("suspect"), None)));
         assert_eq!(cluster.state(3), Lost);
         cluster.drives.drive(DriveId(3)).set_fault(DriveFault::Unavailable);
         tokio::time::sleep(Duration::from_secs(5)).await;
@@ -99,6 +100,58 @@ fn hanging_drive_does_not_block_passes() {
 }
 
 #[test]
+fn dead_drives_that_list_their_chunks_from_memory_count_as_unreachable() {
+    run(async |cluster| {
+        cluster.fill().await;
+        let daemon = cluster.daemon().await;
+        cluster.until(&daemon, "the first scan", |_, found| found.stripes == 15).await;
+        // More than a stripe tolerates, so none is declared lost.
+        for drive in (1..=3).map(DriveId) {
+            let index = cluster.drives.drives.remove(drive);
+            cluster.drives.drives.insert(Arc::new(Hanging(drive, Err("I/O error"), index)));
+        }
+        cluster.until(&daemon, "unreadable stripes", |_, found| found.stripes_unreachable == 15).await;
+        assert_eq!(cluster.state(1), Active);
+        daemon.daemon.stop().await;
+    });
+}
+
+#[test]
+fn read_only_drive_is_rebuilt_and_stays_lost_until_it_accepts_writes() {
+    run(async |cluster| {
+        cluster.add_nodes(1).await;
+        cluster.fill().await;
+        let daemon = cluster.daemon().await;
+        cluster.set_fault(&[3], Some(DriveFault::ReadOnly));
+        let is_rebuilt = |cluster: &TestCluster| {
+            cluster.rows().values().flat_map(|row| &row.positions).all(|placed| placed.drive != DriveId(3))
+        };
+        cluster.until(&daemon, "rebuilt", |cluster, _| is_rebuilt(cluster)).await;
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert_eq!(cluster.state(3), Lost);
+        cluster.set_fault(&[3], None);
+        cluster.until(&daemon, "the drive is active again", |cluster, _| cluster.state(3) == Active).await;
+        cluster.read_all().await;
+        daemon.daemon.stop().await;
+    });
+}
+
+#[test]
+fn hanging_drive_that_reports_no_problem_is_lost() {
+    run(async |cluster| {
+        cluster.add_nodes(1).await;
+        cluster.fill().await;
+        cluster.drives.drives.insert(Arc::new(Hanging(DriveId(3), Ok(()), None)));
+        let daemon = cluster.daemon().await;
+        cluster
+            .until(&daemon, "rebuilt", |cluster, found| found.stripes_degraded == 0 && cluster.state(3) == Lost)
+            .await;
+        cluster.read_all().await;
+        daemon.daemon.stop().await;
+    });
+}
+
+#[test]
 fn failed_disk_on_live_node_is_rebuilt_and_later_reactivated() {
     run(async |cluster| {
         cluster.add_nodes(1).await;
@@ -107,7 +160,7 @@ fn failed_disk_on_live_node_is_rebuilt_and_later_reactivated() {
         cluster.until(&daemon, "the first scan", |_, found| found.stripes_degraded == 0).await;
         let dead = cluster.rows().pop_first().unwrap().1.positions[0].drive;
         let healthy = cluster.drives.drives.remove(dead).unwrap();
-        cluster.drives.drives.insert(Arc::new(Hanging(dead)));
+        cluster.drives.drives.insert(Arc::new(Hanging(dead, Err("suspect"), None)));
         // A short outage causes no change.
         tokio::time::sleep(Duration::from_secs(8)).await;
         assert_eq!(cluster.state(dead.0), Active);

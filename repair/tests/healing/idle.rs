@@ -14,7 +14,7 @@ use cairn_lsm::LsmSizes;
 use cairn_metadata::query::{self, ListRequest};
 use cairn_repair::execute::compact::Candidates;
 use cairn_repair::execute::pack::pack_stripe;
-use cairn_repair::gc::{Round, collect};
+use cairn_repair::gc::queues::GarbageQueues;
 use cairn_repair::scan::drive_timers::DriveStateTimers;
 use cairn_repair::scan::{self, ScanInput};
 use cairn_repair::{RepairConfig, RepairDaemon, StatusTracker};
@@ -124,12 +124,19 @@ fn idle_node_frees_and_stops_reading_the_rows_of_deleted_stripes() {
         let (view, drives) = (cluster.client.read_stale(), &cluster.drives.drives);
         let (damaged, timers) = (&BTreeSet::new(), &DriveStateTimers::default());
         let input = ScanInput { drives, damaged, now: cluster.clock.wall(), timers, ring: None, config: &config };
-        let gc = async { collect(&cluster.client, drives, config.drive_timeout, &mut Round::default()).await.unwrap() };
+        let gc = async {
+            let mut queues = GarbageQueues::default();
+            queues.refresh(&view, view.index(), cluster.client.session()).unwrap();
+            assert!(!queues.needs_scan());
+        };
         let pack = async { pack_stripe(&cluster.stripes, &StatusTracker::default()).await.unwrap() };
         let compact = async { Candidates::default().scan_page(&view).unwrap() };
         let reads = [
             ("garbage collection", reads_during(cluster, gc).await),
-            ("reconciliation", reads_during(cluster, async { scan::run(&view, input).await.unwrap() }).await),
+            (
+                "reconciliation",
+                reads_during(cluster, async { scan::run(|| cluster.client.read(), input).await.unwrap() }).await,
+            ),
             ("packing", reads_during(cluster, pack).await),
             ("stripe compaction", reads_during(cluster, compact).await),
             ("listing", listing_reads(cluster, 0).await),

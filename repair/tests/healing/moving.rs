@@ -16,9 +16,7 @@ use cairn_repair::daemon::RepairDeps;
 use cairn_repair::error::RepairError;
 use cairn_repair::execute::move_position::Mover;
 use cairn_repair::execute::pack::pack_stripe;
-use cairn_repair::plan::relocation::PositionMove;
-use cairn_repair::plan::{Rebuild, Relocation};
-use cairn_repair::status::jobs::JobKind;
+use cairn_repair::plan::relocation::{PositionMove, Priority, StripeMove};
 use cairn_repair::{RepairConfig, RepairDaemon, StatusTracker};
 use cairn_state_machine::operation::{NewContent, NewExtent, NewPlace, Operation};
 use cairn_state_machine::rows::inline::InlineLedgerRow;
@@ -32,28 +30,29 @@ use crate::races::{advance, second_writer};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Roughly the number of await points in a move.
+/// Roughly the number of await points in packing a stripe.
 const POLLS_MAX: usize = 24;
 
-fn drain_relocations(cluster: &TestCluster, drive: u64) -> Vec<Relocation> {
+fn drain_relocations(cluster: &TestCluster, drive: u64) -> Vec<StripeMove> {
     let of = |(stripe, row): (StripeId, StripeRow)| {
         let on_drive = (0u8..).zip(&row.positions).find(|(_, placed)| placed.drive == DriveId(drive));
         let positions = vec![PositionMove { position: on_drive?.0, to: None }];
-        Some(Relocation { stripe, row, positions, job: JobKind::Drain })
+        Some(StripeMove { stripe, row, positions, priority: Priority::Drain })
     };
     cluster.rows().into_iter().filter_map(of).collect()
 }
 
-async fn relocate(cluster: &TestCluster, deps: &RepairDeps, all: Vec<Relocation>) -> Vec<Result<u64, RepairError>> {
+async fn relocate(cluster: &TestCluster, deps: &RepairDeps, all: Vec<StripeMove>) -> Vec<Result<u64, RepairError>> {
     let stripes = second_writer(cluster);
     let mover = Mover::new(deps, &stripes, TIMEOUT).await.unwrap();
-    join_all(all.into_iter().map(|relocation| mover.relocate(relocation))).await.into_iter().flatten().collect()
+    join_all(all.into_iter().map(|relocation| mover.run(relocation))).await.into_iter().flatten().collect()
 }
 
 #[test]
 fn interrupted_move_can_be_repeated_safely() {
     let mut interrupted = 0;
-    for polls in (0..POLLS_MAX).step_by(2) {
+    // A move waits one millisecond before and after each of its three drive operations.
+    for millis in 0..8 {
         run(async |cluster| {
             cluster.add_nodes(1).await;
             cluster.fill().await;
@@ -63,8 +62,8 @@ fn interrupted_move_can_be_repeated_safely() {
             let planned = drain_relocations(cluster, 2);
             {
                 // Dropping the future simulates a crash.
-                let moving = pin!(relocate(cluster, &deps, planned.clone()));
-                interrupted += usize::from(advance(moving, polls).await.is_none());
+                let moving = relocate(cluster, &deps, planned.clone());
+                interrupted += usize::from(tokio::time::timeout(Duration::from_millis(millis), moving).await.is_err());
             }
             // A proposal made before the crash may still be in flight.
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -95,7 +94,7 @@ fn only_one_of_two_concurrent_moves_commits() {
         // The first mover stalls midway, the second completes, and then the first resumes.
         let (moved, late) = {
             let mut stalled = pin!(relocate(cluster, &one, planned.clone()));
-            assert!(advance(stalled.as_mut(), 6).await.is_none());
+            assert!(tokio::time::timeout(Duration::from_millis(3), stalled.as_mut()).await.is_err());
             (relocate(cluster, &other, planned).await, stalled.await)
         };
         assert!(moved.iter().any(Result::is_ok), "{moved:?}");
@@ -171,7 +170,7 @@ impl ChunkStore for FaultyDrive {
 }
 
 fn positions_on(cluster: &TestCluster, drive: u64) -> BTreeSet<(StripeId, u8)> {
-    let of = |relocation: Relocation| (relocation.stripe, relocation.positions[0].position);
+    let of = |relocation: StripeMove| (relocation.stripe, relocation.positions[0].position);
     drain_relocations(cluster, drive).into_iter().map(of).collect()
 }
 
@@ -233,7 +232,8 @@ fn rebuild_skips_drives_that_drop_writes() {
         let stripes = second_writer(cluster);
         let mover = Mover::new(&deps, &stripes, TIMEOUT).await.unwrap();
         // Each faulty drive fails once and is then excluded. The chunk is rebuilt on its original drive.
-        let rebuilt = mover.rebuild(Rebuild { stripe, row: row.clone(), missing: vec![0] }).await;
+        let (positions, priority) = (vec![PositionMove { position: 0, to: None }], Priority::Rebuild { margin: 1 });
+        let rebuilt = mover.run(StripeMove { stripe, row: row.clone(), positions, priority }).await;
         assert!(matches!(rebuilt[..], [Ok(_)]), "{rebuilt:?}");
         assert!(deps.status.progress().failures <= 2, "{:?}", deps.status.progress());
         assert_eq!(cluster.rows()[&stripe].positions[0].drive, row.positions[0].drive);

@@ -20,13 +20,12 @@ use crate::cluster::{TestCluster, run};
 
 /// The plan that a daemon would make an hour from now.
 async fn plan(cluster: &TestCluster) -> Plan {
-    let view = cluster.client.read().await.unwrap();
     let config = RepairConfig::for_dev();
     let now = WallTime(cluster.clock.wall().0 + 3_600_000);
     let (damaged, timers) = (BTreeSet::new(), DriveStateTimers::default());
     let (drives, timers) = (&cluster.drives.drives, &timers);
     let input = ScanInput { drives, damaged: &damaged, now, timers, ring: None, config: &config };
-    let plan = scan::run(&view, input).await.unwrap().plan;
+    let plan = scan::run(|| cluster.client.read(), input).await.unwrap().plan;
     check(&plan).unwrap();
     plan
 }
@@ -36,7 +35,7 @@ async fn lose_two_drives(cluster: &mut TestCluster) -> Vec<Vec<Reshape>> {
     cluster.set_fault(&[2, 3], Some(DriveFault::Unavailable));
     cluster.set_drive_state(&[2, 3], Active, Lost).await;
     let plan = plan(cluster).await;
-    assert_eq!((plan.reshapes.len(), plan.rebuilds.len()), (15, 0));
+    assert_eq!(plan.reshapes.len(), 15);
     batches(plan.reshapes)
 }
 

@@ -379,12 +379,17 @@ fn backup_stripe_gets_more_parity_as_soon_as_the_drives_allow() {
 }
 
 #[test]
-fn removal_of_a_lost_drive_does_not_wait_for_its_garbage() {
+fn removal_of_a_replaced_drive_does_not_wait_for_its_garbage() {
     run(async |cluster| {
         cluster.put(Packing::Large, &[("garbage", 9000)]).await;
         cluster.delete("garbage").await;
-        cluster.set_drive_state(&[2], Active, Lost).await;
+        // Drive 3 is not replaced, and so is kept.
+        cluster.set_drive_state(&[3], Active, Lost).await;
+        let drives = vec![NewDrive { id: DriveId(20), weight: 1, label: String::new() }];
+        let lose = Operation::SetDriveState { drive: DriveId(2), from: Active, to: Lost };
+        cluster.client.propose(vec![Operation::RegisterDrives { node: NodeId(2), drives }, lose]).await.unwrap();
         assert_eq!(DriveLedgerRow::get(&cluster.client.read_stale(), &DriveId(2)).unwrap().unwrap().garbage_chunks, 1);
         assert_eq!(remove_drive::remove(&cluster.client, true).await.unwrap(), 1);
+        assert_eq!([2, 3].map(|drive| cluster.state(drive)), [Removed, Lost]);
     });
 }

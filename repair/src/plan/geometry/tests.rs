@@ -65,34 +65,37 @@ use DriveState::{Active, Draining, Lost, Removed};
 #[test]
 fn stripes_narrow_after_an_hour_if_critical_and_otherwise_a_day() {
     let two = [(Active, 0), (Active, 0), (Active, 0), (Active, 0), (Lost, 100), (Lost, 700)];
-    assert_eq!(policy("4+2", &two, 100 + HOUR - 1).decide(&stripe("4+2"), &[4, 5], 0), after(1, false));
+    assert_eq!(policy("4+2", &two, 100 + HOUR - 1).decide(&stripe("4+2"), &[4, 5], &[]), after(1, false));
     assert_eq!(
-        policy("4+2", &two, 100 + HOUR).decide(&stripe("4+2"), &[4, 5], 0),
+        policy("4+2", &two, 100 + HOUR).decide(&stripe("4+2"), &[4, 5], &[]),
         to("2+2"),
         "drives have been too few since the first one left"
     );
     assert_eq!(
-        policy("4+2", &two, 100 + HOUR).decide(&stripe("3+2"), &[4], 0),
+        policy("4+2", &two, 100 + HOUR).decide(&stripe("3+2"), &[4], &[]),
         after(700 + DAY - 100 - HOUR, false),
         "a stripe that needs five drives counts from the second loss"
     );
     let one = [(Active, 0), (Active, 0), (Active, 0), (Active, 0), (Active, 0), (Lost, 100)];
-    assert_eq!(policy("4+2", &one, 100 + HOUR).decide(&stripe("4+2"), &[5], 0), after(DAY - HOUR, false));
-    assert_eq!(policy("4+2", &one, 100 + DAY).decide(&stripe("4+2"), &[5], 0), to("3+2"));
+    assert_eq!(policy("4+2", &one, 100 + HOUR).decide(&stripe("4+2"), &[5], &[]), after(DAY - HOUR, false));
+    assert_eq!(policy("4+2", &one, 100 + DAY).decide(&stripe("4+2"), &[5], &[]), to("3+2"));
     // One of the five active drives is free, so one of the two missing positions is rebuilt in the meantime.
     let holes = stripe_on("4+2", &[0, 1, 2, 3, 5, 9]);
-    assert_eq!(policy("4+2", &one, 100).decide(&holes, &[4, 5], 0), after(HOUR, true));
+    assert_eq!(policy("4+2", &one, 100).decide(&holes, &[4, 5], &[]), after(HOUR, true));
 }
 
 #[test]
 fn rebuild_is_preferred_when_drives_are_free() {
     let seven = [(Active, 0), (Active, 0), (Active, 0), (Active, 0), (Active, 0), (Lost, 0), (Active, 0)];
-    assert_eq!(policy("4+2", &seven, DAY).decide(&stripe("4+2"), &[5], 0), StripeAction::Rebuild);
+    assert_eq!(policy("4+2", &seven, DAY).decide(&stripe("4+2"), &[5], &[]), StripeAction::Rebuild);
     // A corrupt position can be rebuilt on its own drive.
     let six = [(Active, 0); 6];
-    assert_eq!(policy("4+2", &six, DAY).decide(&stripe("4+2"), &[0, 5], 0), StripeAction::Rebuild);
+    assert_eq!(policy("4+2", &six, DAY).decide(&stripe("4+2"), &[0, 5], &[]), StripeAction::Rebuild);
     let draining = [(Draining, 0), (Active, 0), (Active, 0), (Active, 0), (Lost, 0)];
-    assert_eq!(policy("2+2", &draining, DAY).decide(&stripe_on("2+2", &[0, 1, 2, 4]), &[3], 0), StripeAction::Rebuild);
+    assert_eq!(
+        policy("2+2", &draining, DAY).decide(&stripe_on("2+2", &[0, 1, 2, 4]), &[3], &[]),
+        StripeAction::Rebuild
+    );
 }
 
 #[test]
@@ -100,12 +103,16 @@ fn unresponsive_drives_cause_no_reshape() {
     let six = [(Active, 0); 6];
     let four = |drive: DriveId| drive.0 < 4;
     let suspected = policy_with("4+2", &six, DAY, four);
-    assert_eq!(suspected.decide(&stripe("4+2"), &[], 2), StripeAction::Keep);
-    assert_eq!(suspected.decide(&stripe("4+2"), &[], 3), StripeAction::Keep);
-    assert_eq!(suspected.decide(&stripe("2+2"), &[], 0), StripeAction::Keep, "written while they were unreachable");
-    assert_eq!(suspected.decide(&stripe("4+2"), &[0, 1, 2], 0), StripeAction::Keep, "too few chunks remain to decode");
+    assert_eq!(suspected.decide(&stripe("4+2"), &[], &[0, 1]), StripeAction::Keep);
+    assert_eq!(suspected.decide(&stripe("4+2"), &[], &[0, 1, 2]), StripeAction::Keep);
+    assert_eq!(suspected.decide(&stripe("2+2"), &[], &[]), StripeAction::Keep, "written while they were unreachable");
     assert_eq!(
-        suspected.decide(&stripe("4+2"), &[4], 1),
+        suspected.decide(&stripe("4+2"), &[0, 1, 2], &[]),
+        StripeAction::Keep,
+        "too few chunks remain to decode"
+    );
+    assert_eq!(
+        suspected.decide(&stripe("4+2"), &[4], &[0]),
         StripeAction::NeedsDrive { rebuild: false },
         "the log still counts six drives"
     );
@@ -114,30 +121,34 @@ fn unresponsive_drives_cause_no_reshape() {
 #[test]
 fn stripes_widen_after_drives_are_stable() {
     let back = [(Active, 0), (Active, 0), (Active, 0), (Active, 0), (Active, 500), (Active, 600)];
-    assert_eq!(policy("4+2", &back, 600).decide(&stripe("2+2"), &[], 0), after(DAY, false));
-    assert_eq!(policy("4+2", &back, 600 + DAY).decide(&stripe("2+2"), &[], 0), to("4+2"));
-    assert_eq!(policy("4+2", &back, 600 + DAY).decide(&stripe("4+2"), &[], 0), StripeAction::Keep);
+    assert_eq!(policy("4+2", &back, 600).decide(&stripe("2+2"), &[], &[]), after(DAY, false));
+    assert_eq!(policy("4+2", &back, 600 + DAY).decide(&stripe("2+2"), &[], &[]), to("4+2"));
+    assert_eq!(policy("4+2", &back, 600 + DAY).decide(&stripe("4+2"), &[], &[]), StripeAction::Keep);
     // A seventh drive that was just added does not restart the delay.
     let more = [back.as_slice(), &[(Active, 600 + DAY)]].concat();
-    assert_eq!(policy("4+2", &more, 600 + DAY).decide(&stripe("2+2"), &[], 0), to("4+2"));
+    assert_eq!(policy("4+2", &more, 600 + DAY).decide(&stripe("2+2"), &[], &[]), to("4+2"));
     // With one of two drives back, the stripe widens by one.
     let one = [(Active, 0), (Active, 0), (Active, 0), (Active, 0), (Active, 500), (Lost, 400)];
-    assert_eq!(policy("4+2", &one, 500 + DAY).decide(&stripe("2+2"), &[], 0), to("3+2"));
-    assert_eq!(policy("4+2", &one, 500 + DAY).decide(&stripe("3+2"), &[], 0), StripeAction::Keep);
+    assert_eq!(policy("4+2", &one, 500 + DAY).decide(&stripe("2+2"), &[], &[]), to("3+2"));
+    assert_eq!(policy("4+2", &one, 500 + DAY).decide(&stripe("3+2"), &[], &[]), StripeAction::Keep);
     // The sixth drive is active but full.
     let full = policy_with("4+2", &back, 600 + DAY, |drive| drive.0 < 5);
-    assert_eq!(full.decide(&stripe("2+2"), &[], 0), to("3+2"));
-    assert_eq!(full.decide(&stripe("3+2"), &[], 0), StripeAction::Keep, "an unwritable drive does not allow widening");
+    assert_eq!(full.decide(&stripe("2+2"), &[], &[]), to("3+2"));
+    assert_eq!(
+        full.decide(&stripe("3+2"), &[], &[]),
+        StripeAction::Keep,
+        "an unwritable drive does not allow widening"
+    );
 }
 
 #[test]
 fn parity_is_never_reduced() {
     let two = [(Active, 0), (Active, 0), (Lost, 0), (Removed, 0), (Lost, 0), (Lost, 0)];
-    assert_eq!(policy("4+2", &two, DAY).decide(&stripe("1+2"), &[2], 0), StripeAction::NeedsDrive { rebuild: false });
+    assert_eq!(policy("4+2", &two, DAY).decide(&stripe("1+2"), &[2], &[]), StripeAction::NeedsDrive { rebuild: false });
     // A stripe written under an earlier profile with a larger m.
     let three = [(Active, 0), (Active, 0), (Active, 0), (Lost, 0), (Lost, 0)];
     let older = stripe("2+3");
-    assert_eq!(policy("2+1", &three, DAY).decide(&older, &[3, 4], 0), StripeAction::NeedsDrive { rebuild: false });
+    assert_eq!(policy("2+1", &three, DAY).decide(&older, &[3, 4], &[]), StripeAction::NeedsDrive { rebuild: false });
     assert!(!policy("4+2", &two, DAY).is_reshaped(&stripe("4+2")));
     assert!(policy("4+2", &two, DAY).is_reshaped(&stripe("1+2")));
     assert!(!policy("4+2", &two, DAY).is_reshaped(&stripe("4+1")), "that is less redundancy than the profile's");
@@ -146,7 +157,7 @@ fn parity_is_never_reduced() {
 #[test]
 fn clock_moving_back_only_delays_reshape() {
     let two = [(Active, 0), (Active, 0), (Active, 0), (Active, 0), (Lost, 5000), (Lost, 5000)];
-    assert_eq!(policy("4+2", &two, 10).decide(&stripe("4+2"), &[4, 5], 0), after(HOUR, false));
+    assert_eq!(policy("4+2", &two, 10).decide(&stripe("4+2"), &[4, 5], &[]), after(HOUR, false));
 }
 
 #[test]
@@ -155,8 +166,19 @@ fn stripe_is_evaluated_against_its_own_profile() {
     let narrow = ProfileId(1);
     let narrow_policy = policy("4+2", &six, DAY).with_profiles([(narrow, "2+2".parse().unwrap())]);
     let mut row = stripe("2+2");
-    assert_eq!(narrow_policy.decide(&row, &[], 0), to("4+2"), "the STANDARD profile");
+    assert_eq!(narrow_policy.decide(&row, &[], &[]), to("4+2"), "the STANDARD profile");
     row.profile = Some(narrow);
-    assert_eq!(narrow_policy.decide(&row, &[], 0), StripeAction::Keep);
+    assert_eq!(narrow_policy.decide(&row, &[], &[]), StripeAction::Keep);
     assert!(!narrow_policy.is_reshaped(&row) && narrow_policy.is_reshaped(&stripe("2+2")));
+}
+
+#[test]
+fn local_reconstruction_code_is_judged_by_which_chunks_are_missing() {
+    let (row, spare) = (stripe("12+2+2"), policy("12+2+2", &[(Active, 0); 20], DAY));
+    assert_eq!(spare.decide(&row, &[0, 1], &[6, 7]), StripeAction::Rebuild);
+    assert_eq!(spare.decide(&row, &[0, 1], &[2, 14]), StripeAction::Keep);
+    assert_eq!(spare.decide(&stripe("3+3"), &[], &[]), to("12+2+2"));
+    assert_eq!(spare.decide(&stripe("8+4"), &[], &[]), StripeAction::Keep, "the tolerance would drop");
+    let short = policy("12+2+2", &[vec![(Active, 0); 15], vec![(Lost, 0)]].concat(), DAY);
+    assert_eq!(short.decide(&row, &[15], &[]), to("10+2+2"));
 }

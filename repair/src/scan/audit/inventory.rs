@@ -17,6 +17,7 @@ use cairn_state_machine::{RowError, RowSource};
 use futures::future::join_all;
 
 use crate::scan::inventory::last_name;
+use crate::scan::probe::is_dead;
 use crate::scan::quarantine::Quarantine;
 
 /// The number of stripes compared, and of chunks listed, at a time.
@@ -159,6 +160,9 @@ async fn compare(
     mut expected: BTreeSet<ChunkName>,
 ) -> Result<(BTreeSet<ChunkName>, Vec<ChunkName>), ChunkError> {
     let store = drives.get(drive)?;
+    if range.after.is_none() && is_dead(drives, drive, DRIVE_TIMEOUT).await {
+        return Err(ChunkError::Unavailable(drive, "it has failed and returns no chunks".into()));
+    }
     let mut digester = RangeDigester::default();
     expected.iter().for_each(|name| digester.add(name));
     if with_timeout(&*store, store.digest(range.after, range.until)).await? == digester.finish() {

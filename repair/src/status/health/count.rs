@@ -1,8 +1,8 @@
 //! Counts objects and bytes by health, per bucket and in total. The count runs after each scan that finds something
 //! unavailable; otherwise everything is intact and the ledger has the totals.
 //!
-//! A count uses a single view. It works in steps of a few milliseconds with equal pauses between them. A long-held view
-//! blocks garbage collection, so after each count the task pauses for several times its duration.
+//! A count works in steps of a few milliseconds with equal pauses between them. Each step has its own view, so the count
+//! does not hold back garbage collection, and a version that is replaced meanwhile may be counted twice.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -67,7 +67,7 @@ impl Tally {
     }
 }
 
-/// The health of all versions at one log index.
+/// The health of all versions, counted at or after a log index.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HealthReport {
     pub as_of_index: LogIndex,
@@ -123,16 +123,15 @@ async fn count(
     clock: &dyn Clock,
     stop: &CancellationToken,
 ) -> Result<Option<HealthReport>, RepairError> {
-    let view = client.read().await?;
     let mut report = HealthReport {
-        as_of_index: view.index(),
+        as_of_index: client.read().await?.index(),
         is_lower_bound: unavailable.is_truncated(),
         ..HealthReport::default()
     };
     let mut walk = VersionWalk::new(None);
     loop {
         let step = clock.elapsed();
-        let finished = walk.step(&view, unavailable, STEP_LOOKUPS, &mut |seen| {
+        let finished = walk.step(&client.read_stale(), unavailable, STEP_LOOKUPS, &mut |seen| {
             report.total.add(&seen);
             report.buckets.entry(seen.bucket).or_default().add(&seen);
             ControlFlow::Continue(())

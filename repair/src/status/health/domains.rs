@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cairn_core::{DriveId, NodeId};
+use cairn_core::{DriveId, Geometry, NodeId};
 use cairn_state_machine::row::{Row, Table};
 use cairn_state_machine::rows::topology::{DriveRow, NodeRow};
 use cairn_state_machine::{RowError, RowSource};
@@ -13,8 +13,6 @@ pub struct FailureDomains {
     /// The node and zone number of each drive, indexed by drive number. The last slot is for unknown drives.
     places: Vec<[u32; 2]>,
     zoned: bool,
-    /// Scratch space: the current stripe's chunks per domain.
-    counts: Vec<(u32, u8)>,
     nodes: Option<u8>,
     zones: Option<u8>,
 }
@@ -39,18 +37,12 @@ impl FailureDomains {
         Ok(Self { places, zoned: numbers.len() > 1, ..Self::default() })
     }
 
-    /// Accounts for a stripe that needs any `k` chunks and has its positions on `drives`.
-    pub fn add_stripe(&mut self, k: usize, drives: &[usize], is_unavailable: impl Fn(u8) -> bool) {
+    /// Accounts for a stripe that has its positions on `drives`.
+    pub fn add_stripe(&mut self, geometry: Geometry, drives: &[usize], is_unavailable: impl Fn(u8) -> bool) {
         for level in 0..=usize::from(self.zoned) {
-            self.counts.clear();
-            for (_, &drive) in (0u8..).zip(drives).filter(|(position, _)| !is_unavailable(*position)) {
-                let domain = self.places[drive][level];
-                match self.counts.iter_mut().find(|(known, _)| *known == domain) {
-                    Some((_, chunks)) => *chunks += 1,
-                    None => self.counts.push((domain, 1)),
-                }
-            }
-            let losses = tolerated(&mut self.counts, k);
+            let domain =
+                |(position, &drive): (u8, &usize)| (!is_unavailable(position)).then(|| self.places[drive][level]);
+            let losses = geometry.domains_survived((0..).zip(drives).map(domain)) as u8;
             let least = if level == 0 { &mut self.nodes } else { &mut self.zones };
             *least = Some(least.map_or(losses, |least| least.min(losses)));
         }
@@ -67,21 +59,6 @@ impl FailureDomains {
     }
 }
 
-/// How many domains can fail, largest first, with at least k chunks remaining.
-fn tolerated(counts: &mut [(u32, u8)], k: usize) -> u8 {
-    counts.sort_unstable_by_key(|&(_, chunks)| core::cmp::Reverse(chunks));
-    let mut left: usize = counts.iter().map(|&(_, chunks)| usize::from(chunks)).sum();
-    let mut tolerated = 0;
-    for &(_, chunks) in counts.iter() {
-        left -= usize::from(chunks);
-        if left < k {
-            break;
-        }
-        tolerated += 1;
-    }
-    tolerated
-}
-
 #[cfg(test)]
 mod tests {
     use cairn_core::{LogIndex, WallTime};
@@ -91,16 +68,6 @@ mod tests {
     use super::super::tests::stripe;
     use super::*;
     use crate::scan::drive_numbers::DriveNumbers;
-
-    #[test]
-    fn tolerance_assumes_largest_domains_fail_first() {
-        for (chunks, k, expected) in
-            [(vec![1; 6], 4, 2), (vec![6], 4, 0), (vec![2, 2, 2], 4, 1), (vec![3, 1, 1, 1], 3, 1), (vec![], 2, 0)]
-        {
-            let mut counts: Vec<(u32, u8)> = (0..).zip(chunks.clone()).collect();
-            assert_eq!(tolerated(&mut counts, k), expected, "{chunks:?} with k = {k}");
-        }
-    }
 
     #[test]
     fn least_tolerant_stripe_determines_the_result() {
@@ -127,12 +94,12 @@ mod tests {
         assert_eq!((domains.nodes(), domains.zones()), (None, None));
         let numbers = DriveNumbers::new(&drives);
         let on = |drives| numbers.of(&stripe(1, drives).1).collect::<Vec<_>>();
-        let spread = on([1, 2, 3, 4]);
-        domains.add_stripe(2, &spread, |_| false);
+        let (geometry, spread) = (Geometry::standard_for(4), on([1, 2, 3, 4]));
+        domains.add_stripe(geometry, &spread, |_| false);
         assert_eq!((domains.nodes(), domains.zones()), (Some(2), Some(1)));
-        domains.add_stripe(2, &spread, |position| position == 0);
+        domains.add_stripe(geometry, &spread, |position| position == 0);
         assert_eq!((domains.nodes(), domains.zones()), (Some(1), Some(0)), "zone b can no longer fail");
-        domains.add_stripe(2, &on([1, 11, 3, 13]), |_| false);
+        domains.add_stripe(geometry, &on([1, 11, 3, 13]), |_| false);
         assert_eq!((domains.nodes(), domains.zones()), (Some(1), Some(0)));
     }
 }

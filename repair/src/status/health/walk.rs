@@ -49,7 +49,7 @@ pub struct VersionWalk {
     /// The lower bound of the next row's key.
     next: Vec<u8>,
     partial: Option<PartialObject>,
-    /// A cache of stripe health, valid for one view and one scan. A walk resumed from a token starts with it empty.
+    /// A cache of stripe health, valid for one scan. A walk resumed from a token starts with it empty.
     stripes: HashMap<StripeId, Health>,
 }
 

@@ -1,0 +1,137 @@
+//! Sends tasks in batches to the workers of their target nodes. Each node has its own queue and a few calls in flight, so a slow
+//! node delays only its own tasks.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use cairn_core::NodeId;
+use futures::future::join_all;
+use tokio::sync::oneshot;
+
+use super::worker::{BATCH_TASKS_MAX, BatchReport, MoveTask, MoveWorker, STEP_TIMEOUT, TaskError};
+use crate::daemon::RepairDeps;
+use crate::scan::faults::FaultQueue;
+use crate::status::StatusTracker;
+use crate::throttle::peers::{RepairPeers, WorkerError};
+
+/// Each call occupies one of the connections to the node.
+const CALLS_MAX: usize = 4;
+
+/// The tasks that one node runs at a time, if its memory allows.
+pub(super) const NODE_TASKS_MAX: usize = CALLS_MAX * BATCH_TASKS_MAX;
+
+/// Covers a task's steps and its wait for memory.
+pub const BATCH_TIMEOUT: Duration = STEP_TIMEOUT.saturating_mul(3);
+
+type Reply = oneshot::Sender<Result<(), TaskError>>;
+
+#[derive(Debug, Default)]
+struct NodeQueue {
+    waiting: VecDeque<(MoveTask, Reply)>,
+    calls: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct Dispatcher {
+    local: Arc<MoveWorker>,
+    peers: Option<Arc<dyn RepairPeers>>,
+    faults: Arc<FaultQueue>,
+    status: StatusTracker,
+    queues: Mutex<BTreeMap<NodeId, NodeQueue>>,
+}
+
+impl Dispatcher {
+    pub fn new(deps: &RepairDeps) -> Arc<Self> {
+        let RepairDeps { worker: local, peers, faults, status, .. } = deps.clone();
+        Arc::new(Self { local, peers, faults, status, queues: Mutex::default() })
+    }
+
+    /// The nodes that have fallen well behind.
+    pub fn overloaded(&self) -> Vec<NodeId> {
+        let queues = self.queues();
+        queues.iter().filter(|(_, queue)| queue.waiting.len() >= 3 * NODE_TASKS_MAX).map(|(node, _)| *node).collect()
+    }
+
+    /// Queues a task. The caller bounds their number.
+    pub fn submit(
+        self: &Arc<Self>,
+        node: NodeId,
+        task: MoveTask,
+    ) -> impl Future<Output = Result<(), TaskError>> + use<> {
+        let (reply, result) = oneshot::channel();
+        let mut queues = self.queues();
+        let queue = queues.entry(node).or_default();
+        queue.waiting.push_back((task, reply));
+        if queue.calls < CALLS_MAX {
+            queue.calls += 1;
+            tokio::spawn(self.clone().send_batches(node));
+        }
+        async { result.await.unwrap_or_else(|_| Err(TaskError::Write("the worker gave no result".to_owned()))) }
+    }
+
+    async fn send_batches(self: Arc<Self>, node: NodeId) {
+        while let Some((tasks, mut replies)) = self.next_batch(node) {
+            let results = tokio::select! {
+                biased;
+                // The daemon has stopped or lost the lease.
+                _ = join_all(replies.iter_mut().map(Reply::closed)) => continue,
+                results = tokio::time::timeout(BATCH_TIMEOUT, self.call(node, &tasks)) => results,
+            };
+            let results =
+                results.unwrap_or_else(|_| Err(format!("node {node} did not respond within {BATCH_TIMEOUT:?}")));
+            let results = results.unwrap_or_else(|reason| {
+                // The queued tasks would wait for the same failure, one batch after another.
+                replies.extend(self.queues().entry(node).or_default().waiting.drain(..).map(|(_, reply)| reply));
+                vec![Err(TaskError::Write(reason)); replies.len()]
+            });
+            for (reply, result) in replies.into_iter().zip(results) {
+                // The receiver is gone if the move was abandoned.
+                drop(reply.send(result));
+            }
+        }
+    }
+
+    fn next_batch(&self, node: NodeId) -> Option<(Vec<MoveTask>, Vec<Reply>)> {
+        let mut queues = self.queues();
+        let queue = queues.entry(node).or_default();
+        let count = queue.waiting.len().min(BATCH_TASKS_MAX);
+        queue.calls -= usize::from(count == 0);
+        (count > 0).then(|| queue.waiting.drain(..count).unzip())
+    }
+
+    async fn call(&self, node: NodeId, tasks: &[MoveTask]) -> Result<Vec<Result<(), TaskError>>, String> {
+        let remote = match &self.peers {
+            Some(peers) => peers.move_chunks(node, tasks).await,
+            None => Err(WorkerError::RunLocally),
+        };
+        let mut results = match remote {
+            Ok(report) => self.accept(report),
+            Err(WorkerError::RunLocally) => return Ok(self.accept(self.local.run(tasks).await)),
+            Err(WorkerError::Failed(reason)) => return Err(reason),
+        };
+        self.status.update(|progress| progress.chunks_by_peers += results.iter().flatten().count() as u64);
+        // The worker may be cut off from sources that this node reaches.
+        let both = tasks.iter().zip(&mut results);
+        let (again, slots): (Vec<MoveTask>, Vec<_>) = both
+            .filter(|(_, result)| matches!(result, Err(TaskError::Undecodable(_))))
+            .map(|(task, result)| (task.clone(), result))
+            .unzip();
+        if !again.is_empty() {
+            tracing::warn!(%node, chunks = again.len(), "a node cannot read the sources of a repair; the leader tries");
+        }
+        for (slot, result) in slots.into_iter().zip(self.accept(self.local.run(&again).await)) {
+            *slot = result;
+        }
+        Ok(results)
+    }
+
+    fn accept(&self, report: BatchReport) -> Vec<Result<(), TaskError>> {
+        report.faults.into_iter().for_each(|position| self.faults.add(position));
+        report.results
+    }
+
+    fn queues(&self) -> MutexGuard<'_, BTreeMap<NodeId, NodeQueue>> {
+        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

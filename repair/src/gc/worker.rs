@@ -1,0 +1,200 @@
+//! The garbage collection tasks of one daemon: deleting chunks, and the leader's cleanup of metadata.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use cairn_core::chunk_store::DELETE_CANDIDATES_MAX;
+use cairn_core::{ChunkError, ChunkName, Clock, DriveId, Drives};
+use cairn_metadata::Client;
+use cairn_state_machine::rows::garbage::GarbageKey;
+use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow};
+use cairn_state_machine::{Operation, Outcome, Row};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::abandon::ManifestSweeper;
+use super::queues::{Batch, GarbageQueues, is_gone};
+use super::retire;
+use crate::config::RepairConfig;
+use crate::error::RepairError;
+use crate::execute::remove_drive;
+use crate::lease;
+use crate::scan::drive_states;
+use crate::status::StatusTracker;
+use crate::status::jobs::{Amount, JobKind};
+use crate::throttle::RateLimiter;
+
+/// Drives that one daemon collects at a time. This also bounds the rows that it removes in one log entry.
+const DRIVES_MAX: usize = 32;
+
+/// While drives are low on space, the interval is divided by this.
+const URGENT_DIVISOR: u32 = 5;
+
+/// Maximum number of retirement plans per cleanup. Deleting an object of 10,000 parts takes about forty.
+const RETIRE_PLANS_MAX: usize = 16;
+
+pub(crate) struct GcWorker {
+    pub client: Client,
+    pub drives: Arc<Drives>,
+    pub status: StatusTracker,
+    pub limiter: Arc<RateLimiter>,
+    pub clock: Arc<dyn Clock>,
+    pub config: RepairConfig,
+    /// Whether empty lost drives are removed. In a cluster, a lost drive may return with its node.
+    pub removes_lost_drives: bool,
+    pub stop: CancellationToken,
+}
+
+impl GcWorker {
+    /// Runs until the daemon stops. Every step can be repeated, so none is waited for.
+    pub(crate) async fn run(self) {
+        self.stop.run_until_cancelled(futures::future::join(self.collect(), self.clean_up_regularly())).await;
+    }
+
+    async fn collect(&self) {
+        let (mut queues, mut running) = (GarbageQueues::default(), FuturesUnordered::new());
+        let mut refresh = pin!(tokio::time::sleep_until(Instant::now()));
+        loop {
+            while running.len() < DRIVES_MAX
+                && let Some((drive, batch)) = queues.take_batch()
+            {
+                running.push(async move {
+                    let mut left = batch;
+                    let result = self.collect_batch(drive, &mut left).await;
+                    (drive, left.first().map(|(key, _)| *key), result)
+                });
+            }
+            let result = tokio::select! {
+                biased;
+                () = &mut refresh => {
+                    let divisor = if self.client.is_reclaim_urgent() { URGENT_DIVISOR } else { 1 };
+                    refresh.as_mut().reset(Instant::now() + self.config.gc_interval / divisor);
+                    let view = self.client.read_stale();
+                    queues.refresh(&view, view.index(), self.client.session()).map_err(RepairError::from)
+                }
+                Some((drive, left, result)) = running.next() => {
+                    queues.finish(drive, left, !matches!(result, Ok(true)));
+                    result.map(drop)
+                }
+                () = tokio::task::yield_now(), if queues.needs_scan() => {
+                    queues.scan_page(&self.client.read_stale()).map_err(RepairError::from)
+                }
+            };
+            self.report(result);
+        }
+    }
+
+    /// Deletes chunks for about one drive timeout at most, and then their rows. Removes them from `batch`, and returns
+    /// whether the drive can continue.
+    async fn collect_batch(&self, drive: DriveId, batch: &mut Batch) -> Result<bool, RepairError> {
+        self.yield_to_clients().await;
+        // The batch is from stale rows. A recovery or a backup may have begun to hold it (invariants 20 and 21).
+        let view = self.client.read().await?;
+        let until = cairn_state_machine::due_until(&view)?;
+        let is_gone = DriveRow::get(&view, &drive)?.is_none_or(|row| is_gone(&row));
+        drop(view);
+        if batch.iter().any(|(key, _)| key.index >= until) {
+            return Ok(false);
+        }
+        let (mut left, mut deleted) = if is_gone { (Vec::new(), batch.clone()) } else { (batch.clone(), Vec::new()) };
+        let (started, mut is_working) = (Instant::now(), true);
+        while is_working && !left.is_empty() && started.elapsed() < self.config.drive_timeout {
+            let chunk = left[0].0.chunk;
+            match self.delete(drive, chunk, &left[1..]).await {
+                Ok(others) => {
+                    deleted.extend(left.extract_if(.., |(key, _)| key.chunk == chunk || others.contains(&key.chunk)));
+                }
+                Err(error) => {
+                    tracing::warn!(%drive, %chunk, %error, "cannot delete a garbage chunk; it will be retried");
+                    is_working = false;
+                }
+            }
+        }
+        if !deleted.is_empty() {
+            let garbage: Vec<GarbageKey> = deleted.iter().map(|(key, _)| *key).collect();
+            let outcome = self.client.propose(vec![Operation::GarbageCollected { garbage }]).await?.pop();
+            if let Some(Outcome::Rejected(rejection)) = outcome {
+                return Err(RepairError::Rejected(rejection));
+            }
+            let bytes = deleted.iter().map(|(_, bytes)| u64::from(*bytes)).sum();
+            self.status.add_collected(Amount { chunks: deleted.len() as u64, bytes });
+        }
+        *batch = left;
+        Ok(is_working)
+    }
+
+    /// Deletes a chunk and its neighbors among `later`, which it returns. Chunks that were deleted together were often
+    /// written together and are adjacent on the drive.
+    async fn delete(
+        &self,
+        drive: DriveId,
+        chunk: ChunkName,
+        later: &[(GarbageKey, u32)],
+    ) -> Result<Vec<ChunkName>, ChunkError> {
+        self.yield_to_clients().await;
+        let candidates = later.iter().take(DELETE_CANDIDATES_MAX).map(|(key, _)| key.chunk).collect();
+        let store = self.drives.get(drive)?;
+        let deleted = timeout(self.config.drive_timeout, store.delete_with_neighbors(chunk, candidates)).await;
+        // The outcome is unknown; the deletion is repeated later.
+        deleted.unwrap_or_else(|_| Err(ChunkError::Unavailable(drive, Arc::from("request timed out"))))
+    }
+
+    async fn yield_to_clients(&self) {
+        if !self.client.is_reclaim_urgent() {
+            self.limiter.admit_deletion().await;
+        }
+    }
+
+    /// Cleans up at every interval, and after each scan, which may follow the last move off a drive.
+    async fn clean_up_regularly(&self) {
+        let (mut sweeper, mut scans) = (ManifestSweeper::default(), self.status.watch_unavailable());
+        loop {
+            tokio::select! {
+                biased;
+                Ok(()) = scans.changed() => {}
+                () = sleep(self.config.gc_interval) => {}
+            }
+            self.report(self.clean_up(&mut sweeper).await);
+        }
+    }
+
+    /// The leader's part: the cluster's progress, unreferenced manifests, parts of finished uploads, and empty drives.
+    async fn clean_up(&self, sweeper: &mut ManifestSweeper) -> Result<(), RepairError> {
+        if !lease::is_held(&self.client)? {
+            return Ok(());
+        }
+        self.publish_progress()?;
+        sweeper.abandon(&self.client).await?;
+        for _ in 0..RETIRE_PLANS_MAX {
+            if retire::retire(&self.client).await? == 0 {
+                break;
+            }
+        }
+        remove_drive::remove(&self.client, self.removes_lost_drives).await?;
+        Ok(())
+    }
+
+    fn publish_progress(&self) -> Result<(), RepairError> {
+        let (view, mut left) = (self.client.read_stale(), Amount::default());
+        for (drive, _) in drive_states(&view)?.iter().filter(|(_, row)| !is_gone(row)) {
+            let ledger = DriveLedgerRow::get(&view, drive)?.unwrap_or_default();
+            left.add(Amount { chunks: ledger.garbage_chunks, bytes: ledger.garbage_bytes });
+        }
+        let (done, now) = (self.status.take_collected(), self.clock.elapsed());
+        if done.chunks > 0 {
+            self.status.update(|progress| progress.chunks_collected += done.chunks);
+            self.status.jobs().record_done(JobKind::Collect, done, now);
+        }
+        self.status.jobs().set_remaining(JobKind::Collect, left, now);
+        Ok(())
+    }
+
+    fn report(&self, result: Result<(), RepairError>) {
+        if let Err(error) = result {
+            tracing::warn!(error = &error as &dyn std::error::Error, "garbage collection failed; it will be retried");
+            self.status.record_failure(&error);
+        }
+    }
+}

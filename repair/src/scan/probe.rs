@@ -1,0 +1,40 @@
+//! Checks whether a drive still returns its chunks.
+
+use std::time::Duration;
+
+use cairn_core::{ChunkStore, DriveId, Drives};
+
+/// A drive is readable if one of `SAMPLE_CHUNKS` chunks is. They are spread over the first `SAMPLE_RANGE`, since one
+/// bad area may cover adjacent chunks.
+const SAMPLE_CHUNKS: usize = 4;
+const SAMPLE_RANGE: usize = 1024;
+
+/// How the journal and the operating system describe a lack of space.
+const NO_SPACE_ERRORS: [&str; 5] =
+    ["disk full", "reserve are full", "no storage space", "No space left", "quota exceeded"];
+
+/// Whether a drive's error means that it ran out of space. `DriveHealth` carries the error only as text, also between nodes.
+pub fn is_out_of_space(error: &str) -> bool {
+    NO_SPACE_ERRORS.iter().any(|text| error.contains(text))
+}
+
+/// Whether a drive can list its chunks and read one back from the device. A listing alone proves nothing, because it
+/// comes from memory even if the disk was pulled.
+pub(crate) async fn is_readable(store: &dyn ChunkStore, timeout: Duration) -> bool {
+    let reading = async {
+        let Ok(page) = store.list(None, SAMPLE_RANGE).await else { return false };
+        for stat in page.iter().step_by(page.len().div_ceil(SAMPLE_CHUNKS).max(1)) {
+            if store.read_back(stat.name).await.is_ok() {
+                return true;
+            }
+        }
+        page.is_empty()
+    };
+    tokio::time::timeout(timeout, reading).await.unwrap_or(false)
+}
+
+/// Whether a drive has reported an error and returns no chunks. Its listing must then not be trusted.
+pub(super) async fn is_dead(drives: &Drives, drive: DriveId, timeout: Duration) -> bool {
+    let Ok(store) = drives.get(drive) else { return false };
+    store.writable().is_err_and(|reason| !is_out_of_space(&reason)) && !is_readable(&*store, timeout).await
+}

@@ -1,0 +1,230 @@
+//! Finds the stripes whose positions must move, from the rows alone, and orders them. No drive is queried.
+//!
+//! A cursor sweeps the stripe table once per priority, starting at the lowest margin that the lost drives make possible. It queues
+//! every stripe that is at least as urgent as the sweep's level, and waits while a page of those is queued. Less urgent stripes
+//! are queued only while there is room, and never delay the cursor. They keep the workers busy from the first page on, even if the
+//! level turns out to have no stripe. The most urgent one that was left out sets the level of the next sweep.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use cairn_core::{ChunkName, DriveId, StripeId};
+use cairn_metadata::query;
+use cairn_placement::Layout;
+use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
+use cairn_state_machine::{Row, RowError, RowSource};
+
+use crate::plan::relocation::{PositionMove, Priority, Relocator};
+use crate::scan::{PAGE, drive_states, stripe_page};
+use crate::status::jobs::{Amount, Backlog, JobKind};
+
+/// Stripes that are less urgent than the sweep are queued only below this length.
+const QUEUE_LENGTH_MAX: usize = 8 * PAGE;
+
+/// What is known about the drives and chunks.
+#[derive(Debug, Default)]
+pub struct Situation {
+    pub(super) states: BTreeMap<DriveId, DriveRow>,
+    /// Lost and draining drives that still hold positions.
+    lost: BTreeSet<DriveId>,
+    draining: BTreeSet<DriveId>,
+    /// What their ledgers count.
+    pub(super) backlog: Backlog,
+    /// Active drives that accept writes.
+    usable: BTreeSet<DriveId>,
+    /// The lowest tolerance of any profile.
+    tolerance: usize,
+    /// Drives that did not respond to the last reconciliation scan. They lower the margin, but their chunks are not rebuilt.
+    pub(super) unresponsive: BTreeSet<DriveId>,
+    /// Chunks that are missing or corrupt on drives in use.
+    pub(super) damaged: BTreeSet<ChunkName>,
+    /// The layout to rebalance toward, if that may run now.
+    pub(super) rebalance: Option<Arc<Layout>>,
+}
+
+impl Situation {
+    pub fn read(rows: &impl RowSource, accepts_writes: impl Fn(DriveId) -> bool) -> Result<Self, RowError> {
+        let tolerance = query::profiles(rows)?.into_iter().map(|(_, row)| row.geometry.tolerance()).min().unwrap_or(0);
+        let mut found = Self { states: drive_states(rows)?, tolerance, ..Self::default() };
+        for (&drive, row) in &found.states {
+            let (drives, job) = match row.state {
+                DriveState::Lost => (&mut found.lost, JobKind::Rebuild),
+                DriveState::Draining => (&mut found.draining, JobKind::Drain),
+                DriveState::Active if accepts_writes(drive) => {
+                    found.usable.insert(drive);
+                    continue;
+                }
+                DriveState::Active | DriveState::Removed => continue,
+            };
+            if let Some(ledger) = DriveLedgerRow::get(rows, &drive)?.filter(|ledger| ledger.chunks > 0) {
+                drives.insert(drive);
+                found.backlog.count(job, Amount { chunks: ledger.chunks, bytes: ledger.bytes });
+            }
+        }
+        Ok(found)
+    }
+
+    /// The highest priority that the drives make possible, or `None` if no sweep is needed.
+    fn first_level(&self) -> Option<Priority> {
+        if !self.lost.is_empty() {
+            let margin = self.tolerance.saturating_sub(self.lost.union(&self.unresponsive).count());
+            Some(Priority::Rebuild { margin: margin as u8 })
+        } else if !self.draining.is_empty() {
+            Some(Priority::Drain)
+        } else {
+            self.rebalance.as_ref().map(|_| Priority::Rebalance)
+        }
+    }
+
+    /// The positions to move. `None` also if the stripe cannot be decoded now, or every drive already has one of its chunks.
+    pub fn moves(&self, stripe: StripeId, row: &StripeRow) -> Option<(Priority, Vec<PositionMove>)> {
+        let placed = || (0u8..).zip(&row.positions);
+        let is_missing = |position: u8| {
+            let placed = row.positions[usize::from(position)];
+            self.lost.contains(&placed.drive)
+                || self.damaged.contains(&ChunkName { stripe, position, write: placed.write })
+        };
+        let missing: Vec<u8> =
+            placed().map(|(position, _)| position).filter(|&position| is_missing(position)).collect();
+        if missing.is_empty() {
+            let Self { states, draining, usable, rebalance, .. } = self;
+            let ring = rebalance.as_ref().map(|layout| &layout.ring);
+            return Relocator { states, draining, usable, ring }.moves(stripe, row);
+        }
+        let unreachable = placed().filter(|(_, placed)| self.unresponsive.contains(&placed.drive)).map(|(at, _)| at);
+        let margin = u8::try_from(row.shape.geometry.margin(unreachable.chain(missing.iter().copied()))).ok()?;
+        let taken =
+            placed().filter(|(at, placed)| !missing.contains(at) && self.usable.contains(&placed.drive)).count();
+        let moves = missing.into_iter().map(|position| PositionMove { position, to: None });
+        (self.usable.len() > taken).then(|| (Priority::Rebuild { margin }, moves.collect()))
+    }
+}
+
+/// Of two stripes with equal priority, one that was looked up goes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Origin {
+    Lookup,
+    Sweep,
+}
+
+#[derive(Debug)]
+struct Sweep {
+    level: Priority,
+    after: Option<StripeId>,
+    next_level: Option<Priority>,
+}
+
+/// Holds only ids: a row is read again when its turn comes, so nothing here becomes stale.
+#[derive(Debug, Default)]
+pub struct WorkQueue {
+    queued: BTreeSet<(Priority, Origin, StripeId)>,
+    sweep: Option<Sweep>,
+}
+
+impl WorkQueue {
+    /// An empty queue with the cursor at the start, if the situation needs a sweep.
+    pub fn sweeping(situation: &Situation) -> Self {
+        let sweep = situation.first_level().map(|level| Sweep { level, after: None, next_level: None });
+        Self { queued: BTreeSet::new(), sweep }
+    }
+
+    pub fn is_finished(&self) -> bool {
+        self.queued.is_empty() && self.sweep.is_none()
+    }
+
+    pub fn needs_page(&self) -> bool {
+        let is_urgent = |level| self.queued.iter().nth(PAGE).is_some_and(|(priority, ..)| *priority <= level);
+        self.sweep.as_ref().is_some_and(|sweep| !is_urgent(sweep.level))
+    }
+
+    /// Advances the cursor by one page. Each page may come from another view.
+    pub fn read_page(&mut self, rows: &impl RowSource, situation: &Situation) -> Result<(), RowError> {
+        let Some(sweep) = &mut self.sweep else { return Ok(()) };
+        let page = stripe_page(rows, sweep.after)?;
+        for (stripe, row) in &page {
+            let Some((priority, _)) = situation.moves(*stripe, row) else { continue };
+            let entry = (priority, Origin::Sweep, *stripe);
+            if priority <= sweep.level || self.queued.len() < QUEUE_LENGTH_MAX {
+                self.queued.insert(entry);
+            } else if !self.queued.contains(&entry) {
+                sweep.next_level = Some(sweep.next_level.map_or(priority, |next| next.min(priority)));
+            }
+        }
+        sweep.after = page.last().map(|(stripe, _)| *stripe);
+        if page.len() < PAGE {
+            self.sweep = sweep.next_level.map(|level| Sweep { level, after: None, next_level: None });
+        }
+        Ok(())
+    }
+
+    /// Queues one stripe if it needs work. A rebuild then waits only for stripes that have no redundancy left.
+    pub(super) fn look_up(
+        &mut self,
+        rows: &impl RowSource,
+        situation: &Situation,
+        stripe: StripeId,
+    ) -> Result<(), RowError> {
+        let priority = match StripeRow::get(rows, &stripe)?.and_then(|row| situation.moves(stripe, &row)) {
+            Some((Priority::Rebuild { margin }, _)) => Priority::Rebuild { margin: margin.min(1) },
+            Some((priority, _)) => priority,
+            None => return Ok(()),
+        };
+        self.queued.insert((priority, Origin::Lookup, stripe));
+        Ok(())
+    }
+
+    /// The most urgent stripe.
+    pub fn first(&self) -> Option<StripeId> {
+        self.queued.first().map(|(.., stripe)| *stripe)
+    }
+
+    pub fn remove_first(&mut self) {
+        self.queued.pop_first();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::{SessionId, StripeShape, WriteId};
+    use cairn_state_machine::MapRows;
+    use cairn_state_machine::rows::stripe::PlacedChunk;
+
+    use super::*;
+
+    /// Drives 0 to 2 are lost. The stripes are 4+3, and the last ones are the most urgent.
+    #[test]
+    fn work_starts_on_the_first_page_and_each_margin_takes_one_sweep() {
+        let drives = |range: std::ops::Range<u64>| range.map(DriveId).collect();
+        let situation = Situation { lost: drives(0..3), usable: drives(3..12), tolerance: 3, ..Situation::default() };
+        let shape = StripeShape { geometry: "4+3".parse().unwrap(), chunk_bytes: 64, block_bytes: 4096 };
+        let row = |write, margin: u64| {
+            let positions = (margin..margin + 7).map(|drive| PlacedChunk { drive: DriveId(drive), write }).collect();
+            StripeRow { shape, positions, profile: None }.encode()
+        };
+        let (mut rows, stripes) = (MapRows::default(), 30 * PAGE as u64 - 1);
+        let margin_of = |counter: u64| 2 - u64::from(counter >= 20 * PAGE as u64) - u64::from(counter >= stripes - 100);
+        for write in (0..stripes).map(|counter| WriteId { session: SessionId(1), counter }) {
+            rows.0.insert(StripeRow::key(&StripeId(write)), row(write, margin_of(write.counter)));
+        }
+        let (mut queue, mut pages, mut order) = (WorkQueue::sweeping(&situation), 0, Vec::new());
+        while !queue.is_finished() {
+            if queue.needs_page() {
+                queue.read_page(&rows, &situation).unwrap();
+                pages += 1;
+            }
+            assert!(queue.queued.len() <= QUEUE_LENGTH_MAX + 2 * PAGE);
+            // The workers are slower than the cursor.
+            if let Some(stripe) = queue.first() {
+                queue.remove_first();
+                order.push(margin_of(stripe.0.counter));
+                rows.0.insert(StripeRow::key(&stripe), row(stripe.0, 3));
+            }
+            assert!(!order.is_empty(), "the first page has work");
+        }
+        assert_eq!((order.len() as u64, pages), (stripes, 3 * 30));
+        // Only while the cursor searched, less urgent stripes kept the workers busy.
+        let last = |margin| order.iter().rposition(|found| *found == margin).unwrap();
+        assert!(last(0) < 100 + 30 && last(1) < 10 * PAGE + 2 * 30, "{} {}", last(0), last(1));
+    }
+}

@@ -1,0 +1,35 @@
+//! Measures the mean rate of rebuilds, for the durability estimate. Time in which a rebuild waits for a drive or for an
+//! operator does not count; throttling does.
+
+use std::time::Duration;
+
+use cairn_core::MonotonicTime;
+
+use crate::status::jobs::{Job, JobKind};
+
+/// A shorter rebuild mostly measures caches and the time to start.
+const MEASURED_MIN: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Default)]
+pub(super) struct RebuildMeter {
+    /// The time and the job's total at the last observation, if a rebuild was running then.
+    running: Option<(MonotonicTime, u64)>,
+    bytes: u64,
+    time: Duration,
+}
+
+impl RebuildMeter {
+    /// Returns the rate in bytes per second, once enough has been measured.
+    pub(super) fn observe(&mut self, jobs: &[Job], now: MonotonicTime) -> Option<u64> {
+        let job = jobs.iter().find(|job| job.kind == JobKind::Rebuild);
+        if let Some(((then, bytes_then), job)) = self.running.zip(job) {
+            self.bytes += job.bytes_done.saturating_sub(bytes_then);
+            self.time += now.since(then);
+        }
+        // A rebuild that has no target drive has work left, but no rate.
+        let is_running =
+            |job: &&Job| job.chunks_left > 0 && job.wait_reason.is_none() && job.bytes_per_second.is_some();
+        self.running = job.filter(is_running).map(|job| (now, job.bytes_done));
+        (self.time >= MEASURED_MIN).then(|| self.bytes / self.time.as_secs()).filter(|rate| *rate > 0)
+    }
+}

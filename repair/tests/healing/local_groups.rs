@@ -1,0 +1,87 @@
+//! Local reconstruction codes: re-encoding, placement over zones, and rebuilds.
+
+use std::collections::BTreeMap;
+
+use cairn_core::{DriveId, NodeId};
+use cairn_erasure::testing::DriveFault;
+use cairn_repair::Redundancy;
+use cairn_state_machine::operation::ProfileChange;
+use cairn_state_machine::rows::config::{BucketConfig, BucketProfile};
+use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::topology::DriveState::{Active, Lost};
+use cairn_state_machine::{Operation, Outcome, Row};
+
+use crate::cluster::{TestCluster, run};
+
+const UNAVAILABLE: Option<DriveFault> = Some(DriveFault::Unavailable);
+
+/// Four zones of five nodes. Node n is in zone n % 4.
+async fn add_zones(cluster: &mut TestCluster) {
+    cluster.add_nodes(14).await;
+    let zones = (1..=20).map(|node| Operation::SetZone(NodeId(node), format!("zone-{}", node % 4))).collect();
+    assert_eq!(cluster.client.propose(zones).await.unwrap(), vec![Outcome::Done; 20]);
+}
+
+/// Changes STANDARD, and asks for the bucket to be re-encoded.
+async fn change_to(cluster: &TestCluster, geometry: &str) {
+    let (id, geometry) = (ProfileId::STANDARD, geometry.parse().unwrap());
+    let from = ProfileRow::get(&cluster.client.read_stale(), &id).unwrap().map(|row| row.geometry);
+    let put = ProfileChange::Put { id, class: "STANDARD".into(), geometry, from, allow_lower_redundancy: true };
+    let config = BucketConfig::Profile(BucketProfile { profile: id, reencoded: false, allow_lower_redundancy: false });
+    let operations = vec![Operation::Profile(put), Operation::PutBucketConfig { id: cluster.bucket, config }];
+    assert_eq!(cluster.client.propose(operations).await.unwrap(), [Outcome::Done, Outcome::Done]);
+}
+
+/// Whether all stripes are intact in this geometry, and have been counted with this tolerance.
+fn all(geometry: &'static str, tolerance: u8) -> impl Fn(&TestCluster, &Redundancy) -> bool {
+    move |cluster, found| {
+        let counted = found.stripes_by_margin == BTreeMap::from([(tolerance, cluster.rows().len() as u64)]);
+        counted && cluster.geometries().keys().eq([geometry])
+    }
+}
+
+async fn read_without_each_zone(cluster: &TestCluster) {
+    for zone in 0..4 {
+        let drives: Vec<u64> = (1..=20).filter(|node| node % 4 == zone).collect();
+        cluster.set_fault(&drives, UNAVAILABLE);
+        cluster.read_all().await;
+        cluster.set_fault(&drives, None);
+    }
+}
+
+#[test]
+fn bucket_is_reencoded_to_local_groups_and_back() {
+    run(async |cluster| {
+        add_zones(cluster).await;
+        change_to(cluster, "12+4").await;
+        cluster.fill().await;
+        let daemon = cluster.daemon().await;
+        for (geometry, tolerance) in [("12+2+2", 3), ("12+4", 4)] {
+            change_to(cluster, geometry).await;
+            let found = cluster.until(&daemon, geometry, all(geometry, tolerance)).await;
+            assert_eq!((found.survives_nodes, found.survives_zones), (Some(tolerance), Some(1)));
+            read_without_each_zone(cluster).await;
+        }
+        daemon.daemon.stop().await;
+    });
+}
+
+#[test]
+fn four_lost_drives_are_rebuilt_so_that_a_zone_can_still_fail() {
+    run(async |cluster| {
+        add_zones(cluster).await;
+        change_to(cluster, "12+2+2").await;
+        cluster.put(cairn_placement::Packing::Large, &[("object", 300_000)]).await;
+        let row = cluster.rows().into_values().next().unwrap();
+        // One in each zone, and more than the guaranteed three.
+        let lost = [0, 8, 4, 14].map(|position| row.positions[position].drive).map(|DriveId(number)| number);
+        cluster.set_fault(&lost, UNAVAILABLE);
+        cluster.set_drive_state(&lost, Active, Lost).await;
+        cluster.set_liveness(&lost, cairn_repair::NodeLiveness::Dead);
+        let daemon = cluster.daemon().await;
+        let found = cluster.until(&daemon, "the stripe is rebuilt", all("12+2+2", 3)).await;
+        assert_eq!(found.survives_zones, Some(1));
+        daemon.daemon.stop().await;
+        read_without_each_zone(cluster).await;
+    });
+}
