@@ -103,6 +103,8 @@ enum Command {
     Node(node::NodeCommand),
     /// Show redundancy, drives and repair progress
     ///
+    /// Healing says what would follow the next drive failure. Estimate gives the durability: with N nines, the probability of losing any data within a year through independent drive failures is at most 1 in 10^N.
+    ///
     /// Exit code: 0 if all data is fully redundant, 3 if it is degraded, the cluster is full or there is no quorum, 1 if no node responds.
     #[command(
         after_help = "Examples:\n  cairn status --dir ./cairn-data\n  cairn status --endpoint http://127.0.0.1:9000 --json"

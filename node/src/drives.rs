@@ -1,7 +1,7 @@
 //! The drives of this node: discovery, opening, replacement and registration in the cluster topology.
 
 pub mod dev_layout;
-pub(crate) mod discovery;
+pub mod discovery;
 mod fullness_log;
 pub(crate) mod generation;
 pub(crate) mod layout;

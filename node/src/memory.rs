@@ -4,7 +4,7 @@
 
 pub mod machine;
 
-use cairn_admin_api::format::bytes;
+use cairn_admin_api::format::{bytes, counted};
 use cairn_core::units::{GIB, MIB, TIB};
 use cairn_lsm::LsmSizes;
 use cairn_objects::budget::BUDGET_BYTES_MIN;
@@ -168,7 +168,11 @@ impl MemoryPlan {
         if let Some(warning) = self.limit_warning() {
             return Some(warning);
         }
-        let problem = if !self.chunk_index_fits(stored) {
+        let head_caches = stored.drives * self.head_cache;
+        let problem = if !self.chunk_index_fits(stored) && head_caches > stored.chunk_index_bytes() {
+            let (drives, caches) = (counted(stored.drives, "drive"), bytes(head_caches));
+            format!("it has {drives}, whose caches take up to {caches}, so it may run out of memory")
+        } else if !self.chunk_index_fits(stored) {
             format!("its chunk index takes up to {}, so it may run out of memory", bytes(stored.chunk_index_bytes()))
         } else if !self.filters_fit(stored) {
             let (needed, cache) = (bytes(stored.filter_bytes()), bytes(self.index_cache));
@@ -198,7 +202,6 @@ impl MemoryPlan {
 #[cfg(test)]
 mod tests {
     use cairn_gateway::GatewayConfig;
-    use cairn_repair::RepairConfig;
 
     use super::*;
 
@@ -208,6 +211,7 @@ mod tests {
         for total in small.chain([TIB, MEMORY_BYTES_MAX]) {
             let plan = MemoryPlan::new(total);
             assert_eq!(plan.parts().iter().map(|(_, bytes)| bytes).sum::<u64>(), total);
+            assert!(plan.transfers >= 2 * BUDGET_BYTES_MIN, "large and small uploads have a budget each");
             assert!(plan.peer_requests >= cairn_cluster::ListenerOptions::MEMORY_BYTES_MIN as u64, "{plan:?}");
             assert_eq!(plan.warning(&Stored { rows: 100_000, drives: 6, chunks: 100_000, ..Stored::default() }), None);
         }
@@ -223,7 +227,7 @@ mod tests {
             assert!(sizes.block_cache_bytes >= standard.block_cache_bytes, "{plan:?}");
             assert!(sizes.index_cache_bytes >= standard.index_cache_bytes, "{plan:?}");
             assert!(plan.transfers >= GatewayConfig::default().memory_bytes_max, "{plan:?}");
-            assert!(plan.repair >= RepairConfig::default().memory_bytes, "{plan:?}");
+            assert!(plan.repair >= 160 * MIB, "{plan:?}");
         }
         assert_eq!(MemoryPlan::for_machine(256 * MIB).total, MEMORY_BYTES_MIN);
     }
@@ -249,6 +253,8 @@ mod tests {
             assert!(warning.contains(cause) && warning.contains(&format!("--memory {gib}GiB")), "{warning}");
             assert_eq!(MemoryPlan::new(gib * GIB).warning(&stored), None);
         }
+        let empty = MemoryPlan::new(MEMORY_BYTES_MIN).warning(&Stored { drives: 16, ..Stored::default() }).unwrap();
+        assert!(empty.contains("it has 16 drives"), "{empty}");
         assert_eq!(MemoryPlan::new(4 * GIB).warning(&Stored { chunk_index_cache: Some(64 * MIB), ..chunks }), None);
     }
 }

@@ -11,6 +11,7 @@
 pub(crate) mod certificates;
 pub(crate) mod formation;
 mod leave;
+pub(crate) mod move_chunks;
 pub(crate) mod node_info;
 pub mod raft_transport;
 pub(crate) mod rate_demand;
@@ -105,6 +106,7 @@ pub struct PeerNetwork {
     /// Serves the requests that the admin API forwards between nodes.
     pub admin: Arc<DeferredService>,
     pub repair: Arc<DeferredService>,
+    pub moves: Arc<DeferredService>,
     pub rate_demand: Arc<DeferredService>,
     pub storage_nodes: Arc<DeferredService>,
     pub node_info: Arc<NodeInfoService>,
@@ -138,12 +140,14 @@ impl PeerNetwork {
         let (rate_demand, storage_nodes) = (Arc::<DeferredService>::default(), Arc::<DeferredService>::default());
         let (records, drives) = ((options.record, options.records), options.local_drives.clone());
         let recovery = RecoveryService::new(options.cluster, records, keys.clone(), raft_server.clone(), drives);
+        let moves = Arc::<DeferredService>::default();
         let control = ControlService {
             membership: PeerState::Member(options.cluster).encoded(),
             registration: registration.clone(),
             recovery: recovery.clone(),
             admin: admin.clone(),
             repair: repair.clone(),
+            moves: moves.clone(),
             rate_demand: rate_demand.clone(),
             storage_nodes: storage_nodes.clone(),
             node_info: node_info.clone(),
@@ -218,6 +222,7 @@ impl PeerNetwork {
             recovery,
             admin,
             repair,
+            moves,
             rate_demand,
             storage_nodes,
             node_info,

@@ -48,7 +48,8 @@ use cairn_placement::StripePlacer;
 use cairn_repair::daemon::RepairDeps;
 use cairn_repair::scan::damage::DamageSet;
 use cairn_repair::{
-    DamageReporter, FaultQueue, RateLimiter, RepairConfig, RepairDaemon, RepairPeers, ReportingDeps, StatusTracker,
+    DamageReporter, FaultQueue, MoveWorker, RateLimiter, RepairConfig, RepairDaemon, RepairPeers, ReportingDeps,
+    StatusTracker,
 };
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_storage_node::{DriveDir, MemberRecord};
@@ -73,6 +74,7 @@ use crate::memory::MemoryPlan;
 use crate::memory_monitor::MemoryMonitor;
 use crate::metrics::Metrics;
 use crate::peers::certificates::Certificates;
+use crate::peers::move_chunks::MoveService;
 use crate::peers::registration::RegistrationRequest;
 use crate::peers::repair::{RepairClient, RepairService};
 use crate::peers::view::ClusterView;
@@ -222,8 +224,9 @@ impl NodeRuntime {
         let tolerated = if policy.directives.accept_loss {
             usize::from(locked.total())
         } else {
-            Geometry::standard_for(usize::from(locked.total())).m()
+            Geometry::standard_for(usize::from(locked.total())).tolerance()
         };
+        let tolerated = tolerated + changes.unneeded;
         let local_drives = Arc::new(LocalDrives::open(&env, &locked, &changes.absent, tolerated).await?);
         let drives = local_drives.stores();
         let drive_addition = DriveAddition::Standalone;
@@ -290,12 +293,14 @@ impl NodeRuntime {
         };
         let backups = Arc::new(BackupAccess::new(env, locked, placer(&client), repair.is_some()));
         let mut backup_placer = None;
+        let worker = MoveWorker::new(drives.clone(), env.coding_pool(), env.clock.clone(), env.memory.repair);
         let daemon = match repair.filter(|_| writable) {
             Some(config) => {
                 let repair_deps = RepairDeps {
                     client: store.node.client(SessionKind::Repair).await?,
                     drives: drives.clone(),
                     pool: env.coding_pool(),
+                    worker: worker.clone(),
                     faults: faults.clone(),
                     damage: damage.clone(),
                     status: repair_status.clone(),
@@ -305,7 +310,7 @@ impl NodeRuntime {
                     peers: repair_client,
                 };
                 backup_placer = Some(placer(&repair_deps.client));
-                Some(RepairDaemon::start(repair_deps, RepairConfig { memory_bytes: env.memory.repair, ..config }))
+                Some(RepairDaemon::start(repair_deps, config))
             }
             None => None,
         };
@@ -366,6 +371,7 @@ impl NodeRuntime {
         if let Some(peers) = &peers {
             peers.admin.set(admin.clone());
             peers.repair.set(Arc::new(repair_service));
+            peers.moves.set(Arc::new(MoveService { worker, sources: None }));
             peers.node_info.set_local_state(certificates, Some(drives.clone()), local_drives.clone());
             peers.node_info.set_memory(memory);
             peers.node_info.set_ready(true);

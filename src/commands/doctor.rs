@@ -11,7 +11,7 @@ use cairn_admin_api::api::certificate::check_expiry;
 use cairn_admin_api::api::quorum::{NoQuorumReport, Quorum};
 use cairn_admin_api::api::status::{ClusterStatus, undecryptable_keys_advice};
 use cairn_admin_api::client::{Client, ClientError};
-use cairn_admin_api::format::{advice, capacity};
+use cairn_admin_api::format::{advice, capacity, durability};
 use cairn_admin_api::{Empty, endpoints};
 use cairn_core::Clock as _;
 use cairn_core::clock::SystemClock;
@@ -35,6 +35,8 @@ struct Report {
     advice: Vec<String>,
     /// Where the nodes keep their metadata.
     metadata: Vec<String>,
+    /// Whether the next drive failure is repaired without an operator, and what to do if not.
+    healing: Option<String>,
     /// The voter counts, if there is no quorum.
     #[serde(skip_serializing_if = "Option::is_none")]
     quorum: Option<Quorum>,
@@ -102,6 +104,7 @@ fn check_status(status: &ClusterStatus) -> Report {
         warnings: advice::damage_warnings(status).collect(),
         advice: advice::drive_advice(status),
         metadata: advice::metadata_locations(status),
+        healing: status.durability.as_ref().map(durability::healing),
         quorum: None,
     };
     report.advice.extend(advice::metadata_advice(status));
@@ -138,6 +141,7 @@ fn render(report: &Report) -> String {
         ("Warnings:", &report.warnings),
         ("Advice:", &report.advice),
         ("Metadata:", &report.metadata),
+        ("Healing:", &Vec::from_iter(report.healing.clone())),
     ] {
         if !items.is_empty() {
             text.line(heading);
@@ -149,7 +153,7 @@ fn render(report: &Report) -> String {
 
 #[cfg(test)]
 mod tests {
-    use cairn_admin_api::api::drive::Drive;
+    use cairn_admin_api::api::drive::{Drive, DriveState};
     use cairn_admin_api::api::status::ExcludedDrive;
 
     use super::*;
@@ -182,6 +186,15 @@ mod tests {
         let replace: Vec<bool> =
             check_status(&status).remedies.iter().map(|remedy| remedy.contains("replace")).collect();
         assert_eq!(replace, [false, false, true]);
+    }
+
+    #[test]
+    fn stripes_that_wait_for_re_encoding_call_for_a_drive() {
+        let mut status = cluster(&[1, 2, 3]);
+        (status.fully_redundant, status.drives[0].state, status.drives[0].chunks) = (false, DriveState::Lost, 1);
+        assert!(check_status(&status).remedies[0].starts_with("Wait for repair"));
+        status.data.stripes_to_reencode = 1;
+        assert!(check_status(&status).remedies[0].contains("`cairn drive add DIR`"));
     }
 
     #[test]

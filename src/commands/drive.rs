@@ -44,7 +44,7 @@ pub enum DriveCommand {
     },
     /// Replace a failed drive and rebuild its data
     ///
-    /// Send this command to the node that has the new disk, or name that node with --node. The old drive is declared lost and cannot be used again.
+    /// Send this command to the node that has the new disk, or name that node with --node. The old drive is declared lost, unless it is already.
     #[command(
         after_help = "Examples:\n  cairn drive replace disk-3 /srv/disk-7 --dir /var/lib/cairn\n  cairn drive replace disk-a /srv/disk-c --node 10.0.0.1:7000    # a cluster node"
     )]

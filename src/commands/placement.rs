@@ -2,9 +2,11 @@
 
 use std::process::ExitCode;
 
-use cairn_admin_api::api::placement::{Extent, Placement, PlacementRequest};
+use cairn_admin_api::api::drive::DriveState;
+use cairn_admin_api::api::placement::{Chunk, Extent, Placement, PlacementRequest};
 use cairn_admin_api::endpoints;
 use cairn_admin_api::format::{bytes, counted};
+use cairn_core::Geometry;
 use clap::Subcommand;
 
 use crate::connection::ConnectionArgs;
@@ -46,7 +48,12 @@ fn render(placement: &Placement) -> String {
     if let Some(object) = &placement.object {
         let (key, size, class, profile) =
             (object.key.escape_debug(), bytes(object.bytes), &object.class, &object.profile);
-        text.line(format!("{}/{key}, version {}: {size}, {class} ({profile})", object.bucket, object.version));
+        let mut stripes = placement.extents.iter().filter_map(|extent| extent.stripe.as_ref());
+        let class = match stripes.find(|stripe| stripe.geometry != *profile) {
+            Some(stripe) => format!("written as {class}, now stored in {} stripes", stripe.geometry),
+            None => format!("{class} ({profile})"),
+        };
+        text.line(format!("{}/{key}, version {}: {size}, {class}", object.bucket, object.version));
         if object.bytes == 0 {
             text.line("the object is empty and has no extents");
         }
@@ -83,14 +90,25 @@ fn add_extent(text: &mut Text, Extent { id, offset, length, references, stripe }
     for chunk in &stripe.chunks {
         let problem = chunk.problem.as_ref().map_or_else(String::new, |problem| format!(" ({problem})"));
         table.row(&[
-            &format!("  {} {}", chunk.position, chunk.kind),
+            &format!("  {} {}", chunk.position, role(&stripe.geometry, chunk)),
             &chunk.label,
             &chunk.state.to_string(),
             &chunk.node,
             &chunk.zone,
             &format!("{}{problem}", chunk.presence),
-            chunk.ring_drive.as_deref().unwrap_or("same"),
+            chunk.ring_drive.as_deref().unwrap_or(if chunk.state == DriveState::Lost { "none" } else { "same" }),
         ]);
     }
     text.append(&table.render());
+}
+
+/// The kind of a chunk, with its group in a local reconstruction code.
+fn role(geometry: &str, chunk: &Chunk) -> String {
+    let lrc = geometry.parse::<Geometry>().ok().filter(|geometry| geometry.local_groups() > 0);
+    let Some(lrc) = lrc else { return chunk.kind.clone() };
+    match lrc.group_of(chunk.position) {
+        Some(group) if usize::from(chunk.position) < lrc.k() => format!("data, group {}", group + 1),
+        Some(group) => format!("local parity, group {}", group + 1),
+        None => "global parity".to_owned(),
+    }
 }

@@ -22,7 +22,9 @@ pub enum ProfileCommand {
     #[command(after_help = "Example:\n  cairn profile ls")]
     Ls(ConnectionArgs),
     /// Add a profile: a storage class with its erasure-coding geometry
-    #[command(after_help = "Example:\n  cairn profile add NARROW 2+2")]
+    #[command(
+        after_help = "Examples:\n  cairn profile add NARROW 2+2\n  cairn profile add WIDE 12+2+2    # rebuilds read 6 chunks instead of 12"
+    )]
     Add {
         /// Storage class name (uppercase letters, digits and underscores)
         class: String,
@@ -53,9 +55,11 @@ pub enum ProfileCommand {
 
 #[derive(Debug, Args)]
 pub struct GeometryArgs {
-    /// Number of data and parity chunks
-    #[arg(value_name = "K+M")]
-    geometry: String,
+    /// K+M data and parity chunks, or K+L+G data, local parity and global parity chunks
+    ///
+    /// K+M survives the loss of any M drives. K+L+G, a local reconstruction code, survives the loss of any G+1 drives, and
+    /// rebuilds a chunk from K/L others.
+    geometry: Geometry,
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
@@ -80,14 +84,22 @@ pub async fn run(command: ProfileCommand) -> anyhow::Result<ExitCode> {
 async fn put(class: String, GeometryArgs { geometry, yes, connection }: GeometryArgs) -> anyhow::Result<()> {
     let client = connection.client()?;
     let existing = client.call(endpoints::LIST_PROFILES, &Empty {}).await?.profiles;
-    if let Some(warning) = too_few_drives_warning(&client, &geometry).await {
+    if let Some(warning) = too_few_drives_warning(&client, geometry).await {
         output::notice(warning);
     }
+    let (survives, geometry) = (geometry.tolerance(), geometry.to_string());
     if let Some(current) = existing.iter().find(|profile| profile.class == class && profile.geometry != geometry) {
         eprintln!("{class} will change from {} to {geometry}. This applies to new writes.", current.geometry);
         eprintln!(
             "Existing stripes that are narrower than {geometry} are re-encoded once the set of drives has been stable for a day."
         );
+        if survives < current.survives {
+            eprintln!(
+                "New data will survive only {} instead of {}.",
+                counted(survives, "drive failure"),
+                current.survives
+            );
+        }
         output::confirm(yes, "Continue?")?;
     }
     let request = PutProfileRequest { class, geometry, allow_lower_redundancy: true };
@@ -96,8 +108,7 @@ async fn put(class: String, GeometryArgs { geometry, yes, connection }: Geometry
 }
 
 /// A warning if stripes would be narrower than `geometry`. The server rejects a geometry that cannot be written at all.
-async fn too_few_drives_warning(client: &Client, geometry: &str) -> Option<String> {
-    let geometry: Geometry = geometry.parse().ok()?;
+async fn too_few_drives_warning(client: &Client, geometry: Geometry) -> Option<String> {
     let drives = client.call(endpoints::GET_STATUS, &Empty {}).await.ok()?.drives;
     let active = drives.iter().filter(|drive| drive.state == DriveState::Active).count();
     let written = geometry.fit(active).filter(|written| *written != geometry)?;
@@ -126,7 +137,7 @@ async fn apply(connection: &ConnectionArgs, bucket: String, class: String, yes: 
 fn render_plan(plan: &ProfilePlan) -> String {
     let ProfilePlan { bucket, class, geometry, current, survives, .. } = plan;
     let (read, written, free) = (bytes(plan.bytes), bytes(plan.written_bytes), bytes(plan.free_bytes));
-    let warning = if plan.lowers_redundancy { ", which is FEWER THAN WITH STANDARD" } else { "" };
+    let warning = if plan.lowers_redundancy { ", which is FEWER THAN NOW OR WITH STANDARD" } else { "" };
     let mut text = Text::default();
     text.line(format!("{bucket} will change from {current} to {class} ({geometry})"));
     text.line(format!(
@@ -134,6 +145,12 @@ fn render_plan(plan: &ProfilePlan) -> String {
     ));
     text.line(format!("  this takes about {} on idle drives", duration::elapsed(plan.seconds)));
     text.line(format!("  once re-encoded, an object survives {}{warning}", counted(survives, "drive failure")));
+    if let Ok(geometry) = geometry.parse::<Geometry>() {
+        let drives = geometry.positions() + 1;
+        text.line(format!(
+            "  a lost drive is rebuilt at once only if there are at least {drives} drives, one of them spare"
+        ));
+    }
     text.into()
 }
 
@@ -150,8 +167,11 @@ fn render(profiles: &Profiles) -> String {
     let mut text = Text::default();
     text.append(&table.render());
     for bucket in &profiles.buckets {
-        let state =
-            if bucket.reencoded { "" } else { "; re-encoding existing objects, or waiting for uploads in progress" };
+        let state = if bucket.reencoded {
+            "; all objects are re-encoded"
+        } else {
+            "; re-encoding existing objects, or waiting for uploads in progress"
+        };
         text.line(format!("bucket {} uses {}{state}", bucket.bucket, bucket.class));
     }
     if let Some(proposed) = &profiles.proposed {

@@ -5,7 +5,7 @@ mod degraded;
 use std::process::ExitCode;
 
 use cairn_admin_api::api::status::ClusterStatus;
-use cairn_admin_api::format::{advice, backup, bytes, capacity, counted, counted_phrase, jobs};
+use cairn_admin_api::format::{advice, backup, bytes, capacity, counted, counted_phrase, durability, jobs};
 use cairn_admin_api::{Empty, endpoints};
 
 use crate::connection::ConnectionArgs;
@@ -54,6 +54,11 @@ fn render(status: &ClusterStatus) -> String {
     for (it, label) in status.backups.iter().zip(["Backup", ""]) {
         text.field(label, format!("{}: {}", it.target, backup::summary(it)));
     }
+    if let Some(estimate) = &status.durability {
+        text.field("Healing", durability::healing(estimate));
+        text.field("Estimate", durability::summary(estimate));
+        text.field("", durability::assumptions(estimate));
+    }
     for warning in advice::damage_warnings(status).chain(advice::quarantine_warning(status)) {
         text.field("Warning", warning);
     }
@@ -80,7 +85,9 @@ fn add_data(text: &mut Text, status: &ClusterStatus) {
         Some(u8::MAX) if status.stored.versions > 0 => "no object has data on the drives".to_owned(),
         Some(u8::MAX) => "nothing is stored yet".to_owned(),
         Some(drives) => {
-            let nodes = alternative(data.survives_nodes.filter(|_| status.nodes.len() > 1), "node");
+            let drives = cairn_admin_api::format::safety::data_margin(status).unwrap_or(drives);
+            let nodes = data.survives_nodes.filter(|_| status.nodes.len() > 1).map(|nodes| nodes.min(drives));
+            let nodes = alternative(nodes, "node");
             let zones = alternative(data.survives_zones, "zone");
             format!("survives the loss of {}{nodes}{zones}", counted(drives, "more drive"))
         }
@@ -89,10 +96,12 @@ fn add_data(text: &mut Text, status: &ClusterStatus) {
     let is_counted = data.survives_drives.is_some() || data.stripes > 0;
     let stripes = if is_counted { counted(data.stripes, "stripe") + ", " } else { String::new() };
     text.field("Data", format!("{redundancy} ({stripes}STANDARD is {})", status.standard));
-    let (narrow, to_reencode) = (data.stripes_narrow, data.stripes_to_reencode);
-    if narrow + to_reencode > 0 {
-        let narrow = counted_phrase(narrow, "stripe is", "stripes are");
-        text.field("", format!("{narrow} narrower or wider than the profile; {to_reencode} will be re-encoded"));
+    if data.stripes_narrow > 0 {
+        let narrow = counted_phrase(data.stripes_narrow, "stripe is", "stripes are");
+        text.field("", format!("{narrow} complete, but narrower or wider than the profile"));
+    }
+    if data.stripes_to_reencode > 0 {
+        text.field("", format!("{} will be re-encoded", counted(data.stripes_to_reencode, "stripe")));
     }
 }
 
@@ -157,5 +166,8 @@ fn add_repair(text: &mut Text, status: &ClusterStatus) {
     text.field("Repair", format!("{activity} ({chunks}, {size} rebuilt since startup)"));
     for job in jobs::active(&repair.jobs) {
         text.field("", jobs::summary(job));
+    }
+    if let Some(line) = durability::pending_loss(status) {
+        text.field("", line);
     }
 }

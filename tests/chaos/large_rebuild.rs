@@ -1,4 +1,4 @@
-//! Rebuilds a disk with chunks of several thousand stripes while clients read, then decodes every object from the
+//! Rebuilds a disk with chunks of a thousand stripes while clients read, then decodes every object from the
 //! rebuilt chunks.
 
 use std::fs;
@@ -12,7 +12,7 @@ use futures::{StreamExt, stream};
 use serde_json::Value;
 
 use crate::workload::BUCKET;
-use crate::{CAIRN, destroy, long};
+use crate::{CAIRN, destroy};
 
 /// Generous, because the rebuild competes with clients on a loaded machine.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -68,8 +68,9 @@ async fn until_redundant(server: &Server) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_rebuild_is_byte_exact() {
-    let mut generator = Seed::take("thousands of stripes").generator();
-    let count = if long() { 20_000 } else { 3000 };
+    let mut generator = Seed::take("large rebuild").generator();
+    // With more, the stripes would be merged as they are made.
+    let count = cairn_repair::execute::compact::MANY_SMALL_STRIPES - 24;
     let objects = Objects { random: seed::bytes(&mut generator, count * 16 + 2 * LENGTH_MIN), count };
     let home = tempfile::tempdir().unwrap();
     let state = home.path().join("state");

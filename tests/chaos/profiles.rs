@@ -133,7 +133,8 @@ async fn new_objects_use_the_bucket_profile() {
     s3.make_bucket(BUCKET).await.ok();
     json(&server, &["profile", "add", "MIRRORS", "1+3"]).await;
     for (class, geometry) in [("MIRRORS", "1+3"), ("STANDARD", "4+2")] {
-        json(&server, &["profile", "apply", BUCKET, class, "--yes"]).await;
+        let plan = json(&server, &["profile", "apply", BUCKET, class, "--yes"]).await;
+        assert_eq!(plan["lowers_redundancy"], class == "STANDARD", "{plan:#}");
         for length in [200_000, 3 << 20] {
             let key = format!("{class}-{length}");
             s3.put(BUCKET, &key, Bytes::from(vec![7; length])).await.ok();

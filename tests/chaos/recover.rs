@@ -187,6 +187,33 @@ async fn scan_recovers_a_standalone_server_from_k_drives_and_no_key() {
 }
 
 #[tokio::test]
+async fn drive_that_was_lost_at_the_recovered_index_returns_to_service() {
+    let home = tempfile::tempdir().unwrap();
+    let mut testbed = Testbed::new(CAIRN, home.path());
+    let (launch, drives) = standalone(&testbed);
+    let server = launch.args(&["--grace-seconds", "1"]).start();
+    server.s3().make_bucket("films").await.ok();
+    server.s3().put("films", "kept", body(1)).await.ok();
+    let (launch, away) = (server.kill(), home.path().join("away"));
+    fs::rename(&drives[2], &away).unwrap();
+    let server = launch.start();
+    testbed.run_until_ok("one", "cairn drive ls | grep 'disk-3 .* lost '");
+    testbed.run_until_ok("one", "cairn backup status --wait");
+    let launch = server.kill();
+    fs::rename(&away, &drives[2]).unwrap();
+    drives.iter().for_each(|drive| destroy_metadata(drive));
+
+    testbed.run_ok("one", "cairn recover --state /etc/cairn --yes --scan '/srv/disk-{1..6}'");
+    let server = launch.start();
+    testbed.run_until_ok("one", "cairn drive ls | grep 'disk-3 .* active '");
+    assert!(
+        server.cli(&["log", "tail"]).0.contains("SetDriveState"),
+        "the drive must have been lost after the recovery"
+    );
+    assert_eq!(server.s3().get("films", "kept").await.ok(), body(1));
+}
+
+#[tokio::test]
 async fn scan_reads_running_and_stopped_nodes_and_needs_no_cluster_file() {
     const MACHINES: [&str; 3] = ["one", "two", "three"];
     if !crate::long() {

@@ -175,6 +175,40 @@ async fn drive_is_replaced_under_load() {
     assert!(cli_output.contains("share one device"), "{cli_output}");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn server_heals_by_itself_and_accepts_a_new_disk_at_the_same_path() {
+    let mut generator = Seed::take("healing").generator();
+    let home = tempfile::tempdir().unwrap();
+    let drives = disks(home.path(), 1..=7);
+    let launch = Launch::server(CAIRN, &home.path().join("state"), &drives).args(&["--grace-seconds", "2"]);
+    let server = launch.start();
+    server.s3().make_bucket(BUCKET).await.ok();
+    let mut model = Model::default();
+    model.write(&server.s3(), &mut generator, 4, 10).await;
+    destroy(&drives[2]);
+    until_node("the drive is rebuilt", async || {
+        let (text, code) = server.cli(&["status"]);
+        code == 0 && text.contains("disk-3 is lost") && text.contains("3 copies of the log on 6 drives")
+    })
+    .await;
+    server.wait_until_closed(&drives[2], TIMEOUT);
+    server.kill();
+
+    fs::create_dir(&drives[2]).unwrap();
+    let server = launch.start();
+    server.wait_until_redundant(TIMEOUT);
+    assert!(cli_ok(&server, &["doctor"]).contains("slow without a spare drive"));
+    cli_ok(&server, &["drive", "replace", "disk-3", drives[2].to_str().unwrap()]);
+    until_node("the old drive is removed", async || {
+        let text = cli_unchecked(&server, &["status"]);
+        text.contains("rebuilt on the others after 2 s")
+            && text.contains("nines of durability")
+            && !text.contains("is lost")
+    })
+    .await;
+    model.verify(&server.s3()).await;
+}
+
 /// Checks that startup fails with a one-line error containing `fragments`, and returns that line.
 fn assert_start_fails(launch: &Launch, fragments: &[&str]) -> String {
     let (status, cli_output) = launch.start_expecting_failure();
@@ -243,14 +277,21 @@ async fn starting_without_log_quorum_requires_accept_loss() {
     let server = Launch::server(CAIRN, &state, &drives).start();
     model.verify(&server.s3()).await;
     server.stop();
-    // With `--accept-loss` the server starts, and the excluded drives can never rejoin.
+    // With `--accept-loss` the server starts.
     let server = Launch::server(CAIRN, &state, &drives[..3]).args(&["--without", &names, "--accept-loss"]).start();
     let (text, _) = server.cli(&["status"]);
     assert!(text.contains("disk-1"), "{text}");
     let (log, _) = server.cli(&["log", "tail"]);
     assert!(log.contains("SuspectRollback"), "{log}");
     server.stop();
-    assert_start_fails(&Launch::server(CAIRN, &state, &drives), &["disk-"]);
+    // Drives that return after all bring their chunks back, but do not undo the rollback.
+    let server = Launch::server(CAIRN, &state, &drives).start();
+    until_node("all drives are in service", async || {
+        let text = cli_unchecked(&server, &["status"]);
+        text.matches(" active ").count() == 6 && text.contains("of the log on 6 drives")
+    })
+    .await;
+    assert!(cli_ok(&server, &["log", "tail", "--from", "1"]).contains("SuspectRollback"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

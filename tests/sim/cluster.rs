@@ -12,13 +12,13 @@
 //! - [`faults`]: random faults; [`workload`] and [`identity`]: client requests; [`invariants`]: continuous checks
 
 mod clock;
-mod disks;
+pub mod disks;
 pub mod drive_replacement;
 mod faults;
 mod identity;
 mod invariants;
 mod machine;
-mod power;
+pub mod power;
 pub mod recovery;
 pub mod scenarios;
 pub mod storage_only;

@@ -108,6 +108,16 @@ fn storage_only_nodes_keep_acknowledged_writes() {
 }
 
 #[test]
+fn members_and_storage_only_nodes_rebuild_onto_their_own_drives() {
+    with_large_stack(cluster::storage_only::rebuild_on_every_node);
+}
+
+#[test]
+fn garbage_of_all_nodes_is_collected_and_counted() {
+    with_large_stack(cluster::storage_only::garbage_collection);
+}
+
+#[test]
 fn disasters_are_recovered() {
     Seeds { test: "disasters_are", default_count: 6, long_count: 600 }.run(cluster::recovery::simulate);
 }

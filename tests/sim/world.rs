@@ -1,6 +1,7 @@
 //! Simulation of a standalone server across crashes, restarts and drive losses.
 
 mod full;
+mod healing;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -117,9 +118,8 @@ impl World {
         // Dropping the runtime cancels every task, like SIGKILL.
     }
 
-    async fn start(&self, clock: Arc<dyn Clock>) -> anyhow::Result<NodeRuntime> {
-        let plan = dev_layout::plan(&self.files, Self::dir(), Some(6))?;
-        let env = Environment {
+    fn environment(&self, clock: Arc<dyn Clock>) -> Environment {
+        Environment {
             files: self.files.shared(),
             memtables: Arc::new(BTreeMemtableFactory),
             index_cache_mib: None,
@@ -129,7 +129,12 @@ impl World {
             writer_mode: WriterMode::Task,
             log_retention: LogRetention::default(),
             backup: crate::rare_backups(),
-        };
+        }
+    }
+
+    async fn start(&self, clock: Arc<dyn Clock>) -> anyhow::Result<NodeRuntime> {
+        let plan = dev_layout::plan(&self.files, Self::dir(), Some(6))?;
+        let env = self.environment(clock);
         // The cluster file is on the system disk, which the simulation does not fail.
         let (cluster, root_key) = (ClusterFile::generate(&*SeededEntropy::new(1)), RootKeySources::default());
         NodeRuntime::start_dev(

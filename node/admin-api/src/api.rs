@@ -19,6 +19,7 @@ pub mod certificate;
 pub mod console;
 pub mod drain;
 pub mod drive;
+pub mod durability;
 pub mod identity;
 pub mod kms;
 pub mod limit;

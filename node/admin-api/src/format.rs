@@ -3,6 +3,7 @@
 pub mod advice;
 pub mod backup;
 pub mod capacity;
+pub mod durability;
 pub mod duration;
 pub mod jobs;
 pub mod recovery;

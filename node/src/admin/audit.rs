@@ -87,7 +87,8 @@ impl Audits {
 
     async fn run(&self, physical: bool, progress: &watch::Sender<AuditProgress>) -> Result<AuditReport> {
         let (clock, started) = (&*self.clock, self.clock.elapsed());
-        let view = self.client.read().await?.for_background_job();
+        let view = self.client.read().await?;
+        let view = if physical { view.for_background_job() } else { view.into_rows_only() };
         let (states, names) = (drive_states(&view)?, Names::read(&view)?);
         let balance =
             audit::count(&view, clock, &|rows| drop(progress.send_replace(AuditProgress::Counting { rows }))).await?;

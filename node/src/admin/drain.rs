@@ -10,7 +10,7 @@ use cairn_repair::StatusTracker;
 use cairn_repair::plan::drain::{self, Devices, DrainPlanError};
 use cairn_repair::scan::drive_states;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
-use cairn_state_machine::rows::topology::{DriveRow, DriveState};
+use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
 use cairn_state_machine::{Operation, Row as _};
 
 use super::AdminDeps;
@@ -59,11 +59,16 @@ impl Drainer {
         if let Some(read_only) = self.nodes.client.read_only() {
             return Err(conflict(read_only));
         }
-        let view = self.nodes.client.read().await?;
+        let view = self.nodes.client.read().await?.into_rows_only();
         let (states, names) = (drive_states(&view)?, Names::read(&view)?);
         let mut selected = match node {
             Some(node) => drives_in_use(node, &states, &names)?,
             None => [names.find_drive(&request.name, None)?.0].into(),
+        };
+        // A lost drive has nothing left to move once it is rebuilt, so draining it removes it at once.
+        let is_rebuilt = match selected.first().filter(|drive| states[drive].state == DriveState::Lost) {
+            Some(drive) => DriveLedgerRow::get(&view, drive)?.is_none_or(|ledger| ledger.chunks == 0),
+            None => false,
         };
         let plan = if request.undo {
             selected.retain(|drive| states[drive].state == DriveState::Draining);
@@ -71,6 +76,8 @@ impl Drainer {
                 let name = node.map_or_else(|| names.replace_ids(&request.name), |node| names.node(node));
                 return Err(conflict(format_args!("{name} is not being drained")));
             }
+            drain::describe(&view, &selected)?
+        } else if is_rebuilt {
             drain::describe(&view, &selected)?
         } else {
             let standard = ProfileRow::get(&view, &ProfileId::STANDARD)?.map(|row| row.geometry);
@@ -82,7 +89,11 @@ impl Drainer {
             Some(rate) => Some(rate),
             None => drain::estimate_rate(&self.drives, &selected, &*self.clock).await,
         };
-        let to = if request.undo { DriveState::Active } else { DriveState::Draining };
+        let to = match (request.undo, is_rebuilt) {
+            (true, _) => DriveState::Active,
+            (false, true) => DriveState::Removed,
+            (false, false) => DriveState::Draining,
+        };
         let changing = selected.iter().filter(|drive| states[drive].state != to);
         let operations =
             changing.map(|&drive| Operation::SetDriveState { drive, from: states[&drive].state, to }).collect();

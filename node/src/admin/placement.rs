@@ -10,8 +10,8 @@ use std::time::Duration;
 use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::placement::{Chunk, Extent, PlacedObject, Placement, PlacementRequest, Presence, Stripe};
 use cairn_core::{
-    BucketName, ChunkError, ChunkName, DriveId, Drives, ExtentId, LogIndex, NodeId, ObjectKey, StripeId, VersionId,
-    WriteId,
+    BucketName, ChunkError, ChunkName, DriveId, Drives, ExtentId, Geometry, LogIndex, NodeId, ObjectKey, StripeId,
+    VersionId, WriteId,
 };
 use cairn_metadata::Client;
 use cairn_metadata::query::{self, LocatedPlace};
@@ -233,9 +233,9 @@ async fn check_presence(placement: &mut Placement, locations: ChunkLocations, dr
             };
             chunk.problem = response.err().map(|error| error.to_string());
         }
-        let present = stripe.chunks.iter().filter(|chunk| chunk.presence == Presence::Present).count();
-        let data = stripe.chunks.iter().filter(|chunk| chunk.kind == "data").count();
-        stripe.survives = present.checked_sub(data).and_then(|spare| u8::try_from(spare).ok());
+        let absent = stripe.chunks.iter().filter(|chunk| chunk.presence != Presence::Present);
+        let geometry: Geometry = stripe.geometry.parse().expect("it was formatted from a geometry");
+        stripe.survives = geometry.margin(absent.map(|chunk| chunk.position)).try_into().ok();
     }
 }
 

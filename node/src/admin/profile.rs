@@ -45,12 +45,16 @@ pub(super) async fn list(client: Client, _: Empty) -> Result<Profiles> {
         let class = by_id(profile).map_or_else(String::new, |row| row.class.clone());
         buckets.push(api::BucketProfile { bucket, class, reencoded: recoded });
     }
-    let recommended = Geometry::standard_for(active_drives(&view)?);
-    let is_current = by_id(ProfileId::STANDARD).is_some_and(|row| row.geometry == recommended);
+    let drives = active_drives(&view)?;
+    let recommended = Geometry::standard_for(drives);
+    // A local reconstruction code is never a default, so an operator has chosen it.
+    let is_fitting_lrc = |geometry: Geometry| geometry.local_groups() > 0 && geometry.positions() <= drives;
+    let is_current =
+        by_id(ProfileId::STANDARD).is_some_and(|row| row.geometry == recommended || is_fitting_lrc(row.geometry));
     let profiles = all.iter().map(|(_, ProfileRow { class, geometry, .. })| Profile {
         class: class.clone(),
         geometry: geometry.to_string(),
-        survives: geometry.m(),
+        survives: geometry.tolerance(),
         overhead: geometry.positions() as f64 / geometry.k() as f64,
     });
     Ok(Profiles { profiles: profiles.collect(), buckets, proposed: (!is_current).then(|| recommended.to_string()) })
@@ -61,7 +65,7 @@ pub(super) async fn put(client: Client, request: PutProfileRequest) -> Result<Pr
     if class.is_empty() {
         return Err(invalid("class must not be empty"));
     }
-    let geometry: Geometry = geometry.parse().map_err(|_| invalid("geometry: expected a value such as 4+2"))?;
+    let geometry: Geometry = geometry.parse().map_err(|reason| invalid(format_args!("geometry: {reason}")))?;
     let view = client.read().await?;
     let all = query::profiles(&view)?;
     // Profiles are never deleted, so ids are never reused.
@@ -70,7 +74,7 @@ pub(super) async fn put(client: Client, request: PutProfileRequest) -> Result<Pr
         all.iter().find(|(_, row)| row.class == class).map_or((next, None), |(id, row)| (*id, Some(row.geometry)));
     let drives = active_drives(&view)?;
     if geometry.fit(drives).is_none() {
-        let (required, active) = (counted(geometry.m() + 1, "drive"), counted(drives, "active drive"));
+        let (required, active) = (counted(geometry.tolerance() + 1, "drive"), counted(drives, "active drive"));
         return Err(invalid(format_args!("{geometry} needs at least {required}, and the cluster has {active}")));
     }
     commit(
@@ -91,6 +95,11 @@ pub(super) async fn apply(
 ) -> Result<ProfilePlan> {
     let view = client.read().await?;
     let plan = estimate(&view, &drives, &request.bucket, &request.class)?;
+    if plan.lowers_redundancy && plan.refused.is_none() && !request.allow_lower_redundancy {
+        return Err(invalid(
+            "the profile tolerates fewer failures than STANDARD or the bucket's profile, and this was not confirmed",
+        ));
+    }
     let ((id, _), (profile, _)) = (bucket::find(&view, &request.bucket)?, by_class(&view, &request.class)?);
     let config = BucketConfig::Profile(BucketProfile {
         profile,
@@ -124,8 +133,9 @@ fn estimate(view: &View, drives: &Drives, bucket: &str, class: &str) -> Result<P
     let active = drive_states(view)?.into_iter().filter(|(_, row)| row.state == DriveState::Active);
     let free = active.filter_map(|(drive, _)| Some(drives.get(drive).ok()?.health().available_bytes));
     let free_bytes: u64 = free.fold(0, u64::saturating_add);
-    let lowers_redundancy = geometry.m() < standard.geometry.m();
-    let refused = if lowers_redundancy && row.lock.is_some() {
+    let is_below_standard = geometry.tolerance() < standard.geometry.tolerance();
+    let lowers_redundancy = is_below_standard || geometry.tolerance() < current.geometry.tolerance();
+    let refused = if is_below_standard && row.lock.is_some() {
         Some("its versions can be locked, so they must tolerate as many failures as STANDARD")
     } else {
         (written_bytes > free_bytes).then_some("the drives do not have enough free space")
@@ -138,7 +148,7 @@ fn estimate(view: &View, drives: &Drives, bucket: &str, class: &str) -> Result<P
         bytes,
         written_bytes,
         free_bytes,
-        survives: geometry.m(),
+        survives: geometry.tolerance(),
         lowers_redundancy,
         seconds: (2 * written_bytes / BYTES_PER_SECOND).max(1),
         refused: refused.map(str::to_owned),

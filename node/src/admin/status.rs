@@ -6,6 +6,7 @@
 pub(super) mod backup;
 mod capacity;
 mod degraded;
+mod durability;
 pub mod engine;
 pub(super) mod nodes;
 pub(super) mod probe;
@@ -83,6 +84,9 @@ pub(super) async fn get(service: Arc<StatusService>, _: Empty) -> Result<Cluster
     }
     let remedy = cairn_admin_api::format::advice::for_lost_metadata_drives(&status);
     status.advice.extend(remedy);
+    if cluster.is_none() {
+        status.advice.extend(cairn_admin_api::format::advice::for_lost_drives(&status.drives));
+    }
     let certificates = status.nodes.iter().filter_map(|node| {
         let expiry =
             if is_local(node) { service.certificates.expiry() } else { probes.get(node)?.as_ref().ok()?.certificates };

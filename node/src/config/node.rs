@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use cairn_gateway::GatewayConfig;
+use cairn_repair::RepairConfig;
 use serde::{Deserialize, Serialize};
 
 use crate::config::access_log::AccessLogConfig;
@@ -36,6 +37,9 @@ const DEFAULT_PEER_PORT: u16 = 7000;
 const DRIVES_MAX: usize = 64;
 
 const PEERS_MAX: usize = 256;
+
+/// A grace period shorter than this indicates a development cluster.
+const DEV_GRACE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -115,6 +119,7 @@ pub struct NodeConfig {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub trusted_proxies: Vec<TrustedProxy>,
     pub signature_v2: bool,
+    pub auto_heal: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub domains: Vec<String>,
     #[serde(skip_serializing)]
@@ -171,6 +176,7 @@ impl Default for NodeConfig {
             metrics: None,
             trusted_proxies: Vec::new(),
             signature_v2: true,
+            auto_heal: true,
             domains: Vec::new(),
             root_access_key: None,
             root_secret_key: None,
@@ -386,6 +392,19 @@ impl NodeConfig {
             trusted_proxies: trusted_proxy::networks(&self.trusted_proxies),
             drain_delay: Duration::from_secs(self.timeouts.shutdown_delay_seconds),
             ..GatewayConfig::default()
+        }
+    }
+
+    /// A development cluster uses shorter intervals throughout.
+    pub fn repair(&self) -> RepairConfig {
+        let timeouts = &self.timeouts;
+        let default = if timeouts.grace() < DEV_GRACE_MAX { RepairConfig::for_dev() } else { RepairConfig::default() };
+        RepairConfig {
+            auto_heal: self.auto_heal,
+            unseen_node_grace: timeouts.grace(),
+            critical_reshape_delay: Duration::from_secs(timeouts.reencode_degraded_seconds),
+            reshape_delay: Duration::from_secs(timeouts.reencode_all_seconds),
+            ..default
         }
     }
 

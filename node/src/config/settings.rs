@@ -126,10 +126,14 @@ pub const SECTIONS: &[(&str, &[Setting])] = &[
             "CA certificate that signs the certificates of all nodes (PEM). Use a CA dedicated to this cluster"),
         row("node_tls.allow_plaintext", "node-allow-plaintext", Boolean, "BOOL",
             "Also communicate with nodes that have no TLS. Set this only while a cluster changes to or from TLS [default: false]"),
-        row("timeouts.grace_seconds", "grace-seconds", Number, "SECONDS",
-            "How long a node may be unreachable before its drives are declared lost [default: 900]"),
         row("timeouts.session_seconds", "session-seconds", Number, "SECONDS",
             "How long a session and the repair lease outlive their process [default: 60]"),
+    ]),
+    ("Healing", &[
+        row("auto_heal", "auto-heal", Boolean, "BOOL",
+            "Declare failed drives lost after the grace period, and rebuild their data. In a cluster, give every node the same value [default: true]"),
+        row("timeouts.grace_seconds", "grace-seconds", Number, "SECONDS",
+            "How long a drive may fail, or its node be unreachable, before the drive is declared lost [default: 900]"),
         row("timeouts.reencode_degraded_seconds", "reencode-degraded-seconds", Number, "SECONDS",
             "How long there must be too few drives before data with no redundancy left is re-encoded [default: 3600]"),
         row("timeouts.reencode_all_seconds", "reencode-all-seconds", Number, "SECONDS",
@@ -182,7 +186,11 @@ pub fn reference() -> String {
     for (heading, settings) in SECTIONS {
         page += &format!("\n## {heading}\n\n| Flag, variable and key | Meaning | Default |\n|---|---|---|\n");
         for setting @ Setting { key, flag, kind, value_name, help } in *settings {
-            let usage = if *kind == Kind::Drives { "DIR...".to_owned() } else { format!("--{flag} {value_name}") };
+            let usage = match kind {
+                Kind::Drives => "DIR...".to_owned(),
+                Kind::Boolean => format!("--{flag}={value_name}"),
+                _ => format!("--{flag} {value_name}"),
+            };
             let (help, default) = help.split_once(" [default: ").unwrap_or((help, ""));
             let (usage, default) = (usage.replace('|', r"\|"), default.trim_end_matches(']'));
             writeln!(page, "| `{usage}`<br>`{}`<br>`{key}` | {help}. | {default} |", setting.variable())

@@ -110,6 +110,8 @@ fn check_drive_arguments(values: &Values) -> Result<(), ConfigError> {
     for drive in texts("drives") {
         let reason = if drive.starts_with("//") || drive == "http" || drive == "https" {
             "a URL is not a drive: list this machine's directories, and name the nodes with --peers".to_owned()
+        } else if drive == "true" || drive == "false" {
+            format!("{drive} is not a drive: join a boolean to its flag, as in --auto-heal={drive}")
         } else if drive.contains(" /") {
             format!("{drive:?} is one directory: separate several with commas")
         } else if texts("peers").any(|peer| host_pattern(peer) == host_pattern(drive)) {
@@ -357,6 +359,7 @@ mod tests {
             ("tls_cert = 'x'", "", "the key of --tls-cert is tls.certificate"),
             ("", "--peers n1:7000 n2:7000 /disk", "drives: n2 looks like a peer"),
             ("", "http://n{1...4}/disk", "drives: a URL is not a drive"),
+            ("", "a --auto-heal false", "drives: false is not a drive"),
             ("", "a,a", "drives: a directory is listed twice"),
             ("", "a --metadata-drives b,a", "--metadata-drives: a directory is listed twice, or also as a data drive"),
             ("", "--metadata-drives b --roles storage", "--metadata-drives: only a node with both chunks and metadata"),

@@ -73,7 +73,7 @@ type RegisteredNodes = Vec<(NodeId, NodeRow)>;
 fn read_topology(client: &Client) -> Result<Option<(usize, RegisteredNodes)>, RowError> {
     let view = client.read_stale();
     let Some(standard) = ProfileRow::get(&view, &ProfileId::STANDARD)? else { return Ok(None) };
-    Ok(Some((standard.geometry.m(), registered_nodes(&view)?)))
+    Ok(Some((standard.geometry.tolerance(), registered_nodes(&view)?)))
 }
 
 /// Reconciles the voters whenever this node is the leader, until `stop` is cancelled.

@@ -122,7 +122,7 @@ pub fn plan(files: &dyn FileSystem, dir: &Path, requested: Option<u16>) -> Resul
         return Err(DevLayoutError::DriveCountMismatch { dir: dir.to_owned(), total, requested });
     }
     if bootstrapped {
-        let tolerated = Geometry::standard_for(usize::from(total)).m();
+        let tolerated = Geometry::standard_for(usize::from(total)).tolerance();
         if missing.len() > tolerated {
             let missing = missing.into_iter().map(|number| path(dir, number)).collect();
             return Err(DevLayoutError::TooManyMissing { missing, total, tolerated });

@@ -44,7 +44,7 @@ impl LockedDrives {
         };
         let mut unusable: Vec<UnusableDir> =
             plan.failing.iter().map(|(number, reason)| fail(*number, None, reason.clone())).collect();
-        let tolerated = Geometry::standard_for(usize::from(plan.total)).m();
+        let tolerated = Geometry::standard_for(usize::from(plan.total)).tolerance();
         for &(number, identity) in &plan.present {
             match DriveDir::open(env.files.clone(), &dev_layout::path(dir, number)) {
                 Ok(opened) => dirs.push(Arc::new(opened)),
@@ -90,11 +90,10 @@ impl LockedDrives {
     pub fn open_server(env: &Environment, discovery: &Discovery, file: &ClusterFile) -> anyhow::Result<Self> {
         let (mut dirs, mut unusable) = (Vec::new(), Vec::new());
         for (path, identity) in &discovery.present {
-            match DriveDir::open(env.files.clone(), path) {
-                Ok(opened) => {
-                    let is_standalone = !opened.member_record()?.is_cluster_node();
+            match DriveDir::open(env.files.clone(), path).and_then(|opened| Ok((opened.member_record()?, opened))) {
+                Ok((record, opened)) => {
                     anyhow::ensure!(
-                        is_standalone,
+                        !record.is_cluster_node(),
                         "{} belongs to a cluster node: start it with --peers, or with its configuration file",
                         path.display()
                     );

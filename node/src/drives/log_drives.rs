@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use cairn_admin_api::api::metadata::{MetadataLayout, MetadataLocation};
 use cairn_admin_api::format::{advice, bytes};
-use cairn_core::{DriveId, NodeId};
+use cairn_core::{ChunkStore as _, DriveId, NodeId};
 use cairn_journal::files::reserve::Reserves;
 use cairn_journal::{FileSystem as _, WriterMode};
 use cairn_metadata::{Client, MetadataNode};
@@ -385,14 +385,16 @@ impl LogDrives {
     /// Closes drives that the log no longer uses and that are either removed, or permanently lost and fully rebuilt.
     async fn release_unused(&self, local_drives: &LocalDrives) -> Result<(), ReconcileError> {
         let mut unused = BTreeSet::new();
+        let works = |drive| local_drives.opened().iter().any(|open| open.drive() == drive && open.writable().is_ok());
         {
             let view = self.client.read_stale();
             let quorum = self.log.stats().epoch.quorum.clone();
             for (drive, row) in drive_states(&view)?.into_iter().filter(|(drive, _)| !quorum.contains(*drive)) {
                 let is_retired = match row.state {
                     DriveState::Removed => true,
-                    // In a cluster, a lost drive that responds again returns to service unless it was replaced.
-                    DriveState::Lost if self.is_standalone() || local_drives.is_replaced(drive) => {
+                    // A lost drive that works again returns to service unless it was replaced. A standalone server closes
+                    // one that does not, so that its disk can be unmounted.
+                    DriveState::Lost if local_drives.is_replaced(drive) || (self.is_standalone() && !works(drive)) => {
                         DriveLedgerRow::get(&view, &drive)?.is_none_or(|ledger| ledger.chunks == 0)
                     }
                     _ => false,
@@ -479,7 +481,7 @@ fn parity(rows: &impl RowSource) -> Result<u8, RowError> {
     let (mut highest, mut failed) = (0, None);
     rows.scan(&[table as u8], Some(&table_end(table)), &mut |key, value| match ProfileRow::decode(key, value) {
         Ok(row) => {
-            highest = highest.max(u8::try_from(row.geometry.m()).unwrap_or(u8::MAX));
+            highest = highest.max(u8::try_from(row.geometry.tolerance()).unwrap_or(u8::MAX));
             ControlFlow::Continue(())
         }
         Err(error) => {

@@ -150,7 +150,7 @@ impl DriveAdder {
                 lost += usize::from(ledger.is_some_and(|ledger| ledger.chunks > 0));
             }
             let standard = ProfileRow::get(&view, &ProfileId::STANDARD).map_err(|error| unavailable(&error))?;
-            let tolerated = standard.map_or(0, |row| Geometry::m(row.geometry));
+            let tolerated = standard.map_or(0, |row| Geometry::tolerance(row.geometry));
             if lost > tolerated {
                 return Err(AddDriveError::TooManyLost { lost, tolerated });
             }
@@ -162,14 +162,20 @@ impl DriveAdder {
         let drive =
             Drive::open(dir.clone(), &drive_options(&self.env), self.env.clock.clone(), self.env.entropy.clone())?;
         let register = Operation::RegisterDrives { node: self.node, drives: vec![new_drive(&dir)] };
-        let declare_lost = old
-            .filter(|(_, row)| row.state != DriveState::Lost)
-            .map(|(drive, row)| Operation::SetDriveState { drive, from: row.state, to: DriveState::Lost });
-        let operations = std::iter::once(register).chain(declare_lost).collect();
+        let mut operations = vec![register];
+        if let Some((drive, row)) = old {
+            let change = |from, to| Operation::SetDriveState { drive, from, to };
+            operations.extend(match row.state {
+                DriveState::Lost if self.member_record.is_some() => Vec::new(),
+                // Repair removes a drive that was declared lost in the same log entry that added another one.
+                DriveState::Lost => vec![change(row.state, DriveState::Active), change(DriveState::Active, row.state)],
+                state => vec![change(state, DriveState::Lost)],
+            });
+        }
         self.registry.commit(operations).await?;
         self.local.add(drive, &self.env, &self.damage);
-        if let Some((old, row)) = old.filter(|_| self.member_record.is_some()) {
-            // The old drive may still respond, and in a cluster a lost drive that responds would return to service.
+        if let Some((old, row)) = old {
+            // The old drive may resume, and a lost drive that works would return to service.
             let error = OpenError::Directory { drive: old, reason: "the drive has been replaced".to_owned() };
             self.local.substitute(Arc::new(FailedDrive::new(old, Path::new(&row.label), error)));
         }

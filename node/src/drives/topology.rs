@@ -32,9 +32,6 @@ const PATH_BYTES_MAX: usize = 512;
 /// The drives found do not match the metadata.
 #[derive(Debug, thiserror::Error)]
 pub enum TopologyError {
-    /// The drive was declared lost, and its chunks are being rebuilt.
-    #[error("{path} holds drive {drive}, which was declared lost and replaced: move it away")]
-    Returned { path: String, drive: DriveId },
     #[error("{} drives are missing, but the data survives the loss of only {tolerated}: {}", missing.len(), missing.join(", "))]
     TooManyMissing { missing: Vec<String>, tolerated: usize },
     #[error("cannot register the drive changes: {0}")]
@@ -44,7 +41,7 @@ pub enum TopologyError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MissingDrivePolicy {
     DeclareLost,
-    /// Run without them until they return or an operator declares them lost.
+    /// Run without them until they return, or repair or an operator declares them lost.
     Skip,
 }
 
@@ -62,6 +59,8 @@ pub struct MissingDrive {
 pub struct Changes {
     /// Drives that are missing but not declared lost.
     pub absent: Vec<MissingDrive>,
+    /// The number of attached drives that are lost or removed, and hold no data. A failure to open them does not matter.
+    pub unneeded: usize,
     pub notices: Vec<String>,
 }
 
@@ -76,26 +75,27 @@ pub async fn reconcile_standalone(
     let registered = drive_states(&view)?;
     let geometry = ProfileRow::get(&view, &ProfileId::STANDARD)?.map(|row| row.geometry);
     let is_recovering = RecoveryRow::unfinished(&view)?.is_some();
+    let present: BTreeMap<DriveId, &DriveDir> =
+        locked.dirs().iter().map(|dir| (dir.identity().drive, &**dir)).collect();
     let (mut rebuilding, mut empty) = (Vec::new(), BTreeSet::new());
     for (drive, row) in &registered {
         if DriveLedgerRow::get(&view, drive)?.is_none_or(|ledger| ledger.chunks == 0) {
             empty.insert(*drive);
-        } else if row.state == DriveState::Lost {
+        } else if row.state == DriveState::Lost && !present.contains_key(drive) {
             rebuilding.push(format!("{} (drive {drive}, lost earlier and not yet rebuilt)", row.label));
         }
     }
     drop(view);
-    let present: BTreeMap<DriveId, &DriveDir> =
-        locked.dirs().iter().map(|dir| (dir.identity().drive, &**dir)).collect();
     let gone = |row: &DriveRow| matches!(row.state, DriveState::Lost | DriveState::Removed);
     let state = |drive: &DriveId| registered.get(drive).map(|row| row.state);
-    if let Some((&drive, dir)) = present.iter().find(|(drive, _)| state(drive) == Some(DriveState::Lost)) {
-        return Err(TopologyError::Returned { path: dir.path().display().to_string(), drive }.into());
-    }
+    let returned = present.iter().filter(|(drive, _)| state(drive) == Some(DriveState::Lost));
+    let returned = returned.map(|(drive, dir)| {
+        format!("{} (drive {drive}) was declared lost; it returns to service if it works", label(dir))
+    });
     // Drained drives that are still attached. They hold nothing that is needed and receive no writes.
     let unused = present.iter().filter(|(drive, _)| state(drive) == Some(DriveState::Removed));
     let unused = unused.map(|(drive, dir)| format!("{} (drive {drive}) is no longer used: detach it", label(dir)));
-    let unused: Vec<String> = unused.collect();
+    let notices: Vec<String> = returned.chain(unused).collect();
     let is_unusable = |drive: &DriveId| locked.unusable().iter().any(|failing| failing.drive == Some(*drive));
     let mut missing: Vec<(DriveId, &DriveRow)> = registered
         .iter()
@@ -104,12 +104,14 @@ pub async fn reconcile_standalone(
         })
         .map(|(&drive, row)| (drive, row))
         .collect();
-    let tolerated = geometry.map_or(0, Geometry::m);
+    let tolerated = geometry.map_or(0, Geometry::tolerance);
     // Lost drives that are still being rebuilt count too. Declaring more drives lost than the data survives would
     // discard data that the missing drives still hold.
-    let failing = registered.keys().filter(|drive| is_unusable(drive)).count();
-    // Recovered rows may name any number of drives that were drained and detached later. Adoption finds their data, and only the
-    // operator declares one of them lost.
+    let failing = registered.iter().filter(|(drive, row)| !gone(row) && is_unusable(drive)).count();
+    let is_attached = |drive: &DriveId| present.contains_key(drive) || is_unusable(drive);
+    let unneeded = empty.iter().filter(|drive| gone(&registered[drive]) && is_attached(drive)).count();
+    // Recovered rows may name any number of drives that were drained and detached later. Adoption finds their data, so they
+    // do not prevent the start.
     let counts =
         |drive: &DriveId| !empty.contains(drive) && (!is_recovering || policy.directives.declared_lost.contains(drive));
     let needed: Vec<_> = missing.iter().filter(|(drive, _)| counts(drive)).collect();
@@ -126,7 +128,7 @@ pub async fn reconcile_standalone(
     };
     if client.read_only().is_some() {
         // The log is read-only, so run without the missing drives and leave new ones unregistered.
-        return Ok(Changes { absent: missing.into_iter().map(missing_drive).collect(), notices: unused });
+        return Ok(Changes { absent: missing.into_iter().map(missing_drive).collect(), unneeded, notices });
     }
     if policy.missing_drives == MissingDrivePolicy::Skip || is_recovering {
         let (lost, gone): (Vec<_>, Vec<_>) =
@@ -154,7 +156,7 @@ pub async fn reconcile_standalone(
             return Err(TopologyError::Rejected(rejection.to_string()).into());
         }
     }
-    let mut changes = Changes { absent, notices: unused };
+    let mut changes = Changes { absent, unneeded, notices };
     for (drive, row) in &missing {
         changes.notices.push(format!("{} (drive {drive}) is missing and was declared lost", row.label));
     }

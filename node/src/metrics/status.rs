@@ -39,6 +39,10 @@ fn data(registry: &mut Registry, status: &ClusterStatus) {
     gauges(registry, "data_survives_nodes", "Further nodes that may be lost without losing data", nodes);
     let zones = data.survives_zones.map(|zones| (Labels::new(), u64::from(zones)));
     gauges(registry, "data_survives_zones", "Further zones that may be lost without losing data", zones);
+    let nines = status.durability.map(|durability| (Labels::new(), u64::from(durability.nines)));
+    gauges(registry, "durability_nines", "Estimated annual durability against independent drive failures", nines);
+    let heals = status.durability.map(|durability| (Labels::new(), u64::from(durability.healing.is_automatic())));
+    gauges(registry, "healing_automatic", "Whether the next drive failure is repaired without an operator", heals);
     gauge(registry, "stripes", "Total number of stripes", data.stripes);
     let by_margin = data.stripes_by_margin.iter();
     let by_margin = by_margin.map(|(margin, &stripes)| (vec![("margin", margin.to_string())], stripes));

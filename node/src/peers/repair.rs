@@ -13,12 +13,16 @@ use cairn_cluster::{Call, Class, Liveness, Members, Pool, Service, ServiceId};
 use cairn_core::latency::ClientLatencyReport;
 use cairn_core::{LogIndex, NodeId, StripeId, WriteId, watch};
 use cairn_metadata::Client;
+use cairn_repair::execute::worker::{BatchReport, MoveTask};
 use cairn_repair::scan::damage::{DamageRecord, DamageSet, Position};
+use cairn_repair::status::jobs::Amount;
+use cairn_repair::throttle::peers::WorkerError;
 use cairn_repair::{Leadership, RateLimiter, RepairPeers, StatusTracker};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 
 use crate::drives::registry::RegistryError;
+use crate::peers::move_chunks;
 use crate::peers::rpc::{CLIENT_LATENCY, NODE_INFO, RELAY_DAMAGE, REPORT_DAMAGE};
 use crate::peers::view::ClusterView;
 
@@ -78,7 +82,12 @@ impl Service for RepairService {
     fn handle(&self, request: Request) -> BoxFuture<'_, Result<Reply, ServiceError>> {
         async move {
             let response = match request.method {
-                CLIENT_LATENCY => minicbor::to_vec(self.repair_limiter.local_latencies()),
+                CLIENT_LATENCY => {
+                    let cluster = minicbor::decode(&request.head).map_err(|_| Declined::InvalidArguments)?;
+                    self.repair_limiter.add_remote_latencies(&cluster);
+                    let Amount { chunks, bytes } = self.repair_status.take_collected();
+                    minicbor::to_vec((self.repair_limiter.local_latencies(), chunks, bytes))
+                }
                 REPORT_DAMAGE => return self.record_damage(&request.head),
                 RELAY_DAMAGE => {
                     let damaged = minicbor::decode::<Vec<DamagedChunk>>(&request.head).ok();
@@ -105,8 +114,9 @@ impl RepairClient {
         Arc::new(Self { local: view.local.node, members: view.members.clone(), pool: view.pool.clone() })
     }
 
-    async fn poll_latency(&self, node: NodeId) -> Option<ClientLatencyReport> {
-        let call = Call::new(ServiceId::CONTROL, CLIENT_LATENCY, Bytes::new());
+    /// Returns a node's client latencies, and the chunks and bytes of garbage that it has collected.
+    async fn poll_node(&self, node: NodeId, request: Bytes) -> Option<(ClientLatencyReport, u64, u64)> {
+        let call = Call::new(ServiceId::CONTROL, CLIENT_LATENCY, request);
         match self.pool.call(node, Class::Control, call, POLL_TIMEOUT).await {
             Ok(response) => minicbor::decode(&response.head).ok(),
             // The clients of an unresponsive node are slow for reasons other than repair.
@@ -134,15 +144,19 @@ impl RepairClient {
 }
 
 impl RepairPeers for RepairClient {
-    fn client_latencies(&self) -> BoxFuture<'_, ClientLatencyReport> {
-        async {
+    fn poll<'a>(&'a self, cluster: &'a ClientLatencyReport) -> BoxFuture<'a, (ClientLatencyReport, Amount)> {
+        async move {
+            let request = Bytes::from(minicbor::to_vec(cluster).expect("encoding to memory cannot fail"));
             let members = self.members.borrow().clone();
             let peers = members.0.values().filter(|peer| peer.liveness == Liveness::Alive && peer.node != self.local);
             let peers = peers.filter(|peer| !peer.is_storage_only());
-            let responses = join_all(peers.map(|peer| self.poll_latency(peer.node))).await;
-            let mut total = ClientLatencyReport::default();
-            responses.iter().flatten().for_each(|latency| total.add(latency));
-            total
+            let responses = join_all(peers.map(|peer| self.poll_node(peer.node, request.clone()))).await;
+            let (mut latencies, mut collected) = (ClientLatencyReport::default(), Amount::default());
+            for (latency, chunks, bytes) in responses.into_iter().flatten() {
+                latencies.add(&latency);
+                collected.add(Amount { chunks, bytes });
+            }
+            (latencies, collected)
         }
         .boxed()
     }
@@ -150,6 +164,14 @@ impl RepairPeers for RepairClient {
     fn report_damage<'a>(&'a self, leader: NodeId, damaged: &'a [(Position, DamageRecord)]) -> BoxFuture<'a, bool> {
         // A local repair leader shares the damage set and needs no report.
         async move { leader == self.local || self.report_damage(leader, damaged).await }.boxed()
+    }
+
+    fn move_chunks<'a>(
+        &'a self,
+        node: NodeId,
+        tasks: &'a [MoveTask],
+    ) -> BoxFuture<'a, Result<BatchReport, WorkerError>> {
+        move_chunks::call(&self.pool, self.members.clone(), node, tasks).boxed()
     }
 
     fn is_reachable(&self, node: NodeId) -> BoxFuture<'_, bool> {

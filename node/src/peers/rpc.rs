@@ -68,6 +68,9 @@ pub const RELAY_DAMAGE: Method = Method(43);
 /// Adds or replaces a drive of the receiving node.
 pub const ADD_DRIVE: Method = Method(44);
 
+/// Has the receiving node rebuild or copy chunks onto its own drives.
+pub const MOVE_CHUNKS: Method = Method(45);
+
 /// Returns the hash of the label in a backup directory, as the receiving node sees it.
 pub const BACKUP_LABEL: Method = Method(59);
 
@@ -111,6 +114,7 @@ pub struct ControlService {
     /// Serves the requests that the admin API forwards between nodes.
     pub admin: Arc<DeferredService>,
     pub repair: Arc<DeferredService>,
+    pub moves: Arc<DeferredService>,
     pub rate_demand: Arc<DeferredService>,
     pub storage_nodes: Arc<DeferredService>,
     pub node_info: Arc<NodeInfoService>,
@@ -131,6 +135,7 @@ impl Service for ControlService {
                 NODE_INFO => self.node_info.handle(),
                 CLIENT_LATENCY | REPORT_DAMAGE | RELAY_DAMAGE => self.repair.get()?.handle(request).await,
                 REGISTER_STORAGE | SELECT_DRIVES | COMMIT_DRIVES => self.storage_nodes.get()?.handle(request).await,
+                MOVE_CHUNKS => self.moves.get()?.handle(request).await,
                 RATE_DEMAND => self.rate_demand.get()?.handle(request).await,
                 PEER_SECRETS => self.secrets.handle(&request.head).await,
                 RECOVERY_SURVEY | RECOVERY_EXPORT | RECOVERY_PIECE | RECOVERY_ENTRIES | RECOVERY_CONSENT => {

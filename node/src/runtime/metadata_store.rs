@@ -55,7 +55,7 @@ impl RaftMemberConfig {
             member: first_voter(locked.generation()),
             start_mode: StartMode::Bootstrap,
             bootstrapped,
-            parity: u8::try_from(Geometry::standard_for(usize::from(locked.total())).m()).unwrap_or(u8::MAX),
+            parity: u8::try_from(Geometry::standard_for(usize::from(locked.total())).tolerance()).unwrap_or(u8::MAX),
             peers: Arc::new(NoPeers),
             standalone: true,
             sessions: SessionPolicy::default(),

@@ -15,7 +15,6 @@ use cairn_cluster::network::tcp::TcpNetwork;
 use cairn_cluster::{DetectorConfig, Network};
 use cairn_gateway::GatewayConfig;
 use cairn_metadata::SessionPolicy;
-use cairn_repair::RepairConfig;
 use futures::future::join;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
@@ -54,9 +53,6 @@ use crate::terminal;
 /// How long to retry an address that is in use, and the delay between attempts.
 const BIND_TIMEOUT: Duration = Duration::from_secs(5);
 const BIND_RETRY_DELAY: Duration = Duration::from_millis(50);
-
-/// A grace period shorter than this indicates a development cluster.
-const DEV_GRACE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub struct NodeOptions {
@@ -160,7 +156,7 @@ pub async fn run(mut config: NodeConfig, args: NodeOptions) -> anyhow::Result<()
                 ..member_options(&config, &cluster, (s3, own_address.current().await), &seeds, &peer_secrets, &network)
             };
             let advertised = options.advertised;
-            let runtime = NodeRuntime::join(env.clone(), options, repair_config(&config.timeouts), gateway).await?;
+            let runtime = NodeRuntime::join(env.clone(), options, config.repair(), gateway).await?;
             anyhow::Ok((runtime, advertised))
         };
         let (runtime, advertised) = tokio::select! {
@@ -373,17 +369,6 @@ fn session_policy(timeouts: &Timeouts) -> SessionPolicy {
         timeout: term,
         renew_interval_max: default.renew_interval_max.min(term / 6),
         renew_interval_min: default.renew_interval_min.min(term / 12),
-    }
-}
-
-/// A development cluster uses shorter intervals throughout.
-fn repair_config(timeouts: &Timeouts) -> RepairConfig {
-    let default = if timeouts.grace() < DEV_GRACE_MAX { RepairConfig::for_dev() } else { RepairConfig::default() };
-    RepairConfig {
-        unseen_node_grace: timeouts.grace(),
-        critical_reshape_delay: Duration::from_secs(timeouts.reencode_degraded_seconds),
-        reshape_delay: Duration::from_secs(timeouts.reencode_all_seconds),
-        ..default
     }
 }
 

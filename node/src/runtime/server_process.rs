@@ -5,7 +5,6 @@ use cairn_core::DriveId;
 use cairn_gateway::GatewayConfig;
 use cairn_journal::files::real::RealFs;
 use cairn_oplog::{OpLogError, RecoveryDirectives, RecoveryRejection};
-use cairn_repair::RepairConfig;
 
 use crate::config::credentials::Credentials;
 use crate::config::key_files;
@@ -107,15 +106,9 @@ pub async fn run(mut config: NodeConfig, args: ServerOptions) -> anyhow::Result<
             is_joining: false,
         };
         let slow = standalone::print_if_slow();
-        let started = NodeRuntime::start_standalone(
-            env.clone(),
-            locked,
-            policy,
-            root_key,
-            RepairConfig::default(),
-            gateway.clone(),
-        )
-        .await;
+        let started =
+            NodeRuntime::start_standalone(env.clone(), locked, policy, root_key, config.repair(), gateway.clone())
+                .await;
         drop(slow);
         if started.as_ref().is_err_and(|error| error.is::<WrongSecret>()) {
             // It was created above, and would make the next start refuse the right secret.

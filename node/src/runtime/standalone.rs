@@ -228,7 +228,7 @@ fn print_banner(banner: &Banner<'_>, runtime: &NodeRuntime, warnings: &[String])
     let standard = runtime.standard_geometry();
     terminal::print(format_args!("Cairn {} serves S3 on {endpoint}", env!("CARGO_PKG_VERSION")));
     terminal::print(format_args!("  drives       {}{drives}", runtime.drive_count()));
-    match standard.m() {
+    match standard.tolerance() {
         0 => terminal::print(format_args!(
             "  coding       {standard}: no redundancy; the data is lost if the drive fails"
         )),

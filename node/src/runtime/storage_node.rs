@@ -1,4 +1,4 @@
-//! A storage-only node: it serves chunks, and has no Raft member, log, rows, session or gateway (ADR 0079).
+//! A storage-only node: it serves and rebuilds chunks, and has no Raft member, log, rows, session or gateway (ADR 0079).
 //!
 //! ```text
 //! open drives -> peer network: chunks are served from here on
@@ -15,6 +15,7 @@ use std::time::Duration;
 use cairn_cluster::Members;
 use cairn_core::units::MIB;
 use cairn_core::{ChunkStore as _, NodeId, watch};
+use cairn_repair::MoveWorker;
 use cairn_repair::scan::damage::DamageSet;
 use cairn_state_machine::Row as _;
 use cairn_state_machine::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeRow};
@@ -36,6 +37,7 @@ use crate::metrics::storage_only::StorageMetrics;
 use crate::metrics_history::History;
 use crate::peers::PeerNetwork;
 use crate::peers::certificates::Certificates;
+use crate::peers::move_chunks::{MoveService, SourceDrives};
 use crate::peers::registration::{self, RegistrationError, RegistrationRequest};
 use crate::peers::repair::{DamagedChunk, RELAY_CHUNKS_MAX};
 use crate::runtime::member::{self, MemberOptions, RETRY_INTERVAL};
@@ -91,6 +93,10 @@ impl StorageNode {
             let admin =
                 Arc::new(StorageAdmin { local_drives: local_drives.clone(), history, drive_adder: OnceLock::new() });
             peers.admin.set(admin.clone());
+            let (drives, local) = (local_drives.stores(), local_drives.stores());
+            let worker = MoveWorker::new(drives.clone(), env.coding_pool(), env.clock.clone(), env.memory.repair);
+            let sources = Some(SourceDrives { drives, local, pool: peers.pool.clone(), members: peers.members() });
+            peers.moves.set(Arc::new(MoveService { worker, sources }));
             peers.recovery.set_without_log();
             let memory = Arc::new(MemoryMonitor::new(&env, local_drives.clone(), None));
             peers.node_info.set_memory(memory.clone());

@@ -1,4 +1,4 @@
-//! Additional disks of a machine, each with its own mount point. They can be added and can fail permanently.
+//! Additional disks of a machine, each with its own mount point. They can be added and can fail.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -36,7 +36,7 @@ impl Disks {
         self.lock().insert(at.to_owned(), Disk { files, is_attached: false });
     }
 
-    /// Fails the disk permanently, including across reboots.
+    /// Fails the disk, including across reboots.
     pub fn fail(&self, at: &Path) {
         let mut disks = self.lock();
         let disk = disks.get_mut(at).expect("a disk is there");
@@ -44,6 +44,14 @@ impl Disks {
         disk.files.power_off_after(0);
         // The power cut takes effect on the next mutation, so trigger one.
         disk.files.sync_dir(at).unwrap_err();
+    }
+
+    /// Brings a failed disk back with what it had synced. Files that were open stay unusable.
+    pub fn reattach(&self, at: &Path) {
+        let mut disks = self.lock();
+        let disk = disks.get_mut(at).expect("a disk is there");
+        disk.is_attached = true;
+        disk.files.crash();
     }
 
     /// The disk that contains `path`, or `None` for the machine's first disk.

@@ -74,6 +74,7 @@ pub struct RunningNode {
     pub log: cairn_metadata::Client,
     pub metadata: MetadataNode,
     pub power: Power,
+    pub repair: cairn_repair::StatusTracker,
     /// The node's own drives.
     pub drives: Vec<Weak<dyn ChunkStore>>,
 }
@@ -294,7 +295,8 @@ impl Machine {
         let own = registered.into_iter().filter(|(_, row)| row.node == node_runtime.node());
         let drives =
             own.filter_map(|(drive, _)| Some(Arc::downgrade(&node_runtime.drives().get(drive).ok()?))).collect();
-        self.running.replace(Some(RunningNode { s3, log, metadata, power: power.clone(), drives }));
+        let repair = node_runtime.repair_status().clone();
+        self.running.replace(Some(RunningNode { s3, log, metadata, power: power.clone(), repair, drives }));
         let end = tokio::select! {
             biased;
             () = power.wait_until_off() => ExitReason::PowerCut,

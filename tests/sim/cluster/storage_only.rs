@@ -2,12 +2,17 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use cairn_journal::files::faulty::FaultPlan;
+use cairn_state_machine::rows::stripe::StripeRow;
+use cairn_state_machine::rows::topology::DriveState;
+use cairn_state_machine::{Operation, Outcome, Row, Table};
 use rand::RngExt;
 use tokio::time::sleep;
 
 use super::faults::FaultMix;
 use super::machine::Machine;
-use super::{POLL_INTERVAL, REPAIR_TIMEOUT, World, init_logging, run};
+use super::{BUCKET, POLL_INTERVAL, REPAIR_TIMEOUT, World, init_logging, run};
 
 /// Five voters, and a learner that can replace one.
 const MEMBERS: usize = 6;
@@ -40,6 +45,85 @@ pub fn simulate(seed: u64) -> Vec<String> {
         }
     };
     run(seed, MACHINES, None, scenario).0
+}
+
+/// Five nodes collect their own garbage, and the leader also that of the sixth. Its status counts all of it.
+pub fn garbage_collection() {
+    const OBJECTS: u64 = 8;
+    const OBJECT_BYTES: u64 = 2 << 20;
+    let scenario = async |world: &World| {
+        world.machines[5].storage_only.set(true);
+        world.form().await;
+        let running = world.machines[0].wait_until_running().await;
+        for number in 0..OBJECTS {
+            let (path, body) = (format!("/{BUCKET}/{number}"), vec![7; OBJECT_BYTES as usize]);
+            assert_eq!(running.s3.send("PUT", &path, "", body.into()).await.0, 200);
+            assert_eq!(running.s3.send("DELETE", &path, "", Bytes::new()).await.0, 204);
+        }
+        // Garbage is due within seconds once a drive is low on space.
+        let low = &world.machines[1];
+        low.plan(FaultPlan { capacity_bytes: low.used_bytes() + (32 << 20), ..FaultPlan::default() });
+        let collected = async || {
+            let status = world.status(&running).await?;
+            status["repair"]["jobs"].as_array()?.iter().find(|job| job["kind"] == "collect")?["bytes_done"].as_u64()
+        };
+        let all = async {
+            while collected().await < Some(OBJECTS * OBJECT_BYTES * 3 / 2) {
+                sleep(Duration::from_secs(1)).await;
+            }
+        };
+        world.within(REPAIR_TIMEOUT, "all garbage is collected and counted", all).await;
+    };
+    run(1, 6, None, scenario);
+}
+
+/// The leader would silently do the work of nodes that cannot, so their share is counted.
+pub fn rebuild_on_every_node() {
+    let scenario = async |world: &World| {
+        world.machines[5..].iter().for_each(|machine| machine.storage_only.set(true));
+        world.form().await;
+        world.within(REPAIR_TIMEOUT, "all serve", world.wait_until_serving()).await;
+        // The gateway polls the health of new drives every second.
+        sleep(Duration::from_secs(3)).await;
+        let running = world.machines[0].wait_until_running().await;
+        let (body, path) = (Bytes::from(vec![7; 300_000]), |number| format!("/{BUCKET}/{number}"));
+        for number in 0..32 {
+            assert_eq!(running.s3.send("PUT", &path(number), "", body.clone()).await.0, 200);
+        }
+        let placed = || {
+            let mut placed = Vec::new();
+            let scanned = StripeRow::scan(&running.log.read_stale(), &[Table::Stripe as u8], |id, row| {
+                placed.extend(row.positions.iter().map(|chunk| (id, chunk.drive)));
+                std::ops::ControlFlow::Continue(())
+            });
+            scanned.map(|()| placed).unwrap()
+        };
+        let (before, drives) = (placed(), cairn_repair::scan::drive_states(&running.log.read_stale()).unwrap());
+        let [first, second, gone] = [5, 6, 7].map(|number| world.machines[number].storage_node.get().unwrap());
+        world.machines[7].cut_power();
+        let lost = drives.iter().filter(|(_, row)| row.node == gone);
+        let lose =
+            lost.map(|(&drive, _)| Operation::SetDriveState { drive, from: DriveState::Active, to: DriveState::Lost });
+        assert!(running.log.propose(lose.collect()).await.unwrap().iter().all(|outcome| *outcome == Outcome::Done));
+        let rebuilt = async {
+            while placed().iter().any(|(_, drive)| drives[drive].node == gone) {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        world.within(REPAIR_TIMEOUT, "the rebuild", rebuilt).await;
+        let leader = cairn_repair::lease::leader(&running.log.read_stale()).unwrap().unwrap().node;
+        let is_moved = |chunk: &(_, _)| !before.contains(chunk) && before.iter().any(|(id, _)| *id == chunk.0);
+        let mut targets: Vec<_> = placed().into_iter().filter(is_moved).map(|(_, drive)| drives[&drive].node).collect();
+        targets.retain(|node| *node != leader);
+        let by_peers: u64 =
+            world.members().filter_map(|it| Some(it.running()?.repair.progress().chunks_by_peers)).sum();
+        assert!(by_peers >= targets.len() as u64, "{by_peers} of {}", targets.len());
+        assert!(targets.contains(&first) || targets.contains(&second), "{targets:?}");
+        for number in 0..32 {
+            assert_eq!(running.s3.send("GET", &path(number), "", Bytes::new()).await, (200, body.clone()));
+        }
+    };
+    run(1, MACHINES, None, scenario);
 }
 
 /// Restarts a machine with the other set of roles, and interrupts the change twice.

@@ -6,6 +6,7 @@ use cairn_admin_api::api::drive::DriveState;
 use cairn_admin_api::api::placement::{Chunk, Placement, PlacementRequest, Presence, Stripe};
 use cairn_admin_api::endpoints;
 use cairn_admin_api::format::{bytes, counted};
+use cairn_core::Geometry;
 use maud::{Markup, html};
 
 use super::target::Target;
@@ -43,7 +44,8 @@ fn render(target: Target<'_>, placement: &Placement, from: u64) -> Markup {
                 span { span.chunk.data aria-hidden="true" { "D" } "Data" }
                 span { span.chunk.parity aria-hidden="true" { "P" } "Parity" }
                 span {
-                    (counted(stripes.len(), "stripe")) " of " (first.geometry) " chunks. Reading a stripe needs any "
+                    (counted(stripes.len(), "stripe")) " of " (first.geometry) " chunks. Reading a stripe needs "
+                    @if first.geometry.parse().is_ok_and(|it: Geometry| it.local_groups() == 0) { "any " }
                     (data) " of them."
                 }
             }
@@ -75,14 +77,9 @@ fn is_data(chunk: &Chunk) -> bool {
 /// How many failure domains can be lost, in the worst case, with every stripe still readable. `None` if one is unreadable now.
 fn tolerated(stripes: &[&Stripe], domain: fn(&Chunk) -> &str) -> Option<usize> {
     let of_stripe = |stripe: &&Stripe| {
-        let mut counts = BTreeMap::<_, usize>::new();
-        for chunk in stripe.chunks.iter().filter(|chunk| chunk.presence == Presence::Present) {
-            *counts.entry(domain(chunk)).or_default() += 1;
-        }
-        let mut counts: Vec<_> = counts.into_values().collect();
-        counts.sort_unstable();
-        let spare = usize::from(stripe.survives?);
-        Some((1..=counts.len()).take_while(|lost| counts.iter().rev().take(*lost).sum::<usize>() <= spare).count())
+        let geometry: Geometry = stripe.survives.and(stripe.geometry.parse().ok())?;
+        let domains = stripe.chunks.iter().map(|chunk| (chunk.presence == Presence::Present).then(|| domain(chunk)));
+        Some(geometry.domains_survived(domains))
     };
     stripes.iter().map(of_stripe).min().flatten()
 }
@@ -169,7 +166,7 @@ mod tests {
 
     fn stripe(nodes: &str, survives: Option<u8>) -> Stripe {
         let chunk = |node: char| Chunk { node: node.into(), presence: Presence::Present, ..Chunk::default() };
-        Stripe { chunks: nodes.chars().map(chunk).collect(), survives, ..Stripe::default() }
+        Stripe { geometry: "4+2".into(), chunks: nodes.chars().map(chunk).collect(), survives, ..Stripe::default() }
     }
 
     #[test]

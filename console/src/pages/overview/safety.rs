@@ -2,8 +2,8 @@
 
 use cairn_admin_api::api::metrics::MetricsHistory;
 use cairn_admin_api::api::status::ClusterStatus;
-use cairn_admin_api::format::safety::{Level, Safety, data_margin, standard_parity};
-use cairn_admin_api::format::{advice, capacity, traffic};
+use cairn_admin_api::format::safety::{Level, Safety, data_margin, standard_tolerance};
+use cairn_admin_api::format::{advice, capacity, durability, traffic};
 use maud::{Markup, html};
 
 use crate::ui::{self, Tone, icon};
@@ -58,7 +58,7 @@ fn problems_and_remedies(status: &ClusterStatus, level: Level) -> (Vec<String>, 
         problems.extend(status.reasons.iter().cloned());
         remedies.extend(advice::remedies(status));
     }
-    if status.fully_redundant && standard_parity(status) == Some(0) {
+    if status.fully_redundant && standard_tolerance(status) == Some(0) {
         let remedy = "Add drives with `cairn drive add DIR`: three drives tolerate one failure, and six tolerate two.";
         remedies.push(remedy.to_owned());
     }
@@ -98,12 +98,19 @@ pub fn durability(status: &ClusterStatus) -> Markup {
     let known = |margin: Option<u8>| margin.filter(|margin| *margin != u8::MAX);
     let nodes = known(data.survives_nodes).map(|nodes| nodes.min(data_margin(status).unwrap_or(nodes)));
     let rows = html! {
-        (row("Drives", data_margin(status), metadata.survives_drives, standard_parity(status).unwrap_or(0)))
+        (row("Drives", data_margin(status), metadata.survives_drives, standard_tolerance(status).unwrap_or(0)))
         @if status.nodes.len() > 1 { (row("Nodes", nodes, metadata.survives_nodes, 0)) }
         @if let Some(zones) = metadata.survives_zones { (row("Zones", known(data.survives_zones), zones, 0)) }
     };
     let coding = ui::badge(Tone::Neutral, format!("Erasure coding {}", status.standard));
-    ui::card("Durability", coding, ui::table("Failures survived", &["Can still fail", "Data", "Metadata"], rows))
+    let body = html! {
+        (ui::table("Failures survived", &["Can still fail", "Data", "Metadata"], rows))
+        @if let Some(estimate) = &status.durability {
+            p { "Healing is " (ui::message(&durability::healing(estimate))) "." }
+            p { "Estimate: " strong { (durability::summary(estimate)) } span.muted { ", " (durability::assumptions(estimate)) "." } }
+        }
+    };
+    ui::card("Durability", coding, body)
 }
 
 /// One filled mark for each failure that is survived, and empty ones up to `target`.

@@ -77,7 +77,7 @@ pub struct Stripe {
     pub live_extents: u32,
     /// Their size.
     pub live_bytes: u64,
-    /// How many more chunks can be lost; null if too few are present to read it.
+    /// How many more chunks can be lost, whichever they are; null if too few are present to read it.
     pub survives: Option<u8>,
     /// Its chunks.
     pub chunks: Vec<Chunk>,

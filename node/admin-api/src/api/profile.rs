@@ -44,7 +44,7 @@ pub struct BucketProfile {
 pub struct PutProfileRequest {
     /// The storage class.
     pub class: String,
-    /// The geometry, such as `4+2`.
+    /// The geometry, such as `4+2`, or `12+2+2` for a local reconstruction code.
     pub geometry: String,
     /// Confirms a change that tolerates fewer failures.
     #[serde(default)]
@@ -68,7 +68,7 @@ pub struct ApplyProfileRequest {
     pub bucket: String,
     /// The storage class.
     pub class: String,
-    /// Confirms a class that tolerates fewer failures than STANDARD.
+    /// Confirms a class that tolerates fewer failures than STANDARD or the bucket's current class.
     #[serde(default)]
     pub allow_lower_redundancy: bool,
 }
@@ -92,7 +92,7 @@ pub struct ProfilePlan {
     pub free_bytes: u64,
     /// How many drives can fail once an object has been re-encoded.
     pub survives: usize,
-    /// Whether that is fewer than for STANDARD.
+    /// Whether that is fewer than for STANDARD or the current class.
     pub lowers_redundancy: bool,
     /// The estimated duration on an idle cluster.
     pub seconds: u64,

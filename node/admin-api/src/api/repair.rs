@@ -14,7 +14,7 @@ pub struct RepairStatus {
     pub stripes_planned: u64,
     /// Stripes re-encoded for a different number of drives.
     pub stripes_reencoded: u64,
-    /// Why the drives of dead nodes are not being declared lost.
+    /// Why failed drives, or the drives of dead nodes, are not being declared lost.
     pub hold_reason: Option<String>,
     /// Chunks rebuilt.
     pub chunks_rebuilt: u64,

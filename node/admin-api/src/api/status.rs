@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::backup::BackupStatus;
+use super::durability::Durability;
 use super::{drive::Drive, node::Node, quarantine::Quarantine, recovery::Recovery, repair::RepairStatus};
 
 /// The state of the whole cluster.
@@ -36,6 +37,8 @@ pub struct ClusterStatus {
     pub degraded: DegradedObjects,
     /// The redundancy of the metadata.
     pub metadata: MetadataRedundancy,
+    /// Automatic healing and the durability estimate; null while the redundancy is unknown or data is unreadable.
+    pub durability: Option<Durability>,
     /// Totals over all buckets.
     pub stored: Usage,
     /// All registered nodes.

@@ -33,6 +33,12 @@ pub fn remedies(status: &ClusterStatus) -> Vec<String> {
         "Repair has no drive to rebuild on: add one with `cairn drive add DIR`.",
     );
     add(repair.paused && !status.fully_redundant, "Repair is paused: run `cairn repair resume`.");
+    let is_idle = repair.chunks_planned + repair.stripes_planned == 0;
+    let is_unrebuilt = |drive: &Drive| drive.state == DriveState::Lost && drive.chunks > 0;
+    add(
+        is_idle && data.stripes_to_reencode > 0 && status.drives.iter().any(is_unrebuilt),
+        "Too few drives remain to rebuild the widest stripes: replace the lost drive with `cairn drive replace DRIVE DIR`, or add one with `cairn drive add DIR`. Otherwise they are re-encoded later, by default after a day.",
+    );
     if remedies.is_empty() && !status.fully_redundant {
         remedies.push(
             "Wait for repair to finish checking and rebuilding: `cairn repair status` shows its progress.".to_owned(),
@@ -61,6 +67,15 @@ pub fn for_read_only_log(missing: &[String]) -> String {
         "Adding a drive does not make the metadata writable. Reattach the missing drives and restart the server. If they are permanently lost, restart it with `--without {}`; this loses no data.",
         missing.join(",")
     )
+}
+
+/// What to do with the lost drives of a standalone server that have been rebuilt.
+pub fn for_lost_drives(drives: &[Drive]) -> impl Iterator<Item = String> {
+    drives.iter().filter(|drive| drive.state == DriveState::Lost && drive.chunks == 0).map(|Drive { label, id, .. }| {
+        format!(
+            "{label} is lost, and no data depends on it: replace it with `cairn drive replace {id} DIR`, or remove it with `cairn drive drain {id} --wait`"
+        )
+    })
 }
 
 fn for_node(node: &Node) -> String {

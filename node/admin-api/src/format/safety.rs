@@ -1,5 +1,8 @@
 //! Says in one sentence whether the data is safe.
 
+use cairn_core::Geometry;
+
+use crate::api::drive::DriveState;
 use crate::api::status::ClusterStatus;
 use crate::format::counted;
 
@@ -34,23 +37,34 @@ impl Safety {
     }
 }
 
-/// The parity chunks of the STANDARD storage class.
-pub fn standard_parity(status: &ClusterStatus) -> Option<u8> {
-    status.standard.split_once('+')?.1.parse().ok()
+/// How many drive failures the STANDARD storage class tolerates.
+pub fn standard_tolerance(status: &ClusterStatus) -> Option<u8> {
+    status.standard.parse::<Geometry>().ok()?.tolerance().try_into().ok()
 }
 
 /// How many more drives can fail without loss of data, if that is known. Without any stripe, this is what the first one will get.
 pub fn data_margin(status: &ClusterStatus) -> Option<u8> {
     match status.data.survives_drives? {
-        u8::MAX => standard_parity(status),
-        margin => Some(margin.saturating_sub(uncounted_failures(status))),
+        u8::MAX => standard_tolerance(status),
+        margin => {
+            // With inline objects, `margin` is limited by the metadata, which has already counted the failures.
+            let stripes = status.data.stripes_by_margin.keys().next().copied().unwrap_or(margin);
+            Some(margin.min(stripes.saturating_sub(uncounted_failures(status))))
+        }
     }
 }
 
 /// The failed drives whose chunks the last scan still found: it ran before the failure, or read them through files that are open.
 fn uncounted_failures(ClusterStatus { data, drives, .. }: &ClusterStatus) -> u8 {
     let failed = drives.iter().filter(|drive| drive.problem.is_some() && !drive.out_of_space && drive.chunks > 0);
-    if data.chunks_missing + data.chunks_unreachable > 0 { 0 } else { failed.count().try_into().unwrap_or(u8::MAX) }
+    let on_lost_drives = drives.iter().filter(|drive| drive.state == DriveState::Lost).map(|drive| drive.chunks).sum();
+    let uncounted = match data.chunks_missing + data.chunks_unreachable {
+        0 => failed.count(),
+        // The scan has counted only drives that are lost.
+        counted if counted <= on_lost_drives => failed.filter(|drive| drive.state != DriveState::Lost).count(),
+        _ => 0,
+    };
+    uncounted.try_into().unwrap_or(u8::MAX)
 }
 
 fn redundancy(status: &ClusterStatus) -> (Level, String) {
@@ -118,6 +132,17 @@ mod tests {
         };
         assert_eq!([1, 2, 3].map(|failures| after(failures).level), [Level::Warning, Level::Critical, Level::Critical]);
         assert!(after(2).sentence.contains("one more drive failure") && after(3).sentence.contains("may be lost"));
+    }
+
+    #[test]
+    fn failures_beside_a_lost_drive_reduce_the_margin() {
+        let failed = Drive { problem: Some("missing".into()), chunks: 5, ..Drive::default() };
+        let drives = vec![Drive { state: DriveState::Lost, ..failed.clone() }, failed];
+        let mut status = ClusterStatus { drives, ..ClusterStatus::default() };
+        (status.data.survives_drives, status.data.chunks_missing) = (Some(2), 5);
+        assert_eq!(data_margin(&status), Some(1));
+        (status.data.survives_drives, status.data.chunks_unreachable) = (Some(1), 5);
+        assert_eq!(data_margin(&status), Some(1));
     }
 
     #[test]

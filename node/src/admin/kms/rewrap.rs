@@ -178,7 +178,7 @@ impl Rotation {
                 }
             }
         }
-        let view = self.kms.nodes.client.read().await?;
+        let view = self.kms.nodes.client.read().await?.into_rows_only();
         for (master, counts) in usage::count(&view, &*self.kms.clock).await? {
             if master.is_replaced(&self.from, &self.to) {
                 plan.versions += counts.versions;

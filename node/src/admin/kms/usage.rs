@@ -34,7 +34,7 @@ pub(super) struct Counts {
 }
 
 pub(in crate::admin) async fn get(kms: Arc<Kms>, _: Empty) -> Result<Vec<KeyUsage>> {
-    let view = kms.nodes.client.read().await?;
+    let view = kms.nodes.client.read().await?.into_rows_only();
     let counts = count(&view, &*kms.clock).await?;
     let mut usage = Vec::new();
     for (MasterKeyId { name, version }, Counts { versions, uploads }) in counts {

@@ -4,6 +4,7 @@ use cairn_admin_api::Empty;
 use cairn_admin_api::api::bucket::SetQuotaRequest;
 use cairn_admin_api::api::drive::{Drive, DriveState};
 use cairn_admin_api::api::status::ClusterStatus;
+use cairn_core::Geometry;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -42,7 +43,7 @@ pub(super) async fn info(call: Call) -> Result<Value> {
         })
     });
     let online = drives.iter().filter(|drive| is_online(drive)).count();
-    let parity = standard.split_once('+').and_then(|(_, parity)| parity.parse::<u8>().ok());
+    let parity = standard.parse().ok().map(Geometry::tolerance);
     Ok(json!({
         "mode": "online",
         "deploymentID": cluster,

@@ -5,7 +5,7 @@
 //! ```text
 //! remaining voters                 >= a majority             otherwise the quorum is lost
 //! drives that each node writes to  >= what STANDARD needs    otherwise that node refuses writes
-//! remaining chunks of each stripe  >= k                      otherwise data is unreadable
+//! remaining chunks of each stripe  can be decoded            otherwise data is unreadable
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,7 +98,7 @@ async fn ready_nodes(cluster: &ClusterView, drives: &Drives, nodes: &[Node], sto
 /// The reasons why a remaining node could not write.
 fn writers(geometry: Geometry, left: &BTreeSet<DriveId>, present: &ReadyNodes) -> Vec<String> {
     if geometry.fit(left.len()).is_none() {
-        let (left, required) = (counted(left.len(), "drive"), geometry.m() + 1);
+        let (left, required) = (counted(left.len(), "drive"), geometry.tolerance() + 1);
         return vec![format!("{left} would be left, and writes with {geometry} need at least {required}")];
     }
     let short = present.iter().filter_map(|(node, writes_to)| {
@@ -131,7 +131,7 @@ fn voters(nodes: &[Node], ready: &BTreeSet<NodeId>, stopping: &Node) -> Vec<Stri
     )]
 }
 
-/// Counts the stripes that would have more than m chunks unavailable without these drives.
+/// Counts the stripes that could not be decoded without these drives.
 async fn count_unreadable(view: View, unavailable: BTreeSet<DriveId>) -> Result<u64, RowError> {
     let (mut from, mut unreadable) = (vec![Table::Stripe as u8], 0);
     loop {
@@ -161,8 +161,8 @@ fn step(
         seen += 1;
         match StripeRow::decode(key, value) {
             Ok(row) => {
-                let lost = row.positions.iter().filter(|placed| unavailable.contains(&placed.drive)).count();
-                unreadable += u64::from(lost > row.shape.geometry.m());
+                let lost = (0..).zip(&row.positions).filter(|(_, placed)| unavailable.contains(&placed.drive));
+                unreadable += u64::from(!row.shape.geometry.is_decodable(lost.map(|(position, _)| position)));
                 ControlFlow::Continue(())
             }
             Err(error) => {

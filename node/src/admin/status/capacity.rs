@@ -14,15 +14,6 @@ use super::report::Sources;
 /// Why a job does not progress.
 const NO_SPACE: &str = "too few drives have free space";
 
-/// How the journal and the operating system describe a lack of space.
-const NO_SPACE_ERRORS: [&str; 5] =
-    ["disk full", "reserve are full", "no storage space", "No space left", "quota exceeded"];
-
-/// Whether a drive's error means that it ran out of space. `DriveHealth` carries the error only as text, also between nodes.
-pub(super) fn is_out_of_space(error: &str) -> bool {
-    NO_SPACE_ERRORS.iter().any(|text| error.contains(text))
-}
-
 /// Fills in the capacity, and marks the repair jobs that cannot progress for lack of space.
 pub(super) fn add(status: &mut ClusterStatus, rows: &impl RowSource, sources: &Sources<'_>) -> Result<(), RowError> {
     let measure = |drive: &Drive| {
@@ -70,8 +61,7 @@ mod tests {
     use cairn_core::capacity::Fullness;
     use cairn_core::chunk_store::DriveHealth;
     use cairn_core::units::{GIB, MIB};
-
-    use super::*;
+    use cairn_repair::is_out_of_space;
 
     #[test]
     fn laptop_with_a_few_gib_free_is_not_nearly_full() {

@@ -25,7 +25,7 @@ pub(in crate::admin) fn read(
     cluster: Option<&ClusterView>,
 ) -> Result<(MetadataRedundancy, Vec<Node>), RowError> {
     let gossip = cluster.map(|cluster| cluster.members.borrow().clone()).unwrap_or_default();
-    let parity = ProfileRow::get(rows, &ProfileId::STANDARD)?.map_or(0, |row| row.geometry.m());
+    let parity = ProfileRow::get(rows, &ProfileId::STANDARD)?.map_or(0, |row| row.geometry.tolerance());
     let members = &log.members;
     let leader = members.iter().find(|member| Some(member.member) == log.leader).map(|member| member.node);
     let mut drives: BTreeMap<NodeId, usize> = BTreeMap::new();

@@ -22,7 +22,7 @@ use cairn_state_machine::rows::topology::{self, DriveLedgerRow, DriveRow};
 use cairn_state_machine::rows::upload::BucketUploadsRow;
 use cairn_state_machine::{RowError, RowSource};
 
-use super::{capacity, degraded, engine, recovery};
+use super::{capacity, degraded, durability, engine, recovery};
 use crate::admin::quarantine;
 use crate::drives::names::Names;
 use cairn_admin_api::format::{counted, counted_phrase};
@@ -66,6 +66,7 @@ pub(super) fn build(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Clus
         // The last scan found no stripes, and some were written since.
         data.survives_drives = None;
     }
+    let healing = progress.healing;
     let mut status = ClusterStatus {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         as_of_ms: sources.wall.as_millis(),
@@ -85,10 +86,13 @@ pub(super) fn build(rows: &impl RowSource, sources: &Sources<'_>) -> Result<Clus
         repair: repair(rows, progress, sources)?,
         quarantine: quarantine::summarize(&redundancy),
         recovery: None,
+        durability: None,
         backups: Vec::new(),
     };
     status.recovery = recovery::build(rows, &status, sources.repair_status.adoption(), &names)?;
     capacity::add(&mut status, rows, sources)?;
+    let assigned = durability::assigned_geometries(rows)?;
+    status.durability = healing.and_then(|healing| durability::estimate(&status, &assigned, healing));
     Ok(status)
 }
 
@@ -197,7 +201,7 @@ fn drive(id: DriveId, row: DriveRow, ledger: DriveLedgerRow, sources: &Sources<'
         path: row.label,
         node: row.node.to_string(),
         state,
-        out_of_space: problem.as_deref().is_some_and(capacity::is_out_of_space),
+        out_of_space: problem.as_deref().is_some_and(cairn_repair::is_out_of_space),
         problem: problem.map(|problem| names.replace_ids(&problem)),
         chunks: ledger.chunks,
         bytes: ledger.bytes,

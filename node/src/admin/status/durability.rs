@@ -1,0 +1,235 @@
+//! Whether the cluster can heal the next drive failure by itself, and the durability estimate (docs/design/durability.md).
+
+mod chain;
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use cairn_admin_api::api::drive::{Drive, DriveState};
+use cairn_admin_api::api::durability::{Durability, Healing, NINES_MAX};
+use cairn_admin_api::api::status::ClusterStatus;
+use cairn_admin_api::format::safety::data_margin;
+use cairn_core::Geometry;
+use cairn_metadata::query;
+use cairn_repair::status::HealingReport;
+use cairn_state_machine::row::{Row, Table};
+use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow};
+use cairn_state_machine::{RowError, RowSource};
+
+use self::chain::Chain;
+
+/// Large fleets of hard disks report 1 to 2%.
+const ANNUAL_FAILURE_PERCENT: u8 = 2;
+
+/// How long an operator takes to replace a drive: a weekend and a day.
+const OPERATOR_SECONDS: u64 = 72 * 3600;
+
+/// Limits of the assumed rebuild rate: about a quarter of what hard disks and 10 GbE allow with 8+4.
+const ASSUMED_RATE_PER_DRIVE: u64 = 4 << 20;
+const ASSUMED_RATE_PER_NODE: u64 = 40 << 20;
+const ASSUMED_RATE_MAX: u64 = 1 << 30;
+
+/// The assumed time to copy the log and the runs of a drive.
+const METADATA_COPY_SECONDS: f64 = 3600.0;
+
+/// The geometries of the profiles that are assigned to buckets.
+pub(super) fn assigned_geometries(rows: &impl RowSource) -> Result<Vec<Geometry>, RowError> {
+    let (profiles, mut assigned) = (query::profiles(rows)?, BTreeSet::new());
+    if profiles.len() > 1 {
+        BucketConfigRow::scan(rows, &[Table::BucketConfig as u8], |_, row| {
+            if let BucketConfig::Profile(config) = row.config {
+                assigned.insert(config.profile);
+            }
+            ControlFlow::Continue(())
+        })?;
+    }
+    Ok(profiles.into_iter().filter(|(id, _)| assigned.contains(id)).map(|(_, row)| row.geometry).collect())
+}
+
+/// Assumes the widest and the weakest of STANDARD and the `assigned` geometries. `None` while the redundancy is unknown,
+/// or data is unreadable.
+pub(super) fn estimate(status: &ClusterStatus, assigned: &[Geometry], report: HealingReport) -> Option<Durability> {
+    let is_healthy = |drive: &&Drive| drive.state == DriveState::Active && drive.problem.is_none();
+    let healthy: Vec<&Drive> = status.drives.iter().filter(is_healthy).collect();
+    let standard: Geometry = status.standard.parse().ok()?;
+    let width = assigned.iter().map(|geometry| geometry.positions()).fold(standard.positions(), usize::max);
+    let weakest = assigned.iter().map(|geometry| geometry.tolerance()).fold(standard.tolerance(), usize::min);
+    let margin = usize::from(data_margin(status)?).min(weakest);
+    let drive_bytes = status.drives.iter().map(|drive| drive.bytes).max()?;
+    let total_bytes: u64 = status.drives.iter().map(|drive| drive.bytes).sum();
+    let healing = healing(status, report, standard, assigned, &healthy, total_bytes);
+    let (delay_seconds, bytes) = match healing {
+        Healing::Rebuild => (report.grace.as_secs(), drive_bytes),
+        Healing::Reencode => (report.grace.saturating_add(report.reencode_delay).as_secs(), total_bytes),
+        _ => (OPERATOR_SECONDS, drive_bytes),
+    };
+    let nodes = healthy.iter().map(|drive| &drive.node).collect::<BTreeSet<_>>().len().max(1);
+    // A rebuilt chunk goes to the node that lost it, or to one without a chunk of the stripe.
+    let targets = nodes.saturating_sub(width) as u64 + 1;
+    let assumed =
+        (ASSUMED_RATE_PER_DRIVE * healthy.len() as u64).min(ASSUMED_RATE_PER_NODE * targets).min(ASSUMED_RATE_MAX);
+    let limit = status.repair.throttle.bytes_per_second_max.unwrap_or(u64::MAX);
+    let rate = report.rebuild_bytes_per_second.unwrap_or(assumed).min(limit).max(1);
+    let rebuild_seconds = bytes.div_ceil(rate);
+
+    // While nothing is degraded, the least margin is the tolerance of the weakest geometry in use.
+    let has_failed = |drive: &Drive| drive.problem.is_some() && !drive.out_of_space && drive.chunks > 0;
+    let is_degraded = status.data.stripes_degraded > 0 || status.drives.iter().any(has_failed);
+    let tolerance = if is_degraded { weakest } else { margin };
+    let data = Chain {
+        drives: healthy.len() + tolerance - margin,
+        drives_per_domain: if nodes >= width { healthy.len() as f64 / nodes as f64 } else { 1.0 },
+        width: width.min(healthy.len() + tolerance - margin),
+        tolerance,
+        missing: tolerance - margin,
+        failure_rate: f64::from(ANNUAL_FAILURE_PERCENT) / 100.0,
+        delay_seconds: delay_seconds as f64,
+        rebuild_seconds: rebuild_seconds as f64,
+    };
+    let log = &status.metadata;
+    let has_spare = log.log_drives.len() > usize::from(log.copies) || status.nodes.len() > log.voters;
+    let log_drives = log.log_drives.len() * log.voters;
+    let metadata = Chain {
+        drives: log_drives,
+        drives_per_domain: 1.0,
+        width: log_drives,
+        tolerance: usize::from(log.survives_drives),
+        missing: 0,
+        delay_seconds: if report.automatic && has_spare { report.grace.as_secs() } else { OPERATOR_SECONDS } as f64,
+        rebuild_seconds: METADATA_COPY_SECONDS,
+        ..data
+    };
+    let (data, metadata) = (data.annual_loss_probability(), metadata.annual_loss_probability());
+    Some(Durability {
+        nines: nines(data + metadata),
+        data_nines: nines(data),
+        metadata_nines: nines(metadata),
+        annual_failure_percent: ANNUAL_FAILURE_PERCENT,
+        healing,
+        grace_seconds: report.automatic.then_some(report.grace.as_secs()),
+        delay_seconds,
+        rebuild_seconds,
+        rebuild_bytes_per_second: rate,
+        rate_is_measured: report.rebuild_bytes_per_second.is_some(),
+    })
+}
+
+/// What follows if the largest of the healthy drives fails.
+fn healing(
+    status: &ClusterStatus,
+    report: HealingReport,
+    standard: Geometry,
+    assigned: &[Geometry],
+    healthy: &[&Drive],
+    total_bytes: u64,
+) -> Healing {
+    let overhead = |geometry: Geometry| geometry.positions() as f64 / geometry.k() as f64;
+    let (mut growth, mut all_fit) = (0.0f64, true);
+    for &geometry in assigned.iter().chain([&standard]) {
+        let remaining = geometry.fit(healthy.len().saturating_sub(1)).filter(|_| standard.tolerance() > 0);
+        let (Some(now), Some(remaining)) = (geometry.fit(healthy.len()), remaining) else { return Healing::NeedsDrive };
+        growth = growth.max(overhead(remaining) / overhead(now));
+        all_fit &= remaining == geometry;
+    }
+    let sizes = healthy.iter().map(|drive| drive.bytes + drive.garbage_bytes + drive.available_bytes.unwrap_or(0));
+    let capacity = sizes.clone().sum::<u64>() - sizes.max().unwrap_or(0);
+    if total_bytes as f64 * growth > capacity as f64 {
+        Healing::NeedsSpace
+    } else if !report.automatic {
+        Healing::Off
+    } else if status.repair.paused {
+        Healing::Paused
+    } else if all_fit {
+        Healing::Rebuild
+    } else {
+        Healing::Reencode
+    }
+}
+
+/// Rounds down.
+fn nines(probability: f64) -> u8 {
+    (-probability.log10()).clamp(0.0, f64::from(NINES_MAX)) as u8
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    const TB: u64 = 1_000_000_000_000;
+
+    /// Estimates for a standalone server with 4+2, whose drives hold 10 TB and have as much free.
+    fn server(drives: usize, change: impl FnOnce(&mut ClusterStatus, &mut HealingReport)) -> Durability {
+        server_with(drives, &[], change)
+    }
+
+    fn server_with(
+        drives: usize,
+        assigned: &[Geometry],
+        change: impl FnOnce(&mut ClusterStatus, &mut HealingReport),
+    ) -> Durability {
+        let drive =
+            Drive { state: DriveState::Active, bytes: 10 * TB, available_bytes: Some(10 * TB), ..Drive::default() };
+        let mut status =
+            ClusterStatus { standard: "4+2".into(), drives: vec![drive; drives], ..ClusterStatus::default() };
+        let log = &mut status.metadata;
+        (log.survives_drives, log.copies, log.voters, log.log_drives) = (2, 3, 1, vec![String::new(); drives]);
+        status.data.survives_drives = Some(2);
+        let (grace, reencode_delay) = (Duration::from_secs(900), Duration::from_secs(86_400));
+        let mut report = HealingReport { automatic: true, grace, reencode_delay, rebuild_bytes_per_second: None };
+        change(&mut status, &mut report);
+        estimate(&status, assigned, report).unwrap()
+    }
+
+    #[test]
+    fn healing_depends_on_drives_space_and_settings() {
+        let fill = |status: &mut ClusterStatus, _: &mut HealingReport| {
+            status.drives.iter_mut().for_each(|drive| drive.available_bytes = Some(TB));
+        };
+        for (found, healing, delay_seconds) in [
+            (server(7, |_, _| {}), Healing::Rebuild, 900),
+            (server(6, |_, _| {}), Healing::Reencode, 87_300),
+            (server(3, |_, _| {}), Healing::NeedsDrive, OPERATOR_SECONDS),
+            (server(7, fill), Healing::NeedsSpace, OPERATOR_SECONDS),
+            (server(7, |_, report| report.automatic = false), Healing::Off, OPERATOR_SECONDS),
+            (server(7, |status, _| status.repair.paused = true), Healing::Paused, OPERATOR_SECONDS),
+        ] {
+            assert_eq!((found.healing, found.delay_seconds), (healing, delay_seconds));
+        }
+    }
+
+    #[test]
+    fn widest_and_weakest_assigned_geometries_count() {
+        let with = |drives, geometry: &str| server_with(drives, &[geometry.parse().unwrap()], |_, _| {});
+        assert_eq!([16, 17].map(|drives| with(drives, "12+2+2").healing), [Healing::Reencode, Healing::Rebuild]);
+        assert_eq!(with(8, "4+1").nines, 3);
+    }
+
+    #[test]
+    fn failure_that_only_the_metadata_has_noticed_counts_once() {
+        let found = server(8, |status, report| {
+            (status.drives[0].problem, status.drives[0].chunks) = (Some("I/O error".into()), 1);
+            (status.data.survives_drives, status.data.stripes_by_margin) = (Some(1), [(2, 1)].into());
+            (report.automatic, report.rebuild_bytes_per_second) = (false, Some(1 << 30));
+        });
+        assert_eq!(found.data_nines, 5);
+    }
+
+    #[test]
+    fn estimate_follows_rate_geometry_degradation_and_metadata() {
+        // 8 * 7 * 6 * 0.02^3 * (3.5 days) * (3.5 days * 5 / 7) is 1.7e-7.
+        let assumed = server(8, |_, _| {});
+        assert_eq!((assumed.nines, assumed.metadata_nines, assumed.rate_is_measured), (6, 10, false));
+        let measured = server(8, |_, report| report.rebuild_bytes_per_second = Some(200 << 20));
+        assert_eq!((measured.nines, measured.rate_is_measured), (8, true));
+        assert_eq!(server(8, |status, _| status.repair.throttle.bytes_per_second_max = Some(1 << 20)).nines, 3);
+        assert_eq!(server(8, |status, _| status.data.survives_drives = Some(1)).nines, 3, "a bucket with 4+1");
+        let degraded =
+            server(8, |status, _| (status.data.survives_drives, status.data.stripes_degraded) = (Some(0), 1));
+        assert_eq!(degraded.nines, 3, "6 * 0.02 * 2.5 days is 8e-4");
+        let weak_log = server(8, |status, _| status.metadata.survives_drives = 0);
+        assert_eq!((weak_log.nines, weak_log.data_nines), (0, 6));
+        assert_eq!([0.0, 1.5].map(nines), [NINES_MAX, 0]);
+    }
+}
