@@ -24,9 +24,10 @@ const URGENT_RATE_MIN: u64 = 4 * MIB;
 /// The length of the next extent of a body with `left` bytes. It is `preferred` unless that would leave a short tail, and
 /// never more than `max`.
 pub fn extent_length(preferred: u64, max: u64, left: u64) -> u64 {
-    if left <= max {
+    let is_divisible = left >= 2 * FULL_EXTENT_BYTES;
+    if left <= max && (left <= preferred || !is_divisible) {
         left
-    } else if left >= 2 * FULL_EXTENT_BYTES {
+    } else if is_divisible {
         preferred.min((left - FULL_EXTENT_BYTES) / EXTENT_BYTES_MIN * EXTENT_BYTES_MIN).min(max)
     } else {
         preferred.min(max)
@@ -59,6 +60,11 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn body_of_two_full_extents_is_divided_only_if_memory_is_short() {
+        assert_eq!([8, 16].map(|preferred| extent_length(preferred * MIB, 16 * MIB, 16 * MIB)), [8 * MIB, 16 * MIB]);
     }
 
     #[test]
