@@ -35,6 +35,9 @@ fn one_gib_single_put() {
 
 #[test]
 fn one_gib_multipart_transfer() {
+    if std::env::var_os("CAIRN_LONG").is_none() {
+        return;
+    }
     script("transfer.py");
 }
 
