@@ -63,6 +63,9 @@ async fn stalled_uploads_do_not_block_the_same_key_at_another_address() {
     well_behaved(&user, "open").await;
 }
 
+/// The longest body that is never divided into two extents.
+const ONE_EXTENT_BYTES: usize = (16 << 20) - 1;
+
 /// Starts an upload that reserves the whole share of its key, and sends its first bytes. Returns the rest.
 async fn stall_upload(server: &Server, body: &Bytes) -> (TcpStream, Bytes) {
     let head = hostile::head(user(server).request("PUT", "/open/slow"), body.len());
@@ -73,7 +76,7 @@ async fn stall_upload(server: &Server, body: &Bytes) -> (TcpStream, Bytes) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_upload_gives_up_its_memory_and_completes() {
-    let (server, body) = (start(small_budget()).await, seeded_bytes(6, 16 << 20));
+    let (server, body) = (start(small_budget()).await, seeded_bytes(6, ONE_EXTENT_BYTES));
     let (mut slow, rest) = stall_upload(&server, &body).await;
     within("a PUT completes", user(&server).put("/open/other", body.slice(..2 << 20))).await.ok();
     slow.write_all(&rest).await.unwrap();
@@ -87,7 +90,7 @@ async fn slow_upload_gives_up_its_memory_and_completes() {
 async fn small_uploads_do_not_wait_for_large_ones() {
     // With this timeout, the stalled upload keeps its memory for the whole test.
     let server = start(GatewayConfig { memory_timeout: Duration::from_secs(36_000), ..small_budget() }).await;
-    let _slow = stall_upload(&server, &vec![0; 16 << 20].into()).await;
+    let _slow = stall_upload(&server, &vec![0; ONE_EXTENT_BYTES].into()).await;
     within("a PUT completes", user(&server).put("/open/other", vec![7; 1 << 20])).await.ok();
     assert_eq!(metric(&server, "evictions_total"), 0);
 }
