@@ -213,8 +213,8 @@ impl StripeReader {
                 candidates.iter().position(|it| it.is_started && matches!(it.speed, Speed::Normal | Speed::Avoided));
             let awaited = awaited.filter(|_| candidates.iter().any(|it| !it.is_started));
             // Leaving a local group doubles the reads, which would only slow down a rebuild on busy drives.
-            let is_patient = state.is_rebuild && sources.len() < geometry.k();
-            let delay = if is_patient { HEDGE_DELAY_MAX } else { self.hedge_policy.hedge_delay(columns.len()) };
+            let is_local_rebuild = state.is_rebuild && sources.len() < geometry.k();
+            let delay = if is_local_rebuild { HEDGE_DELAY_MAX } else { self.hedge_policy.hedge_delay(columns.len()) };
             match next_or_hedge(&mut reads, awaited.map(|_| delay)).await {
                 Some(Ok(survivor)) => {
                     let arrived = candidates.iter_mut().find(|it| it.position == survivor.position);

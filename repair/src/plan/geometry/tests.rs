@@ -173,7 +173,7 @@ fn stripe_is_evaluated_against_its_own_profile() {
 }
 
 #[test]
-fn local_reconstruction_code_is_judged_by_which_chunks_are_missing() {
+fn action_for_an_lrc_stripe_depends_on_which_chunks_are_missing() {
     let (row, spare) = (stripe("12+2+2"), policy("12+2+2", &[(Active, 0); 20], DAY));
     assert_eq!(spare.decide(&row, &[0, 1], &[6, 7]), StripeAction::Rebuild);
     assert_eq!(spare.decide(&row, &[0, 1], &[2, 14]), StripeAction::Keep);
