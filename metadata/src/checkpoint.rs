@@ -226,6 +226,7 @@ impl Checkpointer {
         loop {
             match self.proposer.without_session(std::slice::from_ref(&report)).await {
                 Ok(_) => return,
+                Err(_) if self.store.stopping.is_cancelled() => return,
                 Err(error) => {
                     tracing::warn!(%error, %index, "cannot report the checkpoint index; retrying");
                     if self.wait(RETRY_INTERVAL).await.is_err() {
