@@ -6,8 +6,9 @@
 //! ```
 //!
 //! Each operation is atomic. The operations of a proposal succeed or fail independently, unless one depends on a
-//! rejected one. Each submodule implements one family of operations.
+//! rejected one or they form an atomic group. Each submodule implements one family of operations.
 
+mod atomic;
 mod backup;
 mod bucket;
 mod capacity;
@@ -19,6 +20,7 @@ mod context;
 mod extent;
 mod garbage;
 mod guard;
+mod history;
 mod identity;
 mod inline;
 mod limit;
@@ -248,11 +250,11 @@ fn dispatch<S: RowSource + ?Sized>(
             upload::complete(rows, context, name, *manifest, *etag, checksum.as_ref(), conditions, *session)
         }
         Operation::RetireUpload { upload } => upload::retire(rows, context, *upload),
-        Operation::AddSharedPage { manifest, page, bucket, key, version, range } => {
-            upload::add_shared_page(rows, context, *manifest, *page, (*bucket, key, *version), *range)
+        Operation::AddSharedPage { manifest, page, bucket, key, version, range, at } => {
+            upload::add_shared_page(rows, context, *manifest, *page, (*bucket, key, *version, *at), *range)
         }
         Operation::SetObjectTags { bucket, key, version, tags } => {
-            object::set_tags(rows, (*bucket, key, *version), tags.as_ref())
+            object::set_tags(rows, context, (*bucket, key, *version), tags.as_ref())
         }
         Operation::PutBucketConfig { id, config } => config::put(rows, context, *id, config),
         Operation::RemoveBucketConfig { id, kind } => config::remove(rows, context, *id, *kind),
@@ -261,10 +263,10 @@ fn dispatch<S: RowSource + ?Sized>(
             object::set_retention(rows, context, (*bucket, key, *version), *retention, *bypass)
         }
         Operation::SetLegalHold { bucket, key, version, held } => {
-            object::set_legal_hold(rows, (*bucket, key, *version), *held)
+            object::set_legal_hold(rows, context, (*bucket, key, *version), *held)
         }
         Operation::SetObjectAcl { bucket, key, version, acl } => {
-            object::set_acl(rows, (*bucket, key, *version), acl.as_ref())
+            object::set_acl(rows, context, (*bucket, key, *version), acl.as_ref())
         }
         Operation::RewrapKey(rewrap) => rewrap::apply(rows, rewrap),
         Operation::MoveDrive(moved) => topology::move_drive(rows, *moved),
@@ -274,6 +276,11 @@ fn dispatch<S: RowSource + ?Sized>(
         Operation::Backup(change) => backup::change(rows, context, change),
         Operation::BeginRecovery(start) => recovery::begin(rows, context, start),
         Operation::FinishRecovery(generation) => recovery::finish(rows, context, *generation),
+        Operation::History(bucket, change) => history::change(rows, context, *bucket, change),
+        Operation::SetDefaultHistory(settings) => history::set_default(rows, *settings),
+        Operation::Atomic(_) => Err(malformed("atomic groups cannot be nested")),
+        Operation::CheckObject(bucket, key, conditions) => object::check(rows, *bucket, key, conditions),
+        Operation::ExpireCommitTokens(keys) => atomic::expire_tokens(rows, context, keys),
         Operation::SuspectRollback => quarantine::suspect_rollback(rows, context),
         Operation::PurgeQuarantine(last) => quarantine::purge(rows, *last),
         Operation::GarbageCollected { garbage } => garbage::remove_collected(rows, garbage),

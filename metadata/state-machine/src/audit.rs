@@ -26,8 +26,10 @@ use cairn_core::{BucketId, BucketName, DriveId, ExtentId, StripeId, WriteId};
 use crate::row::{Row, Table};
 use crate::rows::backup::BackupFileRow;
 use crate::rows::bucket::{BucketLedgerRow, BucketRow, Usage};
+use crate::rows::change::ChangeRow;
 use crate::rows::extent::{ExtentPlace, ExtentRow};
 use crate::rows::garbage::GarbageRow;
+use crate::rows::history::{DeletedBucketRow, HistoryRow, PastRow, SnapshotRow, is_pin};
 use crate::rows::identity::{EntityId, EntityRow};
 use crate::rows::inline::InlineLedgerRow;
 use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow, ManifestState};
@@ -157,6 +159,16 @@ struct Ledger {
     /// The entities of each account, by kind.
     entities: BTreeMap<EntityId, [u64; 6]>,
     inline: InlineLedgerRow,
+    histories: BTreeMap<BucketId, HistoryLedger>,
+}
+
+/// The counters of a [`HistoryRow`].
+#[derive(Debug, Default, PartialEq)]
+struct HistoryLedger {
+    past_bytes: u64,
+    change_bytes: u64,
+    snapshots: u64,
+    pins: u64,
 }
 
 impl Default for Audit {
@@ -246,6 +258,12 @@ impl Audit {
         } else if is(Table::OlderVersion) {
             let OlderVersionRow(row) = OlderVersionRow::decode(key, value)?;
             self.version(rows, OlderVersionRow::parse_key(key)?.0, &row, false)
+        } else if is(Table::Past) {
+            let ((bucket, name, _), past) = (PastRow::parse_key(key)?, PastRow::decode(key, value)?);
+            if self.is_summing() {
+                self.counted.histories.entry(bucket).or_default().past_bytes += past.bytes(&name);
+            }
+            self.version_content(rows, bucket, &past.row)
         } else if is(Table::Extent) {
             let row = ExtentRow::decode(key, value)?;
             self.extent(ExtentRow::parse_key(key)?, &row);
@@ -350,6 +368,20 @@ impl Audit {
             self.recorded.uploads.insert(UploadLedgerRow::parse_key(key)?, row);
         } else if is(Table::InlineLedger) {
             self.recorded.inline = InlineLedgerRow::decode(key, value)?;
+        } else if is(Table::History) {
+            let id = HistoryRow::parse_key(key)?;
+            let HistoryRow { past_bytes, change_bytes, snapshots, pins, .. } = HistoryRow::decode(key, value)?;
+            self.recorded.histories.insert(id, HistoryLedger { past_bytes, change_bytes, snapshots, pins });
+            self.counted.histories.entry(id).or_default();
+        } else if is(Table::Change) {
+            let ledger = self.counted.histories.entry(ChangeRow::parse_key(key)?.0).or_default();
+            ledger.change_bytes += ChangeRow::decode(key, value)?.bytes();
+        } else if is(Table::Snapshot) {
+            let (bucket, _, name) = SnapshotRow::parse_key(key)?;
+            let ledger = self.counted.histories.entry(bucket).or_default();
+            *(if is_pin(&name) { &mut ledger.pins } else { &mut ledger.snapshots }) += 1;
+        } else if is(Table::DeletedBucket) {
+            *self.counted.buckets_of_owners.entry(DeletedBucketRow::decode(key, value)?.row.owner).or_default() += 1;
         }
         Ok(())
     }
@@ -379,7 +411,16 @@ impl Audit {
             ledger.versions += 1;
             ledger.bytes += object.map_or(0, |(attributes, _)| attributes.size);
         }
-        let Some((attributes, content)) = object else { return Ok(()) };
+        self.version_content(rows, bucket, row)
+    }
+
+    fn version_content(
+        &mut self,
+        rows: &(impl RowSource + ?Sized),
+        bucket: BucketId,
+        row: &ObjectRow,
+    ) -> Result<(), RowError> {
+        let Some((attributes, content)) = row.object() else { return Ok(()) };
         self.content(content);
         self.check_size(rows, content, attributes.size, || format!("version {} in bucket {bucket}", row.version))
     }
@@ -478,6 +519,8 @@ impl Audit {
         found.extend(differences(&self.counted.uploads, &self.recorded.uploads, |id| format!("upload {}", id.0)));
         let (counted, recorded) = (&self.counted.bucket_uploads, &self.recorded.bucket_uploads);
         found.extend(differences(counted, recorded, |id| format!("uploads to bucket {}", name(id))));
+        let (counted, recorded) = (&self.counted.histories, &self.recorded.histories);
+        found.extend(differences(counted, recorded, |id| format!("history of bucket {}", name(id))));
         let (counted, recorded) = (&self.counted.buckets_of_owners, &self.recorded.buckets_of_owners);
         found.extend(differences(counted, recorded, |owner| format!("buckets of owner {owner}")));
         found.extend(differences(&self.counted.entities, &self.recorded.entities, |id| {

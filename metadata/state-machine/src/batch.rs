@@ -8,7 +8,7 @@ use crate::operation::Operation;
 use crate::row::{read_cbor, write_cbor};
 
 /// The newest state machine version that this release supports.
-pub const STATE_MACHINE_VERSION: u8 = 9;
+pub const STATE_MACHINE_VERSION: u8 = 10;
 
 /// The first version that accepts [`Operation::SetZone`]. It keeps rolling upgrades under test.
 pub(crate) const ZONES_VERSION: u8 = 7;
@@ -16,6 +16,9 @@ pub(crate) const ZONES_VERSION: u8 = 7;
 /// The first version in which a profile can be a local reconstruction code. An older node would ignore the local groups
 /// and take the geometry for a Reed-Solomon code.
 pub(crate) const LOCAL_GROUPS_VERSION: u8 = 9;
+
+/// The first version with history, the change feed and atomic groups, and in which rows record their last write.
+pub(crate) const HISTORY_VERSION: u8 = 10;
 
 /// Large enough for a DeleteObjects request plus the stripe operations around it.
 pub const PROPOSAL_OPERATIONS_MAX: usize = 4096;
@@ -49,7 +52,7 @@ pub struct Proposal {
     pub request: Option<RequestId>,
     #[n(1)]
     pub operations: Vec<Operation>,
-    /// The clients on whose behalf the operations were proposed. Recorded for auditing; the state machine ignores it.
+    /// The clients on whose behalf the operations were proposed. Recorded for auditing and in the change feed.
     #[n(2)]
     pub authors: Option<Vec<Author>>,
 }
@@ -81,8 +84,8 @@ impl Proposal {
     /// The access key on whose behalf the operation at this position was proposed.
     pub fn author(&self, operation: usize) -> Option<&str> {
         let authors = self.authors.as_deref().unwrap_or_default();
-        let begun = authors.iter().take_while(|author| usize::from(author.first) <= operation);
-        begun.last()?.key.as_deref()
+        let begun = authors.partition_point(|author| usize::from(author.first) <= operation);
+        authors[..begun].last()?.key.as_deref()
     }
 }
 

@@ -4,6 +4,7 @@
 //! per row. They recompute everything and share only the row types with the code that maintains the rows.
 
 mod contents;
+mod history;
 mod identity;
 mod ledgers;
 mod loaded;
@@ -61,11 +62,18 @@ pub const CHECKERS: &[Checker] = &[
     Checker { name: "drive_ledgers_balance", invariant: 11, run: ledgers::drive_ledgers_balance },
     Checker { name: "upload_ledgers_balance", invariant: 11, run: uploads::upload_ledgers_balance },
     Checker { name: "parts_have_an_upload", invariant: 11, run: uploads::parts_have_an_upload },
+    Checker { name: "history_ledgers_balance", invariant: 11, run: history::history_ledgers_balance },
     Checker { name: "locks_require_versioning", invariant: 12, run: versions::locks_require_versioning },
     Checker { name: "manifests_are_complete", invariant: 13, run: contents::manifests_are_complete },
     Checker { name: "rows_are_bounded", invariant: 13, run: sessions::rows_are_bounded },
     Checker { name: "identity_indexes_match", invariant: 18, run: identity::identity_indexes_match },
     Checker { name: "identity_references_exist", invariant: 18, run: identity::identity_references_exist },
+    Checker { name: "history_has_a_bucket", invariant: 23, run: history::history_has_a_bucket },
+    Checker { name: "snapshots_have_one_name", invariant: 23, run: history::snapshots_have_one_name },
+    Checker { name: "jobs_hold_their_pins", invariant: 23, run: history::jobs_hold_their_pins },
+    Checker { name: "past_rows_do_not_overlap", invariant: 23, run: history::past_rows_do_not_overlap },
+    Checker { name: "past_rows_will_expire", invariant: 23, run: history::past_rows_will_expire },
+    Checker { name: "changes_are_ordered", invariant: 24, run: history::changes_are_ordered },
 ];
 
 pub fn check(rows: &(impl RowSource + ?Sized)) -> Result<Vec<Violation>, RowError> {

@@ -1,9 +1,10 @@
-//! A forward cursor over rows.
+//! Forward cursors over rows.
 
 use core::ops::ControlFlow;
 
 use bytes::Bytes;
 
+use crate::row::{Table, prefix_end};
 use crate::source::{RowError, RowSource};
 
 pub trait RowCursor {
@@ -37,5 +38,66 @@ impl<S: RowSource + ?Sized> RowCursor for ScanCursor<'_, S> {
             self.from = key.to_vec();
         }
         Ok(())
+    }
+}
+
+/// A position in a table. Opening and seeking are deferred until a row is read.
+pub struct Cursor<'a, S: ?Sized> {
+    rows: &'a S,
+    inner: Option<Box<dyn RowCursor + 'a>>,
+    /// The pending seek target. Empty if no seek is pending, `None` at the end.
+    from: Option<Vec<u8>>,
+    /// The exclusive upper bound.
+    end: Option<Vec<u8>>,
+    peeked: Option<(Bytes, Bytes)>,
+}
+
+impl<S: ?Sized> core::fmt::Debug for Cursor<'_, S> {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.debug_struct("Cursor").finish_non_exhaustive()
+    }
+}
+
+impl<'a, S: RowSource + ?Sized> Cursor<'a, S> {
+    /// A cursor over the rows whose keys start with `prefix`.
+    pub fn new(rows: &'a S, table: Table, prefix: &[u8]) -> Self {
+        assert_eq!(prefix.first(), Some(&(table as u8)), "the prefix must start with the table byte");
+        Self::over(rows, prefix, prefix_end(prefix))
+    }
+
+    pub fn over(rows: &'a S, from: &[u8], end: Option<Vec<u8>>) -> Self {
+        Self { rows, inner: None, from: Some(from.to_vec()), end, peeked: None }
+    }
+
+    /// Moves to the first row at or after `key`, or to the end if it is `None`. Never moves backward.
+    pub fn seek(&mut self, key: Option<&[u8]>) {
+        self.peeked.take_if(|(current, _)| key.is_none_or(|key| current[..] < *key));
+        match (&mut self.from, key) {
+            (Some(from), Some(key)) if from[..] < *key => key.clone_into(from),
+            (_, Some(_)) => {}
+            (from, None) => *from = None,
+        }
+    }
+
+    pub fn peek(&mut self) -> Result<Option<&(Bytes, Bytes)>, RowError> {
+        self.peeked = self.advance()?;
+        Ok(self.peeked.as_ref())
+    }
+
+    pub fn advance(&mut self) -> Result<Option<(Bytes, Bytes)>, RowError> {
+        let (None, Some(from)) = (&self.peeked, &mut self.from) else { return Ok(self.peeked.take()) };
+        let inner = match &mut self.inner {
+            Some(inner) => inner,
+            none => none.insert(self.rows.cursor(from, self.end.as_deref())?),
+        };
+        if !from.is_empty() {
+            inner.seek(from)?;
+            from.clear();
+        }
+        let row = inner.next_row()?;
+        if row.is_none() {
+            self.from = None;
+        }
+        Ok(row)
     }
 }

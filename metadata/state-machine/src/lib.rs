@@ -11,6 +11,7 @@
 //! - [`rows`]: the schema; [`row`]: key and value encoding; `source` and `cursor`: the interfaces for reading rows
 //! - [`operation`]: the possible changes; [`batch`]: the log entry format; [`outcome`]: results and rejections
 //! - [`apply`](mod@apply): the implementation of the operations
+//! - [`past`]: the version tables as they were at an earlier index
 //! - [`check`]: invariant checkers that load all rows; [`audit`]: incremental verification of the ledgers
 //!
 //! Terms:
@@ -28,13 +29,14 @@ pub mod check;
 mod cursor;
 pub mod operation;
 pub mod outcome;
+pub mod past;
 pub mod row;
 pub mod rows;
 mod source;
 
 pub use apply::{Applied, ApplyError, apply, due_until};
 pub use batch::{Author, Batch, InvalidBatch, Proposal, RequestId, STATE_MACHINE_VERSION};
-pub use cursor::RowCursor;
+pub use cursor::{Cursor, RowCursor};
 pub use operation::{Conditions, Operation};
 pub use outcome::{Outcome, Rejection};
 pub use row::{Row, Table};

@@ -15,6 +15,7 @@ mod content;
 mod description;
 mod drive;
 mod guard;
+mod history;
 mod identity_change;
 mod profile_change;
 mod repair_command;
@@ -30,9 +31,11 @@ use minicbor::{Decode, Encode};
 
 use crate::rows::acl::Acl;
 use crate::rows::bucket::{Quota, Versioning};
+use crate::rows::commit_token::CommitTokenKey;
 use crate::rows::config::{BucketConfig, ConfigKind};
 use crate::rows::encryption::Encryption;
 use crate::rows::garbage::{GarbageKey, chunk_name};
+use crate::rows::history::HistorySettings;
 use crate::rows::limit::{LimitRow, LimitScope};
 use crate::rows::lock::{BucketLock, Bypass, Retention, VersionLock};
 use crate::rows::manifest::ManifestId;
@@ -50,6 +53,7 @@ pub use content::{ByteRange, CompletedPart, NewContent, NewExtent, NewPlace};
 pub use description::Description;
 pub use drive::{DriveMove, Location, NewDrive};
 pub use guard::{Guard, ObjectGuard};
+pub use history::{Atomic, GROUP_MEMBERS_MAX, HistoryChange};
 pub use identity_change::IdentityChange;
 pub use profile_change::ProfileChange;
 pub use repair_command::RepairCommand;
@@ -449,6 +453,9 @@ pub enum Operation {
         /// Must not span more extents than fit in one page.
         #[n(5)]
         range: ByteRange,
+        /// A readable index at which the version is looked up, instead of now.
+        #[n(6)]
+        at: Option<LogIndex>,
     },
     #[n(31)]
     SetObjectTags {
@@ -613,4 +620,17 @@ pub enum Operation {
     /// Lets garbage collection resume after the recovery with this generation.
     #[n(142)]
     FinishRecovery(#[n(0)] LogIndex),
+    #[n(150)]
+    History(#[n(0)] BucketId, #[n(1)] HistoryChange),
+    /// Sets the history that new buckets get.
+    #[n(151)]
+    SetDefaultHistory(#[n(0)] Option<HistorySettings>),
+    #[n(152)]
+    Atomic(#[n(0)] Atomic),
+    /// Only tests the preconditions on a key's newest version, as a member of an atomic group.
+    #[n(153)]
+    CheckObject(#[n(0)] BucketId, #[n(1)] ObjectKey, #[n(2)] Conditions),
+    /// Removes those of the idempotency tokens that have expired.
+    #[n(154)]
+    ExpireCommitTokens(#[n(0)] Vec<CommitTokenKey>),
 }

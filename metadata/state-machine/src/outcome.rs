@@ -60,6 +60,28 @@ pub enum Outcome {
         #[n(0)]
         member: u64,
     },
+    /// An operation that works in steps must be repeated.
+    #[n(9)]
+    Unfinished,
+    #[n(10)]
+    SnapshotCreated(#[n(0)] LogIndex),
+    #[n(11)]
+    JobStarted {
+        /// The bucket that the job writes to.
+        #[n(0)]
+        bucket: BucketId,
+        #[n(1)]
+        id: VersionId,
+    },
+    /// All members of an atomic group have succeeded.
+    #[n(12)]
+    Committed {
+        #[n(0)]
+        index: LogIndex,
+        /// Whether an earlier group had the same token. The index and the members' outcomes are then those of that group.
+        #[n(1)]
+        repeated: bool,
+    },
 }
 
 /// Why an operation had no effect.
@@ -251,6 +273,47 @@ pub enum Rejection {
     #[n(111)]
     #[error("a user with a storage quota can add parts only to uploads that this user started")]
     ForeignUpload,
+    #[n(150)]
+    #[error("history is not enabled for the bucket")]
+    NoHistory,
+    #[n(151)]
+    #[error("history has expired; the oldest readable log index is {oldest}")]
+    HistoryExpired {
+        #[n(0)]
+        oldest: LogIndex,
+    },
+    #[n(152)]
+    #[error("the bucket's history has reached its limit of {limit} bytes, and none of it may expire yet")]
+    HistoryFull {
+        #[n(0)]
+        limit: u64,
+    },
+    #[n(153)]
+    #[error("history cannot be switched off while the bucket has snapshots or is being rewound or forked")]
+    HistoryInUse,
+    #[n(154)]
+    #[error("only an administrator can {action}")]
+    AdministratorRequired {
+        #[n(0)]
+        action: String,
+    },
+    #[n(155)]
+    #[error("the bucket is being rewound")]
+    JobRunning,
+    #[n(156)]
+    #[error("the bucket is a fork that is not complete yet")]
+    BucketFilling,
+    /// That member's outcome has the reason.
+    #[n(157)]
+    #[error("member {member} of the atomic group was rejected")]
+    MemberRejected {
+        /// Counted from 0.
+        #[n(0)]
+        member: u64,
+    },
+    #[n(158)]
+    #[error("the idempotency token was used for another request")]
+    TokenReused,
 }
 
 impl Rejection {

@@ -89,6 +89,17 @@ pub enum Table {
     /// The files of the backup on the cluster's own drives.
     BackupFile = 0x71,
     Recovery = 0x72,
+    /// The settings and state of each bucket's history and change feed.
+    History = 0x80,
+    /// The former rows of `Object` and `OlderVersion`.
+    Past = 0x81,
+    Change = 0x82,
+    Snapshot = 0x83,
+    SnapshotName = 0x84,
+    DeletedBucket = 0x85,
+    /// Rewinds and forks.
+    Job = 0x86,
+    CommitToken = 0x87,
 }
 
 /// The schema and encoding of one table.

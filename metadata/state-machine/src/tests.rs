@@ -7,8 +7,10 @@
 mod administration;
 mod backup;
 mod encryption;
+pub(crate) mod history;
 mod identity;
 mod keys;
+mod lifecycle;
 mod limits;
 mod logging;
 mod outcomes;
@@ -23,6 +25,7 @@ use cairn_core::{
     StripeId, StripeShape, VersionId, WallTime, WriteId,
 };
 
+use self::lifecycle::lifecycle;
 use self::website::website;
 use crate::batch::{Batch, InvalidBatch, Proposal, RequestId, STATE_MACHINE_VERSION};
 use crate::operation::{
@@ -39,7 +42,6 @@ use crate::rows::cors::CorsRule;
 use crate::rows::extent::{ExtentPlace, ExtentRow};
 use crate::rows::garbage::{GarbageKey, GarbageRow};
 use crate::rows::inline::{InlineExtentRow, InlineLedgerRow};
-use crate::rows::lifecycle::{Expiration, FilterForm, LifecycleFilter, LifecycleRule, NoncurrentExpiration};
 use crate::rows::lock::{BucketLock, Bypass, DefaultRetention, Period, Retention, RetentionMode, VersionLock};
 use crate::rows::manifest::{
     ManifestId, ManifestPageRow, ManifestPart, ManifestPartsRow, ManifestRow, ManifestState, PartsSummary,
@@ -73,25 +75,6 @@ fn version() -> VersionId {
 
 fn key() -> ObjectKey {
     ObjectKey::new("a/ä\0b").unwrap()
-}
-
-fn lifecycle() -> Vec<LifecycleRule> {
-    let all = LifecycleRule {
-        id: "all".into(),
-        enabled: true,
-        filter: LifecycleFilter {
-            form: FilterForm::And,
-            prefix: Some("logs/".into()),
-            tags: vec![("k".into(), "v".into())],
-            bytes_above: Some(500),
-            bytes_below: Some(1 << 40),
-        },
-        expiration: Some(Expiration::Days(30)),
-        noncurrent: Some(NoncurrentExpiration { days: Some(3), newer_versions: Some(100) }),
-        abort_uploads_days: Some(7),
-    };
-    let dated = LifecycleRule { expiration: Some(Expiration::Date(WallTime(1_700_000_000_000))), ..all.clone() };
-    vec![all, LifecycleRule { expiration: Some(Expiration::ExpiredDeleteMarkers), ..dated.clone() }, dated]
 }
 
 fn attributes() -> Attributes {
@@ -158,6 +141,7 @@ fn object() -> ObjectRow {
         kind,
         older_null: None,
         writer: None,
+        since: None,
     }
 }
 
@@ -219,8 +203,10 @@ fn every_row(on: &mut impl Examples) {
         bootstrapped: WallTime(1),
         buckets_created: 300,
         full: None,
+        default_history: None,
     };
-    on.row("cluster", &(), cluster);
+    on.row("cluster", &(), cluster.clone());
+    on.row("cluster_with_default_history", &(), ClusterRow { default_history: history::SETTINGS, ..cluster });
     let geometry = Geometry::new(4, 2).unwrap();
     on.row("profile", &ProfileId::STANDARD, ProfileRow { class: "STANDARD".into(), geometry });
     let node = NodeRow { zone: "east".into(), joined: WallTime(2), voter: Some(1), no_vote_since: None, address: None };
@@ -263,6 +249,7 @@ fn every_row(on: &mut impl Examples) {
         quota: None,
         access_changed: None,
         rate_limit: None,
+        filling: None,
     };
     on.row("bucket", &BucketId(9 << 16), bucket);
     on.row("bucket_ledger", &BucketId(9 << 16), BucketLedgerRow { objects: 1, versions: 2, bytes: 1 << 40 });
@@ -355,6 +342,7 @@ fn every_row(on: &mut impl Examples) {
         quota: None,
         access_changed: None,
         rate_limit: None,
+        filling: None,
     };
     on.row("bucket_locked", &BucketId(9 << 16), bucket);
     for (name, config) in [
@@ -375,6 +363,7 @@ fn every_row(on: &mut impl Examples) {
     identity::rows(on);
     profiles::rows(on);
     encryption::rows(on);
+    history::rows(on);
 }
 
 /// One example of every operation, each with its name.
@@ -397,6 +386,7 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
         if_none_match: Some(EtagCondition::Any),
         size: Some(5),
         modified: Some(WallTime(6)),
+        revision: None,
     };
     let delete = |version| Operation::DeleteObject {
         bucket,
@@ -441,7 +431,10 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
         ("put_manifest", put(NewContent::Manifest(manifest), Conditions::default())),
         (
             "put_shared",
-            put(NewContent::Shared { bucket, key: key(), version: version(), range: None }, Conditions::default()),
+            put(
+                NewContent::Shared { bucket, key: key(), version: version(), range: None, at: None },
+                Conditions::default(),
+            ),
         ),
         ("delete_newest", delete(VersionChoice::Newest)),
         ("delete_null", delete(VersionChoice::Null)),
@@ -482,7 +475,7 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
                 size: 70_000,
                 md5: [0xAB; 16],
                 checksum: attributes().checksum,
-                content: NewContent::Shared { bucket, key: key(), version: version(), range: Some(range) },
+                content: NewContent::Shared { bucket, key: key(), version: version(), range: Some(range), at: None },
                 session,
             },
         ),
@@ -514,7 +507,7 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
         ("retire_upload", Operation::RetireUpload { upload: upload() }),
         (
             "add_shared_page",
-            Operation::AddSharedPage { manifest, page: 2, bucket, key: key(), version: version(), range },
+            Operation::AddSharedPage { manifest, page: 2, bucket, key: key(), version: version(), range, at: None },
         ),
         (
             "set_object_tags",
@@ -563,6 +556,7 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
     all.extend(administration::operations().into_iter().chain(identity::operations()));
     all.extend(encryption::operations());
     all.push(("move_drive", Operation::MoveDrive(DriveMove { drive: DriveId(4), from: NodeId(10), to: NodeId(11) })));
+    all.extend(history::operations());
     all
 }
 

@@ -6,17 +6,21 @@
 //!            +--> Object Lock: permanently Enabled
 //! ```
 
+use std::rc::Rc;
+
 use cairn_core::{BucketId, BucketName};
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::apply::{config, quota};
+use crate::apply::{config, history, quota};
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::access_key::ACCESS_KEY_ID_BYTES_MAX;
 use crate::rows::acl::Acl;
 use crate::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow, Versioning};
 use crate::rows::cluster::ClusterRow;
-use crate::rows::config::BucketConfig;
+use crate::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
+use crate::rows::history::{DeletedBucketRow, HistoryRow};
+use crate::rows::job::JobRow;
 use crate::rows::lock::BucketLock;
 use crate::rows::upload::BucketUploadsRow;
 use crate::source::RowSource;
@@ -32,13 +36,7 @@ pub(crate) fn create<S: RowSource + ?Sized>(
     if owner.is_empty() || owner.len() > ACCESS_KEY_ID_BYTES_MAX {
         return Err(malformed("the owner id is empty or too long"));
     }
-    if let Some(existing) = rows.get::<BucketNameRow>(name)? {
-        let owner = rows.require::<BucketRow>(&existing.id)?.owner.clone();
-        return Err(Rejection::BucketExists { owner }.into());
-    }
     validate_lock(lock)?;
-    quota::add_bucket(rows, owner)?;
-    let id = context.bucket();
     let versioning = if lock.is_some() { Versioning::Enabled } else { Versioning::default() };
     let row = BucketRow {
         name: name.clone(),
@@ -49,16 +47,105 @@ pub(crate) fn create<S: RowSource + ?Sized>(
         quota: None,
         access_changed: None,
         rate_limit: None,
+        filling: None,
     };
-    rows.put(name, BucketNameRow { id })?;
-    rows.put(&id, row)?;
-    rows.put(&id, BucketLedgerRow::default())?;
+    let id = add(rows, context, row, Vec::new())?;
     if let Some(acl) = acl {
         config::put(rows, context, id, &BucketConfig::Acl(acl.clone()))?;
     }
+    history::start_default(rows, context, id)?;
+    Ok(Outcome::BucketCreated(id))
+}
+
+/// Creates the empty bucket of a fork. It has no Object Lock, and grants nothing.
+pub(crate) fn create_fork<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    source: BucketId,
+    name: &BucketName,
+) -> Result<BucketId, Stop> {
+    let (row, configs) = ((*usable(rows, source)?).clone(), inherited_configs(rows, source)?);
+    let (name, created) = (name.clone(), context.time);
+    add(
+        rows,
+        context,
+        BucketRow { name, created, lock: None, access_changed: None, filling: Some(true), ..row },
+        configs,
+    )
+}
+
+fn add<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    row: BucketRow,
+    configs: Vec<BucketConfig>,
+) -> Result<BucketId, Stop> {
+    let (id, owner) = (context.bucket(), row.owner.clone());
+    insert(rows, id, row, configs)?;
+    quota::add_bucket(rows, &owner)?;
     let cluster = rows.require::<ClusterRow>(&())?;
     rows.put(&(), ClusterRow { buckets_created: cluster.buckets_created + 1, ..(*cluster).clone() })?;
+    Ok(id)
+}
+
+fn insert<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    id: BucketId,
+    row: BucketRow,
+    configs: Vec<BucketConfig>,
+) -> Result<(), Stop> {
+    if let Some(existing) = rows.get::<BucketNameRow>(&row.name)? {
+        let owner = rows.require::<BucketRow>(&existing.id)?.owner.clone();
+        return Err(Rejection::BucketExists { owner }.into());
+    }
+    rows.put(&row.name, BucketNameRow { id })?;
+    rows.put(&id, row)?;
+    rows.put(&id, BucketLedgerRow::default())?;
+    configs.into_iter().try_for_each(|config| rows.put(&(id, config.kind()), BucketConfigRow { config }))
+}
+
+/// The configurations that a fork or an undeleted bucket gets. None of them grants access or deletes data.
+fn inherited_configs<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    id: BucketId,
+) -> Result<Vec<BucketConfig>, Stop> {
+    let mut configs = Vec::new();
+    for kind in [ConfigKind::PublicAccess, ConfigKind::Ownership, ConfigKind::Profile, ConfigKind::Encryption] {
+        configs.extend(rows.get::<BucketConfigRow>(&(id, kind))?.map(|row| row.config.clone()));
+    }
+    Ok(configs)
+}
+
+/// The row of a bucket that exists and is no incomplete fork.
+pub(crate) fn usable<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    id: BucketId,
+) -> Result<Rc<BucketRow>, Stop> {
+    let row = rows.get::<BucketRow>(&id)?.ok_or(Rejection::NoSuchBucket)?;
+    if row.filling.is_some() { Err(Rejection::BucketFilling.into()) } else { Ok(row) }
+}
+
+pub(crate) fn undelete<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    id: BucketId,
+    name: &BucketName,
+) -> Result<Outcome, Stop> {
+    let DeletedBucketRow { row, configs, .. } =
+        (*rows.get::<DeletedBucketRow>(&id)?.ok_or(Rejection::NoSuchBucket)?).clone();
+    let history = rows.require::<HistoryRow>(&id)?;
+    history.settings.ok_or(Rejection::NoHistory)?;
+    insert(rows, id, BucketRow { name: name.clone(), access_changed: Some(context.index), ..row }, configs)?;
+    rows.remove::<DeletedBucketRow>(&id)?;
+    rows.put(&id, HistoryRow { deleted: false, ..(*history).clone() })?;
     Ok(Outcome::BucketCreated(id))
+}
+
+/// Removes a deleted bucket whose history is gone.
+pub(crate) fn forget<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: BucketId) -> Result<(), Stop> {
+    let deleted = rows.require::<DeletedBucketRow>(&id)?;
+    quota::remove_bucket(rows, &deleted.row.owner)?;
+    rows.remove::<DeletedBucketRow>(&id)
 }
 
 /// Deletes an empty bucket. Emptiness is read from the ledger (invariant 11), because a scan would visit the tombstones
@@ -68,14 +155,21 @@ pub(crate) fn delete<S: RowSource + ?Sized>(
     context: &Context<'_>,
     id: BucketId,
 ) -> Result<Outcome, Stop> {
-    let row = rows.get::<BucketRow>(&id)?.ok_or(Rejection::NoSuchBucket)?;
+    let row = usable(rows, id)?;
+    history::job::check_idle(rows, id)?;
     if rows.require::<BucketLedgerRow>(&id)?.versions > 0 {
         return Err(Rejection::BucketNotEmpty.into());
     }
     if rows.get::<BucketUploadsRow>(&id)?.is_some() {
         return Err(Rejection::BucketNotEmpty.into());
     }
-    quota::remove_bucket(rows, &row.owner)?;
+    if history::close(rows, id)? {
+        let configs = inherited_configs(rows, id)?;
+        rows.put(&id, DeletedBucketRow { row: (*row).clone(), deleted: context.time, configs })?;
+    } else {
+        quota::remove_bucket(rows, &row.owner)?;
+    }
+    rows.remove::<JobRow>(&id)?;
     config::remove_all(rows, context, id)?;
     rows.remove::<BucketNameRow>(&row.name)?;
     rows.remove::<BucketRow>(&id)?;

@@ -64,8 +64,8 @@ pub(crate) fn admit(operation: &Operation) -> Result<(), Stop> {
     if adds { Err(Rejection::InsufficientCapacity.into()) } else { Ok(()) }
 }
 
-/// Rejects a new delete marker while a node is full.
-pub(crate) fn admit_marker<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>) -> Result<(), Stop> {
+/// Rejects a new row while a node is full, for operations that do not always add one.
+pub(crate) fn admit_row<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>) -> Result<(), Stop> {
     match rows.require::<ClusterRow>(&())?.full_nodes() {
         [] => Ok(()),
         _ => Err(Rejection::InsufficientCapacity.into()),

@@ -34,6 +34,7 @@ pub(crate) fn bootstrap<S: RowSource + ?Sized>(
         bootstrapped: context.time,
         buckets_created: 0,
         full: None,
+        default_history: None,
     };
     rows.put(&(), row)?;
     rows.put(

@@ -11,12 +11,15 @@ pub(crate) fn check_conditions(conditions: &Conditions, row: Option<&ObjectRow>)
     }
     let existing = row.and_then(|row| Some((row, row.object()?.0)));
     let Some((row, attributes)) = existing else {
-        let requires_object =
-            conditions.if_match.is_some() || conditions.size.is_some() || conditions.modified.is_some();
+        let requires_object = conditions.if_match.is_some()
+            || conditions.size.is_some()
+            || conditions.modified.is_some()
+            || conditions.revision.is_some();
         return if requires_object { Err(Rejection::NoSuchKey) } else { Ok(()) };
     };
     let holds = conditions.if_match.as_ref().is_none_or(|wanted| etag_matches(wanted, &attributes.etag))
         && conditions.if_none_match.as_ref().is_none_or(|unwanted| !etag_matches(unwanted, &attributes.etag))
+        && conditions.revision.is_none_or(|revision| revision == row.revision())
         && conditions.size.is_none_or(|size| size == attributes.size)
         && conditions.modified.is_none_or(|time| time.as_millis() / 1000 == row.modified.as_millis() / 1000);
     if holds { Ok(()) } else { Err(Rejection::PreconditionFailed) }

@@ -1,12 +1,12 @@
 //! Reference counting for the content of versions and parts.
 
 use cairn_core::units::VERSION_RANGES_MAX;
-use cairn_core::{BucketId, ObjectKey, SessionId, VersionId};
+use cairn_core::{BucketId, LogIndex, ObjectKey, SessionId, VersionId};
 
 use crate::apply::context::Context;
 use crate::apply::inline::Owner;
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::apply::{extent, manifest, object, slice};
+use crate::apply::{extent, history, manifest, object, slice};
 use crate::operation::{ByteRange, NewContent, NewPlace};
 use crate::outcome::Rejection;
 use crate::rows::extent::INLINE_BYTES_MAX;
@@ -45,13 +45,13 @@ pub(crate) fn acquire<S: RowSource + ?Sized>(
             Ok((Content::Ranges(ranges), bytes))
         }
         NewContent::Manifest(id) => Ok((Content::Manifest(*id), manifest::adopt(rows, context, *id, upload, session)?)),
-        NewContent::Shared { bucket, key, version, range: None } => {
-            let (content, bytes) = source(rows, *bucket, key, *version)?;
+        NewContent::Shared { bucket, key, version, range: None, at } => {
+            let (content, bytes) = source(rows, context, (*bucket, key, *version, *at))?;
             share(rows, &content)?;
             Ok((content, bytes))
         }
-        NewContent::Shared { bucket, key, version, range: Some(range) } => {
-            let (content, bytes) = source(rows, *bucket, key, *version)?;
+        NewContent::Shared { bucket, key, version, range: Some(range), at } => {
+            let (content, bytes) = source(rows, context, (*bucket, key, *version, *at))?;
             let ranges = slice::resolve(rows, &content, checked_range(*range, bytes)?, VERSION_RANGES_MAX)?;
             if extent::inline_bytes(rows, &ranges)? > INLINE_TOTAL_MAX {
                 return Err(Rejection::TooLarge.into());
@@ -62,14 +62,23 @@ pub(crate) fn acquire<S: RowSource + ?Sized>(
     }
 }
 
+/// The source of a copy, and the index at which it is looked up if that is not now.
+pub(crate) type Source<'k> = (BucketId, &'k ObjectKey, VersionId, Option<LogIndex>);
+
 /// The content and size of the source version of a copy.
 pub(crate) fn source<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
-    bucket: BucketId,
-    key: &ObjectKey,
-    version: VersionId,
+    context: &Context<'_>,
+    (bucket, key, version, at): Source<'_>,
 ) -> Result<(Content, u64), Stop> {
-    let row = object::find(rows, bucket, key, version)?.ok_or(Rejection::Conflict)?;
+    let row = match at {
+        None => object::find(rows, bucket, key, version)?,
+        Some(_) => {
+            let index = history::readable_or_now(rows, context, bucket, at)?;
+            history::version_at(rows, (bucket, index), key, version)?.map(Into::into)
+        }
+    };
+    let row = row.ok_or(Rejection::Conflict)?;
     let (attributes, content) = row.object().ok_or_else(|| malformed("a delete marker has no bytes"))?;
     Ok((content.clone(), attributes.size))
 }

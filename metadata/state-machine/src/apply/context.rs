@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_core::{BucketId, LogIndex, SessionId, StripeId, StripeShape, VersionId, WallTime};
 
 use crate::apply::transaction::{Stop, malformed};
-use crate::batch::{Batch, Proposal};
+use crate::batch::{Batch, HISTORY_VERSION, Proposal};
 use crate::operation::Operation;
 use crate::outcome::Rejection;
 use crate::rows::bucket::bucket_id_at;
@@ -40,6 +40,8 @@ pub(crate) struct Context<'a> {
     pub(crate) position: usize,
     /// The user who owns the access key in the current operation's guard.
     pub(crate) writer: Option<EntityId>,
+    /// Within an atomic group, the ordinal of its `Atomic` operation.
+    pub(crate) group: Option<u16>,
     stripes: BTreeMap<StripeId, StripeState>,
     rejected_manifests: BTreeSet<ManifestId>,
     /// Whether all stripes of the proposal are valid; `None` until they have been checked.
@@ -58,6 +60,7 @@ impl<'a> Context<'a> {
             first_ordinal,
             position: 0,
             writer: None,
+            group: None,
             stripes: BTreeMap::new(),
             rejected_manifests: BTreeSet::new(),
             stripes_valid: None,
@@ -71,6 +74,11 @@ impl<'a> Context<'a> {
 
     pub(crate) fn version(&self) -> VersionId {
         VersionId { index: self.index, ordinal: self.ordinal() }
+    }
+
+    /// The `since` of a row that this operation changes. Members that predate history do not write it.
+    pub(crate) fn since(&self) -> Option<VersionId> {
+        (self.machine_version >= HISTORY_VERSION).then(|| self.version())
     }
 
     pub(crate) fn bucket(&self) -> BucketId {

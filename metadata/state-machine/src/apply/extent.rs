@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use cairn_core::geometry::POSITIONS_MAX;
-use cairn_core::units::EXTENT_BYTES_MAX;
+use cairn_core::units::{EXTENT_BYTES_MAX, VERSION_RANGES_MAX};
 use cairn_core::{ExtentId, StripeId, StripeShape};
 
 use crate::apply::context::Context;
@@ -110,6 +110,17 @@ pub(crate) fn inline_bytes<S: RowSource + ?Sized>(
 /// Whether the operation's budget allows one more release, with `spare_bytes` left over.
 pub(crate) fn can_release<S: RowSource + ?Sized>(rows: &Transaction<'_, S>, spare_bytes: usize) -> bool {
     rows.has_budget(RELEASE_ROWS_MAX + SPARE_ROWS, RELEASE_BYTES_MAX + spare_bytes)
+}
+
+/// Whether the operation's budget allows releasing the content of any version, with the given rows and bytes left over.
+pub(crate) fn can_release_version<S: RowSource + ?Sized>(
+    rows: &Transaction<'_, S>,
+    spare_rows: usize,
+    spare_bytes: usize,
+) -> bool {
+    // The inline extents of a version together are no larger than one can be.
+    let bytes = RELEASE_BYTES_MAX + (VERSION_RANGES_MAX - 1) * RELEASE_ROWS_MAX * 192;
+    rows.has_budget(VERSION_RANGES_MAX * RELEASE_ROWS_MAX + spare_rows, bytes + spare_bytes)
 }
 
 /// Releases as many ranges as the operation's budget allows, and returns their number.

@@ -56,6 +56,22 @@ pub(crate) fn check_part_writer<S: RowSource + ?Sized>(
     }
 }
 
+pub(crate) fn usage<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, payer: EntityId) -> Result<Usage, Stop> {
+    Ok(rows.get::<Usage>(&payer)?.map_or_else(Usage::default, |usage| *usage))
+}
+
+/// Rejects a change that increases the usage of an account or user beyond its quota.
+pub(crate) fn check<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    payer: EntityId,
+    (before, after): (Usage, Usage),
+) -> Result<(), Stop> {
+    match rows.get::<LimitRow>(&payer)?.and_then(|limits| limits.quota.exceeded(before, after)) {
+        Some((limit, unit)) => Err(Rejection::quota_exceeded(LimitScope::Entity(payer), limit, unit).into()),
+        None => Ok(()),
+    }
+}
+
 /// The bucket's account and the writing user, if they have a ledger.
 pub(crate) type Payers = [Option<EntityId>; 2];
 
@@ -90,11 +106,8 @@ impl Charges {
     /// Rejects the operation if it increases a usage beyond its quota.
     pub(crate) fn check<S: RowSource + ?Sized>(&self, rows: &mut Transaction<'_, S>) -> Result<(), Stop> {
         for charge in &self.0 {
-            let Some(limits) = rows.get::<LimitRow>(&charge.payer)? else { continue };
-            let (before, after) = charge.usage(rows)?;
-            if let Some((limit, unit)) = limits.quota.exceeded(before, after) {
-                return Err(Rejection::quota_exceeded(LimitScope::Entity(charge.payer), limit, unit).into());
-            }
+            let change = charge.usage(rows)?;
+            check(rows, charge.payer, change)?;
         }
         Ok(())
     }
@@ -113,7 +126,7 @@ impl Charges {
 impl Charge {
     /// The usage before and after the operation.
     fn usage<S: RowSource + ?Sized>(&self, rows: &mut Transaction<'_, S>) -> Result<(Usage, Usage), Stop> {
-        let before = rows.get::<Usage>(&self.payer)?.map_or_else(Usage::default, |usage| *usage);
+        let before = usage(rows, self.payer)?;
         let change = |before: u64, added: u64, removed: u64| {
             (before + added).checked_sub(removed).expect("invariant 11: accounts and users count all their data")
         };

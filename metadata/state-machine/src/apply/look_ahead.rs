@@ -5,10 +5,15 @@
 
 use core::ops::ControlFlow;
 
-use crate::operation::{NewContent, NewExtent, Operation};
-use crate::row::{Row, prefix_end};
+use cairn_core::BucketId;
+
+use crate::apply::history::expire::CHANGES_MAX;
+use crate::operation::{HistoryChange, NewContent, NewExtent, Operation};
+use crate::row::{Row, Table, prefix_end};
+use crate::rows::change::ChangeRow;
 use crate::rows::extent::{ExtentPlace, ExtentRow};
 use crate::rows::garbage::GarbageRow;
+use crate::rows::history::{HistoryRow, PastRow, bucket_prefix};
 use crate::rows::manifest::{ManifestPageRow, ManifestPartsRow};
 use crate::rows::object::{Content, ExtentRange, ObjectRow};
 use crate::rows::spent::SpentWriteRow;
@@ -43,6 +48,7 @@ pub(crate) fn request_rows<S: RowSource + ?Sized>(source: &S, operation: &Operat
             }
         }
         Operation::RetireUpload { upload } => rows.release_parts(*upload),
+        Operation::History(bucket, HistoryChange::Expire { .. }) => rows.expire(*bucket),
         Operation::GarbageCollected { garbage } => garbage.iter().for_each(|key| rows.request::<GarbageRow>(key)),
         _ => {}
     }
@@ -95,12 +101,33 @@ impl<S: RowSource + ?Sized> LookAhead<'_, S> {
 
     fn release_parts(&self, upload: UploadId) {
         let Some(retirement) = self.get::<UploadRetirementRow>(&upload) else { return };
-        let (from, to) = (PartRow::key(&(upload, retirement.next_part)), prefix_end(&PartRow::upload_prefix(upload)));
-        let mut parts = Vec::new();
-        drop(self.0.scan(&from, to.as_deref(), &mut |key, value| {
-            parts.push(PartRow::decode(key, value));
-            if parts.len() < RETIRED_PARTS_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        let from = PartRow::key(&(upload, retirement.next_part));
+        let parts = self.page::<PartRow>(&PartRow::upload_prefix(upload), &from, RETIRED_PARTS_MAX);
+        parts.iter().for_each(|part| self.release(ranges_of(&part.content)));
+    }
+
+    /// Expired rows are old, and so are rarely cached.
+    fn expire(&self, bucket: BucketId) {
+        let Some(history) = self.get::<HistoryRow>(&bucket) else { return };
+        let from = ChangeRow::key_after(bucket, history.expired);
+        for change in self.page::<ChangeRow>(&bucket_prefix(Table::Change, bucket), &from, CHANGES_MAX) {
+            for id in change.past {
+                self.release_object(self.get::<PastRow>(&(bucket, change.key.clone(), id)).map(|past| past.row));
+            }
+        }
+        if let Some(sweep) = history.sweep {
+            let prefix = bucket_prefix(Table::Past, bucket);
+            let rows = self.page::<PastRow>(&prefix, prefix.as_slice().max(&sweep.next), CHANGES_MAX);
+            rows.into_iter().for_each(|past| self.release_object(Some(past.row)));
+        }
+    }
+
+    fn page<R: Row>(&self, prefix: &[u8], from: &[u8], limit: usize) -> Vec<R> {
+        let mut rows = Vec::new();
+        drop(self.0.scan(from, prefix_end(prefix).as_deref(), &mut |key, value| {
+            rows.push(R::decode(key, value));
+            if rows.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         }));
-        parts.iter().flatten().for_each(|part| self.release(ranges_of(&part.content)));
+        rows.into_iter().flatten().collect()
     }
 }

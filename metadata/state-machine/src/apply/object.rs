@@ -13,7 +13,7 @@
 //! null version, which the newest row points to.
 //!
 //! Every removal of a version goes through [`ObjectUpdate::release_version`], which enforces Object Lock (invariant
-//! 12).
+//! 12). Every row that is overwritten or removed goes through [`Recorder::save`], which keeps history (invariant 23).
 
 use std::rc::Rc;
 
@@ -21,18 +21,20 @@ use bytes::Bytes;
 use cairn_core::{BucketId, ObjectKey, SessionId, VersionId};
 
 use crate::apply::condition::check_conditions;
-use crate::apply::content;
 use crate::apply::context::Context;
+use crate::apply::history::record::{Fate, Place, Recorder};
 use crate::apply::inline::Owner;
 use crate::apply::limit::Charges;
 use crate::apply::quota;
 use crate::apply::session::check_alive;
 use crate::apply::transaction::{Stop, Transaction, malformed};
+use crate::apply::{bucket, capacity, content};
 use crate::operation::{Conditions, NewContent, VersionChoice};
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table, write_terminated};
 use crate::rows::acl::Acl;
 use crate::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Versioning};
+use crate::rows::change::{Event, VersionSummary};
 use crate::rows::identity::EntityId;
 use crate::rows::lock::{BucketLock, Bypass, Retention, VersionLock};
 use crate::rows::object::{Attributes, ObjectRow, OlderVersionRow, VersionKind};
@@ -59,6 +61,12 @@ pub(crate) fn put<S: RowSource + ?Sized>(
     let mut object = ObjectUpdate::open(rows, bucket, key)?;
     check_conditions(conditions, object.newest.as_deref())?;
     check_alive(rows, session)?;
+    object.recorder.admit()?;
+    let event = match (upload, content) {
+        (Some(_), _) => Event::CompleteUpload,
+        (None, NewContent::Shared { .. }) => Event::Copy,
+        (None, _) => Event::Put,
+    };
     // Acquire the new content before releasing the old, so that a copy onto itself keeps its data.
     let is_encrypted = attributes.encryption.is_some();
     let owner = Owner { bucket, key, version: Some(context.version()), part: None, is_encrypted };
@@ -66,7 +74,6 @@ pub(crate) fn put<S: RowSource + ?Sized>(
     if bytes != attributes.size {
         return Err(malformed("the size does not match the content"));
     }
-    let null = object.versioning != Versioning::Enabled;
     let mut attributes = attributes.clone();
     attributes.lock = object.lock_for_new_version(attributes.lock, context)?;
     let kind = VersionKind::Object { attributes, content };
@@ -74,14 +81,95 @@ pub(crate) fn put<S: RowSource + ?Sized>(
         Some(upload) => rows.require::<UploadRow>(&(bucket, key.clone(), upload))?.writer,
         None => context.writer,
     };
-    let version = object.add(rows, context, kind, null, writer)?;
-    quota::check_version(rows, bucket, object.quota, (&object.before, &object.ledger), upload)?;
-    // Completing an upload releases at least as much as it adds.
-    if upload.is_none() {
-        object.charges.check(rows)?;
+    let added = object.add(rows, context, kind, writer)?;
+    object.check_quotas(rows, context, upload)?;
+    object.close(rows, context, event, added)?;
+    Ok(Outcome::Put { version: added.version, null: added.null, modified: context.time })
+}
+
+pub(crate) fn check<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    bucket: BucketId,
+    key: &ObjectKey,
+    conditions: &Conditions,
+) -> Result<Outcome, Stop> {
+    check_conditions(conditions, select(rows, bucket, key, VersionChoice::Newest)?.as_deref())?;
+    Ok(Outcome::Done)
+}
+
+/// Makes the key's current object like `wanted` with an ordinary write, change or delete. It never changes a lock.
+pub(crate) fn revert<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    (bucket, key): (BucketId, &ObjectKey),
+    wanted: Option<&ObjectRow>,
+    administrator: bool,
+) -> Result<(), Stop> {
+    let mut object = ObjectUpdate { by_rewind: true, ..ObjectUpdate::open(rows, bucket, key)? };
+    let (newest, past) = (object.newest.clone(), wanted.and_then(ObjectRow::object));
+    if !administrator && (past.is_some() || object.versioning != Versioning::Off) {
+        object.recorder.admit()?;
     }
-    object.close(rows)?;
-    Ok(Outcome::Put { version, null, modified: context.time })
+    let (event, subject) = match (newest, past) {
+        (Some(newest), Some((past, _))) if wanted.is_some_and(|wanted| wanted.version == newest.version) => {
+            let (mut row, mut event) = ((*newest).clone(), Event::Tags);
+            if let VersionKind::Object { attributes, .. } = &mut row.kind {
+                event = if attributes.acl == past.acl { event } else { Event::Acl };
+                (attributes.tags, attributes.acl) = (past.tags.clone(), past.acl.clone());
+            }
+            (event, object.amend(rows, context, &newest, row)?)
+        }
+        (_, Some((past, content))) => {
+            content::share(rows, content)?;
+            let attributes =
+                Attributes { lock: object.lock_for_new_version(None, context)?, upload: None, ..past.clone() };
+            let added =
+                object.add(rows, context, VersionKind::Object { attributes, content: content.clone() }, None)?;
+            object.check_quotas(rows, context, None)?;
+            (Event::Copy, added)
+        }
+        (Some(newest), None) if object.versioning == Versioning::Off => {
+            (Event::Delete, object.remove(rows, context, &newest, None)?)
+        }
+        (Some(_), None) => (Event::DeleteMarker, object.add(rows, context, VersionKind::DeleteMarker, None)?),
+        (None, None) => return Ok(()),
+    };
+    object.close(rows, context, event, subject)
+}
+
+/// Adds a version to a fork, with its id and date, below those that the key already has.
+pub(crate) fn append<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    (bucket, key): (BucketId, &ObjectKey),
+    source: &ObjectRow,
+    is_newest: bool,
+) -> Result<(), Stop> {
+    let bucket_row = rows.require::<BucketRow>(&bucket)?;
+    let mut object = ObjectUpdate::of(rows, (bucket, &bucket_row), key)?;
+    if object.newest.is_none() != is_newest || object.version(rows, source.version)?.is_some() {
+        return Err(malformed("the versions of a key must be copied once, and the newest first"));
+    }
+    let mut row = ObjectRow { older_null: None, writer: None, since: context.since(), ..source.clone() };
+    if let VersionKind::Object { attributes, content } = &mut row.kind {
+        (attributes.lock, attributes.upload) = (None, None);
+        content::share(rows, content)?;
+        object.ledger.objects += u64::from(is_newest);
+    }
+    object.count(&row);
+    match &object.newest {
+        None => rows.put_at(&object.newest_key, row)?,
+        Some(newest) => {
+            if row.null {
+                let newest = ObjectRow { older_null: Some(row.version), since: context.since(), ..(**newest).clone() };
+                rows.put_at(&object.newest_key, newest)?;
+            }
+            rows.put_at(&older_key(bucket, key, row.version), OlderVersionRow(row))?;
+        }
+    }
+    // A fork has no history while it is filled, so this writes no change row.
+    object.check_quotas(rows, context, None)?;
+    object.close(rows, context, Event::Copy, VersionSummary::of(source))
 }
 
 /// Finds a current or noncurrent version by id.
@@ -122,41 +210,34 @@ pub(crate) fn delete<S: RowSource + ?Sized>(
     bypass: Option<Bypass>,
 ) -> Result<Outcome, Stop> {
     let mut object = ObjectUpdate::open(rows, bucket, key)?;
-    let (version, null, marker) = match (choice, object.versioning) {
+    let (event, subject) = match (choice, object.versioning) {
         (VersionChoice::Newest, Versioning::Enabled | Versioning::Suspended) => {
             check_conditions(conditions, object.newest.as_deref())?;
-            super::capacity::admit_marker(rows)?;
-            let null = object.versioning == Versioning::Suspended;
-            let version = object.add(rows, context, VersionKind::DeleteMarker, null, context.writer)?;
+            capacity::admit_row(rows)?;
+            object.recorder.admit()?;
+            let marker = object.add(rows, context, VersionKind::DeleteMarker, context.writer)?;
             // Deleting an object must work in a full bucket. Such a marker needs an object below it, which the quota
-            // admitted, so these markers at most double the count.
+            // admitted, so these markers at most double the count. That also holds in an atomic group.
             if object.ledger.objects == object.before.objects {
                 quota::check_version(rows, bucket, object.quota, (&object.before, &object.ledger), None)?;
                 object.charges.check(rows)?;
             }
-            (Some(version), null, true)
+            (Event::DeleteMarker, marker)
         }
         (choice, _) => {
-            let wanted = object.choose(choice);
-            let row = match wanted {
-                Some(version) => object.version(rows, version)?,
-                None => None,
-            };
+            let row = object.choose(choice).map_or(Ok(None), |version| object.version(rows, version))?;
             check_conditions(conditions, row.as_deref())?;
-            match row {
-                Some(row) => {
-                    object.remove(rows, context, &row, bypass)?;
-                    (Some(row.version), row.null, row.object().is_none())
-                }
-                None => (None, choice == VersionChoice::Null, false),
-            }
+            let Some(row) = row else {
+                return Ok(Outcome::Deleted { version: None, null: choice == VersionChoice::Null, marker: false });
+            };
+            (Event::Delete, object.remove(rows, context, &row, bypass)?)
         }
     };
-    object.close(rows)?;
-    Ok(Outcome::Deleted { version, null, marker })
+    object.close(rows, context, event, subject)?;
+    Ok(Outcome::Deleted { version: Some(subject.version), null: subject.null, marker: subject.size.is_none() })
 }
 
-fn validate_attributes(attributes: &Attributes) -> Result<(), Stop> {
+pub(crate) fn validate_attributes(attributes: &Attributes) -> Result<(), Stop> {
     if attributes.acl.as_ref().is_some_and(|acl| !acl.is_bounded()) {
         return Err(malformed("the object ACL is too large"));
     }
@@ -172,18 +253,21 @@ fn validate_attributes(attributes: &Attributes) -> Result<(), Stop> {
 type VersionRef<'k> = (BucketId, &'k ObjectKey, VersionChoice);
 
 /// Changes the attributes of a version. Its content, id and `Last-Modified` are preserved.
-pub(crate) fn update_attributes<S: RowSource + ?Sized>(
+fn update_attributes<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
     (bucket, key, choice): VersionRef<'_>,
+    event: Event,
     change: impl FnOnce(&mut Attributes, Option<BucketLock>) -> Result<(), Stop>,
 ) -> Result<Outcome, Stop> {
-    let object = ObjectUpdate::open(rows, bucket, key)?;
+    let mut object = ObjectUpdate::open(rows, bucket, key)?;
     let absent = || match choice {
         VersionChoice::Newest => Rejection::NoSuchKey,
         VersionChoice::Null | VersionChoice::Exactly(_) => Rejection::NoSuchVersion,
     };
     let wanted = object.choose(choice).ok_or_else(absent)?;
-    let mut row = (*object.version(rows, wanted)?.ok_or_else(absent)?).clone();
+    let before = object.version(rows, wanted)?.ok_or_else(absent)?;
+    let mut row = (*before).clone();
     let VersionKind::Object { attributes, .. } = &mut row.kind else {
         return Err(match choice {
             VersionChoice::Newest => Rejection::NoSuchKey,
@@ -193,21 +277,25 @@ pub(crate) fn update_attributes<S: RowSource + ?Sized>(
     };
     change(attributes, object.lock)?;
     validate_attributes(attributes)?;
-    let (version, null) = (row.version, row.null);
-    if object.newest.as_deref().is_some_and(|newest| newest.version == version) {
-        rows.put_at(&object.newest_key, row)?;
-    } else {
-        rows.put_at(&older_key(bucket, key, version), OlderVersionRow(row))?;
+    let is_new_hold = event == Event::LegalHold && attributes.lock.is_some_and(|lock| lock.legal_hold == Some(true));
+    if row != *before {
+        // A legal hold can always be placed. That is bounded, because lifting it is refused at the limit.
+        if !is_new_hold {
+            object.recorder.admit()?;
+        }
+        let subject = object.amend(rows, context, &before, row)?;
+        object.close(rows, context, event, subject)?;
     }
-    Ok(Outcome::AttributesUpdated { version, null })
+    Ok(Outcome::AttributesUpdated { version: before.version, null: before.null })
 }
 
 pub(crate) fn set_tags<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
     version_ref: VersionRef<'_>,
     tags: Option<&Vec<(String, String)>>,
 ) -> Result<Outcome, Stop> {
-    update_attributes(rows, version_ref, |attributes, _| {
+    update_attributes(rows, context, version_ref, Event::Tags, |attributes, _| {
         attributes.tags = tags.cloned();
         Ok(())
     })
@@ -215,10 +303,11 @@ pub(crate) fn set_tags<S: RowSource + ?Sized>(
 
 pub(crate) fn set_acl<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
     version_ref: VersionRef<'_>,
     acl: Option<&Acl>,
 ) -> Result<Outcome, Stop> {
-    update_attributes(rows, version_ref, |attributes, _| {
+    update_attributes(rows, context, version_ref, Event::Acl, |attributes, _| {
         attributes.acl = acl.cloned();
         Ok(())
     })
@@ -231,7 +320,7 @@ pub(crate) fn set_retention<S: RowSource + ?Sized>(
     retention: Option<Retention>,
     bypass: Option<Bypass>,
 ) -> Result<Outcome, Stop> {
-    update_attributes(rows, version_ref, |attributes, bucket_lock| {
+    update_attributes(rows, context, version_ref, Event::Retention, |attributes, bucket_lock| {
         bucket_lock.ok_or(Rejection::ObjectLockNotEnabled)?;
         let lock = attributes.lock.unwrap_or_default();
         if !lock.allows_change(retention, context.lock_time, bypass) {
@@ -244,10 +333,11 @@ pub(crate) fn set_retention<S: RowSource + ?Sized>(
 
 pub(crate) fn set_legal_hold<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
     version_ref: VersionRef<'_>,
     held: bool,
 ) -> Result<Outcome, Stop> {
-    update_attributes(rows, version_ref, |attributes, bucket_lock| {
+    update_attributes(rows, context, version_ref, Event::LegalHold, |attributes, bucket_lock| {
         bucket_lock.ok_or(Rejection::ObjectLockNotEnabled)?;
         attributes.lock = Some(VersionLock { legal_hold: Some(held), ..attributes.lock.unwrap_or_default() });
         Ok(())
@@ -267,6 +357,8 @@ struct ObjectUpdate<'k> {
     ledger: BucketLedgerRow,
     account: Option<EntityId>,
     charges: Charges,
+    recorder: Recorder<'k>,
+    by_rewind: bool,
 }
 
 impl<'k> ObjectUpdate<'k> {
@@ -275,13 +367,36 @@ impl<'k> ObjectUpdate<'k> {
         bucket: BucketId,
         key: &'k ObjectKey,
     ) -> Result<Self, Stop> {
-        let row = rows.get::<BucketRow>(&bucket)?.ok_or(Rejection::NoSuchBucket)?;
+        let row = bucket::usable(rows, bucket)?;
+        Self::of(rows, (bucket, &row), key)
+    }
+
+    fn of<S: RowSource + ?Sized>(
+        rows: &mut Transaction<'_, S>,
+        (bucket, row): (BucketId, &BucketRow),
+        key: &'k ObjectKey,
+    ) -> Result<Self, Stop> {
         let ledger = *rows.require::<BucketLedgerRow>(&bucket)?;
         let newest_key = newest_key(bucket, key);
         let newest = rows.get_at::<ObjectRow>(&newest_key)?;
         let (versioning, lock, quota) = (row.versioning, row.lock, row.quota);
         let (account, charges) = (row.charged_account(), Charges::default());
-        Ok(Self { bucket, key, newest_key, newest, versioning, lock, quota, before: ledger, ledger, account, charges })
+        let (recorder, by_rewind) = (Recorder::open(rows, bucket, key)?, false);
+        Ok(Self {
+            bucket,
+            key,
+            newest_key,
+            newest,
+            versioning,
+            lock,
+            quota,
+            before: ledger,
+            ledger,
+            account,
+            charges,
+            recorder,
+            by_rewind,
+        })
     }
 
     /// The lock of a new version: the requested one, with the bucket's default retention if none was requested.
@@ -300,7 +415,29 @@ impl<'k> ObjectUpdate<'k> {
         Ok(Some(VersionLock { retention: requested.retention.or(default), ..requested }))
     }
 
-    fn close<S: RowSource + ?Sized>(self, rows: &mut Transaction<'_, S>) -> Result<(), Stop> {
+    /// An atomic group checks the quotas itself, after its last member. `upload` is the one that the new version completes.
+    fn check_quotas<S: RowSource + ?Sized>(
+        &self,
+        rows: &mut Transaction<'_, S>,
+        context: &Context<'_>,
+        upload: Option<UploadId>,
+    ) -> Result<(), Stop> {
+        if context.group.is_some() {
+            return Ok(());
+        }
+        quota::check_version(rows, self.bucket, self.quota, (&self.before, &self.ledger), upload)?;
+        // Completing an upload releases at least as much as it adds.
+        if upload.is_none() { self.charges.check(rows) } else { Ok(()) }
+    }
+
+    fn close<S: RowSource + ?Sized>(
+        self,
+        rows: &mut Transaction<'_, S>,
+        context: &Context<'_>,
+        event: Event,
+        subject: VersionSummary,
+    ) -> Result<(), Stop> {
+        self.recorder.close(rows, context, (event, subject, self.by_rewind), &self.newest_key)?;
         self.charges.record(rows)?;
         if self.ledger == self.before { Ok(()) } else { rows.put(&self.bucket, self.ledger) }
     }
@@ -310,10 +447,9 @@ impl<'k> ObjectUpdate<'k> {
         rows: &mut Transaction<'_, S>,
         context: &Context<'_>,
         kind: VersionKind,
-        null: bool,
         writer: Option<EntityId>,
-    ) -> Result<VersionId, Stop> {
-        let version = context.version();
+    ) -> Result<VersionSummary, Stop> {
+        let (version, null) = (context.version(), self.versioning != Versioning::Enabled);
         let mut older_null = None;
         if let Some(replaced) = self.newest.clone() {
             assert!(replaced.version < version, "invariant 3: version ids increase in log order");
@@ -321,13 +457,13 @@ impl<'k> ObjectUpdate<'k> {
             match older_null {
                 Some(_) if null && replaced.null => self.release_version(rows, context, &replaced, None)?,
                 Some(old) if null => {
-                    self.demote(rows, &replaced)?;
+                    self.demote(rows, context, &replaced)?;
                     let key = older_key(self.bucket, self.key, old);
                     let row = rows.get_at::<OlderVersionRow>(&key)?.ok_or_else(|| missing(&key))?;
                     rows.remove_at::<OlderVersionRow>(&key)?;
                     self.release_version(rows, context, &row.0, None)?;
                 }
-                _ => self.demote(rows, &replaced)?,
+                _ => self.demote(rows, context, &replaced)?,
             }
             if null {
                 older_null = None;
@@ -336,24 +472,58 @@ impl<'k> ObjectUpdate<'k> {
                 self.ledger.objects -= 1;
             }
         }
-        if let VersionKind::Object { attributes, .. } = &kind {
-            self.ledger.objects += 1;
-            self.ledger.bytes += attributes.size;
-        }
+        let row = ObjectRow { version, null, modified: context.time, kind, older_null, writer, since: None };
+        self.ledger.objects += u64::from(row.object().is_some());
+        self.count(&row);
+        let summary = VersionSummary::of(&row);
+        rows.put_at(&self.newest_key, row).map(|()| summary)
+    }
+
+    fn count(&mut self, row: &ObjectRow) {
         self.ledger.versions += 1;
-        let row = ObjectRow { version, null, modified: context.time, kind, older_null, writer };
-        self.charges.add([self.account, writer], row.usage());
-        rows.put_at(&self.newest_key, row)?;
-        Ok(version)
+        self.ledger.bytes += row.usage().bytes;
+        self.charges.add([self.account, row.writer], row.usage());
+    }
+
+    /// The table that a version was in when the operation began.
+    fn place(&self, row: &ObjectRow) -> Place {
+        if self.newest.as_ref().is_some_and(|newest| newest.version == row.version) {
+            Place::Newest
+        } else {
+            Place::Older
+        }
+    }
+
+    /// Replaces the row of a version with another row of the same version and content.
+    fn amend<S: RowSource + ?Sized>(
+        &mut self,
+        rows: &mut Transaction<'_, S>,
+        context: &Context<'_>,
+        before: &ObjectRow,
+        after: ObjectRow,
+    ) -> Result<VersionSummary, Stop> {
+        let (place, row) = (self.place(before), ObjectRow { since: context.since(), ..after });
+        self.recorder.save(rows, context, (before, place), Fate::Kept)?;
+        match place {
+            Place::Newest => rows.put_at(&self.newest_key, row)?,
+            Place::Older => rows.put_at(&older_key(self.bucket, self.key, row.version), OlderVersionRow(row))?,
+        }
+        Ok(VersionSummary::of(before))
     }
 
     /// Moves the newest version to the table of older versions.
-    fn demote<S: RowSource + ?Sized>(&self, rows: &mut Transaction<'_, S>, row: &ObjectRow) -> Result<(), Stop> {
-        let older = OlderVersionRow(ObjectRow { older_null: None, ..row.clone() });
+    fn demote<S: RowSource + ?Sized>(
+        &mut self,
+        rows: &mut Transaction<'_, S>,
+        context: &Context<'_>,
+        row: &ObjectRow,
+    ) -> Result<(), Stop> {
+        self.recorder.save(rows, context, (row, Place::Newest), Fate::Kept)?;
+        let older = OlderVersionRow(ObjectRow { older_null: None, since: context.since(), ..row.clone() });
         rows.put_at(&older_key(self.bucket, self.key, row.version), older)
     }
 
-    /// Releases a version's content and updates the ledger. Rejects the operation if the version is locked.
+    /// Releases a version's content, or leaves it to history, and updates the ledger. Rejects the operation if the version is locked.
     fn release_version<S: RowSource + ?Sized>(
         &mut self,
         rows: &mut Transaction<'_, S>,
@@ -368,9 +538,8 @@ impl<'k> ObjectUpdate<'k> {
         self.charges.remove([self.account, row.writer], row.usage());
         let underflow = "invariant 11: a bucket counts every version";
         self.ledger.versions = self.ledger.versions.checked_sub(1).expect(underflow);
-        let Some((attributes, content)) = row.object() else { return Ok(()) };
-        self.ledger.bytes = self.ledger.bytes.checked_sub(attributes.size).expect(underflow);
-        content::release(rows, context, content)
+        self.ledger.bytes = self.ledger.bytes.checked_sub(row.usage().bytes).expect(underflow);
+        self.recorder.save(rows, context, (row, self.place(row)), Fate::Removed)
     }
 
     /// Resolves a selector to a version id, which need not exist.
@@ -399,16 +568,16 @@ impl<'k> ObjectUpdate<'k> {
         context: &Context<'_>,
         row: &ObjectRow,
         bypass: Option<Bypass>,
-    ) -> Result<(), Stop> {
+    ) -> Result<VersionSummary, Stop> {
         let newest = self.newest.clone().expect("a key with versions has a newest version");
+        let removed = VersionSummary::of(row);
         self.release_version(rows, context, row, bypass)?;
         if newest.version != row.version {
             rows.remove_at::<OlderVersionRow>(&older_key(self.bucket, self.key, row.version))?;
             if row.null {
-                let without = ObjectRow { older_null: None, ..(*newest).clone() };
-                rows.put_at(&self.newest_key, without)?;
+                self.amend(rows, context, &newest, ObjectRow { older_null: None, ..(*newest).clone() })?;
             }
-            return Ok(());
+            return Ok(removed);
         }
         if row.object().is_some() {
             self.ledger.objects -= 1;
@@ -420,15 +589,17 @@ impl<'k> ObjectUpdate<'k> {
             _ => rows.first::<OlderVersionRow>(&prefix, 1)?.pop(),
         };
         let Some((key, next)) = next else {
-            return rows.remove_at::<ObjectRow>(&self.newest_key);
+            return rows.remove_at::<ObjectRow>(&self.newest_key).map(|()| removed);
         };
         rows.remove_at::<OlderVersionRow>(&key)?;
         let next = &next.0;
+        self.recorder.save(rows, context, (next, Place::Older), Fate::Kept)?;
         if next.object().is_some() {
             self.ledger.objects += 1;
         }
         let older_null = newest.older_null.filter(|&null| null != next.version);
-        rows.put_at(&self.newest_key, ObjectRow { older_null, ..next.clone() })
+        rows.put_at(&self.newest_key, ObjectRow { older_null, since: context.since(), ..next.clone() })
+            .map(|()| removed)
     }
 }
 

@@ -32,7 +32,12 @@ pub(crate) fn set<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-fn check(quota: Quota, before: Usage, after: Usage) -> Result<(), Stop> {
+pub(crate) fn usage<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, bucket: BucketId) -> Result<Usage, Stop> {
+    let uploads = rows.get::<BucketUploadsRow>(&bucket)?.map_or_else(BucketUploadsRow::default, |row| *row);
+    Ok(Usage::of(&*rows.require::<BucketLedgerRow>(&bucket)?, &uploads))
+}
+
+pub(crate) fn check(quota: Quota, before: Usage, after: Usage) -> Result<(), Stop> {
     quota.exceeded(before, after).map_or(Ok(()), |(limit, unit)| Err(Rejection::QuotaExceeded { limit, unit }.into()))
 }
 

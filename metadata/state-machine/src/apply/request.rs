@@ -13,11 +13,11 @@
 
 use minicbor::bytes::ByteVec;
 
-use crate::apply::apply_operation;
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
+use crate::apply::{apply_operation, atomic};
 use crate::batch::{PROPOSAL_OPERATIONS_MAX, Proposal, RequestId};
-use crate::operation::OPERATION_BYTES_MAX;
+use crate::operation::{OPERATION_BYTES_MAX, Operation};
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, read_cbor, write_cbor};
 use crate::rows::session::{SESSION_SLOTS, SessionRow, SlotRow};
@@ -66,15 +66,16 @@ fn apply_all<S: RowSource + ?Sized>(
     proposal: &Proposal,
 ) -> Result<Vec<Outcome>, RowError> {
     let mut outcomes = Vec::with_capacity(proposal.operations.len());
-    for (position, operation) in proposal.operations.iter().enumerate() {
-        context.position = position;
-        let outcome = if proposal.request.is_none() && !operation.needs_no_session() {
+    while let Some(operation) = proposal.operations.get(outcomes.len()) {
+        context.position = outcomes.len();
+        if proposal.request.is_none() && !operation.needs_no_session() {
             let reason = "this operation requires a session".into();
-            Outcome::Rejected(Rejection::Malformed { reason })
+            outcomes.push(Outcome::Rejected(Rejection::Malformed { reason }));
+        } else if let Operation::Atomic(group) = operation.unguarded() {
+            atomic::apply(rows, context, group, &mut outcomes)?;
         } else {
-            apply_operation(rows, context, operation)?
-        };
-        outcomes.push(outcome);
+            outcomes.push(apply_operation(rows, context, operation)?);
+        }
     }
     Ok(outcomes)
 }

@@ -1,13 +1,16 @@
-//! Replaces the wrapped data key of a version or an upload by compare-and-set.
+//! Replaces the wrapped data key of a version, a past row or an upload by compare-and-set.
 //!
-//! Nothing else in the row changes, so Object Lock does not prevent it. The target is named by its id and never as "the newest
-//! version", so an overwrite cannot receive the data key of the version that it replaced.
+//! Nothing else in the row changes, so Object Lock does not prevent it, and history keeps no copy with the old key. The target is
+//! named by its id and never as "the newest version", so an overwrite cannot receive the data key of the version that it replaced.
 
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{object, upload};
-use crate::operation::{Rewrap, RewrapTarget, VersionChoice};
+use crate::operation::{Rewrap, RewrapTarget};
 use crate::outcome::{Outcome, Rejection};
+use crate::rows::bucket::BucketRow;
 use crate::rows::encryption::Encryption;
+use crate::rows::history::PastRow;
+use crate::rows::object::{ObjectRow, OlderVersionRow, VersionKind};
 use crate::source::RowSource;
 
 pub(crate) fn apply<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, rewrap: &Rewrap) -> Result<Outcome, Stop> {
@@ -22,10 +25,29 @@ pub(crate) fn apply<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, rewrap
         *stored = Some(to.clone());
         Ok(())
     };
+    let replace_in = |row: &mut ObjectRow| {
+        let VersionKind::Object { attributes, .. } = &mut row.kind else {
+            return Err(Rejection::IsDeleteMarker.into());
+        };
+        replace(&mut attributes.encryption)?;
+        object::validate_attributes(attributes)
+    };
     match *target {
         RewrapTarget::Version(version) => {
-            let version = (*bucket, key, VersionChoice::Exactly(version));
-            object::update_attributes(rows, version, |attributes, _| replace(&mut attributes.encryption))?;
+            rows.get::<BucketRow>(bucket)?.ok_or(Rejection::NoSuchBucket)?;
+            let mut row = (*object::find(rows, *bucket, key, version)?.ok_or(Rejection::NoSuchVersion)?).clone();
+            replace_in(&mut row)?;
+            if rows.require::<ObjectRow>(&(*bucket, key.clone()))?.version == version {
+                rows.put(&(*bucket, key.clone()), row)?;
+            } else {
+                rows.put(&(*bucket, key.clone(), version), OlderVersionRow(row))?;
+            }
+        }
+        RewrapTarget::Past(id) => {
+            let at = (*bucket, key.clone(), id);
+            let mut past = (*rows.get::<PastRow>(&at)?.ok_or(Rejection::NoSuchVersion)?).clone();
+            replace_in(&mut past.row)?;
+            rows.put(&at, past)?;
         }
         RewrapTarget::Upload(id) => {
             let mut row = (*upload::get_open(rows, *bucket, key, id)?).clone();

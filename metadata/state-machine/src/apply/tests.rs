@@ -1,9 +1,11 @@
 //! The test harness: six drives and two sessions, with all invariants checked after every entry.
 
+mod atomic;
 mod backup;
 mod capacity;
 mod cold_rows;
 mod guards;
+mod history;
 mod identity;
 mod limits;
 mod locks;

@@ -22,12 +22,16 @@ use crate::row::{Row, prefix_end};
 use crate::rows::access_key::AccessKeyRow;
 use crate::rows::backup::{BackupFileRow, BackupRow};
 use crate::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow, Usage};
+use crate::rows::change::ChangeRow;
 use crate::rows::cluster::ClusterRow;
+use crate::rows::commit_token::CommitTokenRow;
 use crate::rows::config::BucketConfigRow;
 use crate::rows::extent::ExtentRow;
 use crate::rows::garbage::GarbageRow;
+use crate::rows::history::{DeletedBucketRow, HistoryRow, PastRow, SnapshotNameRow, SnapshotRow};
 use crate::rows::identity::{EntityNameRow, EntityRow, LinkRow};
 use crate::rows::inline::{InlineExtentRow, InlineLedgerRow};
+use crate::rows::job::JobRow;
 use crate::rows::limit::LimitRow;
 use crate::rows::login::RevokedLoginRow;
 use crate::rows::manifest::{ManifestPageRow, ManifestPartsRow, ManifestRow, RetirementRow};
@@ -167,6 +171,14 @@ tables! {
     backups: BackupRow,
     backup_files: BackupFileRow,
     recovery: RecoveryRow,
+    histories: HistoryRow,
+    past: PastRow,
+    changes: ChangeRow,
+    snapshots: SnapshotRow,
+    snapshot_names: SnapshotNameRow,
+    deleted_buckets: DeletedBucketRow,
+    jobs: JobRow,
+    commit_tokens: CommitTokenRow,
 }
 
 pub(crate) struct Transaction<'a, S: RowSource + ?Sized> {

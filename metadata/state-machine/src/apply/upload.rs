@@ -271,10 +271,10 @@ pub(crate) fn add_shared_page<S: RowSource + ?Sized>(
     context: &Context<'_>,
     id: ManifestId,
     page: u32,
-    (bucket, key, version): (BucketId, &ObjectKey, cairn_core::VersionId),
+    source: content::Source<'_>,
     range: ByteRange,
 ) -> Result<Outcome, Stop> {
-    let (source, bytes) = content::source(rows, bucket, key, version)?;
+    let (source, bytes) = content::source(rows, context, source)?;
     manifest::add_shared_page(rows, context, id, page, &source, content::checked_range(range, bytes)?)
 }
 

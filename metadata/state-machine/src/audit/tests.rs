@@ -3,7 +3,7 @@
 use cairn_core::{ExtentId, StripeId};
 
 use super::*;
-use crate::check::tests::{BUCKET, consistent_rows, key, object, put, write};
+use crate::check::tests::{BUCKET, add_past, consistent_rows, history, key, object, put, write};
 use crate::rows::object::ExtentRange;
 use crate::source::MapRows;
 
@@ -77,6 +77,10 @@ fn each_wrong_count_is_reported() {
             "uploads to bucket bucket",
             Box::new(|rows| put(rows, &BUCKET, BucketUploadsRow { uploads: 1, bytes: 0, parts: 0 })),
         ),
+        ("references to extent", Box::new(|rows| add_past(rows, 3, 7))),
+        ("history of bucket bucket", Box::new(|rows| add_past(rows, 3, 7))),
+        ("history of bucket bucket", Box::new(|rows| put(rows, &BUCKET, HistoryRow { change_bytes: 1, ..history() }))),
+        ("history of bucket bucket", Box::new(|rows| put(rows, &BUCKET, HistoryRow { pins: 1, ..history() }))),
     ];
     for (subject, break_it) in breaks {
         let mut rows = consistent_rows();

@@ -36,7 +36,7 @@ pub(super) fn ranges_are_within_extents(rows: &Loaded, violations: &mut Vec<Stri
             violations.push(format!("{} ranges exceed the limit of {VERSION_RANGES_MAX}", ranges.len()));
         }
     }
-    for (_, row) in rows.versions() {
+    for row in rows.stored_versions() {
         let Some((attributes, content)) = row.object() else { continue };
         let bytes = rows.bytes_of(content);
         if bytes != attributes.size {

@@ -26,10 +26,10 @@ pub(super) fn bucket_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>
     compare(&counted, &rows.bucket_ledgers, violations);
 }
 
-/// Each owner counts its buckets.
+/// Each owner counts its buckets, also the deleted ones that still have history.
 pub(super) fn owner_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>) {
     let mut counted: BTreeMap<&String, u64> = BTreeMap::new();
-    for bucket in rows.buckets.values() {
+    for bucket in rows.buckets.values().chain(rows.deleted_buckets.values().map(|deleted| &deleted.row)) {
         *counted.entry(&bucket.owner).or_default() += 1;
     }
     let recorded = rows.owners.iter().map(|(owner, row)| (owner, row.buckets)).filter(|(_, buckets)| *buckets > 0);

@@ -3,18 +3,23 @@
 use core::ops::ControlFlow;
 use std::collections::BTreeMap;
 
-use cairn_core::{BucketId, BucketName, DriveId, ExtentId, NodeId, ObjectKey, SessionId, StripeId, VersionId, WriteId};
+use cairn_core::{
+    BucketId, BucketName, DriveId, ExtentId, LogIndex, NodeId, ObjectKey, SessionId, StripeId, VersionId, WriteId,
+};
 
 use crate::operation::OPERATION_BYTES_MAX;
 use crate::row::Row;
 use crate::rows::access_key::AccessKeyRow;
 use crate::rows::backup::BackupFileRow;
 use crate::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow, Usage};
+use crate::rows::change::ChangeRow;
 use crate::rows::config::{BucketConfigRow, ConfigKind};
 use crate::rows::extent::ExtentRow;
 use crate::rows::garbage::{GarbageKey, GarbageRow};
+use crate::rows::history::{DeletedBucketRow, HistoryRow, PastId, PastRow, SnapshotNameRow, SnapshotRow};
 use crate::rows::identity::{EntityId, EntityName, EntityNameRow, EntityRow, Link, LinkRow};
 use crate::rows::inline::{InlineExtentRow, InlineLedgerRow};
+use crate::rows::job::JobRow;
 use crate::rows::limit::LimitRow;
 use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow, RetirementRow};
 use crate::rows::object::{Content, ExtentRange, ObjectRow, OlderVersionRow};
@@ -42,6 +47,13 @@ pub struct Loaded {
     pub(super) usage: BTreeMap<EntityId, Usage>,
     pub(super) newest: BTreeMap<(BucketId, ObjectKey), ObjectRow>,
     pub(super) older: BTreeMap<(BucketId, ObjectKey, VersionId), OlderVersionRow>,
+    pub(super) histories: BTreeMap<BucketId, HistoryRow>,
+    pub(super) past: BTreeMap<(BucketId, ObjectKey, PastId), PastRow>,
+    pub(super) changes: BTreeMap<(BucketId, VersionId), ChangeRow>,
+    pub(super) snapshots: BTreeMap<(BucketId, LogIndex, String), SnapshotRow>,
+    pub(super) snapshot_names: BTreeMap<(BucketId, String), SnapshotNameRow>,
+    pub(super) deleted_buckets: BTreeMap<BucketId, DeletedBucketRow>,
+    pub(super) jobs: BTreeMap<BucketId, JobRow>,
     pub(super) manifests: BTreeMap<ManifestId, ManifestRow>,
     pub(super) pages: BTreeMap<(ManifestId, u32), ManifestPageRow>,
     pub(super) parts_pages: BTreeMap<(ManifestId, u32), ManifestPartsRow>,
@@ -99,6 +111,13 @@ impl Loaded {
             usage: table(rows)?,
             newest: table(rows)?,
             older: table(rows)?,
+            histories: table(rows)?,
+            past: table(rows)?,
+            changes: table(rows)?,
+            snapshots: table(rows)?,
+            snapshot_names: table(rows)?,
+            deleted_buckets: table(rows)?,
+            jobs: table(rows)?,
             manifests: table(rows)?,
             pages: table(rows)?,
             parts_pages: table(rows)?,
@@ -134,9 +153,14 @@ impl Loaded {
         newest.chain(self.older.iter().map(|((bucket, _, _), row)| (*bucket, &row.0)))
     }
 
-    /// The content of all versions, upload parts and manifest parts.
+    /// The live and the past rows of the version tables.
+    pub(super) fn stored_versions(&self) -> impl Iterator<Item = &ObjectRow> {
+        self.versions().map(|(_, row)| row).chain(self.past.values().map(|past| &past.row))
+    }
+
+    /// The content of all stored versions, upload parts and manifest parts.
     pub(super) fn contents(&self) -> impl Iterator<Item = &Content> {
-        let versions = self.versions().filter_map(|(_, row)| Some(row.object()?.1));
+        let versions = self.stored_versions().filter_map(|row| Some(row.object()?.1));
         let parts = self.parts.values().map(|part| &part.content);
         let pages = self.parts_pages.values().flat_map(|page| page.parts.iter().map(|part| &part.content));
         versions.chain(parts).chain(pages)

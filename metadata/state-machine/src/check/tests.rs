@@ -13,6 +13,7 @@ use crate::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow, Versioning}
 use crate::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use crate::rows::extent::{ExtentPlace, ExtentRow};
 use crate::rows::garbage::{GarbageKey, GarbageRow};
+use crate::rows::history::{HistoryRow, PastId, PastRow, SnapshotNameRow, SnapshotRow};
 use crate::rows::identity::{Detail, Entity, EntityId, EntityNameRow, EntityRow};
 use crate::rows::inline::InlineLedgerRow;
 use crate::rows::lock::{BucketLock, VersionLock};
@@ -26,6 +27,7 @@ use crate::rows::stripe::{PlacedChunk, StripeLiveRow, StripeRow};
 use crate::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeDriveRow};
 use crate::rows::upload::{BucketUploadsRow, PartRow, UploadId};
 use crate::source::MapRows;
+use crate::tests::history::{change, job};
 
 pub(crate) const BUCKET: BucketId = BucketId(1 << 16);
 
@@ -48,7 +50,15 @@ fn version(index: u64) -> VersionId {
 pub(crate) fn object(index: u64, size: u64, content: Content) -> ObjectRow {
     let attributes = Attributes::new(size, Etag { md5: [0; 16], parts: None });
     let kind = VersionKind::Object { attributes, content };
-    ObjectRow { version: version(index), null: true, modified: WallTime(0), kind, older_null: None, writer: None }
+    ObjectRow {
+        version: version(index),
+        null: true,
+        modified: WallTime(0),
+        kind,
+        older_null: None,
+        writer: None,
+        since: None,
+    }
 }
 
 /// A member of a group that does not exist.
@@ -71,6 +81,7 @@ pub(crate) fn consistent_rows() -> MapRows {
         quota: None,
         access_changed: None,
         rate_limit: None,
+        filling: None,
     };
     put(&mut rows, &BUCKET, row);
     put(&mut rows, &"me".to_owned(), OwnerRow { buckets: 1, bucket_limit: None });
@@ -99,6 +110,19 @@ pub(crate) fn consistent_rows() -> MapRows {
         put(&mut rows, &DriveId(drive), DriveLedgerRow { chunks: 1, bytes: 64, ..Default::default() });
     }
     rows
+}
+
+/// A bucket's history, with a feed and without rows.
+pub(crate) fn history() -> HistoryRow {
+    HistoryRow { feed: Some(60), ..HistoryRow::new(version(2), WallTime(0)) }
+}
+
+/// Adds a past row of "a" that shares the content of the live row, and counts it nowhere.
+pub(crate) fn add_past(rows: &mut MapRows, since: u64, until: u64) {
+    let row = ObjectRow { version: version(since), ..ObjectRow::get(rows, &key("a")).unwrap().unwrap() };
+    let id = PastId { older: None, since: version(since) };
+    put(rows, &(BUCKET, key("a").1, id), PastRow { until: version(until), removed: true, row });
+    put(rows, &BUCKET, history());
 }
 
 fn failed_checkers(rows: &MapRows) -> BTreeSet<&'static str> {
@@ -271,6 +295,28 @@ fn every_checker_can_fail() {
                 put(rows, &(SessionId(5), 3), SlotRow { number: 3, outcomes: vec![0; 2 << 20].into() });
             }),
         ),
+        ("references_balance", Box::new(|rows| add_past(rows, 3, 7))),
+        ("history_ledgers_balance", Box::new(|rows| add_past(rows, 3, 7))),
+        ("history_ledgers_balance", Box::new(|rows| put(rows, &(BUCKET, version(3)), change()))),
+        ("history_ledgers_balance", Box::new(|rows| put(rows, &BUCKET, HistoryRow { snapshots: 1, ..history() }))),
+        ("history_has_a_bucket", Box::new(|rows| put(rows, &BucketId(9), history()))),
+        ("history_has_a_bucket", Box::new(|rows| put(rows, &BUCKET, HistoryRow { deleted: true, ..history() }))),
+        (
+            "snapshots_have_one_name",
+            Box::new(|rows| put(rows, &(BUCKET, "s".into()), SnapshotNameRow { index: LogIndex(3) })),
+        ),
+        ("jobs_hold_their_pins", Box::new(|rows| put(rows, &BUCKET, job()))),
+        (
+            "jobs_hold_their_pins",
+            Box::new(|rows| {
+                let pin = SnapshotRow { created: WallTime(0), protected: false };
+                put(rows, &(BUCKET, LogIndex(3), "job--1".into()), pin);
+            }),
+        ),
+        ("past_rows_do_not_overlap", Box::new(|rows| add_past(rows, 3, 8))),
+        ("past_rows_do_not_overlap", Box::new(|rows| [3, 5].into_iter().for_each(|since| add_past(rows, since, 7)))),
+        ("past_rows_will_expire", Box::new(|rows| add_past(rows, 3, 7))),
+        ("changes_are_ordered", Box::new(|rows| put(rows, &BUCKET, HistoryRow { trimmed: version(3), ..history() }))),
     ];
     let mut covered = BTreeSet::new();
     for (checker, break_it) in breaks {

@@ -21,6 +21,9 @@ pub struct Conditions {
     /// `x-amz-if-match-last-modified-time`, to the second.
     #[n(3)]
     pub modified: Option<WallTime>,
+    /// The exact [revision](crate::rows::object::ObjectRow::revision).
+    #[n(4)]
+    pub revision: Option<VersionId>,
 }
 
 impl Conditions {

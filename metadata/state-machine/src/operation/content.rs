@@ -1,6 +1,6 @@
 //! The content that a write commits: new extents, a pending manifest, or a reference to an existing version.
 
-use cairn_core::{BucketId, ExtentId, ObjectKey, StripeId, VersionId};
+use cairn_core::{BucketId, ExtentId, LogIndex, ObjectKey, StripeId, VersionId};
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
@@ -57,6 +57,9 @@ pub enum NewContent {
         /// longer ones.
         #[n(3)]
         range: Option<ByteRange>,
+        /// A readable index at which the version is looked up, instead of now.
+        #[n(4)]
+        at: Option<LogIndex>,
     },
 }
 

@@ -2,6 +2,7 @@
 
 use cairn_core::{BucketId, ObjectKey};
 
+use super::history::describe_settings;
 use super::{DriveMove, Location, NewContent, Operation, ProfileChange, VersionChoice};
 use crate::rows::config::BucketConfig;
 use crate::rows::manifest::ManifestId;
@@ -147,6 +148,7 @@ impl Operation {
                 let target = match *target {
                     super::RewrapTarget::Version(version) => format_version(super::VersionChoice::Exactly(version)),
                     super::RewrapTarget::Upload(upload) => format!("upload={upload}"),
+                    super::RewrapTarget::Past(id) => format!("past={}", id.since),
                 };
                 let master = to.master.as_deref().unwrap_or_default();
                 object("RewrapKey", *bucket, key, format!("{target} master={master}"))
@@ -221,6 +223,14 @@ impl Operation {
             }
             Self::BeginRecovery(start) => plain("BeginRecovery", format!("recovered={}", start.recovered.index.0)),
             Self::FinishRecovery(generation) => plain("FinishRecovery", format!("generation={}", generation.0)),
+            Self::History(bucket, change) => {
+                let (name, key, detail) = change.describe();
+                Description { name, bucket: Some(*bucket), key, detail }
+            }
+            Self::SetDefaultHistory(settings) => plain("SetDefaultHistory", describe_settings(settings.as_ref())),
+            Self::Atomic(atomic) => for_bucket("Atomic", &atomic.bucket, format!("members={}", atomic.members)),
+            Self::CheckObject(bucket, key, _) => object("CheckObject", *bucket, key, String::new()),
+            Self::ExpireCommitTokens(keys) => plain("ExpireCommitTokens", format!("tokens={}", keys.len())),
             Self::SuspectRollback => plain("SuspectRollback", String::new()),
             Self::PurgeQuarantine(last) => plain("PurgeQuarantine", format!("last_write={last}")),
             Self::GarbageCollected { garbage } => plain("GarbageCollected", format!("chunks={}", garbage.len())),

@@ -1,7 +1,7 @@
 //! What an operation requires before it can be proposed: a session and a minimum state machine version.
 
-use super::{Operation, ProfileChange};
-use crate::batch::{LOCAL_GROUPS_VERSION, ZONES_VERSION};
+use super::{Conditions, NewContent, Operation, ProfileChange};
+use crate::batch::{HISTORY_VERSION, LOCAL_GROUPS_VERSION, ZONES_VERSION};
 
 impl Operation {
     /// The lowest state machine version that supports this operation. An upgrade requires its target version.
@@ -11,6 +11,15 @@ impl Operation {
             Self::SetZone(..) => ZONES_VERSION,
             // Every stripe takes its geometry from a profile.
             Self::Profile(ProfileChange::Put { geometry, .. }) if geometry.local_groups() > 0 => LOCAL_GROUPS_VERSION,
+            Self::History(..)
+            | Self::SetDefaultHistory(_)
+            | Self::Atomic(_)
+            | Self::CheckObject(..)
+            | Self::ExpireCommitTokens(_)
+            | Self::PutObject { conditions: Conditions { revision: Some(_), .. }, .. }
+            | Self::DeleteObject { conditions: Conditions { revision: Some(_), .. }, .. }
+            | Self::CompleteUpload { conditions: Conditions { revision: Some(_), .. }, .. }
+            | Self::PutObject { content: NewContent::Shared { at: Some(_), .. }, .. } => HISTORY_VERSION,
             _ => 1,
         }
     }

@@ -4,6 +4,7 @@ use cairn_core::{BucketId, ObjectKey, VersionId};
 use minicbor::{Decode, Encode};
 
 use crate::rows::encryption::Encryption;
+use crate::rows::history::PastId;
 use crate::rows::upload::UploadId;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -28,4 +29,6 @@ pub enum RewrapTarget {
     Version(#[n(0)] VersionId),
     #[n(1)]
     Upload(#[n(0)] UploadId),
+    #[n(2)]
+    Past(#[n(0)] PastId),
 }

@@ -122,6 +122,9 @@ pub struct BucketRow {
     /// Stored here because every request needs it.
     #[n(7)]
     pub rate_limit: Option<RateLimit>,
+    /// Set while the bucket is a fork that is not complete. It cannot be used until then.
+    #[n(8)]
+    pub filling: Option<bool>,
 }
 
 impl BucketRow {

@@ -4,6 +4,7 @@ use cairn_core::{ClusterId, NodeId, WallTime};
 use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
+use crate::rows::history::HistorySettings;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
@@ -21,6 +22,9 @@ pub struct ClusterRow {
     /// The nodes whose metadata drives are full, in ascending order; absent if there are none.
     #[n(4)]
     pub full: Option<Vec<NodeId>>,
+    /// The history that new buckets get.
+    #[n(5)]
+    pub default_history: Option<HistorySettings>,
 }
 
 impl ClusterRow {
@@ -41,7 +45,7 @@ impl Row for ClusterRow {
     }
 
     fn weight(&self) -> usize {
-        64 + 9 * self.full_nodes().len()
+        128 + 9 * self.full_nodes().len()
     }
 
     cbor_row!();

@@ -15,6 +15,7 @@ use crate::rows::lock::VersionLock;
 use crate::rows::manifest::ManifestId;
 use crate::rows::profile::ProfileId;
 use crate::rows::upload::UploadId;
+use crate::source::RowError;
 
 /// An S3 ETag: an MD5, or for a multipart object the MD5 of the parts' MD5s with the part count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -254,9 +255,32 @@ pub struct ObjectRow {
     /// The user whose quota it counts against. `None` if no user's access key was involved.
     #[n(5)]
     pub writer: Option<EntityId>,
+    /// The position of the row's last write, unless that is its version.
+    #[n(6)]
+    pub since: Option<VersionId>,
 }
 
 impl ObjectRow {
+    /// The position of the row's last write. Unlike an ETag, it changes with every change, and never repeats.
+    pub fn revision(&self) -> VersionId {
+        self.since.unwrap_or(self.version)
+    }
+
+    /// The revision of an encoded row, without decoding its attributes.
+    pub(crate) fn revision_of(key: &[u8], value: &[u8]) -> Result<VersionId, RowError> {
+        #[derive(Decode)]
+        struct Positions(#[n(0)] VersionId, #[n(6)] Option<VersionId>);
+        match value.strip_prefix(&[Self::VERSION]).map(minicbor::decode) {
+            Some(Ok(Positions(version, since))) => Ok(since.unwrap_or(version)),
+            _ => <Self as Row>::decode(key, value).map(|row| row.revision()),
+        }
+    }
+
+    /// Whether it has, or had, a retention period or a legal hold.
+    pub fn has_lock(&self) -> bool {
+        self.object().is_some_and(|(attributes, _)| attributes.lock.is_some())
+    }
+
     pub fn usage(&self) -> Usage {
         Usage { bytes: self.object().map_or(0, |(attributes, _)| attributes.size), objects: 1 }
     }
@@ -268,6 +292,32 @@ impl ObjectRow {
             VersionKind::DeleteMarker => None,
         }
     }
+}
+
+/// Whether two rows show a client the same object, apart from its version id, date and lock. A delete marker counts as absent.
+pub fn is_same_object(one: Option<&ObjectRow>, other: Option<&ObjectRow>) -> bool {
+    fn visible(row: Option<&ObjectRow>) -> Option<impl PartialEq> {
+        let (Attributes { size, etag, headers, metadata, tags, acl, encryption, .. }, content) = row?.object()?;
+        Some((content, size, etag, headers, metadata, tags, acl, encryption.as_ref().map(|it| it.holder)))
+    }
+    visible(one) == visible(other)
+}
+
+/// The length of a position in a row key.
+pub(crate) const POSITION_BYTES: usize = 10;
+
+/// Appends a position to a row key so that later ones sort first.
+pub(crate) fn write_descending(position: VersionId, out: &mut Vec<u8>) {
+    out.extend_from_slice(&(!position.index.0).to_be_bytes());
+    out.extend_from_slice(&(!position.ordinal).to_be_bytes());
+}
+
+pub(crate) fn read_descending(bytes: &[u8]) -> Option<VersionId> {
+    let (index, ordinal) = bytes.split_first_chunk()?;
+    Some(VersionId {
+        index: LogIndex(!u64::from_be_bytes(*index)),
+        ordinal: !u16::from_be_bytes(ordinal.try_into().ok()?),
+    })
 }
 
 impl Row for ObjectRow {
@@ -286,7 +336,7 @@ impl Row for ObjectRow {
     }
 
     fn weight(&self) -> usize {
-        96 + self.object().map_or(0, |(attributes, content)| attributes.weight() + content.weight())
+        112 + self.object().map_or(0, |(attributes, content)| attributes.weight() + content.weight())
     }
 
     cbor_row!();
@@ -303,18 +353,13 @@ impl Row for OlderVersionRow {
     fn write_key((bucket, key, version): &Self::Key, out: &mut Vec<u8>) {
         out.extend_from_slice(&bucket.to_bytes());
         write_terminated(key.as_str().as_bytes(), out);
-        out.extend_from_slice(&(!version.index.0).to_be_bytes());
-        out.extend_from_slice(&(!version.ordinal).to_be_bytes());
+        write_descending(*version, out);
     }
 
     fn read_key(bytes: &[u8]) -> Option<Self::Key> {
         let (bucket, rest) = bytes.split_at_checked(BucketId::BYTES)?;
         let (key, version) = read_terminated(rest)?;
-        let (index, ordinal) = version.split_at_checked(8)?;
-        let version = VersionId {
-            index: LogIndex(!u64::from_be_bytes(index.try_into().ok()?)),
-            ordinal: !u16::from_be_bytes(ordinal.try_into().ok()?),
-        };
+        let version = read_descending(version)?;
         let key = ObjectKey::new(String::from_utf8(key).ok()?).ok()?;
         Some((BucketId::from_bytes(bucket.try_into().ok()?), key, version))
     }

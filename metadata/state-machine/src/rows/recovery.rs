@@ -27,6 +27,12 @@ pub struct RecoveryRow {
 }
 
 impl RecoveryRow {
+    /// If the last recovery has undone this index, the one that it returned to.
+    pub fn undone(rows: &(impl RowSource + ?Sized), index: LogIndex) -> Result<Option<LogIndex>, RowError> {
+        let row = Self::get(rows, &())?.filter(|row| row.recovered.index < index && index < row.generation);
+        Ok(row.map(|row| row.recovered.index))
+    }
+
     /// The recovery that an operator has yet to finish, if there is one.
     pub fn unfinished(rows: &(impl RowSource + ?Sized)) -> Result<Option<Self>, RowError> {
         Ok(Self::get(rows, &())?.filter(|row| row.finished.is_none()))

@@ -6,6 +6,7 @@ use super::{Examples, attributes, key, object, upload, upload_row};
 use crate::operation::{Conditions, NewContent, Operation, Rewrap, RewrapTarget};
 use crate::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use crate::rows::encryption::{DefaultEncryption, Encryption, KeyHolder};
+use crate::rows::history::PastId;
 use crate::rows::object::{Attributes, Content, ObjectRow, VersionKind};
 use crate::rows::upload::UploadRow;
 
@@ -72,6 +73,7 @@ pub(super) fn operations() -> Vec<(&'static str, Operation)> {
         ("remove_bucket_encryption", remove),
         ("rewrap_version", rewrap(RewrapTarget::Version(upload().0))),
         ("rewrap_upload", rewrap(RewrapTarget::Upload(upload()))),
+        ("rewrap_past", rewrap(RewrapTarget::Past(PastId { older: None, since: upload().0 }))),
     ]
 }
 

@@ -56,5 +56,18 @@ pub(super) fn every_outcome() -> Vec<(&'static str, Outcome)> {
         ("quota_exceeded", rejected(Rejection::QuotaExceeded { limit: 5, unit: QuotaUnit::Objects })),
         ("insufficient_capacity", rejected(Rejection::InsufficientCapacity)),
         ("node_in_use", rejected(Rejection::NodeInUse { what: "so".into() })),
+        ("unfinished", Outcome::Unfinished),
+        ("snapshot_created", Outcome::SnapshotCreated(LogIndex(77))),
+        ("job_started", Outcome::JobStarted { bucket: BucketId(9 << 16), id: version() }),
+        ("committed", Outcome::Committed { index: LogIndex(77), repeated: true }),
+        ("no_history", rejected(Rejection::NoHistory)),
+        ("history_expired", rejected(Rejection::HistoryExpired { oldest: LogIndex(77) })),
+        ("history_full", rejected(Rejection::HistoryFull { limit: 5 })),
+        ("history_in_use", rejected(Rejection::HistoryInUse)),
+        ("administrator_required", rejected(Rejection::AdministratorRequired { action: "so".into() })),
+        ("job_running", rejected(Rejection::JobRunning)),
+        ("bucket_filling", rejected(Rejection::BucketFilling)),
+        ("member_rejected", rejected(Rejection::MemberRejected { member: 2 })),
+        ("token_reused", rejected(Rejection::TokenReused)),
     ]
 }

@@ -91,6 +91,16 @@ fn rows_of_one_large_operation_are_requested_together() {
 }
 
 #[test]
+fn rows_of_expired_history_are_requested_together() {
+    let (mut harness, bucket) = super::history::with_history(0, 0);
+    for number in 0..100 {
+        harness.put(bucket, &(number % 50).to_string());
+    }
+    let expire = crate::operation::HistoryChange::Expire { low_on_space: false };
+    assert_few_attempts(&mut harness, vec![Operation::History(bucket, expire)]);
+}
+
+#[test]
 fn late_duplicate_is_rejected_when_its_slot_was_cold() {
     let (mut harness, bucket) = Harness::bootstrapped();
     let proposal = |number, lowest_pending| Proposal {

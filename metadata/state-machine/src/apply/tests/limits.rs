@@ -83,7 +83,7 @@ fn user_quota_counts_earlier_writes_and_copies_in_all_buckets() {
     assert_eq!(set_quota(&mut harness, ANN, Some(100), None), Outcome::Done);
     assert_eq!(put(&mut harness, ANN, second, "b", 41), exceeded(ANN, 100, QuotaUnit::Bytes));
     assert!(matches!(put(&mut harness, ANN, second, "b", 40), Outcome::Put { .. }));
-    let shared = NewContent::Shared { bucket, key: key("a"), version, range: None };
+    let shared = NewContent::Shared { bucket, key: key("a"), version, range: None, at: None };
     let copy = put_with(bucket, "copy", 60, shared, Conditions::default());
     assert_eq!(run(&mut harness, ANN, copy.clone()), exceeded(ANN, 100, QuotaUnit::Bytes));
     assert!(matches!(run(&mut harness, BOB, copy), Outcome::Put { .. }));

@@ -322,7 +322,8 @@ impl Model {
                 let Some(source) = self.keys.get(from).and_then(|versions| versions.get(*nth)).cloned() else {
                     return (vec![], vec![]);
                 };
-                let shared = NewContent::Shared { bucket, key: key(KEYS[*from]), version: source.id, range: None };
+                let shared =
+                    NewContent::Shared { bucket, key: key(KEYS[*from]), version: source.id, range: None, at: None };
                 let size = source.object.as_ref().map_or(0, Object::size);
                 let put = put_with(bucket, KEYS[*to], size, shared, Conditions::default());
                 let outcome = match source.object {
@@ -628,7 +629,7 @@ fn marker_copy_rejection() -> Outcome {
     Outcome::Rejected(Rejection::Malformed { reason: "a delete marker has no bytes".into() })
 }
 
-fn all<R: Row>(rows: &MapRows) -> Vec<(R::Key, R)> {
+pub(super) fn all<R: Row>(rows: &MapRows) -> Vec<(R::Key, R)> {
     let mut all = Vec::new();
     R::scan(rows, &[R::TABLE as u8], |key, row| {
         all.push((key, row));

@@ -63,7 +63,7 @@ fn copy_shares_extents_of_its_source_version() {
     let (_, extent) = harness.put(bucket, "a");
     let version = harness.get::<ObjectRow>(&(bucket, key("a"))).unwrap().version;
     let copy = |to: &str| {
-        let source = NewContent::Shared { bucket, key: key("a"), version, range: None };
+        let source = NewContent::Shared { bucket, key: key("a"), version, range: None, at: None };
         put_with(bucket, to, 100, source, Conditions::default())
     };
     assert!(matches!(harness.one(GATEWAY, copy("b")), Outcome::Put { .. }));

@@ -32,7 +32,7 @@ fn byte_quota_is_exact() {
     assert_eq!(harness.get::<BucketLedgerRow>(&bucket).unwrap().bytes, 300, "a rejected write is not counted");
     // A copy shares its extents but still counts.
     let Outcome::Put { version, .. } = outcomes[1] else { panic!("{outcomes:?}") };
-    let shared = NewContent::Shared { bucket, key: key("a"), version, range: None };
+    let shared = NewContent::Shared { bucket, key: key("a"), version, range: None, at: None };
     let copy = put_with(bucket, "copy", u64::from(LENGTH), shared, Conditions::default());
     assert!(exceeds(&harness.one(GATEWAY, copy), 300, QuotaUnit::Bytes));
     assert!(matches!(put(&mut harness, bucket, "a"), Outcome::Put { .. }), "an overwrite of the same size fits");

@@ -302,7 +302,7 @@ fn large_object_is_built_and_retired_in_steps() {
     assert_eq!(harness.get::<ManifestRow>(&manifest).unwrap().state, ManifestState::Referenced(1));
     // A copy shares it; the first delete leaves it, the second retires it.
     let version = harness.get::<crate::rows::object::ObjectRow>(&(bucket, key("long"))).unwrap().version;
-    let source = NewContent::Shared { bucket, key: key("long"), version, range: None };
+    let source = NewContent::Shared { bucket, key: key("long"), version, range: None, at: None };
     assert!(matches!(
         harness.one(GATEWAY, put_with(bucket, "copy", 3 * 6400, source, Conditions::default())),
         Outcome::Put { .. }

@@ -142,7 +142,10 @@ fn largest_upload_is_processed_in_bounded_steps() {
     for page in 0..4 {
         let range = ByteRange { from: (OBJECT_BYTES_MAX / 5 * (u64::from(page) + 1)) | 1, length: 100 * 16 * MIB };
         let (key, version) = (key("a"), row.version);
-        copies.run(&mut harness, Operation::AddSharedPage { manifest: copy, page, bucket, key, version, range });
+        copies.run(
+            &mut harness,
+            Operation::AddSharedPage { manifest: copy, page, bucket, key, version, range, at: None },
+        );
     }
     copies.run(&mut harness, Operation::AbandonManifest { manifest: copy, session: GATEWAY });
     let of_copies = retire_all(&mut harness);
@@ -257,8 +260,13 @@ fn shared_inline_extents_are_retired_in_steps() {
     }
     assert!(steps.operations > 1, "{steps:?}");
     let version = harness.get::<crate::rows::object::ObjectRow>(&(bucket, key("a"))).unwrap().version;
-    let shared =
-        |from, length| NewContent::Shared { bucket, key: key("a"), version, range: Some(ByteRange { from, length }) };
+    let shared = |from, length| NewContent::Shared {
+        bucket,
+        key: key("a"),
+        version,
+        range: Some(ByteRange { from, length }),
+        at: None,
+    };
     let put = put_with(bucket, "b", 2, shared(65_535, 2), Conditions::default());
     assert_eq!(rejection(&harness.one(GATEWAY, put)), Some(&Rejection::TooLarge), "two extents for two bytes");
     let put = put_with(bucket, "b", 2, shared(65_534, 2), Conditions::default());

@@ -257,7 +257,7 @@ fn parts_manifest_belongs_to_one_upload() {
     assert!(matches!(rejection(&outcomes[4]), Some(Rejection::DependencyRejected)), "{outcomes:?}");
     let of_extents = complete(bucket, "a", upload, extents, Conditions::default());
     assert!(is_malformed(&harness.one(GATEWAY, of_extents)), "a manifest of extents");
-    let whole = NewContent::Shared { bucket, key: key("a"), version: others[0].version, range: None };
+    let whole = NewContent::Shared { bucket, key: key("a"), version: others[0].version, range: None, at: None };
     assert!(
         is_malformed(&harness.one(GATEWAY, put_part(bucket, "a", upload, 1, 0, whole))),
         "a copied part needs a range"
@@ -325,13 +325,13 @@ fn source_deleted_during_copy_is_detected() {
     let copy = ManifestId(harness.write(GATEWAY));
     let shared = |page, from, length| {
         let range = ByteRange { from, length };
-        Operation::AddSharedPage { manifest: copy, page, bucket, key: key("long"), version, range }
+        Operation::AddSharedPage { manifest: copy, page, bucket, key: key("long"), version, range, at: None }
     };
     for (from, length) in [(0, 0), (2000, 1), (1999, 2), (u64::MAX, 2)] {
         assert!(is_malformed(&harness.one(GATEWAY, shared(0, from, length))), "outside the source");
     }
     let range = Some(ByteRange { from: 0, length: 1000 });
-    let in_row = NewContent::Shared { bucket, key: key("long"), version, range };
+    let in_row = NewContent::Shared { bucket, key: key("long"), version, range, at: None };
     let put = put_with(bucket, "b", 1000, in_row, Conditions::default());
     assert_eq!(
         rejection(&harness.one(GATEWAY, put)),
@@ -363,8 +363,13 @@ fn object_can_be_source_of_its_own_parts() {
     let (_, extent) = harness.put(bucket, "a");
     let version = newest(&harness, bucket, "a").version;
     let upload = harness.upload(bucket, "a");
-    let share =
-        |from| NewContent::Shared { bucket, key: key("a"), version, range: Some(ByteRange { from, length: 60 }) };
+    let share = |from| NewContent::Shared {
+        bucket,
+        key: key("a"),
+        version,
+        range: Some(ByteRange { from, length: 60 }),
+        at: None,
+    };
     let mut parts = Vec::new();
     for (number, from) in [(1, 40), (2, 0)] {
         let put = put_part(bucket, "a", upload, number, 60, share(from));

@@ -243,7 +243,8 @@ impl Model {
                 let Some((version, range, bytes)) = self.source(*from, *nth, *at, *limit) else {
                     return (vec![], vec![]);
                 };
-                let shared = NewContent::Shared { bucket, key: key(KEYS[*from]), version, range: Some(range) };
+                let shared =
+                    NewContent::Shared { bucket, key: key(KEYS[*from]), version, range: Some(range), at: None };
                 let put = put_with(bucket, KEYS[*to], range.length, shared, Conditions::default());
                 let outcome = match bytes.len() {
                     0..=8 => self.put(*to, id(0), Object::of(bytes)),
@@ -261,7 +262,15 @@ impl Model {
                     .zip(begins)
                     .map(|(page, begin)| {
                         let range = ByteRange { from: whole.from + begin, length: (*step).min(whole.length - begin) };
-                        Operation::AddSharedPage { manifest, page, bucket, key: key(KEYS[*from]), version, range }
+                        Operation::AddSharedPage {
+                            manifest,
+                            page,
+                            bucket,
+                            key: key(KEYS[*from]),
+                            version,
+                            range,
+                            at: None,
+                        }
                     })
                     .collect();
                 let content = NewContent::Manifest(manifest);
@@ -318,7 +327,7 @@ impl Model {
                     return (vec![], vec![]);
                 };
                 let key = key(KEYS[*from]);
-                (vec![], NewContent::Shared { bucket, key, version, range: Some(range) }, bytes)
+                (vec![], NewContent::Shared { bucket, key, version, range: Some(range), at: None }, bytes)
             }
         };
         let mut expected_outcomes = vec![Outcome::Done; before.len()];

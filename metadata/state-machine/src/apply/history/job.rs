@@ -1,0 +1,253 @@
+//! Rewinds and forks.
+//!
+//! ```text
+//! start: pin the index -> (RevertKey or CopyVersion for each key of a page, AdvanceJob) ... -> end: release the pins
+//! ```
+//! The daemon only names keys. Their rows are read here, so no step can act on stale data.
+
+use cairn_core::units::OBJECT_KEY_BYTES_MAX;
+use cairn_core::{BucketId, BucketName, LogIndex, ObjectKey, VersionId};
+use minicbor::bytes::ByteVec;
+
+use super::{
+    add_snapshot, check_not_disposed, needs_administrator, newest_at, readable_or_now, remove_snapshot, start_default,
+    version_at,
+};
+use crate::apply::context::Context;
+use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
+use crate::apply::{bucket, capacity, object};
+use crate::outcome::{Outcome, Rejection};
+use crate::rows::bucket::BucketRow;
+use crate::rows::history::{SnapshotRow, pin_name};
+use crate::rows::job::{JOB_CURSOR_BYTES_MAX, JOB_EXCEPTIONS_MAX, JobCounts, JobKind, JobRow, JobState};
+use crate::rows::object::{ObjectRow, is_same_object};
+use crate::source::RowSource;
+
+pub(super) fn start_rewind<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    bucket: BucketId,
+    (index, prefix): (LogIndex, &str),
+    administrator: bool,
+) -> Result<Outcome, Stop> {
+    if prefix.len() > OBJECT_KEY_BYTES_MAX {
+        return Err(malformed("the prefix is longer than any key"));
+    }
+    bucket::usable(rows, bucket)?;
+    check_idle(rows, bucket)?;
+    readable_or_now(rows, context, bucket, Some(index))?;
+    start(rows, context, bucket, (JobKind::Rewind { prefix: prefix.into() }, index), administrator)
+}
+
+pub(super) fn start_fork<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    (source, index): (BucketId, Option<LogIndex>),
+    name: &BucketName,
+    administrator: bool,
+) -> Result<Outcome, Stop> {
+    let fork = bucket::create_fork(rows, context, source, name)?;
+    let index = readable_or_now(rows, context, source, index)?;
+    start(rows, context, fork, (JobKind::Fork { source }, index), administrator)
+}
+
+pub(crate) fn check_idle<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, bucket: BucketId) -> Result<(), Stop> {
+    let is_running = rows.get::<JobRow>(&bucket)?.is_some_and(|job| job.state == JobState::Running);
+    if is_running { Err(Rejection::JobRunning.into()) } else { Ok(()) }
+}
+
+fn start<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    bucket: BucketId,
+    (kind, index): (JobKind, LogIndex),
+    administrator: bool,
+) -> Result<Outcome, Stop> {
+    let id = context.version();
+    let job = JobRow {
+        id,
+        kind,
+        index,
+        administrator,
+        state: JobState::Running,
+        started: context.time,
+        ended: None,
+        step: id,
+        cursor: Vec::new().into(),
+        counts: JobCounts::default(),
+        exceptions: Vec::new(),
+    };
+    admit(rows, &job)?;
+    let snapshot = SnapshotRow { created: context.time, protected: administrator };
+    for index in job.pins() {
+        add_snapshot(rows, (job.source(bucket), index, &pin_name(bucket)), snapshot, true)?;
+    }
+    if let Some(name) = job.undo_snapshot() {
+        add_snapshot(rows, (bucket, id.index, &name), snapshot, administrator)?;
+    }
+    rows.put(&bucket, job)?;
+    Ok(Outcome::JobStarted { bucket, id })
+}
+
+/// An administrator's rewind is the way out of an attack that has filled the drives.
+fn admit<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, job: &JobRow) -> Result<(), Stop> {
+    let is_exempt = job.administrator && matches!(job.kind, JobKind::Rewind { .. });
+    if is_exempt { Ok(()) } else { capacity::admit_row(rows) }
+}
+
+/// The job of a bucket, if it is running and at this step.
+fn at_step<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    (bucket, step): (BucketId, VersionId),
+) -> Result<JobRow, Stop> {
+    let is_current = |job: &JobRow| job.state == JobState::Running && job.step == step && step.index < context.index;
+    let job = rows.get::<JobRow>(&bucket)?.filter(|job| is_current(job)).ok_or(Rejection::Conflict)?;
+    admit(rows, &job)?;
+    Ok((*job).clone())
+}
+
+/// What a job did with a key or version.
+enum Action {
+    None,
+    Written(u64),
+    Deleted,
+    Skipped,
+}
+
+/// Counts an action in the job. If it was rejected, undoes what it has written.
+fn record<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    (bucket, key): (BucketId, &ObjectKey),
+    mut job: JobRow,
+    action: Result<Action, Stop>,
+) -> Result<Outcome, Stop> {
+    let (counts, mut exception) = (&mut job.counts, None);
+    match action {
+        Ok(Action::None) => return Ok(Outcome::Done),
+        Ok(Action::Written(bytes)) => {
+            (counts.written, counts.bytes) = (counts.written + 1, counts.bytes.saturating_add(bytes));
+        }
+        Ok(Action::Deleted) => counts.deleted += 1,
+        Ok(Action::Skipped) => {
+            counts.skipped += 1;
+            exception = Some("it was changed after the rewind had started".to_owned());
+        }
+        Err(Stop::Rejected(rejection)) => {
+            rows.roll_back();
+            counts.refused += 1;
+            exception = Some(rejection.to_string());
+        }
+        Err(error @ Stop::Rows(_)) => return Err(error),
+    }
+    if let Some(reason) = exception.filter(|_| job.exceptions.len() < JOB_EXCEPTIONS_MAX) {
+        job.exceptions.push((key.clone(), reason));
+    }
+    // The action may have used the whole budget.
+    rows.begin();
+    rows.put(&bucket, job).map(|()| Outcome::Done)
+}
+
+pub(super) fn revert_key<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    (bucket, step): (BucketId, VersionId),
+    key: &ObjectKey,
+) -> Result<Outcome, Stop> {
+    let job = at_step(rows, context, (bucket, step))?;
+    if !matches!(&job.kind, JobKind::Rewind { prefix } if key.as_str().starts_with(prefix)) {
+        return Err(malformed("the key is not part of a rewind"));
+    }
+    let mut revert = || {
+        let wanted = newest_at(rows, (bucket, job.index), key)?.filter(|row| row.object().is_some());
+        let current = rows.get::<ObjectRow>(&(bucket, key.clone()))?;
+        if is_same_object(wanted.as_ref(), current.as_deref()) {
+            return Ok(Action::None);
+        }
+        let at_start = newest_at(rows, (bucket, job.id.index), key)?;
+        if at_start.map(|row| row.revision()) != current.map(|row| row.revision()) {
+            return Ok(Action::Skipped);
+        }
+        if let Some(wanted) = wanted.as_ref().filter(|_| !job.administrator) {
+            check_not_disposed(rows, (bucket, key), wanted)?;
+        }
+        object::revert(rows, context, (bucket, key), wanted.as_ref(), job.administrator)?;
+        Ok(wanted.map_or(Action::Deleted, |row| Action::Written(row.usage().bytes)))
+    };
+    let action = revert();
+    record(rows, (bucket, key), job, action)
+}
+
+pub(super) fn copy_version<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    (bucket, step): (BucketId, VersionId),
+    key: &ObjectKey,
+    version: VersionId,
+) -> Result<Outcome, Stop> {
+    let job = at_step(rows, context, (bucket, step))?;
+    let JobKind::Fork { source } = job.kind else { return Err(malformed("the job is not a fork")) };
+    let mut copy = || {
+        // An administrator may have purged it.
+        let Some(row) = version_at(rows, (source, job.index), key, version)? else { return Ok(Action::None) };
+        if !job.administrator {
+            check_not_disposed(rows, (source, key), &row)?;
+        }
+        // If the newest version was refused, an older one must not take its place.
+        let is_newest = newest_at(rows, (source, job.index), key)?.is_some_and(|newest| newest.version == version);
+        object::append(rows, context, (bucket, key), &row, is_newest)?;
+        Ok(Action::Written(row.usage().bytes))
+    };
+    let action = copy();
+    record(rows, (bucket, key), job, action)
+}
+
+pub(super) fn advance<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    (bucket, step): (BucketId, VersionId),
+    cursor: Option<&ByteVec>,
+) -> Result<Outcome, Stop> {
+    let job = at_step(rows, context, (bucket, step))?;
+    match cursor {
+        Some(cursor) if cursor.len() > JOB_CURSOR_BYTES_MAX => Err(malformed("the job's cursor is too long")),
+        Some(cursor) => {
+            rows.put(&bucket, JobRow { step: context.version(), cursor: cursor.clone(), ..job }).map(|()| Outcome::Done)
+        }
+        None => end(rows, context, bucket, job, JobState::Finished),
+    }
+}
+
+pub(super) fn cancel<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    bucket: BucketId,
+    id: VersionId,
+    administrator: bool,
+) -> Result<Outcome, Stop> {
+    let job = rows.get::<JobRow>(&bucket)?.filter(|job| job.id == id && job.state == JobState::Running);
+    let job = job.ok_or_else(|| unknown("running job"))?;
+    if job.administrator && !administrator {
+        return Err(needs_administrator("cancel an administrator's job"));
+    }
+    end(rows, context, bucket, (*job).clone(), JobState::Cancelled)
+}
+
+fn end<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    bucket: BucketId,
+    job: JobRow,
+    state: JobState,
+) -> Result<Outcome, Stop> {
+    for index in job.pins() {
+        remove_snapshot(rows, (job.source(bucket), index, &pin_name(bucket)))?;
+    }
+    if let JobKind::Fork { .. } = job.kind {
+        let row = rows.require::<BucketRow>(&bucket)?;
+        rows.put(&bucket, BucketRow { filling: None, ..(*row).clone() })?;
+        start_default(rows, context, bucket)?;
+    }
+    rows.put(&bucket, JobRow { state, ended: Some(context.time), cursor: Vec::new().into(), ..job })?;
+    Ok(Outcome::Done)
+}

@@ -1,0 +1,111 @@
+//! Saves the rows that an operation replaces in the version tables, and writes its change row.
+
+use cairn_core::{BucketId, ObjectKey};
+
+use crate::apply::content;
+use crate::apply::context::Context;
+use crate::apply::transaction::{Stop, Transaction};
+use crate::outcome::Rejection;
+use crate::rows::change::{ChangeRow, Current, Event, VersionSummary};
+use crate::rows::history::{HistoryRow, PastId, PastRow};
+use crate::rows::object::ObjectRow;
+use crate::source::RowSource;
+
+/// The version table that a row is in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Place {
+    Newest,
+    Older,
+}
+
+/// What happens to the version of a replaced row.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fate {
+    /// It has another row now, which keeps the reference to its content.
+    Kept,
+    Removed,
+}
+
+/// Records one operation's change of one key.
+pub(crate) struct Recorder<'k> {
+    bucket: BucketId,
+    key: &'k ObjectKey,
+    /// `None` if the bucket has neither history nor a feed.
+    history: Option<HistoryRow>,
+    past: Vec<PastId>,
+}
+
+impl<'k> Recorder<'k> {
+    pub(crate) fn open<S: RowSource + ?Sized>(
+        rows: &mut Transaction<'_, S>,
+        bucket: BucketId,
+        key: &'k ObjectKey,
+    ) -> Result<Self, Stop> {
+        let history = rows.get::<HistoryRow>(&bucket)?.filter(|history| history.records_changes());
+        Ok(Self { bucket, key, history: history.as_deref().cloned(), past: Vec::new() })
+    }
+
+    /// Rejects any change but a removal once history has reached its limit. Must be called before any row is saved.
+    pub(crate) fn admit(&self) -> Result<(), Stop> {
+        match self.history.as_ref().filter(|it| it.is_at_limit()).and_then(|it| it.settings?.limit) {
+            Some(limit) => Err(Rejection::HistoryFull { limit }.into()),
+            None => Ok(()),
+        }
+    }
+
+    /// Must be called for each row that is overwritten or removed. Keeps it as a past row, or releases a removed version's content.
+    pub(crate) fn save<S: RowSource + ?Sized>(
+        &mut self,
+        rows: &mut Transaction<'_, S>,
+        context: &Context<'_>,
+        (row, place): (&ObjectRow, Place),
+        fate: Fate,
+    ) -> Result<(), Stop> {
+        let (content, removed) = (row.object().map(|(_, content)| content), fate == Fate::Removed);
+        if let Some(history) = self.history.as_mut().filter(|history| history.settings.is_some()) {
+            let past = PastRow { until: context.version(), removed, row: row.clone() };
+            // No index sees a row that lived within one entry.
+            if !past.retained_for().is_empty() {
+                if let Some(content) = content.filter(|_| !removed) {
+                    content::share(rows, content)?;
+                }
+                let id = PastId { older: (place == Place::Older).then_some(row.version), since: row.revision() };
+                history.past_bytes = history.past_bytes.checked_add(past.bytes(self.key)).ok_or(Rejection::TooLarge)?;
+                self.past.push(id);
+                return rows.put(&(self.bucket, self.key.clone(), id), past);
+            }
+        }
+        content.filter(|_| removed).map_or(Ok(()), |content| content::release(rows, context, content))
+    }
+
+    /// Writes the change row. The version tables must already have been changed.
+    pub(crate) fn close<S: RowSource + ?Sized>(
+        self,
+        rows: &mut Transaction<'_, S>,
+        context: &Context<'_>,
+        (event, subject, by_rewind): (Event, VersionSummary, bool),
+        newest_key: &[u8],
+    ) -> Result<(), Stop> {
+        let Some(mut history) = self.history else { return Ok(()) };
+        let newest = rows.get_at::<ObjectRow>(newest_key)?.as_deref().map(VersionSummary::of);
+        let current = match newest.filter(|newest| newest.size.is_some()) {
+            None => Current::Absent,
+            Some(newest) if newest == subject => Current::Subject,
+            Some(other) => Current::Other(other),
+        };
+        let change = ChangeRow {
+            time: context.time,
+            event,
+            key: self.key.clone(),
+            subject,
+            current,
+            past: self.past,
+            by_rewind,
+            author: context.proposal.author(context.position).map(str::to_owned),
+            group: context.group,
+        };
+        history.change_bytes += change.bytes();
+        rows.put(&(self.bucket, context.version()), change)?;
+        rows.put(&self.bucket, history)
+    }
+}

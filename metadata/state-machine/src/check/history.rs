@@ -1,0 +1,123 @@
+//! Checks the rows of history and of the change feed (invariants 23 and 24).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_core::{BucketId, LogIndex};
+
+use super::Loaded;
+use super::ledgers::compare;
+use crate::rows::history::{PastId, is_pin, pin_name};
+use crate::rows::job::{JobKind, JobState};
+
+/// Each bucket's history counts the bytes of its past and change rows, its snapshots and its pins.
+pub(super) fn history_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>) {
+    let mut counted: BTreeMap<BucketId, [u64; 4]> = rows.histories.keys().map(|id| (*id, [0; 4])).collect();
+    for ((bucket, key, _), past) in &rows.past {
+        counted.entry(*bucket).or_default()[0] += past.bytes(key);
+    }
+    for ((bucket, _), change) in &rows.changes {
+        counted.entry(*bucket).or_default()[1] += change.bytes();
+    }
+    for (bucket, _, name) in rows.snapshots.keys() {
+        counted.entry(*bucket).or_default()[if is_pin(name) { 3 } else { 2 }] += 1;
+    }
+    let recorded = rows.histories.iter().map(|(id, it)| (*id, [it.past_bytes, it.change_bytes, it.snapshots, it.pins]));
+    compare(&counted, &recorded.collect(), violations);
+}
+
+/// History belongs to a bucket, to a deleted bucket, or is switched off and waits for its rows to be removed.
+pub(super) fn history_has_a_bucket(rows: &Loaded, violations: &mut Vec<String>) {
+    for (id, history) in &rows.histories {
+        let (bucket, is_deleted) = (rows.buckets.get(id), rows.deleted_buckets.contains_key(id));
+        let is_owned = match bucket {
+            Some(bucket) => !is_deleted && bucket.filling.is_none(),
+            None => is_deleted || !history.records_changes(),
+        };
+        if !is_owned || history.deleted != is_deleted || history.is_obsolete() {
+            violations.push(format!("{id:?} is {bucket:?} (deleted: {is_deleted}), but has {history:?}"));
+        }
+        if history.settings.is_none() && history.snapshots + history.pins > 0 {
+            violations.push(format!("{id:?} has snapshots, but its history is off"));
+        }
+    }
+    for id in rows.deleted_buckets.keys().filter(|id| !rows.histories.contains_key(id)) {
+        violations.push(format!("the deleted {id:?} has no history"));
+    }
+}
+
+pub(super) fn snapshots_have_one_name(rows: &Loaded, violations: &mut Vec<String>) {
+    let snapshots: BTreeSet<_> = rows.snapshots.keys().filter(|(_, _, name)| !is_pin(name)).cloned().collect();
+    let names = rows.snapshot_names.iter().map(|((bucket, name), row)| (*bucket, row.index, name.clone())).collect();
+    violations.extend(snapshots.symmetric_difference(&names).map(|it| format!("{it:?} has only one of its two rows")));
+}
+
+/// Exactly the running jobs have pins, and a bucket is filling exactly while its fork runs.
+pub(super) fn jobs_hold_their_pins(rows: &Loaded, violations: &mut Vec<String>) {
+    let (mut needed, mut forks) = (BTreeSet::new(), BTreeSet::new());
+    for (id, job) in &rows.jobs {
+        if !rows.buckets.contains_key(id) {
+            violations.push(format!("{id:?} has a job but does not exist"));
+        }
+        if job.state == JobState::Running {
+            needed.extend(job.pins().into_iter().map(|index| (job.source(*id), index, pin_name(*id))));
+            forks.extend(matches!(job.kind, JobKind::Fork { .. }).then_some(*id));
+        }
+    }
+    let pins = rows.snapshots.keys().filter(|(_, _, name)| is_pin(name)).cloned().collect();
+    violations
+        .extend(needed.symmetric_difference(&pins).map(|pin| format!("the pin {pin:?} is missing or has no job")));
+    for (id, _) in rows.buckets.iter().filter(|(id, bucket)| bucket.filling.is_some() != forks.contains(id)) {
+        violations.push(format!("{id:?} is filling without a running fork, or the reverse"));
+    }
+}
+
+/// At most one row with a given key of a version table is visible at any position.
+pub(super) fn past_rows_do_not_overlap(rows: &Loaded, violations: &mut Vec<String>) {
+    let mut previous = None;
+    // The rows of a version table's key are adjacent, and ascend in time.
+    for ((bucket, key, PastId { older, since }), past) in &rows.past {
+        let live = match older {
+            None => rows.newest.get(&(*bucket, key.clone())),
+            Some(version) => rows.older.get(&(*bucket, key.clone(), *version)).map(|row| &row.0),
+        };
+        let place = (bucket, key, older);
+        let is_valid = *since == past.row.revision()
+            && older.is_none_or(|version| version == past.row.version)
+            && *since < past.until
+            && previous.is_none_or(|(other, until)| other != place || until <= *since)
+            && live.is_none_or(|live| past.until <= live.revision());
+        if !is_valid {
+            violations.push(format!("the past row of {place:?} from {since} to {} is out of order", past.until));
+        }
+        previous = Some((place, past.until));
+    }
+}
+
+/// No past row is leaked: its change has yet to expire, a snapshot keeps it, or a sweep will visit it.
+pub(super) fn past_rows_will_expire(rows: &Loaded, violations: &mut Vec<String>) {
+    for ((bucket, key, id), past) in &rows.past {
+        let Some(history) = rows.histories.get(bucket) else { continue };
+        let change = rows.changes.get(&(*bucket, past.until)).filter(|_| past.until > history.expired);
+        let (kept, first) = (past.retained_for(), |index: LogIndex| (*bucket, index, String::new()));
+        if !change.is_some_and(|change| change.key == *key && change.past.contains(id))
+            && rows.snapshots.range(first(kept.start)..).next().is_none_or(|(at, _)| *at >= first(kept.end))
+            && history.sweep.is_none()
+        {
+            violations.push(format!("nothing will release the past row {id:?} of {key:?} in {bucket:?}"));
+        }
+    }
+}
+
+/// Change rows are removed from the oldest on, only after they have expired, and their times never decrease.
+pub(super) fn changes_are_ordered(rows: &Loaded, violations: &mut Vec<String>) {
+    for (id, history) in &rows.histories {
+        let changes: Vec<_> = rows.changes.iter().filter(|((bucket, _), _)| bucket == id).collect();
+        let is_valid = history.trimmed <= history.expired
+            && history.expired.index <= history.horizon
+            && changes.first().is_none_or(|((_, position), _)| *position > history.trimmed)
+            && changes.is_sorted_by_key(|(_, change)| change.time);
+        if !is_valid {
+            violations.push(format!("the changes of {id:?} are out of order, or disagree with {history:?}"));
+        }
+    }
+}

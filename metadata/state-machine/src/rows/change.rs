@@ -1,0 +1,153 @@
+//! The change feed: one row for each change of a key, written by the operation that makes the change (invariant 24).
+//!
+//! The rows are also history's index by time and its expiry queue. They hold no reference to content.
+
+use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId, WallTime};
+use minicbor::{Decode, Encode};
+
+use crate::row::{Row, Table, cbor_row};
+use crate::rows::history::PastId;
+use crate::rows::object::{Etag, ObjectRow};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum Event {
+    #[n(0)]
+    Put,
+    /// A version that shares the content of another: a copy, a rename or a restore.
+    #[n(1)]
+    Copy,
+    #[n(2)]
+    CompleteUpload,
+    /// A version or a delete marker was removed.
+    #[n(3)]
+    Delete,
+    /// A delete marker was added.
+    #[n(4)]
+    DeleteMarker,
+    #[n(5)]
+    Tags,
+    #[n(6)]
+    Acl,
+    #[n(7)]
+    Retention,
+    #[n(8)]
+    LegalHold,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct VersionSummary {
+    #[n(0)]
+    pub version: VersionId,
+    #[n(1)]
+    pub null: bool,
+    /// `None` for a delete marker.
+    #[n(2)]
+    pub size: Option<u64>,
+    /// `None` also for an encrypted object, whose ETag cannot be derived without its data key.
+    #[n(3)]
+    pub etag: Option<Etag>,
+}
+
+impl VersionSummary {
+    pub fn of(row: &ObjectRow) -> Self {
+        let attributes = row.object().map(|(attributes, _)| attributes);
+        let etag = attributes.filter(|it| it.encryption.is_none()).map(|it| it.etag);
+        Self { version: row.version, null: row.null, size: attributes.map(|it| it.size), etag }
+    }
+}
+
+/// The object that a listing shows for the key after the change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub enum Current {
+    #[n(0)]
+    Absent,
+    #[n(1)]
+    Subject,
+    #[n(2)]
+    Other(#[n(0)] VersionSummary),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct ChangeRow {
+    #[n(0)]
+    pub time: WallTime,
+    #[n(1)]
+    pub event: Event,
+    #[n(2)]
+    pub key: ObjectKey,
+    /// The version that was added, changed or removed.
+    #[n(3)]
+    pub subject: VersionSummary,
+    #[n(4)]
+    pub current: Current,
+    /// The past rows that the change made; at most two. They may have been released since.
+    #[n(5)]
+    pub past: Vec<PastId>,
+    #[n(6)]
+    pub by_rewind: bool,
+    /// The access key that signed the request. Empty if it was anonymous, `None` for lifecycle rules and rewinds.
+    #[n(7)]
+    pub author: Option<String>,
+    /// The ordinal of the `Atomic` operation in the same entry whose member made the change.
+    #[n(8)]
+    pub group: Option<u16>,
+}
+
+impl ChangeRow {
+    pub fn current(&self) -> Option<&VersionSummary> {
+        match &self.current {
+            Current::Absent => None,
+            Current::Subject => Some(&self.subject),
+            Current::Other(other) => Some(other),
+        }
+    }
+
+    /// The position of its atomic group, given its own.
+    pub fn group_at(&self, position: VersionId) -> Option<VersionId> {
+        self.group.map(|ordinal| VersionId { ordinal, ..position })
+    }
+
+    /// What the row counts against the history limit.
+    pub fn bytes(&self) -> u64 {
+        self.weight() as u64
+    }
+}
+
+/// The position after every operation of an entry.
+pub fn end_of(index: LogIndex) -> VersionId {
+    VersionId { index, ordinal: u16::MAX }
+}
+
+impl ChangeRow {
+    /// The smallest row key after the change at `position`.
+    pub fn key_after(bucket: BucketId, position: VersionId) -> Vec<u8> {
+        let mut key = Self::lookup_key(&(bucket, position));
+        key.push(0);
+        key
+    }
+}
+
+impl Row for ChangeRow {
+    const TABLE: Table = Table::Change;
+    type Key = (BucketId, VersionId);
+
+    fn write_key((bucket, position): &Self::Key, out: &mut Vec<u8>) {
+        out.extend_from_slice(&bucket.to_bytes());
+        out.extend_from_slice(&position.index.0.to_be_bytes());
+        out.extend_from_slice(&position.ordinal.to_be_bytes());
+    }
+
+    fn read_key(bytes: &[u8]) -> Option<Self::Key> {
+        let (bucket, rest) = bytes.split_first_chunk()?;
+        let (index, ordinal) = rest.split_first_chunk()?;
+        let (index, ordinal) = (LogIndex(u64::from_be_bytes(*index)), u16::from_be_bytes(ordinal.try_into().ok()?));
+        Some((BucketId::from_bytes(*bucket), VersionId { index, ordinal }))
+    }
+
+    fn weight(&self) -> usize {
+        128 + 28 * self.past.len() + self.key.as_str().len() + self.author.as_ref().map_or(0, String::len)
+    }
+
+    cbor_row!();
+}

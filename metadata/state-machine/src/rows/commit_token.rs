@@ -1,0 +1,73 @@
+//! The results of atomic commits that had an idempotency token. A session's slots do not cover a client that retries through
+//! another gateway.
+//!
+//! The rows are grouped by the hour of their commit, and are kept until the end of the following hour.
+
+use cairn_core::{LogIndex, WallTime};
+use minicbor::bytes::ByteArray;
+use minicbor::{Decode, Encode};
+
+use crate::outcome::Outcome;
+use crate::row::{Row, Table, cbor_row};
+use crate::source::{RowError, RowSource};
+
+/// The hour of the commit, and [`CommitToken::id`].
+pub type CommitTokenKey = (u64, ByteArray<32>);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct CommitToken {
+    /// A hash of the bucket id, the caller and the client's token.
+    #[n(0)]
+    pub id: ByteArray<32>,
+    /// A hash of the request.
+    #[n(1)]
+    pub request: ByteArray<32>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct CommitTokenRow {
+    #[n(0)]
+    pub request: ByteArray<32>,
+    #[n(1)]
+    pub index: LogIndex,
+    /// One for each member.
+    #[n(2)]
+    pub outcomes: Vec<Outcome>,
+}
+
+impl CommitTokenRow {
+    pub fn hour(time: WallTime) -> u64 {
+        time.as_millis() / 3_600_000
+    }
+
+    pub fn is_expired((hour, _): &CommitTokenKey, now: WallTime) -> bool {
+        hour.saturating_add(2) <= Self::hour(now)
+    }
+
+    /// Looks up a token by a clock that may be behind the leader's.
+    pub fn find(rows: &(impl RowSource + ?Sized), id: ByteArray<32>, now: WallTime) -> Result<Option<Self>, RowError> {
+        let hour = Self::hour(now);
+        (hour.saturating_sub(1)..=hour + 1).find_map(|hour| Self::get(rows, &(hour, id)).transpose()).transpose()
+    }
+}
+
+impl Row for CommitTokenRow {
+    const TABLE: Table = Table::CommitToken;
+    type Key = CommitTokenKey;
+
+    fn write_key((hour, id): &Self::Key, out: &mut Vec<u8>) {
+        out.extend_from_slice(&hour.to_be_bytes());
+        out.extend_from_slice(&id[..]);
+    }
+
+    fn read_key(bytes: &[u8]) -> Option<Self::Key> {
+        let (hour, id) = bytes.split_first_chunk()?;
+        Some((u64::from_be_bytes(*hour), <[u8; 32]>::try_from(id).ok()?.into()))
+    }
+
+    fn weight(&self) -> usize {
+        64 + 32 * self.outcomes.len()
+    }
+
+    cbor_row!();
+}

@@ -1,0 +1,438 @@
+//! Bucket history: its settings and state, the former rows of the version tables, snapshots and deleted buckets.
+//!
+//! ```text
+//! log index  ------------|-------------|------------------------------|---->
+//!                     snapshot      horizon                          now
+//! readable               x             ================================
+//! ```
+//! A row of a version table is visible at index T if `since.index <= T < until.index`. A live row has no `until`.
+
+use std::time::Duration;
+
+use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId, WallTime};
+use minicbor::{Decode, Encode};
+
+use crate::row::{Row, Table, cbor_row, read_cbor, read_terminated, write_cbor, write_terminated};
+use crate::rows::bucket::BucketRow;
+use crate::rows::change::ChangeRow;
+use crate::rows::config::BucketConfig;
+use crate::rows::object::{ObjectRow, read_descending, write_descending};
+
+/// The longest window, guaranteed age or feed retention: 100 years.
+pub const HISTORY_SECONDS_MAX: u64 = 100 * 365 * 86_400;
+
+/// The most snapshots of one bucket. Administrators and the schedule can create as many again.
+pub const SNAPSHOTS_MAX: u64 = 1000;
+
+/// The most snapshots that a schedule keeps.
+pub const SCHEDULED_SNAPSHOTS_MAX: u32 = 500;
+
+pub const SNAPSHOT_NAME_BYTES_MAX: usize = 40;
+
+/// The names of scheduled snapshots, and only those, start with this.
+pub const SCHEDULED_PREFIX: &str = "auto-";
+
+/// The snapshot that undoes a rewind has this prefix, followed by its index.
+pub const UNDO_PREFIX: &str = "before-rewind-";
+
+/// Above this size, the change rows that history no longer needs are removed before their retention ends.
+pub const FEED_BYTES_MAX: u64 = 1 << 30;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct HistorySettings {
+    /// How far back the bucket can be read, in seconds. With 0, only snapshots are kept.
+    #[n(0)]
+    pub window: u64,
+    /// The part of the window that is kept even when space is short, in seconds.
+    #[n(1)]
+    pub guaranteed: u64,
+    /// The limit on [`HistoryRow::bytes`]. Once it is reached, only removals and new legal holds are accepted.
+    #[n(2)]
+    pub limit: Option<u64>,
+    #[n(3)]
+    pub schedule: Option<SnapshotSchedule>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct SnapshotSchedule {
+    /// The interval in seconds.
+    #[n(0)]
+    pub every: u64,
+    /// How many of the newest scheduled snapshots are kept.
+    #[n(1)]
+    pub keep: u32,
+    /// Whether its snapshots are protected. Only an administrator can set or change such a schedule.
+    #[n(2)]
+    pub protected: bool,
+}
+
+impl HistorySettings {
+    /// Returns what is wrong with the settings.
+    pub fn validate(&self) -> Result<(), &'static str> {
+        if self.window > HISTORY_SECONDS_MAX {
+            return Err("the history window must not exceed 100 years");
+        }
+        if self.guaranteed > self.window {
+            return Err("the guaranteed age must not exceed the history window");
+        }
+        match self.schedule {
+            Some(schedule) if !(1..=HISTORY_SECONDS_MAX).contains(&schedule.every) => {
+                Err("the snapshot interval must be between one second and 100 years")
+            }
+            Some(schedule) if !(1..=SCHEDULED_SNAPSHOTS_MAX).contains(&schedule.keep) => {
+                Err("a schedule must keep between 1 and 500 snapshots")
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The history and change feed of a bucket. After both are switched off, the row stays until their rows are removed.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct HistoryRow {
+    /// `None` if history is off.
+    #[n(0)]
+    pub settings: Option<HistorySettings>,
+    /// How long change rows are kept, in seconds, if that is longer than history needs them.
+    #[n(1)]
+    pub feed: Option<u64>,
+    /// The oldest index that is readable without a snapshot.
+    #[n(2)]
+    pub horizon: LogIndex,
+    #[n(3)]
+    pub horizon_time: WallTime,
+    /// Every change after this position was recorded.
+    #[n(4)]
+    pub recorded_since: VersionId,
+    /// The last change whose past rows were released, or left to a snapshot. Never above the horizon.
+    #[n(5)]
+    pub expired: VersionId,
+    /// The last change row that was removed. Never above `expired`.
+    #[n(6)]
+    pub trimmed: VersionId,
+    /// The sum of [`PastRow::bytes`].
+    #[n(7)]
+    pub past_bytes: u64,
+    /// The sum of [`ChangeRow::bytes`].
+    #[n(8)]
+    pub change_bytes: u64,
+    #[n(9)]
+    pub snapshots: u64,
+    /// The snapshot rows that running jobs hold.
+    #[n(10)]
+    pub pins: u64,
+    #[n(11)]
+    pub sweep: Option<Sweep>,
+    /// Whether the bucket has a [`DeletedBucketRow`].
+    #[n(12)]
+    pub deleted: bool,
+}
+
+/// A pass over the past rows that releases what a deleted snapshot kept.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Sweep {
+    /// The key of the next row; empty at the start.
+    #[cbor(n(0), with = "minicbor::bytes")]
+    pub next: Vec<u8>,
+    /// Whether another snapshot was deleted during this pass.
+    #[n(1)]
+    pub repeat: bool,
+}
+
+fn is_older(time: WallTime, seconds: u64, now: WallTime) -> bool {
+    u128::from(time.0) + Duration::from_secs(seconds).as_millis() <= u128::from(now.0)
+}
+
+impl HistoryRow {
+    /// A row with history and feed switched off.
+    pub fn new(position: VersionId, time: WallTime) -> Self {
+        Self {
+            settings: None,
+            feed: None,
+            horizon: position.index,
+            horizon_time: time,
+            recorded_since: position,
+            expired: position,
+            trimmed: position,
+            past_bytes: 0,
+            change_bytes: 0,
+            snapshots: 0,
+            pins: 0,
+            sweep: None,
+            deleted: false,
+        }
+    }
+
+    pub fn records_changes(&self) -> bool {
+        self.settings.is_some() || self.feed.is_some()
+    }
+
+    /// The oldest valid cursor: every change after this position has a row.
+    pub fn feed_start(&self) -> VersionId {
+        self.recorded_since.max(self.trimmed)
+    }
+
+    /// The oldest readable time.
+    pub fn oldest_time(&self, now: WallTime) -> WallTime {
+        let window = self.settings.map_or(0, |settings| settings.window);
+        self.horizon_time.max(WallTime(now.0.saturating_sub(window.saturating_mul(1000))))
+    }
+
+    /// The space that history holds: its rows, and the size of each removed version.
+    pub fn bytes(&self) -> u64 {
+        self.past_bytes.saturating_add(self.change_bytes)
+    }
+
+    pub fn is_at_limit(&self) -> bool {
+        self.settings.and_then(|settings| settings.limit).is_some_and(|limit| self.bytes() >= limit)
+    }
+
+    /// History yields a tenth before its limit, so that writes are refused only if nothing can be released.
+    fn is_near_limit(&self) -> bool {
+        self.settings.and_then(|settings| settings.limit).is_some_and(|limit| self.bytes() >= limit - limit / 10)
+    }
+
+    /// Whether the horizon may pass a change (invariant 23). `now` is the confirmed time.
+    pub fn may_expire(&self, (position, change): (VersionId, &ChangeRow), now: WallTime, low_on_space: bool) -> bool {
+        let Some(settings) = self.settings.filter(|_| position.index > self.horizon) else { return true };
+        let age = if low_on_space || self.is_near_limit() { settings.guaranteed } else { settings.window };
+        is_older(change.time, age, now)
+    }
+
+    /// Whether a change row may be removed.
+    pub fn may_trim(&self, (position, change): (VersionId, &ChangeRow), now: WallTime) -> bool {
+        position <= self.expired
+            && (position <= self.recorded_since
+                || self.feed.is_none_or(|retention| is_older(change.time, retention, now))
+                || self.change_bytes > FEED_BYTES_MAX
+                || self.is_near_limit())
+    }
+
+    /// Whether this row, and that of a deleted bucket, may be removed.
+    pub fn is_obsolete(&self) -> bool {
+        (self.deleted || !self.records_changes()) && self.bytes() == 0 && self.snapshots + self.pins == 0
+    }
+}
+
+macro_rules! bucket_key {
+    () => {
+        type Key = BucketId;
+
+        fn write_key(key: &BucketId, out: &mut Vec<u8>) {
+            out.extend_from_slice(&key.to_bytes());
+        }
+
+        fn read_key(bytes: &[u8]) -> Option<BucketId> {
+            Some(BucketId::from_bytes(bytes.try_into().ok()?))
+        }
+    };
+}
+pub(crate) use bucket_key;
+
+/// The common prefix of a bucket's rows in a table.
+pub fn bucket_prefix(table: Table, bucket: BucketId) -> Vec<u8> {
+    [&[table as u8][..], &bucket.to_bytes()].concat()
+}
+
+impl Row for HistoryRow {
+    const TABLE: Table = Table::History;
+
+    fn weight(&self) -> usize {
+        224 + self.sweep.as_ref().map_or(0, |sweep| sweep.next.len())
+    }
+
+    bucket_key!();
+    cbor_row!();
+}
+
+/// Identifies one of the past rows of a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct PastId {
+    /// The version, if the row was in the table of older versions. `None` if it was the newest.
+    #[n(0)]
+    pub older: Option<VersionId>,
+    /// The row's [`ObjectRow::revision`].
+    #[n(1)]
+    pub since: VersionId,
+}
+
+/// In a row key, takes the place of the version for the newest row, which thus sorts first.
+pub const NEWEST: VersionId = VersionId { index: LogIndex(u64::MAX), ordinal: u16::MAX };
+
+/// A former row of a version table. It holds one reference to its content. The rows of a version sort newest first.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PastRow {
+    /// The position of the operation that replaced or removed the row.
+    pub until: VersionId,
+    /// Whether that operation removed the version, as opposed to changing it or moving it to the other table.
+    pub removed: bool,
+    pub row: ObjectRow,
+}
+
+impl PastRow {
+    /// The prefix of all past rows of a key.
+    pub fn key_prefix(bucket: BucketId, key: &ObjectKey) -> Vec<u8> {
+        let mut prefix = bucket_prefix(Table::Past, bucket);
+        write_terminated(key.as_str().as_bytes(), &mut prefix);
+        prefix
+    }
+
+    /// A snapshot in this range keeps the row. The last row of a version counts its size, so it stays as long as any other.
+    pub fn retained_for(&self) -> core::ops::Range<LogIndex> {
+        if self.removed { self.row.version } else { self.row.revision() }.index..self.until.index
+    }
+
+    /// What the row counts against the history limit. A rewrap does not change it.
+    pub fn bytes(&self, key: &ObjectKey) -> u64 {
+        let encryption = self.row.object().and_then(|(attributes, _)| attributes.encryption.as_ref());
+        let row = self.row.weight() - encryption.map_or(0, |encryption| encryption.weight()) + key.as_str().len();
+        row as u64 + if self.removed { self.row.usage().bytes } else { 0 }
+    }
+
+    /// Splits an encoded value into `until`, whether the row has an Object Lock, and the encoded [`ObjectRow`]. Listings
+    /// use it to avoid decoding each row twice.
+    pub(crate) fn split(value: &[u8]) -> Result<(VersionId, bool, &[u8]), minicbor::decode::Error> {
+        let unsupported = || minicbor::decode::Error::message("unsupported row version");
+        let mut decoder = minicbor::Decoder::new(value.strip_prefix(&[Self::VERSION]).ok_or_else(unsupported)?);
+        decoder.array()?;
+        let (until, _removed, locked) = (decoder.decode()?, decoder.bool()?, decoder.bool()?);
+        Ok((until, locked, &decoder.input()[decoder.position()..]))
+    }
+}
+
+impl Row for PastRow {
+    const TABLE: Table = Table::Past;
+    type Key = (BucketId, ObjectKey, PastId);
+
+    fn write_key((bucket, key, id): &Self::Key, out: &mut Vec<u8>) {
+        out.extend_from_slice(&bucket.to_bytes());
+        write_terminated(key.as_str().as_bytes(), out);
+        write_descending(id.older.unwrap_or(NEWEST), out);
+        write_descending(id.since, out);
+    }
+
+    fn read_key(bytes: &[u8]) -> Option<Self::Key> {
+        let (bucket, rest) = bytes.split_first_chunk()?;
+        let (key, rest) = read_terminated(rest)?;
+        let (version, since) = rest.split_at_checked(rest.len() / 2)?;
+        let older = Some(read_descending(version)?).filter(|version| *version != NEWEST);
+        let key = ObjectKey::new(String::from_utf8(key).ok()?).ok()?;
+        Some((BucketId::from_bytes(*bucket), key, PastId { older, since: read_descending(since)? }))
+    }
+
+    fn weight(&self) -> usize {
+        16 + self.row.weight()
+    }
+
+    fn write_value(&self, out: &mut Vec<u8>) {
+        write_cbor(&(self.until, self.removed, self.row.has_lock(), &self.row), out);
+    }
+
+    fn read_value(_version: u8, bytes: &[u8]) -> Result<Self, String> {
+        let (until, removed, _locked, row) = read_cbor::<(_, _, bool, _)>(bytes)?;
+        Ok(Self { until, removed, row })
+    }
+}
+
+/// Keeps one index readable. A job's pin is such a row without a [`SnapshotNameRow`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct SnapshotRow {
+    #[n(0)]
+    pub created: WallTime,
+    /// Only an administrator can delete a protected snapshot.
+    #[n(1)]
+    pub protected: bool,
+}
+
+/// Returns what is wrong with a snapshot name. A valid name fits in an alias, and is no other form of moment.
+pub fn validate_snapshot_name(name: &str) -> Result<(), &'static str> {
+    let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    let is_word =
+        |word: &str| !word.is_empty() && word.bytes().all(|it| it.is_ascii_lowercase() || it.is_ascii_digit());
+    if name.len() > SNAPSHOT_NAME_BYTES_MAX || !name.split('-').all(is_word) {
+        return Err(
+            "a snapshot name has up to 40 characters: lower-case letters and digits, with single hyphens between them",
+        );
+    }
+    let is_time = name.split_once('t').is_some_and(|(date, _)| date.len() == 8 && is_digits(date));
+    if is_time || name.strip_prefix('i').is_some_and(is_digits) || matches!(name, "now" | "earliest") {
+        return Err("a snapshot name must not look like a time or a log index");
+    }
+    Ok(())
+}
+
+/// The name under which the job of this bucket pins an index. No snapshot can have it.
+pub fn pin_name(bucket: BucketId) -> String {
+    format!("job--{bucket}")
+}
+
+pub fn is_pin(name: &str) -> bool {
+    name.starts_with("job--")
+}
+
+impl Row for SnapshotRow {
+    const TABLE: Table = Table::Snapshot;
+    type Key = (BucketId, LogIndex, String);
+
+    fn write_key((bucket, index, name): &Self::Key, out: &mut Vec<u8>) {
+        out.extend_from_slice(&bucket.to_bytes());
+        out.extend_from_slice(&index.0.to_be_bytes());
+        out.extend_from_slice(name.as_bytes());
+    }
+
+    fn read_key(bytes: &[u8]) -> Option<Self::Key> {
+        let (bucket, rest) = bytes.split_first_chunk()?;
+        let (index, name) = rest.split_first_chunk()?;
+        Some((BucketId::from_bytes(*bucket), LogIndex(u64::from_be_bytes(*index)), str::from_utf8(name).ok()?.into()))
+    }
+
+    cbor_row!();
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct SnapshotNameRow {
+    #[n(0)]
+    pub index: LogIndex,
+}
+
+impl Row for SnapshotNameRow {
+    const TABLE: Table = Table::SnapshotName;
+    type Key = (BucketId, String);
+
+    fn write_key((bucket, name): &Self::Key, out: &mut Vec<u8>) {
+        out.extend_from_slice(&bucket.to_bytes());
+        out.extend_from_slice(name.as_bytes());
+    }
+
+    fn read_key(bytes: &[u8]) -> Option<Self::Key> {
+        let (bucket, name) = bytes.split_first_chunk()?;
+        Some((BucketId::from_bytes(*bucket), str::from_utf8(name).ok()?.into()))
+    }
+
+    cbor_row!();
+}
+
+/// A deleted bucket that still has history. Its name is free, but it counts against its owner's bucket limit.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct DeletedBucketRow {
+    #[n(0)]
+    pub row: BucketRow,
+    #[n(1)]
+    pub deleted: WallTime,
+    /// The configurations that it gets back: profile, default encryption, ownership and public access block.
+    #[n(2)]
+    pub configs: Vec<BucketConfig>,
+}
+
+impl Row for DeletedBucketRow {
+    const TABLE: Table = Table::DeletedBucket;
+
+    fn weight(&self) -> usize {
+        4096 + self.row.weight()
+    }
+
+    bucket_key!();
+    cbor_row!();
+}
