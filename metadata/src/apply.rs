@@ -6,6 +6,7 @@
 //! An error leaves the rows unchanged and stops the node: skipping an entry would make this member diverge from the
 //! others.
 
+pub(crate) mod change_watchers;
 pub(crate) mod evaluate;
 pub(crate) mod hash_history;
 pub(crate) mod prefetch;

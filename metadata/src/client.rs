@@ -11,7 +11,7 @@ pub(crate) mod view;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use cairn_core::spans::{self, Step};
-use cairn_core::{LogIndex, SessionId, WallTime};
+use cairn_core::{BucketId, LogIndex, SessionId, WallTime, watch};
 use cairn_state_machine::rows::session::{SessionKind, SessionRow};
 use cairn_state_machine::{Operation, Outcome, Row};
 use futures::future::BoxFuture;
@@ -118,9 +118,24 @@ impl Client {
         self.inner.node.applied.times().confirmed
     }
 
+    /// The date of the last entry applied on this node. Session renewals advance it in an idle cluster.
+    pub fn applied_time(&self) -> WallTime {
+        self.inner.node.applied.times().date
+    }
+
     /// The last index applied on this node. Rows read at this index are still current here.
     pub fn applied_index(&self) -> LogIndex {
         self.inner.node.applied.index()
+    }
+
+    /// Follows [`Self::applied_index`].
+    pub fn watch_applied(&self) -> watch::Receiver<LogIndex> {
+        self.inner.node.applied.watch()
+    }
+
+    /// Signals whenever this node has applied a change to a bucket's change feed. Views that are opened afterwards include it.
+    pub fn watch_changes(&self, bucket: BucketId) -> watch::Receiver<()> {
+        self.inner.node.applied.change_watchers.subscribe(bucket)
     }
 
     /// Returns the reason if this node is read-only, which lasts until it restarts.

@@ -6,16 +6,23 @@
 //! - [`objects`]: version lookup
 //! - [`listing`] and [`versions`]: listing of keys and of all versions
 //! - [`uploads`]: multipart uploads in progress; [`parts`]: the parts of a completed object
+//! - [`moment`], [`mod@diff`], [`deleted`] and [`mod@changes`]: history and the change feed
+//! - [`stored`]: every row that holds a version
 //! - [`profiles`]: storage classes
 //! - [`locate`]: the storage locations of a byte range
 
 mod buckets;
+mod changes;
 mod cursor;
+mod deleted;
+mod diff;
 mod listing;
 mod locate;
+mod moment;
 mod objects;
 mod parts;
 mod profiles;
+mod stored;
 mod uploads;
 mod versions;
 
@@ -23,11 +30,16 @@ mod versions;
 use cairn_state_machine::RowSource;
 
 pub use buckets::{bucket_by_name, buckets};
+pub use changes::{ChangesError, ChangesPage, ChangesRequest, changes};
+pub use deleted::{DeletedEntry, deleted_objects};
+pub use diff::{DiffEntry, DiffPage, DiffRequest, DiffStart, diff};
 pub use listing::{ListEntry, ListPage, ListRequest, ListStart, list};
 pub use locate::{LocatedPlace, LocatedRange, locate};
+pub use moment::{InvalidMoment, Moment, MomentError, history_has_work, resolve_moment, snapshots};
 pub use objects::{newest, version};
 pub use parts::{ObjectPart, ObjectParts, parts};
 pub use profiles::profiles;
+pub use stored::{StoredAs, StoredVersion, VERSION_TABLES, version_table_of};
 pub use uploads::{
     UploadsEntry, UploadsPage, UploadsRequest, UploadsStart, list_uploads, upload, upload_part, upload_parts,
 };

@@ -12,6 +12,7 @@ use cairn_state_machine::{Outcome, Table};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::apply::change_watchers::ChangeWatchers;
 use crate::apply::hash_history::{HashHistory, HashSample};
 use crate::apply::rejections::{RejectedOperations, RejectionHistory};
 use crate::apply::row_cache::RowCache;
@@ -40,6 +41,7 @@ pub(crate) struct Applied {
     version: AtomicU8,
     reclaim_urgent: AtomicBool,
     pub(crate) space: SpaceState,
+    pub(crate) change_watchers: ChangeWatchers,
     /// Notified when a flush becomes due or its deadline changes.
     flush_wanted: Notify,
 }
@@ -140,6 +142,7 @@ impl Applied {
             version,
             reclaim_urgent,
             space: SpaceState::default(),
+            change_watchers: ChangeWatchers::default(),
             flush_wanted,
         }
     }
@@ -227,6 +230,7 @@ impl Applied {
         }
         drop(inner);
         self.index.replace(index);
+        self.change_watchers.notify(step.effects);
         Ok(())
     }
 
@@ -245,6 +249,7 @@ impl Applied {
         inner.snapshots_installed += 1;
         drop(inner);
         self.index.replace(index);
+        self.change_watchers.notify_all();
         Ok(())
     }
 

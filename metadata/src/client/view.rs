@@ -5,8 +5,9 @@ use core::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_core::LogIndex;
+use cairn_core::{BucketId, LogIndex};
 use cairn_lsm::{LsmError, ReadClass};
+use cairn_state_machine::past::{AsOf, PastRows};
 use cairn_state_machine::rows::session::SessionKind;
 use cairn_state_machine::{RowCursor, RowError, RowSource};
 
@@ -21,6 +22,7 @@ use crate::node::Inner as Node;
 #[derive(Debug, Clone)]
 pub struct View {
     inner: Arc<Inner>,
+    as_of: Option<AsOf>,
 }
 
 #[derive(Debug)]
@@ -47,7 +49,19 @@ impl View {
         drop(watermarks);
         let registration = Some(Registration { session: session.clone(), index });
         let row_cache = node.applied.row_cache().clone();
-        Self { inner: Arc::new(Inner { rows, row_cache, registration }) }
+        Self { inner: Arc::new(Inner { rows, row_cache, registration }), as_of: None }
+    }
+
+    /// The same rows, except that the versions of one bucket are as they were at `index`, which
+    /// [must be readable](crate::query::resolve_moment) in this view. See [`AsOf`].
+    #[must_use]
+    pub fn at(&self, bucket: BucketId, index: LogIndex, administrator: bool) -> Self {
+        Self { inner: self.inner.clone(), as_of: Some(AsOf { bucket, index, administrator }) }
+    }
+
+    /// What [`Self::at`] has selected.
+    pub fn as_of(&self) -> Option<AsOf> {
+        self.as_of
     }
 
     /// The same rows, for a long job that client load must not abort. Its reads are not limited, so the caller must bound the
@@ -66,7 +80,10 @@ impl View {
 
     fn background_view(&self, registration: Option<Registration>) -> Self {
         let rows = RowsAt(self.inner.rows.0.clone().with_class(ReadClass::Essential));
-        Self { inner: Arc::new(Inner { rows, row_cache: self.inner.row_cache.clone(), registration }) }
+        Self {
+            inner: Arc::new(Inner { rows, row_cache: self.inner.row_cache.clone(), registration }),
+            as_of: self.as_of,
+        }
     }
 
     /// The last log index that the view includes.
@@ -83,7 +100,7 @@ impl View {
 
 impl RowSource for View {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RowError> {
-        self.inner.row_cache.get(self.index(), key, || self.inner.rows.get(key))
+        self.as_of.map_or_else(|| self.inner.get(key), |as_of| PastRows(&*self.inner, as_of).get(key))
     }
 
     fn scan(
@@ -92,11 +109,36 @@ impl RowSource for View {
         to: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
     ) -> Result<(), RowError> {
-        self.inner.rows.scan(from, to, visit)
+        match self.as_of {
+            None => self.inner.scan(from, to, visit),
+            Some(as_of) => PastRows(&*self.inner, as_of).scan(from, to, visit),
+        }
     }
 
     fn cursor(&self, from: &[u8], to: Option<&[u8]>) -> Result<Box<dyn RowCursor + '_>, RowError> {
-        self.inner.rows.cursor(from, to)
+        match self.as_of {
+            None => self.inner.cursor(from, to),
+            Some(as_of) => PastRows(&*self.inner, as_of).into_cursor(from, to),
+        }
+    }
+}
+
+impl RowSource for Inner {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RowError> {
+        self.row_cache.get(self.rows.0.index(), key, || self.rows.get(key))
+    }
+
+    fn scan(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
+    ) -> Result<(), RowError> {
+        self.rows.scan(from, to, visit)
+    }
+
+    fn cursor(&self, from: &[u8], to: Option<&[u8]>) -> Result<Box<dyn RowCursor + '_>, RowError> {
+        self.rows.cursor(from, to)
     }
 }
 

@@ -1,59 +1,6 @@
-//! A peekable forward cursor over one table, and key helpers for listings.
+//! Key helpers for listings.
 
-use bytes::Bytes;
-use cairn_state_machine::row::{Table, prefix_end};
-use cairn_state_machine::{RowCursor, RowError, RowSource};
-
-/// A position in a table. Opening and seeking are deferred until a row is read.
-pub(super) struct Cursor<'a, S: ?Sized> {
-    rows: &'a S,
-    inner: Option<Box<dyn RowCursor + 'a>>,
-    /// The pending seek target. Empty if no seek is pending, `None` at the end.
-    from: Option<Vec<u8>>,
-    /// The exclusive upper bound.
-    end: Option<Vec<u8>>,
-    peeked: Option<(Bytes, Bytes)>,
-}
-
-impl<'a, S: RowSource + ?Sized> Cursor<'a, S> {
-    /// A cursor over the rows whose keys start with `prefix`.
-    pub(super) fn new(rows: &'a S, table: Table, prefix: &[u8]) -> Self {
-        assert_eq!(prefix.first(), Some(&(table as u8)), "the prefix must start with the table byte");
-        Self { rows, inner: None, from: Some(prefix.to_vec()), end: prefix_end(prefix), peeked: None }
-    }
-
-    /// Moves to the first row at or after `key`, or to the end if it is `None`. Never moves backward.
-    pub(super) fn seek(&mut self, key: Option<&[u8]>) {
-        self.peeked.take_if(|(current, _)| key.is_none_or(|key| current[..] < *key));
-        match (&mut self.from, key) {
-            (Some(from), Some(key)) if from[..] < *key => key.clone_into(from),
-            (_, Some(_)) => {}
-            (from, None) => *from = None,
-        }
-    }
-
-    pub(super) fn peek(&mut self) -> Result<Option<&(Bytes, Bytes)>, RowError> {
-        self.peeked = self.next()?;
-        Ok(self.peeked.as_ref())
-    }
-
-    pub(super) fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, RowError> {
-        let (None, Some(from)) = (&self.peeked, &mut self.from) else { return Ok(self.peeked.take()) };
-        let inner = match &mut self.inner {
-            Some(inner) => inner,
-            none => none.insert(self.rows.cursor(from, self.end.as_deref())?),
-        };
-        if !from.is_empty() {
-            inner.seek(from)?;
-            from.clear();
-        }
-        let row = inner.next_row()?;
-        if row.is_none() {
-            self.from = None;
-        }
-        Ok(row)
-    }
-}
+use cairn_state_machine::row::Table;
 
 /// The smallest key greater than `key`.
 pub(super) fn after(key: &[u8]) -> Vec<u8> {

@@ -3,9 +3,9 @@
 use cairn_core::{BucketId, ObjectKey};
 use cairn_state_machine::row::{Row, Table, prefix_end};
 use cairn_state_machine::rows::object::ObjectRow;
-use cairn_state_machine::{RowError, RowSource};
+use cairn_state_machine::{Cursor, RowError, RowSource};
 
-use super::cursor::{Cursor, SCANNED_ROWS_MAX, after, bucket_key, common_prefix};
+use super::cursor::{SCANNED_ROWS_MAX, after, bucket_key, common_prefix};
 
 #[derive(Debug, Clone)]
 pub struct ListRequest<'a> {
@@ -68,7 +68,7 @@ pub fn list<S: RowSource + ?Sized>(rows: &S, request: &ListRequest<'_>) -> Resul
         None => {}
     }
     let mut scanned = 0;
-    while let Some((bytes, value)) = cursor.next()? {
+    while let Some((bytes, value)) = cursor.advance()? {
         let (_, key) = ObjectRow::parse_key(&bytes)?;
         let row = ObjectRow::decode(&bytes, &value)?;
         scanned += 1;

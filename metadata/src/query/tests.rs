@@ -1,6 +1,7 @@
 //! Tests the queries on in-memory rows against brute-force models.
 
 mod cost;
+mod history;
 mod listing;
 mod locate;
 mod parts;
@@ -38,7 +39,15 @@ pub(super) fn object(index: u64, marker: bool) -> ObjectRow {
         true => VersionKind::DeleteMarker,
         false => VersionKind::Object { attributes, content: Content::Ranges(vec![]) },
     };
-    ObjectRow { version: at(index), null: false, modified: WallTime(index), kind, older_null: None, writer: None }
+    ObjectRow {
+        version: at(index),
+        null: false,
+        modified: WallTime(index),
+        kind,
+        older_null: None,
+        writer: None,
+        since: None,
+    }
 }
 
 pub(super) fn key(text: &str) -> ObjectKey {
@@ -85,6 +94,7 @@ fn buckets_are_found_and_listed_by_name() {
             quota: None,
             access_changed: None,
             rate_limit: None,
+            filling: None,
         };
         put(&mut rows, &id, &row);
     }

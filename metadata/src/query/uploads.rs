@@ -5,9 +5,9 @@ use core::ops::ControlFlow;
 use cairn_core::{BucketId, ObjectKey};
 use cairn_state_machine::row::{Row, Table, write_terminated};
 use cairn_state_machine::rows::upload::{PartRow, UploadId, UploadRow};
-use cairn_state_machine::{RowError, RowSource};
+use cairn_state_machine::{Cursor, RowError, RowSource};
 
-use super::cursor::{Cursor, after, bucket_key, common_prefix};
+use super::cursor::{after, bucket_key, common_prefix};
 
 pub fn upload<S: RowSource + ?Sized>(
     rows: &S,
@@ -124,7 +124,7 @@ pub fn list_uploads<S: RowSource + ?Sized>(rows: &S, request: &UploadsRequest<'_
             cursor.seek(cairn_state_machine::row::prefix_end(&range_prefix(bucket, prefix)).as_deref());
         }
     }
-    while let Some((bytes, value)) = cursor.next()? {
+    while let Some((bytes, value)) = cursor.advance()? {
         if page.entries.len() == request.limit {
             page.next = page.entries.last().map(UploadsEntry::start_after);
             return Ok(page);

@@ -3,11 +3,13 @@
 use std::cmp::Ordering;
 
 use cairn_core::{BucketId, ObjectKey, VersionId};
+use cairn_state_machine::past::is_placeholder;
 use cairn_state_machine::row::{Row, Table, prefix_end, write_terminated};
+use cairn_state_machine::rows::history::NEWEST;
 use cairn_state_machine::rows::object::{ObjectRow, OlderVersionRow};
-use cairn_state_machine::{RowError, RowSource};
+use cairn_state_machine::{Cursor, RowError, RowSource};
 
-use super::cursor::{Cursor, after, bucket_key, common_prefix};
+use super::cursor::{SCANNED_ROWS_MAX, after, bucket_key, common_prefix};
 
 #[derive(Debug, Clone)]
 pub struct VersionRequest<'a> {
@@ -58,14 +60,23 @@ impl VersionEntry {
     }
 }
 
-/// Lists all versions, including delete markers. Every scanned row produces an entry, so the limit bounds the work.
+/// Lists all versions, including delete markers. In a view of the past, a short page can have a successor.
 pub fn list_versions<S: RowSource + ?Sized>(rows: &S, request: &VersionRequest<'_>) -> Result<VersionPage, RowError> {
     let mut page = VersionPage::default();
     if request.limit == 0 {
         return Ok(page);
     }
-    let mut merged = Merged::new(rows, request);
-    while let Some((key, row, latest)) = merged.next()? {
+    let (mut merged, mut absent) = (Merged::new(rows, request), 0);
+    while let Some((key, row, older)) = merged.next()? {
+        if is_placeholder(&row) {
+            absent += 1;
+            if absent >= SCANNED_ROWS_MAX {
+                page.next =
+                    Some(VersionStart::Version { key: key.as_str().to_owned(), version: older.unwrap_or(NEWEST) });
+                return Ok(page);
+            }
+            continue;
+        }
         if page.entries.len() == request.limit {
             page.next = page.entries.last().map(VersionEntry::start_after);
             return Ok(page);
@@ -76,7 +87,7 @@ pub fn list_versions<S: RowSource + ?Sized>(rows: &S, request: &VersionRequest<'
                 merged.skip_prefix(&common);
                 VersionEntry::CommonPrefix(common)
             }
-            None => VersionEntry::Version { key, row, latest },
+            None => VersionEntry::Version { key, row, latest: older.is_none() },
         });
     }
     Ok(page)
@@ -120,7 +131,8 @@ impl<'a, S: RowSource + ?Sized> Merged<'a, S> {
         self.older.seek(prefix_end(&older_prefix(self.bucket, prefix)).as_deref());
     }
 
-    fn next(&mut self) -> Result<Option<(ObjectKey, ObjectRow, bool)>, RowError> {
+    /// The next row, with the version in its key if it is an older one.
+    fn next(&mut self) -> Result<Option<(ObjectKey, ObjectRow, Option<VersionId>)>, RowError> {
         let newest = self.newest.peek()?.map(|(key, _)| ObjectRow::parse_key(key)).transpose()?;
         let older = self.older.peek()?.map(|(key, _)| OlderVersionRow::parse_key(key)).transpose()?;
         let first = match (&newest, &older) {
@@ -130,13 +142,13 @@ impl<'a, S: RowSource + ?Sized> Merged<'a, S> {
             (None, None) => return Ok(None),
         };
         if first == Ordering::Greater {
-            let (bytes, value) = self.older.next()?.expect("the row was peeked");
-            let (_, key, _) = OlderVersionRow::parse_key(&bytes)?;
-            return Ok(Some((key, OlderVersionRow::decode(&bytes, &value)?.0, false)));
+            let (bytes, value) = self.older.advance()?.expect("the row was peeked");
+            let (_, key, version) = OlderVersionRow::parse_key(&bytes)?;
+            return Ok(Some((key, OlderVersionRow::decode(&bytes, &value)?.0, Some(version))));
         }
-        let (bytes, value) = self.newest.next()?.expect("the row was peeked");
+        let (bytes, value) = self.newest.advance()?.expect("the row was peeked");
         let (_, key) = ObjectRow::parse_key(&bytes)?;
-        Ok(Some((key, ObjectRow::decode(&bytes, &value)?, true)))
+        Ok(Some((key, ObjectRow::decode(&bytes, &value)?, None)))
     }
 }
 

@@ -5,9 +5,13 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use cairn_state_machine::RowSource;
+use cairn_state_machine::past::{AsOf, PastRows};
+use cairn_state_machine::rows::history::{PastId, PastRow};
 
+use super::history::listings;
 use super::uploads::{id, row};
 use super::*;
+use crate::query::cursor::SCANNED_ROWS_MAX;
 
 struct Counted {
     rows: MapRows,
@@ -85,4 +89,46 @@ fn page_cost_is_independent_of_bucket_size() {
         assert_eq!(costs, first_pages(&large, delimiter, 50), "{delimiter:?}");
         assert!(costs.iter().all(|rows| *rows <= factor * 50), "{delimiter:?}: {costs:?}");
     }
+}
+
+fn as_of(index: u64) -> AsOf {
+    AsOf { bucket: BUCKET, index: LogIndex(index), administrator: false }
+}
+
+#[test]
+fn cost_of_the_past_is_independent_of_overwrites() {
+    let cost = |overwrites: u64| {
+        let mut rows = MapRows::default();
+        for index in 1..=overwrites {
+            let past = PastRow { until: at(index + 1), removed: true, row: object(index, false) };
+            put(&mut rows, &(BUCKET, key("hot"), PastId { older: None, since: at(index) }), &past);
+        }
+        for (name, index) in [("a", 1), ("hot", overwrites + 1), ("z", 1)] {
+            put(&mut rows, &(BUCKET, key(name)), &object(index, false));
+        }
+        let rows = Counted { rows, rows_read: Cell::new(0) };
+        [2, overwrites / 2, overwrites - 1, overwrites + 1].map(|index| {
+            let past = PastRows(&rows, as_of(index));
+            let ((keys, versions), _) = listings(&past, BUCKET, ("", None, 10));
+            assert_eq!(
+                (&keys[1], versions.len()),
+                (&ListEntry::Object { key: key("hot"), row: object(index, false) }, 3)
+            );
+            assert_eq!(newest(&past, BUCKET, &key("hot")).unwrap(), Some(object(index, false)));
+            rows.rows_read.take()
+        })
+    };
+    let costs = cost(100_000);
+    assert_eq!(costs, cost(10));
+    assert!(costs.iter().all(|rows| *rows <= 20), "{costs:?}");
+}
+
+#[test]
+fn page_of_the_past_ends_after_many_keys_that_did_not_exist() {
+    let mut rows = bucket_of(&[("z".to_owned(), false)].into());
+    for number in 0..=SCANNED_ROWS_MAX {
+        put(&mut rows, &(BUCKET, key(&number.to_string())), &object(9, false));
+    }
+    let ((keys, versions), pages) = listings(&PastRows(&rows, as_of(5)), BUCKET, ("", None, 10));
+    assert_eq!((keys.len(), versions.len(), pages), (1, 1, [2, 2]));
 }

@@ -1,0 +1,44 @@
+//! Wakes the readers that wait for a change in one bucket. Changes in other buckets do not wake them.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use cairn_core::BucketId;
+use cairn_core::watch::{Receiver, Sender};
+use cairn_state_machine::rows::change::ChangeRow;
+use cairn_state_machine::{Row, Table};
+
+#[derive(Debug, Default)]
+pub(crate) struct ChangeWatchers(Mutex<BTreeMap<BucketId, Sender<()>>>);
+
+impl ChangeWatchers {
+    fn senders(&self) -> MutexGuard<'_, BTreeMap<BucketId, Sender<()>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Also forgets the buckets that are no longer watched, so the number of readers bounds the map.
+    pub(crate) fn subscribe(&self, bucket: BucketId) -> Receiver<()> {
+        let mut senders = self.senders();
+        senders.retain(|_, sender| sender.has_receivers());
+        senders.entry(bucket).or_insert_with(|| Sender::new(())).subscribe()
+    }
+
+    /// Must be called after new views include `effects`.
+    pub(crate) fn notify(&self, effects: &[(Bytes, Option<Bytes>)]) {
+        let senders = self.senders();
+        if senders.is_empty() {
+            return;
+        }
+        let added =
+            effects.iter().filter(|(key, value)| key.first() == Some(&(Table::Change as u8)) && value.is_some());
+        let mut buckets: Vec<_> = added.filter_map(|(key, _)| Some(ChangeRow::read_key(&key[1..])?.0)).collect();
+        buckets.dedup();
+        buckets.iter().filter_map(|bucket| senders.get(bucket)).for_each(|sender| sender.replace(()));
+    }
+
+    /// For a snapshot, whose changes are not known.
+    pub(crate) fn notify_all(&self) {
+        self.senders().values().for_each(|sender| sender.replace(()));
+    }
+}

@@ -1,0 +1,168 @@
+//! Moments, the names of a bucket's earlier states, and the other lookups of history.
+
+use core::fmt;
+use core::ops::ControlFlow;
+use core::str::FromStr;
+
+use cairn_core::{BucketId, LogIndex, VersionId, WallTime};
+use cairn_state_machine::rows::change::{ChangeRow, end_of};
+use cairn_state_machine::rows::history::{
+    HistoryRow, SnapshotNameRow, SnapshotRow, bucket_prefix, is_pin, validate_snapshot_name,
+};
+use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::{Cursor, Row, RowError, RowSource, Table};
+use time::macros::format_description;
+use time::{OffsetDateTime, PrimitiveDateTime};
+
+use super::changes::ChangeCursor;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Moment {
+    /// `20261225t180000z`, or with milliseconds `20261225t180000123z`.
+    Time(WallTime),
+    /// `i4711`.
+    Index(LogIndex),
+    Snapshot(String),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("a moment is a UTC time like 20261225t180000z, a log index like i4711, or the name of a snapshot")]
+pub struct InvalidMoment;
+
+impl FromStr for Moment {
+    type Err = InvalidMoment;
+
+    fn from_str(text: &str) -> Result<Self, InvalidMoment> {
+        if validate_snapshot_name(text).is_ok() {
+            return Ok(Self::Snapshot(text.to_owned()));
+        }
+        if !text.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+            return Err(InvalidMoment);
+        }
+        if let Some(index) = text.strip_prefix('i') {
+            return index.parse().map(|index| Self::Index(LogIndex(index))).map_err(|_| InvalidMoment);
+        }
+        let format = format_description!(
+            version = 2,
+            "[year][month][day]t[hour][minute][second][optional [[subsecond digits:3]]]z"
+        );
+        let time = PrimitiveDateTime::parse(text, format).map_err(|_| InvalidMoment)?.assume_utc();
+        // A time before 1970 has expired like any other early one.
+        Ok(Self::Time(WallTime(u64::try_from(time.unix_timestamp_nanos() / 1_000_000).unwrap_or(0))))
+    }
+}
+
+impl fmt::Display for Moment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Time(time) => {
+                let format = format_description!("[year][month][day]t[hour][minute][second]");
+                f.write_str(&OffsetDateTime::from(time.to_system()).format(format).map_err(|_| fmt::Error)?)?;
+                match time.as_millis() % 1000 {
+                    0 => f.write_str("z"),
+                    millis => write!(f, "{millis:03}z"),
+                }
+            }
+            Self::Index(index) => write!(f, "i{}", index.0),
+            Self::Snapshot(name) => f.write_str(name),
+        }
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum MomentError {
+    #[error("history is not enabled for the bucket")]
+    NoHistory,
+    /// The oldest readable time moves on with the clock; the index stays until history expires further.
+    #[error("the moment is before the bucket's history; the oldest readable one is {} ({})", Moment::Time(*time), Moment::Index(*index))]
+    Expired { index: LogIndex, time: WallTime },
+    #[error("the moment is in the future; it is now {} ({})", Moment::Time(*time), Moment::Index(*index))]
+    Future { index: LogIndex, time: WallTime },
+    #[error("the moment was lost in a disaster recovery, which returned to {}", Moment::Index(*.0))]
+    Lost(LogIndex),
+    #[error("the bucket has no snapshot named {0}")]
+    NoSuchSnapshot(String),
+    #[error(transparent)]
+    Rows(#[from] RowError),
+}
+
+/// The index of a moment, if it is readable in these rows. `present` is their index and `now` the wall clock.
+///
+/// A time yields the index of the last change up to then. For the last few milliseconds, a write that is being committed can
+/// still raise it.
+pub fn resolve_moment<S: RowSource + ?Sized>(
+    (rows, present): (&S, LogIndex),
+    bucket: BucketId,
+    moment: &Moment,
+    now: WallTime,
+) -> Result<LogIndex, MomentError> {
+    let history = HistoryRow::get(rows, &bucket)?.filter(|it| it.settings.is_some()).ok_or(MomentError::NoHistory)?;
+    let (oldest, future) = (history.oldest_time(now), MomentError::Future { index: present, time: now });
+    if let Moment::Index(index) = moment
+        && let Some(recovered) = RecoveryRow::undone(rows, *index)?
+    {
+        return Err(MomentError::Lost(recovered));
+    }
+    match moment {
+        Moment::Snapshot(name) => match SnapshotNameRow::get(rows, &(bucket, name.clone()))? {
+            Some(snapshot) => Ok(snapshot.index),
+            None => Err(MomentError::NoSuchSnapshot(name.clone())),
+        },
+        Moment::Index(index) if *index > present => Err(future),
+        Moment::Index(index) if *index >= history.horizon || is_pinned(rows, bucket, *index)? => Ok(*index),
+        Moment::Time(time) if *time > now => Err(future),
+        Moment::Time(time) if *time >= oldest => Ok(index_at((rows, present), (bucket, &history), *time)?),
+        _ => Err(MomentError::Expired { index: history.horizon, time: oldest }),
+    }
+}
+
+fn is_pinned<S: RowSource + ?Sized>(rows: &S, bucket: BucketId, index: LogIndex) -> Result<bool, RowError> {
+    let prefix = SnapshotRow::lookup_key(&(bucket, index, String::new()));
+    Ok(Cursor::new(rows, Table::Snapshot, &prefix).advance()?.is_some())
+}
+
+/// A binary search over the change rows, whose times never decrease.
+fn index_at<S: RowSource + ?Sized>(
+    (rows, present): (&S, LogIndex),
+    (bucket, history): (BucketId, &HistoryRow),
+    time: WallTime,
+) -> Result<LogIndex, RowError> {
+    let (mut low, mut high) = (history.horizon.0, present.0);
+    while low < high {
+        let before = low + (high - low) / 2;
+        match ChangeCursor::after(rows, bucket, end_of(LogIndex(before))).advance()? {
+            Some((position, change)) if change.time <= time => low = position.index.0,
+            _ => high = before,
+        }
+    }
+    Ok(LogIndex(low))
+}
+
+/// The snapshots of a bucket, by ascending index.
+pub fn snapshots<S: RowSource + ?Sized>(
+    rows: &S,
+    bucket: BucketId,
+) -> Result<Vec<(LogIndex, String, SnapshotRow)>, RowError> {
+    let mut found = Vec::new();
+    SnapshotRow::scan(rows, &bucket_prefix(Table::Snapshot, bucket), |(_, index, name), row| {
+        found.extend((!is_pin(&name)).then_some((index, name, row)));
+        ControlFlow::Continue(())
+    })?;
+    Ok(found)
+}
+
+/// Whether `HistoryChange::Expire` would change anything at the confirmed time `now`.
+pub fn history_has_work<S: RowSource + ?Sized>(
+    rows: &S,
+    (bucket, history): (BucketId, &HistoryRow),
+    now: WallTime,
+    low_on_space: bool,
+) -> Result<bool, RowError> {
+    let first = |after: VersionId| -> Result<Option<(VersionId, ChangeRow)>, RowError> {
+        if history.change_bytes == 0 { Ok(None) } else { ChangeCursor::after(rows, bucket, after).advance() }
+    };
+    Ok(history.sweep.is_some()
+        || first(history.expired)?.is_some_and(|(at, change)| history.may_expire((at, &change), now, low_on_space))
+        || (history.trimmed < history.expired
+            && first(history.trimmed)?.is_some_and(|(at, change)| history.may_trim((at, &change), now))))
+}
