@@ -31,6 +31,7 @@ use self::decision::Decision;
 use self::request_context::RequestContext;
 use self::requirements::RequiredGrant;
 use crate::http::peer::Peer;
+use crate::protocol::alias;
 use crate::protocol::error::{GatewayError, signature_required};
 
 #[derive(Debug, Clone, Copy)]
@@ -74,6 +75,7 @@ impl Authorizer {
     ) -> Result<Authorization, GatewayError> {
         let AccessRequest { method, path, uri, headers, peer, .. } = request;
         let received = self.clock.wall();
+        alias::check_operation(path.get_bucket_name().unwrap_or_default(), method, operation)?;
         if requirements::for_operation(operation).is_some_and(|requirement| requirement.grant == RequiredGrant::Account)
         {
             principal.account().ok_or_else(signature_required)?;

@@ -6,6 +6,8 @@ use cairn_core::Clock;
 use cairn_metadata::Client;
 use cairn_objects::ObjectStore;
 use cairn_state_machine::rows::lifecycle::Day;
+use hmac::Hmac;
+use sha2::Sha256;
 
 /// The services and settings that are available to every S3 operation.
 #[derive(Debug)]
@@ -17,4 +19,6 @@ pub struct Context {
     pub region: Option<String>,
     /// The length of a day in lifecycle rules.
     pub lifecycle_day: Day,
+    /// Hashes idempotency tokens. Its key is the cluster secret.
+    pub token_mac: Hmac<Sha256>,
 }

@@ -23,6 +23,7 @@ use s3s::config::StaticConfigProvider;
 
 use s3s::service::S3ServiceBuilder;
 use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::authn::access_keys::{self, AccessKeyCache};
@@ -39,6 +40,7 @@ use crate::http::request_id::RequestIds;
 use crate::http::server::{self, Handler, Limits};
 use crate::http::shutdown::Shutdown;
 use crate::http::tls::Tls;
+use crate::protocol::alias::BucketOrAlias;
 use crate::recording::bucket_logs::{BucketLogs, Delivery};
 use crate::recording::record::RequestObserver;
 use crate::recording::recorder::Recorder;
@@ -52,6 +54,8 @@ use crate::request::query_route::QueryRoute;
 use crate::request::rate_limits::RateLimits;
 use crate::request::route::Routes;
 use crate::request::service::{RequestBody, Service};
+use crate::request::subresource::Subresources;
+use crate::s3::bucket::changes::ChangeFeed;
 use crate::web::WebContext;
 use crate::web::console::ConsoleAddress;
 
@@ -74,7 +78,7 @@ pub struct GatewayConfig {
     pub extent_bytes_max: u64,
     /// How long a request waits for memory before it fails with SlowDown.
     pub memory_timeout: Duration,
-    /// The most client connections at a time.
+    /// The most client connections at a time. A quarter as many requests may wait for changes.
     pub connections_max: usize,
     /// How long a connection may stay open without a request in progress.
     pub idle_timeout: Duration,
@@ -197,6 +201,7 @@ impl Gateway {
             clock: Arc::clone(&clock),
             region: config.region.clone(),
             lifecycle_day: config.lifecycle_day,
+            token_mac: hmac::KeyInit::new_from_slice(&secret).expect("HMAC takes a key of any length"),
         };
         let keys = Arc::new(AccessKeyCache::new(client.clone(), &secret, Arc::clone(&clock)));
         let (dispatcher, s3_config) = (Dispatcher(Arc::new(context)), Arc::new(s3_config));
@@ -228,6 +233,7 @@ impl Gateway {
             let mut builder = S3ServiceBuilder::new(dispatcher.clone());
             builder.set_config(Arc::new(StaticConfigProvider::new(Arc::clone(&s3_config))));
             builder.set_host(hosts.clone());
+            builder.set_validation(BucketOrAlias);
             builder.set_auth(access_keys::SecretProvider(Arc::clone(&keys)));
             builder.set_access(admission.clone());
             builder
@@ -241,7 +247,11 @@ impl Gateway {
             rate_limits: rate_limits.clone(),
             authenticator: Arc::clone(&authenticator),
         };
-        signed.set_route(Routes { admin, verified: verified.clone() });
+        let shutdown = Shutdown::new(config.drain_delay, Arc::clone(&clock));
+        let waiting = Semaphore::new(config.connections_max.div_ceil(4).min(Semaphore::MAX_PERMITS));
+        let feed = ChangeFeed { authorizer: admission.authorizer.clone(), waiting, shutdown: shutdown.token() };
+        let subresources = Subresources { admission: admission.clone(), feed, context: Arc::clone(&dispatcher.0) };
+        signed.set_route(Routes { admin, subresources, verified: verified.clone() });
         let s3 = signed.build();
         let sso = Sso::new(Arc::clone(&directory), Arc::clone(&clock));
         let query = QueryRoute {
@@ -259,7 +269,7 @@ impl Gateway {
             authenticator,
             ids: RequestIds::new(node, &*entropy),
             client,
-            shutdown: Shutdown::new(config.drain_delay, Arc::clone(&clock)),
+            shutdown,
             clock,
             hosts,
             console: config.console,

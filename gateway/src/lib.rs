@@ -42,6 +42,7 @@ pub use self::http::metrics::{CompletedRequest, TrafficCounter};
 pub use self::http::request_notes::denial as note_denial;
 pub use self::http::request_notes::note_identity_action;
 pub use self::http::{rate_limit, request_id, tls, url_encoding};
+pub use self::protocol::alias::{Alias, AliasBucket};
 pub use self::protocol::error::GatewayError;
 pub use self::recording::record::{RecordedCaller, RequestObserver, RequestRecord};
 pub use self::recording::sampler::{SampledRequest, TraceSampler};

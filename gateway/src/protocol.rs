@@ -1,5 +1,6 @@
 //! The S3 wire format: names, headers, documents and error codes. Authentication, authorization and the operations all use it.
 
+pub mod alias;
 pub mod checksum_headers;
 pub mod error;
 pub mod error_document;

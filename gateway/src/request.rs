@@ -12,4 +12,5 @@ pub mod query_route;
 pub mod rate_limits;
 pub mod route;
 pub mod service;
+pub mod subresource;
 pub mod validate;

@@ -11,6 +11,7 @@ pub mod builtin;
 pub mod condition_keys;
 pub mod entity;
 mod evaluation;
+pub mod history;
 pub mod matching;
 pub mod policy;
 mod principal;

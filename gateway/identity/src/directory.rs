@@ -20,6 +20,7 @@ use cairn_iam::session::{SessionCipher, Subject};
 use cairn_iam::{Denial, Principal, Reason, Request, SecretCipher};
 use cairn_metadata::{Client, View};
 use cairn_state_machine::operation::IdentityChange;
+use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::identity::{EntityId, EntityKind};
 use cairn_state_machine::{Operation, Outcome, Rejection};
 
@@ -59,6 +60,16 @@ impl Caller {
     pub fn authorize_cluster(&self, action: &str) -> Result<(), Box<Denial>> {
         let request = Request { action, resource: "*", account: EntityId::DEFAULT_ACCOUNT, context: &self.context };
         self.principal.authorize(&request)
+    }
+
+    /// See [`Principal::authorize_bucket`].
+    pub fn authorize_bucket(&self, action: &str, bucket: &BucketRow) -> Result<(), Box<Denial>> {
+        self.principal.authorize_bucket(action, bucket, &self.context)
+    }
+
+    /// See [`Principal::is_history_administrator`].
+    pub fn is_history_administrator(&self) -> bool {
+        self.principal.is_history_administrator(&self.context)
     }
 }
 

@@ -123,6 +123,13 @@ impl From<Rejection> for ObjectError {
             | Rejection::QuotaExceeded { .. }
             | Rejection::EntityQuotaExceeded { .. }
             | Rejection::ForeignUpload
+            | Rejection::NoHistory
+            | Rejection::HistoryExpired { .. }
+            | Rejection::HistoryFull { .. }
+            | Rejection::AdministratorRequired { .. }
+            | Rejection::JobRunning
+            | Rejection::BucketFilling
+            | Rejection::TokenReused
             | Rejection::TooManyBuckets { .. }
             | Rejection::NoSuchUpload
             | Rejection::BucketNotEmpty

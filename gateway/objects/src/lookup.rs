@@ -1,8 +1,8 @@
 //! Resolves a key and an optional version id to an object version.
 
-use cairn_core::{BucketId, DataKey, ObjectKey, VersionId, WallTime};
+use cairn_core::{BucketId, DataKey, LogIndex, ObjectKey, VersionId, WallTime};
 use cairn_metadata::{View, query};
-use cairn_state_machine::operation::VersionChoice;
+use cairn_state_machine::operation::{NewContent, VersionChoice};
 use cairn_state_machine::rows::bucket::{BucketRow, Versioning};
 use cairn_state_machine::rows::object::{Attributes, Content, ObjectRow, VersionKind};
 
@@ -18,6 +18,8 @@ pub struct ObjectVersion {
     pub bucket: BucketId,
     pub key: ObjectKey,
     pub version: VersionId,
+    /// The position of the last write to its row.
+    pub revision: VersionId,
     /// The version id for the response. `None` if the bucket was never versioned and the request named no version.
     pub version_id: Option<String>,
     pub modified: WallTime,
@@ -37,6 +39,22 @@ impl ObjectVersion {
         Ok(digests)
     }
 
+    /// The earlier index at which it was looked up, if it comes from the bucket's history.
+    pub fn at(&self) -> Option<LogIndex> {
+        self.view.as_of().filter(|as_of| as_of.bucket == self.bucket).map(|as_of| as_of.index)
+    }
+
+    /// The content of a copy that shares all of its data.
+    pub fn shared(&self) -> NewContent {
+        NewContent::Shared {
+            bucket: self.bucket,
+            key: self.key.clone(),
+            version: self.version,
+            range: None,
+            at: self.at(),
+        }
+    }
+
     /// Returns the source for reading the data, given the data key if it is encrypted.
     pub fn into_source(self, cipher: Option<DataKey>) -> ReadSource {
         ReadSource { view: self.view, content: self.content, cipher }
@@ -54,6 +72,7 @@ pub fn find(
     let is_versioned = bucket_row.versioning != Versioning::Off;
     let row = query::version(view, bucket, &key, version)?;
     let row = row.ok_or(if named { ObjectError::NoSuchVersion } else { ObjectError::NoSuchKey })?;
+    let revision = row.revision();
     let ObjectRow { version, null, modified, kind, .. } = row;
     let version_id = || format_version_id(version, null);
     let VersionKind::Object { attributes, content } = kind else {
@@ -61,7 +80,7 @@ pub fn find(
     };
     // A bucket that was never versioned reports no version ids.
     let version_id = (is_versioned || named).then(version_id);
-    Ok(ObjectVersion { view: view.clone(), bucket, key, version, version_id, modified, attributes, content })
+    Ok(ObjectVersion { view: view.clone(), bucket, key, version, revision, version_id, modified, attributes, content })
 }
 
 pub fn format_version_id(version: VersionId, null: bool) -> String {

@@ -1,6 +1,6 @@
 //! Builds a manifest page by page, and abandons it if it is never committed.
 
-use cairn_core::{BucketId, ObjectKey, SessionId, VersionId};
+use cairn_core::{BucketId, LogIndex, ObjectKey, SessionId, VersionId};
 use cairn_metadata::{Client, WriteTicket};
 use cairn_state_machine::operation::{ByteRange, CompletedPart, NewContent, NewExtent, Operation};
 use cairn_state_machine::rows::manifest::ManifestId;
@@ -43,16 +43,16 @@ impl PendingManifest {
         Operation::AddPartsPage { manifest: self.id(), page: self.next(), bucket, key, upload, parts }
     }
 
-    /// Returns the operation that appends a page which shares a range of an existing version.
+    /// Returns the operation that appends a page which shares a range of a version, as it is now or was at an index.
     pub fn next_shared(
         &mut self,
         bucket: BucketId,
         key: &ObjectKey,
-        version: VersionId,
+        (version, at): (VersionId, Option<LogIndex>),
         range: ByteRange,
     ) -> Operation {
         let (manifest, page, key) = (self.id(), self.next(), key.clone());
-        Operation::AddSharedPage { manifest, page, bucket, key, version, range }
+        Operation::AddSharedPage { manifest, page, bucket, key, version, range, at }
     }
 
     fn next(&mut self) -> u32 {

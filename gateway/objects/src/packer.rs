@@ -32,7 +32,7 @@ use cairn_state_machine::operation::{NewContent, NewExtent, NewPlace};
 use cairn_state_machine::rows::inline::InlineLedgerRow;
 use cairn_state_machine::rows::object::ChecksumKind;
 use cairn_state_machine::rows::profile::ProfileId;
-use cairn_state_machine::{Outcome, Rejection, Row};
+use cairn_state_machine::{Operation, Outcome, Row};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
@@ -88,11 +88,12 @@ pub struct SmallObject {
 cairn_core::opaque_debug!(SmallObject, to);
 
 #[derive(Debug)]
-struct VerifiedObject {
-    to: Destination,
-    entry: NewEntry,
-    data: Bytes,
-    memory: Arc<Reservation>,
+pub struct VerifiedObject {
+    pub to: Destination,
+    pub entry: NewEntry,
+    pub data: Bytes,
+    /// `None` if the caller holds the reservation.
+    pub memory: Option<Arc<Reservation>>,
 }
 
 #[derive(Debug)]
@@ -328,7 +329,7 @@ async fn flush(
         let SmallObject { to, entry, data, checksum, expected, memory } = object;
         let verification = expected.verify(&Digests { md5, checksum }).map(|(etag, checksum)| {
             let entry = entry(data.len() as u64, etag, checksum.clone());
-            verified.push(VerifiedObject { to, entry, data, memory });
+            verified.push(VerifiedObject { to, entry, data, memory: Some(memory) });
             authors.push(author);
             (etag, checksum)
         });
@@ -337,7 +338,7 @@ async fn flush(
     let count = verified.len();
     let stored = match count {
         0 => Ok(Vec::new()),
-        _ => principal::batch_scope(authors, store(stripes, verified)).await,
+        _ => principal::batch_scope(authors, store(stripes, Vec::new(), verified)).await,
     };
     let mut outcomes = span
         .finish(stored)
@@ -358,13 +359,18 @@ async fn flush(
     results.collect()
 }
 
-async fn store(stripes: &StripePlacer, objects: Vec<VerifiedObject>) -> Result<Vec<Outcome>, ObjectError> {
+/// Stores objects of one profile, and commits them in one proposal after `operations`. Returns the outcomes of both.
+pub async fn store(
+    stripes: &StripePlacer,
+    operations: Vec<Operation>,
+    objects: Vec<VerifiedObject>,
+) -> Result<Vec<Outcome>, ObjectError> {
     let bytes: usize = objects.iter().map(|object| object.data.len()).sum();
     if bytes <= INLINE_FLUSH_BYTES_MAX && inline_bytes(stripes)? + bytes as u64 <= INLINE_BYTES_MAX {
-        store_inline(stripes, objects).await
+        store_inline(stripes, operations, objects).await
     } else {
         // Boxed to keep the future small on the inline path.
-        Box::pin(store_in_stripe(stripes, objects)).await
+        Box::pin(store_in_stripe(stripes, operations, objects)).await
     }
 }
 
@@ -375,10 +381,14 @@ fn inline_bytes(stripes: &StripePlacer) -> Result<u64, ObjectError> {
 }
 
 /// Stores the data in the log entry itself, which makes it durable with the commit.
-async fn store_inline(stripes: &StripePlacer, objects: Vec<VerifiedObject>) -> Result<Vec<Outcome>, ObjectError> {
+async fn store_inline(
+    stripes: &StripePlacer,
+    mut operations: Vec<Operation>,
+    objects: Vec<VerifiedObject>,
+) -> Result<Vec<Outcome>, ObjectError> {
     let ticket = stripes.client.begin_write();
     let session = ticket.id().session;
-    let mut operations = Vec::with_capacity(objects.len());
+    operations.reserve(objects.len());
     let mut held = Vec::with_capacity(objects.len());
     for (object, ordinal) in objects.into_iter().zip(0u16..) {
         let VerifiedObject { mut to, entry, data, memory } = object;
@@ -402,7 +412,11 @@ async fn store_inline(stripes: &StripePlacer, objects: Vec<VerifiedObject>) -> R
     Ok(outcomes)
 }
 
-async fn store_in_stripe(stripes: &StripePlacer, objects: Vec<VerifiedObject>) -> Result<Vec<Outcome>, ObjectError> {
+async fn store_in_stripe(
+    stripes: &StripePlacer,
+    mut operations: Vec<Operation>,
+    objects: Vec<VerifiedObject>,
+) -> Result<Vec<Outcome>, ObjectError> {
     let mut pending = Vec::with_capacity(objects.len());
     let mut held = Vec::with_capacity(objects.len());
     let mut entries = Vec::with_capacity(objects.len());
@@ -418,13 +432,12 @@ async fn store_in_stripe(stripes: &StripePlacer, objects: Vec<VerifiedObject>) -
     let placed = stripes.place(profile, Packing::Packed, &pending).await?;
     drop((pending, held));
     let session = placed.write().session;
-    let operations = entries
+    let puts = entries
         .into_iter()
         .zip(placed.extents())
         .map(|((to, entry), extent)| entry.operation(to, NewContent::Extents(vec![extent]), session));
-    let operations = operations.collect();
+    operations.extend(puts);
     let mut placed = [placed];
     let outcomes = stripes.commit(&mut placed, operations).await?;
-    debug_assert!(!outcomes.contains(&Outcome::Rejected(Rejection::DependencyRejected)), "the stripe was created");
     Ok(outcomes)
 }

@@ -3,14 +3,15 @@
 use core::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use cairn_core::units::EXTENT_BYTES_MAX;
 use cairn_core::{Clock, Drives, Entropy};
 use cairn_erasure::{CodingPool, FaultReporter, StripeReader};
 use cairn_metadata::Client;
 use cairn_placement::StripePlacer;
-use cairn_state_machine::Outcome;
 use cairn_state_machine::operation::NewContent;
 use cairn_state_machine::rows::object::{Checksum, ChecksumKind, Etag};
+use cairn_state_machine::{Operation, Outcome};
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
 
@@ -23,7 +24,7 @@ use crate::encryption::keys::MasterKeys;
 use crate::error::ObjectError;
 use crate::in_flight::InFlight;
 use crate::large::pace::EXTENT_BYTES_MIN;
-use crate::packer::Packer;
+use crate::packer::{self, Packer, VerifiedObject};
 use crate::read::{ObjectBody, ObjectReader, ReadSource};
 use crate::upload::UploadBody;
 use crate::write::{self, Stored};
@@ -118,6 +119,23 @@ impl ObjectStore {
         content: NewContent,
     ) -> Result<Outcome, ObjectError> {
         write::commit(self, authorization, to, entry, content).await
+    }
+
+    /// Proposes `operations`, followed by one operation for each of `objects`, and returns all their outcomes. The objects have
+    /// one profile, and are not empty. Together they must fit in a stripe of small objects, for which the caller has reserved memory.
+    pub async fn commit_together(
+        &self,
+        operations: Vec<Operation>,
+        objects: Vec<(Destination, NewEntry, Bytes)>,
+    ) -> Result<Vec<Outcome>, ObjectError> {
+        if objects.is_empty() {
+            return Ok(self.stripes.client.propose(operations).await?);
+        }
+        if self.stripes.client.is_full() {
+            return Err(ObjectError::Full);
+        }
+        let objects = objects.into_iter().map(|(to, entry, data)| VerifiedObject { to, entry, data, memory: None });
+        packer::store(&self.stripes, operations, objects.collect()).await
     }
 
     /// Reads a range that lies within the object. The first bytes are read before this returns.

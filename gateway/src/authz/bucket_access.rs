@@ -9,6 +9,7 @@ use cairn_iam::{ANONYMOUS, Denial, Principal, PrincipalKind, Reason, Request, Re
 use cairn_metadata::{View, query};
 use cairn_objects::transfer;
 use cairn_state_machine::RowError;
+use cairn_state_machine::operation::VersionChoice;
 use cairn_state_machine::row::Row;
 use cairn_state_machine::rows::acl::{Acl, Grant, Grantee, Permission};
 use cairn_state_machine::rows::bucket::BucketRow;
@@ -75,7 +76,7 @@ impl AccessConfigCache {
                 config
             }
         };
-        Ok(BucketAccess { view: view.clone(), id, config })
+        Ok(BucketAccess { view: view.clone(), present: None, id, config })
     }
 }
 
@@ -83,6 +84,8 @@ impl AccessConfigCache {
 #[derive(Debug)]
 pub struct BucketAccess {
     view: View,
+    /// Today's rows, if `view` shows the past.
+    present: Option<View>,
     id: BucketId,
     config: Arc<AccessConfig>,
 }
@@ -170,6 +173,31 @@ impl AccessConfig {
 }
 
 impl BucketAccess {
+    /// A deleted bucket has no policy and no ACL. The cache may still have its former ones.
+    pub(super) fn of_deleted(view: &View, id: BucketId, row: &BucketRow) -> Result<Self, GatewayError> {
+        Ok(Self { view: view.clone(), present: None, id, config: Arc::new(AccessConfig::read(view, id, row)?) })
+    }
+
+    /// Today's configuration, with the objects of an earlier view.
+    pub(super) fn in_past(self, past: View) -> Self {
+        Self { view: past, present: Some(self.view), ..self }
+    }
+
+    /// What a version of the past must be allowed with too, so that a tag or a grant that was taken back allows nothing: today's
+    /// attributes if it still exists, and otherwise no tags and no public grants. `None` unless the view shows the past.
+    fn attributes_today(&self, object_ref: ObjectRef<'_>) -> Result<Option<Attributes>, GatewayError> {
+        let Some(present) = &self.present else { return Ok(None) };
+        let (key, choice) = (names::key(object_ref.key.to_owned())?, names::version(object_ref.version)?);
+        let Some(past) = query::version(&self.view, self.id, &key, choice)? else { return Ok(None) };
+        let today = query::version(present, self.id, &key, VersionChoice::Exactly(past.version))?;
+        let mut attributes = today.as_ref().unwrap_or(&past).object().map(|(attributes, _)| attributes.clone());
+        if let Some(Attributes { tags, acl, .. }) = attributes.as_mut().filter(|_| today.is_none()) {
+            *tags = None;
+            acl.iter_mut().for_each(|acl| acl.grants.retain(|grant| matches!(grant.grantee, Grantee::User(_))));
+        }
+        Ok(attributes)
+    }
+
     /// The attributes of a version. `None` for a delete marker, and if the key or version id is malformed.
     pub(super) fn object(&self, object_ref: ObjectRef<'_>) -> Result<Option<Attributes>, GatewayError> {
         let (Ok(key), Ok(choice)) = (names::key(object_ref.key.to_owned()), names::version(object_ref.version)) else {
@@ -209,7 +237,12 @@ impl BucketAccess {
     ) -> Result<(), GatewayError> {
         let (subject, attributes) =
             (object_ref.filter(|_| requirement.object), self.attributes(requirement, object_ref, request_context)?);
-        let verdict = self.evaluate(requirement, subject, attributes.as_ref(), request_context)?;
+        let mut verdict = self.evaluate(requirement, subject, attributes.as_ref(), request_context)?;
+        if let Some(object_ref) = subject.filter(|_| verdict.allowed && attributes.is_some())
+            && let Some(today) = self.attributes_today(object_ref)?
+        {
+            verdict = self.evaluate(requirement, subject, Some(&today), request_context)?;
+        }
         if let (RequiredGrant::Object(_), Some(object_ref), None) = (requirement.grant, subject, &attributes)
             && !verdict.is_explicit_deny()
         {

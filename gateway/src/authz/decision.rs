@@ -6,14 +6,16 @@
 use std::sync::Arc;
 
 use cairn_core::{BucketId, ObjectKey};
-use cairn_iam::Principal;
+use cairn_iam::{Principal, history};
+use cairn_metadata::query::Moment;
 use cairn_metadata::{View, query};
 use cairn_objects::{ObjectError, ObjectVersion, lookup};
-use cairn_state_machine::Row;
 use cairn_state_machine::operation::{Guard, ObjectGuard, VersionChoice};
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
+use cairn_state_machine::rows::history::DeletedBucketRow;
 use cairn_state_machine::rows::limit::{LimitScope, RateLimit};
+use cairn_state_machine::{Rejection, Row};
 use s3s::dto::CopySource;
 use s3s::s3_error;
 
@@ -22,7 +24,8 @@ use crate::authz::request_context::RequestContext;
 use crate::authz::requirements::{self, RequiredGrant, Requirement};
 use crate::http::headers::text;
 use crate::http::query_string;
-use crate::http::request_notes;
+use crate::http::request_notes::{self, LoggedBucket};
+use crate::protocol::alias::{self, Alias, AliasBucket};
 use crate::protocol::error::GatewayError;
 use crate::protocol::names;
 
@@ -34,17 +37,67 @@ pub struct Target {
     key: Option<String>,
     version: Option<String>,
     upload: Option<String>,
+    /// `Some` if the request names the bucket by an alias.
+    past: Option<Box<Past>>,
+}
+
+#[derive(Debug, Clone)]
+struct Past {
+    moment: Moment,
+    is_deleted: bool,
+    /// The rows at that moment, once the target has been opened.
+    view: Option<View>,
 }
 
 impl Target {
     fn resolve(view: &View, bucket: &str) -> Result<Self, GatewayError> {
-        let name = names::bucket(bucket).map_err(|_| ObjectError::NoSuchBucket)?;
-        let (bucket, row) = query::bucket_by_name(view, &name)?.ok_or(ObjectError::NoSuchBucket)?;
-        Ok(Self { bucket, row, key: None, version: None, upload: None })
+        let (named, moment) = match Alias::from_name(bucket)? {
+            Some(Alias { bucket, moment }) => (bucket, Some(moment)),
+            None => (AliasBucket::Name(names::bucket(bucket).map_err(|_| ObjectError::NoSuchBucket)?), None),
+        };
+        let (found, is_deleted) = match named {
+            AliasBucket::Name(name) => (query::bucket_by_name(view, &name)?, false),
+            AliasBucket::Id(id) => match BucketRow::get(view, &id)? {
+                Some(row) => (Some((id, row)), false),
+                None => (DeletedBucketRow::get(view, &id)?.map(|deleted| (id, deleted.row)), true),
+            },
+        };
+        let (bucket, row) = found.ok_or(ObjectError::NoSuchBucket)?;
+        let past = moment.map(|moment| Box::new(Past { moment, is_deleted, view: None }));
+        Ok(Self { bucket, row, key: None, version: None, upload: None, past })
     }
 
-    fn find(&self, view: &View) -> Result<ObjectVersion, GatewayError> {
-        Ok(lookup::find(view, (self.bucket, &self.row), self.key()?, self.version()?)?)
+    /// Checks that the bucket can be used, and resolves the moment of an alias. Only an authorized caller may get the error.
+    fn open(&mut self, view: &View, request_context: &RequestContext<'_>) -> Result<(), GatewayError> {
+        if self.row.filling.is_some() {
+            return Err(Rejection::BucketFilling.into());
+        }
+        if let Some(past) = &mut self.past {
+            let index = query::resolve_moment((view, view.index()), self.bucket, &past.moment, request_context.now)?;
+            let administrator = request_context.principal.is_history_administrator(request_context);
+            past.view = Some(view.at(self.bucket, index, administrator));
+        }
+        Ok(())
+    }
+
+    fn past_view(&self) -> Option<&View> {
+        self.past.as_ref()?.view.as_ref()
+    }
+
+    fn is_deleted(&self) -> bool {
+        self.past.as_ref().is_some_and(|past| past.is_deleted)
+    }
+
+    fn logged(&self, configs: &AccessConfigCache, view: &View) -> Option<Arc<LoggedBucket>> {
+        if self.is_deleted() { None } else { configs.logged(view, self.bucket, &self.row) }
+    }
+
+    /// An alias requires this in addition to the ordinary permission.
+    fn authorize_alias(&self, request_context: &RequestContext<'_>) -> Result<(), GatewayError> {
+        if self.past.is_some() {
+            request_context.principal.authorize_bucket(history::READ_HISTORY, &self.row, request_context)?;
+        }
+        Ok(())
     }
 
     fn object_ref(&self) -> Option<ObjectRef<'_>> {
@@ -107,8 +160,10 @@ impl Decision {
         let pairs = query_string::pairs(request_context.uri.query().unwrap_or_default())?;
         let parameter = |name| pairs.iter().find(|pair| pair.name == name).map(|pair| pair.value.to_string());
         let (version, upload) = (parameter("versionId"), parameter("uploadId"));
-        let target = Target { key: key.map(str::to_owned), version, upload, ..Target::resolve(&view, bucket)? };
-        request_notes::target(bucket, key, configs.logged(&view, target.bucket, &target.row));
+        let mut target = Target { key: key.map(str::to_owned), version, upload, ..Target::resolve(&view, bucket)? };
+        request_notes::target(target.row.name.as_str(), key, target.logged(configs, &view));
+        target.authorize_alias(&request_context)?;
+        let opened = target.open(&view, &request_context);
         let mut decision = Self {
             configs: Arc::clone(configs),
             principal: principal.clone(),
@@ -122,7 +177,11 @@ impl Decision {
         // The destination is checked even if the source is missing, so that an unauthorized client always gets 403.
         let source = decision.authorize_source(&mut request_context);
         decision.inputs = decision.authorize_target(&requirement, &request_context)?;
+        opened?;
         decision.source = source?;
+        if let Some(as_of) = decision.view().as_of() {
+            request_notes::set_alias_index(as_of.index);
+        }
         Ok(decision)
     }
 
@@ -148,9 +207,17 @@ impl Decision {
                 ObjectInputs::None
             });
         }
+        if request_context.operation == "GetChanges" {
+            self.principal.authorize_bucket(history::READ_CHANGES, &self.target.row, request_context)?;
+        }
+        if requirement.action == history::COMMIT {
+            // The members are authorized one by one.
+            self.principal.authorize_bucket(history::COMMIT, &self.target.row, request_context)?;
+            return Ok(ObjectInputs::None);
+        }
         let bucket_access = self.bucket_access()?;
-        if request_context.operation == "DeleteObjects" {
-            // The keys are in the body and are authorized one by one. The body is read only if some key could be deleted.
+        if matches!(request_context.operation, "DeleteObjects" | "RenameObject") {
+            // The handler authorizes the keys one by one. The request is admitted only if some key could be deleted.
             let actions = [requirement.action, requirement.version_action];
             let possible = actions.iter().any(|action| bucket_access.may_allow(&self.principal, action));
             if !possible {
@@ -177,26 +244,21 @@ impl Decision {
         if !matches!(request_context.operation, "CopyObject" | "UploadPartCopy") {
             return Ok(None);
         }
-        let source = match CopySource::parse(text(request_context.headers, "x-amz-copy-source").unwrap_or_default()) {
-            Ok(CopySource::Bucket { bucket, key, version_id }) => Target {
-                key: Some(key.into()),
-                version: version_id.map(Into::into),
-                ..Target::resolve(&self.view, &bucket)?
-            },
+        let sent = text(request_context.headers, "x-amz-copy-source").unwrap_or_default();
+        let (long_alias, shortened) = alias::split_long_copy_source(sent).unzip();
+        let source = match CopySource::parse(shortened.as_deref().unwrap_or(sent)) {
+            Ok(CopySource::Bucket { bucket, key, version_id }) => {
+                self.open_source(long_alias.unwrap_or(&bucket), &key, version_id.as_deref(), request_context)?
+            }
             Ok(_) => return Err(s3_error!(NotImplemented, "Access points are not implemented.").into()),
             Err(_) => {
                 return Err(s3_error!(InvalidArgument, "Copy Source must mention the source bucket and key.").into());
             }
         };
-        if let Some(logged) = self.configs.logged(&self.view, source.bucket, &source.row) {
-            request_notes::logged_source(logged, source.key.as_deref().unwrap_or_default());
-        }
-        self.check_owner(&source, text(request_context.headers, "x-amz-source-expected-bucket-owner"))?;
         if self.principal.is_root() {
             return Ok(Some(source));
         }
         let bucket_access = self.bucket_access_of(&source)?;
-        bucket_access.require(&requirements::GET, source.object_ref(), request_context)?;
         if request_context.operation == "CopyObject"
             && text(request_context.headers, "x-amz-tagging-directive") != Some("REPLACE")
         {
@@ -208,6 +270,35 @@ impl Decision {
             request_context.copied_tags = Some(tags);
         }
         Ok(Some(source))
+    }
+
+    /// Authorizes reading an object in another bucket or alias, or in the same, as the source of a copy.
+    pub fn open_source(
+        &self,
+        bucket: &str,
+        key: &str,
+        version: Option<&str>,
+        request_context: &RequestContext<'_>,
+    ) -> Result<Target, GatewayError> {
+        let request_context = &RequestContext { principal: &self.principal, ..request_context.clone() };
+        let (named_key, version) = (Some(key.to_owned()), version.map(str::to_owned));
+        let mut source = Target { key: named_key, version, ..Target::resolve(&self.view, bucket)? };
+        if let Some(logged) = source.logged(&self.configs, &self.view) {
+            request_notes::logged_source(logged, key);
+        }
+        self.check_owner(&source, text(request_context.headers, "x-amz-source-expected-bucket-owner"))?;
+        source.authorize_alias(request_context)?;
+        let opened = source.open(&self.view, request_context);
+        if !self.principal.is_root() {
+            self.bucket_access_of(&source)?.require(&requirements::GET, source.object_ref(), request_context)?;
+        }
+        opened.map(|()| source)
+    }
+
+    /// Authorizes another request for a key of the same bucket, in the same view.
+    pub fn for_member(&self, key: &str, request_context: RequestContext<'_>) -> Result<Self, GatewayError> {
+        let request_context = RequestContext { principal: &self.principal, ..request_context };
+        Self::make(&self.configs, self.view.clone(), (self.target.row.name.as_str(), Some(key)), &request_context)
     }
 
     /// Authorizes one key of a DeleteObjects request. Returns the guard for its deletion, or [`GatewayError::Denied`].
@@ -260,8 +351,9 @@ impl Decision {
         &self.configs
     }
 
+    /// For an alias, the objects of the bucket are those of its moment.
     pub fn view(&self) -> &View {
-        &self.view
+        self.target.past_view().unwrap_or(&self.view)
     }
 
     /// What the request's path and query name.
@@ -282,14 +374,27 @@ impl Decision {
     }
 
     fn bucket_access_of(&self, target: &Target) -> Result<BucketAccess, GatewayError> {
-        self.configs.get(&self.view, target.bucket, &target.row)
+        let access = match target.is_deleted() {
+            true => BucketAccess::of_deleted(&self.view, target.bucket, &target.row)?,
+            false => self.configs.get(&self.view, target.bucket, &target.row)?,
+        };
+        Ok(match target.past_view() {
+            Some(past) => access.in_past(past.clone()),
+            None => access,
+        })
+    }
+
+    /// Looks up the object of a target that this decision has authorized.
+    pub fn find(&self, target: &Target) -> Result<ObjectVersion, GatewayError> {
+        let view = target.past_view().unwrap_or(&self.view);
+        Ok(lookup::find(view, (target.bucket, &target.row), target.key()?, target.version()?)?)
     }
 
     pub fn object(&self) -> Result<ObjectVersion, GatewayError> {
-        self.target.find(&self.view)
+        self.find(&self.target)
     }
 
     pub fn source(&self) -> Result<ObjectVersion, GatewayError> {
-        self.source.as_ref().ok_or_else(denied)?.find(&self.view)
+        self.find(self.source.as_ref().ok_or_else(denied)?)
     }
 }

@@ -2,12 +2,12 @@
 
 use cairn_iam::condition_keys::KeyValues;
 use cairn_iam::policy::S3_ARN_PREFIX;
-use cairn_iam::{Principal, Request, ResourceGrant, Verdict};
+use cairn_iam::{Principal, Request, ResourceGrant, Verdict, history};
 use cairn_metadata::{View, query};
 use cairn_state_machine::rows::identity::EntityId;
 use http::{HeaderMap, Uri};
 
-use crate::authz::bucket_access::{AccessConfigCache, ObjectRef};
+use crate::authz::bucket_access::{AccessConfig, AccessConfigCache, ObjectRef};
 use crate::authz::request_context::RequestContext;
 use crate::authz::requirements::{self, RequiredGrant};
 use crate::protocol::error::GatewayError;
@@ -24,10 +24,15 @@ pub fn explain(
     let path = resource.strip_prefix(S3_ARN_PREFIX).unwrap_or_default();
     let (bucket, key) = path.split_once('/').map_or((path, None), |(bucket, key)| (bucket, Some(key)));
     let bucket = names::bucket(bucket).ok().map(|name| query::bucket_by_name(view, &name)).transpose()?.flatten();
+    if let Some((id, row)) = bucket.as_ref().filter(|_| history::is_bucket_action(action)) {
+        let account = AccessConfig::read(view, *id, row)?.account;
+        let grant = ResourceGrant { account: principal.account() == Some(account), ..ResourceGrant::default() };
+        return Ok(principal.evaluate(&Request { action, resource, account, context: keys }, grant));
+    }
     let requirement =
         requirements::for_action(action).filter(|requirement| requirement.grant != RequiredGrant::Account);
     let (Some((id, row)), Some(requirement)) = (bucket, requirement) else {
-        let is_cluster_action = action.to_ascii_lowercase().starts_with("cairn:");
+        let is_cluster_action = action.to_ascii_lowercase().starts_with("cairn:") && !history::is_bucket_action(action);
         let account = principal.account().filter(|_| !is_cluster_action).unwrap_or(EntityId::DEFAULT_ACCOUNT);
         let grant = ResourceGrant { account: principal.account() == Some(account), ..ResourceGrant::default() };
         return Ok(principal.evaluate(&Request { action, resource, account, context: keys }, grant));

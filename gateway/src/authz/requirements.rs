@@ -83,7 +83,7 @@ pub fn for_operation(operation: &str) -> Option<Requirement> {
     Some(match operation {
         "ListBuckets" => bucket("s3:ListAllMyBuckets", Account),
         "CreateBucket" => bucket("s3:CreateBucket", Account),
-        "HeadBucket" | "ListObjects" | "ListObjectsV2" => LIST,
+        "HeadBucket" | "ListObjects" | "ListObjectsV2" | "GetChanges" => LIST,
         "ListObjectVersions" => bucket("s3:ListBucketVersions", Bucket(Read)),
         "ListMultipartUploads" => bucket("s3:ListBucketMultipartUploads", Bucket(Read)),
         "DeleteBucket" => bucket("s3:DeleteBucket", Owner),
@@ -147,7 +147,8 @@ pub fn for_operation(operation: &str) -> Option<Requirement> {
         "UploadPart" | "UploadPartCopy" | "CompleteMultipartUpload" => Requirement { grant: UploadWriter, ..PUT },
         "AbortMultipartUpload" => object("s3:AbortMultipartUpload", Initiator),
         "ListParts" => object("s3:ListMultipartUploadParts", Initiator),
-        "DeleteObject" | "DeleteObjects" => DELETE,
+        "DeleteObject" | "DeleteObjects" | "RenameObject" => DELETE,
+        "Commit" => bucket(cairn_iam::history::COMMIT, Owner),
         "GetObject" | "HeadObject" => GET,
         "GetObjectAttributes" => versioned("s3:GetObjectAttributes", "s3:GetObjectVersionAttributes", Object(Read)),
         "GetObjectAcl" => versioned("s3:GetObjectAcl", "s3:GetObjectVersionAcl", Object(ReadAcl)),

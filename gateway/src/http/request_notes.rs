@@ -3,10 +3,11 @@
 //! The notes are a task-local value, like the request id. Outside a request, the functions of this module do nothing.
 
 use core::fmt::Display;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use cairn_core::{BucketId, BucketName};
+use cairn_core::{BucketId, BucketName, LogIndex};
 use cairn_iam::Principal;
 use cairn_state_machine::rows::identity::EntityId;
 use cairn_state_machine::rows::logging::BucketLogging;
@@ -24,9 +25,11 @@ pub struct LoggedBucket {
     pub config: BucketLogging,
 }
 
-/// The result for one key of a DeleteObjects request.
+/// The result for one key of a request that has several.
 #[derive(Debug)]
 pub struct KeyResult {
+    /// As server access logs name it.
+    pub operation: &'static str,
     pub key: String,
     pub status: u16,
     pub error_code: Option<String>,
@@ -48,8 +51,10 @@ pub struct Notes {
     /// The bucket and key that were authorized. For a POST form or a website they differ from the path.
     pub target: Option<(String, Option<String>)>,
     pub logged: Option<Arc<LoggedBucket>>,
-    /// The source of a copy with its key, if that bucket is logged.
-    pub logged_source: Option<(Arc<LoggedBucket>, String)>,
+    /// The log index that the alias in the path stands for.
+    pub alias_index: Option<LogIndex>,
+    /// The sources of copies with their keys, if their buckets are logged. Only a commit has several.
+    pub logged_sources: BTreeMap<(BucketId, String), Arc<LoggedBucket>>,
     /// Whether the request was allowed only because of an ACL. Known only if the bucket is logged.
     pub acl_required: bool,
     /// Only if the bucket is logged. A request has at most 1,000 keys.
@@ -110,15 +115,25 @@ pub fn target(bucket: &str, key: Option<&str>, logged: Option<Arc<LoggedBucket>>
     });
 }
 
-pub fn logged_source(bucket: Arc<LoggedBucket>, key: &str) {
-    note(|notes| notes.logged_source = Some((bucket, key.to_owned())));
+pub fn set_alias_index(index: LogIndex) {
+    note(|notes| notes.alias_index = Some(index));
 }
 
-pub fn key_result(key: &str, status: u16, error_code: Option<&str>) {
+pub fn alias_index() -> Option<LogIndex> {
+    let mut index = None;
+    note(|notes| index = notes.alias_index);
+    index
+}
+
+pub fn logged_source(bucket: Arc<LoggedBucket>, key: &str) {
+    note(|notes| drop(notes.logged_sources.insert((bucket.id, key.to_owned()), bucket)));
+}
+
+pub fn key_result(operation: &'static str, key: &str, status: u16, error_code: Option<&str>) {
     note(|notes| {
         if notes.logged.is_some() {
             let key = key[..key.floor_char_boundary(1024)].to_owned();
-            notes.key_results.push(KeyResult { key, status, error_code: error_code.map(str::to_owned) });
+            notes.key_results.push(KeyResult { operation, key, status, error_code: error_code.map(str::to_owned) });
         }
     });
 }

@@ -42,6 +42,11 @@ impl Shutdown {
         self.initiated.cancel();
     }
 
+    /// Cancelled when the shutdown begins.
+    pub fn token(&self) -> CancellationToken {
+        self.initiated.child_token()
+    }
+
     pub fn is_draining(&self) -> bool {
         self.initiated.is_cancelled()
     }

@@ -2,9 +2,10 @@
 //!
 //! The object store, `cairn-iam` and the request body have typed errors of their own, which are all translated here.
 
-use cairn_core::WallTime;
+use cairn_core::{LogIndex, WallTime};
 use cairn_iam::policy::PolicyError;
 use cairn_iam::{CredentialError, Denial};
+use cairn_metadata::query::{Moment, MomentError};
 use cairn_metadata::{ProposeError, ReadError};
 use cairn_objects::budget::OutOfMemory;
 use cairn_objects::checksum::{self, ChecksumError};
@@ -107,6 +108,39 @@ impl From<PolicyError> for GatewayError {
         error.set_status_code(StatusCode::BAD_REQUEST);
         error.into()
     }
+}
+
+impl From<MomentError> for GatewayError {
+    fn from(error: MomentError) -> Self {
+        let message = format!("Cannot read the past: {error}.");
+        Self::Request(match error {
+            MomentError::NoHistory => custom_error(StatusCode::NOT_FOUND, "NoSuchHistory", message),
+            MomentError::NoSuchSnapshot(_) => custom_error(StatusCode::NOT_FOUND, "NoSuchSnapshot", message),
+            MomentError::Future { .. } => custom_error(StatusCode::BAD_REQUEST, "InvalidMoment", message),
+            MomentError::Expired { index, .. } => history_expired(message, index),
+            MomentError::Lost(_) => custom_error(StatusCode::GONE, "HistoryExpired", message),
+            MomentError::Rows(error) => return error.into(),
+        })
+    }
+}
+
+/// The header has an index, because the oldest readable time moves on before the client can use it.
+fn history_expired(message: String, oldest: LogIndex) -> S3Error {
+    gone("HistoryExpired", message, ("x-cairn-oldest-moment", &Moment::Index(oldest).to_string()))
+}
+
+/// An error with a code that s3s does not know.
+pub fn custom_error(status: StatusCode, code: &'static str, message: String) -> S3Error {
+    let mut error = S3Error::with_message(S3ErrorCode::Custom(code.into()), message);
+    error.set_status_code(status);
+    error
+}
+
+/// A 410 response, with a header that names the oldest position that can still be read.
+pub fn gone(code: &'static str, message: String, (name, oldest): (&'static str, &str)) -> S3Error {
+    let mut error = custom_error(StatusCode::GONE, code, message);
+    error.set_headers(with_headers([(name, HeaderValue::try_from(oldest).expect("a position is printable ASCII"))]));
+    error
 }
 
 /// The error for an unsigned request that no policy could allow.
@@ -223,8 +257,17 @@ fn rejection_error(rejection: &Rejection) -> S3Error {
             InvalidBucketState,
             "Versioning must be 'Enabled' on the bucket to apply a Object Lock configuration"
         ),
-        Rejection::QuotaExceeded { .. } | Rejection::EntityQuotaExceeded { .. } | Rejection::ForeignUpload => {
-            quota_exceeded(rejection)
+        Rejection::QuotaExceeded { .. }
+        | Rejection::EntityQuotaExceeded { .. }
+        | Rejection::ForeignUpload
+        | Rejection::HistoryFull { .. } => quota_exceeded(rejection),
+        Rejection::NoHistory => custom_error(StatusCode::NOT_FOUND, "NoSuchHistory", rejection.to_string()),
+        Rejection::HistoryExpired { oldest } => history_expired(rejection.to_string(), *oldest),
+        Rejection::AdministratorRequired { .. } => s3_error!(AccessDenied, "Access denied: {rejection}."),
+        Rejection::JobRunning => s3_error!(OperationAborted, "Please try again later: {rejection}."),
+        Rejection::BucketFilling => s3_error!(ServiceUnavailable, "Please try again later: {rejection}."),
+        Rejection::TokenReused => {
+            custom_error(StatusCode::BAD_REQUEST, "IdempotencyParameterMismatch", rejection.to_string())
         }
         Rejection::TooManyBuckets { .. } => S3Error::with_message(S3ErrorCode::TooManyBuckets, rejection.to_string()),
         Rejection::NoSuchUpload => s3_error!(NoSuchUpload),
@@ -306,10 +349,8 @@ pub fn missing_lock_configuration() -> S3Error {
 }
 
 fn no_such_master_key(name: &str) -> S3Error {
-    let code = S3ErrorCode::Custom("KMS.NotFoundException".into());
-    let mut error = S3Error::with_message(code, format!("This server has no master key named '{name}'."));
-    error.set_status_code(http::StatusCode::BAD_REQUEST);
-    error
+    let message = format!("This server has no master key named '{name}'.");
+    custom_error(StatusCode::BAD_REQUEST, "KMS.NotFoundException", message)
 }
 
 /// The body ended without the trailer declared in `x-amz-trailer`.
@@ -325,16 +366,12 @@ fn missing_trailer() -> S3Error {
 /// 507, because repeating the request does not help until space is freed.
 fn insufficient_capacity() -> S3Error {
     let message = "The storage drives are full. Reads and deletes still work; delete objects or add drives.";
-    let mut error = S3Error::with_message(S3ErrorCode::Custom("InsufficientCapacity".into()), message);
-    error.set_status_code(StatusCode::INSUFFICIENT_STORAGE);
-    error
+    custom_error(StatusCode::INSUFFICIENT_STORAGE, "InsufficientCapacity", message.into())
 }
 
 /// AWS has no bucket quotas. This code is the one that other S3 servers use, and 403 keeps clients from retrying.
 fn quota_exceeded(rejection: &Rejection) -> S3Error {
-    let mut error = S3Error::with_message(S3ErrorCode::Custom("QuotaExceeded".into()), rejection.to_string());
-    error.set_status_code(StatusCode::FORBIDDEN);
-    error
+    custom_error(StatusCode::FORBIDDEN, "QuotaExceeded", rejection.to_string())
 }
 
 /// The error for reading a delete marker: NoSuchKey if it is the current version, and MethodNotAllowed if it was

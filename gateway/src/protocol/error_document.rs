@@ -27,7 +27,7 @@ pub struct RequestSummary {
     condition: Option<&'static str>,
     /// `Access-Control-Request-Method` of a CORS preflight.
     preflight_method: Option<HeaderValue>,
-    /// Whether this is a copy, in which case a "not found" error may concern the source.
+    /// Whether this is a copy or a rename, in which case a "not found" error may concern the source.
     pub is_copy: bool,
 }
 
@@ -113,7 +113,7 @@ impl RequestSummary {
             range: headers.get(header::RANGE).cloned(),
             condition: only_condition(headers),
             preflight_method: headers.get(header::ACCESS_CONTROL_REQUEST_METHOD).cloned(),
-            is_copy: headers.contains_key("x-amz-copy-source"),
+            is_copy: headers.contains_key("x-amz-copy-source") || headers.contains_key("x-amz-rename-source"),
         }
     }
 

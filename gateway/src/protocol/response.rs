@@ -15,6 +15,7 @@ use crate::protocol::error_document::{self, ResponseContext};
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
 const EXTENDED_ID: HeaderName = HeaderName::from_static("x-amz-id-2");
 const BUCKET_REGION: HeaderName = HeaderName::from_static("x-amz-bucket-region");
+const INDEX: HeaderName = HeaderName::from_static("x-cairn-index");
 
 /// An XML body that an operation has serialized itself.
 #[derive(Debug, Clone)]
@@ -84,6 +85,9 @@ pub fn finish(mut response: HttpResponse, context: ResponseContext<'_>) -> HttpR
     let [id, extended] = context.id.headers();
     headers.insert(REQUEST_ID, id);
     headers.insert(EXTENDED_ID, extended);
+    if let Some(index) = request_notes::alias_index() {
+        headers.insert(INDEX, index.0.into());
+    }
     response
 }
 

@@ -22,6 +22,7 @@ const RESOURCES: &[(&str, &str)] = &[
     ("accelerate", "ACCELERATE"),
     ("acl", "ACL"),
     ("attributes", "OBJECT_ATTRIBUTES"),
+    ("cairn-commit", "COMMIT"),
     ("cors", "CORS"),
     ("delete", "MULTI_OBJECT_DELETE"),
     ("encryption", "ENCRYPTION"),
@@ -35,6 +36,7 @@ const RESOURCES: &[(&str, &str)] = &[
     ("policy", "BUCKETPOLICY"),
     ("policyStatus", "POLICY_STATUS"),
     ("publicAccessBlock", "PUBLIC_ACCESS_BLOCK"),
+    ("renameObject", "RENAME"),
     ("replication", "REPLICATION"),
     ("requestPayment", "REQUEST_PAYMENT"),
     ("retention", "RETENTION"),
@@ -69,14 +71,14 @@ struct Access<'a> {
     error_code: Option<&'a str>,
 }
 
-/// Produces the lines of a request: one for its bucket, one for each key of DeleteObjects, and one for the source of a copy.
+/// Produces the lines of a request: one for its bucket, one for each key if it has several, and one for each source of a copy.
 pub fn for_each(
     record: &RequestRecord,
     details: &LogDetails,
     notes: &Notes,
     emit: &mut dyn FnMut(&Arc<LoggedBucket>, &str),
 ) {
-    if notes.logged.is_none() && notes.logged_source.is_none() {
+    if notes.logged.is_none() && notes.logged_sources.is_empty() {
         return;
     }
     let pairs = query_string::pairs(details.uri.query().unwrap_or_default()).unwrap_or_default();
@@ -90,10 +92,10 @@ pub fn for_each(
         log(bucket, &whole, Some(&pairs));
         for result in &notes.key_results {
             let (key, error_code) = (Some(result.key.as_str()), result.error_code.as_deref());
-            log(bucket, &Access { operation: "BATCH.DELETE.OBJECT", key, status: result.status, error_code }, None);
+            log(bucket, &Access { operation: result.operation, key, status: result.status, error_code }, None);
         }
     }
-    if let Some((bucket, key)) = &notes.logged_source {
+    for ((_, key), bucket) in &notes.logged_sources {
         log(bucket, &Access { operation: &format!("{operation}_GET"), key: Some(key), ..whole }, None);
     }
 }

@@ -153,7 +153,7 @@ impl Recording<'_> {
             notes.logged = recorder.find_logged(self.summary);
         }
         let sampled = self.sampled.take();
-        if notes.logged.is_none() && notes.logged_source.is_none() && sampled.is_none() && !recorder.is_observed() {
+        if notes.logged.is_none() && notes.logged_sources.is_empty() && sampled.is_none() && !recorder.is_observed() {
             return None;
         }
         let mut notes = std::mem::take(&mut *notes);

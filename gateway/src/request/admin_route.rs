@@ -36,7 +36,7 @@ pub const ADMIN_BODY_BYTES_MAX: u64 = 1024 * 1024;
 pub enum AdminPermission {
     /// This `cairn:` action. The gateway checks it before and after it reads the body.
     Cluster(&'static str),
-    /// `iam:` actions on entities that the body names. The gateway only authenticates the caller.
+    /// Actions on the identities or the bucket that the request names. The gateway only authenticates the caller.
     Identity,
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use cairn_iam::PrincipalKind;
 use cairn_objects::ObjectError;
-use http::{Method, Uri};
+use http::{HeaderMap, Method, Uri};
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::{S3Result, s3_error};
 use sha2::{Digest as _, Sha256};
@@ -21,6 +21,7 @@ use crate::protocol::error::GatewayError;
 use crate::request::rate_limits::RateLimits;
 use crate::request::validate;
 use crate::request::validate::operations::{BodyKind, OperationSpec};
+use crate::s3::object::raw_headers::OriginalHeaders;
 
 /// The checks that every S3 operation passes, whichever route its request takes.
 #[derive(Debug, Clone)]
@@ -85,12 +86,14 @@ impl S3Access for Admission {
         let monitor = cx.extensions_mut().get::<Arc<BodyMonitor>>().cloned();
         let token = cx.extensions_mut().get::<SessionToken>().cloned();
         let peer = cx.extensions_mut().get::<Peer>().copied();
+        // Normalization may have replaced the source of a copy.
+        let original = cx.extensions_mut().get::<OriginalHeaders>().cloned().filter(|_| cx.method() == Method::PUT);
         let request = AccessRequest {
             operation: cx.s3_op().name(),
             method: cx.method(),
             path: cx.s3_path(),
             uri: cx.uri(),
-            headers: cx.headers(),
+            headers: original.as_ref().map_or(cx.headers(), |sent| &sent.0),
             peer,
         };
         let (spec, admitted) = self.admit((key.as_ref(), token.as_ref()), request, monitor.as_deref()).await?;
@@ -99,29 +102,33 @@ impl S3Access for Admission {
             Authorization::Read(decision) => drop(cx.extensions_mut().insert(decision)),
             Authorization::Write(authorized) => drop(cx.extensions_mut().insert(authorized)),
         }
-        if let BodyKind::Xml { bytes_max } = spec.body {
-            let expected_digests = spec.expected_digests(cx.headers())?;
-            let sha256 = match cx.headers().get("x-amz-content-sha256").map(|value| value.as_bytes()) {
-                Some(value) if value.starts_with(b"STREAMING-") => {
-                    return Err(s3_error!(NotImplemented, "aws-chunked XML bodies are not implemented."));
-                }
-                Some(value) if value != b"UNSIGNED-PAYLOAD" => {
-                    let mut sha256 = [0; 32];
-                    hex::decode_to_slice(value, &mut sha256)
-                        .map_err(|_| s3_error!(InvalidRequest, "x-amz-content-sha256 is malformed."))?;
-                    Some(sha256)
-                }
-                _ => None,
-            };
-            // The service attaches a monitor to every request. Without it, the body could not be verified.
-            let monitor = monitor.ok_or_else(|| s3_error!(InternalError))?;
-            // s3s would report this mismatch on an empty body as an internal error.
-            if monitor.has_ended() && sha256.is_some_and(|expected| expected != Sha256::digest([])[..]) {
-                return Err(BodyError::Sha256.into());
-            }
-            monitor.expect(expected_digests, sha256, bytes_max);
-            monitor.buffer(DocumentLimits { bytes_max, memory_per_byte: spec.parse_memory(1) });
-        }
-        Ok(())
+        expect_document(spec, cx.headers(), monitor.as_deref())
     }
+}
+
+/// If the operation has a document as its body, makes the monitor bound it, reserve memory for it and verify its digests.
+pub fn expect_document(spec: &OperationSpec, headers: &HeaderMap, monitor: Option<&BodyMonitor>) -> S3Result<()> {
+    let BodyKind::Xml { bytes_max } = spec.body else { return Ok(()) };
+    let expected_digests = spec.expected_digests(headers)?;
+    let sha256 = match headers.get("x-amz-content-sha256").map(|value| value.as_bytes()) {
+        Some(value) if value.starts_with(b"STREAMING-") => {
+            return Err(s3_error!(NotImplemented, "aws-chunked XML bodies are not implemented."));
+        }
+        Some(value) if value != b"UNSIGNED-PAYLOAD" => {
+            let mut sha256 = [0; 32];
+            hex::decode_to_slice(value, &mut sha256)
+                .map_err(|_| s3_error!(InvalidRequest, "x-amz-content-sha256 is malformed."))?;
+            Some(sha256)
+        }
+        _ => None,
+    };
+    // The service attaches a monitor to every request. Without it, the body could not be verified.
+    let monitor = monitor.ok_or_else(|| s3_error!(InternalError))?;
+    // s3s would report this mismatch on an empty body as an internal error.
+    if monitor.has_ended() && sha256.is_some_and(|expected| expected != Sha256::digest([])[..]) {
+        return Err(BodyError::Sha256.into());
+    }
+    monitor.expect(expected_digests, sha256, bytes_max);
+    monitor.buffer(DocumentLimits { bytes_max, memory_per_byte: spec.parse_memory(1) });
+    Ok(())
 }

@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::s3::bucket;
 use crate::s3::bucket::unsupported::{self, methods};
 use crate::s3::object::raw_headers::NonAsciiHeaders;
-use crate::s3::{acl, multipart, object};
+use crate::s3::{acl, atomic, multipart, object};
 
 /// Dispatches supported operations. Validation rejects all others with NotImplemented before they get here.
 #[derive(Debug, Clone)]
@@ -156,6 +156,14 @@ impl S3 for Dispatcher {
     async fn copy_object(&self, mut request: S3Request<CopyObjectInput>) -> S3Result<S3Response<CopyObjectOutput>> {
         NonAsciiHeaders::restore(&mut request);
         ok(Box::pin(object::copy::copy(&self.0, authorized(&mut request)?, request)).await?)
+    }
+
+    async fn rename_object(
+        &self,
+        mut request: S3Request<RenameObjectInput>,
+    ) -> S3Result<S3Response<RenameObjectOutput>> {
+        Box::pin(atomic::rename::rename(&self.0, authorized(&mut request)?, request.input, &request.headers)).await?;
+        ok(RenameObjectOutput {})
     }
 
     async fn get_object_tagging(

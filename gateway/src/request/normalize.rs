@@ -2,7 +2,7 @@
 //!
 //! s3s accepts only one ETag where HTTP allows a list, and rejects malformed ranges and dates that AWS ignores. It does
 //! not support repeated metadata headers, non-ASCII content headers, headers in the query of a presigned URL, or `+` as
-//! a space in a copy source.
+//! a space or a long alias in a copy source.
 //!
 //! A request must not change before its signature is verified. These requests therefore take a custom route: s3s
 //! verifies the signature, this module normalizes the request, and a second s3s service receives it with the verified
@@ -19,6 +19,7 @@ use s3s::{Body, S3Request, S3Result, s3_error};
 
 use crate::authn::VerifiedKey;
 use crate::http::query_string::{self, Pair, with_query};
+use crate::protocol::alias;
 use crate::s3::object::raw_headers::{CONTENT_HEADERS, NonAsciiHeaders, OriginalHeaders, non_ascii_value};
 
 /// The SigV4 query parameters, in lower case.
@@ -72,7 +73,7 @@ pub fn is_needed(method: &Method, uri: &Uri, headers: &HeaderMap) -> bool {
     if !read && WRITE_ETAG_HEADERS.iter().any(|name| quote_etag(headers, name).is_some()) {
         return true;
     }
-    if !read && normalize_copy_source(headers).is_some() {
+    if !read && (normalize_copy_source(headers).is_some() || shorten_copy_source(headers).is_some()) {
         return true;
     }
     if !read && !repeated_metadata(headers).is_empty() {
@@ -107,6 +108,11 @@ fn quote_etag(headers: &HeaderMap, name: &HeaderName) -> Option<HeaderValue> {
 fn normalize_copy_source(headers: &HeaderMap) -> Option<HeaderValue> {
     let sent = headers.get(&COPY_SOURCE)?.to_str().ok()?;
     sent.contains('+').then(|| HeaderValue::try_from(sent.replace('+', "%20")).ok())?
+}
+
+/// A copy source that s3s accepts, in place of one with a long alias. Only authorization resolves the bucket of a source.
+fn shorten_copy_source(headers: &HeaderMap) -> Option<HeaderValue> {
+    alias::split_long_copy_source(headers.get(&COPY_SOURCE)?.to_str().ok()?)?.1.try_into().ok()
 }
 
 /// The names of metadata headers that occur more than once.
@@ -194,6 +200,10 @@ pub fn normalize(request: S3Request<Body>) -> S3Result<Request<Body>> {
             if let Some(quoted) = quote_etag(&headers, name) {
                 headers.insert(name, quoted);
             }
+        }
+        if let Some(source) = shorten_copy_source(&headers) {
+            extensions.insert(OriginalHeaders(headers.clone()));
+            headers.insert(COPY_SOURCE, source);
         }
     }
     let mut normalized = Request::new(input);

@@ -1,6 +1,7 @@
 //! CreateBucket, HeadBucket, GetBucketLocation and ListBuckets. The submodules implement listings, DeleteBucket and one
 //! bucket configuration each.
 
+pub mod changes;
 pub mod continuation_token;
 pub mod cors;
 pub mod encryption;

@@ -14,6 +14,6 @@ pub mod range;
 pub mod raw_headers;
 mod reauthorize;
 pub mod request_body;
-mod response_headers;
+pub mod response_headers;
 pub mod storage_class;
 pub mod tagging;

@@ -34,6 +34,7 @@ GetBucketLocation | GET | /{b}?location= | |
 ListObjects | GET | /{b} | |
 ListObjectsV2 | GET | /{b}?list-type=2 | |
 ListObjectVersions | GET | /{b}?versions= | |
+GetChanges | GET | /{b}?cairn-changes= | |
 ListMultipartUploads | GET | /{b}?uploads= | |
 GetBucketVersioning | GET | /{b}?versioning= | |
 PutBucketVersioning | PUT | /{b}?versioning= | | <VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>
@@ -98,6 +99,8 @@ PutObject | PUT | /{b}/k | |
 PutObject | PUT | /{b}/k | | small
 PutObject | PUT | /{b}/k | | {large}
 CopyObject | PUT | /{b}/k | x-amz-copy-source: /{b}/source |
+RenameObject | PUT | /{b}/k?renameObject= | x-amz-rename-source: source |
+Commit | POST | /{b}?cairn-commit= | | {"members": [{"op": "put", "key": "k", "text": "small"}]}
 DeleteObject | DELETE | /{b}/k | |
 DeleteObjects | POST | /{b}?delete= | | <Delete><Object><Key>k</Key></Object></Delete>
 GetObjectTagging | GET | /{b}/k?tagging= | |
@@ -134,15 +137,22 @@ const NO_EFFECT: &[&str] = &[
 const SECRET: &str = "classified";
 
 #[derive(Debug, Clone, Copy)]
-struct Case {
-    operation: &'static str,
-    method: &'static str,
-    target: &'static str,
-    header: Option<(&'static str, &'static str)>,
+pub struct Case {
+    pub operation: &'static str,
+    pub method: &'static str,
+    pub target: &'static str,
+    pub header: Option<(&'static str, &'static str)>,
     body: &'static str,
 }
 
-fn cases() -> impl Iterator<Item = Case> {
+impl Case {
+    /// A bucket policy cannot grant `cairn:` actions to another account.
+    fn needs_own_bucket(self) -> bool {
+        self.target.contains("?cairn-")
+    }
+}
+
+pub fn cases() -> impl Iterator<Item = Case> {
     REQUESTS.trim().lines().map(|line| {
         let [operation, method, target, header, body] = line.split('|').map(str::trim).collect::<Vec<_>>()[..] else {
             panic!("malformed case: {line}")
@@ -177,13 +187,14 @@ impl Change {
         match self {
             Self::KeyRevoked | Self::SecretReplaced => true,
             Self::PolicyRewritten => false,
+            Self::PolicyRemoved if case.needs_own_bucket() => false,
             // The initiator of an upload needs no permission for these.
             Self::PolicyRemoved if matches!(case.operation, "AbortMultipartUpload" | "ListParts") => false,
             Self::BucketCreated | Self::BucketRecreated | Self::PolicyRemoved => {
                 !matches!(case.operation, "ListBuckets" | "CreateBucket")
             }
             Self::ObjectCreated | Self::ObjectReplaced => {
-                case.target.starts_with("/{b}/k") || case.operation == "DeleteObjects"
+                case.target.starts_with("/{b}/k") || matches!(case.operation, "DeleteObjects" | "Commit")
             }
         }
     }
@@ -219,7 +230,8 @@ async fn prepare(server: &Server, name: &str, case: Case, change: Change) -> (St
     if change == Change::BucketCreated {
         return ("0".to_owned(), vec![create]);
     }
-    http.request("PUT", &format!("/{name}")).header("x-amz-bucket-object-lock-enabled", "true").send().await.ok();
+    let creation = http.request("PUT", &format!("/{name}")).header("x-amz-bucket-object-lock-enabled", "true");
+    if case.needs_own_bucket() { as_user(creation) } else { creation }.send().await.ok();
     http.put(&format!("/{name}?policy="), policy("first")).await.ok();
     let bucket = bucket_id(server, name);
     let mut emptying = Vec::new();

@@ -3,11 +3,14 @@
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected results")]
 
 mod access_keys;
+mod aliases;
 mod authorization;
 mod authorization_races;
 mod authorization_scope;
 mod batching;
 mod buckets;
+mod change_feed;
+mod commit;
 mod console_logins;
 mod copy_object;
 mod cors;
@@ -23,6 +26,7 @@ mod objects;
 mod post_object;
 mod read_ahead;
 mod reads;
+mod rename;
 mod requests;
 mod signatures;
 mod size_boundaries;

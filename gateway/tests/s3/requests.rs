@@ -55,7 +55,6 @@ async fn unimplemented_requests_return_501_without_effect() {
     for (method, target) in [
         ("DELETE", "/bucket?madeUp="),
         ("DELETE", "/bucket?metadataTable="),
-        ("PUT", "/bucket/k?renameObject="),
         ("PUT", "/bucket/k?x-id=PutObject&torrent="),
         ("GET", "/bucket/k?torrent="),
         ("POST", "/bucket/k"),

@@ -5,6 +5,7 @@
 
 use std::sync::LazyLock;
 
+use crate::history;
 use crate::policy::{PolicyError, PolicyKind, malformed};
 
 /// Each of these exists with the prefixes `Get`, `Put` and `Delete`, as far as validation is concerned.
@@ -99,7 +100,10 @@ pub(super) fn parse(text: &str, kind: PolicyKind<'_>) -> Result<String, PolicyEr
                 || prefix == "describe"
                 || FEATURES.iter().any(|feature| name.contains(feature))
         }
-        "cairn" => CAIRN_ACTIONS.split(' ').any(matches),
+        "cairn" => {
+            let history = history::BUCKET_ACTIONS.iter().chain(&history::CLUSTER_ACTIONS);
+            CAIRN_ACTIONS.split(' ').chain(history.filter_map(|action| action.strip_prefix("cairn:"))).any(matches)
+        }
         "sts" => STS_ACTIONS.split(' ').any(matches),
         "iam" => is_iam_action(prefix, prefix != name),
         _ => true,

@@ -179,7 +179,7 @@ impl KeyManager {
     ///
     /// The state machine compares stored values, and the log must not receive the MD5 of encrypted content, not even that of an
     /// older version. So the condition is evaluated here, and the state machine checks that the content is still the same.
-    async fn stored_conditions(
+    pub async fn stored_conditions(
         &self,
         mut conditions: Conditions,
         current: Option<&Attributes>,

@@ -3,10 +3,11 @@
 use core::ops::ControlFlow;
 
 use cairn_core::{BucketId, ObjectKey};
+use cairn_metadata::query::{StoredAs, StoredVersion};
 use cairn_state_machine::operation::{Rewrap, RewrapTarget};
 use cairn_state_machine::row::{Table, table_end};
 use cairn_state_machine::rows::encryption::Encryption;
-use cairn_state_machine::rows::object::{ObjectRow, OlderVersionRow, VersionKind};
+use cairn_state_machine::rows::object::VersionKind;
 use cairn_state_machine::rows::upload::UploadRow;
 use cairn_state_machine::{Operation, Row, RowError, RowSource};
 
@@ -15,8 +16,8 @@ use crate::encryption::key_service::Envelope;
 use crate::error::ObjectError;
 
 /// The tables with data keys, in the direction in which keys usually move: a completion turns an upload into the newest version,
-/// and an overwrite turns that into an older version.
-const TABLES: [Table; 3] = [Table::Upload, Table::Object, Table::OlderVersion];
+/// and an overwrite turns that into an older version or a past row.
+const TABLES: [Table; 4] = [Table::Upload, Table::Object, Table::OlderVersion, Table::Past];
 
 /// A master key, or one version of it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,7 +44,7 @@ impl MasterKeyId {
     }
 }
 
-/// A data key that is wrapped with a master key, and the version or upload that stores it.
+/// A data key that is wrapped with a master key, and the version, past row or upload that stores it.
 #[derive(Debug)]
 pub struct StoredKey {
     pub bucket: BucketId,
@@ -53,7 +54,7 @@ pub struct StoredKey {
     encryption: Encryption,
 }
 
-/// A position in the scan of all versions and uploads. A scan is complete only if all of its steps read the same view.
+/// A position in the scan of all versions, past rows and uploads. A scan is complete only if all of its steps read the same view.
 #[derive(Debug, Default)]
 pub struct KeyScan {
     table: usize,
@@ -85,25 +86,19 @@ impl KeyScan {
 }
 
 fn stored_key(table: Table, row_key: &[u8], value: &[u8]) -> Result<Option<StoredKey>, RowError> {
-    let version = |bucket: BucketId, key: ObjectKey, row: ObjectRow| {
-        let encryption = match row.kind {
-            VersionKind::Object { attributes, .. } => attributes.encryption,
-            VersionKind::DeleteMarker => None,
-        };
-        (bucket, key, RewrapTarget::Version(row.version), encryption)
-    };
     let (bucket, key, target, encryption) = match table {
         Table::Upload => {
             let (bucket, key, upload) = UploadRow::parse_key(row_key)?;
             (bucket, key, RewrapTarget::Upload(upload), UploadRow::decode(row_key, value)?.encryption)
         }
-        Table::Object => {
-            let (bucket, key) = ObjectRow::parse_key(row_key)?;
-            version(bucket, key, ObjectRow::decode(row_key, value)?)
-        }
         _ => {
-            let (bucket, key, _) = OlderVersionRow::parse_key(row_key)?;
-            version(bucket, key, OlderVersionRow::decode(row_key, value)?.0)
+            let StoredVersion { bucket, key, row, stored_as } = StoredVersion::decode(table, row_key, value)?;
+            let VersionKind::Object { attributes, .. } = row.kind else { return Ok(None) };
+            let target = match stored_as {
+                StoredAs::Newest | StoredAs::Older => RewrapTarget::Version(row.version),
+                StoredAs::Removed(id) | StoredAs::Superseded(id) => RewrapTarget::Past(id),
+            };
+            (bucket, key, target, attributes.encryption)
         }
     };
     Ok(encryption.and_then(|encryption| {

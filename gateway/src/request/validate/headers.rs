@@ -1,5 +1,5 @@
-//! Checks that the operation supports every `x-amz-*` header of a request. Some headers are supported only with their
-//! default value.
+//! Checks that the operation supports every `x-amz-*` and `x-cairn-*` header of a request. Some headers are supported
+//! only with their default value.
 
 use http::HeaderMap;
 use s3s::{S3Result, s3_error};
@@ -20,11 +20,21 @@ const COMMON_HEADERS: &[&str] = &[
 
 const BODY_HEADERS: &[&str] = &["x-amz-sdk-checksum-algorithm", "x-amz-trailer"];
 
+/// Prefixes of other vendors' snapshot and fork headers. If they were ignored, a read of a snapshot would return the present.
+const FOREIGN_HEADERS: [&str; 3] = ["x-tigris-enable-snapshot", "x-tigris-fork-", "x-tigris-snapshot"];
+
 /// The values of ACL and expected-owner headers are checked during authorization.
 pub fn validate(spec: &OperationSpec, headers: &HeaderMap) -> S3Result<()> {
     for (name, value) in headers {
         let name = name.as_str();
-        if !name.starts_with("x-amz-") {
+        if FOREIGN_HEADERS.iter().any(|prefix| name.starts_with(prefix)) {
+            return Err(s3_error!(
+                NotImplemented,
+                "The header {name} is not implemented. Snapshots are created with \"cairn snapshot create\", and read as \
+                 the bucket BUCKET--SNAPSHOT-s3alias."
+            ));
+        }
+        if !name.starts_with("x-amz-") && !name.starts_with("x-cairn-") {
             continue;
         }
         if !is_supported(spec, name) {

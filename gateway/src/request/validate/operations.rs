@@ -49,6 +49,8 @@ impl OperationSpec {
             COMPLETE => COMPLETE_MEMORY_FACTOR * bytes,
             // Includes the result, which escapes each key (up to six times its length) and adds an outcome to it.
             "DeleteObjects" => 10 * bytes,
+            // A member of 22 bytes is parsed into 440, in a `Vec` that doubles. That also covers the stripe for the bodies.
+            "Commit" => 40 * bytes,
             _ => 2 * bytes,
         }
     }
@@ -198,6 +200,12 @@ const OPERATIONS: &[OperationSpec] = &[
     OperationSpec { name: "ListObjects", query: LIST, headers: LIST_HEADERS, body: BodyKind::None },
     OperationSpec { name: "ListObjectsV2", query: LIST_V2, headers: LIST_HEADERS, body: BodyKind::None },
     OperationSpec { name: "ListObjectVersions", query: LIST_VERSIONS, headers: LIST_HEADERS, body: BodyKind::None },
+    OperationSpec {
+        name: "GetChanges",
+        query: &["after", "cairn-changes", "max", "prefix", "wait"],
+        headers: &[],
+        body: BodyKind::None,
+    },
     OperationSpec { name: "GetBucketVersioning", query: &["versioning"], headers: &[], body: BodyKind::None },
     OperationSpec { name: "PutBucketVersioning", query: &["versioning"], headers: &[], body: DOCUMENT },
     OperationSpec { name: "GetBucketTagging", query: &["tagging"], headers: &[], body: BodyKind::None },
@@ -299,6 +307,20 @@ const OPERATIONS: &[OperationSpec] = &[
         query: &["delete"],
         headers: &["x-amz-bypass-governance-retention", "x-amz-request-payer"],
         body: BodyKind::Xml { bytes_max: DELETE_OBJECTS_BYTES_MAX },
+    },
+    OperationSpec { name: "Commit", query: &["cairn-commit"], headers: &[], body: BodyKind::Xml { bytes_max: MIB } },
+    OperationSpec {
+        name: "RenameObject",
+        query: &["renameObject"],
+        headers: &[
+            "x-amz-client-token",
+            "x-amz-rename-source",
+            "x-amz-rename-source-if-match",
+            "x-amz-rename-source-if-modified-since",
+            "x-amz-rename-source-if-none-match",
+            "x-amz-rename-source-if-unmodified-since",
+        ],
+        body: BodyKind::None,
     },
     OperationSpec { name: "CopyObject", query: &[], headers: COPY_HEADERS, body: BodyKind::None },
     OperationSpec {
@@ -442,7 +464,7 @@ mod tests {
     #[test]
     fn unsupported_operation_is_not_implemented() {
         assert_eq!(find("GetObject").unwrap().name, "GetObject");
-        for name in ["CreateSession", "RenameObject", "RestoreObject", "PutBucketReplication", ""] {
+        for name in ["CreateSession", "RestoreObject", "PutBucketReplication", ""] {
             assert_eq!(find(name).unwrap_err().code().as_str(), "NotImplemented", "{name}");
         }
     }

@@ -1,12 +1,13 @@
 //! Continuation tokens of listings, which are opaque to clients.
 //!
 //! A token is a format version and the last entry returned, in base64. It holds no secret, and a forged token reveals
-//! no more than `start-after` would.
+//! no more than `start-after` would. The token of an alias ends with `.` and its log index, so that a listing fails instead of
+//! mixing two moments, as it would if a snapshot were replaced.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
-use cairn_core::BucketName;
 use cairn_core::units::OBJECT_KEY_BYTES_MAX;
+use cairn_core::{BucketName, LogIndex};
 use cairn_metadata::query::ListStart;
 use s3s::{S3Result, s3_error};
 
@@ -15,14 +16,22 @@ const KEY: u8 = b'k';
 const PREFIX: u8 = b'p';
 const BUCKET: u8 = b'b';
 
-pub fn encode(start: &ListStart) -> String {
-    match start {
-        ListStart::Key(key) => write(KEY, key.as_ref()),
-        ListStart::CommonPrefix(prefix) => write(PREFIX, prefix.as_ref()),
-    }
+fn suffix(at: Option<LogIndex>) -> String {
+    at.map_or_else(String::new, |index| format!(".{}", index.0))
 }
 
-pub fn decode(token: &str) -> S3Result<ListStart> {
+pub fn encode(start: &ListStart, at: Option<LogIndex>) -> String {
+    let token = match start {
+        ListStart::Key(key) => write(KEY, key.as_ref()),
+        ListStart::CommonPrefix(prefix) => write(PREFIX, prefix.as_ref()),
+    };
+    token + &suffix(at)
+}
+
+pub fn decode(token: &str, at: Option<LogIndex>) -> S3Result<ListStart> {
+    let token = token.strip_suffix(&suffix(at)).filter(|token| !token.contains('.')).ok_or_else(|| {
+        s3_error!(InvalidArgument, "The continuation token provided is incorrect, or belongs to another moment")
+    })?;
     match read(token)? {
         (KEY, key) => Ok(ListStart::Key(key)),
         (PREFIX, prefix) => Ok(ListStart::CommonPrefix(prefix)),
@@ -69,14 +78,14 @@ mod tests {
     #[test]
     fn tokens_round_trip_and_invalid_ones_are_rejected() {
         for start in [ListStart::Key("a/ä b".into()), ListStart::CommonPrefix("a/".into())] {
-            let token = encode(&start);
+            let token = encode(&start, None);
             assert!(token.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_'), "{token}");
-            assert_eq!(encode(&decode(&token).unwrap()), token);
+            assert_eq!(encode(&decode(&token, None).unwrap(), None), token);
         }
         let name = BucketName::new("photos").unwrap();
         assert_eq!(decode_bucket(&encode_bucket(&name)).unwrap(), name);
         for bad in ["", "!", "AA", &encode_bucket(&name), &BASE64.encode([9, KEY, b'a']), &"A".repeat(3000)] {
-            assert!(decode(bad).is_err(), "{bad}");
+            assert!(decode(bad, None).is_err(), "{bad}");
         }
     }
 }

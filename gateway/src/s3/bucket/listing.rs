@@ -217,11 +217,12 @@ pub async fn list_v2(
         (input.prefix.as_deref().unwrap_or_default(), non_empty_parameter(input.delimiter.as_deref()));
     let sent = [input.prefix.as_deref(), input.delimiter.as_deref(), input.start_after.as_deref()];
     let (url_encoded, max_keys) = (is_encoded(input.encoding_type.as_ref(), &sent)?, page_size(input.max_keys)?);
+    let at = decision.view().as_of().map(|as_of| as_of.index);
     let start = match (
         non_empty_parameter(input.continuation_token.as_deref()),
         non_empty_parameter(input.start_after.as_deref()),
     ) {
-        (Some(continued), _) => Some(continuation_token::decode(continued)?),
+        (Some(continued), _) => Some(continuation_token::decode(continued, at)?),
         (None, Some(after)) => Some(start_after(after, prefix, delimiter)),
         (None, None) => None,
     };
@@ -235,7 +236,8 @@ pub async fn list_v2(
     document.value("KeyCount", page.entries.len());
     document.text("ContinuationToken", input.continuation_token.as_deref());
     document.value("IsTruncated", page.next.is_some());
-    document.text("NextContinuationToken", page.next.as_ref().map(continuation_token::encode).as_deref());
+    let next = page.next.as_ref().map(|next| continuation_token::encode(next, at));
+    document.text("NextContinuationToken", next.as_deref());
     page.write(&mut document)?;
     document.key("Delimiter", delimiter);
     document.encoding();

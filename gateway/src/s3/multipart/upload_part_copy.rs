@@ -16,7 +16,7 @@ use core::ops::Range;
 use std::sync::Arc;
 
 use cairn_core::units::{MANIFEST_PAGE_RANGES_MAX, PUT_BYTES_MAX, VERSION_RANGES_MAX};
-use cairn_core::{BucketId, ObjectKey, VersionId, spans};
+use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId, spans};
 use cairn_metadata::principal::propagate;
 use cairn_metadata::{Client, View, query};
 use cairn_objects::checksum::{BodyHasher, DEFAULT_KIND, Digests, ExpectedDigests};
@@ -63,6 +63,7 @@ struct Part {
     bucket: BucketId,
     key: ObjectKey,
     version: VersionId,
+    at: Option<LogIndex>,
     content: Content,
     range: Range<u64>,
     md5: [u8; 16],
@@ -164,6 +165,7 @@ impl Copy {
         (to, guard): (UploadRef, Guard),
         kind: ChecksumKind,
     ) -> Result<Stored, GatewayError> {
+        let at = found.at();
         let ObjectVersion { view, bucket, key, version, content, attributes, .. } = found;
         let (view, (md5, checksum)) = match stored_digests(&attributes, &range, kind) {
             Some(stored) => (view, stored),
@@ -179,7 +181,8 @@ impl Copy {
             }
         };
         let (etag, stored_checksum) = (Etag { md5, parts: None }, Some(checksum.clone()));
-        let part = Part { to, guard, number: self.number, view, bucket, key, version, content, range, md5, checksum };
+        let part =
+            Part { to, guard, number: self.number, view, bucket, key, version, at, content, range, md5, checksum };
         let context = Arc::clone(context);
         // Run in a separate task, so that a client disconnect cannot cancel it halfway.
         let committed = tokio::spawn(spans::propagate(propagate(async move { part.commit(&context).await })));
@@ -245,7 +248,8 @@ impl Part {
             NewContent::Extents(Vec::new())
         } else if self.extents(self.range.start, VERSION_RANGES_MAX + 1)?.0 <= VERSION_RANGES_MAX {
             let (bucket, key, version) = (self.bucket, self.key.clone(), self.version);
-            NewContent::Shared { bucket, key, version, range: Some(ByteRange { from: self.range.start, length: size }) }
+            let range = Some(ByteRange { from: self.range.start, length: size });
+            NewContent::Shared { bucket, key, version, range, at: self.at }
         } else {
             let manifest = manifest.insert(PendingManifest::begin(client));
             operations.push(self.fill(manifest, client).await?);
@@ -280,7 +284,7 @@ impl Part {
         loop {
             let (_, end) = self.extents(from, MANIFEST_PAGE_RANGES_MAX)?;
             let range = ByteRange { from, length: end - from };
-            let page = manifest.next_shared(self.bucket, &self.key, self.version, range);
+            let page = manifest.next_shared(self.bucket, &self.key, (self.version, self.at), range);
             if end == self.range.end {
                 return Ok(page);
             }

@@ -19,7 +19,7 @@ use cairn_core::{BucketId, DataKey};
 use cairn_objects::encryption::digests::{DigestKey, DigestView};
 use cairn_objects::encryption::{CustomerKey, EncryptionMode, EncryptionStatus, WrappedDataKey};
 use cairn_objects::{Destination, NewEntry, ObjectError, ObjectVersion, Stored, checksum, rewrite};
-use cairn_state_machine::operation::{Conditions, EtagCondition, NewContent, VersionChoice};
+use cairn_state_machine::operation::{Conditions, EtagCondition, VersionChoice};
 use cairn_state_machine::rows::encryption::Encryption;
 use cairn_state_machine::rows::object::{Attributes, ChecksumKind, ContentHeaders};
 use cairn_state_machine::{Outcome, Rejection};
@@ -31,6 +31,7 @@ use s3s::{S3Request, S3Result, s3_error};
 use crate::authz::authorized_write::AuthorizedWrite;
 use crate::authz::decision::Decision;
 use crate::context::Context;
+use crate::http::headers::text;
 use crate::protocol::error::{GatewayError, unexpected};
 use crate::protocol::{checksum_headers, names};
 use crate::s3::object::attributes::ObjectHeaders;
@@ -120,6 +121,44 @@ pub async fn copy(
     Err(ObjectError::Busy.into())
 }
 
+/// The source and the attributes of a copy that is a member of a commit. It must share the source's data, so its size is not limited.
+pub async fn prepare_shared(
+    context: &Context,
+    decision: &Decision,
+    object_headers: ObjectHeaders,
+    headers: &HeaderMap,
+) -> Result<(ObjectVersion, Attributes), GatewayError> {
+    let conditions = ReadConditions::from_headers(headers, &preconditions::COPY_SOURCE_HEADERS);
+    let copy = Copy {
+        source: Source { names_version: false, conditions, customer: None },
+        object_headers,
+        replaces_metadata: replaces(text(headers, "x-amz-metadata-directive"), "metadata")?,
+        replaces_tags: replaces(text(headers, "x-amz-tagging-directive"), "tagging")?,
+        checksum: None,
+        conditions: Conditions::default(),
+        encryption: sse::request::encryption_mode(headers)?,
+    };
+    let found = copy.source.find(context, decision).await?;
+    let source = OpenedSource { cipher: copy.source.cipher(context, &found).await?, found };
+    let (cipher, encryption, _) = WrappedDataKey::split(copy.data_key(context, &source, decision.bucket()).await?);
+    let attributes = Attributes { encryption, ..copy.attributes(&source.found, decision.bucket())? };
+    let needs_rewrite = |what: &str| {
+        let advice = "Use CopyObject to copy it to a temporary key first";
+        Err(s3_error!(InvalidRequest, "The source would have to be rewritten with another {what}. {advice}.").into())
+    };
+    if source.cipher.is_some() != cipher.is_some() {
+        return needs_rewrite("encryption");
+    }
+    for start in (0..attributes.size).step_by(SOURCE_BYTES_MAX as usize) {
+        let range = start..attributes.size.min(start + SOURCE_BYTES_MAX);
+        if !rewrite::matches_profile(&source.found.view, &source.found.content, range, attributes.profile)? {
+            return needs_rewrite("storage class");
+        }
+        tokio::task::yield_now().await;
+    }
+    Ok((source.found, attributes))
+}
+
 impl Copy {
     fn from_s3(mut input: CopyObjectInput, headers: &HeaderMap) -> S3Result<Self> {
         let source = Source::new(&input.copy_source, headers)?;
@@ -158,8 +197,9 @@ impl Copy {
             )
             .into());
         }
-        // Copying a specific version onto its own key restores it, and is always allowed.
-        let in_place = (found.bucket, &found.key) == (bucket, &key) && !self.source.names_version;
+        // Copying a specific or a past version onto its own key restores it, and is always allowed.
+        let in_place =
+            (found.bucket, &found.key) == (bucket, &key) && !self.source.names_version && found.at().is_none();
         if in_place && !self.changes_something() {
             return Err(s3_error!(
                 InvalidRequest,
@@ -263,9 +303,7 @@ impl Copy {
         mut attributes: Attributes,
         conditions: Conditions,
     ) -> Result<Stored, GatewayError> {
-        let ObjectVersion { bucket: from, key, version, .. } = &source.found;
-        let (from, key, version) = (*from, key.clone(), *version);
-        let content = NewContent::Shared { bucket: from, key, version, range: None };
+        let content = source.found.shared();
         if let Some(requested) = self.checksum
             && attributes.checksum.as_ref().is_none_or(|stored| stored.kind != requested || stored.parts.is_some())
         {

@@ -237,7 +237,7 @@ impl Report {
     }
 
     fn record_deleted(&mut self, object: ObjectIdentifier, done: DeleteResult) {
-        request_notes::key_result(&object.key, 204, None);
+        request_notes::key_result("BATCH.DELETE.OBJECT", &object.key, 204, None);
         if self.quiet {
             return;
         }
@@ -252,7 +252,7 @@ impl Report {
 
     fn record_error(&mut self, object: &ObjectIdentifier, error: &S3Error) {
         let status = error.status_code().map_or(500, |status| status.as_u16());
-        request_notes::key_result(&object.key, status, Some(error.code().as_str()));
+        request_notes::key_result("BATCH.DELETE.OBJECT", &object.key, status, Some(error.code().as_str()));
         self.errors.push(Error {
             code: Some(error.code().as_str().to_owned()),
             key: Some(names::xml_text(object.key.clone())),

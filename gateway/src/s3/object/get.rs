@@ -21,6 +21,9 @@ use crate::s3::object::{range, storage_class};
 use crate::s3::sse;
 use crate::s3::sse::request::CUSTOMER_KEY_HEADERS;
 
+/// Changes with every write to the newest version, also with one that keeps the ETag.
+const REVISION: HeaderName = HeaderName::from_static("x-cairn-revision");
+
 /// The parameters of a read, other than the object.
 #[derive(Debug, Clone, Copy)]
 pub struct ReadRequest<'a> {
@@ -102,11 +105,12 @@ fn plan_response(
     if let Some(checksum) = checksum.filter(|_| request.headers.contains_key(header::X_AMZ_CHECKSUM_MODE)) {
         response_headers.checksum(checksum, whole.is_some_and(|whole| whole.parts.is_some()))?;
     }
-    // As on AWS, a request with a version id gets no expiration header, even for the current version.
-    if newest {
+    // As on AWS, a request with a version id gets no expiration header, even for the current version. Nor does an alias.
+    if newest && found.at().is_none() {
         let expiration = context.expiration(&found.view, found.bucket, &found.key, (attributes, *modified))?;
         response_headers.text(header::X_AMZ_EXPIRATION, expiration.as_deref())?;
     }
+    response_headers.text(REVISION, newest.then(|| found.revision.to_string()).as_deref())?;
     let class = storage_class::header_value(&found.view, attributes.profile, &attributes.headers)?;
     response_headers.text(header::X_AMZ_STORAGE_CLASS, class.as_ref().map(StorageClass::as_str))?;
     response_headers.text(header::LAST_MODIFIED, Some(&httpdate::fmt_http_date(modified.to_system())))?;

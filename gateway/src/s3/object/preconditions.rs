@@ -188,7 +188,7 @@ pub fn for_delete(
     let size = size.map(u64::try_from).transpose();
     let size = size.map_err(|_| s3_error!(InvalidArgument, "The size must not be negative."))?;
     let modified = modified.map(|time| WallTime(seconds_of(time) * 1000));
-    Ok(Conditions { if_match: if_match.map(condition), if_none_match: None, size, modified })
+    Ok(Conditions { if_match: if_match.map(condition), size, modified, ..Conditions::default() })
 }
 
 /// Converts the ETag of a DeleteObjects entry into a condition.

@@ -43,7 +43,7 @@ impl NonAsciiHeaders {
     }
 }
 
-/// The headers of a read before normalization.
+/// The headers of a read, or of a copy from a long alias, before normalization.
 #[derive(Debug, Clone)]
 pub struct OriginalHeaders(pub HeaderMap);
 

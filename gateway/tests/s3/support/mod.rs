@@ -1,6 +1,7 @@
 //! Test support: a gateway on a loopback port, with a real metadata voter and in-memory drives.
 
 pub mod client;
+mod history;
 pub mod metadata;
 pub mod signer;
 pub mod signer_v2;

@@ -1,0 +1,8 @@
+//! Requests that change several keys of a bucket atomically: commits and RenameObject (ADR 0092).
+//!
+//! Both build a [`group::Group`], in which each member is authorized as the equivalent S3 request.
+
+pub mod commit;
+mod document;
+mod group;
+pub mod rename;
