@@ -3,7 +3,7 @@
 //!
 //! The daemon runs on every node but acts only while it holds the lease. Work that must not wait for a scan runs in separate
 //! tasks: the repair stream, packing, node supervision, watching the settings, counting degraded objects, lifecycle
-//! expiration, compaction, garbage collection, profile changes and adoption.
+//! expiration, bucket history, compaction, garbage collection, profile changes and adoption.
 
 mod packing;
 pub(crate) mod settings_watcher;
@@ -32,6 +32,7 @@ use crate::execute::reshape::{self, ReshapeResult};
 use crate::execute::worker::MoveWorker;
 use crate::gc::condemn;
 use crate::gc::worker::GcWorker;
+use crate::history::HistoryWorker;
 use crate::lease::{self, Leadership};
 use crate::lifecycle::LifecycleWorker;
 use crate::plan::{self, Plan, Reshape};
@@ -146,6 +147,7 @@ impl RepairDaemon {
             stop: stop.clone(),
         };
         tasks.push(tokio::spawn(lifecycles.run()));
+        tasks.push(tokio::spawn(HistoryWorker(context.clone()).run()));
         tasks.push(tokio::spawn(Compaction(context).run()));
         let gc = GcWorker {
             client: client.clone(),

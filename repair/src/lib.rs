@@ -17,6 +17,7 @@
 //! - [`execute`]: rebuilds and moves chunks, re-encodes, packs and compacts stripes
 //! - [`gc`]: garbage collection of chunks, manifests and upload parts
 //! - `lifecycle`: applies the lifecycle rules of buckets
+//! - `history`: expires bucket history, takes scheduled snapshots, and runs rewinds and forks
 //! - [`recovery`]: after a disaster recovery, adopts data that had been moved and salvages newer objects
 //! - [`throttle`]: limits on data rate, memory and disk space
 //! - [`status`]: redundancy, degraded objects and job progress
@@ -30,6 +31,7 @@ pub mod daemon;
 pub mod error;
 pub mod execute;
 pub mod gc;
+mod history;
 pub mod lease;
 mod lifecycle;
 pub mod plan;

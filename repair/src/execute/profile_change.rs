@@ -1,4 +1,4 @@
-//! Rewrites a bucket's existing data, extent by extent, after its profile has changed.
+//! Rewrites a bucket's existing data and its history, extent by extent, after its profile has changed.
 //!
 //! ```text
 //! the bucket's versions -> extents with another profile or geometry -> read, encode, write, verify -> MoveExtent
@@ -18,15 +18,16 @@ use bytes::Bytes;
 use cairn_core::units::{MIB, STRIPE_EXTENTS_MAX};
 use cairn_core::{BucketId, ExtentId, Geometry, ObjectKey, StripeId};
 use cairn_erasure::Origin;
-use cairn_metadata::query;
+use cairn_metadata::query::{self, StoredVersion};
 use cairn_placement::{Packing, PendingExtent, placement_of};
 use cairn_state_machine::operation::ProfileChange;
 use cairn_state_machine::row::{Row, Table, prefix_end};
 use cairn_state_machine::rows::bucket::BucketLedgerRow;
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
+use cairn_state_machine::rows::history::bucket_prefix;
 use cairn_state_machine::rows::inline::InlineExtentRow;
-use cairn_state_machine::rows::object::{ObjectRow, OlderVersionRow};
+use cairn_state_machine::rows::object::ObjectRow;
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::{Operation, Outcome, RowError, RowSource};
@@ -91,12 +92,8 @@ struct Cursor {
 
 impl Cursor {
     fn beginning(bucket: BucketId) -> Self {
-        Self { next: prefix(Table::Object, bucket), at: 0 }
+        Self { next: bucket_prefix(Table::Object, bucket), at: 0 }
     }
-}
-
-fn prefix(table: Table, bucket: BucketId) -> Vec<u8> {
-    [&[table as u8][..], &bucket.to_bytes()].concat()
 }
 
 #[derive(Debug, Default)]
@@ -174,20 +171,14 @@ fn is_outdated(rows: &impl RowSource, target: Target, row: &ExtentRow) -> Result
 fn next_batch(rows: &impl RowSource, target: Target, mut cursor: Cursor) -> Result<(Batch, Option<Cursor>), RowError> {
     let mut batch = Batch::default();
     loop {
-        let older = cursor.next.first() == Some(&(Table::OlderVersion as u8));
-        let table = if older { Table::OlderVersion } else { Table::Object };
-        let end = prefix_end(&prefix(table, target.bucket));
+        let (table, next_table) = query::version_table_of(&cursor.next);
+        let end = prefix_end(&bucket_prefix(table, target.bucket));
         let (mut stopped, mut failure) = (None, None);
         rows.scan(&cursor.next, end.as_deref(), &mut |name, value| {
             let at = if name == &cursor.next[..] { cursor.at } else { 0 };
-            let read = || -> Result<(ObjectKey, ObjectRow), RowError> {
-                if older {
-                    return Ok((OlderVersionRow::parse_key(name)?.1, OlderVersionRow::decode(name, value)?.0));
-                }
-                Ok((ObjectRow::parse_key(name)?.1, ObjectRow::decode(name, value)?))
-            };
+            let stored = StoredVersion::decode(table, name, value);
             batch.lookups += 1;
-            match read().and_then(|(key, version)| batch.add_version(rows, target, &key, &version, at)) {
+            match stored.and_then(|stored| batch.add_version(rows, target, &stored.key, &stored.row, at)) {
                 Ok(None) => {
                     batch.examined.chunks += 1;
                     ControlFlow::Continue(())
@@ -202,11 +193,10 @@ fn next_batch(rows: &impl RowSource, target: Target, mut cursor: Cursor) -> Resu
                 }
             }
         })?;
-        match (failure, stopped) {
-            (Some(error), _) => return Err(error),
-            (None, Some(stopped)) => return Ok((batch, Some(stopped))),
-            (None, None) if older => return Ok((batch, None)),
-            (None, None) => cursor = Cursor { next: prefix(Table::OlderVersion, target.bucket), at: 0 },
+        match (failure, stopped, next_table) {
+            (Some(error), ..) => return Err(error),
+            (None, None, Some(table)) => cursor = Cursor { next: bucket_prefix(table, target.bucket), at: 0 },
+            (None, stopped, _) => return Ok((batch, stopped)),
         }
     }
 }

@@ -37,6 +37,11 @@ impl Headroom {
         self.0.iter().any(|health| spare_bytes(health) == 0)
     }
 
+    /// The number of drives that have free space beyond the margin.
+    pub(crate) fn drives_with_space(&self) -> usize {
+        self.0.iter().filter(|health| spare_bytes(health) > 0).count()
+    }
+
     /// The largest chunk that this many drives have space for, including the margin.
     pub(crate) fn chunk_bytes_max(&self, drives: usize) -> u64 {
         let mut free: Vec<u64> = self.0.iter().map(|health| health.available_bytes).collect();

@@ -21,12 +21,14 @@ use cairn_placement::Packing;
 use cairn_repair::{RepairConfig, RepairDaemon};
 use cairn_state_machine::operation::{BackupChange, NewContent};
 use cairn_state_machine::rows::backup::{BackupDestination, BackupProgress, BackupRow, BackupTarget};
+use cairn_state_machine::rows::history::HistorySettings;
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::session::Lease;
 use cairn_state_machine::{Conditions, MapRows, Operation, Outcome, RowSource};
 use tokio::time::sleep;
 
 use crate::cluster::{CLUSTER, MetadataDrives, TestCluster, attributes, run};
+use crate::history;
 
 const SECRET: [u8; 32] = *b"the cluster secret, 32 bytes....";
 const DIR: &str = "/backup";
@@ -217,6 +219,37 @@ fn k_drives_alone_recover_every_shipped_object() {
         cluster.recover(&point, RestoreTarget::Latest).await.unwrap();
         cluster.read_all().await;
         assert!(cluster.client.applied_index().0 > before.0 + (1 << 35), "no index is issued twice");
+    });
+}
+
+#[test]
+fn history_and_a_running_fork_survive_a_restore_and_nothing_expires_until_it_is_finished() {
+    run(async |cluster| {
+        let external = External::enable(cluster, 0).await;
+        history::configure(cluster, HistorySettings { window: 60, ..HistorySettings::default() }).await;
+        cluster.fill().await;
+        let snapshot = history::snapshot(cluster, "kept").await;
+        cluster.put(Packing::Packed, &[("small-1", KIB)]).await;
+        let recent = history::State::now(cluster);
+        cluster.delete("small-1").await;
+        let fork = history::start_fork(cluster, &snapshot).await;
+        // The lease holder ships the backup. It runs no repair daemon, so the fork has not begun.
+        let client = cluster.deps().await.client;
+        client.propose(vec![Operation::TakeLease { lease: Lease::Repair, session: client.session() }]).await.unwrap();
+        let backup = backup_daemon(cluster, client, &external, CONFIG);
+        shipped(cluster, BackupTarget::External).await;
+        backup.stop().await;
+
+        recover(cluster, &external.repository, RestoreTarget::Latest).await;
+        let daemon = cluster.daemon().await;
+        sleep(Duration::from_secs(120)).await;
+        recent.verify(cluster).await;
+        snapshot.verify_present(cluster, fork).await;
+        let generation = RecoveryRow::unfinished(&cluster.client.read_stale()).unwrap().unwrap().generation;
+        history::propose(cluster, vec![Operation::FinishRecovery(generation)]).await;
+        history::until(cluster, "history expires", || !recent.is_readable(cluster)).await;
+        snapshot.verify(cluster).await;
+        daemon.daemon.stop().await;
     });
 }
 

@@ -18,7 +18,7 @@ use cairn_journal::files::faulty::{FaultPlan, FaultyFs};
 use cairn_metadata::export::MetadataSource;
 use cairn_metadata::query::{self, LocatedPlace};
 use cairn_metadata::restore::{RestoreError, RestoreTarget, next_generation, restore};
-use cairn_metadata::{BlockingMode, Client, MetadataConfig, MetadataNode, StartError};
+use cairn_metadata::{BlockingMode, Client, MetadataConfig, MetadataNode, StartError, View};
 use cairn_oplog::{LogDrive, LogIdentity, OpLog, Options, Recovered, VoterId, WriterMode};
 use cairn_placement::{Packing, PendingExtent, StripePlacer, placement_of};
 use cairn_repair::daemon::RepairDeps;
@@ -226,12 +226,15 @@ impl TestCluster {
 
     /// Reads every object and compares it with what was written.
     pub async fn read_all(&self) {
-        let view = self.client.read().await.unwrap();
-        for (key, expected) in &self.objects {
-            let row = query::newest(&view, self.bucket, &ObjectKey::new(key.as_str()).unwrap()).unwrap().unwrap();
+        self.read_objects(&self.client.read().await.unwrap(), self.bucket, &self.objects).await;
+    }
+
+    pub async fn read_objects(&self, view: &View, bucket: BucketId, objects: &BTreeMap<String, Bytes>) {
+        for (key, expected) in objects {
+            let row = query::newest(view, bucket, &ObjectKey::new(key.as_str()).unwrap()).unwrap().unwrap();
             let (_, content) = row.object().unwrap();
             let mut found = Vec::new();
-            for located in query::locate(&view, content, 0..expected.len() as u64, usize::MAX).unwrap() {
+            for located in query::locate(view, content, 0..expected.len() as u64, usize::MAX).unwrap() {
                 let LocatedPlace::Stripe { id, row, offset } = located.place else { panic!("{key} is inline") };
                 let range = offset..offset + u64::from(located.length);
                 for part in self.stripes.reader.read(&placement_of(id, &row), range).await.unwrap() {

@@ -24,11 +24,11 @@ use crate::races::{POLLS_MAX, advance, reshape_all};
 /// Reclaiming takes two flushes of ten-minute-old garbage: one for the deleted objects and one for the old stripes.
 const TIMEOUT: Duration = Duration::from_secs(40 * 60);
 
-fn stored_bytes(cluster: &TestCluster) -> u64 {
+pub fn stored_bytes(cluster: &TestCluster) -> u64 {
     cluster.drives.each.iter().map(|drive| drive.health().live_bytes).sum()
 }
 
-async fn until_stored_at_most(cluster: &TestCluster, most: u64) {
+pub async fn until_stored_at_most(cluster: &TestCluster, most: u64) {
     let started = Instant::now();
     while stored_bytes(cluster) > most {
         assert!(started.elapsed() < TIMEOUT, "{} bytes are stored, expected at most {most}", stored_bytes(cluster));

@@ -11,6 +11,7 @@ mod downloads;
 mod draining;
 mod gc;
 mod hanging;
+mod history;
 mod idle;
 mod lease;
 mod lifecycle;

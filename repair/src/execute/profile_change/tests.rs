@@ -42,7 +42,8 @@ fn object(rows: &mut MapRows, key: &str, counter: u64, stripe: Option<StripeId>,
     let content = Content::Ranges(vec![ExtentRange { extent, offset: 0, length }]);
     let version = VersionId { index: LogIndex(counter), ordinal: 0 };
     let kind = VersionKind::Object { attributes, content };
-    let row = ObjectRow { version, null: true, modified: WallTime(0), kind, older_null: None, writer: None };
+    let row =
+        ObjectRow { version, null: true, modified: WallTime(0), kind, older_null: None, writer: None, since: None };
     put(rows, &(BUCKET, ObjectKey::new(key).unwrap()), &row);
 }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use cairn_core::{BucketId, Clock, LogIndex, WallTime};
 use cairn_metadata::Client;
+use cairn_metadata::query::StoredAs;
 use tokio_util::sync::CancellationToken;
 
 use super::walk::{VersionWalk, VisitedVersion};
@@ -51,12 +52,14 @@ pub struct Tally {
 impl Tally {
     pub fn add(&mut self, version: &VisitedVersion<'_>) {
         let count = match version.health {
+            // The ledgers, which supply this total while nothing is unavailable, do not count history either.
+            Health::Intact if matches!(version.stored_as, StoredAs::Removed(_)) => return,
             Health::Intact => &mut self.intact,
             Health::Degraded(margin) => self.by_margin.entry(margin).or_default(),
             Health::Unreachable => &mut self.unreachable,
             Health::Lost => &mut self.lost,
         };
-        count.objects += u64::from(version.newest && version.version.object().is_some());
+        count.objects += u64::from(version.stored_as == StoredAs::Newest && version.version.object().is_some());
         count.versions += 1;
         count.bytes += version.bytes;
     }

@@ -1,4 +1,4 @@
-//! Walks all object versions and determines the health of each, in steps with a bounded number of lookups.
+//! Walks all object versions, also those in history, and determines the health of each, in steps with a bounded number of lookups.
 //!
 //! A step can end anywhere, even inside a large object. A [`VersionWalk`] can be serialized as a continuation token and
 //! resumed later on newer rows.
@@ -9,10 +9,10 @@ use core::str::FromStr;
 use std::collections::HashMap;
 
 use cairn_core::{BucketId, ObjectKey, StripeId};
-use cairn_metadata::query::{self, LocatedPlace};
+use cairn_metadata::query::{self, LocatedPlace, StoredAs, StoredVersion, VERSION_TABLES};
 use cairn_state_machine::row::{Row, Table, prefix_end};
 use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
-use cairn_state_machine::rows::object::{Content, ExtentRange, ObjectRow, OlderVersionRow};
+use cairn_state_machine::rows::object::{Content, ExtentRange, ObjectRow};
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::{RowError, RowSource};
 
@@ -31,8 +31,8 @@ pub struct VisitedVersion<'a> {
     /// Its row. A delete marker has no data and is always intact.
     pub version: &'a ObjectRow,
     pub bytes: u64,
-    /// Whether it is the current version of its key.
-    pub newest: bool,
+    /// Never `Superseded`, so that each version is visited once.
+    pub stored_as: StoredAs,
     pub health: Health,
 }
 
@@ -68,8 +68,7 @@ impl VersionWalk {
     ) -> Result<bool, RowError> {
         let mut left = lookups_max.max(1);
         loop {
-            let older = self.next.first() == Some(&(Table::OlderVersion as u8));
-            let table = if older { Table::OlderVersion } else { Table::Object };
+            let (table, next_table) = query::version_table_of(&self.next);
             let end = prefix_end(&prefix(table, self.bucket));
             let from = core::mem::take(&mut self.next);
             let (mut failure, mut stopped) = (None, None);
@@ -82,7 +81,8 @@ impl VersionWalk {
                     stopped = Some(key.to_vec());
                     return ControlFlow::Break(());
                 }
-                match self.visit_version(rows, unavailable, (key, value), !older, &mut left, visit) {
+                let stored = StoredVersion::decode(table, key, value);
+                match stored.and_then(|stored| self.visit_version(rows, unavailable, stored, &mut left, visit)) {
                     Ok(Visit::Continue) => ControlFlow::Continue(()),
                     Ok(Visit::Stopped) => {
                         stopped = Some([key, &[0]].concat());
@@ -101,16 +101,16 @@ impl VersionWalk {
             if let Some(error) = failure {
                 return Err(error);
             }
-            match stopped {
-                Some(next) => {
+            match (stopped, next_table) {
+                (Some(next), _) => {
                     self.next = next;
                     return Ok(false);
                 }
-                None if older => {
+                (None, None) => {
                     self.next = end.unwrap_or_default();
                     return Ok(true);
                 }
-                None => self.next = prefix(Table::OlderVersion, self.bucket),
+                (None, Some(table)) => self.next = prefix(table, self.bucket),
             }
         }
     }
@@ -119,19 +119,14 @@ impl VersionWalk {
         &mut self,
         rows: &impl RowSource,
         unavailable: &Unavailable,
-        (key, value): (&[u8], &bytes::Bytes),
-        newest: bool,
+        StoredVersion { bucket, key, row: version, stored_as }: StoredVersion,
         left: &mut usize,
         visit: &mut dyn FnMut(VisitedVersion<'_>) -> ControlFlow<()>,
     ) -> Result<Visit, RowError> {
-        let (bucket, name, version) = if newest {
-            let (bucket, name) = ObjectRow::parse_key(key)?;
-            (bucket, name, ObjectRow::decode(key, value)?)
-        } else {
-            let (bucket, name, _) = OlderVersionRow::parse_key(key)?;
-            (bucket, name, OlderVersionRow::decode(key, value)?.0)
-        };
         *left = left.saturating_sub(1);
+        if let StoredAs::Superseded(_) = stored_as {
+            return Ok(Visit::Continue);
+        }
         let object = version.object();
         let bytes = object.map_or(0, |(attributes, _)| attributes.size);
         let health = match object {
@@ -140,7 +135,7 @@ impl VersionWalk {
             Some((_, content)) => self.manifest_health(rows, unavailable, content, bytes, left)?,
         };
         let Some(health) = health else { return Ok(Visit::Incomplete) };
-        let visited = VisitedVersion { bucket, key: &name, version: &version, bytes, newest, health };
+        let visited = VisitedVersion { bucket, key: &key, version: &version, bytes, stored_as, health };
         Ok(if visit(visited).is_break() { Visit::Stopped } else { Visit::Continue })
     }
 
@@ -271,8 +266,7 @@ impl FromStr for VersionWalk {
         }
         let pairs = (0..next.len()).step_by(2).map(|from| u8::from_str_radix(&next[from..from + 2], 16));
         let next: Vec<u8> = pairs.collect::<Result<_, _>>().map_err(|_| InvalidToken)?;
-        let inside = |table| next.starts_with(&prefix(table, bucket));
-        if !inside(Table::Object) && !inside(Table::OlderVersion) {
+        if !VERSION_TABLES.iter().any(|table| next.starts_with(&prefix(*table, bucket))) {
             return Err(InvalidToken);
         }
         let health = match health {

@@ -35,7 +35,7 @@ fn version(index: u64, content: Option<(u64, Content)>) -> ObjectRow {
         content,
     });
     let version = VersionId { index: LogIndex(index), ordinal: 0 };
-    ObjectRow { version, null: true, modified: WallTime(0), kind, older_null: None, writer: None }
+    ObjectRow { version, null: true, modified: WallTime(0), kind, older_null: None, writer: None, since: None }
 }
 
 /// Two buckets; stripe n has its chunks on drives n to n+3. The long object has 700 extents in stripe 1, and one in stripe 3.
@@ -87,7 +87,8 @@ fn walk_all(
     let (mut found, mut walk, mut steps) = (Found::new(), VersionWalk::new(bucket), 0);
     loop {
         let finished = walk.step(rows, unavailable, lookups, &mut |visited| {
-            found.push((visited.bucket.0 >> 16, visited.key.as_str().to_owned(), visited.newest, visited.health));
+            let newest = visited.stored_as == StoredAs::Newest;
+            found.push((visited.bucket.0 >> 16, visited.key.as_str().to_owned(), newest, visited.health));
             if one_by_one { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
         if finished.unwrap() {
