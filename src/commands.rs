@@ -5,6 +5,7 @@ mod audit;
 mod backup;
 mod bench;
 mod bucket;
+mod commit;
 mod console;
 mod doctor;
 mod drain;
@@ -12,6 +13,7 @@ mod drive;
 mod env;
 mod health;
 mod help;
+mod history;
 mod identity;
 mod kms;
 mod limit;
@@ -209,9 +211,19 @@ enum Command {
     /// List, add, replace and drain drives
     #[command(subcommand)]
     Drive(drive::DriveCommand),
-    /// Show bucket usage and set quotas
+    /// Show bucket usage, set quotas, and read, rewind or fork a bucket's history
     #[command(subcommand)]
     Bucket(bucket::BucketCommand),
+    /// Create, list, delete and schedule snapshots of a bucket
+    #[command(subcommand)]
+    Snapshot(history::snapshot::SnapshotCommand),
+    /// Change several objects of a bucket atomically
+    ///
+    /// Applies up to 100 conditional puts, copies, deletes and checks: all of them, or none.
+    #[command(
+        after_help = "File (see docs/how-to/atomic-commits.md):\n  {\"members\": [\n    {\"op\": \"put\", \"key\": \"index.html\", \"file\": \"index.html\", \"if_none_match\": \"*\"},\n    {\"op\": \"copy\", \"key\": \"video.mp4\", \"source\": \"staging/video.mp4\"},\n    {\"op\": \"delete\", \"key\": \"staging/video.mp4\"}\n  ]}\n\nExamples:\n  cairn commit site release.json\n  cairn commit site - --token release-2 --json < release.json"
+    )]
+    Commit(commit::CommitArgs),
     /// Show and set rate limits and storage quotas
     #[command(subcommand)]
     Limit(limit::LimitCommand),
@@ -337,6 +349,8 @@ impl Cli {
             Command::Drive(command) => block_on(drive::run(command)),
             Command::Limit(command) => block_on(limit::run(command)),
             Command::Bucket(command) => block_on(bucket::run(command)),
+            Command::Snapshot(command) => block_on(history::snapshot::run(command)).map(|()| ExitCode::SUCCESS),
+            Command::Commit(args) => block_on(commit::run(args)),
             Command::Zone(command) => block_on(zone::run(command)),
             Command::Profile(command) => block_on(profile::run(command)),
             Command::Repair(command) => block_on(repair::run(command)),

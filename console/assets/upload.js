@@ -1,4 +1,4 @@
-// The list of a folder: selection, search and uploads. The routes are those of src/pages/objects/upload.rs.
+// The list of a folder: selection, search, the time slider and uploads. The routes are those of src/pages/objects/upload.rs.
 "use strict";
 
 // Selection and search
@@ -30,6 +30,27 @@
   cairn.on("submit", "[data-search]", (form, event) => {
     event.preventDefault();
     location.assign(`${form.dataset.search}&${new URLSearchParams(new FormData(form))}`);
+  });
+})();
+
+// The time slider of src/pages/objects/timeline.rs. It replaces the list in place, so that it keeps the focus.
+(() => {
+  function showTime(slider) {
+    const { value, max, form } = slider;
+    const output = form.querySelector("output");
+    output.replaceChildren(value === max ? "Now" : cairn.element("time", { dateTime: new Date(Number(value)).toISOString() }));
+    cairn.enhance(output);
+    slider.ariaValueText = output.textContent;
+  }
+
+  cairn.on("input", "[data-timeline] [type=range]", showTime);
+  cairn.on("change", "[data-timeline] [type=range]", ({ value, max, form }) => {
+    history.replaceState(null, "", `${form.dataset.timeline}${value === max ? "" : `&time=${value}`}`);
+    cairn.refresh();
+  });
+  addEventListener("pageshow", () => {
+    const slider = document.querySelector("[data-timeline] [type=range]");
+    if (slider) slider.ariaValueText = slider.form.querySelector("output").textContent;
   });
 })();
 
@@ -422,7 +443,7 @@
     document.addEventListener(type, (event) => {
       if (!event.dataTransfer.types.includes("Files")) return;
       event.preventDefault();
-      handler(event);
+      if (!document.querySelector(".browser.past")) handler(event);
     });
   }
 

@@ -17,7 +17,7 @@ use http::{Method, Request, Response, StatusCode, header};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub use self::s3::S3Request;
+pub use self::s3::{S3Request, alias};
 use crate::error::{Error, Result};
 use crate::visit::Visit;
 
@@ -56,10 +56,10 @@ impl<'a> Context<'a> {
         Self { visit, login, caller: visit.client.caller(login.principal.clone()) }
     }
 
-    /// Whether to offer something that needs this action. For an `s3:` or `iam:` action, this is true if the user's own policies
-    /// allow it on any resource; a bucket policy may allow more.
+    /// Whether to offer something that needs this action. Unless its resource is the cluster, this is true if the user's own
+    /// policies allow it on any resource; a bucket policy may allow more.
     pub fn may(&self, action: &str) -> bool {
-        if action.starts_with("cairn:") {
+        if action.starts_with("cairn:") && !cairn_iam::history::is_bucket_action(action) {
             self.caller.authorize_cluster(action).is_ok()
         } else {
             self.caller.principal.may_allow(action)

@@ -85,6 +85,14 @@ groups:
           summary: "Drive {{ $labels.label }} is nearly full"
           runbook: docs/how-to/alerts.md#cairndrivenearlyfull
 
+      - alert: CairnHistoryLimitReached
+        expr: max by (namespace, job) (cairn_history_limits_reached) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A bucket refuses writes because its history has reached its limit"
+          runbook: docs/how-to/alerts.md#cairnhistorylimitreached
+
       - alert: CairnServerErrors
         expr: >-
           sum by (namespace, job, instance) (rate(cairn_requests_total{status=~"500|503"}[5m]))

@@ -94,6 +94,7 @@ tests:
       - { series: 'cairn_capacity_exhausted{job="cairn"}', values: 1x70 }
       - { series: 'cairn_repair_chunks_waiting_for_a_drive{job="cairn"}', values: 5x70 }
       - { series: 'cairn_drive_nearly_full{job="cairn",drive="d"}', values: 1x70 }
+      - { series: 'cairn_history_limits_reached{job="cairn"}', values: 1x70 }
       - { series: 'cairn_requests_total{job="cairn",status="200"}', values: 0+100x70 }
       - { series: 'cairn_requests_total{job="cairn",status="503"}', values: 0+10x70 }
       - { series: 'cairn_quarantine_chunks{job="cairn"}', values: 7x70 }
@@ -109,6 +110,7 @@ tests:
           - { labels: '{alertname="CairnRedundancyReduced"}', value: 1 }
           - { labels: '{alertname="CairnRepairNeedsDrive"}', value: 1 }
           - { labels: '{alertname="CairnDriveNearlyFull"}', value: 1 }
+          - { labels: '{alertname="CairnHistoryLimitReached"}', value: 1 }
           - { labels: '{alertname="CairnServerErrors"}', value: 1 }
           - { labels: '{alertname="CairnChunksQuarantined"}', value: 1 }
           - { labels: '{alertname="CairnCompactionFailing"}', value: 1 }

@@ -1,5 +1,5 @@
 //! The server side of the admin API. The gateway has authenticated the caller and checked the endpoint's `cairn:`
-//! action before any handler runs.
+//! action before any handler runs, except for the handlers of identities and of history, which authorize their callers.
 //!
 //! The types and the table of endpoints are in `cairn_admin_api`. `router` connects each endpoint to its handler, and `rpc` serves
 //! the requests that other nodes forward. `minio` translates MinIO's admin API. Every other module holds the handlers of one noun.
@@ -11,6 +11,7 @@ mod console;
 mod drain;
 mod drive;
 mod error;
+mod history;
 mod identity;
 mod kms;
 mod limit;

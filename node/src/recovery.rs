@@ -24,12 +24,10 @@ use std::sync::Arc;
 use cairn_admin_api::format::bytes;
 use cairn_backup::Repository;
 use cairn_cluster::Network;
-use cairn_core::{ClusterId, LogIndex, NodeId, WallTime};
+use cairn_core::{ClusterId, LogIndex, NodeId};
 use cairn_metadata::restore::RestoreProgress;
 pub use cairn_metadata::restore::RestoreTarget;
 use cairn_storage_node::DirError;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 pub use commit::Prepared;
 pub use plan::{NodeReport, Plan, Position, ScanReport};
@@ -93,9 +91,7 @@ pub fn parse_target(text: &str) -> Result<RestoreTarget, &'static str> {
     if let Ok(index) = text.parse() {
         return Ok(RestoreTarget::Index(LogIndex(index)));
     }
-    let time = OffsetDateTime::parse(text, &Rfc3339).ok();
-    let millis = time.and_then(|time| u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok());
-    let target = millis.map(|millis| RestoreTarget::Time(WallTime(millis)));
+    let target = cairn_admin_api::format::parse_timestamp(text).map(RestoreTarget::Time);
     target.ok_or("expected a log index, or a time such as 2026-03-01T14:30:00Z")
 }
 
@@ -192,7 +188,7 @@ mod tests {
     #[test]
     fn target_is_an_index_or_a_time() {
         assert_eq!(parse_target("17"), Ok(RestoreTarget::Index(LogIndex(17))));
-        assert_eq!(parse_target("1970-01-01T01:00:02.5+01:00"), Ok(RestoreTarget::Time(WallTime(2500))));
+        assert_eq!(parse_target("1970-01-01T01:00:02.5+01:00"), Ok(RestoreTarget::Time(cairn_core::WallTime(2500))));
         assert!(["", "-1", "yesterday", "1969-01-01T00:00:00Z"].iter().all(|text| parse_target(text).is_err()));
     }
 }

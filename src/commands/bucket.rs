@@ -1,5 +1,7 @@
 //! `cairn bucket`: usage, quotas and the per-account bucket limit.
 
+mod changes;
+
 use std::process::ExitCode;
 
 use anyhow::Context as _;
@@ -12,8 +14,9 @@ use cairn_core::WallTime;
 use cairn_loadgen::quantity::parse_size;
 use clap::{Args, Subcommand};
 
+use super::history;
 use crate::connection::ConnectionArgs;
-use crate::output::{self, Table};
+use crate::output::{self, Table, or_dash};
 
 #[derive(Debug, Subcommand)]
 pub enum BucketCommand {
@@ -43,6 +46,15 @@ pub enum BucketCommand {
         after_help = "Examples:\n  cairn bucket limit\n  cairn bucket limit --max 100\n  cairn bucket limit --account research --max 0"
     )]
     Limit(LimitArgs),
+    /// Print a bucket's changes in order, each with the cursor from which to continue
+    ///
+    /// The bucket needs history or a feed: see `cairn bucket history`.
+    #[command(
+        after_help = "Examples:\n  cairn bucket changes photos\n  cairn bucket changes photos --after now --follow --json   # JSON Lines\n  cairn bucket changes photos --after monday --prefix 2026/"
+    )]
+    Changes(changes::ChangesArgs),
+    #[command(flatten)]
+    History(history::HistoryCommand),
 }
 
 #[derive(Debug, Args)]
@@ -86,6 +98,8 @@ pub async fn run(command: BucketCommand) -> anyhow::Result<ExitCode> {
         BucketCommand::Usage { bucket, connection } => print_one(&connection, &find(&connection, &bucket).await?)?,
         BucketCommand::Quota(args) => print_one(&args.connection, &quota(&args).await?)?,
         BucketCommand::Limit(args) => limit(args).await?,
+        BucketCommand::Changes(args) => changes::run(args).await?,
+        BucketCommand::History(command) => return history::run(command).await,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -143,21 +157,22 @@ fn render(buckets: &[Bucket]) -> String {
     if buckets.is_empty() {
         return "there are no buckets\n".to_owned();
     }
-    let mut table = Table::new(&["BUCKET", "OBJECTS", "VERSIONS", "SIZE", "QUOTA", "VERSIONING", "CREATED"]);
+    let mut table = Table::new(&["BUCKET", "OBJECTS", "VERSIONS", "SIZE", "HISTORY", "QUOTA", "VERSIONING", "CREATED"]);
     for bucket in buckets {
         let objects = bucket.quota_objects.map(|objects| counted(objects, "object"));
         let quotas: Vec<String> = bucket.quota_bytes.map(bytes).into_iter().chain(objects).collect();
         let quota = if quotas.is_empty() { "-".to_owned() } else { quotas.join(", ") };
         let versioning = format!("{}{}", bucket.versioning, if bucket.object_lock { ", object lock" } else { "" });
         table.row(&[
-            &bucket.name,
+            &format!("{}{}", bucket.name, if bucket.filling { " (filling)" } else { "" }),
             &bucket.objects.to_string(),
             &bucket.versions.to_string(),
             &bytes(bucket.bytes),
+            &or_dash(bucket.history_bytes.map(bytes)),
             &quota,
             &versioning,
             &timestamp(WallTime(bucket.created_ms)),
         ]);
     }
-    table.align_right(1..=4).render()
+    table.align_right(1..=5).render()
 }

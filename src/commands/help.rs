@@ -20,6 +20,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
             "node",
             "drive",
             "bucket",
+            "snapshot",
             "limit",
             "zone",
             "profile",
@@ -35,7 +36,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
         ],
     ),
     ("Identity", &["user", "key", "group", "role", "policy", "account", "sso"]),
-    ("Tools", &["apply", "export", "console", "env", "bench", "completions", "man"]),
+    ("Tools", &["apply", "export", "commit", "console", "env", "bench", "completions", "man"]),
 ];
 
 /// The complete command-line definition.

@@ -45,8 +45,9 @@ pub async fn run(UnreadableArgs { bucket, connection }: UnreadableArgs) -> anyho
 }
 
 fn render(unreadable: &UnreadableVersion) -> String {
-    let UnreadableVersion { bucket, key, version, latest, reason, .. } = unreadable;
-    let version = if *latest { String::new() } else { format!(" (version {version})") };
+    let UnreadableVersion { bucket, key, version, latest, in_history, reason, .. } = unreadable;
+    let history = if *in_history { ", only in history" } else { "" };
+    let version = if *latest { String::new() } else { format!(" (version {version}{history})") };
     format!("{reason:<12} {:>10}  {bucket}/{}{version}", bytes(unreadable.bytes), output::escape(key))
 }
 
@@ -61,6 +62,7 @@ mod tests {
             key: "a\nb\u{1b}[31m".into(),
             version: "null".into(),
             latest: true,
+            in_history: false,
             bytes: 2048,
             modified: String::new(),
             reason: "lost".into(),

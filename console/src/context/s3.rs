@@ -23,6 +23,11 @@ pub struct S3Request<'a> {
     invalid: Option<Error>,
 }
 
+/// The name under which S3 serves a bucket at a moment, or at present.
+pub fn alias(bucket: &str, at: Option<&str>) -> String {
+    at.map_or_else(|| bucket.to_owned(), |at| format!("{bucket}--{at}-s3alias"))
+}
+
 impl Context<'_> {
     /// The request for ListBuckets.
     pub fn service(&self) -> S3Request<'_> {
@@ -35,8 +40,19 @@ impl Context<'_> {
         S3Request { context: self, call: Call { method, path: format!("/{bucket}"), ..Call::default() }, invalid }
     }
 
-    pub fn object(&self, method: Method, bucket: &str, key: &str) -> S3Request<'_> {
+    /// Like [`Self::bucket`], but with a moment it addresses the bucket's read-only alias.
+    pub fn bucket_at(&self, method: Method, bucket: &str, at: Option<&str>) -> S3Request<'_> {
         let mut request = self.bucket(method, bucket);
+        request.call.path = format!("/{}", alias(bucket, at));
+        let is_word = |word: &str| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        if at.is_some_and(|at| !at.split('-').all(is_word)) {
+            request.invalid = Some(Error::invalid("the moment is invalid"));
+        }
+        request
+    }
+
+    pub fn object(&self, method: Method, bucket: &str, at: Option<&str>, key: &str) -> S3Request<'_> {
+        let mut request = self.bucket_at(method, bucket, at);
         request.call.path.extend(["/"].into_iter().chain(utf8_percent_encode(key, ESCAPED)));
         if key.is_empty() {
             request.invalid = Some(Error::invalid("the object key is missing"));

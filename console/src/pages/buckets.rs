@@ -1,10 +1,11 @@
-//! The list of buckets, and the settings of a bucket. Each setting has a module with its row on the page and its dialogs.
+//! The list of buckets, and the history and the settings of a bucket. Each setting has a module with its row on the page and its dialogs.
 
 mod cors;
 mod creation;
 mod deletion;
 mod encryption;
 mod export;
+pub(super) mod history;
 mod items;
 mod json;
 mod lifecycle;
@@ -19,10 +20,12 @@ mod settings;
 mod tags;
 mod versioning;
 
+use cairn_iam::history::GET_HISTORY;
 use maud::{Markup, html};
 
 pub(super) use self::public_access::{is_known_public, public_warning};
 use super::{Route, routes};
+use crate::context::Context;
 use crate::ui;
 use crate::url::url;
 
@@ -61,11 +64,36 @@ pub static ROUTES: &[Route] = routes![
     GET "bucket-private" => public_access::private_dialog,
     GET "bucket-block" => public_access::block_dialog,
     POST "bucket-block" => public_access::block,
+    GET "bucket-history" => history::page,
+    GET "history-settings" => history::settings::dialog,
+    POST "history-settings" => history::settings::save,
+    GET "history-off" => history::settings::off_dialog,
+    POST "history-off" => history::settings::switch_off,
+    GET "history-schedule" => history::settings::schedule_dialog,
+    POST "history-schedule" => history::settings::save_schedule,
+    GET "history-feed" => history::settings::feed_dialog,
+    POST "history-feed" => history::settings::save_feed,
+    GET "snapshot-create" => history::snapshots::dialog,
+    POST "snapshot-create" => history::snapshots::create,
+    GET "snapshot-delete" => history::snapshots::delete_dialog,
+    POST "snapshot-delete" => history::snapshots::delete,
+    GET "history-diff" => history::diff::page,
+    GET "bucket-rewind" => history::job::rewind_dialog,
+    POST "bucket-rewind-plan" => history::job::rewind_dialog,
+    POST "bucket-rewind" => history::job::rewind,
+    GET "bucket-fork" => history::job::fork_dialog,
+    POST "bucket-fork" => history::job::fork,
+    GET "history-cancel" => history::job::cancel_dialog,
+    POST "history-cancel" => history::job::cancel,
+    GET "bucket-undelete" => history::undelete::dialog,
+    POST "bucket-undelete" => history::undelete::undelete,
 ];
 
-/// The top of the pages of one bucket. `current_tab` is `Objects` or `Settings`.
-pub(super) fn header(bucket: &str, current_tab: &str, actions: Markup) -> Markup {
-    let tabs = [("Objects", url!("objects", bucket = bucket)), ("Settings", url!("bucket-settings", bucket = bucket))];
+/// The top of the pages of one bucket. `current_tab` is `Objects`, `History` or `Settings`.
+pub(super) fn header(cx: &Context<'_>, bucket: &str, current_tab: &str, actions: Markup) -> Markup {
+    let tabs = [("Objects", "objects"), ("History", "bucket-history"), ("Settings", "bucket-settings")];
+    let tabs = tabs.into_iter().filter(|(label, _)| *label != "History" || cx.may(GET_HISTORY));
+    let tabs = tabs.map(|(label, route)| (label, url!(route, bucket = bucket)));
     html! {
         (ui::breadcrumbs([("Buckets", url!("buckets"))]))
         (ui::header(ui::text(bucket), "", actions))

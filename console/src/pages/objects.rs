@@ -1,7 +1,8 @@
-//! The objects of a bucket: browsing, uploading, downloading, versions and deletion.
+//! The objects of a bucket: browsing, uploading, downloading, versions, the past and deletion.
 
 mod browse;
 mod delete;
+mod deleted;
 mod details;
 mod download;
 mod incomplete;
@@ -12,6 +13,7 @@ mod restore;
 mod share;
 mod tags;
 mod target;
+mod timeline;
 mod upload;
 mod versioning;
 
@@ -23,6 +25,7 @@ pub static ROUTES: &[Route] = routes![
     POST "folder-create" => browse::create_folder,
     GET "incomplete-uploads" => incomplete::dialog,
     POST "incomplete-uploads" => incomplete::abort,
+    GET "deleted-objects" => deleted::page,
     GET "object" => details::page,
     GET "download" => download::download,
     GET "object-share" => share::dialog,

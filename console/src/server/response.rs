@@ -125,6 +125,7 @@ fn error_page(error: &Error) -> Page {
         401 => ("lock", "Not logged in"),
         403 => ("lock", "Access denied"),
         404 => ("search", "Not found"),
+        410 => ("history", "No longer in history"),
         503 => ("cloud-off", "Temporarily unavailable"),
         _ => ("triangle-alert", "The request failed"),
     };

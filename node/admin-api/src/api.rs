@@ -20,6 +20,7 @@ pub mod console;
 pub mod drain;
 pub mod drive;
 pub mod durability;
+pub mod history;
 pub mod identity;
 pub mod kms;
 pub mod limit;

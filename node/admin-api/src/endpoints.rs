@@ -7,8 +7,8 @@ use http::{Method, StatusCode};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
 use crate::api::{
-    Empty, audit, backup, bucket, console, drain, drive, identity, kms, limit, log, metrics, node, placement, profile,
-    quarantine, raft, rebalance, recovery, repair, secret, sso, status, trace, unreadable,
+    Empty, audit, backup, bucket, console, drain, drive, history, identity, kms, limit, log, metrics, node, placement,
+    profile, quarantine, raft, rebalance, recovery, repair, secret, sso, status, trace, unreadable,
 };
 
 /// The common prefix of all paths.
@@ -16,6 +16,9 @@ pub const PREFIX: &str = "/.cairn/v1/";
 
 /// The action of an endpoint whose handler authorizes the `iam:` actions that the request needs, on the entities that it names.
 pub const IDENTITY: &str = "identity";
+
+/// The endpoints below this path require their action on the bucket that the request names, instead of on the cluster.
+const BUCKET_SCOPE: &str = "history/";
 
 /// The client's timeout for a read.
 const SHORT: Duration = Duration::from_secs(30);
@@ -61,6 +64,11 @@ pub enum Input {
 }
 
 impl Route {
+    /// Whether the handler authorizes the caller, because the resource depends on the request.
+    pub fn is_authorized_by_handler(&self) -> bool {
+        self.action == IDENTITY || self.path.starts_with(BUCKET_SCOPE)
+    }
+
     /// Where the fields of a request are sent.
     pub fn input(&self) -> Input {
         match self.path.split_once('{') {
@@ -191,6 +199,46 @@ endpoints! {
     GET_BUCKET_LIMIT: GET "buckets/limit", bucket::BucketLimitRequest => OK bucket::BucketLimit, SHORT, "cairn:GetBucketLimit";
     /// Changes how many buckets an account may own.
     SET_BUCKET_LIMIT: POST "buckets/limit", bucket::SetBucketLimitRequest => OK bucket::BucketLimit, LONG, "cairn:SetBucketLimit";
+
+    /// Returns the history settings that new buckets get.
+    GET_DEFAULT_HISTORY: GET "buckets/default-history", Empty => OK history::DefaultHistory, SHORT, "cairn:GetHistory";
+    /// Changes the history settings that new buckets get.
+    SET_DEFAULT_HISTORY: POST "buckets/default-history", history::SettingsChange => OK history::DefaultHistory, LONG, "cairn:SetDefaultHistory";
+    /// Removes the past of a key or prefix, also from snapshots. Repeat the request until `next` is null.
+    PURGE_HISTORY: POST "buckets/purge-history", history::PurgeHistoryRequest => OK history::PurgedHistory, LONG, "cairn:PurgeHistory";
+    /// Gives up the history and the snapshots of a deleted bucket.
+    RELEASE_DELETED_BUCKET: POST "buckets/release-deleted", history::DeletedBucketRequest => OK Empty, LONG, "cairn:PurgeHistory";
+
+    /// Returns the history settings of a bucket, the space that they cost, and the readable range.
+    GET_HISTORY: GET "history/settings", history::BucketRequest => OK history::BucketHistory, SHORT, "cairn:GetHistory";
+    /// Changes the history, the snapshot schedule or the change feed of a bucket.
+    SET_HISTORY: POST "history/settings", history::SetHistoryRequest => OK history::BucketHistory, LONG, "cairn:PutHistory";
+    /// Returns the log index and the read-only alias of a moment.
+    RESOLVE_MOMENT: GET "history/moment", history::MomentRequest => OK history::MomentAlias, SHORT, "cairn:ReadHistory";
+    /// Lists the snapshots of a bucket, oldest first.
+    LIST_SNAPSHOTS: GET "history/snapshots", history::BucketRequest => OK Vec<history::BucketSnapshot>, SHORT, "cairn:GetHistory";
+    /// Creates a snapshot.
+    CREATE_SNAPSHOT: POST "history/snapshots", history::CreateSnapshotRequest => CREATED history::BucketSnapshot, LONG, "cairn:CreateSnapshot";
+    /// Deletes a snapshot.
+    DELETE_SNAPSHOT: POST "history/snapshots/remove", history::SnapshotRequest => OK Empty, LONG, "cairn:DeleteSnapshot";
+    /// Returns a page of the keys that differ between two moments.
+    DIFF_BUCKET: GET "history/diff", history::DiffRequest => OK history::DiffPage, SHORT, "cairn:ReadHistory";
+    /// Returns a page of the deleted objects that history can restore.
+    LIST_DELETED_OBJECTS: GET "history/deleted-objects", history::DeletedObjectsRequest => OK history::DeletedObjectPage, SHORT, "cairn:ReadHistory";
+    /// Returns a page of the plan of a rewind, without changing anything.
+    PLAN_REWIND: GET "history/rewind", history::PlanRewindRequest => OK history::RewindPlan, SHORT, "cairn:ReadHistory";
+    /// Takes a snapshot, and starts returning a bucket or prefix to an earlier moment.
+    START_REWIND: POST "history/rewind", history::StartRewindRequest => ACCEPTED history::HistoryJob, LONG, "cairn:RewindBucket";
+    /// Creates a bucket, and starts filling it with the versions that another had at a moment.
+    FORK_BUCKET: POST "history/fork", history::ForkRequest => ACCEPTED history::HistoryJob, LONG, "cairn:ForkBucket";
+    /// Returns the running or the most recent rewind or fork of a bucket.
+    GET_HISTORY_JOB: GET "history/job", history::JobRequest => OK history::HistoryJob, SHORT, "cairn:GetHistory";
+    /// Cancels a rewind. Cancelling a fork requires `cairn:ForkBucket` instead.
+    CANCEL_HISTORY_JOB: POST "history/job/cancel", history::BucketRequest => OK history::HistoryJob, LONG, "cairn:RewindBucket";
+    /// Returns a page of the deleted buckets whose history still exists.
+    LIST_DELETED_BUCKETS: GET "history/deleted", history::ListDeletedRequest => OK history::DeletedBucketPage, SHORT, "cairn:GetHistory";
+    /// Brings a deleted bucket back, empty and private.
+    UNDELETE_BUCKET: POST "history/undelete", history::UndeleteRequest => OK history::BucketHistory, LONG, "cairn:UndeleteBucket";
 
     /// Returns a page of the users, roles, accounts and buckets that have a limit.
     LIST_LIMITS: GET "limits", limit::ListLimitsRequest => OK limit::LimitsPage, SHORT, "cairn:ListLimits";

@@ -32,6 +32,8 @@ pub enum ErrorCode {
     MethodNotAllowed,
     /// 409: the operation is unsafe in the current state, or conflicts with a concurrent change.
     Conflict,
+    /// 410: the moment is older than the bucket's history. The message names the oldest readable one.
+    HistoryExpired,
     /// 503: the request cannot be served now. Retry, or try another node. A change may still have taken effect.
     Unavailable,
     /// 503: the node has no quorum. The body is a `NoQuorumReport`.
@@ -51,6 +53,7 @@ impl ErrorCode {
             Self::NotFound | Self::UnknownRoute => StatusCode::NOT_FOUND,
             Self::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
             Self::Conflict => StatusCode::CONFLICT,
+            Self::HistoryExpired => StatusCode::GONE,
             Self::Unavailable | Self::NoQuorum => StatusCode::SERVICE_UNAVAILABLE,
             Self::InsufficientStorage => StatusCode::INSUFFICIENT_STORAGE,
             Self::Internal => StatusCode::INTERNAL_SERVER_ERROR,

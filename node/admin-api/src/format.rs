@@ -12,6 +12,7 @@ pub mod traffic;
 
 use cairn_core::WallTime;
 use time::UtcDateTime;
+use time::format_description::well_known::Rfc3339;
 use time::macros::format_description;
 
 /// Formats a size with a binary unit, such as `1.5 GiB`.
@@ -46,6 +47,12 @@ pub fn timestamp(time: WallTime) -> String {
     let format = format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");
     let time = UtcDateTime::from_unix_timestamp_nanos(i128::from(time.as_millis()) * 1_000_000);
     time.unwrap_or(UtcDateTime::MAX).format(format).expect("a UTC time has every component of the format")
+}
+
+/// Parses a time in RFC 3339 format.
+pub fn parse_timestamp(text: &str) -> Option<WallTime> {
+    let nanos = time::OffsetDateTime::parse(text, &Rfc3339).ok()?.unix_timestamp_nanos();
+    u64::try_from(nanos / 1_000_000).ok().map(WallTime)
 }
 
 #[cfg(test)]

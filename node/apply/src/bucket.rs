@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 
 use cairn_admin_api::api::bucket::{Bucket, ListBucketsRequest, SetQuotaRequest};
+use cairn_admin_api::api::history::{BucketRequest, HistorySettings, SetHistoryRequest, SettingsChange};
+use cairn_admin_api::format::duration;
 use cairn_admin_api::{endpoints, grant};
 use cairn_core::BucketName;
 use cairn_iam::policy::PolicyKind;
@@ -30,6 +32,17 @@ const UNITS: [(&str, u64); 11] = [
     ("KB", 1000),
     ("B", 1),
 ];
+
+fn parse_size(node: &Node<'_>) -> Parsed<u64> {
+    let Some(text) = node.value.as_str() else { return node.number() };
+    let in_unit = |&(unit, factor)| text.strip_suffix(unit)?.trim().parse::<u64>().ok()?.checked_mul(factor);
+    UNITS.iter().find_map(in_unit).ok_or_else(|| node.problem(r#"expected a size such as "500GiB""#))
+}
+
+fn size(bytes: u64) -> Value {
+    let unit = UNITS.into_iter().find(|&(_, factor)| bytes >= factor && bytes.is_multiple_of(factor));
+    unit.map_or(bytes.into(), |(unit, factor)| format!("{}{unit}", bytes / factor).into())
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Versioning {
@@ -78,12 +91,7 @@ impl Quota {
             return Ok(Self::default());
         }
         let fields = node.fields("bytes objects")?;
-        let bytes = fields.parse("bytes", |node| {
-            let Some(text) = node.value.as_str() else { return node.number() };
-            let in_unit = |&(unit, factor)| text.strip_suffix(unit)?.trim().parse::<u64>().ok()?.checked_mul(factor);
-            UNITS.iter().find_map(in_unit).ok_or_else(|| node.problem(r#"expected a size such as "500GiB""#))
-        })?;
-        Ok(Self { bytes, objects: fields.parse("objects", Node::number)? })
+        Ok(Self { bytes: fields.parse("bytes", parse_size)?, objects: fields.parse("objects", Node::number)? })
     }
 
     fn of(bucket: &Bucket) -> Self {
@@ -91,14 +99,36 @@ impl Quota {
     }
 
     fn value(self) -> Option<Value> {
-        let size = |bytes: u64| {
-            let unit = UNITS.into_iter().find(|&(_, factor)| bytes >= factor && bytes.is_multiple_of(factor));
-            unit.map_or(bytes.into(), |(unit, factor)| format!("{}{unit}", bytes / factor).into())
-        };
         let members = [("bytes", self.bytes.map(size)), ("objects", self.objects.map(Value::from))];
         let quota: Value = members.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
         (quota != json!({})).then_some(quota)
     }
+}
+
+/// The result has no schedule: a file does not manage that.
+fn parse_history(node: &Node<'_>) -> Parsed<Option<HistorySettings>> {
+    if node.value.as_bool() == Some(false) {
+        return Ok(None);
+    }
+    let fields = node.fields("window guaranteed limit")?;
+    let seconds = |key| fields.parse(key, |node| node.check(duration::parse(node.string()?)));
+    let window_seconds = seconds("window")?.ok_or_else(|| node.problem("needs a window"))?;
+    let guaranteed_seconds = seconds("guaranteed")?.unwrap_or(window_seconds);
+    node.require(guaranteed_seconds <= window_seconds, "guaranteed must not exceed the window")?;
+    let limit_bytes = fields.parse("limit", parse_size)?;
+    Ok(Some(HistorySettings { window_seconds, guaranteed_seconds, limit_bytes, schedule: None }))
+}
+
+fn history_value(settings: HistorySettings) -> Value {
+    let [window, guaranteed] = [settings.window_seconds, settings.guaranteed_seconds].map(duration::exact);
+    let limit = settings.limit_bytes.map(|limit| ("limit", size(limit)));
+    [("window", window.into()), ("guaranteed", guaranteed.into())].into_iter().chain(limit).collect()
+}
+
+async fn read_history(server: &dyn Transport, bucket: &str) -> Result<Option<Value>> {
+    let history =
+        transport::admin(server, endpoints::GET_HISTORY, &BucketRequest { bucket: bucket.to_owned() }).await?;
+    Ok(history.settings.map(history_value))
 }
 
 #[derive(Debug, Default)]
@@ -106,6 +136,7 @@ pub struct WantedBucket {
     pub name: String,
     versioning: Option<Versioning>,
     quota: Option<Quota>,
+    history: Option<Option<HistorySettings>>,
     settings: Vec<(&'static Setting, Option<Configuration>)>,
     policy: Option<Option<Value>>,
     /// The prefix of the public objects.
@@ -122,9 +153,10 @@ impl WantedBucket {
     pub fn parse(node: &Node<'_>, buckets: &BTreeSet<String>) -> Parsed<Self> {
         let mut bucket = Self::named(&node.check(BucketName::new(node.key))?);
         let keys = SETTINGS.iter().map(|setting| setting.key).collect::<Vec<_>>().join(" ");
-        let fields = node.fields(&format!("versioning quota policy public_read {keys}"))?;
+        let fields = node.fields(&format!("versioning quota history policy public_read {keys}"))?;
         bucket.versioning = fields.parse("versioning", Versioning::parse)?;
         bucket.quota = fields.parse("quota", Quota::parse)?;
+        bucket.history = fields.parse("history", parse_history)?;
         for setting in &SETTINGS {
             let Some(field) = fields.get(setting.key) else { continue };
             let wanted = setting.parse(field)?;
@@ -192,6 +224,21 @@ impl WantedBucket {
                 let (bytes, objects) = (Some(wanted.bytes), Some(wanted.objects));
                 let request = SetQuotaRequest { bucket: name.to_owned(), bytes, objects };
                 plan.push(admin_request(endpoints::SET_QUOTA, &request)?);
+            }
+        }
+        if let Some(wanted) = self.history {
+            let current = if exists { read_history(server, name).await? } else { None };
+            // A new bucket may get history from the cluster's default.
+            if plan.differs("history", current, wanted.map(history_value)) || !exists {
+                let settings = SettingsChange {
+                    window_seconds: wanted.map(|it| it.window_seconds),
+                    guaranteed_seconds: wanted.map(|it| it.guaranteed_seconds),
+                    limit_bytes: wanted.map(|it| it.limit_bytes),
+                    schedule: None,
+                    off: wanted.is_none(),
+                };
+                let request = SetHistoryRequest { bucket: name.to_owned(), settings, feed_seconds: None };
+                plan.push(admin_request(endpoints::SET_HISTORY, &request)?);
             }
         }
         let has_policy = self.policy.is_some() || self.public_read.is_some();
@@ -283,6 +330,14 @@ pub async fn export(
     let line = |field: &str, value: Option<Value>| value.map(|value| crate::text::assignment(field, &value));
     let mut lines = Vec::from_iter(line("versioning", Versioning::read(server, name).await?.value()));
     lines.extend(line("quota", described.and_then(|bucket| Quota::of(bucket).value())));
+    if described.is_none_or(|bucket| bucket.history_bytes.is_some()) {
+        match read_history(server, name).await {
+            Err(error) if error.status() == Some(403) => {
+                lines.push("# History is left out, because reading it requires cairn:GetHistory.".to_owned());
+            }
+            history => lines.extend(line("history", history?)),
+        }
+    }
     for setting in &SETTINGS {
         match setting.read(server, name).await? {
             Some(logging) if setting.key == LOGGING && !buckets.contains(log_target(&logging)) => {

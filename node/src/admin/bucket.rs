@@ -7,6 +7,7 @@ use cairn_core::{BucketId, BucketName};
 use cairn_iam::entity;
 use cairn_metadata::{Client, View, query};
 use cairn_state_machine::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Versioning};
+use cairn_state_machine::rows::history::HistoryRow;
 use cairn_state_machine::rows::identity::{EntityId, EntityKind};
 use cairn_state_machine::rows::owner::{EVERY_OWNER, OwnerRow};
 use cairn_state_machine::rows::upload::BucketUploadsRow;
@@ -109,5 +110,7 @@ fn describe(view: &View, id: BucketId, row: BucketRow) -> Result<Bucket> {
         upload_parts: uploads.parts,
         quota_bytes: quota.bytes,
         quota_objects: quota.objects,
+        history_bytes: HistoryRow::get(view, &id)?.map(|history| history.bytes()),
+        filling: row.filling.is_some(),
     })
 }

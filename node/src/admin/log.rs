@@ -9,7 +9,9 @@ use cairn_admin_api::api::WAIT_SECONDS_MAX;
 use cairn_admin_api::api::log::{LogChange, LogOutcome, LogPage, LogRequest, is_bucket_filter};
 use cairn_core::{BucketId, LogIndex, SessionId};
 use cairn_metadata::{Client, LogContent, LogEntry, LogReadError, MetadataNode, View};
+use cairn_state_machine::operation::HistoryChange;
 use cairn_state_machine::rows::bucket::{BucketRow, bucket_id_at, creation_position};
+use cairn_state_machine::rows::history::DeletedBucketRow;
 use cairn_state_machine::rows::session::{SessionKind, SessionRow};
 use cairn_state_machine::{Batch, Operation, Proposal, Row, RowError};
 
@@ -156,7 +158,8 @@ impl<'a> PageBuilder<'a> {
         if let Some(known) = self.buckets.get(&id) {
             return Ok(known.clone());
         }
-        let name = match BucketRow::get(&self.view, &id)? {
+        let deleted = DeletedBucketRow::get(&self.view, &id)?.map(|deleted| deleted.row);
+        let name = match BucketRow::get(&self.view, &id)?.or(deleted) {
             Some(row) => Some(row.name.to_string()),
             None if self.lookups < LOOKUPS_MAX => {
                 self.lookups += 1;
@@ -175,7 +178,9 @@ impl<'a> PageBuilder<'a> {
         let LogContent::Batch(batch) = &page.entries.first()?.content else { return None };
         let mut operations = batch.proposals.iter().flat_map(|proposal| &proposal.operations);
         match operations.nth(usize::from(ordinal)).map(Operation::unguarded) {
-            Some(Operation::CreateBucket { name, .. }) => Some(name.to_string()),
+            Some(Operation::CreateBucket { name, .. } | Operation::History(_, HistoryChange::Fork { name, .. })) => {
+                Some(name.to_string())
+            }
             _ => None,
         }
     }

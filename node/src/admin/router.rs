@@ -8,7 +8,7 @@ use axum::extract::Request;
 use axum::response::Response;
 use axum::routing::{MethodFilter, on};
 use bytes::Bytes;
-use cairn_admin_api::endpoints::{self as api, Endpoint, IDENTITY, Input, PREFIX, Route};
+use cairn_admin_api::endpoints::{self as api, Endpoint, Input, PREFIX, Route};
 use cairn_admin_api::{ApiError, Empty, ErrorCode, openapi};
 use cairn_erasure::CodingPool;
 use cairn_gateway::AdminPermission;
@@ -29,8 +29,8 @@ use super::status::StatusService;
 use super::trace::{self, Tracer};
 use super::unreadable::UnreadableScanner;
 use super::{
-    AdminDeps, audit, backup, bucket, console, drain, drive, identity, kms, limit, log, metrics, node, placement,
-    profile, quarantine, raft, rebalance, recovery, repair, secret, sso, status, unreadable,
+    AdminDeps, audit, backup, bucket, console, drain, drive, history, identity, kms, limit, log, metrics, node,
+    placement, profile, quarantine, raft, rebalance, recovery, repair, secret, sso, status, unreadable,
 };
 use crate::metrics_history::History;
 
@@ -41,7 +41,7 @@ pub(super) fn build(
     scanner: &Arc<UnreadableScanner>,
     master_keys: &Arc<kms::Kms>,
     tracer: &Arc<Tracer>,
-    history: &Arc<History>,
+    samples: &Arc<History>,
 ) -> Router {
     let client = &deps.client;
     let nodes = Arc::new(NodeDirectory::new(deps));
@@ -51,6 +51,7 @@ pub(super) fn build(
     let audits = Arc::new(audit::Audits::new(deps));
     let backups = Arc::new(backup::BackupService::new(deps));
     let salvager = Arc::new(Salvager::new(client.clone(), deps.drives.clone(), CodingPool::inline()));
+    let buckets = history::scope::Deps { client: client.clone(), clock: deps.clock.clone() };
 
     let mut routes = Routes::default();
     routes.add(api::GET_STATUS, status, status::get);
@@ -100,6 +101,25 @@ pub(super) fn build(
     routes.add(api::SET_QUOTA, client, bucket::set_quota);
     routes.add(api::GET_BUCKET_LIMIT, client, bucket::get_limit);
     routes.add(api::SET_BUCKET_LIMIT, client, bucket::set_limit);
+    routes.add(api::GET_DEFAULT_HISTORY, &buckets, history::get_default);
+    routes.add_with_caller(api::SET_DEFAULT_HISTORY, &buckets, history::set_default);
+    routes.add_with_caller(api::PURGE_HISTORY, &buckets, history::deleted::purge);
+    routes.add_with_caller(api::RELEASE_DELETED_BUCKET, &buckets, history::deleted::release);
+    routes.add_with_caller(api::GET_HISTORY, &buckets, history::get);
+    routes.add_with_caller(api::SET_HISTORY, &buckets, history::set);
+    routes.add_with_caller(api::RESOLVE_MOMENT, &buckets, history::resolve);
+    routes.add_with_caller(api::LIST_SNAPSHOTS, &buckets, history::list_snapshots);
+    routes.add_with_caller(api::CREATE_SNAPSHOT, &buckets, history::create_snapshot);
+    routes.add_with_caller(api::DELETE_SNAPSHOT, &buckets, history::delete_snapshot);
+    routes.add_with_caller(api::DIFF_BUCKET, &buckets, history::diff::diff);
+    routes.add_with_caller(api::LIST_DELETED_OBJECTS, &buckets, history::diff::deleted_objects);
+    routes.add_with_caller(api::PLAN_REWIND, &buckets, history::diff::plan);
+    routes.add_with_caller(api::START_REWIND, &buckets, history::job::rewind);
+    routes.add_with_caller(api::FORK_BUCKET, &buckets, history::job::fork);
+    routes.add_with_caller(api::GET_HISTORY_JOB, &buckets, history::job::get);
+    routes.add_with_caller(api::CANCEL_HISTORY_JOB, &buckets, history::job::cancel);
+    routes.add_with_caller(api::LIST_DELETED_BUCKETS, &buckets, history::deleted::list);
+    routes.add_with_caller(api::UNDELETE_BUCKET, &buckets, history::deleted::undelete);
     routes.add(api::LIST_LIMITS, client, limit::list);
     routes.add(api::GET_LIMITS, client, limit::get);
     routes.add(api::SET_LIMITS, client, limit::set);
@@ -111,7 +131,7 @@ pub(super) fn build(
     routes.add(api::LIST_UNREADABLE, scanner, unreadable::list);
     routes.add(api::READ_LOG, &(deps.node.clone(), client.clone()), log::read);
     routes.add(api::GET_TRACE, tracer, trace::get);
-    routes.add(api::GET_METRICS_HISTORY, &(history.clone(), status.clone()), metrics::get);
+    routes.add(api::GET_METRICS_HISTORY, &(samples.clone(), status.clone()), metrics::get);
     routes.add(api::GET_AUDIT, &audits, audit::get);
     routes.add(api::START_AUDIT, &audits, audit::start);
     routes.add(api::GET_RAFT, &deps.node, raft::get);
@@ -148,9 +168,9 @@ const UNKNOWN_ROUTE_ACTION: &str = "cairn:GetOpenApi";
 
 /// What a request requires of its caller.
 pub(super) fn permission(method: &Method, path: &str) -> AdminPermission {
-    match find_route(method, path).map_or(UNKNOWN_ROUTE_ACTION, |route| route.action) {
-        IDENTITY => AdminPermission::Identity,
-        action => AdminPermission::Cluster(action),
+    match find_route(method, path) {
+        Some(route) if route.is_authorized_by_handler() => AdminPermission::Identity,
+        route => AdminPermission::Cluster(route.map_or(UNKNOWN_ROUTE_ACTION, |route| route.action)),
     }
 }
 
@@ -193,7 +213,7 @@ impl Routes {
         F: Future<Output = Result<R>> + Send + 'static,
     {
         let (route, state) = (endpoint.route, state.clone());
-        assert_ne!(route.action, IDENTITY, "the handler of {} must authorize its caller", route.name);
+        assert!(!route.is_authorized_by_handler(), "the handler of {} must authorize its caller", route.name);
         let erased = move |_: Option<Caller>, uri: Uri, body: Bytes| -> BoxFuture<'static, _> {
             let response = decode(route, &uri, &body).map(|request| handler(state.clone(), request));
             Box::pin(async move { encode(&response?.await?) })
@@ -357,7 +377,7 @@ mod tests {
 
     #[test]
     fn policies_accept_the_action_of_every_endpoint() {
-        for route in api::ALL.iter().filter(|route| route.action != IDENTITY) {
+        for route in api::ALL.iter().filter(|route| route.action != api::IDENTITY) {
             let policy = serde_json::json!({"Statement": {"Effect": "Deny", "Action": route.action, "Resource": "*"}});
             let (kind, account) =
                 (cairn_iam::policy::PolicyKind::Identity, cairn_state_machine::rows::identity::EntityId(0));
@@ -367,7 +387,7 @@ mod tests {
 
     #[test]
     fn only_reads_have_the_actions_of_the_read_only_policy() {
-        for route in api::ALL.iter().filter(|route| route.action != IDENTITY) {
+        for route in api::ALL.iter().filter(|route| route.action != api::IDENTITY) {
             let verb = route.action.strip_prefix("cairn:").unwrap();
             let read_only = ["Get", "List", "Plan", "Check"].iter().any(|prefix| verb.starts_with(prefix));
             assert!(!read_only || route.method == Method::GET, "{}", route.name);

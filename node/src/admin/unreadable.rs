@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use cairn_admin_api::api::unreadable::{UnreadablePage, UnreadableRequest, UnreadableVersion};
 use cairn_core::{BucketId, Clock};
+use cairn_metadata::query::StoredAs;
 use cairn_metadata::{Client, View};
 use cairn_repair::status::health::walk::{VersionWalk, VisitedVersion};
 use cairn_repair::{Health, StatusTracker, Unavailable};
@@ -133,7 +134,8 @@ fn describe(entry: &VisitedVersion<'_>, bucket: String) -> UnreadableVersion {
         bucket,
         key: entry.key.as_str().to_owned(),
         version: cairn_objects::format_version_id(entry.version.version, entry.version.null),
-        latest: entry.newest,
+        latest: entry.stored_as == StoredAs::Newest,
+        in_history: matches!(entry.stored_as, StoredAs::Removed(_)),
         bytes: entry.bytes,
         modified: timestamp(entry.version.modified),
         reason: if entry.health == Health::Lost { "lost" } else { "unreachable" }.to_owned(),

@@ -108,6 +108,10 @@ fn usage(registry: &mut Registry, status: &ClusterStatus) {
     gauge(registry, "recovery_unfinished", help, u64::from(status.unfinished_recovery().is_some()));
     gauge(registry, "bucket_quotas", "Buckets that have a quota", usage.quotas);
     gauge(registry, "bucket_quotas_nearly_full", "Buckets at 90% of their quota or more", usage.quotas_nearly_full);
+    gauge(registry, "history_bytes", "Space that the history of all buckets holds", usage.history_bytes);
+    let help = "Buckets that refuse writes because their history has reached its limit";
+    gauge(registry, "history_limits_reached", help, usage.history_limits_reached);
+    gauge(registry, "history_jobs", "Running rewinds and forks", usage.history_jobs);
     let help = "Bytes of small objects stored inline in the metadata until they are packed into a stripe";
     gauge(registry, "stored_in_metadata_bytes", help, usage.bytes_in_metadata);
 }

@@ -18,7 +18,7 @@ pub fn row(bucket: &str) -> Markup {
         (empty_button(bucket, "small danger"))
         (ui::dialog_button(url!("bucket-delete", bucket = bucket), "small danger", "Delete bucket"))
     };
-    setting::row("Empty or delete", "Neither can be undone.", Ok(State { description, actions }))
+    setting::row("Empty or delete", "Without history, neither can be undone.", Ok(State { description, actions }))
 }
 
 fn empty_button(bucket: &str, classes: &str) -> Markup {

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 
 use cairn_admin_api::api::bucket::{Bucket, ListBucketsRequest};
+use cairn_admin_api::api::history::HistoryJobKind;
 use cairn_admin_api::api::profile::Profiles;
 use cairn_admin_api::api::status::{ClusterStatus, RedundancyCounts};
 use cairn_admin_api::format::bytes;
 use cairn_admin_api::{Empty, endpoints};
+use http::StatusCode;
 use maud::{Markup, html};
 
-use super::{is_known_public, profile, quota};
+use super::{history, is_known_public, profile, quota};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::reply::{Page, Reply, Section};
@@ -24,8 +26,15 @@ struct Details {
     usage: Option<BTreeMap<String, Bucket>>,
     profiles: Option<Profiles>,
     status: Option<ClusterStatus>,
-    public: Vec<String>,
+    /// The badges that warn about a bucket, by its name.
+    badges: BTreeMap<String, Markup>,
     failures: Vec<Error>,
+}
+
+impl Details {
+    fn has_history(&self) -> bool {
+        self.usage.iter().flatten().any(|(_, bucket)| bucket.history_bytes.is_some())
+    }
 }
 
 pub async fn page(cx: &Context<'_>) -> Result<Reply> {
@@ -44,7 +53,9 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
             (ui::dialog_button(url!("bucket-create"), "primary", html! { (ui::icon("plus")) "Create bucket" }))
         }
     };
-    Ok(Page::new(Section::Buckets, "Buckets", html! { (ui::header("Buckets", "", actions)) (content) }).into())
+    let deleted = history::undelete::card(cx).await.unwrap_or_else(|error| ui::failure(&error));
+    Ok(Page::new(Section::Buckets, "Buckets", html! { (ui::header("Buckets", "", actions)) (content) (deleted) })
+        .into())
 }
 
 fn open_by_name() -> Markup {
@@ -91,29 +102,39 @@ async fn buckets(cx: &Context<'_>, listing: &Element) -> Markup {
 }
 
 async fn details(cx: &Context<'_>, names: &[&str]) -> Details {
-    let (usage, profiles, status, public) = futures::join!(
+    let (usage, profiles, status, badges) = futures::join!(
         if_allowed(cx, "cairn:ListBuckets", usage(cx, names)),
         if_allowed(cx, "cairn:ListProfiles", cx.admin(endpoints::LIST_PROFILES, &Empty {})),
         if_allowed(cx, "cairn:GetStatus", cx.admin(endpoints::GET_STATUS, &Empty {})),
-        public(cx, names),
+        badges(cx, names),
     );
-    let failures = [usage.as_ref().err(), profiles.as_ref().err(), status.as_ref().err(), public.as_ref().err()];
+    let failures = [usage.as_ref().err(), profiles.as_ref().err(), status.as_ref().err(), badges.as_ref().err()];
     let failures = failures.into_iter().flatten().cloned().collect();
     Details {
         usage: usage.ok().flatten(),
         profiles: profiles.ok().flatten(),
         status: status.ok().flatten(),
-        public: public.unwrap_or_default(),
+        badges: badges.unwrap_or_default(),
         failures,
     }
 }
 
-async fn public(cx: &Context<'_>, names: &[&str]) -> Result<Vec<String>> {
-    let mut public = Vec::new();
+async fn badges(cx: &Context<'_>, names: &[&str]) -> Result<BTreeMap<String, Markup>> {
+    let mut badges = BTreeMap::new();
     for name in names {
-        public.extend(is_known_public(cx, name).await?.then(|| (*name).to_owned()));
+        let badge = match is_known_public(cx, name).await {
+            Ok(is_public) => is_public.then(|| ui::badge(Tone::Danger, "Public")),
+            // S3 responds with 503 for a fork that is not complete.
+            Err(error) => match history::if_visible(cx, name).await?.and_then(|history| history.job) {
+                Some(job) if job.kind == HistoryJobKind::Fork && error.status == StatusCode::SERVICE_UNAVAILABLE => {
+                    Some(ui::badge(Tone::Info, "Fork in progress"))
+                }
+                _ => return Err(error),
+            },
+        };
+        badges.extend(badge.map(|badge| ((*name).to_owned(), badge)));
     }
-    Ok(public)
+    Ok(badges)
 }
 
 async fn if_allowed<T>(cx: &Context<'_>, action: &str, load: impl Future<Output = Result<T>>) -> Result<Option<T>> {
@@ -135,7 +156,9 @@ async fn usage(cx: &Context<'_>, names: &[&str]) -> Result<BTreeMap<String, Buck
 
 fn table(entries: &[&Element], details: &Details) -> Markup {
     let mut headings = vec!["Name"];
-    headings.extend(details.usage.iter().flat_map(|_| ["Objects|number", "Size|number", "Quota|wide"]));
+    headings.extend(details.usage.iter().flat_map(|_| ["Objects|number", "Size|number"]));
+    headings.extend(details.has_history().then_some("History|number wide"));
+    headings.extend(details.usage.iter().map(|_| "Quota|wide"));
     headings.extend(details.profiles.iter().map(|_| "Profile|wide"));
     headings.extend(["Created|wide", "Actions|row-actions"]);
     ui::table("Buckets", &headings, html! { @for entry in entries { (row(entry, details)) } })
@@ -149,7 +172,7 @@ fn row(entry: &Element, details: &Details) -> Markup {
         tr {
             td { div.actions {
                 a href=(url!("objects", bucket = name)) { (ui::text(name)) }
-                @if details.public.iter().any(|public| public == name) { (ui::badge(Tone::Danger, "Public")) }
+                @if let Some(badge) = details.badges.get(name) { (badge) }
                 @if let Some(degraded) = degraded { (redundancy(&degraded.counts)) }
                 @if bucket.is_some_and(|it| it.object_lock) {
                     (ui::badge(Tone::Neutral, "Object Lock"))
@@ -160,6 +183,11 @@ fn row(entry: &Element, details: &Details) -> Markup {
             @if details.usage.is_some() {
                 td.number { @if let Some(bucket) = bucket { (ui::number(bucket.objects)) } }
                 td.number { @if let Some(bucket) = bucket { (bytes(bucket.bytes)) } }
+                @if details.has_history() {
+                    td.number.wide {
+                        @match bucket.and_then(|it| it.history_bytes) { Some(held) => (bytes(held)), None => span.muted { "Off" } }
+                    }
+                }
                 td.wide { @if let Some(bucket) = bucket { (quota::summary(bucket)) } }
             }
             @if let Some(profiles) = &details.profiles { td.wide { (ui::text(profile::class_of(profiles, name))) } }

@@ -62,14 +62,32 @@ pub async fn row(cx: &Context<'_>, bucket: &str) -> Markup {
     setting::row("Quota", "Limits the size and the number of objects.", state)
 }
 
-pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
-    let bucket = cx.required("bucket")?;
-    let Bucket { quota_bytes, quota_objects, .. } = usage(cx, bucket).await?;
-    let exact = quota_bytes.and_then(|size| {
+/// The fields `size` and `unit` for a limit.
+pub fn size_fields(label: &str, limit: Option<u64>) -> Markup {
+    let exact = limit.and_then(|size| {
         let (unit, factor) = UNITS.into_iter().rfind(|(_, factor)| size.is_multiple_of(*factor))?;
         Some(((size / factor).to_string(), unit))
     });
     let (size, unit) = exact.unwrap_or((String::new(), "GiB"));
+    html! {
+        div.fields {
+            (Field::number("size", label).value(size).placeholder("No limit"))
+            (Field::select("unit", "Unit", UNITS.map(|(unit, _)| (unit, unit))).value(unit))
+        }
+    }
+}
+
+/// Reads [`size_fields`].
+pub fn size(cx: &Context<'_>) -> Result<Option<u64>> {
+    let unit = UNITS.into_iter().find(|(unit, _)| cx.optional("unit") == Some(unit));
+    let (_, factor) = unit.ok_or_else(|| Error::invalid("the unit is unknown"))?;
+    let too_large = || Error::invalid("the size is too large");
+    cx.parse::<u64>("size")?.map(|size| size.checked_mul(factor).ok_or_else(too_large)).transpose()
+}
+
+pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
+    let bucket = cx.required("bucket")?;
+    let Bucket { quota_bytes, quota_objects, .. } = usage(cx, bucket).await?;
     let mut command = Command::new("cairn bucket quota")
         .arg(bucket)
         .template("--bytes", "{size}{unit}")
@@ -82,10 +100,7 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
     }
     let fields = html! {
         p { "A write that would exceed the quota fails. Existing objects are kept, and can always be deleted." }
-        div.fields {
-            (Field::number("size", "Maximum size").value(size).placeholder("No limit"))
-            (Field::select("unit", "Unit", UNITS.map(|(unit, _)| (unit, unit))).value(unit))
-        }
+        (size_fields("Maximum size", quota_bytes))
         (Field::number("objects", "Maximum number of objects").placeholder("No limit")
             .value(quota_objects.map(|count| count.to_string()).unwrap_or_default())
             .help("Versions, delete markers, incomplete uploads and their parts all count. With only a maximum size, \
@@ -95,12 +110,8 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
 }
 
 pub async fn save(cx: &Context<'_>) -> Result<Reply> {
-    let unit = UNITS.into_iter().find(|(unit, _)| cx.optional("unit") == Some(unit));
-    let (_, factor) = unit.ok_or_else(|| Error::invalid("the unit is unknown"))?;
-    let too_large = || Error::invalid("the size is too large");
-    let size = cx.parse::<u64>("size")?.map(|size| size.checked_mul(factor).ok_or_else(too_large)).transpose()?;
     let bucket = cx.required("bucket")?.to_owned();
-    let request = SetQuotaRequest { bucket, bytes: Some(size), objects: Some(cx.parse("objects")?) };
+    let request = SetQuotaRequest { bucket, bytes: Some(size(cx)?), objects: Some(cx.parse("objects")?) };
     cx.admin(endpoints::SET_QUOTA, &request).await?;
     Ok(Reply::done("Saved the quota."))
 }

@@ -34,7 +34,7 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
         tags::TAGS.row(cx, bucket).boxed(),
     );
     let body = html! {
-        (header(bucket, "Settings", html! {}))
+        (header(cx, bucket, "Settings", html! {}))
         (warning)
         (card("Data protection", protection))
         (card("Storage", storage))

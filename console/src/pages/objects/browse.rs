@@ -1,16 +1,18 @@
-//! The list of a folder. `assets/upload.js` handles its selection, its search form and its uploads.
+//! The list of a folder. `assets/upload.js` handles its selection, its search form, its time slider and its uploads.
 
 use cairn_admin_api::format::bytes;
+use cairn_iam::history::READ_HISTORY;
 use futures::future::join3;
 use http::{Method, StatusCode};
 use maud::{Markup, html};
 
 use super::listing::{Entry, Listing, Position, Query, encode};
 use super::target::{Target, breadcrumbs, split_folder};
+use super::timeline::{self, Past};
 use super::{incomplete, upload};
 use crate::context::Context;
 use crate::error::{Error, Result};
-use crate::pages::buckets;
+use crate::pages::buckets::{self, history};
 use crate::reply::{Page, Reply, Section};
 use crate::ui::{self, Command, Field, Form, Tone, icon};
 use crate::url::{Url, url};
@@ -24,12 +26,14 @@ struct View<'a> {
     folder: &'a str,
     search: &'a str,
     versions: bool,
+    /// A moment of the bucket's history, or `None` for the present.
+    at: Option<&'a str>,
 }
 
 impl View<'_> {
     fn url(self, route: &'static str) -> Url {
         let versions = if self.versions { "true" } else { "" };
-        url!(route, bucket = self.bucket, prefix = self.folder, versions = versions)
+        url!(route, bucket = self.bucket, prefix = self.folder, versions = versions, at = self.at.unwrap_or_default())
     }
 
     fn first_page(self) -> Url {
@@ -41,25 +45,39 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
     // A search with a slash enters a folder. That is the way in for a user who may list only one prefix.
     let prefix = ["prefix", "search"].map(|name| cx.optional(name).unwrap_or_default()).concat();
     let (bucket, (folder, search), versions) = (cx.required("bucket")?, split_folder(&prefix), cx.flag("versions"));
-    let (view, after) = (View { bucket, folder, search, versions }, Position::of(cx));
-    let query = Query { bucket, prefix: &prefix, folders: true, versions, limit: ROWS_PER_PAGE };
+    let history = history::if_visible(cx, bucket).await;
+    let known = history.as_ref().ok().and_then(Option::as_ref);
+    if let Some(history) = known.filter(|history| history::is_filling(history)) {
+        let body = html! { (buckets::header(cx, bucket, "Objects", html! {})) (history::job_card(cx, history)) };
+        return Ok(Page::new(Section::Buckets, bucket, body).live(1).into());
+    }
+    let past = Past::of(cx, known).await?;
+    let at = past.as_ref().map(|past| past.moment.as_str());
+    let (view, after) = (View { bucket, folder, search, versions: versions && at.is_none(), at }, Position::of(cx));
+    let query = Query { bucket, at, prefix: &prefix, folders: true, versions: view.versions, limit: ROWS_PER_PAGE };
     let (listing, incomplete, is_public) =
         join3(query.page(cx, &after), incomplete::notice(cx, bucket, folder), buckets::is_known_public(cx, bucket))
             .await;
+    let readable = known.filter(|history| history.settings.is_some() && cx.may(READ_HISTORY));
     let list = match listing {
         Ok(listing) => list(view, listing, after.key.is_some()),
-        Err(error) if error.is_denied() => denied(versions),
+        Err(error) if error.is_denied() => denied(view.versions),
         Err(error) if error.status == StatusCode::NOT_FOUND || error.status == StatusCode::BAD_REQUEST => {
             return Err(error);
         }
         Err(error) => ui::failure(&error),
     };
     let actions = html! {
-        (ui::dialog_button(view.url("folder-create"), "", html! { (icon("folder-plus")) "New folder" }))
-        (upload::buttons())
+        @if at.is_none() {
+            (ui::dialog_button(view.url("folder-create"), "", html! { (icon("folder-plus")) "New folder" }))
+            (upload::buttons())
+        } @else if history::may_rewind(cx) {
+            @let label = if folder.is_empty() { "Rewind the bucket" } else { "Rewind this folder" };
+            (ui::dialog_button(view.url("bucket-rewind"), "", html! { (icon("undo-2")) (label) }))
+        }
     };
     let body = html! {
-        (buckets::header(bucket, "Objects", actions))
+        (buckets::header(cx, bucket, "Objects", actions))
         (upload::panel(bucket, folder))
         div.stack {
             @match is_public {
@@ -67,17 +85,20 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
                 Ok(false) => {}
                 Err(error) => (ui::failure(&error)),
             }
+            @if let Err(error) = &history { (ui::failure(error)) }
         }
-        section.card.browser aria-label="Objects" { (toolbar(view)) (list) }
-        (incomplete)
+        @if let Some(history) = readable { (timeline::slider(cx, history, folder, past.as_ref()).await) }
+        @if let Some(past) = &past { (past.notice("folder", View { at: None, ..view }.url("objects"))) }
+        section.card.browser.past[at.is_some()] aria-label="Objects" { (toolbar(view, readable.is_some())) (list) }
+        @if at.is_none() { (incomplete) }
     };
     Ok(Page::new(Section::Buckets, format!("{bucket}/{folder}"), body).script("upload.js").into())
 }
 
-fn toolbar(view: View<'_>) -> Markup {
+fn toolbar(view: View<'_>, has_history: bool) -> Markup {
     html! {
         div.card-header {
-            (breadcrumbs(view.bucket, view.folder))
+            (breadcrumbs(view.bucket, view.folder, view.at))
             div.actions {
                 button.danger type="button" data-selection=(view.url("selection-plan")) hidden {
                     (icon("trash-2")) span {}
@@ -87,13 +108,18 @@ fn toolbar(view: View<'_>) -> Markup {
                     input type="search" name="search" value=(view.search) aria-label="Search by prefix"
                         placeholder="Search by prefix" autocapitalize="none" spellcheck="false";
                 }
-                a.button href=(View { versions: !view.versions, ..view }.first_page()) {
-                    (icon("history")) @if view.versions { "Hide versions" } @else { "Show versions" }
+                @if view.at.is_some() {
+                    a.button href=(view.url("history-diff")) { "Compare with now" }
+                } @else {
+                    @if has_history { a.button href=(view.url("deleted-objects")) { "Deleted objects" } }
+                    a.button href=(View { versions: !view.versions, ..view }.first_page()) {
+                        (icon("history")) @if view.versions { "Hide versions" } @else { "Show versions" }
+                    }
                 }
                 @if view.versions {
                     (ui::dialog_button(view.url("prefix-undelete"), "", html! { (icon("undo-2")) "Undo deletions" }))
                 }
-                @if !view.folder.is_empty() {
+                @if !view.folder.is_empty() && view.at.is_none() {
                     button.quiet.square type="button" data-dialog=(view.url("prefix-delete"))
                         aria-label="Delete this folder" title="Delete this folder" { (icon("trash-2")) }
                 }
@@ -120,7 +146,7 @@ fn list(view: View<'_>, Listing { folders, mut entries, next }: Listing, is_late
             div.table role="group" aria-label="Folders and objects" tabindex="0" {
                 table {
                     thead { tr {
-                        th { input type="checkbox" data-select-all aria-label="Select all"; }
+                        @if view.at.is_none() { th { input type="checkbox" data-select-all aria-label="Select all"; } } @else { td {} }
                         th { "Name" }
                         th.number { "Size" }
                         th.wide { "Modified" }
@@ -140,6 +166,8 @@ fn list(view: View<'_>, Listing { folders, mut entries, next }: Listing, is_late
 fn empty(view: View<'_>, is_later_page: bool) -> Markup {
     if is_later_page {
         ui::empty("folder-open", "No more objects", "The rest of this list has been deleted.")
+    } else if view.search.is_empty() && view.at.is_some() {
+        ui::empty("history", "Nothing here at that moment", "Choose another time.")
     } else if view.search.is_empty() {
         let title = if view.folder.is_empty() { "This bucket is empty" } else { "This folder is empty" };
         ui::empty("upload", title, "Drop files or folders on this page, or choose Upload files.")
@@ -152,15 +180,15 @@ fn empty(view: View<'_>, is_later_page: bool) -> Markup {
     }
 }
 
-fn checkbox(name: &str, value: &str, label: &str) -> Markup {
-    html! { input type="checkbox" name=(name) value=(value) aria-label={ "Select " (ui::printable(label)) }; }
+fn checkbox(view: View<'_>, name: &str, value: &str, label: &str) -> Markup {
+    html! { @if view.at.is_none() { input type="checkbox" name=(name) value=(value) aria-label={ "Select " (ui::printable(label)) }; } }
 }
 
 fn folder_row(view: View<'_>, folder: &str) -> Markup {
     let name = folder.strip_prefix(view.folder).unwrap_or(folder);
     html! {
-        tr {
-            td { (checkbox("folder", &encode(name), name)) }
+        tr.folder {
+            td { (checkbox(view, "folder", &encode(name), name)) }
             td { a href=(View { folder, ..view }.url("objects")) { (icon("folder")) (ui::text(name)) } }
             td {} td.wide {} td {}
         }
@@ -172,10 +200,10 @@ fn object_row(view: View<'_>, entry: &Entry) -> Markup {
     let value = format!("{}?{}", encode(name), entry.version.as_deref().unwrap_or_default());
     let label = if name.trim().is_empty() { "(no name)" } else { name };
     let version = entry.version.as_deref().filter(|_| !entry.is_latest);
-    let target = Target { bucket: view.bucket, key: &entry.key, version };
+    let target = Target { bucket: view.bucket, key: &entry.key, version, at: view.at };
     html! {
         tr.noncurrent[!entry.is_latest] {
-            td { (checkbox("object", &value, label)) }
+            td { (checkbox(view, "object", &value, label)) }
             td {
                 a href=(target.url("object")) {
                     (icon(if entry.is_latest { "file" } else { "corner-down-right" })) (ui::text(label))
@@ -189,6 +217,7 @@ fn object_row(view: View<'_>, entry: &Entry) -> Markup {
             td.number { @if !entry.is_delete_marker { (bytes(entry.size)) } }
             td.wide { (ui::time(entry.modified_ms)) }
             td.row-actions {
+                @if view.at.is_some() { (ui::dialog_button(target.url("object-restore"), "small", "Restore")) }
                 @if !entry.is_delete_marker {
                     a.button.quiet.square href=(target.url("download")) aria-label="Download" { (icon("download")) }
                 } @else if entry.is_latest {
@@ -215,7 +244,8 @@ pub async fn create_folder(cx: &Context<'_>) -> Result<Reply> {
         return Err(Error::invalid("the name must not begin or end with a slash"));
     }
     let key = format!("{}{name}/", cx.optional("prefix").unwrap_or_default());
-    match cx.object(Method::PUT, cx.required("bucket")?, &key).header("if-none-match", "*").body("").send().await {
+    match cx.object(Method::PUT, cx.required("bucket")?, None, &key).header("if-none-match", "*").body("").send().await
+    {
         Err(error) if error.status == StatusCode::PRECONDITION_FAILED => {
             Err(Error::new(StatusCode::CONFLICT, "a folder with this name exists already"))
         }

@@ -3,7 +3,7 @@
 //! A large deletion is a series of requests, each for one batch. Its position only advances, so objects that cannot be deleted
 //! are counted once and never tried again.
 
-use cairn_admin_api::format::{bytes, counted};
+use cairn_admin_api::format::{bytes, counted, duration};
 use http::{Method, StatusCode};
 use maud::{Markup, html};
 use serde_json::json;
@@ -13,6 +13,7 @@ use super::target::{Target, split_folder};
 use super::versioning::Versioning;
 use crate::context::Context;
 use crate::error::{Error, Result};
+use crate::pages::buckets::history;
 use crate::reply::Reply;
 use crate::ui::{self, Command, Form, Tone};
 use crate::url::{Url, url};
@@ -32,7 +33,14 @@ const VERSIONS_QUERY: &str = "{Objects: [Versions, DeleteMarkers][].{Key: Key, V
 const MARKERS_QUERY: &str = "{Objects: DeleteMarkers[?IsLatest].{Key: Key, VersionId: VersionId}}";
 
 /// Says whether a deletion can be undone.
-fn consequence(versioning: Versioning, versions: bool) -> Markup {
+async fn consequence(cx: &Context<'_>, versioning: Versioning, versions: bool) -> Result<Markup> {
+    let settings = history::if_visible(cx, cx.required("bucket")?).await?.and_then(|history| history.settings);
+    if let Some(settings) = settings.filter(|settings| settings.window_seconds > 0) {
+        let window = duration::exact(settings.window_seconds);
+        let text =
+            format!("This bucket's history keeps deleted data for up to {window}, and frees its space only then.");
+        return Ok(ui::notice(Tone::Info, text));
+    }
     let (tone, text) = match (versioning, versions) {
         (Versioning::Off, _) => (Tone::Danger, "This bucket keeps no versions. The deletion cannot be undone."),
         (_, true) => (Tone::Danger, "Deleting a version cannot be undone. Locked versions are not deleted."),
@@ -50,7 +58,7 @@ fn consequence(versioning: Versioning, versions: bool) -> Markup {
             (Tone::Danger, "Unless this bucket keeps versions, the deletion cannot be undone.")
         }
     };
-    ui::notice(tone, text)
+    Ok(ui::notice(tone, text))
 }
 
 pub async fn object_dialog(cx: &Context<'_>) -> Result<Reply> {
@@ -69,7 +77,7 @@ pub async fn object_dialog(cx: &Context<'_>) -> Result<Reply> {
             "This deletes " @if let Some(id) = target.version { "version " code { (ui::text(id)) } " of " }
             strong { (name) } "."
         }
-        (consequence(Versioning::of(cx, target.bucket).await?, target.version.is_some()))
+        (consequence(cx, Versioning::of(cx, target.bucket).await?, target.version.is_some()).await?)
     };
     let title = if target.version.is_some() { "Delete version" } else { "Delete object" };
     Ok(Reply::dialog(title, Form::new(target.url("object-delete"), title, command).dangerous().fields(plan)))
@@ -82,7 +90,7 @@ pub async fn delete_object(cx: &Context<'_>) -> Result<Reply> {
     if target.version.is_none() {
         return Ok(Reply::done_and_go(format!("Deleted {}.", target.name()), folder));
     }
-    let query = Query { bucket: target.bucket, prefix: target.key, folders: false, versions: true, limit: 1 };
+    let query = Query { bucket: target.bucket, at: None, prefix: target.key, folders: false, versions: true, limit: 1 };
     let rest = query.page(cx, &Position::default()).await;
     let has_versions = rest.is_ok_and(|rest| rest.entries.iter().any(|entry| entry.key == target.key));
     let message = if cx.flag("marker") { "Removed the delete marker." } else { "Deleted the version." };
@@ -173,7 +181,7 @@ impl<'a> Deletion<'a> {
     }
 
     fn query<'q>(&'q self, prefix: &'q str) -> Query<'q> {
-        Query { bucket: self.bucket, prefix, folders: false, versions: self.versions, limit: BATCH_KEYS_MAX }
+        Query { bucket: self.bucket, at: None, prefix, folders: false, versions: self.versions, limit: BATCH_KEYS_MAX }
     }
 
     fn counted(&self, count: u64) -> String {
@@ -233,13 +241,13 @@ impl<'a> Deletion<'a> {
         command
     }
 
-    fn notes(&self, versioning: Versioning, total: Option<u64>) -> Markup {
-        html! {
-            (consequence(versioning, self.versions))
+    async fn notes(&self, cx: &Context<'_>, versioning: Versioning, total: Option<u64>) -> Result<Markup> {
+        Ok(html! {
+            (consequence(cx, versioning, self.versions).await?)
             @if self.versions && total.is_none_or(|total| total > BATCH_KEYS_MAX as u64) {
                 small { "The command deletes 1,000 versions of a folder each time it runs." }
             }
-        }
+        })
     }
 
     /// Deletes one batch. `route` receives the next one, and `destination` is shown after the last.
@@ -297,7 +305,7 @@ async fn delete_batch(cx: &Context<'_>, bucket: &str, entries: &[Entry], tally: 
         failures.extend(errors.map(|error| error.join(": ")));
     }
     for Entry { key, version, .. } in single {
-        let target = Target { bucket, key, version: version.as_deref() };
+        let target = Target { version: version.as_deref(), ..Target::new(bucket, key) };
         if let Err(error) = target.request(cx, Method::DELETE).send().await {
             failures.push(format!("{key}: {error}"));
         }
@@ -317,7 +325,7 @@ pub async fn prefix_dialog(cx: &Context<'_>) -> Result<Reply> {
     let (content, total) = deletion.measure(cx).await?;
     let plan = html! {
         p { "This deletes " strong { (content) } " in " code { (ui::text(&format!("{bucket}/{prefix}"))) } "." }
-        (deletion.notes(versioning, total))
+        (deletion.notes(cx, versioning, total).await?)
         @if versioning != Versioning::Off {
             @let other = url!("prefix-delete", bucket = bucket, prefix = prefix, versions = !versions);
             @let label = if versions { "Keep the versions instead" } else { "Delete all versions instead" };
@@ -374,7 +382,7 @@ pub async fn selection_dialog(cx: &Context<'_>) -> Result<Reply> {
             @for name in names.iter().take(NAMES_MAX) { li { (ui::text(name)) } }
             @if names.len() > NAMES_MAX { li.muted { "and " (names.len() - NAMES_MAX) " more" } }
         }
-        (deletion.notes(Versioning::of(cx, deletion.bucket).await?, in_folders))
+        (deletion.notes(cx, Versioning::of(cx, deletion.bucket).await?, in_folders).await?)
     };
     let total = in_folders.map(|count| count + objects.len() as u64);
     let form = Form::new(with_total(deletion.url("selection-delete"), total), "Delete", deletion.command()).dangerous();

@@ -9,12 +9,14 @@ use percent_encoding::utf8_percent_encode;
 
 use super::listing::{Entry, Listing, Position, Query, milliseconds};
 use super::target::{Head, Target, breadcrumbs};
+use super::timeline::Past;
 use super::{placement, preview, tags};
-use crate::context::Context;
+use crate::context::{Context, alias};
 use crate::error::{Error, Result};
 use crate::pages::buckets::is_known_public;
 use crate::reply::{Page, Reply, Section};
 use crate::ui::{self, Tone, icon};
+use crate::url::url;
 
 const VERSIONS_PER_PAGE: usize = 20;
 
@@ -34,6 +36,9 @@ const PROPERTIES: [(&str, &str); 10] = [
 
 pub async fn page(cx: &Context<'_>) -> Result<Reply> {
     let (target, after) = (Target::of(cx)?, Position::of(cx));
+    if let Some(past) = Past::of(cx, None).await? {
+        return past_page(cx, Target { at: Some(&past.moment), ..target }, &past).await;
+    }
     let (head, versions) = join(target.head(cx), list_versions(cx, target, &after)).await;
     let entries = versions.as_ref().map_or(&[][..], |listing| &listing.entries);
     let latest = entries.first().filter(|entry| entry.is_latest);
@@ -47,7 +52,7 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
     let is_versioned = head.as_ref().is_ok_and(|head| head.get("x-amz-version-id").is_some())
         || entries.iter().any(|entry| entry.is_delete_marker || entry.version.as_deref() != Some("null"));
     let body = html! {
-        (breadcrumbs(target.bucket, target.folder()))
+        (breadcrumbs(target.bucket, target.folder(), None))
         (body)
         @if is_versioned {
             @let list = versions.map(|listing| version_list(target, &listing, after.key.is_some()));
@@ -57,10 +62,36 @@ pub async fn page(cx: &Context<'_>) -> Result<Reply> {
     Ok(Page::new(Section::Buckets, target.name(), body).into())
 }
 
+async fn past_page(cx: &Context<'_>, target: Target<'_>, past: &Past) -> Result<Reply> {
+    let head = target.head(cx).await?;
+    let (preview, tags) = Box::pin(join(preview::render(cx, target, &head), tags::card(cx, target))).await;
+    let actions = html! {
+        (ui::dialog_button(target.url("object-restore"), "", html! { (icon("undo-2")) "Restore" }))
+        a.button.primary href=(target.url("download")) { (icon("download")) "Download" }
+    };
+    let body = html! {
+        (breadcrumbs(target.bucket, target.folder(), target.at))
+        (ui::header(ui::text(target.name()), summary(&head), actions))
+        (past.notice("object", url!("objects", bucket = target.bucket, prefix = target.folder())))
+        div.object {
+            (ui::card("Preview", html! {}, preview.unwrap_or_else(|error| ui::failure(&error))))
+            div.stack { (ui::card("Properties", html! {}, properties(target, &head))) (metadata(&head)) (tags) }
+        }
+    };
+    Ok(Page::new(Section::Buckets, target.name(), body).into())
+}
+
+fn summary(head: &Head) -> Markup {
+    html! {
+        (bytes(head.size()))
+        @if let Some(time) = head.get("last-modified").and_then(milliseconds) { " · Modified " (ui::time(time)) }
+    }
+}
+
 async fn list_versions(cx: &Context<'_>, target: Target<'_>, after: &Position) -> Result<Listing> {
     let Target { bucket, key, .. } = target;
     // A key sorts before all others that begin with it.
-    let query = Query { bucket, prefix: key, folders: false, versions: true, limit: VERSIONS_PER_PAGE };
+    let query = Query { bucket, at: None, prefix: key, folders: false, versions: true, limit: VERSIONS_PER_PAGE };
     let mut listing = query.page(cx, after).await?;
     listing.entries.retain(|entry| entry.key == key);
     listing.next = listing.next.filter(|next| next.key.as_deref() == Some(key));
@@ -102,12 +133,8 @@ async fn content(cx: &Context<'_>, target: Target<'_>, head: &Head, latest: Opti
         (ui::dialog_button(target.url("object-share"), "", html! { (icon("link")) "Share" }))
         a.button.primary href=(target.url("download")) { (icon("download")) "Download" }
     };
-    let summary = html! {
-        (bytes(head.size()))
-        @if let Some(time) = head.get("last-modified").and_then(milliseconds) { " · Modified " (ui::time(time)) }
-    };
     html! {
-        (ui::header(ui::text(target.name()), summary, actions))
+        (ui::header(ui::text(target.name()), summary(head), actions))
         @if target.version.is_some() && latest.is_some_and(|latest| latest.version.as_deref() != target.version) {
             @let link = html! { a href=(target.current().url("object")) { "Show the current version" } };
             (ui::notice(Tone::Info, html! { "This is an older version. " (link) }))
@@ -140,7 +167,7 @@ fn properties(target: Target<'_>, head: &Head) -> Markup {
     let checksums = head.all().filter_map(|(name, value)| Some((name.strip_prefix("x-amz-checksum-")?, value)));
     html! {
         dl.properties {
-            dt { "S3 URI" } dd.mono { (ui::text(&format!("s3://{}/{}", target.bucket, target.key))) }
+            dt { "S3 URI" } dd.mono { (ui::text(&format!("s3://{}/{}", alias(target.bucket, target.at), target.key))) }
             dt { "Size" } dd { (ui::number(head.size())) @if head.size() == 1 { " byte" } @else { " bytes" } }
             @for (name, label) in PROPERTIES {
                 @if let Some(value) = head.get(name) { dt { (label) } dd { (ui::text(value)) } }

@@ -64,8 +64,7 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
     for (index, Upload { key, id, started_ms }) in uploads.iter().enumerate() {
         let (name, value) = (format!("upload{index}"), format!("{}?{id}", encode(key)));
         command = command.when(&name, &value, |command| {
-            let command =
-                Target { bucket, key, version: None }.options(command.words("aws s3api abort-multipart-upload"));
+            let command = Target::new(bucket, key).options(command.words("aws s3api abort-multipart-upload"));
             command.option("--upload-id", id).words("\n")
         });
         rows.push(html! {
@@ -96,7 +95,7 @@ pub async fn abort(cx: &Context<'_>) -> Result<Reply> {
         return Err(Error::invalid("select at least one upload"));
     }
     for (key, id) in &selected {
-        upload::abort_upload(cx, Target { bucket, key: &decode(key), version: None }, id).await?;
+        upload::abort_upload(cx, Target::new(bucket, &decode(key)), id).await?;
     }
     Ok(Reply::done(format!("Aborted {}.", counted(selected.len(), "upload"))))
 }

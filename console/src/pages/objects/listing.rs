@@ -46,6 +46,8 @@ impl Position {
 #[derive(Debug, Clone, Copy)]
 pub struct Query<'a> {
     pub bucket: &'a str,
+    /// A moment of the bucket's history, or `None` for the present.
+    pub at: Option<&'a str>,
     pub prefix: &'a str,
     /// Whether to return folders in place of the keys below them.
     pub folders: bool,
@@ -64,7 +66,7 @@ pub struct Listing {
 impl Query<'_> {
     pub async fn page(self, cx: &Context<'_>, after: &Position) -> Result<Listing> {
         let request = cx
-            .bucket(Method::GET, self.bucket)
+            .bucket_at(Method::GET, self.bucket, self.at)
             .query("encoding-type", "url")
             .query("max-keys", &self.limit.to_string())
             .query("prefix", self.prefix)

@@ -1,4 +1,4 @@
-//! Restores a version by copying it over the current one.
+//! Restores a version, or the object of an earlier moment, by copying it over the current one.
 //!
 //! Above the limit of CopyObject, each request copies one part of a multipart upload, and the last one completes it.
 
@@ -12,7 +12,7 @@ use super::listing::milliseconds;
 use super::target::{Head, Target};
 use super::versioning::Versioning;
 use super::{tags, upload};
-use crate::context::{Context, S3Request};
+use crate::context::{Context, S3Request, alias};
 use crate::error::{Error, Result};
 use crate::reply::Reply;
 use crate::ui::{self, Command, Form, Tone};
@@ -39,13 +39,14 @@ const COPIED_HEADERS: [&str; 8] = [
 const STORAGE_CLASS: &str = "x-amz-storage-class";
 
 fn source<'a>(cx: &'a Context<'_>) -> Result<Target<'a>> {
-    Ok(Target { version: Some(cx.required("version")?), ..Target::of(cx)? })
+    let source = Target::of(cx)?;
+    source.version.or(source.at).map(|_| source).ok_or_else(|| Error::invalid("the version is missing"))
 }
 
 /// The value of `x-amz-copy-source`, with the key as given.
 fn copy_source(source: Target<'_>, key: impl core::fmt::Display) -> String {
-    let version = utf8_percent_encode(source.version.unwrap_or_default(), ESCAPED);
-    format!("{}/{key}?versionId={version}", source.bucket)
+    let version = source.version.map(|version| format!("?versionId={}", utf8_percent_encode(version, ESCAPED)));
+    format!("{}/{key}{}", alias(source.bucket, source.at), version.unwrap_or_default())
 }
 
 fn copy<'a>(cx: &'a Context<'_>, source: Target<'_>) -> S3Request<'a> {
@@ -75,12 +76,15 @@ pub async fn dialog(cx: &Context<'_>) -> Result<Reply> {
             " (" (bytes(head.size())) ") is copied with its metadata and tags. The copy becomes the current version."
             @if versioning == Versioning::Enabled { " All existing versions are kept." }
         }
-        @if versioning != Versioning::Enabled {
+        @if source.at.is_some() {
+            p.muted { "If an object with this key exists now, it is replaced, and history keeps it like any other." }
+        } @else if versioning != Versioning::Enabled {
             @let text = "While versioning is suspended, the copy permanently replaces the version with the id null.";
             (ui::notice(Tone::Warning, text))
         }
     };
-    Ok(Reply::dialog("Restore version", Form::new(source.url("object-restore"), "Restore", command).fields(plan)))
+    let title = if source.at.is_some() { format!("Restore {}", source.name()) } else { "Restore version".to_owned() };
+    Ok(Reply::dialog(title, Form::new(source.url("object-restore"), "Restore", command).fields(plan)))
 }
 
 pub async fn restore(cx: &Context<'_>) -> Result<Reply> {
@@ -104,6 +108,9 @@ pub async fn restore(cx: &Context<'_>) -> Result<Reply> {
 }
 
 fn restored(source: Target<'_>) -> Reply {
+    if source.at.is_some() {
+        return Reply::done(format!("Restored {}.", source.name()));
+    }
     Reply::done_and_go("Restored the version.", source.current().url("object"))
 }
 

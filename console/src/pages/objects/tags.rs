@@ -41,18 +41,19 @@ pub async fn card(cx: &Context<'_>, target: Target<'_>) -> Markup {
         Ok(tags) => tags,
         Err(error) => return ui::card("Tags", html! {}, ui::failure(&error)),
     };
-    let add = html! { @if tags.len() < TAGS_MAX { (ui::dialog_button(target.url("object-tag"), "small", "Add tag")) } };
+    let can_add = target.at.is_none() && tags.len() < TAGS_MAX;
+    let add = html! { @if can_add { (ui::dialog_button(target.url("object-tag"), "small", "Add tag")) } };
     let rows = html! {
         @for (key, value) in &tags {
             tr {
                 td { (ui::text(key)) }
                 td { (ui::text(value)) }
-                td.row-actions {
+                td.row-actions { @if target.at.is_none() {
                     button.quiet.square type="button" data-dialog=(target.url("object-tag").with("tag", key))
                         aria-label={ "Edit " (ui::printable(key)) } { (icon("pencil")) }
                     button.quiet.square type="button" data-dialog=(target.url("object-untag").with("tag", key))
                         aria-label={ "Remove " (ui::printable(key)) } { (icon("x")) }
-                }
+                } }
             }
         }
     };

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use http::{HeaderMap, Method, StatusCode};
 use maud::Markup;
 
-use crate::context::{Context, S3Request};
+use crate::context::{Context, S3Request, alias};
 use crate::error::{Error, Result};
 use crate::ui::{self, Command};
 use crate::url::{Url, url};
@@ -19,15 +19,22 @@ pub struct Target<'a> {
     pub key: &'a str,
     /// `None` for the current version.
     pub version: Option<&'a str>,
+    /// A moment of the bucket's history, or `None` for the present.
+    pub at: Option<&'a str>,
 }
 
 impl<'a> Target<'a> {
+    pub fn new(bucket: &'a str, key: &'a str) -> Self {
+        Self { bucket, key, version: None, at: None }
+    }
+
     pub fn of(cx: &'a Context<'_>) -> Result<Self> {
-        Ok(Self { bucket: cx.required("bucket")?, key: cx.required("key")?, version: cx.optional("version") })
+        let (version, at) = (cx.optional("version"), cx.optional("at"));
+        Ok(Self { bucket: cx.required("bucket")?, key: cx.required("key")?, version, at })
     }
 
     pub fn current(self) -> Self {
-        Self { version: None, ..self }
+        Self::new(self.bucket, self.key)
     }
 
     pub fn folder(self) -> &'a str {
@@ -40,16 +47,17 @@ impl<'a> Target<'a> {
     }
 
     pub fn url(self, route: &'static str) -> Url {
-        url!(route, bucket = self.bucket, key = self.key, version = self.version.unwrap_or_default())
+        let (version, at) = (self.version.unwrap_or_default(), self.at.unwrap_or_default());
+        url!(route, bucket = self.bucket, key = self.key, version = version, at = at)
     }
 
     pub fn request<'c>(self, cx: &'c Context<'_>, method: Method) -> S3Request<'c> {
-        cx.object(method, self.bucket, self.key).optional_query("versionId", self.version)
+        cx.object(method, self.bucket, self.at, self.key).optional_query("versionId", self.version)
     }
 
     /// Appends the options with which `aws s3api` names this version.
     pub fn options(self, command: Command) -> Command {
-        let command = command.option("--bucket", self.bucket).option("--key", self.key);
+        let command = command.option("--bucket", alias(self.bucket, self.at)).option("--key", self.key);
         self.version.into_iter().fold(command, |command, version| command.option("--version-id", version))
     }
 
@@ -61,6 +69,8 @@ impl<'a> Target<'a> {
                 StatusCode::BAD_REQUEST => "the object needs a customer-provided key (SSE-C), or its name is invalid",
                 StatusCode::FORBIDDEN => "you do not have permission to read this object",
                 StatusCode::NOT_FOUND if self.version.is_some() => "this version does not exist",
+                StatusCode::NOT_FOUND if self.at.is_some() => "this object did not exist at that moment",
+                StatusCode::GONE => "that moment is no longer in the bucket's history",
                 StatusCode::NOT_FOUND => "this object does not exist",
                 StatusCode::METHOD_NOT_ALLOWED => "this version is a delete marker, which has no content",
                 _ => return error,
@@ -98,7 +108,7 @@ pub fn split_folder(key: &str) -> (&str, &str) {
 }
 
 /// Links to the top of a bucket and to each folder down to `folder`.
-pub fn breadcrumbs(bucket: &str, folder: &str) -> Markup {
+pub fn breadcrumbs(bucket: &str, folder: &str, at: Option<&str>) -> Markup {
     let mut end = 0;
     let links = folder.split_terminator('/').map(|name| {
         end += name.len() + 1;
@@ -110,8 +120,8 @@ pub fn breadcrumbs(bucket: &str, folder: &str) -> Markup {
         links.drain(..omitted);
         links[0].0 = "…";
     }
-    let links = links.into_iter().map(|(label, prefix)| (label, url!("objects", bucket = bucket, prefix = prefix)));
-    ui::breadcrumbs([(bucket, url!("objects", bucket = bucket))].into_iter().chain(links))
+    let link = |prefix| url!("objects", bucket = bucket, prefix = prefix, at = at.unwrap_or_default());
+    ui::breadcrumbs([(bucket, "")].into_iter().chain(links).map(|(label, prefix)| (label, link(prefix))))
 }
 
 #[cfg(test)]
@@ -120,9 +130,9 @@ mod tests {
 
     #[test]
     fn breadcrumbs_keep_empty_segments_and_are_bounded() {
-        let links = breadcrumbs("b", "/../é//").0;
+        let links = breadcrumbs("b", "/../é//", None).0;
         assert_eq!(links.matches("(no name)").count(), 2);
         assert!(links.contains("prefix=%2F..%2F%C3%A9%2F%2F\""), "{links}");
-        assert_eq!(breadcrumbs("b", &"/".repeat(1000)).0.matches("<a ").count(), BREADCRUMB_FOLDERS_MAX + 2);
+        assert_eq!(breadcrumbs("b", &"/".repeat(1000), None).0.matches("<a ").count(), BREADCRUMB_FOLDERS_MAX + 2);
     }
 }

@@ -54,6 +54,10 @@ pub struct Bucket {
     pub quota_bytes: Option<u64>,
     /// The quota on the number of versions, delete markers, uploads and parts.
     pub quota_objects: Option<u64>,
+    /// The space that its history holds; null if it has none.
+    pub history_bytes: Option<u64>,
+    /// Whether it is a fork that is not complete yet.
+    pub filling: bool,
 }
 
 /// Changes the quotas of a bucket. An omitted quota is unchanged, and null removes a quota.
@@ -102,8 +106,8 @@ pub struct BucketLimit {
 }
 
 /// Distinguishes a field that is null from one that is omitted.
-pub(super) fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<u64>>, D::Error> {
-    Option::deserialize(deserializer).map(Some)
+pub(super) fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(input: D) -> Result<Option<Option<T>>, D::Error> {
+    Option::deserialize(input).map(Some)
 }
 
 #[cfg(test)]

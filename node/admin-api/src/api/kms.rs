@@ -59,7 +59,7 @@ pub struct KeyUsage {
     pub name: String,
     /// Its version in Vault; null for a key from a key file.
     pub vault_version: Option<u32>,
-    /// The number of object versions.
+    /// The number of object versions, including the copies that bucket history keeps.
     pub versions: u64,
     /// The number of multipart uploads in progress.
     pub uploads: u64,

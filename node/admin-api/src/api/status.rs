@@ -145,6 +145,15 @@ pub struct Usage {
     pub quotas: u64,
     /// The number of buckets that have used at least 90% of their quota.
     pub quotas_nearly_full: u64,
+    /// The space that the history of all buckets holds, including deleted ones.
+    #[serde(default)]
+    pub history_bytes: u64,
+    /// The number of buckets whose history has reached its limit, so that writes are refused.
+    #[serde(default)]
+    pub history_limits_reached: u64,
+    /// The number of running rewinds and forks.
+    #[serde(default)]
+    pub history_jobs: u64,
 }
 
 /// How full the cluster is.

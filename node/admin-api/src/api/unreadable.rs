@@ -29,7 +29,7 @@ pub struct UnreadablePage {
 /// An object version that cannot be read.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UnreadableVersion {
-    /// The bucket name.
+    /// The bucket name, or the id of a deleted bucket.
     pub bucket: String,
     /// The object key.
     pub key: String,
@@ -37,6 +37,8 @@ pub struct UnreadableVersion {
     pub version: String,
     /// Whether it is the latest version of its key.
     pub latest: bool,
+    /// Whether it was deleted or overwritten, and only the bucket's history keeps it.
+    pub in_history: bool,
     /// Its size.
     pub bytes: u64,
     /// When it was written.

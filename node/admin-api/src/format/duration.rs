@@ -1,4 +1,22 @@
-//! Formats durations.
+//! Formats and parses durations.
+
+const UNITS: [(&str, u64); 4] = [("d", 86_400), ("h", 3600), ("m", 60), ("s", 1)];
+
+/// A setting in the largest unit that divides it, such as `7d` or `90m`.
+pub fn exact(seconds: u64) -> String {
+    let unit = UNITS.into_iter().find(|&(_, factor)| seconds >= factor && seconds.is_multiple_of(factor));
+    unit.map_or_else(|| "0".to_owned(), |(unit, factor)| format!("{}{unit}", seconds / factor))
+}
+
+/// The inverse of [`exact`].
+pub fn parse(text: &str) -> Result<u64, &'static str> {
+    let in_unit = |&(unit, factor)| text.strip_suffix(unit)?.trim().parse::<u64>().ok()?.checked_mul(factor);
+    UNITS
+        .iter()
+        .find_map(in_unit)
+        .or((text == "0").then_some(0))
+        .ok_or("expected a duration such as 30s, 90m, 12h or 7d")
+}
 
 /// An elapsed time, rounded down.
 pub fn elapsed(seconds: u64) -> String {

@@ -49,7 +49,7 @@ pub(super) async fn count(view: &View, clock: &dyn Clock) -> Result<BTreeMap<Mas
         for stored in step(&mut scan, view.clone(), clock).await? {
             let counts = usage.entry(stored.master).or_default();
             match stored.target {
-                RewrapTarget::Version(_) => counts.versions += 1,
+                RewrapTarget::Version(_) | RewrapTarget::Past(_) => counts.versions += 1,
                 RewrapTarget::Upload(_) => counts.uploads += 1,
             }
         }

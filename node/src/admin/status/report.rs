@@ -15,7 +15,9 @@ use cairn_repair::status::{Redundancy, RepairProgress};
 use cairn_state_machine::row::{Row, Table};
 use cairn_state_machine::rows::bucket::{self, BucketLedgerRow, BucketRow};
 use cairn_state_machine::rows::cluster::ClusterRow;
+use cairn_state_machine::rows::history::HistoryRow;
 use cairn_state_machine::rows::inline::InlineLedgerRow;
+use cairn_state_machine::rows::job::{JobRow, JobState};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::repair::RepairSettingsRow;
 use cairn_state_machine::rows::topology::{self, DriveLedgerRow, DriveRow};
@@ -235,6 +237,15 @@ fn usage(rows: &impl RowSource) -> Result<Usage, RowError> {
         total.quotas_nearly_full +=
             u64::from(is_near(usage.bytes, quota.bytes) || is_near(usage.objects, quota.object_limit()));
     }
+    HistoryRow::scan(rows, &[Table::History as u8], |_, history| {
+        total.history_bytes += history.bytes();
+        total.history_limits_reached += u64::from(history.is_at_limit() && !history.deleted);
+        ControlFlow::Continue(())
+    })?;
+    JobRow::scan(rows, &[Table::Job as u8], |_, job| {
+        total.history_jobs += u64::from(job.state == JobState::Running);
+        ControlFlow::Continue(())
+    })?;
     Ok(total)
 }
 

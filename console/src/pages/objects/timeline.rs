@@ -1,0 +1,95 @@
+//! The time slider of a folder, and the notice on every page that shows the past. `assets/upload.js` makes the slider live.
+
+use cairn_admin_api::api::history::{BucketHistory, MomentRequest, moment_at};
+use cairn_admin_api::endpoints;
+use cairn_core::WallTime;
+use maud::{Markup, html};
+
+use crate::context::Context;
+use crate::error::Result;
+use crate::pages::buckets::history;
+use crate::ui::{self, Tone};
+use crate::url::{Url, url};
+
+/// The number of positions of the slider.
+const STEPS: u64 = 500;
+
+/// A moment that is shown in place of the present.
+#[derive(Debug)]
+pub struct Past {
+    pub moment: String,
+    time_ms: u64,
+    alias: String,
+}
+
+impl Past {
+    /// Reads the moment `at`, or else the slider's `time`. The slider's last position, `end`, is the present.
+    pub async fn of(cx: &Context<'_>, history: Option<&BucketHistory>) -> Result<Option<Self>> {
+        let (time, end) = (cx.parse::<u64>("time")?, cx.parse("end")?.unwrap_or(u64::MAX));
+        let time = time.filter(|time| *time < end && history.is_none_or(|it| *time < it.now.time_ms));
+        let (at, time) = match (history::moment(cx, "at")?, time, history.and_then(|it| it.oldest)) {
+            (Some(at), ..) => (at, None),
+            // The window has moved on since the slider was rendered.
+            (None, Some(time), Some(oldest)) if time <= oldest.time_ms => (oldest.moment(), Some(oldest.time_ms)),
+            (None, Some(time), _) => (moment_at(WallTime(time)), Some(time)),
+            (None, None, _) => return Ok(None),
+        };
+        let request = MomentRequest { bucket: cx.required("bucket")?.to_owned(), at };
+        let resolved = cx.admin(endpoints::RESOLVE_MOMENT, &request).await?;
+        Ok(Some(Self { moment: request.at, time_ms: time.unwrap_or(resolved.at.time_ms), alias: resolved.alias }))
+    }
+
+    pub fn notice(&self, subject: &str, present: Url) -> Markup {
+        let content = html! {
+            strong { "Read-only. " } "This is the " (subject) " as it was on " (ui::time(self.time_ms)) ". "
+            a href=(present) { "Return to the present" }
+            br;
+            "S3 clients read this moment at " code { "s3://" (self.alias) }
+        };
+        ui::notice(Tone::Info, content)
+    }
+}
+
+pub async fn slider(cx: &Context<'_>, history: &BucketHistory, folder: &str, past: Option<&Past>) -> Markup {
+    let Some(oldest) = history.oldest else { return html! {} };
+    let snapshots = match history::list_snapshots(cx, history).await {
+        Ok(snapshots) => snapshots,
+        Err(error) => return ui::failure(&error),
+    };
+    let step = history.now.time_ms.saturating_sub(oldest.time_ms).div_ceil(STEPS).max(1);
+    let (start, end) = (oldest.time_ms, oldest.time_ms + STEPS * step);
+    let hidden = html! {
+        input type="hidden" name="bucket" value=(history.bucket);
+        input type="hidden" name="prefix" value=(folder);
+    };
+    let page = url!("objects", bucket = history.bucket, prefix = folder);
+    html! {
+        section.card.timeline aria-label="History" {
+            form action="objects" data-timeline=(page) data-keep {
+                (hidden)
+                input type="hidden" name="end" value=(end);
+                small.wide { "Since " (ui::time(start)) }
+                output aria-hidden="true" { @if let Some(past) = past { (ui::time(past.time_ms)) } @else { "Now" } }
+                input type="range" name="time" min=(start) max=(end) step=(step) list="snapshot-times" aria-label="Time"
+                    value=(past.map_or(end, |past| past.time_ms)) autocomplete="off";
+                datalist #snapshot-times {
+                    @for time in snapshots.iter().filter_map(|it| it.at.time_ms.checked_sub(start)) {
+                        option value=(start + time.next_multiple_of(step)) {}
+                    }
+                }
+                // The script hides this button.
+                button.small { "Show this time" }
+            }
+            @if !snapshots.is_empty() {
+                form action="objects" data-search=(page) {
+                    (hidden)
+                    select name="at" aria-label="Snapshot" required {
+                        option value="" { "Choose a snapshot" }
+                        @for it in &snapshots { option selected[past.is_some_and(|past| past.moment == it.name)] { (it.name) } }
+                    }
+                    button { "Show" span.visually-hidden { " this snapshot" } }
+                }
+            }
+        }
+    }
+}

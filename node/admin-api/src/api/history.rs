@@ -1,0 +1,518 @@
+//! Bucket history: settings, snapshots, diffs, rewinds, forks and deleted buckets.
+//!
+//! A *moment* is a UTC time such as `20261225t180000z`, a log index such as `i4711`, or the name of a snapshot.
+
+use cairn_core::WallTime;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::bucket::present;
+
+/// The moment of a time.
+pub fn moment_at(time: WallTime) -> String {
+    crate::format::timestamp(time).replace(".000Z", "Z").replace(['-', ':', '.'], "").to_lowercase()
+}
+
+/// Converts an RFC 3339 time or an age to a moment. The server validates all other text.
+pub fn parse_moment(text: &str, now: WallTime) -> Result<String, &'static str> {
+    if text.contains(':') {
+        let time = crate::format::parse_timestamp(text);
+        return time.map(moment_at).ok_or("expected a time with a zone, such as 2026-12-25T18:00:00Z");
+    }
+    Ok(match crate::format::duration::parse(text.strip_suffix("ago").unwrap_or(text).trim_end()) {
+        Ok(age) => moment_at(WallTime(now.0.saturating_sub(age.saturating_mul(1000)))),
+        Err(_) => text.to_owned(),
+    })
+}
+
+/// Selects a bucket.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BucketRequest {
+    /// The bucket name.
+    pub bucket: String,
+}
+
+/// How much of its past a bucket keeps.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct HistorySettings {
+    /// How long every moment stays readable. With 0, only snapshots are kept.
+    pub window_seconds: u64,
+    /// History younger than this is kept even at the limit and on full drives; writes are refused instead.
+    pub guaranteed_seconds: u64,
+    /// The most space that history may hold.
+    pub limit_bytes: Option<u64>,
+    /// The schedule of automatic snapshots.
+    pub schedule: Option<SnapshotSchedule>,
+}
+
+/// Automatic snapshots.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SnapshotSchedule {
+    /// The interval.
+    pub every_seconds: u64,
+    /// How many are kept.
+    pub keep: u32,
+    /// Whether only an administrator can delete them, or weaken the schedule.
+    #[serde(default)]
+    pub protected: bool,
+}
+
+/// A change of [`HistorySettings`]. An omitted field is unchanged, and null removes a limit or a schedule.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct SettingsChange {
+    /// The window. It is required to enable history.
+    pub window_seconds: Option<u64>,
+    /// The guaranteed age, at most the window. When history is enabled, it defaults to the window.
+    pub guaranteed_seconds: Option<u64>,
+    /// The limit.
+    #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub limit_bytes: Option<Option<u64>>,
+    /// The schedule.
+    #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<Option<SnapshotSchedule>>,
+    /// Switches history off and releases it. It excludes the other fields.
+    pub off: bool,
+}
+
+/// Changes the history or the change feed of a bucket.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SetHistoryRequest {
+    /// The bucket name.
+    pub bucket: String,
+    /// The change of its history.
+    #[serde(default)]
+    pub settings: SettingsChange,
+    /// The retention of the change feed. If it is omitted it is unchanged, and null removes it.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub feed_seconds: Option<Option<u64>>,
+}
+
+/// The history that new buckets get.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DefaultHistory {
+    /// Null if they get none.
+    pub settings: Option<HistorySettings>,
+}
+
+/// The state of a bucket's history.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BucketHistory {
+    /// The bucket name.
+    pub bucket: String,
+    /// The bucket id.
+    pub id: String,
+    /// Null if history is off.
+    pub settings: Option<HistorySettings>,
+    /// The feed's own retention. With history, the feed lasts at least as long as the window.
+    pub feed_seconds: Option<u64>,
+    /// The space that history holds.
+    pub bytes: u64,
+    /// Whether that has reached the limit.
+    pub at_limit: bool,
+    /// The number of snapshots.
+    pub snapshots: u64,
+    /// The oldest moment that is readable without a snapshot; null if history is off.
+    pub oldest: Option<ResolvedMoment>,
+    /// The present.
+    pub now: ResolvedMoment,
+    /// The running or the most recent job.
+    pub job: Option<HistoryJob>,
+}
+
+/// A point in a bucket's history.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ResolvedMoment {
+    /// The log index.
+    pub index: u64,
+    /// A time at which the bucket had this content, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+}
+
+impl ResolvedMoment {
+    /// The moment that names exactly this point.
+    pub fn moment(&self) -> String {
+        format!("i{}", self.index)
+    }
+}
+
+/// Selects a moment.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MomentRequest {
+    /// The bucket name.
+    pub bucket: String,
+    /// The moment.
+    pub at: String,
+}
+
+/// A moment, and the read-only alias through which S3 clients read it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MomentAlias {
+    /// The moment.
+    pub at: ResolvedMoment,
+    /// The name to use in place of the bucket's.
+    pub alias: String,
+}
+
+/// Creates a snapshot.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreateSnapshotRequest {
+    /// The bucket name.
+    pub bucket: String,
+    /// Its name; by default one is made from the time.
+    pub name: Option<String>,
+    /// The moment; by default the present.
+    pub at: Option<String>,
+    /// Whether only an administrator can delete it.
+    #[serde(default)]
+    pub protected: bool,
+}
+
+/// Selects a snapshot.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SnapshotRequest {
+    /// The bucket name.
+    pub bucket: String,
+    /// The name of the snapshot.
+    pub name: String,
+}
+
+/// A moment that stays readable until the snapshot is deleted.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BucketSnapshot {
+    /// Its name.
+    pub name: String,
+    /// The index that it keeps, and the time of its creation.
+    pub at: ResolvedMoment,
+    /// The read-only alias through which S3 clients read it.
+    pub alias: String,
+    /// Whether only an administrator can delete it.
+    pub protected: bool,
+    /// Whether the schedule created it, and will delete it.
+    pub scheduled: bool,
+}
+
+/// Selects a page of the keys whose current object differs between two moments.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DiffRequest {
+    /// The bucket name.
+    pub bucket: String,
+    /// The first moment.
+    pub from: String,
+    /// The second moment; by default the present. For later pages, pass the indexes of the first.
+    pub to: Option<String>,
+    /// Only keys with this prefix.
+    pub prefix: Option<String>,
+    /// The `next` value of the previous page.
+    pub after: Option<String>,
+}
+
+/// A page of a diff. It can be empty although more pages follow.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DiffPage {
+    /// The first moment.
+    pub from: ResolvedMoment,
+    /// The second moment.
+    pub to: ResolvedMoment,
+    /// The keys that differ, in the order of their changes or of their names.
+    pub keys: Vec<KeyDiff>,
+    /// The `after` value for the next page; null on the last page.
+    pub next: Option<String>,
+}
+
+/// A key that differs between two moments.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct KeyDiff {
+    /// The key.
+    pub key: String,
+    /// How it differs.
+    pub change: KeyChange,
+    /// Its size at the first moment; null if it was added.
+    pub old_size: Option<u64>,
+    /// Its size at the second moment; null if it was deleted.
+    pub new_size: Option<u64>,
+}
+
+/// How a key differs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum KeyChange {
+    /// It exists only at the second moment.
+    Added,
+    /// Its content, tags or ACL differ.
+    Changed,
+    /// It exists only at the first moment.
+    Deleted,
+}
+
+display_as_json!(KeyChange);
+
+/// Selects a page of the keys that have no current object, but had one at a readable moment.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DeletedObjectsRequest {
+    /// The bucket name.
+    pub bucket: String,
+    /// Only keys with this prefix.
+    pub prefix: Option<String>,
+    /// The `next` value of the previous page.
+    pub after: Option<String>,
+}
+
+/// A page of deleted objects. It can be empty although more pages follow.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DeletedObjectPage {
+    /// The objects, ordered by key.
+    pub objects: Vec<DeletedObject>,
+    /// The `after` value for the next page; null on the last page.
+    pub next: Option<String>,
+}
+
+/// The last readable object of a key.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DeletedObject {
+    /// The key.
+    pub key: String,
+    /// Its size.
+    pub size: u64,
+    /// The last moment at which it can be read.
+    pub moment: String,
+    /// When it was removed, in milliseconds since the Unix epoch; null if that was before the window.
+    pub deleted_ms: Option<u64>,
+}
+
+/// Selects a page of the plan of a rewind.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PlanRewindRequest {
+    /// The bucket name.
+    pub bucket: String,
+    /// The moment to return to. For later pages and for the rewind itself, pass the index of the first page.
+    pub to: String,
+    /// Only keys with this prefix.
+    pub prefix: Option<String>,
+    /// The `next` value of the previous page.
+    pub after: Option<String>,
+}
+
+/// The effect of a rewind on the keys of one page. The whole plan is the sum of its pages.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RewindPlan {
+    /// The moment to return to.
+    pub to: ResolvedMoment,
+    /// The number of keys that get their former object back.
+    pub restore: u64,
+    /// The total size of those objects.
+    pub restore_bytes: u64,
+    /// The number of keys that did not exist then, and are deleted.
+    pub delete: u64,
+    /// The total size of their objects.
+    pub delete_bytes: u64,
+    /// The number of restored objects whose ACL makes them public.
+    pub public: u64,
+    /// By how many bytes the usage that counts toward quotas grows.
+    pub growth_bytes: i64,
+    /// By how many versions it grows.
+    pub growth_objects: i64,
+    /// The bytes that the quotas of the bucket and its account leave; null without a quota.
+    pub quota_free_bytes: Option<u64>,
+    /// The versions that they leave.
+    pub quota_free_objects: Option<u64>,
+    /// Up to 20 keys, as a diff from the present to the moment.
+    pub sample: Vec<KeyDiff>,
+    /// The `after` value for the next page; null on the last page.
+    pub next: Option<String>,
+}
+
+impl RewindPlan {
+    /// The most keys in `sample`.
+    pub const SAMPLE_MAX: usize = 20;
+
+    /// Adds the next page.
+    pub fn add(&mut self, page: Self) {
+        self.restore += page.restore;
+        self.restore_bytes += page.restore_bytes;
+        self.delete += page.delete;
+        self.delete_bytes += page.delete_bytes;
+        self.public += page.public;
+        self.growth_bytes += page.growth_bytes;
+        self.growth_objects += page.growth_objects;
+        self.sample.extend(page.sample);
+        self.sample.truncate(Self::SAMPLE_MAX);
+        self.next = page.next;
+    }
+
+    /// Whether a quota would refuse some of the keys.
+    pub fn exceeds_quota(&self) -> bool {
+        let exceeds = |growth: i64, free: Option<u64>| free.is_some_and(|free| i128::from(growth) > free.into());
+        exceeds(self.growth_bytes, self.quota_free_bytes) || exceeds(self.growth_objects, self.quota_free_objects)
+    }
+}
+
+/// Starts a rewind.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct StartRewindRequest {
+    /// The bucket name.
+    pub bucket: String,
+    /// The moment to return to.
+    pub to: String,
+    /// Only keys with this prefix.
+    pub prefix: Option<String>,
+}
+
+/// Creates a bucket with the versions that another had at a moment.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ForkRequest {
+    /// The source.
+    pub bucket: String,
+    /// The name of the new bucket, in the source's account.
+    pub name: String,
+    /// The moment; by default the present.
+    pub at: Option<String>,
+}
+
+/// Selects the job of a bucket. The job of a fork belongs to the new bucket.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct JobRequest {
+    /// The bucket name.
+    pub bucket: String,
+    /// How many seconds to wait for the job to end, at most 20.
+    pub wait: Option<u64>,
+}
+
+/// A rewind or a fork.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct HistoryJob {
+    /// What it does.
+    pub kind: HistoryJobKind,
+    /// Whether it has ended.
+    pub state: HistoryJobState,
+    /// The log index that it reads.
+    pub source_index: u64,
+    /// The prefix of a rewind.
+    pub prefix: String,
+    /// The snapshot to which a second rewind undoes this one.
+    pub undo: Option<String>,
+    /// When it started, in milliseconds since the Unix epoch.
+    pub started_ms: u64,
+    /// The number of keys that a rewind has restored or deleted, or of versions that a fork has copied.
+    pub done: u64,
+    /// The number of keys that were left as they are, because a client wrote them after the start.
+    pub skipped: u64,
+    /// The number of keys or versions that were refused, for example by a quota.
+    pub refused: u64,
+    /// Why the first keys were skipped or refused. The keys are named if the caller may list the bucket's past.
+    pub exceptions: Vec<String>,
+}
+
+/// What a job does.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum HistoryJobKind {
+    /// It returns keys to an earlier moment.
+    #[default]
+    Rewind,
+    /// It fills a new bucket.
+    Fork,
+}
+
+display_as_json!(HistoryJobKind);
+
+/// Whether a job has ended.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum HistoryJobState {
+    /// It has not.
+    #[default]
+    Running,
+    /// It has visited every key.
+    Finished,
+    /// It was cancelled. What it had done remains.
+    Cancelled,
+}
+
+display_as_json!(HistoryJobState);
+
+/// Selects a page of deleted buckets.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ListDeletedRequest {
+    /// The `next` value of the previous page.
+    pub after: Option<String>,
+}
+
+/// A page of the deleted buckets that the caller may see.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DeletedBucketPage {
+    /// The buckets, ordered by id.
+    pub buckets: Vec<DeletedBucket>,
+    /// The `after` value for the next page; null on the last page.
+    pub next: Option<String>,
+}
+
+/// A deleted bucket whose history still exists.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DeletedBucket {
+    /// The name that it had.
+    pub name: String,
+    /// Its id.
+    pub id: String,
+    /// The id of the account that owns it.
+    pub owner: String,
+    /// When it was deleted, in milliseconds since the Unix epoch.
+    pub deleted_ms: u64,
+    /// The space that its history holds.
+    pub bytes: u64,
+    /// The number of its snapshots.
+    pub snapshots: u64,
+}
+
+/// Selects a deleted bucket.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DeletedBucketRequest {
+    /// The name that it had.
+    pub bucket: String,
+    /// Its id. It is required if several deleted buckets had the name.
+    pub id: Option<String>,
+}
+
+/// Brings a deleted bucket back, empty and private. A rewind refills it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct UndeleteRequest {
+    /// The name that it had.
+    pub bucket: String,
+    /// Its id. It is required if several deleted buckets had the name.
+    pub id: Option<String>,
+    /// Its new name; by default the old one. Another name also requires `cairn:ForkBucket`.
+    pub name: Option<String>,
+}
+
+/// Removes the past of keys for good, also from snapshots.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PurgeHistoryRequest {
+    /// The bucket name.
+    pub bucket: String,
+    /// The key.
+    pub key: String,
+    /// Whether `key` is a prefix.
+    #[serde(default)]
+    pub prefix: bool,
+    /// The `next` value of the previous step.
+    pub after: Option<String>,
+}
+
+/// The result of one step of a purge.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PurgedHistory {
+    /// The number of keys whose past is now gone.
+    pub keys: u64,
+    /// The `after` value for the next step; null if nothing is left.
+    pub next: Option<String>,
+}

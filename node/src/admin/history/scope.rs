@@ -1,0 +1,192 @@
+//! Authorizes a caller on a bucket in one view, resolves moments in that view, and commits guarded operations.
+
+use std::sync::Arc;
+
+use cairn_admin_api::api::history::ResolvedMoment;
+use cairn_admin_api::{ApiError, ErrorCode};
+use cairn_core::{BucketId, BucketName, Clock, WallTime};
+use cairn_iam::policy::S3_ARN_PREFIX;
+use cairn_iam::{Denial, Request, history as action};
+use cairn_identity::{Caller, IdentityError};
+use cairn_metadata::query::{self, Moment, MomentError};
+use cairn_metadata::{Client, View};
+use cairn_state_machine::operation::{Guard, HistoryChange};
+use cairn_state_machine::row::prefix_end;
+use cairn_state_machine::rows::bucket::BucketRow;
+use cairn_state_machine::rows::change::{ChangeRow, end_of};
+use cairn_state_machine::rows::history::{SnapshotRow, bucket_prefix};
+use cairn_state_machine::rows::identity::EntityId;
+use cairn_state_machine::{Cursor, Operation, Outcome, Rejection, Row, Table};
+
+use crate::admin::error::{AdminError, Result, conflict, invalid, not_found, unavailable};
+
+/// How often a change is derived again because the caller's permissions or the settings changed concurrently.
+const ATTEMPTS_MAX: usize = 8;
+
+#[derive(Clone)]
+pub struct Deps {
+    pub client: Client,
+    pub clock: Arc<dyn Clock>,
+}
+
+/// A view, and the caller according to it.
+pub struct Scope {
+    pub view: View,
+    pub caller: Caller,
+    pub now: WallTime,
+}
+
+impl Deps {
+    pub async fn open(&self, caller: &Caller) -> Result<Scope> {
+        let view = self.client.read().await?;
+        let principal = caller.principal.refresh((&view, view.index())).map_err(IdentityError::from)?;
+        Ok(Scope { view, caller: Caller { principal, context: caller.context.clone() }, now: self.clock.wall() })
+    }
+
+    /// Commits the operations that `decide` authorizes and derives, with the bucket on which it authorized them, if there is one.
+    /// Returns their outcomes unless one is rejected. `name` stands for the bucket in errors.
+    pub async fn commit(
+        &self,
+        caller: &Caller,
+        name: &str,
+        mut decide: impl FnMut(&Scope) -> Result<(Option<BucketId>, Vec<Operation>)>,
+    ) -> Result<Vec<Outcome>> {
+        for _ in 0..ATTEMPTS_MAX {
+            let scope = self.open(caller).await?;
+            let (id, operations) = decide(&scope)?;
+            if operations.is_empty() {
+                return Ok(Vec::new());
+            }
+            // A guard cannot name a deleted bucket.
+            let is_live = id.map(|id| BucketRow::get(&scope.view, &id)).transpose()?.flatten().is_some();
+            let guard = Guard { bucket: id.filter(|_| is_live), ..scope.caller.principal.guard(scope.view.index()) };
+            drop(scope);
+            let outcomes = self.client.propose(operations.into_iter().map(|it| guard.clone().protect(it)).collect());
+            let outcomes = outcomes.await?;
+            match outcomes.iter().find(|outcome| matches!(outcome, Outcome::Rejected(_))) {
+                Some(Outcome::Rejected(Rejection::AuthorizationChanged | Rejection::Conflict)) => {}
+                Some(Outcome::Rejected(rejection)) => return Err(explain(rejection, name)),
+                _ => return Ok(outcomes),
+            }
+        }
+        Err(unavailable("the bucket or the caller's permissions keep changing; try again"))
+    }
+
+    /// Like [`Self::commit`], for one change.
+    pub async fn change(
+        &self,
+        caller: &Caller,
+        name: &str,
+        decide: impl Fn(&Scope) -> Result<(BucketId, HistoryChange)>,
+    ) -> Result<Outcome> {
+        let decide = |scope: &Scope| decide(scope).map(|(id, change)| (Some(id), vec![Operation::History(id, change)]));
+        Ok(self.commit(caller, name, decide).await?.pop().expect("each operation has one outcome"))
+    }
+}
+
+pub fn no_history(name: &str) -> AdminError {
+    conflict(format_args!("history is off; enable it with `cairn bucket history {name} --window 7d`"))
+}
+
+fn explain(rejection: &Rejection, name: &str) -> AdminError {
+    let error = |code, advice: &str| AdminError(ApiError::new(code, format_args!("{rejection}{advice}")));
+    match rejection {
+        Rejection::NoHistory => no_history(name),
+        Rejection::NameTaken => conflict(format_args!("bucket {name} already has a snapshot of this name")),
+        // The rejection's own message names the owner.
+        Rejection::BucketExists { .. } => conflict("a bucket of this name exists; choose another name"),
+        Rejection::Malformed { reason } => invalid(reason),
+        Rejection::NoSuchBucket | Rejection::Unknown { .. } => not_found(rejection),
+        Rejection::AdministratorRequired { .. } => {
+            error(ErrorCode::AccessDenied, "; it requires cairn:OverrideHistory in the default account")
+        }
+        Rejection::HistoryExpired { .. } => error(ErrorCode::HistoryExpired, ""),
+        Rejection::InsufficientCapacity => error(ErrorCode::InsufficientStorage, ""),
+        Rejection::HistoryInUse => error(ErrorCode::Conflict, &format!("; see `cairn snapshot ls {name}`")),
+        Rejection::JobRunning | Rejection::BucketFilling => {
+            error(ErrorCode::Conflict, &format!("; run `cairn bucket job {name}` with --wait or --cancel"))
+        }
+        _ => error(ErrorCode::Conflict, ""),
+    }
+}
+
+fn denied(denial: Box<Denial>) -> AdminError {
+    IdentityError::Denied(denial).into()
+}
+
+impl Scope {
+    pub fn is_administrator(&self) -> bool {
+        self.caller.is_history_administrator()
+    }
+
+    pub fn authorize_cluster(&self, action: &str) -> Result<()> {
+        self.caller.authorize_cluster(action).map_err(denied)
+    }
+
+    pub fn authorize(&self, action: &str, row: &BucketRow) -> Result<()> {
+        cairn_gateway::note_identity_action(action, &format!("{S3_ARN_PREFIX}{}", row.name));
+        self.caller.authorize_bucket(action, row).map_err(denied)
+    }
+
+    /// Authorizes an action as if the caller's account had a bucket of this name.
+    pub fn authorize_name(&self, action: &str, name: &BucketName) -> Result<()> {
+        let (Caller { principal, context }, resource) = (&self.caller, &format!("{S3_ARN_PREFIX}{name}"));
+        cairn_gateway::note_identity_action(action, resource);
+        let account = principal.account().unwrap_or(EntityId::DEFAULT_ACCOUNT);
+        principal.authorize(&Request { action, resource, account, context }).map_err(denied)
+    }
+
+    /// The bucket of this name, if the caller may perform the action on it.
+    pub fn bucket(&self, action: &str, name: &str) -> Result<(BucketId, BucketRow)> {
+        let name = BucketName::new(name).map_err(invalid)?;
+        let Some((id, row)) = query::bucket_by_name(&self.view, &name)? else {
+            self.authorize_name(action, &name)?;
+            return Err(not_found(format_args!(
+                "there is no bucket {name}; `cairn bucket undelete` lists deleted ones"
+            )));
+        };
+        self.authorize(action, &row).map(|()| (id, row))
+    }
+
+    /// The bucket of this name, if the caller may list its past below a prefix. The bucket policy takes part, as in a listing.
+    pub fn listable_bucket(&self, name: &str, prefix: &str) -> Result<(BucketId, BucketRow)> {
+        let (id, row) = self.bucket(action::READ_HISTORY, name)?;
+        let (principal, action, resource) =
+            (&self.caller.principal, "s3:ListBucket", &format!("{S3_ARN_PREFIX}{name}"));
+        let mut context = self.caller.context.clone();
+        context.add("s3:prefix", prefix);
+        let verdict =
+            cairn_gateway::explain(&self.view, principal, (action, resource), &context).map_err(unavailable)?;
+        if verdict.allowed {
+            return Ok((id, row));
+        }
+        let account = row.owner.parse().unwrap_or(EntityId::DEFAULT_ACCOUNT);
+        Err(denied(Denial::new(principal, &Request { action, resource, account, context: &context }, verdict.reason)))
+    }
+
+    pub fn resolve(&self, (id, row): (BucketId, &BucketRow), text: &str) -> Result<ResolvedMoment> {
+        let moment: Moment = text.parse().map_err(invalid)?;
+        let index = query::resolve_moment((&self.view, self.view.index()), id, &moment, self.now);
+        let index = index.map_err(|error| match error {
+            MomentError::NoHistory => no_history(row.name.as_str()),
+            MomentError::Expired { .. } | MomentError::Lost(_) => AdminError(ApiError::new(ErrorCode::HistoryExpired, error)),
+            MomentError::Future { .. } => invalid(error),
+            MomentError::NoSuchSnapshot(_) => not_found(format_args!("{error}; see `cairn snapshot ls {}`", row.name)),
+            MomentError::Rows(error) => error.into(),
+        })?;
+        if let Moment::Time(time) = moment {
+            return Ok(ResolvedMoment { index: index.0, time_ms: time.as_millis() });
+        }
+        // The content lasted until the next change. If that is no longer recorded, a snapshot keeps the index.
+        let mut time = self.now;
+        let pinned = SnapshotRow::lookup_key(&(id, index, String::new()));
+        if let Some((key, value)) = Cursor::new(&self.view, Table::Snapshot, &pinned).advance()? {
+            time = SnapshotRow::decode(&key, &value)?.created;
+        }
+        let (from, end) = (ChangeRow::key_after(id, end_of(index)), prefix_end(&bucket_prefix(Table::Change, id)));
+        if let Some((key, value)) = Cursor::over(&self.view, &from, end).advance()? {
+            time = time.min(WallTime(ChangeRow::decode(&key, &value)?.time.0.saturating_sub(1)));
+        }
+        Ok(ResolvedMoment { index: index.0, time_ms: time.as_millis() })
+    }
+}
