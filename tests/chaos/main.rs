@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod backup;
+mod change_feed;
 mod cluster;
 mod data_loss;
 mod dead_disk;
@@ -11,6 +12,7 @@ mod disaster;
 mod draining;
 mod formation;
 mod full;
+mod history;
 mod key_files;
 mod kill;
 mod large_rebuild;

@@ -10,7 +10,7 @@ use cairn_harness::{Seed, seed};
 use rand::RngExt;
 use sha2::{Digest, Sha256};
 
-use crate::{clients, fresh, run, tree};
+use crate::{CAIRN, clients, fresh, run, tree};
 
 fn aws(server: &Server) -> Option<Command> {
     let key = server.credentials();
@@ -53,6 +53,28 @@ fn sync_round_trips_a_thousand_files() {
     assert!(left.contains("Total Objects: 0"), "{left}");
     run(aws().args(["s3", "rb", "s3://tree"]));
     assert_eq!(run(aws().args(["s3", "ls"])).trim(), "");
+}
+
+#[test]
+fn readme_tour_of_history_brings_everything_back() {
+    let home = tempfile::tempdir().unwrap();
+    let server = fresh(&home).start();
+    let Some(client) = aws(&server) else { return };
+    let mut blocks = include_str!("../../README.md").split("```sh\n").filter_map(|rest| rest.split("```").next());
+    let tour = blocks.find(|block| block.contains("cairn bucket rewind")).unwrap();
+    let script = format!(r#"aws=("$@"); aws() {{ "${{aws[@]}}" "$@"; }}; cairn() {{ "$CAIRN" "$@"; }}; {tour}"#);
+    let (root, down) = (Path::new(env!("CARGO_MANIFEST_DIR")), home.path().join("down"));
+    let mut shell = Command::new("bash");
+    shell.args(["-ec", &script, "bash"]).arg(client.get_program()).args(client.get_args()).current_dir(root);
+    shell.envs(client.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    let printed = run(shell.env("CAIRN", CAIRN).env("CAIRN_DIR", server.dir()));
+    let files = tree(&root.join("docs/tutorial"));
+    for (name, content) in &files {
+        assert!(printed.contains(&format!("delete: s3://notes/{name}")), "{printed}");
+        assert!(printed.contains(&format!(" {} {name}\n", content.len())), "the alias lists it: {printed}");
+    }
+    run(aws(&server).unwrap().args(["s3", "sync", "s3://notes"]).arg(&down));
+    assert!(tree(&down) == files, "the rewound bucket differs");
 }
 
 fn sha256(path: &Path) -> String {

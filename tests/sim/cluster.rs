@@ -9,12 +9,13 @@
 //! - [`scenarios`]: scripted failures; [`drive_replacement`]: failure and replacement of log drives
 //! - [`storage_only`]: a cluster with storage-only nodes, and changes of roles
 //! - [`recovery`]: backups, the loss of the metadata, and its recovery
-//! - [`faults`]: random faults; [`workload`] and [`identity`]: client requests; [`invariants`]: continuous checks
+//! - [`faults`]: random faults; [`workload`], [`identity`] and [`history`]: client requests; [`invariants`]: continuous checks
 
 mod clock;
 pub mod disks;
 pub mod drive_replacement;
 mod faults;
+mod history;
 mod identity;
 mod invariants;
 mod machine;
@@ -47,6 +48,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::panics;
 use clock::MachineClock;
 use faults::{FaultKind, FaultMix};
+use history::HistoryClient;
 use invariants::InvariantChecker;
 use machine::{Machine, RunningNode, SharedState, ip};
 use trace::Trace;
@@ -264,6 +266,8 @@ impl World {
         let clients = join_all(clients);
         let rng = StdRng::seed_from_u64(!self.env.seed);
         let users = Box::pin(identity::run_client(&self.machines, rng, &self.until, &self.env.trace));
+        let mut history = HistoryClient::new(self.env.seed.rotate_left(32));
+        let past = Box::pin(history.run(&self.machines, &self.until, &self.env.trace));
         let scenario = async {
             self.within(SERVE_TIMEOUT, "all serve at first", self.wait_until_serving()).await;
             scenario_steps.await;
@@ -273,10 +277,11 @@ impl World {
             self.until.set(Some(Instant::now() + COOLDOWN));
         };
         let watching = Box::pin(self.check_continuously());
-        match select(Box::pin(async { futures::join!(scenario, clients, users) }), watching).await {
+        match select(Box::pin(async { futures::join!(scenario, clients, users, past) }), watching).await {
             Either::Left(_) => {}
             Either::Right(_) => panic!("the invariant checker returned"),
         }
+        self.within(REPAIR_TIMEOUT, "the rewind and the fork end", history.finish(&self.machines[0])).await;
         self.check_final_state().await;
     }
 

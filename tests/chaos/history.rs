@@ -1,0 +1,293 @@
+//! Bucket history through the admin API and the CLI: its page, its permissions, and recovery from an attack.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use cairn_admin_api::client::HttpRequest;
+use cairn_admin_api::endpoints::{self, Route};
+use cairn_admin_api::openapi;
+use cairn_harness::disks::{in_mount_namespace, leave_free, mount};
+use cairn_harness::server::{Launch, Server};
+use cairn_harness::{Response, S3, Testbed, page};
+use futures::{StreamExt as _, stream};
+use serde_json::{Value, json};
+
+use crate::CAIRN;
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Returns the status and the body, which is null unless it is JSON.
+async fn call(s3: &S3, route: &Route, fields: Value) -> (u16, Value) {
+    let HttpRequest { method, path, query, body, .. } = HttpRequest::encode(route, fields);
+    let mut pairs: Vec<_> = query.split('&').collect();
+    pairs.sort_unstable();
+    match s3.request(method.as_str(), &path, &pairs.join("&").replace("%2D", "-"), &[], body).await {
+        Response::Received(status, body) => (status.as_u16(), serde_json::from_slice(&body).unwrap_or_default()),
+        unknown => panic!("{}: {unknown:?}", route.name),
+    }
+}
+
+/// Runs a command that must succeed, and returns its JSON output.
+fn cli(server: &Server, command: &str) -> Value {
+    let (text, code) = server.cli(&command.split(' ').chain(["--json"]).collect::<Vec<_>>());
+    assert_eq!(code, 0, "{command}: {text}");
+    text.parse().unwrap()
+}
+
+async fn delete_bucket(s3: &S3, bucket: &str) {
+    s3.request("DELETE", &format!("/{bucket}"), "", &[], Bytes::new()).await.ok();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn history_page_matches_real_output() {
+    let home = tempfile::tempdir().unwrap();
+    let mut testbed = Testbed::new(CAIRN, home.path());
+    let server = Launch::dev(CAIRN, &testbed.path("one", "/etc/cairn")).start();
+    let (s3, page) = (server.s3(), include_str!("../../docs/how-to/history.md"));
+    let mut run = |parts: &[&str]| parts.iter().for_each(|part| page::run(&mut testbed, page::section(page, part)));
+    s3.make_bucket("photos").await.ok();
+    for key in ["cat.jpg", "dog.jpg"] {
+        s3.put("photos", key, vec![7; 1000].into()).await.ok();
+    }
+    run(&["Enable history", "Take snapshots"]);
+    s3.put("photos", "cat.jpg", "encrypted".into()).await.ok();
+    s3.delete("photos", "dog.jpg").await.ok();
+    s3.put("photos", "junk.tmp", "junk".into()).await.ok();
+    run(&["Read the past", "Rewind", "Fork a bucket"]);
+    for key in ["cat.jpg", "dog.jpg"] {
+        s3.delete("photos", key).await.ok();
+    }
+    delete_bucket(&s3, "photos").await;
+    run(&["Bring a deleted bucket back", "Space"]);
+    for bucket in ["photos", "photos-test"] {
+        assert_eq!(s3.get(bucket, "cat.jpg").await.ok(), vec![7; 1000]);
+    }
+
+    let (status, error) = call(&s3, endpoints::RESOLVE_MOMENT.route, json!({"bucket": "photos", "at": "i1"})).await;
+    let oldest = format!("i{}", cli(&server, "bucket history photos")["oldest"]["index"]);
+    assert!(status == 410 && error["message"].as_str().unwrap().contains(&oldest), "{error}");
+    s3.make_bucket("plain").await.ok();
+    testbed.assert_fails("one", "cairn snapshot create plain", &["cairn bucket history plain --window 7d"]);
+    testbed.assert_fails("one", "cairn bucket diff photos 2999-01-01T00:00:00Z", &["future"]);
+
+    // A rewind that a quota stops is announced by the plan, and reported by the exit code.
+    s3.delete("photos", "dog.jpg").await.ok();
+    cli(&server, "bucket quota photos --bytes 1500");
+    let (text, code) = testbed.run("one", "cairn bucket rewind photos --to monday --yes --wait");
+    assert!(code == 3 && text.contains("a quota will refuse") && text.contains("1 refused"), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn plans_diffs_and_purges_continue_across_pages() {
+    const KEYS: usize = 1100;
+    let home = tempfile::tempdir().unwrap();
+    let server = Launch::dev(CAIRN, &home.path().join("data")).start();
+    let s3 = server.s3();
+    cli(&server, "bucket history --default --window 1d");
+    s3.make_bucket("photos").await.ok();
+    s3.request("PUT", "/photos/a", "", &[("x-amz-acl", "public-read")], "public".into()).await.ok();
+    cli(&server, "snapshot create photos start");
+    s3.delete("photos", "a").await.ok();
+    let put = async |number| drop(s3.put("photos", &format!("a/{number}"), "x".into()).await.ok());
+    stream::iter(0..KEYS).for_each_concurrent(32, put).await;
+
+    let plan = cli(&server, "bucket rewind photos --to start --dry-run");
+    assert_eq!(
+        json!([plan["restore"], plan["public"], plan["delete"], plan["growth_bytes"]]),
+        json!([1, 1, KEYS, -1094])
+    );
+    assert_eq!(server.cli(&["bucket", "diff", "photos", "start"]).0.lines().count(), KEYS + 1);
+    assert_eq!(cli(&server, "bucket rewind photos --to start --prefix a/ --yes --wait")["done"], KEYS);
+    assert_eq!(cli(&server, "bucket purge-history photos a/1 --yes")["keys"], 1);
+    assert_eq!(cli(&server, "bucket purge-history photos --prefix a/ --yes")["keys"], KEYS - 1);
+    assert_eq!(s3.get("photos--start-s3alias", "a").await.ok(), "public");
+
+    let history = cli(&server, "bucket history photos --limit 1");
+    let stored = server.cli(&["status", "--json"]).0.parse::<Value>().unwrap()["stored"].take();
+    assert_eq!(json!([stored["history_bytes"], stored["history_limits_reached"]]), json!([history["bytes"], 1]));
+    delete_bucket(&s3, "photos").await;
+    assert_eq!(cli(&server, "bucket undelete")[0]["snapshots"], 2);
+    cli(&server, "bucket purge-history photos --deleted --yes");
+    assert_eq!(cli(&server, "bucket undelete"), json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_history_endpoint_needs_its_actions_on_the_bucket() {
+    let home = tempfile::tempdir().unwrap();
+    let server = Launch::dev(CAIRN, &home.path().join("data")).start();
+    let account = async |name| S3::new(server.endpoint(), server.s3().add_account(name).await);
+    let (owner, stranger) = (account("owner").await, account("stranger").await);
+    for bucket in ["gone", "live"] {
+        owner.make_bucket(bucket).await.ok();
+        owner.post_admin("history/settings", &json!({"bucket": bucket, "settings": {"window_seconds": 3600}})).await;
+        owner.post_admin("history/snapshots", &json!({"bucket": bucket, "name": "first"})).await;
+    }
+    delete_bucket(&owner, "gone").await;
+    let created = json!({"kind": "user", "name": "app", "changes": [{"add_key": {}}]});
+    let key = owner.post_admin("identities", &created).await["key"].take();
+    let user = S3::new(server.endpoint(), serde_json::from_value(key).unwrap());
+    let set_policy = async |statements: Value| {
+        let policy =
+            json!({"name": "test", "document": json!({"Version": "2012-10-17", "Statement": statements}).to_string()});
+        let change = json!({"kind": "user", "name": "app", "changes": [{"put_inline": policy}]});
+        owner.post_admin("identities/change", &change).await;
+    };
+    let statement = |effect: &str, action: &str, bucket: &str| json!({"Effect": effect, "Action": action, "Resource": format!("arn:aws:s3:::{bucket}")});
+
+    let document = openapi::document();
+    for route in endpoints::ALL.iter().filter(|route| route.path.starts_with("history/")) {
+        let bucket = if ["history/deleted", "history/undelete"].contains(&route.path) { "gone" } else { "live" };
+        let operation = document["paths"][format!("{}{}", endpoints::PREFIX, route.path)].clone();
+        let operation = &operation[route.method.as_str().to_lowercase()];
+        let in_query = operation["parameters"].as_array().into_iter().flatten().filter(|it| it["required"] == true);
+        let in_body = operation["requestBody"]["content"]["application/json"]["schema"]["required"].as_array();
+        let names = in_query.map(|it| &it["name"]).chain(in_body.into_iter().flatten()).filter_map(Value::as_str);
+        let value = |name| match name {
+            "bucket" => bucket,
+            "name" => "new",
+            _ => "first",
+        };
+        let fields: serde_json::Map<_, _> = names.map(|name| (name.to_owned(), value(name).into())).collect();
+        // Whether the caller is denied, or sees no deleted bucket.
+        let is_refused = async |s3: &S3| match call(s3, route, fields.clone().into()).await {
+            (403, error) => error["code"] == "access_denied",
+            (200, page) if bucket == "gone" => page["buckets"] == json!([]),
+            (status, error) => {
+                assert!(status < 500 && status != 400, "{}: {error}", route.name);
+                status == 404 && bucket == "gone"
+            }
+        };
+        let mut needed = vec![(route.action, bucket)];
+        needed.extend(match route.path {
+            "history/fork" => Some(("s3:CreateBucket", "new")),
+            "history/undelete" => Some(("s3:CreateBucket", "gone")),
+            "history/moment" => None,
+            _ => (route.action == "cairn:ReadHistory").then_some(("s3:ListBucket", bucket)),
+        });
+        assert!(is_refused(&stranger).await, "{} by another account", route.name);
+        set_policy(json!([statement("Allow", "s3:*", "*"), statement("Allow", "*", "other")])).await;
+        assert!(is_refused(&user).await, "{} with s3:*", route.name);
+        for (action, bucket) in &needed {
+            set_policy(json!([statement("Allow", "*", "*"), statement("Deny", action, bucket)])).await;
+            assert!(is_refused(&user).await, "{} without {action}", route.name);
+        }
+        set_policy(needed.iter().map(|(action, bucket)| statement("Allow", action, bucket)).collect()).await;
+        assert!(!is_refused(&user).await, "{} with {needed:?}", route.name);
+    }
+    let (_, error) = call(&stranger, endpoints::GET_HISTORY.route, json!({"bucket": "live"})).await;
+    assert_eq!(error["message"], "access denied");
+
+    // A diff reveals keys, so it obeys the bucket policy as a listing does.
+    set_policy(statement("Allow", "*", "*")).await;
+    let mut deny = statement("Deny", "s3:ListBucket", "live");
+    (deny["Principal"], deny["Condition"]) = ("*".into(), json!({"StringNotEquals": {"s3:prefix": "open/"}}));
+    owner.request("PUT", "/live", "policy=", &[], json!({"Statement": [deny]}).to_string().into()).await.ok();
+    for (prefix, status) in [("open/", 200), ("", 403)] {
+        let fields = json!({"bucket": "live", "from": "first", "prefix": prefix});
+        assert_eq!(call(&user, endpoints::DIFF_BUCKET.route, fields).await.0, status);
+    }
+}
+
+fn original(number: usize) -> Bytes {
+    let mut bytes = vec![0; [0, 100, 48 << 10, 3 << 20][number % 4]];
+    blake3::Hasher::new().update(&number.to_be_bytes()).finalize_xof().fill(&mut bytes);
+    bytes.into()
+}
+
+const OBJECTS: usize = 8;
+
+/// Does all that the root key of the bucket's account can do to destroy its content.
+async fn attack(owner: &S3) {
+    for number in 0..OBJECTS {
+        owner.put("photos", &number.to_string(), "encrypted".into()).await.ok();
+    }
+    let versions = owner.request("GET", "/photos", "versions=", &[], Bytes::new()).await.ok();
+    let versions = cairn_admin_api::xml::Element::parse(&versions).unwrap();
+    for version in versions.all("Version") {
+        let [key, id] = ["Key", "VersionId"].map(|name| version.text(name).unwrap());
+        owner.request("DELETE", &format!("/photos/{key}"), &format!("versionId={id}"), &[], Bytes::new()).await.ok();
+    }
+    let settings = |change: Value| (endpoints::SET_HISTORY.route, json!({"bucket": "photos", "settings": change}));
+    let snapshot = |name| (endpoints::DELETE_SNAPSHOT.route, json!({"bucket": "photos", "name": name}));
+    for (expected, (route, fields)) in [
+        (200, snapshot("daily")),
+        (403, snapshot("empty")),
+        (202, (endpoints::FORK_BUCKET.route, json!({"bucket": "photos", "name": "fork", "at": "empty"}))),
+        (202, (endpoints::START_REWIND.route, json!({"bucket": "photos", "to": "empty"}))),
+        (200, (endpoints::GET_HISTORY_JOB.route, json!({"bucket": "photos", "wait": 20}))),
+        (403, settings(json!({"off": true}))),
+        (403, settings(json!({"guaranteed_seconds": 0}))),
+        (403, settings(json!({"window_seconds": 0, "guaranteed_seconds": 0}))),
+        (400, settings(json!({"window_seconds": 0}))),
+        (200, settings(json!({"window_seconds": 3600, "limit_bytes": 1}))),
+        (403, (endpoints::PURGE_HISTORY.route, json!({"bucket": "photos", "key": "", "prefix": true}))),
+        (403, (endpoints::SET_DEFAULT_HISTORY.route, json!({"off": true}))),
+    ] {
+        let (status, body) = call(owner, route, fields.clone()).await;
+        assert_eq!(status, expected, "{} {fields}: {body}", route.name);
+    }
+    delete_bucket(owner, "photos").await;
+    assert_eq!(call(owner, endpoints::RELEASE_DELETED_BUCKET.route, json!({"bucket": "photos"})).await.0, 403);
+    // A second deleted bucket of the same name, and then a third that keeps the name in use.
+    owner.make_bucket("photos").await.ok();
+    owner.post_admin("history/settings", &json!({"bucket": "photos", "settings": {"window_seconds": 3600}})).await;
+    owner.post_admin("history/snapshots", &json!({"bucket": "photos"})).await;
+    delete_bucket(owner, "photos").await;
+    owner.make_bucket("photos").await.ok();
+    for number in 0.. {
+        let response = owner.put("photos", &number.to_string(), original(3)).await;
+        if !response.is_success() {
+            return assert_eq!(response.status(), Some(507), "{response:?}");
+        }
+    }
+}
+
+async fn recover_from_attack(server: &Server, disks: &[PathBuf]) {
+    let (root, owner) = (server.s3(), S3::new(server.endpoint(), server.s3().add_account("victim").await));
+    for (bucket, guaranteed) in [("photos", "1h"), ("unguarded", "0")] {
+        owner.make_bucket(bucket).await.ok();
+        cli(server, &format!("bucket history {bucket} --window 7d --guaranteed {guaranteed}"));
+    }
+    cli(server, "snapshot create photos empty --protected");
+    let versioning = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+    owner.request("PUT", "/photos", "versioning=", &[], versioning.into()).await.ok();
+    for number in 0..OBJECTS {
+        owner.put("photos", &number.to_string(), original(number)).await.ok();
+    }
+    cli(server, "snapshot create photos daily");
+    let before = cli(server, "bucket history photos");
+    owner.put("unguarded", "key", original(1)).await.ok();
+    disks.iter().for_each(|disk| leave_free(disk, 56 << 20));
+
+    attack(&owner).await;
+    // History that is not guaranteed yields, which shows that the repair daemon has acted on the full drives.
+    owner.delete("unguarded", "key").await.ok();
+    let started = Instant::now();
+    while cli(server, "bucket history unguarded")["bytes"] != 0 {
+        assert!(started.elapsed() < TIMEOUT, "history does not yield to full drives");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+
+    let (status, error) = call(&root, endpoints::UNDELETE_BUCKET.route, json!({"bucket": "photos"})).await;
+    let id = before["id"].as_str().unwrap();
+    assert!(status == 409 && error["message"].as_str().unwrap().contains(id), "{error}");
+    cli(server, &format!("bucket undelete photos --id {id} --as recovered"));
+    cli(server, &format!("bucket rewind recovered --to i{} --yes --wait", before["now"]["index"]));
+    for number in 0..OBJECTS {
+        assert!(root.get("recovered", &number.to_string()).await.ok() == original(number), "object {number}");
+    }
+    cli(server, "audit --physical");
+}
+
+#[test]
+fn root_recovers_every_object_after_its_owner_destroys_the_bucket() {
+    in_mount_namespace("history::root_recovers_every_object_after_its_owner_destroys_the_bucket", |home| {
+        let disks: Vec<PathBuf> = (1..=6).map(|number| home.join(format!("disk-{number}"))).collect();
+        disks.iter().for_each(|disk| mount(disk, 320 << 20));
+        let drives: Vec<PathBuf> = disks.iter().map(|disk| disk.join("drive")).collect();
+        let server = Launch::server(CAIRN, &home.join("state"), &drives).args(&["--form"]).start();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(recover_from_attack(&server, &disks));
+    });
+}
