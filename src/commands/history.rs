@@ -301,6 +301,11 @@ async fn purge(PurgeArgs { bucket, key, prefix, id, yes, connection, .. }: Purge
         let released = client.call(endpoints::RELEASE_DELETED_BUCKET, &DeletedBucketRequest { bucket, id }).await?;
         return Ok(output::print(connection.json, &released, text)?);
     };
+    // An unset variable in a script must not purge the whole bucket.
+    anyhow::ensure!(
+        !key.is_empty(),
+        "the key or prefix is empty; to give up all history, use `cairn bucket history --off`"
+    );
     let subject = if is_prefix { "all keys that start with " } else { "" };
     output::confirm(yes, &format!("Remove the past of {subject}{key:?} in {bucket} for good, also from snapshots?"))?;
     let mut request = PurgeHistoryRequest { bucket, key, prefix: is_prefix, after: None };

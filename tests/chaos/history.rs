@@ -99,6 +99,7 @@ async fn plans_diffs_and_purges_continue_across_pages() {
     );
     assert_eq!(server.cli(&["bucket", "diff", "photos", "start"]).0.lines().count(), KEYS + 1);
     assert_eq!(cli(&server, "bucket rewind photos --to start --prefix a/ --yes --wait")["done"], KEYS);
+    assert_eq!(server.cli(&["bucket", "purge-history", "photos", "--prefix", "", "--yes"]).1, 1);
     assert_eq!(cli(&server, "bucket purge-history photos a/1 --yes")["keys"], 1);
     assert_eq!(cli(&server, "bucket purge-history photos --prefix a/ --yes")["keys"], KEYS - 1);
     assert_eq!(s3.get("photos--start-s3alias", "a").await.ok(), "public");

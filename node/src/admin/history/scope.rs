@@ -169,7 +169,9 @@ impl Scope {
         let index = query::resolve_moment((&self.view, self.view.index()), id, &moment, self.now);
         let index = index.map_err(|error| match error {
             MomentError::NoHistory => no_history(row.name.as_str()),
-            MomentError::Expired { .. } | MomentError::Lost(_) => AdminError(ApiError::new(ErrorCode::HistoryExpired, error)),
+            MomentError::Expired { .. } | MomentError::Lost(_) => {
+                AdminError(ApiError::new(ErrorCode::HistoryExpired, error))
+            }
             MomentError::Future { .. } => invalid(error),
             MomentError::NoSuchSnapshot(_) => not_found(format_args!("{error}; see `cairn snapshot ls {}`", row.name)),
             MomentError::Rows(error) => error.into(),

@@ -3,7 +3,7 @@
 use cairn_core::{DriveId, ExtentId, LogIndex, SessionId, VersionId, WallTime, WriteId};
 use cairn_state_machine::MapRows;
 use cairn_state_machine::rows::manifest::{ManifestId, ManifestPageRow, ManifestRow, ManifestState};
-use cairn_state_machine::rows::object::{Attributes, Etag, VersionKind};
+use cairn_state_machine::rows::object::{Attributes, Etag, OlderVersionRow, VersionKind};
 use cairn_state_machine::rows::profile::ProfileId;
 
 use super::super::tests::stripe;
