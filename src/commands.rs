@@ -221,7 +221,7 @@ enum Command {
     ///
     /// Applies up to 100 conditional puts, copies, deletes and checks: all of them, or none.
     #[command(
-        after_help = "File (see docs/how-to/atomic-commits.md):\n  {\"members\": [\n    {\"op\": \"put\", \"key\": \"index.html\", \"file\": \"index.html\", \"if_none_match\": \"*\"},\n    {\"op\": \"copy\", \"key\": \"video.mp4\", \"source\": \"staging/video.mp4\"},\n    {\"op\": \"delete\", \"key\": \"staging/video.mp4\"}\n  ]}\n\nExamples:\n  cairn commit site release.json\n  cairn commit site - --token release-2 --json < release.json"
+        after_help = "File (see docs/how-to/atomic-commits.md):\n  {\"members\": [\n    {\"op\": \"put\", \"key\": \"index.html\", \"file\": \"index.html\", \"if_none_match\": \"*\"},\n    {\"op\": \"copy\", \"key\": \"video.mp4\", \"source\": \"staging/video.mp4\"},\n    {\"op\": \"delete\", \"key\": \"staging/video.mp4\"}\n  ]}\n\nExamples:\n  cairn commit site release.json\n  cairn commit site release.json --token release-2 --json"
     )]
     Commit(commit::CommitArgs),
     /// Show and set rate limits and storage quotas

@@ -44,9 +44,11 @@ def admin(caller, method, path, body=None):
 
 
 def endpoints():
-    """The method, a path and the action of every endpoint."""
+    """The method, a path and the action of every endpoint but those on a bucket, which tests/chaos/history.rs checks."""
     paths = json.loads(admin(ROOT, "GET", "/.cairn/v1/openapi.json")[1])["paths"]
     for path, operations in paths.items():
+        if path.startswith("/.cairn/v1/history/"):
+            continue
         for method, operation in operations.items():
             yield method.upper(), path.replace("{", "").replace("}", ""), operation["x-cairn-action"]
 
