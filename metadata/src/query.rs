@@ -7,12 +7,14 @@
 //! - [`listing`] and [`versions`]: listing of keys and of all versions
 //! - [`uploads`]: multipart uploads in progress; [`parts`]: the parts of a completed object
 //! - [`moment`], [`mod@diff`], [`deleted`] and [`mod@changes`]: history and the change feed
+//! - [`mod@consumers`]: targets, and what is yet to be delivered to them
 //! - [`stored`]: every row that holds a version
 //! - [`profiles`]: storage classes
 //! - [`locate`]: the storage locations of a byte range
 
 mod buckets;
 mod changes;
+mod consumers;
 mod cursor;
 mod deleted;
 mod diff;
@@ -31,6 +33,9 @@ use cairn_state_machine::RowSource;
 
 pub use buckets::{bucket_by_name, buckets};
 pub use changes::{ChangesError, ChangesPage, ChangesRequest, changes};
+pub use consumers::{
+    ConsumerId, Lag, Pending, ReplicationStatus, consumers, failures, lag, pending, replication_status, targets,
+};
 pub use deleted::{DeletedEntry, deleted_objects};
 pub use diff::{DiffEntry, DiffPage, DiffRequest, DiffStart, diff};
 pub use listing::{ListEntry, ListPage, ListRequest, ListStart, list};

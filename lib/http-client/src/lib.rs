@@ -96,7 +96,12 @@ fn transport(mut error: &dyn std::error::Error) -> HttpError {
     while let Some(source) = error.source() {
         error = source;
     }
-    HttpError::Transport(error.to_string())
+    HttpError::Transport(explain_tls_error(&error.to_string()))
+}
+
+/// Rewords the error that rustls reports when a server responds in plaintext. Other libraries pass it on only as text.
+pub fn explain_tls_error(message: &str) -> String {
+    message.replace("received corrupt message of type InvalidContentType", "the server does not use TLS on this port")
 }
 
 #[cfg(test)]

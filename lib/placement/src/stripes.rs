@@ -16,7 +16,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use cairn_core::stripe::{LARGE_BLOCK_BYTES, PACKED_BLOCK_BYTES};
 use cairn_core::{
-    BucketId, ChunkName, Clock, DataKey, DriveId, Drives, ExtentId, Geometry, ObjectKey, StripeId, WriteId,
+    BucketId, ChunkError, ChunkName, Clock, DataKey, DriveId, Drives, ExtentId, Geometry, ObjectKey, Ring, StripeId,
+    WriteId,
 };
 use cairn_erasure::{
     ChunkLocation, ChunkSource, CodingPool, ExtentSpan, Origin, StripeBuilder, StripeExtent, StripePlacement,
@@ -115,7 +116,7 @@ impl StripePlacer {
             Some(geometry) => geometry,
             None => {
                 let layout = self.topology.layout()?;
-                let usable = self.topology.usable(&layout).count();
+                let usable = layout.select(profile, self.topology.usable(&layout), 0).1.count();
                 let requested = layout.geometry(profile);
                 let fitted = requested.fit(usable).unwrap_or(requested);
                 // Cache it here too: a workload of only inline extents never writes a stripe.
@@ -144,28 +145,32 @@ impl StripePlacer {
         pending: &[PendingExtent],
     ) -> Result<UncommittedStripe, PlaceError> {
         let mut failed = drives.clone();
-        let (mut last, mut full) = (None, false);
+        let (mut last, mut full) = (None, BTreeSet::new());
         for _ in 0..ATTEMPTS_MAX {
             let layout = self.topology.layout()?;
-            let (requested, usable) = (layout.geometry(profile), self.usable(&layout).without(&failed));
+            // Full drives are excluded after the selection, so that a full class does not fill the others.
+            let (ring, usable) = layout.select(profile, self.usable(&layout).without(&failed), 0);
+            let (requested, usable) = (layout.geometry(profile), usable.without(&full));
             let usable = layout.without_if_safe(usable, &self.writer.stragglers().pending_or_cooling_down(), requested);
-            let geometry =
-                fit_geometry(requested, usable.count()).map_err(|few| if full { PlaceError::Full } else { few })?;
+            let geometry = fit_geometry(requested, usable.count())
+                .map_err(|few| if full.is_empty() { few } else { PlaceError::Full })?;
             self.last_geometry.lock().unwrap_or_else(PoisonError::into_inner).insert(profile, geometry);
-            match self.write_stripe(&self.writer, (profile, geometry), packing, pending, &layout, &usable).await {
+            match self.write_stripe(&self.writer, (profile, geometry), packing, pending, ring, &usable).await {
                 Ok(placed) => return Ok(placed),
                 Err(error) => {
                     let WriteStripeError::TooFewDrives { faults, .. } = &error;
-                    full |= error.is_full();
                     if !error.is_full() {
                         tracing::warn!(%error, "stripe write failed; retrying without the failed drives");
                     }
-                    failed.extend(faults.iter().map(|fault| fault.drive));
+                    for fault in faults {
+                        let excluded = if matches!(fault.error, ChunkError::Full(_)) { &mut full } else { &mut failed };
+                        excluded.insert(fault.drive);
+                    }
                     last = Some(error);
                 }
             }
         }
-        Err(if full { PlaceError::Full } else { PlaceError::TooFewDrives(last) })
+        Err(if full.is_empty() { PlaceError::TooFewDrives(last) } else { PlaceError::Full })
     }
 
     /// Like [`Self::place`], but never narrows the geometry. Used for re-encoding.
@@ -177,9 +182,9 @@ impl StripePlacer {
         pending: &[PendingExtent],
     ) -> Result<UncommittedStripe, PlaceError> {
         let layout = self.topology.layout()?;
-        let usable = self.usable(&layout);
+        let (ring, usable) = layout.select(profile, self.usable(&layout), geometry.positions());
         let placed = self
-            .write_stripe(&self.writer.with_fixed_geometry(), (profile, geometry), packing, pending, &layout, &usable)
+            .write_stripe(&self.writer.with_fixed_geometry(), (profile, geometry), packing, pending, ring, &usable)
             .await;
         placed.map_err(|error| if error.is_full() { PlaceError::Full } else { PlaceError::TooFewDrives(Some(error)) })
     }
@@ -195,7 +200,7 @@ impl StripePlacer {
         (profile, geometry): (ProfileId, Geometry),
         packing: Packing,
         pending: &[PendingExtent],
-        layout: &Layout,
+        ring: &Ring,
         usable: &UsableDrives,
     ) -> Result<UncommittedStripe, WriteStripeError> {
         let ticket = self.client.begin_write();
@@ -222,7 +227,7 @@ impl StripePlacer {
         }
         let encoded = builder.build_on(&self.pool).await;
         let is_usable = |drive: DriveId| usable.contains(drive);
-        let targets = Targets { ring: &layout.ring, usable: &is_usable };
+        let targets = Targets { ring, usable: &is_usable };
         let written = writer.write(&encoded, targets, &mut || ticket.next_id()).await?;
         Ok(UncommittedStripe { ticket, places: written.places, extents: encoded.extents, profile })
     }
@@ -305,10 +310,10 @@ impl StripePlacer {
             let usable = self.usable(&layout);
             let taken: Vec<(u8, DriveId)> =
                 (0..).zip(stripe.places.positions.iter().map(|place| place.drive)).collect();
-            let drive = layout
-                .ring
-                .next(stripe.places.id, stripe.places.shape.geometry, position, &taken, &|drive| usable.contains(drive))
-                .ok_or(PlaceError::TooFewDrives(None))?;
+            let StripePlacement { id, shape, .. } = stripe.places;
+            let next = |ring: &Ring| ring.next(id, shape.geometry, position, &taken, &|drive| usable.contains(drive));
+            let drive = layout.ring_of(stripe.profile).and_then(next).or_else(|| next(layout.ring()));
+            let drive = drive.ok_or(PlaceError::TooFewDrives(None))?;
             let write = stripe.ticket.next_id();
             let chunk = self
                 .reader

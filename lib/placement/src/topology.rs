@@ -1,10 +1,13 @@
 //! Determines the drives that may receive new data, from the drive and profile rows and from local health information.
 //!
 //! The log is authoritative (invariant 6). Local information can only exclude a drive that the log considers active.
+//!
+//! A profile with a drive class uses a ring of only those drives, as long as the class is *sufficient*: it can hold a stripe with
+//! all its parity, and that survives the loss of a node or zone if it would on all drives. Otherwise the profile uses all drives.
 
 use core::ops::ControlFlow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use cairn_core::ring::RingDrive;
@@ -12,6 +15,7 @@ use cairn_core::{DriveId, Drives, Geometry, LogIndex, NodeId, Ring};
 use cairn_metadata::Client;
 use cairn_state_machine::row::table_end;
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
+use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState, NodeRow};
 use cairn_state_machine::{Row, RowError, RowSource, Table};
 
@@ -20,10 +24,29 @@ const TABLES: [Table; 3] = [Table::Profile, Table::Node, Table::Drive];
 /// An immutable snapshot of the placement configuration in the log.
 #[derive(Debug)]
 pub struct Layout {
-    pub ring: Ring,
     pub standard: Geometry,
-    profiles: BTreeMap<ProfileId, Geometry>,
-    active: BTreeMap<DriveId, RingDrive>,
+    profiles: BTreeMap<ProfileId, ProfileRow>,
+    active: ActiveDrives,
+    classes: BTreeMap<String, ActiveDrives>,
+    /// The profiles whose drive class is sufficient while all active drives are usable.
+    confined: BTreeSet<ProfileId>,
+}
+
+/// All active drives, or those of one class.
+#[derive(Debug, Default)]
+struct ActiveDrives {
+    drives: BTreeMap<DriveId, RingDrive>,
+    ring: OnceLock<Ring>,
+}
+
+impl ActiveDrives {
+    fn ring(&self) -> &Ring {
+        self.ring.get_or_init(|| Ring::new(self.drives.values().cloned()))
+    }
+
+    fn all(&self) -> UsableDrives {
+        UsableDrives(self.drives.keys().copied().collect())
+    }
 }
 
 /// The active drives that appear reachable and writable from this process.
@@ -60,13 +83,12 @@ impl Topology {
         if let Some(layout) = current(&lock()) {
             return Ok(layout);
         }
-        // The scan may wait for a drive, so only the construction of the ring is serialized.
-        let rows = scan_layout_rows(&view)?;
+        // The scan may wait for a drive, so it runs outside the lock. Concurrent callers still share one layout and its rings.
+        let layout = Arc::new(Layout::read(&view)?);
         let mut cached = lock();
         if let Some(layout) = current(&cached) {
             return Ok(layout);
         }
-        let layout = Arc::new(Layout::read(&rows)?);
         if let Some(since) = since {
             *cached = Some(CachedLayout { since, layout: Arc::clone(&layout) });
         }
@@ -75,16 +97,16 @@ impl Topology {
 
     pub fn usable(&self, layout: &Layout) -> UsableDrives {
         let is_writable = |drive: &DriveId| self.drives.get(*drive).is_ok_and(|store| store.writable().is_ok());
-        UsableDrives(layout.active.keys().copied().filter(is_writable).collect())
+        UsableDrives(layout.active.drives.keys().copied().filter(is_writable).collect())
     }
 }
 
 impl Layout {
-    fn read(rows: &[(Bytes, Bytes)]) -> Result<Self, RowError> {
+    pub fn read(rows: &impl RowSource) -> Result<Self, RowError> {
         let mut zones = BTreeMap::new();
         let mut drives = Vec::new();
         let mut profiles = BTreeMap::new();
-        for (key, value) in rows {
+        for (key, value) in &scan_layout_rows(rows)? {
             let (table, name) = key.split_first().expect("a key begins with its table");
             let id = || -> Result<u64, RowError> {
                 let bytes = name.try_into().map_err(|_| invalid_row(key))?;
@@ -95,24 +117,97 @@ impl Layout {
             } else if *table == Table::Drive as u8 {
                 drives.push((DriveId(id()?), DriveRow::decode(key, value)?));
             } else {
-                profiles.insert(ProfileRow::parse_key(key)?, ProfileRow::decode(key, value)?.geometry);
+                profiles.insert(ProfileRow::parse_key(key)?, ProfileRow::decode(key, value)?);
             }
         }
-        drives.retain(|(_, row)| row.state == DriveState::Active);
-        let in_ring = |(drive, row): (DriveId, DriveRow)| {
+        let (mut active, mut classes) = (ActiveDrives::default(), BTreeMap::<String, ActiveDrives>::new());
+        for (drive, row) in drives.into_iter().filter(|(_, row)| row.state == DriveState::Active) {
             let zone = zones.get(&row.node).cloned().unwrap_or_default();
-            (drive, RingDrive { drive, node: row.node, zone, weight: row.weight })
-        };
-        let active: BTreeMap<DriveId, RingDrive> = drives.into_iter().map(in_ring).collect();
-        let ring = Ring::new(active.values().cloned());
-        let standard = profiles.get(&ProfileId::STANDARD).copied();
+            let member = RingDrive { drive, node: row.node, zone, weight: row.weight };
+            if let Some(class) = row.class {
+                classes.entry(class).or_default().drives.insert(drive, member.clone());
+            }
+            active.drives.insert(drive, member);
+        }
+        let standard = profiles.get(&ProfileId::STANDARD).map(|row| row.geometry);
         let standard = standard.ok_or_else(|| invalid_row(&ProfileRow::key(&ProfileId::STANDARD)))?;
-        Ok(Self { ring, standard, profiles, active })
+        let layout = Self { standard, profiles, active, classes, confined: BTreeSet::new() };
+        let is_confined = |id: &ProfileId| {
+            let is_sufficient =
+                |class: &ActiveDrives| layout.is_sufficient(&class.all(), &layout.active.all(), layout.geometry(*id));
+            layout.class(*id).is_some_and(is_sufficient)
+        };
+        Ok(Self { confined: layout.profiles.keys().copied().filter(is_confined).collect(), ..layout })
     }
 
     /// A profile's geometry. A profile that was just created may not be known locally yet; STANDARD is used until then.
     pub fn geometry(&self, profile: ProfileId) -> Geometry {
-        self.profiles.get(&profile).copied().unwrap_or(self.standard)
+        self.profiles.get(&profile).map_or(self.standard, |row| row.geometry)
+    }
+
+    /// The ring of all active drives.
+    pub fn ring(&self) -> &Ring {
+        self.active.ring()
+    }
+
+    /// The ring on which a profile's stripes belong, or `None` if its drive class is insufficient.
+    pub fn ring_of(&self, profile: ProfileId) -> Option<&Ring> {
+        (!self.lacks_drives(profile)).then(|| self.class(profile).unwrap_or(&self.active).ring())
+    }
+
+    /// Whether the profile has a drive class, and that is insufficient.
+    pub fn lacks_drives(&self, profile: ProfileId) -> bool {
+        self.drive_class(profile).is_some() && !self.confined.contains(&profile)
+    }
+
+    /// Whether a drive is active and in the profile's drive class, if that has one.
+    pub fn belongs(&self, profile: ProfileId, drive: DriveId) -> bool {
+        match self.drive_class(profile) {
+            Some(class) => self.classes.get(class).is_some_and(|class| class.drives.contains_key(&drive)),
+            None => self.is_active(drive),
+        }
+    }
+
+    /// Whether a stripe has a chunk on an active drive outside the drive class of its profile.
+    pub fn is_misplaced(&self, row: &StripeRow) -> bool {
+        let is_outside = |drive| self.is_active(drive) && !self.belongs(row.profile(), drive);
+        self.drive_class(row.profile()).is_some() && row.positions.iter().any(|placed| is_outside(placed.drive))
+    }
+
+    /// The ring and the drives for a new stripe: those of the profile's drive class if the usable ones are sufficient and at
+    /// least `drives_min`, and otherwise all.
+    pub fn select(&self, profile: ProfileId, usable: UsableDrives, drives_min: usize) -> (&Ring, UsableDrives) {
+        if let Some(class) = self.class(profile).filter(|_| self.confined.contains(&profile)) {
+            let own = UsableDrives(class.drives.keys().copied().filter(|drive| usable.contains(*drive)).collect());
+            let is_complete = own.count() == class.drives.len();
+            if own.count() >= drives_min && (is_complete || self.is_sufficient(&own, &usable, self.geometry(profile))) {
+                return (class.ring(), own);
+            }
+        }
+        (self.ring(), usable)
+    }
+
+    pub fn drive_class(&self, profile: ProfileId) -> Option<&str> {
+        self.profiles.get(&profile)?.drive_class.as_deref()
+    }
+
+    fn class(&self, profile: ProfileId) -> Option<&ActiveDrives> {
+        self.classes.get(self.drive_class(profile)?)
+    }
+
+    fn is_sufficient(&self, class: &UsableDrives, all: &UsableDrives, requested: Geometry) -> bool {
+        let (own, possible) = (self.survived(class, requested), self.survived(all, requested));
+        own.zip(possible).is_some_and(|(own, possible)| own.0 >= possible.0.min(1) && own.1 >= possible.1.min(1))
+    }
+
+    /// The node failures and the zone failures that a stripe on these drives survives, or `None` if none fits.
+    fn survived(&self, drives: &UsableDrives, requested: Geometry) -> Option<(usize, usize)> {
+        let geometry = requested.fit(drives.count())?;
+        let each = || drives.0.iter().map(|drive| &self.active.drives[drive]);
+        Some((
+            losses_survived(each().map(|it| it.node), geometry),
+            losses_survived(each().map(|it| &it.zone), geometry),
+        ))
     }
 
     /// Excludes the `avoided` drives, unless stripes would then tolerate fewer node or zone failures, or not fit at
@@ -127,15 +222,7 @@ impl Layout {
             return usable;
         }
         let fewer = usable.clone().without(avoided);
-        let survived = |drives: &UsableDrives| {
-            let geometry = requested.fit(drives.count())?;
-            let each = || drives.0.iter().map(|drive| &self.active[drive]);
-            Some((
-                losses_survived(each().map(|it| it.node), geometry),
-                losses_survived(each().map(|it| &it.zone), geometry),
-            ))
-        };
-        match survived(&fewer).zip(survived(&usable)) {
+        match self.survived(&fewer, requested).zip(self.survived(&usable, requested)) {
             Some(((nodes, zones), (nodes_with, zones_with))) if nodes >= nodes_with && zones >= zones_with => fewer,
             _ => usable,
         }
@@ -143,13 +230,17 @@ impl Layout {
 
     /// Whether the log allows new data on the drive.
     pub fn is_active(&self, drive: DriveId) -> bool {
-        self.active.contains_key(&drive)
+        self.active.drives.contains_key(&drive)
     }
 }
 
 impl UsableDrives {
     pub fn count(&self) -> usize {
         self.0.len()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = DriveId> + '_ {
+        self.0.iter().copied()
     }
 
     pub fn without(mut self, drives: &BTreeSet<DriveId>) -> Self {
@@ -196,14 +287,15 @@ mod tests {
 
     fn rows(states: &[DriveState]) -> MapRows {
         let mut rows = MapRows::default();
-        let standard = ProfileRow { class: "STANDARD".into(), geometry: Geometry::standard_for(states.len()) };
+        let standard =
+            ProfileRow { class: "STANDARD".into(), geometry: Geometry::standard_for(states.len()), drive_class: None };
         rows.0.insert(ProfileRow::key(&ProfileId::STANDARD), standard.encode());
         let node =
             NodeRow { zone: String::new(), joined: WallTime(0), voter: Some(1), no_vote_since: None, address: None };
         rows.0.insert(NodeRow::key(&NodeId(1)), node.encode());
         for (number, &state) in states.iter().enumerate() {
             let (since, changed) = (LogIndex(1), WallTime(0));
-            let row = DriveRow { node: NodeId(1), weight: 1, state, since, changed, label: String::new() };
+            let row = DriveRow { node: NodeId(1), weight: 1, state, since, changed, label: String::new(), class: None };
             rows.0.insert(DriveRow::key(&DriveId(number as u64)), row.encode());
         }
         rows
@@ -212,21 +304,18 @@ mod tests {
     #[test]
     fn only_active_drives_are_in_the_layout() {
         use DriveState::{Active, Draining, Lost};
-        let found = scan_layout_rows(&rows(&[Active, Draining, Active, Lost, Active, Active])).unwrap();
-        let layout = Layout::read(&found).unwrap();
+        let layout = Layout::read(&rows(&[Active, Draining, Active, Lost, Active, Active])).unwrap();
         assert_eq!(layout.standard.to_string(), "4+2");
-        assert_eq!(layout.ring.count(&|_| true), 4);
+        assert_eq!(layout.ring().count(&|_| true), 4);
         assert!(layout.is_active(DriveId(0)) && !layout.is_active(DriveId(1)));
     }
 
     #[test]
     fn drives_are_avoided_unless_fault_tolerance_drops() {
         for (nodes, each, avoided, left) in [(1, 6, 1, 5), (1, 3, 1, 3), (6, 1, 2, 4), (3, 4, 2, 10), (3, 4, 3, 12)] {
-            let mut layout =
-                Layout::read(&scan_layout_rows(&rows(&vec![DriveState::Active; nodes * each])).unwrap()).unwrap();
-            layout.active.values_mut().for_each(|it| it.node = NodeId(it.drive.0 / each as u64));
-            let (all, avoided) =
-                (UsableDrives(layout.active.keys().copied().collect()), (0..avoided).map(DriveId).collect());
+            let mut layout = Layout::read(&rows(&vec![DriveState::Active; nodes * each])).unwrap();
+            layout.active.drives.values_mut().for_each(|it| it.node = NodeId(it.drive.0 / each as u64));
+            let (all, avoided) = (layout.active.all(), (0..avoided).map(DriveId).collect());
             assert_eq!(
                 layout.without_if_safe(all, &avoided, "4+2".parse().unwrap()).count(),
                 left,
@@ -239,6 +328,6 @@ mod tests {
     fn missing_standard_profile_is_an_error() {
         let mut rows = rows(&[DriveState::Active]);
         rows.0.remove(&ProfileRow::key(&ProfileId::STANDARD));
-        assert!(Layout::read(&scan_layout_rows(&rows).unwrap()).is_err());
+        assert!(Layout::read(&rows).is_err());
     }
 }

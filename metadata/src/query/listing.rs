@@ -43,8 +43,23 @@ pub enum ListEntry {
     CommonPrefix(String),
 }
 
+impl ListStart {
+    pub fn text(&self) -> &str {
+        match self {
+            Self::Key(text) | Self::CommonPrefix(text) => text,
+        }
+    }
+}
+
 impl ListEntry {
-    fn start_after(&self) -> ListStart {
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Object { key, .. } => key.as_str(),
+            Self::CommonPrefix(prefix) => prefix,
+        }
+    }
+
+    pub fn start_after(&self) -> ListStart {
         match self {
             Self::Object { key, .. } => ListStart::Key(key.as_str().to_owned()),
             Self::CommonPrefix(prefix) => ListStart::CommonPrefix(prefix.clone()),

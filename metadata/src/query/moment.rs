@@ -6,6 +6,7 @@ use core::str::FromStr;
 
 use cairn_core::{BucketId, LogIndex, VersionId, WallTime};
 use cairn_state_machine::rows::change::{ChangeRow, end_of};
+use cairn_state_machine::rows::cluster::ClusterRow;
 use cairn_state_machine::rows::history::{
     HistoryRow, SnapshotNameRow, SnapshotRow, bucket_prefix, is_pin, validate_snapshot_name,
 };
@@ -161,8 +162,10 @@ pub fn history_has_work<S: RowSource + ?Sized>(
     let first = |after: VersionId| -> Result<Option<(VersionId, ChangeRow)>, RowError> {
         if history.change_bytes == 0 { Ok(None) } else { ChangeCursor::after(rows, bucket, after).advance() }
     };
+    let is_full = ClusterRow::get(rows, &())?.is_some_and(|cluster| cluster.full.is_some());
     Ok(history.sweep.is_some()
+        || history.has_expired_listener(now)
         || first(history.expired)?.is_some_and(|(at, change)| history.may_expire((at, &change), now, low_on_space))
         || (history.trimmed < history.expired
-            && first(history.trimmed)?.is_some_and(|(at, change)| history.may_trim((at, &change), now))))
+            && first(history.trimmed)?.is_some_and(|(at, change)| history.may_trim((at, &change), now, is_full))))
 }

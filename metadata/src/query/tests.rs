@@ -1,5 +1,6 @@
 //! Tests the queries on in-memory rows against brute-force models.
 
+mod consumers;
 mod cost;
 mod history;
 mod listing;
@@ -47,6 +48,7 @@ pub(super) fn object(index: u64, marker: bool) -> ObjectRow {
         older_null: None,
         writer: None,
         since: None,
+        origin: None,
     }
 }
 
@@ -95,6 +97,7 @@ fn buckets_are_found_and_listed_by_name() {
             access_changed: None,
             rate_limit: None,
             filling: None,
+            migration: None,
         };
         put(&mut rows, &id, &row);
     }

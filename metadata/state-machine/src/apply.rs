@@ -15,6 +15,7 @@ mod capacity;
 mod cluster;
 mod condition;
 mod config;
+mod consumer;
 mod content;
 mod context;
 mod extent;
@@ -27,6 +28,7 @@ mod limit;
 mod look_ahead;
 mod manifest;
 mod member;
+mod migration;
 mod object;
 mod profile;
 mod quarantine;
@@ -39,6 +41,7 @@ mod session;
 mod slice;
 mod stripe;
 mod table;
+mod target;
 mod topology;
 mod transaction;
 mod upload;
@@ -281,6 +284,18 @@ fn dispatch<S: RowSource + ?Sized>(
         Operation::Atomic(_) => Err(malformed("atomic groups cannot be nested")),
         Operation::CheckObject(bucket, key, conditions) => object::check(rows, *bucket, key, conditions),
         Operation::ExpireCommitTokens(keys) => atomic::expire_tokens(rows, context, keys),
+        Operation::Migration(bucket, change) => migration::change(rows, context, *bucket, change),
+        Operation::Import(import, operation) => {
+            object::import::check(rows, import, operation)?;
+            context.import = Some(*import);
+            let result = dispatch(rows, context, operation);
+            context.import = None;
+            result
+        }
+        Operation::Target(name, change) => target::change(rows, context, name, change),
+        Operation::Consumer(bucket, target, change) => {
+            consumer::change(rows, context, &(*bucket, target.clone()), change)
+        }
         Operation::SuspectRollback => quarantine::suspect_rollback(rows, context),
         Operation::PurgeQuarantine(last) => quarantine::purge(rows, *last),
         Operation::GarbageCollected { garbage } => garbage::remove_collected(rows, garbage),

@@ -27,15 +27,19 @@ use crate::row::{Row, Table};
 use crate::rows::backup::BackupFileRow;
 use crate::rows::bucket::{BucketLedgerRow, BucketRow, Usage};
 use crate::rows::change::ChangeRow;
+use crate::rows::consumer::{ConsumerRow, FailureRow};
 use crate::rows::extent::{ExtentPlace, ExtentRow};
 use crate::rows::garbage::GarbageRow;
 use crate::rows::history::{DeletedBucketRow, HistoryRow, PastRow, SnapshotRow, is_pin};
 use crate::rows::identity::{EntityId, EntityRow};
 use crate::rows::inline::InlineLedgerRow;
 use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow, ManifestState};
+use crate::rows::migration::MigrationRow;
 use crate::rows::object::{Content, ObjectRow, OlderVersionRow};
 use crate::rows::owner::OwnerRow;
+use crate::rows::profile::{ProfileId, ProfileLedgerRow};
 use crate::rows::stripe::{StripeLiveRow, StripeRow};
+use crate::rows::target::TargetRow;
 use crate::rows::topology::{DriveLedgerRow, DriveRow};
 use crate::rows::upload::{BucketUploadsRow, PartRow, UploadId, UploadLedgerRow, UploadRow};
 use crate::source::{RowError, RowSource};
@@ -152,6 +156,7 @@ pub struct Audit {
 struct Ledger {
     buckets: BTreeMap<BucketId, BucketLedgerRow>,
     drives: BTreeMap<DriveId, DriveLedgerRow>,
+    profiles: BTreeMap<ProfileId, ProfileLedgerRow>,
     uploads: BTreeMap<UploadId, UploadLedgerRow>,
     bucket_uploads: BTreeMap<BucketId, BucketUploadsRow>,
     buckets_of_owners: BTreeMap<String, u64>,
@@ -160,6 +165,8 @@ struct Ledger {
     entities: BTreeMap<EntityId, [u64; 6]>,
     inline: InlineLedgerRow,
     histories: BTreeMap<BucketId, HistoryLedger>,
+    users_of_targets: BTreeMap<String, u32>,
+    failures: BTreeMap<(BucketId, String), u32>,
 }
 
 /// The counters of a [`HistoryRow`].
@@ -344,6 +351,7 @@ impl Audit {
         } else if is(Table::Stripe) {
             self.stripes += 1;
             let row = StripeRow::decode(key, value)?;
+            self.counted.profiles.entry(row.profile()).or_default().add(row.shape);
             for placed in &row.positions {
                 let ledger = self.counted.drives.entry(placed.drive).or_default();
                 ledger.chunks += 1;
@@ -358,6 +366,10 @@ impl Audit {
             self.recorded.buckets.insert(BucketLedgerRow::parse_key(key)?, BucketLedgerRow::decode(key, value)?);
         } else if is(Table::DriveLedger) {
             self.recorded.drives.insert(DriveLedgerRow::parse_key(key)?, DriveLedgerRow::decode(key, value)?);
+        } else if is(Table::ProfileLedger) {
+            let id = ProfileLedgerRow::parse_key(key)?;
+            self.recorded.profiles.insert(id, ProfileLedgerRow::decode(key, value)?);
+            self.counted.profiles.entry(id).or_default();
         } else if is(Table::BucketUploads) {
             self.recorded
                 .bucket_uploads
@@ -380,6 +392,22 @@ impl Audit {
             let (bucket, _, name) = SnapshotRow::parse_key(key)?;
             let ledger = self.counted.histories.entry(bucket).or_default();
             *(if is_pin(&name) { &mut ledger.pins } else { &mut ledger.snapshots }) += 1;
+        } else if is(Table::Target) {
+            self.recorded.users_of_targets.insert(TargetRow::parse_key(key)?, TargetRow::decode(key, value)?.users);
+            self.counted.users_of_targets.entry(TargetRow::parse_key(key)?).or_default();
+        } else if is(Table::Consumer) {
+            let id = ConsumerRow::parse_key(key)?;
+            *self.counted.users_of_targets.entry(id.1.clone()).or_default() += 1;
+            self.counted.failures.entry(id.clone()).or_default();
+            self.recorded.failures.insert(id, ConsumerRow::decode(key, value)?.failures);
+        } else if is(Table::Failure) {
+            let (bucket, target, _) = FailureRow::parse_key(key)?;
+            *self.counted.failures.entry((bucket, target)).or_default() += 1;
+        } else if is(Table::Migration) {
+            let row = MigrationRow::decode(key, value)?;
+            if !row.state.has_ended() {
+                *self.counted.users_of_targets.entry(row.settings.target).or_default() += 1;
+            }
         } else if is(Table::DeletedBucket) {
             *self.counted.buckets_of_owners.entry(DeletedBucketRow::decode(key, value)?.row.owner).or_default() += 1;
         }
@@ -516,11 +544,17 @@ impl Audit {
         let name = |id: &BucketId| names.get(id).map_or_else(|| id.to_string(), BucketName::to_string);
         let mut found = differences(&self.counted.buckets, &self.recorded.buckets, |id| format!("bucket {}", name(id)));
         found.extend(differences(&self.counted.drives, &self.recorded.drives, |id| format!("drive {id}")));
+        self.counted.profiles.retain(|id, _| self.recorded.profiles.contains_key(id));
+        found.extend(differences(&self.counted.profiles, &self.recorded.profiles, |id| format!("profile {}", id.0)));
         found.extend(differences(&self.counted.uploads, &self.recorded.uploads, |id| format!("upload {}", id.0)));
         let (counted, recorded) = (&self.counted.bucket_uploads, &self.recorded.bucket_uploads);
         found.extend(differences(counted, recorded, |id| format!("uploads to bucket {}", name(id))));
         let (counted, recorded) = (&self.counted.histories, &self.recorded.histories);
         found.extend(differences(counted, recorded, |id| format!("history of bucket {}", name(id))));
+        let (counted, recorded) = (&self.counted.users_of_targets, &self.recorded.users_of_targets);
+        found.extend(differences(counted, recorded, |target| format!("users of target {target}")));
+        let (counted, recorded) = (&self.counted.failures, &self.recorded.failures);
+        found.extend(differences(counted, recorded, |(id, to)| format!("failures of bucket {} to {to}", name(id))));
         let (counted, recorded) = (&self.counted.buckets_of_owners, &self.recorded.buckets_of_owners);
         found.extend(differences(counted, recorded, |owner| format!("buckets of owner {owner}")));
         found.extend(differences(&self.counted.entities, &self.recorded.entities, |id| {

@@ -20,6 +20,9 @@ pub(crate) const LOCAL_GROUPS_VERSION: u8 = 9;
 /// The first version with history, the change feed and atomic groups, and in which rows record their last write.
 pub(crate) const HISTORY_VERSION: u8 = 10;
 
+/// The first version with drive classes, lifecycle transitions and the ledgers of profiles.
+pub(crate) const TIERS_VERSION: u8 = 10;
+
 /// Large enough for a DeleteObjects request plus the stripe operations around it.
 pub const PROPOSAL_OPERATIONS_MAX: usize = 4096;
 

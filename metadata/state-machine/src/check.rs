@@ -3,11 +3,13 @@
 //! Tests and the simulation run the checkers after every entry. They load all rows into memory, at a few hundred bytes
 //! per row. They recompute everything and share only the row types with the code that maintains the rows.
 
+mod consumers;
 mod contents;
 mod history;
 mod identity;
 mod ledgers;
 mod loaded;
+mod migration;
 mod sessions;
 mod stripes;
 mod uploads;
@@ -45,6 +47,7 @@ pub const CHECKERS: &[Checker] = &[
     Checker { name: "newest_is_newest", invariant: 3, run: versions::newest_is_newest },
     Checker { name: "one_null_version_per_key", invariant: 3, run: versions::one_null_version_per_key },
     Checker { name: "configurations_have_a_bucket", invariant: 3, run: uploads::configurations_have_a_bucket },
+    Checker { name: "migrations_mark_their_buckets", invariant: 3, run: migration::migrations_mark_their_buckets },
     Checker { name: "ranges_are_within_extents", invariant: 4, run: contents::ranges_are_within_extents },
     Checker { name: "extents_are_within_stripes", invariant: 4, run: contents::extents_are_within_stripes },
     Checker { name: "stripes_are_placed", invariant: 6, run: stripes::stripes_are_placed },
@@ -60,9 +63,11 @@ pub const CHECKERS: &[Checker] = &[
     Checker { name: "usage_ledgers_balance", invariant: 11, run: ledgers::usage_ledgers_balance },
     Checker { name: "inline_ledger_balances", invariant: 11, run: ledgers::inline_ledger_balances },
     Checker { name: "drive_ledgers_balance", invariant: 11, run: ledgers::drive_ledgers_balance },
+    Checker { name: "profile_ledgers_balance", invariant: 11, run: ledgers::profile_ledgers_balance },
     Checker { name: "upload_ledgers_balance", invariant: 11, run: uploads::upload_ledgers_balance },
     Checker { name: "parts_have_an_upload", invariant: 11, run: uploads::parts_have_an_upload },
     Checker { name: "history_ledgers_balance", invariant: 11, run: history::history_ledgers_balance },
+    Checker { name: "consumer_ledgers_balance", invariant: 11, run: consumers::consumer_ledgers_balance },
     Checker { name: "locks_require_versioning", invariant: 12, run: versions::locks_require_versioning },
     Checker { name: "manifests_are_complete", invariant: 13, run: contents::manifests_are_complete },
     Checker { name: "rows_are_bounded", invariant: 13, run: sessions::rows_are_bounded },
@@ -74,6 +79,8 @@ pub const CHECKERS: &[Checker] = &[
     Checker { name: "past_rows_do_not_overlap", invariant: 23, run: history::past_rows_do_not_overlap },
     Checker { name: "past_rows_will_expire", invariant: 23, run: history::past_rows_will_expire },
     Checker { name: "changes_are_ordered", invariant: 24, run: history::changes_are_ordered },
+    Checker { name: "consumers_match_configurations", invariant: 26, run: consumers::consumers_match_configurations },
+    Checker { name: "consumers_hold_their_changes", invariant: 26, run: consumers::consumers_hold_their_changes },
 ];
 
 pub fn check(rows: &(impl RowSource + ?Sized)) -> Result<Vec<Violation>, RowError> {

@@ -11,12 +11,14 @@
 
 mod backup;
 mod condition;
+mod consumer;
 mod content;
 mod description;
 mod drive;
 mod guard;
 mod history;
 mod identity_change;
+mod migration;
 mod profile_change;
 mod repair_command;
 mod requirements;
@@ -49,12 +51,14 @@ use crate::rows::upload::{UploadChecksum, UploadId};
 pub use crate::batch::{Batch, PROPOSAL_OPERATIONS_MAX, Proposal, RequestId, STATE_MACHINE_VERSION};
 pub use backup::{BackupChange, RecoveryStart};
 pub use condition::{Conditions, EtagCondition, VersionChoice};
+pub use consumer::{ComparisonStep, ConsumerChange, PROGRESS_KEYS_MAX, Progress, TargetChange};
 pub use content::{ByteRange, CompletedPart, NewContent, NewExtent, NewPlace};
 pub use description::Description;
 pub use drive::{DriveMove, Location, NewDrive};
 pub use guard::{Guard, ObjectGuard};
 pub use history::{Atomic, GROUP_MEMBERS_MAX, HistoryChange};
 pub use identity_change::IdentityChange;
+pub use migration::{Import, ImportPlace, MigrationChange};
 pub use profile_change::ProfileChange;
 pub use repair_command::RepairCommand;
 pub use rewrap::{Rewrap, RewrapTarget};
@@ -633,4 +637,13 @@ pub enum Operation {
     /// Removes those of the idempotency tokens that have expired.
     #[n(154)]
     ExpireCommitTokens(#[n(0)] Vec<CommitTokenKey>),
+    #[n(155)]
+    Target(#[n(0)] String, #[n(1)] TargetChange),
+    /// Changes the consumer of a bucket for the target with this name.
+    #[n(156)]
+    Consumer(#[n(0)] BucketId, #[n(1)] String, #[n(2)] ConsumerChange),
+    #[n(165)]
+    Migration(#[n(0)] BucketId, #[n(1)] MigrationChange),
+    #[n(166)]
+    Import(#[n(0)] Import, #[n(1)] Box<Operation>),
 }

@@ -314,6 +314,34 @@ pub enum Rejection {
     #[n(158)]
     #[error("the idempotency token was used for another request")]
     TokenReused,
+    #[n(159)]
+    #[error("there is no target {name} of the required kind that this bucket may use")]
+    TargetUnavailable {
+        #[n(0)]
+        name: String,
+    },
+    /// A replica is older than the key's current state (invariant 27).
+    #[n(160)]
+    #[error("the key has a more recent change")]
+    Superseded,
+    #[n(161)]
+    #[error("a comparison that repairs the replica is running")]
+    ComparisonRunning,
+    /// Only a bucket that may use the target gets this rejection.
+    #[n(162)]
+    #[error("this bucket cannot replicate to the target {name}: {reason}")]
+    TargetUnsuitable {
+        #[n(0)]
+        name: String,
+        #[n(1)]
+        reason: String,
+    },
+    #[n(165)]
+    #[error("the bucket is being migrated; finish or cancel the migration first")]
+    Migrating,
+    #[n(166)]
+    #[error("the bucket is not being migrated")]
+    NotMigrating,
 }
 
 impl Rejection {

@@ -29,8 +29,17 @@ const PLACEHOLDER: VersionId = VersionId { index: LogIndex(0), ordinal: u16::MAX
 
 static PLACEHOLDER_VALUE: LazyLock<Bytes> = LazyLock::new(|| {
     let (kind, modified) = (VersionKind::DeleteMarker, WallTime(0));
-    ObjectRow { version: PLACEHOLDER, null: false, modified, kind, older_null: None, writer: None, since: None }
-        .encode()
+    ObjectRow {
+        version: PLACEHOLDER,
+        null: false,
+        modified,
+        kind,
+        older_null: None,
+        writer: None,
+        since: None,
+        origin: None,
+    }
+    .encode()
 });
 
 /// Whether a cursor returned this row for a key or version that was absent at the index. A placeholder is a delete marker. It lets

@@ -100,6 +100,17 @@ pub enum Table {
     /// Rewinds and forks.
     Job = 0x86,
     CommitToken = 0x87,
+    Target = 0x88,
+    /// The cursor of each bucket for each of its targets.
+    Consumer = 0x89,
+    /// What consumers could not deliver.
+    Failure = 0x8A,
+    Migration = 0x90,
+    /// The keys that were changed during a migration.
+    MigrationKey = 0x91,
+    MigrationReport = 0x92,
+    /// Usage counters.
+    ProfileLedger = 0x98,
 }
 
 /// The schema and encoding of one table.

@@ -6,6 +6,7 @@
 
 mod administration;
 mod backup;
+pub(crate) mod consumers;
 mod encryption;
 pub(crate) mod history;
 mod identity;
@@ -13,9 +14,11 @@ mod keys;
 mod lifecycle;
 mod limits;
 mod logging;
+pub(crate) mod migration;
 mod outcomes;
 mod profiles;
 mod repair;
+mod round_trip;
 mod website;
 
 use core::fmt::{Debug, Write};
@@ -142,6 +145,7 @@ fn object() -> ObjectRow {
         older_null: None,
         writer: None,
         since: None,
+        origin: None,
     }
 }
 
@@ -208,7 +212,7 @@ fn every_row(on: &mut impl Examples) {
     on.row("cluster", &(), cluster.clone());
     on.row("cluster_with_default_history", &(), ClusterRow { default_history: history::SETTINGS, ..cluster });
     let geometry = Geometry::new(4, 2).unwrap();
-    on.row("profile", &ProfileId::STANDARD, ProfileRow { class: "STANDARD".into(), geometry });
+    on.row("profile", &ProfileId::STANDARD, ProfileRow { class: "STANDARD".into(), geometry, drive_class: None });
     let node = NodeRow { zone: "east".into(), joined: WallTime(2), voter: Some(1), no_vote_since: None, address: None };
     on.row("node", &NodeId(10), node.clone());
     on.row("node_with_address", &NodeId(12), NodeRow { address: Some("10.0.0.1:7000".into()), ..node.clone() });
@@ -220,6 +224,7 @@ fn every_row(on: &mut impl Examples) {
         since: LogIndex(8),
         changed: WallTime(3),
         label: "/mnt/a".into(),
+        class: None,
     };
     on.row("drive", &DriveId(1), drive);
     on.row("node_drive", &(NodeId(10), DriveId(1)), NodeDriveRow {});
@@ -250,6 +255,7 @@ fn every_row(on: &mut impl Examples) {
         access_changed: None,
         rate_limit: None,
         filling: None,
+        migration: None,
     };
     on.row("bucket", &BucketId(9 << 16), bucket);
     on.row("bucket_ledger", &BucketId(9 << 16), BucketLedgerRow { objects: 1, versions: 2, bytes: 1 << 40 });
@@ -343,6 +349,7 @@ fn every_row(on: &mut impl Examples) {
         access_changed: None,
         rate_limit: None,
         filling: None,
+        migration: None,
     };
     on.row("bucket_locked", &BucketId(9 << 16), bucket);
     for (name, config) in [
@@ -364,6 +371,8 @@ fn every_row(on: &mut impl Examples) {
     profiles::rows(on);
     encryption::rows(on);
     history::rows(on);
+    consumers::rows(on);
+    migration::rows(on);
 }
 
 /// One example of every operation, each with its name.
@@ -387,6 +396,7 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
         size: Some(5),
         modified: Some(WallTime(6)),
         revision: None,
+        replica: None,
     };
     let delete = |version| Operation::DeleteObject {
         bucket,
@@ -557,6 +567,8 @@ fn every_operation() -> Vec<(&'static str, Operation)> {
     all.extend(encryption::operations());
     all.push(("move_drive", Operation::MoveDrive(DriveMove { drive: DriveId(4), from: NodeId(10), to: NodeId(11) })));
     all.extend(history::operations());
+    all.extend(consumers::operations());
+    all.extend(migration::operations());
     all
 }
 
@@ -629,66 +641,4 @@ fn golden_outcomes() {
         writeln!(lines, "{name} {}", hex(&bytes)).unwrap();
     }
     compare_with_golden("outcomes.txt", &lines);
-}
-
-#[test]
-fn rows_round_trip_and_corruption_is_rejected() {
-    struct RoundTrip;
-    impl Examples for RoundTrip {
-        fn row<R: Row + PartialEq + Debug>(&mut self, name: &str, key: &R::Key, row: R)
-        where
-            R::Key: PartialEq + Debug,
-        {
-            let (key_bytes, value) = (R::key(key), row.encode());
-            assert_eq!(R::parse_key(&key_bytes).unwrap(), *key, "{name}");
-            assert_eq!(R::decode(&key_bytes, &value).unwrap(), row, "{name}");
-            assert!(value.len() <= row.weight(), "{name} has {} bytes and weighs {}", value.len(), row.weight());
-            let corrupt = |value: &[u8]| matches!(R::decode(&key_bytes, value), Err(RowError::Corrupt { .. }));
-            for length in 0..value.len() {
-                assert!(corrupt(&value[..length]), "{name} truncated to {length}");
-            }
-            let with = |change: &dyn Fn(&mut Vec<u8>)| {
-                let mut value = value.to_vec();
-                change(&mut value);
-                value
-            };
-            assert!(corrupt(&with(&|value| value.push(0))), "{name} with a trailing byte");
-            assert!(corrupt(&with(&|value| value[0] = 0)), "{name} of version 0");
-            let newer = R::decode(&key_bytes, &with(&|value| value[0] = R::VERSION + 1)).unwrap_err().to_string();
-            assert!(newer.contains(&format!("version {}", R::VERSION + 1)), "{newer}");
-            assert!(newer.contains(&format!("up to {}", R::VERSION)), "{newer}");
-            assert!(corrupt(b"\x01foreign bytes"), "{name}");
-            let mut foreign = key_bytes.to_vec();
-            foreign[0] ^= 0x80;
-            assert!(R::parse_key(&foreign).is_err(), "{name}");
-            assert!(R::parse_key(&[]).is_err(), "{name}");
-        }
-    }
-    every_row(&mut RoundTrip);
-}
-
-#[test]
-fn operations_round_trip_and_corruption_is_rejected() {
-    for (name, operation) in every_operation() {
-        let batch = batch_of(vec![operation]);
-        let bytes = batch.encode();
-        assert_eq!(Batch::decode(&bytes).unwrap(), batch, "{name}");
-        for length in 0..bytes.len() {
-            assert!(
-                matches!(Batch::decode(&bytes[..length]), Err(InvalidBatch::Malformed(_))),
-                "{name} truncated to {length}"
-            );
-        }
-        let mut longer = bytes.to_vec();
-        longer.push(0);
-        assert!(matches!(Batch::decode(&longer), Err(InvalidBatch::Malformed(_))), "{name}");
-    }
-    // A newer version is reported before the operations are decoded.
-    let mut unknown = batch_of(vec![]).encode().to_vec();
-    unknown[1] = STATE_MACHINE_VERSION + 1;
-    unknown.truncate(4);
-    assert_eq!(Batch::decode(&unknown), Err(InvalidBatch::UnsupportedVersion { found: STATE_MACHINE_VERSION + 1 }));
-    // An oversized length prefix must not cause an allocation.
-    let hostile = [0x83, 0x01, 0x00, 0x9B, 0x7F, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF];
-    assert!(matches!(Batch::decode(&hostile), Err(InvalidBatch::Malformed(_))));
 }

@@ -23,6 +23,8 @@ pub enum DriveFault {
     /// Writes take effect but return `Unavailable`.
     LosesReplies,
     Full,
+    /// Like `Full`, but the drive still reports that it is writable, as a real one does.
+    OutOfSpace,
     ReadOnly,
     Busy,
     /// Writes block.
@@ -145,7 +147,7 @@ impl MemoryDrive {
     fn writable(&self) -> Result<MutexGuard<'_, State>, ChunkError> {
         let mut state = self.readable()?;
         let error = match state.fault {
-            Some(DriveFault::Full) => ChunkError::Full(self.drive),
+            Some(DriveFault::Full | DriveFault::OutOfSpace) => ChunkError::Full(self.drive),
             Some(DriveFault::ReadOnly) => ChunkError::ReadOnly(self.drive, Arc::from("injected fault")),
             _ => return Ok(state),
         };
@@ -286,7 +288,10 @@ impl ChunkStore for MemoryDrive {
         let state = self.state();
         let live_bytes = state.chunks.values().map(|(_, body)| body.len() as u64).sum();
         let writable = match state.fault {
-            None | Some(DriveFault::LosesReplies | DriveFault::Holding | DriveFault::Slow(_)) => Ok(()),
+            None
+            | Some(DriveFault::LosesReplies | DriveFault::Holding | DriveFault::Slow(_) | DriveFault::OutOfSpace) => {
+                Ok(())
+            }
             Some(fault) => Err(Arc::from(format!("{fault:?}"))),
         };
         DriveHealth {

@@ -12,7 +12,7 @@ use cairn_state_machine::{Batch, Operation, Outcome, Proposal, RequestId, RowSou
 
 use super::*;
 
-const SESSION: SessionId = SessionId(1);
+pub(super) const SESSION: SessionId = SessionId(1);
 const WINDOW: u64 = 100;
 
 /// The clock advances one second per index.
@@ -21,14 +21,14 @@ fn time_of(index: LogIndex) -> WallTime {
 }
 
 /// A bucket with history.
-struct Bucket {
-    rows: MapRows,
-    index: LogIndex,
-    id: BucketId,
+pub(super) struct Bucket {
+    pub(super) rows: MapRows,
+    pub(super) index: LogIndex,
+    pub(super) id: BucketId,
 }
 
 impl Bucket {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let mut bucket = Self { rows: MapRows::default(), index: LogIndex(0), id: BucketId(0) };
         let bootstrap = Operation::Bootstrap {
             cluster: ClusterId(1),
@@ -56,7 +56,7 @@ impl Bucket {
         Self { id, ..bucket }
     }
 
-    fn commit(&mut self, operations: Vec<Operation>) -> Vec<Outcome> {
+    pub(super) fn commit(&mut self, operations: Vec<Operation>) -> Vec<Outcome> {
         self.index.0 += 1;
         let number = self.index.0;
         let request = (number > 1).then_some(RequestId { session: SESSION, number, lowest_pending: number });
@@ -74,7 +74,7 @@ impl Bucket {
     }
 
     /// Objects with the same digit are equal.
-    fn put(&self, name: &str, digit: u8) -> Operation {
+    pub(super) fn put(&self, name: &str, digit: u8) -> Operation {
         let (attributes, content) =
             (Attributes::new(0, Etag { md5: [digit; 16], parts: None }), NewContent::Extents(vec![]));
         Operation::PutObject {
@@ -87,7 +87,7 @@ impl Bucket {
         }
     }
 
-    fn delete(&self, name: &str, version: VersionChoice) -> Operation {
+    pub(super) fn delete(&self, name: &str, version: VersionChoice) -> Operation {
         Operation::DeleteObject {
             bucket: self.id,
             key: key(name),
@@ -105,7 +105,7 @@ impl Bucket {
     }
 
     /// Expires all changes so far.
-    fn expire(&mut self) {
+    pub(super) fn expire(&mut self) {
         self.index.0 += WINDOW;
         assert_eq!(
             self.commit(vec![Operation::History(self.id, HistoryChange::Expire { low_on_space: false })]),

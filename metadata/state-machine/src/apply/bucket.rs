@@ -12,7 +12,7 @@ use cairn_core::{BucketId, BucketName};
 
 use crate::apply::context::Context;
 use crate::apply::transaction::{Stop, Transaction, malformed};
-use crate::apply::{config, history, quota};
+use crate::apply::{config, consumer, history, quota};
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::access_key::ACCESS_KEY_ID_BYTES_MAX;
 use crate::rows::acl::Acl;
@@ -22,6 +22,7 @@ use crate::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use crate::rows::history::{DeletedBucketRow, HistoryRow};
 use crate::rows::job::JobRow;
 use crate::rows::lock::BucketLock;
+use crate::rows::migration::{MigrationReportRow, MigrationRow};
 use crate::rows::upload::BucketUploadsRow;
 use crate::source::RowSource;
 
@@ -48,6 +49,7 @@ pub(crate) fn create<S: RowSource + ?Sized>(
         access_changed: None,
         rate_limit: None,
         filling: None,
+        migration: None,
     };
     let id = add(rows, context, row, Vec::new())?;
     if let Some(acl) = acl {
@@ -65,11 +67,15 @@ pub(crate) fn create_fork<S: RowSource + ?Sized>(
     name: &BucketName,
 ) -> Result<BucketId, Stop> {
     let (row, configs) = ((*usable(rows, source)?).clone(), inherited_configs(rows, source)?);
+    // The fork would lack the keys that are still at the source.
+    if row.migration.is_some() {
+        return Err(Rejection::Migrating.into());
+    }
     let (name, created) = (name.clone(), context.time);
     add(
         rows,
         context,
-        BucketRow { name, created, lock: None, access_changed: None, filling: Some(true), ..row },
+        BucketRow { name, created, lock: None, access_changed: None, filling: Some(true), migration: None, ..row },
         configs,
     )
 }
@@ -163,14 +169,17 @@ pub(crate) fn delete<S: RowSource + ?Sized>(
     if rows.get::<BucketUploadsRow>(&id)?.is_some() {
         return Err(Rejection::BucketNotEmpty.into());
     }
+    let configs = inherited_configs(rows, id)?;
+    consumer::close(rows, context, id)?;
+    config::remove_all(rows, context, id)?;
     if history::close(rows, id)? {
-        let configs = inherited_configs(rows, id)?;
         rows.put(&id, DeletedBucketRow { row: (*row).clone(), deleted: context.time, configs })?;
     } else {
         quota::remove_bucket(rows, &row.owner)?;
     }
     rows.remove::<JobRow>(&id)?;
-    config::remove_all(rows, context, id)?;
+    rows.remove::<MigrationRow>(&id)?;
+    rows.remove::<MigrationReportRow>(&id)?;
     rows.remove::<BucketNameRow>(&row.name)?;
     rows.remove::<BucketRow>(&id)?;
     rows.remove::<BucketLedgerRow>(&id)?;

@@ -5,7 +5,7 @@
 use cairn_core::NodeId;
 
 use crate::apply::transaction::{Stop, Transaction, unknown};
-use crate::operation::{BackupChange, IdentityChange, Operation};
+use crate::operation::{BackupChange, IdentityChange, Operation, TargetChange};
 use crate::outcome::{Outcome, Rejection};
 use crate::rows::cluster::ClusterRow;
 use crate::rows::topology::NodeRow;
@@ -43,6 +43,7 @@ pub(crate) fn set_full<S: RowSource + ?Sized>(
 ///
 /// Stripes are allowed: repair needs them, and one that receives no extent is dropped when it is finalized. So are
 /// retention, legal holds, and changes of existing users and their keys: they protect data, and their size is bounded.
+/// Where a change of a lock is recorded, and thus adds rows, the operation itself checks further.
 pub(crate) fn admit(operation: &Operation) -> Result<(), Stop> {
     let adds = match operation {
         Operation::Identity(changes) => changes.iter().any(|change| matches!(change, IdentityChange::Create(..))),
@@ -56,6 +57,7 @@ pub(crate) fn admit(operation: &Operation) -> Result<(), Stop> {
         | Operation::AddPartsPage { .. }
         | Operation::CompleteUpload { .. }
         | Operation::RewrapKey(_)
+        | Operation::Target(_, TargetChange::Add(_))
         | Operation::Backup(BackupChange::PutFile(..))
         | Operation::SetObjectTags { tags: Some(_), .. }
         | Operation::SetObjectAcl { acl: Some(_), .. } => true,

@@ -43,7 +43,7 @@ pub(crate) fn bootstrap<S: RowSource + ?Sized>(
     )?;
     rows.put(voter, topology::NO_CHECKPOINT)?;
     topology::add_drives(rows, context, *node, drives)?;
-    rows.put(&ProfileId::STANDARD, ProfileRow { class: "STANDARD".into(), geometry: *standard })?;
+    rows.put(&ProfileId::STANDARD, ProfileRow { class: "STANDARD".into(), geometry: *standard, drive_class: None })?;
     identity::create_default_account(rows, context)?;
     identity::put_root_key(rows, context, access_key, encrypted_secret)
 }

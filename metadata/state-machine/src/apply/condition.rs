@@ -9,6 +9,9 @@ pub(crate) fn check_conditions(conditions: &Conditions, row: Option<&ObjectRow>)
     if conditions.is_empty() {
         return Ok(());
     }
+    if conditions.replica.zip(row).is_some_and(|(stamp, row)| stamp < row.stamp()) {
+        return Err(Rejection::Superseded);
+    }
     let existing = row.and_then(|row| Some((row, row.object()?.0)));
     let Some((row, attributes)) = existing else {
         let requires_object = conditions.if_match.is_some()

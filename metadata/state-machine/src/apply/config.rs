@@ -3,14 +3,16 @@
 use cairn_core::BucketId;
 
 use crate::apply::context::Context;
-use crate::apply::profile;
 use crate::apply::transaction::{Stop, Transaction, malformed};
+use crate::apply::{consumer, profile};
 use crate::outcome::{Outcome, Rejection};
 use crate::row::Row;
 use crate::rows::bucket::BucketRow;
 use crate::rows::config::{BucketConfig, BucketConfigRow, CONFIG_BYTES_MAX, ConfigKind};
 use crate::rows::cors::CORS_RULES_MAX;
 use crate::rows::lifecycle::LIFECYCLE_RULES_MAX;
+use crate::rows::notification::NOTIFICATION_RULES_MAX;
+use crate::rows::replication::REPLICATION_RULES_MAX;
 use crate::rows::website::ROUTING_RULES_MAX;
 use crate::source::RowSource;
 
@@ -32,6 +34,12 @@ pub(crate) fn put<S: RowSource + ?Sized>(
         BucketConfig::Website(website) if website.rules.len() > ROUTING_RULES_MAX => {
             return Err(malformed("too many website routing rules"));
         }
+        BucketConfig::Notification(rules) if rules.len() > NOTIFICATION_RULES_MAX => {
+            return Err(malformed("too many notification rules"));
+        }
+        BucketConfig::Replication(replication) if replication.rules.len() > REPLICATION_RULES_MAX => {
+            return Err(malformed("too many replication rules"));
+        }
         BucketConfig::Encryption(encryption) if !encryption.is_valid() => {
             return Err(malformed("invalid default encryption"));
         }
@@ -45,6 +53,7 @@ pub(crate) fn put<S: RowSource + ?Sized>(
     let key = (bucket, config.kind());
     if rows.get::<BucketConfigRow>(&key)?.is_none_or(|before| before.config != *config) {
         record_change(rows, context, key)?;
+        consumer::configure(rows, context, key, Some(config))?;
     }
     rows.put(&key, row)?;
     Ok(Outcome::Done)
@@ -59,6 +68,7 @@ pub(crate) fn remove<S: RowSource + ?Sized>(
     rows.get::<BucketRow>(&bucket)?.ok_or(Rejection::NoSuchBucket)?;
     if rows.get::<BucketConfigRow>(&(bucket, kind))?.is_some() {
         record_change(rows, context, (bucket, kind))?;
+        consumer::configure(rows, context, (bucket, kind), None)?;
         rows.remove::<BucketConfigRow>(&(bucket, kind))?;
     }
     Ok(Outcome::Done)

@@ -6,7 +6,7 @@ use cairn_core::{BucketId, LogIndex, SessionId, StripeId, StripeShape, VersionId
 
 use crate::apply::transaction::{Stop, malformed};
 use crate::batch::{Batch, HISTORY_VERSION, Proposal};
-use crate::operation::Operation;
+use crate::operation::{Import, Operation};
 use crate::outcome::Rejection;
 use crate::rows::bucket::bucket_id_at;
 use crate::rows::identity::EntityId;
@@ -42,6 +42,8 @@ pub(crate) struct Context<'a> {
     pub(crate) writer: Option<EntityId>,
     /// Within an atomic group, the ordinal of its `Atomic` operation.
     pub(crate) group: Option<u16>,
+    /// Set while an import is applied.
+    pub(crate) import: Option<Import>,
     stripes: BTreeMap<StripeId, StripeState>,
     rejected_manifests: BTreeSet<ManifestId>,
     /// Whether all stripes of the proposal are valid; `None` until they have been checked.
@@ -61,6 +63,7 @@ impl<'a> Context<'a> {
             position: 0,
             writer: None,
             group: None,
+            import: None,
             stripes: BTreeMap::new(),
             rejected_manifests: BTreeSet::new(),
             stripes_valid: None,

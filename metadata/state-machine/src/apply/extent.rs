@@ -27,7 +27,8 @@ const RELEASE_ROWS_MAX: usize = 3 + 4 * POSITIONS_MAX + 2;
 /// referenced.
 const RELEASE_BYTES_MAX: usize = 2 * INLINE_BYTES_MAX as usize + RELEASE_ROWS_MAX * 192;
 
-/// Rows reserved for the caller of an incremental release: the row that lists the ranges, and its progress.
+/// Rows reserved for the caller of an incremental release (the row that lists the ranges, and its progress), and for the ledger of
+/// the stripe's profile.
 const SPARE_ROWS: usize = 8;
 
 /// Creates the extents of a write with one reference each, and returns their ranges and total size. Inline extents

@@ -40,6 +40,10 @@ pub(crate) fn change<S: RowSource + ?Sized>(
             configure(rows, context, bucket, (*from, *to), *administrator)
         }
         HistoryChange::SetFeed(retention) => set_feed(rows, context, bucket, *retention),
+        HistoryChange::Listen => {
+            bucket::usable(rows, bucket)?;
+            update(rows, context, bucket, |history| history.listened = Some(context.time))
+        }
         HistoryChange::CreateSnapshot { name, index, protected, administrator, scheduled } => {
             validate_snapshot_name(name).map_err(malformed)?;
             if name.starts_with(SCHEDULED_PREFIX) != *scheduled || name.starts_with(UNDO_PREFIX) {
@@ -144,8 +148,8 @@ fn set_feed<S: RowSource + ?Sized>(
     update(rows, context, bucket, |history| history.feed = retention)
 }
 
-/// Changes the settings or the feed. What is switched on starts at this operation.
-fn update<S: RowSource + ?Sized>(
+/// Changes the settings, the feed, the consumers or the listener. What is switched on starts at this operation.
+pub(crate) fn update<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
     bucket: BucketId,
@@ -197,7 +201,7 @@ pub(crate) fn start_default<S: RowSource + ?Sized>(
 /// Ends the feed of a bucket that is being deleted. Returns whether it has history, and must be kept as a deleted bucket.
 pub(crate) fn close<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, bucket: BucketId) -> Result<bool, Stop> {
     let Some(history) = rows.get::<HistoryRow>(&bucket)? else { return Ok(false) };
-    let history = HistoryRow { feed: None, deleted: history.settings.is_some(), ..(*history).clone() };
+    let history = HistoryRow { feed: None, listened: None, deleted: history.settings.is_some(), ..(*history).clone() };
     let is_kept = history.deleted && !history.is_obsolete();
     if history.is_obsolete() { rows.remove::<HistoryRow>(&bucket) } else { rows.put(&bucket, history) }?;
     Ok(is_kept)

@@ -33,6 +33,7 @@ pub(crate) fn request_rows<S: RowSource + ?Sized>(source: &S, operation: &Operat
             rows.release_object(rows.get(&(*bucket, key.clone())));
         }
         Operation::DeleteObject { bucket, key, .. } => rows.release_object(rows.get(&(*bucket, key.clone()))),
+        Operation::Import(_, operation) => request_rows(source, operation),
         Operation::PutPart { content, .. } => rows.create_content(content),
         Operation::AddManifestPage { extents, .. } => rows.create_extents(extents),
         Operation::AddPartsPage { upload, parts, .. } => {

@@ -15,11 +15,14 @@
 //! Every removal of a version goes through [`ObjectUpdate::release_version`], which enforces Object Lock (invariant
 //! 12). Every row that is overwritten or removed goes through [`Recorder::save`], which keeps history (invariant 23).
 
+pub(crate) mod import;
+
 use std::rc::Rc;
 
 use bytes::Bytes;
-use cairn_core::{BucketId, ObjectKey, SessionId, VersionId};
+use cairn_core::{BucketId, ObjectKey, SessionId, VersionId, WallTime};
 
+use self::import::KeyChanges;
 use crate::apply::condition::check_conditions;
 use crate::apply::context::Context;
 use crate::apply::history::record::{Fate, Place, Recorder};
@@ -29,15 +32,18 @@ use crate::apply::quota;
 use crate::apply::session::check_alive;
 use crate::apply::transaction::{Stop, Transaction, malformed};
 use crate::apply::{bucket, capacity, content};
-use crate::operation::{Conditions, NewContent, VersionChoice};
+use crate::operation::{Conditions, ImportPlace, NewContent, VersionChoice};
 use crate::outcome::{Outcome, Rejection};
-use crate::row::{Row, Table, write_terminated};
+use crate::row::{Row, Table};
 use crate::rows::acl::Acl;
 use crate::rows::bucket::{BucketLedgerRow, BucketRow, Quota, Versioning};
 use crate::rows::change::{Event, VersionSummary};
+use crate::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use crate::rows::identity::EntityId;
 use crate::rows::lock::{BucketLock, Bypass, Retention, VersionLock};
+use crate::rows::migration::ranked_version;
 use crate::rows::object::{Attributes, ObjectRow, OlderVersionRow, VersionKind};
+use crate::rows::replication::Origin;
 use crate::rows::upload::{UploadId, UploadRow};
 use crate::source::RowSource;
 
@@ -62,6 +68,7 @@ pub(crate) fn put<S: RowSource + ?Sized>(
     check_conditions(conditions, object.newest.as_deref())?;
     check_alive(rows, session)?;
     object.recorder.admit()?;
+    object.recorder.replica = conditions.replica;
     let event = match (upload, content) {
         (Some(_), _) => Event::CompleteUpload,
         (None, NewContent::Shared { .. }) => Event::Copy,
@@ -97,7 +104,8 @@ pub(crate) fn check<S: RowSource + ?Sized>(
     Ok(Outcome::Done)
 }
 
-/// Makes the key's current object like `wanted` with an ordinary write, change or delete. It never changes a lock.
+/// Makes the key's current object like `wanted` with an ordinary write, change or delete. It never changes a lock, and
+/// restores no public grant that the bucket now blocks.
 pub(crate) fn revert<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
@@ -110,19 +118,27 @@ pub(crate) fn revert<S: RowSource + ?Sized>(
     if !administrator && (past.is_some() || object.versioning != Versioning::Off) {
         object.recorder.admit()?;
     }
+    let mut acl = past.and_then(|(past, _)| past.acl.clone());
+    if let Some(acl) = &mut acl
+        && let Some(config) = rows.get::<BucketConfigRow>(&(bucket, ConfigKind::PublicAccess))?
+        && matches!(config.config, BucketConfig::PublicAccess(block) if block.block_acls)
+    {
+        acl.grants.retain(|grant| !grant.is_public());
+    }
     let (event, subject) = match (newest, past) {
         (Some(newest), Some((past, _))) if wanted.is_some_and(|wanted| wanted.version == newest.version) => {
             let (mut row, mut event) = ((*newest).clone(), Event::Tags);
             if let VersionKind::Object { attributes, .. } = &mut row.kind {
-                event = if attributes.acl == past.acl { event } else { Event::Acl };
-                (attributes.tags, attributes.acl) = (past.tags.clone(), past.acl.clone());
+                event = if attributes.acl == acl { event } else { Event::Acl };
+                (attributes.tags, attributes.acl) = (past.tags.clone(), acl);
             }
+            row.origin = object.changed_now(context);
             (event, object.amend(rows, context, &newest, row)?)
         }
         (_, Some((past, content))) => {
             content::share(rows, content)?;
             let attributes =
-                Attributes { lock: object.lock_for_new_version(None, context)?, upload: None, ..past.clone() };
+                Attributes { lock: object.lock_for_new_version(None, context)?, upload: None, acl, ..past.clone() };
             let added =
                 object.add(rows, context, VersionKind::Object { attributes, content: content.clone() }, None)?;
             object.check_quotas(rows, context, None)?;
@@ -137,7 +153,8 @@ pub(crate) fn revert<S: RowSource + ?Sized>(
     object.close(rows, context, event, subject)
 }
 
-/// Adds a version to a fork, with its id and date, below those that the key already has.
+/// Adds a version to a fork, with its id and date, below those that the key already has. It is private, because the
+/// policy that restricted its ACL is not copied.
 pub(crate) fn append<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
     context: &Context<'_>,
@@ -150,23 +167,12 @@ pub(crate) fn append<S: RowSource + ?Sized>(
     if object.newest.is_none() != is_newest || object.version(rows, source.version)?.is_some() {
         return Err(malformed("the versions of a key must be copied once, and the newest first"));
     }
-    let mut row = ObjectRow { older_null: None, writer: None, since: context.since(), ..source.clone() };
+    let mut row = ObjectRow { older_null: None, writer: None, ..source.clone() };
     if let VersionKind::Object { attributes, content } = &mut row.kind {
-        (attributes.lock, attributes.upload) = (None, None);
+        (attributes.lock, attributes.upload, attributes.acl) = (None, None, None);
         content::share(rows, content)?;
-        object.ledger.objects += u64::from(is_newest);
     }
-    object.count(&row);
-    match &object.newest {
-        None => rows.put_at(&object.newest_key, row)?,
-        Some(newest) => {
-            if row.null {
-                let newest = ObjectRow { older_null: Some(row.version), since: context.since(), ..(**newest).clone() };
-                rows.put_at(&object.newest_key, newest)?;
-            }
-            rows.put_at(&older_key(bucket, key, row.version), OlderVersionRow(row))?;
-        }
-    }
+    object.add_beneath(rows, context, row)?;
     // A fork has no history while it is filled, so this writes no change row.
     object.check_quotas(rows, context, None)?;
     object.close(rows, context, Event::Copy, VersionSummary::of(source))
@@ -210,6 +216,10 @@ pub(crate) fn delete<S: RowSource + ?Sized>(
     bypass: Option<Bypass>,
 ) -> Result<Outcome, Stop> {
     let mut object = ObjectUpdate::open(rows, bucket, key)?;
+    if conditions.replica.is_some() && choice != VersionChoice::Newest {
+        return Err(malformed("the replica of a delete cannot name a version"));
+    }
+    object.recorder.replica = conditions.replica;
     let (event, subject) = match (choice, object.versioning) {
         (VersionChoice::Newest, Versioning::Enabled | Versioning::Suspended) => {
             check_conditions(conditions, object.newest.as_deref())?;
@@ -228,6 +238,11 @@ pub(crate) fn delete<S: RowSource + ?Sized>(
             let row = object.choose(choice).map_or(Ok(None), |version| object.version(rows, version))?;
             check_conditions(conditions, row.as_deref())?;
             let Some(row) = row else {
+                // The source of a migration may have the null version that the client means.
+                if let Some(changes) = object.key_changes.filter(|_| !matches!(choice, VersionChoice::Exactly(_))) {
+                    capacity::admit_row(rows)?;
+                    changes.close(rows, context, (bucket, key), true)?;
+                }
                 return Ok(Outcome::Deleted { version: None, null: choice == VersionChoice::Null, marker: false });
             };
             (Event::Delete, object.remove(rows, context, &row, bypass)?)
@@ -275,14 +290,19 @@ fn update_attributes<S: RowSource + ?Sized>(
         }
         .into());
     };
+    let old_lock = attributes.lock;
     change(attributes, object.lock)?;
     validate_attributes(attributes)?;
-    let is_new_hold = event == Event::LegalHold && attributes.lock.is_some_and(|lock| lock.legal_hold == Some(true));
+    let protects = attributes.lock.is_some_and(|lock| lock.is_much_stronger_than(old_lock, context.lock_time));
     if row != *before {
-        // A legal hold can always be placed. That is bounded, because lifting it is refused at the limit.
-        if !is_new_hold {
+        // In a bucket with history or a feed, every change adds rows, so only a bounded number is accepted when space is short.
+        if !protects {
             object.recorder.admit()?;
+            if object.recorder.is_recording() {
+                capacity::admit_row(rows)?;
+            }
         }
+        row.origin = object.changed_now(context);
         let subject = object.amend(rows, context, &before, row)?;
         object.close(rows, context, event, subject)?;
     }
@@ -295,7 +315,8 @@ pub(crate) fn set_tags<S: RowSource + ?Sized>(
     version_ref: VersionRef<'_>,
     tags: Option<&Vec<(String, String)>>,
 ) -> Result<Outcome, Stop> {
-    update_attributes(rows, context, version_ref, Event::Tags, |attributes, _| {
+    let event = if tags.is_some() { Event::Tags } else { Event::TagsRemoved };
+    update_attributes(rows, context, version_ref, event, |attributes, _| {
         attributes.tags = tags.cloned();
         Ok(())
     })
@@ -359,6 +380,8 @@ struct ObjectUpdate<'k> {
     charges: Charges,
     recorder: Recorder<'k>,
     by_rewind: bool,
+    /// Set during a migration.
+    key_changes: Option<KeyChanges>,
 }
 
 impl<'k> ObjectUpdate<'k> {
@@ -396,6 +419,7 @@ impl<'k> ObjectUpdate<'k> {
             charges,
             recorder,
             by_rewind,
+            key_changes: row.migration.map(|id| KeyChanges::open(rows, (bucket, key), id, versioning)).transpose()?,
         })
     }
 
@@ -408,7 +432,7 @@ impl<'k> ObjectUpdate<'k> {
         let Some(bucket_lock) = self.lock else {
             return if requested.is_some() { Err(Rejection::ObjectLockNotEnabled.into()) } else { Ok(None) };
         };
-        let default = bucket_lock.default.map(|default| default.starting_at(context.time));
+        let default = bucket_lock.default.filter(|_| context.import.is_none()).map(|it| it.starting_at(context.time));
         let Some(requested) = requested else {
             return Ok(default.map(|retention| VersionLock { retention: Some(retention), legal_hold: None }));
         };
@@ -438,6 +462,11 @@ impl<'k> ObjectUpdate<'k> {
         subject: VersionSummary,
     ) -> Result<(), Stop> {
         self.recorder.close(rows, context, (event, subject, self.by_rewind), &self.newest_key)?;
+        if let Some(changes) = self.key_changes {
+            let is_amendment =
+                matches!(event, Event::Tags | Event::TagsRemoved | Event::Acl | Event::Retention | Event::LegalHold);
+            changes.close(rows, context, (self.bucket, self.key), subject.null && !is_amendment)?;
+        }
         self.charges.record(rows)?;
         if self.ledger == self.before { Ok(()) } else { rows.put(&self.bucket, self.ledger) }
     }
@@ -449,7 +478,17 @@ impl<'k> ObjectUpdate<'k> {
         kind: VersionKind,
         writer: Option<EntityId>,
     ) -> Result<VersionSummary, Stop> {
-        let (version, null) = (context.version(), self.versioning != Versioning::Enabled);
+        let (version, mut null, mut modified) =
+            (context.version(), self.versioning != Versioning::Enabled, context.time);
+        if let Some(import) = context.import {
+            (null, modified) = (import.null || self.versioning == Versioning::Off, import.modified);
+            if let ImportPlace::Rank(rank) = import.place {
+                let version = ranked_version(import.migration, rank);
+                let row =
+                    ObjectRow { version, null, modified, kind, older_null: None, writer, since: None, origin: None };
+                return self.add_beneath(rows, context, row);
+            }
+        }
         let mut older_null = None;
         if let Some(replaced) = self.newest.clone() {
             assert!(replaced.version < version, "invariant 3: version ids increase in log order");
@@ -472,11 +511,23 @@ impl<'k> ObjectUpdate<'k> {
                 self.ledger.objects -= 1;
             }
         }
-        let row = ObjectRow { version, null, modified: context.time, kind, older_null, writer, since: None };
+        let is_ahead = |origin: &Origin| *origin != Origin::Changed(context.time);
+        let origin = self.recorder.replica.map(Origin::Replica).or_else(|| self.changed_now(context).filter(is_ahead));
+        let row = ObjectRow { version, null, modified, kind, older_null, writer, since: None, origin };
         self.ledger.objects += u64::from(row.object().is_some());
         self.count(&row);
         let summary = VersionSummary::of(&row);
         rows.put_at(&self.newest_key, row).map(|()| summary)
+    }
+
+    /// The origin of a row that a client changes. Its stamp exceeds that of the key, even if another site's clock is ahead.
+    fn changed_now(&self, context: &Context<'_>) -> Option<Origin> {
+        let earliest = match self.newest.as_ref().and_then(|newest| newest.origin) {
+            Some(Origin::Replica(stamp)) => WallTime(stamp.time.0.saturating_add(1)),
+            Some(Origin::Changed(time)) => time,
+            None => context.time,
+        };
+        context.since().map(|_| Origin::Changed(context.time.max(earliest)))
     }
 
     fn count(&mut self, row: &ObjectRow) {
@@ -535,6 +586,7 @@ impl<'k> ObjectUpdate<'k> {
         if lock.is_some_and(|lock| lock.prevents_delete(context.lock_time, bypass)) {
             return Err(Rejection::Locked.into());
         }
+        self.key_changes.iter_mut().for_each(|changes| changes.remove(row.version));
         self.charges.remove([self.account, row.writer], row.usage());
         let underflow = "invariant 11: a bucket counts every version";
         self.ledger.versions = self.ledger.versions.checked_sub(1).expect(underflow);
@@ -582,7 +634,7 @@ impl<'k> ObjectUpdate<'k> {
         if row.object().is_some() {
             self.ledger.objects -= 1;
         }
-        let prefix = older_prefix(self.bucket, self.key);
+        let prefix = OlderVersionRow::prefix(self.bucket, self.key);
         // A bucket that was never versioned has no older versions.
         let next = match self.versioning {
             Versioning::Off => None,
@@ -598,7 +650,8 @@ impl<'k> ObjectUpdate<'k> {
             self.ledger.objects += 1;
         }
         let older_null = newest.older_null.filter(|&null| null != next.version);
-        rows.put_at(&self.newest_key, ObjectRow { older_null, since: context.since(), ..next.clone() })
+        let origin = self.changed_now(context);
+        rows.put_at(&self.newest_key, ObjectRow { older_null, since: context.since(), origin, ..next.clone() })
             .map(|()| removed)
     }
 }
@@ -613,13 +666,6 @@ fn newest_key(bucket: BucketId, key: &ObjectKey) -> Bytes {
 
 fn older_key(bucket: BucketId, key: &ObjectKey, version: VersionId) -> Bytes {
     OlderVersionRow::key(&(bucket, key.clone(), version))
-}
-
-fn older_prefix(bucket: BucketId, key: &ObjectKey) -> Vec<u8> {
-    let mut prefix = vec![Table::OlderVersion as u8];
-    prefix.extend_from_slice(&bucket.to_bytes());
-    write_terminated(key.as_str().as_bytes(), &mut prefix);
-    prefix
 }
 
 fn missing(key: &[u8]) -> Stop {

@@ -1,17 +1,22 @@
-//! Defines profiles and assigns them to stripes, extents and buckets.
+//! Defines profiles and assigns them to stripes, extents, versions, buckets and classes of drives.
 
-use cairn_core::{BucketId, ExtentId, Geometry, StripeId};
+use cairn_core::{BucketId, DriveId, ExtentId, Geometry, ObjectKey, StripeId, VersionId};
 
 use crate::apply::context::Context;
+use crate::apply::object;
+use crate::apply::stripe::change_profile_ledger;
 use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
+use crate::batch::TIERS_VERSION;
 use crate::operation::ProfileChange;
 use crate::outcome::{Outcome, Rejection};
 use crate::row::Table;
 use crate::rows::bucket::BucketRow;
 use crate::rows::config::{BucketConfig, BucketConfigRow, BucketProfile, ConfigKind};
 use crate::rows::extent::{ExtentPlace, ExtentRow};
-use crate::rows::profile::{ProfileId, ProfileRow};
+use crate::rows::object::{ObjectRow, OlderVersionRow, VersionKind};
+use crate::rows::profile::{ProfileId, ProfileLedgerRow, ProfileRow};
 use crate::rows::stripe::StripeRow;
+use crate::rows::topology::DriveRow;
 use crate::source::RowSource;
 
 /// Writers and planners keep all profiles in memory.
@@ -26,18 +31,24 @@ pub(crate) fn change<S: RowSource + ?Sized>(
 ) -> Result<Outcome, Stop> {
     match change {
         ProfileChange::Put { id, class, geometry, from, allow_lower_redundancy } => {
-            put(rows, *id, class, *geometry, *from, *allow_lower_redundancy)
+            put(rows, context, *id, class, *geometry, *from, *allow_lower_redundancy)
         }
         ProfileChange::SetForStripe { stripe, profile } => set_for_stripe(rows, context, *stripe, *profile),
         ProfileChange::SetForExtent { extent, stripe, profile } => {
             set_for_extent(rows, context, *extent, *stripe, *profile)
         }
         ProfileChange::Reencoded { bucket, profile } => mark_reencoded(rows, *bucket, *profile),
+        ProfileChange::SetDriveClass { drive, drive_class } => set_drive_class(rows, *drive, drive_class.clone()),
+        ProfileChange::SetDrives { class, drive_class } => set_drives(rows, class, drive_class.clone()),
+        ProfileChange::Transition { bucket, key, version, profile } => {
+            transition(rows, *bucket, key, *version, *profile)
+        }
     }
 }
 
 fn put<S: RowSource + ?Sized>(
     rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
     id: ProfileId,
     class: &str,
     geometry: Geometry,
@@ -52,7 +63,7 @@ fn put<S: RowSource + ?Sized>(
     if known.as_ref().map(|row| row.geometry) != from {
         return Err(Rejection::Conflict.into());
     }
-    match known {
+    match &known {
         Some(row) if row.class != class => return Err(malformed("the storage class of a profile cannot be changed")),
         Some(_) => {}
         None => {
@@ -63,6 +74,9 @@ fn put<S: RowSource + ?Sized>(
             if all.iter().any(|(_, row)| row.class == class) {
                 return Err(Rejection::Conflict.into());
             }
+            if context.machine_version >= TIERS_VERSION {
+                rows.put(&id, ProfileLedgerRow::default())?;
+            }
         }
     }
     if !allow_lower_redundancy && from.is_some_and(|from| geometry.tolerance() < from.tolerance()) {
@@ -70,7 +84,58 @@ fn put<S: RowSource + ?Sized>(
             "the new geometry tolerates fewer failures than the current one, and this was not confirmed",
         ));
     }
-    rows.put(&id, ProfileRow { class: class.to_owned(), geometry })?;
+    let drive_class = known.and_then(|row| row.drive_class.clone());
+    rows.put(&id, ProfileRow { class: class.to_owned(), geometry, drive_class })?;
+    Ok(Outcome::Done)
+}
+
+fn validate_drive_class(name: Option<&str>) -> Result<(), Stop> {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    if name.is_some_and(|name| name.is_empty() || name.len() > CLASS_BYTES_MAX || !name.bytes().all(is_allowed)) {
+        return Err(malformed("a drive class name consists of 1 to 64 lowercase letters, digits and hyphens"));
+    }
+    Ok(())
+}
+
+fn set_drive_class<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    drive: DriveId,
+    class: Option<String>,
+) -> Result<Outcome, Stop> {
+    validate_drive_class(class.as_deref())?;
+    let row = rows.get::<DriveRow>(&drive)?.ok_or_else(|| unknown("drive"))?;
+    rows.put(&drive, DriveRow { class, ..(*row).clone() })?;
+    Ok(Outcome::Done)
+}
+
+fn set_drives<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    class: &str,
+    drive_class: Option<String>,
+) -> Result<Outcome, Stop> {
+    validate_drive_class(drive_class.as_deref())?;
+    let all = rows.first::<ProfileRow>(&[Table::Profile as u8], PROFILES_MAX)?;
+    let (key, row) = all.iter().find(|(_, row)| row.class == class).ok_or_else(|| unknown("profile"))?;
+    rows.put_at(key, ProfileRow { drive_class, ..(**row).clone() })?;
+    Ok(Outcome::Done)
+}
+
+fn transition<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    bucket: BucketId,
+    key: &ObjectKey,
+    version: VersionId,
+    profile: ProfileId,
+) -> Result<Outcome, Stop> {
+    must_exist(rows, profile)?;
+    let mut row = (*object::find(rows, bucket, key, version)?.ok_or(Rejection::NoSuchVersion)?).clone();
+    let VersionKind::Object { attributes, .. } = &mut row.kind else { return Err(Rejection::IsDeleteMarker.into()) };
+    (attributes.profile, attributes.headers.class) = (profile, None);
+    if rows.require::<ObjectRow>(&(bucket, key.clone()))?.version == version {
+        rows.put(&(bucket, key.clone()), row)?;
+    } else {
+        rows.put(&(bucket, key.clone(), version), OlderVersionRow(row))?;
+    }
     Ok(Outcome::Done)
 }
 
@@ -88,7 +153,10 @@ fn set_for_stripe<S: RowSource + ?Sized>(
     must_exist(rows, profile)?;
     let row = rows.require::<StripeRow>(&stripe)?;
     let profile = Some(profile).filter(|&profile| profile != ProfileId::STANDARD);
-    rows.put(&stripe, StripeRow { profile, ..(*row).clone() })?;
+    let changed = StripeRow { profile, ..(*row).clone() };
+    change_profile_ledger(rows, context, &row, ProfileLedgerRow::remove)?;
+    change_profile_ledger(rows, context, &changed, ProfileLedgerRow::add)?;
+    rows.put(&stripe, changed)?;
     Ok(Outcome::Done)
 }
 

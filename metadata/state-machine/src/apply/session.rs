@@ -96,10 +96,10 @@ pub(crate) fn end<S: RowSource + ?Sized>(
     // An ended session cannot commit, so these rows are obsolete. Some remain only if the session dropped over a
     // thousand stripes between two renewals, and they are harmless.
     drop_spent(rows, id, u64::MAX, SPENT_BATCH_MAX)?;
-    if let Some(lease) = rows.get::<LeaseRow>(&Lease::Repair)?
-        && lease.holder == id
-    {
-        rows.remove::<LeaseRow>(&Lease::Repair)?;
+    for lease in [Lease::Repair, Lease::Events] {
+        if rows.get::<LeaseRow>(&lease)?.is_some_and(|row| row.holder == id) {
+            rows.remove::<LeaseRow>(&lease)?;
+        }
     }
     Ok(Outcome::Done)
 }
@@ -119,6 +119,16 @@ pub(crate) fn take_lease<S: RowSource + ?Sized>(
             Ok(Outcome::Done)
         }
     }
+}
+
+/// Rejects the operation unless its proposer holds the lease.
+pub(crate) fn check_lease<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    lease: Lease,
+) -> Result<(), Stop> {
+    let is_held = rows.get::<LeaseRow>(&lease)?.is_some_and(|row| Some(row.holder) == context.session);
+    if is_held { Ok(()) } else { Err(Rejection::LeaseHeld.into()) }
 }
 
 /// Rejects the operation if the session has ended.

@@ -23,8 +23,10 @@ use crate::apply::context::Context;
 use crate::apply::garbage::{mark_garbage, mark_spent};
 use crate::apply::session::check_write;
 use crate::apply::transaction::{Stop, Transaction, malformed};
+use crate::batch::TIERS_VERSION;
 use crate::operation::Operation;
 use crate::outcome::{Outcome, Rejection};
+use crate::rows::profile::ProfileLedgerRow;
 use crate::rows::spent::SpentWriteRow;
 use crate::rows::stripe::{PlacedChunk, StripeLiveRow, StripeRow};
 use crate::rows::topology::{DriveLedgerRow, DriveRow, DriveState};
@@ -157,6 +159,7 @@ fn drop_stripe<S: RowSource + ?Sized>(
     let row = rows.require::<StripeRow>(&id)?;
     rows.remove::<StripeRow>(&id)?;
     rows.remove::<StripeLiveRow>(&id)?;
+    change_profile_ledger(rows, context, &row, ProfileLedgerRow::remove)?;
     for (position, placed) in (0u8..).zip(&row.positions) {
         let chunk = ChunkName { stripe: id, position, write: placed.write };
         mark_garbage(rows, context, chunk, placed.drive, row.shape.chunk_bytes)?;
@@ -202,6 +205,20 @@ pub(crate) fn change_ledger<S: RowSource + ?Sized>(
     let mut ledger = *rows.require::<DriveLedgerRow>(&drive)?;
     change(&mut ledger);
     rows.put(&drive, ledger)
+}
+
+/// Adds a stripe to the ledger of its profile or removes it, if the profile has a ledger.
+pub(crate) fn change_profile_ledger<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    stripe: &StripeRow,
+    change: fn(&mut ProfileLedgerRow, StripeShape),
+) -> Result<(), Stop> {
+    // The read counts against the operation's budget, so an entry of an earlier version must not make it.
+    let Some(profile) = stripe.profile.filter(|_| context.machine_version >= TIERS_VERSION) else { return Ok(()) };
+    let Some(mut ledger) = rows.get::<ProfileLedgerRow>(&profile)?.as_deref().copied() else { return Ok(()) };
+    change(&mut ledger, stripe.shape);
+    rows.put(&profile, ledger)
 }
 
 pub(crate) fn move_position<S: RowSource + ?Sized>(

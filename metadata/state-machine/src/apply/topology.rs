@@ -62,6 +62,7 @@ pub(crate) fn add_drives<S: RowSource + ?Sized>(
             since: context.index,
             changed: context.time,
             label: drive.label.clone(),
+            class: None,
         };
         rows.put(&drive.id, row)?;
         rows.put(&drive.id, DriveLedgerRow::default())?;

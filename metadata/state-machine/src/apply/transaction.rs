@@ -26,6 +26,7 @@ use crate::rows::change::ChangeRow;
 use crate::rows::cluster::ClusterRow;
 use crate::rows::commit_token::CommitTokenRow;
 use crate::rows::config::BucketConfigRow;
+use crate::rows::consumer::{ConsumerRow, FailureRow};
 use crate::rows::extent::ExtentRow;
 use crate::rows::garbage::GarbageRow;
 use crate::rows::history::{DeletedBucketRow, HistoryRow, PastRow, SnapshotNameRow, SnapshotRow};
@@ -35,15 +36,17 @@ use crate::rows::job::JobRow;
 use crate::rows::limit::LimitRow;
 use crate::rows::login::RevokedLoginRow;
 use crate::rows::manifest::{ManifestPageRow, ManifestPartsRow, ManifestRow, RetirementRow};
+use crate::rows::migration::{MigrationKeyRow, MigrationReportRow, MigrationRow};
 use crate::rows::object::{ObjectRow, OlderVersionRow};
 use crate::rows::owner::OwnerRow;
-use crate::rows::profile::ProfileRow;
+use crate::rows::profile::{ProfileLedgerRow, ProfileRow};
 use crate::rows::quarantine::{EndedSessionRow, EndedSessionSlotRow, QuarantineRow};
 use crate::rows::recovery::RecoveryRow;
 use crate::rows::repair::RepairSettingsRow;
 use crate::rows::session::{LeaseRow, SessionRow, SlotRow};
 use crate::rows::spent::SpentWriteRow;
 use crate::rows::stripe::{StripeLiveRow, StripeRow};
+use crate::rows::target::TargetRow;
 use crate::rows::topology::{DriveLedgerRow, DriveRow, NodeDriveRow, NodeRow, VoterRow};
 use crate::rows::upload::{BucketUploadsRow, PartRow, UploadLedgerRow, UploadRetirementRow, UploadRow};
 use crate::source::{RowError, RowSource};
@@ -179,6 +182,13 @@ tables! {
     deleted_buckets: DeletedBucketRow,
     jobs: JobRow,
     commit_tokens: CommitTokenRow,
+    targets: TargetRow,
+    consumers: ConsumerRow,
+    failures: FailureRow,
+    migrations: MigrationRow,
+    migration_keys: MigrationKeyRow,
+    migration_reports: MigrationReportRow,
+    profile_ledgers: ProfileLedgerRow,
 }
 
 pub(crate) struct Transaction<'a, S: RowSource + ?Sized> {

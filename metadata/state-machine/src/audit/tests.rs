@@ -77,6 +77,11 @@ fn each_wrong_count_is_reported() {
             "uploads to bucket bucket",
             Box::new(|rows| put(rows, &BUCKET, BucketUploadsRow { uploads: 1, bytes: 0, parts: 0 })),
         ),
+        ("users of target site", Box::new(|rows| put(rows, &"site".to_owned(), crate::tests::consumers::target()))),
+        (
+            "failures of bucket bucket",
+            Box::new(|rows| put(rows, &(BUCKET, "site".into()), crate::tests::consumers::consumer())),
+        ),
         ("references to extent", Box::new(|rows| add_past(rows, 3, 7))),
         ("history of bucket bucket", Box::new(|rows| add_past(rows, 3, 7))),
         ("history of bucket bucket", Box::new(|rows| put(rows, &BUCKET, HistoryRow { change_bytes: 1, ..history() }))),

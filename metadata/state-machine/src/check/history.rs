@@ -25,13 +25,13 @@ pub(super) fn history_ledgers_balance(rows: &Loaded, violations: &mut Vec<String
     compare(&counted, &recorded.collect(), violations);
 }
 
-/// History belongs to a bucket, to a deleted bucket, or is switched off and waits for its rows to be removed.
+/// History belongs to a bucket, to a deleted bucket, or is switched off and waits for its rows and consumers to be removed.
 pub(super) fn history_has_a_bucket(rows: &Loaded, violations: &mut Vec<String>) {
     for (id, history) in &rows.histories {
         let (bucket, is_deleted) = (rows.buckets.get(id), rows.deleted_buckets.contains_key(id));
         let is_owned = match bucket {
             Some(bucket) => !is_deleted && bucket.filling.is_none(),
-            None => is_deleted || !history.records_changes(),
+            None => is_deleted || history.settings.is_none() && history.feed.is_none() && history.listened.is_none(),
         };
         if !is_owned || history.deleted != is_deleted || history.is_obsolete() {
             violations.push(format!("{id:?} is {bucket:?} (deleted: {is_deleted}), but has {history:?}"));

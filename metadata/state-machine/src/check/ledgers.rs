@@ -9,6 +9,7 @@ use crate::rows::bucket::{BucketLedgerRow, BucketRow, Usage};
 use crate::rows::extent::ExtentPlace;
 use crate::rows::identity::EntityId;
 use crate::rows::inline::InlineLedgerRow;
+use crate::rows::profile::ProfileLedgerRow;
 use crate::rows::topology::DriveLedgerRow;
 
 /// Each bucket's ledger counts its objects, versions and bytes.
@@ -73,6 +74,16 @@ pub(super) fn drive_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>)
         ledger.garbage_bytes += u64::from(row.bytes);
     }
     compare(&counted, &rows.drive_ledgers, violations);
+}
+
+/// A profile's ledger, if it has one, counts its stripes and the size of their chunks.
+pub(super) fn profile_ledgers_balance(rows: &Loaded, violations: &mut Vec<String>) {
+    let count = |id| {
+        let stripes = rows.stripes.values().filter(|stripe| stripe.profile() == id);
+        let bytes = stripes.clone().map(|stripe| stripe.positions.len() as u64 * u64::from(stripe.shape.chunk_bytes));
+        (id, ProfileLedgerRow { stripes: stripes.count() as u64, bytes: bytes.sum() })
+    };
+    compare(&rows.profile_ledgers.keys().copied().map(count).collect(), &rows.profile_ledgers, violations);
 }
 
 /// The index and the totals of inline extents match the extent rows.

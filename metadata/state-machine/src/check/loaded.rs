@@ -14,6 +14,7 @@ use crate::rows::backup::BackupFileRow;
 use crate::rows::bucket::{BucketLedgerRow, BucketNameRow, BucketRow, Usage};
 use crate::rows::change::ChangeRow;
 use crate::rows::config::{BucketConfigRow, ConfigKind};
+use crate::rows::consumer::{ConsumerRow, FailureRow};
 use crate::rows::extent::ExtentRow;
 use crate::rows::garbage::{GarbageKey, GarbageRow};
 use crate::rows::history::{DeletedBucketRow, HistoryRow, PastId, PastRow, SnapshotNameRow, SnapshotRow};
@@ -22,12 +23,15 @@ use crate::rows::inline::{InlineExtentRow, InlineLedgerRow};
 use crate::rows::job::JobRow;
 use crate::rows::limit::LimitRow;
 use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestPartsRow, ManifestRow, RetirementRow};
+use crate::rows::migration::{MigrationKeyRow, MigrationReportRow, MigrationRow};
 use crate::rows::object::{Content, ExtentRange, ObjectRow, OlderVersionRow};
 use crate::rows::owner::OwnerRow;
+use crate::rows::profile::{ProfileId, ProfileLedgerRow};
 use crate::rows::quarantine::{EndedSessionRow, EndedSessionSlotRow};
 use crate::rows::session::{LeaseRow, SessionRow, SlotRow};
 use crate::rows::spent::SpentWriteRow;
 use crate::rows::stripe::{StripeLiveRow, StripeRow};
+use crate::rows::target::TargetRow;
 use crate::rows::topology::{DriveLedgerRow, DriveRow, NodeDriveRow};
 use crate::rows::upload::{BucketUploadsRow, PartRow, UploadId, UploadLedgerRow, UploadRetirementRow, UploadRow};
 use crate::source::{RowError, RowSource};
@@ -54,6 +58,12 @@ pub struct Loaded {
     pub(super) snapshot_names: BTreeMap<(BucketId, String), SnapshotNameRow>,
     pub(super) deleted_buckets: BTreeMap<BucketId, DeletedBucketRow>,
     pub(super) jobs: BTreeMap<BucketId, JobRow>,
+    pub(super) targets: BTreeMap<String, TargetRow>,
+    pub(super) consumers: BTreeMap<(BucketId, String), ConsumerRow>,
+    pub(super) failures: BTreeMap<(BucketId, String, [u8; 16]), FailureRow>,
+    pub(super) migrations: BTreeMap<BucketId, MigrationRow>,
+    pub(super) migration_keys: BTreeMap<(BucketId, ObjectKey), MigrationKeyRow>,
+    pub(super) migration_reports: BTreeMap<BucketId, MigrationReportRow>,
     pub(super) manifests: BTreeMap<ManifestId, ManifestRow>,
     pub(super) pages: BTreeMap<(ManifestId, u32), ManifestPageRow>,
     pub(super) parts_pages: BTreeMap<(ManifestId, u32), ManifestPartsRow>,
@@ -71,6 +81,7 @@ pub struct Loaded {
     pub(super) drives: BTreeMap<DriveId, DriveRow>,
     pub(super) node_drives: BTreeMap<(NodeId, DriveId), NodeDriveRow>,
     pub(super) drive_ledgers: BTreeMap<DriveId, DriveLedgerRow>,
+    pub(super) profile_ledgers: BTreeMap<ProfileId, ProfileLedgerRow>,
     pub(super) inline: BTreeMap<ExtentId, InlineExtentRow>,
     pub(super) inline_ledger: Option<InlineLedgerRow>,
     pub(super) garbage: BTreeMap<GarbageKey, GarbageRow>,
@@ -118,6 +129,12 @@ impl Loaded {
             snapshot_names: table(rows)?,
             deleted_buckets: table(rows)?,
             jobs: table(rows)?,
+            targets: table(rows)?,
+            consumers: table(rows)?,
+            failures: table(rows)?,
+            migrations: table(rows)?,
+            migration_keys: table(rows)?,
+            migration_reports: table(rows)?,
             manifests: table(rows)?,
             pages: table(rows)?,
             parts_pages: table(rows)?,
@@ -135,6 +152,7 @@ impl Loaded {
             drives: table(rows)?,
             node_drives: table(rows)?,
             drive_ledgers: table(rows)?,
+            profile_ledgers: table(rows)?,
             inline: table(rows)?,
             inline_ledger: InlineLedgerRow::get(rows, &())?,
             garbage: table(rows)?,

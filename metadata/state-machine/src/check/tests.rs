@@ -20,13 +20,14 @@ use crate::rows::lock::{BucketLock, VersionLock};
 use crate::rows::manifest::{ManifestId, ManifestPageRow, ManifestRow, ManifestState};
 use crate::rows::object::{Attributes, Content, Etag, ExtentRange, ObjectRow, OlderVersionRow, VersionKind};
 use crate::rows::owner::OwnerRow;
-use crate::rows::profile::ProfileId;
+use crate::rows::profile::{ProfileId, ProfileLedgerRow};
 use crate::rows::quarantine::EndedSessionRow;
 use crate::rows::session::{Lease, LeaseRow, SlotRow};
 use crate::rows::stripe::{PlacedChunk, StripeLiveRow, StripeRow};
 use crate::rows::topology::{DriveLedgerRow, DriveRow, DriveState, NodeDriveRow};
 use crate::rows::upload::{BucketUploadsRow, PartRow, UploadId};
 use crate::source::MapRows;
+use crate::tests::consumers::{consumer, target};
 use crate::tests::history::{change, job};
 
 pub(crate) const BUCKET: BucketId = BucketId(1 << 16);
@@ -58,6 +59,7 @@ pub(crate) fn object(index: u64, size: u64, content: Content) -> ObjectRow {
         older_null: None,
         writer: None,
         since: None,
+        origin: None,
     }
 }
 
@@ -82,6 +84,7 @@ pub(crate) fn consistent_rows() -> MapRows {
         access_changed: None,
         rate_limit: None,
         filling: None,
+        migration: None,
     };
     put(&mut rows, &BUCKET, row);
     put(&mut rows, &"me".to_owned(), OwnerRow { buckets: 1, bucket_limit: None });
@@ -104,6 +107,7 @@ pub(crate) fn consistent_rows() -> MapRows {
             since: LogIndex(1),
             changed: WallTime(0),
             label: String::new(),
+            class: None,
         };
         put(&mut rows, &DriveId(drive), row);
         put(&mut rows, &(NodeId(1), DriveId(drive)), NodeDriveRow {});
@@ -188,6 +192,10 @@ fn every_checker_can_fail() {
         (
             "owner_ledgers_balance",
             Box::new(|rows| put(rows, &"me".to_owned(), OwnerRow { buckets: 2, bucket_limit: None })),
+        ),
+        (
+            "profile_ledgers_balance",
+            Box::new(|rows| put(rows, &ProfileId(1), ProfileLedgerRow { stripes: 1, bytes: 64 })),
         ),
         ("drives_are_indexed_by_node", Box::new(|rows| put(rows, &(NodeId(2), DriveId(1)), NodeDriveRow {}))),
         (
@@ -316,6 +324,10 @@ fn every_checker_can_fail() {
         ("past_rows_do_not_overlap", Box::new(|rows| add_past(rows, 3, 8))),
         ("past_rows_do_not_overlap", Box::new(|rows| [3, 5].into_iter().for_each(|since| add_past(rows, since, 7)))),
         ("past_rows_will_expire", Box::new(|rows| add_past(rows, 3, 7))),
+        ("migrations_mark_their_buckets", Box::new(|rows| put(rows, &BUCKET, crate::tests::migration::migration()))),
+        ("consumer_ledgers_balance", Box::new(|rows| put(rows, &"site".to_owned(), target()))),
+        ("consumers_match_configurations", Box::new(|rows| put(rows, &(BUCKET, "site".into()), consumer()))),
+        ("consumers_hold_their_changes", Box::new(|rows| put(rows, &(BUCKET, "site".into()), consumer()))),
         ("changes_are_ordered", Box::new(|rows| put(rows, &BUCKET, HistoryRow { trimmed: version(3), ..history() }))),
     ];
     let mut covered = BTreeSet::new();

@@ -4,6 +4,7 @@ use cairn_core::{VersionId, WallTime};
 use minicbor::{Decode, Encode};
 
 use crate::rows::object::Etag;
+use crate::rows::replication::Stamp;
 
 /// Preconditions on a version. They are evaluated when the operation is applied, which makes conditional writes atomic.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
@@ -24,6 +25,10 @@ pub struct Conditions {
     /// The exact [revision](crate::rows::object::ObjectRow::revision).
     #[n(4)]
     pub revision: Option<VersionId>,
+    /// Marks the new version or the delete as a replica. It is rejected with `Superseded` if the key's newest version, which
+    /// may be a delete marker, has a greater stamp.
+    #[n(5)]
+    pub replica: Option<Stamp>,
 }
 
 impl Conditions {

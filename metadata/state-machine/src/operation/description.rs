@@ -202,6 +202,18 @@ impl Operation {
             Self::Profile(ProfileChange::Reencoded { bucket, profile }) => {
                 for_bucket("BucketReencoded", bucket, format!("profile={}", profile.0))
             }
+            Self::Profile(ProfileChange::SetDriveClass { drive, drive_class }) => plain(
+                "SetDriveClass",
+                format!("drive={drive} drive_class={}", drive_class.as_deref().unwrap_or("none")),
+            ),
+            Self::Profile(ProfileChange::SetDrives { class, drive_class }) => plain(
+                "SetProfileDrives",
+                format!("class={class} drive_class={}", drive_class.as_deref().unwrap_or("none")),
+            ),
+            Self::Profile(ProfileChange::Transition { bucket, key, version, profile }) => {
+                let detail = format!("version={version} profile={}", profile.0);
+                Description { key: Some(key), ..for_bucket("Transition", bucket, detail) }
+            }
             Self::Condemn { chunk, drive } => plain("Condemn", format!("chunk={chunk} drive={drive}")),
             Self::SetLimits(scope, limits) => {
                 let text = |limit: Option<u64>| limit.map_or_else(|| "none".to_owned(), |limit| limit.to_string());
@@ -227,10 +239,23 @@ impl Operation {
                 let (name, key, detail) = change.describe();
                 Description { name, bucket: Some(*bucket), key, detail }
             }
+            Self::Migration(bucket, change) => for_bucket("Migration", bucket, change.to_string()),
+            Self::Import(_, operation) => {
+                let inner = operation.describe();
+                Description { name: "Import", detail: format!("operation={} {}", inner.name, inner.detail), ..inner }
+            }
             Self::SetDefaultHistory(settings) => plain("SetDefaultHistory", describe_settings(settings.as_ref())),
             Self::Atomic(atomic) => for_bucket("Atomic", &atomic.bucket, format!("members={}", atomic.members)),
             Self::CheckObject(bucket, key, _) => object("CheckObject", *bucket, key, String::new()),
             Self::ExpireCommitTokens(keys) => plain("ExpireCommitTokens", format!("tokens={}", keys.len())),
+            Self::Target(target, change) => {
+                let (name, detail) = change.describe(target);
+                plain(name, detail)
+            }
+            Self::Consumer(bucket, target, change) => {
+                let (name, detail) = change.describe(target);
+                for_bucket(name, bucket, detail)
+            }
             Self::SuspectRollback => plain("SuspectRollback", String::new()),
             Self::PurgeQuarantine(last) => plain("PurgeQuarantine", format!("last_write={last}")),
             Self::GarbageCollected { garbage } => plain("GarbageCollected", format!("chunks={}", garbage.len())),

@@ -143,6 +143,9 @@ pub enum HistoryChange {
         #[n(1)]
         cursor: Option<ByteVec>,
     },
+    /// Records changes for a listener, during the next [`LISTEN_SECONDS`](crate::rows::history::LISTEN_SECONDS).
+    #[n(13)]
+    Listen,
 }
 
 impl HistoryChange {
@@ -166,6 +169,7 @@ impl HistoryChange {
             Self::Expire { low_on_space } => ("ExpireHistory", None, format!("low_on_space={low_on_space}")),
             Self::RevertKey { key, .. } => ("RevertKey", Some(key), String::new()),
             Self::CopyVersion { key, version, .. } => ("CopyVersion", Some(key), format!("version={version}")),
+            Self::Listen => ("Listen", None, String::new()),
             Self::AdvanceJob { cursor, .. } => ("AdvanceJob", None, format!("finished={}", cursor.is_none())),
         }
     }

@@ -1,6 +1,6 @@
 //! Operations that define profiles and assign them to stored data.
 
-use cairn_core::{BucketId, ExtentId, Geometry, StripeId};
+use cairn_core::{BucketId, DriveId, ExtentId, Geometry, ObjectKey, StripeId, VersionId};
 use minicbor::{Decode, Encode};
 
 use crate::rows::profile::ProfileId;
@@ -49,6 +49,35 @@ pub enum ProfileChange {
         bucket: BucketId,
         /// The bucket's expected current profile.
         #[n(1)]
+        profile: ProfileId,
+    },
+    /// Sets or removes the class of a drive. Its chunks stay until they are rebalanced.
+    #[n(4)]
+    SetDriveClass {
+        #[n(0)]
+        drive: DriveId,
+        #[n(1)]
+        drive_class: Option<String>,
+    },
+    /// Confines the profile of a storage class to a class of drives, or with `None` lets it use all.
+    #[n(5)]
+    SetDrives {
+        #[n(0)]
+        class: String,
+        #[n(1)]
+        drive_class: Option<String>,
+    },
+    /// Changes the storage class of a version whose extents have been moved to that profile. Nothing else in the row changes,
+    /// and neither history nor the change feed records it.
+    #[n(6)]
+    Transition {
+        #[n(0)]
+        bucket: BucketId,
+        #[n(1)]
+        key: ObjectKey,
+        #[n(2)]
+        version: VersionId,
+        #[n(3)]
         profile: ProfileId,
     },
 }

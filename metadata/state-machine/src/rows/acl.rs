@@ -45,6 +45,12 @@ pub struct Grant {
     pub permission: Permission,
 }
 
+impl Grant {
+    pub fn is_public(&self) -> bool {
+        matches!(self.grantee, Grantee::Everyone | Grantee::Authenticated)
+    }
+}
+
 /// An access control list. Without one, only the bucket owner has access.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]

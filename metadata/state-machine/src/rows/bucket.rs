@@ -1,6 +1,6 @@
 //! Buckets. A name maps to a bucket id, and all other rows are keyed by that id.
 
-use cairn_core::{BucketId, BucketName, LogIndex, WallTime};
+use cairn_core::{BucketId, BucketName, LogIndex, VersionId, WallTime};
 use minicbor::{Decode, Encode};
 
 use crate::outcome::QuotaUnit;
@@ -125,9 +125,16 @@ pub struct BucketRow {
     /// Set while the bucket is a fork that is not complete. It cannot be used until then.
     #[n(8)]
     pub filling: Option<bool>,
+    /// The id of the migration that may import versions into the bucket.
+    #[n(10)]
+    pub migration: Option<VersionId>,
 }
 
 impl BucketRow {
+    pub fn account(&self) -> EntityId {
+        self.charged_account().unwrap_or(EntityId::DEFAULT_ACCOUNT)
+    }
+
     /// The account whose ledger counts this bucket. The default account has none.
     pub fn charged_account(&self) -> Option<EntityId> {
         self.owner.parse().ok().filter(|account| *account != EntityId::DEFAULT_ACCOUNT)
@@ -147,7 +154,7 @@ impl Row for BucketRow {
     }
 
     fn weight(&self) -> usize {
-        136 + self.name.as_str().len() + self.owner.len()
+        152 + self.name.as_str().len() + self.owner.len()
     }
 
     cbor_row!();

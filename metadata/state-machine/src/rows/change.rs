@@ -8,6 +8,7 @@ use minicbor::{Decode, Encode};
 use crate::row::{Row, Table, cbor_row};
 use crate::rows::history::PastId;
 use crate::rows::object::{Etag, ObjectRow};
+use crate::rows::replication::Stamp;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
@@ -33,6 +34,8 @@ pub enum Event {
     Retention,
     #[n(8)]
     LegalHold,
+    #[n(9)]
+    TagsRemoved,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -92,9 +95,21 @@ pub struct ChangeRow {
     /// The ordinal of the `Atomic` operation in the same entry whose member made the change.
     #[n(8)]
     pub group: Option<u16>,
+    /// The stamp that another site sent with the change.
+    #[n(9)]
+    pub replica: Option<Stamp>,
+    /// Set if a migration made the change.
+    #[n(10)]
+    pub imported: Option<bool>,
 }
 
 impl ChangeRow {
+    /// Only lifecycle rules, rewinds and migrations delete without a client's request.
+    pub fn by_lifecycle(&self) -> bool {
+        let is_internal = self.author.is_none() && !self.by_rewind && self.imported.is_none();
+        is_internal && matches!(self.event, Event::Delete | Event::DeleteMarker)
+    }
+
     pub fn current(&self) -> Option<&VersionSummary> {
         match &self.current {
             Current::Absent => None,
@@ -146,7 +161,8 @@ impl Row for ChangeRow {
     }
 
     fn weight(&self) -> usize {
-        128 + 28 * self.past.len() + self.key.as_str().len() + self.author.as_ref().map_or(0, String::len)
+        let optional = self.author.as_ref().map_or(0, String::len) + self.replica.map_or(0, |_| 24);
+        128 + 28 * self.past.len() + self.key.as_str().len() + optional
     }
 
     cbor_row!();

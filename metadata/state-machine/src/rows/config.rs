@@ -9,7 +9,9 @@ use crate::rows::cors::CorsRule;
 use crate::rows::encryption::DefaultEncryption;
 use crate::rows::lifecycle::LifecycleRule;
 use crate::rows::logging::BucketLogging;
+use crate::rows::notification::NotificationRule;
 use crate::rows::profile::ProfileId;
+use crate::rows::replication::{Replication, ReplicationRule};
 use crate::rows::website::Website;
 
 pub const CONFIG_BYTES_MAX: usize = 64 * 1024;
@@ -41,6 +43,10 @@ pub enum ConfigKind {
     Encryption = 11,
     #[n(12)]
     Logging = 12,
+    #[n(13)]
+    Notification = 13,
+    #[n(14)]
+    Replication = 14,
 }
 
 impl ConfigKind {
@@ -56,6 +62,8 @@ impl ConfigKind {
         Self::Profile,
         Self::Encryption,
         Self::Logging,
+        Self::Notification,
+        Self::Replication,
     ];
 
     /// The kinds that the gateway reads when it admits a request. It caches them until [`BucketRow::access_changed`]
@@ -140,6 +148,11 @@ pub enum BucketConfig {
     Encryption(#[n(0)] DefaultEncryption),
     #[n(12)]
     Logging(#[n(0)] BucketLogging),
+    /// At most 100 rules.
+    #[n(13)]
+    Notification(#[n(0)] Vec<NotificationRule>),
+    #[n(14)]
+    Replication(#[n(0)] Replication),
 }
 
 impl BucketConfig {
@@ -156,6 +169,8 @@ impl BucketConfig {
             Self::Profile(_) => ConfigKind::Profile,
             Self::Encryption(_) => ConfigKind::Encryption,
             Self::Logging(_) => ConfigKind::Logging,
+            Self::Notification(_) => ConfigKind::Notification,
+            Self::Replication(_) => ConfigKind::Replication,
         }
     }
 }
@@ -193,6 +208,10 @@ impl Row for BucketConfigRow {
             BucketConfig::Website(website) => 16 + website.weight(),
             BucketConfig::Encryption(encryption) => 16 + encryption.weight(),
             BucketConfig::Logging(logging) => 16 + logging.weight(),
+            BucketConfig::Notification(rules) => 16 + rules.iter().map(NotificationRule::weight).sum::<usize>(),
+            BucketConfig::Replication(Replication { role, rules }) => {
+                16 + role.len() + rules.iter().map(ReplicationRule::weight).sum::<usize>()
+            }
             BucketConfig::PublicAccess(_) | BucketConfig::Ownership(_) | BucketConfig::Profile(_) => 32,
         }
     }

@@ -38,6 +38,12 @@ pub const UNDO_PREFIX: &str = "before-rewind-";
 /// Above this size, the change rows that history no longer needs are removed before their retention ends.
 pub const FEED_BYTES_MAX: u64 = 1 << 30;
 
+/// How long a change row waits for a consumer: seven days.
+pub const UNCONSUMED_SECONDS: u64 = 7 * 86_400;
+
+/// How long a listener's mark lasts, and how long change rows are kept meanwhile.
+pub const LISTEN_SECONDS: u64 = 120;
+
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 #[cbor(map)]
 pub struct HistorySettings {
@@ -47,7 +53,7 @@ pub struct HistorySettings {
     /// The part of the window that is kept even when space is short, in seconds.
     #[n(1)]
     pub guaranteed: u64,
-    /// The limit on [`HistoryRow::bytes`]. Once it is reached, only removals and new legal holds are accepted.
+    /// The limit on [`HistoryRow::bytes`]. Once it is reached, only removals and stronger locks are accepted.
     #[n(2)]
     pub limit: Option<u64>,
     #[n(3)]
@@ -128,6 +134,12 @@ pub struct HistoryRow {
     /// Whether the bucket has a [`DeletedBucketRow`].
     #[n(12)]
     pub deleted: bool,
+    /// The lowest cursor of the bucket's consumers, if it has any.
+    #[n(13)]
+    pub consumed: Option<VersionId>,
+    /// When a listener last renewed its mark. Expiry clears it.
+    #[n(14)]
+    pub listened: Option<WallTime>,
 }
 
 /// A pass over the past rows that releases what a deleted snapshot kept.
@@ -162,11 +174,17 @@ impl HistoryRow {
             pins: 0,
             sweep: None,
             deleted: false,
+            consumed: None,
+            listened: None,
         }
     }
 
     pub fn records_changes(&self) -> bool {
-        self.settings.is_some() || self.feed.is_some()
+        self.settings.is_some() || self.feed.is_some() || self.consumed.is_some() || self.listened.is_some()
+    }
+
+    pub fn has_expired_listener(&self, now: WallTime) -> bool {
+        self.listened.is_some_and(|time| is_older(time, LISTEN_SECONDS, now))
     }
 
     /// The oldest valid cursor: every change after this position has a row.
@@ -201,18 +219,22 @@ impl HistoryRow {
         is_older(change.time, age, now)
     }
 
-    /// Whether a change row may be removed.
-    pub fn may_trim(&self, (position, change): (VersionId, &ChangeRow), now: WallTime) -> bool {
+    /// Whether a change row may be removed. While the metadata drives are full, none waits for a consumer or a listener.
+    pub fn may_trim(&self, (position, change): (VersionId, &ChangeRow), now: WallTime, is_full: bool) -> bool {
+        let for_consumer = self.consumed.filter(|cursor| position > *cursor && !is_full).map(|_| UNCONSUMED_SECONDS);
+        let for_listener = self.listened.filter(|_| !is_full).map(|_| LISTEN_SECONDS);
+        let retention = self.feed.max(for_consumer).max(for_listener);
         position <= self.expired
             && (position <= self.recorded_since
-                || self.feed.is_none_or(|retention| is_older(change.time, retention, now))
+                || retention.is_none_or(|retention| is_older(change.time, retention, now))
                 || self.change_bytes > FEED_BYTES_MAX
                 || self.is_near_limit())
     }
 
     /// Whether this row, and that of a deleted bucket, may be removed.
     pub fn is_obsolete(&self) -> bool {
-        (self.deleted || !self.records_changes()) && self.bytes() == 0 && self.snapshots + self.pins == 0
+        let is_unused = self.bytes() == 0 && self.snapshots + self.pins == 0 && self.consumed.is_none();
+        is_unused && (self.deleted || !self.records_changes())
     }
 }
 
@@ -240,7 +262,7 @@ impl Row for HistoryRow {
     const TABLE: Table = Table::History;
 
     fn weight(&self) -> usize {
-        224 + self.sweep.as_ref().map_or(0, |sweep| sweep.next.len())
+        256 + self.sweep.as_ref().map_or(0, |sweep| sweep.next.len())
     }
 
     bucket_key!();

@@ -1,5 +1,5 @@
-//! Lifecycle rules and the computation of expiration times. The gateway reports these times to clients, and the repair
-//! daemon deletes what has expired.
+//! Lifecycle rules and the computation of expiration and transition times. The gateway reports expiration times to clients, and
+//! the repair daemon deletes or moves what is due.
 //!
 //! A period of days starts when a version is created or replaced, or an upload is initiated. It is rounded up to the
 //! next midnight UTC.
@@ -58,6 +58,40 @@ pub struct LifecycleRule {
     /// Incomplete multipart uploads are aborted this many days after initiation.
     #[n(5)]
     pub abort_uploads_days: Option<u32>,
+    /// Not empty.
+    #[n(6)]
+    pub transitions: Option<Vec<Transition>>,
+}
+
+/// Moves a version to another storage class.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct Transition {
+    #[n(0)]
+    pub class: String,
+    #[n(1)]
+    pub time: TransitionTime,
+    /// Smaller objects stay, unless the rule's filter tests the size.
+    #[n(2)]
+    pub bytes_min: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub enum TransitionTime {
+    /// A current version, this many days after its creation.
+    #[n(0)]
+    Days(#[n(0)] u32),
+    /// A current version, from this date on.
+    #[n(1)]
+    Date(#[n(0)] WallTime),
+    /// A version that has been noncurrent for `days`, unless it is one of the `newer_versions` newest of those.
+    #[n(2)]
+    Noncurrent {
+        #[n(0)]
+        days: u32,
+        #[n(1)]
+        newer_versions: Option<u32>,
+    },
 }
 
 /// When the current version of a key expires.
@@ -152,7 +186,7 @@ impl LifecycleFilter {
         !self.tags.is_empty() || self.bytes_above.is_some() || self.bytes_below.is_some()
     }
 
-    fn matches(&self, key: &str, object: Option<FilterInput<'_>>) -> bool {
+    pub(crate) fn matches(&self, key: &str, object: Option<FilterInput<'_>>) -> bool {
         if !key.starts_with(self.prefix()) {
             return false;
         }
@@ -167,7 +201,12 @@ impl LifecycleRule {
     /// The estimated encoded size.
     pub fn weight(&self) -> usize {
         let tags: usize = self.filter.tags.iter().map(|(name, value)| name.len() + value.len() + 7).sum();
-        96 + self.id.len() + self.filter.prefix().len() + tags
+        let transitions: usize = self.transitions().iter().map(|transition| 32 + transition.class.len()).sum();
+        96 + self.id.len() + self.filter.prefix().len() + tags + transitions
+    }
+
+    pub fn transitions(&self) -> &[Transition] {
+        self.transitions.as_deref().unwrap_or_default()
     }
 
     fn current_expiration(&self, day: Day, key: &str, newest: LifecycleVersion<'_>) -> Option<WallTime> {
@@ -209,6 +248,45 @@ pub fn noncurrent_expiration(
     rules.iter().filter_map(|rule| rule.noncurrent_expiration(day, key, older, newer)).min()
 }
 
+/// The storage class to which a version of class `class` must move at `now`, if any. `newer` is the number of newer noncurrent
+/// versions of its key, or `None` if it is current.
+///
+/// Of the transitions that are due, the latest applies. Storage classes have no rank of their own, so the rules define one: a version
+/// never moves to a class that the transitions of current or of noncurrent versions reach before the one that it has.
+pub fn due_transition<'r>(
+    rules: &'r [LifecycleRule],
+    (day, now): (Day, WallTime),
+    (key, class): (&str, &str),
+    version: LifecycleVersion<'_>,
+    newer: Option<u32>,
+) -> Option<&'r str> {
+    let bytes = version.object?.bytes;
+    // The due time and class of each transition, and for one of noncurrent versions the number that it spares.
+    let mut schedule = Vec::new();
+    for rule in rules.iter().filter(|rule| rule.enabled && rule.filter.matches(key, version.object)) {
+        let tests_size = rule.filter.bytes_above.or(rule.filter.bytes_below).is_some();
+        for transition in rule.transitions().iter().filter(|transition| tests_size || bytes >= transition.bytes_min) {
+            let (time, spared) = match transition.time {
+                TransitionTime::Days(days) => (day.after(version.since, days), None),
+                TransitionTime::Date(date) => (date, None),
+                TransitionTime::Noncurrent { days, newer_versions } => {
+                    (day.after(version.since, days), Some(newer_versions.unwrap_or(0)))
+                }
+            };
+            schedule.push((time, transition.class.as_str(), spared));
+        }
+    }
+    let applies = |spared: Option<u32>| spared.is_some() == newer.is_some() && spared <= newer;
+    let due = schedule.iter().filter(|(time, _, spared)| *time <= now && applies(*spared));
+    let (_, to, _) = *due.max_by_key(|(time, ..)| *time)?;
+    let reached = |class: &str, noncurrent: bool| {
+        let of_class = schedule.iter().filter(|(_, other, spared)| *other == class && spared.is_some() == noncurrent);
+        of_class.map(|(time, ..)| *time).max()
+    };
+    let goes_back = |noncurrent| reached(to, noncurrent).is_some_and(|time| Some(time) < reached(class, noncurrent));
+    (to != class && !goes_back(false) && !goes_back(true)).then_some(to)
+}
+
 /// When an incomplete upload is aborted, and by which rule.
 pub fn upload_expiration<'r>(
     rules: &'r [LifecycleRule],
@@ -242,6 +320,7 @@ mod tests {
             expiration: None,
             noncurrent: None,
             abort_uploads_days: None,
+            transitions: None,
         }
     }
 
@@ -320,6 +399,35 @@ mod tests {
         assert_eq!(expires(Some(2), Some(1), 0), None);
         assert_eq!(expires(Some(2), Some(1), 1), Some(midnight(3)));
         assert_eq!(expires(None, Some(1), 1), Some(midnight(1)));
+    }
+
+    #[test]
+    fn latest_due_transition_applies_and_none_leads_back() {
+        let to = |class: &str, time| Transition { class: class.into(), time, bytes_min: 5 };
+        let transitions = Some(vec![
+            to("COLD", TransitionTime::Days(5)),
+            to("WARM", TransitionTime::Days(1)),
+            to("WARM", TransitionTime::Noncurrent { days: 0, newer_versions: Some(1) }),
+        ]);
+        let mut rules = [LifecycleRule { transitions, ..rule("t") }];
+        for (days, class, bytes, newer, expected) in [
+            (1, "STANDARD", 5, None, None),
+            (2, "STANDARD", 5, None, Some("WARM")),
+            (2, "STANDARD", 4, None, None),
+            (2, "WARM", 5, None, None),
+            (2, "COLD", 5, None, None),
+            (6, "STANDARD", 5, None, Some("COLD")),
+            (6, "WARM", 5, None, Some("COLD")),
+            (6, "STANDARD", 5, Some(0), None),
+            (6, "STANDARD", 5, Some(1), Some("WARM")),
+            (6, "COLD", 5, Some(1), None),
+        ] {
+            let due = due_transition(&rules, (Day::default(), midnight(days)), ("k", class), object(bytes, &[]), newer);
+            assert_eq!(due, expected, "day {days}, {class}, {bytes} bytes, {newer:?} newer");
+        }
+        rules[0].filter.bytes_above = Some(0);
+        let due = |version| due_transition(&rules, (Day::default(), midnight(2)), ("k", "STANDARD"), version, None);
+        assert_eq!((due(object(4, &[])), due(MARKER)), (Some("WARM"), None));
     }
 
     #[test]

@@ -55,6 +55,14 @@ impl VersionLock {
         retained || self.legal_hold == Some(true)
     }
 
+    /// Whether it adds a legal hold, or more than doubles the remaining retention and adds a day. Few such changes can follow
+    /// each other, so they are accepted even when there is no room for history.
+    pub fn is_much_stronger_than(&self, old: Option<Self>, now: WallTime) -> bool {
+        let remaining = |lock: &Self| lock.retention.map_or(0, |retention| retention.until.0.saturating_sub(now.0));
+        (self.legal_hold == Some(true) && old.is_none_or(|old| old.legal_hold != Some(true)))
+            || remaining(self).saturating_sub(DAY_MILLIS) / 2 > old.as_ref().map_or(0, remaining)
+    }
+
     /// Whether the retention may be replaced with `next`. Extending it in the same mode is always allowed.
     pub fn allows_change(&self, next: Option<Retention>, now: WallTime, bypass: Option<Bypass>) -> bool {
         let Some(held) = self.retention.filter(|retention| retention.until > now) else { return true };

@@ -14,6 +14,7 @@ use crate::rows::identity::EntityId;
 use crate::rows::lock::VersionLock;
 use crate::rows::manifest::ManifestId;
 use crate::rows::profile::ProfileId;
+use crate::rows::replication::{Origin, Stamp};
 use crate::rows::upload::UploadId;
 use crate::source::RowError;
 
@@ -258,9 +259,24 @@ pub struct ObjectRow {
     /// The position of the row's last write, unless that is its version.
     #[n(6)]
     pub since: Option<VersionId>,
+    #[n(7)]
+    pub origin: Option<Origin>,
 }
 
 impl ObjectRow {
+    pub fn is_replica(&self) -> bool {
+        matches!(self.origin, Some(Origin::Replica(_)))
+    }
+
+    /// What replication sends with the version, and compares a received replica with. It grows with each change of the key.
+    pub fn stamp(&self) -> Stamp {
+        match self.origin {
+            Some(Origin::Replica(stamp)) => stamp,
+            Some(Origin::Changed(time)) => Stamp { time, position: self.revision() },
+            None => Stamp { time: self.modified, position: self.revision() },
+        }
+    }
+
     /// The position of the row's last write. Unlike an ETag, it changes with every change, and never repeats.
     pub fn revision(&self) -> VersionId {
         self.since.unwrap_or(self.version)
@@ -345,6 +361,16 @@ impl Row for ObjectRow {
 /// A noncurrent version. The versions of a key sort newest first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OlderVersionRow(pub ObjectRow);
+
+impl OlderVersionRow {
+    /// The common prefix of the rows of one key.
+    pub fn prefix(bucket: BucketId, key: &ObjectKey) -> Vec<u8> {
+        let mut prefix = vec![Table::OlderVersion as u8];
+        prefix.extend_from_slice(&bucket.to_bytes());
+        write_terminated(key.as_str().as_bytes(), &mut prefix);
+        prefix
+    }
+}
 
 impl Row for OlderVersionRow {
     const TABLE: Table = Table::OlderVersion;

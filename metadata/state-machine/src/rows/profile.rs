@@ -1,6 +1,6 @@
-//! Profiles: named erasure-coding geometries, which clients select by storage class.
+//! Profiles: named erasure-coding geometries on a class of drives, which clients select by storage class.
 
-use cairn_core::Geometry;
+use cairn_core::{Geometry, StripeShape};
 use minicbor::{Decode, Encode};
 
 use crate::row::{Row, Table, cbor_row};
@@ -20,6 +20,9 @@ pub struct ProfileRow {
     pub class: String,
     #[n(1)]
     pub geometry: Geometry,
+    /// The class of the drives for its stripes. `None` means all drives.
+    #[n(2)]
+    pub drive_class: Option<String>,
 }
 
 impl Row for ProfileRow {
@@ -35,7 +38,52 @@ impl Row for ProfileRow {
     }
 
     fn weight(&self) -> usize {
-        32 + self.class.len()
+        32 + self.class.len() + self.drive_class.as_ref().map_or(0, String::len)
+    }
+
+    cbor_row!();
+}
+
+/// The stripes of a profile, and the size of their chunks (invariant 11).
+///
+/// The row is created with its profile. A profile that is older than state machine version 10 therefore has none. Nor has
+/// STANDARD: its stripes are those that the drives' ledgers count beyond the other profiles.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct ProfileLedgerRow {
+    #[n(0)]
+    pub stripes: u64,
+    #[n(1)]
+    pub bytes: u64,
+}
+
+impl ProfileLedgerRow {
+    /// Counts one more stripe.
+    pub(crate) fn add(&mut self, shape: StripeShape) {
+        self.stripes += 1;
+        self.bytes += Self::bytes_of(shape);
+    }
+
+    pub(crate) fn remove(&mut self, shape: StripeShape) {
+        let underflow = "invariant 11: a profile's ledger counts all of its stripes";
+        self.stripes = self.stripes.checked_sub(1).expect(underflow);
+        self.bytes = self.bytes.checked_sub(Self::bytes_of(shape)).expect(underflow);
+    }
+
+    fn bytes_of(shape: StripeShape) -> u64 {
+        u64::from(shape.chunk_bytes) * shape.geometry.positions() as u64
+    }
+}
+
+impl Row for ProfileLedgerRow {
+    const TABLE: Table = Table::ProfileLedger;
+    type Key = ProfileId;
+
+    fn write_key(key: &ProfileId, out: &mut Vec<u8>) {
+        ProfileRow::write_key(key, out);
+    }
+
+    fn read_key(bytes: &[u8]) -> Option<ProfileId> {
+        ProfileRow::read_key(bytes)
     }
 
     cbor_row!();

@@ -120,6 +120,9 @@ pub enum Lease {
     /// Held by the repair leader, which changes drive states, plans repair and collects garbage.
     #[n(0)]
     Repair = 0,
+    /// Held by the daemon that delivers notifications, replicates and migrates.
+    #[n(1)]
+    Events = 1,
 }
 
 impl Row for LeaseRow {
@@ -133,6 +136,7 @@ impl Row for LeaseRow {
     fn read_key(bytes: &[u8]) -> Option<Lease> {
         match bytes {
             [0] => Some(Lease::Repair),
+            [1] => Some(Lease::Events),
             _ => None,
         }
     }

@@ -81,6 +81,9 @@ pub struct DriveRow {
     /// The absolute path of its directory at the last start of its node. A name for operators, never used to open the drive.
     #[n(5)]
     pub label: String,
+    /// The drive class that an operator has assigned, such as `flash`.
+    #[n(6)]
+    pub class: Option<String>,
 }
 
 impl Row for DriveRow {
@@ -96,7 +99,7 @@ impl Row for DriveRow {
     }
 
     fn weight(&self) -> usize {
-        64 + self.label.len()
+        64 + self.label.len() + self.class.as_ref().map_or(0, String::len)
     }
 
     cbor_row!();

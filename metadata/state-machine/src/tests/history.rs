@@ -41,6 +41,8 @@ pub(crate) fn change() -> ChangeRow {
         by_rewind: true,
         author,
         group: Some(4),
+        replica: None,
+        imported: None,
     }
 }
 
@@ -97,6 +99,7 @@ pub(super) fn rows(on: &mut impl Examples) {
         access_changed: None,
         rate_limit: None,
         filling: None,
+        migration: None,
     };
     on.row("bucket_filling", &BUCKET, BucketRow { filling: Some(true), ..row.clone() });
     let configs = vec![BucketConfig::Ownership(Ownership::OwnerPreferred)];

@@ -18,6 +18,7 @@ pub(super) fn lifecycle() -> Vec<LifecycleRule> {
         expiration: Some(Expiration::Days(30)),
         noncurrent: Some(NoncurrentExpiration { days: Some(3), newer_versions: Some(100) }),
         abort_uploads_days: Some(7),
+        transitions: None,
     };
     let dated = LifecycleRule { expiration: Some(Expiration::Date(WallTime(1_700_000_000_000))), ..all.clone() };
     vec![all, LifecycleRule { expiration: Some(Expiration::ExpiredDeleteMarkers), ..dated.clone() }, dated]

@@ -67,7 +67,13 @@ pub(super) fn every_outcome() -> Vec<(&'static str, Outcome)> {
         ("administrator_required", rejected(Rejection::AdministratorRequired { action: "so".into() })),
         ("job_running", rejected(Rejection::JobRunning)),
         ("bucket_filling", rejected(Rejection::BucketFilling)),
+        ("migrating", rejected(Rejection::Migrating)),
+        ("not_migrating", rejected(Rejection::NotMigrating)),
         ("member_rejected", rejected(Rejection::MemberRejected { member: 2 })),
         ("token_reused", rejected(Rejection::TokenReused)),
+        ("target_unavailable", rejected(Rejection::TargetUnavailable { name: "hook".into() })),
+        ("target_unsuitable", rejected(Rejection::TargetUnsuitable { name: "site".into(), reason: "so".into() })),
+        ("superseded", rejected(Rejection::Superseded)),
+        ("comparison_running", rejected(Rejection::ComparisonRunning)),
     ]
 }

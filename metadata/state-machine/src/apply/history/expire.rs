@@ -19,6 +19,7 @@ use crate::apply::{content, extent};
 use crate::outcome::{Outcome, Rejection};
 use crate::row::{Row, Table};
 use crate::rows::change::ChangeRow;
+use crate::rows::cluster::ClusterRow;
 use crate::rows::history::{HistoryRow, PastRow, Sweep, bucket_prefix};
 use crate::source::RowSource;
 
@@ -48,6 +49,9 @@ pub(super) fn step<S: RowSource + ?Sized>(
 ) -> Result<Outcome, Stop> {
     let Some(history) = rows.get::<HistoryRow>(&bucket)? else { return Ok(Outcome::Done) };
     let mut expiry = Expiry { rows, context, bucket, history: (*history).clone() };
+    if history.has_expired_listener(context.lock_time) {
+        expiry.history.listened = None;
+    }
     // Trimming comes first, so that it keeps up with a bucket whose expiry never finishes.
     expiry.trim(false)?;
     let expired = expiry.expire(low_on_space)?;
@@ -120,6 +124,7 @@ impl<S: RowSource + ?Sized> Expiry<'_, '_, '_, S> {
     /// finished, it may have stopped within one, so the changes of that entry are left.
     fn trim(&mut self, expiry_finished: bool) -> Result<bool, Stop> {
         let (mut group, mut count) = (None, 0);
+        let is_full = self.rows.require::<ClusterRow>(&())?.full.is_some();
         while self.history.trimmed < self.history.expired {
             if group.is_none() && !self.can_release() {
                 return Ok(false);
@@ -128,7 +133,7 @@ impl<S: RowSource + ?Sized> Expiry<'_, '_, '_, S> {
             for (position, change) in &page {
                 if group.is_none() || change.group_at(*position) != group {
                     let is_left = !expiry_finished && position.index == self.history.expired.index;
-                    if is_left || !self.history.may_trim((*position, change), self.context.lock_time) {
+                    if is_left || !self.history.may_trim((*position, change), self.context.lock_time, is_full) {
                         return Ok(true);
                     }
                     if count >= CHANGES_MAX || !self.can_release() {

@@ -20,6 +20,7 @@ use crate::outcome::{Outcome, Rejection};
 use crate::rows::bucket::BucketRow;
 use crate::rows::history::{SnapshotRow, pin_name};
 use crate::rows::job::{JOB_CURSOR_BYTES_MAX, JOB_EXCEPTIONS_MAX, JobCounts, JobKind, JobRow, JobState};
+use crate::rows::migration::MigrationRow;
 use crate::rows::object::{ObjectRow, is_same_object};
 use crate::source::RowSource;
 
@@ -51,7 +52,11 @@ pub(super) fn start_fork<S: RowSource + ?Sized>(
     start(rows, context, fork, (JobKind::Fork { source }, index), administrator)
 }
 
+/// Rejects the operation while a job or a migration writes to the bucket.
 pub(crate) fn check_idle<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, bucket: BucketId) -> Result<(), Stop> {
+    if rows.get::<MigrationRow>(&bucket)?.is_some_and(|migration| !migration.state.has_ended()) {
+        return Err(Rejection::Migrating.into());
+    }
     let is_running = rows.get::<JobRow>(&bucket)?.is_some_and(|job| job.state == JobState::Running);
     if is_running { Err(Rejection::JobRunning.into()) } else { Ok(()) }
 }

@@ -9,6 +9,7 @@ use crate::outcome::Rejection;
 use crate::rows::change::{ChangeRow, Current, Event, VersionSummary};
 use crate::rows::history::{HistoryRow, PastId, PastRow};
 use crate::rows::object::ObjectRow;
+use crate::rows::replication::Stamp;
 use crate::source::RowSource;
 
 /// The version table that a row is in.
@@ -30,9 +31,11 @@ pub(crate) enum Fate {
 pub(crate) struct Recorder<'k> {
     bucket: BucketId,
     key: &'k ObjectKey,
-    /// `None` if the bucket has neither history nor a feed.
+    /// `None` if the bucket does not record changes.
     history: Option<HistoryRow>,
     past: Vec<PastId>,
+    /// Set if another site sent the change.
+    pub(crate) replica: Option<Stamp>,
 }
 
 impl<'k> Recorder<'k> {
@@ -42,7 +45,11 @@ impl<'k> Recorder<'k> {
         key: &'k ObjectKey,
     ) -> Result<Self, Stop> {
         let history = rows.get::<HistoryRow>(&bucket)?.filter(|history| history.records_changes());
-        Ok(Self { bucket, key, history: history.as_deref().cloned(), past: Vec::new() })
+        Ok(Self { bucket, key, history: history.as_deref().cloned(), past: Vec::new(), replica: None })
+    }
+
+    pub(crate) fn is_recording(&self) -> bool {
+        self.history.is_some()
     }
 
     /// Rejects any change but a removal once history has reached its limit. Must be called before any row is saved.
@@ -103,6 +110,8 @@ impl<'k> Recorder<'k> {
             by_rewind,
             author: context.proposal.author(context.position).map(str::to_owned),
             group: context.group,
+            replica: self.replica,
+            imported: context.import.map(|_| true),
         };
         history.change_bytes += change.bytes();
         rows.put(&(self.bucket, context.version()), change)?;

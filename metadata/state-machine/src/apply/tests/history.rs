@@ -8,12 +8,14 @@ use super::model::all;
 use super::*;
 use crate::operation::HistoryChange;
 use crate::past::{AsOf, PastRows};
+use crate::rows::acl::{Acl, Grant, Grantee, Permission};
 use crate::rows::bucket::{Quota, Versioning};
 use crate::rows::change::ChangeRow;
+use crate::rows::config::{BucketConfig, PublicAccessBlock};
 use crate::rows::extent::ExtentRow;
 use crate::rows::history::{HistoryRow, HistorySettings, PastRow, SNAPSHOTS_MAX, SnapshotNameRow, SnapshotSchedule};
 use crate::rows::job::{JobRow, JobState};
-use crate::rows::lock::BucketLock;
+use crate::rows::lock::{BucketLock, Retention, RetentionMode};
 use crate::rows::object::ObjectRow;
 
 fn settings(window: u64, guaranteed: u64) -> HistorySettings {
@@ -297,13 +299,51 @@ fn large_history_is_expired_swept_and_purged_in_steps() {
 }
 
 #[test]
-fn legal_hold_can_be_placed_at_the_limit() {
-    let (mut harness, bucket) = with_history(100, 100);
-    harness.one(GATEWAY, Operation::SetVersioning { id: bucket, versioning: Versioning::Enabled });
-    harness.one(GATEWAY, Operation::LockBucket { id: bucket, lock: BucketLock::default() });
-    harness.put(bucket, "a");
-    harness.configure(bucket, Some(HistorySettings { limit: Some(1), ..settings(100, 100) }), false);
-    let hold = |held| Operation::SetLegalHold { bucket, key: key("a"), version: VersionChoice::Newest, held };
-    assert_eq!(rejection(&harness.one(GATEWAY, hold(true))), None);
-    assert_eq!(rejection(&harness.one(GATEWAY, hold(false))), Some(&Rejection::HistoryFull { limit: 1 }));
+fn lock_can_be_strengthened_but_not_toggled_without_room_for_history() {
+    for refusal in [Rejection::HistoryFull { limit: 1 }, Rejection::InsufficientCapacity] {
+        let (mut harness, bucket) = with_history(100, 100);
+        harness.one(GATEWAY, Operation::SetVersioning { id: bucket, versioning: Versioning::Enabled });
+        harness.one(GATEWAY, Operation::LockBucket { id: bucket, lock: BucketLock::default() });
+        harness.put(bucket, "a");
+        if refusal == Rejection::InsufficientCapacity {
+            assert_eq!(harness.without_session(Operation::ReportFull(NODE, true)), Outcome::Done);
+        } else {
+            harness.configure(bucket, Some(HistorySettings { limit: Some(1), ..settings(100, 100) }), false);
+        }
+        let (version, start) = (VersionChoice::Newest, harness.newest(bucket, "a").unwrap().modified);
+        let hold = |held| Operation::SetLegalHold { bucket, key: key("a"), version, held };
+        let retain = |days: u64| {
+            let until = WallTime(start.0 + days * 86_400_000);
+            let retention = Some(Retention { mode: RetentionMode::Compliance, until });
+            Operation::SetRetention { bucket, key: key("a"), version, retention, bypass: None }
+        };
+        for (operation, is_accepted) in
+            [(hold(true), true), (hold(false), false), (retain(10), true), (retain(11), false), (retain(22), true)]
+        {
+            assert_eq!(rejection(&harness.one(GATEWAY, operation)), (!is_accepted).then_some(&refusal));
+        }
+    }
+}
+
+#[test]
+fn fork_is_private_and_rewind_obeys_the_public_access_block() {
+    let (mut harness, bucket) = with_history(99, 99);
+    let grants = [Grantee::Everyone, Grantee::User("ada".into())];
+    let grants = grants.map(|grantee| Grant { grantee, permission: Permission::Read }).to_vec();
+    let acl = Some(Acl { owner: None, grants: grants.clone() });
+    harness.one(GATEWAY, put_empty(bucket, "a"));
+    harness.one(GATEWAY, Operation::SetObjectAcl { bucket, key: key("a"), version: VersionChoice::Newest, acl });
+    let (index, version) = (harness.index, harness.newest(bucket, "a").unwrap().version);
+    harness.one(GATEWAY, delete(bucket, "a"));
+    let config = BucketConfig::PublicAccess(PublicAccessBlock { block_acls: true, ..PublicAccessBlock::default() });
+    assert_eq!(rejection(&harness.one(GATEWAY, Operation::PutBucketConfig { id: bucket, config })), None);
+    let Outcome::JobStarted { bucket: copy, id: step } = harness.change(bucket, fork("fork", Some(index), false))
+    else {
+        panic!("no job")
+    };
+    harness.accept(copy, HistoryChange::CopyVersion { step, key: key("a"), version });
+    harness.accept(bucket, rewind(index, false));
+    harness.revert(bucket, &["a"]);
+    let acl_in = |id| harness.newest(id, "a").unwrap().object().unwrap().0.acl.clone();
+    assert_eq!((acl_in(copy), acl_in(bucket).unwrap().grants), (None, grants[1..].to_vec()));
 }

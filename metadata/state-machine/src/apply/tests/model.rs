@@ -5,23 +5,27 @@
 
 mod uploads;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use proptest::prelude::*;
 
 use super::*;
-use crate::operation::{EtagCondition, Guard, ObjectGuard};
+use crate::operation::{EtagCondition, Guard, ObjectGuard, ProfileChange};
 use crate::outcome::QuotaUnit;
 use crate::rows::bucket::{BucketLedgerRow, Quota, Versioning};
 use crate::rows::extent::{ExtentPlace, ExtentRow};
 use crate::rows::manifest::{ManifestPageRow, ManifestPartsRow, ManifestRow, RetirementRow};
 use crate::rows::object::{Content, ExtentRange, ObjectRow, OlderVersionRow};
+use crate::rows::profile::{ProfileId, ProfileLedgerRow};
 use crate::rows::stripe::StripeRow;
 use crate::rows::topology::DriveRow;
 use crate::rows::upload::{UploadId, UploadRetirementRow};
 
 const KEYS: [&str; 4] = ["a", "a/b", "b", "\u{10FFFF}\0"];
+
+/// The profile to which extents and versions move.
+const COLD: ProfileId = ProfileId(1);
 
 #[derive(Debug, Clone)]
 enum Client {
@@ -79,6 +83,8 @@ enum Background {
         drive: u64,
         to: DriveState,
     },
+    /// Changes the class of a key's nth version.
+    Transition(usize, usize),
     HalfWritten,
     /// A node is full while an object is written to this key.
     Full(usize),
@@ -133,6 +139,7 @@ fn background() -> impl Strategy<Value = Background> {
             .prop_map(|(stripe, position, drive)| Background::Move { stripe, position, drive }),
         2 => prop::collection::vec(0usize..12, 1..5).prop_map(|extents| Background::Rewrite { extents }),
         1 => (3..DRIVES, state).prop_map(|(drive, to)| Background::State { drive, to }),
+        3 => (0..KEYS.len(), 0usize..2).prop_map(|(key, nth)| Background::Transition(key, nth)),
         1 => Just(Background::HalfWritten),
         1 => (0..KEYS.len()).prop_map(Background::Full),
         1 => prop::bool::ANY.prop_map(|rolled_back| Background::Orphan { rolled_back }),
@@ -193,6 +200,7 @@ struct Model {
     versioning: Versioning,
     keys: BTreeMap<usize, Vec<Version>>,
     uploads: uploads::Uploads,
+    transitioned: BTreeSet<VersionId>,
     last: Option<(Proposal, Vec<Outcome>)>,
 }
 
@@ -201,12 +209,14 @@ impl Model {
         let (mut harness, bucket) = Harness::bootstrapped();
         limits::create(&mut harness, limits::ANN);
         limits::create(&mut harness, limits::BOB);
+        assert_eq!(harness.one(GATEWAY, profiles::profile(COLD, "COLD", "2+1", None, false)), Outcome::Done);
         Self {
             harness,
             bucket,
             versioning: Versioning::Off,
             keys: BTreeMap::new(),
             uploads: Default::default(),
+            transitioned: BTreeSet::new(),
             last: None,
         }
     }
@@ -442,7 +452,9 @@ impl Model {
                     let offset = at * u64::from(LENGTH);
                     moves.insert(*extent, Operation::MoveExtent { extent: *extent, from, stripe, offset });
                 }
-                let mut operations = packed(stripe, moves.into_values().collect());
+                let cold = Operation::Profile(ProfileChange::SetForStripe { stripe, profile: COLD });
+                let cold = extents.len().is_multiple_of(2).then_some(cold);
+                let mut operations = packed(stripe, cold.into_iter().chain(moves.into_values()).collect());
                 operations[0] = create_stripe_on(stripe, &self.active()[..3]);
                 let outcomes = self.harness.propose(REPAIR, operations);
                 assert!(outcomes.iter().all(|outcome| *outcome == Outcome::Done), "{outcomes:?}");
@@ -452,6 +464,19 @@ impl Model {
                 if from != DriveState::Active || self.active().len() > 3 {
                     self.harness.set_state(*drive, from, *to);
                 }
+            }
+            Background::Transition(at, nth) => {
+                let found = self.keys.get(at).and_then(|versions| versions.get(*nth));
+                let version = found.map_or(VersionId { index: LogIndex(1), ordinal: 77 }, |version| version.id);
+                let expected = match found.map(|version| &version.object) {
+                    Some(Some(_)) => Outcome::Done,
+                    Some(None) => Outcome::Rejected(Rejection::IsDeleteMarker),
+                    None => Outcome::Rejected(Rejection::NoSuchVersion),
+                };
+                let change =
+                    ProfileChange::Transition { bucket: self.bucket, key: key(KEYS[*at]), version, profile: COLD };
+                assert_eq!(self.harness.one(REPAIR, Operation::Profile(change)), expected);
+                self.transitioned.insert(version);
             }
             Background::Full(key) => {
                 assert_eq!(self.harness.without_session(Operation::ReportFull(NODE, true)), Outcome::Done);
@@ -536,6 +561,7 @@ impl Model {
                 let (tags, upload) = (attributes.tags.clone(), attributes.upload);
                 let object = Object { bytes: self.bytes_of(content), parts: self.parts_of(content), tags, upload };
                 assert_eq!(object.size(), attributes.size);
+                assert_eq!(attributes.profile == COLD, self.transitioned.contains(&row.version));
                 object
             }),
         };
@@ -595,6 +621,7 @@ impl Model {
         for drive in 0..DRIVES {
             assert_eq!(self.harness.ledger(drive), DriveLedgerRow::default(), "drive {drive}");
         }
+        assert_eq!(self.harness.get::<ProfileLedgerRow>(&COLD), Some(ProfileLedgerRow::default()));
         let counter = self.harness.counter + 1;
         self.harness.renew(GATEWAY, counter);
         self.harness.renew(REPAIR, counter);
@@ -609,6 +636,7 @@ impl Model {
             Table::Entity,
             Table::EntityName,
             Table::Link,
+            Table::ProfileLedger,
         ]
         .map(|table| table as u8);
         assert!(left.iter().all(|table| permanent.contains(table)), "rows remain in tables {left:?}");

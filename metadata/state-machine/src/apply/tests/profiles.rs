@@ -8,7 +8,13 @@ use crate::rows::stripe::StripeRow;
 
 const NARROW: ProfileId = ProfileId(1);
 
-fn profile(id: ProfileId, class: &str, geometry: &str, from: Option<&str>, allow_lower_redundancy: bool) -> Operation {
+pub(super) fn profile(
+    id: ProfileId,
+    class: &str,
+    geometry: &str,
+    from: Option<&str>,
+    allow_lower_redundancy: bool,
+) -> Operation {
     let (geometry, from) = (geometry.parse().unwrap(), from.map(|from| from.parse().unwrap()));
     Operation::Profile(ProfileChange::Put { id, class: class.into(), geometry, from, allow_lower_redundancy })
 }
@@ -97,4 +103,31 @@ fn profile_of_finalized_stripe_cannot_be_set() {
     for change in [of_stripe, of_extent] {
         assert!(is_malformed(&harness.one(GATEWAY, Operation::Profile(change))));
     }
+}
+
+#[test]
+fn drive_classes_are_validated_and_survive_a_geometry_change() {
+    let (mut harness, _) = Harness::bootstrapped();
+    let of_drive =
+        |drive, name: &str| ProfileChange::SetDriveClass { drive: DriveId(drive), drive_class: Some(name.into()) };
+    let of_profile =
+        |class: &str, name: &str| ProfileChange::SetDrives { class: class.into(), drive_class: Some(name.into()) };
+    let mut apply = |change| harness.one(GATEWAY, Operation::Profile(change));
+    for name in ["", "HDD", "a b", &"a".repeat(65)] {
+        assert!(
+            is_malformed(&apply(of_drive(1, name))) && is_malformed(&apply(of_profile("STANDARD", name))),
+            "{name:?}"
+        );
+    }
+    for change in [of_drive(999, "hdd"), of_profile("NARROW", "hdd")] {
+        assert!(matches!(apply(change), Outcome::Rejected(Rejection::Unknown { .. })));
+    }
+    for operation in [
+        profile(NARROW, "NARROW", "2+2", None, false),
+        Operation::Profile(of_profile("NARROW", "hdd")),
+        profile(NARROW, "NARROW", "3+2", Some("2+2"), false),
+    ] {
+        assert_eq!(harness.one(GATEWAY, operation), Outcome::Done);
+    }
+    assert_eq!(harness.get::<ProfileRow>(&NARROW).unwrap().drive_class.as_deref(), Some("hdd"));
 }

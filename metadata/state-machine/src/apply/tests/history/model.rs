@@ -394,7 +394,7 @@ impl Model {
         let retiring = all::<RetirementRow>(&harness.rows).into_iter();
         harness.propose(REPAIR, retiring.map(|(manifest, _)| Operation::RetirePage { manifest, page: 0 }).collect());
         let is_left = |table: &u8| (0x10..0x40).contains(table) && *table != Table::DriveLedger as u8 || *table >= 0x80;
-        assert_eq!(harness.rows.0.keys().map(|key| key[0]).filter(is_left).collect::<Vec<_>>(), []);
+        assert_eq!(harness.rows.0.keys().map(|key| key[0]).filter(is_left).collect::<Vec<_>>(), [0u8; 0]);
     }
 }
 

@@ -1,0 +1,169 @@
+//! Targets and consumers: what a consumer has yet to deliver, how far it lags, and the replication status of a version.
+
+use std::ops::ControlFlow;
+
+use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId, WallTime};
+use cairn_state_machine::rows::change::{ChangeRow, end_of};
+use cairn_state_machine::rows::consumer::{ConsumerRow, FailureRow};
+use cairn_state_machine::rows::history::{HistoryRow, bucket_prefix};
+use cairn_state_machine::rows::object::ObjectRow;
+use cairn_state_machine::rows::recovery::RecoveryRow;
+use cairn_state_machine::rows::target::TargetRow;
+use cairn_state_machine::{Row, RowError, RowSource, Table};
+
+use super::changes::ChangeCursor;
+
+fn collect<R: Row, S: RowSource + ?Sized>(rows: &S, prefix: &[u8]) -> Result<Vec<(R::Key, R)>, RowError> {
+    let mut found = Vec::new();
+    R::scan(rows, prefix, |key, row| {
+        found.push((key, row));
+        ControlFlow::Continue(())
+    })?;
+    Ok(found)
+}
+
+/// All targets, by name.
+pub fn targets<S: RowSource + ?Sized>(rows: &S) -> Result<Vec<(String, TargetRow)>, RowError> {
+    collect(rows, &[Table::Target as u8])
+}
+
+/// A consumer's bucket and the name of its target.
+pub type ConsumerId = (BucketId, String);
+
+/// The consumers of one bucket, or of all.
+pub fn consumers<S: RowSource + ?Sized>(
+    rows: &S,
+    bucket: Option<BucketId>,
+) -> Result<Vec<(ConsumerId, ConsumerRow)>, RowError> {
+    collect(rows, &bucket.map_or_else(|| vec![Table::Consumer as u8], |id| bucket_prefix(Table::Consumer, id)))
+}
+
+/// The failures of a consumer, in key order.
+pub fn failures<S: RowSource + ?Sized>(rows: &S, bucket: BucketId, target: &str) -> Result<Vec<FailureRow>, RowError> {
+    let found = collect::<FailureRow, S>(rows, &FailureRow::prefix(bucket, target))?;
+    let mut failures: Vec<_> = found.into_iter().map(|(_, row)| row).collect();
+    failures.sort_by(|a, b| a.key.cmp(&b.key));
+    Ok(failures)
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Pending {
+    /// The changes after the position, whether or not a rule selects them. After they are delivered, the cursor moves to `next`.
+    Changes { changes: Vec<(VersionId, ChangeRow)>, next: VersionId },
+    /// There is nothing to deliver, and no need to move the cursor.
+    Idle,
+    /// Changes were trimmed, or undone by a disaster recovery. After the gap is reported, the cursor moves to `next`.
+    Gap { next: VersionId },
+    /// The target was replaced by one that does not admit the bucket. Nothing may be sent to it.
+    Revoked,
+}
+
+/// Up to `limit` changes that a consumer must deliver after a position, which is its cursor or, for a worker that has not
+/// reported all its progress, a later one. `consumer` must have been read from the same rows.
+pub fn pending<S: RowSource + ?Sized>(
+    rows: &S,
+    (bucket, target, consumer): (BucketId, &str, &ConsumerRow),
+    after: VersionId,
+    limit: usize,
+) -> Result<Pending, RowError> {
+    if !TargetRow::get(rows, &target.to_owned())?.is_some_and(|it| it.admits(consumer.account, &consumer.bucket_name)) {
+        return Ok(Pending::Revoked);
+    }
+    let closed = consumer.closed.unwrap_or(end_of(LogIndex(u64::MAX)));
+    if after >= closed {
+        return Ok(Pending::Idle);
+    }
+    if let Some(start) = HistoryRow::get(rows, &bucket)?.map(|it| it.feed_start()).filter(|start| after < *start) {
+        return Ok(Pending::Gap { next: start.min(closed) });
+    }
+    // A target may have received events of the lost generation. A replica may hold the only copy of its objects, so no
+    // comparison starts by itself.
+    let recovery = RecoveryRow::get(rows, &())?.filter(|_| !consumer.is_replication());
+    let recovery = recovery.map(|it| end_of(it.generation)).filter(|start| after < *start && *start < closed);
+    let (mut cursor, mut changes) = (ChangeCursor::after(rows, bucket, after), Vec::new());
+    while changes.len() < limit.max(1)
+        && let Some(change) = cursor.advance()?.filter(|(position, _)| *position < recovery.unwrap_or(closed))
+    {
+        changes.push(change);
+    }
+    Ok(match (changes.last(), recovery, consumer.closed) {
+        (Some(&(next, _)), ..) | (None, None, Some(next)) => Pending::Changes { changes, next },
+        (None, Some(next), _) => Pending::Gap { next },
+        (None, None, None) => Pending::Idle,
+    })
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Lag {
+    /// The changes after the cursor, counted up to the caller's limit.
+    pub changes: u64,
+    /// The time of the first of them.
+    pub oldest: Option<WallTime>,
+    /// Whether earlier changes were trimmed, and the consumer has yet to report that.
+    pub in_gap: bool,
+}
+
+pub fn lag<S: RowSource + ?Sized>(
+    rows: &S,
+    (bucket, consumer): (BucketId, &ConsumerRow),
+    limit: u64,
+) -> Result<Lag, RowError> {
+    let start = HistoryRow::get(rows, &bucket)?.map_or(consumer.cursor, |history| history.feed_start());
+    let mut lag = Lag { in_gap: consumer.cursor < start, ..Lag::default() };
+    let mut cursor = ChangeCursor::after(rows, bucket, consumer.cursor.max(start));
+    while lag.changes < limit
+        && let Some((_, change)) = cursor.advance()?
+    {
+        (lag.changes, lag.oldest) = (lag.changes + 1, lag.oldest.or(Some(change.time)));
+    }
+    Ok(lag)
+}
+
+/// With several targets, the greatest status counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ReplicationStatus {
+    Completed,
+    Pending,
+    Failed,
+    Replica,
+}
+
+/// The status of a version. Of the noncurrent ones, which are not replicated, only a replica has one.
+pub fn replication_status<S: RowSource + ?Sized>(
+    rows: &S,
+    (bucket, key): (BucketId, &ObjectKey),
+    version: &ObjectRow,
+) -> Result<Option<ReplicationStatus>, RowError> {
+    if version.is_replica() {
+        return Ok(Some(ReplicationStatus::Replica));
+    }
+    // Every read comes here, and a lookup is cheaper than a scan.
+    if HistoryRow::get(rows, &bucket)?.is_none_or(|history| history.consumed.is_none()) {
+        return Ok(None);
+    }
+    let (mut status, revision) = (None, version.revision());
+    for ((_, target), consumer) in consumers(rows, Some(bucket))? {
+        if consumer.replication_rule(key.as_str(), Some(version)).is_none() {
+            continue;
+        }
+        let awaits_comparison = consumer.running_comparison().is_some_and(|pass| {
+            pass.repair && (pass.repeat || revision < pass.id && pass.after.as_deref() < Some(key.as_str()))
+        });
+        let has_failed =
+            consumer.failures > 0 && FailureRow::get(rows, &FailureRow::id(bucket, &target, key))?.is_some();
+        status = status.max(Some(if revision > consumer.cursor {
+            ReplicationStatus::Pending
+        } else if has_failed {
+            ReplicationStatus::Failed
+        } else if awaits_comparison || consumer.unlisted_failures > 0 {
+            // Any key may be among the unlisted failures, and clients delete what is completed.
+            ReplicationStatus::Pending
+        } else {
+            ReplicationStatus::Completed
+        }));
+    }
+    if status.is_some() && ObjectRow::get(rows, &(bucket, key.clone()))?.is_none_or(|it| it.revision() != revision) {
+        return Ok(None);
+    }
+    Ok(status)
+}

@@ -1,0 +1,336 @@
+//! Keeps a bucket's consumers in step with its configuration, and records their progress (invariant 26).
+//!
+//! ```text
+//! a rule names the target --> open --Advance--> open --no rule names it--> removed
+//!                                                 +--DeleteBucket--> closed --Advance to the end, or Clear--> removed
+//! ```
+//! After each change, the lowest cursor is copied to the bucket's history row, where writes and trimming see it.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use cairn_core::BucketId;
+
+use crate::apply::context::Context;
+use crate::apply::transaction::{Stop, Transaction, malformed, unknown};
+use crate::apply::{bucket, history, session, target};
+use crate::operation::{ComparisonStep, ConsumerChange, PROGRESS_KEYS_MAX, Progress};
+use crate::outcome::{Outcome, Rejection};
+use crate::row::{Row, Table};
+use crate::rows::change::ChangeRow;
+use crate::rows::config::{BucketConfig, ConfigKind};
+use crate::rows::consumer::{
+    BUCKET_FAILURES_MAX, CONSUMERS_MAX, Comparison, ComparisonCause, ConsumerError, ConsumerRow, DIFFERENCES_BYTES_MAX,
+    DIFFERENCES_MAX, DifferenceKind, FAILURES_MAX, FailureRow, REASON_BYTES_MAX, Rules,
+};
+use crate::rows::history::{HistoryRow, bucket_prefix};
+use crate::rows::session::Lease;
+use crate::rows::target::validate_target_name;
+use crate::source::RowSource;
+
+type Id = (BucketId, String);
+
+fn of_bucket<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    bucket: BucketId,
+) -> Result<Vec<(Id, Rc<ConsumerRow>)>, Stop> {
+    let consumers = rows.all::<ConsumerRow>(&bucket_prefix(Table::Consumer, bucket))?;
+    consumers.into_iter().map(|(key, row)| Ok((ConsumerRow::parse_key(&key)?, row))).collect()
+}
+
+fn rules_by_target(config: Option<&BucketConfig>) -> BTreeMap<String, Rules> {
+    fn group<'r, R: Clone + 'r>(
+        rules: impl Iterator<Item = (&'r String, &'r R)>,
+        wrap: fn(Vec<R>) -> Rules,
+    ) -> BTreeMap<String, Rules> {
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        rules.for_each(|(target, rule)| groups.entry(target).or_default().push(rule.clone()));
+        groups.into_iter().map(|(target, rules)| (target.clone(), wrap(rules))).collect()
+    }
+    match config {
+        Some(BucketConfig::Notification(rules)) => group(rules.iter().map(|it| (&it.target, it)), Rules::Notification),
+        Some(BucketConfig::Replication(replication)) => {
+            group(replication.rules.iter().filter(|it| it.enabled).map(|it| (&it.target, it)), Rules::Replication)
+        }
+        _ => BTreeMap::new(),
+    }
+}
+
+/// Adds, changes and removes consumers for a configuration of this kind. Those that stay keep their cursors.
+pub(crate) fn configure<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    (bucket, kind): (BucketId, ConfigKind),
+    config: Option<&BucketConfig>,
+) -> Result<(), Stop> {
+    if !matches!(kind, ConfigKind::Notification | ConfigKind::Replication) {
+        return Ok(());
+    }
+    let (is_replication, now) = (kind == ConfigKind::Replication, context.version());
+    let (bucket_row, mut wanted) = (bucket::usable(rows, bucket)?, rules_by_target(config));
+    let comparison = is_replication.then(|| new_comparison(context, ComparisonCause::Configured, true));
+    let existing = of_bucket(rows, bucket)?;
+    let mut count = existing.len();
+    for (id, row) in existing.into_iter().filter(|(_, row)| row.is_replication() == is_replication) {
+        match wanted.remove(&id.1) {
+            Some(rules) if rules == row.rules && row.closed.is_none() => {}
+            Some(rules) => {
+                let (bucket_name, comparison) = (bucket_row.name.clone(), comparison.clone());
+                let row =
+                    ConsumerRow { bucket_name, rules, configured: now, closed: None, comparison, ..(*row).clone() };
+                rows.put(&id, row)?;
+            }
+            None if row.closed.is_some() => {}
+            None => {
+                remove(rows, &id)?;
+                count -= 1;
+            }
+        }
+    }
+    if count + wanted.len() > CONSUMERS_MAX {
+        return Err(Rejection::LimitExceeded { what: "targets of a bucket".into(), limit: CONSUMERS_MAX as u64 }.into());
+    }
+    for (name, rules) in wanted {
+        validate_target_name(&name).map_err(malformed)?;
+        target::acquire(rows, &name, &bucket_row, is_replication)?;
+        if is_replication {
+            target::reserve(rows, &name, &bucket_row)?;
+        }
+        let row = ConsumerRow {
+            bucket_name: bucket_row.name.clone(),
+            account: bucket_row.account(),
+            rules,
+            created: now,
+            configured: now,
+            cursor: now,
+            closed: None,
+            delivered: 0,
+            bytes: 0,
+            last_delivery: None,
+            error: None,
+            gaps: 0,
+            last_gap: None,
+            failures: 0,
+            unlisted_failures: 0,
+            retry: None,
+            comparison: comparison.clone(),
+        };
+        rows.put(&(bucket, name), row)?;
+    }
+    publish_cursor(rows, context, bucket)
+}
+
+/// Closes the notification consumers that have events left when their bucket is deleted. The others go with their
+/// configuration: replication must not compare a bucket that does not exist.
+pub(crate) fn close<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    bucket: BucketId,
+) -> Result<(), Stop> {
+    for (id, row) in of_bucket(rows, bucket)? {
+        let (prefix, from) = (bucket_prefix(Table::Change, bucket), ChangeRow::key_after(bucket, row.cursor));
+        let is_behind = row.cursor < rows.require::<HistoryRow>(&bucket)?.feed_start()
+            || !rows.first_from::<ChangeRow>(&prefix, &from, 1)?.is_empty();
+        if is_behind && !row.is_replication() {
+            rows.put(&id, ConsumerRow { closed: row.closed.or(Some(context.version())), ..(*row).clone() })?;
+        }
+    }
+    Ok(())
+}
+
+fn remove<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, id: &Id) -> Result<(), Stop> {
+    remove_failures(rows, id)?;
+    target::release(rows, &id.1)?;
+    rows.remove::<ConsumerRow>(id)
+}
+
+fn remove_failures<S: RowSource + ?Sized>(rows: &mut Transaction<'_, S>, (bucket, target): &Id) -> Result<(), Stop> {
+    let keys = rows.keys::<FailureRow>(&FailureRow::prefix(*bucket, target), FAILURES_MAX as usize)?;
+    keys.iter().try_for_each(|key| rows.remove_at::<FailureRow>(key))
+}
+
+fn publish_cursor<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    bucket: BucketId,
+) -> Result<(), Stop> {
+    let lowest = of_bucket(rows, bucket)?.iter().map(|(_, row)| row.cursor).min();
+    if rows.get::<HistoryRow>(&bucket)?.and_then(|history| history.consumed) != lowest {
+        history::update(rows, context, bucket, |history| history.consumed = lowest)?;
+    }
+    Ok(())
+}
+
+pub(crate) fn change<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    id: &Id,
+    change: &ConsumerChange,
+) -> Result<Outcome, Stop> {
+    let mut row = match (rows.get::<ConsumerRow>(id)?, change) {
+        (Some(row), _) => Rc::unwrap_or_clone(row),
+        (None, ConsumerChange::Advance(_)) => return Err(Rejection::Conflict.into()),
+        (None, _) => return Err(unknown("consumer")),
+    };
+    match change {
+        ConsumerChange::Advance(progress) => advance(rows, context, (id, &mut row), progress)?,
+        ConsumerChange::Clear => {
+            remove_failures(rows, id)?;
+            (row.failures, row.unlisted_failures, row.last_gap, row.retry) = (0, 0, None, None);
+            row.cursor = row.closed.unwrap_or(row.cursor);
+        }
+        _ if !row.is_replication() => return Err(malformed("only replication can be retried or compared")),
+        ConsumerChange::RetryFailures => {
+            row.retry = Some(context.version());
+            if row.unlisted_failures > 0 {
+                require_repair(&mut row, context, ComparisonCause::Verify);
+            }
+        }
+        ConsumerChange::Compare { .. } if row.running_comparison().is_some_and(|running| running.repair) => {
+            return Err(Rejection::ComparisonRunning.into());
+        }
+        ConsumerChange::Compare { repair } => start_comparison(&mut row, context, ComparisonCause::Verify, *repair),
+    }
+    if row.closed.is_some_and(|closed| row.cursor >= closed) { remove(rows, id) } else { rows.put(id, row) }?;
+    publish_cursor(rows, context, id.0).map(|()| Outcome::Done)
+}
+
+fn advance<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    (id, row): (&Id, &mut ConsumerRow),
+    progress: &Progress,
+) -> Result<(), Stop> {
+    session::check_lease(rows, context, Lease::Events)?;
+    if (progress.configured, progress.from) != (row.configured, row.cursor) {
+        return Err(Rejection::Conflict.into());
+    }
+    // A later operation of this entry could add a change before such a cursor.
+    if progress.to < progress.from || progress.to.index >= context.index && progress.to != progress.from {
+        return Err(malformed("a cursor must not move back or pass the end of the log"));
+    }
+    row.cursor = progress.to;
+    row.delivered = row.delivered.saturating_add(progress.delivered);
+    row.bytes = row.bytes.saturating_add(progress.bytes);
+    row.last_delivery = if progress.delivered > 0 { Some(context.time) } else { row.last_delivery };
+    let since = row.error.as_ref().map_or(context.time, |error| error.since);
+    row.error = progress.error.as_deref().map(|reason| ConsumerError { since, reason: truncate(reason) });
+    row.retry = row.retry.filter(|retry| progress.retried != Some(*retry));
+    record_failures(rows, context, (id, row), progress)?;
+    if let Some(step) = &progress.comparison {
+        record_step(row, context, step)?;
+    }
+    if progress.gap {
+        (row.gaps, row.last_gap) = (row.gaps + 1, Some(context.time));
+        if row.is_replication() {
+            require_repair(row, context, ComparisonCause::Gap);
+        }
+    }
+    Ok(())
+}
+
+fn truncate(reason: &str) -> String {
+    let end = (0..=REASON_BYTES_MAX.min(reason.len())).rfind(|&end| reason.is_char_boundary(end));
+    reason[..end.unwrap_or(0)].into()
+}
+
+fn record_failures<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    (id, row): (&Id, &mut ConsumerRow),
+    Progress { succeeded, failed, .. }: &Progress,
+) -> Result<(), Stop> {
+    if succeeded.len() + failed.len() > PROGRESS_KEYS_MAX {
+        return Err(Rejection::TooLarge.into());
+    }
+    let consumers = of_bucket(rows, id.0)?;
+    let of_others: u32 = consumers.iter().filter(|(other, _)| other != id).map(|(_, row)| row.failures).sum();
+    for key in succeeded {
+        let at = FailureRow::id(id.0, &id.1, key);
+        if rows.get::<FailureRow>(&at)?.is_some() {
+            rows.remove::<FailureRow>(&at)?;
+            row.failures -= 1;
+        }
+    }
+    for failure in failed {
+        let at = FailureRow::id(id.0, &id.1, &failure.key);
+        if rows.get::<FailureRow>(&at)?.is_none() {
+            if row.failures >= FAILURES_MAX || of_others + row.failures >= BUCKET_FAILURES_MAX {
+                row.unlisted_failures += 1;
+                continue;
+            }
+            row.failures += 1;
+        }
+        rows.put(&at, FailureRow { time: context.time, reason: truncate(&failure.reason), ..failure.clone() })?;
+    }
+    Ok(())
+}
+
+fn new_comparison(context: &Context<'_>, cause: ComparisonCause, repair: bool) -> Comparison {
+    Comparison {
+        id: context.version(),
+        cause,
+        repair,
+        started: context.time,
+        finished: None,
+        after: None,
+        repeat: false,
+        compared: 0,
+        missing: 0,
+        extra: 0,
+        different: 0,
+        repaired: 0,
+        differences: Vec::new(),
+    }
+}
+
+fn start_comparison(row: &mut ConsumerRow, context: &Context<'_>, cause: ComparisonCause, repair: bool) {
+    row.comparison = Some(new_comparison(context, cause, repair));
+    // The pass meets these keys again.
+    if repair {
+        row.unlisted_failures = 0;
+    }
+}
+
+/// A pass that repairs is not restarted, or frequent gaps would keep it from ever reaching the last keys.
+fn require_repair(row: &mut ConsumerRow, context: &Context<'_>, cause: ComparisonCause) {
+    match &mut row.comparison {
+        Some(running) if running.finished.is_none() && running.repair => running.repeat = true,
+        _ => start_comparison(row, context, cause, true),
+    }
+}
+
+fn record_step(row: &mut ConsumerRow, context: &Context<'_>, step: &ComparisonStep) -> Result<(), Stop> {
+    if step.differences.len() > PROGRESS_KEYS_MAX || step.after.as_ref().is_some_and(|key| key.len() > 2048) {
+        return Err(Rejection::TooLarge.into());
+    }
+    let Some(pass) = row.comparison.as_mut().filter(|it| it.id == step.id && it.finished.is_none()) else {
+        return Ok(());
+    };
+    let mut bytes: usize = pass.differences.iter().map(|difference| difference.key.len()).sum();
+    for difference in &step.differences {
+        *match difference.kind {
+            DifferenceKind::Missing => &mut pass.missing,
+            DifferenceKind::Extra => &mut pass.extra,
+            DifferenceKind::Different => &mut pass.different,
+        } += 1;
+        pass.repaired += u64::from(difference.repaired);
+        let has_room =
+            pass.differences.len() < DIFFERENCES_MAX && bytes + difference.key.len() <= DIFFERENCES_BYTES_MAX;
+        if has_room && (!difference.repaired || pass.cause == ComparisonCause::Verify) {
+            bytes += difference.key.len();
+            pass.differences.push(difference.clone());
+        }
+    }
+    pass.compared = pass.compared.saturating_add(step.compared);
+    pass.after.clone_from(&step.after);
+    match step.after {
+        Some(_) => {}
+        None if pass.repeat => start_comparison(row, context, ComparisonCause::Gap, true),
+        None => {
+            pass.finished = Some(context.time);
+            row.last_gap = row.last_gap.filter(|_| !pass.repair);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,149 @@
+//! The states of a migration. [`object::import`](super::object::import) imports its versions.
+
+use cairn_core::BucketId;
+use cairn_core::units::OBJECT_KEY_BYTES_MAX;
+
+use crate::apply::context::Context;
+use crate::apply::transaction::{Stop, Transaction, malformed};
+use crate::apply::{bucket, capacity, history, target};
+use crate::operation::MigrationChange;
+use crate::outcome::{Outcome, Rejection};
+use crate::row::{Row, Table};
+use crate::rows::bucket::{BucketLedgerRow, BucketRow};
+use crate::rows::history::bucket_prefix;
+use crate::rows::migration::{
+    FINDINGS_MAX, Finding, MESSAGE_BYTES_MAX, MigrationKeyRow, MigrationProgress, MigrationReportRow, MigrationRow,
+    MigrationSettings, MigrationState, Verification, Volume,
+};
+use crate::source::RowSource;
+
+/// How many per-key rows one operation removes. With the longest keys, that is half of its budget.
+const CLEANED_KEYS_MAX: usize = 400;
+
+pub(crate) fn change<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    id: BucketId,
+    change: &MigrationChange,
+) -> Result<Outcome, Stop> {
+    use MigrationState::{Cancelling, Copying, Finishing, Verified, Verifying};
+    let bucket = bucket::usable(rows, id)?;
+    let mut row = match change {
+        MigrationChange::Start(settings) => start(rows, context, id, settings)?,
+        _ => (*rows.get::<MigrationRow>(&id)?.ok_or(Rejection::NotMigrating)?).clone(),
+    };
+    match (change, row.state) {
+        (MigrationChange::Start(_), _) => {}
+        (MigrationChange::Advance { step, progress, report, is_complete }, Copying | Verifying)
+            if *step == row.step =>
+        {
+            validate(progress, report.as_ref())?;
+            row.progress = progress.clone();
+            report.iter().try_for_each(|report| put_report(rows, id, report.clone()))?;
+            if *is_complete {
+                (row.state, row.progress.cursor) = (if row.state == Copying { Verifying } else { Verified }, None);
+            }
+        }
+        (MigrationChange::Repeat { copy, delete }, Verified) => {
+            let mut report = rows.get::<MigrationReportRow>(&id)?.as_deref().cloned().unwrap_or_default();
+            // A verification alone cannot find out again why a key was not copied.
+            report.findings.retain(|(_, finding)| !copy && matches!(finding, Finding::Failed(_)));
+            put_report(rows, id, report)?;
+            (row.state, row.progress.verification) = (Verifying, Verification::default());
+            if *copy {
+                (row.state, row.pass, row.deletes) = (Copying, row.pass.saturating_add(1), *delete);
+                (row.progress.done, row.progress.failed) = (Volume::default(), 0);
+            }
+        }
+        (MigrationChange::Finish { force }, Verified) if *force || row.progress.verification.differences() == 0 => {
+            row.state = Finishing;
+        }
+        // A verification cannot complete once the source is gone.
+        (MigrationChange::Finish { force: true }, Verifying) => {
+            (row.state, row.progress.cursor, row.progress.error) = (Finishing, None, None);
+        }
+        (MigrationChange::Cancel, Copying | Verifying | Verified) => {
+            (row.state, row.progress.cursor, row.progress.error) = (Cancelling, None, None);
+        }
+        (MigrationChange::Clean, Finishing | Cancelling) => clean(rows, id, &mut row)?,
+        _ => return Err(Rejection::Conflict.into()),
+    }
+    match change {
+        MigrationChange::Start(settings) => target::acquire(rows, &settings.target, &bucket, true)?,
+        _ if row.state.has_ended() => target::release(rows, &row.settings.target)?,
+        _ => {}
+    }
+    let migration = row.state.is_open().then_some(row.id);
+    if bucket.migration != migration {
+        rows.put(&id, BucketRow { migration, ..(*bucket).clone() })?;
+    }
+    let is_unfinished = *change == MigrationChange::Clean && !row.state.has_ended();
+    rows.put(&id, MigrationRow { step: context.version(), updated: context.time, ..row })?;
+    Ok(if is_unfinished { Outcome::Unfinished } else { Outcome::Done })
+}
+
+fn start<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    context: &Context<'_>,
+    bucket: BucketId,
+    settings: &MigrationSettings,
+) -> Result<MigrationRow, Stop> {
+    if settings.source_bucket.is_empty() || settings.source_bucket.len() > MESSAGE_BYTES_MAX / 2 {
+        return Err(malformed("the name of the source bucket is empty or too long"));
+    }
+    capacity::admit_row(rows)?;
+    history::job::check_idle(rows, bucket)?;
+    if rows.require::<BucketLedgerRow>(&bucket)?.versions > 0 {
+        return Err(Rejection::BucketNotEmpty.into());
+    }
+    rows.remove::<MigrationReportRow>(&bucket)?;
+    Ok(MigrationRow {
+        id: context.version(),
+        settings: settings.clone(),
+        state: MigrationState::Copying,
+        pass: 1,
+        deletes: false,
+        step: context.version(),
+        started: context.time,
+        updated: context.time,
+        progress: MigrationProgress::default(),
+    })
+}
+
+fn validate(progress: &MigrationProgress, report: Option<&MigrationReportRow>) -> Result<(), Stop> {
+    let findings = report.map_or(&[][..], |report| &report.findings);
+    let is_bounded = |(key, finding): &(String, Finding)| {
+        key.len() <= OBJECT_KEY_BYTES_MAX && !matches!(finding, Finding::Failed(why) if why.len() > MESSAGE_BYTES_MAX)
+    };
+    let is_valid = progress.error.as_ref().is_none_or(|error| error.len() <= MESSAGE_BYTES_MAX)
+        && findings.len() <= FINDINGS_MAX
+        && findings.iter().all(is_bounded);
+    if is_valid { Ok(()) } else { Err(malformed("the error message or the report is too long")) }
+}
+
+fn put_report<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    bucket: BucketId,
+    report: MigrationReportRow,
+) -> Result<(), Stop> {
+    if report.findings.is_empty() { rows.remove::<MigrationReportRow>(&bucket) } else { rows.put(&bucket, report) }
+}
+
+/// The cursor keeps each step from scanning the tombstones of the earlier ones.
+fn clean<S: RowSource + ?Sized>(
+    rows: &mut Transaction<'_, S>,
+    bucket: BucketId,
+    row: &mut MigrationRow,
+) -> Result<(), Stop> {
+    let prefix = bucket_prefix(Table::MigrationKey, bucket);
+    let from = row.progress.cursor.take().map_or(prefix.clone(), |key| MigrationKeyRow::lookup_key(&(bucket, key)));
+    let page = rows.first_from::<MigrationKeyRow>(&prefix, &from, CLEANED_KEYS_MAX)?;
+    page.iter().try_for_each(|(key, _)| rows.remove_at::<MigrationKeyRow>(key))?;
+    if let Some((last, _)) = page.get(CLEANED_KEYS_MAX - 1) {
+        row.progress.cursor = Some(MigrationKeyRow::parse_key(last)?.1);
+        return Ok(());
+    }
+    row.state =
+        if row.state == MigrationState::Finishing { MigrationState::Finished } else { MigrationState::Cancelled };
+    Ok(())
+}

@@ -1,0 +1,23 @@
+//! Checks the rows of migrations (invariant 3).
+
+use super::Loaded;
+
+/// A bucket is marked exactly while its migration is open, and per-key rows exist only until the migration has ended.
+pub(super) fn migrations_mark_their_buckets(rows: &Loaded, violations: &mut Vec<String>) {
+    for (id, bucket) in &rows.buckets {
+        let open = rows.migrations.get(id).filter(|migration| migration.state.is_open());
+        if bucket.migration != open.map(|migration| migration.id) {
+            violations.push(format!("{id:?} is marked with migration {:?}, but has {open:?}", bucket.migration));
+        }
+    }
+    for id in rows.migrations.keys().chain(rows.migration_reports.keys()) {
+        if !rows.buckets.contains_key(id) || !rows.migrations.contains_key(id) {
+            violations.push(format!("{id:?} has a migration but does not exist, or a report but no migration"));
+        }
+    }
+    for (id, key) in rows.migration_keys.keys() {
+        if rows.migrations.get(id).is_none_or(|migration| migration.state.has_ended()) {
+            violations.push(format!("nothing will remove the migration row of {key:?} in {id:?}"));
+        }
+    }
+}

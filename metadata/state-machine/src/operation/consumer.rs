@@ -1,0 +1,138 @@
+//! The operations on targets and consumers.
+
+use cairn_core::{LogIndex, ObjectKey, VersionId};
+use minicbor::{Decode, Encode};
+
+use crate::rows::consumer::{ConsumerRow, Difference, FailureRow};
+use crate::rows::target::TargetRow;
+
+/// The most entries of [`Progress::failed`] and [`Progress::succeeded`] together, and of [`ComparisonStep::differences`].
+pub const PROGRESS_KEYS_MAX: usize = 256;
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum TargetChange {
+    /// Rejected with `NameTaken` if the target exists.
+    #[n(0)]
+    Add(#[n(0)] TargetRow),
+    /// Compare-and-set on [`TargetRow::changed`]. The kind of a target that is in use cannot change.
+    #[n(1)]
+    Replace(#[n(0)] LogIndex, #[n(1)] TargetRow),
+    /// Rejected with `EntityInUse` while a consumer or a migration uses the target.
+    #[n(2)]
+    Remove,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum ConsumerChange {
+    /// Accepted only from the holder of the events lease. Rejected with `Conflict` if the consumer is gone, or its cursor or
+    /// rules have changed.
+    #[n(0)]
+    Advance(#[n(0)] Box<Progress>),
+    /// Removes the failures, and acknowledges the gaps. Also removes the consumer of a deleted bucket, with its undelivered events.
+    #[n(1)]
+    Clear,
+    /// Asks a replication worker to send the failed keys again. If some are unlisted, it also starts a comparison.
+    #[n(2)]
+    RetryFailures,
+    /// Starts a comparison. Rejected with `ComparisonRunning` if that would end one that repairs.
+    #[n(3)]
+    Compare {
+        #[n(0)]
+        repair: bool,
+    },
+}
+
+/// What a worker has done since its last report. Counts are increments.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct Progress {
+    /// The expected [`ConsumerRow::configured`].
+    #[n(0)]
+    pub configured: VersionId,
+    /// The expected cursor.
+    #[n(1)]
+    pub from: VersionId,
+    #[n(2)]
+    pub to: VersionId,
+    /// Whether changes between the two were missed. For replication, this starts a comparison.
+    #[n(3)]
+    pub gap: bool,
+    #[n(4)]
+    pub delivered: u64,
+    #[n(5)]
+    pub bytes: u64,
+    /// Keys whose failures are removed, before those in `failed` are added.
+    #[n(6)]
+    pub succeeded: Vec<ObjectKey>,
+    #[n(7)]
+    pub failed: Vec<FailureRow>,
+    /// `None` clears the error.
+    #[n(8)]
+    pub error: Option<String>,
+    /// The [`ConsumerRow::retry`] that is done.
+    #[n(9)]
+    pub retried: Option<VersionId>,
+    #[n(10)]
+    pub comparison: Option<ComparisonStep>,
+}
+
+impl Progress {
+    /// A report that changes nothing but the error, which it clears.
+    pub fn new(consumer: &ConsumerRow) -> Self {
+        Self {
+            configured: consumer.configured,
+            from: consumer.cursor,
+            to: consumer.cursor,
+            gap: false,
+            delivered: 0,
+            bytes: 0,
+            succeeded: Vec::new(),
+            failed: Vec::new(),
+            error: None,
+            retried: None,
+            comparison: None,
+        }
+    }
+}
+
+/// Ignored if another comparison has replaced this one.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct ComparisonStep {
+    #[n(0)]
+    pub id: VersionId,
+    /// The last key that was compared. `None` finishes the comparison.
+    #[n(1)]
+    pub after: Option<String>,
+    #[n(2)]
+    pub compared: u64,
+    /// All that this step found. The state machine counts them, and lists the first.
+    #[n(3)]
+    pub differences: Vec<Difference>,
+}
+
+impl TargetChange {
+    pub(super) fn describe(&self, name: &str) -> (&'static str, String) {
+        let detail = |row: &TargetRow| format!("name={name} kind={} address={}", row.kind.name(), row.address);
+        match self {
+            Self::Add(row) => ("AddTarget", detail(row)),
+            Self::Replace(_, row) => ("ReplaceTarget", detail(row)),
+            Self::Remove => ("RemoveTarget", format!("name={name}")),
+        }
+    }
+}
+
+impl ConsumerChange {
+    pub(super) fn describe(&self, target: &str) -> (&'static str, String) {
+        match self {
+            Self::Advance(progress) => {
+                let Progress { to, gap, delivered, failed, .. } = &**progress;
+                let failed = failed.len();
+                ("AdvanceConsumer", format!("target={target} to={to} gap={gap} delivered={delivered} failed={failed}"))
+            }
+            Self::Clear => ("ClearConsumer", format!("target={target}")),
+            Self::RetryFailures => ("RetryFailures", format!("target={target}")),
+            Self::Compare { repair } => ("StartComparison", format!("target={target} repair={repair}")),
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! The operations of a migration from another S3 server.
+
+use cairn_core::{VersionId, WallTime};
+use minicbor::{Decode, Encode};
+
+use super::Operation;
+use crate::rows::migration::{MigrationProgress, MigrationReportRow, MigrationSettings};
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum MigrationChange {
+    /// The bucket must have no versions.
+    #[n(0)]
+    Start(#[n(0)] MigrationSettings),
+    /// Records the job's progress. Compare-and-set.
+    #[n(1)]
+    Advance {
+        #[n(0)]
+        step: VersionId,
+        #[n(1)]
+        progress: MigrationProgress,
+        /// `None` keeps the report.
+        #[n(2)]
+        report: Option<MigrationReportRow>,
+        /// Ends the pass: copying is followed by the verification.
+        #[n(3)]
+        is_complete: bool,
+    },
+    /// Verifies a verified migration again, after another copy pass if `copy` is set.
+    #[n(2)]
+    Repeat {
+        #[n(0)]
+        copy: bool,
+        /// Lets that pass remove the imported versions that the source no longer has.
+        #[n(1)]
+        delete: bool,
+    },
+    /// Ends a migration whose copy is complete. Without `force`, the verification must have ended and found no difference.
+    #[n(3)]
+    Finish {
+        #[n(0)]
+        force: bool,
+    },
+    /// Ends a migration, and keeps what was copied.
+    #[n(4)]
+    Cancel,
+    /// Removes the next per-key rows of a migration that is ending. The outcome is `Unfinished` while some remain.
+    #[n(5)]
+    Clean,
+}
+
+impl core::fmt::Display for MigrationChange {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        match self {
+            Self::Start(settings) => write!(f, "start target={} source={:?}", settings.target, settings.source_bucket),
+            Self::Advance { is_complete, .. } => write!(f, "advance complete={is_complete}"),
+            Self::Repeat { copy, delete } => write!(f, "repeat copy={copy} delete={delete}"),
+            Self::Finish { force } => write!(f, "finish force={force}"),
+            Self::Cancel => f.write_str("cancel"),
+            Self::Clean => f.write_str("clean"),
+        }
+    }
+}
+
+/// Turns a `PutObject`, `CompleteUpload` or `DeleteObject` into the import of a change from the source.
+///
+/// The version gets no default retention. The operation is rejected with `Conflict` if its place is taken or a client's change
+/// takes precedence, so that any number of importers may race.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct Import {
+    /// The id of the bucket's migration.
+    #[n(0)]
+    pub migration: VersionId,
+    #[n(1)]
+    pub place: ImportPlace,
+    /// Whether it is the source's null version.
+    #[n(2)]
+    pub null: bool,
+    #[n(3)]
+    pub modified: WallTime,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub enum ImportPlace {
+    /// Beneath every client's version, with the [id of this rank](crate::rows::migration::ranked_version).
+    #[n(0)]
+    Rank(#[n(0)] u16),
+    /// An ordinary write or delete, if no client has changed the key and this is still its newest version.
+    #[n(1)]
+    After(#[n(0)] VersionId),
+}
+
+impl Import {
+    pub fn of(self, operation: Operation) -> Operation {
+        Operation::Import(self, Box::new(operation))
+    }
+}

@@ -1,0 +1,287 @@
+//! Consumers: the durable cursors by which a bucket's changes reach a target (invariant 26), and what they could not deliver.
+//!
+//! ```text
+//! change rows   removed | kept for others | not delivered yet
+//!                  feed start           cursor
+//! ```
+//! A cursor before the start of the feed is in a **gap**.
+
+use cairn_core::{BucketId, BucketName, ObjectKey, VersionId, WallTime};
+use minicbor::{Decode, Encode};
+
+use crate::row::{Row, Table, cbor_row, read_terminated, write_terminated};
+use crate::rows::change::ChangeRow;
+use crate::rows::history::bucket_prefix;
+use crate::rows::identity::EntityId;
+use crate::rows::notification::NotificationRule;
+use crate::rows::object::ObjectRow;
+use crate::rows::replication::ReplicationRule;
+
+/// The most targets of one bucket. One operation reads and writes all their rows.
+pub const CONSUMERS_MAX: usize = 8;
+
+/// The most failure rows of a consumer.
+pub const FAILURES_MAX: u32 = 1000;
+
+/// The most failure rows of a bucket. One operation must be able to remove them all.
+pub const BUCKET_FAILURES_MAX: u32 = 3000;
+
+/// Longer error messages are truncated.
+pub const REASON_BYTES_MAX: usize = 512;
+
+/// A comparison lists this many differences, unless their keys are long.
+pub const DIFFERENCES_MAX: usize = 100;
+pub(crate) const DIFFERENCES_BYTES_MAX: usize = 12 * 1024;
+
+/// The rules that name a consumer's target.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum Rules {
+    #[n(0)]
+    Notification(#[n(0)] Vec<NotificationRule>),
+    /// Only those that are enabled.
+    #[n(1)]
+    Replication(#[n(0)] Vec<ReplicationRule>),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct ConsumerError {
+    /// The first of the consecutive errors.
+    #[n(0)]
+    pub since: WallTime,
+    #[n(1)]
+    pub reason: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum DifferenceKind {
+    /// The target lacks the key.
+    #[n(0)]
+    Missing,
+    /// Only the target has the key.
+    #[n(1)]
+    Extra,
+    #[n(2)]
+    Different,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Difference {
+    #[n(0)]
+    pub key: String,
+    #[n(1)]
+    pub kind: DifferenceKind,
+    #[n(2)]
+    pub repaired: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum ComparisonCause {
+    /// The consumer is new, or its rules have changed.
+    #[n(0)]
+    Configured,
+    #[n(1)]
+    Gap,
+    /// An administrator asked for it.
+    #[n(2)]
+    Verify,
+}
+
+/// A pass over the listings of a bucket and its replica.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct Comparison {
+    /// The position of the operation that started it.
+    #[n(0)]
+    pub id: VersionId,
+    #[n(1)]
+    pub cause: ComparisonCause,
+    #[n(2)]
+    pub repair: bool,
+    #[n(3)]
+    pub started: WallTime,
+    #[n(4)]
+    pub finished: Option<WallTime>,
+    /// The last key that was compared.
+    #[n(5)]
+    pub after: Option<String>,
+    /// Whether there was a gap during this pass, so that another must follow.
+    #[n(6)]
+    pub repeat: bool,
+    #[n(7)]
+    pub compared: u64,
+    #[n(8)]
+    pub missing: u64,
+    #[n(9)]
+    pub extra: u64,
+    #[n(10)]
+    pub different: u64,
+    #[n(11)]
+    pub repaired: u64,
+    /// The first of them. Those that were repaired are listed only if an administrator asked for the comparison.
+    #[n(12)]
+    pub differences: Vec<Difference>,
+}
+
+/// One bucket's deliveries to one target. The row has all that a worker needs, so that it can outlive the bucket.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct ConsumerRow {
+    #[n(0)]
+    pub bucket_name: BucketName,
+    #[n(1)]
+    pub account: EntityId,
+    #[n(2)]
+    pub rules: Rules,
+    #[n(3)]
+    pub created: VersionId,
+    /// The position at which the rules last changed.
+    #[n(4)]
+    pub configured: VersionId,
+    /// Every change up to here was delivered, is not selected by the rules, has failed, or was in a reported gap.
+    #[n(5)]
+    pub cursor: VersionId,
+    /// The position at which the bucket was deleted. The row is removed when the cursor reaches it.
+    #[n(6)]
+    pub closed: Option<VersionId>,
+    /// Events, or objects and deletes.
+    #[n(7)]
+    pub delivered: u64,
+    #[n(8)]
+    pub bytes: u64,
+    #[n(9)]
+    pub last_delivery: Option<WallTime>,
+    #[n(10)]
+    pub error: Option<ConsumerError>,
+    #[n(11)]
+    pub gaps: u64,
+    /// The time of the last gap, until an administrator has acknowledged it or a comparison has repaired it.
+    #[n(12)]
+    pub last_gap: Option<WallTime>,
+    /// The number of its [`FailureRow`]s.
+    #[n(13)]
+    pub failures: u32,
+    /// Failures for which there was no room.
+    #[n(14)]
+    pub unlisted_failures: u64,
+    /// The position at which an administrator asked to retry the failures, until that is done.
+    #[n(15)]
+    pub retry: Option<VersionId>,
+    /// The running or last comparison. A notification consumer has none.
+    #[n(16)]
+    pub comparison: Option<Comparison>,
+}
+
+impl ConsumerRow {
+    pub fn is_replication(&self) -> bool {
+        matches!(self.rules, Rules::Replication(_))
+    }
+
+    pub fn running_comparison(&self) -> Option<&Comparison> {
+        self.comparison.as_ref().filter(|comparison| comparison.finished.is_none())
+    }
+
+    /// The first notification rule that selects the change.
+    pub fn notification_rule(&self, change: &ChangeRow) -> Option<&NotificationRule> {
+        let Rules::Notification(rules) = &self.rules else { return None };
+        rules.iter().find(|rule| rule.matches(change))
+    }
+
+    /// The rule by which the state of a key is sent, given its newest version: the matching one with the highest priority.
+    /// There is none for a replica, nor for a deleted key or an existing object if that rule excludes them.
+    pub fn replication_rule(&self, key: &str, newest: Option<&ObjectRow>) -> Option<&ReplicationRule> {
+        let Rules::Replication(rules) = &self.rules else { return None };
+        let object = newest.and_then(ObjectRow::object).map(|(attributes, _)| attributes);
+        let rule = rules.iter().rev().filter(|rule| rule.matches(key, object)).max_by_key(|rule| rule.priority)?;
+        let is_excluded =
+            |row: &ObjectRow| row.is_replica() || rule.existing == Some(false) && row.revision() < self.created;
+        (!newest.is_some_and(is_excluded) && (object.is_some() || rule.replicates_deletes())).then_some(rule)
+    }
+}
+
+impl Row for ConsumerRow {
+    const TABLE: Table = Table::Consumer;
+    /// The bucket and the target's name.
+    type Key = (BucketId, String);
+
+    fn write_key((bucket, target): &Self::Key, out: &mut Vec<u8>) {
+        out.extend_from_slice(&bucket.to_bytes());
+        out.extend_from_slice(target.as_bytes());
+    }
+
+    fn read_key(bytes: &[u8]) -> Option<Self::Key> {
+        let (bucket, target) = bytes.split_first_chunk()?;
+        Some((BucketId::from_bytes(*bucket), str::from_utf8(target).ok()?.into()))
+    }
+
+    fn weight(&self) -> usize {
+        let rules: usize = match &self.rules {
+            Rules::Notification(rules) => rules.iter().map(NotificationRule::weight).sum(),
+            Rules::Replication(rules) => rules.iter().map(ReplicationRule::weight).sum(),
+        };
+        let comparison = |it: &Comparison| {
+            it.after.as_ref().map_or(0, String::len) + it.differences.iter().map(|it| it.key.len() + 8).sum::<usize>()
+        };
+        512 + REASON_BYTES_MAX + rules + self.comparison.as_ref().map_or(0, comparison)
+    }
+
+    cbor_row!();
+}
+
+/// The last change of a key that a consumer could not deliver.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct FailureRow {
+    #[n(0)]
+    pub key: ObjectKey,
+    /// The position of the change, or the revision of the version.
+    #[n(1)]
+    pub position: VersionId,
+    /// The state machine sets it.
+    #[n(2)]
+    pub time: WallTime,
+    #[n(3)]
+    pub reason: String,
+}
+
+impl FailureRow {
+    pub fn new(key: ObjectKey, position: VersionId, reason: String) -> Self {
+        Self { key, position, time: WallTime(0), reason }
+    }
+
+    /// The row key has a digest of the object key, so that removing all failures fits in one operation.
+    pub fn id(bucket: BucketId, target: &str, key: &ObjectKey) -> <Self as Row>::Key {
+        let hash = blake3::hash(key.as_str().as_bytes());
+        (bucket, target.into(), *hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
+    }
+
+    /// The prefix of a consumer's failures.
+    pub fn prefix(bucket: BucketId, target: &str) -> Vec<u8> {
+        let mut prefix = bucket_prefix(Table::Failure, bucket);
+        write_terminated(target.as_bytes(), &mut prefix);
+        prefix
+    }
+}
+
+impl Row for FailureRow {
+    const TABLE: Table = Table::Failure;
+    type Key = (BucketId, String, [u8; 16]);
+
+    fn write_key((bucket, target, digest): &Self::Key, out: &mut Vec<u8>) {
+        out.extend_from_slice(&bucket.to_bytes());
+        write_terminated(target.as_bytes(), out);
+        out.extend_from_slice(digest);
+    }
+
+    fn read_key(bytes: &[u8]) -> Option<Self::Key> {
+        let (bucket, rest) = bytes.split_first_chunk()?;
+        let (target, digest) = read_terminated(rest)?;
+        Some((BucketId::from_bytes(*bucket), String::from_utf8(target).ok()?, digest.try_into().ok()?))
+    }
+
+    fn weight(&self) -> usize {
+        48 + self.key.as_str().len() + self.reason.len()
+    }
+
+    cbor_row!();
+}

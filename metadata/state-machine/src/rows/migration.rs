@@ -1,0 +1,292 @@
+//! The migration of a bucket from another S3 server (ADR 0095).
+//!
+//! ```text
+//! Copying -> Verifying -> Verified -- finish --> Finishing -> Finished
+//!    ^           ^-----------|
+//!    +-----------------------+        cancel, in any of the three states --> Cancelling -> Cancelled
+//! ```
+//! A forced finish may also interrupt the verification.
+
+use cairn_core::{BucketId, LogIndex, ObjectKey, VersionId, WallTime};
+use minicbor::{Decode, Encode};
+
+use crate::row::{Row, Table, cbor_row};
+use crate::rows::bucket::BucketRow;
+use crate::rows::history::bucket_key;
+use crate::rows::object::ObjectRow;
+use crate::source::{RowError, RowSource};
+
+/// The maximum number of versions of one key that can be imported beneath its other versions.
+pub const RANKS_MAX: u16 = 60_000;
+
+/// How many keys a report names.
+pub const FINDINGS_MAX: usize = 200;
+
+/// The maximum length of an error message or a bucket name in these rows.
+pub const MESSAGE_BYTES_MAX: usize = 512;
+
+/// The id of the imported version with this rank, where 0 is the newest. It is lower than that of every client's write, because
+/// the bucket was empty when the `migration` started.
+pub fn ranked_version(migration: VersionId, rank: u16) -> VersionId {
+    VersionId { index: LogIndex(migration.index.0.saturating_sub(1)), ordinal: RANKS_MAX.saturating_sub(rank) }
+}
+
+/// The inverse of [`ranked_version`]. `None` for a version that was added on top of its key.
+pub fn rank_of(migration: VersionId, version: VersionId) -> Option<u16> {
+    RANKS_MAX.checked_sub(version.ordinal).filter(|_| version.index < migration.index)
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum MigrationState {
+    #[n(0)]
+    Copying,
+    #[n(1)]
+    Verifying,
+    /// The report is complete. An administrator finishes the migration or starts another pass.
+    #[n(2)]
+    Verified,
+    /// The [`MigrationKeyRow`]s are being removed.
+    #[n(3)]
+    Finishing,
+    #[n(4)]
+    Finished,
+    #[n(5)]
+    Cancelling,
+    #[n(6)]
+    Cancelled,
+}
+
+impl MigrationState {
+    /// Whether versions can be imported, which is exactly while [`BucketRow::migration`] is set.
+    pub fn is_open(self) -> bool {
+        matches!(self, Self::Copying | Self::Verifying | Self::Verified)
+    }
+
+    pub fn has_ended(self) -> bool {
+        matches!(self, Self::Finished | Self::Cancelled)
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Volume {
+    /// Versions and delete markers.
+    #[n(0)]
+    pub versions: u64,
+    #[n(1)]
+    pub bytes: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct MigrationSettings {
+    /// The name of the S3 target that is the source.
+    #[n(0)]
+    pub target: String,
+    #[n(1)]
+    pub source_bucket: String,
+    /// Whether noncurrent versions and delete markers are copied too.
+    #[n(2)]
+    pub all_versions: bool,
+    /// Whether clients' reads of keys that have not been copied go to the source.
+    #[n(3)]
+    pub read_through: bool,
+    /// The size of the source, if the plan counted all of it.
+    #[n(4)]
+    pub expected: Option<Volume>,
+}
+
+/// The keys of the source that have been copied without a failure.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub enum Settled {
+    #[n(0)]
+    #[default]
+    Nothing,
+    /// All keys up to and including this one.
+    #[n(1)]
+    Through(#[n(0)] ObjectKey),
+    #[n(2)]
+    All,
+}
+
+impl Settled {
+    pub fn covers(&self, key: &str) -> bool {
+        match self {
+            Self::Nothing => false,
+            Self::Through(last) => key <= last.as_str(),
+            Self::All => true,
+        }
+    }
+}
+
+/// The keys that a verification has compared, by result.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Verification {
+    #[n(0)]
+    pub equal: u64,
+    /// Written or deleted by a client, whose change takes precedence.
+    #[n(1)]
+    pub changed: u64,
+    #[n(2)]
+    pub missing: u64,
+    #[n(3)]
+    pub extra: u64,
+    #[n(4)]
+    pub different: u64,
+}
+
+impl Verification {
+    pub fn differences(&self) -> u64 {
+        self.missing + self.extra + self.different
+    }
+}
+
+/// The state of the job. Only the daemon interprets it, apart from `settled`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct MigrationProgress {
+    /// The last key that the current pass has completed.
+    #[n(0)]
+    pub cursor: Option<ObjectKey>,
+    #[n(1)]
+    pub settled: Settled,
+    /// The part of the source that the latest copy pass has completed, whether or not it had to be copied.
+    #[n(2)]
+    pub done: Volume,
+    /// The keys that the latest copy pass could not copy.
+    #[n(3)]
+    pub failed: u64,
+    #[n(4)]
+    pub verification: Verification,
+    /// Why the job is not making progress.
+    #[n(5)]
+    pub error: Option<String>,
+}
+
+/// The latest migration into a bucket.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct MigrationRow {
+    /// The position of the operation that started it.
+    #[n(0)]
+    pub id: VersionId,
+    #[n(1)]
+    pub settings: MigrationSettings,
+    #[n(2)]
+    pub state: MigrationState,
+    /// The number of the latest copy pass, from 1.
+    #[n(3)]
+    pub pass: u32,
+    /// The position of the last change. The job names it, so that no progress is recorded twice.
+    #[n(4)]
+    pub step: VersionId,
+    #[n(5)]
+    pub started: WallTime,
+    /// The time of the last change.
+    #[n(6)]
+    pub updated: WallTime,
+    #[n(7)]
+    pub progress: MigrationProgress,
+    /// Whether the copy pass removes imported versions that the source no longer has.
+    #[n(8)]
+    pub deletes: bool,
+}
+
+impl Row for MigrationRow {
+    const TABLE: Table = Table::Migration;
+
+    fn weight(&self) -> usize {
+        2560 + 2 * MESSAGE_BYTES_MAX
+    }
+
+    bucket_key!();
+    cbor_row!();
+}
+
+/// A key that has lost an imported version, or that a client has changed, during a migration.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
+pub struct MigrationKeyRow {
+    /// A client has changed the key. Versions can then be imported only beneath the existing ones.
+    #[n(0)]
+    pub changed: bool,
+    /// A client has replaced or deleted the null version, so that of the source is not imported.
+    #[n(1)]
+    pub null_replaced: bool,
+    /// Lower ranks are not imported: one more than the highest rank that was removed, or [`RANKS_MAX`] after a client's write or
+    /// delete without versioning.
+    #[n(2)]
+    pub next_rank: u16,
+}
+
+impl Row for MigrationKeyRow {
+    const TABLE: Table = Table::MigrationKey;
+    type Key = (BucketId, ObjectKey);
+
+    fn write_key(key: &Self::Key, out: &mut Vec<u8>) {
+        ObjectRow::write_key(key, out);
+    }
+
+    fn read_key(bytes: &[u8]) -> Option<Self::Key> {
+        ObjectRow::read_key(bytes)
+    }
+
+    cbor_row!();
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum Finding {
+    /// Only the source has the key.
+    #[n(0)]
+    Missing,
+    /// The key was imported, and the source no longer has it.
+    #[n(1)]
+    Extra,
+    #[n(2)]
+    Different,
+    /// The key could not be copied, for this reason.
+    #[n(3)]
+    Failed(#[n(0)] String),
+}
+
+/// The first [`FINDINGS_MAX`] keys that failed or differ. It is absent if there are none.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct MigrationReportRow {
+    /// A key is a string here, because the source may have keys that are not valid in this server.
+    #[n(0)]
+    pub findings: Vec<(String, Finding)>,
+}
+
+impl Row for MigrationReportRow {
+    const TABLE: Table = Table::MigrationReport;
+
+    fn weight(&self) -> usize {
+        16 + self.findings.iter().map(|(key, _)| 16 + key.len() + MESSAGE_BYTES_MAX).sum::<usize>()
+    }
+
+    bucket_key!();
+    cbor_row!();
+}
+
+/// The migration whose source answers reads of the bucket's pending keys, unless every key is settled.
+pub fn read_through(
+    rows: &(impl RowSource + ?Sized),
+    (bucket, row): (BucketId, &BucketRow),
+) -> Result<Option<MigrationRow>, RowError> {
+    let migration = row.migration.map(|_| MigrationRow::get(rows, &bucket)).transpose()?.flatten();
+    Ok(migration.filter(|it| it.settings.read_through && it.progress.settled != Settled::All))
+}
+
+impl MigrationRow {
+    /// Whether only the source knows the key's current object: it has no version here, and no client has deleted it.
+    pub fn is_pending(
+        &self,
+        rows: &(impl RowSource + ?Sized),
+        bucket: BucketId,
+        key: &ObjectKey,
+    ) -> Result<bool, RowError> {
+        let name = (bucket, key.clone());
+        Ok(!self.progress.settled.covers(key.as_str())
+            && rows.get(&ObjectRow::lookup_key(&name))?.is_none()
+            && MigrationKeyRow::get(rows, &name)?.is_none_or(|row| !row.null_replaced && row.next_rank == 0))
+    }
+}

@@ -1,0 +1,109 @@
+//! A bucket's replication configuration, and the stamps by which two sites agree on the last writer of a key (invariant 27).
+
+use cairn_core::{VersionId, WallTime};
+use minicbor::{Decode, Encode};
+
+use crate::rows::lifecycle::{FilterForm, LifecycleFilter};
+use crate::rows::object::Attributes;
+
+/// The S3 limit.
+pub const REPLICATION_RULES_MAX: usize = 1000;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct Replication {
+    /// Stored because clients expect to read it back.
+    #[n(0)]
+    pub role: String,
+    #[n(1)]
+    pub rules: Vec<ReplicationRule>,
+}
+
+/// `None` stands for an element that the client did not send.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct ReplicationRule {
+    #[n(0)]
+    pub id: String,
+    #[n(1)]
+    pub enabled: bool,
+    #[n(2)]
+    pub priority: Option<i32>,
+    #[n(3)]
+    pub filter: LifecycleFilter,
+    /// `Destination.Bucket`, as the client sent it.
+    #[n(4)]
+    pub arn: String,
+    /// The name of the target in the ARN.
+    #[n(5)]
+    pub target: String,
+    /// `Destination.StorageClass`.
+    #[n(6)]
+    pub storage_class: Option<String>,
+    /// `DeleteMarkerReplication`.
+    #[n(7)]
+    pub deletes: Option<bool>,
+    /// `ExistingObjectReplication`. Unless it is disabled, objects that are older than the consumer are replicated too.
+    #[n(8)]
+    pub existing: Option<bool>,
+    /// `SourceSelectionCriteria.SseKmsEncryptedObjects`. It is only stored.
+    #[n(9)]
+    pub kms_objects: Option<bool>,
+    /// `SourceSelectionCriteria.ReplicaModifications`. It is only stored.
+    #[n(10)]
+    pub replica_modifications: Option<bool>,
+}
+
+impl ReplicationRule {
+    /// `object` is `None` for a key that has no current object. A rule with tags never matches that.
+    pub fn matches(&self, key: &str, object: Option<&Attributes>) -> bool {
+        self.enabled && self.filter.matches(key, object.map(Into::into))
+    }
+
+    /// As in S3, a rule in the old form, without a `Filter`, replicates deletes by default.
+    pub fn replicates_deletes(&self) -> bool {
+        self.deletes.unwrap_or(self.filter.form == FilterForm::Prefix)
+    }
+
+    /// The estimated encoded size.
+    pub fn weight(&self) -> usize {
+        let tags: usize = self.filter.tags.iter().map(|(name, value)| name.len() + value.len() + 7).sum();
+        let texts = [&self.id, &self.arn, &self.target].into_iter().chain(&self.storage_class);
+        64 + tags + self.filter.prefix().len() + texts.map(String::len).sum::<usize>()
+    }
+}
+
+/// When a key got its current state, at the site where a client wrote it. The greater stamp wins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct Stamp {
+    #[n(0)]
+    pub time: WallTime,
+    /// The position in that site's log. It orders the changes of one millisecond.
+    #[n(1)]
+    pub position: VersionId,
+}
+
+impl Stamp {
+    /// The HTTP header that marks a write or delete as a replica. Its value is `MILLISECONDS-POSITION`.
+    pub const HEADER: &str = "x-cairn-replica";
+
+    pub fn parse(text: &str) -> Option<Self> {
+        let (time, position) = text.split_once('-')?;
+        Some(Self { time: WallTime(time.parse().ok()?), position: position.parse().ok()? })
+    }
+
+    pub fn header_value(self) -> String {
+        format!("{}-{}", self.time.0, self.position)
+    }
+}
+
+/// Where the stamp of a version comes from, if not from its creation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub enum Origin {
+    /// Another site sent the version.
+    #[n(0)]
+    Replica(#[n(0)] Stamp),
+    /// The version was changed or became current again at this time, or it replaced one whose stamp was ahead of the clock.
+    #[n(1)]
+    Changed(#[n(0)] WallTime),
+}
