@@ -184,7 +184,7 @@ impl ChunkStore for ConsistentDrive {
 
 fn topology(drives: &[(u64, DriveState)]) -> MapRows {
     let mut rows = MapRows::default();
-    let profile = ProfileRow { class: "STANDARD".into(), geometry: GEOMETRY };
+    let profile = ProfileRow { class: "STANDARD".into(), geometry: GEOMETRY, drive_class: None };
     rows.0.insert(ProfileRow::key(&ProfileId::STANDARD), profile.encode());
     for node in 0..NODES {
         let row = NodeRow { zone: zone(node), joined: WallTime(0), voter: None, no_vote_since: None, address: None };
@@ -192,7 +192,7 @@ fn topology(drives: &[(u64, DriveState)]) -> MapRows {
     }
     for &(number, state) in drives {
         let (node, since, changed, label) = (NodeId(number % NODES), LogIndex(1), WallTime(0), String::new());
-        let row = DriveRow { node, weight: 100, state, since, changed, label };
+        let row = DriveRow { node, weight: 100, state, since, changed, label, class: None };
         rows.0.insert(DriveRow::key(&DriveId(number)), row.encode());
     }
     rows
@@ -210,12 +210,10 @@ async fn run_scan(stripes: u64, changed: bool) -> ScanResult {
     let digests: Digests = Arc::new(Mutex::new((0..=NEW).map(|_| RangeDigester::default()).collect()));
     let stores = known.iter().map(|(number, _)| ConsistentDrive(DriveId(*number), digests.clone()));
     let drives = Drives::new(stores.map(|store| Arc::new(store) as Arc<dyn ChunkStore>));
-    let active = known.iter().filter(|(_, state)| *state == DriveState::Active).map(|(number, _)| *number);
-    let ring = changed.then(|| ring(active));
     let rows = Synthetic { others: topology(&known), pages: Mutex::new(generate(stripes)), digests: digests.clone() };
     let (damaged, timers, config) = (BTreeSet::new(), DriveStateTimers::default(), RepairConfig::default());
-    let (now, ring) = (WallTime(1), ring.as_ref());
-    let scope = ScanInput { drives: &drives, damaged: &damaged, now, timers: &timers, ring, config: &config };
+    let (now, rebalances) = (WallTime(1), changed);
+    let scope = ScanInput { drives: &drives, damaged: &damaged, now, timers: &timers, rebalances, config: &config };
     scan::run(|| std::future::ready(Ok(&rows)), scope).await.unwrap()
 }
 

@@ -3,7 +3,7 @@
 //!
 //! The daemon runs on every node but acts only while it holds the lease. Work that must not wait for a scan runs in separate
 //! tasks: the repair stream, packing, node supervision, watching the settings, counting degraded objects, lifecycle
-//! expiration, bucket history, compaction, garbage collection, profile changes and adoption.
+//! expiration and transitions, bucket history, compaction, garbage collection, profile changes and adoption.
 
 mod packing;
 pub(crate) mod settings_watcher;
@@ -35,6 +35,7 @@ use crate::gc::worker::GcWorker;
 use crate::history::HistoryWorker;
 use crate::lease::{self, Leadership};
 use crate::lifecycle::LifecycleWorker;
+use crate::lifecycle::transition::TransitionWorker;
 use crate::plan::{self, Plan, Reshape};
 use crate::recovery::RECOVERING;
 use crate::recovery::adoption::Adopter;
@@ -147,6 +148,7 @@ impl RepairDaemon {
             stop: stop.clone(),
         };
         tasks.push(tokio::spawn(lifecycles.run()));
+        tasks.push(tokio::spawn(TransitionWorker(context.clone()).run()));
         tasks.push(tokio::spawn(HistoryWorker(context.clone()).run()));
         tasks.push(tokio::spawn(Compaction(context).run()));
         let gc = GcWorker {
@@ -290,9 +292,8 @@ impl MainLoop {
         let (now, config) = (deps.clock.wall(), &self.config);
         self.drive_timers.observe(&scan::drive_states(&view)?, deps.clock.elapsed());
         let (drives, drive_timers) = (&deps.drives, &self.drive_timers);
-        let layout = settings.rebalance.map(|_| self.stripes.topology.layout()).transpose()?;
-        let ring = layout.as_ref().map(|layout| &layout.ring);
-        let input = ScanInput { drives, damaged: &damaged, now, timers: drive_timers, ring, config };
+        let rebalances = settings.rebalance.is_some();
+        let input = ScanInput { drives, damaged: &damaged, now, timers: drive_timers, rebalances, config };
         drop(view);
         let (started, mut opened) = (deps.clock.elapsed(), None::<Instant>);
         let open_view = || {

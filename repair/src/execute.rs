@@ -4,6 +4,7 @@
 pub mod compact;
 pub mod dispatch;
 pub mod failpoints;
+pub(crate) mod move_extents;
 pub mod move_position;
 pub mod pack;
 pub mod profile_change;

@@ -29,7 +29,7 @@ use crate::error::RepairError;
 use crate::execute::compact::RewriteContext;
 use crate::lease;
 use crate::recovery::is_recovering;
-use crate::scan::{drive_states, scan_table};
+use crate::scan::scan_table;
 use crate::throttle::headroom::Headroom;
 use schedule::Schedules;
 
@@ -147,7 +147,7 @@ impl HistoryWorker {
             // The operator must first be able to repeat the snapshots and the changes of settings that were lost.
             Queue::Maintenance if is_recovering(client)? => {}
             Queue::Maintenance => {
-                let (is_low, known) = (self.is_low_on_space(&view)?, std::mem::take(schedules));
+                let (is_low, known) = (self.is_low_on_space()?, std::mem::take(schedules));
                 let visit = |bucket, history: HistoryRow| {
                     due.low_on_space = is_low;
                     let expires = query::history_has_work(&view, (bucket, &history), confirmed, is_low)?;
@@ -164,11 +164,10 @@ impl HistoryWorker {
     }
 
     /// History cannot be brought back, so one full drive is no reason to release it while the others can take whole stripes.
-    fn is_low_on_space(&self, view: &View) -> Result<bool, RepairError> {
-        let states = drive_states(view)?.into_iter().map(|(drive, row)| (drive, row.state));
-        let headroom = Headroom::measure(states, &self.0.stripes.drives);
+    fn is_low_on_space(&self) -> Result<bool, RepairError> {
+        let headroom = Headroom::of_profile(&self.0.stripes, ProfileId::STANDARD, 0)?;
         let positions = self.0.stripes.topology.layout()?.geometry(ProfileId::STANDARD).positions();
-        Ok(self.client().is_full() || headroom.is_low() && headroom.drives_with_space() < positions)
+        Ok(self.client().is_full() || headroom.is_exhausted(positions))
     }
 
     /// Returns whether the task needs another step.

@@ -16,7 +16,7 @@
 //! - [`plan`]: describes work as data and validates it; decides on geometries, drains and rebalancing
 //! - [`execute`]: rebuilds and moves chunks, re-encodes, packs and compacts stripes
 //! - [`gc`]: garbage collection of chunks, manifests and upload parts
-//! - `lifecycle`: applies the lifecycle rules of buckets
+//! - `lifecycle`: expires versions and moves them to other storage classes, by the lifecycle rules of buckets
 //! - `history`: expires bucket history, takes scheduled snapshots, and runs rewinds and forks
 //! - [`recovery`]: after a disaster recovery, adopts data that had been moved and salvages newer objects
 //! - [`throttle`]: limits on data rate, memory and disk space

@@ -1,4 +1,4 @@
-//! Applies the lifecycle rules of buckets.
+//! Applies the expirations in the lifecycle rules of buckets. [`transition`] applies the transitions.
 //!
 //! ```text
 //! daily, and when the rules change:
@@ -8,6 +8,8 @@
 //! Expiry is decided on slightly stale rows, so each deletion names an exact version or has conditions on the current
 //! one. It is rejected if the object has changed in the meantime or is locked. No progress is persisted: the next
 //! leader walks the bucket again.
+
+pub(crate) mod transition;
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -26,6 +28,7 @@ use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow};
 use cairn_state_machine::rows::lifecycle::{
     Day, FilterInput, LifecycleRule, LifecycleVersion, current_expiration, noncurrent_expiration, upload_expiration,
 };
+use cairn_state_machine::rows::migration::MigrationRow;
 use cairn_state_machine::rows::object::ObjectRow;
 use cairn_state_machine::{Operation, Outcome, Row, RowError, RowSource};
 use tokio_util::sync::CancellationToken;
@@ -127,6 +130,13 @@ fn rules_by_bucket(rows: &impl RowSource) -> Result<BTreeMap<BucketId, Vec<Lifec
     BucketConfigRow::scan(rows, &[Table::BucketConfig as u8], |(bucket, _), row| {
         if let BucketConfig::Lifecycle(rules) = row.config {
             found.insert(bucket, rules);
+        }
+        ControlFlow::Continue(())
+    })?;
+    // During a migration, a delete marker may only seem to be the last version of its key.
+    MigrationRow::scan(rows, &[Table::Migration as u8], |bucket, migration| {
+        if migration.state.is_open() {
+            found.remove(&bucket);
         }
         ControlFlow::Continue(())
     })?;
@@ -316,6 +326,7 @@ mod tests {
             expiration: None,
             noncurrent: None,
             abort_uploads_days: None,
+            transitions: None,
         };
         for (rules, prefix) in [
             (vec![rule(true, Some("logs/a")), rule(true, Some("logs/b")), rule(false, None)], "logs/"),

@@ -37,8 +37,9 @@ pub mod reporting;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use cairn_core::{ChunkName, DriveId, Drives, Geometry, Ring, StripeId, WallTime, WriteId};
+use cairn_core::{ChunkName, DriveId, Drives, Geometry, StripeId, WallTime, WriteId};
 use cairn_metadata::{ReadError, query};
+use cairn_placement::Layout;
 use cairn_state_machine::row::{Row, Table, table_end};
 use cairn_state_machine::rows::profile::{ProfileId, ProfileRow};
 use cairn_state_machine::rows::recovery::RecoveryRow;
@@ -107,8 +108,8 @@ pub struct ScanInput<'a> {
     pub now: WallTime,
     /// How long each drive has been observed in its current state.
     pub timers: &'a DriveStateTimers,
-    /// The ring to rebalance toward, if rebalancing is on.
-    pub ring: Option<&'a Ring>,
+    /// Whether rebalancing is on.
+    pub rebalances: bool,
     /// Timeouts and re-encoding delays.
     pub config: &'a RepairConfig,
 }
@@ -119,7 +120,8 @@ struct ScanState<'a> {
     numbers: DriveNumbers,
     draining: BTreeSet<DriveId>,
     domains: FailureDomains,
-    ring: Option<&'a Ring>,
+    layout: Layout,
+    rebalances: bool,
     damaged: &'a BTreeSet<ChunkName>,
     now: WallTime,
     /// The stripes that hold only backup files. Read when the first stripe is found for which that matters.
@@ -134,8 +136,18 @@ impl<'a> ScanState<'a> {
     ) -> Result<Self, RowError> {
         let (numbers, domains) = (DriveNumbers::new(&states), FailureDomains::new(rows, &states)?);
         let draining = states.iter().filter(|(_, row)| row.state == DriveState::Draining).map(|(id, _)| *id).collect();
-        let ScanInput { ring, damaged, now, .. } = *input;
-        Ok(Self { states, numbers, draining, domains, ring, damaged, now, backup: None })
+        let ScanInput { rebalances, damaged, now, .. } = *input;
+        Ok(Self {
+            states,
+            numbers,
+            draining,
+            domains,
+            layout: Layout::read(rows)?,
+            rebalances,
+            damaged,
+            now,
+            backup: None,
+        })
     }
 }
 
@@ -197,9 +209,9 @@ where
             slot => {
                 let accepts_writes = |drive| drives.get(drive).is_ok_and(|store| store.writable().is_ok());
                 let policy = GeometryPolicy::new(standard_geometry(rows)?, &state.states, accepts_writes, now, config);
-                slot.insert(
-                    policy.with_profiles(query::profiles(rows)?.into_iter().map(|(id, row)| (id, row.geometry))),
-                )
+                let policy =
+                    policy.with_profiles(query::profiles(rows)?.into_iter().map(|(id, row)| (id, row.geometry)));
+                slot.insert(policy.with_classes(&state.layout, &state.states))
             }
         };
         let may_be_special = |(id, row): &(StripeId, StripeRow)| {
@@ -306,10 +318,15 @@ impl ScanResult {
         state
             .domains
             .add_stripe(geometry, on, |position| unreachable.contains(&position) || missing.contains(&position));
-        let ScanState { states, draining, ring, .. } = &*state;
-        if !self.plan_repair(policy, id, row, &missing, &unreachable, is_backup)
+        let ScanState { states, draining, layout, rebalances, .. } = &*state;
+        let (rebalance, is_misplaced) = (rebalances.then_some(layout), layout.is_misplaced(row));
+        self.redundancy.stripes_misplaced += u64::from(is_misplaced);
+        let stronger = is_backup.then(|| policy.with_more_parity(row)).flatten();
+        let wanted =
+            stronger.or_else(|| (is_misplaced && *rebalances).then(|| policy.narrowed_to_class(row)).flatten());
+        if !self.plan_repair(policy, id, row, &missing, &unreachable, wanted)
             && let Some((why, moves)) =
-                (Relocator { states, draining, usable: policy.usable(), ring: *ring }).moves(id, row)
+                (Relocator { states, draining, usable: policy.usable(), rebalance }).moves(id, row)
         {
             self.backlog.count(why.job(), Amount::of(moves.len(), row.shape.chunk_bytes));
         }
@@ -362,7 +379,8 @@ impl ScanResult {
         }
     }
 
-    /// Counts a stripe and plans its re-encoding. Returns whether it needs that or a rebuild now.
+    /// Counts a stripe and plans its re-encoding. Returns whether it needs that or a rebuild now. If it is intact, it gets the
+    /// `wanted` geometry without a delay.
     fn plan_repair(
         &mut self,
         policy: &GeometryPolicy,
@@ -370,7 +388,7 @@ impl ScanResult {
         row: &StripeRow,
         missing: &[u8],
         unreachable: &[u8],
-        is_backup: bool,
+        wanted: Option<Geometry>,
     ) -> bool {
         let geometry = row.shape.geometry;
         let Self { redundancy, plan, backlog, rebuildable, .. } = self;
@@ -378,9 +396,8 @@ impl ScanResult {
         if missing.is_empty() && unreachable.is_empty() && policy.is_reshaped(row) {
             redundancy.stripes_reshaped += 1;
         }
-        let stronger =
-            (is_backup && missing.len() + unreachable.len() == 0).then(|| policy.with_more_parity(row)).flatten();
-        let action = stronger.map_or_else(|| policy.decide(row, missing, unreachable), StripeAction::Reshape);
+        let wanted = wanted.filter(|_| missing.len() + unreachable.len() == 0);
+        let action = wanted.map_or_else(|| policy.decide(row, missing, unreachable), StripeAction::Reshape);
         match action {
             StripeAction::Rebuild | StripeAction::NeedsDrive { .. } => {
                 backlog.count(JobKind::Rebuild, Amount::of(missing.len(), row.shape.chunk_bytes));

@@ -40,6 +40,8 @@ pub struct Redundancy {
     pub stripes_unreachable: u64,
     /// Stripes with full redundancy in a geometry other than their profile's, chosen to fit the available drives.
     pub stripes_reshaped: u64,
+    /// Stripes with a chunk outside the drive class of their profile.
+    pub stripes_misplaced: u64,
     /// Stripes to be re-encoded to fit the drives, now or after the stabilization delay.
     pub stripes_to_reshape: u64,
     /// Stripes that cannot be rebuilt or re-encoded without another drive or more space.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::{DriveId, Drives};
-use cairn_metadata::Client;
+use cairn_metadata::{Client, query};
 use cairn_state_machine::rows::recovery::RecoveryRow;
 use cairn_state_machine::rows::repair::RepairSettingsRow;
 use cairn_state_machine::rows::topology::DriveState;
@@ -24,6 +24,8 @@ use crate::throttle::headroom::Headroom;
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Settings {
     drives: BTreeMap<DriveId, DriveState>,
+    /// The drive class of each drive, and then of each profile.
+    classes: Vec<Option<String>>,
     pub repair: RepairSettingsRow,
     pub is_recovering: bool,
 }
@@ -32,13 +34,15 @@ impl Settings {
     /// Whether the same positions must move under both settings.
     pub fn has_same_work(&self, other: &Self) -> bool {
         let work = |it: &Self| (it.repair.paused, it.repair.rebalance, it.is_recovering);
-        self.drives == other.drives && work(self) == work(other)
+        self.drives == other.drives && self.classes == other.classes && work(self) == work(other)
     }
 
     pub fn read(rows: &impl RowSource) -> Result<Self, RowError> {
-        let drives = drive_states(rows)?.into_iter().map(|(drive, row)| (drive, row.state)).collect();
+        let (drives, mut classes): (_, Vec<_>) =
+            drive_states(rows)?.into_iter().map(|(drive, row)| ((drive, row.state), row.class)).unzip();
+        classes.extend(query::profiles(rows)?.into_iter().map(|(_, row)| row.drive_class));
         let repair = RepairSettingsRow::get(rows, &())?.unwrap_or_default();
-        Ok(Self { drives, repair, is_recovering: RecoveryRow::unfinished(rows)?.is_some() })
+        Ok(Self { drives, classes, repair, is_recovering: RecoveryRow::unfinished(rows)?.is_some() })
     }
 
     /// Whether any active drive has used up its headroom.

@@ -26,7 +26,7 @@
 
 mod recent;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -344,12 +344,14 @@ impl Compaction {
     /// Rewrites batches until it is interrupted. Returns whether space was lacking.
     async fn execute(&self, planned: Vec<Vec<Reshape>>, urgent: bool) -> Result<bool, RepairError> {
         let is_behind = planned.iter().map(Vec::len).sum::<usize>() >= BACKLOG_STRIPES;
-        let (mut left, mut lacks_space) = (Amount::default(), false);
+        let (mut left, mut lacks_space, mut full) = (Amount::default(), false, BTreeSet::new());
         planned.iter().for_each(|batch| left.add(amount(batch)));
         self.0.status.jobs().set_remaining(JobKind::Compact, left, self.0.clock.elapsed());
         for mut waiting in planned {
-            while let Some(first) = waiting.first() {
-                let space = if urgent { self.headroom()?.chunk_bytes_max(first.to.positions()) } else { u64::MAX };
+            while let Some(first) = waiting.first().filter(|first| !full.contains(&first.row.profile())) {
+                let positions = first.to.positions();
+                let headroom = urgent.then(|| Headroom::of_profile(&self.0.stripes, first.row.profile(), positions));
+                let space = headroom.transpose()?.map_or(u64::MAX, |headroom| headroom.chunk_bytes_max(positions));
                 let batch = take_fitting(&mut waiting, space);
                 if batch.is_empty() {
                     lacks_space = true;
@@ -360,7 +362,11 @@ impl Compaction {
                 }
                 let started = self.0.clock.elapsed();
                 match self.rewrite(&batch).await {
-                    Err(RepairError::Place(PlaceError::Full)) => return Ok(true),
+                    // A later batch may belong to another class of drives.
+                    Err(RepairError::Place(PlaceError::Full)) => {
+                        lacks_space = true;
+                        full.insert(batch[0].row.profile());
+                    }
                     other => other?,
                 }
                 if !is_behind {

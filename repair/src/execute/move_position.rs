@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_core::{DriveId, NodeId, StripeId};
+use cairn_core::{DriveId, NodeId, Ring, StripeId};
 use cairn_erasure::StripePlacement;
 use cairn_placement::{Layout, StripePlacer, placement_of};
 use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
@@ -202,9 +202,7 @@ impl Mover {
         let usable = |drive: DriveId| {
             self.layout.is_active(drive) && excluded.get(&drive).is_none_or(|until| *until <= now) && has_space(drive)
         };
-        let geometry = row.shape.geometry;
-        let next =
-            |usable: &dyn Fn(DriveId) -> bool| self.layout.ring.next(stripe, geometry, position, &others, usable);
+        let next = |usable: &dyn Fn(DriveId) -> bool| self.next_drive(stripe, row, (position, &others), usable);
         let target = match to.filter(|to| others.iter().all(|(_, other)| other != to) && usable(*to)) {
             None if to.is_none() || matches!(reason, MoveReason::Adopt(_)) => next(&usable).map(|first| {
                 // An overloaded node is bypassed, unless the stripe would then tolerate fewer failures.
@@ -212,11 +210,28 @@ impl Mover {
                 let is_free = |drive: DriveId| !overloaded.contains(&self.node(drive));
                 let other = if is_free(first) { None } else { next(&|drive| is_free(drive) && usable(drive)) };
                 let risks = |drive| self.risks(row, position, drive);
+                let other = other.filter(|&other| self.layout.belongs(row.profile(), other));
                 other.filter(|&other| risks(other).iter().zip(risks(first)).all(|(a, b)| *a <= b)).unwrap_or(first)
             }),
             requested => requested,
         };
         target.ok_or(RepairError::NoDrive(stripe))
+    }
+
+    /// The ring's choice in the stripe's drive class. Another class is used if that has no drive left, or only one with which the
+    /// stripe would be more exposed to the loss of a zone or node.
+    fn next_drive(
+        &self,
+        stripe: StripeId,
+        row: &StripeRow,
+        (position, others): (u8, &[(u8, DriveId)]),
+        usable: &dyn Fn(DriveId) -> bool,
+    ) -> Option<DriveId> {
+        let next = |ring: &Ring| ring.next(stripe, row.shape.geometry, position, others, usable);
+        let any = next(self.layout.ring())?;
+        let ring = self.layout.drive_class(row.profile()).and_then(|_| self.layout.ring_of(row.profile()));
+        let is_as_safe = |own: &DriveId| self.risks(row, position, *own)[2..] <= self.risks(row, position, any)[2..];
+        Some(ring.and_then(next).filter(is_as_safe).unwrap_or(any))
     }
 
     /// With the position on `drive`: the chunks in that zone and on that node, and the stripe's exposure to zones and nodes.
@@ -226,7 +241,7 @@ impl Mover {
         let active = drives.iter().filter(|other| self.layout.is_active(**other));
         let pairs = active.filter_map(|other| self.places.get(other).zip(self.places.get(&drive)));
         let (in_zone, on_node) = (pairs.clone().filter(|(a, b)| a.0 == b.0), pairs.filter(|(a, b)| a.1 == b.1));
-        let [zones, nodes] = self.layout.ring.exposure(row.shape.geometry, &drives);
+        let [zones, nodes] = self.layout.ring().exposure(row.shape.geometry, &drives);
         [in_zone.count() as u32, on_node.count() as u32, zones, nodes]
     }
 

@@ -5,83 +5,34 @@
 //! a full walk finds none, and no older write was in flight when it started -> Reencoded: the change is complete
 //! ```
 //!
-//! An extent keeps its id, so nothing that references it changes, and concurrent readers find it in either location.
-//! The move of an extent that was overwritten, deleted or moved in the meantime is rejected individually. No progress
-//! is persisted: the next leader walks the bucket again and skips what is done.
+//! Data stays in a storage class that is the target of one of the bucket's lifecycle transitions. No progress is persisted: the
+//! next leader walks the bucket again and skips what is done.
 
 mod in_flight;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use bytes::Bytes;
-use cairn_core::units::{MIB, STRIPE_EXTENTS_MAX};
-use cairn_core::{BucketId, ExtentId, Geometry, ObjectKey, StripeId};
-use cairn_erasure::Origin;
+use cairn_core::BucketId;
 use cairn_metadata::query::{self, StoredVersion};
-use cairn_placement::{Packing, PendingExtent, placement_of};
 use cairn_state_machine::operation::ProfileChange;
 use cairn_state_machine::row::{Row, Table, prefix_end};
 use cairn_state_machine::rows::bucket::BucketLedgerRow;
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
-use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
 use cairn_state_machine::rows::history::bucket_prefix;
-use cairn_state_machine::rows::inline::InlineExtentRow;
-use cairn_state_machine::rows::object::ObjectRow;
+use cairn_state_machine::rows::lifecycle::LifecycleRule;
 use cairn_state_machine::rows::profile::ProfileId;
-use cairn_state_machine::rows::stripe::StripeRow;
-use cairn_state_machine::{Operation, Outcome, RowError, RowSource};
+use cairn_state_machine::{Operation, RowError, RowSource};
 
 use crate::error::RepairError;
 use crate::execute::compact::RewriteContext;
-use crate::execute::failpoints::Failpoint;
-use crate::execute::pack::{moved_inline, read_inline};
-use crate::execute::reshape::read_back;
-use crate::recovery::{RECOVERING, is_recovering};
+use crate::execute::move_extents::{Batch, Target};
 use crate::status::jobs::{Amount, JobKind};
 use in_flight::{InFlightWrites, PendingChange};
-
-/// Maximum bytes per batch, unless a single extent is larger.
-const BATCH_BYTES_MAX: u64 = 8 * MIB;
-
-/// A larger extent gets its own stripe.
-const PACKED_BYTES_MAX: u32 = MIB as u32;
-
-/// Maximum lookups per batch, after which the task checks for more urgent work.
-const LOOKUPS_MAX: usize = 4096;
-
-/// Number of extents of a large object located at a time.
-const LOCATE_BATCH_MAX: usize = 64;
-
-/// The pause after a batch, as a multiple of its duration, to give clients priority.
-const BACKOFF_FACTOR: u32 = 1;
 
 /// The wait reason when all existing objects are rewritten but older uploads remain.
 const WAITING_FOR_UPLOADS: &str =
     "multipart uploads that began before the profile change are still open; complete or abort them";
-
-/// The wait reason while more urgent work is pending.
-const WAITING_FOR_REPAIR: &str = "waiting for degraded data to be repaired first";
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Target {
-    bucket: BucketId,
-    profile: ProfileId,
-    geometry: Geometry,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct OutdatedExtent {
-    extent: ExtentId,
-    length: u32,
-    /// Its stripe and offset, or `None` if it is inline.
-    place: Option<(StripeId, u64)>,
-    key: ObjectKey,
-    /// Its offset within the object.
-    offset: u64,
-    /// Present if the extent is the whole object. Otherwise only its stripe's table of contents has it.
-    origin: Option<Origin>,
-}
 
 /// A position in a bucket: the next row, and the offset within its object.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -96,80 +47,18 @@ impl Cursor {
     }
 }
 
-#[derive(Debug, Default)]
-struct Batch {
-    due: Vec<OutdatedExtent>,
-    seen: BTreeSet<ExtentId>,
-    bytes: u64,
-    lookups: usize,
-    examined: Amount,
-}
-
-impl Batch {
-    fn accepts(&self, length: u32) -> bool {
-        let small = length <= PACKED_BYTES_MAX && self.bytes + u64::from(length) <= BATCH_BYTES_MAX;
-        self.due.is_empty() || small && self.due.len() < STRIPE_EXTENTS_MAX && self.due[0].length <= PACKED_BYTES_MAX
-    }
-
-    /// Adds a version's outdated extents, starting at byte `at`. Returns the offset at which the batch became full, or
-    /// `None` if the version is finished.
-    fn add_version(
-        &mut self,
-        rows: &impl RowSource,
-        target: Target,
-        key: &ObjectKey,
-        version: &ObjectRow,
-        mut at: u64,
-    ) -> Result<Option<u64>, RowError> {
-        let Some((attributes, content)) = version.object() else { return Ok(None) };
-        while at < attributes.size {
-            if self.lookups >= LOOKUPS_MAX {
-                return Ok(Some(at));
-            }
-            let places = query::locate(rows, content, at..attributes.size, LOCATE_BATCH_MAX)?;
-            self.lookups += places.len().max(1);
-            for place in places {
-                let row = ExtentRow::get(rows, &place.extent)?;
-                let row = row.ok_or_else(|| RowError::missing::<ExtentRow>(&ExtentRow::key(&place.extent)))?;
-                if !self.seen.contains(&place.extent) && is_outdated(rows, target, &row)? {
-                    if !self.accepts(row.length) {
-                        return Ok(Some(at));
-                    }
-                    let place_now = match row.place {
-                        ExtentPlace::Inline { .. } => None,
-                        ExtentPlace::Stripe { stripe, offset } => Some((stripe, offset)),
-                    };
-                    let (extent, length, offset) = (place.extent, row.length, place.object_offset);
-                    let is_whole = place.length == length && u64::from(length) == attributes.size;
-                    let (key, origin) = (key.clone(), is_whole.then(|| Origin::whole(attributes.encryption.is_some())));
-                    self.due.push(OutdatedExtent { extent, length, place: place_now, key, offset, origin });
-                    self.seen.insert(extent);
-                    self.bytes += u64::from(length);
-                }
-                at = place.object_offset + u64::from(place.length);
-                self.examined.bytes += u64::from(place.length);
-            }
-        }
-        Ok(None)
-    }
-}
-
-/// Whether an extent must be rewritten. A shared extent never loses redundancy, because another object may require it.
-fn is_outdated(rows: &impl RowSource, target: Target, row: &ExtentRow) -> Result<bool, RowError> {
-    let now = match row.place {
-        ExtentPlace::Inline { .. } => return Ok(row.profile != target.profile),
-        ExtentPlace::Stripe { stripe, .. } => {
-            let found = StripeRow::get(rows, &stripe)?;
-            found.ok_or_else(|| RowError::missing::<StripeRow>(&StripeRow::key(&stripe)))?.shape.geometry
-        }
-    };
-    let would_lose_redundancy = row.references > 1 && target.geometry.tolerance() < now.tolerance();
-    Ok(!would_lose_redundancy && (row.profile != target.profile || now != target.geometry))
+/// The other profiles to which the bucket's lifecycle rules move data.
+fn transition_targets(rows: &impl RowSource, target: Target) -> Result<BTreeSet<ProfileId>, RowError> {
+    let config = BucketConfigRow::get(rows, &(target.bucket, ConfigKind::Lifecycle))?.map(|row| row.config);
+    let Some(BucketConfig::Lifecycle(rules)) = config else { return Ok(BTreeSet::new()) };
+    let is_named = |class: &str| rules.iter().flat_map(LifecycleRule::transitions).any(|it| it.class == class);
+    let named = query::profiles(rows)?.into_iter().filter(|(id, row)| *id != target.profile && is_named(&row.class));
+    Ok(named.map(|(id, _)| id).collect())
 }
 
 /// Collects the next batch, and returns the cursor after it or `None` at the end.
 fn next_batch(rows: &impl RowSource, target: Target, mut cursor: Cursor) -> Result<(Batch, Option<Cursor>), RowError> {
-    let mut batch = Batch::default();
+    let mut batch = Batch::sparing(transition_targets(rows, target)?);
     loop {
         let (table, next_table) = query::version_table_of(&cursor.next);
         let end = prefix_end(&bucket_prefix(table, target.bucket));
@@ -177,7 +66,6 @@ fn next_batch(rows: &impl RowSource, target: Target, mut cursor: Cursor) -> Resu
         rows.scan(&cursor.next, end.as_deref(), &mut |name, value| {
             let at = if name == &cursor.next[..] { cursor.at } else { 0 };
             let stored = StoredVersion::decode(table, name, value);
-            batch.lookups += 1;
             match stored.and_then(|stored| batch.add_version(rows, target, &stored.key, &stored.row, at)) {
                 Ok(None) => {
                     batch.examined.chunks += 1;
@@ -244,8 +132,7 @@ impl ProfileChangeWorker {
     /// Walks each bucket that may have outdated extents.
     async fn pass(&self, known: &mut BTreeMap<(BucketId, ProfileId), PendingChange>) -> Result<(), RepairError> {
         let (jobs, clock) = (self.0.status.jobs(), &self.0.clock);
-        if !self.0.is_idle_leader()? {
-            let reason = if is_recovering(&self.0.stripes.client)? { RECOVERING } else { WAITING_FOR_REPAIR };
+        if let Some(reason) = self.0.wait_reason()? {
             jobs.set_wait_reason(JobKind::Profile, reason.to_owned());
             return Ok(());
         }
@@ -307,10 +194,7 @@ impl ProfileChangeWorker {
     ) -> Result<Option<Target>, RepairError> {
         let config = BucketConfigRow::get(rows, &(bucket, ConfigKind::Profile))?.map(|row| row.config);
         let unchanged = matches!(config, Some(BucketConfig::Profile(chosen)) if chosen.profile == profile);
-        let layout = self.0.stripes.topology.layout()?;
-        let usable = self.0.stripes.topology.usable(&layout).count();
-        let geometry = layout.geometry(profile).fit(usable).filter(|_| unchanged);
-        Ok(geometry.map(|geometry| Target { bucket, profile, geometry }))
+        Ok(self.0.target(bucket, profile)?.filter(|_| unchanged))
     }
 
     async fn bucket(&self, bucket: BucketId, profile: ProfileId) -> Result<WalkResult, RepairError> {
@@ -328,89 +212,17 @@ impl ProfileChangeWorker {
             let view = self.0.stripes.client.read().await?;
             let Some(target) = self.target(&view, bucket, profile)? else { return Ok(WalkResult::Interrupted) };
             let (batch, next) = next_batch(&view, target, from)?;
-            let mut moved = Amount::default();
-            if !batch.due.is_empty() {
-                found = true;
-                let (k, positions) = (target.geometry.k() as u64, target.geometry.positions() as u64);
-                if !self.0.admit(batch.bytes.div_ceil(k) * positions).await {
-                    return Ok(WalkResult::Interrupted);
-                }
-                let pending = self.read(&view, bucket, &batch.due).await?;
-                drop(view);
-                Failpoint::ExtentsRead.hit();
-                moved = self.write(profile, &batch.due, &pending).await?;
-            }
+            found |= !batch.due.is_empty();
+            let Some(moved) = self.0.move_extents(view, target, &batch).await? else {
+                return Ok(WalkResult::Interrupted);
+            };
             self.0.status.jobs().record_examined(JobKind::Profile, batch.examined, moved, self.0.clock.elapsed());
             cursor = next;
-            if !self.0.sleep(self.0.clock.elapsed().since(started) * BACKOFF_FACTOR).await {
+            if !self.0.yield_to_clients(started).await {
                 return Ok(WalkResult::Interrupted);
             }
         }
         Ok(if found { WalkResult::Found } else { WalkResult::FoundNothing })
-    }
-
-    async fn read(
-        &self,
-        rows: &(impl RowSource + Sync),
-        bucket: BucketId,
-        due: &[OutdatedExtent],
-    ) -> Result<Vec<PendingExtent>, RepairError> {
-        let mut pending = Vec::with_capacity(due.len());
-        for OutdatedExtent { extent, length, place, key, offset, origin } in due {
-            let Some((stripe, at)) = *place else {
-                let row = InlineExtentRow::get(rows, extent)?;
-                let row = row.ok_or_else(|| RowError::missing::<InlineExtentRow>(&InlineExtentRow::key(extent)))?;
-                pending.push(moved_inline(*extent, row, read_inline(rows, *extent)?.0));
-                continue;
-            };
-            let row = StripeRow::get(rows, &stripe)?;
-            let row = row.ok_or_else(|| RowError::missing::<StripeRow>(&StripeRow::key(&stripe)))?;
-            let (reader, places) = (&self.0.stripes.reader, placement_of(stripe, &row));
-            let undecodable = |reason: String| RepairError::Undecodable { stripe, reason };
-            let read = reader.read(&places, at..at + u64::from(*length)).await;
-            let data = Bytes::from(read.map_err(|error| undecodable(error.to_string()))?.concat());
-            if origin.is_some() {
-                let (id, key, offset, origin) = (Some(*extent), key.clone(), *offset, *origin);
-                pending.push(PendingExtent { id, bucket, key, part: None, offset, data, cipher: None, origin });
-                continue;
-            }
-            let toc = reader.read_toc(&places).await.map_err(|error| undecodable(error.to_string()))?;
-            let entry = toc.into_iter().find(|entry| entry.extent == *extent);
-            let entry = entry.ok_or_else(|| undecodable(format!("its table of contents lacks extent {extent}")))?;
-            pending.push(PendingExtent::moved(entry, data));
-        }
-        Ok(pending)
-    }
-
-    /// Writes extents as one stripe and returns the amount moved.
-    async fn write(
-        &self,
-        profile: ProfileId,
-        due: &[OutdatedExtent],
-        pending: &[PendingExtent],
-    ) -> Result<Amount, RepairError> {
-        let packing = match due {
-            [only] if only.length > PACKED_BYTES_MAX => Packing::Large,
-            _ => Packing::Packed,
-        };
-        let placed = self.0.stripes.place(profile, packing, pending).await?;
-        read_back(&self.0.stripes, &placed).await?;
-        let stripe = placed.stripe();
-        let moves = due.iter().zip(placed.offsets()).flat_map(|(due, (extent, offset))| {
-            let from = due.place.map(|(stripe, _)| stripe);
-            let change = ProfileChange::SetForExtent { extent, stripe, profile };
-            [Operation::MoveExtent { extent, from, stripe, offset }, Operation::Profile(change)]
-        });
-        let moves = moves.collect();
-        let outcomes = self.0.stripes.commit(&mut [placed], moves).await?;
-        Failpoint::ExtentsMoved.hit();
-        let moved = due.iter().zip(outcomes.chunks(2)).filter(|(_, outcomes)| outcomes[0] == Outcome::Done);
-        let (extents, bytes) = moved.fold((0, 0), |(n, bytes), (due, _)| (n + 1, bytes + u64::from(due.length)));
-        self.0.status.update(|progress| {
-            progress.extents_recoded += extents;
-            progress.bytes_recoded += bytes;
-        });
-        Ok(Amount { chunks: extents, bytes })
     }
 }
 

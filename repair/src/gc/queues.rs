@@ -194,7 +194,11 @@ mod tests {
         for id in [10, 20, 21, 22, 30, 40] {
             let (drive, state) = (DriveId(id), if id == 22 { DriveState::Lost } else { DriveState::Active });
             let (node, label) = (NodeId(id / 10), String::new());
-            put(&mut rows, &drive, DriveRow { node, weight: 1, state, since: NOW, changed: joined, label });
+            put(
+                &mut rows,
+                &drive,
+                DriveRow { node, weight: 1, state, since: NOW, changed: joined, label, class: None },
+            );
             put(&mut rows, &drive, DriveLedgerRow { garbage_chunks: chunks, ..DriveLedgerRow::default() });
             // The last row is not due.
             for counter in (0..chunks).chain([NOW.0 + 1]) {

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use cairn_core::{DriveId, Geometry, WallTime};
+use cairn_placement::Layout;
 use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
@@ -31,9 +32,18 @@ pub struct GeometryPolicy {
     activated: Vec<WallTime>,
     /// When each other drive last changed state, newest first.
     deactivated: Vec<WallTime>,
+    /// The profiles that have a sufficient drive class.
+    classes: BTreeMap<ProfileId, ClassDrives>,
     now: WallTime,
     critical_delay: Duration,
     normal_delay: Duration,
+}
+
+/// The number of usable drives in a class, and when each active one became active, newest first.
+#[derive(Debug, Clone)]
+struct ClassDrives {
+    usable: usize,
+    activated: Vec<WallTime>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,6 +90,7 @@ impl GeometryPolicy {
             usable: active.filter(|&drive| accepts_writes(drive)).collect(),
             activated: changed(true),
             deactivated: changed(false),
+            classes: BTreeMap::new(),
             now,
             critical_delay: config.critical_reshape_delay,
             normal_delay: config.reshape_delay,
@@ -89,6 +100,30 @@ impl GeometryPolicy {
     /// Adds the geometries of profiles other than STANDARD.
     pub fn with_profiles(self, profiles: impl IntoIterator<Item = (ProfileId, Geometry)>) -> Self {
         Self { others: profiles.into_iter().collect(), ..self }
+    }
+
+    /// Adds the drive classes of the profiles. An intact stripe is never made wider than its class.
+    pub fn with_classes(mut self, layout: &Layout, drives: &BTreeMap<DriveId, DriveRow>) -> Self {
+        for &profile in self.others.keys().filter(|&&id| layout.drive_class(id).is_some() && !layout.lacks_drives(id)) {
+            let own = drives.iter().filter(|(drive, _)| layout.belongs(profile, **drive));
+            let mut activated: Vec<WallTime> = own.clone().map(|(_, row)| row.changed).collect();
+            activated.sort_unstable_by(|a, b| b.cmp(a));
+            let usable = own.filter(|(drive, _)| self.usable.contains(drive)).count();
+            self.classes.insert(profile, ClassDrives { usable, activated });
+        }
+        self
+    }
+
+    /// The geometry that a new stripe of the same profile would get.
+    fn new_geometry(&self, row: &StripeRow) -> Option<Geometry> {
+        let usable = self.classes.get(&row.profile()).map_or(self.usable.len(), |class| class.usable);
+        self.profile_geometry(row).fit(usable)
+    }
+
+    /// If a stripe has more chunks than its class has drives: a geometry that fits them and tolerates as many losses.
+    pub fn narrowed_to_class(&self, row: &StripeRow) -> Option<Geometry> {
+        self.classes.get(&row.profile()).filter(|class| class.usable < row.positions.len())?;
+        self.new_geometry(row).filter(|to| to.tolerance() >= row.shape.geometry.tolerance())
     }
 
     fn profile_geometry(&self, row: &StripeRow) -> Geometry {
@@ -103,7 +138,7 @@ impl GeometryPolicy {
 
     /// The geometry that a new stripe of the same profile would get, if it tolerates more losses than this stripe.
     pub fn with_more_parity(&self, row: &StripeRow) -> Option<Geometry> {
-        self.profile_geometry(row).fit(self.usable.len()).filter(|to| to.tolerance() > row.shape.geometry.tolerance())
+        self.new_geometry(row).filter(|to| to.tolerance() > row.shape.geometry.tolerance())
     }
 
     /// The drives that new chunks may go to.
@@ -119,13 +154,15 @@ impl GeometryPolicy {
             return StripeAction::Keep;
         }
         // Never reduce the tolerance: another object that shares the data may require it.
-        let fits =
-            self.profile_geometry(row).fit(self.usable.len()).filter(|to| to.tolerance() >= geometry.tolerance());
+        let is_as_strong = |to: &Geometry| to.tolerance() >= geometry.tolerance();
         if missing.is_empty() {
-            return match fits {
-                Some(to) if to.k() > geometry.k() && unreachable.is_empty() => {
-                    self.reshape_after(self.sufficient_since(to.positions()), self.normal_delay, to, false)
-                }
+            return match self.new_geometry(row).filter(is_as_strong) {
+                Some(to) if to.k() > geometry.k() && unreachable.is_empty() => self.reshape_after(
+                    self.sufficient_since(row.profile(), to.positions()),
+                    self.normal_delay,
+                    to,
+                    false,
+                ),
                 _ => StripeAction::Keep,
             };
         }
@@ -140,7 +177,8 @@ impl GeometryPolicy {
             return StripeAction::Rebuild;
         }
         let delay = if margin == 0 { self.critical_delay } else { self.normal_delay };
-        match fits {
+        // A degraded stripe may use the drives of any class.
+        match self.profile_geometry(row).fit(self.usable.len()).filter(is_as_strong) {
             Some(to) if to.positions() < geometry.positions() => {
                 self.reshape_after(self.short_since(geometry.positions()), delay, to, free > 0)
             }
@@ -169,9 +207,10 @@ impl GeometryPolicy {
 
     /// Since when at least `positions` drives have been active, or `None` if there are fewer. Changes among additional
     /// drives do not count.
-    fn sufficient_since(&self, positions: usize) -> Option<WallTime> {
-        let spare = self.activated.len().checked_sub(positions)?;
-        Some(self.activated.get(spare).copied().unwrap_or_default())
+    fn sufficient_since(&self, profile: ProfileId, positions: usize) -> Option<WallTime> {
+        let activated = self.classes.get(&profile).map_or(&self.activated, |class| &class.activated);
+        let spare = activated.len().checked_sub(positions)?;
+        Some(activated.get(spare).copied().unwrap_or_default())
     }
 }
 

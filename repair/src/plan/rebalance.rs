@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use cairn_core::{DriveId, Drives, Geometry, NodeId, Ring, StripeId};
 use cairn_metadata::Client;
-use cairn_placement::Topology;
+use cairn_placement::{Layout, Topology};
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::{DriveRow, DriveState};
 use cairn_state_machine::{RowError, RowSource};
@@ -144,12 +144,12 @@ pub async fn plan(
     let topology = Topology::new(client.clone(), drives.clone());
     let layout = topology.layout()?;
     let usable = topology.usable(&layout);
-    survey(&view, &layout.ring, &|drive| usable.contains(drive), drives, after).await.map_err(RepairError::from)
+    survey(&view, &layout, &|drive| usable.contains(drive), drives, after).await.map_err(RepairError::from)
 }
 
 async fn survey(
     rows: &(impl RowSource + Sync),
-    ring: &Ring,
+    layout: &Layout,
     usable: &(dyn Fn(DriveId) -> bool + Sync),
     drives: &Drives,
     mut after: Option<StripeId>,
@@ -165,7 +165,8 @@ async fn survey(
         let Some((last, _)) = page.last() else { return Ok(plan) };
         after = Some(*last);
         for (stripe, row) in &page {
-            plan.count(row, &moves(ring, &states, usable, *stripe, row));
+            let found = layout.ring_of(row.profile()).map(|ring| moves(ring, &states, usable, *stripe, row));
+            plan.count(row, &found.unwrap_or_default());
         }
         // Let other tasks run.
         tokio::task::yield_now().await;
@@ -222,6 +223,7 @@ mod tests {
             since: LogIndex(0),
             changed: WallTime(0),
             label: String::new(),
+            class: None,
         };
         let states: BTreeMap<DriveId, DriveRow> = (0..drives).map(|drive| (DriveId(drive), row(drive))).collect();
         let member = |(&drive, row): (&DriveId, &DriveRow)| RingDrive {

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairn_core::{DriveId, Ring, StripeId};
+use cairn_core::{DriveId, StripeId};
+use cairn_placement::Layout;
 use cairn_state_machine::rows::stripe::StripeRow;
 use cairn_state_machine::rows::topology::DriveRow;
 
@@ -57,8 +58,8 @@ pub(crate) struct Relocator<'a> {
     pub states: &'a BTreeMap<DriveId, DriveRow>,
     pub draining: &'a BTreeSet<DriveId>,
     pub usable: &'a BTreeSet<DriveId>,
-    /// The ring to rebalance toward, if rebalancing is on.
-    pub ring: Option<&'a Ring>,
+    /// The layout to rebalance toward, if rebalancing is on.
+    pub rebalance: Option<&'a Layout>,
 }
 
 impl Relocator<'_> {
@@ -69,7 +70,8 @@ impl Relocator<'_> {
         if !leaving.is_empty() {
             return Some((Priority::Drain, leaving));
         }
-        let moves = rebalance::moves(self.ring?, self.states, &|drive| self.usable.contains(&drive), stripe, row);
+        let ring = self.rebalance?.ring_of(row.profile())?;
+        let moves = rebalance::moves(ring, self.states, &|drive| self.usable.contains(&drive), stripe, row);
         (!moves.is_empty()).then_some((Priority::Rebalance, moves))
     }
 }

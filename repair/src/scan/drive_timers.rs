@@ -53,7 +53,15 @@ mod tests {
 
     fn row(since: u64, changed: u64) -> DriveRow {
         let (node, state) = (NodeId(1), DriveState::Lost);
-        DriveRow { node, weight: 1, state, since: LogIndex(since), changed: WallTime(changed), label: String::new() }
+        DriveRow {
+            node,
+            weight: 1,
+            state,
+            since: LogIndex(since),
+            changed: WallTime(changed),
+            label: String::new(),
+            class: None,
+        }
     }
 
     fn at(seconds: u64) -> MonotonicTime {

@@ -119,7 +119,8 @@ fn fixture_with(count: u64) -> (MapRows, Vec<NamesOnlyDrive>) {
             unresponsive: false,
         })
         .collect();
-    let profile = ProfileRow { class: "STANDARD".to_owned(), geometry: Geometry::new(2, 1).unwrap() };
+    let profile =
+        ProfileRow { class: "STANDARD".to_owned(), geometry: Geometry::new(2, 1).unwrap(), drive_class: None };
     rows.0.insert(ProfileRow::key(&ProfileId::STANDARD), profile.encode());
     for session in (0..3).map(SessionId) {
         let ended = EndedSessionRow { settled_below: u64::MAX, ..EndedSessionRow::default() };
@@ -133,6 +134,7 @@ fn fixture_with(count: u64) -> (MapRows, Vec<NamesOnlyDrive>) {
             since: LogIndex(1),
             changed: WallTime(1),
             label: format!("drive-{drive}"),
+            class: None,
         };
         rows.0.insert(DriveRow::key(&DriveId(drive)), row.encode());
     }
@@ -158,7 +160,8 @@ fn run_scan(rows: &MapRows, drives: &Drives) -> ScanResult {
 fn scan_views(mut views: Vec<MapRows>, drives: &Drives) -> ScanResult {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     let (damaged, timers, config) = (BTreeSet::new(), DriveStateTimers::default(), RepairConfig::default());
-    let input = ScanInput { drives, damaged: &damaged, now: WallTime(1), timers: &timers, ring: None, config: &config };
+    let input =
+        ScanInput { drives, damaged: &damaged, now: WallTime(1), timers: &timers, rebalances: false, config: &config };
     runtime.block_on(run(|| std::future::ready(Ok(views.pop().unwrap())), input)).unwrap()
 }
 

@@ -30,6 +30,8 @@ pub enum JobKind {
     Rebalance,
     /// Rewrites buckets whose profile has changed. The remaining work counts versions not yet examined.
     Profile,
+    /// Moves versions to the storage class that lifecycle rules prescribe. The remaining work counts versions not yet examined.
+    Transition,
     /// Rewrites mostly dead or small stripes into full ones.
     Compact,
     /// Packs inline extents into stripes.
@@ -41,7 +43,7 @@ pub enum JobKind {
 impl JobKind {
     /// Whether the scan counts this job's remaining work. The other jobs report it themselves.
     fn is_counted_by_scan(self) -> bool {
-        !matches!(self, Self::Profile | Self::Compact | Self::Pack | Self::Collect)
+        !matches!(self, Self::Profile | Self::Transition | Self::Compact | Self::Pack | Self::Collect)
     }
 }
 
@@ -78,7 +80,7 @@ impl Amount {
         self.bytes += other.bytes;
     }
 
-    fn subtract(&mut self, other: Self) {
+    pub(crate) fn subtract(&mut self, other: Self) {
         self.chunks = self.chunks.saturating_sub(other.chunks);
         self.bytes = self.bytes.saturating_sub(other.bytes);
     }

@@ -89,8 +89,7 @@ impl Situation {
             placed().map(|(position, _)| position).filter(|&position| is_missing(position)).collect();
         if missing.is_empty() {
             let Self { states, draining, usable, rebalance, .. } = self;
-            let ring = rebalance.as_ref().map(|layout| &layout.ring);
-            return Relocator { states, draining, usable, ring }.moves(stripe, row);
+            return Relocator { states, draining, usable, rebalance: rebalance.as_deref() }.moves(stripe, row);
         }
         let unreachable = placed().filter(|(_, placed)| self.unresponsive.contains(&placed.drive)).map(|(at, _)| at);
         let margin = u8::try_from(row.shape.geometry.margin(unreachable.chain(missing.iter().copied()))).ok()?;

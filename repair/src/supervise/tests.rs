@@ -29,6 +29,7 @@ impl Cluster {
             since: LogIndex(1),
             changed: WallTime(0),
             label: String::new(),
+            class: None,
         };
         let places = (1..=nodes).flat_map(|node| (0..drives_each).map(move |drive| (node, drive)));
         Self {

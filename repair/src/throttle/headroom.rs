@@ -6,6 +6,9 @@
 use cairn_core::chunk_store::DriveHealth;
 use cairn_core::units::{GIB, MIB};
 use cairn_core::{DriveId, Drives};
+use cairn_placement::StripePlacer;
+use cairn_state_machine::RowError;
+use cairn_state_machine::rows::profile::ProfileId;
 use cairn_state_machine::rows::topology::DriveState;
 
 /// This fraction of each drive is left to clients, who need space while old chunks wait for garbage collection.
@@ -32,14 +35,21 @@ impl Headroom {
         Self(healths.filter(|health| health.writable.is_ok() && health.total_bytes > 0).collect())
     }
 
+    /// Measures the drives that a new stripe of the profile would use, if it needs at least `drives_min`.
+    pub(crate) fn of_profile(stripes: &StripePlacer, profile: ProfileId, drives_min: usize) -> Result<Self, RowError> {
+        let layout = stripes.topology.layout()?;
+        let (_, usable) = layout.select(profile, stripes.topology.usable(&layout), drives_min);
+        Ok(Self::measure(usable.iter().map(|drive| (drive, DriveState::Active)), &stripes.drives))
+    }
+
     /// Whether a drive has nothing free beyond the margin.
     pub(crate) fn is_low(&self) -> bool {
         self.0.iter().any(|health| spare_bytes(health) == 0)
     }
 
-    /// The number of drives that have free space beyond the margin.
-    pub(crate) fn drives_with_space(&self) -> usize {
-        self.0.iter().filter(|health| spare_bytes(health) > 0).count()
+    /// Whether drives are low on space, and fewer than `drives` are not.
+    pub(crate) fn is_exhausted(&self, drives: usize) -> bool {
+        self.is_low() && self.0.iter().filter(|health| spare_bytes(health) > 0).count() < drives
     }
 
     /// The largest chunk that this many drives have space for, including the margin.

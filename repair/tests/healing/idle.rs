@@ -123,7 +123,8 @@ fn idle_node_frees_and_stops_reading_the_rows_of_deleted_stripes() {
 
         let (view, drives) = (cluster.client.read_stale(), &cluster.drives.drives);
         let (damaged, timers) = (&BTreeSet::new(), &DriveStateTimers::default());
-        let input = ScanInput { drives, damaged, now: cluster.clock.wall(), timers, ring: None, config: &config };
+        let input =
+            ScanInput { drives, damaged, now: cluster.clock.wall(), timers, rebalances: false, config: &config };
         let gc = async {
             let mut queues = GarbageQueues::default();
             queues.refresh(&view, view.index(), cluster.client.session()).unwrap();

@@ -19,7 +19,7 @@ use crate::cluster::{TestCluster, run};
 /// A short day keeps the test fast, since other tasks poll four times per simulated second.
 const DAY_SECONDS: u32 = 60;
 
-fn rule(prefix: &str) -> LifecycleRule {
+pub fn rule(prefix: &str) -> LifecycleRule {
     LifecycleRule {
         id: prefix.to_owned(),
         enabled: true,
@@ -27,10 +27,11 @@ fn rule(prefix: &str) -> LifecycleRule {
         expiration: None,
         noncurrent: None,
         abort_uploads_days: None,
+        transitions: None,
     }
 }
 
-async fn propose(cluster: &TestCluster, operation: Operation) {
+pub async fn propose(cluster: &TestCluster, operation: Operation) {
     let outcomes = cluster.client.propose(vec![operation]).await.unwrap();
     assert!(!matches!(outcomes[0], Outcome::Rejected(_)), "{outcomes:?}");
 }
@@ -40,7 +41,7 @@ async fn daemon(cluster: &TestCluster) -> RepairDaemon {
     RepairDaemon::start(cluster.deps().await, config)
 }
 
-async fn configure(cluster: &TestCluster, rules: Vec<LifecycleRule>) {
+pub async fn configure(cluster: &TestCluster, rules: Vec<LifecycleRule>) {
     let config = BucketConfig::Lifecycle(rules);
     propose(cluster, Operation::PutBucketConfig { id: cluster.bucket, config }).await;
 }

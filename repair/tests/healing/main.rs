@@ -24,3 +24,4 @@ mod recovery;
 mod reshaping;
 mod settings;
 mod streaming;
+mod tiers;

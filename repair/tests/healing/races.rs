@@ -24,7 +24,7 @@ async fn plan(cluster: &TestCluster) -> Plan {
     let now = WallTime(cluster.clock.wall().0 + 3_600_000);
     let (damaged, timers) = (BTreeSet::new(), DriveStateTimers::default());
     let (drives, timers) = (&cluster.drives.drives, &timers);
-    let input = ScanInput { drives, damaged: &damaged, now, timers, ring: None, config: &config };
+    let input = ScanInput { drives, damaged: &damaged, now, timers, rebalances: false, config: &config };
     let plan = scan::run(|| cluster.client.read(), input).await.unwrap().plan;
     check(&plan).unwrap();
     plan

@@ -320,6 +320,7 @@ fn nothing_is_deleted_or_rewritten_until_the_recovery_is_finished() {
             expiration: Some(Expiration::Date(cairn_core::WallTime(0))),
             noncurrent: None,
             abort_uploads_days: None,
+            transitions: None,
         };
         let config = BucketConfig::Lifecycle(vec![rule]);
         propose(cluster, vec![Operation::PutBucketConfig { id: cluster.bucket, config }]).await;

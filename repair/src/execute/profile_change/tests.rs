@@ -2,10 +2,16 @@
 
 use std::time::Duration;
 
-use cairn_core::{DriveId, LogIndex, MonotonicTime, SessionId, StripeShape, VersionId, WallTime, WriteId};
+use cairn_core::{
+    DriveId, ExtentId, LogIndex, MonotonicTime, ObjectKey, SessionId, StripeId, StripeShape, VersionId, WallTime,
+    WriteId,
+};
 use cairn_state_machine::MapRows;
-use cairn_state_machine::rows::object::{Attributes, Content, ContentHeaders, Etag, ExtentRange, VersionKind};
-use cairn_state_machine::rows::stripe::PlacedChunk;
+use cairn_state_machine::rows::extent::{ExtentPlace, ExtentRow};
+use cairn_state_machine::rows::object::{
+    Attributes, Content, ContentHeaders, Etag, ExtentRange, ObjectRow, VersionKind,
+};
+use cairn_state_machine::rows::stripe::{PlacedChunk, StripeRow};
 use cairn_state_machine::rows::upload::{UploadId, UploadRow};
 
 use super::*;
@@ -42,8 +48,16 @@ fn object(rows: &mut MapRows, key: &str, counter: u64, stripe: Option<StripeId>,
     let content = Content::Ranges(vec![ExtentRange { extent, offset: 0, length }]);
     let version = VersionId { index: LogIndex(counter), ordinal: 0 };
     let kind = VersionKind::Object { attributes, content };
-    let row =
-        ObjectRow { version, null: true, modified: WallTime(0), kind, older_null: None, writer: None, since: None };
+    let row = ObjectRow {
+        version,
+        null: true,
+        modified: WallTime(0),
+        kind,
+        older_null: None,
+        writer: None,
+        since: None,
+        origin: None,
+    };
     put(rows, &(BUCKET, ObjectKey::new(key).unwrap()), &row);
 }
 

@@ -26,6 +26,7 @@ fn policy_with(
         since: LogIndex(1),
         changed: WallTime(changed * 1000),
         label: String::new(),
+        class: None,
     };
     let drives = (0..).map(DriveId).zip(drives.iter().map(row)).collect();
     GeometryPolicy::new(

@@ -86,6 +86,7 @@ mod tests {
                     since,
                     changed,
                     label: String::new(),
+                    class: None,
                 };
                 drives.insert(DriveId(drive), row);
             }

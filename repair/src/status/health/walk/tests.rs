@@ -35,7 +35,16 @@ fn version(index: u64, content: Option<(u64, Content)>) -> ObjectRow {
         content,
     });
     let version = VersionId { index: LogIndex(index), ordinal: 0 };
-    ObjectRow { version, null: true, modified: WallTime(0), kind, older_null: None, writer: None, since: None }
+    ObjectRow {
+        version,
+        null: true,
+        modified: WallTime(0),
+        kind,
+        older_null: None,
+        writer: None,
+        since: None,
+        origin: None,
+    }
 }
 
 /// Two buckets; stripe n has its chunks on drives n to n+3. The long object has 700 extents in stripe 1, and one in stripe 3.
