@@ -106,6 +106,7 @@ impl Authenticator {
         // A malformed query carries no usable signature. s3s reports the error.
         let parsed = query_string::pairs(head.uri.query().unwrap_or_default()).ok();
         let pairs = parsed.as_deref().unwrap_or_default();
+        sigv4::require_signed_stamp(&head.headers)?;
         match scheme::detect(head, pairs)? {
             AuthScheme::Form => return Ok(Verification::Form),
             AuthScheme::SigV2 => return Box::pin(self.verify_sigv2(head)).await.map(|()| Verification::SigV2),

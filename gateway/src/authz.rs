@@ -12,6 +12,7 @@ pub mod bucket_access;
 pub mod decision;
 pub mod explain;
 pub mod log_delivery;
+pub mod read_through;
 pub mod request_context;
 pub mod requirements;
 
@@ -28,6 +29,7 @@ use self::account_access::AccountAccess;
 use self::authorized_write::{AuthorizedWrite, RequestHead};
 use self::bucket_access::AccessConfigCache;
 use self::decision::Decision;
+use self::read_through::Sources;
 use self::request_context::RequestContext;
 use self::requirements::RequiredGrant;
 use crate::http::peer::Peer;
@@ -61,6 +63,7 @@ pub struct Authorizer {
     pub client: Client,
     /// The source of time for policy conditions.
     pub clock: Arc<dyn Clock>,
+    pub sources: Sources,
 }
 
 impl Authorizer {
@@ -91,9 +94,21 @@ impl Authorizer {
         // These writes read nothing that their guard does not cover, so a local view saves a round trip to the leader.
         let local = principal.is_root() && matches!(operation, "PutObject" | "DeleteObject");
         let decide = |view| Decision::make(&self.configs, view, path, &request_context);
-        let decision = match local.then(|| decide(self.client.read_stale()).ok()).flatten() {
+        let stale = local.then(|| decide(self.client.read_stale()).ok()).flatten();
+        let decision = match stale.filter(|decision| !decision.involves_migration()) {
             Some(decision) => decision,
-            None => decide(self.client.read().await?)?,
+            None => {
+                let view = self.client.read().await?;
+                match decide(view.clone()) {
+                    Ok(decision) if !decision.involves_migration() => decision,
+                    // A denial may be due to an object that is not here yet.
+                    first @ (Ok(_) | Err(GatewayError::Denied(_))) => {
+                        let authorizer = (&self.client, &self.configs);
+                        Box::pin(self.sources.decide(authorizer, (first, view), path, &request_context)).await?
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
         };
         if matches!(*method, Method::GET | Method::HEAD) {
             return Ok(Authorization::Read(decision));

@@ -9,10 +9,13 @@ use cairn_state_machine::rows::lifecycle::Day;
 use hmac::Hmac;
 use sha2::Sha256;
 
+use crate::authz::read_through::Sources;
+
 /// The services and settings that are available to every S3 operation.
 #[derive(Debug)]
 pub struct Context {
-    pub objects: ObjectStore,
+    pub objects: Arc<ObjectStore>,
+    pub sources: Sources,
     pub client: Client,
     pub clock: Arc<dyn Clock>,
     /// The gateway's region. `None` accepts any region.

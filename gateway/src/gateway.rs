@@ -13,6 +13,7 @@ use cairn_identity::query::QueryApi;
 use cairn_identity::sso::Sso;
 use cairn_metadata::Client;
 use cairn_objects::budget::{BUDGET_BYTES_MIN, MemoryBudget};
+use cairn_objects::remote::MigrationSource;
 use cairn_objects::{MasterKeys, ObjectStore, StoreConfig};
 use cairn_state_machine::rows::lifecycle::Day;
 use futures::FutureExt as _;
@@ -23,13 +24,13 @@ use s3s::config::StaticConfigProvider;
 
 use s3s::service::S3ServiceBuilder;
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::authn::access_keys::{self, AccessKeyCache};
 use crate::authn::key_use::KeyUse;
 use crate::authn::{Authenticator, s3s_config};
 use crate::authz::Authorizer;
+use crate::authz::read_through::Sources;
 use crate::context::Context;
 use crate::frontend::{self, Frontend, FrontendHandler};
 use crate::http::budgets::Budgets;
@@ -56,6 +57,7 @@ use crate::request::route::Routes;
 use crate::request::service::{RequestBody, Service};
 use crate::request::subresource::Subresources;
 use crate::s3::bucket::changes::ChangeFeed;
+use crate::s3::bucket::waiters::Waiters;
 use crate::web::WebContext;
 use crate::web::console::ConsoleAddress;
 
@@ -195,8 +197,10 @@ impl Gateway {
         };
         let objects =
             ObjectStore::start(store, client.clone(), drives, pool, faults, Arc::clone(&clock), Arc::clone(&entropy));
+        let sources = Sources::default();
         let context = Context {
-            objects,
+            sources: sources.clone(),
+            objects: Arc::new(objects),
             client: client.clone(),
             clock: Arc::clone(&clock),
             region: config.region.clone(),
@@ -213,7 +217,8 @@ impl Gateway {
             hosts: hosts.clone(),
             clock: Arc::clone(&clock),
         });
-        let authorizer = Authorizer { configs: Arc::default(), client: client.clone(), clock: Arc::clone(&clock) };
+        let authorizer =
+            Authorizer { configs: Arc::default(), client: client.clone(), clock: Arc::clone(&clock), sources };
         let request_metrics = RequestMetrics::default();
         let limiter = Arc::new(RateLimiter::new(Arc::clone(&clock)));
         let rate_limits = RateLimits { limiter, client: client.clone(), metrics: request_metrics.limits.clone() };
@@ -248,8 +253,8 @@ impl Gateway {
             authenticator: Arc::clone(&authenticator),
         };
         let shutdown = Shutdown::new(config.drain_delay, Arc::clone(&clock));
-        let waiting = Semaphore::new(config.connections_max.div_ceil(4).min(Semaphore::MAX_PERMITS));
-        let feed = ChangeFeed { authorizer: admission.authorizer.clone(), waiting, shutdown: shutdown.token() };
+        let waiters = Waiters::new(config.connections_max.div_ceil(4));
+        let feed = ChangeFeed { authorizer: admission.authorizer.clone(), waiters, shutdown: shutdown.token() };
         let subresources = Subresources { admission: admission.clone(), feed, context: Arc::clone(&dispatcher.0) };
         signed.set_route(Routes { admin, subresources, verified: verified.clone() });
         let s3 = signed.build();
@@ -296,6 +301,15 @@ impl Gateway {
 
     pub fn metrics(&self) -> &RequestMetrics {
         &self.service.request_metrics
+    }
+
+    /// Lets requests reach the keys that migrations have not copied yet. Only the first call has an effect.
+    pub fn set_migration_source(&self, source: Arc<dyn MigrationSource>) {
+        self.service.fast_path.context.sources.0.get_or_init(|| source);
+    }
+
+    pub fn objects(&self) -> &Arc<ObjectStore> {
+        &self.service.fast_path.context.objects
     }
 
     pub fn master_keys(&self) -> &MasterKeys {

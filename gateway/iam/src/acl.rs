@@ -45,7 +45,7 @@ pub fn to_stored(owner: &str, bucket_owner: &str, grants: Vec<Grant>) -> Option<
 
 /// Whether any grant is to all users or to all authenticated users.
 pub fn is_public(grants: &[Grant]) -> bool {
-    grants.iter().any(|grant| matches!(grant.grantee, Grantee::Everyone | Grantee::Authenticated))
+    grants.iter().any(Grant::is_public)
 }
 
 /// The grantees to which `acl` gives the permission `wanted`.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use cairn_core::{BucketId, DataKey, ObjectKey, SessionId};
-use cairn_state_machine::operation::{Conditions, Guard, NewContent, Operation};
+use cairn_state_machine::operation::{Conditions, Guard, Import, NewContent, Operation};
 use cairn_state_machine::rows::acl::Acl;
 use cairn_state_machine::rows::object::{Attributes, Checksum, Etag};
 use cairn_state_machine::rows::profile::ProfileId;
@@ -43,16 +43,14 @@ pub trait Reauthorize: Send {
 pub type EntryBuilder = Arc<dyn Fn(u64, Etag, Option<Checksum>) -> NewEntry + Send + Sync>;
 
 /// The metadata of a write, known once its body has been received.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "the large variant is the common one; boxing it would add an allocation to each PUT"
-)]
 #[derive(Debug, Clone)]
 pub enum NewEntry {
     Object {
         attributes: Attributes,
         conditions: Conditions,
     },
+    /// A version from the source of a migration.
+    Imported(Import, Attributes),
     Part {
         upload: UploadId,
         number: u16,
@@ -70,6 +68,10 @@ impl NewEntry {
             Self::Object { attributes, conditions } => {
                 let attributes = Attributes { acl, ..attributes };
                 Operation::PutObject { bucket, key, attributes, content, conditions, session }
+            }
+            Self::Imported(import, attributes) => {
+                let conditions = Conditions::default();
+                import.of(Operation::PutObject { bucket, key, attributes, content, conditions, session })
             }
             Self::Part { upload, number, size, md5, checksum } => {
                 Operation::PutPart { bucket, key, upload, number, size, md5, checksum, content, session }

@@ -128,8 +128,13 @@ impl From<Rejection> for ObjectError {
             | Rejection::HistoryFull { .. }
             | Rejection::AdministratorRequired { .. }
             | Rejection::JobRunning
+            | Rejection::Migrating
             | Rejection::BucketFilling
             | Rejection::TokenReused
+            | Rejection::TargetUnavailable { .. }
+            | Rejection::TargetUnsuitable { .. }
+            | Rejection::Superseded
+            | Rejection::LimitExceeded { .. }
             | Rejection::TooManyBuckets { .. }
             | Rejection::NoSuchUpload
             | Rejection::BucketNotEmpty

@@ -20,6 +20,7 @@ pub struct ObjectVersion {
     pub version: VersionId,
     /// The position of the last write to its row.
     pub revision: VersionId,
+    pub is_replica: bool,
     /// The version id for the response. `None` if the bucket was never versioned and the request named no version.
     pub version_id: Option<String>,
     pub modified: WallTime,
@@ -72,7 +73,7 @@ pub fn find(
     let is_versioned = bucket_row.versioning != Versioning::Off;
     let row = query::version(view, bucket, &key, version)?;
     let row = row.ok_or(if named { ObjectError::NoSuchVersion } else { ObjectError::NoSuchKey })?;
-    let revision = row.revision();
+    let (revision, is_replica) = (row.revision(), row.is_replica());
     let ObjectRow { version, null, modified, kind, .. } = row;
     let version_id = || format_version_id(version, null);
     let VersionKind::Object { attributes, content } = kind else {
@@ -80,7 +81,8 @@ pub fn find(
     };
     // A bucket that was never versioned reports no version ids.
     let version_id = (is_versioned || named).then(version_id);
-    Ok(ObjectVersion { view: view.clone(), bucket, key, version, revision, version_id, modified, attributes, content })
+    let view = view.clone();
+    Ok(ObjectVersion { view, bucket, key, version, revision, is_replica, version_id, modified, attributes, content })
 }
 
 pub fn format_version_id(version: VersionId, null: bool) -> String {

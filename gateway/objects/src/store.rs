@@ -168,6 +168,10 @@ impl ObjectStore {
         &self.data_keys
     }
 
+    pub fn read_budget(&self) -> &MemoryBudget {
+        &self.reader.budget
+    }
+
     /// The thread pool for CPU-intensive work on object data.
     pub fn pool(&self) -> &CodingPool {
         &self.stripes.pool

@@ -4,6 +4,7 @@
 pub mod fast_verify;
 pub mod signing_key;
 
+use cairn_state_machine::rows::replication::Stamp;
 use http::{HeaderMap, HeaderValue, header, request};
 use s3s::region::Region;
 use s3s::{S3Error, S3Result, s3_error};
@@ -57,6 +58,19 @@ pub fn validate(head: &request::Parts, pairs: &[Pair<'_>], server_region: &str) 
         return validate_query(pairs, server_region);
     }
     Ok(())
+}
+
+/// The holder of a presigned URL could otherwise mark a write as a replica, and so exempt it from replication.
+pub fn require_signed_stamp(headers: &HeaderMap) -> S3Result<()> {
+    if !headers.contains_key(Stamp::HEADER) {
+        return Ok(());
+    }
+    let components = headers.get(header::AUTHORIZATION).and_then(|sent| sent.to_str().ok()?.strip_prefix(ALGORITHM));
+    let signed = components.unwrap_or_default().split(',').find_map(|it| it.trim().strip_prefix("SignedHeaders="));
+    if signed.is_some_and(|names| names.split(';').any(|name| name == Stamp::HEADER)) {
+        return Ok(());
+    }
+    Err(s3_error!(AccessDenied, "The header {} must be signed in the Authorization header.", Stamp::HEADER))
 }
 
 fn validate_header(sent: &str, headers: &HeaderMap, server_region: &str) -> S3Result<()> {

@@ -14,6 +14,7 @@ use http::{HeaderMap, Uri};
 
 use crate::authz::bucket_access::AccessConfigCache;
 use crate::authz::decision::Decision;
+use crate::authz::read_through::{Import, Sources};
 use crate::authz::request_context::RequestContext;
 use crate::http::peer::Peer;
 use crate::protocol::error::{GatewayError, unexpected};
@@ -92,6 +93,22 @@ impl AuthorizedWrite {
     pub async fn peek(&mut self) -> Result<&Decision, GatewayError> {
         let decision = self.decide().await?;
         Ok(self.first.insert(decision))
+    }
+
+    /// Imports the keys that `needed` finds missing, so that later decisions see them.
+    pub async fn import(
+        &mut self,
+        sources: &Sources,
+        needed: impl FnOnce(&Decision, RequestContext<'_>) -> Result<Vec<Import>, GatewayError>,
+    ) -> Result<(), GatewayError> {
+        let decision = self.decide().await?;
+        let imports = needed(&decision, self.request_context())?;
+        if imports.is_empty() {
+            self.first = Some(decision);
+            return Ok(());
+        }
+        drop(decision);
+        Box::pin(sources.import(imports)).await
     }
 
     /// Proposes the operation that `build` derives from a decision. If the state machine finds the decision stale, the

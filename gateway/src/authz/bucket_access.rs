@@ -290,7 +290,8 @@ impl BucketAccess {
     ) -> Result<Option<Attributes>, GatewayError> {
         let needed =
             requirement.object && self.object_inputs(requirement, request_context.principal) != ObjectInputs::None;
-        Ok(object_ref.filter(|_| needed).map(|object_ref| self.object(object_ref)).transpose()?.flatten())
+        let Some(object_ref) = object_ref.filter(|_| needed) else { return Ok(None) };
+        Ok(self.object(object_ref)?.or_else(|| request_context.remote.cloned()))
     }
 
     fn resource(&self, subject: Option<ObjectRef<'_>>) -> String {

@@ -9,12 +9,14 @@ use cairn_core::{BucketId, ObjectKey};
 use cairn_iam::{Principal, history};
 use cairn_metadata::query::Moment;
 use cairn_metadata::{View, query};
+use cairn_objects::remote::RemoteObject;
 use cairn_objects::{ObjectError, ObjectVersion, lookup};
 use cairn_state_machine::operation::{Guard, ObjectGuard, VersionChoice};
 use cairn_state_machine::rows::bucket::BucketRow;
 use cairn_state_machine::rows::config::{BucketConfig, BucketConfigRow, ConfigKind};
 use cairn_state_machine::rows::history::DeletedBucketRow;
 use cairn_state_machine::rows::limit::{LimitScope, RateLimit};
+use cairn_state_machine::rows::migration::{self, MigrationRow};
 use cairn_state_machine::{Rejection, Row};
 use s3s::dto::CopySource;
 use s3s::s3_error;
@@ -50,7 +52,7 @@ struct Past {
 }
 
 impl Target {
-    fn resolve(view: &View, bucket: &str) -> Result<Self, GatewayError> {
+    pub(super) fn resolve(view: &View, bucket: &str) -> Result<Self, GatewayError> {
         let (named, moment) = match Alias::from_name(bucket)? {
             Some(Alias { bucket, moment }) => (bucket, Some(moment)),
             None => (AliasBucket::Name(names::bucket(bucket).map_err(|_| ObjectError::NoSuchBucket)?), None),
@@ -65,6 +67,43 @@ impl Target {
         let (bucket, row) = found.ok_or(ObjectError::NoSuchBucket)?;
         let past = moment.map(|moment| Box::new(Past { moment, is_deleted, view: None }));
         Ok(Self { bucket, row, key: None, version: None, upload: None, past })
+    }
+
+    /// What the path and the query of a request name.
+    pub(super) fn of_request(
+        view: &View,
+        (bucket, key): (&str, Option<&str>),
+        request_context: &RequestContext<'_>,
+    ) -> Result<Self, GatewayError> {
+        let pairs = query_string::pairs(request_context.uri.query().unwrap_or_default())?;
+        let parameter = |name| pairs.iter().find(|pair| pair.name == name).map(|pair| pair.value.to_string());
+        let (version, upload) = (parameter("versionId"), parameter("uploadId"));
+        Ok(Self { key: key.map(str::to_owned), version, upload, ..Self::resolve(view, bucket)? })
+    }
+
+    /// What `x-amz-copy-source` names, if the request is a copy.
+    pub(super) fn of_copy_source(
+        view: &View,
+        request_context: &RequestContext<'_>,
+    ) -> Result<Option<Self>, GatewayError> {
+        if !matches!(request_context.operation, "CopyObject" | "UploadPartCopy") {
+            return Ok(None);
+        }
+        let sent = text(request_context.headers, "x-amz-copy-source").unwrap_or_default();
+        let (long_alias, shortened) = alias::split_long_copy_source(sent).unzip();
+        match CopySource::parse(shortened.as_deref().unwrap_or(sent)) {
+            Ok(CopySource::Bucket { bucket, key, version_id }) => {
+                let (key, version) = (Some(key.into()), version_id.map(String::from));
+                Ok(Some(Self { key, version, ..Self::resolve(view, long_alias.unwrap_or(&bucket))? }))
+            }
+            Ok(_) => Err(s3_error!(NotImplemented, "Access points are not implemented.").into()),
+            Err(_) => Err(s3_error!(InvalidArgument, "Copy Source must mention the source bucket and key.").into()),
+        }
+    }
+
+    /// The migration whose source has the keys that are not here yet. An alias shows only what was here.
+    pub fn migration(&self, view: &View) -> Result<Option<MigrationRow>, GatewayError> {
+        Ok(migration::read_through(view, (self.bucket, &self.row))?.filter(|_| self.past.is_none()))
     }
 
     /// Checks that the bucket can be used, and resolves the moment of an alias. Only an authorized caller may get the error.
@@ -97,10 +136,14 @@ impl Target {
         if self.past.is_some() {
             request_context.principal.authorize_bucket(history::READ_HISTORY, &self.row, request_context)?;
         }
+        // The bucket policy is gone. Deleting a bucket must not be a way around its `Deny` statements.
+        if self.is_deleted() {
+            request_context.principal.authorize_bucket(history::UNDELETE_BUCKET, &self.row, request_context)?;
+        }
         Ok(())
     }
 
-    fn object_ref(&self) -> Option<ObjectRef<'_>> {
+    pub(super) fn object_ref(&self) -> Option<ObjectRef<'_>> {
         let (version, upload) = (self.version.as_deref(), self.upload.as_deref());
         self.key.as_deref().map(|key| ObjectRef { key, version, upload })
     }
@@ -133,6 +176,8 @@ pub struct Decision {
     target: Target,
     source: Option<Target>,
     inputs: ObjectInputs,
+    /// The object that a GET or HEAD was authorized for, if it is still at the source of a migration.
+    pub remote: Option<Box<RemoteObject>>,
 }
 
 /// Which attributes of the target object a decision depends on.
@@ -157,10 +202,7 @@ impl Decision {
     ) -> Result<Self, GatewayError> {
         let principal = request_context.principal.refresh((&view, view.index()))?;
         let mut request_context = RequestContext { principal: &principal, ..request_context.clone() };
-        let pairs = query_string::pairs(request_context.uri.query().unwrap_or_default())?;
-        let parameter = |name| pairs.iter().find(|pair| pair.name == name).map(|pair| pair.value.to_string());
-        let (version, upload) = (parameter("versionId"), parameter("uploadId"));
-        let mut target = Target { key: key.map(str::to_owned), version, upload, ..Target::resolve(&view, bucket)? };
+        let mut target = Target::of_request(&view, (bucket, key), &request_context)?;
         request_notes::target(target.row.name.as_str(), key, target.logged(configs, &view));
         target.authorize_alias(&request_context)?;
         let opened = target.open(&view, &request_context);
@@ -171,6 +213,7 @@ impl Decision {
             target,
             source: None,
             inputs: ObjectInputs::None,
+            remote: None,
         };
         decision.check_owner(&decision.target, text(request_context.headers, "x-amz-expected-bucket-owner"))?;
         let requirement = requirements::for_operation(request_context.operation).ok_or_else(denied)?;
@@ -241,20 +284,8 @@ impl Decision {
 
     /// Authorizes reading the source of a copy. If the copy takes over the source's tags, they become the request's tags.
     fn authorize_source(&self, request_context: &mut RequestContext<'_>) -> Result<Option<Target>, GatewayError> {
-        if !matches!(request_context.operation, "CopyObject" | "UploadPartCopy") {
-            return Ok(None);
-        }
-        let sent = text(request_context.headers, "x-amz-copy-source").unwrap_or_default();
-        let (long_alias, shortened) = alias::split_long_copy_source(sent).unzip();
-        let source = match CopySource::parse(shortened.as_deref().unwrap_or(sent)) {
-            Ok(CopySource::Bucket { bucket, key, version_id }) => {
-                self.open_source(long_alias.unwrap_or(&bucket), &key, version_id.as_deref(), request_context)?
-            }
-            Ok(_) => return Err(s3_error!(NotImplemented, "Access points are not implemented.").into()),
-            Err(_) => {
-                return Err(s3_error!(InvalidArgument, "Copy Source must mention the source bucket and key.").into());
-            }
-        };
+        let Some(source) = Target::of_copy_source(&self.view, request_context)? else { return Ok(None) };
+        let source = self.open_source(source, request_context)?;
         if self.principal.is_root() {
             return Ok(Some(source));
         }
@@ -273,18 +304,10 @@ impl Decision {
     }
 
     /// Authorizes reading an object in another bucket or alias, or in the same, as the source of a copy.
-    pub fn open_source(
-        &self,
-        bucket: &str,
-        key: &str,
-        version: Option<&str>,
-        request_context: &RequestContext<'_>,
-    ) -> Result<Target, GatewayError> {
+    fn open_source(&self, mut source: Target, request_context: &RequestContext<'_>) -> Result<Target, GatewayError> {
         let request_context = &RequestContext { principal: &self.principal, ..request_context.clone() };
-        let (named_key, version) = (Some(key.to_owned()), version.map(str::to_owned));
-        let mut source = Target { key: named_key, version, ..Target::resolve(&self.view, bucket)? };
         if let Some(logged) = source.logged(&self.configs, &self.view) {
-            request_notes::logged_source(logged, key);
+            request_notes::logged_source(logged, source.key.as_deref().unwrap_or_default());
         }
         self.check_owner(&source, text(request_context.headers, "x-amz-source-expected-bucket-owner"))?;
         source.authorize_alias(request_context)?;
@@ -333,6 +356,10 @@ impl Decision {
             None => None,
         };
         Ok(Guard { bucket: Some(self.bucket()), object, ..self.principal.guard(self.view.index()) })
+    }
+
+    pub fn involves_migration(&self) -> bool {
+        self.source.iter().chain([&self.target]).any(|target| target.row.migration.is_some())
     }
 
     pub fn principal(&self) -> &Principal {

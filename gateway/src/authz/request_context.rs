@@ -28,6 +28,8 @@ pub struct RequestContext<'r> {
     pub copied_tags: Option<tags::Tags>,
     /// For a hypothetical request, the values that replace those of the connection, the query and the headers.
     pub given: Option<&'r KeyValues>,
+    /// The attributes of the target, if it is still at the source of a migration.
+    pub remote: Option<&'r Attributes>,
 }
 
 impl<'r> RequestContext<'r> {
@@ -51,6 +53,7 @@ impl<'r> RequestContext<'r> {
             version: None,
             copied_tags: None,
             given: None,
+            remote: None,
         }
     }
 

@@ -2,6 +2,7 @@
 //! root.
 
 use cairn_state_machine::rows::acl::Permission;
+use cairn_state_machine::rows::replication::Stamp;
 
 use self::Permission::{Read, ReadAcl, Write, WriteAcl};
 use self::RequiredGrant::{Account, Bucket, Initiator, Object, Owner, UploadWriter};
@@ -79,6 +80,10 @@ pub const PUT_LEGAL_HOLD: Requirement = object("s3:PutObjectLegalHold", Owner);
 /// Required to delete an object under governance retention, or to shorten that retention.
 pub const BYPASS_GOVERNANCE: Requirement = object("s3:BypassGovernanceRetention", Owner);
 
+/// Required in addition for a replica, which is exempt from replication and carries its own time.
+const REPLICATE_OBJECT: Requirement = object("s3:ReplicateObject", Owner);
+const REPLICATE_DELETE: Requirement = object("s3:ReplicateDelete", Owner);
+
 pub fn for_operation(operation: &str) -> Option<Requirement> {
     Some(match operation {
         "ListBuckets" => bucket("s3:ListAllMyBuckets", Account),
@@ -114,11 +119,12 @@ pub fn for_operation(operation: &str) -> Option<Requirement> {
         "PutBucketWebsite" => bucket("s3:PutBucketWebsite", Owner),
         "DeleteBucketWebsite" => bucket("s3:DeleteBucketWebsite", Owner),
         "GetBucketReplication" => bucket("s3:GetReplicationConfiguration", Owner),
-        "DeleteBucketReplication" => bucket("s3:PutReplicationConfiguration", Owner),
+        "PutBucketReplication" | "DeleteBucketReplication" => bucket("s3:PutReplicationConfiguration", Owner),
         "GetBucketLogging" => bucket("s3:GetBucketLogging", Owner),
         "PutBucketLogging" => bucket("s3:PutBucketLogging", Owner),
         "GetBucketAbac" => bucket("s3:GetBucketAbac", Owner),
         "PutBucketAbac" => bucket("s3:PutBucketAbac", Owner),
+        "ListenBucketNotification" => bucket("s3:ListenBucketNotification", Owner),
         "GetBucketNotificationConfiguration" => bucket("s3:GetBucketNotification", Owner),
         "PutBucketNotificationConfiguration" => bucket("s3:PutBucketNotification", Owner),
         "GetBucketRequestPayment" => bucket("s3:GetBucketRequestPayment", Owner),
@@ -173,8 +179,11 @@ pub fn for_action(action: &str) -> Option<Requirement> {
         PutBucketLifecycleConfiguration GetObjectLockConfiguration PutObjectLockConfiguration";
     let action = cairn_iam::policy::s3_action(action)?;
     let operation = action.split_once(':')?.1.replace("ObjectVersion", "Object");
-    let candidates =
-        OTHERS.split(' ').chain([operation.as_str()]).filter_map(for_operation).chain([BYPASS_GOVERNANCE, HEAD_BUCKET]);
+    let candidates = OTHERS.split(' ').chain([operation.as_str()]).filter_map(for_operation).chain([
+        BYPASS_GOVERNANCE,
+        HEAD_BUCKET,
+        REPLICATE_DELETE,
+    ]);
     candidates
         .flat_map(|it| [it, Requirement { action: it.version_action, ..it }])
         .find(|it| it.action == action)
@@ -184,7 +193,7 @@ pub fn for_action(action: &str) -> Option<Requirement> {
 /// Conditions of writes that compare with the existing object.
 const IF_MATCH: &[&str] = &["if-match", "x-amz-if-match-last-modified-time", "x-amz-if-match-size"];
 
-/// The additional requirements that follow from a request's headers.
+/// The additional requirements that follow from a request's operation and headers.
 pub fn implied(requirement: &Requirement, request_context: &RequestContext<'_>) -> Vec<Requirement> {
     let headers = request_context.headers;
     let writes = requirement.action == PUT.action;
@@ -200,7 +209,10 @@ pub fn implied(requirement: &Requirement, request_context: &RequestContext<'_>) 
         (writes && headers.contains_key("x-amz-object-lock-legal-hold"), PUT_LEGAL_HOLD),
         // The result of a condition reveals something about the existing object.
         (conditional && (writes || *requirement == DELETE), GET),
+        // Events reveal what a listing with the same prefix does.
+        (request_context.operation == "ListenBucketNotification", LIST),
         (bypass.is_some_and(|value| value.eq_ignore_ascii_case("true")), BYPASS_GOVERNANCE),
+        (headers.contains_key(Stamp::HEADER), if writes { REPLICATE_OBJECT } else { REPLICATE_DELETE }),
     ];
     implied.into_iter().filter_map(|(applies, requirement)| applies.then_some(requirement)).collect()
 }
@@ -208,6 +220,12 @@ pub fn implied(requirement: &Requirement, request_context: &RequestContext<'_>) 
 /// Whether an operation with a request body changes an object that must already exist.
 pub fn modifies_existing_object(operation: &str) -> bool {
     matches!(operation, "PutObjectAcl" | "PutObjectTagging" | "PutObjectRetention" | "PutObjectLegalHold")
+}
+
+/// Whether an operation on an object has the same result whether or not the object exists, unless it has a condition or a version.
+pub fn ignores_existing_object(operation: &str) -> bool {
+    let writes = for_operation(operation).is_some_and(|requirement| requirement.action == PUT.action);
+    writes || matches!(operation, "DeleteObject" | "AbortMultipartUpload" | "ListParts")
 }
 
 /// Actions that a policy cannot deny to the root of the owning account, so that a lockout can always be undone.

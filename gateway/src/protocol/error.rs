@@ -265,7 +265,12 @@ fn rejection_error(rejection: &Rejection) -> S3Error {
         Rejection::HistoryExpired { oldest } => history_expired(rejection.to_string(), *oldest),
         Rejection::AdministratorRequired { .. } => s3_error!(AccessDenied, "Access denied: {rejection}."),
         Rejection::JobRunning => s3_error!(OperationAborted, "Please try again later: {rejection}."),
+        Rejection::Migrating => s3_error!(InvalidBucketState, "The request was refused: {rejection}."),
         Rejection::BucketFilling => s3_error!(ServiceUnavailable, "Please try again later: {rejection}."),
+        Rejection::TargetUnavailable { .. } | Rejection::TargetUnsuitable { .. } | Rejection::LimitExceeded { .. } => {
+            s3_error!(InvalidArgument, "Invalid configuration: {rejection}.")
+        }
+        Rejection::Superseded => custom_error(StatusCode::CONFLICT, "ReplicaSuperseded", rejection.to_string()),
         Rejection::TokenReused => {
             custom_error(StatusCode::BAD_REQUEST, "IdempotencyParameterMismatch", rejection.to_string())
         }

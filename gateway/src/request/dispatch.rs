@@ -313,12 +313,18 @@ impl S3 for Dispatcher {
         ok(PutBucketLoggingOutput {})
     }
 
+    async fn get_bucket_notification_configuration(
+        &self,
+        mut request: S3Request<GetBucketNotificationConfigurationInput>,
+    ) -> S3Result<S3Response<GetBucketNotificationConfigurationOutput>> {
+        ok(bucket::notification::get(&decision(&mut request)?)?)
+    }
+
     async fn put_bucket_notification_configuration(
         &self,
         mut request: S3Request<PutBucketNotificationConfigurationInput>,
     ) -> S3Result<S3Response<PutBucketNotificationConfigurationOutput>> {
-        authorized(&mut request)?.decide().await?;
-        bucket::noop_put::notification(&request.input.notification_configuration)?;
+        bucket::notification::put(authorized(&mut request)?, request.input.notification_configuration).await?;
         ok(PutBucketNotificationConfigurationOutput {})
     }
 
@@ -369,6 +375,29 @@ impl S3 for Dispatcher {
     ) -> S3Result<S3Response<DeleteBucketLifecycleOutput>> {
         bucket::lifecycle::delete(authorized(&mut request)?).await?;
         ok(DeleteBucketLifecycleOutput {})
+    }
+
+    async fn get_bucket_replication(
+        &self,
+        mut request: S3Request<GetBucketReplicationInput>,
+    ) -> S3Result<S3Response<GetBucketReplicationOutput>> {
+        ok(bucket::replication::get(&decision(&mut request)?)?)
+    }
+
+    async fn put_bucket_replication(
+        &self,
+        mut request: S3Request<PutBucketReplicationInput>,
+    ) -> S3Result<S3Response<PutBucketReplicationOutput>> {
+        bucket::replication::put(authorized(&mut request)?, request.input.replication_configuration).await?;
+        ok(PutBucketReplicationOutput {})
+    }
+
+    async fn delete_bucket_replication(
+        &self,
+        mut request: S3Request<DeleteBucketReplicationInput>,
+    ) -> S3Result<S3Response<DeleteBucketReplicationOutput>> {
+        authorized(&mut request)?.remove_config(ConfigKind::Replication).await?;
+        ok(DeleteBucketReplicationOutput {})
     }
 
     async fn get_bucket_website(

@@ -1,4 +1,4 @@
-//! Routes Cairn's own bucket subresources, which s3s cannot dispatch.
+//! Routes the bucket subresources of Cairn and MinIO, which s3s cannot dispatch.
 //!
 //! s3s verifies the signature. The request then passes the same admission as an S3 operation.
 
@@ -17,10 +17,14 @@ use crate::http::{query_string, url_encoding};
 use crate::request::admission::{self, Admission};
 use crate::s3::atomic::commit;
 use crate::s3::bucket::changes::ChangeFeed;
+use crate::s3::bucket::listen;
 
 /// The method, the query parameter and the name of each operation.
-const OPERATIONS: [(Method, &str, &str); 2] =
-    [(Method::GET, "cairn-changes", "GetChanges"), (Method::POST, "cairn-commit", "Commit")];
+const OPERATIONS: [(Method, &str, &str); 3] = [
+    (Method::GET, "cairn-changes", "GetChanges"),
+    (Method::POST, "cairn-commit", "Commit"),
+    (Method::GET, "events", listen::OPERATION),
+];
 
 #[derive(Debug)]
 pub struct Subresources {
@@ -31,7 +35,8 @@ pub struct Subresources {
 
 /// The operation, if the request is for one of these subresources. With any other method, validation rejects the parameter.
 pub fn operation(method: &Method, uri: &Uri) -> Option<&'static str> {
-    let pairs = query_string::pairs(uri.query().filter(|query| query.contains("cairn-"))?).ok()?;
+    let pairs =
+        query_string::pairs(uri.query().filter(|query| query.contains("cairn-") || query.contains("events="))?).ok()?;
     let is_sent = |parameter: &str| pairs.iter().any(|pair| pair.name == parameter);
     OPERATIONS.iter().find(|(expected, parameter, _)| expected == method && is_sent(parameter)).map(|it| it.2)
 }
@@ -52,9 +57,16 @@ impl Subresources {
         let request = AccessRequest { operation, method: &method, path: &path, uri: &uri, headers: &headers, peer };
         let (spec, admitted) = self.admission.admit((key.as_ref(), extensions.get()), request, monitor).await?;
         admission::expect_document(spec, &headers, monitor)?;
+        let has_condition = headers.keys().any(|name| name.as_str().starts_with("if-"));
         match admitted {
+            Authorization::Read(decision) if operation == listen::OPERATION => {
+                Ok(Box::pin(listen::listen(&self.feed, self.context.region.as_deref(), decision, request)).await?)
+            }
             Authorization::Read(decision) => Ok(self.feed.get(decision, request).await?),
             Authorization::Write(authorized) => {
+                if has_condition {
+                    return Err(s3_error!(InvalidRequest, "The conditions of a commit belong in its members."));
+                }
                 // The monitor has the limit.
                 let body = body.store_all_limited(usize::MAX).await.map_err(|error| BodyError::classify(&*error))?;
                 let result = Box::pin(commit::commit(&self.context, authorized, body)).await?;

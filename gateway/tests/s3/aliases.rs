@@ -212,6 +212,8 @@ async fn deleted_bucket_is_read_by_its_id() {
     as_user(http.request("PUT", "/bucket")).send().await.ok();
     let target = format!("/b{id}-old-s3alias/k");
     assert_eq!(server.user_allowed(&["*"], "arn:aws:s3:::bucket*").await.get(&target).await.ok().body, "first");
+    let reader = server.user_allowed(&["s3:*", "cairn:ReadHistory"], "arn:aws:s3:::bucket*").await;
+    reader.get(&target).await.assert_error(403, "AccessDenied");
     as_user(http.request("GET", &target)).send().await.assert_error(403, "AccessDenied");
     http.get(&format!("{ALIAS}/k")).await.assert_error(404, "NoSuchHistory");
 }

@@ -35,6 +35,7 @@ ListObjects | GET | /{b} | |
 ListObjectsV2 | GET | /{b}?list-type=2 | |
 ListObjectVersions | GET | /{b}?versions= | |
 GetChanges | GET | /{b}?cairn-changes= | |
+ListenBucketNotification | GET | /{b}?events=s3%3AObjectCreated%3APut | |
 ListMultipartUploads | GET | /{b}?uploads= | |
 GetBucketVersioning | GET | /{b}?versioning= | |
 PutBucketVersioning | PUT | /{b}?versioning= | | <VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>
@@ -78,6 +79,7 @@ PutBucketAccelerateConfiguration | PUT | /{b}?accelerate= | | <AccelerateConfigu
 GetBucketAbac | GET | /{b}?abac= | |
 PutBucketAbac | PUT | /{b}?abac= | | <AbacStatus><Status>Disabled</Status></AbacStatus>
 GetBucketReplication | GET | /{b}?replication= | |
+PutBucketReplication | PUT | /{b}?replication= | | <ReplicationConfiguration><Role></Role><Rule><Status>Disabled</Status><Filter></Filter><Destination><Bucket>arn:aws:s3:::t</Bucket></Destination></Rule></ReplicationConfiguration>
 DeleteBucketReplication | DELETE | /{b}?replication= | |
 ListBucketAnalyticsConfigurations | GET | /{b}?analytics= | |
 GetBucketAnalyticsConfiguration | GET | /{b}?analytics=&id=a | |
@@ -124,7 +126,6 @@ CompleteMultipartUpload | POST | /{b}/k?uploadId={u} | | <CompleteMultipartUploa
 /// Operations that use a write method but change nothing in the test's bucket, so they may take effect before the change.
 const NO_EFFECT: &[&str] = &[
     "DeleteBucketLifecycle",
-    "DeleteBucketReplication",
     "DeleteBucketWebsite",
     "PutBucketAbac",
     "PutBucketAccelerateConfiguration",
@@ -313,7 +314,11 @@ async fn race(server: &Server, name: &str, case: Case, change: Change, timing: T
         // On a single-threaded runtime the log cannot apply the change before the request has been polled.
         Timing::BeforeCommit => futures::join!(change, server.gateway.handle(head.body(Full::new(body)).unwrap())).1,
     };
-    let (parts, body) = response.into_parts();
+    let (parts, mut body) = response.into_parts();
+    if case.operation == "ListenBucketNotification" && parts.status.is_success() {
+        // This response never ends.
+        body = Default::default();
+    }
     TestResponse { status: parts.status, headers: parts.headers, body: body.collect().await.unwrap().to_bytes() }
 }
 

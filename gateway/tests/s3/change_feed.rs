@@ -8,10 +8,11 @@ use serde_json::{Value, json};
 use crate::support::client::{HttpClient, TestResponse};
 use crate::support::{ACCESS_KEY, Server};
 
-const WAITING_MAX: usize = 8;
+/// One account's share of eight places.
+const WAITING_MAX: usize = 6;
 
 async fn server() -> Server {
-    let config = GatewayConfig { connections_max: 4 * WAITING_MAX, ..GatewayConfig::default() };
+    let config = GatewayConfig { connections_max: 32, ..GatewayConfig::default() };
     let server = Server::with_config(6, config).await.with_bucket().await;
     server.change_history("bucket", HistoryChange::SetFeed(Some(3600))).await;
     server

@@ -216,6 +216,13 @@ async fn default_encryption_applies_and_nothing_stored_identifies_the_content() 
 }
 
 #[tokio::test]
+async fn conditional_header_is_refused() {
+    let server = server().await;
+    let commit = request(&server.http, &json!({"members": [{"op": "delete", "key": "a"}]}));
+    commit.header("if-none-match", "*").send().await.assert_error(400, "InvalidRequest");
+}
+
+#[tokio::test]
 async fn commit_needs_its_own_action() {
     let server = server().await;
     let http = &server.http;

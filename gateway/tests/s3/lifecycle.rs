@@ -39,8 +39,8 @@ async fn lifecycle_configuration_round_trips() {
         (
             "<Rule><Filter/><Status>Enabled</Status><Transition><Days>3</Days><StorageClass>GLACIER</StorageClass>\
              </Transition></Rule>",
-            501,
-            "NotImplemented",
+            400,
+            "InvalidStorageClass",
         ),
     ] {
         http.put(target, rules(rejected)).await.assert_error(status, code);
@@ -81,4 +81,40 @@ async fn responses_report_expiration_date_and_rule() {
     assert_eq!(initiated.header("x-amz-abort-rule-id"), "u");
     assert!(initiated.header("x-amz-abort-date").ends_with(" 00:00:00 GMT"), "{initiated:?}");
     server.check_invariants();
+}
+
+#[tokio::test]
+async fn transitions_are_validated_and_read_back() {
+    let server = Server::start().await.with_bucket().await;
+    server.add_class("COLD", "5+1").await;
+    let (http, target) = (&server.http, "/bucket?lifecycle=");
+    let rule = |actions: &[&str]| rules(&format!("<Rule><Filter/><Status>Enabled</Status>{}</Rule>", actions.concat()));
+    let to = |class: &str, time: &str| format!("<Transition>{time}<StorageClass>{class}</StorageClass></Transition>");
+    let (cold, date) = (to("COLD", "<Days>0</Days>"), "<Date>2030-01-01T00:00:00.000Z</Date>");
+    let noncurrent = "<NoncurrentVersionTransition><NewerNoncurrentVersions>2</NewerNoncurrentVersions>\
+        <NoncurrentDays>5</NoncurrentDays><StorageClass>COLD</StorageClass></NoncurrentVersionTransition>";
+    let header = "x-amz-transition-default-minimum-object-size";
+    for (current, minimum) in [(&cold, None), (&to("COLD", date), Some("all_storage_classes_128K"))] {
+        let request = http.request("PUT", target).body(rule(&[current, noncurrent]));
+        minimum.into_iter().fold(request, |request, minimum| request.header(header, minimum)).send().await.ok();
+        let fetched = http.get(target).await.ok();
+        let text = String::from_utf8_lossy(&fetched.body);
+        assert!(text.contains(current.as_str()) && text.contains(noncurrent), "{text}");
+        assert_eq!(fetched.header(header), minimum.unwrap_or("varies_by_storage_class"));
+    }
+    let expiry = "<NoncurrentVersionExpiration><NoncurrentDays>5</NoncurrentDays></NoncurrentVersionExpiration>";
+    for (actions, code) in [
+        ([&to("COLD", ""), ""], "MalformedXML"),
+        ([&to("COLD", "<Days>-1</Days>"), ""], "InvalidArgument"),
+        ([&to("STANDARD_IA", date), ""], "InvalidStorageClass"),
+        ([&cold, &to("COLD", "<Days>1</Days>")], "InvalidRequest"),
+        ([&cold, &to("STANDARD", "<Days>0</Days>")], "InvalidArgument"),
+        ([&cold, &to("STANDARD", date)], "InvalidRequest"),
+        ([&cold, &format!("<Expiration>{date}</Expiration>")], "InvalidRequest"),
+        ([noncurrent, expiry], "InvalidArgument"),
+    ] {
+        http.put(target, rule(&actions)).await.assert_error(400, code);
+    }
+    http.request("PUT", "/locked").header("x-amz-bucket-object-lock-enabled", "true").send().await.ok();
+    http.put("/locked?lifecycle=", rule(&[&cold])).await.assert_error(400, "InvalidRequest");
 }

@@ -8,11 +8,6 @@ async fn unsupported_configurations_read_as_absent() {
     let http = &server.http;
     http.put("/bucket", "").await.ok();
     http.put("/bucket/k", "text").await.ok();
-    http.get("/bucket?replication=").await.assert_error(404, "ReplicationConfigurationNotFoundError");
-    assert_eq!(http.delete("/bucket?replication=").await.status, 204);
-    http.get("/missing?replication=").await.assert_error(404, "NoSuchBucket");
-    http.delete("/missing?replication=").await.assert_error(404, "NoSuchBucket");
-    http.put("/bucket?replication=", "<Wish/>").await.assert_error(501, "NotImplemented");
     http.get("/bucket?object-lock=").await.assert_error(404, "ObjectLockConfigurationNotFoundError");
     http.get("/bucket/k?retention=").await.assert_error(400, "InvalidRequest");
     http.get("/bucket/k?legal-hold=").await.assert_error(400, "InvalidRequest");
@@ -48,22 +43,15 @@ async fn unsupported_configurations_accept_only_disabled_state() {
     let server = Server::start().await;
     let http = &server.http;
     http.put("/bucket", "").await.ok();
-    let queue = "<Queue>arn:aws:sqs:us-east-1:1:queue</Queue><Event>s3:ObjectCreated:*</Event>";
     for (subresource, element, disabled, enabled) in [
-        ("notification", "NotificationConfiguration", "", format!("<QueueConfiguration>{queue}</QueueConfiguration>")),
-        ("accelerate", "AccelerateConfiguration", "<Status>Suspended</Status>", "<Status>Enabled</Status>".into()),
-        ("abac", "AbacStatus", "<Status>Disabled</Status>", "<Status>Enabled</Status>".into()),
-        (
-            "requestPayment",
-            "RequestPaymentConfiguration",
-            "<Payer>BucketOwner</Payer>",
-            "<Payer>Requester</Payer>".into(),
-        ),
+        ("accelerate", "AccelerateConfiguration", "<Status>Suspended</Status>", "<Status>Enabled</Status>"),
+        ("abac", "AbacStatus", "<Status>Disabled</Status>", "<Status>Enabled</Status>"),
+        ("requestPayment", "RequestPaymentConfiguration", "<Payer>BucketOwner</Payer>", "<Payer>Requester</Payer>"),
     ] {
         let document = |content: &str| format!("<{element}>{content}</{element}>");
         http.put(&format!("/bucket?{subresource}="), document(disabled)).await.ok();
         http.put(&format!("/missing?{subresource}="), document(disabled)).await.assert_error(404, "NoSuchBucket");
-        http.put(&format!("/bucket?{subresource}="), document(&enabled)).await.assert_error(501, "NotImplemented");
+        http.put(&format!("/bucket?{subresource}="), document(enabled)).await.assert_error(501, "NotImplemented");
         http.put(&format!("/bucket?{subresource}="), "<Wish/>").await.assert_error(400, "MalformedXML");
     }
 }

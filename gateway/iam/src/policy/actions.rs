@@ -32,7 +32,9 @@ const CAIRN_ACTIONS: &str = "AddDrive ApplyProfile ChangeRaft CheckNodeStop Chec
     GetQuarantine GetRaft GetRecovery GetRewrap GetScrub GetSecretFingerprints GetStatus GetTrace ListAccounts ListBackup \
     ListBuckets ListLimits ListProfiles ListUnreadable ManageAccount ManageSso PlanDrain PlanProfile PlanRebalance PlanRewrap \
     PurgeQuarantine PutProfile ReadLog ReloadMasterKeys RemoveNode RevokeAccountSessions RotateSecret SalvageObjects \
-    SetBucketLimit SetBucketQuota SetLimits SetZone StartAudit StartRewrap StartScrub StopRewrap VerifyBackup";
+    SetBucketLimit SetBucketQuota SetLimits SetZone StartAudit StartRewrap StartScrub StopRewrap VerifyBackup \
+    ControlMigration ListMigrations ReadMigrationSource StartMigration \
+    ClearFailures ListConsumers ListFailures ListTargets PutTarget RemoveTarget RetryFailures TestTarget VerifyReplica";
 
 const STS_ACTIONS: &str = "AssumeRole AssumeRoleWithLDAPIdentity AssumeRoleWithSAML AssumeRoleWithWebIdentity AssumeRoot \
     DecodeAuthorizationMessage GetAccessKeyInfo GetCallerIdentity GetFederationToken GetServiceBearerToken GetSessionToken \

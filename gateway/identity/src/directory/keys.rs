@@ -120,6 +120,14 @@ impl Access<'_> {
         Ok(())
     }
 
+    /// Like [`Self::import_key`], and disables the key in the same change.
+    pub fn import_disabled_key(&mut self, user: &str, id: &str, secret: &str, expires: Option<WallTime>) -> Result<()> {
+        self.open_owner(KeyOwner::User(user), "iam:UpdateAccessKey")?;
+        self.import_key(user, id, secret, expires)?;
+        self.changes.push(IdentityChange::SetKeyActive(id.to_owned(), false));
+        Ok(())
+    }
+
     /// Whether this is the secret of a key. The hashes are compared in constant time.
     pub fn has_secret(&self, id: &str, key: &AccessKeyRow, secret: &str) -> bool {
         let stored = self.directory.secrets.decrypt(id, &key.encrypted_secret);

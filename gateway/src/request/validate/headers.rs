@@ -78,7 +78,9 @@ fn validate_value(spec: &OperationSpec, name: &str, value: &str) -> S3Result<()>
         "x-amz-object-annotation-directive" => matches!(value, "COPY" | "EXCLUDE"),
         // Objects are never archived, so there is no restore status to report.
         "x-amz-optional-object-attributes" => value == "RestoreStatus",
-        "x-amz-transition-default-minimum-object-size" => value == "all_storage_classes_128K",
+        "x-amz-transition-default-minimum-object-size" => {
+            matches!(value, "all_storage_classes_128K" | "varies_by_storage_class")
+        }
         "x-amz-checksum-mode" => value.eq_ignore_ascii_case("enabled"),
         _ => true,
     };

@@ -87,8 +87,13 @@ const READ: &[&str] = &[
     "versionId",
 ];
 
-const READ_HEADERS: &[&str] =
-    &["x-amz-checksum-mode", "x-amz-request-payer", "x-amz-server-side-encryption-customer-*"];
+/// `mc` sends the tagging directive with its downloads. As on AWS, it has no effect there.
+const READ_HEADERS: &[&str] = &[
+    "x-amz-checksum-mode",
+    "x-amz-request-payer",
+    "x-amz-server-side-encryption-customer-*",
+    "x-amz-tagging-directive",
+];
 
 const COPY_HEADERS: &[&str] = &[
     "x-amz-acl",
@@ -179,6 +184,7 @@ const OPERATIONS: &[OperationSpec] = &[
             "x-amz-storage-class",
             "x-amz-tagging",
             "x-amz-website-redirect-location",
+            "x-cairn-replica",
         ],
         body: BodyKind::Object,
     },
@@ -203,6 +209,12 @@ const OPERATIONS: &[OperationSpec] = &[
     OperationSpec {
         name: "GetChanges",
         query: &["after", "cairn-changes", "max", "prefix", "wait"],
+        headers: &[],
+        body: BodyKind::None,
+    },
+    OperationSpec {
+        name: "ListenBucketNotification",
+        query: &["events", "ping", "prefix", "suffix"],
         headers: &[],
         body: BodyKind::None,
     },
@@ -249,6 +261,14 @@ const OPERATIONS: &[OperationSpec] = &[
         body: DOCUMENT,
     },
     OperationSpec { name: "DeleteBucketLifecycle", query: &["lifecycle"], headers: &[], body: BodyKind::None },
+    OperationSpec { name: "GetBucketReplication", query: &["replication"], headers: &[], body: BodyKind::None },
+    OperationSpec {
+        name: "PutBucketReplication",
+        query: &["replication"],
+        headers: &["x-amz-bucket-object-lock-token"],
+        body: DOCUMENT,
+    },
+    OperationSpec { name: "DeleteBucketReplication", query: &["replication"], headers: &[], body: BodyKind::None },
     OperationSpec { name: "GetBucketWebsite", query: &["website"], headers: &[], body: BodyKind::None },
     OperationSpec { name: "PutBucketWebsite", query: &["website"], headers: &[], body: DOCUMENT },
     OperationSpec { name: "DeleteBucketWebsite", query: &["website"], headers: &[], body: BodyKind::None },
@@ -260,6 +280,12 @@ const OPERATIONS: &[OperationSpec] = &[
     OperationSpec { name: "DeleteBucketCors", query: &["cors"], headers: &[], body: BodyKind::None },
     OperationSpec { name: "GetBucketLogging", query: &["logging"], headers: &[], body: BodyKind::None },
     OperationSpec { name: "PutBucketLogging", query: &["logging"], headers: &[], body: DOCUMENT },
+    OperationSpec {
+        name: "GetBucketNotificationConfiguration",
+        query: &["notification"],
+        headers: &[],
+        body: BodyKind::None,
+    },
     OperationSpec {
         name: "PutBucketNotificationConfiguration",
         query: &["notification"],
@@ -401,6 +427,7 @@ const OPERATIONS: &[OperationSpec] = &[
             "x-amz-server-side-encryption",
             "x-amz-server-side-encryption-aws-kms-key-id",
             "x-amz-server-side-encryption-customer-*",
+            "x-cairn-replica",
         ],
         body: BodyKind::Xml { bytes_max: COMPLETE_BYTES_MAX },
     },
@@ -430,6 +457,7 @@ const OPERATIONS: &[OperationSpec] = &[
             "x-amz-if-match-last-modified-time",
             "x-amz-if-match-size",
             "x-amz-request-payer",
+            "x-cairn-replica",
         ],
         body: BodyKind::None,
     },
@@ -464,7 +492,7 @@ mod tests {
     #[test]
     fn unsupported_operation_is_not_implemented() {
         assert_eq!(find("GetObject").unwrap().name, "GetObject");
-        for name in ["CreateSession", "RestoreObject", "PutBucketReplication", ""] {
+        for name in ["CreateSession", "RestoreObject", "PutBucketInventoryConfiguration", ""] {
             assert_eq!(find(name).unwrap_err().code().as_str(), "NotImplemented", "{name}");
         }
     }

@@ -33,6 +33,12 @@ pub fn validate(spec: &OperationSpec, query: &str) -> S3Result<()> {
     for Pair { name, .. } in query_string::pairs(query)? {
         let sent: &str = name.as_ref();
         let supported = spec.query.contains(&sent) || SIGNATURE_PARAMETERS.contains(&sent);
+        if !supported && sent == "replication-metrics" {
+            return Err(s3_error!(
+                NotImplemented,
+                "MinIO's replication metrics are not implemented. Use `cairn replication status`."
+            ));
+        }
         if !supported && !IGNORED_EXTENSIONS.contains(&(spec.name, sent)) {
             let (name, operation) = (names::xml_text(name.into_owned()), spec.name);
             return Err(s3_error!(NotImplemented, "The parameter {name} of {operation} is not implemented."));

@@ -13,6 +13,8 @@ use serde_json::{Value, json};
 
 use crate::authz::authorized_write::AuthorizedWrite;
 use crate::authz::decision::Decision;
+use crate::authz::read_through::Import;
+use crate::authz::request_context::RequestContext;
 use crate::context::Context;
 use crate::http::request_notes;
 use crate::protocol::error::GatewayError;
@@ -31,6 +33,7 @@ pub async fn commit(context: &Context, mut authorized: AuthorizedWrite, body: By
     let order = document::order(&members)?;
     let failed =
         |position: usize, error: GatewayError| member_error(position, members[position].key.as_str(), error).into();
+    authorized.import(&context.sources, |decision, request| imports(decision, &request, &members)).await?;
     for _ in 0..ATTEMPTS_MAX {
         let mut group = Group::begin(context, &mut authorized, token).await?;
         let mut etags = vec![None; members.len()];
@@ -61,6 +64,21 @@ pub async fn commit(context: &Context, mut authorized: AuthorizedWrite, body: By
         }
     }
     Err(ObjectError::Busy.into())
+}
+
+/// The keys that the members depend on, and that are still at the source of a migration.
+fn imports(decision: &Decision, request: &RequestContext<'_>, members: &[Member]) -> Result<Vec<Import>, GatewayError> {
+    let mut imports = Vec::new();
+    for Member { action, key, version, headers, conditions, .. } in members {
+        // The authorization of a member reports a malformed version id.
+        let Ok(version) = crate::protocol::names::version(version.as_deref()) else { continue };
+        let is_read = *action == Action::Check || !conditions.is_empty();
+        imports.extend(decision.import_for_key((key, version), is_read, *action == Action::Delete)?);
+        if *action == Action::Copy {
+            imports.extend(decision.import_for_copy(request.clone(), headers)?);
+        }
+    }
+    Ok(imports)
 }
 
 /// The equivalent S3 operation, and the operation in server access logs.

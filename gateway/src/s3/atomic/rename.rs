@@ -16,6 +16,7 @@ use s3s::s3_error;
 
 use crate::authz::authorized_write::AuthorizedWrite;
 use crate::authz::decision::Decision;
+use crate::authz::read_through::Import;
 use crate::context::Context;
 use crate::http::{request_notes, url_encoding};
 use crate::protocol::error::GatewayError;
@@ -51,6 +52,7 @@ pub async fn rename(
     let rename = Rename::parse(decision, &input.rename_source, headers)?;
     let token = input.client_token.filter(|token| !token.is_empty());
     let token = token.map(|token| group::token(context, decision, &token, &rename.parameters(headers))).transpose()?;
+    authorized.import(&context.sources, |decision, _| rename.imports(decision)).await?;
     for _ in 0..ATTEMPTS_MAX {
         let mut group = Group::begin(context, &mut authorized, token).await?;
         if group.recorded()?.is_some() {
@@ -86,6 +88,15 @@ impl Rename {
             return Err(s3_error!(InvalidRequest, "The source and the destination must be different keys.").into());
         }
         Ok(rename)
+    }
+
+    fn imports(&self, decision: &Decision) -> Result<Vec<Import>, GatewayError> {
+        let sources = self.literal_source.iter().chain([&self.source]).map(|key| (key, true));
+        let keys = sources.chain([(&self.destination, self.conditions != ReadConditions::default())]);
+        keys.filter_map(|(key, is_read)| {
+            decision.import_for_key((key, VersionChoice::Newest), is_read, false).transpose()
+        })
+        .collect()
     }
 
     /// Identifies the request for its idempotency token.

@@ -10,21 +10,24 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::{BucketId, VersionId};
+use cairn_iam::Principal;
 use cairn_metadata::query::{self, ChangesError, ChangesPage, ChangesRequest, Moment};
 use cairn_objects::{ObjectError, format_version_id};
+use cairn_state_machine::Row;
 use cairn_state_machine::rows::change::{ChangeRow, Event, VersionSummary, end_of};
+use cairn_state_machine::rows::history::HistoryRow;
 use http::{HeaderValue, StatusCode, Uri, header};
 use s3s::dto::TimestampFormat;
 use s3s::{Body, S3Response, S3Result, s3_error};
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::authz::decision::Decision;
 use crate::authz::{AccessRequest, Authorization, Authorizer};
-use crate::http::query_string;
+use crate::http::query_string::{self, Pair};
 use crate::protocol::error::{GatewayError, custom_error, gone};
 use crate::protocol::names;
+use crate::s3::bucket::waiters::{WaiterPermit, Waiters};
 use crate::s3::object::response_headers::format_timestamp;
 
 const PAGE_MAX: u64 = 1000;
@@ -33,13 +36,12 @@ const PAGE_MAX: u64 = 1000;
 const WAIT_SECONDS_MAX: u64 = 20;
 
 /// How long a reader pauses after it was woken by changes outside its prefix, so that a busy bucket cannot keep it running.
-const SKIP_INTERVAL: Duration = Duration::from_millis(100);
+pub const SKIP_INTERVAL: Duration = Duration::from_millis(100);
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct ChangeFeed {
     pub authorizer: Authorizer,
-    /// One permit for each request that may wait.
-    pub waiting: Semaphore,
+    pub waiters: Waiters,
     /// Ends all waits.
     pub shutdown: CancellationToken,
 }
@@ -51,15 +53,19 @@ struct Parameters {
     wait: Duration,
 }
 
+/// Refuses a repeated parameter, because a policy could test another value than the one that takes effect.
+pub fn single_value(pairs: &[Pair<'_>], name: &str) -> S3Result<Option<String>> {
+    match pairs.iter().filter(|pair| pair.name == name).collect::<Vec<_>>()[..] {
+        [] => Ok(None),
+        [only] => Ok(Some(only.value.to_string())),
+        _ => Err(s3_error!(InvalidArgument, "The parameter {name} is repeated.")),
+    }
+}
+
 impl Parameters {
     fn parse(uri: &Uri) -> S3Result<Self> {
         let pairs = query_string::pairs(uri.query().unwrap_or_default())?;
-        // A policy could otherwise test another value than the one that takes effect.
-        let text = |name: &str| match pairs.iter().filter(|pair| pair.name == name).collect::<Vec<_>>()[..] {
-            [] => Ok(None),
-            [only] => Ok(Some(only.value.to_string())),
-            _ => Err(s3_error!(InvalidArgument, "The parameter {name} is repeated.")),
-        };
+        let text = |name| single_value(&pairs, name);
         let number = |name, range: RangeInclusive<u64>| {
             let (min, max) = (range.start(), range.end());
             let invalid = || s3_error!(InvalidArgument, "The parameter {name} must be an integer from {min} to {max}.");
@@ -85,12 +91,7 @@ impl ChangeFeed {
         }
         let principal = decision.principal().clone();
         drop(decision);
-        // An immediate empty page would make the client poll in a loop.
-        if self.shutdown.is_cancelled() {
-            return Err(s3_error!(ServiceUnavailable, "The server is shutting down.").into());
-        }
-        let _permit = (self.waiting.try_acquire())
-            .map_err(|_| s3_error!(SlowDown, "Too many requests are waiting for changes on this server."))?;
+        let _permit = self.admit_waiter(&principal)?;
         request.after = Some(page.next);
         tokio::select! {
             biased;
@@ -105,6 +106,15 @@ impl ChangeFeed {
             // The name belongs to another bucket by now.
             _ => Err(ObjectError::NoSuchBucket.into()),
         }
+    }
+
+    /// Admits a request that waits for changes. An immediate empty response would make its client poll in a loop.
+    pub fn admit_waiter(&self, principal: &Principal) -> S3Result<WaiterPermit> {
+        if self.shutdown.is_cancelled() {
+            return Err(s3_error!(ServiceUnavailable, "The server is shutting down."));
+        }
+        (self.waiters.admit(principal.account()))
+            .ok_or_else(|| s3_error!(SlowDown, "Too many requests are waiting for changes on this server."))
     }
 
     /// The position that the parameter `after` names. `None` is the start of the feed.
@@ -167,7 +177,10 @@ fn invalid_cursor(reason: &str) -> GatewayError {
 
 fn read(decision: &Decision, request: &ChangesRequest<'_>) -> Result<ChangesPage, GatewayError> {
     let view = decision.view();
-    query::changes((view, view.index()), request).map_err(|error| match error {
+    // Changes that only consumers or listeners need are not kept for other readers.
+    let has_feed = HistoryRow::get(view, &request.bucket)?.is_some_and(|it| it.settings.is_some() || it.feed.is_some());
+    let page = if has_feed { query::changes((view, view.index()), request) } else { Err(ChangesError::NoFeed) };
+    page.map_err(|error| match error {
         ChangesError::NoFeed => {
             let message = "The bucket has no change feed. Enable one with \"cairn bucket history BUCKET --feed 24h\".";
             custom_error(StatusCode::NOT_FOUND, "NoSuchChangeFeed", message.into()).into()
@@ -203,7 +216,7 @@ fn change_to_json(bucket: BucketId, position: VersionId, change: &ChangeRow) -> 
         Event::CompleteUpload => "complete_upload",
         Event::Delete => "delete",
         Event::DeleteMarker => "delete_marker",
-        Event::Tags => "tags",
+        Event::Tags | Event::TagsRemoved => "tags",
         Event::Acl => "acl",
         Event::Retention => "retention",
         Event::LegalHold => "legal_hold",

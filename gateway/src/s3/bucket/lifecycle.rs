@@ -1,6 +1,8 @@
 //! The lifecycle configuration of a bucket, and the expiration headers derived from it. The repair daemon executes the
 //! rules.
 
+mod transitions;
+
 use std::collections::BTreeSet;
 
 use cairn_core::{BucketId, ObjectKey, VersionId, WallTime};
@@ -18,7 +20,6 @@ use s3s::dto::{
     AbortIncompleteMultipartUpload, ExpirationStatus, GetBucketLifecycleConfigurationOutput, LifecycleExpiration,
     LifecycleRule as S3Rule, LifecycleRuleAndOperator, LifecycleRuleFilter, NoncurrentVersionExpiration,
     PutBucketLifecycleConfigurationInput, PutBucketLifecycleConfigurationOutput, Tag, Timestamp,
-    TransitionDefaultMinimumObjectSize,
 };
 use s3s::{S3Result, s3_error};
 
@@ -43,8 +44,8 @@ pub fn get(decision: &Decision) -> Result<GetBucketLifecycleConfigurationOutput,
         return Err(s3_error!(NoSuchLifecycleConfiguration, "The lifecycle configuration does not exist").into());
     }
     Ok(GetBucketLifecycleConfigurationOutput {
+        transition_default_minimum_object_size: Some(transitions::minimum_size(&rules)),
         rules: Some(rules.into_iter().map(to_s3).collect()),
-        transition_default_minimum_object_size: Some(default_minimum()),
     })
 }
 
@@ -53,8 +54,12 @@ pub async fn put(
     input: PutBucketLifecycleConfigurationInput,
 ) -> Result<PutBucketLifecycleConfigurationOutput, GatewayError> {
     let sent = input.lifecycle_configuration.map(|configuration| configuration.rules).unwrap_or_default();
-    authorized.put_config(BucketConfig::Lifecycle(parse(sent)?)).await?;
-    Ok(PutBucketLifecycleConfigurationOutput { transition_default_minimum_object_size: Some(default_minimum()) })
+    let mut rules = parse(sent)?;
+    transitions::set_minimum_size(&mut rules, input.transition_default_minimum_object_size.as_ref());
+    transitions::validate_classes(&rules, authorized.peek().await?)?;
+    let transition_default_minimum_object_size = Some(transitions::minimum_size(&rules));
+    authorized.put_config(BucketConfig::Lifecycle(rules)).await?;
+    Ok(PutBucketLifecycleConfigurationOutput { transition_default_minimum_object_size })
 }
 
 pub(super) fn parse(sent: Vec<S3Rule>) -> S3Result<Vec<LifecycleRule>> {
@@ -62,7 +67,7 @@ pub(super) fn parse(sent: Vec<S3Rule>) -> S3Result<Vec<LifecycleRule>> {
         return Err(s3_error!(MalformedXML));
     }
     let mut rules = sent.into_iter().map(from_s3).collect::<S3Result<Vec<_>>>()?;
-    assign_ids(&mut rules)?;
+    assign_ids(rules.iter_mut().map(|rule| &mut rule.id).collect())?;
     if rules.iter().map(LifecycleRule::weight).sum::<usize>() > CONFIG_BYTES_MAX - 64 {
         return Err(s3_error!(InvalidRequest, "The lifecycle configuration exceeds 64 KiB."));
     }
@@ -75,11 +80,6 @@ pub async fn delete(mut authorized: AuthorizedWrite) -> Result<(), GatewayError>
         return Ok(());
     }
     authorized.remove_config(ConfigKind::Lifecycle).await
-}
-
-/// Transitions are not implemented, so AWS's default is reported.
-fn default_minimum() -> TransitionDefaultMinimumObjectSize {
-    TransitionDefaultMinimumObjectSize::from_static(TransitionDefaultMinimumObjectSize::ALL_STORAGE_CLASSES_128K)
 }
 
 fn rules(rows: &impl RowSource, bucket: BucketId) -> Result<Vec<LifecycleRule>, RowError> {
@@ -152,17 +152,22 @@ impl Context {
     }
 }
 
+pub(super) fn parse_id(id: Option<String>) -> S3Result<String> {
+    let id = Some(id.unwrap_or_default()).filter(|id| id.chars().count() <= ID_CHARS_MAX);
+    id.ok_or_else(|| s3_error!(InvalidArgument, "ID length should not exceed allowed limit of {ID_CHARS_MAX}"))
+}
+
 /// Checks that rule ids are unique, and generates the missing ones.
-fn assign_ids(rules: &mut [LifecycleRule]) -> S3Result<()> {
+pub(super) fn assign_ids(ids: Vec<&mut String>) -> S3Result<()> {
     let mut taken: BTreeSet<String> = BTreeSet::new();
-    for rule in rules.iter().filter(|rule| !rule.id.is_empty()) {
-        if !taken.insert(rule.id.clone()) {
+    for id in ids.iter().filter(|id| !id.is_empty()) {
+        if !taken.insert(id.to_string()) {
             return Err(s3_error!(InvalidArgument, "Rule ID must be unique. Found same ID for more than one rule"));
         }
     }
     let mut free = (1..).map(|number: u32| format!("rule-{number}")).filter(|name| !taken.contains(name));
-    for rule in rules.iter_mut().filter(|rule| rule.id.is_empty()) {
-        rule.id = free.next().expect("the range is unbounded");
+    for id in ids.into_iter().filter(|id| id.is_empty()) {
+        *id = free.next().expect("the range is unbounded");
     }
     Ok(())
 }
@@ -189,27 +194,13 @@ fn from_s3(rule: S3Rule) -> S3Result<LifecycleRule> {
         status,
         transitions,
     } = rule;
-    let has_transitions = transitions.is_some_and(|list| !list.is_empty())
-        || noncurrent_version_transitions.is_some_and(|list| !list.is_empty());
-    if has_transitions {
-        return Err(s3_error!(NotImplemented, "Transitions to other storage classes are not implemented."));
-    }
-    let id = id.unwrap_or_default();
-    if id.chars().count() > ID_CHARS_MAX {
-        return Err(s3_error!(InvalidArgument, "ID length should not exceed allowed limit of {ID_CHARS_MAX}"));
-    }
+    let id = parse_id(id)?;
     let enabled = match status.as_str() {
         ExpirationStatus::ENABLED => true,
         ExpirationStatus::DISABLED => false,
         _ => return Err(s3_error!(MalformedXML)),
     };
-    let filter = match (filter, prefix) {
-        (Some(filter), None) => parse_filter(filter)?,
-        (None, Some(prefix)) => {
-            LifecycleFilter { form: FilterForm::Prefix, prefix: Some(prefix), ..LifecycleFilter::default() }
-        }
-        _ => return Err(s3_error!(MalformedXML)),
-    };
+    let filter = filter_from_s3(filter, prefix)?;
     let parsed = LifecycleRule {
         id,
         enabled,
@@ -217,14 +208,20 @@ fn from_s3(rule: S3Rule) -> S3Result<LifecycleRule> {
         noncurrent: noncurrent_version_expiration.map(parse_noncurrent).transpose()?,
         abort_uploads_days: abort_incomplete_multipart_upload.map(parse_abort_days).transpose()?,
         filter,
+        transitions: transitions::parse(transitions, noncurrent_version_transitions)?,
     };
     validate_rule(&parsed)?;
+    transitions::validate_order(&parsed)?;
     Ok(parsed)
 }
 
 /// Checks that a rule has an action, and that its actions are compatible with its filter.
 fn validate_rule(rule: &LifecycleRule) -> S3Result<()> {
-    if rule.expiration.is_none() && rule.noncurrent.is_none() && rule.abort_uploads_days.is_none() {
+    if rule.expiration.is_none()
+        && rule.noncurrent.is_none()
+        && rule.abort_uploads_days.is_none()
+        && rule.transitions.is_none()
+    {
         return Err(s3_error!(InvalidRequest, "At least one action needs to be specified in a rule"));
     }
     if rule.filter.requires_object() {
@@ -241,19 +238,21 @@ fn validate_rule(rule: &LifecycleRule) -> S3Result<()> {
 fn parse_expiration(sent: LifecycleExpiration) -> S3Result<Expiration> {
     match (sent.days, sent.date, sent.expired_object_delete_marker) {
         (Some(days), None, None) => Ok(Expiration::Days(period(days, "'Days' for Expiration action")?)),
-        (None, Some(date), None) => {
-            let date = time::OffsetDateTime::from(date).unix_timestamp_nanos() / 1_000_000;
-            let date = u64::try_from(date).ok().filter(|date| date % DAY_MILLIS == 0);
-            let date = date.ok_or_else(|| s3_error!(InvalidArgument, "'Date' must be at midnight GMT"))?;
-            if WallTime(date) > WallTime::LATEST {
-                return Err(s3_error!(InvalidArgument, "'Date' must be before the year 10000"));
-            }
-            Ok(Expiration::Date(WallTime(date)))
-        }
+        (None, Some(date), None) => Ok(Expiration::Date(midnight(date)?)),
         (None, None, Some(true)) => Ok(Expiration::ExpiredDeleteMarkers),
         (None, None, Some(false)) => Ok(Expiration::Never),
         _ => Err(s3_error!(MalformedXML)),
     }
+}
+
+fn midnight(date: Timestamp) -> S3Result<WallTime> {
+    let date = time::OffsetDateTime::from(date).unix_timestamp_nanos() / 1_000_000;
+    let date = u64::try_from(date).ok().filter(|date| date % DAY_MILLIS == 0);
+    let date = date.ok_or_else(|| s3_error!(InvalidArgument, "'Date' must be at midnight GMT"))?;
+    if WallTime(date) > WallTime::LATEST {
+        return Err(s3_error!(InvalidArgument, "'Date' must be before the year 10000"));
+    }
+    Ok(WallTime(date))
 }
 
 fn parse_noncurrent(sent: NoncurrentVersionExpiration) -> S3Result<NoncurrentExpiration> {
@@ -273,6 +272,17 @@ fn parse_noncurrent(sent: NoncurrentVersionExpiration) -> S3Result<NoncurrentExp
 fn parse_abort_days(sent: AbortIncompleteMultipartUpload) -> S3Result<u32> {
     let days = sent.days_after_initiation.ok_or_else(|| s3_error!(MalformedXML))?;
     period(days, "'DaysAfterInitiation' for AbortIncompleteMultipartUpload action")
+}
+
+/// A rule has either a filter or, in the old form, a prefix.
+pub(super) fn filter_from_s3(filter: Option<LifecycleRuleFilter>, prefix: Option<String>) -> S3Result<LifecycleFilter> {
+    match (filter, prefix) {
+        (Some(filter), None) => parse_filter(filter),
+        (None, prefix @ Some(_)) => {
+            Ok(LifecycleFilter { form: FilterForm::Prefix, prefix, ..LifecycleFilter::default() })
+        }
+        _ => Err(s3_error!(MalformedXML)),
+    }
 }
 
 fn parse_filter(sent: LifecycleRuleFilter) -> S3Result<LifecycleFilter> {
@@ -331,6 +341,7 @@ pub(super) fn to_s3(rule: LifecycleRule) -> S3Rule {
             ..LifecycleExpiration::default()
         },
     });
+    let (transitions, noncurrent_version_transitions) = transitions::to_s3(rule.transitions());
     let status = if rule.enabled { ExpirationStatus::ENABLED } else { ExpirationStatus::DISABLED };
     let prefix = if rule.filter.form == FilterForm::Prefix { rule.filter.prefix.clone() } else { None };
     S3Rule {
@@ -344,14 +355,14 @@ pub(super) fn to_s3(rule: LifecycleRule) -> S3Rule {
             newer_noncurrent_versions: noncurrent.newer_versions.map(days),
             noncurrent_days: noncurrent.days.map(days),
         }),
-        noncurrent_version_transitions: None,
+        noncurrent_version_transitions,
         prefix,
         status: ExpirationStatus::from_static(status),
-        transitions: None,
+        transitions,
     }
 }
 
-fn filter_to_s3(filter: LifecycleFilter) -> Option<LifecycleRuleFilter> {
+pub(super) fn filter_to_s3(filter: LifecycleFilter) -> Option<LifecycleRuleFilter> {
     let LifecycleFilter { form, prefix, tags, bytes_above, bytes_below } = filter;
     let bytes = |bytes: u64| i64::try_from(bytes).expect("the value was parsed from this type");
     let (object_size_greater_than, object_size_less_than) = (bytes_above.map(bytes), bytes_below.map(bytes));
@@ -457,7 +468,7 @@ mod tests {
             (S3Rule { id: Some("x".repeat(256)), ..sent() }, "InvalidArgument"),
             (S3Rule { filter: and(vec![tag("a"), tag("a")]), ..sent() }, "InvalidRequest"),
             (S3Rule { expiration: None, ..sent() }, "InvalidRequest"),
-            (S3Rule { transitions: Some(vec![transition]), ..sent() }, "NotImplemented"),
+            (S3Rule { transitions: Some(vec![transition]), ..sent() }, "MalformedXML"),
         ] {
             assert_eq!(from_s3(rule.clone()).unwrap_err().code().as_str(), code, "{rule:?}");
         }
@@ -468,7 +479,8 @@ mod tests {
         let named = |ids: &[&str]| {
             let rules = ids.iter().map(|id| from_s3(S3Rule { id: Some((*id).into()), ..sent() }).unwrap());
             let mut rules: Vec<_> = rules.collect();
-            assign_ids(&mut rules).map(|()| rules.into_iter().map(|rule| rule.id).collect::<Vec<_>>())
+            assign_ids(rules.iter_mut().map(|rule| &mut rule.id).collect())
+                .map(|()| rules.into_iter().map(|rule| rule.id).collect::<Vec<_>>())
         };
         assert_eq!(named(&["", "rule-1", ""]).unwrap(), ["rule-2", "rule-1", "rule-3"]);
         assert_eq!(named(&["a", "a"]).unwrap_err().code().as_str(), "InvalidArgument");

@@ -1,5 +1,6 @@
 //! ListObjects and ListObjectsV2.
 
+pub mod merge;
 mod xml_writer;
 
 use cairn_core::BucketId;
@@ -13,6 +14,7 @@ use cairn_state_machine::rows::object::ObjectRow;
 use s3s::dto::{ChecksumAlgorithm, ChecksumType, EncodingType, ListObjectsInput, ListObjectsV2Input, Owner};
 use s3s::{S3Result, s3_error};
 
+use self::merge::Merge;
 use self::xml_writer::{ListedObject, ListingWriter};
 use crate::authz::decision::Decision;
 use crate::context::Context;
@@ -55,7 +57,16 @@ pub fn owner_for(acl: Option<&Acl>, bucket_owner: &Owner) -> Owner {
 impl ListParams<'_> {
     async fn page(self, context: &Context, decision: &Decision) -> Result<Page, GatewayError> {
         let (view, bucket) = (decision.view().clone(), decision.bucket());
-        let ListPage { mut entries, next } = query::list(&view, &self.request(bucket))?;
+        let request = &self.request(bucket);
+        let mut page = query::list(&view, request)?;
+        if let Some(migration) = &decision.target().migration(&view)?
+            && self.max_keys > 0
+            && !merge::is_settled(migration, self.prefix, page.next.as_ref().map(ListStart::text))
+        {
+            let merge = |source| Merge { source, view: &view, migration, request, scanned: 0 }.extend(page);
+            page = Box::pin(context.sources.with(merge)).await?;
+        }
+        let ListPage { mut entries, next } = page;
         let mut rows: Vec<&mut ObjectRow> = Vec::with_capacity(entries.len());
         for entry in &mut entries {
             if let ListEntry::Object { row, .. } = entry {
@@ -63,7 +74,7 @@ impl ListParams<'_> {
             }
         }
         context.objects.keys().reveal_etags(rows).await?;
-        let url_encoded = self.url_encoded || !entries.iter().all(|entry| names::fits_xml(name_of(entry)));
+        let url_encoded = self.url_encoded || !entries.iter().all(|entry| names::fits_xml(entry.name()));
         Ok(Page {
             url_encoded,
             entries,
@@ -106,13 +117,6 @@ impl Page {
             }
         }
         Ok(())
-    }
-}
-
-fn name_of(entry: &ListEntry) -> &str {
-    match entry {
-        ListEntry::Object { key, .. } => key.as_str(),
-        ListEntry::CommonPrefix(prefix) => prefix.as_ref(),
     }
 }
 
@@ -175,13 +179,6 @@ fn start_after(text: &str, prefix: &str, delimiter: Option<&str>) -> ListStart {
     }
 }
 
-/// The last entry of a page, which is the marker for the next.
-fn marker_text(start: &ListStart) -> &str {
-    match start {
-        ListStart::Key(text) | ListStart::CommonPrefix(text) => text.as_ref(),
-    }
-}
-
 pub async fn list(
     context: &Context,
     decision: &Decision,
@@ -202,8 +199,9 @@ pub async fn list(
     document.value("IsTruncated", page.next.is_some());
     page.write(&mut document)?;
     document.key("Delimiter", delimiter);
-    // Without a delimiter, S3 omits `NextMarker` and clients use the last key.
-    document.key("NextMarker", delimiter.and(page.next.as_ref()).map(marker_text));
+    // Without a delimiter, S3 omits `NextMarker` and clients use the last key, which an empty page lacks.
+    let next = page.next.as_ref().filter(|_| delimiter.is_some() || page.entries.is_empty());
+    document.key("NextMarker", next.map(ListStart::text));
     document.encoding();
     Ok(document.end())
 }

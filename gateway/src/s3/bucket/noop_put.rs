@@ -1,30 +1,15 @@
 //! Accepts PUTs that disable an unsupported bucket feature.
 //!
-//! S3 has no DELETE for notifications, acceleration, ABAC or Requester Pays. Clients put an empty or default
+//! S3 has no DELETE for acceleration, ABAC or Requester Pays. Clients put an empty or default
 //! configuration instead, which succeeds here and changes nothing. Enabling a feature fails with NotImplemented.
 
 use s3s::dto::{
-    AbacStatus, AccelerateConfiguration, BucketAbacStatus, BucketAccelerateStatus, NotificationConfiguration, Payer,
-    RequestPaymentConfiguration,
+    AbacStatus, AccelerateConfiguration, BucketAbacStatus, BucketAccelerateStatus, Payer, RequestPaymentConfiguration,
 };
 use s3s::{S3Error, S3Result, s3_error};
 
 fn not_implemented(what: &str) -> S3Error {
     s3_error!(NotImplemented, "{what} is not implemented.")
-}
-
-pub fn notification(configuration: &NotificationConfiguration) -> S3Result<()> {
-    let NotificationConfiguration {
-        event_bridge_configuration,
-        lambda_function_configurations,
-        queue_configurations,
-        topic_configurations,
-    } = configuration;
-    let is_empty = event_bridge_configuration.is_none()
-        && lambda_function_configurations.as_ref().is_none_or(Vec::is_empty)
-        && queue_configurations.as_ref().is_none_or(Vec::is_empty)
-        && topic_configurations.as_ref().is_none_or(Vec::is_empty);
-    if is_empty { Ok(()) } else { Err(not_implemented("Event notification")) }
 }
 
 pub fn request_payment(configuration: &RequestPaymentConfiguration) -> S3Result<()> {
@@ -53,8 +38,6 @@ pub fn abac(configuration: &AbacStatus) -> S3Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use s3s::dto::EventBridgeConfiguration;
-
     use super::*;
 
     fn code(result: S3Result<()>) -> Option<String> {
@@ -63,12 +46,6 @@ mod tests {
 
     #[test]
     fn only_default_configurations_are_accepted() {
-        assert_eq!(code(notification(&NotificationConfiguration::default())), None);
-        let enabled = NotificationConfiguration {
-            event_bridge_configuration: Some(EventBridgeConfiguration::default()),
-            ..NotificationConfiguration::default()
-        };
-        assert_eq!(code(notification(&enabled)).as_deref(), Some("NotImplemented"));
         for (payer, rejected) in
             [("BucketOwner", None), ("Requester", Some("NotImplemented")), ("Invalid", Some("MalformedXML"))]
         {

@@ -1,4 +1,4 @@
-//! GET and DELETE of bucket configurations that are not implemented, such as replication and inventory.
+//! GET and DELETE of bucket configurations that are not implemented, such as analytics and inventory.
 //!
 //! No bucket can have these configurations, so the responses are those that S3 gives for an unconfigured bucket. The
 //! PUT operations fail with NotImplemented, except for the no-ops in [`crate::s3::bucket::noop_put`].
@@ -14,17 +14,6 @@ use s3s::{S3Error, S3ErrorCode};
 macro_rules! table {
     ($use:ident) => {
         $use! {
-            "GetBucketReplication" ["replication"] BodyKind::None, get_bucket_replication(GetBucketReplicationInput)
-                -> GetBucketReplicationOutput = Err(s3_error!(
-                    ReplicationConfigurationNotFoundError,
-                    "The replication configuration was not found"
-                ));
-            "DeleteBucketReplication" ["replication"] BodyKind::None,
-                delete_bucket_replication(DeleteBucketReplicationInput)
-                -> DeleteBucketReplicationOutput = Ok(DeleteBucketReplicationOutput {});
-            "GetBucketNotificationConfiguration" ["notification"] BodyKind::None,
-                get_bucket_notification_configuration(GetBucketNotificationConfigurationInput)
-                -> GetBucketNotificationConfigurationOutput = Ok(GetBucketNotificationConfigurationOutput::default());
             "GetBucketRequestPayment" ["requestPayment"] BodyKind::None,
                 get_bucket_request_payment(GetBucketRequestPaymentInput)
                 -> GetBucketRequestPaymentOutput

@@ -37,6 +37,13 @@ pub async fn list(
         Marker { key: non_empty_parameter(input.key_marker.as_deref()), version: input.version_id_marker.as_deref() };
     let start_after = marker.start(view, bucket, prefix, delimiter)?;
     let mut page = query::list_versions(view, &VersionRequest { bucket, prefix, delimiter, start_after, limit })?;
+    if let Some(migration) = decision.target().migration(view)? {
+        let end = page.next.as_ref().and(page.entries.last()).map(name_of);
+        if limit > 0 && !listing::merge::is_settled(&migration, prefix, end) {
+            let message = "The bucket is being migrated. Versions can be listed once their keys have been copied.";
+            return Err(s3_error!(ServiceUnavailable, "{message}").into());
+        }
+    }
     let mut rows: Vec<&mut ObjectRow> = Vec::with_capacity(page.entries.len());
     for entry in &mut page.entries {
         if let VersionEntry::Version { row, .. } = entry {

@@ -14,12 +14,14 @@ use s3s::{S3Error, s3_error};
 
 use crate::authz::authorized_write::AuthorizedWrite;
 use crate::authz::bucket_access::ObjectRef;
+use crate::authz::decision::Decision;
+use crate::authz::request_context::RequestContext;
 use crate::authz::requirements;
 use crate::context::Context;
 use crate::http::request_notes;
 use crate::protocol::error::{GatewayError, unexpected};
 use crate::protocol::{error_document, names};
-use crate::s3::object::{lock, preconditions};
+use crate::s3::object::{lock, preconditions, replica};
 
 /// The S3 limit on the keys in one request.
 const KEYS_MAX: usize = 1000;
@@ -98,7 +100,11 @@ pub async fn delete(
     let target = authorized.peek().await?.target();
     let (bucket, key, version) = (target.bucket, target.key()?, target.version()?);
     let modified = input.if_match_last_modified_time.as_ref();
-    let conditions = preconditions::for_delete(input.if_match.as_ref(), input.if_match_size, modified)?;
+    let mut conditions = preconditions::for_delete(input.if_match.as_ref(), input.if_match_size, modified)?;
+    conditions.replica = replica::stamp(authorized.headers(), context.clock.wall())?;
+    if conditions.replica.is_some() && version != VersionChoice::Newest {
+        return Err(s3_error!(InvalidArgument, "The replica of a delete cannot name a version.").into());
+    }
     let bypass = lock::bypass(input.bypass_governance_retention);
     let requested = conditions.clone();
     let conditions = context.objects.stored_conditions(conditions, (bucket, &key, version), false).await?;
@@ -121,7 +127,14 @@ pub async fn delete_many(
         return Err(s3_error!(MalformedXML).into());
     }
     let mut report = Report { quiet: input.delete.quiet.unwrap_or(false), ..Report::default() };
-    authorized.peek().await?;
+    let needed = |decision: &Decision, _: RequestContext<'_>| {
+        let keys = pending.iter().filter(|_| decision.involves_migration()).filter_map(|it| parse_identifier(it).ok());
+        let import = |(key, version, conditions): (_, _, Conditions)| {
+            decision.import_for_key((&key, version), !conditions.is_empty(), true).transpose()
+        };
+        keys.filter_map(import).collect()
+    };
+    authorized.import(&context.sources, needed).await?;
     // Keys whose guard was rejected are authorized again in the next round.
     while !pending.is_empty() {
         if let Err(denial) = authorized.peek().await {

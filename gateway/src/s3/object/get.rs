@@ -17,7 +17,7 @@ use crate::s3::object::part::{self, Part};
 use crate::s3::object::preconditions::{self, ReadConditions};
 use crate::s3::object::raw_headers::{NonAsciiHeaders, OriginalHeaders};
 use crate::s3::object::response_headers::{self, ResponseHeaders};
-use crate::s3::object::{range, storage_class};
+use crate::s3::object::{range, replica, storage_class};
 use crate::s3::sse;
 use crate::s3::sse::request::CUSTOMER_KEY_HEADERS;
 
@@ -38,11 +38,18 @@ pub struct ReadRequest<'a> {
 /// Returns the response headers and, for a GET, the body.
 pub async fn read(
     context: &Context,
-    decision: Decision,
+    mut decision: Decision,
     request: ReadRequest<'_>,
 ) -> Result<(HeaderMap, Option<StreamingBlob>), GatewayError> {
     let customer = sse::request::customer_key(request.headers, &CUSTOMER_KEY_HEADERS)?;
     let number = request.part.map(part::parse_number).transpose()?;
+    if let Some(remote) = decision.remote.take() {
+        let (bucket, key) = (decision.bucket(), decision.target().key()?);
+        drop(decision);
+        context.objects.keys().check_access(None, customer.as_ref())?;
+        let request = (request.headers, number, request.with_bytes);
+        return Box::pin(super::get_remote::read(context, (bucket, &key), *remote, request)).await;
+    }
     let mut found = decision.object()?;
     let newest = decision.target().version_id().is_none();
     drop(decision);
@@ -111,6 +118,7 @@ fn plan_response(
         response_headers.text(header::X_AMZ_EXPIRATION, expiration.as_deref())?;
     }
     response_headers.text(REVISION, newest.then(|| found.revision.to_string()).as_deref())?;
+    response_headers.text(header::X_AMZ_REPLICATION_STATUS, replica::status(found)?)?;
     let class = storage_class::header_value(&found.view, attributes.profile, &attributes.headers)?;
     response_headers.text(header::X_AMZ_STORAGE_CLASS, class.as_ref().map(StorageClass::as_str))?;
     response_headers.text(header::LAST_MODIFIED, Some(&httpdate::fmt_http_date(modified.to_system())))?;

@@ -49,7 +49,7 @@ pub fn range_conflict() -> GatewayError {
     s3_error!(InvalidRequest, "Cannot specify both Range header and partNumber query parameter").into()
 }
 
-fn not_satisfiable() -> S3Error {
+pub fn not_satisfiable() -> S3Error {
     let code = S3ErrorCode::Custom("InvalidPartNumber".into());
     let mut error = S3Error::with_message(code, "The requested partnumber is not satisfiable");
     error.set_status_code(http::StatusCode::RANGE_NOT_SATISFIABLE);

@@ -102,7 +102,7 @@ mod tests {
     fn class_selects_profile_of_the_same_name() {
         let mut rows = MapRows::default();
         let cold = ProfileId(7);
-        let row = ProfileRow { class: "COLD".into(), geometry: Geometry::standard_for(6) };
+        let row = ProfileRow { class: "COLD".into(), geometry: Geometry::standard_for(6), drive_class: None };
         rows.0.insert(ProfileRow::key(&cold), row.encode());
         let class = |name: &str| StorageClass::from(name.to_owned());
         let bucket = BucketId(1);

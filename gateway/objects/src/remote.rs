@@ -1,0 +1,92 @@
+//! The interface through which a gateway reaches the objects that a migration has not copied yet.
+
+use core::fmt::Debug;
+use core::ops::Range;
+
+use cairn_core::{BucketId, ObjectKey, WallTime};
+use cairn_state_machine::rows::object::{Attributes, Etag};
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+
+use crate::upload::ByteStream;
+
+/// The most memory that a [`RemoteBody`] buffers.
+pub const BODY_BUFFER_BYTES: u64 = 12 << 20;
+
+/// The source of a migration did not respond, or its response cannot be used. The text is for the operator.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{0}")]
+pub struct RemoteError(pub String);
+
+/// The current version of a key at the source.
+#[derive(Debug, Clone)]
+pub struct RemoteObject {
+    pub attributes: Attributes,
+    pub modified: WallTime,
+}
+
+#[derive(Debug, Clone)]
+pub enum RemoteSelection {
+    Range(Range<u64>),
+    Part(u16),
+}
+
+pub struct RemoteBody {
+    pub range: Range<u64>,
+    /// Yields exactly the bytes of `range`, or an error.
+    pub bytes: ByteStream,
+}
+
+cairn_core::opaque_debug!(RemoteBody, range);
+
+/// An entry of the source's listing.
+#[derive(Debug, Clone)]
+pub struct RemoteEntry {
+    pub name: String,
+    /// `None` for a common prefix. The attributes have only the size and the ETag.
+    pub object: Option<RemoteObject>,
+}
+
+#[derive(Debug, Clone)]
+pub struct RemoteListing {
+    pub prefix: String,
+    pub delimiter: Option<String>,
+    pub start_after: Option<String>,
+    /// How many entries the caller expects to need.
+    pub first_page: usize,
+}
+
+/// Which versions of a key to import.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ImportScope {
+    Newest,
+    All,
+}
+
+pub type RemoteResult<'a, T> = BoxFuture<'a, Result<T, RemoteError>>;
+
+/// The sources of all migrations. A `BucketId` is that of the destination. The caller bounds each wait.
+pub trait MigrationSource: Debug + Send + Sync {
+    /// `None` if the source has no such key, or a delete marker. Without `needs_tags`, the tags may be missing.
+    fn head<'a>(
+        &'a self,
+        bucket: BucketId,
+        key: &'a ObjectKey,
+        needs_tags: bool,
+    ) -> RemoteResult<'a, Option<RemoteObject>>;
+
+    /// Fails if the object no longer has this ETag.
+    fn read<'a>(
+        &'a self,
+        bucket: BucketId,
+        key: &'a ObjectKey,
+        etag: Etag,
+        selection: RemoteSelection,
+    ) -> RemoteResult<'a, RemoteBody>;
+
+    /// The current versions and common prefixes, in ascending order. Pages are requested as the stream is read.
+    fn list(&self, bucket: BucketId, listing: RemoteListing) -> BoxStream<'_, Result<RemoteEntry, RemoteError>>;
+
+    /// Copies a key ahead of the job, if the source has it. The copy continues if the future is dropped.
+    fn import(&self, bucket: BucketId, key: ObjectKey, scope: ImportScope) -> RemoteResult<'_, ()>;
+}

@@ -1,0 +1,46 @@
+//! Writes that another Cairn sends as replicas, and the replication status of an object (ADR 0094).
+
+use cairn_core::WallTime;
+use cairn_metadata::query::{self, ReplicationStatus};
+use cairn_objects::ObjectVersion;
+use cairn_state_machine::operation::VersionChoice;
+use cairn_state_machine::rows::history::HistoryRow;
+use cairn_state_machine::rows::replication::Stamp;
+use cairn_state_machine::{Row, RowError};
+use http::HeaderMap;
+use s3s::{S3Result, s3_error};
+
+use crate::http::headers::text;
+
+/// A stamp in the future would supersede every replica until then. Signatures allow a skew of 15 minutes.
+const AHEAD_MILLIS_MAX: u64 = 3600 * 1000;
+
+/// The stamp of a replica write or delete; `None` for an ordinary one. Authentication has checked that it is signed.
+pub fn stamp(headers: &HeaderMap, now: WallTime) -> S3Result<Option<Stamp>> {
+    let Some(sent) = text(headers, Stamp::HEADER) else { return Ok(None) };
+    match Stamp::parse(sent) {
+        Some(stamp) if stamp.time.0 <= now.0.saturating_add(AHEAD_MILLIS_MAX) => Ok(Some(stamp)),
+        _ => {
+            Err(s3_error!(InvalidArgument, "The header {} is malformed, or its time is in the future.", Stamp::HEADER))
+        }
+    }
+}
+
+/// The value of `x-amz-replication-status`.
+pub fn status(found: &ObjectVersion) -> Result<Option<&'static str>, RowError> {
+    let ObjectVersion { view, bucket, key, version, is_replica, .. } = found;
+    if *is_replica {
+        return Ok(Some("REPLICA"));
+    }
+    // Every read comes here, so the version's row is read again only in a bucket with consumers.
+    if found.at().is_some() || HistoryRow::get(view, bucket)?.is_none_or(|history| history.consumed.is_none()) {
+        return Ok(None);
+    }
+    let Some(row) = query::version(view, *bucket, key, VersionChoice::Exactly(*version))? else { return Ok(None) };
+    Ok(query::replication_status(view, (*bucket, key), &row)?.map(|status| match status {
+        ReplicationStatus::Completed => "COMPLETED",
+        ReplicationStatus::Pending => "PENDING",
+        ReplicationStatus::Failed => "FAILED",
+        ReplicationStatus::Replica => "REPLICA",
+    }))
+}
