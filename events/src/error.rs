@@ -1,0 +1,63 @@
+//! Errors of targets and of workers.
+
+use cairn_http_client::explain_tls_error;
+use cairn_metadata::{ProposeError, ReadError};
+use cairn_objects::ObjectError;
+use cairn_state_machine::{Rejection, RowError};
+
+const QUOTED_CHARS_MAX: usize = 300;
+
+/// Shortens a server's message, and makes it safe to show.
+pub(crate) fn quote(text: &str, secrets: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    redact(text, secrets).chars().take(QUOTED_CHARS_MAX).collect()
+}
+
+/// Removes control characters, and credentials that the server has repeated.
+pub(crate) fn redact(text: &str, secrets: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    let mut text: String = text.chars().filter(|it| !it.is_control()).collect();
+    for secret in secrets.into_iter().filter(|secret| !secret.as_ref().is_empty()) {
+        text = text.replace(secret.as_ref(), "[redacted]");
+    }
+    text
+}
+
+/// The messages are shown to administrators, and hold no credentials.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TargetError {
+    /// The settings cannot be used.
+    #[error("{0}")]
+    Invalid(String),
+    /// The same request may succeed later.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The target works, but will never accept this request.
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl TargetError {
+    pub(crate) fn invalid(reason: impl ToString) -> Self {
+        Self::Invalid(reason.to_string())
+    }
+
+    pub(crate) fn unavailable(reason: impl ToString) -> Self {
+        Self::Unavailable(explain_tls_error(&reason.to_string()))
+    }
+}
+
+/// Why a worker stopped. The daemon starts it again.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum WorkerError {
+    #[error(transparent)]
+    Rows(#[from] RowError),
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
+    #[error(transparent)]
+    Target(#[from] TargetError),
+    #[error(transparent)]
+    Object(#[from] ObjectError),
+}

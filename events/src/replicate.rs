@@ -1,0 +1,225 @@
+//! Replication of one bucket to an S3 target (ADR 0094). A change only marks its key; the key's current state is sent.
+//!
+//! ```text
+//! change rows ------+
+//! comparison -------+-> one task per key: HEAD the replica, read the key, send or delete -> report -> consumer row
+//! failures to retry +
+//! ```
+
+mod compare;
+mod error;
+mod key;
+mod report;
+mod state;
+mod upload;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use cairn_core::{BucketId, ObjectKey, VersionId};
+use cairn_metadata::query::{self, Pending};
+use cairn_state_machine::rows::change::{ChangeRow, Event};
+use cairn_state_machine::rows::consumer::ConsumerRow;
+use cairn_state_machine::rows::replication::Stamp;
+use cairn_state_machine::{Rejection, Row, RowSource};
+use futures::{StreamExt, TryStreamExt, stream};
+use tokio::sync::{Notify, Semaphore};
+
+use self::key::{Cause, Repair};
+use self::report::Reporter;
+use crate::Deps;
+use crate::error::{TargetError, WorkerError};
+use crate::s3::RemoteBucket;
+use crate::target::Target;
+
+/// How many keys of one bucket are worked on at a time.
+const CONCURRENCY: usize = 16;
+
+/// How many changes are read at a time. Of those with the same key, only the last is processed.
+const PAGE_CHANGES: usize = 512;
+
+/// How many keys may be completed ahead of one that is slow.
+const WINDOW_KEYS: usize = 1024;
+
+/// How often the worker looks for a comparison or a retry to start.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+struct Worker<'a> {
+    deps: &'a Deps,
+    target: &'a Target,
+    remote: RemoteBucket,
+    id: (BucketId, String),
+    /// The position of the rules that the worker has started with.
+    configured: VersionId,
+    reporter: Reporter,
+    /// Keeps a bucket with a backlog from filling the queue for the target's slots.
+    turns: Semaphore,
+    busy_keys: Mutex<BTreeSet<ObjectKey>>,
+    key_released: Notify,
+}
+
+/// Runs until it is dropped, or until the rules change.
+pub(crate) async fn run(deps: &Deps, target: &Target, bucket: BucketId) -> Result<(), WorkerError> {
+    let (id, view) = ((bucket, target.name.clone()), deps.client.read().await?);
+    let Some(row) = ConsumerRow::get(&view, &id)? else { return Ok(()) };
+    let pending = query::pending(&view, (bucket, &target.name, &row), row.cursor, 1)?;
+    drop(view);
+    let client = target.s3()?;
+    let name = client.url().bucket.as_deref();
+    let refusal = match (name, &pending) {
+        (None, _) => Some("the target's URL names no bucket; correct it with `cairn target add --replace`"),
+        (_, Pending::Revoked) => Some("the target no longer admits this bucket"),
+        _ => None,
+    };
+    let worker = Worker {
+        deps,
+        target,
+        remote: client.bucket(name.unwrap_or_default()),
+        id,
+        configured: row.configured,
+        reporter: Reporter::new(row.cursor, row.error.map(|error| error.reason)),
+        turns: Semaphore::new(CONCURRENCY),
+        busy_keys: Mutex::default(),
+        key_released: Notify::new(),
+    };
+    if let Some(reason) = refusal {
+        worker.report(|progress| progress.error = Some(reason.to_owned())).await?;
+        return Err(TargetError::invalid(reason).into());
+    }
+    let result = tokio::select! {
+        biased;
+        result = worker.report_periodically() => result,
+        result = worker.follow_changes(row.cursor) => result,
+        result = worker.serve_requests() => result,
+    };
+    match result {
+        Err(WorkerError::Rejected(Rejection::Conflict)) => Ok(()),
+        result => result,
+    }
+}
+
+/// The next unit of the feed, and the cursor after it.
+enum Step {
+    Key(ObjectKey, Cause, VersionId),
+    Skip(VersionId),
+    Gap(VersionId),
+}
+
+impl Worker<'_> {
+    /// The consumer's row, or `Conflict` if this worker is obsolete.
+    fn row(&self, rows: &impl RowSource) -> Result<ConsumerRow, WorkerError> {
+        let row = ConsumerRow::get(rows, &self.id)?.filter(|row| row.configured == self.configured);
+        Ok(row.ok_or(Rejection::Conflict)?)
+    }
+
+    fn pending(&self, rows: &impl RowSource, after: VersionId, limit: usize) -> Result<Pending, WorkerError> {
+        Ok(query::pending(rows, (self.id.0, &self.id.1, &self.row(rows)?), after, limit)?)
+    }
+
+    /// Processes keys concurrently, and advances the cursor over the completed prefix.
+    async fn follow_changes(&self, cursor: VersionId) -> Result<(), WorkerError> {
+        let steps = stream::try_unfold(cursor, |after| self.next_page(after));
+        let steps = steps.map_ok(|steps| stream::iter(steps).map(Ok::<_, WorkerError>)).try_flatten();
+        let completed = steps.map_ok(|step| async move {
+            match step {
+                Step::Key(key, cause, next) => self.replicate(&key, cause).await.map(|_| (next, false)),
+                Step::Skip(next) => Ok((next, false)),
+                Step::Gap(next) => Ok((next, true)),
+            }
+        });
+        let mut completed = completed.try_buffered(WINDOW_KEYS).boxed();
+        while let Some((cursor, is_gap)) = completed.try_next().await? {
+            self.reporter.advance(cursor, is_gap);
+        }
+        Ok(())
+    }
+
+    /// Waits for changes after a position. Returns their steps, and the position after them.
+    async fn next_page(&self, after: VersionId) -> Result<Option<(Vec<Step>, VersionId)>, WorkerError> {
+        let mut changed = self.deps.client.watch_changes(self.id.0);
+        loop {
+            let pending = self.pending(&self.deps.client.read_stale(), after, PAGE_CHANGES)?;
+            match pending {
+                Pending::Changes { changes, next } => return Ok(Some((steps_of(changes, next), next))),
+                Pending::Gap { next } => return Ok(Some((vec![Step::Gap(next)], next))),
+                Pending::Revoked => return Ok(None),
+                Pending::Idle if changed.changed().await.is_err() => return Ok(None),
+                Pending::Idle => {}
+            }
+        }
+    }
+
+    /// Retries failures and runs comparisons, when the row asks for them.
+    async fn serve_requests(&self) -> Result<(), WorkerError> {
+        loop {
+            let row = self.row(&self.deps.client.read_stale())?;
+            if row.retry.is_none() && row.running_comparison().is_none() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            }
+            // The local rows may not have the last report yet.
+            let row = self.row(&self.deps.client.read().await?)?;
+            if let Some(retry) = row.retry {
+                let failures = query::failures(&self.deps.client.read_stale(), self.id.0, &self.id.1)?;
+                let retries = failures.into_iter().map(|failure| async move {
+                    let stamp = Stamp { time: failure.time, position: failure.position };
+                    self.replicate(&failure.key, Cause::Change(stamp)).await
+                });
+                futures::future::try_join_all(retries).await?;
+                self.report(|progress| progress.retried = Some(retry)).await?;
+            } else if let Some(pass) = row.running_comparison() {
+                let step = self.compare_page(&row, pass).await?;
+                self.report(|progress| progress.comparison = Some(step)).await?;
+            }
+        }
+    }
+
+    fn busy_keys(&self) -> MutexGuard<'_, BTreeSet<ObjectKey>> {
+        self.busy_keys.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits until no other task works on the key.
+    async fn lock_key<'k>(&'k self, key: &'k ObjectKey) -> KeyGuard<'k> {
+        loop {
+            let released = self.key_released.notified();
+            if self.busy_keys().insert(key.clone()) {
+                return KeyGuard { worker: self, key };
+            }
+            released.await;
+        }
+    }
+}
+
+struct KeyGuard<'k> {
+    worker: &'k Worker<'k>,
+    key: &'k ObjectKey,
+}
+
+impl Drop for KeyGuard<'_> {
+    fn drop(&mut self) {
+        self.worker.busy_keys().remove(self.key);
+        self.worker.key_released.notify_waiters();
+    }
+}
+
+/// The cursor may pass a change that is left out, because a later one of its key remains in the feed.
+fn steps_of(changes: Vec<(VersionId, ChangeRow)>, next: VersionId) -> Vec<Step> {
+    // ACLs are not replicated. Removing a delete marker that hid nothing must not delete what another site has written since.
+    let is_relevant = |change: &ChangeRow| match change.event {
+        Event::Acl => false,
+        Event::Delete => change.subject.size.is_some() || change.current().is_some(),
+        _ => true,
+    };
+    let relevant = changes.iter().filter(|(_, change)| is_relevant(change));
+    let last: BTreeMap<_, _> = relevant.clone().map(|(position, it)| ((&it.key, it.imported), position)).collect();
+    let own = relevant.filter(|(position, it)| last[&(&it.key, it.imported)] == position && it.replica.is_none());
+    let step = |&(position, ref change): &(VersionId, ChangeRow)| {
+        let stamp = Stamp { time: change.time, position };
+        // The target may be the source of the migration, and have the object already.
+        let cause =
+            if change.imported.is_some() { Cause::Comparison(stamp, Repair::Objects) } else { Cause::Change(stamp) };
+        Step::Key(change.key.clone(), cause, position)
+    };
+    own.map(step).chain([Step::Skip(next)]).collect()
+}

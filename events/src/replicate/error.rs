@@ -1,0 +1,47 @@
+//! Why an attempt to replicate a key failed, and so what happens next.
+
+use cairn_objects::ObjectError;
+
+use crate::error::WorkerError;
+use crate::s3::{ErrorKind, S3Error};
+
+#[derive(Debug)]
+pub(super) enum AttemptError {
+    /// The target or this cluster does not work. Every key waits for it.
+    Unavailable(String),
+    /// The cause may be this key or the target, for example a denied request.
+    Suspect(String),
+    Permanent(String),
+    /// The key or its replica changed during the attempt.
+    Raced,
+    /// A Cairn target has a newer state of the key.
+    Superseded,
+    Worker(WorkerError),
+}
+
+impl From<S3Error> for AttemptError {
+    fn from(error: S3Error) -> Self {
+        match (error.kind, error.status) {
+            _ if error.code == "ReplicaSuperseded" => Self::Superseded,
+            (ErrorKind::Configuration, _) => Self::Unavailable(error.to_string()),
+            (ErrorKind::Changed | ErrorKind::NotFound, _) | (_, 403 | 500) => Self::Suspect(error.to_string()),
+            (ErrorKind::Transient, _) => Self::Unavailable(error.to_string()),
+            (ErrorKind::Permanent, _) => Self::Permanent(error.to_string()),
+        }
+    }
+}
+
+impl From<ObjectError> for AttemptError {
+    fn from(error: ObjectError) -> Self {
+        match error {
+            ObjectError::Unreadable(_) | ObjectError::NoMasterKey { .. } => Self::Suspect(error.to_string()),
+            _ => Self::Unavailable(format!("cannot read an object: {error}")),
+        }
+    }
+}
+
+impl From<WorkerError> for AttemptError {
+    fn from(error: WorkerError) -> Self {
+        Self::Worker(error)
+    }
+}

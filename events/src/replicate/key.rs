@@ -1,0 +1,258 @@
+//! Brings the replica of one key up to date, with retries.
+//!
+//! An attempt reads the replica first and the key second, and makes its write conditional on what it saw of the replica. A
+//! deposed worker therefore cannot replace a newer replica with an older state. Cairn also compares the stamps.
+
+use cairn_core::ObjectKey;
+use cairn_metadata::query::{self, Pending};
+use cairn_state_machine::Row;
+use cairn_state_machine::rows::consumer::{DifferenceKind, FailureRow};
+use cairn_state_machine::rows::object::{Attributes, ObjectRow};
+use cairn_state_machine::rows::replication::{ReplicationRule, Stamp};
+use tokio::sync::SemaphorePermit;
+
+use super::error::AttemptError;
+use super::state::{self, Source};
+use super::upload::{Commit, PART_BYTES};
+use super::{WINDOW_KEYS, Worker};
+use crate::backoff::{Attempt, Backoff};
+use crate::error::WorkerError;
+use crate::s3::{ErrorKind, ObjectHead, ObjectRef, Properties, is_ambiguous};
+
+/// A suspect key is listed as failed after this many attempts, if other keys were delivered meanwhile or it is listed already.
+const SUSPECT_ATTEMPTS_MIN: u32 = 4;
+
+/// The bound otherwise. It takes about ten minutes.
+const SUSPECT_ATTEMPTS_MAX: u32 = 32;
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Cause {
+    /// The key has changed, or a change is retried. The stamp is that of a delete which left no marker.
+    Change(Stamp),
+    /// A comparison has reached the key, or a migration has imported it. The stamp is that of its start.
+    Comparison(Stamp, Repair),
+}
+
+/// What a comparison does about a difference.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Repair {
+    Nothing,
+    /// Sends objects, and deletes nothing: the rules are new, and the target may have the only copy of the other keys.
+    Objects,
+    /// Also deletes replicas that this cluster has sent, whose deletion it may have missed.
+    Gap,
+    /// Also deletes or overwrites what others wrote, as an administrator has asked.
+    All,
+}
+
+/// A difference that was found, and whether it was repaired.
+pub(super) type Finding = Option<(DifferenceKind, bool)>;
+
+/// The state of a key that the rules select.
+struct Local {
+    newest: Option<ObjectRow>,
+    rule: ReplicationRule,
+}
+
+/// What the attempts for one key share.
+struct Task<'k> {
+    key: &'k ObjectKey,
+    cause: Cause,
+    difference: Option<DifferenceKind>,
+    /// Whether the target's state, although its stamp is greater, is to be overwritten.
+    overrides: bool,
+    permit: Option<Attempt<'k>>,
+}
+
+impl Worker<'_> {
+    /// Returns when the key needs nothing more or is listed as failed. It waits for a target that is down.
+    pub(super) async fn replicate(&self, key: &ObjectKey, cause: Cause) -> Result<Finding, WorkerError> {
+        let _lock = self.lock_key(key).await;
+        let (Cause::Change(stamp) | Cause::Comparison(stamp, _)) = cause;
+        let mut task = Task { key, cause, difference: None, overrides: false, permit: None };
+        let mut backoff = Backoff::new(self.deps.entropy.clone());
+        let (mut suspicions, mut delivered_before, mut has_object) = (0, None, false);
+        let (failure, is_repaired) = loop {
+            let turn = self.turns.acquire().await.expect("the semaphore is never closed");
+            let Some(local) = self.local(&self.deps.client.read_stale(), key)? else { break (None, true) };
+            has_object = local.newest.is_some_and(|row| row.object().is_some());
+            task.permit = Some(self.target.breaker.admit().await);
+            let mut result = Box::pin(self.attempt(&mut task)).await;
+            if let Err(AttemptError::Suspect(reason)) = &result {
+                suspicions += 1;
+                let delivered = self.reporter.delivered_total();
+                let others_succeed = delivered > *delivered_before.get_or_insert(delivered);
+                let failure_id = FailureRow::id(self.id.0, &self.id.1, key);
+                let is_listed = FailureRow::get(&self.deps.client.read_stale(), &failure_id)?.is_some();
+                if suspicions >= if others_succeed || is_listed { SUSPECT_ATTEMPTS_MIN } else { SUSPECT_ATTEMPTS_MAX } {
+                    result = Err(AttemptError::Permanent(reason.clone()));
+                }
+            }
+            // A response to HEAD does not say whether the credentials or the bucket are at fault.
+            if matches!(result, Err(AttemptError::Permanent(_) | AttemptError::Suspect(_)))
+                && let Err(error) = Box::pin(self.remote.check()).await
+            {
+                (result, suspicions) = (Err(AttemptError::Unavailable(error.to_string())), 0);
+            }
+            match (task.permit.take(), &result) {
+                (Some(permit), Err(AttemptError::Unavailable(_))) => permit.failed(),
+                (Some(permit), _) => permit.succeeded(),
+                (None, _) => {}
+            }
+            drop(turn);
+            match result {
+                Ok(is_repaired) => {
+                    self.reporter.clear_error();
+                    break (None, is_repaired);
+                }
+                Err(AttemptError::Permanent(reason)) => break (Some(reason), false),
+                Err(AttemptError::Superseded) if !task.overrides => break (None, false),
+                Err(AttemptError::Superseded | AttemptError::Raced) => {}
+                Err(AttemptError::Unavailable(reason)) => self.reporter.failed(reason),
+                Err(AttemptError::Suspect(reason)) => self.reporter.failed(format!("{}: {reason}", key.as_str())),
+                Err(AttemptError::Worker(error)) => return Err(error),
+            }
+            backoff.wait().await;
+        };
+        // The target may refuse even the HEAD request.
+        let presumed = if has_object { DifferenceKind::Missing } else { DifferenceKind::Extra };
+        let difference = task.difference.or(failure.as_ref().map(|_| presumed));
+        let is_recorded = match cause {
+            Cause::Change(_) => true,
+            Cause::Comparison(_, Repair::Nothing) => false,
+            // A retry of the failure would delete the key, which this comparison may not be allowed to.
+            Cause::Comparison(..) => is_repaired || failure.is_some() && (has_object || task.difference.is_some()),
+        };
+        if is_recorded {
+            self.reporter.settle(key, failure.map(|reason| FailureRow::new(key.clone(), stamp.position, reason)));
+        }
+        Ok(difference.map(|kind| (kind, is_repaired)))
+    }
+
+    fn local(&self, view: &cairn_metadata::View, key: &ObjectKey) -> Result<Option<Local>, WorkerError> {
+        let newest = query::newest(view, self.id.0, key)?;
+        let rule = self.row(view)?.replication_rule(key.as_str(), newest.as_ref()).cloned();
+        Ok(rule.map(|rule| Local { newest, rule }))
+    }
+
+    pub(super) async fn slots(&self, count: u32) -> SemaphorePermit<'_> {
+        self.target.slots.acquire_many(count).await.expect("the semaphore is never closed")
+    }
+
+    /// Returns whether the replica is now up to date.
+    async fn attempt(&self, task: &mut Task<'_>) -> Result<bool, AttemptError> {
+        let (key, cause, now) = (task.key, task.cause, self.deps.clock.wall());
+        let slot = self.slots(1).await;
+        // Any request, even the HEAD, could reach an object that the writer of this key may not change.
+        if is_ambiguous(key.as_str()) && !self.remote.has_opaque_keys().await? {
+            let newest = self.local(&self.deps.client.read_stale(), key)?.and_then(|local| local.newest);
+            return match newest.is_some_and(|row| row.object().is_some()) {
+                true => Err(AttemptError::Permanent("the target may take this key for another one; rename it".into())),
+                false => Ok(true),
+            };
+        }
+        let remote = match self.remote.head(ObjectRef::current(key.as_str())).await {
+            Err(error) if error.kind == ErrorKind::NotFound => None,
+            result => Some(result?),
+        };
+        drop(slot);
+        let local = self.local(&self.deps.client.read().await.map_err(WorkerError::from)?, key)?;
+        let Some(Local { newest, rule }) = local else { return Ok(true) };
+        let sent = remote.as_ref().and_then(|remote| Source::of(self.deps.cluster, remote));
+        let object = newest.as_ref().and_then(|row| {
+            let (attributes, source) = (row.object()?.0, Source::new(self.deps.cluster, row));
+            Some((row, attributes, state::properties(attributes, &rule, &source, now), source))
+        });
+        let difference = match (&object, &remote, cause) {
+            // A new marker is sent regardless, so that a Cairn target can reject a late write.
+            (None, None, Cause::Change(stamp)) if newest.as_ref().is_some_and(|it| it.revision() == stamp.position) => {
+                DifferenceKind::Extra
+            }
+            (None, None, _) => return Ok(true),
+            (None, Some(_), _) => DifferenceKind::Extra,
+            (Some(_), None, _) => DifferenceKind::Missing,
+            (Some((.., source)), Some(_), Cause::Change(_)) if sent.as_ref() == Some(source) => return Ok(true),
+            (Some((row, attributes, wanted, _)), Some(remote), Cause::Comparison(..))
+                if self.is_equal((key, row, attributes, wanted), remote).await? =>
+            {
+                return Ok(true);
+            }
+            (Some(_), Some(_), _) => DifferenceKind::Different,
+        };
+        let is_contested = remote.as_ref().is_some_and(state::is_being_replicated);
+        let (mut stamp, repair) = match cause {
+            Cause::Change(stamp) => (stamp, None),
+            Cause::Comparison(stamp, repair) => (stamp, Some(repair)),
+        };
+        if repair == Some(Repair::Nothing) && self.has_pending_change(key, newest.as_ref())? {
+            return Ok(true);
+        }
+        task.difference = Some(difference);
+        let may_write = match (repair, &object) {
+            (Some(Repair::Nothing), _) | (Some(Repair::Objects), None) => false,
+            (Some(Repair::Gap), None) => !is_contested && (sent.is_some() || newest.is_some()),
+            (Some(Repair::All), None) => !is_contested,
+            (None, _) | (_, Some(_)) => true,
+        };
+        if !may_write {
+            return Ok(false);
+        }
+        // A replica from this cluster can have the greater stamp after an earlier override, or if the clock was set back.
+        let may_override = !is_contested && (repair == Some(Repair::All) || sent.is_some());
+        stamp = newest.as_ref().map_or(stamp, ObjectRow::stamp);
+        if task.overrides && may_override {
+            stamp.time = stamp.time.max(now);
+        }
+        let condition = match &remote {
+            Some(remote) => Some(("if-match".to_owned(), format!("\"{}\"", remote.etag))),
+            None => object.as_ref().map(|_| ("if-none-match".to_owned(), "*".to_owned())),
+        };
+        let commit = Commit { stamp, condition };
+        // Other keys wait for the probe of an open breaker, so a long upload must not be part of it.
+        if let Some(permit) = task.permit.take_if(|_| object.as_ref().is_some_and(|it| it.1.size > PART_BYTES)) {
+            permit.succeeded();
+        }
+        let result = match object {
+            Some((row, attributes, properties, _)) => self.upload((key, row, attributes), properties, &commit).await,
+            None => {
+                let _slot = self.slots(1).await;
+                commit.send(|headers| self.remote.delete(key.as_str(), headers)).await.map(|()| 0).map_err(Into::into)
+            }
+        };
+        if matches!(result, Err(AttemptError::Superseded)) {
+            task.overrides = may_override;
+        }
+        self.reporter.delivered(result?);
+        Ok(true)
+    }
+
+    async fn is_equal(
+        &self,
+        (key, row, attributes, wanted): (&ObjectKey, &ObjectRow, &Attributes, &Properties),
+        remote: &ObjectHead,
+    ) -> Result<bool, AttemptError> {
+        let has_content = remote.size == attributes.size
+            && (Source::of(self.deps.cluster, remote).is_some_and(|source| source.has_content_of(row))
+                || remote.etag == self.deps.objects.keys().visible_etag(attributes).await?.to_string());
+        if !has_content || !state::has_properties(&remote.properties, wanted) {
+            return Ok(false);
+        }
+        let tags = attributes.tags.as_deref().unwrap_or_default();
+        if tags.is_empty() {
+            return Ok(remote.tag_count.unwrap_or(0) == 0);
+        }
+        let _slot = self.slots(1).await;
+        Ok(self.remote.tags(ObjectRef::current(key.as_str())).await? == tags)
+    }
+
+    /// Whether a difference is only lag.
+    fn has_pending_change(&self, key: &ObjectKey, newest: Option<&ObjectRow>) -> Result<bool, WorkerError> {
+        let view = self.deps.client.read_stale();
+        let cursor = self.row(&view)?.cursor;
+        Ok(match newest {
+            Some(row) => row.revision() > cursor,
+            None => matches!(self.pending(&view, cursor, WINDOW_KEYS)?,
+                Pending::Changes { changes, .. } if changes.iter().any(|(_, change)| change.key == *key)),
+        })
+    }
+}

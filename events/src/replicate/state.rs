@@ -1,0 +1,98 @@
+//! What a replica should look like, and whether it does. Everything here is pure.
+
+use std::fmt;
+
+use cairn_core::{ClusterId, VersionId, WallTime};
+use cairn_state_machine::rows::object::{Attributes, ContentHeaders, ObjectRow};
+use cairn_state_machine::rows::replication::ReplicationRule;
+
+use crate::s3::{ObjectHead, Properties};
+
+/// The metadata entry that holds a replica's [`Source`].
+const SOURCE_ENTRY: &str = "cairn-source";
+
+/// The S3 limit on user metadata, counting names and values.
+const METADATA_BYTES_MAX: usize = 2 * 1024;
+
+/// Identifies what a replica was made from, because its ETag depends on the part size and the encryption. It has no digest,
+/// which would disclose something about encrypted content.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Source {
+    cluster: String,
+    version: VersionId,
+    revision: VersionId,
+}
+
+impl Source {
+    pub(super) fn new(cluster: ClusterId, row: &ObjectRow) -> Self {
+        Self { cluster: cluster.to_string(), version: row.version, revision: row.revision() }
+    }
+
+    /// The source of a replica that this cluster has sent.
+    pub(super) fn of(cluster: ClusterId, replica: &ObjectHead) -> Option<Self> {
+        let (_, text) = replica.properties.metadata.iter().find(|(name, _)| name == SOURCE_ENTRY)?;
+        let (cluster, mut fields) = (cluster.to_string(), text.split('/'));
+        fields.next().filter(|sender| *sender == cluster)?;
+        Some(Self { cluster, version: fields.next()?.parse().ok()?, revision: fields.next()?.parse().ok()? })
+    }
+
+    pub(super) fn has_content_of(&self, row: &ObjectRow) -> bool {
+        self.version == row.version
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}/{}", self.cluster, self.version, self.revision)
+    }
+}
+
+/// The properties of an object's replica. The source is left out if the object's own metadata leaves no room for it.
+pub(super) fn properties(
+    attributes: &Attributes,
+    rule: &ReplicationRule,
+    source: &Source,
+    now: WallTime,
+) -> Properties {
+    let mut metadata: Vec<_> = attributes.metadata.iter().filter(|(name, _)| name != SOURCE_ENTRY).cloned().collect();
+    metadata.push((SOURCE_ENTRY.to_owned(), source.to_string()));
+    if metadata.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > METADATA_BYTES_MAX {
+        metadata.pop();
+    }
+    let mut lock = attributes.lock.unwrap_or_default();
+    // Servers refuse a date in the past.
+    lock.retention = lock.retention.filter(|retention| retention.until > now);
+    Properties {
+        headers: ContentHeaders { class: rule.storage_class.clone(), ..attributes.headers.clone() },
+        metadata,
+        lock,
+    }
+}
+
+/// Compares what every server returns as it was sent. A lock counts only if both sides report one, because the replica's
+/// bucket may have no Object Lock, or a default retention.
+pub(super) fn has_properties(replica: &Properties, wanted: &Properties) -> bool {
+    fn metadata(properties: &Properties) -> Vec<(&str, &str)> {
+        let pairs = properties.metadata.iter().map(|(name, value)| (name.as_str(), value.trim()));
+        pairs.filter(|(name, value)| *name != SOURCE_ENTRY && !value.is_empty()).collect()
+    }
+    fn headers(Properties { headers, .. }: &Properties) -> [Option<&str>; 4] {
+        let ContentHeaders { content_encoding, content_disposition, content_language, cache_control, .. } = headers;
+        [content_encoding, content_disposition, content_language, cache_control]
+            .map(|it| it.as_deref().filter(|it| !it.is_empty()))
+    }
+    fn agree<T: PartialEq>(one: Option<T>, other: Option<T>) -> bool {
+        one.zip(other).is_none_or(|(one, other)| one == other)
+    }
+    let retention = |it: &Properties| it.lock.retention.map(|retention| (retention.mode, retention.until.0 / 1000));
+    metadata(replica) == metadata(wanted)
+        && headers(replica) == headers(wanted)
+        && agree(replica.headers.content_type.as_ref(), wanted.headers.content_type.as_ref())
+        && agree(retention(replica), retention(wanted))
+        && agree(replica.lock.legal_hold, wanted.lock.legal_hold)
+}
+
+/// Whether the target's own replication has yet to send this object, possibly to this site.
+pub(super) fn is_being_replicated(remote: &ObjectHead) -> bool {
+    remote.headers.get("x-amz-replication-status").is_some_and(|status| status == "PENDING" || status == "FAILED")
+}

@@ -1,0 +1,168 @@
+//! Listings of buckets, objects and versions.
+
+use std::cmp::Reverse;
+
+use cairn_admin_api::xml::Element;
+use cairn_core::WallTime;
+use http::Method;
+use percent_encoding::percent_decode_str;
+
+use super::object::parse_time;
+use super::{RemoteBucket, Request, S3Client, S3Error};
+
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ListQuery<'a> {
+    pub prefix: &'a str,
+    pub delimiter: Option<&'a str>,
+    pub start_after: Option<&'a str>,
+    /// [`ObjectPage::next`] of the previous page.
+    pub token: Option<&'a str>,
+    pub max_keys: Option<usize>,
+}
+
+/// An object, a version or a delete marker.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Listed {
+    pub key: String,
+    /// Only in a listing of versions, where it may be `null`.
+    pub version: Option<String>,
+    pub is_latest: bool,
+    pub is_delete_marker: bool,
+    pub size: u64,
+    /// Without quotes; empty for a delete marker.
+    pub etag: String,
+    pub modified: WallTime,
+    pub class: Option<String>,
+}
+
+/// A page may be empty although more follow.
+#[derive(Debug, Clone, Default)]
+pub struct ObjectPage {
+    pub objects: Vec<Listed>,
+    pub prefixes: Vec<String>,
+    /// The continuation token; `None` on the last page.
+    pub next: Option<String>,
+}
+
+/// A listing continues after this version, or without one after all versions of the key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VersionMarker {
+    pub key: String,
+    pub version: Option<String>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct VersionPage {
+    /// By key, and newest first.
+    pub versions: Vec<Listed>,
+    pub next: Option<VersionMarker>,
+}
+
+impl S3Client {
+    pub async fn list_buckets(&self) -> Result<Vec<String>, S3Error> {
+        let document = self.document(Request::new(Method::GET, "/"), "ListAllMyBucketsResult").await?;
+        let buckets = document.all("Buckets").flat_map(|buckets| buckets.all("Bucket"));
+        let names: Option<_> = buckets.map(|bucket| bucket.text("Name").map(str::to_owned)).collect();
+        names.ok_or_else(|| S3Error::malformed("bucket name"))
+    }
+}
+
+impl RemoteBucket {
+    /// One page of ListObjectsV2.
+    pub async fn list(&self, query: ListQuery<'_>) -> Result<ObjectPage, S3Error> {
+        let request = (self.list_request(query.prefix, query.max_keys).query("list-type", 2))
+            .query_if("delimiter", query.delimiter)
+            .query_if("start-after", query.start_after.map(|key| format!("{}{key}", self.prefix)))
+            .query_if("continuation-token", query.token);
+        let page = self.client.document(request, "ListBucketResult").await?;
+        let parse = || {
+            // A folder object that is named like the prefix itself has no key here.
+            let objects = page.all("Contents").map(|entry| self.entry(&page, entry));
+            let objects =
+                objects.filter(|it| it.as_ref().is_none_or(|it| !it.key.is_empty())).collect::<Option<_>>()?;
+            let prefixes = page.all("CommonPrefixes").map(|entry| self.key(&page, entry.text("Prefix")?));
+            let next = match page.text("IsTruncated")? {
+                "false" => None,
+                _ => Some(page.text("NextContinuationToken").filter(|it| !it.is_empty() && Some(*it) != query.token)?),
+            };
+            Some(ObjectPage { objects, prefixes: prefixes.collect::<Option<_>>()?, next: next.map(str::to_owned) })
+        };
+        parse().ok_or_else(|| S3Error::malformed("listing"))
+    }
+
+    /// One page of ListObjectVersions.
+    pub async fn list_versions(
+        &self,
+        prefix: &str,
+        after: Option<&VersionMarker>,
+        max_keys: Option<usize>,
+    ) -> Result<VersionPage, S3Error> {
+        let request = (self.list_request(prefix, max_keys).query("versions", ""))
+            .query_if("key-marker", after.map(|after| format!("{}{}", self.prefix, after.key)))
+            .query_if("version-id-marker", after.and_then(|after| after.version.as_ref()));
+        let page = self.client.document(request, "ListVersionsResult").await?;
+        let parse = || {
+            let entries = page.children.iter().filter(|entry| matches!(&*entry.name, "Version" | "DeleteMarker"));
+            let mut versions: Vec<_> = entries.map(|entry| self.entry(&page, entry)).collect::<Option<_>>()?;
+            versions.retain(|version| !version.key.is_empty());
+            let next = match page.text("IsTruncated")? {
+                "false" => None,
+                _ => {
+                    let version = page.text("NextVersionIdMarker").filter(|it| !it.is_empty()).map(str::to_owned);
+                    let next = VersionMarker { key: self.key(&page, page.text("NextKeyMarker")?)?, version };
+                    Some(Some(next).filter(|next| Some(next) != after)?)
+                }
+            };
+            Some(VersionPage { versions: interleave(versions), next })
+        };
+        parse().ok_or_else(|| S3Error::malformed("listing of versions"))
+    }
+
+    /// XML cannot represent every key, so the server is asked to percent-encode them.
+    pub(super) fn list_request(&self, prefix: &str, max_keys: Option<usize>) -> Request {
+        let request = self.request(Method::GET).query("encoding-type", "url").query_if("max-keys", max_keys);
+        request.query("prefix", format_args!("{}{prefix}", self.prefix))
+    }
+
+    fn key(&self, page: &Element, text: &str) -> Option<String> {
+        let key = match page.text("EncodingType") {
+            Some("url") => percent_decode_str(&text.replace('+', " ")).decode_utf8().ok()?.into_owned(),
+            _ => text.to_owned(),
+        };
+        key.strip_prefix(&*self.prefix).map(str::to_owned)
+    }
+
+    fn entry(&self, page: &Element, entry: &Element) -> Option<Listed> {
+        let is_delete_marker = entry.name == "DeleteMarker";
+        Some(Listed {
+            key: self.key(page, entry.text("Key")?)?,
+            version: entry.text("VersionId").map(str::to_owned),
+            is_latest: entry.text("IsLatest") != Some("false"),
+            is_delete_marker,
+            size: if is_delete_marker { 0 } else { entry.text("Size")?.parse().ok()? },
+            etag: entry.text("ETag").unwrap_or_default().trim_matches('"').to_owned(),
+            modified: parse_time(entry.text("LastModified")?)?,
+            class: entry.text("StorageClass").map(str::to_owned),
+        })
+    }
+}
+
+/// Some servers list versions and delete markers as two groups, which are merged by time. Any other order is the server's
+/// own, and more reliable than the times.
+fn interleave(entries: Vec<Listed>) -> Vec<Listed> {
+    if entries.chunk_by(|a, b| a.is_delete_marker == b.is_delete_marker).count() != 2 {
+        return entries;
+    }
+    fn order(entry: &Listed) -> impl Ord {
+        (&entry.key, !entry.is_latest, Reverse(entry.modified))
+    }
+    let first_kind = entries[0].is_delete_marker;
+    let (first, second): (Vec<_>, Vec<_>) = entries.into_iter().partition(|it| it.is_delete_marker == first_kind);
+    let (mut merged, mut second) = (Vec::new(), second.into_iter().peekable());
+    for entry in first {
+        merged.extend(std::iter::from_fn(|| second.next_if(|other| order(other) < order(&entry))));
+        merged.push(entry);
+    }
+    merged.extend(second);
+    merged
+}

@@ -1,0 +1,86 @@
+//! Writing and deleting remote objects.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use cairn_admin_api::xml::escape;
+use cairn_md5::Md5;
+use http::Method;
+
+use super::{ErrorKind, RemoteBucket, Request, S3Error};
+
+/// Hashing yields to other tasks after this many bytes, which take about half a millisecond.
+const HASH_STEP_BYTES: usize = 256 << 10;
+
+/// Adds Content-MD5, which protects the body and which buckets with Object Lock require.
+pub(super) async fn with_digest(request: Request) -> Request {
+    if request.body.is_empty() && request.method != Method::PUT {
+        return request;
+    }
+    let mut md5 = Md5::default();
+    for step in request.body.chunks(HASH_STEP_BYTES) {
+        md5.update(step);
+        tokio::task::yield_now().await;
+    }
+    request.headers([("content-md5", STANDARD.encode(md5.finish()))])
+}
+
+/// A multipart upload. Dropping it leaves its parts on the server.
+#[derive(Debug, Clone)]
+pub struct Upload {
+    bucket: RemoteBucket,
+    key: String,
+    id: String,
+}
+
+impl RemoteBucket {
+    /// `headers` are those of [`Properties::to_headers`](super::Properties::to_headers), and any conditions.
+    pub async fn put(&self, key: &str, headers: Vec<(String, String)>, body: Bytes) -> Result<(), S3Error> {
+        let response = self.client.send(self.object_request(Method::PUT, key).headers(headers).body(body)).await?;
+        // Any web server may respond with 200.
+        response.headers().get("etag").map(drop).ok_or_else(|| S3Error::malformed("ETag"))
+    }
+
+    /// Succeeds also if the key does not exist.
+    pub async fn delete(&self, key: &str, headers: Vec<(String, String)>) -> Result<(), S3Error> {
+        match self.client.send(self.object_request(Method::DELETE, key).headers(headers)).await {
+            Err(error) if error.kind != ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    pub async fn create_upload(&self, key: &str, headers: Vec<(String, String)>) -> Result<Upload, S3Error> {
+        let request = self.object_request(Method::POST, key).query("uploads", "").headers(headers);
+        let document = self.client.document(request, "InitiateMultipartUploadResult").await?;
+        let id = document.text("UploadId").ok_or_else(|| S3Error::malformed("UploadId"))?;
+        Ok(Upload { bucket: self.clone(), key: key.to_owned(), id: id.to_owned() })
+    }
+}
+
+impl Upload {
+    /// Returns the part's ETag. Parts are numbered from 1.
+    pub async fn put_part(&self, number: usize, body: Bytes) -> Result<String, S3Error> {
+        let response =
+            self.bucket.client.send(self.request(Method::PUT).query("partNumber", number).body(body)).await?;
+        let etag = response.headers().get("etag").and_then(|etag| etag.to_str().ok()).filter(|etag| etag.len() <= 128);
+        etag.map(str::to_owned).ok_or_else(|| S3Error::malformed("ETag"))
+    }
+
+    pub async fn complete(&self, etags: &[String], headers: Vec<(String, String)>) -> Result<(), S3Error> {
+        let part = |(n, etag): (usize, &String)| {
+            format!("<Part><PartNumber>{n}</PartNumber><ETag>{}</ETag></Part>", escape(etag))
+        };
+        let parts: String = (1..).zip(etags).map(part).collect();
+        let body = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
+        let request = self.request(Method::POST).headers(headers).body(body);
+        self.bucket.client.document(request, "CompleteMultipartUploadResult").await.map(drop)
+    }
+
+    pub async fn abort(&self) -> Result<(), S3Error> {
+        self.bucket.client.send(self.request(Method::DELETE)).await.map(drop)
+    }
+
+    fn request(&self, method: Method) -> Request {
+        self.bucket.object_request(method, &self.key).query("uploadId", &self.id)
+    }
+}

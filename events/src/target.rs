@@ -1,0 +1,164 @@
+//! Targets: the external servers that an administrator has registered, and the encryption of their settings.
+
+use std::sync::{Arc, OnceLock};
+
+use cairn_core::{Clock, Entropy};
+use cairn_http_client::{Trust, tls_config};
+use cairn_iam::secrets;
+use cairn_state_machine::rows::target::{TargetKind, TargetRow};
+use rustls::ClientConfig;
+use tokio::sync::Semaphore;
+use zeroize::Zeroizing;
+
+use crate::backoff::Breaker;
+pub use crate::error::TargetError;
+use crate::publish::{Publisher, WebhookSink, in_time};
+use crate::s3::{Bandwidth, S3Access, S3Client};
+pub use crate::settings::TargetSettings;
+
+/// The number of concurrent requests to one target.
+pub(crate) const SLOTS: usize = 16;
+
+const MIGRATIONS: usize = 4;
+
+/// A permit stands for 1.5 MiB, so the migrations from one target buffer up to 96 MiB.
+const DOWNLOAD_PERMITS: usize = 64;
+
+/// Encrypts the settings of targets with a key that is derived from the cluster secret, and opens targets.
+pub struct Targets {
+    key: Zeroizing<[u8; 32]>,
+    clock: Arc<dyn Clock>,
+    entropy: Arc<dyn Entropy>,
+    /// Loaded on first use, because that reads many files.
+    system_trust: OnceLock<ClientConfig>,
+    webhooks: Option<Arc<dyn WebhookSink>>,
+}
+
+cairn_core::opaque_debug!(Targets);
+
+/// What all workers of a target share.
+pub struct Target {
+    pub name: String,
+    pub row: TargetRow,
+    pub settings: TargetSettings,
+    pub breaker: Breaker,
+    /// A worker holds a permit while it holds a page or a body in memory. A hung target exhausts only its own.
+    pub slots: Semaphore,
+    /// The migrations from this target that run at a time, and the memory of their downloads.
+    pub(crate) migrations: Semaphore,
+    pub(crate) downloads: Semaphore,
+    pub(crate) client: TargetClient,
+}
+
+cairn_core::opaque_debug!(Target, name);
+
+#[expect(clippy::large_enum_variant, reason = "there is one for each target")]
+pub(crate) enum TargetClient {
+    Events(Publisher),
+    S3(S3Client),
+}
+
+impl Target {
+    /// All its clones share the target's bandwidth limit.
+    pub fn s3(&self) -> Result<&S3Client, TargetError> {
+        let TargetClient::S3(client) = &self.client else { return Err(self.wrong_kind()) };
+        Ok(client)
+    }
+
+    pub(crate) fn publisher(&self) -> Result<&Publisher, TargetError> {
+        let TargetClient::Events(publisher) = &self.client else { return Err(self.wrong_kind()) };
+        Ok(publisher)
+    }
+
+    fn wrong_kind(&self) -> TargetError {
+        TargetError::invalid(format!("target {} is of kind {}", self.name, self.row.kind.name()))
+    }
+}
+
+impl Targets {
+    pub fn new(cluster_secret: &[u8; 32], clock: Arc<dyn Clock>, entropy: Arc<dyn Entropy>) -> Self {
+        let key = blake3::derive_key("cairn 2026 target settings v1", cluster_secret).into();
+        Self { key, clock, entropy, system_trust: OnceLock::new(), webhooks: None }
+    }
+
+    #[must_use]
+    pub fn with_webhook_sink(self, webhooks: Option<Arc<dyn WebhookSink>>) -> Self {
+        Self { webhooks, ..self }
+    }
+
+    /// Validates settings. Returns the address without secrets, and the encrypted settings.
+    pub fn encrypt(
+        &self,
+        name: &str,
+        kind: TargetKind,
+        settings: &TargetSettings,
+    ) -> Result<(String, Vec<u8>), TargetError> {
+        let address = settings.validate(kind)?;
+        let plaintext = Zeroizing::new(serde_json::to_vec(settings).expect("the settings are strings and numbers"));
+        let encrypted = secrets::encrypt(&self.key, &binding(name, &address), &plaintext, &*self.entropy);
+        Ok((address, encrypted))
+    }
+
+    pub fn decrypt(&self, name: &str, row: &TargetRow) -> Result<TargetSettings, TargetError> {
+        let plaintext = secrets::decrypt(&self.key, &binding(name, &row.address), &row.encrypted_settings);
+        plaintext.ok().and_then(|plaintext| serde_json::from_slice(&plaintext).ok()).ok_or_else(|| {
+            TargetError::invalid(format!(
+                "the settings of target {name} cannot be decrypted with this cluster secret; \
+                 add it again with `cairn target add --replace`"
+            ))
+        })
+    }
+
+    /// Does not connect.
+    pub fn open(&self, name: &str, row: &TargetRow) -> Result<Target, TargetError> {
+        let settings = self.decrypt(name, row)?;
+        let (clock, entropy) = (self.clock.clone(), self.entropy.clone());
+        let client = match row.kind {
+            TargetKind::Webhook => TargetClient::Events(match &self.webhooks {
+                Some(sink) => Publisher::Sink(sink.clone()),
+                None => Publisher::webhook(&settings, self.tls(&settings)?, clock, entropy)?,
+            }),
+            TargetKind::Nats => TargetClient::Events(Publisher::nats(&settings, self.tls(&settings)?, entropy)?),
+            TargetKind::Kafka => TargetClient::Events(Publisher::kafka(&settings, self.tls(&settings)?, clock)?),
+            TargetKind::S3 => {
+                let TargetSettings { url, user, secret, token, region, ca_pem, .. } = settings.clone();
+                let (access_key, secret_key) = (user.unwrap_or_default(), secret.unwrap_or_default().into());
+                let access = S3Access { access_key, secret_key, session_token: token.map(Into::into), region, ca_pem };
+                let client = S3Client::new(&url, access, clock).map_err(TargetError::invalid)?;
+                TargetClient::S3(client.with_bandwidth(Bandwidth::new(row.bandwidth)))
+            }
+        };
+        let (breaker, slots) = (Breaker::new(self.entropy.clone()), Semaphore::new(SLOTS));
+        let (migrations, downloads) = (Semaphore::new(MIGRATIONS), Semaphore::new(DOWNLOAD_PERMITS));
+        Ok(Target { name: name.to_owned(), row: row.clone(), settings, breaker, slots, migrations, downloads, client })
+    }
+
+    /// Checks a target's address and credentials: sends a test event to a webhook or to NATS, reads the metadata of Kafka's topic,
+    /// or lists S3. The time is bounded.
+    pub async fn test(&self, name: &str, row: &TargetRow) -> Result<(), TargetError> {
+        match self.open(name, row)?.client {
+            TargetClient::Events(publisher) => publisher.test().await,
+            TargetClient::S3(client) => in_time(async { client.check().await.map_err(TargetError::unavailable) }).await,
+        }
+    }
+
+    fn tls(&self, settings: &TargetSettings) -> Result<ClientConfig, TargetError> {
+        let is_tls =
+            settings.url.split(':').next().is_some_and(|it| it.eq_ignore_ascii_case("https") || it.ends_with("+tls"));
+        match (&settings.ca_pem, self.system_trust.get()) {
+            (Some(_), _) if !is_tls => Err(TargetError::invalid("a CA certificate was given, but the URL has no TLS")),
+            _ if !is_tls => Ok(Trust::plaintext()),
+            (Some(pem), _) => tls_config(Some(pem)).map_err(TargetError::invalid),
+            (None, Some(system)) => Ok(system.clone()),
+            (None, None) => {
+                let system = tls_config(None).map_err(TargetError::invalid)?;
+                Ok(self.system_trust.get_or_init(|| system).clone())
+            }
+        }
+    }
+}
+
+/// Encrypted settings cannot be moved to another name or address.
+fn binding(name: &str, address: &str) -> Vec<u8> {
+    format!("{name}\0{address}").into()
+}
